@@ -30,8 +30,10 @@ impl Level {
     pub const SECOND: Self = Self(2);
     /// Slots that move: migrations, marks of open slots, nodes that bring slots along, effect `Clear`.
     pub const THIRD: Self = Self(3);
+    /// Clusters that are run: migrations with a pace, replicas that go where they are missed, owners as runs.
+    pub const FOURTH: Self = Self(4);
     /// What this program reads.
-    pub const NEWEST: Self = Self::THIRD;
+    pub const NEWEST: Self = Self::FOURTH;
 
     /// What a process announces in a message; the first release announces nothing.
     #[must_use]
