@@ -5,6 +5,7 @@
 
 mod moving;
 pub(crate) mod operator;
+pub(crate) mod reshape;
 
 pub(crate) use moving::{MigrationsArgs, MoveSlotsArgs};
 
@@ -373,9 +374,8 @@ pub(crate) struct DrainArgs {
     /// The node: its id, the start of it, or its address; or a host without a port: every node there
     #[arg(value_name = "NODE|HOST")]
     pub(crate) node: String,
-    /// Shows what would be done, and does nothing
-    #[arg(long)]
-    pub(crate) dry_run: bool,
+    #[command(flatten)]
+    pub(crate) step: operator::Step,
     /// Ends it: the node may lead again
     #[arg(long)]
     pub(crate) end: bool,

@@ -1,5 +1,6 @@
 //! The verbs that run a cluster as a whole, as an operator uses them: servers that were started by hand, and real files.
 
+mod reshape;
 mod servers;
 
 use serde_json::Value;
@@ -56,10 +57,15 @@ fn a_cluster_is_formed_from_addresses_grows_and_tells_why_it_is_as_it_is() {
     assert!(code == 1 && err.contains("--yes"), "{err}");
     assert_eq!(servers.json(&["shards"]), Value::Array(Vec::new()));
 
+    let plan = servers.json(&[&create[..], &["--dry-run"]].concat());
     let create = [&create[..], &["--yes"]].concat();
     let created = servers.json(&create);
     assert_eq!(list(&created["shards"]).len(), 3, "{created}");
-    for shard in list(&created["shards"]) {
+    for (shard, planned) in list(&created["shards"]).iter().zip(list(&plan["shards"])) {
+        assert!(
+            ["slots", "primary", "replicas"].iter().all(|it| shard[it] == planned[it]),
+            "{plan} {created}"
+        );
         assert_ne!(machine(&shard["primary"]), machine(&shard["replicas"][0]), "{created}");
     }
     assert_eq!(servers.json(&["status", "--check"])["state"], "ok");
@@ -75,17 +81,23 @@ fn a_cluster_is_formed_from_addresses_grows_and_tells_why_it_is_as_it_is() {
 
     let fresh = servers.node("127.0.0.1");
     servers.wait("it has registered", |all| addresses(all).contains(&fresh));
-    let added = servers.json(&["add-node", &fresh]);
+    let plan = servers.json(&["add-node", &fresh, "--dry-run"]);
+    assert_eq!(node(&servers.json(&["nodes"]), &fresh)["role"], "unassigned");
+    let added = servers.json(&["add-node", &fresh, "--yes"]);
+    assert_eq!(added["said"], plan["said"]);
     let first = added["shard"].as_u64().expect("a shard");
     let other = if first == 1 { "2" } else { "1" };
-    assert_eq!(servers.json(&["replicate", &fresh, other, "--dry-run"])["done"], false);
+    let plan = servers.json(&["replicate", &fresh, other, "--dry-run"]);
     assert_eq!(node(&servers.json(&["nodes"]), &fresh)["shard"].as_u64(), Some(first));
-    servers.json(&["replicate", &fresh, other]);
+    assert_eq!(servers.json(&["replicate", &fresh, other])["said"], plan["said"]);
     let moved = servers.json(&["nodes"]);
     assert_eq!(node(&moved, &fresh)["shard"].to_string(), other);
     assert_eq!(node(&moved, &fresh)["whole"], true);
 
+    let plan = servers.json(&["drain", "127.0.0.2", "--dry-run"]);
+    assert!(!servers.verb(&["check"]).1.contains("drained"));
     let drained = servers.json(&["drain", "127.0.0.2"]);
+    assert_eq!(drained["nodes"], plan["nodes"]);
     assert_eq!((list(&drained["nodes"]).len(), list(&drained["leads"]).len()), (2, 0), "{drained}");
     let nodes = servers.json(&["nodes"]);
     let there = list(&nodes).iter().filter(|node| machine(&node["address"]) == "127.0.0.2");
@@ -117,11 +129,17 @@ fn another_meta_server_leads_when_told_to_and_one_is_found_where_it_has_moved() 
     servers.wait("a quorum", |all| all.json(&["meta", "members"])["quorum"] == true);
     let leader = servers.json(&["meta", "members"])["leader"].as_u64().expect("a number");
     let next = leader % 3 + 1;
+    let said = format!("would be done: meta server {next} leads\n");
+    servers.wait("it could lead", |all| {
+        all.verb(&["meta", "transfer", &next.to_string(), "--dry-run"]).1 == said
+    });
     assert_eq!(servers.json(&["meta", "transfer", &next.to_string()])["leader"].as_u64(), Some(next));
     assert_ne!(servers.json(&["meta", "transfer"])["leader"].as_u64(), Some(next));
 
     let (old, new) = (servers.meta_port(3), servers.spare_port());
     let at = format!("127.0.0.1:{new}");
+    let said = format!("meta server 3 is reached at {at} instead of 127.0.0.1:{old}");
+    assert_eq!(servers.json(&["meta", "move", "3", &at, "--dry-run"])["said"], said);
     let (code, _, err) = servers.verb(&["meta", "move", "3", &at]);
     assert!(code == 1 && err.contains("no meta server answers"), "{err}");
     let (code, _, err) = servers.verb(&["meta", "move", "3", &format!("127.0.0.1:{}", servers.meta_port(2))]);

@@ -10,6 +10,7 @@ use super::view::{Role, View, address};
 use crate::args::operator::CheckArgs;
 use crate::output::{self, Ended};
 use capstan_proto::rpc::v1;
+use capstan_proto::slot::SlotRange;
 use capstan_proto::topology::{NodeRow, ShardRow};
 use serde::Serialize;
 use std::collections::{BTreeMap, BTreeSet};
@@ -24,7 +25,8 @@ pub(super) async fn run(args: CheckArgs) -> Result<Ended, Ended> {
     let mut client = client(&args.ask)?;
     let members = client.members().await?;
     let view = View::newest(&mut client, members.quorum).await?;
-    let report = Report { wrong: health::wrong(&view, &members).1, soon: soon(&view, &members) };
+    let wrong = health::wrong(&view, &members).1.into_iter().chain(open_slots(&view)).collect();
+    let report = Report { wrong, soon: soon(&view, &members) };
     if args.ask.json {
         output::json(&report);
     } else {
@@ -50,6 +52,16 @@ fn print(report: &Report) {
         output::line("nothing is wrong, and nothing will be that can be seen from here");
     }
     output::lay_out_here(all).iter().for_each(output::line);
+}
+
+/// They are served, so `status` does not mind them; but commands on several keys fail there, and they cannot be moved.
+fn open_slots(view: &View) -> Option<Finding> {
+    let open = SlotRange::of(&view.topology.open.keys().map(|(slot, _)| *slot).collect());
+    let list: Vec<String> = open.iter().map(ToString::to_string).collect();
+    let what = format!("open slots, whose keys may be at two shards: {}", list.join(" "));
+    let found =
+        Finding::new("open-slots", "", what).advise("unless a tool still moves them: `capstan repair`");
+    (!open.is_empty()).then_some(found)
 }
 
 /// What is well, and would not survive the next thing that breaks.
@@ -97,7 +109,8 @@ fn of_shard(view: &View, shard: &ShardRow, many_machines: bool) -> Vec<Finding> 
     let (number, mut findings) = (shard.number, Vec::new());
     let slots = super::view::count(&view.topology.runs_of(shard.id));
     if slots == 0 {
-        findings.push(Finding::new("no-slots", number, format!("shard {number} has no slots")));
+        let found = Finding::new("no-slots", number, format!("shard {number} has no slots"));
+        findings.push(found.advise("`capstan rebalance` gives it its share"));
     }
     let primary = view.topology.nodes.get(&shard.primary);
     let replicas: Vec<&NodeRow> =

@@ -84,7 +84,7 @@ async fn form(client: &mut Client, plan: &[Part], args: &CreateArgs) -> Result<u
     }
 }
 
-fn draw() -> ShardId {
+pub(super) fn draw() -> ShardId {
     let mut id = [0; 20];
     Env::real().random.fill(&mut id);
     ShardId(id)

@@ -36,7 +36,7 @@ pub(super) async fn run(args: DrainArgs) -> Result<Ended, Ended> {
     let mut client = client(&args.request.ask)?;
     let view = View::now(&mut client).await?;
     let nodes = names::nodes(&view, &args.node).map_err(Ended::refused)?;
-    if args.dry_run {
+    if args.step.dry_run {
         return Ok(answer(&view, &nodes, (false, !args.end), json));
     }
     let given = args.request.request_id;

@@ -35,6 +35,9 @@ pub(super) fn left_behind(verb: &Verb, now: UnixMs) -> Ended {
         Verb::Operator(OperatorVerb::AddNode(_) | OperatorVerb::Replicate(_)) => {
             "a node that has joined is copied to all the same; `capstan nodes` shows it"
         }
+        Verb::Operator(OperatorVerb::Reshape(_)) => {
+            "what has begun goes on (`capstan migrations`), and nothing else begins; the same command does the rest"
+        }
         Verb::Drain(_) => "the node stays drained; `capstan drain NODE --end` takes that back",
         Verb::Lost(_) => "nothing was given up unless the history says so: ask again to go on",
         Verb::Settings(_) | Verb::Join(_) | Verb::AddSlots(_) | Verb::Members(_) => {

@@ -58,7 +58,16 @@ pub(super) async fn run(args: MembersArgs) -> Result<Ended, Ended> {
 /// Has another server lead, and shows the group under it.
 pub(super) async fn transfer(args: TransferArgs) -> Result<Ended, Ended> {
     let mut client = client(&args.ask)?;
-    let before = client.members().await?.leader;
+    let v1::MembersReply { leader: before, members, .. } = client.members().await?;
+    if args.step.dry_run {
+        let able =
+            |it: &&v1::Member| it.voter && it.reachable && args.to.map_or(it.id != before, |to| it.id == to);
+        let heirs: Vec<String> = members.iter().filter(able).map(|member| member.id.to_string()).collect();
+        return match heirs.is_empty() {
+            true => Err(Ended::refused("no such meta server votes and answers: see `capstan meta members`")),
+            false => Ok(would(&format!("meta server {} leads", heirs.join(" or ")), args.ask.json)),
+        };
+    }
     let change = Change::Lead(args.to.unwrap_or_default());
     let mut reply = client.change_members(request_id(None), &author(), change).await?;
     for _ in 0..LOOKS_MAX {
@@ -82,9 +91,22 @@ pub(super) async fn relocate(args: MoveArgs) -> Result<Ended, Ended> {
         let why = format!("there is no meta server {}: see `capstan meta members`", args.server);
         return Err(Ended::refused(why));
     };
+    if args.step.dry_run {
+        let said =
+            format!("meta server {} is reached at {} instead of {}", member.id, args.address, member.address);
+        return Ok(would(&said, args.ask.json));
+    }
     let change = Change::Moved(v1::MovedMember { id: member.id, address: args.address });
     print(client.change_members(request_id(None), &author(), change).await?, args.ask.json);
     Ok(Ended::Well)
+}
+
+fn would(said: &str, json: bool) -> Ended {
+    match json {
+        true => output::json(&serde_json::json!({ "done": false, "said": said })),
+        false => output::line(format!("would be done: {said}")),
+    }
+    Ended::Well
 }
 
 fn wire(change: MembersChange) -> Result<(Change, Option<capstan_proto::ids::RequestId>), Ended> {

@@ -21,6 +21,7 @@ pub(crate) mod names;
 mod nodes;
 pub(crate) mod plan;
 mod replicas;
+mod reshape;
 mod restart;
 #[cfg(test)]
 mod scene;
@@ -105,6 +106,7 @@ async fn done(verb: Verb) -> Result<Ended, Ended> {
         Verb::Operator(OperatorVerb::Create(args)) => create::run(args).await,
         Verb::Operator(OperatorVerb::AddNode(args)) => replicas::add(args).await,
         Verb::Operator(OperatorVerb::Replicate(args)) => replicas::replicate(args).await,
+        Verb::Operator(OperatorVerb::Reshape(verb)) => reshape::run(verb).await,
         Verb::Operator(OperatorVerb::Check(args)) => check::run(args).await,
         Verb::Operator(OperatorVerb::Why(args)) => why::run(args).await,
         Verb::Operator(OperatorVerb::RollingRestart(args)) => restart::run(args).await,

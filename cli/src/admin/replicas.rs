@@ -67,7 +67,7 @@ pub(super) async fn add(args: AddNodeArgs) -> Result<Ended, Ended> {
         })?),
     };
     let part = part(&view, node, shard);
-    if args.dry_run {
+    if args.step.dry_run {
         return Ok(part.answer(false, json));
     }
     let joined = row.shard.is_some() && row.shard == shard;

@@ -13,6 +13,8 @@ pub(crate) enum OperatorVerb {
     AddNode(AddNodeArgs),
     /// Moves a replica to another shard: its copy is given up, and it gets one of that shard
     Replicate(ReplicateArgs),
+    #[command(flatten)]
+    Reshape(super::reshape::ReshapeVerb),
     /// Shows everything that is wrong or may be soon, and what to do; exit code 1 if something is wrong
     Check(CheckArgs),
     /// Restarts every process, one after the other, with the program that now lies at its path; no shard is left without a
@@ -31,6 +33,17 @@ pub(crate) struct Steps {
     /// Does not ask; without a terminal nothing is done unless this is given
     #[arg(long, short)]
     pub(crate) yes: bool,
+}
+
+/// The same for a verb that gives nothing up, and so asks no question.
+#[derive(Args, Clone, Copy, Debug)]
+pub(crate) struct Step {
+    /// Shows what would be done, and does nothing
+    #[arg(long)]
+    pub(crate) dry_run: bool,
+    /// Changes nothing, since this verb never asks: scripts may say it to every verb
+    #[arg(long, short)]
+    yes: bool,
 }
 
 /// For how long the end of something is waited for that goes on anyway.
@@ -68,9 +81,8 @@ pub(crate) struct AddNodeArgs {
     /// Becomes the primary of a fresh shard, which has no slots yet
     #[arg(long)]
     pub(crate) new_shard: bool,
-    /// Shows what would be done, and does nothing
-    #[arg(long)]
-    pub(crate) dry_run: bool,
+    #[command(flatten)]
+    pub(crate) step: Step,
     #[command(flatten)]
     pub(crate) wait: Wait,
     #[command(flatten)]
@@ -135,6 +147,8 @@ pub(crate) struct TransferArgs {
     #[arg(value_name = "SERVER", value_parser = clap::value_parser!(u64).range(1..))]
     pub(crate) to: Option<u64>,
     #[command(flatten)]
+    pub(crate) step: Step,
+    #[command(flatten)]
     pub(crate) ask: Ask,
 }
 
@@ -146,6 +160,8 @@ pub(crate) struct MoveArgs {
     /// Where it listens now
     #[arg(value_name = "HOST:PORT")]
     pub(crate) address: String,
+    #[command(flatten)]
+    pub(crate) step: Step,
     #[command(flatten)]
     pub(crate) ask: Ask,
 }

@@ -80,6 +80,17 @@ impl Servers {
         end(&mut self.metas.remove(at).child, Signal::TERM);
     }
 
+    /// Stops the data node at this address.
+    pub(crate) fn stop_node(&mut self, address: &str) {
+        let at = self.nodes.iter().position(|server| server.port == port_of(address)).expect("it runs");
+        end(&mut self.nodes.remove(at).child, Signal::TERM);
+    }
+
+    /// The first line of what the node at this address answers.
+    pub(crate) fn tell(&self, address: &str, command: &str) -> String {
+        ask_one(port_of(address), &[command]).remove(0)
+    }
+
     /// The port of the meta server with this number, as it was first started.
     pub(crate) fn meta_port(&self, id: u16) -> u16 {
         self.first + id - 1
@@ -206,6 +217,10 @@ impl GoingOn {
         signal(&self.child, Signal::INT);
         self.child.wait().expect("it ends").code()
     }
+}
+
+fn port_of(address: &str) -> u16 {
+    address.rsplit(':').next().and_then(|port| port.parse().ok()).expect("a port")
 }
 
 fn ask_one(port: u16, command: &[&str]) -> Vec<String> {

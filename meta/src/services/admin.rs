@@ -69,6 +69,11 @@ fn body(verb: v1::Verb, who: &str) -> Result<Body, Status> {
             node: NodeId::from_slice(&drain.node).map_err(bad)?,
             what: if drain.end { Draining::Ends } else { Draining::Begins },
         },
+        v1::verb::Verb::Evict(evict) => Body::Evict {
+            node: NodeId::from_slice(&evict.node).map_err(bad)?,
+            incarnation: evict.incarnation.unwrap_or_default().try_into().map_err(bad)?,
+            why: format!("{who} asked for it"),
+        },
         v1::verb::Verb::EndAttempt(end) => Body::EndAttempt {
             shard: ShardId::from_slice(&end.shard).map_err(bad)?,
             attempt: AttemptId(end.attempt),

@@ -1,0 +1,89 @@
+//! `capstan remove-node`: nodes leave the cluster, and all that they hold stays in it.
+//!
+//! A primary hands its shard to a replica that stays; a shard of which nobody stays gives its slots to the others, and ends.
+//! No flag makes this lose data: the word for that is `capstan lost`.
+
+use super::carry;
+use super::course::{Course, members};
+use super::deed::{Deed, is_led, lives};
+use super::keys::Primaries;
+use crate::admin::view::View;
+use crate::admin::{client, names};
+use crate::args::reshape::RemoveNodeArgs;
+use crate::output::Ended;
+use capstan_proto::ids::{NodeId, ShardId};
+use capstan_proto::slot::Slot;
+use capstan_proto::topology::ShardRow;
+use std::collections::BTreeSet;
+
+pub(super) async fn run(args: RemoveNodeArgs) -> Result<Ended, Ended> {
+    let mut client = client(&args.reshape.ask)?;
+    let view = View::now(&mut client).await?;
+    let mut nodes = BTreeSet::new();
+    for name in &args.nodes {
+        nodes.extend(names::nodes(&view, name).map_err(Ended::refused)?);
+    }
+    let course = course(&view, &nodes).map_err(Ended::refused)?;
+    let idle = "who was named belongs to no shard, and can be stopped";
+    carry::out((&mut client, &Primaries::default()), &course, &args.reshape, idle).await
+}
+
+pub(super) fn course<'v>(view: &'v View, nodes: &BTreeSet<NodeId>) -> Result<Course<'v>, String> {
+    let mut course = Course::new(view);
+    let (ending, staying): (Vec<&ShardRow>, Vec<&ShardRow>) =
+        view.shards().into_iter().partition(|shard| members(shard).all(|node| nodes.contains(&node)));
+    if !ending.is_empty() {
+        empty(&mut course, &ending, &staying)?;
+    }
+    for shard in staying {
+        let (go, stay): (Vec<NodeId>, Vec<NodeId>) = members(shard).partition(|node| nodes.contains(node));
+        if go.is_empty() {
+            continue;
+        }
+        must_be_led(view, shard)?;
+        if go.contains(&shard.primary) {
+            course.hand_over(shard, &stay)?;
+        }
+        go.into_iter().for_each(|node| course.then(Deed::Leave { node }));
+        if stay.into_iter().filter(|node| lives(view, *node)).count() < 2 {
+            let note = "has no replica afterwards: what it holds is lost when its node dies";
+            course.notes.push(format!("shard {} {note}", shard.number));
+        }
+    }
+    course.forget(nodes.iter().copied());
+    Ok(course)
+}
+
+fn empty(course: &mut Course<'_>, ending: &[&ShardRow], staying: &[&ShardRow]) -> Result<(), String> {
+    let view = course.view;
+    course.let_arrive()?;
+    let mut slots = Vec::new();
+    for shard in ending {
+        let own: Vec<Slot> = Slot::all().filter(|slot| course.owner(*slot) == Some(shard.id)).collect();
+        if !own.is_empty() {
+            must_be_led(view, shard)?;
+        }
+        slots.extend(own);
+    }
+    let takers: Vec<ShardId> = staying.iter().filter(|it| is_led(view, it)).map(|it| it.id).collect();
+    if takers.is_empty() && !slots.is_empty() {
+        let advice = "`capstan add-node HOST:PORT` takes another node in first";
+        return Err(format!("no shard that serves would be left for the slots and their keys: {advice}"));
+    }
+    course.spread(&slots, &takers);
+    ending.iter().for_each(|shard| course.then(Deed::Dissolve { shard: shard.id }));
+    Ok(())
+}
+
+/// Of a shard that nobody serves it is not known who has its data.
+pub(super) fn must_be_led(view: &View, shard: &ShardRow) -> Result<(), String> {
+    let (number, primary) = (shard.number, view.address(shard.primary));
+    match is_led(view, shard) {
+        true => Ok(()),
+        false => Err(format!(
+            "nobody serves shard {number}, so whoever leaves it may have the last copy. Wait for {primary} or a successor; if it \
+             is gone for good, `capstan lost {primary}` gives up what only it had, and `capstan add-node HOST:PORT --shard {number}` \
+             puts another node in its place"
+        )),
+    }
+}

@@ -1,0 +1,163 @@
+//! `capstan repair`: mends what `capstan check` finds, as far as that takes no machine and no decision, and names the rest.
+//!
+//! A slot without an owner goes to whoever has most of its keys. A move by hand that was left half way is finished, and one
+//! that had not begun is taken back. Either way all keys of the slot end at its owner, and clients go on seeing the values that
+//! they saw. Replicas that are lost for good make room for nodes that have no shard.
+
+use super::carry;
+use super::course::{Course, members};
+use super::deed::{Deed, Twice, is_led, lives};
+use super::keys::{Primaries, Trouble};
+use crate::admin::plan::machine;
+use crate::admin::view::View;
+use crate::admin::{client, health};
+use crate::args::reshape::RepairArgs;
+use crate::output::Ended;
+use capstan_proto::ids::{NodeId, ShardId};
+use capstan_proto::migration::Mark;
+use capstan_proto::slot::Slot;
+use capstan_proto::topology::NodeRow;
+use std::collections::{BTreeMap, BTreeSet};
+
+/// For each slot that is open or has no owner: the shards that have keys in it, and how many.
+pub(super) type Found = BTreeMap<Slot, BTreeMap<ShardId, u64>>;
+
+/// The kinds of findings that the course mends, or speaks of by itself.
+const MENDED: [&str; 2] = ["ownerless-slots", "replicas-lost"];
+
+pub(super) async fn run(args: RepairArgs) -> Result<Ended, Ended> {
+    let mut client = client(&args.reshape.ask)?;
+    let servers = client.members().await?;
+    let view = View::now(&mut client).await?;
+    if view.topology.shards.is_empty() {
+        return Err(Ended::refused("the cluster has no shard yet: `capstan create` forms one"));
+    }
+    let primaries = Primaries { password: args.password.requirepass };
+    let unknown = |why| Ended::refused(format!("nothing was done, since not all keys can be found: {why}"));
+    let found = search(&view, &primaries).await.map_err(unknown)?;
+    let mut course =
+        course(&view, &found, if args.drop_duplicates { Twice::IsDropped } else { Twice::Stops });
+    let left = health::wrong(&view, &servers).1.into_iter().filter(|found| !MENDED.contains(&found.kind));
+    course.notes.extend(left.map(|found| format!("left to you: {}", found.line())));
+    carry::out((&mut client, &primaries), &course, &args.reshape, "nothing is wrong that this could mend")
+        .await
+}
+
+async fn search(view: &View, primaries: &Primaries) -> Result<Found, Trouble> {
+    let topology = &view.topology;
+    let ownerless = Slot::all().filter(|slot| topology.owner(*slot).is_none());
+    let open = topology.open.keys().map(|(slot, _)| *slot).filter(|it| topology.migration_of(*it).is_none());
+    let mut found: Found = ownerless.chain(open).map(|slot| (slot, BTreeMap::new())).collect();
+    let slots: Vec<Slot> = found.keys().copied().collect();
+    for shard in view.shards().into_iter().filter(|it| !slots.is_empty() && !is_lost(view, it.primary)) {
+        let counts = primaries.count(view, shard.primary, &slots).await?;
+        for (holders, keys) in found.values_mut().zip(counts).filter(|(_, keys)| *keys > 0) {
+            holders.insert(shard.id, keys);
+        }
+    }
+    Ok(found)
+}
+
+fn is_lost(view: &View, node: NodeId) -> bool {
+    view.topology.nodes.get(&node).is_some_and(|row| view.is_lost(row))
+}
+
+/// Owners first: without them the cluster may be down, and no key could be sent.
+pub(super) fn course<'v>(view: &'v View, found: &Found, strays: Twice) -> Course<'v> {
+    let mut course = Course::new(view);
+    cover(&mut course, found);
+    for (slot, holders) in found {
+        close(&mut course, *slot, holders, strays);
+    }
+    if !view.topology.open.is_empty() {
+        course.notes.push("slots are open while a tool moves their keys, too: see that none runs".to_owned());
+    }
+    replace(&mut course);
+    course
+}
+
+fn cover(course: &mut Course<'_>, found: &Found) {
+    let view = course.view;
+    let (mut given, mut empty) = (BTreeMap::<ShardId, BTreeSet<Slot>>::new(), Vec::new());
+    for (&slot, holders) in found.iter().filter(|(slot, _)| view.topology.owner(**slot).is_none()) {
+        let Some((&owner, _)) = holders.iter().max_by_key(|(_, keys)| **keys) else {
+            empty.push(slot);
+            continue;
+        };
+        // Keys in a slot of another shard are freed unless it is open: so before it is another's.
+        for &at in holders.keys().filter(|at| **at != owner) {
+            course.then(Deed::Open { slot, at, from: Some(owner) });
+        }
+        given.entry(owner).or_default().insert(slot);
+    }
+    // An empty slot goes where the one before it goes, or else the one behind it: what was given up as a run comes back as one.
+    for (order, step) in [(empty.clone(), -1), (empty.iter().rev().copied().collect(), 1)] {
+        for slot in order {
+            let beside = slot.number().checked_add_signed(step).and_then(Slot::new);
+            if !given.values().any(|slots| slots.contains(&slot))
+                && let Some(slots) = given.values_mut().find(|it| beside.is_some_and(|at| it.contains(&at)))
+            {
+                slots.insert(slot);
+            }
+        }
+    }
+    given.into_iter().for_each(|(to, slots)| course.then(Deed::Move { from: None, to, slots }));
+    empty.retain(|slot| course.owner(*slot).is_none());
+    let takers: Vec<ShardId> = view.shards().iter().filter(|it| is_led(view, it)).map(|it| it.id).collect();
+    course.spread(&empty, &takers);
+}
+
+/// Brings the keys of a slot together, and leaves it open nowhere.
+fn close(course: &mut Course<'_>, slot: Slot, holders: &BTreeMap<ShardId, u64>, strays: Twice) {
+    let (topology, Some(owner)) = (&course.view.topology, course.owner(slot)) else { return };
+    let marks = topology.open.range((slot, ShardId([0; 20]))..=(slot, ShardId([u8::MAX; 20])));
+    let mut open: BTreeSet<ShardId> = marks.map(|((_, shard), _)| *shard).collect();
+    if topology.owner(slot).is_none() {
+        open.extend(holders.keys().filter(|shard| **shard != owner));
+    }
+    let to = match topology.open.get(&(slot, owner)) {
+        Some(Mark::Migrating { to }) if open.contains(to) || holders.contains_key(to) => *to,
+        Some(Mark::Migrating { .. } | Mark::Importing { .. }) | None => owner,
+    };
+    let gather =
+        |from, twice| Deed::Gather { slot, from, to, keys: *holders.get(&from).unwrap_or(&0), twice };
+    if to != owner {
+        if !open.contains(&to) {
+            course.then(Deed::Open { slot, at: to, from: Some(owner) });
+        }
+        course.then(gather(owner, Twice::Replaces));
+    } else if open.contains(&owner) {
+        course.then(Deed::Open { slot, at: owner, from: None });
+    }
+    for at in open.into_iter().filter(|at| ![owner, to].contains(at)) {
+        course.then(gather(at, strays));
+        course.then(Deed::Open { slot, at, from: None });
+    }
+    if to != owner {
+        course.then(Deed::Own { slot, shard: to });
+    }
+}
+
+/// A shard without a second copy gets a node that has no shard, on another machine if there is one.
+fn replace(course: &mut Course<'_>) {
+    let (view, topology) = (course.view, &course.view.topology);
+    let idle =
+        |row: &&NodeRow| row.shard.is_none() && lives(view, row.id) && !topology.drained.contains(&row.id);
+    let mut free: Vec<&NodeRow> = topology.nodes.values().filter(idle).collect();
+    for shard in view.shards() {
+        let lost: Vec<NodeId> = shard.replicas.iter().copied().filter(|node| is_lost(view, *node)).collect();
+        let copies = members(shard).filter(|node| !is_lost(view, *node)).count();
+        if copies < 2 && (copies == 0 || is_led(view, shard)) && !topology.runs_of(shard.id).is_empty() {
+            let here = topology.nodes.get(&shard.primary).map(machine);
+            let Some(at) = (0..free.len()).min_by_key(|at| Some(machine(free[*at])) == here) else {
+                let advice = "has no replica; start another node, and ask again";
+                course.notes.push(format!("left to you: shard {} {advice}", shard.number));
+                // Who was lost stays until then, and keeps `status` red.
+                continue;
+            };
+            course.then(Deed::Follow { node: free.remove(at).id, shard: shard.id });
+        }
+        lost.iter().for_each(|node| course.then(Deed::Leave { node: *node }));
+        course.forget(lost);
+    }
+}

@@ -1,0 +1,203 @@
+//! A course as people and programs read it: what each shard has before and after, and a line for each step.
+
+use super::course::{Course, members};
+use super::deed::{Deed, Twice};
+use crate::args::reshape::Measure;
+use crate::output;
+use capstan_proto::ids::{NodeId, ShardId};
+use capstan_proto::slot::{Slot, SlotRange};
+use serde::Serialize;
+use std::collections::{BTreeMap, BTreeSet};
+
+/// The bar of the shard that has most.
+const BAR: u128 = 24;
+/// People are shown so many runs of a move.
+const RUNS_SHOWN: usize = 3;
+
+#[derive(Serialize)]
+pub(super) struct Shown {
+    /// False: this is what would be done.
+    pub(super) done: bool,
+    by: Measure,
+    shards: Vec<Shard>,
+    pub(super) steps: Vec<Step>,
+    notes: Vec<String>,
+}
+
+#[derive(Serialize, Default)]
+struct Shard {
+    /// None: it is founded by this course.
+    number: Option<u32>,
+    primary: String,
+    /// Before and after.
+    slots: [u64; 2],
+    /// The same, in what is measured.
+    load: [u64; 2],
+}
+
+#[derive(Serialize)]
+pub(super) struct Step {
+    kind: &'static str,
+    /// As in a diff: something comes, goes, or changes.
+    #[serde(skip)]
+    sign: char,
+    pub(super) said: String,
+    #[serde(flatten)]
+    moved: Option<Moved>,
+}
+
+#[derive(Serialize)]
+struct Moved {
+    from: Option<u32>,
+    to: Option<u32>,
+    slots: Vec<[u16; 2]>,
+}
+
+impl Shown {
+    pub(super) fn of(course: &Course<'_>) -> Self {
+        let steps = course.deeds.iter().map(|deed| step(course, deed)).collect();
+        Self { done: false, by: course.loads.by, shards: shards(course), steps, notes: course.notes.clone() }
+    }
+
+    pub(super) fn print(&self) {
+        if self.shards.iter().any(|shard| shard.slots[0] != shard.slots[1]) {
+            self.print_shards();
+            output::line("");
+        }
+        if !self.steps.is_empty() {
+            let row = |(step, at): (&Step, u32)| vec![at.to_string(), format!("{} {}", step.sign, step.said)];
+            output::table(&["STEP", "WHAT"], self.steps.iter().zip(1..).map(row));
+            output::line("");
+        }
+        output::lay_out_here(self.notes.iter().map(|note| ("note", note.clone())))
+            .iter()
+            .for_each(output::line);
+    }
+
+    fn print_shards(&self) {
+        let plain: fn(u64) -> String = |count| count.to_string();
+        let (header, unit): (&[&str], _) = match self.by {
+            Measure::Slots => (&["SHARD", "PRIMARY", "SLOTS", "SHARE"], None),
+            Measure::Keys => (&["SHARD", "PRIMARY", "SLOTS", "KEYS", "SHARE"], Some(plain)),
+            Measure::Bytes => (&["SHARD", "PRIMARY", "SLOTS", "BYTES", "SHARE"], Some(output::bytes as _)),
+        };
+        let change = |[before, after]: [u64; 2], unit: fn(u64) -> String| match before == after {
+            true => format!("{:>5}", unit(before)),
+            false => format!("{:>5} -> {}", unit(before), unit(after)),
+        };
+        let most = self.shards.iter().flat_map(|shard| shard.load).max().unwrap_or(0);
+        let row = |shard: &Shard| {
+            let number = shard.number.map_or_else(|| "new".to_owned(), |number| number.to_string());
+            let mut cells = vec![number, shard.primary.clone(), change(shard.slots, plain)];
+            cells.extend(unit.map(|unit| change(shard.load, unit)));
+            cells.push(bar(shard.load, most));
+            cells
+        };
+        output::table(header, self.shards.iter().map(row));
+    }
+}
+
+/// What stays, then what comes or goes.
+fn bar(load: [u64; 2], most: u64) -> String {
+    let most = u128::from(most.max(1));
+    let [before, after] = load.map(|load| ((u128::from(load) * BAR + most / 2) / most) as usize);
+    let change = if after > before { "+" } else { "-" };
+    "#".repeat(before.min(after)) + &change.repeat(before.abs_diff(after))
+}
+
+fn founded(course: &Course<'_>) -> impl Iterator<Item = (ShardId, NodeId)> {
+    let founds =
+        |deed: &Deed| if let Deed::Found { node, shard } = deed { Some((*shard, *node)) } else { None };
+    course.deeds.iter().filter_map(founds)
+}
+
+fn number(course: &Course<'_>, shard: ShardId) -> Option<u32> {
+    course.view.topology.shards.get(&shard).map(|row| row.number)
+}
+
+fn shards(course: &Course<'_>) -> Vec<Shard> {
+    let mut sums: BTreeMap<Option<ShardId>, Shard> = BTreeMap::new();
+    for slot in Slot::all() {
+        for (when, owner) in [course.view.topology.owner(slot), course.owner(slot)].into_iter().enumerate() {
+            let sum = sums.entry(owner).or_default();
+            sum.slots[when] += 1;
+            sum.load[when] = sum.load[when].saturating_add(course.loads.of(slot));
+        }
+    }
+    let all = course.view.shards().into_iter().map(|row| (row.id, row.primary)).chain(founded(course));
+    let shard = |(id, primary)| Shard {
+        number: number(course, id),
+        primary: course.view.address(primary),
+        ..sums.remove(&Some(id)).unwrap_or_default()
+    };
+    all.map(shard).collect()
+}
+
+fn step(course: &Course<'_>, deed: &Deed) -> Step {
+    let (view, mut moved) = (course.view, None);
+    let at = |node: &NodeId| view.address(*node);
+    let name = |shard: &ShardId| match founded(course).find(|(id, _)| id == shard) {
+        Some((_, founder)) => format!("the shard of {}", at(&founder)),
+        None => format!("shard {}", number(course, *shard).unwrap_or_default()),
+    };
+    let its = |node: &NodeId| view.topology.nodes.get(node).and_then(|row| row.shard).as_ref().map(name);
+    let (sign, kind, said) = match deed {
+        Deed::Set { name, value } => {
+            ('~', "set", format!("{name}: {} -> {value}", view.topology.setting(name).unwrap_or_default()))
+        }
+        Deed::Found { node, .. } => ('+', "found", format!("{} leads a new shard", at(node))),
+        Deed::Follow { node, shard } => {
+            let other = its(node).filter(|old| *old != name(shard));
+            let instead = other.map(|old| format!(" instead of {old}")).unwrap_or_default();
+            ('+', "follow", format!("{} holds a copy of {}{instead}", at(node), name(shard)))
+        }
+        Deed::Lead { node, shard } => ('~', "lead", format!("{} takes {} over", at(node), name(shard))),
+        Deed::Leave { node } => {
+            ('-', "leave", format!("{} leaves {}", at(node), its(node).unwrap_or_default()))
+        }
+        Deed::Forget { node } => ('-', "forget", format!("{}, which has ended, is forgotten", at(node))),
+        Deed::Dissolve { shard } => {
+            let nodes = view.topology.shards.get(shard).into_iter().flat_map(members);
+            let nodes: Vec<String> = nodes.map(|node| at(&node)).collect();
+            ('-', "dissolve", format!("{} ends, and is left by {}", name(shard), nodes.join(" ")))
+        }
+        Deed::Move { from, to, slots } => {
+            moved = Some(Moved {
+                from: from.and_then(|from| number(course, from)),
+                to: number(course, *to),
+                slots: SlotRange::of(slots)
+                    .iter()
+                    .map(|run| [run.first.number(), run.last.number()])
+                    .collect(),
+            });
+            let (count, from) =
+                (counted(slots.len() as u64, "slot"), from.as_ref().map_or("nobody".into(), name));
+            ('~', "move", format!("{count} from {from} to {}: {}", name(to), runs(slots)))
+        }
+        Deed::Open { slot, at, from: Some(_) } => {
+            ('~', "open", format!("slot {slot} is opened at {}", name(at)))
+        }
+        Deed::Open { slot, at, from: None } => {
+            ('~', "close", format!("slot {slot} is closed at {}", name(at)))
+        }
+        Deed::Gather { slot, from, to, keys, twice } => {
+            let but = if *twice == Twice::IsDropped { "; what is there already is dropped here" } else { "" };
+            let keys = counted(*keys, "key");
+            ('~', "gather", format!("{keys} of slot {slot} from {} to {}{but}", name(from), name(to)))
+        }
+        Deed::Own { slot, shard } => {
+            ('~', "own", format!("slot {slot} is closed, and belongs to {}", name(shard)))
+        }
+    };
+    Step { kind, sign, said, moved }
+}
+
+pub(super) fn counted(count: u64, what: &str) -> String {
+    format!("{count} {what}{}", if count == 1 { "" } else { "s" })
+}
+
+fn runs(slots: &BTreeSet<Slot>) -> String {
+    let runs = SlotRange::of(slots);
+    let shown = runs.iter().take(RUNS_SHOWN).map(ToString::to_string).collect::<Vec<_>>().join(" ");
+    if runs.len() > RUNS_SHOWN { format!("{shown} ...") } else { shown }
+}

@@ -1,0 +1,165 @@
+//! One cluster is formed from a file, grows, is broken and repaired, and shrinks. Every verb is first asked what it would do,
+//! and must then do just that; no key may be lost on the way.
+
+use crate::servers::Servers;
+use crate::{addresses, list, node, shows_no_long_id, text};
+use capstan_proto::slot::{SLOTS, Slot};
+use serde_json::{Value, json};
+
+const KEYS: usize = 120;
+
+#[test]
+fn a_cluster_changes_its_shape_as_each_dry_run_said_and_keeps_its_keys() {
+    let mut servers = Servers::start(1, &["127.0.0.1"; 5]);
+    servers.wait("all have registered", |all| addresses(all).len() == 5);
+    servers.wait("slots can move", |all| all.json(&["status"])["feature_level"]["level"].as_u64() >= Some(3));
+    let nodes = addresses(&servers);
+    let [a, b, c, d, e] = [0, 1, 2, 3, 4].map(|at| nodes[at].as_str());
+    let file = format!(
+        "[settings]\nhold-limit = 5000\n[[shard]]\nnodes = {:?}\n[[shard]]\nnodes = {:?}",
+        [a, d],
+        [b]
+    );
+    applied(&servers, &file);
+    assert_eq!(servers.json(&["settings", "get", "hold-limit"])["value"], "5000");
+    assert_eq!((counts(&servers), &node(&servers.json(&["nodes"]), d)["shard"]), (vec![8192; 2], &json!(1)));
+    let value = |key: usize| format!("{key}{}", "x".repeat(key * 20));
+    (0..KEYS).for_each(|key| assert_eq!(servers.set(&key.to_string(), &value(key)), "+OK"));
+
+    is_repaired(&servers, [a, b]);
+    assert_eq!(kinds(&as_it_said(&servers, &["remove-node", c, e])), ["leave"], "the repair has used one");
+    grows(&servers, c);
+    let (_, exported, _) = servers.verb(&["apply", "--export"]);
+    let before = owners(&servers);
+    moves_what_was_named(&servers);
+    applied(&servers, &exported);
+    assert!(owners(&servers) == before, "{exported}");
+
+    assert_eq!(kinds(&as_it_said(&servers, &["remove-node", a])), ["lead", "leave"]);
+    assert_eq!(kinds(&as_it_said(&servers, &["remove-node", b])).last(), Some(&"dissolve"));
+    applied(&servers, &format!("[[shard]]\nnodes = {:?}\nprimary = {a:?}", [a, c, d]));
+    assert_eq!(node(&servers.json(&["nodes"]), a)["role"], "primary");
+    let (code, _, why) = servers.verb(&["remove-node", "127.0.0.1", "--yes"]);
+    assert!(code == 1 && why.contains("no shard that serves would be left"), "{why}");
+    servers.stop_node(d);
+    servers.wait("its end is known", |all| node(&all.json(&["nodes"]), d)["dead"] == true);
+    assert_eq!(kinds(&servers.json(&["remove-node", d, "--yes"])), ["leave", "forget"]);
+    assert_eq!(addresses(&servers), [a, b, c, e]);
+    (0..KEYS).for_each(|key| assert_eq!(servers.get(&key.to_string()), value(key)));
+}
+
+/// The number of each slot's shard.
+fn owners(servers: &Servers) -> Vec<Option<u64>> {
+    let mut owners = vec![None; usize::from(SLOTS)];
+    for run in list(&servers.json(&["slots"])) {
+        owners[index(&run["first"])..=index(&run["last"])].fill(run["shard"].as_u64());
+    }
+    owners
+}
+
+fn index(slot: &Value) -> usize {
+    slot.as_u64().expect("a slot") as usize
+}
+
+fn counts(servers: &Servers) -> Vec<usize> {
+    let mut owners = owners(servers);
+    owners.sort_unstable();
+    owners.chunk_by(|one, next| one == next).map(<[_]>::len).collect()
+}
+
+fn kinds(course: &Value) -> Vec<&str> {
+    list(&course["steps"]).iter().map(|step| text(&step["kind"])).collect()
+}
+
+/// Neither the dry run nor the question changes anything; then the slots go as it said; then nothing is left to do.
+fn as_it_said(servers: &Servers, verb: &[&str]) -> Value {
+    let (dry, yes) = ([verb, &["--dry-run"]].concat(), [verb, &["--yes"]].concat());
+    let (mut expected, plan) = (owners(servers), servers.json(&dry));
+    shows_no_long_id(servers, &dry);
+    let (code, _, why) = servers.verb(verb);
+    assert!(code == 1 && why.contains("--yes"), "{verb:?}: {why}");
+    let done = servers.json(&yes);
+    assert_eq!((&plan["done"], &done["done"], &done["steps"]), (&json!(false), &json!(true), &plan["steps"]));
+    let (found, newest) = (owners(servers), expected.iter().copied().max().flatten());
+    for step in list(&plan["steps"]).iter().filter(|step| step["slots"].is_array()) {
+        for run in list(&step["slots"]) {
+            let founded = found[index(&run[0])].filter(|number| Some(*number) > newest);
+            expected[index(&run[0])..=index(&run[1])].fill(step["to"].as_u64().or(founded));
+        }
+    }
+    assert!(found == expected, "{plan}\n{}", servers.json(&["slots"]));
+    assert_eq!(servers.json(&yes)["steps"], json!([]), "{verb:?} again");
+    done
+}
+
+fn applied(servers: &Servers, text: &str) {
+    let file = tempfile::NamedTempFile::new().expect("a file");
+    std::fs::write(&file, text).expect("room");
+    as_it_said(servers, &["apply", "-f", &file.path().to_string_lossy()]);
+}
+
+/// Three slots of the first shard: one half moved, one with keys astray, one given up with a key in it.
+fn is_repaired(servers: &Servers, [a, b]: [&str; 2]) {
+    let nodes = servers.json(&["nodes"]);
+    let [id_a, id_b] = [a, b].map(|at| text(&node(&nodes, at)["id"]));
+    let [half, astray, given_up] = ["b", "c", "f"].map(|tag| Slot::of_key(tag.as_bytes()));
+    let keys = ["{b}stays", "{b}left", "{b}both", "{c}both", "{c}astray", "{f}"];
+    keys.iter().for_each(|key| assert_eq!(servers.set(key, "seen"), "+OK"));
+    let migrate = |key: &str, how: &str| format!("MIGRATE {} {key} 0 60000 {how}", b.replace(':', " "));
+    for (at, command) in [
+        (b, format!("CLUSTER SETSLOT {half} IMPORTING {id_a}")),
+        (b, format!("CLUSTER SETSLOT {astray} IMPORTING {id_a}")),
+        (a, format!("CLUSTER SETSLOT {half} MIGRATING {id_b}")),
+        (a, migrate("{b}left", "")),
+        (a, migrate("{c}astray", "")),
+    ] {
+        assert_eq!(servers.tell(at, &command), "+OK", "{command}");
+    }
+    for key in ["{b}both", "{c}both"] {
+        for command in [format!("SET {key} hidden"), migrate(key, "COPY"), format!("SET {key} seen")] {
+            assert_eq!(servers.tell(a, &command), "+OK", "{command}");
+        }
+    }
+    assert_eq!(servers.tell(a, &format!("CLUSTER DELSLOTS {given_up}")), "+OK");
+    let (code, said, _) = servers.verb(&["check"]);
+    assert!(code == 1 && said.contains("open slots") && said.contains("belong to no shard"), "{said}");
+    assert!(servers.verb(&["rebalance", "--yes"]).2.contains("capstan repair"));
+
+    let plan = servers.json(&["repair", "--dry-run"]);
+    assert_eq!(kinds(&plan), ["move", "gather", "own", "gather", "close", "follow"]);
+    let (code, _, why) = servers.verb(&["repair", "--yes"]);
+    assert!(code == 1 && why.contains("step 4/6") && why.contains("\"{c}both\" is at both"), "{why}");
+    assert_eq!(kinds(&as_it_said(servers, &["repair", "--drop-duplicates"])), ["gather", "close", "follow"]);
+    let owners = owners(servers);
+    assert_eq!([half, astray, given_up].map(|slot| owners[slot.index()]), [2, 1, 1].map(Some));
+    keys.iter().for_each(|key| assert_eq!(servers.get(key), "seen", "{key}"));
+    servers.wait("nothing is wrong", |all| all.verb(&["check"]).0 == 0);
+}
+
+fn grows(servers: &Servers, fresh: &str) {
+    servers.json(&["add-node", fresh, "--new-shard"]);
+    // Without room there the first move does not end, and can be interrupted.
+    assert_eq!(servers.tell(fresh, "CONFIG SET maxmemory 1"), "+OK");
+    let going = servers.going_on(&["rebalance", "--yes"]);
+    going.line_with("... migration");
+    assert_eq!(going.interrupt(), Some(130));
+    assert_eq!(servers.json(&["migrations"])[0]["to"], 3);
+    assert_eq!(servers.tell(fresh, "CONFIG SET maxmemory 0"), "+OK");
+    servers.json(&["rebalance", "--yes"]);
+    assert!(counts(servers).iter().all(|count| [5461, 5462].contains(count)));
+
+    let by_keys = as_it_said(servers, &["rebalance", "--by", "keys", "--weight", "3=4"]);
+    let keys = &by_keys["shards"][2]["load"][1];
+    assert_eq!(*keys, (KEYS + 6) * 4 / 6);
+    servers.wait("it has as many", |all| all.tell(fresh, "DBSIZE") == format!(":{keys}"));
+    as_it_said(servers, &["rebalance", "--by", "bytes", "--threshold", "10"]);
+}
+
+fn moves_what_was_named(servers: &Servers) {
+    let (verb, before) = (["move-slots", "1", "2", "--count", "1"], owners(servers));
+    let (_, said, _) = servers.verb(&[&verb[..], &["--dry-run"]].concat());
+    servers.json(&verb);
+    let after = owners(servers);
+    let moved: Vec<usize> = (0..before.len()).filter(|slot| before[*slot] != after[*slot]).collect();
+    assert!(matches!(moved[..], [slot] if said.contains(&format!(": {slot}"))), "{said}: {moved:?}");
+}
