@@ -58,7 +58,7 @@ class ByHand(Capstan):
 
     def words(self, port, folder):
         """The command line of a process, without its binary."""
-        common = ["--port", port, "--bind", "127.0.0.1", "--dir", folder, "--secret-file", self.folder / "secret"]
+        common = ["--port", port, "--bind", self.host(port), "--dir", folder, "--secret-file", self.folder / "secret"]
         if port in self.meta:
             peers = ",".join(f"{at + 1}@127.0.0.1:{other}" for at, other in enumerate(self.meta))
             return ["meta", "--id", self.meta.index(port) + 1, "--peers", peers, *common]

@@ -63,6 +63,12 @@ class Capstan:
         self.output = folder / "capstan-dev.log"
         self.process = None
 
+    def host(self, _port):
+        return "127.0.0.1"
+
+    def address(self, port):
+        return f"{self.host(port)}:{port}"
+
     def version(self):
         return subprocess.run([self.binary, "--version"], capture_output=True, text=True, check=True).stdout.strip()
 

@@ -26,6 +26,9 @@ class Redis:
         self.data = [self.base + at for at in range(count)]
         self.processes = {}
 
+    def host(self, _port):
+        return "127.0.0.1"
+
     def version(self):
         said = subprocess.run([self.binary, "--version"], capture_output=True, text=True, check=True).stdout
         return "redis-server " + said.split("v=")[1].split()[0]

@@ -13,8 +13,8 @@ class Failure(Exception):
 
 
 class Connection:
-    def __init__(self, port, limit_s=ASK_LIMIT_S):
-        self.socket = socket.create_connection(("127.0.0.1", port), limit_s)
+    def __init__(self, port, limit_s=ASK_LIMIT_S, host="127.0.0.1"):
+        self.socket = socket.create_connection((host, port), limit_s)
         self.file = self.socket.makefile("rb")
 
     def __enter__(self):
@@ -51,9 +51,9 @@ class Connection:
         return self.receive()
 
 
-def ask(port, *words):
+def ask(port, *words, host="127.0.0.1"):
     """One question over a connection of its own."""
-    with Connection(port) as connection:
+    with Connection(port, host=host) as connection:
         return connection.ask(*words)
 
 
@@ -73,17 +73,17 @@ def slot_of(key):
     return crc & 0x3FFF
 
 
-def read_all(port, keys):
+def read_all(port, keys, host_of):
     """The value of each key, text or None, from the primaries that CLUSTER SLOTS of this server names."""
     owner = {}
-    for first, last, primary, *_ in ask(port, "CLUSTER", "SLOTS"):
+    for first, last, primary, *_ in ask(port, "CLUSTER", "SLOTS", host=host_of(port)):
         owner.update(dict.fromkeys(range(first, last + 1), primary[1]))
     by_port = {}
     for key in keys:
         by_port.setdefault(owner[slot_of(key)], []).append(key)
     values = {}
     for at, mine in by_port.items():
-        with Connection(at) as connection:
+        with Connection(at, host=host_of(at)) as connection:
             for start in range(0, len(mine), PIPELINE):
                 some = mine[start : start + PIPELINE]
                 for key in some:
