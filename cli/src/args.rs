@@ -5,6 +5,7 @@
 
 mod moving;
 pub(crate) mod operator;
+pub(crate) mod past;
 pub(crate) mod reshape;
 
 pub(crate) use moving::{MigrationsArgs, MoveSlotsArgs};

@@ -12,6 +12,7 @@ mod manual;
 mod output;
 mod secret;
 mod servers;
+mod stops;
 mod supervisor;
 
 use args::Verb;

@@ -4,7 +4,7 @@
 use crate::args::{self, MetaServer, NodeArgs, Settings};
 use crate::output::Ended;
 use crate::supervisor::{Announce, Respawn, Supervisor};
-use crate::{logging, secret};
+use crate::{logging, secret, stops};
 use capstan_meta::server::{MetaConfig, MetaError};
 use capstan_node::cluster::supervised::Supervised;
 use capstan_node::config::load::{self, LoadError};
@@ -24,7 +24,7 @@ use std::process::Command;
 use std::sync::Arc;
 use std::time::Duration;
 use tokio::runtime::{Builder, Runtime};
-use tokio::signal::unix::{Signal, SignalKind, signal};
+use tokio::signal::unix::{Signal, SignalKind};
 
 /// Threads of a meta server: Raft, its RPCs; the disk has threads of its own.
 const META_THREADS: usize = 2;
@@ -51,8 +51,11 @@ fn leave_the_terminal() {
 }
 
 /// Goes on as the program that now lies at this one's path: the same process, with the same arguments. One that cannot be
-/// started is named, and this program goes on as itself. Returns only if that cannot be either.
+/// started is named, and this program goes on as itself. Returns only if that cannot be either, or if it was told to stop.
 pub(crate) fn start_anew() -> Ended {
+    if stops::came_before_leaving() {
+        return Ended::Well;
+    }
     tracing::info!("starting anew");
     logging::end();
     let mut args = std::env::args_os();
@@ -195,8 +198,6 @@ pub(crate) fn meta(args: MetaServer) -> Ended {
             signals.next().await;
         };
         let ended = capstan_meta::server::run(env, config, stop).await;
-        // The program that follows would not know of a stop that came meanwhile.
-        let stopped = signals.have_come().await;
         ended.map_err(|why| match why {
             MetaError::Config(_) | MetaError::Open(_) => Ended::usage(why),
             MetaError::InUse(_)
@@ -204,7 +205,6 @@ pub(crate) fn meta(args: MetaServer) -> Ended {
             | MetaError::Listen { .. }
             | MetaError::Stopped(_)
             | MetaError::Removed => Ended::refused(why),
-            MetaError::Renewed if stopped => Ended::Well,
             MetaError::Renewed => Ended::Anew,
         })
     })
@@ -268,16 +268,10 @@ enum Told {
 
 impl Signals {
     fn new() -> io::Result<Self> {
-        Ok(Self { interrupt: signal(SignalKind::interrupt())?, terminate: signal(SignalKind::terminate())? })
-    }
-
-    /// Whether one is there that nobody has taken.
-    async fn have_come(&mut self) -> bool {
-        tokio::select! {
-            biased;
-            _ = self.next() => true,
-            () = std::future::ready(()) => false,
-        }
+        Ok(Self {
+            interrupt: stops::listen(SignalKind::interrupt())?,
+            terminate: stops::listen(SignalKind::terminate())?,
+        })
     }
 
     async fn next(&mut self) -> Told {

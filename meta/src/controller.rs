@@ -7,7 +7,8 @@
 //!
 //! [`streams`] are the heartbeats' connections, [`rounds`] the quorum-confirmed answers, [`acting`] the proposals,
 //! `asking` what people ask for, `ends` lives that are to be replaced or declared dead, `book` what is known and owed,
-//! `drains` how often a drained primary is asked to hand over, `lowered` when a TTL that was lowered counts no more.
+//! `drains` how often a drained primary is asked to hand over, `lowered` when a TTL that was lowered counts no more,
+//! `orphans` primaries without a replica, `restarts` which rolling restart has the floor.
 
 pub mod acting;
 mod asking;
@@ -15,11 +16,14 @@ mod book;
 mod drains;
 mod ends;
 mod lowered;
+mod orphans;
+mod restarts;
 pub mod rounds;
 pub mod streams;
 
 pub(crate) use asking::{Begun, FailoverKind, FailoverWish};
 pub(crate) use ends::EndOfLife;
+pub(crate) use restarts::{Restarts, Run};
 
 use crate::lease::LeaseTable;
 use crate::raft::MetaRaft;
@@ -87,6 +91,7 @@ impl Controller {
                     biased;
                     () = self.answer_rounds(mine) => {}
                     () = self.act(mine) => {}
+                    () = self.look_after_orphans(mine) => {}
                     () = lost(&self.raft, &mut leader, mine) => {}
                 }
                 tracing::info!(leader = %mine, "no longer leading");
@@ -159,6 +164,15 @@ impl Controller {
     /// The same, as far as it was heard under this leader id; nothing if that has no book (any more).
     pub(crate) fn reports_under(&self, mine: LeaderId) -> Option<Vec<v1::NodeReport>> {
         self.with_book(mine, |book, now| all_reports(book, now))
+    }
+
+    /// Works on what this leader knows of rolling restarts.
+    pub(crate) fn restarts<T>(&self, work: impl FnOnce(&mut Restarts, Boot) -> T) -> Result<T, Status> {
+        let worked = self
+            .raft
+            .leads()
+            .and_then(|mine| self.with_book(mine, |book, now| work(&mut book.restarts, now)));
+        worked.ok_or_else(|| redirect::not_leader(self.raft.leader_address().as_deref()))
     }
 
     /// Why a migration came to nothing, if this leader has decided so.

@@ -67,6 +67,10 @@ pub const NODE_TIMEOUT: &str = "cluster-node-timeout";
 pub const FULL_COVERAGE: &str = "cluster-require-full-coverage";
 /// Whether reads go on while the cluster is down.
 pub const READS_WHEN_DOWN: &str = "cluster-allow-reads-when-down";
+/// Whether a primary without a replica gets one of another shard.
+pub const REPLICA_MIGRATION: &str = "cluster-allow-replica-migration";
+/// How many replicas that other shard keeps.
+pub const MIGRATION_BARRIER: &str = "cluster-migration-barrier";
 /// How many replicas a primary must have to take writes.
 pub const MIN_REPLICAS_TO_WRITE: &str = "min-replicas-to-write";
 /// After how many seconds of silence a replica does not count for that.
@@ -88,14 +92,14 @@ pub static CLUSTER_SETTINGS: &[ClusterSetting] = &[
         about: "answer reads although the cluster is down",
     },
     ClusterSetting {
-        name: "cluster-allow-replica-migration",
+        name: REPLICA_MIGRATION,
         default: "yes",
         form: Form::YesNo,
         unit: "",
         about: "give a primary without a replica one of the shard that has most",
     },
     ClusterSetting {
-        name: "cluster-migration-barrier",
+        name: MIGRATION_BARRIER,
         default: "1",
         form: Form::Number { min: 0, max: 1000 },
         unit: "",

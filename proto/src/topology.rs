@@ -85,6 +85,14 @@ pub struct NodeRow {
     pub software: String,
 }
 
+impl NodeRow {
+    /// What is lost together: the host that it announces.
+    #[must_use]
+    pub fn machine(&self) -> &str {
+        if self.addresses.ip.is_empty() { &self.addresses.hostname } else { &self.addresses.ip }
+    }
+}
+
 /// What a shard is doing besides serving.
 #[derive(Debug, Clone, PartialEq, Eq, Hash, Default, Serialize, Deserialize)]
 pub enum ShardPhase {

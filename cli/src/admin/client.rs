@@ -115,6 +115,14 @@ impl Client {
         self.read(&call).await
     }
 
+    /// The cluster state as it was.
+    pub(crate) async fn past(&mut self, request: v1::PastRequest) -> Result<v1::PastReply, AskError> {
+        let call = move |mut admin: AdminClient<Channel>| -> BoxFuture<'static, _> {
+            Box::pin(async move { admin.past(request).await })
+        };
+        self.read(&call).await
+    }
+
     /// The meta servers.
     pub(crate) async fn members(&mut self) -> Result<v1::MembersReply, AskError> {
         let call = |mut admin: AdminClient<Channel>| -> BoxFuture<'static, _> {
@@ -177,18 +185,13 @@ impl Client {
         self.change(request, &call).await
     }
 
-    /// Has a process go on as the program that now lies at its path. Told twice, it does so once.
-    pub(crate) async fn renew(
-        &mut self,
-        author: &str,
-        process: v1::renew_request::Process,
-    ) -> Result<(), AskError> {
-        let message = v1::RenewRequest { author: author.to_owned(), process: Some(process) };
+    /// Asks for the floor for a rolling restart, or has a process go on as the program that now lies at its path.
+    pub(crate) async fn renew(&mut self, message: v1::RenewRequest) -> Result<v1::RenewReply, AskError> {
         let call = move |mut admin: AdminClient<Channel>| -> BoxFuture<'static, _> {
             let message = message.clone();
             Box::pin(async move { admin.renew(message).await })
         };
-        self.read(&call).await.map(drop)
+        self.read(&call).await
     }
 
     async fn read<T>(&mut self, call: &Call<T>) -> Result<T, AskError> {
@@ -287,6 +290,11 @@ fn judge<T>(status: &Status) -> Answer<T> {
     }
     if redirect::try_the_next(status) {
         return Answer::Nothing { why: redirect::reason(status), sent: !redirect::never_sent(status) };
+    }
+    if status.code() == tonic::Code::Unimplemented && status.message().is_empty() {
+        return Answer::Refused(
+            "the meta server is of an earlier release that does not know this: upgrade it".into(),
+        );
     }
     Answer::Refused(status.message().to_owned())
 }

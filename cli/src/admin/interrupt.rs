@@ -18,6 +18,7 @@ pub(super) fn left_behind(verb: &Verb, now: UnixMs) -> Ended {
         | Verb::Slots(_)
         | Verb::History(_)
         | Verb::Outcome(_)
+        | Verb::Operator(OperatorVerb::Topology(_) | OperatorVerb::Diff(_))
         | Verb::Operator(OperatorVerb::Check(_) | OperatorVerb::Why(_)) => {
             return Ended::Said { code: Code::Interrupted as u8 };
         }

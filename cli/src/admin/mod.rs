@@ -19,6 +19,7 @@ mod migrations;
 mod move_slots;
 pub(crate) mod names;
 mod nodes;
+mod past;
 pub(crate) mod plan;
 mod replicas;
 mod reshape;
@@ -109,6 +110,8 @@ async fn done(verb: Verb) -> Result<Ended, Ended> {
         Verb::Operator(OperatorVerb::Reshape(verb)) => reshape::run(verb).await,
         Verb::Operator(OperatorVerb::Check(args)) => check::run(args).await,
         Verb::Operator(OperatorVerb::Why(args)) => why::run(args).await,
+        Verb::Operator(OperatorVerb::Topology(args)) => past::topology(args).await,
+        Verb::Operator(OperatorVerb::Diff(args)) => past::diff(args).await,
         Verb::Operator(OperatorVerb::RollingRestart(args)) => restart::run(args).await,
     }
 }

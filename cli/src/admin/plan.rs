@@ -65,7 +65,7 @@ pub(super) fn plan(nodes: &[&NodeRow], replicas: usize) -> Result<Vec<Part>, Str
 
 /// What is lost together.
 pub(super) fn machine(node: &NodeRow) -> &str {
-    if node.addresses.ip.is_empty() { &node.addresses.hostname } else { &node.addresses.ip }
+    node.machine()
 }
 
 /// The places of the nodes of each shard, its founder first: founders are spread over the machines, and replicas are on other

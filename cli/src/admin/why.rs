@@ -75,6 +75,7 @@ impl Decision {
                 let own = after(&format!("node {node} "));
                 let joined = own.as_ref().is_some_and(|rest| {
                     rest.starts_with(&format!("joined shard {shard} "))
+                        || rest.ends_with(&format!(" to shard {shard} as a replica"))
                         || *rest == format!("replicates shard {shard}")
                         || rest.starts_with(&format!("replicates shard {shard} "))
                 });

@@ -1,6 +1,7 @@
 //! The verbs that run a cluster as a whole: each does several steps, says beforehand which (`--dry-run`), and goes on where
 //! it was interrupted when it is asked again.
 
+use super::past::{DiffArgs, TopologyArgs};
 use super::{Ask, Request};
 use capstan_proto::env::UnixMs;
 use clap::{Args, Subcommand};
@@ -22,6 +23,10 @@ pub(crate) enum OperatorVerb {
     RollingRestart(RestartArgs),
     /// Shows why a shard, a node or a slot is as it is: who decided it, when, and on what evidence
     Why(WhyArgs),
+    /// Shows shards, nodes and slots as they are decided now, or were at an earlier version
+    Topology(TopologyArgs),
+    /// Shows what differs between two versions of the cluster
+    Diff(DiffArgs),
 }
 
 /// What a verb of several steps takes beside [`Ask`].

@@ -69,11 +69,12 @@ impl Supervisor {
         let servers = self.meta.split(',').map(str::trim).filter(|server| !server.is_empty());
         let deaths =
             Deaths::start(self.env.clone(), self.secret.clone(), servers.map(str::to_owned).collect());
+        let began = self.env.clock.boot();
         let mut pace = Pace::default();
         let mut started = false;
         let ended = loop {
             let token = self.draw();
-            let after = match Worker::start(&self.args, token) {
+            let after = match Worker::start(&self.args, token, began) {
                 Err(why) if !started => {
                     return Ended::refused(format!("the worker cannot be started: {why}"));
                 }
@@ -103,15 +104,7 @@ impl Supervisor {
             }
         };
         deaths.settled(LAST_DEATH_WITHIN).await;
-        match ended {
-            // The program that follows would not know of a stop that came meanwhile.
-            Ended::Anew => tokio::select! {
-                biased;
-                _ = signals.next() => Ended::Well,
-                () = std::future::ready(()) => Ended::Anew,
-            },
-            ended => ended,
-        }
+        ended
     }
 
     /// Watches one worker until its end.

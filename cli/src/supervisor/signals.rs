@@ -4,6 +4,7 @@
 //! place of that wish, so there is none then.
 
 use super::judge::Told;
+use crate::stops;
 use rustix::process::Signal;
 use std::future::pending;
 use std::io;
@@ -19,10 +20,10 @@ pub(super) struct Signals {
 impl Signals {
     pub(super) fn new() -> io::Result<Self> {
         let status = std::fs::read_to_string("/proc/self/status").unwrap_or_default();
-        let hang_up = (!ignored(&status, Signal::HUP)).then(|| unix::signal(SignalKind::hangup()));
+        let hang_up = (!ignored(&status, Signal::HUP)).then(|| stops::listen(SignalKind::hangup()));
         Ok(Self {
-            interrupt: unix::signal(SignalKind::interrupt())?,
-            terminate: unix::signal(SignalKind::terminate())?,
+            interrupt: stops::listen(SignalKind::interrupt())?,
+            terminate: stops::listen(SignalKind::terminate())?,
             hang_up: hang_up.transpose()?,
         })
     }

@@ -5,6 +5,7 @@
 
 use super::judge::How;
 use capstan_node::cluster::supervised::{LINE_MAX, Word};
+use capstan_proto::env::Boot;
 use capstan_proto::ids::SpawnToken;
 use rustix::process::{Pid, Signal, kill_process};
 use std::ffi::OsString;
@@ -38,11 +39,11 @@ pub(super) struct Worker {
 }
 
 impl Worker {
-    /// Starts the program that this process runs, with these arguments, and gives it its token. Called from the main
-    /// thread, which lives as long as the process.
-    pub(super) fn start(args: &[OsString], token: SpawnToken) -> io::Result<Self> {
+    /// Starts the program that this process runs, with these arguments, and tells it its token and when its supervisor began.
+    /// Called from the main thread, which lives as long as the process.
+    pub(super) fn start(args: &[OsString], token: SpawnToken, began: Boot) -> io::Result<Self> {
         let (mut ours, theirs) = StdUnixStream::pair()?;
-        writeln!(ours, "{token}")?;
+        writeln!(ours, "{token} {}", began.0)?;
         ours.set_nonblocking(true)?;
         let mut command = Command::new(program());
         command.as_std_mut().arg0("capstan");

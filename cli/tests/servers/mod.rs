@@ -91,6 +91,15 @@ impl Servers {
         ask_one(port_of(address), &[command]).remove(0)
     }
 
+    /// Kills the worker of the data node at this address: its supervisor starts the next.
+    pub(crate) fn kill_worker(&self, address: &str) {
+        let mut stream = TcpStream::connect(address).expect("it listens");
+        stream.write_all(b"INFO server\r\nQUIT\r\n").expect("it reads");
+        let mut lines = BufReader::new(stream).lines().map_while(Result::ok);
+        let worker = lines.find_map(|line| Pid::from_raw(line.strip_prefix("process_id:")?.parse().ok()?));
+        kill_process(worker.expect("it says its number"), Signal::KILL).expect("our own process");
+    }
+
     /// The port of the meta server with this number, as it was first started.
     pub(crate) fn meta_port(&self, id: u16) -> u16 {
         self.first + id - 1
@@ -221,6 +230,13 @@ impl GoingOn {
 
 fn port_of(address: &str) -> u16 {
     address.rsplit(':').next().and_then(|port| port.parse().ok()).expect("a port")
+}
+
+impl Drop for GoingOn {
+    fn drop(&mut self) {
+        let _ = self.child.kill();
+        let _ = self.child.wait();
+    }
 }
 
 fn ask_one(port: u16, command: &[&str]) -> Vec<String> {

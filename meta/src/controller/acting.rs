@@ -163,7 +163,7 @@ impl Controller {
         }
     }
 
-    fn command(&self, mine: LeaderId, body: Body) -> Command {
+    pub(super) fn command(&self, mine: LeaderId, body: Body) -> Command {
         let mut request = [0; 16];
         self.env.random.fill(&mut request);
         let at = self.env.clock.wall();

@@ -4,6 +4,7 @@
 //! under way any more (►6). Everything in it is bounded by the nodes and shards of the state.
 
 use super::drains::Drains;
+use super::restarts::Restarts;
 use crate::lease::{Holder, LeaseTable};
 use crate::planner::{Asked, Said, View, migrations};
 use crate::state::{Body, Command, Rejection, State};
@@ -84,6 +85,7 @@ pub(super) struct Book {
     pub(super) proposed: BTreeMap<ShardId, Boot>,
     pub(super) courses: BTreeMap<ShardId, Course>,
     pub(super) drains: Drains,
+    pub(super) restarts: Restarts,
     /// Shards whose last promotion was rejected: not decided again before then.
     pub(super) not_before: BTreeMap<ShardId, Boot>,
     /// What nodes said and the state refused, or knows already: not proposed again.
@@ -108,6 +110,7 @@ impl Book {
             proposed: BTreeMap::new(),
             courses: BTreeMap::new(),
             drains: Drains::default(),
+            restarts: Restarts::default(),
             not_before: BTreeMap::new(),
             refused: BTreeMap::new(),
         }

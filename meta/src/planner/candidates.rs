@@ -12,7 +12,7 @@ use capstan_proto::topology::{NodeRow, ShardRow};
 use std::time::Duration;
 
 /// A replica that has not been heard of for longer is not chosen for a planned failover: two heartbeats and a half.
-const RECENT: Duration = Duration::from_millis(1250);
+pub(super) const RECENT: Duration = Duration::from_millis(1250);
 
 const ENDED: &str = "its process has ended";
 const SILENT: &str = "it has not been heard of lately";

@@ -10,6 +10,7 @@ pub mod candidates;
 pub mod failover;
 pub mod migrations;
 pub mod news;
+pub(crate) mod orphans;
 pub mod planned;
 pub mod restart;
 #[cfg(test)]

@@ -5,13 +5,13 @@
 //! asks again. Reads that must not be stale are confirmed by a quorum first.
 
 use super::settled::settled;
-use super::{lost, read_status, refused};
+use super::{lost, past, read_status, refused, renew};
 use crate::controller::{Begun, FailoverKind, FailoverWish};
 use crate::host::{Host, Seated};
 use crate::members::{self, Change};
 use crate::raft::MetaRaft;
 use crate::state::{Body, Command, Done, Draining, End, Event, JoinRole, Outcome, Rejection, read_asked};
-use capstan_proto::ids::{AttemptId, LeaderId, NodeId, RequestId, ShardId, SpawnToken, Version};
+use capstan_proto::ids::{AttemptId, LeaderId, NodeId, RequestId, ShardId, Version};
 use capstan_proto::rpc::convert::BadMessage;
 use capstan_proto::rpc::{redirect, v1};
 use capstan_proto::slot::SlotRange;
@@ -26,11 +26,13 @@ pub(crate) struct AdminService {
     host: Arc<Host>,
     /// Held by the one change of the members that is under way.
     changing: Mutex<()>,
+    /// Held by the one question about the past that is being answered.
+    looking_back: Mutex<()>,
 }
 
 impl AdminService {
     pub(crate) fn new(host: Arc<Host>) -> Self {
-        Self { host, changing: Mutex::default() }
+        Self { host, changing: Mutex::default(), looking_back: Mutex::default() }
     }
 }
 
@@ -184,7 +186,7 @@ fn note_and_attempt(done: &Done) -> (String, u64) {
     }
 }
 
-fn event(event: &Event) -> v1::HistoryEvent {
+pub(super) fn event(event: &Event) -> v1::HistoryEvent {
     v1::HistoryEvent {
         version: Some((&event.version).into()),
         time_ms: event.time.0,
@@ -340,6 +342,18 @@ impl v1::admin_server::Admin for AdminService {
         Ok(Response::new(history(seated, request.get_ref())))
     }
 
+    async fn past(&self, request: Request<v1::PastRequest>) -> Result<Response<v1::PastReply>, Status> {
+        let (raft, request) = (&self.host.in_group()?.raft, request.into_inner());
+        if request.linearizable {
+            raft.read_index().await.map_err(read_status)?;
+        }
+        // The way back may be megabytes long, and no heartbeat is to wait behind it.
+        let _alone = self.looking_back.lock().await;
+        let state = raft.state();
+        let answer = tokio::task::spawn_blocking(move || past::answer(&state, request.at)).await;
+        answer.map_err(|why| Status::unavailable(why.to_string()))?.map(Response::new).map_err(bad)
+    }
+
     async fn members(&self, _: Request<v1::MembersRequest>) -> Result<Response<v1::MembersReply>, Status> {
         Ok(Response::new(members::show(&self.host.in_group()?.raft).await))
     }
@@ -362,29 +376,7 @@ impl v1::admin_server::Admin for AdminService {
     }
 
     async fn renew(&self, request: Request<v1::RenewRequest>) -> Result<Response<v1::RenewReply>, Status> {
-        use v1::renew_request::Process;
-        let v1::RenewRequest { author, process } = request.into_inner();
-        let Seated { raft, controller } = self.host.in_group()?;
-        raft.read_index().await.map_err(read_status)?;
-        match process.ok_or_else(|| bad("a process that this version does not know"))? {
-            Process::Life(life) => {
-                let life = SpawnToken::from_slice(&life).map_err(bad)?;
-                tracing::info!(author, %life, "a data node starts anew");
-                if !controller.renew(life) {
-                    return Err(Status::unavailable("this life of a node is not connected: ask again"));
-                }
-            }
-            Process::Server(id) => {
-                let member = members::member(raft, id)?;
-                members::check_without(raft, id).await?;
-                tracing::info!(author, server = id, "a meta server starts anew");
-                match member.id == raft.me() {
-                    true => self.host.renew(),
-                    false => raft.renew(&member).await?,
-                }
-            }
-        }
-        Ok(Response::new(v1::RenewReply {}))
+        renew::renew(&self.host, request.into_inner()).await.map(Response::new)
     }
 }
 

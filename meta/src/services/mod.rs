@@ -4,7 +4,9 @@
 mod admin;
 mod lost;
 mod nodes;
+mod past;
 mod raft;
+mod renew;
 mod settled;
 mod watch;
 

@@ -10,7 +10,10 @@ use super::outcome::{Applied, Done, Outcome};
 use super::planted::{Bug, Switches};
 use super::rejection::Rejection;
 use super::requests::{Digest, Finished};
-use super::{State, asked, failover, levels, members, migrations, notes, planned, settings, slots, touched};
+use super::{
+    State, asked, failover, levels, members, migrations, notes, past, planned, replicas, settings, slots,
+    touched,
+};
 use capstan_proto::codec;
 use capstan_proto::env::UnixMs;
 use capstan_proto::ids::{LeaderId, Version};
@@ -133,6 +136,7 @@ impl State {
             }
             Body::Raise { level, evidence } => levels::raise(self, *level, evidence),
             Body::Evict { node, incarnation, why } => members::evict(self, *node, *incarnation, why),
+            Body::MoveReplica(what) => replicas::judge(self, what, command.leader),
             Body::Asked { node, ask } => asked::judge(self, *node, ask, entry.switches.planted),
             Body::BeginMigration { request, why } => migrations::begin(self, request, why),
             Body::EndMigration { migration, end } => {
@@ -146,13 +150,17 @@ impl State {
     /// The one place that writes.
     fn commit(&mut self, entry: Entry, command: &Command, change: Change) -> (Outcome, Vec<Row>) {
         let mut rows = Vec::with_capacity(change.rows.len());
+        let mut replaced = Vec::new();
         for row in change.rows {
             let concerned = touched::concerned(&self.topology, &row);
+            let old = past::replaced_by(&self.topology, &row);
             if self.topology.change(row.clone()) {
                 self.touched.note(&row, &concerned, entry.version);
                 rows.push(row);
+                replaced.extend(old);
             }
         }
+        self.past.note((self.topology.version, entry.version), &replaced);
         if !rows.is_empty() {
             self.topology.version = entry.version;
         }
@@ -171,6 +179,7 @@ impl State {
         let length = self.topology.setting_number(HISTORY_LENGTH);
         let bytes = levels::history_bytes_max(self.topology.level);
         self.history.keep(usize::try_from(length).unwrap_or(usize::MAX), bytes);
+        self.past.keep(&self.history);
         (Outcome::Done { version: self.topology.version, done: change.done }, rows)
     }
 }

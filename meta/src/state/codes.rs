@@ -18,8 +18,6 @@ impl Rejection {
     }
 
     fn row(&self) -> (&str, Option<String>) {
-        let redis = |code, text: String| (code, Some(text));
-        let always = |code, text: &str| (code, Some(text.to_owned()));
         match self {
             Self::ForeignLeader { .. } => ("FOREIGNLEADER", None),
             Self::LeaderUnnamed { .. } => ("LEADERUNNAMED", None),
@@ -62,6 +60,7 @@ impl Rejection {
             Self::InWords { code, redis, .. } => (code.as_str(), redis.clone()),
             Self::LevelTooLow { .. } => ("LEVELTOOLOW", None),
             Self::PrimaryBusy { .. } => ("PRIMARYBUSY", None),
+            Self::ReplicaStays(_) => ("REPLICASTAYS", None),
             Self::NotPrimary { .. } => always("NOTPRIMARY", "Please use SETSLOT only with masters."),
             Self::SlotStaged { slot, .. } => redis("SLOTBUSY", format!("Slot {slot} is already busy")),
             Self::SlotUnowned { slot } => redis("SLOTUNOWNED", format!("Slot {slot} is already unassigned")),
@@ -86,4 +85,12 @@ impl Rejection {
             Self::Needed { .. } => ("NEEDED", None),
         }
     }
+}
+
+fn redis(code: &str, text: String) -> (&str, Option<String>) {
+    (code, Some(text))
+}
+
+fn always<'a>(code: &'a str, text: &str) -> (&'a str, Option<String>) {
+    redis(code, text.to_owned())
 }

@@ -9,6 +9,7 @@
 use super::asked::Ask;
 use super::message::Message;
 use super::migrations::{End, Request};
+use super::replicas::ReplicaMove;
 use capstan_proto::env::UnixMs;
 use capstan_proto::ids::{
     AttemptId, GroupId, Incarnation, LeaderId, NodeId, Position, RequestId, ShardEpoch, ShardId, SpawnToken,
@@ -168,6 +169,9 @@ pub enum Body {
         /// What is known of it, for the history.
         why: String,
     },
+    /// A replica goes to a primary that has none. Always names its leader (►2).
+    #[serde(skip)]
+    MoveReplica(ReplicaMove),
     /// A client asked a node for a change, in the way that Redis knows.
     #[serde(skip)]
     Asked {

@@ -68,6 +68,7 @@ impl Message {
                 incarnation: life(evict.incarnation)?,
                 why: evict.why,
             },
+            Deed::MoveReplica(what) => Body::MoveReplica(what.try_into()?),
             Deed::Asked(asked) => {
                 let (node, ask) = asked::read(asked)?;
                 Body::Asked { node, ask }
@@ -105,6 +106,7 @@ fn deed(body: &Body) -> Option<(Level, Deed)> {
             let (node, incarnation) = (id(node), Some(incarnation.into()));
             (Level::SECOND, Deed::Evict(v1::Eviction { node, incarnation, why: why.clone() }))
         }
+        Body::MoveReplica(what) => (Level::FOURTH, Deed::MoveReplica(what.into())),
         Body::Asked { node, ask } => (Level::THIRD, Deed::Asked(asked::write(*node, ask))),
         Body::BeginMigration { request, why } => {
             let what = Some(request.into());

@@ -3,7 +3,7 @@
 //! `apply(state, entry, command) -> (state, outcome, changed rows)`. No clock, no chance, no I/O (I1): time and random
 //! ids travel inside commands. Every command is judged before anything is touched, so a rejection changes nothing but
 //! the table of finished requests. A command is judged in one file of its own kind: [`members`], [`slots`],
-//! [`failover`], [`planned`], [`migrations`], [`asked`], [`notes`], [`settings`], [`levels`]; [`apply`] orders the steps; [`invariants`] says what must hold
+//! [`failover`], [`planned`], [`migrations`], [`replicas`], [`asked`], [`notes`], [`settings`], [`levels`]; [`apply`] orders the steps; [`invariants`] says what must hold
 //! after each. What two releases that read one log must agree on is in [`levels`].
 
 mod apply;
@@ -20,9 +20,11 @@ mod message;
 mod migrations;
 mod notes;
 mod outcome;
+mod past;
 mod planned;
 mod planted;
 mod rejection;
+pub(crate) mod replicas;
 mod requests;
 mod settings;
 mod slots;
@@ -44,8 +46,10 @@ pub use history::{Event, History, Subject};
 pub use message::Message;
 pub use migrations::{End, MIGRATIONS_MAX, Request};
 pub use outcome::{Applied, Done, Outcome};
+pub use past::NotKept;
 pub use planted::{Bug, Planted, Switches};
 pub use rejection::Rejection;
+pub use replicas::ReplicaMove;
 pub use requests::REQUESTS_KEPT;
 pub use snapshot::{BadSnapshot, SNAPSHOT_FORMAT};
 
@@ -53,6 +57,7 @@ use capstan_proto::env::UnixMs;
 use capstan_proto::ids::{GroupId, LeaderId, NodeId, RequestId, ShardId, Version};
 use capstan_proto::topology::Topology;
 use notes::Notes;
+use past::Past;
 use requests::Requests;
 use touched::Touched;
 
@@ -72,6 +77,7 @@ pub struct State {
     topology: Topology,
     requests: Requests,
     history: History,
+    past: Past,
     lowered: Option<LoweredTtl>,
     /// The latest time that a command carried: the wall clocks of leaders differ, and this one never runs back.
     latest: UnixMs,
@@ -95,6 +101,7 @@ impl State {
             topology: Topology::default(),
             requests: Requests::new(requests),
             history: History::default(),
+            past: Past::default(),
             lowered: None,
             latest: UnixMs::default(),
             shards_founded: 0,

@@ -351,6 +351,10 @@ pub enum Rejection {
         /// How long the command has run, milliseconds.
         ms: u64,
     },
+    /// The migration of a replica was overtaken, and by what.
+    #[error("the replica stays where it is, since {0}: read the state and decide again")]
+    #[serde(skip)]
+    ReplicaStays(String),
     /// It leads no shard.
     #[error("node {node} leads no shard: ask the primary of one (`capstan nodes`)")]
     #[serde(skip)]

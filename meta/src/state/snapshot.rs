@@ -9,6 +9,7 @@ use super::change::LoweredTtl;
 use super::history::History;
 use super::invariants::{self, Broken};
 use super::notes::Notes;
+use super::past::Past;
 use super::planted::{Bug, Switches};
 use super::requests::Requests;
 use super::touched::Touched;
@@ -102,6 +103,7 @@ impl State {
             topology,
             requests: stored.requests,
             history: stored.history,
+            past: Past::default(),
             lowered: stored.lowered,
             latest: stored.latest,
             shards_founded: stored.shards_founded,

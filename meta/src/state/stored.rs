@@ -8,6 +8,7 @@ use super::change::LoweredTtl;
 use super::history::{Event, History, Subject};
 use super::notes::Notes;
 use super::outcome::{Done, Outcome};
+use super::past::Past;
 use super::rejection::Rejection;
 use super::requests::{Digest, Finished, Requests};
 use super::snapshot::BadSnapshot;
@@ -34,6 +35,7 @@ pub(super) fn write(format: u8, state: &State, requests: &Requests) -> Vec<u8> {
         requests_kept: requests.limit(),
         requests: requests.iter().map(finished).collect(),
         events: state.history.iter().map(event).collect(),
+        past: state.past.write(),
         lowered: state
             .lowered
             .map(|lowered| v1::LoweredTtl { ttl_ms: lowered.ttl_ms, until_ms: lowered.until.0 }),
@@ -70,6 +72,7 @@ pub(super) fn read(message: &[u8]) -> Result<State, BadSnapshot> {
         topology,
         requests,
         history: History::from(events),
+        past: Past::read(stored.past)?,
         lowered: stored
             .lowered
             .map(|lowered| LoweredTtl { ttl_ms: lowered.ttl_ms, until: UnixMs(lowered.until_ms) }),
@@ -87,7 +90,7 @@ fn read_noted(noted: v1::NotedShard) -> Result<(ShardId, (ShardEpoch, AttemptId)
     Ok((ShardId::from_slice(&noted.shard)?, (ShardEpoch(noted.epoch), AttemptId(noted.attempt))))
 }
 
-fn version(version: Option<v1::Version>) -> Result<Version, BadMessage> {
+pub(super) fn version(version: Option<v1::Version>) -> Result<Version, BadMessage> {
     version.ok_or(BadMessage::Missing("version"))?.try_into()
 }
 

@@ -133,7 +133,8 @@ pub async fn run(core: Arc<NodeCore>, config: ControlConfig) -> Result<(), Contr
     tell(Word::Registered);
 
     let groups = (Arc::new(leader), Arc::new(any));
-    let life = Life::new(Arc::clone(&core), (node, incarnation), groups, folder);
+    let mut life = Life::new(Arc::clone(&core), (node, incarnation), groups, folder);
+    life.program_began = supervisor.and_then(Supervised::began).unwrap_or(core.started);
     let life = Arc::new(life);
     // A node that runs twice in one process keeps its first way to the group; both lead to the same one.
     let _ = core.admin.set(Arc::new(Proposer::new(&life, admin)));

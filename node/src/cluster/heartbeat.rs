@@ -174,7 +174,7 @@ impl<'a> Stream<'a> {
             operations: core.stats.processed.load(Ordering::Relaxed),
             keys: core.lanes.by_database().iter().map(|held| held.keys).sum(),
             clients: core.clients.count().into(),
-            lives_ms: core.env.clock.boot().since(core.started).as_millis().max(1) as u64,
+            lives_ms: core.env.clock.boot().since(life.program_began).as_millis().max(1) as u64,
             disk_ms: life.writing.lasts(&*core.env.clock).as_millis() as u64,
             ..v1::Health::default()
         };

@@ -79,6 +79,8 @@ pub struct Life {
     pub node: NodeId,
     /// This life.
     pub incarnation: Incarnation,
+    /// Since when the node runs this program: a worker that follows a crash is no newer than its supervisor.
+    pub program_began: Boot,
     /// The way to the meta leader.
     pub group: Arc<MetaGroup>,
     /// The way to any meta server, for the watch.
@@ -128,6 +130,7 @@ impl Life {
         let life = Self {
             node,
             incarnation,
+            program_began: core.started,
             group,
             watch_group,
             folder,

@@ -2,10 +2,11 @@
 //! supervisor has ended (DESIGN 6, proof of death).
 //!
 //! The pipe is a socket pair that the supervisor leaves as the worker's standard input. It carries lines of text: first the
-//! spawn token, down; then [`Word`]s, up. Its end is the message that matters most: the kernel closes a pipe however its
+//! spawn token and when the supervisor began, down; then [`Word`]s, up. Its end is the message that matters most: the kernel closes a pipe however its
 //! holder ends, where a signal at the parent's death would be tied to one thread of it. What follows from it is decided in
 //! `server.rs` and `cluster/control.rs`.
 
+use capstan_proto::env::Boot;
 use capstan_proto::ids::{NodeId, SpawnToken};
 use std::fmt;
 use std::io::{self, Read, Write};
@@ -62,6 +63,7 @@ impl Word {
 #[derive(Debug)]
 pub struct Supervised {
     token: SpawnToken,
+    began: Option<Boot>,
     pipe: UnixStream,
 }
 
@@ -80,17 +82,24 @@ impl Supervised {
             line.push(byte[0]);
         }
         let text = String::from_utf8_lossy(&line);
-        let token = text.parse().map_err(|bad| io::Error::new(io::ErrorKind::InvalidData, bad))?;
+        let (token, began) = text.split_once(' ').unwrap_or((&text, ""));
+        let token = token.parse().map_err(|bad| io::Error::new(io::ErrorKind::InvalidData, bad))?;
         // One description for both directions: a line is short and the supervisor reads, so that a write that would wait
         // means that something is broken.
         pipe.set_nonblocking(true)?;
-        Ok(Self { token, pipe })
+        Ok(Self { token, began: began.parse().ok().map(Boot), pipe })
     }
 
     /// The token of this life.
     #[must_use]
     pub const fn token(&self) -> SpawnToken {
         self.token
+    }
+
+    /// When the supervisor began as the program that it is, and that each of its workers is.
+    #[must_use]
+    pub const fn began(&self) -> Option<Boot> {
+        self.began
     }
 
     /// Tells the supervisor something. One that is gone is noticed by [`Supervised::gone`].

@@ -5,7 +5,7 @@ mod turns;
 
 use super::client::{AskError, Client};
 use super::steps::{self, Progress};
-use super::view::{View, address};
+use super::view::View;
 use super::{author, change, client};
 use crate::args::operator::RestartArgs;
 use crate::output::{self, Ended};
@@ -22,6 +22,14 @@ use turns::Turn;
 const LOOK_EVERY: Duration = Duration::from_millis(200);
 /// Whoever was told and is still there is told again after this: the first word may have been lost.
 const TELL_AGAIN: Duration = Duration::from_secs(5);
+
+/// A process that is to be restarted.
+#[derive(Serialize)]
+struct Planned {
+    process: String,
+    before: String,
+    part: String,
+}
 
 /// A process that was restarted.
 #[derive(Serialize)]
@@ -49,15 +57,21 @@ pub(super) async fn run(args: RestartArgs) -> Result<Ended, Ended> {
     let since = args.since.unwrap_or(wall);
     let before = Duration::from_millis(wall.0.saturating_sub(since.0));
     let mut client = client(&args.ask)?;
-    let (view, members) = look(&mut client).await?;
-    turns::next(&view, &members, before).map_err(Ended::refused)?;
+    let (view, members) = look(&mut client, &*env.clock).await?;
+    let elapsed = env.clock.boot().since(begun) + before;
+    turns::next(&view, &members, elapsed).map_err(Ended::refused)?;
+    let planned = planned(&view, &members, elapsed);
     if args.steps.dry_run {
-        show(&view, &members);
+        match args.ask.json {
+            true => output::json(&planned),
+            false => show(planned),
+        }
         return Ok(Ended::Well);
     }
-    let count = view.topology.nodes.len() + members.members.len();
+    let count = planned.len();
     steps::confirm(args.steps, &format!("Restart {count} processes, one after the other?")).await?;
     let restart = Restart {
+        run: env.random.u64().max(1),
         clock: env.clock,
         client,
         begun,
@@ -77,6 +91,8 @@ pub(super) async fn run(args: RestartArgs) -> Result<Ended, Ended> {
 }
 
 struct Restart {
+    /// Tells this restart from any other at the meta leader, who gives one of them the floor.
+    run: u64,
     clock: Arc<dyn Clock>,
     client: Client,
     begun: Boot,
@@ -102,12 +118,18 @@ impl Restart {
                 ));
             }
             // While the leader of the meta group is restarted nobody answers for a moment.
-            if let Ok((view, members)) = look(&mut self.client).await {
-                let turn = match turns::next(&view, &members, now.since(self.begun) + self.before) {
+            if self.has_the_floor().await
+                && let Ok((view, members)) = look(&mut self.client, &*self.clock).await
+            {
+                // Read after the answers, which may have taken long: who began since the restart did is never older than it.
+                let now = self.clock.boot();
+                let elapsed = now.since(self.begun) + self.before;
+                let turn = match turns::next(&view, &members, elapsed) {
                     // Whoever starts anew is missing for a moment.
                     Err(why) if self.current.is_some() => Turn::Wait(why),
                     turn => turn?,
                 };
+                self.current.take_if(|current| current.has_crashed(&view, elapsed));
                 if self.current.as_ref().is_some_and(|current| current.is_over(&turn, &view)) {
                     moved = now;
                     self.end_of_turn(&view, &members, now);
@@ -120,6 +142,24 @@ impl Restart {
             }
             tokio::time::sleep(LOOK_EVERY).await;
         }
+    }
+
+    /// Asked before each look: what is seen then, no other restart acts on.
+    async fn has_the_floor(&mut self) -> bool {
+        match self.renew(None).await {
+            Ok(has) => has,
+            // A leader of an earlier release knows no floor. It is restarted before any data node is.
+            Err(why) => matches!(why, AskError::Refused(_)),
+        }
+    }
+
+    /// Whether the leader has done it; if not, why is said.
+    async fn renew(&mut self, process: Option<Process>) -> Result<bool, AskError> {
+        let reply = self.client.renew(v1::RenewRequest { author: author(), run: self.run, process }).await?;
+        if !reply.not_now.is_empty() {
+            self.progress.say(&reply.not_now);
+        }
+        Ok(reply.not_now.is_empty())
     }
 
     fn end_of_turn(&mut self, view: &View, members: &v1::MembersReply, now: Boot) {
@@ -157,20 +197,26 @@ impl Restart {
             }
             Turn::Wait(_) | Turn::Done => return Ok(()),
         };
-        match self.client.renew(&author(), process).await {
+        let name = current.name.clone();
+        match self.renew(Some(process)).await {
             Err(why @ AskError::Refused(_)) => Err(format!(
-                "{} cannot be told to start anew ({why}): one of an earlier release is restarted by hand",
-                current.name
+                "{name} cannot be told to start anew ({why}): one of an earlier release is restarted by hand"
             )),
             // It is told again.
-            Ok(()) | Err(_) => Ok(()),
+            Ok(_) | Err(_) => Ok(()),
         }
     }
 }
 
-async fn look(client: &mut Client) -> Result<(View, v1::MembersReply), Ended> {
-    let members = client.members().await?;
-    Ok((View::newest(client, members.quorum).await?, members))
+/// The cluster, with the age of each process as it is when this returns.
+async fn look(client: &mut Client, clock: &dyn Clock) -> Result<(View, v1::MembersReply), Ended> {
+    let (mut members, answered) = (client.members().await?, clock.boot());
+    let view = View::newest(client, members.quorum).await?;
+    let since_ms = clock.boot().since(answered).as_millis() as u64;
+    for member in members.members.iter_mut().filter(|member| member.lives_ms > 0) {
+        member.lives_ms = member.lives_ms.saturating_add(since_ms);
+    }
+    Ok((view, members))
 }
 
 async fn hand_over(client: &mut Client, shard: ShardId) -> Result<(), Ended> {
@@ -212,6 +258,12 @@ impl Current {
         Self { turn, name, before, life, began: now, told: None }
     }
 
+    /// Whether a data node lives again, but as the program that it was: its turn comes once more.
+    fn has_crashed(&self, view: &View, elapsed: Duration) -> bool {
+        let mut to_come = turns::nodes(view, elapsed).into_iter();
+        to_come.any(|row| self.turn == Turn::Node(row.id) && Some(row.incarnation) != self.life)
+    }
+
     /// Whether its turn is over: it is another one's, and a data node lives again.
     fn is_over(&self, next: &Turn, view: &View) -> bool {
         let lives = match self.turn {
@@ -241,14 +293,42 @@ impl Restarted {
     }
 }
 
-fn show(view: &View, members: &v1::MembersReply) {
-    let servers = members.members.iter().map(|member| {
-        vec![format!("meta server {}", member.id), member.address.clone(), member.software.clone()]
+/// Everybody whose turn is to come, in its order.
+fn planned(view: &View, members: &v1::MembersReply, elapsed: Duration) -> Vec<Planned> {
+    let servers = turns::servers(members, elapsed).into_iter().map(|member| {
+        let role = if member.leader { "leader" } else { "follower" };
+        (Turn::Server(member.id), format!("{role} at {}", member.address))
     });
-    let nodes = view.topology.nodes.values().filter(|node| !node.dead).map(|node| {
+    let nodes = turns::nodes(view, elapsed).into_iter().map(|node| {
         let shard = view.shard_number(node).map_or_else(String::new, |number| format!(" of shard {number}"));
-        vec![format!("{}{shard}", view.role(node).name()), address(&node.addresses), node.software.clone()]
+        (Turn::Node(node.id), format!("{}{shard}", view.role(node).name()))
     });
-    output::table(&["PROCESS", "ADDRESS", "RUNS"], servers.chain(nodes));
+    let planned =
+        |(turn, part)| Planned { process: name(view, &turn), before: version(view, members, &turn), part };
+    servers.chain(nodes).map(planned).collect()
+}
+
+fn show(planned: Vec<Planned>) {
+    let rows = planned.into_iter().map(|Planned { process, before, part }| vec![process, before, part]);
+    output::table(&["PROCESS", "RUNS", "AS"], rows);
     output::line("nothing was done");
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::admin::scene::{REPLICA, life, node, well};
+
+    #[test]
+    fn a_worker_that_crashes_in_its_turn_is_not_taken_for_restarted() {
+        let (mut view, elapsed) = (well(), Duration::from_secs(10));
+        let current = Current::new(Turn::Node(REPLICA), &view, &v1::MembersReply::default(), Boot(0));
+        assert!(!current.has_crashed(&view, elapsed));
+        node(&mut view, REPLICA).incarnation = life(2);
+        for (supervisor_lives_ms, crashed) in [(60_000, true), (1000, false)] {
+            let report = view.reports.entry(REPLICA).or_default();
+            (report.life, report.health.lives_ms) = (Some(life(2)), supervisor_lives_ms);
+            assert_eq!(current.has_crashed(&view, elapsed), crashed);
+        }
+    }
 }

@@ -34,11 +34,7 @@ pub(super) fn next(view: &View, members: &v1::MembersReply, elapsed: Duration) -
     if let Some(why) = of_meta(members) {
         return Ok(Turn::Wait(why));
     }
-    let old = |lives_ms: u64| is_old(lives_ms, elapsed);
-    let mut servers: Vec<&v1::Member> =
-        members.members.iter().filter(|member| old(member.lives_ms)).collect();
-    servers.sort_by_key(|member| (member.leader, member.id));
-    if let Some(server) = servers.first() {
+    if let Some(server) = servers(members, elapsed).first() {
         return Ok(Turn::Server(server.id));
     }
     if view.leader_is_new {
@@ -47,16 +43,38 @@ pub(super) fn next(view: &View, members: &v1::MembersReply, elapsed: Duration) -
     if let Some(why) = view.shards().into_iter().find_map(|shard| of_shard(view, shard)) {
         return Ok(Turn::Wait(why));
     }
-    let mut nodes: Vec<&NodeRow> =
-        view.topology.nodes.values().filter(|node| turn_comes(view, node, elapsed)).collect();
-    nodes.sort_by_key(|node| {
-        (view.role(node) == Role::Primary, view.shard_number(node).unwrap_or(u32::MAX), node.id)
-    });
-    Ok(nodes.first().map_or(Turn::Done, |node| match view.topology.led_by(node.id) {
+    if let Some(node) = view.topology.nodes.values().find(|node| is_between_lives(view, node)) {
+        return Ok(Turn::Wait(format!("{} is starting", view.address(node.id))));
+    }
+    Ok(nodes(view, elapsed).first().map_or(Turn::Done, |node| match view.topology.led_by(node.id) {
         // One without slots holds nothing.
         Some(shard) if !view.topology.runs_of(shard.id).is_empty() => Turn::HandOver(shard.id),
         Some(_) | None => Turn::Node(node.id),
     }))
+}
+
+/// The meta servers whose turn is still to come, in its order.
+pub(super) fn servers(members: &v1::MembersReply, elapsed: Duration) -> Vec<&v1::Member> {
+    let mut servers: Vec<_> =
+        members.members.iter().filter(|member| is_old(member.lives_ms, elapsed)).collect();
+    servers.sort_by_key(|member| (member.leader, member.id));
+    servers
+}
+
+/// The same of the data nodes. Their age is their supervisor's: a worker that crashed is followed by the same program.
+pub(super) fn nodes(view: &View, elapsed: Duration) -> Vec<&NodeRow> {
+    let mut nodes: Vec<_> =
+        view.topology.nodes.values().filter(|node| turn_comes(view, node, elapsed)).collect();
+    nodes.sort_by_key(|node| {
+        (view.role(node) == Role::Primary, view.shard_number(node).unwrap_or(u32::MAX), node.id)
+    });
+    nodes
+}
+
+/// A life has ended a moment ago, and the next has not said yet whether it is of the new program.
+fn is_between_lives(view: &View, node: &NodeRow) -> bool {
+    let lately = view.reports.get(&node.id).filter(|report| report.heartbeat_age_ms < SILENT_MS);
+    lately.is_some_and(|report| node.dead || report.life != Some(node.incarnation))
 }
 
 /// A process that does not say how long it lives is of a release that did not, and so older than this restart.
@@ -73,9 +91,16 @@ fn turn_comes(view: &View, node: &NodeRow, elapsed: Duration) -> bool {
     })
 }
 
+/// A replica that has ended is waited for so long: it has crashed, or another restart has told it to go.
+const BACK_WITHIN_MS: u64 = 30_000;
+
 /// A shard whose primary still has to be restarted, without anybody who could lead it meanwhile.
 fn has_no_heir(view: &View, shard: &ShardRow, elapsed: Duration) -> bool {
-    let lives = |id: &NodeId| view.topology.nodes.get(id).is_some_and(|node| !node.dead);
+    let expected = |node: &NodeRow| {
+        !view.is_lost(node)
+            && view.reports.get(&node.id).is_some_and(|it| it.heartbeat_age_ms < BACK_WITHIN_MS)
+    };
+    let lives = |id: &NodeId| view.topology.nodes.get(id).is_some_and(|node| !node.dead || expected(node));
     let to_come = view.topology.nodes.get(&shard.primary).is_some_and(|node| turn_comes(view, node, elapsed));
     to_come && !view.topology.runs_of(shard.id).is_empty() && !shard.replicas.iter().any(lives)
 }

@@ -8,10 +8,11 @@ use capstan_proto::env::UnixMs;
 use capstan_proto::level::Level;
 
 /// Each with the level that it was written at.
-const SNAPSHOTS: [(&str, Level); 3] = [
+const SNAPSHOTS: [(&str, Level); 4] = [
     ("snapshot-v1.hex", Level::FIRST),
     ("snapshot-v2.hex", Level::SECOND),
     ("snapshot-v3.hex", Level::THIRD),
+    ("snapshot-v4.hex", Level::FOURTH),
 ];
 const COMMANDS: [(&str, Level); 2] = [("commands-v1.hex", Level::FIRST), ("commands-v2.hex", Level::SECOND)];
 
@@ -29,6 +30,12 @@ fn at(level: Level) -> State {
     let mut bench = Bench::cluster();
     if level > Level::FIRST {
         bench.done(Body::Raise { level, evidence: "3 meta servers".into() });
+    }
+    if level >= Level::FOURTH {
+        let migrates = super::replicas::migrates(&mut bench);
+        // As the log has it: the digest of its request pins these bytes, too.
+        let written = bench.command(None, migrates).for_log(level).expect("it has a form");
+        bench.done(written.body);
     }
     if level >= Level::THIRD {
         super::moving::everything_moves(&mut bench);

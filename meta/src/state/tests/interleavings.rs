@@ -122,6 +122,7 @@ impl Run {
             }
         }
         self.replay()?;
+        self.look_back()?;
         Ok(self.tally)
     }
 
@@ -242,6 +243,15 @@ impl Run {
                 .try_for_each(|(member, outcome)| self.memory.recall(member, outcome, level).map(|_| ())),
             Outcome::Done { .. } => Err("a batch without an outcome for each member".to_owned()),
             Outcome::Rejected(_) => Ok(()),
+        }
+    }
+
+    /// What was true once is shown as it was.
+    fn look_back(&self) -> Result<(), String> {
+        let mut kept = self.seen.iter().map(State::topology).filter(|then| then.level >= Level::FOURTH);
+        match kept.find(|then| self.state.topology_at(then.version).as_ref() != Ok(*then)) {
+            Some(then) => Err(format!("version {} is shown otherwise than it was", then.version)),
+            None => Ok(()),
         }
     }
 

@@ -36,7 +36,7 @@ struct Case {
     then: Then<'static>,
 }
 
-const KINDS: [&str; 20] = [
+const KINDS: [&str; 21] = [
     "Found",
     "Register",
     "Dead",
@@ -54,6 +54,7 @@ const KINDS: [&str; 20] = [
     "Note",
     "Raise",
     "Evict",
+    "MoveReplica",
     "Asked",
     "BeginMigration",
     "EndMigration",
@@ -79,6 +80,7 @@ fn kind(body: &Body) -> &'static str {
         Body::Note { .. } => "Note",
         Body::Raise { .. } => "Raise",
         Body::Evict { .. } => "Evict",
+        Body::MoveReplica(_) => "MoveReplica",
         Body::Asked { .. } => "Asked",
         Body::BeginMigration { .. } => "BeginMigration",
         Body::EndMigration { .. } => "EndMigration",

@@ -9,4 +9,6 @@ mod late;
 mod levels;
 mod lives;
 mod moving;
+mod past;
 mod planned;
+mod replicas;

@@ -2,6 +2,7 @@
 
 use super::{Case, Then, next_life};
 use crate::state::tests::builders::{node, register};
+use crate::state::tests::replicas::migrates;
 use crate::state::{Body, Done};
 use capstan_proto::level::Level;
 
@@ -19,6 +20,12 @@ pub(super) fn cases() -> Vec<Case> {
             |bench| Body::Evict { node: node(5), incarnation: bench.life(5), why: "silent".into() },
             |bench| drop(bench.done(Body::Register(register(5, 77, None)))),
             Then::Refused("STALEINCARNATION"),
+        ),
+        case(
+            "a migration of a replica, after it has its new copy",
+            migrates,
+            |bench| bench.whole(3),
+            Then::Refused("REPLICASTAYS"),
         ),
     ]
 }

@@ -1,0 +1,28 @@
+//! The leader looks for primaries without a replica, and proposes what `planner/orphans.rs` decides.
+//!
+//! Nothing rests on the outcome: what was rejected, or is not known, is decided anew at the next look.
+
+use super::Controller;
+use crate::planner::orphans::{LOOK_EVERY, Orphans, Sight};
+use crate::state::Body;
+use capstan_proto::ids::LeaderId;
+
+impl Controller {
+    /// Goes on for as long as this server leads under `mine`.
+    pub(super) async fn look_after_orphans(&self, mine: LeaderId) {
+        let mut orphans = Orphans::default();
+        loop {
+            tokio::time::sleep(LOOK_EVERY).await;
+            let due = self.with_book(mine, |book, now| {
+                let due =
+                    orphans.look(Sight { topology: self.raft.state().topology(), said: &book.said, now });
+                // Whom a rolling restart has taken away is expected back.
+                due.filter(|_| !book.restarts.is_under_way(now))
+            });
+            let Some(what) = due.flatten() else { continue };
+            let (node, shard) = (what.node, what.to);
+            let outcome = self.raft.propose(self.command(mine, Body::MoveReplica(what))).await;
+            tracing::info!(%node, %shard, ?outcome, "a replica was to go to a primary without one");
+        }
+    }
+}

@@ -1,0 +1,48 @@
+//! What a rolling restart asks of the leader: the floor, and that a process goes on as the program now at its path.
+
+use crate::controller::Run;
+use crate::host::{Host, Seated};
+use crate::members;
+use capstan_proto::ids::SpawnToken;
+use capstan_proto::rpc::v1::{self, renew_request::Process};
+use tonic::Status;
+
+pub(super) async fn renew(host: &Host, request: v1::RenewRequest) -> Result<v1::RenewReply, Status> {
+    let Seated { raft, controller } = host.in_group()?;
+    raft.read_index().await.map_err(super::read_status)?;
+    let run = Run { number: request.run, author: request.author };
+    // The verb of an earlier release has no number, and does not ask beforehand.
+    if (request.process.is_none() || run.number == 0)
+        && let Err(other) = controller.restarts(|restarts, now| restarts.ask(&run, now))?
+    {
+        return Ok(v1::RenewReply { not_now: format!("a rolling restart by {} is under way", other.author) });
+    }
+    let Some(process) = request.process else { return Ok(v1::RenewReply::default()) };
+    if !controller.restarts(|restarts, now| restarts.obeys(&run, now))? {
+        let not_now = "another meta leader or another rolling restart has come in between".to_owned();
+        return Ok(v1::RenewReply { not_now });
+    }
+    match process {
+        Process::Life(life) => {
+            let life =
+                SpawnToken::from_slice(&life).map_err(|bad| Status::invalid_argument(bad.to_string()))?;
+            tracing::info!(author = run.author, %life, "a data node starts anew");
+            if !controller.renew(life) {
+                // Asked again it might be told long after anybody has looked.
+                return Ok(v1::RenewReply {
+                    not_now: "the node is not connected to the meta leader".to_owned(),
+                });
+            }
+        }
+        Process::Server(id) => {
+            let member = members::member(raft, id)?;
+            members::check_without(raft, id).await?;
+            tracing::info!(author = run.author, server = id, "a meta server starts anew");
+            match member.id == raft.me() {
+                true => host.renew(),
+                false => raft.renew(&member).await?,
+            }
+        }
+    }
+    Ok(v1::RenewReply::default())
+}

@@ -1,0 +1,151 @@
+//! Replica migration: a shard that has replicas to spare gives one to a primary that has none (DESIGN 6).
+//!
+//! Judges only. The leader says whom it hears and whom not (►2); all else is looked at again here, so that a decision which a
+//! death, a failover or an operator has overtaken takes no copy that is needed by now.
+
+use super::State;
+use super::change::{Change, Told};
+use super::history::Subject;
+use super::members::joining;
+use super::rejection::Rejection;
+use bytes::Bytes;
+use capstan_proto::ids::{LeaderId, NodeId, ShardEpoch, ShardId, SpawnToken};
+use capstan_proto::migration::Migration;
+use capstan_proto::rpc::convert::BadMessage;
+use capstan_proto::rpc::v1;
+use capstan_proto::settings::{MIGRATION_BARRIER, MIN_REPLICAS_TO_WRITE, REPLICA_MIGRATION};
+use capstan_proto::topology::{NodeRow, ShardPhase, ShardRow, Topology};
+
+/// A replica is to copy another shard. Lives are named by their tokens.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct ReplicaMove {
+    /// The replica.
+    pub node: NodeId,
+    /// The shard that gives it.
+    pub from: ShardId,
+    /// The epoch of that shard that the decision saw.
+    pub expected_epoch: ShardEpoch,
+    /// Its replicas that keep up with their primary, the one that leaves among them.
+    pub following: Vec<SpawnToken>,
+    /// The shard that gets it.
+    pub to: ShardId,
+    /// Its replicas, of which none is heard.
+    pub absent: Vec<SpawnToken>,
+    /// For how long that has been so, for the history.
+    pub alone_ms: u64,
+}
+
+pub(super) fn judge(
+    state: &State,
+    what: &ReplicaMove,
+    leader: Option<LeaderId>,
+) -> Result<Change, Rejection> {
+    leader.ok_or_else(|| Rejection::LeaderUnnamed { what: "migration of a replica".to_owned() })?;
+    let (topology, node) = (&state.topology, what.node);
+    let (from, to) = (state.shard(what.from)?, state.shard(what.to)?);
+    if from.epoch != what.expected_epoch {
+        return Err(Rejection::StaleEpoch {
+            shard: from.id,
+            expected: what.expected_epoch,
+            current: from.epoch,
+        });
+    }
+    let stays = |why: &str| Err(Rejection::ReplicaStays(why.to_owned()));
+    if !topology.setting_on(REPLICA_MIGRATION) {
+        return stays("replica migration is switched off");
+    }
+    if !is_at_rest(topology, from) || !is_at_rest(topology, to) {
+        return stays("one of the two shards changes its primary or its slots");
+    }
+    if of(topology, to).any(|row| !row.dead && !what.absent.contains(&row.incarnation.token)) {
+        return stays("the other shard has a replica again");
+    }
+    let heirs: Vec<&NodeRow> =
+        heirs(topology, from).filter(|row| what.following.contains(&row.incarnation.token)).collect();
+    if !can_spare(topology, from, &heirs, node) {
+        return stays("its shard cannot spare it");
+    }
+    let staying = heirs.iter().filter(|row| row.id != node).map(|row| row.id.to_string());
+    let told = Told {
+        what: format!("node {node} migrated from shard {} to shard {} as a replica", from.number, to.number),
+        why: format!("shard {} had no living replica", to.number),
+        evidence: format!(
+            "none was heard for {} ms; shard {} must keep {} and keeps {}",
+            what.alone_ms,
+            from.number,
+            kept_min(topology),
+            staying.collect::<Vec<_>>().join(", ")
+        ),
+        subject: Subject::shard(to.id, &[node, to.primary, from.primary]),
+    };
+    Ok(Change { told: Some(told), ..joining::replicate(state, node, to.id)? })
+}
+
+/// The replicas of a shard.
+pub(crate) fn of<'a>(topology: &'a Topology, shard: &'a ShardRow) -> impl Iterator<Item = &'a NodeRow> {
+    shard.replicas.iter().filter_map(|id| topology.nodes.get(id))
+}
+
+/// Those of them that could take over, as far as the state knows. A drained one is about to go away.
+pub(crate) fn heirs<'a>(topology: &'a Topology, shard: &'a ShardRow) -> impl Iterator<Item = &'a NodeRow> {
+    of(topology, shard).filter(|row| row.whole && !row.dead && !topology.drained.contains(&row.id))
+}
+
+/// Whether a shard has its primary, and nothing is under way that counts on its replicas as they are (►14, ►22).
+pub(crate) fn is_at_rest(topology: &Topology, shard: &ShardRow) -> bool {
+    let leads = |row: &NodeRow| !row.dead && row.incarnation == shard.incarnation;
+    let concerns = |slots: &Migration| slots.id.source == shard.id || slots.target == Some(shard.id);
+    shard.phase == ShardPhase::Steady
+        && topology.nodes.get(&shard.primary).is_some_and(leads)
+        && !topology.migrations.values().any(concerns)
+}
+
+/// Whether a shard can do without this one of its heirs: enough stay, and it survives its primary's machine if it did before.
+/// One whose primary is drained is about to need them.
+pub(crate) fn can_spare(topology: &Topology, shard: &ShardRow, heirs: &[&NodeRow], node: NodeId) -> bool {
+    let home = topology.nodes.get(&shard.primary).map(NodeRow::machine);
+    let elsewhere = heirs.iter().filter(|row| Some(row.machine()) != home).map(|row| row.id);
+    heirs.iter().any(|row| row.id == node)
+        && heirs.len() as u64 > kept_min(topology)
+        && !elsewhere.eq([node])
+        && !topology.drained.contains(&shard.primary)
+}
+
+/// The barrier, and what writes need. Never less than one: who gave his last replica would be the next to ask for it.
+fn kept_min(topology: &Topology) -> u64 {
+    topology.setting_number(MIGRATION_BARRIER).max(topology.setting_number(MIN_REPLICAS_TO_WRITE)).max(1)
+}
+
+impl From<&ReplicaMove> for v1::ReplicaMove {
+    fn from(what: &ReplicaMove) -> Self {
+        let lives = |all: &[SpawnToken]| all.iter().map(|life| life.0.to_vec().into()).collect();
+        Self {
+            node: what.node.0.to_vec().into(),
+            from: what.from.0.to_vec().into(),
+            expected_epoch: what.expected_epoch.0,
+            following: lives(&what.following),
+            to: what.to.0.to_vec().into(),
+            absent: lives(&what.absent),
+            alone_ms: what.alone_ms,
+        }
+    }
+}
+
+impl TryFrom<v1::ReplicaMove> for ReplicaMove {
+    type Error = BadMessage;
+
+    fn try_from(read: v1::ReplicaMove) -> Result<Self, BadMessage> {
+        let lives = |all: &[Bytes]| {
+            all.iter().map(|life| SpawnToken::from_slice(life)).collect::<Result<Vec<_>, _>>()
+        };
+        Ok(Self {
+            node: NodeId::from_slice(&read.node)?,
+            from: ShardId::from_slice(&read.from)?,
+            expected_epoch: ShardEpoch(read.expected_epoch),
+            following: lives(&read.following)?,
+            to: ShardId::from_slice(&read.to)?,
+            absent: lives(&read.absent)?,
+            alone_ms: read.alone_ms,
+        })
+    }
+}

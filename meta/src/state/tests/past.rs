@@ -1,0 +1,36 @@
+//! How far back the topology can be shown. That it is shown as it was, the random interleavings see to.
+
+use super::builders::{Bench, node};
+use crate::state::{Body, Draining, NotKept, State};
+use capstan_proto::ids::Version;
+
+fn at(index: u64) -> Version {
+    Version { generation: 0, index }
+}
+
+#[test]
+fn the_past_begins_with_the_fourth_level_and_is_forgotten_with_the_history() {
+    let mut bench = Bench::cluster();
+    bench.raised();
+    let raised = bench.index;
+    bench.done(Body::SetSetting { name: "history-length".into(), value: "100".into() });
+    assert_eq!(bench.state.topology_at(at(raised - 1)), Err(NotKept::Before(at(raised))));
+    for value in 1..=150 {
+        bench.done(Body::SetSetting { name: "hold-limit".into(), value: value.to_string() });
+    }
+    let (state, now) =
+        (State::decode(&bench.state.encode().expect("plain data")).expect("whole"), bench.index);
+    assert_eq!(state.topology_at(at(now - 100)).expect("kept").setting("hold-limit"), Some("50"));
+    assert_eq!(state.topology_at(at(now - 101)), Err(NotKept::Before(at(now - 100))));
+    assert_eq!(state.topology_at(at(now + 1)), Err(NotKept::After(at(now))));
+}
+
+#[test]
+fn a_node_that_was_forgotten_is_shown_with_all_that_went_with_it() {
+    let mut bench = Bench::cluster();
+    bench.raised();
+    bench.done(Body::Drain { node: node(5), what: Draining::Begins });
+    let before = bench.state.topology().clone();
+    bench.done(Body::Evict { node: node(5), incarnation: bench.life(5), why: "silent".into() });
+    assert_eq!(bench.state.topology_at(before.version), Ok(before));
+}

@@ -1,0 +1,70 @@
+//! A replica migrates only if all that the decision rested on still holds.
+
+use super::builders::{Bench, node, promotion, range, register, shard, token};
+use crate::state::{Body, Draining, JoinRole, Outcome, Rejection, ReplicaMove};
+use capstan_proto::ids::AttemptId;
+use capstan_proto::level::Level;
+
+/// Node 3 has its copy of shard 1, and is to go to shard 2.
+pub(super) fn migrates(bench: &mut Bench) -> Body {
+    bench.done(Body::Raise { level: Level::FOURTH, evidence: "3 meta servers".into() });
+    bench.whole(3);
+    Body::MoveReplica(ReplicaMove {
+        node: node(3),
+        from: shard(1),
+        expected_epoch: bench.epoch(1),
+        following: vec![token(2), token(3)],
+        to: shard(2),
+        absent: vec![token(77)],
+        alone_ms: 5000,
+    })
+}
+
+fn set(name: &str, value: &str) -> Body {
+    Body::SetSetting { name: name.into(), value: value.into() }
+}
+
+#[test]
+fn a_replica_migrates_by_a_leaders_decision_from_the_fourth_level_on_and_is_no_candidate_yet() {
+    let mut bench = Bench::cluster();
+    let body = migrates(&mut bench);
+    let unnamed = bench.command(None, body);
+    assert!(matches!(bench.apply(&unnamed).outcome, Outcome::Rejected(Rejection::LeaderUnnamed { .. })));
+    assert!(matches!(unnamed.clone().for_log(Level::THIRD), Err(Rejection::LevelTooLow { .. })));
+    bench.done(unnamed.for_log(Level::FOURTH).expect("it has a form").body);
+    let topology = bench.state.topology();
+    assert_eq!([1, 2].map(|n| topology.shards[&shard(n)].replicas.clone()), [[node(2)], [node(3)]]);
+    assert!(!topology.nodes[&node(3)].whole);
+}
+
+#[test]
+fn a_replica_stays_whatever_has_overtaken_the_decision() {
+    let mut bench = Bench::cluster();
+    let late = migrates(&mut bench);
+    bench.done(set("cluster-migration-barrier", "0"));
+    let (expected_epoch, last_attempt) = (bench.epoch(1), AttemptId(0));
+    let mut meanwhile = vec![
+        set("cluster-allow-replica-migration", "no"),
+        set("cluster-migration-barrier", "2"),
+        set("min-replicas-to-write", "2"),
+        Body::Join { node: node(5), role: JoinRole::Replica { shard: shard(2) } },
+        Body::Promote(promotion(&bench.state, shard(1), node(2))),
+        Body::BeginPlanned {
+            shard: shard(1),
+            candidate: node(2),
+            expected_epoch,
+            last_attempt,
+            why: String::new(),
+        },
+        super::moving::begins(range(0, 99)),
+    ];
+    meanwhile.extend((1..=3).map(|n| Body::Drain { node: node(n), what: Draining::Begins }));
+    meanwhile.extend((1..=4).map(|n| Body::Dead { node: node(n), token: bench.life(n).token }));
+    meanwhile.extend((1..=4).map(|n| Body::Register(register(n, 99, Some(bench.life(n))))));
+    for body in meanwhile {
+        let mut bench = Bench { state: bench.state.clone(), index: bench.index };
+        bench.done(body.clone());
+        assert!(matches!(bench.tell(late.clone()), Outcome::Rejected(_)), "after {body:?}");
+    }
+    bench.done(late);
+}
