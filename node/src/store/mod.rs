@@ -311,6 +311,19 @@ impl<'a> Data<'a> {
         }
     }
 
+    /// OBJECT ENCODING takes a string for one that was written into. No byte changes, so as in Redis neither a replica nor
+    /// a watcher hears of it.
+    pub fn count_as_written(&mut self, key: Key<'_>) {
+        let (db, now) = (self.db, self.now);
+        let lane = self.lane(key.slot);
+        let entry = lane.live(db, key, now).and_then(|at| effect::places::entry_mut(lane, key.slot, at));
+        if let Some(entry) = entry.filter(
+            |entry| matches!(object::Value::of(entry), object::Value::Text(text) if text.len() <= SHORT_MAX),
+        ) {
+            entry.write(0, b"");
+        }
+    }
+
     /// Whether somebody waits for what was put into a key.
     #[inline]
     #[must_use]

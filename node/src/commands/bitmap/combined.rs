@@ -3,7 +3,7 @@
 use super::bits::{Combine, combine};
 use crate::commands::{Args, Ctx, Outcome, typed};
 use crate::resp::Error;
-use crate::store::Change;
+use crate::store::{Change, SHORT_MAX};
 
 /// `BITOP AND | OR | XOR | NOT destkey key [key ...]`
 pub(super) fn bitop(ctx: &mut Ctx<'_>, args: Args<'_>) -> Outcome {
@@ -30,6 +30,10 @@ pub(super) fn bitop(ctx: &mut Ctx<'_>, args: Args<'_>) -> Outcome {
     let target = args.key(0);
     if !result.is_empty() {
         ctx.data.apply(target, Change::set(&result, None));
+        if result.len() <= SHORT_MAX {
+            // OBJECT ENCODING calls it `raw` however short it is.
+            ctx.data.apply(target, Change::write(0, b""));
+        }
     } else if ctx.data.peek(target).is_some() {
         ctx.data.apply(target, Change::DELETE);
     }

@@ -53,6 +53,8 @@ fn run(ctx: &mut Ctx<'_>, args: Args<'_>, variant: Variant) -> Outcome {
     let needed = operations.iter().filter(is_write).map(end).max().unwrap_or(0);
     if needed > len {
         ctx.data.apply(key, Change::write((needed - 1) as u32, &[0]));
+    } else if needed > 0 {
+        ctx.data.count_as_written(key);
     }
     for operation in operations {
         execute(ctx, key, operation);

@@ -23,6 +23,8 @@ pub(super) fn setbit(ctx: &mut Ctx<'_>, args: Args<'_>) -> Outcome {
     // A bit that is what it should be changes nothing, unless the string has to grow.
     if there != Some(byte) {
         ctx.data.apply(key, Change::write(at as u32, &[byte]));
+    } else {
+        ctx.data.count_as_written(key);
     }
     ctx.out.int(i64::from(was));
     Ok(())

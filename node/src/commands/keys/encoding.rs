@@ -144,6 +144,10 @@ mod tests {
         check(&["SET a 12", "APPEND a 3"], "a", "raw");
         check(&["SET b abc", "SETRANGE b 1 x", "EXPIRE b 100", "PERSIST b"], "b", "raw");
         check(&["SETBIT c 1 1"], "c", "raw");
+        check(&["SET e 1", "SETBIT e 0 0"], "e", "raw");
+        check(&["SET f 1", "BITFIELD f GET u1 0"], "f", "int");
+        check(&["BITOP OR {f}or f"], "{f}or", "raw");
+        check(&["BITFIELD f SET u1 0 0"], "f", "raw");
         check(&["SET d abc", "APPEND d ''"], "d", "raw");
         // It goes with the value, and a value that is read anew is like one that is set.
         check(&["COPY a {a}copied"], "{a}copied", "raw");
