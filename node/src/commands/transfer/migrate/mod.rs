@@ -17,6 +17,7 @@
 //! | within EXEC | refused there: nothing waits for another server while lanes are held |
 
 mod journey;
+mod names;
 mod part;
 mod target;
 #[cfg(test)]

@@ -3,6 +3,7 @@
 //! A tool that moves a slot sends one MIGRATE after the other to the same place, so a connection is kept for a while. It is
 //! used only by who names the same database with the same password. Every step has the command's time limit for itself.
 
+use super::names::Names;
 use crate::core::NodeCore;
 use crate::resp::{Error, Reply, Resp};
 use capstan_proto::env::Boot;
@@ -79,7 +80,11 @@ pub(super) struct Target {
 impl Target {
     /// Connects, and says who asks and for which database.
     pub(super) async fn connect(core: &NodeCore, to: &Address, patience: Duration) -> Result<Self, Error> {
-        let connected = timeout(patience, TcpStream::connect((&*to.host, to.port))).await;
+        let connecting = async {
+            let addresses = core.targets.names.addresses(&to.host, to.port).await?;
+            TcpStream::connect(&addresses[..]).await
+        };
+        let connected = timeout(patience, connecting).await;
         let step = |step| Trouble { step, timed_out: false };
         let stream = match connected {
             Ok(Ok(stream)) => stream,
@@ -166,6 +171,7 @@ struct Kept {
 #[derive(Default)]
 pub(crate) struct Targets {
     kept: Mutex<Vec<Kept>>,
+    names: Names,
 }
 
 impl Targets {
