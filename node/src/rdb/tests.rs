@@ -247,6 +247,28 @@ fn values_that_old_servers_packed_are_read() {
     assert_eq!(read(form::ZSET_DIGITS, b"\x03\x01a\x010\x01b\x04-0.1\x01c\xfe"), zset);
 }
 
+/// Chance seldom gets past the head of these forms, and this program writes none of them.
+#[test]
+fn no_changed_byte_of_an_old_form_does_worse_than_make_another_value() {
+    let packed = text(&ziplist(&[b"a", b"12", b"-100", b"30000", b"-8000000", b"9000000000"]));
+    for (form, right) in [
+        (form::LIST_ZIPLISTS, [&[1], &packed[..]].concat()),
+        (form::HASH_ZIPLIST, packed.clone()),
+        (form::ZSET_ZIPLIST, packed),
+        (form::HASH_ZIPMAP, text(b"\x01\x05field\x05\x02field--\xff")),
+        (form::ZSET_DIGITS, b"\x03\x01a\x010\x01b\x04-0.1\x01c\xfe".to_vec()),
+    ] {
+        assert!(read(&framed(form, &right, 6)).is_ok(), "form {form}");
+        for (at, byte) in (0..right.len()).flat_map(|at| (0..=u8::MAX).map(move |byte| (at, byte))) {
+            let mut value = right.clone();
+            value[at] = byte;
+            if let Ok(entry) = read(&framed(form, &value, 6)) {
+                assert!(!content(&entry).1.is_empty(), "form {form}, {byte} at {at}");
+            }
+        }
+    }
+}
+
 #[test]
 fn what_cannot_be_kept_is_named() {
     let foreign =
