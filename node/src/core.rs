@@ -2,6 +2,8 @@
 
 use crate::cluster::hold::Hold;
 use crate::cluster::letting_go::LettingGo;
+use crate::cluster::moves::Moves;
+use crate::cluster::notices::Board;
 use crate::cluster::propose::Proposer;
 use crate::cluster::report::Report;
 use crate::cluster::serving::Serving;
@@ -27,9 +29,10 @@ use capstan_proto::env::{Boot, Env};
 use capstan_proto::ids::NodeId;
 use capstan_proto::level::Level;
 use capstan_proto::topology::{Addresses, Topology};
+use parking_lot::Mutex;
 use std::sync::atomic::Ordering;
 use std::sync::{Arc, OnceLock, Weak};
-use tokio::sync::Semaphore;
+use tokio::sync::{Semaphore, watch};
 
 /// So many long commands run, or wait for their lane, at once. Each has a thread of those that the node's own work needs too,
 /// of which there are 512.
@@ -112,6 +115,10 @@ pub struct NodeCore {
     pub topology: ArcSwap<Topology>,
     /// The same as this node sees it, with the answers for clients; replaced by `install`.
     pub view: ArcSwap<View>,
+    /// What it has seen move from and to its shard.
+    pub(crate) moves: Mutex<Moves>,
+    /// What clients are told who have asked for it.
+    pub(crate) notices: watch::Sender<Board>,
     /// Who is connected.
     pub clients: Arc<Clients>,
     /// Who waits for elements.
@@ -187,6 +194,8 @@ impl NodeCore {
             serving,
             topology: ArcSwap::default(),
             view: ArcSwap::from_pointee(view),
+            moves: Mutex::default(),
+            notices: watch::Sender::default(),
             clients: Arc::default(),
             blocking: Arc::default(),
             targets: Targets::default(),
@@ -227,6 +236,11 @@ impl NodeCore {
     #[must_use]
     pub fn data_bytes(&self) -> usize {
         self.lanes.memory() + self.lanes.memory_pending()
+    }
+
+    /// Whether there is any data here.
+    pub(crate) fn has_keys(&self) -> bool {
+        self.lanes.by_database().iter().any(|database| database.keys > 0)
     }
 
     /// Whether `maxmemory` is reached: then commands that may need more are refused.

@@ -6,6 +6,7 @@
 
 use crate::resp::Error;
 use capstan_proto::ids::{ConfigEpoch, NodeId, ShardId};
+use capstan_proto::migration::MigrationId;
 use capstan_proto::rpc::v1::asked::Ask;
 use capstan_proto::slot::SlotRange;
 use std::net::IpAddr;
@@ -50,6 +51,26 @@ pub enum Verb {
         /// Who is to.
         to: ShardId,
     },
+    /// Begins to copy slots to another shard. It is done when it is committed as begun.
+    Move {
+        /// All of them.
+        slots: Vec<SlotRange>,
+        /// Who owns them.
+        from: ShardId,
+        /// Who is to.
+        to: ShardId,
+    },
+    /// Undoes a migration.
+    Cancel(MigrationId),
+    /// Slots are nobody's, unless a key is in them once they are held.
+    Vacate {
+        /// All of them.
+        slots: Vec<SlotRange>,
+        /// Who owns them.
+        from: ShardId,
+        /// What Redis says if there is one.
+        refusal: &'static str,
+    },
     /// Begins a failover of a shard to this node. It is done when it is committed as begun, not when it has ended.
     Failover {
         /// Which.
@@ -73,6 +94,8 @@ pub enum FailoverKind {
 pub enum Done {
     /// What was asked for.
     AsAsked,
+    /// Slots have begun to move.
+    Begun(MigrationId),
     /// Clients see this epoch of the node.
     Epoch {
         /// The highest of all.
@@ -87,7 +110,7 @@ impl Done {
     #[must_use]
     pub fn text(self) -> String {
         match self {
-            Self::AsAsked => "OK".to_owned(),
+            Self::AsAsked | Self::Begun(_) => "OK".to_owned(),
             Self::Epoch { epoch, raised: true } => format!("BUMPED {epoch}"),
             Self::Epoch { epoch, raised: false } => format!("STILL {epoch}"),
         }

@@ -39,7 +39,9 @@ pub(crate) fn show(
         lag_max: Duration::from_secs(topology.setting_number(MIN_REPLICAS_MAX_LAG)),
     });
     core.log.set_heirs(role::heirs(&topology, me.0));
+    let before = core.view.load_full();
     core.install(View::new(topology, me.0, me.1, standing, core.env.clock.wall()));
+    core.notices.send_if_modified(|board| board.follow(&before, &core.view.load()));
 }
 
 /// Installs what the watch brings, one state after the other, the newest only. Ends when the watch does.
@@ -73,6 +75,7 @@ pub(crate) async fn run(life: Arc<Life>, mut states: watch::Receiver<Arc<Topolog
         life.with_lease(|lease, _| lease.in_force(version));
         life.duty.send_replace(duty);
         letting_go::end(&life.core, &topology);
+        life.core.moves.lock().follow(&life.core.view.load());
         let over = before.attempt().filter(|_| duty.attempt() != before.attempt());
         let unseen = over.filter(|attempt| attempt.id.0 != life.handing_over.load(SeqCst));
         if let Some(attempt) = unseen {

@@ -113,6 +113,7 @@ pub(crate) fn end(core: &NodeCore, topology: &Topology) {
         tracing::info!(migration = %id, hold_us = hold.as_micros() as u64, "clients of its slots are released");
         if core.letting_go.0.lock().asked.contains_key(&id) {
             core.report.set_held(Held { shard: id.source, attempt: id.attempt, hold });
+            core.moves.lock().held(id, hold);
         }
     }
     core.letting_go.0.lock().asked.retain(|id, _| !over(id));

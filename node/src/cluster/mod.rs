@@ -19,6 +19,8 @@ pub(crate) mod leaving;
 pub(crate) mod letting_go;
 pub(crate) mod life;
 mod meeting;
+pub(crate) mod moves;
+pub(crate) mod notices;
 pub(crate) mod propose;
 pub(crate) mod register;
 pub(crate) mod render;

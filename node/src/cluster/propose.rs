@@ -16,7 +16,6 @@ use capstan_proto::migration::{Migration, MigrationId, Way};
 use capstan_proto::rpc::v1::admin_client::AdminClient;
 use capstan_proto::rpc::v1::finished_request::Outcome as Told;
 use capstan_proto::rpc::{redirect, v1};
-use capstan_proto::slot::Slot;
 use capstan_proto::topology::Topology;
 use std::sync::{Arc, Weak};
 use std::time::Duration;
@@ -59,24 +58,16 @@ impl Proposer {
     pub async fn change(&self, verb: Verb) -> Result<Done, AdminError> {
         let life = self.life()?;
         let mut sent = Sent::Never;
-        let taken = match &verb {
-            Verb::Take { slots, to, from: _ } => slots.first().map(|range| (range.first, *to)),
-            Verb::SetSetting { .. }
-            | Verb::Replicate { .. }
-            | Verb::Ask { .. }
-            | Verb::Meet { .. }
-            | Verb::Failover { .. } => None,
-        };
         let asking = async {
-            let verb = self.wire(&life, verb).await?;
+            let wire = self.wire(&life, verb.clone()).await?;
             let began = life.core.env.clock.boot();
             loop {
-                let reply = self.ask(request(&life, verb.clone()), &mut sent).await?;
+                let reply = self.ask(request(&life, wire.clone()), &mut sent).await?;
                 let is_early = life.core.env.clock.boot().since(began) < LEVEL_WITHIN;
                 if reply.rejected_code == LEVEL_TOO_LOW && is_early {
                     tokio::time::sleep(PAUSE).await;
                 } else {
-                    return settled(&life, reply, taken).await;
+                    return settled(&life, reply, &verb).await;
                 }
             }
         };
@@ -123,6 +114,10 @@ impl Proposer {
     async fn wire(&self, life: &Life, verb: Verb) -> Result<v1::verb::Verb, AdminError> {
         use v1::verb::Verb as Wire;
         let (me, bytes) = (Bytes::copy_from_slice(&self.node.0), |id: &[u8; 20]| Bytes::copy_from_slice(id));
+        let migration = |slots, source, target, way| {
+            let id = MigrationId { source, attempt: AttemptId(0) };
+            Wire::BeginMigration((&Migration { id, target, slots, way }).into())
+        };
         Ok(match verb {
             Verb::SetSetting { name, value } => {
                 Wire::SetSetting(v1::Setting { name: name.to_owned(), value })
@@ -144,11 +139,10 @@ impl Proposer {
                 let met = v1::Met { peer: bytes(&peer.0), new_shard, peers_new_shard };
                 Wire::Asked(v1::Asked { node: me, ask: Some(v1::asked::Ask::Meet(met)) })
             }
-            Verb::Take { slots, from, to } => {
-                let id = MigrationId { source: from, attempt: AttemptId(0) };
-                let taken = Migration { id, target: Some(to), slots, way: Way::Left };
-                Wire::BeginMigration((&taken).into())
-            }
+            Verb::Take { slots, from, to } => migration(slots, from, Some(to), Way::Left),
+            Verb::Move { slots, from, to } => migration(slots, from, Some(to), Way::Copied),
+            Verb::Vacate { slots, from, refusal: _ } => migration(slots, from, None, Way::Emptied),
+            Verb::Cancel(id) => Wire::CancelMigration((&id).into()),
         })
     }
 }
@@ -172,12 +166,8 @@ pub(crate) fn fresh_shard(core: &NodeCore) -> ShardId {
     ShardId(id)
 }
 
-/// A client that got its answer finds the change in force here. `taken`: a slot that a migration was to bring, and to whom.
-async fn settled(
-    life: &Life,
-    reply: v1::ProposeReply,
-    taken: Option<(Slot, ShardId)>,
-) -> Result<Done, AdminError> {
+/// A client that got its answer finds the change in force here.
+async fn settled(life: &Life, reply: v1::ProposeReply, verb: &Verb) -> Result<Done, AdminError> {
     if !reply.done {
         return Err(rejected(reply));
     }
@@ -191,17 +181,31 @@ async fn settled(
         }
         Some(Told::MigrationBegun(id)) => {
             let unreadable = |error| AdminError::Unknown(format!("the answer cannot be read: {error}"));
-            let id: MigrationId = id.try_into().map_err(unreadable)?;
-            match ended(life, id).await {
-                state if taken.is_none_or(|(slot, to)| state.owner(slot) == Some(to)) => Ok(Done::AsAsked),
-                _ => {
-                    let why = format!("migration {id} was undone: see `capstan history`");
-                    Err(AdminError::Rejected { why, redis: None })
-                }
-            }
+            begun(life, id.try_into().map_err(unreadable)?, verb).await
         }
         Some(_) | None => Ok(Done::AsAsked),
     }
+}
+
+/// What comes of a verb that has begun a migration.
+async fn begun(life: &Life, id: MigrationId, verb: &Verb) -> Result<Done, AdminError> {
+    let (slots, owner, refusal) = match verb {
+        Verb::Move { .. } => return Ok(Done::Begun(id)),
+        Verb::Take { slots, to, from: _ } => (&slots[..], Some(*to), None),
+        Verb::Vacate { slots, refusal, from: _ } => (&slots[..], None, Some(*refusal)),
+        Verb::SetSetting { .. }
+        | Verb::Replicate { .. }
+        | Verb::Ask { .. }
+        | Verb::Meet { .. }
+        | Verb::Cancel(_)
+        | Verb::Failover { .. } => (&[][..], None, None),
+    };
+    let state = ended(life, id).await;
+    if slots.first().is_none_or(|run| state.owner(run.first) == owner) {
+        return Ok(Done::AsAsked);
+    }
+    let why = format!("migration {id} was undone: see `capstan history`");
+    Err(AdminError::Rejected { why, redis: refusal.filter(|_| life.core.has_keys()).map(str::to_owned) })
 }
 
 /// The first cluster state in force here that does not know a migration any more.

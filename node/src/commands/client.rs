@@ -4,9 +4,10 @@ use super::client_filter::Filter;
 use super::table::ArgKind;
 use super::{Arg, Args, Ctx, Flags, Group, Outcome, Spec, help, lookup};
 use crate::connection::clients::{Client, line};
+use crate::connection::listening::Listening;
 use crate::connection::session::ReplyMode;
 use crate::dispatch::blocking::Unblock;
-use crate::resp::Error;
+use crate::resp::{Error, Resp};
 use std::sync::Arc;
 
 const COMMON: Flags = Flags::NOSCRIPT.and(Flags::LOADING).and(Flags::STALE);
@@ -120,6 +121,18 @@ static SUBCOMMANDS: &[Spec] = &[
         ],
         tips: &["nondeterministic_output"],
         run: list,
+        ..BASE
+    },
+    Spec {
+        name: "maint_notifications",
+        arity: -3,
+        since: "8.0.0",
+        summary: "Has this connection told when slots move and when its shard fails over",
+        args: &[
+            Arg::one_of("enabled", &[Arg::word("on", "ON"), Arg::word("off", "OFF")]),
+            Arg::string("type").with_token("MOVING-ENDPOINT-TYPE").optional(),
+        ],
+        run: maint_notifications,
         ..BASE
     },
     Spec {
@@ -326,6 +339,9 @@ fn setinfo(ctx: &mut Ctx<'_>, args: Args<'_>) -> Outcome {
             "{attribute} cannot contain spaces, newlines or special characters."
         )));
     }
+    if let Some(listening) = ctx.session.listening.as_mut().filter(|_| !version) {
+        listening.library_is(&value);
+    }
     own(ctx)?.rename(|names| if version { names.library_version = value } else { names.library = value });
     ctx.out.ok();
     Ok(())
@@ -337,6 +353,27 @@ fn on_or_off(args: Args<'_>) -> Result<bool, Error> {
         (_, true) => Ok(false),
         (false, false) => Err(Error::Syntax),
     }
+}
+
+/// The type of endpoint is that of MOVING, which no node sends: addresses are told as in MOVED.
+fn maint_notifications(ctx: &mut Ctx<'_>, args: Args<'_>) -> Outcome {
+    const ENDPOINTS: [&str; 5] = ["internal-ip", "internal-fqdn", "external-ip", "external-fqdn", "none"];
+    let names_type = args.len() == 5
+        && args.is(3, "moving-endpoint-type")
+        && ENDPOINTS.iter().any(|word| args.is(4, word));
+    if args.len() > 3 && !names_type {
+        return Err(Error::Syntax);
+    }
+    if !on_or_off(args)? {
+        ctx.session.listening = None;
+    } else if ctx.session.resp == Resp::Two {
+        return Err(Error::err("maintenance notifications are pushes of RESP3: say HELLO 3 first"));
+    } else {
+        let library = own(ctx)?.names().library;
+        ctx.session.listening.get_or_insert_with(|| Box::new(Listening::new(ctx.core))).library_is(&library);
+    }
+    ctx.out.ok();
+    Ok(())
 }
 
 fn no_evict(ctx: &mut Ctx<'_>, args: Args<'_>) -> Outcome {

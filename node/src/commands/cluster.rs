@@ -6,6 +6,7 @@ mod epochs;
 mod failover;
 mod keys;
 mod members;
+mod moving;
 mod rows;
 mod slots;
 

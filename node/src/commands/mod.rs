@@ -79,9 +79,10 @@ pub struct Ctx<'a> {
 }
 
 impl Ctx<'_> {
-    /// Changes the protocol version from the next byte on.
+    /// Changes the protocol version from the next byte on. RESP2 has no pushes.
     pub fn set_resp(&mut self, resp: Resp) {
         self.session.resp = resp;
+        self.session.listening.take_if(|_| resp == Resp::Two);
         self.out.set_resp(resp);
     }
 }

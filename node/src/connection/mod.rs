@@ -9,6 +9,7 @@ pub mod accept;
 pub(crate) mod clients;
 pub mod departure;
 pub mod input;
+pub mod listening;
 pub mod outbox;
 pub(crate) mod output;
 pub(crate) mod release;
@@ -117,7 +118,9 @@ impl Connection {
         let mut turns = 0;
         loop {
             self.wait_until_at_most(WAITING_MAX).await?;
-            let Some(read) = self.read().await? else { continue };
+            let read =
+                if self.session.listens().is_some() { self.read_or_tell().await } else { self.read().await };
+            let Some(read) = read? else { continue };
             if read.len == 0 {
                 return Ok(());
             }
@@ -170,6 +173,18 @@ impl Connection {
         Ok(Some(Read { len, waited }))
     }
 
+    /// The same for a client that wants notices, which is told them meanwhile.
+    async fn read_or_tell(&mut self) -> Result<Option<Read>, End> {
+        let Some(mut listening) = self.session.listening.take() else { return Ok(None) };
+        let read = tokio::select! {
+            biased;
+            pushes = listening.unasked() => self.send(pushes, Stamp::default()).await.map(|()| None),
+            read = self.read() => read,
+        };
+        self.session.listening = Some(listening);
+        read
+    }
+
     /// Waits until no more than `most` bytes of replies wait, and does what they need meanwhile.
     async fn wait_until_at_most(&mut self, most: usize) -> Result<(), End> {
         let Self { core, stream, place, outbox, .. } = self;
@@ -197,6 +212,9 @@ impl Connection {
         self.note(&ran, &step);
         if !ran.pause.is_zero() {
             tokio::time::sleep(ran.pause).await;
+        }
+        if let Some(pushes) = self.session.listens().and_then(|listening| listening.ahead_of(&ran, &step)) {
+            self.send(pushes, Stamp::default()).await?;
         }
         self.send(out.into_bytes(), ran.stamp()).await?;
         match step {

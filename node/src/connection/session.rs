@@ -5,6 +5,7 @@ use crate::commands::args::OwnedArgs;
 use crate::commands::lookup::Command;
 use crate::commands::sync::Pouring;
 use crate::connection::clients::Client;
+use crate::connection::listening::Listening;
 use crate::connection::outbox::Stamp;
 use crate::resp::{Error, Resp};
 use crate::store::watch::Watched;
@@ -37,6 +38,8 @@ pub struct Session {
     pub reply: ReplyMode,
     /// CLIENT NO-TOUCH: reads leave the access clock alone.
     pub no_touch: bool,
+    /// CLIENT MAINT_NOTIFICATIONS is on.
+    pub listening: Option<Box<Listening>>,
     /// The answer of the last command comes later: no command of this connection runs before it is there.
     pub later: Option<Later>,
     /// A file follows the last answer, and then nothing any more.
@@ -50,6 +53,12 @@ pub struct Session {
 }
 
 impl Session {
+    /// What it has heard of notices, if it wants them and may be told now.
+    #[inline]
+    pub(super) fn listens(&mut self) -> Option<&mut Listening> {
+        self.listening.as_deref_mut().filter(|_| self.reply == ReplyMode::On && self.multi.is_none())
+    }
+
     /// Whether the last command has not answered yet.
     #[must_use]
     pub const fn answers_later(&self) -> bool {

@@ -61,11 +61,6 @@ impl Asked<'_> {
     pub(super) fn of_me(&self, ask: Ask) -> Verb {
         Verb::Ask { node: self.view.me(), ask }
     }
-
-    /// Whether there is any data here.
-    pub(super) fn has_keys(&self) -> bool {
-        self.core.lanes.by_database().iter().any(|database| database.keys > 0)
-    }
 }
 
 /// Any of these verbs, said by a client.
@@ -86,7 +81,7 @@ pub(super) fn run(ctx: &mut Ctx<'_>, args: Args<'_>) -> Outcome {
     Ok(())
 }
 
-fn way_to_meta(core: &NodeCore, name: &str) -> Result<Arc<Proposer>, Error> {
+pub(super) fn way_to_meta(core: &NodeCore, name: &str) -> Result<Arc<Proposer>, Error> {
     let why = match core.mode {
         Mode::Emulated => "this node belongs to no cluster",
         Mode::Cluster => "the node has not joined its cluster yet",

@@ -9,6 +9,7 @@ use crate::resp::Error;
 use capstan_proto::ids::NodeId;
 use capstan_proto::rpc::v1;
 use capstan_proto::rpc::v1::asked::Ask;
+use capstan_proto::slot::SlotRange;
 use capstan_proto::topology::{ShardRow, Topology};
 use std::collections::BTreeMap;
 use std::net::IpAddr;
@@ -40,7 +41,7 @@ pub(super) fn replicate(asked: &Asked<'_>) -> Result<Deed, Error> {
         return Err(Error::err("I can only replicate a master, not a replica."));
     };
     let leads = view.shard().is_some_and(|own| own.primary == view.me());
-    if leads && (asked.has_keys() || !slots::own(view).is_empty()) {
+    if leads && (asked.core.has_keys() || !slots::own(view).is_empty()) {
         return Err(Error::err("To set a master the node must be empty and without assigned slots."));
     }
     Ok(Deed::Ask(vec![Verb::Replicate { node: view.me(), shard: shard.id }]))
@@ -80,13 +81,14 @@ pub(super) fn reset(asked: &Asked<'_>) -> Result<Deed, Error> {
     }
     let (view, mut verbs) = (asked.view, Vec::new());
     let led = view.shard().filter(|shard| shard.primary == view.me());
-    if (led.is_some() || view.shard().is_none()) && asked.has_keys() {
-        return Err(Error::err("CLUSTER RESET can't be called with master nodes containing keys"));
+    let refusal = "CLUSTER RESET can't be called with master nodes containing keys";
+    if (led.is_some() || view.shard().is_none()) && asked.core.has_keys() {
+        return Err(Error::err(refusal));
     }
     if let Some(shard) = led {
         let slots = slots::own(view);
         if !slots.is_empty() {
-            verbs.push(asked.of_me(slots::given_up(&slots)));
+            verbs.push(Verb::Vacate { slots: SlotRange::of(&slots), from: shard.id, refusal });
         }
         verbs.extend(followers_leave(view.topology(), shard));
     }

@@ -2,6 +2,7 @@
 
 use super::super::table::{ArgKind, Categories};
 use super::super::{Arg, Flags, Group, Spec, help};
+use super::moving::{redis, valkey};
 
 const STALE: Flags = Flags::STALE;
 const ADMIN: Flags = Flags::STALE.and(Flags::ADMIN);
@@ -10,8 +11,9 @@ const PEEK: Flags = Flags::STALE.and(Flags::WHOLE_NODE);
 const VARIES: &[&str] = &["nondeterministic_output"];
 const NODE_ID: &[Arg] = &[Arg::string("node-id")];
 const SLOT_LIST: &[Arg] = &[Arg::integer("slot").multiple()];
-const RANGE_LIST: &[Arg] =
-    &[Arg::block("range", &[Arg::integer("start-slot"), Arg::integer("end-slot")]).multiple()];
+const RANGES: Arg = Arg::block("range", &[Arg::integer("start-slot"), Arg::integer("end-slot")]).multiple();
+const RANGE_LIST: &[Arg] = &[RANGES];
+const ID_OR_ALL: &[Arg] = &[Arg::string("task-id").with_token("ID"), Arg::word("all", "ALL")];
 
 const BASE: Spec = Spec {
     container: "cluster",
@@ -94,6 +96,14 @@ static SUBCOMMANDS: &[Spec] = &[
         ..CHANGE
     },
     Spec {
+        name: "cancelslotmigrations",
+        since: "9.0.0",
+        complexity: "O(n), n = moves",
+        summary: "Gives up all moves of slots away from this node",
+        run: valkey::cancel_all,
+        ..CHANGE
+    },
+    Spec {
         name: "count-failure-reports",
         arity: 3,
         flags: ADMIN,
@@ -162,6 +172,15 @@ static SUBCOMMANDS: &[Spec] = &[
         ..BASE
     },
     Spec {
+        name: "getslotmigrations",
+        flags: ADMIN,
+        since: "9.0.0",
+        complexity: "O(n), n = moves",
+        summary: "Shows the moves of slots from and to this shard, and how the last ones ended",
+        run: valkey::list,
+        ..BASE
+    },
+    Spec {
         name: "help",
         flags: Flags::LOADING.and(Flags::STALE),
         since: "5.0.0",
@@ -203,6 +222,37 @@ static SUBCOMMANDS: &[Spec] = &[
             Arg::integer("cluster-bus-port").since("4.0.0").optional(),
         ],
         history: &[("4.0.0", "the port of the cluster bus")],
+        ..CHANGE
+    },
+    Spec {
+        name: "migrateslots",
+        arity: -4,
+        since: "9.0.0",
+        complexity: "O(n), n = slots",
+        summary: "Begins to move slots of this node to other primaries, with their keys",
+        args: &[Arg::block(
+            "move",
+            &[RANGES.with_token("SLOTSRANGE"), Arg::string("node-id").with_token("NODE")],
+        )
+        .multiple()],
+        run: valkey::migrate,
+        ..CHANGE
+    },
+    Spec {
+        name: "migration",
+        arity: -4,
+        since: "8.4.0",
+        complexity: "O(n), n = slots or moves",
+        summary: "Begins to move slots here with their keys; gives up or shows moves",
+        args: &[Arg::one_of(
+            "action",
+            &[
+                RANGES.with_token("IMPORT"),
+                Arg::one_of("cancel", ID_OR_ALL).with_token("CANCEL"),
+                Arg::one_of("status", ID_OR_ALL).with_token("STATUS"),
+            ],
+        )],
+        run: redis::migration,
         ..CHANGE
     },
     Spec { name: "myid", summary: "Tells this node's id", run: super::myid, ..BASE },

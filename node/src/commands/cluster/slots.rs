@@ -7,6 +7,7 @@ use super::change::{Asked, Deed};
 use crate::cluster::admin::{Done, Verb};
 use crate::cluster::propose::fresh_shard;
 use crate::cluster::view::View;
+use crate::commands::Args;
 use crate::numbers::text::parse_int;
 use crate::resp::Error;
 use bytes::Bytes;
@@ -45,7 +46,12 @@ pub(super) fn own(view: &View) -> BTreeSet<Slot> {
     Slot::all().filter(|slot| holder(view, *slot) == Holder::Here).collect()
 }
 
-fn read(text: &[u8]) -> Result<Slot, Error> {
+/// All slots that are in a migration.
+pub(super) fn moving(view: &View) -> BTreeSet<Slot> {
+    view.topology().migrations.values().flat_map(|it| &it.slots).flat_map(SlotRange::slots).collect()
+}
+
+pub(super) fn read(text: &[u8]) -> Result<Slot, Error> {
     let number = parse_int(text).and_then(|number| u16::try_from(number).ok());
     number.and_then(Slot::new).ok_or_else(|| Error::err("Invalid or out of range slot"))
 }
@@ -64,7 +70,12 @@ fn listed(asked: &Asked<'_>) -> Result<Vec<SlotRange>, Error> {
         let name = range.iter().find(|name| args.is(1, name)).copied().unwrap_or_default();
         return Err(Error::WrongArity(format!("cluster|{}", name.to_ascii_lowercase()).into()));
     }
-    let ends = (2..args.len()).step_by(2).map(|at| {
+    ranges(args, 2)
+}
+
+/// The two ends of each range, from an argument to the last.
+pub(super) fn ranges(args: Args<'_>, from: usize) -> Result<Vec<SlotRange>, Error> {
+    let ends = (from..args.len()).step_by(2).map(|at| {
         let (first, last) = (read(args.at(at))?, read(args.at(at + 1))?);
         match first <= last {
             true => Ok(SlotRange { first, last }),
@@ -77,15 +88,22 @@ fn listed(asked: &Asked<'_>) -> Result<Vec<SlotRange>, Error> {
     ends.collect()
 }
 
-/// The slots that are named, each once, if every one of them passes. One that comes again ends the loop, so it runs at most
-/// once a slot.
+/// The slots that are named, each once, if every one of them passes.
 fn named(
     asked: &Asked<'_>,
     judge: impl Fn(Slot, Holder) -> Result<(), Error>,
 ) -> Result<BTreeSet<Slot>, Error> {
+    each_once(&listed(asked)?, |slot| judge(slot, holder(asked.view, slot)))
+}
+
+/// The same for any ranges. A slot that comes again ends the loop, so it runs at most once a slot.
+pub(super) fn each_once(
+    ranges: &[SlotRange],
+    judge: impl Fn(Slot) -> Result<(), Error>,
+) -> Result<BTreeSet<Slot>, Error> {
     let mut named = BTreeSet::new();
-    for slot in listed(asked)?.iter().flat_map(SlotRange::slots) {
-        judge(slot, holder(asked.view, slot))?;
+    for slot in ranges.iter().flat_map(SlotRange::slots) {
+        judge(slot)?;
         if !named.insert(slot) {
             return Err(Error::err(format!("Slot {slot} specified multiple times")));
         }
@@ -102,7 +120,7 @@ fn added(asked: &Asked<'_>, slots: &BTreeSet<Slot>) -> Verb {
     asked.of_me(Ask::AddSlots(v1::AddedSlots { runs: runs(slots), new_shard }))
 }
 
-pub(super) fn given_up(slots: &BTreeSet<Slot>) -> Ask {
+fn given_up(slots: &BTreeSet<Slot>) -> Ask {
     Ask::DelSlots(v1::SlotRuns { runs: runs(slots) })
 }
 
@@ -134,10 +152,16 @@ fn given_up_here(asked: &Asked<'_>, slots: BTreeSet<Slot>) -> Deed {
 
 /// `CLUSTER FLUSHSLOTS`
 pub(super) fn flush(asked: &Asked<'_>) -> Result<Deed, Error> {
-    match asked.has_keys() {
-        true => Err(Error::err("DB must be empty to perform CLUSTER FLUSHSLOTS.")),
-        false => Ok(given_up_here(asked, own(asked.view))),
+    let refusal = "DB must be empty to perform CLUSTER FLUSHSLOTS.";
+    if asked.core.has_keys() {
+        return Err(Error::err(refusal));
     }
+    let slots = own(asked.view);
+    Ok(match asked.view.topology().led_by(asked.view.me()).filter(|_| !slots.is_empty()) {
+        // Clients go on writing until the slots are held.
+        Some(led) => Deed::Ask(vec![Verb::Vacate { slots: SlotRange::of(&slots), from: led.id, refusal }]),
+        None => given_up_here(asked, slots),
+    })
 }
 
 /// The same slots given up and taken, one behind the other: they are this node's then, whoever had them. Nothing if the two

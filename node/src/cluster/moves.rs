@@ -1,0 +1,130 @@
+//! The copied migrations from and to this node's shard, as the node has seen them begin and end. Pure.
+//!
+//! The cluster state forgets a migration with its end, but tools ask both primaries until they hear how it went. Neither of
+//! the two can miss one that arrives, since it needs their word. Like Redis, a node remembers for as long as it runs.
+
+use super::view::View;
+use capstan_proto::env::UnixMs;
+use capstan_proto::ids::NodeId;
+use capstan_proto::migration::{Migration, MigrationId, Way};
+use std::collections::VecDeque;
+use std::time::Duration;
+
+/// So many that have ended are remembered.
+const ENDED_MAX: usize = 128;
+
+/// What this node's shard does in a move.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(crate) enum Side {
+    Gives,
+    Takes,
+}
+
+/// How far a move is.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(crate) enum Fate {
+    UnderWay,
+    Arrived,
+    Undone,
+}
+
+/// One of them.
+#[derive(Debug, Clone)]
+pub(crate) struct Move {
+    pub(crate) migration: Migration,
+    pub(crate) side: Side,
+    /// Of its source and its target, when it was last seen under way.
+    pub(crate) primaries: [NodeId; 2],
+    pub(crate) fate: Fate,
+    pub(crate) begun: UnixMs,
+    pub(crate) ended: Option<UnixMs>,
+    /// How long this node has held clients for it.
+    pub(crate) hold: Duration,
+}
+
+/// All of them: those under way, then the others, the newest first in both.
+#[derive(Debug, Default)]
+pub(crate) struct Moves {
+    under_way: Vec<Move>,
+    ended: VecDeque<Move>,
+}
+
+impl Moves {
+    /// Takes over a view that is in force.
+    pub(crate) fn follow(&mut self, view: &View) {
+        let (topology, now, own) = (view.topology(), view.installed(), view.shard().map(|shard| shard.id));
+        for over in self.under_way.extract_if(.., |it| !topology.migrations.contains_key(&it.migration.id)) {
+            // Only what this shard owns is sure not to have changed once more since.
+            let owner = over.migration.slots.first().and_then(|run| topology.owner(run.first));
+            let has_arrived = match over.side {
+                Side::Gives => owner != Some(over.migration.id.source),
+                Side::Takes => owner == over.migration.target,
+            };
+            let fate = if has_arrived { Fate::Arrived } else { Fate::Undone };
+            self.ended.push_front(Move { fate, ended: Some(now), ..over });
+        }
+        self.ended.truncate(ENDED_MAX);
+        for migration in topology.migrations.values().filter(|migration| migration.way == Way::Copied) {
+            let shards = [Some(migration.id.source), migration.target];
+            let primaries = shards.map(|shard| Some(topology.shards.get(&shard?)?.primary));
+            let ([Some(from), Some(to)], true) = (primaries, shards.contains(&own)) else { continue };
+            match self.find(migration.id) {
+                Some(known) => known.primaries = [from, to],
+                None => self.under_way.push(Move {
+                    migration: migration.clone(),
+                    side: if migration.target == own { Side::Takes } else { Side::Gives },
+                    primaries: [from, to],
+                    fate: Fate::UnderWay,
+                    begun: now,
+                    ended: None,
+                    hold: Duration::ZERO,
+                }),
+            }
+        }
+    }
+
+    /// The clients of one that is about to end were held for so long.
+    pub(crate) fn held(&mut self, id: MigrationId, hold: Duration) {
+        if let Some(known) = self.find(id) {
+            known.hold = hold;
+        }
+    }
+
+    fn find(&mut self, id: MigrationId) -> Option<&mut Move> {
+        self.under_way.iter_mut().find(|known| known.migration.id == id)
+    }
+
+    /// A copy of those that are wanted.
+    pub(crate) fn such(&self, wanted: impl Fn(&Move) -> bool) -> Vec<Move> {
+        self.under_way.iter().rev().chain(&self.ended).filter(|known| wanted(known)).cloned().collect()
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::cluster::notices::tests::{arrived, moving};
+    use crate::cluster::view::tests::seen_by;
+    use capstan_proto::topology::Topology;
+
+    fn seen(byte: u8, states: impl IntoIterator<Item = Topology>) -> Vec<(u64, Side, Fate)> {
+        let mut moves = Moves::default();
+        states.into_iter().for_each(|state| moves.follow(&seen_by(byte, state)));
+        moves.such(|_| true).iter().map(|it| (it.migration.id.attempt.0, it.side, it.fate)).collect()
+    }
+
+    #[test]
+    fn both_shards_remember_how_their_moves_have_ended_and_nobody_else_does() {
+        let states = || [moving(1), moving(2), moving(2), arrived()];
+        for (byte, side) in [(1, Side::Gives), (4, Side::Gives), (2, Side::Takes)] {
+            assert_eq!(seen(byte, states()), [(2, side, Fate::Arrived), (1, side, Fate::Undone)]);
+        }
+        assert_eq!(seen(5, states()), []);
+    }
+
+    #[test]
+    fn the_oldest_are_forgotten() {
+        let seen = seen(1, (1..=140).map(moving));
+        assert_eq!((seen.len(), seen[0]), (ENDED_MAX + 1, (140, Side::Gives, Fate::UnderWay)));
+    }
+}

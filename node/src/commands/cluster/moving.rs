@@ -1,0 +1,110 @@
+//! Atomic moves of slots in the words of Redis 8.4 and of Valkey 9: what the two have in common.
+//!
+//! Both begin, show and cancel the migrations that `capstan move-slots` makes, whoever has begun them. A move is answered
+//! when it is committed as begun. It is one record, so cancelled on either side it is over on both.
+
+pub(super) mod redis;
+pub(super) mod valkey;
+
+use super::super::{Ctx, Outcome};
+use super::change::way_to_meta;
+use crate::cluster::admin::{AdminError, Done, Verb};
+use crate::cluster::lease::Lead;
+use crate::cluster::moves::{Fate, Move};
+use crate::cluster::propose::Proposer;
+use crate::cluster::view::View;
+use crate::connection::session::{Answer, IfLeft, Later};
+use crate::core::NodeCore;
+use crate::resp::Reply;
+use capstan_proto::migration::MigrationId;
+use capstan_proto::slot::SlotRange;
+use std::sync::Arc;
+
+/// Forty digits, as tools expect them: most of the source's id, and the attempt.
+fn name(id: MigrationId) -> String {
+    format!("{:.24}{:016x}", id.source.to_string(), id.attempt.0)
+}
+
+/// With both ends, also of a single slot.
+fn listed(slots: &[SlotRange]) -> String {
+    slots.iter().map(|run| format!("{}-{}", run.first, run.last)).collect::<Vec<_>>().join(" ")
+}
+
+fn is_replica(view: &View) -> bool {
+    view.shard().is_some_and(|shard| shard.primary != view.me())
+}
+
+/// What is wrong with a move, as far as this node knows; empty if nothing is.
+fn trouble(core: &NodeCore, shown: &Move) -> String {
+    match shown.fate {
+        Fate::Arrived => String::new(),
+        Fate::Undone => "the slots stay where they were: `capstan history` says why".to_owned(),
+        Fate::UnderWay => {
+            let lead = core.view_now().shard().map(|shard| Lead { shard: shard.id, epoch: shard.epoch });
+            let import = core.report.taken_in(lead).into_iter().find(|(id, _)| *id == shown.migration.id);
+            import.map(|(_, taken)| taken.trouble).unwrap_or_default()
+        }
+    }
+}
+
+/// The value of a field that is shown.
+enum Field<'a> {
+    Text(&'a str),
+    Number(i64),
+}
+
+fn show(out: &mut Reply, fields: &[(&str, Field<'_>)]) {
+    out.map(fields.len());
+    for (name, value) in fields {
+        out.bulk(name.as_bytes());
+        match value {
+            Field::Text(text) => out.bulk(text.as_bytes()),
+            Field::Number(number) => out.int(*number),
+        }
+    }
+}
+
+/// Answers once the meta group has, with the reply that `asking` ends with.
+fn later<F>(ctx: &mut Ctx<'_>, verb: &'static str, asking: impl FnOnce(Arc<Proposer>) -> F) -> Outcome
+where
+    F: Future<Output = Result<String, AdminError>> + Send + 'static,
+{
+    let asked = asking(way_to_meta(ctx.core, verb)?);
+    ctx.session.later = Some(Later::new(IfLeft::GoesOn, async move {
+        let reply = asked.await.map_err(|error| error.reply(&format!("CLUSTER {verb}")));
+        Answer::without_data(reply.map(|reply| Some(reply.into_bytes())))
+    }));
+    Ok(())
+}
+
+async fn begin(admin: &Proposer, verb: Verb) -> Result<MigrationId, AdminError> {
+    match admin.change(verb).await? {
+        Done::Begun(id) => Ok(id),
+        Done::AsAsked | Done::Epoch { .. } => {
+            Err(AdminError::Unknown("the meta group does not say which migration has begun".to_owned()))
+        }
+    }
+}
+
+/// Those that a client of this node may cancel.
+fn cancellable(core: &NodeCore, wanted: impl Fn(&Move) -> bool) -> Vec<MigrationId> {
+    let leads = !is_replica(&core.view_now());
+    let moves = core.moves.lock().such(|it| leads && it.fate == Fate::UnderWay && wanted(it));
+    moves.iter().map(|it| it.migration.id).collect()
+}
+
+/// Says how many of them had not ended before.
+async fn cancel(admin: &Proposer, moves: &[MigrationId]) -> Result<usize, AdminError> {
+    let mut cancelled = 0;
+    for id in moves {
+        match admin.change(Verb::Cancel(*id)).await {
+            Ok(_) => cancelled += 1,
+            Err(AdminError::Rejected { .. }) => {}
+            Err(error @ (AdminError::Unreachable(_) | AdminError::Unknown(_))) => return Err(error),
+        }
+    }
+    Ok(cancelled)
+}
+
+#[cfg(test)]
+mod tests;

@@ -1,0 +1,165 @@
+//! CLUSTER MIGRATESLOTS and its kin, which are said to the primary that has the slots.
+
+use super::super::{named, slots};
+use super::Field::{Number, Text};
+use super::{begin, cancel, cancellable, is_replica, later, listed, name, show, trouble};
+use crate::cluster::admin::{AdminError, Verb};
+use crate::cluster::moves::{Fate, Move, Side};
+use crate::cluster::propose::Proposer;
+use crate::cluster::view::View;
+use crate::commands::{Args, Ctx, Outcome};
+use crate::resp::Error;
+use capstan_proto::ids::ShardId;
+use capstan_proto::slot::{Slot, SlotRange};
+use std::collections::BTreeSet;
+
+const OK: &str = "+OK\r\n";
+
+/// `CLUSTER MIGRATESLOTS SLOTSRANGE start-slot end-slot [...] NODE node-id [SLOTSRANGE ...]`
+pub(in crate::commands::cluster) fn migrate(ctx: &mut Ctx<'_>, args: Args<'_>) -> Outcome {
+    let verbs = exports(&ctx.core.view_now(), args)?;
+    later(ctx, "MIGRATESLOTS", |admin| async move { begin_all(&admin, verbs).await.map(|()| OK.to_owned()) })
+}
+
+/// Each is a commit of its own: if one is refused, those before it are taken back.
+async fn begin_all(admin: &Proposer, verbs: Vec<Verb>) -> Result<(), AdminError> {
+    let mut begun = Vec::new();
+    for verb in verbs {
+        match begin(admin, verb).await {
+            Ok(id) => begun.push(id),
+            Err(error) if cancel(admin, &begun).await == Ok(begun.len()) => return Err(error),
+            Err(error) => {
+                let why =
+                    format!("{error}; slots named before may have moved: see CLUSTER GETSLOTMIGRATIONS");
+                return Err(AdminError::Unknown(why));
+            }
+        }
+    }
+    Ok(())
+}
+
+pub(super) fn exports(view: &View, args: Args<'_>) -> Result<Vec<Verb>, Error> {
+    if is_replica(view) {
+        return Err(Error::err("Slot migration can only be used on primary nodes."));
+    }
+    let (moving, mut all) = (slots::moving(view), BTreeSet::new());
+    let (mut verbs, mut at) = (Vec::new(), 2);
+    while at < args.len() {
+        let slots = ranges(args, &mut at)?;
+        let from = source(view, &slots)?;
+        if let Some(slot) = slots.intersection(&moving).next() {
+            return Err(Error::err(format!("I am already migrating slot {slot}.")));
+        }
+        if !slots.iter().all(|slot| all.insert(*slot)) {
+            return Err(Error::err("Slot ranges in migrations overlap"));
+        }
+        let node = args.get(at + 1).filter(|_| args.is(at, "NODE")).ok_or(Error::Syntax)?;
+        verbs.push(Verb::Move { slots: SlotRange::of(&slots), from, to: target(view, node)? });
+        at += 2;
+    }
+    Ok(verbs)
+}
+
+/// Reads SLOTSRANGE and the numbers behind it.
+fn ranges(args: Args<'_>, at: &mut usize) -> Result<BTreeSet<Slot>, Error> {
+    if !args.is(*at, "SLOTSRANGE") {
+        return Err(Error::Syntax);
+    }
+    *at += 1;
+    let (mut runs, mut all) = (Vec::<SlotRange>::new(), BTreeSet::new());
+    while *at < args.len() && args.int(*at).is_ok() {
+        let (first, last) = (slots::read(args.at(*at))?, slots::read(args.get(*at + 1).unwrap_or_default())?);
+        if first > last {
+            return Err(Error::err(format!(
+                "Start slot number {first} is greater than end slot number {last}."
+            )));
+        }
+        let run = SlotRange { first, last };
+        let twice = run.slots().find(|slot| !all.insert(*slot));
+        if let Some(before) = twice.and_then(|slot| runs.iter().find(|before| before.has(slot))) {
+            let before = listed(&[*before]);
+            return Err(Error::err(format!(
+                "Slot range {first}-{last} overlaps with previous range {before}."
+            )));
+        }
+        runs.push(run);
+        *at += 2;
+    }
+    if all.is_empty() { Err(Error::err("No slot ranges specified")) } else { Ok(all) }
+}
+
+/// This node's shard, if it owns them all.
+fn source(view: &View, slots: &BTreeSet<Slot>) -> Result<ShardId, Error> {
+    let owners: BTreeSet<_> = slots.iter().map(|slot| view.topology().owner(*slot)).collect();
+    if owners.iter().flatten().count() > 1 {
+        return Err(Error::err("Requested slots span multiple shards"));
+    }
+    let own =
+        view.shard().map(|shard| shard.id).filter(|own| owners.iter().all(|owner| *owner == Some(*own)));
+    own.ok_or_else(|| Error::err("Slots are not served by this node."))
+}
+
+fn target(view: &View, id: &[u8]) -> Result<ShardId, Error> {
+    let row = named(view, id).map_err(|_| {
+        let what = if id.len() == 40 { "Unknown" } else { "Invalid" };
+        Error::err(format!("{what} node name: {}", String::from_utf8_lossy(&id[..id.len().min(128)])))
+    })?;
+    if row.id == view.me() {
+        return Err(Error::err("Target node can not be this node."));
+    }
+    let led = view.topology().led_by(row.id).map(|shard| shard.id);
+    led.ok_or_else(|| Error::err("Target node is not a primary."))
+}
+
+/// `CLUSTER CANCELSLOTMIGRATIONS`
+pub(in crate::commands::cluster) fn cancel_all(ctx: &mut Ctx<'_>, _: Args<'_>) -> Outcome {
+    const NONE: &str = "No migrations ongoing";
+    let moves = cancellable(ctx.core, |it| it.side == Side::Gives);
+    if moves.is_empty() {
+        return Err(Error::err(NONE));
+    }
+    later(ctx, "CANCELSLOTMIGRATIONS", |admin| async move {
+        match cancel(&admin, &moves).await? {
+            0 => Err(AdminError::Rejected { why: NONE.to_owned(), redis: Some(NONE.to_owned()) }),
+            _ => Ok(OK.to_owned()),
+        }
+    })
+}
+
+/// `CLUSTER GETSLOTMIGRATIONS`
+pub(in crate::commands::cluster) fn list(ctx: &mut Ctx<'_>, _: Args<'_>) -> Outcome {
+    let moves = ctx.core.moves.lock().such(|_| true);
+    ctx.out.array(moves.len());
+    moves.iter().for_each(|shown| job(ctx, shown));
+    Ok(())
+}
+
+fn job(ctx: &mut Ctx<'_>, shown: &Move) {
+    let [source, target] = shown.primaries.map(|node| node.to_string());
+    let [begun, changed] = [shown.begun, shown.ended.unwrap_or(shown.begun)].map(|at| (at.0 / 1000) as i64);
+    let (operation, under_way) = match shown.side {
+        Side::Gives => ("EXPORT", "snapshotting"),
+        Side::Takes => ("IMPORT", "receiving-snapshot"),
+    };
+    let state = match shown.fate {
+        Fate::UnderWay => under_way,
+        Fate::Arrived => "success",
+        Fate::Undone => "cancelled",
+    };
+    let fields = [
+        ("name", Text(&name(shown.migration.id))),
+        ("operation", Text(operation)),
+        ("slot_ranges", Text(&listed(&shown.migration.slots))),
+        ("target_node", Text(&target)),
+        ("source_node", Text(&source)),
+        ("create_time", Number(begun)),
+        ("last_update_time", Number(changed)),
+        ("last_ack_time", Number(changed)),
+        ("state", Text(state)),
+        ("message", Text(&trouble(ctx.core, shown))),
+        // Nothing forks, and no buffer is kept for a move.
+        ("cow_size", Number(0)),
+        ("remaining_repl_size", Number(0)),
+    ];
+    show(ctx.out, &fields);
+}
