@@ -82,7 +82,9 @@ pub(crate) async fn when_wanted(life: &Life) {
     };
     let took_ms = clock.boot().since(begun).as_millis();
     tracing::info!(why, asked, took_ms, "the hand-over is over");
-    if asked && life.core.topology.load().led_by(life.node).is_none() {
+    // A rolling restart has a primary hand over just before it is told to stop: its clients are no further then.
+    let has_led = asked || life.handing_over.load(Ordering::SeqCst) != 0;
+    if has_led && life.core.topology.load().led_by(life.node).is_none() {
         linger(life).await;
     }
 }
