@@ -108,15 +108,21 @@ impl ClusterClient {
     pub async fn call<A: AsRef<[u8]>>(&mut self, key: &[u8], args: &[A]) -> Result<Value, CallError> {
         let slot = Slot::of_key(key);
         let mut last = CallError::NotSent { to: "the cluster".into(), why: "no node serves the slot".into() };
+        let mut sent_on: Option<String> = None;
         for _attempt in 0..ATTEMPTS_MAX {
-            let Some(address) = self.owner(key).map(str::to_owned) else {
+            let Some(address) = sent_on.clone().or_else(|| self.owner(key).map(str::to_owned)) else {
                 self.refresh().await?;
                 if self.owner(key).is_none() {
                     tokio::time::sleep(self.options.pause).await;
                 }
                 continue;
             };
-            match self.call_at(&address, args).await {
+            // Whoever a command is sent on to may send it back: the slot was closed meanwhile.
+            let answered = match sent_on.take() {
+                Some(_) => self.ask(&address, args).await,
+                None => self.call_at(&address, args).await,
+            };
+            match answered {
                 Err(error) if error.may_have_happened() => return Err(error),
                 Err(error) => {
                     last = error;
@@ -132,7 +138,7 @@ impl ClusterClient {
                         }
                         Some(Redirect::Ask { to, .. }) => {
                             self.redirects += 1;
-                            return self.ask(&to, args).await;
+                            sent_on = Some(to);
                         }
                         None if is_refusal(&text) => {
                             self.refusals += 1;

@@ -7,6 +7,7 @@
 
 pub mod cluster;
 pub mod connection;
+pub mod counter;
 pub mod history;
 pub mod resp;
 pub mod serving;

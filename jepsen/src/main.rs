@@ -2,11 +2,12 @@
 //!
 //! `increments` counts up keys; `kills` does so while it kills the primaries in turn; both say per shard how long nothing
 //! was acknowledged and per key what was lost. The same program runs against Capstan and against Redis: only addresses and
-//! the list of processes differ. `redis-cluster` starts the latter.
+//! the list of processes differ. `redis-cluster` starts the latter. `count` is for watching: it says each second what it has seen.
 
 #![forbid(unsafe_code)]
 #![allow(clippy::print_stdout, clippy::print_stderr)] // a program whose product is its output
 
+mod count;
 mod facts;
 mod kill;
 mod ledger;
@@ -33,6 +34,8 @@ struct Args {
 
 #[derive(Subcommand)]
 enum Verb {
+    /// Counts keys up and checks every value as it goes, until Ctrl-C; exit code 1 if one was wrong
+    Count(count::Flags),
     /// Increments random keys, then reads all of them and says what was lost
     Increments(Increments),
     /// The same while the primaries are killed in turn with SIGKILL
@@ -102,11 +105,14 @@ fn main() -> ExitCode {
         Verb::Increments(_) | Verb::Kills(_) | Verb::Mark { .. } => {
             tokio::runtime::Builder::new_multi_thread().worker_threads(2).enable_all().build()
         }
-        Verb::RedisCluster(_) => tokio::runtime::Builder::new_current_thread().enable_all().build(),
+        Verb::Count(_) | Verb::RedisCluster(_) => {
+            tokio::runtime::Builder::new_current_thread().enable_all().build()
+        }
     };
     let ended = runtime.map_err(|why| why.to_string()).and_then(|runtime| {
         runtime.block_on(async {
             match verb {
+                Verb::Count(flags) => count::run(flags).await,
                 Verb::Increments(args) => run::increments(args).await,
                 Verb::Kills(args) => run::kills(args).await,
                 Verb::Mark { file, label } => marks::add(&file, &label).map_err(|why| why.to_string()),

@@ -1,0 +1,158 @@
+//! The consistency checker of docs/tutorial.md: one client that counts keys up, one after the other, and knows what each must hold.
+//!
+//! It is their only writer. So a value below what was acknowledged is a loss, and one above all that was sent is a surplus. An
+//! increment without an answer may happen or not, even late. A wrong value is counted once: then it is the one to go on from.
+
+use crate::cluster::ClusterClient;
+use crate::resp::Value;
+use std::fmt;
+
+/// What a counter has seen so far.
+#[derive(Debug, Clone, Default, PartialEq, Eq)]
+pub struct Tally {
+    /// Reads that were answered.
+    pub reads: u64,
+    /// Increments that were acknowledged.
+    pub writes: u64,
+    /// Refusals that a cluster client hides by asking again: CLUSTERDOWN, TRYAGAIN.
+    pub retried: u64,
+    /// Commands that failed, or whose answer never came.
+    pub errors: u64,
+    /// What went wrong with the last of them.
+    pub last_error: String,
+    /// Increments that were acknowledged or seen, and are gone.
+    pub lost: u64,
+    /// Increments that were never sent.
+    pub surplus: u64,
+}
+
+impl fmt::Display for Tally {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        let Self { reads, writes, retried, errors, lost, surplus, last_error: _ } = self;
+        write!(
+            f,
+            "{reads} reads, {writes} writes, {retried} retried, {errors} errors, {lost} lost, {surplus} surplus"
+        )
+    }
+}
+
+/// What a key may hold.
+#[derive(Debug, Clone, Copy)]
+struct Expected {
+    least: u64,
+    /// So many increments had no answer, and were not seen since.
+    unknown: u64,
+}
+
+impl Expected {
+    /// Takes in what the key holds.
+    const fn see(&mut self, value: u64, tally: &mut Tally) {
+        let more = value.saturating_sub(self.least);
+        tally.lost = tally.lost.saturating_add(self.least.saturating_sub(value));
+        tally.surplus = tally.surplus.saturating_add(more.saturating_sub(self.unknown));
+        *self = Self { least: value, unknown: self.unknown.saturating_sub(more) };
+    }
+}
+
+/// The client, and what it knows.
+pub struct Counter {
+    client: ClusterClient,
+    /// A key begins with whatever it holds when it is first read.
+    keys: Vec<(String, Option<Expected>)>,
+    next: usize,
+    tally: Tally,
+}
+
+impl Counter {
+    /// A counter of these keys, which nobody else may write.
+    pub fn new(client: ClusterClient, keys: impl IntoIterator<Item = String>) -> Self {
+        let keys = keys.into_iter().map(|key| (key, None)).collect();
+        Self { client, keys, next: 0, tally: Tally::default() }
+    }
+
+    /// What it has seen so far.
+    #[must_use]
+    pub fn tally(&self) -> Tally {
+        Tally { retried: self.client.refusals(), ..self.tally.clone() }
+    }
+
+    /// Reads the next key, and counts it up.
+    pub async fn step(&mut self) {
+        let at = self.next;
+        self.next = (at + 1) % self.keys.len().max(1);
+        let Some(mut expected) = self.read(at).await else { return };
+        match self.ask("INCR", at).await {
+            Ok(value) => {
+                self.tally.writes += 1;
+                expected.least = expected.least.saturating_add(1);
+                expected.see(value, &mut self.tally);
+            }
+            Err(Failed::Perhaps) => expected.unknown += 1,
+            Err(Failed::Certainly) => {}
+        }
+        self.keys[at].1 = Some(expected);
+    }
+
+    /// Reads every key once more, so that the last increments are checked too. Ends at the first that cannot be read.
+    pub async fn read_all(&mut self) -> Result<(), String> {
+        for at in 0..self.keys.len() {
+            if self.read(at).await.is_none() {
+                return Err(format!("{} cannot be read: {}", self.keys[at].0, self.tally.last_error));
+            }
+        }
+        Ok(())
+    }
+
+    async fn read(&mut self, at: usize) -> Option<Expected> {
+        let value = self.ask("GET", at).await.ok()?;
+        self.tally.reads += 1;
+        let expected = self.keys[at].1.get_or_insert(Expected { least: value, unknown: 0 });
+        expected.see(value, &mut self.tally);
+        Some(*expected)
+    }
+
+    async fn ask(&mut self, command: &str, at: usize) -> Result<u64, Failed> {
+        let (key, _) = self.keys.get(at).ok_or(Failed::Certainly)?;
+        let (failed, why) = match self.client.call(key.as_bytes(), &[command, key]).await {
+            Ok(reply) => match number(&reply) {
+                Some(value) => return Ok(value),
+                None => (Failed::Certainly, format!("{reply:?}")),
+            },
+            Err(why) if why.may_have_happened() => (Failed::Perhaps, why.to_string()),
+            Err(why) => (Failed::Certainly, why.to_string()),
+        };
+        self.tally.errors += 1;
+        self.tally.last_error = format!("{command} {key}: {why}");
+        // Whoever has failed may have been replaced.
+        let _ = self.client.refresh().await;
+        Err(failed)
+    }
+}
+
+enum Failed {
+    Certainly,
+    Perhaps,
+}
+
+fn number(reply: &Value) -> Option<u64> {
+    if matches!(reply, Value::Null) {
+        return Some(0);
+    }
+    reply.integer().map_or_else(|| reply.text()?.parse().ok(), |value| value.try_into().ok())
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_wrong_value_is_counted_once_and_an_unknown_increment_may_come_late() {
+        for (values, lost, surplus) in
+            [([5, 5], 0, 0), ([5, 7], 0, 0), ([3, 3], 2, 0), ([7, 8], 0, 1), ([6, 5], 1, 0)]
+        {
+            let (mut expected, mut tally) = (Expected { least: 5, unknown: 2 }, Tally::default());
+            values.into_iter().for_each(|value| expected.see(value, &mut tally));
+            assert_eq!((tally.lost, tally.surplus), (lost, surplus), "{values:?}");
+        }
+    }
+}
