@@ -3,13 +3,16 @@
 //! The settings of a node are flags too: they are added from the table of settings, so that a setting has one name
 //! in flag, environment, TOML and CONFIG (DESIGN 15).
 
+mod keepers;
 mod moving;
 pub(crate) mod operator;
 pub(crate) mod past;
 pub(crate) mod reshape;
 
+pub(crate) use keepers::{DevArgs, MachineArgs};
 pub(crate) use moving::{MigrationsArgs, MoveSlotsArgs};
 
+use capstan_node::config::rows::ROWS;
 use capstan_proto::ids::RequestId;
 use clap::{Arg, ArgMatches, Args, CommandFactory, FromArgMatches, Parser, Subcommand, ValueEnum};
 use std::ffi::OsString;
@@ -34,7 +37,7 @@ pub(crate) struct Cli {
     /// What servers log: error, warn, info, debug, or a list like `info,capstan_node=debug`
     #[arg(long, global = true, env = "CAPSTAN_LOG", value_name = "FILTER")]
     pub(crate) log: Option<String>,
-    /// For `dev`'s children: a session of their own, no life after this process, and workers' numbers on stdout
+    /// For the children of `dev` and `machine`: a session of their own, no life after this process, and workers' numbers on stdout
     #[arg(long, global = true, hide = true, value_name = "PID")]
     pub(crate) die_with: Option<u32>,
 }
@@ -51,6 +54,8 @@ pub(crate) enum LogFormat {
 pub(crate) enum Verb {
     /// Runs a whole cluster on this machine; a second start on the same folder is the same cluster
     Dev(DevArgs),
+    /// Runs a meta server and two data nodes; the same command on three machines is a cluster that any one of them may leave
+    Machine(MachineArgs),
     /// Runs one data node: of a cluster with --meta, else alone with every slot
     #[command(
         after_help = "Each setting is also CAPSTAN_NAME in the environment, a line of the TOML file, and CONFIG."
@@ -120,28 +125,6 @@ pub(crate) struct Request {
     /// Repeats a request: with the id of an earlier one it is answered again, not done again
     #[arg(long, value_name = "ID")]
     pub(crate) request_id: Option<RequestId>,
-}
-
-#[derive(Args)]
-pub(crate) struct DevArgs {
-    /// Data nodes listen on this port and the next ones, meta servers 50 above; default 7000
-    #[arg(long, value_parser = clap::value_parser!(u16).range(1..))]
-    pub(crate) port: Option<u16>,
-    /// The folder of the cluster
-    #[arg(long, default_value = "./capstan-dev", value_name = "DIR")]
-    pub(crate) dir: PathBuf,
-    /// How many shards; default 3
-    #[arg(long, value_parser = clap::value_parser!(u16).range(1..=50))]
-    pub(crate) shards: Option<u16>,
-    /// Replicas of each shard; default 1
-    #[arg(long, value_parser = clap::value_parser!(u16).range(0..=5))]
-    pub(crate) replicas: Option<u16>,
-    /// How many meta servers; default 3
-    #[arg(long, value_parser = clap::value_parser!(u16).range(1..=9))]
-    pub(crate) meta: Option<u16>,
-    /// For checkers: each data node writes logs/NAME.serving, see `capstan node --trace-serving`
-    #[arg(long, hide = true)]
-    pub(crate) trace_serving: bool,
 }
 
 #[derive(Args)]
@@ -430,27 +413,35 @@ fn without_die_with(args: impl IntoIterator<Item = OsString>) -> Vec<OsString> {
 pub(crate) fn read() -> (Cli, Settings) {
     let matches = command().get_matches();
     let cli = Cli::from_arg_matches(&matches).unwrap_or_else(|error| error.exit());
-    let settings = matches.subcommand_matches("node").map(settings_of).unwrap_or_default();
+    let settings = match matches.subcommand() {
+        Some(("node", flags)) => settings_of(flags, &[]),
+        Some(("machine", flags)) => settings_of(flags, keepers::LAID_OUT),
+        _ => Settings::new(),
+    };
     (cli, settings)
 }
 
 /// The whole command line, with the settings of a node as flags.
 pub(crate) fn command() -> clap::Command {
-    Cli::command().mut_subcommand("node", |node| {
-        capstan_node::config::rows::ROWS.iter().fold(node, |node, row| {
-            let mut about = row.about.to_owned();
-            if !row.default.is_empty() {
-                about.push_str(&format!(" [default: {}]", row.default));
-            }
-            let flag = Arg::new(row.name).long(row.name).value_name("VALUE").help(about);
-            node.arg(flag.allow_hyphen_values(true).help_heading("Settings"))
-        })
+    Cli::command()
+        .mut_subcommand("node", |verb| with_settings(verb, &[]))
+        .mut_subcommand("machine", |verb| with_settings(verb, keepers::LAID_OUT))
+}
+
+fn with_settings(verb: clap::Command, but: &[&str]) -> clap::Command {
+    ROWS.iter().filter(|row| !but.contains(&row.name)).fold(verb, |verb, row| {
+        let mut about = row.about.to_owned();
+        if !row.default.is_empty() {
+            about.push_str(&format!(" [default: {}]", row.default));
+        }
+        let flag = Arg::new(row.name).long(row.name).value_name("VALUE").help(about);
+        verb.arg(flag.allow_hyphen_values(true).help_heading("Settings"))
     })
 }
 
-fn settings_of(matches: &ArgMatches) -> Settings {
+fn settings_of(matches: &ArgMatches, but: &[&str]) -> Settings {
     let given = |name: &str| matches.get_one::<String>(name).cloned();
-    let rows = capstan_node::config::rows::ROWS.iter();
+    let rows = ROWS.iter().filter(|row| !but.contains(&row.name));
     rows.filter_map(|row| Some((row.name.to_owned(), given(row.name)?))).collect()
 }
 
@@ -464,7 +455,7 @@ mod tests {
         let matches = command().get_matches_from(["capstan", "node", "--port", "1", "--timeout", "-1"]);
         let node = matches.subcommand_matches("node").expect("the verb");
         let pair = |name: &str, value: &str| (name.to_owned(), value.to_owned());
-        assert_eq!(settings_of(node), [pair("port", "1"), pair("timeout", "-1")]);
+        assert_eq!(settings_of(node, &[]), [pair("port", "1"), pair("timeout", "-1")]);
     }
 
     #[test]

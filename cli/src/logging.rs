@@ -24,7 +24,7 @@ static LINES: OnceLock<Arc<Lines>> = OnceLock::new();
 /// Starts logging and makes every panic that is not contained end the process.
 pub(crate) fn start(cli: &Cli) {
     let serves = match &cli.verb {
-        Verb::Node(_) | Verb::Dev(_) => true,
+        Verb::Node(_) | Verb::Dev(_) | Verb::Machine(_) => true,
         Verb::Meta(meta) => meta.verb.is_none(),
         Verb::Status(_)
         | Verb::Nodes(_)

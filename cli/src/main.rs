@@ -1,5 +1,5 @@
-//! `capstan`: the one product binary. `node` and `meta` serve, `dev` runs a whole cluster on this machine, every
-//! other verb asks or tells a meta group something and ends.
+//! `capstan`: the one product binary. `node` and `meta` serve, `dev` runs a whole cluster on this machine and
+//! `machine` its part of one; every other verb asks or tells a meta group something and ends.
 //!
 //! Only reading the command line, starting a runtime and the exit code are decided here.
 #![forbid(unsafe_code)]
@@ -7,7 +7,9 @@
 mod admin;
 mod args;
 mod dev;
+mod keeper;
 mod logging;
+mod machine;
 mod manual;
 mod output;
 mod secret;
@@ -52,9 +54,10 @@ fn run(verb: Verb, settings: args::Settings, announce: Announce) -> Ended {
         Verb::Node(args) => servers::node(args, settings, announce),
         Verb::Meta(args) => match args.verb {
             Some(verb) => admin::run(admin::Verb::Members(verb)),
-            None => servers::meta(args.server),
+            None => servers::meta(args.server, announce),
         },
         Verb::Dev(args) => dev::run(args),
+        Verb::Machine(args) => machine::run(args, settings),
         Verb::Status(args) => admin::run(admin::Verb::Status(args)),
         Verb::Nodes(args) => admin::run(admin::Verb::Nodes(args)),
         Verb::Shards(args) => admin::run(admin::Verb::Shards(args)),

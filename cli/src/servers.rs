@@ -4,7 +4,7 @@
 use crate::args::{self, MetaServer, NodeArgs, Settings};
 use crate::output::Ended;
 use crate::supervisor::{Announce, Respawn, Supervisor};
-use crate::{logging, secret, stops};
+use crate::{keeper, logging, output, secret, stops};
 use capstan_meta::server::{MetaConfig, MetaError};
 use capstan_node::cluster::supervised::Supervised;
 use capstan_node::config::load::{self, LoadError};
@@ -29,7 +29,7 @@ use tokio::signal::unix::{Signal, SignalKind};
 /// Threads of a meta server: Raft, its RPCs; the disk has threads of its own.
 const META_THREADS: usize = 2;
 
-/// A session of its own, and no life after the process `parent`: asked for by `capstan dev` of each of its children.
+/// A session of its own, and no life after the process `parent`: asked for by a keeper of each of its children.
 pub(crate) fn die_with(parent: u32) -> Result<(), Ended> {
     let failed = |why: Errno| Ended::refused(format!("--die-with: {why}"));
     match setsid() {
@@ -73,7 +73,7 @@ const ITSELF: &str = "/proc/self/exe";
 
 /// The file that this process was started from, or what took its place. A path that was named is taken as it was: it may go by
 /// a link that leads to another release now.
-fn program() -> PathBuf {
+pub(crate) fn program() -> PathBuf {
     let named = std::env::args_os().next().map(PathBuf::from);
     if let Some(named) = named.filter(|path| path.components().count() > 1 && path.exists()) {
         return named;
@@ -172,7 +172,7 @@ fn workers(config: &Config) -> usize {
 }
 
 /// Runs a meta server until it is told to stop.
-pub(crate) fn meta(args: MetaServer) -> Ended {
+pub(crate) fn meta(args: MetaServer, announce: Announce) -> Ended {
     let secret = match secret::read(args.secret_file.as_deref()) {
         Ok(secret) => secret,
         Err(ended) => return ended,
@@ -193,6 +193,9 @@ pub(crate) fn meta(args: MetaServer) -> Ended {
         joins: args.join,
         secret,
     };
+    if announce != Announce::Nothing {
+        output::line(keeper::BEGUN);
+    }
     run("capstan-meta", META_THREADS, |env, mut signals| async move {
         let stop = async {
             signals.next().await;

@@ -46,7 +46,7 @@ pub(super) async fn propose(client: &mut Client, change: Change) -> Result<Ended
 }
 
 /// Proposes one step of several. A refusal is an error, in its reader's words.
-pub(super) async fn ask(
+pub(crate) async fn ask(
     client: &mut Client,
     given: Option<RequestId>,
     verb: Verb,

@@ -84,7 +84,8 @@ async fn form(client: &mut Client, plan: &[Part], args: &CreateArgs) -> Result<u
     }
 }
 
-pub(super) fn draw() -> ShardId {
+/// The id of a new shard.
+pub(crate) fn draw() -> ShardId {
     let mut id = [0; 20];
     Env::real().random.fill(&mut id);
     ShardId(id)

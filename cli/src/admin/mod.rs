@@ -6,7 +6,7 @@
 pub(crate) mod change;
 mod check;
 pub(crate) mod client;
-mod create;
+pub(crate) mod create;
 mod drain;
 mod failover;
 mod health;

@@ -17,7 +17,7 @@ const ROUNDS_MAX: usize = 16;
 
 /// One shard to be.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub(super) struct Part {
+pub(crate) struct Part {
     /// Its founder, then its replicas.
     pub(super) nodes: Vec<NodeId>,
     pub(super) slots: SlotRun,
@@ -25,7 +25,7 @@ pub(super) struct Part {
 
 /// What is to be done next.
 #[derive(Debug, Clone, PartialEq)]
-pub(super) enum Step {
+pub(crate) enum Step {
     /// Send this.
     Propose {
         verb: Verb,
@@ -45,7 +45,7 @@ pub(crate) fn slots(place: usize, parts: usize) -> Option<SlotRun> {
 }
 
 /// Shares the nodes out: as many shards as have `replicas` each; nodes that are left over are further replicas.
-pub(super) fn plan(nodes: &[&NodeRow], replicas: usize) -> Result<Vec<Part>, String> {
+pub(crate) fn plan(nodes: &[&NodeRow], replicas: usize) -> Result<Vec<Part>, String> {
     let shards = nodes.len() / (replicas + 1);
     if shards == 0 {
         let needed = replicas + 1;
@@ -122,7 +122,7 @@ fn crowded(part: &[usize], machines: &[&str]) -> usize {
 }
 
 /// The next step towards the plan; an error if the cluster is formed otherwise.
-pub(super) fn next(plan: &[Part], view: &View, fresh: impl FnOnce() -> ShardId) -> Result<Step, String> {
+pub(crate) fn next(plan: &[Part], view: &View, fresh: impl FnOnce() -> ShardId) -> Result<Step, String> {
     let shards = founded(plan, view)?;
     let said = |node: NodeId| view.address(node);
     if let Some((part, _)) = plan.iter().zip(&shards).find(|(_, shard)| shard.is_none()) {

@@ -5,6 +5,7 @@
 //! stopped: the same requests are sent again and done once.
 
 use crate::admin::plan;
+use crate::keeper::{META_OFFSET, PEER_OFFSET};
 use capstan_proto::env::Env;
 use capstan_proto::ids::{BadId, RequestId, ShardId};
 use capstan_proto::topology::SlotRun;
@@ -16,10 +17,6 @@ use std::path::Path;
 const FORMAT: u32 = 2;
 /// The form that knew no replicas: read, and written only as long as there are none.
 const FORMAT_WITHOUT_REPLICAS: u32 = 1;
-/// Meta servers listen this far above the first data node.
-const META_OFFSET: u16 = 50;
-/// Peers connect this far above a data node's port.
-const PEER_OFFSET: u16 = 10_000;
 const PORT: u16 = 7000;
 const SHARDS: u16 = 3;
 const REPLICAS: u16 = 1;
@@ -170,17 +167,6 @@ impl Layout {
     /// Numbers and ports of the meta servers.
     pub(crate) fn meta_servers(&self) -> impl Iterator<Item = (u64, u16)> {
         (1..=u64::from(self.meta)).zip(self.port + META_OFFSET..)
-    }
-
-    /// Every port that will be listened on, with what for.
-    pub(crate) fn ports(&self) -> Vec<(u16, String)> {
-        let nodes = self.node_ports().flat_map(|port| {
-            [
-                (port, format!("data node {port}")),
-                (port + PEER_OFFSET, format!("the peers of data node {port}")),
-            ]
-        });
-        nodes.chain(self.meta_servers().map(|(id, port)| (port, format!("meta server {id}")))).collect()
     }
 
     /// Where the meta servers listen.

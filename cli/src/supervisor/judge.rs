@@ -35,7 +35,7 @@ impl std::fmt::Display for How {
 
 /// What the supervisor was told by a signal.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(super) enum Told {
+pub(crate) enum Told {
     /// SIGINT: stop, without anybody taking over. A whole cluster is stopped so.
     Stop,
     /// SIGTERM: hand over first.

@@ -11,16 +11,16 @@ mod judge;
 mod signals;
 mod worker;
 
-pub(crate) use judge::Respawn;
+pub(crate) use judge::{Respawn, Told};
+pub(crate) use signals::Signals;
 
 use crate::output::{self, Ended};
 use capstan_proto::auth::Secret;
 use capstan_proto::env::Env;
 use capstan_proto::ids::SpawnToken;
 use deaths::Deaths;
-use judge::{End, Heard, How, Next, Pace, Told};
+use judge::{End, Heard, How, Next, Pace};
 use rustix::process::Signal;
-use signals::Signals;
 use std::ffi::OsString;
 use std::io;
 use std::time::Duration;

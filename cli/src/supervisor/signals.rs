@@ -10,7 +10,7 @@ use std::future::pending;
 use std::io;
 use tokio::signal::unix::{self, SignalKind};
 
-pub(super) struct Signals {
+pub(crate) struct Signals {
     interrupt: unix::Signal,
     terminate: unix::Signal,
     /// None if it is ignored.
@@ -18,7 +18,7 @@ pub(super) struct Signals {
 }
 
 impl Signals {
-    pub(super) fn new() -> io::Result<Self> {
+    pub(crate) fn new() -> io::Result<Self> {
         let status = std::fs::read_to_string("/proc/self/status").unwrap_or_default();
         let hang_up = (!ignored(&status, Signal::HUP)).then(|| stops::listen(SignalKind::hangup()));
         Ok(Self {
@@ -28,7 +28,7 @@ impl Signals {
         })
     }
 
-    pub(super) async fn next(&mut self) -> Told {
+    pub(crate) async fn next(&mut self) -> Told {
         let Self { interrupt, terminate, hang_up } = self;
         let hung_up = async {
             match hang_up {

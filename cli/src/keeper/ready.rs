@@ -1,6 +1,8 @@
 //! Asks a data node, as a client would, whether it serves the whole cluster.
 
+use crate::output;
 use std::io;
+use std::net::SocketAddr;
 use std::time::Duration;
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::net::TcpStream;
@@ -13,9 +15,9 @@ const PAUSE: Duration = Duration::from_millis(20);
 
 /// Returns when the node says `cluster_state:ok`, or answers with an error of its own: then it was given a password,
 /// and serves whoever knows it.
-pub(super) async fn cluster_ok(port: u16) {
+pub(crate) async fn cluster_ok(at: SocketAddr) {
     loop {
-        if let Ok(Ok(answer)) = tokio::time::timeout(ANSWER_LIMIT, ask(port)).await
+        if let Ok(Ok(answer)) = tokio::time::timeout(ANSWER_LIMIT, ask(at)).await
             && (contains(&answer, b"cluster_state:ok") || answer.starts_with(b"-NOAUTH"))
         {
             return;
@@ -24,8 +26,14 @@ pub(super) async fn cluster_ok(port: u16) {
     }
 }
 
-async fn ask(port: u16) -> io::Result<Vec<u8>> {
-    let mut stream = TcpStream::connect(("127.0.0.1", port)).await?;
+/// The line that people and scripts wait for.
+pub(crate) fn say(took: Duration) {
+    let took = u64::try_from(took.as_millis()).unwrap_or(u64::MAX);
+    output::line(format!("ready after {}", output::duration(took)));
+}
+
+async fn ask(at: SocketAddr) -> io::Result<Vec<u8>> {
+    let mut stream = TcpStream::connect(at).await?;
     stream.write_all(QUESTION).await?;
     let mut answer = Vec::new();
     let mut part = [0; 1024];

@@ -1,23 +1,27 @@
-//! The processes of a dev cluster: started, watched, started again with a growing pause, stopped in order.
+//! The servers of a keeper: started, watched, started again with a growing pause, stopped in order.
 //!
-//! Each child has its own session (a Ctrl-C at the terminal reaches `dev` alone, which stops the others in order) and
-//! is killed by the kernel when `dev` ends in whatever way; the child arranges both itself before anything else, see
+//! Each child has its own session (a Ctrl-C at the terminal reaches the keeper alone, which stops the others in order) and
+//! is killed by the kernel when the keeper ends in whatever way; the child arranges both itself before anything else, see
 //! `servers::die_with`. A data node is a supervisor, which says on its standard output which process serves at the moment; its
-//! workers end with it.
+//! workers end with it. A meta server says there whenever a program begins in it.
 
-use capstan_proto::env::{Boot, Env};
+use super::process::{self, Process};
+use crate::servers;
+use capstan_proto::env::Env;
 use rustix::process::{Pid, Signal, kill_process};
 use std::cell::RefCell;
 use std::collections::BTreeMap;
 use std::io;
 use std::path::{Path, PathBuf};
-use std::process::{ExitStatus, Stdio};
+use std::process::{Command, ExitStatus};
 use std::rc::Rc;
 use std::time::Duration;
 use tokio::io::{AsyncBufReadExt, AsyncReadExt, BufReader};
-use tokio::process::{Child, ChildStdout, Command};
-use tokio::sync::watch;
+use tokio::net::unix::pipe;
+use tokio::sync::{Notify, watch};
 
+/// What a meta server says to its keeper when a program begins in it.
+pub(crate) const BEGUN: &str = "begun";
 /// The first pause before a child is started again; it doubles up to the last.
 const PAUSE_MIN: Duration = Duration::from_millis(100);
 const PAUSE_MAX: Duration = Duration::from_secs(5);
@@ -25,8 +29,10 @@ const PAUSE_MAX: Duration = Duration::from_secs(5);
 const WELL_AFTER: Duration = Duration::from_secs(10);
 /// A child that does not end within this after it was told to is killed.
 const STOP_LIMIT: Duration = Duration::from_secs(10);
+/// The same for a data node that hands over: it may wait a minute for its replica's copy, then hold its clients.
+const HAND_OVER_LIMIT: Duration = Duration::from_secs(80);
 /// A child that ends this often in a row before it was ever well makes the start fail.
-pub(crate) const FAILURES_MAX: u32 = 5;
+const FAILURES_MAX: u32 = 5;
 
 /// What a child does for the cluster; data nodes are stopped before meta servers.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
@@ -36,21 +42,23 @@ pub(crate) enum Kind {
 }
 
 impl Kind {
-    /// The whole cluster stops: no data node is to look for a successor first.
-    const fn stopped_by(self) -> Signal {
+    pub(super) const fn verb(self) -> &'static str {
         match self {
-            Self::Node => Signal::INT,
-            Self::Meta => Signal::TERM,
+            Self::Node => "node",
+            Self::Meta => "meta",
         }
     }
 }
 
 /// How far the cluster is to go on.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
-pub(crate) enum Phase {
+pub(super) enum Phase {
     /// A child that does not come up is an error; later it is a fault that passes.
     Forming,
     Running,
+    /// Data nodes end once others have taken over.
+    HandOver,
+    /// They end at once: the whole cluster stops, and none is to look for a successor.
     StopNodes,
     StopAll,
     /// No more patience.
@@ -60,7 +68,7 @@ pub(crate) enum Phase {
 impl Phase {
     fn ends(self, kind: Kind) -> bool {
         match kind {
-            Kind::Node => self >= Self::StopNodes,
+            Kind::Node => self >= Self::HandOver,
             Kind::Meta => self >= Self::StopAll,
         }
     }
@@ -78,15 +86,27 @@ pub(crate) struct Server {
 }
 
 /// Which processes run: `DIR/pids` has those that serve, `DIR/supervisors` those that start the data nodes' ones.
-pub(crate) struct Lists {
+pub(super) struct Family {
+    env: Env,
     serving: Pids,
     supervisors: Pids,
+    /// A meta server goes on as the program that now lies at this one's path: so that one can be run.
+    pub(super) renewed: Notify,
 }
 
-impl Lists {
-    pub(crate) fn new(env: &Env, dir: &Path) -> Rc<Self> {
-        let list = |name: &str| Pids::new(env, dir.join(name));
-        Rc::new(Self { serving: list("pids"), supervisors: list("supervisors") })
+impl Family {
+    pub(super) fn new(env: &Env, dir: &Path) -> Rc<Self> {
+        let [serving, supervisors] = ["pids", "supervisors"].map(|name| Pids::new(env, dir.join(name)));
+        Rc::new(Self { env: env.clone(), serving, supervisors, renewed: Notify::new() })
+    }
+
+    /// The process of a server, if this very process started it while it was another program. Asked before a list is written.
+    pub(super) fn inherit(&self, server: &Server) -> Option<Process> {
+        let list = self.of(server.kind);
+        let process = Process::inherit(list.written(server.port)?)?;
+        list.running.borrow_mut().insert(server.port, process.pid);
+        self.serving.running.borrow_mut().extend(process.child().map(|worker| (server.port, worker)));
+        Some(process)
     }
 
     /// The list in which a child itself stands.
@@ -102,7 +122,7 @@ impl Lists {
 struct Pids {
     env: Env,
     path: PathBuf,
-    running: RefCell<BTreeMap<u16, u32>>,
+    running: RefCell<BTreeMap<u16, Pid>>,
 }
 
 impl Pids {
@@ -110,15 +130,13 @@ impl Pids {
         Self { env: env.clone(), path, running: RefCell::default() }
     }
 
-    fn kill(&self, port: u16) {
-        let pid = self.running.borrow().get(&port).copied();
-        if let Some(pid) = pid.and_then(|pid| Pid::from_raw(i32::try_from(pid).ok()?)) {
-            // It may have ended at this moment.
-            let _ = kill_process(pid, Signal::KILL);
-        }
+    /// What the file says of a port.
+    fn written(&self, port: u16) -> Option<Pid> {
+        let text = std::fs::read_to_string(&self.path).ok()?;
+        text.lines().find_map(|line| line.strip_prefix(&format!("{port} "))).and_then(process::number)
     }
 
-    fn set(&self, port: u16, pid: Option<u32>) {
+    fn set(&self, port: u16, pid: Option<Pid>) {
         let mut running = self.running.borrow_mut();
         match pid {
             Some(pid) => drop(running.insert(port, pid)),
@@ -132,28 +150,22 @@ impl Pids {
 }
 
 /// Runs a server until the phase ends it. An error: it never came up.
-pub(crate) async fn keep(
-    env: Env,
+pub(super) async fn keep(
     server: Server,
-    lists: Rc<Lists>,
+    mut inherited: Option<Process>,
+    family: Rc<Family>,
     mut phase: watch::Receiver<Phase>,
 ) -> Result<(), String> {
     let mut pause = PAUSE_MIN;
     let (mut failures, mut ever_well) = (0, false);
-    while !phase.borrow_and_update().ends(server.kind) {
-        let started = env.clock.boot();
-        let mut child = spawn(&server).map_err(|why| format!("{}: {why}", server.name))?;
-        lists.of(server.kind).set(server.port, child.id());
-        let told = child.stdout.take().map(|said| list_workers(said, server.port, Rc::clone(&lists)));
-        let told = told.map(tokio::task::spawn_local);
-        let ended = until_end(&server, &mut child, &lists, &mut phase).await;
-        if let Some(told) = told {
-            // Only the child had the other end.
-            let _ = told.await;
-        }
-        lists.of(server.kind).set(server.port, None);
-        let Some(status) = ended else { return Ok(()) };
-        let well = lived(&env, started) >= WELL_AFTER;
+    while inherited.is_some() || !phase.borrow_and_update().ends(server.kind) {
+        let started = family.env.clock.boot();
+        let status = match live(&server, inherited.take(), &family, &mut phase).await {
+            Ok(None) => return Ok(()),
+            Ok(Some(status)) => status.to_string(),
+            Err(why) => why.to_string(),
+        };
+        let well = family.env.clock.boot().since(started) >= WELL_AFTER;
         failures = if well { 0 } else { failures + 1 };
         ever_well |= well;
         if failures >= FAILURES_MAX && !ever_well && *phase.borrow() == Phase::Forming {
@@ -174,75 +186,79 @@ pub(crate) async fn keep(
     Ok(())
 }
 
-/// The longest line that a supervisor says.
+/// One process of a server. How it ended by itself, or nothing: it was stopped.
+async fn live(
+    server: &Server,
+    inherited: Option<Process>,
+    family: &Family,
+    phase: &mut watch::Receiver<Phase>,
+) -> io::Result<Option<ExitStatus>> {
+    let programs = u64::from(inherited.is_some());
+    let mut process = inherited.map_or_else(|| spawn(server), Ok)?;
+    family.of(server.kind).set(server.port, Some(process.pid));
+    let listening = listen(process.said.take(), server.port, programs, family);
+    // Only the child has the other end of its pipe.
+    let (ended, ()) = tokio::join!(until_end(server, &process, phase), listening);
+    family.serving.set(server.port, None);
+    family.supervisors.set(server.port, None);
+    ended
+}
+
+/// The longest line that a child says.
 const LINE_MAX: u64 = 64;
 
-/// Keeps the worker of a supervisor in the list, until the supervisor ends.
-async fn list_workers(said: ChildStdout, port: u16, lists: Rc<Lists>) {
-    let mut said = BufReader::new(said);
+/// Hears what a child says, in which so many programs have begun, until it ends.
+async fn listen(said: Option<pipe::Receiver>, port: u16, mut programs: u64, family: &Family) {
+    let Some(mut said) = said.map(BufReader::new) else { return };
     let mut line = String::new();
     while (&mut said).take(LINE_MAX).read_line(&mut line).await.is_ok_and(|count| count > 0) {
-        if let Some(pid) = line.trim_end().strip_prefix("worker ").and_then(|pid| pid.parse().ok()) {
-            lists.serving.set(port, Some(pid));
+        if let Some(pid) = line.strip_prefix("worker ").and_then(process::number) {
+            family.serving.set(port, Some(pid));
+        } else if line.trim_end() == BEGUN {
+            programs += 1;
+            if programs > 1 {
+                family.renewed.notify_one();
+            }
         }
         line.clear();
     }
-    lists.serving.set(port, None);
 }
 
-fn lived(env: &Env, started: Boot) -> Duration {
-    env.clock.boot().since(started)
-}
-
-fn spawn(server: &Server) -> io::Result<Child> {
+fn spawn(server: &Server) -> io::Result<Process> {
     let log = std::fs::OpenOptions::new().create(true).append(true).open(&server.log)?;
-    let stdout = match server.kind {
-        Kind::Node => Stdio::piped(),
-        Kind::Meta => log.try_clone()?.into(),
-    };
-    Command::new(std::env::current_exe()?)
-        .args(&server.args)
-        .arg(format!("--die-with={}", std::process::id()))
-        .stdin(Stdio::null())
-        .stdout(stdout)
-        .stderr(log)
-        .kill_on_drop(true)
-        .spawn()
+    let die_with = format!("--die-with={}", std::process::id());
+    Process::start(Command::new(servers::program()).args(&server.args).arg(die_with).stderr(log))
 }
 
-/// How the child ended by itself, or nothing: it was stopped.
 async fn until_end(
     server: &Server,
-    child: &mut Child,
-    lists: &Lists,
+    process: &Process,
     phase: &mut watch::Receiver<Phase>,
-) -> Option<ExitStatus> {
+) -> io::Result<Option<ExitStatus>> {
     tokio::select! {
-        ended = child.wait() => return ended.ok(),
+        ended = process.ended() => return ended.map(Some),
         () = stopped(phase, server.kind) => {}
     }
-    if let Some(pid) = child.id().and_then(|id| Pid::from_raw(i32::try_from(id).ok()?)) {
-        // It may have ended at this moment; then there is nothing to tell it.
-        let _ = kill_process(pid, server.kind.stopped_by());
-    }
-    let killed = async {
-        while *phase.borrow_and_update() < Phase::KillAll {
-            if phase.changed().await.is_err() {
-                std::future::pending::<()>().await;
-            }
-        }
+    let (signal, limit) = match server.kind {
+        Kind::Node if *phase.borrow() == Phase::HandOver => (Signal::TERM, HAND_OVER_LIMIT),
+        Kind::Node => (Signal::INT, STOP_LIMIT),
+        Kind::Meta => (Signal::TERM, STOP_LIMIT),
     };
+    process.signal(signal);
     let gone = tokio::select! {
-        gone = tokio::time::timeout(STOP_LIMIT, child.wait()) => gone.is_ok(),
-        () = killed => false,
+        gone = tokio::time::timeout(limit, process.ended()) => gone.is_ok(),
+        _ = phase.wait_for(|phase| *phase == Phase::KillAll) => false,
     };
     if !gone {
         tracing::warn!(server = server.name, "does not end: killed");
-        // A worker that does not move would not notice the end of its supervisor either.
-        lists.serving.kill(server.port);
-        let _ = child.kill().await;
+        if let Some(worker) = process.child() {
+            // One that does not move would not notice the end of its supervisor either.
+            let _ = kill_process(worker, Signal::KILL);
+        }
+        process.signal(Signal::KILL);
+        process.ended().await?;
     }
-    None
+    Ok(None)
 }
 
 /// Returns when a server of this kind is to end.
@@ -279,12 +295,13 @@ mod tests {
     fn the_list_of_processes_is_one_line_each() {
         let dir = tempfile::tempdir().expect("a folder");
         let pids = Pids::new(&Env::real(), dir.path().join("pids"));
-        pids.set(7001, Some(11));
-        pids.set(7000, Some(12));
+        pids.set(7001, Pid::from_raw(11));
+        pids.set(7000, Pid::from_raw(12));
         let read = || std::fs::read_to_string(dir.path().join("pids")).expect("written");
         assert_eq!(read(), "7000 12\n7001 11\n");
         pids.set(7001, None);
         assert_eq!(read(), "7000 12\n");
+        assert_eq!([7000, 700].map(|port| pids.written(port)), [Pid::from_raw(12), None]);
     }
 
     #[test]

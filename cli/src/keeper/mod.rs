@@ -1,0 +1,175 @@
+//! Several servers under one process, in one folder: what `capstan dev` and `capstan machine` have in common.
+//!
+//! It takes the folder, keeps the servers running ([`children`]) while its caller forms the cluster and ever after, and stops
+//! them in order: data nodes first, then meta servers. A second signal kills.
+
+mod children;
+mod process;
+pub(crate) mod ready;
+
+pub(crate) use children::{BEGUN, Kind, Server};
+
+use crate::output::{self, Ended};
+use crate::supervisor::{Signals, Told};
+use capstan_proto::env::{Env, FolderLock};
+use children::{Family, Phase};
+use std::io;
+use std::net::IpAddr;
+use std::path::{Path, PathBuf};
+use std::rc::Rc;
+use std::sync::Arc;
+use tokio::sync::watch;
+use tokio::task::{JoinSet, LocalSet};
+
+/// Meta servers listen this far above the first data node.
+pub(crate) const META_OFFSET: u16 = 50;
+/// Peers connect this far above a data node's port.
+pub(crate) const PEER_OFFSET: u16 = 10_000;
+
+/// How much of a cluster the servers are.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(crate) enum Extent {
+    /// All of it: when they stop there is nobody to hand over to.
+    Cluster,
+    /// One machine: the cluster goes on without them, and is upgraded around them.
+    Machine,
+}
+
+impl Extent {
+    const fn verb(self) -> &'static str {
+        match self {
+            Self::Cluster => "dev",
+            Self::Machine => "machine",
+        }
+    }
+}
+
+/// Who has the folder.
+pub(crate) struct Keeper {
+    pub(crate) env: Env,
+    pub(crate) dir: PathBuf,
+    extent: Extent,
+    _lock: Arc<dyn FolderLock>,
+}
+
+impl Keeper {
+    /// Makes the folder if it is not there, and takes it.
+    pub(crate) fn take(env: Env, dir: &Path, extent: Extent) -> Result<Self, Ended> {
+        let (shown, verb) = (dir.display(), extent.verb());
+        let failed = |why: io::Error| match why.kind() {
+            io::ErrorKind::WouldBlock => {
+                Ended::refused(format!("{shown}: another `capstan {verb}` runs in this folder"))
+            }
+            _ => Ended::refused(format!("{shown}: {why}")),
+        };
+        std::fs::create_dir_all(dir.join("logs")).map_err(failed)?;
+        let dir = std::fs::canonicalize(dir).map_err(failed)?;
+        let _lock = env.disk.lock_folder(&dir).map_err(failed)?;
+        Ok(Self { env, dir, extent, _lock })
+    }
+
+    /// A server with a folder and a log of this name, and with these flags besides.
+    pub(crate) fn server(&self, kind: Kind, name: String, port: u16, flags: Vec<String>) -> Server {
+        let dir = self.dir.join(&name).display().to_string();
+        let fixed = [kind.verb(), "--port", &port.to_string(), "--dir", &dir].map(str::to_owned);
+        let args = fixed.into_iter().chain(flags).collect();
+        Server { kind, log: self.dir.join("logs").join(format!("{name}.log")), name, port, args }
+    }
+
+    /// Runs the servers, which listen on `host`, until it is told to stop; or until `form` fails.
+    pub(crate) fn run(
+        &self,
+        host: IpAddr,
+        servers: Vec<Server>,
+        form: impl Future<Output = Result<(), String>>,
+    ) -> Ended {
+        // One thread: the kernel ties "dies with its parent" to the thread that started the child.
+        let runtime = match tokio::runtime::Builder::new_current_thread().enable_all().build() {
+            Ok(runtime) => runtime,
+            Err(why) => return Ended::refused(format!("no runtime: {why}")),
+        };
+        LocalSet::new().block_on(&runtime, self.keep(host, servers, form)).unwrap_or_else(|ended| ended)
+    }
+
+    async fn keep(
+        &self,
+        host: IpAddr,
+        servers: Vec<Server>,
+        form: impl Future<Output = Result<(), String>>,
+    ) -> Result<Ended, Ended> {
+        let mut signals = Signals::new().map_err(|why| Ended::refused(format!("no signals: {why}")))?;
+        let family = Family::new(&self.env, &self.dir);
+        let inherited: Vec<_> = servers.iter().map(|server| family.inherit(server)).collect();
+        let (phase, watching) = watch::channel(Phase::Forming);
+        match inherited.iter().any(Option::is_some) {
+            true => raise(&phase, Phase::Running),
+            false => free_ports(host, &servers)?,
+        }
+        let (mut nodes, mut metas) = (JoinSet::new(), JoinSet::new());
+        for (server, process) in servers.into_iter().zip(inherited) {
+            let set = if server.kind == Kind::Node { &mut nodes } else { &mut metas };
+            set.spawn_local(children::keep(server, process, Rc::clone(&family), watching.clone()));
+        }
+        let (mut form, mut forming) = (std::pin::pin!(form), true);
+        let failed = |why| (Ended::refused(why), Told::HandOver);
+        let (ended, told) = loop {
+            tokio::select! {
+                biased;
+                told = signals.next() => break (Ended::Well, told),
+                result = &mut form, if forming => match result {
+                    Ok(()) => {
+                        forming = false;
+                        raise(&phase, Phase::Running);
+                    }
+                    Err(why) => break failed(why),
+                },
+                Some(result) = nodes.join_next() => if let Some(why) = gave_up(result) { break failed(why) },
+                Some(result) = metas.join_next() => if let Some(why) = gave_up(result) { break failed(why) },
+                // The children go on, and the program that follows inherits them (decision 0020).
+                () = family.renewed.notified(), if self.extent == Extent::Machine => return Ok(Ended::Anew),
+            }
+        };
+        let (first, said) = match (self.extent, told) {
+            (Extent::Machine, Told::HandOver) => (Phase::HandOver, "data nodes hand over first"),
+            (Extent::Cluster, _) | (_, Told::Stop) => (Phase::StopNodes, "data nodes first"),
+        };
+        output::line(format!("stopping: {said}, then meta servers (once more kills them)"));
+        let killing = phase.clone();
+        tokio::task::spawn_local(async move {
+            signals.next().await;
+            raise(&killing, Phase::KillAll);
+        });
+        raise(&phase, first);
+        while nodes.join_next().await.is_some() {}
+        raise(&phase, Phase::StopAll);
+        while metas.join_next().await.is_some() {}
+        output::line("stopped");
+        Ok(ended)
+    }
+}
+
+/// Says which port is taken before anything starts; a server that finds out later can only end.
+pub(crate) fn free_ports(host: IpAddr, servers: &[Server]) -> Result<(), Ended> {
+    let ports = servers.iter().flat_map(|Server { kind, name, port, .. }| {
+        let peers = (*kind == Kind::Node).then(|| (port + PEER_OFFSET, format!("the peers of {name}")));
+        [(*port, name.clone())].into_iter().chain(peers)
+    });
+    let taken = |(port, what): (u16, String)| {
+        let why = std::net::TcpListener::bind((host, port)).err()?;
+        Some(format!("port {port} ({what}): {why}\n"))
+    };
+    let taken: String = ports.filter_map(taken).collect();
+    if taken.is_empty() {
+        return Ok(());
+    }
+    Err(Ended::refused(format!("{taken}Stop what listens there, or choose another --port and --dir")))
+}
+
+fn raise(phase: &watch::Sender<Phase>, to: Phase) {
+    phase.send_modify(|phase| *phase = to.max(*phase));
+}
+
+/// Why a server was given up, if it was.
+fn gave_up(result: Result<Result<(), String>, tokio::task::JoinError>) -> Option<String> {
+    result.unwrap_or_else(|why| Err(why.to_string())).err()
+}

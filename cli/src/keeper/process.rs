@@ -1,0 +1,80 @@
+//! One child process: started by this program, or by the one that this process ran before it.
+//!
+//! So a child is known by its number alone. That is safe: until its end has been asked for, the number is nobody else's.
+
+use rustix::process::{Pid, Signal, WaitOptions, getpid, kill_process, waitpid};
+use std::io;
+use std::os::unix::process::ExitStatusExt;
+use std::process::{Command, ExitStatus, Stdio};
+use tokio::net::unix::pipe;
+use tokio::signal::unix::{SignalKind, signal};
+
+/// A child whose end has not been asked for.
+pub(super) struct Process {
+    pub(super) pid: Pid,
+    /// Its standard output, if that can be read.
+    pub(super) said: Option<pipe::Receiver>,
+}
+
+impl Process {
+    pub(super) fn start(command: &mut Command) -> io::Result<Self> {
+        let mut child = command.stdin(Stdio::null()).stdout(Stdio::piped()).spawn()?;
+        let said = child.stdout.take().and_then(|said| pipe::Receiver::from_owned_fd(said.into()).ok());
+        Ok(Self { pid: Pid::from_child(&child), said })
+    }
+
+    /// The process with this number, if it is a child of this one. Our end of its pipe was closed with the program that started
+    /// it; the kernel gives another.
+    pub(super) fn inherit(pid: Pid) -> Option<Self> {
+        let said = || pipe::OpenOptions::new().open_receiver(format!("/proc/{pid}/fd/1")).ok();
+        (parent_of(pid) == Some(getpid())).then(|| Self { pid, said: said() })
+    }
+
+    /// A child of this child: the worker of a supervisor.
+    pub(super) fn child(&self) -> Option<Pid> {
+        let names = std::fs::read_dir("/proc").ok()?.filter_map(Result::ok);
+        let mut all = names.filter_map(|entry| number(entry.file_name().to_str()?));
+        all.find(|pid| parent_of(*pid) == Some(self.pid))
+    }
+
+    pub(super) fn signal(&self, signal: Signal) {
+        // It may have ended at this moment; then there is nothing to tell it.
+        let _ = kill_process(self.pid, signal);
+    }
+
+    /// Waits for its end. Can be given up and called again.
+    pub(super) async fn ended(&self) -> io::Result<ExitStatus> {
+        let mut some_child = signal(SignalKind::child())?;
+        loop {
+            if let Some((_, status)) = waitpid(Some(self.pid), WaitOptions::NOHANG)? {
+                return Ok(ExitStatus::from_raw(status.as_raw()));
+            }
+            some_child.recv().await;
+        }
+    }
+}
+
+/// The number of a process, as it is written.
+pub(super) fn number(text: &str) -> Option<Pid> {
+    text.trim().parse().ok().filter(|pid| *pid > 0).and_then(Pid::from_raw)
+}
+
+fn parent_of(pid: Pid) -> Option<Pid> {
+    let status = std::fs::read_to_string(format!("/proc/{pid}/status")).ok()?;
+    status.lines().find_map(|line| line.strip_prefix("PPid:")).and_then(number)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[tokio::test]
+    async fn only_a_child_is_inherited_and_its_end_is_learnt() {
+        let pid = Process::start(Command::new("sleep").arg("60")).expect("it starts").pid;
+        assert!(Process::inherit(getpid()).is_none());
+        let inherited = Process::inherit(pid).expect("a child");
+        inherited.signal(Signal::KILL);
+        assert_eq!(inherited.ended().await.expect("it ends").signal(), Some(9));
+        assert!(Process::inherit(pid).is_none());
+    }
+}

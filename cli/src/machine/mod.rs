@@ -1,0 +1,154 @@
+//! `capstan machine`: one machine's part of a cluster, a meta server and two data nodes. The same command on three machines is
+//! a cluster that any one of them may leave (decision 0020).
+//!
+//! [`layout`] says what runs where and what comes next, [`crate::keeper`] keeps the processes. A cluster is formed once: what
+//! its operators make of it later is never undone by a start.
+
+mod layout;
+
+use crate::admin::client::Client;
+use crate::admin::plan::Step;
+use crate::admin::view::View;
+use crate::admin::{change, create};
+use crate::args::{MachineArgs, Settings};
+use crate::keeper::{Extent, Keeper, Kind, Server, ready};
+use crate::output::{self, Ended};
+use crate::secret;
+use capstan_node::config::load;
+use capstan_proto::auth::Secret;
+use capstan_proto::env::{Boot, Env};
+use layout::Layout;
+use std::net::TcpListener;
+use std::time::Duration;
+
+/// The file that says that this machine has seen its cluster formed.
+const FORMED: &str = "formed";
+/// How long one question to the meta group may take.
+const ASK_LIMIT: Duration = Duration::from_secs(3);
+/// The pause between two looks at the cluster.
+const LOOK_EVERY: Duration = Duration::from_millis(100);
+/// What is waited for is said so often.
+const SAY_EVERY: Duration = Duration::from_secs(10);
+
+/// Runs this machine's servers until it is told to stop.
+pub(crate) fn run(args: MachineArgs, settings: Settings) -> Ended {
+    match Machine::prepare(args, settings) {
+        Ok(machine) => machine.keeper.run(machine.layout.own, machine.servers(), machine.come_up()),
+        Err(ended) => ended,
+    }
+}
+
+struct Machine {
+    keeper: Keeper,
+    layout: Layout,
+    args: MachineArgs,
+    /// Of both data nodes.
+    settings: Settings,
+    secret: Secret,
+}
+
+impl Machine {
+    /// Refuses what a server would refuse, before a folder is made; then takes the folder.
+    fn prepare(args: MachineArgs, mut settings: Settings) -> Result<Self, Ended> {
+        let is_own = |host| args.bind.map_or_else(|| TcpListener::bind((host, 0)).is_ok(), |own| own == host);
+        let layout = Layout::new(&args.machines, args.port, is_own).map_err(Ended::usage)?;
+        let secret = secret::read(args.secret_file.as_deref())?;
+        if !secret.is_set() && !layout.own.is_loopback() {
+            return Err(Ended::usage(
+                "beyond loopback the machines need a secret: make one with `(umask 077; head -c 32 /dev/urandom | \
+                 base64 >secret)`, copy it to each of them, and name it with --secret-file",
+            ));
+        }
+        settings.push(("bind".to_owned(), layout.own.to_string()));
+        settings.push(("meta".to_owned(), layout.meta_addresses().join(",")));
+        load::load(None, |name| std::env::var(name).ok(), settings.clone()).map_err(Ended::usage)?;
+        let keeper = Keeper::take(Env::real(), &args.dir, Extent::Machine)?;
+        Ok(Self { keeper, layout, args, settings, secret })
+    }
+
+    fn servers(&self) -> Vec<Server> {
+        let Self { keeper, layout, .. } = self;
+        let peers: Vec<String> =
+            (1..).zip(layout.meta_addresses()).map(|(id, at)| format!("{id}@{at}")).collect();
+        let mut flags = match self.args.join {
+            true => vec!["--join".to_owned()],
+            false => vec![format!("--id={}", layout.number()), format!("--peers={}", peers.join(","))],
+        };
+        flags.push(format!("--bind={}", layout.own));
+        flags.extend(self.secret_flag());
+        let meta = keeper.server(Kind::Meta, "meta".to_owned(), layout.meta_port(), flags);
+        let nodes = (1..).zip(layout.nodes_of(layout.own)).map(|(number, at)| {
+            let flags = self.settings.iter().map(|(name, value)| format!("--{name}={value}"));
+            keeper.server(
+                Kind::Node,
+                format!("node-{number}"),
+                at.port(),
+                flags.chain(self.secret_flag()).collect(),
+            )
+        });
+        [meta].into_iter().chain(nodes).collect()
+    }
+
+    fn secret_flag(&self) -> Option<String> {
+        self.args.secret_file.as_ref().map(|path| format!("--secret-file={}", path.display()))
+    }
+
+    /// Forms the cluster unless that was done, and says when this machine does its part. It waits for as long as that takes:
+    /// the others may be started tomorrow.
+    async fn come_up(&self) -> Result<(), String> {
+        let (Keeper { env, dir, .. }, layout) = (&self.keeper, &self.layout);
+        let (begin, meta) = (env.clock.boot(), layout.meta_addresses());
+        let nodes: Vec<String> = layout.nodes_of(layout.own).map(|at| at.to_string()).collect();
+        output::line(format!(
+            "machine {} of {}: data nodes {}, a meta server on port {}, folder {}",
+            layout.number(),
+            meta.len(),
+            nodes.join(" and "),
+            layout.meta_port(),
+            dir.display(),
+        ));
+        let mut client = Client::new(env.clone(), self.secret.clone(), meta.clone(), ASK_LIMIT);
+        let mut said = begin;
+        while let Err(missing) = self.step(&mut client, begin).await {
+            if env.clock.boot().since(said) > SAY_EVERY {
+                said = env.clock.boot();
+                output::line(format!("  still waiting: {missing}"));
+            }
+            tokio::time::sleep(LOOK_EVERY).await;
+        }
+        let secret = self.secret_flag().map(|flag| format!(" {flag}")).unwrap_or_default();
+        ready::say(env.clock.boot().since(begin));
+        output::line(format!("  look:  capstan status --meta={}{secret}", meta.join(",")));
+        output::line(format!("  stop:  kill {} hands over first, Ctrl-C does not", std::process::id()));
+        Ok(())
+    }
+
+    /// Looks at the cluster, and does the next thing. An error says what is still missing.
+    async fn step(&self, client: &mut Client, begin: Boot) -> Result<(), String> {
+        let Keeper { env, dir, .. } = &self.keeper;
+        let since = env.clock.boot().since(begin);
+        let view = View::now(client).await.map_err(|why| {
+            format!("a first start needs every machine, a later one most, all with the same list and secret: {why}")
+        })?;
+        let formed = dir.join(FORMED);
+        if !formed.exists() {
+            match if self.args.join { Step::Formed } else { self.layout.next(&view, create::draw) } {
+                Step::Await(what) => return Err(what),
+                Step::Propose { verb, said } => {
+                    change::ask(client, None, verb).await.map_err(|ended| ended.why().to_owned())?;
+                    output::line(format!("  {said}"));
+                    return Err("the cluster is being formed".to_owned());
+                }
+                Step::Formed => {
+                    env.disk.replace(&formed, b"").map_err(|why| format!("{}: {why}", formed.display()))?
+                }
+            }
+        }
+        for at in self.layout.members(&view, since)? {
+            let serves = tokio::time::timeout(ASK_LIMIT, ready::cluster_ok(at)).await;
+            serves
+                .map_err(|_| format!("data node {at} says that the cluster is down: see `capstan check`"))?;
+        }
+        Ok(())
+    }
+}
