@@ -1,5 +1,6 @@
 //! What all connections and the control path of a node share.
 
+use crate::cluster::gathering::Gatherings;
 use crate::cluster::hold::Hold;
 use crate::cluster::letting_go::LettingGo;
 use crate::cluster::moves::Moves;
@@ -103,6 +104,8 @@ pub struct NodeCore {
     pub hold: Hold,
     /// Slots that leave it.
     pub letting_go: LettingGo,
+    /// Slots whose keys a tool brings together.
+    pub(crate) gatherings: Gatherings,
     /// Writers of slots that leave it, where they write too fast.
     pub pressure: Pressure,
     /// Replies that wait for the log.
@@ -187,6 +190,7 @@ impl NodeCore {
             lanes,
             log,
             hold: Hold::default(),
+            gatherings: Gatherings::default(),
             letting_go: LettingGo::default(),
             pressure: Pressure::default(),
             releases: Releases::default(),

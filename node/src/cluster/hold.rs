@@ -24,6 +24,8 @@ pub enum Until {
     FirstLease,
     /// This migration is over.
     Migrated(MigrationId),
+    /// The gathering with this number is over (`cluster/gathering.rs`).
+    Gathered(u64),
 }
 
 /// A hold that is on.
@@ -129,13 +131,21 @@ impl Hold {
         all.fold(Patience::NoHold, |patience, on| patience.and(on.patience(now)))
     }
 
+    /// Whether the keys of a slot are being brought together.
+    #[must_use]
+    pub fn gathers(&self, slot: Slot) -> bool {
+        let on = self.on.borrow();
+        let mut gathered = on.slots.iter().filter(|(on, _)| matches!(on.until, Until::Gathered(_)));
+        gathered.any(|(_, slots)| slots.iter().any(|range| range.has(slot)))
+    }
+
     /// The migrations that slots are held for.
     #[must_use]
     pub fn migrations(&self) -> Vec<MigrationId> {
         let on = self.on.borrow();
         let held = on.slots.iter().filter_map(|(on, _)| match on.until {
             Until::Migrated(id) => Some(id),
-            Until::HandedOver(_) | Until::FirstLease => None,
+            Until::HandedOver(_) | Until::FirstLease | Until::Gathered(_) => None,
         });
         held.collect()
     }

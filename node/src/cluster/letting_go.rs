@@ -64,6 +64,7 @@ impl NodeCore {
         let view = self.view.load_full();
         let held: Vec<Migration> = state.held(&view).cloned().collect();
         let mut table = super::view::access_table(&view);
+        self.gatherings.open(&view, &mut table);
         for slot in held.iter().flat_map(|migration| migration.slots.iter().flat_map(SlotRange::slots)) {
             if let Some(access) = table.get_mut(slot.index()).filter(|access| **access != Access::Elsewhere) {
                 *access = Access::Held;

@@ -7,6 +7,7 @@ pub(crate) mod addresses;
 pub mod admin;
 pub mod client;
 pub mod control;
+pub(crate) mod gathering;
 pub mod handover;
 pub(crate) mod heartbeat;
 pub(crate) mod hold;

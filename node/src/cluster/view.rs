@@ -273,7 +273,7 @@ impl View {
         }
     }
 
-    fn serves_its_shard(&self) -> bool {
+    pub(super) fn serves_its_shard(&self) -> bool {
         let led = self.shard().filter(|shard| self.leads(shard));
         self.is_up() && led.is_some_and(|shard| shard.phase == ShardPhase::Steady)
     }

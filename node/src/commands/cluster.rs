@@ -10,7 +10,7 @@ mod moving;
 mod rows;
 mod slots;
 
-pub(crate) use change::all_queued;
+pub(crate) use change::{all_queued, may_gather};
 pub(crate) use rows::ROWS;
 
 use super::{Args, Ctx, Outcome};

@@ -46,6 +46,9 @@ pub(super) fn exec(ctx: &mut Ctx<'_>, _: Args<'_>) -> Outcome {
         return Ok(());
     }
     if let Some(later) = cluster::all_queued(ctx.core, ctx.session.resp, &multi.queue) {
+        if let Some((_, first)) = multi.queue.first() {
+            cluster::may_gather(ctx, first.args());
+        }
         ctx.session.later = Some(later);
         return Ok(());
     }

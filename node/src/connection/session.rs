@@ -1,5 +1,6 @@
 //! What a connection remembers between commands. Pure state: who changes it are the commands and `dispatch`.
 
+use crate::cluster::gathering::Gathering;
 use crate::commands::Flags;
 use crate::commands::args::OwnedArgs;
 use crate::commands::lookup::Command;
@@ -30,6 +31,8 @@ pub struct Session {
     pub readonly: bool,
     /// ASKING was said: holds for the next command.
     pub asking: bool,
+    /// The slot whose keys this connection brings together.
+    pub gathering: Option<Gathering>,
     /// MULTI was said.
     pub multi: Option<Box<Multi>>,
     /// The keys under WATCH.

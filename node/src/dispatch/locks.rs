@@ -163,7 +163,9 @@ pub(super) fn may_go_on(
 fn not_now(core: &NodeCore, now: Now, slot: Option<Slot>) -> Refused {
     match core.hold.patience_at(now.boot, slot) {
         hold::Patience::Wait => Refused::Stop(Stop::Held),
-        hold::Patience::Over(hold::Until::HandedOver(_) | hold::Until::Migrated(_)) => Error::TryAgain.into(),
+        hold::Patience::Over(
+            hold::Until::HandedOver(_) | hold::Until::Migrated(_) | hold::Until::Gathered(_),
+        ) => Error::TryAgain.into(),
         hold::Patience::Over(hold::Until::FirstLease) | hold::Patience::NoHold => Error::ClusterDown.into(),
     }
 }

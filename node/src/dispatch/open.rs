@@ -6,12 +6,12 @@
 use super::Now;
 use super::execute::{Refused, Stop};
 use crate::cluster::hold::Patience;
-use crate::cluster::route::{self, Found};
+use crate::cluster::route::{self, Found, Refusal};
 use crate::commands::{Flags, Spec};
 use crate::connection::session::Session;
 use crate::core::NodeCore;
 use crate::key::Key;
-use crate::store::{Lane, Locked};
+use crate::store::{Access, Busy, Lane, Locked};
 
 /// The command that moves them: whoever is told to has to find them where they are.
 const MOVES_KEYS: &str = "migrate";
@@ -40,13 +40,28 @@ pub(super) fn may_run<'k>(
         found.are_several |= key.bytes != first.bytes;
     }
     let queued = || session.multi.as_ref().map(|multi| multi.flags).unwrap_or_default();
-    let sent_on = session.asking || spec.map_or_else(queued, |spec| spec.flags).has(Flags::ASKING);
-    let access = lane.slot(first.slot).access();
+    let brings_keys = spec.map_or_else(queued, |spec| spec.flags).has(Flags::ASKING);
+    let (slot, access) = (first.slot, lane.slot(first.slot).access());
     let (view, own_ip) = (core.view.load(), route::own_ip(session));
-    let decided = route::decide_open(&view, first.slot, access, found, sent_on);
-    decided.map_err(|refusal| match core.hold.patience_at(now.boot, Some(first.slot)) {
+    let (gathered, patience) = (core.hold.gathers(slot), core.hold.patience_at(now.boot, Some(slot)));
+    if lane.is_stale() {
+        // A hold may have ended since the lane was taken, and the slot be closed.
+        return Err(Busy { lane: lane.number() }.into());
+    }
+    let decide = |access, sent_on| route::decide_open(&view, slot, access, found, sent_on);
+    let in_words = |refusal: Refusal| refusal.error(&view, slot, &own_ip).into();
+    let sent_on = session.asking || brings_keys;
+    if gathered && (brings_keys || session.gathering.as_ref().is_some_and(|own| own.slot == slot)) {
+        // Who gathers does not wait for himself: for him the slot is what the cluster state says.
+        let stated = view.access(slot);
+        let is_closed_here = (access, stated) == (Access::Migrating, Access::Mine);
+        return decide(if is_closed_here { stated } else { access }, sent_on && stated.is_served())
+            .map_err(in_words);
+    }
+    let decided = if gathered && found.some_missing { Err(Refusal::Split) } else { decide(access, sent_on) };
+    decided.map_err(|refusal| match patience {
         // It is about to be this node's own, or to leave it: who is sent away now would be sent back.
         Patience::Wait => Refused::Stop(Stop::Held),
-        Patience::Over(_) | Patience::NoHold => refusal.error(&view, first.slot, &own_ip).into(),
+        Patience::Over(_) | Patience::NoHold => in_words(refusal),
     })
 }

@@ -8,6 +8,7 @@
 use super::super::{Args, Ctx, Outcome};
 use super::{epochs, members, slots};
 use crate::cluster::admin::{Done, Verb};
+use crate::cluster::gathering::Gathering;
 use crate::cluster::propose::Proposer;
 use crate::cluster::view::View;
 use crate::commands::args::OwnedArgs;
@@ -66,6 +67,7 @@ impl Asked<'_> {
 /// Any of these verbs, said by a client.
 pub(super) fn run(ctx: &mut Ctx<'_>, args: Args<'_>) -> Outcome {
     let Some((name, judge)) = verb(args) else { return Err(Error::Syntax) };
+    may_gather(ctx, args);
     let verbs = match judge(&Asked { core: ctx.core, view: &ctx.core.view_now(), args })? {
         Deed::Done(done) => {
             ctx.out.simple(&done.text());
@@ -99,6 +101,13 @@ async fn ask_all(admin: &Proposer, name: &str, verbs: Vec<Verb>) -> Result<Done,
         })?;
     }
     Ok(done)
+}
+
+/// Before a verb is carried out, or a queue that begins with it: keys may be about to follow.
+pub(crate) fn may_gather(ctx: &mut Ctx<'_>, args: Args<'_>) {
+    if let Some(slot) = slots::gathered(&ctx.core.view_now(), args) {
+        ctx.session.gathering = Gathering::begin(ctx.core, slot);
+    }
 }
 
 /// The answers of a queue that has nothing in it but verbs of this file; nothing for any other.

@@ -238,6 +238,17 @@ pub(super) fn set(asked: &Asked<'_>) -> Result<Deed, Error> {
     }
 }
 
+/// The slot whose keys `redis-cli --cluster fix` brings together after such a verb: it closes one side of a slot that is open on
+/// several, or names a single slot to DELSLOTS, which it says to the next owner and to whoever else has keys.
+pub(super) fn gathered(view: &View, args: Args<'_>) -> Option<Slot> {
+    let closes = args.len() == 4 && args.is(1, "SETSLOT") && args.is(3, "STABLE");
+    let gives_up = args.len() == 3 && args.is(1, "DELSLOTS");
+    let here = view.topology().led_by(view.me()).filter(|_| closes || gives_up)?.id;
+    let slot = read(args.at(2)).ok()?;
+    let is_open_elsewhere = || view.topology().open.keys().any(|(open, at)| *open == slot && *at != here);
+    (gives_up || is_open_elsewhere()).then_some(slot)
+}
+
 /// The primary that is named last, and its shard.
 fn primary(asked: &Asked<'_>, unknown: &str) -> Result<(NodeId, Option<ShardId>), Error> {
     let id = asked.args.at(4);
