@@ -56,12 +56,15 @@ pub(super) fn plan(view: &View<'_>) -> Vec<Decision> {
 fn end(view: &View<'_>, migration: &Migration) -> Option<(End, Option<Rejection>)> {
     let source = view.topology.shards.get(&migration.id.source)?;
     let target = migration.target.and_then(|target| view.topology.shards.get(&target));
-    let Some(keys) = let_go(view, migration.id) else { return overdue(view, migration) };
     let slot = migration.slots.first()?.first;
     let arrived = |floor, evidence: String| {
         let (source, target) = (source.epoch, target.map(|target| target.epoch));
         Some((End::Arrived { source, target, floor, evidence }, None))
     };
+    if migration.way == Way::Left && has_died_out(view, source) {
+        return arrived(None, "every node of their shard is dead: data lost".to_owned());
+    }
+    let Some(keys) = let_go(view, migration.id) else { return overdue(view, migration) };
     match migration.way {
         Way::Emptied if keys > 0 => {
             let why = Rejection::KeysLeft { slot, keys };
@@ -77,6 +80,13 @@ fn end(view: &View<'_>, migration: &Migration) -> Option<(End, Option<Rejection>
             None => overdue(view, migration),
         },
     }
+}
+
+/// Nobody is left who could let slots go, and nobody serves them: the end of the life that leads is on record (►13).
+fn has_died_out(view: &View<'_>, shard: &ShardRow) -> bool {
+    let dead = |node| view.topology.nodes.get(node).filter(|row| row.dead);
+    dead(&shard.primary).is_some_and(|row| row.incarnation == shard.incarnation)
+        && shard.replicas.iter().all(|node| dead(node).is_some())
 }
 
 /// How many keys were in the slots when the present primary of their owner let them go.

@@ -62,6 +62,20 @@ fn an_emptied_slot_gets_its_next_owner_once_its_primary_has_let_it_go_and_not_wh
 }
 
 #[test]
+fn slots_are_taken_from_a_shard_that_has_died_out_but_only_by_who_wants_no_keys() {
+    for way in [Way::Left, Way::Emptied, Way::Copied] {
+        let (mut scene, _) = scene(way);
+        assert!(plan(&scene.view()).is_empty(), "silence proves nothing");
+        scene.node(PRIMARY).dead = true;
+        let arrives =
+            matches!(plan(&scene.view())[..], [Decision::Migration { end: End::Arrived { .. }, .. }]);
+        assert_eq!(arrives, way == Way::Left);
+        scene.shard().replicas.push(OTHER);
+        assert!(plan(&scene.view()).is_empty(), "a replica lives");
+    }
+}
+
+#[test]
 fn only_the_word_of_the_present_life_in_the_epoch_in_force_counts() {
     let (mut scene, id) = scene(Way::Emptied);
     let said = hear(&mut scene, PRIMARY);
