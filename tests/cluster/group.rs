@@ -176,6 +176,7 @@ impl Group {
         let meta: Vec<&str> = self.members.iter().map(|member| member.address.as_str()).collect();
         let mut command = Command::new(&self.binary);
         command.args(["node", "--port", &port.to_string(), "--meta", &meta.join(","), "--dir"]).arg(folder);
+        command.args(["--enable-debug-command", "local"]);
         command.arg("--secret-file").arg(&self.secret).stdin(Stdio::null());
         command.stdout(log.try_clone().expect("a descriptor")).stderr(log).spawn().expect("the binary starts")
     }

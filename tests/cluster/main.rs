@@ -1,7 +1,9 @@
 //! Whole clusters of real processes under faults, found and killed by pid.
 #![allow(clippy::print_stdout, clippy::print_stderr)] // figures, and the logs of a failed run, are said aloud
 
+mod counting;
 mod group;
+mod machines;
 mod meeting;
 mod meta_faults;
 mod nodes;

@@ -59,8 +59,8 @@ impl Nodes {
 
 impl Drop for Nodes {
     fn drop(&mut self) {
-        // The supervisor ends once its worker has.
-        self.processes.iter().for_each(|process| send(process.id(), Signal::TERM));
+        // The supervisor ends once its worker has; SIGINT has nobody look for a successor.
+        self.processes.iter().for_each(|process| send(process.id(), Signal::INT));
         for process in &mut self.processes {
             if !wait_until(LIMIT, || !matches!(process.try_wait(), Ok(None))) {
                 let _ = process.kill();

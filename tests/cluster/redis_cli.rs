@@ -1,11 +1,121 @@
-//! `redis-cli --cluster` as Debian ships it makes, changes and repairs a cluster of nodes that were started by hand.
+//! `redis-cli --cluster` as Debian ships it makes, changes and repairs clusters of 6, 7 and 8 nodes that were started by hand,
+//! while the tutorial's consistency checker counts in the very slots that it works on.
+//!
+//! Each test has one of the three sizes; `CAPSTAN_NODES=7` gives all of them that one.
 
-use crate::group::Group;
+mod fix;
+mod verbs;
+
+use crate::counting::Counting;
+use crate::group::{Ended, Group, LIMIT};
 use crate::nodes::{Nodes, RedisCli, ask};
-use capstan_proto::slot::Slot;
+use capstan_tests::process::wait_until;
 use std::net::SocketAddr;
 
 const COVERED: &str = "[OK] All 16384 slots covered.";
+/// The checker counts in so many slots of each shard: the first ones, which redis-cli moves first.
+const SLOTS_COUNTED: u16 = 5;
+
+/// A cluster that `create` has made, with a replica or two for each primary.
+struct Cluster {
+    counting: Counting,
+    /// The primaries as they were at first, in the order of their slots.
+    owners: Vec<SocketAddr>,
+    cli: RedisCli,
+    nodes: Nodes,
+    group: Group,
+}
+
+/// Runs a test on a cluster of so many nodes. Afterwards it is well, and the checker has noticed only what the test excused.
+fn on(nodes: usize, test: impl FnOnce(&mut Cluster)) {
+    let Some(cli) = RedisCli::found() else { return };
+    let count = std::env::var("CAPSTAN_NODES").map_or(nodes, |text| text.parse().expect("a number"));
+    let group = Group::start();
+    let nodes = Nodes::start(&group, count);
+    let at: Vec<String> = nodes.at.iter().map(ToString::to_string).collect();
+    cli.does(&words(&format!("create {} --cluster-replicas 1 --cluster-yes", at.join(" "))), COVERED);
+    // No test is about the patience of a crowded machine.
+    tell(nodes.at[0], "CONFIG SET hold-limit 5000");
+    well(&group);
+    let mut owners: Vec<SocketAddr> = nodes.at.iter().copied().filter(|at| !slots(*at).is_empty()).collect();
+    owners.sort_by_cached_key(|at| slots(*at)[0]);
+    assert_eq!(owners.len(), count / 2);
+    let counted = owners.iter().flat_map(|at| slots(*at).into_iter().take(SLOTS_COUNTED.into()));
+    let mut cluster = Cluster { counting: Counting::start(&nodes.at, counted), owners, cli, nodes, group };
+    test(&mut cluster);
+    cluster.agrees();
+    cluster.counting.noticed_nothing();
+}
+
+impl Cluster {
+    /// Runs a verb with these arguments behind the address of a node: whether it ended well, and what it printed.
+    fn tries(&self, verb: &str, args: &str) -> (bool, String) {
+        self.cli.cluster(&words(&format!("{verb} {} {args}", self.owners[2])))
+    }
+
+    /// The same, which must end well and say this.
+    #[track_caller]
+    fn does(&self, verb: &str, args: &str, says: &str) -> String {
+        let (well, said) = self.tries(verb, args);
+        assert!(well && said.contains(says), "{verb} {args}, without '{says}':\n{said}");
+        said
+    }
+
+    /// The same, which must fail and say this.
+    #[track_caller]
+    fn fails(&self, verb: &str, args: &str, says: &str) {
+        let (well, said) = self.tries(verb, args);
+        assert!(!well && said.contains(says), "{verb} {args} should fail with '{says}':\n{said}");
+    }
+
+    /// Waits until `check` finds nothing: a node that was not asked hears of a change a moment later.
+    #[track_caller]
+    fn agrees(&self) {
+        assert!(wait_until(LIMIT, || self.tries("check", "").0), "{}", self.tries("check", "").1);
+    }
+
+    /// Starts a node, and has `add-node` take it in.
+    fn grow(&mut self, flags: &str) -> SocketAddr {
+        let fresh = self.nodes.add(&self.group);
+        self.add(fresh, flags);
+        fresh
+    }
+
+    fn add(&self, node: SocketAddr, flags: &str) {
+        let line = format!("add-node {node} {} {flags}", self.owners[2]);
+        self.cli.does(&words(&line), "[OK] New node added correctly.");
+        let (id, primary) = (id(node), own_line(node).remove(3));
+        self.all_see(|lines| lines.lines().any(|line| line.starts_with(&id) && words(line)[3] == primary));
+    }
+
+    /// Waits until CLUSTER NODES is so on every node.
+    #[track_caller]
+    fn all_see(&self, is_so: impl Fn(&str) -> bool) {
+        for at in &self.nodes.at {
+            assert!(wait_until(LIMIT, || is_so(&ask(*at, "CLUSTER NODES"))), "{}", ask(*at, "CLUSTER NODES"));
+        }
+    }
+
+    /// Moves the first slots of a node, or of `all`.
+    fn reshard(&self, from: &str, to: SocketAddr, count: usize) {
+        let args =
+            format!("--cluster-from {from} --cluster-to {} --cluster-slots {count} --cluster-yes", id(to));
+        self.does("reshard", &format!("{args} --cluster-pipeline 1"), "Moving slot");
+        self.agrees();
+        self.counting.noticed_nothing();
+    }
+}
+
+/// Waits until every slot is served and every copy complete.
+#[track_caller]
+fn well(group: &Group) {
+    let status = || group.operator().verb(&["status", "--check"]);
+    assert!(wait_until(LIMIT, || matches!(status(), Ended::Done(_))), "{:?}", status());
+}
+
+fn words(line: &str) -> Vec<&str> {
+    line.split_whitespace().collect()
+}
 
 /// The words of a node's own line in CLUSTER NODES.
 fn own_line(at: SocketAddr) -> Vec<String> {
@@ -18,152 +128,25 @@ fn id(at: SocketAddr) -> String {
     own_line(at).remove(0)
 }
 
-/// The primaries of a cluster that have slots, first those of the lowest.
-fn owners(nodes: &Nodes) -> Vec<SocketAddr> {
-    let first =
-        |at: &SocketAddr| own_line(*at).get(8).and_then(|run| run.split('-').next()?.parse::<u16>().ok());
-    let mut owners: Vec<(u16, SocketAddr)> =
-        nodes.at.iter().filter_map(|at| first(at).map(|slot| (slot, *at))).collect();
-    owners.sort_unstable();
-    owners.into_iter().map(|(_, at)| at).collect()
+/// The slots that a node says are its own.
+fn slots(at: SocketAddr) -> Vec<u16> {
+    let run = |word: &String| {
+        let (first, last) = word.split_once('-').unwrap_or((word, word));
+        Some(first.parse::<u16>().ok()?..=last.parse().ok()?)
+    };
+    own_line(at)[8..].iter().filter_map(run).flatten().collect()
 }
 
-fn create(cli: &RedisCli, nodes: &Nodes, replicas: &str) {
-    let at: Vec<String> = nodes.at.iter().map(ToString::to_string).collect();
-    let mut args = vec!["create"];
-    args.extend(at.iter().map(String::as_str));
-    args.extend(["--cluster-replicas", replicas, "--cluster-yes"]);
-    cli.does(&args, COVERED);
-}
-
-#[test]
-fn redis_cli_makes_a_cluster_of_six_and_changes_it() {
-    let Some(cli) = RedisCli::found() else { return };
-    let group = Group::start();
-    let mut nodes = Nodes::start(&group, 6);
-    create(&cli, &nodes, "1");
-    let first = nodes.at[0].to_string();
-    cli.does(&["check", &first], COVERED);
-    cli.does(&["info", &first], "[OK] 0 keys in 3 masters.");
-    cli.does(&["call", &first, "PING"], "PONG");
-    cli.does(&["set-timeout", &first, "4000"], "6 OK, 0 ERR.");
-    assert!(nodes.at.iter().all(|at| ask(*at, "CONFIG GET cluster-node-timeout").contains("4000")));
-
-    let [low, high] = [0, 2].map(|n| id(owners(&nodes)[n]));
-    let moved = [
-        "reshard",
-        &first,
-        "--cluster-from",
-        &low,
-        "--cluster-to",
-        &high,
-        "--cluster-slots",
-        "5",
-        "--cluster-yes",
-    ];
-    cli.does(&moved, "Moving slot 4");
-    cli.does(&["check", &first], COVERED);
-    assert_eq!(
-        own_line(owners(&nodes)[0])[8..],
-        ["0-4", "10923-16383"],
-        "the last owner has the first slots"
-    );
-    cli.does(&["rebalance", &first, "--cluster-threshold", "0.01"], "Moving 5 slots from");
-    cli.does(&["check", &first], COVERED);
-
-    let fresh = nodes.add(&group);
-    let (at, node) = (fresh.to_string(), id(fresh));
-    // As a primary; gone and back at once; then as a replica, whose copy must not be in its way when it comes back.
-    for role in [&[][..], &["--cluster-slave"], &[]] {
-        let args = [&["add-node", &at, &first], role].concat();
-        cli.does(&args, "[OK] New node added correctly.");
-        cli.does(&["check", &at], COVERED);
-        cli.does(&["del-node", &first, &node], ">>> Sending CLUSTER RESET SOFT to the deleted node.");
-        assert!(
-            ask(fresh, "CLUSTER INFO").contains("cluster_known_nodes:1\r"),
-            "{}",
-            ask(fresh, "CLUSTER INFO")
-        );
+/// What the owner of a key has in it.
+fn value(at: SocketAddr, key: &str) -> String {
+    let reply = ask(at, &format!("GET {key}"));
+    match words(&reply)[..] {
+        ["-MOVED", _, owner] => ask(owner.parse().expect("an address"), &format!("GET {key}")),
+        _ => reply,
     }
 }
 
-#[test]
-fn redis_cli_repairs_what_was_left_half_done() {
-    let Some(cli) = RedisCli::found() else { return };
-    let group = Group::start();
-    let nodes = Nodes::start(&group, 3);
-    create(&cli, &nodes, "0");
-    let first = nodes.at[0].to_string();
-    let owners = owners(&nodes);
-    let (from, to) = (owners[0], owners[1]);
-    let [source, target] = [from, to].map(id);
-    let opened = |at, mark: &str| assert_eq!(ask(at, &format!("CLUSTER SETSLOT 7 {mark}")), "+OK");
-    // Open on both sides, on either alone.
-    for sides in [&[(to, "IMPORTING"), (from, "MIGRATING")][..], &[(to, "IMPORTING")], &[(from, "MIGRATING")]]
-    {
-        for (at, mark) in sides {
-            opened(*at, &format!("{mark} {}", if *at == to { &source } else { &target }));
-        }
-        let (well, said) = cli.cluster(&["check", &first]);
-        assert!(!well && said.contains("7"), "{said}");
-        cli.does(&["fix", &first], COVERED);
-        cli.does(&["check", &first], COVERED);
-        // Back to where it was, if it has moved.
-        assert_eq!(ask(to, &format!("CLUSTER SETSLOT 7 NODE {source}")), "+OK");
-    }
-    // A slot that nobody has is given to whoever has its keys, or to anybody.
-    let slot = ask(from, "CLUSTER KEYSLOT key").trim_start_matches(':').to_owned();
-    let owner = owners.iter().find(|at| ask(**at, "SET key value") == "+OK").copied().expect("one owns it");
-    let other = if owner == from { to } else { from };
-    assert_eq!(ask(owner, &format!("CLUSTER DELSLOTS {slot}")), "+OK");
-    assert!(ask(other, "GET key").starts_with("-CLUSTERDOWN"));
-    assert!(!cli.cluster(&["check", &first]).0);
-    cli.does(&["fix", &first], &format!("Covering slot {slot} with {owner}"));
-    assert_eq!(ask(owner, "GET key"), "value");
-    cli.does(&["check", &first], COVERED);
-}
-
-/// Keys of the first slots, which `reshard` moves first.
-fn keys_of_first_slots() -> Vec<String> {
-    let is_first = |key: &String| Slot::of_key(key.as_bytes()).number() < 3;
-    (0..).map(|n| format!("key{n}")).filter(is_first).take(20).collect()
-}
-
-#[test]
-fn redis_cli_moves_slots_with_their_keys_and_ends_what_was_interrupted() {
-    let Some(cli) = RedisCli::found() else { return };
-    let group = Group::start();
-    let nodes = Nodes::start(&group, 3);
-    if ask(nodes.at[0], "MIGRATE").contains("unknown command") {
-        println!("SKIPPED: this build has no MIGRATE, by which redis-cli moves keys");
-        return;
-    }
-    create(&cli, &nodes, "0");
-    let (first, owners, keys) = (nodes.at[0].to_string(), owners(&nodes), keys_of_first_slots());
-    let (from, to) = (owners[0], owners[1]);
-    let [source, target] = [from, to].map(id);
-    assert!(keys.iter().all(|key| ask(from, &format!("SET {key} {key}")) == "+OK"));
-    let are_at = |at| keys.iter().all(|key| ask(at, &format!("GET {key}")) == *key);
-    let slots = ["--cluster-slots", "3", "--cluster-yes"];
-    cli.does(
-        &[&["reshard", &first, "--cluster-from", &source, "--cluster-to", &target], &slots[..]].concat(),
-        "",
-    );
-    assert!(are_at(to), "{}", ask(to, "CLUSTER NODES"));
-    cli.does(&["check", &first], COVERED);
-
-    // On the way back it is interrupted: half of the keys have left.
-    for slot in 0..3 {
-        assert_eq!(ask(from, &format!("CLUSTER SETSLOT {slot} IMPORTING {target}")), "+OK");
-        assert_eq!(ask(to, &format!("CLUSTER SETSLOT {slot} MIGRATING {source}")), "+OK");
-    }
-    for key in &keys[..keys.len() / 2] {
-        let moved = ask(to, &format!("MIGRATE 127.0.0.1 {} {key} 0 5000", from.port()));
-        assert_eq!(moved, "+OK");
-        assert!(ask(to, &format!("GET {key}")).starts_with("-ASK "));
-    }
-    cli.does(&["fix", &first], COVERED);
-    cli.does(&["check", &first], COVERED);
-    let is_somewhere = |key: &String| [from, to].iter().any(|at| ask(*at, &format!("GET {key}")) == *key);
-    assert!(keys.iter().all(is_somewhere));
+#[track_caller]
+fn tell(at: SocketAddr, line: &str) {
+    assert_eq!(ask(at, line), "+OK", "{line} at {at}");
 }

@@ -3,6 +3,7 @@
 
 use crate::wire::Wire;
 use capstan_proto::env::{Clock, RealClock};
+use std::collections::BTreeSet;
 use std::ffi::OsStr;
 use std::io;
 use std::net::{SocketAddr, TcpListener};
@@ -97,13 +98,14 @@ pub fn wait_until(limit: Duration, mut done: impl FnMut() -> bool) -> bool {
     }
 }
 
-/// A port that nobody listens on now.
+/// A port that nobody listens on now, and that nobody in this process was given before: his server may be about to start.
 pub fn free_port() -> io::Result<u16> {
     use capstan_proto::env::{Random, RealRandom};
+    static GIVEN: parking_lot::Mutex<BTreeSet<u16>> = parking_lot::Mutex::new(BTreeSet::new());
     for _ in 0..200 {
         let span = u64::from(PORTS.end - PORTS.start);
         let port = PORTS.start + (RealRandom.u64() % span) as u16;
-        let free = |port: u16| TcpListener::bind(("127.0.0.1", port)).is_ok();
+        let free = |port: u16| GIVEN.lock().insert(port) && TcpListener::bind(("127.0.0.1", port)).is_ok();
         if free(port) && free(port + 10_000) {
             return Ok(port);
         }
