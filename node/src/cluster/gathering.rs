@@ -8,8 +8,7 @@
 use super::hold::Until;
 use super::view::View;
 use crate::core::NodeCore;
-use crate::replication::taking::hold;
-use crate::store::{Access, Lane};
+use crate::store::Access;
 use capstan_proto::settings::HOLD_LIMIT;
 use capstan_proto::slot::{Slot, SlotRange};
 use parking_lot::Mutex;
@@ -25,14 +24,26 @@ const WAIT_MAX: Duration = Duration::from_secs(60);
 /// The slots that are being gathered on a node: one for a connection at most.
 #[derive(Debug, Default)]
 pub(crate) struct Gatherings {
-    slots: Mutex<BTreeMap<u64, Slot>>,
+    /// By number: the slot, and whether a key has come or left since the last look.
+    slots: Mutex<BTreeMap<u64, (Slot, bool)>>,
     begun: AtomicU64,
 }
 
 impl Gatherings {
+    /// A key of this slot comes from another node, or leaves for one.
+    pub(crate) fn gets_on(&self, slot: Slot) {
+        for (gathered, moved) in self.slots.lock().values_mut() {
+            *moved |= *gathered == slot;
+        }
+    }
+
+    fn has_got_on(&self, number: u64) -> bool {
+        self.slots.lock().get_mut(&number).is_some_and(|(_, moved)| std::mem::take(moved))
+    }
+
     /// Opens them in a table of what this node may do: to wait for keys, or to send them to their owner.
     pub(super) fn open(&self, view: &View, table: &mut [Access]) {
-        for slot in self.slots.lock().values() {
+        for (slot, _) in self.slots.lock().values() {
             match table.get_mut(slot.index()) {
                 Some(access @ Access::Mine) => *access = Access::Migrating,
                 Some(access @ Access::Elsewhere) if view.serves_its_shard() => *access = Access::Importing,
@@ -56,14 +67,16 @@ impl Gathering {
         let number = core.gatherings.begun.fetch_add(1, Ordering::Relaxed);
         let (until, slots) = (Until::Gathered(number), Arc::from([SlotRange { first: slot, last: slot }]));
         core.hold.begin_slots(core.env.clock.boot(), WAIT_MAX, until, slots);
-        core.gatherings.slots.lock().insert(number, slot);
+        core.gatherings.slots.lock().insert(number, (slot, false));
         core.put_access_in_force();
         let (_goes_on, dropped) = oneshot::channel();
         core.replication.spawn(async move {
             tokio::select! {
                 biased;
                 _ = dropped => {}
-                () = stands_still(&shared, slot) => {}
+                () = stands_still(&shared, number) => {
+                    tracing::warn!(%slot, "no key has moved for one hold-limit: those that are elsewhere count as missing");
+                }
             }
             shared.gatherings.slots.lock().remove(&number);
             shared.put_access_in_force();
@@ -73,18 +86,28 @@ impl Gathering {
     }
 }
 
-/// Returns when for one `hold-limit` the keys have not become more at the slot's owner, or fewer at another node.
-async fn stands_still(core: &NodeCore, slot: Slot) {
-    let look = |lane: &mut Lane| (lane.slot(slot).access(), lane.slot(slot).len());
-    let (_, mut before) = hold(&core.lanes, core.lanes.of(slot), look).await;
+/// Returns when no key has come or left for one `hold-limit`.
+async fn stands_still(core: &NodeCore, number: u64) {
     loop {
         let limit = core.topology.load().setting_number(HOLD_LIMIT);
         tokio::time::sleep(Duration::from_millis(limit)).await;
-        let (access, keys) = hold(&core.lanes, core.lanes.of(slot), look).await;
-        let gets_on = if access == Access::Importing { keys < before } else { keys > before };
-        if !gets_on {
+        if !core.gatherings.has_got_on(number) {
             return;
         }
-        before = keys;
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_key_that_moves_keeps_the_gathering_of_its_slot_going_for_one_more_look() {
+        let gatherings = Gatherings::default();
+        let [one, other] = [5, 9].map(|n| Slot::new(n).expect("a slot"));
+        gatherings.slots.lock().insert(0, (one, false));
+        gatherings.slots.lock().insert(1, (other, false));
+        gatherings.gets_on(one);
+        assert_eq!([0, 1, 0].map(|number| gatherings.has_got_on(number)), [true, false, false]);
     }
 }

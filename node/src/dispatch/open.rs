@@ -30,6 +30,7 @@ pub(super) fn may_run<'k>(
     let Some(first) = keys.peek().copied() else { return Ok(()) };
     let Some(lane) = locked.lane(core.lanes.of(first.slot)) else { return Ok(()) };
     if spec.is_some_and(|spec| spec.name == MOVES_KEYS) {
+        core.gatherings.gets_on(first.slot);
         return Ok(());
     }
     let mut found = Found::default();
@@ -51,6 +52,9 @@ pub(super) fn may_run<'k>(
     let decide = |access, sent_on| route::decide_open(&view, slot, access, found, sent_on);
     let in_words = |refusal: Refusal| refusal.error(&view, slot, &own_ip).into();
     let sent_on = session.asking || brings_keys;
+    if gathered && brings_keys {
+        core.gatherings.gets_on(slot);
+    }
     if gathered && (brings_keys || session.gathering.as_ref().is_some_and(|own| own.slot == slot)) {
         // Who gathers does not wait for himself: for him the slot is what the cluster state says.
         let stated = view.access(slot);
