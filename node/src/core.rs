@@ -20,6 +20,7 @@ use crate::info::slow::SlowCommands;
 use crate::info::stats::Stats;
 use crate::info::trace::ServingTrace;
 use crate::log::Log;
+use crate::migration::limits::Limits;
 use crate::migration::pressure::Pressure;
 use crate::replication::Replication;
 use crate::resp::Error;
@@ -108,6 +109,8 @@ pub struct NodeCore {
     pub(crate) gatherings: Gatherings,
     /// Writers of slots that leave it, where they write too fast.
     pub pressure: Pressure,
+    /// What its migrations share.
+    pub migration_limits: Limits,
     /// Replies that wait for the log.
     pub releases: Releases,
     /// Peers, and how they stand.
@@ -193,6 +196,7 @@ impl NodeCore {
             gatherings: Gatherings::default(),
             letting_go: LettingGo::default(),
             pressure: Pressure::default(),
+            migration_limits: Limits::default(),
             releases: Releases::default(),
             replication: Replication::default(),
             serving,

@@ -3,6 +3,7 @@
 //! Settings of one node are not here: they belong to the node's own configuration. Values travel as text in their
 //! canonical form; a value equal to the default is not kept at all.
 
+use crate::level::Level;
 use crate::timing::{LEASE_TTL_CEILING_MS, LEASE_TTL_DEFAULT_MS, LEASE_TTL_FLOOR_MS};
 use crate::topology::Topology;
 
@@ -79,6 +80,10 @@ pub const MIN_REPLICAS_MAX_LAG: &str = "min-replicas-max-lag";
 pub const HOLD_LIMIT: &str = "hold-limit";
 /// How many events are kept.
 pub const HISTORY_LENGTH: &str = "history-length";
+/// How many bytes a second a node copies to other shards.
+pub const MIGRATION_RATE: &str = "migration-rate";
+/// To how many migrations a node gives at a time, and of how many it takes.
+pub const MIGRATIONS_PER_NODE: &str = "migrations-per-node";
 
 const DAY_MS: u64 = 86_400_000;
 
@@ -148,6 +153,20 @@ pub static CLUSTER_SETTINGS: &[ClusterSetting] = &[
         about: "how long a planned change may hold commands back",
     },
     ClusterSetting {
+        name: MIGRATION_RATE,
+        default: "0",
+        form: Form::Bytes { max: 1 << 40 },
+        unit: "bytes",
+        about: "what a node copies to other shards in a second; 0: no limit",
+    },
+    ClusterSetting {
+        name: MIGRATIONS_PER_NODE,
+        default: "2",
+        form: Form::Number { min: 1, max: 16 },
+        unit: "",
+        about: "migrations that a node gives to at a time, and takes of",
+    },
+    ClusterSetting {
         name: "min-in-sync",
         default: "1",
         form: Form::Number { min: 0, max: 32 },
@@ -206,6 +225,12 @@ impl ClusterSetting {
     #[must_use]
     pub fn find(name: &str) -> Option<&'static Self> {
         CLUSTER_SETTINGS.iter().find(|row| row.name.eq_ignore_ascii_case(name))
+    }
+
+    /// From which level on everybody knows it.
+    #[must_use]
+    pub fn since(&self) -> Level {
+        if [MIGRATION_RATE, MIGRATIONS_PER_NODE].contains(&self.name) { Level::FOURTH } else { Level::FIRST }
     }
 
     /// The value in its canonical form, or what would be one. The empty text stands for the default.

@@ -71,12 +71,18 @@ impl Admin {
         commands.iter().map(|_| self.reply()).collect()
     }
 
-    fn reply(&mut self) -> io::Result<Value> {
-        let mut buffer = [0; 16 << 10];
+    /// Sends commands whose replies are read later.
+    pub(crate) fn send(&mut self, commands: &[u8]) -> io::Result<()> {
+        self.stream.write_all(commands)
+    }
+
+    /// The next reply.
+    pub(crate) fn reply(&mut self) -> io::Result<Value> {
         loop {
             if let Some(value) = self.decoder.decode().map_err(io::Error::other)? {
                 return Ok(value);
             }
+            let mut buffer = [0; 16 << 10];
             match self.stream.read(&mut buffer)? {
                 0 => return Err(io::ErrorKind::UnexpectedEof.into()),
                 count => self.decoder.feed(&buffer[..count]),

@@ -25,7 +25,7 @@ use clap::{Parser, Subcommand};
 use pairs::Pair;
 use report::{Report, Row};
 use scenarios::tails::Phase;
-use scenarios::{collections, held, kills, memory, ratios, replica, resync, tails};
+use scenarios::{collections, held, kills, memory, moves, ratios, replica, resync, tails};
 use servers::{Configuration, Kind};
 use std::io;
 use std::path::PathBuf;
@@ -137,6 +137,8 @@ enum Scenario {
         #[arg(long, default_value_t = 20_000.0)]
         rate: f64,
     },
+    /// 1,000 slots move to and fro under writes: what is lost, holds, other clients' p99, keys a second.
+    Moves(moves::Plan),
     /// Burns so many seconds of processor time: what `held` compares with.
     #[command(hide = true)]
     Burn {
@@ -164,6 +166,12 @@ fn main() -> ExitCode {
 fn run(args: &Args) -> io::Result<bool> {
     if let Scenario::Burn { seconds } = args.scenario {
         return held::burn(Duration::from_secs_f64(seconds)).map(|()| true);
+    }
+    if let Scenario::Moves(plan) = args.scenario {
+        let redis = (!plan.no_redis).then(|| Kind::redis(args.redis.clone())).transpose()?;
+        let (servers, rows) =
+            moves::run(&capstan(args, args.capstan.as_ref())?, redis.as_ref(), plan, &mut say)?;
+        return finish(args, "moves", servers, rows);
     }
     let redis = match &args.beside {
         Some(binary) => capstan(args, Some(binary))?,
@@ -250,7 +258,7 @@ fn measure(args: &Args, kinds: [&Kind; 2], scenario: Scenario) -> io::Result<boo
             let rows = held::run(&pair, plan, &mut say)?;
             finish(args, "held", pair.configurations()?.into(), rows)
         }
-        Scenario::Burn { .. } | Scenario::Smoke | Scenario::All => {
+        Scenario::Moves(_) | Scenario::Burn { .. } | Scenario::Smoke | Scenario::All => {
             Err(io::Error::other("made of other scenarios"))
         }
     }

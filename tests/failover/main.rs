@@ -22,4 +22,5 @@ mod proxy;
 mod redis;
 mod silence;
 mod talk;
+mod under_way;
 mod wired;

@@ -43,7 +43,11 @@ pub struct DevCluster {
 impl DevCluster {
     /// Starts one and waits until it is ready; `args` come after the usual ones.
     pub fn start(shape: Shape, args: &[&str]) -> io::Result<Self> {
-        let binary = capstan_binary()?;
+        Self::start_program(capstan_binary()?, shape, args)
+    }
+
+    /// The same of a certain build.
+    pub fn start_program(binary: PathBuf, shape: Shape, args: &[&str]) -> io::Result<Self> {
         let folder = tempfile::tempdir()?;
         let base = free_base(shape)?;
         let args = args.iter().map(|arg| (*arg).to_owned()).collect::<Vec<_>>();
@@ -72,10 +76,17 @@ impl DevCluster {
 
     /// Runs an admin verb against it.
     pub fn verb(&self, args: &[&str]) -> io::Result<Output> {
+        self.verb_command(args).output()
+    }
+
+    /// An admin verb against it, for who does not wait for its end.
+    #[must_use]
+    pub fn verb_command(&self, args: &[&str]) -> Command {
         let meta: Vec<String> = self.meta().iter().map(ToString::to_string).collect();
         let mut command = Command::new(&self.binary);
         command.args(args).args(["--meta", &meta.join(",")]).arg("--secret-file").arg(self.secret_file());
-        command.stdin(Stdio::null()).output()
+        command.stdin(Stdio::null());
+        command
     }
 
     /// The process that serves on each port, as `DIR/pids` has it now.

@@ -1,26 +1,27 @@
 //! `capstan migrations`: slots on their way from shard to shard, how far they are, and how one is given up.
 //!
-//! How far a migration is its target tells the meta group; how fast that goes is seen between two looks.
+//! How far a migration is, and how long that has taken, its target tells the meta group with each heartbeat.
 
 use super::change::{Change, propose};
+use super::client::Client;
 use super::view::View;
 use super::{client, names};
 use crate::args::MigrationsArgs;
 use crate::output::{self, Ended};
-use capstan_proto::env::{Boot, Env};
 use capstan_proto::ids::{AttemptId, ShardId};
 use capstan_proto::migration::{Migration, MigrationId, Way};
 use capstan_proto::rpc::v1;
 use capstan_proto::rpc::v1::verb::Verb;
 use capstan_proto::slot::SlotRange;
 use serde::Serialize;
-use std::collections::BTreeMap;
 use std::time::Duration;
 
 const LOOK_EVERY: Duration = Duration::from_secs(1);
+/// Characters of a progress bar.
+const BAR: usize = 20;
 
 /// How far a migration is.
-#[derive(Debug, Clone, PartialEq, Eq, Serialize)]
+#[derive(Debug, Clone, PartialEq, Eq, Default, Serialize)]
 pub(super) struct Progress {
     /// What people call it: the number of its source, and that of the attempt.
     pub(super) name: String,
@@ -28,14 +29,20 @@ pub(super) struct Progress {
     /// None: nobody owns the slots afterwards.
     pub(super) to: Option<u32>,
     pub(super) slots: u32,
+    /// Those whose copy has begun.
+    pub(super) slots_begun: u32,
     pub(super) phase: &'static str,
     pub(super) keys: u64,
     pub(super) keys_expected: u64,
     pub(super) bytes: u64,
     /// Why it does not get on; empty if it does.
     pub(super) trouble: String,
-    /// Since the last look; none at the first.
+    pub(super) percent: u64,
+    /// Since the copy began; none before.
     pub(super) keys_per_second: Option<u64>,
+    pub(super) bytes_per_second: Option<u64>,
+    /// How long it will still take at this pace.
+    pub(super) left_ms: Option<u64>,
 }
 
 impl Progress {
@@ -55,6 +62,7 @@ impl Progress {
             source.is_some_and(|source| source.let_go.iter().any(|let_go| let_go.id.as_ref() == Some(&wire)));
         let phase = match (migration.way, let_go) {
             (_, true) => "changes hands",
+            (Way::Copied, false) if taken.waits => "waits for its turn",
             (Way::Copied, false) => "is copied",
             (Way::Emptied | Way::Left, false) => "is let go",
         };
@@ -64,34 +72,56 @@ impl Progress {
             to: migration.target.map(number),
             slots: migration.slots.iter().map(SlotRange::count).sum(),
             phase,
-            keys: taken.keys,
-            keys_expected: taken.keys_expected,
-            bytes: taken.bytes,
-            trouble: taken.trouble,
-            keys_per_second: None,
+            ..Self::counted(taken)
         }
     }
 
-    /// Learns its pace from an earlier look.
-    pub(super) fn since(mut self, earlier: Option<&Self>, passed: Duration) -> Self {
-        let keys = earlier.map(|earlier| self.keys.saturating_sub(earlier.keys));
-        self.keys_per_second = keys.map(|keys| (keys as f64 / passed.as_secs_f64().max(0.001)) as u64);
-        self
-    }
-
-    /// How long it will take at this pace.
-    fn left(&self) -> Option<String> {
-        let pace = self.keys_per_second.filter(|pace| *pace > 0)?;
-        Some(output::duration(self.keys_expected.saturating_sub(self.keys) * 1000 / pace))
+    /// What follows from a target's counts. Small keys take their time by their number and large ones by their bytes, so
+    /// each of the two makes half of the whole.
+    fn counted(taken: v1::TakenIn) -> Self {
+        let half = |done: u64, all: u64| (done.min(all).saturating_mul(500)).checked_div(all).unwrap_or(0);
+        let permille = half(taken.keys, taken.keys_expected) + half(taken.bytes, taken.bytes_expected);
+        let pace = |done: u64| done.saturating_mul(1000).checked_div(taken.took_ms);
+        Self {
+            slots_begun: taken.slots,
+            keys: taken.keys,
+            keys_expected: taken.keys_expected,
+            bytes: taken.bytes,
+            percent: permille / 10,
+            keys_per_second: pace(taken.keys),
+            bytes_per_second: pace(taken.bytes),
+            left_ms: taken
+                .took_ms
+                .saturating_mul(1000 - permille)
+                .checked_div(permille)
+                .filter(|left| *left > 0),
+            trouble: taken.trouble,
+            ..Self::default()
+        }
     }
 
     /// In one line.
     pub(super) fn line(&self) -> String {
-        let (keys, of, bytes) = (self.keys, self.keys_expected, output::bytes(self.bytes));
-        let pace = self.keys_per_second.map(|pace| format!(", {pace} keys/s")).unwrap_or_default();
-        let left = self.left().map(|left| format!(", {left} left")).unwrap_or_default();
-        let trouble = if self.trouble.is_empty() { String::new() } else { format!(" ({})", self.trouble) };
-        format!("{}: {keys} of {of} keys, {bytes}{pace}{left}{trouble}", self.phase)
+        let Self { phase, keys, keys_expected, trouble, .. } = self;
+        match (trouble.is_empty(), self.bytes) {
+            (false, _) => format!("is held up: {trouble}"),
+            (true, 0) => (*phase).to_owned(),
+            (true, _) => format!("{phase}: {keys} of {keys_expected} keys, {}", self.pace()),
+        }
+    }
+
+    /// The same behind a bar, for a line that is drawn again and again.
+    pub(super) fn bar(&self) -> String {
+        let Self { percent, slots_begun, slots, keys, .. } = self;
+        let done = "#".repeat(BAR * *percent as usize / 100);
+        format!("[{done:.<BAR$}] {percent:>3}% {slots_begun}/{slots} slots, {keys} keys, {}", self.pace())
+    }
+
+    fn pace(&self) -> String {
+        let pace =
+            self.bytes_per_second.map(|pace| format!(", {}/s", output::bytes(pace))).unwrap_or_default();
+        let left = self.left_ms.map(|left| format!(", {} left", output::duration(left))).unwrap_or_default();
+        format!("{}{pace}{left}", output::bytes(self.bytes))
     }
 
     fn row(&self) -> Vec<String> {
@@ -109,6 +139,24 @@ impl Progress {
 pub(super) fn name(view: &View, id: MigrationId) -> String {
     let number = view.topology.shards.get(&id.source).map_or(0, |shard| shard.number);
     format!("{number}.{}", id.attempt)
+}
+
+/// Why a migration that has begun after this index was undone; an error if somebody has given it up: then nobody should begin
+/// it again.
+pub(super) async fn why_undone(
+    client: &mut Client,
+    id: MigrationId,
+    after_index: u64,
+) -> Result<String, Ended> {
+    let shard = id.source.to_string();
+    let asked =
+        v1::HistoryRequest { after_index, shard, linearizable: true, ..v1::HistoryRequest::default() };
+    let undid = format!("undid migration {} of", id.attempt);
+    match client.history(asked).await?.events.into_iter().rfind(|event| event.what.starts_with(&undid)) {
+        Some(event) if event.who == "planner" => Ok(event.why),
+        Some(event) => Err(Ended::refused(format!("given up, its slots stay where they are: {}", event.why))),
+        None => Ok("see `capstan history`".to_owned()),
+    }
 }
 
 /// Which migration such a name means.
@@ -132,36 +180,25 @@ pub(super) async fn run(args: MigrationsArgs) -> Result<Ended, Ended> {
         let verb = Verb::CancelMigration((&id).into());
         return propose(&mut client, Change { verb, request_id: None, said, json: args.ask.json }).await;
     }
-    let clock = Env::real().clock;
-    let mut before: Option<(Boot, BTreeMap<MigrationId, Progress>)> = None;
     loop {
-        let now = clock.boot();
-        let look = |migration: &Migration| {
-            let progress = Progress::of(&view, migration);
-            let progress = match &before {
-                Some((then, earlier)) => progress.since(earlier.get(&migration.id), now.since(*then)),
-                None => progress,
-            };
-            (migration.id, progress)
-        };
-        let seen: BTreeMap<MigrationId, Progress> = view.topology.migrations.values().map(look).collect();
+        let seen: Vec<Progress> =
+            view.topology.migrations.values().map(|it| Progress::of(&view, it)).collect();
         show(&seen, args.ask.json);
         if !args.watch || seen.is_empty() {
             return Ok(Ended::Well);
         }
-        before = Some((now, seen));
         tokio::time::sleep(LOOK_EVERY).await;
         view = View::now(&mut client).await?;
     }
 }
 
-fn show(seen: &BTreeMap<MigrationId, Progress>, json: bool) {
+fn show(seen: &[Progress], json: bool) {
     if json {
-        output::json(&seen.values().collect::<Vec<_>>());
+        output::json(&seen);
     } else if seen.is_empty() {
         output::line("no slots are on their way");
     } else {
-        output::table(&["migration", "from", "to", "slots", "progress"], seen.values().map(Progress::row));
+        output::table(&["migration", "from", "to", "slots", "progress"], seen.iter().map(Progress::row));
     }
 }
 
@@ -169,25 +206,23 @@ fn show(seen: &BTreeMap<MigrationId, Progress>, json: bool) {
 mod tests {
     use super::*;
 
-    fn progress(keys: u64) -> Progress {
-        Progress {
-            name: "1.7".to_owned(),
-            from: 1,
-            to: Some(2),
-            slots: 1000,
-            phase: "is copied",
-            keys,
-            keys_expected: 1_000_000,
-            bytes: 3 << 20,
-            trouble: String::new(),
-            keys_per_second: None,
-        }
-    }
-
     #[test]
-    fn pace_and_time_left_are_known_from_the_second_look_on() {
-        assert_eq!(progress(100_000).line(), "is copied: 100000 of 1000000 keys, 3 MiB");
-        let later = progress(300_000).since(Some(&progress(100_000)), Duration::from_secs(2));
-        assert_eq!(later.line(), "is copied: 300000 of 1000000 keys, 3 MiB, 100000 keys/s, 7.0 s left");
+    fn pace_and_time_left_follow_from_one_look() {
+        let progress = |taken| Progress { slots: 1000, phase: "is copied", ..Progress::counted(taken) };
+        assert_eq!(progress(v1::TakenIn::default()).line(), "is copied");
+        let later = progress(v1::TakenIn {
+            slots: 300,
+            keys: 300_000,
+            keys_expected: 1_000_000,
+            bytes: 20 << 20,
+            bytes_expected: 100 << 20,
+            took_ms: 2000,
+            ..v1::TakenIn::default()
+        });
+        assert_eq!(later.line(), "is copied: 300000 of 1000000 keys, 20 MiB, 10 MiB/s, 6.0 s left");
+        assert_eq!(
+            later.bar(),
+            "[#####...............]  25% 300/1000 slots, 300000 keys, 20 MiB, 10 MiB/s, 6.0 s left"
+        );
     }
 }

@@ -2,11 +2,11 @@
 //!
 //! The cluster state has the migration from its begin to its end, whether this program waits or not. One that was undone has
 //! changed nothing; it is begun again, after a pause that grows, for as long as this program runs: who stops it stops the
-//! tries, and `capstan migrations --cancel` the one that is under way.
+//! tries, and `capstan migrations --cancel` both those and the one that is under way.
 
 use super::change::in_words;
 use super::client::Client;
-use super::migrations::{Progress, name};
+use super::migrations::{Progress, name, why_undone};
 use super::view::View;
 use super::{author, client, names, request_id};
 use crate::args::MoveSlotsArgs;
@@ -22,7 +22,7 @@ use serde::Serialize;
 use std::collections::BTreeSet;
 use std::time::Duration;
 
-const LOOK_EVERY: Duration = Duration::from_millis(100);
+const LOOK_EVERY: Duration = Duration::from_millis(50);
 const SAY_EVERY: Duration = Duration::from_secs(1);
 /// The first pause after a migration was undone; doubled each time.
 const PAUSE_FIRST: Duration = Duration::from_secs(1);
@@ -58,8 +58,12 @@ pub(super) async fn run(args: MoveSlotsArgs) -> Result<Ended, Ended> {
     let count: u32 = plan.slots.iter().map(SlotRange::count).sum();
     let said = format!("{count} slots from shard {} to shard {}: {}", args.from, args.to, list(&plan.slots));
     let json = args.request.ask.json;
+    let slots: Vec<_> = plan.slots.iter().map(|range| [range.first.number(), range.last.number()]).collect();
     if args.dry_run {
-        output::line(format!("would move {said}"));
+        match json {
+            true => output::json(&serde_json::json!({ "from": args.from, "to": args.to, "slots": slots })),
+            false => output::line(format!("would move {said}")),
+        }
         return Ok(Ended::Well);
     }
     let clock = Env::real().clock;
@@ -71,6 +75,8 @@ pub(super) async fn run(args: MoveSlotsArgs) -> Result<Ended, Ended> {
         let called = name(&view, id);
         if !json {
             output::line(format!("migration {called}: {said}"));
+        } else if args.no_wait {
+            output::json(&serde_json::json!({ "migration": called }));
         }
         if args.no_wait {
             return Ok(Ended::Well);
@@ -83,14 +89,14 @@ pub(super) async fn run(args: MoveSlotsArgs) -> Result<Ended, Ended> {
         if has_moved(&after.topology, &plan) {
             let hold_us = hold(&mut client, &after, id, clock.boot().after(HOLD_TOLD_WITHIN)).await?;
             let took_ms = clock.boot().since(began).as_millis() as u64;
-            let slots = plan.slots.iter().map(|range| [range.first.number(), range.last.number()]).collect();
             let (from, to) = (args.from, args.to);
             tell(&Done { migration: called, slots, from, to, hold_us, took_ms, tries }, json);
             return Ok(Ended::Well);
         }
+        let why = why_undone(&mut client, id, view.topology.version.index).await?;
         if !json {
             let pause = output::duration(pause.as_millis() as u64);
-            output::line(format!("undone, nothing has changed: see `capstan history`; again in {pause}"));
+            output::line(format!("undone, nothing has changed: {why}; again in {pause}"));
         }
         tokio::time::sleep(pause).await;
         pause = (pause * 2).min(PAUSE_MAX);
@@ -168,23 +174,47 @@ async fn begin(client: &mut Client, plan: &Plan, request: RequestId) -> Result<M
 /// Waits for the end of a migration, and says meanwhile how far it is. What the cluster is like then.
 async fn over(client: &mut Client, id: MigrationId, json: bool) -> Result<View, Ended> {
     let clock = Env::real().clock;
-    let mut said: Option<(Boot, Progress)> = None;
+    let mut shown = Shown { at: clock.boot(), said: String::new(), has_bar: false };
     loop {
         let view = View::now(client).await?;
         let Some(migration) = view.topology.migrations.get(&id) else { return Ok(view) };
-        let now = clock.boot();
-        if said.as_ref().is_none_or(|(at, _)| now.since(*at) >= SAY_EVERY) {
-            let progress = Progress::of(&view, migration);
-            let progress = match &said {
-                Some((at, earlier)) => progress.since(Some(earlier), now.since(*at)),
-                None => progress,
-            };
-            if !json && said.is_some() {
-                output::line(progress.line());
-            }
-            said = Some((now, progress));
+        if !json {
+            shown.show(&Progress::of(&view, migration), clock.boot());
         }
         tokio::time::sleep(LOOK_EVERY).await;
+    }
+}
+
+/// What was shown of a migration: a bar on a terminal while it is copied, else a line now and then.
+struct Shown {
+    at: Boot,
+    said: String,
+    has_bar: bool,
+}
+
+impl Shown {
+    fn show(&mut self, progress: &Progress, now: Boot) {
+        if output::on_a_terminal() && progress.bytes > 0 {
+            // Cut off at the terminal's edge instead of wrapped: a second line could not be drawn over.
+            self.has_bar = output::text(&format!("\r\x1b[?7l{}\x1b[K\x1b[?7h", progress.bar())).is_ok();
+        } else if now.since(self.at) >= SAY_EVERY && progress.line() != self.said {
+            self.wipe();
+            (self.at, self.said) = (now, progress.line());
+            output::line(&self.said);
+        }
+    }
+
+    fn wipe(&mut self) {
+        if std::mem::take(&mut self.has_bar) {
+            // A terminal that has gone needs none.
+            let _ = output::text("\r\x1b[K");
+        }
+    }
+}
+
+impl Drop for Shown {
+    fn drop(&mut self) {
+        self.wipe();
     }
 }
 

@@ -142,7 +142,9 @@ impl Controller {
             Decision::Attempt { shard, body } => due.wishes.push(Wish { about: About::Attempt(shard), body }),
             Decision::Migration { id, end, why } => {
                 why.into_iter().for_each(|why| book.is_undone(id, why));
-                let body = Body::EndMigration { migration: id, end };
+                let told = book.reports.values().flat_map(|report| &report.last.taken_in);
+                let body =
+                    Body::EndMigration { migration: id, end: planner::migrations::counted(end, id, told) };
                 due.wishes.push(Wish { about: About::Migration(id), body });
             }
             Decision::News { node, body } => {

@@ -303,6 +303,7 @@ fn said(
         first_served: last.first_served.map(served),
         held: last.held.as_ref().map(held).transpose()?,
         let_go: last.let_go.iter().map(let_go).collect::<Result<_, _>>()?,
+        broken: last.let_go.iter().filter(|said| said.broken).flat_map(let_go).map(|(id, _)| id).collect(),
         taken_in: last.taken_in.iter().map(taken_in).collect::<Result<_, _>>()?,
     })
 }
@@ -327,6 +328,7 @@ fn differs(old: &Said, new: &Said) -> bool {
         || old.wants_handover != new.wants_handover
         || old.held != new.held
         || old.let_go != new.let_go
+        || old.broken != new.broken
         || old.taken_in != new.taken_in
         || old.first_served.map(|(epoch, _)| epoch) != new.first_served.map(|(epoch, _)| epoch)
 }

@@ -11,6 +11,7 @@ use crate::state::{End, Rejection};
 use capstan_proto::env::Boot;
 use capstan_proto::ids::{Position, ShardEpoch};
 use capstan_proto::migration::{Migration, MigrationId, Way};
+use capstan_proto::rpc::v1;
 use capstan_proto::topology::ShardRow;
 use std::time::Duration;
 
@@ -77,6 +78,9 @@ fn end(view: &View<'_>, migration: &Migration) -> Option<(End, Option<Rejection>
                 Some(floor),
                 format!("its primary had stopped serving them; the target holds all of it from {floor} on"),
             ),
+            None if view.said.get(&source.primary)?.broken.contains(&migration.id) => {
+                Some(undone(migration, "the link to the target broke after the owner had stopped".to_owned()))
+            }
             None => overdue(view, migration),
         },
     }
@@ -122,8 +126,29 @@ fn overdue(view: &View<'_>, migration: &Migration) -> Option<(End, Option<Reject
             format!("the primary of their owner did not let them go within {limit} ms")
         }
     };
-    let undone = Rejection::Undone { migration: migration.id, why: why.clone() };
-    Some((End::Undone { why }, Some(undone)))
+    Some(undone(migration, why))
+}
+
+fn undone(migration: &Migration, why: String) -> (End, Option<Rejection>) {
+    (End::Undone { why: why.clone() }, Some(Rejection::Undone { migration: migration.id, why }))
+}
+
+/// An end with what targets have counted of its migration, for the history.
+pub(crate) fn counted<'a>(
+    mut end: End,
+    id: MigrationId,
+    mut told: impl Iterator<Item = &'a v1::TakenIn>,
+) -> End {
+    let id = Some(v1::MigrationId::from(&id));
+    if let End::Arrived { evidence, floor: Some(_), .. } = &mut end
+        && let Some(v1::TakenIn { slots, keys, bytes, took_ms: took_ms @ 1.., .. }) =
+            told.find(|taken| taken.id == id && taken.whole_at.is_some())
+    {
+        let rate = keys.saturating_mul(1000) / took_ms;
+        *evidence =
+            format!("{slots} slots, {keys} keys, {bytes} bytes in {took_ms} ms, {rate} keys/s; {evidence}");
+    }
+    end
 }
 
 /// When a migration is undone unless it ends before.

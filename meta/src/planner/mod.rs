@@ -55,6 +55,8 @@ pub struct Said {
     pub held: Option<(ShardId, AttemptId, u64)>,
     /// It serves the slots of these migrations no more, and so many keys are in them (►11).
     pub let_go: Vec<(MigrationId, u64)>,
+    /// Those of them whose link to the target has ended since.
+    pub broken: Vec<MigrationId>,
     /// What it copies for others to own: these migrations.
     pub taken_in: Vec<TakenIn>,
 }

@@ -110,6 +110,7 @@ impl Scene {
             first_served: None,
             held: None,
             let_go: Vec::new(),
+            broken: Vec::new(),
             taken_in: Vec::new(),
         };
         self.said.insert(id, said);

@@ -141,7 +141,7 @@ pub(super) fn end(
             }
             rows.extend(arrived(state, migration, target, *floor));
             Told {
-                what: format!("ended migration {attempt} of shard {number}: {course}"),
+                what: ended(source, attempt) + &course,
                 why: String::new(),
                 evidence: evidence.clone(),
                 subject: subject(source, target),
@@ -149,6 +149,11 @@ pub(super) fn end(
         }
     };
     Ok(Change::told(Done::MigrationEnded, rows, told))
+}
+
+/// How the history begins to tell that slots have arrived.
+pub(super) fn ended(source: &ShardRow, attempt: AttemptId) -> String {
+    format!("ended migration {attempt} of shard {}: ", source.number)
 }
 
 fn same_epoch(shard: &ShardRow, seen: Option<ShardEpoch>) -> Result<(), Rejection> {

@@ -69,10 +69,19 @@ pub(super) fn note(
 pub(super) fn is_noted(state: &State, shard: ShardId, node: NodeId, what: Noted) -> bool {
     let Ok(row) = state.shard(shard) else { return false };
     if state.topology.level >= Level::SECOND {
-        return state.notes.has(shard, what);
+        return state.notes.has(shard, what) && !was_overtaken(state, row, node, what);
     }
     let text = text(row, node, what);
     state.history.iter().rev().any(|event| event.subject.shard == Some(shard) && event.what == text)
+}
+
+/// Migrations end in any order: this is the hold of one whose end the history has, and nothing of its hold behind that.
+fn was_overtaken(state: &State, shard: &ShardRow, node: NodeId, what: Noted) -> bool {
+    let Noted::Held { attempt, .. } = what else { return false };
+    let (ended, held) = (super::migrations::ended(shard, attempt), text(shard, node, what));
+    let mut told = state.history.iter().rev().map(|event| &event.what);
+    state.topology.level >= Level::FOURTH
+        && told.find(|what| **what == held || what.starts_with(&ended)).is_some_and(|what| *what != held)
 }
 
 /// These words stay as long as the first release may take part: below the second level they tell what was noted, and every

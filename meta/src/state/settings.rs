@@ -17,7 +17,9 @@ const NAME_MAX: usize = 64;
 pub(super) fn set_setting(state: &State, name: &str, value: &str, now: UnixMs) -> Result<Change, Rejection> {
     within("the name of a setting", name, NAME_MAX)?;
     within("the value of a setting", value, VALUE_MAX)?;
+    // As long as an older release may read the log, it is judged as that would (I1).
     let setting = ClusterSetting::find(name)
+        .filter(|setting| setting.since() <= state.topology.level)
         .ok_or_else(|| Rejection::UnknownSetting { name: name.escape_debug().to_string() })?;
     let accepted = setting.check(value).map_err(|want| Rejection::BadSetting {
         name: setting.name.to_owned(),

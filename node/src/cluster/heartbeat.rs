@@ -257,7 +257,7 @@ fn told(life: &Life, claim: Option<Lead>) -> v1::HeartbeatRequest {
         let_go: report
             .let_go(claim)
             .into_iter()
-            .map(|(id, keys)| v1::LetGo { id: Some((&id).into()), keys })
+            .map(|(id, keys)| v1::LetGo { id: Some((&id).into()), keys, broken: report.is_broken(id, claim) })
             .collect(),
         taken_in: report.taken_in(claim).into_iter().map(taken_in).collect(),
         ..v1::HeartbeatRequest::default()
@@ -271,6 +271,10 @@ fn taken_in((id, taken): (MigrationId, TakenIn)) -> v1::TakenIn {
         keys: taken.keys,
         keys_expected: taken.keys_expected,
         bytes: taken.bytes,
+        bytes_expected: taken.bytes_expected,
+        slots: taken.slots,
+        took_ms: taken.took.as_micros().div_ceil(1000) as u64,
+        waits: taken.waits,
         whole_at: taken.whole_at.as_ref().map(Into::into),
         trouble: taken.trouble,
         // The source knows, and tells it when clients are released.

@@ -76,11 +76,21 @@ impl NodeCore {
     }
 
     /// The target of a migration has everything but the last: whoever takes a lane from now on finds its slots held. They
-    /// are let go once each of their lanes was taken: [`has_let_go`].
-    pub(crate) fn hold_for(&self, migration: &Migration, lead: Lead) {
+    /// are let go once each of their lanes was taken: [`has_let_go`]. False: those of another one are held, or the
+    /// migration is over. A heartbeat tells of one hold, so they come one after the other.
+    pub(crate) fn hold_for(&self, migration: &Migration, lead: Lead) -> bool {
+        let mut state = self.letting_go.0.lock();
+        // Under the lock that `end` takes: what it has cleared away does not come back.
+        if state.asked.values().any(|of| *of == lead)
+            || !self.topology.load().migrations.contains_key(&migration.id)
+        {
+            return false;
+        }
         self.expect_end_of(migration);
-        self.letting_go.0.lock().asked.insert(migration.id, lead);
+        state.asked.insert(migration.id, lead);
+        drop(state);
         self.put_access_in_force();
+        true
     }
 
     /// A migration is about to end: clients of its slots wait for that.
@@ -108,16 +118,17 @@ pub(super) fn begin(core: &NodeCore, topology: &Topology, me: NodeId) {
 /// Once a state is in force: whoever waited for the end of what is over looks again.
 pub(crate) fn end(core: &NodeCore, topology: &Topology) {
     let over = |id: &MigrationId| !topology.migrations.contains_key(id);
+    let mut state = core.letting_go.0.lock();
     for id in core.hold.migrations().into_iter().filter(over) {
         let Some(since) = core.hold.end(Until::Migrated(id)) else { continue };
         let hold = core.env.clock.boot().since(since);
         tracing::info!(migration = %id, hold_us = hold.as_micros() as u64, "clients of its slots are released");
-        if core.letting_go.0.lock().asked.contains_key(&id) {
+        if state.asked.contains_key(&id) {
             core.report.set_held(Held { shard: id.source, attempt: id.attempt, hold });
             core.moves.lock().held(id, hold);
         }
     }
-    core.letting_go.0.lock().asked.retain(|id, _| !over(id));
+    state.asked.retain(|id, _| !over(id));
 }
 
 /// Takes every lane once, so that nothing runs any more that was let in before, and tells what was let go. Blocks.

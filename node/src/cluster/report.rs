@@ -56,6 +56,14 @@ pub struct TakenIn {
     pub keys_expected: u64,
     /// Bytes so far.
     pub bytes: u64,
+    /// About how many there are.
+    pub bytes_expected: u64,
+    /// Slots whose copy has begun.
+    pub slots: u32,
+    /// How long that has taken.
+    pub took: Duration,
+    /// It has not begun: one of the two nodes has as many migrations as it may.
+    pub waits: bool,
     /// From here on everything is in, here and at every replica that may be promoted.
     pub whole_at: Option<Position>,
     /// Why it does not get on; empty if it does.
@@ -80,6 +88,8 @@ pub struct Told {
 pub struct Report {
     told: Mutex<Told>,
     let_go: Mutex<Option<LetGo>>,
+    /// One is enough: copied slots are let go for one migration at a time.
+    broken: Mutex<Option<(MigrationId, Lead)>>,
     taken_in: Mutex<BTreeMap<MigrationId, (Lead, TakenIn)>>,
     wants_handover: AtomicBool,
     /// The epoch whose first command is waited for; 0: none.
@@ -120,6 +130,18 @@ impl Report {
         let let_go = self.let_go.lock();
         let ours = let_go.as_ref().filter(|(lead, _)| Some(*lead) == claim);
         ours.map(|(_, let_go)| let_go.clone()).unwrap_or_default()
+    }
+
+    /// The link to the target has ended after the slots were let go. Told at once: their clients wait.
+    pub fn set_broken(&self, id: MigrationId, lead: Lead) {
+        *self.broken.lock() = Some((id, lead));
+        self.urge.notify_one();
+    }
+
+    /// Whether that has happened to it as the primary of this epoch.
+    #[must_use]
+    pub fn is_broken(&self, id: MigrationId, claim: Option<Lead>) -> bool {
+        claim.is_some_and(|lead| *self.broken.lock() == Some((id, lead)))
     }
 
     /// So far is this primary, as this lead, with what it copies. That it is whole is told at once.

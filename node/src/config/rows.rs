@@ -193,6 +193,8 @@ rows! {
         FailoverMaxLoss "failover-max-loss";
         HistoryLength "history-length";
         HoldLimit "hold-limit";
+        MigrationRate "migration-rate";
+        MigrationsPerNode "migrations-per-node";
         MinInSync "min-in-sync";
         RestartWait "restart-wait";
         StalledMemberTimeout "stalled-member-timeout";
@@ -211,6 +213,8 @@ impl Key {
             Self::FailoverMaxLoss
                 | Self::HistoryLength
                 | Self::HoldLimit
+                | Self::MigrationRate
+                | Self::MigrationsPerNode
                 | Self::MinInSync
                 | Self::RestartWait
                 | Self::StalledMemberTimeout

@@ -271,11 +271,11 @@ fn chunk(
     let tries_before = if done == 0 { session.tries } else { 0 };
     session.tries = if matches!(step, Some(Step::Busy(_))) { tries_before + 1 } else { 0 };
     let commands = batch.calls().take(done).filter_map(|call| Some((call.command?.spec, call.args)));
-    ran.pause = ran.pause.max(core.pressure.on(batch.calls().take(done)));
     runner.account.close_chunk(session, now.wall, commands);
     touched.into_iter().for_each(Touched::end);
     // A long command is taken from the input, too.
     let taken = done + usize::from(matches!(step, Some(Step::Long(_))));
+    ran.pause = ran.pause.max(core.pressure.on(batch.calls().take(taken), now.boot));
     core.stats.processed.fetch_add(taken as u64, Ordering::Relaxed);
     (taken, step)
 }

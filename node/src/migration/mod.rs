@@ -1,6 +1,7 @@
 //! Slots move from shard to shard while clients use them (DESIGN 10, 11): the way of the data.
 //!
-//! 1. The cluster state has a migration whose target this node leads: it begins to import ([`run`], `target.rs`).
+//! 1. The cluster state has a migration whose target this node leads: it begins to import when its turn comes (`limits.rs`,
+//!    [`run`], `target.rs`).
 //! 2. The primary of the slots' owner judges who asks (`admission.rs`), copies the slots piece by piece and follows with what is
 //!    written to them (`source.rs`, `relay.rs`); writers that are faster than that are slowed down (`pressure.rs`).
 //! 3. Once little is missing it lets the slots go (`cluster/letting_go.rs`), sends the rest and an end mark.
@@ -13,6 +14,7 @@
 mod admission;
 mod heirs;
 pub(crate) mod leftovers;
+pub(crate) mod limits;
 pub(crate) mod pressure;
 mod relay;
 pub(crate) mod source;
@@ -21,6 +23,7 @@ pub(crate) mod wire;
 
 use crate::cluster::lease::Lead;
 use crate::cluster::life::Life;
+use crate::connection::departure;
 use crate::core::NodeCore;
 use capstan_proto::migration::{Migration, MigrationId, Way};
 use std::collections::BTreeMap;
@@ -36,6 +39,22 @@ pub(crate) async fn run(life: Arc<Life>) {
         if in_force.changed().await.is_err() {
             return;
         }
+    }
+}
+
+pub(crate) fn knob(name: &str, default: u64) -> u64 {
+    std::env::var(name).ok().and_then(|v| v.parse().ok()).unwrap_or(default)
+} //KNOB
+
+/// Between two pieces the clients of this worker have their turn, and are answered: it may not rest for long.
+async fn give_way() {
+    // The first time the worker only learns who is ready.
+    for _ in 0..2 {
+        tokio::task::yield_now().await;
+        departure::depart();
+    }
+    if knob("K_YIELD", 1) == 1 {
+        std::thread::yield_now();
     }
 }
 

@@ -2,15 +2,18 @@
 //!
 //! The intuition: a copy that follows a log gets to its end only if it follows faster than others write. So the source works in
 //! rounds: it sends what was written since the last one began, and waits until the target has it for good. While rounds get
-//! shorter all is well. If they do not, replies of writes to these slots, and to no others, are held back for longer and
-//! longer; a client that waits for its reply writes less. A round that is short enough is the last: what is left then can
+//! shorter all is well. If they do not, writes to these slots, and to no others, get a price in time that rises and rises.
+//! All writers pay it in one line, each by waiting for its replies: so it bounds what is written, however many connections and
+//! however long pipelines there are. A transaction pays as it is queued.
+//!
+//! A round that is short enough is the last: what is left then can
 //! be sent while clients wait. What counts as short grows with the number of rounds, so there always is a last one.
 
 use crate::commands::Flags;
 use crate::dispatch::Call;
 use crate::store::slot_set::SlotSet;
+use capstan_proto::env::Boot;
 use capstan_proto::migration::MigrationId;
-use capstan_proto::slot::Slot;
 use parking_lot::Mutex;
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -18,20 +21,28 @@ use std::sync::atomic::{AtomicBool, Ordering::Relaxed};
 use std::time::Duration;
 
 /// The shortest round after which clients may wait for the rest.
-const SHORT: Duration = Duration::from_millis(4);
+const SHORT: Duration = Duration::from_millis(2);
 /// With each round longer ones are good enough, up to this.
 const SHORT_MAX: Duration = Duration::from_millis(250);
-/// The first pause of writers; doubled each time.
-const PAUSE_FIRST: Duration = Duration::from_millis(1);
-/// The longest.
-pub(super) const PAUSE_MAX: Duration = Duration::from_millis(32);
+/// A round of fewer bytes was not made long by writers.
+const FEW_BYTES: u64 = 16 * 1024;
+/// The first price of a write, which leaves 250,000 a second; doubled each time.
+const PRICE_FIRST: Duration = Duration::from_micros(4);
+/// The highest: a thousand a second.
+pub(super) const PRICE_MAX: Duration = Duration::from_millis(1);
+/// Each so many bytes of a command count as one more write.
+const WRITE_BYTES: usize = 256;
+/// No timer is shorter: less is paid with the next write.
+const PAUSE_MIN: Duration = Duration::from_millis(1);
+/// No reply waits for longer.
+const PAUSE_MAX: Duration = Duration::from_millis(100);
 
 /// What follows from a round.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) enum Verdict {
     /// The rest is sent while clients wait.
     Level,
-    /// Another round, while replies of writes wait for so long.
+    /// Another round, with this price of a write.
     Again(Duration),
 }
 
@@ -40,26 +51,26 @@ pub(super) enum Verdict {
 pub(super) struct Rounds {
     count: u32,
     last: Option<Duration>,
-    pause: Duration,
+    price: Duration,
 }
 
 impl Rounds {
-    /// Another round has taken so long.
-    pub(super) fn took(&mut self, took: Duration) -> Verdict {
+    /// Another round has taken so long, for so many bytes.
+    pub(super) fn took(&mut self, took: Duration, bytes: u64) -> Verdict {
         if took <= (SHORT + self.count * Duration::from_millis(1)).min(SHORT_MAX) {
             return Verdict::Level;
         }
         // A third shorter each time is good progress.
-        if self.last.is_some_and(|last| took * 3 > last * 2) {
-            self.pause = (self.pause * 2).clamp(PAUSE_FIRST, PAUSE_MAX);
+        if bytes >= FEW_BYTES && self.last.is_some_and(|last| took * 3 > last * 2) {
+            self.price = (self.price * 2).clamp(PRICE_FIRST, PRICE_MAX);
         }
         (self.count, self.last) = (self.count + 1, Some(took));
-        Verdict::Again(self.pause)
+        Verdict::Again(self.price)
     }
 
-    /// How long writers pause at present.
-    pub(super) const fn pause(&self) -> Duration {
-        self.pause
+    /// What a write costs at present.
+    pub(super) const fn price(&self) -> Duration {
+        self.price
     }
 }
 
@@ -68,17 +79,35 @@ impl Rounds {
 pub struct Pressure {
     /// Some do. Hardly ever changes, and is all that is looked at otherwise.
     on: AtomicBool,
-    slowed: Mutex<BTreeMap<MigrationId, (Arc<SlotSet>, Duration)>>,
+    slowed: Mutex<BTreeMap<MigrationId, Slowed>>,
+}
+
+/// The line in which the writers of some slots pay.
+#[derive(Debug)]
+struct Slowed {
+    slots: Arc<SlotSet>,
+    price: Duration,
+    /// What was written so far is paid for then.
+    paid: Boot,
+}
+
+impl Slowed {
+    /// How long the replies of so many more writes wait.
+    fn charge(&mut self, writes: usize, now: Boot) -> Duration {
+        let cost = self.price.saturating_mul(u32::try_from(writes).unwrap_or(u32::MAX));
+        let pause = (self.paid.since(now) + cost).min(PAUSE_MAX);
+        self.paid = now.after(pause);
+        if pause < PAUSE_MIN { Duration::ZERO } else { pause }
+    }
 }
 
 impl Pressure {
-    /// Replies of writes to the slots of a migration wait for so long from now on.
-    pub(super) fn set(&self, id: MigrationId, slots: &Arc<SlotSet>, pause: Duration) {
+    /// A write to the slots of a migration has this price from now on.
+    pub(crate) fn set(&self, id: MigrationId, slots: &Arc<SlotSet>, price: Duration) {
         let mut slowed = self.slowed.lock();
-        if pause.is_zero() {
-            slowed.remove(&id);
-        } else {
-            slowed.insert(id, (Arc::clone(slots), pause));
+        let paid = slowed.remove(&id).map(|before| before.paid).unwrap_or_default();
+        if !price.is_zero() {
+            slowed.insert(id, Slowed { slots: Arc::clone(slots), price, paid });
         }
         self.on.store(!slowed.is_empty(), Relaxed);
     }
@@ -86,17 +115,21 @@ impl Pressure {
     /// How long the replies of these commands wait.
     #[inline]
     #[must_use]
-    pub fn on<'c>(&self, calls: impl Iterator<Item = Call<'c>>) -> Duration {
-        if self.on.load(Relaxed) { self.longest(calls) } else { Duration::ZERO }
+    pub fn on<'c>(&self, calls: impl Iterator<Item = Call<'c>>, now: Boot) -> Duration {
+        if self.on.load(Relaxed) { self.longest(calls, now) } else { Duration::ZERO }
     }
 
     #[cold]
-    fn longest<'c>(&self, calls: impl Iterator<Item = Call<'c>>) -> Duration {
+    fn longest<'c>(&self, calls: impl Iterator<Item = Call<'c>>, now: Boot) -> Duration {
         let writes = calls.filter(|call| call.command.is_some_and(|it| it.spec.flags.has(Flags::WRITE)));
-        let slots: Vec<Slot> = writes.flat_map(|call| call.keys.iter().map(|key| key.slot)).collect();
-        let slowed = self.slowed.lock();
-        let hit = slowed.values().filter(|(moving, _)| slots.iter().any(|slot| moving.has(*slot)));
-        hit.map(|(_, pause)| *pause).max().unwrap_or_default()
+        let mut slowed = self.slowed.lock();
+        let pauses = writes.filter_map(|call| {
+            // In a cluster all its keys are in one slot.
+            let slot = call.keys.first()?.slot;
+            let line = slowed.values_mut().find(|line| line.slots.has(slot))?;
+            Some(line.charge(1 + call.args.from(1).map(<[u8]>::len).sum::<usize>() / WRITE_BYTES, now))
+        });
+        pauses.max().unwrap_or_default()
     }
 }
 
@@ -109,21 +142,36 @@ mod tests {
     }
 
     #[test]
-    fn rounds_that_get_shorter_slow_nobody_down() {
+    fn rounds_that_get_shorter_slow_nobody_down_nor_do_those_of_a_long_way() {
         let mut rounds = Rounds::default();
-        let verdicts = [900, 300, 90, 20, 5].map(|took| rounds.took(ms(took)));
+        let verdicts = [900, 300, 90, 20, 5].map(|took| rounds.took(ms(took), 1 << 20));
         assert_eq!(verdicts[..4], [Verdict::Again(Duration::ZERO); 4]);
         assert_eq!(verdicts[4], Verdict::Level);
+        assert_eq!([30; 3].map(|took| rounds.took(ms(took), 100)), [Verdict::Again(Duration::ZERO); 3]);
     }
 
     #[test]
     fn writers_are_slowed_more_and_more_while_rounds_do_not_get_shorter_and_there_is_a_last_round() {
         let mut rounds = Rounds::default();
-        let mut pauses = Vec::new();
-        while let Verdict::Again(pause) = rounds.took(ms(200)) {
-            pauses.push(pause);
+        let mut prices = Vec::new();
+        while let Verdict::Again(price) = rounds.took(ms(200), 1 << 20) {
+            prices.push(price);
         }
-        assert_eq!(pauses[..7], [0, 1, 2, 4, 8, 16, 32].map(ms));
-        assert!(pauses.len() < 250 && pauses.iter().all(|pause| *pause <= PAUSE_MAX), "{}", pauses.len());
+        assert_eq!(prices[..5], [0, 4, 8, 16, 32].map(Duration::from_micros));
+        assert!(prices.len() < 250 && prices.last() == Some(&PRICE_MAX), "{}", prices.len());
+    }
+
+    #[test]
+    fn a_price_bounds_the_writes_of_a_second_whatever_connections_and_pipelines_there_are() {
+        for (connections, pipeline) in [(1, 1), (1, 1000), (1000, 1), (50, 64)] {
+            let mut line = Slowed { slots: Arc::default(), price: Duration::from_micros(20), paid: Boot(0) };
+            let mut ready: std::collections::VecDeque<Boot> = vec![Boot(0); connections].into();
+            let mut writes = 0;
+            while let Some(now) = ready.pop_front().filter(|now| now.0 < 1_000_000_000) {
+                ready.push_back(now.after(line.charge(pipeline, now)));
+                writes += pipeline;
+            }
+            assert!((49_000..55_000).contains(&writes), "{connections} x {pipeline}: {writes}");
+        }
     }
 }

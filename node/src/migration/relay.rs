@@ -98,7 +98,11 @@ impl Relay {
             clear(slot, out);
         }
         self.keys += taken.keys;
-        out.extend_from_slice(&taken.effects);
+        if out.is_empty() {
+            *out = taken.effects;
+        } else {
+            out.extend_from_slice(&taken.effects);
+        }
     }
 }
 

@@ -5,14 +5,13 @@
 //! a target can cost is a window of effects. Once the slots were let go only the cluster state says who serves them (►14): no
 //! error in here gives them back, and no other connection gets them for the same attempt.
 
-use super::admission;
-use super::pressure::{PAUSE_MAX, Rounds, Verdict};
+use super::pressure::{PRICE_MAX, Rounds, Verdict};
 use super::relay::{LAST, Relay};
 use super::wire::{Moving, Refusal, Wish};
+use super::{admission, give_way};
 use crate::cluster::lease::Lead;
 use crate::cluster::letting_go;
 use crate::config::Key;
-use crate::connection::departure;
 use crate::core::NodeCore;
 use crate::log::{FollowerOut, FrameError, Gone};
 use crate::replication::taking::{Taking, Which, hold, put_mark};
@@ -23,12 +22,14 @@ use crate::store::slot_set::SlotSet;
 use crate::store::slot_stream::Place;
 use capstan_proto::env::Stream;
 use capstan_proto::ids::Position;
+use capstan_proto::level::Level;
 use capstan_proto::migration::{Migration, MigrationId};
+use capstan_proto::settings::{MIGRATION_RATE, MIGRATIONS_PER_NODE};
 use std::collections::BTreeSet;
 use std::convert::Infallible;
 use std::io;
 use std::sync::Arc;
-use std::sync::atomic::{AtomicU64, Ordering::Relaxed};
+use std::sync::atomic::{AtomicBool, AtomicU64, Ordering::Relaxed};
 use std::time::Duration;
 use tokio::io::{AsyncReadExt, ReadHalf};
 use tokio::sync::Notify;
@@ -37,6 +38,8 @@ use tokio::sync::Notify;
 const NEWS_LIMIT: Duration = Duration::from_millis(500);
 /// How often is looked whether something has come about.
 const LOOK_EVERY: Duration = Duration::from_millis(1);
+/// A copy that is throttled follows the log this often.
+const FOLLOW_EVERY: Duration = Duration::from_millis(10);
 /// The log is read in portions of this size.
 const PORTION: usize = 256 * 1024;
 /// Effects are sent when there are so many bytes of them.
@@ -77,10 +80,14 @@ pub(crate) async fn serve(
         Ok(judged) => judged,
         Err(refusal) => return refuse(&out, refusal).await,
     };
+    let most = core.topology.load().setting_number(MIGRATIONS_PER_NODE);
+    let Some(_turn) = core.migration_limits.giving.take(most) else {
+        return refuse(&out, Refusal::Full).await;
+    };
     let slots = Arc::new(SlotSet::of(&migration.slots));
     let lanes: BTreeSet<usize> = slots.slots().map(|slot| core.lanes.of(slot)).collect();
-    let (taken, heard) = (AtomicU64::new(0), Notify::new());
-    let session = Session { core, wish, lead, migration, slots, lanes, out, taken, heard };
+    let (taken, heard, has_let_go) = Default::default();
+    let session = Session { core, wish, lead, migration, slots, lanes, out, taken, heard, has_let_go };
     let id = session.migration.id;
     tracing::info!(migration = %id, target = %session.wish.node, "slots are being copied to another shard");
     let ended = tokio::select! {
@@ -90,6 +97,13 @@ pub(crate) async fn serve(
         ended = session.show_life() => ended,
     };
     core.pressure.set(id, &session.slots, Duration::ZERO);
+    // An older target hangs up when it has everything.
+    if session.has_let_go.load(Relaxed)
+        && core.letting_go.has(id, lead)
+        && core.topology.load().level >= Level::FOURTH
+    {
+        core.report.set_broken(id, lead);
+    }
     let Err(ended) = ended;
     tracing::info!(migration = %id, %ended, "the target of a migration is gone");
     ended
@@ -137,6 +151,8 @@ struct Session<'a> {
     /// Bytes of effects that the target has for good.
     taken: AtomicU64,
     heard: Notify,
+    /// The slots are held for this very connection.
+    has_let_go: AtomicBool,
 }
 
 /// How far it is.
@@ -149,7 +165,7 @@ struct Course {
     /// Bytes that were sent.
     sent: u64,
     rounds: Rounds,
-    pause: Duration,
+    price: Duration,
 }
 
 impl Session<'_> {
@@ -194,7 +210,9 @@ impl Session<'_> {
         for lane in &self.lanes {
             let held = hold(&self.core.lanes, *lane, |lane| {
                 let moving = lane.slots().filter(|(slot, _)| self.slots.has(*slot));
-                moving.fold((0, 0), |sum, (_, table)| (sum.0 + table.len(), sum.1 + table.bytes()))
+                moving.fold((0, 0), |sum, (_, table)| {
+                    (sum.0 + table.len(), sum.1 + table.bytes() + table.table().allocation_size())
+                })
             });
             let held = held.await;
             (keys, bytes) = (keys + held.0 as u64, bytes + held.1 as u64);
@@ -207,7 +225,7 @@ impl Session<'_> {
             ready: Vec::new(),
             sent: 0,
             rounds: Rounds::default(),
-            pause: Duration::ZERO,
+            price: Duration::ZERO,
         };
         self.copy(copy, &mut course).await?;
         self.get_level(&mut course).await?;
@@ -229,12 +247,39 @@ impl Session<'_> {
             let mut place = Place::default();
             while let Some(taken) = taking.next(*lane, &mut place, pieces).await {
                 pieces += 1;
+                let bytes = taken.effects.len();
                 course.relay.wait_for(taken);
                 self.follow(course, |course| !course.relay.is_waiting()).await?;
-                taking.rest().await;
+                self.throttle(course, bytes).await?;
+                give_way().await;
+                if super::knob("K_REST", 0) == 1 {
+                    taking.rest().await;
+                }
             }
         }
         Ok(())
+    }
+
+    /// Waits for as long as `migration-rate` asks after a piece of so many bytes. What clients write does not count, and is
+    /// sent on meanwhile: or a low rate would make a migration endless.
+    async fn throttle(&self, course: &mut Course, mut bytes: usize) -> Result<(), SourceError> {
+        loop {
+            let (rate, now) =
+                (self.core.topology.load().setting_number(MIGRATION_RATE), self.core.env.clock.boot());
+            let wait =
+                self.core.migration_limits.throttle.lock().spent(std::mem::take(&mut bytes), rate, now);
+            if wait.is_zero() {
+                return Ok(());
+            }
+            tokio::time::sleep(wait.min(FOLLOW_EVERY)).await;
+            self.catch_up(course).await?;
+        }
+    }
+
+    /// Sends on what the log has by now.
+    async fn catch_up(&self, course: &mut Course) -> Result<(), SourceError> {
+        let end = self.core.log.last();
+        self.follow(course, |course| course.position >= end).await
     }
 
     /// Sends on what the log says, until it has said enough.
@@ -255,9 +300,9 @@ impl Session<'_> {
                 }
             }
             self.press(course);
-            tokio::task::yield_now().await;
-            // What clients were answered leaves when a worker rests, and this one may not for long.
-            departure::depart();
+            if !enough(course) {
+                give_way().await;
+            }
         }
         self.send(course).await
     }
@@ -287,24 +332,25 @@ impl Session<'_> {
         let ((first, bytes), last) = (log.held(), log.last().batch.0);
         let (behind, held) = (last.saturating_sub(course.position.batch.0), last.saturating_sub(first));
         let is_full = bytes as u64 > self.core.config.size(Key::ReplBacklogSize) / 2;
-        let pause = if is_full && behind > held / 2 { PAUSE_MAX } else { course.rounds.pause() };
-        if course.pause != pause {
-            course.pause = pause;
-            self.core.pressure.set(self.migration.id, &self.slots, pause);
+        let price = if is_full && behind > held / 2 { PRICE_MAX } else { course.rounds.price() };
+        if course.price != price {
+            course.price = price;
+            self.core.pressure.set(self.migration.id, &self.slots, price);
         }
     }
 
-    /// Follows until what is missing can be sent while clients wait.
+    /// Follows until what is missing can be sent while clients wait, and has them wait.
     async fn get_level(&self, course: &mut Course) -> Result<(), SourceError> {
         let clock = &self.core.env.clock;
         loop {
-            let (began, end) = (clock.boot(), self.core.log.last());
-            self.follow(course, |course| course.position >= end).await?;
+            let (began, sent) = (clock.boot(), course.sent);
+            self.catch_up(course).await?;
             self.until_taken(course, course.sent).await;
             let took = clock.boot().since(began);
-            match course.rounds.took(took) {
-                Verdict::Level => return Ok(()),
-                Verdict::Again(pause) => tracing::debug!(?took, ?pause, "the target is not level yet"),
+            match course.rounds.took(took, course.sent - sent) {
+                Verdict::Level if self.core.hold_for(&self.migration, self.lead) => return Ok(()),
+                Verdict::Level => tokio::time::sleep(LOOK_EVERY).await,
+                Verdict::Again(price) => tracing::debug!(?took, ?price, "the target is not level yet"),
             }
             self.press(course);
         }
@@ -312,7 +358,9 @@ impl Session<'_> {
 
     /// Stops serving the slots, and sends the last of them.
     async fn let_go(&self, copy: u64, course: &mut Course) -> Result<(), SourceError> {
-        self.core.hold_for(&self.migration, self.lead);
+        self.has_let_go.store(true, Relaxed);
+        // Who is sent on at the end has paid enough.
+        course.rounds = Rounds::default();
         // Whatever becomes of this session: who ends a hold must hear of it.
         let (core, lanes, slots) = (Arc::clone(self.core), self.lanes.clone(), Arc::clone(&self.slots));
         let settling = settle(core, (self.lead, self.migration.id), lanes, slots, copy);

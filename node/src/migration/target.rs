@@ -6,13 +6,13 @@
 //! everything up to the source's end mark is held by every replica that may be promoted (►22); then clients who know of the
 //! new owner before this node does already wait for it.
 
-use super::heirs;
+use super::limits::Turn;
 use super::wire::{Moving, Refusal, Wish};
+use super::{give_way, heirs};
 use crate::cluster::hold::Until;
 use crate::cluster::lease::Lead;
 use crate::cluster::report::TakenIn;
 use crate::config::Key;
-use crate::connection::departure;
 use crate::core::NodeCore;
 use crate::replication::taking::hold;
 use crate::replication::wire::{Inbox, Message, Received, Side, WireError};
@@ -21,10 +21,11 @@ use crate::store::codec::DecodeError;
 use crate::store::slot_set::SlotSet;
 use crate::store::{Access, Lane};
 use capstan_proto::auth::Service;
-use capstan_proto::env::{Boot, Stream};
+use capstan_proto::env::Stream;
 use capstan_proto::ids::{BatchNumber, Position, ShardEpoch};
 use capstan_proto::migration::Migration;
 use capstan_proto::rpc::transport;
+use capstan_proto::settings::MIGRATIONS_PER_NODE;
 use capstan_proto::slot::Slot;
 use parking_lot::Mutex;
 use std::convert::Infallible;
@@ -40,8 +41,8 @@ const BACK_OFF_FIRST: Duration = Duration::from_millis(20);
 const BACK_OFF_MAX: Duration = Duration::from_secs(2);
 /// The source hears so often how far this is, whatever comes.
 const SAY_EVERY: Duration = Duration::from_millis(100);
-/// After so much work without a rest the clients of this worker have their turn.
-const WORK_MAX: Duration = Duration::from_millis(1);
+/// Who waits for a turn asks again after so long at the latest.
+const TURN_EVERY: Duration = Duration::from_millis(250);
 
 /// Why an import broke.
 #[derive(Debug, thiserror::Error)]
@@ -62,8 +63,10 @@ enum TargetError {
     Refused(Refusal),
     #[error("this node does not know how to reach the primary of the source")]
     Unknown,
-    #[error("maxmemory has no room for {0} bytes more")]
-    Memory(u64),
+    #[error(
+        "maxmemory has room for {left} bytes more, the slots take {bytes}: raise it on the target, or cancel"
+    )]
+    Memory { bytes: u64, left: u64 },
     #[error("this node has no lease, or the whole node was changed meanwhile")]
     Interrupted,
     #[error("the source has another primary")]
@@ -74,14 +77,20 @@ enum TargetError {
 pub(super) async fn run(core: Arc<NodeCore>, migration: Migration, lead: Lead) {
     let mut pause = BACK_OFF_FIRST;
     loop {
+        let turn = turn(&core, &migration, lead).await;
         let began = core.env.clock.boot();
         let source = core.topology.load().shards.get(&migration.id.source).map(|shard| shard.epoch);
         let source = source.unwrap_or_default();
-        let Err(error) = import(&core, &migration, lead, source).await;
+        let Err(error) = import(&core, &migration, (lead, source), turn).await;
         core.hold.end(Until::Migrated(migration.id));
-        tracing::warn!(migration = %migration.id, %error, "slots are not copied here yet: beginning anew");
-        let trouble = error.to_string();
-        core.report.set_taken_in(lead, migration.id, TakenIn { source, trouble, ..TakenIn::default() });
+        let mut told = TakenIn { source, ..TakenIn::default() };
+        if matches!(error, TargetError::Refused(Refusal::Full)) {
+            (told.waits, pause) = (true, pause.min(TURN_EVERY));
+        } else {
+            tracing::warn!(migration = %migration.id, %error, "slots are not copied here yet: beginning anew");
+            told.trouble = error.to_string();
+        }
+        core.report.set_taken_in(lead, migration.id, told);
         if core.env.clock.boot().since(began) > LINK_TIMEOUT {
             pause = BACK_OFF_FIRST;
         }
@@ -90,13 +99,30 @@ pub(super) async fn run(core: Arc<NodeCore>, migration: Migration, lead: Lead) {
     }
 }
 
+/// Waits until this node takes of fewer migrations than it may.
+async fn turn<'c>(core: &'c NodeCore, migration: &Migration, lead: Lead) -> Turn<'c> {
+    let turns = &core.migration_limits.taking;
+    loop {
+        if let Some(turn) = turns.take(core.topology.load().setting_number(MIGRATIONS_PER_NODE)) {
+            return turn;
+        }
+        core.report.set_taken_in(lead, migration.id, TakenIn { waits: true, ..TakenIn::default() });
+        // The limit may rise meanwhile.
+        let _ = tokio::time::timeout(TURN_EVERY, turns.ended()).await;
+    }
+}
+
 /// These end by an error only.
 type Endless = Result<Infallible, TargetError>;
 
-async fn import(core: &Arc<NodeCore>, migration: &Migration, lead: Lead, source: ShardEpoch) -> Endless {
+async fn import(
+    core: &Arc<NodeCore>,
+    migration: &Migration,
+    (lead, source): (Lead, ShardEpoch),
+    turn: Turn<'_>,
+) -> Endless {
     let (stream, wish) = dial(core, migration, lead, source).await?;
     let (read, write) = tokio::io::split(stream);
-    tracing::info!(migration = %migration.id, "slots are being copied here");
     let lanes = 0..core.lanes.count();
     let mut swept = Vec::with_capacity(lanes.len());
     for lane in lanes {
@@ -112,13 +138,19 @@ async fn import(core: &Arc<NodeCore>, migration: &Migration, lead: Lead, source:
         course: Mutex::default(),
         news: Notify::new(),
     };
+    let mut acknowledging = std::pin::pin!(import.acknowledge(write));
     let position = tokio::select! {
         biased;
-        whole_at = import.take_in(read) => whole_at?,
-        ended = import.acknowledge(write) => return ended,
+        whole_at = import.take_in(read, turn) => whole_at?,
+        ended = &mut acknowledging => return ended,
     };
     tracing::info!(migration = %migration.id, %position, "everything is here: the slots can change their owner");
-    import.stays_whole().await
+    // The link stays, since the source takes its end for a failure. Here it is none any more.
+    tokio::select! {
+        biased;
+        ended = import.stays_whole() => ended,
+        _ = acknowledging => import.stays_whole().await,
+    }
 }
 
 /// A connection to the slots' owner, which has been told what is wanted.
@@ -173,10 +205,11 @@ struct Import<'a> {
 
 impl Import<'_> {
     /// Applies what comes, up to the source's end mark, and waits until everybody has it. Says from which position on.
-    async fn take_in(&self, mut read: ReadHalf<Stream>) -> Result<Position, TargetError> {
+    async fn take_in(&self, mut read: ReadHalf<Stream>, mut turn: Turn<'_>) -> Result<Position, TargetError> {
         let mut inbox = Inbox::new(Side::Target);
         let mut told = TakenIn { source: self.wish.source_epoch, ..TakenIn::default() };
-        let mut works_since = self.core.env.clock.boot();
+        let (clock, mut begun) = (&self.core.env.clock, SlotSet::default());
+        let began = clock.boot();
         loop {
             while let Some(received) = inbox.pop()? {
                 let Received::Message(Message::Moving(message)) = received else {
@@ -185,19 +218,22 @@ impl Import<'_> {
                 match message {
                     Moving::Refused(refusal) => return Err(TargetError::Refused(refusal)),
                     Moving::Begin { keys, bytes } => {
-                        self.judge_memory(bytes)?;
-                        told.keys_expected = keys;
+                        self.judge_memory(bytes, &mut turn).await?;
+                        tracing::info!(migration = %self.migration.id, keys, bytes, "slots are being copied here");
+                        (told.keys_expected, told.bytes_expected) = (keys, bytes);
                     }
                     Moving::Part { keys, effects } => {
-                        self.apply(&effects).await?;
+                        self.apply(&effects, &mut begun).await?;
+                        turn.came(effects.len() as u64);
                         (told.keys, told.bytes) = (keys, told.bytes + effects.len() as u64);
-                        self.core.report.set_taken_in(self.lead, self.migration.id, told.clone());
                     }
                     Moving::Still => {}
                     Moving::End { bytes } => return self.end(bytes, told).await,
                     Moving::Wish(_) | Moving::Taken { .. } => return Err(TargetError::OutOfPlace),
                 }
-                self.rest(&mut works_since).await;
+                (told.slots, told.took) = (begun.count(), clock.boot().since(began));
+                self.core.report.set_taken_in(self.lead, self.migration.id, told.clone());
+                give_way().await;
             }
             match tokio::time::timeout(LINK_TIMEOUT, read.read_buf(inbox.room())).await {
                 Err(_) => return Err(TargetError::Silent),
@@ -208,26 +244,26 @@ impl Import<'_> {
         }
     }
 
-    /// Clients of this worker have their turn now and then.
-    async fn rest(&self, works_since: &mut Boot) {
-        let clock = &self.core.env.clock;
-        if clock.boot().since(*works_since) >= WORK_MAX {
-            tokio::task::yield_now().await;
-            departure::depart();
-            *works_since = clock.boot();
+    /// Whether the slots have room here, beside the data and what other migrations will bring.
+    async fn judge_memory(&self, bytes: u64, turn: &mut Turn<'_>) -> Result<(), TargetError> {
+        let (lanes, most) = (&self.core.lanes, self.core.config.size(Key::Maxmemory));
+        if most == 0 {
+            return Ok(());
         }
+        // What an earlier try has brought will go.
+        let mut earlier = 0;
+        for slot in self.slots.slots() {
+            earlier += hold(lanes, lanes.of(slot), |lane| lane.slot(slot).bytes()).await;
+        }
+        let free = most.saturating_sub(self.core.data_bytes().saturating_sub(earlier) as u64);
+        turn.promise(bytes, free).map_err(|left| TargetError::Memory { bytes, left })
     }
 
-    fn judge_memory(&self, bytes: u64) -> Result<(), TargetError> {
-        let (most, there) = (self.core.config.size(Key::Maxmemory), self.core.data_bytes() as u64);
-        match most != 0 && there.saturating_add(bytes) > most {
-            true => Err(TargetError::Memory(bytes)),
-            false => Ok(()),
-        }
-    }
-
-    async fn apply(&self, effects: &[u8]) -> Result<(), TargetError> {
-        let applied = apply::as_guest(&self.core.lanes, effects, |lane, slot| self.may_change(lane, slot));
+    async fn apply(&self, effects: &[u8], begun: &mut SlotSet) -> Result<(), TargetError> {
+        let applied = apply::as_guest(&self.core.lanes, effects, |lane, slot| {
+            begun.add(slot);
+            self.slots.has(slot) && self.may_change(lane, slot)
+        });
         let batch = applied.await?.ok_or(TargetError::Interrupted)?;
         let mut course = self.course.lock();
         course.applied += effects.len() as u64;

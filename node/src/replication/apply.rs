@@ -6,10 +6,12 @@
 //! applied one after the other: the next is begun when every lane has had its part of the one before, so a position
 //! says as much as it does on the primary (I6).
 
+use super::taking::hold;
 use crate::store::codec::{self, DecodeError};
-use crate::store::effect::KeyChange;
+use crate::store::effect::{self, KeyChange};
 use crate::store::entries::Step;
 use crate::store::log::take_logged;
+use crate::store::object::Room;
 use crate::store::{Busy, Change, Effect, Held, Lane, Lanes};
 use capstan_proto::slot::Slot;
 use std::sync::Arc;
@@ -34,12 +36,12 @@ pub(crate) enum Unfinished {
 /// Applies the effects of a body. When this returns, nothing of it is still under way.
 pub(crate) async fn body(lanes: &Arc<Lanes>, body: &[u8]) -> Result<(), Unfinished> {
     if body.len() < 2 * PART_MIN {
-        return Ok(in_order(lanes, body).await?);
+        return in_order(lanes, body).await;
     }
     let workers = Handle::try_current().map_or(1, |runtime| runtime.metrics().num_workers());
     let parts = parts(body.len(), workers);
     if parts == 1 {
-        return Ok(in_order(lanes, body).await?);
+        return in_order(lanes, body).await;
     }
     let part = |body: Vec<u8>| {
         let lanes = Arc::clone(lanes);
@@ -49,7 +51,7 @@ pub(crate) async fn body(lanes: &Arc<Lanes>, body: &[u8]) -> Result<(), Unfinish
     let under_way: Vec<_> = split(lanes, body, parts)?.into_iter().map(part).collect();
     let mut outcome = Ok(());
     for part in under_way {
-        let done = part.await.map_err(|_| Unfinished::Ended).and_then(|done| Ok(done?));
+        let done = part.await.unwrap_or(Err(Unfinished::Ended));
         outcome = outcome.and(done);
     }
     outcome
@@ -73,15 +75,40 @@ fn split(lanes: &Lanes, body: &[u8], parts: usize) -> Result<Vec<Vec<u8>>, Decod
 }
 
 /// Applies a body from its first effect to its last; waits where a long command holds a lane.
-async fn in_order(lanes: &Lanes, body: &[u8]) -> Result<(), DecodeError> {
+async fn in_order(lanes: &Lanes, body: &[u8]) -> Result<(), Unfinished> {
     let mut at = 0;
     loop {
         match effects(lanes, body, &mut at) {
             Ok(()) => return Ok(()),
             Err(Stop::Busy(busy)) => lanes.turn(busy).await,
-            Err(Stop::Entry(error)) => return Err(error),
+            Err(Stop::Room(room)) => {
+                make_room(lanes, (body, &mut at), room, |_, _| true).await?.ok_or(Unfinished::Ended)?;
+            }
+            Err(Stop::Entry(error)) => return Err(error.into()),
         }
     }
+}
+
+/// Applies the next effect, which is this room: it is made off the workers, while no lane is held. Says in which batch it is, or
+/// that it was not applied.
+async fn make_room(
+    lanes: &Lanes,
+    (body, at): (&[u8], &mut usize),
+    room: Room,
+    may: impl FnOnce(&Lane, Slot) -> bool,
+) -> Result<Option<u64>, DecodeError> {
+    let (effect, after) = codec::decode(body.get(*at..).unwrap_or_default())?;
+    let (lane, db, key) = (lanes.of(effect.slot), effect.db, effect.key.to_vec());
+    let hasher = hold(lanes, lane, |lane| lane.hasher().clone()).await;
+    let Ok(entry) = tokio::task::spawn_blocking(move || room.entry((db, &key), &hasher)).await else {
+        return Ok(None);
+    };
+    let applied = hold(lanes, lane, |lane| {
+        take_logged();
+        may(lane, effect.slot).then(|| effect::apply_made(lane, &effect, entry))
+    });
+    *at = body.len() - after.len();
+    Ok(applied.await.map(|()| take_logged()))
 }
 
 /// Why the application of a frame stopped.
@@ -90,6 +117,9 @@ enum Stop {
     /// A long command holds the lane of the next effect: wait for its turn, then go on.
     #[error("lane {} is busy", .0.lane)]
     Busy(Busy),
+    /// The next effect is room that takes long to make.
+    #[error("room has to be made")]
+    Room(Room),
     /// The next entry is none that this program knows.
     #[error(transparent)]
     Entry(#[from] DecodeError),
@@ -119,18 +149,25 @@ fn effects(lanes: &Lanes, body: &[u8], at: &mut usize) -> Result<(), Stop> {
 pub(crate) async fn as_guest(
     lanes: &Lanes,
     body: &[u8],
-    may: impl Fn(&Lane, Slot) -> bool,
+    mut may: impl FnMut(&Lane, Slot) -> bool,
 ) -> Result<Option<u64>, DecodeError> {
     let (mut at, mut newest, mut group) = (0, 0, Vec::with_capacity(GROUP));
     while at < body.len() {
         // What somebody else has logged on this thread is no matter of this body.
         take_logged();
-        let applied = next_group(lanes, body, &mut at, (&mut None, &mut group), &may);
+        // Effects of one slot that follow each other are applied under one hold: it is asked once.
+        let mut asked = None;
+        let once = |lane: &Lane, slot| asked.replace(slot) == Some(slot) || may(lane, slot);
+        let applied = next_group(lanes, body, &mut at, (&mut None, &mut group), once);
         newest = newest.max(take_logged());
         match applied {
             Ok(true) => {}
             Ok(false) => return Ok(None),
             Err(Stop::Busy(busy)) => lanes.turn(busy).await,
+            Err(Stop::Room(room)) => match make_room(lanes, (body, &mut at), room, &mut may).await? {
+                Some(batch) => newest = newest.max(batch),
+                None => return Ok(None),
+            },
             Err(Stop::Entry(error)) => return Err(error),
         }
     }
@@ -143,7 +180,7 @@ fn next_group<'a, 'l>(
     body: &'a [u8],
     at: &mut usize,
     (held, group): (&mut Option<Held<'l>>, &mut Vec<Item<'a>>),
-    may: impl Fn(&Lane, Slot) -> bool,
+    mut may: impl FnMut(&Lane, Slot) -> bool,
 ) -> Result<bool, Stop> {
     group.clear();
     read_group(lanes, body, *at, group)?;
@@ -167,6 +204,11 @@ fn next_group<'a, 'l>(
         };
         if !may(lane, item.effect.slot) {
             return Ok(false);
+        }
+        if let Change::Key(KeyChange::Room(room)) = item.effect.change
+            && room.takes_long()
+        {
+            return Err(Stop::Room(room));
         }
         // A marker belongs to a copy that is not ours.
         if !matches!(item.effect.change, Change::Key(KeyChange::Marker { .. })) {

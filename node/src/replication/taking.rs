@@ -7,6 +7,7 @@ use crate::store::slot_set::SlotSet;
 use crate::store::slot_stream::{self, Budget, Place, Taken};
 use crate::store::{Lane, Lanes};
 use capstan_proto::env::Boot;
+use capstan_proto::level::Level;
 use capstan_proto::rules::Rule;
 use capstan_proto::slot::Slot;
 use std::sync::Arc;
@@ -62,11 +63,12 @@ impl<'a> Taking<'a> {
         let mark = (self.copy, piece);
         let under_hold = self.core.env.rules.on(Rule::MarkerBeginsCopy);
         let of_hold = under_hold.then_some(mark);
+        let level = self.core.lanes.tagging().level();
         let taken = hold(&self.core.lanes, lane, |lane| {
-            take_marked(lane, place, (Budget::OF_A_HOLD, &self.which), of_hold)
+            take_marked(lane, place, (Budget::OF_A_HOLD, level), &self.which, of_hold)
         });
         let taken = taken.await?;
-        let taken = if taken.is_empty() { self.next_long(lane, place, of_hold).await? } else { taken };
+        let taken = if taken.wants_long_hold() { self.next_long(lane, place, of_hold).await? } else { taken };
         if !under_hold {
             tokio::time::sleep(Duration::from_millis(1)).await;
             hold(&self.core.lanes, lane, |lane| put_mark(lane, mark)).await;
@@ -74,12 +76,18 @@ impl<'a> Taking<'a> {
         Some(taken)
     }
 
-    /// As [`Self::next`], where a collection comes that takes long: off the workers, and others wait for their turn.
+    /// As [`Self::next`], where something comes that never rests: off the workers, and others wait for their turn.
     async fn next_long(&self, number: usize, place: &mut Place, mark: Option<Mark>) -> Option<Taken> {
-        let (lanes, which, mut there) = (Arc::clone(&self.core.lanes), self.which.clone(), *place);
+        let (lanes, which, mut there) = (Arc::clone(&self.core.lanes), self.which.clone(), place.clone());
         let taking = Offload::of(&self.core.env).run(move || {
             let mut lane = lanes.lock_long(number);
-            let taken = take_marked(&mut lane, &mut there, (Budget::OF_A_LONG_HOLD, &which), mark);
+            let taken = take_marked(
+                &mut lane,
+                &mut there,
+                (Budget::OF_A_LONG_HOLD, lanes.tagging().level()),
+                &which,
+                mark,
+            );
             drop(lane);
             (taken, there)
         });
@@ -114,15 +122,16 @@ pub(crate) async fn hold<T>(lanes: &Lanes, number: usize, act: impl FnOnce(&mut 
     }
 }
 
-/// Takes a piece, and marks it if there is something in it.
+/// Takes a piece, and marks it if it is one.
 fn take_marked(
     lane: &mut Lane,
     place: &mut Place,
-    (budget, which): (Budget, &Which),
+    budget: (Budget, Level),
+    which: &Which,
     mark: Option<Mark>,
 ) -> Option<Taken> {
     let taken = slot_stream::take_of(lane, place, budget, |slot| which.has(slot))?;
-    if let Some(mark) = mark.filter(|_| !taken.is_empty()) {
+    if let Some(mark) = mark.filter(|_| !taken.wants_long_hold()) {
         put_mark(lane, mark);
     }
     Some(taken)

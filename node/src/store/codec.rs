@@ -15,13 +15,14 @@
 //! The value of HashSet is field and value together; that of ListRemove are indices of four bytes each; that of Put is
 //! described in `store/object/whole.rs`; that of Rename is the other key. Put and Rename are written only where everybody
 //! reads them: [`capstan_proto::level::Level::SECOND`]. Clear has neither key nor value, and is written from
-//! [`capstan_proto::level::Level::THIRD`] on.
+//! [`capstan_proto::level::Level::THIRD`] on. Room has the type as its number (0: a string) and the size as its value, four
+//! bytes, and is written from [`capstan_proto::level::Level::FOURTH`] on.
 //!
 //! Refuses what it does not know: an op or a flag from a newer version is an error, never skipped. Lengths are
 //! checked against what is there before anything is allocated (I12).
 
 use super::effect::{Change, Effect, Indices, KeyChange, TextChange};
-use super::object::{End, Kind, Score, Whole, hash, list, set, zset};
+use super::object::{End, Kind, Room, Score, Whole, hash, list, set, zset};
 use capstan_proto::env::UnixMs;
 use capstan_proto::slot::Slot;
 
@@ -32,6 +33,7 @@ const OP_DELETE: u8 = 4;
 const OP_PUT: u8 = 5;
 const OP_RENAME: u8 = 6;
 const OP_CLEAR: u8 = 7;
+const OP_ROOM: u8 = 8;
 /// Far from the changes of data, which are numbered on from 1.
 const OP_MARKER: u8 = 64;
 const OP_HASH_SET: u8 = 16;
@@ -122,6 +124,10 @@ impl<'a> Parts<'a> {
             KeyChange::Put { value, expires } => {
                 Self { expires, ..Self::new(OP_PUT, value.bytes()) }.with_number(value.kind() as u32)
             }
+            KeyChange::Room(Room { kind, size, expires }) => {
+                place[..4].copy_from_slice(&size.to_le_bytes());
+                Self { expires, ..Self::new(OP_ROOM, &place[..4]) }.with_number(kind as u32)
+            }
             KeyChange::Rename { to } => Self::new(OP_RENAME, to),
             KeyChange::Expire { at } => Self { expires: at, ..Self::new(OP_EXPIRE, b"") },
             KeyChange::Delete => Self::new(OP_DELETE, b""),
@@ -155,7 +161,14 @@ impl<'a> Parts<'a> {
 const fn has_number(op: u8) -> bool {
     matches!(
         op,
-        OP_WRITE | OP_PUT | OP_HASH_SET | OP_LIST_POP_LEFT | OP_LIST_POP_RIGHT | OP_LIST_SET | OP_LIST_INSERT
+        OP_WRITE
+            | OP_PUT
+            | OP_ROOM
+            | OP_HASH_SET
+            | OP_LIST_POP_LEFT
+            | OP_LIST_POP_RIGHT
+            | OP_LIST_SET
+            | OP_LIST_INSERT
     )
 }
 
@@ -199,7 +212,7 @@ pub(crate) fn decode(bytes: &[u8]) -> Result<(Effect<'_>, &[u8]), DecodeError> {
     let slot = Slot::new(number).ok_or(DecodeError::Slot(number))?;
     let key_len = u32::from_le_bytes([head[4], head[5], head[6], head[7]]) as usize;
     let value_len = u32::from_le_bytes([head[8], head[9], head[10], head[11]]) as usize;
-    let may_expire = matches!(op, OP_SET | OP_EXPIRE | OP_PUT);
+    let may_expire = matches!(op, OP_SET | OP_EXPIRE | OP_PUT | OP_ROOM);
     if flags & !(FLAG_DB | FLAG_EXPIRES) != 0 || (flags & FLAG_EXPIRES != 0 && !may_expire) {
         return Err(DecodeError::Flags(op, flags));
     }
@@ -241,6 +254,12 @@ fn change<'a>(op: u8, between: &Between, value: &'a [u8]) -> Result<Change<'a>, 
         OP_PUT => {
             let kind = Kind::ALL.into_iter().find(|kind| *kind as u32 == number).ok_or(refused)?;
             Change::Key(KeyChange::Put { value: Whole::new(kind, value).ok_or(refused)?, expires })
+        }
+        OP_ROOM => {
+            let kind = *Kind::ALL.get(number as usize).ok_or(refused)?;
+            let room =
+                Room { kind, size: u32::from_le_bytes(value.try_into().map_err(|_| refused)?), expires };
+            Change::Key(KeyChange::Room(room.is_bounded().then_some(room).ok_or(refused)?))
         }
         OP_RENAME => Change::Key(KeyChange::Rename { to: value }),
         OP_CLEAR => Change::Key(KeyChange::Clear),

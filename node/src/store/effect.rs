@@ -4,7 +4,7 @@
 //! come through here. It has no clock and no chance in it, so the same effects give the same data everywhere.
 
 use super::lane::{Lane, SlotTable};
-use super::object::{Hash, List, Set, Whole, Zset, hash, list, set, zset};
+use super::object::{Hash, List, Room, Set, Whole, Zset, hash, list, set, zset};
 use super::raw::Entry;
 use super::reclaim::Garbage;
 use capstan_proto::env::UnixMs;
@@ -54,6 +54,8 @@ pub enum KeyChange<'a> {
         /// When it expires, if ever.
         expires: Option<UnixMs>,
     },
+    /// The key is a blank value now, whatever it was: the parts of a copy will fill it. Only where no client sees it.
+    Room(Room),
     /// The value, if there is one, is under another key of the same slot now, in the place of what was there.
     Rename {
         /// The other key.
@@ -130,7 +132,11 @@ impl<'a> Change<'a> {
             | Self::Zset(zset::Change::Set { .. })
             | Self::Key(KeyChange::Put { .. } | KeyChange::Rename { .. }) => true,
             Self::Key(
-                KeyChange::Expire { .. } | KeyChange::Delete | KeyChange::Clear | KeyChange::Marker { .. },
+                KeyChange::Room(_)
+                | KeyChange::Expire { .. }
+                | KeyChange::Delete
+                | KeyChange::Clear
+                | KeyChange::Marker { .. },
             )
             | Self::Text(_)
             | Self::Hash(_)
@@ -188,6 +194,10 @@ pub fn apply(lane: &mut Lane, hash: u64, effect: &Effect<'_>) {
             let entry = value.entry((effect.db, effect.key), expires, &lane.hasher);
             places::put(lane, spot, entry);
         }
+        Change::Key(KeyChange::Room(room)) => {
+            let entry = room.entry((effect.db, effect.key), &lane.hasher);
+            places::put(lane, spot, entry);
+        }
         Change::Key(KeyChange::Rename { to }) => {
             let hash = lane.hasher.hash(to);
             places::rename(lane, spot, Spot { hash, key: to, ..spot });
@@ -201,6 +211,14 @@ pub fn apply(lane: &mut Lane, hash: u64, effect: &Effect<'_>) {
         Change::Set(change) => places::change::<Set>(lane, spot, change),
         Change::Zset(change) => places::change::<Zset>(lane, spot, change),
     }
+}
+
+/// Applies and logs the effect [`KeyChange::Room`], whose entry was made while the lane was free.
+pub(crate) fn apply_made(lane: &mut Lane, effect: &Effect<'_>, entry: Entry) {
+    let hash = lane.hasher.hash(effect.key);
+    places::put(lane, Spot { slot: effect.slot, hash, db: effect.db, key: effect.key }, entry);
+    lane.tell_count(effect.db.into());
+    lane.log.record(effect);
 }
 
 /// A lane's part of a node-wide record. The caller holds all lanes.

@@ -15,11 +15,21 @@ pub const PIECE_BYTES: usize = 256 * 1024;
 
 /// How far an entry has been walked: 0 at the beginning.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
-pub struct Place(usize);
+pub struct Place(pub(super) usize);
 
 /// Shows the changes of the next piece to `each`, for a copy that does not have the key. Says where the next one begins,
 /// unless this was the last.
-pub fn piece(entry: &Entry, from: Place, mut each: impl FnMut(Change<'_>)) -> Option<Place> {
+pub fn piece(entry: &Entry, from: Place, each: impl FnMut(Change<'_>)) -> Option<Place> {
+    part(entry, from, PIECE_BYTES, each)
+}
+
+/// A piece that ends after so many bytes.
+pub(super) fn part(
+    entry: &Entry,
+    from: Place,
+    most: usize,
+    mut each: impl FnMut(Change<'_>),
+) -> Option<Place> {
     let next = match Value::of(entry) {
         Value::Text(value) => {
             each(Change::set(value, entry.expires()));
@@ -29,14 +39,14 @@ pub fn piece(entry: &Entry, from: Place, mut each: impl FnMut(Change<'_>)) -> Op
             }
             return None;
         }
-        Value::Hash(hash) => by_place(hash, from, |(field, value)| {
+        Value::Hash(hash) => by_place(hash, from, most, |(field, value)| {
             each(Change::Hash(hash::Change::Set { field, value }));
             field.len() + value.len()
         }),
         Value::List(list) => {
             let (mut index, mut bytes) = (from.0, 0);
             let mut rest = list.iter_from(from.0).peekable();
-            while bytes < PIECE_BYTES
+            while bytes < most
                 && let Some(value) = rest.next()
             {
                 each(Change::List(list::Change::Push { end: End::Right, value }));
@@ -44,11 +54,11 @@ pub fn piece(entry: &Entry, from: Place, mut each: impl FnMut(Change<'_>)) -> Op
             }
             rest.peek().map(|_| Place(index))
         }
-        Value::Set(set) => by_place(set, from, |member| {
+        Value::Set(set) => by_place(set, from, most, |member| {
             each(Change::Set(set::Change::Add { member: &member }));
             member.len()
         }),
-        Value::Zset(zset) => by_place(zset, from, |(member, score)| {
+        Value::Zset(zset) => by_place(zset, from, most, |(member, score)| {
             each(Change::Zset(zset::Change::Set { member, score }));
             member.len()
         }),
@@ -92,7 +102,12 @@ pub fn instead(entry: &Entry, level: Level, mut each: impl FnMut(Change<'_>)) {
 /// What an element costs beside its own bytes.
 const OVERHEAD: usize = 32;
 
-fn by_place<P: Places>(places: P, from: Place, mut each: impl FnMut(P::Item) -> usize) -> Option<Place> {
+fn by_place<P: Places>(
+    places: P,
+    from: Place,
+    most: usize,
+    mut each: impl FnMut(P::Item) -> usize,
+) -> Option<Place> {
     if places.layout_tag().is_none() {
         places.each(|item| {
             each(item);
@@ -101,7 +116,7 @@ fn by_place<P: Places>(places: P, from: Place, mut each: impl FnMut(P::Item) -> 
     }
     let mut bytes = 0;
     for place in from.0..places.places() {
-        if bytes >= PIECE_BYTES {
+        if bytes >= most {
             return Some(Place(place));
         }
         bytes += 1;

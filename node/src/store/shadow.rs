@@ -11,7 +11,7 @@
 //! * A shadow that is dropped frees its entries in the background and takes them out of the node's account.
 
 use super::codec::{self, DecodeError};
-use super::effect::{self, Change, Effect, NodeWide, TextChange};
+use super::effect::{self, Change, Effect, KeyChange, NodeWide, TextChange};
 use super::lane::Lane;
 use super::lanes::Lanes;
 use capstan_proto::slot::{SLOTS, Slot};
@@ -69,8 +69,11 @@ impl Shadow {
         }
         while !effects.is_empty() {
             let (effect, rest) = codec::decode(effects)?;
-            // A piece begins each string by its value, each collection by deleting what there may be.
-            let begins = matches!(effect.change, Change::Text(TextChange::Set { .. }) | Change::DELETE);
+            // A piece begins each string by its value, each collection by deleting what there may be, a large value by its room.
+            let begins = matches!(
+                effect.change,
+                Change::Text(TextChange::Set { .. }) | Change::Key(KeyChange::Delete | KeyChange::Room(_))
+            );
             self.keys += u64::from(begins);
             self.lane(effect.slot).apply(&effect);
             effects = rest;

@@ -37,6 +37,11 @@ impl SlotSet {
         self.0[slot.index() / 64] |= 1 << (slot.index() % 64);
     }
 
+    /// How many they are.
+    pub(crate) fn count(&self) -> u32 {
+        self.0.iter().map(|word| word.count_ones()).sum()
+    }
+
     /// All of them, in order.
     pub(crate) fn slots(&self) -> impl Iterator<Item = Slot> + '_ {
         Slot::all().filter(|slot| self.has(*slot))

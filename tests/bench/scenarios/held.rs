@@ -187,7 +187,7 @@ fn load(
     Ok(Felt { latency, lasted, changes: changes.into_inner() })
 }
 
-fn joined<T>(thread: std::thread::ScopedJoinHandle<'_, io::Result<T>>) -> io::Result<T> {
+pub(super) fn joined<T>(thread: std::thread::ScopedJoinHandle<'_, io::Result<T>>) -> io::Result<T> {
     thread.join().unwrap_or_else(|_| Err(io::Error::other("a thread of the benchmark panicked")))
 }
 

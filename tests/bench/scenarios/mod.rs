@@ -4,6 +4,7 @@ pub(crate) mod collections;
 pub(crate) mod held;
 pub(crate) mod kills;
 pub(crate) mod memory;
+pub(crate) mod moves;
 pub(crate) mod ratios;
 pub(crate) mod replica;
 pub(crate) mod resync;

@@ -112,6 +112,7 @@ impl World {
             first_served: None,
             held: None,
             let_go: Vec::new(),
+            broken: Vec::new(),
             taken_in: Vec::new(),
         };
         let node = process.node;

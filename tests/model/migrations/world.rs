@@ -114,6 +114,7 @@ impl Process {
             first_served: None,
             held: None,
             let_go: self.let_go.map(|id| (id, 0)).into_iter().collect(),
+            broken: Vec::new(),
             taken_in: self.import.map(taken).into_iter().collect(),
         }
     }

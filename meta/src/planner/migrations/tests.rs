@@ -116,3 +116,13 @@ fn clients_wait_for_a_migration_no_longer_than_they_may_and_copying_takes_as_lon
     scene.now = scene.now.after(later);
     assert!(matches!(end(&scene), Some(End::Undone { .. })));
 }
+
+#[test]
+fn nobody_waits_for_a_target_whose_link_broke_before_it_had_everything() {
+    let (mut scene, id) = scene(Way::Copied);
+    let said = hear(&mut scene, PRIMARY);
+    (said.let_go, said.broken) = (vec![(id, 7)], vec![id]);
+    assert!(matches!(end(&scene), Some(End::Undone { why }) if why.contains("broke")));
+    hear(&mut scene, OTHER).taken_in = vec![TakenIn { id, source: ShardEpoch(4), whole_at: Some(at(3, 9)) }];
+    assert!(matches!(end(&scene), Some(End::Arrived { .. })), "it broke afterwards");
+}

@@ -1,8 +1,9 @@
 //! Slots that move, and what clients ask of nodes: each judgement, and what stands in the way of the late and the stale.
 
 use super::builders::{Bench, node, range, register, shard};
-use crate::state::{Ask, Body, Done, End, Rejection, Request, Side};
+use crate::state::{Ask, Body, Done, End, Noted, Rejection, Request, Side};
 use capstan_proto::ids::{AttemptId, BatchNumber, ConfigEpoch, NodeId, Position, ShardEpoch};
+use capstan_proto::level::Level;
 use capstan_proto::migration::{Mark, MigrationId, Way};
 use capstan_proto::slot::{Slot, SlotRange};
 
@@ -204,4 +205,26 @@ fn an_epoch_is_raised_above_all_others_unless_it_is_the_highest() {
     let next = highest.next();
     assert_eq!(bench.done(asks(1, Ask::BumpEpoch)), Done::EpochBumped { epoch: next, higher: true });
     assert_eq!(bench.state.topology().shards[&shard(1)].config_epoch, next);
+}
+
+#[test]
+fn the_pace_of_migrations_and_the_hold_of_one_that_was_overtaken_are_known_from_the_fourth_level_on() {
+    let mut bench = Bench::cluster();
+    let raise = |level| Body::Raise { level, evidence: String::new() };
+    bench.done(raise(Level::THIRD));
+    let pace = || Body::SetSetting { name: "migration-rate".into(), value: "1mb".into() };
+    assert!(matches!(bench.refused(pace()), Rejection::UnknownSetting { .. }));
+    let held = |attempt| Noted::Held { attempt: AttemptId(attempt), hold_us: 7 };
+    let note = |what| Body::Note { shard: shard(1), node: node(1), what, evidence: String::new() };
+    bench.done(begins(range(0, 9)));
+    bench.done(begins(range(10, 19)));
+    bench.done(arrives(&bench, 2));
+    bench.done(note(held(2)));
+    bench.done(arrives(&bench, 1));
+    assert!(bench.state.is_noted(shard(1), node(1), held(1)), "as an older release judges");
+    bench.done(raise(Level::FOURTH));
+    bench.done(pace());
+    assert!(!bench.state.is_noted(shard(1), node(1), held(1)));
+    bench.done(note(held(1)));
+    assert!(bench.state.is_noted(shard(1), node(1), held(1)), "once");
 }

@@ -5,7 +5,10 @@ use super::*;
 use crate::commands::lookup;
 use crate::dispatch::execute::Refused;
 use crate::key::KeyAt;
+use crate::store::slot_set::SlotSet;
 use crate::store::{Held, Locked};
+use capstan_proto::ids::ShardId;
+use capstan_proto::migration::MigrationId;
 
 /// Holds the lane of a key as a long command does.
 fn occupy<'c>(core: &'c NodeCore, key: &str) -> Held<'c> {
@@ -107,4 +110,18 @@ fn clients_that_are_held_go_on_when_the_slot_comes_back() {
     assert!(matches!(bench.run().1, Step::Held), "where it went is not ready for clients yet");
     bench.core.lanes.set_access(|_| Access::Mine);
     assert_eq!(bench.run().0, "+OK\r\n");
+}
+
+#[test]
+fn writes_to_slots_under_pressure_wait_also_in_a_transaction_and_nothing_else_does() {
+    let (mut bench, mut slots) = (Bench::new(), SlotSet::default());
+    slots.add(Slot::of_key(b"moves"));
+    let id = MigrationId { source: ShardId([1; 20]), attempt: AttemptId(1) };
+    bench.core.pressure.set(id, &Arc::new(slots), Duration::from_millis(1));
+    let lines = ["GET moves\nSET stays 1\n", "SET moves 1\n", "MULTI\nINCR moves\nINCR moves\nEXEC\n"];
+    let pauses = lines.map(|lines| {
+        bench.arrive(lines.as_bytes());
+        bench.run().2.pause.as_millis()
+    });
+    assert_eq!(pauses, [0, 1, 3], "the clock stands still, so it adds up");
 }

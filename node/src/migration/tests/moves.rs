@@ -1,10 +1,11 @@
 //! Moves under writes: whatever dies or breaks, and whenever, nothing is lost, doubled or resurrected.
 
 use super::shards::{FROM, Shards, TO};
+use crate::cluster::lease::Lead;
 use crate::replication::tests::pair::{Dice, until};
 use crate::store::object::hash;
 use crate::store::{Access, Change};
-use capstan_proto::ids::ShardId;
+use capstan_proto::ids::{ShardEpoch, ShardId};
 use capstan_proto::slot::Slot;
 use std::sync::atomic::Ordering::Relaxed;
 use std::time::Duration;
@@ -95,7 +96,13 @@ async fn a_connection_that_breaks_in_any_phase_costs_nothing() {
         let clients = Clients::start(&shards, &mut dice).await;
         let id = shards.begin().await;
         reach(&shards, id, phase).await;
+        let source = shards.core(1).clone();
+        let is_told = || source.report.is_broken(id, Some(Lead { shard: FROM, epoch: ShardEpoch(1) }));
+        assert!(!is_told(), "a target that has everything stays on the line");
         shards.net.cut();
+        if !matches!(phase, Phase::Copying) {
+            until("the meta group is told, so that nobody waits in vain", is_told).await;
+        }
         shards.finish(id, &mut dice).await;
         clients.stop(&shards).await;
         shards.free().await;

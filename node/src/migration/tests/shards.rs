@@ -73,7 +73,7 @@ impl Shards {
         let net = CuttableNet::new();
         let env = Env { net: net.clone(), ..Env::real() };
         let mut topology = Topology::default();
-        topology.level = Level::THIRD;
+        topology.level = Level::FOURTH;
         topology.set(Row::Cluster { group: GROUP, config_epoch: ConfigEpoch(1) });
         for (first, end, owner) in [(0, OWNED, FROM), (OWNED, SLOTS, TO)] {
             let SlotRange { first, last } = range(first, end);
@@ -115,7 +115,7 @@ impl Shards {
         let core = NodeCore::new(env.clone(), config(64 << 20));
         core.id.set(node(byte)).expect("set once");
         core.replication.prepare(Secret::NONE);
-        core.lanes.tagging().raise_level(Level::THIRD);
+        core.lanes.tagging().raise_level(Level::FOURTH);
         let mut tasks = JoinSet::new();
         for listener in peer_port::bind(&core, &Secret::NONE).await.expect("a free port") {
             tasks.spawn(peer_port::run(core.clone(), listener, Secret::NONE));

@@ -3,7 +3,7 @@
 //! What is replaced keeps its bucket, so that whoever iterates over the keys meanwhile does not lose it.
 
 use crate::store::lane::Lane;
-use crate::store::object::Collection;
+use crate::store::object::{Collection, Object, list::Wear};
 use crate::store::raw::Entry;
 use crate::store::reclaim::Garbage;
 use capstan_proto::env::UnixMs;
@@ -119,6 +119,9 @@ pub(in crate::store) fn insert(lane: &mut Lane, spot: Spot<'_>, entry: Entry) ->
 
 /// The key has this entry now, in the bucket of the one that it had before.
 pub(in crate::store) fn put(lane: &mut Lane, spot: Spot<'_>, mut entry: Entry) {
+    if let Some(Object::List(list)) = entry.object_mut() {
+        list.wear = Wear::default();
+    }
     let Some(there) = find(lane, spot).and_then(|at| entry_mut(lane, spot.slot, at)) else {
         insert(lane, spot, entry);
         return;

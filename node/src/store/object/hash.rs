@@ -39,7 +39,7 @@ pub enum View<'a> {
 }
 
 /// A field and its value in one allocation.
-#[derive(Debug, Clone)]
+#[derive(Debug, Clone, Default)]
 pub struct Pair {
     bytes: Box<[u8]>,
     field: u32,

@@ -8,8 +8,10 @@ use crate::store::raw::Entry;
 
 mod chunk;
 mod chunks;
+mod wear;
 
 pub use chunks::Chunks;
+pub(crate) use wear::Wear;
 
 /// A list of up to so many bytes lies in its entry, where each push moves the others.
 const SMALL_BYTES: usize = 512;

@@ -10,6 +10,7 @@ pub(crate) mod hash;
 pub mod list;
 pub(crate) mod packed;
 pub(crate) mod ranked;
+mod room;
 pub(crate) mod score;
 pub(crate) mod set;
 pub(crate) mod table;
@@ -18,6 +19,7 @@ pub(crate) mod zset;
 
 pub use hash::Hash;
 pub use list::{End, List};
+pub use room::Room;
 pub use score::Score;
 pub use set::{Member, Set};
 pub use whole::Whole;
@@ -211,14 +213,20 @@ impl Object {
         size_of::<Self>() + inside
     }
 
+    /// How often elements have changed their places; nothing for a list, whose elements have none.
+    #[must_use]
+    pub const fn moves(&self) -> Option<u32> {
+        match self {
+            Self::Hash(table) => Some(table.moves()),
+            Self::List(_) => None,
+            Self::Set(table) => Some(table.moves()),
+            Self::Zset(large) => Some(large.moves()),
+        }
+    }
+
     /// This takes the place of another value, whose elements may have been in other places: iterations notice.
     pub fn follow(&mut self, old: &Self) {
-        let moves = match old {
-            Self::Hash(table) => table.moves(),
-            Self::List(_) => return,
-            Self::Set(table) => table.moves(),
-            Self::Zset(large) => large.moves(),
-        };
+        let Some(moves) = old.moves() else { return };
         match self {
             Self::Hash(table) => table.follow(moves),
             Self::List(_) => {}

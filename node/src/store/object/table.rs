@@ -35,13 +35,26 @@ pub struct Table<T> {
     heap: usize,
     /// How often elements have changed their buckets.
     moves: u32,
+    /// It was made for elements that are still to come, and does not shrink before they have.
+    expects: bool,
 }
 
 impl<T: Keyed> Table<T> {
     /// An empty one.
     #[must_use]
     pub const fn new(hasher: Hasher) -> Self {
-        Self { entries: HashTable::new(), hasher, heap: 0, moves: 0 }
+        Self { entries: HashTable::new(), hasher, heap: 0, moves: 0, expects: false }
+    }
+
+    /// An empty one with room for so many. It has its pages already: a blank element has been in each.
+    pub(super) fn expecting(count: usize, hasher: &Hasher, blank: impl Fn() -> T) -> Self {
+        const PAGE: usize = 4096;
+        let mut entries = HashTable::with_capacity(count);
+        for bucket in (0..entries.num_buckets()).step_by(PAGE / size_of::<T>()) {
+            entries.insert_unique(bucket as u64, blank(), |_| 0);
+        }
+        entries.clear();
+        Self { entries, expects: true, ..Self::new(hasher.clone()) }
     }
 
     /// How many elements there are.
@@ -107,7 +120,8 @@ impl<T: Keyed> Table<T> {
         let (element, _) = found.remove();
         self.heap -= element.heap();
         let (len, buckets) = (self.entries.len(), self.entries.num_buckets());
-        if buckets > 64 && len < buckets / 8 {
+        self.expects &= len < buckets / 8;
+        if buckets > 64 && len < buckets / 8 && !self.expects {
             let hasher = &self.hasher;
             self.entries.shrink_to(len * 2, |there| hasher.hash(there.key()));
             self.moves = self.moves.wrapping_add(1);

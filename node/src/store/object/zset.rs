@@ -261,6 +261,12 @@ impl<'a> View<'a> {
 }
 
 impl Indexed {
+    /// An empty one with room for so many members.
+    pub(super) fn expecting(count: usize, hasher: &Hasher) -> Self {
+        let blank = || Scored { member: Arc::default(), score: Score::ONE };
+        Self { members: Table::expecting(count, hasher, blank), ranks: Ranked::default() }
+    }
+
     /// How many members there are.
     pub(super) const fn len(&self) -> usize {
         self.ranks.len()

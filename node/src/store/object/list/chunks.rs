@@ -2,7 +2,7 @@
 //! the chunks.
 
 use super::chunk::{self, Chunk, span};
-use super::{Change, End};
+use super::{Change, End, Wear};
 use crate::store::effect::Indices;
 use crate::store::object::{Done, packed};
 use std::collections::VecDeque;
@@ -20,6 +20,8 @@ pub struct Chunks {
     heap: usize,
     /// It was longer than a chunk, and is not short again.
     is_long: bool,
+    /// For who copies it.
+    pub(in crate::store) wear: Wear,
 }
 
 impl Chunks {
@@ -86,6 +88,7 @@ impl Chunks {
     pub(super) fn change(&mut self, change: Change<'_>) -> Done {
         let before = self.len;
         let mut done = Done::Nothing;
+        self.wear.note(change);
         match change {
             Change::Push { end, value } => self.push(end, value),
             Change::Pop { end, count } => self.pop(end, count as usize),

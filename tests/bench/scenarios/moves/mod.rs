@@ -1,0 +1,192 @@
+//! A thousand slots move to and fro while cluster clients write to them: is everything as it was written, how long are
+//! they held, what do the clients of other slots feel, and how does it compare with `redis-cli --cluster reshard`?
+//!
+//! The quiet run has the same writers and no move. A move counts from the start of the program that asks for it to that
+//! program's end, with Redis as with us. Redis takes long, so it moves once, under the lowest rate, unless more is asked for.
+
+mod contents;
+mod shards;
+mod writers;
+
+use super::held::joined;
+use super::{VALUE_BYTES, no_errors};
+use crate::commands::{Commands, Keys, Verb};
+use crate::engine::{Engine, now};
+use crate::paced::{self, Lasting, Sample, Source, Stream};
+use crate::report::Row;
+use crate::servers::{Configuration, Kind, Server};
+use crate::stats::{Latency, median};
+use capstan_proto::slot::{SLOTS, Slot};
+use capstan_tests::process::wait_until;
+use contents::Contents;
+use shards::Shards;
+use std::io;
+use std::ops::Range;
+use std::sync::atomic::{AtomicBool, Ordering};
+use std::time::Duration;
+use writers::Written;
+
+/// The first so many slots move.
+const MOVING: u16 = 1000;
+/// Writes a second to them.
+const RATES: [u64; 4] = [5_000, 30_000, 50_000, 100_000];
+/// Commands a second of the clients of other slots, at each of the two primaries.
+const OTHERS_RATE: f64 = 1000.0;
+/// Before the moves of a rate, and after them.
+const QUIET: Duration = Duration::from_millis(1500);
+/// The old owner frees the slots: for the others that belongs to the move.
+const AFTERMATH: Duration = Duration::from_millis(150);
+
+/// How much of it.
+#[derive(Debug, Clone, Copy, clap::Args)]
+pub(crate) struct Plan {
+    /// Keys in the slots; the large hash and the long string are in proportion (500,000 fields, 256 MiB).
+    #[arg(long, default_value_t = 1_000_000, value_parser = clap::value_parser!(u64).range(1000..=2_000_000))]
+    keys: u64,
+    /// Moves at each rate.
+    #[arg(long, default_value_t = 10, value_parser = clap::value_parser!(u64).range(1..))]
+    moves: u64,
+    /// Only so many writes a second, instead of 5,000, 30,000, 50,000 and 100,000.
+    #[arg(long)]
+    rate: Option<u64>,
+    /// Replicas of each of our two shards; Redis has none.
+    #[arg(long, default_value_t = 0)]
+    replicas: u16,
+    /// Without the comparison.
+    #[arg(long)]
+    pub(crate) no_redis: bool,
+    /// Redis moves once at every rate: minutes.
+    #[arg(long, conflicts_with = "no_redis")]
+    redis_at_every_rate: bool,
+}
+
+/// The moves at one rate.
+struct Series {
+    rate: u64,
+    holds_ms: Vec<f64>,
+    keys_per_second: Vec<f64>,
+    written: Written,
+    /// What the clients of other slots felt.
+    quiet: Latency,
+    moving: Latency,
+}
+
+/// Measures ours, then theirs. Whatever is not as it was written is an error.
+pub(crate) fn run(
+    ours: &Kind,
+    redis: Option<&Kind>,
+    plan: Plan,
+    say: &mut dyn FnMut(String),
+) -> io::Result<(Vec<Configuration>, Vec<Row>)> {
+    let rates = plan.rate.map_or(RATES.to_vec(), |rate| vec![rate]);
+    let mut servers = Vec::new();
+    let mut measure = |kind: &Kind, rates: &[u64], moves| {
+        let mut shards = Shards::start(kind, plan.replicas)?;
+        servers.push(shards.servers[0].configuration()?);
+        let mut contents = Contents::load(&shards.servers[0], plan.keys as usize)?;
+        let each = rates.iter().map(|rate| {
+            let series = series(&mut shards, &mut contents, *rate, moves)?;
+            contents.check(&shards.servers[shards.owner], &shards.servers[1 - shards.owner])?;
+            say(format!("{}, {moves} moves: {}; all is as it was written", kind.name(), series.written));
+            Ok(series)
+        });
+        each.collect::<io::Result<Vec<Series>>>()
+    };
+    let ours = measure(ours, &rates, plan.moves)?;
+    let their_rates = if plan.redis_at_every_rate { &rates[..] } else { &rates[..1] };
+    let theirs = redis.map(|redis| measure(redis, their_rates, 1)).transpose()?.unwrap_or_default();
+    let mut rows: Vec<Row> =
+        ours.iter().enumerate().flat_map(|(at, ours)| rows(ours, theirs.get(at))).collect();
+    let holds: Vec<f64> = ours.into_iter().flat_map(|series| series.holds_ms).collect();
+    let longest = holds.iter().copied().fold(0.0, f64::max);
+    rows.push(Row { bound: Some(10.0), ..row("median hold".to_owned(), "ms", vec![median(&holds)]) });
+    rows.push(Row { bound: Some(50.0), ..row("longest hold".to_owned(), "ms", vec![longest]) });
+    Ok((servers, rows))
+}
+
+fn row(name: String, unit: &'static str, capstan: Vec<f64>) -> Row {
+    Row { name, unit, result: median(&capstan), capstan, redis: Vec::new(), bound: None, notes: Vec::new() }
+}
+
+fn rows(ours: &Series, theirs: Option<&Series>) -> [Row; 3] {
+    let name = |what| format!("{}/s: {what}", ours.rate);
+    let holds =
+        Row { notes: vec![ours.written.to_string()], ..row(name("hold"), "ms", ours.holds_ms.clone()) };
+    let others = Row {
+        bound: Some(1.2 * ours.quiet.p99 + 1000.0),
+        redis: theirs.iter().map(|theirs| theirs.moving.p99).collect(),
+        notes: vec![format!("moving: {}", ours.moving), format!("quiet: {}", ours.quiet)],
+        ..row(name("others' p99"), "us", vec![ours.moving.p99])
+    };
+    let mut pace = row(name("keys a second"), "keys/s", ours.keys_per_second.clone());
+    if let Some(theirs) = theirs {
+        let (redis, result) = (theirs.keys_per_second.clone(), median(&theirs.keys_per_second) / pace.result);
+        let notes = vec![format!("{:.1} times as many", 1.0 / result)];
+        pace = Row { name: name("time beside Redis"), redis, result, bound: Some(0.1), notes, ..pace };
+    }
+    [holds, others, pace]
+}
+
+/// Lets the clients run for so long, unless they have failed.
+fn pass(time: Duration, done: &AtomicBool) -> Range<u64> {
+    let began = now();
+    wait_until(time, || done.load(Ordering::Acquire));
+    began..now()
+}
+
+fn series(shards: &mut Shards, contents: &mut Contents, rate: u64, moves: u64) -> io::Result<Series> {
+    let (done, servers, owner, keys) =
+        (&AtomicBool::new(false), &shards.servers.clone(), shards.owner, contents.keys());
+    let (mut holds_ms, mut keys_per_second) = (Vec::new(), Vec::new());
+    std::thread::scope(|scope| {
+        let writing = scope.spawn(move || {
+            let written = writers::run(servers, owner, contents, rate, done);
+            done.store(true, Ordering::Release);
+            written
+        });
+        let others = [0, 1].map(|side| scope.spawn(move || others(&servers[side], side, done)));
+        let before = pass(QUIET, done);
+        let moved = (0..moves).take_while(|_| !done.load(Ordering::Acquire)).try_for_each(|_| {
+            let began = now();
+            holds_ms.extend(shards.move_slots()?.map(|hold| hold.as_secs_f64() * 1e3));
+            keys_per_second.push(keys as f64 * 1e9 / (now() - began) as f64);
+            pass(AFTERMATH, done);
+            Ok::<_, io::Error>(())
+        });
+        let during = before.end..pass(QUIET, done).start;
+        done.store(true, Ordering::Release);
+        let (written, [first, second]) = (joined(writing)?, others.map(joined));
+        moved?;
+        let (moving, quiet): (Vec<_>, Vec<_>) =
+            first?.into_iter().chain(second?).partition(|sample| during.contains(&sample.due));
+        let [moving, quiet] = [moving, quiet].map(|samples| Latency::within(&samples, 0..u64::MAX));
+        Ok(Series { rate, holds_ms, keys_per_second, written, quiet, moving })
+    })
+}
+
+/// Clients of slots that stay with the first or the second shard. Their samples are due by [`now`].
+fn others(server: &Server, side: usize, done: &AtomicBool) -> io::Result<Vec<Sample>> {
+    const TAGS: usize = 16;
+    let slots = if side == 0 { MOVING..SLOTS / 2 } else { SLOTS / 2..SLOTS };
+    let tags = (10..100)
+        .map(|n| format!("{{{n}}}"))
+        .filter(|tag| slots.contains(&Slot::of_key(tag.as_bytes()).number()));
+    let stream = |(at, tag): (usize, String)| Stream {
+        source: Source::Commands(Commands::new(
+            &[Verb::Set, Verb::Get],
+            &tag,
+            Keys::random(100, at as u64),
+            VALUE_BYTES,
+        )),
+        conns: at..at + 1,
+        starts: Duration::from_secs_f64(at as f64 / OTHERS_RATE),
+        rate: OTHERS_RATE / TAGS as f64,
+        burst: 1,
+        limit: u64::MAX,
+    };
+    let (mut engine, began) = (Engine::connect(server.address, TAGS)?, now());
+    let samples =
+        paced::run(&mut engine, tags.take(TAGS).enumerate().map(stream).collect(), Lasting::Until(done))?;
+    no_errors(server, &mut engine)?;
+    Ok(samples.into_iter().flatten().map(|sample| Sample { due: began + sample.due, ..sample }).collect())
+}

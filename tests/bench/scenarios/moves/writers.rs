@@ -1,0 +1,112 @@
+//! Cluster clients that write at a rate: what is due goes out in pipelines, and follows MOVED and ASK.
+//!
+//! Writes are due by the clock, so clients that had to wait make up for it afterwards. A slot belongs to one client, whose
+//! replies tell the order of its writes.
+
+use super::MOVING;
+use super::contents::{Contents, Write};
+use crate::admin::Admin;
+use crate::engine::now;
+use crate::servers::Server;
+use capstan_jepsen::resp::encode_command;
+use std::io;
+use std::sync::atomic::{AtomicBool, Ordering};
+use std::time::Duration;
+
+const CLIENTS: usize = 4;
+/// All of them have no more writes under way.
+const AT_ONCE_MAX: u64 = 512;
+/// What becomes due within this goes out together.
+const TICK: Duration = Duration::from_millis(1);
+/// A write that is sent on for longer has failed.
+const SENT_ON_MAX: Duration = Duration::from_secs(60);
+
+/// What they have done.
+#[derive(Debug, Default)]
+pub(super) struct Written {
+    writes: u64,
+    took: Duration,
+    /// From sending a write to its acknowledgement, by whichever server.
+    slowest: Duration,
+}
+
+impl std::fmt::Display for Written {
+    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+        let rate = self.writes as f64 / self.took.as_secs_f64();
+        write!(f, "{} writes, {rate:.0} a second, the slowest {:.1?}", self.writes, self.slowest)
+    }
+}
+
+/// A write, to which server it goes, and whether ASK has sent it there.
+type Sent = (Write, usize, bool);
+
+struct Clients<'a> {
+    /// Those to the first server, then those to the second.
+    links: Vec<Admin>,
+    /// Of each slot, as far as they know.
+    owners: Vec<usize>,
+    contents: &'a mut Contents,
+}
+
+/// Writes until it is told to stop.
+pub(super) fn run(
+    servers: &[Server; 2],
+    owner: usize,
+    contents: &mut Contents,
+    rate: u64,
+    done: &AtomicBool,
+) -> io::Result<Written> {
+    let links = (0..2 * CLIENTS).map(|at| servers[at / CLIENTS].admin()).collect::<io::Result<_>>()?;
+    let mut clients = Clients { links, owners: vec![owner; MOVING.into()], contents };
+    let (began, mut written) = (now(), Written::default());
+    let passed = || Duration::from_nanos(now() - began);
+    while !done.load(Ordering::Acquire) {
+        written.took = passed();
+        let due = ((written.took.as_secs_f64() * rate as f64) as u64 - written.writes).min(AT_ONCE_MAX);
+        let writes = (0..due).map(|_| clients.contents.draw());
+        let mut open: Vec<Sent> = writes.map(|write| (write, clients.owners[write.slot()], false)).collect();
+        while !open.is_empty() {
+            if passed() - written.took > SENT_ON_MAX {
+                return Err(io::Error::other(format!("nobody takes {:?}", open.first())));
+            }
+            open = clients.exchange(&open)?;
+        }
+        let took = passed() - written.took;
+        (written.writes, written.slowest) = (written.writes + due, written.slowest.max(took));
+        std::thread::park_timeout(TICK.saturating_sub(took));
+    }
+    Ok(written)
+}
+
+impl Clients<'_> {
+    /// Sends writes and reads their replies. Gives those that were sent on.
+    fn exchange(&mut self, writes: &[Sent]) -> io::Result<Vec<Sent>> {
+        let link = |write: Write, server| server * CLIENTS + write.slot() % CLIENTS;
+        let mut commands = vec![Vec::new(); self.links.len()];
+        for &(write, server, asking) in writes {
+            let out: &mut Vec<u8> = &mut commands[link(write, server)];
+            if asking {
+                encode_command(&["ASKING"], out);
+            }
+            self.contents.command(write, out);
+        }
+        self.links.iter_mut().zip(&commands).try_for_each(|(link, commands)| link.send(commands))?;
+        let mut sent_on = Vec::new();
+        for &(write, server, asking) in writes {
+            let link: &mut Admin = &mut self.links[link(write, server)];
+            if asking {
+                link.reply()?;
+            }
+            let reply = link.reply()?;
+            match reply.error() {
+                Some(error) if error.starts_with("ASK ") => sent_on.push((write, 1 - server, true)),
+                Some(error) if error.starts_with("MOVED ") => {
+                    self.owners[write.slot()] = 1 - server;
+                    sent_on.push((write, 1 - server, false));
+                }
+                Some(_) | None => self.contents.done(write, &reply)?,
+            }
+        }
+        Ok(sent_on)
+    }
+}

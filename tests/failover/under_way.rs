@@ -1,0 +1,121 @@
+//! Slots that are under way for as long as a test likes: what operators see and can do, and what clients find.
+//!
+//! At a rate of one byte a second the first piece is copied, and no second one.
+
+use crate::cluster::{Asked, Cluster};
+use capstan_tests::dev::Shape;
+use capstan_tests::wire::{Wire, encode};
+use serde_json::Value;
+
+/// Keys with the tag `{afps}` are in the first slot.
+const KEYS: usize = 300;
+
+fn ask(wire: &mut Wire, line: &str) -> String {
+    let reply = wire.ask(&line.split(' ').collect::<Vec<_>>()).expect("a reply");
+    String::from_utf8_lossy(&reply).trim_end().to_owned()
+}
+
+fn primary(cluster: &Cluster, shard: u64) -> Wire {
+    Wire::connect(([127, 0, 0, 1], cluster.shard(shard).primary).into()).expect("it serves")
+}
+
+fn throttled() -> (Cluster, Wire, Wire) {
+    let cluster = Cluster::start(Shape { shards: 3, replicas: 0, meta: 1 });
+    cluster.done(&["settings", "set", "hold-limit", "60000"]);
+    cluster.wait("the feature level", || {
+        cluster.verb(&["settings", "set", "migration-rate", "1"]).status.success()
+    });
+    let (mut source, target) = (primary(&cluster, 1), primary(&cluster, 2));
+    (0..KEYS).for_each(|n| assert_eq!(ask(&mut source, &format!("SET {{afps}}{n} value")), "+OK"));
+    (cluster, source, target)
+}
+
+fn wait_for_migrations(cluster: &Cluster, what: &str, are: impl Fn(&[Value]) -> bool) {
+    cluster.wait(what, || {
+        cluster.json(&["migrations"]).is_some_and(|all| all.as_array().is_some_and(|all| are(all)))
+    });
+}
+
+fn is_copied(all: &[Value]) -> bool {
+    all.first().is_some_and(|it| it["keys"].as_u64() >= Some(KEYS as u64) && it["slots_begun"] == 1)
+}
+
+/// One call of SCAN: the next cursor, and the keys.
+fn scan(wire: &mut Wire, cursor: &str) -> (String, Vec<String>) {
+    let reply = ask(wire, &format!("SCAN {cursor} COUNT 20"));
+    let mut texts = reply.lines().filter(|line| !line.starts_with(['*', '$'])).map(str::to_owned);
+    (texts.next().expect("a cursor"), texts.collect())
+}
+
+fn scan_to_the_end(wire: &mut Wire, cursor: &str) -> Vec<String> {
+    let (mut cursor, mut all) = scan(wire, cursor);
+    while cursor != "0" {
+        let (next, keys) = scan(wire, &cursor);
+        all.extend(keys);
+        cursor = next;
+    }
+    all
+}
+
+#[test]
+fn expiry_goes_with_its_key_and_who_waits_watches_or_scans_learns_that_the_slot_has_left() {
+    let (cluster, mut source, mut target) = throttled();
+    for line in ["SET {afps}late v PXAT 9000000000000", "SET {afps}soon v", "SET b stays"] {
+        assert_eq!(ask(&mut source, line), "+OK");
+    }
+    let [mut served, mut blocked, mut watching] = [1; 3].map(|shard| primary(&cluster, shard));
+    served.send(&encode(&["BLPOP", "{afps}first", "0"])).expect("sent");
+    blocked.send(&encode(&["BLPOP", "{afps}second", "0"])).expect("sent");
+    cluster.wait("both wait", || ask(&mut source, "INFO clients").contains("blocked_clients:2"));
+    assert_eq!(ask(&mut watching, "WATCH {afps}1"), "+OK");
+    cluster.done(&["move-slots", "1", "2", "0", "--no-wait"]);
+    wait_for_migrations(&cluster, "the slot is copied", is_copied);
+
+    assert_eq!(ask(&mut source, "RPUSH {afps}first element"), ":1");
+    assert!(served.reply().expect("it is served").ends_with(b"element\r\n"));
+    assert_eq!(ask(&mut source, "PEXPIRE {afps}soon 1"), ":1");
+    assert_eq!(scan_to_the_end(&mut target, "0").len(), 0, "nobody sees the copy");
+    let (cursor, _) = scan(&mut source, "0");
+    cluster.done(&["settings", "set", "migration-rate", "0"]);
+
+    assert!(blocked.reply().expect("it is sent on").starts_with(b"-MOVED 0 "));
+    assert_eq!(ask(&mut target, "PEXPIRETIME {afps}late"), ":9000000000000");
+    assert_eq!(ask(&mut target, "EXISTS {afps}soon {afps}first"), ":0");
+    assert_eq!(scan_to_the_end(&mut source, &cursor), ["b"]);
+    assert_eq!(scan_to_the_end(&mut target, "0").len(), KEYS + 1);
+    cluster.wait("the slot is freed", || ask(&mut source, "DBSIZE") == ":1");
+    cluster.done(&["move-slots", "2", "1", "0"]);
+    let replies = ["MULTI", "SET {afps}1 other", "EXEC"].map(|line| ask(&mut watching, line));
+    assert_eq!(replies, ["+OK", "+QUEUED", "*-1"], "it was elsewhere meanwhile");
+}
+
+#[test]
+fn migrations_wait_for_room_and_for_their_turn_and_one_that_is_cancelled_is_not_begun_again() {
+    let (cluster, _, mut target) = throttled();
+    cluster.done(&["settings", "set", "migrations-per-node", "1"]);
+    assert_eq!(ask(&mut target, "CONFIG SET maxmemory 1000"), "+OK");
+    let mut mover = cluster.0.verb_command(&["move-slots", "1", "2", "0"]).spawn().expect("it starts");
+    let lacks_room = |it: &Value| it["trouble"].as_str().is_some_and(|why| why.contains("maxmemory"));
+    wait_for_migrations(&cluster, "there is no room", |all| all.iter().any(lacks_room));
+    assert_eq!(ask(&mut target, "CONFIG SET maxmemory 100mb"), "+OK");
+    wait_for_migrations(&cluster, "the slot is copied", is_copied);
+
+    // One waits for its source, one for its target.
+    cluster.done(&["move-slots", "1", "3", "1", "--no-wait"]);
+    cluster.done(&["move-slots", "3", "2", "16383", "--no-wait"]);
+    let two_wait = |all: &[Value]| all.iter().filter(|it| it["phase"] == "waits for its turn").count() == 2;
+    wait_for_migrations(&cluster, "the others wait", two_wait);
+    cluster.done(&["migrations", "--cancel", "1.1"]);
+    cluster.done(&["settings", "set", "migration-rate", "0"]);
+    assert_eq!(mover.wait().expect("it ends").code(), Some(1));
+    wait_for_migrations(&cluster, "the others have had their turn", <[Value]>::is_empty);
+    assert!(cluster.shard(1).owns(0) && cluster.shard(3).owns(1) && cluster.shard(2).owns(16383));
+    cluster.wait("the copy is freed", || ask(&mut target, "DBSIZE") == ":0");
+
+    cluster.done(&["move-slots", "1", "2", "0"]);
+    let counted = format!("1 slots, {KEYS} keys, ");
+    assert!(cluster.history().iter().any(|event| event.evidence.starts_with(&counted)));
+    cluster.wait("the hold is told", || {
+        cluster.history().iter().any(|event| event.what.ends_with("us in attempt 3"))
+    });
+}
