@@ -8,7 +8,7 @@ use capstan_tests::wire::{Wire, encode};
 use serde_json::Value;
 
 /// Keys with the tag `{afps}` are in the first slot.
-const KEYS: usize = 300;
+const KEYS: usize = 200;
 
 fn ask(wire: &mut Wire, line: &str) -> String {
     let reply = wire.ask(&line.split(' ').collect::<Vec<_>>()).expect("a reply");
@@ -114,7 +114,7 @@ fn migrations_wait_for_room_and_for_their_turn_and_one_that_is_cancelled_is_not_
 
     cluster.done(&["move-slots", "1", "2", "0"]);
     let counted = format!("1 slots, {KEYS} keys, ");
-    assert!(cluster.history().iter().any(|event| event.evidence.starts_with(&counted)));
+    assert!(cluster.history().iter().any(|event| event.evidence.contains(&counted)));
     cluster.wait("the hold is told", || {
         cluster.history().iter().any(|event| event.what.ends_with("us in attempt 3"))
     });

@@ -8,7 +8,7 @@
 use super::Controller;
 use super::book::{Book, Course, Moment, Pending};
 use crate::planner::{self, Asked, Decision, Promotion};
-use crate::state::{Body, Command, Done, Fence, Outcome, Promote};
+use crate::state::{Body, Command, Done, End, Fence, Outcome, Promote};
 use capstan_proto::env::Boot;
 use capstan_proto::ids::{LeaderId, NodeId, RequestId, ShardId};
 use capstan_proto::migration::MigrationId;
@@ -142,9 +142,7 @@ impl Controller {
             Decision::Attempt { shard, body } => due.wishes.push(Wish { about: About::Attempt(shard), body }),
             Decision::Migration { id, end, why } => {
                 why.into_iter().for_each(|why| book.is_undone(id, why));
-                let told = book.reports.values().flat_map(|report| &report.last.taken_in);
-                let body =
-                    Body::EndMigration { migration: id, end: planner::migrations::counted(end, id, told) };
+                let body = Body::EndMigration { migration: id, end: counted(book, id, end) };
                 due.wishes.push(Wish { about: About::Migration(id), body });
             }
             Decision::News { node, body } => {
@@ -274,6 +272,11 @@ fn same(known: &Body, body: &Body) -> bool {
         }
         (known, body) => known == body,
     }
+}
+
+/// The end of a migration with what its target has told this leader of it.
+fn counted(book: &Book, id: MigrationId, end: End) -> End {
+    planner::migrations::counted(end, id, book.reports.values().flat_map(|report| &report.last.taken_in))
 }
 
 /// A note of the first command with the whole course of the failover, as far as this leader saw it.

@@ -93,6 +93,14 @@ impl NodeCore {
         true
     }
 
+    /// Everything of a migration has come here: clients of its slots wait for its end, unless that has come, too.
+    pub(crate) fn expect_arrival_of(&self, migration: &Migration) {
+        let _as_in_hold_for = self.letting_go.0.lock();
+        if self.topology.load().migrations.contains_key(&migration.id) {
+            self.expect_end_of(migration);
+        }
+    }
+
     /// A migration is about to end: clients of its slots wait for that.
     pub(crate) fn expect_end_of(&self, migration: &Migration) {
         let limit = limit(&self.topology.load());

@@ -42,10 +42,6 @@ pub(crate) async fn run(life: Arc<Life>) {
     }
 }
 
-pub(crate) fn knob(name: &str, default: u64) -> u64 {
-    std::env::var(name).ok().and_then(|v| v.parse().ok()).unwrap_or(default)
-} //KNOB
-
 /// Between two pieces the clients of this worker have their turn, and are answered: it may not rest for long.
 async fn give_way() {
     // The first time the worker only learns who is ready.
@@ -53,9 +49,8 @@ async fn give_way() {
         tokio::task::yield_now().await;
         departure::depart();
     }
-    if knob("K_YIELD", 1) == 1 {
-        std::thread::yield_now();
-    }
+    // So has whoever waits for this core: left to itself the scheduler would let milliseconds pass.
+    std::thread::yield_now();
 }
 
 /// An import that is stopped with its place in the list.

@@ -22,8 +22,6 @@ use std::time::Duration;
 
 /// The shortest round after which clients may wait for the rest.
 const SHORT: Duration = Duration::from_millis(2);
-/// With each round longer ones are good enough, up to this.
-const SHORT_MAX: Duration = Duration::from_millis(250);
 /// A round of fewer bytes was not made long by writers.
 const FEW_BYTES: u64 = 16 * 1024;
 /// The first price of a write, which leaves 250,000 a second; doubled each time.
@@ -57,7 +55,8 @@ pub(super) struct Rounds {
 impl Rounds {
     /// Another round has taken so long, for so many bytes.
     pub(super) fn took(&mut self, took: Duration, bytes: u64) -> Verdict {
-        if took <= (SHORT + self.count * Duration::from_millis(1)).min(SHORT_MAX) {
+        // 13 ms are enough after ten rounds, 37 after twenty, a second after eighty.
+        if took <= SHORT + Duration::from_millis(1) * (self.count + self.count.saturating_pow(3) / 512) {
             return Verdict::Level;
         }
         // A third shorter each time is good progress.
@@ -154,11 +153,11 @@ mod tests {
     fn writers_are_slowed_more_and_more_while_rounds_do_not_get_shorter_and_there_is_a_last_round() {
         let mut rounds = Rounds::default();
         let mut prices = Vec::new();
-        while let Verdict::Again(price) = rounds.took(ms(200), 1 << 20) {
+        while let Verdict::Again(price) = rounds.took(ms(900), 1 << 20) {
             prices.push(price);
         }
         assert_eq!(prices[..5], [0, 4, 8, 16, 32].map(Duration::from_micros));
-        assert!(prices.len() < 250 && prices.last() == Some(&PRICE_MAX), "{}", prices.len());
+        assert!(prices.len() < 80 && prices.last() == Some(&PRICE_MAX), "{}", prices.len());
     }
 
     #[test]

@@ -40,6 +40,8 @@ const NEWS_LIMIT: Duration = Duration::from_millis(500);
 const LOOK_EVERY: Duration = Duration::from_millis(1);
 /// A copy that is throttled follows the log this often.
 const FOLLOW_EVERY: Duration = Duration::from_millis(10);
+/// A target that lives and confirms nothing for so long is given up: it has a turn, and writers pay for it.
+const STALL_MAX: Duration = Duration::from_secs(10);
 /// The log is read in portions of this size.
 const PORTION: usize = 256 * 1024;
 /// Effects are sent when there are so many bytes of them.
@@ -54,6 +56,8 @@ pub(crate) enum SourceError {
     Closed,
     #[error("nothing heard for {} s", LINK_TIMEOUT.as_secs())]
     Silent,
+    #[error("the target has confirmed nothing for {} s", STALL_MAX.as_secs())]
+    Stalled,
     #[error(transparent)]
     Wire(#[from] WireError),
     #[error("a message that has no place here")]
@@ -241,7 +245,7 @@ impl Session<'_> {
     }
 
     async fn copy(&self, copy: u64, course: &mut Course) -> Result<(), SourceError> {
-        let mut taking = Taking::new(self.core, copy, Which::Some(Arc::clone(&self.slots)));
+        let taking = Taking::new(self.core, copy, Which::Some(Arc::clone(&self.slots)));
         let mut pieces = 0;
         for lane in &self.lanes {
             let mut place = Place::default();
@@ -252,9 +256,6 @@ impl Session<'_> {
                 self.follow(course, |course| !course.relay.is_waiting()).await?;
                 self.throttle(course, bytes).await?;
                 give_way().await;
-                if super::knob("K_REST", 0) == 1 {
-                    taking.rest().await;
-                }
             }
         }
         Ok(())
@@ -315,15 +316,22 @@ impl Session<'_> {
         let (keys, effects) = (course.relay.keys(), std::mem::take(&mut course.ready));
         course.sent += effects.len() as u64;
         self.say(Moving::Part { keys, effects: effects.into() }).await?;
-        self.until_taken(course, course.sent.saturating_sub(WINDOW)).await;
-        Ok(())
+        self.until_taken(course, course.sent.saturating_sub(WINDOW)).await
     }
 
-    async fn until_taken(&self, course: &mut Course, bytes: u64) {
-        while self.taken.load(Relaxed) < bytes {
+    async fn until_taken(&self, course: &mut Course, bytes: u64) -> Result<(), SourceError> {
+        let clock = &self.core.env.clock;
+        let (mut taken, mut since) = (self.taken.load(Relaxed), clock.boot());
+        while taken < bytes {
             self.press(course);
             self.heard.notified().await;
+            if taken < self.taken.load(Relaxed) {
+                (taken, since) = (self.taken.load(Relaxed), clock.boot());
+            } else if clock.boot().since(since) > STALL_MAX {
+                return Err(SourceError::Stalled);
+            }
         }
+        Ok(())
     }
 
     /// Slows writers down as the last round says, and as much as possible if this session is about to fall out of the log.
@@ -345,7 +353,7 @@ impl Session<'_> {
         loop {
             let (began, sent) = (clock.boot(), course.sent);
             self.catch_up(course).await?;
-            self.until_taken(course, course.sent).await;
+            self.until_taken(course, course.sent).await?;
             let took = clock.boot().since(began);
             match course.rounds.took(took, course.sent - sent) {
                 Verdict::Level if self.core.hold_for(&self.migration, self.lead) => return Ok(()),

@@ -16,7 +16,7 @@ use crate::config::Key;
 use crate::core::NodeCore;
 use crate::replication::taking::hold;
 use crate::replication::wire::{Inbox, Message, Received, Side, WireError};
-use crate::replication::{LINK_TIMEOUT, apply, receiver};
+use crate::replication::{ECHO_EVERY, LINK_TIMEOUT, apply, receiver};
 use crate::store::codec::DecodeError;
 use crate::store::slot_set::SlotSet;
 use crate::store::{Access, Lane};
@@ -96,6 +96,16 @@ pub(super) async fn run(core: Arc<NodeCore>, migration: Migration, lead: Lead) {
         }
         tokio::time::sleep(pause).await;
         pause = (pause * 2).min(BACK_OFF_MAX);
+        until_followed(&core, &migration, lead).await;
+    }
+}
+
+/// Returns when those follow who must have what comes: until then another try would only cost the source.
+async fn until_followed(core: &NodeCore, migration: &Migration, lead: Lead) {
+    let batch = core.log.last().batch.0;
+    while tokio::time::timeout(ECHO_EVERY, heirs::have(core, lead.shard, batch)).await.is_err() {
+        let trouble = "a replica of the target does not follow: see `capstan status`".to_owned();
+        core.report.set_taken_in(lead, migration.id, TakenIn { trouble, ..TakenIn::default() });
     }
 }
 
@@ -307,7 +317,7 @@ impl Import<'_> {
 
     /// The source has sent everything, and serves the slots no more.
     async fn end(&self, bytes: u64, told: TakenIn) -> Result<Position, TargetError> {
-        self.core.expect_end_of(self.migration);
+        self.core.expect_arrival_of(self.migration);
         let (applied, batch) = {
             let course = self.course.lock();
             (course.applied, course.batch)

@@ -32,6 +32,13 @@ pub(crate) enum Which {
 }
 
 impl Which {
+    const fn budget(&self) -> Budget {
+        match self {
+            Self::All => Budget::OF_A_HOLD,
+            Self::Some(_) => Budget::OF_A_MOVE,
+        }
+    }
+
     fn has(&self, slot: Slot) -> bool {
         match self {
             Self::All => true,
@@ -65,7 +72,7 @@ impl<'a> Taking<'a> {
         let of_hold = under_hold.then_some(mark);
         let level = self.core.lanes.tagging().level();
         let taken = hold(&self.core.lanes, lane, |lane| {
-            take_marked(lane, place, (Budget::OF_A_HOLD, level), &self.which, of_hold)
+            take_marked(lane, place, (self.which.budget(), level), &self.which, of_hold)
         });
         let taken = taken.await?;
         let taken = if taken.wants_long_hold() { self.next_long(lane, place, of_hold).await? } else { taken };
@@ -84,7 +91,7 @@ impl<'a> Taking<'a> {
             let taken = take_marked(
                 &mut lane,
                 &mut there,
-                (Budget::OF_A_LONG_HOLD, lanes.tagging().level()),
+                (Budget { long: true, ..which.budget() }, lanes.tagging().level()),
                 &which,
                 mark,
             );

@@ -36,6 +36,7 @@ mod fetch;
 #[cfg(not(miri))]
 mod heap;
 mod shape;
+mod zeros;
 
 pub use fetch::prefetch;
 #[cfg(not(miri))]

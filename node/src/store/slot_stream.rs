@@ -40,8 +40,8 @@ pub(crate) struct Budget {
 impl Budget {
     /// One hold's worth.
     pub(crate) const OF_A_HOLD: Self = Self { bytes: 128 * 1024, steps: 1024, long: false };
-    /// One hold's worth for who may hold a lane for long.
-    pub(crate) const OF_A_LONG_HOLD: Self = Self { long: true, ..Self::OF_A_HOLD };
+    /// One hold's worth for another shard, whose primary has clients of its own to serve between two pieces.
+    pub(crate) const OF_A_MOVE: Self = Self { bytes: 64 * 1024, steps: 512, long: false };
 
     fn is_large(self, entry: &Entry) -> bool {
         entry.object().map_or(entry.value().len(), |object| object.memory()) > self.bytes
@@ -106,7 +106,7 @@ impl Taken {
         self.begins.is_empty() && self.effects.is_empty()
     }
 
-    /// Whether this is no piece, because what comes first wants [`Budget::OF_A_LONG_HOLD`].
+    /// Whether this is no piece, because what comes first wants a budget that is [`Budget::long`].
     #[must_use]
     pub(crate) fn wants_long_hold(&self) -> bool {
         self.meets_restless && self.is_empty()

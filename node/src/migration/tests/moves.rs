@@ -2,7 +2,8 @@
 
 use super::shards::{FROM, Shards, TO};
 use crate::cluster::lease::Lead;
-use crate::replication::tests::pair::{Dice, until};
+use crate::replication::Receiver;
+use crate::replication::tests::pair::{Dice, node, until};
 use crate::store::object::hash;
 use crate::store::{Access, Change};
 use capstan_proto::ids::{ShardEpoch, ShardId};
@@ -173,5 +174,26 @@ async fn keys_on_their_way_are_counted_by_nobody_but_their_owner() {
     let after = counted(&shards);
     assert_eq!(after[0] + after[1], 20_000);
     assert!(after[1] > before[1]);
+    shards.stop().await;
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_move_whose_target_has_a_silent_replica_gives_its_turns_away_and_says_why() {
+    let (mut shards, mut dice) = (Shards::start(true).await, Dice::cast());
+    let silent = shards.nodes.get_mut(&4).and_then(|node| node.receiver.take());
+    silent.expect("it follows").stop_and_join().await;
+    let id = shards.begin().await;
+    let migration = shards.topology.migrations[&id].clone();
+    let [source, target] = [1, 2].map(|byte| shards.core(byte).clone());
+    let told = || target.report.taken_in(Some(Lead { shard: TO, epoch: ShardEpoch(1) }));
+    until("it says why", || told().iter().any(|(_, taken)| taken.trouble.contains("replica"))).await;
+    assert!(
+        source.migration_limits.giving.take(1).is_some() && target.migration_limits.taking.take(1).is_some()
+    );
+    let again = Receiver::start(shards.core(4), TO, node(2), ShardEpoch(1));
+    shards.finish(id, &mut dice).await;
+    target.expect_arrival_of(&migration);
+    assert_eq!(target.hold.migrations(), [], "an end mark that comes late holds nobody");
+    again.stop_and_join().await;
     shards.stop().await;
 }

@@ -44,7 +44,7 @@ pub(super) fn range(first: u16, end: u16) -> SlotRange {
 pub(super) struct Node {
     pub(super) core: Arc<NodeCore>,
     duty: Duty,
-    receiver: Option<Receiver>,
+    pub(super) receiver: Option<Receiver>,
     imports: Imports,
     tasks: JoinSet<()>,
 }

@@ -53,11 +53,7 @@ impl Room {
     pub(crate) fn entry(self, (db, key): (u8, &[u8]), hasher: &Hasher) -> Entry {
         let size = self.size as usize;
         let object = match self.kind {
-            Kind::Text => {
-                let mut entry = Entry::new(db, key, b"", self.expires);
-                entry.write(size, b"");
-                return entry;
-            }
+            Kind::Text => return Entry::zeros(db, key, size, self.expires),
             Kind::Hash => Object::Hash(Table::expecting(size, hasher, hash::Pair::default)),
             Kind::List => Object::List(list::Chunks::default()),
             Kind::Set => Object::Set(Table::expecting(size, hasher, Text::default)),

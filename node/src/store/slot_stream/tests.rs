@@ -339,8 +339,13 @@ fn a_large_value_of_each_type_is_copied_right_while_it_is_changed_replaced_and_r
                         rename(lanes, "{afps}large", "{afps}other");
                         rename(lanes, "{afps}other", "{afps}large");
                     }
-                    (0..20, 3) => {
-                        apply(lanes, LARGE, Change::List(list::Change::Set { index: 9, value: b"set" }))
+                    (0..20, 3) => apply(
+                        lanes,
+                        LARGE,
+                        Change::List(list::Change::Set { index: (drawn >> 8) as u32 % 220, value: b"set" }),
+                    ),
+                    (20..40, 3) if kind == Kind::List && seed > 12 => {
+                        apply(lanes, LARGE, Change::List(list::Change::Insert { index: 9, value: b"new" }));
                     }
                     (what, _) => change_large(lanes, kind, (drawn >> 8) % 500, what < 60),
                 }
@@ -362,6 +367,7 @@ fn a_large_value_goes_in_short_holds_and_once_while_it_is_written_to_and_its_slo
             assert!(!taken.meets_restless && taken.effects.len() < 2 * budget.bytes, "{kind:?}");
             assert_eq!(taken.begins.is_empty(), holds > 0, "{kind:?}");
             holds += 1;
+            apply(&source, LARGE, Change::List(list::Change::Set { index: 9, value: b"set" }));
             (0..4).for_each(|n| change_large(&source, kind, holds * 7 + n, n < 2));
             apply(&source, format!("{{afps}}{holds}").as_bytes(), Change::set(b"more", None));
         }

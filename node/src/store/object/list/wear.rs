@@ -2,7 +2,7 @@
 //!
 //! The copy has the list's first elements, and applies the same changes to them. At the left end that is right. At the right
 //! end it is not: pops take what the list still has, pushes add what belongs far behind. Who knows how many there were of each
-//! knows which elements of the copy are still good. After a change in the middle nobody does.
+//! knows which elements of the copy are still good. Once elements have come or gone in the middle nobody does.
 
 use super::{Change, End};
 use std::sync::atomic::{AtomicU64, Ordering::Relaxed};
@@ -33,9 +33,9 @@ impl Wear {
         let (counter, count) = match change {
             Change::Push { end, .. } => (&mut self.pushed[usize::from(end == End::Right)], 1),
             Change::Pop { end, count } => (&mut self.popped[usize::from(end == End::Right)], count),
-            Change::Set { .. } | Change::Insert { .. } | Change::Remove { .. } => {
-                (&mut self.in_the_middle, 1)
-            }
+            // Its index counts from the left: in the copy it meets the same element, a spoilt one, or none.
+            Change::Set { .. } => return,
+            Change::Insert { .. } | Change::Remove { .. } => (&mut self.in_the_middle, 1),
         };
         *counter = counter.wrapping_add(count);
     }
