@@ -26,6 +26,7 @@ fn a_cluster_changes_its_shape_as_each_dry_run_said_and_keeps_its_keys() {
     let value = |key: usize| format!("{key}{}", "x".repeat(key * 20));
     (0..KEYS).for_each(|key| assert_eq!(servers.set(&key.to_string(), &value(key)), "+OK"));
 
+    let id_d = text(&node(&servers.json(&["nodes"]), d)["id"]).to_owned();
     is_repaired(&servers, [a, b]);
     assert_eq!(kinds(&as_it_said(&servers, &["remove-node", c, e])), ["leave"], "the repair has used one");
     grows(&servers, c);
@@ -37,6 +38,10 @@ fn a_cluster_changes_its_shape_as_each_dry_run_said_and_keeps_its_keys() {
 
     assert_eq!(kinds(&as_it_said(&servers, &["remove-node", a])), ["lead", "leave"]);
     assert_eq!(kinds(&as_it_said(&servers, &["remove-node", b])).last(), Some(&"dissolve"));
+    servers.wait("it knows that it has left", |all| {
+        all.tell(b, &format!("CLUSTER REPLICAS {id_d}")).contains("Unknown")
+    });
+    assert!(servers.tell(b, "GET 0").starts_with("-MOVED") && servers.tell(b, "CLUSTER SLOTS") != "*0");
     applied(&servers, &format!("[[shard]]\nnodes = {:?}\nprimary = {a:?}", [a, c, d]));
     assert_eq!(node(&servers.json(&["nodes"]), a)["role"], "primary");
     let (code, _, why) = servers.verb(&["remove-node", "127.0.0.1", "--yes"]);
@@ -46,6 +51,16 @@ fn a_cluster_changes_its_shape_as_each_dry_run_said_and_keeps_its_keys() {
     assert_eq!(kinds(&servers.json(&["remove-node", d, "--yes"])), ["leave", "forget"]);
     assert_eq!(addresses(&servers), [a, b, c, e]);
     (0..KEYS).for_each(|key| assert_eq!(servers.get(&key.to_string()), value(key)));
+    outlives_the_loss_of_every_copy(&mut servers, [c, a]);
+}
+
+fn outlives_the_loss_of_every_copy(servers: &mut Servers, nodes: [&str; 2]) {
+    for at in nodes {
+        servers.stop_node(at);
+        servers.wait("it is given up", |all| all.verb(&["lost", at]).0 == 0);
+    }
+    assert_eq!(kinds(&as_it_said(servers, &["repair"]))[..2], ["inherit", "follow"]);
+    assert_eq!((servers.set("anew", "1"), addresses(servers).len()), ("+OK".to_owned(), 2));
 }
 
 /// The number of each slot's shard.
@@ -140,6 +155,10 @@ fn grows(servers: &Servers, fresh: &str) {
     servers.json(&["add-node", fresh, "--new-shard"]);
     // Without room there the first move does not end, and can be interrupted.
     assert_eq!(servers.tell(fresh, "CONFIG SET maxmemory 1"), "+OK");
+    let going = servers.going_on(&["rebalance", "--yes"]);
+    going.line_with("... migration");
+    servers.json(&["migrations", "--cancel", text(&servers.json(&["migrations"])[0]["name"])]);
+    assert_eq!((going.end(), servers.json(&["migrations"])), (Some(1), json!([])), "nothing is begun again");
     let going = servers.going_on(&["rebalance", "--yes"]);
     going.line_with("... migration");
     assert_eq!(going.interrupt(), Some(130));

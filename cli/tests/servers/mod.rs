@@ -221,6 +221,14 @@ impl GoingOn {
         }
     }
 
+    /// Its exit code, when it has ended by itself.
+    pub(crate) fn end(mut self) -> Option<i32> {
+        if !wait_until(LIMIT, || !matches!(self.child.try_wait(), Ok(None))) {
+            signal(&self.child, Signal::KILL);
+        }
+        self.child.wait().expect("it ends").code()
+    }
+
     /// Its exit code after Ctrl-C.
     pub(crate) fn interrupt(mut self) -> Option<i32> {
         signal(&self.child, Signal::INT);

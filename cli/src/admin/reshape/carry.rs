@@ -10,10 +10,11 @@ use super::show::{Shown, counted};
 use crate::admin::client::Client;
 use crate::admin::steps::{self, Progress};
 use crate::admin::view::View;
-use crate::admin::{author, change, request_id};
+use crate::admin::{author, change, migrations, request_id};
 use crate::args::reshape::Reshape;
 use crate::output::{self, Code, Ended};
 use capstan_proto::env::{Boot, Env};
+use capstan_proto::migration::MigrationId;
 use std::time::Duration;
 
 const LOOK_EVERY: Duration = Duration::from_millis(100);
@@ -33,6 +34,8 @@ struct Pending<'c> {
     tries: u32,
     vain: String,
     not_before: Boot,
+    /// The migration that was last seen to work for it, and at which index.
+    under_way: Option<(MigrationId, u64)>,
 }
 
 /// What came of a look at a deed.
@@ -133,13 +136,33 @@ impl<'c> Pending<'c> {
     fn all(course: &'c Course<'_>, shown: &'c Shown) -> impl Iterator<Item = Self> {
         course.deeds.iter().zip(&shown.steps).enumerate().map(|(at, (deed, step))| {
             let said = format!("{}/{} {}", at + 1, shown.steps.len(), step.said);
-            Self { deed, said, tried: None, tries: 0, vain: String::new(), not_before: Boot::default() }
+            Self {
+                deed,
+                said,
+                tried: None,
+                tries: 0,
+                vain: String::new(),
+                not_before: Boot::default(),
+                under_way: None,
+            }
         })
     }
 
     async fn look(&mut self, client: &mut Client, primaries: &Primaries, view: &View) -> Result<Look, Ended> {
         let stopped = |why: &str| Ended::refused(format!("stopped at step {}: {why}", self.said));
         let (next, clock) = (self.deed.next(view).map_err(|why| stopped(&why))?, Env::real().clock);
+        // What an operator has cancelled is not begun again.
+        if let Some((id, seen)) = self.under_way.take_if(|(id, _)| !view.topology.migrations.contains_key(id))
+            && next != Next::Done
+        {
+            self.vain =
+                migrations::why_undone(client, id, seen).await.map_err(|ended| stopped(ended.why()))?;
+        }
+        if let Deed::Move { slots, .. } = self.deed
+            && let Some(migration) = slots.first().and_then(|slot| view.topology.migration_of(*slot))
+        {
+            self.under_way = Some((migration.id, view.topology.version.index));
+        }
         let tries = if self.tried.as_ref() == Some(&next) { self.tries } else { 0 };
         if tries >= TRIES_MAX {
             return Err(stopped(&self.vain));

@@ -23,6 +23,8 @@ pub(super) enum Deed {
     Follow { node: NodeId, shard: ShardId },
     /// A replica leads its shard.
     Lead { node: NodeId, shard: ShardId },
+    /// An empty node leads a shard whose every copy an operator has declared lost.
+    Inherit { node: NodeId, shard: ShardId },
     /// A replica belongs to no shard.
     Leave { node: NodeId },
     /// A node without a shard, whose process has ended, is in no list.
@@ -86,6 +88,7 @@ impl Deed {
             }
             Self::Follow { node, shard } => follow(view, node_row(view, *node)?, *shard),
             Self::Lead { node, shard } => lead(view, node_row(view, *node)?, shard_row(view, *shard)?),
+            Self::Inherit { node, shard } => inherit(view, node_row(view, *node)?, shard_row(view, *shard)?)?,
             Self::Leave { node } => leave(view, *node)?,
             Self::Forget { node } => match topology.nodes.get(node).filter(|row| row.dead) {
                 Some(row) => {
@@ -112,6 +115,14 @@ impl Deed {
                 )
             }
             Self::Gather { slot, from, to, twice, .. } => {
+                // Which of two keys counts was judged by which side of the slot this is.
+                match (topology.open.get(&(*slot, *from)), twice) {
+                    (Some(Mark::Migrating { to: next }), Twice::Replaces) if next == to => {}
+                    (Some(Mark::Importing { .. }), Twice::IsDropped | Twice::Stops) => {}
+                    (Some(_) | None, _) => {
+                        return Err(format!("somebody else has changed slot {slot} meanwhile"));
+                    }
+                }
                 Next::Send { slot: *slot, from: primary(from)?, to: primary(to)?, twice: *twice }
             }
             Self::Own { slot, shard } => {
@@ -150,6 +161,16 @@ pub(super) fn is_led(view: &View, shard: &ShardRow) -> bool {
     same && lives(view, shard.primary)
 }
 
+pub(super) fn is_lost(view: &View, node: NodeId) -> bool {
+    view.topology.nodes.get(&node).is_some_and(|row| view.is_lost(row))
+}
+
+/// Whether everybody who had a copy of a shard was declared lost.
+pub(super) fn is_given_up(view: &View, shard: &ShardRow) -> bool {
+    let mut replicas = shard.replicas.iter().filter_map(|node| view.topology.nodes.get(node));
+    is_lost(view, shard.primary) && replicas.all(|row| view.is_lost(row) || !row.whole)
+}
+
 fn until_served(view: &View, shard: &ShardRow) -> Option<Next> {
     let served = is_led(view, shard) && view.holds_lease(shard.primary);
     (!served).then(|| Next::Await(format!("nobody serves shard {} at the moment", shard.number)))
@@ -182,6 +203,18 @@ fn lead(view: &View, node: &NodeRow, shard: &ShardRow) -> Next {
     }
     let failover = v1::FailoverVerb { shard: wire(shard.id.0), candidate: Some(wire(node.id.0)), kind: 0 };
     until_served(view, shard).or(until_whole(view, node)).unwrap_or(Next::Ask(Verb::Failover(failover)))
+}
+
+fn inherit(view: &View, node: &NodeRow, shard: &ShardRow) -> Result<Next, String> {
+    if shard.primary == node.id || shard.phase.planned().is_some() {
+        return Ok(lead(view, node, shard));
+    }
+    let forced = v1::FailoverVerb { shard: wire(shard.id.0), candidate: Some(wire(node.id.0)), kind: 1 };
+    match node.shard == Some(shard.id) {
+        _ if !is_given_up(view, shard) => Err(format!("a node of shard {} is back", shard.number)),
+        true => Ok(Next::Ask(Verb::Failover(forced))),
+        false => Ok(follow(view, node, shard.id)),
+    }
 }
 
 fn leave(view: &View, node: NodeId) -> Result<Next, String> {

@@ -50,6 +50,11 @@ pub(super) fn course<'v>(view: &'v View, nodes: &BTreeSet<NodeId>) -> Result<Cou
             course.notes.push(format!("shard {} {note}", shard.number));
         }
     }
+    if !course.deeds.is_empty() && nodes.iter().any(|node| lives(view, *node)) {
+        course
+            .notes
+            .push("who leaves still shows clients the way: let it run for another minute or two".to_owned());
+    }
     course.forget(nodes.iter().copied());
     Ok(course)
 }
@@ -82,7 +87,7 @@ pub(super) fn must_be_led(view: &View, shard: &ShardRow) -> Result<(), String> {
         true => Ok(()),
         false => Err(format!(
             "nobody serves shard {number}, so whoever leaves it may have the last copy. Wait for {primary} or a successor; if it \
-             is gone for good, `capstan lost {primary}` gives up what only it had, and `capstan add-node HOST:PORT --shard {number}` \
+             is gone for good, `capstan lost {primary}` gives up what only it had, and `capstan repair` \
              puts another node in its place"
         )),
     }

@@ -2,11 +2,11 @@
 //!
 //! A slot without an owner goes to whoever has most of its keys. A move by hand that was left half way is finished, and one
 //! that had not begun is taken back. Either way all keys of the slot end at its owner, and clients go on seeing the values that
-//! they saw. Replicas that are lost for good make room for nodes that have no shard.
+//! they saw. Nodes that are lost for good make room for others that have no shard.
 
 use super::carry;
 use super::course::{Course, members};
-use super::deed::{Deed, Twice, is_led, lives};
+use super::deed::{Deed, Twice, is_given_up, is_led, is_lost, lives};
 use super::keys::{Primaries, Trouble};
 use crate::admin::plan::machine;
 use crate::admin::view::View;
@@ -24,6 +24,7 @@ pub(super) type Found = BTreeMap<Slot, BTreeMap<ShardId, u64>>;
 
 /// The kinds of findings that the course mends, or speaks of by itself.
 const MENDED: [&str; 2] = ["ownerless-slots", "replicas-lost"];
+const START_ONE: &str = "start another node, and ask again";
 
 pub(super) async fn run(args: RepairArgs) -> Result<Ended, Ended> {
     let mut client = client(&args.reshape.ask)?;
@@ -38,6 +39,9 @@ pub(super) async fn run(args: RepairArgs) -> Result<Ended, Ended> {
     let mut course =
         course(&view, &found, if args.drop_duplicates { Twice::IsDropped } else { Twice::Stops });
     let left = health::wrong(&view, &servers).1.into_iter().filter(|found| !MENDED.contains(&found.kind));
+    let given_up =
+        |about: &str| view.shards().iter().any(|it| it.number.to_string() == about && is_given_up(&view, it));
+    let left = left.filter(|found| !given_up(&found.about));
     course.notes.extend(left.map(|found| format!("left to you: {}", found.line())));
     carry::out((&mut client, &primaries), &course, &args.reshape, "nothing is wrong that this could mend")
         .await
@@ -58,13 +62,14 @@ async fn search(view: &View, primaries: &Primaries) -> Result<Found, Trouble> {
     Ok(found)
 }
 
-fn is_lost(view: &View, node: NodeId) -> bool {
-    view.topology.nodes.get(&node).is_some_and(|row| view.is_lost(row))
-}
-
-/// Owners first: without them the cluster may be down, and no key could be sent.
+/// Primaries and owners first: without them the cluster may be down, and no key could be sent.
 pub(super) fn course<'v>(view: &'v View, found: &Found, strays: Twice) -> Course<'v> {
     let mut course = Course::new(view);
+    let idle = |row: &&NodeRow| {
+        row.shard.is_none() && lives(view, row.id) && !view.topology.drained.contains(&row.id)
+    };
+    let mut free = view.topology.nodes.values().filter(idle).collect();
+    inherit(&mut course, &mut free);
     cover(&mut course, found);
     for (slot, holders) in found {
         close(&mut course, *slot, holders, strays);
@@ -72,7 +77,7 @@ pub(super) fn course<'v>(view: &'v View, found: &Found, strays: Twice) -> Course
     if !view.topology.open.is_empty() {
         course.notes.push("slots are open while a tool moves their keys, too: see that none runs".to_owned());
     }
-    replace(&mut course);
+    replace(&mut course, free);
     course
 }
 
@@ -138,20 +143,33 @@ fn close(course: &mut Course<'_>, slot: Slot, holders: &BTreeMap<ShardId, u64>, 
     }
 }
 
+/// Shards of which nothing is left are served again: by a replica that was waiting for a copy, or by a node without a shard.
+fn inherit(course: &mut Course<'_>, free: &mut Vec<&NodeRow>) {
+    let view = course.view;
+    for shard in view.shards().into_iter().filter(|shard| is_given_up(view, shard)) {
+        let waiting = shard.replicas.iter().copied().find(|node| lives(view, *node));
+        match waiting.or_else(|| free.pop().map(|row| row.id)) {
+            Some(node) => course.then(Deed::Inherit { node, shard: shard.id }),
+            None => {
+                course.notes.push(format!("left to you: shard {} has no node; {START_ONE}", shard.number))
+            }
+        }
+    }
+}
+
 /// A shard without a second copy gets a node that has no shard, on another machine if there is one.
-fn replace(course: &mut Course<'_>) {
+fn replace(course: &mut Course<'_>, mut free: Vec<&NodeRow>) {
     let (view, topology) = (course.view, &course.view.topology);
-    let idle =
-        |row: &&NodeRow| row.shard.is_none() && lives(view, row.id) && !topology.drained.contains(&row.id);
-    let mut free: Vec<&NodeRow> = topology.nodes.values().filter(idle).collect();
     for shard in view.shards() {
-        let lost: Vec<NodeId> = shard.replicas.iter().copied().filter(|node| is_lost(view, *node)).collect();
-        let copies = members(shard).filter(|node| !is_lost(view, *node)).count();
-        if copies < 2 && (copies == 0 || is_led(view, shard)) && !topology.runs_of(shard.id).is_empty() {
-            let here = topology.nodes.get(&shard.primary).map(machine);
+        let Some(primary) = heir(course, shard.id).or(is_led(view, shard).then_some(shard.primary)) else {
+            continue;
+        };
+        let (lost, kept): (Vec<NodeId>, Vec<NodeId>) =
+            members(shard).filter(|node| *node != primary).partition(|node| is_lost(view, *node));
+        if kept.is_empty() && !topology.runs_of(shard.id).is_empty() {
+            let here = topology.nodes.get(&primary).map(machine);
             let Some(at) = (0..free.len()).min_by_key(|at| Some(machine(free[*at])) == here) else {
-                let advice = "has no replica; start another node, and ask again";
-                course.notes.push(format!("left to you: shard {} {advice}", shard.number));
+                course.notes.push(format!("left to you: shard {} has no replica; {START_ONE}", shard.number));
                 // Who was lost stays until then, and keeps `status` red.
                 continue;
             };
@@ -160,4 +178,11 @@ fn replace(course: &mut Course<'_>) {
         lost.iter().for_each(|node| course.then(Deed::Leave { node: *node }));
         course.forget(lost);
     }
+}
+
+fn heir(course: &Course<'_>, of: ShardId) -> Option<NodeId> {
+    course.deeds.iter().find_map(|deed| {
+        let Deed::Inherit { node, shard } = deed else { return None };
+        (*shard == of).then_some(*node)
+    })
 }

@@ -152,6 +152,11 @@ fn step(course: &Course<'_>, deed: &Deed) -> Step {
             ('+', "follow", format!("{} holds a copy of {}{instead}", at(node), name(shard)))
         }
         Deed::Lead { node, shard } => ('~', "lead", format!("{} takes {} over", at(node), name(shard))),
+        Deed::Inherit { node, shard } => (
+            '~',
+            "inherit",
+            format!("{} takes {} over, empty: its keys were declared lost", at(node), name(shard)),
+        ),
         Deed::Leave { node } => {
             ('-', "leave", format!("{} leaves {}", at(node), its(node).unwrap_or_default()))
         }

@@ -111,7 +111,13 @@ fn a_move_by_hand_that_never_began_is_taken_back_and_a_slot_goes_to_most_of_its_
 }
 
 #[test]
-fn a_replica_is_replaced_when_it_was_given_up_and_not_before() {
+fn no_key_is_dropped_at_a_shard_that_has_become_its_owner_since_the_course_was_shown() {
+    let deed = Deed::Gather { slot: slot(1), from: shard(1), to: shard(2), keys: 1, twice: Twice::IsDropped };
+    assert!(deed.next(&cluster()).is_err());
+}
+
+#[test]
+fn a_node_is_replaced_when_it_was_given_up_and_not_before() {
     let mut view = cluster();
     let repaired = |view: &View| said(Ok(repair::course(view, &repair::Found::new(), Twice::Stops)));
     node(&mut view, id(2)).dead = true;
@@ -119,6 +125,14 @@ fn a_replica_is_replaced_when_it_was_given_up_and_not_before() {
     view.topology.drained.insert(id(2));
     let steps = ["h:5 holds a copy of shard 1", "h:2 leaves shard 1", "h:2, which has ended, is forgotten"];
     assert_eq!(repaired(&view), steps);
+    node(&mut view, id(1)).dead = true;
+    assert!(repaired(&view).is_empty());
+    assert!(Deed::Inherit { node: id(6), shard: shard(1) }.next(&view).is_err());
+    view.topology.drained.insert(id(1));
+    assert_eq!(
+        repaired(&view)[..2],
+        ["h:6 takes shard 1 over, empty: its keys were declared lost", steps[0]]
+    );
 }
 
 #[test]
