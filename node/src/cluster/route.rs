@@ -53,7 +53,8 @@ pub(crate) fn check(
     let view = core.view.load();
     let wish = if session.readonly { Wish::ReadReplicas } else { Wish::PrimariesOnly };
     let own_ip = own_ip(session);
-    decide(&view, slot, access, Intent::of(spec), wish).map_err(|refusal| refusal.error(&view, slot, &own_ip))
+    decide(view.guide(), slot, access, Intent::of(spec), wish)
+        .map_err(|refusal| refusal.error(&view, slot, &own_ip))
 }
 
 /// The address that a client reached, for a node that knows no other of its own.

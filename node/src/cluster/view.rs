@@ -4,6 +4,8 @@
 //! Pure: a [`View`] is built from a topology and an identity and never changes. The control path installs a new one with
 //! [`NodeCore::install`]. It knows nothing of the lease: that is asked when a command runs (►8).
 
+mod guide;
+
 use crate::cluster::{addresses, render};
 use crate::core::{Mode, NodeCore};
 use crate::resp::{Reply, Resp};
@@ -55,6 +57,8 @@ pub struct View {
 /// Answers that are the same for every client until the next version.
 #[derive(Debug, Default)]
 struct Cached {
+    /// Of a node that has left its cluster.
+    guide: Option<Box<View>>,
     slots: [OnceLock<Box<[u8]>>; 2],
     shards: [OnceLock<Box<[u8]>>; 2],
     nodes: OnceLock<Box<str>>,
@@ -398,7 +402,7 @@ impl NodeCore {
     /// goes by it; a command that has its lane since before may still be running (►8: `Lanes::settle_access`).
     pub fn install(&self, view: View) {
         self.topology.store(view.topology.clone());
-        self.view.store(Arc::new(view));
+        self.view.store(Arc::new(view.after(&self.view.load())));
         match self.mode {
             Mode::Emulated => {}
             Mode::Cluster => {

@@ -53,12 +53,12 @@ fn nodes(ctx: &mut Ctx<'_>, _: Args<'_>) -> Outcome {
 }
 
 fn owners(ctx: &mut Ctx<'_>, _: Args<'_>) -> Outcome {
-    ctx.core.view_now().slots_reply(&own_ip(ctx.session), ctx.out);
+    ctx.core.view_now().guide().slots_reply(&own_ip(ctx.session), ctx.out);
     Ok(())
 }
 
 fn shards(ctx: &mut Ctx<'_>, _: Args<'_>) -> Outcome {
-    ctx.core.view_now().shards_reply(&own_ip(ctx.session), ctx.out);
+    ctx.core.view_now().guide().shards_reply(&own_ip(ctx.session), ctx.out);
     Ok(())
 }
 

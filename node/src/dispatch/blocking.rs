@@ -207,7 +207,7 @@ fn redirect(core: &NodeCore, slot: Slot, own_ip: &str) -> Option<Error> {
         return None;
     }
     let view = core.view.load();
-    let refusal = route::decide(&view, slot, access, Intent::Write, Wish::PrimariesOnly).err()?;
+    let refusal = route::decide(view.guide(), slot, access, Intent::Write, Wish::PrimariesOnly).err()?;
     Some(refusal.error(&view, slot, own_ip))
 }
 
