@@ -66,7 +66,9 @@ impl Decision {
             }
             Self::Owns { shard, slot } => {
                 let given = what.split_once(&format!(" to shard {shard}: ")).map(|(_, runs)| runs);
-                given.is_some_and(|runs| {
+                let ended = what.strip_prefix("ended migration ").and_then(|it| it.split_once(": slots "));
+                let moved = ended.and_then(|(_, rest)| rest.strip_suffix(&format!(" to shard {shard}")));
+                given.or(moved).is_some_and(|runs| {
                     runs.split(',')
                         .any(|run| names::slots(run).is_ok_and(|run| run.first <= *slot && *slot <= run.last))
                 })
@@ -169,7 +171,8 @@ fn state(view: &View, subject: Subject) -> (String, Vec<Decision>, Option<Subjec
             };
             let (of, leads) = of_shard(view, shard);
             let owns = Decision::Owns { shard: shard.number, slot };
-            (format!("slot {slot} belongs to {of}"), vec![owns, leads], Some(Subject::Shard(shard.id)))
+            // A migration stands in the history of the shard that gave.
+            (format!("slot {slot} belongs to {of}"), vec![owns, leads], Some(subject))
         }
         Subject::Shard(id) => match view.topology.shards.get(&id) {
             Some(shard) => {

@@ -181,4 +181,6 @@ fn moves_what_was_named(servers: &Servers) {
     let after = owners(servers);
     let moved: Vec<usize> = (0..before.len()).filter(|slot| before[*slot] != after[*slot]).collect();
     assert!(matches!(moved[..], [slot] if said.contains(&format!(": {slot}"))), "{said}: {moved:?}");
+    let (_, why, _) = servers.verb(&["why", "--slot", &moved[0].to_string()]);
+    assert!(why.contains(&format!("slots {} to shard 2", moved[0])), "{why}");
 }
