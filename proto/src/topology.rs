@@ -7,12 +7,19 @@
 //! a new kind of row is `#[serde(skip)]` and travels in the messages of `rpc/convert.rs`, which are all that is written
 //! from [`Level::SECOND`] on.
 
+mod owners;
+mod table;
+
+pub use owners::SlotRun;
+pub use table::{Key, Table};
+
 use crate::ids::{
     AttemptId, ConfigEpoch, GroupId, Incarnation, NodeId, Position, ShardEpoch, ShardId, Version,
 };
 use crate::level::Level;
 use crate::migration::{Mark, Migration, MigrationId, Staged};
-use crate::slot::{SLOTS, Slot};
+use crate::slot::Slot;
+use owners::Owners;
 use serde::{Deserialize, Serialize};
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -156,17 +163,6 @@ pub struct ShardRow {
     pub floor: Option<Position>,
 }
 
-/// A run of slots with one owner, or with none.
-#[derive(Debug, Clone, Copy, PartialEq, Eq, Hash, Serialize, Deserialize)]
-pub struct SlotRun {
-    /// The first slot.
-    pub first: Slot,
-    /// The last slot, not before the first.
-    pub last: Slot,
-    /// Who owns them.
-    pub owner: Option<ShardId>,
-}
-
 /// One changed row.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub enum Row {
@@ -275,8 +271,8 @@ impl Row {
     }
 }
 
-/// The cluster as data nodes, clients and tools see it, at one version.
-#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+/// The cluster as data nodes, clients and tools see it, at one version. Copies share nodes, shards and owners.
+#[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Topology {
     /// The version of the last change in here.
     pub version: Version,
@@ -285,9 +281,9 @@ pub struct Topology {
     /// The highest config epoch handed out.
     pub config_epoch: ConfigEpoch,
     /// All nodes.
-    pub nodes: BTreeMap<NodeId, NodeRow>,
+    pub nodes: Table<NodeId, NodeRow>,
     /// All shards.
-    pub shards: BTreeMap<ShardId, ShardRow>,
+    pub shards: Table<ShardId, ShardRow>,
     /// Nodes that an operator has drained.
     pub drained: BTreeSet<NodeId>,
     /// Settings that are not at their default.
@@ -295,16 +291,12 @@ pub struct Topology {
     /// What may be written, since everybody reads it.
     pub level: Level,
     /// Slots that are about to leave their shards.
-    #[serde(skip)]
     pub migrations: BTreeMap<MigrationId, Migration>,
     /// Slots that are open at a shard.
-    #[serde(skip)]
     pub open: BTreeMap<(Slot, ShardId), Mark>,
     /// What nodes without a shard bring along when they join.
-    #[serde(skip)]
     pub staged: BTreeMap<NodeId, Staged>,
-    /// The owner of each slot: always [`SLOTS`] rows.
-    owners: Vec<Option<ShardId>>,
+    owners: Owners,
 }
 
 impl Default for Topology {
@@ -313,15 +305,15 @@ impl Default for Topology {
             version: Version::default(),
             group: None,
             config_epoch: ConfigEpoch::default(),
-            nodes: BTreeMap::new(),
-            shards: BTreeMap::new(),
+            nodes: Table::default(),
+            shards: Table::default(),
             drained: BTreeSet::new(),
             settings: BTreeMap::new(),
             level: Level::FIRST,
             migrations: BTreeMap::new(),
             open: BTreeMap::new(),
             staged: BTreeMap::new(),
-            owners: vec![None; usize::from(SLOTS)],
+            owners: Owners::default(),
         }
     }
 }
@@ -335,25 +327,18 @@ impl Topology {
     /// Takes over one row, and says whether anything differs from before.
     pub fn change(&mut self, row: Row) -> bool {
         match row {
-            Row::Node(node) => put(&mut self.nodes, node.id, node),
+            Row::Node(node) => self.nodes.put(node.id, node),
             Row::NodeGone(id) => {
                 self.drained.remove(&id);
                 self.staged.remove(&id);
-                self.nodes.remove(&id).is_some()
+                self.nodes.remove(&id)
             }
-            Row::Shard(shard) => put(&mut self.shards, shard.id, shard),
+            Row::Shard(shard) => self.shards.put(shard.id, shard),
             Row::ShardGone(id) => {
                 self.open.retain(|(_, shard), _| *shard != id);
-                self.shards.remove(&id).is_some()
+                self.shards.remove(&id)
             }
-            Row::Slots(run) => {
-                let Some(cells) = self.owners.get_mut(run.first.index()..=run.last.index()) else {
-                    return false;
-                };
-                let differs = cells.iter().any(|owner| *owner != run.owner);
-                cells.fill(run.owner);
-                differs
-            }
+            Row::Slots(run) => self.owners.set(run),
             Row::Setting { name, value } if value.is_empty() => self.settings.remove(&name).is_some(),
             Row::Setting { name, value } => put(&mut self.settings, name, value),
             Row::Cluster { group, config_epoch } => {
@@ -387,7 +372,7 @@ impl Topology {
         rows.extend(self.nodes.values().cloned().map(Row::Node));
         rows.extend(self.drained.iter().map(|node| Row::Drain { node: *node, on: true }));
         rows.extend(self.shards.values().cloned().map(Row::Shard));
-        rows.extend(self.runs().into_iter().filter(|run| run.owner.is_some()).map(Row::Slots));
+        rows.extend(self.owned().iter().copied().map(Row::Slots));
         rows.extend(self.migrations.values().cloned().map(Row::Migration));
         let open = self.open.iter();
         rows.extend(open.map(|((slot, shard), mark)| Row::Open {
@@ -405,27 +390,25 @@ impl Topology {
     /// Who owns a slot.
     #[must_use]
     pub fn owner(&self, slot: Slot) -> Option<ShardId> {
-        self.owners.get(slot.index()).copied().flatten()
+        self.owners.of(slot)
     }
 
     /// All slots as the fewest runs, in order.
     #[must_use]
     pub fn runs(&self) -> Vec<SlotRun> {
-        let mut runs: Vec<SlotRun> = Vec::new();
-        for slot in Slot::all() {
-            let owner = self.owner(slot);
-            match runs.last_mut() {
-                Some(run) if run.owner == owner => run.last = slot,
-                _ => runs.push(SlotRun { first: slot, last: slot, owner }),
-            }
-        }
-        runs
+        self.owners.all()
+    }
+
+    /// Those of them that have an owner.
+    #[must_use]
+    pub fn owned(&self) -> &[SlotRun] {
+        self.owners.owned()
     }
 
     /// The runs that a shard owns, in order.
     #[must_use]
     pub fn runs_of(&self, shard: ShardId) -> Vec<SlotRun> {
-        self.runs().into_iter().filter(|run| run.owner == Some(shard)).collect()
+        self.owned().iter().copied().filter(|run| run.owner == Some(shard)).collect()
     }
 
     /// The migration that a slot is in.

@@ -136,7 +136,7 @@ fn well_formed(topology: &Topology) -> Result<(), String> {
 
 /// I3 and what no command of this version does.
 fn follows(old: &Topology, new: &Topology) -> Result<(), String> {
-    for (id, before) in &old.shards {
+    for (id, before) in old.shards.iter() {
         let Some(after) = new.shards.get(id) else { return Err(format!("I3: shard {id} vanished")) };
         if after.epoch < before.epoch {
             return Err(format!("I3: shard {id} went back from epoch {} to {}", before.epoch, after.epoch));

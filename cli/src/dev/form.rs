@@ -189,11 +189,11 @@ mod tests {
         assert_eq!(sent.len(), 9);
         assert_eq!(view.unassigned_slots(), 0);
         assert_eq!(next(&layout, &view), Ok(Step::AwaitLease(7000)));
-        for node in view.topology.nodes.clone().into_keys() {
+        for node in view.topology.nodes.clone().keys().copied() {
             view.reports.insert(node, Report { lease_left_ms: 1, ..Report::default() });
         }
         assert!(matches!(next(&layout, &view), Ok(Step::AwaitCopy(7003..=7005))));
-        for row in view.topology.nodes.clone().into_values() {
+        for row in view.topology.nodes.clone().values().cloned() {
             view.topology.set(Row::Node(NodeRow { whole: true, ..row }));
         }
         assert_eq!(next(&layout, &view), Ok(Step::Formed));

@@ -92,7 +92,7 @@ pub fn check(before: &State, after: &State) -> Result<(), Broken> {
     if old.group.is_some() && new.group != old.group {
         return Err(Broken::Vanished("the group's identity".to_owned()));
     }
-    for (id, was) in &old.shards {
+    for (id, was) in old.shards.iter() {
         match new.shards.get(id) {
             Some(now) => check_shard(was, now)?,
             // One without slots and replicas ends with its primary's leaving; no slot is lost by it, see below.
@@ -100,7 +100,7 @@ pub fn check(before: &State, after: &State) -> Result<(), Broken> {
             None => return Err(Broken::Vanished(format!("shard {id}"))),
         }
     }
-    for (id, was) in &old.nodes {
+    for (id, was) in old.nodes.iter() {
         // Nobody counts on a node without a shard: it may be forgotten.
         let Some(now) = new.nodes.get(id) else {
             if was.shard.is_none() {
@@ -206,7 +206,7 @@ pub fn well_formed(state: &State) -> Result<(), Broken> {
 /// I2: each shard exactly one primary, each node at most one place.
 fn members(topology: &Topology) -> Result<(), Broken> {
     let mut seen = BTreeSet::new();
-    for (id, shard) in &topology.shards {
+    for (id, shard) in topology.shards.iter() {
         let member = |node: &NodeId| topology.nodes.get(node).is_some_and(|row| row.shard == Some(*id));
         if !member(&shard.primary) {
             return Err(Broken::PrimaryNoMember(*id, shard.primary));
@@ -228,7 +228,7 @@ fn members(topology: &Topology) -> Result<(), Broken> {
             return Err(Broken::AttemptUnfit(*id));
         }
     }
-    for (id, node) in &topology.nodes {
+    for (id, node) in topology.nodes.iter() {
         if node.id != *id {
             return Err(Broken::NodeMisplaced(*id));
         }
@@ -243,7 +243,7 @@ fn members(topology: &Topology) -> Result<(), Broken> {
 fn numbers(state: &State) -> Result<(), Broken> {
     let topology = &state.topology;
     let (mut epochs, mut numbers) = (BTreeSet::new(), BTreeSet::new());
-    for (id, shard) in &topology.shards {
+    for (id, shard) in topology.shards.iter() {
         if shard.id != *id || shard.epoch.0 == 0 {
             return Err(Broken::ShardUnfounded(*id));
         }

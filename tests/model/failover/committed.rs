@@ -112,7 +112,11 @@ impl Committed {
 
     fn keep(table: &mut Table, state: State) -> Id {
         let topology = state.topology();
-        let rows = (topology.version, &topology.nodes, &topology.shards);
+        let rows = (
+            topology.version,
+            Vec::from_iter(topology.nodes.values()),
+            Vec::from_iter(topology.shards.values()),
+        );
         let key = codec::encode(0, &rows).expect("plain data");
         let Table { states, by_rows, .. } = table;
         *by_rows.entry(key).or_insert_with(|| {

@@ -1,0 +1,203 @@
+//! Rows in the order of their ids, shared between the copies of a topology.
+//!
+//! Every node makes a copy for every version, and most versions change one row of a thousand. So rows lie on pages, by the
+//! first bits of their ids, which are random: a copy shares everything, a change copies the pointers of one page and those to
+//! the pages, and what two copies differ in is found without reading the rest.
+
+use crate::ids::{NodeId, ShardId};
+use std::fmt;
+use std::ops::Index;
+use std::sync::Arc;
+
+/// 64 pages: sixteen rows on each with a thousand nodes.
+const PAGE_BITS: u32 = 6;
+
+/// What rows are found by.
+pub trait Key: Ord + Copy {
+    /// The page of its row: never a lower one for a higher key.
+    fn page(&self) -> u8;
+}
+
+impl Key for NodeId {
+    fn page(&self) -> u8 {
+        self.0[0] >> (u8::BITS - PAGE_BITS)
+    }
+}
+
+impl Key for ShardId {
+    fn page(&self) -> u8 {
+        self.0[0] >> (u8::BITS - PAGE_BITS)
+    }
+}
+
+/// Shared things in the order of their keys.
+type Sorted<K, V> = Vec<(K, Arc<V>)>;
+
+fn find<K: Ord, V>(sorted: &[(K, Arc<V>)], key: &K) -> Result<usize, usize> {
+    sorted.binary_search_by(|(other, _)| other.cmp(key))
+}
+
+/// What `ours` has and does not share with `theirs`, each with what that has under the same key.
+fn unshared<'a, K: Ord, V>(
+    ours: &'a [(K, Arc<V>)],
+    theirs: &'a [(K, Arc<V>)],
+) -> impl Iterator<Item = (&'a V, Option<&'a V>)> {
+    ours.iter().enumerate().filter_map(|(at, (key, own))| {
+        // Unless something has come or gone, it is at the same place.
+        let beside = theirs.get(at).filter(|(other, _)| other == key);
+        match beside.or_else(|| theirs.get(find(theirs, key).ok()?)) {
+            Some((_, other)) if Arc::ptr_eq(own, other) => None,
+            other => Some((&**own, other.map(|(_, other)| &**other))),
+        }
+    })
+}
+
+/// An ordered map whose copies cost nothing.
+///
+/// *Invariants:* no page is empty; `len` is the number of rows on all of them.
+#[derive(Clone, PartialEq, Eq, Hash)]
+pub struct Table<K, V> {
+    pages: Arc<Sorted<u8, Sorted<K, V>>>,
+    len: usize,
+}
+
+impl<K, V> Default for Table<K, V> {
+    fn default() -> Self {
+        Self { pages: Arc::default(), len: 0 }
+    }
+}
+
+impl<K: Key, V> Table<K, V> {
+    /// How many rows there are.
+    #[must_use]
+    pub const fn len(&self) -> usize {
+        self.len
+    }
+
+    /// Whether there is none.
+    #[must_use]
+    pub const fn is_empty(&self) -> bool {
+        self.len == 0
+    }
+
+    /// The row of a key.
+    pub fn get(&self, key: &K) -> Option<&V> {
+        let (page, row) = self.place(key)?;
+        Some(&self.pages[page].1[row].1)
+    }
+
+    /// Whether a key has a row.
+    pub fn contains_key(&self, key: &K) -> bool {
+        self.place(key).is_some()
+    }
+
+    /// Keys and their rows, in order.
+    pub fn iter(&self) -> impl DoubleEndedIterator<Item = (&K, &V)> + Clone {
+        self.pages.iter().flat_map(|(_, page)| page.iter()).map(|(key, row)| (key, &**row))
+    }
+
+    /// The keys, in order.
+    pub fn keys(&self) -> impl DoubleEndedIterator<Item = &K> + Clone {
+        self.iter().map(|(key, _)| key)
+    }
+
+    /// The rows, in the order of their keys.
+    pub fn values(&self) -> impl DoubleEndedIterator<Item = &V> + Clone {
+        self.iter().map(|(_, row)| row)
+    }
+
+    /// The rows that this does not share with another table: those written since it was copied from that one, else all.
+    pub fn written_since<'a>(&'a self, other: &'a Self) -> impl Iterator<Item = &'a V> {
+        let pages = unshared(&self.pages, &other.pages);
+        pages.flat_map(|(ours, theirs)| unshared(ours, theirs.map_or(&[], Vec::as_slice))).map(|(row, _)| row)
+    }
+
+    /// Takes a row out; says whether there was one.
+    pub fn remove(&mut self, key: &K) -> bool {
+        let Some((page, row)) = self.place(key) else { return false };
+        self.page_mut(page).remove(row);
+        if self.pages[page].1.is_empty() {
+            Arc::make_mut(&mut self.pages).remove(page);
+        }
+        self.len -= 1;
+        true
+    }
+
+    fn place(&self, key: &K) -> Option<(usize, usize)> {
+        let page = find(&self.pages, &key.page()).ok()?;
+        Some((page, find(&self.pages[page].1, key).ok()?))
+    }
+
+    fn page_mut(&mut self, page: usize) -> &mut Sorted<K, V> {
+        Arc::make_mut(&mut Arc::make_mut(&mut self.pages)[page].1)
+    }
+}
+
+impl<K: Key, V: Clone + PartialEq> Table<K, V> {
+    /// The row of a key, to be changed in this copy alone.
+    pub fn get_mut(&mut self, key: &K) -> Option<&mut V> {
+        let (page, row) = self.place(key)?;
+        Some(Arc::make_mut(&mut self.page_mut(page)[row].1))
+    }
+
+    /// A key has this row from now on; says whether that differs from before.
+    pub fn put(&mut self, key: K, row: V) -> bool {
+        let page = find(&self.pages, &key.page()).unwrap_or_else(|at| {
+            Arc::make_mut(&mut self.pages).insert(at, (key.page(), Arc::default()));
+            at
+        });
+        match find(&self.pages[page].1, &key) {
+            Ok(at) if *self.pages[page].1[at].1 == row => return false,
+            Ok(at) => self.page_mut(page)[at].1 = Arc::new(row),
+            Err(at) => {
+                self.page_mut(page).insert(at, (key, Arc::new(row)));
+                self.len += 1;
+            }
+        }
+        true
+    }
+}
+
+/// For keys that are known to have a row, as with any map.
+impl<K: Key, V> Index<&K> for Table<K, V> {
+    type Output = V;
+
+    fn index(&self, key: &K) -> &V {
+        self.get(key).expect("the key has a row")
+    }
+}
+
+impl<K: Key + fmt::Debug, V: fmt::Debug> fmt::Debug for Table<K, V> {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.debug_map().entries(self.iter()).finish()
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use proptest::prelude::*;
+    use std::collections::BTreeMap;
+
+    proptest! {
+        #[test]
+        fn it_is_an_ordered_map_whose_copies_share_all_that_was_not_written(
+            steps in prop::collection::vec((0..24u8, prop::option::of(0..3u8)), 0..80),
+        ) {
+            let (mut table, mut map) = (Table::default(), BTreeMap::new());
+            for (key, row) in steps {
+                let (key, copy, before) = (NodeId([key; 20]), table.clone(), map.clone());
+                let (differs, was) = match row {
+                    Some(row) => (table.put(key, row), map.insert(key, row)),
+                    None => (table.remove(&key), map.remove(&key)),
+                };
+                prop_assert_eq!((differs, table.get(&key), table.len()), (was != row, row.as_ref(), map.len()));
+                prop_assert!(table.iter().eq(&map) && copy.iter().eq(&before));
+                prop_assert!(table.written_since(&copy).copied().eq(row.filter(|_| differs)));
+            }
+            let mut anew = Table::default();
+            prop_assert!(map.into_iter().all(|(key, row)| anew.put(key, row)));
+            prop_assert_eq!(table, anew);
+        }
+    }
+}
