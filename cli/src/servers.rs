@@ -231,6 +231,9 @@ fn run<F>(name: &str, threads: usize, serve: impl FnOnce(Env, Signals) -> F) -> 
 where
     F: Future<Output = Result<(), Ended>>,
 {
+    if let Err(error) = capstan_proto::env::RealNet::raise_descriptors() {
+        tracing::warn!(%error, "the limit of open files stays as it is: raise it with `ulimit -n`");
+    }
     let runtime = match runtime(name, threads) {
         Ok(runtime) => runtime,
         Err(why) => return Ended::refused(format!("no runtime: {why}")),

@@ -92,6 +92,9 @@ pub enum AuthError {
     /// No answer in time.
     #[error("no complete handshake within {} s", HANDSHAKE_LIMIT.as_secs())]
     Slow,
+    /// No answer before its place was needed.
+    #[error("too many connections are in their handshake, and this one for the longest")]
+    Crowded,
     /// The connection broke.
     #[error("connection broken during the handshake: {0}")]
     Io(#[from] io::Error),

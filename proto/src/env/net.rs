@@ -1,9 +1,14 @@
 //! Connections between servers: meta, peers. Client connections of a node do not pass here (hot path).
 
 use super::BoxFuture;
+use rustix::process::{Resource, Rlimit, getrlimit, setrlimit};
 use std::io;
 use std::net::SocketAddr;
 use tokio::io::{AsyncRead, AsyncWrite};
+
+/// Connections that may wait to be accepted. All nodes come at once to a new leader, and whom the kernel turns away tries again
+/// after a second.
+const BACKLOG: i32 = 4096;
 
 /// A connected byte stream.
 pub trait Io: AsyncRead + AsyncWrite + Send + Unpin + 'static {}
@@ -32,6 +37,20 @@ pub trait Listener: Send + 'static {
 #[derive(Debug, Clone, Copy, Default)]
 pub struct RealNet;
 
+impl RealNet {
+    /// How many sockets and files this process may have open.
+    #[must_use]
+    pub fn descriptors() -> usize {
+        getrlimit(Resource::Nofile).current.and_then(|most| most.try_into().ok()).unwrap_or(usize::MAX)
+    }
+
+    /// As many as the system allows, from now on: the usual 1,024 are used up by 500 nodes.
+    pub fn raise_descriptors() -> io::Result<()> {
+        let maximum = getrlimit(Resource::Nofile).maximum;
+        Ok(setrlimit(Resource::Nofile, Rlimit { current: maximum, maximum })?)
+    }
+}
+
 impl Net for RealNet {
     fn connect<'a>(&'a self, to: &'a str) -> BoxFuture<'a, io::Result<Stream>> {
         Box::pin(async move {
@@ -44,6 +63,7 @@ impl Net for RealNet {
     fn listen<'a>(&'a self, at: &'a str) -> BoxFuture<'a, io::Result<Box<dyn Listener>>> {
         Box::pin(async move {
             let listener = tokio::net::TcpListener::bind(at).await?;
+            rustix::net::listen(&listener, BACKLOG)?;
             Ok(Box::new(listener) as Box<dyn Listener>)
         })
     }

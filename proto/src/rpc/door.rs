@@ -2,14 +2,23 @@
 //!
 //! A node that is refused says why in its own log, and operators look into the other one too: so a refusal is a warning.
 //! But anybody can knock, and no stranger may fill a log: one in [`TELL_EVERY`] is told, with the number of the others.
+//!
+//! Nor may strangers use up the descriptors: only so many stand at the door, and for one more the first of them has to go.
+//! Whoever knows the secret is through within two round trips, so silent sockets keep nobody out.
 
 use crate::auth::{AuthError, Secret, Service, Side, handshake};
-use crate::env::{Boot, Env, Stream};
+use crate::env::{Boot, Env, RealNet, Stream};
 use parking_lot::Mutex;
+use std::collections::BTreeMap;
 use std::net::SocketAddr;
 use std::time::Duration;
+use tokio::sync::oneshot;
 
 const TELL_EVERY: Duration = Duration::from_secs(10);
+/// Handshakes at once: two of every node that there can be.
+const HANDSHAKES_MAX: usize = 4096;
+/// They get one in so many of the process' descriptors at most.
+const DESCRIPTORS_SHARE: usize = 4;
 
 /// The way in at one kind of port.
 #[allow(missing_debug_implementations)]
@@ -18,6 +27,28 @@ pub struct Door {
     secret: Secret,
     service: Service,
     refusals: Mutex<Refusals>,
+    line: Mutex<Line>,
+}
+
+/// Those who are in their handshake, in the order in which they came.
+struct Line {
+    places: usize,
+    came: u64,
+    /// Each stays for as long as its sender is here.
+    standing: BTreeMap<u64, oneshot::Sender<()>>,
+}
+
+impl Line {
+    /// One more: its number, and what tells it to go.
+    fn join(&mut self) -> (u64, oneshot::Receiver<()>) {
+        if self.standing.len() >= self.places {
+            self.standing.pop_first();
+        }
+        let (stays, pushed_out) = oneshot::channel();
+        self.came += 1;
+        self.standing.insert(self.came, stays);
+        (self.came, pushed_out)
+    }
 }
 
 /// Refusals, as far as the log has not heard of them.
@@ -43,16 +74,21 @@ impl Door {
     /// For connections to this service.
     #[must_use]
     pub fn new(env: &Env, secret: &Secret, service: Service) -> Self {
-        Self { env: env.clone(), secret: secret.clone(), service, refusals: Mutex::default() }
+        let places = HANDSHAKES_MAX.min(RealNet::descriptors() / DESCRIPTORS_SHARE);
+        let line = Mutex::new(Line { places, came: 0, standing: BTreeMap::new() });
+        Self { env: env.clone(), secret: secret.clone(), service, refusals: Mutex::default(), line }
     }
 
     /// Whether the other end of a fresh connection may come in.
     pub async fn admits(&self, stream: &mut Stream, from: SocketAddr) -> bool {
-        let Err(error) =
-            handshake(stream, Side::Listener, self.service, &self.secret, &*self.env.random).await
-        else {
-            return true;
+        let (number, pushed_out) = self.line.lock().join();
+        let shaken = tokio::select! {
+            biased;
+            shaken = handshake(stream, Side::Listener, self.service, &self.secret, &*self.env.random) => shaken,
+            _ = pushed_out => Err(AuthError::Crowded),
         };
+        self.line.lock().standing.remove(&number);
+        let Err(error) = shaken else { return true };
         // Who hangs up has asked for nothing: a load balancer's look, a node that has tried another server.
         let asked = !matches!(error, AuthError::Io(_));
         let told = if asked { self.refusals.lock().add(self.env.clock.boot()) } else { None };
