@@ -269,6 +269,10 @@ impl LeaseTable {
         if read.version < self.floor {
             return refuse_all(&heartbeats, Refusal::OldState);
         }
+        if read.version > self.floor {
+            // A look at every node: not in each of two hundred rounds a second, since only a change takes one away.
+            self.confirmed.retain(|node, _| standing(*node).is_some());
+        }
         self.floor = read.version;
         self.tidy(&standing, now);
         let mut answers = Vec::with_capacity(heartbeats.len());
@@ -364,7 +368,6 @@ impl LeaseTable {
         };
         self.stopped.retain(leads);
         self.leaving.retain(|(node, life), _| standing(*node).is_some_and(|s| s.incarnation == *life));
-        self.confirmed.retain(|node, _| standing(*node).is_some());
     }
 
     /// ►4: the leader's count, longer than the node's by what the clocks' rates may differ.
@@ -409,8 +412,7 @@ impl LeaseTable {
     /// What is left of the lease that this leader itself has granted, for reports.
     #[must_use]
     pub fn granted_left(&self, node: NodeId, now: Boot) -> Duration {
-        let leases = self.leases.iter().filter(|(holder, _)| holder.node == node);
-        leases.map(|(_, until)| until.since(now)).max().unwrap_or_default()
+        self.leases_of(node).map(|(_, until)| until.since(now)).max().unwrap_or_default()
     }
 
     /// ►6, first half: if the holder's lease is over, stops granting to it and looks again; otherwise says how long it

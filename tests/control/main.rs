@@ -8,6 +8,7 @@ mod disks;
 mod failovers;
 mod harness;
 mod held;
+mod herds;
 mod leases;
 mod levels;
 mod lives;

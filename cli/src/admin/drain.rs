@@ -73,7 +73,7 @@ async fn until_idle(client: &mut Client, nodes: &[NodeId], args: &DrainArgs) -> 
             return Err(Ended::Badly { code: Code::Unknown, message });
         }
         progress.say(&told);
-        tokio::time::sleep(LOOK_EVERY).await;
+        tokio::time::sleep(view.pause(LOOK_EVERY)).await;
     }
 }
 

@@ -139,7 +139,7 @@ async fn wait(client: &mut Client, wanted: Wanted, number: u32) -> Result<(View,
                 let message = format!("attempt {} of shard {number} is still under way", wanted.attempt);
                 return Err(Ended::Badly { code: Code::Unknown, message });
             }
-            Look::UnderWay => tokio::time::sleep(LOOK_EVERY).await,
+            Look::UnderWay => tokio::time::sleep(view.pause(LOOK_EVERY)).await,
         }
     }
 }
@@ -176,7 +176,7 @@ async fn hold(client: &mut Client, wanted: Wanted) -> Option<u64> {
         match ours {
             Some(held) => return Some(held.hold_us),
             None if now() >= until => return None,
-            None => tokio::time::sleep(LOOK_EVERY).await,
+            None => tokio::time::sleep(view.pause(LOOK_EVERY)).await,
         }
     }
 }

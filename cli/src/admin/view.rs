@@ -116,6 +116,12 @@ impl View {
         Ok(view)
     }
 
+    /// The pause before the next look of somebody who waits. A look costs the meta leader some 600 bytes a node: a megabyte
+    /// a second is enough.
+    pub(crate) fn pause(&self, at_least: std::time::Duration) -> std::time::Duration {
+        at_least.max(std::time::Duration::from_micros(600 * self.topology.nodes.len() as u64))
+    }
+
     pub(crate) fn role(&self, node: &NodeRow) -> Role {
         match node.shard {
             None => Role::Unassigned,

@@ -12,6 +12,7 @@ use crate::state::{Body, Command, Done, End, Fence, Outcome, Promote};
 use capstan_proto::env::Boot;
 use capstan_proto::ids::{LeaderId, NodeId, RequestId, ShardId};
 use capstan_proto::migration::MigrationId;
+use std::collections::BTreeSet;
 use std::time::Duration;
 use tokio::sync::broadcast::error::RecvError;
 
@@ -19,6 +20,9 @@ use tokio::sync::broadcast::error::RecvError;
 const TICK: Duration = Duration::from_millis(100);
 /// Instants that lie closer together than this are one: a clock that was read a little early does not make a busy loop.
 const TICK_MIN: Duration = Duration::from_millis(1);
+/// A look costs about a microsecond a node, under the lock that heartbeats need. However many nodes have news, looks begin so
+/// far apart for each node of the cluster: 4 ms with a thousand, nothing that a timer could count with fewer than 250.
+const APART_PER_NODE: Duration = Duration::from_micros(4);
 /// A shard whose promotion was rejected is left alone for so long.
 const REJECTED_PAUSE: Duration = Duration::from_secs(1);
 /// A shard whose candidates did not answer is left alone for so long: a holder that is back gets its lease.
@@ -42,7 +46,7 @@ enum About {
 
 #[derive(Default)]
 struct Due {
-    ask: Vec<NodeId>,
+    ask: BTreeSet<NodeId>,
     promotions: Vec<(ShardId, Command)>,
     wishes: Vec<Wish>,
     next: Option<Boot>,
@@ -58,6 +62,10 @@ impl Controller {
         self.with_book(mine, |book, _| book.ready = true);
         let mut changes = self.raft.watch();
         loop {
+            // One look sees all changes so far.
+            changes = changes.resubscribe();
+            let nodes = self.raft.state().topology().nodes.len() as u32;
+            let not_before = self.env.clock.boot().after(APART_PER_NODE * nodes);
             let Some(due) = self.with_book(mine, |book, now| self.due(mine, book, now)) else { return };
             self.ask(mine, &due.ask);
             for chunk in due.promotions.chunks(BATCH) {
@@ -75,6 +83,10 @@ impl Controller {
                 },
                 () = self.stirred.notified() => {}
                 () = tokio::time::sleep(left.clamp(TICK_MIN, TICK)) => {}
+            }
+            let early = not_before.since(self.env.clock.boot());
+            if early >= TICK_MIN {
+                tokio::time::sleep(early).await;
             }
         }
     }

@@ -4,7 +4,7 @@
 //! leading any more (then the next leader is named). It refuses to judge a heartbeat.
 
 use super::Controller;
-use super::book::Report;
+use super::book::{Book, Report};
 use crate::lease::{Heartbeat, StreamId};
 use crate::planner::Said;
 use crate::planner::migrations::TakenIn;
@@ -18,7 +18,7 @@ use capstan_proto::migration::MigrationId;
 use capstan_proto::rpc::convert::BadMessage;
 use capstan_proto::rpc::{redirect, v1};
 use capstan_proto::topology::Addresses;
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::pin::Pin;
 use std::time::Duration;
 use tokio::sync::{mpsc, oneshot};
@@ -53,6 +53,8 @@ struct Open {
 pub(super) struct Streams {
     numbered: u64,
     open: BTreeMap<StreamId, Open>,
+    /// On which of them each life speaks.
+    lives: BTreeMap<(NodeId, Incarnation), StreamId>,
 }
 
 impl Streams {
@@ -73,7 +75,9 @@ impl Streams {
             Some(known) => known == life,
             None => {
                 open.life = Some(life);
-                self.open.retain(|other, open| *other == stream || open.life != Some(life));
+                if let Some(earlier) = self.lives.insert(life, stream) {
+                    self.open.remove(&earlier);
+                }
                 true
             }
         }
@@ -83,12 +87,12 @@ impl Streams {
     pub(super) fn reply(&mut self, stream: StreamId, reply: v1::HeartbeatReply) {
         let taken = self.open.get(&stream).is_some_and(|open| open.replies.try_send(Ok(reply)).is_ok());
         if !taken {
-            self.open.remove(&stream);
+            self.close(stream, None);
         }
     }
 
     /// Sends a question to the streams of these nodes. One that is full has answers waiting, so it beats anyway.
-    fn ask(&mut self, nodes: &[NodeId], ask: &v1::HeartbeatReply) {
+    fn ask(&mut self, nodes: &BTreeSet<NodeId>, ask: &v1::HeartbeatReply) {
         for open in self.open.values() {
             if open.life.is_some_and(|(node, _)| nodes.contains(&node)) {
                 let _ = open.replies.try_send(Ok(ask.clone()));
@@ -105,7 +109,11 @@ impl Streams {
 
     /// Ends a stream, and says why unless it was said.
     pub(super) fn close(&mut self, stream: StreamId, why: Option<Status>) {
-        if let (Some(open), Some(why)) = (self.open.remove(&stream), why) {
+        let Some(open) = self.open.remove(&stream) else { return };
+        if let Some(life) = open.life {
+            self.lives.remove(&life);
+        }
+        if let Some(why) = why {
             // A connection that takes nothing more is closed all the same.
             let _ = open.replies.try_send(Err(why));
         }
@@ -150,7 +158,7 @@ impl Controller {
     }
 
     /// Asks lives for a heartbeat at once. Who has no stream open sends one soon anyway.
-    pub(super) fn ask(&self, mine: LeaderId, nodes: &[NodeId]) {
+    pub(super) fn ask(&self, mine: LeaderId, nodes: &BTreeSet<NodeId>) {
         if nodes.is_empty() {
             return;
         }
@@ -173,6 +181,7 @@ impl Controller {
     pub(super) fn close_streams(&self) {
         let leader = self.raft.leader_address();
         let mut streams = self.streams.lock();
+        streams.lives.clear();
         for (_, open) in std::mem::take(&mut streams.open) {
             let _ = open.replies.try_send(Err(redirect::not_leader(leader.as_deref())));
         }
@@ -199,16 +208,15 @@ impl Controller {
             return Ok(());
         }
         let taken = self.with_book(mine, |book, now| {
-            let known = self.raft.state().topology().nodes.contains_key(&life.0);
+            let known = self.raft.state().topology().nodes.get(&life.0).map(|row| row.shard);
             let mut stirs = false;
-            if known {
+            if let Some(shard) = known {
                 let refused = book.reports.remove(&life.0).map(|old| old.refused).unwrap_or_default();
                 let Beat { said, last, .. } = beat;
                 book.beats += 1;
                 book.drains.heard(life.0, said.position.unwrap_or_default(), now);
                 let said = Said { received: now, number: book.beats, ..said };
-                stirs =
-                    !book.asked.is_empty() || book.said.get(&life.0).is_none_or(|old| differs(old, &said));
+                stirs = is_awaited(book, (life.0, shard), &said);
                 book.said.insert(life.0, said);
                 book.reports.insert(life.0, Report { last, refused });
             }
@@ -320,6 +328,12 @@ fn taken_in(said: &v1::TakenIn) -> Result<TakenIn, BadMessage> {
     })
 }
 
+/// Whether the planner is woken for a heartbeat: one with news, or from a shard whose candidates were asked.
+fn is_awaited(book: &Book, (node, shard): (NodeId, Option<ShardId>), said: &Said) -> bool {
+    shard.is_some_and(|shard| book.asked.contains_key(&shard))
+        || book.said.get(&node).is_none_or(|old| differs(old, said))
+}
+
 /// Whether a heartbeat says something that the acting part should hear of at once.
 fn differs(old: &Said, new: &Said) -> bool {
     old.incarnation != new.incarnation
@@ -336,7 +350,23 @@ fn differs(old: &Said, new: &Said) -> bool {
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::lease::LeaseTable;
+    use crate::planner::scene::{REPLICA, SHARD, Scene};
+    use crate::planner::{Asked, holder};
     use bytes::Bytes;
+    use capstan_proto::ids::MetaId;
+    use capstan_proto::rules::Rules;
+
+    #[test]
+    fn while_one_shard_is_asked_the_heartbeats_of_the_others_do_not_wake_the_planner() {
+        let mut book = Book::new(LeaseTable::new(LeaderId { term: 1, node: MetaId(1) }, Boot(0), Rules::ALL));
+        let mut scene = Scene::new(&[REPLICA]);
+        let said = scene.hear(REPLICA).clone();
+        book.said.insert(REPLICA, said.clone());
+        book.asked.insert(SHARD, Asked { old: holder(scene.shard()), at: Boot(0), after: 0 });
+        assert!(is_awaited(&book, (REPLICA, Some(SHARD)), &said));
+        assert!(!is_awaited(&book, (REPLICA, Some(ShardId([77; 20]))), &said));
+    }
 
     #[test]
     fn a_heartbeat_that_is_short_of_a_field_or_too_long_is_refused() {

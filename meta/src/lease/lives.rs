@@ -4,9 +4,9 @@
 //! before the registration commits, and given a lease, the next life would be taken as proof that nobody serves. So it
 //! gets none from the look at its lease until the outcome is known (►6, ►13).
 
-use super::LeaseTable;
+use super::{Holder, LeaseTable};
 use capstan_proto::env::Boot;
-use capstan_proto::ids::{Incarnation, NodeId, Version};
+use capstan_proto::ids::{Incarnation, NodeId, ShardEpoch, ShardId, SpawnToken, Version};
 use std::time::Duration;
 
 impl LeaseTable {
@@ -59,6 +59,16 @@ impl LeaseTable {
 
     /// A life whose end is proved (►13) holds no lease.
     pub fn life_ended(&mut self, node: NodeId, incarnation: Incarnation) {
-        self.leases.retain(|holder, _| holder.node != node || holder.incarnation != incarnation);
+        let holders = self.leases_of(node).map(|(holder, _)| *holder);
+        for ended in holders.filter(|holder| holder.incarnation == incarnation).collect::<Vec<_>>() {
+            self.leases.remove(&ended);
+        }
+    }
+
+    /// The leases of all lives of a node: holders are ordered by their nodes first.
+    pub(super) fn leases_of(&self, node: NodeId) -> impl Iterator<Item = (&Holder, &Boot)> {
+        let incarnation = Incarnation { counter: 0, token: SpawnToken([0; 16]) };
+        let lowest = Holder { node, incarnation, shard: ShardId([0; 20]), epoch: ShardEpoch(0) };
+        self.leases.range(lowest..).take_while(move |(holder, _)| holder.node == node)
     }
 }

@@ -3,10 +3,11 @@
 //! Bounded by changes and by rows; a watcher who asks for more than is left gets everything. A watcher who is too slow
 //! loses the live channel and starts again.
 
+use bytes::Bytes;
 use capstan_proto::ids::Version;
 use capstan_proto::topology::{Row, Topology};
 use std::collections::VecDeque;
-use std::sync::Arc;
+use std::sync::{Arc, OnceLock};
 use tokio::sync::broadcast;
 
 /// Changes that a cut-off watcher can catch up on.
@@ -17,12 +18,30 @@ const WINDOW_ROWS: usize = 64 * 1024;
 const LIVE_CHANGES: usize = 1024;
 
 /// What one log entry has changed.
-#[derive(Debug, Clone, PartialEq, Eq)]
+#[derive(Debug, Clone, Eq)]
 pub struct Change {
     /// The version that it made.
     pub version: Version,
     /// The changed rows, in the order in which they have to be taken over.
     pub rows: Arc<[Row]>,
+    encoded: Arc<OnceLock<Vec<Bytes>>>,
+}
+
+impl Change {
+    pub(crate) fn new(version: Version, rows: Vec<Row>) -> Self {
+        Self { version, rows: rows.into(), encoded: Arc::default() }
+    }
+
+    /// The rows as they travel: the first watcher encodes them for all.
+    pub(crate) fn encoded(&self) -> &[Bytes] {
+        self.encoded.get_or_init(|| self.rows.iter().map(Into::into).collect())
+    }
+}
+
+impl PartialEq for Change {
+    fn eq(&self, other: &Self) -> bool {
+        (self.version, &self.rows) == (other.version, &other.rows)
+    }
 }
 
 /// Where a watcher begins.
@@ -51,14 +70,23 @@ pub(super) struct Feed {
     window: VecDeque<Change>,
     rows: usize,
     live: broadcast::Sender<Change>,
+    /// Everything as of the last change, once a newcomer has asked for it.
+    whole: OnceLock<Change>,
 }
 
 impl Feed {
     pub(super) fn starting_at(since: Version) -> Self {
-        Self { since, window: VecDeque::new(), rows: 0, live: broadcast::channel(LIVE_CHANGES).0 }
+        Self {
+            since,
+            window: VecDeque::new(),
+            rows: 0,
+            live: broadcast::channel(LIVE_CHANGES).0,
+            whole: OnceLock::new(),
+        }
     }
 
     pub(super) fn publish(&mut self, change: Change) {
+        self.whole.take();
         self.rows += change.rows.len();
         self.window.push_back(change.clone());
         while self.window.len() > WINDOW_CHANGES || (self.rows > WINDOW_ROWS && self.window.len() > 1) {
@@ -77,7 +105,9 @@ impl Feed {
             Some(from) if from >= self.since => {
                 Start::Since(self.window.iter().filter(|change| change.version > from).cloned().collect())
             }
-            Some(_) | None => Start::Whole(Change { version: now.version, rows: now.rows().into() }),
+            Some(_) | None => {
+                Start::Whole(self.whole.get_or_init(|| Change::new(now.version, now.rows())).clone())
+            }
         };
         Follow { start, live: self.live.subscribe() }
     }
@@ -93,7 +123,7 @@ mod tests {
 
     fn change(index: u64, rows: usize) -> Change {
         let row = Row::Setting { name: index.to_string(), value: "v".into() };
-        Change { version: at(index), rows: vec![row; rows].into() }
+        Change::new(at(index), vec![row; rows])
     }
 
     fn feed(changes: impl IntoIterator<Item = Change>) -> (Feed, Topology) {
@@ -136,5 +166,18 @@ mod tests {
     fn a_watcher_from_the_future_is_told_so() {
         let (feed, now) = feed([change(1, 1)]);
         assert_eq!(feed.follow(Some(at(2)), &now).start, Start::Behind(at(1)));
+    }
+
+    #[test]
+    fn newcomers_share_one_encoding_of_everything_until_the_next_change() {
+        let whole = |feed: &Feed, now: &Topology| match feed.follow(None, now).start {
+            Start::Whole(whole) => whole,
+            other @ (Start::Since(_) | Start::Behind(_)) => panic!("{other:?}"),
+        };
+        let (mut feed, mut now) = feed([change(1, 1)]);
+        assert!(std::ptr::eq(whole(&feed, &now).encoded(), whole(&feed, &now).encoded()));
+        now.version = at(2);
+        feed.publish(change(2, 0));
+        assert_eq!(whole(&feed, &now).version, at(2));
     }
 }

@@ -159,7 +159,7 @@ impl Inner {
                 let version = self.state.version();
                 // A version without rows is published too: a grant waits until the node has reached it (►7).
                 if version != before || !applied.rows.is_empty() {
-                    self.feed.publish(Change { version, rows: applied.rows.into() });
+                    self.feed.publish(Change::new(version, applied.rows));
                 }
                 Reply::Applied { outcome: applied.outcome, repeated: applied.repeated, members_repeated }
             }

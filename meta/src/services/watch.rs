@@ -2,18 +2,21 @@
 //!
 //! Any member serves it. A watcher that is slower than the changes, or whose server got a snapshot, is sent away with
 //! `data_loss` and starts again from the version it has. Nothing is buffered without a bound. A watcher that cannot read
-//! all that this cluster writes is refused.
+//! all that this cluster writes is refused. Where many nodes watch, changes travel together: see `pace`.
+
+mod pace;
 
 use crate::host::Host;
 use crate::raft::{Change, MetaRaft, Start};
-use capstan_proto::ids::Version;
+use capstan_proto::ids::{NodeId, Version};
 use capstan_proto::level::Level;
 use capstan_proto::rpc::v1;
+use pace::Interest;
 use std::pin::Pin;
 use std::sync::Arc;
 use std::time::Duration;
 use tokio::sync::broadcast::error::RecvError;
-use tokio::sync::{OwnedSemaphorePermit, Semaphore, mpsc};
+use tokio::sync::{OwnedSemaphorePermit, Semaphore, broadcast, mpsc};
 use tokio_stream::Stream;
 use tokio_stream::wrappers::ReceiverStream;
 use tonic::{Request, Response, Status};
@@ -22,6 +25,8 @@ use tonic::{Request, Response, Status};
 const WATCHERS_MAX: usize = 8192;
 /// Events on their way to one watcher.
 const ON_THE_WAY: usize = 16;
+/// An event takes in no further change beyond so many rows.
+const GATHERED_ROWS_MAX: usize = 4096;
 /// A watcher that takes nothing for so long is sent away.
 const SLOW_LIMIT: Duration = Duration::from_secs(20);
 /// How long a server that is behind its watcher tries to catch up.
@@ -49,7 +54,8 @@ impl v1::watch_server::Watch for WatchService {
         let request = request.into_inner();
         let from = request.from.map(|from| Version { generation: from.generation, index: from.index });
         let raft = self.host.in_group()?.raft.clone();
-        let watcher = Watcher { raft, from, reads: Level::announced(request.level) };
+        let (node, places) = (NodeId::from_slice(&request.node).ok(), Arc::clone(&self.places));
+        let watcher = Watcher { raft, node, places, from, reads: Level::announced(request.level) };
         watcher.level()?;
         let full = |_| Status::resource_exhausted(format!("{WATCHERS_MAX} watchers are served already"));
         let place = Arc::clone(&self.places).try_acquire_owned().map_err(full)?;
@@ -76,6 +82,10 @@ impl v1::watch_server::Watch for WatchService {
 /// Who watches, from where on, and what it can read.
 struct Watcher {
     raft: MetaRaft,
+    /// None for a tool: it gets every change on its own.
+    node: Option<NodeId>,
+    /// Those that are taken are the watchers of this server.
+    places: Arc<Semaphore>,
     from: Option<Version>,
     reads: Level,
 }
@@ -91,18 +101,53 @@ impl Watcher {
         }
     }
 
-    async fn send(&self, events: &Events, change: &Change, whole: bool) -> Result<(), Status> {
-        // Asked after the change was applied, so it is the change's own level or a later one.
-        send(events, event(change, whole, self.level()?)).await
+    /// Changes that follow each other, as one event.
+    async fn send(&self, events: &Events, changes: &[Change], whole: bool) -> Result<(), Status> {
+        let event = v1::WatchEvent {
+            // Asked after the changes were applied, so it is their own level or a later one.
+            needs: self.level()?.0,
+            version: changes.last().map(|last| (&last.version).into()),
+            whole,
+            rows: changes.iter().flat_map(Change::encoded).cloned().collect(),
+        };
+        send(events, event).await
+    }
+
+    /// What the next event is made of: one change at least.
+    async fn next(&self, live: &mut broadcast::Receiver<Change>) -> Result<Vec<Change>, RecvError> {
+        let mut changes = Vec::new();
+        if let Some((node, rest)) = self.node.zip(pace::rest(WATCHERS_MAX - self.places.available_permits()))
+        {
+            let interest = Interest::of(self.raft.state().topology(), node);
+            changes = gather(live, &interest, rest).await?;
+        }
+        if changes.is_empty() {
+            changes.push(live.recv().await?);
+        }
+        Ok(changes)
     }
 }
 
-fn event(change: &Change, whole: bool, level: Level) -> v1::WatchEvent {
-    v1::WatchEvent {
-        needs: level.0,
-        version: Some((&change.version).into()),
-        whole,
-        rows: change.rows.iter().map(Into::into).collect(),
+/// The changes that come within a rest, up to the first that is urgent.
+async fn gather(
+    live: &mut broadcast::Receiver<Change>,
+    interest: &Interest,
+    rest: Duration,
+) -> Result<Vec<Change>, RecvError> {
+    let (mut changes, mut rows) = (Vec::new(), 0);
+    let mut rested = std::pin::pin!(tokio::time::sleep(rest));
+    loop {
+        let change = tokio::select! {
+            biased;
+            change = live.recv() => change?,
+            () = &mut rested => return Ok(changes),
+        };
+        rows += change.rows.len().max(1);
+        let is_urgent = change.rows.iter().any(|row| interest.is_urgent(row));
+        changes.push(change);
+        if is_urgent || rows >= GATHERED_ROWS_MAX {
+            return Ok(changes);
+        }
     }
 }
 
@@ -132,22 +177,41 @@ async fn follow(watcher: &Watcher, events: &Events) -> Result<(), Status> {
         tokio::time::sleep(BEHIND_LOOK_EVERY).await;
         waited += BEHIND_LOOK_EVERY;
     };
-    match &follow.start {
-        Start::Whole(whole) => watcher.send(events, whole, true).await?,
+    match follow.start {
+        Start::Whole(whole) => watcher.send(events, &[whole], true).await?,
         Start::Since(missed) => {
             for change in missed {
-                watcher.send(events, change, false).await?;
+                watcher.send(events, &[change], false).await?;
             }
         }
         Start::Behind(_) => {}
     }
     loop {
-        match follow.live.recv().await {
-            Ok(change) => watcher.send(events, &change, false).await?,
+        match watcher.next(&mut follow.live).await {
+            Ok(changes) => watcher.send(events, &changes, false).await?,
             Err(RecvError::Lagged(_)) => {
                 return Err(Status::data_loss("the watcher fell behind: start again"));
             }
             Err(RecvError::Closed) => return Err(Status::data_loss("this server jumped ahead: start again")),
         }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use capstan_proto::topology::{Row, Topology};
+
+    #[tokio::test]
+    async fn changes_elsewhere_travel_together_and_a_nodes_own_does_not_wait() {
+        let change = |byte: u8| {
+            let row = Row::Drain { node: NodeId([byte; 20]), on: true };
+            Change::new(Version { generation: 0, index: byte.into() }, vec![row])
+        };
+        let (feed, mut live) = broadcast::channel(8);
+        assert!((1..=5).all(|byte| feed.send(change(byte)).is_ok()));
+        let interest = Interest::of(&Topology::default(), NodeId([3; 20]));
+        assert_eq!(gather(&mut live, &interest, SLOW_LIMIT).await, Ok([1, 2, 3].map(change).into()));
+        assert_eq!(gather(&mut live, &interest, Duration::ZERO).await, Ok([4, 5].map(change).into()));
     }
 }

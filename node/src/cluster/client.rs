@@ -1,7 +1,8 @@
 //! The way to the meta group: which server to ask next, and a channel to it.
 //!
 //! It decides the order in which servers are tried: the leader if one is known, else the configured ones in turn. It
-//! refuses to retry anything itself: whether a request may be sent again is for whoever sent it to know.
+//! refuses to retry anything itself: whether a request may be sent again is for whoever sent it to know. A channel
+//! is kept for as long as its server answers, if only that it knows no leader, until one is found to stay with.
 
 use capstan_proto::auth::Secret;
 use capstan_proto::env::Env;
@@ -28,6 +29,8 @@ pub struct MetaGroup {
 struct Choice {
     leader: Option<String>,
     next: usize,
+    /// The list is gone through by chance.
+    scattered: bool,
     channels: BTreeMap<String, Channel>,
 }
 
@@ -80,32 +83,62 @@ impl MetaGroup {
     /// A server did not do what was asked: follow its word about the leader, or try the next one.
     pub fn failed(&self, address: &str, status: &Status) {
         let mut choice = self.choice.lock();
+        if !redirect::answered(status) {
+            choice.channels.remove(address);
+        }
         match redirect::leader(status) {
             Some(leader) if leader != address => choice.leader = Some(leader.to_owned()),
-            Some(_) | None => Self::step(&mut choice, address),
+            Some(_) | None => self.step(&mut choice, address),
         }
     }
 
     /// A server fell silent: try the next one.
     pub fn silent(&self, address: &str) {
-        Self::step(&mut self.choice.lock(), address);
-    }
-
-    fn step(choice: &mut Choice, address: &str) {
+        let mut choice = self.choice.lock();
         // A connection that is silently dead is not used again.
         choice.channels.remove(address);
+        self.step(&mut choice, address);
+    }
+
+    /// From now on chance says which listed server is asked, so that many nodes spread over all of them. False if that was so
+    /// before.
+    pub fn scatter(&self) -> bool {
+        let mut choice = self.choice.lock();
+        if !choice.scattered {
+            choice.next = self.below(self.known.len());
+        }
+        !std::mem::replace(&mut choice.scattered, true)
+    }
+
+    fn below(&self, bound: usize) -> usize {
+        self.env.random.u64() as usize % bound.max(1)
+    }
+
+    fn step(&self, choice: &mut Choice, address: &str) {
+        let skipped = if choice.scattered { self.below(self.known.len() - 1) } else { 0 };
         match &choice.leader {
             // The named leader failed: back to the list, where it was left.
             Some(leader) if leader == address => choice.leader = None,
             // Somebody has named another one meanwhile: that one is next.
             Some(_) => {}
-            None => choice.next = choice.next.wrapping_add(1),
+            None => choice.next = choice.next.wrapping_add(1 + skipped),
         }
     }
 
     /// The server answered as the leader.
     pub fn leads(&self, address: &str) {
         self.choice.lock().leader = Some(address.to_owned());
+        self.stays_with(address);
+    }
+
+    /// The server does what was asked. Connections to the others are closed: each costs its server a ping a second.
+    pub fn stays_with(&self, address: &str) {
+        self.choice.lock().channels.retain(|other, _| other == address);
+    }
+
+    /// Whether the server to ask next is one that is said to lead.
+    pub fn knows_leader(&self) -> bool {
+        self.choice.lock().leader.is_some()
     }
 
     fn channel(&self, address: &str) -> Result<Channel, BadAddress> {
@@ -160,5 +193,18 @@ mod tests {
         let made = |list| MetaGroup::new(&Env::real(), &Secret::NONE, list).map(drop);
         assert_eq!(made(" ,"), Err(BadList::Empty));
         assert!(matches!(made("127.0.0.1:1,nonsense"), Err(BadList::Address(_))));
+    }
+
+    #[tokio::test]
+    async fn scattered_nodes_spread_over_all_servers_and_over_all_others_when_theirs_fails() {
+        let first_two = |_| {
+            let group = group("127.0.0.1:1,127.0.0.1:2,127.0.0.1:3");
+            assert!(group.scatter() && !group.scatter());
+            let first = picked(&group);
+            group.silent(&first);
+            (first, picked(&group))
+        };
+        let ways: std::collections::BTreeSet<_> = (0..300).map(first_two).collect();
+        assert!(ways.len() == 6 && ways.iter().all(|(first, second)| first != second), "{ways:?}");
     }
 }

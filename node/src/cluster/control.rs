@@ -15,7 +15,7 @@ use super::install;
 use super::life::{Life, Offload};
 use super::propose::Proposer;
 use super::register::{Applicant, RegisterError};
-use super::view::Standing;
+use super::view::{Standing, View};
 use super::{handover, heartbeat, keeping, leaving, silence, watch};
 use crate::cluster::supervised::{Supervised, Word};
 use crate::config::Key;
@@ -183,7 +183,11 @@ async fn open(core: &Arc<NodeCore>) -> Result<(Folder, Identity, Topology, Proce
         let saved = saved.filter(|saved| saved.topology.group == identity.group);
         let (known, complete) = saved.map(|saved| (saved.topology, saved.complete)).unwrap_or_default();
         let place = folder.place();
-        install::show(&of_disk, Arc::new(known.clone()), (identity.node, None), Standing::Saved);
+        let now = of_disk.env.clock.wall();
+        install::show(
+            &of_disk,
+            View::new(Arc::new(known.clone()), identity.node, None, Standing::Saved, now),
+        );
         // What another release wrote is shown, and read anew.
         let known = if complete { known } else { Topology::default() };
         Ok::<_, FolderError>((folder, identity, known, place))

@@ -5,6 +5,7 @@
 //! own thread and waits for nothing but the network: no lane, script or disk can delay it (DESIGN 5).
 
 use super::addresses;
+use super::backoff::{Backoff, jittered};
 use super::lag::Lag;
 use super::lease::{Grant, Lead, StreamNumber, Worth};
 use super::life::Life;
@@ -30,7 +31,7 @@ use tonic::Streaming;
 const QUEUE: usize = 16;
 /// A server answers the request for a stream within this, or another is asked.
 const OPEN_LIMIT: Duration = Duration::from_secs(1);
-/// The pause before the next try.
+/// The first pause before another try.
 const PAUSE: Duration = Duration::from_millis(50);
 /// A server that has left so many heartbeats in a row unanswered is left.
 const UNANSWERED_MAX: u32 = 3;
@@ -39,8 +40,10 @@ const UNANSWERED_MAX: u32 = 3;
 pub(crate) async fn run(life: Arc<Life>, seen: watch::Receiver<Arc<Topology>>) {
     let mut number = 0;
     let mut said = String::new();
+    let mut backoff = Backoff::starting_at(PAUSE);
     loop {
         number += 1;
+        let heard = life.heard();
         let why = match open(&life).await {
             Ok(opened) => Stream::new((&life, &seen), StreamNumber(number), opened).beat().await,
             Err(why) => why,
@@ -49,7 +52,15 @@ pub(crate) async fn run(life: Arc<Life>, seen: watch::Receiver<Arc<Topology>>) {
             tracing::info!(why, "heartbeats go on with another connection");
             said = why;
         }
-        tokio::time::sleep(PAUSE).await;
+        if life.heard() != heard {
+            backoff.reset();
+        }
+        let (nodes, chance) = (seen.borrow().nodes.len(), life.core.env.random.u64());
+        let pause = match life.group.knows_leader() {
+            true => jittered(PAUSE, chance),
+            false => backoff.pause(nodes, chance),
+        };
+        tokio::time::sleep(pause).await;
     }
 }
 

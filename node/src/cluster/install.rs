@@ -4,10 +4,12 @@
 //! takes a lane goes by it, and grants that waited for it are good (►7). Commands that have their lanes since before may go
 //! on for long, and neither the lease nor the next state waits for them: [`settle`] does, and then the version is confirmed
 //! to the meta group. What may block is done off the control path's own thread, so that no heartbeat waits for it.
+//! A state that leaves this node's [`Terms`] as they were is shown to clients, and that is all.
 
 use super::letting_go;
 use super::life::Life;
 use super::role::{self, Data, Duty, Step};
+use super::terms::Terms;
 use super::view::{Standing, View};
 use crate::cluster::hold::Until;
 use crate::core::NodeCore;
@@ -15,7 +17,7 @@ use crate::dispatch::blocking::{self, Why};
 use crate::log::Required;
 use crate::replication::Receiver;
 use crate::store::NodeWide;
-use capstan_proto::ids::{Incarnation, NodeId, Position};
+use capstan_proto::ids::{Position, Version};
 use capstan_proto::settings::{HOLD_LIMIT, MIN_REPLICAS_MAX_LAG, MIN_REPLICAS_TO_WRITE};
 use capstan_proto::topology::Topology;
 use std::sync::Arc;
@@ -27,26 +29,19 @@ use tokio::sync::watch;
 const FIRST_LEASE_LIMIT: Duration = Duration::from_millis(500);
 
 /// Shows a cluster state to clients and lanes. Waits for none of them.
-pub(crate) fn show(
-    core: &NodeCore,
-    topology: Arc<Topology>,
-    me: (NodeId, Option<Incarnation>),
-    standing: Standing,
-) {
+pub(crate) fn show(core: &NodeCore, view: View) {
+    let topology = view.topology();
     core.config.follow_cluster(&topology.settings);
     core.log.set_required(Required {
         replicas: topology.setting_number(MIN_REPLICAS_TO_WRITE),
         lag_max: Duration::from_secs(topology.setting_number(MIN_REPLICAS_MAX_LAG)),
     });
-    core.log.set_heirs(role::heirs(&topology, me.0));
-    let before = core.view.load_full();
-    core.install(View::new(topology, me.0, me.1, standing, core.env.clock.wall()));
-    core.notices.send_if_modified(|board| board.follow(&before, &core.view.load()));
+    core.install(view);
 }
 
 /// Installs what the watch brings, one state after the other, the newest only. Ends when the watch does.
 pub(crate) async fn run(life: Arc<Life>, mut states: watch::Receiver<Arc<Topology>>) {
-    let mut installer = Installer { life: Arc::clone(&life), receiver: None, log: None };
+    let mut installer = Installer { life: Arc::clone(&life), receiver: None, log: None, terms: None };
     while states.changed().await.is_ok() {
         let topology = Arc::clone(&states.borrow_and_update());
         let version = topology.version;
@@ -93,14 +88,20 @@ pub(crate) async fn run(life: Arc<Life>, mut states: watch::Receiver<Arc<Topolog
 /// elements of slots that have left are told only then: nobody can join them any more.
 pub(crate) async fn settle(life: Arc<Life>) {
     let mut in_force = life.in_force.subscribe();
+    let mut taken = Version::default();
     while in_force.changed().await.is_ok() {
         let version = *in_force.borrow_and_update();
+        if *life.affected.lock() <= taken {
+            life.with_lease(|lease, _| lease.settled(version));
+            continue;
+        }
         let core = Arc::clone(&life.core);
         let settled = life.offload.run(move || {
             letting_go::settle(&core);
             blocking::release_all(&core, Why::SlotsLeft);
         });
         if settled.await.is_some() {
+            taken = version;
             life.with_lease(|lease, _| lease.settled(version));
             life.urge.notify_one();
         }
@@ -123,6 +124,8 @@ struct Installer {
     receiver: Option<Receiver>,
     /// The log begins or ends while this node goes on serving.
     log: Option<tokio::task::JoinHandle<()>>,
+    /// What the lanes go by.
+    terms: Option<Terms>,
 }
 
 impl Installer {
@@ -174,10 +177,7 @@ impl Installer {
                 core.hold.begin(core.env.clock.boot(), FIRST_LEASE_LIMIT, Until::FirstLease);
                 Some(())
             }
-            Step::Lanes => {
-                let (topology, me) = (Arc::clone(topology), (life.node, Some(life.incarnation)));
-                life.offload.run(move || show(&core, topology, me, Standing::Live)).await
-            }
+            Step::Lanes => self.show(topology).await,
             Step::StepDown => {
                 self.log_rests().await;
                 let closed = life.offload.run(move || {
@@ -191,6 +191,25 @@ impl Installer {
             Step::Leave(data) => life.offload.run(move || leave(&core, data)).await,
         };
         done.is_some()
+    }
+
+    /// Clients are answered by this state from now on, and lanes go by it.
+    async fn show(&mut self, topology: &Arc<Topology>) -> Option<()> {
+        let (life, core) = (&self.life, Arc::clone(&self.life.core));
+        let (incarnation, now) = (Some(life.incarnation), core.env.clock.wall());
+        let shown = core.view.load_full();
+        let view = shown.next(Arc::clone(topology), life.node, incarnation, Standing::Live, now);
+        core.log.set_heirs(role::heirs(topology, life.node));
+        let (before, terms) = (self.terms.take(), Terms::of(&view));
+        if terms.is_some() && terms == before {
+            core.tell_clients(view);
+        } else {
+            *life.affected.lock() = topology.version;
+            life.offload.run(move || show(&core, view)).await?;
+        }
+        life.core.notices.send_if_modified(|board| board.follow(&shown, &life.core.view.load()));
+        self.terms = terms;
+        Some(())
     }
 
     /// Returns when nothing changes whether the log is wanted.

@@ -1,8 +1,9 @@
 //! The last cluster state that this node saw, on its disk: whom to ask at the next start.
 //!
 //! A cache and nothing more, so nothing waits for it: a disk that hangs stops neither the lease nor the next state. Only the
-//! newest is written. It decides nothing; what hangs is told in the heartbeats.
+//! newest is written, and the larger it is the more seldom. What hangs is told in the heartbeats.
 
+use super::backoff::jittered;
 use super::life::Life;
 use capstan_proto::env::{Boot, Clock};
 use capstan_proto::topology::Topology;
@@ -10,6 +11,12 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering::Relaxed};
 use std::time::Duration;
 use tokio::sync::watch;
+
+/// A cluster of so many nodes has every state written at once.
+const FEW: usize = 32;
+/// What each further node adds to the wait before a write. It adds some 250 bytes too, so the disk gets a few KB a second
+/// however large the cluster is and however often it changes.
+const WAIT_PER_NODE: Duration = Duration::from_millis(100);
 
 /// Since when a write has been under way.
 #[derive(Debug, Default)]
@@ -29,6 +36,10 @@ impl Writing {
 /// Writes what the watch brings, until that ends.
 pub(crate) async fn run(life: Arc<Life>, mut states: watch::Receiver<Arc<Topology>>) {
     while states.changed().await.is_ok() {
+        let further = states.borrow().nodes.len().saturating_sub(FEW) as u32;
+        if further > 0 {
+            tokio::time::sleep(jittered(WAIT_PER_NODE * further, life.core.env.random.u64())).await;
+        }
         let topology = Arc::clone(&states.borrow_and_update());
         let folder = life.folder.clone();
         life.writing.0.store(life.core.env.clock.boot().0.max(1), Relaxed);

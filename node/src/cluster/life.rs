@@ -95,6 +95,8 @@ pub struct Life {
     pub rewatch: watch::Sender<()>,
     /// The version that whoever takes a lane goes by.
     pub in_force: watch::Sender<Version>,
+    /// The last version that changed what commands go by.
+    pub affected: Mutex<Version>,
     /// What this node is to its shard, as far as that is in force.
     pub duty: watch::Sender<Duty>,
     /// The last attempt whose hand-over has begun, by its number.
@@ -138,6 +140,7 @@ impl Life {
             urge: Notify::new(),
             rewatch: watch::Sender::new(()),
             in_force: watch::Sender::new(Version::default()),
+            affected: Mutex::default(),
             duty: watch::Sender::new(Duty::Nothing),
             handing_over: AtomicU64::new(0),
             report: Arc::clone(&core.report),

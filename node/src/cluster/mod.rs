@@ -5,6 +5,7 @@
 
 pub(crate) mod addresses;
 pub mod admin;
+mod backoff;
 pub mod client;
 pub mod control;
 pub(crate) mod gathering;
@@ -33,5 +34,6 @@ pub(crate) mod serving;
 pub(crate) mod silence;
 pub(crate) mod stall;
 pub mod supervised;
+mod terms;
 pub mod view;
 pub mod watch;

@@ -136,9 +136,17 @@ fn address(view: &View, shard: &ShardRow) -> String {
 /// them, since thousands follow it, nor the loss of a primary, which may be the node that they would ask.
 fn moved(before: &View, after: &View) -> Moved {
     let mut moved = Moved::new();
-    for old in before.runs() {
+    let written = before.topology().shards.written_since(&after.topology().shards);
+    let planned: Vec<_> =
+        written.filter(|shard| shard.phase != ShardPhase::Steady).map(|shard| Some(shard.id)).collect();
+    // Most versions share their owners with the one before, and end no planned failover.
+    let is_still = planned.is_empty() && std::ptr::eq(before.runs(), after.runs());
+    for old in if is_still { &[] } else { before.runs() } {
         let from_here = after.runs().iter().skip(after.runs().partition_point(|new| new.last < old.first));
         for new in from_here.take_while(|new| new.first <= old.last) {
+            if old.owner == new.owner && !planned.contains(&old.owner) {
+                continue;
+            }
             let (first, last) = (old.first.max(new.first), old.last.min(new.last));
             let (Some(from), Some(to)) = (before.owner(first), after.owner(first)) else { continue };
             let is_news = match from.id == to.id {

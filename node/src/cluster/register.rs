@@ -5,6 +5,7 @@
 //! refused (►20), and so is a folder whose node lives on elsewhere (►13).
 
 use super::addresses;
+use super::backoff::jittered;
 use super::client::MetaGroup;
 use super::identity::{Folder, FolderError, Identity};
 use super::life::Offload;
@@ -23,8 +24,8 @@ use tonic::Code;
 /// One answer of a meta server is waited for so long. Above the leader's own limit for a proposal, so that a slow
 /// commit is answered and not asked for again.
 const ANSWER_LIMIT: Duration = Duration::from_secs(6);
-/// The pause before the next try when nobody could answer.
-const PAUSE: Duration = Duration::from_millis(200);
+/// The longest pause before the next try when nobody could answer.
+const PAUSE: Duration = Duration::from_millis(250);
 /// The longest pause that a meta server can ask for.
 const PAUSE_MAX: Duration = Duration::from_secs(10);
 
@@ -198,7 +199,7 @@ impl Applicant<'_> {
             tracing::info!(why, "not registered yet");
             why.clone_into(said);
         }
-        Next::Again(PAUSE)
+        Next::Again(jittered(PAUSE, self.core.env.random.u64()))
     }
 
     async fn keep(&self, identity: &Identity) -> Result<(), RegisterError> {

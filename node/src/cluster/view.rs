@@ -4,7 +4,10 @@
 //! Pure: a [`View`] is built from a topology and an identity and never changes. The control path installs a new one with
 //! [`NodeCore::install`]. It knows nothing of the lease: that is asked when a command runs (►8).
 
+mod coverage;
 mod guide;
+
+pub use coverage::Coverage;
 
 use crate::cluster::{addresses, render};
 use crate::core::{Mode, NodeCore};
@@ -18,6 +21,7 @@ use capstan_proto::slot::{SLOTS, Slot, SlotRange};
 use capstan_proto::topology::{
     Addresses, EndpointType, NodeRow, ProcessPlace, Row, ShardPhase, ShardRow, SlotRun, Topology,
 };
+use coverage::Failed;
 use std::collections::BTreeMap;
 use std::sync::{Arc, OnceLock};
 
@@ -32,15 +36,6 @@ pub enum Standing {
     Live,
 }
 
-/// How much of the slots is covered.
-#[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
-pub struct Coverage {
-    /// Slots with an owner.
-    pub assigned: u16,
-    /// Slots whose shard has nobody who could serve it: its primary is proved dead and no whole replica lives.
-    pub failed: u16,
-}
-
 /// The cluster as this node sees it at one version.
 #[derive(Debug)]
 pub struct View {
@@ -49,7 +44,7 @@ pub struct View {
     incarnation: Option<Incarnation>,
     standing: Standing,
     installed: UnixMs,
-    runs: Vec<SlotRun>,
+    failed: Failed,
     coverage: Coverage,
     cached: Cached,
 }
@@ -62,6 +57,7 @@ struct Cached {
     slots: [OnceLock<Box<[u8]>>; 2],
     shards: [OnceLock<Box<[u8]>>; 2],
     nodes: OnceLock<Box<str>>,
+    runs: OnceLock<BTreeMap<Option<ShardId>, Vec<SlotRun>>>,
 }
 
 impl View {
@@ -74,15 +70,22 @@ impl View {
         standing: Standing,
         installed: UnixMs,
     ) -> Self {
-        // A node that no shard has taken in yet sees itself alone, whoever else is registered.
-        let joined = topology.nodes.get(&me).is_some_and(|node| node.shard.is_some());
-        let runs: Vec<SlotRun> = if joined {
-            topology.runs().into_iter().filter(|run| run.owner.is_some()).collect()
-        } else {
-            Vec::new()
-        };
-        let coverage = coverage(&topology, &runs);
-        Self { topology, me, incarnation, standing, installed, runs, coverage, cached: Cached::default() }
+        Self::unknown(me, installed).next(topology, me, incarnation, standing, installed)
+    }
+
+    /// The same for the price of what differs from this view's topology.
+    #[must_use]
+    pub fn next(
+        &self,
+        topology: Arc<Topology>,
+        me: NodeId,
+        incarnation: Option<Incarnation>,
+        standing: Standing,
+        installed: UnixMs,
+    ) -> Self {
+        let failed = self.failed.after(&self.topology, &topology);
+        let coverage = failed.coverage(shown_runs(&topology, me));
+        Self { topology, me, incarnation, standing, installed, failed, coverage, cached: Cached::default() }
     }
 
     /// A node without a meta group: one shard, all slots, one node.
@@ -123,7 +126,17 @@ impl View {
     /// A node that knows nothing but its id.
     #[must_use]
     pub fn unknown(me: NodeId, installed: UnixMs) -> Self {
-        Self::new(Arc::default(), me, None, Standing::Saved, installed)
+        let (topology, failed, coverage, cached) = Default::default();
+        Self {
+            topology,
+            me,
+            incarnation: None,
+            standing: Standing::Saved,
+            installed,
+            failed,
+            coverage,
+            cached,
+        }
     }
 
     /// The cluster state.
@@ -165,7 +178,18 @@ impl View {
     /// The runs of slots with an owner, in order, as this node shows them.
     #[must_use]
     pub fn runs(&self) -> &[SlotRun] {
-        &self.runs
+        shown_runs(&self.topology, self.me)
+    }
+
+    /// Those of one shard.
+    #[must_use]
+    pub fn runs_of(&self, shard: ShardId) -> &[SlotRun] {
+        let by_owner = self.cached.runs.get_or_init(|| {
+            let mut by_owner: BTreeMap<_, Vec<SlotRun>> = BTreeMap::new();
+            self.runs().iter().for_each(|run| by_owner.entry(run.owner).or_default().push(*run));
+            by_owner
+        });
+        by_owner.get(&Some(shard)).map_or(&[], Vec::as_slice)
     }
 
     /// The nodes that this node shows: those of shards, and itself.
@@ -375,40 +399,29 @@ impl View {
     }
 }
 
-fn coverage(topology: &Topology, runs: &[SlotRun]) -> Coverage {
-    let mut failed: BTreeMap<ShardId, bool> = BTreeMap::new();
-    let mut coverage = Coverage::default();
-    for run in runs {
-        let Some(owner) = run.owner else { continue };
-        let len = run.last.number() - run.first.number() + 1;
-        coverage.assigned += len;
-        if *failed.entry(owner).or_insert_with(|| has_failed(topology, owner)) {
-            coverage.failed += len;
-        }
-    }
-    coverage
-}
-
-/// Whether nobody is left who could serve a shard. Between two primaries it counts as covered (DESIGN 13).
-fn has_failed(topology: &Topology, shard: ShardId) -> bool {
-    let Some(shard) = topology.shards.get(&shard) else { return true };
-    let lives = |id: &NodeId| topology.nodes.get(id).is_some_and(|node| !node.dead);
-    let whole = |id: &NodeId| topology.nodes.get(id).is_some_and(|node| node.whole && !node.dead);
-    !lives(&shard.primary) && !shard.replicas.iter().any(whole)
+/// A node that no shard has taken in yet sees itself alone, whoever else is registered.
+fn shown_runs(topology: &Topology, me: NodeId) -> &[SlotRun] {
+    let joined = topology.nodes.get(&me).is_some_and(|node| node.shard.is_some());
+    if joined { topology.owned() } else { &[] }
 }
 
 impl NodeCore {
     /// Replaces what this node knows of its cluster, then what its lanes may serve. When this returns, whoever takes a lane
     /// goes by it; a command that has its lane since before may still be running (►8: `Lanes::settle_access`).
     pub fn install(&self, view: View) {
-        self.topology.store(view.topology.clone());
-        self.view.store(Arc::new(view.after(&self.view.load())));
+        self.tell_clients(view);
         match self.mode {
             Mode::Emulated => {}
             Mode::Cluster => {
                 self.put_access_in_force();
             }
         }
+    }
+
+    /// The first half of that: enough for a view by which lanes may serve what they did before.
+    pub(super) fn tell_clients(&self, view: View) {
+        self.topology.store(view.topology.clone());
+        self.view.store(Arc::new(view.after(&self.view.load())));
     }
 
     /// The view that clients are answered from. A node without a meta group is as it announces itself at this moment:
@@ -435,13 +448,13 @@ impl NodeCore {
 /// per slot.
 pub(super) fn access_table(view: &View) -> Vec<Access> {
     let mut table = vec![Access::Unassigned; usize::from(SLOTS)];
+    let own = view.shard().map(|shard| shard.id);
     for run in view.runs() {
-        let access = view.access_if_closed(run.first);
+        let access = if run.owner == own { view.access_if_closed(run.first) } else { Access::Elsewhere };
         if let Some(cells) = table.get_mut(run.first.index()..=run.last.index()) {
             cells.fill(access);
         }
     }
-    let own = view.shard().map(|shard| shard.id);
     let open = view.topology.open.iter().filter(|((_, shard), _)| Some(*shard) == own);
     for ((slot, _), mark) in open {
         if let Some(access) = table.get_mut(slot.index()) {

@@ -5,6 +5,7 @@
 //! reads ends the node: it would confirm what it has not understood (►8). It refuses another group's state (►20). It puts
 //! nothing into effect: `install.rs` does.
 
+use super::backoff::Backoff;
 use super::life::Life;
 use bytes::Bytes;
 use capstan_proto::ids::{GroupId, Version};
@@ -20,8 +21,10 @@ use tonic::Streaming;
 
 /// A meta server answers the request for a stream within this, or another is asked.
 const OPEN_LIMIT: Duration = Duration::from_secs(2);
-/// The pause before the next try.
+/// The first pause before another try.
 const PAUSE: Duration = Duration::from_millis(100);
+/// More nodes than these spread their watches over all meta servers; fewer keep to the order of `--meta`.
+const FEW: usize = 32;
 
 /// Why an event made no newer copy.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
@@ -79,10 +82,14 @@ pub async fn run(life: Arc<Life>, group: GroupId, known: Topology, states: watch
     if resume {
         states.send_replace(Arc::new(copy.clone()));
     }
+    let mut backoff = Backoff::starting_at(PAUSE);
     loop {
+        scatters(&life, &copy);
+        let before = copy.version;
         let from = resume.then_some(copy.version);
         match open(&life, from).await {
             Ok((address, events)) => {
+                life.watch_group.stays_with(&address);
                 match follow_stream(&life, &address, events, group, &mut copy, &states).await {
                     Next::Resume => resume = true,
                     Next::Anew => resume = false,
@@ -92,8 +99,16 @@ pub async fn run(life: Arc<Life>, group: GroupId, known: Topology, states: watch
             }
             Err(why) => tracing::debug!(why, "no watch yet"),
         }
-        tokio::time::sleep(PAUSE).await;
+        if copy.version > before {
+            backoff.reset();
+        }
+        tokio::time::sleep(backoff.pause(copy.nodes.len(), life.core.env.random.u64())).await;
     }
+}
+
+/// Whether the cluster has just turned out to be a large one: then chance has chosen a server.
+fn scatters(life: &Life, copy: &Topology) -> bool {
+    copy.nodes.len() > FEW && life.watch_group.scatter()
 }
 
 async fn open(life: &Life, from: Option<Version>) -> Result<(String, Streaming<v1::WatchEvent>), String> {
@@ -158,6 +173,9 @@ async fn follow_stream(
             Ok(Some(next)) => {
                 *copy = next;
                 states.send_replace(Arc::new(copy.clone()));
+                if scatters(life, copy) {
+                    return Next::Resume;
+                }
             }
             Ok(None) => {}
             Err(error @ WatchError::TooOld(_)) => {
@@ -177,6 +195,7 @@ async fn follow_stream(
 mod tests {
     use super::*;
     use capstan_proto::ids::ConfigEpoch;
+    use prost::Message;
 
     const OURS: GroupId = GroupId([1; 16]);
 
@@ -221,11 +240,12 @@ mod tests {
     #[test]
     fn rows_of_unknown_kinds_are_skipped_and_damaged_ones_refuse_the_event() {
         let mut strange = event(1, false, &[setting("a")]);
-        strange.rows.push(v1::Row { row: None });
+        strange.rows.push(v1::Row { row: None }.encode_to_vec().into());
         let copy = follow(&Topology::default(), strange, OURS).expect("good").expect("newer");
         assert_eq!(names(&copy), ["a"]);
         let mut damaged = event(2, false, &[]);
-        damaged.rows.push(v1::Row { row: Some(v1::row::Row::NodeGone(Bytes::from_static(b"short"))) });
+        let short = v1::Row { row: Some(v1::row::Row::NodeGone(Bytes::from_static(b"short"))) };
+        damaged.rows.push(short.encode_to_vec().into());
         assert!(matches!(follow(&copy, damaged, OURS), Err(WatchError::Bad(_))));
         assert!(follow(&copy, v1::WatchEvent::default(), OURS).is_err());
     }

@@ -5,7 +5,7 @@
 //! brings it up to date before anything else (►8).
 
 use super::lane::{Access, Lane};
-use capstan_proto::slot::{SLOTS, Slot};
+use capstan_proto::slot::Slot;
 use parking_lot::Mutex;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering::SeqCst};
@@ -15,6 +15,8 @@ use std::sync::atomic::{AtomicBool, Ordering::SeqCst};
 pub(super) struct Standing {
     lanes: usize,
     access: Mutex<Arc<[Access]>>,
+    /// By lane: what may be done with its slots has changed since it was brought up to date.
+    behind: Box<[AtomicBool]>,
     /// Effects are recorded.
     wanted: AtomicBool,
 }
@@ -22,12 +24,18 @@ pub(super) struct Standing {
 impl Standing {
     /// Nothing is said yet.
     pub(super) fn new(lanes: usize) -> Self {
-        Self { lanes, access: Mutex::default(), wanted: AtomicBool::new(false) }
+        let behind = (0..lanes).map(|_| AtomicBool::new(false)).collect();
+        Self { lanes, access: Mutex::default(), behind, wanted: AtomicBool::new(false) }
     }
 
     /// This is so from now on.
     pub(super) fn put(&self, access: impl Fn(Slot) -> Access) {
-        *self.access.lock() = (0..SLOTS).filter_map(Slot::new).map(access).collect();
+        let fresh: Arc<[Access]> = Slot::all().map(access).collect();
+        let mut known = self.access.lock();
+        if *known != fresh {
+            *known = fresh;
+            self.behind.iter().for_each(|behind| behind.store(true, SeqCst));
+        }
     }
 
     /// Whether effects are recorded from now on.
@@ -41,6 +49,9 @@ impl Standing {
         // First the flag, then the table: what is said in between raises the flag once more.
         stale.swap(false, SeqCst);
         lane.gathered().want(self.wanted.load(SeqCst));
+        if !self.behind[lane.number()].swap(false, SeqCst) {
+            return;
+        }
         let access = self.access.lock().clone();
         // Whoever watches a key of a slot that leaves cannot know what becomes of it.
         let is_own = |slot: Slot| access.get(slot.index()).is_some_and(|access| access.is_own());

@@ -5,6 +5,7 @@
 
 pub mod convert;
 pub mod door;
+mod encoded;
 pub mod redirect;
 pub mod transport;
 

@@ -53,6 +53,12 @@ pub fn never_sent(status: &Status) -> bool {
     causes(status).any(|cause| cause.is::<tonic::ConnectError>())
 }
 
+/// Whether the server itself said so: nothing is wrong with the connection.
+#[must_use]
+pub fn answered(status: &Status) -> bool {
+    causes(status).next().is_none()
+}
+
 /// The innermost cause of an error: "transport error" alone helps nobody.
 #[must_use]
 pub fn reason(status: &Status) -> String {
@@ -86,7 +92,7 @@ mod tests {
         let channel = transport::channel(&Env::real(), &Secret::NONE, &address).expect("an address");
         let mut admin = v1::admin_client::AdminClient::new(channel);
         let status = admin.members(v1::MembersRequest {}).await.expect_err("nobody listens");
-        assert!(try_the_next(&status) && never_sent(&status), "{status:?}");
+        assert!(try_the_next(&status) && never_sent(&status) && !answered(&status), "{status:?}");
         assert!(reason(&status).contains("refused"), "{}", reason(&status));
     }
 }

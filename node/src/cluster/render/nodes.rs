@@ -77,7 +77,7 @@ fn open_slots(view: &View, shard: &ShardRow, out: &mut String) {
 }
 
 fn slots(view: &View, shard: &ShardRow, out: &mut String) {
-    for run in view.runs().iter().filter(|run| run.owner == Some(shard.id)) {
+    for run in view.runs_of(shard.id) {
         let _ = match run.first == run.last {
             true => write!(out, " {}", run.first),
             false => write!(out, " {}-{}", run.first, run.last),

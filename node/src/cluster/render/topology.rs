@@ -50,7 +50,7 @@ pub(crate) fn shards(view: &View, own_ip: &str, out: &mut Reply) {
     }
     out.array(shards.len());
     for shard in shards {
-        let runs: Vec<_> = view.runs().iter().filter(|run| run.owner == Some(shard.id)).collect();
+        let runs = view.runs_of(shard.id);
         out.map(2);
         out.bulk(b"slots");
         out.array(2 * runs.len());

@@ -1,0 +1,122 @@
+//! What a thousand of something would make unbearable: connections, silent sockets, changes that are about others.
+
+use super::harness::{LIMIT, Metas, Node, free_port, until};
+use super::leases::{folder, primary_under};
+use capstan_node::cluster::client::MetaGroup;
+use capstan_proto::auth::{Secret, Service};
+use capstan_proto::env::{BoxFuture, Env, Listener, Net, RealNet, Stream};
+use capstan_proto::rpc::v1::admin_client::AdminClient;
+use capstan_proto::rpc::{transport, v1};
+use capstan_proto::rules::Rules;
+use capstan_tests::process::capstan_binary;
+use std::io;
+use std::process::Stdio;
+use std::sync::Arc;
+use std::sync::atomic::{AtomicU32, Ordering::SeqCst};
+use std::time::Duration;
+use tokio::io::AsyncReadExt;
+use tokio::net::TcpStream;
+use tokio::process::{Child, Command};
+
+/// A meta server that waits to be taken into a group, so that it knows no leader. It may open 256 files, and 1,000 if it asks.
+async fn leaderless(dir: &tempfile::TempDir) -> (Child, String) {
+    let port = free_port();
+    let child = Command::new("sh")
+        .args(["-c", "ulimit -Sn 256 && ulimit -Hn 1000 && exec \"$@\"", "-"])
+        .arg(capstan_binary().expect("CAPSTAN_BIN, or a binary beside this test"))
+        .args(["meta", "--join", "--id", "4", "--port", &port.to_string(), "--dir", "meta"])
+        .current_dir(dir)
+        .stderr(Stdio::null())
+        .kill_on_drop(true)
+        .spawn();
+    let address = format!("127.0.0.1:{port}");
+    let listens = async {
+        while transport::dial(&Env::real(), Service::Meta, &Secret::NONE, &address).await.is_err() {
+            tokio::time::sleep(Duration::from_millis(5)).await;
+        }
+    };
+    tokio::time::timeout(LIMIT, listens).await.expect("it listens");
+    (child.expect("a shell"), address)
+}
+
+#[tokio::test]
+async fn a_thousand_silent_sockets_keep_nobody_out() {
+    RealNet::raise_descriptors().expect("up to the hard limit");
+    let dir = folder();
+    let (server, address) = leaderless(&dir).await;
+    let process = format!("/proc/{}", server.id().expect("it runs"));
+    let limits = std::fs::read_to_string(format!("{process}/limits")).expect("Linux");
+    assert!(limits.lines().any(|line| line.contains("open files") && !line.contains("256")), "{limits}");
+    let mut silent = Vec::new();
+    for count in 0..1000 {
+        let mut socket = TcpStream::connect(&address).await.expect("it listens");
+        socket.read_u8().await.expect("each is greeted");
+        silent.push(socket);
+        if count % 100 == 99 {
+            let open = std::fs::read_dir(format!("{process}/fd")).expect("Linux").count();
+            assert!(open < 750, "strangers hold {open} of its 1,000 descriptors");
+        }
+    }
+    transport::dial(&Env::real(), Service::Meta, &Secret::NONE, &address).await.expect("a node comes in");
+}
+
+/// The machine's network, and how many connections were opened.
+#[derive(Default)]
+struct Counted(AtomicU32);
+
+impl Net for Counted {
+    fn connect<'a>(&'a self, to: &'a str) -> BoxFuture<'a, io::Result<Stream>> {
+        self.0.fetch_add(1, SeqCst);
+        RealNet.connect(to)
+    }
+
+    fn listen<'a>(&'a self, at: &'a str) -> BoxFuture<'a, io::Result<Box<dyn Listener>>> {
+        RealNet.listen(at)
+    }
+}
+
+#[tokio::test]
+async fn a_meta_server_that_knows_no_leader_is_asked_again_on_the_same_connection() {
+    let (dir, net) = (folder(), Arc::new(Counted::default()));
+    let (_server, address) = leaderless(&dir).await;
+    let env = Env { net: net.clone(), ..Env::real() };
+    let group = MetaGroup::new(&env, &Secret::NONE, &address).expect("an address");
+    for _ in 0..20 {
+        let mut admin = AdminClient::new(group.pick().expect("a channel").1);
+        group.failed(&address, &admin.members(v1::MembersRequest {}).await.expect_err("it is in no group"));
+    }
+    // One, unless a busy machine has let a ping wait.
+    assert!(net.0.load(SeqCst) <= 3, "{:?} connections", net.0);
+}
+
+async fn until_confirmed(metas: &Metas, node: &Node) {
+    let (id, index) = (node.id().await, node.core.topology.load().version.index);
+    let has = |report: v1::NodeReport| {
+        let confirmed = report.last.and_then(|said| said.confirmed);
+        report.node[..] == id.0 && confirmed.is_some_and(|confirmed| confirmed.index >= index)
+    };
+    let confirming = async {
+        while !metas.state().await.reports.into_iter().any(has) {
+            tokio::time::sleep(Duration::from_millis(20)).await;
+        }
+    };
+    tokio::time::timeout(LIMIT, confirming).await.expect("it confirms what it knows");
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_change_that_is_about_others_is_confirmed_without_a_lane_being_taken() {
+    let (metas, dir) = (Metas::start(1), folder());
+    let node = primary_under(Rules::ALL, &metas, &dir).await;
+    until("the level is raised", || node.core.topology.load().level == capstan_proto::level::Level::NEWEST)
+        .await;
+    until_confirmed(&metas, &node).await;
+    let lane = node.core.lanes.lock_long(5);
+    let other = Node::start(&metas, dir.path().join("other"));
+    let id = other.registered().await;
+    until("it knows of the other", || node.core.topology.load().nodes.contains_key(&id)).await;
+    until_confirmed(&metas, &node).await;
+    assert!(!lane.is_stale());
+    drop(lane);
+    other.stop().await;
+    node.stop().await;
+}
