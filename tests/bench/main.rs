@@ -25,12 +25,16 @@ use clap::{Parser, Subcommand};
 use pairs::Pair;
 use report::{Report, Row};
 use scenarios::tails::Phase;
-use scenarios::{collections, held, kills, memory, moves, ratios, replica, resync, tails};
+use scenarios::{collections, held, kills, memory, moves, ratios, replica, resync, tails, thousand};
 use servers::{Configuration, Kind};
 use std::io;
 use std::path::PathBuf;
 use std::process::ExitCode;
 use std::time::Duration;
+
+/// As in `capstan` itself: the nodes of `thousand` live in this program.
+#[global_allocator]
+static ALLOCATOR: capstan_node::store::raw::Heap = capstan_node::store::raw::Heap;
 
 /// Capstan beside Redis, in the same run.
 #[derive(Parser)]
@@ -145,6 +149,11 @@ enum Scenario {
         /// Seconds.
         seconds: f64,
     },
+    /// A thousand nodes under three meta servers: at rest, a change, half of all primaries killed (ours only).
+    Thousand(thousand::Plan),
+    /// A quarter of the nodes of `thousand`.
+    #[command(hide = true)]
+    Crowd(thousand::crowd::Members),
     /// All of the above in small: does it run, and what does it print? Bounds are shown, not enforced.
     Smoke,
     /// Everything.
@@ -173,6 +182,12 @@ fn run(args: &Args) -> io::Result<bool> {
             moves::run(&capstan(args, args.capstan.as_ref())?, redis.as_ref(), plan, &mut say)?;
         return finish(args, "moves", servers, rows);
     }
+    if let Scenario::Crowd(members) = args.scenario {
+        return thousand::crowd::live(members).map(|()| true);
+    }
+    if let Scenario::Thousand(plan) = args.scenario {
+        return many_nodes(args, plan);
+    }
     let redis = match &args.beside {
         Some(binary) => capstan(args, Some(binary))?,
         None => Kind::redis(args.redis.clone())?,
@@ -191,6 +206,7 @@ fn run(args: &Args) -> io::Result<bool> {
             Scenario::Kills { trials: 20, seed: None },
             Scenario::Resync { keys: 1_000_000, rate: 20_000.0 },
             Scenario::Held { seconds: 9.0, rate: 20_000.0 },
+            Scenario::Thousand(thousand::Plan::FULL),
         ],
         one => vec![one],
     };
@@ -258,7 +274,8 @@ fn measure(args: &Args, kinds: [&Kind; 2], scenario: Scenario) -> io::Result<boo
             let rows = held::run(&pair, plan, &mut say)?;
             finish(args, "held", pair.configurations()?.into(), rows)
         }
-        Scenario::Moves(_) | Scenario::Burn { .. } | Scenario::Smoke | Scenario::All => {
+        Scenario::Thousand(plan) => many_nodes(args, plan),
+        Scenario::Moves(_) | Scenario::Burn { .. } | Scenario::Crowd(_) | Scenario::Smoke | Scenario::All => {
             Err(io::Error::other("made of other scenarios"))
         }
     }
@@ -274,6 +291,11 @@ fn capstan(args: &Args, named: Option<&PathBuf>) -> io::Result<Kind> {
         true => Kind::CapstanEmulated { binary },
         false => Kind::CapstanCluster { binary, meta: args.meta.unwrap_or(3) },
     })
+}
+
+fn many_nodes(args: &Args, plan: thousand::Plan) -> io::Result<bool> {
+    let binary = args.capstan.clone().map_or_else(capstan_tests::process::capstan_binary, Ok)?;
+    finish(args, "thousand", Vec::new(), thousand::run(&std::fs::canonicalize(binary)?, plan, &mut say)?)
 }
 
 fn kills_plan(trials: usize, seed: Option<u64>) -> kills::Plan {
@@ -345,6 +367,7 @@ fn smoke(args: &Args, kinds: [&Kind; 2]) -> io::Result<()> {
     } else {
         rows.extend(smoke_of_pairs(kinds, &mut servers)?);
     }
+    many_nodes(args, thousand::Plan::SMALL)?;
     finish(args, "smoke", servers, rows).map(|_| ())
 }
 

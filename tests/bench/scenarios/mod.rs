@@ -9,6 +9,7 @@ pub(crate) mod ratios;
 pub(crate) mod replica;
 pub(crate) mod resync;
 pub(crate) mod tails;
+pub(crate) mod thousand;
 
 use crate::admin::Admin;
 use crate::commands::{Commands, Keys, Verb};

@@ -1,0 +1,166 @@
+//! Hundreds of data nodes in one process, and the lines of text by which that process is asked about them.
+//!
+//! Each node is the shipped core with its whole control path, its log and its peer port, a folder, a loopback address and
+//! connections of its own; replicas follow their primaries. They share one thread, and have neither client ports nor supervisors.
+
+use capstan_node::cluster::control::{self, ControlConfig};
+use capstan_node::config::load;
+use capstan_node::core::NodeCore;
+use capstan_node::log::batcher;
+use capstan_node::replication::peer_port;
+use capstan_proto::auth::Secret;
+use capstan_proto::env::Env;
+use capstan_proto::ids::{NodeId, SpawnToken};
+use capstan_tests::process::wait_until;
+use std::io::{self, BufRead, BufReader, Write};
+use std::net::Ipv4Addr;
+use std::path::Path;
+use std::process::{Child, ChildStdin, ChildStdout, Command, Stdio};
+use std::sync::Arc;
+
+/// Who is in a crowd.
+#[derive(clap::Args, Debug, Clone, Copy)]
+pub(crate) struct Members {
+    /// The address of the first node; the others follow.
+    pub(super) first: Ipv4Addr,
+    /// The port of all of them.
+    pub(super) port: u16,
+    /// How many.
+    pub(super) count: u32,
+}
+
+/// What all nodes of a crowd are waited for to be.
+#[derive(Debug, Clone, Copy, serde::Serialize, serde::Deserialize)]
+pub(super) enum Wanted {
+    /// Clients would be answered by the version with this index, or by a later one.
+    At(u64),
+    /// Registered, and in its own copy of the state.
+    Registered,
+    /// A replica that is on record with a complete copy.
+    Whole,
+    /// A primary under a lease.
+    Serving,
+}
+
+impl Wanted {
+    fn is_so(self, core: &NodeCore) -> bool {
+        let view = core.view.load();
+        match self {
+            Self::At(index) => view.topology().version.index >= index,
+            Self::Registered => {
+                view.node(view.me()).is_some_and(|row| Some(row.incarnation) == view.incarnation())
+            }
+            Self::Whole => view.is_whole_replica(),
+            Self::Serving => {
+                core.serving.covers(core.env.clock.boot()) && view.shard().is_some_and(|own| view.leads(own))
+            }
+        }
+    }
+}
+
+/// The process, from outside; killed when dropped.
+pub(super) struct Crowd {
+    child: Child,
+    questions: ChildStdin,
+    answers: BufReader<ChildStdout>,
+    /// Its nodes, in the order of their addresses.
+    pub(super) lives: Vec<(NodeId, SpawnToken)>,
+}
+
+impl Crowd {
+    /// Returns when all are registered.
+    pub(super) fn start(members: Members, metas: &str, folder: &Path) -> io::Result<Self> {
+        let mut child = Command::new(std::env::current_exe()?)
+            .args([
+                "crowd",
+                &members.first.to_string(),
+                &members.port.to_string(),
+                &members.count.to_string(),
+            ])
+            .env("CAPSTAN_META", metas)
+            .current_dir(folder)
+            .stdin(Stdio::piped())
+            .stdout(Stdio::piped())
+            .spawn()?;
+        let pipes = child.stdin.take().zip(child.stdout.take().map(BufReader::new));
+        let (questions, answers) = pipes.ok_or_else(|| io::Error::other("a child without pipes"))?;
+        let mut crowd = Self { child, questions, answers, lives: Vec::new() };
+        crowd.lives = serde_json::from_str(&crowd.answer()?)?;
+        Ok(crowd)
+    }
+
+    pub(super) fn pid(&self) -> u32 {
+        self.child.id()
+    }
+
+    /// Returns when each of its nodes has been seen so.
+    pub(super) fn until(&mut self, wanted: Wanted) -> io::Result<()> {
+        writeln!(self.questions, "{}", serde_json::to_string(&wanted)?)?;
+        self.answer().map(drop)
+    }
+
+    fn answer(&mut self) -> io::Result<String> {
+        (&mut self.answers)
+            .lines()
+            .next()
+            .unwrap_or_else(|| Err(io::Error::other("a crowd of nodes has ended")))
+    }
+
+    /// kill -9; returns when the kernel says that it has ended.
+    pub(super) fn kill(&mut self) -> io::Result<()> {
+        self.child.kill()?;
+        self.child.wait().map(drop)
+    }
+}
+
+impl Drop for Crowd {
+    fn drop(&mut self) {
+        let _ = self.kill();
+    }
+}
+
+/// The process, from inside: lives until nobody can ask any more.
+pub(crate) fn live(members: Members) -> io::Result<()> {
+    tracing_subscriber::fmt().with_max_level(tracing::Level::ERROR).with_writer(io::stderr).init();
+    let metas = std::env::var("CAPSTAN_META").map_err(io::Error::other)?;
+    let runtime = tokio::runtime::Builder::new_multi_thread().worker_threads(1).enable_all().build()?;
+    let addresses = (0..members.count).map(|at| Ipv4Addr::from_bits(members.first.to_bits() + at));
+    let cores = addresses.map(|ip| runtime.block_on(node(ip, members.port, &metas)));
+    let cores = cores.collect::<io::Result<Vec<_>>>()?;
+    until(&cores, Wanted::Registered)?;
+    let views = cores.iter().map(|core| core.view.load());
+    let lives: Vec<_> = views.filter_map(|view| Some((view.me(), view.incarnation()?.token))).collect();
+    println!("{}", serde_json::to_string(&lives)?);
+    for question in io::stdin().lines() {
+        until(&cores, serde_json::from_str(&question?)?)?;
+        println!("they are");
+    }
+    Ok(())
+}
+
+fn until(cores: &[Arc<NodeCore>], wanted: Wanted) -> io::Result<()> {
+    let mut left = cores.iter().peekable();
+    let all_are = wait_until(crate::servers::READY_MAX, || {
+        while left.next_if(|core| wanted.is_so(core)).is_some() {}
+        left.peek().is_none()
+    });
+    let late = left.filter(|core| !wanted.is_so(core)).count();
+    all_are.then_some(()).ok_or_else(|| io::Error::other(format!("{late} nodes were never {wanted:?}")))
+}
+
+async fn node(ip: Ipv4Addr, port: u16, metas: &str) -> io::Result<Arc<NodeCore>> {
+    let own = ["dir", "bind", "cluster-announce-ip"].map(|name| (name, ip.to_string()));
+    let flags = own.into_iter().chain([("port", port.to_string()), ("meta", metas.to_owned())]);
+    let config = load::load(None, |_| None, flags.map(|(name, value)| (name.to_owned(), value)));
+    let core = NodeCore::new(Env::real(), config.map_err(io::Error::other)?);
+    // Nobody was before: the core is a new one.
+    let _ = core.port.set(port);
+    core.replication.prepare(Secret::NONE);
+    for listener in peer_port::bind(&core, &Secret::NONE).await.map_err(io::Error::other)? {
+        tokio::spawn(peer_port::run(Arc::clone(&core), listener, Secret::NONE));
+    }
+    tokio::spawn(tokio::task::unconstrained(batcher::run(Arc::clone(&core))));
+    let controlled = control::run(Arc::clone(&core), ControlConfig::default());
+    tokio::spawn(async move { eprintln!("node {ip} has ended: {:?}", controlled.await) });
+    Ok(core)
+}

@@ -1,0 +1,118 @@
+//! Three real meta servers, and what an operator and the supervisors of nodes say to them.
+
+use crate::process::Process;
+use crate::servers::{READY_MAX, try_until};
+use capstan_node::cluster::client::MetaGroup;
+use capstan_proto::auth::Secret;
+use capstan_proto::env::{Env, Random, RealRandom};
+use capstan_proto::ids::{NodeId, SpawnToken};
+use capstan_proto::rpc::v1::admin_client::AdminClient;
+use capstan_proto::rpc::v1::nodes_client::NodesClient;
+use capstan_proto::rpc::v1::verb::Verb;
+use capstan_proto::rpc::{transport, v1};
+use capstan_proto::topology::{Row, Topology};
+use capstan_tests::process::free_port;
+use std::collections::BTreeSet;
+use std::io;
+use std::path::Path;
+use tokio::runtime::Runtime;
+use tokio::task::JoinSet;
+use tonic::Status;
+use tonic::transport::Channel;
+
+const SERVERS: usize = 3;
+
+/// The group; stopped when dropped.
+pub(super) struct Metas {
+    /// As `--meta` takes it.
+    pub(super) list: String,
+    processes: Vec<Process>,
+    group: MetaGroup,
+    runtime: Runtime,
+}
+
+/// What the leader says.
+pub(super) struct Led {
+    pub(super) pid: u32,
+    pub(super) term: u64,
+    pub(super) topology: Topology,
+}
+
+impl Metas {
+    pub(super) fn start(binary: &Path, folder: &Path) -> io::Result<Self> {
+        let mut ports = BTreeSet::new();
+        while ports.len() < SERVERS {
+            ports.insert(free_port()?);
+        }
+        let addresses: Vec<String> = ports.iter().map(|port| format!("127.0.0.1:{port}")).collect();
+        let peers: Vec<String> = (1..).zip(&addresses).map(|(id, at)| format!("{id}@{at}")).collect();
+        let start = |(id, port): (u64, u16)| {
+            let own = folder.join(format!("meta-{id}"));
+            std::fs::create_dir(&own)?;
+            let words = format!("meta --id {id} --port {port} --dir data --peers {}", peers.join(","));
+            let program = std::iter::once(binary.display().to_string());
+            Process::start(program.chain(words.split(' ').map(str::to_owned)).collect(), &own)
+        };
+        let processes = (1..).zip(ports).map(start).collect::<io::Result<_>>()?;
+        let runtime = tokio::runtime::Builder::new_multi_thread().worker_threads(1).enable_all().build()?;
+        let list = addresses.join(",");
+        let group = runtime.block_on(async { MetaGroup::new(&Env::real(), &Secret::NONE, &list) });
+        Ok(Self { list, processes, group: group.map_err(io::Error::other)?, runtime })
+    }
+
+    /// Asks until a leader answers.
+    fn ask<T>(&self, call: impl AsyncFn(AdminClient<Channel>) -> Result<T, Status>) -> io::Result<T> {
+        try_until(READY_MAX, "no meta leader has answered", || {
+            self.runtime.block_on(async {
+                let (address, channel) = self.group.pick().map_err(io::Error::other)?;
+                let answer = call(AdminClient::new(channel)).await;
+                answer.inspect_err(|status| self.group.failed(&address, status)).map_err(io::Error::other)
+            })
+        })
+    }
+
+    pub(super) fn led(&self) -> io::Result<Led> {
+        let state = self.ask(async |mut admin| admin.state(v1::StateRequest { linearizable: true }).await)?;
+        let (state, mut topology) = (state.into_inner(), Topology::default());
+        state.rows.into_iter().flat_map(Row::try_from).for_each(|row| topology.set(row));
+        topology.version.index = state.version.unwrap_or_default().index;
+        let leader = (1..).zip(&self.processes).find(|(id, _)| *id == state.leader);
+        let (_, leader) = leader.ok_or_else(|| io::Error::other("nobody leads"))?;
+        Ok(Led { pid: leader.pid(), term: state.term, topology })
+    }
+
+    /// Has all of them committed, in any order. Says the index of the version that shows them.
+    pub(super) fn commit(&self, verbs: impl IntoIterator<Item = Verb>) -> io::Result<u64> {
+        let request = |verb| v1::ProposeRequest {
+            request_id: [RealRandom.u64(), RealRandom.u64()].map(u64::to_le_bytes).concat().into(),
+            author: "capstan-bench".to_owned(),
+            verb: Some(v1::Verb { verb: Some(verb) }),
+        };
+        let requests: Vec<_> = verbs.into_iter().map(request).collect();
+        let replies: Vec<v1::ProposeReply> = self.ask(async |admin| {
+            let mut asked = JoinSet::new();
+            for (mut admin, request) in requests.iter().map(|request| (admin.clone(), request.clone())) {
+                asked.spawn(async move { admin.propose(request).await.map(tonic::Response::into_inner) });
+            }
+            asked.join_all().await.into_iter().collect()
+        })?;
+        replies.into_iter().try_fold(0, |newest: u64, reply| match reply.done {
+            true => Ok(newest.max(reply.version.unwrap_or_default().index)),
+            false => Err(io::Error::other(reply.rejected_why)),
+        })
+    }
+
+    /// As so many supervisors do: each tells every server at once, on connections of its own. Waits for none of them.
+    pub(super) fn tell_deaths(&self, lives: &[(NodeId, SpawnToken)]) -> io::Result<()> {
+        let _within = self.runtime.enter();
+        for (node, token) in lives {
+            for address in self.list.split(',') {
+                let channel =
+                    transport::channel(&Env::real(), &Secret::NONE, address).map_err(io::Error::other)?;
+                let death = v1::DeadRequest { node: node.0.to_vec().into(), token: token.0.to_vec().into() };
+                tokio::spawn(async move { NodesClient::new(channel).dead(death).await });
+            }
+        }
+        Ok(())
+    }
+}
