@@ -128,19 +128,26 @@ impl Watcher {
     }
 }
 
-/// The changes that come within a rest, up to the first that is urgent.
+/// The changes that come while a watcher rests, up to the first that is urgent.
 async fn gather(
     live: &mut broadcast::Receiver<Change>,
     interest: &Interest,
     rest: Duration,
 ) -> Result<Vec<Change>, RecvError> {
-    let (mut changes, mut rows) = (Vec::new(), 0);
+    let (mut changes, mut rows, mut rests) = (Vec::new(), 0, 0);
     let mut rested = std::pin::pin!(tokio::time::sleep(rest));
     loop {
         let change = tokio::select! {
             biased;
             change = live.recv() => change?,
-            () = &mut rested => return Ok(changes),
+            () = &mut rested => {
+                rests += 1;
+                if !pace::rests_on(rows, rests) {
+                    return Ok(changes);
+                }
+                rested.set(tokio::time::sleep(rest));
+                continue;
+            }
         };
         rows += change.rows.len().max(1);
         let is_urgent = change.rows.iter().any(|row| interest.is_urgent(row));

@@ -13,12 +13,21 @@ use std::time::Duration;
 const FEW: usize = 32;
 /// What each further one adds to the rest of all: a server sends some 3,000 events a second that nobody waits for.
 const REST_PER_WATCHER: Duration = Duration::from_micros(300);
-/// Far below the second after which a node takes its server for one that lags.
-const REST_MAX: Duration = Duration::from_millis(150);
+/// However many there are.
+const REST_MAX: Duration = Duration::from_millis(125);
+/// More rows than a few failovers or migrations have: where so many come within one rest, more will follow.
+const STORM_ROWS: usize = 12;
+/// Rests in a row then: half of the second after which a node takes its server for one that lags.
+const STORM_RESTS: u32 = 4;
 
 /// How long each of so many watchers rests after an event, if at all.
 pub(super) fn rest(watchers: usize) -> Option<Duration> {
     (watchers > FEW).then(|| REST_PER_WATCHER.saturating_mul((watchers - FEW) as u32).min(REST_MAX))
+}
+
+/// Whether a watcher for which so many rows have come within so many rests takes another.
+pub(super) const fn rests_on(rows: usize, rests: u32) -> bool {
+    rows > STORM_ROWS && rests < STORM_RESTS
 }
 
 /// What a node takes part in.
@@ -66,6 +75,7 @@ mod tests {
     #[test]
     fn the_watchers_of_a_small_cluster_never_rest_and_those_of_the_largest_not_for_long() {
         assert_eq!([6, FEW, 8192].map(rest), [None, None, Some(REST_MAX)]);
+        assert!(!rests_on(4, 1) && rests_on(250, 1) && !rests_on(250, STORM_RESTS));
     }
 
     #[test]

@@ -18,6 +18,9 @@ use std::path::Path;
 use std::process::{Child, ChildStdin, ChildStdout, Command, Stdio};
 use std::sync::Arc;
 
+/// About as many as one node has: each thread that has ever read a view makes the next one dearer to put in its place.
+const BLOCKING_THREADS: usize = 8;
+
 /// Who is in a crowd.
 #[derive(clap::Args, Debug, Clone, Copy)]
 pub(crate) struct Members {
@@ -123,7 +126,11 @@ impl Drop for Crowd {
 pub(crate) fn live(members: Members) -> io::Result<()> {
     tracing_subscriber::fmt().with_max_level(tracing::Level::ERROR).with_writer(io::stderr).init();
     let metas = std::env::var("CAPSTAN_META").map_err(io::Error::other)?;
-    let runtime = tokio::runtime::Builder::new_multi_thread().worker_threads(1).enable_all().build()?;
+    let runtime = tokio::runtime::Builder::new_multi_thread()
+        .worker_threads(1)
+        .max_blocking_threads(BLOCKING_THREADS)
+        .enable_all()
+        .build()?;
     let addresses = (0..members.count).map(|at| Ipv4Addr::from_bits(members.first.to_bits() + at));
     let cores = addresses.map(|ip| runtime.block_on(node(ip, members.port, &metas)));
     let cores = cores.collect::<io::Result<Vec<_>>>()?;
