@@ -67,7 +67,9 @@ pub(crate) fn command(name: &[u8]) -> Option<Command> {
     let mut at = bucket(&folded);
     loop {
         match names.buckets[at] {
-            Some((there, id)) if there == folded => return Some(names.commands[id]),
+            Some((there, id)) if there.iter().zip(folded).all(|(a, b)| *a == b) => {
+                return Some(names.commands[id]);
+            }
             Some(_) => at = (at + 1) % BUCKETS,
             None => return None,
         }
@@ -96,12 +98,22 @@ fn fold(name: &[u8]) -> Option<[u64; 3]> {
     if name.len() > NAME_MAX || name.last() == Some(&0) {
         return None;
     }
-    let mut words = [0; 3];
-    for (word, bytes) in words.iter_mut().zip(name.chunks(size_of::<u64>())) {
-        // Byte by byte into a register: a word that is read where some of its bytes were just written has to wait.
-        *word = lower(bytes.iter().rev().fold(0, |word, byte| word << 8 | u64::from(*byte)));
+    let word = |at: usize| name.get(at..).map_or(0, |rest| lower(first_word(rest)));
+    Some([word(0), word(8), word(16)])
+}
+
+/// The first eight bytes, or all with zeros behind them. Put together in a register, from reads that overlap: a word that is
+/// read where some of its bytes were just written has to wait.
+#[inline]
+fn first_word(bytes: &[u8]) -> u64 {
+    let bytes = &bytes[..bytes.len().min(8)];
+    match (bytes.first_chunk(), bytes.last_chunk()) {
+        (Some(low), Some(high)) => {
+            u64::from(u32::from_le_bytes(*low))
+                | u64::from(u32::from_le_bytes(*high)) << (8 * (bytes.len() - 4))
+        }
+        (None, _) | (_, None) => bytes.iter().rev().fold(0, |word, byte| word << 8 | u64::from(*byte)),
     }
-    Some(words)
 }
 
 /// Lower-cases the ASCII capitals among eight bytes.

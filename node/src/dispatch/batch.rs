@@ -13,7 +13,6 @@ use crate::core::NodeCore;
 use crate::key::{KeyAt, Span};
 use crate::resp::parse::{Limits, Parsed, ProtocolError};
 use crate::store::Lanes;
-use crate::store::entries::Step;
 use capstan_proto::slot::Slot;
 use std::cell::RefCell;
 
@@ -212,11 +211,8 @@ impl<'a> Batch<'a> {
     /// slots' headers are on their way already. A single key is not worth the trip.
     pub fn prefetch(&self, lanes: &Lanes) {
         let keys = &self.scratch.keys;
-        if keys.len() < 2 {
-            return;
-        }
-        for step in Step::ALL {
-            keys.iter().for_each(|key| lanes.prefetch(step, key.slot, key.hash));
+        if keys.len() > 1 {
+            lanes.prefetch_all(keys, |key| (key.slot, key.hash));
         }
     }
 }

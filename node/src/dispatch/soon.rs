@@ -1,7 +1,7 @@
 //! Prefetching across connections: what a single command will touch is on its way to the cache while the other ready
 //! connections of the worker are read.
 //!
-//! A lookup waits for memory several times in a row ([`Step`]), and a pipeline of
+//! A lookup waits for memory several times in a row ([`crate::store::entries::Step`]), and a pipeline of
 //! many commands overlaps those waits. A client that sends one command at a time leaves nothing to overlap them with but
 //! the commands of others. So a connection that has read one announces its key and lets the other ready connections
 //! of its worker do the same; the first that goes on prefetches for all, and then they execute one after the other,
@@ -9,7 +9,6 @@
 //! key is a hint, and one that is forgotten costs time only (docs/decisions/0012).
 
 use crate::store::Lanes;
-use crate::store::entries::Step;
 use capstan_proto::slot::Slot;
 use std::cell::RefCell;
 
@@ -38,9 +37,7 @@ pub(crate) fn announce(lanes: &Lanes, bytes: &[u8]) -> bool {
 /// Prefetches what has been announced on this thread and nobody has prefetched yet; says how much that was.
 pub(crate) fn prefetch(lanes: &Lanes) -> usize {
     SOON.with_borrow_mut(|soon| {
-        for step in Step::ALL {
-            soon.iter().for_each(|(slot, hash)| lanes.prefetch(step, *slot, *hash));
-        }
+        lanes.prefetch_all(soon, |place| *place);
         soon.drain(..).count()
     })
 }

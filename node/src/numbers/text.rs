@@ -27,6 +27,10 @@ pub(crate) fn parse_int(text: &[u8]) -> Option<i64> {
 /// A floating point number as Redis' `string2d` / `strtold` accepts it: no blanks, no NaN; infinities by name.
 #[must_use]
 pub(crate) fn parse_float(text: &[u8]) -> Option<f64> {
+    // Most are whole, and rounded by a cast as they would be from their digits.
+    if let Some(whole) = parse_int(text) {
+        return Some(whole as f64);
+    }
     if text.is_empty() || text.len() > 5 * 1024 {
         return None;
     }

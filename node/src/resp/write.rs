@@ -121,9 +121,13 @@ impl Reply {
     /// An integer.
     #[inline]
     pub fn int(&mut self, value: i64) {
-        self.bytes.push(b':');
-        self.bytes.extend_from_slice(itoa::Buffer::new().format(value).as_bytes());
-        self.bytes.extend_from_slice(b"\r\n");
+        match u64::try_from(value) {
+            Ok(number) => self.head(b':', number),
+            Err(_) => {
+                self.bytes.push(b':');
+                self.head(b'-', value.unsigned_abs());
+            }
+        }
     }
 
     /// A count, as an integer.
@@ -206,12 +210,17 @@ impl Reply {
 
     #[inline]
     fn head(&mut self, kind: u8, number: u64) {
-        self.bytes.push(kind);
-        if number < 10 {
-            self.bytes.extend_from_slice(&[b'0' + number as u8, b'\r', b'\n']);
-        } else {
-            self.bytes.extend_from_slice(itoa::Buffer::new().format(number).as_bytes());
-            self.bytes.extend_from_slice(b"\r\n");
+        let digit = |number: u64| b'0' + number as u8;
+        match number {
+            0..10 => self.bytes.extend_from_slice(&[kind, digit(number), b'\r', b'\n']),
+            10..100 => {
+                self.bytes.extend_from_slice(&[kind, digit(number / 10), digit(number % 10), b'\r', b'\n'])
+            }
+            _ => {
+                self.bytes.push(kind);
+                self.bytes.extend_from_slice(itoa::Buffer::new().format(number).as_bytes());
+                self.bytes.extend_from_slice(b"\r\n");
+            }
         }
     }
 

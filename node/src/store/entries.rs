@@ -9,7 +9,7 @@
 //!
 //! An entry stays in its place until the table grows or shrinks.
 
-use super::raw::{self, Entry, class};
+use super::raw::{Entry, Lines, class};
 
 /// Places of a group.
 const PLACES: usize = 7;
@@ -144,23 +144,24 @@ impl Entries {
         class(size_of_val(&*self.groups)) + self.groups.len() * size_of::<Group>()
     }
 
-    /// A step towards an entry that will be looked up soon.
+    /// What to ask for at a step towards an entry that will be looked up soon.
     #[inline]
-    pub fn prefetch(&self, step: Step, hash: u64) {
+    #[must_use]
+    pub fn lines(&self, step: Step, hash: u64) -> Lines {
         let at = home(hash, self.groups.len());
-        let Some(group) = self.groups.get(at) else { return };
+        let Some(group) = self.groups.get(at) else { return Lines::NONE };
         // Every twelfth entry or so has found no place in the group that its hash names.
         let next = || self.groups.get(after(at, self.groups.len())).filter(|_| group.passed() > 0);
         match step {
-            Step::List => raw::prefetch(group),
-            Step::Group => raw::prefetch(&raw const **group),
+            Step::List => Lines::at(group),
+            Step::Group => Lines::at(&raw const **group),
             Step::Entry => match group.probable(hash) {
-                Some(entry) => entry.prefetch(),
-                None => next().into_iter().for_each(|next| raw::prefetch(&raw const **next)),
+                Some(entry) => entry.first_line(),
+                None => next().map_or(Lines::NONE, |next| Lines::at(&raw const **next)),
             },
             Step::Rest => match group.probable(hash) {
-                Some(entry) => entry.prefetch_rest(),
-                None => next().and_then(|next| next.probable(hash)).into_iter().for_each(Entry::prefetch),
+                Some(entry) => entry.further_lines(),
+                None => next().and_then(|next| next.probable(hash)).map_or(Lines::NONE, Entry::first_line),
             },
         }
     }
@@ -297,7 +298,9 @@ impl Entries {
             // To know its hash, each entry is read.
             if at % AHEAD == 0 {
                 let soon = at..(at + 2 * AHEAD).min(old.groups.len());
-                soon.for_each(|at| old.groups[at].entries.iter().flatten().for_each(Entry::prefetch));
+                soon.for_each(|at| {
+                    old.groups[at].entries.iter().flatten().for_each(|entry| entry.first_line().fetch())
+                });
             }
             for entry in old.groups[at].entries.iter_mut().filter_map(Option::take) {
                 self.put(hash_of(&entry), entry);

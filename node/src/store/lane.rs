@@ -368,7 +368,7 @@ impl Lane {
     /// A step towards a key's entry, to have it in the cache when the command runs.
     #[inline]
     pub fn prefetch(&self, step: Step, slot: Slot, hash: u64) {
-        self.slot(slot).entries.prefetch(step, hash);
+        self.slot(slot).entries.lines(step, hash).fetch();
     }
 
     /// Whether the entry's time has come.

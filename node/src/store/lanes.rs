@@ -10,17 +10,16 @@
 //! What can be known or done without a lane does not wait for it: counters stand beside the lock, and what a client leaves
 //! behind in a lane that is held is cleared away by whoever takes it next.
 
+mod fetch;
 mod several;
 
 use super::counters::Counters;
 use super::effect::NodeWide;
-use super::entries::Step;
 use super::hash::Hasher;
-use super::lane::{Access, DatabaseCount, Lane, LaneStats, SlotTable};
+use super::lane::{Access, DatabaseCount, Lane, LaneStats};
 use super::leavings::{Leavings, Left};
 use super::log::{self, Order, Recorded, Tagging};
 use super::passing::Passing;
-use super::raw::prefetch;
 use super::reclaim::Reclaimer;
 use super::standing::Standing;
 use super::watch::Watched;
@@ -436,24 +435,6 @@ impl Lanes {
     #[must_use]
     pub const fn recorded(&self, lane: usize) -> &Recorded {
         &self.lanes[lane].recorded
-    }
-
-    /// Asks for the lock and the table's head of a slot that will be looked up in a moment.
-    #[inline]
-    pub fn prefetch_slot(&self, slot: Slot) {
-        let padded = &self.lanes[self.of(slot)];
-        prefetch(padded);
-        let at = padded.tables + (slot.index() >> self.lanes.len().trailing_zeros()) * size_of::<SlotTable>();
-        prefetch(std::ptr::without_provenance::<SlotTable>(at));
-    }
-
-    /// A step towards a key's entry, for a command that will run soon.
-    #[inline]
-    pub fn prefetch(&self, step: Step, slot: Slot, hash: u64) {
-        // Only looked at: nothing is done here that a holder has to do.
-        if let Some(lane) = self.lanes[self.of(slot)].lane.try_lock() {
-            lane.prefetch(step, slot, hash);
-        }
     }
 
     /// Says for each slot what this node may do with it, and waits for no lane: whoever takes one from now on goes by it.

@@ -38,7 +38,7 @@ mod heap;
 mod shape;
 mod zeros;
 
-pub use fetch::prefetch;
+pub use fetch::{Lines, prefetch};
 #[cfg(not(miri))]
 pub use heap::Heap;
 #[cfg(not(miri))]
@@ -181,6 +181,14 @@ impl Entry {
     pub fn inside(&self) -> Option<&[u8]> {
         let shape = self.shape();
         (shape.kind & POINTS == 0).then(|| self.bytes(shape.value_at(), shape.vlen))
+    }
+
+    /// The same bytes, to be changed where they are.
+    #[inline]
+    pub fn inside_mut(&mut self) -> Option<&mut [u8]> {
+        let (at, len) = (self.shape().value_at(), self.inside()?.len());
+        // SAFETY: the range of `inside`, which is initialised and no pointer; `&mut self` is the only access.
+        Some(unsafe { std::slice::from_raw_parts_mut(self.0.as_ptr().add(at), len) })
     }
 
     /// The value of a string, and nothing for a collection.

@@ -160,8 +160,12 @@ fn load(
     };
     let (done, changes) = (AtomicBool::new(false), AtomicU64::new(0));
     let (samples, lasted) = std::thread::scope(|scope| {
-        let others: [(&str, Task); 3] =
-            [("changes", change_settings), ("looks", look_at_everything), ("waits", wait_and_leave)];
+        let others: [(&str, Task); 4] = [
+            ("changes", change_settings),
+            ("looks", look_at_everything),
+            ("scans", scan),
+            ("waits", wait_and_leave),
+        ];
         let others = others.map(|(what, task)| {
             let (done, changes) = (&done, &changes);
             scope.spawn(move || {
@@ -196,7 +200,9 @@ type Task = fn(&Server, &AtomicBool, &AtomicU64) -> io::Result<()>;
 /// Ten changes of the cluster state a second, each committed and in force here when it is answered.
 fn change_settings(server: &Server, done: &AtomicBool, changes: &AtomicU64) -> io::Result<()> {
     let mut admin = server.admin()?;
-    while !wait_until(CHANGE_EVERY, || done.load(Ordering::Acquire)) {
+    let mut due = Duration::from_nanos(now());
+    while !wait_until(due.saturating_sub(Duration::from_nanos(now())), || done.load(Ordering::Acquire)) {
+        due += CHANGE_EVERY;
         let value = if changes.fetch_add(1, Ordering::Relaxed).is_multiple_of(2) { "no" } else { "yes" };
         admin.ok(&["CONFIG", "SET", "cluster-require-full-coverage", value])?;
     }
@@ -211,6 +217,18 @@ fn look_at_everything(server: &Server, done: &AtomicBool, _: &AtomicU64) -> io::
         admin.keys()?;
         // Of a lane that is free: the held one's keys are there when it is let go.
         admin.call(&["RANDOMKEY"])?;
+    }
+    Ok(())
+}
+
+/// Goes through all keys again and again; at the lane that is held it waits, and nobody else does.
+fn scan(server: &Server, done: &AtomicBool, _: &AtomicU64) -> io::Result<()> {
+    let mut admin = server.admin()?;
+    let mut cursor = "0".to_owned();
+    while !wait_until(Duration::from_millis(20), || done.load(Ordering::Acquire)) {
+        let reply = admin.call(&["SCAN", &cursor, "COUNT", "500"])?;
+        let next = reply.items().and_then(|items| items.first()?.text());
+        cursor = next.ok_or_else(|| io::Error::other(format!("SCAN gave {reply:?}")))?;
     }
     Ok(())
 }

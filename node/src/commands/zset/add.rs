@@ -91,10 +91,13 @@ pub(super) fn zincrby(ctx: &mut Ctx<'_>, args: Args<'_>) -> Outcome {
 }
 
 fn add(ctx: &mut Ctx<'_>, args: Args<'_>, from: usize, options: Options) -> Outcome {
-    let scores = (from..args.len()).step_by(2).map(|i| score(args.at(i))).collect::<Result<Vec<_>, _>>()?;
+    // All are read before any is used; a single one needs no allocation.
+    let first = score(args.at(from))?;
+    let others =
+        (from + 2..args.len()).step_by(2).map(|i| score(args.at(i))).collect::<Result<Vec<_>, _>>()?;
     let mut zset = ctx.data.edit::<Zset>(args.key(0))?;
     let (mut new, mut updated, mut last) = (0, 0, None);
-    for (i, score) in scores.into_iter().enumerate() {
+    for (i, score) in std::iter::once(first).chain(others).enumerate() {
         last = match add_one(&mut zset, (args.at(from + 2 * i + 1), score), options)? {
             Added::Nothing(score) => score,
             Added::New(score) => {

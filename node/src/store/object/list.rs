@@ -15,6 +15,9 @@ pub(crate) use wear::Wear;
 
 /// A list of up to so many bytes lies in its entry, where each push moves the others.
 const SMALL_BYTES: usize = 512;
+/// So does one of up to so many, as long as it has [`FEW`] elements: it is walked as fast, and chunks lie three pointers away.
+const FEW_BYTES: usize = 2048;
+const FEW: usize = 64;
 /// A large one moves back when no more than this is left.
 const BACK_BYTES: usize = SMALL_BYTES / 2;
 
@@ -112,7 +115,9 @@ impl Collection for List {
             Change::Pop { .. } | Change::Remove { .. } => 0,
         };
         let packed = Packed::new(entry.inside().unwrap_or_default());
-        if packed.size() + more > SMALL_BYTES {
+        let size = packed.size() + more;
+        let grows = more > 0 || Self::makes(change);
+        if grows && size > SMALL_BYTES && (size > FEW_BYTES || packed.len() >= FEW) {
             let mut chunks = Chunks::of(packed.iter());
             let done = chunks.change(change);
             entry.enlarge(Object::List(chunks));

@@ -6,6 +6,7 @@ use super::ranked::Ranked;
 use super::score::Score;
 use super::table::{Keyed, Table};
 use super::{Collection, Done, Kind, Object, PACKED_ELEMENTS_MAX, PACKED_TEXT_MAX, Places, Value};
+use crate::key::same;
 use crate::store::effect;
 use crate::store::hash::Hasher;
 use crate::store::raw::{Entry, class};
@@ -119,7 +120,7 @@ fn find(packed: Packed<'_>, member: &[u8]) -> Option<(Score, usize, usize)> {
     let mut at = 0;
     while let Some((bytes, next)) = packed.read(at) {
         let (there, score) = unpacked(bytes);
-        if there == member {
+        if same(there, member) {
             return Some((score, at, next));
         }
         at = next;
@@ -135,7 +136,7 @@ fn set(entry: &mut Entry, hasher: &Hasher, member: &[u8], score: Score) -> Done 
     let (mut at, mut members, mut place, mut old) = (0, 0, None, None);
     while let Some((bytes, next)) = packed.read(at) {
         let there = unpacked(bytes);
-        if there.0 == member {
+        if same(there.0, member) {
             if there.1 == score {
                 return Done::Nothing;
             }
@@ -157,16 +158,17 @@ fn set(entry: &mut Entry, hasher: &Hasher, member: &[u8], score: Score) -> Done 
     let code = score.code();
     let head = Head::of(code.bytes().len() + member.len());
     let parts = [head.bytes(), code.bytes(), member];
-    match old {
-        None => entry.splice(place, 0, &parts),
-        // Between the same neighbours as before.
-        Some((at, next)) if place == next => entry.splice(at, next - at, &parts),
-        Some((at, next)) => {
-            entry.splice(at, next - at, &[]);
-            entry.splice(if place > at { place - (next - at) } else { place }, 0, &parts);
-        }
-    }
-    if old.is_some() { Done::Changed } else { Done::Added }
+    let Some((at, next)) = old else {
+        entry.splice(place, 0, &parts);
+        return Done::Added;
+    };
+    // Those between its old place and its new one move aside: the entry stays where it is, unless the score is of another length.
+    let (bytes, len) = (entry.inside_mut().unwrap_or_default(), next - at);
+    let (between, to, place) =
+        if place > at { (next..place, at, place - len) } else { (place..at, place + len, place) };
+    bytes.copy_within(between, to);
+    entry.splice(place, len, &parts);
+    Done::Changed
 }
 
 fn remove(entry: &mut Entry, member: &[u8]) -> Done {

@@ -4,25 +4,54 @@ use super::Entry;
 
 /// What a processor fetches at a time.
 const LINE: usize = 64;
-/// At most this many lines of an entry behind its first: more would push out what others fetched.
-const LINES_MAX: usize = 4;
+/// At most this many lines of a string behind its first: it is copied from front to back, which the processor foresees.
+const TEXT_LINES_MAX: usize = 4;
+/// And of a small collection, which is walked: more would push out what others fetched.
+const PACKED_LINES_MAX: usize = 16;
 
-impl Entry {
-    /// Tells the processor that this entry will be read soon.
+/// Cache lines in a row. Only their addresses: what lay there may be gone when they are fetched.
+#[derive(Debug, Clone, Copy)]
+pub struct Lines {
+    first: usize,
+    count: usize,
+}
+
+impl Lines {
+    /// No line.
+    pub const NONE: Self = Self { first: 0, count: 0 };
+
+    /// The line in which something begins.
     #[inline]
-    pub fn prefetch(&self) {
-        prefetch(self.0.as_ptr());
+    pub fn at<T>(thing: *const T) -> Self {
+        Self { first: thing.addr(), count: 1 }
     }
 
-    /// The same for what lies behind the first line: the rest of a small collection, or a large one. Reads the entry's head.
+    /// Tells the processor that they will be read soon.
     #[inline]
-    pub fn prefetch_rest(&self) {
-        let from = self.0.as_ptr().addr() % LINE;
-        let more = ((from + self.shape().size() - 1) / LINE).min(LINES_MAX);
-        (1..=more).for_each(|line| prefetch(self.0.as_ptr().wrapping_add(line * LINE)));
+    pub fn fetch(self) {
+        (0..self.count)
+            .for_each(|line| prefetch(std::ptr::without_provenance::<u8>(self.first + line * LINE)));
+    }
+}
+
+impl Entry {
+    /// Where it begins.
+    #[inline]
+    #[must_use]
+    pub fn first_line(&self) -> Lines {
+        Lines::at(self.0.as_ptr())
+    }
+
+    /// What a command goes on to: the rest of a value that lies in the entry, or a large collection. Reads the entry's head.
+    #[inline]
+    #[must_use]
+    pub fn further_lines(&self) -> Lines {
         if let Some(object) = self.pointer() {
-            prefetch(object);
+            return Lines::at(object);
         }
+        let at = self.0.as_ptr().addr();
+        let most = if self.text().is_some() { TEXT_LINES_MAX } else { PACKED_LINES_MAX };
+        Lines { first: at + LINE, count: ((at % LINE + self.shape().size() - 1) / LINE).min(most) }
     }
 }
 

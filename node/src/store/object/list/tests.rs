@@ -117,6 +117,18 @@ proptest! {
 }
 
 #[test]
+fn a_list_leaves_its_entry_when_it_is_long_to_walk_or_much_to_move() {
+    let leaves_at = |len: usize| {
+        let mut list = empty();
+        (1..1000).find(|_| {
+            change(&mut list, Change::Push { end: End::Left, value: &vec![b'x'; len] });
+            list.object().is_some()
+        })
+    };
+    assert_eq!([0, 15, 99].map(leaves_at), [SMALL_BYTES + 2, FEW + 1, FEW_BYTES / 100 + 1].map(Some));
+}
+
+#[test]
 fn a_long_list_stays_one_though_little_is_left_in_its_first_chunks() {
     let mut list = empty();
     for number in 0..40 {
