@@ -212,7 +212,7 @@ impl<'a> Batch<'a> {
     pub fn prefetch(&self, lanes: &Lanes) {
         let keys = &self.scratch.keys;
         if keys.len() > 1 {
-            lanes.prefetch_all(keys, |key| (key.slot, key.hash));
+            lanes.prefetch(None, keys, |key| (key.slot, key.hash));
         }
     }
 }

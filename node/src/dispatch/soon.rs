@@ -37,7 +37,7 @@ pub(crate) fn announce(lanes: &Lanes, bytes: &[u8]) -> bool {
 /// Prefetches what has been announced on this thread and nobody has prefetched yet; says how much that was.
 pub(crate) fn prefetch(lanes: &Lanes) -> usize {
     SOON.with_borrow_mut(|soon| {
-        lanes.prefetch_all(soon, |place| *place);
+        lanes.prefetch(None, soon, |place| *place);
         soon.drain(..).count()
     })
 }

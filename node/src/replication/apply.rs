@@ -9,7 +9,6 @@
 use super::taking::hold;
 use crate::store::codec::{self, DecodeError};
 use crate::store::effect::{self, KeyChange};
-use crate::store::entries::Step;
 use crate::store::log::take_logged;
 use crate::store::object::Room;
 use crate::store::{Busy, Change, Effect, Held, Lane, Lanes};
@@ -185,13 +184,7 @@ fn next_group<'a, 'l>(
     group.clear();
     read_group(lanes, body, *at, group)?;
     if group.len() > 1 {
-        for (step, item) in Step::ALL.into_iter().flat_map(|step| group.iter().map(move |item| (step, item)))
-        {
-            match &*held {
-                Some(lane) if lane.number() == item.lane => lane.prefetch(step, item.effect.slot, item.hash),
-                Some(_) | None => lanes.prefetch(step, item.effect.slot, item.hash),
-            }
-        }
+        lanes.prefetch(held.as_deref(), group, |item| (item.effect.slot, item.hash));
     }
     for item in group.drain(..) {
         let lane = match &mut *held {

@@ -31,6 +31,8 @@ pub struct Edit<'d, 'l, T: Collection> {
     /// The bucket of its entry, if there is one, and what that counted for when it was last counted.
     there: Option<(usize, Share)>,
     changed: bool,
+    /// The key has come or gone.
+    counts: bool,
     /// It has brought something that somebody may wait for.
     brings: bool,
     of: PhantomData<T>,
@@ -55,10 +57,14 @@ impl Place<'_, '_> {
 
     /// The key is this string from now on.
     #[inline]
-    pub fn set(self, value: &[u8], expires: Option<UnixMs>) {
+    pub fn set(mut self, value: &[u8], expires: Option<UnixMs>) {
+        let counts_as_before = self.entry().is_some_and(|old| old.expires().is_some() == expires.is_some());
         let (db, key) = (self.data.db, self.key);
         let lane = self.data.lane(key.slot);
         places::set_at(lane, spot(db, key), self.there, value, expires);
+        if !counts_as_before {
+            lane.tell_count(db.into());
+        }
         let change = Change::set(value, expires);
         lane.log.record(&Effect { slot: key.slot, db, key: key.bytes, change });
         self.data.tell(key, false);
@@ -88,7 +94,7 @@ impl<'l> Data<'l> {
             }
             there = Some((at, Share::of(entry)));
         }
-        Ok(Edit { data: self, key, there, changed: false, brings: false, of: PhantomData })
+        Ok(Edit { data: self, key, there, changed: false, counts: false, brings: false, of: PhantomData })
     }
 
     /// The key holds exactly what these changes make from now on; it is gone if that is nothing.
@@ -124,6 +130,7 @@ impl<'l> Data<'l> {
         let db = self.db;
         let lane = self.lane(key.slot);
         places::put(lane, spot(db, key), entry);
+        lane.tell_count(db.into());
         self.tell(key, true);
     }
 
@@ -151,6 +158,7 @@ impl<'l> Data<'l> {
             self.db = home;
             note(self.lane(from.slot), Change::DELETE);
         }
+        self.lane(from.slot).tell_count(home.into());
         self.tell(from, false);
     }
 
@@ -159,7 +167,6 @@ impl<'l> Data<'l> {
     fn tell(&mut self, key: Key<'_>, brings: bool) {
         let db = self.db;
         let lane = self.lane(key.slot);
-        lane.tell_count(db.into());
         lane.watchers.touch(db, key.bytes);
         if brings && lane.waiting.is_wanted(db, key.bytes) {
             self.note_ready(key);
@@ -190,6 +197,7 @@ impl<T: Collection> Edit<'_, '_, T> {
             let entry = Entry::packed(db, key.bytes, T::KIND, b"", None);
             let share = Share::of(&entry);
             self.there = Some((places::insert(lane, spot(db, key), entry), share));
+            self.counts = true;
         }
         let Some((at, _)) = self.there else { return Done::Nothing };
         let hasher = lane.hasher.clone();
@@ -215,7 +223,7 @@ impl<T: Collection> Edit<'_, '_, T> {
         }
         places::delete(lane, spot(db, key));
         lane.log.record(&Effect { slot: key.slot, db, key: key.bytes, change: Change::DELETE });
-        self.changed = true;
+        (self.changed, self.counts) = (true, true);
     }
 
     /// Those who watch the key shall learn of a change, though there may be none.
@@ -235,11 +243,15 @@ impl<T: Collection> Drop for Edit<'_, '_, T> {
             let (is_empty, now) = (Value::of(entry).is_empty(), Share::of(entry));
             places::recount(lane, spot(db, key), before, now);
             if is_empty {
+                self.counts = true;
                 places::delete(lane, spot(db, key));
                 if self.changed {
                     lane.log.record(&Effect { slot: key.slot, db, key: key.bytes, change: Change::DELETE });
                 }
             }
+        }
+        if self.counts {
+            lane.tell_count(db.into());
         }
         if self.changed {
             self.data.tell(key, self.brings);

@@ -17,6 +17,8 @@ const PLACES: usize = 7;
 const STRIDE: usize = 8;
 /// Groups whose entries are on their way into the cache while a table is laid out anew.
 const AHEAD: usize = 4;
+/// Every twelfth entry or so has found no place in the group that its hash names; it is followed through so many more.
+const FOLLOWED_MAX: u8 = 6;
 
 /// One in each byte that belongs to a place, and the highest bit of each.
 const ONES: u64 = 0x0001_0101_0101_0101;
@@ -59,19 +61,12 @@ impl Group {
 /// is not in its first cache line. Who has many before him takes each step for all of them, so that the waits overlap.
 #[derive(Debug, Clone, Copy)]
 pub enum Step {
-    /// Asks for the place in the list.
-    List,
-    /// Reads that, and asks for the group.
+    /// Reads the place in the list, and asks for the group.
     Group,
-    /// Reads that, and asks for the entry; for the next group if it had to go on from there.
-    Entry,
-    /// Reads that, and asks for what is left.
-    Rest,
-}
-
-impl Step {
-    /// In their order.
-    pub const ALL: [Self; 4] = [Self::List, Self::Group, Self::Entry, Self::Rest];
+    /// Reads the group so many behind the one that the hash names, and asks for the entry, or for the group after it.
+    Entry(u8),
+    /// Reads the entry in that group, and asks for what is left.
+    Rest(u8),
 }
 
 /// A table of entries. Who uses it brings the hashes.
@@ -144,25 +139,29 @@ impl Entries {
         class(size_of_val(&*self.groups)) + self.groups.len() * size_of::<Group>()
     }
 
-    /// What to ask for at a step towards an entry that will be looked up soon.
+    /// The place in the list of groups at which a lookup begins. No [`Step`], or the compiler reads it ahead of them all.
     #[inline]
     #[must_use]
-    pub fn lines(&self, step: Step, hash: u64) -> Lines {
-        let at = home(hash, self.groups.len());
-        let Some(group) = self.groups.get(at) else { return Lines::NONE };
-        // Every twelfth entry or so has found no place in the group that its hash names.
-        let next = || self.groups.get(after(at, self.groups.len())).filter(|_| group.passed() > 0);
+    pub fn first_line(&self, hash: u64) -> Lines {
+        Lines::at(self.groups.as_ptr().wrapping_add(home(hash, self.groups.len())))
+    }
+
+    /// What to ask for at a step towards an entry that will be looked up soon, and the step after it.
+    #[inline]
+    #[must_use]
+    pub fn step(&self, step: Step, hash: u64) -> Option<(Lines, Option<Step>)> {
+        let count = self.groups.len();
+        let group =
+            |behind: u8| self.groups.get((0..behind).fold(home(hash, count), |at, _| after(at, count)));
+        let ask_for = |behind| Some((Lines::at(&raw const **group(behind)?), Some(Step::Entry(behind))));
         match step {
-            Step::List => Lines::at(group),
-            Step::Group => Lines::at(&raw const **group),
-            Step::Entry => match group.probable(hash) {
-                Some(entry) => entry.first_line(),
-                None => next().map_or(Lines::NONE, |next| Lines::at(&raw const **next)),
+            Step::Group => ask_for(0),
+            Step::Entry(behind) => match group(behind)?.probable(hash) {
+                Some(entry) => Some((entry.first_line(), Some(Step::Rest(behind)))),
+                None if behind < FOLLOWED_MAX && group(behind)?.passed() > 0 => ask_for(behind + 1),
+                None => None,
             },
-            Step::Rest => match group.probable(hash) {
-                Some(entry) => entry.further_lines(),
-                None => next().and_then(|next| next.probable(hash)).map_or(Lines::NONE, Entry::first_line),
-            },
+            Step::Rest(behind) => Some((group(behind)?.probable(hash)?.further_lines(), None)),
         }
     }
 

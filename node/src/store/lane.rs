@@ -14,7 +14,7 @@
 
 use super::counters::Counters;
 use super::effect::{Change, Effect, KeyChange, NodeWide};
-use super::entries::{Entries, Step};
+use super::entries::Entries;
 use super::hash::Hasher;
 use super::log::Gathered;
 use super::moving::Moving;
@@ -363,12 +363,6 @@ impl Lane {
     #[must_use]
     pub fn find(&self, db: u8, key: Key<'_>) -> Option<&Entry> {
         self.slot(key.slot).entries.find(key.hash, |entry| entry.is(db, key.bytes))
-    }
-
-    /// A step towards a key's entry, to have it in the cache when the command runs.
-    #[inline]
-    pub fn prefetch(&self, step: Step, slot: Slot, hash: u64) {
-        self.slot(slot).entries.lines(step, hash).fetch();
     }
 
     /// Whether the entry's time has come.

@@ -173,7 +173,7 @@ impl<'a> Visit<'a> {
         let table = self.table.table();
         while *bucket < table.num_buckets() {
             self.step()?;
-            table.get_bucket(*bucket + AHEAD).into_iter().for_each(Entry::prefetch);
+            table.get_bucket(*bucket + AHEAD).into_iter().for_each(|entry| entry.first_line().fetch());
             table.get_bucket(*bucket).into_iter().for_each(|entry| each(self, entry));
             *bucket += 1;
         }

@@ -1,13 +1,13 @@
 //! What commands will look up is brought into the cache before they run. Nothing here waits for a lane, or changes one.
 
 use super::Lanes;
-use crate::store::SlotTable;
-use crate::store::entries::Step;
+use crate::store::entries::{Entries, Step};
 use crate::store::raw::{Lines, prefetch};
+use crate::store::{Lane, SlotTable};
 use capstan_proto::slot::Slot;
 
 /// Keys whose lines are asked for in one go: about as many misses as a processor has under way at a time.
-const TOGETHER: usize = 16;
+const TOGETHER: usize = 32;
 
 impl Lanes {
     /// Asks for the lock and the table's head of a slot that will be looked up in a moment.
@@ -19,31 +19,48 @@ impl Lanes {
         prefetch(std::ptr::without_provenance::<SlotTable>(at));
     }
 
-    /// A step towards a key's entry, for a command that will run soon.
+    /// Every step of the lookups of many keys, of which `place` tells slot and hash; `held` is a lane that the caller has.
+    /// At each step all addresses are found first and asked for then: with locks between them few would overlap.
     #[inline]
-    pub fn prefetch(&self, step: Step, slot: Slot, hash: u64) {
-        self.lines(step, slot, hash).fetch();
-    }
-
-    /// Every step for many keys, of which `place` tells slot and hash. Their addresses are found first and asked for then: a
-    /// processor takes no lock until it has translated the address before, so with locks between them no two would overlap.
-    #[inline]
-    pub fn prefetch_all<K>(&self, keys: &[K], place: impl Fn(&K) -> (Slot, u64)) {
-        let mut found = [Lines::NONE; TOGETHER];
-        for step in Step::ALL {
-            for keys in keys.chunks(TOGETHER) {
-                for (lines, (slot, hash)) in found.iter_mut().zip(keys.iter().map(&place)) {
-                    *lines = self.lines(step, slot, hash);
+    pub fn prefetch<K>(&self, held: Option<&Lane>, keys: &[K], place: impl Fn(&K) -> (Slot, u64)) {
+        for keys in keys.chunks(TOGETHER) {
+            // Which key, what to ask for, and how it goes on.
+            let mut walks = [(0, Lines::NONE, None); TOGETHER];
+            for (at, (slot, hash)) in keys.iter().map(&place).enumerate() {
+                let first = self.glance(held, slot, |entries| Some(entries.first_line(hash)));
+                walks[at] = (at, first.unwrap_or(Lines::NONE), Some(Step::Group));
+            }
+            let mut left = keys.len();
+            while left > 0 {
+                walks[..left].iter().for_each(|(_, lines, _)| lines.fetch());
+                for walk in 0..std::mem::take(&mut left) {
+                    let (at, _, Some(step)) = walks[walk] else { continue };
+                    let (slot, hash) = place(&keys[at]);
+                    if let Some((lines, next)) = self.glance(held, slot, |entries| entries.step(step, hash)) {
+                        walks[left] = (at, lines, next);
+                        left += 1;
+                    }
                 }
-                found[..keys.len()].iter().for_each(|lines| lines.fetch());
             }
         }
     }
 
+    /// Looks at a slot's table if nobody else has its lane. Nothing is done here that a holder has to do.
     #[inline]
-    fn lines(&self, step: Step, slot: Slot, hash: u64) -> Lines {
-        // Only looked at: nothing is done here that a holder has to do.
-        let lane = self.lanes[self.of(slot)].lane.try_lock();
-        lane.map_or(Lines::NONE, |lane| lane.slot(slot).entries.lines(step, hash))
+    fn glance<T>(
+        &self,
+        held: Option<&Lane>,
+        slot: Slot,
+        look: impl FnOnce(&Entries) -> Option<T>,
+    ) -> Option<T> {
+        let taken;
+        let lane = match held {
+            Some(lane) if lane.number() == self.of(slot) => lane,
+            Some(_) | None => {
+                taken = self.lanes[self.of(slot)].lane.try_lock()?;
+                &*taken
+            }
+        };
+        look(&lane.slot(slot).entries)
     }
 }
