@@ -54,6 +54,10 @@ async fn search(view: &View, primaries: &Primaries) -> Result<Found, Trouble> {
     let mut found: Found = ownerless.chain(open).map(|slot| (slot, BTreeMap::new())).collect();
     let slots: Vec<Slot> = found.keys().copied().collect();
     for shard in view.shards().into_iter().filter(|it| !slots.is_empty() && !is_lost(view, it.primary)) {
+        if topology.nodes.get(&shard.primary).is_some_and(|row| row.incarnation != shard.incarnation) {
+            let why = "it has started anew, and is empty; ask again when its shard is served".to_owned();
+            return Err(Trouble::Failed { at: view.address(shard.primary), why });
+        }
         let counts = primaries.count(view, shard.primary, &slots).await?;
         for (holders, keys) in found.values_mut().zip(counts).filter(|(_, keys)| *keys > 0) {
             holders.insert(shard.id, keys);
@@ -185,4 +189,19 @@ fn heir(course: &Course<'_>, of: ShardId) -> Option<NodeId> {
         let Deed::Inherit { node, shard } = deed else { return None };
         (*shard == of).then_some(*node)
     })
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::admin::scene::{PRIMARY, SHARD, life, node, well};
+
+    #[tokio::test]
+    async fn a_primary_that_has_started_anew_is_not_asked_which_keys_its_shard_has() {
+        let (mut view, slot) = (well(), Slot::new(5).expect("a slot"));
+        view.topology.open.insert((slot, SHARD), Mark::Migrating { to: ShardId([9; 20]) });
+        node(&mut view, PRIMARY).incarnation = life(9);
+        let why = search(&view, &Primaries::default()).await.expect_err("its replica has the keys");
+        assert!(why.to_string().contains("has started anew"), "{why}");
+    }
 }
