@@ -322,6 +322,8 @@ fn swap_db(lane: &mut Lane, a: u8, b: u8) {
             entry.set_db(a);
         }
     }
+    // A copy that is under way knows large values by database and key: its slot begins again.
+    lane.slots.iter_mut().for_each(|slot| slot.renames = slot.renames.wrapping_add(1));
     lane.databases.swap(usize::from(a), usize::from(b));
 }
 

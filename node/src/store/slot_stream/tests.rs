@@ -2,7 +2,7 @@
 
 use super::*;
 use crate::key::Key;
-use crate::store::effect::KeyChange;
+use crate::store::effect::{KeyChange, NodeWide};
 use crate::store::lanes::Lanes;
 use crate::store::object::{End, Score, hash, list, set, zset};
 use crate::store::shadow::Shadow;
@@ -388,4 +388,25 @@ fn a_long_string_has_its_room_before_the_log_can_write_into_it() {
         codec::decode(&first.effects).expect("an effect").0.change,
         Change::Key(KeyChange::Room(room))
     );
+}
+
+#[test]
+fn a_large_value_whose_database_is_swapped_between_two_parts_is_copied_whole() {
+    for kind in Kind::ALL {
+        let (source, target) = (Lanes::new(1, 2, 7), Lanes::new(1, 2, 9));
+        (0..220).for_each(|n| change_large(&source, kind, n, true));
+        let (mut shadow, mut place, mut holds) = (Shadow::of(&target), Place::default(), 0);
+        let budget = Budget { bytes: 300, steps: 20, long: false };
+        let mut piece = || take(&source, &source.lock(0), &mut place, budget);
+        while let Some(taken) = piece() {
+            shadow.take_in(&taken.begins, &taken.effects).expect("effects");
+            holds += 1;
+            if holds == 2 {
+                source.lock(0).apply_node_wide(NodeWide::SwapDb(0, 1));
+                shadow.apply_node_wide(NodeWide::SwapDb(0, 1));
+            }
+        }
+        shadow.swap_into(&target, || ());
+        assert!(contents(&source) == contents(&target), "{kind:?} differs");
+    }
 }
