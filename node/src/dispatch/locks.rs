@@ -127,6 +127,9 @@ pub(super) fn may_touch(
         | Access::Staged
         | Access::Importing
         | Access::Unassigned) => {
+            // A replica does not call the keys of a slot missing that has left: its primary knows where they are.
+            let table = lane.slot(key.slot);
+            let access = if table.is_freed && table.is_empty() { Access::Elsewhere } else { access };
             route::check(core, session, spec, key.slot, access)?;
             Ok(access)
         }

@@ -1,19 +1,21 @@
 //! Keys in slots that belong to another shard: what a migration has left behind is freed.
 //!
-//! The owner that was, and a target whose import was undone, free the slots at once. Nobody may have seen a migration's end
-//! (a restart, a promotion), so keys that nothing explains are freed too, a minute after they were noticed. It is a change
-//! like any other, so replicas follow. Slots that are open, or move, are left alone.
+//! The owner that was, and a target whose import was undone, free the slots at once. It is a change like any other, so replicas
+//! follow; they keep the same list, and one that is promoted frees what its primary has not. Nobody who lives may have seen a
+//! slot leave, so keys that nothing explains are freed too, a minute after they were noticed. Slots that are open here, or on
+//! their way here, are left alone, and so are those that were given up with their keys (DELSLOTS) while nobody owns them.
 
 use crate::cluster::lease::Lead;
 use crate::cluster::life::Life;
 use crate::core::NodeCore;
 use crate::replication::taking::hold;
 use crate::store::effect::KeyChange;
+use crate::store::slot_set::SlotSet;
 use crate::store::{Access, Change, Effect, Lane};
 use capstan_proto::env::Boot;
 use capstan_proto::ids::ShardId;
 use capstan_proto::level::Level;
-use capstan_proto::migration::{Migration, Way};
+use capstan_proto::migration::Way;
 use capstan_proto::slot::{Slot, SlotRange};
 use capstan_proto::topology::Topology;
 use std::collections::{BTreeMap, BTreeSet};
@@ -24,91 +26,182 @@ use std::time::Duration;
 const KEPT: Duration = Duration::from_secs(60);
 /// How often is looked for such keys.
 const LOOK_EVERY: Duration = Duration::from_secs(10);
+/// How often a primary without a lease tries to free what is due: a new one is about to get its first.
+const AGAIN_EVERY: Duration = Duration::from_millis(20);
 
-/// Whether the keys that a shard holds in a slot have no reason to be there.
-fn are_left(topology: &Topology, shard: ShardId, slot: Slot) -> bool {
-    topology.owner(slot).is_some_and(|owner| owner != shard)
-        && !topology.open.contains_key(&(slot, shard))
-        && !topology.migrations.values().any(|migration| migration.has(slot))
+/// Whether a shard has a reason to hold keys in a slot.
+fn is_explained(topology: &Topology, shard: ShardId, slot: Slot) -> bool {
+    topology.owner(slot) == Some(shard)
+        || topology.open.contains_key(&(slot, shard))
+        || topology.migration_of(slot).is_some_and(|migration| migration.target == Some(shard))
 }
 
-/// The slots that are being copied from a shard or to it.
-fn moving(topology: &Topology, shard: ShardId) -> BTreeSet<Slot> {
-    let concerns =
-        |it: &&Migration| it.way == Way::Copied && (it.id.source == shard || it.target == Some(shard));
-    let all = topology.migrations.values().filter(concerns);
-    all.flat_map(|migration| migration.slots.iter().flat_map(SlotRange::slots)).collect()
+/// Whether it has none, and the slot's keys are at another.
+fn is_elsewhere(topology: &Topology, shard: ShardId, slot: Slot) -> bool {
+    topology.owner(slot).is_some() && !is_explained(topology, shard, slot)
+}
+
+/// Which slots a shard has to keep empty, by the states that a node of it has seen. Pure.
+#[derive(Debug, Default)]
+struct Left {
+    shard: Option<ShardId>,
+    /// What it owned or imported in the last state.
+    had: Vec<SlotRange>,
+    /// Slots that have gone elsewhere, whatever has become of them there.
+    due: BTreeSet<Slot>,
+    /// All of them were emptied under this lead.
+    freed_as: Option<Lead>,
+    /// Since when others hold keys that nothing explains.
+    noticed: BTreeMap<Slot, Boot>,
+}
+
+impl Left {
+    /// Takes note of a state. Those before it may have been passed over.
+    fn follow(&mut self, topology: &Topology, shard: Option<ShardId>) {
+        if self.shard != shard {
+            *self = Self { shard, ..Self::default() };
+        }
+        let Some(shard) = shard else { return };
+        let owned =
+            topology.runs_of(shard).into_iter().map(|run| SlotRange { first: run.first, last: run.last });
+        let imports =
+            topology.migrations.values().filter(|it| it.way == Way::Copied && it.target == Some(shard));
+        let has = owned.chain(imports.flat_map(|migration| migration.slots.iter().copied())).collect();
+        let had = std::mem::replace(&mut self.had, has);
+        self.due.retain(|slot| !is_explained(topology, shard, *slot));
+        if had != self.had {
+            let has = SlotSet::of(&self.had);
+            let gone = had.iter().flat_map(SlotRange::slots).filter(|slot| !has.has(*slot));
+            gone.filter(|slot| is_elsewhere(topology, shard, *slot)).for_each(|slot| self.owe(slot));
+        }
+    }
+
+    /// These slots hold keys that nothing explains.
+    fn notice(&mut self, strays: Vec<Slot>, now: Boot) {
+        let before = std::mem::take(&mut self.noticed);
+        for slot in strays {
+            let since = before.get(&slot).copied().unwrap_or(now);
+            self.noticed.insert(slot, since);
+            if now.since(since) >= KEPT {
+                self.owe(slot);
+            }
+        }
+    }
+
+    fn owe(&mut self, slot: Slot) {
+        self.due.insert(slot);
+        self.freed_as = None;
+    }
 }
 
 /// Frees what is left until the life ends.
 pub(crate) async fn run(life: Arc<Life>) {
-    let mut in_force = life.in_force.subscribe();
-    let (mut moved, mut noticed) = (BTreeSet::new(), BTreeMap::new());
-    let mut looked = Boot::default();
+    let (core, mut in_force) = (&life.core, life.in_force.subscribe());
+    let (mut left, mut looked, mut pause) = (Left::default(), Boot::default(), LOOK_EVERY);
+    in_force.mark_changed();
     loop {
-        // The sender lives in `life`: an error cannot happen while this is awaited.
-        let _ = tokio::time::timeout(LOOK_EVERY, in_force.changed()).await;
-        let core = Arc::clone(&life.core);
+        // The sender lives in `life`: its error cannot happen while this is awaited.
+        if tokio::time::timeout(pause, in_force.changed()).await.is_ok() {
+            let topology = core.topology.load();
+            left.follow(&topology, topology.nodes.get(&life.node).and_then(|node| node.shard));
+        }
+        pause = LOOK_EVERY;
         let Some(lead) = life.duty.borrow().lead() else {
-            (moved, noticed) = (BTreeSet::new(), BTreeMap::new());
+            left.noticed.clear();
             continue;
         };
-        let moves = moving(&core.topology.load(), lead.shard);
-        let over: BTreeSet<Slot> = moved.difference(&moves).copied().collect();
-        moved = moves;
+        // No lane is ever taken on the control path's own thread.
         let now = core.env.clock.boot();
-        if over.is_empty() && now.since(looked) < LOOK_EVERY {
-            continue;
+        if now.since(looked) >= LOOK_EVERY {
+            looked = now;
+            let strays = core.replication.spawn(strays(Arc::clone(core), lead.shard));
+            left.notice(strays.await.unwrap_or_default(), now);
         }
-        looked = now;
-        // Data is never changed on the control path's own thread.
-        let sweeping = life.core.replication.spawn(sweep(core, lead, over, noticed));
-        noticed = sweeping.await.unwrap_or_default();
-    }
-}
-
-/// Frees the slots that are due, one at a time. Says which are not yet, and since when they were noticed.
-pub(super) async fn sweep(
-    core: Arc<NodeCore>,
-    lead: Lead,
-    over: BTreeSet<Slot>,
-    noticed: BTreeMap<Slot, Boot>,
-) -> BTreeMap<Slot, Boot> {
-    let (mut kept, mut freed) = (BTreeMap::new(), 0);
-    let now = core.env.clock.boot();
-    for lane in 0..core.lanes.count() {
-        let found = hold(&core.lanes, lane, |lane| {
-            let filled = |(slot, table): (Slot, &crate::store::SlotTable)| {
-                (!table.is_empty() && table.access() == Access::Elsewhere).then_some(slot)
-            };
-            lane.slots().filter_map(filled).collect::<Vec<Slot>>()
-        });
-        for slot in found.await {
-            let since = noticed.get(&slot).copied().unwrap_or(now);
-            if over.contains(&slot) || now.since(since) >= KEPT {
-                freed += hold(&core.lanes, lane, |lane| free(&core, lead, lane, slot)).await;
-            } else {
-                kept.insert(slot, since);
+        if left.freed_as != Some(lead) {
+            match core.replication.spawn(free(Arc::clone(core), lead, left.due.clone())).await {
+                Ok(Some(())) => left.freed_as = Some(lead),
+                Ok(None) | Err(_) => pause = AGAIN_EVERY,
             }
         }
     }
-    if freed > 0 {
-        tracing::info!(keys = freed, "keys in slots of other shards are freed");
-    }
-    kept
 }
 
-/// Empties a slot if it still is another shard's, and this node still leads. Says how many keys that were.
-fn free(core: &NodeCore, lead: Lead, lane: &mut Lane, slot: Slot) -> usize {
+/// The slots of other shards that hold keys here without a reason.
+async fn strays(core: Arc<NodeCore>, shard: ShardId) -> Vec<Slot> {
+    let mut found = Vec::new();
+    for lane in 0..core.lanes.count() {
+        let look = |lane: &mut Lane| {
+            let filled =
+                lane.slots().filter(|(_, table)| !table.is_empty() && table.access() == Access::Elsewhere);
+            found.extend(filled.map(|(slot, _)| slot));
+        };
+        hold(&core.lanes, lane, look).await;
+    }
+    let topology = core.topology.load();
+    found.retain(|slot| is_elsewhere(&topology, shard, *slot));
+    found
+}
+
+/// Empties slots, one at a time; nothing if it has to be tried again.
+pub(super) async fn free(core: Arc<NodeCore>, lead: Lead, slots: BTreeSet<Slot>) -> Option<()> {
+    let mut keys = 0;
+    for slot in slots {
+        keys += hold(&core.lanes, core.lanes.of(slot), |lane| empty(&core, lead, lane, slot)).await?;
+    }
+    if keys > 0 {
+        tracing::info!(keys, "keys in slots of other shards are freed");
+    }
+    Some(())
+}
+
+/// Empties a slot unless its keys have a reason by now, and says how many they were; nothing if this node may not at present.
+fn empty(core: &NodeCore, lead: Lead, lane: &mut Lane, slot: Slot) -> Option<usize> {
+    let (keys, access) = (lane.slot(slot).len(), lane.slot(slot).access());
+    let is_read = core.lanes.tagging().level() >= Level::THIRD;
+    if keys == 0 || !is_read || is_explained(&core.topology.load(), lead.shard, slot) {
+        return Some(0);
+    }
     let now = core.serving.now(&*core.env.clock);
     let leads = core.serving.covers(now) && core.serving.tenure(now).epoch == lead.epoch;
-    let reads = core.lanes.tagging().level() >= Level::THIRD;
-    let table = lane.slot(slot);
-    let keys = table.len();
-    let is_left = table.access() == Access::Elsewhere && are_left(&core.topology.load(), lead.shard, slot);
-    if !(leads && reads && is_left) {
-        return 0;
+    (leads && matches!(access, Access::Elsewhere | Access::Unassigned)).then(|| {
+        lane.apply(&Effect { slot, db: 0, key: b"", change: Change::Key(KeyChange::Clear) });
+        keys
+    })
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::cluster::view::tests::{cluster, node, slot};
+    use capstan_proto::topology::{Row, SlotRun};
+
+    /// Whether a slot of the first shard is due there after it was with the shards of these nodes; 0: with nobody.
+    fn is_due_after(owners: &[u8]) -> bool {
+        let (mut topology, mut left, slot) = (cluster(), Left::default(), slot(200));
+        let ours = topology.owner(slot);
+        left.follow(&topology, ours);
+        for byte in owners {
+            let owner = topology.led_by(node(*byte)).map(|shard| shard.id);
+            topology.set(Row::Slots(SlotRun { first: slot, last: slot, owner }));
+            left.follow(&topology, ours);
+        }
+        left.due.contains(&slot)
     }
-    lane.apply(&Effect { slot, db: 0, key: b"", change: Change::Key(KeyChange::Clear) });
-    keys
+
+    #[test]
+    fn a_slot_that_has_moved_is_due_until_it_is_back_and_one_that_was_given_up_is_not() {
+        assert!(is_due_after(&[2]));
+        assert!(is_due_after(&[2, 0]), "DELSLOTS at its new owner");
+        assert!(!is_due_after(&[2, 1]));
+        assert!(!is_due_after(&[0]), "ADDSLOTS finds the keys that DELSLOTS has left");
+        assert!(!is_due_after(&[0, 2]), "`redis-cli --cluster fix` has a minute to move them");
+    }
+
+    #[test]
+    fn keys_that_nothing_explains_are_due_a_minute_after_they_were_noticed() {
+        let mut left = Left::default();
+        left.notice(vec![slot(1), slot(2)], Boot(0));
+        left.notice(vec![slot(2), slot(3)], Boot(0).after(KEPT));
+        assert_eq!(left.due, BTreeSet::from([slot(2)]));
+    }
 }

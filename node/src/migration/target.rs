@@ -22,7 +22,7 @@ use crate::store::slot_set::SlotSet;
 use crate::store::{Access, Lane};
 use capstan_proto::auth::Service;
 use capstan_proto::env::Stream;
-use capstan_proto::ids::{BatchNumber, Position, ShardEpoch};
+use capstan_proto::ids::{Position, ShardEpoch};
 use capstan_proto::migration::Migration;
 use capstan_proto::rpc::transport;
 use capstan_proto::settings::MIGRATIONS_PER_NODE;
@@ -333,11 +333,7 @@ impl Import<'_> {
                 return Err(TargetError::Interrupted);
             }
         }
-        heirs::have(self.core, self.lead.shard, batch).await;
-        let position = match batch {
-            0 => self.core.log.last(),
-            _ => Position { epoch: self.lead.epoch, batch: BatchNumber(batch) },
-        };
+        let position = heirs::floor(self.core, self.lead, batch).await;
         let whole = TakenIn { whole_at: Some(position), ..told };
         self.core.report.set_taken_in(self.lead, self.migration.id, whole);
         Ok(position)

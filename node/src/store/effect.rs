@@ -3,7 +3,7 @@
 //! [`apply`] is the one function that changes data: a primary's commands, a replica's stream, recovery and import all
 //! come through here. It has no clock and no chance in it, so the same effects give the same data everywhere.
 
-use super::lane::{Lane, SlotTable};
+use super::lane::{Access, Lane, SlotTable};
 use super::object::{Hash, List, Room, Set, Whole, Zset, hash, list, set, zset};
 use super::raw::Entry;
 use super::reclaim::Garbage;
@@ -262,6 +262,7 @@ fn flush_all(lane: &mut Lane) {
 pub(super) fn clear_slot(lane: &mut Lane, slot: Slot) {
     lane.watchers.touch_where(|db, key| Slot::of_key(key) == slot && is_there(lane, db, key));
     let table = lane.slot_mut(slot);
+    table.is_freed = table.access == Access::Replica;
     let entries = std::mem::take(&mut table.entries);
     let SlotTable { bytes, expiring, moves, .. } = table;
     let gone = std::mem::take(bytes) + entries.allocation_size();

@@ -89,6 +89,8 @@ pub struct SlotTable {
     /// How often a value has moved to another key of the slot.
     pub(super) renames: u32,
     pub(super) access: Access,
+    /// Its primary has freed it while this node follows: it has another owner, whom this node has not heard of yet.
+    pub(crate) is_freed: bool,
 }
 
 const _: () = assert!(size_of::<SlotTable>() == 64);
@@ -330,6 +332,7 @@ impl Lane {
         let table = self.slot_mut(slot);
         let (keys, expiring) = (table.len() as u64, u64::from(table.expiring));
         let before = std::mem::replace(&mut table.access, access);
+        table.is_freed &= access == Access::Replica;
         if (before == Access::Staged) == (access == Access::Staged) || keys == 0 {
             return;
         }

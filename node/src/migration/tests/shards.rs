@@ -307,7 +307,7 @@ impl Shards {
             let Node { core, duty, .. } = &self.nodes[&self.primary(shard)];
             let over: BTreeSet<Slot> = range(0, MOVING).slots().collect();
             let lead = duty.lead().expect("it leads");
-            leftovers::sweep(core.clone(), lead, over, BTreeMap::new()).await;
+            leftovers::free(core.clone(), lead, over).await.expect("it has a lease");
         }
     }
 

@@ -1,0 +1,26 @@
+//! A replica whose primary frees a slot before the replica has heard who owns it now.
+
+use super::*;
+use crate::cluster::view::tests::{cluster, seen_by};
+use crate::store::effect::KeyChange;
+
+#[test]
+fn a_replica_sends_readers_of_a_freed_slot_on_instead_of_saying_that_their_keys_are_missing() {
+    let mut bench = Bench::new();
+    assert_eq!(bench.say("SET bar a\n"), "+OK\r\n");
+    let (view, lanes) = (Arc::new(seen_by(4, cluster())), bench.core.lanes.clone());
+    let follow = || lanes.set_access(|slot| view.access(slot));
+    follow();
+    bench.core.view.store(view.clone());
+    bench.session.readonly = true;
+    assert_eq!(bench.say("GET bar\n"), "$1\r\na\r\n");
+    let (slot, change) = (Slot::of_key(b"bar"), Change::Key(KeyChange::Clear));
+    lanes.lock(lanes.of(slot)).apply(&Effect { slot, db: 0, key: b"", change });
+    let moved = "-MOVED 5061 10.0.0.1:7001\r\n";
+    assert_eq!(bench.say("GET bar\n"), moved);
+    follow();
+    assert_eq!(bench.say("GET bar\n"), moved, "a newer state that is still too old");
+    lanes.set_access(|_| Access::Elsewhere);
+    follow();
+    assert_eq!(bench.say("GET bar\n"), "$-1\r\n", "the slot is back, and empty");
+}
