@@ -12,6 +12,7 @@ mod deaths;
 mod disks;
 mod faults;
 mod load;
+mod matrix;
 mod metas;
 mod modern;
 mod moves;

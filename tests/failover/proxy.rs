@@ -37,6 +37,10 @@ struct Rules {
     cut: BTreeSet<Link>,
     /// The port of the data node that a process serves for.
     processes: BTreeMap<u32, u16>,
+    /// What data nodes send each other is held back from these bytes on.
+    stop: Option<Vec<u8>>,
+    /// They have come.
+    has_stopped: bool,
 }
 
 impl Cuts {
@@ -47,8 +51,41 @@ impl Cuts {
 
     /// Mends every link.
     pub(crate) fn mend(&self) {
-        self.rules.lock().expect("no panic").cut.clear();
+        self.cut_only(&[]);
+    }
+
+    /// Cuts these links, and in the same moment lets everything else go on.
+    pub(crate) fn cut_only(&self, links: &[Link]) {
+        let mut rules = self.rules.lock().expect("no panic");
+        (rules.cut, rules.stop, rules.has_stopped) = (links.iter().copied().collect(), None, false);
         self.changed.notify_all();
+    }
+
+    /// Where one data node sends these bytes to another, that direction of their connection stops before them.
+    pub(crate) fn stop_before(&self, bytes: &[u8]) {
+        self.rules.lock().expect("no panic").stop = Some(bytes.to_vec());
+    }
+
+    /// Whether one has.
+    pub(crate) fn has_stopped(&self) -> bool {
+        self.rules.lock().expect("no panic").has_stopped
+    }
+
+    /// Sends on what has come, as the rules allow.
+    fn send(&self, carried: &Carried, mut bytes: &[u8], to: &mut TcpStream) -> std::io::Result<()> {
+        self.pass(carried);
+        let stop = self.rules.lock().expect("no panic").stop.clone();
+        if let (Front::Peers(_), Some(wanted)) = (carried.front, &stop)
+            && let Some(at) = bytes.windows(wanted.len()).position(|some| some == wanted)
+        {
+            to.write_all(&bytes[..at])?;
+            bytes = &bytes[at..];
+            let mut rules = self.rules.lock().expect("no panic");
+            rules.has_stopped |= rules.stop == stop;
+            drop(self.changed.wait_while(rules, |rules| rules.stop == stop));
+            self.pass(carried);
+        }
+        to.write_all(bytes)
     }
 
     /// This process serves for that data node.
@@ -143,8 +180,7 @@ fn pump(cuts: &Cuts, carried: &Carried, mut from: TcpStream, mut to: TcpStream) 
     let mut bytes = [0; 64 << 10];
     loop {
         let count = from.read(&mut bytes).unwrap_or_default();
-        cuts.pass(carried);
-        if count == 0 || to.write_all(&bytes[..count]).is_err() {
+        if cuts.send(carried, &bytes[..count], &mut to).is_err() || count == 0 {
             let _ = (to.shutdown(Shutdown::Write), from.shutdown(Shutdown::Read));
             return;
         }

@@ -2,10 +2,9 @@
 //! executes, and that two who see one version see the same.
 
 use capstan_proto::ids::{NodeId, ShardEpoch, Version};
-use capstan_proto::slot::{SLOTS, Slot};
+use capstan_proto::slot::{SLOTS, Slot, SlotRange};
 use capstan_proto::topology::Topology;
 use std::collections::BTreeMap;
-use std::hash::{DefaultHasher, Hash, Hasher};
 
 /// Who executed the last command of a slot.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -21,8 +20,10 @@ pub(crate) struct Served {
 /// Everything that was seen so far.
 #[derive(Debug, Default)]
 pub(crate) struct Checks {
-    versions: BTreeMap<Version, (u64, Topology)>,
+    versions: BTreeMap<Version, Topology>,
     served: BTreeMap<Slot, Served>,
+    /// The slots that may change their owner, all at once.
+    pub(crate) moving: Option<SlotRange>,
     /// What does not hold, in the order found.
     pub(crate) broken: Vec<String>,
     /// Promotions seen: shard epochs beyond the first.
@@ -42,9 +43,8 @@ impl Checks {
         if topology.version == Version::default() {
             return;
         }
-        let digest = digest(topology);
-        if let Some((known, _)) = self.versions.get(&topology.version) {
-            if *known != digest {
+        if let Some(known) = self.versions.get(&topology.version) {
+            if known != topology {
                 self.broken
                     .push(format!("I1: {seen_by} has another state under version {}", topology.version));
             }
@@ -55,20 +55,20 @@ impl Checks {
         }
         let before = self.versions.range(..topology.version).next_back();
         let after = self.versions.range(topology.version..).next();
-        let pairs = [before.map(|(_, (_, old))| (old, topology)), after.map(|(_, (_, new))| (topology, new))];
+        let pairs = [before.map(|(_, old)| (old, topology)), after.map(|(_, new)| (topology, new))];
         for (old, new) in pairs.into_iter().flatten() {
-            if let Err(why) = follows(old, new) {
+            if let Err(why) = follows(old, new, self.moving) {
                 self.broken.push(format!("{why} between versions {} and {}", old.version, new.version));
             }
         }
-        let newest = self.versions.last_key_value().map(|(_, (_, newest))| newest);
+        let newest = self.versions.last_key_value().map(|(_, newest)| newest);
         if newest.is_none_or(|newest| newest.version < topology.version) {
             let epoch = |t: &Topology| t.shards.values().map(|shard| shard.epoch.0).sum::<u64>();
             let founded = |t: &Topology| t.shards.len() as u64;
             let promoted = |t: &Topology| epoch(t) - founded(t);
             self.promotions += promoted(topology).saturating_sub(newest.map_or(0, promoted));
         }
-        self.versions.insert(topology.version, (digest, topology.clone()));
+        self.versions.insert(topology.version, topology.clone());
     }
 
     /// A command on a slot was executed; `able` are the processes that could have executed one at this very instant.
@@ -95,7 +95,7 @@ impl Checks {
 
     /// The newest state that anybody has seen.
     pub(crate) fn newest(&self) -> Option<&Topology> {
-        self.versions.last_key_value().map(|(_, (_, topology))| topology)
+        self.versions.last_key_value().map(|(_, topology)| topology)
     }
 
     /// Who served a slot last, and when.
@@ -104,20 +104,11 @@ impl Checks {
     }
 }
 
-fn digest(topology: &Topology) -> u64 {
-    let mut hasher = DefaultHasher::new();
-    format!("{:?}", topology.rows()).hash(&mut hasher);
-    hasher.finish()
-}
-
 /// I2: each slot has at most one owner, which is a shard; each shard has one primary, which is a node of it.
 fn well_formed(topology: &Topology) -> Result<(), String> {
-    for slot in Slot::all() {
-        if let Some(owner) = topology.owner(slot)
-            && !topology.shards.contains_key(&owner)
-        {
-            return Err(format!("slot {slot} belongs to no shard"));
-        }
+    let is_unknown = |owner| !topology.shards.contains_key(&owner);
+    if let Some(run) = topology.runs().iter().find(|run| run.owner.is_some_and(is_unknown)) {
+        return Err(format!("slot {} belongs to no shard", run.first));
     }
     let mut members: BTreeMap<NodeId, u32> = BTreeMap::new();
     for shard in topology.shards.values() {
@@ -135,7 +126,7 @@ fn well_formed(topology: &Topology) -> Result<(), String> {
 }
 
 /// I3 and what no command of this version does.
-fn follows(old: &Topology, new: &Topology) -> Result<(), String> {
+fn follows(old: &Topology, new: &Topology, moving: Option<SlotRange>) -> Result<(), String> {
     for (id, before) in old.shards.iter() {
         let Some(after) = new.shards.get(id) else { return Err(format!("I3: shard {id} vanished")) };
         if after.epoch < before.epoch {
@@ -148,7 +139,11 @@ fn follows(old: &Topology, new: &Topology) -> Result<(), String> {
     }
     for slot in 0..SLOTS {
         let Some(slot) = Slot::new(slot) else { continue };
-        if let Some(owner) = old.owner(slot)
+        if let Some(moving) = moving.filter(|moving| moving.has(slot)) {
+            if new.owner(slot) != new.owner(moving.first) {
+                return Err(format!("I9: slot {slot} has another owner than those that move with it"));
+            }
+        } else if let Some(owner) = old.owner(slot)
             && new.owner(slot) != Some(owner)
         {
             return Err(format!("I2: slot {slot} changed its owner"));

@@ -137,7 +137,7 @@ fn command(stage: &Stage, chance: u64, node: usize) -> Command {
     Command { key, about, words }
 }
 
-fn bytes(words: &[String]) -> Vec<u8> {
+pub(crate) fn bytes(words: &[String]) -> Vec<u8> {
     let mut text = format!("*{}\r\n", words.len());
     words.iter().for_each(|word| text.push_str(&format!("${}\r\n{word}\r\n", word.len())));
     text.into_bytes()
@@ -150,7 +150,7 @@ fn number(reply: &[u8]) -> u64 {
 }
 
 /// Sends one command through the hot path.
-fn execute(core: &NodeCore, session: &mut Session, command: &[u8]) -> (Ran, Vec<u8>) {
+pub(crate) fn execute(core: &NodeCore, session: &mut Session, command: &[u8]) -> (Ran, Vec<u8>) {
     let mut input = Input::default();
     input.room()[..command.len()].copy_from_slice(command);
     input.filled(command.len());

@@ -2,25 +2,36 @@
 
 use capstan_node::core::NodeCore;
 use capstan_node::store::object::Kind;
-use capstan_node::store::rebuild;
+use capstan_node::store::{SlotTable, rebuild};
+use capstan_proto::slot::SlotRange;
 use std::collections::BTreeMap;
 
 /// Every key, with what it is rebuilt from.
-pub(crate) fn all(core: &NodeCore) -> BTreeMap<String, String> {
+fn all(core: &NodeCore) -> BTreeMap<String, String> {
     let mut found = BTreeMap::new();
     for number in 0..core.lanes.count() {
-        let lane = core.lanes.lock(number);
-        for entry in lane.slots().flat_map(|(_, table)| table.entries()) {
-            let mut changes = Vec::new();
-            rebuild::all(entry, |change| changes.push(format!("{change:?}")));
-            if entry.kind() != Kind::List {
-                changes.sort();
-            }
-            let key = String::from_utf8_lossy(entry.key()).into_owned();
-            found.insert(key, format!("{changes:?} until {:?}", entry.expires()));
-        }
+        core.lanes.lock(number).slots().for_each(|(_, table)| add(table, &mut found));
     }
     found
+}
+
+/// The same of some slots.
+pub(crate) fn of(core: &NodeCore, slots: SlotRange) -> BTreeMap<String, String> {
+    let mut found = BTreeMap::new();
+    slots.slots().for_each(|slot| add(core.lanes.lock(core.lanes.of(slot)).slot(slot), &mut found));
+    found
+}
+
+fn add(table: &SlotTable, found: &mut BTreeMap<String, String>) {
+    for entry in table.entries() {
+        let mut changes = Vec::new();
+        rebuild::all(entry, |change| changes.push(format!("{change:?}")));
+        if entry.kind() != Kind::List {
+            changes.sort();
+        }
+        let key = String::from_utf8_lossy(entry.key()).into_owned();
+        found.insert(key, format!("{changes:?} until {:?}", entry.expires()));
+    }
 }
 
 /// The numbers under the keys that count.

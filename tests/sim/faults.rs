@@ -1,8 +1,8 @@
-//! What the driver does to machines, processes and links.
+//! What the driver does to processes and links.
 
 use crate::deaths::Death;
 use crate::plan::{Cut, Fault, Kill, METAS, NODES, SHARDS, Who};
-use crate::world::{Deed, World, machine_of, machines, meta_name};
+use crate::world::{Deed, World, machine_of, meta_name};
 use std::sync::atomic::Ordering;
 use std::time::Duration;
 
@@ -98,6 +98,11 @@ impl World {
                 self.disturb(ms, &[shard, shard + SHARDS], for_ms);
                 self.cut_pair(ms, self.home(shard), self.home(shard + SHARDS), for_ms);
             }
+            Cut::Primaries { shards, for_ms } => {
+                self.stage.count("cut: two primaries from each other");
+                let [a, b] = shards.map(|shard| self.home(self.stage.primary_of(shard)));
+                self.cut_pair(ms, a, b, for_ms);
+            }
             Cut::Off { who, for_ms } => {
                 self.stage.count("cut: a node from everything");
                 let node = self.node(who);
@@ -105,7 +110,7 @@ impl World {
                 self.cut_from_meta(ms, node, None, for_ms);
                 let home = self.home(node);
                 for other in
-                    machines().into_iter().filter(|other| *other != home && !other.starts_with("meta"))
+                    self.machines().into_iter().filter(|other| *other != home && !other.starts_with("meta"))
                 {
                     self.cut_pair(ms, home.clone(), other, for_ms);
                 }
@@ -113,7 +118,7 @@ impl World {
             Cut::Meta { meta, for_ms } => {
                 self.stage.count("cut: a meta server from everything");
                 let name = meta_name(meta);
-                for other in machines().into_iter().filter(|other| *other != name) {
+                for other in self.machines().into_iter().filter(|other| *other != name) {
                     self.cut_pair(ms, name.clone(), other, for_ms);
                 }
             }
@@ -176,7 +181,7 @@ impl World {
         }
         if end == End::PowerLoss {
             // Not even the end of a connection is sent.
-            for other in machines().into_iter().filter(|other| *other != name) {
+            for other in self.machines().into_iter().filter(|other| *other != name) {
                 self.sim.partition(name.as_str(), other.as_str());
             }
             self.disturb(ms, &[node], down_ms);

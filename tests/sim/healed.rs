@@ -22,7 +22,7 @@ pub(crate) fn check(stage: &Stage) {
         found.extend((0..SHARDS).filter_map(|place| served(&shared, place)));
         let newest = shared.checks.newest();
         let shards = newest.into_iter().flat_map(|topology| topology.shards.values());
-        found.extend(shards.filter_map(|shard| copies(&shared, shard)));
+        found.extend(shards.filter_map(|shard| level(&shared, shard).or_else(|| copies(&shared, shard))));
     }
     found.extend(promotions(stage));
     found.into_iter().for_each(|what| stage.broken(what));
@@ -37,8 +37,23 @@ fn served(shared: &Shared, place: usize) -> Option<String> {
     late.then(|| format!("liveness: shard {} of a healed run was last served at {last_ms:?} ms", place + 1))
 }
 
-/// The primary serves under a lease, its replica is whole, and both hold the same.
+/// Why some shard is not served, or its replica is behind.
+pub(crate) fn not_level(stage: &Stage) -> Option<String> {
+    let shared = stage.shared.lock();
+    shared.checks.newest()?.shards.values().find_map(|shard| level(&shared, shard))
+}
+
+/// The primary and its replica hold the same.
 fn copies(shared: &Shared, shard: &ShardRow) -> Option<String> {
+    let primary = shared.process_of(shard.primary)?;
+    shard.replicas.iter().filter_map(|replica| shared.process_of(*replica)).find_map(|replica| {
+        let difference = contents::difference(&primary.core, &replica.core)?;
+        Some(format!("I6: {} and {} differ: {difference}", primary.name, replica.name))
+    })
+}
+
+/// The primary serves under a lease, its replica is whole, and both are at the same position.
+fn level(shared: &Shared, shard: &ShardRow) -> Option<String> {
     let number = shard.number;
     let Some(primary) = shared.process_of(shard.primary) else {
         return Some(format!("liveness: the primary of shard {number} does not run"));
@@ -56,9 +71,6 @@ fn copies(shared: &Shared, shard: &ShardRow) -> Option<String> {
         let (ours, theirs) = (primary.core.log.last(), process.core.log.last());
         if ours != theirs {
             return Some(format!("liveness: {} is at {theirs}, its primary at {ours}", process.name));
-        }
-        if let Some(difference) = contents::difference(&primary.core, &process.core) {
-            return Some(format!("I6: {} and {} differ: {difference}", primary.name, process.name));
         }
     }
     None

@@ -20,6 +20,7 @@ mod healed;
 mod histogram;
 mod ledger;
 mod logs;
+mod matrix;
 mod node;
 mod operator;
 mod plan;
@@ -30,7 +31,9 @@ mod stage;
 mod world;
 
 use capstan_proto::rules::{Rule, Rules};
-use seeds::{Wanted, many, one};
+use seeds::{Scenario, Wanted};
+
+const FAILOVERS: Scenario = Scenario("one_seed");
 
 /// How many seeds are run when nobody asks for more; CAPSTAN_SIM_SEEDS changes it, and `.ci/sim` asks for a hundred.
 const SEEDS: u64 = 8;
@@ -68,6 +71,7 @@ fn rules(without: Option<u8>) -> Rules {
         Rule::DeathNeedsProof,
         Rule::AttemptEndsByCommit,
         Rule::MarkerBeginsCopy,
+        Rule::TargetIsWhole,
     ]
     .into_iter()
     .find(|rule| Some(*rule as u8) == without);
@@ -78,19 +82,16 @@ fn rules(without: Option<u8>) -> Rules {
 #[test]
 fn one_seed() {
     let Some(wanted) = Wanted::of_environment() else { return };
-    let outcome = world::run(wanted.seed, rules(wanted.without), wanted.aloud);
-    seeds::hand_over(&outcome);
-    assert!(!wanted.aloud || outcome.broken.is_empty(), "{:#?}", outcome.broken);
+    wanted.hand_over(&world::run(wanted.seed, rules(wanted.without), wanted.aloud));
 }
 
 #[test]
 fn every_seed_keeps_one_server_loses_nothing_that_is_held_and_heals() {
-    let count = std::env::var("CAPSTAN_SIM_SEEDS").ok().and_then(|text| text.parse().ok()).unwrap_or(SEEDS);
-    let outcomes = many(1..=count, None, |_| false);
+    let count = seeds::number("CAPSTAN_SIM_SEEDS").unwrap_or(SEEDS);
+    let outcomes = FAILOVERS.many(1..=count, None, |_| false);
     println!("{} seeds of {} virtual seconds", outcomes.len(), plan::RUN_MS / 1000);
     println!("{}", histogram::of(&outcomes));
-    let broken: Vec<String> = outcomes.iter().filter_map(seeds::complaint).collect();
-    assert!(broken.is_empty(), "{} seeds failed:\n{}", broken.len(), broken.join("\n"));
+    FAILOVERS.assert_sound(&outcomes);
     assert_eq!(outcomes.len() as u64, count);
     if outcomes.len() < ENOUGH_SEEDS {
         return;
@@ -106,25 +107,14 @@ fn every_seed_keeps_one_server_loses_nothing_that_is_held_and_heals() {
 #[test]
 fn a_seed_replays_to_the_same_trace() {
     for seed in [3, 41] {
-        let (first, second) = (one(seed, None), one(seed, None));
+        let (first, second) = (FAILOVERS.one(seed, None), FAILOVERS.one(seed, None));
         assert_eq!(first, second, "seed {seed} ran differently the second time");
     }
 }
 
 /// A rule is switched off: some seed notices by a check that speaks of `signs`, and does so again.
 fn is_found_and_replays(rule: Rule, signs: &[&str]) {
-    let number = rule as u8;
-    let outcomes = many(1..=BUDGET, Some(number), |outcome| !outcome.broken.is_empty());
-    let found = outcomes.iter().find(|outcome| !outcome.broken.is_empty());
-    let found = found.unwrap_or_else(|| panic!("no seed of {BUDGET} notices that ►{number} is off"));
-    println!(
-        "►{number} switched off: found by seed {}, {} were run: {}",
-        found.seed,
-        outcomes.len(),
-        found.broken[0]
-    );
-    assert!(signs.iter().any(|sign| found.broken[0].starts_with(sign)), "{:?}", found.broken);
-    assert_eq!(*found, one(found.seed, Some(number)), "the seed does not replay");
+    FAILOVERS.finds(rule, 1..=BUDGET, signs);
 }
 
 #[test]
@@ -153,7 +143,14 @@ fn a_copy_whose_marker_comes_too_late_is_found_and_replays_from_its_seed() {
 fn every_choice_on_the_control_path_is_biased() {
     let top =
         std::path::Path::new(env!("CARGO_MANIFEST_DIR")).parent().expect("tests/ lies in the workspace");
-    let folders = ["proto/src", "meta/src", "node/src/cluster", "node/src/replication", "node/src/log"];
+    let folders = [
+        "proto/src",
+        "meta/src",
+        "node/src/cluster",
+        "node/src/replication",
+        "node/src/log",
+        "node/src/migration",
+    ];
     let mut open: Vec<_> = folders.map(|dir| top.join(dir)).to_vec();
     let (mut looked_at, mut drawn) = (0, Vec::new());
     while let Some(path) = open.pop() {

@@ -57,13 +57,23 @@ pub(crate) async fn live(
         Ok((core, mut tasks)) => {
             stage.started(machine, node, &format!("{machine}#{life}"), &core);
             let config = ControlConfig { secret: secret(), ..ControlConfig::default() };
+            let users = stage.shared.lock().users.clone();
+            let clients = async {
+                match users {
+                    // A task among the node's own, so that it has its turn whenever they yield.
+                    Some(users) => {
+                        drop(tokio::spawn(users(stage.clone(), stage.name(machine), core.clone())).await)
+                    }
+                    None => clients::run(stage, machine, node, &core).await,
+                }
+            };
             tokio::select! {
                 biased;
                 result = control::run(Arc::clone(&core), config) => {
                     result.map_or_else(|error| error.to_string(), |()| "it was stopped".to_owned())
                 }
                 _ = tasks.join_next() => "its log or its peer port ended".to_owned(),
-                () = clients::run(stage, machine, node, &core) => "its clients ended".to_owned(),
+                () = clients => "its clients ended".to_owned(),
             }
         }
         Err(error) => error,

@@ -11,6 +11,7 @@ use capstan_node::cluster::client::MetaGroup;
 use capstan_node::cluster::watch::follow;
 use capstan_proto::env::Env;
 use capstan_proto::level::Level;
+use capstan_proto::migration::Migration;
 use capstan_proto::rpc::v1::admin_client::AdminClient;
 use capstan_proto::rpc::v1::verb::Verb;
 use capstan_proto::rpc::v1::watch_client::WatchClient;
@@ -74,6 +75,8 @@ pub(crate) struct Wishes {
     pub(crate) ttl_ms: Option<u64>,
     /// Shards that are to fail over, by the place of their first node; and whether by force.
     pub(crate) failovers: VecDeque<(usize, bool)>,
+    /// Slots that are to move.
+    pub(crate) migration: Option<Migration>,
     /// Promotions by shard number and epoch.
     pub(crate) kinds: BTreeMap<(u32, u64), Kind>,
     /// The last event of the history that was read.
@@ -128,7 +131,7 @@ fn fresh(env: &Env, verb: Verb) -> Open {
 
 impl Wishes {
     fn wants(&self) -> bool {
-        self.ttl_ms.is_some() || !self.failovers.is_empty()
+        self.ttl_ms.is_some() || self.migration.is_some() || !self.failovers.is_empty()
     }
 
     /// What is wanted next.
@@ -136,6 +139,9 @@ impl Wishes {
         if let Some(ms) = self.ttl_ms.take() {
             let name = "cluster-node-timeout".to_owned();
             return Some(Verb::SetSetting(v1::Setting { name, value: ms.to_string() }));
+        }
+        if let Some(migration) = self.migration.take() {
+            return Some(Verb::BeginMigration((&migration).into()));
         }
         let (place, forced) = self.failovers.pop_front()?;
         let shard = at(topology, place)?.shard?;
@@ -153,7 +159,7 @@ enum Forming {
     Formed,
 }
 
-fn at(topology: &Topology, node: usize) -> Option<&NodeRow> {
+pub(crate) fn at(topology: &Topology, node: usize) -> Option<&NodeRow> {
     topology.nodes.values().find(|row| row.addresses.port == port(node))
 }
 

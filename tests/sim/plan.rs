@@ -65,6 +65,8 @@ pub(crate) enum Cut {
     FromMeta { who: Who, but: Option<usize>, for_ms: u64 },
     /// The nodes of a shard do not reach each other.
     Peers { shard: usize, for_ms: u64 },
+    /// The primaries of two shards do not: that matters while slots move between them.
+    Primaries { shards: [usize; 2], for_ms: u64 },
     /// A data node reaches nobody.
     Off { who: Who, for_ms: u64 },
     /// A meta server reaches nobody.

@@ -1,10 +1,10 @@
 //! Runs of seeds in processes of their own, as many at once as there are cores.
 
 use crate::stage::Outcome;
-use std::ops::RangeInclusive;
+use capstan_proto::rules::Rule;
 use std::process::{Command, Stdio};
 use std::sync::Mutex;
-use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
+use std::sync::atomic::{AtomicBool, Ordering};
 
 const SEED: &str = "CAPSTAN_SIM_SEED";
 const WITHOUT: &str = "CAPSTAN_SIM_WITHOUT";
@@ -26,71 +26,100 @@ pub(crate) struct Wanted {
 impl Wanted {
     /// As the environment says.
     pub(crate) fn of_environment() -> Option<Self> {
-        let number = |name: &str| std::env::var(name).ok().and_then(|text| text.parse::<u64>().ok());
         let without = number(WITHOUT).and_then(|rule| u8::try_from(rule).ok());
         Some(Self { seed: number(SEED)?, without, aloud: std::env::var_os(CHILD).is_none() })
     }
-}
 
-/// Gives an outcome to the parent process.
-pub(crate) fn hand_over(outcome: &Outcome) {
-    println!("\n{MARK}{}", serde_json::to_string(outcome).expect("plain data"));
-}
-
-/// What to say of an outcome in which something does not hold.
-pub(crate) fn complaint(outcome: &Outcome) -> Option<String> {
-    let first = outcome.broken.first()?;
-    let seed = outcome.seed;
-    Some(format!(
-        "seed {seed}: {first}\n    replay: {SEED}={seed} cargo test -p capstan-tests --test sim -- --exact one_seed --nocapture"
-    ))
-}
-
-/// Runs one seed.
-pub(crate) fn one(seed: u64, without: Option<u8>) -> Outcome {
-    let mut command = Command::new(std::env::current_exe().expect("this binary"));
-    command.args(["--exact", "one_seed", "--nocapture", "--test-threads", "1"]).stdin(Stdio::null());
-    command.env(SEED, seed.to_string()).env(CHILD, "1").env_remove(WITHOUT);
-    if let Some(rule) = without {
-        command.env(WITHOUT, rule.to_string());
+    /// Gives an outcome to whoever asked.
+    pub(crate) fn hand_over(&self, outcome: &Outcome) {
+        println!("\n{MARK}{}", serde_json::to_string(outcome).expect("plain data"));
+        assert!(!self.aloud || outcome.broken.is_empty(), "{:#?}", outcome.broken);
     }
-    let output = command.output().expect("this binary runs again");
-    let text = String::from_utf8_lossy(&output.stdout);
-    let line = text.lines().find_map(|line| line.strip_prefix(MARK));
-    let line = line.unwrap_or_else(|| {
-        let said = String::from_utf8_lossy(&output.stderr);
-        panic!("seed {seed} ended without an outcome ({}):\n{text}\n{said}", output.status)
-    });
-    serde_json::from_str(line).expect("an outcome")
 }
 
-/// Runs seeds side by side, until all are done or one is enough.
-pub(crate) fn many(
-    seeds: RangeInclusive<u64>,
-    without: Option<u8>,
-    enough: fn(&Outcome) -> bool,
-) -> Vec<Outcome> {
-    let (next, last) = (AtomicU64::new(*seeds.start()), *seeds.end());
-    let (stop, outcomes) = (AtomicBool::new(false), Mutex::new(Vec::new()));
-    let at_once = std::thread::available_parallelism().map_or(1, usize::from);
-    std::thread::scope(|scope| {
-        for _ in 0..at_once {
-            scope.spawn(|| {
-                while !stop.load(Ordering::Relaxed) {
-                    let seed = next.fetch_add(1, Ordering::Relaxed);
-                    if seed > last {
-                        return;
-                    }
-                    let outcome = one(seed, without);
-                    if enough(&outcome) {
-                        stop.store(true, Ordering::Relaxed);
-                    }
-                    outcomes.lock().expect("no panic holds it").push(outcome);
-                }
-            });
+/// A number that the environment names.
+pub(crate) fn number(name: &str) -> Option<u64> {
+    std::env::var(name).ok().and_then(|text| text.parse().ok())
+}
+
+/// What seeds are seeds of: the name of the test that runs one.
+#[derive(Debug, Clone, Copy)]
+pub(crate) struct Scenario(pub(crate) &'static str);
+
+impl Scenario {
+    /// Runs one seed.
+    pub(crate) fn one(self, seed: u64, without: Option<u8>) -> Outcome {
+        let mut command = Command::new(std::env::current_exe().expect("this binary"));
+        command.args(["--exact", self.0, "--nocapture", "--test-threads", "1"]).stdin(Stdio::null());
+        command.env(SEED, seed.to_string()).env(CHILD, "1").env_remove(WITHOUT);
+        if let Some(rule) = without {
+            command.env(WITHOUT, rule.to_string());
         }
-    });
-    let mut outcomes = outcomes.into_inner().expect("no panic holds it");
-    outcomes.sort_by_key(|outcome| outcome.seed);
-    outcomes
+        let output = command.output().expect("this binary runs again");
+        let text = String::from_utf8_lossy(&output.stdout);
+        let line = text.lines().find_map(|line| line.strip_prefix(MARK));
+        let line = line.unwrap_or_else(|| {
+            let said = String::from_utf8_lossy(&output.stderr);
+            panic!("seed {seed} ended without an outcome ({}):\n{text}\n{said}", output.status)
+        });
+        serde_json::from_str(line).expect("an outcome")
+    }
+
+    /// Runs seeds side by side, until all are done or one is enough.
+    pub(crate) fn many(
+        self,
+        seeds: impl Iterator<Item = u64> + Send,
+        without: Option<u8>,
+        enough: fn(&Outcome) -> bool,
+    ) -> Vec<Outcome> {
+        let (seeds, stop, outcomes) = (Mutex::new(seeds), AtomicBool::new(false), Mutex::new(Vec::new()));
+        let at_once = std::thread::available_parallelism().map_or(1, usize::from);
+        std::thread::scope(|scope| {
+            for _ in 0..at_once {
+                scope.spawn(|| {
+                    while !stop.load(Ordering::Relaxed) {
+                        let Some(seed) = seeds.lock().expect("no panic holds it").next() else { return };
+                        let outcome = self.one(seed, without);
+                        if enough(&outcome) {
+                            stop.store(true, Ordering::Relaxed);
+                        }
+                        outcomes.lock().expect("no panic holds it").push(outcome);
+                    }
+                });
+            }
+        });
+        let mut outcomes = outcomes.into_inner().expect("no panic holds it");
+        outcomes.sort_by_key(|outcome| outcome.seed);
+        outcomes
+    }
+
+    /// Asserts that everything held, and says how to replay what did not.
+    pub(crate) fn assert_sound(self, outcomes: &[Outcome]) {
+        let complaint = |outcome: &Outcome| {
+            let (seed, first, test) = (outcome.seed, outcome.broken.first()?, self.0);
+            let replay =
+                format!("{SEED}={seed} cargo test --workspace --test sim -- --exact {test} --nocapture");
+            Some(format!("seed {seed}: {first}\n    replay: {replay}"))
+        };
+        let broken: Vec<String> = outcomes.iter().filter_map(complaint).collect();
+        assert!(broken.is_empty(), "{} seeds failed:\n{}", broken.len(), broken.join("\n"));
+    }
+
+    /// A rule is switched off: one of these seeds notices by a check that speaks of `signs`, and does so again. The first one
+    /// is likely to, and runs alone.
+    pub(crate) fn finds(self, rule: Rule, mut seeds: impl Iterator<Item = u64> + Send, signs: &[&str]) {
+        let (number, notices) = (rule as u8, |outcome: &Outcome| !outcome.broken.is_empty());
+        let mut outcomes = self.many(seeds.next().into_iter(), Some(number), notices);
+        if !outcomes.iter().any(notices) {
+            outcomes.extend(self.many(seeds, Some(number), notices));
+        }
+        let (found, tried) = (outcomes.iter().find(|outcome| notices(outcome)), outcomes.len());
+        let found = found.unwrap_or_else(|| panic!("no seed of {tried} notices that ►{number} is off"));
+        println!(
+            "►{number} switched off: found by seed {}, {tried} were run: {}",
+            found.seed, found.broken[0]
+        );
+        assert!(signs.iter().any(|sign| found.broken[0].starts_with(sign)), "{:?}", found.broken);
+        assert_eq!(*found, self.one(found.seed, Some(number)), "the seed does not replay");
+    }
 }

@@ -11,16 +11,23 @@ use crate::plan::NODES;
 use crate::process::Process;
 use crate::seams::Now;
 use capstan_node::core::NodeCore;
+use capstan_proto::env::BoxFuture;
 use capstan_proto::ids::{NodeId, ShardEpoch};
 use capstan_proto::slot::Slot;
 use capstan_proto::topology::Topology;
+use capstan_tests::matrix::Hit;
 use parking_lot::Mutex;
 use std::collections::BTreeMap;
 use std::hash::{DefaultHasher, Hash, Hasher};
 use std::sync::Arc;
 
+/// Starts the clients of a process with this name.
+pub(crate) type Users = Arc<dyn Fn(Stage, String, Arc<NodeCore>) -> BoxFuture<'static, ()> + Send + Sync>;
+
 #[derive(Default)]
 pub(crate) struct Shared {
+    /// In the place of those of `clients.rs`.
+    pub(crate) users: Option<Users>,
     pub(crate) processes: BTreeMap<String, Process>,
     pub(crate) checks: Checks,
     pub(crate) ledger: Ledger,
@@ -63,6 +70,8 @@ pub(crate) struct Outcome {
     pub(crate) counts: BTreeMap<String, u64>,
     /// What did not hold.
     pub(crate) broken: Vec<String>,
+    /// What came of a run of the crash matrix.
+    pub(crate) hit: Option<Hit>,
 }
 
 /// A reply that has left.
@@ -331,7 +340,7 @@ impl Stage {
             counts.insert(name.to_owned(), count);
         }
         let (trace, broken) = (format!("{:016x}", shared.trace.finish()), checks.broken.clone());
-        Outcome { seed, trace, counts, broken }
+        Outcome { seed, trace, counts, broken, hit: None }
     }
 }
 

@@ -46,6 +46,8 @@ pub(crate) enum Deed {
 
 pub(crate) struct World {
     pub(crate) sim: Sim<'static>,
+    /// The millisecond of the next step.
+    pub(crate) ms: u64,
     pub(crate) stage: Stage,
     pub(crate) deeds: BTreeMap<u64, Vec<Deed>>,
     pub(crate) meta_disks: Vec<MemDisk>,
@@ -78,31 +80,21 @@ pub(crate) fn machine_of(node: usize, letter: char) -> String {
     format!("n{}{letter}", node + 1)
 }
 
-/// Every machine with a server on it.
-pub(crate) fn machines() -> Vec<String> {
-    let nodes = (0..NODES).flat_map(|node| ['a', 'b'].map(|letter| machine_of(node, letter)));
-    (0..METAS).map(meta_name).chain(nodes).collect()
+/// Every machine that a server may run on. Each step visits every link, so there is a spare one only where the plan needs it.
+fn machines(plan: &Plan) -> impl Iterator<Item = String> {
+    let spares = plan.faults.iter().filter_map(|(_, fault)| {
+        if let Fault::MoveNode { node, .. } = fault { Some(machine_of(*node, 'b')) } else { None }
+    });
+    (0..METAS).map(meta_name).chain((0..NODES).map(|node| machine_of(node, 'a'))).chain(spares)
 }
 
 /// Runs a seed to its end, or to the first thing that does not hold.
 pub(crate) fn run(seed: u64, rules: Rules, aloud: bool) -> Outcome {
     let plan = plan(seed);
     let mut world = World::new(seed, &plan, rules, aloud);
-    for ms in 0..RUN_MS {
-        world.stage.now.set(ms * 1_000_000);
-        for deed in world.deeds.remove(&ms).unwrap_or_default() {
-            world.do_it(ms, deed);
-        }
-        if let Err(error) = world.sim.step() {
-            world.stage.broken(format!("a simulated machine failed: {error}"));
-        }
-        world.stage.look();
-        for machine in world.stage.take_ended() {
-            world.ended(ms, &machine);
-        }
-        if world.stage.is_broken() {
-            break;
-        }
+    world.later(HEAL_MS, Deed::Heal);
+    while world.ms < RUN_MS && !world.stage.is_broken() {
+        world.step();
     }
     if !world.stage.is_broken() {
         healed::check(&world.stage);
@@ -111,11 +103,11 @@ pub(crate) fn run(seed: u64, rules: Rules, aloud: bool) -> Outcome {
 }
 
 impl World {
-    fn new(seed: u64, plan: &Plan, rules: Rules, aloud: bool) -> Self {
+    pub(crate) fn new(seed: u64, plan: &Plan, rules: Rules, aloud: bool) -> Self {
         let mut builder = Builder::new();
         builder
             .rng_seed(seed)
-            .simulation_duration(Duration::from_millis(RUN_MS + 1_000))
+            .simulation_duration(Duration::MAX)
             .tick_duration(Duration::from_millis(1))
             .min_message_latency(Duration::from_millis(0))
             .max_message_latency(LATENCY)
@@ -125,15 +117,15 @@ impl World {
         for (at, fault) in &plan.faults {
             deeds.entry(*at).or_default().push(Deed::Fault(*fault));
         }
-        deeds.entry(HEAL_MS).or_default().push(Deed::Heal);
         let mut world = Self {
             sim,
+            ms: 0,
             stage: Stage::new(aloud),
             deeds,
             meta_disks: (0..METAS).map(|_| MemDisk::new(FLUSH)).collect(),
             node_disks: (0..NODES).map(|_| MemDisk::new(Duration::ZERO)).collect(),
             homes: Arc::new(Mutex::new((0..NODES).map(|node| machine_of(node, 'a')).collect())),
-            boots: machines().into_iter().map(|name| (name, Arc::default())).collect(),
+            boots: machines(plan).map(|name| (name, Arc::default())).collect(),
             down: Vec::new(),
             cut_off_until: BTreeMap::new(),
             handing_over: BTreeMap::new(),
@@ -150,13 +142,37 @@ impl World {
         for node in 0..NODES {
             for (spare, letter) in ['a', 'b'].into_iter().enumerate() {
                 let name = machine_of(node, letter);
-                world.add_node(node, machine(METAS + 2 * node + spare, name), rules);
+                if boots.contains_key(&name) {
+                    world.add_node(node, machine(METAS + 2 * node + spare, name), rules);
+                }
             }
         }
         world.add_people(&machine(METAS + 2 * NODES, "people".into()), rules);
-        // Spare machines cost nothing while nothing runs on them.
-        (0..NODES).for_each(|node| world.sim.crash(machine_of(node, 'b')));
+        // Spare machines are off while nothing runs on them.
+        boots.keys().filter(|name| name.ends_with('b')).for_each(|name| world.sim.crash(name.as_str()));
         world
+    }
+
+    /// One millisecond passes.
+    pub(crate) fn step(&mut self) {
+        let ms = self.ms;
+        self.stage.now.set(ms * 1_000_000);
+        for deed in self.deeds.remove(&ms).unwrap_or_default() {
+            self.do_it(ms, deed);
+        }
+        if let Err(error) = self.sim.step() {
+            self.stage.broken(format!("a simulated machine failed: {error}"));
+        }
+        self.stage.look();
+        for machine in self.stage.take_ended() {
+            self.ended(ms, &machine);
+        }
+        self.ms += 1;
+    }
+
+    /// Every machine with a server on it.
+    pub(crate) fn machines(&self) -> Vec<String> {
+        self.boots.keys().cloned().collect()
     }
 
     fn add_meta(&mut self, meta: usize, machine: Machine, rules: Rules) {
@@ -253,7 +269,7 @@ impl World {
             }
             Deed::Restart(name) => self.restart(&name),
             Deed::SwitchOn(name) => {
-                machines().iter().filter(|other| **other != name).for_each(|other| {
+                self.machines().iter().filter(|other| **other != name).for_each(|other| {
                     self.sim.repair(name.as_str(), other.as_str());
                 });
                 self.restart(&name);
@@ -283,7 +299,7 @@ impl World {
         self.stage.event("everything heals");
         self.deeds.clear();
         self.later(QUIET_MS, Deed::Quiet);
-        let machines = machines();
+        let machines = self.machines();
         for (at, a) in machines.iter().enumerate() {
             for b in &machines[at + 1..] {
                 self.sim.repair(a.as_str(), b.as_str());

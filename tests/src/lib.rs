@@ -2,5 +2,6 @@
 #![forbid(unsafe_code)]
 
 pub mod dev;
+pub mod matrix;
 pub mod process;
 pub mod wire;

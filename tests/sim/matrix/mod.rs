@@ -1,0 +1,48 @@
+//! The crash matrix of moving slots: each seed strikes one move in one phase, and ends as soon as all is well again.
+//!
+//! `run.rs` moves, strikes and judges the end; `users.rs` writes to the slots meanwhile; `book.rs` says which of their writes
+//! must be there.
+
+mod book;
+mod run;
+mod users;
+
+use crate::seeds::{self, Scenario, Wanted};
+use capstan_proto::rules::Rule;
+use capstan_tests::matrix::{Blow, CELLS, Cell, Hit, Phase, Side, table};
+
+/// How many seeds are run when nobody asks for more: every blow, and every phase. CAPSTAN_SIM_MOVES changes it.
+const SEEDS: u64 = 7;
+const MOVES: Scenario = Scenario("matrix::one_seed");
+
+/// The run of the seed that the environment names; nothing without one.
+#[test]
+fn one_seed() {
+    let Some(wanted) = Wanted::of_environment() else { return };
+    wanted.hand_over(&run::run(wanted.seed, crate::rules(wanted.without), wanted.aloud));
+}
+
+#[test]
+fn every_seed_leaves_slots_wholly_moved_or_wholly_back_whoever_dies_in_whichever_phase() {
+    let count = seeds::number("CAPSTAN_SIM_MOVES").unwrap_or(SEEDS);
+    let outcomes = MOVES.many(0..count, None, |_| false);
+    let hits: Vec<Hit> = outcomes.iter().filter_map(|outcome| outcome.hit).collect();
+    println!("{}\n{}", crate::histogram::of(&outcomes), table(&hits));
+    MOVES.assert_sound(&outcomes);
+    assert_eq!(hits.len() as u64, count);
+}
+
+#[test]
+fn a_target_that_does_not_wait_for_its_replica_is_found_and_replays_from_its_seed() {
+    let tells = |seed: &u64| {
+        let Cell { blow, phase } = Cell::of(*seed);
+        blow == Blow::Kill(Side::Target) && phase >= Phase::Committed && run::may_outrun_an_heir(*seed)
+    };
+    // The floor keeps that replica from leading, so nobody does; or it is read from before it has the keys.
+    MOVES.finds(Rule::TargetIsWhole, (0..400 * CELLS).filter(tells), &["stuck", "missing"]);
+}
+
+#[test]
+fn slots_whose_markers_come_too_late_are_found_and_replay_from_their_seed() {
+    MOVES.finds(Rule::MarkerBeginsCopy, 0..CELLS, &["I9"]);
+}

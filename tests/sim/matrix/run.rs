@@ -1,0 +1,355 @@
+//! One run of the matrix: slots move to and fro until a move is seen in the seed's phase, and the blow falls in that millisecond.
+//!
+//! The phase is read off the processes themselves. The seed also says how a node dies or what it is cut from, for how long, and
+//! which link is slow. Afterwards the move must end, every key must be at its owner's two nodes and at no other, and one more
+//! move must arrive.
+
+use super::book::AtRisk;
+use super::users::Users;
+use crate::clients::is_able;
+use crate::plan::{Cut, Fault, Kill, NODES, Plan, RUN_MS, SHARDS, Who, plan};
+use crate::stage::Outcome;
+use crate::world::World;
+use crate::{contents, healed};
+use capstan_node::cluster::lease::Lead;
+use capstan_node::core::NodeCore;
+use capstan_node::store::Access;
+use capstan_proto::ids::{AttemptId, ShardId};
+use capstan_proto::level::Level;
+use capstan_proto::migration::{Migration, MigrationId, Way};
+use capstan_proto::rules::Rules;
+use capstan_proto::slot::{Slot, SlotRange};
+use capstan_proto::topology::Topology;
+use capstan_tests::matrix::{Blow, CELLS, Cell, Hit, Phase, Side};
+use rand::rngs::SmallRng;
+use rand::{Rng, SeedableRng};
+use std::collections::BTreeMap;
+use std::sync::Arc;
+use std::sync::atomic::Ordering::Relaxed;
+use std::time::Duration;
+
+/// The first so many slots move, between the first two shards.
+const MOVING: u16 = 256;
+/// Messages take up to this long, so that a phase outlasts a step; and so long on the slow link.
+const LATENCY_MS: u64 = 12;
+const SLOW_MS: u64 = 60;
+/// A primary that is cut off acknowledges writes for so long at most (DESIGN 8, ►23).
+const UNNOTICED_MS: u64 = 500;
+/// What has not come about after so long is stuck: a lease, the grace of a new leader and a link's time limit are 5 s each.
+const STUCK_MS: u64 = 20_000;
+/// What takes long to look at is looked at so often.
+const LOOK_EVERY_MS: u64 = 10;
+/// So many moves may pass the wanted phase between two steps.
+const MISSES_MAX: u32 = 40;
+
+/// The link that is slow.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+enum Slow {
+    Nothing,
+    ToReplica(Side),
+    PrimaryToMeta(Side),
+    ReplicaToMeta(Side),
+}
+
+impl Slow {
+    fn of(seed: u64) -> Self {
+        let mut rng = SmallRng::seed_from_u64(!seed);
+        let side = if rng.gen_bool(0.5) { Side::Source } else { Side::Target };
+        let all =
+            [Self::Nothing, Self::ToReplica(side), Self::PrimaryToMeta(side), Self::ReplicaToMeta(side)];
+        all[rng.gen_range(0..all.len())]
+    }
+}
+
+/// How much a blow takes. Seeds of one cell take turns.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+enum Force {
+    /// A worker; the link to the other side.
+    Light,
+    /// Its supervisor too; the links to the meta group.
+    Middle,
+    /// The machine, with what it had not sent; every link.
+    Heavy,
+}
+
+impl Force {
+    const fn of(seed: u64) -> Self {
+        [Self::Light, Self::Middle, Self::Heavy][(seed / CELLS % 3) as usize]
+    }
+}
+
+/// Whether the target's replica is behind in this run, and what is on its way there is lost by a blow.
+pub(super) fn may_outrun_an_heir(seed: u64) -> bool {
+    Slow::of(seed) == Slow::ToReplica(Side::Target) && Force::of(seed) == Force::Heavy
+}
+
+/// Runs a seed to its end, or to the first thing that does not hold.
+pub(super) fn run(seed: u64, rules: Rules, aloud: bool) -> Outcome {
+    let slot = |number| Slot::new(number).expect("a slot");
+    let slots = SlotRange { first: slot(0), last: slot(MOVING - 1) };
+    let world = World::new(seed, &Plan { faults: Vec::new(), ..plan(seed) }, rules, aloud);
+    let (stage, users) = (world.stage.clone(), Arc::new(Users::of(slots)));
+    let ours = Arc::clone(&users);
+    stage.shared.lock().checks.moving = Some(slots);
+    stage.shared.lock().users =
+        Some(Arc::new(move |stage, name, core| Box::pin(Arc::clone(&ours).run(stage, name, core))));
+    let rng = SmallRng::seed_from_u64(seed);
+    let mut run = Run { seed, rng, world, users, slots, source: 0, old: BTreeMap::new() };
+    let hit = run.all().map_err(|why| stage.broken(why)).ok();
+    stage.count_more("virtual milliseconds", stage.now.millis());
+    let mut outcome = Outcome { hit, ..stage.outcome(seed) };
+    outcome.counts.retain(|_, count| *count > 0);
+    outcome
+}
+
+struct Run {
+    seed: u64,
+    rng: SmallRng,
+    world: World,
+    users: Arc<Users>,
+    slots: SlotRange,
+    /// The place of the shard that gives in the present move.
+    source: usize,
+    /// The keys from before the first move.
+    old: BTreeMap<String, String>,
+}
+
+impl Run {
+    fn all(&mut self) -> Result<Hit, String> {
+        let cell = Cell::of(self.seed);
+        self.world.stage.event(&format!(
+            "{cell:?}, {:?}, slow: {:?}",
+            Force::of(self.seed),
+            Slow::of(self.seed)
+        ));
+        self.form()?;
+        self.reach(cell.phase)?;
+        let over = self.strike(cell);
+        self.until("the blow is over", |run| run.world.ms > over)?;
+        let moved = self.settle()?;
+        // A connection that lost bytes in a cut is given up within seconds: that may undo one move more.
+        if !(self.move_undisturbed()? || self.move_undisturbed()?) {
+            return Err("stuck: moves that nothing disturbs are undone".to_owned());
+        }
+        let book = self.users.book.lock();
+        if book.lost > 0 && self.world.stage.shared.lock().checks.promotions == 0 {
+            return Err(format!("I9: {} acknowledged writes are lost without a failover", book.lost));
+        }
+        Ok(Hit { cell, moved, acknowledged: book.acknowledged, lost: book.lost })
+    }
+
+    fn form(&mut self) -> Result<(), String> {
+        self.until("the cluster is formed", |run| {
+            run.world.stage.is_formed()
+                && run.state(|state| state.level == Level::NEWEST)
+                && run.unwell().is_none()
+        })?;
+        let core = self.core(0)?;
+        let written = self.users.fill(&core);
+        self.old = contents::of(&core, self.slots);
+        assert_eq!(self.old.len(), written);
+        self.world.step();
+        self.until("the replica has the keys", |run| run.unwell().is_none())?;
+        self.world.sim.set_max_message_latency(Duration::from_millis(LATENCY_MS));
+        let (latency_ms, for_ms) = (SLOW_MS, RUN_MS);
+        let cut = match Slow::of(self.seed) {
+            Slow::Nothing => return Ok(()),
+            Slow::ToReplica(side) => Cut::SlowPeers { shard: self.place(side), latency_ms, for_ms },
+            Slow::PrimaryToMeta(side) => Cut::Slow { who: Who::Node(self.primary(side)), latency_ms, for_ms },
+            Slow::ReplicaToMeta(side) => Cut::Slow { who: Who::Node(self.replica(side)), latency_ms, for_ms },
+        };
+        self.world.fault(self.world.ms, Fault::Cut(cut));
+        Ok(())
+    }
+
+    /// Returns in the step in which a move is first seen in the cluster state.
+    fn begin(&mut self) -> Result<(), String> {
+        let id = MigrationId { source: self.shard(Side::Source), attempt: AttemptId(0) };
+        let target = Some(self.shard(Side::Target));
+        let wanted = Migration { id, target, slots: vec![self.slots], way: Way::Copied };
+        self.world.stage.wishes(|wishes| wishes.migration = Some(wanted));
+        self.world.stage.count("moves");
+        self.users.at_work.store(true, Relaxed);
+        self.step_until("the move begins", |run| !run.is_over())
+    }
+
+    fn move_undisturbed(&mut self) -> Result<bool, String> {
+        self.begin()?;
+        self.settle()
+    }
+
+    /// Returns while a move is in this phase: in its first millisecond, or in a later one.
+    fn reach(&mut self, wanted: Phase) -> Result<(), String> {
+        for misses in 0..MISSES_MAX {
+            self.begin()?;
+            self.step_until("the move gets on", |run| run.phase().is_none_or(|phase| phase >= wanted))?;
+            while misses == 0 && self.phase() == Some(wanted) && self.rng.gen_bool(0.5) {
+                self.world.step();
+            }
+            if self.phase() == Some(wanted) {
+                return Ok(());
+            }
+            // The way back, so that the slow link stays where the seed wants it.
+            if self.settle()? {
+                self.move_undisturbed()?;
+            }
+        }
+        Err(format!("none of {MISSES_MAX} moves was seen in phase {wanted:?}"))
+    }
+
+    /// How far the move is that nothing has happened to yet; nothing once it has left no trace.
+    fn phase(&self) -> Option<Phase> {
+        let source = self.core(self.primary(Side::Source)).ok()?;
+        let target = self.core(self.primary(Side::Target)).ok()?;
+        let slot = self.slots.first;
+        let is_held = source.lanes.lock(source.lanes.of(slot)).slot(slot).access() == Access::Held;
+        if self.is_over() {
+            let replica = self.core(self.replica(Side::Source)).ok()?;
+            let is_left = self.has_moved() && self.users.held_by(&replica).contains(&true);
+            return is_left.then_some(if is_held { Phase::Committed } else { Phase::Freeing });
+        }
+        let lead = Lead { shard: self.shard(Side::Target), epoch: target.log.leads() };
+        let is_whole = target.report.taken_in(Some(lead)).iter().any(|(_, taken)| taken.whole_at.is_some());
+        let copied = self.users.held_by(&target);
+        Some(match (is_whole, is_held, copied.contains(&true), copied.contains(&false)) {
+            (true, ..) => Phase::Whole,
+            (false, true, ..) => Phase::LetGo,
+            (false, false, true, false) => Phase::Following,
+            (false, false, true, true) => Phase::Copying,
+            (false, false, false, _) => Phase::Begun,
+        })
+    }
+
+    /// Says when whoever is struck is back.
+    fn strike(&mut self, Cell { blow, phase }: Cell) -> u64 {
+        let (now, force) = (self.world.ms, Force::of(self.seed));
+        // Every other cut of each kind outlasts a lease.
+        let is_long = matches!(blow, Blow::Cut(_)) && (self.seed / CELLS) % 2 == 1;
+        let for_ms = if is_long { self.rng.gen_range(5_200..6_000) } else { self.rng.gen_range(10..800) };
+        let kill = |node| match (force, Who::Node(node)) {
+            (Force::Light, who) => Kill::Worker { who, respawn_ms: for_ms, leader: false },
+            (Force::Middle, who) => Kill::WithSupervisor { who, down_ms: for_ms },
+            (Force::Heavy, who) => Kill::Machine { who, down_ms: for_ms },
+        };
+        let fault = match blow {
+            Blow::Kill(side) => Fault::Kill(kill(self.primary(side))),
+            Blow::KillReplica(side) => Fault::Kill(kill(self.replica(side))),
+            Blow::KillMetaLeader => Fault::Kill(Kill::Leader { down_ms: for_ms }),
+            Blow::Cut(side) => Fault::Cut(match (force, Who::Node(self.primary(side))) {
+                (Force::Light, _) => Cut::Primaries { shards: [0, 1], for_ms },
+                (Force::Middle, who) => Cut::FromMeta { who, but: None, for_ms },
+                (Force::Heavy, who) => Cut::Off { who, for_ms },
+            }),
+        };
+        // What the source wrote is safe from the commit on, and the target writes nothing before.
+        let owner = if phase >= Phase::Committed { Side::Target } else { Side::Source };
+        if blow == Blow::Kill(owner) || blow == Blow::Cut(owner) {
+            let by = self.world.stage.name(&self.world.home(self.primary(owner)));
+            self.users.book.lock().at_risk =
+                Some(AtRisk { by, within_ms: now - SLOW_MS - 1..=now + UNNOTICED_MS });
+        }
+        self.world.stage.event(&format!("in phase {phase:?}: {fault:?}"));
+        self.world.fault(now, fault);
+        now + for_ms
+    }
+
+    /// Waits for the end of a move and for everybody to be well, and judges what they hold. Says whether the slots have moved.
+    fn settle(&mut self) -> Result<bool, String> {
+        self.until("the move ends", Self::is_over)?;
+        let before = self.users.book.lock().acknowledged;
+        self.until("the slots are served", |run| run.users.book.lock().acknowledged > before + 5)?;
+        self.users.at_work.store(false, Relaxed);
+        let moved = self.has_moved();
+        self.world.stage.event(if moved { "the slots have moved" } else { "the slots are back" });
+        if moved {
+            self.source = self.place(Side::Target);
+        }
+        let well = self.until("all are well", |run| run.unwell().is_none());
+        well.map_err(|stuck| format!("{stuck}: {}", self.unwell().unwrap_or_default()))?;
+        let owner = self.primary(Side::Source);
+        let (core, name) = (self.core(owner)?, self.world.stage.name(&self.world.home(owner)));
+        let found = contents::of(&core, self.slots);
+        if let Some((key, was)) = self.old.iter().find(|(key, was)| found.get(*key) != Some(was)) {
+            return Err(format!("I9: {key} was {was}, and is {:?} at {name}", found.get(key)));
+        }
+        if found != contents::of(&*self.core(self.replica(Side::Source))?, self.slots) {
+            return Err(format!("I6: {name} and its replica differ"));
+        }
+        self.users.book.lock().serves(&name, &self.users.lists(&core))?;
+        Ok(moved)
+    }
+
+    /// What is not yet as it is between two moves.
+    fn unwell(&self) -> Option<String> {
+        let of_node = |node: usize| {
+            let name = self.world.home(node);
+            let Ok(core) = self.core(node) else { return Some(format!("{name} does not run")) };
+            if core.topology.load().version != self.state(|state| state.version) {
+                Some(format!("{name} has an old cluster state"))
+            } else if !core.hold.migrations().is_empty() {
+                Some(format!("{name} holds clients"))
+            } else if node == self.primary(Side::Source) && !is_able(&core, self.slots.first) {
+                Some(format!("{name} does not serve its slots"))
+            } else if node % SHARDS != self.source && !contents::of(&core, self.slots).is_empty() {
+                Some(format!("{name} has keys of another shard"))
+            } else {
+                None
+            }
+        };
+        healed::not_level(&self.world.stage).or_else(|| (0..NODES).find_map(of_node))
+    }
+
+    fn until(&mut self, what: &str, done: impl Fn(&Self) -> bool) -> Result<(), String> {
+        self.step_until(what, |run| run.world.ms.is_multiple_of(LOOK_EVERY_MS) && done(run))
+    }
+
+    fn step_until(&mut self, what: &str, done: impl Fn(&Self) -> bool) -> Result<(), String> {
+        for _ in 0..STUCK_MS {
+            if self.world.stage.is_broken() {
+                return Err(format!("before {what}"));
+            }
+            if done(self) {
+                return Ok(());
+            }
+            self.world.step();
+        }
+        Err(format!("stuck: waited in vain until {what}"))
+    }
+
+    /// Looks at the newest state that anybody has seen.
+    fn state<T>(&self, look: impl FnOnce(&Topology) -> T) -> T {
+        look(self.world.stage.shared.lock().checks.newest().expect("the cluster is formed"))
+    }
+
+    fn is_over(&self) -> bool {
+        self.state(|state| state.migrations.is_empty())
+    }
+
+    fn has_moved(&self) -> bool {
+        self.state(|state| state.owner(self.slots.first)) == Some(self.shard(Side::Target))
+    }
+
+    const fn place(&self, side: Side) -> usize {
+        match side {
+            Side::Source => self.source,
+            Side::Target => 1 - self.source,
+        }
+    }
+
+    fn shard(&self, side: Side) -> ShardId {
+        self.state(|state| crate::operator::at(state, self.place(side))?.shard).expect("it has joined")
+    }
+
+    fn primary(&self, side: Side) -> usize {
+        self.world.stage.primary_of(self.place(side))
+    }
+
+    fn replica(&self, side: Side) -> usize {
+        (self.primary(side) + SHARDS) % NODES
+    }
+
+    fn core(&self, node: usize) -> Result<Arc<NodeCore>, String> {
+        let name = self.world.home(node);
+        self.world.stage.core(&name).ok_or_else(|| format!("{name} does not run"))
+    }
+}
