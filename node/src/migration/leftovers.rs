@@ -10,7 +10,6 @@ use crate::cluster::life::Life;
 use crate::core::NodeCore;
 use crate::replication::taking::hold;
 use crate::store::effect::KeyChange;
-use crate::store::slot_set::SlotSet;
 use crate::store::{Access, Change, Effect, Lane};
 use capstan_proto::env::Boot;
 use capstan_proto::ids::ShardId;
@@ -45,9 +44,9 @@ fn is_elsewhere(topology: &Topology, shard: ShardId, slot: Slot) -> bool {
 #[derive(Debug, Default)]
 struct Left {
     shard: Option<ShardId>,
-    /// What it owned or imported in the last state.
+    /// What was being copied from it or to it in the last state.
     had: Vec<SlotRange>,
-    /// Slots that have gone elsewhere, whatever has become of them there.
+    /// Slots whose keys are elsewhere, whatever has become of them there.
     due: BTreeSet<Slot>,
     /// All of them were emptied under this lead.
     freed_as: Option<Lead>,
@@ -62,18 +61,14 @@ impl Left {
             *self = Self { shard, ..Self::default() };
         }
         let Some(shard) = shard else { return };
-        let owned =
-            topology.runs_of(shard).into_iter().map(|run| SlotRange { first: run.first, last: run.last });
-        let imports =
-            topology.migrations.values().filter(|it| it.way == Way::Copied && it.target == Some(shard));
-        let has = owned.chain(imports.flat_map(|migration| migration.slots.iter().copied())).collect();
+        // Only a copy shows that the keys are elsewhere: `redis-cli --cluster fix` takes a slot first, and its keys afterwards.
+        let copied = topology.migrations.values().filter(|it| it.way == Way::Copied);
+        let ours = copied.filter(|it| it.id.source == shard || it.target == Some(shard));
+        let has = ours.flat_map(|migration| migration.slots.iter().copied()).collect();
         let had = std::mem::replace(&mut self.had, has);
         self.due.retain(|slot| !is_explained(topology, shard, *slot));
-        if had != self.had {
-            let has = SlotSet::of(&self.had);
-            let gone = had.iter().flat_map(SlotRange::slots).filter(|slot| !has.has(*slot));
-            gone.filter(|slot| is_elsewhere(topology, shard, *slot)).for_each(|slot| self.owe(slot));
-        }
+        let gone = had.iter().flat_map(SlotRange::slots).filter(|slot| is_elsewhere(topology, shard, *slot));
+        gone.for_each(|slot| self.owe(slot));
     }
 
     /// These slots hold keys that nothing explains.
@@ -173,13 +168,20 @@ fn empty(core: &NodeCore, lead: Lead, lane: &mut Lane, slot: Slot) -> Option<usi
 mod tests {
     use super::*;
     use crate::cluster::view::tests::{cluster, node, slot};
+    use capstan_proto::ids::AttemptId;
+    use capstan_proto::migration::{Migration, MigrationId};
     use capstan_proto::topology::{Row, SlotRun};
 
-    /// Whether a slot of the first shard is due there after it was with the shards of these nodes; 0: with nobody.
-    fn is_due_after(owners: &[u8]) -> bool {
+    /// Whether a slot of the first shard is due there after it has left this way, for the shards of these nodes in turn; 0: none.
+    fn is_due_after(way: Way, owners: &[u8]) -> bool {
         let (mut topology, mut left, slot) = (cluster(), Left::default(), slot(200));
         let ours = topology.owner(slot);
+        let id = MigrationId { source: ours.expect("it is owned"), attempt: AttemptId(1) };
+        let target = topology.led_by(node(owners[0])).map(|shard| shard.id);
+        let slots = vec![SlotRange { first: slot, last: slot }];
+        topology.set(Row::Migration(Migration { id, target, slots, way }));
         left.follow(&topology, ours);
+        topology.set(Row::MigrationGone(id));
         for byte in owners {
             let owner = topology.led_by(node(*byte)).map(|shard| shard.id);
             topology.set(Row::Slots(SlotRun { first: slot, last: slot, owner }));
@@ -190,11 +192,11 @@ mod tests {
 
     #[test]
     fn a_slot_that_has_moved_is_due_until_it_is_back_and_one_that_was_given_up_is_not() {
-        assert!(is_due_after(&[2]));
-        assert!(is_due_after(&[2, 0]), "DELSLOTS at its new owner");
-        assert!(!is_due_after(&[2, 1]));
-        assert!(!is_due_after(&[0]), "ADDSLOTS finds the keys that DELSLOTS has left");
-        assert!(!is_due_after(&[0, 2]), "`redis-cli --cluster fix` has a minute to move them");
+        assert!(is_due_after(Way::Copied, &[2]));
+        assert!(is_due_after(Way::Copied, &[2, 0]), "DELSLOTS at its new owner");
+        assert!(!is_due_after(Way::Copied, &[2, 1]));
+        assert!(!is_due_after(Way::Left, &[0]), "ADDSLOTS finds the keys that DELSLOTS has left");
+        assert!(!is_due_after(Way::Left, &[2]), "`redis-cli --cluster fix` has a minute to move them");
     }
 
     #[test]

@@ -11,8 +11,9 @@ use crate::seeds::{self, Scenario, Wanted};
 use capstan_proto::rules::Rule;
 use capstan_tests::matrix::{Blow, CELLS, Cell, Hit, Phase, Side, table};
 
-/// How many seeds are run when nobody asks for more: every blow, and every phase. CAPSTAN_SIM_MOVES changes it.
-const SEEDS: u64 = 7;
+/// How many seeds are run when nobody asks for more: every blow, every phase, and a source that dies before it has freed
+/// anything. CAPSTAN_SIM_MOVES changes it.
+const SEEDS: u64 = 8;
 const MOVES: Scenario = Scenario("matrix::one_seed");
 
 /// The run of the seed that the environment names; nothing without one.
