@@ -171,6 +171,15 @@ pub(super) fn is_given_up(view: &View, shard: &ShardRow) -> bool {
     is_lost(view, shard.primary) && replicas.all(|row| view.is_lost(row) || !row.whole)
 }
 
+/// Whether a primary is the same in two views, in the same life and epoch: then what it said between them is true of its shard.
+pub(super) fn has_stayed(before: &View, after: &View, primary: NodeId) -> bool {
+    let term = |view: &View| {
+        let life = view.topology.nodes.get(&primary).map(|row| (row.incarnation, row.dead));
+        (life, view.topology.led_by(primary).map(|shard| (shard.id, shard.epoch)))
+    };
+    term(before) == term(after)
+}
+
 fn until_served(view: &View, shard: &ShardRow) -> Option<Next> {
     let served = is_led(view, shard) && view.holds_lease(shard.primary);
     (!served).then(|| Next::Await(format!("nobody serves shard {} at the moment", shard.number)))

@@ -6,7 +6,7 @@
 
 use super::carry;
 use super::course::{Course, members};
-use super::deed::{Deed, Twice, is_given_up, is_led, is_lost, lives};
+use super::deed::{Deed, Twice, has_stayed, is_given_up, is_led, is_lost, lives};
 use super::keys::{Primaries, Trouble};
 use crate::admin::plan::machine;
 use crate::admin::view::View;
@@ -36,6 +36,13 @@ pub(super) async fn run(args: RepairArgs) -> Result<Ended, Ended> {
     let primaries = Primaries { password: args.password.requirepass };
     let unknown = |why| Ended::refused(format!("nothing was done, since not all keys can be found: {why}"));
     let found = search(&view, &primaries).await.map_err(unknown)?;
+    if !found.is_empty() {
+        let after = View::now(&mut client).await?;
+        if let Some(shard) = view.shards().into_iter().find(|it| !has_stayed(&view, &after, it.primary)) {
+            let why = "it has ended or was replaced while keys were counted; ask again".to_owned();
+            return Err(unknown(Trouble::Failed { at: view.address(shard.primary), why }));
+        }
+    }
     let mut course =
         course(&view, &found, if args.drop_duplicates { Twice::IsDropped } else { Twice::Stops });
     let left = health::wrong(&view, &servers).1.into_iter().filter(|found| !MENDED.contains(&found.kind));
@@ -53,7 +60,14 @@ async fn search(view: &View, primaries: &Primaries) -> Result<Found, Trouble> {
     let open = topology.open.keys().map(|(slot, _)| *slot).filter(|it| topology.migration_of(*it).is_none());
     let mut found: Found = ownerless.chain(open).map(|slot| (slot, BTreeMap::new())).collect();
     let slots: Vec<Slot> = found.keys().copied().collect();
-    for shard in view.shards().into_iter().filter(|it| !slots.is_empty() && !is_lost(view, it.primary)) {
+    for shard in view.shards().into_iter().filter(|_| !slots.is_empty()) {
+        if is_lost(view, shard.primary) {
+            if members(shard).all(|node| topology.nodes.get(&node).is_none_or(|row| row.dead)) {
+                continue;
+            }
+            let why = "it is lost, and a replica may have its keys; ask again when that one leads".to_owned();
+            return Err(Trouble::Failed { at: view.address(shard.primary), why });
+        }
         if topology.nodes.get(&shard.primary).is_some_and(|row| row.incarnation != shard.incarnation) {
             let why = "it has started anew, and is empty; ask again when its shard is served".to_owned();
             return Err(Trouble::Failed { at: view.address(shard.primary), why });
@@ -194,7 +208,26 @@ fn heir(course: &Course<'_>, of: ShardId) -> Option<NodeId> {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::admin::scene::{PRIMARY, SHARD, life, node, well};
+    use crate::admin::scene::{PRIMARY, REPLICA, SHARD, life, node, well};
+
+    #[test]
+    fn what_a_primary_said_does_not_count_if_it_has_started_anew_since() {
+        let mut after = well();
+        assert!(has_stayed(&well(), &after, PRIMARY));
+        node(&mut after, PRIMARY).incarnation = life(2);
+        assert!(!has_stayed(&well(), &after, PRIMARY));
+    }
+
+    #[tokio::test]
+    async fn the_shard_of_a_lost_primary_is_not_taken_for_empty_while_a_replica_lives() {
+        let (mut view, slot) = (well(), Slot::new(5).expect("a slot"));
+        view.topology.open.insert((slot, SHARD), Mark::Migrating { to: ShardId([8; 20]) });
+        view.topology.drained.insert(PRIMARY);
+        node(&mut view, PRIMARY).dead = true;
+        search(&view, &Primaries::default()).await.expect_err("its replica has the keys");
+        node(&mut view, REPLICA).dead = true;
+        search(&view, &Primaries::default()).await.expect("nobody has any");
+    }
 
     #[tokio::test]
     async fn a_primary_that_has_started_anew_is_not_asked_which_keys_its_shard_has() {
