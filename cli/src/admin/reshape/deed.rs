@@ -185,9 +185,13 @@ fn until_served(view: &View, shard: &ShardRow) -> Option<Next> {
     (!served).then(|| Next::Await(format!("nobody serves shard {} at the moment", shard.number)))
 }
 
-/// A copy is given up only while its shard is served: else it may be the last one.
+/// A copy is given up only while its shard is served: else it may be the last one. The only complete replica also waits for
+/// one that is being made.
 fn until_spare(view: &View, node: &NodeRow) -> Option<Next> {
-    until_served(view, view.topology.shards.get(&node.shard?)?).filter(|_| !node.dead)
+    let shard = view.topology.shards.get(&node.shard?).filter(|_| !node.dead)?;
+    let others = shard.replicas.iter().filter(|id| **id != node.id && lives(view, **id));
+    let best = others.filter_map(|id| view.topology.nodes.get(id)).max_by_key(|row| view.is_whole(row));
+    until_served(view, shard).or(best.filter(|_| node.whole).and_then(|row| until_whole(view, row)))
 }
 
 fn until_whole(view: &View, node: &NodeRow) -> Option<Next> {

@@ -36,7 +36,7 @@ pub(super) fn course<'v>(view: &'v View, nodes: &BTreeSet<NodeId>) -> Result<Cou
         empty(&mut course, &ending, &staying)?;
     }
     for shard in staying {
-        let (go, stay): (Vec<NodeId>, Vec<NodeId>) = members(shard).partition(|node| nodes.contains(node));
+        let (mut go, stay): (Vec<NodeId>, Vec<NodeId>) = members(shard).partition(|node| nodes.contains(node));
         if go.is_empty() {
             continue;
         }
@@ -44,6 +44,8 @@ pub(super) fn course<'v>(view: &'v View, nodes: &BTreeSet<NodeId>) -> Result<Cou
         if go.contains(&shard.primary) {
             course.hand_over(shard, &stay)?;
         }
+        // Incomplete copies first: a complete one would wait for them.
+        go.sort_by_key(|node| view.topology.nodes.get(node).is_some_and(|row| row.whole));
         go.into_iter().for_each(|node| course.then(Deed::Leave { node }));
         if stay.into_iter().filter(|node| lives(view, *node)).count() < 2 {
             let note = "has no replica afterwards: what it holds is lost when its node dies";

@@ -179,3 +179,17 @@ fn a_file_that_is_not_understood_in_every_word_is_refused() {
         assert!(told.contains(why), "{file}: {told}");
     }
 }
+
+#[test]
+fn the_only_complete_replica_stays_while_another_is_being_made() {
+    let (mut view, leave) = (cluster(), Deed::Leave { node: id(2) });
+    assert!(matches!(leave.next(&view), Ok(Next::Ask(_))));
+    view.topology.shards.get_mut(&shard(1)).expect("there").replicas.push(id(5));
+    node(&mut view, id(5)).shard = Some(shard(1));
+    node(&mut view, id(5)).whole = false;
+    assert!(matches!(leave.next(&view), Ok(Next::Await(_))));
+    assert_eq!(removed(&view, &[2, 5]), ["h:5 leaves shard 1", "h:2 leaves shard 1"]);
+    node(&mut view, id(5)).whole = true;
+    view.reports.entry(id(5)).or_default().whole_of = Some((shard(1), ShardEpoch(1)));
+    assert!(matches!(leave.next(&view), Ok(Next::Ask(_))));
+}
