@@ -1,7 +1,8 @@
 //! `capstan apply`: the cluster becomes what a file says, by the steps that lie between the two.
 //!
-//! Shards have no names in the file: each is the one that has most of its nodes. Copies are made before others are given up,
-//! and a shard ends only when its slots have left, so no file loses data.
+//! Shards have no names in the file: each is the one that has most of its nodes. Free nodes get their copies before others
+//! are given up, and a shard ends only when its slots have left, so no file loses data. A node that changes shards may leave one
+//! without a replica, which a note says.
 
 use super::course::{Course, members};
 use super::declared::{self, Declared, Shard};
@@ -98,10 +99,19 @@ struct Shaping<'v, 'd> {
 
 impl Shaping<'_, '_> {
     fn place(&mut self, node: NodeId, shard: ShardId) -> Result<Option<ShardId>, String> {
-        match lives(self.course.view, node) {
-            true => Ok(self.places.insert(node, shard)),
-            false => Err(format!("{} does not answer: start it first", self.course.view.address(node))),
+        let (view, address) = (self.course.view, self.course.view.address(node));
+        if !lives(view, node) {
+            return Err(format!("{address} does not answer: start it first"));
         }
+        let from = self.places.insert(node, shard);
+        let left = from.filter(|from| *from != shard && self.shards.iter().any(|(id, _)| id == from));
+        if let Some(row) = left.and_then(|id| view.topology.shards.get(&id))
+            && self.places.iter().filter(|(id, at)| **at == row.id && lives(view, **id)).count() < 2
+        {
+            let risk = "until it has another, what it holds is lost when its node dies";
+            self.course.notes.push(format!("shard {} has no replica once {address} left: {risk}", row.number));
+        }
+        Ok(from)
     }
 
     /// Nodes go to their shards, as far as that can be done now: by where they are, and where they are to be.

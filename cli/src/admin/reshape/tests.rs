@@ -193,3 +193,11 @@ fn the_only_complete_replica_stays_while_another_is_being_made() {
     view.reports.entry(id(5)).or_default().whole_of = Some((shard(1), ShardEpoch(1)));
     assert!(matches!(leave.next(&view), Ok(Next::Ask(_))));
 }
+
+#[test]
+fn a_file_that_takes_the_only_replica_of_a_shard_for_another_is_warned_of() {
+    let (view, file) = (cluster(), "[[shard]]\nnodes = ['h:1', 'h:4']\n[[shard]]\nnodes = ['h:3', 'h:2']");
+    let declared = declared::read(file, &view).expect("a file");
+    let notes = apply::course(&view, &declared, || shard(3)).expect("a course").notes;
+    assert!(matches!(&notes[..], [note] if note.starts_with("shard 2 has no replica")), "{notes:?}");
+}
