@@ -4,7 +4,7 @@
 //! middle of a course costs time and nothing else.
 
 use super::course::Course;
-use super::deed::{Deed, Next};
+use super::deed::{Deed, Next, has_stayed};
 use super::keys::{Primaries, Trouble};
 use super::show::{Shown, counted};
 use crate::admin::client::Client;
@@ -184,7 +184,12 @@ impl<'c> Pending<'c> {
             }
             Next::Send { slot, from, to, twice } => {
                 match primaries.send(view, *slot, [*from, *to], *twice).await {
-                    Ok(()) => return Ok(Look::Done),
+                    Ok(()) => {
+                        if has_stayed(view, &View::now(client).await?, *from) {
+                            return Ok(Look::Done);
+                        }
+                        "who sent the keys has ended or was replaced, and some may be left".to_owned()
+                    }
                     Err(trouble @ (Trouble::Twice { .. } | Trouble::Password { .. })) => {
                         return Err(stopped(&trouble.to_string()));
                     }

@@ -114,17 +114,7 @@ impl Deed {
                     asked(primary(at)?, Ask::Open(open)),
                 )
             }
-            Self::Gather { slot, from, to, twice, .. } => {
-                // Which of two keys counts was judged by which side of the slot this is.
-                match (topology.open.get(&(*slot, *from)), twice) {
-                    (Some(Mark::Migrating { to: next }), Twice::Replaces) if next == to => {}
-                    (Some(Mark::Importing { .. }), Twice::IsDropped | Twice::Stops) => {}
-                    (Some(_) | None, _) => {
-                        return Err(format!("somebody else has changed slot {slot} meanwhile"));
-                    }
-                }
-                Next::Send { slot: *slot, from: primary(from)?, to: primary(to)?, twice: *twice }
-            }
+            Self::Gather { slot, from, to, twice, .. } => gather(view, *slot, [*from, *to], *twice)?,
             Self::Own { slot, shard } => {
                 let owned = v1::OwnedSlot { slot: slot.number().into(), owner: wire(primary(shard)?.0) };
                 unless(topology.owner(*slot) == Some(*shard), asked(primary(shard)?, Ask::Own(owned)))
@@ -238,6 +228,22 @@ fn leave(view: &View, node: NodeId) -> Result<Next, String> {
         Some(row) => until_spare(view, row).map_or_else(|| out(view, node), Ok),
         None => Ok(Next::Done),
     }
+}
+
+/// Keys go only to where their slot is or is going, and only its owner's replace others. A primary that has started anew would
+/// say that none is left.
+fn gather(view: &View, slot: Slot, [from, to]: [ShardId; 2], twice: Twice) -> Result<Next, String> {
+    let owner = view.topology.owner(slot);
+    let goal = match owner.and_then(|owner| view.topology.open.get(&(slot, owner))) {
+        Some(Mark::Migrating { to }) => Some(*to),
+        Some(Mark::Importing { .. }) | None => owner,
+    };
+    if goal != Some(to) || (owner == Some(from)) != (twice == Twice::Replaces) {
+        return Err(format!("slot {slot} has changed hands, or was opened or closed, meanwhile"));
+    }
+    let (from, to) = (shard_row(view, from)?, shard_row(view, to)?);
+    let send = Next::Send { slot, from: from.primary, to: to.primary, twice };
+    Ok(until_served(view, from).or(until_served(view, to)).unwrap_or(send))
 }
 
 /// As CLUSTER FORGET does it, which is said to somebody who lives.

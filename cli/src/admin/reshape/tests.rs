@@ -201,3 +201,16 @@ fn a_file_that_takes_the_only_replica_of_a_shard_for_another_is_warned_of() {
     let notes = apply::course(&view, &declared, || shard(3)).expect("a course").notes;
     assert!(matches!(&notes[..], [note] if note.starts_with("shard 2 has no replica")), "{notes:?}");
 }
+
+#[test]
+fn keys_are_gathered_only_from_a_served_shard_and_towards_where_their_slot_goes() {
+    let mut view = cluster();
+    let gather = Deed::Gather { slot: slot(1), from: shard(1), to: shard(2), keys: 1, twice: Twice::Replaces };
+    assert!(gather.next(&view).is_err(), "the move was taken back");
+    view.topology.open.insert((slot(1), shard(1)), Mark::Migrating { to: shard(2) });
+    assert!(matches!(gather.next(&view), Ok(Next::Send { .. })));
+    node(&mut view, id(1)).dead = true;
+    assert!(matches!(gather.next(&view), Ok(Next::Await(_))));
+    view.topology.set(Row::Slots(SlotRun { first: slot(1), last: slot(1), owner: Some(shard(2)) }));
+    assert!(gather.next(&view).is_err(), "they would replace what clients see");
+}
