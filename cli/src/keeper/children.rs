@@ -82,6 +82,8 @@ pub(crate) struct Server {
     pub(crate) name: String,
     pub(crate) port: u16,
     pub(crate) args: Vec<String>,
+    /// Added to its environment, which other users cannot read as they can its arguments.
+    pub(crate) variables: Vec<(String, String)>,
     pub(crate) log: PathBuf,
 }
 
@@ -227,7 +229,10 @@ async fn listen(said: Option<pipe::Receiver>, port: u16, mut programs: u64, fami
 fn spawn(server: &Server) -> io::Result<Process> {
     let log = std::fs::OpenOptions::new().create(true).append(true).open(&server.log)?;
     let die_with = format!("--die-with={}", std::process::id());
-    Process::start(Command::new(servers::program()).args(&server.args).arg(die_with).stderr(log))
+    let variables = server.variables.iter().cloned();
+    Process::start(
+        Command::new(servers::program()).envs(variables).args(&server.args).arg(die_with).stderr(log),
+    )
 }
 
 async fn until_end(

@@ -73,7 +73,8 @@ impl Keeper {
         let dir = self.dir.join(&name).display().to_string();
         let fixed = [kind.verb(), "--port", &port.to_string(), "--dir", &dir].map(str::to_owned);
         let args = fixed.into_iter().chain(flags).collect();
-        Server { kind, log: self.dir.join("logs").join(format!("{name}.log")), name, port, args }
+        let log = self.dir.join("logs").join(format!("{name}.log"));
+        Server { kind, name, port, args, variables: Vec::new(), log }
     }
 
     /// Runs the servers, which listen on `host`, until it is told to stop; or until `form` fails.

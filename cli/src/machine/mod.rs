@@ -14,7 +14,7 @@ use crate::args::{MachineArgs, Settings};
 use crate::keeper::{Extent, Keeper, Kind, Server, ready};
 use crate::output::{self, Ended};
 use crate::secret;
-use capstan_node::config::load;
+use capstan_node::config::{Key, load};
 use capstan_proto::auth::Secret;
 use capstan_proto::env::{Boot, Env};
 use layout::Layout;
@@ -77,14 +77,13 @@ impl Machine {
         flags.push(format!("--bind={}", layout.own));
         flags.extend(self.secret_flag());
         let meta = keeper.server(Kind::Meta, "meta".to_owned(), layout.meta_port(), flags);
+        let password = Key::Requirepass.row();
+        let (hidden, shown): (Vec<_>, Vec<_>) = self.settings.iter().partition(|it| it.0 == password.name);
         let nodes = (1..).zip(layout.nodes_of(layout.own)).map(|(number, at)| {
-            let flags = self.settings.iter().map(|(name, value)| format!("--{name}={value}"));
-            keeper.server(
-                Kind::Node,
-                format!("node-{number}"),
-                at.port(),
-                flags.chain(self.secret_flag()).collect(),
-            )
+            let flags = shown.iter().map(|(name, value)| format!("--{name}={value}"));
+            let flags = flags.chain(self.secret_flag()).collect();
+            let variables = hidden.iter().map(|(_, value)| (password.variable(), value.clone())).collect();
+            Server { variables, ..keeper.server(Kind::Node, format!("node-{number}"), at.port(), flags) }
         });
         [meta].into_iter().chain(nodes).collect()
     }

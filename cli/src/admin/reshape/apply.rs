@@ -109,7 +109,9 @@ impl Shaping<'_, '_> {
             && self.places.iter().filter(|(id, at)| **at == row.id && lives(view, **id)).count() < 2
         {
             let risk = "until it has another, what it holds is lost when its node dies";
-            self.course.notes.push(format!("shard {} has no replica once {address} left: {risk}", row.number));
+            self.course
+                .notes
+                .push(format!("shard {} has no replica once {address} left: {risk}", row.number));
         }
         Ok(from)
     }

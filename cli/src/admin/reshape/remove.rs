@@ -36,7 +36,8 @@ pub(super) fn course<'v>(view: &'v View, nodes: &BTreeSet<NodeId>) -> Result<Cou
         empty(&mut course, &ending, &staying)?;
     }
     for shard in staying {
-        let (mut go, stay): (Vec<NodeId>, Vec<NodeId>) = members(shard).partition(|node| nodes.contains(node));
+        let (mut go, stay): (Vec<NodeId>, Vec<NodeId>) =
+            members(shard).partition(|node| nodes.contains(node));
         if go.is_empty() {
             continue;
         }

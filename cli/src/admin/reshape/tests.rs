@@ -205,7 +205,8 @@ fn a_file_that_takes_the_only_replica_of_a_shard_for_another_is_warned_of() {
 #[test]
 fn keys_are_gathered_only_from_a_served_shard_and_towards_where_their_slot_goes() {
     let mut view = cluster();
-    let gather = Deed::Gather { slot: slot(1), from: shard(1), to: shard(2), keys: 1, twice: Twice::Replaces };
+    let gather =
+        Deed::Gather { slot: slot(1), from: shard(1), to: shard(2), keys: 1, twice: Twice::Replaces };
     assert!(gather.next(&view).is_err(), "the move was taken back");
     view.topology.open.insert((slot(1), shard(1)), Mark::Migrating { to: shard(2) });
     assert!(matches!(gather.next(&view), Ok(Next::Send { .. })));
