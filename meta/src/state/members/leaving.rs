@@ -1,6 +1,6 @@
 //! A node leaves its shard: to be forgotten, to be reset, or for another shard.
 //!
-//! Judges only. A replica leaves as it likes; a primary only if nobody counts on it any more: a shard without slots and without
+//! Judges only. A replica leaves unless it has the last copy; a primary only if nobody counts on it any more: a shard without slots and without
 //! replicas ends with its primary's leaving. It serves nothing, so nothing has to be revoked (►11).
 
 use super::super::State;
@@ -51,8 +51,19 @@ pub(super) fn rows(state: &State, node: &NodeRow, old: &ShardRow) -> Result<Vec<
     {
         return Err(Rejection::AttemptUnderWay { shard, attempt });
     }
+    if state.topology.level >= Level::FOURTH && has_the_last_copy(state, id, old) {
+        return Err(Rejection::CopyLeft { holder: id, shard });
+    }
     let replicas: Vec<NodeId> = old.replicas.iter().copied().filter(|replica| *replica != id).collect();
     Ok(vec![Row::Shard(ShardRow { replicas, ..old.clone() })])
+}
+
+/// Whether the primary has ended, and this replica alone can follow it. Whoever asked may not have known that yet.
+fn has_the_last_copy(state: &State, node: NodeId, shard: &ShardRow) -> bool {
+    let living = |id: &NodeId| state.topology.nodes.get(id).filter(|row| !row.dead);
+    let is_led = living(&shard.primary).is_some_and(|row| row.incarnation == shard.incarnation);
+    let heirs = shard.replicas.iter().filter_map(living).filter(|row| row.whole);
+    !is_led && heirs.map(|row| row.id).eq([node]) && !state.topology.runs_of(shard.id).is_empty()
 }
 
 /// Who counts on a shard.

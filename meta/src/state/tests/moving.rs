@@ -198,6 +198,16 @@ fn a_node_leaves_when_nobody_counts_on_it_and_forgetting_it_again_is_no_error() 
 }
 
 #[test]
+fn the_last_copy_of_a_shard_does_not_leave_on_a_word_from_before_its_primary_died() {
+    let mut bench = cluster();
+    bench.done(Body::Dead { node: node(1), token: bench.life(1).token });
+    let why = bench.refused(asks(4, Ask::Forget { node: node(2) }));
+    assert!(matches!(why, Rejection::CopyLeft { .. }), "{why}");
+    // It has no complete copy.
+    bench.done(asks(4, Ask::Forget { node: node(3) }));
+}
+
+#[test]
 fn an_epoch_is_raised_above_all_others_unless_it_is_the_highest() {
     let mut bench = cluster();
     let highest = bench.state.topology().config_epoch;
