@@ -91,10 +91,9 @@ fn a_pause_within_the_lease_changes_nothing() {
     let other = cluster.shard(2);
     let key = key_of(&other, "meanwhile");
     let mut client = Wire::connect(address(other.primary)).expect("it listens");
-    for turn in 1..=5000 {
+    for turn in (1..).take_while(|_| now() - paused < 3_000_000_000) {
         assert_eq!(client.ask(&["INCR", &key]).expect("it serves"), format!(":{turn}\r\n").into_bytes());
     }
-    cluster.wait("three seconds are over", || now() - paused > 3_000_000_000);
     signal(worker, Signal::CONT);
     load.wait_for(1000);
     let outcome = load.finish();
