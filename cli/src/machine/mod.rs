@@ -143,7 +143,11 @@ impl Machine {
                 }
             }
         }
-        for at in self.layout.members(&view, since)? {
+        let members = self.layout.members(&view, since)?;
+        if members.is_empty() {
+            output::line("  this machine's nodes are in no shard and hold no copy: see `capstan check`");
+        }
+        for at in members {
             let serves = tokio::time::timeout(ASK_LIMIT, ready::cluster_ok(at)).await;
             serves
                 .map_err(|_| format!("data node {at} says that the cluster is down: see `capstan check`"))?;
