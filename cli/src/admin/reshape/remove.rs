@@ -21,7 +21,13 @@ pub(super) async fn run(args: RemoveNodeArgs) -> Result<Ended, Ended> {
     let view = View::now(&mut client).await?;
     let mut nodes = BTreeSet::new();
     for name in &args.nodes {
-        nodes.extend(names::nodes(&view, name).map_err(Ended::refused)?);
+        // A host stands for its dead nodes, too.
+        let dead = view.topology.nodes.values().filter(|row| row.dead && row.addresses.ip == *name);
+        let dead: Vec<_> = dead.map(|row| row.id).collect();
+        match names::nodes(&view, name) {
+            Err(why) if dead.is_empty() => return Err(Ended::refused(why)),
+            living => nodes.extend(living.unwrap_or_default().into_iter().chain(dead)),
+        }
     }
     let course = course(&view, &nodes).map_err(Ended::refused)?;
     let idle = "who was named belongs to no shard, and can be stopped";
