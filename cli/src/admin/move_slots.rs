@@ -60,6 +60,14 @@ pub(super) async fn run(args: MoveSlotsArgs) -> Result<Ended, Ended> {
     let json = args.request.ask.json;
     let slots: Vec<_> = plan.slots.iter().map(|range| [range.first.number(), range.last.number()]).collect();
     if args.dry_run {
+        if plan.from == plan.to {
+            return Err(Ended::refused("FROM and TO are the same shard"));
+        }
+        let is_foreign = |slot: &Slot| view.topology.owner(*slot) != Some(plan.from);
+        if let Some(slot) = plan.slots.iter().flat_map(SlotRange::slots).find(is_foreign) {
+            let why = format!("shard {} does not own slot {slot}: see `capstan slots`", args.from);
+            return Err(Ended::refused(why));
+        }
         match json {
             true => output::json(&serde_json::json!({ "from": args.from, "to": args.to, "slots": slots })),
             false => output::line(format!("would move {said}")),
