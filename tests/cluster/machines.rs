@@ -231,3 +231,18 @@ fn beyond_loopback_a_machine_needs_a_secret_and_a_password() {
         assert!(!machines.path("capstan-machine").exists());
     }
 }
+
+#[test]
+fn the_folder_of_a_machine_is_not_started_at_another_address() {
+    let machines = Machines::new();
+    let folder = machines.path("capstan-machine");
+    std::fs::create_dir(&folder).expect("a folder");
+    for (name, text) in [("formed", ""), ("address", "127.0.0.9:7050")] {
+        std::fs::write(folder.join(name), text).expect("a file");
+    }
+    let mut command = Command::new(machines.path("capstan"));
+    command.args(["machine", "127.0.0.1,127.0.0.2,127.0.0.3", "--bind=127.0.0.1"]);
+    let ended = command.current_dir(&machines.root).output().expect("the binary starts");
+    let said = String::from_utf8_lossy(&ended.stderr);
+    assert!(ended.status.code() == Some(1) && said.contains("was at 127.0.0.9:7050"), "{said}");
+}

@@ -171,8 +171,14 @@ fn state(view: &View, subject: Subject) -> (String, Vec<Decision>, Option<Subjec
             };
             let (of, leads) = of_shard(view, shard);
             let owns = Decision::Owns { shard: shard.number, slot };
+            let is_open = view.topology.open.keys().any(|(open, _)| *open == slot);
+            let meanwhile = match view.topology.migration_of(slot) {
+                Some(_) => "; it is on its way (`capstan migrations`)",
+                None if is_open => "; it is open, and its keys may be at two shards",
+                None => "",
+            };
             // A migration stands in the history of the shard that gave.
-            (format!("slot {slot} belongs to {of}"), vec![owns, leads], Some(subject))
+            (format!("slot {slot} belongs to {of}{meanwhile}"), vec![owns, leads], Some(subject))
         }
         Subject::Shard(id) => match view.topology.shards.get(&id) {
             Some(shard) => {

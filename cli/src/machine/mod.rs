@@ -18,11 +18,13 @@ use capstan_node::config::{Key, load};
 use capstan_proto::auth::Secret;
 use capstan_proto::env::{Boot, Env};
 use layout::Layout;
-use std::net::TcpListener;
+use std::net::{SocketAddr, TcpListener};
 use std::time::Duration;
 
 /// The file that says that this machine has seen its cluster formed.
 const FORMED: &str = "formed";
+/// In the folder: where the group reaches its meta server.
+const ADDRESS: &str = "address";
 /// How long one question to the meta group may take.
 const ASK_LIMIT: Duration = Duration::from_secs(3);
 /// The pause between two looks at the cluster.
@@ -63,7 +65,27 @@ impl Machine {
         settings.push(("meta".to_owned(), layout.meta_addresses().join(",")));
         load::load(None, |name| std::env::var(name).ok(), settings.clone()).map_err(Ended::usage)?;
         let keeper = Keeper::take(Env::real(), &args.dir, Extent::Machine)?;
-        Ok(Self { keeper, layout, args, settings, secret })
+        let machine = Self { keeper, layout, args, settings, secret };
+        machine.stay_at_its_address().map_err(Ended::refused)?;
+        Ok(machine)
+    }
+
+    /// Elsewhere its meta server would run and never be called: the group would have one member less, and look well here.
+    fn stay_at_its_address(&self) -> Result<(), String> {
+        let Keeper { env, dir, .. } = &self.keeper;
+        let (file, now) =
+            (dir.join(ADDRESS), SocketAddr::new(self.layout.own, self.layout.meta_port()).to_string());
+        let failed = |why| format!("{}: {why}", file.display());
+        match env.disk.read(&file).map_err(failed)? {
+            Some(before) if before == now.as_bytes() => Ok(()),
+            Some(before) if dir.join(FORMED).exists() => Err(format!(
+                "this folder's meta server was at {}, not at {now}: start it as before, or tell the group \
+                 (`capstan meta move`) and remove {}",
+                before.escape_ascii(),
+                file.display()
+            )),
+            Some(_) | None => env.disk.replace(&file, now.as_bytes()).map_err(failed),
+        }
     }
 
     fn servers(&self) -> Vec<Server> {
