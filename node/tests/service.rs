@@ -161,7 +161,7 @@ fn client_reply_off_and_skip_hold_answers_back() {
     client.ok("CLIENT REPLY ON");
     assert_eq!(
         client.error("CLIENT MAINT_NOTIFICATIONS ON"),
-        "ERR unknown subcommand 'MAINT_NOTIFICATIONS'. Try CLIENT HELP."
+        "ERR maintenance notifications are pushes of RESP3: say HELLO 3 first"
     );
 }
 

@@ -7,6 +7,7 @@ use capstan_node::cluster::admin::{AdminError, Verb};
 use capstan_node::cluster::identity::{Folder, FolderError};
 use capstan_node::config::load;
 use capstan_node::server::{NodeConfig, Server};
+use capstan_node::store::Access;
 use capstan_proto::env::{Answers, Env, HangingDisk};
 use capstan_proto::ids::Version;
 use capstan_proto::rpc::v1;
@@ -167,7 +168,9 @@ async fn the_folder_of_a_node_stays_locked_until_its_last_client_is_done() {
     }));
     until("the node is registered", || core.admin.get().is_some()).await;
     metas.give_all_slots(*core.id.get().expect("registered")).await;
-    until("the node serves", || core.serving.covers(core.env.clock.boot())).await;
+    // A lease may come before the slots do.
+    let owns = || core.lanes.lock(0).slots().all(|(_, slot)| slot.access() == Access::Mine);
+    until("the node serves", || owns() && core.serving.covers(core.env.clock.boot())).await;
     let mut client = TcpStream::connect(address).await.expect("it listens");
     says(&mut client, "SET a 1\r\n", "+OK\r\n").await;
 
