@@ -5,6 +5,7 @@
 //! arity) is noted and answered in its turn.
 
 use super::Call;
+use crate::commands::Group;
 use crate::commands::args::Args;
 use crate::commands::key_specs::Shape;
 use crate::commands::lookup::{self, Command};
@@ -13,6 +14,7 @@ use crate::core::NodeCore;
 use crate::key::{KeyAt, Span};
 use crate::resp::parse::{Limits, Parsed, ProtocolError};
 use crate::store::Lanes;
+use crate::store::entries::Reach;
 use capstan_proto::slot::Slot;
 use std::cell::RefCell;
 
@@ -168,7 +170,7 @@ fn resolve(args: Args<'_>) -> Option<Command> {
     Some(args.get(1).and_then(|name| lookup::subcommand(command, name)).unwrap_or(command))
 }
 
-#[inline]
+#[inline(always)]
 fn add_key(lanes: &Lanes, keys: &mut Vec<KeyAt>, args: Args<'_>, arg: u32) {
     let key = args.at(arg as usize);
     let slot = Slot::of_key(key);
@@ -212,7 +214,10 @@ impl<'a> Batch<'a> {
     pub fn prefetch(&self, lanes: &Lanes) {
         let keys = &self.scratch.keys;
         if keys.len() > 1 {
-            lanes.prefetch(None, keys, |key| (key.slot, key.hash));
+            let mut commands = self.scratch.requests.iter().filter_map(|request| request.command);
+            let strings = commands.all(|command| matches!(command.spec.group, Group::String));
+            let reach = if strings { Reach::Entry } else { Reach::Value };
+            lanes.prefetch(None, reach, keys, |key| (key.slot, key.hash));
         }
     }
 }

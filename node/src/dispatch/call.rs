@@ -149,7 +149,7 @@ pub(super) fn refuse(
 
 /// Runs a command whose lanes are held, and which may touch what is in them. Its reply, or its error, is in `ctx.out` then.
 /// `Err`, for a client's own command only: it looks at one lane after the other, and could not have this one. Nothing has happened.
-#[inline]
+#[inline(always)]
 pub(crate) fn call(
     ctx: &mut Ctx<'_>,
     account: &mut Account<'_>,

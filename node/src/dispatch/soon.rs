@@ -9,6 +9,7 @@
 //! key is a hint, and one that is forgotten costs time only (docs/decisions/0012).
 
 use crate::store::Lanes;
+use crate::store::entries::Reach;
 use capstan_proto::slot::Slot;
 use std::cell::RefCell;
 
@@ -37,7 +38,7 @@ pub(crate) fn announce(lanes: &Lanes, bytes: &[u8]) -> bool {
 /// Prefetches what has been announced on this thread and nobody has prefetched yet; says how much that was.
 pub(crate) fn prefetch(lanes: &Lanes) -> usize {
     SOON.with_borrow_mut(|soon| {
-        lanes.prefetch(None, soon, |place| *place);
+        lanes.prefetch(None, Reach::Entry, soon, |place| *place);
         soon.drain(..).count()
     })
 }

@@ -9,6 +9,7 @@
 use super::taking::hold;
 use crate::store::codec::{self, DecodeError};
 use crate::store::effect::{self, KeyChange};
+use crate::store::entries::Reach;
 use crate::store::log::take_logged;
 use crate::store::object::Room;
 use crate::store::{Busy, Change, Effect, Held, Lane, Lanes};
@@ -184,7 +185,7 @@ fn next_group<'a, 'l>(
     group.clear();
     read_group(lanes, body, *at, group)?;
     if group.len() > 1 {
-        lanes.prefetch(held.as_deref(), group, |item| (item.effect.slot, item.hash));
+        lanes.prefetch(held.as_deref(), Reach::Entry, group, |item| (item.effect.slot, item.hash));
     }
     for item in group.drain(..) {
         let lane = match &mut *held {

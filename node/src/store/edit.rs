@@ -49,7 +49,7 @@ pub struct Place<'d, 'l> {
 
 impl Place<'_, '_> {
     /// What is there now, if anything is.
-    #[inline]
+    #[inline(always)]
     pub fn entry(&mut self) -> Option<&Entry> {
         let (at, slot) = (self.there?, self.key.slot);
         self.data.lane(slot).slot(slot).table().get_bucket(at)

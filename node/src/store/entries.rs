@@ -69,6 +69,15 @@ pub enum Step {
     Rest(u8),
 }
 
+/// How far a lookup is followed ahead.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum Reach {
+    /// To the entry's first line, in which most strings end: one step less.
+    Entry,
+    /// To the end of a small collection.
+    Value,
+}
+
 /// A table of entries. Who uses it brings the hashes.
 #[derive(Debug, Default)]
 pub struct Entries {
@@ -147,9 +156,9 @@ impl Entries {
     }
 
     /// What to ask for at a step towards an entry that will be looked up soon, and the step after it.
-    #[inline]
+    #[inline(always)]
     #[must_use]
-    pub fn step(&self, step: Step, hash: u64) -> Option<(Lines, Option<Step>)> {
+    pub fn step(&self, step: Step, reach: Reach, hash: u64) -> Option<(Lines, Option<Step>)> {
         let count = self.groups.len();
         let group =
             |behind: u8| self.groups.get((0..behind).fold(home(hash, count), |at, _| after(at, count)));
@@ -157,7 +166,9 @@ impl Entries {
         match step {
             Step::Group => ask_for(0),
             Step::Entry(behind) => match group(behind)?.probable(hash) {
-                Some(entry) => Some((entry.first_line(), Some(Step::Rest(behind)))),
+                Some(entry) => {
+                    Some((entry.first_line(), (reach == Reach::Value).then_some(Step::Rest(behind))))
+                }
                 None if behind < FOLLOWED_MAX && group(behind)?.passed() > 0 => ask_for(behind + 1),
                 None => None,
             },

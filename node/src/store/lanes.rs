@@ -322,7 +322,7 @@ impl Lanes {
     }
 
     /// Takes a lane only if it is free at this moment.
-    #[inline]
+    #[inline(always)]
     #[must_use]
     pub fn try_lock(&self, lane: usize) -> Option<Held<'_>> {
         let padded = &self.lanes[lane];
@@ -330,7 +330,7 @@ impl Lanes {
     }
 
     /// Takes a lane for an I/O worker.
-    #[inline]
+    #[inline(always)]
     pub fn enter(&self, lane: usize) -> Result<Held<'_>, Busy> {
         match self.try_lock(lane) {
             Some(held) => Ok(held),
@@ -362,7 +362,7 @@ impl Lanes {
     }
 
     /// Takes a lane as the caller may.
-    #[inline]
+    #[inline(always)]
     pub fn claim(&self, lane: usize, patience: Patience) -> Result<Held<'_>, Busy> {
         match patience {
             Patience::Worker => self.enter(lane),

@@ -73,7 +73,7 @@ pub(super) fn set(lane: &mut Lane, spot: Spot<'_>, value: &[u8], expires: Option
 }
 
 /// The same for a caller that has looked the key up: its bucket, if it is there.
-#[inline]
+#[inline(always)]
 pub(in crate::store) fn set_at(
     lane: &mut Lane,
     spot: Spot<'_>,

@@ -1,13 +1,13 @@
 //! What commands will look up is brought into the cache before they run. Nothing here waits for a lane, or changes one.
 
 use super::Lanes;
-use crate::store::entries::{Entries, Step};
+use crate::store::entries::{Entries, Reach, Step};
 use crate::store::raw::{Lines, prefetch};
 use crate::store::{Lane, SlotTable};
 use capstan_proto::slot::Slot;
 
-/// Keys whose lines are asked for in one go: about as many misses as a processor has under way at a time.
-const TOGETHER: usize = 32;
+/// Keys whose lines are asked for in one go: a chunk of a pipeline, since the last steps of each go are few, and wait.
+const TOGETHER: usize = 64;
 
 impl Lanes {
     /// Asks for the lock and the table's head of a slot that will be looked up in a moment.
@@ -22,7 +22,13 @@ impl Lanes {
     /// Every step of the lookups of many keys, of which `place` tells slot and hash; `held` is a lane that the caller has.
     /// At each step all addresses are found first and asked for then: with locks between them few would overlap.
     #[inline]
-    pub fn prefetch<K>(&self, held: Option<&Lane>, keys: &[K], place: impl Fn(&K) -> (Slot, u64)) {
+    pub fn prefetch<K>(
+        &self,
+        held: Option<&Lane>,
+        reach: Reach,
+        keys: &[K],
+        place: impl Fn(&K) -> (Slot, u64),
+    ) {
         for keys in keys.chunks(TOGETHER) {
             // Which key, what to ask for, and how it goes on.
             let mut walks = [(0, Lines::NONE, None); TOGETHER];
@@ -36,7 +42,9 @@ impl Lanes {
                 for walk in 0..std::mem::take(&mut left) {
                     let (at, _, Some(step)) = walks[walk] else { continue };
                     let (slot, hash) = place(&keys[at]);
-                    if let Some((lines, next)) = self.glance(held, slot, |entries| entries.step(step, hash)) {
+                    if let Some((lines, next)) =
+                        self.glance(held, slot, |entries| entries.step(step, reach, hash))
+                    {
                         walks[left] = (at, lines, next);
                         left += 1;
                     }
@@ -46,7 +54,7 @@ impl Lanes {
     }
 
     /// Looks at a slot's table if nobody else has its lane. Nothing is done here that a holder has to do.
-    #[inline]
+    #[inline(always)]
     fn glance<T>(
         &self,
         held: Option<&Lane>,
