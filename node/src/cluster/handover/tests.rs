@@ -119,6 +119,8 @@ fn say(core: &NodeCore, line: &str) -> Result<String, Step> {
             Step::Drained => return Ok(String::from_utf8_lossy(out.bytes()).into_owned()),
             // The lane's access has changed at this moment, or somebody holds it: a connection tries again.
             Step::Busy(_) => std::thread::yield_now(),
+            // And after some tries it has a thread stand in line for the lane.
+            Step::Long(call) => _ = call.run(core, &mut session, &mut out).map_err(|_| Step::Held)?,
             step => return Err(step),
         }
     }
