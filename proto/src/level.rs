@@ -32,8 +32,10 @@ impl Level {
     pub const THIRD: Self = Self(3);
     /// Clusters that are run: migrations with a pace, replicas that go where they are missed, owners as runs.
     pub const FOURTH: Self = Self(4);
+    /// Data on disk: a restarted member is promoted with what it has recovered, a replica is rewound by keys.
+    pub const FIFTH: Self = Self(5);
     /// What this program reads.
-    pub const NEWEST: Self = Self::FOURTH;
+    pub const NEWEST: Self = Self::FIFTH;
 
     /// What a process announces in a message; the first release announces nothing.
     #[must_use]

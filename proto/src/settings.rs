@@ -78,6 +78,10 @@ pub const MIN_REPLICAS_TO_WRITE: &str = "min-replicas-to-write";
 pub const MIN_REPLICAS_MAX_LAG: &str = "min-replicas-max-lag";
 /// How long a planned change may hold commands back.
 pub const HOLD_LIMIT: &str = "hold-limit";
+/// How many bytes of log a replica may lack and still be promoted at once.
+pub const FAILOVER_MAX_LOSS: &str = "failover-max-loss";
+/// How long a member is waited for that may have more on its disk.
+pub const RESTART_WAIT: &str = "restart-wait";
 /// How many events are kept.
 pub const HISTORY_LENGTH: &str = "history-length";
 /// How many bytes a second a node copies to other shards.
@@ -132,7 +136,7 @@ pub static CLUSTER_SETTINGS: &[ClusterSetting] = &[
         about: "databases of a cluster: always one",
     },
     ClusterSetting {
-        name: "failover-max-loss",
+        name: FAILOVER_MAX_LOSS,
         default: "16777216",
         form: Form::Bytes { max: 1 << 40 },
         unit: "bytes",
@@ -188,7 +192,7 @@ pub static CLUSTER_SETTINGS: &[ClusterSetting] = &[
         about: "refuse writes with fewer replicas attached",
     },
     ClusterSetting {
-        name: "restart-wait",
+        name: RESTART_WAIT,
         default: "10000",
         form: Form::Number { min: 0, max: DAY_MS },
         unit: "ms",

@@ -72,8 +72,35 @@ pub(super) fn wrong(view: &View, members: &v1::MembersReply) -> (Served, Vec<Fin
             let what = format!("node {address}: its disk has not answered for {hangs}");
             findings.push(Finding::new("disk-hangs", address, what));
         }
+        findings.extend(view.topology.nodes.get(node).and_then(|row| of_disk(view, row)));
     }
     (served, findings)
+}
+
+/// What the present life of a node says of its log on disk.
+fn disk<'v>(view: &'v View, row: &NodeRow) -> Option<&'v v1::DiskLog> {
+    let is_heard = !row.dead && view.silent_for(row.id).is_none();
+    view.reports.get(&row.id).filter(|report| is_heard && report.life == Some(row.incarnation))?.disk.as_ref()
+}
+
+fn of_disk(view: &View, row: &NodeRow) -> Option<Finding> {
+    let (disk, address) = (disk(view, row)?, view.address(row.id));
+    if disk.loading {
+        return Some(Finding::new("loading", &address, format!("node {address} reads its data from disk")));
+    }
+    let what = format!("node {address}: its disk takes no writes ({})", disk.trouble);
+    (!disk.trouble.is_empty()).then(|| Finding::new("disk-sick", &address, what))
+}
+
+/// How to end the wait of a restarted replica for a primary that stays away.
+fn without_primary(view: &View, shard: &ShardRow) -> Option<String> {
+    let primary = view.topology.nodes.get(&shard.primary).filter(|row| !view.is_lost(row))?;
+    let mut replicas = shard.replicas.iter().filter_map(|id| view.topology.nodes.get(id));
+    let waits = replicas.any(|row| !row.whole && disk(view, row).is_some());
+    let address = view.address(primary.id);
+    (waits && (primary.dead || view.silent_for(primary.id).is_some())).then(|| {
+        format!("its disk may have more than any replica: start it, or say `capstan lost {address}`")
+    })
 }
 
 /// What is wrong with the meta group.
@@ -111,7 +138,9 @@ fn of_shard(
     } else if slots > 0 && quorum {
         let (primary, why) = (view.address(shard.primary), why_no_lease(view, shard));
         let what = format!("shard {number}: its primary {primary} holds no lease ({why})");
-        findings.push(Finding::new("not-served", number, what));
+        findings.push(
+            Finding::new("not-served", number, what).advise(without_primary(view, shard).unwrap_or_default()),
+        );
     }
     let replicas: Vec<&NodeRow> =
         shard.replicas.iter().filter_map(|id| view.topology.nodes.get(id)).collect();
@@ -158,7 +187,14 @@ fn why_no_lease(view: &View, shard: &ShardRow) -> String {
         return format!("silent {silent}");
     }
     if primary.incarnation != shard.incarnation {
-        return "it came back empty, and waits for a replica that may have the data".to_owned();
+        let why = match disk(view, primary) {
+            Some(disk) if disk.loading => "it reads its data from disk",
+            Some(disk) if !disk.shard.is_empty() => {
+                "it has restarted, and waits for a replica that may have more"
+            }
+            Some(_) | None => "it came back empty, and waits for a replica that may have the data",
+        };
+        return why.to_owned();
     }
     let refused = view.reports.get(&primary.id).map(|report| report.refused_why.clone());
     refused.filter(|why| !why.is_empty()).unwrap_or_else(|| "it has asked for none yet".to_owned())

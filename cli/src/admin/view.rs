@@ -30,6 +30,8 @@ pub(crate) struct Report {
     pub(crate) let_go: Vec<v1::LetGo>,
     /// It holds everything of the primary that led this shard in this epoch.
     pub(crate) whole_of: Option<(ShardId, ShardEpoch)>,
+    /// Its log on disk, if it keeps one.
+    pub(crate) disk: Option<v1::DiskLog>,
 }
 
 /// The cluster as the group sees it.
@@ -107,6 +109,7 @@ impl View {
                 version,
                 health: last.health.unwrap_or_default(),
                 held: last.held,
+                disk: last.disk,
                 taken_in: last.taken_in,
                 let_go: last.let_go,
                 whole_of: whole_of.map(|shard| (shard, ShardEpoch(last.whole_epoch))),

@@ -7,11 +7,12 @@ use super::Controller;
 use super::book::{Book, Report};
 use crate::lease::{Heartbeat, StreamId};
 use crate::planner::Said;
+use crate::planner::disks::{Disk, Reached};
 use crate::planner::migrations::TakenIn;
 use crate::state::{MIGRATIONS_MAX, NODES_MAX};
 use capstan_proto::env::Boot;
 use capstan_proto::ids::{
-    AttemptId, Incarnation, LeaderId, NodeId, Position, ShardEpoch, ShardId, SpawnToken, Version,
+    AttemptId, BatchNumber, Incarnation, LeaderId, NodeId, Position, ShardEpoch, ShardId, SpawnToken, Version,
 };
 use capstan_proto::level::Level;
 use capstan_proto::migration::MigrationId;
@@ -215,7 +216,8 @@ impl Controller {
                 let Beat { said, last, .. } = beat;
                 book.beats += 1;
                 book.drains.heard(life.0, said.position.unwrap_or_default(), now);
-                let said = Said { received: now, number: book.beats, ..said };
+                let reached = said.reached.or_else(|| book.said.get(&life.0)?.reached);
+                let said = Said { received: now, number: book.beats, reached, ..said };
                 stirs = is_awaited(book, (life.0, shard), &said);
                 book.said.insert(life.0, said);
                 book.reports.insert(life.0, Report { last, refused });
@@ -257,6 +259,9 @@ fn beat(stream: StreamId, mut last: v1::HeartbeatRequest) -> Result<Beat, BadMes
         return Err(BadMessage::Field { field: "busy command", why: "it is too long".to_owned() });
     }
     last.health = Some(health);
+    if last.disk.as_ref().is_some_and(|disk| disk.trouble.len() > TEXT_MAX) {
+        return Err(BadMessage::Field { field: "trouble of the disk", why: "it is too long".to_owned() });
+    }
     let trouble = last.taken_in.iter().any(|taken| taken.trouble.len() > TEXT_MAX);
     if trouble || last.let_go.len().max(last.taken_in.len()) > MIGRATIONS_MAX {
         return Err(BadMessage::Field { field: "migrations", why: "there is too much of them".to_owned() });
@@ -297,13 +302,15 @@ fn said(
         Ok::<_, BadMessage>((ShardId::from_slice(&held.shard)?, AttemptId(held.attempt), held.hold_us))
     };
     let served = |first: v1::FirstServed| (ShardEpoch(first.epoch), Duration::from_micros(first.ago_us));
+    let position = last.position.map(Position::try_from).transpose()?;
+    let led = position.filter(|_| claim.is_some()).zip(last.disk.as_ref());
     Ok(Said {
         incarnation,
         received: Boot(0),
         number: 0,
         addresses,
         claim,
-        position: last.position.map(Position::try_from).transpose()?,
+        position,
         handed_over: last.handed_over.as_ref().map(handed_over).transpose()?,
         whole_of,
         wants_handover: last.wants_handover,
@@ -313,7 +320,15 @@ fn said(
         let_go: last.let_go.iter().map(let_go).collect::<Result<_, _>>()?,
         broken: last.let_go.iter().filter(|said| said.broken).flat_map(let_go).map(|(id, _)| id).collect(),
         taken_in: last.taken_in.iter().map(taken_in).collect::<Result<_, _>>()?,
+        disk: last.disk.as_ref().map(disk),
+        reached: led
+            .map(|(last, disk)| Reached { last, near: Position { batch: BatchNumber(disk.near), ..last } }),
     })
+}
+
+fn disk(said: &v1::DiskLog) -> Disk {
+    let (of, sick) = (ShardId::from_slice(&said.shard).ok(), !said.trouble.is_empty());
+    Disk { loading: said.loading, of, intact: said.intact, sick }
 }
 
 fn let_go(said: &v1::LetGo) -> Result<(MigrationId, u64), BadMessage> {
@@ -340,6 +355,7 @@ fn differs(old: &Said, new: &Said) -> bool {
         || old.handed_over != new.handed_over
         || old.whole_of != new.whole_of
         || old.wants_handover != new.wants_handover
+        || old.disk != new.disk
         || old.held != new.held
         || old.let_go != new.let_go
         || old.broken != new.broken

@@ -4,9 +4,9 @@
 //! `whole` says only that a life has once held a complete copy: it stands while its node is cut off, falls behind or is
 //! copied anew. So whoever is to take over in good order must [follow](follows) the present primary by its own last word;
 //! an old copy is what is left where nobody else is. A drained node is chosen only for what no other copy has: to lose data
-//! would be worse than to disobey for a while.
+//! would be worse than to disobey for a while. A member that has read a copy from its disk is a candidate too (`disks.rs`).
 
-use super::View;
+use super::{Said, View, disks};
 use capstan_proto::ids::{NodeId, Position};
 use capstan_proto::topology::{NodeRow, ShardRow};
 use std::time::Duration;
@@ -27,10 +27,14 @@ pub struct Standing {
     pub position: Position,
 }
 
-/// The candidates of a failover, in id order.
+/// The candidates of a failover.
 #[must_use]
 pub fn of<'a>(view: &View<'a>, shard: &ShardRow) -> Vec<&'a NodeRow> {
-    replicas(view, shard).filter(|row| row.whole && !row.dead).collect()
+    let has_copy = |row: &&NodeRow| match disks::recovered(view, shard, row) {
+        Some(position) => Some(position) >= shard.floor && disks::consent(view, shard).is_some(),
+        None => row.whole && !row.dead && row.id != shard.primary,
+    };
+    disks::members(view, shard).into_iter().filter(has_copy).collect()
 }
 
 /// Whether a node said last that it holds everything of the primary that leads the shard now.
@@ -64,6 +68,9 @@ pub fn why_not(view: &View<'_>, shard: &ShardRow, row: &NodeRow) -> Option<&'sta
     if !follows(view, shard, row.id) {
         return Some(BEHIND);
     }
+    if view.present(row.id).is_some_and(Said::is_sick) {
+        return Some("its disk takes no writes");
+    }
     let below = |floor| standing(view, row.id).is_none_or(|standing| standing.position < floor);
     shard.floor.is_some_and(below).then_some("it is below the floor of the shard")
 }
@@ -73,20 +80,22 @@ pub fn why_not(view: &View<'_>, shard: &ShardRow, row: &NodeRow) -> Option<&'sta
 pub fn why_never(view: &View<'_>, row: &NodeRow) -> Option<&'static str> {
     match row.dead {
         true => Some(ENDED),
-        false => is_silent(view, row.id).then_some(SILENT),
+        false if is_silent(view, row.id) => Some(SILENT),
+        false => disks::shown(view, row).is_none().then_some("it still reads its disk"),
     }
 }
 
-/// Who takes over by force where nobody is named: the best one, else whoever is there, a restarted primary last.
+/// Who takes over by force where nobody is named: the best one, else whoever is there and has most, of equals a restarted
+/// primary last.
 #[must_use]
 pub fn best_by_force(view: &View<'_>, shard: &ShardRow) -> Option<NodeId> {
     let there = |row: &&NodeRow| why_never(view, row).is_none();
-    let replicas = || highest(replicas(view, shard).filter(there).filter_map(|row| standing(view, row.id)));
-    let restarted = || {
-        let row = view.topology.nodes.get(&shard.primary)?;
-        (row.incarnation != shard.incarnation && there(&row)).then_some(row.id)
-    };
-    best(view, shard).or_else(|| replicas().map(|standing| standing.node)).or_else(restarted)
+    let replica = highest(replicas(view, shard).filter(there).filter_map(|row| standing(view, row.id)));
+    let restarted =
+        view.topology.nodes.get(&shard.primary).filter(|row| row.incarnation != shard.incarnation);
+    let restarted = restarted.filter(there).and_then(|row| standing(view, row.id));
+    let most = restarted.into_iter().chain(replica).max_by_key(|standing| standing.position);
+    best(view, shard).or(most.map(|standing| standing.node))
 }
 
 fn is_silent(view: &View<'_>, node: NodeId) -> bool {
@@ -105,13 +114,15 @@ pub fn highest(standings: impl Iterator<Item = Standing>) -> Option<Standing> {
     standings.max_by_key(|standing| (standing.position, std::cmp::Reverse(standing.node)))
 }
 
-/// Of the best ones, one that may lead; a drained one only if it has more than all others.
+/// The one that has most. Of equals one that is not drained, that can write, that has lived on, that has led.
 #[must_use]
-pub fn highest_free(view: &View<'_>, standings: &[Standing]) -> Option<Standing> {
-    let best = highest(standings.iter().copied())?;
-    let free = |standing: &&Standing| !view.topology.drained.contains(&standing.node);
-    let free = highest(standings.iter().filter(free).copied());
-    free.filter(|free| free.position == best.position).or(Some(best))
+pub fn highest_free(view: &View<'_>, shard: &ShardRow, standings: &[Standing]) -> Option<Standing> {
+    standings.iter().copied().max_by_key(|&Standing { node, position }| {
+        let free = !view.topology.drained.contains(&node);
+        let writes = !view.present(node).is_some_and(Said::is_sick);
+        let lived_on = view.topology.nodes.get(&node).is_some_and(|row| row.whole);
+        (position, free, writes, lived_on, node == shard.primary, std::cmp::Reverse(node))
+    })
 }
 
 /// Every replica's name and what keeps it from taking over, for those who asked for one.

@@ -6,10 +6,10 @@
 //! the primary has. Where none has, or the silent one was heard of further on, acknowledged writes are at stake: it, or a
 //! primary that is only cut off, has the time of another lease to come back. Then what is left takes over, and the history
 //! says what that may cost. It refuses to act while the primary is heard claiming its shard: it lacks no more than a quorum
-//! of the meta group.
+//! of the meta group. What disks add to all this is in [`super::disks`].
 
 use super::candidates::{self, Standing};
-use super::{Asked, Decision, Promotion, View, holder, last_heartbeat};
+use super::{Asked, Decision, Promotion, View, disks, holder, last_heartbeat};
 use crate::lease::Holder;
 use crate::state::{Consent, Fence};
 use capstan_proto::env::Boot;
@@ -39,14 +39,20 @@ pub fn plan(view: &View<'_>, shard: &ShardRow) -> Option<Decision> {
     };
     let answers = answers(view, shard, &candidates, asked);
     let waited = view.now.since(asked.at);
-    let Some(best) = candidates::highest_free(view, &answers) else {
+    let Some(best) = candidates::highest_free(view, shard, &answers) else {
         return (waited >= ASK_LIMIT || candidates.is_empty()).then_some(Decision::GiveUp(old));
     };
-    let stake = stake(view, shard, (&candidates, &answers), best);
-    if waited < patience(view, (fence, stake), answers.len() == candidates.len()) {
+    let row = view.topology.nodes.get(&best.node)?;
+    let stake = if row.whole { stake(view, shard, (&candidates, &answers), best) } else { Stake::Little };
+    let wait = disks::wait(view, shard, fence, best);
+    if waited < patience(view, (fence, stake), answers.len() == candidates.len())
+        || wait.as_ref().is_some_and(|wait| waited < wait.limit)
+    {
         return None;
     }
-    let row = view.topology.nodes.get(&best.node)?;
+    let loss = disks::loss(view, shard, best, wait.as_ref());
+    let reached =
+        disks::reached(view, shard).map(|reached| format!("; the primary had come to {}", reached.last));
     Some(Decision::Promote(Box::new(Promotion {
         old,
         candidate: best.node,
@@ -54,9 +60,10 @@ pub fn plan(view: &View<'_>, shard: &ShardRow) -> Option<Decision> {
         position: best.position,
         fence,
         attempt: None,
-        consent: Consent::None,
-        why: format!("{}{}", why(fence), stake.in_words()),
-        evidence: evidence(view, old, (fence, &candidates), (&answers, waited)),
+        consent: if row.whole { Consent::None } else { disks::consent(view, shard)? },
+        why: format!("{}{}", why(fence), loss.as_deref().unwrap_or(stake.in_words())),
+        evidence: evidence(view, old, (fence, &candidates), (&answers, waited))
+            + &reached.unwrap_or_default(),
     })))
 }
 
@@ -114,8 +121,8 @@ fn lease(view: &View<'_>) -> Duration {
 }
 
 /// When an ask that is under way has to be looked at again.
-pub(super) fn deadlines(view: &View<'_>, asked: &Asked) -> [Boot; 3] {
-    [ANSWER_LIMIT, ASK_LIMIT, lease(view)].map(|limit| asked.at.after(limit))
+pub(super) fn deadlines(view: &View<'_>, asked: &Asked) -> [Boot; 4] {
+    [ANSWER_LIMIT, ASK_LIMIT, lease(view), disks::restart_wait(view)].map(|limit| asked.at.after(limit))
 }
 
 /// How it is known that the primary serves no more, if it is.

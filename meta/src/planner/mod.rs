@@ -4,9 +4,10 @@
 //! everything, so that nothing depends on an event having been seen. One file a kind of decision: [`failover`] puts a
 //! replica in the place of a primary that has ended, [`restart`] a new life in the place of one of which no copy is
 //! left, [`planned`] begins and ends attempts, [`migrations`] ends migrations, [`news`] is what nodes say of themselves, [`candidates`] who could take
-//! over. It refuses to decide anything twice: what is proposed and not settled is the caller's `busy`.
+//! over, [`disks`] who is waited for. It refuses to decide anything twice: what is proposed and not settled is the caller's `busy`.
 
 pub mod candidates;
+pub mod disks;
 pub mod failover;
 pub mod migrations;
 pub mod news;
@@ -59,6 +60,17 @@ pub struct Said {
     pub broken: Vec<MigrationId>,
     /// What it copies for others to own: these migrations.
     pub taken_in: Vec<TakenIn>,
+    /// Its log on disk, if it keeps one.
+    pub disk: Option<disks::Disk>,
+    /// How far it had come when it last led: the one word that outlives a heartbeat, and a life.
+    pub reached: Option<disks::Reached>,
+}
+
+impl Said {
+    /// Whether its disk takes no writes.
+    fn is_sick(&self) -> bool {
+        self.disk.is_some_and(|disk| disk.sick)
+    }
 }
 
 /// Candidates were asked where they stand, after granting to the old holder had stopped (►6).

@@ -9,7 +9,7 @@
 
 use super::candidates;
 use super::failover::ended;
-use super::{Decision, Promotion, View, holder, last_heartbeat};
+use super::{Decision, Promotion, Said, View, holder, last_heartbeat};
 use crate::state::{Body, Consent, Fence};
 use capstan_proto::env::Boot;
 use capstan_proto::ids::{AttemptId, NodeId, Position};
@@ -43,7 +43,7 @@ pub fn plan(view: &View<'_>, shard: &ShardRow) -> Option<Decision> {
     }
 }
 
-/// Nodes that are drained, or about to stop, hand over what they lead.
+/// Nodes that are drained, about to stop, or unable to write to their disk, hand over what they lead.
 fn begin(view: &View<'_>, shard: &ShardRow) -> Option<Decision> {
     let primary = view.topology.nodes.get(&shard.primary)?;
     if primary.dead || primary.incarnation != shard.incarnation {
@@ -53,6 +53,9 @@ fn begin(view: &View<'_>, shard: &ShardRow) -> Option<Decision> {
     let why = match (view.topology.drained.contains(&shard.primary), wants) {
         (true, _) => "the primary is drained",
         (false, true) => "the primary is about to stop",
+        (false, false) if view.present(shard.primary).is_some_and(Said::is_sick) => {
+            "the primary's disk takes no writes"
+        }
         (false, false) => return None,
     };
     if long_command(view, shard).is_some() {
@@ -113,7 +116,7 @@ fn promote(
     let old = holder(shard);
     let waited = view.now.since(since(view, shard)).as_millis();
     let (kind, at) = match consent {
-        Consent::None => ("planned", "the candidate has everything up to"),
+        Consent::None | Consent::Recovered => ("planned", "the candidate has everything up to"),
         Consent::NoCopyLeft | Consent::Operator { .. } => ("forced", "the candidate is at"),
     };
     Some(Decision::Promote(Box::new(Promotion {

@@ -2,32 +2,45 @@
 //!
 //! The intuition: a registration is committed only when the old life's end was proved or its lease was over (►13), so
 //! a later life in the node's row *is* the proof; no lease is waited for here. A restarted primary never simply goes
-//! on. Without a log on disk the new life is empty, so it is promoted only when no whole copy lives (DESIGN 6); as long
-//! as one does, [`super::failover`] promotes that, or waits until it answers or is proved dead.
+//! on. It is the last resort: as long as a member has a copy, or may have one on its disk, [`super::failover`] promotes that,
+//! or waits (DESIGN 6). A copy that lacks slots which came later (►22) is still better than none.
 
-use super::{Decision, Promotion, View, holder, last_heartbeat};
+use super::candidates::{self, Standing};
+use super::{Decision, Promotion, View, disks, holder, last_heartbeat};
 use crate::state::{Consent, Fence};
-use capstan_proto::ids::Position;
-use capstan_proto::topology::{ShardRow, Topology};
+use capstan_proto::topology::{NodeRow, ShardRow, Topology};
 
-/// The promotion of a shard's primary in its new life, if that is due.
+/// The promotion of what is left of a shard whose primary is in a new life, if that is due.
 #[must_use]
 pub fn plan(view: &View<'_>, shard: &ShardRow) -> Option<Decision> {
     let node = view.topology.nodes.get(&shard.primary)?;
-    if node.incarnation == shard.incarnation || node.dead || other_copy_lives(view.topology, shard) {
+    if node.incarnation == shard.incarnation || other_copy_lives(view.topology, shard) {
+        return None;
+    }
+    disks::shown(view, node)?;
+    let has = |row: &NodeRow| disks::recovered(view, shard, row);
+    let best = disks::members(view, shard).into_iter().max_by_key(|row| (has(row), row.id == node.id))?;
+    let position = has(best).unwrap_or_default();
+    let missing = disks::missing(view, shard, Standing { node: best.id, position });
+    if !missing.is_empty() || !candidates::of(view, shard).is_empty() {
         return None;
     }
     let old = holder(shard);
     let heard = last_heartbeat(view, old);
+    let loss =
+        has(best).map(|has| format!("; loss of what came after {has}, slots that moved here among it"));
     Some(Decision::Promote(Box::new(Promotion {
         old,
-        candidate: node.id,
-        incarnation: node.incarnation,
-        position: Position::default(),
+        candidate: best.id,
+        incarnation: best.incarnation,
+        position,
         fence: Fence::ProvenDead,
         attempt: None,
-        consent: if node.whole { Consent::None } else { Consent::NoCopyLeft },
-        why: "the primary's process was replaced by its next life, and no complete copy is left".to_owned(),
+        consent: Consent::NoCopyLeft,
+        why: format!(
+            "the primary's process was replaced by its next life, and no complete copy is left{}",
+            loss.unwrap_or_default()
+        ),
         evidence: format!(
             "life {} is registered after life {}; {heard}; no whole replica lives",
             node.incarnation, shard.incarnation
@@ -51,6 +64,7 @@ mod tests {
         let mut scene = Scene::new(&[]);
         scene.node(PRIMARY).incarnation = life(counter);
         scene.node(PRIMARY).whole = counter == 1;
+        scene.hear(PRIMARY);
         scene
     }
 

@@ -112,6 +112,8 @@ impl Scene {
             let_go: Vec::new(),
             broken: Vec::new(),
             taken_in: Vec::new(),
+            disk: None,
+            reached: self.said.get(&id).and_then(|said| said.reached),
         };
         self.said.insert(id, said);
         self.said.get_mut(&id).expect("just put in")

@@ -333,4 +333,7 @@ pub enum Consent {
         /// Who.
         who: String,
     },
+    /// The candidate has read a complete copy from its disk, which the state cannot know; the floor holds. Written from the
+    /// fifth level on, and the last of these so that the others keep their bytes.
+    Recovered,
 }

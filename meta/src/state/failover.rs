@@ -10,7 +10,7 @@ use super::history::Subject;
 use super::outcome::Done;
 use super::planted::{Bug, Switches};
 use super::rejection::Rejection;
-use capstan_proto::ids::{LeaderId, NodeId, ShardEpoch};
+use capstan_proto::ids::{LeaderId, NodeId, Position, ShardEpoch};
 use capstan_proto::rules::Rule;
 use capstan_proto::topology::{NodeRow, Row, ShardPhase, ShardRow};
 
@@ -129,7 +129,10 @@ fn judge_copy(
             }
         }
         Consent::None if !candidate.whole => Err(Rejection::NotWhole { node: candidate.id, shard: shard.id }),
-        Consent::None => match shard.floor {
+        Consent::Recovered if promote.position == Position::default() => {
+            Err(Rejection::NotWhole { node: candidate.id, shard: shard.id })
+        }
+        Consent::None | Consent::Recovered => match shard.floor {
             Some(floor) if promote.position < floor => {
                 let position = promote.position;
                 Err(Rejection::BelowFloor { node: candidate.id, shard: shard.id, position, floor })
@@ -142,11 +145,12 @@ fn judge_copy(
 fn told(shard: &ShardRow, candidate: &NodeRow, promote: &Promote, epoch: ShardEpoch) -> Told {
     let loss = match &promote.consent {
         Consent::None => "",
-        _ if !candidate.whole => ", empty: data lost",
-        Consent::NoCopyLeft | Consent::Operator { .. } => ", possible loss",
+        _ if !candidate.whole && promote.position == Position::default() => ", empty: data lost",
+        Consent::Recovered | Consent::NoCopyLeft if !candidate.whole => ", with what it had on disk",
+        Consent::Recovered | Consent::NoCopyLeft | Consent::Operator { .. } => ", possible loss",
     };
     let consent = match &promote.consent {
-        Consent::None => String::new(),
+        Consent::None | Consent::Recovered => String::new(),
         Consent::NoCopyLeft => "; no complete copy was left".to_owned(),
         Consent::Operator { who } => format!("; {who} consented to the loss"),
     };

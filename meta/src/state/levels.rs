@@ -6,7 +6,7 @@
 
 use super::State;
 use super::change::{Change, Told};
-use super::command::{Body, Command};
+use super::command::{Body, Command, Consent, Promote};
 use super::history::{BYTES_MAX, Subject};
 use super::message::Message;
 use super::outcome::{Done, Outcome};
@@ -68,6 +68,9 @@ impl Body {
             Self::Batch(commands) => {
                 let written = commands.into_iter().map(|command| command.for_log(level));
                 Ok(Self::Batch(written.collect::<Result<_, _>>()?))
+            }
+            Self::Promote(Promote { consent: Consent::Recovered, .. }) if level < Level::FIFTH => {
+                Err(Rejection::LevelTooLow { needs: Level::FIFTH, level })
             }
             // They have an older form, which the first release reads.
             Self::Register(_) | Self::Update { .. } if level < Level::SECOND => Ok(self),

@@ -116,7 +116,7 @@ fn registered(state: &State, row: NodeRow, evidence: String) -> Change {
     if let Some((attempt, shard)) = ended {
         let number = shard.number;
         told.what = format!("{}, which ended failover {attempt} of shard {number} to it", told.what);
-        told.why = "its process has restarted, and is empty".to_owned();
+        told.why = "its process has restarted".to_owned();
         rows.push(Row::Shard(shard));
     }
     Change::told(Done::Registered { incarnation }, rows, told)

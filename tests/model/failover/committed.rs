@@ -72,6 +72,11 @@ impl Committed {
 
     /// Node A leads the shard, node B is its whole replica.
     pub(super) fn first(&self) -> Id {
+        self.first_and(None)
+    }
+
+    /// The same, after one more command.
+    pub(super) fn first_and(&self, more: Option<Body>) -> Id {
         let mut state = State::remembering(1);
         let whole = NodeUpdate::Whole { shard: SHARD, epoch: ShardEpoch(1) };
         let bodies = [
@@ -82,7 +87,7 @@ impl Committed {
             Body::Join { node: B, role: JoinRole::Replica { shard: SHARD } },
             Body::Update { node: B, incarnation: life(B, 1), what: whole },
         ];
-        for (index, body) in (1..).zip(bodies) {
+        for (index, body) in (1..).zip(bodies.into_iter().chain(more)) {
             let applied = state.apply(index, LEADER, &command(index, LEADER, body));
             assert!(matches!(applied.outcome, Outcome::Done { .. }), "{applied:?}");
         }

@@ -10,7 +10,7 @@ use capstan_node::cluster::handover::course::{self, Course};
 use capstan_node::cluster::lease::{Grant, Lead, StreamNumber};
 use capstan_node::cluster::role::Duty;
 use capstan_proto::env::Boot;
-use capstan_proto::ids::{LeaderId, Position};
+use capstan_proto::ids::{Incarnation, LeaderId, Position};
 use capstan_proto::rules::Rule;
 use capstan_proto::topology::{Addresses, Topology};
 use std::collections::{BTreeMap, BTreeSet};
@@ -98,23 +98,8 @@ impl World {
             confirmed: process.lease.confirmed(),
         };
         let handed = process.hold.filter(|hold| hold.handed_over);
-        let said = Said {
-            incarnation: process.incarnation,
-            received: now,
-            number: 0,
-            addresses: Addresses { ip: "127.0.0.1".into(), port: 7000, ..Addresses::default() },
-            claim,
-            position: None,
-            handed_over: handed.map(|hold| (hold.attempt.id, Position::default())),
-            whole_of,
-            wants_handover: false,
-            busy: Duration::ZERO,
-            first_served: None,
-            held: None,
-            let_go: Vec::new(),
-            broken: Vec::new(),
-            taken_in: Vec::new(),
-        };
+        let handed_over = handed.map(|hold| (hold.attempt.id, Position::default()));
+        let said = Said { claim, handed_over, whole_of, ..nothing_new(process.incarnation, now) };
         let node = process.node;
         let leader = self.leader();
         leader.heard += 1;
@@ -234,9 +219,14 @@ impl Failover {
         let one = |holds: bool| holds.then_some(SHARD).into_iter().collect::<BTreeSet<_>>();
         // Nobody is spared for being young: that would only hide schedules.
         let (busy, over, young) = (one(leader.pending.is_some()), one(leader.is_over(now)), one(false));
+        // That a next life has no disk is known without one of its few heartbeats: `restarts.rs` is about that.
+        let (mut said, primary) = (leader.said.clone(), &topology.nodes[&topology.shards[&SHARD].primary]);
+        if !primary.whole {
+            said.insert(primary.id, nothing_new(primary.incarnation, now));
+        }
         let decisions = planner::plan(&View {
             topology,
-            said: &leader.said,
+            said: &said,
             busy: &busy,
             over: &over,
             young: &young,
@@ -360,6 +350,29 @@ impl Failover {
         }
         process.hold = Some(Hold { handed_over: true, ..hold });
         Some(())
+    }
+}
+
+/// A heartbeat that only shows a life.
+pub(super) fn nothing_new(incarnation: Incarnation, received: Boot) -> Said {
+    Said {
+        incarnation,
+        received,
+        number: 0,
+        addresses: Addresses { ip: "127.0.0.1".into(), port: 7000, ..Addresses::default() },
+        claim: None,
+        position: None,
+        handed_over: None,
+        whole_of: None,
+        wants_handover: false,
+        busy: Duration::ZERO,
+        first_served: None,
+        held: None,
+        let_go: Vec::new(),
+        broken: Vec::new(),
+        taken_in: Vec::new(),
+        disk: None,
+        reached: None,
     }
 }
 

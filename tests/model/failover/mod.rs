@@ -7,6 +7,7 @@
 
 mod committed;
 mod deeds;
+mod restarts;
 mod runs;
 mod step;
 mod world;

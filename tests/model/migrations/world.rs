@@ -101,6 +101,8 @@ impl Process {
             whole_at: import.whole.then_some(at),
         };
         Said {
+            disk: None,
+            reached: None,
             incarnation: life(self.node),
             received: Boot(0),
             number: 0,

@@ -71,7 +71,7 @@ async fn search(view: &View, primaries: &Primaries) -> Result<Found, Trouble> {
             return Err(Trouble::Failed { at: view.address(shard.primary), why });
         }
         if topology.nodes.get(&shard.primary).is_some_and(|row| row.incarnation != shard.incarnation) {
-            let why = "it has started anew, and is empty; ask again when its shard is served".to_owned();
+            let why = "it has started anew, and may be empty; ask again when its shard is served".to_owned();
             return Err(Trouble::Failed { at: view.address(shard.primary), why });
         }
         let counts = primaries.count(view, shard.primary, &slots).await?;

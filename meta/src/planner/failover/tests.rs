@@ -195,6 +195,7 @@ fn an_empty_next_life_never_takes_the_place_of_a_whole_copy_that_lives() {
     assert_eq!(scene.plan(), [], "the copy is waited for");
     scene.node(REPLICA).dead = true;
     scene.asked.clear();
+    scene.hear(PRIMARY);
     assert_eq!(scene.promotion().candidate, PRIMARY);
 }
 

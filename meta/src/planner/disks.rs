@@ -1,0 +1,170 @@
+//! Members of a shard that keep a log on disk: what each has brought back from a restart, and who is waited for (DESIGN 6).
+//!
+//! The intuition: whoever is promoted wipes out what the others have beyond him. A replica that has lived on and kept up lacks
+//! next to nothing, and waits for nobody. After a restart only the primary's own disk vouches for everything that was
+//! acknowledged; without it nobody knows how old a copy is, so all members show theirs first, however long that takes. An
+//! operator ends that wait, with `lost` or by force. Where what is at stake is known to be a tail, `restart-wait` does.
+
+use super::candidates::{self, RECENT, Standing};
+use super::{Said, View};
+use crate::state::{Consent, Fence};
+use capstan_proto::ids::{Position, ShardId};
+use capstan_proto::level::Level;
+use capstan_proto::settings::RESTART_WAIT;
+use capstan_proto::topology::{NodeRow, ShardRow};
+use std::time::Duration;
+
+/// What a node says of its log on disk.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Hash, Default)]
+pub struct Disk {
+    /// It still reads what it had: its position says nothing yet.
+    pub loading: bool,
+    /// The shard in whose log its position lies.
+    pub of: Option<ShardId>,
+    /// It has found all that its last life had acknowledged.
+    pub intact: bool,
+    /// It takes no writes at present.
+    pub sick: bool,
+}
+
+/// How far a primary with a log on disk had come when it was last heard.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Hash)]
+pub struct Reached {
+    /// Its newest batch.
+    pub last: Position,
+    /// Who has come this far lacks no more than `failover-max-loss` of it.
+    pub near: Position,
+}
+
+/// Members that may have more than the best candidate, and for how long they are waited for.
+#[derive(Debug)]
+pub(super) struct Wait<'a> {
+    pub(super) members: Vec<&'a NodeRow>,
+    pub(super) limit: Duration,
+}
+
+/// The primary and its replicas.
+pub(super) fn members<'a>(view: &View<'a>, shard: &ShardRow) -> Vec<&'a NodeRow> {
+    [&shard.primary].into_iter().chain(&shard.replicas).filter_map(|id| view.topology.nodes.get(id)).collect()
+}
+
+/// How far the copy goes that a member has, though the state knows of none in this life.
+pub(super) fn recovered(view: &View<'_>, shard: &ShardRow, row: &NodeRow) -> Option<Position> {
+    let said = shown(view, row).filter(|_| !row.whole)?;
+    said.position.filter(|_| said.disk.is_some_and(|disk| disk.of == Some(shard.id)))
+}
+
+/// What lets such a copy be promoted. Older releases know one way only, and only while no whole copy lives.
+pub(super) fn consent(view: &View<'_>, shard: &ShardRow) -> Option<Consent> {
+    if view.topology.level >= Level::FIFTH {
+        return Some(Consent::Recovered);
+    }
+    members(view, shard).iter().all(|row| row.dead || !row.whole).then_some(Consent::NoCopyLeft)
+}
+
+/// The last word of a living member that has read its disk.
+pub(super) fn shown<'v>(view: &'v View<'_>, row: &NodeRow) -> Option<&'v Said> {
+    view.present(row.id).filter(|said| !row.dead && said.disk.is_none_or(|disk| !disk.loading))
+}
+
+/// Members that may hold more than this, and have not said that they do not.
+pub(super) fn missing<'a>(view: &View<'a>, shard: &ShardRow, best: Standing) -> Vec<&'a NodeRow> {
+    let may_have_more = |row: &&NodeRow| match shown(view, row) {
+        _ if row.id == best.node || (row.dead && view.topology.drained.contains(&row.id)) => false,
+        Some(_) if !row.whole => recovered(view, shard, row) > Some(best.position),
+        // A life that the state calls whole has gone on since, unless it has answered the question.
+        Some(said) => {
+            let answered = view.asked.get(&shard.id).is_some_and(|asked| said.number > asked.after);
+            row.id == shard.primary || !answered
+        }
+        None => (row.whole && !row.dead) || keeps_log(view, shard, row),
+    };
+    members(view, shard).into_iter().filter(may_have_more).collect()
+}
+
+/// By its last word, in whichever life. One that this leader has never heard is taken to do as the others do.
+fn keeps_log(view: &View<'_>, shard: &ShardRow, row: &NodeRow) -> bool {
+    let keeps = |row: &NodeRow| view.said.get(&row.id).map(|said| said.disk.is_some());
+    keeps(row).unwrap_or_else(|| members(view, shard).into_iter().any(|other| keeps(other) == Some(true)))
+}
+
+/// What the primary of the present epoch last told this leader.
+pub(super) fn reached(view: &View<'_>, shard: &ShardRow) -> Option<Reached> {
+    view.said.get(&shard.primary)?.reached.filter(|reached| reached.last.epoch == shard.epoch)
+}
+
+/// The primary's disk, if that is back with a log of the epoch that it led, and of all slots that came in it (►22).
+pub(super) fn of_primary(view: &View<'_>, shard: &ShardRow) -> Option<Disk> {
+    let position = recovered(view, shard, view.topology.nodes.get(&shard.primary)?)?;
+    let mut disk = view.present(shard.primary)?.disk?;
+    disk.intact &= reached(view, shard).is_none_or(|reached| position >= reached.near);
+    (position.epoch == shard.epoch && Some(position) >= shard.floor).then_some(disk)
+}
+
+/// Who is waited for before the best of those that have answered takes over.
+pub(super) fn wait<'a>(view: &View<'a>, shard: &ShardRow, fence: Fence, best: Standing) -> Option<Wait<'a>> {
+    let mut members = missing(view, shard, best);
+    let is_near = reached(view, shard).map(|reached| best.position >= reached.near);
+    // Who is back in time may read its disk to the end.
+    let bounded = match members.iter().any(|row| is_loading(view, row)) {
+        true => Duration::MAX,
+        false => restart_wait(view),
+    };
+    let limit = if view.topology.nodes.get(&best.node)?.whole {
+        let kept_up = candidates::follows(view, shard, best.node) && is_near != Some(false);
+        members.retain(|row| !kept_up && view.topology.level >= Level::FIFTH && keeps_log(view, shard, row));
+        bounded
+    } else {
+        match of_primary(view, shard) {
+            // A replica that has lived on comes first: it has the time of a lease to find this leader.
+            Some(Disk { intact: true, .. }) => {
+                members.retain(|row| row.whole && !row.dead);
+                restart_wait(view).min(Duration::from_millis(view.topology.lease_ttl_ms()))
+            }
+            Some(_) => bounded,
+            // A primary that is only cut off may believe that it has no heir (►23).
+            None if fence == Fence::ProvenDead && is_near == Some(true) => bounded,
+            None => Duration::MAX,
+        }
+    };
+    (!members.is_empty()).then_some(Wait { members, limit })
+}
+
+fn is_loading(view: &View<'_>, row: &NodeRow) -> bool {
+    let lately = view.present(row.id).filter(|said| !row.dead && view.now.since(said.received) <= RECENT);
+    lately.and_then(|said| said.disk).is_some_and(|disk| disk.loading)
+}
+
+pub(super) fn restart_wait(view: &View<'_>) -> Duration {
+    Duration::from_millis(view.topology.setting_number(RESTART_WAIT))
+}
+
+/// What the promotion of the best one may cost, for the history; nothing where a replica has kept up.
+pub(super) fn loss(
+    view: &View<'_>,
+    shard: &ShardRow,
+    best: Standing,
+    wait: Option<&Wait<'_>>,
+) -> Option<String> {
+    let why = match (of_primary(view, shard), wait) {
+        (Some(Disk { intact: true, .. }), _) if is_level(view, shard, best) => {
+            return Some("; its disk had all that was acknowledged".to_owned());
+        }
+        (_, Some(wait)) => {
+            let names: Vec<String> = wait.members.iter().map(|row| row.id.to_string()).collect();
+            format!("{} may have more, and did not come back in time", names.join(", "))
+        }
+        _ if view.topology.nodes.get(&best.node)?.whole => return None,
+        (Some(_), None) => "the primary's disk may lack the end of its log".to_owned(),
+        (None, None) => "the primary has brought back no log of its epoch".to_owned(),
+    };
+    Some(format!("; possible loss of what came after {}: {why}", best.position))
+}
+
+/// Whether the best one has what the primary has brought back.
+fn is_level(view: &View<'_>, shard: &ShardRow, best: Standing) -> bool {
+    candidates::standing(view, shard.primary).is_some_and(|primary| best.position >= primary.position)
+}
+
+#[cfg(test)]
+mod tests;

@@ -1,0 +1,151 @@
+//! The table of restarts in scenes.
+
+use super::super::scene::{OTHER, PRIMARY, REPLICA, SHARD, Scene, at, life};
+use super::*;
+use crate::state::Body;
+use capstan_proto::ids::NodeId;
+
+const CUT: Disk = Disk { loading: false, of: Some(SHARD), intact: false, sick: false };
+const INTACT: Disk = Disk { intact: true, ..CUT };
+const LOADING: Disk = Disk { loading: true, ..CUT };
+const SICK: Disk = Disk { sick: true, ..CUT };
+const DAY_MS: u64 = 86_400_000;
+
+fn scene(replicas: &[NodeId]) -> Scene {
+    let mut scene = Scene::new(replicas);
+    scene.topology.level = Level::FIFTH;
+    scene
+}
+
+/// Batch 0: it has nothing.
+fn says(scene: &mut Scene, node: NodeId, disk: Disk, batch: u64) {
+    let said = scene.hear(node);
+    (said.disk, said.position) = (Some(disk), (batch > 0).then_some(at(4, batch)));
+}
+
+fn is_back(scene: &mut Scene, node: NodeId, disk: Disk, batch: u64) {
+    let row = scene.node(node);
+    (row.incarnation, row.whole, row.dead) = (life(2), false, false);
+    says(scene, node, disk, batch);
+}
+
+/// The primary was heard at 100 and has died; its replica lives, and answers from there.
+fn killed(replica: u64) -> Scene {
+    let mut scene = scene(&[REPLICA]);
+    let said = scene.hear(PRIMARY);
+    (said.disk, said.reached) = (Some(CUT), Some(Reached { last: at(4, 100), near: at(4, 80) }));
+    scene.node(PRIMARY).dead = true;
+    scene.ask();
+    says(&mut scene, REPLICA, CUT, replica);
+    scene
+}
+
+/// All have died, the meta leader too; this one is back, and has answered.
+fn first_back(node: NodeId, disk: Disk, batch: u64) -> Scene {
+    let mut scene = scene(&[REPLICA]);
+    [PRIMARY, REPLICA].into_iter().for_each(|node| scene.node(node).dead = true);
+    is_back(&mut scene, node, disk, batch);
+    scene.ask();
+    says(&mut scene, node, disk, batch);
+    scene
+}
+
+#[test]
+fn a_replica_that_has_kept_up_waits_for_nobody() {
+    let mut scene = killed(80);
+    is_back(&mut scene, PRIMARY, LOADING, 0);
+    let promotion = scene.promotion();
+    assert_eq!((promotion.candidate, promotion.consent), (REPLICA, Consent::None));
+    assert!(promotion.evidence.contains("primary had come to 4:100"), "{}", promotion.evidence);
+}
+
+#[test]
+fn a_replica_that_lags_takes_over_after_a_bounded_wait_and_the_history_says_from_where() {
+    let mut scene = killed(79);
+    scene.pass(9999);
+    assert_eq!(scene.plan(), []);
+    scene.pass(1);
+    let why = scene.promotion().why;
+    assert!(why.contains("possible loss of what came after 4:79"), "{why}");
+}
+
+#[test]
+fn a_primary_that_is_back_in_time_may_read_to_the_end_and_wins_with_what_it_has() {
+    let mut scene = killed(79);
+    scene.pass(60_000);
+    is_back(&mut scene, PRIMARY, LOADING, 0);
+    assert_eq!(scene.plan(), []);
+    says(&mut scene, PRIMARY, INTACT, 120);
+    let promotion = scene.promotion();
+    assert_eq!((promotion.candidate, promotion.consent), (PRIMARY, Consent::Recovered));
+    assert!(!promotion.why.contains("loss"), "{}", promotion.why);
+    says(&mut scene, PRIMARY, CUT, 70);
+    assert_eq!(scene.promotion().candidate, REPLICA);
+}
+
+#[test]
+fn an_intact_primary_waits_for_no_dead_replica_and_one_that_lost_power_does_for_a_while() {
+    assert_eq!(first_back(PRIMARY, INTACT, 9).promotion().candidate, PRIMARY);
+    let mut scene = first_back(PRIMARY, CUT, 9);
+    assert_eq!(scene.plan(), []);
+    scene.pass(10_000);
+    assert!(scene.promotion().why.contains("possible loss"));
+    for (batch, winner) in [(9, PRIMARY), (10, REPLICA)] {
+        is_back(&mut scene, REPLICA, CUT, batch);
+        assert_eq!(scene.promotion().candidate, winner);
+    }
+}
+
+#[test]
+fn a_copy_of_unknown_age_waits_for_its_primary_until_that_is_declared_lost() {
+    let mut scene = first_back(REPLICA, INTACT, 9);
+    scene.pass(DAY_MS);
+    assert_eq!(scene.plan(), []);
+    scene.topology.drained.insert(PRIMARY);
+    assert!(scene.promotion().why.contains("possible loss"));
+}
+
+#[test]
+fn an_empty_primary_waits_for_every_disk_and_that_of_another_shard_counts_for_nothing() {
+    let mut scene = scene(&[REPLICA]);
+    scene.node(REPLICA).dead = true;
+    is_back(&mut scene, PRIMARY, INTACT, 0);
+    scene.pass(DAY_MS);
+    assert_eq!(scene.plan(), []);
+    is_back(&mut scene, REPLICA, LOADING, 0);
+    assert_eq!(scene.plan(), []);
+    says(&mut scene, REPLICA, Disk { of: Some(ShardId([1; 20])), ..CUT }, 9);
+    assert_eq!((scene.promotion().candidate, scene.promotion().consent), (PRIMARY, Consent::NoCopyLeft));
+    says(&mut scene, REPLICA, CUT, 9);
+    assert_eq!(scene.ask(), [REPLICA]);
+}
+
+#[test]
+fn a_copy_below_the_floor_is_promoted_only_when_nobody_can_have_more() {
+    let mut scene = scene(&[REPLICA]);
+    scene.shard().floor = Some(at(4, 10));
+    scene.node(REPLICA).dead = true;
+    is_back(&mut scene, PRIMARY, INTACT, 8);
+    assert_eq!(scene.plan(), []);
+    is_back(&mut scene, REPLICA, CUT, 9);
+    assert_eq!((scene.promotion().candidate, scene.promotion().consent), (REPLICA, Consent::NoCopyLeft));
+}
+
+#[test]
+fn below_the_fifth_level_nothing_is_proposed_that_an_older_release_would_refuse() {
+    let (mut alone, mut beside) = (first_back(PRIMARY, INTACT, 9), killed(79));
+    is_back(&mut beside, PRIMARY, INTACT, 120);
+    (alone.topology.level, beside.topology.level) = (Level::FOURTH, Level::FOURTH);
+    assert_eq!(alone.promotion().consent, Consent::NoCopyLeft);
+    assert_eq!(beside.promotion().candidate, REPLICA);
+    assert!(!beside.promotion().why.contains("had all"));
+}
+
+#[test]
+fn a_primary_whose_disk_is_sick_hands_over_to_a_replica_that_can_write() {
+    let mut scene = scene(&[REPLICA, OTHER]);
+    [PRIMARY, REPLICA, OTHER].into_iter().for_each(|node| says(&mut scene, node, SICK, 9));
+    assert_eq!(scene.plan(), []);
+    says(&mut scene, OTHER, CUT, 8);
+    assert!(matches!(scene.attempt(), Body::BeginPlanned { candidate: OTHER, .. }));
+}

@@ -1,0 +1,278 @@
+//! Two members with logs on disk that are killed at once, with the meta leader, and come back in any order (DESIGN 6).
+//!
+//! The planner and `apply` decide; modelled are disks, starts, heartbeats, and time in steps longer than every bounded wait.
+//! Leases are the other explorations' concern: here one is over whenever its holder is.
+
+use super::committed::{Committed, Id, life, registration};
+use super::deeds::nothing_new;
+use super::world::{A, B, LEADER, SHARD};
+use crate::explore;
+use capstan_meta::planner::disks::Disk;
+use capstan_meta::planner::{self, Asked, Decision, Promotion, Said, View};
+use capstan_meta::state::{Body, Promote, Switches};
+use capstan_proto::env::Boot;
+use capstan_proto::ids::{BatchNumber, NodeId, Position, ShardEpoch};
+use capstan_proto::level::Level;
+use capstan_proto::topology::ShardRow;
+use stateright::{Model, Property};
+use std::collections::{BTreeMap, BTreeSet};
+
+const NODES: [NodeId; 2] = [A, B];
+const MINUTE_NS: u64 = 60_000_000_000;
+
+#[derive(Debug, Clone, Copy)]
+struct Bounds {
+    kills: u8,
+    writes: u8,
+    minutes: u64,
+    /// The planted bug: a node does not say that it is still reading.
+    hides_loading: bool,
+}
+
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Hash)]
+enum Phase {
+    Down,
+    Loading,
+    Ready,
+    Leads,
+    Follows(ShardEpoch),
+}
+
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Hash)]
+struct Member {
+    life: u64,
+    phase: Phase,
+    /// Where its log ends, and how many acknowledged writes are in it.
+    log: (Position, u8),
+}
+
+#[derive(Debug, Clone, PartialEq, Eq, Hash)]
+struct World {
+    state: Id,
+    members: [Member; 2],
+    said: BTreeMap<NodeId, Said>,
+    asked: Option<Asked>,
+    now: Boot,
+    kills: u8,
+    acknowledged: u8,
+    wiped: bool,
+}
+
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+enum Step {
+    KillAll,
+    Time,
+    Look,
+    /// Its supervisor's word is committed.
+    Dead(usize),
+    /// Its data is gone from its disk.
+    Wipe(usize),
+    /// It registers, has read its disk, opens its epoch, writes, or catches up: whichever is next.
+    GoOn(usize),
+    Beat(usize),
+}
+
+struct Restarts {
+    bounds: Bounds,
+    committed: Committed,
+}
+
+impl Restarts {
+    fn new(bounds: Bounds) -> Self {
+        Self { bounds, committed: Committed::new(Switches::default()) }
+    }
+
+    fn tell(&self, world: &mut World, body: &Body) -> Option<()> {
+        world.state = self.committed.apply(world.state, (LEADER, LEADER), body)?;
+        Some(())
+    }
+
+    fn go_on(&self, world: &mut World, at: usize) -> Option<()> {
+        let ShardRow { incarnation, epoch, .. } = self.committed.state(world.state).topology().shards[&SHARD];
+        let (mut member, other) = (world.members[at], world.members[1 - at]);
+        let next = Position { epoch, batch: member.log.0.batch.next() };
+        match member.phase {
+            Phase::Down => {
+                (member.life, member.phase) = (member.life + 1, Phase::Loading);
+                self.tell(world, &Body::Register(registration(NODES[at], member.life, false)))?;
+            }
+            Phase::Loading => member.phase = Phase::Ready,
+            Phase::Leads if world.acknowledged < self.bounds.writes && world.kills < self.bounds.kills => {
+                (member.log, world.acknowledged) = ((next, member.log.1 + 1), world.acknowledged + 1);
+            }
+            Phase::Leads => return None,
+            _ if incarnation == life(NODES[at], member.life) => {
+                (member.phase, member.log.0) = (Phase::Leads, next)
+            }
+            _ if other.phase == Phase::Leads => {
+                (member.phase, member.log) = (Phase::Follows(epoch), other.log)
+            }
+            Phase::Ready | Phase::Follows(_) => return None,
+        }
+        world.members[at] = member;
+        Some(())
+    }
+
+    fn beat(&self, world: &mut World, at: usize) {
+        let Member { life: counter, phase, log: (position, _) } = world.members[at];
+        let loading = phase == Phase::Loading && !self.bounds.hides_loading;
+        let said = Said {
+            // All that counts is whether it came after the question.
+            number: u64::from(world.asked.is_some()),
+            position: Some(position).filter(|it| phase != Phase::Loading && *it != Position::default()),
+            whole_of: if let Phase::Follows(epoch) = phase { Some((SHARD, epoch)) } else { None },
+            disk: Some(Disk { loading, of: Some(SHARD), intact: true, sick: false }),
+            ..nothing_new(life(NODES[at], counter), world.now)
+        };
+        world.said.insert(NODES[at], said);
+    }
+
+    fn look(&self, world: &mut World) -> Option<()> {
+        let state = self.committed.state(world.state);
+        let primary = usize::from(state.topology().shards[&SHARD].primary == B);
+        let view = View {
+            topology: state.topology(),
+            said: &world.said,
+            busy: &BTreeSet::new(),
+            over: &(world.members[primary].phase == Phase::Down).then_some(SHARD).into_iter().collect(),
+            young: &BTreeSet::new(),
+            asked: &world.asked.map(|asked| (SHARD, asked)).into_iter().collect(),
+            attempts: &BTreeMap::new(),
+            migrations: &BTreeMap::new(),
+            now: world.now,
+        };
+        let decision = planner::plan(&view).into_iter().next()?;
+        world.said.values_mut().for_each(|said| said.number = 0);
+        world.asked = None;
+        match decision {
+            Decision::Ask { old, .. } => world.asked = Some(Asked { old, at: world.now, after: 0 }),
+            Decision::Promote(promotion) => self.tell(world, &promote(*promotion)).expect("`apply` agrees"),
+            Decision::News { body, .. } => self.tell(world, &body)?,
+            Decision::GiveUp(_)
+            | Decision::Stop(_)
+            | Decision::Attempt { .. }
+            | Decision::Migration { .. } => {}
+        }
+        Some(())
+    }
+}
+
+fn promote(promotion: Promotion) -> Body {
+    let Promotion { old, candidate, incarnation, position, fence, attempt, consent, .. } = promotion;
+    let (shard, expected_epoch, why, evidence) = (SHARD, old.epoch, String::new(), String::new());
+    Body::Promote(Promote {
+        shard,
+        candidate,
+        incarnation,
+        expected_epoch,
+        position,
+        fence,
+        attempt,
+        consent,
+        why,
+        evidence,
+    })
+}
+
+impl World {
+    /// Whoever leads has at least so many writes.
+    fn leader_has(&self, writes: u8) -> bool {
+        self.members.iter().all(|member| member.phase != Phase::Leads || member.log.1 >= writes)
+    }
+}
+
+impl Model for Restarts {
+    type State = World;
+    type Action = Step;
+
+    fn init_states(&self) -> Vec<World> {
+        let state =
+            self.committed.first_and(Some(Body::Raise { level: Level::FIFTH, evidence: String::new() }));
+        let first = Position { epoch: ShardEpoch(1), batch: BatchNumber(1) };
+        let members = [Phase::Leads, Phase::Follows(first.epoch)].map(|phase| Member {
+            life: 1,
+            phase,
+            log: (first, 0),
+        });
+        let said = BTreeMap::new();
+        vec![World {
+            state,
+            members,
+            said,
+            asked: None,
+            now: Boot(0),
+            kills: 0,
+            acknowledged: 0,
+            wiped: false,
+        }]
+    }
+
+    fn actions(&self, world: &World, steps: &mut Vec<Step>) {
+        steps.extend([Step::Look, Step::GoOn(0), Step::GoOn(1)]);
+        steps.extend((world.kills < self.bounds.kills).then_some(Step::KillAll));
+        let waits = world.asked.is_some() && world.now.0 < self.bounds.minutes * MINUTE_NS;
+        steps.extend(waits.then_some(Step::Time));
+        for (at, member) in world.members.iter().enumerate() {
+            let is_down = member.phase == Phase::Down;
+            steps.push(if is_down { Step::Dead(at) } else { Step::Beat(at) });
+            steps.extend((is_down && !world.wiped).then_some(Step::Wipe(at)));
+        }
+    }
+
+    fn next_state(&self, last: &World, step: Step) -> Option<World> {
+        let mut world = last.clone();
+        match step {
+            Step::KillAll => {
+                world.members.iter_mut().for_each(|member| member.phase = Phase::Down);
+                world = World {
+                    said: BTreeMap::new(),
+                    asked: None,
+                    now: Boot(0),
+                    kills: world.kills + 1,
+                    ..world
+                };
+            }
+            Step::Time => world.now.0 += MINUTE_NS,
+            Step::Look => self.look(&mut world)?,
+            Step::Dead(at) => {
+                let token = life(NODES[at], world.members[at].life).token;
+                self.tell(&mut world, &Body::Dead { node: NODES[at], token })?;
+            }
+            Step::Wipe(at) => (world.members[at].log, world.wiped) = (Default::default(), true),
+            Step::GoOn(at) => self.go_on(&mut world, at)?,
+            Step::Beat(at) => self.beat(&mut world, at),
+        }
+        (world != *last).then_some(world)
+    }
+
+    fn properties(&self) -> Vec<Property<Self>> {
+        vec![
+            Property::always("I11", |_, world: &World| world.wiped || world.leader_has(world.acknowledged)),
+            Property::always("no copy that has more is wiped", |_, world: &World| {
+                world.members.iter().all(|member| world.leader_has(member.log.1))
+            }),
+            Property::sometimes("the primary leads again, alone", |_, world: &World| {
+                world.members.map(|member| member.phase) == [Phase::Leads, Phase::Down]
+            }),
+            Property::sometimes("the replica leads with what it had", |_, world: &World| {
+                world.members[1].phase == Phase::Leads && world.members[1].log.1 > 0
+            }),
+        ]
+    }
+}
+
+const BOUNDS: Bounds = Bounds { kills: 2, writes: 1, minutes: 1, hides_loading: false };
+
+#[test]
+fn members_that_are_killed_at_once_lose_nothing_in_whichever_order_they_come_back() {
+    explore::holds("restarts", &BOUNDS, Restarts::new(BOUNDS));
+}
+
+#[test]
+fn a_primary_that_does_not_say_that_it_still_reads_is_wiped_by_its_replica() {
+    explore::breaks(
+        "loading unsaid",
+        "I11",
+        Restarts::new(Bounds { kills: 1, hides_loading: true, ..BOUNDS }),
+    );
+}
