@@ -223,6 +223,11 @@ fn world() -> Env {
         let disk = HangingDisk(Answers::unless_there_is(file.into()));
         return Env { disk: Arc::new(disk), ..Env::real() };
     }
+    #[cfg(debug_assertions)]
+    if let Some(file) = std::env::var_os("CAPSTAN_DISK_AILS") {
+        tracing::warn!(?file, "the disk under this process ails as this file says");
+        return Env { disk: Arc::new(capstan_proto::env::AilingDisk::told_by(file.into())), ..Env::real() };
+    }
     Env::real()
 }
 

@@ -101,6 +101,8 @@ pub struct NodeCore {
     pub lanes: Arc<Lanes>,
     /// What they have changed, as numbered batches.
     pub log: Arc<Log>,
+    /// How it stands with its disk.
+    pub disk: crate::disk::Status,
     /// Clients that a planned failover holds.
     pub hold: Hold,
     /// Slots that leave it.
@@ -192,6 +194,7 @@ impl NodeCore {
             config: Arc::new(config),
             lanes,
             log,
+            disk: crate::disk::Status::new(env.clock.clone()),
             hold: Hold::default(),
             gatherings: Gatherings::default(),
             letting_go: LettingGo::default(),

@@ -10,6 +10,7 @@ pub(crate) mod commands;
 pub mod config;
 pub mod connection;
 pub mod core;
+pub mod disk;
 pub mod dispatch;
 pub mod info;
 pub mod key;

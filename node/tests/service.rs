@@ -1,5 +1,7 @@
 //! What clients and tools see of a node besides its data: INFO, CONFIG, CLIENT, COMMAND, AUTH, limits, start and stop.
 
+#[path = "service/disk.rs"]
+mod disk;
 mod wire;
 
 use std::io::Write;

@@ -45,6 +45,9 @@ pub enum ControlError {
     /// The data folder.
     #[error(transparent)]
     Folder(#[from] FolderError),
+    /// The data in it.
+    #[error(transparent)]
+    Disk(#[from] crate::disk::DiskError),
     /// The list of meta servers.
     #[error(transparent)]
     Meta(#[from] BadList),
@@ -116,6 +119,11 @@ pub async fn run(core: Arc<NodeCore>, config: ControlConfig) -> Result<(), Contr
         return Err(ControlError::Lost("identity"));
     }
     tracing::info!(%node, group = ?identity.group, last = ?identity.last, "this node");
+    tokio::select! {
+        biased;
+        started = crate::disk::start(&core) => started?,
+        () = core.stopping.wanted() => return Ok(()),
+    }
 
     let supervisor = config.supervisor.as_deref();
     let token = supervisor.map_or_else(|| draw(&core), Supervised::token);

@@ -112,6 +112,8 @@ pub(crate) async fn settle(life: Arc<Life>) {
 fn leave(core: &NodeCore, data: Data) {
     if data == Data::Dropped {
         tracing::info!("this node has left its shard: what it had copied is dropped");
+        // No checkpoint may take what is left for the shard's data.
+        core.log.start_over(Position::default(), Vec::new());
         core.lanes.apply_node_wide(NodeWide::FlushAll);
     }
     core.log.start_over(Position::default(), Vec::new());
@@ -157,6 +159,7 @@ impl Installer {
             }
             Step::OpenEpoch(epoch) => {
                 self.log_rests().await;
+                topology.led_by(life.node).iter().for_each(|shard| core.log.journal().belongs_to(shard.id));
                 life.offload.run(move || core.log.open_epoch(epoch)).await
             }
             Step::Want(wanted) => {

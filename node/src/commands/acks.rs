@@ -1,10 +1,11 @@
-//! Acknowledgements that a client asks for: WAIT and WAITAOF.
+//! Acknowledgements that a client asks for: WAIT and WAITAOF; and a checkpoint, BGREWRITEAOF.
 //!
-//! Both wait for the newest batch that this connection has written (`Session::written`). Nothing is held meanwhile: the
+//! The first two wait for the newest batch that this connection has written (`Session::written`). Nothing is held meanwhile: the
 //! answer comes later, and within a transaction, where nothing may wait, it is what there is at that moment.
 
 use super::table::Categories;
-use super::{Arg, Args, Ctx, Flags, Outcome, Spec};
+use super::{Arg, Args, Ctx, Flags, Group, Outcome, Spec};
+use crate::config::Key;
 use crate::connection::session::{Answer, IfLeft, Later};
 use crate::core::Role;
 use crate::dispatch::blocking::role_changed;
@@ -17,6 +18,15 @@ use std::time::Duration;
 
 /// The family.
 pub(crate) static ROWS: &[Spec] = &[
+    Spec {
+        name: "bgrewriteaof",
+        arity: 1,
+        flags: Flags::ADMIN.and(Flags::NOSCRIPT),
+        group: Group::Server,
+        summary: "Has a checkpoint written, which makes the log before it needless",
+        run: bgrewriteaof,
+        ..Spec::DEFAULT
+    },
     Spec {
         name: "wait",
         arity: 3,
@@ -118,7 +128,7 @@ fn wait(ctx: &mut Ctx<'_>, args: Args<'_>) -> Outcome {
     Ok(())
 }
 
-/// `WAITAOF numlocal numreplicas timeout`: no node has an append-only file, so nothing is ever written to one.
+/// `WAITAOF numlocal numreplicas timeout`: this node syncs at once for it, replicas by their policy.
 fn waitaof(ctx: &mut Ctx<'_>, args: Args<'_>) -> Outcome {
     let local = args.int(1)?;
     if !(0..=1).contains(&local) {
@@ -135,29 +145,61 @@ fn waitaof(ctx: &mut Ctx<'_>, args: Args<'_>) -> Outcome {
              and are not propagated.",
         ));
     }
-    if local > 0 {
+    if local > 0 && ctx.core.config.number(Key::Appendonly) == 0 {
         return Err(Error::err("WAITAOF cannot be used when numlocal is set but appendonly is disabled."));
     }
-    if replicas == 0 || !ctx.within.may_wait() {
-        none_written(ctx.out);
+    let (log, epoch, batch) = (Arc::clone(&ctx.core.log), ctx.core.log.leads(), last_written(ctx));
+    let counts = batch.map_or([0, 0], |batch| synced(&log, batch));
+    let Some(batch) = batch.filter(|_| (counts[0] < local || counts[1] < replicas) && ctx.within.may_wait())
+    else {
+        say_synced(ctx.out, counts);
         return Ok(());
-    }
+    };
     let mut out = Reply::over(Vec::new(), ctx.session.resp);
     ctx.session.later = Some(Later::new(IfLeft::GivenUp, async move {
-        match limit {
-            Some(limit) => tokio::time::sleep(limit).await,
-            None => std::future::pending().await,
+        let enough = async {
+            if local > 0 {
+                // It may have been switched on a moment ago.
+                log.journal().until(|journal| journal.is_on().then_some(())).await;
+                log.journal().until_durable(batch).await;
+            }
+            log.until(|log| (synced(log, batch)[1] >= replicas).then_some(())).await;
+        };
+        tokio::select! {
+            biased;
+            () = log.until(|log| (log.leads() != epoch).then_some(())) => {}
+            _ = tokio::time::timeout(limit.unwrap_or(Duration::MAX), enough) => {}
         }
-        none_written(&mut out);
-        Answer::without_data(Ok(Some(out.into_bytes())))
+        say_synced(&mut out, synced(&log, batch));
+        Answer::without_data(if log.leads() == epoch {
+            Ok(Some(out.into_bytes()))
+        } else {
+            Err(role_changed())
+        })
     }));
     Ok(())
 }
 
-fn none_written(out: &mut Reply) {
+/// Whether this node has synced a batch, and how many replicas have.
+fn synced(log: &Log, batch: u64) -> [i64; 2] {
+    [i64::from(log.journal().durable() >= Some(batch)), log.count_synced(batch) as i64]
+}
+
+fn say_synced(out: &mut Reply, counts: [i64; 2]) {
     out.array(2);
-    out.int(0);
-    out.int(0);
+    counts.into_iter().for_each(|count| out.int(count));
+}
+
+/// `BGREWRITEAOF`
+fn bgrewriteaof(ctx: &mut Ctx<'_>, _: Args<'_>) -> Outcome {
+    if ctx.core.config.number(Key::Appendonly) == 0 {
+        return Err(Error::err("there is no log to rewrite: CONFIG SET appendonly yes begins one"));
+    }
+    if !ctx.core.disk.ask_for_checkpoint() {
+        return Err(Error::err("Background append only file rewriting already in progress"));
+    }
+    ctx.out.simple("Background append only file rewriting started");
+    Ok(())
 }
 
 #[cfg(test)]

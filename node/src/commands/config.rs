@@ -106,6 +106,7 @@ fn set(ctx: &mut Ctx<'_>, args: Args<'_>) -> Outcome {
         [one] if ctx.core.mode == Mode::Cluster && one.key.row().scope == Scope::Cluster => propose(ctx, one),
         _ => {
             ctx.core.config.apply(changes);
+            crate::disk::obey(ctx.core);
             ctx.out.ok();
             Ok(())
         }

@@ -87,6 +87,8 @@ fn set(config: &Config, source: Source, name: &str, text: &str) -> Result<(), Lo
 
 /// What no single value shows.
 fn check(config: &Config) -> Result<(), LoadError> {
+    let logs = config.check_now(Key::Appendonly, &super::Value::Number(config.number(Key::Appendonly)));
+    logs.map_err(|why| LoadError::Value { place: "appendonly".into(), why })?;
     let addresses = config.bind_addresses();
     if addresses.is_empty() {
         let why = "at least one address to listen on is needed".into();

@@ -243,6 +243,9 @@ impl Config {
         {
             return Err("a node that listens beyond loopback needs a password".into());
         }
+        if key == Key::Appendonly && *value == Value::Number(1) && self.text(Key::Dir).is_empty() {
+            return Err("this node has no data folder: start it with --dir".into());
+        }
         if !self.in_cluster() && key.needs_cluster() && key.row().kind.show(value) != key.row().default {
             return Err("this node is alone, and only a cluster obeys this setting".into());
         }
@@ -422,7 +425,7 @@ mod tests {
         );
         assert!(error(&[("port", "1")]).ends_with("'port') - can't set immutable config"));
         assert!(error(&[("timeout", "1"), ("TIMEOUT", "2")]).ends_with("'TIMEOUT') - duplicate parameter"));
-        assert!(error(&[("appendonly", "yes")]).ends_with("there is no append-only file"));
+        assert!(error(&[("appendonly", "yes")]).ends_with("start it with --dir"));
         assert!(error(&[("maxmemory-policy", "allkeys-lru")]).contains("only 'noeviction'"));
         assert!(error(&[("list-compress-depth", "1")]).ends_with("lists are not compressed"));
         assert!(error(&[("latency-tracking", "yes")]).ends_with("no distribution of times is kept"));

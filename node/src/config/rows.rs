@@ -2,8 +2,8 @@
 //! these rows; nothing about a setting stands anywhere else. What the cluster decides has its row in
 //! `capstan_proto::settings`, where the meta group reads it too, and is only named here.
 //!
-//! A name that Redis has is here only if its value is true of Capstan: `appendonly` says `no` and cannot be switched
-//! on, because there is no append-only file.
+//! A name that Redis has is here only if its value is true of Capstan: `daemonize` says `no` and cannot be switched
+//! on, because the process stays in the foreground.
 
 use super::kind::Kind;
 use crate::store::lanes::LANES_MAX;
@@ -135,6 +135,10 @@ const ENDPOINTS: Kind = Kind::Choice {
 };
 const DEBUG: Kind = Kind::Choice { all: &["no", "local", "yes"], taken: &["no", "local", "yes"], why: "" };
 
+const fn one_of(words: &'static [&'static str]) -> Kind {
+    Kind::Choice { all: words, taken: words, why: "" }
+}
+
 rows! {
     of the node {
         Port "port": Kind::Int { min: 0, max: 55535 }, "6379", Node, Start, "The port that clients connect to; peers connect to it + 10000. 0: any free port";
@@ -164,7 +168,13 @@ rows! {
         ClusterPreferredEndpointType "cluster-preferred-endpoint-type": ENDPOINTS, "ip", Node, Running, "Which form of its address clients are told first";
         ReplicaReadOnly "replica-read-only" | "slave-read-only": Kind::Fixed("replicas never take writes"), "yes", Node, Running, "Replicas never take writes";
         Save "save": Kind::Fixed("snapshots by time are not supported"), "", Node, Running, "No snapshots are taken by time";
-        Appendonly "appendonly": Kind::Fixed("there is no append-only file"), "no", Node, Running, "There is no append-only file";
+        Appendonly "appendonly": Kind::YesNo, "no", Node, Running, "Whether the data is kept in the data folder, as a log and checkpoints";
+        Appendfsync "appendfsync": one_of(&["everysec", "always", "no"]), "everysec", Node, Running, "When the log is synced: within a second, before each reply, or when the system likes";
+        Appendwrite "appendwrite": one_of(&["inline", "thread"]), "inline", Node, Running, "Who writes the log: workers while the disk is quick, or always a thread, for file systems that can freeze";
+        AutoAofRewritePercentage "auto-aof-rewrite-percentage": Kind::Int { min: 0, max: INT_MAX }, "100", Node, Running, "A checkpoint is written when the log has so many percent of the last one's size; 0: only when asked for";
+        AutoAofRewriteMinSize "auto-aof-rewrite-min-size": Kind::Memory { min: 0, max: i64::MAX }, "67108864", Node, Running, "Bytes of checkpoint and log below which their size causes no checkpoint";
+        DiskTimeout "disk-timeout": Kind::Int { min: 100, max: INT_MAX }, "5000", Node, Running, "Milliseconds after which a disk that has not answered counts as failed";
+        Recover "recover": one_of(&["strict", "truncate-tail"]), "strict", Node, Start, "What a start does with a damaged log: refuse, or give up everything from the damage on";
         Daemonize "daemonize": Kind::Fixed("the process stays in the foreground"), "no", Node, Start, "The process stays in the foreground";
         EnableDebugCommand "enable-debug-command": DEBUG, "no", Node, Start, "Who may say DEBUG: nobody, clients of the same machine, or all";
         SlowlogLogSlowerThan "slowlog-log-slower-than": Kind::Int { min: -1, max: i64::MAX }, "10000", Node, Running, "Microseconds after which a command is entered in the slow log; -1: none is";

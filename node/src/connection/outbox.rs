@@ -140,6 +140,15 @@ impl Outbox {
         swept
     }
 
+    /// What cannot leave now never will.
+    pub(super) fn abandon(&self, core: &NodeCore) {
+        let mut inner = self.inner.lock();
+        inner.release(core, &self.stream, core.log.leaves_up_to());
+        if !inner.marks.is_empty() {
+            inner.end(Trouble::Failed(io::ErrorKind::ConnectionAborted));
+        }
+    }
+
     /// Writes what may leave, after [`Trouble::Blocked`]. Whether the socket took it all.
     pub fn write(&self, core: &NodeCore) -> bool {
         let mut inner = self.inner.lock();

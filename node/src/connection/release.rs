@@ -62,6 +62,13 @@ impl Releases {
         }
     }
 
+    /// The disk is sick: whoever waits for it is closed, since his commands have run and may not last (►9).
+    pub(crate) fn abandon(&self, core: &NodeCore) {
+        self.release(core, core.log.sent());
+        let gate = core.log.journal().gate();
+        self.waiting.lock().retain(|(batch, outbox)| (*batch > gate).then(|| outbox.abandon(core)).is_none());
+    }
+
     /// The epoch or the lease has ended: whoever waits for replies of it is closed without them (►9).
     pub fn sweep(&self, core: &NodeCore) {
         // Whoever is closed has no place here any more: it would keep the socket open.

@@ -47,7 +47,7 @@ impl Within {
     }
 }
 
-/// What can be judged without a lane: known, arity, authentication, allowed in MULTI, same slot, memory, replicas.
+/// What can be judged without a lane: known, arity, authentication, allowed in MULTI, same slot, memory, disk, replicas.
 #[inline]
 pub(super) fn admit(core: &NodeCore, session: &Session, call: &Call<'_>) -> Result<Command, Error> {
     let Some(command) = call.command else { return Err(unknown(call.args)) };
@@ -80,6 +80,9 @@ fn judge(core: &NodeCore, session: &Session, spec: &'static Spec, call: &Call<'_
     let does = queued.map_or(spec.flags, |multi| multi.flags);
     if does.has(Flags::DENYOOM) && core.is_over_memory_limit() {
         return Err(Error::OutOfMemory);
+    }
+    if core.disk.is_troubled() {
+        crate::disk::refusal(core, does, call.keys)?;
     }
     if does.has(Flags::WRITE) && core.log.lacks_replicas() {
         return Err(Error::NoReplicas);

@@ -23,6 +23,7 @@ pub use call::{Call, Within};
 pub use execute::LongCall;
 
 use crate::cluster::serving::Tenure;
+use crate::commands::Flags;
 use crate::connection::input::Input;
 use crate::connection::outbox::Stamp;
 use crate::connection::session::Session;
@@ -276,8 +277,22 @@ fn chunk(
     // A long command is taken from the input, too.
     let taken = done + usize::from(matches!(step, Some(Step::Long(_))));
     ran.pause = ran.pause.max(core.pressure.on(batch.calls().take(taken), now.boot));
+    if core.disk.is_troubled() {
+        mind_disk(core, batch.calls().take(taken), ran);
+    }
     core.stats.processed.fetch_add(taken as u64, Ordering::Relaxed);
     (taken, step)
+}
+
+/// The disk is sick or far behind: writers rest, and readers do not wait for it to hold the end of a key that they found expired.
+#[cold]
+fn mind_disk<'a>(core: &NodeCore, calls: impl Iterator<Item = Call<'a>>, ran: &mut Ran) {
+    let mut flags = calls.filter_map(|call| Some(call.command?.spec.flags));
+    if flags.any(|flags| flags.has(Flags::WRITE) || flags.has(Flags::EXEC)) {
+        ran.pause = ran.pause.max(core.disk.pause());
+    } else {
+        take_logged();
+    }
 }
 
 #[cold]

@@ -21,7 +21,7 @@ pub(crate) fn print(facts: &Facts, sections: &[Section]) -> String {
             Section::Server => server(&mut text, facts),
             Section::Clients => clients(&mut text, facts),
             Section::Memory => memory(&mut text, facts),
-            Section::Persistence => persistence(&mut text),
+            Section::Persistence => persistence(&mut text, facts),
             Section::Stats => stats(&mut text, facts),
             Section::Replication => replication::print(&mut text, &facts.replication),
             Section::Cpu => cpu(&mut text, facts),
@@ -119,9 +119,9 @@ fn memory(text: &mut Text, facts: &Facts) {
     text.field("lazyfree_pending_bytes", memory.freeing);
 }
 
-fn persistence(text: &mut Text) {
-    text.fields(&[("loading", 0), ("async_loading", 0), ("rdb_bgsave_in_progress", 0)]);
-    text.fields(&[("aof_enabled", 0), ("aof_rewrite_in_progress", 0), ("aof_rewrite_scheduled", 0)]);
+fn persistence(text: &mut Text, facts: &Facts) {
+    text.fields(&facts.disk);
+    text.field("rdb_bgsave_in_progress", 0);
 }
 
 fn stats(text: &mut Text, facts: &Facts) {

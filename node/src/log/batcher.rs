@@ -8,7 +8,7 @@
 use super::arena::Arena;
 use super::follower::{Pushed, Slot};
 use super::frame::{BODY_MAX, Frame, Kind};
-use super::{Log, Shared};
+use super::{Log, Shared, Wanted};
 use crate::connection::departure;
 use crate::core::NodeCore;
 use crate::store::Held;
@@ -25,6 +25,8 @@ pub(super) struct Drain {
     pub(super) next: u64,
     /// Data has changed without a log since the last frame.
     pub(super) has_gap: bool,
+    /// Whether other nodes read the log.
+    pub(super) wanted: Wanted,
     /// `next` is closed and being drained; else the arena is empty.
     begun: bool,
     entries: u32,
@@ -40,6 +42,7 @@ impl Drain {
             epoch: ShardEpoch(0),
             next: 1,
             has_gap: false,
+            wanted: Wanted::No,
             begun: false,
             entries: 0,
             body: 0,
@@ -116,7 +119,7 @@ impl Log {
     /// The newest batch that was sent, if there is more to do.
     #[must_use]
     pub fn work(&self) -> Option<u64> {
-        self.lanes.tagging().has_work().then(|| self.sent.load(SeqCst))
+        (self.lanes.tagging().has_work() || self.journal.holds_a_worker()).then(|| self.sent.load(SeqCst))
     }
 
     /// Takes what these lanes have of the batch that was just closed.
@@ -198,6 +201,9 @@ impl Log {
                 // Cannot be: numbers are given here. Whoever follows must not go on from a hole.
                 tracing::error!(%error, "the log's own frame does not follow");
                 ring.skip_to(frame.position());
+                self.journal.break_off(frame.position());
+            } else {
+                self.journal.push(&frame);
             }
             targets.extend(followers.iter().cloned());
         }
@@ -219,6 +225,7 @@ impl Log {
     pub(super) fn skip(&self, drain: &mut Drain, position: Position) {
         let mut shared = self.shared.lock();
         shared.ring.skip_to(position);
+        self.journal.break_off(position);
         shared.followers.iter().for_each(|slot| slot.fall());
         drop(shared);
         drain.next = position.batch.0 + 1;
@@ -236,6 +243,7 @@ pub async fn run(core: Arc<NodeCore>) {
         tokio::task::yield_now().await;
         tagging.unschedule();
         core.log.drain();
+        core.log.journal().flush();
         core.releases.release(&core, core.log.sent());
         // This worker does not rest as long as batches follow each other: others of it were answered meanwhile.
         departure::depart();

@@ -151,6 +151,8 @@ pub(super) struct Slot {
     level: AtomicBool,
     ended: AtomicBool,
     acked: AtomicU64,
+    /// The newest batch that it has synced.
+    synced: AtomicU64,
     /// When it last acknowledged anything, on this node's clock; 0: never.
     heard: AtomicU64,
     /// Its own clock at its last acknowledgement.
@@ -167,6 +169,7 @@ impl Slot {
             level: AtomicBool::new(false),
             ended: AtomicBool::new(false),
             acked: AtomicU64::new(0),
+            synced: AtomicU64::new(0),
             heard: AtomicU64::new(0),
             clock_ms: AtomicU64::new(0),
             changed: Notify::new(),
@@ -290,6 +293,12 @@ impl Follower {
         self.log.progress.notify_waiters();
     }
 
+    /// A power cut would leave the replica everything up to this batch.
+    pub fn synced(&self, number: u64) {
+        self.slot.synced.store(number, SeqCst);
+        self.log.progress.notify_waiters();
+    }
+
     /// The way to it.
     #[must_use]
     pub fn out(&self) -> FollowerOut {
@@ -382,6 +391,13 @@ impl Log {
     pub fn count_acked(&self, batch: u64) -> usize {
         let shared = self.shared.lock();
         shared.followers.iter().filter(|slot| slot.acked.load(SeqCst) >= batch.max(1)).count()
+    }
+
+    /// How many have synced it.
+    #[must_use]
+    pub fn count_synced(&self, batch: u64) -> usize {
+        let shared = self.shared.lock();
+        shared.followers.iter().filter(|slot| slot.synced.load(SeqCst) >= batch.max(1)).count()
     }
 
     /// Returns once a condition on the acknowledgements of a batch holds. Whoever lacks it is asked for one, once it was

@@ -2,7 +2,7 @@
 //!
 //! 1. Lanes record effects, tagged with the open batch (`store/log.rs`).
 //! 2. [`batcher`] closes the batch, drains the lanes and seals a [`frame`].
-//! 3. The frame goes to the [`ring`] and to every [`follower`] that is level; then replies that wait for it may leave
+//! 3. The frame goes to the [`ring`], the [`Journal`] and every [`follower`] that is level; then replies that wait for it may leave
 //!    (`connection/release.rs`).
 //!
 //! A replica's log comes from its primary ([`Log::append_received`]); when it is promoted it goes on where that ended,
@@ -23,6 +23,8 @@ pub use frame::{Frame, FrameError, Kind};
 pub use required::Required;
 pub use ring::{EpochStart, Gone, NotNext};
 
+use crate::core::Mode;
+use crate::disk::Journal;
 use crate::store::Lanes;
 use batcher::Drain;
 pub use batcher::Drained;
@@ -40,7 +42,7 @@ use tokio::sync::Notify;
 /// Whether effects are recorded.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Hash)]
 pub enum Wanted {
-    /// Nobody would read it: nothing is logged.
+    /// Nobody would read it: nothing is logged, unless for the disk.
     No,
     /// This node is the primary of a shard with a replica.
     Yes,
@@ -69,6 +71,8 @@ pub struct Log {
     progress: Notify,
     required: required::Cells,
     contact: Contact,
+    /// Told of each change of the ring, under its lock.
+    journal: Journal,
 }
 
 impl Log {
@@ -77,6 +81,7 @@ impl Log {
     pub fn new(lanes: Arc<Lanes>, clock: Arc<dyn Clock>, rules: Rules, budget: usize) -> Self {
         Self {
             lanes,
+            journal: Journal::new(clock.clone()),
             clock,
             rules,
             drain: Mutex::new(Drain::new(budget)),
@@ -87,6 +92,30 @@ impl Log {
             required: required::Cells::default(),
             contact: Contact::new(rules),
         }
+    }
+
+    /// The same log on disk.
+    #[inline]
+    #[must_use]
+    pub const fn journal(&self) -> &Journal {
+        &self.journal
+    }
+
+    /// The log is what was recovered.
+    pub(crate) fn restore(&self, ring: Ring) {
+        self.shared.lock().ring = ring;
+    }
+
+    /// The journal is switched on or off behind the last batch; whoever makes the log records effects accordingly. Blocks.
+    pub(crate) fn switch_disk(&self, mode: Mode, switch: impl FnOnce(Position)) {
+        self.settled(|drain| {
+            let shared = self.shared.lock();
+            switch(shared.ring.last());
+            drop(shared);
+            if mode == Mode::Emulated || self.leads().0 != 0 {
+                self.want(drain, drain.wanted);
+            }
+        });
     }
 
     /// The newest batch of this node's own log.
@@ -134,12 +163,15 @@ impl Log {
 
     /// A replica received the next batch: number = previous + 1, epoch not older (I5). Its bytes are kept unchanged.
     pub fn append_received(&self, frame: &Frame) -> Result<(), NotNext> {
-        self.shared.lock().ring.append(frame.clone())
+        let mut shared = self.shared.lock();
+        shared.ring.append(frame.clone()).map(|()| self.journal.push(frame))
     }
 
     /// A replica was copied whole: its log begins behind `at`.
     pub fn start_over(&self, at: Position, epochs: Vec<EpochStart>) {
-        self.shared.lock().ring.start_over(at, epochs);
+        let mut shared = self.shared.lock();
+        shared.ring.start_over(at, epochs);
+        self.journal.break_off(at);
     }
 
     /// This many bytes are kept from now on (`repl-backlog-size`).
@@ -181,7 +213,8 @@ impl Log {
 
     /// A log that goes on after a time without one has a gap, which sends every replica to a whole copy.
     fn want(&self, drain: &mut Drain, wanted: Wanted) {
-        let wanted = wanted == Wanted::Yes;
+        drain.wanted = wanted;
+        let wanted = wanted == Wanted::Yes || self.journal.is_on();
         if wanted && drain.has_gap {
             let position = Position { epoch: drain.epoch, batch: BatchNumber(drain.next) };
             self.skip(drain, position);
@@ -221,11 +254,11 @@ impl Log {
         batch <= self.sent.load(SeqCst)
     }
 
-    /// Up to which batch replies may leave now: what was sent, or only those of no batch while nobody hears this primary.
+    /// Up to which batch replies may leave now: what was sent and is on disk, or only those of no batch while nobody hears this primary.
     #[inline]
     #[must_use]
     pub fn leaves_up_to(&self) -> u64 {
-        if self.contact.is_lost() { 0 } else { self.sent() }
+        if self.contact.is_lost() { 0 } else { self.sent().min(self.journal.gate()) }
     }
 
     /// Registers a replica for direct sends. It gets nothing from the batcher before [`Follower::level_from`]. Dropped,

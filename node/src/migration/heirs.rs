@@ -21,6 +21,8 @@ pub(super) async fn floor(core: &NodeCore, lead: Lead, batch: u64) -> Position {
         0 => core.log.last(),
         _ => Position { epoch: lead.epoch, batch: BatchNumber(batch) },
     };
+    // The source is about to free what may be the only copy on a disk.
+    core.log.journal().until_durable(floor.batch.0).await;
     have(core, lead.shard, floor.batch.0).await;
     floor
 }

@@ -41,10 +41,10 @@ impl<'a> Intake<'a> {
         Self { core, target, state: State::Asked, copied: 0, asked: false }
     }
 
-    /// How far this replica has come: batches count only where they are applied to data that is in force.
+    /// How far this replica has come: batches count only where they are applied to data that is in force, and on disk.
     pub(super) fn ack(&self) -> Ack {
         let number = match &self.state {
-            State::Following { .. } => self.core.log.last().batch.0,
+            State::Following { .. } => self.core.log.last().batch.0.min(self.core.log.journal().gate()),
             State::Asked | State::Copying(_) => 0,
         };
         Ack { number, clock_ms: super::standing::clock_ms(self.core), copied: self.copied }
@@ -73,9 +73,9 @@ impl<'a> Intake<'a> {
                 self.asked = true;
                 Ok(())
             }
-            Received::Message(Message::Hello(_) | Message::Ack(_) | Message::Moving(_)) => {
-                Err(LinkError::OutOfPlace("a message of a replica"))
-            }
+            Received::Message(
+                Message::Hello(_) | Message::Ack(_) | Message::Synced(_) | Message::Moving(_),
+            ) => Err(LinkError::OutOfPlace("a message of a replica")),
         }
     }
 
@@ -116,6 +116,7 @@ impl<'a> Intake<'a> {
         match &mut self.state {
             State::Asked => Err(LinkError::OutOfPlace("a frame before the answer")),
             State::Following { .. } => {
+                let _applying = self.core.disk.between_batches().await;
                 self.core.log.append_received(&frame).map_err(LinkError::NotNext)?;
                 self.apply(&frame).await?;
                 self.reach();

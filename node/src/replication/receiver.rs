@@ -12,11 +12,13 @@ use super::wire::{Hello, Inbox, Message, Refusal, Side, Start, WireError};
 use super::{LINK_TIMEOUT, standing};
 use crate::connection::departure;
 use crate::core::NodeCore;
+use crate::disk::Journal;
 use crate::log::{FrameError, NotNext};
 use crate::store::codec::DecodeError;
 use capstan_proto::auth::Service;
 use capstan_proto::env::Boot;
 use capstan_proto::ids::{NodeId, Position, ShardEpoch, ShardId};
+use capstan_proto::level::Level;
 use capstan_proto::rpc::transport;
 use std::future::poll_fn;
 use std::io;
@@ -114,6 +116,7 @@ impl Receiver {
             core.log.start_over(Position::default(), Vec::new());
             core.report.set_whole_of(None);
         }
+        core.log.journal().belongs_to(shard);
         let (stop, stopped) = watch::channel(false);
         let task = core.replication.spawn(run(Arc::clone(core), target, stopped));
         Self { target, stop, task }
@@ -214,6 +217,11 @@ async fn follow(
     Link::new(core, target, stream).run(stop).await
 }
 
+/// What may be acknowledged, and what is synced.
+fn on_disk(journal: &Journal) -> (u64, Option<u64>) {
+    (journal.gate(), journal.durable())
+}
+
 /// An open link.
 pub(super) struct Link<'a> {
     core: &'a Arc<NodeCore>,
@@ -226,6 +234,9 @@ pub(super) struct Link<'a> {
     /// Something came that is not acknowledged.
     owes: bool,
     last_ack: Boot,
+    /// How far the disk was then, and what the primary was told is synced.
+    on_disk: (u64, Option<u64>),
+    told_synced: u64,
     /// Since when it works without a rest.
     works_since: Boot,
 }
@@ -242,6 +253,8 @@ impl<'a> Link<'a> {
             moderation: Moderation::default(),
             owes: false,
             last_ack: Boot::default(),
+            on_disk: on_disk(core.log.journal()),
+            told_synced: 0,
             works_since: core.env.clock.boot(),
         }
     }
@@ -249,10 +262,16 @@ impl<'a> Link<'a> {
     pub(super) async fn run(&mut self, stop: &mut watch::Receiver<bool>) -> Result<(), LinkError> {
         loop {
             let patience = if self.owes { ACK_PAUSE } else { LINK_TIMEOUT };
+            let (journal, known) = (self.core.log.journal(), self.on_disk);
+            let heeds_disk = journal.is_on() && !self.owes;
             let got = tokio::select! {
                 biased;
                 () = told(stop) => return self.drain().await,
                 got = tokio::time::timeout(patience, self.read()) => got,
+                () = journal.until(|journal| (on_disk(journal) != known).then_some(())), if heeds_disk => {
+                    self.acknowledge().await?;
+                    continue;
+                }
             };
             match got {
                 Err(_) if self.owes => {}
@@ -307,14 +326,22 @@ impl<'a> Link<'a> {
                 self.works_since = clock.boot();
             }
         }
+        self.core.log.journal().flush();
         self.core.replication.with_link(|link| link.last_io = Some(now));
         Ok(())
     }
 
     async fn acknowledge(&mut self) -> Result<(), LinkError> {
         (self.owes, self.last_ack) = (false, self.core.env.clock.boot());
+        self.on_disk = on_disk(self.core.log.journal());
         let Some(acks) = &mut self.acks else { return Ok(()) };
-        let ack = Message::Ack(self.intake.ack()).to_bytes()?;
+        let ack = self.intake.ack();
+        let synced = self.on_disk.1.unwrap_or(0).min(ack.number);
+        let mut ack = Message::Ack(ack).to_bytes()?;
+        if synced != self.told_synced && self.core.lanes.tagging().level() > Level::FOURTH {
+            self.told_synced = synced;
+            ack = [ack, Message::Synced(synced).to_bytes()?].concat().into();
+        }
         let sending = async {
             acks.write_all(&ack).await?;
             acks.flush().await

@@ -177,6 +177,7 @@ impl Session<'_> {
             while let Some(received) = inbox.pop()? {
                 match received {
                     Received::Message(Message::Ack(ack)) => newest = Some(ack),
+                    Received::Message(Message::Synced(number)) => self.follower.synced(number),
                     Received::Message(_) | Received::Frame(_) => return Err(SessionError::SecondHello),
                 }
             }

@@ -138,6 +138,8 @@ pub(crate) enum Message {
     },
     /// How far the replica has come.
     Ack(Ack),
+    /// The newest batch that the replica has synced. From level 5 on.
+    Synced(u64),
     /// The newest clock that the primary has heard from the replica, sent while its lease is valid and as a sign of life.
     Echo {
         /// 0 if it has heard none, or has no lease.
@@ -154,6 +156,7 @@ const KIND_ANSWER: u16 = 2;
 const KIND_PIECE: u16 = 3;
 const KIND_COPY_END: u16 = 4;
 const KIND_ACK: u16 = 5;
+const KIND_SYNCED: u16 = 32;
 const KIND_ECHO: u16 = 6;
 const KIND_ASK: u16 = 7;
 
@@ -199,6 +202,7 @@ impl Message {
             Self::Piece(_) => KIND_PIECE,
             Self::CopyEnd { .. } => KIND_COPY_END,
             Self::Ack(_) => KIND_ACK,
+            Self::Synced(_) => KIND_SYNCED,
             Self::Echo { .. } => KIND_ECHO,
             Self::Ask => KIND_ASK,
             Self::Moving(moving) => moving.kind(),
@@ -225,6 +229,7 @@ impl Message {
                 out.put_u64_le(ack.clock_ms);
                 out.put_u64_le(ack.copied);
             }
+            Self::Synced(number) => out.put_u64_le(*number),
             Self::Echo { clock_ms } => out.put_u64_le(*clock_ms),
             Self::Ask => {}
             Self::Moving(moving) => moving.put(&mut out)?,
@@ -249,6 +254,7 @@ impl Message {
                 let (number, clock_ms) = (body.get_u64_le(), body.get_u64_le());
                 Self::Ack(Ack { number, clock_ms, copied: body.get_u64_le() })
             }),
+            KIND_SYNCED => exactly(8).map(|()| Self::Synced(body.get_u64_le())),
             KIND_ECHO => exactly(8).map(|()| Self::Echo { clock_ms: body.get_u64_le() }),
             KIND_ASK => exactly(0).map(|()| Self::Ask),
             kind if Moving::has(kind) => Moving::read(kind, body).map(Self::Moving),
@@ -312,7 +318,9 @@ pub(crate) enum Side {
 impl Side {
     const fn takes(self, kind: u16) -> bool {
         match self {
-            Self::Primary => matches!(kind, KIND_HELLO | KIND_ACK | moving::WISH | moving::TAKEN),
+            Self::Primary => {
+                matches!(kind, KIND_HELLO | KIND_ACK | KIND_SYNCED | moving::WISH | moving::TAKEN)
+            }
             Self::Replica => {
                 matches!(kind, KIND_ANSWER | KIND_PIECE | KIND_COPY_END | KIND_ECHO | KIND_ASK)
             }

@@ -62,6 +62,8 @@ pub enum Error {
     ExecAborted,
     /// Fewer replicas are there than `min-replicas-to-write` asks for.
     NoReplicas,
+    /// The data is being read from disk.
+    Loading,
     /// `maxmemory` is reached and nothing may be evicted.
     OutOfMemory,
     /// The keys of a command fall into more than one slot.
@@ -168,6 +170,7 @@ impl Error {
             Self::WatchInMulti => "ERR WATCH inside MULTI is not allowed",
             Self::NotInMulti => "ERR Command not allowed inside a transaction",
             Self::ExecAborted => "EXECABORT Transaction discarded because of previous errors.",
+            Self::Loading => "LOADING Redis is loading the dataset in memory",
             Self::NoReplicas => "NOREPLICAS Not enough good replicas to write.",
             Self::OutOfMemory => "OOM command not allowed when used memory > 'maxmemory'.",
             Self::CrossSlot => "CROSSSLOT Keys in request don't hash to the same slot",

@@ -133,7 +133,11 @@ impl Server {
         crate::store::ahead::start();
         let mut tasks = tokio::task::JoinSet::new();
         for listener in self.listeners {
-            tasks.spawn(accept::clients(core.clone(), listener));
+            let core = core.clone();
+            tasks.spawn(async move {
+                core.disk.until_presentable(core.mode).await;
+                accept::clients(core, listener).await;
+            });
         }
         // Replicas are served until the last client is done: what it is told was written, they have.
         let mut peers = tokio::task::JoinSet::new();
@@ -171,6 +175,7 @@ impl Server {
         // Replies wait for it: it ends after the last client.
         batcher.abort();
         peers.shutdown().await;
+        crate::disk::close(&core).await;
         // Last: its lock proves that nothing is executed here any more (►13).
         drop((self.folder, of_cluster));
         tracing::info!("stopped");
@@ -178,11 +183,14 @@ impl Server {
     }
 }
 
-/// The control path of a node in a cluster; a node that is alone has none and waits for ever.
+/// The control path of a node in a cluster; a node that is alone has none: it loads its data, and waits for ever.
 async fn control(core: Arc<NodeCore>, config: ControlConfig) -> Result<(), ControlError> {
     match core.mode {
         Mode::Cluster => control::run_on_own_thread(core, config).await,
-        Mode::Emulated => std::future::pending().await,
+        Mode::Emulated => {
+            crate::disk::start(&core).await?;
+            std::future::pending().await
+        }
     }
 }
 

@@ -20,6 +20,7 @@ mod passing;
 pub mod raw;
 pub mod rebuild;
 pub(crate) mod reclaim;
+pub(crate) mod replay;
 pub(crate) mod shadow;
 pub(crate) mod slot_set;
 pub(crate) mod slot_stream;

@@ -14,6 +14,7 @@ use super::codec::{self, DecodeError};
 use super::effect::{self, Change, Effect, KeyChange, NodeWide, TextChange};
 use super::lane::Lane;
 use super::lanes::Lanes;
+use super::replay::Share;
 use capstan_proto::slot::{SLOTS, Slot};
 
 /// The copy in the making.
@@ -79,6 +80,11 @@ impl Shadow {
             effects = rest;
         }
         Ok(())
+    }
+
+    /// Its lanes for so many threads, which fill them from disk.
+    pub(crate) fn shares(&mut self, count: usize) -> Vec<Share<'_>> {
+        Share::deal(&mut self.lanes, count)
     }
 
     fn lane(&mut self, slot: Slot) -> &mut Lane {

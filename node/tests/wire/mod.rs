@@ -43,14 +43,17 @@ impl Node {
 
     /// A node with so many workers.
     pub fn on(workers: usize, settings: Config) -> Self {
+        Self::within(Env::real(), workers, settings)
+    }
+
+    pub fn within(env: Env, workers: usize, settings: Config) -> Self {
         let (started, wait) = std::sync::mpsc::channel();
         let (stop, stopped) = oneshot::channel::<()>();
         let thread = std::thread::spawn(move || {
             let runtime =
                 tokio::runtime::Builder::new_multi_thread().worker_threads(workers).enable_all().build();
             runtime.expect("a runtime").block_on(async {
-                let server =
-                    Server::bind(Env::real(), NodeConfig { settings, ..NodeConfig::default() }).await?;
+                let server = Server::bind(env, NodeConfig { settings, ..NodeConfig::default() }).await?;
                 let _ = started.send((server.core().clone(), server.addresses()[0]));
                 server.serve(async { drop(stopped.await) }).await
             })

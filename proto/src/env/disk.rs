@@ -2,6 +2,7 @@
 //!
 //! Calls block: a shell makes them from `spawn_blocking` or from a thread of its own.
 
+use super::files::{Files, RealFiles};
 use std::fs::{File, OpenOptions};
 use std::io::{self, Read, Write};
 use std::path::Path;
@@ -66,6 +67,10 @@ pub trait Disk: Send + Sync + 'static {
     fn replace(&self, path: &Path, bytes: &[u8]) -> io::Result<()>;
     /// Makes a folder if need be and takes its lock; `WouldBlock` if another process holds it.
     fn lock_folder(&self, dir: &Path) -> io::Result<Arc<dyn FolderLock>>;
+    /// Its large files; on a disk without them a data node keeps no data.
+    fn files(&self) -> Option<Arc<dyn Files>> {
+        None
+    }
 }
 
 /// The machine's own file system.
@@ -91,6 +96,10 @@ impl Drop for RealLock {
 }
 
 impl Disk for RealDisk {
+    fn files(&self) -> Option<Arc<dyn Files>> {
+        Some(Arc::new(RealFiles))
+    }
+
     fn open_store(&self, dir: &Path) -> io::Result<Arc<dyn Store>> {
         std::fs::create_dir_all(dir)?;
         Ok(Arc::new(super::sled_store::SledStore::open(dir)?))

@@ -166,6 +166,10 @@ impl Store for HangingStore {
 }
 
 impl Disk for HangingDisk {
+    fn files(&self) -> Option<Arc<dyn super::Files>> {
+        RealDisk.files()
+    }
+
     fn open_store(&self, dir: &Path) -> io::Result<Arc<dyn Store>> {
         Ok(Arc::new(HangingStore { inner: RealDisk.open_store(dir)?, answers: self.0.clone() }))
     }

@@ -7,9 +7,12 @@
 //! A simulation replays from its seed only if nothing draws from elsewhere. tokio's `select!` does, unless it is
 //! `biased`: so every one on the control path is (`tests/sim` looks).
 
+mod ailing;
 mod clock;
 mod disk;
 mod faulty_store;
+mod files;
+mod mem_files;
 mod mem_store;
 mod net;
 mod random;
@@ -17,9 +20,12 @@ mod sled_store;
 #[cfg(test)]
 mod sled_store_tests;
 
+pub use ailing::{AilingDisk, cut_power};
 pub use clock::{Boot, Clock, RealClock, UnixMs};
 pub use disk::{Disk, FolderLock, Op, Pace, Pair, RealDisk, Store};
 pub use faulty_store::{Answers, Fault, FaultyStore, HangingDisk};
+pub use files::{File, Files, RealFiles};
+pub use mem_files::MemFiles;
 pub use mem_store::{MemDisk, MemStore};
 pub use net::{Io, Listener, Net, RealNet, Stream};
 pub use random::{Random, RealRandom};

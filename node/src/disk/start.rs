@@ -1,0 +1,151 @@
+//! From the files of the last life to a node that logs: one thread reads and checks, all cores apply.
+//!
+//! The data grows in a shadow, so a start that is refused has shown nothing to anybody; nor has it changed a file.
+
+use super::folder::Folder;
+use super::format::Name;
+use super::ledger::Footing;
+use super::recovery::{Consent, Found, Recovered};
+use super::{DiskError, checkpoint, tending};
+use crate::cluster::life::Offload;
+use crate::config::Key;
+use crate::core::{Mode, NodeCore};
+use crate::log::Frame;
+use crate::log::ring::Ring;
+use crate::store::shadow::Shadow;
+use capstan_proto::ids::Position;
+use std::sync::{Arc, mpsc};
+
+/// Frames are handed to the threads in parcels of so many bytes, of which so many wait at most.
+const PARCEL: usize = 512 * 1024;
+const PARCELS_MAX: usize = 32;
+/// Each thread decodes everything: more of them would do little else.
+const THREADS_MAX: usize = 16;
+
+/// Loads what the last life has left, and has everything logged from now on if the settings say so. The node's folder is locked,
+/// and nothing is served yet.
+pub async fn start(core: &Arc<NodeCore>) -> Result<(), DiskError> {
+    if let Some(folder) = Folder::of(core) {
+        let (of, at) = (Arc::clone(core), folder.clone());
+        let opened = Offload::of(&core.env).run(move || open(&of, &at)).await;
+        opened.unwrap_or_else(|| Err(DiskError::Refused("loading the data has failed".into())))?;
+        tending::start(core, folder);
+    }
+    core.disk.opened();
+    Ok(())
+}
+
+/// Whether an earlier life has left a log here. Blocks.
+#[must_use]
+pub fn has_data(core: &NodeCore) -> bool {
+    let listing = Folder::of(core).and_then(|folder| folder.list().ok());
+    listing.is_some_and(|listing| listing.contains_key(&Name::Manifest))
+}
+
+/// Blocks.
+pub(super) fn open(core: &NodeCore, folder: &Folder) -> Result<(), DiskError> {
+    let journal = core.log.journal();
+    journal.prepare(folder, core.env.random.u64());
+    tending::obey(core);
+    let is_wanted = tending::is_wanted(core);
+    let Some((found, mut recovered)) = load(core, folder)? else {
+        if is_wanted {
+            tending::switch(core, |ledger, last| ledger.begin(Footing::Anew, last));
+        }
+        return Ok(());
+    };
+    let ended = found.end_at(recovered.position.batch.0);
+    tending::switch(core, |ledger, last| {
+        ledger.shard = recovered.shard;
+        ledger.resume(found.manifest.stream, last, recovered.bytes - found.manifest.tally.bytes);
+    });
+    if let Err(error) = &ended {
+        tracing::warn!(%error, "the log cannot go on where it ends: a checkpoint comes first");
+        journal.break_off(recovered.position);
+    }
+    match recovered.shard {
+        Some(shard) if core.mode == Mode::Cluster => _ = core.replication.log_is_of(shard),
+        // What was counted elsewhere means nothing here.
+        shard
+            if (shard.is_some() || core.mode == Mode::Cluster)
+                && recovered.position != Position::default() =>
+        {
+            (recovered.shard, recovered.position) = (None, Position::default());
+            core.log.start_over(recovered.position, Vec::new());
+            tending::switch(core, |ledger, _| ledger.shard = None);
+        }
+        Some(_) | None => {}
+    }
+    // What cannot be removed now is after the next checkpoint.
+    let _ = checkpoint::sweep(core, folder, 0);
+    core.disk.has_recovered(recovered, found.manifest.tally.bytes);
+    Ok(())
+}
+
+/// Fills the lanes. Says from which history, if that is to go on.
+fn load(core: &NodeCore, folder: &Folder) -> Result<Option<(Found, Recovered)>, DiskError> {
+    if !tending::is_wanted(core) {
+        if has_data(core) {
+            let dir = folder.dir.display();
+            tracing::warn!(%dir, "there is data here, which is not loaded: start with `--appendonly yes` to have it");
+        }
+        return Ok(None);
+    }
+    let Some(found) = Found::in_folder(folder)? else { return Ok(None) };
+    let began = core.env.clock.boot();
+    core.disk.begin_loading(found.bytes());
+    let mut ring = found.ring(usize::try_from(core.config.size(Key::ReplBacklogSize)).unwrap_or(usize::MAX));
+    let mut shadow = Shadow::of(&core.lanes);
+    let mut recovered = replay(core, &found, &mut ring, &mut shadow)?;
+    shadow.swap_into(&core.lanes, || core.log.restore(ring));
+    recovered.keys = core.lanes.by_database().iter().map(|database| database.keys).sum();
+    let Recovered { keys, position, batches, bytes, complete, .. } = recovered;
+    if let Some(cut) = &recovered.cut {
+        tracing::warn!(%cut, last = %position, "the end of the log is cut off");
+    }
+    let seconds = core.env.clock.boot().since(began).as_secs_f64();
+    tracing::info!(keys, %position, batches, bytes, seconds, complete, "the data is recovered");
+    Ok(Some((found, recovered)))
+}
+
+fn replay(
+    core: &NodeCore,
+    found: &Found,
+    ring: &mut Ring,
+    shadow: &mut Shadow,
+) -> Result<Recovered, DiskError> {
+    let consent =
+        if core.config.shown(Key::Recover) == "strict" { Consent::Strict } else { Consent::TruncateTail };
+    let cores = std::thread::available_parallelism().map_or(1, usize::from);
+    std::thread::scope(|scope| {
+        let (mut queues, mut threads) = (Vec::new(), Vec::new());
+        for mut share in shadow.shares(cores.min(THREADS_MAX)) {
+            let (queue, parcels) = mpsc::sync_channel::<Arc<Vec<Frame>>>(PARCELS_MAX);
+            let apply = move || parcels.into_iter().try_for_each(|parcel| share.apply(&parcel));
+            let thread = std::thread::Builder::new().name("recovery".into()).spawn_scoped(scope, apply);
+            threads.push(thread.map_err(|error| found.unfit(error))?);
+            queues.push(queue);
+        }
+        let hand_out = move |parcel: Vec<Frame>| {
+            let parcel = Arc::new(parcel);
+            let taken = queues.iter().all(|queue| queue.send(Arc::clone(&parcel)).is_ok());
+            (taken && !core.stopping.has_begun()).then_some(()).ok_or_else(|| found.unfit("the node stops"))
+        };
+        let (mut parcel, mut bytes) = (Vec::new(), 0);
+        let read = found.read(consent, ring, |frame| {
+            parcel.push(frame.clone());
+            bytes += frame.bytes().len();
+            if bytes < PARCEL {
+                return Ok(());
+            }
+            core.disk.loaded(std::mem::take(&mut bytes) as u64);
+            hand_out(std::mem::take(&mut parcel))
+        });
+        let read = read.and_then(move |recovered| hand_out(parcel).map(|()| recovered));
+        // A thread that has given up knows better why.
+        for thread in threads {
+            thread.join().map_err(|_| found.unfit("a thread has failed"))?.map_err(|why| found.unfit(why))?;
+        }
+        read
+    })
+}

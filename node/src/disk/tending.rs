@@ -1,0 +1,252 @@
+//! What goes on beside the log while a node runs: settings are obeyed, checkpoints begun, the disk's health judged; and its end.
+
+use super::checkpoint::{self, Unfinished};
+use super::folder::Folder;
+use super::journal::{Job, State};
+use super::ledger::{Footing, Ledger, Policy};
+use super::status::{Checkpoints, Progress, Trouble};
+use crate::cluster::life::Offload;
+use crate::config::Key;
+use crate::core::NodeCore;
+use crate::server::GRACE;
+use capstan_proto::env::Boot;
+use capstan_proto::ids::Position;
+use std::convert::Infallible;
+use std::sync::Arc;
+use std::sync::atomic::Ordering::Relaxed;
+use std::time::Duration;
+use tokio::sync::watch;
+
+/// How often everything is looked at.
+const TICK: Duration = Duration::from_millis(100);
+/// With so many bytes waiting for the disk, writers are slowed down.
+const BEHIND: usize = 64 << 20;
+/// So many are kept for a disk that is sick.
+const KEPT_MAX: usize = 256 << 20;
+/// A log of this age gets a checkpoint, however short it is: what was deleted leaves the disk some day.
+const AGE_MAX: Duration = Duration::from_secs(6 * 3600);
+/// Between two checkpoints that nobody waits for lies so many times what the first one took.
+const LEISURE: u32 = 4;
+/// A node that stops writes a checkpoint if its log is longer than this, and than the last one.
+const WORTH_AT_THE_END: u64 = 16 << 20;
+
+/// `appendonly`.
+pub(super) fn is_wanted(core: &NodeCore) -> bool {
+    core.config.number(Key::Appendonly) != 0 && !core.config.text(Key::Dir).is_empty()
+}
+
+/// The settings hold from the next reply on; the log is switched on or off in a moment.
+pub(crate) fn obey(core: &NodeCore) {
+    let journal = core.log.journal();
+    journal.change(|state| {
+        state.ledger.policy = match core.config.shown(Key::Appendfsync).as_str() {
+            "always" => Policy::Always,
+            "no" => Policy::No,
+            _ => Policy::EverySecond,
+        };
+        state.workers_write = core.config.shown(Key::Appendwrite) == "inline";
+    });
+    journal.alarm.send_replace(());
+}
+
+/// Switches the log on disk on or off, behind the last batch. Blocks.
+pub(super) fn switch(core: &NodeCore, change: impl FnOnce(&mut Ledger, Position)) {
+    core.log
+        .switch_disk(core.mode, |last| core.log.journal().change(|state| change(&mut state.ledger, last)));
+}
+
+/// Ends the threads, however the task ends.
+struct Tended(Arc<NodeCore>);
+
+impl Drop for Tended {
+    fn drop(&mut self) {
+        self.0.log.journal().change(|state| state.has_ended = true);
+    }
+}
+
+pub(super) fn start(core: &Arc<NodeCore>, folder: Folder) {
+    let tended = Tended(Arc::clone(core));
+    *core.disk.tending.lock() = Some(core.replication.spawn(async move {
+        tokio::select! {
+            biased;
+            never = work(&tended.0) => match never {},
+            never = look_after(&tended.0) => match never {},
+            () = checkpoints(&tended.0, &folder) => {}
+        }
+        drop(tended);
+    }));
+}
+
+/// The node has served its last client: everything is synced, if the disk does that in time.
+pub(crate) async fn close(core: &NodeCore) {
+    let Some(mut task) = core.disk.tending.lock().take() else { return };
+    let journal = core.log.journal();
+    core.log.drain();
+    core.disk.is_to_close.store(true, Relaxed);
+    journal.change(|state| state.ledger.policy = Policy::Always);
+    journal.alarm.send_replace(());
+    if journal.is_on() && journal.sickness().is_none() {
+        let _ = tokio::time::timeout(GRACE, &mut task).await;
+    }
+    task.abort();
+    if journal.is_on() && journal.durable() < Some(core.log.last().batch.0) {
+        tracing::warn!(synced = journal.durable(), last = %core.log.last(), "the disk does not hold everything");
+    }
+}
+
+fn perform(core: &NodeCore, job: Job) {
+    core.log.journal().perform(job);
+    // From here, which is cheaper than waking a worker for it.
+    core.releases.release(core, core.log.sent());
+}
+
+/// Has the jobs done from the first one on: by two threads, or here for a disk that never waits.
+async fn work(core: &Arc<NodeCore>) -> Infallible {
+    let journal = core.log.journal();
+    journal.until(|journal| journal.is_on().then_some(())).await;
+    while core.env.disk.inline() {
+        let take = journal.until(|journal| journal.state.lock().take(core.env.clock.boot()));
+        tokio::time::timeout(TICK, take).await.into_iter().for_each(|job| perform(core, job));
+    }
+    let thread = |core: Arc<NodeCore>| {
+        let run =
+            move || std::iter::from_fn(|| core.log.journal().next_job()).for_each(|job| perform(&core, job));
+        std::thread::Builder::new().name("disk".into()).spawn(run)
+    };
+    for _ in 0..2 {
+        while let Err(error) = thread(Arc::clone(core)) {
+            tracing::error!(%error, "no thread for the log on disk: writes may wait for one");
+            tokio::time::sleep(10 * TICK).await;
+        }
+    }
+    std::future::pending().await
+}
+
+/// Waits for an alarm or, while there is a log, for the next tick.
+async fn next_look(core: &NodeCore, alarm: &mut watch::Receiver<()>) {
+    // The sender lives in `core`.
+    match core.log.journal().is_on() {
+        true => _ = tokio::time::timeout(TICK, alarm.changed()).await,
+        false => _ = alarm.changed().await,
+    }
+}
+
+/// Why nothing can be acknowledged. Calls are timed from `awake` on: a process that was paused has no slow disk. Pure.
+fn sickness(state: &State, limit: Duration, awake: Boot, now: Boot) -> Option<String> {
+    let works: &[_] = match state.ledger.footing {
+        Footing::Off | Footing::Joining => &[],
+        Footing::Anew => &[&state.writing, &state.syncing, &state.basing],
+        Footing::Based => &[&state.writing, &state.syncing],
+    };
+    let hangs = works.iter().filter_map(|work| work.since).any(|since| now.since(since.max(awake)) >= limit);
+    let failure = works.iter().find_map(|work| work.failure.clone());
+    failure.or_else(|| hangs.then(|| format!("the disk has not answered for {} ms", limit.as_millis())))
+}
+
+/// Obeys `appendonly`, and tells everybody how the disk is.
+async fn look_after(core: &Arc<NodeCore>) -> Infallible {
+    let (journal, mut alarm) = (core.log.journal(), core.log.journal().alarm.subscribe());
+    let (mut awake, mut looked) = (Boot(0), Boot(0));
+    loop {
+        if is_wanted(core) != journal.is_on() {
+            let (of, footing) =
+                (Arc::clone(core), if journal.is_on() { Footing::Off } else { Footing::Joining });
+            Offload::of(&core.env).run(move || switch(&of, |ledger, last| ledger.begin(footing, last))).await;
+        }
+        let (now, limit) = (core.env.clock.boot(), Duration::from_millis(core.config.size(Key::DiskTimeout)));
+        if now.since(std::mem::replace(&mut looked, now)) > 10 * TICK && journal.sickness().is_none() {
+            awake = now;
+        }
+        let (sick, queued) = {
+            let state = journal.state.lock();
+            (sickness(&state, limit, awake, now), state.ledger.history.queued)
+        };
+        core.disk.set(Trouble::Behind, queued > BEHIND);
+        core.disk.set(Trouble::Sick, sick.is_some());
+        if sick != journal.sickness() {
+            match &sick {
+                Some(why) => {
+                    tracing::error!(why, "the log cannot be written: writes are refused until it can")
+                }
+                None => tracing::info!("writes are taken again"),
+            }
+            journal.health.send_replace(sick.clone());
+        }
+        if sick.is_some() {
+            core.releases.abandon(core);
+            journal.change(|State { ledger, .. }| {
+                (queued > KEPT_MAX).then(|| ledger.break_off(ledger.history.last))
+            });
+        }
+        // What a link had brought before it broke.
+        journal.flush();
+        next_look(core, &mut alarm).await;
+    }
+}
+
+/// Whether a checkpoint is to begin. Pure.
+fn is_due(ledger: &Ledger, last: &Checkpoints, (percentage, size_min): (u64, u64), now: Boot) -> bool {
+    let (rested, took, grown) = (now.since(last.ended), last.took.unwrap_or_default(), ledger.history.grown);
+    let is_long = percentage > 0
+        && last.bytes + grown >= size_min
+        && grown.saturating_mul(100) > last.bytes.saturating_mul(percentage);
+    let is_old = percentage > 0 && grown > 0 && rested >= AGE_MAX;
+    match ledger.footing {
+        Footing::Off => false,
+        Footing::Joining | Footing::Anew => last.failures == 0 || rested >= took.max(2 * TICK),
+        // Each try on a disk that is nearly full takes the log's room for a moment.
+        Footing::Based => {
+            last.is_asked_for
+                || (is_long || is_old) && rested >= (LEISURE * took).max(TICK) * (1 << last.failures.min(8))
+        }
+    }
+}
+
+/// Writes checkpoints when they are due, until the node ends.
+async fn checkpoints(core: &Arc<NodeCore>, folder: &Folder) {
+    let (journal, mut alarm) = (core.log.journal(), core.log.journal().alarm.subscribe());
+    while !core.disk.is_to_close.swap(false, Relaxed) {
+        let limits =
+            (core.config.size(Key::AutoAofRewritePercentage), core.config.size(Key::AutoAofRewriteMinSize));
+        let last = *core.disk.checkpoints.lock();
+        if is_due(&journal.state.lock().ledger, &last, limits, core.env.clock.boot()) {
+            one(core, folder).await;
+        } else {
+            next_look(core, &mut alarm).await;
+        }
+    }
+    let grown = journal.state.lock().ledger.history.grown;
+    if journal.is_on()
+        && (journal.durable().is_none() || grown > WORTH_AT_THE_END.max(core.disk.checkpoints.lock().bytes))
+    {
+        one(core, folder).await;
+    }
+    journal.until(|journal| journal.state.lock().ledger.is_settled().then_some(())).await;
+}
+
+async fn one(core: &Arc<NodeCore>, folder: &Folder) {
+    let (began, keys) = (core.env.clock.boot(), core.lanes.by_database().iter().map(|it| it.keys).sum());
+    core.disk.checkpoints.lock().under_way = Some(Progress::new(keys, began));
+    let written = checkpoint::write(core, folder).await;
+    let (ended, mut last) = (core.env.clock.boot(), *core.disk.checkpoints.lock());
+    let took = ended.since(began);
+    match written {
+        Ok(manifest) => {
+            (last.count, last.failures, last.bytes) = (last.count + 1, 0, manifest.tally.bytes);
+            let (keys, seconds) = (manifest.keys, took.as_secs_f64());
+            tracing::info!(keys, bytes = last.bytes, from = %manifest.from, seconds, "a checkpoint is in force");
+        }
+        Err(Unfinished::Overtaken) => {}
+        Err(Unfinished::Io(error)) => {
+            last.failures = last.failures.saturating_add(1);
+            if last.failures.is_power_of_two() {
+                tracing::warn!(%error, dir = %folder.dir.display(), tries = last.failures, "no checkpoint was written");
+            }
+            let mut state = core.log.journal().state.lock();
+            state.basing.failure = (state.ledger.footing == Footing::Anew).then(|| error.to_string());
+        }
+    }
+    *core.disk.checkpoints.lock() =
+        Checkpoints { is_asked_for: false, under_way: None, took: Some(took), ended, ..last };
+    core.log.journal().alarm.send_replace(());
+}

@@ -1,0 +1,190 @@
+//! The files as such: those of each release are opened for ever, damage is told, and old ones go or are used again.
+
+use super::super::format::{END, Name};
+use super::super::recovery::{Consent, Found};
+use super::super::{DiskError, verify};
+use super::{Machine, poll};
+use crate::commands::desk::Desk;
+use crate::core::NodeCore;
+use crate::log::Wanted;
+use crate::replication::tests::pair::{SHARD, contents, set};
+use capstan_proto::env::Files;
+use capstan_proto::ids::{Position, ShardEpoch};
+use std::io::IoSlice;
+use std::path::PathBuf;
+use std::sync::Arc;
+
+const ALWAYS: (&str, &str) = ("appendfsync", "always");
+const IN_CLUSTER: (&str, &str) = ("meta", "127.0.0.1:1");
+
+/// What the pinned files were told: before their checkpoint, and behind it.
+const SAID: [&str; 2] = [
+    "SET s text;SET old 1 PXAT 1700000000001;RPUSH l a b c;HSET h f v g w;SADD t 1 x;ZADD z 1.5 m 2 n;SET gone 1",
+    "APPEND s more;LPOP l;LSET l 0 d;HDEL h f;SREM t 1;ZREM z n;DEL gone;COPY h {h}2;RENAME {h}2 {h}3;\
+     PEXPIREAT z 9000000000000;SWAPDB 0 3;SET last 1",
+];
+
+fn pinned() -> PathBuf {
+    [env!("CARGO_MANIFEST_DIR"), "src/disk/tests/version-1"].iter().collect()
+}
+
+impl Machine {
+    fn checkpoint(&self, core: &Arc<NodeCore>) {
+        let mut checkpoint = self.begin_checkpoint(core);
+        while poll(checkpoint.as_mut()).is_pending() {
+            self.work(core);
+        }
+        self.work(core);
+    }
+
+    fn write(&self, core: &NodeCore, batches: u8) {
+        for batch in 0..batches {
+            set(core, "key", &[batch; 500]);
+            core.log.drain();
+            self.work(core);
+        }
+    }
+
+    fn all_files(&self) -> Vec<(Name, Vec<u8>)> {
+        let (folder, listing) = (self.folder(), self.folder().list().expect("a folder"));
+        listing
+            .keys()
+            .map(|name| (*name, folder.read(&listing, *name).expect("read").expect("there")))
+            .collect()
+    }
+
+    fn put(&self, name: Name, bytes: &[u8]) {
+        let path = self.folder().path(name);
+        let file = self.files.remove(&path).and_then(|()| self.files.write(&path));
+        file.and_then(|file| file.write_at(&mut [IoSlice::new(bytes)], 0)).expect("written");
+    }
+
+    fn with_pinned_files() -> Arc<Self> {
+        let machine = Self::new(2);
+        for file in std::fs::read_dir(pinned().join("data")).expect("pinned files").flatten() {
+            let name = Name::parse(&file.file_name().to_string_lossy()).expect("one of ours");
+            machine.put(name, &std::fs::read(file.path()).expect("read"));
+        }
+        machine
+    }
+}
+
+/// `CAPSTAN_PIN=DIR` writes the files of this release there.
+#[test]
+fn the_files_of_version_1_are_opened_and_hold_what_they_were_told() {
+    let machine = Machine::new(1);
+    let mut desk = Desk { core: machine.start(&[ALWAYS]).expect("empty"), ..Desk::new() };
+    for commands in SAID {
+        machine.checkpoint(&desk.core);
+        for command in commands.split(';') {
+            assert!(!desk.say(command).starts_with('-'), "{command}");
+            desk.core.log.drain();
+            machine.work(&desk.core);
+        }
+    }
+    if let Some(dir) = std::env::var_os("CAPSTAN_PIN").map(PathBuf::from) {
+        let write = |(name, bytes): (Name, _)| std::fs::write(dir.join(name.to_string()), bytes);
+        machine.all_files().into_iter().try_for_each(write).expect("a folder");
+    }
+    let core = Machine::with_pinned_files().start(&[]).expect("sound");
+    assert_eq!(contents(&core), desk.content(), "nothing expires on the way (►18)");
+    let found = verify(&pinned()).expect("sound").expect("data");
+    assert_eq!((found.keys, found.batches, found.complete, found.cut), (7, 12, true, None));
+}
+
+#[test]
+fn any_flipped_byte_and_any_cut_of_what_is_needed_is_told_with_its_file() {
+    let machine = Machine::with_pinned_files();
+    let read = || {
+        let found = Found::in_folder(&machine.folder())?.expect("data");
+        found.read(Consent::Strict, &mut found.ring(0), |_| Ok(())).map(|found| found.position)
+    };
+    let last = read().expect("sound");
+    for (name, sound) in machine.all_files() {
+        let needed = match name {
+            Name::Mark | Name::NextManifest | Name::Segment { first: 1, .. } => 0,
+            Name::Manifest | Name::Checkpoint(_) => sound.len(),
+            Name::Segment { .. } => sound.len() - END.len(),
+        };
+        for at in 0..sound.len() {
+            let flipped = [&sound[..at], &[sound[at] ^ 4], &sound[at + 1..]].concat();
+            for bytes in [&flipped[..], &sound[..at]] {
+                machine.put(name, bytes);
+                match read() {
+                    Ok(found) if at >= needed => assert_eq!(found, last),
+                    Err(DiskError::Damaged { damage, .. }) if at < needed && damage.offset <= at as u64 => {
+                        assert_eq!(damage.path, machine.folder().path(name));
+                    }
+                    other => panic!("{name} at {at}: {other:?}"),
+                }
+            }
+        }
+        machine.put(name, &sound);
+    }
+}
+
+#[test]
+fn a_log_that_lacks_a_segment_is_cut_only_by_consent_and_then_for_good() {
+    let machine = Machine::new(1);
+    let core = machine.start(&[ALWAYS]).expect("empty");
+    machine.checkpoint(&core);
+    machine.write(&core, 12);
+    let (middle, _) = machine.all_files().into_iter().nth_back(1).expect("three segments");
+    machine.files.remove(&machine.folder().path(middle)).expect("there");
+    let (before, refusal) = (machine.all_files(), machine.start(&[]).err().expect("damage").to_string());
+    assert!(
+        refusal.contains(&middle.to_string()) && refusal.contains("--recover truncate-tail"),
+        "{refusal}"
+    );
+    assert_eq!(machine.all_files(), before);
+    let core = machine.start(&[("recover", "truncate-tail")]).expect("by consent");
+    assert!(core.disk.recovered().is_some_and(|it| it.batches == 4 && it.cut.is_some() && !it.complete));
+    let core = machine.start(&[ALWAYS]).expect("once is enough");
+    machine.write(&core, 4);
+    assert_eq!(machine.start(&[]).expect("sound").log.last().batch.0, 8, "what was cut off stays away");
+}
+
+#[test]
+fn segments_are_used_again_and_their_old_batches_never_come_back() {
+    let machine = Machine::new(1);
+    let core = machine.start(&[ALWAYS]).expect("empty");
+    for batches in [20, 20, 20, 20, 1] {
+        machine.checkpoint(&core);
+        machine.write(&core, batches);
+    }
+    let files = machine.all_files();
+    assert!(files.len() <= 3 + 6, "{} files", files.len());
+    assert!(files.last().is_some_and(|(_, bytes)| bytes.len() > 2000), "one batch in a file that had four");
+    let next = machine.start(&[]).expect("sound");
+    assert!(next.disk.recovered().is_some_and(|it| it.position == core.log.last() && it.cut.is_none()));
+}
+
+#[test]
+fn a_recovered_log_has_its_epochs_and_the_batches_before_the_checkpoint() {
+    let machine = Machine::new(1);
+    let core = machine.start(&[ALWAYS, IN_CLUSTER]).expect("empty");
+    core.log.journal().belongs_to(SHARD);
+    for epoch in [3, 5] {
+        machine.checkpoint(&core);
+        core.log.open_epoch(ShardEpoch(epoch));
+        core.log.begin(Wanted::No);
+        machine.write(&core, 2);
+        core.log.step_down();
+    }
+    let next = machine.start(&[IN_CLUSTER]).expect("sound");
+    let all = |core: &NodeCore| (core.log.epochs(), core.log.read_after(Position::default(), usize::MAX));
+    assert_eq!(all(&next), all(&core));
+    assert!(next.disk.recovered().is_some_and(|it| it.shard == Some(SHARD) && it.is_whole()));
+}
+
+#[test]
+fn what_a_node_has_counted_alone_is_no_position_in_a_cluster_and_its_databases_are_not_dropped() {
+    let machine = Machine::new(1);
+    let core = machine.start(&[ALWAYS]).expect("empty");
+    machine.checkpoint(&core);
+    machine.write(&core, 2);
+    let next = machine.start(&[IN_CLUSTER]).expect("sound");
+    assert_eq!((next.log.last(), contents(&next)), (Position::default(), contents(&core)));
+    let refusal = Machine::with_pinned_files().start(&[IN_CLUSTER]).err().expect("one database").to_string();
+    assert!(refusal.contains("database 3"), "{refusal}");
+}

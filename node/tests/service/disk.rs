@@ -1,0 +1,134 @@
+//! What clients see of a node that keeps its data on a real disk, sound or sick.
+
+use super::wire::{Client, Node, Value, settings, wait_until};
+use capstan_proto::env::{AilingDisk, Env};
+use std::sync::Arc;
+use tempfile::TempDir;
+
+const ON: (&str, &str) = ("appendonly", "yes");
+
+struct Home(TempDir);
+
+impl Home {
+    fn new() -> Self {
+        Self(tempfile::tempdir().expect("a folder"))
+    }
+
+    /// A node that has loaded its data, and a client of it.
+    fn start(&self, workers: usize, flags: &[(&str, &str)]) -> (Node, Client) {
+        let env = Env { disk: Arc::new(AilingDisk::told_by("ails".into())), ..Env::real() };
+        let own = [("dir", self.0.path().to_str().expect("text")), ("disk-timeout", "60000")];
+        let node = Node::within(env, workers, settings(&[&own, flags].concat()));
+        let mut client = node.client();
+        wait_until("it has loaded", || client.info_field("loading") == "0");
+        until_rewritten(&mut client);
+        (node, client)
+    }
+
+    fn ail(&self, how: &str) {
+        std::fs::write(self.0.path().join("ails"), how).expect("written");
+    }
+}
+
+fn until_rewritten(client: &mut Client) {
+    wait_until("the checkpoint is over", || client.info_field("aof_rewrite_in_progress") == "0");
+}
+
+#[test]
+fn the_log_is_switched_on_and_off_under_way_and_holds_what_was_there_before() {
+    let home = Home::new();
+    let (node, mut client) = home.start(1, &[]);
+    assert!(client.error("BGREWRITEAOF").contains("appendonly yes"));
+    for key in ["a", "b"] {
+        client.ok("CONFIG SET appendonly no");
+        wait_until("it is off", || !node.core.log.journal().is_on());
+        client.ok(&format!("SET {key} 1"));
+        client.ok("CONFIG SET appendonly yes appendfsync no");
+        client.ask(&format!("INCR {key}"));
+        assert_eq!(client.ask("WAITAOF 1 0 0").texts(), ["1", "0"]);
+    }
+    drop(node);
+    assert_eq!(home.start(1, &[]).1.ask("DBSIZE"), Value::Int(0), "neither read nor touched");
+    assert_eq!(home.start(1, &[ON]).1.ask("MGET a b").texts(), ["2", "2"]);
+}
+
+#[test]
+fn checkpoints_among_writers_on_several_workers_hold_each_write_once() {
+    let (home, flags) = (Home::new(), [ON, ("enable-debug-command", "yes"), ("lanes", "4")]);
+    let (node, mut client) = home.start(3, &flags);
+    client.ask(&format!("RPUSH list0{}", " large-enough-for-parts".repeat(20_000)));
+    client.ask("SETRANGE text 600000 end");
+    assert_eq!(client.ask("BGREWRITEAOF").text(), "Background append only file rewriting started");
+    let write = |mut client: Client| {
+        while client.info_field("aof_rewrite_in_progress") == "1" {
+            (0..50).for_each(|n| client.send(&format!("RPUSH list{n} {n}")));
+            ["APPEND text more", "LPOP list0"].iter().for_each(|command| client.send(command));
+            (0..52).for_each(|_| drop(client.read().expect("a reply")));
+        }
+    };
+    std::thread::scope(|scope| (0..3).for_each(|_| drop(scope.spawn(|| write(node.client())))));
+    assert_eq!(client.info_field("aof_rewrites"), "2");
+    let digest = client.ask("DEBUG DIGEST");
+    drop(node);
+    assert_eq!(home.start(1, &flags).1.ask("DEBUG DIGEST"), digest);
+}
+
+#[test]
+fn on_a_sick_disk_reads_go_on_and_writers_are_told_why_until_it_is_well_again() {
+    for (how, why, setting) in [
+        ("full", "No space left", "appendfsync everysec"),
+        ("read-only", "Read-only", "appendfsync no"),
+        ("failing", "Input/output", "appendfsync always"),
+        ("hung", "has not answered", "disk-timeout 300"),
+        ("frozen", "has not answered", "disk-timeout 300 appendwrite thread"),
+    ] {
+        let home = Home::new();
+        let (node, mut client) = home.start(1, &[ON]);
+        client.ok("SET kept 1");
+        client.ok(&format!("CONFIG SET {setting}"));
+        home.ail(how);
+        let mut writer = node.client();
+        wait_until(how, || {
+            writer.send("INCR count");
+            // Whoever was waiting for the disk is closed.
+            writer
+                .read()
+                .map_err(|_| writer = node.client())
+                .is_ok_and(|reply| reply.text().starts_with("MISCONF") && reply.text().contains(why))
+        });
+        assert_eq!(client.ask("GET kept").text(), "1");
+        client.ok("CONFIG SET disk-timeout 60000");
+        home.ail("");
+        wait_until("writes go on", || {
+            let mut writer = node.client();
+            writer.send("INCR count");
+            matches!(writer.read(), Ok(Value::Int(_)))
+        });
+        let count = client.ask("GET count");
+        drop(node);
+        assert_eq!(home.start(1, &[ON]).1.ask("GET count"), count, "{how}");
+    }
+}
+
+#[test]
+fn under_always_no_reply_leaves_before_its_sync() {
+    let home = Home::new();
+    let (node, mut client) = home.start(1, &[ON, ("appendfsync", "always")]);
+    home.ail("slow");
+    for _ in 0..3 {
+        client.ok("SET a 1");
+        assert_eq!(node.core.log.journal().durable(), Some(node.core.log.last().batch.0));
+    }
+}
+
+#[test]
+fn a_node_that_loads_says_so_and_how_far_it_is() {
+    let home = Home::new();
+    let (node, mut client) = home.start(1, &[]);
+    node.core.disk.begin_loading(200);
+    node.core.disk.loaded(50);
+    for command in ["GET a", "SET a 1", "PING"] {
+        assert_eq!(client.error(command), "LOADING Redis is loading the dataset in memory");
+    }
+    assert_eq!(client.info_field("loading_loaded_perc"), "25.00");
+}

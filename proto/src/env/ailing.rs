@@ -1,0 +1,199 @@
+//! The machine's own file system, made sick for a test with real processes, and a power cut that needs no machine.
+//!
+//! A file says what ails the large files at the moment: `full`, `read-only`, `failing`, `slow`, `hung` (a drive: syncs hang, and
+//! soon writes behind them) or `frozen` (every call at once). How far each file was synced is noted beside their folder.
+
+use super::clock::{Boot, Clock, RealClock};
+use super::disk::{Disk, FolderLock, RealDisk, Store};
+use super::files::{File, Files, RealFiles};
+use parking_lot::Mutex;
+use rustix::io::Errno;
+use std::collections::BTreeMap;
+use std::fs;
+use std::io::{self, IoSlice, Write};
+use std::path::{Path, PathBuf};
+use std::sync::Arc;
+use std::sync::atomic::{AtomicU64, Ordering::SeqCst};
+use std::time::Duration;
+
+const SLOW: Duration = Duration::from_millis(50);
+const LOOK_EVERY: Duration = Duration::from_millis(10);
+/// Writes go to the cache for so long behind a sync that hangs.
+const CACHED: Duration = Duration::from_millis(100);
+/// Lines of `LENGTH FOLDER/FILE`, and [`CUT`].
+const NOTES: &str = "syncs";
+const CUT: &str = "the power was cut";
+
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+enum Call {
+    Write,
+    Name,
+    Sync,
+}
+
+/// The disk.
+#[derive(Debug, Clone)]
+pub struct AilingDisk {
+    told_by: PathBuf,
+    hangs_since: Arc<Mutex<Option<Boot>>>,
+}
+
+/// The server's folder, for a file in a folder of it.
+fn home(path: &Path) -> &Path {
+    path.ancestors().nth(2).unwrap_or(path)
+}
+
+fn note(home: &Path, line: &str) -> io::Result<()> {
+    let mut notes = fs::OpenOptions::new().append(true).create(true).open(home.join(NOTES))?;
+    notes.write_all(format!("{line}\n").as_bytes())
+}
+
+impl AilingDisk {
+    /// It ails as this file says. A relative name lies in the server's folder.
+    #[must_use]
+    pub fn told_by(file: PathBuf) -> Self {
+        Self { told_by: file, hangs_since: Arc::default() }
+    }
+
+    fn suffer(&self, call: Call, path: &Path) -> io::Result<()> {
+        loop {
+            let now = RealClock.boot();
+            match fs::read_to_string(home(path).join(&self.told_by)).unwrap_or_default().trim() {
+                "full" if call == Call::Write => return Err(Errno::NOSPC.into()),
+                "read-only" if call != Call::Sync => return Err(Errno::ROFS.into()),
+                "failing" => return Err(Errno::IO.into()),
+                "slow" => {
+                    std::thread::park_timeout(SLOW);
+                    return Ok(());
+                }
+                "hung" if call == Call::Sync => _ = self.hangs_since.lock().get_or_insert(now),
+                "hung" if self.hangs_since.lock().is_none_or(|since| now.since(since) < CACHED) => {
+                    return Ok(());
+                }
+                "hung" | "frozen" => {}
+                _ => {
+                    *self.hangs_since.lock() = None;
+                    return Ok(());
+                }
+            }
+            std::thread::park_timeout(LOOK_EVERY);
+        }
+    }
+
+    fn wrap(&self, file: Arc<dyn File>, path: &Path) -> Arc<dyn File> {
+        Arc::new(AilingFile { disk: self.clone(), file, path: path.into(), end: AtomicU64::new(u64::MAX) })
+    }
+}
+
+struct AilingFile {
+    disk: AilingDisk,
+    file: Arc<dyn File>,
+    path: PathBuf,
+    /// Behind the last write; files are written from their beginning on.
+    end: AtomicU64,
+}
+
+/// A file is synced so far.
+fn note_synced(path: &Path, end: u64) -> io::Result<()> {
+    note(home(path), &format!("{end} {}", path.strip_prefix(home(path)).unwrap_or(path).display()))
+}
+
+impl File for AilingFile {
+    fn read_at(&self, buffer: &mut [u8], offset: u64) -> io::Result<()> {
+        self.file.read_at(buffer, offset)
+    }
+
+    fn write_some(&self, parts: &[IoSlice<'_>], offset: u64) -> io::Result<usize> {
+        self.disk.suffer(Call::Write, &self.path)?;
+        self.file.write_some(parts, offset).inspect(|taken| self.end.store(offset + *taken as u64, SeqCst))
+    }
+
+    fn sync(&self) -> io::Result<()> {
+        let end = self.end.load(SeqCst);
+        self.disk.suffer(Call::Sync, &self.path)?;
+        self.file.sync()?;
+        note_synced(&self.path, end)
+    }
+}
+
+impl Files for AilingDisk {
+    fn read(&self, path: &Path) -> io::Result<Arc<dyn File>> {
+        Ok(self.wrap(RealFiles.read(path)?, path))
+    }
+
+    fn write(&self, path: &Path) -> io::Result<Arc<dyn File>> {
+        self.suffer(Call::Name, path)?;
+        // A name that was never noted is that of a file which is used again: nothing in it counts.
+        let notes = fs::read_to_string(home(path).join(NOTES)).unwrap_or_default();
+        if !path.exists() || !notes.contains(&*path.file_name().unwrap_or_default().to_string_lossy()) {
+            note_synced(path, 0)?;
+        }
+        Ok(self.wrap(RealFiles.write(path)?, path))
+    }
+
+    fn list(&self, dir: &Path) -> io::Result<Vec<(String, u64)>> {
+        RealFiles.list(dir)
+    }
+
+    fn rename(&self, from: &Path, to: &Path) -> io::Result<()> {
+        self.suffer(Call::Name, from)?;
+        RealFiles.rename(from, to)
+    }
+
+    fn remove(&self, path: &Path) -> io::Result<()> {
+        self.suffer(Call::Name, path)?;
+        RealFiles.remove(path)
+    }
+
+    fn sync_folder(&self, dir: &Path) -> io::Result<()> {
+        self.suffer(Call::Sync, &dir.join("any"))?;
+        RealFiles.sync_folder(dir)
+    }
+
+    fn boot(&self, dir: &Path) -> Option<String> {
+        let cuts = fs::read_to_string(dir.with_file_name(NOTES)).unwrap_or_default().matches(CUT).count();
+        Some(format!("{} {cuts}", RealFiles.boot(dir)?))
+    }
+}
+
+impl Disk for AilingDisk {
+    fn open_store(&self, dir: &Path) -> io::Result<Arc<dyn Store>> {
+        RealDisk.open_store(dir)
+    }
+
+    fn read(&self, path: &Path) -> io::Result<Option<Vec<u8>>> {
+        RealDisk.read(path)
+    }
+
+    fn replace(&self, path: &Path, bytes: &[u8]) -> io::Result<()> {
+        RealDisk.replace(path, bytes)
+    }
+
+    fn lock_folder(&self, dir: &Path) -> io::Result<Arc<dyn FolderLock>> {
+        RealDisk.lock_folder(dir)
+    }
+
+    fn files(&self) -> Option<Arc<dyn Files>> {
+        Some(Arc::new(self.clone()))
+    }
+}
+
+/// The files of a server that ran on an [`AilingDisk`] and was killed lose what was not synced: they end there, or go on with
+/// zeros, or with old bytes.
+pub fn cut_power(dir: &Path, seed: u64) -> io::Result<()> {
+    let notes = fs::read_to_string(dir.join(NOTES)).unwrap_or_default();
+    let rows = notes.lines().filter_map(|line| line.split_once(' '));
+    let synced: BTreeMap<&str, usize> =
+        rows.filter_map(|(end, name)| Some((name, end.parse().ok()?))).collect();
+    for ((name, end), way) in synced.into_iter().zip(seed % 3..) {
+        let mut bytes = RealDisk.read(&dir.join(name))?.unwrap_or_default();
+        let Some(lost @ 1..) = bytes.len().checked_sub(end) else { continue };
+        match way % 3 {
+            0 => bytes.truncate(end),
+            1 if end > 0 => bytes.copy_within(..lost, end),
+            _ => bytes[end..].fill(0),
+        }
+        fs::write(dir.join(name), bytes)?;
+    }
+    note(dir, CUT)
+}

@@ -1,0 +1,198 @@
+//! Files in memory that lose what a power cut may lose: the crash model behind the disk seam.
+//!
+//! Of what was not synced each sector is kept or not by itself, and so is each change of a name, in any order. Writes can be
+//! short. A sync that fails forgets what it should have written, as Linux does, and the next one succeeds without it.
+
+use super::files::{File, Files};
+use parking_lot::{Mutex, MutexGuard};
+use std::collections::BTreeMap;
+use std::io::{self, IoSlice};
+use std::path::{Path, PathBuf};
+use std::sync::Arc;
+
+/// What a medium writes whole or not at all.
+const SECTOR: usize = 512;
+
+#[derive(Debug, Default)]
+struct Content {
+    seen: Vec<u8>,
+    durable: Vec<u8>,
+    /// Each within a sector.
+    unsynced: Vec<(usize, Vec<u8>)>,
+}
+
+type Inode = Arc<Mutex<Content>>;
+
+/// One step in a folder: a name goes, one comes, or both.
+#[derive(Debug)]
+struct Naming {
+    goes: Option<PathBuf>,
+    comes: Option<(PathBuf, Inode)>,
+}
+
+impl Naming {
+    fn apply(&self, names: &mut BTreeMap<PathBuf, Inode>) {
+        names.retain(|name, _| Some(name) != self.goes.as_ref());
+        names.extend(self.comes.clone());
+    }
+
+    fn is_in(&self, dir: &Path) -> bool {
+        self.goes.iter().chain(self.comes.iter().map(|(name, _)| name)).any(|name| name.parent() == Some(dir))
+    }
+}
+
+#[derive(Debug, Default)]
+struct Medium {
+    seen: BTreeMap<PathBuf, Inode>,
+    durable: BTreeMap<PathBuf, Inode>,
+    unsynced: Vec<Naming>,
+    /// So many more changes succeed.
+    left: Option<u64>,
+    boots: u64,
+    dice: u64,
+}
+
+impl Medium {
+    fn below(&mut self, end: usize) -> usize {
+        self.dice = self.dice.wrapping_mul(6_364_136_223_846_793_005).wrapping_add(1);
+        (self.dice >> 33) as usize % end.max(1)
+    }
+
+    fn name(&mut self, naming: Naming) {
+        naming.apply(&mut self.seen);
+        self.unsynced.push(naming);
+    }
+}
+
+/// The files of one machine. Clones are the same files.
+#[derive(Debug, Clone, Default)]
+pub struct MemFiles(Arc<Mutex<Medium>>);
+
+impl MemFiles {
+    /// So many more changes and syncs succeed, and none after them; nothing: all do.
+    pub fn fail_after(&self, calls: Option<u64>) {
+        self.0.lock().left = calls;
+    }
+
+    /// Whether the next change would fail.
+    #[must_use]
+    pub fn fails(&self) -> bool {
+        self.0.lock().left == Some(0)
+    }
+
+    /// The power goes and comes back.
+    pub fn cut_power(&self, seed: u64) {
+        let medium = &mut *self.0.lock();
+        (medium.dice, medium.boots, medium.left) = (seed, medium.boots + 1, None);
+        let quarters = medium.below(5);
+        for naming in std::mem::take(&mut medium.unsynced) {
+            if medium.below(4) < quarters {
+                naming.apply(&mut medium.durable);
+            }
+        }
+        for (name, inode) in medium.durable.clone() {
+            let (old, quarters) = (inode.lock(), medium.below(5));
+            let mut durable = old.durable.clone();
+            let kept = old.unsynced.iter().filter(|_| medium.below(4) < quarters);
+            kept.for_each(|(at, bytes)| put(&mut durable, *at, bytes));
+            if medium.below(2) == 0 {
+                durable.resize(old.seen.len(), 0);
+            }
+            let content = Content { seen: durable.clone(), durable, unsynced: Vec::new() };
+            medium.durable.insert(name, Arc::new(Mutex::new(content)));
+        }
+        medium.seen = medium.durable.clone();
+    }
+
+    fn change(&self) -> io::Result<MutexGuard<'_, Medium>> {
+        let mut medium = self.0.lock();
+        if let Some(left) = &mut medium.left {
+            *left = left.checked_sub(1).ok_or(rustix::io::Errno::IO)?;
+        }
+        Ok(medium)
+    }
+}
+
+fn put(content: &mut Vec<u8>, at: usize, bytes: &[u8]) {
+    let lacks = (at + bytes.len()).saturating_sub(content.len());
+    content.extend_from_slice(&vec![0; lacks]);
+    content[at..at + bytes.len()].copy_from_slice(bytes);
+}
+
+struct MemFile(MemFiles, Inode);
+
+impl File for MemFile {
+    fn read_at(&self, buffer: &mut [u8], offset: u64) -> io::Result<()> {
+        let (content, at) = (self.1.lock(), offset as usize);
+        buffer.copy_from_slice(content.seen.get(at..at + buffer.len()).ok_or(io::ErrorKind::UnexpectedEof)?);
+        Ok(())
+    }
+
+    fn write_some(&self, parts: &[IoSlice<'_>], offset: u64) -> io::Result<usize> {
+        let (mut medium, mut at) = (self.0.change()?, offset as usize);
+        let mut bytes = parts.iter().map(|part| &**part).collect::<Vec<_>>().concat();
+        if bytes.len() > SECTOR && medium.below(4) == 0 {
+            bytes.truncate(1 + medium.below(bytes.len()));
+        }
+        let mut content = self.1.lock();
+        put(&mut content.seen, at, &bytes);
+        let (first, rest) = bytes.split_at(bytes.len().min(SECTOR - at % SECTOR));
+        for sector in std::iter::once(first).chain(rest.chunks(SECTOR)) {
+            content.unsynced.push((at, sector.to_vec()));
+            at += sector.len();
+        }
+        Ok(bytes.len())
+    }
+
+    fn sync(&self) -> io::Result<()> {
+        let allowed = self.0.change().map(drop);
+        let mut content = self.1.lock();
+        let unsynced = std::mem::take(&mut content.unsynced);
+        let written = unsynced.iter().step_by(if allowed.is_ok() { 1 } else { 2 });
+        written.for_each(|(at, bytes)| put(&mut content.durable, *at, bytes));
+        allowed
+    }
+}
+
+impl Files for MemFiles {
+    fn read(&self, path: &Path) -> io::Result<Arc<dyn File>> {
+        let inode = self.0.lock().seen.get(path).cloned().ok_or(io::ErrorKind::NotFound)?;
+        Ok(Arc::new(MemFile(self.clone(), inode)))
+    }
+
+    fn write(&self, path: &Path) -> io::Result<Arc<dyn File>> {
+        self.read(path).or_else(|_| {
+            self.change()?.name(Naming { goes: None, comes: Some((path.into(), Inode::default())) });
+            self.read(path)
+        })
+    }
+
+    fn list(&self, dir: &Path) -> io::Result<Vec<(String, u64)>> {
+        let row = |(path, inode): (&PathBuf, &Inode)| {
+            Some((path.strip_prefix(dir).ok()?.to_str()?.to_owned(), inode.lock().seen.len() as u64))
+        };
+        Ok(self.0.lock().seen.iter().filter_map(row).collect())
+    }
+
+    fn rename(&self, from: &Path, to: &Path) -> io::Result<()> {
+        let mut medium = self.change()?;
+        let inode = medium.seen.get(from).cloned().ok_or(io::ErrorKind::NotFound)?;
+        medium.name(Naming { goes: Some(from.into()), comes: Some((to.into(), inode)) });
+        Ok(())
+    }
+
+    fn remove(&self, path: &Path) -> io::Result<()> {
+        self.change()?.name(Naming { goes: Some(path.into()), comes: None });
+        Ok(())
+    }
+
+    fn sync_folder(&self, dir: &Path) -> io::Result<()> {
+        let Medium { unsynced, durable, .. } = &mut *self.change()?;
+        unsynced.extract_if(.., |naming| naming.is_in(dir)).for_each(|naming| naming.apply(durable));
+        Ok(())
+    }
+
+    fn boot(&self, _: &Path) -> Option<String> {
+        Some(self.0.lock().boots.to_string())
+    }
+}
