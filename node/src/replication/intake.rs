@@ -8,7 +8,8 @@
 use super::apply;
 use super::copying::Copying;
 use super::receiver::{LinkError, Target};
-use super::wire::{Ack, Answer, Message, Received};
+use super::rewinding::Rewinding;
+use super::wire::{Ack, Answer, Fork, Message, Received};
 use crate::cluster::life::Offload;
 use crate::cluster::report::WholeOf;
 use crate::core::NodeCore;
@@ -24,6 +25,8 @@ enum State {
     Following { level: Option<Position> },
     /// They go to a shadow.
     Copying(Box<Copying>),
+    /// They wait until the keys of a tail have come.
+    Rewinding(Box<Rewinding>),
 }
 
 /// One link's incoming side.
@@ -34,18 +37,20 @@ pub(super) struct Intake<'a> {
     copied: u64,
     /// The primary has asked for an acknowledgement.
     asked: bool,
+    /// What goes before that.
+    reply: Option<Message>,
 }
 
 impl<'a> Intake<'a> {
     pub(super) const fn new(core: &'a Arc<NodeCore>, target: Target) -> Self {
-        Self { core, target, state: State::Asked, copied: 0, asked: false }
+        Self { core, target, state: State::Asked, copied: 0, asked: false, reply: None }
     }
 
     /// How far this replica has come: batches count only where they are applied to data that is in force, and on disk.
     pub(super) fn ack(&self) -> Ack {
         let number = match &self.state {
             State::Following { .. } => self.core.log.last().batch.0.min(self.core.log.journal().gate()),
-            State::Asked | State::Copying(_) => 0,
+            State::Asked | State::Copying(_) | State::Rewinding(_) => 0,
         };
         Ack { number, clock_ms: super::standing::clock_ms(self.core), copied: self.copied }
     }
@@ -55,11 +60,21 @@ impl<'a> Intake<'a> {
         std::mem::replace(&mut self.asked, false)
     }
 
+    /// What the primary waits for beside acknowledgements.
+    pub(super) const fn take_reply(&mut self) -> Option<Message> {
+        self.reply.take()
+    }
+
     /// Takes in one thing that came.
     pub(super) async fn take(&mut self, received: Received) -> Result<(), LinkError> {
         match received {
+            Received::Message(part @ (Message::Piece(_) | Message::CopyEnd { .. }))
+                if matches!(self.state, State::Rewinding(_)) =>
+            {
+                self.rewind(Received::Message(part)).await
+            }
             Received::Frame(frame) => self.frame(frame).await,
-            Received::Message(Message::Answer(answer)) => self.answer(answer),
+            Received::Message(Message::Answer(answer)) => self.answer(answer).await,
             Received::Message(Message::Piece(piece)) => self.copying()?.piece(piece),
             Received::Message(Message::CopyEnd { copy, pieces }) => {
                 self.copying()?.ends_after(copy, pieces)?;
@@ -74,12 +89,17 @@ impl<'a> Intake<'a> {
                 Ok(())
             }
             Received::Message(
-                Message::Hello(_) | Message::Ack(_) | Message::Synced(_) | Message::Moving(_),
+                Message::Hello(_)
+                | Message::Ack(_)
+                | Message::Synced(_)
+                | Message::Touched(_)
+                | Message::WantsCopy
+                | Message::Moving(_),
             ) => Err(LinkError::OutOfPlace("a message of a replica")),
         }
     }
 
-    fn answer(&mut self, answer: Answer) -> Result<(), LinkError> {
+    async fn answer(&mut self, answer: Answer) -> Result<(), LinkError> {
         if !matches!(self.state, State::Asked) {
             return Err(LinkError::OutOfPlace("a second answer"));
         }
@@ -96,16 +116,48 @@ impl<'a> Intake<'a> {
                 self.core.replication.with_link(|link| link.copying = Some(copying.progress()));
                 self.state = State::Copying(Box::new(copying));
             }
+            Answer::Forked(fork) => self.forked(fork).await?,
             Answer::Refused(refusal) => return Err(LinkError::Refused(refusal)),
         }
         self.core.replication.with_link(|link| link.up = true);
         Ok(())
     }
 
+    /// Asks for the keys of this node's tail; or for a whole copy, which another answer begins.
+    async fn forked(&mut self, fork: Fork) -> Result<(), LinkError> {
+        let core = Arc::clone(self.core);
+        let begun = Offload::of(&self.core.env).run(move || Rewinding::begin(&core, fork)).await;
+        (self.reply, self.asked) = (Some(Message::WantsCopy), true);
+        if let Some((rewinding, keys)) = begun.ok_or(LinkError::Stopping)? {
+            (self.state, self.reply) = (State::Rewinding(Box::new(rewinding)), Some(Message::Touched(keys)));
+        }
+        Ok(())
+    }
+
+    /// Keeps what came for a rewind, and puts all of it in force once nothing is missing.
+    async fn rewind(&mut self, received: Received) -> Result<(), LinkError> {
+        let State::Rewinding(mut rewinding) = std::mem::replace(&mut self.state, State::Asked) else {
+            return Ok(());
+        };
+        rewinding.take(received)?;
+        if !rewinding.is_complete()? {
+            self.state = State::Rewinding(rewinding);
+            return Ok(());
+        }
+        let core = Arc::clone(self.core);
+        let swapped = Offload::of(&self.core.env).run(move || rewinding.swap(&core.lanes, &core.log)).await;
+        let level = swapped.ok_or(LinkError::Stopping)?.map_err(|error| self.distrust(error))?;
+        self.state = State::Following { level: Some(level) };
+        self.reach();
+        Ok(())
+    }
+
     fn copying(&mut self) -> Result<&mut Copying, LinkError> {
         match &mut self.state {
             State::Copying(copying) => Ok(copying),
-            State::Asked | State::Following { .. } => Err(LinkError::OutOfPlace("a part of no copy")),
+            State::Asked | State::Following { .. } | State::Rewinding(_) => {
+                Err(LinkError::OutOfPlace("a part of no copy"))
+            }
         }
     }
 
@@ -122,6 +174,7 @@ impl<'a> Intake<'a> {
                 self.reach();
                 Ok(())
             }
+            State::Rewinding(_) => self.rewind(Received::Frame(frame)).await,
             State::Copying(copying) => {
                 copying.frame(frame)?;
                 copying.say(self.core.env.clock.boot());

@@ -2,7 +2,7 @@
 //!
 //! 1. The replica dials the primary of the newest epoch it knows (`receiver.rs`, I5) and says how far its log goes.
 //! 2. The primary judges who asks (`admission.rs`), then goes on from that position or copies everything (`session.rs`,
-//!    `source.rs`, ►21).
+//!    `source.rs`, ►21). Where the two logs part, it sends the keys that the replica's tail has touched (`fork.rs`, `rewinding.rs`, ►15).
 //! 3. The replica keeps and applies what comes (`intake.rs`, `apply.rs`), a copy in a shadow (`copying.rs`).
 //! 4. It acknowledges at most once a millisecond, or at once when asked; the log of the primary counts (`log/follower.rs`).
 //!
@@ -12,10 +12,12 @@
 pub(crate) mod admission;
 pub(crate) mod apply;
 mod copying;
+mod fork;
 mod intake;
 mod moderation;
 pub mod peer_port;
 pub(crate) mod receiver;
+mod rewinding;
 mod session;
 mod source;
 pub(crate) mod standing;

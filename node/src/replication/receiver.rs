@@ -87,6 +87,9 @@ pub(crate) enum LinkError {
     /// Something that has no place here.
     #[error("{0} came out of place")]
     OutOfPlace(&'static str),
+    /// The next link asks for a whole copy.
+    #[error("this replica cannot be rewound by keys: {0}")]
+    NoRewind(&'static str),
     /// A batch of an epoch that this link is not for (I5).
     #[error("{0} is of a newer epoch than this link")]
     NewerEpoch(Position),
@@ -342,7 +345,9 @@ impl<'a> Link<'a> {
             self.told_synced = synced;
             ack = [ack, Message::Synced(synced).to_bytes()?].concat().into();
         }
+        let reply = self.intake.take_reply().map(|reply| reply.to_bytes()).transpose()?;
         let sending = async {
+            acks.write_all(&reply.unwrap_or_default()).await?;
             acks.write_all(&ack).await?;
             acks.flush().await
         };

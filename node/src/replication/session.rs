@@ -7,6 +7,7 @@
 //! log, and one that falls out of the log is copied anew.
 
 use super::admission;
+use super::fork::{self, Rewind};
 use super::standing::Serving;
 use super::wire::{Ack, Answer, Hello, Inbox, Message, Received, Refusal, Side, WireError};
 use super::{ECHO_EVERY, LINK_TIMEOUT};
@@ -56,6 +57,8 @@ pub(super) enum SessionError {
     Refused(#[from] Refusal),
     #[error("it fell out of the log: {0}")]
     Gone(#[from] Gone),
+    #[error("it cannot be rewound by keys: {0}")]
+    NoRewind(&'static str),
     #[error("the roles have changed")]
     Ended,
     #[error(transparent)]
@@ -100,6 +103,10 @@ pub(super) async fn serve(
         (Err(refusal), _) | (Ok(_), Err(refusal)) => return refuse(&out, refusal).await,
     };
     let follower = core.log.follow(hello.node, hello.incarnation, out.clone());
+    let rewind = match fork::offer(core, &hello, &out, (&mut read, &mut inbox)).await {
+        Ok(rewind) => rewind,
+        Err(error) => return error,
+    };
     let session =
         Session { core, hello, lead, out, follower, copied: AtomicU64::new(0), heard: Notify::new() };
     let (who, position) = (session.hello.node, session.hello.position);
@@ -107,7 +114,7 @@ pub(super) async fn serve(
     let ended = tokio::select! {
         biased;
         ended = session.listen(read, inbox, view) => ended,
-        ended = session.send() => ended,
+        ended = session.send(rewind) => ended,
         ended = session.show_life() => ended,
     };
     core.replication.serves_no_more(who);
@@ -212,16 +219,21 @@ impl Session<'_> {
     }
 
     /// Sends everything, for ever.
-    async fn send(&self) -> Endless {
-        let mut position = match self.resumable() {
-            Some(position) => {
+    async fn send(&self, rewind: Option<Rewind>) -> Endless {
+        let mut position = match rewind.ok_or_else(|| self.resumable()) {
+            Ok(rewind) => {
+                self.core.replication.serves(self.hello.node, Serving::Following);
+                self.core.replication.continued.fetch_add(1, Relaxed);
+                self.rewind(rewind).await?
+            }
+            Err(Some(position)) => {
                 self.core.replication.serves(self.hello.node, Serving::Following);
                 self.core.replication.continued.fetch_add(1, Relaxed);
                 let level = self.core.log.last();
                 self.out.send(Message::Answer(Answer::Continue { level }).to_bytes()?).await?;
                 position
             }
-            None => {
+            Err(None) => {
                 self.core.replication.serves(self.hello.node, Serving::Copying);
                 let position = self.copy().await?;
                 self.core.replication.serves(self.hello.node, Serving::Following);

@@ -4,7 +4,7 @@ use super::receiver::LinkError;
 use crate::core::NodeCore;
 use capstan_proto::auth::Secret;
 use capstan_proto::env::Boot;
-use capstan_proto::ids::{NodeId, ShardId};
+use capstan_proto::ids::{NodeId, Position, ShardId};
 use parking_lot::Mutex;
 use std::collections::BTreeMap;
 use std::sync::OnceLock;
@@ -55,6 +55,8 @@ pub struct Replication {
     link: Mutex<Link>,
     log_of: Mutex<Option<ShardId>>,
     served: Mutex<BTreeMap<NodeId, Serving>>,
+    /// Where this node's log ended when it last tried to be rewound.
+    pub(super) tried_rewind: Mutex<Position>,
     /// Whole copies begun as a primary.
     pub copies: AtomicU64,
     /// Replicas that went on from their position.

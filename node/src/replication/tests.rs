@@ -3,3 +3,4 @@
 mod copies;
 mod links;
 pub(crate) mod pair;
+mod rewinds;

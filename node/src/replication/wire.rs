@@ -30,6 +30,8 @@ pub(crate) const RESERVE_MAX: usize = 1 << 20;
 pub(crate) const READ: usize = 256 * 1024;
 /// A message that is no piece is not longer.
 const SHORT_MAX: usize = 64 * 1024;
+/// The names of the keys of a tail are not longer: some 150,000 of them.
+pub(super) const TOUCHED_MAX: usize = 4 << 20;
 
 /// An epoch and the number of its first batch.
 pub(crate) type Start = (u64, u64);
@@ -94,6 +96,19 @@ pub(crate) enum Answer {
     },
     /// Nothing.
     Refused(Refusal),
+    /// Your log has a tail that mine has not: say which keys it touched (►15). From the fifth level on.
+    Forked(Fork),
+}
+
+/// Where two logs part.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
+pub(crate) struct Fork {
+    /// The last batch that both have.
+    pub at: Position,
+    /// The number that markers and pieces of the keys will bear.
+    pub copy: u64,
+    /// Who applies everything up to here has a complete copy of this epoch.
+    pub level: Position,
 }
 
 /// A part of a copy. It waits until its marker is reached in the log (►21).
@@ -147,6 +162,10 @@ pub(crate) enum Message {
     },
     /// Somebody waits for the replica's acknowledgement: it comes at once, and not with the next that is due.
     Ask,
+    /// The keys that a replica's tail has touched, as effects that delete them.
+    Touched(Bytes),
+    /// It cannot tell them, and wants everything.
+    WantsCopy,
     /// About slots on their way to another shard.
     Moving(Moving),
 }
@@ -159,6 +178,8 @@ const KIND_ACK: u16 = 5;
 const KIND_SYNCED: u16 = 32;
 const KIND_ECHO: u16 = 6;
 const KIND_ASK: u16 = 7;
+const KIND_TOUCHED: u16 = 33;
+const KIND_WANTS_COPY: u16 = 34;
 
 /// Why bytes are no message.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
@@ -205,6 +226,8 @@ impl Message {
             Self::Synced(_) => KIND_SYNCED,
             Self::Echo { .. } => KIND_ECHO,
             Self::Ask => KIND_ASK,
+            Self::Touched(_) => KIND_TOUCHED,
+            Self::WantsCopy => KIND_WANTS_COPY,
             Self::Moving(moving) => moving.kind(),
         }
     }
@@ -231,7 +254,8 @@ impl Message {
             }
             Self::Synced(number) => out.put_u64_le(*number),
             Self::Echo { clock_ms } => out.put_u64_le(*clock_ms),
-            Self::Ask => {}
+            Self::Touched(keys) => out.extend_from_slice(keys),
+            Self::Ask | Self::WantsCopy => {}
             Self::Moving(moving) => moving.put(&mut out)?,
         }
         let length = out.len() - PREFIX;
@@ -257,6 +281,8 @@ impl Message {
             KIND_SYNCED => exactly(8).map(|()| Self::Synced(body.get_u64_le())),
             KIND_ECHO => exactly(8).map(|()| Self::Echo { clock_ms: body.get_u64_le() }),
             KIND_ASK => exactly(0).map(|()| Self::Ask),
+            KIND_TOUCHED => Ok(Self::Touched(body)),
+            KIND_WANTS_COPY => exactly(0).map(|()| Self::WantsCopy),
             kind if Moving::has(kind) => Moving::read(kind, body).map(Self::Moving),
             unknown => Err(WireError::OutOfPlace(unknown)),
         }
@@ -265,7 +291,11 @@ impl Message {
 
 /// The longest message of a kind. A piece holds one large value at most beside its budget, and grows as its bytes come.
 const fn most(kind: u16) -> usize {
-    if matches!(kind, KIND_PIECE | moving::PART) { u32::MAX as usize } else { SHORT_MAX }
+    match kind {
+        KIND_PIECE | moving::PART => u32::MAX as usize,
+        KIND_TOUCHED => TOUCHED_MAX,
+        _ => SHORT_MAX,
+    }
 }
 
 /// `copy u64 | number u64 | CRC32C of the rest u32 | slots that begin: count u32, u16 each | effects`.
@@ -319,7 +349,16 @@ impl Side {
     const fn takes(self, kind: u16) -> bool {
         match self {
             Self::Primary => {
-                matches!(kind, KIND_HELLO | KIND_ACK | KIND_SYNCED | moving::WISH | moving::TAKEN)
+                matches!(
+                    kind,
+                    KIND_HELLO
+                        | KIND_ACK
+                        | KIND_SYNCED
+                        | KIND_TOUCHED
+                        | KIND_WANTS_COPY
+                        | moving::WISH
+                        | moving::TAKEN
+                )
             }
             Self::Replica => {
                 matches!(kind, KIND_ANSWER | KIND_PIECE | KIND_COPY_END | KIND_ECHO | KIND_ASK)
