@@ -93,12 +93,14 @@ pub(super) fn reached(view: &View<'_>, shard: &ShardRow) -> Option<Reached> {
     view.said.get(&shard.primary)?.reached.filter(|reached| reached.last.epoch == shard.epoch)
 }
 
-/// The primary's disk, if that is back with a log of the epoch that it led, and of all slots that came in it (►22).
-pub(super) fn of_primary(view: &View<'_>, shard: &ShardRow) -> Option<Disk> {
+/// The primary's disk, if that is back with a log of the epoch that it led, and of all slots that came in it (►22), and the best
+/// one has all of that.
+fn of_primary(view: &View<'_>, shard: &ShardRow, best: Standing) -> Option<Disk> {
     let position = recovered(view, shard, view.topology.nodes.get(&shard.primary)?)?;
     let mut disk = view.present(shard.primary)?.disk?;
     disk.intact &= reached(view, shard).is_none_or(|reached| position >= reached.near);
-    (position.epoch == shard.epoch && Some(position) >= shard.floor).then_some(disk)
+    (position.epoch == shard.epoch && Some(position) >= shard.floor && best.position >= position)
+        .then_some(disk)
 }
 
 /// Who is waited for before the best of those that have answered takes over.
@@ -115,7 +117,7 @@ pub(super) fn wait<'a>(view: &View<'a>, shard: &ShardRow, fence: Fence, best: St
         members.retain(|row| !kept_up && view.topology.level >= Level::FIFTH && keeps_log(view, shard, row));
         bounded
     } else {
-        match of_primary(view, shard) {
+        match of_primary(view, shard, best) {
             // A replica that has lived on comes first: it has the time of a lease to find this leader.
             Some(Disk { intact: true, .. }) => {
                 members.retain(|row| row.whole && !row.dead);
@@ -146,8 +148,8 @@ pub(super) fn loss(
     best: Standing,
     wait: Option<&Wait<'_>>,
 ) -> Option<String> {
-    let why = match (of_primary(view, shard), wait) {
-        (Some(Disk { intact: true, .. }), _) if is_level(view, shard, best) => {
+    let why = match (of_primary(view, shard, best), wait) {
+        (Some(Disk { intact: true, .. }), _) => {
             return Some("; its disk had all that was acknowledged".to_owned());
         }
         (_, Some(wait)) => {
@@ -159,11 +161,6 @@ pub(super) fn loss(
         (None, None) => "the primary has brought back no log of its epoch".to_owned(),
     };
     Some(format!("; possible loss of what came after {}: {why}", best.position))
-}
-
-/// Whether the best one has what the primary has brought back.
-fn is_level(view: &View<'_>, shard: &ShardRow, best: Standing) -> bool {
-    candidates::standing(view, shard.primary).is_some_and(|primary| best.position >= primary.position)
 }
 
 #[cfg(test)]
