@@ -1,7 +1,8 @@
 //! The control path of a data node in a cluster, from its folder to its end.
 //!
 //! 1. `identity.rs` locks the folder and says who the node was.
-//! 2. `register.rs` makes this life known; until then nothing is served, whatever the folder remembers.
+//! 2. `register.rs` makes this life known; until then nothing is served, whatever the folder remembers. Its data is loaded
+//!    meanwhile: the registration may be the proof of death that a failover waits for. It takes no role before that is done.
 //! 3. `watch.rs` keeps a copy of the cluster state; `install.rs` puts each version into effect (►8), `keeping.rs` on disk.
 //!    `role.rs` says in which order a change of roles is safe; `handover.rs` hands a shard over (►14).
 //! 4. `heartbeat.rs` asks for the lease, `lease.rs` says what an answer is worth (►4, ►7). `silence.rs` has it ask more often.
@@ -16,7 +17,7 @@ use super::life::{Life, Offload};
 use super::propose::Proposer;
 use super::register::{Applicant, RegisterError};
 use super::view::{Standing, View};
-use super::{handover, heartbeat, keeping, leaving, silence, watch};
+use super::{handover, heartbeat, keeping, leaving, on_disk, silence, watch};
 use crate::cluster::supervised::{Supervised, Word};
 use crate::config::Key;
 use crate::core::NodeCore;
@@ -67,9 +68,7 @@ pub enum ControlError {
         theirs: Incarnation,
     },
     /// This life was declared lost while nobody heard of it.
-    #[error(
-        "node {node} was declared lost in life {ours}: it ends, and the next life begins as an empty replica"
-    )]
+    #[error("node {node} was declared lost in life {ours}: it ends, and the next life begins as a replica")]
     DeclaredLost {
         /// The node.
         node: NodeId,
@@ -109,8 +108,8 @@ pub async fn run_on_own_thread(core: Arc<NodeCore>, config: ControlConfig) -> Re
 pub async fn run(core: Arc<NodeCore>, config: ControlConfig) -> Result<(), ControlError> {
     let list = core.config.text(Key::Meta);
     let group = |list: &str| MetaGroup::new(&core.env, &config.secret, list);
-    let (leader, any, admin) = (group(&list)?, group(&list)?, group(&list)?);
-    let (folder, mut identity, known, place) = open(&core).await?;
+    let groups = [group(&list)?, group(&list)?, group(&list)?];
+    let (folder, identity, known, place) = open(&core).await?;
     // One control path a folder: nobody was before.
     let _ = config.folder.set(folder.clone());
     // Set once: a second control path on one core would be a second node in one process.
@@ -121,10 +120,29 @@ pub async fn run(core: Arc<NodeCore>, config: ControlConfig) -> Result<(), Contr
     tracing::info!(%node, group = ?identity.group, last = ?identity.last, "this node");
     tokio::select! {
         biased;
-        started = crate::disk::start(&core) => started?,
+        ended = load(&core) => ended,
+        ended = live(Arc::clone(&core), &config, groups, (folder, identity, known, place)) => ended,
+    }
+}
+
+/// Loads the data. Ends only if that fails, or if the node is to stop before it has anything to hand over.
+async fn load(core: &Arc<NodeCore>) -> Result<(), ControlError> {
+    tokio::select! {
+        biased;
+        started = crate::disk::start(core) => started?,
         () = core.stopping.wanted() => return Ok(()),
     }
+    std::future::pending().await
+}
 
+/// One life, from its registration on.
+async fn live(
+    core: Arc<NodeCore>,
+    config: &ControlConfig,
+    [leader, any, admin]: [MetaGroup; 3],
+    (folder, mut identity, known, place): (Folder, Identity, Topology, ProcessPlace),
+) -> Result<(), ControlError> {
+    let node = identity.node;
     let supervisor = config.supervisor.as_deref();
     let token = supervisor.map_or_else(|| draw(&core), Supervised::token);
     let tell = |word| supervisor.into_iter().for_each(|supervisor| supervisor.say(word));
@@ -138,7 +156,6 @@ pub async fn run(core: Arc<NodeCore>, config: ControlConfig) -> Result<(), Contr
     };
     let Some(obeyed) = identity.group else { return Err(ControlError::Lost("group")) };
     tracing::info!(%node, %incarnation, group = %obeyed, "registered");
-    tell(Word::Registered);
 
     let groups = (Arc::new(leader), Arc::new(any));
     let mut life = Life::new(Arc::clone(&core), (node, incarnation), groups, folder);
@@ -150,13 +167,17 @@ pub async fn run(core: Arc<NodeCore>, config: ControlConfig) -> Result<(), Contr
     let (seen, kept, brought) = (states.subscribe(), states.subscribe(), states.subscribe());
     let mut tasks = Tasks::default();
     tasks.start("watch", watch::run(Arc::clone(&life), obeyed, known, states));
+    tasks.start("heartbeats", heartbeat::run(Arc::clone(&life), brought));
+    core.disk.until_open().await;
+    // Only now: a start that is refused for what is on its disk would be refused again.
+    tell(Word::Registered);
+    tasks.start("log on disk", on_disk::run(Arc::clone(&life)));
     tasks.start("install", install::run(Arc::clone(&life), installed));
     tasks.start("lanes", install::settle(Arc::clone(&life)));
     tasks.start("disk", keeping::run(Arc::clone(&life), kept));
     tasks.start("hand-overs", handover::run(Arc::clone(&life)));
     tasks.start("imports", migration::run(Arc::clone(&life)));
     tasks.start("leftovers", migration::leftovers::run(Arc::clone(&life)));
-    tasks.start("heartbeats", heartbeat::run(Arc::clone(&life), brought));
     tasks.start("silence", silence::run(Arc::clone(&life)));
     let result = tokio::select! {
         biased;

@@ -9,6 +9,7 @@ use super::backoff::{Backoff, jittered};
 use super::lag::Lag;
 use super::lease::{Grant, Lead, StreamNumber, Worth};
 use super::life::Life;
+use super::on_disk;
 use super::report::TakenIn;
 use bytes::Bytes;
 use capstan_proto::ids::{NodeId, Position, ShardEpoch, ShardId, Version};
@@ -245,12 +246,13 @@ impl<'a> Stream<'a> {
 /// What there is to say beside the lease. The first command is told of the epoch that is claimed, and no other.
 fn told(life: &Life, claim: Option<Lead>) -> v1::HeartbeatRequest {
     let report = &life.core.report;
-    let told = report.told();
+    let (told, disk) = (report.told(), on_disk::told(life));
     let position = Some(life.core.log.last()).filter(|last| *last != Position::default());
     let now = life.core.env.clock.boot();
     let micros = |duration: Duration| u64::try_from(duration.as_micros()).unwrap_or(u64::MAX);
     let first = told.first_served.filter(|(epoch, _)| claim.is_some_and(|lead| lead.epoch == *epoch));
     v1::HeartbeatRequest {
+        disk,
         position: position.as_ref().map(Into::into),
         handed_over: told
             .handed_over

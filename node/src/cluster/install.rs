@@ -42,8 +42,14 @@ pub(crate) fn show(core: &NodeCore, view: View) {
 /// Installs what the watch brings, one state after the other, the newest only. Ends when the watch does.
 pub(crate) async fn run(life: Arc<Life>, mut states: watch::Receiver<Arc<Topology>>) {
     let mut installer = Installer { life: Arc::clone(&life), receiver: None, log: None, terms: None };
+    let mut loaded_of = life.core.disk.recovered().and_then(|recovered| recovered.shard);
     while states.changed().await.is_ok() {
         let topology = Arc::clone(&states.borrow_and_update());
+        // It may have left its shard while it was down. A state that does not know this life yet may be older than the disk.
+        let own = topology.nodes.get(&life.node).filter(|row| row.incarnation == life.incarnation);
+        if own.is_some_and(|row| loaded_of.take().is_some_and(|shard| row.shard != Some(shard))) {
+            installer.take(&topology, Step::Leave(Data::Dropped)).await;
+        }
         let version = topology.version;
         let duty = Duty::of(&topology, life.node, life.incarnation);
         let before = *life.duty.borrow();

@@ -8,6 +8,7 @@ use super::client::MetaGroup;
 use super::identity::Folder;
 use super::keeping::Writing;
 use super::lease::NodeLease;
+use super::on_disk::Marks;
 use super::report::Report;
 use super::role::Duty;
 use super::stall::Stall;
@@ -107,6 +108,8 @@ pub struct Life {
     pub writing: Writing,
     /// How this node is reached.
     pub addresses: ArcSwap<Addresses>,
+    /// How its log has grown.
+    pub(super) marks: Mutex<Marks>,
     lease: Mutex<NodeLease>,
     stall: Mutex<Stall>,
     heard: AtomicU64,
@@ -146,6 +149,7 @@ impl Life {
             report: Arc::clone(&core.report),
             addresses,
             writing: Writing::default(),
+            marks: Mutex::default(),
             stall: Mutex::default(),
             lease: Mutex::new(NodeLease::new(node, incarnation, core.env.rules)),
             ttl_ms: AtomicU64::new(LEASE_TTL_DEFAULT_MS),

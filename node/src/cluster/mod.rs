@@ -23,6 +23,7 @@ pub(crate) mod life;
 mod meeting;
 pub(crate) mod moves;
 pub(crate) mod notices;
+mod on_disk;
 pub(crate) mod propose;
 pub(crate) mod register;
 pub(crate) mod render;

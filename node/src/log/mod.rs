@@ -124,6 +124,12 @@ impl Log {
         self.shared.lock().ring.last()
     }
 
+    /// The same, and how many bytes the log has taken up to there.
+    pub(crate) fn grown(&self) -> (Position, u64) {
+        let shared = self.shared.lock();
+        (shared.ring.last(), shared.ring.grown)
+    }
+
     /// Every epoch that the log holds or has passed, oldest first; bounded.
     #[must_use]
     pub fn epochs(&self) -> Vec<EpochStart> {

@@ -62,6 +62,8 @@ pub struct Ring {
     starts: VecDeque<EpochStart>,
     bytes: usize,
     budget: usize,
+    /// Bytes of all frames that were ever added.
+    pub(super) grown: u64,
 }
 
 impl Ring {
@@ -75,6 +77,7 @@ impl Ring {
             starts: VecDeque::new(),
             bytes: 0,
             budget,
+            grown: 0,
         }
     }
 
@@ -156,6 +159,7 @@ impl Ring {
         }
         self.reach(got);
         self.bytes += frame.bytes().len();
+        self.grown += frame.bytes().len() as u64;
         self.frames.push_back(frame);
         self.trim();
         Ok(())

@@ -98,6 +98,12 @@ impl Replication {
         self.log_of.lock().replace(shard).is_some_and(|before| before != shard)
     }
 
+    /// Whose log this node's is, or was last.
+    #[must_use]
+    pub fn log_of(&self) -> Option<ShardId> {
+        *self.log_of.lock()
+    }
+
     /// The link of a replica.
     #[must_use]
     pub fn link(&self) -> Link {

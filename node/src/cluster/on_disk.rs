@@ -1,0 +1,86 @@
+//! What the meta group hears of this node's log on disk: whether it is read yet, whose it is, whether it takes writes, and how far
+//! behind a replica may be and still take over at once (DESIGN 6).
+
+use super::life::Life;
+use crate::config::Key;
+use bytes::Bytes;
+use capstan_proto::ids::Position;
+use capstan_proto::rpc::v1;
+use capstan_proto::settings::FAILOVER_MAX_LOSS;
+use std::collections::VecDeque;
+use std::sync::Arc;
+
+/// So many characters of a reason are told: at four bytes each, what the meta group takes.
+const TROUBLE_MAX: usize = 128;
+/// About so many marks cover what may be lost.
+const MARKS: u64 = 64;
+
+/// Batches of one epoch, and how many bytes the log had taken up to each: positions count batches, the limit counts bytes. Pure.
+#[derive(Debug, Default)]
+pub(super) struct Marks(VecDeque<(Position, u64)>);
+
+impl Marks {
+    /// The log has come so far. The oldest batch behind which no more than `most` bytes lie, taking batches between two marks to be
+    /// of one size.
+    fn near(&mut self, now @ (last, bytes): (Position, u64), most: u64) -> u64 {
+        let (marks, edge) = (&mut self.0, bytes.saturating_sub(most));
+        marks.retain(|mark| mark.0.epoch == last.epoch && mark.0 <= last && mark.1 <= bytes);
+        if marks.back().is_none_or(|mark| bytes - mark.1 > most / MARKS) {
+            marks.push_back(now);
+        }
+        while marks.get(1).is_some_and(|mark| mark.1 <= edge) {
+            marks.pop_front();
+        }
+        let Some(from) = marks.front().filter(|mark| mark.1 <= edge) else { return 0 };
+        let to = marks.get(1).unwrap_or(&now);
+        let share = (edge - from.1) as f64 / (to.1 - from.1).max(1) as f64;
+        from.0.batch.0 + (share * (to.0.batch.0 - from.0.batch.0) as f64).ceil() as u64
+    }
+}
+
+/// To be asked before the position is: that of a node which is done with loading is the one that it has loaded.
+pub(super) fn told(life: &Life) -> Option<v1::DiskLog> {
+    let (core, journal) = (&life.core, life.core.log.journal());
+    if !core.disk.is_open() {
+        let loading = v1::DiskLog { loading: true, ..v1::DiskLog::default() };
+        return (core.config.number(Key::Appendonly) != 0).then_some(loading);
+    }
+    let grown = journal.is_on().then(|| core.log.grown())?;
+    let shard = core.replication.log_of().filter(|_| grown.0 != Position::default());
+    Some(v1::DiskLog {
+        loading: false,
+        shard: shard.map(|shard| Bytes::copy_from_slice(&shard.0)).unwrap_or_default(),
+        intact: core.disk.recovered().is_some_and(|recovered| recovered.complete),
+        trouble: journal.sickness().unwrap_or_default().chars().take(TROUBLE_MAX).collect(),
+        near: life.marks.lock().near(grown, core.topology.load().setting_number(FAILOVER_MAX_LOSS)),
+    })
+}
+
+/// Has the end of loading told at once, and each change of the disk's health.
+pub(super) async fn run(life: Arc<Life>) {
+    let mut health = life.core.log.journal().health();
+    health.mark_changed();
+    while health.changed().await.is_ok() {
+        life.urge.notify_one();
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use capstan_proto::ids::{BatchNumber, ShardEpoch};
+
+    #[test]
+    fn a_replica_is_near_while_no_more_bytes_lie_behind_it_than_may_be_lost() {
+        let at =
+            |epoch, batch| (Position { epoch: ShardEpoch(epoch), batch: BatchNumber(batch) }, 100 * batch);
+        let mut marks = Marks::default();
+        for batch in (1..5000).chain([9096, 9096]) {
+            let near = marks.near(at(1, batch), 102_400);
+            assert!(near.abs_diff(batch.saturating_sub(1024)) <= 1, "{near} at {batch}");
+            assert!(marks.0.len() as u64 <= MARKS + 2);
+        }
+        assert_eq!(marks.near(at(2, 9097), 102_400), 0, "whoever has caught up with a new primary is near");
+        assert_eq!(marks.near(at(2, 9099), 0), 9099);
+    }
+}
