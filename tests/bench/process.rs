@@ -110,6 +110,8 @@ fn spawn(command: &[String], folder: &Path) -> io::Result<Child> {
         .args(&command[1..])
         // One worker, by the one name that a setting has everywhere.
         .env("CAPSTAN_WORKER_THREADS", "1")
+        // As the Redis beside it, unless the command says otherwise.
+        .env("CAPSTAN_APPENDONLY", "no")
         .current_dir(folder)
         .stdin(Stdio::null())
         .stdout(log.try_clone()?)

@@ -305,6 +305,8 @@ impl Node {
         let flags = [
             ("port", free_port().to_string()),
             ("meta", metas.list()),
+            // No batcher runs here.
+            ("appendonly", "no".to_owned()),
             ("dir", dir.to_string_lossy().into_owned()),
         ];
         let flags = flags.into_iter().map(|(name, value)| (name.to_owned(), value));

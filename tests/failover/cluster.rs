@@ -160,11 +160,20 @@ pub(crate) trait Asked: Sized {
 
     /// Waits until another node leads a shard and serves, and says which.
     fn wait_for_another_primary(&self, before: &Shard) -> Shard {
+        self.wait_until_served(before, |now| now.primary != before.primary)
+    }
+
+    /// The same where the primary's next life may be back in time, and have more on its disk than its replica has.
+    fn wait_for_another_epoch(&self, before: &Shard) -> Shard {
+        self.wait_until_served(before, |now| now.epoch != before.epoch)
+    }
+
+    fn wait_until_served(&self, before: &Shard, is_new: impl Fn(&Shard) -> bool) -> Shard {
         let mut now = before.clone();
         self.wait("another primary", || {
             let found = self.shards().into_iter().find(|shard| shard.number == before.number);
             now = found.unwrap_or_else(|| before.clone());
-            now.primary != before.primary && now.serving
+            is_new(&now) && now.serving
         });
         assert!(now.epoch > before.epoch, "I3: epoch {} after {}", now.epoch, before.epoch);
         assert!(now.config_epoch > before.config_epoch, "clients would keep the old primary");

@@ -1,8 +1,9 @@
 //! Copies: replicas that die while they are made, and a cluster that is stopped as a whole.
 
-use crate::cluster::{Asked, Cluster, Shard, signal};
+use crate::cluster::{Asked, Cluster, Shard, pause, signal};
 use crate::load::{KEYS_EACH, Load, counter};
-use crate::pauses::address;
+use crate::pauses::{address, key_of};
+use crate::talk::ask;
 use capstan_tests::dev::Shape;
 use capstan_tests::wire::{Wire, encode, number};
 use rustix::process::Signal;
@@ -40,6 +41,15 @@ fn keys(port: u16) -> i64 {
     number(&client.ask(&["DBSIZE"]).expect("an answer")).expect("a number")
 }
 
+/// Kills a worker whose next life finds nothing on its disk.
+fn kill_with_its_data(cluster: &Cluster, port: u16) {
+    let worker = cluster.worker(port);
+    pause(worker);
+    // A young life may not have made the folder yet.
+    let _ = std::fs::remove_dir_all(cluster.0.folder().join(format!("node-{port}/data")));
+    signal(worker, Signal::KILL);
+}
+
 #[test]
 fn a_replica_killed_while_it_is_copied_becomes_whole_in_the_end() {
     let cluster = Cluster::start(Shape { shards: 1, replicas: 1, meta: 3 });
@@ -49,7 +59,7 @@ fn a_replica_killed_while_it_is_copied_becomes_whole_in_the_end() {
     let replica = shard.replicas[0];
     for _ in 0..5 {
         let (life, worker) = (cluster.node(replica).incarnation, cluster.worker(replica));
-        signal(worker, Signal::KILL);
+        kill_with_its_data(&cluster, replica);
         cluster.wait("the next life of the replica", || {
             cluster.nodes().iter().any(|node| node.port == replica && node.incarnation > life)
         });
@@ -77,7 +87,7 @@ fn a_primary_that_is_told_to_end_while_its_only_replica_is_copied_loses_nothing(
     fill(shard.primary);
     let (replica, wanted) = (shard.replicas[0], keys(shard.primary));
     let life = cluster.node(replica).incarnation;
-    signal(cluster.worker(replica), Signal::KILL);
+    kill_with_its_data(&cluster, replica);
     cluster.wait("the next life of the replica", || cluster.node(replica).incarnation > life);
     signal(cluster.worker(shard.primary), Signal::TERM);
     let after = cluster.wait_for_another_primary(&shard);
@@ -88,11 +98,13 @@ fn a_primary_that_is_told_to_end_while_its_only_replica_is_copied_loses_nothing(
 fn a_cluster_that_is_stopped_and_started_is_the_same_and_says_what_is_lost() {
     let mut cluster = Cluster::start(crate::cluster::DEFAULT);
     let before = cluster.shards();
-    let mut client = Wire::connect(address(before[0].primary)).expect("it listens");
-    assert!(client.ask(&["PING"]).is_ok());
-    drop(client);
+    let key = key_of(&before[0], "kept");
+    assert_eq!(ask(before[0].primary, &format!("SET {key} value")), "+OK");
     let nodes: Vec<_> = cluster.nodes().into_iter().map(|node| (node.id, node.port)).collect();
     cluster.0.stop().expect("it stops");
+    for port in [before[1].primary, before[1].replicas[0]] {
+        std::fs::remove_dir_all(cluster.0.folder().join(format!("node-{port}/data"))).expect("it kept a log");
+    }
     cluster.0.restart().expect("it starts again");
     let same = |shards: &[Shard]| -> Vec<_> {
         shards
@@ -113,6 +125,7 @@ fn a_cluster_that_is_stopped_and_started_is_the_same_and_says_what_is_lost() {
         "a stop is no death: {history:#?}"
     );
     let lost = history.iter().filter(|event| event.what.contains("data lost")).count();
-    assert_eq!(lost, before.len(), "no copy lived: {history:#?}");
+    assert_eq!(lost, 1, "one shard has lost its disks: {history:#?}");
+    assert_eq!(ask(before[0].primary, &format!("GET {key}")), "value");
     assert!(cluster.0.output().contains("data lost"), "{}", cluster.0.output());
 }

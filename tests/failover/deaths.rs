@@ -78,7 +78,7 @@ fn a_primary_killed_with_its_supervisor_is_proved_dead_by_the_next_life_in_its_f
     let killed = now();
     signal(supervisor, Signal::KILL);
     signal(worker, Signal::KILL);
-    cluster.wait_for_another_primary(&before);
+    cluster.wait_for_another_epoch(&before);
     cluster.wait_until_whole();
     load.wait_for(1000);
     let outcome = load.finish();

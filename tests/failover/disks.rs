@@ -1,8 +1,8 @@
-//! Disks that hang under real processes: no client waits for them, and `capstan status` names whose they are.
+//! Disks that hang under real processes that keep no data on them: no client waits for them, and `capstan status` names whose they are.
 
 use crate::cluster::{Asked, TTL_FLOOR_MS, now};
 use crate::load::Load;
-use crate::wired::{Links, Wired};
+use crate::wired::{Disks, Links, Wired};
 use capstan_tests::process::capstan_node;
 use capstan_tests::wire::Wire;
 use std::ops::Range;
@@ -57,7 +57,7 @@ fn hangs(cluster: &Wired, server: &str, named: &str, setting: &str) -> (Range<u6
 
 #[test]
 fn no_client_waits_for_a_disk_that_hangs_and_status_names_whose_it_is() {
-    let cluster = Wired::start(2, 1, Links::Direct);
+    let cluster = Wired::on(Disks::Hanging, 2, 1, Links::Direct);
     cluster.short_lease();
     let (shards, leader) = (cluster.shards(), cluster.meta_leader());
     let primary = cluster.shard(1).primary;

@@ -17,7 +17,7 @@ fn a_primary_that_dies_with_the_meta_leader_is_replaced_by_the_next_leader() {
     let killed = now();
     signal(leader, Signal::KILL);
     signal(worker, Signal::KILL);
-    cluster.wait_for_another_primary(&before);
+    cluster.wait_for_another_epoch(&before);
     cluster.wait_until_whole();
     load.wait_for(1000);
     let outcome = load.finish();
@@ -52,7 +52,7 @@ fn a_primary_that_dies_without_a_quorum_is_replaced_when_the_meta_servers_are_ba
     });
     let back = now();
     down.iter().for_each(|id| cluster.start_meta(*id));
-    cluster.wait_for_another_primary(&before);
+    cluster.wait_for_another_epoch(&before);
     cluster.wait_until_whole();
     load.wait_for(500);
     let outcome = load.finish();

@@ -24,11 +24,22 @@ pub(crate) enum Links {
     Relayed,
 }
 
+/// What lies under the servers, if they are of a debug build.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(crate) enum Disks {
+    Real,
+    /// They hang when they are told to, and no data is kept on them.
+    Hanging,
+    /// Those of data nodes ail when they are told to, and lose power; logs are synced by this policy.
+    Ailing(&'static str),
+}
+
 /// The servers, by meta id or client port.
 pub(crate) struct Wired {
     binary: PathBuf,
     folder: tempfile::TempDir,
     links: Links,
+    disks: Disks,
     pub(crate) cuts: Arc<Cuts>,
     /// Where each meta server listens, and where it says it does.
     meta_ports: BTreeMap<u64, (u16, u16)>,
@@ -40,10 +51,15 @@ pub(crate) struct Wired {
 impl Wired {
     /// So many shards, each with so many replicas, all whole.
     pub(crate) fn start(shards: usize, replicas: usize, links: Links) -> Self {
+        Self::on(Disks::Real, shards, replicas, links)
+    }
+
+    pub(crate) fn on(disks: Disks, shards: usize, replicas: usize, links: Links) -> Self {
         let mut cluster = Self {
             binary: capstan_binary().expect("CAPSTAN_BIN, or a binary beside this test"),
             folder: tempfile::tempdir().expect("a folder"),
             links,
+            disks,
             cuts: Arc::default(),
             meta_ports: BTreeMap::new(),
             metas: BTreeMap::new(),
@@ -127,7 +143,15 @@ impl Wired {
             .arg("--secret-file")
             .arg(self.secret());
         let output = log.try_clone().expect("a descriptor");
-        command.env("CAPSTAN_DISK_HANGS_WHILE", self.hangs_while(name));
+        match self.disks {
+            Disks::Real => &mut command,
+            Disks::Hanging => command
+                .env("CAPSTAN_DISK_HANGS_WHILE", self.hangs_while(name))
+                .env("CAPSTAN_APPENDONLY", "no"),
+            Disks::Ailing(policy) => {
+                command.env("CAPSTAN_DISK_AILS", "ails").env("CAPSTAN_APPENDFSYNC", policy)
+            }
+        };
         command.stdin(Stdio::null()).stdout(output).stderr(log).spawn().expect("the binary starts")
     }
 

@@ -31,6 +31,7 @@ fn core(env: &Env, machine: &str, node: usize, metas: &str) -> Result<Arc<NodeCo
         ("port", port(node).to_string()),
         ("dir", format!("/node-{node}")),
         ("meta", metas.to_owned()),
+        ("appendonly", "no".to_owned()),
         // The simulated net has one address a machine, whatever it is asked for.
         ("bind", "127.0.0.1".to_owned()),
         ("cluster-announce-ip", turmoil::lookup(machine).to_string()),

@@ -63,7 +63,9 @@ impl Machine {
         }
         settings.push(("bind".to_owned(), layout.own.to_string()));
         settings.push(("meta".to_owned(), layout.meta_addresses().join(",")));
-        load::load(None, |name| std::env::var(name).ok(), settings.clone()).map_err(Ended::usage)?;
+        let with_folder =
+            settings.iter().cloned().chain([("dir".to_owned(), args.dir.display().to_string())]);
+        load::load(None, |name| std::env::var(name).ok(), with_folder).map_err(Ended::usage)?;
         let keeper = Keeper::take(Env::real(), &args.dir, Extent::Machine)?;
         let machine = Self { keeper, layout, args, settings, secret };
         machine.stay_at_its_address().map_err(Ended::refused)?;

@@ -59,22 +59,27 @@ pub fn load(
     flags: impl IntoIterator<Item = (String, String)>,
 ) -> Result<Config, LoadError> {
     let config = Config::default();
+    let mut said = Vec::new();
     for (name, value) in file.map(file::read).transpose()?.unwrap_or_default() {
-        set(&config, Source::File, &name, &value)?;
+        said.push(set(&config, Source::File, &name, &value)?);
     }
     for row in ROWS {
         if let Some(value) = variable(&row.variable()) {
-            set(&config, Source::Environment, row.name, &value)?;
+            said.push(set(&config, Source::Environment, row.name, &value)?);
         }
     }
     for (name, value) in flags {
-        set(&config, Source::Flag, &name, &value)?;
+        said.push(set(&config, Source::Flag, &name, &value)?);
+    }
+    // A node of a cluster keeps its data unless it is told not to; one that is alone does as Redis does.
+    if config.in_cluster() && !config.text(Key::Dir).is_empty() && !said.contains(&Key::Appendonly) {
+        config.store(Key::Appendonly, super::Value::Number(1));
     }
     check(&config)?;
     Ok(config)
 }
 
-fn set(config: &Config, source: Source, name: &str, text: &str) -> Result<(), LoadError> {
+fn set(config: &Config, source: Source, name: &str, text: &str) -> Result<Key, LoadError> {
     let row = rows::find(name).ok_or_else(|| LoadError::Unknown(source.name_of(name)))?;
     let value = config.read(row, text);
     let value = value.map_err(|why| LoadError::Value { place: source.name_of(name), why })?;
@@ -82,7 +87,7 @@ fn set(config: &Config, source: Source, name: &str, text: &str) -> Result<(), Lo
         tracing::warn!(setting = row.name, asked = text, "below its floor: raised");
     }
     config.store(row.key, value);
-    Ok(())
+    Ok(row.key)
 }
 
 /// What no single value shows.
@@ -128,6 +133,13 @@ mod tests {
         assert_eq!(config.number(Key::Maxmemory), 1 << 20);
         assert_eq!(config.number(Key::Timeout), 2);
         assert_eq!(config.number(Key::Maxclients), 33);
+    }
+
+    #[test]
+    fn a_node_of_a_cluster_keeps_a_log_unless_it_is_told_not_to() {
+        let logs =
+            |file| load(Some(file), |_| None, flags(&[("dir", "d")])).expect("valid").shown(Key::Appendonly);
+        assert_eq!(["meta = 'a:1'", "meta = 'a:1'\nappendonly = false", ""].map(logs), ["yes", "no", "no"]);
     }
 
     #[test]

@@ -168,7 +168,7 @@ rows! {
         ClusterPreferredEndpointType "cluster-preferred-endpoint-type": ENDPOINTS, "ip", Node, Running, "Which form of its address clients are told first";
         ReplicaReadOnly "replica-read-only" | "slave-read-only": Kind::Fixed("replicas never take writes"), "yes", Node, Running, "Replicas never take writes";
         Save "save": Kind::Fixed("snapshots by time are not supported"), "", Node, Running, "No snapshots are taken by time";
-        Appendonly "appendonly": Kind::YesNo, "no", Node, Running, "Whether the data is kept in the data folder, as a log and checkpoints";
+        Appendonly "appendonly": Kind::YesNo, "no", Node, Running, "Whether the data is kept in the data folder, as a log and checkpoints; in a cluster it is, unless this is set";
         Appendfsync "appendfsync": one_of(&["everysec", "always", "no"]), "everysec", Node, Running, "When the log is synced: within a second, before each reply, or when the system likes";
         Appendwrite "appendwrite": one_of(&["inline", "thread"]), "inline", Node, Running, "Who writes the log: workers while the disk is quick, or always a thread, for file systems that can freeze";
         AutoAofRewritePercentage "auto-aof-rewrite-percentage": Kind::Int { min: 0, max: INT_MAX }, "100", Node, Running, "A checkpoint is written when the log has so many percent of the last one's size; 0: only when asked for";

@@ -22,11 +22,11 @@ pub(super) enum Turn {
     Done,
 }
 
-/// Whose turn it is, `elapsed` after the restart began; an error if going on would lose data.
+/// Whose turn it is, `elapsed` after the restart began; an error if going on would leave a shard without a server.
 pub(super) fn next(view: &View, members: &v1::MembersReply, elapsed: Duration) -> Result<Turn, String> {
     if let Some(shard) = view.shards().into_iter().find(|shard| has_no_heir(view, shard, elapsed)) {
         return Err(format!(
-            "shard {} has no replica that could take over: a restart would lose what it holds. Give it one first: \
+            "shard {} has no replica that could take over: a restart would leave its slots unserved. Give it one first: \
              `capstan add-node HOST:PORT --shard {0}`",
             shard.number
         ));

@@ -44,6 +44,9 @@ impl Shards {
                     Shape { shards: 2, replicas, meta: *meta },
                     &[],
                 )?;
+                for node in cluster.nodes() {
+                    Admin::connect(node)?.ok(&["CONFIG", "SET", "appendonly", "no"])?;
+                }
                 // Known from the feature level on that is to be measured.
                 try_until(READY_MAX, "the feature level", || {
                     printed(cluster.verb(&["settings", "set", "migration-rate", "0"])?)
