@@ -25,14 +25,14 @@ fn options() -> Options {
 
 /// An increment that was acknowledged: sent and answered at these instants, in nanoseconds.
 #[derive(Debug, Clone, Copy)]
-struct Ack {
-    at: u64,
-    sent: u64,
+pub(crate) struct Ack {
+    pub(crate) at: u64,
+    pub(crate) sent: u64,
     slot: u16,
     /// The number of the client, and of its key.
-    counter: (u64, u64),
+    pub(crate) counter: (u64, u64),
     /// What the counter was then.
-    value: u64,
+    pub(crate) value: u64,
 }
 
 /// What one client learnt.
@@ -187,17 +187,21 @@ impl Outcome {
         self.lost.values().sum()
     }
 
-    /// For how long increments were acknowledged that are gone, in milliseconds: from the first to the last of them. A counter
-    /// that has been counted up since then shows which: it came by the same value again.
+    /// For how long increments were acknowledged that are gone, in milliseconds: from the first to the last of them.
     pub(crate) fn lost_ms(&self) -> u64 {
+        let gone = self.gone();
+        gone.first().zip(gone.last()).map_or(0, |(last, first)| (last.at - first.at).div_ceil(1_000_000))
+    }
+
+    /// Those increments, the newest first. A counter that has been counted up since then shows which: it came by the same value again.
+    pub(crate) fn gone(&self) -> Vec<Ack> {
         let mut least: BTreeMap<(u64, u64), u64> = BTreeMap::new();
         let gone = |ack: &&Ack| {
             let later = least.get(&ack.counter).copied();
             least.insert(ack.counter, later.map_or(ack.value, |later| later.min(ack.value)));
             later.is_some_and(|later| later <= ack.value)
         };
-        let gone: Vec<u64> = self.acks.0.iter().rev().filter(gone).map(|ack| ack.at).collect();
-        gone.first().zip(gone.last()).map_or(0, |(last, first)| (last - first).div_ceil(1_000_000))
+        self.acks.0.iter().rev().filter(gone).copied().collect()
     }
 
     /// Says all of it, under the name of the test.

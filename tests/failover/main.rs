@@ -5,6 +5,7 @@
 //! again. Worst times are printed as `worst NAME MS` for `tests/repeat`.
 #![allow(clippy::print_stdout, clippy::print_stderr)] // figures, and the logs of a failed run, are said aloud
 
+mod ailing;
 mod cluster;
 mod copies;
 mod cuts;
@@ -21,6 +22,8 @@ mod pauses;
 mod planned;
 mod proxy;
 mod redis;
+mod restarts;
+mod returns;
 mod silence;
 mod talk;
 mod under_way;

@@ -41,6 +41,8 @@ struct Rules {
     stop: Option<Vec<u8>>,
     /// They have come.
     has_stopped: bool,
+    /// Bytes between data nodes so far.
+    carried: usize,
 }
 
 impl Cuts {
@@ -71,9 +73,17 @@ impl Cuts {
         self.rules.lock().expect("no panic").has_stopped
     }
 
+    /// How many bytes data nodes have sent each other.
+    pub(crate) fn carried(&self) -> usize {
+        self.rules.lock().expect("no panic").carried
+    }
+
     /// Sends on what has come, as the rules allow.
     fn send(&self, carried: &Carried, mut bytes: &[u8], to: &mut TcpStream) -> std::io::Result<()> {
         self.pass(carried);
+        if let Front::Peers(_) = carried.front {
+            self.rules.lock().expect("no panic").carried += bytes.len();
+        }
         let stop = self.rules.lock().expect("no panic").stop.clone();
         if let (Front::Peers(_), Some(wanted)) = (carried.front, &stop)
             && let Some(at) = bytes.windows(wanted.len()).position(|some| some == wanted)

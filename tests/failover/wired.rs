@@ -1,7 +1,7 @@
 //! A cluster whose servers the test starts itself, one by one, with links that it can cut between data nodes, meta servers and
 //! each other. `capstan dev` would start again what is to stay down.
 
-use crate::cluster::{Asked, alive, check_traces, signal, tail};
+use crate::cluster::{Asked, alive, check_traces, pause, signal, tail};
 use crate::pauses::address;
 use crate::proxy::{Cuts, Front, relay};
 use capstan_tests::process::{capstan_binary, free_port};
@@ -15,7 +15,7 @@ use std::process::{Child, Command, Output, Stdio};
 use std::sync::Arc;
 
 /// Meta servers of each cluster.
-const METAS: u64 = 3;
+pub(crate) const METAS: u64 = 3;
 
 /// Whether links can be cut.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -46,6 +46,8 @@ pub(crate) struct Wired {
     metas: BTreeMap<u64, Child>,
     /// The supervisor of each data node.
     nodes: BTreeMap<u16, Child>,
+    /// Where each says that its peer port is.
+    peer_ports: BTreeMap<u16, u16>,
 }
 
 impl Wired {
@@ -64,6 +66,7 @@ impl Wired {
             meta_ports: BTreeMap::new(),
             metas: BTreeMap::new(),
             nodes: BTreeMap::new(),
+            peer_ports: BTreeMap::new(),
         };
         std::fs::write(cluster.secret(), "a secret of the tests\n").expect("room");
         for id in 1..=METAS {
@@ -119,16 +122,23 @@ impl Wired {
     fn start_node(&mut self) -> u16 {
         let (port, peers) = self.port_and_front(10_000);
         self.relayed(Front::Peers(port), peers, port + 10_000);
+        self.peer_ports.insert(port, peers);
+        self.start_again(port);
+        port
+    }
+
+    /// Starts a data node that does not run, in its folder.
+    pub(crate) fn start_again(&mut self, port: u16) {
         let name = format!("node-{port}");
         let trace = self.folder.path().join(format!("{name}.serving")).display().to_string();
-        let (port_text, peers, meta) = (port.to_string(), peers.to_string(), self.meta_list());
+        let (port_text, peers, meta) =
+            (port.to_string(), self.peer_ports[&port].to_string(), self.meta_list());
         let args = [
             &["node", "--port", &port_text, "--bind", "127.0.0.1", "--meta", &meta][..],
             &["--cluster-announce-bus-port", &peers, "--trace-serving", &trace],
         ];
         let child = self.spawn(&name, &args.concat());
         self.nodes.insert(port, child);
-        port
     }
 
     fn spawn(&self, name: &str, args: &[&str]) -> Child {
@@ -270,6 +280,40 @@ impl Wired {
             signal(worker, Signal::KILL);
         }
         supervisor.wait().expect("it ends");
+    }
+
+    /// Kills these data nodes and meta servers so that none sees the end of another.
+    pub(crate) fn kill_at_once(&mut self, ports: &[u16], metas: &[u64]) {
+        // One that has just started must not start a worker behind our back.
+        ports.iter().for_each(|port| pause(self.nodes[port].id()));
+        let workers: Vec<u32> = ports.iter().flat_map(|port| self.workers(*port)).collect();
+        let mut children: Vec<Child> = metas.iter().filter_map(|id| self.metas.remove(id)).collect();
+        children
+            .iter()
+            .map(Child::id)
+            .chain(workers.iter().copied())
+            .for_each(|pid| signal(pid, Signal::KILL));
+        // The last thread of a process lets go of its folder and its ports.
+        let threads = |pid| std::fs::read_dir(format!("/proc/{pid}/task")).map_or(0, Iterator::count);
+        self.wait("the workers have ended", || workers.iter().all(|pid| !alive(*pid) && threads(*pid) <= 1));
+        children.extend(ports.iter().filter_map(|port| self.nodes.remove(port)));
+        for mut child in children {
+            child.kill().and_then(|()| child.wait()).expect("a child of ours");
+        }
+    }
+
+    /// The folder of a data node.
+    pub(crate) fn dir(&self, port: u16) -> PathBuf {
+        self.folder.path().join(format!("node-{port}"))
+    }
+
+    /// Whether its disks can be told to ail; said aloud if not.
+    pub(crate) fn can_ail(&self) -> bool {
+        let can = self.nodes.keys().all(|port| self.log(*port).contains("ails as this file says"));
+        if !can {
+            println!("SKIPPED: only the disk under a debug build can be told to ail, or to lose power");
+        }
+        can
     }
 
     /// Asserts I4 by what the nodes wrote down.

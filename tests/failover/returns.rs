@@ -1,0 +1,103 @@
+//! One node comes back with what its disk holds: a replica, a primary that has more than its replica, one that was replaced, and
+//! one that was forgotten.
+
+use crate::cluster::{Asked, Shard};
+use crate::pauses::{address, key_of};
+use crate::proxy::Link;
+use crate::talk::ask;
+use crate::wired::{Links, Wired};
+use capstan_tests::wire::{Wire, encode};
+
+const OLD_KEYS: usize = 20_000;
+const MISSED_KEYS: usize = 200;
+const VALUE: usize = 100;
+
+/// Writes keys of a name into some slots of a shard, and has them synced.
+pub(crate) fn fill(shard: &Shard, name: &str, keys: usize) {
+    let mut client = Wire::connect(address(shard.primary)).expect("it listens");
+    let value = "v".repeat(VALUE);
+    for first in (0..keys).step_by(MISSED_KEYS) {
+        let tag = key_of(shard, &first.to_string());
+        let sets =
+            (0..MISSED_KEYS).flat_map(|key| encode(&["SET", &format!("{{{tag}}}{name}{key}"), &value]));
+        client.send(&sets.collect::<Vec<u8>>()).expect("sent");
+        (0..MISSED_KEYS).for_each(|_| assert_eq!(client.reply().expect("a reply"), b"+OK\r\n"));
+    }
+    assert!(client.ask(&["WAITAOF", "1", "0", "0"]).expect("an answer").starts_with(b"*2\r\n:1"));
+}
+
+/// One shard whose two nodes have the old keys on their disks.
+fn filled() -> (Wired, Shard) {
+    let cluster = Wired::start(1, 1, Links::Relayed);
+    let shard = cluster.shard(1);
+    fill(&shard, "old", OLD_KEYS);
+    let mut client = Wire::connect(address(shard.primary)).expect("it listens");
+    // A replica tells what it has synced from the fifth level on, which all of this needs.
+    cluster.wait("the replica has synced them", || {
+        let wrote = client.ask(&["SET", "last", "one"]).and_then(|_| client.ask(&["DEL", "last"]));
+        wrote
+            .and_then(|_| client.ask(&["WAITAOF", "0", "1", "3000"]))
+            .expect("an answer")
+            .ends_with(b":1\r\n")
+    });
+    (cluster, shard)
+}
+
+/// Starts a node, and waits until it holds so many keys; it must have fetched far less than all.
+fn returns(cluster: &mut Wired, port: u16, keys: usize) {
+    let (life, before) = (cluster.node(port).incarnation, cluster.cuts.carried());
+    cluster.start_again(port);
+    cluster.wait("its next life", || cluster.node(port).incarnation > life);
+    cluster.wait_until_whole();
+    assert_eq!(ask(port, "DBSIZE"), format!(":{keys}"));
+    let bytes = cluster.cuts.carried() - before;
+    println!("{bytes} bytes between the nodes for {MISSED_KEYS} of {keys} keys");
+    assert!(bytes < OLD_KEYS * VALUE / 10, "it was copied whole");
+}
+
+#[test]
+fn a_replica_fetches_only_what_it_missed_and_drops_everything_once_it_was_forgotten() {
+    let (mut cluster, shard) = filled();
+    let replica = shard.replicas[0];
+    cluster.kill_at_once(&[replica], &[]);
+    fill(&shard, "missed", MISSED_KEYS);
+    returns(&mut cluster, replica, OLD_KEYS + MISSED_KEYS);
+
+    let node = cluster.node(replica);
+    cluster.kill_at_once(&[replica], &[]);
+    assert_eq!(ask(shard.primary, &format!("CLUSTER FORGET {}", node.id)), "+OK");
+    cluster.start_again(replica);
+    cluster.wait("its next life", || cluster.node(replica).incarnation > node.incarnation);
+    cluster.wait("it holds nothing", || ask(replica, "DBSIZE") == ":0");
+}
+
+#[test]
+fn a_primary_whose_replica_lags_is_waited_for_and_one_that_stays_away_is_rewound() {
+    let (mut cluster, shard) = filled();
+    cluster.done(&["settings", "set", "restart-wait", "60000"]);
+    assert_eq!(ask(shard.primary, "CONFIG SET failover-max-loss 0"), "+OK");
+    let runs_ahead_and_dies = |cluster: &mut Wired, name, keys: usize| {
+        cluster.cuts.cut(Link::Peers(shard.primary));
+        fill(&shard, name, MISSED_KEYS);
+        let heard = |nodes: serde_json::Value| (0..2).any(|at| nodes[at]["keys"] == keys);
+        cluster.wait("the meta leader has heard of it", || cluster.json(&["nodes"]).is_some_and(heard));
+        cluster.kill_at_once(&[shard.primary], &[]);
+    };
+    runs_ahead_and_dies(&mut cluster, "kept", OLD_KEYS + MISSED_KEYS);
+    cluster.start_again(shard.primary);
+    let again = cluster.wait_for_another_epoch(&shard);
+    assert_eq!(again.primary, shard.primary, "{:#?}", cluster.history());
+    cluster.cuts.mend();
+    cluster.wait_until_whole();
+
+    cluster.done(&["settings", "set", "restart-wait", "100"]);
+    runs_ahead_and_dies(&mut cluster, "lost", OLD_KEYS + 2 * MISSED_KEYS);
+    cluster.wait_for_another_primary(&again);
+    let history = cluster.history();
+    assert!(
+        history.iter().any(|event| event.evidence.contains("possible loss of what came after")),
+        "{history:#?}"
+    );
+    cluster.cuts.mend();
+    returns(&mut cluster, shard.primary, OLD_KEYS + MISSED_KEYS);
+}
