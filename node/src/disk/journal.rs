@@ -228,7 +228,9 @@ impl Journal {
             self.perform(job);
             state = self.state.lock();
         }
-        let is_news = state.write_due().is_some() || state.sync_due() != sync_was_due;
+        // The batch that opens an epoch has made a sync due when it was pushed.
+        let is_news = state.write_due().is_some()
+            || state.sync_due().is_some_and(|due| due <= now || Some(due) != sync_was_due);
         drop(state);
         if is_news {
             self.jobs.notify_one();
