@@ -13,6 +13,7 @@ use super::role::Duty;
 use super::stall::Stall;
 use crate::cluster::hold::Until;
 use crate::core::NodeCore;
+use crate::migration::leftovers::Left;
 use arc_swap::ArcSwap;
 use capstan_proto::env::{Boot, Env};
 use capstan_proto::ids::{Incarnation, NodeId, Version};
@@ -107,6 +108,8 @@ pub struct Life {
     pub writing: Writing,
     /// How this node is reached.
     pub addresses: ArcSwap<Addresses>,
+    /// The slots that its shard has to keep empty.
+    pub(crate) left: Mutex<Left>,
     lease: Mutex<NodeLease>,
     stall: Mutex<Stall>,
     heard: AtomicU64,
@@ -146,6 +149,7 @@ impl Life {
             report: Arc::clone(&core.report),
             addresses,
             writing: Writing::default(),
+            left: Mutex::default(),
             stall: Mutex::default(),
             lease: Mutex::new(NodeLease::new(node, incarnation, core.env.rules)),
             ttl_ms: AtomicU64::new(LEASE_TTL_DEFAULT_MS),

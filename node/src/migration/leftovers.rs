@@ -4,6 +4,8 @@
 //! follow; they keep the same list, and one that is promoted frees what its primary has not. Nobody who lives may have seen a
 //! slot leave, so keys that nothing explains are freed too, a minute after they were noticed. Slots that are open here, or on
 //! their way here, are left alone, and so are those that were given up with their keys (DELSLOTS) while nobody owns them.
+//!
+//! A primary frees nothing without a lease, unless a slot comes back before it has one ([`before`]).
 
 use crate::cluster::lease::Lead;
 use crate::cluster::life::Life;
@@ -42,21 +44,23 @@ fn is_elsewhere(topology: &Topology, shard: ShardId, slot: Slot) -> bool {
 
 /// Which slots a shard has to keep empty, by the states that a node of it has seen. Pure.
 #[derive(Debug, Default)]
-struct Left {
+pub(crate) struct Left {
     shard: Option<ShardId>,
     /// What was being copied from it or to it in the last state.
     had: Vec<SlotRange>,
     /// Slots whose keys are elsewhere, whatever has become of them there.
     due: BTreeSet<Slot>,
-    /// All of them were emptied under this lead.
-    freed_as: Option<Lead>,
+    /// How often one has become due.
+    owed: u64,
+    /// All that were due by that count were emptied under this lead.
+    freed: Option<(Lead, u64)>,
     /// Since when others hold keys that nothing explains.
     noticed: BTreeMap<Slot, Boot>,
 }
 
 impl Left {
     /// Takes note of a state. Those before it may have been passed over.
-    fn follow(&mut self, topology: &Topology, shard: Option<ShardId>) {
+    pub(crate) fn follow(&mut self, topology: &Topology, shard: Option<ShardId>) {
         if self.shard != shard {
             *self = Self { shard, ..Self::default() };
         }
@@ -85,44 +89,66 @@ impl Left {
 
     fn owe(&mut self, slot: Slot) {
         self.due.insert(slot);
-        self.freed_as = None;
+        self.owed += 1;
     }
+
+    /// Those that may still hold keys.
+    fn unfreed(&self, lead: Lead) -> impl Iterator<Item = Slot> {
+        (self.freed != Some((lead, self.owed))).then_some(&self.due).into_iter().flatten().copied()
+    }
+}
+
+/// Before a state is in force in which this node goes on leading: slots that come back with it are emptied of what was left.
+///
+/// Only who has led while a slot was away knows that all its keys are old. A replica may have got newer ones from a primary that
+/// heard of the slot's return before it did.
+pub(crate) async fn before(life: &Life, topology: &Topology, lead: Lead) {
+    let is_back = |slot: &Slot| is_explained(topology, lead.shard, *slot);
+    let back: Vec<Slot> = life.left.lock().unfreed(lead).filter(is_back).collect();
+    if back.is_empty() || life.core.lanes.tagging().level() < Level::THIRD {
+        return;
+    }
+    let lanes = Arc::clone(&life.core.lanes);
+    let each = move |slot| clear(&mut lanes.lock(lanes.of(slot)), slot);
+    life.offload.run(move || back.into_iter().for_each(each)).await;
 }
 
 /// Frees what is left until the life ends.
 pub(crate) async fn run(life: Arc<Life>) {
     let (core, mut in_force) = (&life.core, life.in_force.subscribe());
-    let (mut left, mut looked, mut pause) = (Left::default(), Boot::default(), LOOK_EVERY);
+    let (left, mut looked, mut pause) = (&life.left, Boot::default(), LOOK_EVERY);
     in_force.mark_changed();
     loop {
         // The sender lives in `life`: its error cannot happen while this is awaited.
-        if tokio::time::timeout(pause, in_force.changed()).await.is_ok() {
-            let topology = core.topology.load();
-            left.follow(&topology, topology.nodes.get(&life.node).and_then(|node| node.shard));
-        }
+        let _ = tokio::time::timeout(pause, in_force.changed()).await;
         pause = LOOK_EVERY;
         let Some(lead) = life.duty.borrow().lead() else {
-            left.noticed.clear();
+            left.lock().noticed.clear();
             continue;
         };
         // No lane is ever taken on the control path's own thread.
         let now = core.env.clock.boot();
         if now.since(looked) >= LOOK_EVERY {
             looked = now;
-            let strays = core.replication.spawn(strays(Arc::clone(core), lead.shard));
-            left.notice(strays.await.unwrap_or_default(), now);
+            let strays = core.replication.spawn(strays(Arc::clone(core)));
+            let mut strays = strays.await.unwrap_or_default();
+            // A state may have come into force meanwhile.
+            strays.retain(|slot| is_elsewhere(&core.topology.load(), lead.shard, *slot));
+            left.lock().notice(strays, now);
         }
-        if left.freed_as != Some(lead) {
-            match core.replication.spawn(free(Arc::clone(core), lead, left.due.clone())).await {
-                Ok(Some(())) => left.freed_as = Some(lead),
+        let owed = left.lock().owed;
+        let due: BTreeSet<Slot> = left.lock().unfreed(lead).collect();
+        if !due.is_empty() {
+            match core.replication.spawn(free(Arc::clone(core), lead, due)).await {
+                Ok(Some(())) => left.lock().freed = Some((lead, owed)),
                 Ok(None) | Err(_) => pause = AGAIN_EVERY,
             }
         }
     }
 }
 
-/// The slots of other shards that hold keys here without a reason.
-async fn strays(core: Arc<NodeCore>, shard: ShardId) -> Vec<Slot> {
+/// The slots of other shards that hold keys here.
+async fn strays(core: Arc<NodeCore>) -> Vec<Slot> {
     let mut found = Vec::new();
     for lane in 0..core.lanes.count() {
         let look = |lane: &mut Lane| {
@@ -132,8 +158,6 @@ async fn strays(core: Arc<NodeCore>, shard: ShardId) -> Vec<Slot> {
         };
         hold(&core.lanes, lane, look).await;
     }
-    let topology = core.topology.load();
-    found.retain(|slot| is_elsewhere(&topology, shard, *slot));
     found
 }
 
@@ -159,9 +183,15 @@ fn empty(core: &NodeCore, lead: Lead, lane: &mut Lane, slot: Slot) -> Option<usi
     let now = core.serving.now(&*core.env.clock);
     let leads = core.serving.covers(now) && core.serving.tenure(now).epoch == lead.epoch;
     (leads && matches!(access, Access::Elsewhere | Access::Unassigned)).then(|| {
-        lane.apply(&Effect { slot, db: 0, key: b"", change: Change::Key(KeyChange::Clear) });
+        clear(lane, slot);
         keys
     })
+}
+
+fn clear(lane: &mut Lane, slot: Slot) {
+    if !lane.slot(slot).is_empty() {
+        lane.apply(&Effect { slot, db: 0, key: b"", change: Change::Key(KeyChange::Clear) });
+    }
 }
 
 #[cfg(test)]

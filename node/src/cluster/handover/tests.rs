@@ -1,5 +1,7 @@
 //! One planned failover as the primary lives it: installed states in, held clients, lease and report out.
 
+mod leftovers;
+
 use super::*;
 use crate::cluster::client::MetaGroup;
 use crate::cluster::identity::Folder;
