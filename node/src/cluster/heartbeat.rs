@@ -98,6 +98,8 @@ struct Stream<'a> {
     unanswered: u32,
     lag: Lag,
     refused: String,
+    /// How many whole copies have come, and the first heartbeat since.
+    copies: (u64, u64),
 }
 
 impl<'a> Stream<'a> {
@@ -108,7 +110,7 @@ impl<'a> Stream<'a> {
     ) -> Self {
         let Opened { address, up, down } = opened;
         let (lag, refused) = (Lag::default(), String::new());
-        Self { life, seen, number, address, up, down, unanswered: 0, lag, refused }
+        Self { life, seen, number, address, up, down, unanswered: 0, lag, refused, copies: (0, 0) }
     }
 
     /// Sends and listens until the stream is of no use any more, and says why.
@@ -175,6 +177,10 @@ impl<'a> Stream<'a> {
             let sequence = lease.send(self.number, now);
             (sequence, lease.reached(), lease.confirmed(), lease.claim())
         });
+        let copies = life.report.copies();
+        if copies != self.copies.0 {
+            self.copies = (copies, sequence);
+        }
         let core = &life.core;
         let busy = core.busy.longest(core.env.clock.boot());
         let (command, lasting) = busy.unwrap_or_default();
@@ -235,6 +241,9 @@ impl<'a> Stream<'a> {
             tracing::debug!(?worth, "a grant of no use");
         }
         let newest = newest.or(grant.map(|grant| grant.version)).unwrap_or_default();
+        if reply.sequence >= self.copies.1 && *self.life.in_force.borrow() >= newest {
+            self.life.report.set_current_after(self.copies.0);
+        }
         let seen = self.seen.borrow().version;
         if self.lag.look(seen, newest, now) {
             self.life.rewatch.send_replace(());

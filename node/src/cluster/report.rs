@@ -94,10 +94,32 @@ pub struct Report {
     wants_handover: AtomicBool,
     /// The epoch whose first command is waited for; 0: none.
     unserved: AtomicU64,
+    /// How many whole copies have come, and after how many this node was found to have the meta leader's state.
+    copies: [AtomicU64; 2],
     urge: Notify,
 }
 
 impl Report {
+    /// A whole copy is about to be in force. It lacks the slots that have left the shard, whether this node knows of that or not.
+    pub(crate) fn copy_has_come(&self) {
+        self.copies[0].fetch_add(1, Ordering::SeqCst);
+    }
+
+    /// How many have.
+    pub(crate) fn copies(&self) -> u64 {
+        self.copies[0].load(Ordering::SeqCst)
+    }
+
+    /// A heartbeat that was sent after so many was answered with a version that is in force here.
+    pub(crate) fn set_current_after(&self, copies: u64) {
+        self.copies[1].fetch_max(copies, Ordering::SeqCst);
+    }
+
+    /// Whether the data may be newer than the cluster state.
+    pub(crate) fn copy_may_be_ahead(&self) -> bool {
+        self.copies[1].load(Ordering::SeqCst) < self.copies()
+    }
+
     /// This primary has stopped serving under the attempt; `None` once the attempt's end was seen. Told at once.
     pub fn set_handed_over(&self, handed_over: Option<HandedOver>) {
         self.told.lock().handed_over = handed_over;

@@ -129,7 +129,9 @@ pub(super) fn may_touch(
         | Access::Unassigned) => {
             // A replica does not call the keys of a slot missing that has left: its primary knows where they are.
             let table = lane.slot(key.slot);
-            let access = if table.is_freed && table.is_empty() { Access::Elsewhere } else { access };
+            let may_have_left =
+                || table.is_freed || access == Access::Replica && core.report.copy_may_be_ahead();
+            let access = if table.is_empty() && may_have_left() { Access::Elsewhere } else { access };
             route::check(core, session, spec, key.slot, access)?;
             Ok(access)
         }

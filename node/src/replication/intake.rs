@@ -174,6 +174,7 @@ impl<'a> Intake<'a> {
         if !matches!(&self.state, State::Copying(copying) if copying.is_complete()) {
             return Ok(());
         }
+        self.core.report.copy_has_come();
         let State::Copying(copying) = std::mem::replace(&mut self.state, State::Asked) else { return Ok(()) };
         let core = Arc::clone(self.core);
         let now = core.env.clock.boot();

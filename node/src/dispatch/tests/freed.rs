@@ -23,4 +23,10 @@ fn a_replica_sends_readers_of_a_freed_slot_on_instead_of_saying_that_their_keys_
     lanes.set_access(|_| Access::Elsewhere);
     follow();
     assert_eq!(bench.say("GET bar\n"), "$-1\r\n", "the slot is back, and empty");
+    bench.core.report.copy_has_come();
+    assert_eq!(bench.say("GET bar\n"), moved, "a whole copy does not say which slots were freed");
+    bench.core.report.set_current_after(0);
+    assert_eq!(bench.say("GET bar\n"), moved, "the answer to an earlier heartbeat");
+    bench.core.report.set_current_after(1);
+    assert_eq!(bench.say("GET bar\n"), "$-1\r\n");
 }
