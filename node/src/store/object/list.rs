@@ -11,7 +11,7 @@ mod chunks;
 mod wear;
 
 pub use chunks::Chunks;
-pub(crate) use wear::Wear;
+pub(crate) use wear::{Spoilt, Wear};
 
 /// A list of up to so many bytes lies in its entry, where each push moves the others.
 const SMALL_BYTES: usize = 512;

@@ -5,8 +5,8 @@
 //! value that has taken the key's place meanwhile is in the log whole, so a part of it does no harm. A list's changes count
 //! from its ends, and each part first mends what they did to the copy ([`Wear`]).
 
-use crate::store::effect::{Change, KeyChange};
-use crate::store::object::list::{self, Wear};
+use crate::store::effect::{Change, Indices, KeyChange};
+use crate::store::object::list::{self, Spoilt, Wear};
 use crate::store::object::{End, Kind, Object, Room};
 use crate::store::raw::Entry;
 use crate::store::rebuild::{self, Place};
@@ -29,6 +29,8 @@ pub(super) struct Parts {
     left: usize,
     /// How often that has not become less.
     haste: usize,
+    /// How long a string was at its first part. What is appended later is in the log.
+    length: Option<usize>,
 }
 
 #[derive(Debug, Clone, Copy)]
@@ -73,7 +75,9 @@ impl Parts {
         });
         let from = match (self.seen, seen) {
             (_, None) => return self.of_text(entry.value(), bytes, put),
-            (Some(Seen::Moves(then)), Some(Seen::Moves(now))) => (then == now).then_some((self.at, 0)),
+            (Some(Seen::Moves(then)), Some(Seen::Moves(now))) => {
+                (then == now).then_some((self.at, Spoilt::Exactly(0)))
+            }
             (Some(Seen::List(then)), Some(Seen::List(now))) => now.since(then, self.at),
             (None | Some(Seen::Moves(_) | Seen::List(_)), Some(_)) => None,
         };
@@ -82,8 +86,17 @@ impl Parts {
         let is_outrun = entry.kind() == Kind::List && self.seen.is_some() && left >= self.left;
         (self.left, self.haste) = (left, if is_outrun { self.haste + 1 } else { self.haste });
         match from {
-            Some((_, 0)) => {}
-            Some((_, count)) => put(Change::List(list::Change::Pop { end: End::Right, count })),
+            Some((_, Spoilt::Exactly(0))) => {}
+            Some((_, Spoilt::Exactly(count))) => {
+                put(Change::List(list::Change::Pop { end: End::Right, count }))
+            }
+            Some((good, Spoilt::AtMost(count))) => {
+                // An index beyond the end removes nothing.
+                let behind: Vec<u8> = (good..good + count).flat_map(|at| (at as u32).to_le_bytes()).collect();
+                Indices::new(&behind)
+                    .into_iter()
+                    .for_each(|indices| put(Change::List(list::Change::Remove { indices })));
+            }
             None if self.beginnings >= BEGINNINGS_MAX => return Went::Nowhere,
             None => {
                 self.beginnings += 1;
@@ -99,9 +112,10 @@ impl Parts {
     }
 
     fn of_text(&mut self, text: &[u8], bytes: usize, mut put: impl FnMut(Change<'_>)) -> Went {
-        let end = text.len().min(self.at + bytes);
+        let length = text.len().min(*self.length.get_or_insert(text.len()));
+        let end = length.min(self.at + bytes);
         text.get(self.at..end).into_iter().for_each(|part| put(Change::write(self.at as u32, part)));
         (self.at, self.seen) = (end, None);
-        if end < text.len() { Went::On } else { Went::ToTheEnd }
+        if end < length { Went::On } else { Went::ToTheEnd }
     }
 }

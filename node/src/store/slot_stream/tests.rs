@@ -2,7 +2,7 @@
 
 use super::*;
 use crate::key::Key;
-use crate::store::effect::{KeyChange, NodeWide};
+use crate::store::effect::{Indices, KeyChange, NodeWide};
 use crate::store::lanes::Lanes;
 use crate::store::object::{End, Score, hash, list, set, zset};
 use crate::store::shadow::Shadow;
@@ -369,6 +369,11 @@ fn a_large_value_goes_in_short_holds_and_once_while_it_is_written_to_and_its_slo
             holds += 1;
             apply(&source, LARGE, Change::List(list::Change::Set { index: 9, value: b"set" }));
             (0..4).for_each(|n| change_large(&source, kind, holds * 7 + n, n < 2));
+            if kind == Kind::List {
+                [true, false]
+                    .into_iter()
+                    .for_each(|adds| change_middle(&source, holds as u32 * 37 % 4000, adds));
+            }
             apply(&source, format!("{{afps}}{holds}").as_bytes(), Change::set(b"more", None));
         }
         assert!(holds > 20, "{kind:?}: {holds}");
@@ -409,4 +414,46 @@ fn a_large_value_whose_database_is_swapped_between_two_parts_is_copied_whole() {
         shadow.swap_into(&target, || ());
         assert!(contents(&source) == contents(&target), "{kind:?} differs");
     }
+}
+
+/// What LINSERT does to the large list, or LREM.
+fn change_middle(lanes: &Lanes, index: u32, adds: bool) {
+    let bytes = [index, index + 9].map(u32::to_le_bytes).concat();
+    let change = match adds {
+        true => list::Change::Insert { index, value: &bytes },
+        false => list::Change::Remove { indices: Indices::new(&bytes).expect("whole") },
+    };
+    apply(lanes, LARGE, Change::List(change));
+}
+
+#[test]
+fn a_large_list_is_copied_right_wherever_elements_come_and_go() {
+    for seed in 0..40u64 {
+        let (source, target) = (with_large(Kind::List, Level::FOURTH, 400), Lanes::new(1, 1, 9));
+        let mut draws =
+            (0..300u64).map(|n| (n + 1000 * seed).pow(2).wrapping_mul(0x9e37_79b9_7f4a_7c15) >> 24);
+        let between = |lanes: &Lanes| {
+            for drawn in draws.by_ref().take(1 + seed as usize % 7) {
+                match drawn % 8 {
+                    what @ 0..5 => change_middle(lanes, (drawn >> 8) as u32 % 420, what < 3),
+                    what => change_large(lanes, Kind::List, drawn >> 8, what < 7),
+                }
+            }
+        };
+        copy(&source, &target, between, Marking::UnderTheHold);
+        assert!(contents(&source) == contents(&target), "it differs with seed {seed}");
+    }
+}
+
+#[test]
+fn a_string_that_grows_faster_than_it_is_copied_has_a_last_part() {
+    let (source, target) = (with_large(Kind::Text, Level::FOURTH, 220), Lanes::new(1, 1, 9));
+    let mut holds = 0;
+    let append = |lanes: &Lanes| {
+        holds += 1;
+        assert!(holds < 2000, "the other slots take some 820 holds");
+        apply(lanes, LARGE, Change::write(2000 + holds * 400, &[holds as u8; 400]));
+    };
+    copy(&source, &target, append, Marking::UnderTheHold);
+    assert!(contents(&source) == contents(&target));
 }
