@@ -7,6 +7,7 @@ use super::view::View;
 use capstan_proto::env::UnixMs;
 use capstan_proto::ids::NodeId;
 use capstan_proto::migration::{Migration, MigrationId, Way};
+use capstan_proto::rpc::v1;
 use std::collections::VecDeque;
 use std::time::Duration;
 
@@ -40,6 +41,31 @@ pub(crate) struct Move {
     pub(crate) ended: Option<UnixMs>,
     /// How long this node has held clients for it.
     pub(crate) hold: Duration,
+    /// Why it was undone, once the history was asked.
+    pub(crate) cause: Option<Cause>,
+}
+
+/// What the history says of a move that was undone.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub(crate) enum Cause {
+    /// Somebody asked for it.
+    Cancelled(String),
+    /// The meta group gave it up.
+    Failed(String),
+    /// It does not reach back so far.
+    Forgotten,
+}
+
+impl Cause {
+    /// By the history of its source.
+    pub(crate) fn of(id: MigrationId, history: &[v1::HistoryEvent]) -> Self {
+        let undid = format!("undid migration {} of", id.attempt);
+        match history.iter().rfind(|event| event.what.starts_with(&undid)) {
+            Some(event) if event.who == "planner" => Self::Failed(event.why.clone()),
+            Some(event) => Self::Cancelled(event.why.clone()),
+            None => Self::Forgotten,
+        }
+    }
 }
 
 /// All of them: those under way, then the others, the newest first in both.
@@ -78,6 +104,7 @@ impl Moves {
                     begun: now,
                     ended: None,
                     hold: Duration::ZERO,
+                    cause: None,
                 }),
             }
         }
@@ -87,6 +114,13 @@ impl Moves {
     pub(crate) fn held(&mut self, id: MigrationId, hold: Duration) {
         if let Some(known) = self.find(id) {
             known.hold = hold;
+        }
+    }
+
+    /// One was undone for this.
+    pub(crate) fn explain(&mut self, id: MigrationId, cause: Cause) {
+        if let Some(known) = self.ended.iter_mut().find(|known| known.migration.id == id) {
+            known.cause = Some(cause);
         }
     }
 
@@ -126,5 +160,20 @@ mod tests {
     fn the_oldest_are_forgotten() {
         let seen = seen(1, (1..=140).map(moving));
         assert_eq!((seen.len(), seen[0]), (ENDED_MAX + 1, (140, Side::Gives, Fate::UnderWay)));
+    }
+
+    #[test]
+    fn a_move_that_nobody_has_cancelled_has_failed() {
+        let id = *moving(1).migrations.keys().next().expect("one");
+        let told = |who: &str, attempt: u64| {
+            let what = format!("undid migration {attempt} of shard 1: slots 200 to shard 2");
+            Cause::of(
+                id,
+                &[v1::HistoryEvent { who: who.into(), what, why: "so".into(), ..Default::default() }],
+            )
+        };
+        assert_eq!(told("planner", 1), Cause::Failed("so".into()));
+        assert_eq!(told("ann@here", 1), Cause::Cancelled("so".into()));
+        assert_eq!(told("planner", 11), Cause::Forgotten);
     }
 }

@@ -81,6 +81,20 @@ impl Proposer {
         }
     }
 
+    /// What was decided about a shard. Asks until a leader answers.
+    pub(crate) async fn history(&self, shard: ShardId) -> Vec<v1::HistoryEvent> {
+        let asked = v1::HistoryRequest { shard: shard.to_string(), linearizable: true, ..Default::default() };
+        loop {
+            if let Ok((address, channel)) = self.group.pick() {
+                match AdminClient::new(channel).history(asked.clone()).await {
+                    Ok(reply) => return reply.into_inner().events,
+                    Err(status) => self.group.failed(&address, &status),
+                }
+            }
+            tokio::time::sleep(PAUSE).await;
+        }
+    }
+
     async fn ask(
         &self,
         request: v1::ProposeRequest,

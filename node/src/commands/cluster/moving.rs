@@ -10,7 +10,7 @@ use super::super::{Ctx, Outcome};
 use super::change::way_to_meta;
 use crate::cluster::admin::{AdminError, Done, Verb};
 use crate::cluster::lease::Lead;
-use crate::cluster::moves::{Fate, Move};
+use crate::cluster::moves::{Cause, Fate, Move};
 use crate::cluster::propose::Proposer;
 use crate::cluster::view::View;
 use crate::connection::session::{Answer, IfLeft, Later};
@@ -19,6 +19,10 @@ use crate::resp::Reply;
 use capstan_proto::migration::MigrationId;
 use capstan_proto::slot::SlotRange;
 use std::sync::Arc;
+use std::time::Duration;
+
+/// Who asks about moves waits so long for the history, and is answered without it then.
+const HISTORY_WITHIN: Duration = Duration::from_secs(1);
 
 /// Forty digits, as tools expect them: most of the source's id, and the attempt.
 fn name(id: MigrationId) -> String {
@@ -38,7 +42,13 @@ fn is_replica(view: &View) -> bool {
 fn trouble(core: &NodeCore, shown: &Move) -> String {
     match shown.fate {
         Fate::Arrived => String::new(),
-        Fate::Undone => "the slots stay where they were: `capstan history` says why".to_owned(),
+        Fate::Undone => match &shown.cause {
+            Some(Cause::Failed(why)) => format!("failed, the slots stay where they were: {why}"),
+            Some(Cause::Cancelled(why)) => format!("the slots stay where they were: {why}"),
+            Some(Cause::Forgotten) | None => {
+                "the slots stay where they were: `capstan history` says why".to_owned()
+            }
+        },
         Fate::UnderWay => {
             let lead = core.view_now().shard().map(|shard| Lead { shard: shard.id, epoch: shard.epoch });
             let import = core.report.taken_in(lead).into_iter().find(|(id, _)| *id == shown.migration.id);
@@ -62,6 +72,41 @@ fn show(out: &mut Reply, fields: &[(&str, Field<'_>)]) {
             Field::Number(number) => out.int(*number),
         }
     }
+}
+
+/// Answers with a list of moves. The cluster state does not say why one was undone, so the history is asked, once for each.
+fn show_all(
+    ctx: &mut Ctx<'_>,
+    wanted: impl Fn(&Move) -> bool,
+    each: fn(&NodeCore, &mut Reply, &Move),
+) -> Outcome {
+    let mut moves = ctx.core.moves.lock().such(wanted);
+    let is_unexplained = |it: &Move| it.fate == Fate::Undone && it.cause.is_none();
+    let write = move |core: &NodeCore, out: &mut Reply, moves: &[Move]| {
+        out.array(moves.len());
+        moves.iter().for_each(|shown| each(core, out, shown));
+    };
+    if !ctx.within.may_wait() || !moves.iter().any(is_unexplained) {
+        write(ctx.core, ctx.out, &moves);
+        return Ok(());
+    }
+    let resp = ctx.session.resp;
+    later(ctx, "MIGRATION", |admin| async move {
+        let core = admin.core()?;
+        let explained = async {
+            for undone in &mut moves {
+                let id = undone.migration.id;
+                if is_unexplained(undone) {
+                    let cause = Cause::of(id, &admin.history(id.source).await);
+                    core.moves.lock().explain(id, undone.cause.insert(cause).clone());
+                }
+            }
+        };
+        let _ = tokio::time::timeout(HISTORY_WITHIN, explained).await;
+        let mut out = Reply::over(Vec::new(), resp);
+        write(&core, &mut out, &moves);
+        Ok(String::from_utf8_lossy(out.bytes()).into_owned())
+    })
 }
 
 /// Answers once the meta group has, with the reply that `asking` ends with.

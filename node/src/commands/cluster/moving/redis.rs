@@ -2,12 +2,13 @@
 
 use super::super::slots;
 use super::Field::{Number, Text};
-use super::{begin, cancel, cancellable, is_replica, later, listed, name, show, trouble};
+use super::{begin, cancel, cancellable, is_replica, later, listed, name, show, show_all, trouble};
 use crate::cluster::admin::Verb;
 use crate::cluster::moves::{Fate, Move, Side};
 use crate::cluster::view::View;
 use crate::commands::{Args, Ctx, Outcome};
-use crate::resp::Error;
+use crate::core::NodeCore;
+use crate::resp::{Error, Reply};
 use capstan_proto::slot::SlotRange;
 
 /// `CLUSTER MIGRATION IMPORT start-slot end-slot [...] | CANCEL <ID id | ALL> | STATUS <ID id | ALL>`
@@ -27,10 +28,7 @@ pub(in crate::commands::cluster) fn migration(ctx: &mut Ctx<'_>, args: Args<'_>)
     }
     let wanted = |it: &Move| all || name(it.migration.id).as_bytes() == args.at(4);
     if shows {
-        let moves = ctx.core.moves.lock().such(wanted);
-        ctx.out.array(moves.len());
-        moves.iter().for_each(|shown| status(ctx, shown));
-        return Ok(());
+        return show_all(ctx, wanted, status);
     }
     let moves = cancellable(ctx.core, wanted);
     if moves.is_empty() {
@@ -74,7 +72,7 @@ pub(super) fn import(view: &View, args: Args<'_>) -> Result<Verb, Error> {
     }
 }
 
-fn status(ctx: &mut Ctx<'_>, shown: &Move) {
+fn status(core: &NodeCore, out: &mut Reply, shown: &Move) {
     let [source, target] = shown.primaries.map(|node| node.to_string());
     let (operation, under_way) = match shown.side {
         Side::Gives => ("migrate", "send-bulk-and-stream"),
@@ -93,12 +91,12 @@ fn status(ctx: &mut Ctx<'_>, shown: &Move) {
         ("dest", Text(&target)),
         ("operation", Text(operation)),
         ("state", Text(state)),
-        ("last_error", Text(&trouble(ctx.core, shown))),
+        ("last_error", Text(&trouble(core, shown))),
         ("retries", Number(0)),
         ("create_time", Number(shown.begun.0 as i64)),
         ("start_time", Number(shown.begun.0 as i64)),
         ("end_time", Number(shown.ended.map_or(-1, |ended| ended.0 as i64))),
         ("write_pause_ms", Number(shown.hold.as_millis() as i64)),
     ];
-    show(ctx.out, &fields);
+    show(out, &fields);
 }

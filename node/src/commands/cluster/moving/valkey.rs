@@ -2,13 +2,14 @@
 
 use super::super::{named, slots};
 use super::Field::{Number, Text};
-use super::{begin, cancel, cancellable, is_replica, later, listed, name, show, trouble};
+use super::{begin, cancel, cancellable, is_replica, later, listed, name, show, show_all, trouble};
 use crate::cluster::admin::{AdminError, Verb};
-use crate::cluster::moves::{Fate, Move, Side};
+use crate::cluster::moves::{Cause, Fate, Move, Side};
 use crate::cluster::propose::Proposer;
 use crate::cluster::view::View;
 use crate::commands::{Args, Ctx, Outcome};
-use crate::resp::Error;
+use crate::core::NodeCore;
+use crate::resp::{Error, Reply};
 use capstan_proto::ids::ShardId;
 use capstan_proto::slot::{Slot, SlotRange};
 use std::collections::BTreeSet;
@@ -128,13 +129,10 @@ pub(in crate::commands::cluster) fn cancel_all(ctx: &mut Ctx<'_>, _: Args<'_>) -
 
 /// `CLUSTER GETSLOTMIGRATIONS`
 pub(in crate::commands::cluster) fn list(ctx: &mut Ctx<'_>, _: Args<'_>) -> Outcome {
-    let moves = ctx.core.moves.lock().such(|_| true);
-    ctx.out.array(moves.len());
-    moves.iter().for_each(|shown| job(ctx, shown));
-    Ok(())
+    show_all(ctx, |_| true, job)
 }
 
-fn job(ctx: &mut Ctx<'_>, shown: &Move) {
+fn job(core: &NodeCore, out: &mut Reply, shown: &Move) {
     let [source, target] = shown.primaries.map(|node| node.to_string());
     let [begun, changed] = [shown.begun, shown.ended.unwrap_or(shown.begun)].map(|at| (at.0 / 1000) as i64);
     let (operation, under_way) = match shown.side {
@@ -144,6 +142,7 @@ fn job(ctx: &mut Ctx<'_>, shown: &Move) {
     let state = match shown.fate {
         Fate::UnderWay => under_way,
         Fate::Arrived => "success",
+        Fate::Undone if matches!(shown.cause, Some(Cause::Failed(_))) => "failed",
         Fate::Undone => "cancelled",
     };
     let fields = [
@@ -156,10 +155,10 @@ fn job(ctx: &mut Ctx<'_>, shown: &Move) {
         ("last_update_time", Number(changed)),
         ("last_ack_time", Number(changed)),
         ("state", Text(state)),
-        ("message", Text(&trouble(ctx.core, shown))),
+        ("message", Text(&trouble(core, shown))),
         // Nothing forks, and no buffer is kept for a move.
         ("cow_size", Number(0)),
         ("remaining_repl_size", Number(0)),
     ];
-    show(ctx.out, &fields);
+    show(out, &fields);
 }
