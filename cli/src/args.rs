@@ -4,17 +4,20 @@
 //! in flag, environment, TOML and CONFIG (DESIGN 15).
 
 mod keepers;
+mod members;
 mod moving;
 pub(crate) mod operator;
 pub(crate) mod past;
 pub(crate) mod reshape;
 
 pub(crate) use keepers::{DevArgs, MachineArgs};
+pub(crate) use members::{MembersArgs, MembersChange};
 pub(crate) use moving::{MigrationsArgs, MoveSlotsArgs};
 
 use capstan_node::config::rows::ROWS;
 use capstan_proto::ids::RequestId;
 use clap::{Arg, ArgMatches, Args, CommandFactory, FromArgMatches, Parser, Subcommand, ValueEnum};
+use operator::Step;
 use std::ffi::OsString;
 use std::path::PathBuf;
 
@@ -193,48 +196,6 @@ pub(crate) enum MetaVerb {
 }
 
 #[derive(Args)]
-pub(crate) struct MembersArgs {
-    #[command(subcommand)]
-    pub(crate) change: Option<MembersChange>,
-    #[command(flatten)]
-    pub(crate) ask: Ask,
-}
-
-#[derive(Subcommand)]
-pub(crate) enum MembersChange {
-    /// Adds a running server: it copies the state first, then votes
-    Add {
-        /// Its number, never used before
-        id: u64,
-        /// Where it listens
-        address: String,
-        /// Repeats an earlier request
-        #[arg(long, value_name = "ID")]
-        request_id: Option<RequestId>,
-    },
-    /// Removes a server, dead or alive
-    Remove {
-        /// Its number
-        id: u64,
-        /// Repeats an earlier request
-        #[arg(long, value_name = "ID")]
-        request_id: Option<RequestId>,
-    },
-    /// Puts a fresh server in the place of one whose folder is lost
-    Replace {
-        /// The number of the lost one
-        old: u64,
-        /// The number of the fresh one, never used before
-        id: u64,
-        /// Where the fresh one listens
-        address: String,
-        /// Repeats an earlier request
-        #[arg(long, value_name = "ID")]
-        request_id: Option<RequestId>,
-    },
-}
-
-#[derive(Args)]
 pub(crate) struct StatusArgs {
     #[command(flatten)]
     pub(crate) ask: Ask,
@@ -287,6 +248,8 @@ pub(crate) struct SettingsArgs {
     #[command(subcommand)]
     pub(crate) verb: Option<SettingsVerb>,
     #[command(flatten)]
+    pub(crate) step: Step,
+    #[command(flatten)]
     pub(crate) ask: Ask,
 }
 
@@ -321,6 +284,8 @@ pub(crate) struct JoinArgs {
     #[arg(long, conflicts_with = "shard")]
     pub(crate) new_shard: bool,
     #[command(flatten)]
+    pub(crate) step: Step,
+    #[command(flatten)]
     pub(crate) request: Request,
 }
 
@@ -328,9 +293,11 @@ pub(crate) struct JoinArgs {
 pub(crate) struct AddSlotsArgs {
     /// The shard: its number, its id, or the start of it
     pub(crate) shard: String,
-    /// Slots: `77` or `0-5460`
-    #[arg(required = true, value_name = "SLOT|FIRST-LAST")]
+    /// Slots: `77`, `0-5460`, `1,5-9`
+    #[arg(required = true, value_name = "SLOT|FIRST-LAST", value_delimiter = ',')]
     pub(crate) slots: Vec<String>,
+    #[command(flatten)]
+    pub(crate) step: Step,
     #[command(flatten)]
     pub(crate) request: Request,
 }
@@ -350,6 +317,8 @@ pub(crate) struct FailoverArgs {
     #[arg(long, conflicts_with_all = ["to", "force"])]
     pub(crate) end: bool,
     #[command(flatten)]
+    pub(crate) step: Step,
+    #[command(flatten)]
     pub(crate) request: Request,
 }
 
@@ -359,7 +328,7 @@ pub(crate) struct DrainArgs {
     #[arg(value_name = "NODE|HOST")]
     pub(crate) node: String,
     #[command(flatten)]
-    pub(crate) step: operator::Step,
+    pub(crate) step: Step,
     /// Ends it: the node may lead again
     #[arg(long)]
     pub(crate) end: bool,
@@ -374,6 +343,8 @@ pub(crate) struct DrainArgs {
 pub(crate) struct LostArgs {
     /// The node: its id, the start of it, or its address
     pub(crate) node: String,
+    #[command(flatten)]
+    pub(crate) step: Step,
     #[command(flatten)]
     pub(crate) request: Request,
 }
@@ -478,5 +449,18 @@ mod tests {
         };
         assert!(meta.verb.is_some());
         assert!(parse("capstan meta --peers 1@a:1 --join").is_err());
+    }
+
+    #[test]
+    fn every_verb_that_changes_something_takes_json_dry_run_and_yes() {
+        let others = "dev machine node meta completion man status nodes shards slots history outcome check why topology diff";
+        let all = command();
+        let verbs =
+            all.get_subcommands().chain(all.find_subcommand("meta").expect("a verb").get_subcommands());
+        for verb in verbs.filter(|verb| !others.split(' ').any(|name| name == verb.get_name())) {
+            for flag in ["json", "dry-run", "yes"] {
+                assert!(verb.get_arguments().any(|it| it.get_long() == Some(flag)), "{verb} --{flag}");
+            }
+        }
     }
 }

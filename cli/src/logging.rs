@@ -5,6 +5,7 @@
 mod lines;
 
 use crate::args::{Cli, LogFormat, Verb};
+use crate::output;
 use capstan_proto::panics;
 use lines::Lines;
 use std::fs::File;
@@ -87,6 +88,7 @@ fn write_aside() -> io::Result<Arc<Lines>> {
 /// Says why a process does not do what it was asked: behind its log, if it has one.
 pub(crate) fn error(text: &str) {
     let text = format!("capstan: {text}\n");
+    let text = if io::stderr().is_terminal() { output::within(&text, output::WIDTH) } else { text };
     match LINES.get() {
         Some(lines) => lines.say(text.as_bytes()),
         // Nobody is left to be told of a failure.

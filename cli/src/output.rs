@@ -4,8 +4,8 @@ use capstan_proto::env::UnixMs;
 use serde::Serialize;
 use std::io::{IsTerminal, Write};
 
-/// No line of a table is wider on a terminal.
-const WIDTH: usize = 100;
+/// No line is wider on a terminal.
+pub(crate) const WIDTH: usize = 100;
 /// A last column is not made narrower than this.
 const LAST_MIN: usize = 20;
 /// Between two columns.
@@ -58,6 +58,11 @@ impl Ended {
 
 /// Prints a line. A reader that went away (`capstan nodes | head -1`) is no error.
 pub(crate) fn line(text: impl AsRef<str>) {
+    verbatim(within(text.as_ref(), width()));
+}
+
+/// The same for what is read by programs or copied by people: it stays one line on a terminal, too.
+pub(crate) fn verbatim(text: impl AsRef<str>) {
     let _ = write(text.as_ref(), "\n");
 }
 
@@ -85,7 +90,7 @@ pub(crate) fn on_a_terminal() -> bool {
 /// Prints a value as JSON, over several lines.
 pub(crate) fn json(value: &impl Serialize) {
     match serde_json::to_string_pretty(value) {
-        Ok(text) => line(text),
+        Ok(text) => verbatim(text),
         Err(why) => crate::logging::error(&format!("this answer has no form in JSON: {why}")),
     }
 }
@@ -144,6 +149,19 @@ fn lay_out(rows: &[Vec<String>], width: usize) -> Vec<String> {
         }
     }
     lines
+}
+
+/// A text whose lines go on below themselves, indented, where they would pass the width.
+pub(crate) fn within(text: &str, width: usize) -> String {
+    let fit = |line: &str| {
+        if line.chars().count() <= width {
+            return line.to_owned();
+        }
+        let indent = " ".repeat(line.len() - line.trim_start().len());
+        let parts = folded(line, width.saturating_sub(indent.len() + GAP));
+        format!("{indent}{}", parts.join(&format!("\n{indent}{:GAP$}", "")))
+    };
+    text.split('\n').map(fit).collect::<Vec<_>>().join("\n")
 }
 
 /// A text in lines of at most this many characters, cut at spaces; a longer word stays whole.
@@ -216,6 +234,11 @@ pub(crate) fn duration(ms: u64) -> String {
     }
 }
 
+/// So many of a thing.
+pub(crate) fn counted(count: u64, what: &str) -> String {
+    format!("{count} {what}{}", if count == 1 { "" } else { "s" })
+}
+
 /// Bytes as people read them.
 pub(crate) fn bytes(count: u64) -> String {
     match count {
@@ -274,5 +297,10 @@ mod tests {
             (bytes(1023), bytes(2048), bytes(5 << 20)),
             ("1023 B".into(), "2 KiB".into(), "5 MiB".into())
         );
+    }
+
+    #[test]
+    fn a_long_line_goes_on_below_itself_and_others_stay_as_they_are() {
+        assert_eq!(within("a   b\n one two three four", 13), "a   b\n one two\n   three four");
     }
 }

@@ -56,7 +56,8 @@ impl Machines {
             command.stdout(output.try_clone().expect("a descriptor")).stderr(output);
             self.running.insert(*machine, command.spawn().expect("the binary starts"));
         }
-        let ready = |machine: &u8| self.read(format!("{machine}.out")).contains("ready after");
+        let says = if flags.contains(&"--join") { "are in no shard" } else { "ready after" };
+        let ready = |machine: &u8| self.read(format!("{machine}.out")).contains(says);
         assert!(wait_until(LIMIT, || machines.iter().all(ready)), "{machines:?} do not get ready");
     }
 
@@ -212,9 +213,12 @@ fn a_rolling_restart_upgrades_every_process_of_a_machine_and_its_keeper_goes_on_
     std::fs::remove_dir_all(machines.path(3)).expect("its folder");
     machines.start(&[3], &["--join"]);
     machines.does(&["meta", "members", "replace", "3", "4", &machines.node(3, 50).to_string()]);
+    let is_ready = || machines.read("3.out".to_owned()).contains("ready after");
+    assert!(!is_ready(), "it holds nothing yet");
     for place in [0, 1] {
         machines.does(&["add-node", &machines.node(3, place).to_string()]);
     }
+    assert!(wait_until(LIMIT, is_ready));
     machines.well();
     counting.lost_nothing();
 }

@@ -13,6 +13,7 @@ use capstan_proto::ids::{RequestId, ShardId, Version};
 use capstan_proto::rpc::v1;
 use capstan_proto::rpc::v1::finished_request::Outcome as Told;
 use capstan_proto::rpc::v1::verb::Verb;
+use capstan_proto::slot::SlotRange;
 use serde::Serialize;
 
 /// What is printed of a change that was done.
@@ -43,6 +44,15 @@ pub(super) async fn propose(client: &mut Client, change: Change) -> Result<Ended
     let reply = client.propose(request, &author(), change.verb).await?;
     let reply = in_words(client, reply).await;
     answer(request, &reply, &change.said, change.json)
+}
+
+/// Prints what a dry run has found.
+pub(super) fn would(said: &str, json: bool) -> Ended {
+    match json {
+        true => output::json(&serde_json::json!({ "done": false, "said": said })),
+        false => output::line(format!("would be done: {said}")),
+    }
+    Ended::Well
 }
 
 /// Proposes one step of several. A refusal is an error, in its reader's words.
@@ -135,6 +145,14 @@ pub(super) async fn join(args: JoinArgs) -> Result<Ended, Ended> {
             (Some(shard.0.to_vec().into()), format!("{} is a replica of shard {text}", view.address(node)))
         }
     };
+    if args.step.dry_run {
+        return match view.topology.nodes.get(&node).and_then(|row| view.shard_number(row)) {
+            Some(number) => {
+                Err(Ended::refused(format!("{} is in shard {number} already", view.address(node))))
+            }
+            None => Ok(would(&said, args.request.ask.json)),
+        };
+    }
     let new_shard = if shard.is_some() { Vec::new() } else { ShardId(fresh).0.to_vec() };
     let verb = Verb::Join(v1::JoinVerb { node: node.0.to_vec().into(), shard, new_shard: new_shard.into() });
     let request_id = args.request.request_id;
@@ -148,6 +166,13 @@ pub(super) async fn add_slots(args: AddSlotsArgs) -> Result<Ended, Ended> {
     let view = View::now(&mut client).await?;
     let shard = names::shard(&view, &args.shard).map_err(Ended::refused)?;
     let said = format!("shard {} has {}", args.shard, super::view::runs(&runs));
+    if args.step.dry_run {
+        let mut slots = runs.iter().flat_map(|run| SlotRange { first: run.first, last: run.last }.slots());
+        return match slots.find(|slot| view.topology.owner(*slot).is_some()) {
+            Some(slot) => Err(Ended::refused(format!("slot {slot} has an owner: see `capstan slots`"))),
+            None => Ok(would(&said, args.request.ask.json)),
+        };
+    }
     let runs = runs.iter().map(Into::into).collect();
     let verb = Verb::AddSlots(v1::AddSlotsVerb { shard: shard.0.to_vec().into(), runs });
     let request_id = args.request.request_id;

@@ -49,7 +49,7 @@ fn print(report: &Report) {
     };
     let all = [rows("wrong", &report.wrong), rows("soon", &report.soon)].concat();
     if all.is_empty() {
-        output::line("nothing is wrong, and nothing will be that can be seen from here");
+        output::line("nothing is wrong, and no trouble is in sight");
     }
     output::lay_out_here(all).iter().for_each(output::line);
 }

@@ -3,11 +3,11 @@
 //! The meta group decides and goes on deciding whether this program waits or not: what is printed is what the cluster
 //! state shows.
 
-use super::change::{Change, in_words, propose};
+use super::change::{Change, in_words, propose, would};
 use super::client::Client;
 use super::view::View;
 use super::{author, client, names, request_id};
-use crate::args::{FailoverArgs, Request};
+use crate::args::FailoverArgs;
 use crate::output::{self, Code, Ended};
 use capstan_proto::env::{Boot, Env};
 use capstan_proto::ids::{AttemptId, NodeId, ShardEpoch, ShardId};
@@ -62,7 +62,11 @@ pub(super) async fn run(args: FailoverArgs) -> Result<Ended, Ended> {
         return Err(Ended::refused(format!("shard {} is gone", args.shard)));
     };
     if args.end {
-        return end(&mut client, &before, args.request).await;
+        return end(&mut client, &before, args).await;
+    }
+    if args.step.dry_run {
+        let said = foreseen(&view, &before, to, &args).map_err(Ended::refused)?;
+        return Ok(would(&said, args.request.ask.json));
     }
     let verb = Verb::Failover(v1::FailoverVerb {
         shard: id.0.to_vec().into(),
@@ -111,13 +115,41 @@ pub(super) async fn run(args: FailoverArgs) -> Result<Ended, Ended> {
     Ok(Ended::Well)
 }
 
+/// Who could take a shard over now. Which of several has most is known only when it is done.
+fn foreseen(
+    view: &View,
+    shard: &ShardRow,
+    to: Option<NodeId>,
+    args: &FailoverArgs,
+) -> Result<String, String> {
+    let members = shard.replicas.iter().chain([&shard.primary]).filter_map(|id| view.topology.nodes.get(id));
+    let meant = members.filter(|row| match row.id == shard.primary {
+        true => args.force && to == Some(row.id) && row.incarnation != shard.incarnation,
+        false => to.is_none_or(|to| to == row.id) && (args.force || view.is_whole(row)),
+    });
+    let heard = meant.filter(|row| !row.dead && view.silent_for(row.id).is_none());
+    let heirs = heard.map(|row| view.address(row.id)).collect::<Vec<_>>().join(" or ");
+    let (number, cost) = (shard.number, if args.force { ", and what it lacks is given up" } else { "" });
+    match heirs.is_empty() {
+        true => Err(format!("shard {number} has no such replica that could take over: see `capstan nodes`")),
+        false => Ok(format!("{heirs} takes shard {number} over{cost}")),
+    }
+}
+
 /// Gives up the attempt that is under way.
-async fn end(client: &mut Client, shard: &ShardRow, request: Request) -> Result<Ended, Ended> {
+async fn end(
+    client: &mut Client,
+    shard: &ShardRow,
+    FailoverArgs { request, step, .. }: FailoverArgs,
+) -> Result<Ended, Ended> {
     let Some((attempt, _)) = shard.phase.planned() else {
         return Err(Ended::refused(format!("shard {} is in no failover that could be ended", shard.number)));
     };
     let verb = Verb::EndAttempt(v1::EndAttemptVerb { shard: shard.id.0.to_vec().into(), attempt: attempt.0 });
     let said = format!("attempt {attempt} of shard {} is given up", shard.number);
+    if step.dry_run {
+        return Ok(would(&said, request.ask.json));
+    }
     propose(client, Change { verb, request_id: request.request_id, said, json: request.ask.json }).await
 }
 

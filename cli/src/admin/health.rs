@@ -62,8 +62,10 @@ pub(super) fn wrong(view: &View, members: &v1::MembersReply) -> (Served, Vec<Fin
     let ownerless = view.unassigned_slots();
     if ownerless > 0 && !view.topology.nodes.is_empty() {
         let finding = Finding::new("ownerless-slots", "", format!("{ownerless} slots belong to no shard"));
-        findings
-            .push(finding.advise("`capstan repair` shares them out, `capstan add-slots` gives them to one"));
+        findings.push(finding.advise(match view.topology.shards.is_empty() {
+            true => "`capstan create` forms a cluster",
+            false => "`capstan repair` shares them out, `capstan add-slots` gives them to one",
+        }));
     }
     for (node, report) in &view.reports {
         let hangs_ms = report.health.disk_ms;

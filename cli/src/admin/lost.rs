@@ -2,7 +2,7 @@
 //!
 //! Whoever says it gives up the data that only this node had. The meta group refuses it for a node that is heard of.
 
-use super::change::{answer, in_words};
+use super::change::{answer, in_words, would};
 use super::view::View;
 use super::{author, client, names, request_id};
 use crate::args::LostArgs;
@@ -25,6 +25,14 @@ pub(super) async fn run(args: LostArgs) -> Result<Ended, Ended> {
     let mut client = client(&args.request.ask)?;
     let view = View::now(&mut client).await?;
     let node = names::silent_node(&view, &args.node).map_err(Ended::refused)?;
+    let said = format!("{} is gone for good", view.address(node));
+    if args.step.dry_run {
+        let is_dead = view.topology.nodes.get(&node).is_some_and(|row| row.dead);
+        return match is_dead || view.silent_for(node).is_some() {
+            true => Ok(would(&format!("{said}, and what only it had is given up"), json)),
+            false => Err(Ended::refused(format!("{} is still heard of", view.address(node)))),
+        };
+    }
     let request = request_id(args.request.request_id);
     let clock = Env::real().clock;
     let until = clock.boot().after(wait_at_most(view.topology.lease_ttl_ms()));
@@ -34,7 +42,6 @@ pub(super) async fn run(args: LostArgs) -> Result<Ended, Ended> {
         let reply = client.propose(request, &author(), verb).await?;
         let reply = in_words(&mut client, reply).await;
         if reply.done || reply.rejected_code != MUST_WAIT {
-            let said = format!("{} is gone for good", view.address(node));
             return answer(request, &reply, &said, json);
         }
         if clock.boot() >= until {

@@ -1,5 +1,6 @@
 //! `capstan meta ...`: the servers of the meta group, shown, added, removed, replaced, moved, and which of them leads.
 
+use super::change::would;
 use super::view::DISK_HANGS_MS;
 use super::{author, client, host_and_port, request_id};
 use crate::args::operator::{MoveArgs, TransferArgs};
@@ -46,6 +47,10 @@ pub(super) async fn run(args: MembersArgs) -> Result<Ended, Ended> {
     let mut client = client(&args.ask)?;
     let reply = match args.change {
         None => client.members().await?,
+        Some(change) if args.step.dry_run => {
+            let said = foreseen(&change, &client.members().await?.members).map_err(Ended::refused)?;
+            return wire(change).map(|_| would(&said, args.ask.json));
+        }
         Some(change) => {
             let (change, given) = wire(change)?;
             client.change_members(request_id(given), &author(), change).await?
@@ -101,12 +106,20 @@ pub(super) async fn relocate(args: MoveArgs) -> Result<Ended, Ended> {
     Ok(Ended::Well)
 }
 
-fn would(said: &str, json: bool) -> Ended {
-    match json {
-        true => output::json(&serde_json::json!({ "done": false, "said": said })),
-        false => output::line(format!("would be done: {said}")),
-    }
-    Ended::Well
+/// What a change would make of these servers.
+fn foreseen(change: &MembersChange, members: &[v1::Member]) -> Result<String, String> {
+    let leaves = |id: &u64| match members.iter().find(|member| member.id == *id) {
+        Some(member) => Ok(format!("meta server {id} at {} leaves the group", member.address)),
+        None => Err(format!("there is no meta server {id}: see `capstan meta members`")),
+    };
+    let joins = |id, address| format!("meta server {id} at {address} joins the group");
+    Ok(match change {
+        MembersChange::Add { id, address, .. } => joins(id, address),
+        MembersChange::Remove { id, .. } => leaves(id)?,
+        MembersChange::Replace { old, id, address, .. } => {
+            format!("{}; {}", joins(id, address), leaves(old)?)
+        }
+    })
 }
 
 fn wire(change: MembersChange) -> Result<(Change, Option<capstan_proto::ids::RequestId>), Ended> {

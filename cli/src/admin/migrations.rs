@@ -2,7 +2,7 @@
 //!
 //! How far a migration is, and how long that has taken, its target tells the meta group with each heartbeat.
 
-use super::change::{Change, propose};
+use super::change::{Change, propose, would};
 use super::client::Client;
 use super::view::View;
 use super::{client, names};
@@ -110,6 +110,13 @@ impl Progress {
         }
     }
 
+    /// The same with what moves where.
+    pub(super) fn sentence(&self) -> String {
+        let to = self.to.map_or_else(|| "nobody".to_owned(), |to| format!("shard {to}"));
+        let slots = output::counted(self.slots.into(), "slot");
+        format!("{slots} from shard {} to {to}: migration {} {}", self.from, self.name, self.line())
+    }
+
     /// The same behind a bar, for a line that is drawn again and again.
     pub(super) fn bar(&self) -> String {
         let Self { percent, slots_begun, slots, keys, .. } = self;
@@ -167,7 +174,7 @@ fn named(view: &View, text: &str) -> Result<MigrationId, String> {
     let id = MigrationId { source: names::shard(view, shard)?, attempt };
     match view.topology.migrations.contains_key(&id) {
         true => Ok(id),
-        false => Err(format!("migration {text} is over")),
+        false => Err(format!("no migration {text} is under way: `capstan migrations` shows those that are")),
     }
 }
 
@@ -177,6 +184,9 @@ pub(super) async fn run(args: MigrationsArgs) -> Result<Ended, Ended> {
     if let Some(text) = &args.cancel {
         let id = named(&view, text).map_err(Ended::refused)?;
         let said = format!("migration {text} is given up: its slots stay where they are");
+        if args.step.dry_run {
+            return Ok(would(&said, args.ask.json));
+        }
         let verb = Verb::CancelMigration((&id).into());
         return propose(&mut client, Change { verb, request_id: None, said, json: args.ask.json }).await;
     }
@@ -198,7 +208,7 @@ fn show(seen: &[Progress], json: bool) {
     } else if seen.is_empty() {
         output::line("no slots are on their way");
     } else {
-        output::table(&["migration", "from", "to", "slots", "progress"], seen.iter().map(Progress::row));
+        output::table(&["MIGRATION", "FROM", "TO", "SLOTS", "PROGRESS"], seen.iter().map(Progress::row));
     }
 }
 

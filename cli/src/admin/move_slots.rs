@@ -55,11 +55,11 @@ pub(super) async fn run(args: MoveSlotsArgs) -> Result<Ended, Ended> {
     let mut client = client(&args.request.ask)?;
     let view = View::now(&mut client).await?;
     let plan = plan(&view, &args)?;
-    let count: u32 = plan.slots.iter().map(SlotRange::count).sum();
-    let said = format!("{count} slots from shard {} to shard {}: {}", args.from, args.to, list(&plan.slots));
+    let count = output::counted(plan.slots.iter().map(SlotRange::count).sum::<u32>().into(), "slot");
+    let said = format!("{count} from shard {} to shard {}: {}", args.from, args.to, list(&plan.slots));
     let json = args.request.ask.json;
     let slots: Vec<_> = plan.slots.iter().map(|range| [range.first.number(), range.last.number()]).collect();
-    if args.dry_run {
+    if args.step.dry_run {
         if plan.from == plan.to {
             return Err(Ended::refused("FROM and TO are the same shard"));
         }
@@ -69,7 +69,9 @@ pub(super) async fn run(args: MoveSlotsArgs) -> Result<Ended, Ended> {
             return Err(Ended::refused(why));
         }
         match json {
-            true => output::json(&serde_json::json!({ "from": args.from, "to": args.to, "slots": slots })),
+            true => output::json(
+                &serde_json::json!({ "done": false, "from": args.from, "to": args.to, "slots": slots }),
+            ),
             false => output::line(format!("would move {said}")),
         }
         return Ok(Ended::Well);

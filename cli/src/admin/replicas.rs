@@ -97,7 +97,7 @@ pub(super) async fn replicate(args: ReplicateArgs) -> Result<Ended, Ended> {
     let left = view.shards().into_iter().find(|row| row.replicas == [node] && row.id != shard);
     if let Some(left) = left {
         let question = format!("{} is the only replica of shard {}. Move it?", part.address, left.number);
-        steps::confirm(args.steps, &question).await?;
+        steps::confirm_on(&mut client, &view, args.steps, &question).await?;
     }
     let verb = v1::ReplicateVerb { node: node.0.to_vec().into(), shard: shard.0.to_vec().into() };
     change::ask(&mut client, args.request.request_id, Verb::Replicate(verb)).await?;

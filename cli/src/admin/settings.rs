@@ -6,7 +6,7 @@ use super::view::View;
 use crate::args::{SettingsArgs, SettingsVerb};
 use crate::output::{self, Ended};
 use capstan_proto::rpc::v1;
-use capstan_proto::settings::CLUSTER_SETTINGS;
+use capstan_proto::settings::{CLUSTER_SETTINGS, ClusterSetting};
 use serde::Serialize;
 
 #[derive(Serialize)]
@@ -41,12 +41,27 @@ pub(super) async fn run(args: SettingsArgs) -> Result<Ended, Ended> {
             }
             Ok(Ended::Well)
         }
+        Some(SettingsVerb::Set { name, value, .. }) if args.step.dry_run => {
+            let (name, value, note) = checked(&name, &value).map_err(Ended::refused)?;
+            let note = note.map(|note| format!("; {note}")).unwrap_or_default();
+            Ok(change::would(&format!("{name} = {value}{note}"), args.ask.json))
+        }
         Some(SettingsVerb::Set { name, value, request_id }) => {
             let verb = v1::verb::Verb::SetSetting(v1::Setting { name: name.clone(), value: value.clone() });
             let said = format!("{name} = {value}");
             change::propose(&mut client, Change { verb, request_id, said, json: args.ask.json }).await
         }
     }
+}
+
+/// A setting and its value as the meta group would keep them, and a note if that is not what was asked for.
+pub(super) fn checked(name: &str, value: &str) -> Result<(&'static str, String, Option<String>), String> {
+    let unknown = || format!("the cluster has no setting '{name}': `capstan settings` shows them");
+    let row = ClusterSetting::find(name).ok_or_else(unknown)?;
+    let kept = row.check(value).map_err(|want| format!("{name} cannot be '{value}': {want}"))?;
+    let note =
+        kept.clamped.then(|| format!("{value} is too little for {name}: it is raised to {}", kept.value));
+    Ok((row.name, kept.value, note))
 }
 
 /// Every setting of the cluster; those that only a later version knows come last, as they are stored.

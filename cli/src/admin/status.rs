@@ -4,6 +4,7 @@
 
 use super::client::Client;
 use super::health::{self, Finding};
+use super::migrations::Progress;
 use super::view::{Role, View};
 use super::{client, levels, names, watch};
 use crate::args::StatusArgs;
@@ -80,6 +81,7 @@ pub(super) struct Report {
     nodes: Nodes,
     shards: usize,
     slots: Slots,
+    migrations: Vec<Progress>,
     feature_level: levels::Said,
     #[serde(serialize_with = "as_lines")]
     pub(super) problems: Vec<Finding>,
@@ -147,6 +149,7 @@ fn judge(view: &View, members: &v1::MembersReply) -> Report {
         nodes: Nodes::of(view),
         shards: view.topology.shards.len(),
         slots: Slots { owned: all - unassigned_slots, served: served.now, unassigned: unassigned_slots },
+        migrations: view.topology.migrations.values().map(|it| Progress::of(view, it)).collect(),
         feature_level: levels::Said::of(view, members),
         problems,
     }
@@ -177,6 +180,7 @@ impl Report {
             ("slots", format!("{} of {SLOTS} served, {} owned", slots.served, slots.owned)),
             ("level", self.feature_level.line()),
         ];
+        rows.extend(self.migrations.iter().map(|migration| ("moving", migration.sentence())));
         rows.extend(self.problems.iter().map(|problem| ("problem", problem.line())));
         output::lay_out_here(rows)
     }

@@ -6,6 +6,8 @@ use crate::args::operator::Steps;
 use crate::output::{self, Code, Ended};
 use capstan_proto::env::Env;
 use capstan_proto::ids::NodeId;
+use capstan_proto::slot::Slot;
+use capstan_proto::topology::Topology;
 use std::io::{IsTerminal, Write};
 use std::time::Duration;
 
@@ -27,10 +29,52 @@ pub(super) async fn confirm(steps: Steps, question: &str) -> Result<(), Ended> {
         let _ = write!(std::io::stderr(), "{question}");
         std::io::stdin().read_line(&mut answer).map(|_| answer)
     });
-    match asked.await {
+    let answer = tokio::select! {
+        biased;
+        Ok(()) = tokio::signal::ctrl_c() => {
+            let _ = writeln!(std::io::stderr());
+            let message = "interrupted: nothing was done".to_owned();
+            return Err(Ended::Badly { code: Code::Interrupted, message });
+        }
+        answer = asked => answer,
+    };
+    match answer {
         Ok(Ok(answer)) if ["y", "yes"].contains(&answer.trim().to_ascii_lowercase().as_str()) => Ok(()),
         Ok(_) | Err(_) => Err(Ended::refused("nothing was done")),
     }
+}
+
+/// The same for a plan that rests on a view: the answer may come hours later.
+pub(super) async fn confirm_on(
+    client: &mut Client,
+    view: &View,
+    steps: Steps,
+    question: &str,
+) -> Result<(), Ended> {
+    confirm(steps, question).await?;
+    if steps.yes || is_as_planned(&view.topology, &View::now(client).await?.topology) {
+        return Ok(());
+    }
+    Err(Ended::refused(format!(
+        "nothing was done: the cluster has changed since this was shown (`capstan diff {}`); ask again",
+        view.topology.version
+    )))
+}
+
+/// Whether all is as it was that a plan may rest on. Slots may have arrived, copies be complete, and further nodes be there.
+fn is_as_planned(then: &Topology, now: &Topology) -> bool {
+    let shape = |of: &Topology| {
+        let goal = |slot| of.migration_of(slot).map_or(of.owner(slot), |migration| migration.target);
+        let node = |id| of.nodes.get(id).map(|row| (row.incarnation, row.dead));
+        let shards = of.shards.values().map(|row| (row.id, row.epoch, row.replicas.clone()));
+        (
+            Vec::from_iter(Slot::all().map(goal)),
+            Vec::from_iter(then.nodes.keys().map(node)),
+            Vec::from_iter(shards),
+        )
+    };
+    shape(then) == shape(now)
+        && (&then.open, &then.settings, &then.drained) == (&now.open, &now.settings, &now.drained)
 }
 
 /// Says each thing once, to people only.

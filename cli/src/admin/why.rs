@@ -157,6 +157,9 @@ fn meant(view: &View, name: &str) -> Result<Subject, String> {
         (Err(_), Ok(node), None) => Ok(Subject::Node(node)),
         (Ok(_), Ok(_), _) => Err(format!("'{name}' fits a shard and a node: use more digits of the id")),
         (Err(_), Err(_), Some(slot)) => Ok(Subject::Slot(slot)),
+        (Err(_), Err(_), None) if name.parse::<u64>().is_ok() => {
+            Err(format!("{name} is no shard's number, and slots go from 0 to 16383"))
+        }
         (Err(_), Err(why), None) => Err(why),
     }
 }
@@ -327,5 +330,10 @@ mod tests {
         let (now, because, forgotten) = told(&view, ":7002", &events);
         assert!(now.ends_with("dead") && because.len() == 3 && forgotten == 0, "{now}: {because:?}");
         assert!(because[0].contains("died in life 1"), "{because:?}");
+    }
+
+    #[test]
+    fn a_number_beyond_the_slots_is_not_called_a_node() {
+        assert!(meant(&well(), "16384").is_err_and(|why| why.contains("0 to 16383")));
     }
 }

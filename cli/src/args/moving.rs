@@ -1,6 +1,6 @@
 //! The verbs that move slots from shard to shard.
 
-use super::{Ask, Request};
+use super::{Ask, Request, Step};
 use clap::Args;
 
 #[derive(Args)]
@@ -9,18 +9,17 @@ pub(crate) struct MoveSlotsArgs {
     pub(crate) from: String,
     /// The shard that is to have them
     pub(crate) to: String,
-    /// Slots: `77` or `0-5460`
-    #[arg(value_name = "SLOT|FIRST-LAST", required_unless_present = "count")]
+    /// Slots: `77`, `0-5460`, `1,5-9`
+    #[arg(value_name = "SLOT|FIRST-LAST", value_delimiter = ',', required_unless_present = "count")]
     pub(crate) slots: Vec<String>,
     /// As many slots as this, whichever: the last ones of the shard
     #[arg(long, value_name = "N", conflicts_with = "slots", value_parser = clap::value_parser!(u16).range(1..=16384))]
     pub(crate) count: Option<u16>,
-    /// Only says which slots would move
-    #[arg(long)]
-    pub(crate) dry_run: bool,
     /// Does not wait for the end: `capstan migrations` shows how far it is
     #[arg(long)]
     pub(crate) no_wait: bool,
+    #[command(flatten)]
+    pub(crate) step: Step,
     #[command(flatten)]
     pub(crate) request: Request,
 }
@@ -33,6 +32,8 @@ pub(crate) struct MigrationsArgs {
     /// Gives one up, by the name that stands in the first column: its slots stay where they are
     #[arg(long, value_name = "SHARD.ATTEMPT")]
     pub(crate) cancel: Option<String>,
+    #[command(flatten)]
+    pub(crate) step: Step,
     #[command(flatten)]
     pub(crate) ask: Ask,
 }

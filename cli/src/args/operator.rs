@@ -40,14 +40,14 @@ pub(crate) struct Steps {
     pub(crate) yes: bool,
 }
 
-/// The same for a verb that gives nothing up, and so asks no question.
+/// The same for a verb whose command line says all that it does, and which so asks no question.
 #[derive(Args, Clone, Copy, Debug)]
 pub(crate) struct Step {
     /// Shows what would be done, and does nothing
-    #[arg(long)]
+    #[arg(long, global = true)]
     pub(crate) dry_run: bool,
     /// Changes nothing, since this verb never asks: scripts may say it to every verb
-    #[arg(long, short)]
+    #[arg(long, short, global = true)]
     yes: bool,
 }
 

@@ -89,7 +89,7 @@ pub(crate) struct RepairArgs {
 
 #[derive(Args)]
 pub(crate) struct ApplyArgs {
-    /// What the cluster is to be, in TOML
+    /// What the cluster is to be, in TOML; `-` reads standard input
     #[arg(long, short, required_unless_present = "export")]
     pub(crate) file: Option<PathBuf>,
     /// Writes the cluster as it is to standard output, in that form

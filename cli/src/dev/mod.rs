@@ -176,7 +176,7 @@ impl Cluster {
         };
         ready::say(self.keeper.env.clock.boot().since(begin));
         output::line(format!("  try:   redis-cli -c -p {} set hello world", self.layout.port));
-        output::line(format!("  look:  capstan status{flags}"));
+        output::verbatim(format!("  look:  capstan status{flags}"));
         output::line("  stop:  Ctrl-C");
     }
 }

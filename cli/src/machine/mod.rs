@@ -29,8 +29,12 @@ const ADDRESS: &str = "address";
 const ASK_LIMIT: Duration = Duration::from_secs(3);
 /// The pause between two looks at the cluster.
 const LOOK_EVERY: Duration = Duration::from_millis(100);
+/// The same while an operator is waited for, who may never come.
+const LOOK_IDLE_EVERY: Duration = Duration::from_secs(1);
 /// What is waited for is said so often.
 const SAY_EVERY: Duration = Duration::from_secs(10);
+/// What only an operator can end, and so is said at once.
+const NO_SHARD: &str = "this machine's nodes are in no shard; `capstan add-node HOST:PORT` takes each in";
 
 /// Runs this machine's servers until it is told to stop.
 pub(crate) fn run(args: MachineArgs, settings: Settings) -> Ended {
@@ -129,17 +133,19 @@ impl Machine {
             dir.display(),
         ));
         let mut client = Client::new(env.clone(), self.secret.clone(), meta.clone(), ASK_LIMIT);
-        let mut said = begin;
+        let (mut said, mut is_idle) = (begin, false);
         while let Err(missing) = self.step(&mut client, begin).await {
-            if env.clock.boot().since(said) > SAY_EVERY {
+            let was_idle = std::mem::replace(&mut is_idle, missing == NO_SHARD);
+            let is_due = if is_idle { !was_idle } else { env.clock.boot().since(said) > SAY_EVERY };
+            if is_due {
                 said = env.clock.boot();
                 output::line(format!("  still waiting: {missing}"));
             }
-            tokio::time::sleep(LOOK_EVERY).await;
+            tokio::time::sleep(if is_idle { LOOK_IDLE_EVERY } else { LOOK_EVERY }).await;
         }
         let secret = self.secret_flag().map(|flag| format!(" {flag}")).unwrap_or_default();
         ready::say(env.clock.boot().since(begin));
-        output::line(format!("  look:  capstan status --meta={}{secret}", meta.join(",")));
+        output::verbatim(format!("  look:  capstan status --meta={}{secret}", meta.join(",")));
         output::line(format!("  stop:  kill {} hands over first, Ctrl-C does not", std::process::id()));
         Ok(())
     }
@@ -167,7 +173,7 @@ impl Machine {
         }
         let members = self.layout.members(&view, since)?;
         if members.is_empty() {
-            output::line("  this machine's nodes are in no shard and hold no copy: see `capstan check`");
+            return Err(NO_SHARD.to_owned());
         }
         for at in members {
             let serves = tokio::time::timeout(ASK_LIMIT, ready::cluster_ok(at)).await;

@@ -5,7 +5,7 @@ use super::{addresses, list, node, shows_no_long_id, text};
 use serde_json::{Value, json};
 
 /// So many nodes as shards with one replica each, the rest as further replicas, at a level that knows all of this.
-fn formed(metas: u16, nodes: usize) -> Servers {
+pub(crate) fn formed(metas: u16, nodes: usize) -> Servers {
     let servers = Servers::start(metas, &vec!["127.0.0.1"; nodes]);
     servers.wait("all have registered", |all| addresses(all).len() == nodes);
     servers.wait("the level is raised", |all| all.json(&["topology"])["level"].as_u64() >= Some(4));

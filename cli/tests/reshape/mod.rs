@@ -157,12 +157,17 @@ fn grows(servers: &Servers, fresh: &str) {
     assert_eq!(servers.tell(fresh, "CONFIG SET maxmemory 1"), "+OK");
     let going = servers.going_on(&["rebalance", "--yes"]);
     going.line_with("... migration");
-    servers.json(&["migrations", "--cancel", text(&servers.json(&["migrations"])[0]["name"])]);
+    let under_way = servers.json(&["migrations"]);
+    for how in ["--dry-run", "--yes"] {
+        servers.json(&["migrations", "--cancel", text(&under_way[0]["name"]), how]);
+    }
     assert_eq!((going.end(), servers.json(&["migrations"])), (Some(1), json!([])), "nothing is begun again");
     let going = servers.going_on(&["rebalance", "--yes"]);
     going.line_with("... migration");
     assert_eq!(going.interrupt(), Some(130));
     assert_eq!(servers.json(&["migrations"])[0]["to"], 3);
+    assert!(servers.verb(&["status"]).1.contains(" to shard 3: migration "));
+    assert!(servers.verb(&["migrations"]).1.starts_with("MIGRATION  FROM  TO"));
     assert_eq!(servers.tell(fresh, "CONFIG SET maxmemory 0"), "+OK");
     servers.json(&["rebalance", "--yes"]);
     assert!(counts(servers).iter().all(|count| [5461, 5462].contains(count)));

@@ -138,11 +138,14 @@ impl Servers {
 
     /// A verb that goes on until it is stopped.
     pub(crate) fn going_on(&self, args: &[&str]) -> GoingOn {
-        let mut child = self.command(args).stdout(Stdio::piped()).spawn().expect("the binary runs");
-        let said = BufReader::new(child.stdout.take().expect("a pipe"));
-        let (send, lines) = channel();
-        std::thread::spawn(move || said.lines().map_while(Result::ok).try_for_each(|line| send.send(line)));
-        GoingOn { child, lines }
+        GoingOn::start(&mut self.command(args)).expect("the binary runs")
+    }
+
+    /// A verb on a terminal, by a line of the shell; none where `script` is not installed.
+    pub(crate) fn on_a_terminal(&self, line: &str) -> Option<GoingOn> {
+        let mut script = Command::new("script");
+        script.args(["-qefc", &format!("exec '{BINARY}' {line}"), "/dev/null"]).env("SHELL", "/bin/sh");
+        GoingOn::start(script.env("CAPSTAN_META", self.group()).stdin(Stdio::piped()))
     }
 
     /// Whether every process still runs that was started and not stopped.
@@ -211,6 +214,19 @@ pub(crate) struct GoingOn {
 }
 
 impl GoingOn {
+    fn start(command: &mut Command) -> Option<Self> {
+        let mut child = command.stdout(Stdio::piped()).spawn().ok()?;
+        let said = BufReader::new(child.stdout.take().expect("a pipe"));
+        let (send, lines) = channel();
+        std::thread::spawn(move || said.lines().map_while(Result::ok).try_for_each(|line| send.send(line)));
+        Some(Self { child, lines })
+    }
+
+    /// Types at its terminal.
+    pub(crate) fn press(&self, keys: &str) {
+        self.child.stdin.as_ref().expect("a terminal").write_all(keys.as_bytes()).expect("it reads");
+    }
+
     /// The next line with this in it.
     pub(crate) fn line_with(&self, text: &str) -> String {
         loop {

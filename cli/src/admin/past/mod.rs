@@ -58,8 +58,15 @@ pub(super) async fn topology(args: TopologyArgs) -> Result<Ended, Ended> {
 
 pub(super) async fn diff(args: DiffArgs) -> Result<Ended, Ended> {
     let mut client = client(&args.ask)?;
-    let (from, old) = look(&mut client, Some(args.from)).await?;
     let (to, new) = look(&mut client, args.to).await?;
+    let (from, old) = match (args.from, new.topology.version.generation) {
+        // Nobody has to keep what a cluster begins with.
+        (At::Index(index @ 0..=1), 0)
+        | (At::Version(v1::Version { generation: 0, index: index @ 0..=1 }), _) => {
+            (Moment { version: format!("0.{index}"), time: None, what: None }, View::default())
+        }
+        (at, _) => look(&mut client, Some(at)).await?,
+    };
     let changes = changes::between(&old, &new);
     if args.ask.json {
         output::json(&json!({ "from": from, "to": to, "changes": changes }));

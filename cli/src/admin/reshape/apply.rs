@@ -9,6 +9,7 @@ use super::declared::{self, Declared, Shard};
 use super::deed::{Deed, lives};
 use super::keys::Primaries;
 use super::{carry, remove};
+use crate::admin::plan::machine;
 use crate::admin::view::View;
 use crate::admin::{client, create};
 use crate::args::reshape::ApplyArgs;
@@ -22,14 +23,19 @@ pub(super) async fn run(args: ApplyArgs) -> Result<Ended, Ended> {
     let mut client = client(&args.reshape.ask)?;
     let view = View::now(&mut client).await?;
     let Some(file) = args.file else {
-        output::line(declared::write(&view));
+        output::verbatim(declared::write(&view));
         return Ok(Ended::Well);
     };
-    let text = tokio::fs::read_to_string(&file).await.map_err(|why| why.to_string());
-    let declared = text.and_then(|text| declared::read(&text, &view));
-    let declared = declared.map_err(|why| Ended::usage(format!("{}: {why}", file.display())))?;
+    let (file, text) = if file.as_os_str() == "-" {
+        let read = tokio::task::spawn_blocking(|| std::io::read_to_string(std::io::stdin()));
+        ("standard input".to_owned(), read.await.unwrap_or_else(|why| Err(why.into())))
+    } else {
+        (file.display().to_string(), tokio::fs::read_to_string(&file).await)
+    };
+    let declared = text.map_err(|why| why.to_string()).and_then(|text| declared::read(&text, &view));
+    let declared = declared.map_err(|why| Ended::usage(format!("{file}: {why}")))?;
     let course = course(&view, &declared, create::draw).map_err(Ended::refused)?;
-    let idle = format!("the cluster is as {} says", file.display());
+    let idle = format!("the cluster is as {file} says");
     carry::out((&mut client, &Primaries::default()), &course, &args.reshape, &idle).await
 }
 
@@ -39,6 +45,8 @@ pub(super) fn course<'v>(
     mut fresh: impl FnMut() -> ShardId,
 ) -> Result<Course<'v>, String> {
     let mut course = Course::new(view);
+    course.notes.clone_from(&declared.notes);
+    course.notes.extend(declared.shards.iter().filter_map(|shard| crowded(view, shard)));
     for (name, value) in &declared.settings {
         if view.topology.setting(name) != Some(value) {
             course.then(Deed::Set { name, value: value.clone() });
@@ -66,6 +74,17 @@ pub(super) fn course<'v>(
     shaping.follow(|_, _| true)?;
     shaping.finish(stays);
     Ok(shaping.course)
+}
+
+/// A note on a shard whose copies are all on one machine, in a cluster that has others.
+fn crowded(view: &View, shard: &Shard) -> Option<String> {
+    let nodes = &view.topology.nodes;
+    let host = machine(nodes.get(shard.nodes.get(1)?)?);
+    let mut elsewhere = nodes.values().filter(|row| machine(row) != host).peekable();
+    (elsewhere.peek().is_some() && !elsewhere.any(|row| shard.nodes.contains(&row.id))).then(|| {
+        let all: Vec<String> = shard.nodes.iter().map(|node| view.address(*node)).collect();
+        format!("{} are on one machine: its loss takes every copy of their shard", all.join(" and "))
+    })
 }
 
 /// Which shard of the cluster each one of the file is; none: a new one. Having its primary counts first among equals.

@@ -79,7 +79,8 @@ fn places<'h>(holders: impl Iterator<Item = &'h Holder>) -> BTreeMap<Slot, usize
         .collect()
 }
 
-/// Shares are whole numbers: what is left over when they are rounded down stays with those who have it.
+/// Shares are whole numbers: what is left over when they are rounded down stays with those who have it, and first
+/// with those who then need no move at all.
 fn hands(holders: &[Holder]) -> Vec<Hand> {
     let load = |holder: &Holder| holder.slots.iter().map(|(_, load)| i128::from(*load)).sum::<i128>();
     let total: i128 = holders.iter().map(load).sum();
@@ -90,7 +91,9 @@ fn hands(holders: &[Holder]) -> Vec<Hand> {
     };
     let mut hands: Vec<Hand> = holders.iter().map(hand).collect();
     let mut left: i128 = hands.iter().map(|hand| hand.over).sum();
-    for at in fullest_first(&hands) {
+    let mut order = fullest_first(&hands);
+    order.sort_by_key(|at| hands[*at].over != 1);
+    for at in order {
         let hand = &mut hands[at];
         if left > 0 && total * i128::from(hand.holder.weight) % weights != 0 {
             (hand.share, hand.over, left) = (hand.share + 1, hand.over - 1, left - 1);

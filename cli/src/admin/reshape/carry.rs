@@ -6,15 +6,16 @@
 use super::course::Course;
 use super::deed::{Deed, Next, has_stayed};
 use super::keys::{Primaries, Trouble};
-use super::show::{Shown, counted};
+use super::show::Shown;
 use crate::admin::client::Client;
 use crate::admin::steps::{self, Progress};
 use crate::admin::view::View;
 use crate::admin::{author, change, migrations, request_id};
 use crate::args::reshape::Reshape;
-use crate::output::{self, Code, Ended};
+use crate::output::{self, Code, Ended, counted};
 use capstan_proto::env::{Boot, Env};
 use capstan_proto::migration::MigrationId;
+use capstan_proto::rpc::v1::verb::Verb;
 use std::time::Duration;
 
 const LOOK_EVERY: Duration = Duration::from_millis(100);
@@ -63,7 +64,7 @@ pub(super) async fn out(
     } else if args.steps.dry_run {
         "nothing was done".to_owned()
     } else {
-        steps::confirm(args.steps, &format!("Take {all}?")).await?;
+        steps::confirm_on(client, course.view, args.steps, &format!("Take {all}?")).await?;
         let began = clock.boot();
         let mut pending = Pending::all(course, &shown).peekable();
         let moves = |it: &Pending<'_>| matches!(it.deed, Deed::Move { .. });
@@ -174,14 +175,16 @@ impl<'c> Pending<'c> {
             Next::Done => return Ok(Look::Done),
             Next::Turn => return Ok(Look::Waits(None)),
             Next::Await(what) => return Ok(Look::Waits(Some(what.clone()))),
-            Next::Ask(verb) => {
-                let reply = client.propose(request_id(None), &author(), verb.clone()).await?;
-                match reply.done {
-                    // Nobody reads this unless it has to be asked for again.
-                    true => "it was undone, and `capstan history` says why".to_owned(),
-                    false => change::in_words(client, reply).await.rejected_why,
+            Next::Ask(verb) => ask(client, verb).await?,
+            Next::Close { slot, empty, verb } => match primaries.count(view, *empty, &[*slot]).await {
+                Ok(keys) if keys != [0] => {
+                    let at = view.address(*empty);
+                    return Err(stopped(&format!("{at} has keys of it by now, which nobody would find")));
                 }
-            }
+                Ok(_) if has_stayed(view, &View::now(client).await?, *empty) => ask(client, verb).await?,
+                Ok(_) => "who counted the keys has ended or was replaced".to_owned(),
+                Err(trouble) => trouble.to_string(),
+            },
             Next::Send { slot, from, to, twice } => {
                 match primaries.send(view, *slot, [*from, *to], *twice).await {
                     Ok(()) => {
@@ -201,4 +204,13 @@ impl<'c> Pending<'c> {
         self.not_before = clock.boot().after(PAUSE_FIRST * 2u32.pow(tries));
         Ok(Look::Asked)
     }
+}
+
+/// Asks the meta group, and says why that was in vain: nobody reads it unless it has to be asked for again.
+async fn ask(client: &mut Client, verb: &Verb) -> Result<String, Ended> {
+    let reply = client.propose(request_id(None), &author(), verb.clone()).await?;
+    Ok(match reply.done {
+        true => "it was undone, and `capstan history` says why".to_owned(),
+        false => change::in_words(client, reply).await.rejected_why,
+    })
 }

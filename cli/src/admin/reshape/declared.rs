@@ -3,11 +3,11 @@
 //! Whatever is not understood is an error: a misspelt word must not read as "this is to go".
 
 use super::course::{Course, members};
-use crate::admin::names;
 use crate::admin::view::{self, View};
+use crate::admin::{names, settings};
 use crate::args::reshape::{WEIGHT_ONE, weight};
 use capstan_proto::ids::NodeId;
-use capstan_proto::settings::{CLUSTER_SETTINGS, ClusterSetting};
+use capstan_proto::settings::CLUSTER_SETTINGS;
 use capstan_proto::slot::{SLOTS, Slot, SlotRange};
 use std::collections::{BTreeMap, BTreeSet};
 use toml_edit::{Array, DocumentMut, Item, Table, Value};
@@ -19,6 +19,8 @@ pub(super) struct Declared {
     pub(super) settings: BTreeMap<&'static str, String>,
     /// Every shard; none if the file does not speak of shards.
     pub(super) shards: Vec<Shard>,
+    /// What is taken otherwise than it is written.
+    pub(super) notes: Vec<String>,
 }
 
 #[derive(Debug, Default)]
@@ -38,7 +40,7 @@ pub(super) fn read(text: &str, view: &View) -> Result<Declared, String> {
     let mut declared = Declared::default();
     for (key, item) in document.iter() {
         match (key, item) {
-            ("settings", Item::Table(table)) => declared.settings = settings(table)?,
+            ("settings", Item::Table(table)) => declared.settings = settings(table, &mut declared.notes)?,
             ("shard", Item::ArrayOfTables(tables)) => {
                 for (table, place) in tables.iter().zip(1..) {
                     declared
@@ -81,14 +83,13 @@ fn plain(key: &str, item: &Item) -> Result<String, String> {
     }
 }
 
-fn settings(table: &Table) -> Result<BTreeMap<&'static str, String>, String> {
+fn settings(table: &Table, notes: &mut Vec<String>) -> Result<BTreeMap<&'static str, String>, String> {
     let mut all: BTreeMap<_, _> =
         CLUSTER_SETTINGS.iter().map(|row| (row.name, row.default.to_owned())).collect();
     for (name, item) in table {
-        let unknown = || format!("the cluster has no setting '{name}': `capstan settings` shows them");
-        let (row, value) = (ClusterSetting::find(name).ok_or_else(unknown)?, plain(name, item)?);
-        let accepted = row.check(&value).map_err(|want| format!("{name} cannot be '{value}': {want}"))?;
-        all.insert(row.name, accepted.value);
+        let (name, value, note) = settings::checked(name, &plain(name, item)?)?;
+        all.insert(name, value);
+        notes.extend(note);
     }
     Ok(all)
 }

@@ -58,6 +58,12 @@ pub(super) enum Next {
     Done,
     /// A request to the meta group.
     Ask(Verb),
+    /// The same, once a node is found to have no key in a slot.
+    Close {
+        slot: Slot,
+        empty: NodeId,
+        verb: Verb,
+    },
     /// Keys sent from one node to another.
     Send {
         slot: Slot,
@@ -108,11 +114,13 @@ impl Deed {
             Self::Open { slot, at, from } => {
                 let importing_from = from.as_ref().map(primary).transpose()?.map(|node| wire(node.0));
                 let open = v1::OpenedSlot { slot: slot.number().into(), migrating_to: None, importing_from };
-                let mark = from.map(|from| Mark::Importing { from });
-                unless(
-                    topology.open.get(&(*slot, *at)) == mark.as_ref(),
-                    asked(primary(at)?, Ask::Open(open)),
-                )
+                let verb = asked(primary(at)?, Ask::Open(open));
+                match *from {
+                    Some(from) => {
+                        unless(topology.open.get(&(*slot, *at)) == Some(&Mark::Importing { from }), verb)
+                    }
+                    None => close(view, *slot, *at, verb),
+                }
             }
             Self::Gather { slot, from, to, twice, .. } => gather(view, *slot, [*from, *to], *twice)?,
             Self::Own { slot, shard } => {
@@ -227,6 +235,22 @@ fn leave(view: &View, node: NodeId) -> Result<Next, String> {
     match view.topology.nodes.get(&node).filter(|row| row.shard.is_some()) {
         Some(row) => until_spare(view, row).map_or_else(|| out(view, node), Ok),
         None => Ok(Next::Done),
+    }
+}
+
+/// Without its mark nobody finds the keys that are not at a slot's owner, and they are freed: so there must be none.
+fn close(view: &View, slot: Slot, at: ShardId, verb: Verb) -> Next {
+    let topology = &view.topology;
+    let away = match topology.open.get(&(slot, at)) {
+        None => return Next::Done,
+        Some(Mark::Migrating { to }) if topology.owner(slot) == Some(at) => *to,
+        Some(Mark::Migrating { .. } | Mark::Importing { .. }) => at,
+    };
+    match topology.shards.get(&away) {
+        Some(row) if topology.owner(slot) != Some(away) && !is_given_up(view, row) => {
+            until_served(view, row).unwrap_or(Next::Close { slot, empty: row.primary, verb })
+        }
+        Some(_) | None => Next::Ask(verb),
     }
 }
 

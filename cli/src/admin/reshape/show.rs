@@ -3,7 +3,7 @@
 use super::course::{Course, members};
 use super::deed::{Deed, Twice};
 use crate::args::reshape::Measure;
-use crate::output;
+use crate::output::{self, counted};
 use capstan_proto::ids::{NodeId, ShardId};
 use capstan_proto::slot::{Slot, SlotRange};
 use serde::Serialize;
@@ -177,7 +177,9 @@ fn step(course: &Course<'_>, deed: &Deed) -> Step {
             });
             let (count, from) =
                 (counted(slots.len() as u64, "slot"), from.as_ref().map_or("nobody".into(), name));
-            ('~', "move", format!("{count} from {from} to {}: {}", name(to), runs(slots)))
+            let under_way = slots.first().and_then(|slot| view.topology.migration_of(*slot));
+            let begun = if under_way.is_some_and(|it| it.target == Some(*to)) { " (under way)" } else { "" };
+            ('~', "move", format!("{count} from {from} to {}: {}{begun}", name(to), runs(slots)))
         }
         Deed::Open { slot, at, from: Some(_) } => {
             ('~', "open", format!("slot {slot} is opened at {}", name(at)))
@@ -195,10 +197,6 @@ fn step(course: &Course<'_>, deed: &Deed) -> Step {
         }
     };
     Step { kind, sign, said, moved }
-}
-
-pub(super) fn counted(count: u64, what: &str) -> String {
-    format!("{count} {what}{}", if count == 1 { "" } else { "s" })
 }
 
 fn runs(slots: &BTreeSet<Slot>) -> String {

@@ -86,7 +86,7 @@ fn slots_that_are_on_their_way_are_waited_for_and_not_planned_again() {
     view.topology.set(Row::Migration(Migration { id, target: Some(shard(2)), slots, way: Way::Copied }));
     let course = rebalance::course(&view, &[("h:4".into(), 3000)], Loads::default(), 2.0).expect("a course");
     assert!(matches!(course.deeds[0].next(&view), Ok(Next::Await(_))));
-    assert_eq!(said(Ok(course)), ["4096 slots from shard 1 to shard 2: 0-4095"]);
+    assert_eq!(said(Ok(course)), ["4096 slots from shard 1 to shard 2: 0-4095 (under way)"]);
 }
 
 #[test]
@@ -214,4 +214,29 @@ fn keys_are_gathered_only_from_a_served_shard_and_towards_where_their_slot_goes(
     assert!(matches!(gather.next(&view), Ok(Next::Await(_))));
     view.topology.set(Row::Slots(SlotRun { first: slot(1), last: slot(1), owner: Some(shard(2)) }));
     assert!(gather.next(&view).is_err(), "they would replace what clients see");
+}
+
+#[test]
+fn a_value_that_is_raised_and_copies_on_one_machine_are_warned_of() {
+    let mut view = cluster();
+    node(&mut view, id(4)).addresses.ip = "i".into();
+    let file = declared::write(&view).replace("[settings]", "[settings]\ncluster-node-timeout = 10");
+    let declared = declared::read(&file, &view).expect("a file");
+    let notes = [
+        "10 is too little for cluster-node-timeout: it is raised to 3000",
+        "h:1 and h:2 are on one machine: its loss takes every copy of their shard",
+    ];
+    assert_eq!(apply::course(&view, &declared, || shard(3)).expect("a course").notes, notes);
+}
+
+#[test]
+fn keys_away_from_their_owner_are_counted_again_before_a_slot_is_closed() {
+    for (at, mark) in [(1, Mark::Migrating { to: shard(2) }), (2, Mark::Importing { from: shard(1) })] {
+        let (mut view, close) = (cluster(), Deed::Open { slot: slot(1), at: shard(at), from: None });
+        assert_eq!(close.next(&view), Ok(Next::Done));
+        view.topology.open.insert((slot(1), shard(at)), mark);
+        assert!(matches!(close.next(&view), Ok(Next::Close { empty, .. }) if empty == id(3)));
+        node(&mut view, id(3)).dead = true;
+        assert!(matches!(close.next(&view), Ok(Next::Await(_))));
+    }
 }

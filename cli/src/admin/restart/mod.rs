@@ -64,11 +64,17 @@ pub(super) async fn run(args: RestartArgs) -> Result<Ended, Ended> {
     if args.steps.dry_run {
         match args.ask.json {
             true => output::json(&planned),
-            false => show(planned),
+            false => {
+                show(planned);
+                output::line("nothing was done");
+            }
         }
         return Ok(Ended::Well);
     }
     let count = planned.len();
+    if !args.steps.yes && !args.ask.json {
+        show(planned);
+    }
     steps::confirm(args.steps, &format!("Restart {count} processes, one after the other?")).await?;
     let restart = Restart {
         run: env.random.u64().max(1),
@@ -311,7 +317,6 @@ fn planned(view: &View, members: &v1::MembersReply, elapsed: Duration) -> Vec<Pl
 fn show(planned: Vec<Planned>) {
     let rows = planned.into_iter().map(|Planned { process, before, part }| vec![process, before, part]);
     output::table(&["PROCESS", "RUNS", "AS"], rows);
-    output::line("nothing was done");
 }
 
 #[cfg(test)]

@@ -94,3 +94,11 @@ fn beside_a_slot_that_outweighs_all_the_others_share_the_rest() {
     let loads: Vec<f64> = after(&before, &moves(&before, 2.0)).iter().map(load).collect();
     assert!(loads[0] == 10_000.0 && (loads[1] - loads[2]).abs() <= 2.0, "{loads:?}");
 }
+
+#[test]
+fn a_plan_that_was_interrupted_goes_on_with_its_other_moves_and_no_more() {
+    let before = holders(vec![(1, vec![1; 50]), (1, vec![1; 50]), (1, Vec::new())]);
+    let mut plan = moves(&before, 2.0);
+    let done = plan.pop_first().into_iter().collect();
+    assert_eq!(moves(&after(&before, &done), 2.0), plan);
+}

@@ -1,0 +1,59 @@
+//! What all verbs have in common: dry runs that change nothing, and how they treat a person at a terminal.
+
+use crate::past::formed;
+use crate::servers::Servers;
+use crate::{addresses, list};
+
+#[test]
+fn nothing_is_done_by_a_dry_run_nor_after_ctrl_c_nor_by_a_plan_that_has_gone_stale() {
+    let mut servers = formed(1, 4);
+    servers.json(&["settings", "set", "cluster-node-timeout", "60000"]);
+    let free = servers.node("127.0.0.1");
+    servers.wait("it has registered", |all| addresses(all).contains(&free));
+    let shape = || (servers.json(&["topology"])["shards"].clone(), servers.json(&["settings"]));
+    let before = shape();
+    for (line, code, says) in [
+        (&*format!("join {free} --shard 1"), 0, "is a replica of shard 1"),
+        (&*format!("lost {free}"), 1, "still heard of"),
+        ("add-slots 1 5,7", 1, "slot 5 has an owner"),
+        ("move-slots 1 2 1,5-6 9", 0, "4 slots from shard 1 to shard 2: 1 5-6 9"),
+        ("migrations --cancel 1.99", 1, "no migration 1.99 is under way"),
+        ("failover 1", 0, "takes shard 1 over"),
+        ("settings set cluster-node-timeout 10", 0, "raised to 3000"),
+        ("meta members add 2 127.0.0.1:1", 0, "joins the group"),
+        ("meta members remove 7", 1, "no meta server 7"),
+    ] {
+        let verb: Vec<&str> = line.split(' ').chain(["--dry-run", "--yes"]).collect();
+        servers.wait(line, |all| {
+            let (ended, out, err) = all.verb(&verb);
+            ended == code && (out + &err).contains(says)
+        });
+    }
+    assert_eq!(shape(), before);
+    let since_ever = servers.json(&["diff", "1"]);
+    assert!(list(&since_ever["changes"]).iter().any(|change| change["name"] == free), "{since_ever}");
+    if at_a_terminal(&servers).is_none() {
+        println!("skipped: `script` is not installed (Debian package bsdutils)");
+    }
+    assert_eq!(shape().0, before.0);
+}
+
+fn at_a_terminal(servers: &Servers) -> Option<()> {
+    let asked = || servers.on_a_terminal("rebalance --weight 1=2").inspect(|it| drop(it.line_with("STEP")));
+    let (interrupted, late) = (asked()?, asked()?);
+    interrupted.press("\x03");
+    interrupted.line_with("capstan: interrupted: nothing was done");
+    assert_eq!(interrupted.end(), Some(130));
+
+    let agreed = servers.on_a_terminal("apply -f -")?;
+    agreed.press("[settings]\ncluster-node-timeout = 70000\n\x04");
+    agreed.line_with("60000 -> 70000");
+    agreed.press("y\n");
+    assert_eq!(agreed.end(), Some(0));
+
+    late.press("y\n");
+    let refusal = late.line_with("the cluster has changed");
+    assert!(refusal.len() <= 100, "{refusal}");
+    assert_eq!(late.end(), Some(1));
+    Some(())
+}
