@@ -110,11 +110,13 @@ impl Progress {
         }
     }
 
-    /// The same with what moves where.
+    /// What moves where, and in short how far it is.
     pub(super) fn sentence(&self) -> String {
         let to = self.to.map_or_else(|| "nobody".to_owned(), |to| format!("shard {to}"));
         let slots = output::counted(self.slots.into(), "slot");
-        format!("{slots} from shard {} to {to}: migration {} {}", self.from, self.name, self.line())
+        let Self { from, name, percent, .. } = self;
+        let phase = if self.trouble.is_empty() { self.phase } else { "is held up" };
+        format!("{slots} from shard {from} to {to}: migration {name} {phase}, {percent}% done")
     }
 
     /// The same behind a bar, for a line that is drawn again and again.
