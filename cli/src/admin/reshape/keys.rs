@@ -6,8 +6,9 @@ use crate::admin::plan::machine;
 use crate::admin::view::View;
 use crate::args::reshape::Measure;
 use capstan_proto::env::{Env, Stream};
-use capstan_proto::ids::NodeId;
+use capstan_proto::ids::{NodeId, ShardId};
 use capstan_proto::slot::Slot;
+use std::collections::BTreeMap;
 use std::io;
 use std::time::Duration;
 use tokio::io::{AsyncBufReadExt, AsyncReadExt, AsyncWriteExt, BufReader};
@@ -19,6 +20,9 @@ const SEND_LIMIT_MS: u64 = 60_000;
 const ANSWER_LIMIT: Duration = Duration::from_millis(SEND_LIMIT_MS + 10_000);
 /// Keys of one MIGRATE, and questions whose answers were not read yet.
 const BATCH: usize = 100;
+/// A primary that has not heard of the last move is asked again after this, and so often: for ten seconds.
+const ASK_AGAIN: Duration = Duration::from_millis(100);
+const ASKS_MAX: u32 = 100;
 /// A line of an answer.
 const LINE_MAX: u64 = 64 * 1024;
 /// The values of an answer: SLOT-STATS has five for each slot.
@@ -57,16 +61,7 @@ impl Primaries {
         };
         for shard in view.shards() {
             let mut line = self.dial(view, shard.primary).await?;
-            let words = line.must(&[b"CLUSTER", b"SLOT-STATS", b"SLOTSRANGE", b"0", b"16383"]).await?;
-            // A slot, then names with a number each.
-            let (mut words, mut slot) = (words.iter(), None);
-            while let Some(word) = words.next() {
-                if let Some(number) = number(word) {
-                    slot = Slot::new(number);
-                } else if let Some(load) = words.next().filter(|_| word == metric) {
-                    loads.told.extend(slot.zip(number::<u64>(load)));
-                }
-            }
+            loads.told.extend(line.loads(view, shard.id, metric).await?);
         }
         Ok(loads)
     }
@@ -149,6 +144,32 @@ impl Line {
         }
     }
 
+    /// What the slots of its shard weigh, once it knows of them all.
+    async fn loads(
+        &mut self,
+        view: &View,
+        shard: ShardId,
+        metric: &[u8],
+    ) -> Result<BTreeMap<Slot, u64>, Trouble> {
+        for _ in 0..ASKS_MAX {
+            let words = self.must(&[b"CLUSTER", b"SLOT-STATS", b"SLOTSRANGE", b"0", b"16383"]).await?;
+            // A slot, then names with a number each.
+            let (mut words, mut slot, mut told) = (words.iter(), None, BTreeMap::new());
+            while let Some(word) = words.next() {
+                if let Some(number) = number(word) {
+                    slot = Slot::new(number);
+                } else if let Some(load) = words.next().filter(|_| word == metric) {
+                    told.extend(slot.zip(number::<u64>(load)));
+                }
+            }
+            if agrees(view, shard, &told) {
+                return Ok(told);
+            }
+            tokio::time::sleep(ASK_AGAIN).await;
+        }
+        Err(self.failed("it lags behind the meta group, or slots have moved meanwhile; ask again"))
+    }
+
     fn say(&mut self, words: &[&[u8]]) {
         self.unsent.extend(format!("*{}\r\n", words.len()).bytes());
         for word in words {
@@ -191,6 +212,15 @@ impl Line {
         }
         Ok(Ok(words))
     }
+}
+
+/// Whether a primary has told of just the slots that a view gives its shard. Those on their way may be on either side.
+pub(super) fn agrees(view: &View, shard: ShardId, told: &BTreeMap<Slot, u64>) -> bool {
+    let topology = &view.topology;
+    Slot::all().all(|slot| {
+        told.contains_key(&slot) == (topology.owner(slot) == Some(shard))
+            || topology.migration_of(slot).is_some()
+    })
 }
 
 async fn within<T>(limit: Duration, work: impl Future<Output = io::Result<T>>) -> io::Result<T> {

@@ -3,7 +3,7 @@
 use super::course::{Course, Loads};
 use super::deed::{Deed, Next, Twice};
 use super::show::Shown;
-use super::{apply, declared, rebalance, remove, repair};
+use super::{apply, declared, keys, rebalance, remove, repair};
 use crate::admin::plan;
 use crate::admin::scene::{SHARD, free, node, well};
 use crate::admin::view::{Report, View};
@@ -238,5 +238,13 @@ fn keys_away_from_their_owner_are_counted_again_before_a_slot_is_closed() {
         assert!(matches!(close.next(&view), Ok(Next::Close { empty, .. }) if empty == id(3)));
         node(&mut view, id(3)).dead = true;
         assert!(matches!(close.next(&view), Ok(Next::Await(_))));
+    }
+}
+
+#[test]
+fn what_a_primary_has_counted_before_it_heard_of_the_last_move_is_not_planned_with() {
+    for (slots, agrees) in [(8191, false), (8192, true), (8193, false)] {
+        let told = Slot::all().take(slots).map(|slot| (slot, 1)).collect();
+        assert_eq!(keys::agrees(&cluster(), shard(1), &told), agrees, "{slots}");
     }
 }
