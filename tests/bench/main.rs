@@ -222,6 +222,9 @@ fn measure(args: &Args, kinds: [&Kind; 2], scenario: Scenario) -> io::Result<boo
         Scenario::Ratios { keys, pipeline } => {
             let mut plan = ratios::Plan::small_values(args.rounds, keys, args.scale);
             plan.cells.retain(|cell| pipeline.is_none_or(|only| cell.pipeline == only));
+            if args.beside.is_some() {
+                plan.beside_ourselves();
+            }
             with_servers(args, "ratios", kinds, &plan)
         }
         Scenario::Large { replica } => {

@@ -59,7 +59,8 @@ pub(crate) fn run(pair: &Pair, plan: Plan, say: &mut dyn FnMut(String)) -> io::R
     for (name, text) in [("a", "ab"), ("b", "ba")] {
         admin.ok(&["SET", &format!("{HELD}{name}"), &text.repeat(TEXT / 2)])?;
     }
-    let once = hold(server, 1)?;
+    // The quickest of several: the lane is held for no less than is asked.
+    let once = (0..10).try_fold(Duration::MAX, |least, _| hold(server, 1).map(|took| took.min(least)))?;
     let times = (plan.held.as_secs_f64() / once.as_secs_f64()).ceil().max(1.0) as usize;
     let (mut beside_burner, mut beside_held, mut changes) = (Vec::new(), Vec::new(), 0);
     for round in 0..plan.rounds {

@@ -1,14 +1,18 @@
 //! Server CPU per operation, ours beside Redis', in a closed loop: the servers take turns on a loaded table and each
-//! pair of neighbouring runs gives one ratio.
+//! pair of runs gives one ratio. The two runs of a pair are cut into slices and dealt into each other, since the speed of a
+//! shared machine changes by a quarter from one second to the next.
 
 use super::{CONNECTIONS, check, load};
 use crate::commands::{Commands, Keys, Verb};
-use crate::engine::Engine;
+use crate::engine::{Closed, Engine, histogram};
 use crate::proc::{Cpu, load_average};
 use crate::report::{Row, short};
 use crate::servers::Server;
 use crate::stats::{Latency, median, paired_ratio};
 use std::io;
+
+/// Slices of a run. Each is still long enough to fill the caches many times over.
+const SLICES: u64 = 8;
 
 /// What is asked of one verb at one depth.
 #[derive(Debug, Clone, Copy)]
@@ -43,7 +47,12 @@ impl Plan {
         Self { cells: both(&cells, scale), keys, value_bytes: 32, rounds }
     }
 
-    /// The same with 16-KiB values on fewer keys: no worse than Redis.
+    /// Beside another build of ours nothing is asked but that this one is not slower.
+    pub(crate) fn beside_ourselves(&mut self) {
+        self.cells.iter_mut().for_each(|cell| cell.bound = Some(if cell.pipeline == 1 { 1.05 } else { 1.1 }));
+    }
+
+    /// SET and GET with 16-KiB values on fewer keys: no worse than Redis.
     pub(crate) fn large_values(rounds: usize, scale: f64) -> Self {
         let cells = [(1, 150_000, 1.0), (16, 300_000, 1.0)];
         Self { cells: both(&cells, scale), keys: 20_000, value_bytes: 16 << 10, rounds }
@@ -97,8 +106,13 @@ pub(crate) fn alternate(
     let mut runs: Vec<[Runs; 2]> = plan.cells.iter().map(|_| <[Runs; 2]>::default()).collect();
     for round in 0..plan.rounds {
         for (cell, runs) in plan.cells.iter().zip(&mut runs) {
-            for (server, runs) in servers.iter().zip(runs) {
-                let line = measure(server, plan, *cell, round as u64, runs)?;
+            let [ours, theirs] = servers.map(|server| Run::warm(server, plan, *cell, round as u64));
+            let mut pair = [ours?, theirs?];
+            for _ in 0..SLICES {
+                pair.iter_mut().try_for_each(Run::slice)?;
+            }
+            for (run, runs) in pair.into_iter().zip(runs) {
+                let line = run.end(runs)?;
                 say(format!("round {} load {:.1}: {line}", round + 1, load_average()));
             }
         }
@@ -106,27 +120,53 @@ pub(crate) fn alternate(
     Ok(plan.cells.iter().zip(&runs).map(|(cell, runs)| row(plan, cell, runs)).collect())
 }
 
-fn measure(server: &Server, plan: &Plan, cell: Cell, seed: u64, runs: &mut Runs) -> io::Result<String> {
-    let mut engine = Engine::connect(server.address, CONNECTIONS)?;
-    let mut commands =
-        Commands::new(&[cell.verb], cell.verb.letters(), Keys::random(plan.keys, seed), plan.value_bytes);
-    let warm = engine.closed(&mut commands, cell.pipeline, (cell.ops / 20).max(2_000))?;
-    check(server, cell.verb, &warm, plan.value_bytes)?;
-    let before = Cpu::of(server.pid)?;
-    let closed = engine.closed(&mut commands, cell.pipeline, cell.ops)?;
-    let cpu = Cpu::of(server.pid)?.since(&before);
-    check(server, cell.verb, &closed, plan.value_bytes)?;
-    let (cpu_us, kops) =
-        (cpu as f64 / 1e3 / closed.ops as f64, closed.ops as f64 / 1e3 / closed.took.as_secs_f64());
-    let latency = Latency::of(&closed.latency);
-    runs.push(cpu_us, kops, latency);
-    let (name, verb) = (server.name, cell.verb.name());
-    Ok(format!(
-        "{name:<8} {verb} P{:<3} {} us CPU/op, {} kops/s, {latency}",
-        cell.pipeline,
-        short(cpu_us),
-        short(kops)
-    ))
+/// One cell on one server, once.
+struct Run<'a> {
+    server: &'a Server,
+    cell: Cell,
+    value_bytes: usize,
+    engine: Engine,
+    commands: Commands,
+    /// All that the server does from here to the end counts, also between its slices.
+    before: Cpu,
+    slices: Vec<Closed>,
+}
+
+impl<'a> Run<'a> {
+    fn warm(server: &'a Server, plan: &Plan, cell: Cell, seed: u64) -> io::Result<Self> {
+        let (mut engine, value_bytes) = (Engine::connect(server.address, CONNECTIONS)?, plan.value_bytes);
+        let mut commands =
+            Commands::new(&[cell.verb], cell.verb.letters(), Keys::random(plan.keys, seed), value_bytes);
+        let warm = engine.closed(&mut commands, cell.pipeline, (cell.ops / 20).max(2_000))?;
+        check(server, cell.verb, &warm, value_bytes)?;
+        let before = Cpu::of(server.pid)?;
+        Ok(Self { server, cell, value_bytes, engine, commands, before, slices: Vec::new() })
+    }
+
+    fn slice(&mut self) -> io::Result<()> {
+        let closed = self.engine.closed(&mut self.commands, self.cell.pipeline, self.cell.ops / SLICES)?;
+        check(self.server, self.cell.verb, &closed, self.value_bytes)?;
+        self.slices.push(closed);
+        Ok(())
+    }
+
+    /// Adds it to the others, and tells it in a line.
+    fn end(self, runs: &mut Runs) -> io::Result<String> {
+        let cpu = Cpu::of(self.server.pid)?.since(&self.before);
+        let (mut ops, mut seconds, mut latency) = (0.0, 0.0, histogram());
+        for slice in self.slices {
+            (ops, seconds) = (ops + slice.ops as f64, seconds + slice.took.as_secs_f64());
+            latency += slice.latency;
+        }
+        let (cpu_us, kops, latency) = (cpu as f64 / 1e3 / ops, ops / 1e3 / seconds, Latency::of(&latency));
+        runs.push(cpu_us, kops, latency);
+        let (name, verb, pipeline) = (self.server.name, self.cell.verb.name(), self.cell.pipeline);
+        Ok(format!(
+            "{name:<8} {verb} P{pipeline:<3} {} us CPU/op, {} kops/s, {latency}",
+            short(cpu_us),
+            short(kops)
+        ))
+    }
 }
 
 /// Throughput and latencies of these runs, in a line.
