@@ -35,6 +35,7 @@ impl Slot {
     }
 
     /// The slot of a key: its hash tag counts if it has one that is not empty, else all of it.
+    #[inline]
     #[must_use]
     pub fn of_key(key: &[u8]) -> Self {
         Self(crc16(hash_tag(key)) % SLOTS)
@@ -108,11 +109,19 @@ impl fmt::Display for SlotRange {
 
 /// The part of a key that is hashed: what stands between the first `{` and the first `}` after it, unless empty.
 fn hash_tag(key: &[u8]) -> &[u8] {
-    let Some(open) = key.iter().position(|&b| b == b'{') else { return key };
+    let plain = 8 * key.as_chunks().0.iter().take_while(|word| !has_brace(**word)).count();
+    let Some(open) = (plain..key.len()).find(|&at| key[at] == b'{') else { return key };
     match key[open + 1..].iter().position(|&b| b == b'}') {
         None | Some(0) => key,
         Some(len) => &key[open + 1..open + 1 + len],
     }
+}
+
+/// Whether one of eight bytes is `{`, at one look: only a byte that has become zero borrows into its highest bit.
+const fn has_brace(word: [u8; 8]) -> bool {
+    const ONES: u64 = u64::from_ne_bytes([1; 8]);
+    let different = u64::from_ne_bytes(word) ^ u64::from_ne_bytes([b'{'; 8]);
+    different.wrapping_sub(ONES) & !different & (ONES << 7) != 0
 }
 
 /// `TABLES[k][b]`: what byte `b` with `k` bytes after it contributes to the CRC.
@@ -182,6 +191,14 @@ mod tests {
     }
 
     proptest! {
+        #[test]
+        fn a_tag_is_found_behind_any_bytes(mut before: Vec<u8>, after: Vec<u8>) {
+            before.retain(|byte| *byte != b'{');
+            prop_assert_eq!(hash_tag(&before), &before[..]);
+            let key = [&before[..], b"{tag}", &after].concat();
+            prop_assert_eq!(hash_tag(&key), b"tag");
+        }
+
         #[test]
         fn slicing_by_eight_equals_the_crate(bytes: Vec<u8>) {
             prop_assert_eq!(crc16(&bytes), crc16::State::<crc16::XMODEM>::calculate(&bytes));

@@ -92,7 +92,7 @@ pub(crate) fn all() -> &'static [Command] {
 }
 
 /// The name in lower case, as three words.
-#[inline]
+#[inline(always)]
 fn fold(name: &[u8]) -> Option<[u64; 3]> {
     // A zero at the end would be lost in the padding.
     if name.len() > NAME_MAX || name.last() == Some(&0) {

@@ -46,7 +46,7 @@ impl<'c> Account<'c> {
     }
 
     /// A command has run.
-    #[inline]
+    #[inline(always)]
     pub(super) fn ran(&mut self, session: &Session, command: Command, args: Args<'_>) {
         if command.id != self.id {
             self.add();

@@ -56,7 +56,7 @@ impl Place<'_, '_> {
     }
 
     /// The key is this string from now on.
-    #[inline]
+    #[inline(always)]
     pub fn set(mut self, value: &[u8], expires: Option<UnixMs>) {
         let counts_as_before = self.entry().is_some_and(|old| old.expires().is_some() == expires.is_some());
         let (db, key) = (self.data.db, self.key);
@@ -73,7 +73,7 @@ impl Place<'_, '_> {
 
 impl<'l> Data<'l> {
     /// Looks a key up, as a write does.
-    #[inline]
+    #[inline(always)]
     pub fn look_up<'d>(&'d mut self, key: Key<'d>) -> Place<'d, 'l> {
         let (db, now) = (self.db, self.now);
         let there = self.lane(key.slot).live(db, key, now);
@@ -81,7 +81,7 @@ impl<'l> Data<'l> {
     }
 
     /// Begins to change the collection of a key.
-    #[inline]
+    #[inline(always)]
     pub fn edit<'d, T: Collection>(&'d mut self, key: Key<'d>) -> Result<Edit<'d, 'l, T>, WrongType> {
         let (db, now) = (self.db, self.now);
         let lane = self.lane(key.slot);
@@ -163,7 +163,7 @@ impl<'l> Data<'l> {
     }
 
     /// Those who watch a key, and those who wait for it if it has brought something, learn of a change.
-    #[inline]
+    #[inline(always)]
     fn tell(&mut self, key: Key<'_>, brings: bool) {
         let db = self.db;
         let lane = self.lane(key.slot);
@@ -180,7 +180,7 @@ const fn spot(db: u8, key: Key<'_>) -> Spot<'_> {
 
 impl<T: Collection> Edit<'_, '_, T> {
     /// What is there now, if anything is.
-    #[inline]
+    #[inline(always)]
     pub fn view(&mut self) -> Option<T::View<'_>> {
         let (at, _) = self.there?;
         let slot = self.key.slot;

@@ -48,7 +48,7 @@ pub enum Patience {
 }
 
 /// A lane and its lock, alone on its cache lines.
-#[repr(C, align(128))]
+#[repr(C, align(64))]
 struct Padded {
     /// What this node may do with the lane's slots has changed since it was last taken. On the cache line of the lock.
     stale: AtomicBool,
@@ -61,13 +61,13 @@ struct Padded {
     recorded: Recorded,
     counters: Arc<Counters>,
     standing: Arc<Standing>,
-    /// The address of the lane's slot tables, which never move: known without the lock, and only for prefetching.
-    tables: usize,
     /// Long commands, one after the other.
     line: Mutex<()>,
     /// Told when one has ended.
     turn: Notify,
     passing: Passing,
+    /// Makes the number of lines odd. With eight, all locks would crowd into an eighth of the cache and push each other out.
+    _odd: [u8; 64],
 }
 
 impl Padded {
@@ -79,10 +79,10 @@ impl Padded {
             recorded: Recorded::new(lane.number(), tagging),
             leavings: Leavings::default(),
             counters: lane.counters().clone(),
-            tables: lane.tables_address(),
             line: Mutex::default(),
             turn: Notify::new(),
             passing: Passing::default(),
+            _odd: [0; 64],
             lane: Mutex::new(lane),
         }
     }
@@ -115,7 +115,7 @@ impl Padded {
     }
 }
 
-const _: () = assert!(std::mem::offset_of!(Padded, lane) < 64);
+const _: () = assert!(std::mem::offset_of!(Padded, lane) < 64 && size_of::<Padded>() / 64 % 2 == 1);
 
 /// A lane that is held until this is dropped.
 #[allow(missing_debug_implementations)]
@@ -154,7 +154,7 @@ impl DerefMut for Held<'_> {
 }
 
 impl Drop for Held<'_> {
-    #[inline]
+    #[inline(always)]
     fn drop(&mut self) {
         if !self.lane.log.is_empty() {
             self.padded.recorded.take_over(&mut self.lane.log);
@@ -171,6 +171,8 @@ impl Drop for Held<'_> {
 #[allow(missing_debug_implementations)]
 pub struct Lanes {
     lanes: Box<[Padded]>,
+    /// The address of each lane's slot tables, which never move: known without its lock, and only for prefetching.
+    tables: Box<[usize]>,
     databases: usize,
     hasher: Hasher,
     reclaimer: Arc<Reclaimer>,
@@ -208,9 +210,10 @@ impl Lanes {
             let lane = Lane::new(number, lanes, databases, hasher, reclaimer, memory);
             Padded::new(lane, tagging.clone(), standing.clone())
         };
-        let built = (0..lanes).map(padded).collect();
+        let lanes: Box<[Padded]> = (0..lanes).map(padded).collect();
+        let tables = lanes.iter().map(|padded| padded.lane.lock().tables_address()).collect();
         let counted_before = Mutex::default();
-        Self { lanes: built, databases, hasher, reclaimer, memory, tagging, counted_before, standing }
+        Self { lanes, tables, databases, hasher, reclaimer, memory, tagging, counted_before, standing }
     }
 
     /// Empty lanes like these, whose tables can be exchanged for theirs: same hashes, same accounts.

@@ -320,7 +320,7 @@ impl Entry {
     }
 
     /// What the entry occupies in memory, with the collection that it may point to.
-    #[inline]
+    #[inline(always)]
     #[must_use]
     pub fn allocated(&self) -> usize {
         let shape = self.shape();

@@ -13,9 +13,10 @@ impl Lanes {
     /// Asks for the lock and the table's head of a slot that will be looked up in a moment.
     #[inline]
     pub fn prefetch_slot(&self, slot: Slot) {
-        let padded = &self.lanes[self.of(slot)];
-        prefetch(padded);
-        let at = padded.tables + (slot.index() >> self.lanes.len().trailing_zeros()) * size_of::<SlotTable>();
+        let lane = self.of(slot);
+        prefetch(&self.lanes[lane]);
+        let at =
+            self.tables[lane] + (slot.index() >> self.lanes.len().trailing_zeros()) * size_of::<SlotTable>();
         prefetch(std::ptr::without_provenance::<SlotTable>(at));
     }
 

@@ -18,6 +18,8 @@ const SMALL_BYTES: usize = 512;
 /// So does one of up to so many, as long as it has [`FEW`] elements: it is walked as fast, and chunks lie three pointers away.
 const FEW_BYTES: usize = 2048;
 const FEW: usize = 64;
+/// They are counted whenever it has grown by so many bytes, not at each push.
+const COUNTED_EVERY: usize = 256;
 /// A large one moves back when no more than this is left.
 const BACK_BYTES: usize = SMALL_BYTES / 2;
 
@@ -115,9 +117,10 @@ impl Collection for List {
             Change::Pop { .. } | Change::Remove { .. } => 0,
         };
         let packed = Packed::new(entry.inside().unwrap_or_default());
-        let size = packed.size() + more;
+        let size = packed.size() + Head::of(more).bytes().len() + more;
         let grows = more > 0 || Self::makes(change);
-        if grows && size > SMALL_BYTES && (size > FEW_BYTES || packed.len() >= FEW) {
+        let is_due = size.div_ceil(COUNTED_EVERY) > packed.size().div_ceil(COUNTED_EVERY);
+        if grows && size > SMALL_BYTES && (size > FEW_BYTES || is_due && packed.len() >= FEW) {
             let mut chunks = Chunks::of(packed.iter());
             let done = chunks.change(change);
             entry.enlarge(Object::List(chunks));

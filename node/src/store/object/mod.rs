@@ -121,7 +121,7 @@ pub enum Value<'a> {
 
 impl<'a> Value<'a> {
     /// The value of an entry.
-    #[inline]
+    #[inline(always)]
     #[must_use]
     pub fn of(entry: &'a Entry) -> Self {
         match entry.object() {
