@@ -31,13 +31,16 @@ const FIRST_LEASE_LIMIT: Duration = Duration::from_millis(500);
 
 /// Shows a cluster state to clients and lanes. Waits for none of them.
 pub(crate) fn show(core: &NodeCore, view: View) {
-    let topology = view.topology();
+    follow_settings(core, view.topology());
+    core.install(view);
+}
+
+fn follow_settings(core: &NodeCore, topology: &Topology) {
     core.config.follow_cluster(&topology.settings);
     core.log.set_required(Required {
         replicas: topology.setting_number(MIN_REPLICAS_TO_WRITE),
         lag_max: Duration::from_secs(topology.setting_number(MIN_REPLICAS_MAX_LAG)),
     });
-    core.install(view);
 }
 
 /// Installs what the watch brings, one state after the other, the newest only. Ends when the watch does.
@@ -207,6 +210,9 @@ impl Installer {
         core.log.set_heirs(role::heirs(topology, life.node));
         let (before, terms) = (self.terms.take(), Terms::of(&view));
         if terms.is_some() && terms == before {
+            if shown.topology().settings != topology.settings {
+                follow_settings(&core, topology);
+            }
             core.tell_clients(view);
         } else {
             *life.affected.lock() = topology.version;

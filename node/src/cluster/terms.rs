@@ -7,14 +7,14 @@ use super::view::View;
 use crate::store::Access;
 use capstan_proto::level::Level;
 use capstan_proto::topology::{NodeRow, ShardRow, SlotRun};
-use std::collections::BTreeMap;
 
 /// Two views with equal terms let in the same commands.
 #[derive(Debug, PartialEq, Eq)]
 pub(super) struct Terms {
     node: Option<NodeRow>,
     shard: Option<ShardRow>,
-    settings: BTreeMap<String, String>,
+    /// Other settings are looked at without a lane, or show in what follows.
+    lease_ttl_ms: u64,
     level: Level,
     is_up: bool,
     /// What may be done with the slots that have an owner, as the fewest runs: whose they are elsewhere is all the same.
@@ -43,7 +43,7 @@ impl Terms {
         Some(Self {
             node,
             shard,
-            settings: topology.settings.clone(),
+            lease_ttl_ms: topology.lease_ttl_ms(),
             level: topology.level,
             is_up: view.is_up(),
             access,
@@ -84,6 +84,7 @@ mod tests {
         let given = |owner| Row::Slots(SlotRun { first: theirs, last: theirs, owner });
         let third = ShardRow { id: ShardId([3; 20]), ..other.clone() };
         assert!(stay(&[promoted(&other), given(Some(third.id)), Row::Shard(third)]));
+        assert!(stay(&[Row::Setting { name: "hold-limit".into(), value: "1".into() }]));
 
         let moving = |source, target| {
             let id = MigrationId { source, attempt: AttemptId(1) };
@@ -96,7 +97,7 @@ mod tests {
             moving(own.id, other.id),
             moving(other.id, own.id),
             Row::Open { slot: slot(0), shard: own.id, mark: Some(Mark::Migrating { to: other.id }) },
-            Row::Setting { name: "hold-limit".into(), value: "1".into() },
+            Row::Setting { name: "cluster-node-timeout".into(), value: "9000".into() },
             // Nobody is left to serve the other shard: the cluster is down.
             Row::Node(NodeRow { dead: true, ..topology.nodes[&node(2)].clone() }),
         ] {

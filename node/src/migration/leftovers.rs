@@ -150,7 +150,9 @@ pub(crate) async fn run(life: Arc<Life>) {
 /// The slots of other shards that hold keys here.
 async fn strays(core: Arc<NodeCore>) -> Vec<Slot> {
     let mut found = Vec::new();
-    for lane in 0..core.lanes.count() {
+    let has_keys =
+        |lane: &usize| (0..core.lanes.databases()).any(|db| core.lanes.keys_of(*lane, db as u8) > 0);
+    for lane in (0..core.lanes.count()).filter(has_keys) {
         let look = |lane: &mut Lane| {
             let filled =
                 lane.slots().filter(|(_, table)| !table.is_empty() && table.access() == Access::Elsewhere);
