@@ -2,12 +2,12 @@
 
 use super::Lanes;
 use crate::store::entries::{Entries, Reach, Step};
-use crate::store::raw::{Lines, prefetch};
+use crate::store::raw::prefetch;
 use crate::store::{Lane, SlotTable};
 use capstan_proto::slot::Slot;
 
-/// Keys whose lines are asked for in one go: a chunk of a pipeline, since the last steps of each go are few, and wait.
-const TOGETHER: usize = 64;
+/// Keys whose lines are asked for in one go: enough for the first to have come when the last is asked for.
+const TOGETHER: usize = 32;
 
 impl Lanes {
     /// Asks for the lock and the table's head of a slot that will be looked up in a moment.
@@ -21,7 +21,6 @@ impl Lanes {
     }
 
     /// Every step of the lookups of many keys, of which `place` tells slot and hash; `held` is a lane that the caller has.
-    /// At each step all addresses are found first and asked for then: with locks between them few would overlap.
     #[inline]
     pub fn prefetch<K>(
         &self,
@@ -31,22 +30,24 @@ impl Lanes {
         place: impl Fn(&K) -> (Slot, u64),
     ) {
         for keys in keys.chunks(TOGETHER) {
-            // Which key, what to ask for, and how it goes on.
-            let mut walks = [(0, Lines::NONE, None); TOGETHER];
+            // Which key, and how it goes on.
+            let mut walks = [(0, Step::Group); TOGETHER];
             for (at, (slot, hash)) in keys.iter().map(&place).enumerate() {
-                let first = self.glance(held, slot, |entries| Some(entries.first_line(hash)));
-                walks[at] = (at, first.unwrap_or(Lines::NONE), Some(Step::Group));
+                if let Some(lines) = self.glance(held, slot, |entries| Some(entries.first_line(hash))) {
+                    lines.fetch();
+                }
+                walks[at].0 = at;
             }
             let mut left = keys.len();
             while left > 0 {
-                walks[..left].iter().for_each(|(_, lines, _)| lines.fetch());
                 for walk in 0..std::mem::take(&mut left) {
-                    let (at, _, Some(step)) = walks[walk] else { continue };
+                    let (at, step) = walks[walk];
                     let (slot, hash) = place(&keys[at]);
-                    if let Some((lines, next)) =
-                        self.glance(held, slot, |entries| entries.step(step, reach, hash))
-                    {
-                        walks[left] = (at, lines, next);
+                    let ahead = self.glance(held, slot, |entries| entries.step(step, reach, hash));
+                    let Some((lines, next)) = ahead else { continue };
+                    lines.fetch();
+                    if let Some(next) = next {
+                        walks[left] = (at, next);
                         left += 1;
                     }
                 }

@@ -17,9 +17,6 @@ pub struct Lines {
 }
 
 impl Lines {
-    /// No line.
-    pub const NONE: Self = Self { first: 0, count: 0 };
-
     /// The line in which something begins.
     #[inline]
     pub fn at<T>(thing: *const T) -> Self {
