@@ -42,7 +42,7 @@ pub use fetch::{Lines, prefetch};
 #[cfg(not(miri))]
 pub use heap::Heap;
 #[cfg(not(miri))]
-pub(super) use heap::{give_back_free_memory, keep_free_memory};
+pub(super) use heap::{give_back_free_memory, spare_the_workers};
 pub use shape::LENGTH_MAX;
 pub(super) use shape::class;
 use shape::{ALIGN, EXPIRES, HEADER, POINTS, Shape, TYPE, WIDE, WRITTEN, form};

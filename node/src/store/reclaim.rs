@@ -63,7 +63,7 @@ const KEPT_TICKS: u32 = 6;
 const KEPT_TICKS_MAX: u32 = 30;
 
 /// Frees at most this many entries before letting others run.
-const STEP: usize = 1024;
+const STEP: usize = 256;
 
 /// The way to the freeing thread, which ends when the last reclaimer is dropped.
 #[derive(Debug)]
@@ -163,7 +163,7 @@ fn run(jobs: &Receiver<Job>, left: &Left) {
     // On Linux a nice value belongs to a thread. Failing to lower it only makes us a less polite neighbour.
     let _ = rustix::process::setpriority_process(None, 10);
     #[cfg(not(miri))]
-    raw::keep_free_memory();
+    raw::spare_the_workers();
     let mut kept = Kept::default();
     while let Ok(job) = jobs.recv() {
         match job {

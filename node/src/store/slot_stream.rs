@@ -41,7 +41,7 @@ impl Budget {
     /// One hold's worth.
     pub(crate) const OF_A_HOLD: Self = Self { bytes: 128 * 1024, steps: 1024, long: false };
     /// One hold's worth for another shard, whose primary has clients of its own to serve between two pieces.
-    pub(crate) const OF_A_MOVE: Self = Self { bytes: 64 * 1024, steps: 512, long: false };
+    pub(crate) const OF_A_MOVE: Self = Self { bytes: 64 * 1024, steps: 256, long: false };
 
     fn is_large(self, entry: &Entry) -> bool {
         entry.object().map_or(entry.value().len(), |object| object.memory()) > self.bytes

@@ -66,18 +66,20 @@ unsafe impl GlobalAlloc for Heap {
 /// A delay that never passes, and that can be added to a clock.
 const A_DAY_MS: std::ffi::c_long = 24 * 60 * 60 * 1000;
 
-/// From now on the allocator gives memory back only when it is told to.
-pub(in crate::store) fn keep_free_memory() {
-    // SAFETY: sets an integer that mimalloc reads and writes atomically: `purge_delay`, which is not exported and lies
-    // before the one that is named.
-    unsafe { mi::mi_option_set(mi::mi_option_use_numa_nodes - 1, A_DAY_MS) };
-}
+/// Pages of one size that a thread takes for its own because it has freed something in them.
+const OWN_PAGES_MAX: std::ffi::c_long = 16;
 
-/// What [`keep_free_memory`] sets.
-#[cfg(test)]
-fn purge_delay() -> std::ffi::c_long {
-    // SAFETY: reads an integer that mimalloc reads and writes atomically.
-    unsafe { mi::mi_option_get(mi::mi_option_use_numa_nodes - 1) }
+/// Options that are not exported, by their places in the list.
+const PURGE_DELAY: mi::mi_option_t = mi::mi_option_use_numa_nodes - 1;
+const PAGE_MAX_RECLAIM: mi::mi_option_t = mi::mi_option_use_numa_nodes + 25;
+
+/// From now on the allocator gives memory back only when it is told to, and no thread owns many pages. What another one frees
+/// in such a page its owner has to walk through, in the midst of some allocation: 30 ms after a million keys have left.
+pub(in crate::store) fn spare_the_workers() {
+    for (option, value) in [(PURGE_DELAY, A_DAY_MS), (PAGE_MAX_RECLAIM, OWN_PAGES_MAX)] {
+        // SAFETY: sets an integer that mimalloc reads and writes atomically.
+        unsafe { mi::mi_option_set(option, value) };
+    }
 }
 
 /// Gives all free memory back to the system at once, in this thread.
@@ -117,15 +119,18 @@ mod tests {
 
     /// mimalloc reads its options from the environment once, so a process of its own is asked.
     #[test]
-    fn the_option_that_keeps_free_memory_is_the_purge_delay() {
-        const NAME: &str = "MIMALLOC_PURGE_DELAY";
-        if std::env::var_os(NAME).is_some() {
-            assert_eq!(purge_delay(), 4321);
+    fn the_options_are_where_they_are_looked_for() {
+        const NAMED: [(&str, &str); 2] =
+            [("MIMALLOC_PURGE_DELAY", "4321"), ("MIMALLOC_PAGE_MAX_RECLAIM", "77")];
+        if std::env::var_os(NAMED[0].0).is_some() {
+            // SAFETY: reads integers that mimalloc reads and writes atomically.
+            let found = [PURGE_DELAY, PAGE_MAX_RECLAIM].map(|option| unsafe { mi::mi_option_get(option) });
+            assert_eq!(found, [4321, 77]);
             return;
         }
-        let test = "store::raw::heap::tests::the_option_that_keeps_free_memory_is_the_purge_delay";
+        let test = "store::raw::heap::tests::the_options_are_where_they_are_looked_for";
         let program = std::env::current_exe().expect("this program");
-        let asked = std::process::Command::new(program).args(["--exact", test]).env(NAME, "4321").output();
+        let asked = std::process::Command::new(program).args(["--exact", test]).envs(NAMED).output();
         let told = asked.expect("it can be started again");
         let text = String::from_utf8_lossy(&told.stdout).into_owned();
         assert!(told.status.success() && text.contains("1 passed"), "mimalloc's options have moved: {text}");
