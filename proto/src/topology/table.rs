@@ -124,8 +124,14 @@ impl<K: Key, V> Table<K, V> {
     }
 
     fn place(&self, key: &K) -> Option<(usize, usize)> {
-        let page = find(&self.pages, &key.page()).ok()?;
-        Some((page, find(&self.pages[page].1, key).ok()?))
+        // In a large table no page is missing. And a page is walked sooner than it is searched: no read waits for another.
+        let number = key.page();
+        let page = if self.pages.len() == 1 << PAGE_BITS {
+            number.into()
+        } else {
+            find(&self.pages, &number).ok()?
+        };
+        Some((page, self.pages[page].1.iter().position(|(other, _)| other == key)?))
     }
 
     fn page_mut(&mut self, page: usize) -> &mut Sorted<K, V> {
@@ -142,18 +148,20 @@ impl<K: Key, V: Clone + PartialEq> Table<K, V> {
 
     /// A key has this row from now on; says whether that differs from before.
     pub fn put(&mut self, key: K, row: V) -> bool {
+        if let Some((page, at)) = self.place(&key) {
+            let differs = *self.pages[page].1[at].1 != row;
+            if differs {
+                self.page_mut(page)[at].1 = Arc::new(row);
+            }
+            return differs;
+        }
         let page = find(&self.pages, &key.page()).unwrap_or_else(|at| {
             Arc::make_mut(&mut self.pages).insert(at, (key.page(), Arc::default()));
             at
         });
-        match find(&self.pages[page].1, &key) {
-            Ok(at) if *self.pages[page].1[at].1 == row => return false,
-            Ok(at) => self.page_mut(page)[at].1 = Arc::new(row),
-            Err(at) => {
-                self.page_mut(page).insert(at, (key, Arc::new(row)));
-                self.len += 1;
-            }
-        }
+        let at = self.pages[page].1.partition_point(|(other, _)| *other < key);
+        self.page_mut(page).insert(at, (key, Arc::new(row)));
+        self.len += 1;
         true
     }
 }
