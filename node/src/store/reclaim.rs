@@ -9,6 +9,7 @@
 
 use super::ahead;
 use super::entries::Entries;
+use super::object::Object;
 #[cfg(not(miri))]
 use super::raw;
 use super::raw::Entry;
@@ -195,27 +196,29 @@ fn give_back() {
 
 fn free(garbage: Garbage) {
     match garbage {
-        Garbage::Entry(entry) => drop(entry),
-        Garbage::Entries { mut entries, .. } => {
-            while !entries.is_empty() {
-                entries.truncate(entries.len().saturating_sub(STEP));
-                std::thread::yield_now();
-            }
+        Garbage::Entry(entry) => free_entry(entry),
+        Garbage::Entries { entries, .. } => in_steps(entries.into_iter(), free_entry),
+        Garbage::Tables { tables, .. } => {
+            in_steps(tables.into_iter().flat_map(Entries::into_entries), free_entry)
         }
-        Garbage::Tables { tables, .. } => tables.into_iter().for_each(free_table),
     }
 }
 
-fn free_table(table: Entries) {
-    let mut freed = 0;
-    for entry in table.into_entries() {
-        drop(entry);
-        freed += 1;
-        if freed % STEP == 0 {
+fn free_entry(mut entry: Entry) {
+    match entry.object_mut() {
+        Some(Object::Hash(table)) => in_steps(table.drain(), drop),
+        Some(Object::Set(table)) => in_steps(table.drain(), drop),
+        Some(Object::List(_) | Object::Zset(_)) | None => {}
+    }
+}
+
+fn in_steps<T>(all: impl Iterator<Item = T>, free: impl Fn(T)) {
+    for (freed, one) in all.enumerate() {
+        free(one);
+        if (freed + 1) % STEP == 0 {
             std::thread::yield_now();
         }
     }
-    std::thread::yield_now();
 }
 
 #[cfg(test)]

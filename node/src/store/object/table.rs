@@ -57,6 +57,12 @@ impl<T: Keyed> Table<T> {
         Self { entries, expects: true, ..Self::new(hasher.clone()) }
     }
 
+    /// Takes all elements out, for whoever frees them a few at a time.
+    pub(in crate::store) fn drain(&mut self) -> impl Iterator<Item = T> {
+        self.heap = 0;
+        self.entries.drain()
+    }
+
     /// How many elements there are.
     #[must_use]
     pub fn len(&self) -> usize {
