@@ -128,9 +128,13 @@ fn dev_refuses_what_is_too_large_and_taken_ports_before_it_makes_anything() {
     assert_eq!(code, 2);
     assert!(said.contains("1 to 50 data nodes") && !dir.path().join("cluster").exists(), "{said}");
 
-    let taken = std::net::TcpListener::bind("127.0.0.1:0").expect("loopback");
+    // Far below the ports that connections take: none of those is in the way of another server.
+    let taken = (21_000..22_000u16)
+        .step_by(100)
+        .find_map(|port| std::net::TcpListener::bind(("127.0.0.1", port)).ok());
+    let taken = taken.expect("loopback");
     let port = taken.local_addr().expect("bound").port();
-    // Ephemeral ports lie above 32768, so this is the port of the first node's peers.
+    // This is the port of the first node's peers.
     let (code, said) = ended(&["dev", "--port", &(port - 10_000).to_string(), "--dir", &cluster]);
     assert_eq!(code, 1, "{said}");
     assert!(said.contains(&port.to_string()) && said.contains("another --port"), "{said}");

@@ -3,12 +3,12 @@
 use crate::counting::Counting;
 use crate::group::{Ended, LIMIT, Operator, send};
 use crate::nodes::ask;
-use capstan_tests::process::{capstan_binary, free_port, wait_until};
+use capstan_tests::process::{capstan_binary, free_ports, wait_until};
 use rustix::process::{Pid, Signal, kill_process};
 use serde_json::Value;
 use std::collections::{BTreeMap, BTreeSet};
 use std::fs::File;
-use std::net::{SocketAddr, TcpListener};
+use std::net::SocketAddr;
 use std::path::PathBuf;
 use std::process::{Child, Command, Stdio};
 
@@ -27,9 +27,7 @@ impl Machines {
         std::fs::write(root.path().join("secret"), "a secret of the tests\n").expect("room");
         let binary = capstan_binary().and_then(std::fs::canonicalize).expect("a binary");
         std::os::unix::fs::symlink(binary, root.path().join("capstan")).expect("a link");
-        let free =
-            |port: &u16| [1, 50, 10_001].iter().all(|n| TcpListener::bind(("127.0.0.1", port + n)).is_ok());
-        let port = std::iter::from_fn(|| free_port().ok()).find(free).expect("free ports");
+        let port = free_ports(&[0, 1, 50, 10_000, 10_001]).expect("free ports");
         Self { running: BTreeMap::new(), port, root }
     }
 

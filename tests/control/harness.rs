@@ -27,13 +27,7 @@ pub(crate) const LIMIT: Duration = Duration::from_secs(30);
 
 /// A free port of the loopback address, below the range from which connections take theirs.
 pub(crate) fn free_port() -> u16 {
-    let env = Env::real();
-    loop {
-        let port = 10_000 + (env.random.u64() % 12_000) as u16;
-        if std::net::TcpListener::bind(("127.0.0.1", port)).is_ok() {
-            return port;
-        }
-    }
+    capstan_tests::process::free_port().expect("a free port")
 }
 
 /// Waits until something is so, and says what it was if it never is.

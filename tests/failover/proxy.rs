@@ -212,8 +212,7 @@ fn has_socket(pid: u32, inode: u64) -> bool {
 #[test]
 fn a_cut_link_holds_bytes_back_and_gives_them_up_when_it_is_mended() {
     let target = TcpListener::bind("127.0.0.1:0").expect("loopback");
-    let front =
-        TcpListener::bind("127.0.0.1:0").and_then(|listener| listener.local_addr()).expect("loopback");
+    let front = crate::pauses::address(capstan_tests::process::free_port().expect("a free port"));
     let cuts = Arc::new(Cuts::default());
     cuts.name(std::process::id(), 7);
     relay(&cuts, Front::Meta, front, target.local_addr().expect("bound"));

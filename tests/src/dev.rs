@@ -1,11 +1,10 @@
 //! A whole cluster as real processes: `capstan dev` in a folder of its own, stopped as a person would stop it.
 
-use crate::process::{capstan_binary, wait_until};
-use capstan_proto::env::{Random, RealRandom};
+use crate::process::{capstan_binary, free_ports, wait_until};
 use rustix::process::{Pid, Signal, kill_process};
 use std::collections::BTreeMap;
 use std::io;
-use std::net::{SocketAddr, TcpListener};
+use std::net::SocketAddr;
 use std::path::{Path, PathBuf};
 use std::process::{Child, Command, Output, Stdio};
 use std::time::Duration;
@@ -236,14 +235,7 @@ fn children_of(pid: u32) -> io::Result<Vec<u32>> {
 /// A first port so that all ports of the shape are free now, below the ephemeral range.
 fn free_base(shape: Shape) -> io::Result<u16> {
     let nodes = shape.shards * (1 + shape.replicas);
-    for _ in 0..200 {
-        let base = 11_000 + (RealRandom.u64() % 1_080) as u16 * 10;
-        let clients = base..base + nodes;
-        let ports = clients.clone().chain(clients.map(|port| port + PEER_PORTS));
-        let mut ports = ports.chain(base + META_PORTS..base + META_PORTS + shape.meta);
-        if ports.all(|port| TcpListener::bind(("127.0.0.1", port)).is_ok()) {
-            return Ok(base);
-        }
-    }
-    Err(io::Error::other("no free ports between 11000 and 22000"))
+    let distances =
+        (0..nodes).chain(PEER_PORTS..PEER_PORTS + nodes).chain(META_PORTS..META_PORTS + shape.meta);
+    free_ports(&distances.collect::<Vec<u16>>())
 }

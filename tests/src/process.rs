@@ -6,7 +6,7 @@ use capstan_proto::env::{Clock, RealClock};
 use std::collections::BTreeSet;
 use std::ffi::OsStr;
 use std::io;
-use std::net::{SocketAddr, TcpListener};
+use std::net::SocketAddr;
 use std::path::{Path, PathBuf};
 use std::process::{Child, Command, Stdio};
 use std::time::Duration;
@@ -100,17 +100,32 @@ pub fn wait_until(limit: Duration, mut done: impl FnMut() -> bool) -> bool {
 
 /// A port that nobody listens on now, and that nobody in this process was given before: his server may be about to start.
 pub fn free_port() -> io::Result<u16> {
+    free_ports(&[0, 10_000])
+}
+
+/// A port from which the ports at these distances are free in that sense.
+pub fn free_ports(distances: &[u16]) -> io::Result<u16> {
     use capstan_proto::env::{Random, RealRandom};
     static GIVEN: parking_lot::Mutex<BTreeSet<u16>> = parking_lot::Mutex::new(BTreeSet::new());
+    let mut given = GIVEN.lock();
     for _ in 0..200 {
         let span = u64::from(PORTS.end - PORTS.start);
-        let port = PORTS.start + (RealRandom.u64() % span) as u16;
-        let free = |port: u16| GIVEN.lock().insert(port) && TcpListener::bind(("127.0.0.1", port)).is_ok();
-        if free(port) && free(port + 10_000) {
-            return Ok(port);
+        let first = PORTS.start + (RealRandom.u64() % span) as u16;
+        let ports = || distances.iter().map(|distance| first + distance);
+        if ports().all(|port| !given.contains(&port) && try_port(port).is_ok()) {
+            given.extend(ports());
+            return Ok(first);
         }
     }
     Err(io::Error::other("no free port between 11000 and 22000"))
+}
+
+/// Binds without listening: a child that another thread starts just now keeps the socket for a moment, and one that listened
+/// would keep the port's owner out.
+fn try_port(port: u16) -> io::Result<()> {
+    let socket = tokio::net::TcpSocket::new_v4()?;
+    socket.set_reuseaddr(true)?;
+    socket.bind(SocketAddr::from(([127, 0, 0, 1], port)))
 }
 
 /// Our binary: `CAPSTAN_BIN`, else the one beside the test executable.

@@ -1,9 +1,10 @@
 //! A dev cluster for a test: started, asked, stopped. It leaves no process and no folder behind.
 
 use capstan_proto::env::{Clock, Random, RealClock, RealRandom};
+use parking_lot::Mutex;
 use rustix::process::{Pid, Signal, kill_process};
 use serde_json::Value;
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::net::TcpListener;
 use std::path::PathBuf;
 use std::process::{Child, Command, Stdio};
@@ -153,14 +154,18 @@ fn spawn(folder: &tempfile::TempDir, more: &[&str]) -> Child {
 
 /// The first of a row of ports that nobody listens on: nodes, meta servers, peers.
 fn free_ports() -> u16 {
+    // Never the same twice: who was given it may not listen yet, or be down for a while.
+    static GIVEN: Mutex<BTreeSet<u16>> = Mutex::new(BTreeSet::new());
     for _ in 0..200 {
-        let port = 11_000 + (RealRandom.u64() % 1100) as u16 * 10;
+        let port = 11_000 + (RealRandom.u64() % 100) as u16 * 100;
         let wanted = (0..3).flat_map(|i| [port + i, port + 50 + i, port + 10_000 + i]);
-        if wanted.into_iter().all(|port| TcpListener::bind(("127.0.0.1", port)).is_ok()) {
+        if GIVEN.lock().insert(port)
+            && wanted.into_iter().all(|port| TcpListener::bind(("127.0.0.1", port)).is_ok())
+        {
             return port;
         }
     }
-    panic!("no free ports between 11000 and 22000");
+    panic!("no free ports between 11000 and 21000");
 }
 
 fn signal(pid: u32, signal: Signal) {

@@ -2,8 +2,10 @@
 //! for machines. Nothing is formed, and nothing is left behind.
 
 use capstan_proto::env::{Clock, Random, RealClock, RealRandom};
+use parking_lot::Mutex;
 use rustix::process::{Pid, Signal, kill_process};
 use serde_json::Value;
+use std::collections::BTreeSet;
 use std::io::{BufRead, BufReader, Write};
 use std::net::{TcpListener, TcpStream};
 use std::path::Path;
@@ -303,10 +305,13 @@ fn wait_until(limit: Duration, mut done: impl FnMut() -> bool) -> bool {
 
 /// The first of a row of ports that nobody listens on, nor on those of their peers.
 fn free_ports() -> u16 {
+    // Never the same twice: who was given it may not listen yet, or be down for a while.
+    static GIVEN: Mutex<BTreeSet<u16>> = Mutex::new(BTreeSet::new());
     let free = |port: u16| TcpListener::bind(("127.0.0.1", port)).is_ok();
     for _ in 0..200 {
         let first = 11_000 + (RealRandom.u64() % 500) as u16 * PORTS;
-        if (first..first + PORTS).all(|port| free(port) && free(port + 10_000)) {
+        if GIVEN.lock().insert(first) && (first..first + PORTS).all(|port| free(port) && free(port + 10_000))
+        {
             return first;
         }
     }

@@ -5,6 +5,7 @@ use capstan_meta::founding::Peer;
 use capstan_meta::server::{MetaConfig, MetaError, run};
 use capstan_proto::auth::Secret;
 use capstan_proto::env::{Env, MemDisk, Random, RealRandom};
+use std::collections::BTreeSet;
 use std::net::TcpListener;
 use std::path::PathBuf;
 use std::sync::{Arc, Mutex};
@@ -26,11 +27,13 @@ pub(crate) struct Server {
 
 /// An address that nobody uses now, below the ports that connections take for themselves.
 pub(crate) fn free_address() -> String {
+    // Never the same twice: who was given it may not listen yet, or be down for a while.
+    static GIVEN: Mutex<BTreeSet<u64>> = Mutex::new(BTreeSet::new());
     let random = RealRandom;
     loop {
         let port = 11_000 + random.u64() % 11_000;
         let address = format!("127.0.0.1:{port}");
-        if TcpListener::bind(&address).is_ok() {
+        if GIVEN.lock().expect("nobody panics with it").insert(port) && TcpListener::bind(&address).is_ok() {
             return address;
         }
     }
@@ -97,8 +100,7 @@ impl Server {
         let Some((runtime, stop)) = self.life.take() else { return };
         // A dropped sender means nothing to the server: it must not stop in good order.
         std::mem::forget(stop);
-        let gone = std::thread::spawn(move || runtime.shutdown_timeout(Duration::from_secs(20)));
-        gone.join().expect("the runtime ends");
+        end_of(runtime);
         if let Some(disk) = &self.disk {
             disk.lose_power();
         }
@@ -109,7 +111,7 @@ impl Server {
         let (runtime, stop) = self.life.take().expect("it runs");
         let _ = stop.send(());
         let how = self.end().await;
-        runtime.shutdown_background();
+        end_of(runtime);
         how
     }
 
@@ -135,6 +137,12 @@ impl Server {
         assert!(self.life.is_none(), "kill it first");
         self.disk.as_ref().expect("a disk in memory").lose_folder(&self.config.dir);
     }
+}
+
+/// Returns when no task of a life is left that could hold its port or its folder.
+fn end_of(runtime: Runtime) {
+    let gone = std::thread::spawn(move || runtime.shutdown_timeout(Duration::from_secs(20)));
+    gone.join().expect("the runtime ends");
 }
 
 impl Drop for Server {
