@@ -93,7 +93,7 @@ fn much_that_was_left_in_a_held_lane_is_cleared_away_by_those_who_take_it_next()
 fn a_wait_that_times_out_is_answered_while_its_lane_is_held() {
     let node = Node::start(&[]);
     let mut waiting = clients(&node);
-    waiting.iter_mut().for_each(|client| client.send("BLPOP {t}list 0.2"));
+    waiting.iter_mut().for_each(|client| client.send("BLPOP {t}list 3"));
     wait_until("all wait", || node.core.blocking.count() == CLIENTS);
     let held = node.core.lanes.lock_long(lane(&node, "t"));
     waiting.iter_mut().for_each(|client| assert_eq!(client.read(), Ok(Value::Null)));

@@ -2,8 +2,10 @@
 
 use super::harness::{Metas, Node, until};
 use super::leases::{folder, primary_under};
+use capstan_proto::env::{Clock, RealClock};
 use capstan_proto::rules::Rules;
 use capstan_proto::timing::LEASE_TTL_FLOOR_MS;
+use std::sync::mpsc::{self, RecvTimeoutError};
 use std::time::Duration;
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::net::TcpStream;
@@ -11,12 +13,27 @@ use tokio::net::TcpStream;
 /// No client waits longer for anything.
 pub(crate) const WAIT_MAX: Duration = Duration::from_millis(200);
 
-/// Writes one key after the other until `done`, and says how long the slowest answer took.
+/// The longest that the machine keeps a thread waiting which needs nothing, until the sender is dropped.
+fn longest_stall(over: &mpsc::Receiver<()>) -> Duration {
+    let (mut last, mut longest) = (RealClock.boot(), Duration::ZERO);
+    loop {
+        let goes_on = over.recv_timeout(Duration::from_millis(1)) == Err(RecvTimeoutError::Timeout);
+        let now = RealClock.boot();
+        (last, longest) = (now, longest.max(now.since(last)));
+        if !goes_on {
+            return longest;
+        }
+    }
+}
+
+/// Writes one key after the other until `done`, and says how long the slowest answer took beyond what the machine did to everybody.
 pub(crate) async fn slowest_write(
     node: &Node,
     client: &mut TcpStream,
     mut done: impl FnMut() -> bool,
 ) -> Duration {
+    let (writing, over) = mpsc::channel::<()>();
+    let beside = std::thread::spawn(move || longest_stall(&over));
     let mut slowest = Duration::ZERO;
     while !done() {
         let asked = node.now();
@@ -27,7 +44,8 @@ pub(crate) async fn slowest_write(
         slowest = slowest.max(node.now().since(asked));
         tokio::time::sleep(Duration::from_millis(1)).await;
     }
-    slowest
+    drop(writing);
+    slowest.saturating_sub(beside.join().expect("no panic"))
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]

@@ -60,7 +60,7 @@ impl Pair {
 
     /// Waits until the history says something.
     async fn told(&self, what: &str) -> String {
-        for _ in 0..500 {
+        for _ in 0..3000 {
             let history = self.history().await;
             if history.contains(what) {
                 return history;

@@ -218,11 +218,11 @@ fn a_cut_link_holds_bytes_back_and_gives_them_up_when_it_is_mended() {
     relay(&cuts, Front::Meta, front, target.local_addr().expect("bound"));
     let mut near = TcpStream::connect(front).expect("it listens");
     let (mut far, _) = target.accept().expect("it is relayed");
-    far.set_read_timeout(Some(Duration::from_millis(200))).expect("a socket");
     near.write_all(b"a").expect("sent");
     let mut byte = [0];
     far.read_exact(&mut byte).expect("it arrives");
     cuts.cut(Link::Meta(7));
+    far.set_read_timeout(Some(Duration::from_millis(200))).expect("a socket");
     near.write_all(b"b").expect("sent");
     assert!(far.read_exact(&mut byte).is_err(), "it passed the cut");
     cuts.mend();

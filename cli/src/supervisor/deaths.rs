@@ -220,7 +220,11 @@ mod tests {
         let deaths = Deaths { orders, task: tokio::spawn(async {}) };
         let death = Death { node: NodeId([1; 20]), token: SpawnToken([1; 16]), registered: true };
         let mut telling = std::pin::pin!(deaths.tell(death));
-        assert!(tokio::time::timeout(HEAD_START / 4, &mut telling).await.is_err(), "nobody knows of it yet");
+        tokio::select! {
+            biased;
+            () = &mut telling => panic!("nobody knows of it yet"),
+            () = std::future::ready(()) => {}
+        }
         drop(received.recv().await.expect("it is to be told"));
         assert!(tokio::time::timeout(HEAD_START / 4, telling).await.is_ok(), "it is settled");
         // Nobody answers.

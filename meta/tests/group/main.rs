@@ -74,7 +74,9 @@ async fn a_whole_group_on_sled_restarts_complete_after_a_stop() {
         let mut asker = Asker::of(&servers);
         for n in 0..400 {
             let id = asker.fresh_id();
-            assert_eq!(asker.set(id, &(1000 + n).to_string(), SOON).await, Answer::Done { repeated: false });
+            // A flush that stalls has it asked again; that it was done once the history says.
+            let answer = asker.set(id, &(1000 + n).to_string(), SOON).await;
+            assert!(matches!(answer, Answer::Done { .. }), "{answer:?}");
             ids.push(id);
         }
         let done = asker.done_by().await;

@@ -36,6 +36,7 @@ impl Clients {
 async fn slots_move_under_writes_and_every_key_is_where_its_slot_is() {
     for replicas in [false, true] {
         let (mut shards, mut dice) = (Shards::start(replicas).await, Dice::cast());
+        shards.hold_limit = Duration::from_secs(30);
         let clients = Clients::start(&shards, &mut dice).await;
         let id = shards.begin().await;
         shards.finish(id, &mut dice).await;

@@ -65,6 +65,8 @@ pub(super) struct Shards {
     pub(super) topology: Topology,
     pub(super) world: Arc<World>,
     pub(super) undone: u32,
+    /// For so long clients may wait before a move is undone for the first time.
+    pub(super) hold_limit: Duration,
 }
 
 impl Shards {
@@ -86,7 +88,14 @@ impl Shards {
             written: AtomicU64::new(0),
             over: AtomicBool::new(false),
         };
-        let mut shards = Self { nodes: BTreeMap::new(), net, topology, world: Arc::new(world), undone: 0 };
+        let mut shards = Self {
+            nodes: BTreeMap::new(),
+            net,
+            topology,
+            world: Arc::new(world),
+            undone: 0,
+            hold_limit: Duration::from_millis(700),
+        };
         for (byte, shard) in [(1, FROM), (2, TO), (3, FROM), (4, TO)] {
             if byte <= 2 || replicas {
                 shards.add(&env, byte, shard).await;
@@ -251,7 +260,7 @@ impl Shards {
 
     /// A planner gives up what clients wait for. A machine on which that comes too soon is given longer each time.
     fn patience(&self) -> Duration {
-        Duration::from_millis(700).saturating_mul(1 << self.undone.min(6))
+        self.hold_limit.saturating_mul(1 << self.undone.min(6))
     }
 
     async fn commit(&mut self, id: MigrationId, dice: &mut Dice) {

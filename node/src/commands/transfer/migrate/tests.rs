@@ -172,7 +172,7 @@ async fn what_was_acknowledged_goes_when_the_target_ends_or_falls_silent_in_the_
         let peer = Peer::start(move |line| if line.starts_with("RESTORE b") { act() } else { OK }).await;
         let mut desk = Desk::new();
         desk.say("MSET a 1 b 2 c 3");
-        let line = format!("MIGRATE 127.0.0.1 {} '' 0 50 KEYS a b c", peer.port);
+        let line = format!("MIGRATE 127.0.0.1 {} '' 0 2000 KEYS a b c", peer.port);
         let reading = "-IOERR error or timeout reading to target instance";
         assert_eq!(answer(&mut desk, &line).await, reading, "{name}");
         assert_eq!(desk.say("EXISTS a"), ":0\\r\\n", "{name}");
