@@ -195,10 +195,10 @@ fn a_time_that_is_over_and_client_unblock_end_a_wait() {
         waiting.send("BLPOP nokey 0");
         wait_until("blocked", || node.core.blocking.count() == 1);
         assert_eq!(client.info_field("blocked_clients"), "1");
-        let list = client.ask("CLIENT LIST").text();
-        assert!(
+        wait_until("it is listed as blocked", || {
+            let list = client.ask("CLIENT LIST").text();
             list.lines().any(|line| line.starts_with(&format!("id={id} ")) && line.contains(" flags=b "))
-        );
+        });
         assert_eq!(client.ask(&format!("CLIENT UNBLOCK {id} {how}")), Value::Int(1));
         assert_eq!(waiting.read(), Ok(answer));
         assert_eq!(client.ask(&format!("CLIENT UNBLOCK {id}")), Value::Int(0));

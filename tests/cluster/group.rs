@@ -1,6 +1,6 @@
 //! A meta group of real `capstan meta` processes, and the `capstan` verbs that an operator would run against it.
 
-use capstan_tests::process::{capstan_binary, free_port, wait_until};
+use capstan_tests::process::{capstan_binary, free_port, is_stopped, wait_until};
 use rustix::process::{Pid, Signal, kill_process};
 use serde_json::Value;
 use std::fs::File;
@@ -123,7 +123,9 @@ impl Group {
 
     /// Stops a process where it stands, as a machine that hangs would.
     pub(crate) fn freeze(&mut self, id: u64) {
-        send(self.pid(id), Signal::STOP);
+        let pid = self.pid(id);
+        send(pid, Signal::STOP);
+        assert!(wait_until(LIMIT, || is_stopped(pid)), "meta server {id} does not stop");
     }
 
     /// And lets it go on.

@@ -68,15 +68,15 @@ async fn without_any_meta_server_a_node_serves_to_the_end_of_its_lease_and_recov
     let (mut metas, dir) = (Metas::start(1), folder());
     let node = primary(&metas, &dir).await;
     tokio::task::block_in_place(|| metas.stop_all());
-    let ends = node.core.serving.until();
-    let left = ends.since(node.now());
-    assert!(left <= Duration::from_millis(LEASE_TTL_FLOOR_MS), "{left:?}");
+    let granted = node.core.serving.until();
+    // A last grant may still be on its way; it counts from a heartbeat that was sent before.
+    let latest = node.now().after(Duration::from_millis(LEASE_TTL_FLOOR_MS));
     until("the end of the lease", || {
         let before = node.now();
         let serves = node.serves();
-        let after = node.now();
-        assert_eq!(node.core.serving.until(), ends, "nobody can have extended it");
-        assert!(serves || after >= ends, "it stopped {:?} early", ends.since(after));
+        let (after, ends) = (node.now(), node.core.serving.until());
+        assert!(ends <= latest, "nobody can have extended it");
+        assert!(serves || after >= granted, "it stopped {:?} early", granted.since(after));
         assert!(!serves || before < ends, "it went on {:?} too long", before.since(ends));
         !serves
     })

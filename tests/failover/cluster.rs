@@ -3,7 +3,7 @@
 use capstan_proto::env::{Clock, RealClock};
 use capstan_proto::timing::LEASE_TTL_DEFAULT_MS;
 use capstan_tests::dev::{DevCluster, Shape};
-use capstan_tests::process::wait_until;
+use capstan_tests::process::{is_stopped, wait_until};
 use rustix::process::{Pid, Signal, kill_process};
 use serde_json::Value;
 use std::collections::BTreeMap;
@@ -298,13 +298,7 @@ pub(crate) fn signal(pid: u32, signal: Signal) {
 /// Stops a process, and waits until none of its threads runs: a signal takes its time, and the process goes on meanwhile.
 pub(crate) fn pause(pid: u32) {
     signal(pid, Signal::STOP);
-    let stopped = || {
-        let threads = std::fs::read_dir(format!("/proc/{pid}/task")).expect("a process of ours");
-        let mut stats =
-            threads.filter_map(|thread| std::fs::read_to_string(thread.ok()?.path().join("stat")).ok());
-        stats.all(|stat| stat.rsplit_once(") ").is_some_and(|(_, rest)| rest.starts_with('T')))
-    };
-    assert!(wait_until(LIMIT, stopped), "process {pid} does not stop");
+    assert!(wait_until(LIMIT, || is_stopped(pid)), "process {pid} does not stop");
 }
 
 /// Whether a process runs; a zombie does not.

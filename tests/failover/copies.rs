@@ -79,6 +79,8 @@ fn a_primary_that_is_told_to_end_while_its_only_replica_is_copied_loses_nothing(
     let life = cluster.node(replica).incarnation;
     signal(cluster.worker(replica), Signal::KILL);
     cluster.wait("the next life of the replica", || cluster.node(replica).incarnation > life);
+    // With the answer the primary knows of that life, too: for a dead replica it would not wait.
+    assert_eq!(crate::talk::ask(shard.primary, "CONFIG SET hold-limit 5000"), "+OK");
     signal(cluster.worker(shard.primary), Signal::TERM);
     let after = cluster.wait_for_another_primary(&shard);
     assert_eq!((after.primary, keys(replica)), (replica, wanted), "{:#?}", cluster.history());

@@ -1,7 +1,7 @@
 //! A cluster whose servers the test starts itself, one by one, with links that it can cut between data nodes, meta servers and
 //! each other. `capstan dev` would start again what is to stay down.
 
-use crate::cluster::{Asked, alive, check_traces, signal, tail};
+use crate::cluster::{Asked, alive, check_traces, pause, signal, tail};
 use crate::pauses::address;
 use crate::proxy::{Cuts, Front, relay};
 use capstan_tests::process::{capstan_binary, free_port};
@@ -240,11 +240,11 @@ impl Wired {
     pub(crate) fn kill_node(&mut self, port: u16) {
         let worker = self.worker(port);
         let mut supervisor = self.nodes.remove(&port).expect("it runs");
+        // Neither sees the end of the other: the worker would hand over, the supervisor would tell.
+        pause(supervisor.id());
+        signal(worker, Signal::KILL);
+        self.wait("the worker has ended", || !alive(worker));
         supervisor.kill().expect("a child of ours");
-        // It may have noticed, and ended by itself.
-        if alive(worker) {
-            signal(worker, Signal::KILL);
-        }
         supervisor.wait().expect("it ends");
     }
 

@@ -128,6 +128,15 @@ fn try_port(port: u16) -> io::Result<()> {
     socket.bind(SocketAddr::from(([127, 0, 0, 1], port)))
 }
 
+/// Whether no thread of a process runs: SIGSTOP takes its time, and the process goes on meanwhile.
+#[must_use]
+pub fn is_stopped(pid: u32) -> bool {
+    let Ok(threads) = std::fs::read_dir(format!("/proc/{pid}/task")) else { return false };
+    let mut stats =
+        threads.filter_map(|thread| std::fs::read_to_string(thread.ok()?.path().join("stat")).ok());
+    stats.all(|stat| stat.rsplit_once(") ").is_some_and(|(_, rest)| rest.starts_with('T')))
+}
+
 /// Our binary: `CAPSTAN_BIN`, else the one beside the test executable.
 pub fn capstan_binary() -> io::Result<PathBuf> {
     if let Some(path) = std::env::var_os("CAPSTAN_BIN").filter(|p| !p.is_empty()) {

@@ -86,9 +86,24 @@ fn kinds(course: &Value) -> Vec<&str> {
     list(&course["steps"]).iter().map(|step| text(&step["kind"])).collect()
 }
 
+/// A verb that weighs slots asks their primaries, who hear of the end of a move a moment after the meta group.
+fn until_it_can_weigh(servers: &Servers, verb: &[&str]) {
+    if !verb.contains(&"--by") {
+        return;
+    }
+    let nodes = servers.json(&["nodes"]);
+    for primary in list(&nodes).iter().filter(|node| node["role"] == "primary") {
+        assert!(
+            servers.tell(text(&primary["address"]), "CLUSTER BUMPEPOCH").starts_with('+'),
+            "it has caught up"
+        );
+    }
+}
+
 /// Neither the dry run nor the question changes anything; then the slots go as it said; then nothing is left to do.
 fn as_it_said(servers: &Servers, verb: &[&str]) -> Value {
     let (dry, yes) = ([verb, &["--dry-run"]].concat(), [verb, &["--yes"]].concat());
+    until_it_can_weigh(servers, verb);
     let (mut expected, plan) = (owners(servers), servers.json(&dry));
     shows_no_long_id(servers, &dry);
     let (code, _, why) = servers.verb(verb);
@@ -103,6 +118,7 @@ fn as_it_said(servers: &Servers, verb: &[&str]) -> Value {
         }
     }
     assert!(found == expected, "{plan}\n{}", servers.json(&["slots"]));
+    until_it_can_weigh(servers, verb);
     assert_eq!(servers.json(&yes)["steps"], json!([]), "{verb:?} again");
     done
 }

@@ -23,6 +23,8 @@ async fn three_servers_found_one_group_and_a_follower_names_the_leader() {
         state.rows.iter().any(|row| matches!(row.row, Some(capstan_proto::rpc::v1::row::Row::Cluster(_))))
     );
     let follower = servers.iter().find(|server| server.config.id != leader).expect("two followers");
+    // The quorum may have done without this one so far.
+    Asker::of(std::slice::from_ref(follower)).leader().await;
     let request = capstan_proto::rpc::v1::StateRequest { linearizable: true };
     let status = asker.admin(follower.address()).state(request).await.expect_err("it does not lead");
     let address = servers.iter().find(|server| server.config.id == leader).expect("one leads").address();

@@ -101,6 +101,7 @@ async fn a_server_that_lost_its_folder_takes_no_part_until_it_replaces_itself_un
     server.kill();
     server.lose_folder();
     server.start();
+    server.listens().await;
     done(&mut asker).await;
     let members = asker.members().await.expect("a group");
     let row = members.members.iter().find(|member| member.id == lost).expect("it is still a member");

@@ -116,7 +116,9 @@ async fn an_interrupted_copy_starts_over_and_the_old_data_answers_meanwhile() {
         })
         .await;
         if !is_whole(&replica) {
-            assert_eq!(contents(&replica).len(), 1, "a half copy is seen");
+            // The copy may be swapped in under the first look: then the second one finds all of it.
+            let keys = || contents(&replica).len();
+            assert!(keys() == 1 || keys() == 60_001, "a half copy is seen");
             let says = replica.report.told().whole_of;
             assert!(says.is_none_or(|whole| whole.epoch.0 == 2), "the old copy is called complete: {says:?}");
         }

@@ -34,6 +34,9 @@ async fn a_replica_under_random_writes_and_cuts_ends_up_equal_and_its_log_is_a_p
         writing.await.expect("no panic");
     }
     shard.level(1, 2).await;
+    // The cuts may have let no copy end before the last write.
+    set(shard.core(1), "last", b"behind any copy");
+    shard.level(1, 2).await;
     let (primary, replica) = (shard.core(1), shard.core(2));
     assert_equal(primary, replica);
     let (first, _) = replica.log.held();
@@ -96,8 +99,13 @@ async fn a_replica_that_falls_out_of_the_log_is_copied_anew_and_answers_from_the
     shard.level(1, 2).await;
     let receiver = shard.nodes[1].receiver.take().expect("it follows");
     receiver.stop_and_join().await;
-    (0..3000).for_each(|n| set(shard.core(1), &format!("key{n}"), &[7; 100]));
-    until("the log is trimmed", || shard.core(1).log.held().0 > 10).await;
+    for batch in 0..30 {
+        (0..100).for_each(|n| set(shard.core(1), &format!("key{batch}:{n}"), &[7; 100]));
+        // Left to the batcher, they may all be one.
+        let _ = shard.core(1).log.seal();
+    }
+    let needed = shard.core(2).log.last().batch.0 + 1;
+    until("the log is trimmed", || shard.core(1).log.held().0 > needed).await;
     assert_eq!(contents(shard.core(2)).len(), 1, "the old data is not there any more");
     shard.promote(1, 2).await;
     shard.level(1, 2).await;
@@ -200,11 +208,12 @@ async fn a_receiver_that_is_stopped_has_applied_everything_that_was_acknowledged
         let mut shard = Shard::start(1, BACKLOG, Rules::ALL).await;
         shard.level(1, 2).await;
         let core = shard.core(1).clone();
+        let level = core.log.last().batch.0;
         let writing = tokio::task::spawn_blocking(move || {
             (0..20_000).for_each(|n| set(&core, &format!("key{n}"), &[7; 50]));
         });
         until("something has been acknowledged", || {
-            shard.core(1).log.followers().iter().any(|follower| follower.acked > 3)
+            shard.core(1).log.followers().iter().any(|follower| follower.acked > level)
         })
         .await;
         let receiver = shard.nodes[1].receiver.take().expect("it follows");
