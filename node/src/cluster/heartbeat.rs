@@ -240,12 +240,14 @@ impl<'a> Stream<'a> {
         if let Some(worth @ (Worth::Unasked | Worth::NotOurs | Worth::Over | Worth::GivenUp)) = worth {
             tracing::debug!(?worth, "a grant of no use");
         }
-        let newest = newest.or(grant.map(|grant| grant.version)).unwrap_or_default();
-        if reply.sequence >= self.copies.1 && *self.life.in_force.borrow() >= newest {
+        let newest = newest.or(grant.map(|grant| grant.version));
+        if reply.sequence >= self.copies.1
+            && newest.is_some_and(|newest| *self.life.in_force.borrow() >= newest)
+        {
             self.life.report.set_current_after(self.copies.0);
         }
         let seen = self.seen.borrow().version;
-        if self.lag.look(seen, newest, now) {
+        if self.lag.look(seen, newest.unwrap_or_default(), now) {
             self.life.rewatch.send_replace(());
         }
     }

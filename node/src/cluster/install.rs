@@ -65,7 +65,7 @@ pub(crate) async fn run(life: Arc<Life>, mut states: watch::Receiver<Arc<Topolog
             });
         }
         if let Some(lead) = lead.filter(|_| before.lead() == lead) {
-            leftovers::before(&life, &topology, lead).await;
+            leftovers::before(&life, &topology, lead);
         }
         letting_go::begin(&life.core, &topology, life.node);
         if !installer.take_all(&topology, &role::steps(&before, &duty)).await {

@@ -11,8 +11,7 @@ use crate::cluster::lease::Lead;
 use crate::cluster::life::Life;
 use crate::core::NodeCore;
 use crate::replication::taking::hold;
-use crate::store::effect::KeyChange;
-use crate::store::{Access, Change, Effect, Lane};
+use crate::store::{Access, Lane};
 use capstan_proto::env::Boot;
 use capstan_proto::ids::ShardId;
 use capstan_proto::level::Level;
@@ -98,19 +97,17 @@ impl Left {
     }
 }
 
-/// Before a state is in force in which this node goes on leading: slots that come back with it are emptied of what was left.
+/// Before a state is in force in which this node goes on leading: slots that come back with it are emptied of what was left, by
+/// whoever takes their lane next.
 ///
 /// Only who has led while a slot was away knows that all its keys are old. A replica may have got newer ones from a primary that
 /// heard of the slot's return before it did.
-pub(crate) async fn before(life: &Life, topology: &Topology, lead: Lead) {
+pub(crate) fn before(life: &Life, topology: &Topology, lead: Lead) {
     let is_back = |slot: &Slot| is_explained(topology, lead.shard, *slot);
     let back: Vec<Slot> = life.left.lock().unfreed(lead).filter(is_back).collect();
-    if back.is_empty() || life.core.lanes.tagging().level() < Level::THIRD {
-        return;
+    if !back.is_empty() && life.core.lanes.tagging().level() >= Level::THIRD {
+        life.core.lanes.empty_when_taken(back);
     }
-    let lanes = Arc::clone(&life.core.lanes);
-    let each = move |slot| clear(&mut lanes.lock(lanes.of(slot)), slot);
-    life.offload.run(move || back.into_iter().for_each(each)).await;
 }
 
 /// Frees what is left until the life ends.
@@ -185,15 +182,9 @@ fn empty(core: &NodeCore, lead: Lead, lane: &mut Lane, slot: Slot) -> Option<usi
     let now = core.serving.now(&*core.env.clock);
     let leads = core.serving.covers(now) && core.serving.tenure(now).epoch == lead.epoch;
     (leads && matches!(access, Access::Elsewhere | Access::Unassigned)).then(|| {
-        clear(lane, slot);
+        lane.empty(slot);
         keys
     })
-}
-
-fn clear(lane: &mut Lane, slot: Slot) {
-    if !lane.slot(slot).is_empty() {
-        lane.apply(&Effect { slot, db: 0, key: b"", change: Change::Key(KeyChange::Clear) });
-    }
 }
 
 #[cfg(test)]

@@ -406,6 +406,13 @@ impl Lane {
         self.watchers.touch(effect.db, effect.key);
     }
 
+    /// Removes all keys of a slot, if it has any.
+    pub fn empty(&mut self, slot: Slot) {
+        if !self.slot(slot).is_empty() {
+            self.apply(&Effect { slot, db: 0, key: b"", change: Change::Key(KeyChange::Clear) });
+        }
+    }
+
     /// Notes in the log that a piece of a copy was taken (►21): under the same hold of the lane in which it was.
     pub fn mark(&mut self, slot: Slot, copy: u64, piece: u64) {
         let change = Change::Key(KeyChange::Marker { copy, piece });

@@ -453,6 +453,12 @@ impl Lanes {
         self.make_stale();
     }
 
+    /// Waits for no lane: whoever takes one from now on finds these slots emptied.
+    pub fn empty_when_taken(&self, slots: Vec<Slot>) {
+        self.standing.doom(slots);
+        self.make_stale();
+    }
+
     fn make_stale(&self) {
         self.lanes.iter().for_each(|padded| padded.stale.store(true, Ordering::SeqCst));
     }

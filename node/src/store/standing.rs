@@ -7,6 +7,7 @@
 use super::lane::{Access, Lane};
 use capstan_proto::slot::Slot;
 use parking_lot::Mutex;
+use std::collections::BTreeSet;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering::SeqCst};
 
@@ -19,13 +20,21 @@ pub(super) struct Standing {
     behind: Box<[AtomicBool]>,
     /// Effects are recorded.
     wanted: AtomicBool,
+    /// Slots that are to be emptied.
+    doomed: Mutex<BTreeSet<Slot>>,
 }
 
 impl Standing {
     /// Nothing is said yet.
     pub(super) fn new(lanes: usize) -> Self {
         let behind = (0..lanes).map(|_| AtomicBool::new(false)).collect();
-        Self { lanes, access: Mutex::default(), behind, wanted: AtomicBool::new(false) }
+        Self {
+            lanes,
+            access: Mutex::default(),
+            behind,
+            wanted: AtomicBool::new(false),
+            doomed: Mutex::default(),
+        }
     }
 
     /// This is so from now on.
@@ -43,15 +52,27 @@ impl Standing {
         self.wanted.store(wanted, SeqCst);
     }
 
+    /// What these slots hold now, nobody is to see.
+    pub(super) fn doom(&self, slots: Vec<Slot>) {
+        self.doomed.lock().extend(slots);
+    }
+
     /// Brings a stale lane up to date.
     #[cold]
     pub(super) fn freshen(&self, stale: &AtomicBool, lane: &mut Lane) {
         // First the flag, then the table: what is said in between raises the flag once more.
         stale.swap(false, SeqCst);
         lane.gathered().want(self.wanted.load(SeqCst));
-        if !self.behind[lane.number()].swap(false, SeqCst) {
-            return;
+        if self.behind[lane.number()].swap(false, SeqCst) {
+            self.set_access(lane);
         }
+        // Last: a slot is doomed before it is opened, so whoever has found it open finds that, too.
+        let is_here = |slot: &Slot| slot.index() % self.lanes == lane.number();
+        let doomed: Vec<Slot> = self.doomed.lock().extract_if(.., is_here).collect();
+        doomed.into_iter().for_each(|slot| lane.empty(slot));
+    }
+
+    fn set_access(&self, lane: &mut Lane) {
         let access = self.access.lock().clone();
         // Whoever watches a key of a slot that leaves cannot know what becomes of it.
         let is_own = |slot: Slot| access.get(slot.index()).is_some_and(|access| access.is_own());
@@ -62,5 +83,26 @@ impl Standing {
                 lane.set_access(slot, *wanted);
             }
         }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::store::{Change, Effect, Lanes};
+
+    #[test]
+    fn a_slot_of_a_held_lane_is_emptied_once_by_its_next_holder_and_nobody_waits() {
+        let (lanes, slot) = (Lanes::new(4, 1, 0), Slot::of_key(b"k"));
+        let (lane, set) =
+            (lanes.of(slot), Effect { slot, db: 0, key: b"k", change: Change::set(b"v", None) });
+        let mut held = lanes.lock_long(lane);
+        held.apply(&set);
+        lanes.empty_when_taken(vec![slot]);
+        drop(held);
+        assert!(lanes.lock(lane).slot(slot).is_empty());
+        lanes.lock(lane).apply(&set);
+        lanes.set_access(|_| Access::Mine);
+        assert_eq!(lanes.lock(lane).slot(slot).len(), 1);
     }
 }

@@ -144,6 +144,14 @@ fn close(course: &mut Course<'_>, slot: Slot, holders: &BTreeMap<ShardId, u64>, 
         Some(Mark::Migrating { to }) if open.contains(to) || holders.contains_key(to) => *to,
         Some(Mark::Migrating { .. } | Mark::Importing { .. }) | None => owner,
     };
+    // They may be what a move has left, or the only copy: nothing here can tell.
+    for (at, keys) in holders.iter().filter(|(at, _)| ![owner, to].contains(at) && !open.contains(at)) {
+        let number = topology.shards.get(at).map_or(0, |shard| shard.number);
+        course.notes.push(format!(
+            "left to you: shard {number} has {keys} keys in slot {slot} that no mark explains, and frees them within a minute; \
+             CLUSTER SETSLOT {slot} IMPORTING there keeps them for the next repair"
+        ));
+    }
     let gather =
         |from, twice| Deed::Gather { slot, from, to, keys: *holders.get(&from).unwrap_or(&0), twice };
     if to != owner {
