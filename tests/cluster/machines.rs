@@ -3,12 +3,12 @@
 use crate::counting::Counting;
 use crate::group::{Ended, LIMIT, Operator, send};
 use crate::nodes::ask;
-use capstan_tests::process::{capstan_binary, free_port, wait_until};
+use capstan_tests::process::{capstan_binary, free_ports, wait_until};
 use rustix::process::{Pid, Signal, kill_process};
 use serde_json::Value;
 use std::collections::{BTreeMap, BTreeSet};
 use std::fs::File;
-use std::net::{SocketAddr, TcpListener};
+use std::net::SocketAddr;
 use std::path::PathBuf;
 use std::process::{Child, Command, Stdio};
 
@@ -27,9 +27,7 @@ impl Machines {
         std::fs::write(root.path().join("secret"), "a secret of the tests\n").expect("room");
         let binary = capstan_binary().and_then(std::fs::canonicalize).expect("a binary");
         std::os::unix::fs::symlink(binary, root.path().join("capstan")).expect("a link");
-        let free =
-            |port: &u16| [1, 50, 10_001].iter().all(|n| TcpListener::bind(("127.0.0.1", port + n)).is_ok());
-        let port = std::iter::from_fn(|| free_port().ok()).find(free).expect("free ports");
+        let port = free_ports(&[0, 1, 50, 10_000, 10_001]).expect("free ports");
         Self { running: BTreeMap::new(), port, root }
     }
 
@@ -56,7 +54,8 @@ impl Machines {
             command.stdout(output.try_clone().expect("a descriptor")).stderr(output);
             self.running.insert(*machine, command.spawn().expect("the binary starts"));
         }
-        let ready = |machine: &u8| self.read(format!("{machine}.out")).contains("ready after");
+        let says = if flags.contains(&"--join") { "are in no shard" } else { "ready after" };
+        let ready = |machine: &u8| self.read(format!("{machine}.out")).contains(says);
         assert!(wait_until(LIMIT, || machines.iter().all(ready)), "{machines:?} do not get ready");
     }
 
@@ -212,9 +211,12 @@ fn a_rolling_restart_upgrades_every_process_of_a_machine_and_its_keeper_goes_on_
     std::fs::remove_dir_all(machines.path(3)).expect("its folder");
     machines.start(&[3], &["--join"]);
     machines.does(&["meta", "members", "replace", "3", "4", &machines.node(3, 50).to_string()]);
+    let is_ready = || machines.read("3.out".to_owned()).contains("ready after");
+    assert!(!is_ready(), "it holds nothing yet");
     for place in [0, 1] {
         machines.does(&["add-node", &machines.node(3, place).to_string()]);
     }
+    assert!(wait_until(LIMIT, is_ready));
     machines.well();
     counting.lost_nothing();
 }

@@ -274,11 +274,11 @@ impl Wired {
     pub(crate) fn kill_node(&mut self, port: u16) {
         let worker = self.worker(port);
         let mut supervisor = self.nodes.remove(&port).expect("it runs");
+        // Neither sees the end of the other: the worker would hand over, the supervisor would tell.
+        pause(supervisor.id());
+        signal(worker, Signal::KILL);
+        self.wait("the worker has ended", || !alive(worker));
         supervisor.kill().expect("a child of ours");
-        // It may have noticed, and ended by itself.
-        if alive(worker) {
-            signal(worker, Signal::KILL);
-        }
         supervisor.wait().expect("it ends");
     }
 

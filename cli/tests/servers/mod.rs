@@ -2,8 +2,10 @@
 //! for machines. Nothing is formed, and nothing is left behind.
 
 use capstan_proto::env::{Clock, Random, RealClock, RealRandom};
+use parking_lot::Mutex;
 use rustix::process::{Pid, Signal, kill_process};
 use serde_json::Value;
+use std::collections::BTreeSet;
 use std::io::{BufRead, BufReader, Write};
 use std::net::{TcpListener, TcpStream};
 use std::path::Path;
@@ -138,11 +140,14 @@ impl Servers {
 
     /// A verb that goes on until it is stopped.
     pub(crate) fn going_on(&self, args: &[&str]) -> GoingOn {
-        let mut child = self.command(args).stdout(Stdio::piped()).spawn().expect("the binary runs");
-        let said = BufReader::new(child.stdout.take().expect("a pipe"));
-        let (send, lines) = channel();
-        std::thread::spawn(move || said.lines().map_while(Result::ok).try_for_each(|line| send.send(line)));
-        GoingOn { child, lines }
+        GoingOn::start(&mut self.command(args)).expect("the binary runs")
+    }
+
+    /// A verb on a terminal, by a line of the shell; none where `script` is not installed.
+    pub(crate) fn on_a_terminal(&self, line: &str) -> Option<GoingOn> {
+        let mut script = Command::new("script");
+        script.args(["-qefc", &format!("exec '{BINARY}' {line}"), "/dev/null"]).env("SHELL", "/bin/sh");
+        GoingOn::start(script.env("CAPSTAN_META", self.group()).stdin(Stdio::piped()))
     }
 
     /// Whether every process still runs that was started and not stopped.
@@ -211,6 +216,19 @@ pub(crate) struct GoingOn {
 }
 
 impl GoingOn {
+    fn start(command: &mut Command) -> Option<Self> {
+        let mut child = command.stdout(Stdio::piped()).spawn().ok()?;
+        let said = BufReader::new(child.stdout.take().expect("a pipe"));
+        let (send, lines) = channel();
+        std::thread::spawn(move || said.lines().map_while(Result::ok).try_for_each(|line| send.send(line)));
+        Some(Self { child, lines })
+    }
+
+    /// Types at its terminal.
+    pub(crate) fn press(&self, keys: &str) {
+        self.child.stdin.as_ref().expect("a terminal").write_all(keys.as_bytes()).expect("it reads");
+    }
+
     /// The next line with this in it.
     pub(crate) fn line_with(&self, text: &str) -> String {
         loop {
@@ -287,10 +305,13 @@ fn wait_until(limit: Duration, mut done: impl FnMut() -> bool) -> bool {
 
 /// The first of a row of ports that nobody listens on, nor on those of their peers.
 fn free_ports() -> u16 {
+    // Never the same twice: who was given it may not listen yet, or be down for a while.
+    static GIVEN: Mutex<BTreeSet<u16>> = Mutex::new(BTreeSet::new());
     let free = |port: u16| TcpListener::bind(("127.0.0.1", port)).is_ok();
     for _ in 0..200 {
         let first = 11_000 + (RealRandom.u64() % 500) as u16 * PORTS;
-        if (first..first + PORTS).all(|port| free(port) && free(port + 10_000)) {
+        if GIVEN.lock().insert(first) && (first..first + PORTS).all(|port| free(port) && free(port + 10_000))
+        {
             return first;
         }
     }

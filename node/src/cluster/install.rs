@@ -15,6 +15,7 @@ use crate::cluster::hold::Until;
 use crate::core::NodeCore;
 use crate::dispatch::blocking::{self, Why};
 use crate::log::Required;
+use crate::migration::leftovers;
 use crate::replication::Receiver;
 use crate::store::NodeWide;
 use capstan_proto::ids::{Position, Version};
@@ -30,13 +31,16 @@ const FIRST_LEASE_LIMIT: Duration = Duration::from_millis(500);
 
 /// Shows a cluster state to clients and lanes. Waits for none of them.
 pub(crate) fn show(core: &NodeCore, view: View) {
-    let topology = view.topology();
+    follow_settings(core, view.topology());
+    core.install(view);
+}
+
+fn follow_settings(core: &NodeCore, topology: &Topology) {
     core.config.follow_cluster(&topology.settings);
     core.log.set_required(Required {
         replicas: topology.setting_number(MIN_REPLICAS_TO_WRITE),
         lag_max: Duration::from_secs(topology.setting_number(MIN_REPLICAS_MAX_LAG)),
     });
-    core.install(view);
 }
 
 /// Installs what the watch brings, one state after the other, the newest only. Ends when the watch does.
@@ -66,6 +70,9 @@ pub(crate) async fn run(life: Arc<Life>, mut states: watch::Receiver<Arc<Topolog
                 life.core.replication.log_is_of(lead.shard);
             });
         }
+        if let Some(lead) = lead.filter(|_| before.lead() == lead) {
+            leftovers::before(&life, &topology, lead);
+        }
         letting_go::begin(&life.core, &topology, life.node);
         if !installer.take_all(&topology, &role::steps(&before, &duty)).await {
             // Not all of it is in force, so nothing is: the lease runs out by itself.
@@ -77,6 +84,7 @@ pub(crate) async fn run(life: Arc<Life>, mut states: watch::Receiver<Arc<Topolog
         life.duty.send_replace(duty);
         letting_go::end(&life.core, &topology);
         life.core.moves.lock().follow(&life.core.view.load());
+        life.left.lock().follow(&topology, topology.nodes.get(&life.node).and_then(|node| node.shard));
         let over = before.attempt().filter(|_| duty.attempt() != before.attempt());
         let unseen = over.filter(|attempt| attempt.id.0 != life.handing_over.load(SeqCst));
         if let Some(attempt) = unseen {
@@ -211,6 +219,9 @@ impl Installer {
         core.log.set_heirs(role::heirs(topology, life.node));
         let (before, terms) = (self.terms.take(), Terms::of(&view));
         if terms.is_some() && terms == before {
+            if shown.topology().settings != topology.settings {
+                follow_settings(&core, topology);
+            }
             core.tell_clients(view);
         } else {
             *life.affected.lock() = topology.version;

@@ -14,6 +14,7 @@ use super::role::Duty;
 use super::stall::Stall;
 use crate::cluster::hold::Until;
 use crate::core::NodeCore;
+use crate::migration::leftovers::Left;
 use arc_swap::ArcSwap;
 use capstan_proto::env::{Boot, Env};
 use capstan_proto::ids::{Incarnation, NodeId, Version};
@@ -110,6 +111,8 @@ pub struct Life {
     pub addresses: ArcSwap<Addresses>,
     /// How its log has grown.
     pub(super) marks: Mutex<Marks>,
+    /// The slots that its shard has to keep empty.
+    pub(crate) left: Mutex<Left>,
     lease: Mutex<NodeLease>,
     stall: Mutex<Stall>,
     heard: AtomicU64,
@@ -150,6 +153,7 @@ impl Life {
             addresses,
             writing: Writing::default(),
             marks: Mutex::default(),
+            left: Mutex::default(),
             stall: Mutex::default(),
             lease: Mutex::new(NodeLease::new(node, incarnation, core.env.rules)),
             ttl_ms: AtomicU64::new(LEASE_TTL_DEFAULT_MS),

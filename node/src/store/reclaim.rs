@@ -9,6 +9,7 @@
 
 use super::ahead;
 use super::entries::Entries;
+use super::object::Object;
 #[cfg(not(miri))]
 use super::raw;
 use super::raw::Entry;
@@ -63,7 +64,7 @@ const KEPT_TICKS: u32 = 6;
 const KEPT_TICKS_MAX: u32 = 30;
 
 /// Frees at most this many entries before letting others run.
-const STEP: usize = 1024;
+const STEP: usize = 256;
 
 /// The way to the freeing thread, which ends when the last reclaimer is dropped.
 #[derive(Debug)]
@@ -163,7 +164,7 @@ fn run(jobs: &Receiver<Job>, left: &Left) {
     // On Linux a nice value belongs to a thread. Failing to lower it only makes us a less polite neighbour.
     let _ = rustix::process::setpriority_process(None, 10);
     #[cfg(not(miri))]
-    raw::keep_free_memory();
+    raw::spare_the_workers();
     let mut kept = Kept::default();
     while let Ok(job) = jobs.recv() {
         match job {
@@ -195,27 +196,29 @@ fn give_back() {
 
 fn free(garbage: Garbage) {
     match garbage {
-        Garbage::Entry(entry) => drop(entry),
-        Garbage::Entries { mut entries, .. } => {
-            while !entries.is_empty() {
-                entries.truncate(entries.len().saturating_sub(STEP));
-                std::thread::yield_now();
-            }
+        Garbage::Entry(entry) => free_entry(entry),
+        Garbage::Entries { entries, .. } => in_steps(entries.into_iter(), free_entry),
+        Garbage::Tables { tables, .. } => {
+            in_steps(tables.into_iter().flat_map(Entries::into_entries), free_entry)
         }
-        Garbage::Tables { tables, .. } => tables.into_iter().for_each(free_table),
     }
 }
 
-fn free_table(table: Entries) {
-    let mut freed = 0;
-    for entry in table.into_entries() {
-        drop(entry);
-        freed += 1;
-        if freed % STEP == 0 {
+fn free_entry(mut entry: Entry) {
+    match entry.object_mut() {
+        Some(Object::Hash(table)) => in_steps(table.drain(), drop),
+        Some(Object::Set(table)) => in_steps(table.drain(), drop),
+        Some(Object::List(_) | Object::Zset(_)) | None => {}
+    }
+}
+
+fn in_steps<T>(all: impl Iterator<Item = T>, free: impl Fn(T)) {
+    for (freed, one) in all.enumerate() {
+        free(one);
+        if (freed + 1) % STEP == 0 {
             std::thread::yield_now();
         }
     }
-    std::thread::yield_now();
 }
 
 #[cfg(test)]
