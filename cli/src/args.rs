@@ -94,6 +94,8 @@ pub(crate) enum Verb {
     Outcome(OutcomeArgs),
     #[command(flatten)]
     Operator(operator::OperatorVerb),
+    /// Checks the files in a data node's folder, and changes nothing; exit code 1 if one is damaged
+    Inspect(crate::inspect::InspectArgs),
     /// Writes the completion of this command line for a shell to standard output
     Completion(crate::manual::CompletionArgs),
     /// Writes a man page for each verb into a folder

@@ -42,6 +42,7 @@ pub(crate) fn start(cli: &Cli) {
         | Verb::Outcome(_)
         | Verb::Operator(_)
         | Verb::Completion(_)
+        | Verb::Inspect(_)
         | Verb::Man(_) => false,
     };
     let default = if serves { SERVER_FILTER } else { ADMIN_FILTER };

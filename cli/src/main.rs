@@ -7,6 +7,7 @@
 mod admin;
 mod args;
 mod dev;
+mod inspect;
 mod keeper;
 mod logging;
 mod machine;
@@ -73,6 +74,7 @@ fn run(verb: Verb, settings: args::Settings, announce: Announce) -> Ended {
         Verb::Lost(args) => admin::run(admin::Verb::Lost(args)),
         Verb::Outcome(args) => admin::run(admin::Verb::Outcome(args)),
         Verb::Operator(verb) => admin::run(admin::Verb::Operator(verb)),
+        Verb::Inspect(args) => inspect::run(args),
         Verb::Completion(args) => manual::completion(args.shell),
         Verb::Man(args) => manual::pages(&args.dir),
     }

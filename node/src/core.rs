@@ -14,6 +14,8 @@ use crate::config::{Config, Key};
 use crate::connection::clients::Clients;
 use crate::connection::release::Releases;
 use crate::dispatch::blocking::Blocking;
+use crate::files::saving::Saves;
+use crate::files::strays::Strays;
 use crate::info::busy::Busy;
 use crate::info::gauges::Gauges;
 use crate::info::slow::SlowCommands;
@@ -138,6 +140,10 @@ pub struct NodeCore {
     /// The same for those that need several lanes, one after the other or all at once: what waits for a lane that is held leaves
     /// the others their room.
     pub whole_room: Semaphore,
+    /// Its dumps.
+    pub(crate) saves: Saves,
+    /// Keys that a file has brought, and that may be another shard's.
+    pub(crate) strays: Strays,
     /// Counters.
     pub stats: Stats,
     /// Rates, peaks, errors.
@@ -212,6 +218,8 @@ impl NodeCore {
             targets: Targets::default(),
             long_room: Semaphore::new(LONG_AT_ONCE),
             whole_room: Semaphore::new(WHOLE_AT_ONCE),
+            saves: Saves::default(),
+            strays: Strays::default(),
             stats: Stats::new(),
             gauges: Gauges::default(),
             slow: SlowCommands::default(),

@@ -25,7 +25,7 @@ use clap::{Parser, Subcommand};
 use pairs::Pair;
 use report::{Report, Row};
 use scenarios::tails::Phase;
-use scenarios::{collections, held, kills, memory, moves, ratios, replica, resync, tails, thousand};
+use scenarios::{collections, disk, held, kills, memory, moves, ratios, replica, resync, tails, thousand};
 use servers::{Configuration, Kind};
 use std::io;
 use std::path::PathBuf;
@@ -141,6 +141,8 @@ enum Scenario {
         #[arg(long, default_value_t = 20_000.0)]
         rate: f64,
     },
+    /// Data on disk: what the log costs, a checkpoint under load, a start. `--scale` counts for keys too.
+    Disk(disk::Plan),
     /// 1,000 slots move to and fro under writes: what is lost, holds, other clients' p99, keys a second.
     Moves(moves::Plan),
     /// Burns so many seconds of processor time: what `held` compares with.
@@ -274,6 +276,7 @@ fn measure(args: &Args, kinds: [&Kind; 2], scenario: Scenario) -> io::Result<boo
             let rows = held::run(&pair, plan, &mut say)?;
             finish(args, "held", pair.configurations()?.into(), rows)
         }
+        Scenario::Disk(plan) => on_disk(args, kinds, plan),
         Scenario::Thousand(plan) => many_nodes(args, plan),
         Scenario::Moves(_) | Scenario::Burn { .. } | Scenario::Crowd(_) | Scenario::Smoke | Scenario::All => {
             Err(io::Error::other("made of other scenarios"))
@@ -296,6 +299,12 @@ fn capstan(args: &Args, named: Option<&PathBuf>) -> io::Result<Kind> {
 fn many_nodes(args: &Args, plan: thousand::Plan) -> io::Result<bool> {
     let binary = args.capstan.clone().map_or_else(capstan_tests::process::capstan_binary, Ok)?;
     finish(args, "thousand", Vec::new(), thousand::run(&std::fs::canonicalize(binary)?, plan, &mut say)?)
+}
+
+fn on_disk(args: &Args, kinds: [&Kind; 2], plan: disk::Plan) -> io::Result<bool> {
+    let mut run = disk::Run { kinds, rounds: args.rounds, scale: args.scale, say, servers: Vec::new() };
+    let rows = run.measure(plan)?;
+    finish(args, &format!("disk-{:?}", plan.part).to_lowercase(), run.servers, rows)
 }
 
 fn kills_plan(trials: usize, seed: Option<u64>) -> kills::Plan {

@@ -1,7 +1,8 @@
 //! The servers that are compared: real processes on loopback, in folders of their own, stopped by pid.
 
 use crate::admin::{Admin, info_field};
-use crate::process::Process;
+use crate::engine::now;
+use crate::process::{Process, kill_9};
 use capstan_jepsen::resp::Value;
 use capstan_tests::process::{free_port, on_path, wait_until};
 use serde::Serialize;
@@ -72,11 +73,36 @@ pub(crate) struct Running {
     /// What the figures are about.
     pub(crate) server: Server,
     // Stopped before its folder goes.
-    _process: Process,
+    process: Process,
     _folder: tempfile::TempDir,
 }
 
+impl Running {
+    /// kill -9 of a server that is one process; says how long its next start takes until it has as many keys.
+    pub(crate) fn kill_and_start(&mut self, limit: Duration) -> io::Result<Duration> {
+        let before = self.server.admin()?.keys()?;
+        kill_9(self.server.pid)?;
+        self.process.start_again()?;
+        let began = now();
+        self.server.pid = self.process.pid();
+        match self.process.await_ready(limit, || self.server.admin()?.keys())? {
+            keys if keys == before => Ok(Duration::from_nanos(now() - began)),
+            keys => {
+                Err(io::Error::other(format!("{} is back with {keys} of {before} keys", self.server.name)))
+            }
+        }
+    }
+}
+
 impl Kind {
+    /// The same as one process.
+    pub(crate) fn alone(&self) -> Self {
+        match self {
+            Self::CapstanCluster { binary, .. } => Self::CapstanEmulated { binary: binary.clone() },
+            Self::CapstanEmulated { .. } | Self::Redis { .. } => self.clone(),
+        }
+    }
+
     /// Debian's redis-server, or the one named.
     pub(crate) fn redis(binary: Option<PathBuf>) -> io::Result<Self> {
         let binary = binary.or_else(|| on_path("redis-server"));
@@ -143,9 +169,25 @@ impl Kind {
 
     /// Starts it and waits until it serves every slot.
     pub(crate) fn start(&self) -> io::Result<Running> {
+        self.start_with(&[])
+    }
+
+    /// The same with settings that both kinds of servers know.
+    pub(crate) fn start_with(&self, settings: &[(&str, &str)]) -> io::Result<Running> {
         let folder = tempfile::tempdir()?;
         let port = self.free_base()?;
-        let mut process = Process::start(self.command(port, folder.path(), 0), folder.path())?;
+        let mut command = self.command(port, folder.path(), 0);
+        if let Self::Redis { .. } = self {
+            command
+                .extend(settings.iter().flat_map(|(name, value)| [format!("--{name}"), (*value).to_owned()]));
+        } else if !settings.is_empty() {
+            // The nodes of `capstan dev` have its environment.
+            let variables = settings
+                .iter()
+                .map(|(name, value)| format!("CAPSTAN_{}={value}", name.to_uppercase().replace('-', "_")));
+            command.splice(..0, ["env".to_owned()].into_iter().chain(variables));
+        }
+        let mut process = Process::start(command, folder.path())?;
         let address = SocketAddr::from(([127, 0, 0, 1], port));
         let mut assigned = matches!(self, Self::CapstanCluster { .. } | Self::CapstanEmulated { .. });
         process.await_ready(READY_MAX, || {
@@ -159,7 +201,7 @@ impl Kind {
         let mut admin = Admin::connect(address)?;
         admin.ok(&["FLUSHALL"])?;
         let server = Server { name: self.name(), address, pid: admin.pid()?, command: process.line() };
-        Ok(Running { server, _process: process, _folder: folder })
+        Ok(Running { server, process, _folder: folder })
     }
 }
 

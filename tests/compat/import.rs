@@ -12,7 +12,7 @@ use std::process::Command;
 const ABSENT: &str = "0000000000000000000000000000000000000000";
 
 /// Runs `redis-cli --cluster`, and says what it printed.
-fn cluster(cli: &Path, args: &[&str]) -> String {
+pub(crate) fn cluster(cli: &Path, args: &[&str]) -> String {
     let ran = Command::new(cli).arg("--cluster").args(args).output().expect("redis-cli runs");
     let printed = String::from_utf8_lossy(&ran.stdout).into_owned() + &String::from_utf8_lossy(&ran.stderr);
     assert!(ran.status.success(), "{args:?}\n{printed}");

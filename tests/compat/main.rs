@@ -8,6 +8,7 @@
 
 mod commands;
 mod compare;
+mod damage;
 mod exceptions;
 mod files;
 mod import;
@@ -17,6 +18,7 @@ mod random;
 mod random_collections;
 mod samples;
 mod script;
+mod starts;
 
 use pair::{Pair, Protocol};
 

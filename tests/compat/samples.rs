@@ -7,6 +7,7 @@ use capstan_node::rdb::file::{self, Found, Trouble};
 use capstan_node::store::Entry;
 use capstan_node::store::hash::Hasher;
 use capstan_node::store::object::Value as Stored;
+use capstan_tests::process::capstan_node_in;
 use serde_json::{Map, Value};
 use std::path::Path;
 
@@ -30,6 +31,7 @@ fn files_of_other_servers_are_read_as_they_were_meant() {
         let ended = read_file(&path, &mut keys);
         let is_refused = REFUSED.iter().any(|word| name.starts_with(word));
         assert_eq!(ended.is_err(), is_refused, "{name}: {ended:?}");
+        starts_with(&path, ended.is_ok());
         read += 1;
         if let Some(wanted) = wanted(&path).filter(|_| !is_refused) {
             for (key, value) in wanted.iter().filter(|(key, _)| !key.starts_with("__")) {
@@ -41,6 +43,26 @@ fn files_of_other_servers_are_read_as_they_were_meant() {
     }
     assert!(read > 0, "the folder holds no file");
     println!("{read} files read, {compared} values compared");
+}
+
+/// A node starts with a file that is sound, if need be without what it cannot keep, and names one that is not.
+fn starts_with(path: &Path, is_sound: bool) {
+    let dir = tempfile::tempdir().expect("a folder");
+    let name = if path.extension().is_some_and(|it| it == "aof") { "appendonly.aof" } else { "dump.rdb" };
+    std::fs::copy(path, dir.path().join(name)).expect("a copy");
+    let Err(why) = capstan_node_in(dir.path(), &[]) else { return assert!(is_sound, "{}", path.display()) };
+    let why = why.to_string();
+    assert!(
+        why.contains(name) && why.contains("cannot be kept here") == is_sound,
+        "{}: {why}",
+        path.display()
+    );
+    assert_eq!(
+        capstan_node_in(dir.path(), &["--leave-out-unknown", "yes"]).is_ok(),
+        is_sound,
+        "{}",
+        path.display()
+    );
 }
 
 fn read_file(path: &Path, keys: &mut Map<String, Value>) -> Result<usize, Trouble> {

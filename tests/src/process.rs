@@ -64,16 +64,31 @@ impl Server {
         Wire::connect(self.address)
     }
 
+    /// What it has printed.
+    #[must_use]
+    pub fn output(&self) -> String {
+        std::fs::read_to_string(self.folder.path().join("stdout.log")).unwrap_or_default()
+    }
+
+    /// Waits for an end that it was told to make.
+    pub fn ends_well(&mut self) -> bool {
+        wait_until(READY_WITHIN, || self.has_ended())
+            && self.child.wait().is_ok_and(|status| status.success())
+    }
+
+    fn has_ended(&mut self) -> bool {
+        !matches!(self.child.try_wait(), Ok(None))
+    }
+
     fn wait_ready(&mut self) -> io::Result<()> {
         let address = self.address;
-        let answered = wait_until(READY_WITHIN, || {
+        let answers = || {
             Wire::connect(address).and_then(|mut wire| wire.ask(&["PING"])).is_ok_and(|r| r == b"+PONG\r\n")
-        });
-        if answered {
+        };
+        if wait_until(READY_WITHIN, || self.has_ended() || answers()) && !self.has_ended() {
             return Ok(());
         }
-        let log = std::fs::read_to_string(self.folder.path().join("stdout.log")).unwrap_or_default();
-        Err(io::Error::other(format!("no PONG from {address}; its output:\n{log}")))
+        Err(io::Error::other(format!("no PONG from {address}; its output:\n{}", self.output())))
     }
 }
 
@@ -135,8 +150,13 @@ pub fn on_path(program: impl AsRef<OsStr>) -> Option<PathBuf> {
 
 /// A node alone that owns every slot, with more settings of the caller's.
 pub fn capstan_node(settings: &[&str]) -> io::Result<Server> {
+    capstan_node_in(Path::new("data"), settings)
+}
+
+/// The same on a data folder that may outlive it. If it refuses to start, the error has its words.
+pub fn capstan_node_in(dir: &Path, settings: &[&str]) -> io::Result<Server> {
     Server::start(&capstan_binary()?, |port, folder| {
-        let (port, dir) = (port.to_string(), folder.join("data").display().to_string());
+        let (port, dir) = (port.to_string(), folder.join(dir).display().to_string());
         let fixed = ["node", "--port", &port, "--dir", &dir];
         fixed.iter().chain(settings).map(|s| (*s).to_owned()).collect()
     })

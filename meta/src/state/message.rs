@@ -107,7 +107,7 @@ fn deed(body: &Body) -> Option<(Level, Deed)> {
             (Level::SECOND, Deed::Evict(v1::Eviction { node, incarnation, why: why.clone() }))
         }
         Body::MoveReplica(what) => (Level::FOURTH, Deed::MoveReplica(what.into())),
-        Body::Asked { node, ask } => (Level::THIRD, Deed::Asked(asked::write(*node, ask))),
+        Body::Asked { node, ask } => (ask.level(), Deed::Asked(asked::write(*node, ask))),
         Body::BeginMigration { request, why } => {
             let what = Some(request.into());
             (Level::THIRD, Deed::BeginMigration(v1::MigrationBegin { what, why: why.clone() }))

@@ -127,10 +127,19 @@ impl Folder {
         Ok(Self { env: env.clone(), dir: Some(dir), lock: Some(lock) })
     }
 
+    /// For who only reads.
+    pub(crate) fn unlocked(env: &Env, dir: &Path) -> Self {
+        Self { env: env.clone(), dir: Some(dir.to_owned()), lock: None }
+    }
+
+    /// Who the node was, if it was anybody. Blocks.
+    pub(crate) fn kept_identity(&self) -> Result<Option<Identity>, FolderError> {
+        self.read(IDENTITY, "restore it from a backup, or start the node on an empty folder, as a new node")
+    }
+
     /// Who the node was; drawn anew in an empty folder, and then kept before it is used. Blocks.
     pub fn identity(&self) -> Result<Identity, FolderError> {
-        let remedy = "restore it from a backup, or start the node on an empty folder, as a new node";
-        if let Some(identity) = self.read(IDENTITY, remedy)? {
+        if let Some(identity) = self.kept_identity()? {
             return Ok(identity);
         }
         let mut id = [0; 20];

@@ -20,6 +20,11 @@ impl<'a> Args<'a> {
         Self { bytes, spans, keys }
     }
 
+    /// The same, once its keys are known.
+    pub(crate) const fn with_keys(self, keys: &'a [KeyAt]) -> Self {
+        Self { keys, ..self }
+    }
+
     /// How many there are, the name included.
     #[inline]
     #[must_use]

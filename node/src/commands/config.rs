@@ -165,7 +165,7 @@ fn rewrite(ctx: &mut Ctx<'_>, _: Args<'_>) -> Outcome {
 }
 
 fn resetstat(ctx: &mut Ctx<'_>, _: Args<'_>) -> Outcome {
-    ctx.core.stats.reset();
+    crate::files::saving::reset_stats(ctx.core);
     ctx.core.gauges.reset(ctx.core.lanes.memory() as u64);
     ctx.core.lanes.reset_stats();
     ctx.out.ok();

@@ -33,6 +33,7 @@ pub(crate) mod memory;
 mod patience;
 pub(crate) mod replication;
 mod sample;
+mod save;
 pub(crate) mod server;
 pub(crate) mod set;
 pub(crate) mod slow;

@@ -2,7 +2,9 @@
 
 use super::table::Categories;
 use super::{Arg, Args, Ctx, Flags, Group, Outcome, Spec};
+use crate::connection::session::{IfLeft, Later};
 use crate::core::Role;
+use crate::files::saving::AtTheEnd;
 use crate::info::replication::ReplicationFacts;
 use crate::info::{self, facts::Facts, text};
 use crate::resp::Error;
@@ -119,7 +121,6 @@ fn shutdown(ctx: &mut Ctx<'_>, args: Args<'_>) -> Outcome {
             () if args.is(at, "save") => save = true,
             () if args.is(at, "nosave") => nosave = true,
             () if args.is(at, "now") => now = true,
-            // Overrules what would speak against stopping; a node that keeps nothing on disk has no such thing.
             () if args.is(at, "force") => force = true,
             () if args.is(at, "abort") => abort = true,
             () => return Err(Error::Syntax),
@@ -131,15 +132,20 @@ fn shutdown(ctx: &mut Ctx<'_>, args: Args<'_>) -> Outcome {
     if abort {
         return Err(Error::err("No shutdown in progress."));
     }
-    if save {
-        // Saying yes would promise what cannot be kept: a node keeps no data on disk yet.
-        return Err(Error::err(
-            "SAVE is not possible: this node keeps no data on disk. Use SHUTDOWN NOSAVE.",
-        ));
-    }
     tracing::info!(client = ctx.session.client.as_ref().map(|client| client.id), "SHUTDOWN");
+    let dump = match (save, nosave) {
+        (true, _) => AtTheEnd::Save,
+        (_, true) => AtTheEnd::NoSave,
+        (false, false) => AtTheEnd::AsSet,
+    };
+    let hurry = if now { Hurry::Yes } else { Hurry::No };
+    if let Some(core) = ctx.core.me.upgrade().filter(|core| dump.saves(core) && !force) {
+        ctx.session.later = Some(Later::new(IfLeft::GoesOn, super::save::then_shut_down(core, hurry)));
+        return Ok(());
+    }
+    dump.choose(ctx.core);
     // As in Redis nothing is answered: the connection just ends.
     ctx.session.closing = true;
-    ctx.core.stopping.shut_down(if now { Hurry::Yes } else { Hurry::No });
+    ctx.core.stopping.shut_down(hurry);
     Ok(())
 }

@@ -28,6 +28,7 @@ pub(crate) static FAMILIES: &[&[Spec]] = &[
     super::list::ROWS,
     super::memory::ROWS,
     super::replication::ROWS,
+    super::save::ROWS,
     super::server::ROWS,
     super::set::ROWS,
     super::slow::ROWS,

@@ -50,8 +50,8 @@ pub enum Kind {
     Text,
     /// Any text that no log shows.
     Secret,
-    /// A host name.
-    Hostname,
+    /// A text that this function takes, in the form that it gives it.
+    Checked(fn(&str) -> Result<String, String>),
     /// `client-output-buffer-limit`.
     OutputLimits,
     /// Its default for ever, for this reason.
@@ -113,7 +113,7 @@ impl Kind {
                 if taken.contains(&all[at]) { Ok(Value::Number(at as i64)) } else { Err(why.into()) }
             }
             Self::Text | Self::Secret => one_line(text),
-            Self::Hostname => hostname(text),
+            Self::Checked(check) => check(text).map(Value::Text),
             Self::OutputLimits => OutputLimits::default()
                 .changed(text)
                 .map(|limits| Value::Text(limits.to_string()))
@@ -139,7 +139,7 @@ impl Kind {
                 | Self::Memory { .. }
                 | Self::Text
                 | Self::Secret
-                | Self::Hostname
+                | Self::Checked(_)
                 | Self::OutputLimits
                 | Self::Fixed(_),
                 Value::Number(number),
@@ -171,14 +171,14 @@ fn one_line(text: &str) -> Result<Value, String> {
     Ok(Value::Text(text.into()))
 }
 
-fn hostname(text: &str) -> Result<Value, String> {
+pub(super) fn hostname(text: &str) -> Result<String, String> {
     if text.len() >= HOSTNAME_MAX {
         return Err(format!("Hostnames must be less than {HOSTNAME_MAX} characters"));
     }
     if !text.bytes().all(|b| b.is_ascii_alphanumeric() || matches!(b, b'-' | b'.' | b'_')) {
         return Err("Hostnames may only contain alphanumeric characters, hyphens, underscores or dots".into());
     }
-    Ok(Value::Text(text.into()))
+    Ok(text.into())
 }
 
 #[cfg(test)]
@@ -203,7 +203,7 @@ mod tests {
         assert_eq!(error(choice, "c"), "argument(s) must be one of the following: a, b");
         assert_eq!(error(choice, "b"), "not yet");
         assert!(error(Kind::Text, "a\nb").contains("line breaks"));
-        assert!(error(Kind::Hostname, "a b").starts_with("Hostnames may only"));
+        assert!(error(Kind::Checked(hostname), "a b").starts_with("Hostnames may only"));
     }
 
     #[test]

@@ -104,7 +104,7 @@ impl std::fmt::Debug for Config {
             | Kind::Memory { .. }
             | Kind::Choice { .. }
             | Kind::Text
-            | Kind::Hostname
+            | Kind::Checked(_)
             | Kind::OutputLimits
             | Kind::Fixed(_) => self.shown(row.key),
         };
@@ -165,7 +165,7 @@ impl Config {
         }
         let kind = &key.row().kind;
         match kind {
-            Kind::Text | Kind::Secret | Kind::Hostname | Kind::OutputLimits | Kind::Fixed(_) => {
+            Kind::Text | Kind::Secret | Kind::Checked(_) | Kind::OutputLimits | Kind::Fixed(_) => {
                 self.text(key).as_ref().clone()
             }
             Kind::YesNo
@@ -232,7 +232,7 @@ impl Config {
             | Kind::Choice { .. }
             | Kind::Text
             | Kind::Secret
-            | Kind::Hostname => row.kind.read(text),
+            | Kind::Checked(_) => row.kind.read(text),
             Kind::Fixed(_) => row.kind.read(row.default),
         }
     }
@@ -318,7 +318,7 @@ impl Config {
             | Kind::Memory { .. }
             | Kind::Choice { .. }
             | Kind::Text
-            | Kind::Hostname
+            | Kind::Checked(_)
             | Kind::OutputLimits
             | Kind::Fixed(_) => {
                 tracing::info!(setting = row.name, value = self.shown(row.key), "setting changed");

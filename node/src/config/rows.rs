@@ -5,7 +5,8 @@
 //! A name that Redis has is here only if its value is true of Capstan: `daemonize` says `no` and cannot be switched
 //! on, because the process stays in the foreground.
 
-use super::kind::Kind;
+use super::kind::{Kind, hostname};
+use crate::files::{dump_name, points};
 use crate::store::lanes::LANES_MAX;
 use capstan_proto::settings::{CLUSTER_SETTINGS, ClusterSetting};
 
@@ -164,10 +165,12 @@ rows! {
         ClusterAnnounceIp "cluster-announce-ip": Kind::Text, "", Node, Running, "The address that clients and peers are told, if not the one that is bound";
         ClusterAnnouncePort "cluster-announce-port": PORT, "0", Node, Running, "The client port that others are told; 0: the real one";
         ClusterAnnounceBusPort "cluster-announce-bus-port": PORT, "0", Node, Running, "The peer port that others are told; 0: the real one";
-        ClusterAnnounceHostname "cluster-announce-hostname": Kind::Hostname, "", Node, Running, "The host name that clients are told";
+        ClusterAnnounceHostname "cluster-announce-hostname": Kind::Checked(hostname), "", Node, Running, "The host name that clients are told";
         ClusterPreferredEndpointType "cluster-preferred-endpoint-type": ENDPOINTS, "ip", Node, Running, "Which form of its address clients are told first";
         ReplicaReadOnly "replica-read-only" | "slave-read-only": Kind::Fixed("replicas never take writes"), "yes", Node, Running, "Replicas never take writes";
-        Save "save": Kind::Fixed("snapshots by time are not supported"), "", Node, Running, "No snapshots are taken by time";
+        Save "save": Kind::Checked(points::read), "", Node, Running, "Pairs of seconds and changes after which a dump is written, as it is at the node's end then; empty: only on request";
+        Dbfilename "dbfilename": Kind::Checked(dump_name), "dump.rdb", Node, Start, "The dump in the data folder: what SAVE writes, and what a node without a log reads at its start";
+        LeaveOutUnknown "leave-out-unknown": Kind::YesNo, "no", Node, Start, "Whether files of Redis are read without the keys that cannot be kept here, instead of being refused";
         Appendonly "appendonly": Kind::YesNo, "no", Node, Running, "Whether the data is kept in the data folder, as a log and checkpoints; in a cluster it is, unless this is set";
         Appendfsync "appendfsync": one_of(&["everysec", "always", "no"]), "everysec", Node, Running, "When the log is synced: within a second, before each reply, or when the system likes";
         Appendwrite "appendwrite": one_of(&["inline", "thread"]), "inline", Node, Running, "Who writes the log: workers while the disk is quick, or always a thread, for file systems that can freeze";

@@ -10,6 +10,8 @@ use super::{DiskError, checkpoint, tending};
 use crate::cluster::life::Offload;
 use crate::config::Key;
 use crate::core::{Mode, NodeCore};
+use crate::files;
+use crate::files::start::{Brought, Own};
 use crate::log::Frame;
 use crate::log::ring::Ring;
 use crate::store::shadow::Shadow;
@@ -28,8 +30,13 @@ pub async fn start(core: &Arc<NodeCore>) -> Result<(), DiskError> {
     if let Some(folder) = Folder::of(core) {
         let (of, at) = (Arc::clone(core), folder.clone());
         let opened = Offload::of(&core.env).run(move || open(&of, &at)).await;
-        opened.unwrap_or_else(|| Err(DiskError::Refused("loading the data has failed".into())))?;
+        let failed = || DiskError::Refused("loading the data has failed".into());
+        let (brought, of) = (opened.ok_or_else(failed)??, Arc::clone(core));
         tending::start(core, folder);
+        if brought.was_read {
+            core.log.journal().until_durable(0).await;
+        }
+        Offload::of(&core.env).run(move || brought.finish(&of)).await.ok_or_else(failed)??;
     }
     core.disk.opened();
     Ok(())
@@ -43,16 +50,27 @@ pub fn has_data(core: &NodeCore) -> bool {
 }
 
 /// Blocks.
-pub(super) fn open(core: &NodeCore, folder: &Folder) -> Result<(), DiskError> {
+pub(super) fn open(core: &NodeCore, folder: &Folder) -> Result<Brought, DiskError> {
     let journal = core.log.journal();
     journal.prepare(folder, core.env.random.u64());
     tending::obey(core);
     let is_wanted = tending::is_wanted(core);
-    let Some((found, mut recovered)) = load(core, folder)? else {
+    let mut loaded = load(core, folder)?;
+    let own = match &loaded {
+        Some((_, recovered)) if recovered.keys > 0 => Own::Keys,
+        Some(_) => Own::Empty,
+        None if is_wanted => Own::Missing,
+        None => Own::Off,
+    };
+    let brought = files::start::read(core, own, &folder.dir)?;
+    if loaded.take_if(|_| brought.was_read).is_some() {
+        core.log.start_over(Position::default(), Vec::new());
+    }
+    let Some((found, mut recovered)) = loaded else {
         if is_wanted {
             tending::switch(core, |ledger, last| ledger.begin(Footing::Anew, last));
         }
-        return Ok(());
+        return Ok(brought);
     };
     let ended = found.end_at(recovered.position.batch.0);
     tending::switch(core, |ledger, last| {
@@ -79,7 +97,7 @@ pub(super) fn open(core: &NodeCore, folder: &Folder) -> Result<(), DiskError> {
     // What cannot be removed now is after the next checkpoint.
     let _ = checkpoint::sweep(core, folder, 0);
     core.disk.has_recovered(recovered, found.manifest.tally.bytes);
-    Ok(())
+    Ok(brought)
 }
 
 /// Fills the lanes. Says from which history, if that is to go on.

@@ -94,7 +94,7 @@ impl Machine {
         let config = load(None, |_| None, flags.map(|(name, value)| (name.to_string(), value.to_string())));
         let env = Env { disk: self.clone(), clock: self.clone(), random: self.clone(), ..Env::real() };
         let core = NodeCore::new(env, config.expect("settings"));
-        start::open(&core, &self.folder()).map(|()| core)
+        start::open(&core, &self.folder()).map(|_| core)
     }
 
     /// Does every job that is due.

@@ -121,7 +121,7 @@ fn memory(text: &mut Text, facts: &Facts) {
 
 fn persistence(text: &mut Text, facts: &Facts) {
     text.fields(&facts.disk);
-    text.field("rdb_bgsave_in_progress", 0);
+    text.fields(&facts.dumps);
 }
 
 fn stats(text: &mut Text, facts: &Facts) {

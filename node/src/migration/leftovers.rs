@@ -3,7 +3,8 @@
 //! The owner that was, and a target whose import was undone, free the slots at once. It is a change like any other, so replicas
 //! follow; they keep the same list, and one that is promoted frees what its primary has not. Nobody who lives may have seen a
 //! slot leave, so keys that nothing explains are freed too, a minute after they were noticed. Slots that are open here, or on
-//! their way here, are left alone, and so are those that were given up with their keys (DELSLOTS) while nobody owns them.
+//! their way here, are left alone, and so are those that were given up with their keys (DELSLOTS) while nobody owns them, and
+//! those that a file has filled (`files/strays.rs`).
 
 use crate::cluster::lease::Lead;
 use crate::cluster::life::Life;
@@ -133,7 +134,7 @@ async fn strays(core: Arc<NodeCore>, shard: ShardId) -> Vec<Slot> {
         hold(&core.lanes, lane, look).await;
     }
     let topology = core.topology.load();
-    found.retain(|slot| is_elsewhere(&topology, shard, *slot));
+    found.retain(|slot| is_elsewhere(&topology, shard, *slot) && !core.strays.has(*slot));
     found
 }
 

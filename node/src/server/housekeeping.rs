@@ -37,6 +37,7 @@ pub(super) async fn run(core: Arc<NodeCore>) {
         count = count.wrapping_add(1);
         if count.is_multiple_of(SWEEP_TICKS) {
             sweep_clients(&core);
+            crate::files::saving::when_due(&core);
             core.targets.sweep(core.env.clock.boot());
         }
         if count.is_multiple_of(RECLAIM_TICKS) {

@@ -176,10 +176,11 @@ impl Server {
         batcher.abort();
         peers.shutdown().await;
         crate::disk::close(&core).await;
+        let saved = crate::files::saving::at_the_end(&core).await;
         // Last: its lock proves that nothing is executed here any more (►13).
         drop((self.folder, of_cluster));
         tracing::info!("stopped");
-        ended
+        ended.and(saved.map_err(|why| NodeError::Ended(why.to_string())))
     }
 }
 

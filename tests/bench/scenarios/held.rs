@@ -110,7 +110,7 @@ fn hold(server: &Server, times: usize) -> io::Result<Duration> {
 }
 
 /// Has another process burn so much processor time; gives how long it took.
-fn burn_elsewhere(time: Duration) -> io::Result<Duration> {
+pub(crate) fn burn_elsewhere(time: Duration) -> io::Result<Duration> {
     let since = now();
     let seconds = time.as_secs_f64().to_string();
     let ended = Command::new(std::env::current_exe()?).args(["burn", &seconds]).status()?;

@@ -1,6 +1,7 @@
 //! What is measured, scenario by scenario: each takes two running servers in turn and gives rows of a report.
 
 pub(crate) mod collections;
+pub(crate) mod disk;
 pub(crate) mod held;
 pub(crate) mod kills;
 pub(crate) mod memory;

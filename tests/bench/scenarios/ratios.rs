@@ -63,7 +63,8 @@ fn both(cells: &[(usize, u64, f64)], scale: f64) -> Vec<Cell> {
 pub(crate) struct Runs {
     /// Microseconds of server CPU an operation.
     pub(crate) cpu_us: Vec<f64>,
-    kops: Vec<f64>,
+    /// Thousands of operations a second.
+    pub(crate) kops: Vec<f64>,
     latency: Vec<Latency>,
 }
 
@@ -106,7 +107,14 @@ pub(crate) fn alternate(
     Ok(plan.cells.iter().zip(&runs).map(|(cell, runs)| row(plan, cell, runs)).collect())
 }
 
-fn measure(server: &Server, plan: &Plan, cell: Cell, seed: u64, runs: &mut Runs) -> io::Result<String> {
+/// One run; gives its line.
+pub(crate) fn measure(
+    server: &Server,
+    plan: &Plan,
+    cell: Cell,
+    seed: u64,
+    runs: &mut Runs,
+) -> io::Result<String> {
     let mut engine = Engine::connect(server.address, CONNECTIONS)?;
     let mut commands =
         Commands::new(&[cell.verb], cell.verb.letters(), Keys::random(plan.keys, seed), plan.value_bytes);

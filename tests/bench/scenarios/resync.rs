@@ -227,7 +227,7 @@ fn copy(pair: &mut Pair, keys: u64) -> io::Result<Range<u64>> {
 }
 
 /// Does something, and looks at the memory of a process meanwhile.
-fn with_peak<T>(pid: u32, work: impl FnOnce() -> io::Result<T>) -> io::Result<(T, u64)> {
+pub(crate) fn with_peak<T>(pid: u32, work: impl FnOnce() -> io::Result<T>) -> io::Result<(T, u64)> {
     let done = AtomicBool::new(false);
     std::thread::scope(|scope| {
         let sampling = scope.spawn(|| {
@@ -248,7 +248,7 @@ fn with_peak<T>(pid: u32, work: impl FnOnce() -> io::Result<T>) -> io::Result<(T
     })
 }
 
-fn joined<T>(thread: std::thread::ScopedJoinHandle<'_, io::Result<T>>) -> io::Result<T> {
+pub(crate) fn joined<T>(thread: std::thread::ScopedJoinHandle<'_, io::Result<T>>) -> io::Result<T> {
     thread.join().unwrap_or_else(|_| Err(io::Error::other("a thread of the benchmark panicked")))
 }
 

@@ -48,6 +48,7 @@ pub(in crate::state) fn write(node: NodeId, ask: &Ask) -> v1::Asked {
             };
             Wire::Open(v1::OpenedSlot { slot: slot.number().into(), migrating_to, importing_from })
         }
+        Ask::Keep { ranges } => Wire::Keep(v1::SlotRuns { runs: runs(ranges) }),
         Ask::Own { slot, owner } => {
             Wire::Own(v1::OwnedSlot { slot: slot.number().into(), owner: out(&owner.0) })
         }
@@ -78,6 +79,7 @@ pub(crate) fn read(asked: v1::Asked) -> Result<(NodeId, Ask), BadMessage> {
             };
             Ask::Open { slot: slot(number)?, side }
         }
+        Wire::Keep(v1::SlotRuns { runs }) => Ask::Keep { ranges: ranges(runs)? },
         Wire::Own(v1::OwnedSlot { slot: number, owner }) => {
             Ask::Own { slot: slot(number)?, owner: NodeId::from_slice(&owner)? }
         }

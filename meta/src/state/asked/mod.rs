@@ -20,6 +20,7 @@ use super::planted::Planted;
 use super::rejection::Rejection;
 use super::slots;
 use capstan_proto::ids::{ConfigEpoch, NodeId, ShardId};
+use capstan_proto::level::Level;
 use capstan_proto::migration::{Mark, Staged, Way};
 use capstan_proto::slot::{Slot, SlotRange};
 use capstan_proto::topology::{NodeRow, Row, ShardRow, SlotRun};
@@ -68,6 +69,11 @@ pub enum Ask {
         /// To whom.
         side: Option<Side>,
     },
+    /// You have keys in these slots of other shards: each is open at your side, as if it came from its owner.
+    Keep {
+        /// Each named once.
+        ranges: Vec<SlotRange>,
+    },
     /// This slot belongs to the shard that a node leads.
     Own {
         /// Which.
@@ -78,6 +84,11 @@ pub enum Ask {
 }
 
 impl Ask {
+    /// From which feature level on it can be read.
+    pub(super) const fn level(&self) -> Level {
+        if matches!(self, Self::Keep { .. }) { Level::FIFTH } else { Level::THIRD }
+    }
+
     /// Whether slots that were to leave their owner are where they should be.
     #[must_use]
     pub fn is_so(&self, state: &State) -> bool {
@@ -95,6 +106,7 @@ impl Ask {
             | Self::Meet { .. }
             | Self::Forget { .. }
             | Self::Reset
+            | Self::Keep { .. }
             | Self::Open { .. } => true,
         }
     }
@@ -127,6 +139,7 @@ pub(super) fn judge(state: &State, node: NodeId, ask: &Ask, planted: Planted) ->
         Ask::Forget { node } => leaving::judge(state, state.node(*node)?, "it was to be forgotten"),
         Ask::Reset => leaving::judge(state, asked, "it was reset"),
         Ask::Open { slot, side } => open(state, asked, *slot, *side),
+        Ask::Keep { ranges } => keep(state, asked, ranges),
         Ask::Own { slot, owner } => own(state, asked, *slot, *owner, planted),
     }
 }
@@ -270,6 +283,26 @@ fn open(state: &State, asked: &NodeRow, slot: Slot, side: Option<Side>) -> Resul
     };
     let told = Told::plain(what, Subject::shard(here.id, &[asked.id]));
     Ok(Change::told(Done::Updated, vec![Row::Open { slot, shard: here.id, mark }], told))
+}
+
+/// SETSLOT IMPORTING for thousands of slots at once. Those are passed over for which that would be refused, or is done.
+fn keep(state: &State, asked: &NodeRow, ranges: &[SlotRange]) -> Result<Change, Rejection> {
+    let (here, topology) = (led(state, asked.id)?, &state.topology);
+    let opened = |slot| {
+        let from = topology.owner(slot).filter(|owner| *owner != here.id)?;
+        let rests = topology.migration_of(slot).is_none() && !topology.open.contains_key(&(slot, here.id));
+        rests.then_some(Row::Open { slot, shard: here.id, mark: Some(Mark::Importing { from }) })
+    };
+    let rows: Vec<Row> = slots::named(ranges, |_| Ok(()))?.into_iter().filter_map(opened).collect();
+    if rows.is_empty() {
+        return Ok(Change::nothing(Done::Updated));
+    }
+    let what = format!(
+        "{} slots of others are open at shard {}: a file has brought keys of them",
+        rows.len(),
+        here.number
+    );
+    Ok(Change::told(Done::Updated, rows, Told::plain(what, Subject::shard(here.id, &[asked.id]))))
 }
 
 /// SETSLOT NODE. Who owns a slot gives it up first, if its keys have left; whoever is told afterwards finds it done.

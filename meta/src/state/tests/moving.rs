@@ -123,6 +123,19 @@ fn the_redis_way_opens_a_slot_on_both_sides_and_closes_it_when_it_has_its_next_o
 }
 
 #[test]
+fn of_slots_whose_keys_are_kept_those_are_opened_that_rest_at_another_shard() {
+    let mut bench = cluster();
+    bench.done(begins(range(0, 4)));
+    for primary in [4, 4, 1] {
+        bench.done(asks(primary, Ask::Keep { ranges: vec![range(3, 6), range(9000, 9000)] }));
+    }
+    let open: Vec<_> = bench.state.topology().open.iter().map(|(at, mark)| (*at, *mark)).collect();
+    assert_eq!(open, [5, 6].map(|n| ((slot(n), shard(2)), Mark::Importing { from: shard(1) })));
+    let why = bench.refused(asks(2, Ask::Keep { ranges: vec![range(7, 7)] }));
+    assert!(matches!(why, Rejection::NotPrimary { .. }), "{why}");
+}
+
+#[test]
 fn who_is_asked_for_what_it_cannot_do_says_so_as_redis_does() {
     let mut bench = cluster();
     let mut told = |n, ask| bench.refused(asks(n, ask)).redis_text().unwrap_or_default();

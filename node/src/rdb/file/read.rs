@@ -1,4 +1,4 @@
-//! Reads a file that lies in memory.
+//! Reads a file, whole or step by step.
 
 use super::{
     ABOUT, DATABASE, END, EXPIRES, EXPIRES_SECONDS, FREQUENCY, FUNCTIONS, HEAD, IDLE, MODULE_ASIDE, REDIS,
@@ -67,28 +67,28 @@ pub enum Trouble {
 /// Reads a file and shows what is in it; says how many bytes it has, as a log of commands may follow it. What was shown
 /// counts for nothing if there is trouble in the end.
 pub fn read(bytes: &[u8], hasher: &Hasher, mut show: impl FnMut(Found<'_>)) -> Result<usize, Trouble> {
-    let (origin, version) = head(bytes)?;
-    let mut input = Input::new(&bytes[HEAD..]);
-    let mut next = Next { origin, hasher, db: 0, expires: None };
-    loop {
-        let at = bytes.len() - input.rest().len();
-        let between = |fault| Trouble::Between { at, fault };
-        match input.byte().map_err(between)? {
-            END => break,
-            form @ 0..SLOT_AND_ABOVE => next.key(form, &mut input, at, &mut show)?,
-            code => next.between(code, &mut input, &mut show).map_err(between)?,
-        }
+    let (mut reading, mut at) = Reading::begin(bytes, hasher)?;
+    while !reading.has_ended() {
+        at += reading.step(&bytes[at..], &mut show)?;
     }
-    let summed = bytes.len() - input.rest().len();
-    if version >= SUMMED_FROM {
-        let at = summed;
-        let sum = input.array().map(u64::from_le_bytes).map_err(|fault| Trouble::Between { at, fault })?;
-        // Who does not sum writes 0.
-        if sum != 0 && sum != crc64::update(0, &bytes[..summed]) {
-            return Err(Trouble::Sum);
-        }
+    Ok(at)
+}
+
+impl Trouble {
+    /// Whether all may be well if the bytes go on.
+    pub(crate) const fn wants_more(&self) -> bool {
+        matches!(self, Self::Between { fault: Fault::Short, .. } | Self::Key { fault: Fault::Short, .. })
     }
-    Ok(bytes.len() - input.rest().len())
+}
+
+/// Whether a file that begins so states a fact of this name about itself.
+pub(crate) fn states(bytes: &[u8], fact: &str) -> bool {
+    let mut input = Input::new(bytes.get(HEAD..).unwrap_or_default());
+    let next = || {
+        input.byte().ok().filter(|code| *code == ABOUT)?;
+        input.text().ok().zip(input.text().ok())
+    };
+    std::iter::from_fn(next).any(|(name, _)| *name == *fact.as_bytes())
 }
 
 /// What begins with a smaller number is a key.
@@ -107,15 +107,53 @@ fn head(bytes: &[u8]) -> Result<(Origin, u16), Trouble> {
     if Origin::of(version) == Some(magic) { Ok((magic, version)) } else { Err(Trouble::Version(version)) }
 }
 
-/// What is known of the next key.
-struct Next<'h> {
+/// A file that is being read.
+pub(crate) struct Reading<'h> {
     origin: Origin,
+    version: u16,
     hasher: &'h Hasher,
+    /// How many bytes were read, and their checksum.
+    at: usize,
+    sum: u64,
+    has_ended: bool,
+    /// What is known of the next key.
     db: u8,
     expires: Option<UnixMs>,
 }
 
-impl Next<'_> {
+impl<'h> Reading<'h> {
+    /// Reads the head, and says how long it is.
+    pub(crate) fn begin(bytes: &[u8], hasher: &'h Hasher) -> Result<(Self, usize), Trouble> {
+        let (origin, version) = head(bytes)?;
+        let sum = crc64::update(0, &bytes[..HEAD]);
+        Ok((Self { origin, version, hasher, at: HEAD, sum, has_ended: false, db: 0, expires: None }, HEAD))
+    }
+
+    pub(crate) const fn has_ended(&self) -> bool {
+        self.has_ended
+    }
+
+    /// Reads the next thing, with which the bytes begin, and says how long it is. Trouble leaves everything as it was.
+    pub(crate) fn step(&mut self, bytes: &[u8], mut show: impl FnMut(Found<'_>)) -> Result<usize, Trouble> {
+        let (mut input, at) = (Input::new(bytes), self.at);
+        let between = |fault| Trouble::Between { at, fault };
+        match input.byte().map_err(between)? {
+            END => {
+                // Who does not sum writes 0.
+                let sum = if self.version >= SUMMED_FROM { input.array().map_err(between)? } else { [0; 8] };
+                if ![0, crc64::update(self.sum, &[END])].contains(&u64::from_le_bytes(sum)) {
+                    return Err(Trouble::Sum);
+                }
+                self.has_ended = true;
+            }
+            form @ 0..SLOT_AND_ABOVE => self.key(form, &mut input, at, &mut show)?,
+            code => self.between(code, &mut input, &mut show).map_err(between)?,
+        }
+        let len = bytes.len() - input.rest().len();
+        (self.at, self.sum) = (at + len, crc64::update(self.sum, &bytes[..len]));
+        Ok(len)
+    }
+
     fn key(
         &mut self,
         form: u8,
@@ -124,7 +162,7 @@ impl Next<'_> {
         show: &mut impl FnMut(Found<'_>),
     ) -> Result<(), Trouble> {
         let key = input.text().map_err(|fault| Trouble::Between { at, fault })?;
-        let expires = self.expires.take();
+        let expires = self.expires;
         let place = Place { db: self.db, key: &key, hasher: self.hasher };
         match decode::value(form, self.origin, input, place) {
             Ok(mut entry) => {
@@ -138,6 +176,7 @@ impl Next<'_> {
                 return Err(Trouble::Key { at, key: key.into(), fault });
             }
         }
+        self.expires = None;
         Ok(())
     }
 

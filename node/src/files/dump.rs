@@ -1,0 +1,111 @@
+//! The node's data as one file that Redis reads, made piece by piece: for SAVE and for SYNC.
+//!
+//! Each slot is copied while its lane is held, so it is in the file as it was at one moment, transactions whole; slots are of
+//! different moments. No more is in memory than a piece and the copy of one slot.
+
+use crate::core::NodeCore;
+use crate::rdb::file::Writing;
+use crate::store::{Access, Entry, Held, Lane, Lanes};
+use crate::{CAPSTAN_VERSION, REDIS_VERSION};
+use capstan_proto::env::UnixMs;
+use std::fs::File;
+use std::io::{self, Write};
+use std::path::Path;
+
+/// The fact by which a file of ours is known.
+pub(super) const OURS: &str = "capstan-ver";
+/// A piece has so many bytes, or those of one slot more.
+const PIECE_BYTES: usize = 256 * 1024;
+/// So many bytes are synced at a time: the log's own syncs wait behind no more.
+const UNSYNCED_MAX: usize = 4 << 20;
+
+/// Of when the slots in a file are.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(crate) enum Moment {
+    /// Clients go on meanwhile.
+    EachItsOwn,
+    /// Every lane is held until the file is written.
+    One,
+}
+
+/// A file in the making.
+#[derive(Debug)]
+pub(crate) struct Dump {
+    /// Nothing when the end was written.
+    writing: Option<Writing>,
+    lane: usize,
+    /// Counted among the lane's slots.
+    slot: usize,
+    keys: u64,
+}
+
+impl Dump {
+    pub(crate) fn new(now: UnixMs) -> Self {
+        let seconds = (now.0 / 1000).to_string();
+        let about = [
+            ("redis-ver", REDIS_VERSION),
+            (OURS, CAPSTAN_VERSION),
+            ("redis-bits", "64"),
+            ("ctime", &seconds),
+        ];
+        Self { writing: Some(Writing::new(&about)), lane: 0, slot: 0, keys: 0 }
+    }
+
+    /// Whether the last piece was taken.
+    pub(crate) const fn has_ended(&self) -> bool {
+        self.writing.is_none()
+    }
+
+    /// The next piece; the caller holds every lane or none. Blocks.
+    pub(crate) fn piece(&mut self, lanes: &Lanes, held: &[Held<'_>]) -> Vec<u8> {
+        let Some(mut writing) = self.writing.take() else { return Vec::new() };
+        while writing.size() < PIECE_BYTES {
+            let entries = match held.get(self.lane) {
+                Some(lane) => self.copy(lane),
+                None if self.lane < lanes.count() => self.copy(&lanes.lock_long(self.lane)),
+                None => return writing.finish(),
+            };
+            entries.iter().for_each(|entry| writing.key(entry));
+            self.keys += entries.len() as u64;
+        }
+        self.writing.insert(writing).take()
+    }
+
+    /// A copy of the lane's next slot that holds something; if there is none, the next lane has its turn.
+    fn copy(&mut self, lane: &Lane) -> Vec<Entry> {
+        while let Some((_, table)) = lane.slot_at(self.slot) {
+            self.slot += 1;
+            // What another shard still serves is in that one's file.
+            if !table.is_empty() && table.access() != Access::Staged {
+                return table.entries().map(|entry| entry.copied(entry.db(), entry.key())).collect();
+            }
+        }
+        (self.lane, self.slot) = (self.lane + 1, 0);
+        Vec::new()
+    }
+}
+
+/// Replaces a file in one step: the old one stays unless the new one is whole and synced. `so_far` hears of the keys. Blocks.
+pub(super) fn write(core: &NodeCore, path: &Path, moment: Moment, so_far: impl Fn(u64)) -> io::Result<()> {
+    let part = path.with_added_extension("part");
+    let write = || {
+        let mut file = File::create(&part)?;
+        let held = if moment == Moment::One { core.lanes.lock_all() } else { Vec::new() };
+        let (mut dump, mut unsynced) = (Dump::new(core.env.clock.wall()), 0);
+        while !dump.has_ended() {
+            let piece = dump.piece(&core.lanes, &held);
+            file.write_all(&piece)?;
+            so_far(dump.keys);
+            unsynced += piece.len();
+            if unsynced >= UNSYNCED_MAX && held.is_empty() {
+                file.sync_data()?;
+                unsynced = 0;
+            }
+        }
+        drop(held);
+        file.sync_data()?;
+        super::rename(&part, path)
+    };
+    // On a full disk the log needs the room. What cannot be removed is overwritten the next time.
+    write().inspect_err(|_| drop(std::fs::remove_file(&part)))
+}

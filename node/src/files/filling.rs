@@ -1,0 +1,239 @@
+//! Makes keys of what files of Redis say, before the node serves. Every lane is held, and no slot is anybody's.
+//!
+//! Time stands at 0 meanwhile: a key whose time is over by now was alive when the next command found it. A key of a type that
+//! does not exist here gets a stand-in, which is deleted, renamed and flushed like the key itself. Only what is there in the
+//! end is judged.
+
+use super::reading::{Item, Show};
+use crate::commands::{Args, Ctx, Flags, Outcome, Spec, lookup};
+use crate::connection::session::Session;
+use crate::core::NodeCore;
+use crate::dispatch::Within;
+use crate::key::{Key, KeyAt};
+use crate::rdb::Foreign;
+use crate::rdb::file::Found;
+use crate::resp::{Reply, Resp};
+use crate::store::hash::Hasher;
+use crate::store::object::Kind;
+use crate::store::{Change, Data, Effect, Entry, Lane, Locked};
+use capstan_proto::env::UnixMs;
+use capstan_proto::slot::Slot;
+use std::collections::BTreeSet;
+use std::fmt;
+
+/// So many keys are named, each by so many bytes.
+const NAMED_MAX: usize = 100;
+const NAME_BYTES_MAX: usize = 200;
+/// Redis logs these, though they change no value.
+const IDLE: [&str; 6] = ["SCRIPT", "PUBLISH", "SPUBLISH", "PING", "PFCOUNT", "REPLCONF"];
+
+/// Keys that cannot be kept here.
+#[derive(Debug, Default)]
+pub(crate) struct Unknown {
+    named: BTreeSet<String>,
+    are_more: bool,
+}
+
+impl Unknown {
+    pub(super) fn is_empty(&self) -> bool {
+        self.named.is_empty()
+    }
+
+    fn note(&mut self, key: &[u8], what: impl fmt::Display) {
+        self.named.insert(format!("'{}' ({what})", key[..key.len().min(NAME_BYTES_MAX)].escape_ascii()));
+        self.are_more |= self.named.len() > NAMED_MAX && self.named.pop_last().is_some();
+    }
+}
+
+impl fmt::Display for Unknown {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        let names = self.named.iter().map(String::as_str).chain(self.are_more.then_some("and more"));
+        f.write_str(&names.collect::<Vec<_>>().join(", "))
+    }
+}
+
+/// What has come of the files.
+#[derive(Debug, Default)]
+pub(super) struct Filled {
+    pub(super) keys: usize,
+    pub(super) expired: usize,
+    pub(super) unknown: Unknown,
+    pub(super) has_functions: bool,
+}
+
+/// A node that is being filled.
+struct Filling<'a> {
+    ctx: Ctx<'a>,
+    /// As the file has selected it: this node may have fewer.
+    db: i64,
+    /// What stand-ins begin with, and no value does.
+    sign: [u8; 16],
+    filled: Filled,
+}
+
+/// Fills a node that is empty. Blocks.
+pub(super) fn fill<T, E>(
+    core: &NodeCore,
+    read: impl FnOnce(&Hasher, Show<'_>) -> Result<T, E>,
+) -> Result<(Filled, T), E> {
+    let hasher = core.lanes.lock(0).hasher().clone();
+    let (session, out, now) = (&mut Session::default(), &mut Reply::over(Vec::new(), Resp::Two), UnixMs(0));
+    let data = Data::new(&core.lanes, Locked::Many(core.lanes.lock_several(|_| true)), 0, now);
+    let ctx = Ctx { core, session, out, data, now, within: Within::Exec };
+    let mut filling = Filling { ctx, db: 0, sign: [0; 16], filled: Filled::default() };
+    core.env.random.fill(&mut filling.sign);
+    let said = read(&hasher, &mut |item| filling.take(item))?;
+    let now = core.env.clock.wall();
+    Slot::all().for_each(|slot| filling.sweep(slot, now));
+    Ok((filling.filled, said))
+}
+
+impl Filling<'_> {
+    fn take(&mut self, item: Item<'_>) -> Result<(), String> {
+        match item {
+            Item::Found(found) => self.put(found),
+            Item::Commands => self.db = 0,
+            Item::Command(args) => self.repeat(args)?,
+            Item::Bytes(bytes) => self.ctx.core.disk.loaded(bytes as u64),
+        }
+        Ok(())
+    }
+
+    /// Takes in what a dump holds.
+    fn put(&mut self, found: Found<'_>) {
+        match found {
+            Found::Key(entry) if self.enter(entry.db().into(), entry.key()) => {
+                let name = entry.key().to_vec();
+                self.ctx.data.put(self.key(&name), entry);
+            }
+            Found::Key(_) => {}
+            Found::Foreign { db, key, what } => self.stand_in(db.into(), key, what),
+            Found::Functions(_) => self.filled.has_functions = true,
+        }
+    }
+
+    /// Does once more what a Redis has done.
+    fn repeat(&mut self, args: Args<'_>) -> Result<(), String> {
+        let name = || args.at(0)[..args.at(0).len().min(NAME_BYTES_MAX)].escape_ascii();
+        let writes =
+            |spec: &&Spec| spec.flags.has(Flags::WRITE) && spec.fits(args.len()) && spec.name != "migrate";
+        if let Some(spec) = lookup::command(args.at(0)).map(|command| command.spec).filter(writes) {
+            return self.run(spec, args).map_err(|why| format!("{} fails here: {why}", name()));
+        }
+        if args.is(0, "SELECT") && args.len() == 2 {
+            self.db = args.int(1).map_err(|why| format!("SELECT fails here: {why}"))?;
+        } else if args.is(0, "FUNCTION") {
+            self.filled.has_functions = true;
+        } else if !IDLE.iter().any(|idle| args.is(0, idle)) {
+            let (key, what) = foreign(args).ok_or_else(|| format!("{} cannot be repeated here", name()))?;
+            self.stand_in(self.db, key, what);
+        }
+        Ok(())
+    }
+
+    fn run(&mut self, spec: &Spec, args: Args<'_>) -> Outcome {
+        let mut places = Vec::new();
+        spec.keys.find(args, &mut places);
+        let placed = |arg: u32| {
+            let Key { slot, hash, .. } = self.key(args.at(arg as usize));
+            KeyAt { arg, slot, hash }
+        };
+        let keys: Vec<KeyAt> = places.into_iter().map(placed).collect();
+        let args = args.with_keys(&keys);
+        let first = args.keys().next().map(|key| key.bytes);
+        match (spec.name, first) {
+            ("flushall", _) => self.filled.unknown = Unknown::default(),
+            ("flushdb", _) if !self.select(self.db) => return Ok(()),
+            (_, Some(key)) if !self.enter(self.db, key) => return Ok(()),
+            (_, Some(_) | None) => {}
+        }
+        self.ctx.now = if counts_from_now(spec, args) { self.ctx.core.env.clock.wall() } else { UnixMs(0) };
+        self.ctx.out.truncate(0);
+        match ((spec.run)(&mut self.ctx, args), first) {
+            (Err(why), Some(key)) if spec.name.starts_with("restore") => self.stand_in(self.db, key, why),
+            // A hash whose fields expire is written to like any other.
+            (Err(_), Some(key)) if keys.len() == 1 && self.stands_in(key) => {}
+            (outcome, _) => outcome?,
+        }
+        Ok(())
+    }
+
+    fn key<'k>(&self, bytes: &'k [u8]) -> Key<'k> {
+        Key { bytes, slot: Slot::of_key(bytes), hash: self.ctx.core.lanes.hash(bytes) }
+    }
+
+    /// Goes to a database, if this node has it.
+    fn select(&mut self, db: i64) -> bool {
+        let here = u8::try_from(db).ok().filter(|db| usize::from(*db) < self.ctx.core.lanes.databases());
+        self.ctx.session.db = here.unwrap_or(0);
+        self.ctx.data.set_db(self.ctx.session.db);
+        here.is_some()
+    }
+
+    /// The same for a key, which cannot be kept otherwise.
+    fn enter(&mut self, db: i64, key: &[u8]) -> bool {
+        let is_here = self.select(db);
+        if !is_here {
+            self.filled.unknown.note(key, format_args!("in database {db}"));
+        }
+        is_here
+    }
+
+    fn stand_in(&mut self, db: i64, key: &[u8], what: impl fmt::Display) {
+        if self.enter(db, key) && !self.stands_in(key) {
+            let value = [&self.sign, what.to_string().as_bytes()].concat();
+            self.ctx.data.apply(self.key(key), Change::set(&value, None));
+        }
+    }
+
+    fn stands_in(&mut self, key: &[u8]) -> bool {
+        self.ctx.data.peek(self.key(key)).is_some_and(|entry| stands_for(entry, &self.sign).is_some())
+    }
+
+    /// Removes what has expired, and the stand-ins.
+    fn sweep(&mut self, slot: Slot, now: UnixMs) {
+        let (lane, mut gone) = (self.ctx.data.lane(slot), Vec::new());
+        for entry in lane.slot(slot).entries() {
+            match stands_for(entry, &self.sign) {
+                _ if Lane::has_expired(entry, now) => self.filled.expired += 1,
+                Some(what) => self
+                    .filled
+                    .unknown
+                    .note(entry.key(), what[..what.len().min(NAME_BYTES_MAX)].escape_ascii()),
+                None => continue,
+            }
+            gone.push((entry.db(), entry.key().to_vec()));
+        }
+        gone.iter().for_each(|(db, key)| lane.apply(&Effect { slot, db: *db, key, change: Change::DELETE }));
+        self.filled.keys += lane.slot(slot).len();
+    }
+}
+
+fn stands_for<'e>(entry: &'e Entry, sign: &[u8]) -> Option<&'e [u8]> {
+    (entry.kind() == Kind::Text).then(|| entry.value().strip_prefix(sign))?
+}
+
+/// The one key that a command of another type changes, and what that is.
+fn foreign(args: Args<'_>) -> Option<(&[u8], String)> {
+    let (at, what) = match &args.at(0).to_ascii_uppercase()[..] {
+        b"XGROUP" => (2, Foreign::Stream.to_string()),
+        [b'X', ..] => (1, Foreign::Stream.to_string()),
+        b"HPEXPIREAT" | b"HPERSIST" | b"HSETEX" => (1, Foreign::FieldExpiry.to_string()),
+        b"PFADD" | b"PFMERGE" => (1, "a HyperLogLog; after BGREWRITEAOF it is kept as a string".to_owned()),
+        name if name.contains(&b'.') => (1, Foreign::Module.to_string()),
+        _ => return None,
+    };
+    Some((args.get(at)?, what))
+}
+
+/// Whether a command says for how long a key lives, and not until when. Older servers log some of those, and count from their start.
+fn counts_from_now(spec: &Spec, args: Args<'_>) -> bool {
+    let has = |from, word| (from..args.len()).any(|at| args.is(at, word));
+    match spec.name {
+        "expire" | "pexpire" | "setex" | "psetex" => true,
+        "set" => has(3, "EX") || has(3, "PX"),
+        "getex" => has(2, "EX") || has(2, "PX"),
+        "restore" | "restore-asking" => !has(4, "ABSTTL"),
+        _ => false,
+    }
+}

@@ -1,0 +1,41 @@
+//! Files as Redis has them, in a node's folder: the dump that SAVE writes, and what people bring along.
+//!
+//! * Out: [`points`] says when a dump is due, [`saving`] has one written at a time, [`dump`] writes it.
+//! * In: [`start`] chooses among the [`sources`], [`manifest`] knows the files of an append-only folder, [`reading`] takes each apart,
+//!   [`filling`] makes keys of it, and [`strays`] keeps those of other shards until somebody fetches them.
+//!
+//! None of it is the node's own log, which always comes first.
+
+pub(crate) mod dump;
+mod filling;
+mod manifest;
+pub(crate) mod points;
+mod reading;
+pub(crate) mod saving;
+pub(crate) mod sources;
+pub(crate) mod start;
+pub(crate) mod strays;
+#[cfg(test)]
+mod tests;
+
+use std::io;
+use std::path::Path;
+
+/// Reads `dbfilename`. No other file of a data folder ends so.
+pub(crate) fn dump_name(text: &str) -> Result<String, String> {
+    match is_name(text) && text.ends_with(".rdb") {
+        true => Ok(text.to_owned()),
+        false => Err("argument must be a name that ends in .rdb, not a path".into()),
+    }
+}
+
+/// Whether it leads out of no folder.
+fn is_name(text: &str) -> bool {
+    !matches!(text, "" | "." | "..") && !text.contains(|letter: char| letter == '/' || letter.is_control())
+}
+
+/// Renames a file for good.
+fn rename(from: &Path, to: &Path) -> io::Result<()> {
+    std::fs::rename(from, to)?;
+    to.parent().map_or(Ok(()), |dir| std::fs::File::open(dir)?.sync_all())
+}

@@ -1,0 +1,150 @@
+//! Which files of Redis a starting node reads.
+//!
+//! A log that holds keys comes before any of them, and even an empty one before a dump of our own, which is older. Once the
+//! log has what they held they get another name: no later start brings back what was deleted since. A node without a log
+//! reads its dump at every start, as Redis does.
+
+use super::filling::{self, Unknown};
+use super::reading::Unreadable;
+use super::sources::{Source, at, names};
+use super::{saving, strays};
+use crate::config::Key;
+use crate::core::{Mode, NodeCore};
+use crate::disk::DiskError;
+use std::io;
+use std::path::{Path, PathBuf};
+use std::time::SystemTime;
+
+/// So many files of one name can be put aside.
+const ASIDE_MAX: u32 = 1000;
+
+/// Why a node does not start with these files.
+#[derive(Debug, thiserror::Error)]
+pub(crate) enum Refusal {
+    /// One of them cannot be read.
+    #[error("{0}: {1}")]
+    File(PathBuf, Unreadable),
+    /// They hold more than this node can.
+    #[error(
+        "{0} has keys that cannot be kept here: {1}. With --leave-out-unknown yes the node starts without them"
+    )]
+    Unknown(PathBuf, Unknown),
+    /// The node would go back in time.
+    #[error(
+        "{0} is older than the log in {1}, which is not read with `appendonly no`: start with --appendonly yes, or take one of the two away"
+    )]
+    Older(PathBuf, PathBuf),
+}
+
+impl From<Refusal> for DiskError {
+    fn from(why: Refusal) -> Self {
+        Self::Refused(why.to_string())
+    }
+}
+
+/// What the node's own log has brought.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(crate) enum Own {
+    /// `appendonly no`
+    Off,
+    /// There is none yet.
+    Missing,
+    Empty,
+    Keys,
+}
+
+/// Which of them is read. Pure.
+pub(super) fn choose(own: Own, all: &[Source]) -> Option<&Source> {
+    match own {
+        Own::Off => all.iter().find(|source| !matches!(source, Source::Appended(_))).or(all.first()),
+        Own::Missing => all.first(),
+        Own::Empty => all.first().filter(|source| source.is_brought()),
+        Own::Keys => None,
+    }
+}
+
+/// What a start has done with them.
+#[derive(Debug, Default)]
+pub(crate) struct Brought {
+    /// The node holds their keys, and nothing else.
+    pub(crate) was_read: bool,
+    /// What gets another ending, and which.
+    aside: Vec<(PathBuf, &'static str)>,
+}
+
+/// Reads what is to be read, behind the node's own log, which lies in `log`. Blocks.
+pub(crate) fn read(core: &NodeCore, own: Own, log: &Path) -> Result<Brought, Refusal> {
+    // A simulated node has no folder on this machine.
+    let Some(dump) = saving::path(core).filter(|_| !core.env.disk.inline()) else {
+        return Ok(Brought::default());
+    };
+    let all = Source::all(dump);
+    let mut chosen = choose(own, &all);
+    if let (Own::Off, Some(Source::OurDump(dump))) = (own, chosen)
+        && names(log).iter().flatten().any(|name| changed(&log.join(name)) > changed(dump))
+    {
+        let older = Refusal::Older(dump.clone(), log.to_owned());
+        match core.mode {
+            Mode::Emulated => return Err(older),
+            // Its shard may have a copy, and nobody may be there to choose.
+            Mode::Cluster => tracing::warn!("nothing is read: {older}"),
+        }
+        chosen = None;
+    }
+    let mut aside = Vec::new();
+    for other in all.iter().filter(|source| source.is_brought() && chosen != Some(source)) {
+        let first = chosen.map_or(log, Source::path).display();
+        tracing::warn!("{} is not read: {first} comes first", other.path().display());
+        aside.push((other.path().to_owned(), "unread"));
+    }
+    if let Some(source) = chosen {
+        load(core, source)?;
+        aside.extend(source.is_brought().then(|| (source.path().to_owned(), "read")));
+    }
+    let note = strays::note(core);
+    if core.mode == Mode::Cluster && (chosen.is_some() || note.exists()) {
+        strays::expect(core).map_err(at(&note))?;
+    }
+    aside.retain(|_| own != Own::Off);
+    Ok(Brought { was_read: chosen.is_some(), aside })
+}
+
+impl Brought {
+    /// The log has all that was read. Blocks.
+    pub(crate) fn finish(self, core: &NodeCore) -> Result<(), Refusal> {
+        for (path, ending) in self.aside {
+            let mut names =
+                (1..=ASIDE_MAX).map(|number| path.with_added_extension(format!("{ending}-{number}")));
+            let free = names.find(|name| !name.exists());
+            let to = free.ok_or(io::Error::from(io::ErrorKind::AlreadyExists)).map_err(at(&path))?;
+            super::rename(&path, &to).map_err(at(&path))?;
+            tracing::info!("{} is {} now, which no start reads", path.display(), to.display());
+        }
+        saving::allow(core);
+        Ok(())
+    }
+}
+
+fn changed(path: &Path) -> Option<SystemTime> {
+    path.metadata().and_then(|facts| facts.modified()).ok()
+}
+
+fn load(core: &NodeCore, source: &Source) -> Result<(), Refusal> {
+    let (from, began) = (source.path(), core.env.clock.boot());
+    core.disk.begin_loading(source.bytes()?);
+    let (filled, torn) = filling::fill(core, |hasher, show| source.read(hasher, show))?;
+    torn.iter().for_each(|torn| tracing::warn!("{torn}"));
+    match filled.unknown {
+        unknown if unknown.is_empty() => {}
+        unknown if core.config.number(Key::LeaveOutUnknown) == 0 => {
+            return Err(Refusal::Unknown(from.to_owned(), unknown));
+        }
+        unknown => tracing::warn!("left out, as asked: {unknown}"),
+    }
+    if filled.has_functions {
+        tracing::warn!("libraries of functions are left out: there is nothing here that runs them");
+    }
+    let took = core.env.clock.boot().since(began);
+    tracing::info!(keys = filled.keys, expired = filled.expired, ?took, "{} is read", from.display());
+    Ok(())
+}

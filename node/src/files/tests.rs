@@ -1,0 +1,85 @@
+//! Append-only files as servers of several ages write them, and as crashes leave them.
+
+use super::dump::Dump;
+use super::filling::{self, Filled};
+use super::reading::{Unreadable, Window};
+use super::sources::Source;
+use super::start::{Own, choose};
+use crate::commands::desk::Desk;
+
+fn commands(lines: &str) -> Vec<u8> {
+    let command = |line: &str| {
+        let words: Vec<String> =
+            line.split_whitespace().map(|word| format!("${}\r\n{word}\r\n", word.len())).collect();
+        format!("*{}\r\n{}", words.len(), words.concat()).into_bytes()
+    };
+    lines.split(';').flat_map(command).collect()
+}
+
+/// Also where a torn end begins.
+fn read(desk: &mut Desk, bytes: &[u8]) -> Result<(Filled, Option<u64>), Unreadable> {
+    desk.say("FLUSHALL");
+    desk.now = desk.core.env.clock.wall();
+    filling::fill(&desk.core, |hasher, show| Window::open(bytes, show)?.appended(hasher))
+}
+
+#[test]
+fn no_file_comes_before_a_log_with_keys_and_no_dump_of_ours_before_any_log() {
+    let (appended, theirs, ours) =
+        (Source::Appended("a".into()), Source::Dump("d".into()), Source::OurDump("d".into()));
+    let chosen = |all: &[Source]| {
+        [Own::Off, Own::Missing, Own::Empty, Own::Keys]
+            .map(|own| all.iter().position(|it| choose(own, all) == Some(it)))
+    };
+    assert_eq!(chosen(&[ours]), [Some(0), Some(0), None, None]);
+    assert_eq!(chosen(&[appended.clone(), theirs]), [Some(1), Some(0), Some(0), None]);
+    assert_eq!(chosen(&[appended]), [Some(0), Some(0), Some(0), None]);
+}
+
+#[test]
+fn commands_behind_a_dump_find_keys_that_have_expired_since() {
+    let mut desk = Desk::new();
+    desk.say("SET kept 1 EX 5");
+    desk.say("SET gone 1 EX 5");
+    let dump = Dump::new(desk.now).piece(&desk.core.lanes, &[]);
+    let later =
+        commands("INCR gone; INCR kept; PEXPIREAT kept 7; PERSIST kept; SCRIPT LOAD x; SETEX old 5000 x");
+    let (filled, torn) = read(&mut desk, &[&dump[..], b"#TS:1\r\n", &later].concat()).unwrap();
+    assert_eq!((filled.keys, filled.expired, torn), (2, 1, None));
+    assert_eq!([desk.say("INCR kept"), desk.say("PERSIST old")], [":3\\r\\n", ":1\\r\\n"]);
+}
+
+#[test]
+fn a_file_that_is_cut_anywhere_gives_whole_transactions_with_or_without_zeros_behind() {
+    let (mut desk, first) = (Desk::new(), commands("SET a 1"));
+    let all = [first.clone(), commands("MULTI; SET b 22; SET c 3; EXEC")].concat();
+    for (cut, zeros) in (first.len() + 1..all.len()).flat_map(|cut| [(cut, 0), (cut, 100)]) {
+        let (filled, torn) = read(&mut desk, &[&all[..cut], &vec![0; zeros]].concat()).unwrap();
+        assert_eq!((filled.keys, torn), (1, Some(first.len() as u64)), "{cut} bytes, {zeros} zeros");
+    }
+    assert_eq!(read(&mut desk, &all).unwrap().0.keys, 3);
+    let hole = read(&mut desk, &[&first[..], &[0; 100], &first].concat());
+    assert!(matches!(hole, Err(Unreadable::Commands(at)) if at == first.len() as u64));
+}
+
+#[test]
+fn keys_that_cannot_be_kept_are_named_as_they_are_in_the_end() {
+    let lines = "XADD gone 1-1 a b; DEL gone; XGROUP CREATE s g 0 MKSTREAM; RENAME s t; SELECT 99; SET far 1; FLUSHDB";
+    let (filled, _) = read(&mut Desk::new(), &commands(lines)).unwrap();
+    assert_eq!((filled.keys, &*filled.unknown.to_string()), (0, "'far' (in database 99), 't' (a stream)"));
+}
+
+#[test]
+fn a_file_can_do_nothing_but_write_keys() {
+    for line in [
+        "SHUTDOWN",
+        "CONFIG SET requirepass x",
+        "MIGRATE h 1 k 0 1",
+        "EVAL x 0",
+        "SET a",
+        "EXEC",
+        "RENAME a b",
+    ] {
+        assert!(matches!(read(&mut Desk::new(), &commands(line)), Err(Unreadable::Refused(0, _))), "{line}");
+    }
+}

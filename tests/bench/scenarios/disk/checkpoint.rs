@@ -1,0 +1,114 @@
+//! A checkpoint under writes, beside Redis' fork, and beside another process that burns as much CPU as ours has taken.
+
+use super::{Run, rewrite, row};
+use crate::commands::{Commands, Keys, Verb};
+use crate::engine::{Engine, now};
+use crate::paced::{self, Lasting, Source, Stream};
+use crate::proc::{Cpu, family_bytes};
+use crate::report::Row;
+use crate::scenarios::held::burn_elsewhere;
+use crate::scenarios::resync::{joined, with_peak};
+use crate::scenarios::{CONNECTIONS, VALUE_BYTES, load, no_errors};
+use crate::servers::Server;
+use crate::stats::{Latency, median};
+use std::io;
+use std::sync::atomic::{AtomicBool, Ordering};
+use std::time::Duration;
+
+const KEYS: u64 = 5_000_000;
+const RATE: f64 = 20_000.0;
+/// For so long the writes alone are measured.
+const QUIET: Duration = Duration::from_secs(1);
+
+/// What was seen while something went on.
+struct Seen {
+    latency: Latency,
+    seconds: f64,
+    cpu_seconds: f64,
+    /// At its peak, to what it was before.
+    memory: f64,
+}
+
+pub(super) fn run(run: &mut Run<'_>) -> io::Result<Vec<Row>> {
+    let ([ours, theirs], keys) = (run.kinds, run.scaled(KEYS));
+    let running = [run.start(ours, Some("everysec"))?, run.start(theirs, Some("everysec"))?];
+    let [ours, theirs] = running.each_ref().map(|running| &running.server);
+    [ours, theirs].iter().try_for_each(|server| load(server, "key:", keys, VALUE_BYTES))?;
+    let mut rounds = Vec::new();
+    for round in 1..=run.rounds {
+        let quiet = during(run, ours, || {
+            std::thread::park_timeout(QUIET);
+            Ok(())
+        })?;
+        let own = during(run, ours, || rewrite(ours))?;
+        let taken = (own.cpu_seconds - quiet.cpu_seconds * own.seconds / quiet.seconds).max(0.0);
+        let burnt = during(run, ours, || {
+            let lasted = burn_elsewhere(Duration::from_secs_f64(taken))?;
+            std::thread::park_timeout(Duration::from_secs_f64(own.seconds).saturating_sub(lasted));
+            Ok(())
+        })?;
+        let forked = during(run, theirs, || rewrite(theirs))?;
+        for (what, it) in [("quiet", &quiet), ("checkpoint", &own), ("burner", &burnt), ("redis", &forked)] {
+            (run.say)(format!(
+                "round {round}: {what:<10} {:.2} s, {:.2} s of CPU, memory {:.3}x, {}",
+                it.seconds, it.cpu_seconds, it.memory, it.latency
+            ));
+        }
+        rounds.push([own, burnt, forked]);
+    }
+    let figures = |pick: fn(&Seen) -> f64| {
+        [0, 1, 2].map(|at| rounds.iter().map(|all| pick(&all[at])).collect::<Vec<_>>())
+    };
+    let ([own, _, forked], [felt, burnt, redis]) =
+        (figures(|it| it.memory), figures(|it| it.latency.p999 / 1e3));
+    Ok(vec![
+        Row {
+            result: own.iter().copied().fold(0.0, f64::max),
+            ..row("memory in a checkpoint".into(), "of what it had before, at its peak", [own, forked], 1.1)
+        },
+        Row {
+            result: median(&felt),
+            notes: vec![format!("beside the burner: {burnt:.2?}")],
+            ..row("p99.9 in a checkpoint".into(), "ms", [felt, redis], 1.2 * median(&burnt) + 1.0)
+        },
+    ])
+}
+
+/// Clients write for as long as something lasts.
+fn during(run: &Run<'_>, server: &Server, work: impl FnOnce() -> io::Result<()> + Send) -> io::Result<Seen> {
+    let mut engine = Engine::connect(server.address, CONNECTIONS)?;
+    let source = Source::Commands(Commands::new(
+        &[Verb::Set],
+        "key:",
+        Keys::random(run.scaled(KEYS), now()),
+        VALUE_BYTES,
+    ));
+    let clients = Stream {
+        source,
+        conns: 0..CONNECTIONS,
+        starts: Duration::ZERO,
+        rate: RATE * run.scale.clamp(0.1, 1.0),
+        burst: 1,
+        limit: u64::MAX,
+    };
+    let (before, cpu, began, done) =
+        (family_bytes(server.pid)?, Cpu::of(server.pid)?, now(), AtomicBool::new(false));
+    let (samples, peak) = with_peak(server.pid, || {
+        std::thread::scope(|scope| {
+            let working = scope.spawn(|| {
+                let worked = work();
+                done.store(true, Ordering::Release);
+                worked
+            });
+            let samples = paced::run(&mut engine, vec![clients], Lasting::Until(&done));
+            joined(working).and(samples)
+        })
+    })?;
+    no_errors(server, &mut engine)?;
+    Ok(Seen {
+        seconds: (now() - began) as f64 / 1e9,
+        cpu_seconds: Cpu::of(server.pid)?.since(&cpu) as f64 / 1e9,
+        latency: Latency::within(&samples[0], 0..u64::MAX),
+        memory: peak as f64 / before as f64,
+    })
+}

@@ -1,0 +1,112 @@
+//! What data on disk costs: the log for each write, a checkpoint for the clients, a start for whoever waits.
+
+mod checkpoint;
+mod recovery;
+mod writes;
+
+use crate::admin::info_field;
+use crate::report::Row;
+use crate::servers::{Configuration, Kind, Running, Server, try_until};
+use crate::stats::paired_ratio;
+use std::io;
+use std::time::Duration;
+
+/// How long a checkpoint or a start may take.
+const LONGEST: Duration = Duration::from_secs(180);
+/// Between two looks at a checkpoint.
+const LOOK_EVERY: Duration = Duration::from_millis(20);
+
+/// What is measured.
+#[derive(Debug, Clone, Copy, clap::Args)]
+pub(crate) struct Plan {
+    /// Which part.
+    pub(crate) part: Part,
+    /// Of `everysec` and `always`: at this pipeline only.
+    #[arg(long)]
+    pipeline: Option<usize>,
+}
+
+/// One figure, or a few.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, clap::ValueEnum)]
+pub(crate) enum Part {
+    /// Server CPU per SET at pipeline 1, 16, 64: beside no log, and beside Redis.
+    Everysec,
+    /// SETs a second of 50 clients at pipeline 1 and 16.
+    Always,
+    /// Memory and p99.9 during a checkpoint of 5 million keys under 20,000 writes a second.
+    Checkpoint,
+    /// A start with 5 million keys, from the log and from a checkpoint.
+    Keys,
+    /// The same with 1 GiB of mixed values.
+    Mixed,
+}
+
+/// One run of a part.
+pub(crate) struct Run<'a> {
+    /// Ours, then theirs.
+    pub(crate) kinds: [&'a Kind; 2],
+    pub(crate) rounds: usize,
+    /// Keys and operations, as a part of the usual numbers.
+    pub(crate) scale: f64,
+    pub(crate) say: fn(String),
+    /// All that were started.
+    pub(crate) servers: Vec<Configuration>,
+}
+
+impl Run<'_> {
+    pub(crate) fn measure(&mut self, plan: Plan) -> io::Result<Vec<Row>> {
+        match plan.part {
+            Part::Everysec => writes::everysec(self, plan.pipeline),
+            Part::Always => writes::always(self, plan.pipeline),
+            Part::Checkpoint => checkpoint::run(self),
+            Part::Keys => recovery::run(self, "keys", recovery::keys),
+            Part::Mixed => recovery::run(self, "mixed values", recovery::mixed),
+        }
+    }
+
+    fn scaled(&self, usual: u64) -> u64 {
+        ((usual as f64 * self.scale) as u64).max(1)
+    }
+
+    /// A server with a log that is synced so, or without one. It writes checkpoints only when it is told to.
+    fn start(&mut self, kind: &Kind, fsync: Option<&str>) -> io::Result<Running> {
+        let running = kind.start_with(&[
+            ("appendonly", fsync.map_or("no", |_| "yes")),
+            ("appendfsync", fsync.unwrap_or("no")),
+            ("auto-aof-rewrite-percentage", "0"),
+        ])?;
+        self.servers.push(running.server.configuration()?);
+        Ok(running)
+    }
+}
+
+/// BGREWRITEAOF, to its end.
+fn rewrite(server: &Server) -> io::Result<()> {
+    let mut admin = server.admin()?;
+    if let Some(error) = admin.call(&["BGREWRITEAOF"])?.error() {
+        return Err(io::Error::other(format!("{}: {error:?}", server.name)));
+    }
+    let done = [
+        ("aof_rewrite_in_progress", "0"),
+        ("aof_rewrite_scheduled", "0"),
+        ("aof_last_bgrewrite_status", "ok"),
+    ];
+    try_until(LONGEST, "no checkpoint", || {
+        std::thread::park_timeout(LOOK_EVERY);
+        let info = admin.text(&["INFO", "persistence"])?;
+        let is_done = done.iter().all(|(name, value)| info_field(&info, name).as_deref() == Some(value));
+        if is_done { Ok(()) } else { Err(io::Error::other(info)) }
+    })
+}
+
+fn row(name: String, unit: &'static str, [capstan, redis]: [Vec<f64>; 2], bound: f64) -> Row {
+    Row {
+        name,
+        unit,
+        result: paired_ratio(&capstan, &redis),
+        bound: Some(bound),
+        notes: Vec::new(),
+        capstan,
+        redis,
+    }
+}

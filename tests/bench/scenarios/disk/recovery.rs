@@ -1,0 +1,63 @@
+//! From the start of a process that was killed until it has all its keys: a node alone, with its files in the page cache.
+//!
+//! One server after the other, so that only one needs memory. Redis does not compress: our values repeat themselves, and its
+//! file would be a small part of what real ones make.
+
+use super::{LONGEST, Run, rewrite, row};
+use crate::commands::{Keys, Shape};
+use crate::engine::Engine;
+use crate::report::Row;
+use crate::scenarios::{VALUE_BYTES, load};
+use crate::servers::{Kind, Server};
+use std::io;
+
+pub(super) fn keys(run: &Run<'_>, server: &Server) -> io::Result<()> {
+    load(server, "key:", run.scaled(5_000_000), VALUE_BYTES)
+}
+
+/// 128 + 384 + 384 MiB of strings, and 210,000 of each collection, whose hashes and lists have 128 MiB.
+pub(super) fn mixed(run: &Run<'_>, server: &Server) -> io::Result<()> {
+    for (letters, count, bytes) in
+        [("sml:", 1 << 20, 128), ("mid:", 384 << 10, 1024), ("big:", 24 << 10, 16 << 10)]
+    {
+        load(server, letters, run.scaled(count), bytes)?;
+    }
+    let mut engine = Engine::connect(server.address, 16)?;
+    for shape in Shape::ALL {
+        let closed = engine.closed(&mut shape.making(Keys::Sequence(0), 64), 32, run.scaled(210_000))?;
+        closed.tally.first_error.map_or(Ok(()), |error| Err(io::Error::other(error)))?;
+    }
+    Ok(())
+}
+
+pub(super) fn run(
+    run: &mut Run<'_>,
+    what: &str,
+    fill: fn(&Run<'_>, &Server) -> io::Result<()>,
+) -> io::Result<Vec<Row>> {
+    let mut times = ["log", "checkpoint"].map(|from| (from, [Vec::new(), Vec::new()]));
+    for (side, kind) in run.kinds.into_iter().enumerate() {
+        let mut running = run.start(&kind.alone(), Some("everysec"))?;
+        fill(run, &running.server)?;
+        // Redis puts writes off while a sync is under way.
+        let mut admin = running.server.admin()?;
+        admin.ok(&["CONFIG", "SET", "appendfsync", "always"])?;
+        admin.ok(&["SET", "last", "one"])?;
+        for (from, times) in &mut times {
+            if *from == "checkpoint" {
+                if let Kind::Redis { .. } = kind {
+                    running.server.admin()?.ok(&["CONFIG", "SET", "rdbcompression", "no"])?;
+                }
+                rewrite(&running.server)?;
+            }
+            for round in 1..=run.rounds {
+                let seconds = running.kill_and_start(LONGEST)?.as_secs_f64();
+                (run.say)(format!("round {round}: {:<8} from its {from} in {seconds:.2} s", kind.name()));
+                times[side].push(seconds);
+            }
+        }
+    }
+    Ok(times
+        .map(|(from, times)| row(format!("{what} from {from}"), "s until all keys are there", times, 0.5))
+        .into())
+}

@@ -1,0 +1,178 @@
+//! Every damage in every kind of file: each start ends as the table in docs/operations.md says, which is this test's list (I11).
+
+use crate::starts::{LIMIT, LOGGED, ask, copy, until_shown};
+use capstan_tests::dev::{DevCluster, Shape};
+use capstan_tests::process::{Server, capstan_binary, capstan_node_in, wait_until};
+use capstan_tests::wire::encode;
+use std::collections::BTreeSet;
+use std::ops::Range;
+use std::path::{Path, PathBuf};
+use std::process::Command;
+
+const HEADING: &str = "| file | tail cut | a byte flipped | a page of zeros | deleted |";
+const DAMAGES: [Damage; 4] = [Damage::Cut, Damage::Flipped, Damage::Zeros, Damage::Deleted];
+/// The elements of one list: in a checkpoint, and in the logs of two lives.
+const PARTS: [Range<usize>; 3] = [0..31, 31..62, 62..94];
+
+#[derive(Debug, Clone, Copy)]
+enum Damage {
+    Cut,
+    Flipped,
+    Zeros,
+    Deleted,
+}
+
+impl Damage {
+    /// In the middle of what the file says.
+    fn done_to(self, path: &Path) {
+        let mut bytes = std::fs::read(path).expect("the file");
+        let middle = bytes.iter().rposition(|byte| *byte != 0).expect("content") / 2;
+        match self {
+            Self::Cut => bytes.truncate(middle),
+            Self::Flipped => bytes[middle] ^= 0x10,
+            Self::Zeros => bytes.iter_mut().skip(middle / 4096 * 4096).take(4096).for_each(|byte| *byte = 0),
+            Self::Deleted => return std::fs::remove_file(path).expect("removed"),
+        }
+        std::fs::write(path, bytes).expect("written");
+    }
+}
+
+fn element(number: usize) -> String {
+    format!("{number:0500}")
+}
+
+/// The same list as a node's own files, as a dump, and as an append-only folder.
+fn prepare(top: &Path) {
+    let (own, appended) = (top.join("own"), top.join("appended/appendonlydir"));
+    let push = |node: &Server, part: usize| {
+        PARTS[part].clone().for_each(|n| drop(ask(node.address(), &format!("RPUSH list {}", element(n)))))
+    };
+    let save = |node: &Server, to: PathBuf| {
+        assert_eq!(ask(node.address(), "SAVE"), "+OK");
+        std::fs::create_dir_all(to.parent().expect("a folder")).expect("made");
+        std::fs::rename(own.join("dump.rdb"), to).expect("moved");
+    };
+    let end = |mut node: Server| assert!(ask(node.address(), "SHUTDOWN").is_empty() && node.ends_well());
+    let node = capstan_node_in(&own, &LOGGED).expect("it starts");
+    push(&node, 0);
+    save(&node, appended.join("a.1.base.rdb"));
+    until_shown(node.address(), &["aof_rewrites:1"]);
+    ask(node.address(), "BGREWRITEAOF");
+    until_shown(node.address(), &["aof_rewrites:2"]);
+    push(&node, 1);
+    end(node);
+    let node = capstan_node_in(&own, &LOGGED).expect("it starts");
+    push(&node, 2);
+    save(&node, top.join("dump/dump.rdb"));
+    end(node);
+    let later: Vec<u8> =
+        (PARTS[1].start..PARTS[2].end).flat_map(|n| encode(&["RPUSH", "list", &element(n)])).collect();
+    std::fs::write(appended.join("a.1.incr.aof"), later).expect("written");
+    std::fs::write(
+        appended.join("a.manifest"),
+        "file a.1.base.rdb seq 1 type b\nfile a.1.incr.aof seq 1 type i\n",
+    )
+    .expect("written");
+}
+
+/// For a row of the table: which of the three, a folder in it, how the file's name begins, and how many newer ones there are.
+fn place(row: &str) -> (&'static str, &'static str, &'static str, usize) {
+    match row {
+        "`identity`" => ("own", "", "identity", 0),
+        "`manifest`" => ("own", "data", "manifest", 0),
+        "`synced`" => ("own", "data", "synced", 0),
+        "`checkpoint-…`" => ("own", "data", "checkpoint-", 0),
+        "`log-…`, the newest" => ("own", "data", "log-", 0),
+        "`log-…`, an older one" => ("own", "data", "log-", 1),
+        "`log-…` from before the checkpoint" => ("own", "data", "log-", 2),
+        "a dump" => ("dump", "", "dump.rdb", 0),
+        "Redis' manifest" => ("appended", "appendonlydir", "a.manifest", 0),
+        "Redis' base" => ("appended", "appendonlydir", "a.1.base", 0),
+        "Redis' last file of commands" => ("appended", "appendonlydir", "a.1.incr", 0),
+        other => panic!("nothing is tried for {other}"),
+    }
+}
+
+fn data_of(node: &Server) -> &'static str {
+    let reply = ask(node.address(), "LRANGE list 0 -1");
+    let found: Vec<&str> = reply.lines().skip(2).step_by(2).collect();
+    match found.len() {
+        _ if found.iter().enumerate().any(|(n, there)| *there != element(n)) => "unnoticed",
+        0 => "empty",
+        len if len == PARTS[2].end => "all",
+        _ => "shorter",
+    }
+}
+
+/// How a start ends, in the words of the table.
+fn outcome(top: &Path, row: &str, damage: Damage) -> String {
+    let (scratch, (which, within, name, newer)) = (tempfile::tempdir().expect("a folder"), place(row));
+    let (dir, before) = (scratch.path().join("node"), scratch.path().join("before"));
+    copy(&top.join(which), &dir);
+    let all = std::fs::read_dir(dir.join(within))
+        .expect("a folder")
+        .map(|it| it.expect("a file").file_name().into_string().expect("a name"));
+    let names: BTreeSet<String> = all.filter(|it| it.starts_with(name)).collect();
+    let name = names.iter().rev().nth(newer).expect(row);
+    damage.done_to(&dir.join(within).join(name));
+    copy(&dir, &before);
+    let inspected =
+        Command::new(capstan_binary().expect("built")).arg("inspect").arg(&dir).output().expect("it runs");
+    let started = capstan_node_in(&dir, &LOGGED);
+    assert_eq!(inspected.status.code() == Some(1), started.is_err(), "{row}, {damage:?}: {inspected:?}");
+    let why = match started {
+        Ok(node) => return data_of(&node).to_owned(),
+        Err(why) => why.to_string(),
+    };
+    for said in [&why, &*String::from_utf8_lossy(&inspected.stdout)] {
+        assert!(said.contains(name) || said.contains("needs one manifest"), "{row}, {damage:?}: {said}");
+    }
+    let compared =
+        Command::new("diff").args(["-r", "-x", "lock", "-x", "identity"]).args([&dir, &before]).status();
+    assert!(
+        compared.expect("diff runs").success(),
+        "{row}, {damage:?}: a start that is refused changes nothing"
+    );
+    let consented = capstan_node_in(&dir, &[LOGGED, ["--recover", "truncate-tail"]].concat());
+    assert_eq!(consented.is_ok(), why.contains("truncate-tail"), "{row}, {damage:?}: {why}");
+    let Ok(kept) = consented.map(|node| data_of(&node)) else { return "refused".to_owned() };
+    assert_eq!(data_of(&capstan_node_in(&dir, &LOGGED).expect("once is enough")), kept);
+    format!("refused, or {kept}")
+}
+
+/// One node of a cluster for each damage.
+fn of_cluster_state() -> Vec<String> {
+    let mut cluster = DevCluster::start(Shape { shards: 4, replicas: 0, meta: 1 }, &[]).expect("a cluster");
+    let (nodes, folder) = (cluster.nodes(), cluster.folder());
+    let path = |port: u16| folder.join(format!("node-{port}/cluster-state"));
+    for at in &nodes {
+        let mut keys = 0..;
+        assert!(wait_until(LIMIT, || ask(*at, &format!("SET {:?} 1", keys.next())) == "+OK"));
+        assert!(wait_until(LIMIT, || path(at.port()).exists()));
+    }
+    cluster.stop().expect("it stops");
+    nodes.iter().zip(DAMAGES).for_each(|(at, damage)| damage.done_to(&path(at.port())));
+    cluster.restart().expect("it starts");
+    nodes
+        .iter()
+        .map(|at| if wait_until(LIMIT, || ask(*at, "DBSIZE") == ":1") { "all" } else { "empty" }.to_owned())
+        .collect()
+}
+
+#[test]
+fn each_start_on_a_damaged_folder_ends_as_documented() {
+    let top = tempfile::tempdir().expect("a folder");
+    prepare(top.path());
+    let table = include_str!("../../docs/operations.md").lines().skip_while(|line| *line != HEADING).skip(2);
+    let documented: Vec<&str> = table.take_while(|line| line.starts_with('|')).collect();
+    let tried = |line: &&str| {
+        let row = line.split('|').nth(1).expect("a name").trim();
+        let cells = match row {
+            "`cluster-state`" => of_cluster_state(),
+            _ => DAMAGES.map(|damage| outcome(top.path(), row, damage)).into(),
+        };
+        format!("| {row} | {} |", cells.join(" | "))
+    };
+    let seen: Vec<String> = documented.iter().map(tried).collect();
+    assert!(seen.len() == 12 && seen == documented, "{HEADING}\n{}", seen.join("\n"));
+}

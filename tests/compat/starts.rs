@@ -1,0 +1,212 @@
+//! Nodes start with the files of a real Redis, and Redis with ours.
+
+use crate::files::fill;
+use crate::import::cluster;
+use crate::pair::Pair;
+use capstan_tests::dev::{DevCluster, Shape};
+use capstan_tests::process::{capstan_node_in, on_path, redis_server, wait_until};
+use capstan_tests::wire::Wire;
+use std::collections::BTreeMap;
+use std::net::SocketAddr;
+use std::path::Path;
+use std::process::Command;
+use std::time::Duration;
+
+pub(crate) const LIMIT: Duration = Duration::from_secs(60);
+pub(crate) const LOGGED: [&str; 2] = ["--appendonly", "yes"];
+
+/// The replies to commands, with `;` between them as between these.
+pub(crate) fn ask(at: SocketAddr, lines: &str) -> String {
+    let mut wire = Wire::connect(at).expect("it accepts");
+    lines.split(';').map(|line| say(&mut wire, line)).collect::<Vec<_>>().join(";")
+}
+
+fn say(wire: &mut Wire, line: &str) -> String {
+    let reply = wire.ask(&line.split_whitespace().collect::<Vec<_>>()).unwrap_or_default();
+    String::from_utf8_lossy(&reply).trim_end().to_owned()
+}
+
+/// Waits until INFO has all these lines.
+#[track_caller]
+pub(crate) fn until_shown(at: SocketAddr, lines: &[&str]) {
+    let is_so = |info: String| lines.iter().all(|wanted| info.lines().any(|line| line == *wanted));
+    assert!(wait_until(LIMIT, || is_so(ask(at, "INFO"))), "{lines:?}\n{}", ask(at, "INFO"));
+}
+
+/// Copies a file or a folder.
+pub(crate) fn copy(from: &Path, to: &Path) {
+    assert!(Command::new("cp").arg("-rT").args([from, to]).status().expect("cp runs").success());
+}
+
+/// Every key of a database with its elements and its expiry.
+fn content(at: SocketAddr, db: u8) -> BTreeMap<String, (Vec<String>, String)> {
+    let mut wire = Wire::connect(at).expect("it accepts");
+    let mut ask = |line: String| -> Vec<String> {
+        say(&mut wire, &line).lines().filter(|line| !line.starts_with(['*', '$'])).map(Into::into).collect()
+    };
+    let sorted = |mut all: Vec<String>| {
+        all.sort();
+        all
+    };
+    ask("READONLY".into());
+    ask(format!("SELECT {db}"));
+    let keys = ask("KEYS *".into());
+    let read = |key: String| {
+        let value = match &*ask(format!("TYPE {key}")).concat() {
+            "+list" => ask(format!("LRANGE {key} 0 -1")),
+            "+set" => sorted(ask(format!("SMEMBERS {key}"))),
+            "+hash" => sorted(ask(format!("HGETALL {key}")).chunks(2).map(|pair| pair.join("=")).collect()),
+            "+zset" => ask(format!("ZRANGE {key} 0 -1 WITHSCORES")),
+            _ => ask(format!("GET {key}")),
+        };
+        (key.clone(), (value, ask(format!("PEXPIRETIME {key}")).concat()))
+    };
+    keys.into_iter().map(read).collect()
+}
+
+fn rewrite(redis: SocketAddr) {
+    ask(redis, "BGREWRITEAOF");
+    until_shown(redis, &["aof_rewrite_in_progress:0", "aof_rewrite_scheduled:0"]);
+}
+
+fn appending(dir: &Path) -> [&str; 6] {
+    ["--dir", dir.to_str().expect("a name"), "--appendonly", "yes", "--appendfsync", "always"]
+}
+
+/// Commands that Redis logs in other words than it was told.
+const LATER: &str = "SPOP largeset 5; INCRBYFLOAT number 0.5; EXPIRE hash 5000; BLPOP list 1; MULTI; LPUSH list x; ZINCRBY zset 2 a; EXEC; \
+    SORT ints STORE sorted; SETEX later 9000 x; EVAL redis.call('SADD','scripted',1,2) 0; COPY zset copied; MOVE copied 3; SELECT 3; SET far 1";
+
+#[test]
+fn a_node_starts_with_each_kind_of_file_that_redis_writes_and_redis_with_its_dump() {
+    for (preamble, base) in [("yes", "appendonly.aof.2.base.rdb"), ("no", "appendonly.aof.2.base.aof")] {
+        let theirs = tempfile::tempdir().expect("a folder");
+        let settings = [&appending(theirs.path())[..], &["--aof-use-rdb-preamble", preamble]].concat();
+        let (Some(pair), Some(program)) = (Pair::start(&settings), on_path("redis-server")) else { return };
+        let (redis, all) = (pair.redis_address(), |at| [content(at, 0), content(at, 3)]);
+        fill(&pair);
+        rewrite(redis);
+        assert!(!ask(redis, &format!("{LATER}; SAVE")).contains("-ERR"));
+        // Before version 7 the two were one file.
+        let parts = [base, "appendonly.aof.2.incr.aof"]
+            .map(|name| std::fs::read(theirs.path().join("appendonlydir").join(name)).expect(name));
+        std::fs::write(theirs.path().join("appendonly.aof"), parts.concat()).expect("written");
+        for name in ["dump.rdb", "appendonlydir", "appendonly.aof"] {
+            let ours = tempfile::tempdir().expect("a folder");
+            copy(&theirs.path().join(name), &ours.path().join(name));
+            drop(capstan_node_in(ours.path(), &LOGGED).expect(name));
+            assert!(ours.path().join(format!("{name}.read-1")).exists() && !ours.path().join(name).exists());
+            let node = capstan_node_in(ours.path(), &LOGGED).expect("from its own log");
+            assert_eq!(all(node.address()), all(redis), "{name}");
+            assert_eq!(ask(node.address(), "SAVE"), "+OK");
+            let back = redis_server(&program, &appending(ours.path())[..2]).expect("Redis starts with it");
+            assert_eq!(all(back.address()), all(redis), "{name}, and back");
+        }
+    }
+}
+
+#[test]
+fn a_stream_is_refused_by_its_key_unless_it_is_to_be_left_out() {
+    let theirs = tempfile::tempdir().expect("a folder");
+    let Some(pair) = Pair::start(&appending(theirs.path())) else { return };
+    ask(pair.redis_address(), "XADD events * a b; SET plain 1; SAVE");
+    for name in ["dump.rdb", "appendonlydir"] {
+        let ours = tempfile::tempdir().expect("a folder");
+        copy(&theirs.path().join(name), &ours.path().join(name));
+        let why = capstan_node_in(ours.path(), &LOGGED).err().expect("refused").to_string();
+        assert!(why.contains("'events' (a stream)") && why.contains("--leave-out-unknown yes"), "{why}");
+        let node = capstan_node_in(ours.path(), &["--leave-out-unknown", "yes"]).expect("it starts");
+        assert_eq!(ask(node.address(), "DBSIZE; INCR plain"), ":1;:2");
+    }
+}
+
+#[test]
+fn a_node_without_a_log_comes_back_with_its_last_dump() {
+    let dir = tempfile::tempdir().expect("a folder");
+    let start =
+        |save| capstan_node_in(dir.path(), &["--save", save, "--dbfilename", "mine.rdb"]).expect("it starts");
+    let lives = [
+        ("", "INCR n; SAVE; INCR n; SHUTDOWN", ":1;+OK;:2;"),
+        ("", "INCR n; SHUTDOWN SAVE", ":2;"),
+        ("9000 1", "INCR n; SHUTDOWN NOSAVE", ":3;"),
+        ("9000 1", "INCR n; SHUTDOWN", ":3;"),
+        ("9000 1", "INCR n; SHUTDOWN FORCE", ":4;"),
+    ];
+    for (save, lines, replies) in lives {
+        let mut node = start(save);
+        assert_eq!(ask(node.address(), lines), replies);
+        assert!(node.ends_well(), "{}", node.output());
+    }
+    for (save, lines) in [("1 1", "INCR n; CONFIG RESETSTAT"), ("", "INCR n; BGSAVE")] {
+        let node = start(save);
+        ask(node.address(), lines);
+        until_shown(
+            node.address(),
+            &["rdb_saves:1", "rdb_changes_since_last_save:0", "rdb_bgsave_in_progress:0"],
+        );
+    }
+    assert_eq!(ask(start("").address(), "INCR n"), ":7");
+}
+
+#[test]
+fn a_node_that_cannot_save_stays_and_no_client_chooses_another_place() {
+    let dir = tempfile::tempdir().expect("a folder");
+    assert!(capstan_node_in(dir.path(), &["--dbfilename", "../x.rdb"]).is_err());
+    let node = capstan_node_in(dir.path(), &[]).expect("it starts");
+    std::fs::create_dir(dir.path().join("dump.rdb.part")).expect("in the way");
+    for line in ["SAVE", "SHUTDOWN SAVE", "CONFIG SET dbfilename x.rdb", "CONFIG SET dir /tmp"] {
+        assert!(ask(node.address(), line).starts_with("-ERR"), "{line}");
+    }
+    until_shown(node.address(), &["rdb_last_bgsave_status:err"]);
+}
+
+#[test]
+fn no_file_takes_the_place_of_what_the_log_has() {
+    let dir = tempfile::tempdir().expect("a folder");
+    let live = |lines| ask(capstan_node_in(dir.path(), &LOGGED).expect("it starts").address(), lines);
+    assert_eq!(live("INCR n; SAVE; INCR n"), ":1;+OK;:2");
+    std::fs::write(dir.path().join("appendonly.aof"), capstan_tests::wire::encode(&["SET", "n", "9"]))
+        .expect("written");
+    assert_eq!(live("INCR n; FLUSHALL"), ":3;+OK");
+    assert_eq!(live("INCR n"), ":1");
+    let dump = std::fs::File::open(dir.path().join("dump.rdb")).expect("it is still there");
+    dump.set_modified(std::time::UNIX_EPOCH).expect("older, however coarse the file system's clock is");
+    let why = capstan_node_in(dir.path(), &[]).err().expect("refused").to_string();
+    assert!(why.contains("is older than the log"), "{why}");
+}
+
+/// `CAPSTAN_BROUGHT_KEYS=10000` is the long form.
+#[test]
+fn the_tutorials_migration_by_append_only_files_ends_with_fix_and_a_clean_check() {
+    let (Some(cli), Some(program)) = (on_path("redis-cli"), on_path("redis-server")) else {
+        println!("SKIPPED: redis-server and redis-cli are not both installed");
+        return;
+    };
+    let keys = std::env::var("CAPSTAN_BROUGHT_KEYS").map_or(10, |text| text.parse().expect("a number"));
+    let mut capstan = DevCluster::start(Shape { shards: 3, replicas: 1, meta: 1 }, &[]).expect("a cluster");
+    let (primaries, replicas): (Vec<_>, Vec<_>) =
+        capstan.nodes().into_iter().partition(|at| ask(*at, "ROLE").contains("master"));
+    capstan.stop().expect("it stops");
+    let folder = |at: &SocketAddr| capstan.folder().join(format!("node-{}", at.port()));
+    let mut wanted = BTreeMap::new();
+    for (number, at) in primaries.iter().enumerate() {
+        let redis = redis_server(&program, &LOGGED).expect("a Redis");
+        let pairs: String = (0..keys).map(|key| format!(" key:{number}:{key} {key}")).collect();
+        ask(redis.address(), &format!("MSET{pairs}; RPUSH {{everywhere}}{number} a b"));
+        rewrite(redis.address());
+        wanted.extend(content(redis.address(), 0));
+        copy(&redis.folder().join("appendonlydir"), &folder(at).join("appendonlydir"));
+    }
+    replicas.iter().for_each(|at| std::fs::remove_dir_all(folder(at).join("data")).expect("its log"));
+    capstan.restart().expect("it starts");
+    assert!(wait_until(LIMIT, || primaries.iter().all(|at| ask(*at, "CLUSTER NODES").contains("-<-"))));
+    let first = primaries[0].to_string();
+    ask(primaries[0], "CONFIG SET hold-limit 5000");
+    cluster(&cli, &["fix", &first, "--cluster-yes"]);
+    let check = || Command::new(&cli).args(["--cluster", "check", &first]).output().expect("redis-cli runs");
+    assert!(wait_until(LIMIT, || check().status.success()), "{:?}", check());
+    for nodes in [primaries, replicas] {
+        let all = || nodes.iter().flat_map(|at| content(*at, 0)).collect::<BTreeMap<_, _>>();
+        assert!(wait_until(LIMIT, || all() == wanted), "{:?}", all());
+    }
+}
