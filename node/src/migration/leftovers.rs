@@ -3,7 +3,8 @@
 //! The owner that was, and a target whose import was undone, free the slots at once. It is a change like any other, so replicas
 //! follow; they keep the same list, and one that is promoted frees what its primary has not. Nobody who lives may have seen a
 //! slot leave, so keys that nothing explains are freed too, a minute after they were noticed. Slots that are open here, or on
-//! their way here, are left alone, and so are those that were given up with their keys (DELSLOTS) while nobody owns them.
+//! their way here, are left alone, and so are those that were given up with their keys (DELSLOTS) while nobody owns them, and
+//! those that a file has filled (`files/strays.rs`).
 //!
 //! A primary frees nothing without a lease, unless a slot comes back before it has one ([`before`]).
 
@@ -157,6 +158,7 @@ async fn strays(core: Arc<NodeCore>) -> Vec<Slot> {
         };
         hold(&core.lanes, lane, look).await;
     }
+    found.retain(|slot| !core.strays.has(*slot));
     found
 }
 

@@ -72,7 +72,8 @@ fn both(cells: &[(usize, u64, f64)], scale: f64) -> Vec<Cell> {
 pub(crate) struct Runs {
     /// Microseconds of server CPU an operation.
     pub(crate) cpu_us: Vec<f64>,
-    kops: Vec<f64>,
+    /// Thousands of operations a second.
+    pub(crate) kops: Vec<f64>,
     latency: Vec<Latency>,
 }
 
@@ -106,18 +107,28 @@ pub(crate) fn alternate(
     let mut runs: Vec<[Runs; 2]> = plan.cells.iter().map(|_| <[Runs; 2]>::default()).collect();
     for round in 0..plan.rounds {
         for (cell, runs) in plan.cells.iter().zip(&mut runs) {
-            let [ours, theirs] = servers.map(|server| Run::warm(server, plan, *cell, round as u64));
-            let mut pair = [ours?, theirs?];
-            for _ in 0..SLICES {
-                pair.iter_mut().try_for_each(Run::slice)?;
-            }
-            for (run, runs) in pair.into_iter().zip(runs) {
-                let line = run.end(runs)?;
+            for line in measure(&servers, plan, *cell, round as u64, runs)? {
                 say(format!("round {} load {:.1}: {line}", round + 1, load_average()));
             }
         }
     }
     Ok(plan.cells.iter().zip(&runs).map(|(cell, runs)| row(plan, cell, runs)).collect())
+}
+
+/// One run on each server; gives their lines.
+pub(crate) fn measure(
+    servers: &[&Server],
+    plan: &Plan,
+    cell: Cell,
+    seed: u64,
+    runs: &mut [Runs],
+) -> io::Result<Vec<String>> {
+    let mut all =
+        servers.iter().map(|server| Run::warm(server, plan, cell, seed)).collect::<io::Result<Vec<_>>>()?;
+    for _ in 0..SLICES {
+        all.iter_mut().try_for_each(Run::slice)?;
+    }
+    all.into_iter().zip(runs).map(|(run, runs)| run.end(runs)).collect()
 }
 
 /// One cell on one server, once.
