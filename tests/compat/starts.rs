@@ -175,7 +175,7 @@ fn no_file_takes_the_place_of_what_the_log_has() {
     assert!(why.contains("is older than the log"), "{why}");
 }
 
-/// `CAPSTAN_BROUGHT_KEYS=10000` is the long form.
+/// `CAPSTAN_BROUGHT_KEYS=1000` is the long form.
 #[test]
 fn the_tutorials_migration_by_append_only_files_ends_with_fix_and_a_clean_check() {
     let (Some(cli), Some(program)) = (on_path("redis-cli"), on_path("redis-server")) else {
@@ -186,6 +186,9 @@ fn the_tutorials_migration_by_append_only_files_ends_with_fix_and_a_clean_check(
     let mut capstan = DevCluster::start(Shape { shards: 3, replicas: 1, meta: 1 }, &[]).expect("a cluster");
     let (primaries, replicas): (Vec<_>, Vec<_>) =
         capstan.nodes().into_iter().partition(|at| ask(*at, "ROLE").contains("master"));
+    let history =
+        || String::from_utf8_lossy(&capstan.verb(&["history"]).expect("it runs").stdout).into_owned();
+    assert!(wait_until(LIMIT, || history().contains("raised the feature level")), "{}", history());
     capstan.stop().expect("it stops");
     let folder = |at: &SocketAddr| capstan.folder().join(format!("node-{}", at.port()));
     let mut wanted = BTreeMap::new();

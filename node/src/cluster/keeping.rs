@@ -17,6 +17,8 @@ const FEW: usize = 32;
 /// What each further node adds to the wait before a write. It adds some 250 bytes too, so the disk gets a few KB a second
 /// however large the cluster is and however often it changes.
 const WAIT_PER_NODE: Duration = Duration::from_millis(100);
+/// So many open slots count as a node: files of a Redis open thousands, and each is closed by versions of its own.
+const OPEN_PER_NODE: usize = 20;
 
 /// Since when a write has been under way.
 #[derive(Debug, Default)]
@@ -36,7 +38,8 @@ impl Writing {
 /// Writes what the watch brings, until that ends.
 pub(crate) async fn run(life: Arc<Life>, mut states: watch::Receiver<Arc<Topology>>) {
     while states.changed().await.is_ok() {
-        let further = states.borrow().nodes.len().saturating_sub(FEW) as u32;
+        let size = |state: &Topology| state.nodes.len() + state.open.len() / OPEN_PER_NODE;
+        let further = size(&states.borrow()).saturating_sub(FEW) as u32;
         if further > 0 {
             tokio::time::sleep(jittered(WAIT_PER_NODE * further, life.core.env.random.u64())).await;
         }

@@ -16,6 +16,7 @@ use capstan_proto::migration::{Migration, MigrationId, Way};
 use capstan_proto::rpc::v1::admin_client::AdminClient;
 use capstan_proto::rpc::v1::finished_request::Outcome as Told;
 use capstan_proto::rpc::{redirect, v1};
+use capstan_proto::slot::SlotRange;
 use capstan_proto::topology::Topology;
 use std::sync::{Arc, Weak};
 use std::time::Duration;
@@ -28,6 +29,8 @@ const PAUSE: Duration = Duration::from_millis(100);
 const LEVEL_WITHIN: Duration = Duration::from_secs(5);
 /// What a refusal is called that comes before.
 const LEVEL_TOO_LOW: &str = "LEVELTOOLOW";
+/// And one that finds a slot at another shard.
+const NOT_OWNER: &str = "NOTOWNER";
 
 /// The way to the meta group for this node's clients. The node's core holds it, and the life holds the core, so the
 /// life is only looked up here: when the control path has ended there is nobody to ask.
@@ -182,13 +185,21 @@ pub(crate) fn fresh_shard(core: &NodeCore) -> ShardId {
 
 /// A client that got its answer finds the change in force here.
 async fn settled(life: &Life, reply: v1::ProposeReply, verb: &Verb) -> Result<Done, AdminError> {
-    if !reply.done {
+    let given_up = given_up(verb).filter(|_| reply.rejected_code == NOT_OWNER);
+    if !reply.done && given_up.is_none() {
         return Err(rejected(reply));
     }
     let version = reply.version.and_then(|version| Version::try_from(version).ok()).unwrap_or_default();
     let mut in_force = life.in_force.subscribe();
     // The sender lives in `life`: an error cannot happen while this is awaited.
     let _ = in_force.wait_for(|reached| *reached >= version).await;
+    if let Some(runs) = given_up {
+        // They had left before this node heard of it, and giving up what is another's changes nothing.
+        let topology = life.core.topology.load();
+        let here = topology.led_by(life.node).map(|shard| shard.id);
+        let have_left = runs.iter().flat_map(SlotRange::slots).all(|slot| topology.owner(slot) != here);
+        return if have_left { Ok(Done::AsAsked) } else { Err(rejected(reply)) };
+    }
     match reply.finished.and_then(|finished| finished.outcome) {
         Some(Told::EpochBumped(v1::BumpedEpoch { epoch, higher })) => {
             Ok(Done::Epoch { epoch: ConfigEpoch(epoch), raised: higher })
@@ -199,6 +210,12 @@ async fn settled(life: &Life, reply: v1::ProposeReply, verb: &Verb) -> Result<Do
         }
         Some(_) | None => Ok(Done::AsAsked),
     }
+}
+
+/// The slots of a DELSLOTS.
+fn given_up(verb: &Verb) -> Option<Vec<SlotRange>> {
+    let Verb::Ask { ask: v1::asked::Ask::DelSlots(slots), .. } = verb else { return None };
+    slots.runs.clone().into_iter().map(|run| run.try_into().ok()).collect()
 }
 
 /// What comes of a verb that has begun a migration.
