@@ -126,7 +126,10 @@ impl Run {
             for which in self.clients.clone().flat_map(|client| (0..KEYS_EACH).map(move |key| (client, key)))
             {
                 let value = replica.ask(&format!("GET {}", counter(which.0, which.1))).parse::<u64>();
-                had.extend(value.map(|value| (which, value)));
+                // Once it leads, its counters go on.
+                had.extend(
+                    value.ok().filter(|_| replica.ask("ROLE").contains("slave")).map(|value| (which, value)),
+                );
             }
         }
         ports.iter().for_each(|port| self.cluster.start_again(*port));

@@ -4,6 +4,7 @@
 
 use super::view::{self, DISK_HANGS_MS, View};
 use crate::output;
+use capstan_meta::planner::disks::is_given_up;
 use capstan_proto::rpc::v1;
 use capstan_proto::topology::{NodeRow, ShardRow};
 use serde::Serialize;
@@ -96,7 +97,7 @@ fn of_disk(view: &View, row: &NodeRow) -> Option<Finding> {
 
 /// How to end the wait of a restarted replica for a primary that stays away.
 fn without_primary(view: &View, shard: &ShardRow) -> Option<String> {
-    let primary = view.topology.nodes.get(&shard.primary).filter(|row| !view.is_lost(row))?;
+    let primary = view.topology.nodes.get(&shard.primary).filter(|row| !is_given_up(&view.topology, row))?;
     let mut replicas = shard.replicas.iter().filter_map(|id| view.topology.nodes.get(id));
     let waits = replicas.any(|row| !row.whole && disk(view, row).is_some());
     let address = view.address(primary.id);

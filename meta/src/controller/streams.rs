@@ -328,7 +328,8 @@ fn said(
 
 fn disk(said: &v1::DiskLog) -> Disk {
     let (of, sick) = (ShardId::from_slice(&said.shard).ok(), !said.trouble.is_empty());
-    Disk { loading: said.loading, of, intact: said.intact, sick }
+    let v1::DiskLog { loading, intact, stale, basing, astray, .. } = *said;
+    Disk { loading, of, intact, stale, basing, astray, sick }
 }
 
 fn let_go(said: &v1::LetGo) -> Result<(MigrationId, u64), BadMessage> {

@@ -5,13 +5,13 @@
 //! acknowledged; without it nobody knows how old a copy is, so all members show theirs first, however long that takes. An
 //! operator ends that wait, with `lost` or by force. Where what is at stake is known to be a tail, `restart-wait` does.
 
-use super::candidates::{self, RECENT, Standing};
+use super::candidates::{self, Standing};
 use super::{Said, View};
-use crate::state::{Consent, Fence};
+use crate::state::{Consent, FOLDER_LOST, Fence};
 use capstan_proto::ids::{Position, ShardId};
 use capstan_proto::level::Level;
 use capstan_proto::settings::RESTART_WAIT;
-use capstan_proto::topology::{NodeRow, ShardRow};
+use capstan_proto::topology::{NodeRow, ShardRow, Topology};
 use std::time::Duration;
 
 /// What a node says of its log on disk.
@@ -23,6 +23,12 @@ pub struct Disk {
     pub of: Option<ShardId>,
     /// It has found all that its last life had acknowledged.
     pub intact: bool,
+    /// It may lack more of that than a power cut takes.
+    pub stale: bool,
+    /// It acknowledges nothing before its first checkpoint is written.
+    pub basing: bool,
+    /// As a replica it has had no link for longer than a failover takes.
+    pub astray: bool,
     /// It takes no writes at present.
     pub sick: bool,
 }
@@ -67,10 +73,18 @@ pub(super) fn shown<'v>(view: &'v View<'_>, row: &NodeRow) -> Option<&'v Said> {
     view.present(row.id).filter(|said| !row.dead && said.disk.is_none_or(|disk| !disk.loading))
 }
 
+/// Whether an operator has said that a node's disk is gone. Below the fifth level a drained node that has ended looks the same.
+#[must_use]
+pub fn is_given_up(topology: &Topology, row: &NodeRow) -> bool {
+    row.dead
+        && topology.drained.contains(&row.id)
+        && (topology.level < Level::FIFTH || row.place.folder == FOLDER_LOST)
+}
+
 /// Members that may hold more than this, and have not said that they do not.
 pub(super) fn missing<'a>(view: &View<'a>, shard: &ShardRow, best: Standing) -> Vec<&'a NodeRow> {
     let may_have_more = |row: &&NodeRow| match shown(view, row) {
-        _ if row.id == best.node || (row.dead && view.topology.drained.contains(&row.id)) => false,
+        _ if row.id == best.node || is_given_up(view.topology, row) => false,
         Some(_) if !row.whole => recovered(view, shard, row) > Some(best.position),
         // A life that the state calls whole has gone on since, unless it has answered the question.
         Some(said) => {
@@ -97,7 +111,7 @@ pub(super) fn reached(view: &View<'_>, shard: &ShardRow) -> Option<Reached> {
 /// one has all of that.
 fn of_primary(view: &View<'_>, shard: &ShardRow, best: Standing) -> Option<Disk> {
     let position = recovered(view, shard, view.topology.nodes.get(&shard.primary)?)?;
-    let mut disk = view.present(shard.primary)?.disk?;
+    let mut disk = view.present(shard.primary)?.disk.filter(|disk| !disk.stale)?;
     disk.intact &= reached(view, shard).is_none_or(|reached| position >= reached.near);
     (position.epoch == shard.epoch && Some(position) >= shard.floor && best.position >= position)
         .then_some(disk)
@@ -113,7 +127,9 @@ pub(super) fn wait<'a>(view: &View<'a>, shard: &ShardRow, fence: Fence, best: St
         false => restart_wait(view),
     };
     let limit = if view.topology.nodes.get(&best.node)?.whole {
-        let kept_up = candidates::follows(view, shard, best.node) && is_near != Some(false);
+        // A leader that never heard the primary has only the replica's word.
+        let astray = view.present(best.node)?.disk.is_some_and(|disk| disk.astray);
+        let kept_up = candidates::follows(view, shard, best.node) && is_near.unwrap_or(!astray);
         members.retain(|row| !kept_up && view.topology.level >= Level::FIFTH && keeps_log(view, shard, row));
         bounded
     } else {
@@ -133,7 +149,8 @@ pub(super) fn wait<'a>(view: &View<'a>, shard: &ShardRow, fence: Fence, best: St
 }
 
 fn is_loading(view: &View<'_>, row: &NodeRow) -> bool {
-    let lately = view.present(row.id).filter(|said| !row.dead && view.now.since(said.received) <= RECENT);
+    let lately =
+        view.present(row.id).filter(|said| !row.dead && view.now.since(said.received) <= restart_wait(view));
     lately.and_then(|said| said.disk).is_some_and(|disk| disk.loading)
 }
 
@@ -158,7 +175,7 @@ pub(super) fn loss(
         }
         _ if view.topology.nodes.get(&best.node)?.whole => return None,
         (Some(_), None) => "the primary's disk may lack the end of its log".to_owned(),
-        (None, None) => "the primary has brought back no log of its epoch".to_owned(),
+        (None, None) => "the primary has brought back no log that reaches to its end".to_owned(),
     };
     Some(format!("; possible loss of what came after {}: {why}", best.position))
 }

@@ -61,7 +61,9 @@ fn begin(view: &View<'_>, shard: &ShardRow) -> Option<Decision> {
     if long_command(view, shard).is_some() {
         return None;
     }
-    let candidate = candidates::best(view, shard)?;
+    let acknowledges =
+        |node: &NodeId| view.present(*node).and_then(|said| said.disk).is_none_or(|disk| !disk.basing);
+    let candidate = candidates::best(view, shard).filter(acknowledges)?;
     let body = Body::BeginPlanned {
         shard: shard.id,
         candidate,

@@ -10,22 +10,24 @@ use super::{Decision, Promotion, View, disks, holder, last_heartbeat};
 use crate::state::{Consent, Fence};
 use capstan_proto::topology::{NodeRow, ShardRow, Topology};
 
-/// The promotion of what is left of a shard whose primary is in a new life, if that is due.
+/// The promotion of what is left of a shard whose primary is in a new life, or lost, if that is due.
 #[must_use]
 pub fn plan(view: &View<'_>, shard: &ShardRow) -> Option<Decision> {
     let node = view.topology.nodes.get(&shard.primary)?;
-    if node.incarnation == shard.incarnation || other_copy_lives(view.topology, shard) {
+    let is_back = node.incarnation != shard.incarnation && disks::shown(view, node).is_some();
+    if !(is_back || disks::is_given_up(view.topology, node)) || other_copy_lives(view.topology, shard) {
         return None;
     }
-    disks::shown(view, node)?;
     let has = |row: &NodeRow| disks::recovered(view, shard, row);
     let best = disks::members(view, shard).into_iter().max_by_key(|row| (has(row), row.id == node.id))?;
     let position = has(best).unwrap_or_default();
     let missing = disks::missing(view, shard, Standing { node: best.id, position });
-    if !missing.is_empty() || !candidates::of(view, shard).is_empty() {
+    if best.dead || !missing.is_empty() || !candidates::of(view, shard).is_empty() {
         return None;
     }
     let old = holder(shard);
+    let ended =
+        if is_back { "the primary's process was replaced by its next life" } else { "the primary is lost" };
     let heard = last_heartbeat(view, old);
     let loss =
         has(best).map(|has| format!("; loss of what came after {has}, slots that moved here among it"));
@@ -37,13 +39,10 @@ pub fn plan(view: &View<'_>, shard: &ShardRow) -> Option<Decision> {
         fence: Fence::ProvenDead,
         attempt: None,
         consent: Consent::NoCopyLeft,
-        why: format!(
-            "the primary's process was replaced by its next life, and no complete copy is left{}",
-            loss.unwrap_or_default()
-        ),
+        why: format!("{ended}, and no complete copy is left{}", loss.unwrap_or_default()),
         evidence: format!(
-            "life {} is registered after life {}; {heard}; no whole replica lives",
-            node.incarnation, shard.incarnation
+            "life {} led, life {} is on record; {heard}; no whole replica lives",
+            shard.incarnation, node.incarnation
         ),
     })))
 }

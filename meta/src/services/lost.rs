@@ -37,6 +37,13 @@ pub(super) async fn declare(
     let life = row.incarnation;
     let drain = Body::Drain { node, what: Draining::Begins };
     if row.dead {
+        // Its disk may still be waited for.
+        let leader = raft.leads().ok_or_else(|| Status::unavailable("this server leads no more"))?;
+        let lost = command(other, Some(leader), Body::Dead { node, token: life.token });
+        let lost = raft.submit(lost).await.map_err(|error| refused(&error))?;
+        if let Outcome::Rejected(_) = lost.outcome {
+            return Ok(reply(&lost.outcome, false, raft.state().version()));
+        }
         let drained = raft.submit(command(request, None, drain)).await.map_err(|error| refused(&error))?;
         return Ok(reply(&drained.outcome, drained.repeated, raft.state().version()));
     }

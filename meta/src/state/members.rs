@@ -11,7 +11,7 @@ use super::command::{LeaseOver, NodeUpdate, Register};
 use super::history::Subject;
 use super::outcome::Done;
 use super::rejection::Rejection;
-use super::{NODES_MAX, State};
+use super::{FOLDER_LOST, NODES_MAX, State};
 use capstan_proto::ids::{GroupId, Incarnation, LeaderId, NodeId, ShardId, SpawnToken};
 use capstan_proto::level::Level;
 use capstan_proto::rules::{Rule, Rules};
@@ -165,11 +165,16 @@ pub(super) fn dead(
         return Err(Rejection::StaleIncarnation { node, given, current: incarnation });
     }
     let done = Done::Dead { incarnation };
-    if row.dead {
+    let mut fresh = NodeRow { dead: true, ..row.clone() };
+    if leader.is_some() && state.topology.level >= Level::FIFTH {
+        fresh.place.folder = FOLDER_LOST;
+    }
+    if fresh == *row {
         return Ok(Change::nothing(done));
     }
     let (ended, evidence) = match leader {
         None => ("died", "its supervisor saw the process end".to_owned()),
+        Some(_) if row.dead => ("was declared lost", "its end was on record".to_owned()),
         Some(leader) => {
             ("was declared lost", format!("nobody saw it end; leader {leader} counted its lease as over"))
         }
@@ -180,7 +185,7 @@ pub(super) fn dead(
         evidence,
         subject: Subject { shard: row.shard, nodes: vec![node] },
     };
-    Ok(Change::told(done, vec![Row::Node(NodeRow { dead: true, ..row.clone() })], told))
+    Ok(Change::told(done, vec![Row::Node(fresh)], told))
 }
 
 /// Only a node without a shard, in the very life that was silent: whatever it still holds, nobody counts on it.

@@ -63,6 +63,8 @@ use touched::Touched;
 
 /// The most data nodes that one group knows.
 pub const NODES_MAX: usize = 2000;
+/// The folder of a life that was declared lost, from the fifth level on: nobody waits for what was in it.
+pub(crate) const FOLDER_LOST: (u64, u64) = (0, u64::MAX);
 /// The most shards of a cluster.
 pub const SHARDS_MAX: usize = 1000;
 /// The most replicas of a shard.

@@ -50,7 +50,7 @@ pub(crate) async fn when_wanted(life: &Life) {
         if installed && topology.led_by(life.node).is_none() {
             break "it leads no shard";
         }
-        let heir = heir(&topology, life.node, &life.core.replication.served());
+        let heir = heir(&topology, life.node, &served(life));
         if installed && heir == Heir::Nobody {
             break "no replica lives";
         }
@@ -87,6 +87,14 @@ pub(crate) async fn when_wanted(life: &Life) {
     if has_led && life.core.topology.load().led_by(life.node).is_none() {
         linger(life).await;
     }
+}
+
+/// What is done for each replica. A copy lasts until it is on the replica's disk: only then is anything acknowledged.
+fn served(life: &Life) -> BTreeMap<NodeId, Serving> {
+    let mut served = life.core.replication.served();
+    let silent = life.core.log.followers().into_iter().filter(|follower| follower.acked == 0);
+    served.extend(silent.map(|follower| (follower.who, Serving::Copying)));
+    served
 }
 
 /// Tells clients where to go until none comes any more. A connection that is closed while a command is on its way leaves its

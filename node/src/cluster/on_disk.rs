@@ -12,6 +12,8 @@ use std::sync::Arc;
 
 /// So many characters of a reason are told: at four bytes each, what the meta group takes.
 const TROUBLE_MAX: usize = 128;
+/// Leases: the primary's, an election, and the next leader's grace period take fewer.
+const ASTRAY_AFTER: u32 = 3;
 /// About so many marks cover what may be lost.
 const MARKS: u64 = 64;
 
@@ -47,7 +49,12 @@ pub(super) fn told(life: &Life) -> Option<v1::DiskLog> {
     }
     let grown = journal.is_on().then(|| core.log.grown())?;
     let shard = core.replication.log_of().filter(|_| grown.0 != Position::default());
+    let link = core.replication.link();
+    let down = link.down_since.filter(|_| !link.up).map(|since| core.env.clock.boot().since(since));
     Some(v1::DiskLog {
+        stale: core.disk.recovered().is_some_and(|recovered| recovered.stale),
+        basing: journal.gate() == 0,
+        astray: down.is_some_and(|down| down > ASTRAY_AFTER * life.ttl()),
         loading: false,
         shard: shard.map(|shard| Bytes::copy_from_slice(&shard.0)).unwrap_or_default(),
         intact: core.disk.recovered().is_some_and(|recovered| recovered.complete),

@@ -37,6 +37,8 @@ pub struct Recovered {
     pub keys: u64,
     /// Nothing is missing that was acknowledged by the life which last wrote to these files.
     pub complete: bool,
+    /// More may be missing than a power cut takes: the log was switched off, or cut where it had been synced.
+    pub stale: bool,
     /// Where the log was cut, if it did not just end.
     pub cut: Option<Damage>,
     /// Where the checkpoint began.
@@ -172,8 +174,10 @@ impl Found {
         let boot = self.folder.files.boot(&self.folder.dir);
         let vouched = self.mark.as_ref().is_some_and(|mark| mark.vouches(boot.as_ref()));
         let complete = vouched && position.batch.0 >= self.synced();
+        let stale = position.batch.0 < self.synced()
+            || self.mark.as_ref().is_none_or(|mark| mark.promise == Promise::Nothing);
         let (batches, bytes) = (position.batch.0 - from.batch.0, bytes + tally.bytes);
-        Ok(Recovered { shard, position, keys, complete, cut, checkpoint: from, batches, bytes })
+        Ok(Recovered { shard, position, keys, complete, stale, cut, checkpoint: from, batches, bytes })
     }
 
     fn next_batch(&self, segment: &mut Option<Reader>, ring: &mut Ring) -> Result<Option<Frame>, DiskError> {

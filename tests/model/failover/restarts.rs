@@ -121,7 +121,7 @@ impl Restarts {
             number: u64::from(world.asked.is_some()),
             position: Some(position).filter(|it| phase != Phase::Loading && *it != Position::default()),
             whole_of: if let Phase::Follows(epoch) = phase { Some((SHARD, epoch)) } else { None },
-            disk: Some(Disk { loading, of: Some(SHARD), intact: true, sick: false }),
+            disk: Some(Disk { loading, of: Some(SHARD), intact: true, ..Disk::default() }),
             ..nothing_new(life(NODES[at], counter), world.now)
         };
         world.said.insert(NODES[at], said);

@@ -136,7 +136,9 @@ fn of_shard(view: &View, shard: &ShardRow) -> Option<String> {
     if let Some(silent) = primary.iter().chain(&counted).find(is_silent) {
         return Some(format!("shard {number}: nothing is heard of {}", view.address(silent.id)));
     }
-    let behind = counted.into_iter().find(|node| node.dead || !view.is_whole(node))?;
+    let is_basing =
+        |id| view.reports.get(&id).and_then(|it| it.disk.as_ref()).is_some_and(|disk| disk.basing);
+    let behind = counted.into_iter().find(|node| node.dead || !view.is_whole(node) || is_basing(node.id))?;
     Some(format!("shard {number}: {} holds no complete copy yet", view.address(behind.id)))
 }
 

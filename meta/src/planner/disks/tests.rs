@@ -5,7 +5,15 @@ use super::*;
 use crate::state::Body;
 use capstan_proto::ids::NodeId;
 
-const CUT: Disk = Disk { loading: false, of: Some(SHARD), intact: false, sick: false };
+const CUT: Disk = Disk {
+    loading: false,
+    of: Some(SHARD),
+    intact: false,
+    stale: false,
+    basing: false,
+    astray: false,
+    sick: false,
+};
 const INTACT: Disk = Disk { intact: true, ..CUT };
 const LOADING: Disk = Disk { loading: true, ..CUT };
 const SICK: Disk = Disk { sick: true, ..CUT };
@@ -74,6 +82,7 @@ fn a_primary_that_is_back_in_time_may_read_to_the_end_and_wins_with_what_it_has(
     let mut scene = killed(79);
     scene.pass(60_000);
     is_back(&mut scene, PRIMARY, LOADING, 0);
+    scene.pass(9000);
     assert_eq!(scene.plan(), []);
     says(&mut scene, PRIMARY, INTACT, 120);
     let promotion = scene.promotion();
@@ -102,7 +111,28 @@ fn a_copy_of_unknown_age_waits_for_its_primary_until_that_is_declared_lost() {
     scene.pass(DAY_MS);
     assert_eq!(scene.plan(), []);
     scene.topology.drained.insert(PRIMARY);
+    assert_eq!(scene.plan(), [], "a drain gives up no disk");
+    scene.node(PRIMARY).place.folder = FOLDER_LOST;
     assert!(scene.promotion().why.contains("possible loss"));
+    scene.shard().floor = Some(at(4, 10));
+    scene.asked.clear();
+    assert_eq!(scene.promotion().candidate, REPLICA, "below the floor it is still all that is left");
+}
+
+#[test]
+fn a_primary_whose_log_was_switched_off_waits_for_its_replicas_disks() {
+    let mut scene = first_back(PRIMARY, Disk { stale: true, ..CUT }, 9);
+    scene.pass(DAY_MS);
+    assert_eq!(scene.plan(), []);
+}
+
+#[test]
+fn a_leader_that_never_heard_the_primary_waits_for_it_if_the_replica_was_cut_off_for_long() {
+    let mut scene = killed(9);
+    scene.said.remove(&PRIMARY);
+    assert_eq!(scene.promotion().candidate, REPLICA);
+    says(&mut scene, REPLICA, Disk { astray: true, ..CUT }, 9);
+    assert_eq!(scene.plan(), []);
 }
 
 #[test]
@@ -145,6 +175,8 @@ fn below_the_fifth_level_nothing_is_proposed_that_an_older_release_would_refuse(
 fn a_primary_whose_disk_is_sick_hands_over_to_a_replica_that_can_write() {
     let mut scene = scene(&[REPLICA, OTHER]);
     [PRIMARY, REPLICA, OTHER].into_iter().for_each(|node| says(&mut scene, node, SICK, 9));
+    assert_eq!(scene.plan(), []);
+    says(&mut scene, OTHER, Disk { basing: true, ..CUT }, 8);
     assert_eq!(scene.plan(), []);
     says(&mut scene, OTHER, CUT, 8);
     assert!(matches!(scene.attempt(), Body::BeginPlanned { candidate: OTHER, .. }));
