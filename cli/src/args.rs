@@ -3,6 +3,7 @@
 //! The settings of a node are flags too: they are added from the table of settings, so that a setting has one name
 //! in flag, environment, TOML and CONFIG (DESIGN 15).
 
+pub(crate) mod backup;
 mod keepers;
 mod members;
 mod moving;

@@ -4,6 +4,7 @@ mod manners;
 mod past;
 mod reshape;
 mod servers;
+mod stored;
 
 use serde_json::Value;
 use servers::Servers;

@@ -5,6 +5,7 @@ pub const REDIS_VERSION: &str = "7.2.4";
 /// Our own version.
 pub const CAPSTAN_VERSION: &str = env!("CARGO_PKG_VERSION");
 
+pub mod backup;
 pub mod cluster;
 pub(crate) mod commands;
 pub mod config;

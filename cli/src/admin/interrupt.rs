@@ -2,6 +2,7 @@
 //! stops it hears how to look after that, or to take it back.
 
 use super::Verb;
+use crate::args::backup::BackupVerb;
 use crate::args::operator::OperatorVerb;
 use crate::output::{self, Code, Ended};
 use capstan_proto::env::UnixMs;
@@ -19,7 +20,7 @@ pub(super) fn left_behind(verb: &Verb, now: UnixMs) -> Ended {
         | Verb::History(_)
         | Verb::Outcome(_)
         | Verb::Operator(OperatorVerb::Topology(_) | OperatorVerb::Diff(_))
-        | Verb::Operator(OperatorVerb::Check(_) | OperatorVerb::Why(_)) => {
+        | Verb::Operator(OperatorVerb::Check(_) | OperatorVerb::Why(_) | OperatorVerb::Verify(_)) => {
             return Ended::Said { code: Code::Interrupted as u8 };
         }
         Verb::MoveSlots(_) | Verb::Migrations(_) => {
@@ -39,6 +40,13 @@ pub(super) fn left_behind(verb: &Verb, now: UnixMs) -> Ended {
         Verb::Operator(OperatorVerb::Reshape(_)) => {
             "what has begun goes on (`capstan migrations`), and nothing else begins; the same command does the rest"
         }
+        Verb::Operator(OperatorVerb::Backup(args)) => match args.verb {
+            BackupVerb::Create(_) => "there is no backup, and nothing goes on",
+            BackupVerb::Restore(_) => {
+                "a part may be restored; the same command with --replace does all of it"
+            }
+            BackupVerb::List { .. } | BackupVerb::Verify { .. } => "nothing was changed",
+        },
         Verb::Drain(_) => "the node stays drained; `capstan drain NODE --end` takes that back",
         Verb::Lost(_) => "nothing was given up unless the history says so: ask again to go on",
         Verb::Settings(_) | Verb::Join(_) | Verb::AddSlots(_) | Verb::Members(_) => {

@@ -3,6 +3,7 @@
 //! One file a verb, or a few small ones together; what they share is [`mod@client`] (asking), [`view`] (the answer as
 //! domain types) and [`names`] (what people call nodes and shards).
 
+mod backup;
 pub(crate) mod change;
 mod check;
 pub(crate) mod client;
@@ -108,6 +109,8 @@ async fn done(verb: Verb) -> Result<Ended, Ended> {
         Verb::Operator(OperatorVerb::AddNode(args)) => replicas::add(args).await,
         Verb::Operator(OperatorVerb::Replicate(args)) => replicas::replicate(args).await,
         Verb::Operator(OperatorVerb::Reshape(verb)) => reshape::run(verb).await,
+        Verb::Operator(OperatorVerb::Backup(args)) => backup::run(args).await,
+        Verb::Operator(OperatorVerb::Verify(ask)) => backup::compare::run(ask).await,
         Verb::Operator(OperatorVerb::Check(args)) => check::run(args).await,
         Verb::Operator(OperatorVerb::Why(args)) => why::run(args).await,
         Verb::Operator(OperatorVerb::Topology(args)) => past::topology(args).await,

@@ -70,7 +70,7 @@ pub(super) fn machine(node: &NodeRow) -> &str {
 
 /// The places of the nodes of each shard, its founder first: founders are spread over the machines, and replicas are on other
 /// machines than their founder and each other where that can be.
-fn spread(machines: &[&str], shards: usize) -> Vec<Vec<usize>> {
+pub(super) fn spread(machines: &[&str], shards: usize) -> Vec<Vec<usize>> {
     let mut by_machine: BTreeMap<&str, Vec<usize>> = BTreeMap::new();
     machines.iter().enumerate().for_each(|(at, machine)| by_machine.entry(machine).or_default().push(at));
     // The first of every machine in the order in which they were named, then the second ones.

@@ -27,6 +27,10 @@ pub(crate) enum OperatorVerb {
     Topology(TopologyArgs),
     /// Shows what differs between two versions of the cluster
     Diff(DiffArgs),
+    /// Takes, lists, checks and restores backups of the whole cluster
+    Backup(super::backup::BackupArgs),
+    /// Compares every replica with its primary, slot by slot, while writes go on; exit code 1 unless all are the same
+    Verify(Ask),
 }
 
 /// What a verb of several steps takes beside [`Ask`].

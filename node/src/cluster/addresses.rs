@@ -8,7 +8,7 @@ use capstan_proto::topology::{Addresses, EndpointType};
 use std::net::IpAddr;
 
 /// Peers connect to the client port plus this.
-pub(crate) const PEER_PORT_OFFSET: u16 = 10_000;
+pub const PEER_PORT_OFFSET: u16 = 10_000;
 
 /// The addresses of this node now. The address is empty while nothing says it: clients then keep the host they used.
 #[must_use]

@@ -3,7 +3,7 @@
 //! Pure files decide ([`lease`], [`watch::follow`], [`view`]); the others talk to the meta group and carry
 //! the decisions out. Start reading at [`control`].
 
-pub(crate) mod addresses;
+pub mod addresses;
 pub mod admin;
 mod backoff;
 pub mod client;

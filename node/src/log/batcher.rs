@@ -27,6 +27,8 @@ pub(super) struct Drain {
     pub(super) has_gap: bool,
     /// Whether other nodes read the log.
     pub(super) wanted: Wanted,
+    /// How many backups do.
+    pub(super) readers: usize,
     /// `next` is closed and being drained; else the arena is empty.
     begun: bool,
     entries: u32,
@@ -43,6 +45,7 @@ impl Drain {
             next: 1,
             has_gap: false,
             wanted: Wanted::No,
+            readers: 0,
             begun: false,
             entries: 0,
             body: 0,
@@ -174,6 +177,14 @@ impl Log {
         drop((all, drain));
         // The batcher may have come by meanwhile and found the drain taken; and replies may leave.
         self.lanes.tagging().schedule();
+    }
+
+    /// Takes every lane, and says where the log ends with all that they hold. Blocks: not for I/O workers.
+    pub(crate) fn stand_still(&self) -> (Vec<Held<'_>>, Position) {
+        let mut all = self.lanes.lock_all();
+        self.settle(&mut self.drain.lock(), &mut all);
+        self.lanes.tagging().schedule();
+        (all, self.last())
     }
 
     /// Everything that was recorded becomes frames. The caller holds every lane, so nothing more can be.

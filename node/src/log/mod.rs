@@ -217,10 +217,20 @@ impl Log {
         self.may_be_left_alone(wanted);
     }
 
+    /// A backup begins or ends to read the log, which is kept for it if for nobody else. Blocks: not for I/O workers.
+    pub(crate) fn count_readers(&self, more: isize) {
+        self.settled(|drain| {
+            drain.readers = drain.readers.saturating_add_signed(more);
+            if self.leads().0 != 0 {
+                self.want(drain, drain.wanted);
+            }
+        });
+    }
+
     /// A log that goes on after a time without one has a gap, which sends every replica to a whole copy.
     fn want(&self, drain: &mut Drain, wanted: Wanted) {
         drain.wanted = wanted;
-        let wanted = wanted == Wanted::Yes || self.journal.is_on();
+        let wanted = wanted == Wanted::Yes || self.journal.is_on() || drain.readers > 0;
         if wanted && drain.has_gap {
             let position = Position { epoch: drain.epoch, batch: BatchNumber(drain.next) };
             self.skip(drain, position);

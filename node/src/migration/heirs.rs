@@ -16,7 +16,7 @@ const LOOK_EVERY: Duration = Duration::from_millis(50);
 
 /// The position from which on the log holds an import, once every heir has it. `batch` is the newest with any of the import; 0 if
 /// no log was kept then, and who came later has it by his copy.
-pub(super) async fn floor(core: &NodeCore, lead: Lead, batch: u64) -> Position {
+pub(crate) async fn floor(core: &NodeCore, lead: Lead, batch: u64) -> Position {
     let floor = match batch {
         0 => core.log.last(),
         _ => Position { epoch: lead.epoch, batch: BatchNumber(batch) },

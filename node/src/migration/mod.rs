@@ -12,11 +12,11 @@
 //! Nothing in here decides who owns a slot. Whatever breaks begins anew, for as long as the cluster state has the migration.
 
 mod admission;
-mod heirs;
+pub(crate) mod heirs;
 pub(crate) mod leftovers;
 pub(crate) mod limits;
 pub(crate) mod pressure;
-mod relay;
+pub(crate) mod relay;
 pub(crate) mod source;
 mod target;
 pub(crate) mod wire;
@@ -43,7 +43,7 @@ pub(crate) async fn run(life: Arc<Life>) {
 }
 
 /// Between two pieces the clients of this worker have their turn, and are answered: it may not rest for long.
-async fn give_way() {
+pub(crate) async fn give_way() {
     // The first time the worker only learns who is ready.
     for _ in 0..2 {
         tokio::task::yield_now().await;

@@ -18,7 +18,7 @@ pub(super) const LAST: u64 = u64::MAX;
 
 /// A copy on its way.
 #[derive(Debug)]
-pub(super) struct Relay {
+pub(crate) struct Relay {
     copy: u64,
     slots: Arc<SlotSet>,
     begun: SlotSet,
@@ -32,32 +32,32 @@ pub(super) struct Relay {
 
 impl Relay {
     /// Nothing was taken yet.
-    pub(super) fn new(copy: u64, slots: Arc<SlotSet>) -> Self {
+    pub(crate) fn new(copy: u64, slots: Arc<SlotSet>) -> Self {
         Self { copy, slots, begun: SlotSet::default(), waiting: None, keys: 0, ended: 0 }
     }
 
     /// A piece was taken, and marked.
-    pub(super) fn wait_for(&mut self, taken: Taken) {
+    pub(crate) fn wait_for(&mut self, taken: Taken) {
         self.waiting = Some(taken);
     }
 
     /// Whether the marker of the last piece is still to come by.
-    pub(super) const fn is_waiting(&self) -> bool {
+    pub(crate) const fn is_waiting(&self) -> bool {
         self.waiting.is_some()
     }
 
     /// Keys that pieces have brought, those of slots that began again included.
-    pub(super) const fn keys(&self) -> u64 {
+    pub(crate) const fn keys(&self) -> u64 {
         self.keys
     }
 
     /// How many lanes have come to their last marker.
-    pub(super) const fn ended(&self) -> usize {
+    pub(crate) const fn ended(&self) -> usize {
         self.ended
     }
 
     /// Adds what the next frame of the log means to the target.
-    pub(super) fn frame(&mut self, frame: &Frame, out: &mut Vec<u8>) -> Result<(), FrameError> {
+    pub(crate) fn frame(&mut self, frame: &Frame, out: &mut Vec<u8>) -> Result<(), FrameError> {
         match frame.kind() {
             Kind::EpochOpened => {}
             Kind::NodeWide => match frame.whole_node_change()? {

@@ -94,6 +94,7 @@ impl<'a> Intake<'a> {
                 | Message::Synced(_)
                 | Message::Touched(_)
                 | Message::WantsCopy
+                | Message::Verb
                 | Message::Moving(_),
             ) => Err(LinkError::OutOfPlace("a message of a replica")),
         }

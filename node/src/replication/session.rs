@@ -83,7 +83,11 @@ pub(super) async fn serve(
     let (mut read, write) = tokio::io::split(stream);
     let mut inbox = Inbox::new(Side::Primary);
     let first = match tokio::time::timeout(HELLO_LIMIT, first_words(&mut read, &mut inbox)).await {
-        Ok(Ok(first)) => first,
+        Ok(Ok(Some(first))) => first,
+        Ok(Ok(None)) => {
+            let Ok(_place) = places.try_acquire() else { return Refusal::Full.into() };
+            return Box::pin(crate::backup::session::serve(core, read.unsplit(write))).await.into();
+        }
         Ok(Err(error)) => return error,
         Err(_) => return SessionError::NoHello,
     };
@@ -150,15 +154,19 @@ async fn refuse(out: &FollowerOut, refusal: Refusal) -> SessionError {
     }
 }
 
-async fn first_words(read: &mut ReadHalf<Stream>, inbox: &mut Inbox) -> Result<First, SessionError> {
+/// None from an admin verb, which is no peer.
+async fn first_words(read: &mut ReadHalf<Stream>, inbox: &mut Inbox) -> Result<Option<First>, SessionError> {
     loop {
         if read.read_buf(inbox.room()).await? == 0 {
             return Err(SessionError::Closed);
         }
         match inbox.pop()? {
             None => {}
-            Some(Received::Message(Message::Hello(hello))) => return Ok(First::Replica(hello)),
-            Some(Received::Message(Message::Moving(Moving::Wish(wish)))) => return Ok(First::Target(wish)),
+            Some(Received::Message(Message::Hello(hello))) => return Ok(Some(First::Replica(hello))),
+            Some(Received::Message(Message::Moving(Moving::Wish(wish)))) => {
+                return Ok(Some(First::Target(wish)));
+            }
+            Some(Received::Message(Message::Verb)) => return Ok(None),
             Some(Received::Message(_) | Received::Frame(_)) => return Err(WireError::Foreign.into()),
         }
     }

@@ -168,6 +168,8 @@ pub(crate) enum Message {
     WantsCopy,
     /// About slots on their way to another shard.
     Moving(Moving),
+    /// An admin verb's first: all behind it is as `backup/wire.rs` says.
+    Verb,
 }
 
 const KIND_HELLO: u16 = 1;
@@ -180,6 +182,7 @@ const KIND_ECHO: u16 = 6;
 const KIND_ASK: u16 = 7;
 const KIND_TOUCHED: u16 = 33;
 const KIND_WANTS_COPY: u16 = 34;
+const KIND_VERB: u16 = 48;
 
 /// Why bytes are no message.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
@@ -228,6 +231,7 @@ impl Message {
             Self::Ask => KIND_ASK,
             Self::Touched(_) => KIND_TOUCHED,
             Self::WantsCopy => KIND_WANTS_COPY,
+            Self::Verb => KIND_VERB,
             Self::Moving(moving) => moving.kind(),
         }
     }
@@ -255,7 +259,7 @@ impl Message {
             Self::Synced(number) => out.put_u64_le(*number),
             Self::Echo { clock_ms } => out.put_u64_le(*clock_ms),
             Self::Touched(keys) => out.extend_from_slice(keys),
-            Self::Ask | Self::WantsCopy => {}
+            Self::Ask | Self::WantsCopy | Self::Verb => {}
             Self::Moving(moving) => moving.put(&mut out)?,
         }
         let length = out.len() - PREFIX;
@@ -283,6 +287,7 @@ impl Message {
             KIND_ASK => exactly(0).map(|()| Self::Ask),
             KIND_TOUCHED => Ok(Self::Touched(body)),
             KIND_WANTS_COPY => exactly(0).map(|()| Self::WantsCopy),
+            KIND_VERB => exactly(0).map(|()| Self::Verb),
             kind if Moving::has(kind) => Moving::read(kind, body).map(Self::Moving),
             unknown => Err(WireError::OutOfPlace(unknown)),
         }
@@ -356,6 +361,7 @@ impl Side {
                         | KIND_SYNCED
                         | KIND_TOUCHED
                         | KIND_WANTS_COPY
+                        | KIND_VERB
                         | moving::WISH
                         | moving::TAKEN
                 )

@@ -87,7 +87,8 @@ impl Shadow {
         Share::deal(&mut self.lanes, count)
     }
 
-    fn lane(&mut self, slot: Slot) -> &mut Lane {
+    /// The lane of a slot, whether that has begun or not.
+    pub(crate) fn lane(&mut self, slot: Slot) -> &mut Lane {
         let lane = slot.index() & (self.lanes.len() - 1);
         &mut self.lanes[lane]
     }

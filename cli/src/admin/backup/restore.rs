@@ -1,0 +1,156 @@
+//! `capstan backup restore`: settings, the shape if there is none, and each effect to the primary that has its slot now.
+//!
+//! No key changes before the whole backup was read, checked and built up beside the data, and has as many keys as at its cut.
+
+use super::folder::{self, Reader};
+use super::manifest::{Manifest, slots_of};
+use super::peers::{self, Peer, owners, round};
+use super::{Meter, shape, tell};
+use crate::admin::client::Client;
+use crate::admin::steps::{self, Progress};
+use crate::admin::view::View;
+use crate::admin::{change, client, create};
+use crate::args::Ask;
+use crate::args::backup::RestoreArgs;
+use crate::output::{self, Code, Ended};
+use capstan_node::backup::wire::{Present, Request};
+use capstan_proto::rpc::v1::{self, verb::Verb};
+use capstan_proto::slot::{SLOTS, SlotRange};
+use serde_json::json;
+
+/// Effects are sent on when so many bytes of them were read.
+const ROUND_BYTES: u64 = 16 << 20;
+
+pub(super) async fn run(args: &RestoreArgs, ask: &Ask) -> Result<(), Ended> {
+    let (manifest, mut client) = (folder::manifest(&args.dir)?, client(ask)?);
+    let view = View::now(&mut client).await?;
+    let (requests, mut said) = plan(&manifest, &view, args)?;
+    let keys = manifest.keys().filter(|_| !args.topology_only);
+    if let Some(keys) = keys {
+        let there = consent(&peers::primaries(ask, &view).await?, args)?;
+        said.extend(
+            args.replace
+                .then(|| format!("all that the cluster holds is removed: {}", output::counted(there, "key"))),
+        );
+        said.push(format!("it gets the {} of {}", output::counted(keys, "key"), manifest.taken));
+    }
+    said.iter().for_each(|line| Progress::new(ask.json).say(line));
+    if args.steps.dry_run {
+        tell(
+            &manifest,
+            "would be restored; nothing was done",
+            json!({ "done": false, "steps": said }),
+            ask.json,
+        );
+        return Ok(());
+    }
+    steps::confirm(args.steps, "Restore this backup?").await?;
+    for verb in requests {
+        change::ask(&mut client, None, verb).await?;
+    }
+    if let Some(keys) = keys {
+        let sent = send(&mut client, &manifest, args, ask).await;
+        let peers = sent.map_err(|ended| Ended::refused(format!("no key was changed: {}", ended.why())))?;
+        put(peers, args, Meter::new("in place", keys, ask.json)).await.map_err(|ended| Ended::Badly {
+            code: Code::Unknown,
+            message: format!(
+                "{}. A part may be restored; the same command with --replace does all of it",
+                ended.why()
+            ),
+        })?;
+    }
+    let what = if keys.is_some() { "is restored" } else { "is restored, without keys" };
+    tell(&manifest, what, json!({ "done": true, "steps": said }), ask.json);
+    Ok(())
+}
+
+/// What the meta group is asked for, and the same in words.
+fn plan(manifest: &Manifest, view: &View, args: &RestoreArgs) -> Result<(Vec<Verb>, Vec<String>), Ended> {
+    let (mut requests, mut said) = (Vec::new(), Vec::new());
+    for (name, value) in manifest.settings.clone() {
+        if !args.keep_settings && view.topology.settings.get(&name) != Some(&value) {
+            said.push(format!("{name} = {value}"));
+            requests.push(Verb::SetSetting(v1::Setting { name, value }));
+        }
+    }
+    if shape::is_formed(manifest, view) {
+        said.push(format!("the cluster keeps its {}", output::counted(owners(view).len() as u64, "shard")));
+        return Ok((requests, said));
+    }
+    let members = shape::members(manifest, view).map_err(Ended::refused)?;
+    requests.extend(shape::requests(manifest, view, &members, create::draw).map_err(Ended::refused)?);
+    for (shard, nodes) in manifest.shards.iter().zip(members) {
+        let nodes = Vec::from_iter(nodes.into_iter().map(|node| view.address(node)));
+        said.push(format!("the backup's shard {} is formed of {}", shard.number, nodes.join(" ")));
+    }
+    Ok((requests, said))
+}
+
+/// How many keys are there, if they may be removed.
+fn consent(primaries: &[Peer], args: &RestoreArgs) -> Result<u64, Ended> {
+    match primaries.iter().map(|peer| peer.greeting.keys).sum() {
+        there if there == 0 || args.replace => Ok(there),
+        there => Err(Ended::refused(format!(
+            "the cluster has {}: restore into an empty one, or say --replace to lose what is there",
+            output::counted(there, "key")
+        ))),
+    }
+}
+
+/// The primaries, once each has all of its slots beside its data.
+async fn send(
+    client: &mut Client,
+    manifest: &Manifest,
+    args: &RestoreArgs,
+    ask: &Ask,
+) -> Result<Vec<Peer>, Ended> {
+    let view = peers::at_rest(client, ask).await?;
+    let mut peers = peers::primaries(ask, &view).await?;
+    consent(&peers, args)?;
+    // A slot that has lost its owner a moment ago goes to the first, who refuses it.
+    let mut places = vec![0; usize::from(SLOTS)];
+    for (place, (peer, shard)) in peers.iter_mut().zip(owners(&view)).enumerate() {
+        let slots = slots_of(&view, shard.id);
+        slots.iter().flat_map(SlotRange::slots).for_each(|slot| places[slot.index()] = place);
+        peer.call(&Request::Restore(slots)).await?;
+    }
+    let mut readers = std::collections::VecDeque::from(Reader::all(&args.dir, manifest).await?);
+    let (mut meter, mut read, mut keys) = (Meter::new("sent", manifest.bytes(), ask.json), 0, 0);
+    while !readers.is_empty() {
+        let (mut loads, enough) = (vec![Vec::new(); peers.len()], read + ROUND_BYTES);
+        // The files take turns, so that several nodes have work.
+        while read < enough
+            && let Some(mut reader) = readers.pop_front()
+        {
+            let more = reader.next(|slot, effect| {
+                loads[places[slot.index()]].extend_from_slice(effect);
+                read += effect.len() as u64;
+            });
+            if more.await? {
+                readers.push_back(reader);
+            }
+        }
+        for (peer, load) in peers.iter_mut().zip(loads) {
+            peer.ask(&Request::Take, &load).await?;
+        }
+        keys = 0;
+        for peer in &mut peers {
+            keys += peer.reply().await?.keys;
+        }
+        meter.at(read);
+    }
+    let differs =
+        || Ended::refused(format!("the backup comes to {keys} keys, and says: {}", manifest.contents()));
+    (Some(keys) == manifest.keys()).then_some(peers).ok_or_else(differs)
+}
+
+async fn put(mut peers: Vec<Peer>, args: &RestoreArgs, mut meter: Meter) -> Result<(), Ended> {
+    let request = Request::Put(if args.replace { Present::Replaced } else { Present::Kept });
+    loop {
+        let replies = round(&mut peers, &request).await?;
+        if replies.iter().all(|reply| reply.done) {
+            return Ok(());
+        }
+        meter.at(replies.iter().map(|reply| reply.keys).sum());
+    }
+}

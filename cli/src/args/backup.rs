@@ -1,0 +1,64 @@
+//! The verbs about backups.
+
+use super::Ask;
+use super::operator::Steps;
+use clap::{Args, Subcommand};
+use std::path::PathBuf;
+
+#[derive(Args)]
+pub(crate) struct BackupArgs {
+    #[command(subcommand)]
+    pub(crate) verb: BackupVerb,
+    #[command(flatten)]
+    pub(crate) ask: Ask,
+}
+
+#[derive(Subcommand)]
+pub(crate) enum BackupVerb {
+    /// Brings what all shards held at one instant to this machine, with slots, settings and names
+    Create(TakeArgs),
+    /// Shows the backups in a folder
+    List {
+        /// A backup, or a folder of backups
+        dir: PathBuf,
+    },
+    /// Reads all of a backup and checks it; needs no cluster
+    Verify {
+        /// The backup
+        dir: PathBuf,
+    },
+    /// Puts a backup into a cluster of any number of shards; one that is not formed yet gets the backup's shape
+    Restore(RestoreArgs),
+}
+
+#[derive(Args)]
+pub(crate) struct TakeArgs {
+    /// A new or empty folder
+    pub(crate) dir: PathBuf,
+    /// Shards, slots and settings, and no keys
+    #[arg(long)]
+    pub(crate) topology_only: bool,
+    /// After the loss of all meta servers: asks this data node, and all that it knows, in their place
+    #[arg(long, value_name = "HOST:PORT")]
+    pub(crate) survivor: Option<String>,
+    /// Does without these data nodes, and without what only they have
+    #[arg(long, value_name = "HOST:PORT,...", value_delimiter = ',', requires = "survivor")]
+    pub(crate) without: Vec<String>,
+}
+
+#[derive(Args)]
+pub(crate) struct RestoreArgs {
+    /// The backup
+    pub(crate) dir: PathBuf,
+    /// Removes all keys that the cluster has; without this it must be empty
+    #[arg(long, conflicts_with = "topology_only")]
+    pub(crate) replace: bool,
+    /// Shards, slots and settings, and no keys
+    #[arg(long)]
+    pub(crate) topology_only: bool,
+    /// Leaves the settings of the cluster as they are
+    #[arg(long)]
+    pub(crate) keep_settings: bool,
+    #[command(flatten)]
+    pub(crate) steps: Steps,
+}

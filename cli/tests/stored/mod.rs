@@ -1,0 +1,158 @@
+//! Backups under load, and the disasters of docs/operations.md. No two nodes have a folder in common, nor one with the verb.
+
+mod load;
+
+use crate::servers::Servers;
+use crate::{addresses, list};
+use load::{Client, Counts, Load};
+use serde_json::Value;
+use std::path::Path;
+
+/// What [`fill`] leaves.
+const FILLED: [(&str, &str); 8] = [
+    ("GETRANGE text 999999 -1", "\0end"),
+    ("PEXPIRETIME text", ":9000000000000"),
+    ("HLEN hash", ":6000"),
+    ("HGET hash 5999", "element-5999"),
+    ("LLEN list", ":12000"),
+    ("LINDEX list 7001", "element-3500"),
+    ("ZCARD zset", ":6000"),
+    ("ZSCORE zset element-77", "77"),
+];
+
+/// Values that travel in parts.
+fn fill(client: &mut Client) {
+    client.ask("SETRANGE text 1000000 end");
+    client.ask("PEXPIREAT text 9000000000000");
+    for from in (0..6000).step_by(1000) {
+        let pairs =
+            String::from_iter((from..from + 1000).map(|number| format!(" {number} element-{number}")));
+        for command in ["HSET hash", "RPUSH list", "ZADD zset"] {
+            client.ask(&format!("{command}{pairs}"));
+        }
+    }
+}
+
+/// A fresh meta group, and nodes that have no shard.
+fn started(nodes: usize) -> Servers {
+    let servers = Servers::start(1, &vec!["127.0.0.1"; nodes]);
+    servers.wait("all have registered", |all| addresses(all).len() == nodes);
+    servers.wait("the level is raised", |all| all.json(&["topology"])["level"].as_u64() >= Some(5));
+    servers
+}
+
+fn formed(nodes: usize, replicas: usize) -> Servers {
+    let servers = started(nodes);
+    run(&servers, &format!("create --yes --replicas {replicas} {}", addresses(&servers).join(" ")));
+    servers
+}
+
+fn run(servers: &Servers, line: &str) -> Value {
+    servers.json(&Vec::from_iter(line.split(' ').chain(["--patience", "60"])))
+}
+
+fn is_refused(servers: &Servers, line: &str, why: &str) {
+    let (code, out, err) = servers.verb(&Vec::from_iter(line.split(' ')));
+    assert!(code == 1 && err.contains(why), "{line}: {code} {out}{err}");
+}
+
+fn client(servers: &Servers) -> Client {
+    Client::of(&addresses(servers)[0])
+}
+
+fn restores(servers: &Servers, what: &str, between: [Counts; 2]) {
+    run(servers, &format!("backup restore --yes {what}"));
+    let mut client = client(servers);
+    load::is_a_cut(&mut client, between);
+    FILLED.iter().for_each(|(command, answer)| assert_eq!(client.ask(command), *answer, "{command}"));
+}
+
+fn backed_up(servers: &Servers, load: &Load, dir: &str) -> [Counts; 2] {
+    let earlier = load.counts();
+    servers.wait("all write", |_| load.counts().iter().zip(earlier).all(|(now, then)| *now > then + 10));
+    let before = load.counts();
+    println!("clients were held for {} ms", run(servers, &format!("backup create {dir}"))["held_ms"]);
+    [before, load.counts()]
+}
+
+#[test]
+fn a_backup_under_load_is_a_cut_in_three_shards_and_in_five_and_outlives_the_meta_group() {
+    let folder = tempfile::tempdir().expect("a folder");
+    let (dir, old) = (folder.path().display(), formed(6, 1));
+    run(&old, "settings set hold-limit 5000");
+    fill(&mut client(&old));
+    let load = Load::start(&addresses(&old)[0]);
+    let first = backed_up(&old, &load, &format!("{dir}/1"));
+    assert_eq!(list(&run(&old, "verify")).len(), 3);
+    let changing =
+        ["failover 1", "move-slots 2 3 6000-8000"].map(|line| old.going_on(&Vec::from_iter(line.split(' '))));
+    let second = backed_up(&old, &load, &format!("{dir}/2"));
+    let _ = changing.map(|verb| verb.end());
+    drop(load);
+
+    client(&old).ask("SET later 1");
+    is_refused(&old, &format!("backup create {dir}/1"), "not empty");
+    is_refused(&old, &format!("backup restore {dir}/1 --yes"), "--replace");
+    run(&old, &format!("backup restore {dir}/1 --replace --dry-run"));
+    assert_eq!(client(&old).ask("GET later"), "1");
+    restores(&old, &format!("{dir}/1 --replace"), first);
+    assert_eq!(client(&old).ask("GET later"), "$-1");
+    run(&old, "verify");
+    client(&old).ask("SET later 2");
+    let salvaged = loses_its_meta_group(old, &format!("{dir}/3"));
+
+    let fresh = started(3);
+    restores(&fresh, &format!("{dir}/3"), first);
+    assert_eq!(client(&fresh).ask("GET later"), "2");
+    let shape = |of: &Value| {
+        let shards = list(&of["backup"]["shards"])
+            .iter()
+            .map(|shard| ["number", "id", "slots"].map(|it| shard[it].clone()));
+        (Vec::from_iter(shards), of["backup"]["settings"]["hold-limit"].clone())
+    };
+    assert_eq!(shape(&run(&fresh, &format!("backup create {dir}/4 --topology-only"))), shape(&salvaged));
+    assert_eq!(list(&run(&fresh, &format!("backup list {dir}"))).len(), 4);
+    drop(fresh);
+
+    restores(&formed(5, 0), &format!("{dir}/2"), second);
+}
+
+/// What the data nodes give without it, one of them from its disk.
+fn loses_its_meta_group(mut servers: Servers, dir: &str) -> Value {
+    let nodes = addresses(&servers);
+    let salvage = format!("backup create {dir} --survivor {}", nodes[1]);
+    is_refused(&servers, &salvage, "still has a lease");
+    servers.stop_meta(servers.meta_port(1));
+    servers.kill_worker(&nodes[2]);
+    servers.wait("all leases are over", |all| all.verb(&Vec::from_iter(salvage.split(' '))).0 == 0);
+    run(&servers, &format!("backup verify {dir}"))
+}
+
+#[test]
+fn a_backup_of_the_first_version_is_restored_and_no_damaged_one_changes_a_key() {
+    let (folder, servers) = (tempfile::tempdir().expect("a folder"), started(1));
+    run(&servers, "backup restore tests/stored/version-1 --yes");
+    assert_eq!([servers.get("text"), client(&servers).ask("HGET hash field")], ["kept", "value"]);
+    let dir = folder.path().display();
+    run(&servers, &format!("backup create {dir}"));
+    servers.set("text", "newer");
+    let is_found = |file: &str| {
+        is_refused(&servers, &format!("backup verify {dir}"), file);
+        is_refused(&servers, &format!("backup restore {dir} --replace --yes"), file);
+    };
+    let write = |path: &Path, bytes: &[u8]| std::fs::write(path, bytes).expect("a file");
+    for file in ["manifest", "shard-1"] {
+        let path = folder.path().join(file);
+        let whole = std::fs::read(&path).expect("a file");
+        for at in [0, 7, whole.len() / 2, whole.len() - 1] {
+            write(&path, &[&whole[..at], &[whole[at] ^ 1], &whole[at + 1..]].concat());
+            is_found(file);
+            write(&path, &whole[..at]);
+            is_found(file);
+        }
+        write(&path, &whole);
+    }
+    std::fs::rename(folder.path().join("manifest"), folder.path().join("unfinished")).expect("a file");
+    is_found("unfinished");
+    assert_eq!(servers.get("text"), "newer");
+}
