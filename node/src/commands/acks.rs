@@ -268,6 +268,9 @@ mod tests {
         assert_eq!(desk.say("WAIT 1 0"), ":1\\r\\n", "at once");
         assert_eq!(desk.say("WAITAOF 0 1 5"), "");
         assert_eq!(answer(&mut desk).await, "*2\\r\\n:0\\r\\n:0\\r\\n");
+        assert_eq!(desk.say("WAITAOF 0 1 0"), "");
+        follower.synced(log.last().batch.0);
+        assert_eq!(answer(&mut desk).await, "*2\\r\\n:0\\r\\n:1\\r\\n");
     }
 
     /// Writes, and notes it as a connection does.

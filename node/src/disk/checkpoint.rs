@@ -155,7 +155,9 @@ impl Writing<'_> {
             (0..self.core.lanes.count()).map(|lane| (lane, Place::default())).collect();
         while let Some((lane, mut place)) = lanes.pop_front() {
             let (taken, stream, at) = self.next(lane, &mut place).await?;
-            if stream != self.manifest.stream || self.core.disk.gives_up() {
+            let can_wait =
+                self.core.disk.is_to_close.load(Relaxed) && self.core.log.journal().durable().is_some();
+            if stream != self.manifest.stream || can_wait {
                 return Err(Unfinished::Overtaken);
             }
             let Some(taken) = taken else { continue };

@@ -167,7 +167,7 @@ impl Ledger {
             return;
         }
         if self.footing == Footing::Joining {
-            history.unguarded = history.last.batch.0;
+            history.unguarded = history.unguarded.max(history.last.batch.0);
         }
         history.grown -= needless;
         (self.footing, self.kept) = (Footing::Based, Some((stream, history.synced)));
@@ -204,7 +204,12 @@ impl Ledger {
         }
     }
 
-    fn owes_promise(&self) -> bool {
+    /// Replies will leave without a look at the disk.
+    pub(super) const fn withdraw_promise(&mut self) {
+        (self.history.unguarded, self.untouched) = (u64::MAX, false);
+    }
+
+    pub(super) fn owes_promise(&self) -> bool {
         !self.untouched && self.kept.is_some_and(|(stream, _)| self.said != Some((stream, self.promise())))
     }
 

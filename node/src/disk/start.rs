@@ -85,8 +85,7 @@ pub(super) fn open(core: &NodeCore, folder: &Folder) -> Result<Brought, DiskErro
         Some(shard) if core.mode == Mode::Cluster => _ = core.replication.log_is_of(shard),
         // What was counted elsewhere means nothing here.
         shard
-            if (shard.is_some() || core.mode == Mode::Cluster)
-                && recovered.position != Position::default() =>
+            if shard.is_some() || core.mode == Mode::Cluster && recovered.position != Position::default() =>
         {
             (recovered.shard, recovered.position) = (None, Position::default());
             core.log.start_over(recovered.position, Vec::new());

@@ -41,7 +41,7 @@ enum Phase {
 pub(super) struct Progress {
     began: Boot,
     said: Boot,
-    done: u64,
+    pub(super) done: u64,
     all: u64,
 }
 
@@ -210,11 +210,6 @@ impl Status {
             Ok(between) => between,
             Err(_) => self.batches.lock().await,
         }
-    }
-
-    /// Whether a checkpoint that is under way is to be dropped.
-    pub(super) fn gives_up(&self) -> bool {
-        self.is_to_close.load(Relaxed)
     }
 
     /// Has a checkpoint written; false if one is under way.

@@ -81,12 +81,21 @@ pub(super) fn start(core: &Arc<NodeCore>, folder: Folder) {
 pub(crate) async fn close(core: &NodeCore) {
     let Some(mut task) = core.disk.tending.lock().take() else { return };
     let journal = core.log.journal();
+    let obeyed = journal.until(|journal| (journal.is_on() || !is_wanted(core)).then_some(()));
+    let _ = tokio::time::timeout(GRACE, obeyed).await;
     core.log.drain();
     core.disk.is_to_close.store(true, Relaxed);
     journal.change(|state| state.ledger.policy = Policy::Always);
     journal.alarm.send_replace(());
     if journal.is_on() && journal.sickness().is_none() {
-        let _ = tokio::time::timeout(GRACE, &mut task).await;
+        // A first checkpoint may be the only copy: it has all the time that it needs, as long as it gets on.
+        let mut copied = None;
+        while tokio::time::timeout(GRACE, &mut task).await.is_err() && journal.durable().is_none() {
+            let now = core.disk.checkpoints.lock().under_way.map(|progress| progress.done);
+            if std::mem::replace(&mut copied, now) == now {
+                break;
+            }
+        }
     }
     task.abort();
     if journal.is_on() && journal.durable() < Some(core.log.last().batch.0) {
@@ -151,6 +160,13 @@ async fn look_after(core: &Arc<NodeCore>) -> Infallible {
         if is_wanted(core) != journal.is_on() {
             let (of, footing) =
                 (Arc::clone(core), if journal.is_on() { Footing::Off } else { Footing::Joining });
+            if footing == Footing::Off && journal.sickness().is_none() {
+                // The files are about to grow stale: first they stop saying that they hold everything.
+                journal.change(|state| state.ledger.withdraw_promise());
+                let said =
+                    journal.until(|journal| (!journal.state.lock().ledger.owes_promise()).then_some(()));
+                let _ = tokio::time::timeout(GRACE, said).await;
+            }
             Offload::of(&core.env).run(move || switch(&of, |ledger, last| ledger.begin(footing, last))).await;
         }
         let (now, limit) = (core.env.clock.boot(), Duration::from_millis(core.config.size(Key::DiskTimeout)));
@@ -180,6 +196,7 @@ async fn look_after(core: &Arc<NodeCore>) -> Infallible {
         }
         // What a link had brought before it broke.
         journal.flush();
+        core.releases.release(core, core.log.sent());
         next_look(core, &mut alarm).await;
     }
 }

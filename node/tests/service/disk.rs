@@ -53,6 +53,21 @@ fn the_log_is_switched_on_and_off_under_way_and_holds_what_was_there_before() {
 }
 
 #[test]
+fn files_that_were_left_behind_do_not_claim_to_hold_everything() {
+    let home = Home::new();
+    let (node, mut client) = home.start(1, &[ON]);
+    let is_complete = || capstan_node::disk::verify(home.0.path()).expect("sound").expect("data").complete;
+    client.ok("CONFIG SET appendonly no");
+    wait_until("it is off", || !node.core.log.journal().is_on());
+    client.ok("SET a 1");
+    wait_until("they say so", || !is_complete());
+    client.ok("CONFIG SET appendonly yes");
+    drop(node);
+    assert!(is_complete(), "a stop waits for the first checkpoint");
+    assert_eq!(home.start(1, &[ON]).1.ask("GET a").text(), "1");
+}
+
+#[test]
 fn checkpoints_among_writers_on_several_workers_hold_each_write_once() {
     let (home, flags) = (Home::new(), [ON, ("enable-debug-command", "yes"), ("lanes", "4")]);
     let (node, mut client) = home.start(3, &flags);
