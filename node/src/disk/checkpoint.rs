@@ -144,7 +144,7 @@ fn take(core: &NodeCore, lane: &mut Lane, place: &mut Place, budget: Budget) -> 
         core.lanes.tagging().schedule();
         (drained == Drained::All).then_some(())?;
     }
-    let taken = slot_stream::take_of(lane, place, (budget, Level::FOURTH), |_| true);
+    let taken = slot_stream::take_of(lane, place, (budget, Level::FIFTH), |_| true);
     let history = &core.log.journal().state.lock().ledger.history;
     Some((taken, history.stream, history.last))
 }

@@ -87,7 +87,7 @@ pub fn instead(entry: &Entry, level: Level, mut each: impl FnMut(Change<'_>)) {
         each(Change::DELETE);
         return all(entry, each);
     }
-    let mut bytes = Vec::new();
+    let mut bytes = Vec::with_capacity(entry.allocated().min(PIECE_BYTES));
     let mut next = piece(entry, Place::default(), |change| {
         whole::add(&mut bytes, change);
     });

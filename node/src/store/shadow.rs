@@ -70,10 +70,11 @@ impl Shadow {
         }
         while !effects.is_empty() {
             let (effect, rest) = codec::decode(effects)?;
-            // A piece begins each string by its value, each collection by deleting what there may be, a large value by its room.
+            // A piece begins each key by its value or by deleting what there may be, a large value by its room.
             let begins = matches!(
                 effect.change,
-                Change::Text(TextChange::Set { .. }) | Change::Key(KeyChange::Delete | KeyChange::Room(_))
+                Change::Text(TextChange::Set { .. })
+                    | Change::Key(KeyChange::Put { .. } | KeyChange::Delete | KeyChange::Room(_))
             );
             self.keys += u64::from(begins);
             self.lane(effect.slot).apply(&effect);

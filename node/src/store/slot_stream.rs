@@ -265,12 +265,15 @@ impl<'a> Visit<'a> {
     }
 
     fn whole(&mut self, entry: &Entry) {
+        self.taken.keys += 1;
+        if self.level >= Level::FIFTH {
+            return rebuild::instead(entry, self.level, |change| self.put(entry, change));
+        }
         if entry.kind() != Kind::Text {
             // What the log has built up of it so far is replaced, not added to.
             self.put(entry, Change::DELETE);
         }
         rebuild::all(entry, |change| self.put(entry, change));
-        self.taken.keys += 1;
     }
 
     fn put(&mut self, entry: &Entry, change: Change<'_>) {

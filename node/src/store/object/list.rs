@@ -83,6 +83,11 @@ pub enum View<'a> {
     Large(&'a Chunks),
 }
 
+/// Whether these elements, pushed one by one, would surely stay in their entry.
+pub(super) fn stays_small(elements: Packed<'_>) -> bool {
+    elements.size() <= SMALL_BYTES || elements.size() <= FEW_BYTES && elements.len() <= FEW
+}
+
 impl Collection for List {
     const KIND: Kind = Kind::List;
     type View<'a> = View<'a>;

@@ -78,6 +78,11 @@ impl Deref for Member<'_> {
     }
 }
 
+/// What lies in the entry of a set of these members, if they fit there and the first is no integer.
+pub(super) fn of_texts(members: Packed<'_>, fit: impl FnOnce() -> bool) -> Option<Vec<u8>> {
+    (parse_int(members.get(0)?).is_none() && fit()).then(|| [&[TEXTS], members.bytes()].concat())
+}
+
 impl Collection for Set {
     const KIND: Kind = Kind::Set;
     type View<'a> = View<'a>;

@@ -83,6 +83,14 @@ fn order(a: Element<'_>, b: Element<'_>) -> Ordering {
     a.1.cmp(&b.1).then_with(|| a.0.cmp(b.0))
 }
 
+/// What lies in the entry of a small one with these elements, if they come in their order.
+pub(super) fn of_sorted<'a>(elements: impl Iterator<Item = Element<'a>>) -> Option<Vec<u8>> {
+    let mut inside = Vec::new();
+    let put =
+        |(member, score): &Element<'_>| super::packed::push(&mut inside, &[score.code().bytes(), member]);
+    elements.inspect(put).is_sorted_by(|a, b| order(*a, *b).is_lt()).then_some(inside)
+}
+
 impl Collection for Zset {
     const KIND: Kind = Kind::Zset;
     type View<'a> = View<'a>;

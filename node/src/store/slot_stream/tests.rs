@@ -174,7 +174,7 @@ proptest! {
     #[test]
     fn a_copy_and_the_log_after_its_markers_equal_the_data_whatever_is_written_meanwhile(writes in writes()) {
         let (source, target) = (filled(150), Lanes::new(8, 1, 9));
-        source.tagging().raise_level(Level(3 + writes.len() as u32 % 2));
+        source.tagging().raise_level(Level(3 + writes.len() as u32 % 3));
         apply(&target, b"of old", Change::set(b"gone afterwards", None));
         copy(&source, &target, one_by_one(writes.into_iter().cycle()), Marking::UnderTheHold);
         prop_assert_eq!(contents(&source), contents(&target));
