@@ -7,6 +7,7 @@
 use super::Care;
 use super::folder::Folder;
 use super::format::{Manifest, Name};
+use super::journal::State;
 use super::ledger::{Footing, SEGMENT};
 use crate::cluster::life::Offload;
 use crate::connection::departure;
@@ -48,6 +49,12 @@ pub(super) enum Unfinished {
 /// Writes a checkpoint, puts it in force, and removes what is needless then. One at a time.
 pub(super) async fn write(core: &Arc<NodeCore>, folder: &Folder) -> Result<Manifest, Unfinished> {
     let written = attempt(core, folder).await;
+    if matches!(written, Err(Unfinished::Io(_))) {
+        // The next try of a first checkpoint needs none of the log so far.
+        core.log.journal().change(|State { ledger, .. }| {
+            ledger.durable().is_none().then(|| ledger.break_off(ledger.history.last))
+        });
+    }
     // A disk that may be full gets all the room back.
     let spares_max = if written.is_ok() { SPARES_MAX } else { 0 };
     let (of, folder) = (Arc::clone(core), folder.clone());

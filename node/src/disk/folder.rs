@@ -5,6 +5,7 @@ use super::{Damage, DiskError};
 use crate::config::Key;
 use crate::core::NodeCore;
 use capstan_proto::env::Files;
+use parking_lot::Mutex;
 use std::collections::BTreeMap;
 use std::io::{self, IoSlice};
 use std::ops::Range;
@@ -21,12 +22,14 @@ pub(super) type Listing = BTreeMap<Name, u64>;
 pub(super) struct Folder {
     pub(super) files: Arc<dyn Files>,
     pub(super) dir: PathBuf,
+    /// What was there when nobody could tell which manifest the medium has: it stays until that is known again.
+    in_doubt: Arc<Mutex<Listing>>,
 }
 
 impl Folder {
     /// Within the folder of a node.
     pub(super) fn within(files: Arc<dyn Files>, dir: &Path) -> Self {
-        Self { files, dir: dir.join("data") }
+        Self { files, dir: dir.join("data"), in_doubt: Arc::default() }
     }
 
     /// Nothing if the node has no place for one.
@@ -94,8 +97,10 @@ impl Folder {
         // Names reach the medium in any order: first those that the manifest points to.
         self.sync()?;
         self.dir.parent().map_or(Ok(()), |above| self.files.sync_folder(above))?;
+        let there = self.list().map_err(io::Error::other)?;
         self.files.rename(&next, &self.path(Name::Manifest))?;
-        self.sync()
+        *self.in_doubt.lock() = there;
+        self.sync().map(|()| self.in_doubt.lock().clear())
     }
 
     /// What neither the manifest needs nor the history that is being written, which is asked for once the folder was read. No
@@ -113,6 +118,7 @@ impl Folder {
             }
             Name::Segment { stream, .. } => stream != writing,
         });
+        listing.retain(|name, _| !self.in_doubt.lock().contains_key(name));
         if !listing.is_empty() {
             // The manifest that was read may not be on the medium yet.
             self.sync()?;

@@ -122,6 +122,12 @@ impl Ledger {
         (self.footing, self.kept, self.untouched) = (Footing::Based, Some((stream, last.batch.0)), true);
     }
 
+    /// It is synced only so far, and cannot go on.
+    pub(super) fn give_up(&mut self, synced: u64) {
+        self.kept = self.kept.map(|(stream, batch)| (stream, batch.min(synced)));
+        self.break_off(self.history.last);
+    }
+
     /// Another history begins behind a position, or none.
     pub(super) fn begin(&mut self, footing: Footing, last: Position) {
         self.next_stream = self.next_stream.wrapping_add(1);

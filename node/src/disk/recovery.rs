@@ -111,7 +111,8 @@ impl Found {
         log.fold(self.manifest.tally.bytes, u64::saturating_add)
     }
 
-    fn synced(&self) -> u64 {
+    /// How far the log is known to be synced.
+    pub(super) fn synced(&self) -> u64 {
         self.mark.as_ref().map_or(0, |mark| mark.batch).max(self.manifest.to)
     }
 
@@ -232,13 +233,14 @@ impl Found {
             if is_loss { files.rename(&path, &path.with_extension("cut")) } else { files.remove(&path) }?;
         }
         folder.sync()?;
-        if is_loss {
-            let mark =
-                Mark { stream: self.manifest.stream, batch: last, promise: Promise::Nothing, boot: None };
-            let file = files.write(&folder.path(Name::Mark))?;
-            file.write_at(&mut [IoSlice::new(&mark.to_bytes()?)], 0)?;
-            file.sync()?;
-        }
-        Ok(())
+        if is_loss { self.promise_nothing(last) } else { Ok(()) }
+    }
+
+    /// The files are synced up to this batch, and may lack what was acknowledged behind it.
+    pub(super) fn promise_nothing(&self, batch: u64) -> io::Result<()> {
+        let mark = Mark { stream: self.manifest.stream, batch, promise: Promise::Nothing, boot: None };
+        let file = self.folder.files.write(&self.folder.path(Name::Mark))?;
+        file.write_at(&mut [IoSlice::new(&mark.to_bytes()?)], 0)?;
+        file.sync()
     }
 }

@@ -79,7 +79,7 @@ impl Syncer {
     /// A mark that is lost leaves an older one, which is true as well: only a new promise is worth a sync.
     pub(super) fn mark(&mut self, round: Round) -> io::Result<()> {
         let Some((stream, batch, promise)) = round.mark else { return Ok(()) };
-        let Folder { files, dir } = &self.folder;
+        let Folder { files, dir, .. } = &self.folder;
         if round.promises {
             (self.mark, self.boot) = (Some(files.write(&self.folder.path(Name::Mark))?), files.boot(dir));
         }

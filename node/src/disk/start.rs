@@ -79,7 +79,7 @@ pub(super) fn open(core: &NodeCore, folder: &Folder) -> Result<Brought, DiskErro
     });
     if let Err(error) = &ended {
         tracing::warn!(%error, "the log cannot go on where it ends: a checkpoint comes first");
-        journal.break_off(recovered.position);
+        journal.change(|state| state.ledger.give_up(found.synced()));
     }
     match recovered.shard {
         Some(shard) if core.mode == Mode::Cluster => _ = core.replication.log_is_of(shard),
@@ -105,6 +105,11 @@ fn load(core: &NodeCore, folder: &Folder) -> Result<Option<(Found, Recovered)>, 
         if has_data(core) {
             let dir = folder.dir.display();
             tracing::warn!(%dir, "there is data here, which is not loaded: start with `--appendonly yes` to have it");
+            if let Ok(Some(found)) = Found::in_folder(folder)
+                && let Err(error) = found.promise_nothing(found.synced())
+            {
+                tracing::warn!(%dir, %error, "it could not be marked as stale");
+            }
         }
         return Ok(None);
     }
@@ -155,8 +160,10 @@ fn replay(
             if bytes < PARCEL {
                 return Ok(());
             }
-            core.disk.loaded(std::mem::take(&mut bytes) as u64);
-            hand_out(std::mem::take(&mut parcel))
+            core.disk.loaded(bytes as u64);
+            // A large parcel takes the places of several.
+            (0..(std::mem::take(&mut bytes) / PARCEL).min(PARCELS_MAX))
+                .try_for_each(|_| hand_out(std::mem::take(&mut parcel)))
         });
         let read = read.and_then(move |recovered| hand_out(parcel).map(|()| recovered));
         // A thread that has given up knows better why.

@@ -41,13 +41,14 @@ enum Phase {
 pub(super) struct Progress {
     began: Boot,
     said: Boot,
-    pub(super) done: u64,
+    pub(super) moved: Boot,
+    done: u64,
     all: u64,
 }
 
 impl Progress {
     pub(super) const fn new(all: u64, now: Boot) -> Self {
-        Self { began: now, said: now, done: 0, all }
+        Self { began: now, said: now, moved: now, done: 0, all }
     }
 
     fn percent(&self) -> String {
@@ -65,7 +66,7 @@ impl Progress {
     }
 
     fn add(&mut self, more: u64, now: Boot, what: &str) {
-        self.done += more;
+        (self.done, self.moved) = (self.done + more, now);
         if now.since(self.said) >= SAY_EVERY {
             self.said = now;
             tracing::info!(percent = self.percent(), seconds_left = self.seconds_left(now), "{what}");
@@ -141,9 +142,14 @@ impl Status {
         self.has(Trouble::Loading)
     }
 
-    /// How long a client rests that has written.
+    /// Whether writes are refused.
+    pub(crate) fn is_sick(&self) -> bool {
+        self.has(Trouble::Sick)
+    }
+
+    /// How long a client rests that has written, or the link of a replica.
     pub(crate) fn pause(&self) -> Duration {
-        if self.has(Trouble::Behind) && !self.has(Trouble::Sick) { PAUSE } else { Duration::ZERO }
+        if self.has(Trouble::Behind) { PAUSE } else { Duration::ZERO }
     }
 
     /// So many bytes are about to be loaded.

@@ -27,6 +27,9 @@ const KEPT_MAX: usize = 256 << 20;
 const AGE_MAX: Duration = Duration::from_secs(6 * 3600);
 /// Between two checkpoints that nobody waits for lies so many times what the first one took.
 const LEISURE: u32 = 4;
+/// But no more than this, and nothing once the log is twice as long as the checkpoint and as so many bytes.
+const REST_MAX: Duration = Duration::from_secs(60);
+const LEISURE_BYTES: u64 = 128 << 20;
 /// A node that stops writes a checkpoint if its log is longer than this, and than the last one.
 const WORTH_AT_THE_END: u64 = 16 << 20;
 
@@ -77,9 +80,9 @@ pub(super) fn start(core: &Arc<NodeCore>, folder: Folder) {
     }));
 }
 
-/// The node has served its last client: everything is synced, if the disk does that in time.
-pub(crate) async fn close(core: &NodeCore) {
-    let Some(mut task) = core.disk.tending.lock().take() else { return };
+/// The node has served its last client: everything is synced, if the disk does that in time. False: it may still be at work.
+pub(crate) async fn close(core: &NodeCore) -> bool {
+    let Some(mut task) = core.disk.tending.lock().take() else { return true };
     let journal = core.log.journal();
     let obeyed = journal.until(|journal| (journal.is_on() || !is_wanted(core)).then_some(()));
     let _ = tokio::time::timeout(GRACE, obeyed).await;
@@ -87,20 +90,22 @@ pub(crate) async fn close(core: &NodeCore) {
     core.disk.is_to_close.store(true, Relaxed);
     journal.change(|state| state.ledger.policy = Policy::Always);
     journal.alarm.send_replace(());
-    if journal.is_on() && journal.sickness().is_none() {
+    if journal.sickness().is_none() {
         // A first checkpoint may be the only copy: it has all the time that it needs, as long as it gets on.
         let mut copied = None;
         while tokio::time::timeout(GRACE, &mut task).await.is_err() && journal.durable().is_none() {
-            let now = core.disk.checkpoints.lock().under_way.map(|progress| progress.done);
+            let now = core.disk.checkpoints.lock().under_way.map(|progress| progress.moved);
             if std::mem::replace(&mut copied, now) == now {
                 break;
             }
         }
     }
+    let is_done = task.is_finished();
     task.abort();
     if journal.is_on() && journal.durable() < Some(core.log.last().batch.0) {
         tracing::warn!(synced = journal.durable(), last = %core.log.last(), "the disk does not hold everything");
     }
+    is_done
 }
 
 fn perform(core: &NodeCore, job: Job) {
@@ -173,11 +178,16 @@ async fn look_after(core: &Arc<NodeCore>) -> Infallible {
         if now.since(std::mem::replace(&mut looked, now)) > 10 * TICK && journal.sickness().is_none() {
             awake = now;
         }
-        let (sick, queued) = {
+        let (sick, fails, queued) = {
             let state = journal.state.lock();
-            (sickness(&state, limit, awake, now), state.ledger.history.queued)
+            (
+                sickness(&state, limit, awake, now),
+                state.writing.failure.is_some(),
+                state.ledger.history.queued,
+            )
         };
-        core.disk.set(Trouble::Behind, queued > BEHIND);
+        let is_stuck = fails || sick.is_some();
+        core.disk.set(Trouble::Behind, queued > BEHIND && !is_stuck);
         core.disk.set(Trouble::Sick, sick.is_some());
         if sick != journal.sickness() {
             match &sick {
@@ -190,12 +200,13 @@ async fn look_after(core: &Arc<NodeCore>) -> Infallible {
         }
         if sick.is_some() {
             core.releases.abandon(core);
+        }
+        // This wakes the threads too, for what a link had brought before it broke. No call of the disk is made here.
+        if is_stuck || queued > 0 {
             journal.change(|State { ledger, .. }| {
-                (queued > KEPT_MAX).then(|| ledger.break_off(ledger.history.last))
+                (is_stuck && queued > KEPT_MAX).then(|| ledger.break_off(ledger.history.last))
             });
         }
-        // What a link had brought before it broke.
-        journal.flush();
         core.releases.release(core, core.log.sent());
         next_look(core, &mut alarm).await;
     }
@@ -208,14 +219,15 @@ fn is_due(ledger: &Ledger, last: &Checkpoints, (percentage, size_min): (u64, u64
         && last.bytes + grown >= size_min
         && grown.saturating_mul(100) > last.bytes.saturating_mul(percentage);
     let is_old = percentage > 0 && grown > 0 && rested >= AGE_MAX;
+    let rest = match last.failures {
+        0 if grown / 2 > last.bytes.max(size_min).max(LEISURE_BYTES) => Duration::ZERO,
+        // Each try on a disk that is nearly full takes the log's room for a moment.
+        failures => (LEISURE * took).max(TICK) * (1 << failures.min(10)),
+    };
     match ledger.footing {
         Footing::Off => false,
-        Footing::Joining | Footing::Anew => last.failures == 0 || rested >= took.max(2 * TICK),
-        // Each try on a disk that is nearly full takes the log's room for a moment.
-        Footing::Based => {
-            last.is_asked_for
-                || (is_long || is_old) && rested >= (LEISURE * took).max(TICK) * (1 << last.failures.min(8))
-        }
+        Footing::Joining | Footing::Anew => last.failures == 0 || rested >= took.clamp(2 * TICK, 10 * TICK),
+        Footing::Based => last.is_asked_for || (is_long || is_old) && rested >= rest.min(REST_MAX),
     }
 }
 

@@ -77,6 +77,9 @@ impl LongCall {
             touched.add(&core.lanes, call.keys);
             touched.end();
         }
+        if core.log.journal().is_on() {
+            super::mind_disk(core, [call].into_iter(), &mut ran);
+        }
         ran.note_logged(session);
         Ok(ran)
     }

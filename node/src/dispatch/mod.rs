@@ -277,20 +277,26 @@ fn chunk(
     // A long command is taken from the input, too.
     let taken = done + usize::from(matches!(step, Some(Step::Long(_))));
     ran.pause = ran.pause.max(core.pressure.on(batch.calls().take(taken), now.boot));
-    if core.disk.is_troubled() {
+    if core.log.journal().is_on() {
         mind_disk(core, batch.calls().take(taken), ran);
     }
     core.stats.processed.fetch_add(taken as u64, Ordering::Relaxed);
     (taken, step)
 }
 
-/// The disk is sick or far behind: writers rest, and readers do not wait for it to hold the end of a key that they found expired.
-#[cold]
+/// Who waits for the disk: a writer does, also one who found his change made by another; a reader does not, though he has found a
+/// key expired. While it is far behind writers rest, and while it is sick they were refused.
 fn mind_disk<'a>(core: &NodeCore, calls: impl Iterator<Item = Call<'a>>, ran: &mut Ran) {
-    let mut flags = calls.filter_map(|call| Some(call.command?.spec.flags));
+    let mut admin = false;
+    let mut flags = calls
+        .filter_map(|call| Some(call.command?.spec.flags))
+        .inspect(|flags| admin |= flags.has(Flags::ADMIN));
     if flags.any(|flags| flags.has(Flags::WRITE) || flags.has(Flags::EXEC)) {
         ran.pause = ran.pause.max(core.disk.pause());
-    } else {
+        if ran.under_lease && !core.disk.is_sick() {
+            ran.batch = ran.batch.max(core.lanes.tagging().newest());
+        }
+    } else if !admin {
         take_logged();
     }
 }

@@ -199,6 +199,7 @@ impl Log {
     pub(super) fn go_on(&self, drain: &mut Drain) {
         drain.next = self.shared.lock().ring.last().batch.0 + 1;
         self.lanes.tagging().set_open(drain.next);
+        self.sent.store(drain.next - 1, SeqCst);
     }
 
     /// The log gets a new end: everybody who takes frames directly is sent it, the others are told.

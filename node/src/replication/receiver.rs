@@ -330,6 +330,10 @@ impl<'a> Link<'a> {
             }
         }
         self.core.log.journal().flush();
+        if !self.core.disk.pause().is_zero() {
+            // Its disk is far behind: the rest waits in the primary's log.
+            tokio::time::sleep(self.core.disk.pause()).await;
+        }
         self.core.replication.with_link(|link| link.last_io = Some(now));
         Ok(())
     }

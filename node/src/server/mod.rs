@@ -175,7 +175,10 @@ impl Server {
         // Replies wait for it: it ends after the last client.
         batcher.abort();
         peers.shutdown().await;
-        crate::disk::close(&core).await;
+        if !crate::disk::close(&core).await {
+            // A call of the disk may still change the folder: it stays locked until the process has ended.
+            std::mem::forget((self.folder.clone(), of_cluster.clone()));
+        }
         let saved = crate::files::saving::at_the_end(&core).await;
         // Last: its lock proves that nothing is executed here any more (►13).
         drop((self.folder, of_cluster));

@@ -146,6 +146,7 @@ pub(crate) enum Order {
 #[derive(Debug)]
 pub struct Tagging {
     open: AtomicU64,
+    newest: AtomicU64,
     dirty: [DirtyLanes; 2],
     closed: Mutex<VecDeque<Closed>>,
     scheduled: AtomicBool,
@@ -159,6 +160,7 @@ impl Tagging {
     pub(crate) fn new(order: Order) -> Self {
         Self {
             open: AtomicU64::new(1),
+            newest: AtomicU64::new(0),
             dirty: Default::default(),
             closed: Mutex::default(),
             scheduled: AtomicBool::new(false),
@@ -183,6 +185,11 @@ impl Tagging {
     #[must_use]
     pub fn open(&self) -> u64 {
         self.open.load(SeqCst)
+    }
+
+    /// A batch up to which the log holds, or will, all that anybody has seen.
+    pub(crate) fn newest(&self) -> u64 {
+        self.newest.load(Relaxed).max(self.open() - 1)
     }
 
     /// Whether something waits to be drained.
@@ -265,6 +272,7 @@ impl Tagging {
     /// The open number becomes this one: the caller holds every lane and has drained them.
     pub fn set_open(&self, number: u64) {
         self.open.store(number, SeqCst);
+        self.newest.store(0, Relaxed);
     }
 
     /// Moves what all lanes have recorded into closed batches, and opens the next number; says which one the record got.
@@ -416,6 +424,9 @@ impl Recorded {
         let buffer = &mut buffers[parity(tag)];
         if buffer.pending.entries == 0 {
             buffer.tag = tag;
+            if self.tagging.newest.load(Relaxed) < tag {
+                self.tagging.newest.fetch_max(tag, Relaxed);
+            }
         }
         buffer.pending.append(&mut gathered.pending);
         drop(buffers);

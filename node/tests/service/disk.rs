@@ -48,7 +48,7 @@ fn the_log_is_switched_on_and_off_under_way_and_holds_what_was_there_before() {
         assert_eq!(client.ask("WAITAOF 1 0 0").texts(), ["1", "0"]);
     }
     drop(node);
-    assert_eq!(home.start(1, &[]).1.ask("DBSIZE"), Value::Int(0), "neither read nor touched");
+    assert_eq!(home.start(1, &[]).1.ask("DBSIZE"), Value::Int(0), "neither read nor removed");
     assert_eq!(home.start(1, &[ON]).1.ask("MGET a b").texts(), ["2", "2"]);
 }
 
@@ -64,7 +64,7 @@ fn files_that_were_left_behind_do_not_claim_to_hold_everything() {
     client.ok("CONFIG SET appendonly yes");
     drop(node);
     assert!(is_complete(), "a stop waits for the first checkpoint");
-    assert_eq!(home.start(1, &[ON]).1.ask("GET a").text(), "1");
+    assert_eq!(home.start(1, &[ON]).1.ask("SETNX a 2"), Value::Int(0));
 }
 
 #[test]
@@ -134,6 +134,11 @@ fn under_always_no_reply_leaves_before_its_sync() {
         client.ok("SET a 1");
         assert_eq!(node.core.log.journal().durable(), Some(node.core.log.last().batch.0));
     }
+    let mut first = node.client();
+    first.send("DEL a");
+    wait_until("it has run", || client.ask("GET a") == Value::Null);
+    assert_eq!(client.ask("DEL a"), Value::Int(0));
+    assert_eq!(node.core.log.journal().durable(), Some(4), "nor that of a write which found its work done");
 }
 
 #[test]

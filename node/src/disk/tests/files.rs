@@ -188,3 +188,33 @@ fn what_a_node_has_counted_alone_is_no_position_in_a_cluster_and_its_databases_a
     let refusal = Machine::with_pinned_files().start(&[IN_CLUSTER]).err().expect("one database").to_string();
     assert!(refusal.contains("database 3"), "{refusal}");
 }
+
+#[test]
+fn a_life_without_a_log_leaves_files_that_do_not_claim_to_hold_everything() {
+    let machine = Machine::with_pinned_files();
+    machine.start(&[("appendonly", "no")]).expect("empty");
+    assert!(
+        machine
+            .start(&[])
+            .expect("sound")
+            .disk
+            .recovered()
+            .is_some_and(|it| it.batches == 12 && !it.complete)
+    );
+}
+
+#[test]
+fn what_a_start_could_not_sync_is_not_missed_after_a_power_cut() {
+    for seed in 0..5 {
+        let machine = Machine::new(seed);
+        let core = machine.start(&[]).expect("empty");
+        machine.checkpoint(&core);
+        machine.write(&core, 3);
+        machine.files.fail_after(Some(0));
+        let core = machine.start(&[]).expect("it can be read");
+        machine.files.fail_after(None);
+        machine.work(&core);
+        machine.files.cut_power(seed);
+        machine.start(&[]).expect("no damage");
+    }
+}
