@@ -81,7 +81,10 @@ pub(crate) fn read(core: &NodeCore, own: Own, log: &Path) -> Result<Brought, Ref
     let all = Source::all(dump);
     let mut chosen = choose(own, &all);
     if let (Own::Off, Some(Source::OurDump(dump))) = (own, chosen)
-        && names(log).iter().flatten().any(|name| changed(&log.join(name)) > changed(dump))
+        && names(log)
+            .iter()
+            .flatten()
+            .any(|name| name != "synced" && changed(&log.join(name)) > changed(dump))
     {
         let older = Refusal::Older(dump.clone(), log.to_owned());
         match core.mode {
