@@ -16,7 +16,7 @@ pub enum Verdict {
     Sound,
     /// It keeps no node from starting, and is worth a look.
     Note,
-    /// No node starts with it.
+    /// No node starts that needs it.
     Damaged,
 }
 
@@ -88,7 +88,7 @@ fn log(dir: &Path, mut say: impl FnMut(Verdict, String)) {
     say(
         Verdict::Sound,
         format!(
-            "a checkpoint of about {keys} keys at {checkpoint} and {batches} batches up to {position}{whose}"
+            "a checkpoint of about {keys} keys at {checkpoint} and {batches} batches of later writes, up to {position}{whose}"
         ),
     );
     if let Some(cut) = found.cut {

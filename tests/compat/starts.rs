@@ -145,7 +145,9 @@ fn a_node_without_a_log_comes_back_with_its_last_dump() {
             &["rdb_saves:1", "rdb_changes_since_last_save:0", "rdb_bgsave_in_progress:0"],
         );
     }
-    assert_eq!(ask(start("").address(), "INCR n"), ":7");
+    let node = start("9000 9000");
+    assert_eq!(ask(node.address(), "INCR n; FLUSHALL"), ":7;+OK");
+    until_shown(node.address(), &["rdb_saves:1"]);
 }
 
 #[test]
@@ -169,13 +171,14 @@ fn no_file_takes_the_place_of_what_the_log_has() {
         .expect("written");
     assert_eq!(live("INCR n; FLUSHALL"), ":3;+OK");
     assert_eq!(live("INCR n"), ":1");
+    assert!(dir.path().join("dump.rdb.kept-1").exists(), "it might have been a backup");
     let dump = std::fs::File::open(dir.path().join("dump.rdb")).expect("it is still there");
     dump.set_modified(std::time::UNIX_EPOCH).expect("older, however coarse the file system's clock is");
     let why = capstan_node_in(dir.path(), &[]).err().expect("refused").to_string();
     assert!(why.contains("is older than the log"), "{why}");
 }
 
-/// `CAPSTAN_BROUGHT_KEYS=1000` is the long form.
+/// `CAPSTAN_BROUGHT_KEYS=200` is the long form.
 #[test]
 fn the_tutorials_migration_by_append_only_files_ends_with_fix_and_a_clean_check() {
     let (Some(cli), Some(program)) = (on_path("redis-cli"), on_path("redis-server")) else {
@@ -189,6 +192,7 @@ fn the_tutorials_migration_by_append_only_files_ends_with_fix_and_a_clean_check(
     let history =
         || String::from_utf8_lossy(&capstan.verb(&["history"]).expect("it runs").stdout).into_owned();
     assert!(wait_until(LIMIT, || history().contains("raised the feature level")), "{}", history());
+    assert!(wait_until(LIMIT, || primaries.iter().all(|at| ask(*at, "FLUSHALL; WAIT 1 1000") == "+OK;:1")));
     capstan.stop().expect("it stops");
     let folder = |at: &SocketAddr| capstan.folder().join(format!("node-{}", at.port()));
     let mut wanted = BTreeMap::new();

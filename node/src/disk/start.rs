@@ -31,10 +31,11 @@ pub async fn start(core: &Arc<NodeCore>) -> Result<(), DiskError> {
         let (of, at) = (Arc::clone(core), folder.clone());
         let opened = Offload::of(&core.env).run(move || open(&of, &at)).await;
         let failed = || DiskError::Refused("loading the data has failed".into());
-        let (brought, of) = (opened.ok_or_else(failed)??, Arc::clone(core));
+        let (mut brought, of) = (opened.ok_or_else(failed)??, Arc::clone(core));
         tending::start(core, folder);
-        if brought.was_read {
-            core.log.journal().until_durable(0).await;
+        if brought.was_read && !core.log.journal().until_durable(0).await {
+            // No log has what they hold: they keep their names.
+            brought = Brought::default();
         }
         Offload::of(&core.env).run(move || brought.finish(&of)).await.ok_or_else(failed)??;
     }

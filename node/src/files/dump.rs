@@ -10,6 +10,7 @@ use crate::{CAPSTAN_VERSION, REDIS_VERSION};
 use capstan_proto::env::UnixMs;
 use std::fs::File;
 use std::io::{self, Write};
+use std::os::unix::fs::OpenOptionsExt;
 use std::path::Path;
 
 /// The fact by which a file of ours is known.
@@ -18,6 +19,8 @@ pub(super) const OURS: &str = "capstan-ver";
 const PIECE_BYTES: usize = 256 * 1024;
 /// So many bytes are synced at a time: the log's own syncs wait behind no more.
 const UNSYNCED_MAX: usize = 4 << 20;
+/// A file begins again when the whole node has changed under it (FLUSHALL, SWAPDB, a full copy), but no more often.
+const BEGINNINGS_MAX: usize = 8;
 
 /// Of when the slots in a file are.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -88,8 +91,10 @@ impl Dump {
 /// Replaces a file in one step: the old one stays unless the new one is whole and synced. `so_far` hears of the keys. Blocks.
 pub(super) fn write(core: &NodeCore, path: &Path, moment: Moment, so_far: impl Fn(u64)) -> io::Result<()> {
     let part = path.with_added_extension("part");
-    let write = || {
-        let mut file = File::create(&part)?;
+    let swept = || core.lanes.lock(0).swept();
+    let once = || {
+        let before = swept();
+        let mut file = File::options().write(true).create(true).truncate(true).mode(0o640).open(&part)?;
         let held = if moment == Moment::One { core.lanes.lock_all() } else { Vec::new() };
         let (mut dump, mut unsynced) = (Dump::new(core.env.clock.wall()), 0);
         while !dump.has_ended() {
@@ -103,7 +108,13 @@ pub(super) fn write(core: &NodeCore, path: &Path, moment: Moment, so_far: impl F
             }
         }
         drop(held);
-        file.sync_data()?;
+        Ok((moment == Moment::One || swept() == before).then_some(file))
+    };
+    let write = || {
+        let whole = (0..BEGINNINGS_MAX).find_map(|_| once().transpose());
+        whole
+            .unwrap_or_else(|| Err(io::Error::other("all data was replaced again and again")))?
+            .sync_data()?;
         super::rename(&part, path)
     };
     // On a full disk the log needs the room. What cannot be removed is overwritten the next time.

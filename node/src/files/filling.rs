@@ -12,7 +12,7 @@ use crate::dispatch::Within;
 use crate::key::{Key, KeyAt};
 use crate::rdb::Foreign;
 use crate::rdb::file::Found;
-use crate::resp::{Reply, Resp};
+use crate::resp::{Error, Reply, Resp};
 use crate::store::hash::Hasher;
 use crate::store::object::Kind;
 use crate::store::{Change, Data, Effect, Entry, Lane, Locked};
@@ -144,6 +144,7 @@ impl Filling<'_> {
         match (spec.name, first) {
             ("flushall", _) => self.filled.unknown = Unknown::default(),
             ("flushdb", _) if !self.select(self.db) => return Ok(()),
+            ("move" | "copy", _) if !self.select(self.db) => return Err(Error::DbIndexOutOfRange),
             (_, Some(key)) if !self.enter(self.db, key) => return Ok(()),
             (_, Some(_) | None) => {}
         }

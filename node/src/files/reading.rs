@@ -15,6 +15,8 @@ use std::io::{self, Read};
 
 /// So much is read at a time, unless a value needs more.
 const READ_BYTES: usize = if cfg!(test) { 16 } else { 1 << 20 };
+/// At so many places of a torn end a command is looked for.
+const LOOKS_MAX: usize = 100;
 const LIMITS: Limits = Limits { bulk_max: LENGTH_MAX as i64, request_max: LENGTH_MAX, authenticated: true };
 
 /// Why a file was not read to its end.
@@ -126,6 +128,7 @@ impl<'s, R: Read> Window<'s, R> {
                     queue.iter().try_for_each(|args| repeat(args.args()))?;
                     transaction = None;
                 }
+                Some((begun, _)) if args.is(0, "MULTI") => return Err(Unreadable::Commands(*begun)),
                 Some((_, queue)) => queue.push(args.to_owned()),
             }
             self.pass(len);
@@ -138,7 +141,10 @@ impl<'s, R: Read> Window<'s, R> {
     fn torn_end(&mut self) -> Result<Option<u64>, Unreadable> {
         loop {
             let written = self.rest().iter().rposition(|byte| *byte != 0).map_or(0, |last| last + 1);
-            if front(&self.rest()[..written], &mut Vec::new()) != Front::Part {
+            let from = |at| front(&self.rest()[at..written], &mut Vec::new());
+            // A length that is damaged can reach beyond all that follows.
+            let mut within = memchr::memmem::find_iter(self.rest(), b"\r\n*").take(LOOKS_MAX);
+            if from(0) != Front::Part || within.any(|at| matches!(from(at + 2), Front::Whole(_))) {
                 return Err(Unreadable::Commands(self.at));
             }
             if !self.widen()? {

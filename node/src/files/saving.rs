@@ -1,7 +1,7 @@
 //! Who has a dump written, and how that went: SAVE and BGSAVE, `save`, the node's end. One is written at a time.
 //!
-//! Changes are counted by what is counted anyway, so that no command pays for it: calls of commands that write, and on a
-//! replica the batches that it has received. No dump is written before the node has read its folder: it would replace a
+//! Changes are counted by what is counted anyway, so that no command pays for it: calls of commands that write, or the
+//! batches of the log where those are more. No dump is written before the node has read its folder: it would replace a
 //! whole one by a part.
 
 use super::dump::{self, Moment};
@@ -10,7 +10,7 @@ use crate::commands::{Flags, lookup};
 use crate::config::Key;
 use crate::core::NodeCore;
 use capstan_proto::env::{Boot, UnixMs};
-use capstan_proto::ids::{Position, ShardEpoch};
+use capstan_proto::ids::Position;
 use parking_lot::Mutex;
 use std::io;
 use std::path::{Path, PathBuf};
@@ -21,6 +21,8 @@ use tokio::sync::OwnedMutexGuard;
 
 /// `save` tries again so long after a failure.
 const AGAIN_AFTER: Duration = Duration::from_secs(5);
+/// A node ends without its last dump if that does not get on for so long.
+const STILL_MAX: Duration = Duration::from_secs(60);
 
 /// Why no dump was written.
 #[derive(Debug, thiserror::Error)]
@@ -70,6 +72,8 @@ struct Book {
     changes: u64,
     /// The calls, and the end of the log, up to which they are counted.
     counted: (u64, Position),
+    /// FLUSHALL was said since the last dump began.
+    is_flushed: bool,
     at_the_end: AtTheEnd,
 }
 
@@ -86,10 +90,7 @@ impl Book {
         let calls: u64 = writes.map(|command| core.stats.command(command.id).calls.load(Relaxed)).sum();
         let end = core.log.last();
         let (calls_before, end_before) = std::mem::replace(&mut self.counted, (calls, end));
-        let batches = match core.log.leads() == ShardEpoch::default() {
-            true => end.batch.0.abs_diff(end_before.batch.0),
-            false => 0,
-        };
+        let batches = end.batch.0.abs_diff(end_before.batch.0);
         self.changes += calls.saturating_sub(calls_before).max(batches);
         self.changes
     }
@@ -138,11 +139,13 @@ impl Turn {
         let Self { core, path, _alone: alone } = self;
         let (book, clock) = (&core.saves.book, &core.env.clock);
         let (changes, began) = (book.lock().changes(&core), clock.boot());
+        let was_flushed = std::mem::take(&mut book.lock().is_flushed);
         let so_far = |keys| book.lock().under_way.iter_mut().for_each(|progress| progress.keys = keys);
         let written = dump::write(&core, &path, moment, so_far);
         let (mut book, now) = (book.lock(), clock.boot());
         // Whoever sees that it has ended can have the next one.
         drop(alone);
+        book.is_flushed |= was_flushed && written.is_err();
         let keys = book.under_way.take().map(|progress| progress.keys);
         (book.took, book.failed) = (Some(now.since(began)), written.is_err().then_some(now));
         written
@@ -176,6 +179,11 @@ pub(crate) fn reset_stats(core: &NodeCore) {
     book.counted.0 = 0;
 }
 
+/// FLUSHALL: with `save`, no later start is to bring the keys back.
+pub(crate) fn flushed(core: &NodeCore) {
+    core.saves.book.lock().is_flushed = true;
+}
+
 /// Begins a dump if `save` asks for one.
 pub(crate) fn when_due(core: &NodeCore) {
     let (points, now) = (core.config.text(Key::Save), core.env.clock.boot());
@@ -183,7 +191,9 @@ pub(crate) fn when_due(core: &NodeCore) {
         let mut book = core.saves.book.lock();
         let changes = book.changes(core);
         book.failed.is_none_or(|at| now.since(at) >= AGAIN_AFTER)
-            && book.saved.is_some_and(|(at, _)| points::are_reached(&points, now.since(at), changes))
+            && book.saved.is_some_and(|(at, _)| {
+                book.is_flushed || points::are_reached(&points, now.since(at), changes)
+            })
     };
     if is_due && let Ok(turn) = Turn::now(core) {
         turn.in_background();
@@ -217,7 +227,18 @@ pub(crate) async fn at_the_end(core: &NodeCore) -> Result<(), SaveError> {
     if !wanted.saves(core) {
         return Ok(());
     }
-    Turn::next(core).await?.save(Moment::EachItsOwn).await
+    let mut saving = std::pin::pin!(async { Turn::next(core).await?.save(Moment::EachItsOwn).await });
+    let so_far = || core.saves.book.lock().under_way.map(|progress| progress.keys);
+    loop {
+        let before = so_far();
+        match tokio::time::timeout(STILL_MAX, &mut saving).await {
+            Ok(saved) => return saved,
+            Err(late) if so_far() == before => {
+                return Err(SaveError::Disk(path(core).unwrap_or_default(), late.into()));
+            }
+            Err(_) => {}
+        }
+    }
 }
 
 /// LASTSAVE, in seconds: before the first dump, when the node started.

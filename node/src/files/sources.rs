@@ -34,9 +34,9 @@ pub(super) fn at<E: Into<Unreadable>>(path: &Path) -> impl FnOnce(E) -> Refusal 
 impl Source {
     /// This dump and what lies beside it, in the order in which a Redis with `appendonly yes` prefers them.
     pub(super) fn all(dump: PathBuf) -> Vec<Self> {
-        let appended = APPENDED.iter().map(|name| dump.with_file_name(name)).filter(|path| path.exists());
+        let appended = APPENDED.iter().map(|name| dump.with_file_name(name)).filter(|path| is_there(path));
         let mut all: Vec<Self> = appended.map(Self::Appended).collect();
-        if dump.exists() {
+        if is_there(&dump) {
             let is_ours = beginning(&dump, FACTS_BYTES).is_ok_and(|bytes| states(&bytes, dump::OURS));
             all.push(if is_ours { Self::OurDump(dump) } else { Self::Dump(dump) });
         }
@@ -80,6 +80,11 @@ impl Source {
             format!("{}: from byte {at} on it is not complete, and is left out", path.display())
         }))
     }
+}
+
+/// A link that leads nowhere is there, and so is what the disk says nothing of.
+fn is_there(path: &Path) -> bool {
+    !path.symlink_metadata().is_err_and(|error| error.kind() == io::ErrorKind::NotFound)
 }
 
 fn beginning(path: &Path, most: u64) -> io::Result<Vec<u8>> {

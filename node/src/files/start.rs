@@ -12,6 +12,7 @@ use crate::config::Key;
 use crate::core::{Mode, NodeCore};
 use crate::disk::DiskError;
 use std::io;
+use std::os::unix::fs::MetadataExt;
 use std::path::{Path, PathBuf};
 use std::time::SystemTime;
 
@@ -34,6 +35,9 @@ pub(crate) enum Refusal {
         "{0} is older than the log in {1}, which is not read with `appendonly no`: start with --appendonly yes, or take one of the two away"
     )]
     Older(PathBuf, PathBuf),
+    /// Nobody knows which is newer.
+    #[error("both {0} and {1} may be the data: take one of the two away")]
+    Either(PathBuf, PathBuf),
 }
 
 impl From<Refusal> for DiskError {
@@ -56,7 +60,7 @@ pub(crate) enum Own {
 /// Which of them is read. Pure.
 pub(super) fn choose(own: Own, all: &[Source]) -> Option<&Source> {
     match own {
-        Own::Off => all.iter().find(|source| !matches!(source, Source::Appended(_))).or(all.first()),
+        Own::Off => all.iter().find(|source| !source.is_brought()).or(all.first()),
         Own::Missing => all.first(),
         Own::Empty => all.first().filter(|source| source.is_brought()),
         Own::Keys => None,
@@ -80,13 +84,16 @@ pub(crate) fn read(core: &NodeCore, own: Own, log: &Path) -> Result<Brought, Ref
     };
     let all = Source::all(dump);
     let mut chosen = choose(own, &all);
-    if let (Own::Off, Some(Source::OurDump(dump))) = (own, chosen)
+    if let (Some(Source::Appended(theirs)), Some(Source::OurDump(ours))) = (chosen, all.last()) {
+        return Err(Refusal::Either(theirs.clone(), ours.clone()));
+    }
+    if let (Own::Off, Some(dump)) = (own, chosen.map(Source::path))
         && names(log)
             .iter()
             .flatten()
             .any(|name| name != "synced" && changed(&log.join(name)) > changed(dump))
     {
-        let older = Refusal::Older(dump.clone(), log.to_owned());
+        let older = Refusal::Older(dump.to_owned(), log.to_owned());
         match core.mode {
             Mode::Emulated => return Err(older),
             // Its shard may have a copy, and nobody may be there to choose.
@@ -104,6 +111,18 @@ pub(crate) fn read(core: &NodeCore, own: Own, log: &Path) -> Result<Brought, Ref
         load(core, source)?;
         aside.extend(source.is_brought().then(|| (source.path().to_owned(), "read")));
     }
+    match all.last() {
+        Some(Source::OurDump(dump)) if chosen.is_none() && own != Own::Keys => {
+            tracing::warn!(
+                "the node is empty: {} is read only if {} is taken away",
+                dump.display(),
+                log.display()
+            );
+            keep(dump);
+        }
+        Some(Source::Dump(dump)) if own == Own::Off => keep(dump),
+        Some(_) | None => {}
+    }
     let note = strays::note(core);
     if core.mode == Mode::Cluster && (chosen.is_some() || note.exists()) {
         strays::expect(core).map_err(at(&note))?;
@@ -116,15 +135,30 @@ impl Brought {
     /// The log has all that was read. Blocks.
     pub(crate) fn finish(self, core: &NodeCore) -> Result<(), Refusal> {
         for (path, ending) in self.aside {
-            let mut names =
-                (1..=ASIDE_MAX).map(|number| path.with_added_extension(format!("{ending}-{number}")));
-            let free = names.find(|name| !name.exists());
-            let to = free.ok_or(io::Error::from(io::ErrorKind::AlreadyExists)).map_err(at(&path))?;
-            super::rename(&path, &to).map_err(at(&path))?;
-            tracing::info!("{} is {} now, which no start reads", path.display(), to.display());
+            match free_name(&path, ending).and_then(|to| super::rename(&path, &to).map(|()| to)) {
+                Ok(to) => tracing::info!("{} is {} now, which no start reads", path.display(), to.display()),
+                Err(error) if self.was_read => return Err(at(&path)(error)),
+                Err(error) => {
+                    tracing::warn!(%error, "take {} away: a start without keys would read it", path.display())
+                }
+            }
         }
         saving::allow(core);
         Ok(())
+    }
+}
+
+fn free_name(path: &Path, ending: &str) -> io::Result<PathBuf> {
+    let mut names = (1..=ASIDE_MAX).map(|number| path.with_added_extension(format!("{ending}-{number}")));
+    names.find(|name| !name.exists()).ok_or_else(|| io::ErrorKind::AlreadyExists.into())
+}
+
+/// Gives a dump a second name unless it has one: it may hold more than the next, which takes its place.
+fn keep(dump: &Path) {
+    if dump.metadata().is_ok_and(|facts| facts.nlink() == 1)
+        && let Err(error) = free_name(dump, "kept").and_then(|to| std::fs::hard_link(dump, to))
+    {
+        tracing::warn!(%error, "the next dump replaces {}: copy it if it is needed", dump.display());
     }
 }
 

@@ -32,7 +32,7 @@ fn no_file_comes_before_a_log_with_keys_and_no_dump_of_ours_before_any_log() {
             .map(|own| all.iter().position(|it| choose(own, all) == Some(it)))
     };
     assert_eq!(chosen(&[ours]), [Some(0), Some(0), None, None]);
-    assert_eq!(chosen(&[appended.clone(), theirs]), [Some(1), Some(0), Some(0), None]);
+    assert_eq!(chosen(&[appended.clone(), theirs]), [Some(0), Some(0), Some(0), None]);
     assert_eq!(chosen(&[appended]), [Some(0), Some(0), Some(0), None]);
 }
 
@@ -58,6 +58,7 @@ fn a_file_that_is_cut_anywhere_gives_whole_transactions_with_or_without_zeros_be
         assert_eq!((filled.keys, torn), (1, Some(first.len() as u64)), "{cut} bytes, {zeros} zeros");
     }
     assert_eq!(read(&mut desk, &all).unwrap().0.keys, 3);
+    assert!(read(&mut desk, &[&b"*1\r\n$900\r\nx\r\n"[..], &first].concat()).is_err(), "a wrong length");
     let hole = read(&mut desk, &[&first[..], &[0; 100], &first].concat());
     assert!(matches!(hole, Err(Unreadable::Commands(at)) if at == first.len() as u64));
 }

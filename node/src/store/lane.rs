@@ -434,6 +434,7 @@ impl Lane {
             here.moves = here.moves.max(there.moves).wrapping_add(1);
         }
         std::mem::swap(&mut self.databases, &mut other.databases);
+        self.swept = self.swept.wrapping_add(1);
         staged.iter().for_each(|slot| self.set_access(*slot, Access::Staged));
         self.tell_counts();
     }
