@@ -68,7 +68,7 @@ pub enum DiskError {
 }
 
 /// What is left to do where the files at hand give no state that ever was.
-const LAST_RESORT: &str = "put the file back from a backup, or move its folder away: the node then starts empty, and \
+const LAST_RESORT: &str = "put the file back from a backup, or move the `data` folder away: the node then starts empty or from its dump, and \
                            a replica is copied to by its primary";
 
 impl From<Damage> for DiskError {
