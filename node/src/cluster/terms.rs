@@ -6,15 +6,20 @@
 use super::view::View;
 use crate::store::Access;
 use capstan_proto::level::Level;
+use capstan_proto::settings::{HOLD_LIMIT, MIGRATION_RATE, MIGRATIONS_PER_NODE};
 use capstan_proto::topology::{NodeRow, ShardRow, SlotRun};
+use std::collections::BTreeMap;
+
+/// Settings that say how long and how fast, and let no command in or out.
+const PACES: [&str; 3] = [HOLD_LIMIT, MIGRATION_RATE, MIGRATIONS_PER_NODE];
 
 /// Two views with equal terms let in the same commands.
 #[derive(Debug, PartialEq, Eq)]
 pub(super) struct Terms {
     node: Option<NodeRow>,
     shard: Option<ShardRow>,
-    /// Other settings are looked at without a lane, or show in what follows.
-    lease_ttl_ms: u64,
+    /// But for those of [`PACES`].
+    settings: BTreeMap<String, String>,
     level: Level,
     is_up: bool,
     /// What may be done with the slots that have an owner, as the fewest runs: whose they are elsewhere is all the same.
@@ -40,14 +45,9 @@ impl Terms {
             }
         }
         let (node, shard) = (view.node(view.me()).cloned(), view.shard().cloned());
-        Some(Self {
-            node,
-            shard,
-            lease_ttl_ms: topology.lease_ttl_ms(),
-            level: topology.level,
-            is_up: view.is_up(),
-            access,
-        })
+        let mut settings = topology.settings.clone();
+        settings.retain(|name, _| !PACES.contains(&name.as_str()));
+        Some(Self { node, shard, settings, level: topology.level, is_up: view.is_up(), access })
     }
 }
 
