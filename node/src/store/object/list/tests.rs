@@ -125,7 +125,7 @@ fn a_list_leaves_its_entry_when_it_is_long_to_walk_or_much_to_move() {
             list.object().is_some()
         })
     };
-    assert_eq!([0, 15, 99].map(leaves_at), [SMALL_BYTES + 2, FEW + 1, FEW_BYTES / 100 + 1].map(Some));
+    assert_eq!([0, 15, 99].map(leaves_at), [SMALL_BYTES + 1, FEW + 1, FEW_BYTES / 100 + 1].map(Some));
 }
 
 #[test]
