@@ -456,7 +456,8 @@ mod tests {
 
     #[test]
     fn every_verb_that_changes_something_takes_json_dry_run_and_yes() {
-        let others = "dev machine node meta completion man status nodes shards slots history outcome check why topology diff";
+        let others = "dev machine node meta completion man status nodes shards slots history outcome check why topology diff \
+                      inspect verify backup";
         let all = command();
         let verbs =
             all.get_subcommands().chain(all.find_subcommand("meta").expect("a verb").get_subcommands());

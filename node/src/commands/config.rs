@@ -6,7 +6,7 @@
 
 use super::{Arg, Args, Ctx, Flags, Group, Outcome, Spec, help};
 use crate::cluster::admin::Verb;
-use crate::config::{Change, Scope, file};
+use crate::config::{Change, Key, Scope, Value, file};
 use crate::connection::session::{Answer, IfLeft, Later};
 use crate::core::Mode;
 use crate::resp::Error;
@@ -102,6 +102,13 @@ fn set(ctx: &mut Ctx<'_>, args: Args<'_>) -> Outcome {
     let pairs: Vec<(&[u8], &[u8])> =
         (2..args.len()).step_by(2).map(|at| (args.at(at), args.at(at + 1))).collect();
     let changes = ctx.core.config.plan(&pairs).map_err(|error| Error::Custom(error.to_string().into()))?;
+    let begins_a_log = changes.iter().any(|it| it.key == Key::Appendonly && it.value == Value::Number(1));
+    if begins_a_log && ctx.core.disk.would_replace_unread() {
+        return Err(Error::err(
+            "data/ in this node's folder was not read at its start, and would be replaced: restart with --appendonly yes \
+             to have it, or SAVE, move data/ away and restart to keep what is in memory",
+        ));
+    }
     match changes.as_slice() {
         [one] if ctx.core.mode == Mode::Cluster && one.key.row().scope == Scope::Cluster => propose(ctx, one),
         _ => {

@@ -16,6 +16,7 @@ use crate::log::Frame;
 use crate::log::ring::Ring;
 use crate::store::shadow::Shadow;
 use capstan_proto::ids::Position;
+use std::sync::atomic::Ordering::Relaxed;
 use std::sync::{Arc, mpsc};
 
 /// Frames are handed to the threads in parcels of so many bytes, of which so many wait at most.
@@ -104,6 +105,7 @@ pub(super) fn open(core: &NodeCore, folder: &Folder) -> Result<Brought, DiskErro
 fn load(core: &NodeCore, folder: &Folder) -> Result<Option<(Found, Recovered)>, DiskError> {
     if !tending::is_wanted(core) {
         if has_data(core) {
+            core.disk.has_unread.store(true, Relaxed);
             let dir = folder.dir.display();
             tracing::warn!(%dir, "there is data here, which is not loaded: start with `--appendonly yes` to have it");
             if let Ok(Some(found)) = Found::in_folder(folder)

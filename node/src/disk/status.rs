@@ -101,6 +101,8 @@ pub struct Status {
     batches: tokio::sync::Mutex<()>,
     /// The node ends, and `tending.rs` has not come to that yet.
     pub(super) is_to_close: AtomicBool,
+    /// The node has started without the log that lies in its folder.
+    pub(super) has_unread: AtomicBool,
     pub(super) tending: Mutex<Option<JoinHandle<()>>>,
 }
 
@@ -114,6 +116,7 @@ impl Status {
             checkpoints: Mutex::new(Checkpoints { ended: clock.boot(), ..Checkpoints::default() }),
             batches: tokio::sync::Mutex::default(),
             is_to_close: AtomicBool::new(false),
+            has_unread: AtomicBool::new(false),
             tending: Mutex::default(),
             clock,
         }
@@ -123,6 +126,11 @@ impl Status {
     #[inline]
     pub(crate) fn is_troubled(&self) -> bool {
         self.troubles.load(Relaxed) != 0
+    }
+
+    /// A new log would take the place of one that nobody has read.
+    pub(crate) fn would_replace_unread(&self) -> bool {
+        self.has_unread.load(Relaxed)
     }
 
     fn has(&self, trouble: Trouble) -> bool {

@@ -49,6 +49,7 @@ fn the_log_is_switched_on_and_off_under_way_and_holds_what_was_there_before() {
     }
     drop(node);
     assert_eq!(home.start(1, &[]).1.ask("DBSIZE"), Value::Int(0), "neither read nor removed");
+    assert!(home.start(1, &[]).1.error("CONFIG SET appendonly yes").contains("would be replaced"));
     assert_eq!(home.start(1, &[ON]).1.ask("MGET a b").texts(), ["2", "2"]);
 }
 
