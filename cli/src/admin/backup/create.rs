@@ -17,7 +17,7 @@ use serde_json::json;
 use std::time::Duration;
 
 /// A backup begins so often at most, if the cluster changes under it.
-const TRIES_MAX: u32 = 3;
+const TRIES_MAX: u32 = 5;
 /// What has ended a try is in the cluster state after so long.
 const NEWS_TAKE: Duration = Duration::from_secs(1);
 /// For how long primaries wait for each other, hold after hold.
@@ -71,7 +71,8 @@ async fn take(args: &TakeArgs, ask: &Ask, draft: &mut Draft) -> Result<Taken, En
             taken => return taken,
         };
         tokio::time::sleep(NEWS_TAKE).await;
-        if View::now(&mut client).await?.topology.version == view.topology.version {
+        // A lease that has lapsed for a moment leaves no trace there: one more try is made in any case.
+        if tries > 1 && View::now(&mut client).await?.topology.version == view.topology.version {
             return Err(ended);
         }
         Progress::new(ask.json).say(&format!("{}; beginning again", ended.why()));

@@ -45,6 +45,10 @@ pub(super) async fn run(args: &RestoreArgs, ask: &Ask) -> Result<(), Ended> {
         return Ok(());
     }
     steps::confirm(args.steps, "Restore this backup?").await?;
+    if keys.is_some() && !requests.is_empty() {
+        // A damaged backup changes no setting and forms no shard.
+        super::read_through(&args.dir, &manifest, ask.json).await?;
+    }
     for verb in requests {
         change::ask(&mut client, None, verb).await?;
     }
@@ -54,7 +58,7 @@ pub(super) async fn run(args: &RestoreArgs, ask: &Ask) -> Result<(), Ended> {
         put(peers, args, Meter::new("in place", keys, ask.json)).await.map_err(|ended| Ended::Badly {
             code: Code::Unknown,
             message: format!(
-                "{}. A part may be restored; the same command with --replace does all of it",
+                "{}. A part may be restored; the same command with --replace does all of it, and removes what clients wrote",
                 ended.why()
             ),
         })?;
