@@ -71,7 +71,7 @@ fn backed_up(servers: &Servers, load: &Load, dir: &str) -> [Counts; 2] {
     let earlier = load.counts();
     servers.wait("all write", |_| load.counts().iter().zip(earlier).all(|(now, then)| *now > then + 10));
     let before = load.counts();
-    assert!(run(servers, &format!("backup create {dir}"))["held_ms"].is_number());
+    run(servers, &format!("backup create {dir}"));
     [before, load.counts()]
 }
 

@@ -54,7 +54,7 @@ enum Refusal {
         "the backup does not fit into maxmemory beside what is there: raise that, flush the node, or add shards"
     )]
     Memory,
-    #[error("a client has written to slot {0} meanwhile")]
+    #[error("a client has written to slot {0} meanwhile, which --replace would remove")]
     Written(Slot),
     #[error("it still serves, or its data still changes")]
     Restless,
@@ -78,3 +78,6 @@ fn serves(core: &NodeCore, lane: &Lane, slot: Slot) -> Result<(), Refusal> {
     has_lease(core).then_some(()).ok_or(Refusal::NotPrimary)?;
     (lane.slot(slot).access() == Access::Mine).then_some(()).ok_or(Refusal::Slot(slot))
 }
+
+#[cfg(test)]
+mod tests;

@@ -99,9 +99,13 @@ impl Restoring {
         let table = from.slot(slot).table();
         while self.bucket < table.num_buckets() && bytes < HOLD_BYTES {
             if let Some(entry) = table.get_bucket(self.bucket) {
-                let key = crate::key::Key { bytes: entry.key(), slot, hash: core.lanes.hash(entry.key()) };
-                // A large slot takes several holds, and clients come in between.
-                if present != Present::Replaced && lane.find(0, key).is_some() {
+                let is_there = || {
+                    lane.slot(slot)
+                        .table()
+                        .find(core.lanes.hash(entry.key()), |other| other.is(0, entry.key()))
+                        .is_some()
+                };
+                if present == Present::Kept && is_there() {
                     return Err(Refusal::Written(slot));
                 }
                 rebuild::instead(entry, level, |change| {

@@ -74,8 +74,10 @@ pub(in crate::admin) async fn run(ask: Ask) -> Result<Ended, Ended> {
     };
     match ask.json {
         true => output::json(&all),
-        false if all.is_empty() => output::line("no shard has a replica: there is nothing to compare"),
         false => output::table(&["SHARD", "REPLICA", "KEYS", "RESULT"], all.iter().map(cells)),
+    }
+    for shard in owners(&view).iter().filter(|shard| shard.replicas.is_empty() && !ask.json) {
+        output::line(format!("shard {} has no replica: there is nothing to compare", shard.number));
     }
     let is_well = all.iter().all(|one| one.finding().is_none());
     Ok(if is_well { Ended::Well } else { Ended::Said { code: Code::Refused as u8 } })

@@ -16,7 +16,7 @@ use capstan_proto::env::{Clock, RealClock};
 use serde_json::json;
 use std::time::Duration;
 
-/// A backup begins so often at most, if the cluster changes under it.
+/// A backup begins so often at most.
 const TRIES_MAX: u32 = 5;
 /// What has ended a try is in the cluster state after so long.
 const NEWS_TAKE: Duration = Duration::from_secs(1);
@@ -71,10 +71,6 @@ async fn take(args: &TakeArgs, ask: &Ask, draft: &mut Draft) -> Result<Taken, En
             taken => return taken,
         };
         tokio::time::sleep(NEWS_TAKE).await;
-        // A lease that has lapsed for a moment leaves no trace there: one more try is made in any case.
-        if tries > 1 && View::now(&mut client).await?.topology.version == view.topology.version {
-            return Err(ended);
-        }
         Progress::new(ask.json).say(&format!("{}; beginning again", ended.why()));
         tries += 1;
     }
@@ -104,6 +100,7 @@ async fn copy(
         data.iter_mut().zip(cut).for_each(|(data, cut)| data.keys = cut.keys);
     }
     shards.into_iter().zip(data).for_each(|(shard, data)| shard.data = Some(data));
+    manifest.salvaged = source == Source::Survivors;
     Ok((manifest, held))
 }
 

@@ -21,6 +21,9 @@ pub(super) struct Manifest {
     /// Those that somebody has set.
     pub(super) settings: BTreeMap<String, String>,
     pub(super) shards: Vec<Shard>,
+    /// Of nodes without a meta group: a shard may lack its last writes, so it need not be a cut.
+    #[serde(default)]
+    pub(super) salvaged: bool,
 }
 
 #[derive(Debug, Serialize, Deserialize)]
@@ -81,6 +84,7 @@ impl Manifest {
             version: view.topology.version.to_string(),
             settings: view.topology.settings.clone(),
             shards: view.shards().into_iter().map(shard).collect(),
+            salvaged: false,
         }
     }
 
@@ -118,7 +122,8 @@ impl Manifest {
     }
 
     pub(super) fn contents(&self) -> String {
-        let shards = output::counted(self.shards.len() as u64, "shard");
+        let shards = output::counted(self.shards.len() as u64, "shard")
+            + if self.salvaged { " as their survivors had them" } else { "" };
         match self.keys() {
             Some(keys) => {
                 format!("{shards}, {}, {}", output::counted(keys, "key"), output::bytes(self.bytes()))

@@ -54,13 +54,13 @@ fn list(dir: &Path, json: bool) -> Result<(), Ended> {
 
 async fn verify(dir: &Path, json: bool) -> Result<(), Ended> {
     let manifest = folder::manifest(dir)?;
-    read_through(dir, &manifest, json).await?;
+    check(dir, &manifest, json).await?;
     tell(&manifest, "is whole", json!({}), json);
     Ok(())
 }
 
-/// Every checksum is right, and every effect can be decoded.
-async fn read_through(dir: &Path, manifest: &Manifest, json: bool) -> Result<(), Ended> {
+/// Reads every block and every effect.
+async fn check(dir: &Path, manifest: &Manifest, json: bool) -> Result<(), Ended> {
     let (mut meter, mut read) = (Meter::new("read", manifest.bytes(), json), 0);
     for mut reader in Reader::all(dir, manifest).await? {
         while reader.next(|_, effect| read += effect.len() as u64).await? {

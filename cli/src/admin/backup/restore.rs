@@ -45,20 +45,24 @@ pub(super) async fn run(args: &RestoreArgs, ask: &Ask) -> Result<(), Ended> {
         return Ok(());
     }
     steps::confirm(args.steps, "Restore this backup?").await?;
+    let changed = if requests.is_empty() {
+        "nothing was changed"
+    } else {
+        "settings and shape are as shown, and no key was changed"
+    };
     if keys.is_some() && !requests.is_empty() {
-        // A damaged backup changes no setting and forms no shard.
-        super::read_through(&args.dir, &manifest, ask.json).await?;
+        super::check(&args.dir, &manifest, ask.json).await?;
     }
     for verb in requests {
         change::ask(&mut client, None, verb).await?;
     }
     if let Some(keys) = keys {
         let sent = send(&mut client, &manifest, args, ask).await;
-        let peers = sent.map_err(|ended| Ended::refused(format!("no key was changed: {}", ended.why())))?;
+        let peers = sent.map_err(|ended| Ended::refused(format!("{changed}: {}", ended.why())))?;
         put(peers, args, Meter::new("in place", keys, ask.json)).await.map_err(|ended| Ended::Badly {
             code: Code::Unknown,
             message: format!(
-                "{}. A part may be restored; the same command with --replace does all of it, and removes what clients wrote",
+                "{}. A part may be restored; the same command with --replace does all of it",
                 ended.why()
             ),
         })?;
