@@ -345,7 +345,7 @@ impl Journal {
     }
 
     /// Has a batch synced as soon as it is written, whatever the policy.
-    pub(super) fn urge(&self, batch: u64) {
+    pub(crate) fn urge(&self, batch: u64) {
         if self.state.lock().ledger.history.urged < batch {
             self.change(|state| state.ledger.history.urged = state.ledger.history.urged.max(batch));
         }

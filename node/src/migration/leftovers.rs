@@ -169,6 +169,8 @@ pub(super) async fn free(core: Arc<NodeCore>, lead: Lead, slots: BTreeSet<Slot>)
         keys += hold(&core.lanes, core.lanes.of(slot), |lane| empty(&core, lead, lane, slot)).await?;
     }
     if keys > 0 {
+        // A next life would not know that they were left by a move.
+        core.log.journal().urge(core.lanes.tagging().newest());
         tracing::info!(keys, "keys in slots of other shards are freed");
     }
     Some(())

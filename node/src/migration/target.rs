@@ -304,6 +304,8 @@ impl Import<'_> {
                 if applied == held {
                     self.news.notified().await;
                 } else {
+                    // This disk too: what it is behind would else be synced while clients are held.
+                    self.core.log.journal().until_durable(batch).await;
                     heirs::have(self.core, self.lead.shard, batch).await;
                     self.course.lock().held = applied;
                 }

@@ -52,6 +52,9 @@ pub(crate) struct Plan {
     /// Replicas of each of our two shards; Redis has none.
     #[arg(long, default_value_t = 0)]
     replicas: u16,
+    /// Our nodes keep their log on disk; Redis has none.
+    #[arg(long)]
+    log: bool,
     /// Without the comparison.
     #[arg(long)]
     pub(crate) no_redis: bool,
@@ -81,7 +84,7 @@ pub(crate) fn run(
     let rates = plan.rate.map_or(RATES.to_vec(), |rate| vec![rate]);
     let mut servers = Vec::new();
     let mut measure = |kind: &Kind, rates: &[u64], moves| {
-        let mut shards = Shards::start(kind, plan.replicas)?;
+        let mut shards = Shards::start(kind, plan)?;
         servers.push(shards.servers[0].configuration()?);
         let mut contents = Contents::load(&shards.servers[0], plan.keys as usize)?;
         let each = rates.iter().map(|rate| {

@@ -1,6 +1,6 @@
 //! Two shards with half of the slots each, ours or Redis', and how slots go from one to the other.
 
-use super::MOVING;
+use super::{MOVING, Plan};
 use crate::admin::Admin;
 use crate::process::Process;
 use crate::servers::{Kind, READY_MAX, SHORT, Server, try_until};
@@ -36,7 +36,7 @@ fn printed(output: Output) -> io::Result<Vec<u8>> {
 }
 
 impl Shards {
-    pub(super) fn start(kind: &Kind, replicas: u16) -> io::Result<Self> {
+    pub(super) fn start(kind: &Kind, Plan { replicas, log, .. }: Plan) -> io::Result<Self> {
         match kind {
             Kind::CapstanCluster { binary, meta } => {
                 let cluster = DevCluster::start_program(
@@ -45,7 +45,12 @@ impl Shards {
                     &[],
                 )?;
                 for node in cluster.nodes() {
-                    Admin::connect(node)?.ok(&["CONFIG", "SET", "appendonly", "no"])?;
+                    Admin::connect(node)?.ok(&[
+                        "CONFIG",
+                        "SET",
+                        "appendonly",
+                        if log { "yes" } else { "no" },
+                    ])?;
                 }
                 // Known from the feature level on that is to be measured.
                 try_until(READY_MAX, "the feature level", || {
