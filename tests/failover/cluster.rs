@@ -1,5 +1,6 @@
 //! What a test asks of a cluster and does to it: who leads what, what has happened, signals by pid.
 
+use crate::talk::ask;
 use capstan_proto::env::{Clock, RealClock};
 use capstan_proto::timing::LEASE_TTL_DEFAULT_MS;
 use capstan_tests::dev::{DevCluster, Shape};
@@ -181,6 +182,11 @@ pub(crate) trait Asked: Sized {
         now
     }
 
+    /// Waits until a node's copy is on its disk. It is whole before that, but acknowledges nothing: a hand-over would wait for it.
+    fn wait_for_checkpoint(&self, port: u16) {
+        self.wait("the checkpoint is written", || !ask(port, "INFO").contains("aof_rewrite_in_progress:1"));
+    }
+
     /// Waits until every shard is served and every replica could serve.
     fn wait_until_whole(&self) {
         self.wait("every replica is whole", || {
@@ -202,7 +208,9 @@ pub(crate) struct Cluster(pub(crate) DevCluster);
 impl Cluster {
     /// One that is ready and writes down what it serves.
     pub(crate) fn start(shape: Shape) -> Self {
-        Self(DevCluster::start(shape, &["--trace-serving"]).expect("capstan dev gets ready"))
+        let cluster = Self(DevCluster::start(shape, &["--trace-serving"]).expect("capstan dev gets ready"));
+        cluster.0.nodes().iter().for_each(|node| cluster.wait_for_checkpoint(node.port()));
+        cluster
     }
 
     /// One with the lease at its floor.

@@ -3,7 +3,7 @@
 use crate::cluster::{Asked, Cluster, Shard, pause, signal};
 use crate::load::{KEYS_EACH, Load, counter};
 use crate::pauses::{address, key_of};
-use crate::talk::ask;
+use crate::talk::{Talk, ask};
 use capstan_tests::dev::Shape;
 use capstan_tests::wire::{Wire, encode, number};
 use rustix::process::Signal;
@@ -55,7 +55,7 @@ fn a_replica_killed_while_it_is_copied_becomes_whole_in_the_end() {
     let cluster = Cluster::start(Shape { shards: 1, replicas: 1, meta: 3 });
     let shard = cluster.shard(1);
     fill(shard.primary);
-    let load = Load::start(&cluster.0.nodes(), CLIENTS);
+    let load = Load::patient(&cluster.0.nodes(), CLIENTS);
     let replica = shard.replicas[0];
     for _ in 0..5 {
         let (life, worker) = (cluster.node(replica).incarnation, cluster.worker(replica));
@@ -73,7 +73,10 @@ fn a_replica_killed_while_it_is_copied_becomes_whole_in_the_end() {
     let outcome = load.finish();
     assert_eq!((outcome.lost(), outcome.unknown), (0, 0), "{outcome:?}");
     let (wanted, values) = (keys(shard.primary), counters(shard.primary));
-    cluster.wait("the replica has every key", || keys(replica) == wanted);
+    // It may have every key and still lack increments: then the primary's next life would have more, and lead again.
+    let mut last = Talk::to(shard.primary);
+    assert_eq!(last.ask("SET key-0 last"), "+OK");
+    cluster.wait("the replica has every write", || last.ask("WAIT 1 1000") == ":1");
     signal(cluster.worker(shard.primary), Signal::KILL);
     let after = cluster.wait_for_another_primary(&shard);
     assert_eq!((after.primary, keys(replica)), (replica, wanted));

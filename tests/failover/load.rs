@@ -19,8 +19,8 @@ pub(crate) const KEYS_EACH: u64 = 40;
 /// A server that answers nothing is left after this long.
 pub(crate) const REPLY_WITHIN: Duration = Duration::from_secs(1);
 
-fn options() -> Options {
-    Options { connect_timeout: REPLY_WITHIN, reply_timeout: REPLY_WITHIN, ..Options::default() }
+fn options(reply_timeout: Duration) -> Options {
+    Options { connect_timeout: REPLY_WITHIN, reply_timeout, ..Options::default() }
 }
 
 /// An increment that was acknowledged: sent and answered at these instants, in nanoseconds.
@@ -50,6 +50,7 @@ struct Tally {
 /// Clients at work.
 pub(crate) struct Load {
     runtime: Runtime,
+    patience: Duration,
     seeds: Vec<String>,
     stop: Arc<AtomicBool>,
     acked: Arc<AtomicU64>,
@@ -86,16 +87,25 @@ impl Load {
 
     /// The same, each of them at most once in so long. Clients with other numbers have counters of their own.
     pub(crate) fn paced(nodes: &[SocketAddr], clients: Range<u64>, every: Duration) -> Self {
+        Self::with(nodes, clients, every, REPLY_WITHIN)
+    }
+
+    /// Clients that sit out a disk that stalls: for tests that keep it busy, and promise no time.
+    pub(crate) fn patient(nodes: &[SocketAddr], clients: u64) -> Self {
+        Self::with(nodes, 0..clients, Duration::ZERO, 10 * REPLY_WITHIN)
+    }
+
+    fn with(nodes: &[SocketAddr], clients: Range<u64>, every: Duration, patience: Duration) -> Self {
         let runtime = tokio::runtime::Builder::new_multi_thread().worker_threads(1).enable_all().build();
         let runtime = runtime.expect("a runtime");
         let seeds: Vec<String> = nodes.iter().map(ToString::to_string).collect();
         let (stop, acked) = (Arc::new(AtomicBool::new(false)), Arc::new(AtomicU64::new(0)));
         let client = |number| {
             let (seeds, stop, acked) = (seeds.clone(), Arc::clone(&stop), Arc::clone(&acked));
-            runtime.spawn(work(number, every, seeds, stop, acked))
+            runtime.spawn(work(number, (every, patience), seeds, stop, acked))
         };
         let clients = clients.map(client).collect();
-        let load = Self { runtime, seeds, stop, acked, clients };
+        let load = Self { runtime, patience, seeds, stop, acked, clients };
         load.wait_for(1000);
         load
     }
@@ -113,7 +123,7 @@ impl Load {
     /// Ends the clients and reads every counter.
     pub(crate) fn finish(self) -> Outcome {
         self.stop.store(true, Ordering::Relaxed);
-        let Self { runtime, seeds, clients, .. } = self;
+        let Self { runtime, patience, seeds, clients, .. } = self;
         runtime.block_on(async move {
             let mut all = Tally::default();
             for client in clients {
@@ -128,7 +138,7 @@ impl Load {
                     .for_each(|(why, count)| *all.errors.entry(why).or_default() += count);
             }
             all.acks.sort_unstable_by_key(|ack| ack.at);
-            let mut reader = ClusterClient::connect(&seeds, options()).await.expect("a node answers");
+            let mut reader = ClusterClient::connect(&seeds, options(patience)).await.expect("a node answers");
             let mut lost = BTreeMap::new();
             for (key, acked) in &all.acked {
                 let reply = reader.call(key.as_bytes(), &["GET", key]).await.expect("a counter can be read");
@@ -235,7 +245,7 @@ pub(crate) fn counter(client: u64, key: u64) -> String {
 
 async fn work(
     number: u64,
-    every: Duration,
+    (every, patience): (Duration, Duration),
     seeds: Vec<String>,
     stop: Arc<AtomicBool>,
     acked: Arc<AtomicU64>,
@@ -252,7 +262,7 @@ async fn work(
             break;
         }
         if client.is_none() {
-            client = ClusterClient::connect(&seeds, options()).await.ok();
+            client = ClusterClient::connect(&seeds, options(patience)).await.ok();
         }
         let Some(connected) = client.as_mut() else { continue };
         let refusals = connected.refusals();

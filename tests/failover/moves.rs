@@ -58,10 +58,10 @@ fn a_move_ends_whoever_of_the_two_primaries_is_killed_meanwhile() {
         let begin = || cluster.verb(&["move-slots", "1", "2", "--count", "1500", "--no-wait"]);
         cluster.wait("the slots begin to move", || begin().status.success());
         signal(cluster.worker(before.primary), Signal::KILL);
-        // The slots may have moved by then.
+        // The slots may have moved by then. Its next life leads again if that has more on disk than its replica has applied.
         let leads =
-            |shard: &Shard| shard.number == before.number && shard.primary != before.primary && shard.serving;
-        cluster.wait("another primary", || cluster.shards().iter().any(leads));
+            |shard: &Shard| shard.number == before.number && shard.epoch > before.epoch && shard.serving;
+        cluster.wait("the next primary", || cluster.shards().iter().any(leads));
         cluster.wait("the migration is over", || {
             cluster.json(&["migrations"]).is_some_and(|left| left == Value::Array(Vec::new()))
         });

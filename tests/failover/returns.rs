@@ -82,8 +82,11 @@ fn a_primary_whose_replica_lags_is_waited_for_and_one_that_stays_away_is_rewound
     let runs_ahead_and_dies = |cluster: &mut Wired, name, keys: usize| {
         cluster.cuts.cut(Link::Peers(shard.primary));
         fill(&shard, name, MISSED_KEYS);
-        let heard = |nodes: serde_json::Value| (0..2).any(|at| nodes[at]["keys"] == keys);
+        // A heartbeat counts keys before their batch is sealed. One that counts a later key has the position of those.
+        assert_eq!(ask(shard.primary, "SET later one"), "+OK");
+        let heard = |nodes: serde_json::Value| (0..2).any(|at| nodes[at]["keys"] == keys + 1);
         cluster.wait("the meta leader has heard of it", || cluster.json(&["nodes"]).is_some_and(heard));
+        assert_eq!(ask(shard.primary, "DEL later"), ":1");
         cluster.kill_at_once(&[shard.primary], &[]);
     };
     runs_ahead_and_dies(&mut cluster, "kept", OLD_KEYS + MISSED_KEYS);

@@ -189,6 +189,7 @@ impl Wired {
         let ports: Vec<u16> = self.nodes.keys().copied().collect();
         for port in ports {
             self.wait("a node shows the cluster", || self.serves(port));
+            self.wait_for_checkpoint(port);
         }
     }
 
