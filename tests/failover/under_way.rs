@@ -7,8 +7,8 @@ use capstan_tests::dev::Shape;
 use capstan_tests::wire::{Wire, encode};
 use serde_json::Value;
 
-/// Keys with the tag `{afps}` are in the first slot.
-const KEYS: usize = 200;
+/// Keys with the tag `{afps}` are in the first slot; so many fit into one piece.
+const KEYS: usize = 100;
 
 fn ask(wire: &mut Wire, line: &str) -> String {
     let reply = wire.ask(&line.split(' ').collect::<Vec<_>>()).expect("a reply");
