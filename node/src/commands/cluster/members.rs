@@ -82,7 +82,9 @@ pub(super) fn reset(asked: &Asked<'_>) -> Result<Deed, Error> {
     let (view, mut verbs) = (asked.view, Vec::new());
     let led = view.shard().filter(|shard| shard.primary == view.me());
     let refusal = "CLUSTER RESET can't be called with master nodes containing keys";
-    if (led.is_some() || view.shard().is_none()) && asked.core.has_keys() {
+    // A replica that was forgotten a moment ago is about to drop its copy: those keys are not its own.
+    let is_alone = view.shard().is_none() && asked.core.report.told().whole_of.is_none();
+    if (led.is_some() || is_alone) && asked.core.has_keys() {
         return Err(Error::err(refusal));
     }
     if let Some(shard) = led {
@@ -113,9 +115,11 @@ fn followers_leave(topology: &Topology, shard: &ShardRow) -> Vec<Verb> {
 
 #[cfg(test)]
 mod tests {
-    use super::super::change::tests::judged;
+    use super::super::change::tests::{judged, on};
     use super::*;
-    use crate::cluster::view::tests::{cluster, node, slot};
+    use crate::cluster::report::WholeOf;
+    use crate::cluster::view::tests::{cluster, node, seen_by, slot};
+    use crate::commands::desk::Desk;
     use capstan_proto::topology::{Row, SlotRun};
 
     fn told(byte: u8, line: &str) -> String {
@@ -127,6 +131,17 @@ mod tests {
         let mut topology = cluster();
         topology.set(Row::Slots(SlotRun { first: slot(100), last: slot(8191), owner: None }));
         topology
+    }
+
+    #[test]
+    fn a_replica_that_was_just_forgotten_is_reset_though_its_copy_is_still_there() {
+        let (mut desk, topology) = (Desk::new(), cluster());
+        desk.say("SET k v");
+        let reset = || on(&desk.core, &seen_by(5, topology.clone()), "RESET", reset);
+        assert!(reset().is_err_and(|why| why.to_string().contains("containing keys")));
+        let shard = topology.led_by(node(1)).expect("it leads");
+        desk.core.report.set_whole_of(Some(WholeOf { shard: shard.id, epoch: shard.epoch }));
+        assert!(reset().is_ok());
     }
 
     #[test]
