@@ -14,9 +14,12 @@ use std::process::{Command, Stdio};
 use std::time::Duration;
 
 /// How long free memory may take to go back.
-const SETTLE_MAX: Duration = Duration::from_secs(10);
+const SETTLE_MAX: Duration = Duration::from_secs(2);
 /// And so much may stay, well below what any assault may cost.
 const SETTLED_BYTES: u64 = 8 << 20;
+/// What earlier assaults have left is not counted against the next, up to so much: of what ten thousand connections took on one
+/// port, up to 30 MB were seen to stay resident.
+const LEFT_BYTES_MAX: u64 = 64 << 20;
 /// Keys that must keep their values.
 const KEYS: usize = 2_000;
 
@@ -25,6 +28,8 @@ pub(crate) struct Victim {
     node: SocketAddr,
     node_pid: u32,
     node_bytes: u64,
+    /// What earlier assaults have left in the process that is assailed now.
+    left_bytes: u64,
     meta: Option<Meta>,
 }
 
@@ -57,7 +62,7 @@ impl Victim {
     }
 
     async fn fill(node: SocketAddr, meta: Option<Meta>) -> io::Result<Self> {
-        let mut victim = Self { node, node_pid: 0, node_bytes: 0, meta };
+        let mut victim = Self { node, node_pid: 0, node_bytes: 0, left_bytes: 0, meta };
         victim.node_pid = victim.pid_now().await?;
         let mut connection = victim.connect().await.map_err(io::Error::other)?;
         let sets: Vec<_> = (0..KEYS).map(|at| vec![b"SET".to_vec(), key(at), value(at)]).collect();
@@ -104,21 +109,23 @@ impl Victim {
         resident_bytes(self.process(port).0)
     }
 
-    /// Resident bytes of the process behind a port before the first assault.
+    /// Resident bytes of the process behind a port before this assault.
     pub(crate) fn baseline(&self, port: &Port) -> u64 {
-        self.process(port).1
+        self.process(port).1 + self.left_bytes
     }
 
     /// Waits until the process behind a port has given back what earlier assaults left free: a node keeps that for a
-    /// while. If it stays, so be it: what is measured next tells.
-    pub(crate) async fn settle(&self, port: &Port) -> io::Result<()> {
+    /// while. If much of it stays, what is measured next tells.
+    pub(crate) async fn settle(&mut self, port: &Port) -> io::Result<()> {
         if self.process(port).0 == self.node_pid {
             self.ask(&["MEMORY", "PURGE"]).await?;
         }
         let end = RealClock.boot().after(SETTLE_MAX);
-        while self.resident_bytes(port) > self.baseline(port) + SETTLED_BYTES && RealClock.boot() < end {
+        let left = || self.resident_bytes(port).saturating_sub(self.process(port).1);
+        while left() > SETTLED_BYTES && RealClock.boot() < end {
             tokio::time::sleep(Duration::from_millis(20)).await;
         }
+        self.left_bytes = left().min(LEFT_BYTES_MAX);
         Ok(())
     }
 
