@@ -37,7 +37,7 @@ pub(crate) struct ReplicationFacts {
     pub backlog_size: u64,
     /// Who follows, in the order of their ids.
     pub followers: Vec<FollowerFacts>,
-    /// As a replica: the link works.
+    /// As a replica: the link works, and reads are served. Whoever waits for the one relies on the other.
     pub link_up: bool,
     /// As a replica: a whole copy is being taken in.
     pub copying: Option<CopyProgress>,
@@ -68,7 +68,7 @@ impl ReplicationFacts {
             held: (first, bytes as u64),
             backlog_size: core.config.size(Key::ReplBacklogSize),
             followers: followers(core),
-            link_up: link.up && link.copying.is_none(),
+            link_up: link.up && link.copying.is_none() && view.is_whole_replica(),
             copying: link.copying,
             silent: link.last_io.map(|at| now.since(at)),
             down: link.down_since.filter(|_| is_replica && !link.up).map(|at| now.since(at)),

@@ -248,6 +248,21 @@ async fn acknowledgements_reach_the_newest_batch_and_the_clock_comes_back() {
     shard.stop().await;
 }
 
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_replica_says_that_its_link_is_up_only_once_it_serves_reads() {
+    let mut shard = Shard::start(1, BACKLOG, Rules::ALL).await;
+    for whole in [false, true] {
+        crate::cluster::view::tests::change(&mut shard.topology, 2, |row| row.whole = whole);
+        shard.hear(2, 1, 1).await;
+        shard.follow(2, 1, 1);
+        until("frames come", || shard.core(2).replication.link().up).await;
+        shard.level(1, 2).await;
+        let says = || crate::info::replication::ReplicationFacts::collect(shard.core(2)).link_up;
+        until("it says what a reader would find", || says() == whole).await;
+    }
+    shard.stop().await;
+}
+
 fn hello() -> Hello {
     Hello {
         group: GROUP,
