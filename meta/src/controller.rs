@@ -163,7 +163,7 @@ impl Controller {
 
     /// The same, as far as it was heard under this leader id; nothing if that has no book (any more).
     pub(crate) fn reports_under(&self, mine: LeaderId) -> Option<Vec<v1::NodeReport>> {
-        self.with_book(mine, |book, now| all_reports(book, now))
+        self.with_book(mine, |book, now| all_reports(book, &self.raft.state(), now))
     }
 
     /// Works on what this leader knows of rolling restarts.
@@ -193,7 +193,8 @@ impl Controller {
     }
 }
 
-fn all_reports(book: &Book, now: Boot) -> Vec<v1::NodeReport> {
+fn all_reports(book: &Book, state: &State, now: Boot) -> Vec<v1::NodeReport> {
+    let leads_since = |node| state.topology().led_by(node).map(|shard| shard.epoch).unwrap_or_default();
     let millis = |duration: Duration| u64::try_from(duration.as_millis()).unwrap_or(u64::MAX);
     let report = |(node, report): (&NodeId, &book::Report)| v1::NodeReport {
         node: report.last.node.clone(),
@@ -201,7 +202,7 @@ fn all_reports(book: &Book, now: Boot) -> Vec<v1::NodeReport> {
             book.said.get(node).map(|said| now.since(said.received)).unwrap_or_default(),
         ),
         last: Some(report.last.clone()),
-        lease_left_ms: millis(book.table.granted_left(*node, now)),
+        lease_left_ms: millis(book.table.granted_left(*node, leads_since(*node), now)),
         refused_why: report.refused.clone(),
     };
     book.reports.iter().map(report).collect()

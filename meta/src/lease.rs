@@ -409,10 +409,11 @@ impl LeaseTable {
         held
     }
 
-    /// What is left of the lease that this leader itself has granted, for reports.
+    /// What is left of the lease that this leader itself has granted for an epoch or a later one, for reports.
     #[must_use]
-    pub fn granted_left(&self, node: NodeId, now: Boot) -> Duration {
-        self.leases_of(node).map(|(_, until)| until.since(now)).max().unwrap_or_default()
+    pub fn granted_left(&self, node: NodeId, since: ShardEpoch, now: Boot) -> Duration {
+        let leases = self.leases_of(node).filter(|(holder, _)| holder.epoch >= since);
+        leases.map(|(_, until)| until.since(now)).max().unwrap_or_default()
     }
 
     /// ►6, first half: if the holder's lease is over, stops granting to it and looks again; otherwise says how long it

@@ -110,7 +110,12 @@ fn a_ttl_that_is_lowered_or_raised_leaves_leases_that_were_granted_as_long_as_th
     assert_eq!(table.left_of_shard(SHARD, TTL, ms(30_200)), Duration::ZERO);
     table.arrived(beat(3, 1, 1), ms(31_000));
     answer(&mut table, Duration::from_secs(40), ms(31_000));
-    assert_eq!(table.granted_left(NODE, ms(31_000)), Duration::from_millis(40_400));
+    assert_eq!(table.granted_left(NODE, ShardEpoch(1), ms(31_000)), Duration::from_millis(40_400));
+    assert_eq!(
+        table.granted_left(NODE, ShardEpoch(3), ms(31_000)),
+        Duration::ZERO,
+        "it leads again, and does not know yet"
+    );
 }
 
 #[test]
