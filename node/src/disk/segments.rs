@@ -3,10 +3,15 @@
 use super::Care;
 use super::folder::Folder;
 use super::format::{END, Mark, Name};
-use super::ledger::{Round, Run};
+use super::ledger::{Round, Run, SEGMENT};
 use capstan_proto::env::File;
 use std::io::{self, IoSlice};
 use std::sync::Arc;
+
+/// A busy segment grows by so many zeros at a time. Frames that are written over them cost half, and so does their sync, since the
+/// file has its pages, blocks and length already. Unit tests see that happen.
+const STEP: usize = if cfg!(test) { 512 } else { 256 << 10 };
+static ZEROS: [u8; STEP / 16] = [0; _];
 
 /// Writes frames.
 pub(super) struct Appender {
@@ -14,11 +19,13 @@ pub(super) struct Appender {
     file: Option<Arc<dyn File>>,
     /// Behind the last frame that was written whole.
     offset: u64,
+    /// Up to here the file needs no zeros.
+    paved: u64,
 }
 
 impl Appender {
     pub(super) const fn new(folder: Folder) -> Self {
-        Self { folder, file: None, offset: 0 }
+        Self { folder, file: None, offset: 0, paved: 0 }
     }
 
     /// Says into which file. What an error leaves behind, the next try writes over.
@@ -30,6 +37,7 @@ impl Appender {
                 let _ = files.rename(&self.folder.path(spare), &path);
             }
             (self.file, self.offset) = (Some(files.write(&path)?), 0);
+            self.paved = run.spare.map_or(STEP as u64, |_| SEGMENT);
         }
         let file = self.file.clone().ok_or(io::ErrorKind::NotFound)?;
         let header = run.begins.map(Name::header);
@@ -37,9 +45,23 @@ impl Appender {
         let parts = header.as_deref().into_iter().chain(frames).chain([&END[..]]);
         let mut parts: Vec<_> = parts.map(IoSlice::new).collect();
         let len: usize = parts.iter().map(|part| part.len()).sum();
+        self.pave(&*file, len);
         file.write_at(&mut parts, self.offset)?;
         self.offset += (len - END.len()) as u64;
         Ok(file)
+    }
+
+    /// Ahead of a short write that leaves what is paved: the step in which it ends.
+    fn pave(&mut self, file: &dyn File, len: usize) {
+        let end = self.offset + len as u64;
+        if end > self.paved {
+            self.paved = end.next_multiple_of(STEP as u64);
+            let from = self.paved - STEP as u64;
+            if len < STEP && (self.offset..SEGMENT).contains(&from) {
+                // A disk that has no room for them may still have it for the frames.
+                let _ = file.write_at(&mut [IoSlice::new(&ZEROS); STEP / ZEROS.len()], from);
+            }
+        }
     }
 }
 

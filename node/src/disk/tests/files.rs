@@ -160,6 +160,21 @@ fn segments_are_used_again_and_their_old_batches_never_come_back() {
 }
 
 #[test]
+fn a_busy_segment_grows_in_steps_and_their_zeros_are_no_torn_tail() {
+    let machine = Machine::new(1);
+    let core = machine.start(&[ALWAYS]).expect("empty");
+    machine.checkpoint(&core);
+    for batch in 0..12 {
+        set(&core, "key", &[batch; 50]);
+        core.log.drain();
+        machine.work(&core);
+    }
+    assert_eq!(machine.all_files().last().map(|(_, bytes)| bytes.len()), Some(3 * 512));
+    let next = machine.start(&[]).expect("sound");
+    assert!(next.disk.recovered().is_some_and(|it| it.position == core.log.last() && it.cut.is_none()));
+}
+
+#[test]
 fn a_recovered_log_has_its_epochs_and_the_batches_before_the_checkpoint() {
     let machine = Machine::new(1);
     let core = machine.start(&[ALWAYS, IN_CLUSTER]).expect("empty");
