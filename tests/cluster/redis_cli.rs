@@ -42,6 +42,7 @@ fn on(nodes: usize, test: impl FnOnce(&mut Cluster)) {
     assert_eq!(owners.len(), count / 2);
     let counted = owners.iter().flat_map(|at| slots(*at).into_iter().take(SLOTS_COUNTED.into()));
     let mut cluster = Cluster { counting: Counting::start(&nodes.at, counted), owners, cli, nodes, group };
+    cluster.all_see(|nodes| nodes.matches("slave").count() == count - cluster.owners.len());
     test(&mut cluster);
     cluster.agrees();
     cluster.counting.noticed_nothing();

@@ -42,6 +42,7 @@ fn all(writers: &Writers, what: &str, so: impl Fn(&Seen) -> bool) {
 fn clients_notice_nothing_while_the_leader_of_the_meta_group_is_killed_and_while_it_hangs() {
     let (cluster, operator) = cluster();
     let writers = Writers::start(&cluster.nodes());
+    all(&writers, "a first write", |seen| !seen.acknowledged.is_empty());
     for signal in [Signal::KILL, Signal::STOP] {
         let old = operator.leader();
         let pid = pid_at(&cluster, &old.address);

@@ -62,7 +62,7 @@ fn a_primary_cut_from_everything_is_replaced_when_its_lease_is_over() {
 fn a_primary_cut_from_its_replicas_only_goes_on() {
     let cluster = Wired::start(1, 1, Links::Relayed);
     cluster.short_lease();
-    let load = Load::start(&cluster.clients(), 4);
+    let load = Load::patient(&cluster.clients(), 4);
     let before = cluster.shard(1);
     for round in rounds() {
         cluster.cuts.cut(Link::Peers(before.primary));

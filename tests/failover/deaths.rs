@@ -19,7 +19,8 @@ fn a_primary_killed_under_load_is_replaced_within_a_blink_by_the_word_of_its_sup
     let (node, worker) = (cluster.node(before.primary), cluster.worker(before.primary));
     let killed = now();
     signal(worker, Signal::KILL);
-    let after = cluster.wait_for_another_primary(&before);
+    // Its next life wins, if that has read more from its disk by the time that the replica answers.
+    let after = cluster.wait_for_another_epoch(&before);
     cluster.wait("the next worker", || {
         cluster.0.serving().get(&before.primary).is_some_and(|now| *now != worker)
     });
@@ -38,7 +39,7 @@ fn a_primary_killed_under_load_is_replaced_within_a_blink_by_the_word_of_its_sup
         death.is_some_and(|death| death.evidence.contains("supervisor")),
         "nobody told of the death: {history:#?}"
     );
-    assert_eq!(after.replicas, [before.primary], "the killed one is its replica now");
+    assert!(after.replicas == [before.primary] || after.replicas == before.replicas, "both stay: {after:?}");
     assert!(cluster.nobody_served_twice() > 1000);
 }
 

@@ -197,10 +197,13 @@ impl Outcome {
         self.lost.values().sum()
     }
 
-    /// For how long increments were acknowledged that are gone, in milliseconds: from the first to the last of them.
+    /// For how long increments were acknowledged that are gone, in milliseconds: from the first to the last of them. A client that
+    /// is slow to read the last reply adds nothing.
     pub(crate) fn lost_ms(&self) -> u64 {
         let gone = self.gone();
-        gone.first().zip(gone.last()).map_or(0, |(last, first)| (last.at - first.at).div_ceil(1_000_000))
+        gone.first()
+            .zip(gone.last())
+            .map_or(0, |(last, first)| last.sent.saturating_sub(first.at).div_ceil(1_000_000))
     }
 
     /// Those increments, the newest first. A counter that has been counted up since then shows which: it came by the same value again.

@@ -114,6 +114,8 @@ class Capstan:
                     return [f"data node {port} does not say cluster_state:ok"]
                 if node["role"] == "replica" and resp.fields(port, "INFO", "replication").get("master_link_status") != "up":
                     return [f"replica {port} has no link to its primary"]
+                if resp.fields(port, "INFO", "persistence").get("aof_rewrite_in_progress") == "1":
+                    return [f"data node {port} is writing a checkpoint, which may be its first"]
             except (OSError, resp.Failure) as why:
                 return [f"data node {port}: {why}"]
         return []
