@@ -84,6 +84,10 @@ pub const FAILOVER_MAX_LOSS: &str = "failover-max-loss";
 pub const RESTART_WAIT: &str = "restart-wait";
 /// How many events are kept.
 pub const HISTORY_LENGTH: &str = "history-length";
+/// For how many seconds nodes keep log that checkpoints have made needless.
+pub const LOG_RETENTION: &str = "log-retention";
+/// How many bytes of it each keeps at most.
+pub const LOG_RETENTION_SIZE: &str = "log-retention-size";
 /// How many bytes a second a node copies to other shards.
 pub const MIGRATION_RATE: &str = "migration-rate";
 /// To how many migrations a node gives at a time, and of how many it takes.
@@ -155,6 +159,20 @@ pub static CLUSTER_SETTINGS: &[ClusterSetting] = &[
         form: Form::Number { min: 1, max: DAY_MS },
         unit: "ms",
         about: "how long a planned change may hold commands back",
+    },
+    ClusterSetting {
+        name: LOG_RETENTION,
+        default: "0",
+        form: Form::Number { min: 0, max: 366 * DAY_MS / 1000 },
+        unit: "s",
+        about: "how long nodes keep their log for `backup restore --until`; 0: not at all",
+    },
+    ClusterSetting {
+        name: LOG_RETENTION_SIZE,
+        default: "17179869184",
+        form: Form::Bytes { max: 1 << 44 },
+        unit: "bytes",
+        about: "what each node keeps for that at most",
     },
     ClusterSetting {
         name: MIGRATION_RATE,
@@ -234,7 +252,11 @@ impl ClusterSetting {
     /// From which level on everybody knows it.
     #[must_use]
     pub fn since(&self) -> Level {
-        if [MIGRATION_RATE, MIGRATIONS_PER_NODE].contains(&self.name) { Level::FOURTH } else { Level::FIRST }
+        match self.name {
+            LOG_RETENTION | LOG_RETENTION_SIZE => Level::FIFTH,
+            MIGRATION_RATE | MIGRATIONS_PER_NODE => Level::FOURTH,
+            _ => Level::FIRST,
+        }
     }
 
     /// The value in its canonical form, or what would be one. The empty text stands for the default.

@@ -2,6 +2,7 @@
 
 use super::Ask;
 use super::operator::Steps;
+use capstan_proto::env::UnixMs;
 use clap::{Args, Subcommand};
 use std::path::PathBuf;
 
@@ -46,13 +47,19 @@ pub(crate) struct TakeArgs {
     pub(crate) without: Vec<String>,
 }
 
-#[derive(Args)]
+#[derive(Args, Clone)]
 pub(crate) struct RestoreArgs {
     /// The backup
     pub(crate) dir: PathBuf,
     /// Removes all keys that the cluster has; without this it must be empty
     #[arg(long, conflicts_with = "topology_only")]
     pub(crate) replace: bool,
+    /// Goes on from the backup to just before this time (2026-11-22T14:02:59Z), by the log that `log-retention` has kept
+    #[arg(long, value_name = "TIME", value_parser = crate::output::read_time, conflicts_with = "topology_only")]
+    pub(crate) until: Option<UnixMs>,
+    /// Where the backup of that time is put first, by a dry run too [default: DIR/until-TIME]
+    #[arg(long, value_name = "FOLDER", requires = "until")]
+    pub(crate) into: Option<PathBuf>,
     /// Shards, slots and settings, and no keys
     #[arg(long)]
     pub(crate) topology_only: bool,

@@ -88,6 +88,16 @@ impl Servers {
         end(&mut self.nodes.remove(at).child, Signal::TERM);
     }
 
+    /// The files of its log whose names begin so.
+    pub(crate) fn files(&self, address: &str, prefix: &str) -> Vec<std::path::PathBuf> {
+        let all = std::fs::read_dir(self.folder.path().join(format!("node-{}/data", port_of(address))));
+        let named = all
+            .expect("a folder")
+            .flatten()
+            .filter(|it| it.file_name().to_string_lossy().starts_with(prefix));
+        named.map(|file| file.path()).collect()
+    }
+
     /// The first line of what the node at this address answers.
     pub(crate) fn tell(&self, address: &str, command: &str) -> String {
         ask_one(port_of(address), &[command]).remove(0)

@@ -1,6 +1,7 @@
 //! Backups under load, and the disasters of docs/operations.md. No two nodes have a folder in common, nor one with the verb.
 
 mod load;
+mod until;
 
 use crate::servers::Servers;
 use crate::{addresses, list};
@@ -60,6 +61,13 @@ fn client(servers: &Servers) -> Client {
     Client::of(&addresses(servers)[0])
 }
 
+/// Of each shard in a backup, the primary first.
+fn members<const SHARDS: usize>(of: &Value) -> [Vec<String>; SHARDS] {
+    std::array::from_fn(|at| {
+        serde_json::from_value(of["backup"]["shards"][at]["nodes"].clone()).expect("addresses")
+    })
+}
+
 fn restores(servers: &Servers, what: &str, between: [Counts; 2]) {
     run(servers, &format!("backup restore --yes {what}"));
     let mut client = client(servers);
@@ -84,10 +92,11 @@ fn a_backup_under_load_is_a_cut_in_three_shards_and_in_five_and_outlives_the_met
     let load = Load::start(&addresses(&old)[0]);
     let first = backed_up(&old, &load, &format!("{dir}/1"));
     assert_eq!(list(&run(&old, "verify")).len(), 3);
-    let changing =
-        ["failover 1", "move-slots 2 3 6000-8000"].map(|line| old.going_on(&Vec::from_iter(line.split(' '))));
+    let changing = ["failover 1 --patience 60", "move-slots 2 3 6000-8000 --patience 60"]
+        .map(|line| old.going_on(&Vec::from_iter(line.split(' '))));
     let second = backed_up(&old, &load, &format!("{dir}/2"));
-    let _ = changing.map(|verb| verb.end());
+    // On a slow machine a failover may be given up at the hold limit.
+    assert!(matches!(changing.map(|verb| verb.end()), [Some(0 | 1), Some(0)]));
     drop(load);
 
     client(&old).ask("SET later 1");
@@ -155,4 +164,43 @@ fn a_backup_of_the_first_version_is_restored_and_no_damaged_one_changes_a_key() 
     std::fs::rename(folder.path().join("manifest"), folder.path().join("unfinished")).expect("a file");
     is_found("unfinished");
     assert_eq!(servers.get("text"), "newer");
+}
+
+#[test]
+fn a_restore_ends_when_a_new_replica_has_it_on_disk_and_verify_finds_one_that_differs() {
+    let (folder, servers) = (tempfile::tempdir().expect("a folder"), started(2));
+    run(&servers, "backup restore tests/stored/version-1 --yes");
+    let holds = |file: &Path, text: &[u8]| {
+        std::fs::read(file).ok()?.windows(text.len()).position(|there| there == text)
+    };
+    for node in addresses(&servers) {
+        assert!(servers.files(&node, "").iter().any(|file| holds(file, b"textkept").is_some()), "{node}");
+    }
+    let [nodes] =
+        members(&run(&servers, &format!("backup create {} --topology-only", folder.path().display())));
+    servers.set("foo", "sound");
+    run(&servers, "verify");
+
+    // The replica's last frame gets another value, and a checksum that fits: its next life believes it.
+    let mut found = None;
+    servers.wait("the replica has logged it", |all| {
+        found = all
+            .files(&nodes[1], "log-")
+            .into_iter()
+            .find_map(|file| Some((holds(&file, b"foosound")?, file)));
+        found.is_some()
+    });
+    let (key, file) = found.expect("it was waited for");
+    let (mut bytes, body) = (std::fs::read(&file).expect("a file"), key - 12..key + 8);
+    bytes[key + 3] = b'w';
+    let sum = crc32c::crc32c(&bytes[body.clone()]);
+    bytes[body.start - 4..body.start].copy_from_slice(&sum.to_le_bytes());
+    std::fs::write(file, bytes).expect("a file");
+    servers.kill_worker(&nodes[1]);
+    servers.wait("it is found out", |all| {
+        let (code, out, _) = all.verb(&["verify"]);
+        code == 1 && out.contains("DIFFERS in 1 slot: 12182")
+    });
+    run(&servers, "backup restore tests/stored/version-1 --yes --replace");
+    run(&servers, "verify");
 }

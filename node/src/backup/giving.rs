@@ -119,6 +119,8 @@ impl<'a> Giving<'a> {
 fn keys_of(all: &[Held<'_>], slots: &SlotSet) -> Result<u64, Refusal> {
     let keys = all.iter().flat_map(|lane| lane.slots()).map(|(slot, table)| match slots.has(slot) {
         true if table.access() == Access::Mine => Ok(table.len() as u64),
+        // The log behind the cut would lack the beginning of what comes here.
+        false if table.access() == Access::Staged && !table.is_empty() => Err(Refusal::Slot(slot)),
         false if !table.access().is_served() => Ok(0),
         true | false => Err(Refusal::Slot(slot)),
     });

@@ -6,12 +6,14 @@
 //! * `giving.rs`: a copy of the slots, the log behind it, and the cut.
 //! * `salvage.rs`: a copy of a node that serves nobody, since its meta group is gone.
 //! * `restoring.rs`: a backup grows in a shadow, and then enters the slots as writes.
+//! * `stamps.rs`: which batch was when, for a restore to a time. The log for that is in `disk/kept.rs`.
 //! * `sums.rs`: checksums of slots, which a replica takes at the position of its primary's.
 
 mod giving;
 mod restoring;
 mod salvage;
 pub(crate) mod session;
+pub mod stamps;
 mod sums;
 pub mod wire;
 
@@ -48,6 +50,8 @@ enum Refusal {
     Outrun(#[from] Gone),
     #[error("its log cannot be read: {0}")]
     Log(#[from] FrameError),
+    #[error("its folder cannot be read: {0}")]
+    Folder(#[from] std::io::Error),
     #[error("it cannot read what it is sent: {0}")]
     Effect(#[from] DecodeError),
     #[error(

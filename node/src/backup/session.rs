@@ -9,8 +9,10 @@ use super::{Refusal, aside, has_lease};
 use crate::cluster::saved;
 use crate::cluster::view::Standing;
 use crate::core::NodeCore;
+use crate::disk::kept;
 use crate::store::slot_set::SlotSet;
 use capstan_proto::env::Stream;
+use capstan_proto::ids::{Position, ShardId};
 use std::convert::Infallible;
 use std::io;
 use std::sync::Arc;
@@ -62,6 +64,14 @@ fn greeting(core: &NodeCore) -> Result<Greeting, Refusal> {
         has_lease: has_lease(core),
         is_live: view.standing() == Standing::Live,
     })
+}
+
+fn epochs(core: &NodeCore, shard: ShardId) -> Result<Reply, Refusal> {
+    (core.log.leads().0 != 0 && core.replication.log_of() == Some(shard))
+        .then_some(())
+        .ok_or(Refusal::NotPrimary)?;
+    let epochs = core.log.epochs().iter().map(|it| Position { epoch: it.epoch, batch: it.first }).collect();
+    Ok(Reply { epochs, time: core.env.clock.wall(), ..Reply::default() })
 }
 
 impl Session<'_> {
@@ -120,7 +130,18 @@ impl Session<'_> {
             }
             Request::Put(present) => {
                 let restoring = begun(self.restoring.take())?.put(core, present).await?;
-                reply = self.restoring.insert(restoring).progress();
+                reply = Reply { position: core.log.last(), ..self.restoring.insert(restoring).progress() };
+            }
+            Request::Sync(position) => {
+                let synced =
+                    tokio::time::timeout(PAUSE_MAX, core.log.journal().until_durable(position.batch.0));
+                reply.done = core.log.holds(position) && synced.await.is_ok();
+            }
+            Request::Epochs(shard) => reply = epochs(core, shard)?,
+            Request::Log(shard, from) => {
+                let of = Arc::clone(core);
+                let (load, later) = core.env.on_disk(move |_| kept::read(&of, shard, from)).await?;
+                (reply.load, reply.position.batch.0) = (load, later.unwrap_or(0));
             }
             Request::Pause => {
                 drop(pause);

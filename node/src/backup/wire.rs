@@ -4,11 +4,12 @@
 //! them: its fields, and its load. A backup's files are made of the same blocks. A length is believed only as far as bytes come (I12).
 
 use crate::cluster::saved;
+use crate::log::frame::{Frame, Head};
 use crate::replication::wire::Message;
 use crate::store::codec as effects;
 use capstan_proto::auth::{Secret, Service};
 use capstan_proto::codec;
-use capstan_proto::env::{Env, Stream};
+use capstan_proto::env::{Env, Stream, UnixMs};
 use capstan_proto::ids::{GroupId, NodeId, Position, ShardId};
 use capstan_proto::rpc::transport;
 use capstan_proto::slot::{Slot, SlotRange};
@@ -47,6 +48,12 @@ pub enum Request {
     Take,
     /// Puts the next part of what was taken into its slots.
     Put(Present),
+    /// A replica syncs its log up to this position, if it has come so far.
+    Sync(Position),
+    /// The primary of this shard says where its epochs began, and what time it is.
+    Epochs(ShardId),
+    /// Frames of this shard's log on disk, from this position on. The reply's batch is the next at which a segment begins, or 0.
+    Log(ShardId, Position),
     /// A replica applies nothing until the next request, for a moment at most.
     Pause,
     /// A primary sums its next slots up.
@@ -90,10 +97,14 @@ pub struct Reply {
     pub done: bool,
     /// Keys so far; of a hold, all that there are.
     pub keys: u64,
-    /// Of a hold, and of sums.
+    /// Of a hold, of sums, and of what was put.
     pub position: Position,
     /// What slots hold.
     pub sums: Vec<Sum>,
+    /// The first batch of each.
+    pub epochs: Vec<Position>,
+    /// Beside them, the node's clock.
+    pub time: UnixMs,
     /// Travels in a block of its own.
     #[serde(skip)]
     pub load: Vec<u8>,
@@ -140,6 +151,15 @@ pub fn each_effect(mut load: &[u8], mut each: impl FnMut(Slot, &[u8])) -> io::Re
         load = rest;
     }
     Ok(())
+}
+
+/// The frames of a load, as far as they are sound.
+pub fn frames(load: Vec<u8>) -> impl Iterator<Item = Frame> {
+    let mut load = bytes::Bytes::from(load);
+    std::iter::from_fn(move || {
+        let len = Head::parse(load.first_chunk()?).ok()?.frame_len();
+        Frame::parse(load.split_to(len.min(load.len()))).ok()
+    })
 }
 
 /// Either end of a connection.

@@ -206,6 +206,8 @@ rows! {
         FailoverMaxLoss "failover-max-loss";
         HistoryLength "history-length";
         HoldLimit "hold-limit";
+        LogRetention "log-retention";
+        LogRetentionSize "log-retention-size";
         MigrationRate "migration-rate";
         MigrationsPerNode "migrations-per-node";
         MinInSync "min-in-sync";

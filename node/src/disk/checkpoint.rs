@@ -117,10 +117,11 @@ async fn call<T: Send + 'static>(
     done
 }
 
-/// Removes what is needless, but for segments that are worth being used again. Blocks.
+/// Removes what is needless, but for segments that are kept, or worth being used again. Blocks.
 pub(super) fn sweep(core: &NodeCore, folder: &Folder, spares_max: usize) -> io::Result<()> {
     let state = &core.log.journal().state;
     let mut needless = folder.needless(|| state.lock().ledger.history.stream)?;
+    super::kept::take(core, folder, &mut needless)?;
     {
         let history = &mut state.lock().ledger.history;
         let own = |first| Name::Segment { stream: history.stream, first };

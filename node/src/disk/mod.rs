@@ -13,6 +13,7 @@ mod checkpoint;
 mod folder;
 mod format;
 mod journal;
+pub(crate) mod kept;
 mod ledger;
 mod reading;
 mod recovery;

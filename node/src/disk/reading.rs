@@ -29,7 +29,11 @@ pub(super) struct Reader {
 impl Reader {
     pub(super) fn open(folder: &Folder, listing: &Listing, name: Name) -> Result<Self, DiskError> {
         let len = *listing.get(&name).ok_or_else(|| folder.damage(name, "the file is missing"))?;
-        let path = folder.path(name);
+        Self::at(folder, folder.path(name), name, len)
+    }
+
+    /// A file that was written under this name, whatever it is called now.
+    pub(super) fn at(folder: &Folder, path: PathBuf, name: Name, len: u64) -> Result<Self, DiskError> {
         let file = folder.files.read(&path).map_err(|error| DiskError::Io { path: path.clone(), error })?;
         let mut reader = Self { file, name, path, len, at: 0, next: 0, ahead: Bytes::new() };
         reader.fill(HEADER)?;

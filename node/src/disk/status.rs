@@ -99,6 +99,8 @@ pub struct Status {
     recovered: OnceLock<Recovered>,
     pub(super) checkpoints: Mutex<Checkpoints>,
     batches: tokio::sync::Mutex<()>,
+    /// Held by whoever lists or renames what `kept.rs` keeps; never by a worker.
+    pub(super) keeping: Mutex<()>,
     /// The node ends, and `tending.rs` has not come to that yet.
     pub(super) is_to_close: AtomicBool,
     /// The node has started without the log that lies in its folder.
@@ -115,6 +117,7 @@ impl Status {
             recovered: OnceLock::new(),
             checkpoints: Mutex::new(Checkpoints { ended: clock.boot(), ..Checkpoints::default() }),
             batches: tokio::sync::Mutex::default(),
+            keeping: Mutex::default(),
             is_to_close: AtomicBool::new(false),
             has_unread: AtomicBool::new(false),
             tending: Mutex::default(),

@@ -71,7 +71,8 @@ pub enum KeyChange<'a> {
     /// The slot is empty, whatever was in it. Has no key.
     Clear,
     /// Changes nothing, and has no key: a piece of a copy of some slots was taken here (►21). What the log says before
-    /// it about a slot whose copy begins with that piece is in the piece; what it says after it is not.
+    /// it about a slot whose copy begins with that piece is in the piece; what it says after it is not. One
+    /// that belongs to no copy has a stamp as its key (`backup/stamps.rs`).
     Marker {
         /// Which copy.
         copy: u64,

@@ -43,6 +43,10 @@ pub trait Files: Send + Sync + 'static {
     fn write(&self, path: &Path) -> io::Result<Arc<dyn File>>;
     /// Names and lengths of what is in a folder; nothing if there is none.
     fn list(&self, dir: &Path) -> io::Result<Vec<(String, u64)>>;
+    /// How many more bytes a folder takes. Nothing: unknown.
+    fn room(&self, _: &Path) -> Option<u64> {
+        None
+    }
     /// Gives a file another name, in one step.
     fn rename(&self, from: &Path, to: &Path) -> io::Result<()>;
     /// Removes a file, if it is there.
@@ -100,6 +104,10 @@ impl Files for RealFiles {
             }
         }
         Ok(found)
+    }
+
+    fn room(&self, dir: &Path) -> Option<u64> {
+        rustix::fs::statvfs(dir).ok().map(|system| system.f_bavail.saturating_mul(system.f_frsize))
     }
 
     fn rename(&self, from: &Path, to: &Path) -> io::Result<()> {

@@ -1,7 +1,7 @@
 //! A backup on disk: a file of blocks for each shard, and the manifest. That is called `unfinished` until all is synced, so a
 //! folder with a `manifest` was whole once. Only its owner can read any of it.
 
-use super::manifest::{Manifest, Tally};
+use super::manifest::{Data, Manifest, Tally};
 use crate::output::Ended;
 use capstan_node::backup::wire;
 use capstan_proto::slot::Slot;
@@ -134,11 +134,15 @@ impl Reader {
     pub(super) async fn all(dir: &Path, manifest: &Manifest) -> Result<Vec<Self>, Ended> {
         let mut all = Vec::new();
         for (shard, data) in manifest.files() {
-            let path = file_of(dir, shard);
-            let file = BufReader::new(File::open(&path).await.map_err(at(&path))?);
-            all.push(Self { path, file, read: Tally::default(), whole: data.file });
+            all.push(Self::of(dir, shard, data).await?);
         }
         Ok(all)
+    }
+
+    pub(super) async fn of(dir: &Path, shard: u32, data: &Data) -> Result<Self, Ended> {
+        let path = file_of(dir, shard);
+        let file = BufReader::new(File::open(&path).await.map_err(at(&path))?);
+        Ok(Self { path, file, read: Tally::default(), whole: data.file })
     }
 
     /// Shows the effects of the next block. False: there is none, and the file is what the manifest says.

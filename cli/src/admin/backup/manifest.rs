@@ -24,6 +24,17 @@ pub(super) struct Manifest {
     /// Of nodes without a meta group: a shard may lack its last writes, so it need not be a cut.
     #[serde(default)]
     pub(super) salvaged: bool,
+    /// Made of another backup and the logs: it need not be a cut, and its keys were counted while they changed.
+    #[serde(default)]
+    pub(super) until: Option<Until>,
+}
+
+#[derive(Debug, Serialize, Deserialize)]
+pub(super) struct Until {
+    /// When the other one was taken.
+    pub(super) from: String,
+    /// All that was acknowledged before this time is in it.
+    pub(super) complete: String,
 }
 
 #[derive(Debug, Serialize, Deserialize)]
@@ -85,6 +96,7 @@ impl Manifest {
             settings: view.topology.settings.clone(),
             shards: view.shards().into_iter().map(shard).collect(),
             salvaged: false,
+            until: None,
         }
     }
 
@@ -126,7 +138,8 @@ impl Manifest {
             + if self.salvaged { " as their survivors had them" } else { "" };
         match self.keys() {
             Some(keys) => {
-                format!("{shards}, {}, {}", output::counted(keys, "key"), output::bytes(self.bytes()))
+                let about = if self.until.is_some() { "about " } else { "" };
+                format!("{shards}, {about}{}, {}", output::counted(keys, "key"), output::bytes(self.bytes()))
             }
             None => format!("{shards}, topology only"),
         }

@@ -8,9 +8,11 @@ mod create;
 mod folder;
 mod manifest;
 mod peers;
+mod replicas;
 mod restore;
 mod shape;
 mod survivors;
+mod until;
 
 use crate::args::backup::{BackupArgs, BackupVerb};
 use crate::output::{self, Ended};

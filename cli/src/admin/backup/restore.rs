@@ -5,7 +5,7 @@
 use super::folder::{self, Reader};
 use super::manifest::{Manifest, slots_of};
 use super::peers::{self, Peer, owners, round};
-use super::{Meter, shape, tell};
+use super::{Meter, replicas, shape, tell, until};
 use crate::admin::client::Client;
 use crate::admin::steps::{self, Progress};
 use crate::admin::view::View;
@@ -14,14 +14,23 @@ use crate::args::Ask;
 use crate::args::backup::RestoreArgs;
 use crate::output::{self, Code, Ended};
 use capstan_node::backup::wire::{Present, Request};
+use capstan_proto::env::{Clock, RealClock};
+use capstan_proto::ids::{Position, ShardId};
 use capstan_proto::rpc::v1::{self, verb::Verb};
 use capstan_proto::slot::{SLOTS, SlotRange};
 use serde_json::json;
+use std::time::Duration;
 
 /// Effects are sent on when so many bytes of them were read.
 const ROUND_BYTES: u64 = 16 << 20;
 
 pub(super) async fn run(args: &RestoreArgs, ask: &Ask) -> Result<(), Ended> {
+    let Some(time) = args.until else { return restore(args, ask).await };
+    let dir = until::backup(args, time, &View::now(&mut client(ask)?).await?, ask).await?;
+    restore(&RestoreArgs { dir, keep_settings: true, ..args.clone() }, ask).await
+}
+
+async fn restore(args: &RestoreArgs, ask: &Ask) -> Result<(), Ended> {
     let (manifest, mut client) = (folder::manifest(&args.dir)?, client(ask)?);
     let view = View::now(&mut client).await?;
     let (requests, mut said) = plan(&manifest, &view, args)?;
@@ -33,6 +42,9 @@ pub(super) async fn run(args: &RestoreArgs, ask: &Ask) -> Result<(), Ended> {
                 .then(|| format!("all that the cluster holds is removed: {}", output::counted(there, "key"))),
         );
         said.push(format!("it gets the {} of {}", output::counted(keys, "key"), manifest.taken));
+        said.extend(
+            manifest.until.iter().map(|it| format!("with all that was acknowledged before {}", it.complete)),
+        );
     }
     said.iter().for_each(|line| Progress::new(ask.json).say(line));
     if args.steps.dry_run {
@@ -57,15 +69,20 @@ pub(super) async fn run(args: &RestoreArgs, ask: &Ask) -> Result<(), Ended> {
         change::ask(&mut client, None, verb).await?;
     }
     if let Some(keys) = keys {
+        let began = RealClock.boot();
         let sent = send(&mut client, &manifest, args, ask).await;
         let peers = sent.map_err(|ended| Ended::refused(format!("{changed}: {}", ended.why())))?;
-        put(peers, args, Meter::new("in place", keys, ask.json)).await.map_err(|ended| Ended::Badly {
-            code: Code::Unknown,
-            message: format!(
-                "{}. A part may be restored; the same command with --replace does all of it",
-                ended.why()
-            ),
-        })?;
+        let ends =
+            put(peers, args, Meter::new("in place", keys, ask.json)).await.map_err(|ended| Ended::Badly {
+                code: Code::Unknown,
+                message: format!(
+                    "{}. A part may be restored; the same command with --replace does all of it",
+                    ended.why()
+                ),
+            })?;
+        // A first copy is less work than all this was.
+        let limit = 2 * RealClock.boot().since(began) + Duration::from_secs(ask.patience);
+        replicas::have(&mut client, ask, &ends, RealClock.boot().after(limit)).await?;
     }
     let what = if keys.is_some() { "is restored" } else { "is restored, without keys" };
     tell(&manifest, what, json!({ "done": true, "steps": said }), ask.json);
@@ -115,6 +132,7 @@ async fn send(
     let view = peers::at_rest(client, ask).await?;
     let mut peers = peers::primaries(ask, &view).await?;
     consent(&peers, args)?;
+    replicas::are_there(ask, &view).await?;
     // A slot that has lost its owner a moment ago goes to the first, who refuses it.
     let mut places = vec![0; usize::from(SLOTS)];
     for (place, (peer, shard)) in peers.iter_mut().zip(owners(&view)).enumerate() {
@@ -149,15 +167,24 @@ async fn send(
     }
     let differs =
         || Ended::refused(format!("the backup comes to {keys} keys, and says: {}", manifest.contents()));
-    (Some(keys) == manifest.keys()).then_some(peers).ok_or_else(differs)
+    (Some(keys) == manifest.keys() || manifest.until.is_some()).then_some(peers).ok_or_else(differs)
 }
 
-async fn put(mut peers: Vec<Peer>, args: &RestoreArgs, mut meter: Meter) -> Result<(), Ended> {
+/// Says where each log ends with it.
+async fn put(
+    mut peers: Vec<Peer>,
+    args: &RestoreArgs,
+    mut meter: Meter,
+) -> Result<Vec<(ShardId, Position)>, Ended> {
     let request = Request::Put(if args.replace { Present::Replaced } else { Present::Kept });
     loop {
         let replies = round(&mut peers, &request).await?;
         if replies.iter().all(|reply| reply.done) {
-            return Ok(());
+            let ends = peers
+                .iter()
+                .zip(replies)
+                .filter_map(|(peer, reply)| Some((peer.greeting.shard?, reply.position)));
+            return Ok(ends.collect());
         }
         meter.at(replies.iter().map(|reply| reply.keys).sum());
     }
