@@ -10,6 +10,7 @@ mod cluster;
 mod copies;
 mod cuts;
 mod deaths;
+mod device;
 mod disks;
 mod faults;
 mod load;

@@ -1,14 +1,15 @@
 //! A whole cluster under load is killed at once, or loses power, and comes back in any order (I11).
 //!
 //! `CAPSTAN_RESTARTS` says how often each blow falls, `SEED` when and in which order. Only a run that asks for a number holds
-//! `everysec` to its 1.1 s: how long a sync takes is the machine's doing.
+//! `everysec` to its 1.1 s: how long a sync takes is the machine's doing. A round is mostly waiting: run all side by side, with `--test-threads 8`.
 
 use crate::cluster::{Asked, Shard, now};
+use crate::device::apart;
 use crate::load::{Ack, KEYS_EACH, Load, Outcome, counter};
 use crate::returns::fill;
 use crate::talk::{Talk, ask};
 use crate::wired::{Disks, Links, METAS, Wired};
-use capstan_proto::env::{Random, RealRandom, cut_power};
+use capstan_proto::env::{Random, RealRandom};
 use rand::rngs::SmallRng;
 use rand::seq::SliceRandom;
 use rand::{Rng, RngCore, SeedableRng};
@@ -17,6 +18,8 @@ use std::ops::Range;
 use std::time::Duration;
 
 const CLIENTS: u64 = 6;
+/// Each of them writes once in so long.
+const PACE: Duration = Duration::from_millis(4);
 /// Keys of each shard that nobody changes: checkpoints and recoveries take long enough to be hit.
 const OLD_KEYS: usize = 10_000;
 /// What `everysec` may lose; and on a machine whose disk is only just not sick.
@@ -49,7 +52,7 @@ impl Run {
     /// Clients at work, and a random instant at which some nodes have just begun a checkpoint.
     fn load(&mut self) -> Load {
         self.clients = self.clients.end..self.clients.end + CLIENTS;
-        let load = Load::paced(&self.cluster.clients(), self.clients.clone(), Duration::from_millis(1));
+        let load = Load::paced(&self.cluster.clients(), self.clients.clone(), PACE);
         self.pass(1000);
         for node in self.cluster.clients().into_iter().filter(|_| self.dice.gen_bool(0.5)) {
             ask(node.port(), "BGREWRITEAOF");
@@ -62,8 +65,8 @@ impl Run {
     fn strike(&mut self, blow: Blow, ports: &[u16], metas: &[u64]) -> Range<u64> {
         let begun = now();
         self.cluster.kill_at_once(ports, metas);
-        for port in ports.iter().filter(|_| blow == Blow::PowerCut) {
-            cut_power(&self.cluster.dir(*port), self.dice.next_u64()).expect("its files");
+        if blow == Blow::PowerCut {
+            self.cluster.cut_power(ports, || self.dice.next_u64());
         }
         begun..now()
     }
@@ -72,6 +75,8 @@ impl Run {
     fn heals(&self, before: &[Shard], load: Load) -> Outcome {
         let members =
             |shard: &Shard| shard.replicas.iter().copied().chain([shard.primary]).collect::<BTreeSet<_>>();
+        // Each question to the meta group is a process: none is asked before clients are served.
+        load.wait_for(CLIENTS * KEYS_EACH / 2);
         let after: Vec<Shard> =
             before.iter().map(|shard| self.cluster.wait_for_another_epoch(shard)).collect();
         self.cluster.wait_until_whole();
@@ -81,8 +86,16 @@ impl Run {
             assert_eq!(members(&self.cluster.shard(after.number)), members(before));
             let old = ask(after.primary, "KEYS *old*").split(' ').count() - 1;
             assert_eq!(old, OLD_KEYS, "of shard {}", after.number);
+            // The data does not grow with the rounds. Those of other shards are answered with MOVED.
+            let mut primary = Talk::to(after.primary);
+            self.counters().for_each(|(client, key)| primary.say(&format!("DEL {}", counter(client, key))));
+            self.counters().for_each(|_| drop(primary.hear()));
         }
         outcome
+    }
+
+    fn counters(&self) -> impl Iterator<Item = (u64, u64)> {
+        self.clients.clone().flat_map(|client| (0..KEYS_EACH).map(move |key| (client, key)))
     }
 
     /// Every machine, and every other time once more while they come back. How many writes are lost, and of how many ms.
@@ -114,17 +127,16 @@ impl Run {
         (outcome.lost().max(gone.len() as u64), gone.iter().map(age).max().unwrap_or_default())
     }
 
-    /// The machine of each primary loses power. How many writes are lost: none that a replica had.
-    fn of_primaries(&mut self) -> usize {
+    /// The machine of each primary loses power. How many writes are lost, and of how many ms: none that a replica had.
+    fn of_primaries(&mut self) -> (u64, u64) {
         let (before, load) = ([1, 2, 3].map(|number| self.cluster.shard(number)), self.load());
         let ports = before.each_ref().map(|shard| shard.primary);
-        self.strike(Blow::PowerCut, &ports, &[]);
+        let blow = self.strike(Blow::PowerCut, &ports, &[]);
         let mut had = BTreeMap::new();
         for shard in &before {
             let mut replica = Talk::to(shard.replicas[0]);
             replica.ask("READONLY");
-            for which in self.clients.clone().flat_map(|client| (0..KEYS_EACH).map(move |key| (client, key)))
-            {
+            for which in self.counters() {
                 let value = replica.ask(&format!("GET {}", counter(which.0, which.1))).parse::<u64>();
                 // Once it leads, its counters go on.
                 had.extend(
@@ -138,43 +150,83 @@ impl Run {
             gone.iter().all(|ack| had.get(&ack.counter) < Some(&ack.value)),
             "a replica had it: {gone:?}"
         );
-        gone.len()
+        (
+            gone.len() as u64,
+            gone.last().map_or(0, |ack| blow.start.saturating_sub(ack.at).div_ceil(1_000_000)),
+        )
     }
 }
 
-/// The most that a power cut of every machine has cost: writes, and milliseconds of them.
-fn restarts(policy: &'static str) -> (u64, u64) {
+/// What all rounds have cost: writes in all, and the most milliseconds of them.
+fn rounds(name: &str, disks: Disks, blow: impl Fn(&mut Run) -> (u64, u64)) -> (u64, u64) {
     let seed = asked("SEED").unwrap_or_else(|| RealRandom.u64());
-    println!("SEED={seed}");
-    let cluster = Wired::on(Disks::Ailing(policy), 3, 1, Links::Direct);
-    (1..=3).for_each(|number| fill(&cluster.shard(number), "old", OLD_KEYS));
-    let (can_cut, mut most) = (cluster.can_ail(), (0, 0));
-    let mut run = Run { cluster, dice: SmallRng::seed_from_u64(seed), clients: 0..0 };
-    for round in 1..=asked("CAPSTAN_RESTARTS").unwrap_or(1) {
-        assert_eq!(run.of_all(Blow::Kill), (0, 0), "{:#?}", run.cluster.history());
-        println!("{policy} {round}: all killed, 0 lost");
-        if can_cut {
-            let ((lost, ms), lacked) = (run.of_all(Blow::PowerCut), run.of_primaries());
-            println!(
-                "{policy} {round}: power cut of all, {lost} lost, of {ms} ms; of the primaries, {lacked} lost"
-            );
-            most = (most.0.max(lost), most.1.max(ms));
-        }
+    println!("{name}: SEED={seed}");
+    let cluster = Wired::on(disks, 3, 1, Links::Direct);
+    if !cluster.can_ail() {
+        return (0, 0);
     }
-    println!("worst power-cut-{policy}:lost {}", most.1);
-    most
+    (1..=3).for_each(|number| fill(&cluster.shard(number), "old", OLD_KEYS));
+    let mut run = Run { cluster, dice: SmallRng::seed_from_u64(seed), clients: 0..0 };
+    let (rounds, mut all, mut most) = (asked("CAPSTAN_RESTARTS").unwrap_or(1), 0, 0);
+    for round in 1..=rounds {
+        let (lost, ms) = blow(&mut run);
+        println!("{name} {round}: {lost} lost, of {ms} ms");
+        (all, most) = (all + lost, most.max(ms));
+    }
+    println!("{name}: {all} lost in {rounds} rounds\nworst {name}:lost {most}");
+    (all, most)
 }
 
-#[test]
-fn with_always_neither_a_kill_nor_a_power_cut_of_everything_loses_a_write() {
-    assert_eq!(restarts("always"), (0, 0));
+fn loses_nothing(name: &str, disks: Disks, blow: Blow) {
+    rounds(name, disks, |run| {
+        let lost = run.of_all(blow);
+        assert_eq!(lost, (0, 0), "{:#?}", run.cluster.history());
+        lost
+    });
 }
 
-#[test]
-fn with_everysec_a_kill_of_everything_loses_nothing_and_a_power_cut_the_last_second() {
-    let (_, ms) = restarts("everysec");
+fn loses_the_last_second(name: &str, disks: Disks) {
+    let (_, ms) = rounds(name, disks, |run| run.of_all(Blow::PowerCut));
     assert!(
         ms <= asked("CAPSTAN_RESTARTS").map_or(CROWDED_MS, |_| PROMISED_MS),
         "{ms} ms of writes are lost"
     );
+}
+
+#[test]
+fn with_always_a_kill_of_everything_loses_nothing() {
+    loses_nothing("kill-always", Disks::Synced("always"), Blow::Kill);
+}
+
+#[test]
+fn with_everysec_a_kill_of_everything_loses_nothing() {
+    loses_nothing("kill-everysec", Disks::Synced("everysec"), Blow::Kill);
+}
+
+#[test]
+fn with_always_a_power_cut_of_everything_loses_nothing() {
+    loses_nothing("power-cut-always", Disks::Ailing("always"), Blow::PowerCut);
+}
+
+#[test]
+fn with_everysec_a_power_cut_of_everything_loses_the_last_second() {
+    loses_the_last_second("power-cut-everysec", Disks::Ailing("everysec"));
+}
+
+#[test]
+fn with_always_a_power_cut_of_the_primaries_loses_only_what_their_replicas_lack() {
+    rounds("primaries-always", Disks::Ailing("always"), Run::of_primaries);
+}
+
+#[test]
+fn with_everysec_a_power_cut_of_the_primaries_loses_only_what_their_replicas_lack() {
+    rounds("primaries-everysec", Disks::Ailing("everysec"), Run::of_primaries);
+}
+
+#[test]
+fn on_real_devices_a_power_cut_loses_no_more() {
+    apart(|| {
+        loses_nothing("device-always", Disks::Devices("always"), Blow::PowerCut);
+        loses_the_last_second("device-everysec", Disks::Devices("everysec"));
+    });
 }

@@ -2,8 +2,10 @@
 //! each other. `capstan dev` would start again what is to stay down.
 
 use crate::cluster::{Asked, alive, check_traces, pause, signal, tail};
+use crate::device::{Device, reboot};
 use crate::pauses::address;
 use crate::proxy::{Cuts, Front, relay};
+use capstan_proto::env::cut_power;
 use capstan_tests::process::{capstan_binary, free_port};
 use capstan_tests::wire::Wire;
 use rustix::process::Signal;
@@ -32,11 +34,17 @@ pub(crate) enum Disks {
     Hanging,
     /// Those of data nodes ail when they are told to, and lose power; logs are synced by this policy.
     Ailing(&'static str),
+    /// The machine's own, with this policy.
+    Synced(&'static str),
+    /// A file system for each server, whatever its build.
+    Devices(&'static str),
 }
 
 /// The servers, by meta id or client port.
 pub(crate) struct Wired {
     binary: PathBuf,
+    /// By the names of their servers; they go before the folder does.
+    devices: BTreeMap<String, Device>,
     folder: tempfile::TempDir,
     links: Links,
     disks: Disks,
@@ -60,6 +68,7 @@ impl Wired {
         let mut cluster = Self {
             binary: capstan_binary().expect("CAPSTAN_BIN, or a binary beside this test"),
             folder: tempfile::tempdir().expect("a folder"),
+            devices: BTreeMap::new(),
             links,
             disks,
             cuts: Arc::default(),
@@ -102,6 +111,7 @@ impl Wired {
         let shown = |id: u64| format!("127.0.0.1:{}", self.meta_ports[&id].1);
         let peers: Vec<String> = (1..=METAS).map(|id| format!("{id}@{}", shown(id))).collect();
         let (port, id_text) = (self.meta_ports[&id].0.to_string(), id.to_string());
+        let announced = shown(id);
         let child = self.spawn(
             &format!("meta-{id}"),
             &[
@@ -111,7 +121,7 @@ impl Wired {
                 "--id",
                 &id_text,
                 "--announce",
-                &shown(id),
+                &announced,
                 "--peers",
                 &peers.join(","),
             ],
@@ -141,7 +151,7 @@ impl Wired {
         self.nodes.insert(port, child);
     }
 
-    fn spawn(&self, name: &str, args: &[&str]) -> Child {
+    fn spawn(&mut self, name: &str, args: &[&str]) -> Child {
         let log =
             File::options().create(true).append(true).open(self.folder.path().join(format!("{name}.log")));
         let log = log.expect("room for a log");
@@ -155,6 +165,11 @@ impl Wired {
         let output = log.try_clone().expect("a descriptor");
         match self.disks {
             Disks::Real => &mut command,
+            Disks::Synced(policy) => command.env("CAPSTAN_APPENDFSYNC", policy),
+            Disks::Devices(policy) => {
+                self.devices.entry(name.into()).or_insert_with(|| Device::at(self.folder.path().join(name)));
+                command.env("CAPSTAN_APPENDFSYNC", policy)
+            }
             Disks::Hanging => command
                 .env("CAPSTAN_DISK_HANGS_WHILE", self.hangs_while(name))
                 .env("CAPSTAN_APPENDONLY", "no"),
@@ -303,14 +318,28 @@ impl Wired {
         }
     }
 
+    /// The machines of these data nodes, which were killed, have lost power. On devices all have, those of the meta servers too.
+    pub(crate) fn cut_power(&self, ports: &[u16], mut seed: impl FnMut() -> u64) {
+        if self.devices.is_empty() {
+            return ports.iter().for_each(|port| cut_power(&self.dir(*port), seed()).expect("its files"));
+        }
+        std::thread::scope(|all| self.devices.values().for_each(|it| drop(all.spawn(|| it.cut_power()))));
+        reboot(self.folder.path());
+    }
+
+    pub(crate) fn device(&self, port: u16) -> Option<&Device> {
+        self.devices.get(&format!("node-{port}"))
+    }
+
     /// The folder of a data node.
     pub(crate) fn dir(&self, port: u16) -> PathBuf {
         self.folder.path().join(format!("node-{port}"))
     }
 
-    /// Whether its disks can be told to ail; said aloud if not.
+    /// Whether its disks can be told to ail, if they are meant to; said aloud if not.
     pub(crate) fn can_ail(&self) -> bool {
-        let can = self.nodes.keys().all(|port| self.log(*port).contains("ails as this file says"));
+        let can = !matches!(self.disks, Disks::Ailing(_))
+            || self.nodes.keys().all(|port| self.log(*port).contains("ails as this file says"));
         if !can {
             println!("SKIPPED: only the disk under a debug build can be told to ail, or to lose power");
         }

@@ -185,6 +185,10 @@ pub fn cut_power(dir: &Path, seed: u64) -> io::Result<()> {
     let rows = notes.lines().filter_map(|line| line.split_once(' '));
     let synced: BTreeMap<&str, usize> =
         rows.filter_map(|(end, name)| Some((name, end.parse().ok()?))).collect();
+    // Only the last word on each file is kept: a hundred cuts take no longer than one.
+    let kept = synced.iter().filter(|(name, _)| dir.join(name).exists());
+    let kept: String = kept.map(|(name, end)| format!("{end} {name}\n")).collect();
+    fs::write(dir.join(NOTES), kept + &format!("{CUT}\n").repeat(notes.matches(CUT).count()))?;
     for ((name, end), way) in synced.into_iter().zip(seed % 3..) {
         let mut bytes = RealDisk.read(&dir.join(name))?.unwrap_or_default();
         let Some(lost @ 1..) = bytes.len().checked_sub(end) else { continue };
