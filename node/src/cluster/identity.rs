@@ -216,7 +216,10 @@ impl Folder {
         let failed = |error| FolderError::Io { path: path.clone(), error };
         let mut bytes = value().map_err(|error| failed(io::Error::other(error)))?;
         bytes.extend(crc32c::crc32c(&bytes).to_le_bytes());
-        self.env.disk.replace(&path, &bytes).map_err(failed)
+        // No life begins without a word in its identity, and one on a full disk can still serve reads.
+        let disk = &self.env.disk;
+        if name == IDENTITY { disk.exchange(&path, &bytes) } else { disk.replace(&path, &bytes) }
+            .map_err(failed)
     }
 }
 

@@ -60,6 +60,7 @@ pub(super) fn told(life: &Life) -> Option<v1::DiskLog> {
         intact: core.disk.recovered().is_some_and(|recovered| recovered.complete),
         trouble: journal.sickness().unwrap_or_default().chars().take(TROUBLE_MAX).collect(),
         near: life.marks.lock().near(grown, core.topology.load().setting_number(FAILOVER_MAX_LOSS)),
+        ..v1::DiskLog::default()
     })
 }
 

@@ -65,6 +65,10 @@ pub trait Disk: Send + Sync + 'static {
     fn read(&self, path: &Path) -> io::Result<Option<Vec<u8>>>;
     /// Replaces a file in one step: after a crash the old or the new content is there, never a part.
     fn replace(&self, path: &Path, bytes: &[u8]) -> io::Result<()>;
+    /// The same for a file of one block that must be replaced on a full disk too: from the third time on it takes no new room.
+    fn exchange(&self, path: &Path, bytes: &[u8]) -> io::Result<()> {
+        self.replace(path, bytes)
+    }
     /// Makes a folder if need be and takes its lock; `WouldBlock` if another process holds it.
     fn lock_folder(&self, dir: &Path) -> io::Result<Arc<dyn FolderLock>>;
     /// Its large files; on a disk without them a data node keeps no data.
@@ -123,6 +127,22 @@ impl Disk for RealDisk {
         file.sync_data()?;
         std::fs::rename(&fresh, path)?;
         File::open(dir)?.sync_all()
+    }
+
+    fn exchange(&self, path: &Path, bytes: &[u8]) -> io::Result<()> {
+        use rustix::fs::{CWD, RenameFlags, renameat_with};
+        let (dir, spare) =
+            (File::open(path.parent().unwrap_or_else(|| Path::new(".")))?, path.with_extension("spare"));
+        // A process may have died behind its exchange: on the medium the spare would still be the file itself.
+        dir.sync_all()?;
+        let mut file = OpenOptions::new().write(true).create(true).truncate(false).open(&spare)?;
+        file.write_all(bytes)?;
+        file.set_len(bytes.len() as u64)?;
+        file.sync_data()?;
+        // The first has nothing to change places with, and not every file system can.
+        renameat_with(CWD, &spare, CWD, path, RenameFlags::EXCHANGE)
+            .or_else(|_| std::fs::rename(&spare, path))?;
+        dir.sync_all()
     }
 
     fn lock_folder(&self, dir: &Path) -> io::Result<Arc<dyn FolderLock>> {
