@@ -115,7 +115,11 @@ pub(crate) fn node(args: NodeArgs, flags: Settings, announce: Announce) -> Ended
         Some((_, Ok(trace))) => Some(trace),
         Some((path, Err(why))) => return Ended::usage(format!("--trace-serving {}: {why}", path.display())),
     };
-    run("capstan-worker", workers(&config), |env, signals| async move {
+    let has_spare = workers(&config) == 1 && config.number(Key::Appendonly) != 0;
+    run("capstan-worker", workers(&config) + usize::from(has_spare), |env, signals| async move {
+        if has_spare {
+            capstan_node::disk::stand_in::keep_spare(&tokio::runtime::Handle::current());
+        }
         let config = NodeConfig { settings: config, secret, supervisor, trace };
         let server = Server::bind(env, config).await.map_err(Ended::refused)?;
         let stop = told_to_stop(signals, Arc::clone(server.core()));

@@ -1,22 +1,53 @@
 //! Disks that are full, read-only, failing, slow or hung under load: reads go on, a replica that can write takes over, else writers
 //! are told why not; and all goes on by itself.
 
-use crate::cluster::{Asked, now};
-use crate::cuts::answer;
-use crate::load::Load;
+use crate::cluster::{Asked, Cluster, now};
+use crate::device::apart;
+use crate::load::{Load, REPLY_WITHIN};
+use crate::pauses::address;
+use crate::returns::fill;
 use crate::talk::{Talk, ask};
 use crate::wired::{Disks, Links, Wired};
+use capstan_node::config::{Config, Key};
+use capstan_tests::dev::Shape;
+use std::io::{Read, Write};
+use std::net::TcpStream;
 use std::time::Duration;
 
+const TOLD: Disks = Disks::Ailing("everysec");
+const REAL: Disks = Disks::Devices("everysec");
+
 fn ails(cluster: &Wired, port: u16, how: &str) {
-    // Only where one is to hang: on a crowded machine a sound disk can take as long.
-    let patience = if how == "hung" { 500 } else { 5000 };
-    assert_eq!(ask(port, &format!("CONFIG SET disk-timeout {patience}")), "+OK");
-    std::fs::write(cluster.dir(port).join("ails"), how).expect("room for a file");
+    match (cluster.device(port), how) {
+        (None, _) => std::fs::write(cluster.dir(port).join("ails"), how).expect("room for a file"),
+        (Some(device), "frozen") => device.freeze(),
+        (Some(device), "full") => device.fill(),
+        (Some(device), _) => device.mend(),
+    }
 }
 
-fn under_load(story: impl FnOnce(&Wired, &Load)) {
-    let cluster = Wired::on(Disks::Ailing("everysec"), 1, 1, Links::Direct);
+/// The default patience, which the tests' clusters do not have otherwise; and no disk is sick for hanging, so that no clock has to
+/// show which of the two has acted.
+fn races(port: u16) {
+    let patience = Config::default().number(Key::DiskPatience);
+    assert_eq!(ask(port, &format!("CONFIG SET disk-patience {patience} disk-timeout 3600000")), "+OK");
+}
+
+fn says(cluster: &impl Asked, verb: &[&str], what: &str) {
+    cluster.wait(what, || String::from_utf8_lossy(&cluster.verb(verb).stdout).contains(what));
+}
+
+/// Whether a write is answered like this. One that is caught with a worker is not waited for.
+fn write_gets(port: u16, reply: &str) -> bool {
+    let mut client = TcpStream::connect(address(port)).expect("it listens");
+    let mut got = vec![0; reply.len()];
+    let sent =
+        client.set_read_timeout(Some(REPLY_WITHIN)).and_then(|()| client.write_all(b"INCR written\r\n"));
+    sent.and_then(|()| client.read_exact(&mut got)).is_ok() && got == reply.as_bytes()
+}
+
+fn under_load(disks: Disks, story: impl FnOnce(&Wired, &Load)) {
+    let cluster = Wired::on(disks, 1, 1, Links::Direct);
     if cluster.can_ail() {
         let mut client = Talk::to(cluster.shard(1).primary);
         assert_eq!([client.ask("SET read me"), client.ask("WAIT 1 0")], ["+OK", ":1"]);
@@ -31,23 +62,32 @@ fn under_load(story: impl FnOnce(&Wired, &Load)) {
 }
 
 /// First the primary's disk, then that of its successor too.
-fn both_disks_are(how: &str) {
-    under_load(|cluster, load| {
+fn both_disks_are(disks: Disks, how: &str) {
+    let hangs = ["hung", "frozen"].contains(&how);
+    // Only where one hangs: on a crowded machine a sound disk can take as long.
+    let times_out =
+        |port, ms| assert!(!hangs || ask(port, &format!("CONFIG SET disk-timeout {ms}")) == "+OK");
+    under_load(disks, |cluster, load| {
         let before = cluster.shard(1);
-        let (first, second, begun) = (before.primary, before.replicas[0], now());
+        let (first, second) = (before.primary, before.replicas[0]);
+        hangs.then(|| races(first));
         ails(cluster, first, how);
-        cluster.wait("the replica takes writes", || answer(second, "written").starts_with(':'));
+        let begun = now();
+        cluster.wait("the replica takes writes", || write_gets(second, ":"));
         println!("worst disk-{how}:replaced {}", (now() - begun) / 1_000_000);
-        let named = format!("node 127.0.0.1:{first}: its disk takes no writes");
-        cluster.wait("status names it", || {
-            String::from_utf8_lossy(&cluster.verb(&["status"]).stdout).contains(&named)
-        });
+        cluster.wait("clients are sent there", || write_gets(first, "-MOVED"));
+        times_out(first, 500);
+        for verb in [&["status"][..], &["why", "1"], &["why", &format!(":{first}")]] {
+            says(cluster, verb, &format!("node 127.0.0.1:{first}: its disk takes no writes"));
+        }
         load.wait_for(200);
 
+        times_out(second, 500);
         ails(cluster, second, how);
-        cluster.wait("writers are told", || answer(second, "written").starts_with("-MISCONF"));
+        cluster.wait("writers are told", || write_gets(second, "-MISCONF"));
         assert_eq!(ask(second, "GET read"), "me");
         ails(cluster, second, "");
+        [first, second].into_iter().for_each(|port| times_out(port, 60_000));
         load.wait_for(200);
         ails(cluster, first, "");
         cluster.wait_until_whole();
@@ -57,27 +97,27 @@ fn both_disks_are(how: &str) {
 
 #[test]
 fn a_full_disk_hands_its_shard_over_and_the_last_one_refuses_writes_until_there_is_room() {
-    both_disks_are("full");
+    both_disks_are(TOLD, "full");
 }
 
 #[test]
 fn a_disk_that_is_read_only_hands_its_shard_over() {
-    both_disks_are("read-only");
+    both_disks_are(TOLD, "read-only");
 }
 
 #[test]
 fn a_disk_that_fails_hands_its_shard_over() {
-    both_disks_are("failing");
+    both_disks_are(TOLD, "failing");
 }
 
 #[test]
 fn a_disk_that_hangs_hands_its_shard_over() {
-    both_disks_are("hung");
+    both_disks_are(TOLD, "hung");
 }
 
 #[test]
 fn a_slow_disk_is_no_reason_for_a_failover() {
-    under_load(|cluster, load| {
+    under_load(TOLD, |cluster, load| {
         let before = cluster.shard(1);
         ails(cluster, before.primary, "slow");
         load.wait_for(100);
@@ -87,4 +127,97 @@ fn a_slow_disk_is_no_reason_for_a_failover() {
         );
         ails(cluster, before.primary, "");
     });
+}
+
+#[test]
+fn a_file_system_that_freezes_under_a_worker_hands_its_shard_over_and_reads_go_on() {
+    both_disks_are(TOLD, "frozen");
+}
+
+#[test]
+fn on_real_devices_a_freeze_is_survived_and_a_node_starts_without_room() {
+    apart(|| {
+        both_disks_are(REAL, "frozen");
+        starts_without_room(REAL);
+    });
+}
+
+#[test]
+fn a_hiccup_of_all_disks_brings_neither_a_failover_nor_an_error_and_holds_no_transaction_that_reads() {
+    let cluster = Wired::on(Disks::Ailing("always"), 1, 1, Links::Direct);
+    if !cluster.can_ail() {
+        return;
+    }
+    let before = cluster.shard(1);
+    let (primary, replica) = (before.primary, before.replicas[0]);
+    let (mut writer, mut reader) = (Talk::to(primary), Talk::to(primary));
+    assert_eq!([writer.ask("SET key old"), writer.ask("WAIT 1 0")], ["+OK", ":1"]);
+    // The replica's page cache still takes the write, and it acknowledges.
+    assert_eq!(ask(replica, "CONFIG SET appendfsync everysec"), "+OK");
+    assert_eq!([writer.ask("SET key older"), writer.ask("WAIT 1 0")], ["+OK", ":1"]);
+    for port in [replica, primary] {
+        races(port);
+        ails(&cluster, port, "hung");
+    }
+    writer.say("SET key new");
+    cluster.wait("it has run", || reader.ask("GET key") == "new");
+    let until = now() + 1_500_000_000;
+    cluster.wait("three times the patience is over", || {
+        assert_eq!(["MULTI", "GET key", "EXEC"].map(|line| reader.ask(line))[2], "*1 new");
+        now() > until
+    });
+    ails(&cluster, primary, "");
+    assert_eq!((writer.hear(), cluster.shard(1).epoch), ("+OK".to_owned(), before.epoch));
+}
+
+#[test]
+fn slots_move_to_a_shard_whose_replica_has_a_sick_disk() {
+    let cluster = Wired::on(TOLD, 2, 1, Links::Direct);
+    if cluster.can_ail() {
+        let (from, to) = (cluster.shard(1), cluster.shard(2));
+        assert_eq!(ask(from.primary, &format!("SET {} moved", crate::talk::key_in(0))), "+OK");
+        ails(&cluster, to.replicas[0], "full");
+        cluster.wait("the move begins", || {
+            cluster.verb(&["move-slots", "1", "2", "0", "--no-wait"]).status.success()
+        });
+        cluster.wait("it ends", || cluster.shard(2).owns(0));
+        cluster.wait("the replica has the key", || ask(to.replicas[0], "DBSIZE") == ":1");
+    }
+}
+
+fn starts_without_room(disks: Disks) {
+    let mut cluster = Wired::on(disks, 1, 0, Links::Direct);
+    if cluster.can_ail() {
+        let before = cluster.shard(1);
+        let port = before.primary;
+        assert_eq!(ask(port, "SET read me"), "+OK");
+        cluster.kill_at_once(&[port], &[]);
+        ails(&cluster, port, "full");
+        cluster.start_again(port);
+        cluster.wait_for_another_epoch(&before);
+        cluster.wait("reads are served", || ask(port, "GET read") == "me");
+        cluster.wait("writers are told", || write_gets(port, "-MISCONF"));
+        ails(&cluster, port, "");
+        cluster.wait("writes go on", || write_gets(port, ":"));
+    }
+}
+
+#[test]
+fn a_node_starts_on_a_full_disk_and_serves_reads() {
+    starts_without_room(TOLD);
+}
+
+#[test]
+fn dev_goes_on_without_a_node_whose_data_is_damaged_and_status_says_what_is() {
+    let mut cluster = Cluster::start(Shape { shards: 1, replicas: 1, meta: 1 });
+    let shard = cluster.shard(1);
+    fill(&shard, "old", 200);
+    cluster.0.stop().expect("it stops");
+    let data = cluster.0.folder().join(format!("node-{}/data", shard.replicas[0]));
+    std::fs::write(data.join("manifest"), "something else").expect("room");
+    cluster.0.restart().expect("it gets ready");
+    says(&cluster, &["status"], "cannot start: the data is damaged");
+    std::fs::rename(&data, data.with_extension("damaged")).expect("its folder");
+    cluster.wait_until_whole();
+    cluster.wait("it is copied to", || ask(shard.replicas[0], "DBSIZE") == ":200");
 }

@@ -6,7 +6,7 @@ use crate::device::{Device, reboot};
 use crate::pauses::address;
 use crate::proxy::{Cuts, Front, relay};
 use capstan_proto::env::cut_power;
-use capstan_tests::process::{capstan_binary, free_port};
+use capstan_tests::process::{PATIENT, capstan_binary, free_port};
 use capstan_tests::wire::Wire;
 use rustix::process::Signal;
 use std::collections::BTreeMap;
@@ -157,6 +157,7 @@ impl Wired {
         let log = log.expect("room for a log");
         let mut command = Command::new(&self.binary);
         command
+            .envs(PATIENT)
             .args(args)
             .arg("--dir")
             .arg(self.folder.path().join(name))

@@ -208,7 +208,7 @@ fn spawn(binary: &Path, folder: &Path, base: u16, shape: Shape, args: &[String])
     let mut command = Command::new(binary);
     command.arg("dev").args(["--port", &base.to_string()]).arg("--dir").arg(folder.join("cluster"));
     command.args(["--shards", &shape.shards.to_string(), "--replicas", &shape.replicas.to_string()]);
-    command.args(["--meta", &shape.meta.to_string()]).args(args);
+    command.args(["--meta", &shape.meta.to_string()]).args(args).envs(crate::process::PATIENT);
     command.stdin(Stdio::null()).stdout(log.try_clone()?).stderr(log).spawn()
 }
 

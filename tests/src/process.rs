@@ -16,6 +16,9 @@ const READY_WITHIN: Duration = Duration::from_secs(20);
 /// Peer ports are these plus 10000 and must stay below the ephemeral range.
 const PORTS: std::ops::Range<u16> = 11_000..22_000;
 
+/// For the environment of a cluster: a stall of this machine's disk is no reason for a hand-over. `.ci/run` says so to all.
+pub const PATIENT: [(&str, &str); 1] = [("CAPSTAN_DISK_PATIENCE", "0")];
+
 /// A running server.
 pub struct Server {
     child: Child,

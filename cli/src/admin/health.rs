@@ -86,8 +86,12 @@ fn disk<'v>(view: &'v View, row: &NodeRow) -> Option<&'v v1::DiskLog> {
     view.reports.get(&row.id).filter(|report| is_heard && report.life == Some(row.incarnation))?.disk.as_ref()
 }
 
-fn of_disk(view: &View, row: &NodeRow) -> Option<Finding> {
-    let (disk, address) = (disk(view, row)?, view.address(row.id));
+pub(super) fn of_disk(view: &View, row: &NodeRow) -> Option<Finding> {
+    let address = view.address(row.id);
+    if let Some(why) = view.unreadable(row.id).filter(|_| !view.is_lost(row)) {
+        return Some(Finding::new("unreadable", &address, format!("node {address} cannot start: {why}")));
+    }
+    let disk = disk(view, row)?;
     if disk.loading {
         return Some(Finding::new("loading", &address, format!("node {address} reads its data from disk")));
     }
@@ -163,6 +167,7 @@ fn of_replica(view: &View, row: &NodeRow) -> Option<Finding> {
     let lost = format!("if its machine is gone for good: `capstan lost {replica}`");
     let found = |kind, what| Some(Finding::new(kind, &replica, what));
     match view.silent_for(row.id) {
+        _ if view.unreadable(row.id).is_some() => None,
         _ if row.dead => found("dead", format!("node {replica} is dead")).map(|found| found.advise(lost)),
         Some(silent) => {
             found("silent", format!("replica {replica} is silent {silent}")).map(|found| found.advise(lost))
@@ -183,6 +188,9 @@ fn of_replica(view: &View, row: &NodeRow) -> Option<Finding> {
 /// Why nobody serves a shard, as far as the meta leader knows.
 fn why_no_lease(view: &View, shard: &ShardRow) -> String {
     let Some(primary) = view.topology.nodes.get(&shard.primary) else { return "it is unknown".to_owned() };
+    if view.unreadable(primary.id).is_some() {
+        return "it cannot read its data".to_owned();
+    }
     if primary.dead {
         return "its process has ended".to_owned();
     }

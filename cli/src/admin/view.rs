@@ -119,6 +119,12 @@ impl View {
         Ok(view)
     }
 
+    /// Why a node gave up reading its data, if that was its last word.
+    pub(crate) fn unreadable(&self, node: NodeId) -> Option<&str> {
+        let disk = self.reports.get(&node)?.disk.as_ref()?;
+        (disk.loading && !disk.trouble.is_empty()).then_some(&disk.trouble)
+    }
+
     /// The pause before the next look of somebody who waits. A look costs the meta leader some 600 bytes a node: a megabyte
     /// a second is enough.
     pub(crate) fn pause(&self, at_least: std::time::Duration) -> std::time::Duration {

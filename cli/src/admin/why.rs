@@ -5,7 +5,7 @@
 
 use super::history::who;
 use super::view::{self, Role, View};
-use super::{client, names};
+use super::{client, health, names};
 use crate::args::operator::WhyArgs;
 use crate::output::{self, Ended};
 use capstan_proto::ids::{NodeId, ShardId};
@@ -200,13 +200,22 @@ fn state(view: &View, subject: Subject) -> (String, Vec<Decision>, Option<Subjec
     }
 }
 
+/// What is wrong with the disks of these nodes, each behind a semicolon.
+fn disks<'a>(view: &View, nodes: impl IntoIterator<Item = &'a NodeId>) -> String {
+    let findings = nodes.into_iter().filter_map(|id| health::of_disk(view, view.topology.nodes.get(id)?));
+    findings.map(|finding| format!("; {}", finding.what)).collect()
+}
+
 fn of_shard(view: &View, shard: &ShardRow) -> (String, Decision) {
     let (number, epoch, primary) = (shard.number, shard.epoch.0, view.address(shard.primary));
     let slots = view::runs(&view.topology.runs_of(shard.id));
     let slots = if slots.is_empty() { "no slots".to_owned() } else { format!("slots {slots}") };
     let serves = if view.holds_lease(shard.primary) { "led" } else { "not served, though led" };
     let now = format!("shard {number} with {slots}: {serves} by {primary} in epoch {epoch}");
-    (now, Decision::Leads { shard: number, epoch })
+    (
+        now + &disks(view, [&shard.primary].into_iter().chain(&shard.replicas)),
+        Decision::Leads { shard: number, epoch },
+    )
 }
 
 fn of_node(view: &View, node: &NodeRow) -> (String, Vec<Decision>) {
@@ -238,7 +247,10 @@ fn of_node(view: &View, node: &NodeRow) -> (String, Vec<Decision>) {
         (false, true) => ", drained",
         (false, false) => "",
     };
-    (format!("node {at} ({}): {part}, in life {life}{marks}", names::short(id)), decisions)
+    (
+        format!("node {at} ({}): {part}, in life {life}{marks}", names::short(id)) + &disks(view, [&id]),
+        decisions,
+    )
 }
 
 fn answer(view: &View, now: String, decisions: &[Decision], events: &[v1::HistoryEvent]) -> Answer {

@@ -93,7 +93,9 @@ fn replica(view: &View, port: u16, shard: ShardId, request: RequestId) -> Option
 /// The first replica without a complete copy, or that was not heard of: what is known of it may be from before a restart.
 fn incomplete(view: &View) -> Option<Step> {
     let replicas = view.shards().into_iter().flat_map(|shard| shard.replicas.iter());
-    let mut rows = replicas.filter_map(|id| view.topology.nodes.get(id));
+    // One that cannot read its data is not waited for.
+    let mut rows =
+        replicas.filter(|id| view.unreadable(**id).is_none()).filter_map(|id| view.topology.nodes.get(id));
     rows.find(|row| !row.whole || row.dead || !view.reports.contains_key(&row.id))
         .map(|row| Step::AwaitCopy(row.addresses.port))
 }

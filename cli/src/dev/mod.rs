@@ -116,17 +116,21 @@ impl Cluster {
             ports(self.layout.meta_servers().map(|(_, port)| port)),
             self.keeper.dir.display(),
         ));
-        let first = self.until_formed(&mut client, begin).await?;
+        let (first, view) = self.until_formed(&mut client, begin).await?;
         for port in self.layout.node_ports() {
-            ready::cluster_ok((HOST, port).into()).await;
+            let mut here = view.topology.nodes.values().filter(|row| row.addresses.port == port);
+            match here.find_map(|row| view.unreadable(row.id)) {
+                Some(why) => output::line(format!("  without data node {port}: {why}")),
+                None => ready::cluster_ok((HOST, port).into()).await,
+            }
         }
         say_losses(&mut client, first).await;
         self.say_ready(begin);
         Ok(())
     }
 
-    /// Sends what is to be sent until the cluster is formed. The index of the state that it began with.
-    async fn until_formed(&self, client: &mut Client, begin: Boot) -> Result<u64, String> {
+    /// Sends what is to be sent until the cluster is formed. The index of the state that it began with, and the last look.
+    async fn until_formed(&self, client: &mut Client, begin: Boot) -> Result<(u64, View), String> {
         let mut said_slow = false;
         let mut refusals = 0;
         let mut first = None;
@@ -134,7 +138,7 @@ impl Cluster {
             let waits_for = match View::now(client).await {
                 Err(why) => why.to_string(),
                 Ok(view) => match form::next(&self.layout, noted(&view, &mut first))? {
-                    Step::Formed => return Ok(first.unwrap_or_default()),
+                    Step::Formed => return Ok((first.unwrap_or_default(), view)),
                     Step::AwaitNode(port) => format!("data node {port} has not registered"),
                     Step::AwaitLease(port) => format!("the primary on port {port} has no lease"),
                     Step::AwaitCopy(port) => format!("the replica on port {port} holds no complete copy"),

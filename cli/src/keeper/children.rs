@@ -6,6 +6,7 @@
 //! workers end with it. A meta server says there whenever a program begins in it.
 
 use super::process::{self, Process};
+use crate::output::{self, Code};
 use crate::servers;
 use capstan_proto::env::Env;
 use rustix::process::{Pid, Signal, kill_process};
@@ -25,6 +26,8 @@ pub(crate) const BEGUN: &str = "begun";
 /// The first pause before a child is started again; it doubles up to the last.
 const PAUSE_MIN: Duration = Duration::from_millis(100);
 const PAUSE_MAX: Duration = Duration::from_secs(5);
+/// The last for a data node that refuses its data: each try is a line of the history.
+const REFUSED_PAUSE_MAX: Duration = Duration::from_secs(60);
 /// A child that lived this long is well: its next pause is the first again.
 const WELL_AFTER: Duration = Duration::from_secs(10);
 /// A child that does not end within this after it was told to is killed.
@@ -85,6 +88,8 @@ pub(crate) struct Server {
     /// Added to its environment, which other users cannot read as they can its arguments.
     pub(crate) variables: Vec<(String, String)>,
     pub(crate) log: PathBuf,
+    /// It is a data node that has run before: if it refuses to start, the others go on.
+    pub(crate) has_data: bool,
 }
 
 /// Which processes run: `DIR/pids` has those that serve, `DIR/supervisors` those that start the data nodes' ones.
@@ -162,15 +167,23 @@ pub(super) async fn keep(
     let (mut failures, mut ever_well) = (0, false);
     while inherited.is_some() || !phase.borrow_and_update().ends(server.kind) {
         let started = family.env.clock.boot();
-        let status = match live(&server, inherited.take(), &family, &mut phase).await {
+        let (status, code) = match live(&server, inherited.take(), &family, &mut phase).await {
             Ok(None) => return Ok(()),
-            Ok(Some(status)) => status.to_string(),
-            Err(why) => why.to_string(),
+            Ok(Some(status)) => (status.to_string(), status.code()),
+            Err(why) => (why.to_string(), None),
         };
         let well = family.env.clock.boot().since(started) >= WELL_AFTER;
         failures = if well { 0 } else { failures + 1 };
         ever_well |= well;
-        if failures >= FAILURES_MAX && !ever_well && *phase.borrow() == Phase::Forming {
+        let refuses = server.has_data && code == Some(Code::Refused as i32);
+        if refuses && failures == 1 {
+            output::line(format!(
+                "{} does not start, and is tried again:\n{}",
+                server.name,
+                tail(&server.log)
+            ));
+        }
+        if !refuses && failures >= FAILURES_MAX && !ever_well && *phase.borrow() == Phase::Forming {
             return Err(format!(
                 "{} ended {failures} times at its start ({status}):\n{}",
                 server.name,
@@ -183,7 +196,7 @@ pub(super) async fn keep(
             () = tokio::time::sleep(pause) => {}
             () = stopped(&mut phase, server.kind) => return Ok(()),
         }
-        pause = (pause * 2).min(PAUSE_MAX);
+        pause = (pause * 2).min(if refuses { REFUSED_PAUSE_MAX } else { PAUSE_MAX });
     }
     Ok(())
 }

@@ -73,8 +73,9 @@ impl Keeper {
         let dir = self.dir.join(&name).display().to_string();
         let fixed = [kind.verb(), "--port", &port.to_string(), "--dir", &dir].map(str::to_owned);
         let args = fixed.into_iter().chain(flags).collect();
+        let has_data = kind == Kind::Node && Path::new(&dir).join("data").exists();
         let log = self.dir.join("logs").join(format!("{name}.log"));
-        Server { kind, name, port, args, variables: Vec::new(), log }
+        Server { kind, name, port, args, variables: Vec::new(), log, has_data }
     }
 
     /// Runs the servers, which listen on `host`, until it is told to stop; or until `form` fails.

@@ -10,6 +10,11 @@ use crate::state::{Body, Consent, Fence, Promote, Rejection};
 use capstan_proto::env::Boot;
 use capstan_proto::ids::{NodeId, ShardId};
 use capstan_proto::topology::ShardRow;
+use std::time::Duration;
+
+/// A wish waits so long for a replica's first checkpoint, and looks so often.
+const RIPENS_WITHIN: Duration = Duration::from_secs(2);
+const LOOK_EVERY: Duration = Duration::from_millis(20);
 
 /// A failover that somebody asks for.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -43,6 +48,24 @@ pub(crate) struct Begun {
 }
 
 impl Controller {
+    /// A replica is shown as whole a moment before its copy is on its disk. Who asks for it just then waits, and no client does.
+    pub(crate) async fn until_ripe(&self, wish: &FailoverWish) {
+        let is_early = |book: &mut Book, now| {
+            let state = self.raft.state();
+            let moment = book.moment(&state, self.ttl_max(&state), now);
+            let view = book.view(&moment);
+            let shard = view.topology.shards.get(&wish.shard);
+            shard.is_some_and(|shard| candidates::is_nearly_fit(&view, shard, wish.candidate))
+                && begin(&view, wish).is_err()
+        };
+        let ripens = async {
+            while self.raft.leads().and_then(|mine| self.with_book(mine, is_early)) == Some(true) {
+                tokio::time::sleep(LOOK_EVERY).await;
+            }
+        };
+        let _ = tokio::time::timeout(RIPENS_WITHIN, ripens).await;
+    }
+
     pub(super) fn judge_wish(&self, book: &Book, wish: &FailoverWish, now: Boot) -> Result<Begun, Rejection> {
         let state = self.raft.state();
         begin(&book.view(&book.moment(&state, self.ttl_max(&state), now)), wish)

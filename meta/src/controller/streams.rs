@@ -259,7 +259,7 @@ fn beat(stream: StreamId, mut last: v1::HeartbeatRequest) -> Result<Beat, BadMes
         return Err(BadMessage::Field { field: "busy command", why: "it is too long".to_owned() });
     }
     last.health = Some(health);
-    if last.disk.as_ref().is_some_and(|disk| disk.trouble.len() > TEXT_MAX) {
+    if last.disk.as_ref().is_some_and(|disk| disk.trouble.len().max(disk.outrun_by.len()) > TEXT_MAX) {
         return Err(BadMessage::Field { field: "trouble of the disk", why: "it is too long".to_owned() });
     }
     let trouble = last.taken_in.iter().any(|taken| taken.trouble.len() > TEXT_MAX);
@@ -321,6 +321,12 @@ fn said(
         broken: last.let_go.iter().filter(|said| said.broken).flat_map(let_go).map(|(id, _)| id).collect(),
         taken_in: last.taken_in.iter().map(taken_in).collect::<Result<_, _>>()?,
         disk: last.disk.as_ref().map(disk),
+        outrun_by: last
+            .disk
+            .iter()
+            .flat_map(|disk| &disk.outrun_by)
+            .map(|id| NodeId::from_slice(id))
+            .collect::<Result<_, _>>()?,
         reached: led
             .map(|(last, disk)| Reached { last, near: Position { batch: BatchNumber(disk.near), ..last } }),
     })
@@ -328,8 +334,8 @@ fn said(
 
 fn disk(said: &v1::DiskLog) -> Disk {
     let (of, sick) = (ShardId::from_slice(&said.shard).ok(), !said.trouble.is_empty());
-    let v1::DiskLog { loading, intact, stale, basing, astray, .. } = *said;
-    Disk { loading, of, intact, stale, basing, astray, sick }
+    let v1::DiskLog { loading, intact, stale, basing, astray, was_outrun, .. } = *said;
+    Disk { loading, of, intact, stale, basing, astray, sick, was_outrun }
 }
 
 fn let_go(said: &v1::LetGo) -> Result<(MigrationId, u64), BadMessage> {
@@ -357,6 +363,7 @@ fn differs(old: &Said, new: &Said) -> bool {
         || old.whole_of != new.whole_of
         || old.wants_handover != new.wants_handover
         || old.disk != new.disk
+        || old.outrun_by != new.outrun_by
         || old.held != new.held
         || old.let_go != new.let_go
         || old.broken != new.broken

@@ -16,6 +16,7 @@ pub(super) const RECENT: Duration = Duration::from_millis(1250);
 
 const ENDED: &str = "its process has ended";
 const SILENT: &str = "it has not been heard of lately";
+const BASING: &str = "it still writes its copy to its disk";
 const BEHIND: &str = "it has not caught up with its primary yet";
 
 /// Where a candidate says that it stands.
@@ -50,6 +51,26 @@ pub fn best(view: &View<'_>, shard: &ShardRow) -> Option<NodeId> {
     highest(free.filter_map(|row| standing(view, row.id))).map(|standing| standing.node)
 }
 
+/// The best of those whose disks have outrun the primary's, and were not outrun themselves lately.
+pub(super) fn quicker(view: &View<'_>, shard: &ShardRow) -> Option<NodeId> {
+    let said = view.present(shard.primary).filter(|said| said.claim == Some((shard.id, shard.epoch)))?;
+    let is_steady =
+        |row: &NodeRow| view.present(row.id).and_then(|it| it.disk).is_some_and(|it| !it.was_outrun);
+    let ahead = said
+        .outrun_by
+        .iter()
+        .filter(|id| shard.replicas.contains(id))
+        .filter_map(|id| view.topology.nodes.get(id));
+    let free = ahead.filter(|row| is_steady(row) && why_not(view, shard, row).is_none());
+    highest(free.filter_map(|row| standing(view, row.id))).map(|standing| standing.node)
+}
+
+/// Whether this replica, or any, lacks nothing but its first checkpoint.
+pub(crate) fn is_nearly_fit(view: &View<'_>, shard: &ShardRow, named: Option<NodeId>) -> bool {
+    replicas(view, shard)
+        .any(|row| named.is_none_or(|id| id == row.id) && why_not(view, shard, row) == Some(BASING))
+}
+
 /// Why a replica cannot be chosen for a planned failover; nothing if it can.
 #[must_use]
 pub fn why_not(view: &View<'_>, shard: &ShardRow, row: &NodeRow) -> Option<&'static str> {
@@ -70,6 +91,9 @@ pub fn why_not(view: &View<'_>, shard: &ShardRow, row: &NodeRow) -> Option<&'sta
     }
     if view.present(row.id).is_some_and(Said::is_sick) {
         return Some("its disk takes no writes");
+    }
+    if view.present(row.id).and_then(|said| said.disk).is_some_and(|disk| disk.basing) {
+        return Some(BASING);
     }
     let below = |floor| standing(view, row.id).is_none_or(|standing| standing.position < floor);
     shard.floor.is_some_and(below).then_some("it is below the floor of the shard")

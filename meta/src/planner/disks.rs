@@ -29,8 +29,10 @@ pub struct Disk {
     pub basing: bool,
     /// As a replica it has had no link for longer than a failover takes.
     pub astray: bool,
-    /// It takes no writes at present.
+    /// It takes no writes at present; or, while it is loading, cannot be read.
     pub sick: bool,
+    /// It has kept writers waiting lately, while another answered.
+    pub was_outrun: bool,
 }
 
 /// How far a primary with a log on disk had come when it was last heard.
@@ -151,7 +153,7 @@ pub(super) fn wait<'a>(view: &View<'a>, shard: &ShardRow, fence: Fence, best: St
 fn is_loading(view: &View<'_>, row: &NodeRow) -> bool {
     let lately =
         view.present(row.id).filter(|said| !row.dead && view.now.since(said.received) <= restart_wait(view));
-    lately.and_then(|said| said.disk).is_some_and(|disk| disk.loading)
+    lately.and_then(|said| said.disk).is_some_and(|disk| disk.loading && !disk.sick)
 }
 
 pub(super) fn restart_wait(view: &View<'_>) -> Duration {

@@ -62,6 +62,8 @@ pub struct Said {
     pub taken_in: Vec<TakenIn>,
     /// Its log on disk, if it keeps one.
     pub disk: Option<disks::Disk>,
+    /// Its writers wait for its disk, and these replicas have synced what they wait for.
+    pub outrun_by: Vec<NodeId>,
     /// How far it had come when it last led: the one word that outlives a heartbeat, and a life.
     pub reached: Option<disks::Reached>,
 }

@@ -50,20 +50,22 @@ fn begin(view: &View<'_>, shard: &ShardRow) -> Option<Decision> {
         return None;
     }
     let wants = view.present(shard.primary).is_some_and(|said| said.wants_handover);
+    let quicker = candidates::quicker(view, shard);
     let why = match (view.topology.drained.contains(&shard.primary), wants) {
         (true, _) => "the primary is drained",
         (false, true) => "the primary is about to stop",
         (false, false) if view.present(shard.primary).is_some_and(Said::is_sick) => {
             "the primary's disk takes no writes"
         }
+        (false, false) if quicker.is_some() => {
+            "the primary's disk keeps writers waiting, and the candidate's answers"
+        }
         (false, false) => return None,
     };
     if long_command(view, shard).is_some() {
         return None;
     }
-    let acknowledges =
-        |node: &NodeId| view.present(*node).and_then(|said| said.disk).is_none_or(|disk| !disk.basing);
-    let candidate = candidates::best(view, shard).filter(acknowledges)?;
+    let candidate = quicker.or_else(|| candidates::best(view, shard))?;
     let body = Body::BeginPlanned {
         shard: shard.id,
         candidate,

@@ -113,6 +113,7 @@ impl Scene {
             broken: Vec::new(),
             taken_in: Vec::new(),
             disk: None,
+            outrun_by: Vec::new(),
             reached: self.said.get(&id).and_then(|said| said.reached),
         };
         self.said.insert(id, said);

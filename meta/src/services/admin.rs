@@ -122,6 +122,7 @@ async fn judge(seated: &Seated, verb: v1::Verb, who: &str) -> Result<Judged, Sta
         return Ok(Ok((None, Begun { first: None, body: body(verb, who)? })));
     };
     let wish = wish(failover, who)?;
+    seated.controller.until_ripe(&wish).await;
     seated.raft.read_index().await.map_err(read_status)?;
     match seated.controller.failover(&wish) {
         Some(judged) => Ok(judged.map(|(leader, begun)| (Some(leader), begun))),

@@ -127,12 +127,18 @@ pub async fn run(core: Arc<NodeCore>, config: ControlConfig) -> Result<(), Contr
 
 /// Loads the data. Ends only if that fails, or if the node is to stop before it has anything to hand over.
 async fn load(core: &Arc<NodeCore>) -> Result<(), ControlError> {
-    tokio::select! {
+    /// Time for an election, a registration and a heartbeat that says why: `capstan status` shows it.
+    const LAST_WORDS: std::time::Duration = std::time::Duration::from_secs(2);
+    let started = tokio::select! {
         biased;
-        started = crate::disk::start(core) => started?,
+        started = crate::disk::start(core) => started,
         () = core.stopping.wanted() => return Ok(()),
-    }
-    std::future::pending().await
+    };
+    let Err(error) = started else { return std::future::pending().await };
+    tracing::error!(%error, "this node cannot start");
+    core.disk.unreadable.get_or_init(|| error.to_string());
+    let _ = tokio::time::timeout(LAST_WORDS, core.stopping.wanted()).await;
+    Err(error.into())
 }
 
 /// One life, from its registration on.

@@ -9,9 +9,12 @@ use capstan_proto::rpc::v1;
 use capstan_proto::settings::FAILOVER_MAX_LOSS;
 use std::collections::VecDeque;
 use std::sync::Arc;
+use std::time::Duration;
 
-/// So many characters of a reason are told: at four bytes each, what the meta group takes.
-const TROUBLE_MAX: usize = 128;
+/// So many bytes of a reason are told: what the meta group takes.
+const TROUBLE_MAX: usize = 512;
+/// A disk that was outrun wins no race for so long: two that stall by turns do not pass their shard to and fro.
+const SUSPECT_FOR: Duration = Duration::from_secs(60);
 /// Leases: the primary's, an election, and the next leader's grace period take fewer.
 const ASTRAY_AFTER: u32 = 3;
 /// About so many marks cover what may be lost.
@@ -40,17 +43,30 @@ impl Marks {
     }
 }
 
+fn short(why: Option<&String>) -> String {
+    let letters = why.into_iter().flat_map(|why| why.char_indices());
+    letters
+        .take_while(|(at, letter)| at + letter.len_utf8() <= TROUBLE_MAX)
+        .map(|(_, letter)| letter)
+        .collect()
+}
+
 /// To be asked before the position is: that of a node which is done with loading is the one that it has loaded.
 pub(super) fn told(life: &Life) -> Option<v1::DiskLog> {
     let (core, journal) = (&life.core, life.core.log.journal());
     if !core.disk.is_open() {
-        let loading = v1::DiskLog { loading: true, ..v1::DiskLog::default() };
+        let loading = v1::DiskLog {
+            loading: true,
+            trouble: short(core.disk.unreadable.get()),
+            ..v1::DiskLog::default()
+        };
         return (core.config.number(Key::Appendonly) != 0).then_some(loading);
     }
     let grown = journal.is_on().then(|| core.log.grown())?;
     let shard = core.replication.log_of().filter(|_| grown.0 != Position::default());
     let link = core.replication.link();
     let down = link.down_since.filter(|_| !link.up).map(|since| core.env.clock.boot().since(since));
+    let (outrun_by, outrun_at) = journal.outrun();
     Some(v1::DiskLog {
         stale: core.disk.recovered().is_some_and(|recovered| recovered.stale),
         basing: journal.gate() == 0,
@@ -58,9 +74,10 @@ pub(super) fn told(life: &Life) -> Option<v1::DiskLog> {
         loading: false,
         shard: shard.map(|shard| Bytes::copy_from_slice(&shard.0)).unwrap_or_default(),
         intact: core.disk.recovered().is_some_and(|recovered| recovered.complete),
-        trouble: journal.sickness().unwrap_or_default().chars().take(TROUBLE_MAX).collect(),
+        trouble: short(journal.sickness().as_ref()),
         near: life.marks.lock().near(grown, core.topology.load().setting_number(FAILOVER_MAX_LOSS)),
-        ..v1::DiskLog::default()
+        outrun_by: outrun_by.iter().map(|node| Bytes::copy_from_slice(&node.0)).collect(),
+        was_outrun: outrun_at.is_some_and(|at| core.env.clock.boot().since(at) < SUSPECT_FOR),
     })
 }
 

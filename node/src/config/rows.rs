@@ -176,6 +176,7 @@ rows! {
         Appendwrite "appendwrite": one_of(&["inline", "thread"]), "inline", Node, Running, "Who writes the log: workers while the disk is quick, or always a thread, for file systems that can freeze";
         AutoAofRewritePercentage "auto-aof-rewrite-percentage": Kind::Int { min: 0, max: INT_MAX }, "100", Node, Running, "A checkpoint is written when the log has so many percent of the last one's size; 0: only when asked for";
         AutoAofRewriteMinSize "auto-aof-rewrite-min-size": Kind::Memory { min: 0, max: i64::MAX }, "67108864", Node, Running, "Bytes of checkpoint and log below which their size causes no checkpoint";
+        DiskPatience "disk-patience": Kind::Int { min: 0, max: INT_MAX }, "500", Node, Running, "Milliseconds that writers wait for a primary's disk before a replica takes over whose disk answers; 0: until disk-timeout";
         DiskTimeout "disk-timeout": Kind::Int { min: 100, max: INT_MAX }, "5000", Node, Running, "Milliseconds after which a disk that has not answered counts as failed";
         Recover "recover": one_of(&["strict", "truncate-tail"]), "strict", Node, Start, "What a start does with a damaged log: refuse, or give up everything from the damage on";
         Daemonize "daemonize": Kind::Fixed("the process stays in the foreground"), "no", Node, Start, "The process stays in the foreground";

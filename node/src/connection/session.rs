@@ -35,6 +35,8 @@ pub struct Session {
     pub gathering: Option<Gathering>,
     /// MULTI was said.
     pub multi: Option<Box<Multi>>,
+    /// All that the transactions do which have run since the disk was last minded.
+    pub executed: Flags,
     /// The keys under WATCH.
     pub watched: Watched,
     /// CLIENT REPLY.

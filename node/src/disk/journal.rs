@@ -10,7 +10,7 @@ use super::ledger::{Footing, Ledger, Policy, Round, Run};
 use super::segments::{Appender, Syncer, Unsynced};
 use crate::log::Frame;
 use capstan_proto::env::{Boot, Clock};
-use capstan_proto::ids::{Position, ShardId};
+use capstan_proto::ids::{NodeId, Position, ShardId};
 use parking_lot::{Condvar, Mutex};
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering::SeqCst};
@@ -50,7 +50,11 @@ pub(super) struct State {
     pub(super) basing: Work,
     /// `appendwrite`.
     pub(super) workers_write: bool,
-    worker_is_writing: bool,
+    /// And nobody stands in for it.
+    pub(super) worker_is_writing: bool,
+    /// Replicas that have synced what writers wait for here (`race.rs`), and when there were any last.
+    pub(super) outrun_by: Vec<NodeId>,
+    pub(super) outrun_at: Option<Boot>,
     wary_until: Boot,
     rests_until: Boot,
     pub(super) has_ended: bool,
@@ -176,10 +180,16 @@ impl Journal {
         self.health.borrow().clone()
     }
 
-    /// The same, whenever it changes.
+    /// The same, whenever it changes, or anything else that the meta group should hear of at once.
     #[must_use]
     pub fn health(&self) -> watch::Receiver<Option<String>> {
         self.health.subscribe()
+    }
+
+    /// The replicas whose disks have outrun this one, and when any had last.
+    pub(crate) fn outrun(&self) -> (Vec<NodeId>, Option<Boot>) {
+        let state = self.state.lock();
+        (state.outrun_by.clone(), state.outrun_at)
     }
 
     /// Whether a worker is within a call of the disk.
@@ -225,6 +235,8 @@ impl Journal {
         {
             state.worker_is_writing = true;
             drop(state);
+            // The write may not return: replies that this thread has gathered would stay with it.
+            crate::connection::departure::depart();
             self.perform(job);
             state = self.state.lock();
         }
@@ -362,6 +374,7 @@ impl Journal {
 
     /// Returns when the replies of a batch wait for the disk no more: they may leave, or never will.
     pub async fn until_passed(&self, batch: u64) {
-        self.until(|journal| (journal.gate() >= batch || journal.sickness().is_some()).then_some(())).await;
+        let is_given_up = || self.sickness().is_some() || !self.outrun().0.is_empty();
+        self.until(|journal| (journal.gate() >= batch || is_given_up()).then_some(())).await;
     }
 }

@@ -3,7 +3,7 @@
 //! 1. Each frame that enters the log in memory enters the [`Journal`] too, which writes and syncs it (`segments.rs`). What
 //!    may be acknowledged by then, and what is due next, `ledger.rs` decides.
 //! 2. `checkpoint.rs` copies the lanes piece by piece. Its manifest takes the place of the last one, and what only that one
-//!    needed goes (`folder.rs`). `tending.rs` says when, and whether the disk is sick.
+//!    needed goes (`folder.rs`). `tending.rs` says when, and whether the disk is sick; `race.rs`, whether a replica should take over before that.
 //! 3. `start.rs` has `recovery.rs` merge both, and all cores apply them.
 //!
 //! A *history* is a log without a gap, known by its stream id. When the data changes in a way that the log does not tell, another
@@ -15,9 +15,11 @@ mod format;
 mod journal;
 pub(crate) mod kept;
 mod ledger;
+mod race;
 mod reading;
 mod recovery;
 mod segments;
+pub mod stand_in;
 mod start;
 mod status;
 mod tending;

@@ -97,6 +97,8 @@ pub struct Status {
     phase: watch::Sender<Phase>,
     loading: Mutex<Option<Progress>>,
     recovered: OnceLock<Recovered>,
+    /// Why loading was given up.
+    pub(crate) unreadable: OnceLock<String>,
     pub(super) checkpoints: Mutex<Checkpoints>,
     batches: tokio::sync::Mutex<()>,
     /// Held by whoever lists or renames what `kept.rs` keeps; never by a worker.
@@ -115,6 +117,7 @@ impl Status {
             phase: watch::Sender::new(Phase::Unopened),
             loading: Mutex::default(),
             recovered: OnceLock::new(),
+            unreadable: OnceLock::new(),
             checkpoints: Mutex::new(Checkpoints { ended: clock.boot(), ..Checkpoints::default() }),
             batches: tokio::sync::Mutex::default(),
             keeping: Mutex::default(),

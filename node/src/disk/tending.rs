@@ -4,6 +4,8 @@ use super::checkpoint::{self, Unfinished};
 use super::folder::Folder;
 use super::journal::{Job, State};
 use super::ledger::{Footing, Ledger, Policy};
+use super::race::{Race, Verdict, Wait};
+use super::stand_in;
 use super::status::{Checkpoints, Progress, Trouble};
 use crate::cluster::life::Offload;
 use crate::config::Key;
@@ -133,6 +135,12 @@ async fn work(core: &Arc<NodeCore>) -> Infallible {
             tokio::time::sleep(10 * TICK).await;
         }
     }
+    let of = Arc::clone(core);
+    if let Err(error) =
+        std::thread::Builder::new().name("stand-in".into()).spawn(move || stand_in::watch(&of))
+    {
+        tracing::error!(%error, "no thread watches the workers: a file system that freezes may hold one");
+    }
     std::future::pending().await
 }
 
@@ -157,10 +165,37 @@ fn sickness(state: &State, limit: Duration, awake: Boot, now: Boot) -> Option<St
     failure.or_else(|| hangs.then(|| format!("the disk has not answered for {} ms", limit.as_millis())))
 }
 
+/// Compares a primary's disk with those of its replicas.
+fn compare(core: &NodeCore, race: &mut Race, now: Boot) {
+    let (journal, sent) = (core.log.journal(), core.log.sent());
+    let wait = {
+        let state = journal.state.lock();
+        let (gate, call) = (state.ledger.gate(), state.writing.since.or(state.syncing.since));
+        let waits = core.log.leads().0 != 0 && state.ledger.footing == Footing::Based && gate < sent;
+        call.filter(|_| waits).map(|since| Wait { batch: gate + 1, since })
+    };
+    let ahead = wait.map(|wait| core.log.have_synced(wait.batch)).unwrap_or_default();
+    let by = match race.look(wait, ahead, Duration::from_millis(core.config.size(Key::DiskPatience)), now) {
+        Verdict::Open => Vec::new(),
+        Verdict::Urge => {
+            crate::replication::urge_replicas(core);
+            Vec::new()
+        }
+        Verdict::OutrunBy(replicas) => replicas,
+    };
+    if by != journal.outrun().0 {
+        if !by.is_empty() {
+            tracing::warn!("writers wait for this disk, and a replica's answers: it is asked to take over");
+        }
+        journal.change(|state| (state.outrun_by, state.outrun_at) = (by, Some(now)));
+        journal.health.send_modify(|_| ());
+    }
+}
+
 /// Obeys `appendonly`, and tells everybody how the disk is.
 async fn look_after(core: &Arc<NodeCore>) -> Infallible {
     let (journal, mut alarm) = (core.log.journal(), core.log.journal().alarm.subscribe());
-    let (mut awake, mut looked) = (Boot(0), Boot(0));
+    let (mut awake, mut looked, mut race, mut was_shut) = (Boot(0), Boot(0), Race::default(), false);
     loop {
         if is_wanted(core) != journal.is_on() {
             let (of, footing) =
@@ -186,6 +221,9 @@ async fn look_after(core: &Arc<NodeCore>) -> Infallible {
                 state.ledger.history.queued,
             )
         };
+        compare(core, &mut race, now);
+        let is_shut = journal.gate() == 0;
+        journal.health.send_if_modified(|_| std::mem::replace(&mut was_shut, is_shut) != is_shut);
         let is_stuck = fails || sick.is_some();
         core.disk.set(Trouble::Behind, queued > BEHIND && !is_stuck);
         core.disk.set(Trouble::Sick, sick.is_some());

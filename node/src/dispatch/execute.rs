@@ -78,7 +78,7 @@ impl LongCall {
             touched.end();
         }
         if core.log.journal().is_on() {
-            super::mind_disk(core, [call].into_iter(), &mut ran);
+            super::mind_disk(core, session, [call].into_iter(), &mut ran);
         }
         ran.note_logged(session);
         Ok(ran)

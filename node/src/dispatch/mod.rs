@@ -278,7 +278,7 @@ fn chunk(
     let taken = done + usize::from(matches!(step, Some(Step::Long(_))));
     ran.pause = ran.pause.max(core.pressure.on(batch.calls().take(taken), now.boot));
     if core.log.journal().is_on() {
-        mind_disk(core, batch.calls().take(taken), ran);
+        mind_disk(core, session, batch.calls().take(taken), ran);
     }
     core.stats.processed.fetch_add(taken as u64, Ordering::Relaxed);
     (taken, step)
@@ -286,12 +286,18 @@ fn chunk(
 
 /// Who waits for the disk: a writer does, also one who found his change made by another; a reader does not, though he has found a
 /// key expired. While it is far behind writers rest, and while it is sick they were refused.
-fn mind_disk<'a>(core: &NodeCore, calls: impl Iterator<Item = Call<'a>>, ran: &mut Ran) {
+fn mind_disk<'a>(
+    core: &NodeCore,
+    session: &mut Session,
+    calls: impl Iterator<Item = Call<'a>>,
+    ran: &mut Ran,
+) {
     let mut admin = false;
     let mut flags = calls
         .filter_map(|call| Some(call.command?.spec.flags))
+        .chain([std::mem::take(&mut session.executed)])
         .inspect(|flags| admin |= flags.has(Flags::ADMIN));
-    if flags.any(|flags| flags.has(Flags::WRITE) || flags.has(Flags::EXEC)) {
+    if flags.any(|flags| flags.has(Flags::WRITE)) {
         ran.pause = ran.pause.max(core.disk.pause());
         if ran.under_lease && !core.disk.is_sick() {
             ran.batch = ran.batch.max(core.lanes.tagging().newest());

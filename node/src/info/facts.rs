@@ -109,8 +109,7 @@ impl Facts {
             port: core.port.get().copied().unwrap_or(0),
             config_file: core.config.file().map(|path| path.display().to_string()).unwrap_or_default(),
             clustered: core.mode == Mode::Cluster,
-            worker_threads: tokio::runtime::Handle::try_current()
-                .map_or(1, |h| h.metrics().num_workers() as u64),
+            worker_threads: crate::disk::stand_in::workers() as u64,
             process: Process::now(),
             clients,
             memory,

@@ -153,6 +153,8 @@ pub(super) struct Slot {
     acked: AtomicU64,
     /// The newest batch that it has synced.
     synced: AtomicU64,
+    /// The newest that it has applied while its disk was sick.
+    holds: AtomicU64,
     /// When it last acknowledged anything, on this node's clock; 0: never.
     heard: AtomicU64,
     /// Its own clock at its last acknowledgement.
@@ -170,6 +172,7 @@ impl Slot {
             ended: AtomicBool::new(false),
             acked: AtomicU64::new(0),
             synced: AtomicU64::new(0),
+            holds: AtomicU64::new(0),
             heard: AtomicU64::new(0),
             clock_ms: AtomicU64::new(0),
             changed: Notify::new(),
@@ -207,13 +210,13 @@ impl Slot {
         }
     }
 
-    /// Asks for an acknowledgement at once, if nothing waits in front: else there is none to be had at once.
-    fn ask(&self) {
+    /// Asks for an answer at once, if nothing waits in front: else there is none to be had at once.
+    fn ask(&self, words: &Bytes) {
         let mut out = self.out.shared.lock();
         if !self.level.load(SeqCst) || !out.queue.is_empty() {
             return;
         }
-        out.add(self.out.ask.clone(), 0);
+        out.add(words.clone(), 0);
         if !matches!(out.write(&mut Context::from_waker(Waker::noop())), Poll::Ready(Ok(()))) {
             self.tell();
         }
@@ -252,6 +255,8 @@ pub struct Standing {
     pub sent: u64,
     /// The newest batch that it has acknowledged.
     pub acked: u64,
+    /// The newest that it has applied, and cannot acknowledge because its disk is sick.
+    pub holds: u64,
     /// When it last acknowledged; `None`: never.
     pub heard: Option<Boot>,
     /// Whether it gets new frames at once.
@@ -296,6 +301,12 @@ impl Follower {
     /// A power cut would leave the replica everything up to this batch.
     pub fn synced(&self, number: u64) {
         self.slot.synced.store(number, SeqCst);
+        self.log.progress.notify_waiters();
+    }
+
+    /// The replica's disk is sick; its memory has everything up to this batch.
+    pub fn holds(&self, number: u64) {
+        self.slot.holds.store(number.min(self.log.sent()), SeqCst);
         self.log.progress.notify_waiters();
     }
 
@@ -379,6 +390,7 @@ impl Log {
             incarnation: slot.incarnation,
             sent: slot.out.shared.lock().sent,
             acked: slot.acked.load(SeqCst),
+            holds: slot.holds.load(SeqCst),
             heard: Some(Boot(slot.heard.load(SeqCst))).filter(|heard| heard.0 > 0),
             is_level: slot.level.load(SeqCst),
         };
@@ -396,8 +408,23 @@ impl Log {
     /// How many have synced it.
     #[must_use]
     pub fn count_synced(&self, batch: u64) -> usize {
+        self.have_synced(batch).len()
+    }
+
+    /// Who.
+    pub(crate) fn have_synced(&self, batch: u64) -> Vec<NodeId> {
         let shared = self.shared.lock();
-        shared.followers.iter().filter(|slot| slot.synced.load(SeqCst) >= batch.max(1)).count()
+        shared
+            .followers
+            .iter()
+            .filter(|slot| slot.synced.load(SeqCst) >= batch.max(1))
+            .map(|slot| slot.who)
+            .collect()
+    }
+
+    /// Says this to every follower that can hear it at once.
+    pub(crate) fn ask_all(&self, words: &Bytes) {
+        self.shared.lock().followers.iter().for_each(|slot| slot.ask(words));
     }
 
     /// Returns once a condition on the acknowledgements of a batch holds. Whoever lacks it is asked for one, once it was
@@ -413,7 +440,7 @@ impl Log {
                     .followers
                     .iter()
                     .filter(|slot| slot.acked.load(SeqCst) < batch)
-                    .for_each(|slot| slot.ask());
+                    .for_each(|slot| slot.ask(&slot.out.ask));
             }
             found
         })

@@ -73,6 +73,7 @@ mod tests {
             sent: 9,
             acked,
             heard,
+            holds: 0,
             is_level: true,
         };
         let required = Required { replicas: 1, lag_max: Duration::from_nanos(10) };

@@ -2,6 +2,7 @@
 //!
 //! A replica that is whole may lead at any time, and one whose copy has ended may be on record as whole before this node hears of
 //! it. One that is still copied to will be whole only of a later position, and the floor that the migration leaves sees to the rest.
+//! So it does for one whose disk is sick: its memory counts, and what its next life finds on that disk lies below the floor.
 
 use crate::cluster::lease::Lead;
 use crate::core::NodeCore;
@@ -45,7 +46,7 @@ fn all_have(log: &Log, topology: &Topology, shard: ShardId, batch: u64) -> Optio
     let has = |replica| {
         let Some(row) = topology.nodes.get(replica).filter(|row| !row.dead) else { return true };
         match followers.iter().find(|it| (it.who, it.incarnation) == (row.id, row.incarnation)) {
-            Some(it) if it.is_level || it.acked > 0 => it.acked >= batch,
+            Some(it) if it.is_level || it.acked > 0 => it.acked.max(it.holds) >= batch,
             Some(_) | None => !row.whole,
         }
     };

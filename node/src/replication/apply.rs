@@ -15,7 +15,6 @@ use crate::store::object::Room;
 use crate::store::{Busy, Change, Effect, Held, Lane, Lanes};
 use capstan_proto::slot::Slot;
 use std::sync::Arc;
-use tokio::runtime::Handle;
 
 /// So many effects are looked up before the first is applied.
 const GROUP: usize = 32;
@@ -38,7 +37,7 @@ pub(crate) async fn body(lanes: &Arc<Lanes>, body: &[u8]) -> Result<(), Unfinish
     if body.len() < 2 * PART_MIN {
         return in_order(lanes, body).await;
     }
-    let workers = Handle::try_current().map_or(1, |runtime| runtime.metrics().num_workers());
+    let workers = crate::disk::stand_in::workers();
     let parts = parts(body.len(), workers);
     if parts == 1 {
         return in_order(lanes, body).await;

@@ -48,11 +48,16 @@ impl<'a> Intake<'a> {
 
     /// How far this replica has come: batches count only where they are applied to data that is in force, and on disk.
     pub(super) fn ack(&self) -> Ack {
-        let number = match &self.state {
-            State::Following { .. } => self.core.log.last().batch.0.min(self.core.log.journal().gate()),
-            State::Asked | State::Copying(_) | State::Rewinding(_) => 0,
-        };
+        let number = self.applied().min(self.core.log.journal().gate());
         Ack { number, clock_ms: super::standing::clock_ms(self.core), copied: self.copied }
+    }
+
+    /// The same, on disk or not.
+    pub(super) fn applied(&self) -> u64 {
+        match &self.state {
+            State::Following { .. } => self.core.log.last().batch.0,
+            State::Asked | State::Copying(_) | State::Rewinding(_) => 0,
+        }
     }
 
     /// Whether the primary has asked for an acknowledgement since this was last called.
@@ -84,6 +89,10 @@ impl<'a> Intake<'a> {
                 self.core.replication.with_link(|link| link.echoed_ms = link.echoed_ms.max(clock_ms));
                 Ok(())
             }
+            Received::Message(Message::Urge) => {
+                self.core.log.journal().urge(self.applied());
+                Ok(())
+            }
             Received::Message(Message::Ask) => {
                 self.asked = true;
                 Ok(())
@@ -92,6 +101,7 @@ impl<'a> Intake<'a> {
                 Message::Hello(_)
                 | Message::Ack(_)
                 | Message::Synced(_)
+                | Message::Holds(_)
                 | Message::Touched(_)
                 | Message::WantsCopy
                 | Message::Verb

@@ -38,5 +38,12 @@ const _: () = assert!(LINK_TIMEOUT.as_millis() > 4 * ECHO_EVERY.as_millis());
 /// Bytes of pieces of a copy that are under way: sent, and not taken in yet.
 pub const WINDOW: u64 = 4 << 20;
 
+/// Has the replicas sync what they were sent, whatever their policy.
+pub(crate) fn urge_replicas(core: &crate::core::NodeCore) {
+    if core.lanes.tagging().level() >= capstan_proto::level::Level::FIFTH {
+        wire::Message::Urge.to_bytes().iter().for_each(|words| core.log.ask_all(words));
+    }
+}
+
 #[cfg(test)]
 pub(crate) mod tests;

@@ -349,6 +349,9 @@ impl<'a> Link<'a> {
             self.told_synced = synced;
             ack = [ack, Message::Synced(synced).to_bytes()?].concat().into();
         }
+        if self.core.disk.is_sick() && self.core.lanes.tagging().level() > Level::FOURTH {
+            ack = [ack, Message::Holds(self.intake.applied()).to_bytes()?].concat().into();
+        }
         let reply = self.intake.take_reply().map(|reply| reply.to_bytes()).transpose()?;
         let sending = async {
             acks.write_all(&reply.unwrap_or_default()).await?;

@@ -193,6 +193,7 @@ impl Session<'_> {
                 match received {
                     Received::Message(Message::Ack(ack)) => newest = Some(ack),
                     Received::Message(Message::Synced(number)) => self.follower.synced(number),
+                    Received::Message(Message::Holds(number)) => self.follower.holds(number),
                     Received::Message(_) | Received::Frame(_) => return Err(SessionError::SecondHello),
                 }
             }

@@ -155,6 +155,10 @@ pub(crate) enum Message {
     Ack(Ack),
     /// The newest batch that the replica has synced. From level 5 on.
     Synced(u64),
+    /// The replica is to sync what it has. From level 5 on.
+    Urge,
+    /// The newest batch that a replica has applied whose disk is sick. From level 5 on.
+    Holds(u64),
     /// The newest clock that the primary has heard from the replica, sent while its lease is valid and as a sign of life.
     Echo {
         /// 0 if it has heard none, or has no lease.
@@ -182,6 +186,8 @@ const KIND_ECHO: u16 = 6;
 const KIND_ASK: u16 = 7;
 const KIND_TOUCHED: u16 = 33;
 const KIND_WANTS_COPY: u16 = 34;
+const KIND_URGE: u16 = 38;
+const KIND_HOLDS: u16 = 39;
 const KIND_VERB: u16 = 48;
 
 /// Why bytes are no message.
@@ -227,6 +233,8 @@ impl Message {
             Self::CopyEnd { .. } => KIND_COPY_END,
             Self::Ack(_) => KIND_ACK,
             Self::Synced(_) => KIND_SYNCED,
+            Self::Urge => KIND_URGE,
+            Self::Holds(_) => KIND_HOLDS,
             Self::Echo { .. } => KIND_ECHO,
             Self::Ask => KIND_ASK,
             Self::Touched(_) => KIND_TOUCHED,
@@ -256,10 +264,10 @@ impl Message {
                 out.put_u64_le(ack.clock_ms);
                 out.put_u64_le(ack.copied);
             }
-            Self::Synced(number) => out.put_u64_le(*number),
+            Self::Synced(number) | Self::Holds(number) => out.put_u64_le(*number),
             Self::Echo { clock_ms } => out.put_u64_le(*clock_ms),
             Self::Touched(keys) => out.extend_from_slice(keys),
-            Self::Ask | Self::WantsCopy | Self::Verb => {}
+            Self::Ask | Self::Urge | Self::WantsCopy | Self::Verb => {}
             Self::Moving(moving) => moving.put(&mut out)?,
         }
         let length = out.len() - PREFIX;
@@ -283,6 +291,8 @@ impl Message {
                 Self::Ack(Ack { number, clock_ms, copied: body.get_u64_le() })
             }),
             KIND_SYNCED => exactly(8).map(|()| Self::Synced(body.get_u64_le())),
+            KIND_URGE => exactly(0).map(|()| Self::Urge),
+            KIND_HOLDS => exactly(8).map(|()| Self::Holds(body.get_u64_le())),
             KIND_ECHO => exactly(8).map(|()| Self::Echo { clock_ms: body.get_u64_le() }),
             KIND_ASK => exactly(0).map(|()| Self::Ask),
             KIND_TOUCHED => Ok(Self::Touched(body)),
@@ -359,6 +369,7 @@ impl Side {
                     KIND_HELLO
                         | KIND_ACK
                         | KIND_SYNCED
+                        | KIND_HOLDS
                         | KIND_TOUCHED
                         | KIND_WANTS_COPY
                         | KIND_VERB
@@ -367,7 +378,7 @@ impl Side {
                 )
             }
             Self::Replica => {
-                matches!(kind, KIND_ANSWER | KIND_PIECE | KIND_COPY_END | KIND_ECHO | KIND_ASK)
+                matches!(kind, KIND_ANSWER | KIND_PIECE | KIND_COPY_END | KIND_ECHO | KIND_ASK | KIND_URGE)
             }
             Self::Target => Moving::is_of_source(kind),
         }

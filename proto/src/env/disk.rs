@@ -173,6 +173,17 @@ mod tests {
     use super::*;
 
     #[test]
+    fn a_file_that_is_exchanged_takes_turns_with_its_spare() {
+        let dir = tempfile::tempdir().expect("a temporary folder");
+        let path = dir.path().join("file");
+        for text in ["the longest", "longer", "short"] {
+            RealDisk.exchange(&path, text.as_bytes()).expect("room");
+            assert_eq!(std::fs::read_to_string(&path).expect("there"), text);
+        }
+        assert_eq!(std::fs::read_to_string(path.with_extension("spare")).expect("kept"), "longer");
+    }
+
+    #[test]
     fn the_lock_of_a_folder_is_known_again_and_a_fresh_file_in_its_place_is_another() {
         use std::os::unix::fs::MetadataExt;
         let dir = tempfile::tempdir().expect("a temporary folder");

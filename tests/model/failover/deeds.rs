@@ -372,6 +372,7 @@ pub(super) fn nothing_new(incarnation: Incarnation, received: Boot) -> Said {
         broken: Vec::new(),
         taken_in: Vec::new(),
         disk: None,
+        outrun_by: Vec::new(),
         reached: None,
     }
 }

@@ -102,6 +102,7 @@ impl Process {
         };
         Said {
             disk: None,
+            outrun_by: Vec::new(),
             reached: None,
             incarnation: life(self.node),
             received: Boot(0),

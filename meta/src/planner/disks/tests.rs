@@ -13,6 +13,7 @@ const CUT: Disk = Disk {
     basing: false,
     astray: false,
     sick: false,
+    was_outrun: false,
 };
 const INTACT: Disk = Disk { intact: true, ..CUT };
 const LOADING: Disk = Disk { loading: true, ..CUT };
@@ -180,4 +181,27 @@ fn a_primary_whose_disk_is_sick_hands_over_to_a_replica_that_can_write() {
     assert_eq!(scene.plan(), []);
     says(&mut scene, OTHER, CUT, 8);
     assert!(matches!(scene.attempt(), Body::BeginPlanned { candidate: OTHER, .. }));
+}
+
+#[test]
+fn a_disk_that_is_outrun_hands_over_to_the_one_that_did_it_unless_that_was_outrun_lately() {
+    let mut scene = scene(&[REPLICA, OTHER]);
+    says(&mut scene, REPLICA, CUT, 9);
+    says(&mut scene, OTHER, Disk { was_outrun: true, ..CUT }, 8);
+    let said = scene.hear(PRIMARY);
+    (said.claim, said.outrun_by) = (Some((SHARD, at(4, 9).epoch)), vec![OTHER]);
+    assert_eq!(scene.plan(), []);
+    says(&mut scene, OTHER, CUT, 8);
+    assert!(matches!(scene.attempt(), Body::BeginPlanned { candidate: OTHER, .. }));
+}
+
+#[test]
+fn a_replica_that_writes_its_first_checkpoint_is_passed_over_and_says_why() {
+    let mut scene = scene(&[REPLICA, OTHER]);
+    says(&mut scene, REPLICA, Disk { basing: true, ..CUT }, 9);
+    says(&mut scene, OTHER, CUT, 8);
+    let (view, shard) = (scene.view(), &scene.topology.shards[&SHARD]);
+    assert_eq!(candidates::best(&view, shard), Some(OTHER));
+    assert!(candidates::all_refused(&view, shard).contains("still writes its copy"));
+    assert!(candidates::is_nearly_fit(&view, shard, Some(REPLICA)));
 }

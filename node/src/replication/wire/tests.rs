@@ -37,6 +37,7 @@ fn all() -> Vec<Message> {
         Message::Ack(Ack { number: 1, clock_ms: 2, copied: 3 }),
         Message::Echo { clock_ms: 4 },
         Message::Ask,
+        Message::Urge,
     ]
 }
 
