@@ -91,8 +91,11 @@ pub(crate) trait Asked: Sized {
     }
 
     fn shards(&self) -> Vec<Shard> {
-        let ports: BTreeMap<String, u16> =
-            self.nodes().into_iter().map(|node| (node.id, node.port)).collect();
+        self.shards_of(&self.nodes())
+    }
+
+    fn shards_of(&self, nodes: &[Node]) -> Vec<Shard> {
+        let ports: BTreeMap<String, u16> = nodes.iter().map(|node| (node.id.clone(), node.port)).collect();
         let port = |id: &Value| id.as_str().and_then(|id| ports.get(id)).copied().unwrap_or_default();
         let number = |value: &Value| value.as_u64().unwrap_or_default();
         let bound = |run: &Value, at: usize| u16::try_from(number(&run[at])).unwrap_or_default();

@@ -47,13 +47,21 @@ struct Tally {
     refusals: u64,
 }
 
+/// What was acknowledged so far.
+#[derive(Default)]
+struct Acked {
+    count: AtomicU64,
+    /// When each counter's last increment was sent.
+    newest: parking_lot::Mutex<BTreeMap<(u64, u64), u64>>,
+}
+
 /// Clients at work.
 pub(crate) struct Load {
     runtime: Runtime,
     patience: Duration,
     seeds: Vec<String>,
     stop: Arc<AtomicBool>,
-    acked: Arc<AtomicU64>,
+    acked: Arc<Acked>,
     clients: Vec<JoinHandle<Tally>>,
 }
 
@@ -87,37 +95,51 @@ impl Load {
 
     /// The same, each of them at most once in so long. Clients with other numbers have counters of their own.
     pub(crate) fn paced(nodes: &[SocketAddr], clients: Range<u64>, every: Duration) -> Self {
+        Self::cold(nodes, clients, every).warm()
+    }
+
+    /// The same without the wait.
+    pub(crate) fn cold(nodes: &[SocketAddr], clients: Range<u64>, every: Duration) -> Self {
         Self::with(nodes, clients, every, REPLY_WITHIN)
     }
 
     /// Clients that sit out a disk that stalls: for tests that keep it busy, and promise no time.
     pub(crate) fn patient(nodes: &[SocketAddr], clients: u64) -> Self {
-        Self::with(nodes, 0..clients, Duration::ZERO, 10 * REPLY_WITHIN)
+        Self::with(nodes, 0..clients, Duration::ZERO, 10 * REPLY_WITHIN).warm()
     }
 
     fn with(nodes: &[SocketAddr], clients: Range<u64>, every: Duration, patience: Duration) -> Self {
         let runtime = tokio::runtime::Builder::new_multi_thread().worker_threads(1).enable_all().build();
         let runtime = runtime.expect("a runtime");
         let seeds: Vec<String> = nodes.iter().map(ToString::to_string).collect();
-        let (stop, acked) = (Arc::new(AtomicBool::new(false)), Arc::new(AtomicU64::new(0)));
+        let (stop, acked) = (Arc::new(AtomicBool::new(false)), Arc::<Acked>::default());
         let client = |number| {
             let (seeds, stop, acked) = (seeds.clone(), Arc::clone(&stop), Arc::clone(&acked));
             runtime.spawn(work(number, (every, patience), seeds, stop, acked))
         };
         let clients = clients.map(client).collect();
-        let load = Self { runtime, patience, seeds, stop, acked, clients };
-        load.wait_for(1000);
-        load
+        Self { runtime, patience, seeds, stop, acked, clients }
+    }
+
+    fn warm(self) -> Self {
+        self.wait_for(1000);
+        self
     }
 
     /// Waits until so many more increments were acknowledged.
     pub(crate) fn wait_for(&self, more: u64) {
-        let wanted = self.acked.load(Ordering::Relaxed) + more;
-        let reached = || self.acked.load(Ordering::Relaxed) >= wanted;
+        let wanted = self.acked.count.load(Ordering::Relaxed) + more;
+        let reached = || self.acked.count.load(Ordering::Relaxed) >= wanted;
         assert!(
             capstan_tests::process::wait_until(crate::cluster::LIMIT, reached),
             "nothing is acknowledged"
         );
+    }
+
+    /// Whether every counter has gone on since then.
+    pub(crate) fn has_gone_on(&self, since: u64) -> bool {
+        self.acked.newest.lock().values().filter(|sent| **sent > since).count()
+            == self.clients.len() * KEYS_EACH as usize
     }
 
     /// Ends the clients and reads every counter.
@@ -251,7 +273,7 @@ async fn work(
     (every, patience): (Duration, Duration),
     seeds: Vec<String>,
     stop: Arc<AtomicBool>,
-    acked: Arc<AtomicU64>,
+    acked: Arc<Acked>,
 ) -> Tally {
     let mut tally = Tally::default();
     let mut client = None;
@@ -280,7 +302,8 @@ async fn work(
                     let value = reply.integer().and_then(|value| value.try_into().ok()).expect("a count");
                     tally.acks.push(Ack { at: now(), sent, slot, counter, value });
                     *tally.acked.entry(key).or_default() += 1;
-                    acked.fetch_add(1, Ordering::Relaxed);
+                    acked.count.fetch_add(1, Ordering::Relaxed);
+                    acked.newest.lock().insert(counter, sent);
                 }
                 Some(error) => *tally.errors.entry(error).or_default() += 1,
             },

@@ -19,9 +19,11 @@ use std::time::Duration;
 
 const CLIENTS: u64 = 6;
 /// Each of them writes once in so long.
-const PACE: Duration = Duration::from_millis(4);
+const PACE: Duration = Duration::from_millis(8);
 /// Keys of each shard that nobody changes: checkpoints and recoveries take long enough to be hit.
 const OLD_KEYS: usize = 10_000;
+/// Nanoseconds within which no cluster is back: a reply that is read by then is from before the blow.
+const NOT_BACK: u64 = 300_000_000;
 /// What `everysec` may lose; and on a machine whose disk is only just not sick.
 const PROMISED_MS: u64 = 1100;
 const CROWDED_MS: u64 = 11_000;
@@ -34,6 +36,8 @@ enum Blow {
 
 struct Run {
     cluster: Wired,
+    /// As they were before the blow.
+    shards: Vec<Shard>,
     dice: SmallRng,
     /// Each blow has clients of its own.
     clients: Range<u64>,
@@ -52,7 +56,8 @@ impl Run {
     /// Clients at work, and a random instant at which some nodes have just begun a checkpoint.
     fn load(&mut self) -> Load {
         self.clients = self.clients.end..self.clients.end + CLIENTS;
-        let load = Load::paced(&self.cluster.clients(), self.clients.clone(), PACE);
+        let load = Load::cold(&self.cluster.clients(), self.clients.clone(), PACE);
+        load.wait_for(CLIENTS * KEYS_EACH / 2);
         self.pass(1000);
         for node in self.cluster.clients().into_iter().filter(|_| self.dice.gen_bool(0.5)) {
             ask(node.port(), "BGREWRITEAOF");
@@ -63,8 +68,7 @@ impl Run {
 
     /// From when to when they died.
     fn strike(&mut self, blow: Blow, ports: &[u16], metas: &[u64]) -> Range<u64> {
-        let begun = now();
-        self.cluster.kill_at_once(ports, metas);
+        let begun = self.cluster.kill_at_once(ports, metas);
         if blow == Blow::PowerCut {
             self.cluster.cut_power(ports, || self.dice.next_u64());
         }
@@ -72,18 +76,28 @@ impl Run {
     }
 
     /// Waits until all is as it was, in later epochs, and every counter has gone on.
-    fn heals(&self, before: &[Shard], load: Load) -> Outcome {
+    fn heals(&mut self, load: Load) -> Outcome {
         let members =
             |shard: &Shard| shard.replicas.iter().copied().chain([shard.primary]).collect::<BTreeSet<_>>();
         // Each question to the meta group is a process: none is asked before clients are served.
-        load.wait_for(CLIENTS * KEYS_EACH / 2);
-        let after: Vec<Shard> =
-            before.iter().map(|shard| self.cluster.wait_for_another_epoch(shard)).collect();
-        self.cluster.wait_until_whole();
-        load.wait_for(4 * CLIENTS * KEYS_EACH);
+        let (cluster, back, mut after) = (&self.cluster, now(), Vec::new());
+        cluster.wait("every counter has gone on", || load.has_gone_on(back));
+        cluster.wait("all are whole, and serve", || {
+            let nodes = cluster.nodes();
+            after = cluster.shards_of(&nodes);
+            nodes.iter().filter(|node| node.whole && !node.dead).count() == cluster.clients().len()
+                && after.iter().filter(|shard| shard.serving).count() == self.shards.len()
+        });
         let outcome = load.finish();
-        for (after, before) in after.iter().zip(before) {
-            assert_eq!(members(&self.cluster.shard(after.number)), members(before));
+        for (after, before) in after.iter().zip(&self.shards) {
+            assert_eq!(
+                (&after.id, members(after), &after.slots),
+                (&before.id, members(before), &before.slots)
+            );
+            assert!(
+                after.epoch > before.epoch && after.config_epoch > before.config_epoch,
+                "I3: {after:?} after {before:?}"
+            );
             let old = ask(after.primary, "KEYS *old*").split(' ').count() - 1;
             assert_eq!(old, OLD_KEYS, "of shard {}", after.number);
             // The data does not grow with the rounds. Those of other shards are answered with MOVED.
@@ -91,6 +105,7 @@ impl Run {
             self.counters().for_each(|(client, key)| primary.say(&format!("DEL {}", counter(client, key))));
             self.counters().for_each(|_| drop(primary.hear()));
         }
+        self.shards = after;
         outcome
     }
 
@@ -100,7 +115,7 @@ impl Run {
 
     /// Every machine, and every other time once more while they come back. How many writes are lost, and of how many ms.
     fn of_all(&mut self, blow: Blow) -> (u64, u64) {
-        let (before, load) = ([1, 2, 3].map(|number| self.cluster.shard(number)), self.load());
+        let load = self.load();
         let ports: Vec<u16> = self.cluster.clients().iter().map(|node| node.port()).collect();
         let (metas, mut blows) = (Vec::from_iter(1..=METAS), Vec::new());
         for again in 0..self.dice.gen_range(1..=2) {
@@ -117,10 +132,11 @@ impl Run {
                 }
             }
         }
-        let outcome = self.heals(&before, load);
+        let outcome = self.heals(load);
         let age = |ack: &Ack| {
-            let blow =
-                blows.iter().find(|blow| ack.sent <= blow.end).expect("nothing is lost after the last blow");
+            // A client tries again while all are down: what it began before one blow may be lost by the next.
+            let blow = blows.iter().find(|blow| ack.at <= blow.end + NOT_BACK).or(blows.last());
+            let blow = blow.filter(|blow| ack.sent <= blow.end).expect("nothing is lost after the last blow");
             blow.start.saturating_sub(ack.at).div_ceil(1_000_000)
         };
         let gone = outcome.gone();
@@ -129,8 +145,8 @@ impl Run {
 
     /// The machine of each primary loses power. How many writes are lost, and of how many ms: none that a replica had.
     fn of_primaries(&mut self) -> (u64, u64) {
-        let (before, load) = ([1, 2, 3].map(|number| self.cluster.shard(number)), self.load());
-        let ports = before.each_ref().map(|shard| shard.primary);
+        let (before, load) = (self.shards.clone(), self.load());
+        let ports = Vec::from_iter(before.iter().map(|shard| shard.primary));
         let blow = self.strike(Blow::PowerCut, &ports, &[]);
         let mut had = BTreeMap::new();
         for shard in &before {
@@ -145,7 +161,7 @@ impl Run {
             }
         }
         ports.iter().for_each(|port| self.cluster.start_again(*port));
-        let gone = self.heals(&before, load).gone();
+        let gone = self.heals(load).gone();
         assert!(
             gone.iter().all(|ack| had.get(&ack.counter) < Some(&ack.value)),
             "a replica had it: {gone:?}"
@@ -165,8 +181,9 @@ fn rounds(name: &str, disks: Disks, blow: impl Fn(&mut Run) -> (u64, u64)) -> (u
     if !cluster.can_ail() {
         return (0, 0);
     }
-    (1..=3).for_each(|number| fill(&cluster.shard(number), "old", OLD_KEYS));
-    let mut run = Run { cluster, dice: SmallRng::seed_from_u64(seed), clients: 0..0 };
+    let shards = Vec::from_iter((1..=3).map(|number| cluster.shard(number)));
+    shards.iter().for_each(|shard| fill(shard, "old", OLD_KEYS));
+    let mut run = Run { cluster, shards, dice: SmallRng::seed_from_u64(seed), clients: 0..0 };
     let (rounds, mut all, mut most) = (asked("CAPSTAN_RESTARTS").unwrap_or(1), 0, 0);
     for round in 1..=rounds {
         let (lost, ms) = blow(&mut run);

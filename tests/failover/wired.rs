@@ -1,7 +1,7 @@
 //! A cluster whose servers the test starts itself, one by one, with links that it can cut between data nodes, meta servers and
 //! each other. `capstan dev` would start again what is to stay down.
 
-use crate::cluster::{Asked, alive, check_traces, pause, signal, tail};
+use crate::cluster::{Asked, alive, check_traces, now, pause, signal, tail};
 use crate::device::{Device, reboot};
 use crate::pauses::address;
 use crate::proxy::{Cuts, Front, relay};
@@ -164,6 +164,10 @@ impl Wired {
             .arg("--secret-file")
             .arg(self.secret());
         let output = log.try_clone().expect("a descriptor");
+        if !matches!(self.disks, Disks::Real | Disks::Hanging) {
+            // They start often, and a huge page takes long to clear.
+            command.env("MIMALLOC_ALLOW_THP", "0");
+        }
         match self.disks {
             Disks::Real => &mut command,
             Disks::Synced(policy) => command.env("CAPSTAN_APPENDFSYNC", policy),
@@ -299,16 +303,17 @@ impl Wired {
         supervisor.wait().expect("it ends");
     }
 
-    /// Kills these data nodes and meta servers so that none sees the end of another.
-    pub(crate) fn kill_at_once(&mut self, ports: &[u16], metas: &[u64]) {
+    /// Kills these data nodes and meta servers so that none sees the end of another, and says when.
+    pub(crate) fn kill_at_once(&mut self, ports: &[u16], metas: &[u64]) -> u64 {
         // One that has just started must not start a worker behind our back.
         ports.iter().for_each(|port| pause(self.nodes[port].id()));
         let workers: Vec<u32> = ports.iter().flat_map(|port| self.workers(*port)).collect();
         let mut children: Vec<Child> = metas.iter().filter_map(|id| self.metas.remove(id)).collect();
-        children
+        let struck = now();
+        workers
             .iter()
-            .map(Child::id)
-            .chain(workers.iter().copied())
+            .copied()
+            .chain(children.iter().map(Child::id))
             .for_each(|pid| signal(pid, Signal::KILL));
         // The last thread of a process lets go of its folder and its ports.
         let threads = |pid| std::fs::read_dir(format!("/proc/{pid}/task")).map_or(0, Iterator::count);
@@ -317,6 +322,7 @@ impl Wired {
         for mut child in children {
             child.kill().and_then(|()| child.wait()).expect("a child of ours");
         }
+        struck
     }
 
     /// The machines of these data nodes, which were killed, have lost power. On devices all have, those of the meta servers too.

@@ -92,11 +92,8 @@ pub fn why_not(view: &View<'_>, shard: &ShardRow, row: &NodeRow) -> Option<&'sta
     if view.present(row.id).is_some_and(Said::is_sick) {
         return Some("its disk takes no writes");
     }
-    if view.present(row.id).and_then(|said| said.disk).is_some_and(|disk| disk.basing) {
-        return Some(BASING);
-    }
-    let below = |floor| standing(view, row.id).is_none_or(|standing| standing.position < floor);
-    shard.floor.is_some_and(below).then_some("it is below the floor of the shard")
+    // The floor is no reason: who follows catches up within the attempt.
+    view.present(row.id)?.disk?.basing.then_some(BASING)
 }
 
 /// Why a member cannot be chosen even by force; nothing if it can. Whoever is not there would only take the shard down.
