@@ -9,6 +9,10 @@ use crate::cluster::view::View;
 use crate::core::Mode;
 use crate::resp::Error;
 use capstan_proto::ids::ShardId;
+use std::time::Duration;
+
+/// A replica that still writes its copy to its disk would be refused: it asks when that is done, or after so long.
+const CHECKPOINT_LIMIT: Duration = Duration::from_secs(60);
 
 pub(super) fn run(ctx: &mut Ctx<'_>, args: Args<'_>) -> Outcome {
     let kind = match args.len() {
@@ -26,7 +30,12 @@ pub(super) fn run(ctx: &mut Ctx<'_>, args: Args<'_>) -> Outcome {
         return Err(refused(&"the node has not joined its cluster yet"));
     };
     let runtime = tokio::runtime::Handle::try_current().map_err(|error| refused(&error))?;
+    let log = ctx.core.log.clone();
     runtime.spawn(async move {
+        let is_ready = log.journal().until(|it| {
+            (kind == FailoverKind::Forced || it.gate() > 0 || it.sickness().is_some()).then_some(())
+        });
+        let _ = tokio::time::timeout(CHECKPOINT_LIMIT, is_ready).await;
         match admin.change(Verb::Failover { shard, kind }).await {
             Ok(_) => {
                 tracing::info!(%shard, ?kind, "a client asked for a failover to this node: it has begun")
