@@ -217,3 +217,17 @@ fn the_tutorials_migration_by_append_only_files_ends_with_fix_and_a_clean_check(
         assert!(wait_until(LIMIT, || all() == wanted), "{:?}", all());
     }
 }
+
+#[test]
+fn a_node_with_a_log_migrates_to_a_redis_that_never_syncs() {
+    let Some(program) = on_path("redis-server") else { return };
+    let dir = tempfile::tempdir().expect("a folder");
+    let redis = redis_server(&program, &[LOGGED, ["--appendfsync", "no"]].concat()).expect("a Redis");
+    let node = capstan_node_in(dir.path(), &LOGGED).expect("it starts");
+    let lines = format!("SET a 1; MIGRATE 127.0.0.1 {} a 0 60000; DBSIZE", redis.address().port());
+    for rights in ["+info", "+info", "-info"] {
+        ask(redis.address(), &format!("ACL SETUSER default {rights}"));
+        assert_eq!(ask(node.address(), &lines), "+OK;+OK;:0");
+        assert_eq!(ask(redis.address(), "DEL a"), ":1");
+    }
+}

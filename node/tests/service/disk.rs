@@ -153,3 +153,23 @@ fn a_node_that_loads_says_so_and_how_far_it_is() {
     }
     assert_eq!(client.info_field("loading_loaded_perc"), "25.00");
 }
+
+fn migrate(client: &mut Client, to: &Node, rest: &str) -> Value {
+    client.ask(&format!("MIGRATE 127.0.0.1 {} {rest}", to.client().info_field("tcp_port")))
+}
+
+#[test]
+fn migrate_removes_a_key_only_when_the_target_has_synced_it_or_has_no_log() {
+    let (here, there) = (Home::new(), Home::new());
+    let (_source, mut client) = here.start(1, &[ON]);
+    let (target, mut theirs) = there.start(1, &[ON, ("appendfsync", "no")]);
+    client.ok("MSET a 1 b 2 c 3");
+    assert_eq!(migrate(&mut client, &target, "a 0 60000").text(), "OK");
+    assert_eq!(target.core.log.journal().durable(), Some(1));
+    there.ail("hung");
+    assert!(migrate(&mut client, &target, "b 0 300").text().starts_with("IOERR"));
+    there.ail("");
+    theirs.ok("CONFIG SET appendonly no");
+    assert_eq!(migrate(&mut client, &target, "c 0 60000").text(), "OK");
+    assert_eq!(client.ask("KEYS *").texts(), ["b"]);
+}

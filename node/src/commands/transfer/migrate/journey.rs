@@ -176,10 +176,21 @@ impl Journey {
             (self, next) = self.go_on(Self::next_part).await?;
             part = next.map(|(part, _)| part).unwrap_or_default();
         }
+        let mut removes = !self.order.copy && self.travellers.iter().any(|traveller| traveller.arrived);
+        // Else their removal could be on this disk before they are on that one.
+        if removes && self.core.log.journal().is_on() {
+            if let Some(to) = &mut target
+                && let Err(error) = to.sync().await
+            {
+                // Rather than BUSYKEY, which says that the others have gone.
+                (self.failure, target) = (Some(error), None);
+            }
+            removes = target.is_some();
+        }
         if let Some(target) = target {
             self.core.targets.keep(self.order.to.clone(), target, self.core.env.clock.boot());
         }
-        if self.order.copy || !self.travellers.iter().any(|traveller| traveller.arrived) {
+        if !removes {
             return Some((self, Stamp::default()));
         }
         let removed;

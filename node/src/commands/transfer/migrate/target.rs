@@ -21,6 +21,10 @@ const KEPT_MAX: usize = 64;
 const KEPT_FOR: Duration = Duration::from_secs(10);
 /// A reply is one line, and no longer.
 const LINE_MAX: u64 = 4096;
+/// But for a section of INFO.
+const INFO_MAX: usize = 64 * 1024;
+/// What only a Capstan with a log on disk says there.
+const SYNCS_AT_ONCE: &[u8] = b"\ncapstan_synced_offset:";
 /// So much is written in one step.
 const STEP_BYTES: usize = 64 * 1024;
 
@@ -103,11 +107,7 @@ impl Target {
             to.login.as_ref().map(|login| [&b"AUTH"[..]].into_iter().chain(login.iter().map(|word| &**word)));
         let greeting = [login.map(|words| words.collect()), Some(vec![&b"SELECT"[..], db.as_bytes()])];
         for words in greeting.iter().flatten() {
-            let mut out = Reply::over(Vec::new(), Resp::Two);
-            out.array(words.len());
-            words.iter().for_each(|word| out.bulk(word));
-            target.write(out.bytes()).await?;
-            if let Some(refusal) = refusal(&target.line().await?) {
+            if let Some(refusal) = refusal(&target.ask(words).await?) {
                 return Err(refusal);
             }
         }
@@ -116,6 +116,44 @@ impl Target {
             return Err(step(Step::Reading).into());
         }
         Ok(target)
+    }
+
+    /// The first line of its reply.
+    async fn ask(&mut self, words: &[&[u8]]) -> Result<Vec<u8>, Trouble> {
+        let mut out = Reply::over(Vec::new(), Resp::Two);
+        out.array(words.len());
+        words.iter().for_each(|word| out.bulk(word));
+        self.write(out.bytes()).await?;
+        self.line().await
+    }
+
+    /// Has all synced that was sent, if it is a server that does so on request. A Redis would let its own second pass.
+    pub(super) async fn sync(&mut self) -> Result<(), Error> {
+        if memchr::memmem::find(&self.persistence().await?, SYNCS_AT_ONCE).is_none() {
+            return Ok(());
+        }
+        let first = self.ask(&[b"WAITAOF", b"1", b"0", b"0"]).await?;
+        if first == b"*2" && self.line().await? == b":1" {
+            self.line().await?;
+            return Ok(());
+        }
+        let why = first.strip_prefix(b"-").map(|why| format!(": {}", String::from_utf8_lossy(why)));
+        Err(Error::err(format!(
+            "the target has not synced the keys, which stay here too{}",
+            why.unwrap_or_default()
+        )))
+    }
+
+    /// What it tells of its disk; nothing if it may not.
+    async fn persistence(&mut self) -> Result<Vec<u8>, Trouble> {
+        let first = self.ask(&[b"INFO", b"persistence"]).await?;
+        let Some(len) = first.strip_prefix(b"$") else { return Ok(Vec::new()) };
+        let trouble = Trouble { step: Step::Reading, timed_out: false };
+        let len: usize =
+            String::from_utf8_lossy(len).parse().ok().filter(|len| *len <= INFO_MAX).ok_or(trouble)?;
+        let mut text = vec![0; len + 2];
+        let read = timeout(self.patience, self.stream.read_exact(&mut text)).await;
+        if matches!(read, Ok(Ok(_))) { Ok(text) } else { Err(trouble) }
     }
 
     pub(super) async fn write(&mut self, bytes: &[u8]) -> Result<(), Trouble> {
