@@ -98,6 +98,9 @@ async fn attempt(core: &Arc<NodeCore>, folder: &Folder) -> Result<Manifest, Unfi
     let manifest = call(core, move || folder.commit(&manifest).map(|()| manifest)).await?;
     journal.change(|state| {
         state.ledger.commit(stream, manifest.to, needless);
+        if state.ledger.history.stream == stream {
+            state.ledger.history.roll.base(&manifest);
+        }
         state.basing.failure.take_if(|_| state.ledger.footing == Footing::Based);
     });
     // The batcher lets replies go that have waited for this.

@@ -136,20 +136,12 @@ pub(super) struct Mark {
 }
 
 impl Mark {
-    /// It is written in place, within one sector, and is always so long.
-    const LEN: usize = 128;
-
-    /// A length, the sealed value, zeros.
     pub(super) fn to_bytes(&self) -> io::Result<Vec<u8>> {
-        let mut bytes = seal(self)?;
-        bytes.insert(0, bytes.len() as u8);
-        bytes.resize(Self::LEN, 0);
-        Ok(bytes)
+        pad(self)
     }
 
     pub(super) fn parse(bytes: &[u8]) -> Option<Self> {
-        let (len, rest) = bytes.split_first()?;
-        unseal(rest.get(..usize::from(*len))?).ok()
+        unpad(bytes)
     }
 
     /// Whether the files hold everything that was acknowledged, for who reads them in this boot.
@@ -160,6 +152,22 @@ impl Mark {
             Promise::Synced => true,
         }
     }
+}
+
+/// What is written in place lies within one sector, and is always so long.
+pub(super) const PADDED: usize = 128;
+
+/// A length, the sealed value, zeros.
+pub(super) fn pad(value: &impl Serialize) -> io::Result<Vec<u8>> {
+    let mut bytes = seal(value)?;
+    bytes.insert(0, bytes.len() as u8);
+    bytes.resize(PADDED, 0);
+    Ok(bytes)
+}
+
+pub(super) fn unpad<T: DeserializeOwned>(bytes: &[u8]) -> Option<T> {
+    let (len, rest) = bytes.split_first()?;
+    unseal(rest.get(..usize::from(*len))?).ok()
 }
 
 /// Version, value, and the CRC-32C of both.

@@ -4,6 +4,7 @@
 //! is done here, so that the next life knows what a reboot may have cost. Nothing can while no manifest names this history.
 
 use super::format::{Name, Promise};
+use super::roll::Roll;
 use crate::log::{Frame, Kind};
 use capstan_proto::env::Boot;
 use capstan_proto::ids::{Position, ShardId};
@@ -90,6 +91,7 @@ pub(super) struct History {
     /// Bytes of log behind the checkpoint.
     pub(super) grown: u64,
     pub(super) spares: Vec<Name>,
+    pub(super) roll: Roll,
 }
 
 impl History {
@@ -215,6 +217,11 @@ impl Ledger {
         (self.history.unguarded, self.untouched) = (u64::MAX, false);
     }
 
+    /// Whether this life has put a mark on the medium.
+    pub(super) const fn is_marked(&self) -> bool {
+        self.said.is_some()
+    }
+
     pub(super) fn owes_promise(&self) -> bool {
         !self.untouched && self.kept.is_some_and(|(stream, _)| self.said != Some((stream, self.promise())))
     }
@@ -248,6 +255,7 @@ impl Ledger {
     pub(super) fn wrote(&mut self, run: &Run, began: Boot) {
         let history = &mut self.history;
         if run.stream == history.stream {
+            history.roll.wrote(run);
             history.written += run.frames.len() as u64;
             history.queued -= run.frames.iter().map(|frame| frame.bytes().len()).sum::<usize>();
             history.unsynced_since.get_or_insert(began);

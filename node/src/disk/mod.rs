@@ -5,6 +5,7 @@
 //! 2. `checkpoint.rs` copies the lanes piece by piece. Its manifest takes the place of the last one, and what only that one
 //!    needed goes (`folder.rs`). `tending.rs` says when, and whether the disk is sick; `race.rs`, whether a replica should take over before that.
 //! 3. `start.rs` has `recovery.rs` merge both, and all cores apply them.
+//! 4. `roll.rs` notices files that go under a running node, `witness.rs` a log that has grown shorter between two lives.
 //!
 //! A *history* is a log without a gap, known by its stream id. When the data changes in a way that the log does not tell, another
 //! begins; the disk holds the old one until the first manifest of the new one is in place.
@@ -18,11 +19,13 @@ mod ledger;
 mod race;
 mod reading;
 mod recovery;
+mod roll;
 mod segments;
 pub mod stand_in;
 mod start;
 mod status;
 mod tending;
+mod witness;
 
 pub use journal::Journal;
 pub use recovery::{Recovered, verify};

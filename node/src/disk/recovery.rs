@@ -6,7 +6,7 @@
 use super::folder::{Folder, Listing};
 use super::format::{Manifest, Mark, Name, Promise, Tally};
 use super::reading::Reader;
-use super::{Care, Damage, DiskError, LAST_RESORT};
+use super::{Care, Damage, DiskError, LAST_RESORT, witness};
 use crate::log::Frame;
 use crate::log::ring::Ring;
 use crate::store::replay;
@@ -37,7 +37,7 @@ pub struct Recovered {
     pub keys: u64,
     /// Nothing is missing that was acknowledged by the life which last wrote to these files.
     pub complete: bool,
-    /// More may be missing than a power cut takes: the log was switched off, or cut where it had been synced.
+    /// More may be missing than a power cut takes: the log was switched off, cut where it had been synced, or is an older copy.
     pub stale: bool,
     /// Where the log was cut, if it did not just end.
     pub cut: Option<Damage>,
@@ -67,7 +67,7 @@ pub fn verify(dir: &Path) -> Result<Option<Recovered>, DiskError> {
 /// A folder with a manifest.
 pub(super) struct Found {
     folder: Folder,
-    listing: Listing,
+    pub(super) listing: Listing,
     pub(super) manifest: Manifest,
     mark: Option<Mark>,
     /// What was read, and is not known to be synced.
@@ -174,9 +174,13 @@ impl Found {
         }
         let boot = self.folder.files.boot(&self.folder.dir);
         let vouched = self.mark.as_ref().is_some_and(|mark| mark.vouches(boot.as_ref()));
-        let complete = vouched && position.batch.0 >= self.synced();
-        let stale = position.batch.0 < self.synced()
-            || self.mark.as_ref().is_none_or(|mark| mark.promise == Promise::Nothing);
+        let reached = witness::reached(&self.folder, shard).filter(|reached| *reached > position);
+        if let Some(reached) = reached {
+            tracing::warn!(%position, %reached, "the log here has been longer: it was cut, or is an older copy");
+        }
+        let was_longer = reached.is_some() || position.batch.0 < self.synced();
+        let complete = vouched && !was_longer;
+        let stale = was_longer || self.mark.as_ref().is_none_or(|mark| mark.promise == Promise::Nothing);
         let (batches, bytes) = (position.batch.0 - from.batch.0, bytes + tally.bytes);
         Ok(Recovered { shard, position, keys, complete, stale, cut, checkpoint: from, batches, bytes })
     }

@@ -6,6 +6,7 @@ use super::folder::Folder;
 use super::format::Name;
 use super::ledger::Footing;
 use super::recovery::{Consent, Found, Recovered};
+use super::roll::Roll;
 use super::{DiskError, checkpoint, tending};
 use crate::cluster::life::Offload;
 use crate::config::Key;
@@ -74,10 +75,13 @@ pub(super) fn open(core: &NodeCore, folder: &Folder) -> Result<Brought, DiskErro
         }
         return Ok(brought);
     };
-    let ended = found.end_at(recovered.position.batch.0);
+    let end = recovered.position.batch.0;
+    // The doubt outlasts this life, whose witness will know no better than the files.
+    let ended = found.end_at(end).and_then(|()| if recovered.stale { found.promise_nothing(end) } else { Ok(()) });
     tending::switch(core, |ledger, last| {
         ledger.shard = recovered.shard;
         ledger.resume(found.manifest.stream, last, recovered.bytes - found.manifest.tally.bytes);
+        ledger.history.roll = Roll::inherited(&found.manifest, &found.listing, end);
     });
     if let Err(error) = &ended {
         tracing::warn!(%error, "the log cannot go on where it ends: a checkpoint comes first");

@@ -7,6 +7,7 @@ use super::ledger::{Footing, Ledger, Policy};
 use super::race::{Race, Verdict, Wait};
 use super::stand_in;
 use super::status::{Checkpoints, Progress, Trouble};
+use super::{roll, witness};
 use crate::cluster::life::Offload;
 use crate::config::Key;
 use crate::core::NodeCore;
@@ -21,6 +22,8 @@ use tokio::sync::watch;
 
 /// How often everything is looked at.
 const TICK: Duration = Duration::from_millis(100);
+/// And whether the files are still there.
+const CALL_EVERY: Duration = Duration::from_secs(1);
 /// With so many bytes waiting for the disk, writers are slowed down.
 const BEHIND: usize = 64 << 20;
 /// So many are kept for a disk that is sick.
@@ -76,6 +79,7 @@ pub(super) fn start(core: &Arc<NodeCore>, folder: Folder) {
             biased;
             never = work(&tended.0) => match never {},
             never = look_after(&tended.0) => match never {},
+            never = witness::run(&tended.0, &folder) => match never {},
             () = checkpoints(&tended.0, &folder) => {}
         }
         drop(tended);
@@ -272,7 +276,16 @@ fn is_due(ledger: &Ledger, last: &Checkpoints, (percentage, size_min): (u64, u64
 /// Writes checkpoints when they are due, until the node ends.
 async fn checkpoints(core: &Arc<NodeCore>, folder: &Folder) {
     let (journal, mut alarm) = (core.log.journal(), core.log.journal().alarm.subscribe());
+    let call_roll = || {
+        let (of, folder) = (Arc::clone(core), folder.clone());
+        Offload::of(&core.env).run(move || roll::call(&of, &folder))
+    };
+    let mut called = core.env.clock.boot();
     while !core.disk.is_to_close.swap(false, Relaxed) {
+        if core.env.clock.boot().since(called) >= CALL_EVERY {
+            call_roll().await;
+            called = core.env.clock.boot();
+        }
         let limits =
             (core.config.size(Key::AutoAofRewritePercentage), core.config.size(Key::AutoAofRewriteMinSize));
         let last = *core.disk.checkpoints.lock();
@@ -282,6 +295,7 @@ async fn checkpoints(core: &Arc<NodeCore>, folder: &Folder) {
             next_look(core, &mut alarm).await;
         }
     }
+    call_roll().await;
     let grown = journal.state.lock().ledger.history.grown;
     if journal.is_on()
         && (journal.durable().is_none() || grown > WORTH_AT_THE_END.max(core.disk.checkpoints.lock().bytes))
@@ -289,6 +303,8 @@ async fn checkpoints(core: &Arc<NodeCore>, folder: &Folder) {
         one(core, folder).await;
     }
     journal.until(|journal| journal.state.lock().ledger.is_settled().then_some(())).await;
+    // What it said before is true as well.
+    let _ = witness::attest(core, folder).await;
 }
 
 async fn one(core: &Arc<NodeCore>, folder: &Folder) {

@@ -173,3 +173,28 @@ fn migrate_removes_a_key_only_when_the_target_has_synced_it_or_has_no_log() {
     assert_eq!(migrate(&mut client, &target, "c 0 60000").text(), "OK");
     assert_eq!(client.ask("KEYS *").texts(), ["b"]);
 }
+
+#[test]
+fn a_log_that_is_moved_away_is_written_anew_and_is_known_to_be_old_when_it_is_put_back() {
+    let home = Home::new();
+    let rename = |from, to| std::fs::rename(home.0.path().join(from), home.0.path().join(to)).expect(from);
+    let (node, mut client) = home.start(1, &[ON, ("appendfsync", "always")]);
+    client.ok("SET a 1");
+    wait_until("it is attested", || home.0.path().join("reached").exists());
+    rename("data", "first");
+    wait_until("it is noticed", || client.info_field("aof_rewrites") == "2");
+    client.ok("SET a 2");
+    // A stop looks once more.
+    rename("data", "second");
+    drop(node);
+    let found = || {
+        let (node, mut client) = home.start(1, &[ON]);
+        (client.ask("GET a").text(), node.core.disk.recovered().map(|it| (it.complete, it.stale)))
+    };
+    assert_eq!(found(), ("2".into(), Some((true, false))));
+    rename("data", "third");
+    rename("first", "data");
+    for _life in 0..2 {
+        assert_eq!(found(), ("1".into(), Some((false, true))));
+    }
+}

@@ -2,11 +2,15 @@
 //!
 //! Nothing is durable before it was synced: neither a file's bytes, nor its name in its folder. Calls block.
 
+use rustix::fs::{AtFlags, CWD, StatxFlags};
 use std::fs::{self, OpenOptions};
 use std::io::{self, IoSlice};
 use std::os::unix::fs::{FileExt, OpenOptionsExt};
 use std::path::Path;
 use std::sync::Arc;
+
+/// The number of a mount. From Linux 6.8 on it is one that is never given again (`STATX_MNT_ID_UNIQUE`).
+const MOUNT: StatxFlags = StatxFlags::MNT_ID.union(StatxFlags::from_bits_retain(0x4000));
 
 /// A file that is open.
 pub trait File: Send + Sync + 'static {
@@ -122,7 +126,22 @@ impl Files for RealFiles {
         fs::File::open(dir)?.sync_all()
     }
 
-    fn boot(&self, _: &Path) -> Option<String> {
-        Some(fs::read_to_string("/proc/sys/kernel/random/boot_id").ok()?.trim().to_owned())
+    fn boot(&self, dir: &Path) -> Option<String> {
+        let boot = fs::read_to_string("/proc/sys/kernel/random/boot_id").ok()?;
+        // A volume that drops out takes its unwritten pages along.
+        let mount = rustix::fs::statx(CWD, dir, AtFlags::empty(), MOUNT).map_or(0, |facts| facts.stx_mnt_id);
+        Some(format!("{} {mount:x}", boot.trim()))
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn another_mount_is_another_boot() {
+        let boot = |dir| RealFiles.boot(Path::new(dir)).expect("Linux");
+        assert_eq!(boot("/proc"), boot("/proc/self"));
+        assert!(boot("/proc") != boot("/") || boot("/").ends_with(" 0"), "unless the kernel does not tell");
     }
 }

@@ -2,7 +2,7 @@
 
 use super::super::format::{END, Name};
 use super::super::recovery::{Consent, Found};
-use super::super::{DiskError, verify};
+use super::super::{DiskError, roll, verify, witness};
 use super::{Machine, poll};
 use crate::commands::desk::Desk;
 use crate::core::NodeCore;
@@ -231,5 +231,55 @@ fn what_a_start_could_not_sync_is_not_missed_after_a_power_cut() {
         machine.work(&core);
         machine.files.cut_power(seed);
         machine.start(&[]).expect("no damage");
+    }
+}
+
+#[test]
+fn any_file_that_is_removed_or_cut_under_a_node_is_noticed_and_made_up_for() {
+    // Manifest, mark, checkpoint, an inherited segment, a full one, and the one that is written to.
+    for (which, is_cut) in (0..6).flat_map(|which| [(which, false), (which, true)]) {
+        let machine = Machine::new(1);
+        let core = machine.start(&[ALWAYS]).expect("empty");
+        machine.checkpoint(&core);
+        machine.write(&core, 2);
+        let (core, folder) = (machine.start(&[ALWAYS]).expect("sound"), machine.folder());
+        machine.write(&core, 6);
+        assert!(roll::call(&core, &folder));
+        let (name, bytes) = machine.all_files().remove(which);
+        match is_cut && name != Name::Mark {
+            true => machine.put(name, &bytes[..bytes.len() / 2]),
+            false => machine.files.remove(&folder.path(name)).expect("there"),
+        }
+        assert!(!roll::call(&core, &folder) && core.log.journal().gate() == 0, "{name}");
+        machine.checkpoint(&core);
+        assert!(roll::call(&core, &folder));
+        assert_eq!(contents(&machine.start(&[]).expect("sound")), contents(&core));
+    }
+}
+
+#[test]
+fn a_segment_that_is_replaced_by_its_own_copy_is_noticed_behind_the_next_write() {
+    let machine = Machine::new(1);
+    let core = machine.start(&[ALWAYS]).expect("empty");
+    machine.checkpoint(&core);
+    machine.write(&core, 1);
+    let (name, bytes) = machine.all_files().pop().expect("a segment");
+    machine.put(name, &[bytes, vec![0; 2000]].concat());
+    machine.write(&core, 1);
+    assert!(!roll::call(&core, &machine.folder()));
+}
+
+#[test]
+fn after_a_power_cut_damage_in_what_was_attested_is_no_torn_tail() {
+    for seed in 0..8 {
+        let machine = Machine::new(seed);
+        let core = machine.start(&[ALWAYS]).expect("empty");
+        machine.checkpoint(&core);
+        machine.write(&core, 3);
+        assert!(poll(std::pin::pin!(witness::attest(&core, &machine.folder()))).is_ready());
+        machine.files.cut_power(seed);
+        let (name, bytes) = machine.all_files().pop().expect("a segment");
+        machine.put(name, &bytes[..bytes.len() - 100]);
+        assert!(matches!(machine.start(&[]), Err(DiskError::Damaged { .. })), "seed {seed}");
     }
 }

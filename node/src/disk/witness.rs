@@ -1,0 +1,69 @@
+//! What tells the next life that the log has been longer than it finds it. No reply waits for any of it.
+//!
+//! The mark is synced once a second, so a power cut leaves none that is older. And since an older copy of the whole log brings its
+//! own mark along, a file beside the folder names a position that was durable. It is never synced: an older one is true as well.
+
+use super::folder::Folder;
+use super::format::{self, Name, PADDED};
+use crate::core::NodeCore;
+use capstan_proto::ids::{BatchNumber, Position, ShardId};
+use std::convert::Infallible;
+use std::io::{self, Write};
+use std::os::unix::fs::OpenOptionsExt;
+use std::time::Duration;
+
+const EVERY: Duration = Duration::from_secs(1);
+const NAME: &str = "reached";
+
+/// Whose log has been durable how far.
+type Reached = (Option<ShardId>, Position);
+
+/// How far the log of this shard has been, if that is known. Blocks.
+pub(super) fn reached(folder: &Folder, shard: Option<ShardId>) -> Option<Position> {
+    let mut bytes = [0; PADDED];
+    folder.files.read(&folder.dir.with_file_name(NAME)).ok()?.read_at(&mut bytes, 0).ok()?;
+    format::unpad::<Reached>(&bytes).filter(|reached| reached.0 == shard).map(|reached| reached.1)
+}
+
+fn durable(core: &NodeCore) -> Option<(u64, Reached)> {
+    let state = &core.log.journal().state;
+    let (stream, shard, batch) = {
+        let ledger = &state.lock().ledger;
+        (ledger.history.stream, ledger.shard, BatchNumber(ledger.durable()?))
+    };
+    let epoch = core.log.epochs().iter().rfind(|start| start.first <= batch).map(|start| start.epoch);
+    // Else those were the epochs of another history.
+    (state.lock().ledger.history.stream == stream)
+        .then(|| (stream, (shard, Position { epoch: epoch.unwrap_or_default(), batch })))
+}
+
+/// Puts down how far the log is durable now.
+pub(super) async fn attest(core: &NodeCore, folder: &Folder) -> io::Result<()> {
+    let (Some((_, reached)), folder) = (durable(core), folder.clone()) else { return Ok(()) };
+    // A simulated node has no folder on this machine.
+    let is_real = !core.env.disk.inline();
+    let attest = move || {
+        folder.files.read(&folder.path(Name::Mark))?.sync()?;
+        if is_real {
+            let path = folder.dir.with_file_name(NAME);
+            let mut file =
+                std::fs::File::options().write(true).create(true).truncate(false).mode(0o640).open(path)?;
+            file.write_all(&format::pad(&reached)?)?;
+        }
+        Ok(())
+    };
+    core.env.on_disk(move |_| attest()).await
+}
+
+/// Does so whenever that has changed. Whether the disk is sick the log's own calls tell.
+pub(super) async fn run(core: &NodeCore, folder: &Folder) -> Infallible {
+    let mut attested = None;
+    loop {
+        core.log.journal().until(|journal| journal.is_on().then_some(())).await;
+        tokio::time::sleep(EVERY).await;
+        let now = durable(core);
+        if now != attested && attest(core, folder).await.is_ok() {
+            attested = now;
+        }
+    }
+}
