@@ -1,4 +1,4 @@
-//! `capstan inspect DIR`: shows what a data node's folder holds. It asks no server.
+//! `capstan inspect PATH`: shows what a data node's folder holds, or a file. It asks no server.
 
 use crate::output::{self, Code, Ended};
 use capstan_node::inspect::{self, Verdict};
@@ -8,7 +8,8 @@ use std::path::{Path, PathBuf};
 
 #[derive(clap::Args)]
 pub(crate) struct InspectArgs {
-    /// The --dir of a data node. Files that change meanwhile can look damaged: stop the node, or look twice
+    /// The --dir of a data node, a file in it, or a dump or append-only file of Redis. Files that change meanwhile can look damaged: stop the node, or look twice
+    #[arg(value_name = "PATH")]
     dir: PathBuf,
     /// Answer in JSON
     #[arg(long)]
@@ -16,8 +17,8 @@ pub(crate) struct InspectArgs {
 }
 
 pub(crate) fn run(InspectArgs { dir, json }: InspectArgs) -> Ended {
-    let findings = match inspect::folder(&Env::real(), &dir) {
-        Ok(findings) if !findings.is_empty() => findings,
+    let (dir, findings) = match inspect::any(&Env::real(), &dir) {
+        Ok(found) if !found.1.is_empty() => found,
         Ok(_) => {
             return Ended::usage(format!(
                 "{} holds nothing of a data node: name the --dir of one",

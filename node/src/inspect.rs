@@ -2,11 +2,13 @@
 //! kept in memory. Blocks.
 
 use crate::cluster::identity::Folder;
-use crate::{disk, files};
+use crate::disk;
+use crate::files::sources::{self, Checked};
 use capstan_proto::env::Env;
 use serde::Serialize;
+use std::collections::BTreeSet;
 use std::io;
-use std::path::Path;
+use std::path::{Path, PathBuf};
 
 /// How something is.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize)]
@@ -32,7 +34,7 @@ pub struct Finding {
 }
 
 /// Looks at a folder. Nothing is found in one that is no node's.
-pub fn folder(env: &Env, dir: &Path) -> io::Result<Vec<Finding>> {
+fn folder(env: &Env, dir: &Path) -> io::Result<Vec<Finding>> {
     let mut all = Vec::new();
     let mut say =
         |about: &str, verdict, text: String| all.push(Finding { about: about.to_owned(), verdict, text });
@@ -58,23 +60,43 @@ pub fn folder(env: &Env, dir: &Path) -> io::Result<Vec<Finding>> {
         }
     }
     log(dir, |verdict, text| say("data", verdict, text));
-    for (name, checked) in files::sources::check_all(dir)? {
-        match checked {
-            Ok(it) => {
-                say(
-                    &name,
-                    Verdict::Sound,
-                    format!(
-                        "{} keys, {} more of unknown types, {} commands",
-                        it.keys, it.unknown, it.commands
-                    ),
-                );
-                it.torn.into_iter().for_each(|torn| say(&name, Verdict::Note, torn));
-            }
-            Err(why) => say(&name, Verdict::Damaged, why.to_string()),
-        }
-    }
+    all.extend(sources::within(dir)?.iter().flat_map(|name| of_redis(dir, name)));
     Ok(all)
+}
+
+/// Looks at a node's folder, at something within one, or at a file or folder of Redis. Says in which folder the findings are.
+pub fn any(env: &Env, path: &Path) -> io::Result<(PathBuf, Vec<Finding>)> {
+    let (is_folder, path) = (path.metadata()?.is_dir(), std::path::absolute(path)?);
+    let above = path.parent().unwrap_or(&path);
+    let name = path.file_name().unwrap_or_default().to_string_lossy();
+    let within = if is_folder { sources::names(&path)? } else { BTreeSet::new() };
+    let part = |dir: &Path, about: &str| {
+        Ok((dir.to_owned(), folder(env, dir)?.into_iter().filter(|it| it.about == about).collect()))
+    };
+    // The files of a log, and those that a manifest of Redis lists, mean something only together.
+    match &*name {
+        "data" if within.iter().any(|name| disk::is_own_name(name)) => part(above, "data"),
+        _ if is_folder && !within.iter().any(|name| name.ends_with(".manifest")) => {
+            Ok((path.clone(), folder(env, &path)?))
+        }
+        "identity" | "cluster-state" => part(above, &name),
+        _ if disk::is_own_name(&name) || name.ends_with(".manifest") => any(env, above),
+        _ => Ok((above.to_owned(), of_redis(above, &name))),
+    }
+}
+
+fn of_redis(dir: &Path, name: &str) -> Vec<Finding> {
+    let finding = |verdict, text| Finding { about: name.to_owned(), verdict, text };
+    match sources::check(dir.join(name)) {
+        Ok(Checked { keys, unknown, commands, torn }) => {
+            let sound = finding(
+                Verdict::Sound,
+                format!("{keys} keys, {unknown} more of unknown types, {commands} commands"),
+            );
+            [sound].into_iter().chain(torn.map(|torn| finding(Verdict::Note, torn))).collect()
+        }
+        Err(why) => vec![finding(Verdict::Damaged, why.to_string())],
+    }
 }
 
 fn log(dir: &Path, mut say: impl FnMut(Verdict, String)) {

@@ -176,3 +176,28 @@ fn each_start_on_a_damaged_folder_ends_as_documented() {
     let seen: Vec<String> = documented.iter().map(tried).collect();
     assert!(seen.len() == 12 && seen == documented, "{HEADING}\n{}", seen.join("\n"));
 }
+
+#[test]
+fn inspect_takes_single_files_too() {
+    let top = tempfile::tempdir().expect("a folder");
+    prepare(top.path());
+    let inspect = |path| {
+        Command::new(capstan_binary().expect("built"))
+            .current_dir(&top)
+            .args(["inspect", path])
+            .output()
+            .expect("it runs")
+    };
+    for (path, says) in [
+        ("dump/dump.rdb", "dump.rdb: 1 keys"),
+        ("appended/appendonlydir/a.1.incr.aof", "0 keys, 0 more of unknown types, 63 commands"),
+        ("appended/appendonlydir/a.manifest", "1 keys, 0 more of unknown types, 63 commands"),
+        ("own/data/manifest", "data: a checkpoint"),
+        ("own/identity", "identity: node"),
+    ] {
+        let sound = inspect(path);
+        assert!(sound.status.success() && String::from_utf8_lossy(&sound.stdout).contains(says), "{sound:?}");
+    }
+    Damage::Flipped.done_to(&top.path().join("dump/dump.rdb"));
+    assert_eq!(inspect("dump/dump.rdb").status.code(), Some(1));
+}

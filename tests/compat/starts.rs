@@ -172,10 +172,35 @@ fn no_file_takes_the_place_of_what_the_log_has() {
     assert_eq!(live("INCR n; FLUSHALL"), ":3;+OK");
     assert_eq!(live("INCR n"), ":1");
     assert!(dir.path().join("dump.rdb.kept-1").exists(), "it might have been a backup");
-    let dump = std::fs::File::open(dir.path().join("dump.rdb")).expect("it is still there");
-    dump.set_modified(std::time::UNIX_EPOCH).expect("older, however coarse the file system's clock is");
-    let why = capstan_node_in(dir.path(), &[]).err().expect("refused").to_string();
-    assert!(why.contains("is older than the log"), "{why}");
+}
+
+#[test]
+fn a_dump_is_older_than_the_log_by_what_it_says_whatever_the_times_of_the_files() {
+    let dir = tempfile::tempdir().expect("a folder");
+    let live =
+        |flags: &[&str], lines| capstan_node_in(dir.path(), flags).map(|node| ask(node.address(), lines));
+    let date = |seconds| {
+        let dump = std::fs::File::open(dir.path().join("dump.rdb")).expect("a dump");
+        dump.set_modified(std::time::UNIX_EPOCH + Duration::from_secs(seconds)).expect("ours");
+    };
+    for (flags, replies) in [(&LOGGED[..], ":1;+OK"), (&[], ":2;+OK"), (&[], ":3;+OK")] {
+        assert_eq!(live(flags, "INCR n; SAVE").expect("it starts"), replies);
+        date(0);
+    }
+    live(&LOGGED, "INCR n").expect("it starts");
+    date(4_000_000_000);
+    let why = live(&[], "PING").expect_err("refused").to_string();
+    assert!(why.contains("older than the log"), "{why}");
+}
+
+#[test]
+fn a_pipe_in_the_place_of_a_file_is_refused() {
+    for name in ["dump.rdb", "appendonly.aof"] {
+        let dir = tempfile::tempdir().expect("a folder");
+        assert!(Command::new("mkfifo").arg(dir.path().join(name)).status().expect("it runs").success());
+        let why = capstan_node_in(dir.path(), &[]).err().expect("refused").to_string();
+        assert!(why.contains(&format!("{name}: it is no regular file")), "{why}");
+    }
 }
 
 /// `CAPSTAN_BROUGHT_KEYS=200` is the long form.
@@ -189,9 +214,14 @@ fn the_tutorials_migration_by_append_only_files_ends_with_fix_and_a_clean_check(
     let mut capstan = DevCluster::start(Shape { shards: 3, replicas: 1, meta: 1 }, &[]).expect("a cluster");
     let (primaries, replicas): (Vec<_>, Vec<_>) =
         capstan.nodes().into_iter().partition(|at| ask(*at, "ROLE").contains("master"));
-    let history =
-        || String::from_utf8_lossy(&capstan.verb(&["history"]).expect("it runs").stdout).into_owned();
-    assert!(wait_until(LIMIT, || history().contains("raised the feature level")), "{}", history());
+    let history = |of: &DevCluster| {
+        String::from_utf8_lossy(&of.verb(&["history"]).expect("it runs").stdout).into_owned()
+    };
+    assert!(
+        wait_until(LIMIT, || history(&capstan).contains("raised the feature level")),
+        "{}",
+        history(&capstan)
+    );
     assert!(wait_until(LIMIT, || primaries.iter().all(|at| ask(*at, "FLUSHALL; WAIT 1 1000") == "+OK;:1")));
     capstan.stop().expect("it stops");
     let folder = |at: &SocketAddr| capstan.folder().join(format!("node-{}", at.port()));
@@ -204,9 +234,9 @@ fn the_tutorials_migration_by_append_only_files_ends_with_fix_and_a_clean_check(
         wanted.extend(content(redis.address(), 0));
         copy(&redis.folder().join("appendonlydir"), &folder(at).join("appendonlydir"));
     }
-    replicas.iter().for_each(|at| std::fs::remove_dir_all(folder(at).join("data")).expect("its log"));
     capstan.restart().expect("it starts");
     assert!(wait_until(LIMIT, || primaries.iter().all(|at| ask(*at, "CLUSTER NODES").contains("-<-"))));
+    assert!(!history(&capstan).contains("data lost"), "{}", history(&capstan));
     let first = primaries[0].to_string();
     ask(primaries[0], "CONFIG SET hold-limit 5000");
     cluster(&cli, &["fix", &first, "--cluster-yes"]);

@@ -192,12 +192,7 @@ fn say_synced(out: &mut Reply, counts: [i64; 2]) {
 
 /// `BGREWRITEAOF`
 fn bgrewriteaof(ctx: &mut Ctx<'_>, _: Args<'_>) -> Outcome {
-    if ctx.core.config.number(Key::Appendonly) == 0 {
-        return Err(Error::err("there is no log to rewrite: CONFIG SET appendonly yes begins one"));
-    }
-    if !ctx.core.disk.ask_for_checkpoint() {
-        return Err(Error::err("Background append only file rewriting already in progress"));
-    }
+    crate::disk::ask_for_checkpoint(ctx.core).map_err(Error::err)?;
     ctx.out.simple("Background append only file rewriting started");
     Ok(())
 }

@@ -29,13 +29,19 @@ mod witness;
 
 pub use journal::Journal;
 pub use recovery::{Recovered, verify};
+pub(crate) use start::log_end;
 pub use start::{has_data, start};
 pub use status::Status;
 pub(crate) use status::{facts, refusal};
-pub(crate) use tending::{close, obey};
+pub(crate) use tending::{ask_for_checkpoint, close, obey};
 
 use std::io;
 use std::path::PathBuf;
+
+/// Whether a file of `data/` is called so.
+pub(crate) fn is_own_name(name: &str) -> bool {
+    format::Name::parse(name).is_some()
+}
 
 /// Where a file does not hold what it should.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]

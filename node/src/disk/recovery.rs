@@ -116,6 +116,15 @@ impl Found {
         self.mark.as_ref().map_or(0, |mark| mark.batch).max(self.manifest.to)
     }
 
+    /// The last batch by the newest segment alone.
+    pub(super) fn last(&self) -> u64 {
+        let from = self.manifest.from.batch.0;
+        let Some((&name, _)) = self.segments_behind(from).last() else { return from };
+        let mut reader = Reader::open(&self.folder, &self.listing, name).ok();
+        let last = std::iter::from_fn(|| reader.as_mut()?.next().ok()?).last();
+        last.map_or(self.manifest.first_of(name).map_or(from, |first| first - 1), |frame| frame.number())
+    }
+
     /// A log in memory that ends where the checkpoint begins.
     pub(super) fn ring(&self, budget: usize) -> Ring {
         let mut ring = Ring::new(budget);

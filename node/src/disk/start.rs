@@ -25,6 +25,8 @@ const PARCEL: usize = 512 * 1024;
 const PARCELS_MAX: usize = 32;
 /// Each thread decodes everything: more of them would do little else.
 const THREADS_MAX: usize = 16;
+/// An import counts as so many batches: more than a replica can have got that were never written here (I6).
+const IMPORT_BATCHES: u64 = 1_000_000_000;
 
 /// Loads what the last life has left, and has everything logged from now on if the settings say so. The node's folder is locked,
 /// and nothing is served yet.
@@ -52,6 +54,35 @@ pub fn has_data(core: &NodeCore) -> bool {
     listing.is_some_and(|listing| listing.contains_key(&Name::Manifest))
 }
 
+/// Where the log in the node's folder ends, in words that are the same only if nothing was logged in between. Blocks.
+pub(crate) fn log_end(core: &NodeCore) -> Option<String> {
+    let (stream, batch) = if core.log.journal().is_on() {
+        let last = core.log.seal();
+        (core.log.journal().state.lock().ledger.history.stream, last.batch.0)
+    } else {
+        let found = Found::in_folder(&Folder::of(core)?).transpose()?;
+        found.map_or((0, 0), |found| (found.manifest.stream, found.last()))
+    };
+    Some(format!("{stream:016x}-{batch}"))
+}
+
+/// Files of Redis have filled a node whose log held nothing. Where it was the primary, and that log is complete, no copy of its
+/// epoch has anything either: the files count as its last write. Anywhere else they have no position, and any copy comes first.
+fn place_import(core: &NodeCore, mut recovered: Recovered) {
+    let led =
+        core.id.get().and_then(|id| core.topology.load().led_by(*id).map(|shard| (shard.id, shard.epoch)));
+    let Some(shard) =
+        recovered.shard.filter(|shard| recovered.complete && led == Some((*shard, recovered.position.epoch)))
+    else {
+        return core.log.start_over(Position::default(), Vec::new());
+    };
+    recovered.position.batch.0 += IMPORT_BATCHES;
+    core.log.start_over(recovered.position, core.log.epochs());
+    core.log.journal().belongs_to(shard);
+    core.replication.log_is_of(shard);
+    core.disk.has_recovered(recovered, 0);
+}
+
 /// Blocks.
 pub(super) fn open(core: &NodeCore, folder: &Folder) -> Result<Brought, DiskError> {
     let journal = core.log.journal();
@@ -66,8 +97,8 @@ pub(super) fn open(core: &NodeCore, folder: &Folder) -> Result<Brought, DiskErro
         None => Own::Off,
     };
     let brought = files::start::read(core, own, &folder.dir)?;
-    if loaded.take_if(|_| brought.was_read).is_some() {
-        core.log.start_over(Position::default(), Vec::new());
+    if let Some((_, recovered)) = loaded.take_if(|_| brought.was_read) {
+        place_import(core, recovered);
     }
     let Some((found, mut recovered)) = loaded else {
         if is_wanted {
@@ -77,7 +108,8 @@ pub(super) fn open(core: &NodeCore, folder: &Folder) -> Result<Brought, DiskErro
     };
     let end = recovered.position.batch.0;
     // The doubt outlasts this life, whose witness will know no better than the files.
-    let ended = found.end_at(end).and_then(|()| if recovered.stale { found.promise_nothing(end) } else { Ok(()) });
+    let ended =
+        found.end_at(end).and_then(|()| if recovered.stale { found.promise_nothing(end) } else { Ok(()) });
     tending::switch(core, |ledger, last| {
         ledger.shard = recovered.shard;
         ledger.resume(found.manifest.stream, last, recovered.bytes - found.manifest.tally.bytes);

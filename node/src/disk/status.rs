@@ -105,6 +105,8 @@ pub struct Status {
     pub(super) keeping: Mutex<()>,
     /// The node ends, and `tending.rs` has not come to that yet.
     pub(super) is_to_close: AtomicBool,
+    /// It keeps no log, and is to have one for the time of a checkpoint.
+    pub(super) logs_once: AtomicBool,
     /// The node has started without the log that lies in its folder.
     pub(super) has_unread: AtomicBool,
     pub(super) tending: Mutex<Option<JoinHandle<()>>>,
@@ -122,6 +124,7 @@ impl Status {
             batches: tokio::sync::Mutex::default(),
             keeping: Mutex::default(),
             is_to_close: AtomicBool::new(false),
+            logs_once: AtomicBool::new(false),
             has_unread: AtomicBool::new(false),
             tending: Mutex::default(),
             clock,
@@ -233,7 +236,7 @@ impl Status {
     }
 
     /// Has a checkpoint written; false if one is under way.
-    pub(crate) fn ask_for_checkpoint(&self) -> bool {
+    pub(super) fn ask_for_checkpoint(&self) -> bool {
         let mut checkpoints = self.checkpoints.lock();
         checkpoints.under_way.is_none() && !std::mem::replace(&mut checkpoints.is_asked_for, true)
     }
@@ -268,7 +271,10 @@ pub(crate) fn facts(core: &NodeCore) -> Vec<(&'static str, String)> {
     }
     let (is_wanted, sickness) = (tending::is_wanted(core), journal.sickness());
     let state = journal.state.lock();
-    let is_owed = is_wanted && (checkpoints.is_asked_for || state.ledger.footing != Footing::Based);
+    let is_owed = match is_wanted {
+        true => checkpoints.is_asked_for || state.ledger.footing != Footing::Based,
+        false => core.disk.logs_once.load(Relaxed) || journal.is_on(),
+    };
     let seconds = |time: Option<Duration>| time.map_or(-1, |time| time.as_secs() as i64);
     say("aof_enabled", &u8::from(is_wanted));
     say("aof_rewrite_in_progress", &u8::from(is_owed || checkpoints.under_way.is_some()));

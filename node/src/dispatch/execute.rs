@@ -202,6 +202,9 @@ fn attempt(
             let locked = locks::claim_keys(core, keys, patience)?;
             now.renew(core, patience);
             let access = locks::may_touch_all(core, session, spec, &locked, keys, *now)?;
+            if spec.flags.has(Flags::WRITE) {
+                core.saves.frozen.keep(&core.lanes, &locked, call.args.keys());
+            }
             (locked, access)
         }
     };

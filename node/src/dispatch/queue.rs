@@ -80,6 +80,9 @@ pub(super) fn lock<'c>(
     if patience == Patience::Worker && is_long(core, session, &locked) {
         return Err(Stop::Long.into());
     }
+    let queue = session.multi.iter().flat_map(|multi| &multi.queue);
+    let writes = queue.filter(|(command, _)| command.spec.flags.has(Flags::WRITE));
+    core.saves.frozen.keep(&core.lanes, &locked, writes.flat_map(|(_, args)| args.args().keys()));
     Ok(locked)
 }
 

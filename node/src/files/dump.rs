@@ -1,9 +1,10 @@
 //! The node's data as one file that Redis reads, made piece by piece: for SAVE and for SYNC.
 //!
 //! Each slot is copied while its lane is held, so it is in the file as it was at one moment, transactions whole; slots are of
-//! different moments. No more is in memory than a piece and the copy of one slot.
+//! different moments. No more is in memory than a piece, the copy of one slot, and on a node alone what is frozen.
 
-use crate::core::NodeCore;
+use super::frozen::Frozen;
+use crate::core::{Mode, NodeCore};
 use crate::rdb::file::Writing;
 use crate::store::{Access, Entry, Held, Lane, Lanes};
 use crate::{CAPSTAN_VERSION, REDIS_VERSION};
@@ -12,9 +13,12 @@ use std::fs::File;
 use std::io::{self, Write};
 use std::os::unix::fs::OpenOptionsExt;
 use std::path::Path;
+use std::sync::Arc;
 
 /// The fact by which a file of ours is known.
 pub(super) const OURS: &str = "capstan-ver";
+/// Where the log in its folder ended when it was begun.
+pub(super) const BEHIND: &str = "capstan-log";
 /// A piece has so many bytes, or those of one slot more.
 const PIECE_BYTES: usize = 256 * 1024;
 /// So many bytes are synced at a time: the log's own syncs wait behind no more.
@@ -40,10 +44,28 @@ pub(crate) struct Dump {
     /// Counted among the lane's slots.
     slot: usize,
     keys: u64,
+    frozen: Arc<Frozen>,
 }
 
 impl Dump {
     pub(crate) fn new(now: UnixMs) -> Self {
+        Self::with(now, &[], Arc::default())
+    }
+
+    /// The one for a node's own folder. Blocks.
+    pub(super) fn of(core: &NodeCore) -> Self {
+        let end = crate::disk::log_end(core);
+        if core.mode == Mode::Emulated {
+            core.saves.frozen.begin();
+        }
+        Self::with(
+            core.env.clock.wall(),
+            end.as_deref().map(|end| (BEHIND, end)).as_slice(),
+            Arc::clone(&core.saves.frozen),
+        )
+    }
+
+    fn with(now: UnixMs, facts: &[(&str, &str)], frozen: Arc<Frozen>) -> Self {
         let seconds = (now.0 / 1000).to_string();
         let about = [
             ("redis-ver", REDIS_VERSION),
@@ -51,7 +73,7 @@ impl Dump {
             ("redis-bits", "64"),
             ("ctime", &seconds),
         ];
-        Self { writing: Some(Writing::new(&about)), lane: 0, slot: 0, keys: 0 }
+        Self { writing: Some(Writing::new(&[&about, facts].concat())), lane: 0, slot: 0, keys: 0, frozen }
     }
 
     /// Whether the last piece was taken.
@@ -76,11 +98,12 @@ impl Dump {
 
     /// A copy of the lane's next slot that holds something; if there is none, the next lane has its turn.
     fn copy(&mut self, lane: &Lane) -> Vec<Entry> {
-        while let Some((_, table)) = lane.slot_at(self.slot) {
+        while let Some((slot, table)) = lane.slot_at(self.slot) {
             self.slot += 1;
             // What another shard still serves is in that one's file.
-            if !table.is_empty() && table.access() != Access::Staged {
-                return table.entries().map(|entry| entry.copied(entry.db(), entry.key())).collect();
+            let entries = (table.access() != Access::Staged).then(|| self.frozen.take(lane, slot));
+            if let Some(entries) = entries.filter(|entries| !entries.is_empty()) {
+                return entries;
             }
         }
         (self.lane, self.slot) = (self.lane + 1, 0);
@@ -95,8 +118,8 @@ pub(super) fn write(core: &NodeCore, path: &Path, moment: Moment, so_far: impl F
     let once = || {
         let before = swept();
         let mut file = File::options().write(true).create(true).truncate(true).mode(0o640).open(&part)?;
+        let (mut dump, mut unsynced) = (Dump::of(core), 0);
         let held = if moment == Moment::One { core.lanes.lock_all() } else { Vec::new() };
-        let (mut dump, mut unsynced) = (Dump::new(core.env.clock.wall()), 0);
         while !dump.has_ended() {
             let piece = dump.piece(&core.lanes, &held);
             file.write_all(&piece)?;
@@ -107,11 +130,14 @@ pub(super) fn write(core: &NodeCore, path: &Path, moment: Moment, so_far: impl F
                 unsynced = 0;
             }
         }
+        let after = held.first().map_or_else(swept, |lane| lane.swept());
         drop(held);
-        Ok((moment == Moment::One || swept() == before).then_some(file))
+        let is_whole = dump.frozen.end() || core.mode == Mode::Cluster;
+        Ok((is_whole && after == before).then_some(file))
     };
     let write = || {
         let whole = (0..BEGINNINGS_MAX).find_map(|_| once().transpose());
+        core.saves.frozen.end();
         whole
             .unwrap_or_else(|| Err(io::Error::other("all data was replaced again and again")))?
             .sync_data()?;

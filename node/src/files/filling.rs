@@ -102,14 +102,22 @@ impl Filling<'_> {
     /// Takes in what a dump holds.
     fn put(&mut self, found: Found<'_>) {
         match found {
+            Found::Key(entry) if self.is_idle(entry.db(), entry.expires()) => self.filled.expired += 1,
+            Found::Foreign { db, expires, .. } if self.is_idle(db, expires) => self.filled.expired += 1,
             Found::Key(entry) if self.enter(entry.db().into(), entry.key()) => {
                 let name = entry.key().to_vec();
                 self.ctx.data.put(self.key(&name), entry);
             }
             Found::Key(_) => {}
-            Found::Foreign { db, key, what } => self.stand_in(db.into(), key, what),
+            Found::Foreign { db, key, what, expires } => self.stand_in(db.into(), key, what, expires),
             Found::Functions(_) => self.filled.has_functions = true,
         }
+    }
+
+    /// Whether a key has expired in a database that this node lacks. A command that would bring it back has it named.
+    fn is_idle(&self, db: u8, expires: Option<UnixMs>) -> bool {
+        let core = self.ctx.core;
+        usize::from(db) >= core.lanes.databases() && expires.is_some_and(|at| at < core.env.clock.wall())
     }
 
     /// Does once more what a Redis has done.
@@ -126,7 +134,7 @@ impl Filling<'_> {
             self.filled.has_functions = true;
         } else if !IDLE.iter().any(|idle| args.is(0, idle)) {
             let (key, what) = foreign(args).ok_or_else(|| format!("{} cannot be repeated here", name()))?;
-            self.stand_in(self.db, key, what);
+            self.stand_in(self.db, key, what, None);
         }
         Ok(())
     }
@@ -151,7 +159,13 @@ impl Filling<'_> {
         self.ctx.now = if counts_from_now(spec, args) { self.ctx.core.env.clock.wall() } else { UnixMs(0) };
         self.ctx.out.truncate(0);
         match ((spec.run)(&mut self.ctx, args), first) {
-            (Err(why), Some(key)) if spec.name.starts_with("restore") => self.stand_in(self.db, key, why),
+            (Err(why), Some(key)) if spec.name.starts_with("restore") => {
+                let ttl = args.int(2).ok().and_then(|ttl| u64::try_from(ttl).ok()).filter(|ttl| *ttl > 0);
+                let expires = ttl.map(|ttl| UnixMs(self.ctx.now.0.saturating_add(ttl)));
+                // It takes the place of what was there, and of its expiry.
+                self.ctx.data.apply(self.key(key), Change::DELETE);
+                self.stand_in(self.db, key, why, expires);
+            }
             // A hash whose fields expire is written to like any other.
             (Err(_), Some(key)) if keys.len() == 1 && self.stands_in(key) => {}
             (outcome, _) => outcome?,
@@ -180,10 +194,11 @@ impl Filling<'_> {
         is_here
     }
 
-    fn stand_in(&mut self, db: i64, key: &[u8], what: impl fmt::Display) {
+    fn stand_in(&mut self, db: i64, key: &[u8], what: impl fmt::Display, expires: Option<UnixMs>) {
         if self.enter(db, key) && !self.stands_in(key) {
             let value = [&self.sign, what.to_string().as_bytes()].concat();
-            self.ctx.data.apply(self.key(key), Change::set(&value, None));
+            let expires = expires.or(self.ctx.data.peek(self.key(key)).and_then(Entry::expires));
+            self.ctx.data.apply(self.key(key), Change::set(&value, expires));
         }
     }
 

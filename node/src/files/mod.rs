@@ -1,6 +1,6 @@
 //! Files as Redis has them, in a node's folder: the dump that SAVE writes, and what people bring along.
 //!
-//! * Out: [`points`] says when a dump is due, [`saving`] has one written at a time, [`dump`] writes it.
+//! * Out: [`points`] says when a dump is due, [`saving`] has one written at a time, [`dump`] writes it, with what is [`frozen`] for it.
 //! * In: [`start`] chooses among the [`sources`], [`manifest`] knows the files of an append-only folder, [`reading`] takes each apart,
 //!   [`filling`] makes keys of it, and [`strays`] keeps those of other shards until somebody fetches them.
 //!
@@ -8,6 +8,7 @@
 
 pub(crate) mod dump;
 mod filling;
+mod frozen;
 mod manifest;
 pub(crate) mod points;
 mod reading;

@@ -5,6 +5,7 @@
 //! whole one by a part.
 
 use super::dump::{self, Moment};
+use super::frozen::Frozen;
 use super::points;
 use crate::commands::{Flags, lookup};
 use crate::config::Key;
@@ -58,6 +59,7 @@ pub(crate) enum AtTheEnd {
 pub(crate) struct Saves {
     turn: Arc<tokio::sync::Mutex<()>>,
     book: Mutex<Book>,
+    pub(crate) frozen: Arc<Frozen>,
 }
 
 #[derive(Debug, Default)]

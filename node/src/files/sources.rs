@@ -3,7 +3,7 @@
 use super::reading::{Item, Show, Unreadable, Window};
 use super::start::Refusal;
 use super::{dump, manifest};
-use crate::rdb::file::{Found, states};
+use crate::rdb::file::{Found, stated};
 use crate::store::hash::Hasher;
 use std::collections::BTreeSet;
 use std::fs::File;
@@ -37,7 +37,7 @@ impl Source {
         let appended = APPENDED.iter().map(|name| dump.with_file_name(name)).filter(|path| is_there(path));
         let mut all: Vec<Self> = appended.map(Self::Appended).collect();
         if is_there(&dump) {
-            let is_ours = beginning(&dump, FACTS_BYTES).is_ok_and(|bytes| states(&bytes, dump::OURS));
+            let is_ours = fact(&dump, dump::OURS).is_some();
             all.push(if is_ours { Self::OurDump(dump) } else { Self::Dump(dump) });
         }
         all
@@ -67,8 +67,7 @@ impl Source {
             if let Some((before, offset)) = torn {
                 return Err(Refusal::File(before, Unreadable::Commands(offset)));
             }
-            let mut window =
-                File::open(&path).and_then(|file| Window::open(file, show)).map_err(at(&path))?;
+            let mut window = open(&path).and_then(|file| Window::open(file, show)).map_err(at(&path))?;
             match path.extension().is_some_and(|ending| ending == "rdb") {
                 true => window.dump(hasher).map_err(at(&path))?,
                 false => {
@@ -87,13 +86,26 @@ fn is_there(path: &Path) -> bool {
     !path.symlink_metadata().is_err_and(|error| error.kind() == io::ErrorKind::NotFound)
 }
 
+/// A pipe would be waited for, and a device may never end.
+fn open(path: &Path) -> io::Result<File> {
+    match path.metadata()?.is_file() {
+        true => File::open(path),
+        false => Err(io::Error::other("it is no regular file: put one in its place, or take it away")),
+    }
+}
+
+/// What a dump says of itself.
+pub(super) fn fact(dump: &Path, name: &str) -> Option<Vec<u8>> {
+    stated(&beginning(dump, FACTS_BYTES).ok()?, name)
+}
+
 fn beginning(path: &Path, most: u64) -> io::Result<Vec<u8>> {
     let mut bytes = Vec::new();
-    File::open(path)?.take(most).read_to_end(&mut bytes).map(|_| bytes)
+    open(path)?.take(most).read_to_end(&mut bytes).map(|_| bytes)
 }
 
 /// Of all that is in a folder, in order.
-pub(super) fn names(dir: &Path) -> io::Result<BTreeSet<String>> {
+pub(crate) fn names(dir: &Path) -> io::Result<BTreeSet<String>> {
     std::fs::read_dir(dir)?.map(|entry| Ok(entry?.file_name().to_string_lossy().into_owned())).collect()
 }
 
@@ -124,24 +136,25 @@ pub(crate) struct Checked {
     pub(crate) torn: Option<String>,
 }
 
-/// Reads all that a folder has, whatever `dbfilename` may be, and keeps none of it.
-pub(crate) fn check_all(dir: &Path) -> io::Result<Vec<(String, Result<Checked, Refusal>)>> {
-    let check = |source: Source| {
-        let mut checked = Checked::default();
-        let torn = source.read(&Hasher::seeded(0), &mut |item| {
-            match item {
-                Item::Found(Found::Key(_)) => checked.keys += 1,
-                Item::Found(Found::Foreign { .. }) => checked.unknown += 1,
-                Item::Command(_) => checked.commands += 1,
-                Item::Found(Found::Functions(_)) | Item::Commands | Item::Bytes(_) => {}
-            }
-            Ok(())
-        })?;
-        Ok(Checked { torn, ..checked })
-    };
-    let source = |name: &str| match APPENDED.contains(&name) {
-        true => Some(Source::Appended(dir.join(name))),
-        false => super::dump_name(name).ok().map(|name| Source::Dump(dir.join(name))),
-    };
-    Ok(names(dir)?.into_iter().filter_map(|name| source(&name).map(|source| (name, check(source)))).collect())
+/// Reads a file or an append-only folder, and keeps none of it.
+pub(crate) fn check(path: PathBuf) -> Result<Checked, Refusal> {
+    let mut checked = Checked::default();
+    let torn = Source::Appended(path).read(&Hasher::seeded(0), &mut |item| {
+        match item {
+            Item::Found(Found::Key(_)) => checked.keys += 1,
+            Item::Found(Found::Foreign { .. }) => checked.unknown += 1,
+            Item::Command(_) => checked.commands += 1,
+            Item::Found(Found::Functions(_)) | Item::Commands | Item::Bytes(_) => {}
+        }
+        Ok(())
+    })?;
+    Ok(Checked { torn, ..checked })
+}
+
+/// The names of all that a folder has, whatever `dbfilename` may be.
+pub(crate) fn within(dir: &Path) -> io::Result<Vec<String>> {
+    Ok(names(dir)?
+        .into_iter()
+        .filter(|name| APPENDED.contains(&&**name) || super::dump_name(name).is_ok())
+        .collect())
 }

@@ -6,15 +6,14 @@
 
 use super::filling::{self, Unknown};
 use super::reading::Unreadable;
-use super::sources::{Source, at, names};
-use super::{saving, strays};
+use super::sources::{Source, at, fact};
+use super::{dump, saving, strays};
 use crate::config::Key;
 use crate::core::{Mode, NodeCore};
-use crate::disk::DiskError;
+use crate::disk::{self, DiskError};
 use std::io;
 use std::os::unix::fs::MetadataExt;
 use std::path::{Path, PathBuf};
-use std::time::SystemTime;
 
 /// So many files of one name can be put aside.
 const ASIDE_MAX: u32 = 1000;
@@ -32,7 +31,7 @@ pub(crate) enum Refusal {
     Unknown(PathBuf, Unknown),
     /// The node would go back in time.
     #[error(
-        "{0} is older than the log in {1}, which is not read with `appendonly no`: start with --appendonly yes, or take one of the two away"
+        "{0} may be older than the log in {1}, which is not read with `appendonly no`: start with --appendonly yes, or take one of the two away"
     )]
     Older(PathBuf, PathBuf),
     /// Nobody knows which is newer.
@@ -88,10 +87,7 @@ pub(crate) fn read(core: &NodeCore, own: Own, log: &Path) -> Result<Brought, Ref
         return Err(Refusal::Either(theirs.clone(), ours.clone()));
     }
     if let (Own::Off, Some(dump)) = (own, chosen.map(Source::path))
-        && names(log)
-            .iter()
-            .flatten()
-            .any(|name| name != "synced" && changed(&log.join(name)) > changed(dump))
+        && disk::log_end(core).is_some_and(|end| fact(dump, dump::BEHIND) != Some(end.into_bytes()))
     {
         let older = Refusal::Older(dump.to_owned(), log.to_owned());
         match core.mode {
@@ -160,10 +156,6 @@ fn keep(dump: &Path) {
     {
         tracing::warn!(%error, "the next dump replaces {}: copy it if it is needed", dump.display());
     }
-}
-
-fn changed(path: &Path) -> Option<SystemTime> {
-    path.metadata().and_then(|facts| facts.modified()).ok()
 }
 
 fn load(core: &NodeCore, source: &Source) -> Result<(), Refusal> {

@@ -2,14 +2,18 @@
 //! `redis-cli --cluster fix` and `capstan repair` look for them.
 //!
 //! Once a slot is open the cluster state says so, for every later primary. Until then only this node knows that such keys are
-//! no leftovers of a migration: by a file in its folder, which is there before they are in its log.
+//! no leftovers of a migration: by a file in its folder, which is there before they are in its log. So no replica is served until then.
 
 use crate::cluster::admin::Verb;
 use crate::cluster::life::Life;
 use crate::config::Key;
 use crate::core::NodeCore;
+use crate::migration::leftovers::is_elsewhere;
+use crate::store::Lanes;
+use capstan_proto::ids::ShardId;
 use capstan_proto::rpc::v1::{SlotRuns, asked::Ask};
 use capstan_proto::slot::{Slot, SlotRange};
+use capstan_proto::topology::Topology;
 use parking_lot::Mutex;
 use std::collections::BTreeSet;
 use std::io;
@@ -25,8 +29,18 @@ const AGAIN_AFTER: Duration = Duration::from_secs(10);
 pub(crate) struct Strays(Mutex<BTreeSet<Slot>>);
 
 impl Strays {
+    pub(super) fn expect(&self, lanes: &Lanes) {
+        let filled = Slot::all().filter(|slot| !lanes.lock(lanes.of(*slot)).slot(*slot).is_empty()).collect();
+        *self.0.lock() = filled;
+    }
+
     pub(crate) fn has(&self, slot: Slot) -> bool {
         self.0.lock().contains(&slot)
+    }
+
+    /// Whether another primary of this shard would take some of them for leftovers.
+    pub(crate) fn are_untold(&self, topology: &Topology, here: ShardId) -> bool {
+        self.0.lock().iter().any(|slot| is_elsewhere(topology, here, *slot))
     }
 }
 
@@ -37,9 +51,7 @@ pub(super) fn note(core: &NodeCore) -> PathBuf {
 
 /// Any key that is here may be one. Blocks.
 pub(super) fn expect(core: &NodeCore) -> io::Result<()> {
-    let filled =
-        Slot::all().filter(|slot| !core.lanes.lock(core.lanes.of(*slot)).slot(*slot).is_empty()).collect();
-    *core.strays.0.lock() = filled;
+    core.strays.expect(&core.lanes);
     match (core.has_keys(), note(core)) {
         (true, note) if !note.exists() => core.env.disk.replace(&note, b""),
         (false, note) if note.exists() => std::fs::remove_file(note),
@@ -60,7 +72,7 @@ pub(crate) async fn run(life: Arc<Life>) {
                     "keys of other shards are kept here: `redis-cli --cluster fix` or `capstan repair` brings them home"
                 ),
                 Err(why) => {
-                    tracing::warn!(%why, "keys of other shards are kept here, and their slots are not open yet")
+                    tracing::warn!(%why, "keys of other shards are kept here, and their slots are not open yet: replicas wait for that")
                 }
             }
         }

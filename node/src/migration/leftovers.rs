@@ -38,7 +38,7 @@ fn is_explained(topology: &Topology, shard: ShardId, slot: Slot) -> bool {
 }
 
 /// Whether it has none, and the slot's keys are at another.
-fn is_elsewhere(topology: &Topology, shard: ShardId, slot: Slot) -> bool {
+pub(crate) fn is_elsewhere(topology: &Topology, shard: ShardId, slot: Slot) -> bool {
     topology.owner(slot).is_some() && !is_explained(topology, shard, slot)
 }
 

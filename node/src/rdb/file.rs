@@ -6,7 +6,7 @@ mod read;
 mod write;
 
 pub use read::{Found, Trouble, read};
-pub(crate) use read::{Reading, states};
+pub(crate) use read::{Reading, stated};
 pub use write::Writing;
 
 /// What a file of Redis begins with, before four digits of its version; one of Valkey from 9 on, before three.

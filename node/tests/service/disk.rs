@@ -2,6 +2,7 @@
 
 use super::wire::{Client, Node, Value, settings, wait_until};
 use capstan_proto::env::{AilingDisk, Env};
+use std::io::Read;
 use std::sync::Arc;
 use tempfile::TempDir;
 
@@ -38,7 +39,6 @@ fn until_rewritten(client: &mut Client) {
 fn the_log_is_switched_on_and_off_under_way_and_holds_what_was_there_before() {
     let home = Home::new();
     let (node, mut client) = home.start(1, &[]);
-    assert!(client.error("BGREWRITEAOF").contains("appendonly yes"));
     for key in ["a", "b"] {
         client.ok("CONFIG SET appendonly no");
         wait_until("it is off", || !node.core.log.journal().is_on());
@@ -197,4 +197,47 @@ fn a_log_that_is_moved_away_is_written_anew_and_is_known_to_be_old_when_it_is_pu
     for _life in 0..2 {
         assert_eq!(found(), ("1".into(), Some((false, true))));
     }
+}
+
+#[test]
+fn bgrewriteaof_without_a_log_leaves_what_a_start_with_one_reads() {
+    let home = Home::new();
+    let (node, mut client) = home.start(1, &[]);
+    for _ in 0..2 {
+        assert_eq!(client.ask("BGREWRITEAOF").text(), "Background append only file rewriting started");
+        until_rewritten(&mut client);
+        client.ask("INCR a");
+    }
+    drop(node);
+    assert!(home.start(1, &[]).1.error("BGREWRITEAOF").contains("would be replaced"));
+    assert_eq!(home.start(1, &[ON]).1.ask("GET a").text(), "1");
+}
+
+#[test]
+fn bgsave_has_each_key_once_that_is_renamed_or_moved_by_a_transaction_meanwhile() {
+    let home = Home::new();
+    let (node, mut client) = home.start(1, &[]);
+    client.ok(&format!("MSET{}", (0..50).map(|n| format!(" r{n}:0 {n} t{n}:0 {n}")).collect::<String>()));
+    // The dump stands still once a pipe is full, and is read from there.
+    let (part, mut dump) = (home.0.path().join("dump.rdb.part"), vec![0]);
+    assert!(std::process::Command::new("mkfifo").arg(&part).status().expect("it runs").success());
+    let noise: String = (1..3000_u64)
+        .map(|n| format!("{:x}", n.wrapping_pow(23) ^ n.wrapping_mul(0x9e37_79b9_7f4a_7c15)))
+        .collect();
+    (0..40).for_each(|n| client.ok(&format!("SET large{n} {noise}")));
+    client.ask("BGSAVE");
+    let mut pipe = std::fs::File::open(part).expect("a pipe");
+    pipe.read_exact(&mut dump).expect("the first piece");
+    for n in 0..50 {
+        client.ok(&format!("RENAME r{n}:0 r{n}:1"));
+        ["MULTI", &format!("DEL t{n}:0"), &format!("SET t{n}:1 {n}"), "EXEC"]
+            .iter()
+            .for_each(|line| drop(client.ask(line)));
+    }
+    assert_eq!(client.info_field("rdb_bgsave_in_progress"), "1");
+    pipe.read_to_end(&mut dump).expect("the rest");
+    drop(node);
+    std::fs::write(home.0.path().join("dump.rdb"), dump).expect("written");
+    let (_node, mut client) = home.start(1, &[]);
+    assert_eq!((client.ask("KEYS *:0").texts().len(), client.ask("DBSIZE")), (100, Value::Int(140)));
 }

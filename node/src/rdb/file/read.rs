@@ -27,6 +27,8 @@ pub enum Found<'a> {
         key: &'a [u8],
         /// What it holds.
         what: Foreign,
+        /// When it expires.
+        expires: Option<UnixMs>,
     },
     /// The source text of a library of functions.
     Functions(&'a [u8]),
@@ -81,14 +83,14 @@ impl Trouble {
     }
 }
 
-/// Whether a file that begins so states a fact of this name about itself.
-pub(crate) fn states(bytes: &[u8], fact: &str) -> bool {
+/// What a file that begins so states about itself under this name.
+pub(crate) fn stated(bytes: &[u8], fact: &str) -> Option<Vec<u8>> {
     let mut input = Input::new(bytes.get(HEAD..).unwrap_or_default());
     let next = || {
         input.byte().ok().filter(|code| *code == ABOUT)?;
         input.text().ok().zip(input.text().ok())
     };
-    std::iter::from_fn(next).any(|(name, _)| *name == *fact.as_bytes())
+    std::iter::from_fn(next).find(|(name, _)| **name == *fact.as_bytes()).map(|(_, text)| text.to_vec())
 }
 
 /// What begins with a smaller number is a key.
@@ -171,7 +173,7 @@ impl<'h> Reading<'h> {
                 }
                 show(Found::Key(entry));
             }
-            Err(Fault::Foreign(what)) => show(Found::Foreign { db: self.db, key: &key, what }),
+            Err(Fault::Foreign(what)) => show(Found::Foreign { db: self.db, key: &key, what, expires }),
             Err(fault @ (Fault::Short | Fault::Corrupt(_) | Fault::Unknown(_))) => {
                 return Err(Trouble::Key { at, key: key.into(), fault });
             }
