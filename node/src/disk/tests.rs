@@ -8,6 +8,7 @@ use super::{Care, DiskError, checkpoint, start};
 use crate::config::load::load;
 use crate::core::NodeCore;
 use crate::replication::tests::pair::Dice;
+use crate::replication::tests::stepped::poll;
 use capstan_proto::env::{Boot, Clock, Disk, Env, Files, FolderLock, MemFiles, Random, Store, UnixMs};
 use parking_lot::Mutex;
 use std::cell::Cell;
@@ -15,7 +16,6 @@ use std::io;
 use std::path::Path;
 use std::pin::Pin;
 use std::sync::Arc;
-use std::task::{Context, Poll, Waker};
 
 thread_local! {
     static LEFT_OUT: Cell<Option<Care>> = const { Cell::new(None) };
@@ -110,8 +110,3 @@ impl Machine {
 }
 
 type UnderWay = Pin<Box<dyn Future<Output = ()>>>;
-
-/// One step of something.
-fn poll<T>(future: Pin<&mut (impl Future<Output = T> + ?Sized)>) -> Poll<T> {
-    future.poll(&mut Context::from_waker(Waker::noop()))
-}

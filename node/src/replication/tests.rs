@@ -4,3 +4,4 @@ mod copies;
 mod links;
 pub(crate) mod pair;
 mod rewinds;
+pub(crate) mod stepped;

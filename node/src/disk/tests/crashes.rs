@@ -3,15 +3,19 @@
 //! A life recovers, leads or follows, is rewound, writes checkpoints and meets a disk that fails; a seed says in which order all
 //! that takes its steps. It ends within any call of the disk, killed or with the power. The next one must find exactly the data of
 //! some position, and no earlier one than was promised. `CAPSTAN_CRASHES=10000` is the long form, `SEED` the first seed.
+//!
+//! Whom it follows is a second node, which takes over from some earlier batch: its session and this node's intake settle between them
+//! whether the log goes on, is rewound by keys or copied whole.
 
 use super::super::journal::Job;
-use super::super::obey;
+use super::super::{obey, roll, witness};
 use super::{Care, LEFT_OUT, Machine, UnderWay, poll};
 use crate::core::NodeCore;
 use crate::key::Key;
-use crate::log::frame::HEAD;
-use crate::log::{Frame, Kind, Wanted};
+use crate::log::{Kind, Wanted};
 use crate::replication::tests::pair::SHARD;
+use crate::replication::tests::stepped::{Link, promote};
+use crate::replication::wire::{Answer, Message, Received};
 use crate::store::effect::KeyChange;
 use crate::store::object::{End, list};
 use crate::store::{Change, Effect, NodeWide, codec, rebuild};
@@ -19,7 +23,9 @@ use capstan_proto::env::{Clock, UnixMs};
 use capstan_proto::ids::{BatchNumber, Position, ShardEpoch};
 use capstan_proto::slot::Slot;
 use std::collections::BTreeMap;
+use std::pin::pin;
 use std::sync::Arc;
+use std::task::Poll;
 
 const KEYS: u64 = 12;
 const LIVES: u64 = 10;
@@ -43,6 +49,28 @@ fn data(core: &NodeCore) -> Vec<u8> {
     all
 }
 
+fn apply(core: &NodeCore, mut effects: &[u8]) {
+    while !effects.is_empty() {
+        let (effect, rest) = codec::decode(effects).expect("an effect");
+        core.lanes.lock(core.lanes.of(effect.slot)).apply(&effect);
+        effects = rest;
+    }
+}
+
+/// The newest position of a log that is not behind a batch.
+fn up_to(core: &NodeCore, batch: u64) -> Position {
+    let batch = BatchNumber(batch).min(core.log.last().batch);
+    let epochs = core.log.epochs();
+    epochs
+        .iter()
+        .rfind(|start| start.first <= batch)
+        .map(|start| Position { epoch: start.epoch, batch })
+        .unwrap_or_default()
+}
+
+/// How often a link has come to follow, by the answer that it began with.
+type Ways = BTreeMap<&'static str, u64>;
+
 /// What the world outside the machine knows.
 #[derive(Default)]
 struct Witness {
@@ -56,10 +84,14 @@ struct Witness {
 struct Life<'a> {
     machine: &'a Machine,
     witness: &'a mut Witness,
-    core: Arc<NodeCore>,
+    ways: &'a mut Ways,
+    core: &'a Arc<NodeCore>,
+    /// The other node of the shard, which never ends.
+    peer: &'a Arc<NodeCore>,
     policy: &'static str,
-    /// The positions of the present history.
-    history: Vec<Position>,
+    link: Option<Link<'a>>,
+    /// The answer that it has got, until it follows.
+    way: Option<&'static str>,
     /// Taken by a thread, and not done yet.
     jobs: Vec<Job>,
     checkpoint: Option<UnderWay>,
@@ -70,8 +102,7 @@ impl Life<'_> {
     fn step(&mut self) {
         let (machine, journal) = (self.machine, self.core.log.journal());
         match machine.below(200) {
-            0..60 if self.core.log.leads().0 == 0 => self.receive(),
-            0..60 => self.apply(&self.effect()),
+            0..60 => apply(self.primary(), &self.effect()),
             60..80 => self.seal(),
             80..90 => journal.flush(),
             90..120 => self.jobs.extend(journal.state.lock().take(machine.boot())),
@@ -80,14 +111,17 @@ impl Life<'_> {
             150..190 => (0..machine.below(6)).for_each(|_| self.take_piece()),
             190..194 => self.let_a_second_pass(),
             194..196 => self.lead(),
-            196 => self.rewind(),
+            196 => self.follow(),
             197 => self.flush_all(),
             _ => {
                 self.policy = POLICIES[machine.below(3) as usize];
                 let config = &self.core.config;
                 config.apply(config.plan(&[(b"appendfsync", self.policy.as_bytes())]).expect("a policy"));
-                obey(&self.core);
+                obey(self.core);
             }
+        }
+        if self.core.log.leads().0 == 0 {
+            self.receive();
         }
         self.look();
     }
@@ -110,37 +144,53 @@ impl Life<'_> {
         bytes
     }
 
-    fn apply(&self, effect: &[u8]) {
-        let (effect, _) = codec::decode(effect).expect("an effect");
-        self.core.lanes.lock(self.core.lanes.of(effect.slot)).apply(&effect);
+    fn primary(&self) -> &NodeCore {
+        if self.core.log.leads().0 == 0 { self.peer } else { self.core }
     }
 
     fn seal(&mut self) {
-        self.core.log.drain();
+        self.primary().log.drain();
         self.look();
     }
 
-    fn next_position(&self) -> Position {
-        Position { epoch: ShardEpoch(self.witness.epoch), batch: self.core.log.last().batch.next() }
-    }
-
-    /// As a replica's intake does, between whose steps a checkpoint may come.
+    /// The replica takes in the next thing that has come.
     fn receive(&mut self) {
-        let (core, effects) = (Arc::clone(&self.core), [self.effect(), self.effect()]);
-        let applying = poll(std::pin::pin!(core.disk.between_batches()));
-        if applying.is_ready() {
-            let bytes = [&[0; HEAD][..], &effects.concat()].concat();
-            let frame = Frame::seal(bytes[..].into(), self.next_position(), Kind::Effects, 2);
-            core.log.append_received(&frame).expect("the next");
-            self.apply(&effects[0]);
-            self.take_piece();
-            self.apply(&effects[1]);
+        let core = self.core;
+        let mut link = self.link.take().unwrap_or_else(|| Link::new(Arc::clone(self.peer), core));
+        let Some(received) = link.next() else { return self.link = Some(link) };
+        if let Received::Message(Message::Answer(answer)) = &received {
+            core.report.set_whole_of(None);
+            self.way = Some(match answer {
+                Answer::Continue { .. } => "continued",
+                Answer::Forked(_) => "rewound",
+                Answer::Copy { .. } => "copied",
+                Answer::Refused(why) => panic!("{why}"),
+            });
+        }
+        // A long command stops a batch half way, and a checkpoint tries to come between.
+        let is_applied = self.way.is_none()
+            && matches!(&received, Received::Frame(frame) if frame.kind() == Kind::Effects);
+        let mut long =
+            is_applied.then(|| core.lanes.lock_long(self.machine.below(core.lanes.count() as u64) as usize));
+        let mut taking = Box::pin(link.take(received));
+        let lives = loop {
+            let taken = poll(taking.as_mut());
+            drop(long.take());
+            match taken {
+                Poll::Ready(lives) => break lives,
+                Poll::Pending => self.take_piece(),
+            }
+        };
+        drop(taking);
+        self.link = lives.then_some(link);
+        if let Some(way) = self.way.take_if(|_| core.report.told().whole_of.is_some()) {
+            *self.ways.entry(way).or_default() += 1;
         }
     }
 
     fn take_piece(&mut self) {
         if self.core.log.journal().durable().is_none() || self.machine.below(40) == 0 {
-            self.checkpoint.get_or_insert_with(|| self.machine.begin_checkpoint(&self.core));
+            self.checkpoint.get_or_insert_with(|| self.machine.begin_checkpoint(self.core));
         }
         self.checkpoint.take_if(|checkpoint| poll(checkpoint.as_mut()).is_ready());
     }
@@ -148,15 +198,25 @@ impl Life<'_> {
     fn let_a_second_pass(&mut self) {
         self.jobs.drain(..).for_each(|job| self.core.log.journal().perform(job));
         self.machine.now.lock().0 += 1_000_000_000;
-        self.machine.work(&self.core);
+        self.machine.work(self.core);
+        let folder = self.machine.folder();
+        let _ = poll(pin!(witness::attest(self.core, &folder)));
+        // Only a manifest whose last sync has failed is another than the node believes.
+        assert!(
+            self.checkpoint.is_some()
+                || roll::call(self.core, &folder)
+                || self.has_failed
+                || self.machine.files.fails()
+        );
         if self.policy != "no" && !self.has_failed && !self.machine.files.fails() {
             self.witness.safe = self.witness.safe.max(self.witness.acknowledged);
         }
     }
 
     fn step_down(&mut self) {
-        self.core.log.step_down();
-        self.look();
+        self.seal();
+        self.link = None;
+        self.primary().log.step_down();
         self.witness.epoch += 1;
     }
 
@@ -166,36 +226,36 @@ impl Life<'_> {
         self.core.log.begin(Wanted::No);
     }
 
-    /// To the disk a whole copy is the same: other data, at a position that its log does not lead to.
-    fn rewind(&mut self) {
+    /// The other node takes over with what it had of this one's log.
+    fn follow(&mut self) {
         self.step_down();
-        (0..4).for_each(|_| self.apply(&self.effect()));
-        let batch = BatchNumber(1 + self.core.log.last().batch.0.saturating_sub(self.machine.below(9)));
-        self.core.log.start_over(Position { epoch: ShardEpoch(self.witness.epoch), batch }, Vec::new());
-        self.history.clear();
+        let (core, peer, last) = (self.core, self.peer, self.core.log.last());
+        let fork = up_to(core, last.batch.0.saturating_sub(self.machine.below(4)));
+        let fork = if self.witness.data.contains_key(&fork) { fork } else { last };
+        peer.lanes.apply_node_wide(NodeWide::FlushAll);
+        apply(peer, &self.witness.data[&fork]);
+        peer.log.start_over(fork, core.log.epochs());
+        promote(peer, self.witness.epoch);
+        self.look();
     }
 
     fn flush_all(&mut self) {
         self.seal();
-        if self.core.log.leads().0 == 0 {
-            let frame = Frame::node_wide(self.next_position(), NodeWide::FlushAll);
-            self.core.log.append_received(&frame).expect("the next");
-        }
-        self.core.lanes.apply_node_wide(NodeWide::FlushAll);
+        self.primary().lanes.apply_node_wide(NodeWide::FlushAll);
         self.seal();
     }
 
-    /// Notes the data of a new position, and what may be acknowledged by now.
+    /// Notes the primary's data at a new position, and what may be acknowledged by now.
     fn look(&mut self) {
-        let (last, journal, witness) = (self.core.log.last(), self.core.log.journal(), &mut *self.witness);
-        if self.history.last() != Some(&last) {
-            self.history.push(last);
-            witness.data.insert(last, data(&self.core));
+        let (core, last) = (self.core, self.primary().log.last());
+        if !self.witness.data.contains_key(&last) {
+            let data = data(self.primary());
+            self.witness.data.insert(last, data);
         }
-        let up_to = |batch| self.history.iter().rfind(|it| it.batch.0 <= batch).copied().unwrap_or_default();
-        let passed = up_to(journal.gate());
+        let (journal, witness) = (core.log.journal(), &mut *self.witness);
+        let passed = up_to(core, journal.gate().max(self.link.as_ref().map_or(0, Link::acknowledged)));
         witness.acknowledged = witness.acknowledged.max(passed);
-        witness.safe = witness.safe.max(up_to(journal.durable().unwrap_or(0)));
+        witness.safe = witness.safe.max(up_to(core, journal.durable().unwrap_or(0)));
         if self.policy == "always" {
             witness.safe = witness.safe.max(passed);
         } else if passed.epoch == self.core.log.leads() {
@@ -207,11 +267,12 @@ impl Life<'_> {
     fn live(&mut self) {
         let machine = self.machine;
         self.core.log.journal().belongs_to(SHARD);
-        self.look();
         if machine.below(2) == 0 {
             self.lead();
-            self.look();
+        } else if self.peer.log.leads().0 == 0 {
+            self.follow();
         }
+        self.look();
         for _ in 0..machine.below(800) {
             if machine.files.fails() {
                 if machine.below(4) > 0 {
@@ -227,9 +288,12 @@ impl Life<'_> {
 }
 
 /// One machine through all its lives; an error says which promise was broken.
-fn run(seed: u64) -> Result<(), String> {
+fn run(seed: u64, ways: &mut Ways) -> Result<(), String> {
+    let runtime = tokio::runtime::Builder::new_current_thread().enable_time().build().expect("a runtime");
+    let _never_driven = runtime.enter();
     let (machine, mut due) = (Machine::new(seed), Position::default());
     let mut witness = Witness { data: [(due, Vec::new())].into(), epoch: 1, ..Witness::default() };
+    let peer = &Machine::new(seed).start(&[("meta", "127.0.0.1:1"), ("appendonly", "no")]).expect("empty");
     for life in 0..=LIVES {
         let broken = |what: String| format!("SEED={seed}, life {life}: {what}");
         let (policy, lanes) = (POLICIES[machine.below(3) as usize], (1 << machine.below(4)).to_string());
@@ -246,10 +310,23 @@ fn run(seed: u64) -> Result<(), String> {
         if found < due {
             return Err(broken(format!("the log ends at {found}, and {due} was promised")));
         }
-        witness.data.retain(|position, _| *position <= found);
+        witness.data.retain(|position, _| *position <= found || position.epoch == peer.log.leads());
         witness.acknowledged = witness.acknowledged.min(found);
-        let (machine, witness, history, jobs) = (&*machine, &mut witness, Vec::new(), Vec::new());
-        Life { machine, witness, core, policy, history, jobs, checkpoint: None, has_failed: false }.live();
+        let (machine, witness, core, jobs) = (&*machine, &mut witness, &core, Vec::new());
+        Life {
+            machine,
+            witness,
+            ways,
+            core,
+            peer,
+            policy,
+            link: None,
+            way: None,
+            jobs,
+            checkpoint: None,
+            has_failed: false,
+        }
+        .live();
         due = witness.safe.max(witness.acknowledged);
         if machine.below(3) > 0 {
             machine.files.cut_power(machine.below(u64::MAX));
@@ -266,14 +343,17 @@ fn number(variable: &str) -> Option<u64> {
 #[test]
 fn after_any_crash_the_data_is_that_of_some_position_and_holds_what_was_promised() {
     let (first, crashes) = (number("SEED").unwrap_or(0), number("CAPSTAN_CRASHES").unwrap_or(500));
-    assert_eq!((first..first + crashes.div_ceil(LIVES)).try_for_each(run), Ok(()));
+    let mut ways = Ways::new();
+    assert_eq!((first..first + crashes.div_ceil(LIVES)).try_for_each(|seed| run(seed, &mut ways)), Ok(()));
+    println!("{ways:?}");
+    assert!(ways.len() == 3 || crashes < 500);
 }
 
 #[test]
 fn each_planted_bug_is_found() {
     for care in [Care::SyncNames, Care::AwaitLog, Care::SyncInherited] {
         LEFT_OUT.set(Some(care));
-        let found = (0..1000).try_for_each(run).err();
+        let found = (0..1000).try_for_each(|seed| run(seed, &mut Ways::new())).err();
         println!("without {care:?}: {}", found.unwrap_or_else(|| panic!("{care:?} is not missed")));
     }
 }

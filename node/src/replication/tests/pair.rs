@@ -92,7 +92,7 @@ pub(crate) struct Shard {
     pub(crate) topology: Topology,
 }
 
-fn row(byte: u8, peer_port: u16) -> Row {
+pub(super) fn row(byte: u8, peer_port: u16) -> Row {
     let addresses = Addresses {
         ip: "127.0.0.1".into(),
         port: 7000 + u16::from(byte),
@@ -109,6 +109,22 @@ fn row(byte: u8, peer_port: u16) -> Row {
         dead: false,
         whole: true,
         software: String::new(),
+    })
+}
+
+/// The shard of so many nodes.
+pub(super) fn led_by(byte: u8, epoch: u64, all: u8) -> Row {
+    Row::Shard(ShardRow {
+        id: SHARD,
+        number: 1,
+        primary: node(byte),
+        incarnation: life(byte),
+        epoch: ShardEpoch(epoch),
+        config_epoch: ConfigEpoch(epoch),
+        replicas: (1..=all).filter(|other| *other != byte).map(node).collect(),
+        phase: ShardPhase::Steady,
+        last_attempt: AttemptId(0),
+        floor: None,
     })
 }
 
@@ -164,18 +180,7 @@ impl Shard {
     /// A node is the primary of an epoch, which nobody has heard of yet.
     pub(crate) fn decide(&mut self, byte: u8, epoch: u64) {
         let all = self.nodes.len() as u8;
-        self.topology.set(Row::Shard(ShardRow {
-            id: SHARD,
-            number: 1,
-            primary: node(byte),
-            incarnation: life(byte),
-            epoch: ShardEpoch(epoch),
-            config_epoch: ConfigEpoch(epoch),
-            replicas: (1..=all).filter(|other| *other != byte).map(node).collect(),
-            phase: ShardPhase::Steady,
-            last_attempt: AttemptId(0),
-            floor: None,
-        }));
+        self.topology.set(led_by(byte, epoch, all));
     }
 
     /// One node hears what was decided.
