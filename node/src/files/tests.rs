@@ -96,7 +96,9 @@ fn keys_that_cannot_be_kept_are_not_missed_once_they_have_expired() {
     let expired = b"\xfc\x01\0\0\0\0\0\0\0";
     let (stream, far) = (b"\x0f\x01s\0\0\0\0\0", b"\0\x03far\x011");
     let dump = [&b"REDIS0009"[..], expired, stream, b"\xfe\x3f", expired, far, b"\xff", &[0; 8]].concat();
-    let named = |lines| read(&mut Desk::new(), &[dump.clone(), commands(lines)].concat()).unwrap().0.unknown.to_string();
+    let named = |lines| {
+        read(&mut Desk::new(), &[dump.clone(), commands(lines)].concat()).unwrap().0.unknown.to_string()
+    };
     assert_eq!(named("HSET h f v; PEXPIREAT h 5; HPEXPIREAT h 4 FIELDS 1 f; RESTORE r 5 other ABSTTL"), "");
     assert_eq!(named("PERSIST s; SELECT 63; PERSIST far"), "'far' (in database 63), 's' (a stream)");
 }
@@ -117,4 +119,28 @@ async fn no_replica_gets_keys_of_other_shards_before_the_cluster_state_explains_
     shard.promote(1, 3).await;
     shard.level(1, 2).await;
     shard.stop().await;
+}
+
+/// `tests/make` beside this file has written them.
+#[test]
+fn the_files_of_a_real_redis_6_hold_what_it_was_told() {
+    // No file says whether a string was written to in place.
+    let values = |desk: &Desk| {
+        let mut all = desk.content();
+        all.values_mut().for_each(|(changes, _)| changes.retain(|change| !change.ends_with("bytes: [] })")));
+        all
+    };
+    let mut told = Desk::new();
+    for line in include_str!("tests/told.txt").lines().filter(|line| *line != "BGREWRITEAOF") {
+        assert!(!told.say(line).starts_with('-'), "{line}");
+    }
+    for name in ["dump.rdb", "preamble-yes.aof", "preamble-no.aof"] {
+        let source = Source::Appended(
+            [env!("CARGO_MANIFEST_DIR"), "src/files/tests/redis-6.2.6", name].iter().collect(),
+        );
+        let desk = Desk::new();
+        let (filled, torn) = filling::fill(&desk.core, |hasher, show| source.read(hasher, show)).expect(name);
+        assert!(filled.unknown.is_empty() && torn.is_none());
+        assert_eq!(values(&desk), values(&told), "{name}");
+    }
 }
