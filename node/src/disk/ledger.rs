@@ -255,7 +255,7 @@ impl Ledger {
     pub(super) fn wrote(&mut self, run: &Run, began: Boot) {
         let history = &mut self.history;
         if run.stream == history.stream {
-            history.roll.wrote(run);
+            history.roll.add(run.begins, &run.frames);
             history.written += run.frames.len() as u64;
             history.queued -= run.frames.iter().map(|frame| frame.bytes().len()).sum::<usize>();
             history.unsynced_since.get_or_insert(began);

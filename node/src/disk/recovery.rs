@@ -6,6 +6,7 @@
 use super::folder::{Folder, Listing};
 use super::format::{Manifest, Mark, Name, Promise, Tally};
 use super::reading::Reader;
+use super::roll::Roll;
 use super::{Care, Damage, DiskError, LAST_RESORT, witness};
 use crate::log::Frame;
 use crate::log::ring::Ring;
@@ -67,11 +68,13 @@ pub fn verify(dir: &Path) -> Result<Option<Recovered>, DiskError> {
 /// A folder with a manifest.
 pub(super) struct Found {
     folder: Folder,
-    pub(super) listing: Listing,
+    listing: Listing,
     pub(super) manifest: Manifest,
     mark: Option<Mark>,
     /// What was read, and is not known to be synced.
     unsure: RefCell<BTreeMap<Name, Range<u64>>>,
+    /// The segments that were read.
+    pub(super) roll: RefCell<Roll>,
 }
 
 impl Found {
@@ -89,7 +92,14 @@ impl Found {
             tracing::warn!(path = %path.display(), "missing or damaged: nobody can tell whether the log has lost its end");
         }
         let mark = mark.filter(|mark| mark.stream == manifest.stream);
-        Ok(Some(Self { folder: folder.clone(), listing, manifest, mark, unsure: RefCell::default() }))
+        Ok(Some(Self {
+            folder: folder.clone(),
+            listing,
+            manifest,
+            mark,
+            unsure: RefCell::default(),
+            roll: RefCell::default(),
+        }))
     }
 
     pub(super) fn unfit(&self, why: impl std::fmt::Display) -> DiskError {
@@ -198,13 +208,15 @@ impl Found {
         let last = ring.last().batch.0;
         let name = self.segment(last.saturating_add(1));
         // Each life begins a segment of its own: what the one before holds from there on was given up.
-        if self.listing.contains_key(&name) {
+        let begins = self.listing.contains_key(&name);
+        if begins {
             *segment = Some(Reader::open(&self.folder, &self.listing, name)?);
         }
         if let Some(reader) = segment
             && let Some(batch) = reader.next()?
         {
             ring.append(batch.clone()).map_err(|error| reader.damage(error))?;
+            self.roll.borrow_mut().add(begins.then_some(name), std::slice::from_ref(&batch));
             if last >= self.synced() {
                 let (name, part) = reader.place();
                 self.unsure.borrow_mut().entry(name).or_insert(part.clone()).end = part.end;

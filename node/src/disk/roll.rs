@@ -5,10 +5,10 @@
 //! copy, and another history begins.
 
 use super::DiskError;
-use super::folder::{Folder, Listing};
+use super::folder::Folder;
 use super::format::{HEADER, Manifest, Name};
-use super::ledger::Run;
 use crate::core::NodeCore;
+use crate::log::Frame;
 use crate::log::frame::HEAD;
 use std::io;
 
@@ -53,26 +53,17 @@ pub(super) struct Roll {
 }
 
 impl Roll {
-    /// What an earlier life has left, up to a batch.
-    pub(super) fn inherited(manifest: &Manifest, listing: &Listing, last: u64) -> Self {
-        let own =
-            listing.iter().filter(|(name, _)| manifest.first_of(**name).is_some_and(|first| first <= last));
-        let mut roll =
-            Self { manifest: None, segments: own.map(|(name, len)| Entry::new(*name, *len)).collect() };
-        roll.base(manifest);
-        roll
-    }
-
     /// This manifest is in force.
     pub(super) fn base(&mut self, manifest: &Manifest) {
         self.segments.retain(|segment| manifest.first_of(segment.name) > Some(manifest.from.batch.0));
         self.manifest = Some(manifest.clone());
     }
 
-    pub(super) fn wrote(&mut self, run: &Run) {
-        self.segments.extend(run.begins.map(|name| Entry::new(name, HEADER as u64)));
+    /// The next frames were written or recovered, with which a segment may begin.
+    pub(super) fn add(&mut self, begins: Option<Name>, frames: &[Frame]) {
+        self.segments.extend(begins.map(|name| Entry::new(name, HEADER as u64)));
         let Some(segment) = self.segments.last_mut() else { return };
-        for frame in &run.frames {
+        for frame in frames {
             segment.newest = frame.bytes().first_chunk().map(|head| (segment.len, *head));
             segment.len += frame.bytes().len() as u64;
         }

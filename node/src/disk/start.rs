@@ -6,7 +6,6 @@ use super::folder::Folder;
 use super::format::Name;
 use super::ledger::Footing;
 use super::recovery::{Consent, Found, Recovered};
-use super::roll::Roll;
 use super::{DiskError, checkpoint, tending};
 use crate::cluster::life::Offload;
 use crate::config::Key;
@@ -113,7 +112,8 @@ pub(super) fn open(core: &NodeCore, folder: &Folder) -> Result<Brought, DiskErro
     tending::switch(core, |ledger, last| {
         ledger.shard = recovered.shard;
         ledger.resume(found.manifest.stream, last, recovered.bytes - found.manifest.tally.bytes);
-        ledger.history.roll = Roll::inherited(&found.manifest, &found.listing, end);
+        ledger.history.roll = found.roll.take();
+        ledger.history.roll.base(&found.manifest);
     });
     if let Err(error) = &ended {
         tracing::warn!(%error, "the log cannot go on where it ends: a checkpoint comes first");
