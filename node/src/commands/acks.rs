@@ -192,7 +192,7 @@ fn say_synced(out: &mut Reply, counts: [i64; 2]) {
 
 /// `BGREWRITEAOF`
 fn bgrewriteaof(ctx: &mut Ctx<'_>, _: Args<'_>) -> Outcome {
-    crate::disk::ask_for_checkpoint(ctx.core).map_err(Error::err)?;
+    crate::disk::rewrite(ctx.core)?;
     ctx.out.simple("Background append only file rewriting started");
     Ok(())
 }

@@ -32,8 +32,8 @@ pub use recovery::{Recovered, verify};
 pub(crate) use start::log_end;
 pub use start::{has_data, start};
 pub use status::Status;
-pub(crate) use status::{facts, refusal};
-pub(crate) use tending::{ask_for_checkpoint, close, obey};
+pub(crate) use status::{facts, refusal, rewrite};
+pub(crate) use tending::{close, obey};
 
 use std::io;
 use std::path::PathBuf;

@@ -57,6 +57,8 @@ pub fn has_data(core: &NodeCore) -> bool {
 pub(crate) fn log_end(core: &NodeCore) -> Option<String> {
     let (stream, batch) = if core.log.journal().is_on() {
         let last = core.log.seal();
+        // A log that a power cut has left shorter would not be known again.
+        core.log.journal().urge(last.batch.0);
         (core.log.journal().state.lock().ledger.history.stream, last.batch.0)
     } else {
         let found = Found::in_folder(&Folder::of(core)?).transpose()?;
@@ -73,6 +75,14 @@ fn place_import(core: &NodeCore, mut recovered: Recovered) {
     let Some(shard) =
         recovered.shard.filter(|shard| recovered.complete && led == Some((*shard, recovered.position.epoch)))
     else {
+        if recovered.shard.is_some() {
+            let complete = recovered.complete;
+            tracing::warn!(
+                complete,
+                ?led,
+                "this node is not known to have stopped as the primary of an empty shard: any other copy comes before the files"
+            );
+        }
         return core.log.start_over(Position::default(), Vec::new());
     };
     recovered.position.batch.0 += IMPORT_BATCHES;

@@ -4,6 +4,8 @@ use super::ledger::Footing;
 use super::{Recovered, tending};
 use crate::commands::Flags;
 use crate::core::{Mode, NodeCore};
+use crate::files::dump::Moment;
+use crate::files::saving::Turn;
 use crate::key::KeyAt;
 use crate::resp::Error;
 use capstan_proto::env::{Boot, Clock};
@@ -105,8 +107,8 @@ pub struct Status {
     pub(super) keeping: Mutex<()>,
     /// The node ends, and `tending.rs` has not come to that yet.
     pub(super) is_to_close: AtomicBool,
-    /// It keeps no log, and is to have one for the time of a checkpoint.
-    pub(super) logs_once: AtomicBool,
+    /// There is no log, and a dump is being written in the place of a checkpoint.
+    dumps: AtomicU8,
     /// The node has started without the log that lies in its folder.
     pub(super) has_unread: AtomicBool,
     pub(super) tending: Mutex<Option<JoinHandle<()>>>,
@@ -124,7 +126,7 @@ impl Status {
             batches: tokio::sync::Mutex::default(),
             keeping: Mutex::default(),
             is_to_close: AtomicBool::new(false),
-            logs_once: AtomicBool::new(false),
+            dumps: AtomicU8::new(0),
             has_unread: AtomicBool::new(false),
             tending: Mutex::default(),
             clock,
@@ -236,10 +238,35 @@ impl Status {
     }
 
     /// Has a checkpoint written; false if one is under way.
-    pub(super) fn ask_for_checkpoint(&self) -> bool {
+    fn ask_for_checkpoint(&self) -> bool {
         let mut checkpoints = self.checkpoints.lock();
         checkpoints.under_way.is_none() && !std::mem::replace(&mut checkpoints.is_asked_for, true)
     }
+}
+
+/// BGREWRITEAOF. As in Redis a node without a log leaves what a start with one would read: here that is a dump.
+pub(crate) fn rewrite(core: &NodeCore) -> Result<(), Error> {
+    let disk = &core.disk;
+    if tending::is_wanted(core) {
+        return disk
+            .ask_for_checkpoint()
+            .then_some(())
+            .ok_or_else(|| Error::err("Background append only file rewriting already in progress"));
+    }
+    if disk.would_replace_unread() || disk.recovered().is_some() || disk.checkpoints.lock().took.is_some() {
+        return Err(Error::err(
+            "the log in data/ is switched off: CONFIG SET appendonly yes writes it anew, BGSAVE a dump",
+        ));
+    }
+    let (saved, core) = (Turn::now(core)?.save(Moment::EachItsOwn), core.me.clone());
+    disk.dumps.fetch_add(1, Relaxed);
+    tokio::spawn(async move {
+        let (has_failed, Some(core)) = (saved.await.is_err(), core.upgrade()) else { return };
+        let mut last = core.disk.checkpoints.lock();
+        (last.count, last.failures) = (last.count + u64::from(!has_failed), has_failed.into());
+        core.disk.dumps.fetch_sub(1, Relaxed);
+    });
+    Ok(())
 }
 
 /// Why a command that does this to these keys is refused. Who is to be sent to another node is not.
@@ -271,10 +298,8 @@ pub(crate) fn facts(core: &NodeCore) -> Vec<(&'static str, String)> {
     }
     let (is_wanted, sickness) = (tending::is_wanted(core), journal.sickness());
     let state = journal.state.lock();
-    let is_owed = match is_wanted {
-        true => checkpoints.is_asked_for || state.ledger.footing != Footing::Based,
-        false => core.disk.logs_once.load(Relaxed) || journal.is_on(),
-    };
+    let is_owed = core.disk.dumps.load(Relaxed) > 0
+        || is_wanted && (checkpoints.is_asked_for || state.ledger.footing != Footing::Based);
     let seconds = |time: Option<Duration>| time.map_or(-1, |time| time.as_secs() as i64);
     say("aof_enabled", &u8::from(is_wanted));
     say("aof_rewrite_in_progress", &u8::from(is_owed || checkpoints.under_way.is_some()));

@@ -57,24 +57,6 @@ pub(crate) fn obey(core: &NodeCore) {
     journal.alarm.send_replace(());
 }
 
-/// BGREWRITEAOF. A node without a log leaves what a start with one would read, as Redis does.
-pub(crate) fn ask_for_checkpoint(core: &NodeCore) -> Result<(), &'static str> {
-    if core.config.text(Key::Dir).is_empty() {
-        return Err("BGREWRITEAOF is not possible: this node has no data folder. Start it with --dir");
-    }
-    if core.disk.would_replace_unread() {
-        return Err(
-            "data/ in this node's folder was not read at its start, and would be replaced: move it away and restart",
-        );
-    }
-    let is_new = match is_wanted(core) {
-        true => core.disk.ask_for_checkpoint(),
-        false => !core.log.journal().is_on() && !core.disk.logs_once.swap(true, Relaxed),
-    };
-    core.log.journal().alarm.send_replace(());
-    is_new.then_some(()).ok_or("Background append only file rewriting already in progress")
-}
-
 /// Switches the log on disk on or off, behind the last batch. Blocks.
 pub(super) fn switch(core: &NodeCore, change: impl FnOnce(&mut Ledger, Position)) {
     core.log
@@ -219,7 +201,7 @@ async fn look_after(core: &Arc<NodeCore>) -> Infallible {
     let (journal, mut alarm) = (core.log.journal(), core.log.journal().alarm.subscribe());
     let (mut awake, mut looked, mut race, mut was_shut) = (Boot(0), Boot(0), Race::default(), false);
     loop {
-        if (is_wanted(core) || core.disk.logs_once.load(Relaxed)) != journal.is_on() {
+        if is_wanted(core) != journal.is_on() {
             let (of, footing) =
                 (Arc::clone(core), if journal.is_on() { Footing::Off } else { Footing::Joining });
             if footing == Footing::Off && journal.sickness().is_none() {
@@ -331,7 +313,6 @@ async fn one(core: &Arc<NodeCore>, folder: &Folder) {
     let written = checkpoint::write(core, folder).await;
     let (ended, mut last) = (core.env.clock.boot(), *core.disk.checkpoints.lock());
     let took = ended.since(began);
-    core.disk.logs_once.fetch_and(matches!(written, Err(Unfinished::Overtaken)), Relaxed);
     match written {
         Ok(manifest) => {
             (last.count, last.failures, last.bytes) = (last.count + 1, 0, manifest.tally.bytes);

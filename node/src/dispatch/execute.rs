@@ -203,7 +203,7 @@ fn attempt(
             now.renew(core, patience);
             let access = locks::may_touch_all(core, session, spec, &locked, keys, *now)?;
             if spec.flags.has(Flags::WRITE) {
-                core.saves.frozen.keep(&core.lanes, &locked, call.args.keys());
+                core.saves.frozen.keep(&core.lanes, &locked, call.args.keys(), patience).ok_or(Stop::Long)?;
             }
             (locked, access)
         }

@@ -82,7 +82,8 @@ pub(super) fn lock<'c>(
     }
     let queue = session.multi.iter().flat_map(|multi| &multi.queue);
     let writes = queue.filter(|(command, _)| command.spec.flags.has(Flags::WRITE));
-    core.saves.frozen.keep(&core.lanes, &locked, writes.flat_map(|(_, args)| args.args().keys()));
+    let keys = writes.flat_map(|(_, args)| args.args().keys());
+    core.saves.frozen.keep(&core.lanes, &locked, keys, patience).ok_or(Stop::Long)?;
     Ok(locked)
 }
 

@@ -53,11 +53,8 @@ impl Dump {
     }
 
     /// The one for a node's own folder. Blocks.
-    pub(super) fn of(core: &NodeCore) -> Self {
+    fn of(core: &NodeCore) -> Self {
         let end = crate::disk::log_end(core);
-        if core.mode == Mode::Emulated {
-            core.saves.frozen.begin();
-        }
         Self::with(
             core.env.clock.wall(),
             end.as_deref().map(|end| (BEHIND, end)).as_slice(),
@@ -115,10 +112,14 @@ impl Dump {
 pub(super) fn write(core: &NodeCore, path: &Path, moment: Moment, so_far: impl Fn(u64)) -> io::Result<()> {
     let part = path.with_added_extension("part");
     let swept = || core.lanes.lock(0).swept();
+    let freezes = moment == Moment::EachItsOwn && core.mode == Mode::Emulated;
     let once = || {
         let before = swept();
         let mut file = File::options().write(true).create(true).truncate(true).mode(0o640).open(&part)?;
         let (mut dump, mut unsynced) = (Dump::of(core), 0);
+        if freezes {
+            dump.frozen.begin();
+        }
         let held = if moment == Moment::One { core.lanes.lock_all() } else { Vec::new() };
         while !dump.has_ended() {
             let piece = dump.piece(&core.lanes, &held);
@@ -130,10 +131,9 @@ pub(super) fn write(core: &NodeCore, path: &Path, moment: Moment, so_far: impl F
                 unsynced = 0;
             }
         }
-        let after = held.first().map_or_else(swept, |lane| lane.swept());
         drop(held);
-        let is_whole = dump.frozen.end() || core.mode == Mode::Cluster;
-        Ok((is_whole && after == before).then_some(file))
+        let is_whole = dump.frozen.end() || !freezes;
+        Ok((moment == Moment::One || is_whole && swept() == before).then_some(file))
     };
     let write = || {
         let whole = (0..BEGINNINGS_MAX).find_map(|_| once().transpose());

@@ -4,12 +4,14 @@
 //! writes to several keys first leaves a copy of those that the dump has not come to: the file has none of its changes.
 
 use crate::key::Key;
-use crate::store::{Entry, Lane, Lanes, Locked};
+use crate::store::{Entry, Lane, Lanes, Locked, Patience};
 use capstan_proto::slot::Slot;
 use parking_lot::Mutex;
 use std::collections::BTreeMap;
 use std::sync::atomic::{AtomicBool, Ordering::SeqCst};
 
+/// An I/O worker copies no more for one command.
+const WORKER_BYTES: usize = 128 * 1024;
 /// What a name costs beside its bytes.
 const NAME_BYTES: usize = 96;
 /// Names are kept within so many bytes, and what the data occupies. Values are kept once, at worst all of them.
@@ -47,31 +49,43 @@ impl Frozen {
         self.is_wanted.swap(false, SeqCst)
     }
 
-    /// These keys, whose lanes are held, are about to be changed as one.
+    /// These keys, whose lanes are held, are about to be changed as one. Nothing: that is no work for an I/O worker.
     #[inline]
-    pub(crate) fn keep<'k>(&self, lanes: &Lanes, locked: &Locked<'_>, keys: impl Iterator<Item = Key<'k>>) {
-        if self.is_wanted.load(SeqCst) {
-            keys.filter_map(|key| Some((locked.lane(lanes.of(key.slot))?, key)))
-                .for_each(|(lane, key)| self.keep_one(lanes, lane, key));
+    pub(crate) fn keep<'k>(
+        &self,
+        lanes: &Lanes,
+        locked: &Locked<'_>,
+        keys: impl Iterator<Item = Key<'k>>,
+        patience: Patience,
+    ) -> Option<()> {
+        if !self.is_wanted.load(SeqCst) {
+            return Some(());
         }
+        let mut room = if patience == Patience::Worker { WORKER_BYTES } else { usize::MAX };
+        keys.filter_map(|key| Some((locked.lane(lanes.of(key.slot))?, key)))
+            .try_for_each(|(lane, key)| self.keep_one(lanes, lane, key, &mut room))
     }
 
     #[cold]
-    fn keep_one(&self, lanes: &Lanes, lane: &Lane, key: Key<'_>) {
+    fn keep_one(&self, lanes: &Lanes, lane: &Lane, key: Key<'_>, room: &mut usize) -> Option<()> {
         let place = (lane.number(), key.slot);
         let lacks = |kept: &Kept| {
             kept.taken < Some(place)
                 && kept.slots.get(&place).is_none_or(|names| !names.contains_key(key.bytes))
         };
         if !self.kept.lock().as_ref().is_some_and(lacks) {
-            return;
+            return Some(());
         }
-        let entries = (0..lanes.databases()).filter_map(|db| lane.find(db as u8, key)).map(copy).collect();
+        let entries = (0..lanes.databases()).filter_map(|db| lane.find(db as u8, key));
+        let size = |entry: &Entry| entry.object().map_or(entry.value().len(), |object| object.memory());
+        *room = room.checked_sub(entries.clone().map(size).sum())?;
+        let entries = entries.map(copy).collect();
         if let Some(kept) = &mut *self.kept.lock() {
             kept.slots.entry(place).or_default().insert(key.bytes.into(), entries);
             kept.bytes += NAME_BYTES + key.bytes.len();
             self.is_wanted.fetch_and(kept.bytes <= NAMES_BYTES + lanes.memory(), SeqCst);
         }
+        Some(())
     }
 
     /// A copy of the next slot, as the dump is to have it.

@@ -2,7 +2,7 @@
 //! `redis-cli --cluster fix` and `capstan repair` look for them.
 //!
 //! Once a slot is open the cluster state says so, for every later primary. Until then only this node knows that such keys are
-//! no leftovers of a migration: by a file in its folder, which is there before they are in its log. So no replica is served until then.
+//! no leftovers of a migration: by a file in its folder, which is there before they are in its log. So replicas wait for slots that can be opened.
 
 use crate::cluster::admin::Verb;
 use crate::cluster::life::Life;
@@ -11,6 +11,7 @@ use crate::core::NodeCore;
 use crate::migration::leftovers::is_elsewhere;
 use crate::store::Lanes;
 use capstan_proto::ids::ShardId;
+use capstan_proto::level::Level;
 use capstan_proto::rpc::v1::{SlotRuns, asked::Ask};
 use capstan_proto::slot::{Slot, SlotRange};
 use capstan_proto::topology::Topology;
@@ -38,9 +39,11 @@ impl Strays {
         self.0.lock().contains(&slot)
     }
 
-    /// Whether another primary of this shard would take some of them for leftovers.
+    /// Whether some are about to be opened: until then another primary of this shard would take them for leftovers.
     pub(crate) fn are_untold(&self, topology: &Topology, here: ShardId) -> bool {
-        self.0.lock().iter().any(|slot| is_elsewhere(topology, here, *slot))
+        let is_due =
+            |slot: &Slot| is_elsewhere(topology, here, *slot) && topology.migration_of(*slot).is_none();
+        topology.level >= Level::FIFTH && self.0.lock().iter().any(is_due)
     }
 }
 
@@ -72,7 +75,7 @@ pub(crate) async fn run(life: Arc<Life>) {
                     "keys of other shards are kept here: `redis-cli --cluster fix` or `capstan repair` brings them home"
                 ),
                 Err(why) => {
-                    tracing::warn!(%why, "keys of other shards are kept here, and their slots are not open yet: replicas wait for that")
+                    tracing::warn!(%why, "keys of other shards are kept here, and their slots are not open yet")
                 }
             }
         }

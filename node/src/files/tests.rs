@@ -8,6 +8,7 @@ use super::start::{Own, choose};
 use crate::commands::desk::Desk;
 use crate::replication::tests::pair::{SHARD, Shard, set, until};
 use capstan_proto::ids::ShardId;
+use capstan_proto::level::Level;
 use capstan_proto::rules::Rules;
 use capstan_proto::slot::Slot;
 use capstan_proto::topology::{Row, SlotRun};
@@ -107,6 +108,7 @@ fn keys_that_cannot_be_kept_are_not_missed_once_they_have_expired() {
 async fn no_replica_gets_keys_of_other_shards_before_the_cluster_state_explains_them() {
     let mut shard = Shard::start(1, 1 << 20, Rules::ALL).await;
     let (core, slot) = (shard.core(1).clone(), Slot::of_key(b"far"));
+    shard.topology.level = Level::FIFTH;
     shard.hear(2, 1, 1).await;
     set(&core, "far", b"1");
     core.strays.expect(&core.lanes);

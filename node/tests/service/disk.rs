@@ -209,8 +209,9 @@ fn bgrewriteaof_without_a_log_leaves_what_a_start_with_one_reads() {
         client.ask("INCR a");
     }
     drop(node);
-    assert!(home.start(1, &[]).1.error("BGREWRITEAOF").contains("would be replaced"));
     assert_eq!(home.start(1, &[ON]).1.ask("GET a").text(), "1");
+    std::fs::remove_file(home.0.path().join("dump.rdb")).expect("that was it");
+    assert!(home.start(1, &[]).1.error("BGREWRITEAOF").contains("switched off"), "the log would come first");
 }
 
 #[test]
@@ -225,6 +226,7 @@ fn bgsave_has_each_key_once_that_is_renamed_or_moved_by_a_transaction_meanwhile(
         .map(|n| format!("{:x}", n.wrapping_pow(23) ^ n.wrapping_mul(0x9e37_79b9_7f4a_7c15)))
         .collect();
     (0..40).for_each(|n| client.ok(&format!("SET large{n} {noise}")));
+    (0..5).for_each(|n| drop(client.ask(&format!("SETRANGE r{n}:0 200000 too-large-for-a-worker"))));
     client.ask("BGSAVE");
     let mut pipe = std::fs::File::open(part).expect("a pipe");
     pipe.read_exact(&mut dump).expect("the first piece");

@@ -10,7 +10,7 @@
 //! | it expires | it is gone here, and there in a moment |
 //! | this node's lease ends, or another one leads | nothing is removed: the next primary has the keys, as the target has |
 //! | the lease comes back | what was not changed meanwhile, by whomever, is removed; everything else stays |
-//! | the target is silent or slow | so long as each step is in time it goes on; else what was acknowledged is removed, the rest stays |
+//! | the target is silent or slow | so long as each step is in time it goes on; else what was acknowledged is removed (but see the next row), the rest stays |
 //! | the power goes | what is in a log on disk here is removed only when a Capstan with a log has synced it; if it cannot be asked, all stays |
 //! | it has closed the connection that was kept | the part is sent once more over a new one |
 //! | it is this very server | it would wait for itself: refused before a key is sent |
