@@ -119,6 +119,7 @@ fn a_disk_that_hangs_hands_its_shard_over() {
 fn a_slow_disk_is_no_reason_for_a_failover() {
     under_load(TOLD, |cluster, load| {
         let before = cluster.shard(1);
+        assert_eq!(ask(before.primary, "CONFIG SET disk-patience 3000"), "+OK");
         ails(cluster, before.primary, "slow");
         load.wait_for(100);
         assert_eq!(

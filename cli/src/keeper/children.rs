@@ -172,10 +172,10 @@ pub(super) async fn keep(
             Ok(Some(status)) => (status.to_string(), status.code()),
             Err(why) => (why.to_string(), None),
         };
-        let well = family.env.clock.boot().since(started) >= WELL_AFTER;
+        let refuses = server.has_data && code == Some(Code::Refused as i32);
+        let well = !refuses && family.env.clock.boot().since(started) >= WELL_AFTER;
         failures = if well { 0 } else { failures + 1 };
         ever_well |= well;
-        let refuses = server.has_data && code == Some(Code::Refused as i32);
         if refuses && failures == 1 {
             output::line(format!(
                 "{} does not start, and is tried again:\n{}",

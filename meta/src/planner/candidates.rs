@@ -116,7 +116,11 @@ pub fn best_by_force(view: &View<'_>, shard: &ShardRow) -> Option<NodeId> {
         view.topology.nodes.get(&shard.primary).filter(|row| row.incarnation != shard.incarnation);
     let restarted = restarted.filter(there).and_then(|row| standing(view, row.id));
     let most = restarted.into_iter().chain(replica).max_by_key(|standing| standing.position);
-    best(view, shard).or(most.map(|standing| standing.node))
+    // Nobody catches up within a forced attempt, and a checkpoint that is under way is no reason to take less.
+    let fit = replicas(view, shard).filter(|row| matches!(why_not(view, shard, row), None | Some(BASING)));
+    let best = highest(fit.filter_map(|row| standing(view, row.id)))
+        .filter(|best| Some(best.position) >= shard.floor);
+    best.or(most).map(|standing| standing.node)
 }
 
 fn is_silent(view: &View<'_>, node: NodeId) -> bool {

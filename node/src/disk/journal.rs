@@ -52,6 +52,8 @@ pub(super) struct State {
     pub(super) workers_write: bool,
     /// And nobody stands in for it.
     pub(super) worker_is_writing: bool,
+    /// When the last write began whose worker got a stand-in.
+    pub(super) stood_in: Option<Boot>,
     /// Replicas that have synced what writers wait for here (`race.rs`), and when there were any last.
     pub(super) outrun_by: Vec<NodeId>,
     pub(super) outrun_at: Option<Boot>,
@@ -228,6 +230,8 @@ impl Journal {
     }
 
     fn write_or_wake(&self) {
+        // The write may not return: replies that this thread has gathered would stay with it.
+        crate::connection::departure::depart();
         let (now, mut state) = (self.clock.boot(), self.state.lock());
         let sync_was_due = state.sync_due();
         if state.suits_a_worker(now)
@@ -235,8 +239,6 @@ impl Journal {
         {
             state.worker_is_writing = true;
             drop(state);
-            // The write may not return: replies that this thread has gathered would stay with it.
-            crate::connection::departure::depart();
             self.perform(job);
             state = self.state.lock();
         }

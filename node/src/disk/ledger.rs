@@ -191,7 +191,7 @@ impl Ledger {
         }
     }
 
-    fn waits_for_syncs(&self) -> bool {
+    pub(super) fn waits_for_syncs(&self) -> bool {
         self.policy == Policy::Always
             || self.history.synced < self.history.opened
             || self.said != Some((self.history.stream, Promise::Written))

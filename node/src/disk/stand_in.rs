@@ -56,8 +56,7 @@ pub(super) fn watch(core: &Arc<NodeCore>) {
 /// Makes batches for as long as the write lasts that began then.
 async fn stand_in(core: Arc<NodeCore>, began: Boot) {
     let (journal, tagging) = (core.log.journal(), core.lanes.tagging());
-    // The log moves again: the lease need not be given up.
-    journal.change(|state| state.worker_is_writing &= state.writing.since != Some(began));
+    journal.state.lock().stood_in = Some(began);
     tokio::select! {
         biased;
         () = journal.until(|journal| (journal.state.lock().writing.since != Some(began)).then_some(())) => {}

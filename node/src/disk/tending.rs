@@ -174,7 +174,8 @@ fn compare(core: &NodeCore, race: &mut Race, now: Boot) {
     let (journal, sent) = (core.log.journal(), core.log.sent());
     let wait = {
         let state = journal.state.lock();
-        let (gate, call) = (state.ledger.gate(), state.writing.since.or(state.syncing.since));
+        let sync = state.syncing.since.filter(|_| state.ledger.waits_for_syncs());
+        let (gate, call) = (state.ledger.gate(), sync.or(state.writing.since));
         let waits = core.log.leads().0 != 0 && state.ledger.footing == Footing::Based && gate < sent;
         call.filter(|_| waits).map(|since| Wait { batch: gate + 1, since })
     };
@@ -218,7 +219,9 @@ async fn look_after(core: &Arc<NodeCore>) -> Infallible {
             awake = now;
         }
         let (sick, fails, queued) = {
-            let state = journal.state.lock();
+            let mut state = journal.state.lock();
+            // Batches are made, and this task is not caught either: the lease need not be given up.
+            state.worker_is_writing &= state.stood_in != state.writing.since;
             (
                 sickness(&state, limit, awake, now),
                 state.writing.failure.is_some(),

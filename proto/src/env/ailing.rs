@@ -166,7 +166,14 @@ impl Disk for AilingDisk {
     }
 
     fn replace(&self, path: &Path, bytes: &[u8]) -> io::Result<()> {
+        if fs::read_to_string(path.with_file_name(&self.told_by)).is_ok_and(|how| how.trim() == "full") {
+            return Err(Errno::NOSPC.into());
+        }
         RealDisk.replace(path, bytes)
+    }
+
+    fn exchange(&self, path: &Path, bytes: &[u8]) -> io::Result<()> {
+        RealDisk.exchange(path, bytes)
     }
 
     fn lock_folder(&self, dir: &Path) -> io::Result<Arc<dyn FolderLock>> {

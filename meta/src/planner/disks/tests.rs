@@ -202,6 +202,7 @@ fn a_replica_that_writes_its_first_checkpoint_is_passed_over_and_says_why() {
     says(&mut scene, OTHER, CUT, 8);
     let (view, shard) = (scene.view(), &scene.topology.shards[&SHARD]);
     assert_eq!(candidates::best(&view, shard), Some(OTHER));
+    assert_eq!(candidates::best_by_force(&view, shard), Some(REPLICA), "it has more");
     assert!(candidates::all_refused(&view, shard).contains("still writes its copy"));
     assert!(candidates::is_nearly_fit(&view, shard, Some(REPLICA)));
 }

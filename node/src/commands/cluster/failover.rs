@@ -30,12 +30,15 @@ pub(super) fn run(ctx: &mut Ctx<'_>, args: Args<'_>) -> Outcome {
         return Err(refused(&"the node has not joined its cluster yet"));
     };
     let runtime = tokio::runtime::Handle::try_current().map_err(|error| refused(&error))?;
-    let log = ctx.core.log.clone();
+    let (log, epoch) = (ctx.core.log.clone(), view.shard().map(|shard| shard.epoch));
     runtime.spawn(async move {
         let is_ready = log.journal().until(|it| {
             (kind == FailoverKind::Forced || it.gate() > 0 || it.sickness().is_some()).then_some(())
         });
         let _ = tokio::time::timeout(CHECKPOINT_LIMIT, is_ready).await;
+        if admin.core().is_ok_and(|core| core.view_now().shard().map(|shard| shard.epoch) != epoch) {
+            return tracing::warn!(%shard, "a client asked for a failover to this node: another came first");
+        }
         match admin.change(Verb::Failover { shard, kind }).await {
             Ok(_) => {
                 tracing::info!(%shard, ?kind, "a client asked for a failover to this node: it has begun")
