@@ -101,7 +101,8 @@ pub(crate) fn node(args: NodeArgs, flags: Settings, announce: Announce) -> Ended
         let meta = config.text(Key::Meta).as_ref().clone();
         let respawn = if args.no_respawn { Respawn::Never } else { Respawn::Yes };
         let (env, args) = (Env::real(), args::for_worker());
-        return Supervisor { env, secret, meta, args, respawn, announce }.run();
+        let dir = config.text(Key::Dir).as_str().into();
+        return Supervisor { env, secret, meta, dir, args, respawn, announce }.run();
     }
     if args.supervised {
         leave_the_terminal();

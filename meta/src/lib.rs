@@ -11,4 +11,5 @@ pub mod raft;
 pub mod server;
 mod services;
 pub mod state;
+mod succession;
 pub mod upkeep;

@@ -1,5 +1,6 @@
 //! What all connections and the control path of a node share.
 
+use crate::cluster::adoption::Allegiance;
 use crate::cluster::gathering::Gatherings;
 use crate::cluster::hold::Hold;
 use crate::cluster::letting_go::LettingGo;
@@ -127,6 +128,8 @@ pub struct NodeCore {
     pub view: ArcSwap<View>,
     /// What it has seen move from and to its shard.
     pub(crate) moves: Mutex<Moves>,
+    /// Whom it obeys.
+    pub(crate) allegiance: Allegiance,
     /// What clients are told who have asked for it.
     pub(crate) notices: watch::Sender<Board>,
     /// Who is connected.
@@ -212,6 +215,7 @@ impl NodeCore {
             topology: ArcSwap::default(),
             view: ArcSwap::from_pointee(view),
             moves: Mutex::default(),
+            allegiance: Allegiance::default(),
             notices: watch::Sender::default(),
             clients: Arc::default(),
             blocking: Arc::default(),

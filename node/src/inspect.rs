@@ -50,6 +50,11 @@ fn folder(env: &Env, dir: &Path) -> io::Result<Vec<Finding>> {
         Ok(None) => {}
         Err(why) => say("identity", Verdict::Damaged, why.to_string()),
     }
+    match folder.adoption() {
+        Ok(Some(it)) => say("adoption", Verdict::Sound, format!("by group {} at {}", it.group, it.servers)),
+        Ok(None) => {}
+        Err(why) => say("adoption", Verdict::Damaged, why.to_string()),
+    }
     match folder.cluster_state() {
         Ok(Some(saved)) => {
             say("cluster-state", Verdict::Sound, format!("version {}", saved.topology.version))

@@ -138,7 +138,7 @@ counter!(
 /// The version of the cluster state: (generation, Raft log index) of its last change. A restore raises the generation.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Default, Serialize, Deserialize)]
 pub struct Version {
-    /// Raised by one by a restore from an export (►20).
+    /// Raised by one when the state is restored into a fresh group (►20).
     pub generation: u64,
     /// The Raft log index of the last change.
     pub index: u64,

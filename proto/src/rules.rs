@@ -34,6 +34,8 @@ pub enum Rule {
     AttemptEndsByCommit = 14,
     /// ►15 a replica with a tail that its primary's log does not have is not continued: what the tail touched is fetched anew.
     TailIsNotContinued = 15,
+    /// ►20 a group answers only nodes that obey it; one that follows a lost group outwaits its leases and leaps over its epochs.
+    LostGroupIsFenced = 20,
     /// ►21 a marker in the log says where a slot's copy began, and each key is copied at one point.
     MarkerBeginsCopy = 21,
     /// ►22 slots move only to a target whose present primary, and whoever may follow it, holds all that is in them.

@@ -19,6 +19,7 @@ fn registration(row: &NodeRow, token: SpawnToken, last: Option<&Incarnation>) ->
         group: Vec::new().into(),
         last: last.map(Into::into),
         level: Level::NEWEST.0,
+        adopted: false,
     }
 }
 

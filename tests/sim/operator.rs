@@ -293,7 +293,7 @@ pub(crate) async fn observe(stage: Stage, env: Env, meta: String) -> Result<(), 
         let channel = transport::channel(&env, &secret(), &meta).map_err(|error| error.to_string())?;
         let mut client = WatchClient::new(channel);
         let from = (copy.version != Default::default()).then(|| (&copy.version).into());
-        let request = v1::WatchRequest { from, node: Bytes::new(), level: Level::NEWEST.0 };
+        let request = v1::WatchRequest { from, node: Bytes::new(), level: Level::NEWEST.0, obeys: None };
         let Ok(mut events) = bounded(client.watch(request)).await else { continue };
         while let Ok(Some(event)) = events.message().await {
             // The group is known with the first state that names it.

@@ -33,7 +33,9 @@ pub(super) fn left_behind(verb: &Verb, now: UnixMs) -> Ended {
                 "who was told to restart does; `capstan rolling-restart --since {since}` goes on from here"
             ));
         }
-        Verb::Operator(OperatorVerb::Create(_)) => "the same command again finishes what is missing",
+        Verb::Operator(OperatorVerb::Create(_) | OperatorVerb::Adopt(_)) => {
+            "the same command again finishes what is missing"
+        }
         Verb::Operator(OperatorVerb::AddNode(_) | OperatorVerb::Replicate(_)) => {
             "a node that has joined is copied to all the same; `capstan nodes` shows it"
         }

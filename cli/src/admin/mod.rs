@@ -111,6 +111,7 @@ async fn done(verb: Verb) -> Result<Ended, Ended> {
         Verb::Operator(OperatorVerb::Reshape(verb)) => reshape::run(verb).await,
         Verb::Operator(OperatorVerb::Backup(args)) => backup::run(args).await,
         Verb::Operator(OperatorVerb::Verify(ask)) => backup::compare::run(ask).await,
+        Verb::Operator(OperatorVerb::Adopt(args)) => backup::adopt::run(args).await,
         Verb::Operator(OperatorVerb::Check(args)) => check::run(args).await,
         Verb::Operator(OperatorVerb::Why(args)) => why::run(args).await,
         Verb::Operator(OperatorVerb::Topology(args)) => past::topology(args).await,

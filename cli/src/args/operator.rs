@@ -31,6 +31,25 @@ pub(crate) enum OperatorVerb {
     Backup(super::backup::BackupArgs),
     /// Compares every replica with its primary, slot by slot, while writes go on; exit code 1 unless all are the same
     Verify(Ask),
+    /// After the loss of the meta group: a fresh one (--meta) takes the running data nodes over, with their data
+    Adopt(AdoptArgs),
+}
+
+#[derive(Args)]
+pub(crate) struct AdoptArgs {
+    /// Data nodes, as clients reach them. One is enough: it knows the others, but for those that have moved since
+    #[arg(value_name = "HOST:PORT")]
+    pub(crate) nodes: Vec<String>,
+    /// A backup, of any age: says whom to ask, and counts if no node knows a newer cluster state
+    #[arg(long, value_name = "DIR")]
+    pub(crate) backup: Option<std::path::PathBuf>,
+    /// Goes on without these data nodes, and gives up what only they know or hold
+    #[arg(long, value_name = "HOST:PORT,...", value_delimiter = ',')]
+    pub(crate) without: Vec<String>,
+    #[command(flatten)]
+    pub(crate) steps: Steps,
+    #[command(flatten)]
+    pub(crate) ask: Ask,
 }
 
 /// What a verb of several steps takes beside [`Ask`].

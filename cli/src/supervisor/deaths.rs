@@ -39,6 +39,8 @@ enum Order {
     Tell(Death, oneshot::Sender<()>),
     /// A later life is registered: all before it are over by that.
     Superseded,
+    /// Another group has adopted the node.
+    TurnTo(Vec<String>),
 }
 
 /// The deaths that are being told.
@@ -66,6 +68,11 @@ impl Deaths {
     /// A later life is registered.
     pub(crate) fn superseded(&self) {
         self.order(Order::Superseded);
+    }
+
+    /// These servers are told from now on.
+    pub(crate) fn turn_to(&self, servers: Vec<String>) {
+        self.order(Order::TurnTo(servers));
     }
 
     fn order(&self, order: Order) {
@@ -147,6 +154,7 @@ impl Teller {
     fn take(&mut self, order: Order) {
         match order {
             Order::Superseded => self.open.clear(),
+            Order::TurnTo(servers) => self.servers = servers,
             Order::Tell(death, settled) => {
                 if self.open.len() >= OPEN_MAX {
                     self.open.pop_front();

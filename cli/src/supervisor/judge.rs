@@ -60,6 +60,7 @@ impl Heard {
             Word::Registered => self.registered = true,
             Word::Ending => self.ending = true,
             Word::Anew => self.anew = true,
+            Word::Adopted => {}
         }
     }
 }

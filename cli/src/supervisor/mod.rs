@@ -15,6 +15,8 @@ pub(crate) use judge::{Respawn, Told};
 pub(crate) use signals::Signals;
 
 use crate::output::{self, Ended};
+use capstan_node::cluster::adoption;
+use capstan_node::cluster::supervised::Word;
 use capstan_proto::auth::Secret;
 use capstan_proto::env::Env;
 use capstan_proto::ids::SpawnToken;
@@ -23,6 +25,7 @@ use judge::{End, Heard, How, Next, Pace};
 use rustix::process::Signal;
 use std::ffi::OsString;
 use std::io;
+use std::path::PathBuf;
 use std::time::Duration;
 use worker::{Event, Worker};
 
@@ -42,10 +45,16 @@ pub(crate) struct Supervisor {
     pub(crate) secret: Secret,
     /// `HOST:PORT,...` of the meta servers.
     pub(crate) meta: String,
+    /// The data folder.
+    pub(crate) dir: PathBuf,
     /// The worker's arguments.
     pub(crate) args: Vec<OsString>,
     pub(crate) respawn: Respawn,
     pub(crate) announce: Announce,
+}
+
+fn listed(servers: &str) -> Vec<String> {
+    servers.split(',').map(str::trim).filter(|server| !server.is_empty()).map(str::to_owned).collect()
 }
 
 impl Supervisor {
@@ -66,9 +75,7 @@ impl Supervisor {
             Ok(signals) => signals,
             Err(why) => return Ended::refused(format!("no signals: {why}")),
         };
-        let servers = self.meta.split(',').map(str::trim).filter(|server| !server.is_empty());
-        let deaths =
-            Deaths::start(self.env.clone(), self.secret.clone(), servers.map(str::to_owned).collect());
+        let deaths = Deaths::start(self.env.clone(), self.secret.clone(), listed(&self.meta));
         let began = self.env.clock.boot();
         let mut pace = Pace::default();
         let mut started = false;
@@ -137,8 +144,12 @@ impl Supervisor {
                     Event::Ended(how) => break how,
                     Event::Said(word) => {
                         heard.take(word);
-                        if word == capstan_node::cluster::supervised::Word::Registered {
+                        if word == Word::Registered {
                             deaths.superseded();
+                        } else if word == Word::Adopted
+                            && let Some(servers) = adoption::servers(&self.env, &self.dir, &self.meta)
+                        {
+                            deaths.turn_to(listed(&servers));
                         }
                     }
                 },

@@ -39,14 +39,27 @@ impl Servers {
     pub(crate) fn start(metas: u16, hosts: &[&str]) -> Self {
         let folder = tempfile::tempdir().expect("a folder");
         let mut servers = Self { folder, first: free_ports(), metas: Vec::new(), nodes: Vec::new() };
-        let peers: Vec<String> =
-            (1..=metas).map(|id| format!("{id}@127.0.0.1:{}", servers.first + id - 1)).collect();
-        for id in 1..=metas {
-            servers.meta(id, servers.first + id - 1, &["--peers", &peers.join(",")]);
-        }
-        servers.wait("a meta group", |all| all.verb(&["meta", "members"]).0 == 0);
+        servers.found(metas);
         hosts.iter().for_each(|host| drop(servers.node(host)));
         servers
+    }
+
+    /// Starts a meta group of so many.
+    pub(crate) fn found(&mut self, metas: u16) {
+        let peers = Vec::from_iter((1..=metas).map(|id| format!("{id}@127.0.0.1:{}", self.meta_port(id))));
+        for id in 1..=metas {
+            self.meta(id, self.meta_port(id), &["--peers", &peers.join(",")]);
+        }
+        self.wait("a meta group", |all| all.verb(&["meta", "members"]).0 == 0);
+    }
+
+    /// Kills all meta servers, and removes their folders.
+    pub(crate) fn lose_metas(&mut self) {
+        self.metas.iter().for_each(|server| signal(&server.child, Signal::KILL));
+        for (id, mut server) in (1..).zip(self.metas.drain(..)) {
+            end(&mut server.child, Signal::KILL);
+            std::fs::remove_dir_all(self.folder.path().join(format!("meta-{id}"))).expect("its folder");
+        }
     }
 
     /// Starts a meta server on the folder with this number.

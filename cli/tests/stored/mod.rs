@@ -1,5 +1,6 @@
 //! Backups under load, and the disasters of docs/operations.md. No two nodes have a folder in common, nor one with the verb.
 
+mod adopted;
 mod load;
 mod until;
 

@@ -10,6 +10,7 @@ use crate::planner::Said;
 use crate::planner::disks::{Disk, Reached};
 use crate::planner::migrations::TakenIn;
 use crate::state::{MIGRATIONS_MAX, NODES_MAX};
+use crate::succession;
 use capstan_proto::env::Boot;
 use capstan_proto::ids::{
     AttemptId, BatchNumber, Incarnation, LeaderId, NodeId, Position, ShardEpoch, ShardId, SpawnToken, Version,
@@ -189,6 +190,8 @@ impl Controller {
     }
 
     fn take(&self, mine: LeaderId, stream: StreamId, request: v1::HeartbeatRequest) -> Result<(), Status> {
+        succession::answers(&self.raft.state(), request.obeys.as_ref(), self.env.rules)
+            .map_err(Status::unavailable)?;
         let beat = beat(stream, request).map_err(|bad| Status::invalid_argument(bad.to_string()))?;
         let life = (beat.heartbeat.node, beat.heartbeat.incarnation);
         if !self.streams.lock().speaks(stream, life) {

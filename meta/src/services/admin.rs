@@ -10,7 +10,10 @@ use crate::controller::{Begun, FailoverKind, FailoverWish};
 use crate::host::{Host, Seated};
 use crate::members::{self, Change};
 use crate::raft::MetaRaft;
-use crate::state::{Body, Command, Done, Draining, End, Event, JoinRole, Outcome, Rejection, read_asked};
+use crate::state::{
+    Body, Command, Done, Draining, End, Event, JoinRole, Outcome, Rejection, Restore, read_asked,
+};
+use crate::succession::Interregnum;
 use capstan_proto::ids::{AttemptId, LeaderId, NodeId, RequestId, ShardId, Version};
 use capstan_proto::rpc::convert::BadMessage;
 use capstan_proto::rpc::{redirect, v1};
@@ -28,11 +31,31 @@ pub(crate) struct AdminService {
     changing: Mutex<()>,
     /// Held by the one question about the past that is being answered.
     looking_back: Mutex<()>,
+    interregnum: parking_lot::Mutex<Interregnum>,
 }
 
 impl AdminService {
     pub(crate) fn new(host: Arc<Host>) -> Self {
-        Self { host, changing: Mutex::default(), looking_back: Mutex::default() }
+        Self {
+            host,
+            changing: Mutex::default(),
+            looking_back: Mutex::default(),
+            interregnum: Default::default(),
+        }
+    }
+
+    /// A restore is proposed once no lease of the lost group can be out (►20).
+    fn restore(&self, raft: &MetaRaft, asked: v1::Restoration) -> Result<Judged, Status> {
+        raft.leads().ok_or_else(|| redirect::not_leader(raft.leader_address().as_deref()))?;
+        let (env, leases_ms) = (&self.host.env, asked.leases_ms);
+        let restore = Restore::try_from(asked).map_err(bad)?;
+        let left = self.interregnum.lock().left(&restore.last, leases_ms, env.clock.boot(), env.rules);
+        if left.is_zero() {
+            return Ok(Ok((None, Begun { first: None, body: Body::Restore(Box::new(restore)) })));
+        }
+        let text =
+            format!("a lease of the lost group may last for {} s more", left.as_millis().div_ceil(1000));
+        Ok(Err(Rejection::InWords { code: "MUSTWAIT".to_owned(), text, redis: None }))
     }
 }
 
@@ -93,7 +116,7 @@ fn body(verb: v1::Verb, who: &str) -> Result<Body, Status> {
             migration: id.try_into().map_err(bad)?,
             end: End::Undone { why: format!("{who} asked for it") },
         },
-        v1::verb::Verb::Failover(_) | v1::verb::Verb::Lost(_) => {
+        v1::verb::Verb::Failover(_) | v1::verb::Verb::Lost(_) | v1::verb::Verb::Restore(_) => {
             return Err(bad("this is the leader's to decide"));
         }
     })
@@ -288,7 +311,11 @@ impl v1::admin_server::Admin for AdminService {
             let node = NodeId::from_slice(&verb.node).map_err(bad)?;
             return lost::declare(seated, node, (id, fresh()), command).await.map(Response::new);
         }
-        let (leader, Begun { first, body }) = match judge(seated, verb, &author).await? {
+        let judged = match verb.verb {
+            Some(v1::verb::Verb::Restore(asked)) => self.restore(raft, asked)?,
+            Some(_) | None => judge(seated, verb, &author).await?,
+        };
+        let (leader, Begun { first, body }) = match judged {
             Ok(begun) => begun,
             Err(rejection) => {
                 let refused = Outcome::Rejected(rejection);

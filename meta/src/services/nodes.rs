@@ -10,7 +10,8 @@ use crate::controller::streams::HeartbeatReplies;
 use crate::host::{Host, Seated};
 use crate::raft::MetaRaft;
 use crate::state::{Body, Command, Done, LeaseOver, Outcome, Register, Rejection};
-use capstan_proto::ids::{GroupId, Incarnation, LeaderId, NodeId, RequestId, SpawnToken};
+use crate::succession;
+use capstan_proto::ids::{GroupId, Incarnation, LeaderId, NodeId, RequestId, SpawnToken, Version};
 use capstan_proto::level::Level;
 use capstan_proto::rpc::v1;
 use capstan_proto::rules::Rule;
@@ -29,6 +30,7 @@ struct Asked {
     register: Register,
     reads: Level,
     group: Option<GroupId>,
+    adopted: bool,
 }
 
 fn read(request: v1::RegisterRequest) -> Result<Asked, Status> {
@@ -52,13 +54,17 @@ fn read(request: v1::RegisterRequest) -> Result<Asked, Status> {
         software: request.software,
         lease_over: None,
     };
-    Ok(Asked { register, reads, group })
+    Ok(Asked { register, reads, group, adopted: request.adopted })
 }
 
 /// The present life of a node, if the new one must wait for the end of its lease. One that does not know the present life is
 /// refused in any case: nobody is stopped for it.
-fn to_wait_for<'a>(register: &Register, present: Option<&'a NodeRow>) -> Option<&'a NodeRow> {
-    let present = present.filter(|row| register.last == Some(row.incarnation) && !row.dead)?;
+fn to_wait_for<'a>(
+    register: &Register,
+    present: Option<&'a NodeRow>,
+    version: Version,
+) -> Option<&'a NodeRow> {
+    let present = present.filter(|row| register.follows(row, version) && !row.dead)?;
     (!register.place.proves_end_of(&present.place)).then_some(present)
 }
 
@@ -74,10 +80,15 @@ fn wait(raft: &MetaRaft, at_least: Duration, why: String) -> v1::RegisterReply {
 
 impl NodesService {
     async fn register_here(&self, seated: &Seated, asked: Asked) -> Result<v1::RegisterReply, Status> {
-        let Asked { mut register, reads, group } = asked;
+        let Asked { mut register, reads, group, adopted } = asked;
         let raft = &seated.raft;
         raft.read_index().await.map_err(read_status)?;
         let state = raft.state();
+        // Who may yet be adopted is told to wait: one that has ended cannot be.
+        if state.is_fresh() || adopted || state.topology().nodes.contains_key(&register.node) {
+            let obeys = group.map(|group| v1::Obeyed { group: group.0.to_vec().into(), adopted });
+            succession::answers(&state, obeys.as_ref(), self.0.env.rules).map_err(Status::unavailable)?;
+        }
         if let (Some(theirs), Some(ours)) = (group, state.group().filter(|ours| group != Some(*ours))) {
             return Err(Status::failed_precondition(format!(
                 "this node belongs to meta group {theirs}, this is group {ours}: give it the right --meta, or an \
@@ -90,7 +101,7 @@ impl NodesService {
         let present = state.topology().nodes.get(&register.node);
         let mut waited_for: Option<(Incarnation, LeaderId)> = None;
         let waits = self.0.env.rules.on(Rule::DeathNeedsProof);
-        if let Some(present) = to_wait_for(&register, present).filter(|_| waits) {
+        if let Some(present) = to_wait_for(&register, present, state.version()).filter(|_| waits) {
             let life = present.incarnation;
             match seated.controller.end_of_life(register.node, life) {
                 EndOfLife::Wait { at_least, why } => return Ok(wait(raft, at_least, why)),
@@ -225,10 +236,10 @@ mod tests {
         let (token, place) = (SpawnToken([9; 16]), ProcessPlace::default());
         let mut register =
             Register { node, token, last: Some(life(2)), place, addresses, software, lease_over: None };
-        assert_eq!(to_wait_for(&register, Some(&present)), Some(&present));
+        assert_eq!(to_wait_for(&register, Some(&present), Version::default()), Some(&present));
         for last in [None, Some(life(1)), Some(life(3))] {
             register.last = last;
-            assert_eq!(to_wait_for(&register, Some(&present)), None, "{last:?}");
+            assert_eq!(to_wait_for(&register, Some(&present), Version::default()), None, "{last:?}");
         }
     }
 }

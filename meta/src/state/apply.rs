@@ -11,8 +11,8 @@ use super::planted::{Bug, Switches};
 use super::rejection::Rejection;
 use super::requests::{Digest, Finished};
 use super::{
-    State, asked, failover, levels, members, migrations, notes, past, planned, replicas, settings, slots,
-    touched,
+    State, asked, failover, levels, members, migrations, notes, past, planned, replicas, restore, settings,
+    slots, touched,
 };
 use capstan_proto::codec;
 use capstan_proto::env::UnixMs;
@@ -31,7 +31,7 @@ const AUTHOR_MAX: usize = 256;
 /// Where in the log a command stands.
 #[derive(Debug, Clone, Copy)]
 struct Entry {
-    version: Version,
+    index: u64,
     leader: LeaderId,
     switches: Switches,
 }
@@ -45,8 +45,7 @@ impl State {
         leader: LeaderId,
         command: &Command,
     ) -> Applied {
-        let version = Version { generation: self.topology.version.generation, index };
-        let entry = Entry { version, leader, switches };
+        let entry = Entry { index, leader, switches };
         let Body::Batch(members) = &command.body else {
             return self.apply_one(entry, command);
         };
@@ -142,6 +141,7 @@ impl State {
             Body::EndMigration { migration, end } => {
                 migrations::end(self, *migration, end, command.leader, entry.switches.rules)
             }
+            Body::Restore(what) => restore::judge(self, what, entry.switches.rules),
             // A message holds neither.
             Body::Batch(_) | Body::Message(_) => Err(Rejection::BadBatch { most: BATCH_MAX as u32 }),
         }
@@ -149,20 +149,22 @@ impl State {
 
     /// The one place that writes.
     fn commit(&mut self, entry: Entry, command: &Command, change: Change) -> (Outcome, Vec<Row>) {
+        let generation = change.generation.unwrap_or(self.topology.version.generation);
+        let version = Version { generation, index: entry.index };
         let mut rows = Vec::with_capacity(change.rows.len());
         let mut replaced = Vec::new();
         for row in change.rows {
             let concerned = touched::concerned(&self.topology, &row);
             let old = past::replaced_by(&self.topology, &row);
             if self.topology.change(row.clone()) {
-                self.touched.note(&row, &concerned, entry.version);
+                self.touched.note(&row, &concerned, version);
                 rows.push(row);
                 replaced.extend(old);
             }
         }
-        self.past.note((self.topology.version, entry.version), &replaced);
+        self.past.note((self.topology.version, version), &replaced);
         if !rows.is_empty() {
-            self.topology.version = entry.version;
+            self.topology.version = version;
         }
         if rows.iter().any(|row| matches!(row, Row::Level(_))) {
             self.requests.reword();
@@ -174,7 +176,7 @@ impl State {
             self.notes.keep(shard, what);
         }
         if let Some(told) = change.told {
-            self.history.push(event(entry, command.at, &command.author, told));
+            self.history.push(event(version, command.at, &command.author, told));
         }
         let length = self.topology.setting_number(HISTORY_LENGTH);
         let bytes = levels::history_bytes_max(self.topology.level);
@@ -217,9 +219,9 @@ fn digest_of(body: &Body) -> Digest {
     Digest(digest)
 }
 
-fn event(entry: Entry, time: UnixMs, who: &str, told: Told) -> Event {
+fn event(version: Version, time: UnixMs, who: &str, told: Told) -> Event {
     Event {
-        version: entry.version,
+        version,
         time,
         who: who.to_owned(),
         what: clip(&told.what, WHY_MAX),

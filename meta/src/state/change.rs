@@ -26,6 +26,8 @@ pub(super) struct Change {
     pub(super) founds: u32,
     /// News of a shard that are in the history from now on.
     pub(super) noted: Option<(ShardId, Noted)>,
+    /// The generation that begins with it (►20).
+    pub(super) generation: Option<u64>,
 }
 
 /// The part of an event that the command's own kind knows. For people: two releases may word it differently, so no
@@ -58,7 +60,7 @@ impl Told {
 impl Change {
     /// What was asked for is so already.
     pub(super) fn nothing(done: Done) -> Self {
-        Self { done, rows: Vec::new(), told: None, lowered: None, founds: 0, noted: None }
+        Self { done, rows: Vec::new(), told: None, lowered: None, founds: 0, noted: None, generation: None }
     }
 
     /// Changed rows and an event.

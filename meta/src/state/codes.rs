@@ -59,6 +59,7 @@ impl Rejection {
             Self::PrimaryAway { .. } => ("PRIMARYAWAY", None),
             Self::InWords { code, redis, .. } => (code.as_str(), redis.clone()),
             Self::LevelTooLow { .. } => ("LEVELTOOLOW", None),
+            Self::NotRestored(_) => ("NOTRESTORED", None),
             Self::PrimaryBusy { .. } => ("PRIMARYBUSY", None),
             Self::ReplicaStays(_) => ("REPLICASTAYS", None),
             Self::NotPrimary { .. } => always("NOTPRIMARY", "Please use SETSLOT only with masters."),

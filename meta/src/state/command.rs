@@ -10,6 +10,7 @@ use super::asked::Ask;
 use super::message::Message;
 use super::migrations::{End, Request};
 use super::replicas::ReplicaMove;
+use super::restore::Restore;
 use capstan_proto::env::UnixMs;
 use capstan_proto::ids::{
     AttemptId, GroupId, Incarnation, LeaderId, NodeId, Position, RequestId, ShardEpoch, ShardId, SpawnToken,
@@ -196,6 +197,9 @@ pub enum Body {
         /// How it ended.
         end: End,
     },
+    /// A fresh group goes on from the last state of a lost one (►20).
+    #[serde(skip)]
+    Restore(Box<Restore>),
 }
 
 /// Whether a node is drained from now on.

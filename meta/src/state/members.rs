@@ -12,7 +12,7 @@ use super::history::Subject;
 use super::outcome::Done;
 use super::rejection::Rejection;
 use super::{FOLDER_LOST, NODES_MAX, State};
-use capstan_proto::ids::{GroupId, Incarnation, LeaderId, NodeId, ShardId, SpawnToken};
+use capstan_proto::ids::{GroupId, Incarnation, LeaderId, NodeId, ShardId, SpawnToken, Version};
 use capstan_proto::level::Level;
 use capstan_proto::rules::{Rule, Rules};
 use capstan_proto::topology::{Addresses, NodeRow, ProcessPlace, Row, ShardRow};
@@ -52,6 +52,14 @@ pub(super) fn found(state: &State, group: GroupId) -> Result<Change, Rejection> 
     }
 }
 
+impl Register {
+    /// Whether it knows the life in this row; or, in a restored state, a later one that only the lost group knew (►20).
+    pub(crate) fn follows(&self, row: &NodeRow, version: Version) -> bool {
+        let is_unseen = |last: Incarnation| version.generation > 0 && last.counter > row.incarnation.counter;
+        self.last.is_some_and(|last| last == row.incarnation || is_unseen(last))
+    }
+}
+
 /// ►13: a compare-and-set on the last life, which must be shown to have ended; idempotent by token.
 pub(super) fn register(
     state: &State,
@@ -70,7 +78,7 @@ pub(super) fn register(
                 false => Ok(Change::nothing(Done::Registered { incarnation: row.incarnation })),
             };
         }
-        (Some(row), Some(last)) if row.incarnation == last => {
+        (Some(row), Some(last)) if register.follows(row, state.version()) => {
             (last.counter.saturating_add(1), row.shard, proof_of_end(row, register, leader, rules)?)
         }
         (Some(row), last) => {

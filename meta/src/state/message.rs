@@ -69,6 +69,7 @@ impl Message {
                 why: evict.why,
             },
             Deed::MoveReplica(what) => Body::MoveReplica(what.try_into()?),
+            Deed::Restore(what) => Body::Restore(Box::new(what.try_into()?)),
             Deed::Asked(asked) => {
                 let (node, ask) = asked::read(asked)?;
                 Body::Asked { node, ask }
@@ -107,6 +108,7 @@ fn deed(body: &Body) -> Option<(Level, Deed)> {
             (Level::SECOND, Deed::Evict(v1::Eviction { node, incarnation, why: why.clone() }))
         }
         Body::MoveReplica(what) => (Level::FOURTH, Deed::MoveReplica(what.into())),
+        Body::Restore(what) => (Level::FIFTH, Deed::Restore(what.as_ref().into())),
         Body::Asked { node, ask } => (ask.level(), Deed::Asked(asked::write(*node, ask))),
         Body::BeginMigration { request, why } => {
             let what = Some(request.into());

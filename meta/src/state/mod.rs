@@ -3,7 +3,7 @@
 //! `apply(state, entry, command) -> (state, outcome, changed rows)`. No clock, no chance, no I/O (I1): time and random
 //! ids travel inside commands. Every command is judged before anything is touched, so a rejection changes nothing but
 //! the table of finished requests. A command is judged in one file of its own kind: [`members`], [`slots`],
-//! [`failover`], [`planned`], [`migrations`], [`replicas`], [`asked`], [`notes`], [`settings`], [`levels`]; [`apply`] orders the steps; [`invariants`] says what must hold
+//! [`failover`], [`planned`], [`migrations`], [`replicas`], [`asked`], [`notes`], [`settings`], [`levels`], [`restore`]; [`apply`] orders the steps; [`invariants`] says what must hold
 //! after each. What two releases that read one log must agree on is in [`levels`].
 
 mod apply;
@@ -26,6 +26,7 @@ mod planted;
 mod rejection;
 pub(crate) mod replicas;
 mod requests;
+mod restore;
 mod settings;
 mod slots;
 mod snapshot;
@@ -51,6 +52,7 @@ pub use planted::{Bug, Planted, Switches};
 pub use rejection::Rejection;
 pub use replicas::ReplicaMove;
 pub use requests::REQUESTS_KEPT;
+pub use restore::Restore;
 pub use snapshot::{BadSnapshot, SNAPSHOT_FORMAT};
 
 use capstan_proto::env::UnixMs;

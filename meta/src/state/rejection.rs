@@ -468,6 +468,10 @@ pub enum Rejection {
         /// What there still is, and what to do about it.
         why: String,
     },
+    /// Why not (►20).
+    #[error("the cluster state is not restored: {0}")]
+    #[serde(skip)]
+    NotRestored(String),
 }
 
 impl Rejection {

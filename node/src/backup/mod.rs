@@ -8,7 +8,9 @@
 //! * `restoring.rs`: a backup grows in a shadow, and then enters the slots as writes.
 //! * `stamps.rs`: which batch was when, for a restore to a time. The log for that is in `disk/kept.rs`.
 //! * `sums.rs`: checksums of slots, which a replica takes at the position of its primary's.
+//! * `account.rs`: what `capstan adopt` has to know.
 
+pub mod account;
 mod giving;
 mod restoring;
 mod salvage;
@@ -17,6 +19,7 @@ pub mod stamps;
 mod sums;
 pub mod wire;
 
+use crate::cluster::adoption::NotAdopted;
 use crate::cluster::life::Offload;
 use crate::core::NodeCore;
 use crate::log::{FrameError, Gone};
@@ -38,6 +41,8 @@ enum Refusal {
     Loading,
     #[error("it is stopping")]
     Stopping,
+    #[error("it cannot be adopted: {0}")]
+    Adoption(#[from] NotAdopted),
     #[error("the request has no place here")]
     OutOfPlace,
     #[error("it is not the primary that it was, or has no lease")]

@@ -5,7 +5,8 @@ use super::restoring::Restoring;
 use super::salvage::Salvage;
 use super::sums::{self, Cursor, PAUSE_MAX, Pause};
 use super::wire::{Greeting, Link, Reply, Request};
-use super::{Refusal, aside, has_lease};
+use super::{Refusal, account, aside, has_lease};
+use crate::cluster::adoption;
 use crate::cluster::saved;
 use crate::cluster::view::Standing;
 use crate::core::NodeCore;
@@ -152,6 +153,8 @@ impl Session<'_> {
                 (reply, self.cursor) = aside(core, move |core| sums::next(core, cursor)).await?;
             }
             Request::SumAt(position, slots) => reply = sums::at(core, pause, position, slots).await?,
+            Request::Account(known) => reply = aside(core, move |core| account::give(core, known)).await?,
+            Request::Obey(group, servers) => adoption::obey(core, group, servers).await?,
         }
         Ok(reply)
     }

@@ -10,7 +10,7 @@ use crate::store::codec as effects;
 use capstan_proto::auth::{Secret, Service};
 use capstan_proto::codec;
 use capstan_proto::env::{Env, Stream, UnixMs};
-use capstan_proto::ids::{GroupId, NodeId, Position, ShardId};
+use capstan_proto::ids::{GroupId, NodeId, Position, ShardId, Version};
 use capstan_proto::rpc::transport;
 use capstan_proto::slot::{Slot, SlotRange};
 use capstan_proto::topology::Topology;
@@ -60,6 +60,10 @@ pub enum Request {
     Sum,
     /// A replica goes on to this position, and sums these slots up.
     SumAt(Position, Vec<Slot>),
+    /// Its [account](super::account::Account), with its cluster state if that is newer than this.
+    Account(Version),
+    /// Obeys this meta group from now on, at `HOST:PORT,...` (►20).
+    Obey(GroupId, String),
 }
 
 /// What becomes of keys that a restore meets.

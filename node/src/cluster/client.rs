@@ -21,12 +21,13 @@ const CHANNELS_MAX: usize = 32;
 pub struct MetaGroup {
     env: Env,
     secret: Secret,
-    known: Vec<String>,
     choice: Mutex<Choice>,
 }
 
 #[derive(Default)]
 struct Choice {
+    /// Never empty.
+    known: Vec<String>,
     leader: Option<String>,
     next: usize,
     /// The list is gone through by chance.
@@ -36,7 +37,7 @@ struct Choice {
 
 impl fmt::Debug for MetaGroup {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.debug_struct("MetaGroup").field("known", &self.known).finish_non_exhaustive()
+        f.debug_struct("MetaGroup").field("known", &self.choice.lock().known).finish_non_exhaustive()
     }
 }
 
@@ -54,22 +55,34 @@ pub enum BadList {
 impl MetaGroup {
     /// The group behind `HOST:PORT,...`. Nothing is dialled yet.
     pub fn new(env: &Env, secret: &Secret, list: &str) -> Result<Self, BadList> {
+        let group = Self { env: env.clone(), secret: secret.clone(), choice: Mutex::default() };
+        group.turn_to(list).map(|()| group)
+    }
+
+    /// These servers are asked from now on, and none that was named before.
+    pub(super) fn turn_to(&self, list: &str) -> Result<(), BadList> {
+        let known = self.read(list)?;
+        let mut choice = self.choice.lock();
+        (choice.known, choice.leader) = (known, None);
+        Ok(())
+    }
+
+    /// The addresses in a list that can be used.
+    pub(super) fn read(&self, list: &str) -> Result<Vec<String>, BadList> {
         let known: Vec<String> =
             list.split(',').map(str::trim).filter(|a| !a.is_empty()).map(str::to_owned).collect();
         if known.is_empty() {
             return Err(BadList::Empty);
         }
-        let group =
-            Self { env: env.clone(), secret: secret.clone(), known, choice: Mutex::new(Choice::default()) };
-        group.known.iter().try_for_each(|address| group.channel(address).map(drop))?;
-        Ok(group)
+        known.iter().try_for_each(|address| self.channel(address).map(drop))?;
+        Ok(known)
     }
 
     /// The server to ask now. An address that a redirect named and that is none is dropped, and the list goes on.
     pub fn pick(&self) -> Result<(String, Channel), BadAddress> {
         let (leader, listed) = {
             let choice = self.choice.lock();
-            (choice.leader.clone(), self.known[choice.next % self.known.len()].clone())
+            (choice.leader.clone(), choice.known[choice.next % choice.known.len()].clone())
         };
         if let Some(leader) = leader {
             match self.channel(&leader) {
@@ -105,7 +118,7 @@ impl MetaGroup {
     pub fn scatter(&self) -> bool {
         let mut choice = self.choice.lock();
         if !choice.scattered {
-            choice.next = self.below(self.known.len());
+            choice.next = self.below(choice.known.len());
         }
         !std::mem::replace(&mut choice.scattered, true)
     }
@@ -115,7 +128,7 @@ impl MetaGroup {
     }
 
     fn step(&self, choice: &mut Choice, address: &str) {
-        let skipped = if choice.scattered { self.below(self.known.len() - 1) } else { 0 };
+        let skipped = if choice.scattered { self.below(choice.known.len() - 1) } else { 0 };
         match &choice.leader {
             // The named leader failed: back to the list, where it was left.
             Some(leader) if leader == address => choice.leader = None,

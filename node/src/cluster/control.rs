@@ -8,8 +8,9 @@
 //! 4. `heartbeat.rs` asks for the lease, `lease.rs` says what an answer is worth (►4, ►7). `silence.rs` has it ask more often.
 //!
 //! It decides what ends the node: a folder or a group that cannot be used, or another life that has taken its place.
-//! Losing the meta group is none of these: the lease runs out, and comes back by itself.
+//! Losing the meta group is none of these: the lease runs out, and comes back by itself, or from another group (`adoption.rs`).
 
+use super::adoption::{self, Adoption, Ties};
 use super::client::{BadList, MetaGroup};
 use super::identity::{Folder, FolderError, Identity};
 use super::install;
@@ -17,13 +18,13 @@ use super::life::{Life, Offload};
 use super::propose::Proposer;
 use super::register::{Applicant, RegisterError};
 use super::view::{Standing, View};
-use super::{handover, heartbeat, keeping, leaving, on_disk, silence, watch};
+use super::{handover, keeping, leaving, on_disk, silence};
 use crate::cluster::supervised::{Supervised, Word};
 use crate::config::Key;
 use crate::core::NodeCore;
 use crate::migration;
 use capstan_proto::auth::Secret;
-use capstan_proto::ids::{Incarnation, NodeId, SpawnToken};
+use capstan_proto::ids::{GroupId, Incarnation, NodeId, SpawnToken};
 use capstan_proto::topology::{ProcessPlace, Topology};
 use std::io;
 use std::sync::{Arc, OnceLock};
@@ -75,6 +76,11 @@ pub enum ControlError {
         /// This life.
         ours: Incarnation,
     },
+    /// The lost group had registered this life, and told nobody.
+    #[error(
+        "the group that has adopted this node does not know its life {0}: it ends, and the next one registers"
+    )]
+    Unknown(Incarnation),
     /// A part of it stopped, which none may.
     #[error("the control path lost its {0}")]
     Lost(&'static str),
@@ -107,9 +113,9 @@ pub async fn run_on_own_thread(core: Arc<NodeCore>, config: ControlConfig) -> Re
 /// The control path itself, in the runtime of the caller. Ends when the node stops.
 pub async fn run(core: Arc<NodeCore>, config: ControlConfig) -> Result<(), ControlError> {
     let list = core.config.text(Key::Meta);
-    let group = |list: &str| MetaGroup::new(&core.env, &config.secret, list);
+    let group = |list: &str| MetaGroup::new(&core.env, &config.secret, list).map(Arc::new);
     let groups = [group(&list)?, group(&list)?, group(&list)?];
-    let (folder, identity, known, place) = open(&core).await?;
+    let ((folder, identity, known, place), adopted) = open(&core).await?;
     // One control path a folder: nobody was before.
     let _ = config.folder.set(folder.clone());
     // Set once: a second control path on one core would be a second node in one process.
@@ -118,8 +124,12 @@ pub async fn run(core: Arc<NodeCore>, config: ControlConfig) -> Result<(), Contr
         return Err(ControlError::Lost("identity"));
     }
     tracing::info!(%node, group = ?identity.group, last = ?identity.last, "this node");
+    let supervisor = config.supervisor.as_deref();
+    let ties = Ties { core: &core, folder: folder.clone(), groups: groups.clone(), supervisor };
+    adopted.iter().try_for_each(|adoption| ties.turn(adoption))?;
     tokio::select! {
         biased;
+        () = ties.run() => Err(ControlError::Lost("adoptions")),
         ended = load(&core) => ended,
         ended = live(Arc::clone(&core), &config, groups, (folder, identity, known, place)) => ended,
     }
@@ -141,12 +151,14 @@ async fn load(core: &Arc<NodeCore>) -> Result<(), ControlError> {
     Err(error.into())
 }
 
+type Opened = (Folder, Identity, Topology, ProcessPlace);
+
 /// One life, from its registration on.
 async fn live(
     core: Arc<NodeCore>,
     config: &ControlConfig,
-    [leader, any, admin]: [MetaGroup; 3],
-    (folder, mut identity, known, place): (Folder, Identity, Topology, ProcessPlace),
+    [leader, any, admin]: [Arc<MetaGroup>; 3],
+    (folder, mut identity, known, place): Opened,
 ) -> Result<(), ControlError> {
     let node = identity.node;
     let supervisor = config.supervisor.as_deref();
@@ -163,17 +175,15 @@ async fn live(
     let Some(obeyed) = identity.group else { return Err(ControlError::Lost("group")) };
     tracing::info!(%node, %incarnation, group = %obeyed, "registered");
 
-    let groups = (Arc::new(leader), Arc::new(any));
-    let mut life = Life::new(Arc::clone(&core), (node, incarnation), groups, folder);
+    let mut life = Life::new(Arc::clone(&core), (node, incarnation), (leader, any), folder);
     life.program_began = supervisor.and_then(Supervised::began).unwrap_or(core.started);
     let life = Arc::new(life);
     // A node that runs twice in one process keeps its first way to the group; both lead to the same one.
     let _ = core.admin.set(Arc::new(Proposer::new(&life, admin)));
     let (states, installed) = tokio::sync::watch::channel(Arc::new(Topology::default()));
-    let (seen, kept, brought) = (states.subscribe(), states.subscribe(), states.subscribe());
+    let (seen, kept) = (states.subscribe(), states.subscribe());
     let mut tasks = Tasks::default();
-    tasks.start("watch", watch::run(Arc::clone(&life), obeyed, known, states));
-    tasks.start("heartbeats", heartbeat::run(Arc::clone(&life), brought));
+    tasks.start("watch or heartbeats", adoption::attend(Arc::clone(&life), obeyed, known, states));
     core.disk.until_open().await;
     // Only now: a start that is refused for what is on its disk would be refused again.
     tell(Word::Registered);
@@ -195,7 +205,7 @@ async fn live(
             core.stopping.begin();
             Ok(())
         }
-        over = over(&life, seen) => Err(over),
+        over = over(&life, obeyed, seen) => Err(over),
         lost = tasks.first_end() => Err(ControlError::Lost(lost)),
     };
     tasks.stop();
@@ -208,17 +218,17 @@ async fn live(
 
 /// The folder, who the node was, the last state it saw, and where it runs now. That state is shown to clients that
 /// ask about the cluster; there is no lease, so nothing is served on the strength of it.
-async fn open(core: &Arc<NodeCore>) -> Result<(Folder, Identity, Topology, ProcessPlace), ControlError> {
+async fn open(core: &Arc<NodeCore>) -> Result<(Opened, Option<Adoption>), ControlError> {
     let (of_disk, dir) = (Arc::clone(core), core.config.text(Key::Dir));
     let opened = Offload::of(&core.env).run(move || {
         let folder = Folder::open(&of_disk.env, &dir)?;
-        let identity = folder.identity()?;
+        let (identity, adopted) = (folder.identity()?, folder.adoption()?);
         // It is only remembered: what cannot be read is fetched anew.
         let saved = folder.cluster_state().unwrap_or_else(|error| {
             tracing::warn!(%error, "the cluster state is not remembered");
             None
         });
-        let saved = saved.filter(|saved| saved.topology.group == identity.group);
+        let saved = saved.filter(|saved| saved.topology.group == identity.group || adopted.is_some());
         let (known, complete) = saved.map(|saved| (saved.topology, saved.complete)).unwrap_or_default();
         let place = folder.place();
         let now = of_disk.env.clock.wall();
@@ -228,7 +238,7 @@ async fn open(core: &Arc<NodeCore>) -> Result<(Folder, Identity, Topology, Proce
         );
         // What another release wrote is shown, and read anew.
         let known = if complete { known } else { Topology::default() };
-        Ok::<_, FolderError>((folder, identity, known, place))
+        Ok::<_, FolderError>(((folder, identity, known, place), adopted))
     });
     Ok(opened.await.ok_or(ControlError::Lost("disk"))??)
 }
@@ -241,15 +251,23 @@ fn draw(core: &NodeCore) -> SpawnToken {
 
 /// Returns when the cluster state says that this life is over: it names a later one, or has this one on record as ended. Nothing
 /// brings it back: only the next life can register.
-async fn over(life: &Life, mut states: tokio::sync::watch::Receiver<Arc<Topology>>) -> ControlError {
+async fn over(
+    life: &Life,
+    registrar: GroupId,
+    mut states: tokio::sync::watch::Receiver<Arc<Topology>>,
+) -> ControlError {
     let (node, ours) = (life.node, life.incarnation);
     loop {
-        let present = states.borrow_and_update().nodes.get(&node).map(|row| (row.incarnation, row.dead));
+        let state = Arc::clone(&states.borrow_and_update());
+        let is_adopters = state.group.is_some_and(|group| group != registrar)
+            && state.group == life.core.allegiance.adopter();
+        let present = state.nodes.get(&node).map(|row| (row.incarnation, row.dead));
         match present {
             Some((theirs, _)) if theirs.counter > ours.counter => {
                 return ControlError::Replaced { node, ours, theirs };
             }
             Some((theirs, true)) if theirs == ours => return ControlError::DeclaredLost { node, ours },
+            Some((theirs, _)) if is_adopters && theirs != ours => return ControlError::Unknown(ours),
             Some(_) | None => {}
         }
         if states.changed().await.is_err() {

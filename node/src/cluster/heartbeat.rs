@@ -12,7 +12,7 @@ use super::life::Life;
 use super::on_disk;
 use super::report::TakenIn;
 use bytes::Bytes;
-use capstan_proto::ids::{NodeId, Position, ShardEpoch, ShardId, Version};
+use capstan_proto::ids::{GroupId, NodeId, Position, ShardEpoch, ShardId, Version};
 use capstan_proto::level::Level;
 use capstan_proto::migration::MigrationId;
 use capstan_proto::rpc::convert::BadMessage;
@@ -38,7 +38,7 @@ const PAUSE: Duration = Duration::from_millis(50);
 const UNANSWERED_MAX: u32 = 3;
 
 /// Sends heartbeats until the life ends. `seen` is what the watch has brought.
-pub(crate) async fn run(life: Arc<Life>, seen: watch::Receiver<Arc<Topology>>) {
+pub(crate) async fn run(life: Arc<Life>, group: GroupId, seen: watch::Receiver<Arc<Topology>>) {
     let mut number = 0;
     let mut said = String::new();
     let mut backoff = Backoff::starting_at(PAUSE);
@@ -46,7 +46,7 @@ pub(crate) async fn run(life: Arc<Life>, seen: watch::Receiver<Arc<Topology>>) {
         number += 1;
         let heard = life.heard();
         let why = match open(&life).await {
-            Ok(opened) => Stream::new((&life, &seen), StreamNumber(number), opened).beat().await,
+            Ok(opened) => Stream::new((&life, &seen), group, StreamNumber(number), opened).beat().await,
             Err(why) => why,
         };
         if said != why {
@@ -92,6 +92,7 @@ async fn open(life: &Life) -> Result<Opened, String> {
 struct Stream<'a> {
     life: &'a Life,
     seen: &'a watch::Receiver<Arc<Topology>>,
+    group: GroupId,
     number: StreamNumber,
     address: String,
     up: mpsc::Sender<v1::HeartbeatRequest>,
@@ -106,12 +107,13 @@ struct Stream<'a> {
 impl<'a> Stream<'a> {
     fn new(
         (life, seen): (&'a Life, &'a watch::Receiver<Arc<Topology>>),
+        group: GroupId,
         number: StreamNumber,
         opened: Opened,
     ) -> Self {
         let Opened { address, up, down } = opened;
         let (lag, refused) = (Lag::default(), String::new());
-        Self { life, seen, number, address, up, down, unanswered: 0, lag, refused, copies: (0, 0) }
+        Self { life, seen, group, number, address, up, down, unanswered: 0, lag, refused, copies: (0, 0) }
     }
 
     /// Sends and listens until the stream is of no use any more, and says why.
@@ -208,6 +210,7 @@ impl<'a> Stream<'a> {
             health: Some(health),
             addresses: Some((&**life.addresses.load()).into()),
             level: Level::NEWEST.0,
+            obeys: Some(core.allegiance.obeys(self.group)),
             ..told(life, claim)
         });
         true

@@ -5,6 +5,7 @@
 //! state is only a copy, and does without. What is read
 //! here says whom to ask and who the node was; nothing is served on the strength of it (DESIGN 9).
 
+use super::adoption::Adoption;
 use super::saved::{self, Saved};
 use capstan_proto::codec::{self, CodecError};
 use capstan_proto::env::{Env, FolderLock};
@@ -15,11 +16,12 @@ use std::io;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
-/// The format of `identity`.
+/// The format of `identity` and `adoption`.
 const FORMAT: u8 = 1;
 /// Lives that may have been registered without the node learning of it; the oldest are forgotten first.
 const ATTEMPTS_MAX: usize = 64;
 const IDENTITY: &str = "identity";
+const ADOPTION: &str = "adoption";
 const CLUSTER_STATE: &str = "cluster-state";
 
 /// What a node remembers of itself.
@@ -27,7 +29,7 @@ const CLUSTER_STATE: &str = "cluster-state";
 pub struct Identity {
     /// The 40 digits that clients know it by.
     pub node: NodeId,
-    /// The only meta group that it obeys, once it has registered with one (►20).
+    /// The meta group that has registered it last: the only one that it obeys, unless another adopts it (►20).
     pub group: Option<GroupId>,
     /// Its last life that it knows was registered.
     pub last: Option<Incarnation>,
@@ -152,6 +154,19 @@ impl Folder {
     /// Replaces what the node remembers of itself. Blocks.
     pub fn keep_identity(&self, identity: &Identity) -> Result<(), FolderError> {
         self.write(IDENTITY, || codec::encode(FORMAT, identity))
+    }
+
+    /// Who has adopted the node, if anybody has. Blocks.
+    pub(crate) fn adoption(&self) -> Result<Option<Adoption>, FolderError> {
+        self.read(
+            ADOPTION,
+            "remove it, start the node with its present group's --meta, and say `capstan adopt`",
+        )
+    }
+
+    /// Replaces that. Blocks.
+    pub(super) fn keep_adoption(&self, adoption: &Adoption) -> Result<(), FolderError> {
+        self.write(ADOPTION, || codec::encode(FORMAT, adoption))
     }
 
     /// The last cluster state that the node saw. A copy for a quick start only: one that is damaged, or of a form that

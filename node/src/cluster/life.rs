@@ -208,6 +208,10 @@ impl Life {
 
     /// The TTL in force is this now.
     pub fn set_ttl(&self, ttl_ms: u64) {
-        self.ttl_ms.store(ttl_ms, Ordering::Relaxed);
+        // Others may have been granted the one before until now.
+        let longest = self.ttl_ms.swap(ttl_ms, Ordering::Relaxed).max(ttl_ms);
+        self.core
+            .allegiance
+            .leases_may_last(self.core.env.clock.boot().after(Duration::from_millis(longest)));
     }
 }

@@ -5,6 +5,7 @@
 
 pub mod addresses;
 pub mod admin;
+pub mod adoption;
 mod backoff;
 pub mod client;
 pub mod control;
@@ -30,7 +31,7 @@ pub(crate) mod render;
 pub mod report;
 pub mod role;
 pub(crate) mod route;
-pub(crate) mod saved;
+pub mod saved;
 pub(crate) mod serving;
 pub(crate) mod silence;
 pub(crate) mod stall;

@@ -38,13 +38,13 @@ const NOT_OWNER: &str = "NOTOWNER";
 pub struct Proposer {
     life: Weak<Life>,
     node: NodeId,
-    group: MetaGroup,
+    group: Arc<MetaGroup>,
 }
 
 impl Proposer {
     /// For a registered life, with a choice of servers of its own.
     #[must_use]
-    pub fn new(life: &Arc<Life>, group: MetaGroup) -> Self {
+    pub fn new(life: &Arc<Life>, group: Arc<MetaGroup>) -> Self {
         Self { life: Arc::downgrade(life), node: life.node, group }
     }
 

@@ -117,6 +117,7 @@ impl Applicant<'_> {
             Ok(picked) => picked,
             Err(error) => return Ok(self.later(said, &error.to_string())),
         };
+        identity.group = self.core.allegiance.adopter().or(identity.group);
         let request = self.request(identity);
         let mut client = NodesClient::new(channel);
         let answer = tokio::time::timeout(ANSWER_LIMIT, client.register(request)).await;
@@ -158,6 +159,7 @@ impl Applicant<'_> {
             group: identity.group.map(|group| Bytes::copy_from_slice(&group.0)).unwrap_or_default(),
             last: identity.last.as_ref().map(Into::into),
             level: Level::NEWEST.0,
+            adopted: self.core.allegiance.adopter().is_some(),
         }
     }
 

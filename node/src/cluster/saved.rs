@@ -26,7 +26,7 @@ pub struct Saved {
 
 /// Why bytes are no saved state.
 #[derive(Debug, thiserror::Error)]
-pub(crate) enum BadSaved {
+pub enum BadSaved {
     /// Not the form that the first byte says, or an unknown one.
     #[error(transparent)]
     Codec(#[from] CodecError),
@@ -36,7 +36,7 @@ pub(crate) enum BadSaved {
 }
 
 /// The version byte and the state.
-pub(crate) fn write(topology: &Topology) -> Result<Vec<u8>, CodecError> {
+pub fn write(topology: &Topology) -> Result<Vec<u8>, CodecError> {
     if topology.level < Level::SECOND {
         return codec::encode(FIRST, &(topology.version, topology.rows()));
     }
@@ -51,7 +51,7 @@ pub(crate) fn write(topology: &Topology) -> Result<Vec<u8>, CodecError> {
 }
 
 /// What [`write()`] wrote, in this release or an earlier one.
-pub(crate) fn read(bytes: &[u8]) -> Result<Saved, BadSaved> {
+pub fn read(bytes: &[u8]) -> Result<Saved, BadSaved> {
     let (version, rows, complete) = match bytes {
         // Whoever wrote it: what it left out is not known.
         [FIRST, ..] => {

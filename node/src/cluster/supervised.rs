@@ -31,6 +31,8 @@ pub enum Word {
     Ending,
     /// It ends for the program that now lies at the supervisor's path: the supervisor goes on as that one.
     Anew,
+    /// Its folder names other meta servers than `--meta` may (►20).
+    Adopted,
 }
 
 impl fmt::Display for Word {
@@ -40,6 +42,7 @@ impl fmt::Display for Word {
             Self::Registered => f.write_str("registered"),
             Self::Ending => f.write_str("ending"),
             Self::Anew => f.write_str("anew"),
+            Self::Adopted => f.write_str("adopted"),
         }
     }
 }
@@ -54,6 +57,7 @@ impl Word {
             None if line == "registered" => Some(Self::Registered),
             None if line == "ending" => Some(Self::Ending),
             None if line == "anew" => Some(Self::Anew),
+            None if line == "adopted" => Some(Self::Adopted),
             None => None,
         }
     }

@@ -86,8 +86,9 @@ pub async fn run(life: Arc<Life>, group: GroupId, known: Topology, states: watch
     loop {
         scatters(&life, &copy);
         let before = copy.version;
-        let from = resume.then_some(copy.version);
-        match open(&life, from).await {
+        // Changes of one group do not fit the state of another.
+        let from = (resume && copy.group == Some(group)).then_some(copy.version);
+        match open(&life, group, from).await {
             Ok((address, events)) => {
                 life.watch_group.stays_with(&address);
                 match follow_stream(&life, &address, events, group, &mut copy, &states).await {
@@ -111,12 +112,18 @@ fn scatters(life: &Life, copy: &Topology) -> bool {
     copy.nodes.len() > FEW && life.watch_group.scatter()
 }
 
-async fn open(life: &Life, from: Option<Version>) -> Result<(String, Streaming<v1::WatchEvent>), String> {
+async fn open(
+    life: &Life,
+    group: GroupId,
+    from: Option<Version>,
+) -> Result<(String, Streaming<v1::WatchEvent>), String> {
     let (address, channel) = life.watch_group.pick().map_err(|error| error.to_string())?;
     let mut client =
         WatchClient::new(channel).max_decoding_message_size(capstan_proto::rpc::transport::MESSAGE_MAX);
     let node = Bytes::copy_from_slice(&life.node.0);
-    let request = v1::WatchRequest { from: from.as_ref().map(Into::into), node, level: Level::NEWEST.0 };
+    let obeys = Some(life.core.allegiance.obeys(group));
+    let request =
+        v1::WatchRequest { from: from.as_ref().map(Into::into), node, level: Level::NEWEST.0, obeys };
     match tokio::time::timeout(OPEN_LIMIT, client.watch(request)).await {
         Ok(Ok(events)) => Ok((address, events.into_inner())),
         Ok(Err(status)) => {

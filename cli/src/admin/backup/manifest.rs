@@ -2,10 +2,11 @@
 
 use crate::admin::view::View;
 use crate::output;
+use capstan_node::cluster::saved;
 use capstan_proto::env::UnixMs;
 use capstan_proto::ids::ShardId;
 use capstan_proto::slot::{SLOTS, SlotRange};
-use capstan_proto::topology::ShardRow;
+use capstan_proto::topology::{ShardRow, Topology};
 use serde::{Deserialize, Serialize};
 use std::collections::BTreeMap;
 
@@ -18,6 +19,9 @@ pub(super) struct Manifest {
     pub(super) software: String,
     pub(super) group: Option<String>,
     pub(super) version: String,
+    /// The whole cluster state as a node keeps it, in hex.
+    #[serde(default)]
+    state: String,
     /// Those that somebody has set.
     pub(super) settings: BTreeMap<String, String>,
     pub(super) shards: Vec<Shard>,
@@ -93,6 +97,7 @@ impl Manifest {
             software: capstan_node::CAPSTAN_VERSION.to_owned(),
             group: view.topology.group.map(|group| group.to_string()),
             version: view.topology.version.to_string(),
+            state: saved::write(&view.topology).iter().flatten().map(|byte| format!("{byte:02x}")).collect(),
             settings: view.topology.settings.clone(),
             shards: view.shards().into_iter().map(shard).collect(),
             salvaged: false,
@@ -114,6 +119,12 @@ impl Manifest {
         let read: Self = serde_json::from_str(body).map_err(|why| why.to_string())?;
         let are_slots = read.slots().all(|run| run.first <= run.last && run.last.number() < SLOTS);
         are_slots.then_some(read).ok_or_else(|| "it names slots that do not exist".to_owned())
+    }
+
+    pub(super) fn state(&self) -> Option<Topology> {
+        let byte = |at| u8::from_str_radix(self.state.get(at..at + 2)?, 16).ok();
+        let bytes: Vec<u8> = (0..self.state.len()).step_by(2).map(byte).collect::<Option<_>>()?;
+        Some(saved::read(&bytes).ok()?.topology)
     }
 
     pub(super) fn slots(&self) -> impl Iterator<Item = &SlotRange> {

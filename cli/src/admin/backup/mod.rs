@@ -3,6 +3,7 @@
 //! [`create`] and [`restore`] go in rounds, each a bounded step at every primary ([`peers`]). A backup is a [`folder`] with a
 //! [`manifest`]. The two verbs that only read one are here.
 
+pub(super) mod adopt;
 pub(super) mod compare;
 mod create;
 mod folder;

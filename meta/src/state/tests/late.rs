@@ -36,7 +36,7 @@ struct Case {
     then: Then<'static>,
 }
 
-const KINDS: [&str; 21] = [
+const KINDS: [&str; 22] = [
     "Found",
     "Register",
     "Dead",
@@ -58,6 +58,7 @@ const KINDS: [&str; 21] = [
     "Asked",
     "BeginMigration",
     "EndMigration",
+    "Restore",
 ];
 
 /// A new kind of command has no name here until it has a case below.
@@ -84,6 +85,7 @@ fn kind(body: &Body) -> &'static str {
         Body::Asked { .. } => "Asked",
         Body::BeginMigration { .. } => "BeginMigration",
         Body::EndMigration { .. } => "EndMigration",
+        Body::Restore(_) => "Restore",
         // One of the others in another form.
         Body::Message(_) => "Message",
     }

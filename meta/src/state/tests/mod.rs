@@ -12,3 +12,4 @@ mod moving;
 mod past;
 mod planned;
 mod replicas;
+mod restores;

@@ -3,6 +3,7 @@
 use super::{Case, Then, next_life};
 use crate::state::tests::builders::{node, register};
 use crate::state::tests::replicas::migrates;
+use crate::state::tests::restores::loses_its_group;
 use crate::state::{Body, Done};
 use capstan_proto::level::Level;
 
@@ -26,6 +27,12 @@ pub(super) fn cases() -> Vec<Case> {
             migrates,
             |bench| bench.whole(3),
             Then::Refused("REPLICASTAYS"),
+        ),
+        case(
+            "a restore, after more changes",
+            loses_its_group,
+            |bench| next_life(bench, 2),
+            Then::Refused("NOTRESTORED"),
         ),
     ]
 }

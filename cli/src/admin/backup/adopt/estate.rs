@@ -1,0 +1,195 @@
+//! What a lost group has left: the newest state that was found, mended where the nodes' data proves it old. Pure.
+//!
+//! A node that has lived on knows every state that it has acted on. One that has restarted knows only what had reached its disk,
+//! and its data may be further: of a later epoch, or with slots that have moved. To follow the state there would wipe that out.
+
+use super::survey::Survey;
+use crate::output;
+use capstan_node::backup::account::Account;
+use capstan_proto::ids::{NodeId, ShardId};
+use capstan_proto::slot::{Slot, SlotRange};
+use capstan_proto::topology::{Row, ShardRow, SlotRun, Topology};
+use std::collections::{BTreeMap, BTreeSet};
+
+pub(super) struct Estate {
+    pub(super) last: Topology,
+    /// For the operator, and for the history.
+    pub(super) notes: Vec<String>,
+}
+
+impl Estate {
+    pub(super) fn of(survey: &Survey) -> Result<Self, String> {
+        let (view, found) = (&survey.newest, &survey.newest.topology);
+        let mut notes = vec![format!(
+            "the newest cluster state is version {}, with {}: {} of {} answered",
+            found.version,
+            output::counted(found.shards.len() as u64, "shard"),
+            survey.accounts.len(),
+            output::counted(found.nodes.len() as u64, "node"),
+        )];
+        notes.extend(survey.missed().map(|row| {
+            format!(
+                "{} is left out: what only it holds may be lost, and it still obeys whom it did",
+                view.address(row.id)
+            )
+        }));
+        let mut estate = Self { last: found.clone(), notes };
+        if !survey.is_restored() {
+            objection(survey).map_or(Ok(()), Err)?;
+            found.shards.values().for_each(|shard| estate.follow_epoch(survey, shard));
+            estate.follow_keys(survey);
+            estate.tell_of_migrations(survey);
+        } else if !survey.strangers().is_empty() {
+            estate.notes.push(
+                "who comes late takes his part in that state, and drops what he holds beyond it".to_owned(),
+            );
+        }
+        Ok(estate)
+    }
+
+    /// A log of a later epoch proves a promotion. Its holder has restarted, so the group chooses among the members anew.
+    fn follow_epoch(&mut self, survey: &Survey, shard: &ShardRow) {
+        let ahead = furthest(survey, shard).filter(|(_, account)| account.position.epoch > shard.epoch);
+        let Some(row) = ahead.and_then(|(node, _)| survey.newest.topology.nodes.get(&node)) else { return };
+        let replicas =
+            BTreeSet::from_iter(members(shard).filter(|node| *node != row.id)).into_iter().collect();
+        let (primary, incarnation) = (row.id, row.incarnation);
+        self.last.set(Row::Shard(ShardRow { primary, incarnation, replicas, ..shard.clone() }));
+        let name = survey.newest.address(row.id);
+        self.notes
+            .push(format!("shard {} has failed over since: it goes on from the log of {name}", shard.number));
+    }
+
+    /// A slot that is empty at its owner and has keys at another shard has moved, unless one of the two would know.
+    fn follow_keys(&mut self, survey: &Survey) {
+        let found = &survey.newest.topology;
+        let unsure = found.shards.values().filter(|shard| !self.knows(survey, shard.id));
+        let filled: BTreeMap<ShardId, BTreeSet<Slot>> = unsure
+            .filter_map(|shard| Some((shard.id, furthest(survey, shard)?.1)))
+            .map(|(shard, account)| (shard, account.filled.iter().flat_map(SlotRange::slots).collect()))
+            .collect();
+        for shard in found.shards.values() {
+            let has_come = |slot: &Slot| {
+                let of_owner = self.last.owner(*slot).and_then(|owner| filled.get(&owner));
+                of_owner.is_some_and(|slots| !slots.contains(slot))
+                    && !found.open.contains_key(&(*slot, shard.id))
+            };
+            let come =
+                BTreeSet::from_iter(filled.get(&shard.id).into_iter().flatten().copied().filter(has_come));
+            for SlotRange { first, last } in SlotRange::of(&come) {
+                self.last.set(Row::Slots(SlotRun { first, last, owner: Some(shard.id) }));
+            }
+            if !come.is_empty() {
+                let slots = output::counted(come.len() as u64, "slot");
+                self.notes
+                    .push(format!("shard {} gets {slots} whose keys have moved there since", shard.number));
+            }
+        }
+    }
+
+    fn tell_of_migrations(&mut self, survey: &Survey) {
+        for migration in survey.newest.topology.migrations.values() {
+            let Some(source) = self.last.shards.get(&migration.id.source) else { continue };
+            let is_sure = migration.target.iter().chain([&source.id]).all(|shard| self.knows(survey, *shard));
+            let doubt = if is_sure { "" } else { ": possible loss, if it had ended unseen" };
+            self.notes.push(format!(
+                "migration {} of shard {} is undone{doubt}",
+                migration.id.attempt, source.number
+            ));
+        }
+    }
+
+    /// Whether a shard has acted on no newer state than was found.
+    fn knows(&self, survey: &Survey, shard: ShardId) -> bool {
+        let primary = self.last.shards.get(&shard).and_then(|shard| survey.accounts.get(&shard.primary));
+        primary.is_some_and(|account| account.has_lived_on)
+    }
+}
+
+/// Why nothing should be restored.
+fn objection(survey: &Survey) -> Option<String> {
+    let found = &survey.newest.topology;
+    if found.shards.is_empty() || survey.accounts.is_empty() {
+        return Some("no node was found that knows of a shard: name another".to_owned());
+    }
+    // What has begun is finished, even if the old group is back.
+    let has_begun = survey.strangers().len() < survey.accounts.len();
+    survey.accounts.iter().find_map(|(node, account)| {
+        let name = survey.newest.address(*node);
+        if account.has_lease && !has_begun {
+            return Some(format!("{name} still has a lease: its meta group lives, or did until a moment ago"));
+        }
+        let holds = account.shard.filter(|_| !account.has_lived_on && !account.filled.is_empty())?;
+        let is_known = found.shards.get(&holds).is_some_and(|shard| {
+            members(shard).any(|member| member == *node) || account.position.epoch <= shard.epoch
+        });
+        (!is_known).then(|| {
+            format!("{name} has data that no cluster state explains, and would drop it: find a node or a --backup that knows more, or say --without {name}")
+        })
+    })
+}
+
+fn members(shard: &ShardRow) -> impl Iterator<Item = NodeId> {
+    shard.replicas.iter().copied().chain([shard.primary])
+}
+
+/// The member with the longest log of a shard.
+fn furthest<'a>(survey: &'a Survey, shard: &ShardRow) -> Option<(NodeId, &'a Account)> {
+    let heard = members(shard).filter_map(|node| Some((node, survey.accounts.get(&node)?)));
+    heard
+        .filter(|(_, it)| it.shard == Some(shard.id) && it.position.epoch.0 > 0)
+        .max_by_key(|(_, it)| it.position)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::admin::scene::{self, PRIMARY, REPLICA, SHARD};
+    use capstan_proto::ids::{BatchNumber, GroupId, Position, ShardEpoch};
+
+    const OTHER: ShardId = ShardId([8; 20]);
+
+    /// Of a node that has restarted, with these keys.
+    fn account(shard: ShardId, epoch: u64, keys: &[u8]) -> Account {
+        let filled = SlotRange::of(&keys.chunks(1).map(Slot::of_key).collect());
+        let position = Position { epoch: ShardEpoch(epoch), batch: BatchNumber(9) };
+        Account { shard: Some(shard), position, filled, ..Account::default() }
+    }
+
+    fn survey(second: Account) -> Survey {
+        let mut survey = Survey::new(GroupId([2; 16]), scene::well().topology);
+        survey.accounts.extend([(PRIMARY, account(SHARD, 1, b"a")), (REPLICA, second)]);
+        survey
+    }
+
+    #[test]
+    fn a_log_of_a_later_epoch_is_not_made_to_follow_the_old_primary() {
+        let primary =
+            |epoch| Estate::of(&survey(account(SHARD, epoch, b"a"))).map(|it| it.last.shards[&SHARD].primary);
+        assert_eq!([1, 2].map(primary), [Ok(PRIMARY), Ok(REPLICA)]);
+    }
+
+    #[test]
+    fn a_slot_follows_its_keys_only_where_nobody_would_know_of_its_move() {
+        let mut survey = survey(account(OTHER, 1, b"ab"));
+        assert!(Estate::of(&survey).is_err_and(|why| why.contains("no cluster state explains")));
+        let first = ShardRow { replicas: Vec::new(), ..survey.newest.topology.shards[&SHARD].clone() };
+        for shard in [ShardRow { id: OTHER, primary: REPLICA, ..first.clone() }, first] {
+            survey.newest.topology.set(Row::Shard(shard));
+        }
+        let owners = |survey: &Survey| {
+            Estate::of(survey).map(|it| [b"a", b"b"].map(|key| it.last.owner(Slot::of_key(key))))
+        };
+        assert_eq!(owners(&survey), Ok([Some(SHARD), Some(OTHER)]));
+        survey.accounts.entry(PRIMARY).or_default().has_lived_on = true;
+        assert_eq!(owners(&survey), Ok([Some(SHARD); 2]));
+    }
+
+    #[test]
+    fn nodes_with_leases_are_taken_from_their_group_only_to_finish_what_has_begun() {
+        let mut survey = survey(Account { has_lease: true, ..Account::default() });
+        assert!(Estate::of(&survey).is_err_and(|why| why.contains("still has a lease")));
+        survey.accounts.entry(PRIMARY).or_default().adopter = Some(survey.group);
+        assert!(Estate::of(&survey).is_ok());
+    }
+}

@@ -1,0 +1,99 @@
+//! A fresh group goes on from the last state of a lost one (►20, decision 0026).
+//!
+//! Judges only. Nodes keep their lives and shards their primaries, in the next generation. The lost group may have committed
+//! more than anybody saw, so every number that it handed out leaps beyond its reach. What was under way is undone: whoever acts
+//! on the end of a failover or a migration has seen it, and then it would be in this state (►14).
+
+use super::change::{Change, Told};
+use super::history::Subject;
+use super::outcome::Done;
+use super::rejection::Rejection;
+use super::{State, invariants};
+use capstan_proto::ids::{AttemptId, ConfigEpoch, GroupId, ShardEpoch};
+use capstan_proto::rpc::convert::BadMessage;
+use capstan_proto::rpc::v1;
+use capstan_proto::rules::{Rule, Rules};
+use capstan_proto::topology::{Row, ShardPhase, ShardRow, Topology};
+
+/// More promotions than a group makes unseen: one a second for eleven days. Round, so that people still find the old number.
+const LEAP: u64 = 1_000_000;
+
+/// What is to be restored.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct Restore {
+    /// The newest state of the lost group that was found.
+    pub last: Topology,
+    /// Who was asked and who was not, for the history.
+    pub evidence: String,
+}
+
+impl State {
+    /// Whether a restore would replace nothing. Nodes without a shard may be there, and stay.
+    #[must_use]
+    pub fn is_fresh(&self) -> bool {
+        self.shards_founded == 0 && self.version().generation == 0
+    }
+}
+
+pub(super) fn judge(state: &State, restore: &Restore, rules: Rules) -> Result<Change, Rejection> {
+    let (last, refused) = (&restore.last, Rejection::NotRestored);
+    let group = state.group().ok_or(Rejection::NotFounded)?;
+    if !state.is_fresh() {
+        return Err(refused("this group has had a cluster: start meta servers on empty folders".to_owned()));
+    }
+    let lost = last.group.filter(|lost| *lost != group);
+    let lost = lost.ok_or_else(|| refused("it is no state of another group".to_owned()))?;
+    if last.level > state.topology.level {
+        return Err(Rejection::LevelTooLow { needs: last.level, level: state.topology.level });
+    }
+    let rows = rows(last, group, if rules.on(Rule::LostGroupIsFenced) { LEAP } else { 0 });
+    let founds = last.shards.values().map(|shard| shard.number).max().unwrap_or_default();
+    let mut after = State { shards_founded: founds, history: Default::default(), ..state.clone() };
+    rows.iter().for_each(|row| after.topology.set(row.clone()));
+    invariants::well_formed(&after).map_err(|broken| refused(broken.to_string()))?;
+    let told = Told {
+        what: format!("restored the cluster of group {lost} from its version {}", last.version),
+        why: "that group is lost; failovers and migrations that were under way are undone".to_owned(),
+        evidence: restore.evidence.clone(),
+        subject: Subject::default(),
+    };
+    let generation = Some(last.version.generation.saturating_add(1));
+    Ok(Change { founds, generation, ..Change::told(Done::Updated, rows, told) })
+}
+
+fn rows(last: &Topology, group: GroupId, leap: u64) -> Vec<Row> {
+    let beyond = |number: u64| number.saturating_add(leap);
+    let mut next = last.clone();
+    next.migrations.clear();
+    next.set(Row::Cluster { group, config_epoch: ConfigEpoch(beyond(last.config_epoch.0)) });
+    for shard in last.shards.values() {
+        next.set(Row::Shard(ShardRow {
+            epoch: ShardEpoch(beyond(shard.epoch.0)),
+            config_epoch: ConfigEpoch(beyond(shard.config_epoch.0)),
+            last_attempt: AttemptId(beyond(shard.last_attempt.0)),
+            phase: ShardPhase::Steady,
+            ..shard.clone()
+        }));
+    }
+    next.rows().into_iter().filter(|row| !matches!(row, Row::Level(_))).collect()
+}
+
+impl From<&Restore> for v1::Restoration {
+    fn from(Restore { last, evidence }: &Restore) -> Self {
+        let rows = last.rows().iter().map(Into::into).collect();
+        Self { version: Some((&last.version).into()), rows, leases_ms: 0, evidence: evidence.clone() }
+    }
+}
+
+impl TryFrom<v1::Restoration> for Restore {
+    type Error = BadMessage;
+
+    fn try_from(read: v1::Restoration) -> Result<Self, BadMessage> {
+        let mut last = Topology::default();
+        for row in read.rows {
+            last.set(Row::try_from(row)?);
+        }
+        last.version = super::stored::version(read.version)?;
+        Ok(Self { last, evidence: read.evidence })
+    }
+}
