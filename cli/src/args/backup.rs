@@ -39,12 +39,6 @@ pub(crate) struct TakeArgs {
     /// Shards, slots and settings, and no keys
     #[arg(long)]
     pub(crate) topology_only: bool,
-    /// After the loss of all meta servers: asks this data node, and all that it knows, in their place
-    #[arg(long, value_name = "HOST:PORT")]
-    pub(crate) survivor: Option<String>,
-    /// Does without these data nodes, and without what only they have
-    #[arg(long, value_name = "HOST:PORT,...", value_delimiter = ',', requires = "survivor")]
-    pub(crate) without: Vec<String>,
 }
 
 #[derive(Args, Clone)]

@@ -1,7 +1,7 @@
 //! A fresh meta group adopts the nodes of a lost one (►20): the walk of docs/operations.md.
 
 use super::load::{self, Client, Load};
-use super::{FILLED, client, fill, is_refused, run, started};
+use super::{FILLED, backed_up, client, fill, is_refused, restores, run, started};
 use crate::servers::Servers;
 use crate::{addresses, list, text};
 
@@ -35,6 +35,9 @@ fn all_meta_servers_are_lost_under_load_and_no_acknowledged_write_is_missing_aft
     fill(&mut client(&servers));
     let (load, adopt) = (Load::start(&nodes[0]), format!("adopt {} --patience 60 --yes", nodes[0]));
     is_refused(&servers, &adopt, "not fresh");
+    let folder = tempfile::tempdir().expect("a folder");
+    let dir = folder.path().display().to_string();
+    let cut = backed_up(&servers, &load, &dir);
     let moving = servers.going_on(&["move-slots", "1", "2", "0-5000"]);
     servers.wait("slots move", |all| run(all, "history").to_string().contains("began migration"));
     until_all_write(&servers, &load);
@@ -64,6 +67,7 @@ fn all_meta_servers_are_lost_under_load_and_no_acknowledged_write_is_missing_aft
     let mut client = client(&servers);
     load::is_a_cut(&mut client, [acknowledged, acknowledged.map(|_| u64::MAX - 1)]);
     FILLED.iter().for_each(|(command, answer)| assert_eq!(client.ask(command), *answer, "{command}"));
+    restores(&servers, &format!("{dir} --replace"), cut);
 }
 
 #[test]

@@ -109,7 +109,8 @@ fn a_backup_under_load_is_a_cut_in_three_shards_and_in_five_and_outlives_the_met
     assert_eq!(client(&old).ask("GET later"), "$-1");
     run(&old, "verify");
     client(&old).ask("SET later 2");
-    let salvaged = loses_its_meta_group(old, &format!("{dir}/3"));
+    let last = run(&old, &format!("backup create {dir}/3"));
+    drop(old);
 
     let fresh = started(3);
     restores(&fresh, &format!("{dir}/3"), first);
@@ -120,22 +121,11 @@ fn a_backup_under_load_is_a_cut_in_three_shards_and_in_five_and_outlives_the_met
             .map(|shard| ["number", "id", "slots"].map(|it| shard[it].clone()));
         (Vec::from_iter(shards), of["backup"]["settings"]["hold-limit"].clone())
     };
-    assert_eq!(shape(&run(&fresh, &format!("backup create {dir}/4 --topology-only"))), shape(&salvaged));
+    assert_eq!(shape(&run(&fresh, &format!("backup create {dir}/4 --topology-only"))), shape(&last));
     assert_eq!(list(&run(&fresh, &format!("backup list {dir}"))).len(), 4);
     drop(fresh);
 
     restores(&formed(5, 0), &format!("{dir}/2"), second);
-}
-
-/// What the data nodes give without it, one of them from its disk.
-fn loses_its_meta_group(mut servers: Servers, dir: &str) -> Value {
-    let nodes = addresses(&servers);
-    let salvage = format!("backup create {dir} --survivor {}", nodes[1]);
-    is_refused(&servers, &salvage, "still has a lease");
-    servers.stop_meta(servers.meta_port(1));
-    servers.kill_worker(&nodes[2]);
-    servers.wait("all leases are over", |all| all.verb(&Vec::from_iter(salvage.split(' '))).0 == 0);
-    run(&servers, &format!("backup verify {dir}"))
 }
 
 #[test]

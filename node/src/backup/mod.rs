@@ -4,7 +4,6 @@
 //! has begun belongs to its connection (`session.rs`), and ends with it.
 //!
 //! * `giving.rs`: a copy of the slots, the log behind it, and the cut.
-//! * `salvage.rs`: a copy of a node that serves nobody, since its meta group is gone.
 //! * `restoring.rs`: a backup grows in a shadow, and then enters the slots as writes.
 //! * `stamps.rs`: which batch was when, for a restore to a time. The log for that is in `disk/kept.rs`.
 //! * `sums.rs`: checksums of slots, which a replica takes at the position of its primary's.
@@ -13,7 +12,6 @@
 pub mod account;
 mod giving;
 mod restoring;
-mod salvage;
 pub(crate) mod session;
 pub mod stamps;
 mod sums;
@@ -65,8 +63,6 @@ enum Refusal {
     Memory,
     #[error("a client has written to slot {0} meanwhile, which --replace would remove")]
     Written(Slot),
-    #[error("it still serves, or its data still changes")]
-    Restless,
 }
 
 /// Makes a call that may wait for lanes, or hold one for long.

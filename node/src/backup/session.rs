@@ -2,13 +2,10 @@
 
 use super::giving::Giving;
 use super::restoring::Restoring;
-use super::salvage::Salvage;
 use super::sums::{self, Cursor, PAUSE_MAX, Pause};
 use super::wire::{Greeting, Link, Reply, Request};
-use super::{Refusal, account, aside, has_lease};
+use super::{Refusal, account, aside};
 use crate::cluster::adoption;
-use crate::cluster::saved;
-use crate::cluster::view::Standing;
 use crate::core::NodeCore;
 use crate::disk::kept;
 use crate::store::slot_set::SlotSet;
@@ -24,7 +21,6 @@ struct Session<'a> {
     core: &'a Arc<NodeCore>,
     keeps_log: bool,
     giving: Option<Giving<'a>>,
-    salvage: Option<Salvage>,
     restoring: Option<Restoring>,
     pause: Option<Pause<'a>>,
     cursor: Cursor,
@@ -32,8 +28,8 @@ struct Session<'a> {
 
 /// Serves a verb to its end.
 pub(crate) async fn serve(core: &Arc<NodeCore>, stream: Stream) -> io::Error {
-    let (keeps_log, giving, salvage, restoring, pause, cursor) = Default::default();
-    let mut session = Session { core, keeps_log, giving, salvage, restoring, pause, cursor };
+    let (keeps_log, giving, restoring, pause, cursor) = Default::default();
+    let mut session = Session { core, keeps_log, giving, restoring, pause, cursor };
     let Err(ended) = session.talk(Link(BufStream::new(stream))).await;
     let keeps_log = session.keeps_log;
     // First: it may hold the lanes.
@@ -60,10 +56,7 @@ fn greeting(core: &NodeCore) -> Result<Greeting, Refusal> {
         node,
         group: view.topology().group,
         shard: core.replication.log_of(),
-        position: core.log.last(),
         keys: core.lanes.by_database().iter().map(|database| database.keys).sum(),
-        has_lease: has_lease(core),
-        is_live: view.standing() == Standing::Live,
     })
 }
 
@@ -107,20 +100,13 @@ impl Session<'_> {
     async fn answer(&mut self, request: Request, load: Vec<u8>) -> Result<Reply, Refusal> {
         let (core, pause, mut reply) = (self.core, self.pause.take(), Reply::default());
         match request {
-            Request::State => {
-                reply.load = saved::write(core.view.load().topology()).map_err(|_| Refusal::OutOfPlace)?;
-            }
             Request::Copy(slots) => {
                 if !std::mem::replace(&mut self.keeps_log, true) {
                     count_readers(core, 1).await?;
                 }
                 self.giving = Some(Giving::begin(core, SlotSet::of(&slots))?);
             }
-            Request::Salvage(slots) => self.salvage = Some(Salvage::begin(core, SlotSet::of(&slots))),
-            Request::Next => match &mut self.salvage {
-                Some(salvage) => reply = salvage.next(core).await?,
-                None => reply = begun(self.giving.as_mut())?.next().await?,
-            },
+            Request::Next => reply = begun(self.giving.as_mut())?.next().await?,
             Request::Hold(limit) => reply = begun(self.giving.as_mut())?.hold(limit).await?,
             Request::Go => reply.done = begun(self.giving.as_mut())?.go().await?,
             Request::Restore(slots) => self.restoring = Some(Restoring::begin(core, SlotSet::of(&slots))?),

@@ -3,7 +3,6 @@
 //! Behind the first message of the peer protocol all is blocks: length u64, CRC32C u32, bytes. A request or a reply is two of
 //! them: its fields, and its load. A backup's files are made of the same blocks. A length is believed only as far as bytes come (I12).
 
-use crate::cluster::saved;
 use crate::log::frame::{Frame, Head};
 use crate::replication::wire::Message;
 use crate::store::codec as effects;
@@ -13,7 +12,6 @@ use capstan_proto::env::{Env, Stream, UnixMs};
 use capstan_proto::ids::{GroupId, NodeId, Position, ShardId, Version};
 use capstan_proto::rpc::transport;
 use capstan_proto::slot::{Slot, SlotRange};
-use capstan_proto::topology::Topology;
 use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
 use std::io;
@@ -30,12 +28,8 @@ const RESERVE_MAX: u64 = 8 << 20;
 /// What a verb asks.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub enum Request {
-    /// The newest cluster state that the node knows, as the load of the reply.
-    State,
     /// Begins a copy of these slots, which are all that the node serves.
     Copy(Vec<SlotRange>),
-    /// Begins a copy of these slots at a node where nothing changes.
-    Salvage(Vec<SlotRange>),
     /// The next effects of the copy; behind a [`Self::Hold`], none from after it.
     Next,
     /// Executes nothing until [`Self::Go`], but for so long at most.
@@ -84,14 +78,8 @@ pub struct Greeting {
     pub group: Option<GroupId>,
     /// Whose log it has.
     pub shard: Option<ShardId>,
-    /// Where that ends.
-    pub position: Position,
     /// How many keys it has.
     pub keys: u64,
-    /// Whether it may serve.
-    pub has_lease: bool,
-    /// Whether its cluster state is from the meta group, and not from its disk.
-    pub is_live: bool,
 }
 
 /// What a step has come to.
@@ -189,12 +177,6 @@ impl Link {
     pub async fn reply(&mut self) -> io::Result<Reply> {
         let (reply, load) = self.receive::<Result<Reply, String>>().await?;
         Ok(Reply { load, ..reply.map_err(io::Error::other)? })
-    }
-
-    /// The newest cluster state that the node knows.
-    pub async fn state(&mut self) -> io::Result<Topology> {
-        self.ask(&Request::State, &[]).await?;
-        Ok(saved::read(&self.reply().await?.load).map_err(io::Error::other)?.topology)
     }
 
     pub(super) async fn send(&mut self, fields: &impl Serialize, load: &[u8]) -> io::Result<()> {

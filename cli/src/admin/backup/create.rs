@@ -4,7 +4,7 @@
 use super::folder::Draft;
 use super::manifest::{Data, Manifest};
 use super::peers::{self, Peer, round};
-use super::{Meter, survivors, tell};
+use super::{Meter, tell};
 use crate::admin::client;
 use crate::admin::steps::Progress;
 use crate::admin::view::View;
@@ -43,30 +43,14 @@ pub(super) async fn run(args: &TakeArgs, ask: &Ask) -> Result<(), Ended> {
 /// A backup, and for how long it held clients.
 type Taken = (Manifest, Option<Duration>);
 
-#[derive(Clone, Copy, PartialEq, Eq)]
-enum Source {
-    Primaries,
-    Survivors,
-}
-
 async fn take(args: &TakeArgs, ask: &Ask, draft: &mut Draft) -> Result<Taken, Ended> {
-    let bare = |view: &View| Ok((Manifest::of(view, RealClock.wall()), None));
-    if let Some(first) = &args.survivor {
-        let (view, all) = survivors::find(ask, first, &args.without).await?;
-        return match args.topology_only {
-            true => bare(&view),
-            false => copy(ask, &view, survivors::best(&view, all)?, Source::Survivors, draft).await,
-        };
-    }
     let (mut client, mut tries) = (client(ask)?, 1);
     if args.topology_only {
-        return bare(&View::now(&mut client).await?);
+        return Ok((Manifest::of(&View::now(&mut client).await?, RealClock.wall()), None));
     }
     loop {
         let view = peers::at_rest(&mut client, ask).await?;
-        let copying =
-            async { copy(ask, &view, peers::primaries(ask, &view).await?, Source::Primaries, draft).await };
-        let ended = match copying.await {
+        let ended = match copy(ask, &view, draft).await {
             Err(ended) if tries < TRIES_MAX => ended,
             taken => return taken,
         };
@@ -76,32 +60,23 @@ async fn take(args: &TakeArgs, ask: &Ask, draft: &mut Draft) -> Result<Taken, En
     }
 }
 
-/// From a node of each shard that has slots.
-async fn copy(
-    ask: &Ask,
-    view: &View,
-    mut peers: Vec<Peer>,
-    source: Source,
-    draft: &mut Draft,
-) -> Result<Taken, Ended> {
-    let (mut manifest, mut held) = (Manifest::of(view, RealClock.wall()), None);
+/// From the primary of each shard that has slots.
+async fn copy(ask: &Ask, view: &View, draft: &mut Draft) -> Result<Taken, Ended> {
+    let mut peers = peers::primaries(ask, view).await?;
+    let mut manifest = Manifest::of(view, RealClock.wall());
     let shards: Vec<_> = manifest.shards.iter_mut().filter(|shard| !shard.slots.is_empty()).collect();
     draft.open(shards.iter().map(|shard| shard.number))?;
-    let begin = if source == Source::Primaries { Request::Copy } else { Request::Salvage };
     for (peer, shard) in peers.iter_mut().zip(&shards) {
-        peer.call(&begin(shard.slots.clone())).await?;
+        peer.call(&Request::Copy(shard.slots.clone())).await?;
     }
     let mut meter = Meter::new("copied", peers.iter().map(|peer| peer.greeting.keys).sum(), ask.json);
+    until_level(&mut peers, draft, &mut meter).await?;
+    let (cut, longest) = cut(&mut peers).await?;
+    manifest.taken = output::time(RealClock.wall().0);
     let mut data = until_level(&mut peers, draft, &mut meter).await?;
-    if source == Source::Primaries {
-        let (cut, longest) = cut(&mut peers).await?;
-        (manifest.taken, held) = (output::time(RealClock.wall().0), Some(longest));
-        data = until_level(&mut peers, draft, &mut meter).await?;
-        data.iter_mut().zip(cut).for_each(|(data, cut)| data.keys = cut.keys);
-    }
+    data.iter_mut().zip(cut).for_each(|(data, cut)| data.keys = cut.keys);
     shards.into_iter().zip(data).for_each(|(shard, data)| shard.data = Some(data));
-    manifest.salvaged = source == Source::Survivors;
-    Ok((manifest, held))
+    Ok((manifest, Some(longest)))
 }
 
 /// Who is level goes on following his log until all are. One reply is in memory at a time.

@@ -21,13 +21,10 @@ pub(super) struct Manifest {
     pub(super) version: String,
     /// The whole cluster state as a node keeps it, in hex.
     #[serde(default)]
-    state: String,
+    pub(super) state: String,
     /// Those that somebody has set.
     pub(super) settings: BTreeMap<String, String>,
     pub(super) shards: Vec<Shard>,
-    /// Of nodes without a meta group: a shard may lack its last writes, so it need not be a cut.
-    #[serde(default)]
-    pub(super) salvaged: bool,
     /// Made of another backup and the logs: it need not be a cut, and its keys were counted while they changed.
     #[serde(default)]
     pub(super) until: Option<Until>,
@@ -100,7 +97,6 @@ impl Manifest {
             state: saved::write(&view.topology).iter().flatten().map(|byte| format!("{byte:02x}")).collect(),
             settings: view.topology.settings.clone(),
             shards: view.shards().into_iter().map(shard).collect(),
-            salvaged: false,
             until: None,
         }
     }
@@ -145,8 +141,7 @@ impl Manifest {
     }
 
     pub(super) fn contents(&self) -> String {
-        let shards = output::counted(self.shards.len() as u64, "shard")
-            + if self.salvaged { " as their survivors had them" } else { "" };
+        let shards = output::counted(self.shards.len() as u64, "shard");
         match self.keys() {
             Some(keys) => {
                 let about = if self.until.is_some() { "about " } else { "" };

@@ -12,7 +12,6 @@ mod peers;
 mod replicas;
 mod restore;
 mod shape;
-mod survivors;
 mod until;
 
 use crate::args::backup::{BackupArgs, BackupVerb};

@@ -10,7 +10,7 @@ use capstan_node::backup::wire::{Greeting, Link, Reply, Request};
 use capstan_proto::env::{Clock, Env, RealClock};
 use capstan_proto::ids::NodeId;
 use capstan_proto::level::Level;
-use capstan_proto::topology::{Addresses, ShardRow, Topology};
+use capstan_proto::topology::{Addresses, ShardRow};
 use std::io;
 use std::time::Duration;
 
@@ -58,10 +58,6 @@ impl Peer {
     pub(super) async fn call(&mut self, request: &Request) -> Result<Reply, Ended> {
         self.ask(request, &[]).await?;
         self.reply().await
-    }
-
-    pub(super) async fn state(&mut self) -> Result<Topology, Ended> {
-        self.link.state().await.map_err(failed(&self.name))
     }
 }
 

@@ -75,7 +75,7 @@ struct Log<'a> {
 impl<'a> Making<'a> {
     fn obstacle(&self) -> Option<String> {
         let (base, topology) = (self.base, &self.view.topology);
-        if base.keys().is_none() || base.salvaged || base.until.is_some() {
+        if base.keys().is_none() || base.until.is_some() {
             return Some(
                 "--until begins with a backup that `backup create` has taken of a running cluster's keys"
                     .to_owned(),
