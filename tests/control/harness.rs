@@ -245,6 +245,7 @@ impl Metas {
         let request = v1::ProposeRequest {
             request_id: id.to_vec().into(),
             author: "test".to_owned(),
+            obeys: None,
             verb: Some(v1::Verb { verb: Some(verb) }),
         };
         let reply = self

@@ -264,6 +264,7 @@ async fn propose(group: &MetaGroup, change: &Open) -> Result<String, Status> {
     let request = v1::ProposeRequest {
         request_id: Bytes::copy_from_slice(&change.request),
         author: "the operator".into(),
+        obeys: None,
         verb: Some(v1::Verb { verb: Some(change.verb.clone()) }),
     };
     let reply = judge(group, &address, bounded(client.propose(request)).await)?;

@@ -150,6 +150,7 @@ impl Client {
         let message = v1::ProposeRequest {
             request_id: request.0.to_vec().into(),
             author: author.to_owned(),
+            obeys: None,
             verb: Some(v1::Verb { verb: Some(verb) }),
         };
         let call = move |mut admin: AdminClient<Channel>| -> BoxFuture<'static, _> {

@@ -38,7 +38,7 @@ pub(crate) enum OperatorVerb {
 #[derive(Args)]
 pub(crate) struct AdoptArgs {
     /// Data nodes, as clients reach them. One is enough: it knows the others, but for those that have moved since
-    #[arg(value_name = "HOST:PORT")]
+    #[arg(value_name = "HOST:PORT[@PEERPORT]")]
     pub(crate) nodes: Vec<String>,
     /// A backup, of any age: says whom to ask, and counts if no node knows a newer cluster state
     #[arg(long, value_name = "DIR")]

@@ -31,6 +31,8 @@ use worker::{Event, Worker};
 
 /// How long the supervisor's own end waits for the meta group to hear of the worker's.
 const LAST_DEATH_WITHIN: Duration = Duration::from_secs(3);
+/// How long a file is waited for that the worker has just had in its hands.
+const READ_WITHIN: Duration = Duration::from_secs(3);
 
 /// Whether somebody reads the numbers of the workers on standard output, as `dev` does.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -147,7 +149,7 @@ impl Supervisor {
                         if word == Word::Registered {
                             deaths.superseded();
                         } else if word == Word::Adopted
-                            && let Some(servers) = adoption::servers(&self.env, &self.dir, &self.meta)
+                            && let Some(servers) = self.adopters().await
                         {
                             deaths.turn_to(listed(&servers));
                         }
@@ -162,6 +164,19 @@ impl Supervisor {
             (How::Code(_) | How::Signal(_), None) => tracing::warn!(pid, %how, lived_ms, "worker ended"),
         }
         Ok(end)
+    }
+
+    /// The meta servers that the folder names. A disk that hangs must not keep the worker's end from being seen.
+    async fn adopters(&self) -> Option<String> {
+        let (env, dir, meta) = (self.env.clone(), self.dir.clone(), self.meta.clone());
+        let reading = tokio::task::spawn_blocking(move || adoption::servers(&env, &dir, &meta));
+        let servers = tokio::time::timeout(READ_WITHIN, reading).await.ok().and_then(Result::ok).flatten();
+        if servers.is_none() {
+            tracing::warn!(
+                "the file `adoption` cannot be read: deaths are told to the servers that were known before"
+            );
+        }
+        servers
     }
 
     fn draw(&self) -> SpawnToken {

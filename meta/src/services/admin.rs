@@ -13,7 +13,7 @@ use crate::raft::MetaRaft;
 use crate::state::{
     Body, Command, Done, Draining, End, Event, JoinRole, Outcome, Rejection, Restore, read_asked,
 };
-use crate::succession::Interregnum;
+use crate::succession::{self, Interregnum};
 use capstan_proto::ids::{AttemptId, LeaderId, NodeId, RequestId, ShardId, Version};
 use capstan_proto::rpc::convert::BadMessage;
 use capstan_proto::rpc::{redirect, v1};
@@ -280,10 +280,12 @@ impl v1::admin_server::Admin for AdminService {
         &self,
         request: Request<v1::ProposeRequest>,
     ) -> Result<Response<v1::ProposeReply>, Status> {
-        let v1::ProposeRequest { request_id: id, author, verb } = request.into_inner();
+        let v1::ProposeRequest { request_id: id, author, verb, obeys } = request.into_inner();
         let id = request_id(&id)?;
         let seated = self.host.in_group()?;
         let raft = &seated.raft;
+        succession::answers(&raft.state(), obeys.as_ref(), self.host.env.rules)
+            .map_err(Status::unavailable)?;
         let verb = verb.unwrap_or_default();
         // What these need is decided anew each time, so their bodies differ: a request that is known is only answered. Any
         // other goes the whole way, where the same id with another body is refused.

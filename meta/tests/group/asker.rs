@@ -104,6 +104,7 @@ impl Asker {
         let message = v1::ProposeRequest {
             request_id: request.0.to_vec().into(),
             author: request.to_string(),
+            obeys: None,
             verb: Some(v1::Verb { verb: Some(v1::verb::Verb::SetSetting(setting)) }),
         };
         let call = |mut admin: AdminClient<Channel>| -> Call<_> {

@@ -168,9 +168,11 @@ impl Proposer {
 fn request(life: &Life, verb: v1::verb::Verb) -> v1::ProposeRequest {
     let mut id = [0; 16];
     life.core.env.random.fill(&mut id);
+    let group = life.core.allegiance.adopter().or(life.core.topology.load().group);
     v1::ProposeRequest {
         request_id: Bytes::copy_from_slice(&id),
         author: format!("node {}", life.node),
+        obeys: group.map(|group| life.core.allegiance.obeys(group)),
         verb: Some(v1::Verb { verb: Some(verb) }),
     }
 }

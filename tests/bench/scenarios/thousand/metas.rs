@@ -86,6 +86,7 @@ impl Metas {
         let request = |verb| v1::ProposeRequest {
             request_id: [RealRandom.u64(), RealRandom.u64()].map(u64::to_le_bytes).concat().into(),
             author: "capstan-bench".to_owned(),
+            obeys: None,
             verb: Some(v1::Verb { verb: Some(verb) }),
         };
         let requests: Vec<_> = verbs.into_iter().map(request).collect();

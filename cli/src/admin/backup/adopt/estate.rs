@@ -39,10 +39,17 @@ impl Estate {
             found.shards.values().for_each(|shard| estate.follow_epoch(survey, shard));
             estate.follow_keys(survey);
             estate.tell_of_migrations(survey);
-        } else if !survey.strangers().is_empty() {
-            estate.notes.push(
-                "who comes late takes his part in that state, and drops what he holds beyond it".to_owned(),
-            );
+        } else {
+            for node in survey.strangers() {
+                let serves = survey.accounts.get(&node).is_some_and(|account| account.has_lease);
+                let (name, how) = (
+                    view.address(node),
+                    if serves { "STILL SERVES under the old group" } else { "comes late" },
+                );
+                estate.notes.push(format!(
+                    "{name} {how}: if another leads its shard now, it drops what that one lacks"
+                ));
+            }
         }
         Ok(estate)
     }
@@ -50,28 +57,33 @@ impl Estate {
     /// A log of a later epoch proves a promotion. Its holder has restarted, so the group chooses among the members anew.
     fn follow_epoch(&mut self, survey: &Survey, shard: &ShardRow) {
         let ahead = furthest(survey, shard).filter(|(_, account)| account.position.epoch > shard.epoch);
-        let Some(row) = ahead.and_then(|(node, _)| survey.newest.topology.nodes.get(&node)) else { return };
+        let Some((node, account)) = ahead else { return };
+        let Some(row) = survey.newest.topology.nodes.get(&node) else { return };
         let replicas =
             BTreeSet::from_iter(members(shard).filter(|node| *node != row.id)).into_iter().collect();
-        let (primary, incarnation) = (row.id, row.incarnation);
-        self.last.set(Row::Shard(ShardRow { primary, incarnation, replicas, ..shard.clone() }));
+        let (primary, incarnation, epoch) = (row.id, row.incarnation, account.position.epoch);
+        self.last.set(Row::Shard(ShardRow { primary, incarnation, epoch, replicas, ..shard.clone() }));
         let name = survey.newest.address(row.id);
         self.notes
             .push(format!("shard {} has failed over since: it goes on from the log of {name}", shard.number));
     }
 
-    /// A slot that is empty at its owner and has keys at another shard has moved, unless one of the two would know.
+    /// A slot that is empty at its owner and has keys at another shard has moved, unless the owner would know of its leaving, or the
+    /// other of its coming. Slot by slot, since that gives up no last copy: at worst keys are back that had just been deleted.
     fn follow_keys(&mut self, survey: &Survey) {
         let found = &survey.newest.topology;
-        let unsure = found.shards.values().filter(|shard| !self.knows(survey, shard.id));
-        let filled: BTreeMap<ShardId, BTreeSet<Slot>> = unsure
+        let filled: BTreeMap<ShardId, BTreeSet<Slot>> = found
+            .shards
+            .values()
             .filter_map(|shard| Some((shard.id, furthest(survey, shard)?.1)))
             .map(|(shard, account)| (shard, account.filled.iter().flat_map(SlotRange::slots).collect()))
             .collect();
         for shard in found.shards.values() {
             let has_come = |slot: &Slot| {
-                let of_owner = self.last.owner(*slot).and_then(|owner| filled.get(&owner));
-                of_owner.is_some_and(|slots| !slots.contains(slot))
+                let owner = self.last.owner(*slot).filter(|owner| !self.knows(survey, *owner));
+                let is_expected = || found.migration_of(*slot).is_some_and(|it| it.target == Some(shard.id));
+                owner.and_then(|owner| filled.get(&owner)).is_some_and(|slots| !slots.contains(slot))
+                    && (!self.knows(survey, shard.id) || is_expected())
                     && !found.open.contains_key(&(*slot, shard.id))
             };
             let come =
@@ -81,8 +93,10 @@ impl Estate {
             }
             if !come.is_empty() {
                 let slots = output::counted(come.len() as u64, "slot");
-                self.notes
-                    .push(format!("shard {} gets {slots} whose keys have moved there since", shard.number));
+                self.notes.push(format!(
+                    "shard {} gets {slots} in which only it has keys: they seem to have moved",
+                    shard.number
+                ));
             }
         }
     }
@@ -145,7 +159,8 @@ fn furthest<'a>(survey: &'a Survey, shard: &ShardRow) -> Option<(NodeId, &'a Acc
 mod tests {
     use super::*;
     use crate::admin::scene::{self, PRIMARY, REPLICA, SHARD};
-    use capstan_proto::ids::{BatchNumber, GroupId, Position, ShardEpoch};
+    use capstan_proto::ids::{AttemptId, BatchNumber, GroupId, Position, ShardEpoch};
+    use capstan_proto::migration::{Migration, MigrationId, Way};
 
     const OTHER: ShardId = ShardId([8; 20]);
 
@@ -181,6 +196,17 @@ mod tests {
             Estate::of(survey).map(|it| [b"a", b"b"].map(|key| it.last.owner(Slot::of_key(key))))
         };
         assert_eq!(owners(&survey), Ok([Some(SHARD), Some(OTHER)]));
+        survey.accounts.entry(REPLICA).or_default().has_lived_on = true;
+        assert_eq!(owners(&survey), Ok([Some(SHARD); 2]));
+        let (id, slots) =
+            (MigrationId { source: SHARD, attempt: AttemptId(1) }, survey.accounts[&REPLICA].filled.clone());
+        survey.newest.topology.set(Row::Migration(Migration {
+            id,
+            target: Some(OTHER),
+            slots,
+            way: Way::Copied,
+        }));
+        assert_eq!(owners(&survey), Ok([Some(SHARD), Some(OTHER)]), "only the source has heard of the end");
         survey.accounts.entry(PRIMARY).or_default().has_lived_on = true;
         assert_eq!(owners(&survey), Ok([Some(SHARD); 2]));
     }

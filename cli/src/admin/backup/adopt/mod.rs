@@ -47,6 +47,11 @@ pub(in crate::admin) async fn run(args: AdoptArgs) -> Result<Ended, Ended> {
     if !args.steps.dry_run {
         if !is_restored || !strangers.is_empty() {
             confirm(args.steps, "Is their old meta group gone for good?").await?;
+            if !args.steps.yes {
+                // The answer may have come hours later, and the old group before it.
+                survey = Survey::take(&args, group, survey.newest.topology).await?;
+                Estate::of(&survey).map_err(Ended::refused)?;
+            }
             bind(&mut client, ask, &survey).await?;
         }
         if !is_restored {

@@ -127,7 +127,9 @@ async fn reach(ask: &Ask, at: &Addresses, expected: Option<NodeId>) -> Result<Pe
 }
 
 fn addresses(text: &str) -> Option<Addresses> {
+    let (text, peer) = text.split_once('@').map_or((text, None), |(text, peer)| (text, Some(peer)));
     let (host, port) = text.rsplit_once(':')?;
     let (ip, port) = (host.trim_matches(['[', ']']).to_owned(), port.parse::<u16>().ok()?);
-    Some(Addresses { ip, port, peer_port: port.checked_add(PEER_PORT_OFFSET)?, ..Addresses::default() })
+    let peer_port = peer.map_or(port.checked_add(PEER_PORT_OFFSET), |peer| peer.parse().ok())?;
+    Some(Addresses { ip, port, peer_port, ..Addresses::default() })
 }
