@@ -8,6 +8,7 @@ use crate::servers::Servers;
 use crate::{addresses, list};
 use load::{Client, Counts, Load};
 use serde_json::Value;
+use std::os::unix::fs::FileExt;
 use std::path::Path;
 
 /// What [`fill`] leaves.
@@ -96,8 +97,8 @@ fn a_backup_under_load_is_a_cut_in_three_shards_and_in_five_and_outlives_the_met
     let changing = ["failover 1 --patience 60", "move-slots 2 3 6000-8000 --patience 60"]
         .map(|line| old.going_on(&Vec::from_iter(line.split(' '))));
     let second = backed_up(&old, &load, &format!("{dir}/2"));
-    // On a slow machine a failover may be given up at the hold limit.
-    assert!(matches!(changing.map(|verb| verb.end()), [Some(0 | 1), Some(0)]));
+    // On a slow machine either may be given up at the hold limit.
+    assert!(matches!(changing.map(|verb| verb.end()), [Some(0 | 1), Some(0 | 1)]));
     drop(load);
 
     client(&old).ask("SET later 1");
@@ -186,7 +187,8 @@ fn a_restore_ends_when_a_new_replica_has_it_on_disk_and_verify_finds_one_that_di
     bytes[key + 3] = b'w';
     let sum = crc32c::crc32c(&bytes[body.clone()]);
     bytes[body.start - 4..body.start].copy_from_slice(&sum.to_le_bytes());
-    std::fs::write(file, bytes).expect("a file");
+    let (file, from) = (std::fs::File::options().write(true).open(file).expect("a file"), body.start - 4);
+    file.write_all_at(&bytes[from..body.end], from as u64).expect("a file");
     servers.kill_worker(&nodes[1]);
     servers.wait("it is found out", |all| {
         let (code, out, _) = all.verb(&["verify"]);

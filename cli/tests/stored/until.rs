@@ -78,6 +78,7 @@ fn a_time_is_restored_across_failovers_restarts_and_slots_that_move_and_then_ano
     // The primary has a hole, which its replica fills.
     kept(&servers, &second[0]).iter().for_each(|path| std::fs::write(path, "spoilt").expect("a file"));
     write(&servers);
+    servers.wait("it is back", |all| all.verb(&["verify"]).0 == 0);
     let fresh = servers.node("127.0.0.1");
     servers.wait("it has registered", |all| addresses(all).contains(&fresh));
     run(&servers, &format!("add-node {fresh} --new-shard"));
@@ -85,7 +86,10 @@ fn a_time_is_restored_across_failovers_restarts_and_slots_that_move_and_then_ano
     run(&servers, "move-slots 2 1 15400-15500");
     write(&servers);
     let late = now(&servers, dir);
-    addresses(&servers).iter().for_each(|node| drop(servers.tell(node, "FLUSHALL")));
+    servers.wait("all is flushed", |all| {
+        addresses(all).iter().for_each(|node| drop(all.tell(node, "FLUSHALL")));
+        lengths(all) == [":0"; 3]
+    });
     write(&servers);
     let flushed = now(&servers, dir);
 

@@ -14,6 +14,7 @@ use crate::store::log::take_logged;
 use crate::store::shadow::Shadow;
 use crate::store::slot_set::SlotSet;
 use crate::store::{Change, Effect, codec, rebuild};
+use capstan_proto::ids::Position;
 use capstan_proto::slot::Slot;
 use std::sync::Arc;
 
@@ -28,6 +29,8 @@ pub(super) struct Restoring {
     left: Vec<Slot>,
     bucket: usize,
     put: u64,
+    /// From here on the log holds them.
+    position: Position,
 }
 
 impl Restoring {
@@ -36,7 +39,15 @@ impl Restoring {
         let shard = view.shard().filter(|shard| view.leads(shard)).ok_or(Refusal::NotPrimary)?;
         let (lead, left) = (Lead { shard: shard.id, epoch: shard.epoch }, slots.slots().collect());
         tracing::info!(slots = slots.count(), "a backup is being restored");
-        Ok(Self { lead, slots, shadow: Shadow::of(&core.lanes), left, bucket: 0, put: 0 })
+        Ok(Self {
+            lead,
+            slots,
+            shadow: Shadow::of(&core.lanes),
+            left,
+            bucket: 0,
+            put: 0,
+            position: Position::default(),
+        })
     }
 
     /// Applies effects to the shadow. Takes long: not for I/O workers.
@@ -56,7 +67,7 @@ impl Restoring {
     }
 
     pub(super) fn progress(&self) -> Reply {
-        Reply { done: self.left.is_empty(), keys: self.put, ..Reply::default() }
+        Reply { done: self.left.is_empty(), keys: self.put, position: self.position, ..Reply::default() }
     }
 
     /// Puts the next keys into their slots; returns when the disk has them, and every replica that may be promoted.
@@ -74,10 +85,10 @@ impl Restoring {
         let (this, batch) = putting.await?;
         let mut kept = std::pin::pin!(heirs::floor(core, this.lead, batch));
         loop {
-            let is_kept = tokio::time::timeout(STEP_TIME, &mut kept).await.is_ok();
+            let floor = tokio::time::timeout(STEP_TIME, &mut kept).await;
             (core.log.leads() == this.lead.epoch).then_some(()).ok_or(Refusal::NotPrimary)?;
-            if is_kept {
-                return Ok(this);
+            if let Ok(position) = floor {
+                return Ok(Self { position, ..this });
             }
         }
     }

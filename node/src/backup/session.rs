@@ -117,7 +117,7 @@ impl Session<'_> {
             }
             Request::Put(present) => {
                 let restoring = begun(self.restoring.take())?.put(core, present).await?;
-                reply = Reply { position: core.log.last(), ..self.restoring.insert(restoring).progress() };
+                reply = self.restoring.insert(restoring).progress();
             }
             Request::Sync(position) => {
                 let synced =

@@ -116,14 +116,16 @@ fn stamp(core: &NodeCore, last: Last) -> Option<Last> {
     let (clock, view) = (&core.env.clock, core.view.load_full());
     // Under an attempt the log may have its last batch already (►14).
     let shard = view.shard().filter(|shard| view.leads(shard) && shard.phase.planned().is_none())?;
-    let Stamp { version, slots, is_bare, .. } = standing(view.topology(), shard.id);
+    let version = view.topology().version;
+    let is_idle = (core.log.grown().1, version) == (last.grown, last.version);
+    (!is_idle || clock.boot().since(last.at) >= IDLE_EVERY).then_some(())?;
+    let (slots, is_bare) = standing(view.topology(), shard.id);
     let keys = core.lanes.by_database().iter().map(|database| database.keys).sum();
     let mut lane = (0..core.lanes.count()).find_map(|number| core.lanes.enter(number).ok())?;
     let (time, (position, grown), at) = (clock.wall(), core.log.grown(), clock.boot());
     let is_one_moment = clock.wall() == time && core.topology.load().version == version;
-    let is_due = (grown, version) != (last.grown, last.version) || at.since(last.at) >= IDLE_EVERY;
     let leads = core.serving.covers(at) && core.log.leads() == shard.epoch;
-    (is_one_moment && is_due && leads).then_some(())?;
+    (is_one_moment && leads).then_some(())?;
     let key = codec::encode(FORMAT, &Stamp { time, position, version, slots, is_bare, keys }).ok()?;
     let (effect, mut bytes) =
         (Effect { slot: lane.slot_at(0)?.0, db: 0, key: &key, change: MARKER }, Vec::new());
@@ -135,8 +137,8 @@ fn stamp(core: &NodeCore, last: Last) -> Option<Last> {
     Some(Last { at, version, grown: grown + (HEAD + bytes.len()) as u64 })
 }
 
-/// The part of a stamp that follows from the cluster state. The keys of a slot that is open anywhere may be in two places. Pure.
-fn standing(topology: &Topology, shard: ShardId) -> Stamp {
+/// A stamp's slots, and whether it is bare. The keys of a slot that is open anywhere may be in two places. Pure.
+fn standing(topology: &Topology, shard: ShardId) -> (Vec<SlotRange>, bool) {
     let mut slots = Vec::from_iter(
         topology.runs_of(shard).iter().map(|run| SlotRange { first: run.first, last: run.last }),
     );
@@ -149,5 +151,5 @@ fn standing(topology: &Topology, shard: ShardId) -> Stamp {
             &slots.iter().flat_map(SlotRange::slots).filter(|slot| !open.contains(slot)).collect(),
         );
     }
-    Stamp { version: topology.version, slots, is_bare, ..Stamp::default() }
+    (slots, is_bare)
 }

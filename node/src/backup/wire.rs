@@ -42,7 +42,7 @@ pub enum Request {
     Take,
     /// Puts the next part of what was taken into its slots.
     Put(Present),
-    /// A replica syncs its log up to this position, if it has come so far.
+    /// A member syncs its log up to this position, if it has come so far.
     Sync(Position),
     /// The primary of this shard says where its epochs began, and what time it is.
     Epochs(ShardId),

@@ -57,7 +57,9 @@ fn label(folder: &Folder, (stream, shard): (u64, ShardId)) -> PathBuf {
 }
 
 /// All segments in their order, and all labels. Blocks.
-fn list(folder: &Folder) -> io::Result<(Vec<Segment>, BTreeMap<u64, ShardId>)> {
+fn list(core: &NodeCore, folder: &Folder) -> io::Result<(Vec<Segment>, BTreeMap<u64, ShardId>)> {
+    // A file that is renamed meanwhile might show under neither name.
+    let _alone = core.disk.keeping.lock();
     let files = folder.files.list(&folder.dir)?;
     let mut segments = Vec::from_iter(files.iter().filter_map(|(name, len)| Segment::parse(name, *len)));
     segments.sort();
@@ -70,12 +72,15 @@ fn list(folder: &Folder) -> io::Result<(Vec<Segment>, BTreeMap<u64, ShardId>)> {
 
 /// Takes out of what is needless all that it keeps. Blocks.
 pub(super) fn take(core: &NodeCore, folder: &Folder, needless: &mut Listing) -> io::Result<()> {
-    let _alone = core.disk.keeping.lock();
-    let ((segments, labels), since) = (list(folder)?, Some(core.env.clock.wall()));
-    for segment in segments.iter().filter(|it| it.since.is_none() && labels.contains_key(&it.stream)) {
-        let keep = || folder.files.rename(&segment.path(folder), &Segment { since, ..*segment }.path(folder));
-        if needless.contains_key(&segment.name()) && keep().is_ok() {
-            needless.remove(&segment.name());
+    let ((mut segments, labels), since) = (list(core, folder)?, Some(core.env.clock.wall()));
+    segments.retain(|it| {
+        it.since.is_none() && labels.contains_key(&it.stream) && needless.contains_key(&it.name())
+    });
+    for segment in segments {
+        let _alone = core.disk.keeping.lock();
+        match folder.files.rename(&segment.path(folder), &Segment { since, ..segment }.path(folder)) {
+            Ok(()) => _ = needless.remove(&segment.name()),
+            Err(error) => tracing::warn!(%error, segment = %segment.name(), "a part of the log is not kept"),
         }
     }
     Ok(())
@@ -110,16 +115,16 @@ impl Limits {
 /// Removes what is beyond the limits, and labels the stream that is being written. Blocks.
 fn tend(core: &NodeCore, limits: Limits) -> io::Result<()> {
     let Some(folder) = Folder::of(core) else { return Ok(()) };
-    let _alone = core.disk.keeping.lock();
     let (journal, files, now, is_on) =
         (core.log.journal(), &folder.files, core.env.clock.wall(), limits.age_ms > 0);
     let own = {
         let ledger = &journal.state.lock().ledger;
         ledger.shard.filter(|_| is_on && journal.is_on()).map(|shard| (ledger.history.stream, shard))
     };
-    let (segments, labels) = list(&folder)?;
+    let (segments, labels) = list(core, &folder)?;
     let surplus = limits.surplus(&segments, files.room(&folder.dir).unwrap_or(u64::MAX), now);
-    surplus.iter().try_for_each(|segment| files.remove(&segment.path(&folder)))?;
+    // One that cannot be removed keeps nothing else from being done.
+    let removed = Vec::from_iter(surplus.iter().map(|segment| files.remove(&segment.path(&folder))));
     if surplus.last().is_some_and(|segment| !limits.is_over(segment, now)) {
         tracing::warn!(
             segments = surplus.len(),
@@ -131,13 +136,14 @@ fn tend(core: &NodeCore, limits: Limits) -> io::Result<()> {
     }
     let is_used =
         |it: &(u64, ShardId)| Some(*it) == own || is_on && segments.iter().any(|of| of.stream == it.0);
-    labels.into_iter().filter(|it| !is_used(it)).try_for_each(|it| files.remove(&label(&folder, it)))
+    labels.into_iter().filter(|it| !is_used(it)).try_for_each(|it| files.remove(&label(&folder, it)))?;
+    removed.into_iter().collect()
 }
 
 /// Obeys the settings until the life ends. While nothing is to be kept, the folder is looked at once.
 pub(crate) async fn run(life: Arc<Life>) {
     let (core, mut in_force) = (&life.core, life.in_force.subscribe());
-    let (mut alarm, mut is_clean) = (core.log.journal().alarm.subscribe(), false);
+    let (mut alarm, mut is_clean, mut has_failed) = (core.log.journal().alarm.subscribe(), false, false);
     loop {
         let topology = core.topology.load_full();
         let [seconds, bytes] = [LOG_RETENTION, LOG_RETENTION_SIZE].map(|name| topology.setting_number(name));
@@ -150,8 +156,13 @@ pub(crate) async fn run(life: Arc<Life>) {
         }
         let (of, limits) = (Arc::clone(core), Limits { age_ms: seconds.saturating_mul(1000), bytes });
         let tended = core.env.on_disk(move |_| tend(&of, limits)).await;
-        is_clean = tended.inspect_err(|error| tracing::debug!(%error, "the kept log stays as it is")).is_ok()
-            && seconds == 0;
+        if let Err(error) = &tended
+            && seconds > 0
+            && !has_failed
+        {
+            tracing::warn!(%error, "the log may not be kept as log-retention says");
+        }
+        (is_clean, has_failed) = (tended.is_ok() && seconds == 0, tended.is_err());
         if !is_clean {
             // A new stream raises an alarm, and so does a write that fails.
             let _ = tokio::time::timeout(LOOK_EVERY, alarm.changed()).await;
@@ -162,9 +173,14 @@ pub(crate) async fn run(life: Arc<Life>) {
 /// The frames of a shard's log from a position to the end of their segment, as far as they are sound; none if it is not here.
 /// Beside them the next batch with which a segment begins. Blocks.
 pub(crate) fn read(core: &NodeCore, shard: ShardId, from: Position) -> io::Result<(Vec<u8>, Option<u64>)> {
+    let found = look(core, shard, from)?;
+    // The segment may have got its other name just then.
+    if found.0.is_empty() { look(core, shard, from) } else { Ok(found) }
+}
+
+fn look(core: &NodeCore, shard: ShardId, from: Position) -> io::Result<(Vec<u8>, Option<u64>)> {
     let Some(folder) = Folder::of(core) else { return Ok((Vec::new(), None)) };
-    let _alone = core.disk.keeping.lock();
-    let (mut segments, labels) = list(&folder)?;
+    let (mut segments, labels) = list(core, &folder)?;
     segments.retain(|segment| labels.get(&segment.stream) == Some(&shard));
     segments.sort_by_key(|segment| segment.first);
     let (before, behind) =

@@ -54,9 +54,12 @@ pub(super) async fn have(
 
 async fn all_have(client: &mut Client, ask: &Ask, shard: ShardId, end: Position) -> Result<(), Ended> {
     let view = View::now(client).await?;
-    for row in living(&view, shard) {
-        let has = row.whole && Peer::of(ask, &view, row.id).await?.call(&Request::Sync(end)).await?.done;
-        let what = if row.whole { "is waited for" } else { "is being copied to" };
+    // The primary may be another by now.
+    let primary = view.topology.shards.get(&shard).map(|shard| shard.primary);
+    for row in living(&view, shard).chain(primary.and_then(|node| view.topology.nodes.get(&node))) {
+        let is_whole = row.whole || Some(row.id) == primary;
+        let has = is_whole && Peer::of(ask, &view, row.id).await?.call(&Request::Sync(end)).await?.done;
+        let what = if is_whole { "is waited for" } else { "is being copied to" };
         has.then_some(()).ok_or_else(|| Ended::refused(format!("{} {what}", view.address(row.id))))?;
     }
     Ok(())

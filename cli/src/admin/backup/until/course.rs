@@ -9,7 +9,7 @@ use capstan_proto::slot::{Slot, SlotRange};
 use std::cmp::Reverse;
 use std::collections::BTreeSet;
 
-/// A stamp stands for the time up to the next one if that comes within so long, or nothing is written until then.
+/// A stamp stands for the time up to the next one if that comes within so long. A later one may be of a clock that has jumped.
 const GAP_MAX_MS: u64 = 2000;
 
 /// For the times behind `from`, and up to `to`, a log gives these slots.
@@ -32,6 +32,8 @@ pub(super) struct Course {
     pub(super) stamp: Stamp,
     /// All that was acknowledged before this is in the log up to that stamp.
     pub(super) complete: UnixMs,
+    /// Behind this batch the shard had nothing, for the last time.
+    pub(super) bare: u64,
     /// The log has reached the time.
     pub(super) is_over: bool,
 }
@@ -40,7 +42,7 @@ impl Course {
     /// Of a log behind this batch.
     pub(super) fn new(until: UnixMs, batch: u64, unknown: BTreeSet<Slot>) -> Self {
         let (spans, stamp, complete, is_over) = Default::default();
-        Self { until, unknown, learnt: batch, changed: batch, spans, stamp, complete, is_over }
+        Self { until, unknown, learnt: batch, changed: batch, spans, stamp, complete, bare: 0, is_over }
     }
 
     /// The log is missing up to this batch.
@@ -72,12 +74,15 @@ impl Course {
         let time = next.time.clamp(before, self.until);
         let is_same = self.changed <= self.stamp.position.batch.0 && next.slots == self.stamp.slots;
         let is_near = next.time.0.saturating_sub(self.stamp.time.0) <= GAP_MAX_MS;
-        let goes_on = self.stamp != Stamp::default() && (is_same || is_near);
+        let goes_on = self.stamp != Stamp::default() && is_near;
         self.spans.last_mut().filter(|_| goes_on).into_iter().for_each(|span| span.to = time);
         self.is_over = time == self.until;
         if self.is_over {
             self.complete = if is_same { time } else { self.complete };
             return;
+        }
+        if next.is_bare {
+            self.bare = next.position.batch.0;
         }
         let to = UnixMs(time.0 + 1);
         match self.spans.last_mut().filter(|span| goes_on && span.slots == next.slots) {
@@ -173,7 +178,7 @@ mod tests {
             assert_eq!(restored(5000, &[log]), Err(Some(101)), "{log}");
         }
         assert_eq!(restored(101, &["w +100 w +9000"]), Ok((0, 1)));
-        assert_eq!(restored(5000, &["w +100 +9000"]), Ok((0, 1)), "nothing was written meanwhile");
+        assert_eq!(restored(5000, &["w +100 +9000 w +300 w +4900"]), Err(Some(101)), "a clock was ahead");
     }
 
     #[test]

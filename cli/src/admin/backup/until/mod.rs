@@ -84,8 +84,13 @@ impl<'a> Making<'a> {
         if base.group != topology.group.map(|group| group.to_string()) {
             return Some("the backup is of another meta group, and only its nodes have the log".to_owned());
         }
-        if output::read_time(&base.taken).is_ok_and(|taken| self.until < taken) {
+        if self.until < self.taken() {
             return Some(format!("the backup is of {}: take an earlier one", base.taken));
+        }
+        let slots = self.slots_of_base();
+        if let Some(slot) = Slot::all().find(|slot| topology.owner(*slot).is_some() && !slots.contains(slot))
+        {
+            return Some(format!("slot {slot} had no owner at the backup, and no log tells what it held"));
         }
         (topology.setting_number(LOG_RETENTION) == 0)
             .then(|| format!("no log is kept ({LOG_RETENTION} is 0): restore without --until"))
@@ -141,10 +146,10 @@ impl<'a> Making<'a> {
                 "its log does not go on from the backup: it has lost data since, or had too many failovers";
             log.from =
                 cut.filter(|cut| cut.to_string() == *position).ok_or_else(|| Ended::refused(other))?.batch.0;
-            log.course = Course::new(self.until, log.from, &Slot::all().collect() - &self.slots_of_base());
+            log.course = Course::new(self.until, log.from, BTreeSet::new());
         }
         let (mut fetch, mut batch) = (Fetch::new(self.ask, self.view, log.shard, &log.lineage), log.from);
-        let taken = output::read_time(&self.base.taken).unwrap_or_default().0;
+        let taken = self.taken().0;
         let mut meter = Meter::new("of a log read", self.until.0.saturating_sub(taken), self.ask.json);
         while !log.course.is_over {
             match fetch.behind(batch).await {
@@ -163,10 +168,13 @@ impl<'a> Making<'a> {
             }
             meter.at(log.course.stamp.time.0.saturating_sub(taken));
         }
+        if log.file.is_none() {
+            log.from = log.from.max(log.course.bare);
+        }
         log.course
             .reaches()
             .then_some(())
-            .ok_or_else(|| Ended::refused("it did not serve then, or kept no log"))
+            .ok_or_else(|| Ended::refused("it did not serve then, kept no log, or its clock has jumped"))
     }
 
     async fn lineage(&self, shard: &ShardRow) -> Result<Lineage, Ended> {
@@ -186,15 +194,17 @@ impl<'a> Making<'a> {
         Ok(Lineage(reply.epochs))
     }
 
+    fn taken(&self) -> UnixMs {
+        output::read_time(&self.base.taken).unwrap_or_default()
+    }
+
     fn slots_of_base(&self) -> BTreeSet<Slot> {
         self.base.slots().flat_map(SlotRange::slots).collect()
     }
 
     /// The slots that each log gives; or why that is not all, and which time can be had.
     fn share(&self, logs: &[Log<'_>], troubles: &[String]) -> Result<Vec<Vec<SlotRange>>, Ended> {
-        let (courses, mut needed) =
-            (Vec::from_iter(logs.iter().map(|log| &log.course)), self.slots_of_base());
-        needed.extend(Slot::all().filter(|slot| self.view.topology.owner(*slot).is_some()));
+        let (courses, needed) = (Vec::from_iter(logs.iter().map(|log| &log.course)), self.slots_of_base());
         course::share(&courses, &needed).map_err(|lacking| {
             let mut named = Vec::from_iter(lacking.iter().take(NAMED_MAX).map(SlotRange::to_string));
             named.extend((lacking.len() > NAMED_MAX).then(|| "and more".to_owned()));
@@ -205,7 +215,7 @@ impl<'a> Making<'a> {
                 }
                 false => troubles.join("; "),
             };
-            let instead = match course::latest(&courses, &needed) {
+            let instead = match course::latest(&courses, &needed).filter(|time| *time >= self.taken()) {
                 Some(time) => {
                     format!("The latest before it that can be had is --until {}", output::time(time.0))
                 }
@@ -258,6 +268,7 @@ impl<'a> Making<'a> {
 }
 
 fn missing(fetch: &Fetch<'_>, batch: u64) -> Ended {
-    let unasked = String::from_iter(fetch.failures.iter().map(|why| format!(", unless {why}")));
+    let unasked =
+        String::from_iter(fetch.failures.iter().map(|why| format!("; ask again when this is mended: {why}")));
     Ended::refused(format!("no node has the log behind batch {batch}{unasked}"))
 }
