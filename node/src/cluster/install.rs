@@ -47,9 +47,6 @@ fn follow_settings(core: &NodeCore, topology: &Topology) {
 pub(crate) async fn run(life: Arc<Life>, mut states: watch::Receiver<Arc<Topology>>) {
     let mut installer = Installer { life: Arc::clone(&life), receiver: None, log: None, terms: None };
     let mut loaded_of = life.core.disk.recovered().and_then(|recovered| recovered.shard);
-    if loaded_of.is_some() {
-        leftovers::recall(&life).await;
-    }
     while states.changed().await.is_ok() {
         let topology = Arc::clone(&states.borrow_and_update());
         // It may have left its shard while it was down. A state that does not know this life yet may be older than the disk.
@@ -88,9 +85,6 @@ pub(crate) async fn run(life: Arc<Life>, mut states: watch::Receiver<Arc<Topolog
         letting_go::end(&life.core, &topology);
         life.core.moves.lock().follow(&life.core.view.load());
         life.left.lock().follow(&topology, topology.nodes.get(&life.node).and_then(|node| node.shard));
-        if own.is_some() {
-            life.left.lock().judge_recovered(&topology);
-        }
         let over = before.attempt().filter(|_| duty.attempt() != before.attempt());
         let unseen = over.filter(|attempt| attempt.id.0 != life.handing_over.load(SeqCst));
         if let Some(attempt) = unseen {

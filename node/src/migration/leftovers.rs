@@ -2,8 +2,7 @@
 //!
 //! The owner that was, and a target whose import was undone, free the slots at once. It is a change like any other, so replicas
 //! follow; they keep the same list, and one that is promoted frees what its primary has not. Nobody who lives may have seen a
-//! slot leave, so keys that nothing explains are freed too, a minute after they were noticed; at once if the shard's log on disk has
-//! brought them, for an earlier life may have owed that. Slots that are open here, or on
+//! slot leave, so keys that nothing explains are freed too, a minute after they were noticed. Slots that are open here, or on
 //! their way here, are left alone, and so are those that were given up with their keys (DELSLOTS) while nobody owns them, and
 //! those that a file has filled (`files/strays.rs`).
 //!
@@ -57,15 +56,13 @@ pub(crate) struct Left {
     freed: Option<(Lead, u64)>,
     /// Since when others hold keys that nothing explains.
     noticed: BTreeMap<Slot, Boot>,
-    /// What its log on disk has filled, until a state comes that is no older than that.
-    recovered: Vec<Slot>,
 }
 
 impl Left {
     /// Takes note of a state. Those before it may have been passed over.
     pub(crate) fn follow(&mut self, topology: &Topology, shard: Option<ShardId>) {
         if self.shard != shard {
-            *self = Self { shard, recovered: std::mem::take(&mut self.recovered), ..Self::default() };
+            *self = Self { shard, ..Self::default() };
         }
         let Some(shard) = shard else { return };
         // Only a copy shows that the keys are elsewhere: `redis-cli --cluster fix` takes a slot first, and its keys afterwards.
@@ -76,13 +73,6 @@ impl Left {
         self.due.retain(|slot| !is_explained(topology, shard, *slot));
         let gone = had.iter().flat_map(SlotRange::slots).filter(|slot| is_elsewhere(topology, shard, *slot));
         gone.for_each(|slot| self.owe(slot));
-    }
-
-    /// The state that was followed last knows this life.
-    pub(crate) fn judge_recovered(&mut self, topology: &Topology) {
-        let mut gone = std::mem::take(&mut self.recovered);
-        gone.retain(|slot| self.shard.is_some_and(|shard| is_elsewhere(topology, shard, *slot)));
-        gone.into_iter().for_each(|slot| self.owe(slot));
     }
 
     /// These slots hold keys that nothing explains.
@@ -121,12 +111,6 @@ pub(crate) fn before(life: &Life, topology: &Topology, lead: Lead) {
     }
 }
 
-/// The node has read the log of a shard, and no state is in force yet.
-pub(crate) async fn recall(life: &Life) {
-    let filled = life.core.replication.spawn(filled(Arc::clone(&life.core), |_| true)).await;
-    life.left.lock().recovered = filled.unwrap_or_default();
-}
-
 /// Frees what is left until the life ends.
 pub(crate) async fn run(life: Arc<Life>) {
     let (core, mut in_force) = (&life.core, life.in_force.subscribe());
@@ -144,8 +128,7 @@ pub(crate) async fn run(life: Arc<Life>) {
         let now = core.env.clock.boot();
         if now.since(looked) >= LOOK_EVERY {
             looked = now;
-            let strays =
-                core.replication.spawn(filled(Arc::clone(core), |access| access == Access::Elsewhere));
+            let strays = core.replication.spawn(strays(Arc::clone(core)));
             let mut strays = strays.await.unwrap_or_default();
             // A state may have come into force meanwhile.
             strays.retain(|slot| is_elsewhere(&core.topology.load(), lead.shard, *slot));
@@ -162,14 +145,15 @@ pub(crate) async fn run(life: Arc<Life>) {
     }
 }
 
-/// The slots of a kind that hold keys here, but for those of a file.
-async fn filled(core: Arc<NodeCore>, is_meant: fn(Access) -> bool) -> Vec<Slot> {
+/// The slots of other shards that hold keys here.
+async fn strays(core: Arc<NodeCore>) -> Vec<Slot> {
     let mut found = Vec::new();
     let has_keys =
         |lane: &usize| (0..core.lanes.databases()).any(|db| core.lanes.keys_of(*lane, db as u8) > 0);
     for lane in (0..core.lanes.count()).filter(has_keys) {
         let look = |lane: &mut Lane| {
-            let filled = lane.slots().filter(|(_, table)| !table.is_empty() && is_meant(table.access()));
+            let filled =
+                lane.slots().filter(|(_, table)| !table.is_empty() && table.access() == Access::Elsewhere);
             found.extend(filled.map(|(slot, _)| slot));
         };
         hold(&core.lanes, lane, look).await;

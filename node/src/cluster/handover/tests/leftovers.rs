@@ -36,21 +36,3 @@ async fn keys_that_a_move_has_left_do_not_come_back_with_their_slot() {
     assert_eq!(read_again(true).await, "$-1\r\n");
     assert_eq!(read_again(false).await, "$1\r\n1\r\n", "it may be of the primary before, and new");
 }
-
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn keys_of_a_slot_that_left_before_a_restart_do_not_come_back_with_it() {
-    let mut scene = Scene::before_hand_overs().await;
-    let (core, slot, ours) = (scene.life.core.clone(), Slot::of_key(KEY.as_bytes()), Some(scene.shard().id));
-    let theirs = scene.topology.led_by(node(2)).map(|other| other.id);
-    scene.topology.level = Level::FIFTH;
-    for (at_the_start, read) in [(ours, "$1\r\n1\r\n"), (None, "$1\r\n1\r\n"), (theirs, "$-1\r\n")] {
-        say(&core, &format!("SET {KEY} 1\n")).expect("served");
-        crate::migration::leftovers::recall(&scene.life).await;
-        for owner in [at_the_start, theirs, ours] {
-            scene.topology.set(Row::Slots(SlotRun { first: slot, last: slot, owner }));
-            scene.install().await;
-        }
-        scene.grant();
-        assert_eq!(say(&core, &format!("GET {KEY}\n")).expect("served"), read);
-    }
-}
