@@ -7,6 +7,7 @@ use super::survey::Survey;
 use crate::output;
 use capstan_node::backup::account::Account;
 use capstan_proto::ids::{NodeId, ShardId};
+use capstan_proto::migration::Mark;
 use capstan_proto::slot::{Slot, SlotRange};
 use capstan_proto::topology::{Row, ShardRow, SlotRun, Topology};
 use std::collections::{BTreeMap, BTreeSet};
@@ -38,6 +39,7 @@ impl Estate {
             objection(survey).map_or(Ok(()), Err)?;
             found.shards.values().for_each(|shard| estate.follow_epoch(survey, shard));
             estate.follow_keys(survey);
+            found.shards.values().for_each(|shard| estate.keep_aside(survey, shard));
             estate.tell_of_migrations(survey);
         } else {
             for node in survey.strangers() {
@@ -98,6 +100,29 @@ impl Estate {
                     shard.number
                 ));
             }
+        }
+    }
+
+    /// Other keys in slots that may have come unseen can be the only copy, or the newer one. No node frees a slot that is open.
+    fn keep_aside(&mut self, survey: &Survey, shard: &ShardRow) {
+        let Some((_, account)) = furthest(survey, shard) else { return };
+        let (found, before) = (&survey.newest.topology, self.last.open.len());
+        for slot in account.filled.iter().flat_map(SlotRange::slots) {
+            let Some(from) = self.last.owner(slot).filter(|owner| *owner != shard.id) else { continue };
+            let is_expected = found.migration_of(slot).is_some_and(|it| it.target == Some(shard.id));
+            // A move needs both to begin, and either can have heard of its end alone.
+            let [theirs, ours] = [from, shard.id].map(|shard| self.knows(survey, shard));
+            let has_stayed = if is_expected { theirs && ours } else { theirs || ours };
+            if !has_stayed && !found.open.contains_key(&(slot, shard.id)) {
+                self.last.set(Row::Open { slot, shard: shard.id, mark: Some(Mark::Importing { from }) });
+            }
+        }
+        if self.last.open.len() > before {
+            let slots = output::counted((self.last.open.len() - before) as u64, "slot");
+            self.notes.push(format!(
+                "shard {} keeps its keys in {slots} of others aside, as importing: they may be the only or the newest copy. `capstan repair` brings them to their owners",
+                shard.number
+            ));
         }
     }
 
@@ -185,7 +210,7 @@ mod tests {
     }
 
     #[test]
-    fn a_slot_follows_its_keys_only_where_nobody_would_know_of_its_move() {
+    fn a_slot_follows_its_keys_only_where_nobody_would_know_of_its_move_and_keys_in_doubt_are_kept() {
         let mut survey = survey(account(OTHER, 1, b"ab"));
         assert!(Estate::of(&survey).is_err_and(|why| why.contains("no cluster state explains")));
         let first = ShardRow { replicas: Vec::new(), ..survey.newest.topology.shards[&SHARD].clone() };
@@ -209,6 +234,19 @@ mod tests {
         assert_eq!(owners(&survey), Ok([Some(SHARD), Some(OTHER)]), "only the source has heard of the end");
         survey.accounts.entry(PRIMARY).or_default().has_lived_on = true;
         assert_eq!(owners(&survey), Ok([Some(SHARD); 2]));
+
+        let aside = |survey: &Survey| {
+            Estate::of(survey)
+                .map(|it| [b"a", b"b"].map(|key| it.last.open.contains_key(&(Slot::of_key(key), OTHER))))
+        };
+        assert_eq!(aside(&survey), Ok([false; 2]), "nobody has acted on an end");
+        survey.accounts.entry(REPLICA).or_default().has_lived_on = false;
+        assert_eq!(aside(&survey), Ok([true; 2]), "the target may have taken writes");
+        survey.accounts.entry(PRIMARY).or_default().has_lived_on = false;
+        assert_eq!(aside(&survey), Ok([true, false]), "one has keys at both, the other has moved");
+        survey.accounts.entry(REPLICA).or_default().has_lived_on = true;
+        survey.accounts.remove(&PRIMARY);
+        assert_eq!(aside(&survey), Ok([true; 2]), "a source that is left out may have freed them");
     }
 
     #[test]
