@@ -35,6 +35,13 @@ pub(crate) fn workers() -> usize {
     (all - usize::from(SPARE.lock().is_some())).max(1)
 }
 
+/// The task that a worker has woken last waits where no other can take it (Tokio's LIFO slot): an empty one takes that place.
+pub(crate) fn share_woken() {
+    if let Ok(runtime) = Handle::try_current() {
+        runtime.spawn(async {});
+    }
+}
+
 /// Blocks until the node has ended.
 pub(super) fn watch(core: &Arc<NodeCore>) {
     let (mut seen, mut looks) = (None, 0);
@@ -65,4 +72,23 @@ async fn stand_in(core: Arc<NodeCore>, began: Boot) {
     // A call may have come that this batcher has taken, and not answered.
     tagging.unschedule();
     tagging.schedule();
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+    async fn a_task_that_was_shared_runs_while_its_worker_is_caught() {
+        let caught = tokio::spawn(async {
+            let (runs, has_run) = mpsc::sync_channel(1);
+            tokio::spawn(async move { runs.send(()) });
+            share_woken();
+            // As the watching thread does.
+            let runtime = Handle::current();
+            std::thread::spawn(move || drop(runtime.spawn(async {})));
+            has_run.recv_timeout(Duration::from_secs(60))
+        });
+        assert_eq!(caught.await.ok(), Some(Ok(())));
+    }
 }

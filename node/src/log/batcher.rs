@@ -204,7 +204,7 @@ impl Log {
 
     /// The log gets a new end: everybody who takes frames directly is sent it, the others are told.
     pub(super) fn publish(&self, drain: &mut Drain, frame: Frame) {
-        let number = frame.number();
+        let (number, mut has_woken) = (frame.number(), false);
         let mut targets = std::mem::take(&mut drain.targets);
         {
             let mut shared = self.shared.lock();
@@ -223,7 +223,10 @@ impl Log {
         for slot in targets.drain(..) {
             match slot.push(&frame) {
                 Pushed::Taken => {}
-                Pushed::NotLevel | Pushed::Blocked | Pushed::Fallen => slot.tell(),
+                Pushed::NotLevel | Pushed::Blocked | Pushed::Fallen => {
+                    slot.tell();
+                    has_woken = true;
+                }
             }
         }
         drain.targets = targets;
@@ -231,6 +234,10 @@ impl Log {
         self.asks(number);
         self.sent.store(number, SeqCst);
         self.progress.notify_waiters();
+        if has_woken && self.journal.is_on() {
+            // This worker writes next. Were a session caught with it, no hand-over could end.
+            crate::disk::stand_in::share_woken();
+        }
     }
 
     /// A number without a frame: whoever is not past it needs a copy.

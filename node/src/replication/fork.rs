@@ -72,7 +72,7 @@ pub(super) async fn offer(
         match inbox.pop()? {
             Some(Received::Message(Message::Touched(touched))) => break touched,
             Some(Received::Message(Message::WantsCopy)) => return Ok(None),
-            Some(Received::Message(Message::Ack(_))) => continue,
+            Some(Received::Message(Message::Ack(_) | Message::Holds(_))) => continue,
             Some(Received::Message(_) | Received::Frame(_)) => return Err(SessionError::SecondHello),
             None => {}
         }

@@ -68,6 +68,8 @@ impl<'a> Link<'a> {
             position: Some(replica.log.last()).filter(|last| *last != Position::default()),
             starts: replica.log.epochs().iter().map(|start| (start.epoch.0, start.first.0)).collect(),
         }));
+        // As a replica with a sick disk may at any time, also ahead of the keys of its tail.
+        link.say(&Message::Holds(0));
         link
     }
 
