@@ -95,12 +95,14 @@ async fn attempt(core: &Arc<NodeCore>, folder: &Folder) -> Result<Manifest, Unfi
     });
     logged.await?;
     let folder = folder.clone();
-    let manifest = call(core, move || folder.commit(&manifest).map(|()| manifest)).await?;
+    let (manifest, confirmed) =
+        call(core, move || folder.commit(&manifest).map(|()| (manifest, folder.confirm()))).await?;
+    journal.change(|State { ledger, .. }| {
+        (ledger.history.stream == stream).then(|| ledger.history.roll.base(&manifest))
+    });
+    confirmed?;
     journal.change(|state| {
         state.ledger.commit(stream, manifest.to, needless);
-        if state.ledger.history.stream == stream {
-            state.ledger.history.roll.base(&manifest);
-        }
         state.basing.failure.take_if(|_| state.ledger.footing == Footing::Based);
     });
     // The batcher lets replies go that have waited for this.

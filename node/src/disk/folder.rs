@@ -87,7 +87,7 @@ impl Folder {
         to.sync()
     }
 
-    /// Puts a manifest in force, whose files are synced. After an error either this one is, or the last.
+    /// Puts a manifest in the place of the last; its files are synced. Until [`Self::confirm`] a power cut leaves either.
     pub(super) fn commit(&self, manifest: &Manifest) -> io::Result<()> {
         let next = self.path(Name::NextManifest);
         self.files.remove(&next)?;
@@ -100,6 +100,11 @@ impl Folder {
         let there = self.list().map_err(io::Error::other)?;
         self.files.rename(&next, &self.path(Name::Manifest))?;
         *self.in_doubt.lock() = there;
+        Ok(())
+    }
+
+    /// Puts that manifest in force.
+    pub(super) fn confirm(&self) -> io::Result<()> {
         self.sync().map(|()| self.in_doubt.lock().clear())
     }
 

@@ -29,8 +29,8 @@ mod witness;
 
 pub use journal::Journal;
 pub use recovery::{Recovered, verify};
-pub(crate) use start::log_end;
 pub use start::{has_data, start};
+pub(crate) use start::{log_end, log_ends};
 pub use status::Status;
 pub(crate) use status::{facts, refusal, rewrite};
 pub(crate) use tending::{close, obey};

@@ -53,7 +53,7 @@ pub(super) struct Roll {
 }
 
 impl Roll {
-    /// This manifest is in force.
+    /// The folder shows this manifest, synced or not.
     pub(super) fn base(&mut self, manifest: &Manifest) {
         self.segments.retain(|segment| manifest.first_of(segment.name) > Some(manifest.from.batch.0));
         self.manifest = Some(manifest.clone());

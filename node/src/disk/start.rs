@@ -55,16 +55,24 @@ pub fn has_data(core: &NodeCore) -> bool {
 
 /// Where the log in the node's folder ends, in words that are the same only if nothing was logged in between. Blocks.
 pub(crate) fn log_end(core: &NodeCore) -> Option<String> {
-    let (stream, batch) = if core.log.journal().is_on() {
-        let last = core.log.seal();
+    let found = Found::in_folder(&Folder::of(core)?).transpose()?;
+    Some(found.map_or(end_of(0, 0), |found| end_of(found.manifest.stream, found.last())))
+}
+
+/// The ends of a log that has nothing newer than memory has now: where it is, and where it will be unless its disk fails. Blocks.
+pub(crate) fn log_ends(core: &NodeCore) -> Vec<String> {
+    let (mut ends, journal) = (Vec::from_iter(log_end(core)), core.log.journal());
+    if journal.is_on() {
+        let last = core.log.seal().batch.0;
         // A log that a power cut has left shorter would not be known again.
-        core.log.journal().urge(last.batch.0);
-        (core.log.journal().state.lock().ledger.history.stream, last.batch.0)
-    } else {
-        let found = Found::in_folder(&Folder::of(core)?).transpose()?;
-        found.map_or((0, 0), |found| (found.manifest.stream, found.last()))
-    };
-    Some(format!("{stream:016x}-{batch}"))
+        journal.urge(last);
+        ends.push(end_of(journal.state.lock().ledger.history.stream, last));
+    }
+    ends
+}
+
+fn end_of(stream: u64, batch: u64) -> String {
+    format!("{stream:016x}-{batch}")
 }
 
 /// Files of Redis have filled a node whose log held nothing. Where it was the primary, and that log is complete, no copy of its

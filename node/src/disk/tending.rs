@@ -96,7 +96,7 @@ pub(crate) async fn close(core: &NodeCore) -> bool {
     core.disk.is_to_close.store(true, Relaxed);
     journal.change(|state| state.ledger.policy = Policy::Always);
     journal.alarm.send_replace(());
-    if journal.sickness().is_none() {
+    if journal.sickness().is_none() || journal.durable().is_none() {
         // A first checkpoint may be the only copy: it has all the time that it needs, as long as it gets on.
         let mut copied = None;
         while tokio::time::timeout(GRACE, &mut task).await.is_err() && journal.durable().is_none() {

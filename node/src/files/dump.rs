@@ -17,7 +17,7 @@ use std::sync::Arc;
 
 /// The fact by which a file of ours is known.
 pub(super) const OURS: &str = "capstan-ver";
-/// Where the log in its folder ended when it was begun.
+/// Where the log in its folder ended when it was begun, and where it was about to.
 pub(super) const BEHIND: &str = "capstan-log";
 /// A piece has so many bytes, or those of one slot more.
 const PIECE_BYTES: usize = 256 * 1024;
@@ -54,10 +54,10 @@ impl Dump {
 
     /// The one for a node's own folder. Blocks.
     fn of(core: &NodeCore) -> Self {
-        let end = crate::disk::log_end(core);
+        let ends = crate::disk::log_ends(core).join(" ");
         Self::with(
             core.env.clock.wall(),
-            end.as_deref().map(|end| (BEHIND, end)).as_slice(),
+            (!ends.is_empty()).then_some((BEHIND, &*ends)).as_slice(),
             Arc::clone(&core.saves.frozen),
         )
     }

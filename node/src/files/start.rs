@@ -87,7 +87,7 @@ pub(crate) fn read(core: &NodeCore, own: Own, log: &Path) -> Result<Brought, Ref
         return Err(Refusal::Either(theirs.clone(), ours.clone()));
     }
     if let (Own::Off, Some(dump)) = (own, chosen.map(Source::path))
-        && disk::log_end(core).is_some_and(|end| fact(dump, dump::BEHIND) != Some(end.into_bytes()))
+        && disk::log_end(core).is_some_and(|end| !is_behind(dump, &end))
     {
         let older = Refusal::Older(dump.to_owned(), log.to_owned());
         match core.mode {
@@ -142,6 +142,12 @@ impl Brought {
         saving::allow(core);
         Ok(())
     }
+}
+
+/// Whether a dump was written behind this end of a log.
+fn is_behind(dump: &Path, end: &str) -> bool {
+    fact(dump, dump::BEHIND)
+        .is_some_and(|ends| ends.split(|byte| *byte == b' ').any(|it| it == end.as_bytes()))
 }
 
 fn free_name(path: &Path, ending: &str) -> io::Result<PathBuf> {

@@ -201,7 +201,7 @@ impl Life<'_> {
         self.machine.work(self.core);
         let folder = self.machine.folder();
         let _ = poll(pin!(witness::attest(self.core, &folder)));
-        // Only a manifest whose last sync has failed is another than the node believes.
+        // A sound disk gives no false alarm.
         assert!(
             self.checkpoint.is_some()
                 || roll::call(self.core, &folder)

@@ -2,7 +2,7 @@
 
 use super::super::format::{END, Name};
 use super::super::recovery::{Consent, Found};
-use super::super::{DiskError, roll, verify, witness};
+use super::super::{DiskError, log_end, log_ends, roll, verify, witness};
 use super::{Machine, poll};
 use crate::commands::desk::Desk;
 use crate::core::NodeCore;
@@ -281,5 +281,38 @@ fn after_a_power_cut_damage_in_what_was_attested_is_no_torn_tail() {
         let (name, bytes) = machine.all_files().pop().expect("a segment");
         machine.put(name, &bytes[..bytes.len() - 100]);
         assert!(matches!(machine.start(&[]), Err(DiskError::Damaged { .. })), "seed {seed}");
+    }
+}
+
+#[test]
+fn wherever_a_checkpoint_fails_the_manifest_is_known_as_our_own() {
+    for calls in 0..30 {
+        let machine = Machine::new(1);
+        let core = machine.start(&[ALWAYS]).expect("empty");
+        machine.checkpoint(&core);
+        machine.write(&core, 2);
+        machine.files.fail_after(Some(calls));
+        machine.checkpoint(&core);
+        machine.files.fail_after(None);
+        assert!(roll::call(&core, &machine.folder()), "after {calls} calls");
+    }
+}
+
+#[test]
+fn a_dump_knows_a_log_that_never_got_the_last_writes() {
+    for is_anew in [false, true] {
+        let machine = Machine::new(1);
+        let core = machine.start(&[ALWAYS]).expect("empty");
+        machine.checkpoint(&core);
+        machine.write(&core, 2);
+        is_anew.then(|| core.log.journal().break_off(core.log.last()));
+        set(&core, "key", b"in memory only");
+        let ends = log_ends(&core);
+        let is_known = || log_end(&core).is_some_and(|end| ends.contains(&end));
+        assert!(is_known());
+        machine.checkpoint(&core);
+        assert!(is_known(), "it has caught up");
+        machine.write(&core, 1);
+        assert!(!is_known());
     }
 }
