@@ -84,7 +84,13 @@ pub fn any(env: &Env, path: &Path) -> io::Result<(PathBuf, Vec<Finding>)> {
         _ if is_folder && !within.iter().any(|name| name.ends_with(".manifest")) => {
             Ok((path.clone(), folder(env, &path)?))
         }
-        "identity" | "cluster-state" => part(above, &name),
+        "identity" | "adoption" | "cluster-state" => part(above, &name),
+        "reached" => part(above, "data"),
+        _ if above.ends_with("data") && name.starts_with("kept-") && name.contains("-log-") => {
+            Err(io::Error::other(
+                "only `capstan backup restore --until` reads a kept segment: try it with --dry-run",
+            ))
+        }
         _ if disk::is_own_name(&name) || name.ends_with(".manifest") => any(env, above),
         _ => Ok((above.to_owned(), of_redis(above, &name))),
     }

@@ -13,6 +13,8 @@ const HEADING: &str = "| file | tail cut | a byte flipped | a page of zeros | de
 const DAMAGES: [Damage; 4] = [Damage::Cut, Damage::Flipped, Damage::Zeros, Damage::Deleted];
 /// The elements of one list: in a checkpoint, and in the logs of two lives.
 const PARTS: [Range<usize>; 3] = [0..31, 31..62, 62..94];
+/// By a group that never answers.
+const ADOPTION: &[u8] = b"\x01a fresh group id\x0b127.0.0.1:1\x0b127.0.0.1:1\xbe\x0a\xbb\x67";
 
 #[derive(Debug, Clone, Copy)]
 enum Damage {
@@ -23,9 +25,10 @@ enum Damage {
 }
 
 impl Damage {
-    /// In the middle of what the file says.
+    /// In the middle of what the file says. One that is empty is given a byte for that.
     fn done_to(self, path: &Path) {
         let mut bytes = std::fs::read(path).expect("the file");
+        bytes.resize(bytes.len().max(1), 1);
         let middle = bytes.iter().rposition(|byte| *byte != 0).expect("content") / 2;
         match self {
             Self::Cut => bytes.truncate(middle),
@@ -39,6 +42,12 @@ impl Damage {
 
 fn element(number: usize) -> String {
     format!("{number:0500}")
+}
+
+fn names(dir: &Path, beginning: &str) -> BTreeSet<String> {
+    let all = std::fs::read_dir(dir).expect("a folder");
+    let all = all.map(|it| it.expect("a file").file_name().into_string().expect("a name"));
+    all.filter(|it| it.starts_with(beginning)).collect()
 }
 
 /// The same list as a node's own files, as a dump, and as an append-only folder.
@@ -65,6 +74,11 @@ fn prepare(top: &Path) {
     push(&node, 2);
     save(&node, top.join("dump/dump.rdb"));
     end(node);
+    // What only a node of a cluster writes.
+    let segment = names(&own.join("data"), "log-").pop_first().expect("a segment");
+    copy(&own.join("data").join(&segment), &own.join(format!("data/kept-1-{segment}")));
+    std::fs::write(own.join(format!("data/stream-{}-{:040}", &segment[4..20], 1)), "").expect("written");
+    std::fs::write(own.join("adoption"), ADOPTION).expect("written");
     let later: Vec<u8> =
         (PARTS[1].start..PARTS[2].end).flat_map(|n| encode(&["RPUSH", "list", &element(n)])).collect();
     std::fs::write(appended.join("a.1.incr.aof"), later).expect("written");
@@ -85,6 +99,9 @@ fn place(row: &str) -> (&'static str, &'static str, &'static str, usize) {
         "`log-…`, the newest" => ("own", "data", "log-", 0),
         "`log-…`, an older one" => ("own", "data", "log-", 1),
         "`log-…` from before the checkpoint" => ("own", "data", "log-", 2),
+        "`reached`" => ("own", "", "reached", 0),
+        "`kept-…`" => ("own", "data", "kept-", 0),
+        "`stream-…`" => ("own", "data", "stream-", 0),
         "a dump" => ("dump", "", "dump.rdb", 0),
         "Redis' manifest" => ("appended", "appendonlydir", "a.manifest", 0),
         "Redis' base" => ("appended", "appendonlydir", "a.1.base", 0),
@@ -109,10 +126,7 @@ fn outcome(top: &Path, row: &str, damage: Damage) -> String {
     let (scratch, (which, within, name, newer)) = (tempfile::tempdir().expect("a folder"), place(row));
     let (dir, before) = (scratch.path().join("node"), scratch.path().join("before"));
     copy(&top.join(which), &dir);
-    let all = std::fs::read_dir(dir.join(within))
-        .expect("a folder")
-        .map(|it| it.expect("a file").file_name().into_string().expect("a name"));
-    let names: BTreeSet<String> = all.filter(|it| it.starts_with(name)).collect();
+    let names = names(&dir.join(within), name);
     let name = names.iter().rev().nth(newer).expect(row);
     damage.done_to(&dir.join(within).join(name));
     copy(&dir, &before);
@@ -138,6 +152,23 @@ fn outcome(top: &Path, row: &str, damage: Damage) -> String {
     let Ok(kept) = consented.map(|node| data_of(&node)) else { return "refused".to_owned() };
     assert_eq!(data_of(&capstan_node_in(&dir, &LOGGED).expect("once is enough")), kept);
     format!("refused, or {kept}")
+}
+
+/// Only a node with `--meta` reads it, which listens before it does.
+fn of_adoption(top: &Path, damage: Damage) -> String {
+    let scratch = tempfile::tempdir().expect("a folder");
+    let (dir, secret) = (scratch.path().join("node"), scratch.path().join("secret"));
+    copy(&top.join("own"), &dir);
+    damage.done_to(&dir.join("adoption"));
+    std::fs::write(&secret, "0123456789abcdef".repeat(4)).expect("written");
+    let flags = [LOGGED, ["--meta", "127.0.0.1:1"], ["--secret-file", secret.to_str().expect("a name")]];
+    let started = capstan_node_in(&dir, &flags.concat());
+    let said = || started.as_ref().map_or_else(ToString::to_string, Server::output);
+    let is_refused = || said().contains("node/adoption");
+    let has_key =
+        |node: &Server| node.connect().and_then(|mut it| it.ask(&["DBSIZE"])).is_ok_and(|it| it == b":1\r\n");
+    assert!(wait_until(LIMIT, || is_refused() || started.as_ref().is_ok_and(has_key)), "{}", said());
+    if is_refused() { "refused" } else { "all" }.to_owned()
 }
 
 /// One node of a cluster for each damage.
@@ -169,12 +200,13 @@ fn each_start_on_a_damaged_folder_ends_as_documented() {
         let row = line.split('|').nth(1).expect("a name").trim();
         let cells = match row {
             "`cluster-state`" => of_cluster_state(),
+            "`adoption`" => DAMAGES.map(|damage| of_adoption(top.path(), damage)).into(),
             _ => DAMAGES.map(|damage| outcome(top.path(), row, damage)).into(),
         };
         format!("| {row} | {} |", cells.join(" | "))
     };
     let seen: Vec<String> = documented.iter().map(tried).collect();
-    assert!(seen.len() == 12 && seen == documented, "{HEADING}\n{}", seen.join("\n"));
+    assert!(seen.len() == 16 && seen == documented, "{HEADING}\n{}", seen.join("\n"));
 }
 
 #[test]
@@ -194,6 +226,8 @@ fn inspect_takes_single_files_too() {
         ("appended/appendonlydir/a.manifest", "1 keys, 0 more of unknown types, 63 commands"),
         ("own/data/manifest", "data: a checkpoint"),
         ("own/identity", "identity: node"),
+        ("own/adoption", "adoption: by group"),
+        ("own/reached", "data: a checkpoint"),
     ] {
         let sound = inspect(path);
         assert!(sound.status.success() && String::from_utf8_lossy(&sound.stdout).contains(says), "{sound:?}");
