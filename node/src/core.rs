@@ -128,6 +128,8 @@ pub struct NodeCore {
     pub view: ArcSwap<View>,
     /// What it has seen move from and to its shard.
     pub(crate) moves: Mutex<Moves>,
+    /// Held by the one backup that is being restored.
+    pub(crate) restoring: Arc<tokio::sync::Mutex<()>>,
     /// Whom it obeys.
     pub(crate) allegiance: Allegiance,
     /// What clients are told who have asked for it.
@@ -215,6 +217,7 @@ impl NodeCore {
             topology: ArcSwap::default(),
             view: ArcSwap::from_pointee(view),
             moves: Mutex::default(),
+            restoring: Arc::default(),
             allegiance: Allegiance::default(),
             notices: watch::Sender::default(),
             clients: Arc::default(),

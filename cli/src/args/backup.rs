@@ -54,7 +54,7 @@ pub(crate) struct RestoreArgs {
     /// Where the backup of that time is put first, by a dry run too [default: DIR/until-TIME]
     #[arg(long, value_name = "FOLDER", requires = "until")]
     pub(crate) into: Option<PathBuf>,
-    /// Shards, slots and settings, and no keys
+    /// No keys: the settings, and shards and slots if the cluster has none yet
     #[arg(long)]
     pub(crate) topology_only: bool,
     /// Leaves the settings of the cluster as they are

@@ -61,6 +61,8 @@ enum Refusal {
         "the backup does not fit into maxmemory beside what is there: raise that, flush the node, or add shards"
     )]
     Memory,
+    #[error("another restore is under way: wait for its end, or stop it")]
+    Restoring,
     #[error("a client has written to slot {0} meanwhile, which --replace would remove")]
     Written(Slot),
 }

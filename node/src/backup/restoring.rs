@@ -4,6 +4,7 @@
 //! Then its keys enter their slots, each one whole, as writes that replicas and the disk get like any other. The shadow is freed
 //! slot by slot.
 
+use super::sums::PAUSE_MAX;
 use super::wire::{Present, Reply};
 use super::{Refusal, STEP_BYTES, STEP_TIME, aside, serves};
 use crate::cluster::lease::Lead;
@@ -17,11 +18,14 @@ use crate::store::{Change, Effect, codec, rebuild};
 use capstan_proto::ids::Position;
 use capstan_proto::slot::Slot;
 use std::sync::Arc;
+use tokio::sync::OwnedMutexGuard;
 
 /// A lane is let go behind the key that passes so many bytes.
 const HOLD_BYTES: usize = 64 * 1024;
 
 pub(super) struct Restoring {
+    /// Two at once would leave some slots of each.
+    _alone: OwnedMutexGuard<()>,
     lead: Lead,
     slots: SlotSet,
     shadow: Shadow,
@@ -34,12 +38,16 @@ pub(super) struct Restoring {
 }
 
 impl Restoring {
-    pub(super) fn begin(core: &NodeCore, slots: SlotSet) -> Result<Self, Refusal> {
+    pub(super) async fn begin(core: &NodeCore, slots: SlotSet) -> Result<Self, Refusal> {
+        // The verb before may have ended a moment ago.
+        let turn = tokio::time::timeout(PAUSE_MAX, Arc::clone(&core.restoring).lock_owned());
+        let _alone = turn.await.map_err(|_| Refusal::Restoring)?;
         let view = core.view.load();
         let shard = view.shard().filter(|shard| view.leads(shard)).ok_or(Refusal::NotPrimary)?;
         let (lead, left) = (Lead { shard: shard.id, epoch: shard.epoch }, slots.slots().collect());
         tracing::info!(slots = slots.count(), "a backup is being restored");
         Ok(Self {
+            _alone,
             lead,
             slots,
             shadow: Shadow::of(&core.lanes),

@@ -109,7 +109,9 @@ impl Session<'_> {
             Request::Next => reply = begun(self.giving.as_mut())?.next().await?,
             Request::Hold(limit) => reply = begun(self.giving.as_mut())?.hold(limit).await?,
             Request::Go => reply.done = begun(self.giving.as_mut())?.go().await?,
-            Request::Restore(slots) => self.restoring = Some(Restoring::begin(core, SlotSet::of(&slots))?),
+            Request::Restore(slots) => {
+                self.restoring = Some(Restoring::begin(core, SlotSet::of(&slots)).await?)
+            }
             Request::Take => {
                 let restoring = begun(self.restoring.take())?;
                 let restoring = aside(core, move |core| restoring.take(core, &load)).await?;

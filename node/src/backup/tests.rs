@@ -5,10 +5,12 @@ use super::*;
 use crate::config::Config;
 use crate::log::{Wanted, batcher};
 use crate::replication::taking::hold;
+use crate::replication::tests::pair::Shard;
 use crate::store::slot_set::SlotSet;
 use crate::store::{Change, Effect, Lanes};
 use capstan_proto::env::{Env, UnixMs};
 use capstan_proto::ids::ShardEpoch;
+use capstan_proto::rules::Rules;
 
 /// Without replicas and without a disk.
 fn primary() -> Arc<NodeCore> {
@@ -82,4 +84,15 @@ async fn a_checksum_tells_values_and_expiries_apart_but_not_the_order_of_writes(
     assert_eq!(first, sum([(b"{s}b", b"2"), (b"{s}a", b"1")], None, 2).await);
     assert_ne!(first, sum([(b"{s}a", b"2"), (b"{s}b", b"1")], None, 1).await);
     assert_ne!(first, sum([(b"{s}a", b"1"), (b"{s}b", b"2")], Some(UnixMs(9)), 1).await);
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_second_restore_is_refused_until_the_first_has_ended() {
+    let shard = Shard::start(0, 1 << 20, Rules::ALL).await;
+    let begin = || restoring::Restoring::begin(shard.core(1), SlotSet::default());
+    let first = begin().await.expect("it leads");
+    assert!(matches!(begin().await, Err(Refusal::Restoring)));
+    drop(first);
+    assert!(begin().await.is_ok());
+    shard.stop().await;
 }

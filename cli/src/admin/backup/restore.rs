@@ -48,6 +48,9 @@ async fn restore(args: &RestoreArgs, ask: &Ask) -> Result<(), Ended> {
     }
     said.iter().for_each(|line| Progress::new(ask.json).say(line));
     if args.steps.dry_run {
+        if keys.is_some() {
+            super::check(&args.dir, &manifest, ask.json).await?;
+        }
         tell(
             &manifest,
             "would be restored; nothing was done",
@@ -99,7 +102,10 @@ fn plan(manifest: &Manifest, view: &View, args: &RestoreArgs) -> Result<(Vec<Ver
         }
     }
     if shape::is_formed(manifest, view) {
-        said.push(format!("the cluster keeps its {}", output::counted(owners(view).len() as u64, "shard")));
+        said.push(format!(
+            "the cluster keeps its {}, and each slot stays where it is",
+            output::counted(owners(view).len() as u64, "shard")
+        ));
         return Ok((requests, said));
     }
     let members = shape::members(manifest, view).map_err(Ended::refused)?;
