@@ -96,11 +96,28 @@ pub(super) fn of_disk(view: &View, row: &NodeRow) -> Option<Finding> {
         return Some(Finding::new("loading", &address, format!("node {address} reads its data from disk")));
     }
     let what = format!("node {address}: its disk takes no writes ({})", disk.trouble);
-    (!disk.trouble.is_empty()).then(|| Finding::new("disk-sick", &address, what))
+    (!disk.trouble.is_empty()).then(|| {
+        Finding::new("disk-sick", &address, what).advise("make room or mend it: the node goes on by itself")
+    })
 }
 
-/// How to end the wait of a restarted replica for a primary that stays away.
+/// Whether a node's log on disk is that of its shard.
+fn has_log(view: &View, row: &NodeRow) -> bool {
+    disk(view, row).zip(row.shard).is_some_and(|(disk, shard)| disk.shard == shard.0[..])
+}
+
+/// How to end the wait for a primary that stays away.
 fn without_primary(view: &View, shard: &ShardRow) -> Option<String> {
+    let row = |id| view.topology.nodes.get(id);
+    let is_of_no_help = |row: &NodeRow| {
+        view.is_lost(row)
+            || disk(view, row).is_some_and(|disk| !row.whole && !disk.loading && !has_log(view, row))
+    };
+    if row(&shard.primary).is_some_and(|row| view.is_lost(row))
+        && shard.replicas.iter().filter_map(row).all(is_of_no_help)
+    {
+        return Some("every copy is lost: `capstan repair` has its slots served again, empty".to_owned());
+    }
     let primary = view.topology.nodes.get(&shard.primary).filter(|row| !is_given_up(&view.topology, row))?;
     let mut replicas = shard.replicas.iter().filter_map(|id| view.topology.nodes.get(id));
     let waits = replicas.any(|row| !row.whole && disk(view, row).is_some());
@@ -172,6 +189,10 @@ fn of_replica(view: &View, row: &NodeRow) -> Option<Finding> {
         Some(silent) => {
             found("silent", format!("replica {replica} is silent {silent}")).map(|found| found.advise(lost))
         }
+        None if !row.whole && has_log(view, row) => found(
+            "no-copy",
+            format!("replica {replica} has what its disk held, and has not caught up with a primary since"),
+        ),
         None if !row.whole => {
             found("no-copy", format!("replica {replica} holds no complete copy yet: no failover can use it"))
         }
