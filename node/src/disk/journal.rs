@@ -344,6 +344,10 @@ impl Journal {
             }
             state.rest(self.clock.boot());
         });
+        // This thread lets the replies go now: the other one keeps the disk busy meanwhile.
+        if self.state.lock().write_due().is_some() {
+            self.jobs.notify_one();
+        }
     }
 
     /// Returns once a condition holds; asked again after each change.
