@@ -34,8 +34,10 @@ impl Level {
     pub const FOURTH: Self = Self(4);
     /// Data on disk: a restarted member is promoted with what it has recovered, a replica is rewound by keys.
     pub const FIFTH: Self = Self(5);
+    /// Whose data is kept: the state says which members hold a copy on disk, and which slots a shard has released.
+    pub const SIXTH: Self = Self(6);
     /// What this program reads.
-    pub const NEWEST: Self = Self::FIFTH;
+    pub const NEWEST: Self = Self::SIXTH;
 
     /// What a process announces in a message; the first release announces nothing.
     #[must_use]

@@ -1,4 +1,4 @@
-//! The switches of the numbered rules ►1..►23 of the design, for tests that show what breaks without one.
+//! The switches of the numbered rules ►1..►26 of docs/consistency.md, for tests that show what breaks without one.
 //!
 //! In a release build there is one value only, with every rule on: the switches do not exist there.
 
@@ -42,6 +42,12 @@ pub enum Rule {
     TargetIsWhole = 22,
     /// ►23 a primary that hears neither the meta group nor a replica holds back the replies of writes.
     SilenceHoldsReplies = 23,
+    /// ►24 a member that holds a copy on disk is waited for, until it has shown its position or an operator gives it up.
+    HoldersAreAwaited = 24,
+    /// ►25 the keys of a slot are freed only on a committed release of that slot, and then they never come back.
+    KeysGoByRelease = 25,
+    /// ►26 data that is not known to be contained in what replaces it is set aside.
+    OnlyCopyIsSetAside = 26,
 }
 
 /// Which rules are in force. [`Rules::ALL`] is the only value that a release build can make.
