@@ -15,6 +15,7 @@ mod asking;
 mod book;
 mod drains;
 mod ends;
+mod leaving;
 mod lowered;
 mod orphans;
 mod restarts;

@@ -190,7 +190,7 @@ struct Round {
 pub struct LeaseTable {
     leader: LeaderId,
     elected: Boot,
-    rules: Rules,
+    pub(crate) rules: Rules,
     waiting: BTreeMap<(StreamId, u64), Waiting>,
     running: Option<Round>,
     rounds: u64,

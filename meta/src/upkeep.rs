@@ -251,6 +251,7 @@ mod tests {
             dead,
             whole: false,
             software: String::new(),
+            holding: Default::default(),
         })
     }
 

@@ -7,6 +7,7 @@
 pub mod auth;
 pub mod codec;
 pub mod env;
+pub mod holding;
 pub mod ids;
 pub mod level;
 pub mod migration;

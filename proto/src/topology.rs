@@ -13,6 +13,7 @@ mod table;
 pub use owners::SlotRun;
 pub use table::{Key, Table};
 
+use crate::holding::Holding;
 use crate::ids::{
     AttemptId, ConfigEpoch, GroupId, Incarnation, NodeId, Position, ShardEpoch, ShardId, Version,
 };
@@ -90,6 +91,9 @@ pub struct NodeRow {
     pub whole: bool,
     /// `capstan_version` of the process.
     pub software: String,
+    /// Its copy of its shard (►24).
+    #[serde(skip)]
+    pub holding: Holding,
 }
 
 impl NodeRow {

@@ -13,6 +13,7 @@ mod deaths;
 mod device;
 mod disks;
 mod faults;
+mod holders;
 mod load;
 mod matrix;
 mod metas;

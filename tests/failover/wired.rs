@@ -139,6 +139,11 @@ impl Wired {
 
     /// Starts a data node that does not run, in its folder.
     pub(crate) fn start_again(&mut self, port: u16) {
+        self.start_with(port, &[]);
+    }
+
+    /// The same with more flags.
+    pub(crate) fn start_with(&mut self, port: u16, flags: &[&str]) {
         let name = format!("node-{port}");
         let trace = self.folder.path().join(format!("{name}.serving")).display().to_string();
         let (port_text, peers, meta) =
@@ -146,6 +151,7 @@ impl Wired {
         let args = [
             &["node", "--port", &port_text, "--bind", "127.0.0.1", "--meta", &meta][..],
             &["--cluster-announce-bus-port", &peers, "--trace-serving", &trace],
+            flags,
         ];
         let child = self.spawn(&name, &args.concat());
         self.nodes.insert(port, child);
@@ -213,7 +219,7 @@ impl Wired {
         }
     }
 
-    fn start_registered(&mut self) -> u16 {
+    pub(crate) fn start_registered(&mut self) -> u16 {
         let port = self.start_node();
         self.wait("the node is registered", || self.nodes().iter().any(|node| node.port == port));
         self.cuts.name(self.worker(port), port);
@@ -289,6 +295,14 @@ impl Wired {
         let mut child = self.metas.remove(&id).expect("it runs");
         child.kill().expect("a child of ours");
         child.wait().expect("it ends");
+    }
+
+    /// Stops a data node in good order, and waits until its end is on record.
+    pub(crate) fn stop(&mut self, port: u16) {
+        let mut supervisor = self.nodes.remove(&port).expect("it runs");
+        signal(supervisor.id(), Signal::TERM);
+        self.wait("it has stopped", || supervisor.try_wait().expect("a child of ours").is_some());
+        self.wait("its end is on record", || self.node(port).dead);
     }
 
     /// Kills a data node's supervisor and worker; nobody starts them again.

@@ -4,8 +4,9 @@
 
 use super::view::{self, DISK_HANGS_MS, View};
 use crate::output;
-use capstan_meta::planner::disks::is_given_up;
+use capstan_meta::planner::disks;
 use capstan_proto::rpc::v1;
+use capstan_proto::rules::Rules;
 use capstan_proto::topology::{NodeRow, ShardRow};
 use serde::Serialize;
 
@@ -106,25 +107,43 @@ fn has_log(view: &View, row: &NodeRow) -> bool {
     disk(view, row).zip(row.shard).is_some_and(|(disk, shard)| disk.shard == shard.0[..])
 }
 
-/// How to end the wait for a primary that stays away.
-fn without_primary(view: &View, shard: &ShardRow) -> Option<String> {
-    let row = |id| view.topology.nodes.get(id);
-    let is_of_no_help = |row: &NodeRow| {
-        view.is_lost(row)
-            || disk(view, row).is_some_and(|disk| !row.whole && !disk.loading && !has_log(view, row))
-    };
-    if row(&shard.primary).is_some_and(|row| view.is_lost(row))
-        && shard.replicas.iter().filter_map(row).all(is_of_no_help)
-    {
+/// Whether the present life of a node is heard, and has read its disk.
+fn has_shown(view: &View, row: &NodeRow) -> bool {
+    let report = view.reports.get(&row.id).filter(|report| report.life == Some(row.incarnation));
+    !row.dead
+        && view.silent_for(row.id).is_none()
+        && report.is_some_and(|report| report.disk.as_ref().is_none_or(|disk| !disk.loading))
+}
+
+/// Whether nothing is left of a shard: every copy was declared lost, or has been shown not to exist (►24).
+pub(super) fn has_no_copy(view: &View, shard: &ShardRow) -> bool {
+    disks::has_no_copy(&view.topology, shard, Rules::ALL, |row| has_shown(view, row) && !has_log(view, row))
+}
+
+/// For whom a shard without a primary waits, and what ends the wait.
+fn awaited(view: &View, shard: &ShardRow) -> Option<String> {
+    if has_no_copy(view, shard) {
         return Some("every copy is lost: `capstan repair` has its slots served again, empty".to_owned());
     }
-    let primary = view.topology.nodes.get(&shard.primary).filter(|row| !is_given_up(&view.topology, row))?;
-    let mut replicas = shard.replicas.iter().filter_map(|id| view.topology.nodes.get(id));
-    let waits = replicas.any(|row| !row.whole && disk(view, row).is_some());
-    let address = view.address(primary.id);
-    (waits && (primary.dead || view.silent_for(primary.id).is_some())).then(|| {
-        format!("its disk may have more than any replica: start it, or say `capstan lost {address}`")
-    })
+    let holders = disks::holders(&view.topology, shard);
+    let is_away = |row: &&NodeRow| row.dead || view.silent_for(row.id).is_some();
+    let away: Vec<String> = holders.into_iter().filter(is_away).map(|row| view.address(row.id)).collect();
+    let (names, number) = (away.join(", "), shard.number);
+    let mut advice = match away[..] {
+        [] => return None,
+        [_] => format!(
+            "it waits for {names}, as its disk may have more: start that node, or run `capstan lost {names}` if it is gone for good"
+        ),
+        _ => format!(
+            "it waits for {names}, as their disks may have more: start those nodes, or run `capstan lost NODE` for each that is gone for good"
+        ),
+    };
+    let mut members = [&shard.primary].into_iter().chain(&shard.replicas);
+    if members.any(|id| view.topology.nodes.get(id).is_some_and(|row| has_shown(view, row))) {
+        advice +=
+            &format!("; `capstan failover {number} --force` goes on with the best copy that is running");
+    }
+    Some(advice)
 }
 
 /// What is wrong with the meta group.
@@ -162,9 +181,8 @@ fn of_shard(
     } else if slots > 0 && quorum {
         let (primary, why) = (view.address(shard.primary), why_no_lease(view, shard));
         let what = format!("shard {number}: its primary {primary} holds no lease ({why})");
-        findings.push(
-            Finding::new("not-served", number, what).advise(without_primary(view, shard).unwrap_or_default()),
-        );
+        findings
+            .push(Finding::new("not-served", number, what).advise(awaited(view, shard).unwrap_or_default()));
     }
     let replicas: Vec<&NodeRow> =
         shard.replicas.iter().filter_map(|id| view.topology.nodes.get(id)).collect();
@@ -196,6 +214,12 @@ fn of_replica(view: &View, row: &NodeRow) -> Option<Finding> {
         None if !row.whole => {
             found("no-copy", format!("replica {replica} holds no complete copy yet: no failover can use it"))
         }
+        None if row.holding.missed_writes => found(
+            "disconnected",
+            format!(
+                "replica {replica} is disconnected from its primary and misses writes: it will not take over by itself"
+            ),
+        ),
         None if !view.is_whole(row) => found(
             "behind",
             format!(
@@ -221,9 +245,7 @@ fn why_no_lease(view: &View, shard: &ShardRow) -> String {
     if primary.incarnation != shard.incarnation {
         let why = match disk(view, primary) {
             Some(disk) if disk.loading => "it reads its data from disk",
-            Some(disk) if !disk.shard.is_empty() => {
-                "it has restarted, and waits for a replica that may have more"
-            }
+            Some(disk) if !disk.shard.is_empty() => "it has restarted, and another member may have more",
             Some(_) | None => "it came back empty, and waits for a replica that may have the data",
         };
         return why.to_owned();

@@ -177,6 +177,7 @@ mod tests {
                 dead: false,
                 whole: true,
                 software: String::new(),
+                holding: Default::default(),
             }));
             view.topology.set(Row::Shard(ShardRow {
                 id: ShardId([byte; 20]),

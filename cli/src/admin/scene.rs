@@ -24,6 +24,7 @@ pub(super) fn free(id: NodeId, ip: &str, port: u16) -> NodeRow {
         dead: false,
         whole: true,
         software: String::new(),
+        holding: Default::default(),
     }
 }
 

@@ -167,7 +167,7 @@ impl View {
 
     /// An operator has said that its machine is gone for good.
     pub(crate) fn is_lost(&self, node: &NodeRow) -> bool {
-        node.dead && self.topology.drained.contains(&node.id)
+        capstan_meta::planner::disks::is_given_up(&self.topology, node)
     }
 
     /// The shards in the order of their numbers.

@@ -130,6 +130,7 @@ mod tests {
             dead: false,
             whole: false,
             software: String::new(),
+            holding: Default::default(),
         };
         view.topology.set(Row::Node(node));
     }

@@ -150,6 +150,7 @@ impl Book {
             attempts: &self.attempts,
             migrations: &self.migrations,
             now: *now,
+            rules: self.table.rules,
         }
     }
 

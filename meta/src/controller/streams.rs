@@ -262,7 +262,9 @@ fn beat(stream: StreamId, mut last: v1::HeartbeatRequest) -> Result<Beat, BadMes
         return Err(BadMessage::Field { field: "busy command", why: "it is too long".to_owned() });
     }
     last.health = Some(health);
-    if last.disk.as_ref().is_some_and(|disk| disk.trouble.len().max(disk.outrun_by.len()) > TEXT_MAX) {
+    if last.disk.as_ref().is_some_and(|disk| {
+        disk.trouble.len().max(disk.outrun_by.len()).max(disk.disconnected.len()) > TEXT_MAX
+    }) {
         return Err(BadMessage::Field { field: "trouble of the disk", why: "it is too long".to_owned() });
     }
     let trouble = last.taken_in.iter().any(|taken| taken.trouble.len() > TEXT_MAX);
@@ -324,15 +326,15 @@ fn said(
         broken: last.let_go.iter().filter(|said| said.broken).flat_map(let_go).map(|(id, _)| id).collect(),
         taken_in: last.taken_in.iter().map(taken_in).collect::<Result<_, _>>()?,
         disk: last.disk.as_ref().map(disk),
-        outrun_by: last
-            .disk
-            .iter()
-            .flat_map(|disk| &disk.outrun_by)
-            .map(|id| NodeId::from_slice(id))
-            .collect::<Result<_, _>>()?,
+        outrun_by: nodes(last.disk.iter().flat_map(|disk| &disk.outrun_by))?,
+        disconnected: nodes(last.disk.iter().flat_map(|disk| &disk.disconnected))?,
         reached: led
             .map(|(last, disk)| Reached { last, near: Position { batch: BatchNumber(disk.near), ..last } }),
     })
+}
+
+fn nodes<'a>(ids: impl Iterator<Item = &'a bytes::Bytes>) -> Result<Vec<NodeId>, BadMessage> {
+    Ok(ids.map(|id| NodeId::from_slice(id)).collect::<Result<_, _>>()?)
 }
 
 fn disk(said: &v1::DiskLog) -> Disk {
@@ -367,6 +369,7 @@ fn differs(old: &Said, new: &Said) -> bool {
         || old.wants_handover != new.wants_handover
         || old.disk != new.disk
         || old.outrun_by != new.outrun_by
+        || old.disconnected != new.disconnected
         || old.held != new.held
         || old.let_go != new.let_go
         || old.broken != new.broken

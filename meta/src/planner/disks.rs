@@ -1,17 +1,20 @@
-//! Members of a shard that keep a log on disk: what each has brought back from a restart, and who is waited for (DESIGN 6).
+//! Members of a shard that keep a log on disk: what each has brought back from a restart, and who is waited for (►24).
 //!
-//! The intuition: whoever is promoted wipes out what the others have beyond him. A replica that has lived on and kept up lacks
-//! next to nothing, and waits for nobody. After a restart only the primary's own disk vouches for everything that was
-//! acknowledged; without it nobody knows how old a copy is, so all members show theirs first, however long that takes. An
-//! operator ends that wait, with `lost` or by force. Where what is at stake is known to be a tail, `restart-wait` does.
+//! Whoever is promoted replaces what the others have beyond it. A replica that has lived on, connected to its primary, lacks a
+//! short tail at most, and so does the last primary with an intact log: these two take over. Of any other member nobody knows
+//! how old its copy is, so every holder shows its position first, however long that takes. Only an operator ends that wait,
+//! with `lost` or by force.
 
 use super::candidates::{self, Standing};
 use super::{Said, View};
-use crate::state::{Consent, FOLDER_LOST, Fence};
+pub use crate::state::holders::{has_no_copy, holders, holds, is_given_up};
+use crate::state::{Consent, Fence};
+use capstan_proto::holding::DiskLog;
 use capstan_proto::ids::{Position, ShardId};
 use capstan_proto::level::Level;
+use capstan_proto::rules::Rule;
 use capstan_proto::settings::RESTART_WAIT;
-use capstan_proto::topology::{NodeRow, ShardRow, Topology};
+use capstan_proto::topology::{NodeRow, ShardRow};
 use std::time::Duration;
 
 /// What a node says of its log on disk.
@@ -75,14 +78,6 @@ pub(super) fn shown<'v>(view: &'v View<'_>, row: &NodeRow) -> Option<&'v Said> {
     view.present(row.id).filter(|said| !row.dead && said.disk.is_none_or(|disk| !disk.loading))
 }
 
-/// Whether an operator has said that a node's disk is gone. Below the fifth level a drained node that has ended looks the same.
-#[must_use]
-pub fn is_given_up(topology: &Topology, row: &NodeRow) -> bool {
-    row.dead
-        && topology.drained.contains(&row.id)
-        && (topology.level < Level::FIFTH || row.place.folder == FOLDER_LOST)
-}
-
 /// Members that may hold more than this, and have not said that they do not.
 pub(super) fn missing<'a>(view: &View<'a>, shard: &ShardRow, best: Standing) -> Vec<&'a NodeRow> {
     let may_have_more = |row: &&NodeRow| match shown(view, row) {
@@ -93,15 +88,18 @@ pub(super) fn missing<'a>(view: &View<'a>, shard: &ShardRow, best: Standing) -> 
             let answered = view.asked.get(&shard.id).is_some_and(|asked| said.number > asked.after);
             row.id == shard.primary || !answered
         }
-        None => (row.whole && !row.dead) || keeps_log(view, shard, row),
+        None => (row.whole && !row.dead) || keeps_log(view, row),
     };
     members(view, shard).into_iter().filter(may_have_more).collect()
 }
 
-/// By its last word, in whichever life. One that this leader has never heard is taken to do as the others do.
-fn keeps_log(view: &View<'_>, shard: &ShardRow, row: &NodeRow) -> bool {
-    let keeps = |row: &NodeRow| view.said.get(&row.id).map(|said| said.disk.is_some());
-    keeps(row).unwrap_or_else(|| members(view, shard).into_iter().any(|other| keeps(other) == Some(true)))
+/// What the state says. Until that is committed, as below the sixth level, the member's last word to this leader counts.
+fn keeps_log(view: &View<'_>, row: &NodeRow) -> bool {
+    match (row.holding.log, view.said.get(&row.id)) {
+        (_, Some(Said { disk: Some(_), .. })) | (DiskLog::Kept, _) => true,
+        (DiskLog::Unknown, None) => view.topology.level >= Level::FIFTH,
+        (DiskLog::Unknown, Some(_)) | (DiskLog::Absent, _) => false,
+    }
 }
 
 /// What the primary of the present epoch last told this leader.
@@ -112,48 +110,53 @@ pub(super) fn reached(view: &View<'_>, shard: &ShardRow) -> Option<Reached> {
 /// The primary's disk, if that is back with a log of the epoch that it led, and of all slots that came in it (►22), and the best
 /// one has all of that.
 fn of_primary(view: &View<'_>, shard: &ShardRow, best: Standing) -> Option<Disk> {
-    let position = recovered(view, shard, view.topology.nodes.get(&shard.primary)?)?;
+    let row = view.topology.nodes.get(&shard.primary)?;
+    let position = recovered(view, shard, row)?;
     let mut disk = view.present(shard.primary)?.disk.filter(|disk| !disk.stale)?;
-    disk.intact &= reached(view, shard).is_none_or(|reached| position >= reached.near);
+    // An older copy of the whole directory looks intact to its node.
+    disk.intact &= !row.holding.directory_replaced
+        && reached(view, shard).is_none_or(|reached| position >= reached.last);
     (position.epoch == shard.epoch && Some(position) >= shard.floor && best.position >= position)
         .then_some(disk)
 }
 
 /// Who is waited for before the best of those that have answered takes over.
 pub(super) fn wait<'a>(view: &View<'a>, shard: &ShardRow, fence: Fence, best: Standing) -> Option<Wait<'a>> {
+    let row = view.topology.nodes.get(&best.node)?;
+    let was_connected = row.whole && !row.holding.missed_writes && candidates::follows(view, shard, row.id);
+    // A leader that never heard the primary has only the replica's word.
+    let astray = view.present(row.id)?.disk.is_some_and(|disk| disk.astray);
+    let is_near = reached(view, shard).map_or(!astray, |reached| best.position >= reached.near);
+    // Below the fifth level no restarted member could take over while a whole replica lives.
+    if was_connected && is_near || row.whole && view.topology.level < Level::FIFTH {
+        return None;
+    }
     let mut members = missing(view, shard, best);
-    let is_near = reached(view, shard).map(|reached| best.position >= reached.near);
-    // Who is back in time may read its disk to the end.
-    let bounded = match members.iter().any(|row| is_loading(view, row)) {
-        true => Duration::MAX,
-        false => restart_wait(view),
-    };
-    let limit = if view.topology.nodes.get(&best.node)?.whole {
-        // A leader that never heard the primary has only the replica's word.
-        let astray = view.present(best.node)?.disk.is_some_and(|disk| disk.astray);
-        let kept_up = candidates::follows(view, shard, best.node) && is_near.unwrap_or(!astray);
-        members.retain(|row| !kept_up && view.topology.level >= Level::FIFTH && keeps_log(view, shard, row));
-        bounded
+    members.retain(|member| !row.whole || keeps_log(view, member));
+    let is_timed =
+        was_connected || !view.rules.on(Rule::HoldersAreAwaited) && fence == Fence::ProvenDead && is_near;
+    let limit = if of_primary(view, shard, best).is_some_and(|disk| disk.intact) {
+        // No disk has more that was acknowledged. A replica that has lived on gets the time of a lease to find this leader.
+        members.retain(|member| member.whole && !member.dead);
+        restart_wait(view).min(Duration::from_millis(view.topology.lease_ttl_ms()))
+    } else if is_timed && !members.iter().any(|member| is_loading(view, shard, member)) {
+        restart_wait(view)
     } else {
-        match of_primary(view, shard, best) {
-            // A replica that has lived on comes first: it has the time of a lease to find this leader.
-            Some(Disk { intact: true, .. }) => {
-                members.retain(|row| row.whole && !row.dead);
-                restart_wait(view).min(Duration::from_millis(view.topology.lease_ttl_ms()))
-            }
-            Some(_) => bounded,
-            // A primary that is only cut off may believe that it has no heir (►23).
-            None if fence == Fence::ProvenDead && is_near == Some(true) => bounded,
-            None => Duration::MAX,
-        }
+        Duration::MAX
     };
     (!members.is_empty()).then_some(Wait { members, limit })
 }
 
-fn is_loading(view: &View<'_>, row: &NodeRow) -> bool {
-    let lately =
-        view.present(row.id).filter(|said| !row.dead && view.now.since(said.received) <= restart_wait(view));
-    lately.and_then(|said| said.disk).is_some_and(|disk| disk.loading && !disk.sick)
+/// Who is back in time may read its disk to the end. A primary's registration comes before its first heartbeat.
+fn is_loading(view: &View<'_>, shard: &ShardRow, row: &NodeRow) -> bool {
+    let is_reading = |said: &Said| {
+        view.now.since(said.received) <= restart_wait(view)
+            && said.disk.is_some_and(|disk| disk.loading && !disk.sick)
+    };
+    let has_registered = row.id == shard.primary
+        && row.incarnation != shard.incarnation
+        && view.rules.on(Rule::HoldersAreAwaited);
+    !row.dead && view.present(row.id).map_or(has_registered, is_reading)
 }
 
 pub(super) fn restart_wait(view: &View<'_>) -> Duration {

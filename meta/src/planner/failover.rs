@@ -150,6 +150,12 @@ pub(super) fn claims(view: &View<'_>, shard: &ShardRow) -> bool {
     })
 }
 
+/// Whether that life has been heard within five heartbeats.
+pub(crate) fn is_heard(view: &View<'_>, shard: &ShardRow) -> bool {
+    let said = view.said.get(&shard.primary).filter(|said| said.incarnation == shard.incarnation);
+    said.is_some_and(|said| view.now.since(said.received) < 2 * HEARD)
+}
+
 /// What candidates said after they were asked.
 fn answers(view: &View<'_>, shard: &ShardRow, candidates: &[&NodeRow], asked: &Asked) -> Vec<Standing> {
     let answered = |row: &&&NodeRow| view.present(row.id).is_some_and(|said| said.number > asked.after);

@@ -22,6 +22,7 @@ use crate::state::{Body, Consent, End, Fence, Rejection};
 use capstan_proto::env::Boot;
 use capstan_proto::ids::{AttemptId, Incarnation, NodeId, Position, ShardEpoch, ShardId};
 use capstan_proto::migration::MigrationId;
+use capstan_proto::rules::Rules;
 use capstan_proto::topology::{Addresses, ShardRow, Topology};
 use migrations::TakenIn;
 use std::collections::{BTreeMap, BTreeSet};
@@ -64,6 +65,8 @@ pub struct Said {
     pub disk: Option<disks::Disk>,
     /// Its writers wait for its disk, and these replicas have synced what they wait for.
     pub outrun_by: Vec<NodeId>,
+    /// Its replicas that it has gone on without (►24).
+    pub disconnected: Vec<NodeId>,
     /// How far it had come when it last led: the one word that outlives a heartbeat, and a life.
     pub reached: Option<disks::Reached>,
 }
@@ -107,6 +110,8 @@ pub struct View<'a> {
     pub migrations: &'a BTreeMap<MigrationId, migrations::Course>,
     /// The leader's clock.
     pub now: Boot,
+    /// All of them, but in tests that show what breaks without one.
+    pub rules: Rules,
 }
 
 impl View<'_> {

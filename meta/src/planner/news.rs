@@ -1,11 +1,12 @@
-//! What nodes say of themselves that the state does not know yet: addresses, complete copies, what they have done.
+//! What nodes say of themselves that the state does not know yet: addresses, logs on disk, complete copies, what they have done.
 //!
 //! Level-triggered: a heartbeat repeats it until the state shows it, or until the caller knows that it was refused. A
 //! complete copy counts only of the shard, the life and the epoch that are the present ones (►3).
 
 use super::{Decision, Said, View};
-use crate::state::{Body, NodeUpdate, Noted};
+use crate::state::{Body, NodeUpdate, Noted, replicas};
 use capstan_proto::ids::NodeId;
+use capstan_proto::level::Level;
 use capstan_proto::topology::NodeRow;
 
 /// What should be proposed of what nodes say.
@@ -16,9 +17,15 @@ pub(super) fn plan(view: &View<'_>) -> Vec<Decision> {
         if row.incarnation != said.incarnation || row.dead {
             continue;
         }
-        let bodies =
-            [moved(row, said), whole(view, row, said), served(view, row, said), held(view, *node, said)];
-        news.extend(bodies.into_iter().flatten().map(|body| Decision::News { node: *node, body }));
+        let bodies = [
+            moved(row, said),
+            log(view, row, said),
+            whole(view, row, said),
+            served(view, row, said),
+            held(view, *node, said),
+        ];
+        let bodies = bodies.into_iter().flatten().chain(missed_writes(view, row, said));
+        news.extend(bodies.map(|body| Decision::News { node: *node, body }));
     }
     news
 }
@@ -29,6 +36,25 @@ fn update(row: &NodeRow, what: NodeUpdate) -> Body {
 
 fn moved(row: &NodeRow, said: &Said) -> Option<Body> {
     (row.addresses != said.addresses).then(|| update(row, NodeUpdate::Addresses(said.addresses.clone())))
+}
+
+/// Before [`whole`], so that no copy on a disk is complete in the state before its holder is on record (►24).
+fn log(view: &View<'_>, row: &NodeRow, said: &Said) -> Option<Body> {
+    let (shard, kept) = (row.shard.filter(|_| view.topology.level >= Level::SIXTH)?, said.disk.is_some());
+    (row.holding.log.after(kept) != row.holding.log).then(|| update(row, NodeUpdate::KeptLog { shard, kept }))
+}
+
+/// What a primary says of its replicas that have lived on; a restarted one waits for the primary's disk in any case.
+fn missed_writes(view: &View<'_>, row: &NodeRow, said: &Said) -> Vec<Body> {
+    let led = view.topology.led_by(row.id).filter(|shard| said.claim == Some((shard.id, shard.epoch)));
+    let Some(shard) = led.filter(|_| view.topology.level >= Level::SIXTH) else { return Vec::new() };
+    let news = |replica: &NodeRow| {
+        let missed = said.disconnected.contains(&replica.id);
+        let what = NodeUpdate::MissedWrites { shard: shard.id, epoch: shard.epoch, missed };
+        (replica.whole && !replica.dead && replica.holding.missed_writes != missed)
+            .then(|| update(replica, what))
+    };
+    replicas::of(view.topology, shard).filter_map(news).collect()
 }
 
 fn whole(view: &View<'_>, row: &NodeRow, said: &Said) -> Option<Body> {

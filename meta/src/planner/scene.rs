@@ -8,6 +8,7 @@ use capstan_proto::ids::{
     AttemptId, BatchNumber, ConfigEpoch, Incarnation, NodeId, Position, ShardEpoch, ShardId, SpawnToken,
 };
 use capstan_proto::migration::MigrationId;
+use capstan_proto::rules::Rules;
 use capstan_proto::topology::{Addresses, NodeRow, ProcessPlace, Row, ShardPhase, ShardRow, Topology};
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
@@ -36,6 +37,7 @@ pub(crate) struct Scene {
     pub(crate) attempts: BTreeMap<ShardId, (AttemptId, Boot)>,
     pub(crate) migrations: BTreeMap<MigrationId, Course>,
     pub(crate) now: Boot,
+    pub(crate) rules: Rules,
     beats: u64,
 }
 
@@ -52,6 +54,7 @@ impl Scene {
                 dead: false,
                 whole: true,
                 software: String::new(),
+                holding: Default::default(),
             }));
         }
         topology.set(Row::Shard(ShardRow {
@@ -76,6 +79,7 @@ impl Scene {
             attempts: BTreeMap::new(),
             migrations: BTreeMap::new(),
             now: Boot(60_000_000_000),
+            rules: Rules::ALL,
             beats: 0,
         }
     }
@@ -114,6 +118,7 @@ impl Scene {
             taken_in: Vec::new(),
             disk: None,
             outrun_by: Vec::new(),
+            disconnected: Vec::new(),
             reached: self.said.get(&id).and_then(|said| said.reached),
         };
         self.said.insert(id, said);
@@ -135,6 +140,7 @@ impl Scene {
             attempts: &self.attempts,
             migrations: &self.migrations,
             now: self.now,
+            rules: self.rules,
         }
     }
 

@@ -142,7 +142,8 @@ type Judged = Result<(Option<LeaderId>, Begun), Rejection>;
 /// A failover is begun by the leader on what it knows of the replicas; it must have seen all that is committed.
 async fn judge(seated: &Seated, verb: v1::Verb, who: &str) -> Result<Judged, Status> {
     let Some(v1::verb::Verb::Failover(failover)) = &verb.verb else {
-        return Ok(Ok((None, Begun { first: None, body: body(verb, who)? })));
+        let body = body(verb, who)?;
+        return Ok(seated.controller.judge_leaving(&body).map(|()| (None, Begun { first: None, body })));
     };
     let wish = wish(failover, who)?;
     seated.controller.until_ripe(&wish).await;

@@ -179,6 +179,7 @@ fn reply(raft: &MetaRaft, node: NodeId, outcome: Outcome) -> Result<v1::Register
             rejected_code: why.code().to_owned(),
             rejected_why: why.to_string(),
             current: state.topology().nodes.get(&node).map(|row| (&row.incarnation).into()),
+            current_ended: state.topology().nodes.get(&node).is_some_and(|row| row.dead),
             ..v1::RegisterReply::default()
         }),
     }
@@ -232,6 +233,7 @@ mod tests {
             dead: false,
             whole: true,
             software: software.clone(),
+            holding: Default::default(),
         };
         let (token, place) = (SpawnToken([9; 16]), ProcessPlace::default());
         let mut register =

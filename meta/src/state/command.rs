@@ -271,6 +271,24 @@ pub enum NodeUpdate {
         /// The epoch of the primary that it was copied from.
         epoch: ShardEpoch,
     },
+    /// It keeps its shard on disk, or does not (►24).
+    #[serde(skip)]
+    KeptLog {
+        /// The shard.
+        shard: ShardId,
+        /// Which of the two.
+        kept: bool,
+    },
+    /// Its primary has gone on without it, or says so no more (►24).
+    #[serde(skip)]
+    MissedWrites {
+        /// The shard.
+        shard: ShardId,
+        /// The epoch of the primary that says so.
+        epoch: ShardEpoch,
+        /// Which of the two.
+        missed: bool,
+    },
 }
 
 /// As what a node joins.

@@ -59,7 +59,7 @@ pub(super) fn promote(
         ..shard.clone()
     };
     let rows = vec![
-        Row::Node(NodeRow { whole: true, ..candidate.clone() }),
+        Row::Node(NodeRow { whole: true, holding: candidate.holding.current(), ..candidate.clone() }),
         Row::Shard(fresh),
         Row::Cluster { group, config_epoch },
     ];

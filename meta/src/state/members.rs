@@ -11,7 +11,8 @@ use super::command::{LeaseOver, NodeUpdate, Register};
 use super::history::Subject;
 use super::outcome::Done;
 use super::rejection::Rejection;
-use super::{FOLDER_LOST, NODES_MAX, State};
+use super::{FOLDER_LOST, NODES_MAX, State, holders};
+use capstan_proto::holding::Holding;
 use capstan_proto::ids::{GroupId, Incarnation, LeaderId, NodeId, ShardId, SpawnToken, Version};
 use capstan_proto::level::Level;
 use capstan_proto::rules::{Rule, Rules};
@@ -105,8 +106,20 @@ pub(super) fn register(
         // A new life holds nothing until it says so, or is promoted (►3).
         whole: false,
         software: software.clone(),
+        holding: holding_after_restart(state, register),
     };
     Ok(registered(state, row, evidence))
+}
+
+/// ►24: a restart leaves a holder a holder. Another lock file means another directory, whose log may be an older copy that
+/// looks intact. Only inodes are compared, since a reboot can renumber devices.
+fn holding_after_restart(state: &State, register: &Register) -> Holding {
+    let member = state.topology.nodes.get(&register.node).filter(|row| row.shard.is_some());
+    let Some(row) = member.filter(|_| state.topology.level >= Level::SIXTH) else {
+        return Holding::default();
+    };
+    let directory_replaced = row.holding.directory_replaced || row.place.folder.1 != register.place.folder.1;
+    Holding { directory_replaced, ..row.holding.current() }
 }
 
 /// The new life's row, and the end of a failover to the one before it.
@@ -252,7 +265,11 @@ pub(super) fn update(
                 return Err(Rejection::IsPrimary { node, shard: *shard });
             }
             let told = format!("node {node} holds a complete copy of shard {}", current.number);
-            (NodeRow { whole: true, ..row.clone() }, told)
+            (NodeRow { whole: true, holding: row.holding.current(), ..row.clone() }, told)
+        }
+        NodeUpdate::KeptLog { shard, kept } => return holders::log_is(row, *shard, *kept),
+        NodeUpdate::MissedWrites { shard, epoch, missed } => {
+            return holders::missed_writes(state, row, (*shard, *epoch), *missed);
         }
     };
     if fresh == *row {

@@ -6,7 +6,7 @@
 
 use super::command::{Body, LeaseOver, NodeUpdate, Register};
 use super::{asked, migrations};
-use capstan_proto::ids::{Incarnation, NodeId, SpawnToken};
+use capstan_proto::ids::{Incarnation, NodeId, ShardEpoch, ShardId, SpawnToken};
 use capstan_proto::level::Level;
 use capstan_proto::rpc::convert::BadMessage;
 use capstan_proto::rpc::v1::{self, deed::Deed};
@@ -60,6 +60,16 @@ impl Message {
                 incarnation: life(new.incarnation)?,
                 what: NodeUpdate::Addresses(new.addresses.unwrap_or_default().try_into()?),
             },
+            Deed::KeptLog(v1::KeptLog { node, incarnation, shard, kept }) => Body::Update {
+                node: NodeId::from_slice(&node)?,
+                incarnation: life(incarnation)?,
+                what: NodeUpdate::KeptLog { shard: ShardId::from_slice(&shard)?, kept },
+            },
+            Deed::MissedWrites(v1::MissedWrites { node, incarnation, shard, epoch, missed }) => {
+                let (shard, epoch) = (ShardId::from_slice(&shard)?, ShardEpoch(epoch));
+                let what = NodeUpdate::MissedWrites { shard, epoch, missed };
+                Body::Update { node: NodeId::from_slice(&node)?, incarnation: life(incarnation)?, what }
+            }
             Deed::Raise(raise) => {
                 Body::Raise { level: Level::announced(raise.level), evidence: raise.evidence }
             }
@@ -99,6 +109,15 @@ fn deed(body: &Body) -> Option<(Level, Deed)> {
             let (node, incarnation) = (id(node), Some(incarnation.into()));
             let new = v1::NewAddresses { node, incarnation, addresses: Some(addresses.into()) };
             (Level::SECOND, Deed::Addresses(new))
+        }
+        Body::Update { node, incarnation, what: NodeUpdate::KeptLog { shard, kept } } => {
+            let (node, incarnation, shard) = (id(node), Some(incarnation.into()), shard.0.to_vec().into());
+            (Level::SIXTH, Deed::KeptLog(v1::KeptLog { node, incarnation, shard, kept: *kept }))
+        }
+        Body::Update { node, incarnation, what: NodeUpdate::MissedWrites { shard, epoch, missed } } => {
+            let (node, incarnation, shard) = (id(node), Some(incarnation.into()), shard.0.to_vec().into());
+            let said = v1::MissedWrites { node, incarnation, shard, epoch: epoch.0, missed: *missed };
+            (Level::SIXTH, Deed::MissedWrites(said))
         }
         Body::Raise { level, evidence } => {
             (*level, Deed::Raise(v1::Raise { level: level.0, evidence: evidence.clone() }))

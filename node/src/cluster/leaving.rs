@@ -171,6 +171,7 @@ mod tests {
             dead,
             whole: true,
             software: String::new(),
+            holding: Default::default(),
         };
         let mut topology = Topology::default();
         topology.set(Row::Node(row(1, false)));

@@ -5,6 +5,7 @@
 
 use super::addresses;
 use super::client::MetaGroup;
+use super::disconnected::Disconnected;
 use super::identity::Folder;
 use super::keeping::Writing;
 use super::lease::NodeLease;
@@ -111,6 +112,8 @@ pub struct Life {
     pub addresses: ArcSwap<Addresses>,
     /// How its log has grown.
     pub(super) marks: Mutex<Marks>,
+    /// The replicas that it has gone on without, as a primary.
+    pub(super) disconnected: Mutex<Disconnected>,
     /// The slots that its shard has to keep empty.
     pub(crate) left: Mutex<Left>,
     lease: Mutex<NodeLease>,
@@ -153,6 +156,7 @@ impl Life {
             addresses,
             writing: Writing::default(),
             marks: Mutex::default(),
+            disconnected: Mutex::default(),
             left: Mutex::default(),
             stall: Mutex::default(),
             lease: Mutex::new(NodeLease::new(node, incarnation, core.env.rules)),

@@ -9,6 +9,7 @@ pub mod adoption;
 mod backoff;
 pub mod client;
 pub mod control;
+mod disconnected;
 pub(crate) mod gathering;
 pub mod handover;
 pub(crate) mod heartbeat;

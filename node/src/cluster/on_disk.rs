@@ -1,10 +1,10 @@
 //! What the meta group hears of this node's log on disk: whether it is read yet, whose it is, whether it takes writes, and how far
-//! behind a replica may be and still take over at once (DESIGN 6).
+//! behind a replica may be and still take over at once.
 
 use super::life::Life;
 use crate::config::Key;
 use bytes::Bytes;
-use capstan_proto::ids::Position;
+use capstan_proto::ids::{NodeId, Position};
 use capstan_proto::rpc::v1;
 use capstan_proto::settings::FAILOVER_MAX_LOSS;
 use std::collections::VecDeque;
@@ -78,7 +78,19 @@ pub(super) fn told(life: &Life) -> Option<v1::DiskLog> {
         near: life.marks.lock().near(grown, core.topology.load().setting_number(FAILOVER_MAX_LOSS)),
         outrun_by: outrun_by.iter().map(|node| Bytes::copy_from_slice(&node.0)).collect(),
         was_outrun: outrun_at.is_some_and(|at| core.env.clock.boot().since(at) < SUSPECT_FOR),
+        disconnected: disconnected(life, grown.0),
     })
+}
+
+fn disconnected(life: &Life, last: Position) -> Vec<Bytes> {
+    let (topology, followers) = (life.core.topology.load(), life.core.log.followers());
+    let word = |node: &NodeId| {
+        let of_node = followers.iter().filter(|follower| follower.who == *node);
+        (*node, of_node.filter_map(|it| Some((it.heard?, it.acked.max(it.holds)))).max())
+    };
+    let replicas = topology.led_by(life.node).into_iter().flat_map(|shard| &shard.replicas).map(word);
+    let found = life.disconnected.lock().look(replicas, last, (life.core.env.clock.boot(), life.ttl()));
+    found.iter().map(|node| Bytes::copy_from_slice(&node.0)).collect()
 }
 
 /// Has the end of loading told at once, and each change of the disk's health.

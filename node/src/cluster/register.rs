@@ -12,7 +12,7 @@ use super::life::Offload;
 use crate::CAPSTAN_VERSION;
 use crate::core::NodeCore;
 use bytes::Bytes;
-use capstan_proto::ids::{GroupId, Incarnation, SpawnToken};
+use capstan_proto::ids::{GroupId, Incarnation, NodeId, SpawnToken};
 use capstan_proto::level::Level;
 use capstan_proto::rpc::convert::BadMessage;
 use capstan_proto::rpc::v1::nodes_client::NodesClient;
@@ -47,9 +47,14 @@ pub enum RegisterError {
     },
     /// The node lives, or lived later, elsewhere.
     #[error(
-        "this node id is registered in life {0}, which did not run in this folder: is the folder a copy? Start this node on an empty --dir, as a new node"
+        "this directory is a copy of node {node}, which may still run elsewhere (incarnation {current}). To put the copy back, stop that node, or run `capstan lost {node}` if its host is gone, and start again. To add a node, use an empty --dir"
     )]
-    LivesElsewhere(Incarnation),
+    LivesElsewhere {
+        /// Whose copy it is.
+        node: NodeId,
+        /// The registered life, whose end is not on record.
+        current: Incarnation,
+    },
     /// The meta group said no.
     #[error("the meta group refuses this node ({code}): {why}")]
     Refused {
@@ -185,7 +190,19 @@ impl Applicant<'_> {
             return Ok(match identity.learn(current) {
                 true if current.token != self.token => Ok(Next::Again(Duration::ZERO)),
                 _ if identity.last == Some(current) => Err(refused(reply)),
-                _ => Err(RegisterError::LivesElsewhere(current)),
+                // A copy of the directory was put back. Its log is older than the shard's epoch, so it is promoted only
+                // if no other holder has more (►24).
+                _ if reply.current_ended
+                    && identity.last.is_none_or(|last| last.counter <= current.counter) =>
+                {
+                    tracing::warn!(
+                        %current,
+                        "this directory is an older copy: the node has run elsewhere since, and what it wrote there is not here"
+                    );
+                    identity.last = Some(current);
+                    Ok(Next::Again(Duration::ZERO))
+                }
+                _ => Err(RegisterError::LivesElsewhere { node: identity.node, current }),
             });
         }
         if !reply.rejected_code.is_empty() {

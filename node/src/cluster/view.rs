@@ -104,6 +104,7 @@ impl View {
             dead: false,
             whole: true,
             software: env!("CARGO_PKG_VERSION").to_owned(),
+            holding: Default::default(),
         }));
         topology.set(Row::Shard(ShardRow {
             id: shard,

@@ -1,6 +1,7 @@
 //! Messages to domain types and back, one pair of functions a type.
 
 use super::v1;
+use crate::holding::Holding;
 use crate::ids::{
     AttemptId, BadId, BatchNumber, ConfigEpoch, GroupId, Incarnation, NodeId, Position, ShardEpoch, ShardId,
     SpawnToken, Version,
@@ -127,6 +128,7 @@ both_ways!(
         dead: d.dead,
         whole: d.whole,
         software: d.software.clone(),
+        holding: d.holding.to_wire(),
     },
     |w| Ok(Self {
         id: NodeId::from_slice(&w.id)?,
@@ -137,6 +139,7 @@ both_ways!(
         dead: w.dead,
         whole: w.whole,
         software: w.software,
+        holding: Holding::from_wire(w.holding),
     })
 );
 both_ways!(
@@ -377,6 +380,11 @@ mod tests {
             dead: true,
             whole: true,
             software: "0.1.0".into(),
+            holding: Holding {
+                log: crate::holding::DiskLog::Kept,
+                missed_writes: true,
+                directory_replaced: true,
+            },
         };
         let run = SlotRun {
             first: Slot::new(0).expect("a slot"),

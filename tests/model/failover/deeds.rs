@@ -234,6 +234,7 @@ impl Failover {
             attempts: &leader.attempts,
             migrations: &BTreeMap::new(),
             now,
+            rules: capstan_proto::rules::Rules::ALL,
         });
         for decision in decisions {
             self.decided(world, decision);
@@ -373,6 +374,7 @@ pub(super) fn nothing_new(incarnation: Incarnation, received: Boot) -> Said {
         taken_in: Vec::new(),
         disk: None,
         outrun_by: Vec::new(),
+        disconnected: Vec::new(),
         reached: None,
     }
 }

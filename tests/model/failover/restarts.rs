@@ -13,6 +13,7 @@ use capstan_meta::state::{Body, Promote, Switches};
 use capstan_proto::env::Boot;
 use capstan_proto::ids::{BatchNumber, NodeId, Position, ShardEpoch};
 use capstan_proto::level::Level;
+use capstan_proto::rules::Rules;
 use capstan_proto::topology::ShardRow;
 use stateright::{Model, Property};
 use std::collections::{BTreeMap, BTreeSet};
@@ -140,6 +141,7 @@ impl Restarts {
             attempts: &BTreeMap::new(),
             migrations: &BTreeMap::new(),
             now: world.now,
+            rules: Rules::ALL,
         };
         let decision = planner::plan(&view).into_iter().next()?;
         world.said.values_mut().for_each(|said| said.number = 0);

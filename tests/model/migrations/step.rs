@@ -164,6 +164,7 @@ impl Migrations {
             attempts: &BTreeMap::new(),
             migrations: &migrations,
             now: Boot(0),
+            rules: capstan_proto::rules::Rules::ALL,
         });
         let mut ends = decisions.into_iter().filter_map(|decision| match decision {
             Decision::Migration { id, end: End::Arrived { source, target, .. }, .. } => {

@@ -103,6 +103,7 @@ impl Process {
         Said {
             disk: None,
             outrun_by: Vec::new(),
+            disconnected: Vec::new(),
             reached: None,
             incarnation: life(self.node),
             received: Boot(0),

@@ -3,8 +3,10 @@
 //! A deed names what is to be true, and is held against the cluster as it is each time: whoever leads a shard by then is the
 //! one that is meant, and what has become unsafe since the course was shown waits, or stops it.
 
+use crate::admin::health;
 use crate::admin::migrations::Progress;
 use crate::admin::view::View;
+use capstan_meta::planner::disks;
 use capstan_proto::ids::{AttemptId, NodeId, ShardId};
 use capstan_proto::migration::{Mark, Migration, MigrationId, Way};
 use capstan_proto::rpc::v1::{self, asked::Ask, verb::Verb};
@@ -165,8 +167,7 @@ pub(super) fn is_lost(view: &View, node: NodeId) -> bool {
 
 /// Whether everybody who had a copy of a shard was declared lost.
 pub(super) fn is_given_up(view: &View, shard: &ShardRow) -> bool {
-    let mut replicas = shard.replicas.iter().filter_map(|node| view.topology.nodes.get(node));
-    is_lost(view, shard.primary) && replicas.all(|row| view.is_lost(row) || !row.whole)
+    health::has_no_copy(view, shard)
 }
 
 /// Whether a primary is the same in two views, in the same life and epoch: then what it said between them is true of its shard.
@@ -186,10 +187,15 @@ fn until_served(view: &View, shard: &ShardRow) -> Option<Next> {
 /// A copy is given up only while its shard is served: else it may be the last one. The only complete replica also waits for
 /// one that is being made.
 fn until_spare(view: &View, node: &NodeRow) -> Option<Next> {
-    let shard = view.topology.shards.get(&node.shard?).filter(|_| !node.dead)?;
+    let shard = view
+        .topology
+        .shards
+        .get(&node.shard?)
+        .filter(|_| disks::holds(&view.topology, node) || !node.dead)?;
     let others = shard.replicas.iter().filter(|id| **id != node.id && lives(view, **id));
     let best = others.filter_map(|id| view.topology.nodes.get(id)).max_by_key(|row| view.is_whole(row));
-    until_served(view, shard).or(best.filter(|_| node.whole).and_then(|row| until_whole(view, row)))
+    until_served(view, shard)
+        .or(best.filter(|_| node.whole && !node.dead).and_then(|row| until_whole(view, row)))
 }
 
 fn until_whole(view: &View, node: &NodeRow) -> Option<Next> {

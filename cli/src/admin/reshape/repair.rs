@@ -62,9 +62,7 @@ async fn search(view: &View, primaries: &Primaries) -> Result<Found, Trouble> {
     let slots: Vec<Slot> = found.keys().copied().collect();
     for shard in view.shards().into_iter().filter(|_| !slots.is_empty()) {
         if is_lost(view, shard.primary) {
-            if is_given_up(view, shard)
-                || members(shard).all(|node| topology.nodes.get(&node).is_none_or(|row| row.dead))
-            {
+            if is_given_up(view, shard) {
                 continue;
             }
             let why = "it is lost, and a replica may have its keys; ask again when that one leads".to_owned();

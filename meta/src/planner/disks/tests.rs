@@ -1,9 +1,11 @@
 //! The table of restarts in scenes.
 
+use super::super::Decision;
 use super::super::scene::{OTHER, PRIMARY, REPLICA, SHARD, Scene, at, life};
 use super::*;
-use crate::state::Body;
+use crate::state::{Body, FOLDER_LOST, NodeUpdate};
 use capstan_proto::ids::NodeId;
+use capstan_proto::rules::Rules;
 
 const CUT: Disk = Disk {
     loading: false,
@@ -94,16 +96,94 @@ fn a_primary_that_is_back_in_time_may_read_to_the_end_and_wins_with_what_it_has(
 }
 
 #[test]
-fn an_intact_primary_waits_for_no_dead_replica_and_one_that_lost_power_does_for_a_while() {
+fn an_intact_primary_waits_for_no_dead_replica_and_one_that_lost_power_for_every_holder() {
     assert_eq!(first_back(PRIMARY, INTACT, 9).promotion().candidate, PRIMARY);
     let mut scene = first_back(PRIMARY, CUT, 9);
+    scene.pass(DAY_MS);
     assert_eq!(scene.plan(), []);
-    scene.pass(10_000);
-    assert!(scene.promotion().why.contains("possible loss"));
+    scene.said.remove(&REPLICA);
+    scene.node(REPLICA).holding.log = DiskLog::Absent;
+    assert!(scene.promotion().why.contains("possible loss"), "a replica without a log holds nothing");
+    scene.node(REPLICA).holding.log = DiskLog::Kept;
     for (batch, winner) in [(9, PRIMARY), (10, REPLICA)] {
         is_back(&mut scene, REPLICA, CUT, batch);
         assert_eq!(scene.promotion().candidate, winner);
     }
+}
+
+#[test]
+fn a_log_is_not_intact_in_another_directory_or_short_of_what_the_leader_has_heard() {
+    let mut scene = first_back(PRIMARY, INTACT, 99);
+    scene.pass(DAY_MS);
+    scene.node(PRIMARY).holding.directory_replaced = true;
+    assert_eq!(scene.plan(), []);
+    scene.node(PRIMARY).holding.directory_replaced = false;
+    scene.said.get_mut(&PRIMARY).expect("heard").reached = Some(Reached { last: at(4, 100), near: at(4, 1) });
+    assert_eq!(scene.plan(), []);
+}
+
+/// ►24: without the rule the wait for a primary's disk ends in the moment in which it is back.
+#[test]
+fn a_restarted_replica_is_not_promoted_by_the_return_of_its_primary() {
+    let mut scene = killed(90);
+    is_back(&mut scene, REPLICA, INTACT, 90);
+    scene.pass(DAY_MS);
+    assert_eq!(scene.plan(), []);
+    let row = scene.node(PRIMARY);
+    (row.incarnation, row.whole, row.dead) = (life(2), false, false);
+    assert_eq!(scene.plan(), []);
+    scene.rules = Rules::ALL.without(Rule::HoldersAreAwaited);
+    assert_eq!(scene.promotion().candidate, REPLICA);
+}
+
+#[test]
+fn a_replica_that_missed_writes_or_an_epoch_waits_for_its_primarys_disk_without_a_limit() {
+    let mut scene = killed(99);
+    scene.node(REPLICA).holding.missed_writes = true;
+    scene.pass(DAY_MS);
+    assert_eq!(scene.plan(), []);
+    scene.node(REPLICA).holding.missed_writes = false;
+    scene.said.get_mut(&REPLICA).expect("heard").whole_of = Some((SHARD, at(3, 1).epoch));
+    assert_eq!(scene.plan(), []);
+}
+
+#[test]
+fn who_keeps_a_log_and_who_misses_writes_is_committed_from_the_sixth_level_on() {
+    let mut scene = scene(&[REPLICA]);
+    scene.hear(REPLICA);
+    says(&mut scene, PRIMARY, CUT, 9);
+    scene.said.get_mut(&PRIMARY).expect("heard").disconnected = vec![REPLICA];
+    assert_eq!(scene.plan(), []);
+    scene.topology.level = Level::SIXTH;
+    let news =
+        |by, node, what| Decision::News { node: by, body: Body::Update { node, incarnation: life(1), what } };
+    let missed = NodeUpdate::MissedWrites { shard: SHARD, epoch: at(4, 9).epoch, missed: true };
+    let all = [
+        news(PRIMARY, PRIMARY, NodeUpdate::KeptLog { shard: SHARD, kept: true }),
+        news(PRIMARY, REPLICA, missed),
+        news(REPLICA, REPLICA, NodeUpdate::KeptLog { shard: SHARD, kept: false }),
+    ];
+    assert_eq!(scene.plan(), all);
+    scene.node(REPLICA).holding.log = DiskLog::Kept;
+    assert_eq!(scene.plan(), all[..2], "a log that is switched off is still on the disk");
+}
+
+#[test]
+fn a_shard_has_no_copy_only_once_every_holder_is_lost_or_has_shown_an_empty_disk() {
+    let mut scene = first_back(REPLICA, INTACT, 9);
+    let has_none = |scene: &Scene, rules, is_empty| {
+        has_no_copy(&scene.topology, &scene.topology.shards[&SHARD], rules, |_| is_empty)
+    };
+    assert!(!has_none(&scene, Rules::ALL, true), "the primary's disk is not given up");
+    scene.topology.drained.insert(PRIMARY);
+    scene.node(PRIMARY).place.folder = FOLDER_LOST;
+    assert!(has_none(&scene, Rules::ALL, true) && !has_none(&scene, Rules::ALL, false));
+    scene.node(REPLICA).dead = true;
+    scene.topology.drained.insert(REPLICA);
+    assert!(!has_none(&scene, Rules::ALL, true), "it is stopped and drained, and its disk is there");
+    assert!(has_none(&scene, Rules::ALL.without(Rule::HoldersAreAwaited), false));
+    scene.node(REPLICA).place.folder = FOLDER_LOST;
+    assert!(has_none(&scene, Rules::ALL, false));
 }
 
 #[test]

@@ -11,6 +11,7 @@ use super::super::planted::Planted;
 use super::super::rejection::Rejection;
 use super::super::{REPLICAS_MAX, SHARDS_MAX, State, slots};
 use super::leaving;
+use capstan_proto::holding::Holding;
 use capstan_proto::ids::{AttemptId, ConfigEpoch, NodeId, ShardEpoch, ShardId};
 use capstan_proto::migration::Staged;
 use capstan_proto::topology::{NodeRow, Row, ShardPhase, ShardRow, SlotRun};
@@ -89,7 +90,7 @@ fn attach(state: &State, node: &NodeRow, id: ShardId) -> Result<(Vec<Row>, Shard
     }
     shard.replicas.push(node.id);
     shard.replicas.sort_unstable();
-    let row = NodeRow { shard: Some(id), whole: false, ..node.clone() };
+    let row = NodeRow { shard: Some(id), whole: false, holding: Holding::default(), ..node.clone() };
     let mut rows = vec![Row::Node(row), Row::Shard(shard.clone())];
     if state.topology.staged.contains_key(&node.id) {
         rows.push(Row::Staged { node: node.id, staged: Staged::default() });

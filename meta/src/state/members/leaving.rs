@@ -6,9 +6,10 @@
 use super::super::State;
 use super::super::change::{Change, Told};
 use super::super::history::Subject;
-use super::super::migrations;
 use super::super::outcome::Done;
 use super::super::rejection::Rejection;
+use super::super::{holders, migrations};
+use capstan_proto::holding::Holding;
 use capstan_proto::ids::NodeId;
 use capstan_proto::level::Level;
 use capstan_proto::migration::{Mark, Staged};
@@ -25,7 +26,7 @@ pub(in crate::state) fn judge(state: &State, node: &NodeRow, why: &str) -> Resul
     };
     let old = state.shard(old)?;
     let mut rows = rows(state, node, old)?;
-    rows.push(Row::Node(NodeRow { shard: None, whole: false, ..node.clone() }));
+    rows.push(Row::Node(NodeRow { shard: None, whole: false, holding: Holding::default(), ..node.clone() }));
     let told = Told {
         what: format!("node {id} left shard {}", old.number),
         why: why.to_owned(),
@@ -51,19 +52,23 @@ pub(super) fn rows(state: &State, node: &NodeRow, old: &ShardRow) -> Result<Vec<
     {
         return Err(Rejection::AttemptUnderWay { shard, attempt });
     }
-    if state.topology.level >= Level::FOURTH && has_the_last_copy(state, id, old) {
-        return Err(Rejection::CopyLeft { holder: id, shard });
+    // Whoever asked may not have known yet that the primary has ended.
+    if state.node(old.primary).is_ok_and(|row| row.dead || row.incarnation != old.incarnation) {
+        if state.topology.level >= Level::SIXTH {
+            holders::may_leave_unserved(&state.topology, old, node)?;
+        } else if state.topology.level >= Level::FOURTH && is_the_only_heir(state, id, old) {
+            return Err(Rejection::CopyLeft { holder: id, shard });
+        }
     }
     let replicas: Vec<NodeId> = old.replicas.iter().copied().filter(|replica| *replica != id).collect();
     Ok(vec![Row::Shard(ShardRow { replicas, ..old.clone() })])
 }
 
-/// Whether the primary has ended, and this replica alone can follow it. Whoever asked may not have known that yet.
-fn has_the_last_copy(state: &State, node: NodeId, shard: &ShardRow) -> bool {
-    let living = |id: &NodeId| state.topology.nodes.get(id).filter(|row| !row.dead);
-    let is_led = living(&shard.primary).is_some_and(|row| row.incarnation == shard.incarnation);
-    let heirs = shard.replicas.iter().filter_map(living).filter(|row| row.whole);
-    !is_led && heirs.map(|row| row.id).eq([node]) && !state.topology.runs_of(shard.id).is_empty()
+/// How the releases of the fourth and fifth level judge who has the last copy; at those levels all must judge alike (I1).
+fn is_the_only_heir(state: &State, node: NodeId, shard: &ShardRow) -> bool {
+    let replicas = shard.replicas.iter().filter_map(|id| state.topology.nodes.get(id));
+    let heirs = replicas.filter(|row| row.whole && !row.dead);
+    heirs.map(|row| row.id).eq([node]) && !state.topology.runs_of(shard.id).is_empty()
 }
 
 /// Who counts on a shard.

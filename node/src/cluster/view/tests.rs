@@ -36,6 +36,7 @@ fn node_row(byte: u8, of: Option<ShardId>) -> NodeRow {
         dead: false,
         whole: true,
         software: "0.1.0".into(),
+        holding: Default::default(),
     }
 }
 

@@ -146,6 +146,7 @@ impl Shards {
             dead: false,
             whole: true,
             software: String::new(),
+            holding: Default::default(),
         }));
         self.world.cores.lock().insert(byte, core.clone());
         let (duty, receiver, imports) = (Duty::Nothing, None, Imports::default());

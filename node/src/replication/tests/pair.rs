@@ -109,6 +109,7 @@ pub(super) fn row(byte: u8, peer_port: u16) -> Row {
         dead: false,
         whole: true,
         software: String::new(),
+        holding: Default::default(),
     })
 }
 

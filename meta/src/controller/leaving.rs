@@ -1,0 +1,79 @@
+//! A replica is to leave its shard (FORGET, RESET, REPLICATE) while the primary's host is down (►24).
+//!
+//! `apply` refuses that where the primary's end is on record. A host that died leaves no record, so the leader, which sees
+//! that the primary is silent, asks the same question before it proposes.
+
+use super::Controller;
+use crate::planner::{View, failover};
+use crate::state::{Ask, Body, Rejection, holders};
+use capstan_proto::ids::{NodeId, ShardId};
+use capstan_proto::rules::Rule;
+
+impl Controller {
+    /// Why a command must not be proposed, if it would take a copy from a shard that nobody serves.
+    pub(crate) fn judge_leaving(&self, body: &Body) -> Result<(), Rejection> {
+        if leaver(body).is_none() {
+            return Ok(());
+        }
+        let judged = self.raft.leads().and_then(|mine| {
+            self.with_book(mine, |book, now| {
+                let state = self.raft.state();
+                judge(&book.view(&book.moment(&state, self.ttl_max(&state), now)), body)
+            })
+        });
+        // A server that does not lead proposes nothing.
+        judged.unwrap_or(Ok(()))
+    }
+}
+
+/// Who is to leave, and for which other shard.
+fn leaver(body: &Body) -> Option<(&NodeId, Option<ShardId>)> {
+    if let Body::Asked { node, ask: Ask::Reset } | Body::Asked { ask: Ask::Forget { node }, .. } = body {
+        return Some((node, None));
+    }
+    let Body::Replicate { node, shard } = body else { return None };
+    Some((node, Some(*shard)))
+}
+
+fn judge(view: &View<'_>, body: &Body) -> Result<(), Rejection> {
+    let Some((node, goal)) = leaver(body) else { return Ok(()) };
+    let row = view.topology.nodes.get(node).filter(|row| row.shard != goal);
+    let Some((row, shard)) = row.and_then(|row| Some((row, view.topology.shards.get(&row.shard?)?))) else {
+        return Ok(());
+    };
+    // A replica that is in sync hears its primary itself; of any other only the primary's own heartbeats tell.
+    let is_in_sync = row.whole && !row.dead && view.present(row.id).is_some();
+    let is_unserved =
+        failover::fence(view, shard).is_some() || !is_in_sync && !failover::is_heard(view, shard);
+    match is_unserved && shard.primary != row.id && view.rules.on(Rule::HoldersAreAwaited) {
+        true => holders::may_leave_unserved(view.topology, shard, row),
+        false => Ok(()),
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::planner::scene::{PRIMARY, REPLICA, SHARD, Scene, life};
+    use capstan_proto::level::Level;
+    use capstan_proto::slot::Slot;
+    use capstan_proto::topology::{Row, SlotRun};
+
+    #[test]
+    fn a_restarted_replica_does_not_leave_while_its_primary_is_silent() {
+        let (mut scene, slot) = (Scene::new(&[REPLICA]), Slot::of_key(b""));
+        scene.topology.level = Level::SIXTH;
+        scene.topology.set(Row::Slots(SlotRun { first: slot, last: slot, owner: Some(SHARD) }));
+        (scene.node(REPLICA).incarnation, scene.node(REPLICA).whole) = (life(2), false);
+        let ways = [
+            Body::Asked { node: PRIMARY, ask: Ask::Forget { node: REPLICA } },
+            Body::Asked { node: REPLICA, ask: Ask::Reset },
+            Body::Replicate { node: REPLICA, shard: ShardId([1; 20]) },
+        ];
+        scene.hear(PRIMARY);
+        assert!(ways.iter().all(|way| judge(&scene.view(), way).is_ok()));
+        scene.pass(3000);
+        assert!(ways.iter().all(|way| judge(&scene.view(), way).is_err_and(|why| why.code() == "COPYLEFT")));
+        assert_eq!(judge(&scene.view(), &Body::Replicate { node: REPLICA, shard: SHARD }), Ok(()));
+    }
+}

@@ -1,0 +1,192 @@
+//! A shard's members go down and come back in awkward orders (►24): no acknowledged key is missing and no deleted key is back.
+
+use crate::cluster::{Asked, Shard, now};
+use crate::returns::fill;
+use crate::talk::ask;
+use crate::wired::{Disks, Links, METAS, Wired};
+use std::path::Path;
+use std::process::Command;
+
+const OLD_KEYS: usize = 200;
+const NEW_KEYS: usize = 400;
+
+/// One shard whose two nodes have the old keys on their disks. No timer is longer than a lease.
+fn filled(links: Links) -> (Wired, Shard) {
+    let cluster = Wired::on(Disks::Synced("always"), 1, 1, links);
+    cluster.wait("feature level 6", || {
+        cluster.json(&["status"]).is_some_and(|status| status["feature_level"]["level"].as_u64() >= Some(6))
+    });
+    cluster.short_lease();
+    cluster.done(&["settings", "set", "restart-wait", "100"]);
+    let shard = cluster.shard(1);
+    fill(&shard, "old", OLD_KEYS);
+    has_on_disk(&cluster, shard.replicas[0], OLD_KEYS);
+    (cluster, shard)
+}
+
+fn has_on_disk(cluster: &Wired, port: u16, keys: usize) {
+    cluster.wait("the replica has the keys", || ask(port, "DBSIZE") == format!(":{keys}"));
+    cluster.wait_for_checkpoint(port);
+}
+
+/// Deletes the old keys and writes the new ones.
+fn replace_keys(shard: &Shard) {
+    assert_eq!(ask(shard.primary, "FLUSHALL"), "+OK");
+    fill(shard, "new", NEW_KEYS);
+}
+
+fn restart(cluster: &mut Wired, port: u16) {
+    let life = cluster.node(port).incarnation;
+    cluster.start_again(port);
+    cluster.wait("its next life", || cluster.node(port).incarnation > life);
+}
+
+fn restart_metas(cluster: &mut Wired) {
+    cluster.kill_at_once(&[], &Vec::from_iter(1..=METAS));
+    (1..=METAS).for_each(|id| cluster.start_meta(id));
+}
+
+/// Waits until `check` names the node that the shard waits for, and then for ten times `restart-wait`: nobody takes over.
+fn waits_for(cluster: &Wired, shard: &Shard, port: u16) {
+    let check = || {
+        String::from_utf8_lossy(&cluster.verb(&["check"]).stdout)
+            .split_whitespace()
+            .collect::<Vec<_>>()
+            .join(" ")
+    };
+    cluster.wait("check names it", || {
+        check().contains(&format!("capstan lost 127.0.0.1:{port}` if it is gone"))
+    });
+    let since = now();
+    cluster.wait("the timers have run out", || now() - since > 1_000_000_000);
+    assert_eq!(cluster.shard(1).epoch, shard.epoch, "{:#?}", cluster.history());
+}
+
+/// Every node ends with so many keys.
+fn ends_with(cluster: &Wired, shard: &Shard, keys: usize) {
+    let served = cluster.wait_for_another_epoch(shard);
+    assert_eq!(ask(served.primary, "DBSIZE"), format!(":{keys}"), "{:#?}", cluster.history());
+    cluster.wait_until_whole();
+    served.replicas.iter().for_each(|port| has_on_disk(cluster, *port, keys));
+}
+
+fn copy(from: &Path, to: &Path) {
+    assert!(Command::new("cp").arg("-a").args([from, to]).status().expect("cp runs").success());
+}
+
+fn put_back(copy: &Path, dir: &Path) {
+    std::fs::remove_dir_all(dir).and_then(|()| std::fs::rename(copy, dir)).expect("our directories");
+}
+
+#[test]
+fn a_restarted_replica_waits_for_its_primary_however_late_that_returns() {
+    let (mut cluster, shard) = filled(Links::Direct);
+    cluster.kill_at_once(&shard.replicas, &[]);
+    replace_keys(&shard);
+    cluster.kill_at_once(&[shard.primary], &[]);
+    restart(&mut cluster, shard.replicas[0]);
+    waits_for(&cluster, &shard, shard.primary);
+    let forget = format!("CLUSTER FORGET {}", cluster.node(shard.replicas[0]).id);
+    let other = cluster.start_registered();
+    assert!(ask(other, &forget).contains("may hold the last copy"), "{}", ask(other, &forget));
+    restart(&mut cluster, shard.primary);
+    let served = cluster.wait_for_another_epoch(&shard);
+    assert_eq!((served.primary, ask(shard.primary, "DBSIZE")), (shard.primary, format!(":{NEW_KEYS}")));
+}
+
+#[test]
+fn a_replica_that_was_disconnected_waits_for_its_primary_under_a_new_meta_leader_too() {
+    let (mut cluster, shard) = filled(Links::Relayed);
+    cluster.cuts.cut(crate::proxy::Link::Peers(shard.primary));
+    replace_keys(&shard);
+    let check =
+        |cluster: &Wired| String::from_utf8_lossy(&cluster.verb(&["check", "--json"]).stdout).into_owned();
+    cluster.wait("it is on record", || check(&cluster).contains("\"disconnected\""));
+    cluster.kill_at_once(&[shard.primary], &[]);
+    restart_metas(&mut cluster);
+    cluster.cuts.mend();
+    waits_for(&cluster, &shard, shard.primary);
+    restart(&mut cluster, shard.primary);
+    ends_with(&cluster, &shard, NEW_KEYS);
+}
+
+#[test]
+fn repair_gives_up_no_copy_that_is_on_the_disk_of_a_stopped_node() {
+    let (mut cluster, shard) = filled(Links::Direct);
+    let (replica, primary) = (shard.replicas[0], cluster.node(shard.primary).id);
+    assert_eq!(ask(shard.primary, "SET last one"), "+OK");
+    has_on_disk(&cluster, replica, OLD_KEYS + 1);
+    cluster.kill_at_once(&[replica, shard.primary], &[]);
+    restart(&mut cluster, replica);
+    // A drain is no word about its disk.
+    cluster.done(&["drain", &cluster.node(replica).id]);
+    cluster.stop(replica);
+    cluster.start_registered();
+    cluster.wait("the primary is declared lost", || cluster.verb(&["lost", &primary]).status.success());
+    cluster.verb(&["repair", "--yes"]);
+    waits_for(&cluster, &shard, replica);
+    restart(&mut cluster, replica);
+    assert_eq!(cluster.wait_for_another_epoch(&shard).primary, replica);
+    assert!(ask(replica, "DBSIZE")[1..].parse::<usize>().expect("a number") >= OLD_KEYS);
+}
+
+#[test]
+fn a_primary_without_a_log_waits_for_the_log_of_its_replica() {
+    let (mut cluster, first) = filled(Links::Direct);
+    cluster.kill_at_once(&[first.primary], &[]);
+    std::fs::remove_dir_all(cluster.dir(first.primary).join("data")).expect("its log");
+    cluster.start_with(first.primary, &["--appendonly", "no"]);
+    cluster.wait_for_another_primary(&first);
+    cluster.wait_until_whole();
+    cluster.done(&["failover", "1"]);
+    let shard = cluster.shard(1);
+    cluster.wait_until_whole();
+    cluster.stop(shard.replicas[0]);
+    cluster.stop(shard.primary);
+    restart_metas(&mut cluster);
+    cluster.start_with(shard.primary, &["--appendonly", "no"]);
+    waits_for(&cluster, &shard, shard.replicas[0]);
+    restart(&mut cluster, shard.replicas[0]);
+    assert_eq!(cluster.wait_for_another_epoch(&shard).primary, shard.replicas[0]);
+    assert_eq!(ask(shard.replicas[0], "DBSIZE"), format!(":{OLD_KEYS}"));
+}
+
+#[test]
+fn an_older_copy_of_the_primarys_directory_waits_for_the_replica() {
+    let (mut cluster, shard) = filled(Links::Direct);
+    let (dir, worker) = (cluster.dir(shard.primary), cluster.worker(shard.primary));
+    let snapshot = dir.with_extension("snapshot");
+    crate::cluster::pause(worker);
+    copy(&dir, &snapshot);
+    crate::cluster::signal(worker, rustix::process::Signal::CONT);
+    replace_keys(&shard);
+    has_on_disk(&cluster, shard.replicas[0], NEW_KEYS);
+    cluster.stop(shard.replicas[0]);
+    cluster.stop(shard.primary);
+    restart_metas(&mut cluster);
+    put_back(&snapshot, &dir);
+    restart(&mut cluster, shard.primary);
+    waits_for(&cluster, &shard, shard.replicas[0]);
+    restart(&mut cluster, shard.replicas[0]);
+    ends_with(&cluster, &shard, NEW_KEYS);
+}
+
+#[test]
+fn a_cold_copy_of_the_only_node_can_be_put_back() {
+    let mut cluster = Wired::on(Disks::Synced("always"), 1, 0, Links::Direct);
+    let first = cluster.shard(1);
+    let (port, dir) = (first.primary, cluster.dir(first.primary));
+    fill(&first, "old", OLD_KEYS);
+    cluster.stop(port);
+    copy(&dir, &dir.with_extension("copy"));
+    restart(&mut cluster, port);
+    let shard = cluster.wait_for_another_epoch(&first);
+    replace_keys(&shard);
+    cluster.stop(port);
+    put_back(&dir.with_extension("copy"), &dir);
+    restart(&mut cluster, port);
+    ends_with(&cluster, &shard, OLD_KEYS);
+    assert!(
+        cluster.history().iter().any(|event| event.evidence.contains("possible loss of what came after"))
+    );
+}
