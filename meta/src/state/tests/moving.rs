@@ -215,9 +215,12 @@ fn the_last_copy_of_a_shard_does_not_leave_on_a_word_from_before_its_primary_die
     let mut bench = cluster();
     bench.done(Body::Dead { node: node(1), token: bench.life(1).token });
     let why = bench.refused(asks(4, Ask::Forget { node: node(2) }));
-    assert!(matches!(why, Rejection::CopyLeft { .. }), "{why}");
-    // It has no complete copy.
+    assert_eq!(why.code(), "COPYLEFT", "{why}");
+    // It has no complete copy, and the other replica is about to take over.
     bench.done(asks(4, Ask::Forget { node: node(3) }));
+    bench.done(Body::Dead { node: node(2), token: bench.life(2).token });
+    let why = bench.refused(asks(4, Ask::Forget { node: node(2) }));
+    assert_eq!(why.code(), "COPYLEFT", "its disk still has the copy: {why}");
 }
 
 #[test]
