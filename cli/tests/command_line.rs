@@ -1,12 +1,13 @@
 //! The command line without a cluster: exit codes, and errors that say what to do.
 
+use capstan_tests::deadline::OutputInTime;
 use std::process::{Command, Output};
 
 fn capstan(args: &[&str]) -> Output {
     let dir = tempfile::tempdir().expect("a folder");
     let mut command = Command::new(env!("CARGO_BIN_EXE_capstan"));
     command.args(args).current_dir(dir.path()).env_remove("CAPSTAN_META").env_remove("CAPSTAN_SECRET_FILE");
-    command.output().expect("the binary runs")
+    command.output_in_time().expect("the binary runs")
 }
 
 /// Exit code and what was said on stderr.

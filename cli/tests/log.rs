@@ -1,5 +1,6 @@
 //! What becomes of a node when its log cannot be written. Nothing: it is the log that suffers.
 
+use capstan_tests::deadline::Deadline;
 use std::io::{BufRead, BufReader, Read, Write};
 use std::net::TcpStream;
 use std::process::{Child, ChildStderr, Command, Stdio};
@@ -12,6 +13,8 @@ const LIMIT: Duration = Duration::from_secs(30);
 struct Node {
     child: Child,
     client: BufReader<TcpStream>,
+    /// Ends every read of the log, and the wait for the process.
+    _deadline: Deadline,
 }
 
 impl Node {
@@ -19,6 +22,7 @@ impl Node {
         let mut command = Command::new(env!("CARGO_BIN_EXE_capstan"));
         command.args(["node", "--port", "0", "--bind", "127.0.0.1"]).stderr(Stdio::piped());
         let mut child = command.spawn().expect("the binary runs");
+        let deadline = Deadline::of(&child);
         let mut log = BufReader::new(child.stderr.take().expect("a pipe"));
         let said = line_with(&mut log, "listening for clients");
         let address = said.split("127.0.0.1:").nth(1).expect("an address");
@@ -26,7 +30,7 @@ impl Node {
         line_with(&mut log, "ready");
         let stream = TcpStream::connect(("127.0.0.1", port)).expect("it listens");
         stream.set_read_timeout(Some(LIMIT)).expect("a limit");
-        (Self { child, client: BufReader::new(stream) }, log)
+        (Self { child, client: BufReader::new(stream), _deadline: deadline }, log)
     }
 
     /// Changes a setting so often, which says a line of two kilobytes each time. Every change is answered.

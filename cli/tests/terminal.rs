@@ -1,5 +1,6 @@
 //! What becomes of a node of a cluster when its terminal goes away.
 
+use capstan_tests::deadline::Deadline;
 use rustix::process::{Pid, Signal, kill_process_group};
 use std::io::{BufRead, BufReader, Read};
 use std::os::unix::process::CommandExt;
@@ -9,6 +10,8 @@ use std::process::{Child, ChildStderr, Command, Stdio};
 struct Node {
     supervisor: Child,
     log: BufReader<ChildStderr>,
+    /// Ends every read of the log, and the wait for the process: the worker ends with its supervisor.
+    _deadline: Deadline,
     _folder: tempfile::TempDir,
 }
 
@@ -16,13 +19,15 @@ impl Node {
     /// Started by a shell that does this first.
     fn start(first: &str) -> Self {
         let folder = tempfile::tempdir().expect("a folder");
-        let mut command = Command::new("sh");
+        // Under `nohup` this test inherits an ignored SIGHUP, which a shell cannot undo.
+        let mut command = Command::new("env");
+        command.args(["--default-signal=HUP", "sh"]);
         command.args(["-c", &format!("{first} exec \"$0\" \"$@\""), env!("CARGO_BIN_EXE_capstan")]);
         command.args(["node", "--port", "0", "--bind", "127.0.0.1", "--meta", "127.0.0.1:1", "--dir"]);
         command.arg(folder.path()).env_remove("CAPSTAN_SECRET_FILE").process_group(0);
         let mut supervisor = command.stderr(Stdio::piped()).spawn().expect("the binary runs");
         let log = BufReader::new(supervisor.stderr.take().expect("a pipe"));
-        let mut node = Self { supervisor, log, _folder: folder };
+        let mut node = Self { _deadline: Deadline::of(&supervisor), supervisor, log, _folder: folder };
         node.says("ready");
         node
     }

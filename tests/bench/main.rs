@@ -25,7 +25,9 @@ use clap::{Parser, Subcommand};
 use pairs::Pair;
 use report::{Report, Row};
 use scenarios::tails::Phase;
-use scenarios::{collections, disk, held, kills, memory, moves, ratios, replica, resync, tails, thousand};
+use scenarios::{
+    collections, disk, failovers, held, kills, memory, moves, ratios, replica, resync, tails, thousand,
+};
 use servers::{Configuration, Kind};
 use std::io;
 use std::path::PathBuf;
@@ -66,6 +68,9 @@ struct Args {
     /// Operations of each run, as a part of the usual number.
     #[arg(long, global = true, default_value_t = 1.0)]
     scale: f64,
+    /// For `failovers`: only the figures with this in their name.
+    #[arg(long, global = true, default_value = "")]
+    only: String,
     /// Where NAME.json and NAME.svg go.
     #[arg(long, global = true, default_value = "target/bench")]
     out: PathBuf,
@@ -123,6 +128,8 @@ enum Scenario {
         #[arg(long)]
         seed: Option<u64>,
     },
+    /// How long failovers, slot migrations and hung disks keep clients waiting (ours only; needs the checkout and cargo).
+    Failovers,
     /// A whole copy to a replica under load: seconds, clients' p99, memory of the source.
     Resync {
         /// How many keys.
@@ -189,6 +196,9 @@ fn run(args: &Args) -> io::Result<bool> {
     }
     if let Scenario::Thousand(plan) = args.scenario {
         return many_nodes(args, plan);
+    }
+    if let Scenario::Failovers = args.scenario {
+        return failover_times(args);
     }
     let redis = match &args.beside {
         Some(binary) => capstan(args, Some(binary))?,
@@ -279,6 +289,7 @@ fn measure(args: &Args, kinds: [&Kind; 2], scenario: Scenario) -> io::Result<boo
             let rows = held::run(&pair, plan, &mut say)?;
             finish(args, "held", pair.configurations()?.into(), rows)
         }
+        Scenario::Failovers => failover_times(args),
         Scenario::Disk(plan) => on_disk(args, kinds, plan),
         Scenario::Thousand(plan) => many_nodes(args, plan),
         Scenario::Moves(_) | Scenario::Burn { .. } | Scenario::Crowd(_) | Scenario::Smoke | Scenario::All => {
@@ -302,6 +313,12 @@ fn capstan(args: &Args, named: Option<&PathBuf>) -> io::Result<Kind> {
 fn many_nodes(args: &Args, plan: thousand::Plan) -> io::Result<bool> {
     let binary = args.capstan.clone().map_or_else(capstan_tests::process::capstan_binary, Ok)?;
     finish(args, "thousand", Vec::new(), thousand::run(&std::fs::canonicalize(binary)?, plan, &mut say)?)
+}
+
+fn failover_times(args: &Args) -> io::Result<bool> {
+    let binary = args.capstan.clone().map_or_else(capstan_tests::process::capstan_binary, Ok)?;
+    let rows = failovers::run(&std::fs::canonicalize(binary)?, args.rounds, &args.only, &mut say)?;
+    finish(args, "failovers", Vec::new(), rows)
 }
 
 fn on_disk(args: &Args, kinds: [&Kind; 2], plan: disk::Plan) -> io::Result<bool> {

@@ -108,7 +108,7 @@ pub(crate) struct Machine {
     kernel: String,
     transparent_huge_pages: String,
     load_average: f64,
-    profile: &'static str,
+    profile: String,
 }
 
 impl Machine {
@@ -126,9 +126,14 @@ impl Machine {
             kernel: read("/proc/sys/kernel/osrelease").trim().to_owned(),
             transparent_huge_pages: read("/sys/kernel/mm/transparent_hugepage/enabled").trim().to_owned(),
             load_average: load_average(),
-            profile: if cfg!(debug_assertions) { "debug" } else { "release" },
+            profile: profile().unwrap_or_else(|| "unknown".to_owned()),
         }
     }
+}
+
+/// The directory that cargo has built this program into: `debug`, `release` or `dist`.
+fn profile() -> Option<String> {
+    Some(std::env::current_exe().ok()?.parent()?.file_name()?.to_str()?.to_owned())
 }
 
 impl std::fmt::Display for Machine {

@@ -1,6 +1,7 @@
 //! A meta group of real `capstan meta` processes, and the `capstan` verbs that an operator would run against it.
 
-use capstan_tests::process::{capstan_binary, free_port, is_stopped, wait_until};
+use capstan_tests::deadline::{OutputInTime, WaitInTime};
+use capstan_tests::process::{PATIENT, capstan_binary, free_port, is_stopped, wait_until};
 use rustix::process::{Pid, Signal, kill_process};
 use serde_json::Value;
 use std::fs::File;
@@ -118,7 +119,7 @@ impl Group {
     pub(crate) fn signal(&mut self, id: u64, signal: Signal) -> std::process::ExitStatus {
         let mut child = self.find(id).process.take().expect("it runs");
         send(child.id(), signal);
-        child.wait().expect("it ends")
+        child.wait_in_time().expect("it ends")
     }
 
     /// Stops a process where it stands, as a machine that hangs would.
@@ -178,7 +179,7 @@ impl Group {
         let meta: Vec<&str> = self.members.iter().map(|member| member.address.as_str()).collect();
         let mut command = Command::new(&self.binary);
         command.args(["node", "--port", &port.to_string(), "--meta", &meta.join(","), "--dir"]).arg(folder);
-        command.args(["--enable-debug-command", "local"]);
+        command.args(["--enable-debug-command", "local"]).envs(PATIENT);
         command.arg("--secret-file").arg(&self.secret).stdin(Stdio::null());
         command.stdout(log.try_clone().expect("a descriptor")).stderr(log).spawn().expect("the binary starts")
     }
@@ -188,7 +189,7 @@ impl Group {
         let port = free_port().expect("a free port").to_string();
         let mut command = Command::new(&self.binary);
         command.args(["meta", "--port", &port, "--dir"]).arg(folder).arg("--secret-file").arg(&self.secret);
-        command.stdin(Stdio::null()).output().expect("the binary starts")
+        command.output_in_time().expect("the binary starts")
     }
 
     /// What a server wrote to its log.
@@ -246,7 +247,7 @@ impl Operator {
         let mut command = Command::new(&self.binary);
         command.args(args).args(["--patience", self.patience, "--json", "--meta", &self.meta]);
         command.arg("--secret-file").arg::<&Path>(&self.secret).stdin(Stdio::null());
-        command.output().expect("the binary starts")
+        command.output_in_time().expect("the binary starts")
     }
 
     pub(crate) fn verb(&self, args: &[&str]) -> Ended {

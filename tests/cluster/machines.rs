@@ -3,6 +3,7 @@
 use crate::counting::Counting;
 use crate::group::{Ended, LIMIT, Operator, send};
 use crate::nodes::ask;
+use capstan_tests::deadline::{OutputInTime, WaitInTime};
 use capstan_tests::process::{capstan_binary, free_ports, wait_until};
 use rustix::process::{Pid, Signal, kill_process};
 use serde_json::Value;
@@ -44,6 +45,7 @@ impl Machines {
         for machine in machines {
             let output = File::create(self.path(format!("{machine}.out"))).expect("room");
             let mut command = Command::new(self.path("capstan"));
+            command.envs(capstan_tests::process::PATIENT);
             command.args(["machine", "127.0.0.1,127.0.0.2,127.0.0.3", "--secret-file=secret"]).args(flags);
             command.args([
                 format!("--bind=127.0.0.{machine}"),
@@ -73,13 +75,15 @@ impl Machines {
             let all = processes.iter().rev().filter_map(|pid| Pid::from_raw(pid.cast_signed()));
             all.for_each(|pid| kill_process(pid, signal).unwrap_or_default());
         }
-        self.running.remove(&machine).expect("it runs").wait().expect("it ends");
+        self.running.remove(&machine).expect("it runs").wait_in_time().expect("it ends");
     }
 
     fn stop(&mut self, machines: &[u8], signal: Signal) {
         machines.iter().for_each(|machine| send(self.running[machine].id(), signal));
         for machine in machines {
-            assert!(self.running.remove(machine).expect("it runs").wait().expect("it ends").success());
+            assert!(
+                self.running.remove(machine).expect("it runs").wait_in_time().expect("it ends").success()
+            );
         }
     }
 
@@ -227,7 +231,7 @@ fn beyond_loopback_a_machine_needs_a_secret_and_a_password() {
     for (flags, missing) in [(&[][..], "--secret-file"), (&["--secret-file=secret"], "requirepass")] {
         let mut command = Command::new(machines.path("capstan"));
         command.args(["machine", "192.0.2.1,192.0.2.2,192.0.2.3", "--bind=192.0.2.1"]).args(flags);
-        let ended = command.current_dir(&machines.root).output().expect("the binary starts");
+        let ended = command.current_dir(&machines.root).output_in_time().expect("the binary starts");
         let said = String::from_utf8_lossy(&ended.stderr);
         assert!(ended.status.code() == Some(2) && said.contains(missing), "{said}");
         assert!(!machines.path("capstan-machine").exists());
@@ -244,7 +248,7 @@ fn the_folder_of_a_machine_is_not_started_at_another_address() {
     }
     let mut command = Command::new(machines.path("capstan"));
     command.args(["machine", "127.0.0.1,127.0.0.2,127.0.0.3", "--bind=127.0.0.1"]);
-    let ended = command.current_dir(&machines.root).output().expect("the binary starts");
+    let ended = command.current_dir(&machines.root).output_in_time().expect("the binary starts");
     let said = String::from_utf8_lossy(&ended.stderr);
     assert!(ended.status.code() == Some(1) && said.contains("was at 127.0.0.9:7050"), "{said}");
 }

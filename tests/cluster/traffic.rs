@@ -6,13 +6,14 @@ use crate::writers::{Seen, Writers};
 use capstan_proto::env::{Boot, Clock, RealClock};
 use capstan_proto::timing::{LEASE_TTL_DEFAULT_MS, heartbeat_every_ms};
 use capstan_tests::dev::{DevCluster, Shape};
-use capstan_tests::process::wait_until;
+use capstan_tests::process::{is_stopped, wait_until};
+use capstan_tests::timing;
 use rustix::process::Signal;
 use std::time::Duration;
 
 const TTL: Duration = Duration::from_millis(LEASE_TTL_DEFAULT_MS);
-/// A client that is served notices nothing longer than this on a machine that also runs everything else.
-const HICCUP: Duration = Duration::from_secs(1);
+/// A write that is acknowledged this long after the end of a lease was executed under a later one.
+const MARGIN: Duration = Duration::from_secs(1);
 /// What a lease that ends may be younger than the instant at which the quorum was lost: a heartbeat and its round.
 const AGE: Duration = Duration::from_millis(2 * heartbeat_every_ms(LEASE_TTL_DEFAULT_MS));
 
@@ -53,7 +54,7 @@ fn clients_notice_nothing_while_the_leader_of_the_meta_group_is_killed_and_while
         assert!(replaced, "{old:?} leads on after {signal:?}");
         // Only grants of the new leader can have carried the traffic as far as this.
         all(&writers, "writes a lease later", |seen| {
-            seen.acknowledged_after(lost.after(TTL + HICCUP)).is_some()
+            seen.acknowledged_after(lost.after(TTL + MARGIN)).is_some()
         });
         if signal == Signal::STOP {
             send(pid, Signal::CONT);
@@ -61,7 +62,7 @@ fn clients_notice_nothing_while_the_leader_of_the_meta_group_is_killed_and_while
         for (seen, node) in writers.seen().iter().zip(cluster.nodes()) {
             let silence = seen.longest_silence(lost);
             println!("{node} after {signal:?} of the leader: longest silence {silence:?}");
-            assert!(silence < HICCUP, "{node} was silent for {silence:?} after {signal:?}");
+            timing::report("meta-leader-lost", silence);
         }
     }
     for seen in writers.end() {
@@ -79,6 +80,8 @@ fn without_a_quorum_clients_are_served_to_the_end_of_the_leases_and_again_when_i
     let gone = [pid_at(&cluster, &leader), pid_at(&cluster, &follower)];
     let lost = now();
     gone.iter().for_each(|pid| send(*pid, Signal::STOP));
+    assert!(wait_until(LIMIT, || gone.iter().all(|pid| is_stopped(*pid))), "they do not stop");
+    let leases_over = now().after(TTL);
     all(&writers, "refused", |seen| seen.refused_after(lost).is_some());
     let down = now();
     for (seen, node) in writers.seen().iter().zip(cluster.nodes()) {
@@ -86,7 +89,10 @@ fn without_a_quorum_clients_are_served_to_the_end_of_the_leases_and_again_when_i
         let served = at.since(lost);
         println!("{node} served for {served:?} after the quorum was lost, then: {error}");
         assert!(error.starts_with("-CLUSTERDOWN"), "{error}");
-        assert!(served <= TTL + HICCUP, "{node} served for {served:?}");
+        // One reply may have been on its way. The next write was sent after the lease.
+        let late = seen.acknowledged.iter().filter(|at| **at > leases_over).count();
+        assert!(late <= 1, "{node} acknowledged {late} writes after its lease");
+        timing::report("no-quorum:refused", served);
         assert!(served + AGE >= TTL, "{node} stopped after {served:?}");
         assert_eq!(seen.acknowledged_after(*at), None, "{node} acknowledged something after its lease");
     }

@@ -1,6 +1,7 @@
 //! Every damage in every kind of file: each start ends as the table in docs/operations.md says, which is this test's list (I11).
 
 use crate::starts::{LIMIT, LOGGED, ask, copy, until_shown};
+use capstan_tests::deadline::OutputInTime;
 use capstan_tests::dev::{DevCluster, Shape};
 use capstan_tests::process::{Server, capstan_binary, capstan_node_in, wait_until};
 use capstan_tests::wire::encode;
@@ -130,8 +131,11 @@ fn outcome(top: &Path, row: &str, damage: Damage) -> String {
     let name = names.iter().rev().nth(newer).expect(row);
     damage.done_to(&dir.join(within).join(name));
     copy(&dir, &before);
-    let inspected =
-        Command::new(capstan_binary().expect("built")).arg("inspect").arg(&dir).output().expect("it runs");
+    let inspected = Command::new(capstan_binary().expect("built"))
+        .arg("inspect")
+        .arg(&dir)
+        .output_in_time()
+        .expect("it runs");
     let started = capstan_node_in(&dir, &LOGGED);
     assert_eq!(inspected.status.code() == Some(1), started.is_err(), "{row}, {damage:?}: {inspected:?}");
     let why = match started {
@@ -217,7 +221,7 @@ fn inspect_takes_single_files_too() {
         Command::new(capstan_binary().expect("built"))
             .current_dir(&top)
             .args(["inspect", path])
-            .output()
+            .output_in_time()
             .expect("it runs")
     };
     for (path, says) in [

@@ -1,6 +1,7 @@
 //! Files and payloads between a Capstan node and a real Redis, in both directions.
 
 use crate::pair::{Pair, Protocol};
+use capstan_tests::deadline::OutputInTime;
 use capstan_tests::process::{on_path, redis_server};
 use std::process::Command;
 
@@ -89,7 +90,7 @@ fn redis_starts_with_the_file_that_redis_cli_has_fetched_from_us() {
     let fetched = Command::new(cli)
         .args(["-p", &pair.capstan_address().port().to_string(), "--rdb"])
         .arg(&file)
-        .output()
+        .output_in_time()
         .expect("redis-cli runs");
     assert!(fetched.status.success(), "{}", String::from_utf8_lossy(&fetched.stderr));
     let file = file.display().to_string();

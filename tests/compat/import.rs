@@ -2,6 +2,7 @@
 
 use crate::files::fill;
 use crate::pair::Pair;
+use capstan_tests::deadline::OutputInTime;
 use capstan_tests::dev::{DevCluster, Shape};
 use capstan_tests::process::{on_path, redis_server};
 use capstan_tests::wire::{Wire, number};
@@ -13,7 +14,7 @@ const ABSENT: &str = "0000000000000000000000000000000000000000";
 
 /// Runs `redis-cli --cluster`, and says what it printed.
 pub(crate) fn cluster(cli: &Path, args: &[&str]) -> String {
-    let ran = Command::new(cli).arg("--cluster").args(args).output().expect("redis-cli runs");
+    let ran = Command::new(cli).arg("--cluster").args(args).output_in_time().expect("redis-cli runs");
     let printed = String::from_utf8_lossy(&ran.stdout).into_owned() + &String::from_utf8_lossy(&ran.stderr);
     assert!(ran.status.success(), "{args:?}\n{printed}");
     printed

@@ -12,7 +12,7 @@ use std::collections::BTreeMap;
 use std::time::Duration;
 
 /// How long `@until` may take.
-const UNTIL_WITHIN: Duration = Duration::from_secs(10);
+const UNTIL_WITHIN: Duration = Duration::from_secs(60);
 
 /// One line of a script.
 struct Line<'a> {

@@ -3,6 +3,7 @@
 use crate::files::fill;
 use crate::import::cluster;
 use crate::pair::Pair;
+use capstan_tests::deadline::OutputInTime;
 use capstan_tests::dev::{DevCluster, Shape};
 use capstan_tests::process::{capstan_node_in, on_path, redis_server, wait_until};
 use capstan_tests::wire::Wire;
@@ -240,7 +241,8 @@ fn the_tutorials_migration_by_append_only_files_ends_with_fix_and_a_clean_check(
     let first = primaries[0].to_string();
     ask(primaries[0], "CONFIG SET hold-limit 5000");
     cluster(&cli, &["fix", &first, "--cluster-yes"]);
-    let check = || Command::new(&cli).args(["--cluster", "check", &first]).output().expect("redis-cli runs");
+    let check =
+        || Command::new(&cli).args(["--cluster", "check", &first]).output_in_time().expect("redis-cli runs");
     assert!(wait_until(LIMIT, || check().status.success()), "{:?}", check());
     for nodes in [primaries, replicas] {
         let all = || nodes.iter().flat_map(|at| content(*at, 0)).collect::<BTreeMap<_, _>>();

@@ -14,6 +14,7 @@ use capstan_proto::rpc::v1::admin_client::AdminClient;
 use capstan_proto::rpc::v1::nodes_client::NodesClient;
 use capstan_proto::rpc::{redirect, transport, v1};
 use capstan_proto::slot::Slot;
+use capstan_tests::deadline::OutputInTime;
 use capstan_tests::process::capstan_binary;
 use std::path::PathBuf;
 use std::process::Command;
@@ -23,7 +24,7 @@ use tokio::net::{TcpListener, TcpStream};
 use tokio::sync::oneshot;
 
 /// Nothing in these tests takes longer.
-pub(crate) const LIMIT: Duration = Duration::from_secs(30);
+pub(crate) const LIMIT: Duration = Duration::from_secs(60);
 
 /// A free port of the loopback address, below the range from which connections take theirs.
 pub(crate) fn free_port() -> u16 {
@@ -187,7 +188,7 @@ impl Metas {
     /// What a `capstan` verb says to these servers, and whether it ended well.
     pub(crate) fn verb(&self, args: &[&str]) -> (bool, String) {
         let binary = capstan_binary().expect("CAPSTAN_BIN, or a binary beside this test");
-        let output = Command::new(binary).args(args).args(["--meta", &self.list()]).output();
+        let output = Command::new(binary).args(args).args(["--meta", &self.list()]).output_in_time();
         let output = output.expect("the binary starts");
         let said = [output.stdout, output.stderr].concat();
         (output.status.success(), String::from_utf8_lossy(&said).into_owned())
@@ -351,7 +352,8 @@ impl Node {
 
     /// Returns when it has ended by itself and its folder is free, and why.
     pub(crate) async fn ended(self) -> Result<(), ControlError> {
-        let why = self.running.await.expect("it does not panic");
+        let why =
+            tokio::time::timeout(LIMIT, self.running).await.expect("it ends").expect("it does not panic");
         is_free(&self.core).await;
         why
     }
@@ -364,7 +366,7 @@ impl Node {
     /// The same for a node that is looked at afterwards.
     pub(crate) async fn end(&mut self) {
         self.core.stopping.begin();
-        let ended = (&mut self.running).await;
+        let ended = tokio::time::timeout(LIMIT, &mut self.running).await.expect("it ends");
         ended.expect("it does not panic").expect("it ends when it is told to");
         is_free(&self.core).await;
     }

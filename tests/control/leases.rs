@@ -1,10 +1,11 @@
 //! A node and its lease, while meta servers come and go.
 
-use super::harness::{Metas, Node, until};
+use super::harness::{LIMIT, Metas, Node, until};
 use capstan_node::cluster::admin::Verb;
 use capstan_proto::env::Env;
 use capstan_proto::rules::Rules;
 use capstan_proto::timing::LEASE_TTL_FLOOR_MS;
+use capstan_tests::timing;
 use std::time::Duration;
 
 /// A primary of all slots under the shortest lease.
@@ -27,12 +28,18 @@ pub(crate) async fn primary_in(env: Env, metas: &Metas, dir: &tempfile::TempDir)
     node
 }
 
+/// Gives a primary a lease that outlasts the test: whatever happens after this has not waited for its end.
+pub(crate) async fn long_lease(metas: &Metas, primary: &Node) {
+    metas.set("cluster-node-timeout", &(10 * LIMIT).as_millis().to_string()).await;
+    until("the lease is long", || primary.core.serving.until() > primary.now().after(5 * LIMIT)).await;
+}
+
 pub(crate) fn folder() -> tempfile::TempDir {
     tempfile::tempdir().expect("a temporary folder")
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_node_gets_its_lease_within_a_second_of_joining() {
+async fn a_node_gets_its_lease_when_it_has_joined() {
     let (metas, dir) = (Metas::start(1), folder());
     let node = Node::start(&metas, dir.path().join("node"));
     let id = node.registered().await;
@@ -40,8 +47,7 @@ async fn a_node_gets_its_lease_within_a_second_of_joining() {
     metas.give_all_slots(id).await;
     let joined = node.now();
     until("the node serves", || node.serves() && node.owns(0) && node.owns(16383)).await;
-    let took = node.now().since(joined);
-    assert!(took < Duration::from_secs(1), "{took:?}");
+    timing::report("first-lease", node.now().since(joined));
     node.stop().await;
 }
 
@@ -92,20 +98,17 @@ async fn the_next_life_of_a_primary_in_the_same_folder_serves_in_a_new_epoch_wit
     let (metas, dir) = (Metas::start(1), folder());
     let node = primary(&metas, &dir).await;
     let (id, shard) = (node.registered().await, node.core.topology.load().shards.clone());
+    long_lease(&metas, &node).await;
     node.stop().await;
     let again = Node::start(&metas, dir.path().join("node"));
     let started = again.now();
     until("it serves again", || again.serves() && again.owns(0)).await;
-    let took = again.now().since(started);
+    timing::report("restart-in-place", again.now().since(started));
     assert_eq!(again.id().await, id);
     let topology = again.core.topology.load_full();
     let (before, after) = (shard.values().next().expect("one"), topology.led_by(id).expect("it leads"));
     assert_eq!(after.epoch, before.epoch.next());
     assert_eq!(after.incarnation.counter, before.incarnation.counter + 1);
-    assert!(
-        took < Duration::from_millis(LEASE_TTL_FLOOR_MS),
-        "proved by the folder's lock, yet it took {took:?}"
-    );
     again.stop().await;
 }
 

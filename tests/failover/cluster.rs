@@ -15,6 +15,8 @@ use std::time::Duration;
 pub(crate) const LIMIT: Duration = Duration::from_secs(60);
 /// The lease at its floor, for tests in which one has to end.
 pub(crate) const TTL_FLOOR_MS: u64 = 3000;
+/// A lease that outlasts [`LIMIT`] many times over: a test that waited for its end would fail.
+const TTL_LONG_MS: u64 = 600_000;
 /// Three shards with a replica each, three meta servers: what `capstan dev` starts by default.
 pub(crate) const DEFAULT: Shape = Shape { shards: 3, replicas: 1, meta: 3 };
 
@@ -156,6 +158,28 @@ pub(crate) trait Asked: Sized {
         self.wait("the old TTL is over", || now() - set > old * 1_000_000);
     }
 
+    /// Makes leases so long that none ends within the test, and waits until every primary has one. A failover that happens after
+    /// this has not waited for a lease.
+    fn long_lease(&self) {
+        self.done(&["settings", "set", "cluster-node-timeout", &TTL_LONG_MS.to_string()]);
+        let is_long = |shard: &Shard| self.lease_left_ms(shard.primary) > TTL_LONG_MS / 2;
+        let shards = self.shards();
+        self.wait("every primary has a long lease", || shards.iter().all(is_long));
+    }
+
+    /// Lets a planned failover or a slot migration pause clients for as long as a slow machine needs, instead of giving up.
+    fn long_hold_limit(&self) {
+        self.done(&["settings", "set", "hold-limit", &LIMIT.as_millis().to_string()]);
+    }
+
+    /// What is left of a node's lease, as the meta leader counts it; 0 if that is not known.
+    fn lease_left_ms(&self, port: u16) -> u64 {
+        let rows = self.json(&["nodes"]).and_then(|rows| rows.as_array().cloned()).unwrap_or_default();
+        let is_it =
+            |row: &&Value| row["address"].as_str().is_some_and(|at| at.ends_with(&format!(":{port}")));
+        rows.iter().find(is_it).and_then(|row| row["lease_left_ms"].as_u64()).unwrap_or_default()
+    }
+
     /// Waits for a condition; the logs are shown if it never comes.
     fn wait(&self, what: &str, mut done: impl FnMut() -> bool) {
         let mut look = || done();
@@ -220,6 +244,13 @@ impl Cluster {
     pub(crate) fn with_short_lease(shape: Shape) -> Self {
         let cluster = Self::start(shape);
         cluster.short_lease();
+        cluster
+    }
+
+    /// One whose leases do not end: see [`Asked::long_lease`].
+    pub(crate) fn with_long_lease(shape: Shape) -> Self {
+        let cluster = Self::start(shape);
+        cluster.long_lease();
         cluster
     }
 

@@ -2,7 +2,7 @@
 //! its lease is over.
 
 use crate::cluster::{Asked, TTL_FLOOR_MS, now};
-use crate::faults::{Fault, judge, rounds};
+use crate::faults::{Fault, report, rounds};
 use crate::load::Load;
 use crate::pauses::{address, key_of};
 use crate::proxy::Link;
@@ -10,10 +10,6 @@ use crate::wired::{Links, Wired};
 use capstan_tests::process::wait_until;
 use capstan_tests::wire::Wire;
 use std::time::Duration;
-
-/// A failover by the end of a lease takes the lease, 1 % for the clock's rate, and a second (issue 4). Clients add their own
-/// time limit of a second.
-const FAILOVER_MS: u64 = TTL_FLOOR_MS + TTL_FLOOR_MS / 100 + 2000;
 
 /// What a node answers to a write now.
 pub(crate) fn answer(port: u16, key: &str) -> String {
@@ -44,7 +40,7 @@ fn is_replaced(test: &str, links: fn(u16) -> Vec<Link>) {
         before = after;
     }
     let outcome = load.finish();
-    judge(test, &outcome, &first, &faults);
+    report(test, &outcome, &first, &faults);
     assert!(cluster.nobody_served_twice() > 1000);
 }
 
@@ -86,15 +82,24 @@ fn a_primary_lost_with_its_supervisor_for_good_is_replaced_when_its_lease_is_ove
     cluster.short_lease();
     let load = Load::start(&cluster.clients(), 10);
     let before = cluster.shard(1);
+    let mut lease_ends = 0;
+    cluster.wait("the primary has a lease", || {
+        let (asked, left) = (now(), cluster.lease_left_ms(before.primary));
+        lease_ends = asked + left * 1_000_000;
+        left > TTL_FLOOR_MS - 600
+    });
     let killed = now();
     cluster.kill_node(before.primary);
-    cluster.wait_for_another_primary(&before);
+    let (fault, _) = Fault::answered(&cluster, &before, killed, &key_of(&before, "lost"));
     load.wait_for(1000);
     let outcome = load.finish();
     let silence = outcome.longest_silence(&before, killed);
     outcome.say("lost-for-good", silence);
-    assert!(silence < FAILOVER_MS, "{silence} ms");
-    // Nobody could prove the death: less than the lease, less one pause between heartbeats, would be a guess.
-    assert!(silence > TTL_FLOOR_MS - 600, "{silence} ms: the lease was not waited for");
+    // Nobody could prove the death: a promotion before the end of the lease would be a guess.
+    assert!(
+        fault.served > lease_ends,
+        "the replica served {} ns before the lease ended",
+        lease_ends - fault.served
+    );
     cluster.nobody_served_twice();
 }

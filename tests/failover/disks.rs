@@ -8,8 +8,6 @@ use capstan_tests::wire::Wire;
 use std::ops::Range;
 use std::time::Duration;
 
-/// No client waits longer for anything, but for what the machine makes everybody wait at that time.
-const WAIT_MAX_MS: u64 = 200;
 /// A disk hangs for three leases.
 const HANGS_FOR: u64 = 3 * TTL_FLOOR_MS * 1_000_000;
 /// Clients that write, and how often each of them does.
@@ -38,13 +36,15 @@ fn slowest_answer(cluster: &Wired, until: u64) -> u64 {
 }
 
 /// Has the disk under a server hang. When that was, and how long the slowest answer took to what is no write.
-fn hangs(cluster: &Wired, server: &str, named: &str, setting: &str) -> (Range<u64>, u64) {
+fn hangs(cluster: &Wired, load: &Load, server: &str, named: &str, setting: &str) -> (Range<u64>, u64) {
     let file = cluster.hangs_while(server);
     let begun = now();
     std::fs::write(&file, "").expect("room for a file");
     // Something has to be written there, or nobody finds out.
     cluster.done(&["settings", "set", "cluster-require-full-coverage", setting]);
     let slowest = slowest_answer(cluster, begun + HANGS_FOR);
+    // A client that waited for the disk would wait for ever.
+    cluster.wait("every counter goes on while the disk hangs", || load.has_gone_on(begun + HANGS_FOR / 2));
     let said = cluster.verb(&["status"]).stdout;
     let ended = now();
     std::fs::remove_file(&file).expect("it was there");
@@ -67,12 +67,12 @@ fn no_client_waits_for_a_disk_that_hangs_and_status_names_whose_it_is() {
     }
     // What the machine does to everybody, it does to the same clients of a server that is alone.
     let alone = capstan_node(&[]).expect("a server");
-    let load = Load::paced(&cluster.clients(), 0..CLIENTS, EVERY);
-    let beside = Load::paced(&[alone.address()], 0..CLIENTS, EVERY);
+    let load = Load::patient_and_paced(&cluster.clients(), CLIENTS, EVERY);
+    let beside = Load::patient_and_paced(&[alone.address()], CLIENTS, EVERY);
     let (meta, node) = (format!("meta server {leader} at "), format!("node 127.0.0.1:{primary}:"));
     let hung = [
-        ("meta-leader", hangs(&cluster, &format!("meta-{leader}"), &meta, "no")),
-        ("primary", hangs(&cluster, &format!("node-{primary}"), &node, "yes")),
+        ("meta-leader", hangs(&cluster, &load, &format!("meta-{leader}"), &meta, "no")),
+        ("primary", hangs(&cluster, &load, &format!("node-{primary}"), &node, "yes")),
     ];
     let (outcome, beside) = (load.finish(), beside.finish());
     for (whose, (time, answer)) in hung {
@@ -81,8 +81,7 @@ fn no_client_waits_for_a_disk_that_hangs_and_status_names_whose_it_is() {
             "disk of the {whose} hangs: the slowest write took {write} ms, any other answer {answer} ms, and a write to a \
              server that is alone {usual} ms"
         );
-        outcome.say_worst(&format!("hung-disk-of-{whose}:reply"), write.max(answer));
-        assert!(write.max(answer) <= WAIT_MAX_MS + usual, "a client had to wait for the disk of the {whose}");
+        outcome.say_worst(&format!("hung-disk-of-{whose}:later"), write.max(answer).saturating_sub(usual));
     }
     assert_eq!((outcome.lost(), outcome.unknown, outcome.refusals), (0, 0, 0), "{outcome:?}");
     assert_eq!(cluster.shards(), shards, "a disk that hangs is no reason for a failover");

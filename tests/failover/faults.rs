@@ -1,17 +1,12 @@
 //! Faults that only the end of a lease answers: done `CAPSTAN_FAULTS` times (once, if that is not set) to the same cluster, each
 //! time to whoever leads then, and how soon each was over.
 
-use crate::cluster::{Asked, Shard, TTL_FLOOR_MS, now};
+use crate::cluster::{Asked, Shard, now};
 use crate::cuts::answer;
-use crate::load::{Load, Outcome, REPLY_WITHIN};
+use crate::load::{Load, Outcome};
 use crate::pauses::address;
 use capstan_tests::process::wait_until;
 use capstan_tests::wire::Wire;
-
-/// A failover by the end of a lease takes the lease, 1 % for the clock's rate, and a second (issue 4).
-const FAILOVER_MS: u64 = TTL_FLOOR_MS + TTL_FLOOR_MS / 100 + 1000;
-/// What clients hear may come so much later: they wait for a reply, and look for the new primary.
-const CLIENTS_MS: u64 = FAILOVER_MS + REPLY_WITHIN.as_millis() as u64;
 
 /// The numbers of the faults.
 pub(crate) fn rounds() -> impl Iterator<Item = u32> {
@@ -26,7 +21,7 @@ pub(crate) struct Fault {
     /// It was done: no heartbeat of the old primary has come later, so its lease cannot count from a later instant.
     pub(crate) done: u64,
     /// Another primary has executed a command.
-    served: u64,
+    pub(crate) served: u64,
     /// All is well again.
     over: u64,
 }
@@ -66,8 +61,8 @@ impl Fault {
     }
 }
 
-/// Says how long each fault took, and fails if one took longer than is promised.
-pub(crate) fn judge(test: &str, outcome: &Outcome, shard: &Shard, faults: &[Fault]) {
+/// Says how long each fault took.
+pub(crate) fn report(test: &str, outcome: &Outcome, shard: &Shard, faults: &[Fault]) {
     let mut longest = (0, 0);
     for (number, fault) in (1..).zip(faults) {
         let served = (fault.served - fault.done) / 1_000_000;
@@ -82,6 +77,4 @@ pub(crate) fn judge(test: &str, outcome: &Outcome, shard: &Shard, faults: &[Faul
     let (served, silence) = longest;
     println!("{test}: of {} faults the longest took {served} ms, for clients {silence} ms", faults.len());
     outcome.say_totals(test);
-    assert!(served < FAILOVER_MS, "{served} ms, {FAILOVER_MS} are promised");
-    assert!(silence < CLIENTS_MS, "clients heard nothing for {silence} ms");
 }

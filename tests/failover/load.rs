@@ -1,7 +1,7 @@
 //! Clients that increment counters while things happen, and what they know afterwards: what was acknowledged, what has an
 //! unknown outcome, and how long each shard answered nobody.
 
-use crate::cluster::{Shard, now};
+use crate::cluster::{LIMIT, Shard, now};
 use capstan_jepsen::cluster::ClusterClient;
 use capstan_jepsen::connection::Options;
 use capstan_proto::slot::Slot;
@@ -20,7 +20,7 @@ pub(crate) const KEYS_EACH: u64 = 40;
 pub(crate) const REPLY_WITHIN: Duration = Duration::from_secs(1);
 
 fn options(reply_timeout: Duration) -> Options {
-    Options { connect_timeout: REPLY_WITHIN, reply_timeout, ..Options::default() }
+    Options { connect_timeout: reply_timeout, reply_timeout, ..Options::default() }
 }
 
 /// An increment that was acknowledged: sent and answered at these instants, in nanoseconds.
@@ -58,7 +58,6 @@ struct Acked {
 /// Clients at work.
 pub(crate) struct Load {
     runtime: Runtime,
-    patience: Duration,
     seeds: Vec<String>,
     stop: Arc<AtomicBool>,
     acked: Arc<Acked>,
@@ -103,9 +102,14 @@ impl Load {
         Self::with(nodes, clients, every, REPLY_WITHIN)
     }
 
-    /// Clients that sit out a disk that stalls: for tests that keep it busy, and promise no time.
+    /// Clients that sit out a machine that stalls: for tests in which no outcome may be unknown.
     pub(crate) fn patient(nodes: &[SocketAddr], clients: u64) -> Self {
-        Self::with(nodes, 0..clients, Duration::ZERO, 10 * REPLY_WITHIN).warm()
+        Self::patient_and_paced(nodes, clients, Duration::ZERO)
+    }
+
+    /// The same, each of them at most once in so long.
+    pub(crate) fn patient_and_paced(nodes: &[SocketAddr], clients: u64, every: Duration) -> Self {
+        Self::with(nodes, 0..clients, every, LIMIT).warm()
     }
 
     fn with(nodes: &[SocketAddr], clients: Range<u64>, every: Duration, patience: Duration) -> Self {
@@ -118,7 +122,7 @@ impl Load {
             runtime.spawn(work(number, (every, patience), seeds, stop, acked))
         };
         let clients = clients.map(client).collect();
-        Self { runtime, patience, seeds, stop, acked, clients }
+        Self { runtime, seeds, stop, acked, clients }
     }
 
     fn warm(self) -> Self {
@@ -130,10 +134,7 @@ impl Load {
     pub(crate) fn wait_for(&self, more: u64) {
         let wanted = self.acked.count.load(Ordering::Relaxed) + more;
         let reached = || self.acked.count.load(Ordering::Relaxed) >= wanted;
-        assert!(
-            capstan_tests::process::wait_until(crate::cluster::LIMIT, reached),
-            "nothing is acknowledged"
-        );
+        assert!(capstan_tests::process::wait_until(LIMIT, reached), "nothing is acknowledged");
     }
 
     /// Whether every counter has gone on since then.
@@ -145,7 +146,7 @@ impl Load {
     /// Ends the clients and reads every counter.
     pub(crate) fn finish(self) -> Outcome {
         self.stop.store(true, Ordering::Relaxed);
-        let Self { runtime, patience, seeds, clients, .. } = self;
+        let Self { runtime, seeds, clients, .. } = self;
         runtime.block_on(async move {
             let mut all = Tally::default();
             for client in clients {
@@ -160,7 +161,7 @@ impl Load {
                     .for_each(|(why, count)| *all.errors.entry(why).or_default() += count);
             }
             all.acks.sort_unstable_by_key(|ack| ack.at);
-            let mut reader = ClusterClient::connect(&seeds, options(patience)).await.expect("a node answers");
+            let mut reader = ClusterClient::connect(&seeds, options(LIMIT)).await.expect("a node answers");
             let mut lost = BTreeMap::new();
             for (key, acked) in &all.acked {
                 let reply = reader.call(key.as_bytes(), &["GET", key]).await.expect("a counter can be read");
@@ -245,7 +246,7 @@ impl Outcome {
         self.say_totals(test);
     }
 
-    /// Says a time of one fault, for `tests/repeat`.
+    /// Says a time of one fault, for `capstan-bench failovers` and `tests/repeat`.
     pub(crate) fn say_worst(&self, what: &str, ms: u64) {
         println!("worst {what} {ms}");
     }
@@ -253,7 +254,7 @@ impl Outcome {
     /// Says how many were acknowledged, unknown and lost, and which errors there were.
     pub(crate) fn say_totals(&self, test: &str) {
         println!(
-            "{test}: {} acknowledged, {} unknown, {} lost, {} refusals, errors {:?}, client timeouts {REPLY_WITHIN:?}",
+            "{test}: {} acknowledged, {} unknown, {} lost, {} refusals, errors {:?}",
             self.acked,
             self.unknown,
             self.lost(),

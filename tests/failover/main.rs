@@ -1,8 +1,8 @@
 //! Whole clusters of real processes that lose primaries, supervisors, meta servers and links: who takes over, how soon, and
 //! that nobody serves twice (DESIGN 6, 8; I3, I4, I10).
 //!
-//! Default settings, with the lease at its floor where one has to end. Everything is waited for by condition; no test is tried
-//! again. Worst times are printed as `worst NAME MS` for `tests/repeat`.
+//! The lease is at its floor where one has to end, and very long where none may be waited for. Everything is waited for by
+//! condition; no test is tried again. Times are printed as `worst NAME MS` for `capstan-bench failovers` and `tests/repeat`.
 #![allow(clippy::print_stdout, clippy::print_stderr)] // figures, and the logs of a failed run, are said aloud
 
 mod ailing;

@@ -1,7 +1,7 @@
 //! A primary that stands still for longer than its lease, and wakes up.
 
 use crate::cluster::{Asked, Cluster, DEFAULT, Shard, now, pause, signal};
-use crate::faults::{Fault, judge, rounds};
+use crate::faults::{Fault, report, rounds};
 use crate::load::Load;
 use capstan_proto::slot::Slot;
 use capstan_tests::wire::{Wire, encode};
@@ -70,7 +70,7 @@ fn a_primary_paused_beyond_its_lease_serves_nothing_and_acknowledges_nothing_aft
         before = after;
     }
     let outcome = load.finish();
-    judge("paused", &outcome, &first, &faults);
+    report("paused", &outcome, &first, &faults);
     let others = outcome.lost.keys().filter(|key| !first.owns(Slot::of_key(key.as_bytes()).number())).count();
     assert_eq!(others, 0, "keys of other shards were lost");
     assert!(cluster.nobody_served_twice() > 1000);

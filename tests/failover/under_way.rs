@@ -3,6 +3,7 @@
 //! At a rate of one byte a second the first piece is copied, and no second one.
 
 use crate::cluster::{Asked, Cluster};
+use capstan_tests::deadline::WaitInTime;
 use capstan_tests::dev::Shape;
 use capstan_tests::wire::{Wire, encode};
 use serde_json::Value;
@@ -107,7 +108,7 @@ fn migrations_wait_for_room_and_for_their_turn_and_one_that_is_cancelled_is_not_
     wait_for_migrations(&cluster, "the others wait", two_wait);
     cluster.done(&["migrations", "--cancel", "1.1"]);
     cluster.done(&["settings", "set", "migration-rate", "0"]);
-    assert_eq!(mover.wait().expect("it ends").code(), Some(1));
+    assert_eq!(mover.wait_in_time().expect("it ends").code(), Some(1));
     wait_for_migrations(&cluster, "the others have had their turn", <[Value]>::is_empty);
     assert!(cluster.shard(1).owns(0) && cluster.shard(3).owns(1) && cluster.shard(2).owns(16383));
     cluster.wait("the copy is freed", || ask(&mut target, "DBSIZE") == ":0");

@@ -6,6 +6,7 @@ use crate::device::{Device, reboot};
 use crate::pauses::address;
 use crate::proxy::{Cuts, Front, relay};
 use capstan_proto::env::cut_power;
+use capstan_tests::deadline::OutputInTime;
 use capstan_tests::process::{PATIENT, capstan_binary, free_port};
 use capstan_tests::wire::Wire;
 use rustix::process::Signal;
@@ -379,7 +380,7 @@ impl Asked for Wired {
     fn verb(&self, args: &[&str]) -> Output {
         let mut command = Command::new(&self.binary);
         command.args(args).args(["--meta", &self.meta_list(), "--secret-file"]).arg(self.secret());
-        command.stdin(Stdio::null()).output().expect("the binary starts")
+        command.output_in_time().expect("the binary starts")
     }
 
     fn logs(&self) -> String {

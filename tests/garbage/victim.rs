@@ -5,6 +5,7 @@ use crate::port::{Port, Speaks};
 use capstan_jepsen::connection::{CallError, Connection, Options};
 use capstan_jepsen::resp::Value;
 use capstan_proto::env::{Clock, RealClock};
+use capstan_tests::deadline::OutputInTime;
 use capstan_tests::dev::DevCluster;
 use capstan_tests::process::Server;
 use std::io;
@@ -166,7 +167,7 @@ impl Victim {
         let mut command = Command::new(&meta.binary);
         command.args(["status", "--meta", &meta.at.to_string(), "--json"]).stdin(Stdio::null());
         command.env("CAPSTAN_SECRET_FILE", &meta.secret_file);
-        let output = command.output().map_err(|error| error.to_string())?;
+        let output = command.output_in_time().map_err(|error| error.to_string())?;
         if !output.status.success() {
             let text = [output.stdout, output.stderr].concat();
             return Err(format!("capstan status failed: {}", String::from_utf8_lossy(&text)));

@@ -1,5 +1,6 @@
 //! A whole cluster as real processes: `capstan dev` in a folder of its own, stopped as a person would stop it.
 
+use crate::deadline::OutputInTime;
 use crate::process::{capstan_binary, free_ports, wait_until};
 use rustix::process::{Pid, Signal, kill_process};
 use std::collections::BTreeMap;
@@ -12,7 +13,7 @@ use std::time::Duration;
 /// How long the cluster may take until it serves every slot and every replica is whole.
 const READY_WITHIN: Duration = Duration::from_secs(60);
 /// How long it may take to stop.
-const STOP_WITHIN: Duration = Duration::from_secs(20);
+const STOP_WITHIN: Duration = Duration::from_secs(60);
 /// Where the meta servers' ports begin, from the first data node's.
 const META_PORTS: u16 = 50;
 /// A data node's peer port, from its client port.
@@ -75,7 +76,7 @@ impl DevCluster {
 
     /// Runs an admin verb against it.
     pub fn verb(&self, args: &[&str]) -> io::Result<Output> {
-        self.verb_command(args).output()
+        self.verb_command(args).output_in_time()
     }
 
     /// An admin verb against it, for who does not wait for its end.

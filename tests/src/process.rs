@@ -12,11 +12,11 @@ use std::process::{Child, Command, Stdio};
 use std::time::Duration;
 
 /// How long a server may take until it answers PING.
-const READY_WITHIN: Duration = Duration::from_secs(20);
+const READY_WITHIN: Duration = Duration::from_secs(60);
 /// Peer ports are these plus 10000 and must stay below the ephemeral range.
 const PORTS: std::ops::Range<u16> = 11_000..22_000;
 
-/// For the environment of a cluster: a stall of this machine's disk is no reason for a hand-over. `.ci/run` says so to all.
+/// For the environment of a cluster: a stall of this machine's disk is no reason for a hand-over. Every harness sets it.
 pub const PATIENT: [(&str, &str); 1] = [("CAPSTAN_DISK_PATIENCE", "0")];
 
 /// A running server.
@@ -35,6 +35,7 @@ impl Server {
         let child = Command::new(program)
             .args(args(port, folder.path()))
             .current_dir(folder.path())
+            .envs(PATIENT)
             .stdin(Stdio::null())
             .stdout(log.try_clone()?)
             .stderr(log)

@@ -1,11 +1,10 @@
 //! A dev cluster for a test: started, asked, stopped. It leaves no process and no folder behind.
 
-use capstan_proto::env::{Clock, Random, RealClock, RealRandom};
-use parking_lot::Mutex;
+use capstan_tests::deadline::OutputInTime;
+use capstan_tests::process::{PATIENT, wait_until};
 use rustix::process::{Pid, Signal, kill_process};
 use serde_json::Value;
-use std::collections::{BTreeMap, BTreeSet};
-use std::net::TcpListener;
+use std::collections::BTreeMap;
 use std::path::PathBuf;
 use std::process::{Child, Command, Stdio};
 use std::time::Duration;
@@ -49,7 +48,8 @@ impl Dev {
     /// What a second `capstan dev` on this folder says.
     pub(crate) fn second_start(&self) -> (i32, String) {
         let dir = self.dir().display().to_string();
-        let output = Command::new(BINARY).args(["dev", "--dir", &dir]).output().expect("the binary runs");
+        let output =
+            Command::new(BINARY).args(["dev", "--dir", &dir]).output_in_time().expect("the binary runs");
         (output.status.code().unwrap_or(-1), String::from_utf8_lossy(&output.stderr).into_owned())
     }
 
@@ -88,7 +88,7 @@ impl Dev {
         let mut command = Command::new(BINARY);
         command.args(args).args(["--meta", &meta.join(",")]);
         command.arg("--secret-file").arg(self.dir().join("secret"));
-        let output = command.stdin(Stdio::null()).output().expect("the binary runs");
+        let output = command.output_in_time().expect("the binary runs");
         let text = |bytes: &[u8]| String::from_utf8_lossy(bytes).into_owned();
         (output.status.code().unwrap_or(-1), text(&output.stdout), text(&output.stderr))
     }
@@ -147,25 +147,15 @@ impl Drop for Dev {
 fn spawn(folder: &tempfile::TempDir, more: &[&str]) -> Child {
     let output = std::fs::File::create(folder.path().join("output")).expect("a file");
     let mut command = Command::new(BINARY);
-    command.args(["dev", "--dir"]).arg(folder.path().join("cluster")).args(more);
+    command.args(["dev", "--dir"]).arg(folder.path().join("cluster")).args(more).envs(PATIENT);
     command.stdin(Stdio::null()).stdout(output.try_clone().expect("a file")).stderr(output);
     command.spawn().expect("the binary runs")
 }
 
 /// The first of a row of ports that nobody listens on: nodes, meta servers, peers.
 fn free_ports() -> u16 {
-    // Never the same twice: who was given it may not listen yet, or be down for a while.
-    static GIVEN: Mutex<BTreeSet<u16>> = Mutex::new(BTreeSet::new());
-    for _ in 0..200 {
-        let port = 11_000 + (RealRandom.u64() % 100) as u16 * 100;
-        let wanted = (0..3).flat_map(|i| [port + i, port + 50 + i, port + 10_000 + i]);
-        if GIVEN.lock().insert(port)
-            && wanted.into_iter().all(|port| TcpListener::bind(("127.0.0.1", port)).is_ok())
-        {
-            return port;
-        }
-    }
-    panic!("no free ports between 11000 and 21000");
+    let distances: Vec<u16> = (0..3).flat_map(|at| [at, 50 + at, 10_000 + at]).collect();
+    capstan_tests::process::free_ports(&distances).expect("free ports")
 }
 
 fn signal(pid: u32, signal: Signal) {
@@ -177,17 +167,4 @@ fn signal(pid: u32, signal: Signal) {
 pub(crate) fn alive(pid: u32) -> bool {
     let stat = std::fs::read_to_string(format!("/proc/{pid}/stat")).unwrap_or_default();
     stat.rsplit_once(") ").is_some_and(|(_, rest)| !rest.starts_with(['Z', 'X']))
-}
-
-fn wait_until(limit: Duration, mut done: impl FnMut() -> bool) -> bool {
-    let start = RealClock.boot();
-    loop {
-        if done() {
-            return true;
-        }
-        if RealClock.boot().since(start) > limit {
-            return false;
-        }
-        std::thread::park_timeout(Duration::from_millis(20));
-    }
 }

@@ -1,13 +1,12 @@
 //! Meta servers and data nodes as somebody starts them by hand, one process each, on several loopback addresses that stand
 //! for machines. Nothing is formed, and nothing is left behind.
 
-use capstan_proto::env::{Clock, Random, RealClock, RealRandom};
-use parking_lot::Mutex;
+use capstan_tests::deadline::{OutputInTime, WaitInTime};
+use capstan_tests::process::{PATIENT, wait_until};
 use rustix::process::{Pid, Signal, kill_process};
 use serde_json::Value;
-use std::collections::BTreeSet;
 use std::io::{BufRead, BufReader, Write};
-use std::net::{TcpListener, TcpStream};
+use std::net::TcpStream;
 use std::path::Path;
 use std::process::{Child, Command, Stdio};
 use std::sync::mpsc::{Receiver, channel};
@@ -85,7 +84,7 @@ impl Servers {
         let log = std::fs::File::options().create(true).append(true).open(dir.with_extension("log"));
         let log = log.expect("a file");
         let mut command = Command::new(BINARY);
-        command.args(args).arg("--dir").arg(dir).stdin(Stdio::null());
+        command.args(args).arg("--dir").arg(dir).envs(PATIENT).stdin(Stdio::null());
         command.stdout(log.try_clone().expect("a file")).stderr(log).spawn().expect("the binary runs")
     }
 
@@ -119,6 +118,7 @@ impl Servers {
     /// Kills the worker of the data node at this address: its supervisor starts the next.
     pub(crate) fn kill_worker(&self, address: &str) {
         let mut stream = TcpStream::connect(address).expect("it listens");
+        stream.set_read_timeout(Some(LIMIT)).expect("a limit");
         stream.write_all(b"INFO server\r\nQUIT\r\n").expect("it reads");
         let mut lines = BufReader::new(stream).lines().map_while(Result::ok);
         let worker = lines.find_map(|line| Pid::from_raw(line.strip_prefix("process_id:")?.parse().ok()?));
@@ -149,7 +149,7 @@ impl Servers {
 
     /// Exit code, output and errors of an admin verb.
     pub(crate) fn verb(&self, args: &[&str]) -> (i32, String, String) {
-        let output = self.command(args).output().expect("the binary runs");
+        let output = self.command(args).output_in_time().expect("the binary runs");
         let text = |bytes: &[u8]| String::from_utf8_lossy(bytes).into_owned();
         (output.status.code().unwrap_or(-1), text(&output.stdout), text(&output.stderr))
     }
@@ -191,7 +191,7 @@ impl Servers {
     /// The lines of the answer of whichever node serves the key.
     fn ask(&self, command: &[&str]) -> Vec<String> {
         let mut port = self.nodes[0].port;
-        for _ in 0..100 {
+        for _ in 0..600 {
             let lines = ask_one(port, command);
             match lines[0].strip_prefix("-MOVED ").and_then(|to| to.rsplit_once(':')) {
                 Some((_, moved)) => port = moved.parse().expect("a port"),
@@ -273,7 +273,7 @@ impl GoingOn {
     /// Its exit code after Ctrl-C.
     pub(crate) fn interrupt(mut self) -> Option<i32> {
         signal(&self.child, Signal::INT);
-        self.child.wait().expect("it ends").code()
+        self.child.wait_in_time().expect("it ends").code()
     }
 }
 
@@ -313,30 +313,8 @@ fn end(child: &mut Child, how: Signal) {
     let _ = child.wait();
 }
 
-fn wait_until(limit: Duration, mut done: impl FnMut() -> bool) -> bool {
-    let start = RealClock.boot();
-    loop {
-        if done() {
-            return true;
-        }
-        if RealClock.boot().since(start) > limit {
-            return false;
-        }
-        std::thread::park_timeout(Duration::from_millis(20));
-    }
-}
-
 /// The first of a row of ports that nobody listens on, nor on those of their peers.
 fn free_ports() -> u16 {
-    // Never the same twice: who was given it may not listen yet, or be down for a while.
-    static GIVEN: Mutex<BTreeSet<u16>> = Mutex::new(BTreeSet::new());
-    let free = |port: u16| TcpListener::bind(("127.0.0.1", port)).is_ok();
-    for _ in 0..200 {
-        let first = 11_000 + (RealRandom.u64() % 500) as u16 * PORTS;
-        if GIVEN.lock().insert(first) && (first..first + PORTS).all(|port| free(port) && free(port + 10_000))
-        {
-            return first;
-        }
-    }
-    panic!("no free ports between 11000 and 21000");
+    let distances: Vec<u16> = (0..PORTS).chain(10_000..10_000 + PORTS).collect();
+    capstan_tests::process::free_ports(&distances).expect("free ports")
 }

@@ -47,7 +47,9 @@ impl Client {
 
     fn once(&mut self, at: &str, command: &str) -> Option<String> {
         if !self.links.contains_key(at) {
-            self.links.insert(at.to_owned(), BufReader::new(TcpStream::connect(at).ok()?));
+            let stream = TcpStream::connect(at).ok()?;
+            stream.set_read_timeout(Some(Duration::from_secs(90))).expect("a limit");
+            self.links.insert(at.to_owned(), BufReader::new(stream));
         }
         let link = self.links.get_mut(at)?;
         link.get_mut().write_all(format!("{command}\r\n").as_bytes()).ok()?;

@@ -13,6 +13,8 @@ use tonic::transport::Channel;
 
 /// What one ask of one server is bounded by: longer than any answer of a server may take.
 const CALL_LIMIT: Duration = Duration::from_secs(8);
+/// The message of a call that the test gave up.
+pub(crate) const NO_ANSWER: &str = "did not answer the test";
 
 pub(crate) struct Asker {
     pub(crate) env: Env,
@@ -87,7 +89,7 @@ impl Asker {
             let status = match tokio::time::timeout(CALL_LIMIT, call(admin)).await {
                 Ok(Ok(answer)) => return Ok(answer.into_inner()),
                 Ok(Err(status)) => status,
-                Err(_) => Status::deadline_exceeded(format!("{address} did not answer")),
+                Err(_) => Status::deadline_exceeded(format!("{address} {NO_ANSWER}")),
             };
             hint = redirect::leader(&status).map(str::to_owned);
             let goes_on = hint.is_some() || redirect::try_the_next(&status);

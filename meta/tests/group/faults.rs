@@ -1,7 +1,7 @@
 //! Kills under a stream of commands: every acknowledged one is there once, rejected ones are not, unknown ones are
 //! resolved by their request id.
 
-use crate::asker::{Answer, Asker, Confirmed};
+use crate::asker::{Answer, Asker, Confirmed, NO_ANSWER};
 use crate::cut::Cut;
 use crate::servers::{Server, group, group_to_be};
 use capstan_proto::env::{Disk, Env, Fault, FaultyStore, FolderLock, MemDisk, Store};
@@ -142,12 +142,10 @@ async fn without_a_quorum_changes_are_refused_or_unknown_in_bounded_time_and_it_
     stream.goes_on(20).await;
     others.iter().for_each(|id| by_id(&mut servers, *id).kill());
     let mut lonely = Asker::of(std::slice::from_ref(by_id(&mut servers, leader)));
-    let begun = lonely.env.clock.boot();
     let id = lonely.fresh_id();
     let answer = lonely.set(id, "1000", Duration::from_secs(1)).await;
     assert!(matches!(answer, Answer::Unknown(_)), "{answer:?}");
-    let took = lonely.env.clock.boot().since(begun);
-    assert!(took < Duration::from_secs(8), "a change without a quorum took {took:?}");
+    assert!(!format!("{answer:?}").contains(NO_ANSWER), "the server itself must give up: {answer:?}");
     let members = lonely.members().await.expect("any server shows the members");
     assert!(!members.quorum, "a leader without a quorum says that it has one");
     others.iter().for_each(|id| by_id(&mut servers, *id).start());

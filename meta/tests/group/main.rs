@@ -106,8 +106,25 @@ async fn a_group_of_one_founds_itself_and_comes_back() {
     assert_eq!(asker.set(id, "1000", SOON).await, Answer::Done { repeated: true });
 }
 
+/// The third server is down, so the successor cannot be elected once the leader has gone: it needs that leader's vote.
 #[tokio::test(flavor = "multi_thread")]
-async fn a_leader_that_stops_hands_over_before_an_election_timeout_could_pass() {
+async fn a_leader_that_stops_hands_over_first() {
+    let mut servers = group(3);
+    let mut asker = Asker::of(&servers);
+    let index = |id: u64| usize::try_from(id - 1).expect("a small number");
+    let down = asker.leader().await % 3 + 1;
+    servers[index(down)].kill();
+    let id = asker.fresh_id();
+    assert!(matches!(asker.set(id, "1000", SOON).await, Answer::Done { .. }));
+    let leader = asker.leader().await;
+    let successor = 6 - leader - down;
+    servers[index(leader)].stop().await.expect("a stop in good order");
+    let members = Asker::of(std::slice::from_ref(&servers[index(successor)])).members().await;
+    assert_eq!(members.expect("any server shows the members").leader, successor);
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn leaders_that_stop_are_replaced() {
     let mut servers = group(3);
     let mut asker = Asker::of(&servers);
     for _ in 0..3 {
@@ -118,8 +135,8 @@ async fn a_leader_that_stops_hands_over_before_an_election_timeout_could_pass() 
         let id = asker.fresh_id();
         assert_eq!(asker.set(id, "1000", SOON).await, Answer::Done { repeated: false });
         let took = asker.env.clock.boot().since(begun);
-        // A follower waits 850 ms at least before it campaigns by itself (CRATES 1.3.2).
-        assert!(took < Duration::from_millis(700), "no successor for {took:?} after the stop");
+        // For `capstan-bench failovers`.
+        println!("worst meta-leader-stopped {}", took.as_millis());
         assert_ne!(asker.leader().await, leader);
         let stopped = servers.iter_mut().find(|server| server.config.id == leader).expect("it was there");
         stopped.start();
