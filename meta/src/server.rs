@@ -22,6 +22,7 @@ use capstan_proto::rpc::v1;
 use std::io;
 use std::net::IpAddr;
 use std::path::PathBuf;
+use std::pin::Pin;
 use std::sync::{Arc, Weak};
 use std::time::Duration;
 use tokio::task::JoinSet;
@@ -103,21 +104,23 @@ pub async fn run(
     config: MetaConfig,
     stop: impl Future<Output = ()> + Send,
 ) -> Result<(), MetaError> {
-    run_with(env, config, stop, |_| {}).await
+    run_boxed(env, config, Box::pin(stop)).await
 }
 
-/// [`run`], with word of the address that is really bound (port 0 asks for any): for tests.
-pub async fn run_with(
-    env: Env,
-    config: MetaConfig,
-    stop: impl Future<Output = ()> + Send,
-    bound: impl FnOnce(std::net::SocketAddr) + Send,
-) -> Result<(), MetaError> {
+type Boxed<'a, T> = Pin<Box<dyn Future<Output = T> + Send + 'a>>;
+
+/// Async code is compiled in the crate that awaits it. Behind this box the whole server is compiled once, here, and not again in
+/// every binary and test that runs one.
+#[inline(never)]
+fn run_boxed(env: Env, config: MetaConfig, stop: Boxed<'_, ()>) -> Boxed<'_, Result<(), MetaError>> {
+    Box::pin(run_until(env, config, stop))
+}
+
+async fn run_until(env: Env, config: MetaConfig, stop: Boxed<'_, ()>) -> Result<(), MetaError> {
     let config = checked(config)?;
     let (lock, opened) = open(&env, &config).await?;
     let listen = |error| MetaError::Listen { at: config.listen.clone(), error };
     let listener = env.net.listen(&config.listen).await.map_err(listen)?;
-    bound(listener.local_addr().map_err(listen)?);
     let held = Arc::downgrade(&opened.store);
     let ended = serve(&env, &config, opened, listener, stop).await;
     released(&held).await;
