@@ -77,8 +77,14 @@ pub struct Server {
     folder: Option<Folder>,
 }
 
+type Boxed<'a, T> = std::pin::Pin<Box<dyn Future<Output = T> + Send + 'a>>;
+
 /// Starts a node and serves until `stop` or SHUTDOWN.
-pub async fn run(env: Env, config: NodeConfig, stop: impl Future<Output = ()>) -> Result<(), NodeError> {
+pub async fn run(
+    env: Env,
+    config: NodeConfig,
+    stop: impl Future<Output = ()> + Send,
+) -> Result<(), NodeError> {
     Server::bind(env, config).await?.serve(stop).await
 }
 
@@ -128,7 +134,18 @@ impl Server {
     }
 
     /// Serves until `stop` or SHUTDOWN.
-    pub async fn serve(self, stop: impl Future<Output = ()>) -> Result<(), NodeError> {
+    pub async fn serve(self, stop: impl Future<Output = ()> + Send) -> Result<(), NodeError> {
+        self.serve_boxed(Box::pin(stop)).await
+    }
+
+    /// Async code is compiled in the crate that awaits it. Behind this box the whole server is compiled once, here, with this
+    /// crate's optimisation, and not again in every binary and test that runs one.
+    #[inline(never)]
+    fn serve_boxed(self, stop: Boxed<'_, ()>) -> Boxed<'_, Result<(), NodeError>> {
+        Box::pin(self.serve_until(stop))
+    }
+
+    async fn serve_until(self, stop: Boxed<'_, ()>) -> Result<(), NodeError> {
         let core = self.core;
         crate::store::ahead::start();
         let mut tasks = tokio::task::JoinSet::new();
