@@ -11,13 +11,13 @@ use super::history::Subject;
 use super::outcome::Done;
 use super::rejection::Rejection;
 use capstan_proto::ids::{AttemptId, LeaderId, Position, ShardEpoch, ShardId};
+use capstan_proto::level::Level;
 use capstan_proto::migration::{Mark, Migration, MigrationId, Way};
 use capstan_proto::rpc::convert::BadMessage;
 use capstan_proto::rpc::v1;
 use capstan_proto::rules::{Rule, Rules};
 use capstan_proto::slot::{Slot, SlotRange};
 use capstan_proto::topology::{Row, ShardRow, SlotRun};
-use std::collections::BTreeSet;
 
 /// Migrations of a cluster at a time.
 pub const MIGRATIONS_MAX: usize = 1024;
@@ -69,8 +69,9 @@ pub(super) fn begin(state: &State, request: &Request, why: &str) -> Result<Chang
         if state.topology.owner(slot) != Some(*source) {
             return Err(Rejection::NotOwner { slot, shard: *source });
         }
-        let is_open = |shard: &ShardId| state.topology.open.contains_key(&(slot, *shard));
-        match *way == Way::Copied && [source].into_iter().chain(target).any(is_open) {
+        let is_in_the_way =
+            |shard| state.topology.level >= Level::SIXTH || [Some(*source), *target].contains(&Some(shard));
+        match *way == Way::Copied && open_at(state, slot).any(is_in_the_way) {
             true => Err(Rejection::SlotOpen { slot }),
             false => Ok(()),
         }
@@ -91,6 +92,12 @@ pub(super) fn begin(state: &State, request: &Request, why: &str) -> Result<Chang
     let told = Told { what, why: why.to_owned(), evidence: String::new(), subject: subject(row, to) };
     let rows = vec![Row::Shard(ShardRow { last_attempt: attempt, ..row.clone() }), Row::Migration(migration)];
     Ok(Change::told(Done::MigrationBegun { migration: id }, rows, told))
+}
+
+/// The shards at which a slot is open.
+fn open_at(state: &State, slot: Slot) -> impl Iterator<Item = ShardId> {
+    let marks = state.topology.open.range((slot, ShardId([0; 20]))..=(slot, ShardId([u8::MAX; 20])));
+    marks.map(|((_, shard), _)| *shard)
 }
 
 fn subject(source: &ShardRow, target: Option<&ShardRow>) -> Subject {
@@ -177,10 +184,12 @@ fn arrived(
     let owner = migration.target;
     let given = migration.slots.iter().map(|run| SlotRun { first: run.first, last: run.last, owner });
     let mut rows: Vec<Row> = given.map(Row::Slots).collect();
-    // Whatever was open is closed on every side.
-    let marks: BTreeSet<(Slot, ShardId)> =
-        state.topology.open.keys().filter(|(slot, _)| migration.has(*slot)).copied().collect();
-    rows.extend(marks.into_iter().map(|(slot, shard)| Row::Open { slot, shard, mark: None }));
+    // The mark of a third shard stays, because that shard still has its keys. Earlier releases close every mark.
+    let closes =
+        |shard| state.topology.level < Level::SIXTH || shard == migration.id.source || Some(shard) == owner;
+    let marks =
+        state.topology.open.keys().copied().filter(|(slot, shard)| migration.has(*slot) && closes(*shard));
+    rows.extend(marks.map(|(slot, shard)| Row::Open { slot, shard, mark: None }));
     if let (Some(target), Some(floor)) = (target, floor) {
         let floor = Some(target.floor.map_or(floor, |before| before.max(floor)));
         rows.push(Row::Shard(ShardRow { floor, ..target.clone() }));

@@ -1,7 +1,7 @@
 //! Slots that move, and what clients ask of nodes: each judgement, and what stands in the way of the late and the stale.
 
 use super::builders::{Bench, node, range, register, shard};
-use crate::state::{Ask, Body, Done, End, Noted, Rejection, Request, Side};
+use crate::state::{Ask, Body, Done, End, JoinRole, Noted, Rejection, Request, Side};
 use capstan_proto::ids::{AttemptId, BatchNumber, ConfigEpoch, NodeId, Position, ShardEpoch};
 use capstan_proto::level::Level;
 use capstan_proto::migration::{Mark, MigrationId, Way};
@@ -120,6 +120,35 @@ fn the_redis_way_opens_a_slot_on_both_sides_and_closes_it_when_it_has_its_next_o
     assert_eq!(bench.state.topology().owner(slot(7)), Some(shard(2)));
     assert!(bench.state.topology().open.is_empty());
     assert_eq!(bench.done(own(1)), Done::Updated);
+}
+
+/// At this level, with slot 7 of shard 1 open at a third shard.
+fn open_at_a_third_shard(level: Level) -> Bench {
+    let mut bench = Bench::cluster();
+    bench.done(Body::Raise { level, evidence: String::new() });
+    bench.done(Body::Join { node: node(5), role: JoinRole::Primary { new_shard: shard(3) } });
+    bench.done(asks(5, Ask::Keep { ranges: vec![range(7, 7)] }));
+    bench
+}
+
+#[test]
+fn a_slot_that_is_open_at_a_third_shard_is_not_copied_and_stays_open_there_when_it_changes_owner() {
+    let mut bench = open_at_a_third_shard(Level::SIXTH);
+    assert_eq!(bench.refused(begins(range(0, 99))), Rejection::SlotOpen { slot: slot(7) });
+    bench.done(asks(4, Ask::Open { slot: slot(7), side: Some(Side::Importing { from: node(1) }) }));
+    bench.done(asks(4, Ask::Own { slot: slot(7), owner: node(4) }));
+    let end = arrives(&bench, 1);
+    bench.done(end);
+    assert_eq!(Vec::from_iter(bench.state.topology().open.keys()), [&(slot(7), shard(3))]);
+}
+
+#[test]
+fn below_the_sixth_level_the_mark_of_a_third_shard_is_treated_as_earlier_releases_treat_it() {
+    let mut bench = open_at_a_third_shard(Level::FIFTH);
+    bench.done(begins(range(0, 99)));
+    let end = arrives(&bench, 1);
+    bench.done(end);
+    assert!(bench.state.topology().open.is_empty());
 }
 
 #[test]
