@@ -16,7 +16,6 @@ use crate::connection::clients::Clients;
 use crate::connection::release::Releases;
 use crate::dispatch::blocking::Blocking;
 use crate::files::saving::Saves;
-use crate::files::strays::Strays;
 use crate::info::busy::Busy;
 use crate::info::gauges::Gauges;
 use crate::info::slow::SlowCommands;
@@ -147,8 +146,6 @@ pub struct NodeCore {
     pub whole_room: Semaphore,
     /// Its dumps.
     pub(crate) saves: Saves,
-    /// Keys that a file has brought, and that may be another shard's.
-    pub(crate) strays: Strays,
     /// Counters.
     pub stats: Stats,
     /// Rates, peaks, errors.
@@ -226,7 +223,6 @@ impl NodeCore {
             long_room: Semaphore::new(LONG_AT_ONCE),
             whole_room: Semaphore::new(WHOLE_AT_ONCE),
             saves: Saves::default(),
-            strays: Strays::default(),
             stats: Stats::new(),
             gauges: Gauges::default(),
             slow: SlowCommands::default(),

@@ -9,9 +9,11 @@
 
 mod owners;
 mod table;
+mod versions;
 
 pub use owners::SlotRun;
 pub use table::{Key, Table};
+pub use versions::{ShardVersions, SlotVersion, SlotVersions};
 
 use crate::holding::Holding;
 use crate::ids::{
@@ -19,7 +21,7 @@ use crate::ids::{
 };
 use crate::level::Level;
 use crate::migration::{Mark, Migration, MigrationId, Staged};
-use crate::slot::Slot;
+use crate::slot::{Slot, SlotRange};
 use owners::Owners;
 use serde::{Deserialize, Serialize};
 use std::collections::{BTreeMap, BTreeSet};
@@ -228,6 +230,16 @@ pub enum Row {
         /// Nothing, if this is empty.
         staged: Staged,
     },
+    /// When a shard last released and acquired some slots (►25).
+    #[serde(skip)]
+    SlotVersion {
+        /// The shard.
+        shard: ShardId,
+        /// The slots.
+        slots: SlotRange,
+        /// The default: never.
+        version: SlotVersion,
+    },
 }
 
 /// What a row is about: a later row with the same key replaces it.
@@ -262,7 +274,7 @@ impl Row {
             Self::NodeGone(id) => RowKey::Node(*id),
             Self::Shard(shard) => RowKey::Shard(shard.id),
             Self::ShardGone(id) => RowKey::Shard(*id),
-            Self::Slots(_) => return None,
+            Self::Slots(_) | Self::SlotVersion { .. } => return None,
             Self::Setting { name, .. } => RowKey::Setting(name.clone()),
             Self::Cluster { .. } => RowKey::Cluster,
             Self::Drain { node, .. } => RowKey::Drain(*node),
@@ -300,6 +312,8 @@ pub struct Topology {
     pub open: BTreeMap<(Slot, ShardId), Mark>,
     /// What nodes without a shard bring along when they join.
     pub staged: BTreeMap<NodeId, Staged>,
+    /// When each shard last released and acquired each slot.
+    pub slot_versions: SlotVersions,
     owners: Owners,
 }
 
@@ -317,6 +331,7 @@ impl Default for Topology {
             migrations: BTreeMap::new(),
             open: BTreeMap::new(),
             staged: BTreeMap::new(),
+            slot_versions: SlotVersions::default(),
             owners: Owners::default(),
         }
     }
@@ -340,6 +355,7 @@ impl Topology {
             Row::Shard(shard) => self.shards.put(shard.id, shard),
             Row::ShardGone(id) => {
                 self.open.retain(|(_, shard), _| *shard != id);
+                self.slot_versions.remove(id);
                 self.shards.remove(&id)
             }
             Row::Slots(run) => self.owners.set(run),
@@ -359,6 +375,7 @@ impl Topology {
             Row::Open { slot, shard, mark: None } => self.open.remove(&(slot, shard)).is_some(),
             Row::Staged { node, staged } if staged.is_empty() => self.staged.remove(&node).is_some(),
             Row::Staged { node, staged } => put(&mut self.staged, node, staged),
+            Row::SlotVersion { shard, slots, version } => self.slot_versions.set(shard, slots, version),
         }
     }
 
@@ -378,6 +395,7 @@ impl Topology {
         rows.extend(self.shards.values().cloned().map(Row::Shard));
         rows.extend(self.owned().iter().copied().map(Row::Slots));
         rows.extend(self.migrations.values().cloned().map(Row::Migration));
+        rows.extend(self.slot_versions.rows());
         let open = self.open.iter();
         rows.extend(open.map(|((slot, shard), mark)| Row::Open {
             slot: *slot,

@@ -2,6 +2,8 @@
 //!
 //! What is wrong is [`health`]'s judgement, which `status` shows too; what may be wrong soon is judged here. Both are pure.
 
+pub(super) mod unexplained;
+
 use super::client;
 use super::health::{self, Finding};
 use super::levels;
@@ -14,6 +16,7 @@ use capstan_proto::slot::SlotRange;
 use capstan_proto::topology::{NodeRow, ShardRow};
 use serde::Serialize;
 use std::collections::{BTreeMap, BTreeSet};
+use unexplained::Unexplained;
 
 #[derive(Serialize)]
 struct Report {
@@ -25,7 +28,9 @@ pub(super) async fn run(args: CheckArgs) -> Result<Ended, Ended> {
     let mut client = client(&args.ask)?;
     let members = client.members().await?;
     let view = View::newest(&mut client, members.quorum).await?;
-    let wrong = health::wrong(&view, &members).1.into_iter().chain(open_slots(&view)).collect();
+    let view = if members.quorum { unexplained::counted_in(&mut client, view).await? } else { view };
+    let of_keys = open_slots(&view).into_iter().chain(Unexplained::all(&view).map(|keys| keys.finding()));
+    let wrong = health::wrong(&view, &members).1.into_iter().chain(of_keys).collect();
     let report = Report { wrong, soon: soon(&view, &members) };
     if args.ask.json {
         output::json(&report);

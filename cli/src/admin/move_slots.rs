@@ -5,6 +5,7 @@
 //! tries, and `capstan migrations --cancel` both those and the one that is under way.
 
 use super::change::in_words;
+use super::check::unexplained::{self, Unexplained};
 use super::client::Client;
 use super::migrations::{Progress, name, why_undone};
 use super::view::View;
@@ -54,6 +55,9 @@ struct Done {
 pub(super) async fn run(args: MoveSlotsArgs) -> Result<Ended, Ended> {
     let mut client = client(&args.request.ask)?;
     let view = View::now(&mut client).await?;
+    // `repair` may have brought reported keys home a moment ago.
+    let has_keys = Unexplained::all(&view).next().is_some();
+    let view = if has_keys { unexplained::counted_in(&mut client, view).await? } else { view };
     let plan = plan(&view, &args)?;
     let count = output::counted(plan.slots.iter().map(SlotRange::count).sum::<u32>().into(), "slot");
     let said = format!("{count} from shard {} to shard {}: {}", args.from, args.to, list(&plan.slots));
@@ -154,6 +158,13 @@ fn plan(view: &View, args: &MoveSlotsArgs) -> Result<Plan, Ended> {
             ranges.flat_map(|range| range.slots()).collect()
         }
     };
+    // The copy would replace the keys that the target has in these slots.
+    let is_replaced = |keys: &Unexplained<'_>| {
+        keys.shard.id == to && keys.within.iter().flat_map(SlotRange::slots).any(|slot| slots.contains(&slot))
+    };
+    if let Some(keys) = Unexplained::all(view).find(is_replaced) {
+        return Err(Ended::refused(format!("{}: run `capstan repair` first", keys.finding().what)));
+    }
     Ok(Plan { from, to, slots: SlotRange::of(&slots) })
 }
 

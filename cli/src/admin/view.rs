@@ -32,6 +32,8 @@ pub(crate) struct Report {
     pub(crate) whole_of: Option<(ShardId, ShardEpoch)>,
     /// Its log on disk, if it keeps one.
     pub(crate) disk: Option<v1::DiskLog>,
+    /// Its keys in slots of other shards, if it is a primary that has counted them.
+    pub(crate) unexplained: Option<v1::Unexplained>,
 }
 
 /// The cluster as the group sees it.
@@ -110,6 +112,7 @@ impl View {
                 health: last.health.unwrap_or_default(),
                 held: last.held,
                 disk: last.disk,
+                unexplained: last.unexplained,
                 taken_in: last.taken_in,
                 let_go: last.let_go,
                 whole_of: whole_of.map(|shard| (shard, ShardEpoch(last.whole_epoch))),

@@ -17,7 +17,7 @@ use capstan_proto::rpc::convert::BadMessage;
 use capstan_proto::rpc::v1;
 use capstan_proto::rules::{Rule, Rules};
 use capstan_proto::slot::{Slot, SlotRange};
-use capstan_proto::topology::{Row, ShardRow, SlotRun};
+use capstan_proto::topology::{Row, ShardRow, SlotRun, SlotVersions};
 
 /// Migrations of a cluster at a time.
 pub const MIGRATIONS_MAX: usize = 1024;
@@ -155,7 +155,26 @@ pub(super) fn end(
             }
         }
     };
+    if state.topology.level >= Level::SIXTH {
+        rows.extend(versions(&state.topology.slot_versions, migration, end));
+    }
     Ok(Change::told(Done::MigrationEnded, rows, told))
+}
+
+/// The rows that say who releases the slots, and who acquires them (►25). Only a release lets a node free keys.
+fn versions(versions: &SlotVersions, migration: &Migration, end: &End) -> Vec<Row> {
+    let (slots, number) = (&migration.slots, versions.next(&migration.slots));
+    match (end, migration.way, migration.target) {
+        (End::Arrived { .. }, Way::Copied | Way::Emptied, Some(target)) => {
+            let released = SlotVersions::release(migration.id.source, slots, number);
+            [released, versions.acquire(target, slots, number)].concat()
+        }
+        (End::Undone { .. }, Way::Copied, Some(target)) => SlotVersions::release(target, slots, number),
+        // Keys that were left behind, or sent one by one, exist nowhere else.
+        (End::Arrived { .. }, Way::Left, _)
+        | (End::Undone { .. }, Way::Emptied | Way::Left, _)
+        | (_, _, None) => Vec::new(),
+    }
 }
 
 /// How the history begins to tell that slots have arrived.

@@ -138,12 +138,15 @@ pub(super) fn replaced_by(before: &Topology, row: &Row) -> Vec<Row> {
     let drain = |node| Row::Drain { node, on: before.drained.contains(&node) };
     let staged = |node| Row::Staged { node, staged: before.staged.get(&node).cloned().unwrap_or_default() };
     let open = |(slot, shard)| Row::Open { slot, shard, mark: before.open.get(&(slot, shard)).copied() };
+    let versioned = |shard| move |(slots, version)| Row::SlotVersion { shard, slots, version };
     match row {
         Row::Node(row) => vec![node(row.id)],
         Row::NodeGone(id) => vec![drain(*id), staged(*id), node(*id)],
         Row::Shard(row) => vec![shard(row.id)],
         Row::ShardGone(id) => {
-            before.open.keys().copied().filter(|(_, at)| at == id).map(open).chain([shard(*id)]).collect()
+            let marks = before.open.keys().copied().filter(|(_, at)| at == id).map(open);
+            let versions = before.slot_versions.of(*id);
+            marks.chain(versions.runs().iter().copied().map(versioned(*id))).chain([shard(*id)]).collect()
         }
         Row::Slots(run) => owners(before, run).into_iter().map(Row::Slots).collect(),
         Row::Setting { name, .. } => {
@@ -161,6 +164,9 @@ pub(super) fn replaced_by(before: &Topology, row: &Row) -> Vec<Row> {
         Row::MigrationGone(id) => vec![migration(*id)],
         Row::Open { slot, shard, .. } => vec![open((*slot, *shard))],
         Row::Staged { node, .. } => vec![staged(*node)],
+        Row::SlotVersion { shard, slots, .. } => {
+            before.slot_versions.of(*shard).within(*slots).into_iter().map(versioned(*shard)).collect()
+        }
     }
 }
 

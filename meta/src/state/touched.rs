@@ -3,7 +3,7 @@
 //! The intuition: a grant is computed from the newest state, and its holder may use it once the holder's own copy shows
 //! every commit that gave or took something of what it serves. That is
 //! * the shard's row: who leads it, in which life and epoch, who its replicas are, what it is in the middle of;
-//! * slots that are open at the shard;
+//! * slots that are open at the shard, and slots that it has released;
 //! * slots that join the shard, and slots that leave it: a slot that moves concerns the old owner as much as the new one;
 //! * the row of its primary: the life that the grant is for.
 //!
@@ -75,6 +75,7 @@ pub(super) fn concerned(before: &Topology, row: &Row) -> Vec<ShardId> {
         }
         // Who leads a shard with an open slot must know of it: a key that is missing there may be elsewhere.
         Row::Open { shard, .. } => vec![*shard],
+        Row::SlotVersion { shard, .. } => vec![*shard],
         Row::Node(node) => before.led_by(node.id).map(|shard| shard.id).into_iter().collect(),
         Row::NodeGone(_)
         | Row::ShardGone(_)

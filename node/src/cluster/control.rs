@@ -193,10 +193,9 @@ async fn live(
     tasks.start("disk", keeping::run(Arc::clone(&life), kept));
     tasks.start("hand-overs", handover::run(Arc::clone(&life)));
     tasks.start("imports", migration::run(Arc::clone(&life)));
-    tasks.start("leftovers", migration::leftovers::run(Arc::clone(&life)));
+    tasks.start("unexplained keys", migration::unexplained::run(Arc::clone(&life)));
     tasks.start("stamps", crate::backup::stamps::run(Arc::clone(&life)));
     tasks.start("kept log", crate::disk::kept::run(Arc::clone(&life)));
-    tasks.start("strays", crate::files::strays::run(Arc::clone(&life)));
     tasks.start("silence", silence::run(Arc::clone(&life)));
     let result = tokio::select! {
         biased;

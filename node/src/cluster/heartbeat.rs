@@ -287,6 +287,7 @@ fn told(life: &Life, claim: Option<Lead>) -> v1::HeartbeatRequest {
             .map(|(id, keys)| v1::LetGo { id: Some((&id).into()), keys, broken: report.is_broken(id, claim) })
             .collect(),
         taken_in: report.taken_in(claim).into_iter().map(taken_in).collect(),
+        unexplained: report.unexplained(claim),
         ..v1::HeartbeatRequest::default()
     }
 }

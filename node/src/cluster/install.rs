@@ -15,7 +15,6 @@ use crate::cluster::hold::Until;
 use crate::core::NodeCore;
 use crate::dispatch::blocking::{self, Why};
 use crate::log::Required;
-use crate::migration::leftovers;
 use crate::replication::Receiver;
 use crate::store::NodeWide;
 use capstan_proto::ids::{Position, Version};
@@ -70,9 +69,6 @@ pub(crate) async fn run(life: Arc<Life>, mut states: watch::Receiver<Arc<Topolog
                 life.core.replication.log_is_of(lead.shard);
             });
         }
-        if let Some(lead) = lead.filter(|_| before.lead() == lead) {
-            leftovers::before(&life, &topology, lead);
-        }
         letting_go::begin(&life.core, &topology, life.node);
         if !installer.take_all(&topology, &role::steps(&before, &duty)).await {
             // Not all of it is in force, so nothing is: the lease runs out by itself.
@@ -84,7 +80,7 @@ pub(crate) async fn run(life: Arc<Life>, mut states: watch::Receiver<Arc<Topolog
         life.duty.send_replace(duty);
         letting_go::end(&life.core, &topology);
         life.core.moves.lock().follow(&life.core.view.load());
-        life.left.lock().follow(&topology, topology.nodes.get(&life.node).and_then(|node| node.shard));
+        life.unrecorded.lock().follow(&topology, topology.nodes.get(&life.node).and_then(|node| node.shard));
         let over = before.attempt().filter(|_| duty.attempt() != before.attempt());
         let unseen = over.filter(|attempt| attempt.id.0 != life.handing_over.load(SeqCst));
         if let Some(attempt) = unseen {

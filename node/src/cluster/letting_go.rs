@@ -12,6 +12,7 @@ use super::lease::Lead;
 use super::report::Held;
 use super::view::View;
 use crate::core::NodeCore;
+use crate::migration::release;
 use crate::store::{Access, Lane};
 use capstan_proto::ids::NodeId;
 use capstan_proto::migration::{Migration, MigrationId, Way};
@@ -70,7 +71,8 @@ impl NodeCore {
                 *access = Access::Held;
             }
         }
-        self.lanes.put_access_in_force(|slot| table.get(slot.index()).copied().unwrap_or_default());
+        let access = |slot: Slot| table.get(slot.index()).copied().unwrap_or_default();
+        self.lanes.put_standing_in_force(access, release::wanted(self, &view));
         let lead = view.shard().filter(|shard| view.leads(shard));
         state.in_force = lead.map(|shard| (Lead { shard: shard.id, epoch: shard.epoch }, held));
     }

@@ -15,7 +15,7 @@ use super::role::Duty;
 use super::stall::Stall;
 use crate::cluster::hold::Until;
 use crate::core::NodeCore;
-use crate::migration::leftovers::Left;
+use crate::migration::release::Unrecorded;
 use arc_swap::ArcSwap;
 use capstan_proto::env::{Boot, Env};
 use capstan_proto::ids::{Incarnation, NodeId, Version};
@@ -114,8 +114,8 @@ pub struct Life {
     pub(super) marks: Mutex<Marks>,
     /// The replicas that it has gone on without, as a primary.
     pub(super) disconnected: Mutex<Disconnected>,
-    /// The slots that its shard has to keep empty.
-    pub(crate) left: Mutex<Left>,
+    /// The slots to free that the cluster state records no release for.
+    pub(crate) unrecorded: Mutex<Unrecorded>,
     lease: Mutex<NodeLease>,
     stall: Mutex<Stall>,
     heard: AtomicU64,
@@ -157,7 +157,7 @@ impl Life {
             writing: Writing::default(),
             marks: Mutex::default(),
             disconnected: Mutex::default(),
-            left: Mutex::default(),
+            unrecorded: Mutex::default(),
             stall: Mutex::default(),
             lease: Mutex::new(NodeLease::new(node, incarnation, core.env.rules)),
             ttl_ms: AtomicU64::new(LEASE_TTL_DEFAULT_MS),

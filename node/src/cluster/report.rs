@@ -7,6 +7,7 @@ use super::lease::Lead;
 use capstan_proto::env::Boot;
 use capstan_proto::ids::{AttemptId, Position, ShardEpoch, ShardId};
 use capstan_proto::migration::MigrationId;
+use capstan_proto::rpc::v1;
 use parking_lot::Mutex;
 use std::collections::BTreeMap;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
@@ -91,6 +92,7 @@ pub struct Report {
     /// One is enough: copied slots are let go for one migration at a time.
     broken: Mutex<Option<(MigrationId, Lead)>>,
     taken_in: Mutex<BTreeMap<MigrationId, (Lead, TakenIn)>>,
+    unexplained: Mutex<Option<(Lead, v1::Unexplained)>>,
     wants_handover: AtomicBool,
     /// The epoch whose first command is waited for; 0: none.
     unserved: AtomicU64,
@@ -186,6 +188,20 @@ impl Report {
         let taken_in = self.taken_in.lock();
         let ours = taken_in.iter().filter(|(_, (lead, _))| Some(*lead) == claim);
         ours.map(|(id, (_, taken))| (*id, taken.clone())).collect()
+    }
+
+    /// This primary has counted the keys that nothing explains. A changed count is told at once.
+    pub(crate) fn set_unexplained(&self, lead: Lead, counted: v1::Unexplained) {
+        let keys = counted.keys;
+        let before = self.unexplained.lock().replace((lead, counted));
+        if before.map_or(0, |(_, before)| before.keys) != keys {
+            self.urge.notify_one();
+        }
+    }
+
+    /// What it has counted as the primary of this epoch.
+    pub(crate) fn unexplained(&self, claim: Option<Lead>) -> Option<v1::Unexplained> {
+        self.unexplained.lock().clone().filter(|(lead, _)| Some(*lead) == claim).map(|(_, counted)| counted)
     }
 
     /// This primary is about to stop and asks for a planned failover, or has changed its mind. Told at once.

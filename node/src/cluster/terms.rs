@@ -7,7 +7,7 @@ use super::view::View;
 use crate::store::Access;
 use capstan_proto::level::Level;
 use capstan_proto::settings::{HOLD_LIMIT, MIGRATION_RATE, MIGRATIONS_PER_NODE};
-use capstan_proto::topology::{NodeRow, ShardRow, SlotRun};
+use capstan_proto::topology::{NodeRow, ShardRow, ShardVersions, SlotRun};
 use std::collections::BTreeMap;
 
 /// Settings that say how long and how fast, and let no command in or out.
@@ -24,6 +24,8 @@ pub(super) struct Terms {
     is_up: bool,
     /// What may be done with the slots that have an owner, as the fewest runs: whose they are elsewhere is all the same.
     access: Vec<(SlotRun, Access)>,
+    /// Which slots its shard has released.
+    versions: Option<ShardVersions>,
 }
 
 impl Terms {
@@ -47,7 +49,8 @@ impl Terms {
         let (node, shard) = (view.node(view.me()).cloned(), view.shard().cloned());
         let mut settings = topology.settings.clone();
         settings.retain(|name, _| !PACES.contains(&name.as_str()));
-        Some(Self { node, shard, settings, level: topology.level, is_up: view.is_up(), access })
+        let versions = own.map(|shard| topology.slot_versions.of(shard));
+        Some(Self { node, shard, settings, level: topology.level, is_up: view.is_up(), access, versions })
     }
 }
 

@@ -157,7 +157,8 @@ fn take(core: &NodeCore, lane: &mut Lane, place: &mut Place, budget: Budget) -> 
         core.lanes.tagging().schedule();
         (drained == Drained::All).then_some(())?;
     }
-    let taken = slot_stream::take_of(lane, place, (budget, Level::FIFTH), |_| true);
+    let level = core.topology.load().level.max(Level::FIFTH);
+    let taken = slot_stream::take_of(lane, place, (budget, level), |_| true);
     let history = &core.log.journal().state.lock().ledger.history;
     Some((taken, history.stream, history.last))
 }

@@ -4,11 +4,14 @@
 //! different moments. No more is in memory than a piece, the copy of one slot, and on a node alone what is frozen.
 
 use super::frozen::Frozen;
+use super::versions;
 use crate::core::{Mode, NodeCore};
+use crate::migration::release;
 use crate::rdb::file::Writing;
 use crate::store::{Access, Entry, Held, Lane, Lanes};
 use crate::{CAPSTAN_VERSION, REDIS_VERSION};
 use capstan_proto::env::UnixMs;
+use capstan_proto::topology::ShardVersions;
 use std::fs::File;
 use std::io::{self, Write};
 use std::os::unix::fs::OpenOptionsExt;
@@ -45,21 +48,27 @@ pub(crate) struct Dump {
     slot: usize,
     keys: u64,
     frozen: Arc<Frozen>,
+    /// The versions of the slots as the header states them, if it does.
+    versions: Option<ShardVersions>,
+    /// A slot was released and filled again since: the next start would free its keys.
+    is_outdated: bool,
 }
 
 impl Dump {
     pub(crate) fn new(now: UnixMs) -> Self {
-        Self::with(now, &[], Arc::default())
+        Self::with(now, &[(versions::FIELD, versions::NONE)], Arc::default())
     }
 
     /// The one for a node's own folder. Blocks.
     fn of(core: &NodeCore) -> Self {
         let ends = crate::disk::log_ends(core).join(" ");
-        Self::with(
-            core.env.clock.wall(),
-            (!ends.is_empty()).then_some((BEHIND, &*ends)).as_slice(),
-            Arc::clone(&core.saves.frozen),
-        )
+        let own = versions::shard(core).map(|shard| (shard, release::stored(&core.lanes)));
+        let field =
+            own.as_ref().map_or(versions::NONE.to_owned(), |(shard, all)| versions::write(*shard, all));
+        let mut facts = Vec::from_iter((!ends.is_empty()).then_some((BEHIND, &*ends)));
+        facts.push((versions::FIELD, &field));
+        let dump = Self::with(core.env.clock.wall(), &facts, Arc::clone(&core.saves.frozen));
+        Self { versions: own.map(|(_, all)| all), ..dump }
     }
 
     fn with(now: UnixMs, facts: &[(&str, &str)], frozen: Arc<Frozen>) -> Self {
@@ -70,7 +79,8 @@ impl Dump {
             ("redis-bits", "64"),
             ("ctime", &seconds),
         ];
-        Self { writing: Some(Writing::new(&[&about, facts].concat())), lane: 0, slot: 0, keys: 0, frozen }
+        let writing = Some(Writing::new(&[&about, facts].concat()));
+        Self { writing, lane: 0, slot: 0, keys: 0, frozen, versions: None, is_outdated: false }
     }
 
     /// Whether the last piece was taken.
@@ -100,6 +110,8 @@ impl Dump {
             // What another shard still serves is in that one's file.
             let entries = (table.access() != Access::Staged).then(|| self.frozen.take(lane, slot));
             if let Some(entries) = entries.filter(|entries| !entries.is_empty()) {
+                self.is_outdated |=
+                    self.versions.as_ref().is_some_and(|all| all.of(slot).is_released_by(table.version));
                 return entries;
             }
         }
@@ -133,7 +145,7 @@ pub(super) fn write(core: &NodeCore, path: &Path, moment: Moment, so_far: impl F
         }
         drop(held);
         let is_whole = dump.frozen.end() || !freezes;
-        Ok((moment == Moment::One || is_whole && swept() == before).then_some(file))
+        Ok((!dump.is_outdated && (moment == Moment::One || is_whole && swept() == before)).then_some(file))
     };
     let write = || {
         let whole = (0..BEGINNINGS_MAX).find_map(|_| once().transpose());

@@ -2,7 +2,7 @@
 //!
 //! * Out: [`points`] says when a dump is due, [`saving`] has one written at a time, [`dump`] writes it, with what is [`frozen`] for it.
 //! * In: [`start`] chooses among the [`sources`], [`manifest`] knows the files of an append-only folder, [`reading`] takes each apart,
-//!   [`filling`] makes keys of it, and [`strays`] keeps those of other shards until somebody fetches them.
+//!   [`filling`] makes keys of it, and [`versions`] says which ownership of their slots they belong to.
 //!
 //! None of it is the node's own log, which always comes first.
 
@@ -15,9 +15,9 @@ mod reading;
 pub(crate) mod saving;
 pub(crate) mod sources;
 pub(crate) mod start;
-pub(crate) mod strays;
 #[cfg(test)]
 mod tests;
+mod versions;
 
 use std::io;
 use std::path::Path;

@@ -14,6 +14,8 @@ use std::path::{Path, PathBuf};
 const APPENDED: [&str; 2] = ["appendonlydir", "appendonly.aof"];
 /// The facts about a dump stand within so many bytes.
 const FACTS_BYTES: u64 = 512;
+/// But for the last one, which may have some 35 bytes for each slot.
+const LONG_FACTS_BYTES: u64 = 1 << 20;
 /// A manifest has a few lines.
 const MANIFEST_BYTES_MAX: u64 = 1 << 20;
 
@@ -97,6 +99,11 @@ fn open(path: &Path) -> io::Result<File> {
 /// What a dump says of itself.
 pub(super) fn fact(dump: &Path, name: &str) -> Option<Vec<u8>> {
     stated(&beginning(dump, FACTS_BYTES).ok()?, name)
+}
+
+/// The same for the last fact, which may be long.
+pub(super) fn long_fact(dump: &Path, name: &str) -> Option<Vec<u8>> {
+    stated(&beginning(dump, LONG_FACTS_BYTES).ok()?, name)
 }
 
 fn beginning(path: &Path, most: u64) -> io::Result<Vec<u8>> {

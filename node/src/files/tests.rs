@@ -6,13 +6,6 @@ use super::reading::{Unreadable, Window};
 use super::sources::Source;
 use super::start::{Own, choose};
 use crate::commands::desk::Desk;
-use crate::replication::tests::pair::{SHARD, Shard, set, until};
-use capstan_proto::ids::ShardId;
-use capstan_proto::level::Level;
-use capstan_proto::rules::Rules;
-use capstan_proto::slot::Slot;
-use capstan_proto::topology::{Row, SlotRun};
-use std::sync::atomic::Ordering::Relaxed;
 
 fn commands(lines: &str) -> Vec<u8> {
     let command = |line: &str| {
@@ -102,25 +95,6 @@ fn keys_that_cannot_be_kept_are_not_missed_once_they_have_expired() {
     };
     assert_eq!(named("HSET h f v; PEXPIREAT h 5; HPEXPIREAT h 4 FIELDS 1 f; RESTORE r 5 other ABSTTL"), "");
     assert_eq!(named("PERSIST s; SELECT 63; PERSIST far"), "'far' (in database 63), 's' (a stream)");
-}
-
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn no_replica_gets_keys_of_other_shards_before_the_cluster_state_explains_them() {
-    let mut shard = Shard::start(1, 1 << 20, Rules::ALL).await;
-    let (core, slot) = (shard.core(1).clone(), Slot::of_key(b"far"));
-    shard.topology.level = Level::FIFTH;
-    shard.hear(2, 1, 1).await;
-    set(&core, "far", b"1");
-    core.strays.expect(&core.lanes);
-    shard.topology.set(Row::Slots(SlotRun { first: slot, last: slot, owner: Some(ShardId([2; 20])) }));
-    let dialled = shard.net.made.load(Relaxed);
-    shard.promote(1, 2).await;
-    until("it was refused", || shard.net.made.load(Relaxed) > dialled + 1).await;
-    assert!(!shard.core(2).has_keys());
-    shard.topology.set(Row::Slots(SlotRun { first: slot, last: slot, owner: Some(SHARD) }));
-    shard.promote(1, 3).await;
-    shard.level(1, 2).await;
-    shard.stop().await;
 }
 
 /// `tests/make` beside this file has written them.

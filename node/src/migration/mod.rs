@@ -6,19 +6,20 @@
 //!    written to them (`source.rs`, `relay.rs`); writers that are faster than that are slowed down (`pressure.rs`).
 //! 3. Once little is missing it lets the slots go (`cluster/letting_go.rs`), sends the rest and an end mark.
 //! 4. The target says that it holds everything, and so does whoever may follow it (`heirs.rs`, ►22).
-//! 5. The meta group commits the end: the slots have another owner, all at once. What is left of them anywhere is freed
-//!    (`leftovers.rs`).
+//! 5. The meta group commits the end: the slots have another owner, all at once. The same commit releases them at the
+//!    source, which frees its keys (`release.rs`). Keys that no release covers are kept and reported (`unexplained.rs`).
 //!
 //! Nothing in here decides who owns a slot. Whatever breaks begins anew, for as long as the cluster state has the migration.
 
 mod admission;
 pub(crate) mod heirs;
-pub(crate) mod leftovers;
 pub(crate) mod limits;
 pub(crate) mod pressure;
 pub(crate) mod relay;
+pub(crate) mod release;
 pub(crate) mod source;
 mod target;
+pub(crate) mod unexplained;
 pub(crate) mod wire;
 
 use crate::cluster::lease::Lead;

@@ -2,7 +2,8 @@
 //! marker (►21). Pure: frames in, bytes out.
 //!
 //! Whoever applies the bytes in their order has, behind each of them, what the slots held at that point of the log. A slot
-//! begins by being emptied; what the log says of it before is in its pieces already, and is left out.
+//! begins by being emptied; what the log says of it before is in its pieces already, and is left out. So are the versions
+//! of slots: each shard has its own.
 
 use crate::log::FrameError;
 use crate::log::frame::{Frame, Kind};
@@ -75,7 +76,9 @@ impl Relay {
                     rest = after;
                     if let Change::Key(KeyChange::Marker { copy, piece }) = effect.change {
                         self.marker(copy, piece, out);
-                    } else if self.begun.has(effect.slot) {
+                    } else if self.begun.has(effect.slot)
+                        && !matches!(effect.change, Change::Key(KeyChange::Version(_)))
+                    {
                         out.extend_from_slice(bytes);
                     }
                 }

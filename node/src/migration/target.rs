@@ -8,7 +8,7 @@
 
 use super::limits::Turn;
 use super::wire::{Moving, Refusal, Wish};
-use super::{give_way, heirs};
+use super::{give_way, heirs, release};
 use crate::cluster::hold::Until;
 use crate::cluster::lease::Lead;
 use crate::cluster::report::TakenIn;
@@ -283,13 +283,14 @@ impl Import<'_> {
         Ok(())
     }
 
-    /// Whether this node still leads as it did, and the slot is still staged. Asked under the lane's lock (►8).
+    /// Whether this node still leads as it did, and the slot is still staged and not about to be freed (►25). Asked under the lane's lock (►8).
     fn may_change(&self, lane: &Lane, slot: Slot) -> bool {
         let serving = &self.core.serving;
         let now = serving.now(&*self.core.env.clock);
         serving.covers(now)
             && serving.tenure(now).epoch == self.lead.epoch
             && lane.slot(slot).access() == Access::Staged
+            && !release::is_due(self.core, self.lead.shard, slot, lane.slot(slot))
             && self.swept.get(lane.number()) == Some(&lane.swept())
     }
 

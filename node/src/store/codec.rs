@@ -16,7 +16,8 @@
 //! described in `store/object/whole.rs`; that of Rename is the other key. Put and Rename are written only where everybody
 //! reads them: [`capstan_proto::level::Level::SECOND`]. Clear has neither key nor value, and is written from
 //! [`capstan_proto::level::Level::THIRD`] on. Room has the type as its number (0: a string) and the size as its value, four
-//! bytes, and is written from [`capstan_proto::level::Level::FOURTH`] on.
+//! bytes, and is written from [`capstan_proto::level::Level::FOURTH`] on. Version has no key, and two numbers of four bytes as its
+//! value; it is written from [`capstan_proto::level::Level::SIXTH`] on.
 //!
 //! Refuses what it does not know: an op or a flag from a newer version is an error, never skipped. Lengths are
 //! checked against what is there before anything is allocated (I12).
@@ -25,6 +26,7 @@ use super::effect::{Change, Effect, Indices, KeyChange, TextChange};
 use super::object::{End, Kind, Room, Score, Whole, hash, list, set, zset};
 use capstan_proto::env::UnixMs;
 use capstan_proto::slot::Slot;
+use capstan_proto::topology::SlotVersion;
 
 const OP_SET: u8 = 1;
 const OP_WRITE: u8 = 2;
@@ -34,6 +36,7 @@ const OP_PUT: u8 = 5;
 const OP_RENAME: u8 = 6;
 const OP_CLEAR: u8 = 7;
 const OP_ROOM: u8 = 8;
+const OP_VERSION: u8 = 9;
 /// Far from the changes of data, which are numbered on from 1.
 const OP_MARKER: u8 = 64;
 const OP_HASH_SET: u8 = 16;
@@ -132,6 +135,11 @@ impl<'a> Parts<'a> {
             KeyChange::Expire { at } => Self { expires: at, ..Self::new(OP_EXPIRE, b"") },
             KeyChange::Delete => Self::new(OP_DELETE, b""),
             KeyChange::Clear => Self::new(OP_CLEAR, b""),
+            KeyChange::Version(SlotVersion { released, acquired }) => {
+                place[..4].copy_from_slice(&released.to_le_bytes());
+                place[4..8].copy_from_slice(&acquired.to_le_bytes());
+                Self::new(OP_VERSION, &place[..8])
+            }
             KeyChange::Marker { copy, piece } => {
                 place[..8].copy_from_slice(&copy.to_le_bytes());
                 place[8..].copy_from_slice(&piece.to_le_bytes());
@@ -263,6 +271,11 @@ fn change<'a>(op: u8, between: &Between, value: &'a [u8]) -> Result<Change<'a>, 
         }
         OP_RENAME => Change::Key(KeyChange::Rename { to: value }),
         OP_CLEAR => Change::Key(KeyChange::Clear),
+        OP_VERSION => {
+            let ([released, acquired], []) = value.as_chunks() else { return Err(refused) };
+            let (released, acquired) = (u32::from_le_bytes(*released), u32::from_le_bytes(*acquired));
+            Change::Key(KeyChange::Version(SlotVersion { released, acquired }))
+        }
         OP_MARKER => Change::Key(marker(value)?),
         OP_HASH_SET => {
             let (field, value) = value.split_at_checked(number as usize).ok_or(refused)?;

@@ -9,6 +9,7 @@ use super::raw::Entry;
 use super::reclaim::Garbage;
 use capstan_proto::env::UnixMs;
 use capstan_proto::slot::Slot;
+use capstan_proto::topology::SlotVersion;
 
 pub(super) mod places;
 
@@ -70,6 +71,8 @@ pub enum KeyChange<'a> {
     Delete,
     /// The slot is empty, whatever was in it. Has no key.
     Clear,
+    /// The slot's keys belong to this version of its ownership (►25). Has no key, and changes none.
+    Version(SlotVersion),
     /// Changes nothing, and has no key: a piece of a copy of some slots was taken here (►21). What the log says before
     /// it about a slot whose copy begins with that piece is in the piece; what it says after it is not. One
     /// that belongs to no copy has a stamp as its key (`backup/stamps.rs`).
@@ -137,6 +140,7 @@ impl<'a> Change<'a> {
                 | KeyChange::Expire { .. }
                 | KeyChange::Delete
                 | KeyChange::Clear
+                | KeyChange::Version(_)
                 | KeyChange::Marker { .. },
             )
             | Self::Text(_)
@@ -206,6 +210,7 @@ pub fn apply(lane: &mut Lane, hash: u64, effect: &Effect<'_>) {
         Change::Key(KeyChange::Expire { at }) => places::expire(lane, spot, at),
         Change::Key(KeyChange::Delete) => places::delete(lane, spot),
         Change::Key(KeyChange::Clear) => clear_slot(lane, effect.slot),
+        Change::Key(KeyChange::Version(version)) => lane.slot_mut(effect.slot).version = version,
         Change::Key(KeyChange::Marker { .. }) => {}
         Change::Hash(change) => places::change::<Hash>(lane, spot, change),
         Change::List(change) => places::change::<List>(lane, spot, change),

@@ -25,6 +25,7 @@ use super::watch::Watchers;
 use crate::key::Key;
 use capstan_proto::env::UnixMs;
 use capstan_proto::slot::Slot;
+use capstan_proto::topology::SlotVersion;
 use std::iter::Sum;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicI64, Ordering};
@@ -91,6 +92,8 @@ pub struct SlotTable {
     pub(super) access: Access,
     /// Its primary has freed it while this node follows: it has another owner, whom this node has not heard of yet.
     pub(crate) is_freed: bool,
+    /// Which ownership of the slot its keys belong to (►25).
+    pub(crate) version: SlotVersion,
 }
 
 const _: () = assert!(size_of::<SlotTable>() == 64);
@@ -430,6 +433,7 @@ impl Lane {
             std::mem::swap(&mut here.entries, &mut there.entries);
             std::mem::swap(&mut here.bytes, &mut there.bytes);
             std::mem::swap(&mut here.expiring, &mut there.expiring);
+            std::mem::swap(&mut here.version, &mut there.version);
             // Different from both numbers that a scan may remember.
             here.moves = here.moves.max(there.moves).wrapping_add(1);
         }

@@ -24,6 +24,7 @@ use super::reclaim::Reclaimer;
 use super::standing::Standing;
 use super::watch::Watched;
 use capstan_proto::slot::Slot;
+use capstan_proto::topology::ShardVersions;
 use parking_lot::{Mutex, MutexGuard};
 use std::ops::{Deref, DerefMut};
 use std::sync::Arc;
@@ -443,19 +444,22 @@ impl Lanes {
     /// Says for each slot what this node may do with it, and waits for no lane: whoever takes one from now on goes by it.
     /// A command that has its lane since before may still be running: see [`Self::settle_access`].
     pub fn put_access_in_force(&self, access: impl Fn(Slot) -> Access) {
-        self.standing.put(access);
+        self.put_standing_in_force(access, None);
+    }
+
+    /// The same for a primary: whoever takes a lane from now on also brings its slots to these versions (►25).
+    pub(crate) fn put_standing_in_force(
+        &self,
+        access: impl Fn(Slot) -> Access,
+        versions: Option<ShardVersions>,
+    ) {
+        self.standing.put(access, versions);
         self.make_stale();
     }
 
     /// Says whether effects are recorded, and waits for no lane: whoever takes one from now on goes by it.
     pub fn put_wanted_in_force(&self, wanted: bool) {
         self.standing.want(wanted);
-        self.make_stale();
-    }
-
-    /// Waits for no lane: whoever takes one from now on finds these slots emptied.
-    pub fn empty_when_taken(&self, slots: Vec<Slot>) {
-        self.standing.doom(slots);
         self.make_stale();
     }
 

@@ -15,7 +15,7 @@
 mod parts;
 
 use super::codec;
-use super::effect::{Change, Effect};
+use super::effect::{Change, Effect, KeyChange};
 use super::hash::Hasher;
 use super::lane::{Lane, SlotTable};
 use super::object::{Kind, Room};
@@ -23,6 +23,7 @@ use super::raw::Entry;
 use super::rebuild;
 use capstan_proto::level::Level;
 use capstan_proto::slot::Slot;
+use capstan_proto::topology::SlotVersion;
 use parts::{Parts, Went};
 use std::collections::BTreeSet;
 
@@ -35,13 +36,15 @@ pub(crate) struct Budget {
     pub steps: usize,
     /// What begins again and again may be taken at once, however long that is.
     pub long: bool,
+    /// A slot begins with its version. That means something only within the same shard (►25).
+    pub versions: bool,
 }
 
 impl Budget {
     /// One hold's worth.
-    pub(crate) const OF_A_HOLD: Self = Self { bytes: 128 * 1024, steps: 1024, long: false };
+    pub(crate) const OF_A_HOLD: Self = Self { bytes: 128 * 1024, steps: 1024, long: false, versions: true };
     /// One hold's worth for another shard, whose primary has clients of its own to serve between two pieces.
-    pub(crate) const OF_A_MOVE: Self = Self { bytes: 64 * 1024, steps: 256, long: false };
+    pub(crate) const OF_A_MOVE: Self = Self { bytes: 64 * 1024, steps: 256, long: false, versions: false };
 
     fn is_large(self, entry: &Entry) -> bool {
         entry.object().map_or(entry.value().len(), |object| object.memory()) > self.bytes
@@ -194,6 +197,7 @@ impl<'a> Visit<'a> {
 
     fn begin(&mut self, place: &mut Place) {
         self.taken.begins.push(self.slot);
+        self.put_version();
         let (slot, beginnings, SlotTable { moves, renames, .. }) =
             (place.slot, place.beginnings + 1, self.table);
         let fresh = Place {
@@ -208,6 +212,16 @@ impl<'a> Visit<'a> {
             if let Some(entry) = self.find(name).filter(|entry| self.left.is_large(entry)) {
                 self.note(entry, &mut place.large);
             }
+        }
+    }
+
+    /// Below the sixth level only imported keys have a version, and they need none: nothing is released yet.
+    fn put_version(&mut self) {
+        let version = self.table.version;
+        let is_read = self.level >= Level::SIXTH || version != SlotVersion::IMPORTED;
+        if self.left.versions && is_read && version != SlotVersion::default() {
+            let change = Change::Key(KeyChange::Version(version));
+            codec::encode(&Effect { slot: self.slot, db: 0, key: b"", change }, &mut self.taken.effects);
         }
     }
 

@@ -2,12 +2,14 @@
 //! that changed.
 //!
 //! The cluster state never waits for a lane: it is written here, and each lane is marked as stale. Whoever takes a lane next
-//! brings it up to date before anything else (►8).
+//! brings it up to date before anything else (►8). On a primary that includes freeing the slots that its shard has released, so no
+//! command ever sees their old keys (►25).
 
+use super::effect::{Change, Effect, KeyChange};
 use super::lane::{Access, Lane};
 use capstan_proto::slot::Slot;
+use capstan_proto::topology::{ShardVersions, SlotVersion};
 use parking_lot::Mutex;
-use std::collections::BTreeSet;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering::SeqCst};
 
@@ -15,31 +17,24 @@ use std::sync::atomic::{AtomicBool, Ordering::SeqCst};
 #[derive(Debug)]
 pub(super) struct Standing {
     lanes: usize,
-    access: Mutex<Arc<[Access]>>,
+    /// Under one lock, so that no slot is opened without its version.
+    access: Mutex<(Arc<[Access]>, Option<ShardVersions>)>,
     /// By lane: what may be done with its slots has changed since it was brought up to date.
     behind: Box<[AtomicBool]>,
     /// Effects are recorded.
     wanted: AtomicBool,
-    /// Slots that are to be emptied.
-    doomed: Mutex<BTreeSet<Slot>>,
 }
 
 impl Standing {
     /// Nothing is said yet.
     pub(super) fn new(lanes: usize) -> Self {
         let behind = (0..lanes).map(|_| AtomicBool::new(false)).collect();
-        Self {
-            lanes,
-            access: Mutex::default(),
-            behind,
-            wanted: AtomicBool::new(false),
-            doomed: Mutex::default(),
-        }
+        Self { lanes, access: Mutex::default(), behind, wanted: AtomicBool::new(false) }
     }
 
     /// This is so from now on.
-    pub(super) fn put(&self, access: impl Fn(Slot) -> Access) {
-        let fresh: Arc<[Access]> = Slot::all().map(access).collect();
+    pub(super) fn put(&self, access: impl Fn(Slot) -> Access, versions: Option<ShardVersions>) {
+        let fresh = (Slot::all().map(access).collect(), versions);
         let mut known = self.access.lock();
         if *known != fresh {
             *known = fresh;
@@ -52,11 +47,6 @@ impl Standing {
         self.wanted.store(wanted, SeqCst);
     }
 
-    /// What these slots hold now, nobody is to see.
-    pub(super) fn doom(&self, slots: Vec<Slot>) {
-        self.doomed.lock().extend(slots);
-    }
-
     /// Brings a stale lane up to date.
     #[cold]
     pub(super) fn freshen(&self, stale: &AtomicBool, lane: &mut Lane) {
@@ -66,14 +56,10 @@ impl Standing {
         if self.behind[lane.number()].swap(false, SeqCst) {
             self.set_access(lane);
         }
-        // Last: a slot is doomed before it is opened, so whoever has found it open finds that, too.
-        let is_here = |slot: &Slot| slot.index() % self.lanes == lane.number();
-        let doomed: Vec<Slot> = self.doomed.lock().extract_if(.., is_here).collect();
-        doomed.into_iter().for_each(|slot| lane.empty(slot));
     }
 
     fn set_access(&self, lane: &mut Lane) {
-        let access = self.access.lock().clone();
+        let (access, versions) = self.access.lock().clone();
         // Whoever watches a key of a slot that leaves cannot know what becomes of it.
         let is_own = |slot: Slot| access.get(slot.index()).is_some_and(|access| access.is_own());
         let leaves = |slot: Slot| lane.slot(slot).access().is_own() && !is_own(slot);
@@ -81,28 +67,49 @@ impl Standing {
         for (slot, wanted) in access.iter().enumerate().skip(lane.number()).step_by(self.lanes) {
             if let Some(slot) = Slot::new(slot as u16) {
                 lane.set_access(slot, *wanted);
+                versions.iter().for_each(|versions| lane.reach_version(slot, versions.of(slot)));
             }
         }
+    }
+}
+
+impl Lane {
+    /// Frees a slot's keys if `current` releases them, and records that the slot is at that version. Both are logged together.
+    fn reach_version(&mut self, slot: Slot, current: SlotVersion) {
+        let stored = self.slot(slot).version;
+        if stored.is_released_by(current) {
+            self.empty(slot);
+        }
+        if stored != current {
+            self.set_version(slot, current);
+        }
+    }
+
+    /// Says which ownership of a slot its keys belong to.
+    pub(crate) fn set_version(&mut self, slot: Slot, version: SlotVersion) {
+        self.apply(&Effect { slot, db: 0, key: b"", change: Change::Key(KeyChange::Version(version)) });
     }
 }
 
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::store::{Change, Effect, Lanes};
+    use crate::store::Lanes;
+    use capstan_proto::slot::SlotRange;
 
     #[test]
-    fn a_slot_of_a_held_lane_is_emptied_once_by_its_next_holder_and_nobody_waits() {
+    fn a_released_slot_of_a_held_lane_is_emptied_once_by_its_next_holder_and_nobody_waits() {
         let (lanes, slot) = (Lanes::new(4, 1, 0), Slot::of_key(b"k"));
         let (lane, set) =
             (lanes.of(slot), Effect { slot, db: 0, key: b"k", change: Change::set(b"v", None) });
         let mut held = lanes.lock_long(lane);
         held.apply(&set);
-        lanes.empty_when_taken(vec![slot]);
+        let released = (SlotRange { first: slot, last: slot }, SlotVersion { released: 1, acquired: 0 });
+        lanes.put_standing_in_force(|_| Access::Elsewhere, Some([released].into_iter().collect()));
         drop(held);
         assert!(lanes.lock(lane).slot(slot).is_empty());
         lanes.lock(lane).apply(&set);
-        lanes.set_access(|_| Access::Mine);
+        lanes.put_standing_in_force(|_| Access::Mine, Some([released].into_iter().collect()));
         assert_eq!(lanes.lock(lane).slot(slot).len(), 1);
     }
 }

@@ -9,7 +9,9 @@ use crate::ids::{
 use crate::level::Level;
 use crate::migration::{Mark, Migration, MigrationId, Staged, Way};
 use crate::slot::{Slot, SlotRange};
-use crate::topology::{Addresses, EndpointType, NodeRow, ProcessPlace, Row, ShardPhase, ShardRow, SlotRun};
+use crate::topology::{
+    Addresses, EndpointType, NodeRow, ProcessPlace, Row, ShardPhase, ShardRow, SlotRun, SlotVersion,
+};
 use bytes::Bytes;
 
 /// A message that another version of this program, or no program at all, has sent.
@@ -308,6 +310,12 @@ both_ways!(
                     slots: staged.slots.iter().map(Into::into).collect(),
                     config_epoch: staged.config_epoch.0,
                 }),
+                Row::SlotVersion { shard, slots, version } => W::SlotVersion(v1::SlotVersionRow {
+                    shard: out(&shard.0),
+                    slots: Some(slots.into()),
+                    released: version.released,
+                    acquired: version.acquired,
+                }),
             }),
         }
     },
@@ -329,6 +337,11 @@ both_ways!(
             W::Migration(migration) => Self::Migration(migration.try_into()?),
             W::MigrationGone(id) => Self::MigrationGone(id.try_into()?),
             W::Open(open) => open_row(open)?,
+            W::SlotVersion(v1::SlotVersionRow { shard, slots, released, acquired }) => Self::SlotVersion {
+                shard: ShardId::from_slice(&shard)?,
+                slots: slots.ok_or(BadMessage::Missing("slots"))?.try_into()?,
+                version: SlotVersion { released, acquired },
+            },
             W::Staged(staged) => Self::Staged {
                 node: NodeId::from_slice(&staged.node)?,
                 staged: Staged {
@@ -403,6 +416,11 @@ mod tests {
             open(Some(Mark::Migrating { to: ShardId([2; 20]) })),
             open(Some(Mark::Importing { from: ShardId([2; 20]) })),
             open(None),
+            Row::SlotVersion {
+                shard: shard.id,
+                slots: slots[0],
+                version: SlotVersion { released: 2, acquired: 3 },
+            },
             Row::Staged { node: NodeId([2; 20]), staged },
             Row::Node(node),
             Row::NodeGone(NodeId([2; 20])),

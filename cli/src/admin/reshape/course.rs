@@ -2,6 +2,7 @@
 
 use super::balance::{self, Holder};
 use super::deed::{Deed, lives};
+use crate::admin::check::unexplained::Unexplained;
 use crate::admin::view::View;
 use crate::args::reshape::Measure;
 use capstan_proto::ids::{NodeId, ShardId};
@@ -64,6 +65,9 @@ impl<'v> Course<'v> {
             return Err(format!(
                 "slot {slot} is open: wait for whoever moves its keys, or run `capstan repair`"
             ));
+        }
+        if let Some(keys) = Unexplained::all(self.view).next() {
+            return Err(format!("{}: run `capstan repair` first", keys.finding().what));
         }
         for migration in topology.migrations.values().filter(|migration| migration.way == Way::Copied) {
             let slots = migration.slots.iter().flat_map(SlotRange::slots).collect();

@@ -1,13 +1,14 @@
 //! `capstan repair`: mends what `capstan check` finds, as far as that takes no machine and no decision, and names the rest.
 //!
 //! A slot without an owner goes to whoever has most of its keys. A move by hand that was left half way is finished, and one
-//! that had not begun is taken back. Either way all keys of the slot end at its owner, and clients go on seeing the values that
+//! that had not begun is taken back. Keys that nothing explains go to their owner too. So all keys of a slot end there, and clients go on seeing the values that
 //! they saw. Nodes that are lost for good make room for others that have no shard.
 
 use super::carry;
 use super::course::{Course, members};
 use super::deed::{Deed, Twice, has_stayed, is_given_up, is_led, is_lost, lives};
 use super::keys::{Primaries, Trouble};
+use crate::admin::check::unexplained::{self, Unexplained};
 use crate::admin::plan::machine;
 use crate::admin::view::View;
 use crate::admin::{client, health};
@@ -15,11 +16,11 @@ use crate::args::reshape::RepairArgs;
 use crate::output::Ended;
 use capstan_proto::ids::{NodeId, ShardId};
 use capstan_proto::migration::Mark;
-use capstan_proto::slot::Slot;
+use capstan_proto::slot::{Slot, SlotRange};
 use capstan_proto::topology::NodeRow;
 use std::collections::{BTreeMap, BTreeSet};
 
-/// For each slot that is open or has no owner: the shards that have keys in it, and how many.
+/// For each slot that is open, has no owner, or has keys at another shard: the shards that have keys in it, and how many.
 pub(super) type Found = BTreeMap<Slot, BTreeMap<ShardId, u64>>;
 
 /// The kinds of findings that the course mends, or speaks of by itself.
@@ -30,6 +31,7 @@ pub(super) async fn run(args: RepairArgs) -> Result<Ended, Ended> {
     let mut client = client(&args.reshape.ask)?;
     let servers = client.members().await?;
     let view = View::now(&mut client).await?;
+    let view = unexplained::counted_in(&mut client, view).await?;
     if view.topology.shards.is_empty() {
         return Err(Ended::refused("the cluster has no shard yet: `capstan create` forms one"));
     }
@@ -57,8 +59,11 @@ pub(super) async fn run(args: RepairArgs) -> Result<Ended, Ended> {
 async fn search(view: &View, primaries: &Primaries) -> Result<Found, Trouble> {
     let topology = &view.topology;
     let ownerless = Slot::all().filter(|slot| topology.owner(*slot).is_none());
-    let open = topology.open.keys().map(|(slot, _)| *slot).filter(|it| topology.migration_of(*it).is_none());
-    let mut found: Found = ownerless.chain(open).map(|slot| (slot, BTreeMap::new())).collect();
+    let astray: Vec<SlotRange> = Unexplained::all(view).flat_map(|keys| keys.within).collect();
+    let scattered =
+        topology.open.keys().map(|(slot, _)| *slot).chain(astray.iter().flat_map(SlotRange::slots));
+    let scattered = scattered.filter(|slot| topology.migration_of(*slot).is_none());
+    let mut found: Found = ownerless.chain(scattered).map(|slot| (slot, BTreeMap::new())).collect();
     let slots: Vec<Slot> = found.keys().copied().collect();
     for shard in view.shards().into_iter().filter(|_| !slots.is_empty()) {
         if is_lost(view, shard.primary) {
@@ -107,10 +112,6 @@ fn cover(course: &mut Course<'_>, found: &Found) {
             empty.push(slot);
             continue;
         };
-        // Keys in a slot of another shard are freed unless it is open: so before it is another's.
-        for &at in holders.keys().filter(|at| **at != owner) {
-            course.then(Deed::Open { slot, at, from: Some(owner) });
-        }
         given.entry(owner).or_default().insert(slot);
     }
     // An empty slot goes where the one before it goes, or else the one behind it: what was given up as a run comes back as one.
@@ -135,20 +136,15 @@ fn close(course: &mut Course<'_>, slot: Slot, holders: &BTreeMap<ShardId, u64>, 
     let (topology, Some(owner)) = (&course.view.topology, course.owner(slot)) else { return };
     let marks = topology.open.range((slot, ShardId([0; 20]))..=(slot, ShardId([u8::MAX; 20])));
     let mut open: BTreeSet<ShardId> = marks.map(|((_, shard), _)| *shard).collect();
-    if topology.owner(slot).is_none() {
-        open.extend(holders.keys().filter(|shard| **shard != owner));
-    }
     let to = match topology.open.get(&(slot, owner)) {
         Some(Mark::Migrating { to }) if open.contains(to) || holders.contains_key(to) => *to,
         Some(Mark::Migrating { .. } | Mark::Importing { .. }) | None => owner,
     };
-    // They may be what a move has left, or the only copy: nothing here can tell.
-    for (at, keys) in holders.iter().filter(|(at, _)| ![owner, to].contains(at) && !open.contains(at)) {
-        let number = topology.shards.get(at).map_or(0, |shard| shard.number);
-        course.notes.push(format!(
-            "left to you: shard {number} has {keys} keys in slot {slot} that no mark explains, and frees them within a minute; \
-             CLUSTER SETSLOT {slot} IMPORTING there keeps them for the next repair"
-        ));
+    // A shard can send only the keys of a slot that is open there.
+    for &at in holders.keys().filter(|at| ![owner, to].contains(at)) {
+        if open.insert(at) {
+            course.then(Deed::Open { slot, at, from: Some(owner) });
+        }
     }
     let gather =
         |from, twice| Deed::Gather { slot, from, to, keys: *holders.get(&from).unwrap_or(&0), twice };

@@ -122,6 +122,40 @@ fn the_redis_way_opens_a_slot_on_both_sides_and_closes_it_when_it_has_its_next_o
     assert_eq!(bench.done(own(1)), Done::Updated);
 }
 
+/// The moves by which shards 1 and 2 have released and acquired a slot.
+fn versions(bench: &Bench, n: u16) -> [(u32, u32); 2] {
+    let of = |at| bench.state.topology().slot_versions.of(shard(at)).of(slot(n));
+    [1, 2].map(of).map(|version| (version.released, version.acquired))
+}
+
+#[test]
+fn a_slot_is_released_when_it_has_arrived_elsewhere_or_its_copy_is_undone_and_by_nothing_else() {
+    let mut bench = cluster();
+    let undone =
+        |attempt| Body::EndMigration { migration: id(attempt), end: End::Undone { why: "cancelled".into() } };
+    bench.done(begins(range(0, 99)));
+    bench.done(undone(1));
+    assert_eq!(versions(&bench, 99), [(0, 0), (1, 0)]);
+    let before = bench.state.topology().clone();
+    bench.done(begins(range(50, 149)));
+    bench.done(arrives(&bench, 2));
+    assert_eq!(
+        [49, 99, 149].map(|n| versions(&bench, n)),
+        [[(0, 0), (1, 0)], [(2, 0), (1, 2)], [(2, 0), (0, 2)]]
+    );
+    assert_eq!(bench.state.topology_at(before.version), Ok(before));
+
+    bench.done(asks(4, Ask::Own { slot: slot(200), owner: node(4) }));
+    bench.done(undone(3));
+    assert_eq!(versions(&bench, 200), [(0, 0); 2], "the target keeps the keys that were sent one by one");
+    bench.done(asks(4, Ask::Own { slot: slot(200), owner: node(4) }));
+    bench.done(arrives(&bench, 4));
+    assert_eq!(versions(&bench, 200), [(1, 0), (0, 1)]);
+    bench.done(asks(1, Ask::DelSlots { ranges: vec![range(300, 300)] }));
+    bench.done(arrives(&bench, 5));
+    assert_eq!(versions(&bench, 300), [(0, 0); 2], "DELSLOTS leaves the keys");
+}
+
 /// At this level, with slot 7 of shard 1 open at a third shard.
 fn open_at_a_third_shard(level: Level) -> Bench {
     let mut bench = Bench::cluster();
@@ -149,6 +183,7 @@ fn below_the_sixth_level_the_mark_of_a_third_shard_is_treated_as_earlier_release
     let end = arrives(&bench, 1);
     bench.done(end);
     assert!(bench.state.topology().open.is_empty());
+    assert_eq!(versions(&bench, 7), [(0, 0); 2]);
 }
 
 #[test]

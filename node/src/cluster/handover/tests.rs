@@ -44,9 +44,13 @@ impl Scene {
 
     /// States are put in force, and whoever hands over has not come to it yet.
     async fn before_hand_overs() -> Self {
+        Self::under(capstan_proto::rules::Rules::ALL).await
+    }
+
+    async fn under(rules: capstan_proto::rules::Rules) -> Self {
         let flags = [("meta", "127.0.0.1:1")].map(|(name, value)| (name.into(), value.into()));
         let config: Config = load::load(None, |_| None, flags).expect("valid settings");
-        let core = NodeCore::new(Env::real(), config);
+        let core = NodeCore::new(Env { rules, ..Env::real() }, config);
         core.id.get_or_init(|| node(1));
         let group = || {
             let group = MetaGroup::new(&core.env, &Secret::default(), "127.0.0.1:1");

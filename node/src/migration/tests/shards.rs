@@ -1,6 +1,6 @@
 //! The two shards, what the meta group would decide for them, and clients that write whatever happens.
 
-use super::super::{Imports, leftovers};
+use super::super::{Imports, release};
 use crate::cluster::letting_go;
 use crate::cluster::role::{Duty, Source};
 use crate::cluster::view::{Standing, View};
@@ -317,7 +317,7 @@ impl Shards {
             let Node { core, duty, .. } = &self.nodes[&self.primary(shard)];
             let over: BTreeSet<Slot> = range(0, MOVING).slots().collect();
             let lead = duty.lead().expect("it leads");
-            leftovers::free(core.clone(), lead, over).await.expect("it has a lease");
+            release::free(core.clone(), lead, over).await.expect("it has a lease");
         }
     }
 

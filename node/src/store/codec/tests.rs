@@ -36,6 +36,12 @@ fn built<'a>(kind: u8, value: &'a [u8], at: Option<u64>, offset: u32) -> Change<
         16 => Change::Zset(zset::Change::Remove { member: value }),
         17 => Change::Key(KeyChange::Marker { copy: u64::from(offset), piece: at.map_or(7, |at| at.0) }),
         18 => Change::Key(KeyChange::Rename { to: value }),
+        19 if offset.is_multiple_of(2) => {
+            Change::Key(KeyChange::Version(capstan_proto::topology::SlotVersion {
+                released: offset,
+                acquired: !offset,
+            }))
+        }
         19 => Change::Key(KeyChange::Clear),
         _ => {
             const WHOLE: [(Kind, &[u8]); 4] = [

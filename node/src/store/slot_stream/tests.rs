@@ -100,7 +100,7 @@ fn copy(source: &Lanes, target: &Lanes, mut meanwhile: impl FnMut(&Lanes), marki
     let mut begun = 0;
     let mut shadow = Shadow::of(target);
     let mut waiting: VecDeque<Taken> = VecDeque::new();
-    let budget = Budget { bytes: 300, steps: 20, long: false };
+    let budget = Budget { bytes: 300, steps: 20, ..Budget::OF_A_HOLD };
     let mut piece = 0;
     let mut follow = |number: usize, waiting: &mut VecDeque<Taken>| {
         let log = source.recorded(number).take_all();
@@ -275,7 +275,7 @@ fn a_slot_that_never_rests_is_taken_in_one_hold() {
     let mut place = Place::default();
     let number = source.of(Slot::of_key(b"{1}"));
     let mut holds = 0;
-    let budget = Budget { bytes: 300, steps: 20, long: false };
+    let budget = Budget { bytes: 300, steps: 20, ..Budget::OF_A_HOLD };
     let mut piece = |budget| take(&source, &source.lock(number), &mut place, budget);
     while let Some(taken) = piece(budget) {
         holds += 1;
@@ -360,7 +360,7 @@ fn a_large_value_of_each_type_is_copied_right_while_it_is_changed_replaced_and_r
 fn a_large_value_goes_in_short_holds_and_once_while_it_is_written_to_and_its_slot_grows() {
     for kind in Kind::ALL {
         let (source, mut place) = (with_large(kind, Level::FOURTH, 5000), Place::default());
-        let (budget, slot) = (Budget { bytes: 2000, steps: 20, long: false }, Slot::of_key(LARGE));
+        let (budget, slot) = (Budget { bytes: 2000, steps: 20, ..Budget::OF_A_HOLD }, Slot::of_key(LARGE));
         let mut piece = || take_of(&source.lock(0), &mut place, (budget, Level::FOURTH), |it| it == slot);
         let mut holds = 0;
         while let Some(taken) = piece() {
@@ -385,7 +385,7 @@ fn a_long_string_has_its_room_before_the_log_can_write_into_it() {
     let (source, mut place) = (with_large(Kind::Text, Level::FOURTH, 1), Place::default());
     apply(&source, LARGE, Change::write(2 << 20, b""));
     (0..500).for_each(|n| apply(&source, format!("{{afps}}{n}").as_bytes(), Change::set(b"v", None)));
-    let budget = Budget { bytes: 300, steps: 20, long: false };
+    let budget = Budget { bytes: 300, steps: 20, ..Budget::OF_A_HOLD };
     let mut pieces = std::iter::from_fn(|| take(&source, &source.lock(0), &mut place, budget));
     let first = pieces.find(|taken| taken.begins.contains(&Slot::of_key(LARGE))).expect("it begins");
     let room = Room { kind: Kind::Text, size: 2 << 20, expires: Some(UnixMs(u64::MAX)) };
@@ -401,7 +401,7 @@ fn a_large_value_whose_database_is_swapped_between_two_parts_is_copied_whole() {
         let (source, target) = (Lanes::new(1, 2, 7), Lanes::new(1, 2, 9));
         (0..220).for_each(|n| change_large(&source, kind, n, true));
         let (mut shadow, mut place, mut holds) = (Shadow::of(&target), Place::default(), 0);
-        let budget = Budget { bytes: 300, steps: 20, long: false };
+        let budget = Budget { bytes: 300, steps: 20, ..Budget::OF_A_HOLD };
         let mut piece = || take(&source, &source.lock(0), &mut place, budget);
         while let Some(taken) = piece() {
             shadow.take_in(&taken.begins, &taken.effects).expect("effects");

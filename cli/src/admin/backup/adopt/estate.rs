@@ -2,14 +2,16 @@
 //!
 //! A node that has lived on knows every state that it has acted on. One that has restarted knows only what had reached its disk,
 //! and its data may be further: of a later epoch, or with slots that have moved. To follow the state there would wipe that out.
+//! A log records each slot that its shard acquires or releases before it takes a write there (►25), so nothing has to be guessed.
 
 use super::survey::Survey;
 use crate::output;
 use capstan_node::backup::account::Account;
 use capstan_proto::ids::{NodeId, ShardId};
-use capstan_proto::migration::Mark;
+use capstan_proto::level::Level;
+use capstan_proto::migration::{Migration, Way};
 use capstan_proto::slot::{Slot, SlotRange};
-use capstan_proto::topology::{Row, ShardRow, SlotRun, Topology};
+use capstan_proto::topology::{Row, ShardRow, SlotRun, SlotVersion, SlotVersions, Topology};
 use std::collections::{BTreeMap, BTreeSet};
 
 pub(super) struct Estate {
@@ -38,9 +40,8 @@ impl Estate {
         if !survey.is_restored() {
             objection(survey).map_or(Ok(()), Err)?;
             found.shards.values().for_each(|shard| estate.follow_epoch(survey, shard));
-            estate.follow_keys(survey);
-            found.shards.values().for_each(|shard| estate.keep_aside(survey, shard));
-            estate.tell_of_migrations(survey);
+            found.migrations.values().for_each(|migration| estate.end_migration(survey, migration));
+            estate.follow_acquisitions(survey);
         } else {
             for node in survey.strangers() {
                 let serves = survey.accounts.get(&node).is_some_and(|account| account.has_lease);
@@ -70,72 +71,71 @@ impl Estate {
             .push(format!("shard {} has failed over since: it goes on from the log of {name}", shard.number));
     }
 
-    /// A slot that is empty at its owner and has keys at another shard has moved, unless the owner would know of its leaving, or the
-    /// other of its coming. Slot by slot, since that gives up no last copy: at worst keys are back that had just been deleted.
-    fn follow_keys(&mut self, survey: &Survey) {
+    /// A migration that was under way has arrived if the log of either side says so. Otherwise it is undone.
+    fn end_migration(&mut self, survey: &Survey, migration: &Migration) {
         let found = &survey.newest.topology;
-        let filled: BTreeMap<ShardId, BTreeSet<Slot>> = found
-            .shards
-            .values()
-            .filter_map(|shard| Some((shard.id, furthest(survey, shard)?.1)))
-            .map(|(shard, account)| (shard, account.filled.iter().flat_map(SlotRange::slots).collect()))
-            .collect();
-        for shard in found.shards.values() {
-            let has_come = |slot: &Slot| {
-                let owner = self.last.owner(*slot).filter(|owner| !self.knows(survey, *owner));
-                let is_expected = || found.migration_of(*slot).is_some_and(|it| it.target == Some(shard.id));
-                owner.and_then(|owner| filled.get(&owner)).is_some_and(|slots| !slots.contains(slot))
-                    && (!self.knows(survey, shard.id) || is_expected())
-                    && !found.open.contains_key(&(*slot, shard.id))
-            };
-            let come =
-                BTreeSet::from_iter(filled.get(&shard.id).into_iter().flatten().copied().filter(has_come));
-            for SlotRange { first, last } in SlotRange::of(&come) {
-                self.last.set(Row::Slots(SlotRun { first, last, owner: Some(shard.id) }));
+        let Some(source) = found.shards.get(&migration.id.source) else { return };
+        let name = format!("migration {} of shard {}", migration.id.attempt, source.number);
+        let Some(target) = migration.target.filter(|_| migration.way == Way::Copied) else {
+            return self.notes.push(format!("{name} is undone"));
+        };
+        let (slots, number) = (&migration.slots, found.slot_versions.next(&migration.slots));
+        // All of its slots arrive by one commit, so one that is logged speaks for the others.
+        let has_logged = |shard, move_of: fn(SlotVersion) -> u32| {
+            logged(survey, shard).any(|(slot, version)| move_of(version) == number && migration.has(slot))
+        };
+        if has_logged(source.id, |it| it.released) || has_logged(target, |it| it.acquired) {
+            self.arrive(slots, (source.id, target), number);
+            return self.notes.push(format!("{name} had ended, as the logs show"));
+        }
+        // Without versions in the logs, only nodes that have not restarted can say that it had not ended.
+        let has_log = |shard| found.shards.get(&shard).and_then(|row| furthest(survey, row)).is_some();
+        let knows = |shard| self.knows(survey, shard) || found.level >= Level::SIXTH && has_log(shard);
+        let doubt =
+            if knows(source.id) && knows(target) { "" } else { ": possible loss, if it had ended unseen" };
+        // A target that has logged an acquisition keeps its keys in spite of this release, however late it comes.
+        if knows(source.id) && (knows(target) || found.level >= Level::SIXTH) {
+            SlotVersions::release(target, slots, number).into_iter().for_each(|row| self.last.set(row));
+        }
+        self.notes.push(format!("{name} is undone{doubt}"));
+    }
+
+    /// Slots that a shard's log has acquired by a move that the state does not know are that shard's: the earliest move first.
+    fn follow_acquisitions(&mut self, survey: &Survey) {
+        let mut moves: BTreeMap<(u32, ShardId), BTreeSet<Slot>> = BTreeMap::new();
+        for &shard in survey.newest.topology.shards.keys() {
+            let known = self.last.slot_versions.of(shard);
+            for (slot, version) in
+                logged(survey, shard).filter(|(slot, it)| it.acquired > known.of(*slot).number())
+            {
+                moves.entry((version.acquired, shard)).or_default().insert(slot);
             }
-            if !come.is_empty() {
-                let slots = output::counted(come.len() as u64, "slot");
-                self.notes.push(format!(
-                    "shard {} gets {slots} in which only it has keys: they seem to have moved",
-                    shard.number
-                ));
+        }
+        for ((number, shard), slots) in moves {
+            for &slot in &slots {
+                let from = self.last.owner(slot).unwrap_or(shard);
+                self.arrive(&[SlotRange { first: slot, last: slot }], (from, shard), number);
             }
+            let (count, to) = (output::counted(slots.len() as u64, "slot"), self.last.shards.get(&shard));
+            self.notes.extend(
+                to.map(|to| format!("shard {} has acquired {count} since, as its log shows", to.number)),
+            );
         }
     }
 
-    /// Other keys in slots that may have come unseen can be the only copy, or the newer one. No node frees a slot that is open.
-    fn keep_aside(&mut self, survey: &Survey, shard: &ShardRow) {
-        let Some((_, account)) = furthest(survey, shard) else { return };
-        let (found, before) = (&survey.newest.topology, self.last.open.len());
-        for slot in account.filled.iter().flat_map(SlotRange::slots) {
-            let Some(from) = self.last.owner(slot).filter(|owner| *owner != shard.id) else { continue };
-            let is_expected = found.migration_of(slot).is_some_and(|it| it.target == Some(shard.id));
-            // A move needs both to begin, and either can have heard of its end alone.
-            let [theirs, ours] = [from, shard.id].map(|shard| self.knows(survey, shard));
-            let has_stayed = if is_expected { theirs && ours } else { theirs || ours };
-            if !has_stayed && !found.open.contains_key(&(slot, shard.id)) {
-                self.last.set(Row::Open { slot, shard: shard.id, mark: Some(Mark::Importing { from }) });
-            }
+    /// Does what the lost group did when it committed this move.
+    fn arrive(&mut self, slots: &[SlotRange], (from, to): (ShardId, ShardId), number: u32) {
+        let mut rows = self.last.slot_versions.acquire(to, slots, number);
+        if from != to {
+            rows.extend(SlotVersions::release(from, slots, number));
         }
-        if self.last.open.len() > before {
-            let slots = output::counted((self.last.open.len() - before) as u64, "slot");
-            self.notes.push(format!(
-                "shard {} keeps its keys in {slots} of others aside, as importing: they may be the only or the newest copy. `capstan repair` brings them to their owners",
-                shard.number
-            ));
+        for run in slots {
+            rows.push(Row::Slots(SlotRun { first: run.first, last: run.last, owner: Some(to) }));
+            rows.extend(
+                run.slots().flat_map(|slot| [from, to].map(|shard| Row::Open { slot, shard, mark: None })),
+            );
         }
-    }
-
-    fn tell_of_migrations(&mut self, survey: &Survey) {
-        for migration in survey.newest.topology.migrations.values() {
-            let Some(source) = self.last.shards.get(&migration.id.source) else { continue };
-            let is_sure = migration.target.iter().chain([&source.id]).all(|shard| self.knows(survey, *shard));
-            let doubt = if is_sure { "" } else { ": possible loss, if it had ended unseen" };
-            self.notes.push(format!(
-                "migration {} of shard {} is undone{doubt}",
-                migration.id.attempt, source.number
-            ));
-        }
+        rows.into_iter().for_each(|row| self.last.set(row));
     }
 
     /// Whether a shard has acted on no newer state than was found.
@@ -172,6 +172,13 @@ fn members(shard: &ShardRow) -> impl Iterator<Item = NodeId> {
     shard.replicas.iter().copied().chain([shard.primary])
 }
 
+/// The versions of slots in the longest log of a shard.
+fn logged(survey: &Survey, shard: ShardId) -> impl Iterator<Item = (Slot, SlotVersion)> {
+    let account = survey.newest.topology.shards.get(&shard).and_then(|row| furthest(survey, row));
+    let runs = account.into_iter().flat_map(|(_, account)| &account.versions);
+    runs.flat_map(|(run, version)| run.slots().map(|slot| (slot, *version)))
+}
+
 /// The member with the longest log of a shard.
 fn furthest<'a>(survey: &'a Survey, shard: &ShardRow) -> Option<(NodeId, &'a Account)> {
     let heard = members(shard).filter_map(|node| Some((node, survey.accounts.get(&node)?)));
@@ -185,7 +192,7 @@ mod tests {
     use super::*;
     use crate::admin::scene::{self, PRIMARY, REPLICA, SHARD};
     use capstan_proto::ids::{AttemptId, BatchNumber, GroupId, Position, ShardEpoch};
-    use capstan_proto::migration::{Migration, MigrationId, Way};
+    use capstan_proto::migration::MigrationId;
 
     const OTHER: ShardId = ShardId([8; 20]);
 
@@ -209,44 +216,63 @@ mod tests {
         assert_eq!([1, 2].map(primary), [Ok(PRIMARY), Ok(REPLICA)]);
     }
 
-    #[test]
-    fn a_slot_follows_its_keys_only_where_nobody_would_know_of_its_move_and_keys_in_doubt_are_kept() {
+    /// Two shards that have restarted. The first owns the slots of "a" and "b", and the second has keys in both.
+    fn two_shards(is_moving: bool) -> Survey {
         let mut survey = survey(account(OTHER, 1, b"ab"));
         assert!(Estate::of(&survey).is_err_and(|why| why.contains("no cluster state explains")));
-        let first = ShardRow { replicas: Vec::new(), ..survey.newest.topology.shards[&SHARD].clone() };
+        let topology = &mut survey.newest.topology;
+        topology.level = Level::SIXTH;
+        let first = ShardRow { replicas: Vec::new(), ..topology.shards[&SHARD].clone() };
         for shard in [ShardRow { id: OTHER, primary: REPLICA, ..first.clone() }, first] {
-            survey.newest.topology.set(Row::Shard(shard));
+            topology.set(Row::Shard(shard));
         }
-        let owners = |survey: &Survey| {
-            Estate::of(survey).map(|it| [b"a", b"b"].map(|key| it.last.owner(Slot::of_key(key))))
-        };
-        assert_eq!(owners(&survey), Ok([Some(SHARD), Some(OTHER)]));
-        survey.accounts.entry(REPLICA).or_default().has_lived_on = true;
-        assert_eq!(owners(&survey), Ok([Some(SHARD); 2]));
         let (id, slots) =
             (MigrationId { source: SHARD, attempt: AttemptId(1) }, survey.accounts[&REPLICA].filled.clone());
-        survey.newest.topology.set(Row::Migration(Migration {
-            id,
-            target: Some(OTHER),
-            slots,
-            way: Way::Copied,
-        }));
-        assert_eq!(owners(&survey), Ok([Some(SHARD), Some(OTHER)]), "only the source has heard of the end");
-        survey.accounts.entry(PRIMARY).or_default().has_lived_on = true;
-        assert_eq!(owners(&survey), Ok([Some(SHARD); 2]));
+        if is_moving {
+            topology.set(Row::Migration(Migration { id, target: Some(OTHER), slots, way: Way::Copied }));
+        }
+        survey
+    }
 
-        let aside = |survey: &Survey| {
-            Estate::of(survey)
-                .map(|it| [b"a", b"b"].map(|key| it.last.open.contains_key(&(Slot::of_key(key), OTHER))))
-        };
-        assert_eq!(aside(&survey), Ok([false; 2]), "nobody has acted on an end");
-        survey.accounts.entry(REPLICA).or_default().has_lived_on = false;
-        assert_eq!(aside(&survey), Ok([true; 2]), "the target may have taken writes");
-        survey.accounts.entry(PRIMARY).or_default().has_lived_on = false;
-        assert_eq!(aside(&survey), Ok([true, false]), "one has keys at both, the other has moved");
-        survey.accounts.entry(REPLICA).or_default().has_lived_on = true;
-        survey.accounts.remove(&PRIMARY);
-        assert_eq!(aside(&survey), Ok([true; 2]), "a source that is left out may have freed them");
+    /// A node's log has this version of the slot of "a".
+    fn logs(mut survey: Survey, node: NodeId, released: u32, acquired: u32) -> Survey {
+        let slots = SlotRange { first: Slot::of_key(b"a"), last: Slot::of_key(b"a") };
+        survey.accounts.entry(node).or_default().versions = vec![(slots, SlotVersion { released, acquired })];
+        survey
+    }
+
+    /// For "a" and "b": who owns the slot, and who frees the keys that it had before any move.
+    fn outcome(survey: &Survey) -> [(ShardId, Option<ShardId>); 2] {
+        let last = Estate::of(survey).expect("no objection").last;
+        [b"a", b"b"].map(|key| Slot::of_key(key)).map(|slot| {
+            let frees = |shard: &ShardId| last.slot_versions.of(*shard).of(slot).released > 0;
+            (last.owner(slot).expect("it is owned"), [SHARD, OTHER].into_iter().find(frees))
+        })
+    }
+
+    #[test]
+    fn a_slot_changes_its_owner_only_if_a_log_has_recorded_its_move() {
+        let (stays, arrived, undone) = ((SHARD, None), (OTHER, Some(SHARD)), (SHARD, Some(OTHER)));
+        assert_eq!(outcome(&two_shards(false)), [stays; 2], "keys alone prove nothing, and are kept");
+        assert_eq!(outcome(&logs(two_shards(false), REPLICA, 0, 1)), [arrived, stays]);
+        assert_eq!(outcome(&two_shards(true)), [undone; 2]);
+        assert_eq!(outcome(&logs(two_shards(true), REPLICA, 0, 1)), [arrived; 2]);
+        assert_eq!(outcome(&logs(two_shards(true), PRIMARY, 1, 0)), [arrived; 2]);
+        assert_eq!(
+            outcome(&logs(two_shards(true), REPLICA, 1, 2)),
+            [arrived, undone],
+            "a second, smaller move"
+        );
+    }
+
+    #[test]
+    fn an_unfinished_copy_is_kept_if_nobody_can_say_that_the_source_has_the_keys() {
+        let mut left_out = two_shards(true);
+        left_out.accounts.remove(&PRIMARY);
+        assert_eq!(outcome(&left_out), [(SHARD, None); 2]);
+        let mut without_versions = two_shards(true);
+        without_versions.newest.topology.level = Level::FIFTH;
+        assert_eq!(outcome(&without_versions), [(SHARD, None); 2]);
     }
 
     #[test]

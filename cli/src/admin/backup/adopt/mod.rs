@@ -34,6 +34,7 @@ pub(in crate::admin) async fn run(args: AdoptArgs) -> Result<Ended, Ended> {
     let group = present.group.filter(|_| present.level >= Level::FIFTH).ok_or_else(|| {
         Ended::refused("some servers of this group are away, or of an earlier release: see `capstan status`")
     })?;
+    let level = present.level;
     let is_restored = present.version.generation > 0;
     let known = if is_restored { present } else { beginning(&args, &present)? };
     let mut survey = Survey::take(&args, group, known).await?;
@@ -59,6 +60,10 @@ pub(in crate::admin) async fn run(args: AdoptArgs) -> Result<Ended, Ended> {
             let shown = std::mem::replace(&mut estate, Estate::of(&survey).map_err(Ended::refused)?);
             if shown.last != estate.last || !survey.strangers().is_empty() {
                 return Err(Ended::refused("the nodes know more than a moment ago: say the same again"));
+            }
+            if level < Level::SIXTH {
+                // Meta servers of an earlier release cannot read releases: the keys are kept instead.
+                estate.last.slot_versions = Default::default();
             }
             restore(&mut client, ask, &survey, &estate).await?;
         }
