@@ -4,15 +4,18 @@ use super::Refusal;
 use super::wire::Reply;
 use crate::cluster::saved;
 use crate::core::NodeCore;
+use crate::migration::release;
 use capstan_proto::codec;
 use capstan_proto::ids::{GroupId, Position, ShardId, Version};
 use capstan_proto::slot::SlotRange;
-use capstan_proto::topology::Topology;
+use capstan_proto::topology::{SlotVersion, Topology};
 use serde::{Deserialize, Serialize};
 use std::collections::BTreeSet;
 use std::sync::Arc;
 
 const FORMAT: u8 = 1;
+/// With the versions of the slots, which exist from feature level 6 on.
+const FORMAT_WITH_VERSIONS: u8 = 2;
 
 /// A node's account of itself.
 #[derive(Debug, Clone, Default, Serialize, Deserialize)]
@@ -35,13 +38,19 @@ pub struct Account {
     pub position: Position,
     /// The slots in which it has keys.
     pub filled: Vec<SlotRange>,
+    /// The releases and acquisitions of slots that its data has recorded (►25).
+    #[serde(skip)]
+    pub versions: Vec<(SlotRange, SlotVersion)>,
 }
 
 impl Account {
     /// Out of a reply, with the node's state if that is news.
     #[must_use]
     pub fn read(reply: &Reply) -> Option<(Self, Option<Topology>)> {
-        match codec::decode::<(Self, Option<Vec<u8>>)>(FORMAT, &reply.load).ok()? {
+        let with_versions = codec::decode::<(Self, Option<Vec<u8>>, _)>(FORMAT_WITH_VERSIONS, &reply.load);
+        let with_versions =
+            with_versions.map(|(account, state, versions)| (Self { versions, ..account }, state));
+        match with_versions.or_else(|_| codec::decode(FORMAT, &reply.load)).ok()? {
             (account, Some(state)) => Some((account, Some(saved::read(&state).ok()?.topology))),
             (account, None) => Some((account, None)),
         }
@@ -58,6 +67,8 @@ pub(super) fn give(core: &NodeCore, known: Version) -> Result<Reply, Refusal> {
     for lane in (0..core.lanes.count()).map(|lane| core.lanes.lock(lane)) {
         filled.extend(lane.slots().filter(|(_, table)| !table.is_empty()).map(|(slot, _)| slot));
     }
+    let mut versions = release::stored(&core.lanes).runs().to_vec();
+    versions.retain(|(_, version)| *version != SlotVersion::IMPORTED);
     let account = Account {
         adopter: allegiance.adopter(),
         group: state.group,
@@ -71,8 +82,12 @@ pub(super) fn give(core: &NodeCore, known: Version) -> Result<Reply, Refusal> {
         shard: core.replication.log_of(),
         position: core.log.last(),
         filled: SlotRange::of(&filled),
+        versions,
     };
     let news = (state.version > known).then(|| saved::write(state)).transpose();
-    let load = news.and_then(|news| codec::encode(FORMAT, &(account, news)));
+    let load = news.and_then(|news| match account.versions.is_empty() {
+        true => codec::encode(FORMAT, &(&account, news)),
+        false => codec::encode(FORMAT_WITH_VERSIONS, &(&account, news, &account.versions)),
+    });
     Ok(Reply { load: load.map_err(|_| Refusal::OutOfPlace)?, ..Reply::default() })
 }

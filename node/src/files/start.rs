@@ -7,7 +7,7 @@
 use super::filling::{self, Unknown};
 use super::reading::Unreadable;
 use super::sources::{Source, at, fact};
-use super::{dump, saving, strays};
+use super::{dump, saving, versions};
 use crate::config::Key;
 use crate::core::{Mode, NodeCore};
 use crate::disk::{self, DiskError};
@@ -119,10 +119,6 @@ pub(crate) fn read(core: &NodeCore, own: Own, log: &Path) -> Result<Brought, Ref
         Some(Source::Dump(dump)) if own == Own::Off => keep(dump),
         Some(_) | None => {}
     }
-    let note = strays::note(core);
-    if core.mode == Mode::Cluster && (chosen.is_some() || note.exists()) {
-        strays::expect(core).map_err(at(&note))?;
-    }
     aside.retain(|_| own != Own::Off);
     Ok(Brought { was_read: chosen.is_some(), aside })
 }
@@ -168,6 +164,7 @@ fn load(core: &NodeCore, source: &Source) -> Result<(), Refusal> {
     let (from, began) = (source.path(), core.env.clock.boot());
     core.disk.begin_loading(source.bytes()?);
     let (filled, torn) = filling::fill(core, |hasher, show| source.read(hasher, show))?;
+    versions::assign(core, source);
     torn.iter().for_each(|torn| tracing::warn!("{torn}"));
     match filled.unknown {
         unknown if unknown.is_empty() => {}

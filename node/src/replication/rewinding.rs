@@ -44,7 +44,8 @@ impl Rewinding {
             for effect in effects_of(frame).ok()? {
                 let effect = effect.ok()?;
                 let other = match effect.change {
-                    Change::Key(KeyChange::Marker { .. }) => continue,
+                    // The primary logs the same version itself, and a slot that was freed for it is the next case.
+                    Change::Key(KeyChange::Marker { .. } | KeyChange::Version(_)) => continue,
                     Change::Key(KeyChange::Clear) => return None,
                     Change::Key(KeyChange::Rename { to }) => Some(to),
                     Change::Key(_)

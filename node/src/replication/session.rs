@@ -127,18 +127,13 @@ pub(super) async fn serve(
     ended
 }
 
-/// Judges a replica by the newest state, and waits for that for a moment if the replica has seen a newer one. Who holds keys
-/// that a successor would free is no primary to it yet.
+/// Judges a replica by the newest state, and waits for that for a moment if the replica has seen a newer one.
 async fn judge(core: &NodeCore, hello: &Hello) -> (Arc<View>, Result<Lead, Refusal>) {
     let until = core.env.clock.boot().after(NEWS_LIMIT);
     loop {
         let view = core.view.load_full();
-        let is_early = core.strays.are_untold(view.topology(), hello.shard);
-        let judged = if is_early { Err(Refusal::NotPrimary) } else { admission::judge(hello, &view) };
-        if judged.is_ok()
-            || !(is_early || admission::is_ahead(hello, &view))
-            || core.env.clock.boot() >= until
-        {
+        let judged = admission::judge(hello, &view);
+        if judged.is_ok() || !admission::is_ahead(hello, &view) || core.env.clock.boot() >= until {
             return (view, judged);
         }
         tokio::time::sleep(LOOK_EVERY).await;

@@ -244,7 +244,7 @@ fn leave(view: &View, node: NodeId) -> Result<Next, String> {
     }
 }
 
-/// Without its mark nobody finds the keys that are not at a slot's owner, and they are freed: so there must be none.
+/// Without its mark nobody finds the keys that are not at a slot's owner: so there must be none.
 fn close(view: &View, slot: Slot, at: ShardId, verb: Verb) -> Next {
     let topology = &view.topology;
     let away = match topology.open.get(&(slot, at)) {

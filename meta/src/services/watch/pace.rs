@@ -54,7 +54,7 @@ impl Interest {
             Row::Node(node) => node.id == self.node || node.shard.is_some_and(own),
             Row::NodeGone(node) | Row::Drain { node, .. } | Row::Staged { node, .. } => *node == self.node,
             Row::Shard(shard) => own(shard.id),
-            Row::ShardGone(shard) | Row::Open { shard, .. } => own(*shard),
+            Row::ShardGone(shard) | Row::Open { shard, .. } | Row::SlotVersion { shard, .. } => own(*shard),
             // Slots leave a shard by the end of a migration.
             Row::Slots(run) => run.owner.is_some_and(own),
             Row::Migration(migration) => own(migration.id.source) || migration.target.is_some_and(own),
