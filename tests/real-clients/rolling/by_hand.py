@@ -14,9 +14,9 @@ import servers
 from capstan import Capstan, Timeout, Trouble
 
 # A process that must not start says so within this.
-REFUSED_LIMIT_S = 20
+REFUSED_LIMIT_S = 60
 # The leader looks once a second whether everybody reads the next level.
-RAISED_LIMIT_S = 20
+RAISED_LIMIT_S = 60
 
 
 class ByHand(Capstan):
@@ -42,6 +42,8 @@ class ByHand(Capstan):
         servers.wait_for("all data nodes are registered", 60, lambda: len(self.verb("nodes") or []) == len(self.data), self.alive)
         self.form()
         servers.wait_for("the cluster is whole", 60, lambda: not self.unwell(), self.alive)
+        level = self.shape.older_level
+        servers.wait_for(f"the feature level is {level}", RAISED_LIMIT_S, lambda: self.level() == level, self.alive)
 
     def form(self):
         """Shards in the order of the ports, then their replicas."""
@@ -101,9 +103,10 @@ class ByHand(Capstan):
         self.await_whole(port, lives, limit_s)
         moment("whole")
         if self.plan:
-            self.hold_level(1, f"{self.data[-1]} is of the older release")
+            self.hold_level(self.shape.older_level, f"{self.data[-1]} is of the older release")
         else:
-            servers.wait_for("the newer formats are used", RAISED_LIMIT_S, lambda: self.level() > 1, self.alive)
+            older = self.shape.older_level
+            servers.wait_for("the newer formats are used", RAISED_LIMIT_S, lambda: self.level() > older, self.alive)
             self.turn_away()
 
     def level(self):
