@@ -1,0 +1,138 @@
+# shellcheck shell=bash
+# The step runner behind .ci/run and .ci/soak, which source it at the top of the checkout.
+#
+# A cargo test counts as itself. A script that ends with `N passed, N failed, N skipped` counts as it says. A line
+# `SKIPPED: reason` counts as one skipped, and so does exit code 77. Any other step counts as one; a step that fails without
+# naming a failure counts as one failure. Logs: target/ci/STEP.log.
+exec </dev/null
+export CARGO_TERM_COLOR=never CI=true
+# Everything is built once, and no debugger looks at it: a panic names its line all the same.
+export CARGO_INCREMENTAL=0 CARGO_PROFILE_DEV_DEBUG=0
+# Several codegen units only help with cores to spare: each compiles its own copy of inlined code.
+(($(nproc) <= 4)) && export CARGO_PROFILE_DEV_CODEGEN_UNITS=1
+# A stall of this machine's disk is no reason for a failover. The Rust harnesses set this themselves; the scripts do not.
+export CAPSTAN_DISK_PATIENCE=0
+target=${CARGO_TARGET_DIR:-$PWD/target}
+logs=$target/ci
+mkdir -p "$logs"
+# STEP.pid while a step runs, STEP.result when it has ended.
+state=$(mktemp -d)
+scratch=
+steps=() lanes=()
+declare -A limit_of needs_of command_of
+
+stop_steps() {
+  local file
+  ((${#lanes[@]})) && kill "${lanes[@]}" 2>/dev/null
+  for file in "$state"/*.pid; do [ -e "$file" ] && kill "$(<"$file")" 2>/dev/null; done
+  rm -rf "$state" ${scratch:+"$scratch"}
+}
+trap stop_steps EXIT
+trap 'exit 130' INT TERM
+
+# define NAME SECONDS NEEDS COMMAND...: a step, its time limit, and the steps that build what it uses.
+define() {
+  steps+=("$1")
+  limit_of[$1]=$2 needs_of[$1]=$3 command_of[$1]=$(printf '%q ' "${@:4}")
+}
+
+# Puts temporary files into memory if there is room and programs may run there, so that a build which writes gigabytes does
+# not delay the fsync of a server under test. A TMPDIR that is set stays.
+use_memory_for_temporary_files() {
+  [ -z "${TMPDIR:-}" ] && (($(df --output=avail -k /dev/shm 2>/dev/null | tail -n 1) + 0 > 4000000)) || return 0
+  scratch=$(mktemp -d -p /dev/shm) || return 0
+  cp /bin/true "$scratch/true" && "$scratch/true" 2>/dev/null && export TMPDIR=$scratch
+}
+
+# count LOG: adds up what a log says; prints "passed failed skipped".
+count() {
+  awk '
+    /^test result: / { for (i = 1; i < NF; i++) { if ($(i+1) == "passed;") p += $i; if ($(i+1) == "failed;") f += $i; if ($(i+1) == "ignored;") s += $i } }
+    /[0-9]+ passed, [0-9]+ failed, [0-9]+ skipped$/ { p += $(NF-5); f += $(NF-3); s += $(NF-1) }
+    /^SKIPPED: / { s++ }
+    END { print p + 0, f + 0, s + 0 }' "$1"
+}
+
+# failures LOG: the lines that say what failed, and behind each panic its reason, which stands on the lines after it.
+failures() {
+  awk '
+    /^thread .* panicked/ { print; reason = 6; next }
+    /^(stack backtrace:|note: )/ { reason = 0 }
+    reason > 0 { print; reason--; next }
+    /^(test .* FAILED|FAIL|error|warning: |---- )/' "$1"
+}
+
+# step NAME [NICENESS]: runs a step with its time limit, prints its result and records it.
+step() {
+  local name=$1 limit=${limit_of[$1]} log=$logs/$1.log start=$SECONDS code p f s report
+  # A shell starts background commands with SIGINT ignored, and tests stop servers with it.
+  env --default-signal=INT,QUIT nice -n "${2:-0}" timeout --kill-after=20 "$limit" bash -c "exec ${command_of[$name]}" >"$log" 2>&1 &
+  echo $! >"$state/$name.pid"
+  wait $!
+  code=$?
+  rm -f "$state/$name.pid"
+  read -r p f s < <(count "$log")
+  case $code in
+    0) ((p + f + s == 0)) && p=1 ;;
+    77) ((s == 0)) && s=1 ;;
+    *) ((f == 0)) && f=1 ;;
+  esac
+  # Printed in one piece: another step may end at the same moment.
+  report=$(
+    printf '== %-16s %4d s, done at %2d:%02d  %d passed, %d failed, %d skipped' \
+      "$name" $((SECONDS - start)) $((SECONDS / 60)) $((SECONDS % 60)) "$p" "$f" "$s"
+    ((code == 124 || code == 137)) && printf '  (cut off after %d s)' "$limit"
+    echo
+    if ((f > 0)); then
+      { failures "$log" | head -30; tail -n 25 "$log"; echo "all of it: $log"; } | sed 's/^/     | /'
+    elif ((s > 0)); then
+      grep -hiE '^skip|\bskipped\b' "$log" | grep -vE '^[0-9]+ passed' | head -5 | sed 's/^/     | /'
+    fi
+  )
+  echo "$report"
+  echo "$p $f $s" >"$state/$name.new" && mv "$state/$name.new" "$state/$name.result"
+}
+
+# await NAME...: waits for steps that run in the background.
+await() {
+  local name end
+  for name; do
+    end=$((SECONDS + limit_of[$name] + 60))
+    until [ -e "$state/$name.result" ] || ((SECONDS > end)); do sleep 0.2; done
+  done
+}
+
+# in_background NICENESS NAME...: runs steps one after the other, each once the steps it needs have ended, and returns at once.
+in_background() {
+  local name needed
+  for name in "${@:2}"; do
+    for needed in ${needs_of[$name]}; do await "$needed"; done
+    step "$name" "$1"
+  done &
+  lanes+=($!)
+}
+
+# in_turn NAME...: runs steps one after the other, each after the steps it needs. No step runs twice.
+in_turn() {
+  local name needed
+  for name; do
+    [ -n "${command_of[$name]:-}" ] || { echo "no such step: $name. Steps: ${steps[*]}" >&2; exit 2; }
+    for needed in ${needs_of[$name]}; do in_turn "$needed"; done
+    [ -e "$state/$name.result" ] || step "$name"
+  done
+}
+
+# summary [NAME...]: prints the last line, and fails if anything failed. A step that is named and has not run is a failure.
+summary() {
+  local name file passed=0 failed=0 skipped=0 p f s
+  for name; do
+    [ -e "$state/$name.result" ] || { echo "FAIL: step $name has not run"; failed=$((failed + 1)); }
+  done
+  for file in "$state"/*.result; do
+    read -r p f s <"$file"
+    passed=$((passed + p)) failed=$((failed + f)) skipped=$((skipped + s))
+  done
+  echo "took $((SECONDS / 60)) min $((SECONDS % 60)) s"
+  echo "$passed passed, $failed failed, $skipped skipped"
+  [ "$failed" = 0 ]
+}
