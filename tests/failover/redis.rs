@@ -55,15 +55,23 @@ impl Redis {
         let first = self.servers[0].0.to_string();
         for (epoch, (_, server)) in (1..).zip(&self.servers) {
             assert_eq!(text(server, &["CLUSTER", "SET-CONFIG-EPOCH", &epoch.to_string()]), "+OK\r\n");
-            if epoch > 1 {
-                assert_eq!(text(server, &["CLUSTER", "MEET", "127.0.0.1", &first, &peers[0]]), "+OK\r\n");
-            }
+        }
+        let id = text(&self.servers[0].1, &["CLUSTER", "MYID"]);
+        let id = id.lines().nth(1).expect("an id").to_owned();
+        for (_, server) in &self.servers[1..] {
+            // Redis gives a handshake up after the node timeout, and does not try again.
+            let has_met = || {
+                let known = text(server, &["CLUSTER", "NODES"]);
+                if !known.contains(&id) && !known.contains("handshake") {
+                    assert_eq!(text(server, &["CLUSTER", "MEET", "127.0.0.1", &first, &peers[0]]), "+OK\r\n");
+                }
+                known.contains(&id)
+            };
+            assert!(wait_until(LIMIT, has_met), "nobody answers CLUSTER MEET");
         }
         for ([from, to], (_, server)) in SLOTS.iter().zip(&self.servers) {
             assert_eq!(text(server, &["CLUSTER", "ADDSLOTSRANGE", from, to]), "+OK\r\n");
         }
-        let id = text(&self.servers[0].1, &["CLUSTER", "MYID"]);
-        let id = id.lines().nth(1).expect("an id").to_owned();
         // It must have heard of its primary first.
         let follows = || text(&self.servers[SLOTS.len()].1, &["CLUSTER", "REPLICATE", &id]) == "+OK\r\n";
         assert!(wait_until(LIMIT, follows), "nobody knows the first primary");

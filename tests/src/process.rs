@@ -107,13 +107,16 @@ impl Drop for Server {
 pub fn wait_until(limit: Duration, mut done: impl FnMut() -> bool) -> bool {
     let start = RealClock.boot();
     loop {
+        let asked = RealClock.boot();
         if done() {
             return true;
         }
         if RealClock.boot().since(start) > limit {
             return false;
         }
-        std::thread::park_timeout(Duration::from_millis(5));
+        // A question that starts a process would otherwise take a whole core from the servers that it waits for.
+        let cost = RealClock.boot().since(asked);
+        std::thread::park_timeout(cost.clamp(Duration::from_millis(5), Duration::from_millis(50)));
     }
 }
 
