@@ -5,7 +5,7 @@
 
 use super::client::{AskError, Client};
 use super::view::View;
-use super::{author, client, names, request_id};
+use super::{admission, author, client, names, request_id};
 use crate::args::{AddSlotsArgs, JoinArgs, OutcomeArgs};
 use crate::output::{self, Code, Ended};
 use capstan_proto::env::Env;
@@ -136,6 +136,10 @@ pub(super) async fn join(args: JoinArgs) -> Result<Ended, Ended> {
     let mut client = client(&args.request.ask)?;
     let view = View::now(&mut client).await?;
     let node = names::free_node(&view, &args.node).map_err(Ended::refused)?;
+    let view = match admission::free(&view, [node]).is_empty() {
+        true => view,
+        false => admission::admit(&mut client, view, node, &args.request.ask).await?,
+    };
     let mut fresh = [0; 20];
     Env::real().random.fill(&mut fresh);
     let (shard, said) = match &args.shard {

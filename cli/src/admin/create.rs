@@ -5,7 +5,7 @@ use super::client::Client;
 use super::plan::{self, Part, Step};
 use super::steps::{self, Progress};
 use super::view::{View, address};
-use super::{change, client, names};
+use super::{admission, change, client, names};
 use crate::args::operator::CreateArgs;
 use crate::output::{self, Code, Ended};
 use capstan_proto::env::Env;
@@ -42,6 +42,9 @@ pub(super) async fn run(args: CreateArgs) -> Result<Ended, Ended> {
     let json = args.ask.json;
     let mut client = client(&args.ask)?;
     let (view, nodes) = registered(&mut client, &args).await?;
+    let free = admission::free(&view, nodes.iter().copied());
+    let view = admission::known(&mut client, view, &free, &args.ask).await?;
+    admission::must_be_empty(&view, &free).map_err(Ended::refused)?;
     let rows: Vec<&NodeRow> = nodes.iter().filter_map(|id| view.topology.nodes.get(id)).collect();
     let plan = plan::plan(&rows, usize::from(args.replicas)).map_err(Ended::usage)?;
     let first = plan::next(&plan, &view, draw).map_err(Ended::refused)?;
@@ -52,7 +55,7 @@ pub(super) async fn run(args: CreateArgs) -> Result<Ended, Ended> {
         return Ok(end(&view, &plan, (false, 0), json));
     }
     if matches!(first, Step::Propose { .. }) {
-        steps::confirm(args.steps, "Form this cluster?").await?;
+        steps::confirm_on(&mut client, &view, args.steps, "Form this cluster?").await?;
     }
     let steps = form(&mut client, &plan, &args).await?;
     let view = View::now(&mut client).await?;

@@ -3,6 +3,7 @@
 //! One file a verb, or a few small ones together; what they share is [`mod@client`] (asking), [`view`] (the answer as
 //! domain types) and [`names`] (what people call nodes and shards).
 
+pub(crate) mod admission;
 mod backup;
 pub(crate) mod change;
 mod check;

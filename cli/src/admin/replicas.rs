@@ -3,7 +3,7 @@
 use super::client::Client;
 use super::plan::machine;
 use super::view::{Role, View};
-use super::{change, client, names, steps};
+use super::{admission, change, client, names, steps};
 use crate::args::operator::{AddNodeArgs, ReplicateArgs};
 use crate::output::{self, Ended};
 use capstan_proto::env::Env;
@@ -56,6 +56,10 @@ pub(super) async fn add(args: AddNodeArgs) -> Result<Ended, Ended> {
     let mut client = client(&args.request.ask)?;
     let view = View::now(&mut client).await?;
     let node = names::free_node(&view, &args.node).map_err(Ended::refused)?;
+    let view = match admission::free(&view, [node]).is_empty() {
+        true => view,
+        false => admission::admit(&mut client, view, node, &args.request.ask).await?,
+    };
     let Some(row) = view.topology.nodes.get(&node) else { return Err(Ended::refused("the node is gone")) };
     let shard = match (&args.shard, args.new_shard, row.shard) {
         (Some(text), _, _) => Some(names::shard(&view, text).map_err(Ended::refused)?),
@@ -90,6 +94,7 @@ pub(super) async fn replicate(args: ReplicateArgs) -> Result<Ended, Ended> {
     let view = View::now(&mut client).await?;
     let node = names::node(&view, &args.node).map_err(Ended::refused)?;
     let shard = names::shard(&view, &args.shard).map_err(Ended::refused)?;
+    let view = admission::admit(&mut client, view, node, &args.request.ask).await?;
     let part = part(&view, node, Some(shard));
     if args.steps.dry_run {
         return Ok(part.answer(false, json));

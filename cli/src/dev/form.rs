@@ -4,6 +4,7 @@
 //! anywhere. The requests have ids of the layout, so sending one twice does it once.
 
 use super::layout::{Forming, Layout};
+use crate::admin::admission;
 use crate::admin::view::View;
 use capstan_proto::ids::{NodeId, RequestId, ShardId};
 use capstan_proto::rpc::v1;
@@ -16,6 +17,8 @@ use capstan_proto::topology::NodeRow;
 pub(crate) enum Step {
     /// This data node has not registered yet.
     AwaitNode(u16),
+    /// It is not known yet whether a data node is empty, for this reason.
+    AwaitReport(String),
     /// Send this.
     Propose { request: RequestId, verb: Verb, said: String },
     /// The primary on this port has no lease yet.
@@ -28,6 +31,18 @@ pub(crate) enum Step {
 
 /// The next step towards the cluster of this layout.
 pub(crate) fn next(layout: &Layout, view: &View) -> Result<Step, String> {
+    let step = next_request(layout, view)?;
+    let Step::Propose { verb: Verb::Join(join), .. } = &step else { return Ok(step) };
+    let node = NodeId::from_slice(&join.node).map_err(|bad| bad.to_string())?;
+    match admission::own_keys(view, node) {
+        Ok(0) => Ok(step),
+        Ok(keys) => Err(admission::not_empty(view, node, keys)),
+        Err(why) => Ok(Step::AwaitReport(why)),
+    }
+}
+
+/// The same, whatever the nodes hold.
+fn next_request(layout: &Layout, view: &View) -> Result<Step, String> {
     let forming = layout.forming().map_err(|bad| bad.to_string())?;
     let mut waiting = None;
     for (place, ids) in forming.iter().enumerate() {
@@ -132,6 +147,7 @@ mod tests {
             software: String::new(),
             holding: Default::default(),
         };
+        view.reports.insert(node.id, admission::tests::loaded(0));
         view.topology.set(Row::Node(node));
     }
 
@@ -200,6 +216,17 @@ mod tests {
             view.topology.set(Row::Node(NodeRow { whole: true, ..row }));
         }
         assert_eq!(next(&layout, &view), Ok(Step::Formed));
+    }
+
+    #[test]
+    fn a_node_that_loads_is_waited_for_and_one_with_keys_is_refused() {
+        let layout = Layout::found(&Env::real(), Wish::default()).expect("possible");
+        let (mut view, first) = (View::default(), NodeId([7000u16 as u8; 20]));
+        register(&mut view, 7000);
+        view.reports.insert(first, Report { life: Some(INCARNATION), ..Report::default() });
+        assert!(matches!(next(&layout, &view), Ok(Step::AwaitReport(_))));
+        view.reports.insert(first, admission::tests::loaded(3));
+        assert!(next(&layout, &view).is_err_and(|why| why.contains("it has 3 keys")));
     }
 
     #[test]

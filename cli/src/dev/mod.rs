@@ -140,6 +140,7 @@ impl Cluster {
                 Ok(view) => match form::next(&self.layout, noted(&view, &mut first))? {
                     Step::Formed => return Ok((first.unwrap_or_default(), view)),
                     Step::AwaitNode(port) => format!("data node {port} has not registered"),
+                    Step::AwaitReport(why) => why,
                     Step::AwaitLease(port) => format!("the primary on port {port} has no lease"),
                     Step::AwaitCopy(port) => format!("the replica on port {port} holds no complete copy"),
                     Step::Propose { request, verb, said } => {

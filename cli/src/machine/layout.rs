@@ -3,6 +3,7 @@
 //! Everything follows from the list, in whichever order it was written, so the machines agree without a word to each other.
 //! The shards are those that `capstan create` makes of the same nodes: each machine leads one, and has the copy of another.
 
+use crate::admin::admission;
 use crate::admin::plan::{self, Step};
 use crate::admin::view::View;
 use crate::keeper::META_OFFSET;
@@ -83,6 +84,10 @@ impl Layout {
         match plan::plan(&rows, COPIES - 1).and_then(|plan| plan::next(&plan, view, fresh)) {
             Ok(Step::Propose { .. }) if self.number() > 1 => {
                 Step::Await(format!("machine {} forms the cluster", self.machines[0]))
+            }
+            Ok(step @ Step::Propose { .. }) => {
+                let nodes = Vec::from_iter(rows.iter().map(|row| row.id));
+                admission::must_be_empty(view, &nodes).map_or_else(Step::Await, |()| step)
             }
             Ok(step) => step,
             // Somebody has formed it otherwise, and it stays as he wants it.

@@ -9,7 +9,7 @@ use super::{Meter, replicas, shape, tell, until};
 use crate::admin::client::Client;
 use crate::admin::steps::{self, Progress};
 use crate::admin::view::View;
-use crate::admin::{change, client, create};
+use crate::admin::{admission, change, client, create};
 use crate::args::Ask;
 use crate::args::backup::RestoreArgs;
 use crate::output::{self, Code, Ended};
@@ -33,6 +33,11 @@ pub(super) async fn run(args: &RestoreArgs, ask: &Ask) -> Result<(), Ended> {
 async fn restore(args: &RestoreArgs, ask: &Ask) -> Result<(), Ended> {
     let (manifest, mut client) = (folder::manifest(&args.dir)?, client(ask)?);
     let view = View::now(&mut client).await?;
+    let joining = shape::joining(&manifest, &view);
+    let view = admission::known(&mut client, view, &joining, ask).await?;
+    if !args.replace {
+        admission::must_be_empty(&view, &joining).map_err(Ended::refused)?;
+    }
     let (requests, mut said) = plan(&manifest, &view, args)?;
     let keys = manifest.keys().filter(|_| !args.topology_only);
     if let Some(keys) = keys {

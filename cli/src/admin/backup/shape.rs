@@ -4,8 +4,8 @@
 //! cluster not formed, comes to the same parts, and asks for what is missing.
 
 use super::manifest::Manifest;
-use crate::admin::plan;
 use crate::admin::view::{View, address};
+use crate::admin::{admission, plan};
 use capstan_proto::ids::{NodeId, ShardId};
 use capstan_proto::rpc::v1::{self, verb::Verb};
 use capstan_proto::slot::SlotRange;
@@ -38,6 +38,12 @@ pub(super) fn members(manifest: &Manifest, view: &View) -> Result<Vec<Vec<NodeId
     }
     let parts = plan::spread(&Vec::from_iter(nodes.iter().map(|row| row.machine())), shards);
     Ok(parts.iter().map(|part| part.iter().map(|at| nodes[*at].id).collect()).collect())
+}
+
+/// The nodes that a restore would put into shards.
+pub(super) fn joining(manifest: &Manifest, view: &View) -> Vec<NodeId> {
+    let members = members(manifest, view).ok().filter(|_| !is_formed(manifest, view));
+    admission::free(view, members.into_iter().flatten().flatten())
 }
 
 /// All that is still to be asked for, in its order.

@@ -11,7 +11,7 @@ use super::keys::Primaries;
 use super::{carry, remove};
 use crate::admin::plan::machine;
 use crate::admin::view::View;
-use crate::admin::{client, create};
+use crate::admin::{admission, client, create};
 use crate::args::reshape::ApplyArgs;
 use crate::output::{self, Ended};
 use capstan_proto::ids::{NodeId, ShardId};
@@ -34,6 +34,9 @@ pub(super) async fn run(args: ApplyArgs) -> Result<Ended, Ended> {
     };
     let declared = text.map_err(|why| why.to_string()).and_then(|text| declared::read(&text, &view));
     let declared = declared.map_err(|why| Ended::usage(format!("{file}: {why}")))?;
+    let free = admission::free(&view, declared.shards.iter().flat_map(|shard| shard.nodes.iter().copied()));
+    let view = admission::known(&mut client, view, &free, &args.reshape.ask).await?;
+    admission::must_be_empty(&view, &free).map_err(Ended::refused)?;
     let course = course(&view, &declared, create::draw).map_err(Ended::refused)?;
     let idle = format!("the cluster is as {file} says");
     carry::out((&mut client, &Primaries::default()), &course, &args.reshape, &idle).await

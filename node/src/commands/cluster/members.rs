@@ -41,10 +41,20 @@ pub(super) fn replicate(asked: &Asked<'_>) -> Result<Deed, Error> {
         return Err(Error::err("I can only replicate a master, not a replica."));
     };
     let leads = view.shard().is_some_and(|own| own.primary == view.me());
-    if leads && (asked.core.has_keys() || !slots::own(view).is_empty()) {
+    if has_own_keys(asked) || leads && !slots::own(view).is_empty() {
         return Err(Error::err("To set a master the node must be empty and without assigned slots."));
     }
     Ok(Deed::Ask(vec![Verb::Replicate { node: view.me(), shard: shard.id }]))
+}
+
+/// Whether this node has keys that are no copy of a primary's. A replica that was forgotten a moment ago is about to drop its
+/// copy: those keys are not its own.
+fn has_own_keys(asked: &Asked<'_>) -> bool {
+    let is_copy = match asked.view.shard() {
+        Some(shard) => shard.primary != asked.view.me(),
+        None => asked.core.report.told().whole_of.is_some(),
+    };
+    !is_copy && asked.core.has_keys()
 }
 
 /// `CLUSTER FORGET node-id`
@@ -82,9 +92,7 @@ pub(super) fn reset(asked: &Asked<'_>) -> Result<Deed, Error> {
     let (view, mut verbs) = (asked.view, Vec::new());
     let led = view.shard().filter(|shard| shard.primary == view.me());
     let refusal = "CLUSTER RESET can't be called with master nodes containing keys";
-    // A replica that was forgotten a moment ago is about to drop its copy: those keys are not its own.
-    let is_alone = view.shard().is_none() && asked.core.report.told().whole_of.is_none();
-    if (led.is_some() || is_alone) && asked.core.has_keys() {
+    if has_own_keys(asked) {
         return Err(Error::err(refusal));
     }
     if let Some(shard) = led {
@@ -131,6 +139,15 @@ mod tests {
         let mut topology = cluster();
         topology.set(Row::Slots(SlotRun { first: slot(100), last: slot(8191), owner: None }));
         topology
+    }
+
+    #[test]
+    fn a_node_without_a_shard_replicates_only_if_it_is_empty() {
+        let (mut desk, line) = (Desk::new(), format!("REPLICATE {}", node(1)));
+        assert!(on(&desk.core, &seen_by(5, cluster()), &line, replicate).is_ok());
+        desk.say("SET k v");
+        let refusal = on(&desk.core, &seen_by(5, cluster()), &line, replicate).expect_err("it has a key");
+        assert!(refusal.to_string().contains("the node must be empty"), "{refusal}");
     }
 
     #[test]
