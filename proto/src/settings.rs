@@ -92,6 +92,10 @@ pub const LOG_RETENTION_SIZE: &str = "log-retention-size";
 pub const MIGRATION_RATE: &str = "migration-rate";
 /// To how many migrations a node gives at a time, and of how many it takes.
 pub const MIGRATIONS_PER_NODE: &str = "migrations-per-node";
+/// The mark of a `capstan create` that has not yet moved the slots of its first shard to the others.
+pub const UNFINISHED_CREATE: &str = "unfinished-create";
+/// The mark of a restore that has not finished: when its backup was taken, in Unix milliseconds.
+pub const UNFINISHED_RESTORE: &str = "unfinished-restore";
 
 const DAY_MS: u64 = 86_400_000;
 
@@ -239,6 +243,31 @@ pub static CLUSTER_SETTINGS: &[ClusterSetting] = &[
     },
 ];
 
+/// Marks of verbs that take several steps. They are committed like settings, and are no configuration: no list of settings, no
+/// exported file and no restore carries them.
+static MARKS: &[ClusterSetting] = &[
+    ClusterSetting {
+        name: UNFINISHED_CREATE,
+        default: "no",
+        form: Form::YesNo,
+        unit: "",
+        about: "the first shard has slots that `capstan create` is to move",
+    },
+    ClusterSetting {
+        name: UNFINISHED_RESTORE,
+        default: "0",
+        form: Form::Number { min: 0, max: u64::MAX },
+        unit: "ms",
+        about: "the time of the backup that is restored in part",
+    },
+];
+
+/// Whether a name is that of a mark, and not of a setting for operators.
+#[must_use]
+pub fn is_mark(name: &str) -> bool {
+    MARKS.iter().any(|row| row.name.eq_ignore_ascii_case(name))
+}
+
 const _: () =
     assert!(LEASE_TTL_DEFAULT_MS == 5000, "the default of cluster-node-timeout stands in its row as text");
 
@@ -246,13 +275,14 @@ impl ClusterSetting {
     /// The setting with this name; case does not matter.
     #[must_use]
     pub fn find(name: &str) -> Option<&'static Self> {
-        CLUSTER_SETTINGS.iter().find(|row| row.name.eq_ignore_ascii_case(name))
+        CLUSTER_SETTINGS.iter().chain(MARKS).find(|row| row.name.eq_ignore_ascii_case(name))
     }
 
     /// From which level on everybody knows it.
     #[must_use]
     pub fn since(&self) -> Level {
         match self.name {
+            UNFINISHED_CREATE | UNFINISHED_RESTORE => Level::SIXTH,
             LOG_RETENTION | LOG_RETENTION_SIZE => Level::FIFTH,
             MIGRATION_RATE | MIGRATIONS_PER_NODE => Level::FOURTH,
             _ => Level::FIRST,
@@ -332,6 +362,11 @@ impl Topology {
         Some(self.settings.get(row.name).map_or(row.default, String::as_str))
     }
 
+    /// The settings that an operator has changed, with their values.
+    pub fn changed_settings(&self) -> impl Iterator<Item = (&String, &String)> {
+        self.settings.iter().filter(|(name, _)| !is_mark(name))
+    }
+
     /// Whether a yes-or-no setting is on.
     #[must_use]
     pub fn setting_on(&self, name: &str) -> bool {
@@ -354,7 +389,8 @@ mod tests {
         for pair in CLUSTER_SETTINGS.windows(2) {
             assert!(pair[0].name < pair[1].name, "{} stands before {}", pair[0].name, pair[1].name);
         }
-        for row in CLUSTER_SETTINGS {
+        assert!(MARKS.iter().all(|row| row.since() >= Level::SIXTH), "earlier releases refuse them");
+        for row in CLUSTER_SETTINGS.iter().chain(MARKS) {
             let same = Accepted { value: row.default.to_owned(), clamped: false };
             assert_eq!(row.check(row.default), Ok(same.clone()), "{}", row.name);
             assert_eq!(row.check(""), Ok(same), "{}", row.name);

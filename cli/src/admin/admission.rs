@@ -1,17 +1,22 @@
-//! Whether a node may join a shard: it must be known to be empty, as `redis-cli --cluster` demands.
+//! Whether a node may join a shard: it must be known to be empty, unless an operator has said `--with-keys`.
 //!
 //! A node outside a shard takes no writes, so its last heartbeat tells what it holds, provided that the heartbeat is recent, is
 //! of its present incarnation, and was sent after loading had finished.
 
 use super::client::Client;
-use super::view::View;
+use super::health;
+use super::view::{Role, View};
 use crate::args::Ask;
+use crate::args::operator::WithKeys;
 use crate::output::{Ended, counted};
 use capstan_proto::env::{Clock, RealClock};
-use capstan_proto::ids::{NodeId, Version};
+use capstan_proto::ids::{NodeId, ShardId, Version};
+use capstan_proto::level::Level;
 use std::time::Duration;
 
 const LOOK_EVERY: Duration = Duration::from_millis(50);
+/// A node that was started a moment ago has told what it holds within this, and a new cluster has come to its feature level.
+const START_LIMIT: Duration = Duration::from_secs(3);
 
 /// How many keys of its own a node holds: those that are no copy of a shard. An error says why that is not known yet.
 pub(crate) fn own_keys(view: &View, node: NodeId) -> Result<u64, String> {
@@ -38,10 +43,10 @@ pub(crate) fn own_keys(view: &View, node: NodeId) -> Result<u64, String> {
     if report.version == Version::default() {
         return unknown("is still loading its data");
     }
-    let has_shard_log = report.disk.as_ref().is_some_and(|disk| !disk.shard.is_empty());
-    let is_leaving = report.whole_of.is_some() || has_shard_log && report.version < topology.version;
+    // Keys of a shard or of slots that it has just left are about to be freed.
+    let is_leaving = report.version < topology.version || row.shard.is_none() && report.whole_of.is_some();
     match report.health.keys {
-        1.. if row.shard.is_none() && is_leaving => unknown("is still leaving its last shard"),
+        1.. if is_leaving => unknown("has not caught up with the cluster state"),
         keys => Ok(keys),
     }
 }
@@ -53,43 +58,129 @@ pub(super) async fn known(
     nodes: &[NodeId],
     ask: &Ask,
 ) -> Result<View, Ended> {
-    let until = RealClock.boot().after(Duration::from_secs(ask.patience));
-    while let Some((node, why)) = nodes.iter().find_map(|node| Some((node, own_keys(&view, *node).err()?))) {
-        if RealClock.boot() >= until || view.topology.nodes.get(node).is_some_and(|row| row.dead) {
-            return Err(Ended::refused(format!(
-                "nothing was done: {why}, so it may hold keys. Try again when it is up, or wait longer with --patience"
-            )));
+    let began = RealClock.boot();
+    loop {
+        let waited = RealClock.boot().since(began);
+        let is_dead = |node: &NodeId| view.topology.nodes.get(node).is_some_and(|row| row.dead);
+        let awaits_level =
+            || view.topology.level < Level::SIXTH && nodes.iter().any(|node| own_keys(&view, *node) != Ok(0));
+        match nodes.iter().find_map(|node| Some((node, own_keys(&view, *node).err()?))) {
+            Some((node, why)) if is_dead(node) || waited >= Duration::from_secs(ask.patience) => {
+                return Err(Ended::refused(format!(
+                    "nothing was done: {why}, so it may hold keys. Try again when it is up, or wait longer with --patience"
+                )));
+            }
+            None if waited >= START_LIMIT || !awaits_level() => return Ok(view),
+            Some(_) | None => tokio::time::sleep(view.pause(LOOK_EVERY)).await,
         }
-        tokio::time::sleep(view.pause(LOOK_EVERY)).await;
         view = View::now(client).await?;
     }
-    Ok(view)
 }
 
-/// Refuses the first of these nodes that has keys and no shard.
-pub(crate) fn must_be_empty(view: &View, nodes: &[NodeId]) -> Result<(), String> {
+/// The cluster, once the nodes that were just started have told what they hold. One that takes long is not waited for.
+pub(super) async fn with_spares(client: &mut Client) -> Result<View, Ended> {
+    let until = RealClock.boot().after(START_LIMIT);
+    loop {
+        let view = View::now(client).await?;
+        if RealClock.boot() >= until || running_free(&view).all(|node| own_keys(&view, node).is_ok()) {
+            return Ok(view);
+        }
+        tokio::time::sleep(view.pause(LOOK_EVERY)).await;
+    }
+}
+
+/// Why running nodes without a shard are not used as spares.
+pub(super) fn no_spares(view: &View) -> impl Iterator<Item = String> {
+    running_free(view)
+        .filter_map(|node| must_be_empty(view, &[node]).err())
+        .map(|why| format!("no spare: {why}"))
+}
+
+fn running_free(view: &View) -> impl Iterator<Item = NodeId> {
+    let free = view.topology.nodes.values().filter(|row| row.shard.is_none() && !row.dead);
+    free.map(|row| row.id).filter(|node| view.silent_for(*node).is_none())
+}
+
+/// For verbs that have no `--with-keys`: refuses the first of these nodes that has no shard and may have keys.
+pub(super) fn must_be_empty(view: &View, nodes: &[NodeId]) -> Result<(), String> {
     free(view, nodes.iter().copied()).into_iter().try_for_each(|node| match own_keys(view, node)? {
         0 => Ok(()),
         keys => Err(not_empty(view, node, keys)),
     })
 }
 
-/// The refusal of a node with keys.
+/// The refusal of a node with keys, by a verb that has no `--with-keys`.
 pub(crate) fn not_empty(view: &View, node: NodeId, keys: u64) -> String {
-    format!(
-        "{} is not empty: it has {}. Start it on an empty --dir, or send it FLUSHALL",
-        view.address(node),
-        counted(keys, "key")
-    )
+    let address = view.address(node);
+    let way_in = match view.topology.shards.is_empty() {
+        true => "`capstan create` forms a cluster that keeps them".to_owned(),
+        false => format!("`capstan add-node {address} --with-keys` takes it in all the same"),
+    };
+    format!("{address} is not empty: it has {}. Start it on an empty --dir; {way_in}", counted(keys, "key"))
 }
 
-/// The view in which a node is known to be empty.
-pub(super) async fn admit(client: &mut Client, view: View, node: NodeId, ask: &Ask) -> Result<View, Ended> {
-    let view = known(client, view, &[node], ask).await?;
-    match own_keys(&view, node).map_err(Ended::refused)? {
-        0 => Ok(view),
-        keys => Err(Ended::refused(not_empty(&view, node, keys))),
+/// Servers of earlier releases erase the keys that a node brings.
+pub(super) fn must_keep_keys(view: &View, node: NodeId) -> Result<(), String> {
+    (view.topology.level >= Level::SIXTH).then_some(()).ok_or_else(|| {
+        format!(
+            "{} is not empty, and its keys are safe only from feature level 6 on: upgrade all servers first (`capstan status`)",
+            view.address(node)
+        )
+    })
+}
+
+/// What becomes of a node's keys if it joins in this role; nothing if it has none. An error if it may not join.
+pub(super) fn judge(view: &View, node: NodeId, role: Role, flag: WithKeys) -> Result<Option<String>, String> {
+    let keys = match own_keys(view, node)? {
+        0 => return Ok(None),
+        keys => counted(keys, "key"),
+    };
+    let (address, fate) = (view.address(node), fate(role));
+    if !flag.with_keys {
+        return Err(format!(
+            "{address} is not empty: it has {keys}. Start it on an empty --dir, or say --with-keys: {fate}"
+        ));
     }
+    must_keep_keys(view, node)?;
+    Ok(Some(format!("{address} has {keys}: {fate}")))
+}
+
+const fn fate(role: Role) -> &'static str {
+    match role {
+        Role::Replica => {
+            "as a replica it sets its keys aside on its disk and serves them no more (`capstan aside` lists, exports or deletes them)"
+        }
+        Role::Primary | Role::Unassigned => {
+            "as a primary it keeps its keys; those in other shards' slots are not served until `capstan repair` moves them there"
+        }
+    }
+}
+
+/// Waits until it is known what one node holds, and judges it. The first node of a cluster needs no flag: no slot is another's.
+pub(super) async fn admit(
+    client: &mut Client,
+    view: View,
+    (node, role): (NodeId, Role),
+    flag: WithKeys,
+    ask: &Ask,
+) -> Result<(View, Option<String>), Ended> {
+    let view = known(client, view, &[node], ask).await?;
+    let flag = WithKeys { with_keys: flag.with_keys || view.topology.shards.is_empty() };
+    let note = judge(&view, node, role, flag).map_err(Ended::refused)?;
+    Ok((view, note))
+}
+
+/// Refuses a shard from which a new replica could never sync.
+pub(super) fn must_have_copy(view: &View, shard: ShardId) -> Result<(), String> {
+    let Some(row) = view.topology.shards.get(&shard).filter(|row| health::has_no_copy(view, row)) else {
+        return Ok(());
+    };
+    Err(format!(
+        "shard {} has no copy that a replica could sync from: its nodes are empty or were declared lost. Start a lost one \
+         if its disk is back; else `capstan repair` has a node without a shard serve its slots, empty, and `capstan backup \
+         restore` brings keys back",
+        row.number
+    ))
 }
 
 /// Those of these nodes that have no shard.
@@ -131,7 +222,7 @@ pub(crate) mod tests {
             (Report { version: Version::default(), ..loaded(0) }, "still loading"),
             (Report { life: Some(life(9)), ..loaded(0) }, "since its start"),
             (Report { heartbeat_age_ms: 4000, ..loaded(0) }, "no heartbeat for"),
-            (Report { whole_of: Some((SHARD, ShardEpoch(1))), ..loaded(7) }, "still leaving"),
+            (Report { whole_of: Some((SHARD, ShardEpoch(1))), ..loaded(7) }, "not caught up"),
         ] {
             let said = must_be_empty(&with(report), &[NEW]).expect_err(why);
             assert!(said.contains(why), "{said}");

@@ -4,7 +4,7 @@
 //! answered again, not done again.
 
 use super::client::{AskError, Client};
-use super::view::View;
+use super::view::{Role, View};
 use super::{admission, author, client, names, request_id};
 use crate::args::{AddSlotsArgs, JoinArgs, OutcomeArgs};
 use crate::output::{self, Code, Ended};
@@ -136,9 +136,10 @@ pub(super) async fn join(args: JoinArgs) -> Result<Ended, Ended> {
     let mut client = client(&args.request.ask)?;
     let view = View::now(&mut client).await?;
     let node = names::free_node(&view, &args.node).map_err(Ended::refused)?;
-    let view = match admission::free(&view, [node]).is_empty() {
-        true => view,
-        false => admission::admit(&mut client, view, node, &args.request.ask).await?,
+    let role = if args.shard.is_some() { Role::Replica } else { Role::Primary };
+    let (view, note) = match admission::free(&view, [node]).is_empty() {
+        true => (view, None),
+        false => admission::admit(&mut client, view, (node, role), args.keys, &args.request.ask).await?,
     };
     let mut fresh = [0; 20];
     Env::real().random.fill(&mut fresh);
@@ -149,6 +150,7 @@ pub(super) async fn join(args: JoinArgs) -> Result<Ended, Ended> {
             (Some(shard.0.to_vec().into()), format!("{} is a replica of shard {text}", view.address(node)))
         }
     };
+    let said = [said].into_iter().chain(note).collect::<Vec<_>>().join("; ");
     if args.step.dry_run {
         return match view.topology.nodes.get(&node).and_then(|row| view.shard_number(row)) {
             Some(number) => {

@@ -1,15 +1,19 @@
-//! `capstan create`: a cluster from started data nodes. The decisions are [`plan`]'s; here people are shown them and asked,
+//! `capstan create`: a cluster from started data nodes. The decisions are [`Formation`]'s; here people are shown them and asked,
 //! and the requests are sent one after the other.
 
 use super::client::Client;
+use super::formation::{Formation, Refusal};
 use super::plan::{self, Part, Step};
 use super::steps::{self, Progress};
 use super::view::{View, address};
-use super::{admission, change, client, names};
+use super::{admission, change, client, migrations, names};
 use crate::args::operator::CreateArgs;
 use crate::output::{self, Code, Ended};
 use capstan_proto::env::Env;
 use capstan_proto::ids::{NodeId, ShardId};
+use capstan_proto::migration::MigrationId;
+use capstan_proto::rpc::v1::finished_request::Outcome as Told;
+use capstan_proto::rpc::v1::verb::Verb;
 use capstan_proto::slot::SLOTS;
 use capstan_proto::topology::{NodeRow, ShardRow};
 use serde::Serialize;
@@ -17,6 +21,8 @@ use std::collections::BTreeSet;
 use std::time::Duration;
 
 const LOOK_EVERY: Duration = Duration::from_millis(100);
+/// A migration that was undone is begun again so often, each time after a pause that is one second longer.
+const RETRIES_MAX: u64 = 7;
 
 #[derive(Serialize)]
 struct Shard {
@@ -36,6 +42,8 @@ struct Created {
     /// Requests that were sent; none if all was there already.
     steps: usize,
     shards: Vec<Shard>,
+    /// What becomes of the keys that nodes have.
+    notes: Vec<String>,
 }
 
 pub(super) async fn run(args: CreateArgs) -> Result<Ended, Ended> {
@@ -44,17 +52,21 @@ pub(super) async fn run(args: CreateArgs) -> Result<Ended, Ended> {
     let (view, nodes) = registered(&mut client, &args).await?;
     let free = admission::free(&view, nodes.iter().copied());
     let view = admission::known(&mut client, view, &free, &args.ask).await?;
-    admission::must_be_empty(&view, &free).map_err(Ended::refused)?;
     let rows: Vec<&NodeRow> = nodes.iter().filter_map(|id| view.topology.nodes.get(id)).collect();
-    let plan = plan::plan(&rows, usize::from(args.replicas)).map_err(Ended::usage)?;
-    let first = plan::next(&plan, &view, draw).map_err(Ended::refused)?;
+    let plan =
+        Formation::of(&view, &rows, usize::from(args.replicas), args.keys).map_err(|why| match why {
+            Refusal::Count(why) => Ended::usage(why),
+            Refusal::Keys(why) => Ended::refused(why),
+        })?;
+    let first = plan.next(&view, draw).map_err(Ended::refused)?;
     if !json {
-        show(&view, &plan);
+        show(&view, &plan.parts);
+        plan.notes.iter().for_each(|(_, note)| output::line(note));
     }
     if args.steps.dry_run {
         return Ok(end(&view, &plan, (false, 0), json));
     }
-    if matches!(first, Step::Propose { .. }) {
+    if matches!(first, Step::Propose { .. }) || !free.is_empty() {
         steps::confirm_on(&mut client, &view, args.steps, "Form this cluster?").await?;
     }
     let steps = form(&mut client, &plan, &args).await?;
@@ -63,28 +75,59 @@ pub(super) async fn run(args: CreateArgs) -> Result<Ended, Ended> {
 }
 
 /// Sends what is missing until all is there. How many requests that took.
-async fn form(client: &mut Client, plan: &[Part], args: &CreateArgs) -> Result<usize, Ended> {
+async fn form(client: &mut Client, plan: &Formation, args: &CreateArgs) -> Result<usize, Ended> {
     let clock = Env::real().clock;
-    let until = clock.boot().after(Duration::from_secs(args.wait.seconds));
-    let (mut sent, mut progress) = (0, Progress::new(args.ask.json));
+    let (mut sent, mut sent_at, mut progress) = (0, clock.boot(), Progress::new(args.ask.json));
+    let (mut begun, mut retries): (Option<(Verb, MigrationId, u64)>, u64) = (None, 0);
     loop {
         let view = View::now(client).await?;
-        match plan::next(plan, &view, draw).map_err(Ended::refused)? {
+        match plan.next(&view, draw).map_err(Ended::refused)? {
             Step::Propose { verb, said } => {
-                change::ask(client, None, verb).await?;
+                if let Some((_, id, index)) = begun.take().filter(|(last, ..)| *last == verb) {
+                    retries += 1;
+                    pause_after_undone(client, (id, index), retries, &mut progress).await?;
+                    continue;
+                }
+                let reply = change::ask(client, None, verb.clone()).await?;
+                if let Some(Told::MigrationBegun(id)) = reply.finished.and_then(|finished| finished.outcome) {
+                    begun = MigrationId::try_from(id).ok().map(|id| (verb, id, view.topology.version.index));
+                }
                 progress.say(&said);
-                sent += 1;
+                (sent, sent_at) = (sent + 1, clock.boot());
                 continue;
             }
             Step::Formed => return Ok(sent),
-            Step::Await(what) if clock.boot() >= until => {
-                let message = format!("all is asked for, and goes on by itself: {what}");
+            Step::Await(what) if clock.boot().since(sent_at) >= Duration::from_secs(args.wait.seconds) => {
+                let all_joined =
+                    admission::free(&view, plan.parts.iter().flat_map(|it| it.nodes.clone())).is_empty();
+                let message = match all_joined && !plan.spreads {
+                    true => format!("all is asked for, and goes on by itself: {what}"),
+                    false => format!("the cluster is not finished ({what}): run the same command again"),
+                };
                 return Err(Ended::Badly { code: Code::Unknown, message });
             }
             Step::Await(what) => progress.say(&what),
         }
         tokio::time::sleep(LOOK_EVERY).await;
     }
+}
+
+/// Says why a migration was undone that began after this index. An error if an operator cancelled it, or it fails too often.
+async fn pause_after_undone(
+    client: &mut Client,
+    (id, index): (MigrationId, u64),
+    retries: u64,
+    progress: &mut Progress,
+) -> Result<(), Ended> {
+    let why = migrations::why_undone(client, id, index).await?;
+    if retries > RETRIES_MAX {
+        return Err(Ended::refused(format!(
+            "slots could not be moved: {why}. The first shard still serves them; the same command goes on from here"
+        )));
+    }
+    progress.say(&format!("the migration was undone ({why}), and begins again in {retries} s"));
+    tokio::time::sleep(Duration::from_secs(retries)).await;
+    Ok(())
 }
 
 /// The id of a new shard.
@@ -161,13 +204,14 @@ fn show(view: &View, plan: &[Part]) {
     }
 }
 
-fn end(view: &View, plan: &[Part], (done, steps): (bool, usize), json: bool) -> Ended {
+fn end(view: &View, plan: &Formation, (done, steps): (bool, usize), json: bool) -> Ended {
     if json {
-        output::json(&Created { done, steps, shards: shards(view, plan) });
+        let notes = plan.notes.iter().map(|(_, note)| note.clone()).collect();
+        output::json(&Created { done, steps, shards: shards(view, &plan.parts), notes });
     } else if done && steps == 0 {
         output::line("all of it was there already");
     } else if done {
-        let (shards, slots) = (plan.len(), usize::from(SLOTS) - view.unassigned_slots());
+        let (shards, slots) = (plan.parts.len(), usize::from(SLOTS) - view.unassigned_slots());
         output::line(format!("the cluster serves: {shards} shards, {slots} slots"));
     } else {
         output::line("nothing was done");

@@ -11,6 +11,7 @@ pub(crate) mod client;
 pub(crate) mod create;
 mod drain;
 mod failover;
+pub(crate) mod formation;
 mod health;
 mod history;
 mod interrupt;

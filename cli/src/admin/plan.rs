@@ -158,6 +158,11 @@ pub(crate) fn next(plan: &[Part], view: &View, fresh: impl FnOnce() -> ShardId) 
     Ok(parts().find_map(|(_, shard)| awaited(view, shard)).map_or(Step::Formed, Step::Await))
 }
 
+/// Whether nothing in the cluster contradicts the plan.
+pub(super) fn fits(plan: &[Part], view: &View) -> bool {
+    founded(plan, view).is_ok()
+}
+
 /// What a shard still lacks that comes by itself.
 fn awaited(view: &View, shard: &ShardRow) -> Option<String> {
     if !view.holds_lease(shard.primary) {
@@ -232,7 +237,7 @@ fn free_runs(view: &View, of: SlotRun) -> Vec<SlotRun> {
 }
 
 #[cfg(test)]
-mod tests {
+pub(super) mod tests {
     use super::super::scene::{free, life};
     use super::super::view::Report;
     use super::*;
@@ -240,7 +245,7 @@ mod tests {
     use capstan_proto::topology::{Row, ShardPhase};
 
     /// Registered nodes on these machines, a port each.
-    fn registered(machines: &[&str]) -> (View, Vec<NodeId>) {
+    pub(in crate::admin) fn registered(machines: &[&str]) -> (View, Vec<NodeId>) {
         let mut view = View::default();
         let row = |(at, ip): (usize, &&str)| free(NodeId([at as u8 + 1; 20]), ip, 7000 + at as u16);
         let rows: Vec<NodeRow> = machines.iter().enumerate().map(row).collect();
@@ -255,7 +260,7 @@ mod tests {
     }
 
     /// What the meta group does with a request.
-    fn obey(view: &mut View, verb: &Verb) {
+    pub(in crate::admin) fn obey(view: &mut View, verb: &Verb) {
         match verb {
             Verb::Join(join) => {
                 let node = NodeId::from_slice(&join.node).expect("an id");

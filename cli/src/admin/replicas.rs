@@ -3,7 +3,7 @@
 use super::client::Client;
 use super::plan::machine;
 use super::view::{Role, View};
-use super::{admission, change, client, names, steps};
+use super::{admission, change, client, health, names, steps};
 use crate::args::operator::{AddNodeArgs, ReplicateArgs};
 use crate::output::{self, Ended};
 use capstan_proto::env::Env;
@@ -29,14 +29,17 @@ struct Part {
     node: NodeId,
     address: String,
     shard: Option<(ShardId, u32)>,
+    /// What becomes of the keys that it has.
+    note: Option<String>,
 }
 
 impl Part {
     fn said(&self) -> String {
-        match self.shard {
+        let role = match self.shard {
             Some((_, number)) => format!("{} is a replica of shard {number}", self.address),
             None => format!("{} leads a new shard, which has no slots yet", self.address),
-        }
+        };
+        [role].into_iter().chain(self.note.clone()).collect::<Vec<_>>().join("; ")
     }
 
     fn answer(&self, done: bool, json: bool) -> Ended {
@@ -56,9 +59,10 @@ pub(super) async fn add(args: AddNodeArgs) -> Result<Ended, Ended> {
     let mut client = client(&args.request.ask)?;
     let view = View::now(&mut client).await?;
     let node = names::free_node(&view, &args.node).map_err(Ended::refused)?;
-    let view = match admission::free(&view, [node]).is_empty() {
-        true => view,
-        false => admission::admit(&mut client, view, node, &args.request.ask).await?,
+    let role = if args.new_shard { Role::Primary } else { Role::Replica };
+    let (view, note) = match admission::free(&view, [node]).is_empty() {
+        true => (view, None),
+        false => admission::admit(&mut client, view, (node, role), args.keys, &args.request.ask).await?,
     };
     let Some(row) = view.topology.nodes.get(&node) else { return Err(Ended::refused("the node is gone")) };
     let shard = match (&args.shard, args.new_shard, row.shard) {
@@ -70,7 +74,8 @@ pub(super) async fn add(args: AddNodeArgs) -> Result<Ended, Ended> {
             Ended::refused("the cluster has no shard yet: `capstan create` forms one, --new-shard founds one")
         })?),
     };
-    let part = part(&view, node, shard);
+    shard.map_or(Ok(()), |shard| admission::must_have_copy(&view, shard)).map_err(Ended::refused)?;
+    let part = part(&view, node, shard, note);
     if args.step.dry_run {
         return Ok(part.answer(false, json));
     }
@@ -94,8 +99,10 @@ pub(super) async fn replicate(args: ReplicateArgs) -> Result<Ended, Ended> {
     let view = View::now(&mut client).await?;
     let node = names::node(&view, &args.node).map_err(Ended::refused)?;
     let shard = names::shard(&view, &args.shard).map_err(Ended::refused)?;
-    let view = admission::admit(&mut client, view, node, &args.request.ask).await?;
-    let part = part(&view, node, Some(shard));
+    let joining = (node, Role::Replica);
+    let (view, note) = admission::admit(&mut client, view, joining, args.keys, &args.request.ask).await?;
+    admission::must_have_copy(&view, shard).map_err(Ended::refused)?;
+    let part = part(&view, node, Some(shard), note);
     if args.steps.dry_run {
         return Ok(part.answer(false, json));
     }
@@ -109,9 +116,9 @@ pub(super) async fn replicate(args: ReplicateArgs) -> Result<Ended, Ended> {
     copied(&mut client, &part, args.wait.seconds, json).await
 }
 
-fn part(view: &View, node: NodeId, shard: Option<ShardId>) -> Part {
+fn part(view: &View, node: NodeId, shard: Option<ShardId>, note: Option<String>) -> Part {
     let shard = shard.and_then(|id| view.topology.shards.get(&id)).map(|shard| (shard.id, shard.number));
-    Part { node, address: view.address(node), shard }
+    Part { node, address: view.address(node), shard, note }
 }
 
 async fn copied(client: &mut Client, part: &Part, seconds: u64, json: bool) -> Result<Ended, Ended> {
@@ -121,7 +128,7 @@ async fn copied(client: &mut Client, part: &Part, seconds: u64, json: bool) -> R
     Ok(part.answer(true, json))
 }
 
-/// The shard that a further replica helps most: the one with the fewest that live, of these one on other machines.
+/// The shard that a further replica helps most: of those that have a copy the one with the fewest that live, of these one on other machines.
 fn neediest(view: &View, node: &NodeRow) -> Option<ShardId> {
     let need = |shard: &&&ShardRow| {
         let members = [&shard.primary].into_iter().chain(&shard.replicas);
@@ -129,7 +136,7 @@ fn neediest(view: &View, node: &NodeRow) -> Option<ShardId> {
             members.filter_map(|id| view.topology.nodes.get(id)).filter(|row| !row.dead).collect();
         let replicas = living.iter().filter(|row| view.role(row) == Role::Replica).count();
         let beside = living.iter().any(|row| machine(row) == machine(node));
-        (replicas, beside, shard.number)
+        (health::has_no_copy(view, shard), replicas, beside, shard.number)
     };
     view.shards().iter().min_by_key(need).map(|shard| shard.id)
 }

@@ -6,7 +6,7 @@ use super::view::View;
 use crate::args::{SettingsArgs, SettingsVerb};
 use crate::output::{self, Ended};
 use capstan_proto::rpc::v1;
-use capstan_proto::settings::{CLUSTER_SETTINGS, ClusterSetting};
+use capstan_proto::settings::{CLUSTER_SETTINGS, ClusterSetting, is_mark};
 use serde::Serialize;
 
 #[derive(Serialize)]
@@ -41,7 +41,7 @@ pub(super) async fn run(args: SettingsArgs) -> Result<Ended, Ended> {
             }
             Ok(Ended::Well)
         }
-        Some(SettingsVerb::Set { name, value, .. }) if args.step.dry_run => {
+        Some(SettingsVerb::Set { name, value, .. }) if args.step.dry_run || is_mark(&name) => {
             let (name, value, note) = checked(&name, &value).map_err(Ended::refused)?;
             let note = note.map(|note| format!("; {note}")).unwrap_or_default();
             Ok(change::would(&format!("{name} = {value}{note}"), args.ask.json))
@@ -57,7 +57,7 @@ pub(super) async fn run(args: SettingsArgs) -> Result<Ended, Ended> {
 /// A setting and its value as the meta group would keep them, and a note if that is not what was asked for.
 pub(super) fn checked(name: &str, value: &str) -> Result<(&'static str, String, Option<String>), String> {
     let unknown = || format!("the cluster has no setting '{name}': `capstan settings` shows them");
-    let row = ClusterSetting::find(name).ok_or_else(unknown)?;
+    let row = ClusterSetting::find(name).filter(|_| !is_mark(name)).ok_or_else(unknown)?;
     let kept = row.check(value).map_err(|want| format!("{name} cannot be '{value}': {want}"))?;
     let note =
         kept.clamped.then(|| format!("{value} is too little for {name}: it is raised to {}", kept.value));
@@ -77,7 +77,7 @@ fn rows(view: &View) -> Vec<Row> {
             about: row.about.to_owned(),
         })
         .collect();
-    for (name, value) in stored {
+    for (name, value) in view.topology.changed_settings() {
         if !all.iter().any(|row| row.name == *name) {
             let (name, value) = (name.clone(), value.clone());
             all.push(Row { name, value, default: String::new(), set: true, about: String::new() });

@@ -1,5 +1,6 @@
 //! What verbs of several steps share: the question before, and a line for each step.
 
+use super::admission;
 use super::client::Client;
 use super::view::View;
 use crate::args::operator::Steps;
@@ -119,14 +120,23 @@ pub(super) async fn until_whole(
         if view.is_whole(row) && view.reports.contains_key(&node) {
             return Ok(());
         }
+        row.shard.map_or(Ok(()), |shard| admission::must_have_copy(&view, shard)).map_err(Ended::refused)?;
         let address = view.address(node);
+        let unserved = view
+            .topology
+            .shards
+            .values()
+            .find(|it| Some(it.id) == row.shard && !view.holds_lease(it.primary));
+        let doing = match unserved {
+            Some(shard) => format!("waiting for shard {} to be served (`capstan check`)", shard.number),
+            None => "being copied to".to_owned(),
+        };
         if clock.boot() >= until {
-            let message = format!(
-                "{address} is a replica, and still being copied to: `capstan nodes` shows when it is done"
-            );
+            let message =
+                format!("{address} is a replica, and still {doing}: `capstan nodes` shows when it is done");
             return Err(Ended::Badly { code: Code::Unknown, message });
         }
-        progress.say(&format!("{address} is being copied to"));
+        progress.say(&format!("{address} is {doing}"));
         tokio::time::sleep(LOOK_EVERY).await;
     }
 }

@@ -1,7 +1,7 @@
 //! The verbs about backups.
 
 use super::Ask;
-use super::operator::Steps;
+use super::operator::{Steps, WithKeys};
 use capstan_proto::env::UnixMs;
 use clap::{Args, Subcommand};
 use std::path::PathBuf;
@@ -60,6 +60,8 @@ pub(crate) struct RestoreArgs {
     /// Leaves the settings of the cluster as they are
     #[arg(long)]
     pub(crate) keep_settings: bool,
+    #[command(flatten)]
+    pub(crate) keys: WithKeys,
     #[command(flatten)]
     pub(crate) steps: Steps,
 }

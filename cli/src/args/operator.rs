@@ -82,14 +82,25 @@ pub(crate) struct Wait {
     pub(crate) seconds: u64,
 }
 
+/// The operator's consent that a node joins although it has keys.
+#[derive(Args, Clone, Copy, Debug, Default)]
+pub(crate) struct WithKeys {
+    /// Lets a node join that has keys. A replica sets them aside on its disk and serves them no more (see `capstan aside`). A
+    /// primary keeps them: `capstan check` reports those in other shards' slots, and `capstan repair` moves them there
+    #[arg(long)]
+    pub(crate) with_keys: bool,
+}
+
 #[derive(Args)]
 pub(crate) struct CreateArgs {
-    /// Where the nodes are reached by clients
+    /// Where the nodes are reached by clients. One of them may have keys: all are kept, and spread over the shards
     #[arg(required = true, value_name = "HOST:PORT")]
     pub(crate) nodes: Vec<String>,
     /// Replicas of each shard, on other machines than its primary where that can be
     #[arg(long, default_value = "0", value_parser = clap::value_parser!(u16).range(0..=32))]
     pub(crate) replicas: u16,
+    #[command(flatten)]
+    pub(crate) keys: WithKeys,
     #[command(flatten)]
     pub(crate) steps: Steps,
     #[command(flatten)]
@@ -110,6 +121,8 @@ pub(crate) struct AddNodeArgs {
     #[arg(long)]
     pub(crate) new_shard: bool,
     #[command(flatten)]
+    pub(crate) keys: WithKeys,
+    #[command(flatten)]
     pub(crate) step: Step,
     #[command(flatten)]
     pub(crate) wait: Wait,
@@ -123,6 +136,8 @@ pub(crate) struct ReplicateArgs {
     pub(crate) node: String,
     /// The shard that it is to copy: its number, its id, or the start of it
     pub(crate) shard: String,
+    #[command(flatten)]
+    pub(crate) keys: WithKeys,
     #[command(flatten)]
     pub(crate) steps: Steps,
     #[command(flatten)]

@@ -3,9 +3,10 @@
 //! Everything follows from the list, in whichever order it was written, so the machines agree without a word to each other.
 //! The shards are those that `capstan create` makes of the same nodes: each machine leads one, and has the copy of another.
 
-use crate::admin::admission;
-use crate::admin::plan::{self, Step};
+use crate::admin::formation::{Formation, Refusal};
+use crate::admin::plan::Step;
 use crate::admin::view::View;
+use crate::args::operator::WithKeys;
 use crate::keeper::META_OFFSET;
 use capstan_proto::ids::ShardId;
 use capstan_proto::topology::NodeRow;
@@ -81,13 +82,14 @@ impl Layout {
             Ok(rows) => rows,
             Err(at) => return Step::Await(format!("data node {at} has not registered")),
         };
-        match plan::plan(&rows, COPIES - 1).and_then(|plan| plan::next(&plan, view, fresh)) {
+        let step = match Formation::of(view, &rows, COPIES - 1, WithKeys::default()) {
+            Ok(formation) => formation.next(view, fresh),
+            Err(Refusal::Count(why)) => Err(why),
+            Err(Refusal::Keys(why)) => return Step::Await(format!("`capstan create` would refuse: {why}")),
+        };
+        match step {
             Ok(Step::Propose { .. }) if self.number() > 1 => {
                 Step::Await(format!("machine {} forms the cluster", self.machines[0]))
-            }
-            Ok(step @ Step::Propose { .. }) => {
-                let nodes = Vec::from_iter(rows.iter().map(|row| row.id));
-                admission::must_be_empty(view, &nodes).map_or_else(Step::Await, |()| step)
             }
             Ok(step) => step,
             // Somebody has formed it otherwise, and it stays as he wants it.

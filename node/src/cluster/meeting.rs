@@ -1,17 +1,22 @@
 //! CLUSTER MEET names a node by its address: who that is, by this node's own copy of the cluster state.
 //!
 //! Every node of the meta group is registered there, whether a shard has taken it in or not. One that has just started may
-//! not have come here yet, so it is waited for.
+//! not have come here yet, so it is waited for. A node with keys does not join a cluster that serves, unless it brings slots along.
 
 use super::admin::AdminError;
+use super::client::MetaGroup;
 use super::life::Life;
-use capstan_proto::ids::NodeId;
+use capstan_proto::ids::{NodeId, Version};
+use capstan_proto::rpc::v1::{self, admin_client::AdminClient};
+use capstan_proto::slot::Slot;
 use capstan_proto::topology::{NodeRow, Topology};
 use std::net::IpAddr;
 use std::time::Duration;
 
 /// Who has just registered is known here long before.
 const LIMIT: Duration = Duration::from_secs(2);
+/// The pause before the meta leader is asked again what a node holds.
+const PAUSE: Duration = Duration::from_millis(50);
 
 /// The node that clients reach at an address.
 pub(super) async fn found(life: &Life, ip: IpAddr, port: u16) -> Result<NodeId, AdminError> {
@@ -31,6 +36,55 @@ pub(super) async fn found(life: &Life, ip: IpAddr, port: u16) -> Result<NodeId, 
         ),
         redis: None,
     })
+}
+
+/// Refuses the meeting if one of the two would join with keys and no slot, so that none of its keys would be served. A node that
+/// the meta leader cannot tell of is let in: it becomes a primary, which erases nothing.
+pub(super) async fn refuse_keys(life: &Life, group: &MetaGroup, peer: NodeId) -> Result<(), AdminError> {
+    let topology = life.core.topology.load_full();
+    let joins_without_slots = |row: &&NodeRow| {
+        row.shard.is_none() && topology.staged.get(&row.id).is_none_or(|staged| staged.slots.is_empty())
+    };
+    let both = [life.node, peer].map(|node| topology.nodes.get(&node));
+    let Some(row) = both.into_iter().flatten().find(joins_without_slots) else { return Ok(()) };
+    if Slot::all().all(|slot| topology.owner(slot).is_none()) {
+        return Ok(());
+    }
+    let mut objection = None;
+    let asking = async {
+        loop {
+            if let Some(last) = last_heartbeat(group, row).await {
+                let version = last.version.and_then(|it| Version::try_from(it).ok()).unwrap_or_default();
+                // A node installs its first cluster state after loading. A copy of the shard that it has just left is dropped.
+                objection = match last.health.unwrap_or_default().keys {
+                    _ if version == Version::default() => Some("is still loading its data"),
+                    1.. if last.whole_of.is_empty() => Some("is not empty"),
+                    _ => None,
+                };
+                if objection.is_none() || version >= topology.version {
+                    return;
+                }
+            }
+            tokio::time::sleep(PAUSE).await;
+        }
+    };
+    // At the limit the last heartbeat counts.
+    let _ = tokio::time::timeout(LIMIT, asking).await;
+    let Some(objection) = objection else { return Ok(()) };
+    let (ip, port) = (&row.addresses.ip, row.addresses.port);
+    let why = format!(
+        "the node at {ip} port {port} {objection}: a node with keys joins by `capstan add-node --with-keys`"
+    );
+    Err(AdminError::Rejected { why, redis: None })
+}
+
+/// What the meta leader has last heard from this incarnation of a node.
+async fn last_heartbeat(group: &MetaGroup, row: &NodeRow) -> Option<v1::HeartbeatRequest> {
+    let (address, channel) = group.pick().ok()?;
+    let reply = AdminClient::new(channel).state(v1::StateRequest { linearizable: true }).await;
+    let reports = reply.inspect_err(|status| group.failed(&address, status)).ok()?.into_inner().reports;
+    let last = reports.into_iter().find(|report| report.node == row.id.0[..])?.last?;
+    (last.incarnation == Some((&row.incarnation).into())).then_some(last)
 }
 
 /// The loopback address is the machine of the node that is asked. Of several that were there one that lives counts, and one

@@ -95,7 +95,11 @@ impl Manifest {
             group: view.topology.group.map(|group| group.to_string()),
             version: view.topology.version.to_string(),
             state: saved::write(&view.topology).iter().flatten().map(|byte| format!("{byte:02x}")).collect(),
-            settings: view.topology.settings.clone(),
+            settings: view
+                .topology
+                .changed_settings()
+                .map(|(name, value)| (name.clone(), value.clone()))
+                .collect(),
             shards: view.shards().into_iter().map(shard).collect(),
             until: None,
         }

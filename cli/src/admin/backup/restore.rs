@@ -8,10 +8,11 @@ use super::peers::{self, Peer, owners, round};
 use super::{Meter, replicas, shape, tell, until};
 use crate::admin::client::Client;
 use crate::admin::steps::{self, Progress};
-use crate::admin::view::View;
+use crate::admin::view::{Role, View};
 use crate::admin::{admission, change, client, create};
 use crate::args::Ask;
 use crate::args::backup::RestoreArgs;
+use crate::args::operator::WithKeys;
 use crate::output::{self, Code, Ended};
 use capstan_node::backup::wire::{Present, Request};
 use capstan_proto::env::{Clock, RealClock};
@@ -35,9 +36,6 @@ async fn restore(args: &RestoreArgs, ask: &Ask) -> Result<(), Ended> {
     let view = View::now(&mut client).await?;
     let joining = shape::joining(&manifest, &view);
     let view = admission::known(&mut client, view, &joining, ask).await?;
-    if !args.replace {
-        admission::must_be_empty(&view, &joining).map_err(Ended::refused)?;
-    }
     let (requests, mut said) = plan(&manifest, &view, args)?;
     let keys = manifest.keys().filter(|_| !args.topology_only);
     if let Some(keys) = keys {
@@ -115,7 +113,12 @@ fn plan(manifest: &Manifest, view: &View, args: &RestoreArgs) -> Result<(Vec<Ver
     }
     let members = shape::members(manifest, view).map_err(Ended::refused)?;
     requests.extend(shape::requests(manifest, view, &members, create::draw).map_err(Ended::refused)?);
+    let flag = WithKeys { with_keys: args.keys.with_keys || args.replace };
     for (shard, nodes) in manifest.shards.iter().zip(members) {
+        for node in admission::free(view, nodes.iter().copied()) {
+            let role = if nodes.first() == Some(&node) { Role::Primary } else { Role::Replica };
+            said.extend(admission::judge(view, node, role, flag).map_err(Ended::refused)?);
+        }
         let nodes = Vec::from_iter(nodes.into_iter().map(|node| view.address(node)));
         said.push(format!("the backup's shard {} is formed of {}", shard.number, nodes.join(" ")));
     }

@@ -149,6 +149,7 @@ impl Shaping<'_, '_> {
                     && lives(view, node)
                     && view.topology.nodes.get(&node).is_some_and(|row| row.shard == from && !row.whole);
                 if from != Some(shard) && now(from, shard) || begun && !self.course.deeds.contains(&deed) {
+                    admission::must_have_copy(view, shard)?;
                     self.place(node, shard)?;
                     self.course.then(deed);
                 }

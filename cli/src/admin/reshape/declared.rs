@@ -129,7 +129,7 @@ pub(super) fn write(view: &View) -> String {
     let mut lines =
         vec!["# For `capstan apply -f`. Settings that are not named have their defaults.".to_owned()];
     lines.push("[settings]".to_owned());
-    for (name, value) in &view.topology.settings {
+    for (name, value) in view.topology.changed_settings() {
         lines.push(format!("{name} = {}", value.parse::<i64>().map_or_else(|_| value.into(), Value::from)));
     }
     let mut evened = Course::new(view);

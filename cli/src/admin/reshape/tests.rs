@@ -4,6 +4,7 @@ use super::course::{Course, Loads};
 use super::deed::{Deed, Next, Twice};
 use super::show::Shown;
 use super::{apply, declared, keys, rebalance, remove, repair};
+use crate::admin::admission::tests::loaded;
 use crate::admin::plan;
 use crate::admin::scene::{SHARD, free, node, well};
 use crate::admin::view::{Report, View};
@@ -31,7 +32,7 @@ fn cluster() -> View {
         let its = (port <= 4).then(|| shard(port.div_ceil(2)));
         view.topology.set(Row::Node(NodeRow { shard: its, ..free(id(port), "h", port.into()) }));
         let whole_of = its.map(|shard| (shard, ShardEpoch(1)));
-        view.reports.insert(id(port), Report { lease_left_ms: 4000, whole_of, ..Report::default() });
+        view.reports.insert(id(port), Report { lease_left_ms: 4000, whole_of, ..loaded(0) });
     }
     for n in 1..=2u8 {
         let (primary, replicas) = (id(n * 2 - 1), vec![id(n * 2)]);

@@ -1,0 +1,255 @@
+//! How `create` and `machine` form a cluster of nodes that may have keys. Pure.
+//!
+//! Empty nodes follow the [`plan`]. If exactly one node has keys, it founds the first shard and takes all slots, so every key is
+//! served from the start; then each other shard gets its slots by an ordinary migration. The cluster state is marked for as long
+//! as that lasts: the mark tells an interrupted run from a cluster whose slots an operator has placed, which is left alone.
+
+use super::admission;
+use super::plan::{self, Part, Step};
+use super::view::{self, Role, View};
+use crate::args::operator::WithKeys;
+use crate::output::counted;
+use capstan_proto::ids::{AttemptId, NodeId, ShardId};
+use capstan_proto::migration::{Migration, MigrationId, Way};
+use capstan_proto::rpc::v1::{self, verb::Verb};
+use capstan_proto::settings::UNFINISHED_CREATE;
+use capstan_proto::slot::SlotRange;
+use capstan_proto::topology::{NodeRow, SlotRun};
+
+/// Why there is no formation.
+#[derive(Debug, PartialEq, Eq)]
+pub(crate) enum Refusal {
+    /// The number of nodes does not fit.
+    Count(String),
+    /// A node has keys, or may have.
+    Keys(String),
+}
+
+/// The shards to be, and what becomes of the keys that their nodes have.
+#[derive(Debug)]
+pub(crate) struct Formation {
+    pub(super) parts: Vec<Part>,
+    /// The first shard takes all slots, and the others get theirs from it.
+    pub(super) spreads: bool,
+    /// The nodes that join with keys, and what becomes of those, in words.
+    pub(super) notes: Vec<(NodeId, String)>,
+}
+
+impl Formation {
+    pub(crate) fn of(
+        view: &View,
+        rows: &[&NodeRow],
+        replicas: usize,
+        flag: WithKeys,
+    ) -> Result<Self, Refusal> {
+        let mut with_keys = Vec::new();
+        for node in admission::free(view, rows.iter().map(|row| row.id)) {
+            let keys = admission::own_keys(view, node).map_err(Refusal::Keys)?;
+            with_keys.extend((keys > 0).then_some((node, keys)));
+        }
+        if let ([(source, keys)], true) = (&with_keys[..], view.topology.shards.is_empty()) {
+            let parts = plan::plan(&led_by(rows, Some(*source)), replicas).map_err(Refusal::Count)?;
+            admission::must_keep_keys(view, *source).map_err(Refusal::Keys)?;
+            let then = match parts.len() {
+                1 => "",
+                _ => ", then the other shards get their slots from it with the keys",
+            };
+            let (address, keys) = (view.address(*source), counted(*keys, "key"));
+            let note =
+                format!("{address} has {keys}, and all are kept: it becomes the primary of all slots{then}");
+            return Ok(Self { parts, spreads: true, notes: vec![(*source, note)] });
+        }
+        let spreads = view.topology.setting_on(UNFINISHED_CREATE);
+        let parts = as_begun(view, rows, replicas, spreads).map_err(Refusal::Count)?;
+        let mut notes = Vec::new();
+        for (node, _) in with_keys {
+            let leads = parts.iter().any(|part| part.nodes.first() == Some(&node));
+            let role = if leads { Role::Primary } else { Role::Replica };
+            let note = admission::judge(view, node, role, flag).map_err(Refusal::Keys)?;
+            notes.extend(note.map(|note| (node, note)));
+        }
+        Ok(Self { parts, spreads, notes })
+    }
+
+    /// The next step; an error if the cluster is formed otherwise, or a node has keys that the plan did not show.
+    pub(crate) fn next(&self, view: &View, fresh: impl FnOnce() -> ShardId) -> Result<Step, String> {
+        let is_marked = view.topology.setting_on(UNFINISHED_CREATE);
+        let step = match self.spreads {
+            true if is_marked => match plan::next(&widened(&self.parts), view, fresh)? {
+                Step::Formed => self.spread(view),
+                step @ (Step::Propose { .. } | Step::Await(_)) => step,
+            },
+            true if view.topology.shards.is_empty() => mark("yes", "the first shard will take all slots"),
+            true | false => plan::next(&self.parts, view, fresh)?,
+        };
+        // A node may have restarted on other files since the plan was shown.
+        let Step::Propose { verb: Verb::Join(join), .. } = &step else { return Ok(step) };
+        let node = NodeId::from_slice(&join.node).map_err(|bad| bad.to_string())?;
+        if self.notes.iter().any(|(noted, _)| *noted == node) {
+            return Ok(step);
+        }
+        match admission::own_keys(view, node) {
+            Ok(0) => Ok(step),
+            Ok(keys) => Err(admission::not_empty(view, node, keys)),
+            Err(why) => Ok(Step::Await(why)),
+        }
+    }
+
+    /// The next migration from the first shard, one at a time; after the last the mark goes.
+    fn spread(&self, view: &View) -> Step {
+        let topology = &view.topology;
+        if let Some(migration) = topology.migrations.values().next() {
+            let number = migration.target.and_then(|id| topology.shards.get(&id)).map_or(0, |row| row.number);
+            return Step::Await(format!("keys are being copied to shard {number}: see `capstan migrations`"));
+        }
+        let shard = |part: &Part| topology.shards.get(&topology.nodes.get(part.nodes.first()?)?.shard?);
+        let migration = |part: &Part| {
+            let (source, target) = (shard(self.parts.first()?)?.id, shard(part)?);
+            let share = SlotRange { first: part.slots.first, last: part.slots.last };
+            let slots =
+                SlotRange::of(&share.slots().filter(|it| topology.owner(*it) == Some(source)).collect());
+            let runs = slots.iter().map(|run| SlotRun { first: run.first, last: run.last, owner: None });
+            let said = format!("slots {} move to shard {}", view::runs(&Vec::from_iter(runs)), target.number);
+            let id = MigrationId { source, attempt: AttemptId(0) };
+            let wanted = Migration { id, target: Some(target.id), slots, way: Way::Copied };
+            (!wanted.slots.is_empty())
+                .then(|| Step::Propose { verb: Verb::BeginMigration((&wanted).into()), said })
+        };
+        let next = self.parts.iter().skip(1).find_map(migration);
+        next.unwrap_or_else(|| mark("no", "every shard has its slots and their keys"))
+    }
+}
+
+fn mark(value: &str, said: &str) -> Step {
+    let setting = v1::Setting { name: UNFINISHED_CREATE.to_owned(), value: value.to_owned() };
+    Step::Propose { verb: Verb::SetSetting(setting), said: said.to_owned() }
+}
+
+/// The nodes with one of them in front, where the plan takes the founder of its first shard from.
+fn led_by<'v>(rows: &[&'v NodeRow], first: Option<NodeId>) -> Vec<&'v NodeRow> {
+    let mut rows = rows.to_vec();
+    rows.sort_by_key(|row| Some(row.id) != first);
+    rows
+}
+
+/// The same parts, of which the first has all slots.
+fn widened(parts: &[Part]) -> Vec<Part> {
+    let mut parts = parts.to_vec();
+    if let (Some(first), Some(all)) = (parts.first_mut(), plan::slots(0, 1)) {
+        first.slots = all;
+    }
+    parts
+}
+
+/// The plan that an earlier run has followed. If a node had keys then, it is a member of the first shard now.
+fn as_begun(view: &View, rows: &[&NodeRow], replicas: usize, spreads: bool) -> Result<Vec<Part>, String> {
+    let as_named = plan::plan(rows, replicas)?;
+    let first_shard = view.shards().into_iter().take(1);
+    let members = first_shard.flat_map(|shard| [&shard.primary].into_iter().chain(&shard.replicas));
+    let mut plans: Vec<Vec<Part>> =
+        members.filter_map(|node| plan::plan(&led_by(rows, Some(*node)), replicas).ok()).collect();
+    plans.insert(if spreads { plans.len() } else { 0 }, as_named.clone());
+    let fits = |parts: &Vec<Part>| plan::fits(&if spreads { widened(parts) } else { parts.clone() }, view);
+    Ok(plans.into_iter().find(fits).unwrap_or(as_named))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::super::admission::tests::loaded;
+    use super::super::plan::tests::{obey, registered};
+    use super::*;
+    use capstan_proto::ids::ShardEpoch;
+    use capstan_proto::level::Level;
+    use capstan_proto::topology::Row;
+
+    fn started(keys: &[u64]) -> (View, Vec<NodeId>) {
+        let (mut view, ids) = registered(&["a", "a", "b", "b", "c", "c"][..keys.len()]);
+        view.topology.level = Level::SIXTH;
+        view.reports.extend(ids.iter().copied().zip(keys.iter().copied().map(loaded)));
+        (view, ids)
+    }
+
+    fn formation(view: &View, ids: &[NodeId], with_keys: bool) -> Result<Formation, Refusal> {
+        let rows = Vec::from_iter(ids.iter().map(|id| &view.topology.nodes[id]));
+        Formation::of(view, &rows, 1, WithKeys { with_keys })
+    }
+
+    /// What the meta group and the nodes make of a request, at once.
+    fn carry_out(view: &mut View, verb: Verb) {
+        match verb {
+            Verb::SetSetting(v1::Setting { name, value }) => view.topology.set(Row::Setting { name, value }),
+            Verb::BeginMigration(wanted) => {
+                let Migration { slots, target: owner, .. } = wanted.try_into().expect("a migration");
+                for SlotRange { first, last } in slots {
+                    view.topology.set(Row::Slots(SlotRun { first, last, owner }));
+                }
+            }
+            other => obey(view, &other),
+        }
+        for (id, report) in &mut view.reports {
+            report.whole_of = view.topology.nodes[id].shard.map(|shard| (shard, ShardEpoch(1)));
+            report.lease_left_ms = 1;
+        }
+    }
+
+    #[test]
+    fn the_node_with_keys_owns_every_slot_first_wherever_it_is_named_and_wherever_the_run_is_interrupted() {
+        for place in 0..6 {
+            let (mut view, ids) = started(&std::array::from_fn::<_, 6, _>(|at| u64::from(at == place) * 9));
+            let first = formation(&view, &ids, false).expect("one node may have keys");
+            assert!(first.parts[0].nodes[0] == ids[place] && first.notes[0].1.contains("has 9 keys"));
+            let mut sent = 0;
+            // Planned anew before every step, as by a fresh process.
+            loop {
+                let again = formation(&view, &ids, false).expect("the same nodes");
+                assert_eq!(again.parts, first.parts, "after {sent} steps");
+                match again.next(&view, || ShardId([100 + sent; 20])) {
+                    Ok(Step::Propose { verb, .. }) => {
+                        let gives_slots = matches!(verb, Verb::AddSlots(_));
+                        carry_out(&mut view, verb);
+                        let source = view.topology.led_by(ids[place]).map(|it| view.topology.runs_of(it.id));
+                        assert!(!gives_slots || source.is_some_and(|runs| view::count(&runs) == 16384));
+                    }
+                    other => break assert_eq!(other, Ok(Step::Formed)),
+                }
+                sent += 1;
+            }
+            assert_eq!(sent, 11, "two marks, six joins, all slots, two migrations");
+            assert_eq!(plan::next(&first.parts, &view, || ShardId([9; 20])), Ok(Step::Formed));
+        }
+    }
+
+    #[test]
+    fn slots_that_an_operator_has_moved_since_are_not_moved_back() {
+        let (mut view, ids) = started(&[0, 9, 0, 0]);
+        let (first, mut sent) = (formation(&view, &ids, false).expect("possible"), 0);
+        while let Ok(Step::Propose { verb, .. }) = first.next(&view, || ShardId([100 + sent; 20])) {
+            carry_out(&mut view, verb);
+            sent += 1;
+        }
+        let owner = view.topology.nodes[&ids[1]].shard;
+        view.topology.set(Row::Slots(SlotRun { owner, ..first.parts[1].slots }));
+        let again = formation(&view, &ids, false).expect("no node has keys of its own");
+        assert!(again.next(&view, || ShardId([9; 20])).is_err());
+    }
+
+    #[test]
+    fn several_nodes_with_keys_need_the_flag_and_the_plan_says_what_becomes_of_each() {
+        let (mut view, ids) = started(&[5, 7]);
+        assert!(
+            matches!(formation(&view, &ids, false), Err(Refusal::Keys(why)) if why.contains("--with-keys"))
+        );
+        let notes = formation(&view, &ids, true).expect("allowed").notes;
+        assert!(notes[0].1.contains("capstan repair") && notes[1].1.contains("capstan aside"), "{notes:?}");
+        view.topology.level = Level::FIFTH;
+        assert!(matches!(formation(&view, &ids, true), Err(Refusal::Keys(why)) if why.contains("level 6")));
+    }
+
+    #[test]
+    fn a_node_that_gets_keys_after_the_plan_was_shown_does_not_join() {
+        let (mut view, ids) = started(&[0, 0]);
+        let shown = formation(&view, &ids, false).expect("both are empty");
+        view.reports.insert(ids[0], loaded(3));
+        assert!(shown.next(&view, || ShardId([9; 20])).is_err_and(|why| why.contains("it has 3 keys")));
+    }
+}

@@ -1,0 +1,182 @@
+//! Nodes that have keys when they join: one of them becomes a cluster, any other needs an operator's word.
+
+use crate::servers::Servers;
+use crate::{addresses, list, node, text};
+use serde_json::Value;
+use std::io::{BufRead, BufReader, Write};
+use std::net::TcpStream;
+
+const KEYS: usize = 300;
+
+fn words(line: &str) -> Vec<&str> {
+    line.split(' ').collect()
+}
+
+fn run(servers: &Servers, line: &str) -> Value {
+    servers.json(&words(&format!("{line} --patience 60")))
+}
+
+fn is_refused(servers: &Servers, line: &str, why: &str) {
+    let (code, out, err) = servers.verb(&words(&format!("{line} --patience 60")));
+    assert!(code == 1 && err.contains(why), "{line}: {code} {out}{err}");
+}
+
+/// Sends commands on one connection; none may fail.
+fn send(address: &str, commands: &[&str]) {
+    let mut stream = TcpStream::connect(address).expect("it listens");
+    stream.write_all(format!("{}\r\nQUIT\r\n", commands.join("\r\n")).as_bytes()).expect("it reads");
+    let replies = Vec::from_iter(BufReader::new(stream).lines().map_while(Result::ok));
+    assert!(replies.len() > commands.len() && !replies.iter().any(|it| it.starts_with('-')), "{replies:?}");
+}
+
+/// A server runs alone, gets keys and these commands, and stops.
+fn fill_alone(servers: &mut Servers, address: &str, flags: &[&str], then: &[&str]) {
+    servers.standalone(address, flags);
+    let pairs = String::from_iter((0..KEYS).map(|number| format!(" key{number} {number}")));
+    send(address, &[&[&*format!("MSET{pairs}")], then].concat());
+    servers.stop_node(address);
+}
+
+fn start(servers: &mut Servers, nodes: &[&String]) {
+    nodes.iter().for_each(|address| servers.node_at(address, &[]));
+    servers.wait("all have registered", |all| {
+        let known = addresses(all);
+        nodes.iter().all(|address| known.contains(address))
+    });
+}
+
+fn has_every_key(servers: &Servers) {
+    for number in 0..KEYS {
+        assert_eq!(servers.get(&format!("key{number}")), number.to_string());
+    }
+}
+
+fn count(servers: &Servers, address: &str) -> usize {
+    servers.tell(address, "DBSIZE")[1..].parse().expect("a number")
+}
+
+#[test]
+fn a_standalone_server_becomes_a_cluster_with_every_key_though_create_is_killed() {
+    let mut servers = Servers::start(1, &[]);
+    let nodes = [0, 1, 2, 3].map(|number| servers.address(number));
+    // Empty, the node that is named last would be a replica.
+    let source = &nodes[3];
+    fill_alone(&mut servers, source, &["--appendonly", "yes"], &["PEXPIREAT key0 9000000000000"]);
+    start(&mut servers, &nodes.each_ref());
+    let create = format!("create {} --replicas 1 --yes", nodes.join(" "));
+    let plan = run(&servers, &format!("{create} --dry-run"));
+    assert_eq!(plan["shards"][0]["primary"], **source);
+    assert!(text(&plan["notes"][0]).contains("has 300 keys"), "{plan}");
+
+    // The migration is to be still under way when the verb is killed.
+    run(&servers, "settings set migration-rate 100kb");
+    let creating = servers.going_on(&words(&create));
+    creating.line_with("move to shard 2");
+    drop(creating);
+    has_every_key(&servers);
+
+    let created = run(&servers, &create);
+    assert_eq!(run(&servers, &create)["steps"], 0);
+    for (shard, planned) in list(&created["shards"]).iter().zip(list(&plan["shards"])) {
+        assert!(["slots", "primary", "replicas"].iter().all(|it| shard[it] == planned[it]), "{created}");
+    }
+    has_every_key(&servers);
+    servers.wait("each key is on one primary and its replica", |all| {
+        let counts = nodes.each_ref().map(|address| count(all, address));
+        counts.iter().sum::<usize>() == 2 * KEYS && !counts.contains(&0) && all.verb(&["check"]).0 == 0
+    });
+    run(&servers, "verify");
+    // The replica has the keys that were there before the shard was.
+    run(&servers, "failover 1");
+    has_every_key(&servers);
+}
+
+#[test]
+fn a_dump_becomes_a_cluster_and_keys_of_another_database_stop_that_until_they_are_moved() {
+    let mut servers = Servers::start(1, &[]);
+    let nodes = [0, 1].map(|number| servers.address(number));
+    fill_alone(&mut servers, &nodes[1], &[], &["MOVE key7 3", "SAVE"]);
+    start(&mut servers, &nodes.each_ref());
+    let create = format!("create {} --yes", nodes.join(" "));
+    servers.wait("the node says why it cannot start", |all| all.verb(&["check"]).1.contains("database"));
+    is_refused(&servers, &create, "cannot load its data");
+    assert_eq!(run(&servers, "shards"), Value::Array(Vec::new()));
+
+    servers.stop_node(&nodes[1]);
+    servers.standalone(&nodes[1], &[]);
+    send(&nodes[1], &["SELECT 3", "MOVE key7 0", "SAVE"]);
+    servers.stop_node(&nodes[1]);
+    servers.node_at(&nodes[1], &[]);
+    servers.wait("it has loaded", |all| !all.verb(&["check"]).1.contains("cannot start"));
+    run(&servers, &create);
+    has_every_key(&servers);
+
+    // A member of a shard does not go back, even if it has forgotten the cluster state.
+    servers.stop_node(&nodes[1]);
+    let dir = servers.dir(&nodes[1]);
+    std::fs::remove_file(dir.join("cluster-state")).expect("it was saved");
+    servers.standalone_is_refused(&nodes[1], "start it with --meta");
+}
+
+#[test]
+fn no_verb_and_no_command_takes_a_node_with_keys_into_a_cluster_without_the_flag() {
+    let mut servers = Servers::start(1, &[]);
+    let [primary, full, other] = [0, 1, 2].map(|number| servers.address(number));
+    for address in [&full, &other] {
+        fill_alone(&mut servers, address, &["--appendonly", "yes"], &[]);
+    }
+    start(&mut servers, &[&primary, &full, &other]);
+    is_refused(&servers, &format!("create {primary} {full} {other} --yes"), "--with-keys");
+    is_refused(&servers, "backup restore tests/stored/version-1 --yes", "it has 300 keys");
+    run(&servers, &format!("create {primary} --yes"));
+
+    let file = servers.path("cluster.toml");
+    std::fs::write(&file, format!("[[shard]]\nnodes = [\"{primary}\", \"{full}\"]\n")).expect("a file");
+    for line in [
+        format!("create {primary} {full} --replicas 1 --yes"),
+        format!("join {full} --shard 1"),
+        format!("join {full} --new-shard"),
+        format!("add-node {full}"),
+        format!("add-node {full} --new-shard --dry-run"),
+        format!("replicate {full} 1 --yes"),
+        format!("apply -f {} --yes", file.display()),
+    ] {
+        is_refused(&servers, &line, "it has 300 keys");
+    }
+    assert!(servers.verb(&["repair", "--yes"]).1.contains("no spare"));
+    let meet = |address: &str| format!("CLUSTER MEET {}", address.replace(':', " "));
+    assert!(servers.tell(&primary, &meet(&full)).contains("is not empty"));
+    assert!(servers.tell(&full, &meet(&primary)).contains("is not empty"));
+    let rows = run(&servers, "nodes");
+    let replicate = format!("CLUSTER REPLICATE {}", text(&node(&rows, &primary)["id"]));
+    assert!(servers.tell(&full, &replicate).starts_with("-ERR"));
+    for address in [&full, &other] {
+        assert_eq!(node(&run(&servers, "nodes"), address)["role"], "unassigned");
+        assert_eq!(count(&servers, address), KEYS);
+    }
+
+    let said = run(&servers, &format!("add-node {full} --with-keys"));
+    assert!(text(&said["said"]).contains("has 300 keys: as a replica it sets its keys aside"), "{said}");
+    let said = run(&servers, &format!("add-node {other} --new-shard --with-keys"));
+    assert!(text(&said["said"]).contains("has 300 keys: as a primary it keeps its keys"), "{said}");
+    is_refused(&servers, &format!("replicate {other} 1 --yes"), "it has 300 keys");
+    assert_eq!([&full, &other].map(|address| count(&servers, address)), [0, KEYS]);
+}
+
+#[test]
+fn a_shard_without_any_copy_gets_no_replica_and_the_advice_serves_it_again() {
+    let mut servers = Servers::start(1, &[]);
+    let [lost, fresh] = [0, 1].map(|number| servers.address(number));
+    start(&mut servers, &[&lost, &fresh]);
+    run(&servers, &format!("create {lost} --yes"));
+    servers.stop_node(&lost);
+    servers.wait("it is declared lost", |all| all.verb(&["lost", &lost]).0 == 0);
+    for line in
+        [format!("add-node {fresh} --shard 1"), format!("add-node {fresh}"), format!("replicate {fresh} 1")]
+    {
+        is_refused(&servers, &format!("{line} --wait 5"), "`capstan repair`");
+    }
+    assert_eq!(node(&run(&servers, "nodes"), &fresh)["role"], "unassigned");
+    run(&servers, "repair --yes");
+    assert_eq!(servers.set("key", "1"), "+OK");
+}
