@@ -47,6 +47,7 @@ pub(super) fn left_behind(verb: &Verb, now: UnixMs) -> Ended {
             BackupVerb::Restore(_) => {
                 "a part may be restored; the same command with --replace does all of it"
             }
+            BackupVerb::AcceptPartial(_) => "it may be accepted: `capstan check` tells",
             BackupVerb::List { .. } | BackupVerb::Verify { .. } => "nothing was changed",
         },
         Verb::Drain(_) => "the node stays drained; `capstan drain NODE --end` takes that back",

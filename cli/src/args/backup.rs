@@ -30,6 +30,8 @@ pub(crate) enum BackupVerb {
     },
     /// Puts a backup into a cluster of any number of shards; one that is not formed yet gets the backup's shape
     Restore(RestoreArgs),
+    /// Keeps the data as an interrupted restore has left it, so that `capstan check` no longer reports that restore
+    AcceptPartial(Steps),
 }
 
 #[derive(Args)]

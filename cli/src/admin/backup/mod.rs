@@ -12,6 +12,7 @@ mod peers;
 mod replicas;
 mod restore;
 mod shape;
+pub(super) mod unfinished;
 mod until;
 
 use crate::args::backup::{BackupArgs, BackupVerb};
@@ -32,6 +33,7 @@ pub(super) async fn run(BackupArgs { verb, ask }: BackupArgs) -> Result<Ended, E
         BackupVerb::List { dir } => list(&dir, ask.json)?,
         BackupVerb::Verify { dir } => verify(&dir, ask.json).await?,
         BackupVerb::Restore(args) => restore::run(&args, &ask).await?,
+        BackupVerb::AcceptPartial(steps) => unfinished::accept(steps, &ask).await?,
     }
     Ok(Ended::Well)
 }

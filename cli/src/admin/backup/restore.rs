@@ -5,7 +5,7 @@
 use super::folder::{self, Reader};
 use super::manifest::{Manifest, slots_of};
 use super::peers::{self, Peer, owners, round};
-use super::{Meter, replicas, shape, tell, until};
+use super::{Meter, replicas, shape, tell, unfinished, until};
 use crate::admin::client::Client;
 use crate::admin::steps::{self, Progress};
 use crate::admin::view::{Role, View};
@@ -75,23 +75,48 @@ async fn restore(args: &RestoreArgs, ask: &Ask) -> Result<(), Ended> {
         change::ask(&mut client, None, verb).await?;
     }
     if let Some(keys) = keys {
-        let began = RealClock.boot();
-        let sent = send(&mut client, &manifest, args, ask).await;
-        let peers = sent.map_err(|ended| Ended::refused(format!("{changed}: {}", ended.why())))?;
-        let ends =
-            put(peers, args, Meter::new("in place", keys, ask.json)).await.map_err(|ended| Ended::Badly {
-                code: Code::Unknown,
-                message: format!(
-                    "{}. A part may be restored; the same command with --replace does all of it",
-                    ended.why()
-                ),
-            })?;
-        // A first copy is less work than all this was.
-        let limit = 2 * RealClock.boot().since(began) + Duration::from_secs(ask.patience);
-        replicas::have(&mut client, ask, &ends, RealClock.boot().after(limit)).await?;
+        restore_keys(&mut client, (&manifest, keys), args, ask, changed).await?;
     }
     let what = if keys.is_some() { "is restored" } else { "is restored, without keys" };
     tell(&manifest, what, json!({ "done": true, "steps": said }), ask.json);
+    Ok(())
+}
+
+/// `changed` says what a failure leaves behind before the first key is replaced.
+async fn restore_keys(
+    client: &mut Client,
+    (manifest, keys): (&Manifest, u64),
+    args: &RestoreArgs,
+    ask: &Ask,
+    changed: &str,
+) -> Result<(), Ended> {
+    let began = RealClock.boot();
+    let sent = send(client, manifest, args, ask).await;
+    let unchanged = |ended: Ended| Ended::refused(format!("{changed}: {}", ended.why()));
+    let mut peers = sent.map_err(unchanged)?;
+    unfinished::begin(client, manifest).await.map_err(unchanged)?;
+    let ends = put(&mut peers, args, Meter::new("in place", keys, ask.json)).await.map_err(|ended| {
+        Ended::Badly {
+            code: Code::Unknown,
+            message: format!(
+                "{}. A part may be restored; the same command with --replace does all of it",
+                ended.why()
+            ),
+        }
+    })?;
+    // While the connections are open no other restore can begin, whose mark this would clear.
+    unfinished::end(client).await.map_err(|ended| Ended::Badly {
+            code: Code::Unknown,
+            message: format!(
+                "the primaries have all of the backup, and that could not be recorded: {}. If `capstan check` reports this \
+                 restore, say `capstan backup accept-partial`",
+                ended.why()
+            ),
+        })?;
+    drop(peers);
+    // A first copy is less work than all this was.
+    let limit = 2 * RealClock.boot().since(began) + Duration::from_secs(ask.patience);
+    replicas::have(client, ask, &ends, RealClock.boot().after(limit)).await?;
     Ok(())
 }
 
@@ -186,13 +211,13 @@ async fn send(
 
 /// Says where each log ends with it.
 async fn put(
-    mut peers: Vec<Peer>,
+    peers: &mut [Peer],
     args: &RestoreArgs,
     mut meter: Meter,
 ) -> Result<Vec<(ShardId, Position)>, Ended> {
     let request = Request::Put(if args.replace { Present::Replaced } else { Present::Kept });
     loop {
-        let replies = round(&mut peers, &request).await?;
+        let replies = round(peers, &request).await?;
         if replies.iter().all(|reply| reply.done) {
             let ends = peers
                 .iter()
