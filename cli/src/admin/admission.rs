@@ -12,6 +12,7 @@ use crate::output::{Ended, counted};
 use capstan_proto::env::{Clock, RealClock};
 use capstan_proto::ids::{NodeId, ShardId, Version};
 use capstan_proto::level::Level;
+use capstan_proto::topology::NodeRow;
 use std::time::Duration;
 
 const LOOK_EVERY: Duration = Duration::from_millis(50);
@@ -61,11 +62,16 @@ pub(super) async fn known(
     let began = RealClock.boot();
     loop {
         let waited = RealClock.boot().since(began);
-        let is_dead = |node: &NodeId| view.topology.nodes.get(node).is_some_and(|row| row.dead);
+        let has_ended = |node: &NodeId| {
+            let life = view.reports.get(node).and_then(|report| report.life);
+            let has_failed =
+                |row: &NodeRow| view.unreadable(*node).is_some() && life == Some(row.incarnation);
+            view.topology.nodes.get(node).is_some_and(|row| row.dead || has_failed(row))
+        };
         let awaits_level =
             || view.topology.level < Level::SIXTH && nodes.iter().any(|node| own_keys(&view, *node) != Ok(0));
         match nodes.iter().find_map(|node| Some((node, own_keys(&view, *node).err()?))) {
-            Some((node, why)) if is_dead(node) || waited >= Duration::from_secs(ask.patience) => {
+            Some((node, why)) if has_ended(node) || waited >= Duration::from_secs(ask.patience) => {
                 return Err(Ended::refused(format!(
                     "nothing was done: {why}, so it may hold keys. Try again when it is up, or wait longer with --patience"
                 )));
