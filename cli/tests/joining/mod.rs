@@ -161,6 +161,11 @@ fn no_verb_and_no_command_takes_a_node_with_keys_into_a_cluster_without_the_flag
     assert!(text(&said["said"]).contains("has 300 keys: as a primary it keeps its keys"), "{said}");
     is_refused(&servers, &format!("replicate {other} 1 --yes"), "it has 300 keys");
     assert_eq!([&full, &other].map(|address| count(&servers, address)), [0, KEYS]);
+    servers.wait("check reports the keys that the primary has brought", |all| {
+        all.verb(&["check"]).1.contains("capstan repair")
+    });
+    run(&servers, "repair --yes");
+    has_every_key(&servers);
 }
 
 #[test]
