@@ -287,6 +287,8 @@ pub(crate) struct JoinArgs {
     #[arg(long, conflicts_with = "shard")]
     pub(crate) new_shard: bool,
     #[command(flatten)]
+    pub(crate) keys: operator::WithKeys,
+    #[command(flatten)]
     pub(crate) step: Step,
     #[command(flatten)]
     pub(crate) request: Request,

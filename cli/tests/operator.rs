@@ -1,5 +1,6 @@
 //! The verbs that run a cluster as a whole, as an operator uses them: servers that were started by hand, and real files.
 
+mod joining;
 mod manners;
 mod past;
 mod reshape;

@@ -145,7 +145,10 @@ fn of_node(view: &View, node: &NodeRow) -> Option<Finding> {
     }
     if free && view.silent_for(node.id).is_none() {
         let found = Finding::new("free", &at, format!("node {at} belongs to no shard"));
-        return Some(found.advise(format!("`capstan add-node {at}` has it hold a copy")));
+        let refusal = super::admission::must_be_empty(view, &[node.id]).err();
+        return Some(
+            found.advise(refusal.unwrap_or_else(|| format!("`capstan add-node {at}` has it hold a copy"))),
+        );
     }
     let busy = health.filter(|health| health.busy_ms >= BUSY_MS)?;
     let (command, lasting) = (&busy.busy_command, output::duration(busy.busy_ms));

@@ -78,6 +78,7 @@ pub(super) fn wrong(view: &View, members: &v1::MembersReply) -> (Served, Vec<Fin
         }
         findings.extend(view.topology.nodes.get(node).and_then(|row| of_disk(view, row)));
     }
+    findings.extend(super::backup::unfinished::finding(view));
     (served, findings)
 }
 

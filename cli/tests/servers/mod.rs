@@ -1,6 +1,8 @@
 //! Meta servers and data nodes as somebody starts them by hand, one process each, on several loopback addresses that stand
 //! for machines. Nothing is formed, and nothing is left behind.
 
+mod directories;
+
 use capstan_tests::deadline::{OutputInTime, WaitInTime};
 use capstan_tests::process::{PATIENT, wait_until};
 use rustix::process::{Pid, Signal, kill_process};

@@ -1,7 +1,9 @@
 //! Backups under load, and the disasters of docs/operations.md. No two nodes have a folder in common, nor one with the verb.
 
 mod adopted;
+mod earlier;
 mod load;
+mod partial;
 mod until;
 
 use crate::servers::Servers;

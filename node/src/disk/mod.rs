@@ -22,6 +22,7 @@ mod recovery;
 mod roll;
 mod segments;
 pub mod stand_in;
+pub(crate) mod standalone;
 mod start;
 mod status;
 mod tending;

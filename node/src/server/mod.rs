@@ -245,9 +245,13 @@ async fn open_alone(env: &Env, settings: &Config) -> Result<(Folder, NodeId), No
         let folder = Folder::open(&env, &dir)?;
         let identity = folder.identity()?;
         // Serving all slots of a cluster's node from a copy of nothing would answer its clients wrongly.
-        match identity.group {
-            Some(_) => Err(NodeError::OfACluster(dir.as_ref().clone())),
-            None => Ok((folder, identity.node)),
+        // One that has registered and never saw a shard may go back: it may hold databases that a cluster cannot load.
+        let is_standalone = identity.group.is_none()
+            || folder.cluster_state()?.is_none_or(|saved| saved.topology.shards.is_empty())
+                && crate::disk::standalone::is_of_no_shard(&env, std::path::Path::new(&*dir));
+        match is_standalone {
+            true => Ok((folder, identity.node)),
+            false => Err(NodeError::OfACluster(dir.as_ref().clone())),
         }
     });
     opened.await.unwrap_or_else(|error| Err(NodeError::Ended(error.to_string())))

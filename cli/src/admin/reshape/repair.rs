@@ -11,7 +11,7 @@ use super::keys::{Primaries, Trouble};
 use crate::admin::check::unexplained::{self, Unexplained};
 use crate::admin::plan::machine;
 use crate::admin::view::View;
-use crate::admin::{client, health};
+use crate::admin::{admission, client, health};
 use crate::args::reshape::RepairArgs;
 use crate::output::Ended;
 use capstan_proto::ids::{NodeId, ShardId};
@@ -30,7 +30,7 @@ const START_ONE: &str = "start another node, and ask again";
 pub(super) async fn run(args: RepairArgs) -> Result<Ended, Ended> {
     let mut client = client(&args.reshape.ask)?;
     let servers = client.members().await?;
-    let view = View::now(&mut client).await?;
+    let view = admission::with_spares(&mut client).await?;
     let view = unexplained::counted_in(&mut client, view).await?;
     if view.topology.shards.is_empty() {
         return Err(Ended::refused("the cluster has no shard yet: `capstan create` forms one"));
@@ -91,7 +91,9 @@ pub(super) fn course<'v>(view: &'v View, found: &Found, strays: Twice) -> Course
     let idle = |row: &&NodeRow| {
         row.shard.is_none() && lives(view, row.id) && !view.topology.drained.contains(&row.id)
     };
-    let mut free = view.topology.nodes.values().filter(idle).collect();
+    let is_empty = |row: &&NodeRow| admission::own_keys(view, row.id) == Ok(0);
+    let mut free = view.topology.nodes.values().filter(idle).filter(is_empty).collect();
+    course.notes.extend(admission::no_spares(view));
     inherit(&mut course, &mut free);
     cover(&mut course, found);
     for (slot, holders) in found {
