@@ -119,10 +119,14 @@ impl Disk for RealDisk {
     }
 
     fn replace(&self, path: &Path, bytes: &[u8]) -> io::Result<()> {
-        let dir = path.parent().unwrap_or_else(|| Path::new("."));
+        let dir = directory_of(path);
         let mut fresh = path.as_os_str().to_owned();
         fresh.push(".new");
         let mut file = OpenOptions::new().write(true).create(true).truncate(true).open(&fresh)?;
+        // Before the content, which may hold a password.
+        if let Ok(old) = std::fs::metadata(path) {
+            file.set_permissions(old.permissions())?;
+        }
         file.write_all(bytes)?;
         file.sync_data()?;
         std::fs::rename(&fresh, path)?;
@@ -131,8 +135,7 @@ impl Disk for RealDisk {
 
     fn exchange(&self, path: &Path, bytes: &[u8]) -> io::Result<()> {
         use rustix::fs::{CWD, RenameFlags, renameat_with};
-        let (dir, spare) =
-            (File::open(path.parent().unwrap_or_else(|| Path::new(".")))?, path.with_extension("spare"));
+        let (dir, spare) = (File::open(directory_of(path))?, path.with_extension("spare"));
         // A process may have died behind its exchange: on the medium the spare would still be the file itself.
         dir.sync_all()?;
         let mut file = OpenOptions::new().write(true).create(true).truncate(false).open(&spare)?;
@@ -160,6 +163,11 @@ impl Disk for RealDisk {
     }
 }
 
+/// The parent of a bare file name is empty.
+fn directory_of(path: &Path) -> &Path {
+    path.parent().filter(|dir| !dir.as_os_str().is_empty()).unwrap_or(Path::new("."))
+}
+
 /// Device and inode of a lock's file. The first release told those of the folder: the mark, in bits that no device has,
 /// keeps one from being taken for the other.
 fn place(meta: &std::fs::Metadata) -> (u64, u64) {
@@ -171,6 +179,15 @@ fn place(meta: &std::fs::Metadata) -> (u64, u64) {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn a_replaced_file_keeps_its_mode_and_a_bare_name_has_a_directory() {
+        use std::os::unix::fs::PermissionsExt;
+        let file = tempfile::NamedTempFile::new().expect("a file of mode 600");
+        RealDisk.replace(file.path(), b"requirepass = 'x'").expect("room");
+        assert_eq!(std::fs::metadata(file.path()).expect("there").permissions().mode() & 0o777, 0o600);
+        assert_eq!(directory_of(Path::new("node.toml")), Path::new("."));
+    }
 
     #[test]
     fn a_file_that_is_exchanged_takes_turns_with_its_spare() {
