@@ -59,7 +59,9 @@ fn an_export_is_refused_in_valkeys_words() {
         // Valkey says OK to this one.
         (2, "1 2 NODE #4", "Target node is not a primary."),
     ] {
-        assert_eq!(refused(byte, &format!("MIGRATESLOTS SLOTSRANGE {rest}")), format!("ERR {text}"));
+        for word in ["SLOTSRANGE", "SLOTSRANGE\0"] {
+            assert_eq!(refused(byte, &format!("MIGRATESLOTS {word} {rest}")), format!("ERR {text}"));
+        }
     }
 }
 

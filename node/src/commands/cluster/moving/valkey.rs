@@ -63,7 +63,8 @@ pub(super) fn exports(view: &View, args: Args<'_>) -> Result<Vec<Verb>, Error> {
 
 /// Reads SLOTSRANGE and the numbers behind it.
 fn ranges(args: Args<'_>, at: &mut usize) -> Result<BTreeSet<Slot>, Error> {
-    if !args.is(*at, "SLOTSRANGE") {
+    // valkey-cli 9.1 sends the word with its terminating zero, which Valkey accepts.
+    if !args.is(*at, "SLOTSRANGE") && !args.is(*at, "SLOTSRANGE\0") {
         return Err(Error::Syntax);
     }
     *at += 1;
