@@ -69,7 +69,7 @@ pub(crate) struct Step {
     /// Shows what would be done, and does nothing
     #[arg(long, global = true)]
     pub(crate) dry_run: bool,
-    /// Changes nothing, since this verb never asks: scripts may say it to every verb
+    /// Accepted and ignored: this command never prompts
     #[arg(long, short, global = true)]
     yes: bool,
 }
