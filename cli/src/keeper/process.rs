@@ -2,12 +2,16 @@
 //!
 //! So a child is known by its number alone. That is safe: until its end has been asked for, the number is nobody else's.
 
+use parking_lot::Mutex;
 use rustix::process::{Pid, Signal, WaitOptions, getpid, kill_process, waitpid};
 use std::io;
 use std::os::unix::process::ExitStatusExt;
 use std::process::{Command, ExitStatus, Stdio};
 use tokio::net::unix::pipe;
 use tokio::signal::unix::{SignalKind, signal};
+
+/// The children that somebody will wait for. Any other child of process 1 is an orphan that the kernel has handed to it.
+static OURS: Mutex<Vec<Pid>> = Mutex::new(Vec::new());
 
 /// A child whose end has not been asked for.
 pub(super) struct Process {
@@ -18,7 +22,9 @@ pub(super) struct Process {
 
 impl Process {
     pub(super) fn start(command: &mut Command) -> io::Result<Self> {
+        let mut ours = OURS.lock();
         let mut child = command.stdin(Stdio::null()).stdout(Stdio::piped()).spawn()?;
+        ours.push(Pid::from_child(&child));
         let said = child.stdout.take().and_then(|said| pipe::Receiver::from_owned_fd(said.into()).ok());
         Ok(Self { pid: Pid::from_child(&child), said })
     }
@@ -27,14 +33,15 @@ impl Process {
     /// it; the kernel gives another.
     pub(super) fn inherit(pid: Pid) -> Option<Self> {
         let said = || pipe::OpenOptions::new().open_receiver(format!("/proc/{pid}/fd/1")).ok();
-        (parent_of(pid) == Some(getpid())).then(|| Self { pid, said: said() })
+        (parent_of(pid) == Some(getpid())).then(|| {
+            OURS.lock().push(pid);
+            Self { pid, said: said() }
+        })
     }
 
     /// A child of this child: the worker of a supervisor.
     pub(super) fn child(&self) -> Option<Pid> {
-        let names = std::fs::read_dir("/proc").ok()?.filter_map(Result::ok);
-        let mut all = names.filter_map(|entry| number(entry.file_name().to_str()?));
-        all.find(|pid| parent_of(*pid) == Some(self.pid))
+        children_of(self.pid).next()
     }
 
     pub(super) fn signal(&self, signal: Signal) {
@@ -47,11 +54,30 @@ impl Process {
         let mut some_child = signal(SignalKind::child())?;
         loop {
             if let Some((_, status)) = waitpid(Some(self.pid), WaitOptions::NOHANG)? {
+                OURS.lock().retain(|pid| *pid != self.pid);
                 return Ok(ExitStatus::from_raw(status.as_raw()));
             }
+            reap_orphans();
             some_child.recv().await;
         }
     }
+}
+
+/// In a container nobody else takes the worker of a killed supervisor off the process table.
+fn reap_orphans() {
+    if getpid().is_init() {
+        let ours = OURS.lock();
+        for orphan in children_of(getpid()).filter(|pid| !ours.contains(pid)) {
+            // One that still runs is met again when it ends.
+            let _ = waitpid(Some(orphan), WaitOptions::NOHANG);
+        }
+    }
+}
+
+fn children_of(parent: Pid) -> impl Iterator<Item = Pid> {
+    let names = std::fs::read_dir("/proc").into_iter().flatten().filter_map(Result::ok);
+    let all = names.filter_map(|entry| number(entry.file_name().to_str()?));
+    all.filter(move |pid| parent_of(*pid) == Some(parent))
 }
 
 /// The number of a process, as it is written.
