@@ -56,7 +56,7 @@ pub enum EndpointType {
 /// What tells two lives of a process on one machine apart from two machines (►13).
 #[derive(Debug, Clone, PartialEq, Eq, Hash, Default, Serialize, Deserialize)]
 pub struct ProcessPlace {
-    /// `/etc/machine-id`, empty if the machine has none: then nothing is proved.
+    /// `/etc/machine-id`, or the boot id where there is none. If it is empty, nothing is proved.
     pub machine: String,
     /// `/proc/sys/kernel/random/boot_id`.
     pub boot: String,

@@ -193,10 +193,14 @@ impl Folder {
             Ok(Some(bytes)) => String::from_utf8_lossy(&bytes).trim().to_owned(),
             Ok(None) | Err(_) => String::new(),
         };
+        let boot = text("/proc/sys/kernel/random/boot_id");
+        // Many container images have no machine id. A boot id names one running kernel just as well.
+        let machine =
+            Some(text("/etc/machine-id")).filter(|id| !id.is_empty()).unwrap_or_else(|| boot.clone());
         ProcessPlace {
             // Without a folder there is no lock, so nothing is proved by being in the same place.
-            machine: if self.lock.is_some() { text("/etc/machine-id") } else { String::new() },
-            boot: text("/proc/sys/kernel/random/boot_id"),
+            machine: if self.lock.is_some() { machine } else { String::new() },
+            boot,
             pid_namespace: std::fs::metadata("/proc/self/ns/pid").map(|meta| meta.ino()).unwrap_or_default(),
             folder: self.lock.as_ref().map(|lock| lock.inode()).unwrap_or_default(),
         }
