@@ -168,6 +168,8 @@ pub struct NodeCore {
     pub id: OnceLock<NodeId>,
     /// The port that clients reach, once it is bound.
     pub port: OnceLock<u16>,
+    /// The addresses that a node of a cluster listens on, and the one that it reaches the meta group from.
+    pub(crate) local: crate::cluster::addresses::Local,
     /// Where it is written down what was served when, if anybody wants to know.
     pub trace: OnceLock<ServingTrace>,
 }
@@ -234,6 +236,7 @@ impl NodeCore {
             run_id: id.iter().map(|byte| format!("{byte:02x}")).collect(),
             id: OnceLock::new(),
             port: OnceLock::new(),
+            local: Default::default(),
             trace: OnceLock::new(),
             env,
         })

@@ -1,14 +1,29 @@
-//! How this node says it can be reached: what its settings announce, else what it is bound to.
+//! How this node says it can be reached: what its settings announce, else what it is bound to, and for a wildcard the
+//! address from which it reaches the meta group.
 //!
 //! It decides nothing else, and looks at the settings each time, so that a change of them is seen.
 
 use crate::config::Key;
 use crate::core::NodeCore;
 use capstan_proto::topology::{Addresses, EndpointType};
-use std::net::IpAddr;
+use std::net::{IpAddr, Ipv4Addr, Ipv6Addr};
+use std::sync::OnceLock;
+use std::time::Duration;
 
 /// Peers connect to the client port plus this.
 pub const PEER_PORT_OFFSET: u16 = 10_000;
+
+/// A name server is waited for so long.
+const RESOLVE_LIMIT: Duration = Duration::from_secs(2);
+
+/// What a node has found out about its host.
+#[derive(Debug, Default)]
+pub(crate) struct Local {
+    /// Where its client port is bound.
+    pub(crate) bound: OnceLock<Vec<IpAddr>>,
+    /// The one of its addresses that connections to the meta group come from.
+    route: OnceLock<IpAddr>,
+}
 
 /// The addresses of this node now. The address is empty while nothing says it: clients then keep the host they used.
 #[must_use]
@@ -32,7 +47,11 @@ pub(crate) fn announced(core: &NodeCore) -> Addresses {
         _ => EndpointType::Ip,
     };
     Addresses {
-        ip: if ip.is_empty() { first_bound(core) } else { ip.as_ref().clone() },
+        ip: if ip.is_empty() {
+            choose(&bound(core), core.local.route.get().copied()).map(|ip| ip.to_string()).unwrap_or_default()
+        } else {
+            ip.as_ref().clone()
+        },
         port,
         peer_port,
         hostname: config.text(Key::ClusterAnnounceHostname).as_ref().clone(),
@@ -40,9 +59,70 @@ pub(crate) fn announced(core: &NodeCore) -> Addresses {
     }
 }
 
-/// The first address to listen on that others can dial.
-fn first_bound(core: &NodeCore) -> String {
-    let bound = core.config.bind_addresses();
-    let numeric = |text: &String| text.parse::<IpAddr>().is_ok_and(|ip| !ip.is_unspecified());
-    bound.into_iter().map(|(address, _)| address).find(numeric).unwrap_or_default()
+/// Where the client port is bound; for a node that has not recorded that, the numeric addresses of `bind`.
+pub(crate) fn bound(core: &NodeCore) -> Vec<IpAddr> {
+    let numeric = |(name, _): (String, _)| match name.trim_matches(['[', ']']) {
+        "*" => Some(Ipv4Addr::UNSPECIFIED.into()),
+        "::*" => Some(Ipv6Addr::UNSPECIFIED.into()),
+        name => name.parse().ok(),
+    };
+    let named = || core.config.bind_addresses().into_iter().filter_map(numeric).collect();
+    core.local.bound.get().cloned().unwrap_or_else(named)
+}
+
+/// The address that others can dial. A node whose meta group is beyond loopback has its peers there too.
+fn choose(bound: &[IpAddr], route: Option<IpAddr>) -> Option<IpAddr> {
+    let named = || bound.iter().copied().filter(|ip| !ip.is_unspecified());
+    let by_wildcard = route.filter(|route| is_in_wildcard(bound, *route));
+    let outer = route.filter(|route| !route.is_loopback());
+    let outer = outer.and_then(|_| named().find(|ip| !ip.is_loopback()).or(by_wildcard));
+    outer.or_else(|| named().next()).or(by_wildcard)
+}
+
+fn is_in_wildcard(bound: &[IpAddr], ip: IpAddr) -> bool {
+    bound.iter().any(|any| any.is_unspecified() && any.is_ipv4() == ip.is_ipv4())
+}
+
+/// Finds out from which address this node reaches a meta server, unless that is known or of no use.
+pub(super) async fn learn(core: &NodeCore, meta: &str) {
+    let (net, bound) = (&core.env.net, bound(core));
+    if core.local.route.get().is_some() || bound.iter().all(IpAddr::is_loopback) {
+        return;
+    }
+    let servers = tokio::time::timeout(RESOLVE_LIMIT, net.resolve(meta)).await.unwrap_or_default();
+    let mut sources = servers.into_iter().filter_map(|server| net.source_for(server));
+    let Some(route) = sources.find(|source| choose(&bound, Some(*source)).is_some()) else { return };
+    core.local.route.get_or_init(|| route);
+    if route.is_loopback()
+        && is_in_wildcard(&bound, route)
+        && core.config.text(Key::ClusterAnnounceIp).is_empty()
+    {
+        tracing::warn!(
+            "this node reaches the meta group over loopback, so other hosts cannot reach it: if there are any, set \
+             cluster-announce-ip, or name the meta servers by their outer addresses"
+        );
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_wildcard_is_announced_as_the_address_that_reaches_the_meta_group() {
+        for (bound, route, announced) in [
+            ("0.0.0.0", "10.0.0.5", "10.0.0.5"),
+            ("0.0.0.0 ::", "fd00::5", "fd00::5"),
+            ("0.0.0.0", "127.0.0.1", "127.0.0.1"),
+            ("0.0.0.0", "fd00::5", ""),
+            ("0.0.0.0", "", ""),
+            ("127.0.0.1 10.0.0.5", "10.0.0.5", "10.0.0.5"),
+            ("127.0.0.1 10.0.0.5", "127.0.0.1", "127.0.0.1"),
+            ("10.1.0.5 10.0.0.5", "10.0.0.5", "10.1.0.5"),
+            ("127.0.0.1 ::1", "10.0.0.5", "127.0.0.1"),
+        ] {
+            let ips: Vec<IpAddr> = bound.split(' ').map(|ip| ip.parse().expect("an address")).collect();
+            assert_eq!(choose(&ips, route.parse().ok()), announced.parse().ok(), "{bound} by {route}");
+        }
+    }
 }

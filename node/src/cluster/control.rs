@@ -25,7 +25,7 @@ use crate::core::NodeCore;
 use crate::migration;
 use capstan_proto::auth::Secret;
 use capstan_proto::ids::{GroupId, Incarnation, NodeId, SpawnToken};
-use capstan_proto::topology::{ProcessPlace, Topology};
+use capstan_proto::topology::{NodeRow, ProcessPlace, Row, Topology};
 use std::io;
 use std::sync::{Arc, OnceLock};
 
@@ -231,15 +231,31 @@ async fn open(core: &Arc<NodeCore>) -> Result<(Opened, Option<Adoption>), Contro
         let (known, complete) = saved.map(|saved| (saved.topology, saved.complete)).unwrap_or_default();
         let place = folder.place();
         let now = of_disk.env.clock.wall();
-        install::show(
-            &of_disk,
-            View::new(Arc::new(known.clone()), identity.node, None, Standing::Saved, now),
-        );
+        let shown = with_own_row(known.clone(), &of_disk, identity.node);
+        install::show(&of_disk, View::new(Arc::new(shown), identity.node, None, Standing::Saved, now));
         // What another release wrote is shown, and read anew.
         let known = if complete { known } else { Topology::default() };
         Ok::<_, FolderError>(((folder, identity, known, place), adopted))
     });
     Ok(opened.await.ok_or(ControlError::Lost("disk"))??)
+}
+
+/// Tools expect a line for the node itself in CLUSTER NODES as soon as it answers, which is before it has registered.
+fn with_own_row(mut known: Topology, core: &NodeCore, id: NodeId) -> Topology {
+    if !known.nodes.contains_key(&id) {
+        known.set(Row::Node(NodeRow {
+            id,
+            incarnation: Incarnation { counter: 0, token: SpawnToken([0; 16]) },
+            place: ProcessPlace::default(),
+            addresses: super::addresses::announced(core),
+            shard: None,
+            dead: false,
+            whole: false,
+            software: crate::CAPSTAN_VERSION.to_owned(),
+            holding: Default::default(),
+        }));
+    }
+    known
 }
 
 fn draw(core: &NodeCore) -> SpawnToken {

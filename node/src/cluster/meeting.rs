@@ -10,7 +10,7 @@ use capstan_proto::ids::{NodeId, Version};
 use capstan_proto::rpc::v1::{self, admin_client::AdminClient};
 use capstan_proto::slot::Slot;
 use capstan_proto::topology::{NodeRow, Topology};
-use std::net::IpAddr;
+use std::net::{IpAddr, SocketAddr};
 use std::time::Duration;
 
 /// Who has just registered is known here long before.
@@ -23,8 +23,14 @@ pub(super) async fn found(life: &Life, ip: IpAddr, port: u16) -> Result<NodeId, 
     let mut in_force = life.in_force.subscribe();
     let looking = async {
         loop {
-            if let Some(peer) = node_at(&life.core.topology.load(), life.node, ip, port) {
+            let topology = life.core.topology.load_full();
+            if let Some(peer) = node_at(&topology, life.node, ip, port) {
                 return peer;
+            }
+            for row in topology.nodes.values().filter(|row| row.addresses.port == port && !row.dead) {
+                if is_also_at(life, row, SocketAddr::new(ip, port)).await {
+                    return row.id;
+                }
             }
             // The sender lives in `life`: an error cannot happen while this is awaited.
             let _ = in_force.changed().await;
@@ -85,6 +91,16 @@ async fn last_heartbeat(group: &MetaGroup, row: &NodeRow) -> Option<v1::Heartbea
     let reports = reply.inspect_err(|status| group.failed(&address, status)).ok()?.into_inner().reports;
     let last = reports.into_iter().find(|report| report.node == row.id.0[..])?.last?;
     (last.incarnation == Some((&row.incarnation).into())).then_some(last)
+}
+
+/// Whether a node that announces another address is reached at this one: it announces a name that stands for it, or it announces
+/// loopback, and so is on this host, which has that address.
+async fn is_also_at(life: &Life, row: &NodeRow, at: SocketAddr) -> bool {
+    let net = &life.core.env.net;
+    match row.addresses.ip.parse::<IpAddr>() {
+        Ok(ip) => ip.is_loopback() && !at.ip().is_loopback() && net.source_for(at) == Some(at.ip()),
+        Err(_) => net.resolve(&format!("{}:{}", row.addresses.ip, at.port())).await.contains(&at),
+    }
 }
 
 /// The loopback address is the machine of the node that is asked. Of several that were there one that lives counts, and one

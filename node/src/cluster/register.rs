@@ -122,6 +122,7 @@ impl Applicant<'_> {
             Ok(picked) => picked,
             Err(error) => return Ok(self.later(said, &error.to_string())),
         };
+        addresses::learn(self.core, &address).await;
         identity.group = self.core.allegiance.adopter().or(identity.group);
         let request = self.request(identity);
         let mut client = NodesClient::new(channel);

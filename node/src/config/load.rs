@@ -5,6 +5,7 @@
 
 use super::rows::{self, Key, ROWS};
 use super::{Config, Kind, file};
+use crate::cluster::addresses::PEER_PORT_OFFSET;
 use std::path::Path;
 
 /// Where a setting came from.
@@ -63,8 +64,12 @@ pub fn load(
     for (name, value) in file.map(file::read).transpose()?.unwrap_or_default() {
         said.push(set(&config, Source::File, &name, &value)?);
     }
-    for row in ROWS {
-        if let Some(value) = variable(&row.variable()) {
+    let flags: Vec<(String, String)> = flags.into_iter().collect();
+    let is_flag = |key| flags.iter().any(|(name, _)| rows::find(name).is_some_and(|row| row.key == key));
+    for row in ROWS.iter().filter(|row| !is_flag(row.key)) {
+        // Kubernetes sets CAPSTAN_PORT=tcp://... in every pod beside a service named capstan.
+        let is_ours = |value: &String| row.key != Key::Port || !value.starts_with("tcp://");
+        if let Some(value) = variable(&row.variable()).filter(is_ours) {
             said.push(set(&config, Source::Environment, row.name, &value)?);
         }
     }
@@ -94,6 +99,13 @@ fn set(config: &Config, source: Source, name: &str, text: &str) -> Result<Key, L
 fn check(config: &Config) -> Result<(), LoadError> {
     let logs = config.check_now(Key::Appendonly, &super::Value::Number(config.number(Key::Appendonly)));
     logs.map_err(|why| LoadError::Value { place: "appendonly".into(), why })?;
+    if config.in_cluster() && config.size(Key::Port) > u64::from(u16::MAX - PEER_PORT_OFFSET) {
+        let why = format!(
+            "in a cluster it is {} at most, since peers use it + {PEER_PORT_OFFSET}",
+            u16::MAX - PEER_PORT_OFFSET
+        );
+        return Err(LoadError::Value { place: "port".into(), why });
+    }
     let addresses = config.bind_addresses();
     if addresses.is_empty() {
         let why = "at least one address to listen on is needed".into();
@@ -133,6 +145,18 @@ mod tests {
         assert_eq!(config.number(Key::Maxmemory), 1 << 20);
         assert_eq!(config.number(Key::Timeout), 2);
         assert_eq!(config.number(Key::Maxclients), 33);
+    }
+
+    #[test]
+    fn a_variable_is_not_read_beside_its_flag_nor_is_the_port_of_a_kubernetes_service() {
+        let port = |text: &str, given: &[(&str, &str)]| {
+            let variable = |name: &str| (name == "CAPSTAN_PORT").then(|| text.to_owned());
+            load(None, variable, flags(given)).map(|config| config.number(Key::Port)).ok()
+        };
+        assert_eq!(port("tcp://10.96.0.1:6379", &[]), Some(6379));
+        assert_eq!(port("nonsense", &[("port", "7000")]), Some(7000));
+        assert_eq!(port("60999", &[]), Some(60999), "a standalone node has no peer port");
+        assert_eq!(port("60999", &[("meta", "a:1")]), None);
     }
 
     #[test]

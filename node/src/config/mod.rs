@@ -4,6 +4,7 @@
 //! so the hot path may ask at every command. Refuses to touch files and sockets: [`mod@file`] says what a file should
 //! contain, the shells read and write it.
 
+mod descriptors;
 pub(crate) mod file;
 pub(crate) mod kind;
 pub mod load;
@@ -208,6 +209,9 @@ impl Config {
                 std::str::from_utf8(text).map_err(|_| refused("argument must be UTF-8 text".into()))?;
             let value = self.read(row, text).map_err(refused)?;
             self.check_now(row.key, &value).map_err(refused)?;
+            if row.key == Key::Maxclients {
+                descriptors::check(&value, capstan_proto::env::RealNet::descriptors()).map_err(refused)?;
+            }
             let raised = matches!(row.kind, Kind::Floored { .. }) && row.kind.show(&value) != text;
             changes.push(Change { key: row.key, value, raised_from: raised.then(|| text.into()) });
         }

@@ -142,7 +142,7 @@ const fn one_of(words: &'static [&'static str]) -> Kind {
 
 rows! {
     of the node {
-        Port "port": Kind::Int { min: 0, max: 55535 }, "6379", Node, Start, "The port that clients connect to; peers connect to it + 10000. 0: any free port";
+        Port "port": PORT, "6379", Node, Start, "The port that clients connect to; in a cluster 55535 at most, since peers connect to it + 10000. 0: any free port";
         Bind "bind": Kind::Text, "127.0.0.1 -::1", Node, Start, "The addresses to listen on; a '-' before one: go on without it if it is not there";
         ProtectedMode "protected-mode": Kind::Fixed("without a password a node listens on loopback addresses only"), "yes", Node, Running, "Without requirepass the node refuses to listen beyond loopback";
         TcpBacklog "tcp-backlog": Kind::Int { min: 1, max: INT_MAX }, "511", Node, Start, "How many connections may wait to be accepted";
@@ -160,7 +160,7 @@ rows! {
         ProtoMaxBulkLen "proto-max-bulk-len": Kind::Memory { min: MIB, max: i64::MAX }, "536870912", Node, Running, "The longest argument and the longest string";
         ReplBacklogSize "repl-backlog-size": Kind::Memory { min: 16384, max: i64::MAX }, "67108864", Node, Running, "Bytes of the newest changes kept in memory for replicas that come back";
         Requirepass "requirepass": Kind::Secret, "", Node, Running, "The password of the user default; empty: none";
-        Databases "databases": Kind::Int { min: 1, max: 16 }, "16", Cluster, Start, "Databases that SELECT reaches when the node is alone; a cluster has one";
+        Databases "databases" | "cluster-databases": Kind::Int { min: 1, max: 16 }, "16", Cluster, Start, "Databases that SELECT reaches when the node is alone; a cluster has one";
         ClusterEnabled "cluster-enabled": Kind::Fixed("Capstan always speaks to cluster clients"), "yes", Node, Start, "Capstan always answers cluster clients";
         ClusterAnnounceIp "cluster-announce-ip": Kind::Text, "", Node, Running, "The address that clients and peers are told, if not the one that is bound";
         ClusterAnnouncePort "cluster-announce-port": PORT, "0", Node, Running, "The client port that others are told; 0: the real one";

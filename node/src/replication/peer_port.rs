@@ -4,14 +4,14 @@
 //! session's limits; the listener itself stays sound whatever comes.
 
 use super::session;
-use crate::cluster::addresses::PEER_PORT_OFFSET;
+use crate::cluster::addresses::{self, PEER_PORT_OFFSET};
 use crate::config::Key;
 use crate::core::NodeCore;
 use capstan_proto::auth::{Secret, Service};
 use capstan_proto::env::{Listener, Stream};
 use capstan_proto::rpc::door::Door;
 use std::io;
-use std::net::{IpAddr, SocketAddr};
+use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr};
 use std::sync::Arc;
 use std::time::Duration;
 use tokio::sync::Semaphore;
@@ -23,7 +23,6 @@ const CONNECTIONS_MAX: usize = 16_384;
 const SESSIONS_MAX: usize = 64;
 /// After a failed accept (out of descriptors) wait so long.
 const ACCEPT_BACKOFF: Duration = Duration::from_millis(100);
-const LOOPBACK: &str = "127.0.0.1";
 
 /// Why peers cannot be listened to.
 #[derive(Debug, thiserror::Error)]
@@ -42,14 +41,18 @@ pub async fn bind(core: &NodeCore, secret: &Secret) -> Result<Vec<Box<dyn Listen
     let wanted = client.checked_add(PEER_PORT_OFFSET).unwrap_or(0);
     let picked = core.config.number(Key::Port) == 0;
     let mut listeners: Vec<Box<dyn Listener>> = Vec::new();
-    for ip in addresses(core, secret) {
+    let all = addresses(core, secret);
+    let has_any_v6 = all.contains(&Ipv6Addr::UNSPECIFIED.into());
+    for ip in all {
         let port = core.replication.peer_port.get().copied().unwrap_or(wanted);
         let first = listeners.is_empty();
-        let bound = match core.env.net.listen(&at(&ip, port)).await {
-            Err(_) if picked && first => core.env.net.listen(&at(&ip, 0)).await,
+        let bound = match core.env.net.listen(&at(ip, port)).await {
+            Err(_) if picked && first => core.env.net.listen(&at(ip, 0)).await,
+            // On most systems the wildcard of IPv6, which came first, takes IPv4 too.
+            Err(error) if has_any_v6 && ip.is_ipv4() && error.kind() == io::ErrorKind::AddrInUse => continue,
             bound => bound,
         };
-        let listener = bound.map_err(|error| BindError { address: at(&ip, port), error })?;
+        let listener = bound.map_err(|error| BindError { address: at(ip, port), error })?;
         if let Ok(address) = listener.local_addr() {
             // Set once: every address has the same port.
             let _ = core.replication.peer_port.set(address.port());
@@ -60,25 +63,17 @@ pub async fn bind(core: &NodeCore, secret: &Secret) -> Result<Vec<Box<dyn Listen
     Ok(listeners)
 }
 
-fn at(ip: &str, port: u16) -> String {
-    if ip.contains(':') { format!("[{ip}]:{port}") } else { format!("{ip}:{port}") }
+fn at(ip: IpAddr, port: u16) -> String {
+    SocketAddr::new(ip, port).to_string()
 }
 
-/// Where to listen: on the addresses of the client port; without a secret on loopback only.
-fn addresses(core: &NodeCore, secret: &Secret) -> Vec<String> {
-    let bound = core.config.bind_addresses().into_iter().map(|(name, _)| match name.as_str() {
-        "*" => "0.0.0.0".to_owned(),
-        "::*" => "::".to_owned(),
-        name => name.trim_matches(['[', ']']).to_owned(),
-    });
-    let loopback = |name: &String| name.parse::<IpAddr>().is_ok_and(|ip| ip.is_loopback());
-    let mut chosen: Vec<String> = bound.filter(|name| secret.is_set() || loopback(name)).collect();
-    if chosen.iter().any(|name| name == "0.0.0.0") {
-        // The other family is there on most machines only.
-        chosen = vec!["0.0.0.0".to_owned()];
-    }
+/// Where to listen: where the client port is bound; without a secret on loopback only.
+fn addresses(core: &NodeCore, secret: &Secret) -> Vec<IpAddr> {
+    let mut chosen = addresses::bound(core);
+    chosen.retain(|ip| secret.is_set() || ip.is_loopback());
+    chosen.sort_by_key(|ip| *ip != Ipv6Addr::UNSPECIFIED);
     if chosen.is_empty() {
-        chosen.push(LOOPBACK.to_owned());
+        chosen.push(Ipv4Addr::LOCALHOST.into());
     }
     chosen
 }

@@ -18,7 +18,7 @@ use crate::core::{Mode, NodeCore};
 use crate::info::trace::ServingTrace;
 use crate::replication::peer_port;
 use capstan_proto::auth::Secret;
-use capstan_proto::env::{Env, Listener};
+use capstan_proto::env::{Env, Listener, RealNet};
 use capstan_proto::ids::NodeId;
 use std::net::SocketAddr;
 use std::sync::Arc;
@@ -93,6 +93,7 @@ impl Server {
     pub async fn bind(env: Env, config: NodeConfig) -> Result<Self, NodeError> {
         let settings = config.settings;
         let alone = if settings.in_cluster() { None } else { Some(open_alone(&env, &settings).await?) };
+        settings.fit_maxclients(RealNet::descriptors());
         let core = NodeCore::new(env, settings);
         // After everything that takes time: who connects waits for an answer from then on.
         let listeners = listen::all(&core.config).await?;
@@ -113,7 +114,11 @@ impl Server {
         let secret = config.secret;
         core.replication.prepare(secret.clone());
         let peers = match core.mode {
-            Mode::Cluster => peer_port::bind(&core, &secret).await?,
+            Mode::Cluster => {
+                let bound = listeners.iter().filter_map(|listener| listener.local_addr().ok());
+                core.local.bound.get_or_init(|| bound.map(|address| address.ip()).collect());
+                peer_port::bind(&core, &secret).await?
+            }
             Mode::Emulated => Vec::new(),
         };
         let supervisor = config.supervisor.map(Arc::new);

@@ -3,7 +3,7 @@
 use super::BoxFuture;
 use rustix::process::{Resource, Rlimit, getrlimit, setrlimit};
 use std::io;
-use std::net::SocketAddr;
+use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr, UdpSocket};
 use tokio::io::{AsyncRead, AsyncWrite};
 
 /// Connections that may wait to be accepted. All nodes come at once to a new leader, and whom the kernel turns away tries again
@@ -23,6 +23,14 @@ pub trait Net: Send + Sync + 'static {
     fn connect<'a>(&'a self, to: &'a str) -> BoxFuture<'a, io::Result<Stream>>;
     /// Binds and listens.
     fn listen<'a>(&'a self, at: &'a str) -> BoxFuture<'a, io::Result<Box<dyn Listener>>>;
+    /// The addresses behind a `host:port`; none if its name is unknown. The caller bounds the wait.
+    fn resolve<'a>(&'a self, address: &'a str) -> BoxFuture<'a, Vec<SocketAddr>> {
+        Box::pin(async move { address.parse().into_iter().collect() })
+    }
+    /// The local address that a connection to this one has, if there is a route. Nothing is sent.
+    fn source_for(&self, _to: SocketAddr) -> Option<IpAddr> {
+        None
+    }
 }
 
 /// A listening socket.
@@ -66,6 +74,18 @@ impl Net for RealNet {
             rustix::net::listen(&listener, BACKLOG)?;
             Ok(Box::new(listener) as Box<dyn Listener>)
         })
+    }
+
+    fn resolve<'a>(&'a self, address: &'a str) -> BoxFuture<'a, Vec<SocketAddr>> {
+        Box::pin(async move { tokio::net::lookup_host(address).await.into_iter().flatten().collect() })
+    }
+
+    fn source_for(&self, to: SocketAddr) -> Option<IpAddr> {
+        let any: IpAddr =
+            if to.is_ipv4() { Ipv4Addr::UNSPECIFIED.into() } else { Ipv6Addr::UNSPECIFIED.into() };
+        // Connecting a datagram socket only asks the routing table.
+        let socket = UdpSocket::bind((any, 0)).ok()?;
+        socket.connect(to).and_then(|()| socket.local_addr()).ok().map(|local| local.ip())
     }
 }
 
