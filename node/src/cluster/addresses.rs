@@ -30,14 +30,14 @@ pub(crate) struct Local {
 pub(crate) fn announced(core: &NodeCore) -> Addresses {
     let config = &core.config;
     let number = |key| u16::try_from(config.number(key)).unwrap_or_default();
-    let bound = core.port.get().copied().unwrap_or_else(|| number(Key::Port));
+    let bound_port = core.port.get().copied().unwrap_or_else(|| number(Key::Port));
     let port = match number(Key::ClusterAnnouncePort) {
-        0 => bound,
+        0 => bound_port,
         announced => announced,
     };
     let peer_bound = core.replication.peer_port.get().copied();
     let peer_port = match number(Key::ClusterAnnounceBusPort) {
-        0 => peer_bound.unwrap_or_else(|| bound.saturating_add(PEER_PORT_OFFSET)),
+        0 => peer_bound.unwrap_or_else(|| bound_port.saturating_add(PEER_PORT_OFFSET)),
         announced => announced,
     };
     let ip = config.text(Key::ClusterAnnounceIp);
