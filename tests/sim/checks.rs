@@ -137,6 +137,9 @@ fn follows(old: &Topology, new: &Topology, moving: Option<SlotRange>) -> Result<
             return Err(format!("I3: shard {id} has another primary under the same epoch {}", after.epoch));
         }
     }
+    if old.runs() == new.runs() {
+        return Ok(());
+    }
     for slot in 0..SLOTS {
         let Some(slot) = Slot::new(slot) else { continue };
         if let Some(moving) = moving.filter(|moving| moving.has(slot)) {

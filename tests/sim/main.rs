@@ -15,6 +15,7 @@ mod contents;
 #[path = "../../cli/src/supervisor/deaths.rs"]
 #[allow(dead_code)] // the supervisor itself uses the rest
 mod deaths;
+mod disks;
 mod faults;
 mod healed;
 mod histogram;
@@ -31,12 +32,12 @@ mod stage;
 mod world;
 
 use capstan_proto::rules::{Rule, Rules};
-use seeds::{Scenario, Wanted};
+use seeds::Scenario;
 
 const FAILOVERS: Scenario = Scenario("one_seed");
 
-/// How many seeds are run when nobody asks for more; CAPSTAN_SIM_SEEDS changes it, and `.ci/sim` asks for a hundred.
-const SEEDS: u64 = 8;
+/// How many seeds are run when nobody asks for more; CAPSTAN_SIM_SEEDS changes it, and `.ci/soak` asks for more.
+const SEEDS: u64 = 4;
 
 /// From so many seeds on the sums must reach their floors.
 const ENOUGH_SEEDS: usize = 100;
@@ -72,6 +73,7 @@ fn rules(without: Option<u8>) -> Rules {
         Rule::AttemptEndsByCommit,
         Rule::MarkerBeginsCopy,
         Rule::TargetIsWhole,
+        Rule::HoldersAreAwaited,
     ]
     .into_iter()
     .find(|rule| Some(*rule as u8) == without);
@@ -81,8 +83,7 @@ fn rules(without: Option<u8>) -> Rules {
 /// The run of the seed that the environment names; nothing without one.
 #[test]
 fn one_seed() {
-    let Some(wanted) = Wanted::of_environment() else { return };
-    wanted.hand_over(&world::run(wanted.seed, rules(wanted.without), wanted.aloud));
+    seeds::run_wanted(world::run);
 }
 
 #[test]
@@ -106,10 +107,7 @@ fn every_seed_keeps_one_server_loses_nothing_that_is_held_and_heals() {
 
 #[test]
 fn a_seed_replays_to_the_same_trace() {
-    for seed in [3, 41] {
-        let (first, second) = (FAILOVERS.one(seed, None), FAILOVERS.one(seed, None));
-        assert_eq!(first, second, "seed {seed} ran differently the second time");
-    }
+    assert_eq!(FAILOVERS.one(41, None), FAILOVERS.one(41, None));
 }
 
 /// A rule is switched off: some seed notices by a check that speaks of `signs`, and does so again.

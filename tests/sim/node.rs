@@ -15,6 +15,9 @@ use tokio::task::JoinSet;
 /// The port of the first node; the others follow.
 pub(crate) const FIRST_PORT: u16 = 7_001;
 
+/// The settings that depend on the scenario, by name.
+pub(crate) type Settings = [(&'static str, String)];
+
 /// The secret of the simulated cluster.
 pub(crate) fn secret() -> Secret {
     Secret::from_text("simulated").unwrap_or_default()
@@ -26,17 +29,16 @@ pub(crate) fn port(node: usize) -> u16 {
 }
 
 /// A core with the settings of a node, on a machine that its peers can reach.
-fn core(env: &Env, machine: &str, node: usize, metas: &str) -> Result<Arc<NodeCore>, String> {
+fn core(env: &Env, machine: &str, node: usize, settings: &Settings) -> Result<Arc<NodeCore>, String> {
     let flags = [
         ("port", port(node).to_string()),
         ("dir", format!("/node-{node}")),
-        ("meta", metas.to_owned()),
-        ("appendonly", "no".to_owned()),
         // The simulated net has one address a machine, whatever it is asked for.
         ("bind", "127.0.0.1".to_owned()),
         ("cluster-announce-ip", turmoil::lookup(machine).to_string()),
     ];
-    let flags = flags.into_iter().map(|(name, value)| (name.to_owned(), value));
+    let flags =
+        flags.into_iter().chain(settings.iter().cloned()).map(|(name, value)| (name.to_owned(), value));
     let config = load::load(None, |_| None, flags).map_err(|error| error.to_string())?;
     let core = NodeCore::new(env.clone(), config);
     // Nobody was before: the core is a new one.
@@ -50,11 +52,11 @@ pub(crate) async fn live(
     stage: &Stage,
     machine: &str,
     node: usize,
-    metas: &str,
+    settings: &Settings,
     env: Env,
     life: u64,
 ) -> String {
-    let ended = match start(machine, node, metas, &env).await {
+    let ended = match start(machine, node, settings, &env).await {
         Ok((core, mut tasks)) => {
             stage.started(machine, node, &format!("{machine}#{life}"), &core);
             let config = ControlConfig { secret: secret(), ..ControlConfig::default() };
@@ -86,10 +88,10 @@ pub(crate) async fn live(
 async fn start(
     machine: &str,
     node: usize,
-    metas: &str,
+    settings: &Settings,
     env: &Env,
 ) -> Result<(Arc<NodeCore>, JoinSet<()>), String> {
-    let core = core(env, machine, node, metas)?;
+    let core = core(env, machine, node, settings)?;
     let mut tasks = JoinSet::new();
     let listeners = peer_port::bind(&core, &secret()).await.map_err(|error| error.to_string())?;
     for listener in listeners {

@@ -24,8 +24,6 @@ use tonic::Status;
 
 const PAUSE: Duration = Duration::from_millis(100);
 const LIMIT: Duration = Duration::from_secs(6);
-/// A supervisor notices the end of its worker within this.
-const NOTICED_WITHIN: Duration = Duration::from_millis(2);
 /// Between two looks at the history, in pauses.
 const HISTORY_EVERY: u32 = 20;
 
@@ -233,8 +231,7 @@ fn promotion(what: &str) -> Option<(u32, u64)> {
 pub(crate) async fn supervise(stage: Stage, env: Env, metas: Vec<String>) -> Result<(), String> {
     let mut supervisors = BTreeMap::new();
     loop {
-        tokio::time::sleep(NOTICED_WITHIN).await;
-        for death in stage.take_deaths() {
+        for death in stage.take_deaths().await {
             stage.event(&format!("the end of {} in life {} is told", death.node, death.token));
             let start = || Deaths::start(env.clone(), secret(), metas.clone());
             supervisors.entry(death.node).or_insert_with(start).tell(death).await;
@@ -243,32 +240,43 @@ pub(crate) async fn supervise(stage: Stage, env: Env, metas: Vec<String>) -> Res
 }
 
 async fn state(stage: &Stage, group: &MetaGroup) -> Result<Topology, Status> {
-    let (address, channel) = group.pick().map_err(|error| Status::internal(error.to_string()))?;
-    let mut client = AdminClient::new(channel);
-    let reply = bounded(client.state(v1::StateRequest { linearizable: true })).await;
-    let reply = judge(group, &address, reply)?;
+    let (topology, reply) = fetch(group).await?;
     stage.set_leader(reply.leader);
-    let mut topology = Topology::default();
-    for row in reply.rows {
-        topology.set(Row::try_from(row).map_err(|error| Status::internal(error.to_string()))?);
-    }
-    let version = reply.version.and_then(|version| version.try_into().ok());
-    topology.version = version.unwrap_or_default();
     stage.version("the operator", &topology);
     Ok(topology)
 }
 
+/// The present cluster state, and the rest of the reply.
+pub(crate) async fn fetch(group: &MetaGroup) -> Result<(Topology, v1::StateReply), Status> {
+    let (address, channel) = group.pick().map_err(|error| Status::internal(error.to_string()))?;
+    let mut client = AdminClient::new(channel);
+    let reply = bounded(client.state(v1::StateRequest { linearizable: true })).await;
+    let mut reply = judge(group, &address, reply)?;
+    let mut topology = Topology::default();
+    for row in std::mem::take(&mut reply.rows) {
+        topology.set(Row::try_from(row).map_err(|error| Status::internal(error.to_string()))?);
+    }
+    let version = reply.version.and_then(|version| version.try_into().ok());
+    topology.version = version.unwrap_or_default();
+    Ok((topology, reply))
+}
+
 async fn propose(group: &MetaGroup, change: &Open) -> Result<String, Status> {
+    let reply = send(group, change.request, change.verb.clone()).await?;
+    Ok(if reply.done { "done".to_owned() } else { format!("rejected: {}", reply.rejected_why) })
+}
+
+/// Sends a request once.
+pub(crate) async fn send(group: &MetaGroup, id: [u8; 16], verb: Verb) -> Result<v1::ProposeReply, Status> {
     let (address, channel) = group.pick().map_err(|error| Status::internal(error.to_string()))?;
     let mut client = AdminClient::new(channel);
     let request = v1::ProposeRequest {
-        request_id: Bytes::copy_from_slice(&change.request),
+        request_id: Bytes::copy_from_slice(&id),
         author: "the operator".into(),
         obeys: None,
-        verb: Some(v1::Verb { verb: Some(change.verb.clone()) }),
+        verb: Some(v1::Verb { verb: Some(verb) }),
     };
-    let reply = judge(group, &address, bounded(client.propose(request)).await)?;
-    Ok(if reply.done { "done".to_owned() } else { format!("rejected: {}", reply.rejected_why) })
+    judge(group, &address, bounded(client.propose(request)).await)
 }
 
 async fn bounded<T>(call: impl Future<Output = Result<tonic::Response<T>, Status>>) -> Result<T, Status> {

@@ -2,7 +2,8 @@
 //! disk that can be moved from one machine to another.
 
 use capstan_proto::env::{
-    Boot, BoxFuture, Clock, Disk, Env, FolderLock, Listener, MemDisk, Net, Random, Store, Stream, UnixMs,
+    Boot, BoxFuture, Clock, Disk, Env, Files, FolderLock, Listener, MemDisk, MemFiles, Net, Random, Store,
+    Stream, UnixMs,
 };
 use capstan_proto::rules::Rules;
 use parking_lot::Mutex;
@@ -103,6 +104,8 @@ impl Listener for SimListener {
 /// A disk as one machine sees it: the files are the disk's, but who the machine is stands on the machine.
 struct SimDisk {
     disk: MemDisk,
+    /// Without them a data node keeps no log.
+    files: Option<MemFiles>,
     machine: String,
     /// How often the machine was switched on.
     boot: u64,
@@ -134,6 +137,10 @@ impl Disk for SimDisk {
     fn lock_folder(&self, dir: &Path) -> io::Result<Arc<dyn FolderLock>> {
         self.disk.lock_folder(dir)
     }
+
+    fn files(&self) -> Option<Arc<dyn Files>> {
+        Some(Arc::new(self.files.clone()?))
+    }
 }
 
 /// A machine: its clock and its chance. Its disk can change.
@@ -153,12 +160,24 @@ impl Machine {
     /// What a process on this machine touches the world through; `life` counts the processes, each of which draws
     /// other numbers.
     pub(crate) fn env(&self, now: &Now, disk: &MemDisk, life: u64, rules: Rules) -> Env {
+        self.env_with_files(now, (disk, None), life, rules)
+    }
+
+    /// The same with large files, for a data node's log and checkpoints.
+    pub(crate) fn env_with_files(
+        &self,
+        now: &Now,
+        (disk, files): (&MemDisk, Option<MemFiles>),
+        life: u64,
+        rules: Rules,
+    ) -> Env {
         let begin = 1_000_000_000 * (1 + self.seed % 1_000_000);
         let random = SmallRng::seed_from_u64(self.seed ^ life.wrapping_mul(0x9e37_79b9_7f4a_7c15));
         Env {
             net: Arc::new(SimNet),
             disk: Arc::new(SimDisk {
                 disk: disk.clone(),
+                files,
                 machine: self.name.clone(),
                 boot: self.boots.load(Ordering::Relaxed),
             }),

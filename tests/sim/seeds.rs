@@ -1,40 +1,37 @@
 //! Runs of seeds in processes of their own, as many at once as there are cores.
 
 use crate::stage::Outcome;
-use capstan_proto::rules::Rule;
+use capstan_proto::rules::{Rule, Rules};
 use std::process::{Command, Stdio};
 use std::sync::Mutex;
 use std::sync::atomic::{AtomicBool, Ordering};
 
 const SEED: &str = "CAPSTAN_SIM_SEED";
 const WITHOUT: &str = "CAPSTAN_SIM_WITHOUT";
+/// Which of the servers' own log lines a replay prints, such as `info`.
+const LOG: &str = "CAPSTAN_SIM_LOG";
 /// Set by the parent: the outcome is handed over as a line, and nothing else is printed.
 const CHILD: &str = "CAPSTAN_SIM_CHILD";
 /// Before the outcome.
 const MARK: &str = "OUTCOME ";
 
-/// What a process is asked to run.
-pub(crate) struct Wanted {
-    /// The seed.
-    pub(crate) seed: u64,
-    /// The number of a rule that is off.
-    pub(crate) without: Option<u8>,
-    /// A person asked: tell the story.
-    pub(crate) aloud: bool,
+/// Runs the seed that the environment names, if it names one, and gives the outcome to whoever asked.
+pub(crate) fn run_wanted(run: fn(u64, Rules, bool) -> Outcome) {
+    let Some(seed) = number(SEED) else { return };
+    // A person asked: tell the story.
+    let aloud = std::env::var_os(CHILD).is_none();
+    if aloud && std::env::var_os(LOG).is_some() {
+        let filter = tracing_subscriber::EnvFilter::from_env(LOG);
+        tracing_subscriber::fmt().with_env_filter(filter).without_time().with_ansi(false).init();
+    }
+    let outcome = run(seed, crate::rules(rule_off()), aloud);
+    println!("\n{MARK}{}", serde_json::to_string(&outcome).expect("plain data"));
+    assert!(!aloud || outcome.broken.is_empty(), "{:#?}", outcome.broken);
 }
 
-impl Wanted {
-    /// As the environment says.
-    pub(crate) fn of_environment() -> Option<Self> {
-        let without = number(WITHOUT).and_then(|rule| u8::try_from(rule).ok());
-        Some(Self { seed: number(SEED)?, without, aloud: std::env::var_os(CHILD).is_none() })
-    }
-
-    /// Gives an outcome to whoever asked.
-    pub(crate) fn hand_over(&self, outcome: &Outcome) {
-        println!("\n{MARK}{}", serde_json::to_string(outcome).expect("plain data"));
-        assert!(!self.aloud || outcome.broken.is_empty(), "{:#?}", outcome.broken);
-    }
+/// The number of the rule that the environment switches off.
+pub(crate) fn rule_off() -> Option<u8> {
+    number(WITHOUT).and_then(|rule| u8::try_from(rule).ok())
 }
 
 /// A number that the environment names.
@@ -70,7 +67,7 @@ impl Scenario {
         self,
         seeds: impl Iterator<Item = u64> + Send,
         without: Option<u8>,
-        enough: fn(&Outcome) -> bool,
+        enough: impl Fn(&Outcome) -> bool + Sync,
     ) -> Vec<Outcome> {
         let (seeds, stop, outcomes) = (Mutex::new(seeds), AtomicBool::new(false), Mutex::new(Vec::new()));
         let at_once = std::thread::available_parallelism().map_or(1, usize::from);
@@ -105,21 +102,24 @@ impl Scenario {
         assert!(broken.is_empty(), "{} seeds failed:\n{}", broken.len(), broken.join("\n"));
     }
 
-    /// A rule is switched off: one of these seeds notices by a check that speaks of `signs`, and does so again. The first one
-    /// is likely to, and runs alone.
+    /// A rule is switched off: one of these seeds notices by a check that begins with one of `signs`, and does so again. The first
+    /// one is likely to, and runs alone.
     pub(crate) fn finds(self, rule: Rule, mut seeds: impl Iterator<Item = u64> + Send, signs: &[&str]) {
-        let (number, notices) = (rule as u8, |outcome: &Outcome| !outcome.broken.is_empty());
+        let number = rule as u8;
+        let notices = |outcome: &Outcome| {
+            outcome.broken.first().is_some_and(|first| signs.iter().any(|sign| first.starts_with(sign)))
+        };
         let mut outcomes = self.many(seeds.next().into_iter(), Some(number), notices);
         if !outcomes.iter().any(notices) {
             outcomes.extend(self.many(seeds, Some(number), notices));
         }
         let (found, tried) = (outcomes.iter().find(|outcome| notices(outcome)), outcomes.len());
-        let found = found.unwrap_or_else(|| panic!("no seed of {tried} notices that ►{number} is off"));
+        let found =
+            found.unwrap_or_else(|| panic!("no seed of {tried} finds {signs:?} while ►{number} is off"));
         println!(
             "►{number} switched off: found by seed {}, {tried} were run: {}",
             found.seed, found.broken[0]
         );
-        assert!(signs.iter().any(|sign| found.broken[0].starts_with(sign)), "{:?}", found.broken);
         assert_eq!(*found, self.one(found.seed, Some(number)), "the seed does not replay");
     }
 }

@@ -20,6 +20,7 @@ use parking_lot::Mutex;
 use std::collections::BTreeMap;
 use std::hash::{DefaultHasher, Hash, Hasher};
 use std::sync::Arc;
+use tokio::sync::Notify;
 
 /// Starts the clients of a process with this name.
 pub(crate) type Users = Arc<dyn Fn(Stage, String, Arc<NodeCore>) -> BoxFuture<'static, ()> + Send + Sync>;
@@ -57,6 +58,8 @@ pub(crate) struct Stage {
     /// What time it is.
     pub(crate) now: Now,
     pub(crate) shared: Arc<Mutex<Shared>>,
+    /// Wakes the supervisors.
+    died: Arc<Notify>,
 }
 
 /// What a run has shown.
@@ -289,10 +292,12 @@ impl Stage {
     /// A supervisor has seen a worker end.
     pub(crate) fn tell(&self, death: Death) {
         self.shared.lock().deaths.push(death);
+        self.died.notify_one();
     }
 
-    /// What supervisors have seen since the last call.
-    pub(crate) fn take_deaths(&self) -> Vec<Death> {
+    /// Waits for what supervisors have seen since the last call.
+    pub(crate) async fn take_deaths(&self) -> Vec<Death> {
+        self.died.notified().await;
         std::mem::take(&mut self.shared.lock().deaths)
     }
 

@@ -68,7 +68,7 @@ pub(crate) fn meta_name(meta: usize) -> String {
     format!("meta{}", meta + 1)
 }
 
-fn meta_address(meta: usize) -> String {
+pub(crate) fn meta_address(meta: usize) -> String {
     format!("{}:{META_PORT}", meta_name(meta))
 }
 
@@ -102,17 +102,61 @@ pub(crate) fn run(seed: u64, rules: Rules, aloud: bool) -> Outcome {
     world.stage.outcome(seed)
 }
 
+/// A net without machines, whose time moves in such steps and whose messages take up to this long.
+pub(crate) fn simulation(seed: u64, step: Duration, latency: Duration) -> Sim<'static> {
+    Builder::new()
+        .rng_seed(seed)
+        .simulation_duration(Duration::MAX)
+        .tick_duration(step)
+        .min_message_latency(Duration::ZERO)
+        .max_message_latency(latency)
+        .tcp_capacity(65_536)
+        .build()
+}
+
+/// Starts one of so many meta servers.
+pub(crate) fn add_meta(
+    sim: &mut Sim<'static>,
+    stage: &Stage,
+    (meta, of): (usize, usize),
+    machine: Machine,
+    disk: MemDisk,
+    rules: Rules,
+) {
+    let stage = stage.clone();
+    let peers: Vec<Peer> = (0..of).map(|at| Peer { id: at as u64 + 1, address: meta_address(at) }).collect();
+    let name = machine.name.clone();
+    let lives = Arc::new(Mutex::new(0u64));
+    sim.host(name.clone(), move || {
+        let life = {
+            let mut lives = lives.lock();
+            *lives += 1;
+            *lives
+        };
+        let env = machine.env(&stage.now, &disk, life, rules);
+        let config = MetaConfig {
+            id: meta as u64 + 1,
+            listen: meta_address(meta),
+            announce: None,
+            dir: PathBuf::from(format!("/meta-{meta}")),
+            peers: peers.clone(),
+            joins: false,
+            secret: secret(),
+        };
+        let (stage, name) = (stage.clone(), name.clone());
+        async move {
+            stage.event(&format!("{name} begins"));
+            if let Err(error) = server::run(env, config, std::future::pending()).await {
+                stage.broken(format!("{name} ended: {error}"));
+            }
+            Ok(())
+        }
+    });
+}
+
 impl World {
     pub(crate) fn new(seed: u64, plan: &Plan, rules: Rules, aloud: bool) -> Self {
-        let mut builder = Builder::new();
-        builder
-            .rng_seed(seed)
-            .simulation_duration(Duration::MAX)
-            .tick_duration(Duration::from_millis(1))
-            .min_message_latency(Duration::from_millis(0))
-            .max_message_latency(LATENCY)
-            .tcp_capacity(65_536);
-        let sim = builder.build();
+        let sim = simulation(seed, Duration::from_millis(1), LATENCY);
         let mut deeds: BTreeMap<u64, Vec<Deed>> = BTreeMap::new();
         for (at, fault) in &plan.faults {
             deeds.entry(*at).or_default().push(Deed::Fault(*fault));
@@ -137,7 +181,8 @@ impl World {
             Machine { name, drift_ppm: plan.drifts_ppm.get(at).copied().unwrap_or(0), seed, boots }
         };
         for meta in 0..METAS {
-            world.add_meta(meta, machine(meta, meta_name(meta)), rules);
+            let (machine, disk) = (machine(meta, meta_name(meta)), world.meta_disks[meta].clone());
+            add_meta(&mut world.sim, &world.stage, (meta, METAS), machine, disk, rules);
         }
         for node in 0..NODES {
             for (spare, letter) in ['a', 'b'].into_iter().enumerate() {
@@ -175,39 +220,6 @@ impl World {
         self.boots.keys().cloned().collect()
     }
 
-    fn add_meta(&mut self, meta: usize, machine: Machine, rules: Rules) {
-        let (stage, disk) = (self.stage.clone(), self.meta_disks[meta].clone());
-        let peers: Vec<Peer> =
-            (0..METAS).map(|at| Peer { id: at as u64 + 1, address: meta_address(at) }).collect();
-        let name = machine.name.clone();
-        let lives = Arc::new(Mutex::new(0u64));
-        self.sim.host(name.clone(), move || {
-            let life = {
-                let mut lives = lives.lock();
-                *lives += 1;
-                *lives
-            };
-            let env = machine.env(&stage.now, &disk, life, rules);
-            let config = MetaConfig {
-                id: meta as u64 + 1,
-                listen: meta_address(meta),
-                announce: None,
-                dir: PathBuf::from(format!("/meta-{meta}")),
-                peers: peers.clone(),
-                joins: false,
-                secret: secret(),
-            };
-            let (stage, name) = (stage.clone(), name.clone());
-            async move {
-                stage.event(&format!("{name} begins"));
-                if let Err(error) = server::run(env, config, std::future::pending()).await {
-                    stage.broken(format!("{name} ended: {error}"));
-                }
-                Ok(())
-            }
-        });
-    }
-
     fn add_node(&mut self, node: usize, machine: Machine, rules: Rules) {
         let (stage, disk, homes) =
             (self.stage.clone(), self.node_disks[node].clone(), Arc::clone(&self.homes));
@@ -224,7 +236,8 @@ impl World {
             let (stage, name) = (stage.clone(), name.clone());
             async move {
                 if at_home {
-                    live(&stage, &name, node, &metas().join(","), env, life).await;
+                    let settings = [("meta", metas().join(",")), ("appendonly", "no".to_owned())];
+                    live(&stage, &name, node, &settings, env, life).await;
                 }
                 // The machine stays, without a process.
                 std::future::pending::<()>().await;

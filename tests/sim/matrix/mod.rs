@@ -7,7 +7,7 @@ mod book;
 mod run;
 mod users;
 
-use crate::seeds::{self, Scenario, Wanted};
+use crate::seeds::{self, Scenario};
 use capstan_proto::rules::Rule;
 use capstan_tests::matrix::{Blow, CELLS, Cell, Hit, Phase, Side, table};
 
@@ -19,8 +19,7 @@ const MOVES: Scenario = Scenario("matrix::one_seed");
 /// The run of the seed that the environment names; nothing without one.
 #[test]
 fn one_seed() {
-    let Some(wanted) = Wanted::of_environment() else { return };
-    wanted.hand_over(&run::run(wanted.seed, crate::rules(wanted.without), wanted.aloud));
+    seeds::run_wanted(run::run);
 }
 
 #[test]

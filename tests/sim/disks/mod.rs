@@ -1,0 +1,64 @@
+//! The disk scenario: one shard whose members stop, lose power or their disks, stay away for any time and return in any order.
+//!
+//! `plan.rs` draws the schedule, `world.rs` has the machines, `run.rs` drives them, `operator.rs` gives the operator's commands,
+//! and `judge.rs` decides which of the writes in `history.rs` may be missing. docs/simulation.md describes the rules.
+
+mod history;
+mod judge;
+mod operator;
+mod plan;
+mod run;
+mod world;
+
+use crate::histogram;
+use crate::seeds::{self, Scenario};
+use capstan_proto::rules::Rule;
+
+const DISKS: Scenario = Scenario("disks::one_seed");
+
+/// How many seeds run by default. CAPSTAN_SIM_DISKS changes it.
+const SEEDS: u64 = 40;
+/// A fault that a rule prevents must be found within so many seeds.
+const BUDGET: u64 = 400;
+/// From so many seeds on, each of [`COVERED`] must have happened.
+const ENOUGH_SEEDS: u64 = 400;
+const COVERED: [&str; 10] = [
+    "stop: Worker",
+    "stop: PowerCut",
+    "stop: Sigterm",
+    "stop: DiskLost",
+    "restart of the meta server",
+    "operator: lost: done",
+    "operator: forget: done",
+    "operator: promote an empty node: done",
+    "promoted: a restarted member",
+    "excused: no copy was left",
+];
+
+/// Runs the seed that the environment names, if it names one.
+#[test]
+fn one_seed() {
+    seeds::run_wanted(run::run);
+}
+
+#[test]
+fn every_seed_keeps_acknowledged_writes_through_restarts_in_any_order() {
+    let count = seeds::number("CAPSTAN_SIM_DISKS").unwrap_or(SEEDS);
+    let outcomes = DISKS.many(1..=count, seeds::rule_off(), |_| false);
+    println!("{}", histogram::of(&outcomes));
+    DISKS.assert_sound(&outcomes);
+    assert_eq!(outcomes.len() as u64, count);
+    for name in COVERED.into_iter().filter(|_| count >= ENOUGH_SEEDS) {
+        assert!(histogram::sum(&outcomes, |counted| counted == name) > 0, "no seed had '{name}'");
+    }
+}
+
+#[test]
+fn without_rule_24_a_primary_that_returns_late_is_wiped_by_its_own_return() {
+    DISKS.finds(Rule::HoldersAreAwaited, 1..=BUDGET, &[judge::WIPED_ON_RETURN]);
+}
+
+#[test]
+fn without_rule_24_repair_gives_up_a_copy_that_nobody_declared_lost() {
+    DISKS.finds(Rule::HoldersAreAwaited, 1..=BUDGET, &[judge::GIVEN_UP_BY_REPAIR]);
+}

@@ -1,0 +1,165 @@
+//! The random schedule of the disk scenario. Pure.
+//!
+//! Each seed draws a set-up and the kinds of events that it has at all. Each event is then drawn from those that are possible at
+//! that moment, so that few are wasted. No order of events is scripted.
+
+use rand::rngs::SmallRng;
+use rand::seq::SliceRandom;
+use rand::{Rng, SeedableRng};
+
+/// The lease is as short as the product allows, which makes waiting cheap.
+pub(super) const LEASE_MS: u64 = capstan_proto::timing::LEASE_TTL_FLOOR_MS;
+
+/// A node's `appendonly` and `appendfsync`.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
+pub(super) enum Log {
+    #[default]
+    Off,
+    Always,
+    EverySecond,
+    NoSync,
+}
+
+/// How a node stops.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(super) enum Stop {
+    /// Its worker is killed, and its supervisor reports that.
+    Worker,
+    /// Worker and supervisor are killed. The page cache survives.
+    Process,
+    /// It hands its shard over if it can, and ends.
+    Sigterm,
+    /// Its machine loses power, and with it any part of what was not synced.
+    PowerCut,
+    /// The same, and the machine comes back with an empty disk, as a new node.
+    DiskLost,
+}
+
+/// What happens next. Each event is applied to one of the nodes that it fits, chosen by [`Step::pick`].
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(super) enum Event {
+    Stop(Stop),
+    /// Every data node stops at once.
+    StopAll(Stop),
+    Start,
+    /// A node starts, and stops again soon, as in a crash loop.
+    StartBriefly {
+        for_ms: u64,
+        then: Stop,
+    },
+    RestartMeta {
+        down_ms: u64,
+    },
+    /// A node cannot reach the other data nodes.
+    CutFromPeers {
+        for_ms: u64,
+    },
+    /// A node cannot reach anybody.
+    CutOff {
+        for_ms: u64,
+    },
+    /// Every clock jumps ahead: a long outage that costs no simulated steps.
+    Skip {
+        hours: u64,
+    },
+    /// The operator declares a node lost, rightly or not.
+    Lost,
+    LostAndRepair,
+    Repair,
+    Forget,
+}
+
+#[derive(Debug, Clone, Copy)]
+pub(super) struct Step {
+    pub(super) event: Event,
+    /// Which of the nodes that the event fits, modulo their number.
+    pub(super) pick: usize,
+    /// The time until the next event.
+    pub(super) pause_ms: u64,
+}
+
+/// What a seed keeps for its whole run.
+#[derive(Debug, Clone)]
+pub(super) struct Setup {
+    /// One for each member, and the last for a spare node that runs only when `repair` needs one.
+    pub(super) logs: Vec<Log>,
+    pub(super) restart_wait_ms: u64,
+    /// So small a log gets a checkpoint, so that crashes meet some.
+    pub(super) checkpoint_size: &'static str,
+    pub(super) steps: usize,
+    stops: Vec<Stop>,
+    meta_restarts: bool,
+    cuts: bool,
+    operator: bool,
+}
+
+pub(super) struct Plan {
+    pub(super) setup: Setup,
+    rng: SmallRng,
+}
+
+fn one_of<T: Copy>(rng: &mut SmallRng, weighted: &[(u32, T)]) -> T {
+    weighted.choose_weighted(rng, |(weight, _)| *weight).expect("a weight above 0").1
+}
+
+impl Plan {
+    pub(super) fn new(seed: u64) -> Self {
+        let rng = &mut SmallRng::seed_from_u64(seed);
+        let policies = [(4, Log::Always), (3, Log::EverySecond), (1, Log::NoSync)];
+        let (members, common, mixed) =
+            (one_of(rng, &[(3, 2), (1, 3)]), one_of(rng, &policies), rng.gen_bool(0.3));
+        let mut log = || match mixed {
+            true if rng.gen_bool(0.4) => Log::Off,
+            true => one_of(rng, &policies),
+            false => common,
+        };
+        let logs = (0..=members).map(|_| log()).collect();
+        let stops = [
+            (3, Stop::Worker),
+            (3, Stop::Process),
+            (2, Stop::Sigterm),
+            (4, Stop::PowerCut),
+            (1, Stop::DiskLost),
+        ];
+        let setup = Setup {
+            logs,
+            restart_wait_ms: one_of(rng, &[(6, 300), (3, 1_500), (1, 10_000)]),
+            checkpoint_size: one_of(rng, &[(1, "1kb"), (3, "64mb")]),
+            steps: rng.gen_range(6..=16),
+            stops: (0..4).map(|_| one_of(rng, &stops)).collect(),
+            meta_restarts: rng.gen_bool(0.5),
+            cuts: rng.gen_bool(0.3),
+            operator: rng.gen_bool(0.5),
+        };
+        Self { setup, rng: rng.clone() }
+    }
+
+    /// The next step, while so many nodes run and so many are down. An operator is more likely to act while the shard is not served.
+    pub(super) fn next(&mut self, running: usize, down: usize, is_served: bool) -> Step {
+        // A generator of its own: what one step draws does not shift the next.
+        let (setup, rng) = (&self.setup, &mut SmallRng::seed_from_u64(self.rng.r#gen()));
+        let long_ms = LEASE_MS + setup.restart_wait_ms + 1_500;
+        let time = |rng: &mut SmallRng| {
+            let most = one_of(rng, &[(2, 0), (2, 150), (4, 1_000), (1, LEASE_MS), (3, long_ms)]);
+            rng.gen_range(most * 3 / 4..=most)
+        };
+        let how = setup.stops[rng.gen_range(0..setup.stops.len())];
+        let (any_runs, any_down) = (u32::from(running > 0), u32::from(down > 0));
+        let (operator, cuts) = (u32::from(setup.operator), u32::from(setup.cuts) * any_runs);
+        let events = [
+            (12 * any_runs, Event::Stop(how)),
+            (4 * u32::from(running > 1 && how != Stop::DiskLost), Event::StopAll(how)),
+            (8 * any_down, Event::Start),
+            (3 * any_down, Event::StartBriefly { for_ms: rng.gen_range(20..400), then: how }),
+            (3 * u32::from(setup.meta_restarts), Event::RestartMeta { down_ms: time(rng) }),
+            (2 * cuts, Event::CutFromPeers { for_ms: 500 + time(rng) }),
+            (2 * cuts, Event::CutOff { for_ms: 500 + time(rng) }),
+            (u32::from(running == 0 || down > 0), Event::Skip { hours: one_of(rng, &[(1, 1), (1, 1_000)]) }),
+            (operator * any_down, Event::Lost),
+            (operator * any_down * if is_served { 2 } else { 8 }, Event::LostAndRepair),
+            (operator, Event::Repair),
+            (operator * (1 + any_down), Event::Forget),
+        ];
+        Step { event: one_of(rng, &events), pick: rng.gen_range(0..60), pause_ms: time(rng) }
+    }
+}

@@ -1,0 +1,408 @@
+//! One run of the disk scenario: forms the shard, applies the schedule under a trickle of writes, and brings everything back.
+//!
+//! The driver is the client. After each step it shows the judge what every node has, so the first wrong promotion ends the run.
+
+use super::history::{Keys, Serial};
+use super::operator::{Command, SHARD};
+use super::plan::{Event, Plan, Step, Stop};
+use super::world::World;
+use crate::clients::{bytes, execute, is_able};
+use crate::deaths::Death;
+use crate::ledger::Life;
+use crate::stage::Outcome;
+use capstan_node::connection::outbox::Stamp;
+use capstan_node::connection::session::Session;
+use capstan_node::core::NodeCore;
+use capstan_proto::ids::{NodeId, Position, ShardEpoch, Version};
+use capstan_proto::rules::Rules;
+use capstan_proto::slot::Slot;
+use rand::rngs::SmallRng;
+use rand::seq::IteratorRandom;
+use rand::{Rng, SeedableRng};
+use std::sync::Arc;
+
+/// A write is sent in one step of so many.
+const WRITE_ONE_IN: u32 = 15;
+/// Keys have one of these hash tags.
+const TAGS: [&str; 2] = ["a", "b"];
+/// What has not happened after so long is stuck: leases, a new leader's grace period and `restart-wait` take less together.
+const STUCK_MS: u64 = 60_000;
+/// The schedule waits so long at most for the operator.
+const OPERATOR_MS: u64 = 6_000;
+
+#[derive(Default)]
+struct Node {
+    /// It was started, and has not stopped since.
+    is_up: bool,
+    /// The spare node has not, until `repair` needs it.
+    was_started: bool,
+    got_sigterm: bool,
+    /// Its process, once that has loaded its data.
+    core: Option<Arc<NodeCore>>,
+    /// Who it is by its disk, and its present incarnation.
+    id: Option<NodeId>,
+    life: Option<Life>,
+    /// Its keys were last read at this position of its log and this version of the cluster state.
+    seen: Option<(Position, Version)>,
+    /// Writes whose replies have not left.
+    waiting: Vec<(Serial, Stamp)>,
+}
+
+struct Run {
+    world: World,
+    nodes: Vec<Node>,
+    /// Nodes whose disks are gone.
+    destroyed: Vec<NodeId>,
+    /// For what the plan does not decide: writes, and what a power cut leaves.
+    rng: SmallRng,
+    is_quiet: bool,
+}
+
+/// Runs a seed to its end, or to the first thing that does not hold.
+pub(super) fn run(seed: u64, rules: Rules, aloud: bool) -> Outcome {
+    let plan = Plan::new(seed);
+    let world = World::new(seed, &plan.setup, rules, aloud);
+    let stage = world.stage.clone();
+    stage.event(&format!("{:?}", plan.setup));
+    let nodes = plan.setup.logs.iter().map(|_| Node::default()).collect();
+    let rng = SmallRng::seed_from_u64(!seed);
+    let mut run = Run { world, nodes, destroyed: Vec::new(), rng, is_quiet: false };
+    if let Err(why) = run.all(plan) {
+        stage.broken(why);
+    }
+    stage.count_more("virtual milliseconds", run.world.ms);
+    let mut outcome = stage.outcome(seed);
+    outcome.counts.retain(|_, count| *count > 0);
+    outcome
+}
+
+fn key(serial: Serial) -> String {
+    format!("{{{}}}{serial}", TAGS[serial % TAGS.len()])
+}
+
+fn keys(core: &NodeCore) -> Keys {
+    let mut keys = Keys::new();
+    for slot in TAGS.map(|tag| Slot::of_key(tag.as_bytes())) {
+        let lane = core.lanes.lock(core.lanes.of(slot));
+        for entry in lane.slot(slot).entries() {
+            let serial = entry.text().and_then(|value| str::from_utf8(value).ok()?.parse().ok());
+            keys.insert(serial.unwrap_or(Serial::MAX));
+        }
+    }
+    keys
+}
+
+fn pick<T: Copy>(all: &[T], step: Step) -> Option<T> {
+    all.get(step.pick % all.len().max(1)).copied()
+}
+
+impl Run {
+    fn all(&mut self, mut plan: Plan) -> Result<(), String> {
+        (0..self.nodes.len() - 1).for_each(|node| self.start(node));
+        self.world.command(Command::Form);
+        self.must("the shard is formed", |run| run.is_idle() && run.is_served() && run.unwell().is_none())?;
+        for _ in 0..plan.setup.steps {
+            let step = plan.next(self.running().len(), self.down().len(), self.server().is_some());
+            self.apply(step)?;
+            self.within(OPERATOR_MS, Self::is_idle)?;
+            self.within(step.pause_ms, |_| false)?;
+        }
+        self.heal()
+    }
+
+    fn apply(&mut self, step: Step) -> Result<(), String> {
+        // A write that is under way when the event comes.
+        if step.pick >= 30 {
+            self.write()?;
+            self.step()?;
+        }
+        let (now, running, down) = (self.world.ms, self.running(), self.down());
+        let ids = |nodes: &[usize]| nodes.iter().filter_map(|node| self.nodes[*node].id).collect::<Vec<_>>();
+        let absent = [ids(&down), self.destroyed.clone()].concat();
+        let everybody = [ids(&running), absent.clone()].concat();
+        self.world.stage.event(&format!("{:?}", step.event));
+        match step.event {
+            Event::Stop(how) => pick(&running, step).into_iter().for_each(|node| self.stop(node, how)),
+            Event::StopAll(how) => running.into_iter().for_each(|node| self.stop(node, how)),
+            Event::Start => pick(&down, step).into_iter().for_each(|node| self.start(node)),
+            Event::StartBriefly { for_ms, then } => {
+                if let Some(node) = pick(&down, step) {
+                    self.start(node);
+                    self.within(for_ms, |_| false)?;
+                    self.running()
+                        .into_iter()
+                        .filter(|it| *it == node)
+                        .for_each(|node| self.stop(node, then));
+                }
+            }
+            Event::RestartMeta { down_ms } => self.world.restart_meta(down_ms),
+            Event::CutFromPeers { for_ms } => self.cut(pick(&running, step), now + for_ms, 0),
+            Event::CutOff { for_ms } => self.cut(pick(&running, step), now + for_ms, now + for_ms),
+            Event::Skip { hours } => self.world.skipped_ms += hours * 3_600_000,
+            Event::Lost | Event::LostAndRepair => {
+                // The node that a shard is most obviously waiting for is its primary.
+                let primary = self.world.shared.lock().judge.primary;
+                let primary = primary.filter(|id| absent.contains(id) && step.pick % 5 < 3);
+                primary
+                    .or(pick(&absent, step))
+                    .into_iter()
+                    .for_each(|node| self.world.command(Command::Lost(node)));
+            }
+            Event::Forget => {
+                pick(&everybody, step).into_iter().for_each(|node| self.world.command(Command::Forget(node)));
+            }
+            Event::Repair => {}
+        }
+        if matches!(step.event, Event::Repair | Event::LostAndRepair) {
+            self.world.command(Command::Repair);
+        }
+        Ok(())
+    }
+
+    /// Everything comes back. The operator acts only about disks that are gone.
+    fn heal(&mut self) -> Result<(), String> {
+        self.world.stage.event("everything comes back");
+        self.must("the operator is done", |run| run.is_idle() && run.nodes.iter().all(|it| !it.got_sigterm))?;
+        self.down().into_iter().for_each(|node| self.start(node));
+        self.destroyed.iter().for_each(|node| self.world.command(Command::Lost(*node)));
+        self.must("the lost disks are given up", Self::is_idle)?;
+        if !self.destroyed.is_empty() && !self.within(OPERATOR_MS, Self::is_served)? {
+            self.world.command(Command::Repair);
+        }
+        self.must("the shard is served again", |run| run.is_idle() && run.is_served())?;
+        self.is_quiet = true;
+        self.must("all members have the same keys", |run| run.unwell().is_none())
+    }
+
+    fn running(&self) -> Vec<usize> {
+        (0..self.nodes.len()).filter(|node| self.nodes[*node].core.is_some()).collect()
+    }
+
+    fn down(&self) -> Vec<usize> {
+        (0..self.nodes.len())
+            .filter(|node| self.nodes[*node].was_started && !self.nodes[*node].is_up)
+            .collect()
+    }
+
+    fn is_idle(&self) -> bool {
+        self.world.shared.lock().busy == 0
+    }
+
+    /// The node that could execute a write now.
+    fn server(&self) -> Option<(usize, Arc<NodeCore>)> {
+        let cores = self.nodes.iter().enumerate().filter_map(|(at, node)| Some((at, node.core.clone()?)));
+        cores.into_iter().find(|(_, core)| is_able(core, Slot::of_key(TAGS[0].as_bytes())))
+    }
+
+    /// Whether a primary runs, and has acknowledged the newest write.
+    fn is_served(&self) -> bool {
+        let judge = &self.world.shared.lock().judge;
+        let newest = &judge.history.writes[judge.history.head];
+        newest.acknowledged && newest.epoch == judge.epoch && self.server().is_some()
+    }
+
+    /// Why the members do not all have the present state, if they do not.
+    fn unwell(&self) -> Option<String> {
+        let Some((_, primary)) = self.server() else { return Some("nobody serves".to_owned()) };
+        let (state, history) = (primary.topology.load(), &self.world.shared.lock().judge.history);
+        let members = state.nodes.values().filter(|row| row.shard == Some(SHARD));
+        members.filter(|row| !self.destroyed.contains(&row.id)).find_map(|row| {
+            let node = self.nodes.iter().find(|node| node.life == Some((row.id, row.incarnation)));
+            let Some(core) = node.and_then(|node| node.core.as_ref()).filter(|_| row.whole) else {
+                return Some(format!("{} has no complete copy", row.id));
+            };
+            let keys = keys(core);
+            (history.state_of(&keys) != Some(history.head))
+                .then(|| format!("at {} {}", row.id, history.difference(&keys)))
+        })
+    }
+
+    /// Lets time pass until something holds, and says whether it does.
+    fn within(&mut self, ms: u64, holds: fn(&Self) -> bool) -> Result<bool, String> {
+        let until = self.world.ms + ms;
+        while !holds(self) {
+            if self.world.ms >= until {
+                return Ok(false);
+            }
+            if !self.is_quiet && self.rng.gen_ratio(1, WRITE_ONE_IN) {
+                self.write()?;
+            }
+            self.step()?;
+        }
+        Ok(true)
+    }
+
+    fn must(&mut self, what: &str, holds: fn(&Self) -> bool) -> Result<(), String> {
+        match self.within(STUCK_MS, holds)? {
+            true => Ok(()),
+            false => Err(format!("stuck: never: {what}; {}", self.unwell().unwrap_or_default())),
+        }
+    }
+
+    fn start(&mut self, node: usize) {
+        (self.nodes[node].is_up, self.nodes[node].was_started) = (true, true);
+        self.world.start(node);
+    }
+
+    fn cut(&mut self, node: Option<usize>, from_peers_until: u64, from_meta_until: u64) {
+        let Some(node) = node else { return };
+        let host = &mut self.world.hosts[node];
+        (host.cut_from_peers_until, host.cut_from_meta_until) = (from_peers_until, from_meta_until);
+        self.world.stage.event(&format!("{} is cut", host.machine.name));
+        if let Some(id) = self.nodes[node].id.filter(|_| from_meta_until > 0) {
+            self.world.shared.lock().judge.member(id).cut_until_ms = Some(from_meta_until);
+        }
+        self.world.update_links();
+    }
+
+    fn stop(&mut self, node: usize, how: Stop) {
+        self.world.stage.count(&format!("stop: {how:?}"));
+        let name = self.world.hosts[node].machine.name.clone();
+        if how == Stop::Sigterm {
+            self.world.stage.event(&format!("{name} gets SIGTERM"));
+            self.nodes[node].got_sigterm = true;
+            return self.nodes[node].core.iter().for_each(|core| core.stopping.hand_over_first());
+        }
+        self.world.stage.ended(&name, &format!("{how:?}"));
+        self.stopped(node, how);
+    }
+
+    fn stopped(&mut self, node: usize, how: Stop) {
+        let Node { id, life, .. } = std::mem::take(&mut self.nodes[node]);
+        self.nodes[node] = Node { was_started: true, id, ..Node::default() };
+        match how {
+            Stop::Worker | Stop::Process | Stop::Sigterm => self.world.kill(node),
+            Stop::PowerCut | Stop::DiskLost => self.world.cut_power(node, self.rng.r#gen()),
+        }
+        if let Some(id) = id {
+            self.world.shared.lock().judge.stopped(id, how, self.world.ms);
+        }
+        let is_heard = self.world.hosts[node].cut_from_meta_until <= self.world.ms;
+        if let Some((node, life)) = life.filter(|_| is_heard && matches!(how, Stop::Worker | Stop::Sigterm)) {
+            self.world.stage.tell(Death { node, token: life.token, registered: true });
+        }
+        if how == Stop::DiskLost {
+            self.world.replace_disk(node);
+            self.destroyed.extend(self.nodes[node].id.take());
+        }
+    }
+
+    /// Creates the next key at the primary, if there is one, and mostly deletes an older key.
+    fn write(&mut self) -> Result<(), String> {
+        let Some((node, core)) = self.server() else { return Ok(()) };
+        let (serial, deleted) = {
+            let history = &self.world.shared.lock().judge.history;
+            let old = history.writes[history.head].keys.iter().copied().choose(&mut self.rng);
+            (history.writes.len(), old.filter(|_| self.rng.gen_ratio(3, 4)))
+        };
+        let mut session = Session { authenticated: true, ..Session::default() };
+        let mut send = |words: &[String]| execute(&core, &mut session, &bytes(words));
+        let (ran, reply) = send(&["SET".to_owned(), key(serial), serial.to_string()]);
+        if reply != b"+OK\r\n" {
+            return Ok(());
+        }
+        if deleted.is_some_and(|old| send(&["DEL".to_owned(), key(old)]).1 != b":1\r\n") {
+            return Err(format!("missing: the primary does not have key {deleted:?}"));
+        }
+        self.nodes[node].waiting.push((serial, ran.stamp()));
+        self.nodes[node].seen = None;
+        let judge = &mut self.world.shared.lock().judge;
+        judge.history.push(ran.tenure.epoch, deleted);
+        match ran.tenure.epoch == judge.epoch {
+            true => Ok(()),
+            false => {
+                Err(format!("I4: a write is executed in epoch {} during {}", ran.tenure.epoch, judge.epoch))
+            }
+        }
+    }
+
+    fn step(&mut self) -> Result<(), String> {
+        self.world.step();
+        // A new epoch is judged before what the other nodes have made of it.
+        for look in [Self::look_at_process, Self::look_at_epoch, Self::look_at_copy] {
+            (0..self.nodes.len()).try_for_each(|node| look(self, node))?;
+        }
+        for name in self.world.stage.take_ended() {
+            let node = self.world.hosts.iter().position(|host| host.machine.name == name).expect("a node");
+            let stays_down = self.nodes[node].got_sigterm;
+            self.stopped(node, Stop::Sigterm);
+            if !stays_down {
+                self.start(node);
+            }
+        }
+        let wants_spare = std::mem::take(&mut self.world.shared.lock().wants_spare);
+        if let Some(spare) = self.nodes.iter().position(|node| wants_spare && !node.was_started) {
+            self.start(spare);
+        }
+        match self.world.stage.is_broken() {
+            true => Err("the run ends here".to_owned()),
+            false => Ok(()),
+        }
+    }
+
+    /// Notices a new process, and lets the replies go that a connection would.
+    fn look_at_process(&mut self, at: usize) -> Result<(), String> {
+        let (node, host, stage) = (&mut self.nodes[at], &self.world.hosts[at], &self.world.stage);
+        let (name, judge) = (&host.machine.name, &mut self.world.shared.lock().judge);
+        if node.is_up && node.life.is_none() {
+            node.life = stage.life(name);
+            node.core = stage.core(name).filter(|core| core.disk.is_open());
+            if let Some(id) = node.core.as_ref().and_then(|core| core.id.get()) {
+                node.id = Some(*id);
+                judge.started(*id, name, host.log);
+            }
+            node.life = node.life.filter(|_| node.core.is_some());
+        }
+        let (Some(core), Some(id)) = (&node.core, node.id) else { return Ok(()) };
+        for (write, stamp) in node.waiting.extract_if(.., |(_, stamp)| stamp.batch <= core.log.leaves_up_to())
+        {
+            if stamp.may_leave(core) {
+                stage.count("writes acknowledged");
+                stage.event(&format!("{name} acknowledges write {write}"));
+                judge.acknowledged(id, write)?;
+            }
+        }
+        Ok(())
+    }
+
+    fn look_at_epoch(&mut self, at: usize) -> Result<(), String> {
+        let (Some(core), Some(id)) = (&self.nodes[at].core, self.nodes[at].id) else { return Ok(()) };
+        let (epoch, stage, judge) =
+            (core.log.leads(), &self.world.stage, &mut self.world.shared.lock().judge);
+        if epoch <= judge.epoch {
+            return Ok(());
+        }
+        stage.event(&format!("{} ({id}) opens epoch {epoch}", self.world.hosts[at].machine.name));
+        stage.count(match judge.members[&id].followed {
+            _ if judge.primary.is_none() => "promoted: the first primary",
+            ShardEpoch(0) => "promoted: a restarted member",
+            ShardEpoch(_) => "promoted: a replica that lived on",
+        });
+        let excuse = judge.opens((id, epoch), &keys(core), self.world.ms)?;
+        excuse.into_iter().for_each(|excuse| stage.count(&format!("excused: {excuse}")));
+        Ok(())
+    }
+
+    fn look_at_copy(&mut self, at: usize) -> Result<(), String> {
+        let (node, judge) = (&mut self.nodes[at], &mut self.world.shared.lock().judge);
+        let (Some(core), Some(id)) = (&node.core, node.id) else { return Ok(()) };
+        let (state, last) = (core.topology.load(), core.log.last());
+        let (epoch, member) = (judge.epoch, judge.member(id));
+        if member.followed < epoch && last.epoch == epoch && core.report.told().whole_of.is_some() {
+            member.believed = true;
+            if core.replication.link().up {
+                member.followed = epoch;
+            }
+        }
+        if node.seen.replace((last, state.version)) == Some((last, state.version)) {
+            return Ok(());
+        }
+        let row = state.nodes.get(&id).filter(|row| node.life == Some((id, row.incarnation)));
+        if row.is_some_and(|row| row.whole && !row.dead && row.shard.is_some())
+            && state.version > member.given_up_at
+        {
+            (member.recorded, member.believed) = (true, true);
+        }
+        judge.has(id, &keys(core), self.world.ms)
+    }
+}
