@@ -33,13 +33,16 @@ pub(crate) struct Servers {
     first: u16,
     metas: Vec<Running>,
     nodes: Vec<Running>,
+    /// Variables for the servers that are started from now on.
+    pub(crate) env: Vec<(&'static str, &'static str)>,
 }
 
 impl Servers {
     /// A founded meta group, and data nodes on these hosts that have been started.
     pub(crate) fn start(metas: u16, hosts: &[&str]) -> Self {
         let folder = tempfile::tempdir().expect("a folder");
-        let mut servers = Self { folder, first: free_ports(), metas: Vec::new(), nodes: Vec::new() };
+        let mut servers =
+            Self { folder, first: free_ports(), metas: Vec::new(), nodes: Vec::new(), env: Vec::new() };
         servers.found(metas);
         hosts.iter().for_each(|host| drop(servers.node(host)));
         servers
@@ -86,7 +89,7 @@ impl Servers {
         let log = std::fs::File::options().create(true).append(true).open(dir.with_extension("log"));
         let log = log.expect("a file");
         let mut command = Command::new(BINARY);
-        command.args(args).arg("--dir").arg(dir).envs(PATIENT).stdin(Stdio::null());
+        command.args(args).arg("--dir").arg(dir).envs(PATIENT).envs(self.env.clone()).stdin(Stdio::null());
         command.stdout(log.try_clone().expect("a file")).stderr(log).spawn().expect("the binary runs")
     }
 

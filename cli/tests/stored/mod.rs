@@ -4,6 +4,7 @@ mod adopted;
 mod earlier;
 mod load;
 mod partial;
+mod released;
 mod until;
 
 use crate::servers::Servers;

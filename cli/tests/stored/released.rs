@@ -102,7 +102,7 @@ impl Shards {
     /// Begins a move to the second shard that does not end, and waits until some of the test's keys are there.
     fn copy_slowly(&self) {
         // Slot 15 comes later, and takes minutes.
-        client(&self.servers).ask(&format!("SETRANGE {{{}}} 50000000 x", tag(15)));
+        client(&self.servers).ask(&format!("SETRANGE {{{}}} 20000000 x", tag(15)));
         run(&self.servers, "settings set migration-rate 100kb");
         run(&self.servers, "move-slots 1 2 0-15 --no-wait");
         self.servers.wait("the keys are copied", |_| self.held(2) == keys().len());
