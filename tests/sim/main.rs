@@ -107,7 +107,8 @@ fn every_seed_keeps_one_server_loses_nothing_that_is_held_and_heals() {
 
 #[test]
 fn a_seed_replays_to_the_same_trace() {
-    assert_eq!(FAILOVERS.one(41, None), FAILOVERS.one(41, None));
+    let without = Some(Rule::MarkerBeginsCopy as u8);
+    assert_eq!(FAILOVERS.one(20, without), FAILOVERS.one(20, without));
 }
 
 /// A rule is switched off: some seed notices by a check that speaks of `signs`, and does so again.
@@ -133,8 +134,7 @@ fn a_reply_that_leaves_after_its_lease_is_found_and_replays_from_its_seed() {
 
 #[test]
 fn a_copy_whose_marker_comes_too_late_is_found_and_replays_from_its_seed() {
-    // Seed 20 finds it too, but has two traces, which part at 6124 ms. That is a fault whose cause is not known yet.
-    FAILOVERS.finds(Rule::MarkerBeginsCopy, 103..103 + BUDGET, &["lost", "I6"]);
+    is_found_and_replays(Rule::MarkerBeginsCopy, &["lost", "I6"]);
 }
 
 /// tokio's `select!` draws from chance that no seed reaches, unless it is `biased`.
