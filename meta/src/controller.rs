@@ -15,6 +15,7 @@ mod asking;
 mod book;
 mod drains;
 mod ends;
+mod importing;
 mod leaving;
 mod lowered;
 mod orphans;

@@ -8,7 +8,7 @@
 use super::candidates::{self, Standing};
 use super::{Said, View};
 pub use crate::state::holders::{has_no_copy, holders, holds, is_given_up};
-use crate::state::{Consent, Fence};
+use crate::state::{Consent, Fence, LEAP};
 use capstan_proto::holding::DiskLog;
 use capstan_proto::ids::{Position, ShardId};
 use capstan_proto::level::Level;
@@ -133,8 +133,9 @@ pub(super) fn wait<'a>(view: &View<'a>, shard: &ShardRow, fence: Fence, best: St
     }
     let mut members = missing(view, shard, best);
     members.retain(|member| !row.whole || keeps_log(view, member));
-    let is_timed =
-        was_connected || !view.rules.on(Rule::HoldersAreAwaited) && fence == Fence::ProvenDead && is_near;
+    let is_timed = was_connected
+        || was_connected_before_adoption(view, shard, row)
+        || !view.rules.on(Rule::HoldersAreAwaited) && fence == Fence::ProvenDead && is_near;
     let limit = if of_primary(view, shard, best).is_some_and(|disk| disk.intact) {
         // No disk has more that was acknowledged. A replica that has lived on gets the time of a lease to find this leader.
         members.retain(|member| member.whole && !member.dead);
@@ -145,6 +146,14 @@ pub(super) fn wait<'a>(view: &View<'a>, shard: &ShardRow, fence: Fence, best: St
         Duration::MAX
     };
     (!members.is_empty()).then_some(Wait { members, limit })
+}
+
+/// An adoption gives the same primary a new epoch (►20). It is silent then only if the operator has left it out.
+fn was_connected_before_adoption(view: &View<'_>, shard: &ShardRow, row: &NodeRow) -> bool {
+    let followed = view.present(row.id).and_then(|said| said.whole_of);
+    row.whole
+        && !row.holding.missed_writes
+        && followed.is_some_and(|(id, epoch)| id == shard.id && epoch.0.saturating_add(LEAP) == shard.epoch.0)
 }
 
 /// Who is back in time may read its disk to the end. A primary's registration comes before its first heartbeat.

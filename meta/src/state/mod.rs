@@ -53,6 +53,7 @@ pub use planted::{Bug, Planted, Switches};
 pub use rejection::Rejection;
 pub use replicas::ReplicaMove;
 pub use requests::REQUESTS_KEPT;
+pub(crate) use restore::LEAP;
 pub use restore::Restore;
 pub use snapshot::{BadSnapshot, SNAPSHOT_FORMAT};
 

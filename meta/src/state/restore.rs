@@ -16,7 +16,7 @@ use capstan_proto::rules::{Rule, Rules};
 use capstan_proto::topology::{Row, ShardPhase, ShardRow, Topology};
 
 /// More promotions than a group makes unseen: one a second for eleven days. Round, so that people still find the old number.
-const LEAP: u64 = 1_000_000;
+pub(crate) const LEAP: u64 = 1_000_000;
 
 /// What is to be restored.
 #[derive(Debug, Clone, PartialEq, Eq)]
