@@ -16,6 +16,7 @@ mod format;
 mod journal;
 pub(crate) mod kept;
 mod ledger;
+mod owner;
 mod race;
 mod reading;
 mod recovery;
@@ -29,6 +30,7 @@ mod tending;
 mod witness;
 
 pub use journal::Journal;
+pub(crate) use owner::until_owned;
 pub use recovery::{Recovered, verify};
 pub use start::{has_data, start};
 pub(crate) use start::{log_end, log_ends};

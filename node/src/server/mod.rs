@@ -212,7 +212,14 @@ impl Server {
 /// The control path of a node in a cluster; a node that is alone has none: it loads its data, and waits for ever.
 async fn control(core: Arc<NodeCore>, config: ControlConfig) -> Result<(), ControlError> {
     match core.mode {
-        Mode::Cluster => control::run_on_own_thread(core, config).await,
+        Mode::Cluster => {
+            tokio::select! {
+                biased;
+                () = core.stopping.wanted() => return Ok(()),
+                () = crate::disk::until_owned(&core) => {}
+            }
+            control::run_on_own_thread(core, config).await
+        }
         Mode::Emulated => {
             crate::disk::start(&core).await?;
             std::future::pending().await
