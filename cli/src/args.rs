@@ -100,6 +100,8 @@ pub(crate) enum Verb {
     Operator(operator::OperatorVerb),
     /// Checks the files in a data node's folder, and changes nothing; exit code 1 if one is damaged
     Inspect(crate::inspect::InspectArgs),
+    /// Lists, exports or deletes the data that a node has set aside instead of erasing it
+    Aside(crate::aside::AsideArgs),
     /// Writes the completion of this command line for a shell to standard output
     Completion(crate::manual::CompletionArgs),
     /// Writes a man page for each verb into a folder

@@ -44,6 +44,7 @@ pub(crate) fn start(cli: &Cli) {
         | Verb::Operator(_)
         | Verb::Completion(_)
         | Verb::Inspect(_)
+        | Verb::Aside(_)
         | Verb::Man(_) => false,
     };
     let default = if serves { SERVER_FILTER } else { ADMIN_FILTER };

@@ -6,6 +6,7 @@
 
 mod admin;
 mod args;
+mod aside;
 mod dev;
 mod inspect;
 mod keeper;
@@ -75,6 +76,7 @@ fn run(verb: Verb, settings: args::Settings, announce: Announce) -> Ended {
         Verb::Outcome(args) => admin::run(admin::Verb::Outcome(args)),
         Verb::Operator(verb) => admin::run(admin::Verb::Operator(verb)),
         Verb::Inspect(args) => inspect::run(args),
+        Verb::Aside(args) => aside::run(args),
         Verb::Completion(args) => manual::completion(args.shell),
         Verb::Man(args) => manual::pages(&args.dir),
     }

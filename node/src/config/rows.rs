@@ -179,6 +179,9 @@ rows! {
         DiskPatience "disk-patience": Kind::Int { min: 0, max: INT_MAX }, "500", Node, Running, "Milliseconds that writers wait for a primary's disk before a replica takes over whose disk answers; 0: until disk-timeout";
         DiskTimeout "disk-timeout": Kind::Int { min: 100, max: INT_MAX }, "5000", Node, Running, "Milliseconds after which a disk that has not answered counts as failed";
         Recover "recover": one_of(&["strict", "truncate-tail"]), "strict", Node, Start, "What a start does with a damaged log: refuse, or give up everything from the damage on";
+        SetAside "set-aside": Kind::YesNo, "yes", Node, Running, "Whether keys that may exist nowhere else are written to aside/ in the data folder before they are replaced or dropped";
+        SetAsideLimit "set-aside-limit": Kind::Memory { min: 0, max: i64::MAX }, "17179869184", Node, Running, "Bytes that may be set aside; a node that needs more waits for an operator";
+        SetAsideTailAge "set-aside-tail-age": Kind::Int { min: 0, max: INT_MAX }, "604800", Node, Running, "Seconds after which the writes that an asynchronous failover has lost are deleted from aside/; 0: never";
         Daemonize "daemonize": Kind::Fixed("the process stays in the foreground"), "no", Node, Start, "The process stays in the foreground";
         EnableDebugCommand "enable-debug-command": DEBUG, "no", Node, Start, "Who may say DEBUG: nobody, clients of the same machine, or all";
         SlowlogLogSlowerThan "slowlog-log-slower-than": Kind::Int { min: -1, max: i64::MAX }, "10000", Node, Running, "Microseconds after which a command is entered in the slow log; -1: none is";

@@ -6,10 +6,12 @@
 //!    needed goes (`folder.rs`). `tending.rs` says when, and whether the disk is sick; `race.rs`, whether a replica should take over before that.
 //! 3. `start.rs` has `recovery.rs` merge both, and all cores apply them.
 //! 4. `roll.rs` notices files that go under a running node, `witness.rs` a log that has grown shorter between two lives.
+//! 5. [`aside`] keeps what may exist nowhere else before it is replaced; `stamp.rs` tells whether a dump is newer than the log.
 //!
 //! A *history* is a log without a gap, known by its stream id. When the data changes in a way that the log does not tell, another
 //! begins; the disk holds the old one until the first manifest of the new one is in place.
 
+pub mod aside;
 mod checkpoint;
 mod folder;
 mod format;
@@ -22,6 +24,7 @@ mod reading;
 mod recovery;
 mod roll;
 mod segments;
+pub(crate) mod stamp;
 pub mod stand_in;
 pub(crate) mod standalone;
 mod start;
@@ -32,8 +35,8 @@ mod witness;
 pub use journal::Journal;
 pub(crate) use owner::until_owned;
 pub use recovery::{Recovered, verify};
+pub(crate) use stamp::{log_end, log_ends};
 pub use start::{has_data, start};
-pub(crate) use start::{log_end, log_ends};
 pub use status::Status;
 pub(crate) use status::{facts, refusal, rewrite};
 pub(crate) use tending::{close, obey};

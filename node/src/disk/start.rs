@@ -2,11 +2,13 @@
 //!
 //! The data grows in a shadow, so a start that is refused has shown nothing to anybody; nor has it changed a file.
 
+use super::aside::Origin;
 use super::folder::Folder;
 use super::format::Name;
 use super::ledger::Footing;
 use super::recovery::{Consent, Found, Recovered};
-use super::{DiskError, checkpoint, tending};
+use super::stamp::Stamp;
+use super::{DiskError, checkpoint, tending, witness};
 use crate::cluster::life::Offload;
 use crate::config::Key;
 use crate::core::{Mode, NodeCore};
@@ -15,7 +17,7 @@ use crate::files::start::{Brought, Own};
 use crate::log::Frame;
 use crate::log::ring::Ring;
 use crate::store::shadow::Shadow;
-use capstan_proto::ids::Position;
+use capstan_proto::ids::{Position, ShardEpoch, ShardId};
 use std::sync::atomic::Ordering::Relaxed;
 use std::sync::{Arc, mpsc};
 
@@ -53,50 +55,63 @@ pub fn has_data(core: &NodeCore) -> bool {
     listing.is_some_and(|listing| listing.contains_key(&Name::Manifest))
 }
 
-/// Where the log in the node's folder ends, in words that are the same only if nothing was logged in between. Blocks.
-pub(crate) fn log_end(core: &NodeCore) -> Option<String> {
-    let found = Found::in_folder(&Folder::of(core)?).transpose()?;
-    Some(found.map_or(end_of(0, 0), |found| end_of(found.manifest.stream, found.last())))
+/// The shard and the epoch that this node led, by the cluster state that it has saved.
+fn led(core: &NodeCore) -> Option<(ShardId, ShardEpoch)> {
+    core.topology.load().led_by(*core.id.get()?).map(|shard| (shard.id, shard.epoch))
 }
 
-/// The ends of a log that has nothing newer than memory has now: where it is, and where it will be unless its disk fails. Blocks.
-pub(crate) fn log_ends(core: &NodeCore) -> Vec<String> {
-    let (mut ends, journal) = (Vec::from_iter(log_end(core)), core.log.journal());
-    if journal.is_on() {
-        let last = core.log.seal().batch.0;
-        // A log that a power cut has left shorter would not be known again.
-        journal.urge(last);
-        ends.push(end_of(journal.state.lock().ledger.history.stream, last));
-    }
-    ends
+/// Where files that were read count as the last write of the epoch that this node led: no other copy of that epoch has more.
+/// That is known of a dump that it wrote at its stop, and of files of Redis in a shard that was empty.
+fn import_follows(
+    core: &NodeCore,
+    folder: &Folder,
+    brought: &Brought,
+    log: Option<&Recovered>,
+) -> Option<Origin> {
+    let (shard, epoch) = led(core).filter(|_| core.mode == Mode::Cluster)?;
+    let origin = match (&brought.stamp, log) {
+        (Some(stamp), Some(_)) => stamp.origin().filter(|_| stamp.has("last")),
+        (Some(_), None) => None,
+        (None, Some(log)) => log.shard.filter(|_| log.complete).map(|shard| (shard, log.position)),
+        (None, None) => witness::was_empty(folder, shard).map(|position| (shard, position)),
+    };
+    origin.filter(|(of, position)| (*of, position.epoch) == (shard, epoch))
 }
 
-fn end_of(stream: u64, batch: u64) -> String {
-    format!("{stream:016x}-{batch}")
+/// A full sync need not set aside what a dump has of the primary's own log. A node that is alone changes that data at once.
+fn remember_origin(core: &NodeCore, brought: &Brought) {
+    let origin = brought.stamp.as_ref().and_then(Stamp::origin);
+    core.disk.aside.remember(origin.filter(|_| core.mode == Mode::Cluster));
 }
 
-/// Files of Redis have filled a node whose log held nothing. Where it was the primary, and that log is complete, no copy of its
-/// epoch has anything either: the files count as its last write. Anywhere else they have no position, and any copy comes first.
-fn place_import(core: &NodeCore, mut recovered: Recovered) {
-    let led =
-        core.id.get().and_then(|id| core.topology.load().led_by(*id).map(|shard| (shard.id, shard.epoch)));
-    let Some(shard) =
-        recovered.shard.filter(|shard| recovered.complete && led == Some((*shard, recovered.position.epoch)))
-    else {
-        if recovered.shard.is_some() {
-            let complete = recovered.complete;
+/// Files have filled the node in the place of this log. Unless they follow a position they have none, and any copy comes first.
+fn place_import(core: &NodeCore, folder: &Folder, brought: &Brought, log: Option<Recovered>) {
+    let Some((shard, mut position)) = import_follows(core, folder, brought, log.as_ref()) else {
+        if led(core).is_some() {
             tracing::warn!(
-                complete,
-                ?led,
-                "this node is not known to have stopped as the primary of an empty shard: any other copy comes before the files"
+                "the files are not known to be newer than the other copies of this shard: if one of those is promoted, \
+                 their keys are set aside"
             );
         }
+        remember_origin(core, brought);
         return core.log.start_over(Position::default(), Vec::new());
     };
-    recovered.position.batch.0 += IMPORT_BATCHES;
-    core.log.start_over(recovered.position, core.log.epochs());
+    position.batch.0 = position.batch.0.saturating_add(IMPORT_BATCHES);
+    // Without a log there are no earlier epochs: a replica that has keys after all finds no prefix, and sets them aside.
+    core.log.start_over(position, core.log.epochs());
     core.log.journal().belongs_to(shard);
     core.replication.log_is_of(shard);
+    let recovered = Recovered {
+        shard: Some(shard),
+        position,
+        keys: core.lanes.by_database().iter().map(|database| database.keys).sum(),
+        complete: log.is_some(),
+        stale: false,
+        cut: None,
+        checkpoint: position,
+        batches: 0,
+        bytes: 0,
+    };
     core.disk.has_recovered(recovered, 0);
 }
 
@@ -114,8 +129,11 @@ pub(super) fn open(core: &NodeCore, folder: &Folder) -> Result<Brought, DiskErro
         None => Own::Off,
     };
     let brought = files::start::read(core, own, &folder.dir)?;
-    if let Some((_, recovered)) = loaded.take_if(|_| brought.was_read) {
-        place_import(core, recovered);
+    led(core).into_iter().for_each(|(shard, epoch)| core.disk.aside.leads(shard, epoch));
+    match (brought.was_read, is_wanted) {
+        (true, true) => place_import(core, folder, &brought, loaded.take().map(|(_, recovered)| recovered)),
+        (true, false) => remember_origin(core, &brought),
+        (false, _) => {}
     }
     let Some((found, mut recovered)) = loaded else {
         if is_wanted {

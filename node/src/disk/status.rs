@@ -1,5 +1,6 @@
 //! What clients notice of the disk: LOADING, MISCONF, writers that are slowed down, and the figures of INFO.
 
+use super::aside::Aside;
 use super::ledger::Footing;
 use super::{Recovered, tending};
 use crate::commands::Flags;
@@ -111,6 +112,9 @@ pub struct Status {
     dumps: AtomicU8,
     /// The node has started without the log that lies in its folder.
     pub(super) has_unread: AtomicBool,
+    /// And without a dump that has the data of that log.
+    pub(crate) ignores_log: AtomicBool,
+    pub(crate) aside: Aside,
     pub(super) tending: Mutex<Option<JoinHandle<()>>>,
 }
 
@@ -128,6 +132,8 @@ impl Status {
             is_to_close: AtomicBool::new(false),
             dumps: AtomicU8::new(0),
             has_unread: AtomicBool::new(false),
+            ignores_log: AtomicBool::new(false),
+            aside: Aside::default(),
             tending: Mutex::default(),
             clock,
         }

@@ -7,7 +7,7 @@ use super::ledger::{Footing, Ledger, Policy};
 use super::race::{Race, Verdict, Wait};
 use super::stand_in;
 use super::status::{Checkpoints, Progress, Trouble};
-use super::{roll, witness};
+use super::{aside, roll, witness};
 use crate::cluster::life::Offload;
 use crate::config::Key;
 use crate::core::NodeCore;
@@ -80,6 +80,7 @@ pub(super) fn start(core: &Arc<NodeCore>, folder: Folder) {
             never = work(&tended.0) => match never {},
             never = look_after(&tended.0) => match never {},
             never = witness::run(&tended.0, &folder) => match never {},
+            never = aside::tend(&tended.0) => match never {},
             () = checkpoints(&tended.0, &folder) => {}
         }
         drop(tended);

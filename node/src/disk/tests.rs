@@ -1,5 +1,6 @@
 //! The disk under crashes, damage and the passing of releases: nodes on a machine whose time, chance and medium a test moves.
 
+mod aside;
 mod crashes;
 mod files;
 

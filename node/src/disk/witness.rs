@@ -20,8 +20,17 @@ type Reached = (Option<ShardId>, Position);
 
 /// How far the log of this shard has been, if that is known. Blocks.
 pub(super) fn reached(folder: &Folder, shard: Option<ShardId>) -> Option<Position> {
+    record(folder, 0, shard)
+}
+
+/// The same, if the node had no key at that position: then a second record repeats the first. Blocks.
+pub(super) fn was_empty(folder: &Folder, shard: ShardId) -> Option<Position> {
+    reached(folder, Some(shard)).filter(|first| record(folder, PADDED as u64, Some(shard)) == Some(*first))
+}
+
+fn record(folder: &Folder, offset: u64, shard: Option<ShardId>) -> Option<Position> {
     let mut bytes = [0; PADDED];
-    folder.files.read(&folder.dir.with_file_name(NAME)).ok()?.read_at(&mut bytes, 0).ok()?;
+    folder.files.read(&folder.dir.with_file_name(NAME)).ok()?.read_at(&mut bytes, offset).ok()?;
     format::unpad::<Reached>(&bytes).filter(|reached| reached.0 == shard).map(|reached| reached.1)
 }
 
@@ -42,13 +51,16 @@ pub(super) async fn attest(core: &NodeCore, folder: &Folder) -> io::Result<()> {
     let (Some((_, reached)), folder) = (durable(core), folder.clone()) else { return Ok(()) };
     // A simulated node has no folder on this machine.
     let is_real = !core.env.disk.inline();
+    let is_empty = !core.has_keys() && core.log.last() == reached.1;
     let attest = move || {
         folder.files.read(&folder.path(Name::Mark))?.sync()?;
         if is_real {
             let path = folder.dir.with_file_name(NAME);
             let mut file =
                 std::fs::File::options().write(true).create(true).truncate(false).mode(0o640).open(path)?;
-            file.write_all(&format::pad(&reached)?)?;
+            let first = format::pad(&reached)?;
+            let second = if is_empty { first.clone() } else { vec![0; PADDED] };
+            file.write_all(&[first, second].concat())?;
         }
         Ok(())
     };

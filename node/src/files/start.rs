@@ -1,7 +1,7 @@
 //! Which files of Redis a starting node reads.
 //!
-//! A log that holds keys comes before any of them, and even an empty one before a dump of our own, which is older. Once the
-//! log has what they held they get another name: no later start brings back what was deleted since. A node without a log
+//! A log that holds keys comes before any of them, and even an empty one before a dump of our own, unless that dump
+//! was written after the log had been switched off. Once the log has what they held they get another name: no later start brings back what was deleted since. A node without a log
 //! reads its dump at every start, as Redis does.
 
 use super::filling::{self, Unknown};
@@ -10,10 +10,13 @@ use super::sources::{Source, at, fact};
 use super::{dump, saving, versions};
 use crate::config::Key;
 use crate::core::{Mode, NodeCore};
+use crate::disk::stamp::{Age, Stamp};
 use crate::disk::{self, DiskError};
+use crate::store::NodeWide;
 use std::io;
 use std::os::unix::fs::MetadataExt;
 use std::path::{Path, PathBuf};
+use std::sync::atomic::Ordering::Relaxed;
 
 /// So many files of one name can be put aside.
 const ASIDE_MAX: u32 = 1000;
@@ -71,6 +74,8 @@ pub(super) fn choose(own: Own, all: &[Source]) -> Option<&Source> {
 pub(crate) struct Brought {
     /// The node holds their keys, and nothing else.
     pub(crate) was_read: bool,
+    /// They are a dump of our own, which says this of itself.
+    pub(crate) stamp: Option<Stamp>,
     /// What gets another ending, and which.
     aside: Vec<(PathBuf, &'static str)>,
 }
@@ -82,12 +87,16 @@ pub(crate) fn read(core: &NodeCore, own: Own, log: &Path) -> Result<Brought, Ref
         return Ok(Brought::default());
     };
     let all = Source::all(dump);
-    let mut chosen = choose(own, &all);
+    let ours = all.last().filter(|source| !source.is_brought());
+    let stamp = ours.map(|dump| Stamp::new(&fact(dump.path(), dump::BEHIND).unwrap_or_default()));
+    let age = stamp.as_ref().map(|stamp| stamp.age(core));
+    let mut chosen = if age == Some(Age::Newer) { ours } else { choose(own, &all) };
     if let (Some(Source::Appended(theirs)), Some(Source::OurDump(ours))) = (chosen, all.last()) {
         return Err(Refusal::Either(theirs.clone(), ours.clone()));
     }
     if let (Own::Off, Some(dump)) = (own, chosen.map(Source::path))
-        && disk::log_end(core).is_some_and(|end| !is_behind(dump, &end))
+        && age != Some(Age::Newer)
+        && disk::log_end(core).is_some_and(|end| !stamp.as_ref().is_some_and(|stamp| stamp.has(&end)))
     {
         let older = Refusal::Older(dump.to_owned(), log.to_owned());
         match core.mode {
@@ -104,11 +113,24 @@ pub(crate) fn read(core: &NodeCore, own: Own, log: &Path) -> Result<Brought, Ref
         aside.push((other.path().to_owned(), "unread"));
     }
     if let Some(source) = chosen {
+        if own == Own::Keys {
+            // The dump has what became of the log's keys.
+            core.lanes.apply_node_wide(NodeWide::FlushAll);
+        }
         load(core, source)?;
         aside.extend(source.is_brought().then(|| (source.path().to_owned(), "read")));
     }
-    match all.last() {
-        Some(Source::OurDump(dump)) if chosen.is_none() && own != Own::Keys => {
+    protect_dump(all.last(), chosen, (own, age), log);
+    aside.retain(|_| own != Own::Off);
+    let has_log = chosen.is_some() && matches!(age, Some(Age::Newer | Age::Same));
+    core.disk.ignores_log.store(core.disk.would_replace_unread() && !has_log, Relaxed);
+    Ok(Brought { was_read: chosen.is_some(), stamp: stamp.filter(|_| chosen == ours), aside })
+}
+
+/// Keeps a dump that the next one would replace though the node may lack some of its keys, and says which of dump and log has won.
+fn protect_dump(dump: Option<&Source>, chosen: Option<&Source>, (own, age): (Own, Option<Age>), log: &Path) {
+    match dump {
+        Some(Source::OurDump(dump)) if chosen.is_none() && own != Own::Keys && age != Some(Age::Same) => {
             tracing::warn!(
                 "the node is empty: {} is read only if {} is taken away",
                 dump.display(),
@@ -116,11 +138,19 @@ pub(crate) fn read(core: &NodeCore, own: Own, log: &Path) -> Result<Brought, Ref
             );
             keep(dump);
         }
+        Some(Source::OurDump(dump)) if chosen.is_none() && age == Some(Age::Unrelated) => {
+            tracing::warn!("{} is not read, and may hold keys that {} lacks", dump.display(), log.display());
+            keep(dump);
+        }
+        Some(Source::OurDump(dump)) if own != Own::Off && age == Some(Age::Newer) => {
+            tracing::warn!(
+                "{} was written after the log had been switched off, and replaces it",
+                dump.display()
+            );
+        }
         Some(Source::Dump(dump)) if own == Own::Off => keep(dump),
         Some(_) | None => {}
     }
-    aside.retain(|_| own != Own::Off);
-    Ok(Brought { was_read: chosen.is_some(), aside })
 }
 
 impl Brought {
@@ -138,12 +168,6 @@ impl Brought {
         saving::allow(core);
         Ok(())
     }
-}
-
-/// Whether a dump was written behind this end of a log.
-fn is_behind(dump: &Path, end: &str) -> bool {
-    fact(dump, dump::BEHIND)
-        .is_some_and(|ends| ends.split(|byte| *byte == b' ').any(|it| it == end.as_bytes()))
 }
 
 fn free_name(path: &Path, ending: &str) -> io::Result<PathBuf> {

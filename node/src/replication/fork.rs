@@ -35,7 +35,7 @@ pub(super) struct Rewind {
 }
 
 /// The last position that two logs share (I6), each given by the starts of its epochs and its last batch.
-fn shared(ours: (&[Start], u64), theirs: (&[Start], u64)) -> Option<Position> {
+pub(super) fn shared(ours: (&[Start], u64), theirs: (&[Start], u64)) -> Option<Position> {
     let end = |(starts, last): (&[Start], u64), epoch| {
         let at = starts.iter().position(|start| start.0 == epoch)?;
         starts.get(at + 1).map_or(Some(last), |next| next.1.checked_sub(1))

@@ -8,11 +8,13 @@
 use super::apply;
 use super::copying::Copying;
 use super::receiver::{LinkError, Target};
+use super::replaced;
 use super::rewinding::Rewinding;
 use super::wire::{Ack, Answer, Fork, Message, Received};
 use crate::cluster::life::Offload;
 use crate::cluster::report::WholeOf;
 use crate::core::NodeCore;
+use crate::disk::aside::{self, Loss};
 use crate::log::frame::{Frame, Kind};
 use capstan_proto::ids::Position;
 use std::sync::Arc;
@@ -122,6 +124,7 @@ impl<'a> Intake<'a> {
             Answer::Copy { copy, from, starts, keys } => {
                 // The old data goes on answering here; it is not what its primary has.
                 self.core.report.set_whole_of(None);
+                replaced::before_full_sync(self.core, self.target.shard, (&starts, from)).await?;
                 let now = self.core.env.clock.boot();
                 let copying = Copying::new(&self.core.lanes, (copy, from, starts, keys), now);
                 self.core.replication.with_link(|link| link.copying = Some(copying.progress()));
@@ -136,6 +139,7 @@ impl<'a> Intake<'a> {
 
     /// Asks for the keys of this node's tail; or for a whole copy, which another answer begins.
     async fn forked(&mut self, fork: Fork) -> Result<(), LinkError> {
+        replaced::on_a_link(self.core, Loss::After(fork.at)).await?;
         let core = Arc::clone(self.core);
         let begun = Offload::of(&self.core.env).run(move || Rewinding::begin(&core, fork)).await;
         (self.reply, self.asked) = (Some(Message::WantsCopy), true);
@@ -217,6 +221,7 @@ impl<'a> Intake<'a> {
     /// A batch that is in the log could not be applied as a whole: the data is no longer what the log says.
     fn distrust(&self, error: LinkError) -> LinkError {
         tracing::error!(%error, "a batch that cannot be applied: this replica needs a whole copy");
+        self.core.disk.aside.remember(aside::origin(self.core));
         self.core.log.start_over(Position::default(), Vec::new());
         self.core.report.set_whole_of(None);
         error
@@ -246,6 +251,7 @@ impl<'a> Intake<'a> {
         let swapped =
             Offload::of(&self.core.env).run(move || copying.swap(&core.lanes, &core.log, now)).await;
         let position = swapped.ok_or(LinkError::Stopping)??;
+        self.core.disk.aside.has_changed();
         self.core.replication.with_link(|link| link.copying = None);
         self.state = State::Following { level: Some(position) };
         self.reach();

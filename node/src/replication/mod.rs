@@ -4,6 +4,7 @@
 //! 2. The primary judges who asks (`admission.rs`), then goes on from that position or copies everything (`session.rs`,
 //!    `source.rs`, ►21). Where the two logs part, it sends the keys that the replica's tail has touched (`fork.rs`, `rewinding.rs`, ►15).
 //! 3. The replica keeps and applies what comes (`intake.rs`, `apply.rs`), a copy in a shadow (`copying.rs`).
+//!    What the primary may lack of the old data is set aside first (`replaced.rs`, ►26).
 //! 4. It acknowledges at most once a millisecond, or at once when asked; the log of the primary counts (`log/follower.rs`).
 //!
 //! Nothing in here decides who is primary: roles come from the cluster state, and `cluster/role.rs` starts and stops the
@@ -17,6 +18,7 @@ mod intake;
 mod moderation;
 pub mod peer_port;
 pub(crate) mod receiver;
+pub(crate) mod replaced;
 mod rewinding;
 mod session;
 mod source;

@@ -12,7 +12,7 @@ use super::wire::{Hello, Inbox, Message, Refusal, Side, Start, WireError};
 use super::{LINK_TIMEOUT, standing};
 use crate::connection::departure;
 use crate::core::NodeCore;
-use crate::disk::Journal;
+use crate::disk::{Journal, aside};
 use crate::log::{FrameError, NotNext};
 use crate::store::codec::DecodeError;
 use capstan_proto::auth::Service;
@@ -20,6 +20,7 @@ use capstan_proto::env::Boot;
 use capstan_proto::ids::{NodeId, Position, ShardEpoch, ShardId};
 use capstan_proto::level::Level;
 use capstan_proto::rpc::transport;
+use capstan_proto::topology::Topology;
 use std::future::poll_fn;
 use std::io;
 use std::sync::Arc;
@@ -96,6 +97,9 @@ pub(crate) enum LinkError {
     /// This node does not know yet who it is, or how its primary is reached.
     #[error("this node does not know how to reach its primary")]
     Unknown,
+    /// It is dialled again when that is done.
+    #[error("data that the primary may lack is being set aside")]
+    SettingAside,
     /// The process is ending.
     #[error("the node is stopping")]
     Stopping,
@@ -116,10 +120,13 @@ impl Receiver {
         let target = Target { shard, primary, epoch };
         if core.replication.log_is_of(shard) {
             tracing::info!(%shard, "this node replicates another shard now: its log begins anew");
+            core.disk.aside.remember(aside::origin(core));
             core.log.start_over(Position::default(), Vec::new());
             core.report.set_whole_of(None);
         }
         core.log.journal().belongs_to(shard);
+        let handed_over = core.report.told().handed_over.map(|over| (over.position, epoch));
+        *core.replication.handed_over.lock() = handed_over.filter(|(last, _)| last.epoch.0 + 1 == epoch.0);
         let (stop, stopped) = watch::channel(false);
         let task = core.replication.spawn(run(Arc::clone(core), target, stopped));
         Self { target, stop, task }
@@ -162,10 +169,11 @@ async fn run(core: Arc<NodeCore>, target: Target, mut stop: watch::Receiver<bool
         tokio::select! {
             biased;
             () = told(&mut stop) => break,
-            () = tokio::time::sleep(pause) => {}
+            _ = async { (tokio::time::sleep(pause).await, core.disk.aside.until_passed().await) } => {}
         }
         pause = (pause * 2).min(BACK_OFF_MAX);
     }
+    core.disk.aside.abandon();
 }
 
 /// Returns when the receiver is to end.
@@ -176,7 +184,10 @@ async fn told(stop: &mut watch::Receiver<bool>) {
 
 /// Where the primary's peer port is. A node that announces no address listens on loopback only.
 pub(crate) fn address(core: &NodeCore, primary: NodeId) -> Option<String> {
-    let topology = core.topology.load();
+    address_in(&core.topology.load(), primary)
+}
+
+pub(super) fn address_in(topology: &Topology, primary: NodeId) -> Option<String> {
     let at = &topology.nodes.get(&primary)?.addresses;
     let ip = if at.ip.is_empty() { "127.0.0.1" } else { &at.ip };
     Some(if ip.contains(':') { format!("[{ip}]:{}", at.peer_port) } else { format!("{ip}:{}", at.peer_port) })

@@ -4,7 +4,7 @@ use super::receiver::LinkError;
 use crate::core::NodeCore;
 use capstan_proto::auth::Secret;
 use capstan_proto::env::Boot;
-use capstan_proto::ids::{NodeId, Position, ShardId};
+use capstan_proto::ids::{NodeId, Position, ShardEpoch, ShardId};
 use parking_lot::Mutex;
 use std::collections::BTreeMap;
 use std::sync::OnceLock;
@@ -57,6 +57,8 @@ pub struct Replication {
     served: Mutex<BTreeMap<NodeId, Serving>>,
     /// Where this node's log ended when it last tried to be rewound.
     pub(super) tried_rewind: Mutex<Position>,
+    /// Where its log ended when it last handed its shard over, and the epoch of the successor, who had all of it.
+    pub(super) handed_over: Mutex<Option<(Position, ShardEpoch)>>,
     /// Whole copies begun as a primary.
     pub copies: AtomicU64,
     /// Replicas that went on from their position.

@@ -1,0 +1,79 @@
+//! What `capstan check` says of data that nodes have set aside (►26). Pure.
+
+use crate::admin::health::Finding;
+use crate::admin::view::View;
+use crate::output;
+use capstan_node::disk::aside::entries::Reason;
+use capstan_proto::rpc::v1;
+
+/// The kind of finding that every asynchronous failover may leave. It asks for nothing, so `--strict` does not count it.
+pub(super) const TAIL: &str = "set-aside-tail";
+
+/// Each node that has set something aside, by its address.
+fn told(view: &View) -> impl Iterator<Item = (String, &v1::SetAside)> {
+    view.topology
+        .nodes
+        .keys()
+        .filter_map(|id| Some((view.address(*id), view.reports.get(id)?.set_aside.as_ref()?)))
+}
+
+/// Nodes that wait for an operator.
+pub(super) fn wrong(view: &View) -> Vec<Finding> {
+    told(view).filter_map(|(at, aside)| blocked(&at, aside)).collect()
+}
+
+/// The entries of all nodes.
+pub(super) fn soon(view: &View) -> Vec<Finding> {
+    told(view).flat_map(|(at, aside)| entries(&at, aside)).collect()
+}
+
+fn blocked(at: &str, aside: &v1::SetAside) -> Option<Finding> {
+    let what = format!("node {at} waits for an operator: {}", aside.blocked);
+    let advice = format!(
+        "make room on its host (`capstan aside list {}`), or send it `CONFIG SET set-aside-limit BYTES`; \
+         `CONFIG SET set-aside no` lets it erase these keys",
+        aside.directory
+    );
+    (!aside.blocked.is_empty()).then(|| Finding::new("set-aside-blocked", at, what).advise(advice))
+}
+
+fn entries(at: &str, aside: &v1::SetAside) -> Vec<Finding> {
+    let (dir, mut findings, mut kind) = (&aside.directory, Vec::new(), TAIL);
+    for v1::AsideEntry { name, bytes, why, .. } in &aside.entries {
+        let export = format!("on its host: `capstan aside export {dir} {name} FILE`");
+        let advice;
+        (kind, advice) = match Reason::of(name) == Some(Reason::Tail) {
+            true => (TAIL, format!("it is deleted after set-aside-tail-age; {export}")),
+            false => ("set-aside", format!("{export}, or `capstan aside delete {dir} {name}`")),
+        };
+        let what = format!("node {at} has set aside {why}: {name}, {}", output::bytes(*bytes));
+        findings.push(Finding::new(kind, at, what).advise(advice));
+    }
+    // Tails are named last: behind one there is nothing else.
+    if aside.count as usize > aside.entries.len() {
+        let what =
+            format!("node {at} has set aside {} entries in all, {}", aside.count, output::bytes(aside.bytes));
+        findings
+            .push(Finding::new(kind, at, what).advise(format!("on its host: `capstan aside list {dir}`")));
+    }
+    findings
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn entries_are_named_with_their_command_and_only_a_node_that_waits_is_wrong() {
+        let entry = |name: &str| v1::AsideEntry { name: name.into(), bytes: 5, ..v1::AsideEntry::default() };
+        let told = vec![entry("7-left-000000ab.rdb"), entry("7-tail-000000ab.rdb")];
+        let mut aside =
+            v1::SetAside { entries: told, count: 3, directory: "/n".into(), ..v1::SetAside::default() };
+        let found = entries("a:1", &aside);
+        assert_eq!(Vec::from_iter(found.iter().map(|found| found.kind)), ["set-aside", TAIL, TAIL]);
+        assert!(found[0].advice.contains("capstan aside delete /n 7-left-000000ab.rdb"), "{found:?}");
+        assert!(blocked("a:1", &aside).is_none());
+        aside.blocked = "no room".into();
+        assert!(blocked("a:1", &aside).is_some_and(|found| found.what.contains("no room")));
+    }
+}
