@@ -2,6 +2,7 @@
 //!
 //! What is wrong is [`health`]'s judgement, which `status` shows too; what may be wrong soon is judged here. Both are pure.
 
+mod aside;
 pub(super) mod unexplained;
 
 use super::client;
@@ -31,14 +32,16 @@ pub(super) async fn run(args: CheckArgs) -> Result<Ended, Ended> {
     let view = if members.quorum { unexplained::counted_in(&mut client, view).await? } else { view };
     let of_keys = open_slots(&view).into_iter().chain(Unexplained::all(&view).map(|keys| keys.finding()));
     let wrong = health::wrong(&view, &members).1.into_iter().chain(of_keys).collect();
-    let report = Report { wrong, soon: soon(&view, &members) };
+    let mut report = Report { wrong, soon: soon(&view, &members) };
+    report.wrong.extend(aside::wrong(&view));
+    report.soon.extend(aside::soon(&view));
     if args.ask.json {
         output::json(&report);
     } else {
         print(&report);
     }
     let (wrong, soon) = (report.wrong.len(), report.soon.len());
-    match wrong > 0 || args.strict && soon > 0 {
+    match wrong > 0 || args.strict && report.soon.iter().any(|found| found.kind != aside::TAIL) {
         true => Err(Ended::refused(format!("{wrong} wrong, {soon} may be soon"))),
         false => Ok(Ended::Well),
     }

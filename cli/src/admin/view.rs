@@ -34,6 +34,8 @@ pub(crate) struct Report {
     pub(crate) disk: Option<v1::DiskLog>,
     /// Its keys in slots of other shards, if it is a primary that has counted them.
     pub(crate) unexplained: Option<v1::Unexplained>,
+    /// What it has set aside instead of erasing it.
+    pub(crate) set_aside: Option<v1::SetAside>,
 }
 
 /// The cluster as the group sees it.
@@ -113,6 +115,7 @@ impl View {
                 held: last.held,
                 disk: last.disk,
                 unexplained: last.unexplained,
+                set_aside: last.set_aside,
                 taken_in: last.taken_in,
                 let_go: last.let_go,
                 whole_of: whole_of.map(|shard| (shard, ShardEpoch(last.whole_epoch))),

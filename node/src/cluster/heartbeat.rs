@@ -267,6 +267,7 @@ fn told(life: &Life, claim: Option<Lead>) -> v1::HeartbeatRequest {
     let first = told.first_served.filter(|(epoch, _)| claim.is_some_and(|lead| lead.epoch == *epoch));
     v1::HeartbeatRequest {
         disk,
+        set_aside: crate::disk::aside::told(&life.core),
         position: position.as_ref().map(Into::into),
         handed_over: told
             .handed_over

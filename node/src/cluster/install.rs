@@ -15,7 +15,7 @@ use crate::cluster::hold::Until;
 use crate::core::NodeCore;
 use crate::dispatch::blocking::{self, Why};
 use crate::log::Required;
-use crate::replication::Receiver;
+use crate::replication::{Receiver, replaced};
 use crate::store::NodeWide;
 use capstan_proto::ids::{Position, Version};
 use capstan_proto::settings::{HOLD_LIMIT, MIN_REPLICAS_MAX_LAG, MIN_REPLICAS_TO_WRITE};
@@ -169,7 +169,10 @@ impl Installer {
             }
             Step::OpenEpoch(epoch) => {
                 self.log_rests().await;
-                topology.led_by(life.node).iter().for_each(|shard| core.log.journal().belongs_to(shard.id));
+                if let Some(shard) = topology.led_by(life.node) {
+                    core.log.journal().belongs_to(shard.id);
+                    core.disk.aside.leads(shard.id, epoch);
+                }
                 life.offload.run(move || core.log.open_epoch(epoch)).await
             }
             Step::Want(wanted) => {
@@ -201,7 +204,10 @@ impl Installer {
                 });
                 closed.await
             }
-            Step::Leave(data) => life.offload.run(move || leave(&core, data)).await,
+            Step::Leave(data) => {
+                replaced::before_leaving(&core, topology, data).await;
+                life.offload.run(move || leave(&core, data)).await
+            }
         };
         done.is_some()
     }
