@@ -357,6 +357,30 @@ both_ways!(
 mod tests {
     use super::*;
 
+    fn node(incarnation: Incarnation) -> NodeRow {
+        NodeRow {
+            id: NodeId([2; 20]),
+            incarnation,
+            place: ProcessPlace { machine: "m".into(), boot: "b".into(), pid_namespace: 4, folder: (5, 6) },
+            addresses: Addresses {
+                ip: "127.0.0.1".into(),
+                port: 7000,
+                peer_port: 17000,
+                hostname: "a.example".into(),
+                preferred: EndpointType::Hostname,
+            },
+            shard: Some(ShardId([1; 20])),
+            dead: true,
+            whole: true,
+            software: "0.1.0".into(),
+            holding: Holding {
+                log: crate::holding::DiskLog::Kept,
+                missed_writes: true,
+                directory_replaced: true,
+            },
+        }
+    }
+
     #[test]
     fn every_kind_of_row_survives_the_way_over_the_wire() {
         let incarnation = Incarnation { counter: 3, token: SpawnToken([5; 16]) };
@@ -378,27 +402,7 @@ mod tests {
             who: "an operator".into(),
         };
         let forced = ShardRow { phase: forced, ..shard.clone() };
-        let node = NodeRow {
-            id: NodeId([2; 20]),
-            incarnation,
-            place: ProcessPlace { machine: "m".into(), boot: "b".into(), pid_namespace: 4, folder: (5, 6) },
-            addresses: Addresses {
-                ip: "127.0.0.1".into(),
-                port: 7000,
-                peer_port: 17000,
-                hostname: "a.example".into(),
-                preferred: EndpointType::Hostname,
-            },
-            shard: Some(ShardId([1; 20])),
-            dead: true,
-            whole: true,
-            software: "0.1.0".into(),
-            holding: Holding {
-                log: crate::holding::DiskLog::Kept,
-                missed_writes: true,
-                directory_replaced: true,
-            },
-        };
+        let node = node(incarnation);
         let run = SlotRun {
             first: Slot::new(0).expect("a slot"),
             last: Slot::new(16383).expect("a slot"),
