@@ -11,7 +11,7 @@ impl Servers {
         let folder = tempfile::tempdir().expect("a folder");
         let tar = Command::new("tar").args(["-xzf", archive, "-C"]).arg(folder.path()).status();
         assert!(tar.expect("tar runs").success(), "{archive}");
-        Self { folder, first: free_ports(), metas: Vec::new(), nodes: Vec::new() }
+        Self { folder, first: free_ports(), metas: Vec::new(), nodes: Vec::new(), env: Vec::new() }
     }
 
     /// A file or directory beside the servers' directories.
