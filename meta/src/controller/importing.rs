@@ -1,50 +1,109 @@
-//! A copied move replaces what its target holds in the slots, so it is refused while that includes unexplained keys (►25).
+//! A copied move replaces what its target holds in the slots, so it is refused while that may include unexplained keys (►25).
 //!
-//! Only the target's heartbeats tell of such keys. `apply` refuses the slots that are open, which the state does know.
+//! Only the target's heartbeats tell of such keys. A count from before the last change of the target's slots says nothing, and
+//! neither does a target that is down or loading: the move then waits a moment for a new count, and is refused without one.
 
 use super::Controller;
-use crate::state::{Body, Rejection};
+use super::book::Book;
+use crate::state::{Body, Rejection, Request, State};
+use capstan_proto::ids::{NodeId, Version};
+use capstan_proto::level::Level;
 use capstan_proto::migration::Way;
 use capstan_proto::rpc::v1;
 use capstan_proto::slot::SlotRange;
+use capstan_proto::topology::ShardRow;
+use std::time::Duration;
+
+/// A target has so long to count its keys, and is asked so often.
+const COUNT_LIMIT: Duration = Duration::from_secs(3);
+const ASK_EVERY: Duration = Duration::from_millis(10);
+
+/// What a target's last heartbeat allows.
+#[derive(Debug, PartialEq, Eq)]
+enum Verdict {
+    Empty,
+    Refused(Rejection),
+    /// This node has to say more.
+    Unknown(NodeId, Rejection),
+}
 
 impl Controller {
     /// Why a command must not be proposed, if it would begin such a move.
-    pub(crate) fn judge_import(&self, body: &Body) -> Result<(), Rejection> {
+    pub(crate) async fn judge_import(&self, body: &Body) -> Result<(), Rejection> {
         let Body::BeginMigration { request, .. } = body else { return Ok(()) };
-        let state = self.raft.state();
-        let target = request.target.and_then(|id| state.topology().shards.get(&id));
-        let Some(target) = target.filter(|_| request.way == Way::Copied) else { return Ok(()) };
-        let told = self.raft.leads().and_then(|mine| {
-            self.with_book(mine, |book, _| book.reports.get(&target.primary)?.last.unexplained.clone())?
-        });
-        if !told.is_some_and(|told| overlaps(&told, &request.slots)) {
-            return Ok(());
+        let until = self.env.clock.boot().after(COUNT_LIMIT);
+        // A server that does not lead proposes nothing.
+        while let Some(mine) = self.raft.leads() {
+            match self.with_book(mine, |book, _| verdict(&self.raft.state(), book, request)) {
+                Some(Verdict::Empty) => break,
+                Some(Verdict::Refused(why)) => return Err(why),
+                Some(Verdict::Unknown(_, why)) if self.env.clock.boot() >= until => return Err(why),
+                Some(Verdict::Unknown(primary, _)) => self.ask(mine, &[primary].into()),
+                None => {}
+            }
+            tokio::time::sleep(ASK_EVERY).await;
         }
-        let text = format!(
-            "shard {} holds keys in these slots that the move would overwrite: run `capstan repair` first",
-            target.number
-        );
-        Err(Rejection::InWords { code: "UNEXPLAINEDKEYS".to_owned(), text, redis: None })
+        Ok(())
     }
 }
 
-fn overlaps(told: &v1::Unexplained, slots: &[SlotRange]) -> bool {
+fn verdict(state: &State, book: &Book, request: &Request) -> Verdict {
+    let topology = state.topology();
+    // The nodes of earlier levels report no count. `apply` refuses a target that does not exist.
+    let target = request.target.filter(|_| request.way == Way::Copied && topology.level >= Level::SIXTH);
+    let Some(target) = target.and_then(|id| topology.shards.get(&id)) else { return Verdict::Empty };
+    // The keys of an open slot are not counted, and the slot may be closed before this move is committed.
+    let is_moved = |slot| request.slots.iter().any(|run| run.has(slot));
+    if let Some(&(slot, _)) = topology.open.keys().find(|(slot, at)| *at == target.id && is_moved(*slot)) {
+        return Verdict::Refused(Rejection::SlotOpen { slot });
+    }
+    let told = book.reports.get(&target.primary).and_then(|report| report.last.unexplained.as_ref());
+    judge(target, told, state.touched(target.id), &request.slots)
+}
+
+fn judge(
+    target: &ShardRow,
+    told: Option<&v1::Unexplained>,
+    changed: Version,
+    slots: &[SlotRange],
+) -> Verdict {
+    let number = target.number;
+    let refusal = |code: &str, text| Rejection::InWords { code: code.to_owned(), text, redis: None };
+    let is_current = |told: &&v1::Unexplained| {
+        told.version.and_then(|version| Version::try_from(version).ok()).is_some_and(|at| at >= changed)
+    };
+    let Some(told) = told.filter(is_current) else {
+        let text =
+            format!("shard {number} has not reported which keys it holds: try again when it is served");
+        return Verdict::Unknown(target.primary, refusal("TARGETAWAY", text));
+    };
     let mut within = told.within.iter().filter_map(|run| SlotRange::try_from(run.clone()).ok());
-    within.any(|held| slots.iter().any(|moved| held.first <= moved.last && moved.first <= held.last))
+    if !within.any(|held| slots.iter().any(|moved| held.first <= moved.last && moved.first <= held.last)) {
+        return Verdict::Empty;
+    }
+    let text = format!(
+        "shard {number} holds keys in these slots that the move would overwrite: run `capstan repair` first"
+    );
+    Verdict::Refused(refusal("UNEXPLAINEDKEYS", text))
 }
 
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::planner::scene::Scene;
     use capstan_proto::slot::Slot;
 
     #[test]
-    fn only_a_move_into_a_slot_with_unexplained_keys_would_overwrite_them() {
+    fn a_move_begins_only_on_a_current_count_without_keys_in_its_slots() {
         let slot = |number| Slot::new(number).expect("a slot");
         let run = |first, last| SlotRange { first: slot(first), last: slot(last) };
-        let told = v1::Unexplained { keys: 1, within: vec![(&run(10, 20)).into()], ..Default::default() };
-        assert!(overlaps(&told, &[run(0, 5), run(20, 30)]) && overlaps(&told, &[run(0, 10)]));
-        assert!(!overlaps(&told, &[run(0, 9), run(21, 30)]));
+        let (target, at) = (Scene::new(&[]).shard().clone(), |index| Version { generation: 0, index });
+        let within = vec![(&run(10, 20)).into()];
+        let told = v1::Unexplained { version: Some((&at(7)).into()), keys: 1, slots: 1, within };
+        let free = [run(0, 9), run(21, 30)];
+        assert_eq!(judge(&target, Some(&told), at(7), &free), Verdict::Empty);
+        assert!(matches!(judge(&target, Some(&told), at(7), &[run(20, 30)]), Verdict::Refused(_)));
+        assert!(matches!(judge(&target, Some(&told), at(8), &free), Verdict::Unknown(..)));
+        assert!(matches!(judge(&target, None, at(7), &free), Verdict::Unknown(..)));
     }
 }

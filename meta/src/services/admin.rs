@@ -143,7 +143,7 @@ type Judged = Result<(Option<LeaderId>, Begun), Rejection>;
 async fn judge(seated: &Seated, verb: v1::Verb, who: &str) -> Result<Judged, Status> {
     let Some(v1::verb::Verb::Failover(failover)) = &verb.verb else {
         let body = body(verb, who)?;
-        let judged = seated.controller.judge_leaving(&body).and(seated.controller.judge_import(&body));
+        let judged = seated.controller.judge_leaving(&body).and(seated.controller.judge_import(&body).await);
         return Ok(judged.map(|()| (None, Begun { first: None, body })));
     };
     let wish = wish(failover, who)?;

@@ -70,7 +70,8 @@ impl Counter<'_> {
             let Ok(Some(())) = freed else { return Duration::ZERO };
             life.unrecorded.lock().freed(&core.topology.load(), lead.shard, &ended);
         }
-        let affected = Some(*life.affected.lock());
+        // A later version is marked as affecting the lanes before it is in force: this count may miss it.
+        let affected = Some(version.min(*life.affected.lock()));
         if self.last != Some((lead, affected)) {
             let Ok(found) = core.replication.spawn(count(Arc::clone(core), lead.shard)).await else {
                 return AGAIN_WITH_KEYS;
