@@ -110,6 +110,7 @@ impl Stamp {
             [(of, then), ..] if of == stream && is_ahead && batch <= then => Age::Newer,
             [(of, _), ..] if of == stream && (is_ahead || ends.len() == 1) => Age::Unrelated,
             _ if ends.contains(&(stream, batch)) => Age::Same,
+            _ if ends.iter().any(|end| end.0 == stream && end.1 > batch) => Age::Unrelated,
             _ if is_own || ends.iter().any(|end| end.0 == stream) => Age::Older,
             _ => Age::Unrelated,
         }
@@ -129,6 +130,7 @@ mod tests {
         assert_eq!(age("a-5", true), Age::Unrelated, "the node had started without the log");
         assert_eq!(age("a-4 a-5", false), Age::Same);
         assert_eq!(age("a-3 a-4", false), Age::Older);
+        assert_eq!(age("a-8 a-9", true), Age::Unrelated, "the log was cut, or an older one put back");
         assert_eq!(age("9-5 ahead", true), Age::Older, "the log was written anew from it");
         assert_eq!(age("9-5 9-5", false), Age::Unrelated, "it is another node's");
     }

@@ -13,11 +13,11 @@ use crate::cluster::life::Offload;
 use crate::config::Key;
 use crate::core::{Mode, NodeCore};
 use crate::files;
-use crate::files::start::{Brought, Own};
-use crate::log::Frame;
+use crate::files::start::{Brought, LogEnd, Own};
 use crate::log::ring::Ring;
+use crate::log::{EpochStart, Frame};
 use crate::store::shadow::Shadow;
-use capstan_proto::ids::{Position, ShardEpoch, ShardId};
+use capstan_proto::ids::{BatchNumber, Position, ShardEpoch, ShardId};
 use std::sync::atomic::Ordering::Relaxed;
 use std::sync::{Arc, mpsc};
 
@@ -84,6 +84,21 @@ fn remember_origin(core: &NodeCore, brought: &Brought) {
     core.disk.aside.remember(origin.filter(|_| core.mode == Mode::Cluster));
 }
 
+/// A primary without a log has read the dump that it wrote at its stop. Its replicas' copies of that epoch are part of it, and
+/// need not be set aside.
+fn continue_epoch(core: &NodeCore, brought: &Brought) {
+    let last = brought.stamp.as_ref().filter(|stamp| stamp.has("last")).and_then(Stamp::origin);
+    let Some((shard, mut position)) =
+        last.filter(|(shard, at)| core.mode == Mode::Cluster && led(core) == Some((*shard, at.epoch)))
+    else {
+        return remember_origin(core, brought);
+    };
+    position.batch.0 = position.batch.0.saturating_add(IMPORT_BATCHES);
+    core.log.start_over(position, vec![EpochStart { epoch: position.epoch, first: BatchNumber(1) }]);
+    core.log.journal().belongs_to(shard);
+    core.replication.log_is_of(shard);
+}
+
 /// Files have filled the node in the place of this log. Unless they follow a position they have none, and any copy comes first.
 fn place_import(core: &NodeCore, folder: &Folder, brought: &Brought, log: Option<Recovered>) {
     let Some((shard, mut position)) = import_follows(core, folder, brought, log.as_ref()) else {
@@ -128,11 +143,13 @@ pub(super) fn open(core: &NodeCore, folder: &Folder) -> Result<Brought, DiskErro
         None if is_wanted => Own::Missing,
         None => Own::Off,
     };
-    let brought = files::start::read(core, own, &folder.dir)?;
+    let is_stale = loaded.as_ref().is_some_and(|(_, recovered)| recovered.stale);
+    let brought =
+        files::start::read(core, own, &folder.dir, if is_stale { LogEnd::Short } else { LogEnd::Whole })?;
     led(core).into_iter().for_each(|(shard, epoch)| core.disk.aside.leads(shard, epoch));
     match (brought.was_read, is_wanted) {
         (true, true) => place_import(core, folder, &brought, loaded.take().map(|(_, recovered)| recovered)),
-        (true, false) => remember_origin(core, &brought),
+        (true, false) => continue_epoch(core, &brought),
         (false, _) => {}
     }
     let Some((found, mut recovered)) = loaded else {

@@ -59,6 +59,14 @@ pub(crate) enum Own {
     Keys,
 }
 
+/// Whether the log that was read ends where it once did.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(crate) enum LogEnd {
+    Whole,
+    /// It was cut for damage, or is an older copy: any dump may have more.
+    Short,
+}
+
 /// Which of them is read. Pure.
 pub(super) fn choose(own: Own, all: &[Source]) -> Option<&Source> {
     match own {
@@ -81,7 +89,7 @@ pub(crate) struct Brought {
 }
 
 /// Reads what is to be read, behind the node's own log, which lies in `log`. Blocks.
-pub(crate) fn read(core: &NodeCore, own: Own, log: &Path) -> Result<Brought, Refusal> {
+pub(crate) fn read(core: &NodeCore, own: Own, log: &Path, end: LogEnd) -> Result<Brought, Refusal> {
     // A simulated node has no folder on this machine.
     let Some(dump) = saving::path(core).filter(|_| !core.env.disk.inline()) else {
         return Ok(Brought::default());
@@ -89,7 +97,10 @@ pub(crate) fn read(core: &NodeCore, own: Own, log: &Path) -> Result<Brought, Ref
     let all = Source::all(dump);
     let ours = all.last().filter(|source| !source.is_brought());
     let stamp = ours.map(|dump| Stamp::new(&fact(dump.path(), dump::BEHIND).unwrap_or_default()));
-    let age = stamp.as_ref().map(|stamp| stamp.age(core));
+    let age = stamp.as_ref().map(|stamp| match (stamp.age(core), end) {
+        (Age::Same | Age::Older, LogEnd::Short) => Age::Unrelated,
+        (age, _) => age,
+    });
     let mut chosen = if age == Some(Age::Newer) { ours } else { choose(own, &all) };
     if let (Some(Source::Appended(theirs)), Some(Source::OurDump(ours))) = (chosen, all.last()) {
         return Err(Refusal::Either(theirs.clone(), ours.clone()));

@@ -44,9 +44,6 @@ fn read(field: &[u8], shard: Option<ShardId>) -> Option<ShardVersions> {
 
 /// Gives the keys that were just read from a file their versions. Blocks.
 pub(super) fn assign(core: &NodeCore, source: &Source) {
-    if core.mode != Mode::Cluster {
-        return;
-    }
     let versions = match source {
         // A release that does not write the field has written the dump before any slot was released.
         Source::OurDump(path) => {
@@ -54,6 +51,10 @@ pub(super) fn assign(core: &NodeCore, source: &Source) {
         }
         Source::Appended(_) | Source::Dump(_) => None,
     };
+    // A standalone node keeps the versions of a shard's dump, in case it returns to that shard. It writes no others.
+    if core.mode != Mode::Cluster && versions.is_none() {
+        return;
+    }
     for slot in Slot::all() {
         let mut lane = core.lanes.lock(core.lanes.of(slot));
         let imported =
