@@ -191,11 +191,12 @@ pub enum Data {
 pub fn steps(before: &Duty, after: &Duty) -> Vec<Step> {
     let left = before.shard().filter(|shard| after.shard() != Some(*shard));
     match (left, after) {
-        // Whoever follows another primary has everything replaced by what comes from there.
-        (None, _) | (Some(_), Duty::Replica(_)) => steps_within(before, after),
+        (None, _) => steps_within(before, after),
+        // What only a former primary has is set aside by the full sync from its new one.
+        (Some(_), Duty::Replica(_)) if before.lead().is_some() => steps_within(before, after),
         (Some(_), Duty::Nothing) => steps_out(before),
-        // As if the state in between had been seen.
-        (Some(_), Duty::Primary { .. }) => {
+        // As if the state in between had been seen. The new shard may never send a copy, and then promote this node.
+        (Some(_), Duty::Primary { .. } | Duty::Replica(_)) => {
             steps_out(before).into_iter().chain(steps_within(&Duty::Nothing, after)).collect()
         }
     }
@@ -353,8 +354,8 @@ mod tests {
         let of_another = Source { shard: lead.shard, ..source(3) };
         assert_eq!(
             steps(&Duty::Replica(source(3)), &Duty::Replica(of_another)),
-            [Step::StopReceiver, Step::Lanes, Step::Receive(of_another)],
-            "its old data stays until the new is whole"
+            [&out[..], &[Step::Lanes, Step::Receive(of_another)]].concat(),
+            "promoted before its first copy, it must not have the keys of its old shard"
         );
     }
 

@@ -24,6 +24,9 @@ use tokio::io::{AsyncReadExt, AsyncWriteExt};
 const LINK_WAITS: Duration = Duration::from_millis(500);
 /// The primary of a former shard has so long to answer.
 const ANSWER_LIMIT: Duration = Duration::from_secs(2);
+/// Before a former shard's keys are set aside, its primary is asked so often, with this pause.
+const ASKS_MAX: usize = 4;
+const ASK_AGAIN: Duration = Duration::from_millis(250);
 const _: () = assert!(LINK_WAITS.as_millis() + ANSWER_LIMIT.as_millis() < LINK_TIMEOUT.as_millis());
 
 /// A log, by the starts of its epochs and its last position.
@@ -75,10 +78,14 @@ pub(crate) async fn before_leaving(core: &Arc<NodeCore>, topology: &Topology, da
 }
 
 async fn before_dropping(core: &Arc<NodeCore>, topology: &Topology) {
-    if let Some(origin) = aside::origin(core)
-        && (!core.has_keys() || is_held_by_primary(core, topology, origin).await)
-    {
-        return;
+    if let Some(origin) = aside::origin(core) {
+        // A successor may not have heard of its promotion yet, or be slow for a moment.
+        for _ in 0..ASKS_MAX {
+            if !core.has_keys() || is_held_by_primary(core, topology, origin).await {
+                return;
+            }
+            tokio::time::sleep(ASK_AGAIN).await;
+        }
     }
     aside::begin(core, Loss::All(Reason::Left));
     while !core.disk.aside.until_passed().await {
