@@ -34,29 +34,37 @@ pub struct Holding {
     pub missed_writes: bool,
     /// The node has started in another directory than before, which may be an older copy. Cleared by a promotion or a sync.
     pub directory_replaced: bool,
+    /// It was the primary, and its successor was not a connected replica: what only it has is more than the tail of a failover,
+    /// and is never deleted by age (►26). Cleared by a promotion or a sync.
+    pub passed_over: bool,
 }
 
 impl Holding {
     /// The same for a member that is up to date from now on.
     #[must_use]
     pub const fn current(self) -> Self {
-        Self { log: self.log, missed_writes: false, directory_replaced: false }
+        Self { log: self.log, missed_writes: false, directory_replaced: false, passed_over: false }
     }
 
     /// Nothing for the default, so that a row below level 6 has the bytes that older releases write.
     pub(crate) fn to_wire(self) -> Option<v1::Holding> {
-        let Self { log, missed_writes, directory_replaced } = self;
+        let Self { log, missed_writes, directory_replaced, passed_over } = self;
         let log = match log {
             DiskLog::Unknown => None,
             DiskLog::Kept => Some(true),
             DiskLog::Absent => Some(false),
         };
-        (self != Self::default()).then_some(v1::Holding { log, missed_writes, directory_replaced })
+        (self != Self::default()).then_some(v1::Holding {
+            log,
+            missed_writes,
+            directory_replaced,
+            passed_over,
+        })
     }
 
     pub(crate) fn from_wire(wire: Option<v1::Holding>) -> Self {
-        let v1::Holding { log, missed_writes, directory_replaced } = wire.unwrap_or_default();
+        let v1::Holding { log, missed_writes, directory_replaced, passed_over } = wire.unwrap_or_default();
         let log = log.map_or(DiskLog::Unknown, |is_kept| DiskLog::Unknown.after(is_kept));
-        Self { log, missed_writes, directory_replaced }
+        Self { log, missed_writes, directory_replaced, passed_over }
     }
 }

@@ -86,9 +86,8 @@ fn a_restarted_replica_waits_for_its_primary_however_late_that_returns() {
     cluster.kill_at_once(&[shard.primary], &[]);
     restart(&mut cluster, shard.replicas[0]);
     waits_for(&cluster, &shard, shard.primary);
-    let forget = format!("CLUSTER FORGET {}", cluster.node(shard.replicas[0]).id);
-    let other = cluster.start_registered();
-    assert!(ask(other, &forget).contains("may hold the last copy"), "{}", ask(other, &forget));
+    let refusal = ask(shard.replicas[0], "CLUSTER RESET");
+    assert!(refusal.contains("may hold the last copy"), "{refusal}");
     restart(&mut cluster, shard.primary);
     let served = cluster.wait_for_another_epoch(&shard);
     assert_eq!((served.primary, ask(shard.primary, "DBSIZE")), (shard.primary, format!(":{NEW_KEYS}")));
@@ -108,6 +107,26 @@ fn a_replica_that_was_disconnected_waits_for_its_primary_under_a_new_meta_leader
     waits_for(&cluster, &shard, shard.primary);
     restart(&mut cluster, shard.primary);
     ends_with(&cluster, &shard, NEW_KEYS);
+}
+
+#[test]
+fn writes_that_an_operator_gave_up_are_set_aside_for_good() {
+    let (mut cluster, shard) = filled(Links::Direct);
+    let primary = cluster.node(shard.primary).id;
+    cluster.stop(shard.replicas[0]);
+    fill(&shard, "new", NEW_KEYS);
+    cluster.stop(shard.primary);
+    restart(&mut cluster, shard.replicas[0]);
+    cluster.done(&["lost", &primary]);
+    cluster.wait_for_another_primary(&shard);
+    restart(&mut cluster, shard.primary);
+    let names = || {
+        let files =
+            std::fs::read_dir(cluster.dir(shard.primary).join("aside")).into_iter().flatten().flatten();
+        files.map(|file| file.file_name().to_string_lossy().into_owned()).find(|name| name.ends_with(".rdb"))
+    };
+    cluster.wait("they are set aside", || names().is_some());
+    assert!(names().is_some_and(|name| name.contains("-writes-")), "a tail is deleted by age: {:?}", names());
 }
 
 #[test]

@@ -4,7 +4,7 @@
 //! that the primary is silent, asks the same question before it proposes.
 
 use super::Controller;
-use crate::planner::{View, failover};
+use crate::planner::{View, candidates, failover};
 use crate::state::{Ask, Body, Rejection, holders};
 use capstan_proto::ids::{NodeId, ShardId};
 use capstan_proto::rules::Rule;
@@ -46,7 +46,9 @@ fn judge(view: &View<'_>, body: &Body) -> Result<(), Rejection> {
     let is_unserved =
         failover::fence(view, shard).is_some() || !is_in_sync && !failover::is_heard(view, shard);
     match is_unserved && shard.primary != row.id && view.rules.on(Rule::HoldersAreAwaited) {
-        true => holders::may_leave_unserved(view.topology, shard, row),
+        true => holders::may_leave_unserved(view.topology, shard, row, |other| {
+            candidates::why_not(view, shard, other).is_none()
+        }),
         false => Ok(()),
     }
 }
@@ -54,14 +56,14 @@ fn judge(view: &View<'_>, body: &Body) -> Result<(), Rejection> {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::planner::scene::{PRIMARY, REPLICA, SHARD, Scene, life};
+    use crate::planner::scene::{OTHER, PRIMARY, REPLICA, SHARD, Scene, life};
     use capstan_proto::level::Level;
     use capstan_proto::slot::Slot;
     use capstan_proto::topology::{Row, SlotRun};
 
     #[test]
     fn a_restarted_replica_does_not_leave_while_its_primary_is_silent() {
-        let (mut scene, slot) = (Scene::new(&[REPLICA]), Slot::of_key(b""));
+        let (mut scene, slot) = (Scene::new(&[REPLICA, OTHER]), Slot::of_key(b""));
         scene.topology.level = Level::SIXTH;
         scene.topology.set(Row::Slots(SlotRun { first: slot, last: slot, owner: Some(SHARD) }));
         (scene.node(REPLICA).incarnation, scene.node(REPLICA).whole) = (life(2), false);
@@ -75,5 +77,7 @@ mod tests {
         scene.pass(3000);
         assert!(ways.iter().all(|way| judge(&scene.view(), way).is_err_and(|why| why.code() == "COPYLEFT")));
         assert_eq!(judge(&scene.view(), &Body::Replicate { node: REPLICA, shard: SHARD }), Ok(()));
+        scene.hear(OTHER);
+        assert_eq!(judge(&scene.view(), &ways[0]), Ok(()), "the other replica is there, and takes over");
     }
 }

@@ -88,16 +88,20 @@ pub(super) fn missing<'a>(view: &View<'a>, shard: &ShardRow, best: Standing) -> 
             let answered = view.asked.get(&shard.id).is_some_and(|asked| said.number > asked.after);
             row.id == shard.primary || !answered
         }
-        None => (row.whole && !row.dead) || keeps_log(view, row),
+        None => (row.whole && !row.dead) || keeps_log(view, shard, row),
     };
     members(view, shard).into_iter().filter(may_have_more).collect()
 }
 
 /// What the state says. Until that is committed, as below the sixth level, the member's last word to this leader counts.
-fn keeps_log(view: &View<'_>, row: &NodeRow) -> bool {
+fn keeps_log(view: &View<'_>, shard: &ShardRow, row: &NodeRow) -> bool {
+    let has_said = |other: &NodeRow| view.said.get(&other.id).is_some_and(|said| said.disk.is_some());
     match (row.holding.log, view.said.get(&row.id)) {
         (_, Some(Said { disk: Some(_), .. })) | (DiskLog::Kept, _) => true,
-        (DiskLog::Unknown, None) => view.topology.level >= Level::FIFTH,
+        // A cluster is below the fifth level in its first second too, with nodes that keep logs.
+        (DiskLog::Unknown, None) => {
+            view.topology.level >= Level::FIFTH || members(view, shard).into_iter().any(has_said)
+        }
         (DiskLog::Unknown, Some(_)) | (DiskLog::Absent, _) => false,
     }
 }
@@ -132,7 +136,7 @@ pub(super) fn wait<'a>(view: &View<'a>, shard: &ShardRow, fence: Fence, best: St
         return None;
     }
     let mut members = missing(view, shard, best);
-    members.retain(|member| !row.whole || keeps_log(view, member));
+    members.retain(|member| !row.whole || keeps_log(view, shard, member));
     let is_timed = was_connected
         || was_connected_before_adoption(view, shard, row)
         || !view.rules.on(Rule::HoldersAreAwaited) && fence == Fence::ProvenDead && is_near;

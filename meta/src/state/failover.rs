@@ -3,14 +3,16 @@
 //! Judges only. A promotion is the only thing that changes a primary, and each raises the shard epoch by one (I3). It
 //! decides from the command and the state; leases and positions are the leader's to weigh, under its leader id (►2).
 
-use super::State;
 use super::change::{Change, Told};
 use super::command::{Consent, Fence, Promote};
 use super::history::Subject;
 use super::outcome::Done;
 use super::planted::{Bug, Switches};
 use super::rejection::Rejection;
+use super::{State, holders};
+use capstan_proto::holding::Holding;
 use capstan_proto::ids::{LeaderId, NodeId, Position, ShardEpoch};
+use capstan_proto::level::Level;
 use capstan_proto::rules::Rule;
 use capstan_proto::topology::{NodeRow, Row, ShardPhase, ShardRow};
 
@@ -58,12 +60,23 @@ pub(super) fn promote(
         phase: ShardPhase::Steady,
         ..shard.clone()
     };
-    let rows = vec![
+    let mut rows = vec![
         Row::Node(NodeRow { whole: true, holding: candidate.holding.current(), ..candidate.clone() }),
         Row::Shard(fresh),
         Row::Cluster { group, config_epoch },
     ];
+    rows.extend(passed_over(state, shard, candidate, promote).map(Row::Node));
     Ok(Change::told(Done::Promoted { epoch, config_epoch }, rows, told(shard, candidate, promote, epoch)))
+}
+
+/// The row of an old primary whose successor may lack more than the tail of an asynchronous failover (►26).
+fn passed_over(state: &State, shard: &ShardRow, candidate: &NodeRow, promote: &Promote) -> Option<NodeRow> {
+    let old = state.node(shard.primary).ok().filter(|old| old.id != candidate.id)?;
+    let may_lack_more = promote.consent != Consent::None
+        || candidate.holding.missed_writes && promote.fence != Fence::HandedOver
+        || holders::is_given_up(&state.topology, old);
+    let holding = Holding { passed_over: true, ..old.holding };
+    (may_lack_more && state.topology.level >= Level::SIXTH).then(|| NodeRow { holding, ..old.clone() })
 }
 
 /// The member that is to be primary, in the life that was asked.

@@ -58,16 +58,18 @@ pub fn has_no_copy(
 }
 
 /// Refuses to let a replica leave a shard that nobody serves, unless another replica is up to date and about to take over.
+/// The state does not know who is silent: the leader says that by `is_in_touch`.
 pub(crate) fn may_leave_unserved(
     topology: &Topology,
     shard: &ShardRow,
     node: &NodeRow,
+    is_in_touch: impl Fn(&NodeRow) -> bool,
 ) -> Result<(), Rejection> {
     let is_current = |row: &NodeRow| {
         ![node.id, shard.primary].contains(&row.id) && row.whole && !row.dead && !row.holding.missed_writes
     };
     if !holds(topology, node)
-        || holders(topology, shard).into_iter().any(is_current)
+        || holders(topology, shard).into_iter().any(|row| is_current(row) && is_in_touch(row))
         || topology.runs_of(shard.id).is_empty()
     {
         return Ok(());

@@ -119,7 +119,7 @@ fn holding_after_restart(state: &State, register: &Register) -> Holding {
         return Holding::default();
     };
     let directory_replaced = row.holding.directory_replaced || row.place.folder.1 != register.place.folder.1;
-    Holding { directory_replaced, ..row.holding.current() }
+    Holding { directory_replaced, missed_writes: false, ..row.holding }
 }
 
 /// The new life's row, and the end of a failover to the one before it.

@@ -377,6 +377,7 @@ mod tests {
                 log: crate::holding::DiskLog::Kept,
                 missed_writes: true,
                 directory_replaced: true,
+                passed_over: true,
             },
         }
     }

@@ -253,6 +253,14 @@ fn below_the_fifth_level_nothing_is_proposed_that_an_older_release_would_refuse(
 }
 
 #[test]
+fn a_cluster_that_stopped_before_its_level_was_raised_waits_for_the_primarys_disk_too() {
+    let mut scene = first_back(REPLICA, INTACT, 9);
+    scene.topology.level = Level::FIRST;
+    scene.pass(DAY_MS);
+    assert_eq!(scene.plan(), []);
+}
+
+#[test]
 fn a_primary_whose_disk_is_sick_hands_over_to_a_replica_that_can_write() {
     let mut scene = scene(&[REPLICA, OTHER]);
     [PRIMARY, REPLICA, OTHER].into_iter().for_each(|node| says(&mut scene, node, SICK, 9));

@@ -55,7 +55,7 @@ pub(super) fn rows(state: &State, node: &NodeRow, old: &ShardRow) -> Result<Vec<
     // Whoever asked may not have known yet that the primary has ended.
     if state.node(old.primary).is_ok_and(|row| row.dead || row.incarnation != old.incarnation) {
         if state.topology.level >= Level::SIXTH {
-            holders::may_leave_unserved(&state.topology, old, node)?;
+            holders::may_leave_unserved(&state.topology, old, node, |_| true)?;
         } else if state.topology.level >= Level::FOURTH && is_the_only_heir(state, id, old) {
             return Err(Rejection::CopyLeft { holder: id, shard });
         }

@@ -148,7 +148,10 @@ pub(crate) fn begin(core: &Arc<NodeCore>, loss: Loss) {
     if let Some(earlier) = state.job.replace(Job { id, is_abandoned: Arc::clone(&is_abandoned), is_passed }) {
         earlier.is_abandoned.store(true, SeqCst);
     }
-    let was_primary = origin.is_some_and(|(shard, last)| state.led == Some((shard, last.epoch)));
+    let is_passed_over =
+        |node| core.topology.load().nodes.get(node).is_some_and(|row| row.holding.passed_over);
+    let was_primary = origin.is_some_and(|(shard, last)| state.led == Some((shard, last.epoch)))
+        && !core.id.get().is_some_and(is_passed_over);
     drop(state);
     let job = writing::Job { core: Arc::clone(core), directory, id, loss, was_primary, is_abandoned, pass };
     core.replication.spawn(job.run());
