@@ -47,7 +47,7 @@ pub enum RegisterError {
     },
     /// The node lives, or lived later, elsewhere.
     #[error(
-        "this directory is a copy of node {node}, which may still run elsewhere (incarnation {current}). To put the copy back, stop that node, or run `capstan lost {node}` if its host is gone, and start again. To add a node, use an empty --dir"
+        "this directory is a copy of node {node}, which may still run elsewhere (incarnation {current}). To put the copy back, stop that node with SIGTERM; if it has stopped in another way or its host is gone, run `capstan lost {node}`. Then start again. To add a node, use an empty --dir"
     )]
     LivesElsewhere {
         /// Whose copy it is.

@@ -15,7 +15,9 @@ const GROUP: usize = 32;
 pub(crate) enum Unfit {
     #[error("{0}: start the capstan that has written it, or a newer one")]
     Unknown(#[from] FrameError),
-    #[error("it uses database {0}: start the node alone, and with more `databases` than that")]
+    #[error(
+        "it has keys in database {0}, which this node lacks. A cluster has only database 0: start the node without --meta, with --appendonly yes and enough `databases`, MOVE or flush those keys, and run BGREWRITEAOF"
+    )]
     Database(u8),
 }
 

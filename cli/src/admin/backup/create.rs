@@ -50,6 +50,10 @@ async fn take(args: &TakeArgs, ask: &Ask, draft: &mut Draft) -> Result<Taken, En
     }
     loop {
         let view = peers::at_rest(&mut client, ask).await?;
+        if let Some(found) = super::unfinished::finding(&view).filter(|_| tries == 1) {
+            Progress::new(ask.json)
+                .say(&format!("warning: this backup will hold a mixture, as {}", found.what));
+        }
         let ended = match copy(ask, &view, draft).await {
             Err(ended) if tries < TRIES_MAX => ended,
             taken => return taken,
