@@ -461,10 +461,10 @@ mod tests {
     #[test]
     fn every_verb_that_changes_something_takes_json_dry_run_and_yes() {
         let others = "dev machine node meta completion man status nodes shards slots history outcome check why topology diff \
-                      inspect verify backup";
+                      inspect verify backup aside list export";
         let all = command();
-        let verbs =
-            all.get_subcommands().chain(all.find_subcommand("meta").expect("a verb").get_subcommands());
+        let below = |name| all.find_subcommand(name).expect("a verb").get_subcommands();
+        let verbs = all.get_subcommands().chain(below("meta")).chain(below("aside"));
         for verb in verbs.filter(|verb| !others.split(' ').any(|name| name == verb.get_name())) {
             for flag in ["json", "dry-run", "yes"] {
                 assert!(verb.get_arguments().any(|it| it.get_long() == Some(flag)), "{verb} --{flag}");

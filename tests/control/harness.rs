@@ -328,7 +328,10 @@ impl Node {
     /// Its row is in its own copy of the cluster state.
     pub(crate) async fn registered(&self) -> NodeId {
         let id = self.id().await;
-        until("the node is registered", || self.core.topology.load().nodes.contains_key(&id)).await;
+        // Until then it shows a row of incarnation 0.
+        let is_there =
+            || self.core.topology.load().nodes.get(&id).is_some_and(|row| row.incarnation.counter > 0);
+        until("the node is registered", is_there).await;
         id
     }
 

@@ -39,6 +39,8 @@ async fn a_registration_that_arrives_after_the_next_life_has_registered_changes_
     until("the second life serves", || second.serves() && second.owns(0)).await;
     // So that the leader has nothing of its own to write down meanwhile.
     until("the level is raised", || second.core.topology.load().level == Level::NEWEST).await;
+    let is_recorded = || second.core.topology.load().nodes[&id].holding != Default::default();
+    until("the state says whether it keeps a log", is_recorded).await;
     let before = second.core.topology.load().clone();
     assert!(before.nodes[&id].incarnation.counter > old.incarnation.counter);
     let decided = metas.history().await.len();

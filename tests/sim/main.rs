@@ -77,6 +77,7 @@ fn rules(without: Option<u8>) -> Rules {
     ]
     .into_iter()
     .find(|rule| Some(*rule as u8) == without);
+    assert_eq!(rule.is_some(), without.is_some(), "the simulation cannot switch rule {without:?} off");
     rule.map_or(Rules::ALL, |rule| Rules::ALL.without(rule))
 }
 
@@ -107,34 +108,37 @@ fn every_seed_keeps_one_server_loses_nothing_that_is_held_and_heals() {
 
 #[test]
 fn a_seed_replays_to_the_same_trace() {
-    let without = Some(Rule::MarkerBeginsCopy as u8);
-    assert_eq!(FAILOVERS.one(20, without), FAILOVERS.one(20, without));
+    for (seed, without) in [(3, None), (41, None), (20, Some(Rule::MarkerBeginsCopy as u8))] {
+        let (first, second) = (FAILOVERS.one(seed, without), FAILOVERS.one(seed, without));
+        assert_eq!(first, second, "seed {seed} ran differently the second time");
+    }
 }
 
-/// A rule is switched off: some seed notices by a check that speaks of `signs`, and does so again.
-fn is_found_and_replays(rule: Rule, signs: &[&str]) {
-    FAILOVERS.finds(rule, 1..=BUDGET, signs);
+/// A rule is switched off: some seed notices by a check that speaks of `signs`, and does so again. The seed that did so last is
+/// tried first, to save the search.
+fn is_found_and_replays(rule: Rule, likely: u64, signs: &[&str]) {
+    FAILOVERS.finds(rule, std::iter::once(likely).chain(1..=BUDGET), signs);
 }
 
 #[test]
 fn a_new_meta_leader_that_does_not_wait_is_found_and_replays_from_its_seed() {
-    is_found_and_replays(Rule::NewLeaderWaits, &["I4"]);
+    is_found_and_replays(Rule::NewLeaderWaits, 13, &["I4"]);
 }
 
 #[test]
 fn a_death_that_nobody_has_proved_is_found_and_replays_from_its_seed() {
     // Two servers at once, or a node that lives on and counts as dead for ever.
-    is_found_and_replays(Rule::DeathNeedsProof, &["I4", "liveness"]);
+    is_found_and_replays(Rule::DeathNeedsProof, 3, &["I4", "liveness"]);
 }
 
 #[test]
 fn a_reply_that_leaves_after_its_lease_is_found_and_replays_from_its_seed() {
-    is_found_and_replays(Rule::CheckBeforeReply, &["►9"]);
+    is_found_and_replays(Rule::CheckBeforeReply, 1, &["►9"]);
 }
 
 #[test]
 fn a_copy_whose_marker_comes_too_late_is_found_and_replays_from_its_seed() {
-    is_found_and_replays(Rule::MarkerBeginsCopy, &["lost", "I6"]);
+    is_found_and_replays(Rule::MarkerBeginsCopy, 33, &["lost", "I6"]);
 }
 
 /// tokio's `select!` draws from chance that no seed reaches, unless it is `biased`.

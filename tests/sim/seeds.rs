@@ -103,7 +103,7 @@ impl Scenario {
     }
 
     /// A rule is switched off: one of these seeds notices by a check that begins with one of `signs`, and does so again. The first
-    /// one is likely to, and runs alone.
+    /// one is likely to, and runs alone. A seed that breaks in another way must be sound with the rule on.
     pub(crate) fn finds(self, rule: Rule, mut seeds: impl Iterator<Item = u64> + Send, signs: &[&str]) {
         let number = rule as u8;
         let notices = |outcome: &Outcome| {
@@ -120,6 +120,8 @@ impl Scenario {
             "►{number} switched off: found by seed {}, {tried} were run: {}",
             found.seed, found.broken[0]
         );
+        let others = outcomes.iter().filter(|outcome| !outcome.broken.is_empty() && !notices(outcome));
+        self.assert_sound(&self.many(others.map(|outcome| outcome.seed), None, |_| false));
         assert_eq!(*found, self.one(found.seed, Some(number)), "the seed does not replay");
     }
 }

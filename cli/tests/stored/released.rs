@@ -251,6 +251,7 @@ fn adopt(shards: &mut Shards) {
 fn adopt_does_not_revive_deleted_keys_from_an_unfinished_copy() {
     let mut shards = Shards::of(&[0, 1]);
     run(&shards.servers, "settings set cluster-node-timeout 2000");
+    run(&shards.servers, "settings set cluster-require-full-coverage no");
     shards.each("INCR KEY");
     shards.copy_slowly();
     shards.stop(2);

@@ -13,12 +13,13 @@ mod world;
 use crate::histogram;
 use crate::seeds::{self, Scenario};
 use capstan_proto::rules::Rule;
+use std::iter::once;
 
 const DISKS: Scenario = Scenario("disks::one_seed");
 
 /// How many seeds run by default. CAPSTAN_SIM_DISKS changes it.
 const SEEDS: u64 = 40;
-/// A fault that a rule prevents must be found within so many seeds.
+/// A fault that a rule prevents must be found within so many seeds. The one that found it last is tried first.
 const BUDGET: u64 = 400;
 /// From so many seeds on, each of [`COVERED`] must have happened.
 const ENOUGH_SEEDS: u64 = 400;
@@ -55,10 +56,10 @@ fn every_seed_keeps_acknowledged_writes_through_restarts_in_any_order() {
 
 #[test]
 fn without_rule_24_a_primary_that_returns_late_is_wiped_by_its_own_return() {
-    DISKS.finds(Rule::HoldersAreAwaited, 1..=BUDGET, &[judge::WIPED_ON_RETURN]);
+    DISKS.finds(Rule::HoldersAreAwaited, once(10).chain(1..=BUDGET), &[judge::WIPED_ON_RETURN]);
 }
 
 #[test]
 fn without_rule_24_repair_gives_up_a_copy_that_nobody_declared_lost() {
-    DISKS.finds(Rule::HoldersAreAwaited, 1..=BUDGET, &[judge::GIVEN_UP_BY_REPAIR]);
+    DISKS.finds(Rule::HoldersAreAwaited, once(65).chain(1..=BUDGET), &[judge::GIVEN_UP_BY_REPAIR]);
 }

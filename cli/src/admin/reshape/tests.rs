@@ -102,9 +102,9 @@ fn a_move_by_hand_that_never_began_is_taken_back_and_a_slot_goes_to_most_of_its_
     let mut found: repair::Found = [1, 6, 8].map(|number| (slot(number), [].into())).into();
     found.insert(slot(7), [(shard(1), 1), (shard(2), 5)].into());
     let steps = [
-        "slot 7 is opened at shard 1",
         "3 slots from nobody to shard 2: 6-8",
         "slot 1 is closed at shard 1",
+        "slot 7 is opened at shard 1",
         "1 key of slot 7 from shard 1 to shard 2",
         "slot 7 is closed at shard 1",
     ];

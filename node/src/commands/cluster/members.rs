@@ -142,12 +142,16 @@ mod tests {
     }
 
     #[test]
-    fn a_node_without_a_shard_replicates_only_if_it_is_empty() {
-        let (mut desk, line) = (Desk::new(), format!("REPLICATE {}", node(1)));
-        assert!(on(&desk.core, &seen_by(5, cluster()), &line, replicate).is_ok());
+    fn a_node_with_keys_does_not_replicate_with_or_without_a_shard() {
+        let (mut desk, mut topology, line) = (Desk::new(), cluster(), format!("REPLICATE {}", node(1)));
+        let owner = topology.led_by(node(1)).map(|shard| shard.id);
+        topology.set(Row::Slots(SlotRun { first: slot(0), last: slot(16383), owner }));
+        assert!(on(&desk.core, &seen_by(2, topology.clone()), &line, replicate).is_ok());
         desk.say("SET k v");
-        let refusal = on(&desk.core, &seen_by(5, cluster()), &line, replicate).expect_err("it has a key");
+        let refusal =
+            on(&desk.core, &seen_by(2, topology.clone()), &line, replicate).expect_err("it has a key");
         assert!(refusal.to_string().contains("the node must be empty"), "{refusal}");
+        assert!(on(&desk.core, &seen_by(5, topology), &line, replicate).is_err());
     }
 
     #[test]

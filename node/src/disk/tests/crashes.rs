@@ -298,7 +298,10 @@ fn run(seed: u64, ways: &mut Ways) -> Result<(), String> {
         let broken = |what: String| format!("SEED={seed}, life {life}: {what}");
         let (policy, lanes) = (POLICIES[machine.below(3) as usize], (1 << machine.below(4)).to_string());
         machine.files.fail_after(Some(machine.below([6, 60, 200, 200][machine.below(4) as usize])));
-        let core = machine.start(&[("meta", "127.0.0.1:1"), ("appendfsync", policy), ("lanes", &lanes)]);
+        // Setting data aside needs a runtime that runs; `aside.rs` cuts the power under that.
+        let settings =
+            [("meta", "127.0.0.1:1"), ("appendfsync", policy), ("lanes", &lanes), ("set-aside", "no")];
+        let core = machine.start(&settings);
         let core = core.map_err(|error| broken(error.to_string()))?;
         let found = core.log.last();
         if witness.data.get(&found) != Some(&data(&core)) {
