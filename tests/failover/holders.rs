@@ -140,13 +140,14 @@ fn repair_gives_up_no_copy_that_is_on_the_disk_of_a_stopped_node() {
     // A drain is no word about its disk.
     cluster.done(&["drain", &cluster.node(replica).id]);
     cluster.stop(replica);
-    cluster.start_registered();
+    let spare = cluster.start_registered();
     cluster.wait("the primary is declared lost", || cluster.verb(&["lost", &primary]).status.success());
-    cluster.verb(&["repair", "--yes"]);
+    cluster.done(&["repair", "--yes"]);
     waits_for(&cluster, &shard, replica);
     restart(&mut cluster, replica);
     assert_eq!(cluster.wait_for_another_epoch(&shard).primary, replica);
     assert!(ask(replica, "DBSIZE")[1..].parse::<usize>().expect("a number") >= OLD_KEYS);
+    cluster.wait("the spare has the same keys", || ask(spare, "DBSIZE") == ask(replica, "DBSIZE"));
 }
 
 #[test]

@@ -21,7 +21,7 @@ pub(super) enum Deed {
     Set { name: &'static str, value: String },
     /// A node without a shard leads a new one.
     Found { node: NodeId, shard: ShardId },
-    /// A node holds a complete copy of a shard.
+    /// A node holds a complete copy of a shard; or is a member, while the shard's primary is lost.
     Follow { node: NodeId, shard: ShardId },
     /// A replica leads its shard.
     Lead { node: NodeId, shard: ShardId },
@@ -205,7 +205,9 @@ fn until_whole(view: &View, node: &NodeRow) -> Option<Next> {
 
 fn follow(view: &View, node: &NodeRow, shard: ShardId) -> Next {
     if node.shard == Some(shard) {
-        return until_whole(view, node).unwrap_or(Next::Done);
+        // Without a primary there is nobody to copy from, for as long as the shard waits for a disk.
+        let has_source = view.topology.shards.get(&shard).is_some_and(|row| !is_lost(view, row.primary));
+        return until_whole(view, node).filter(|_| has_source).unwrap_or(Next::Done);
     }
     let replicate = v1::ReplicateVerb { node: wire(node.id.0), shard: wire(shard.0) };
     until_spare(view, node).unwrap_or(Next::Ask(Verb::Replicate(replicate)))

@@ -186,6 +186,14 @@ fn replace(course: &mut Course<'_>, mut free: Vec<&NodeRow>) {
     let (view, topology) = (course.view, &course.view.topology);
     for shard in view.shards() {
         let Some(primary) = heir(course, shard.id).or(is_led(view, shard).then_some(shard.primary)) else {
+            // It waits for its last holder. A node that is a member by then gets its copy as soon as that one is back.
+            let left = members(shard).filter(|node| !is_lost(view, *node)).count();
+            if is_lost(view, shard.primary)
+                && left == 1
+                && let Some(spare) = free.pop()
+            {
+                course.then(Deed::Follow { node: spare.id, shard: shard.id });
+            }
             continue;
         };
         let (lost, kept): (Vec<NodeId>, Vec<NodeId>) =
