@@ -461,8 +461,10 @@ mod tests {
     #[test]
     fn every_verb_that_changes_something_takes_json_dry_run_and_yes() {
         let others = "dev machine node meta completion man status nodes shards slots history outcome check why topology diff \
-                      inspect verify backup aside list export";
-        let all = command();
+                      inspect verify backup aside list export help";
+        let mut all = command();
+        // Hands global flags down.
+        all.build();
         let below = |name| all.find_subcommand(name).expect("a verb").get_subcommands();
         let verbs = all.get_subcommands().chain(below("meta")).chain(below("aside"));
         for verb in verbs.filter(|verb| !others.split(' ').any(|name| name == verb.get_name())) {

@@ -217,6 +217,27 @@ fn a_lost_tail_is_set_aside_and_alarms_nobody_and_an_orderly_removal_leaves_noth
 }
 
 #[test]
+fn an_orderly_restart_of_a_shard_that_keeps_only_dumps_sets_nothing_aside() {
+    let (mut cluster, shard) = pair(Links::Direct);
+    let ports = [shard.replicas[0], shard.primary];
+    let mut before = shard.clone();
+    for round in 0..2 {
+        ports.into_iter().for_each(|port| stop(&cluster, port));
+        for port in ports {
+            if round == 0 {
+                std::fs::remove_dir_all(cluster.dir(port).join("data")).expect("its log");
+            }
+            cluster.start_with(port, &["--appendonly", "no", "--save", "3600 1"]);
+        }
+        before = cluster.wait_for_another_epoch(&before);
+        cluster.wait_until_whole();
+        assert_eq!(ask(before.primary, &format!("SET key-{round} 1")), "+OK");
+        ports.into_iter().for_each(|port| holds(&cluster, port, round + 1));
+    }
+    assert!(ports.iter().all(|port| listed(&cluster.dir(*port), "name").is_empty()));
+}
+
+#[test]
 fn a_forgotten_replica_sets_its_keys_aside_if_its_primary_does_not_answer() {
     let (mut cluster, shard) = pair(Links::Direct);
     let replica = cluster.node(shard.replicas[0]);

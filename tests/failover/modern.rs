@@ -51,6 +51,8 @@ impl Two {
 
     /// Does something while a node stands still, so that no move with it can end.
     fn without(&self, port: u16, deed: impl FnOnce()) {
+        // A move begins only if its target has counted its keys since its slots last changed. `check` waits a while for that.
+        (0..3).for_each(|_| drop(self.cluster.verb(&["check"])));
         let worker = self.cluster.worker(port);
         pause(worker);
         deed();
@@ -79,12 +81,14 @@ fn redis_valkey_and_capstan_begin_show_and_cancel_the_same_moves() {
         assert_eq!(ask(from, &export), "+OK");
         let cancel = format!("CLUSTER MIGRATION CANCEL ID {}", two.under_way(from).0);
         assert_eq!([ask(from, &cancel), ask(from, &cancel)], [":1", ":0"]);
-
+    });
+    two.without(to, || {
         cluster.done(&["move-slots", "1", "2", "1-5", "--no-wait"]);
         let (id, _) = two.under_way(from);
         assert_eq!(ask(from, "CLUSTER CANCELSLOTMIGRATIONS"), "+OK");
         two.shows(from, "GETSLOTMIGRATIONS", &[&id, "state cancelled"]);
-
+    });
+    two.without(to, || {
         // A group that the meta group refuses takes back the one before it.
         assert_eq!(ask(from, &format!("CLUSTER SETSLOT 20 MIGRATING {target}")), "+OK");
         assert!(ask(from, &format!("{export} SLOTSRANGE 20 20 NODE {target}")).contains("slot 20 is open"));

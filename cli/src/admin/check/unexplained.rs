@@ -5,6 +5,7 @@ use crate::admin::health::Finding;
 use crate::admin::view::View;
 use crate::output::counted;
 use capstan_proto::ids::Version;
+use capstan_proto::level::Level;
 use capstan_proto::rpc::v1;
 use capstan_proto::slot::SlotRange;
 use capstan_proto::topology::ShardRow;
@@ -50,7 +51,9 @@ pub(in crate::admin) async fn counted_in(client: &mut Client, mut view: View) ->
         let is_behind = |shard: &ShardRow| {
             let told = view.reports.get(&shard.primary).and_then(|report| report.unexplained.as_ref());
             let version = told.and_then(|told| Version::try_from(told.version?).ok());
-            view.holds_lease(shard.primary) && version.is_some_and(|version| version < wanted)
+            // The nodes of earlier levels do not count.
+            let counts = view.topology.level >= Level::SIXTH;
+            view.holds_lease(shard.primary) && version.map_or(counts, |version| version < wanted)
         };
         if !view.topology.shards.values().any(is_behind) {
             break;
