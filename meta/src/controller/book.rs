@@ -203,6 +203,7 @@ impl Book {
         self.refused.retain(|node, _| topology.nodes.contains_key(node));
         self.not_before.retain(|shard, until| *until > now && topology.shards.contains_key(shard));
         self.drains.tidy(topology);
+        self.doubt_old_copies(state);
         let holds = |holder: &Holder| {
             let shard = topology.shards.get(&holder.shard);
             shard.is_some_and(|shard| crate::planner::holder(shard) == *holder)
@@ -226,6 +227,18 @@ impl Book {
             if ended {
                 self.table.life_ended(shard.primary, shard.incarnation);
             }
+        }
+    }
+
+    /// A replica that has left its shard and joined it again drops its copy in between. So its word that it has a complete copy
+    /// makes it whole only if it has seen the shard as it is now (►3).
+    fn doubt_old_copies(&mut self, state: &State) {
+        for (node, said) in &mut self.said {
+            let is_unrecorded = || state.topology().nodes.get(node).is_some_and(|row| !row.whole);
+            let seen = || Version::try_from(self.reports.get(node)?.last.version?).ok();
+            said.whole_of.take_if(|(shard, _)| {
+                is_unrecorded() && seen().is_some_and(|seen| seen < state.touched(*shard))
+            });
         }
     }
 
