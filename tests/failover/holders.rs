@@ -145,9 +145,10 @@ fn repair_gives_up_no_copy_that_is_on_the_disk_of_a_stopped_node() {
     cluster.done(&["repair", "--yes"]);
     waits_for(&cluster, &shard, replica);
     restart(&mut cluster, replica);
-    assert_eq!(cluster.wait_for_another_epoch(&shard).primary, replica);
-    assert!(ask(replica, "DBSIZE")[1..].parse::<usize>().expect("a number") >= OLD_KEYS);
-    cluster.wait("the spare has the same keys", || ask(spare, "DBSIZE") == ask(replica, "DBSIZE"));
+    // It is drained, so it hands over as soon as the spare has its copy.
+    cluster.wait("the spare leads", || cluster.shard(1).primary == spare);
+    assert!(ask(spare, "DBSIZE")[1..].parse::<usize>().expect("a number") >= OLD_KEYS);
+    cluster.wait("both have the same keys", || ask(spare, "DBSIZE") == ask(replica, "DBSIZE"));
 }
 
 #[test]

@@ -116,7 +116,7 @@ impl Cluster {
             ports(self.layout.meta_servers().map(|(_, port)| port)),
             self.keeper.dir.display(),
         ));
-        let (first, view) = self.until_formed(&mut client, begin).await?;
+        let view = self.until_formed(&mut client, begin).await?;
         for port in self.layout.node_ports() {
             let mut here = view.topology.nodes.values().filter(|row| row.addresses.port == port);
             match here.find_map(|row| view.unreadable(row.id)) {
@@ -124,21 +124,22 @@ impl Cluster {
                 None => ready::cluster_ok((HOST, port).into()).await,
             }
         }
-        say_losses(&mut client, first).await;
+        let clock = &self.keeper.env.clock;
+        let began_ms = clock.wall().0.saturating_sub(clock.boot().since(begin).as_millis() as u64 + 1);
+        say_losses(&mut client, began_ms).await;
         self.say_ready(begin);
         Ok(())
     }
 
     /// Sends what is to be sent until the cluster is formed. The index of the state that it began with, and the last look.
-    async fn until_formed(&self, client: &mut Client, begin: Boot) -> Result<(u64, View), String> {
+    async fn until_formed(&self, client: &mut Client, begin: Boot) -> Result<View, String> {
         let mut said_slow = false;
         let mut refusals = 0;
-        let mut first = None;
         loop {
             let waits_for = match View::now(client).await {
                 Err(why) => why.to_string(),
-                Ok(view) => match form::next(&self.layout, noted(&view, &mut first))? {
-                    Step::Formed => return Ok((first.unwrap_or_default(), view)),
+                Ok(view) => match form::next(&self.layout, &view)? {
+                    Step::Formed => return Ok(view),
                     Step::AwaitNode(port) => format!("data node {port} has not registered"),
                     Step::AwaitReport(why) => why,
                     Step::AwaitLease(port) => format!("the primary on port {port} has no lease"),
@@ -186,18 +187,15 @@ impl Cluster {
     }
 }
 
-/// Notes where the history stood at the first look.
-fn noted<'v>(view: &'v View, first: &mut Option<u64>) -> &'v View {
-    first.get_or_insert(view.topology.version.index);
-    view
-}
-
-/// Says which shards came back empty, because no copy of them had lived on.
-async fn say_losses(client: &mut Client, after_index: u64) {
-    let request = v1::HistoryRequest { after_index, linearizable: true, ..v1::HistoryRequest::default() };
+/// Says which shards came back empty, because no copy of them had lived on. That may have happened before the first look at the cluster.
+async fn say_losses(client: &mut Client, since_ms: u64) {
+    let request = v1::HistoryRequest { linearizable: true, ..v1::HistoryRequest::default() };
     match client.history(request).await {
         Ok(history) => {
-            let lost = history.events.into_iter().filter(|event| event.what.contains("data lost"));
+            let lost = history
+                .events
+                .into_iter()
+                .filter(|event| event.time_ms >= since_ms && event.what.contains("data lost"));
             let view = View::now(client).await.unwrap_or_default();
             lost.for_each(|event| output::line(format!("  {}", names::in_words(&view, &event.what))));
         }
