@@ -131,7 +131,7 @@ impl Cluster {
         Ok(())
     }
 
-    /// Sends what is to be sent until the cluster is formed. The index of the state that it began with, and the last look.
+    /// Sends what is to be sent until the cluster is formed, and returns the last look at it.
     async fn until_formed(&self, client: &mut Client, begin: Boot) -> Result<View, String> {
         let mut said_slow = false;
         let mut refusals = 0;
