@@ -109,6 +109,10 @@ async fn a_change_that_is_about_others_is_confirmed_without_a_lane_being_taken()
     let node = primary_under(Rules::ALL, &metas, &dir).await;
     until("the level is raised", || node.core.topology.load().level == capstan_proto::level::Level::NEWEST)
         .await;
+    // That changes its own row, which does affect its lanes.
+    let own = node.id().await;
+    let is_recorded = || node.core.topology.load().nodes[&own].holding != Default::default();
+    until("the state says whether it keeps a log", is_recorded).await;
     until_confirmed(&metas, &node).await;
     let lane = node.core.lanes.lock_long(5);
     let other = Node::start(&metas, dir.path().join("other"));
