@@ -18,6 +18,7 @@ mod ends;
 mod importing;
 mod leaving;
 mod lowered;
+mod offsets;
 mod orphans;
 mod restarts;
 pub mod rounds;

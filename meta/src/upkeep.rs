@@ -252,6 +252,7 @@ mod tests {
             whole: false,
             software: String::new(),
             holding: Default::default(),
+            reach: Default::default(),
         })
     }
 

@@ -12,6 +12,7 @@ pub mod ids;
 pub mod level;
 pub mod migration;
 pub mod panics;
+pub mod reach;
 pub mod rpc;
 pub mod rules;
 pub mod settings;

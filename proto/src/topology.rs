@@ -21,6 +21,7 @@ use crate::ids::{
 };
 use crate::level::Level;
 use crate::migration::{Mark, Migration, MigrationId, Staged};
+use crate::reach::Reach;
 use crate::slot::{Slot, SlotRange};
 use owners::Owners;
 use serde::{Deserialize, Serialize};
@@ -96,9 +97,18 @@ pub struct NodeRow {
     /// Its copy of its shard (►24).
     #[serde(skip)]
     pub holding: Holding,
+    /// Its failure marks.
+    #[serde(skip)]
+    pub reach: Reach,
 }
 
 impl NodeRow {
+    /// Whether clients are told that it has failed: its exit is confirmed, or it is unreachable.
+    #[must_use]
+    pub const fn is_failed(&self) -> bool {
+        self.dead || self.reach.unreachable
+    }
+
     /// What is lost together: the host that it announces.
     #[must_use]
     pub fn machine(&self) -> &str {

@@ -16,6 +16,7 @@ mod disks;
 mod faults;
 mod holders;
 mod load;
+mod marks;
 mod matrix;
 mod metas;
 mod modern;

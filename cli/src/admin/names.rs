@@ -178,6 +178,7 @@ mod tests {
                 whole: true,
                 software: String::new(),
                 holding: Default::default(),
+                reach: Default::default(),
             }));
             view.topology.set(Row::Shard(ShardRow {
                 id: ShardId([byte; 20]),

@@ -25,6 +25,7 @@ pub(super) fn free(id: NodeId, ip: &str, port: u16) -> NodeRow {
         whole: true,
         software: String::new(),
         holding: Default::default(),
+        reach: Default::default(),
     }
 }
 

@@ -146,6 +146,7 @@ mod tests {
             whole: false,
             software: String::new(),
             holding: Default::default(),
+            reach: Default::default(),
         };
         view.reports.insert(node.id, admission::tests::loaded(0));
         view.topology.set(Row::Node(node));

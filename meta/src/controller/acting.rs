@@ -95,9 +95,12 @@ impl Controller {
         let state = self.raft.state();
         book.tidy(&state, now);
         let moment = book.moment(&state, self.ttl_max(&state), now);
+        let mut detector = std::mem::take(&mut book.detector);
         let view = book.view(&moment);
-        let decisions = planner::plan(&view);
+        let mut decisions = planner::plan(&view);
+        decisions.extend(detector.plan(&view));
         let deadline = planner::next_deadline(&view);
+        book.detector = detector;
         let mut due = Due { next: [moment.next, deadline].into_iter().flatten().min(), ..Due::default() };
         for decision in decisions {
             self.take_up(mine, book, &moment, decision, &mut due);

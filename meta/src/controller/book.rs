@@ -6,6 +6,7 @@
 use super::drains::Drains;
 use super::restarts::Restarts;
 use crate::lease::{Holder, LeaseTable};
+use crate::planner::reach::Detector;
 use crate::planner::{Asked, Said, View, migrations};
 use crate::state::{Body, Command, Rejection, State};
 use capstan_proto::env::Boot;
@@ -84,6 +85,7 @@ pub(super) struct Book {
     /// When what is pending was proposed first.
     pub(super) proposed: BTreeMap<ShardId, Boot>,
     pub(super) courses: BTreeMap<ShardId, Course>,
+    pub(super) detector: Detector,
     pub(super) drains: Drains,
     pub(super) restarts: Restarts,
     /// Shards whose last promotion was rejected: not decided again before then.
@@ -109,6 +111,7 @@ impl Book {
             pending: BTreeMap::new(),
             proposed: BTreeMap::new(),
             courses: BTreeMap::new(),
+            detector: Detector::default(),
             drains: Drains::default(),
             restarts: Restarts::default(),
             not_before: BTreeMap::new(),

@@ -4,8 +4,8 @@
 //! It decides the pace only: one round runs, the next one gathers, at least [`GRANT_ROUND_MIN_MS`] lie between their
 //! starts. What each heartbeat is answered is the table's word.
 
-use super::Controller;
 use super::book::Book;
+use super::{Controller, offsets};
 use crate::lease::{Answer, Read, Refusal, RoundId, Standing, Verdict};
 use bytes::Bytes;
 use capstan_proto::env::Boot;
@@ -52,9 +52,9 @@ impl Controller {
                     report.refused = refused_why(&answer.verdict);
                 }
             }
-            (answers, topology.lease_ttl_ms(), state.version())
+            (answers, topology.lease_ttl_ms(), state.version(), offsets::of(&book.said))
         });
-        let Some((answers, ttl_ms, version)) = answered else { return };
+        let Some((answers, ttl_ms, version, all_offsets)) = answered else { return };
         let mut streams = self.streams.lock();
         for answer in answers {
             match answer.verdict {
@@ -63,8 +63,12 @@ impl Controller {
                     streams.close(answer.stream, Some(Status::unavailable(why.to_string())));
                 }
                 Verdict::Granted(_) | Verdict::NothingClaimed | Verdict::Refused(_) => {
-                    let reply =
-                        v1::HeartbeatReply { version: Some((&version).into()), ..reply(&answer, ttl_ms) };
+                    let offsets = offsets::share(&all_offsets, answer.sequence);
+                    let reply = v1::HeartbeatReply {
+                        version: Some((&version).into()),
+                        offsets,
+                        ..reply(&answer, ttl_ms)
+                    };
                     streams.reply(answer.stream, reply);
                 }
             }

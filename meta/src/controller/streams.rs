@@ -212,16 +212,16 @@ impl Controller {
             return Ok(());
         }
         let taken = self.with_book(mine, |book, now| {
-            let known = self.raft.state().topology().nodes.get(&life.0).map(|row| row.shard);
+            let known = self.raft.state().topology().nodes.get(&life.0).map(|row| (row.shard, row.reach));
             let mut stirs = false;
-            if let Some(shard) = known {
+            if let Some((shard, reach)) = known {
                 let refused = book.reports.remove(&life.0).map(|old| old.refused).unwrap_or_default();
                 let Beat { said, last, .. } = beat;
                 book.beats += 1;
                 book.drains.heard(life.0, said.position.unwrap_or_default(), now);
                 let reached = said.reached.or_else(|| book.said.get(&life.0)?.reached);
                 let said = Said { received: now, number: book.beats, reached, ..said };
-                stirs = is_awaited(book, (life.0, shard), &said);
+                stirs = reach.unreachable || is_awaited(book, (life.0, shard), &said);
                 book.said.insert(life.0, said);
                 book.reports.insert(life.0, Report { last, refused });
             }

@@ -13,6 +13,7 @@ pub mod migrations;
 pub mod news;
 pub(crate) mod orphans;
 pub mod planned;
+pub(crate) mod reach;
 pub mod restart;
 #[cfg(test)]
 pub(crate) mod scene;

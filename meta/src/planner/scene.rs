@@ -55,6 +55,7 @@ impl Scene {
                 whole: true,
                 software: String::new(),
                 holding: Default::default(),
+                reach: Default::default(),
             }));
         }
         topology.set(Row::Shard(ShardRow {

@@ -234,6 +234,7 @@ mod tests {
             whole: true,
             software: software.clone(),
             holding: Default::default(),
+            reach: Default::default(),
         };
         let (token, place) = (SpawnToken([9; 16]), ProcessPlace::default());
         let mut register =

@@ -289,6 +289,9 @@ pub enum NodeUpdate {
         /// Which of the two.
         missed: bool,
     },
+    /// The meta leader hears it again, or has not heard it for a node timeout.
+    #[serde(skip)]
+    Reachable(bool),
 }
 
 /// As what a node joins.

@@ -13,6 +13,7 @@ use super::{State, holders};
 use capstan_proto::holding::Holding;
 use capstan_proto::ids::{LeaderId, NodeId, Position, ShardEpoch};
 use capstan_proto::level::Level;
+use capstan_proto::reach::Reach;
 use capstan_proto::rules::Rule;
 use capstan_proto::topology::{NodeRow, Row, ShardPhase, ShardRow};
 
@@ -61,22 +62,30 @@ pub(super) fn promote(
         ..shard.clone()
     };
     let mut rows = vec![
-        Row::Node(NodeRow { whole: true, holding: candidate.holding.current(), ..candidate.clone() }),
+        Row::Node(NodeRow {
+            whole: true,
+            holding: candidate.holding.current(),
+            reach: Reach::default(),
+            ..candidate.clone()
+        }),
         Row::Shard(fresh),
         Row::Cluster { group, config_epoch },
     ];
-    rows.extend(passed_over(state, shard, candidate, promote).map(Row::Node));
+    rows.extend(old_primary(state, shard, candidate, promote).map(Row::Node));
     Ok(Change::told(Done::Promoted { epoch, config_epoch }, rows, told(shard, candidate, promote, epoch)))
 }
 
-/// The row of an old primary whose successor may lack more than the tail of an asynchronous failover (►26).
-fn passed_over(state: &State, shard: &ShardRow, candidate: &NodeRow, promote: &Promote) -> Option<NodeRow> {
+/// The old primary's row, if it changes: it did not hand over, or its successor may lack more than the tail of an asynchronous
+/// failover (►26).
+fn old_primary(state: &State, shard: &ShardRow, candidate: &NodeRow, promote: &Promote) -> Option<NodeRow> {
     let old = state.node(shard.primary).ok().filter(|old| old.id != candidate.id)?;
     let may_lack_more = promote.consent != Consent::None
         || candidate.holding.missed_writes && promote.fence != Fence::HandedOver
         || holders::is_given_up(&state.topology, old);
-    let holding = Holding { passed_over: true, ..old.holding };
-    (may_lack_more && state.topology.level >= Level::SIXTH).then(|| NodeRow { holding, ..old.clone() })
+    let holding = Holding { passed_over: may_lack_more || old.holding.passed_over, ..old.holding };
+    let shard_failed_over = promote.attempt.is_none() && old.incarnation == shard.incarnation;
+    let fresh = NodeRow { holding, reach: Reach { deposed: shard_failed_over, ..old.reach }, ..old.clone() };
+    (fresh != *old && state.topology.level >= Level::SIXTH).then_some(fresh)
 }
 
 /// The member that is to be primary, in the life that was asked.

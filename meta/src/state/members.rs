@@ -15,6 +15,7 @@ use super::{FOLDER_LOST, NODES_MAX, State, holders};
 use capstan_proto::holding::Holding;
 use capstan_proto::ids::{GroupId, Incarnation, LeaderId, NodeId, ShardId, SpawnToken, Version};
 use capstan_proto::level::Level;
+use capstan_proto::reach::Reach;
 use capstan_proto::rules::{Rule, Rules};
 use capstan_proto::topology::{Addresses, NodeRow, ProcessPlace, Row, ShardRow};
 
@@ -107,6 +108,7 @@ pub(super) fn register(
         whole: false,
         software: software.clone(),
         holding: holding_after_restart(state, register),
+        reach: Reach::default(),
     };
     Ok(registered(state, row, evidence))
 }
@@ -265,7 +267,15 @@ pub(super) fn update(
                 return Err(Rejection::IsPrimary { node, shard: *shard });
             }
             let told = format!("node {node} holds a complete copy of shard {}", current.number);
-            (NodeRow { whole: true, holding: row.holding.current(), ..row.clone() }, told)
+            let reach = Reach { deposed: false, ..row.reach };
+            (NodeRow { whole: true, holding: row.holding.current(), reach, ..row.clone() }, told)
+        }
+        NodeUpdate::Reachable(true) => {
+            (NodeRow { reach: Reach::default(), ..row.clone() }, format!("node {node} is reachable again"))
+        }
+        NodeUpdate::Reachable(false) => {
+            let told = format!("node {node} is unreachable: no heartbeat for a node timeout");
+            (NodeRow { reach: Reach { unreachable: true, ..row.reach }, ..row.clone() }, told)
         }
         NodeUpdate::KeptLog { shard, kept } => return holders::log_is(row, *shard, *kept),
         NodeUpdate::MissedWrites { shard, epoch, missed } => {

@@ -70,6 +70,11 @@ impl Message {
                 let what = NodeUpdate::MissedWrites { shard, epoch, missed };
                 Body::Update { node: NodeId::from_slice(&node)?, incarnation: life(incarnation)?, what }
             }
+            Deed::Reachable(v1::Reachable { node, incarnation, reachable }) => Body::Update {
+                node: NodeId::from_slice(&node)?,
+                incarnation: life(incarnation)?,
+                what: NodeUpdate::Reachable(reachable),
+            },
             Deed::Raise(raise) => {
                 Body::Raise { level: Level::announced(raise.level), evidence: raise.evidence }
             }
@@ -118,6 +123,14 @@ fn deed(body: &Body) -> Option<(Level, Deed)> {
             let (node, incarnation, shard) = (id(node), Some(incarnation.into()), shard.0.to_vec().into());
             let said = v1::MissedWrites { node, incarnation, shard, epoch: epoch.0, missed: *missed };
             (Level::SIXTH, Deed::MissedWrites(said))
+        }
+        Body::Update { node, incarnation, what: NodeUpdate::Reachable(reachable) } => {
+            let mark = v1::Reachable {
+                node: id(node),
+                incarnation: Some(incarnation.into()),
+                reachable: *reachable,
+            };
+            (Level::SIXTH, Deed::Reachable(mark))
         }
         Body::Raise { level, evidence } => {
             (*level, Deed::Raise(v1::Raise { level: level.0, evidence: evidence.clone() }))

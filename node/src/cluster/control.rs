@@ -253,6 +253,7 @@ fn with_own_row(mut known: Topology, core: &NodeCore, id: NodeId) -> Topology {
             whole: false,
             software: crate::CAPSTAN_VERSION.to_owned(),
             holding: Default::default(),
+            reach: Default::default(),
         }));
     }
     known

@@ -172,6 +172,7 @@ mod tests {
             whole: true,
             software: String::new(),
             holding: Default::default(),
+            reach: Default::default(),
         };
         let mut topology = Topology::default();
         topology.set(Row::Node(row(1, false)));

@@ -6,6 +6,7 @@
 
 mod coverage;
 mod guide;
+mod offsets;
 
 pub use coverage::Coverage;
 
@@ -22,6 +23,7 @@ use capstan_proto::topology::{
     Addresses, EndpointType, NodeRow, ProcessPlace, Row, ShardPhase, ShardRow, SlotRun, Topology,
 };
 use coverage::Failed;
+use offsets::Offsets;
 use std::collections::BTreeMap;
 use std::sync::{Arc, OnceLock};
 
@@ -46,6 +48,7 @@ pub struct View {
     installed: UnixMs,
     failed: Failed,
     coverage: Coverage,
+    offsets: Offsets,
     cached: Cached,
 }
 
@@ -55,7 +58,6 @@ struct Cached {
     /// Of a node that has left its cluster.
     guide: Option<Box<View>>,
     slots: [OnceLock<Box<[u8]>>; 2],
-    shards: [OnceLock<Box<[u8]>>; 2],
     nodes: OnceLock<Box<str>>,
     runs: OnceLock<BTreeMap<Option<ShardId>, Vec<SlotRun>>>,
 }
@@ -85,7 +87,8 @@ impl View {
     ) -> Self {
         let failed = self.failed.after(&self.topology, &topology);
         let coverage = failed.coverage(shown_runs(&topology, me));
-        Self { topology, me, incarnation, standing, installed, failed, coverage, cached: Cached::default() }
+        let (offsets, cached) = (Arc::clone(&self.offsets), Cached::default());
+        Self { topology, me, incarnation, standing, installed, failed, coverage, offsets, cached }
     }
 
     /// A node without a meta group: one shard, all slots, one node.
@@ -105,6 +108,7 @@ impl View {
             whole: true,
             software: env!("CARGO_PKG_VERSION").to_owned(),
             holding: Default::default(),
+            reach: Default::default(),
         }));
         topology.set(Row::Shard(ShardRow {
             id: shard,
@@ -127,7 +131,7 @@ impl View {
     /// A node that knows nothing but its id.
     #[must_use]
     pub fn unknown(me: NodeId, installed: UnixMs) -> Self {
-        let (topology, failed, coverage, cached) = Default::default();
+        let (topology, failed, coverage, offsets, cached) = Default::default();
         Self {
             topology,
             me,
@@ -136,6 +140,7 @@ impl View {
             installed,
             failed,
             coverage,
+            offsets,
             cached,
         }
     }
@@ -205,6 +210,20 @@ impl View {
     pub fn node(&self, id: NodeId) -> Option<&NodeRow> {
         let row = self.topology.nodes.get(&id)?;
         (id == self.me || (row.shard.is_some() && self.shard().is_some())).then_some(row)
+    }
+
+    /// Whether clients are told that a node has failed. As in Redis, a node never says so of itself.
+    #[must_use]
+    pub fn shows_failed(&self, node: &NodeRow) -> bool {
+        node.is_failed() && node.id != self.me
+    }
+
+    /// The primary that clients are told for a replica. As in Redis, a failed old primary stays a primary without slots until it is
+    /// back, so that no client reads from it.
+    #[must_use]
+    pub fn shown_primary_of(&self, node: &NodeRow) -> Option<NodeId> {
+        let primary = self.shard_of(node)?.primary;
+        (primary != node.id && !(node.reach.deposed && self.shows_failed(node))).then_some(primary)
     }
 
     /// What this node has been told to bring along when it joins; nothing once it has.
@@ -359,34 +378,24 @@ impl View {
 
     /// The reply of `CLUSTER SLOTS`.
     pub fn slots_reply(&self, own_ip: &str, out: &mut Reply) {
-        self.cached(&self.cached.slots, own_ip, out, render::topology::slots);
-    }
-
-    /// The reply of `CLUSTER SHARDS`.
-    pub fn shards_reply(&self, own_ip: &str, out: &mut Reply) {
-        self.cached(&self.cached.shards, own_ip, out, render::topology::shards);
-    }
-
-    fn cached(
-        &self,
-        cache: &[OnceLock<Box<[u8]>>; 2],
-        own_ip: &str,
-        out: &mut Reply,
-        render: fn(&Self, &str, &mut Reply),
-    ) {
         if self.is_told_by_connection() {
-            return render(self, own_ip, out);
+            return render::topology::slots(self, own_ip, out);
         }
         let resp = out.resp();
-        let at = match resp {
-            Resp::Two => &cache[0],
-            Resp::Three => &cache[1],
+        let cached = match resp {
+            Resp::Two => &self.cached.slots[0],
+            Resp::Three => &self.cached.slots[1],
         };
-        out.raw(at.get_or_init(|| {
+        out.raw(cached.get_or_init(|| {
             let mut reply = Reply::over(Vec::new(), resp);
-            render(self, own_ip, &mut reply);
+            render::topology::slots(self, own_ip, &mut reply);
             reply.into_bytes().into()
         }));
+    }
+
+    /// The reply of `CLUSTER SHARDS`. It is not cached, because offsets change with every write.
+    pub fn shards_reply(&self, own_ip: &str, own_offset: u64, out: &mut Reply) {
+        render::topology::shards(self, (own_ip, own_offset), out);
     }
 
     /// The text of `CLUSTER NODES`.

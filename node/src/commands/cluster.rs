@@ -58,7 +58,7 @@ fn owners(ctx: &mut Ctx<'_>, _: Args<'_>) -> Outcome {
 }
 
 fn shards(ctx: &mut Ctx<'_>, _: Args<'_>) -> Outcome {
-    ctx.core.view_now().guide().shards_reply(&own_ip(ctx.session), ctx.out);
+    ctx.core.view_now().guide().shards_reply(&own_ip(ctx.session), ctx.core.log.last().batch.0, ctx.out);
     Ok(())
 }
 
@@ -83,13 +83,13 @@ fn named<'v>(view: &'v View, id: &[u8]) -> Result<&'v NodeRow, Error> {
 fn replicas(ctx: &mut Ctx<'_>, args: Args<'_>) -> Outcome {
     let view = ctx.core.view_now();
     let primary = named(&view, args.at(2))?;
-    let shard = view.shard_of(primary);
-    if shard.is_some_and(|shard| shard.primary != primary.id) {
+    if view.shown_primary_of(primary).is_some() {
         return Err(Error::err("The specified node is not a master"));
     }
-    let ids = shard.map_or(&[][..], |shard| &shard.replicas);
+    let ids = view.shard_of(primary).map_or(&[][..], |shard| &shard.replicas);
     let own_ip = own_ip(ctx.session);
-    let rows: Vec<&NodeRow> = ids.iter().filter_map(|id| view.node(*id)).collect();
+    let follows = |row: &&NodeRow| view.shown_primary_of(row) == Some(primary.id);
+    let rows: Vec<&NodeRow> = ids.iter().filter_map(|id| view.node(*id)).filter(follows).collect();
     ctx.out.array(rows.len());
     for row in rows {
         let mut line = String::new();
@@ -99,10 +99,10 @@ fn replicas(ctx: &mut Ctx<'_>, args: Args<'_>) -> Outcome {
     Ok(())
 }
 
-/// Nobody reports failures here: the meta group counts leases.
+/// The meta group is the only one that reports failures.
 fn count_failure_reports(ctx: &mut Ctx<'_>, args: Args<'_>) -> Outcome {
-    named(&ctx.core.view_now(), args.at(2))?;
-    ctx.out.int(0);
+    let view = ctx.core.view_now();
+    ctx.out.int(view.shows_failed(named(&view, args.at(2))?).into());
     Ok(())
 }
 

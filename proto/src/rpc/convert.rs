@@ -8,6 +8,7 @@ use crate::ids::{
 };
 use crate::level::Level;
 use crate::migration::{Mark, Migration, MigrationId, Staged, Way};
+use crate::reach::Reach;
 use crate::slot::{Slot, SlotRange};
 use crate::topology::{
     Addresses, EndpointType, NodeRow, ProcessPlace, Row, ShardPhase, ShardRow, SlotRun, SlotVersion,
@@ -131,6 +132,7 @@ both_ways!(
         whole: d.whole,
         software: d.software.clone(),
         holding: d.holding.to_wire(),
+        reach: d.reach.to_wire(),
     },
     |w| Ok(Self {
         id: NodeId::from_slice(&w.id)?,
@@ -142,6 +144,7 @@ both_ways!(
         whole: w.whole,
         software: w.software,
         holding: Holding::from_wire(w.holding),
+        reach: Reach::from_wire(w.reach),
     })
 );
 both_ways!(
@@ -379,6 +382,7 @@ mod tests {
                 directory_replaced: true,
                 passed_over: true,
             },
+            reach: Reach { unreachable: true, deposed: true },
         }
     }
 

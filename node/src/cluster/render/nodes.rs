@@ -21,7 +21,7 @@ pub(crate) fn text(view: &View, own_ip: &str) -> String {
 /// One node, without the line feed: `CLUSTER REPLICAS` shows these too.
 pub(crate) fn line(view: &View, node: &NodeRow, own_ip: &str, out: &mut String) {
     let shard = view.shard_of(node);
-    let is_replica = shard.is_some_and(|shard| shard.primary != node.id);
+    let primary = view.shown_primary_of(node);
     let is_me = node.id == view.me();
     let at = &node.addresses;
     // Writing to a String cannot fail.
@@ -33,25 +33,27 @@ pub(crate) fn line(view: &View, node: &NodeRow, own_ip: &str, out: &mut String) 
     if is_me {
         out.push_str("myself,");
     }
-    out.push_str(if is_replica { "slave" } else { "master" });
-    if node.dead && !is_me {
+    out.push_str(if primary.is_some() { "slave" } else { "master" });
+    if view.shows_failed(node) {
         out.push_str(",fail");
     }
     if at.ip.is_empty() && !is_me {
         out.push_str(",noaddr");
     }
-    match shard {
-        Some(shard) if is_replica => {
-            let _ = write!(out, " {}", shard.primary);
+    match primary {
+        Some(primary) => {
+            let _ = write!(out, " {primary}");
         }
-        Some(_) | None => out.push_str(" -"),
+        None => out.push_str(" -"),
     }
     // Nobody pings here: the meta group watches. The last word heard of a node is the version that this view shows.
     let heard = if is_me { 0 } else { view.installed().0 };
-    let epoch = if is_me { view.own_epoch().0 } else { shard.map_or(0, |shard| shard.config_epoch.0) };
-    let link = if node.dead && !is_me { "disconnected" } else { "connected" };
+    // A failed old primary shows no epoch, so that no two primaries share one.
+    let of_shard = shard.filter(|shard| primary.is_some() || shard.primary == node.id);
+    let epoch = if is_me { view.own_epoch().0 } else { of_shard.map_or(0, |shard| shard.config_epoch.0) };
+    let link = if view.shows_failed(node) { "disconnected" } else { "connected" };
     let _ = write!(out, " 0 {heard} {epoch} {link}");
-    if let Some(shard) = shard.filter(|_| !is_replica) {
+    if let Some(shard) = shard.filter(|shard| shard.primary == node.id) {
         slots(view, shard, out);
         if is_me {
             open_slots(view, shard, out);

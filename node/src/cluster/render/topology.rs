@@ -2,7 +2,7 @@
 
 use crate::cluster::view::View;
 use crate::resp::Reply;
-use capstan_proto::topology::{EndpointType, NodeRow, ShardRow, SlotRun};
+use capstan_proto::topology::{EndpointType, NodeRow, SlotRun};
 
 /// `CLUSTER SLOTS`: one entry a run of slots, sorted by start: first, last, the primary, then the replicas that hold
 /// the data.
@@ -15,7 +15,7 @@ pub(crate) fn slots(view: &View, own_ip: &str, out: &mut Reply) {
     out.array(entries.len());
     for (run, primary, shard) in entries {
         let replicas = shard.replicas.iter().filter_map(|id| view.node(*id));
-        let replicas: Vec<_> = replicas.filter(|node| node.whole && !node.dead).collect();
+        let replicas: Vec<_> = replicas.filter(|node| node.whole && !view.shows_failed(node)).collect();
         out.array(3 + replicas.len());
         out.int(run.first.number().into());
         out.int(run.last.number().into());
@@ -42,11 +42,12 @@ fn slots_node(view: &View, node: &NodeRow, own_ip: &str, out: &mut Reply) {
     }
 }
 
-/// `CLUSTER SHARDS`: one map a shard, with its slots as a flat list of firsts and lasts, and its nodes.
-pub(crate) fn shards(view: &View, own_ip: &str, out: &mut Reply) {
+/// `CLUSTER SHARDS`: one map a shard, with its slots as a flat list of firsts and lasts, and its nodes. `own` is this
+/// node's address and replication offset.
+pub(crate) fn shards(view: &View, own: (&str, u64), out: &mut Reply) {
     let shards = view.shards();
     if shards.is_empty() {
-        return singleton(view, own_ip, out);
+        return singleton(view, own, out);
     }
     out.array(shards.len());
     for shard in shards {
@@ -62,12 +63,12 @@ pub(crate) fn shards(view: &View, own_ip: &str, out: &mut Reply) {
         let nodes: Vec<_> = members.filter_map(|id| view.node(*id)).collect();
         out.bulk(b"nodes");
         out.array(nodes.len());
-        nodes.into_iter().for_each(|node| shards_node(view, node, Some(shard), own_ip, out));
+        nodes.into_iter().for_each(|node| shards_node(view, node, own, out));
     }
 }
 
 /// A node that no shard has taken in shows itself, with the slots that it will bring along.
-fn singleton(view: &View, own_ip: &str, out: &mut Reply) {
+fn singleton(view: &View, own: (&str, u64), out: &mut Reply) {
     let Some(me) = view.node(view.me()) else { return out.array(0) };
     out.array(1);
     out.map(2);
@@ -80,13 +81,13 @@ fn singleton(view: &View, own_ip: &str, out: &mut Reply) {
     }
     out.bulk(b"nodes");
     out.array(1);
-    shards_node(view, me, None, own_ip, out);
+    shards_node(view, me, own, out);
 }
 
-fn shards_node(view: &View, node: &NodeRow, shard: Option<&ShardRow>, own_ip: &str, out: &mut Reply) {
+fn shards_node(view: &View, node: &NodeRow, (own_ip, own_offset): (&str, u64), out: &mut Reply) {
     let hostname = &node.addresses.hostname;
-    let is_replica = shard.is_some_and(|shard| shard.primary != node.id);
-    let health = match (node.dead, is_replica && !node.whole) {
+    let is_replica = view.shown_primary_of(node).is_some();
+    let health = match (view.shows_failed(node), is_replica && !node.whole) {
         (true, _) => "fail",
         (false, true) => "loading",
         (false, false) => "online",
@@ -110,8 +111,8 @@ fn shards_node(view: &View, node: &NodeRow, shard: Option<&ShardRow>, own_ip: &s
     }
     text("role", if is_replica { "replica" } else { "master" });
     out.bulk(b"replication-offset");
-    // Positions of other nodes are the meta group's to know, not in the cluster state.
-    out.int(0);
+    let offset = if node.id == view.me() { own_offset } else { view.offset_of(node.id) };
+    out.int(offset.try_into().unwrap_or(i64::MAX));
     out.bulk(b"health");
     out.bulk(health.as_bytes());
 }

@@ -2,8 +2,9 @@
 //!
 //! It goes on from one version to the next: only those shards are looked at of which a row was written.
 
-use capstan_proto::ids::{NodeId, ShardId};
-use capstan_proto::topology::{SlotRun, Topology};
+use capstan_proto::holding::DiskLog;
+use capstan_proto::ids::ShardId;
+use capstan_proto::topology::{NodeRow, SlotRun, Topology};
 use std::collections::BTreeSet;
 
 /// How much of the slots is covered.
@@ -11,7 +12,7 @@ use std::collections::BTreeSet;
 pub struct Coverage {
     /// Slots with an owner.
     pub assigned: u16,
-    /// Slots whose shard has nobody who could serve it: its primary is proved dead and no whole replica lives.
+    /// Slots whose shard has nobody who could serve it: its primary has failed, and no replica can take over.
     pub failed: u16,
 }
 
@@ -39,9 +40,15 @@ impl Failed {
 /// Whether nobody is left who could serve a shard. Between two primaries it counts as covered (DESIGN 13).
 fn has_failed(topology: &Topology, shard: ShardId) -> bool {
     let Some(shard) = topology.shards.get(&shard) else { return false };
-    let lives = |id: &NodeId| topology.nodes.get(id).is_some_and(|node| !node.dead);
-    let whole = |id: &NodeId| topology.nodes.get(id).is_some_and(|node| node.whole && !node.dead);
-    !lives(&shard.primary) && !shard.replicas.iter().any(whole)
+    let replicas = || shard.replicas.iter().filter_map(|id| topology.nodes.get(id));
+    let can_take_over = |node: &NodeRow| node.whole && !node.is_failed() && !node.holding.missed_writes;
+    // A restarted primary is not promoted while a failed replica may have more on its disk (►24).
+    let waits = |primary: &NodeRow| {
+        primary.incarnation != shard.incarnation
+            && replicas().any(|node| node.is_failed() && node.holding.log == DiskLog::Kept)
+    };
+    let serves = topology.nodes.get(&shard.primary).is_some_and(|node| !node.is_failed() && !waits(node));
+    !serves && !replicas().any(can_take_over)
 }
 
 #[cfg(test)]

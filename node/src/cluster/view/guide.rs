@@ -29,6 +29,6 @@ impl View {
         let (row, any) = (self.topology.nodes.get(&self.me)?, self.topology.shards.values().next()?);
         let mut topology = Topology::clone(&self.topology);
         topology.set(Row::Node(NodeRow { shard: Some(any.id), ..row.clone() }));
-        Some(Self::new(Arc::new(topology), self.me, self.incarnation, self.standing, self.installed))
+        Some(self.next(Arc::new(topology), self.me, self.incarnation, self.standing, self.installed))
     }
 }

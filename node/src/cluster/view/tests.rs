@@ -37,6 +37,7 @@ fn node_row(byte: u8, of: Option<ShardId>) -> NodeRow {
         whole: true,
         software: "0.1.0".into(),
         holding: Default::default(),
+        reach: Default::default(),
     }
 }
 
@@ -256,8 +257,8 @@ fn cluster_shards_is_an_array_of_maps() {
         node(&n4, 7004, "", "replica", "loading"),
         node(&n2, 7002, "b.example", "master", "online")
     );
-    assert_eq!(written(Resp::Three, |out| view.shards_reply("", out)), expected);
-    let two = written(Resp::Two, |out| view.shards_reply("", out));
+    assert_eq!(written(Resp::Three, |out| view.shards_reply("", 0, out)), expected);
+    let two = written(Resp::Two, |out| view.shards_reply("", 0, out));
     assert_eq!(
         two,
         expected.replace("%2\r\n", "*4\r\n").replace("%7\r\n", "*14\r\n").replace("%8\r\n", "*16\r\n")
@@ -286,7 +287,8 @@ fn a_node_that_no_shard_has_taken_in_sees_itself_alone_and_serves_nothing() {
     );
     assert_eq!(written(Resp::Two, |out| view.slots_reply("", out)), "*0\r\n");
     assert!(
-        written(Resp::Two, |out| view.shards_reply("", out)).starts_with("*1\r\n*4\r\n$5\r\nslots\r\n*0\r\n")
+        written(Resp::Two, |out| view.shards_reply("", 0, out))
+            .starts_with("*1\r\n*4\r\n$5\r\nslots\r\n*0\r\n")
     );
     let info = crate::cluster::render::info::text(&view, crate::cluster::render::info::Lease::Over);
     assert!(info.starts_with("cluster_state:fail\r\ncluster_slots_assigned:0\r\n"), "{info}");

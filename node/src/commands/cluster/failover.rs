@@ -56,7 +56,7 @@ fn judge(view: &View, kind: FailoverKind) -> Result<ShardId, Error> {
     let shard = shard.ok_or_else(|| Error::err("You should send CLUSTER FAILOVER to a replica"))?;
     let primary =
         view.node(shard.primary).ok_or_else(|| Error::err("I'm a replica but my master is unknown to me"))?;
-    let gone = primary.dead || primary.incarnation != shard.incarnation;
+    let gone = primary.is_failed() || primary.incarnation != shard.incarnation;
     match kind {
         FailoverKind::Planned if gone => {
             Err(Error::err("Master is down or failed, please use CLUSTER FAILOVER FORCE"))

@@ -147,6 +147,7 @@ impl Shards {
             whole: true,
             software: String::new(),
             holding: Default::default(),
+            reach: Default::default(),
         }));
         self.world.cores.lock().insert(byte, core.clone());
         let (duty, receiver, imports) = (Duty::Nothing, None, Imports::default());

@@ -110,6 +110,7 @@ pub(super) fn row(byte: u8, peer_port: u16) -> Row {
         whole: true,
         software: String::new(),
         holding: Default::default(),
+        reach: Default::default(),
     })
 }
 

@@ -1,0 +1,41 @@
+//! The replication offsets that heartbeat replies carry to data nodes, for `CLUSTER SHARDS`.
+//!
+//! A reply has room for a few nodes only, so in a large cluster the replies go through all nodes in turn.
+
+use crate::planner::Said;
+use bytes::Bytes;
+use capstan_proto::ids::NodeId;
+use capstan_proto::rpc::v1;
+use std::collections::BTreeMap;
+
+/// Offsets in one reply.
+const PER_REPLY: usize = 32;
+
+/// The offsets of all nodes, from their last heartbeats.
+pub(super) fn of(said: &BTreeMap<NodeId, Said>) -> Vec<(NodeId, u64)> {
+    said.iter().map(|(node, said)| (*node, said.position.unwrap_or_default().batch.0)).collect()
+}
+
+/// The part of them that answers the heartbeat with this sequence number.
+pub(super) fn share(all: &[(NodeId, u64)], sequence: u64) -> Vec<v1::Offset> {
+    let turn = sequence.checked_rem(all.len().div_ceil(PER_REPLY) as u64).unwrap_or_default();
+    let part = all.chunks(PER_REPLY).nth(turn as usize).unwrap_or_default();
+    part.iter()
+        .map(|(node, offset)| v1::Offset { node: Bytes::copy_from_slice(&node.0), offset: *offset })
+        .collect()
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn consecutive_replies_carry_every_offset_once() {
+        assert_eq!(share(&[], 7), []);
+        let all: Vec<_> = (0..100).map(|n| (NodeId([n; 20]), u64::from(n))).collect();
+        let mut seen: Vec<u64> =
+            (5..9).flat_map(|sequence| share(&all, sequence)).map(|it| it.offset).collect();
+        seen.sort_unstable();
+        assert_eq!(seen, (0..100).collect::<Vec<_>>());
+    }
+}

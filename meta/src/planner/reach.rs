@@ -1,0 +1,126 @@
+//! The failure detector: which members to mark as unreachable, and whose mark to clear.
+//!
+//! Silence counts only while this leader was listening. A new leader, or one that was stalled, gives every node a whole node
+//! timeout, and keeps the marks that it finds until it hears those nodes.
+
+use super::{Decision, View};
+use crate::state::{Body, NodeUpdate};
+use capstan_proto::env::Boot;
+use capstan_proto::ids::{Incarnation, NodeId};
+use capstan_proto::level::Level;
+use capstan_proto::topology::NodeRow;
+use std::collections::BTreeMap;
+use std::time::Duration;
+
+/// Since when this leader has listened for each node.
+#[derive(Debug, Default)]
+pub(crate) struct Detector {
+    since: BTreeMap<NodeId, (Incarnation, Boot)>,
+    last_look: Boot,
+}
+
+impl Detector {
+    /// The marks that should change now. To be called several times in half a node timeout: a longer gap is a stall.
+    pub(crate) fn plan(&mut self, view: &View<'_>) -> Vec<Decision> {
+        let (topology, now) = (view.topology, view.now);
+        let timeout = Duration::from_millis(topology.lease_ttl_ms());
+        let was_stalled = now.since(std::mem::replace(&mut self.last_look, now)) > timeout / 2;
+        if was_stalled || topology.level < Level::SIXTH {
+            self.since.clear();
+            return Vec::new();
+        }
+        self.since.retain(|id, (incarnation, _)| {
+            topology.nodes.get(id).is_some_and(|row| row.incarnation == *incarnation)
+        });
+        let change = |row: &NodeRow| {
+            let (_, listening) = *self.since.entry(row.id).or_insert((row.incarnation, now));
+            let is_heard = view.present(row.id).is_some_and(|said| now.since(said.received) < timeout);
+            let is_due = match row.reach.unreachable {
+                true => is_heard,
+                false => !is_heard && row.shard.is_some() && now.since(listening) >= timeout,
+            };
+            let what = NodeUpdate::Reachable(is_heard);
+            let body = Body::Update { node: row.id, incarnation: row.incarnation, what };
+            is_due.then_some(Decision::News { node: row.id, body })
+        };
+        topology.nodes.values().filter(|row| !row.dead).filter_map(change).collect()
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::super::scene::{PRIMARY, REPLICA, Scene, life};
+    use super::*;
+    use capstan_proto::timing::LEASE_TTL_DEFAULT_MS as TIMEOUT;
+
+    fn scene() -> (Scene, Detector) {
+        let mut scene = Scene::new(&[REPLICA]);
+        scene.topology.level = Level::SIXTH;
+        let detector = Detector { last_look: scene.now, ..Detector::default() };
+        (scene, detector)
+    }
+
+    /// Lets time pass with looks at the usual pace, in which only the primary is heard. What the last look decides.
+    fn listen(scene: &mut Scene, detector: &mut Detector, ms: u64) -> Vec<Decision> {
+        let mut decisions = detector.plan(&scene.view());
+        for _ in 0..ms / 100 {
+            scene.pass(100);
+            scene.hear(PRIMARY);
+            decisions = detector.plan(&scene.view());
+        }
+        decisions
+    }
+
+    fn replica_is(reachable: bool) -> [Decision; 1] {
+        let what = NodeUpdate::Reachable(reachable);
+        [Decision::News { node: REPLICA, body: Body::Update { node: REPLICA, incarnation: life(1), what } }]
+    }
+
+    #[test]
+    fn a_member_is_marked_after_a_node_timeout_of_silence_and_cleared_by_its_next_heartbeat() {
+        let (mut scene, mut detector) = scene();
+        assert_eq!(listen(&mut scene, &mut detector, 1000), []);
+        scene.hear(REPLICA);
+        assert_eq!(listen(&mut scene, &mut detector, TIMEOUT - 100), []);
+        assert_eq!(listen(&mut scene, &mut detector, 100), replica_is(false));
+        scene.node(REPLICA).reach.unreachable = true;
+        assert_eq!(listen(&mut scene, &mut detector, 3 * TIMEOUT), []);
+        scene.hear(REPLICA);
+        assert_eq!(listen(&mut scene, &mut detector, 0), replica_is(true));
+    }
+
+    #[test]
+    fn a_new_leader_keeps_the_marks_it_finds_and_marks_a_node_it_has_never_heard() {
+        let (mut scene, mut detector) = scene();
+        scene.node(REPLICA).reach.unreachable = true;
+        assert_eq!(listen(&mut scene, &mut detector, 100), []);
+        scene.node(REPLICA).reach.unreachable = false;
+        assert_eq!(listen(&mut scene, &mut detector, TIMEOUT - 100), replica_is(false));
+    }
+
+    #[test]
+    fn a_stall_of_the_leader_and_a_restart_of_the_node_start_the_timeout_again() {
+        let (mut scene, mut detector) = scene();
+        scene.hear(REPLICA);
+        listen(&mut scene, &mut detector, 1000);
+        scene.pass(2 * TIMEOUT);
+        assert_eq!(listen(&mut scene, &mut detector, TIMEOUT - 100), []);
+        scene.node(REPLICA).incarnation = life(2);
+        assert_eq!(listen(&mut scene, &mut detector, TIMEOUT - 100), []);
+        assert_eq!(listen(&mut scene, &mut detector, 100).len(), 1);
+    }
+
+    #[test]
+    fn nothing_is_marked_below_level_6_or_outside_a_shard_or_after_a_confirmed_exit() {
+        let spoilers: [fn(&mut Scene); 3] = [
+            |scene| scene.topology.level = Level::FIFTH,
+            |scene| scene.node(REPLICA).shard = None,
+            |scene| scene.node(REPLICA).dead = true,
+        ];
+        for spoil in spoilers {
+            let (mut scene, mut detector) = scene();
+            spoil(&mut scene);
+            assert_eq!(listen(&mut scene, &mut detector, 2 * TIMEOUT), []);
+        }
+    }
+}
