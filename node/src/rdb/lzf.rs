@@ -2,6 +2,9 @@
 //!
 //! A first byte below 32 stands before a run of one more bytes than it says. Else its upper three bits are a length less
 //! two (7: the next byte is added to it), and its lower five with the next byte a distance back, less one.
+//!
+//! The `lzf` crate is not used: its author has deprecated it, and it clears a table of 512 KiB for every text, which makes
+//! it some 70 times slower on one of 100 bytes.
 
 use super::Fault;
 use super::input::Input;
