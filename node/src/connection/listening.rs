@@ -4,6 +4,9 @@
 //! in the socket until then: they take a closed connection for an open one, and threads of redis-py 8.1 can lock each other
 //! out when one finds it in front of CLUSTER SLOTS. They are told in front of replies about data only. Of a beginning they
 //! hear only while they are held, since the time limit that they take then would cut a long BLPOP short.
+//!
+//! node-redis is told nothing, and follows MOVED. At SMIGRATED its version 6.4 fails every command that still waits on the
+//! source five seconds later, whatever its slot, and raises an error if it knows the destination as a replica.
 
 use crate::cluster::notices::{Board, Heard};
 use crate::commands::{Flags, lookup};
@@ -17,6 +20,8 @@ use tokio::sync::watch;
 
 /// How the names of such libraries begin.
 const POOLING: [&str; 3] = ["redis-py", "go-redis", "jedis"];
+/// How the names of libraries begin that any notice would harm.
+const SPARED: [&str; 1] = ["node-redis"];
 /// A library asks for notices first, and says its name within so long.
 const NAMED_WITHIN: Duration = Duration::from_secs(1);
 /// A client that has said nothing while it was told so often may not be reading: it hears the rest when it speaks.
@@ -29,6 +34,8 @@ enum Reads {
     Always { from: Boot },
     /// While it waits for a reply.
     Replies,
+    /// It is better off without notices.
+    Never,
 }
 
 /// A connection that has asked for notices.
@@ -60,7 +67,9 @@ impl Listening {
 
     /// What the client calls its library; empty if it has not said.
     pub(crate) fn library_is(&mut self, name: &str) {
-        if POOLING.iter().any(|pooling| name.starts_with(pooling)) {
+        if SPARED.iter().any(|spared| name.starts_with(spared)) {
+            self.reads = Reads::Never;
+        } else if POOLING.iter().any(|pooling| name.starts_with(pooling)) {
             self.reads = Reads::Replies;
         } else if !name.is_empty() {
             self.reads = Reads::Always { from: Boot::default() };
@@ -86,7 +95,7 @@ impl Listening {
     pub(super) fn ahead_of(&mut self, ran: &Ran, step: &Step) -> Option<Vec<u8>> {
         self.unanswered = 0;
         // HELLO 3 may be among the replies of the first.
-        if std::mem::take(&mut self.is_new) {
+        if std::mem::take(&mut self.is_new) || self.reads == Reads::Never {
             return None;
         }
         if !matches!(step, Step::Held) && !self.board.has_changed().ok()? {
@@ -142,6 +151,17 @@ mod tests {
         assert!(!is_told(&mut pool).await);
         assert_eq!(ahead(&mut pool, b"cluster", &Step::Drained), "");
         assert!(ahead(&mut pool, b"get", &Step::Drained).contains("SMIGRATED"));
+    }
+
+    #[tokio::test]
+    async fn node_redis_is_told_nothing() {
+        let (core, mut spared) = listening("node-redis(tag)");
+        let [before, during, after] = [cluster(), moving(1), arrived()].map(|state| seen_by(1, state));
+        for (from, to) in [(&before, &during), (&during, &after)] {
+            core.notices.send_if_modified(|board| board.follow(from, to));
+            assert!(!is_told(&mut spared).await);
+            assert_eq!(ahead(&mut spared, b"get", &Step::Held), "");
+        }
     }
 
     #[tokio::test]
