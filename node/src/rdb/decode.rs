@@ -13,6 +13,7 @@ use crate::store::hash::Hasher;
 use crate::store::object::{
     Collection, Done, End, Hash, List, Score, Set, Value, Zset, hash, list, set, zset,
 };
+use capstan_proto::env::UnixMs;
 use std::marker::PhantomData;
 
 /// Where a value will be.
@@ -26,15 +27,19 @@ pub(crate) struct Place<'a> {
     pub hasher: &'a Hasher,
 }
 
-/// Reads a value of a form ([`form`]). What stands behind it is left in the input, also if the value is
-/// [`Fault::Foreign`].
+/// The fields of a hash that expire, and when.
+pub(crate) type Deadlines = Vec<(Box<[u8]>, UnixMs)>;
+
+/// Reads a value of a form ([`form`]), with the deadlines of its fields, which no entry can hold. What stands behind it
+/// is left in the input, also if the value is [`Fault::Foreign`].
 pub(crate) fn value(
     form: u8,
     origin: Origin,
     input: &mut Input<'_>,
     place: Place<'_>,
-) -> Result<Entry, Fault> {
-    match form {
+) -> Result<(Entry, Deadlines), Fault> {
+    let entry = match form {
+        _ if origin == Origin::Valkey && form > form::HASH_OF_TWO => Err(Fault::Unknown(form)),
         form::TEXT => Ok(Entry::new(place.db, place.key, &input.text()?, None)),
         form::LIST | form::LIST_ZIPLIST | form::LIST_ZIPLISTS | form::LIST_LISTPACKS => {
             Making::new(place).list(form, input)
@@ -46,7 +51,7 @@ pub(crate) fn value(
         form::HASH_OF_TWO
         | form::HASH_EXPIRING_LISTPACK_EARLY
         | form::HASH_EXPIRING
-        | form::HASH_EXPIRING_LISTPACK => Making::new(place).expiring_hash(form, origin, input),
+        | form::HASH_EXPIRING_LISTPACK => return Making::new(place).expiring_hash(form, origin, input),
         form::ZSET_DIGITS | form::ZSET | form::ZSET_ZIPLIST | form::ZSET_LISTPACK => {
             Making::new(place).zset(form, input)
         }
@@ -58,8 +63,13 @@ pub(crate) fn value(
             skip::module(input)?;
             Err(Fault::Foreign(Foreign::Module))
         }
+        form::ARRAY => {
+            skip::array(input)?;
+            Err(Fault::Foreign(Foreign::Array))
+        }
         unknown => Err(Fault::Unknown(unknown)),
-    }
+    };
+    Ok((entry?, Deadlines::new()))
 }
 
 /// A collection that is being built.
@@ -174,32 +184,44 @@ impl Making<'_, Hash> {
         self.add(hash::Change::Set { field, value })
     }
 
-    /// One whose fields may expire. If one of them does, the hash is read to its end and cannot be kept: without the
-    /// expiry it would be another.
-    fn expiring_hash(mut self, form: u8, origin: Origin, input: &mut Input<'_>) -> Result<Entry, Fault> {
-        let of_valkey = form == form::HASH_OF_TWO && origin == Origin::Valkey;
-        if matches!(form, form::HASH_EXPIRING | form::HASH_EXPIRING_LISTPACK) {
-            input.array::<8>()?;
-        }
-        let mut expires = false;
+    /// One whose fields may expire.
+    fn expiring_hash(
+        mut self,
+        form: u8,
+        origin: Origin,
+        input: &mut Input<'_>,
+    ) -> Result<(Entry, Deadlines), Fault> {
+        let has_earliest = matches!(form, form::HASH_EXPIRING | form::HASH_EXPIRING_LISTPACK);
+        let earliest = if has_earliest { u64::from_le_bytes(input.array()?) } else { 1 };
+        let mut deadlines = Deadlines::new();
+        let mut set = |field: &[u8], value: &[u8], at: Option<u64>| {
+            deadlines.extend(at.map(|at| (field.into(), UnixMs(at))));
+            self.set(field, value)
+        };
         if matches!(form, form::HASH_EXPIRING_LISTPACK | form::HASH_EXPIRING_LISTPACK_EARLY) {
             let bytes = input.text()?;
             let mut items = listpack::open(&bytes)?;
             while let Some(field) = items.next() {
                 let (Some(value), Some(at)) = (items.next(), items.next()) else { return Err(ODD) };
-                expires |= at? != Item::Integer(0);
-                self.set(field?.text(&mut itoa::Buffer::new()), value?.text(&mut itoa::Buffer::new()))?;
+                let Item::Integer(at @ 0..) = at? else {
+                    return Err(Fault::Corrupt("the expiry of a field is no time"));
+                };
+                let at = Some(at.unsigned_abs()).filter(|at| *at != 0);
+                set(field?.text(&mut itoa::Buffer::new()), value?.text(&mut itoa::Buffer::new()), at)?;
+            }
+        } else if origin == Origin::Valkey {
+            for _ in 0..input.count()? {
+                let (field, value, at) = (input.text()?, input.text()?, i64::from_le_bytes(input.array()?));
+                set(&field, &value, (at != -1).then(|| at.try_into().unwrap_or(0)))?;
             }
         } else {
             for _ in 0..input.count()? {
-                // Zero: never. Valkey says that behind the value, and by -1.
-                expires |= !of_valkey && input.number()? != 0;
-                let field = input.text()?;
-                self.set(&field, &input.text()?)?;
-                expires |= of_valkey && i64::from_le_bytes(input.array()?) != -1;
+                // One more than the distance from the earliest, or 0 for never.
+                let at = input.number()?.checked_sub(1).map(|distance| earliest.saturating_add(distance));
+                set(&input.text()?, &input.text()?, at)?;
             }
         }
-        if expires { Err(Fault::Foreign(Foreign::FieldExpiry)) } else { self.finish() }
+        Ok((self.finish()?, deadlines))
     }
 }
 

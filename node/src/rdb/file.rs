@@ -15,6 +15,8 @@ const VALKEY: &[u8] = b"VALKEY";
 /// Head and version together.
 const HEAD: usize = 9;
 
+/// Of Valkey: the name of an import that is under way, and its slots. Redis has [`super::form::KEY_METADATA`] here.
+const SLOT_IMPORT: u8 = 243;
 /// Three numbers about a slot.
 const SLOT: u8 = 244;
 /// A library of functions.

@@ -1,4 +1,4 @@
-//! The numbers that say in which form a value follows. What they mean has never changed, but for [`HASH_OF_TWO`].
+//! The numbers that say in which form a value follows. Redis and Valkey agree on those below [`HASH_OF_TWO`].
 
 /// Text.
 pub(crate) const TEXT: u8 = 0;
@@ -52,3 +52,7 @@ pub(crate) const HASH_EXPIRING_LISTPACK: u8 = 25;
 pub(crate) const STREAM_4: u8 = 26;
 /// A stream with entries that were given back.
 pub(crate) const STREAM_5: u8 = 27;
+/// The sparse array of Redis 8.8.
+pub(crate) const ARRAY: u8 = 28;
+/// Not a form: from Redis 8.6 on, what modules have attached to a key stands before its form, in files and in payloads.
+pub(crate) const KEY_METADATA: u8 = 243;

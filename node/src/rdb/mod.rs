@@ -53,12 +53,15 @@ pub enum Foreign {
     Module,
     /// A hash whose fields expire by themselves.
     FieldExpiry,
+    /// An array of Redis 8.8.
+    Array,
 }
 
 impl std::fmt::Display for Foreign {
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
         f.write_str(match self {
             Self::Stream => "a stream",
+            Self::Array => "an array",
             Self::Module => "the value of a module",
             Self::FieldExpiry => "a hash whose fields expire by themselves",
         })

@@ -1,9 +1,9 @@
 //! One value by itself, as DUMP gives it and RESTORE takes it: form and value, then the version of the format and a
 //! checksum of everything before it, both with the low end first.
 
-use super::decode::{self, Place};
+use super::decode::{self, Deadlines, Place};
 use super::input::Input;
-use super::{Fault, Origin, VERSION, crc64, encode, form, output};
+use super::{Fault, Foreign, Origin, VERSION, crc64, encode, form, output, skip};
 use crate::store::Entry;
 
 /// Why a payload is refused.
@@ -55,16 +55,27 @@ pub(crate) fn seal(out: &mut Vec<u8>) {
 
 /// An entry with the value of a payload.
 pub(crate) fn read(payload: &[u8], place: Place<'_>) -> Result<Entry, Refusal> {
+    let (entry, deadlines) = read_with_deadlines(payload, place)?;
+    if deadlines.is_empty() { Ok(entry) } else { Err(Fault::Foreign(Foreign::FieldExpiry).into()) }
+}
+
+/// The same for a caller that can deal with a hash whose fields expire.
+pub(crate) fn read_with_deadlines(payload: &[u8], place: Place<'_>) -> Result<(Entry, Deadlines), Refusal> {
     let (summed, sum) = payload.split_last_chunk().ok_or(Refusal::Frame)?;
     let (value, version) = summed.split_last_chunk().ok_or(Refusal::Frame)?;
     let origin = Origin::of(u16::from_le_bytes(*version)).ok_or(Refusal::Frame)?;
-    if crc64::update(0, summed) != u64::from_le_bytes(*sum) {
+    // Redis 8 leaves the checksum out, as zeros, when it migrates slots.
+    if *sum != [0; 8] && crc64::update(0, summed) != u64::from_le_bytes(*sum) {
         return Err(Refusal::Frame);
     }
     let mut input = Input::new(value);
-    let entry = decode::value(input.byte()?, origin, &mut input, place)?;
+    if origin == Origin::Redis && value.first() == Some(&form::KEY_METADATA) {
+        input.byte()?;
+        skip::key_metadata(&mut input)?;
+    }
+    let decoded = decode::value(input.byte()?, origin, &mut input, place)?;
     if !input.rest().is_empty() {
         return Err(Fault::Corrupt("something stands behind the value").into());
     }
-    Ok(entry)
+    Ok(decoded)
 }

@@ -1,4 +1,4 @@
-//! Steps over what cannot be kept here but says where it ends: streams and the values of modules.
+//! Steps over what cannot be kept here but says where it ends: streams, arrays and the data of modules.
 //!
 //! Nothing of it is judged beyond its length: every count is of things that take bytes, so a walk ends with the input.
 
@@ -48,6 +48,29 @@ pub(crate) fn stream(form: u8, input: &mut Input<'_>) -> Result<(), Fault> {
         numbers(input, 2)?;
     }
     Ok(())
+}
+
+/// Steps over an array: its length, where the next insertion goes if that is set, then elements with index and kind.
+pub(crate) fn array(input: &mut Input<'_>) -> Result<(), Fault> {
+    let count = input.count()?;
+    if input.number()? != 0 {
+        numbers(input, 1)?;
+    }
+    for _ in 0..count {
+        numbers(input, 1)?;
+        match input.number()? {
+            0 | 3 => texts(input, 1)?,
+            // An integer or a double.
+            1 | 2 => input.take(size_of::<u64>()).map(drop)?,
+            _ => return Err(Fault::Corrupt("an element of an array is of no kind")),
+        }
+    }
+    Ok(())
+}
+
+/// Steps over what modules have attached to a key: for each, four bytes that name it, and parts as in a module's value.
+pub(crate) fn key_metadata(input: &mut Input<'_>) -> Result<(), Fault> {
+    (0..input.count()?).try_for_each(|_| input.take(4).and_then(|_| module_parts(input)))
 }
 
 /// Steps over a module's value: whose it is, then parts with their kind before them, until 0.

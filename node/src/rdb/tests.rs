@@ -292,7 +292,13 @@ fn what_cannot_be_kept_is_named() {
     let group = b"\x01\x01g\x00\x00\x00\x00\x01\x01c\0\0\0\0\0\0\0\0\0\0\0\0\0\0\0\0\x00";
     let stream = [&[0; 9][..], group].concat();
     assert_eq!(foreign(form::STREAM_3, &stream, 11), says(Foreign::Stream));
-    assert_eq!(foreign(28, b"", 14), Err(Refusal::Value(Fault::Unknown(28))));
+    // An array with a place for the next insertion, a text and an integer.
+    let array = b"\x02\x01\x00\x00\x03\x01q\x01\x01\x05\0\0\0\0\0\0\0";
+    assert_eq!(foreign(form::ARRAY, array, 14), says(Foreign::Array));
+    assert_eq!(foreign(form::ARRAY, array, 80), Err(Refusal::Value(Fault::Unknown(28))));
+    assert_eq!(foreign(99, b"", 14), Err(Refusal::Value(Fault::Unknown(99))));
+    // What a module has attached to a hash.
+    assert_eq!(foreign(form::KEY_METADATA, b"\x01name\x02\x05\x00\x04\x01\x01f\x01f", 14), hash);
 }
 
 #[test]
@@ -332,7 +338,9 @@ fn a_file_holds_every_key_with_its_database_and_expiry() {
     let log_behind = [&bytes[..], b"*1\r\n"].concat();
     let read = file::read(&log_behind, &hasher(), |there| match there {
         Found::Key(entry) => found.push(facts(&entry)),
-        Found::Foreign { .. } | Found::Functions(_) => panic!("{there:?}"),
+        Found::Foreign { .. } | Found::ExpiringFields(..) | Found::Import { .. } | Found::Functions(_) => {
+            panic!("{there:?}")
+        }
     });
     assert_eq!((read, found), (Ok(bytes.len()), wanted.iter().map(facts).collect()));
 
@@ -341,6 +349,6 @@ fn a_file_holds_every_key_with_its_database_and_expiry() {
     assert_eq!(outcome(&wrong), Err(Trouble::Sum));
     assert_eq!(outcome(b"REDIS0018\xff"), Err(Trouble::Version(18)));
     assert_eq!(outcome(b"VALKEY011\xff"), Err(Trouble::Version(11)));
-    let unknown = outcome(b"REDIS0014\x1c\x05array").expect_err("a type that is not known");
-    assert_eq!(unknown.to_string(), "byte 9, key array: values of type 28 are not known here");
+    let unknown = outcome(b"REDIS0014\x63\x05later").expect_err("a type that is not known");
+    assert_eq!(unknown.to_string(), "byte 9, key later: values of type 99 are not known here");
 }

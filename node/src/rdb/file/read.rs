@@ -2,14 +2,15 @@
 
 use super::{
     ABOUT, DATABASE, END, EXPIRES, EXPIRES_SECONDS, FREQUENCY, FUNCTIONS, HEAD, IDLE, MODULE_ASIDE, REDIS,
-    SIZES, SLOT, VALKEY,
+    SIZES, SLOT, SLOT_IMPORT, VALKEY,
 };
-use crate::rdb::decode::{self, Place};
+use crate::rdb::decode::{self, Deadlines, Place};
 use crate::rdb::input::Input;
-use crate::rdb::{Fault, Foreign, Origin, crc64, skip};
+use crate::rdb::{Fault, Foreign, Origin, crc64, form, skip};
 use crate::store::Entry;
 use crate::store::hash::Hasher;
 use capstan_proto::env::UnixMs;
+use capstan_proto::slot::{Slot, SlotRange};
 
 /// From this version on a checksum ends the file.
 const SUMMED_FROM: u16 = 5;
@@ -29,6 +30,15 @@ pub enum Found<'a> {
         what: Foreign,
         /// When it expires.
         expires: Option<UnixMs>,
+    },
+    /// A hash, and the fields of it that expire. It can be kept once none of them does.
+    ExpiringFields(Entry, Deadlines),
+    /// The server was importing slots, and had only a part of their keys.
+    Import {
+        /// What it calls the import.
+        name: &'a [u8],
+        /// The slots.
+        slots: Vec<SlotRange>,
     },
     /// The source text of a library of functions.
     Functions(&'a [u8]),
@@ -77,6 +87,16 @@ pub fn read(bytes: &[u8], hasher: &Hasher, mut show: impl FnMut(Found<'_>)) -> R
 }
 
 impl Trouble {
+    /// Whether the file may be sound, and newer than this program.
+    pub(crate) const fn may_be_newer(&self) -> bool {
+        matches!(
+            self,
+            Self::Version(_)
+                | Self::Between { fault: Fault::Unknown(_), .. }
+                | Self::Key { fault: Fault::Unknown(_), .. }
+        )
+    }
+
     /// Whether all may be well if the bytes go on.
     pub(crate) const fn wants_more(&self) -> bool {
         matches!(self, Self::Between { fault: Fault::Short, .. } | Self::Key { fault: Fault::Short, .. })
@@ -167,11 +187,15 @@ impl<'h> Reading<'h> {
         let expires = self.expires;
         let place = Place { db: self.db, key: &key, hasher: self.hasher };
         match decode::value(form, self.origin, input, place) {
-            Ok(mut entry) => {
+            Ok((mut entry, deadlines)) => {
                 if expires.is_some() {
                     entry.set_expires(expires);
                 }
-                show(Found::Key(entry));
+                show(if deadlines.is_empty() {
+                    Found::Key(entry)
+                } else {
+                    Found::ExpiringFields(entry, deadlines)
+                });
             }
             Err(Fault::Foreign(what)) => show(Found::Foreign { db: self.db, key: &key, what, expires }),
             Err(fault @ (Fault::Short | Fault::Corrupt(_) | Fault::Unknown(_))) => {
@@ -190,6 +214,14 @@ impl<'h> Reading<'h> {
         show: &mut impl FnMut(Found<'_>),
     ) -> Result<(), Fault> {
         match code {
+            SLOT_IMPORT if self.origin == Origin::Valkey => {
+                let name = input.text()?;
+                let ranges =
+                    (0..input.count()?).map(|_| Ok(SlotRange { first: slot(input)?, last: slot(input)? }));
+                show(Found::Import { name: &name, slots: ranges.collect::<Result<_, Fault>>()? });
+                Ok(())
+            }
+            form::KEY_METADATA => skip::key_metadata(input),
             SLOT => (0..3).try_for_each(|_| input.number().map(drop)),
             FUNCTIONS => input.text().map(|source| show(Found::Functions(&source))),
             MODULE_ASIDE => skip::module_aside(input),
@@ -214,6 +246,10 @@ impl<'h> Reading<'h> {
             unknown => Err(Fault::Unknown(unknown)),
         }
     }
+}
+
+fn slot(input: &mut Input<'_>) -> Result<Slot, Fault> {
+    u16::try_from(input.number()?).ok().and_then(Slot::new).ok_or(Fault::Corrupt("a slot is out of range"))
 }
 
 /// A time before 1970 is as over as 1970 is.
