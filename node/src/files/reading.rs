@@ -26,7 +26,7 @@ pub(crate) enum Unreadable {
     #[error(transparent)]
     Disk(#[from] io::Error),
     /// Its dump is damaged, or too new.
-    #[error("{0}. Put another copy in its place, or take it away to start without its data")]
+    #[error("{0}. {advice}", advice = advice(.0))]
     Dump(#[from] Trouble),
     /// Its commands are damaged.
     #[error(
@@ -39,6 +39,15 @@ pub(crate) enum Unreadable {
     /// It should say which files there are.
     #[error("{0}. Copy the whole folder again")]
     Manifest(String),
+}
+
+const fn advice(trouble: &Trouble) -> &'static str {
+    match trouble.may_be_newer() {
+        true => {
+            "A server newer than Redis 8.8 and Valkey 9.1 may have written it: copy its keys with a client. Otherwise put another copy in its place"
+        }
+        false => "Put another copy in its place, or take it away to start without its data",
+    }
 }
 
 /// What a file says next.

@@ -28,9 +28,7 @@ pub(crate) enum Refusal {
     #[error("{0}: {1}")]
     File(PathBuf, Unreadable),
     /// They hold more than this node can.
-    #[error(
-        "{0} has keys that cannot be kept here: {1}. With --leave-out-unknown yes the node starts without them"
-    )]
+    #[error("{0} has keys that cannot be kept here: {1}. {advice}", advice = .1.advice())]
     Unknown(PathBuf, Unknown),
     /// The node would go back in time.
     #[error(
