@@ -8,7 +8,8 @@
 //! [`streams`] are the heartbeats' connections, [`rounds`] the quorum-confirmed answers, [`acting`] the proposals,
 //! `asking` what people ask for, `ends` lives that are to be replaced or declared dead, `book` what is known and owed,
 //! `drains` how often a drained primary is asked to hand over, `lowered` when a TTL that was lowered counts no more,
-//! `orphans` primaries without a replica, `restarts` which rolling restart has the floor.
+//! `orphans` primaries without a replica, `pauses` shards that are left alone for a moment,
+//! `restarts` which rolling restart has the floor.
 
 pub mod acting;
 mod asking;
@@ -20,6 +21,7 @@ mod leaving;
 mod lowered;
 mod offsets;
 mod orphans;
+mod pauses;
 mod restarts;
 pub mod rounds;
 pub mod streams;

@@ -7,6 +7,7 @@
 
 use super::Controller;
 use super::book::{Book, Course, Moment, Pending};
+use super::pauses::Situation;
 use crate::planner::{self, Asked, Decision, Promotion};
 use crate::state::{Body, Command, Done, End, Fence, Outcome, Promote};
 use capstan_proto::env::Boot;
@@ -40,7 +41,7 @@ struct Wish {
 
 enum About {
     Migration(MigrationId),
-    Attempt(ShardId),
+    Attempt(ShardId, Option<Situation>),
     News(NodeId),
 }
 
@@ -118,6 +119,7 @@ impl Controller {
         due: &mut Due,
     ) {
         let Moment { state, now, ttl_max, .. } = *moment;
+        let situation = |shard| Situation::of(state.topology(), shard);
         // ►6: stopped first, then looked at again, both under one lock.
         let stop = |book: &mut Book, old, fence| match fence {
             Fence::ProvenDead | Fence::HandedOver => {
@@ -136,7 +138,7 @@ impl Controller {
             Decision::GiveUp(old) => {
                 book.asked.remove(&old.shard);
                 book.resume(old, state.version());
-                book.not_before.insert(old.shard, now.after(UNANSWERED_PAUSE));
+                book.pauses.begin(old.shard, situation(old.shard), now.after(UNANSWERED_PAUSE));
             }
             Decision::Stop(old) => {
                 book.table.stop_ended(old);
@@ -149,12 +151,14 @@ impl Controller {
                 if stop(book, promotion.old, promotion.fence) {
                     let old = promotion.old;
                     let command = self.command(mine, promote(*promotion));
-                    book.pending.insert(old.shard, Pending { command, old });
+                    book.pending.insert(old.shard, Pending { command, old, situation: situation(old.shard) });
                     book.proposed.insert(old.shard, now);
                 }
             }
             Decision::Attempt { body, .. } if book.begins_later(state.topology(), &body, now) => {}
-            Decision::Attempt { shard, body } => due.wishes.push(Wish { about: About::Attempt(shard), body }),
+            Decision::Attempt { shard, body } => {
+                due.wishes.push(Wish { about: About::Attempt(shard, situation(shard)), body })
+            }
             Decision::Migration { id, end, why } => {
                 why.into_iter().for_each(|why| book.is_undone(id, why));
                 let body = Body::EndMigration { migration: id, end: counted(book, id, end) };
@@ -229,7 +233,7 @@ impl Controller {
                 }
                 Outcome::Rejected(rejection) => {
                     tracing::warn!(%shard, %rejection, "a promotion was rejected");
-                    book.not_before.insert(shard, now.after(REJECTED_PAUSE));
+                    book.pauses.begin(shard, pending.situation, now.after(REJECTED_PAUSE));
                 }
             }
         });
@@ -242,19 +246,20 @@ impl Controller {
         self.with_book(mine, |book, now| {
             for (Wish { about, body }, outcome) in wishes.iter().zip(outcomes) {
                 match (about, outcome) {
-                    (About::Attempt(shard), Outcome::Done { done, .. }) => {
+                    (About::Attempt(shard, _), Outcome::Done { done, .. }) => {
                         tracing::info!(%shard, ?done, "a planned failover");
                         // What comes next is decided on a state that shows it; a node that asks again waits a little.
                         if matches!(done, Done::AttemptEnded) {
-                            book.not_before.insert(*shard, now.after(REJECTED_PAUSE));
+                            let situation = Situation::of(self.raft.state().topology(), *shard);
+                            book.pauses.begin(*shard, situation, now.after(REJECTED_PAUSE));
                             if let Some(row) = self.raft.state().topology().shards.get(shard) {
                                 book.drains.failed(row, now);
                             }
                         }
                     }
-                    (About::Attempt(shard), Outcome::Rejected(rejection)) => {
+                    (About::Attempt(shard, situation), Outcome::Rejected(rejection)) => {
                         tracing::warn!(%shard, %rejection, "a planned failover was rejected");
-                        book.not_before.insert(*shard, now.after(REJECTED_PAUSE));
+                        book.pauses.begin(*shard, *situation, now.after(REJECTED_PAUSE));
                     }
                     (About::Migration(id), Outcome::Done { .. }) => {
                         tracing::info!(migration = %id, "it has ended")

@@ -4,6 +4,7 @@
 //! under way any more (►6). Everything in it is bounded by the nodes and shards of the state.
 
 use super::drains::Drains;
+use super::pauses::{Pauses, Situation};
 use super::restarts::Restarts;
 use crate::lease::{Holder, LeaseTable};
 use crate::planner::reach::Detector;
@@ -28,6 +29,8 @@ const UNDONE_MAX: usize = 256;
 pub(super) struct Pending {
     pub(super) command: Command,
     pub(super) old: Holder,
+    /// What it was decided on.
+    pub(super) situation: Option<Situation>,
 }
 
 /// What a node's last heartbeat to this leader said, for people; what is decided on is in [`Said`].
@@ -88,8 +91,7 @@ pub(super) struct Book {
     pub(super) detector: Detector,
     pub(super) drains: Drains,
     pub(super) restarts: Restarts,
-    /// Shards whose last promotion was rejected: not decided again before then.
-    pub(super) not_before: BTreeMap<ShardId, Boot>,
+    pub(super) pauses: Pauses,
     /// What nodes said and the state refused, or knows already: not proposed again.
     pub(super) refused: BTreeMap<NodeId, Vec<Body>>,
 }
@@ -114,7 +116,7 @@ impl Book {
             detector: Detector::default(),
             drains: Drains::default(),
             restarts: Restarts::default(),
-            not_before: BTreeMap::new(),
+            pauses: Pauses::default(),
             refused: BTreeMap::new(),
         }
     }
@@ -136,7 +138,7 @@ impl Book {
         let (young, next_grown) = self.young(state.topology(), now);
         let next = [next_end, next_grown].into_iter().flatten().min();
         // A shard with a proposal that is not settled, or that was rejected a moment ago.
-        let busy = self.pending.keys().chain(self.not_before.keys()).copied().collect();
+        let busy = self.pending.keys().chain(self.pauses.shards()).copied().collect();
         Moment { state, now, ttl_max, next, busy, over, young }
     }
 
@@ -204,7 +206,7 @@ impl Book {
         self.reports.retain(|node, _| topology.nodes.contains_key(node));
         self.said.retain(|node, _| topology.nodes.contains_key(node));
         self.refused.retain(|node, _| topology.nodes.contains_key(node));
-        self.not_before.retain(|shard, until| *until > now && topology.shards.contains_key(shard));
+        self.pauses.tidy(topology, now);
         self.drains.tidy(topology);
         self.doubt_old_copies(state);
         let holds = |holder: &Holder| {

@@ -1,0 +1,89 @@
+//! Shards that the planner leaves alone for a moment, so that a decision that failed is not repeated in a tight loop. Pure.
+//!
+//! A pause belongs to the situation in which the decision failed, and ends when the shard's situation is another one. A
+//! proposal that only lost a race against an operator's failover therefore delays nothing: clients are paused for that one.
+
+use capstan_proto::env::Boot;
+use capstan_proto::ids::{AttemptId, ShardEpoch, ShardId};
+use capstan_proto::topology::Topology;
+use std::collections::BTreeMap;
+
+/// What decides which kind of failover a shard needs next.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(super) struct Situation {
+    epoch: ShardEpoch,
+    last_attempt: AttemptId,
+    attempt: Option<AttemptId>,
+    primary_exited: bool,
+}
+
+impl Situation {
+    /// `None` if there is no such shard.
+    pub(super) fn of(topology: &Topology, shard: ShardId) -> Option<Self> {
+        let shard = topology.shards.get(&shard)?;
+        let primary = topology.nodes.get(&shard.primary);
+        Some(Self {
+            epoch: shard.epoch,
+            last_attempt: shard.last_attempt,
+            attempt: shard.phase.planned().map(|(attempt, _)| attempt),
+            primary_exited: primary.is_some_and(|row| row.dead || row.incarnation != shard.incarnation),
+        })
+    }
+}
+
+/// At most one pause for each shard.
+#[derive(Debug, Default)]
+pub(super) struct Pauses(BTreeMap<ShardId, (Situation, Boot)>);
+
+impl Pauses {
+    /// Pauses planning for a shard until then, for as long as it is in this situation.
+    pub(super) fn begin(&mut self, shard: ShardId, situation: Option<Situation>, until: Boot) {
+        self.0.extend(situation.map(|situation| (shard, (situation, until))));
+    }
+
+    /// Drops the pauses that are over.
+    pub(super) fn tidy(&mut self, topology: &Topology, now: Boot) {
+        self.0.retain(|shard, (situation, until)| {
+            *until > now && Situation::of(topology, *shard) == Some(*situation)
+        });
+    }
+
+    /// The shards that are paused.
+    pub(super) fn shards(&self) -> impl Iterator<Item = &ShardId> {
+        self.0.keys()
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::planner::scene::{PRIMARY, REPLICA, SHARD, Scene, life};
+    use capstan_proto::topology::ShardPhase;
+    use std::time::Duration;
+
+    /// Whether a pause of a second still holds after this change.
+    fn holds_after(change: impl FnOnce(&mut Scene)) -> bool {
+        let (mut scene, mut pauses) = (Scene::new(&[REPLICA]), Pauses::default());
+        pauses.begin(SHARD, Situation::of(&scene.topology, SHARD), scene.now.after(Duration::from_secs(1)));
+        change(&mut scene);
+        pauses.tidy(&scene.topology, scene.now);
+        pauses.shards().any(|shard| *shard == SHARD)
+    }
+
+    #[test]
+    fn a_pause_lasts_its_time_while_the_shard_stays_as_it_was() {
+        assert!(holds_after(|scene| scene.pass(999)));
+        assert!(holds_after(|scene| scene.node(REPLICA).whole = false));
+        assert!(!holds_after(|scene| scene.pass(1000)));
+    }
+
+    #[test]
+    fn a_pause_delays_neither_a_failover_that_another_began_nor_one_from_a_primary_that_has_exited() {
+        let planned = ShardPhase::Planned { attempt: AttemptId(8), candidate: REPLICA };
+        assert!(!holds_after(|scene| scene.shard().phase = planned));
+        assert!(!holds_after(|scene| scene.shard().last_attempt = AttemptId(8)));
+        assert!(!holds_after(|scene| scene.shard().epoch = ShardEpoch(5)));
+        assert!(!holds_after(|scene| scene.node(PRIMARY).dead = true));
+        assert!(!holds_after(|scene| scene.node(PRIMARY).incarnation = life(2)));
+    }
+}
