@@ -1,5 +1,5 @@
 //! `capstan`: the one product binary. `node` and `meta` serve, `dev` runs a whole cluster on this machine and
-//! `machine` its part of one; every other verb asks or tells a meta group something and ends.
+//! `machine` its part of one; every other subcommand asks or tells a meta group something and ends.
 //!
 //! Only reading the command line, starting a runtime and the exit code are decided here.
 #![forbid(unsafe_code)]
@@ -13,6 +13,7 @@ mod keeper;
 mod logging;
 mod machine;
 mod manual;
+mod notify;
 mod output;
 mod secret;
 mod servers;

@@ -4,7 +4,7 @@
 use crate::args::{self, MetaServer, NodeArgs, Settings};
 use crate::output::Ended;
 use crate::supervisor::{Announce, Respawn, Supervisor};
-use crate::{keeper, logging, output, secret, stops};
+use crate::{keeper, logging, notify, output, secret, stops};
 use capstan_meta::server::{MetaConfig, MetaError};
 use capstan_node::cluster::supervised::Supervised;
 use capstan_node::config::load::{self, LoadError};
@@ -56,14 +56,14 @@ pub(crate) fn start_anew() -> Ended {
     if stops::came_before_leaving() {
         return Ended::Well;
     }
-    tracing::info!("starting anew");
+    tracing::info!("restarting with the installed binary");
     logging::end();
     let mut args = std::env::args_os();
     let name = args.next().unwrap_or_else(|| "capstan".into());
     let args: Vec<OsString> = args.collect();
     let start = |path: &Path| Command::new(path).arg0(&name).args(&args).exec();
     let why = start(&program());
-    tracing::error!(program = %program().display(), %why, "it cannot be started: the one that ran goes on");
+    tracing::error!(program = %program().display(), %why, "the installed binary cannot be started: restarting with the running one");
     logging::end();
     Ended::refused(format!("this program cannot be started again: {}", start(Path::new(ITSELF))))
 }
@@ -94,7 +94,7 @@ pub(crate) fn node(args: NodeArgs, flags: Settings, announce: Announce) -> Ended
         Err(ended) => return ended,
     };
     if config.in_cluster() && config.text(Key::Dir).is_empty() {
-        let text = "a node of a cluster needs --dir: without a folder each start would be another node";
+        let text = "a node of a cluster needs --dir: without a data directory each start would be a new node";
         return Ended::usage(text);
     }
     if config.in_cluster() && !args.supervised {
@@ -116,13 +116,20 @@ pub(crate) fn node(args: NodeArgs, flags: Settings, announce: Announce) -> Ended
         Some((_, Ok(trace))) => Some(trace),
         Some((path, Err(why))) => return Ended::usage(format!("--trace-serving {}: {why}", path.display())),
     };
-    let has_spare = workers(&config) == 1 && config.number(Key::Appendonly) != 0;
-    run("capstan-worker", workers(&config) + usize::from(has_spare), |env, signals| async move {
+    // The standard library takes the affinity mask and the CPU quota of cgroup v1 or v2 into account, rounded down.
+    let cpus = std::thread::available_parallelism().map_or(1, usize::from);
+    let worker_threads = workers(config.number(Key::WorkerThreads), cpus);
+    tracing::info!(version = capstan_node::CAPSTAN_VERSION, cpus, worker_threads, "starting");
+    let has_spare = worker_threads == 1 && config.number(Key::Appendonly) != 0;
+    run("capstan-worker", worker_threads + usize::from(has_spare), |env, signals| async move {
         if has_spare {
             capstan_node::disk::stand_in::keep_spare(&tokio::runtime::Handle::current());
         }
         let config = NodeConfig { settings: config, secret, supervisor, trace };
-        let server = Server::bind(env, config).await.map_err(Ended::refused)?;
+        let mut server = Server::bind(env, config).await.map_err(Ended::refused)?;
+        if !args.supervised {
+            server.observe(notify::node);
+        }
         let stop = told_to_stop(signals, Arc::clone(server.core()));
         server.serve(stop).await.map_err(Ended::refused)
     })
@@ -165,13 +172,10 @@ fn settings(args: &NodeArgs, flags: Settings) -> Result<Config, Ended> {
     Ok(config)
 }
 
-/// `worker-threads`, or one less than there are cores: the control path and the kernel need a little of one.
-fn workers(config: &Config) -> usize {
-    match usize::try_from(config.number(Key::WorkerThreads)) {
-        Ok(0) | Err(_) => {
-            let cores = std::thread::available_parallelism().map_or(1, usize::from);
-            cores.saturating_sub(1).max(1)
-        }
+/// `worker-threads`, or one less than there are CPUs: the control path and the kernel need a little of one.
+fn workers(setting: i64, cpus: usize) -> usize {
+    match usize::try_from(setting) {
+        Ok(0) | Err(_) => cpus.saturating_sub(1).max(1),
         Ok(count) => count,
     }
 }
@@ -202,8 +206,15 @@ pub(crate) fn meta(args: MetaServer, announce: Announce) -> Ended {
         output::line(keeper::BEGUN);
     }
     run("capstan-meta", META_THREADS, |env, mut signals| async move {
+        let loading = tokio::spawn(report_loading());
+        // The server first polls this when its store is loaded and its port is open. Readiness does not wait for a quorum, so
+        // that the servers of a group can be started one after the other.
         let stop = async {
+            loading.abort();
+            let _ = loading.await;
+            notify::ready();
             signals.next().await;
+            notify::stopping();
         };
         let ended = capstan_meta::server::run(env, config, stop).await;
         ended.map_err(|why| match why {
@@ -218,19 +229,26 @@ pub(crate) fn meta(args: MetaServer, announce: Announce) -> Ended {
     })
 }
 
+async fn report_loading() {
+    loop {
+        notify::loading();
+        tokio::time::sleep(Duration::from_secs(1)).await;
+    }
+}
+
 /// The world that a server runs in: this machine. A debug build can be told to have the disk under this very process hang, as
 /// long as a file is there; a release build knows nothing of that.
 fn world() -> Env {
     #[cfg(debug_assertions)]
     if let Some(file) = std::env::var_os("CAPSTAN_DISK_HANGS_WHILE") {
         use capstan_proto::env::{Answers, HangingDisk};
-        tracing::warn!(?file, "the disk under this process hangs while this file is there");
+        tracing::warn!(file = %file.display(), "fault injection: the disk hangs while this file is there");
         let disk = HangingDisk(Answers::unless_there_is(file.into()));
         return Env { disk: Arc::new(disk), ..Env::real() };
     }
     #[cfg(debug_assertions)]
     if let Some(file) = std::env::var_os("CAPSTAN_DISK_AILS") {
-        tracing::warn!(?file, "the disk under this process ails as this file says");
+        tracing::warn!(file = %file.display(), "fault injection: the disk ails as this file says");
         return Env { disk: Arc::new(capstan_proto::env::AilingDisk::told_by(file.into())), ..Env::real() };
     }
     Env::real()
@@ -242,14 +260,15 @@ where
     F: Future<Output = Result<(), Ended>>,
 {
     if let Err(error) = capstan_proto::env::RealNet::raise_descriptors() {
-        tracing::warn!(%error, "the limit of open files stays as it is: raise it with `ulimit -n`");
+        tracing::warn!(%error, "the limit of open files cannot be raised: set it with `ulimit -n`");
     }
     let runtime = match runtime(name, threads) {
         Ok(runtime) => runtime,
-        Err(why) => return Ended::refused(format!("no runtime: {why}")),
+        Err(why) => return Ended::refused(format!("the runtime cannot be started: {why}")),
     };
     let ended = runtime.block_on(async {
-        let signals = Signals::new().map_err(|why| Ended::refused(format!("no signals: {why}")))?;
+        let signals = Signals::new()
+            .map_err(|why| Ended::refused(format!("signal handlers cannot be installed: {why}")))?;
         serve(world(), signals).await
     });
     // What still waits for a disk does not hold the process up.
@@ -302,5 +321,16 @@ impl Signals {
                 Told::Terminate
             }
         }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn worker_threads_leave_one_cpu_free_unless_they_are_set() {
+        assert_eq!([1, 2, 3, 64].map(|cpus| workers(0, cpus)), [1, 1, 2, 63]);
+        assert_eq!(workers(8, 2), 8);
     }
 }

@@ -94,12 +94,12 @@ impl Layout {
 
     fn check(&self) -> Result<(), String> {
         if self.format != FORMAT && (self.format != FORMAT_WITHOUT_REPLICAS || self.replicas != 0) {
-            return Err(format!("it has form {}, this program knows form {FORMAT}", self.format));
+            return Err(format!("it has format {}, this program reads format {FORMAT}", self.format));
         }
         let (shards, nodes) = (self.shards.len(), self.nodes());
         if nodes == 0 || nodes > usize::from(META_OFFSET) || self.meta == 0 {
             return Err(format!(
-                "{shards} shards with {} replicas each and {} meta servers are no cluster: it has 1 to {META_OFFSET} data nodes",
+                "{shards} shards with {} replicas each and {} meta servers are not a valid cluster: it needs 1 to {META_OFFSET} data nodes",
                 self.replicas, self.meta
             ));
         }
@@ -117,7 +117,7 @@ impl Layout {
     pub(crate) fn matches(&self, wish: Wish) -> Result<(), String> {
         let differs = |name: &str, have: usize, want: Option<u16>| match want {
             Some(want) if usize::from(want) != have => Err(format!(
-                "this folder holds a cluster with --{name} {have}, not {want}: leave that flag away, or choose another --dir"
+                "this directory holds a cluster with --{name} {have}, not {want}: omit that flag, or choose another --dir"
             )),
             Some(_) | None => Ok(()),
         };

@@ -1,4 +1,4 @@
-//! `capstan dev`: a whole cluster on this machine, each server a real process with a folder of its own (DESIGN 2).
+//! `capstan dev`: a whole cluster on this machine, each server a real process with a folder of its own.
 //!
 //! A second start on the same folder is the same cluster: what it consists of stands in `dev.json`, the rest in the
 //! folders of the servers. Ctrl-C and SIGTERM stop the data nodes first, then the meta servers; a second one kills.
@@ -104,11 +104,11 @@ impl Cluster {
     async fn form(&self) -> Result<(), String> {
         let begin = self.keeper.env.clock.boot();
         let secret =
-            secret::read(Some(&self.keeper.dir.join("secret"))).map_err(|ended| format!("{ended:?}"))?;
+            secret::read(Some(&self.keeper.dir.join("secret"))).map_err(|ended| ended.why().to_owned())?;
         let mut client =
             Client::new(self.keeper.env.clone(), secret, self.layout.meta_addresses(), ASK_LIMIT);
         output::line(format!(
-            "{} shards with {} replicas each on ports {}, {} meta servers on {}, folder {}",
+            "{} shards with {} replicas each on ports {}, {} meta servers on {}, directory {}",
             self.layout.shards.len(),
             self.layout.replicas,
             ports(self.layout.node_ports()),
@@ -143,7 +143,7 @@ impl Cluster {
                     Step::AwaitNode(port) => format!("data node {port} has not registered"),
                     Step::AwaitReport(why) => why,
                     Step::AwaitLease(port) => format!("the primary on port {port} has no lease"),
-                    Step::AwaitCopy(port) => format!("the replica on port {port} holds no complete copy"),
+                    Step::AwaitCopy(port) => format!("the replica on port {port} is not in sync yet"),
                     Step::Propose { request, verb, said } => {
                         match client.propose(request, "capstan dev", verb).await {
                             Ok(reply) if reply.done => {
@@ -165,6 +165,7 @@ impl Cluster {
             };
             if !said_slow && self.keeper.env.clock.boot().since(begin) > SLOW_AFTER {
                 said_slow = true;
+                crate::notify::status(&waits_for);
                 output::line(format!("  still waiting: {waits_for}"));
             }
             tokio::time::sleep(LOOK_EVERY).await;
@@ -199,7 +200,7 @@ async fn say_losses(client: &mut Client, since_ms: u64) {
             let view = View::now(client).await.unwrap_or_default();
             lost.for_each(|event| output::line(format!("  {}", names::in_words(&view, &event.what))));
         }
-        Err(why) => tracing::warn!(%why, "what was lost cannot be said"),
+        Err(why) => tracing::warn!(%why, "the history cannot be read to check for lost data"),
     }
 }
 

@@ -7,7 +7,7 @@
 
 use super::process::{self, Process};
 use crate::output::{self, Code};
-use crate::servers;
+use crate::{notify, servers};
 use capstan_proto::env::Env;
 use rustix::process::{Pid, Signal, kill_process};
 use std::cell::RefCell;
@@ -23,6 +23,8 @@ use tokio::sync::{Notify, watch};
 
 /// What a meta server says to its keeper when a program begins in it.
 pub(crate) const BEGUN: &str = "begun";
+/// What a data node says to its keeper every second while it loads its data.
+pub(crate) const LOADING: &str = "loading";
 /// The first pause before a child is started again; it doubles up to the last.
 const PAUSE_MIN: Duration = Duration::from_millis(100);
 const PAUSE_MAX: Duration = Duration::from_secs(5);
@@ -99,12 +101,20 @@ pub(super) struct Family {
     supervisors: Pids,
     /// A meta server goes on as the program that now lies at this one's path: so that one can be run.
     pub(super) renewed: Notify,
+    /// A data node has reported that it loads its data.
+    pub(super) loading: Notify,
 }
 
 impl Family {
     pub(super) fn new(env: &Env, dir: &Path) -> Rc<Self> {
         let [serving, supervisors] = ["pids", "supervisors"].map(|name| Pids::new(env, dir.join(name)));
-        Rc::new(Self { env: env.clone(), serving, supervisors, renewed: Notify::new() })
+        Rc::new(Self {
+            env: env.clone(),
+            serving,
+            supervisors,
+            renewed: Notify::new(),
+            loading: Notify::new(),
+        })
     }
 
     /// The process of a server, if this very process started it while it was another program. Asked before a list is written.
@@ -185,13 +195,13 @@ pub(super) async fn keep(
         }
         if !refuses && failures >= FAILURES_MAX && !ever_well && *phase.borrow() == Phase::Forming {
             return Err(format!(
-                "{} ended {failures} times at its start ({status}):\n{}",
+                "{} exited {failures} times while starting ({status}):\n{}",
                 server.name,
                 tail(&server.log)
             ));
         }
         pause = if well { PAUSE_MIN } else { pause };
-        tracing::warn!(server = server.name, %status, "ended; it is started again in {} ms", pause.as_millis());
+        tracing::warn!(server = server.name, %status, "the server exited: restarting it in {} ms", pause.as_millis());
         tokio::select! {
             () = tokio::time::sleep(pause) => {}
             () = stopped(&mut phase, server.kind) => return Ok(()),
@@ -229,6 +239,8 @@ async fn listen(said: Option<pipe::Receiver>, port: u16, mut programs: u64, fami
     while (&mut said).take(LINE_MAX).read_line(&mut line).await.is_ok_and(|count| count > 0) {
         if let Some(pid) = line.strip_prefix("worker ").and_then(process::number) {
             family.serving.set(port, Some(pid));
+        } else if line.trim_end() == LOADING {
+            family.loading.notify_one();
         } else if line.trim_end() == BEGUN {
             programs += 1;
             if programs > 1 {
@@ -243,9 +255,9 @@ fn spawn(server: &Server) -> io::Result<Process> {
     let log = std::fs::OpenOptions::new().create(true).append(true).open(&server.log)?;
     let die_with = format!("--die-with={}", std::process::id());
     let variables = server.variables.iter().cloned();
-    Process::start(
-        Command::new(servers::program()).envs(variables).args(&server.args).arg(die_with).stderr(log),
-    )
+    let mut command = Command::new(servers::program());
+    command.env_remove(notify::SOCKET).envs(variables);
+    Process::start(command.args(&server.args).arg(die_with).stderr(log))
 }
 
 async fn until_end(
@@ -268,7 +280,7 @@ async fn until_end(
         _ = phase.wait_for(|phase| *phase == Phase::KillAll) => false,
     };
     if !gone {
-        tracing::warn!(server = server.name, "does not end: killed");
+        tracing::warn!(server = server.name, "the server did not stop in time: killing it");
         if let Some(worker) = process.child() {
             // One that does not move would not notice the end of its supervisor either.
             let _ = kill_process(worker, Signal::KILL);

@@ -7,8 +7,9 @@ mod children;
 mod process;
 pub(crate) mod ready;
 
-pub(crate) use children::{BEGUN, Kind, Server};
+pub(crate) use children::{BEGUN, Kind, LOADING, Server};
 
+use crate::notify;
 use crate::output::{self, Ended};
 use crate::supervisor::{Signals, Told};
 use capstan_proto::env::{Env, FolderLock};
@@ -58,7 +59,7 @@ impl Keeper {
         let (shown, verb) = (dir.display(), extent.verb());
         let failed = |why: io::Error| match why.kind() {
             io::ErrorKind::WouldBlock => {
-                Ended::refused(format!("{shown}: another `capstan {verb}` runs in this folder"))
+                Ended::refused(format!("{shown}: another `capstan {verb}` runs in this directory"))
             }
             _ => Ended::refused(format!("{shown}: {why}")),
         };
@@ -88,7 +89,7 @@ impl Keeper {
         // One thread: the kernel ties "dies with its parent" to the thread that started the child.
         let runtime = match tokio::runtime::Builder::new_current_thread().enable_all().build() {
             Ok(runtime) => runtime,
-            Err(why) => return Ended::refused(format!("no runtime: {why}")),
+            Err(why) => return Ended::refused(format!("the runtime cannot be started: {why}")),
         };
         LocalSet::new().block_on(&runtime, self.keep(host, servers, form)).unwrap_or_else(|ended| ended)
     }
@@ -99,7 +100,8 @@ impl Keeper {
         servers: Vec<Server>,
         form: impl Future<Output = Result<(), String>>,
     ) -> Result<Ended, Ended> {
-        let mut signals = Signals::new().map_err(|why| Ended::refused(format!("no signals: {why}")))?;
+        let mut signals = Signals::new()
+            .map_err(|why| Ended::refused(format!("signal handlers cannot be installed: {why}")))?;
         let family = Family::new(&self.env, &self.dir);
         let inherited: Vec<_> = servers.iter().map(|server| family.inherit(server)).collect();
         let (phase, watching) = watch::channel(Phase::Forming);
@@ -113,6 +115,7 @@ impl Keeper {
             set.spawn_local(children::keep(server, process, Rc::clone(&family), watching.clone()));
         }
         let (mut form, mut forming) = (std::pin::pin!(form), true);
+        notify::status("waiting for the cluster");
         let failed = |why| (Ended::refused(why), Told::HandOver);
         let (ended, told) = loop {
             tokio::select! {
@@ -121,12 +124,14 @@ impl Keeper {
                 result = &mut form, if forming => match result {
                     Ok(()) => {
                         forming = false;
+                        notify::ready();
                         raise(&phase, Phase::Running);
                     }
                     Err(why) => break failed(why),
                 },
                 Some(result) = nodes.join_next() => if let Some(why) = gave_up(result) { break failed(why) },
                 Some(result) = metas.join_next() => if let Some(why) = gave_up(result) { break failed(why) },
+                () = family.loading.notified(), if forming => notify::loading(),
                 // The children go on, and the program that follows inherits them (decision 0020).
                 () = family.renewed.notified(), if self.extent == Extent::Machine => return Ok(Ended::Anew),
             }
@@ -135,7 +140,8 @@ impl Keeper {
             (Extent::Machine, Told::HandOver) => (Phase::HandOver, "data nodes hand over first"),
             (Extent::Cluster, _) | (_, Told::Stop) => (Phase::StopNodes, "data nodes first"),
         };
-        output::line(format!("stopping: {said}, then meta servers (once more kills them)"));
+        notify::stopping();
+        output::line(format!("stopping: {said}, then meta servers (a second signal kills them)"));
         let killing = phase.clone();
         tokio::task::spawn_local(async move {
             signals.next().await;

@@ -32,6 +32,8 @@ pub(crate) struct Death {
     pub(crate) token: SpawnToken,
     /// Whether its life was known to be registered; if not, its registration may still be on its way.
     pub(crate) registered: bool,
+    /// How the process ended, for the history.
+    pub(crate) exit: Option<v1::Exit>,
 }
 
 enum Order {
@@ -77,7 +79,7 @@ impl Deaths {
 
     fn order(&self, order: Order) {
         if self.orders.try_send(order).is_err() {
-            tracing::warn!("too many deaths wait to be told: this one is not");
+            tracing::warn!("too many exits wait to be reported to the meta group: this one is dropped");
         }
     }
 
@@ -85,7 +87,9 @@ impl Deaths {
     pub(crate) async fn settled(self, within: Duration) {
         drop(self.orders);
         if tokio::time::timeout(within, self.task).await.is_err() {
-            tracing::warn!("the meta group has not answered: the end of this node is not proved");
+            tracing::warn!(
+                "the meta group did not confirm this node's exit in time: it will notice by the missing heartbeats"
+            );
         }
     }
 }
@@ -103,6 +107,8 @@ enum Word {
     /// No life of that token is registered so far.
     Unknown(String),
     Silent(String),
+    /// No connection to any server came about.
+    Unreachable(String),
 }
 
 struct Teller {
@@ -133,14 +139,24 @@ impl Teller {
             let why = match self.ask(&death).await {
                 Word::Unknown(why) if late => why,
                 Word::Settled(what) | Word::Unknown(what) => {
-                    tracing::info!(node = %death.node, token = %death.token, what, "the meta group knows of the end");
+                    tracing::info!(node = %death.node, what, "the exit is reported to the meta group");
                     self.open.pop_front();
                     continue;
                 }
-                Word::Silent(why) => why,
+                // The supervisor is exiting, and no election will bring an answer soon.
+                Word::Unreachable(why) if orders.is_closed() => {
+                    if death.registered {
+                        tracing::warn!(
+                            why,
+                            "the meta group is unreachable: this node's exit is not reported"
+                        );
+                    }
+                    return;
+                }
+                Word::Silent(why) | Word::Unreachable(why) => why,
             };
-            if why != said {
-                tracing::warn!(node = %death.node, token = %death.token, why, "the end is not proved yet");
+            if why != said && death.registered {
+                tracing::warn!(node = %death.node, why, "the exit is not reported to the meta group yet");
                 said = why;
             }
             tokio::select! {
@@ -171,8 +187,9 @@ impl Teller {
             asked.spawn(one(self.env.clone(), self.secret.clone(), server.clone(), *death));
         }
         let mut elsewhere = None;
-        let mut silent = String::new();
+        let (mut silent, mut reached) = (String::new(), false);
         while let Some(answer) = asked.join_next().await {
+            reached |= !matches!(answer, Ok(Answer::Unreachable(_)));
             match answer {
                 Ok(Answer::Word(word)) => return word,
                 // The list may be older than the group.
@@ -180,12 +197,12 @@ impl Teller {
                     asked.spawn(one(self.env.clone(), self.secret.clone(), leader.clone(), *death));
                     elsewhere = Some(leader);
                 }
-                Ok(Answer::Leader(leader)) => silent = format!("{leader} is said to lead and did not answer"),
-                Ok(Answer::Nothing(why)) => silent = why,
+                Ok(Answer::Leader(leader)) => silent = format!("the meta leader {leader} does not answer"),
+                Ok(Answer::Nothing(why) | Answer::Unreachable(why)) => silent = why,
                 Err(error) => silent = error.to_string(),
             }
         }
-        Word::Silent(silent)
+        if reached { Word::Silent(silent) } else { Word::Unreachable(silent) }
     }
 }
 
@@ -193,6 +210,7 @@ enum Answer {
     Word(Word),
     Leader(String),
     Nothing(String),
+    Unreachable(String),
 }
 
 async fn one(env: Env, secret: Secret, server: String, death: Death) -> Answer {
@@ -200,18 +218,24 @@ async fn one(env: Env, secret: Secret, server: String, death: Death) -> Answer {
         Ok(channel) => channel,
         Err(bad) => return Answer::Nothing(bad.to_string()),
     };
-    let request =
-        v1::DeadRequest { node: death.node.0.to_vec().into(), token: death.token.0.to_vec().into() };
+    let request = v1::DeadRequest {
+        node: death.node.0.to_vec().into(),
+        token: death.token.0.to_vec().into(),
+        exit: death.exit,
+    };
     match tokio::time::timeout(ANSWER_LIMIT, NodesClient::new(channel).dead(request)).await {
         Ok(Ok(reply)) => {
             let reply = reply.into_inner();
             Answer::Word(match reply.known {
-                true => Word::Settled("the life is dead".to_owned()),
+                true => Word::Settled("recorded".to_owned()),
                 false => Word::Unknown(reply.why),
             })
         }
         Ok(Err(status)) => match redirect::leader(&status) {
             Some(leader) => Answer::Leader(leader.to_owned()),
+            None if redirect::never_sent(&status) => {
+                Answer::Unreachable(format!("{server}: {}", redirect::reason(&status)))
+            }
             None => Answer::Nothing(format!("{server}: {}", redirect::reason(&status))),
         },
         Err(_) => Answer::Nothing(format!("{server} does not answer")),
@@ -226,7 +250,7 @@ mod tests {
     async fn the_next_worker_waits_until_the_group_knows_of_the_end_but_not_for_long() {
         let (orders, mut received) = mpsc::channel(1);
         let deaths = Deaths { orders, task: tokio::spawn(async {}) };
-        let death = Death { node: NodeId([1; 20]), token: SpawnToken([1; 16]), registered: true };
+        let death = Death { node: NodeId([1; 20]), token: SpawnToken([1; 16]), registered: true, exit: None };
         let mut telling = std::pin::pin!(deaths.tell(death));
         tokio::select! {
             biased;

@@ -7,6 +7,7 @@ use super::deaths::Death;
 use crate::output::Ended;
 use capstan_node::cluster::supervised::Word;
 use capstan_proto::ids::{NodeId, SpawnToken};
+use capstan_proto::rpc::v1::Exit;
 use std::time::Duration;
 
 /// A worker that lived shorter has died young.
@@ -51,6 +52,8 @@ pub(super) struct Heard {
     pub(super) ending: bool,
     /// It ended for the program that now lies at this one's path.
     pub(super) anew: bool,
+    /// It was no shard's primary when it stopped.
+    pub(super) not_primary: bool,
 }
 
 impl Heard {
@@ -60,7 +63,8 @@ impl Heard {
             Word::Registered => self.registered = true,
             Word::Ending => self.ending = true,
             Word::Anew => self.anew = true,
-            Word::Adopted => {}
+            Word::NotPrimary => self.not_primary = true,
+            Word::Adopted | Word::Loading | Word::Registering | Word::Ready => {}
         }
     }
 }
@@ -94,12 +98,17 @@ impl End {
         matches!(self.how, How::Code(1..)) && !self.heard.registered
     }
 
-    /// The death that the meta group should hear of. Of a stop without a successor it should not: it would look for one.
+    /// The death that the meta group should hear of. Not that of a primary after SIGINT: the group would fail over.
     pub(super) fn death(&self, token: SpawnToken) -> Option<Death> {
-        if self.refused() || self.told == Some(Told::Stop) {
+        let is_replica = self.heard.registered && self.heard.not_primary;
+        if self.refused() || self.told == Some(Told::Stop) && !is_replica {
             return None;
         }
-        self.heard.node.map(|node| Death { node, token, registered: self.heard.registered })
+        let exit = Some(match self.how {
+            How::Code(code) => Exit { code: code.into(), signal: 0 },
+            How::Signal(signal) => Exit { code: 0, signal: signal.unsigned_abs() },
+        });
+        self.heard.node.map(|node| Death { node, token, registered: self.heard.registered, exit })
     }
 
     /// The supervisor's own end, if it ends with this life. Why was said by the worker itself.
@@ -108,7 +117,7 @@ impl End {
             How::Code(0) => Ended::Well,
             How::Code(code) => Ended::Said { code },
             // Told to stop, and did not survive it.
-            How::Signal(signal) => Ended::refused(format!("the worker was ended by signal {signal}")),
+            How::Signal(signal) => Ended::refused(format!("the worker was killed by signal {signal}")),
         }
     }
 }
@@ -147,7 +156,9 @@ mod tests {
 
     const TOKEN: SpawnToken = SpawnToken([3; 16]);
     const NODE: NodeId = NodeId([4; 20]);
-    const REGISTERED: Heard = Heard { node: Some(NODE), registered: true, ending: false, anew: false };
+    const REGISTERED: Heard =
+        Heard { node: Some(NODE), registered: true, ending: false, anew: false, not_primary: false };
+    const SIGKILL: Option<Exit> = Some(Exit { code: 0, signal: 9 });
     const KILLED: End =
         End { how: How::Signal(9), heard: REGISTERED, told: None, lived: Duration::from_secs(60) };
 
@@ -159,7 +170,10 @@ mod tests {
 
     #[test]
     fn a_killed_worker_is_a_death_and_the_next_one_starts_at_once() {
-        assert_eq!(KILLED.death(TOKEN), Some(Death { node: NODE, token: TOKEN, registered: true }));
+        assert_eq!(
+            KILLED.death(TOKEN),
+            Some(Death { node: NODE, token: TOKEN, registered: true, exit: SIGKILL })
+        );
         assert_eq!(next(KILLED), AT_ONCE);
         let gone = Pace::default().next(&KILLED, Respawn::Never);
         assert!(matches!(gone, Next::Finish(Ended::Badly { .. })), "{gone:?}");
@@ -175,7 +189,7 @@ mod tests {
     fn a_life_that_may_have_been_registered_is_a_death_too_and_one_that_never_asked_is_none() {
         let asked = Heard { registered: false, ..REGISTERED };
         let death = End { heard: asked, ..KILLED }.death(TOKEN);
-        assert_eq!(death, Some(Death { node: NODE, token: TOKEN, registered: false }));
+        assert_eq!(death, Some(Death { node: NODE, token: TOKEN, registered: false, exit: SIGKILL }));
         assert_eq!(End { heard: Heard::default(), ..KILLED }.death(TOKEN), None);
     }
 
@@ -194,6 +208,8 @@ mod tests {
     fn a_stop_without_a_successor_is_kept_quiet_and_one_after_a_hand_over_is_told() {
         let stopped = |told| End { how: How::Code(0), told: Some(told), ..KILLED };
         assert_eq!(stopped(Told::Stop).death(TOKEN), None);
+        let replica = End { heard: Heard { not_primary: true, ..REGISTERED }, ..stopped(Told::Stop) };
+        assert_eq!(replica.death(TOKEN).and_then(|death| death.exit), Some(Exit::default()));
         assert!(stopped(Told::HandOver).death(TOKEN).is_some());
         for told in [Told::Stop, Told::HandOver] {
             assert_eq!(next(stopped(told)), Next::Finish(Ended::Well));

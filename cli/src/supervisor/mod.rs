@@ -1,10 +1,9 @@
-//! The supervisor of a data node: the process that starts the one that serves, and knows for certain when it has ended
-//! (DESIGN 6, proof of death).
+//! The supervisor of a data node: the process that starts the one that serves, and knows for certain when it has ended.
 //!
 //! Small, and single-threaded but for its log, so that it outlives what the worker does not. It draws a token for each life,
 //! starts the worker as its child, and learns its end from the kernel; then [`deaths`] has the meta group commit that end, and
-//! the next worker starts. [`judge`] decides what follows from an end. SIGTERM and SIGINT are passed on ([`signals`]); with
-//! SIGINT nobody is told, so that a cluster that is stopped as a whole does not fail over on its way down.
+//! the next worker starts. [`judge`] decides what follows from an end. SIGTERM and SIGINT are passed on ([`signals`]); after
+//! SIGINT the exit of a primary is not reported, so that a cluster that is stopped as a whole does not fail over on its way down.
 
 mod deaths;
 mod judge;
@@ -15,8 +14,10 @@ pub(crate) use judge::{Respawn, Told};
 pub(crate) use signals::Signals;
 
 use crate::output::{self, Ended};
+use crate::{keeper, notify};
 use capstan_node::cluster::adoption;
 use capstan_node::cluster::supervised::Word;
+use capstan_node::server::ServiceState;
 use capstan_proto::auth::Secret;
 use capstan_proto::env::Env;
 use capstan_proto::ids::SpawnToken;
@@ -31,6 +32,8 @@ use worker::{Event, Worker};
 
 /// How long the supervisor's own end waits for the meta group to hear of the worker's.
 const LAST_DEATH_WITHIN: Duration = Duration::from_secs(3);
+/// The same after SIGINT.
+const LAST_DEATH_IN_A_HURRY: Duration = Duration::from_secs(1);
 /// How long a file is waited for that the worker has just had in its hands.
 const READ_WITHIN: Duration = Duration::from_secs(3);
 
@@ -65,7 +68,7 @@ impl Supervisor {
         // All on the main thread: workers are started from it.
         let runtime = match tokio::runtime::Builder::new_current_thread().enable_all().build() {
             Ok(runtime) => runtime,
-            Err(why) => return Ended::refused(format!("no runtime: {why}")),
+            Err(why) => return Ended::refused(format!("the runtime cannot be started: {why}")),
         };
         let ended = runtime.block_on(self.supervise());
         runtime.shutdown_background();
@@ -75,12 +78,12 @@ impl Supervisor {
     async fn supervise(self) -> Ended {
         let mut signals = match Signals::new() {
             Ok(signals) => signals,
-            Err(why) => return Ended::refused(format!("no signals: {why}")),
+            Err(why) => return Ended::refused(format!("signal handlers cannot be installed: {why}")),
         };
         let deaths = Deaths::start(self.env.clone(), self.secret.clone(), listed(&self.meta));
         let began = self.env.clock.boot();
         let mut pace = Pace::default();
-        let mut started = false;
+        let (mut started, mut patience) = (false, LAST_DEATH_WITHIN);
         let ended = loop {
             let token = self.draw();
             let after = match Worker::start(&self.args, token, began) {
@@ -100,19 +103,26 @@ impl Supervisor {
                     if let Some(death) = end.death(token) {
                         deaths.tell(death).await;
                     }
+                    if end.told == Some(Told::Stop) {
+                        patience = LAST_DEATH_IN_A_HURRY;
+                    }
                     match pace.next(&end, self.respawn) {
                         Next::Finish(ended) => break ended,
                         Next::Start { after } => after,
                     }
                 }
             };
+            notify::status("restarting the worker");
             tokio::select! {
                 biased;
-                _ = signals.next() => break Ended::Well,
+                _ = signals.next() => {
+                    notify::stopping();
+                    break Ended::Well;
+                }
                 () = tokio::time::sleep(after) => {}
             }
         };
-        deaths.settled(LAST_DEATH_WITHIN).await;
+        deaths.settled(patience).await;
         ended
     }
 
@@ -135,6 +145,7 @@ impl Supervisor {
             tokio::select! {
                 biased;
                 signal = signals.next() => {
+                    notify::stopping();
                     worker.signal(match signal {
                         Told::Stop => Signal::INT,
                         Told::HandOver => Signal::TERM,
@@ -146,6 +157,7 @@ impl Supervisor {
                     Event::Ended(how) => break how,
                     Event::Said(word) => {
                         heard.take(word);
+                        self.pass_on(word);
                         if word == Word::Registered {
                             deaths.superseded();
                         } else if word == Word::Adopted
@@ -166,6 +178,20 @@ impl Supervisor {
         Ok(end)
     }
 
+    /// Reports the worker's state to the service manager, or to the `dev` or `machine` that started this process.
+    fn pass_on(&self, word: Word) {
+        notify::node(match word {
+            Word::Loading => ServiceState::Loading,
+            Word::Registering => ServiceState::Registering,
+            Word::Ready => ServiceState::Ready,
+            Word::Ending => ServiceState::Stopping,
+            Word::Node(_) | Word::Registered | Word::Anew | Word::Adopted | Word::NotPrimary => return,
+        });
+        if word == Word::Loading && self.announce == Announce::Workers {
+            output::line(keeper::LOADING);
+        }
+    }
+
     /// The meta servers that the folder names. A disk that hangs must not keep the worker's end from being seen.
     async fn adopters(&self) -> Option<String> {
         let (env, dir, meta) = (self.env.clone(), self.dir.clone(), self.meta.clone());
@@ -173,7 +199,7 @@ impl Supervisor {
         let servers = tokio::time::timeout(READ_WITHIN, reading).await.ok().and_then(Result::ok).flatten();
         if servers.is_none() {
             tracing::warn!(
-                "the file `adoption` cannot be read: deaths are told to the servers that were known before"
+                "the file `adoption` cannot be read: exits are reported to the meta servers that were known before"
             );
         }
         servers

@@ -4,6 +4,7 @@
 //! for, the number is nobody else's.
 
 use super::judge::How;
+use crate::notify;
 use capstan_node::cluster::supervised::{LINE_MAX, Word};
 use capstan_proto::env::Boot;
 use capstan_proto::ids::SpawnToken;
@@ -46,7 +47,7 @@ impl Worker {
         writeln!(ours, "{token} {}", began.0)?;
         ours.set_nonblocking(true)?;
         let mut command = Command::new(program());
-        command.as_std_mut().arg0("capstan");
+        command.as_std_mut().arg0("capstan").env_remove(notify::SOCKET);
         // What `dev` reads of us is not the worker's to write to.
         command.args(args).stdin(Stdio::from(OwnedFd::from(theirs))).stdout(Stdio::from(io::stderr()));
         let child = command.spawn()?;
@@ -64,7 +65,7 @@ impl Worker {
         if let Some(pid) = self.child.id().and_then(|id| Pid::from_raw(i32::try_from(id).ok()?))
             && let Err(why) = kill_process(pid, signal)
         {
-            tracing::warn!(%why, ?signal, "the worker was not told");
+            tracing::warn!(%why, signal = signal.as_raw(), "the signal cannot be passed on to the worker");
         }
     }
 
@@ -108,7 +109,7 @@ impl Worker {
             let text = String::from_utf8_lossy(&line[..end]).into_owned();
             match Word::parse(&text) {
                 Some(word) => return Some(word),
-                None => tracing::debug!(text, "a worker said what this program does not know"),
+                None => tracing::debug!(text, "the worker sent an unknown report"),
             }
         }
         if self.line.len() > LINE_MAX {

@@ -12,7 +12,7 @@ pub mod course;
 
 use super::life::Life;
 use super::report::{HandedOver, Held};
-use super::role::{Attempt, Duty};
+use super::role::{Attempt, CatchUp, Duty};
 use crate::cluster::hold::{Patience, Until};
 use crate::log::Log;
 use capstan_proto::ids::Position;
@@ -45,7 +45,7 @@ pub async fn run(life: Arc<Life>) {
 async fn hand_over(life: &Arc<Life>, attempt: Attempt, duty: &mut watch::Receiver<Duty>) {
     life.handing_over.store(attempt.id.0, SeqCst);
     let lead = duty.borrow().lead();
-    tracing::info!(attempt = %attempt.id, candidate = %attempt.candidate, "clients are held for a planned failover");
+    tracing::info!(attempt = %attempt.id, candidate = %attempt.candidate, "clients are paused for a planned failover");
     let over = |duty: &Duty| course::of(attempt, lead, duty) != Course::Stands;
     let gave_up = tokio::select! {
         biased;
@@ -54,7 +54,8 @@ async fn hand_over(life: &Arc<Life>, attempt: Attempt, duty: &mut watch::Receive
         position = give_up(life, attempt) => position,
     };
     if let Some(position) = gave_up {
-        tracing::info!(attempt = %attempt.id, %position, catch_up = ?attempt.catch_up, "handed over");
+        let forced = attempt.catch_up == CatchUp::Skipped;
+        tracing::info!(attempt = %attempt.id, %position, forced, "handed over");
     }
     let _ = duty.wait_for(over).await;
     if gave_up.is_some() {
@@ -77,7 +78,7 @@ async fn hand_over(life: &Arc<Life>, attempt: Attempt, duty: &mut watch::Receive
     let Some(since) = life.core.hold.end(Until::HandedOver(attempt.id)) else { return };
     let hold = life.core.env.clock.boot().since(since);
     let promoted = end != Course::Kept;
-    tracing::info!(attempt = %attempt.id, promoted, hold_us = hold.as_micros() as u64, "clients are released");
+    tracing::info!(attempt = %attempt.id, promoted, hold_us = hold.as_micros() as u64, "clients are resumed");
     if let Some(lead) = lead {
         life.core.report.set_held(Held { shard: lead.shard, attempt: attempt.id, hold });
     }

@@ -1,4 +1,4 @@
-//! A primary that is about to stop lets a replica serve in its place first (DESIGN 6, planned): it tells the meta group
+//! A primary that is about to stop lets a replica serve in its place first: it tells the meta group
 //! with its heartbeats, and waits for the new cluster state, within a bound.
 //!
 //! It decides how long waiting makes sense: not without a living replica, not when the meta group has fallen silent, not
@@ -48,29 +48,29 @@ pub(crate) async fn when_wanted(life: &Life) {
         let installed = *in_force.borrow_and_update() >= topology.version;
         let now = clock.boot();
         if installed && topology.led_by(life.node).is_none() {
-            break "it leads no shard";
+            break "this node is not a primary";
         }
         let heir = heir(&topology, life.node, &served(life));
         if installed && heir == Heir::Nobody {
-            break "no replica lives";
+            break "no replica is running";
         }
         let obstacle = obstacle(life, heir, hold_limit(&topology), now);
         if obstacle.is_some() {
             ready_since = now;
         }
         if now.since(ready_since) > hold_limit(&topology) + MARGIN || now.since(begun) > WAIT_MAX {
-            break "it took too long";
+            break "it timed out";
         }
         if obstacle != said {
             said = obstacle;
-            tracing::info!(obstacle = obstacle.unwrap_or("none any more"), "what the hand-over waits for");
+            obstacle.into_iter().for_each(|why| tracing::info!(why, "the handover is delayed"));
         }
         if obstacle.is_none() && now.since(life.heard().max(begun)) > SILENT_AFTER {
-            break "the meta group is silent";
+            break "the meta group is unreachable";
         }
         if !asked {
             asked = true;
-            tracing::info!("asks the meta group for a replica to serve in its place");
+            tracing::info!("asking the meta group for a failover before stopping");
             life.report.set_wants_handover(true);
         }
         tokio::select! {
@@ -81,7 +81,7 @@ pub(crate) async fn when_wanted(life: &Life) {
         }
     };
     let took_ms = clock.boot().since(begun).as_millis();
-    tracing::info!(why, asked, took_ms, "the hand-over is over");
+    tracing::info!(why, asked, took_ms, "the handover has ended");
     // A rolling restart has a primary hand over just before it is told to stop: its clients are no further then.
     let has_led = asked || life.handing_over.load(Ordering::SeqCst) != 0;
     if has_led && life.core.topology.load().led_by(life.node).is_none() {
@@ -122,8 +122,8 @@ fn hold_limit(topology: &Topology) -> Duration {
 fn obstacle(life: &Life, heir: Heir, hold_limit: Duration, now: Boot) -> Option<&'static str> {
     let busy = life.core.busy.longest(now).is_some_and(|(_, lasting)| lasting > busy_max(hold_limit));
     match heir {
-        Heir::Copied => Some("the only replica is being copied"),
-        Heir::Nobody | Heir::Able if busy => Some("a command takes long"),
+        Heir::Copied => Some("the only replica is in a full sync"),
+        Heir::Nobody | Heir::Able if busy => Some("a long command is running"),
         Heir::Nobody | Heir::Able => None,
     }
 }

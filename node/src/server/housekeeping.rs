@@ -68,7 +68,7 @@ fn sweep_clients(core: &NodeCore) {
                     client = client.id,
                     from = %client.from,
                     waiting = client.waiting(),
-                    "client-output-buffer-limit reached: cut off"
+                    "client-output-buffer-limit reached: the connection is closed"
                 );
                 &core.gauges.cut_for_output
             }

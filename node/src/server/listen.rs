@@ -16,10 +16,10 @@ pub enum ListenError {
     #[error("{0}: this user may not listen there. Ports below 1024 need privileges: choose another --port")]
     Forbidden(SocketAddr),
     /// The machine has no such address.
-    #[error("{0} is no address of this machine: correct --bind, or put a '-' before it to go on without it")]
+    #[error("{0} is not an address of this host: correct --bind, or put a '-' before it to go on without it")]
     NotHere(SocketAddr),
     /// A name that stands for no address.
-    #[error("bind: '{name}' is no address: {error}")]
+    #[error("bind: '{name}' cannot be resolved: {error}")]
     Name {
         /// The name.
         name: String,
@@ -27,7 +27,7 @@ pub enum ListenError {
         error: io::Error,
     },
     /// Nothing of what could have been there was.
-    #[error("bind: none of the addresses '{0}' is there")]
+    #[error("bind: this host has none of the addresses '{0}'")]
     Nothing(String),
     /// Anything else.
     #[error("{address}: {error}")]

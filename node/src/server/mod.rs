@@ -6,7 +6,10 @@
 
 mod housekeeping;
 mod listen;
+mod readiness;
 pub(crate) mod stopping;
+
+pub use readiness::ServiceState;
 
 use crate::cluster::control::{self, ControlConfig, ControlError};
 use crate::cluster::identity::{Folder, FolderError};
@@ -36,7 +39,7 @@ pub enum NodeError {
     Folder(#[from] FolderError),
     /// The folder is that of a node of a cluster, and the node was started without one.
     #[error(
-        "the data folder {0} belongs to a node of a cluster: start it with --meta, or choose another --dir for a node of its own"
+        "the data directory {0} belongs to a node of a cluster: start it with --meta, or choose another --dir for a standalone node"
     )]
     OfACluster(String),
     /// The control path cannot go on.
@@ -49,7 +52,7 @@ pub enum NodeError {
     #[error(transparent)]
     Peers(#[from] peer_port::BindError),
     /// Its background tasks failed.
-    #[error("the node ended: {0}")]
+    #[error("the node stopped after an error: {0}")]
     Ended(String),
 }
 
@@ -75,6 +78,7 @@ pub struct Server {
     control: ControlConfig,
     /// The folder of a node that is alone, locked until it has ended. In a cluster the control path opens it.
     folder: Option<Folder>,
+    observer: fn(ServiceState),
 }
 
 type Boxed<'a, T> = std::pin::Pin<Box<dyn Future<Output = T> + Send + 'a>>;
@@ -123,7 +127,12 @@ impl Server {
         };
         let supervisor = config.supervisor.map(Arc::new);
         let control = ControlConfig { secret, supervisor, folder: Arc::default() };
-        Ok(Self { core, listeners, peers, control, folder })
+        Ok(Self { core, listeners, peers, control, folder, observer: |_| {} })
+    }
+
+    /// Has each change of the node's state passed to this function, which must not block. A supervisor hears of them anyway.
+    pub fn observe(&mut self, observer: fn(ServiceState)) {
+        self.observer = observer;
     }
 
     /// What connections and tests share.
@@ -174,24 +183,24 @@ impl Server {
         let of_cluster = self.control.folder.clone();
         let control = control(core.clone(), self.control);
         tokio::pin!(control);
-        tracing::info!(version = crate::CAPSTAN_VERSION, "ready");
+        let report = |state| report(self.observer, supervisor.as_deref(), state);
+        let starting = async {
+            readiness::follow(&core, report).await;
+            std::future::pending().await
+        };
         let ended = tokio::select! {
             () = stop => Ok(()),
             () = to_end(&core) => Ok(()),
             () = orphaned(&core, supervisor.as_deref()) => Ok(()),
+            () = starting => Ok(()),
             ended = &mut control => ended.map_err(NodeError::from),
             // These tasks have no end of their own: one that ends has failed.
-            ended = tasks.join_next() => Err(NodeError::Ended(format!("{ended:?}"))),
-            Some(ended) = peers.join_next() => Err(NodeError::Ended(format!("{ended:?}"))),
+            ended = tasks.join_next() => Err(task_failed(ended.and_then(Result::err))),
+            Some(ended) = peers.join_next() => Err(task_failed(ended.err())),
         };
         core.stopping.begin();
-        if let Some(supervisor) = supervisor {
-            match (core.stopping.is_shut_down(), core.stopping.is_renewed()) {
-                (true, _) => supervisor.say(Word::Ending),
-                (false, true) => supervisor.say(Word::Anew),
-                (false, false) => {}
-            }
-        }
+        report(ServiceState::Stopping);
+        supervisor.iter().for_each(|supervisor| explain_stop(&core, supervisor));
         tasks.shutdown().await;
         finish_clients(&core).await;
         // Replies wait for it: it ends after the last client.
@@ -207,6 +216,34 @@ impl Server {
         tracing::info!("stopped");
         ended.and(saved.map_err(|why| NodeError::Ended(why.to_string())))
     }
+}
+
+fn report(observer: fn(ServiceState), supervisor: Option<&Supervised>, state: ServiceState) {
+    observer(state);
+    let Some(supervisor) = supervisor else { return };
+    match state {
+        ServiceState::Loading => supervisor.say(Word::Loading),
+        ServiceState::Registering => supervisor.say(Word::Registering),
+        ServiceState::Ready => supervisor.say(Word::Ready),
+        // Whether the service stops with this process follows from `explain_stop`.
+        ServiceState::Stopping => {}
+    }
+}
+
+/// Tells the supervisor what it needs to know to decide what follows this process.
+fn explain_stop(core: &NodeCore, supervisor: &Supervised) {
+    if core.stopping.is_shut_down() {
+        supervisor.say(Word::Ending);
+    } else if core.stopping.is_renewed() {
+        supervisor.say(Word::Anew);
+    }
+    if core.id.get().is_some_and(|id| core.topology.load().led_by(*id).is_none()) {
+        supervisor.say(Word::NotPrimary);
+    }
+}
+
+fn task_failed(error: Option<tokio::task::JoinError>) -> NodeError {
+    NodeError::Ended(error.map_or_else(|| "a background task returned".to_owned(), |error| error.to_string()))
 }
 
 /// The control path of a node in a cluster; a node that is alone has none: it loads its data, and waits for ever.
@@ -233,11 +270,11 @@ async fn to_end(core: &NodeCore) {
     if core.mode == Mode::Cluster
         && tokio::time::timeout(leaving::LONGEST, core.stopping.begun()).await.is_err()
     {
-        tracing::error!("the control path does not end: the node stops without it");
+        tracing::error!("the handover did not finish in time: the node stops without it");
     }
 }
 
-/// Has the node end, in order, when its supervisor has ended: its end could not be proved any more (DESIGN 6). Returns only
+/// Has the node end, in order, when its supervisor has ended: its end could not be proved any more. Returns only
 /// if that cannot be watched.
 async fn orphaned(core: &NodeCore, supervisor: Option<&Supervised>) {
     let Some(supervisor) = supervisor else { return std::future::pending().await };
@@ -245,7 +282,7 @@ async fn orphaned(core: &NodeCore, supervisor: Option<&Supervised>) {
         tracing::error!(%error, "the control pipe cannot be watched");
         return;
     }
-    tracing::warn!("the supervisor has ended: this process hands over what it can, and ends");
+    tracing::warn!("the supervisor has exited: this process hands its shard over if it can, and exits");
     core.stopping.orphan();
     std::future::pending().await
 }
@@ -276,7 +313,7 @@ async fn finish_clients(core: &NodeCore) {
         return;
     }
     let late = core.clients.list();
-    tracing::warn!(clients = late.len(), "not done in time: cut off");
+    tracing::warn!(clients = late.len(), "clients did not finish in time: their connections are closed");
     late.iter().for_each(|client| client.kill());
     if tokio::time::timeout(GRACE, core.clients.all_gone()).await.is_err() {
         tracing::warn!(clients = core.clients.count(), "connections are still busy");

@@ -1,0 +1,242 @@
+//! Servers as a service manager or a container runtime sees them: readiness, clean stops, and the CPU limit.
+
+use capstan_tests::deadline::{OutputInTime, WaitInTime};
+use capstan_tests::process::{PATIENT, free_port, free_ports, wait_until};
+use rustix::process::{Pid, Signal, kill_process};
+use std::io::{BufRead, BufReader, Write};
+use std::net::TcpStream;
+use std::os::linux::net::SocketAddrExt;
+use std::os::unix::net::{SocketAddr, UnixDatagram};
+use std::process::{Child, Command, Stdio};
+use std::time::Duration;
+use tempfile::TempDir;
+
+const BINARY: &str = env!("CARGO_BIN_EXE_capstan");
+const LIMIT: Duration = Duration::from_secs(90);
+
+/// A process in a directory of its own, and the socket on which its manager listens.
+struct Service {
+    child: Child,
+    socket: UnixDatagram,
+    heard: String,
+    dir: TempDir,
+}
+
+impl Service {
+    fn start(line: &str) -> Self {
+        Self::with(line, false, &mut Command::new(BINARY))
+    }
+
+    fn with(line: &str, is_abstract: bool, command: &mut Command) -> Self {
+        let dir = tempfile::tempdir().expect("a directory");
+        let path = dir.path().join("notify").display().to_string();
+        let (name, address) = match is_abstract {
+            true => (format!("@{path}"), SocketAddr::from_abstract_name(&path)),
+            false => (path.clone(), SocketAddr::from_pathname(&path)),
+        };
+        let socket = UnixDatagram::bind_addr(&address.expect("an address")).expect("a socket");
+        socket.set_read_timeout(Some(LIMIT)).expect("a timeout");
+        let log = std::fs::File::create(dir.path().join("log")).expect("a file");
+        command.args(line.split(' ')).current_dir(dir.path()).envs(PATIENT).env("NOTIFY_SOCKET", name);
+        command.stdin(Stdio::null()).stdout(log.try_clone().expect("a file")).stderr(log);
+        Self { child: command.spawn().expect("it runs"), socket, heard: String::new(), dir }
+    }
+
+    /// Reads on to the next notification with this text.
+    fn notifies(&mut self, text: &str) {
+        let mut buffer = [0; 1024];
+        loop {
+            let read = self.socket.recv(&mut buffer);
+            let count = read.unwrap_or_else(|_| panic!("no {text} after:\n{}\n{}", self.heard, self.log()));
+            let message = String::from_utf8_lossy(&buffer[..count]);
+            self.heard.push_str(&message);
+            if message.contains(text) {
+                return;
+            }
+        }
+    }
+
+    fn log(&self) -> String {
+        std::fs::read_to_string(self.dir.path().join("log")).unwrap_or_default()
+    }
+
+    fn logs(&self, text: &str) {
+        assert!(wait_until(LIMIT, || self.log().contains(text)), "no {text:?} in:\n{}", self.log());
+    }
+
+    fn stops_on(&mut self, signal: Signal) {
+        kill_process(Pid::from_child(&self.child), signal).expect("our child");
+        self.notifies("STOPPING=1");
+        assert!(self.child.wait_in_time().expect("it exits").success(), "{}", self.log());
+    }
+}
+
+impl Drop for Service {
+    fn drop(&mut self) {
+        // Its children exit with it.
+        let _ = self.child.kill();
+        let _ = self.child.wait();
+    }
+}
+
+/// The lines of the reply to one command.
+fn ask(port: u16, command: &str) -> Vec<String> {
+    let mut stream = TcpStream::connect(("127.0.0.1", port)).expect("it listens");
+    stream.set_read_timeout(Some(LIMIT)).expect("a timeout");
+    stream.write_all(format!("{command}\r\nQUIT\r\n").as_bytes()).expect("it reads");
+    BufReader::new(stream).lines().map_while(Result::ok).collect()
+}
+
+fn admin(meta: u16, line: &str) -> String {
+    let mut command = Command::new(BINARY);
+    command.args(line.split(' ')).arg(format!("--meta=127.0.0.1:{meta}"));
+    String::from_utf8_lossy(&command.output_in_time().expect("it runs").stdout).into_owned()
+}
+
+fn has_notify_socket(pid: &str) -> bool {
+    let environment = std::fs::read(format!("/proc/{pid}/environ")).expect("it runs");
+    environment.split(|byte| *byte == 0).any(|variable| variable.starts_with(b"NOTIFY_SOCKET="))
+}
+
+fn cluster_node(port: u16, meta: u16) -> Service {
+    Service::start(&format!("node --bind 127.0.0.1 --port {port} --dir data --meta 127.0.0.1:{meta}"))
+}
+
+fn ports<const N: usize>() -> [u16; N] {
+    [(); N].map(|()| free_port().expect("a port"))
+}
+
+#[test]
+fn a_standalone_node_serves_once_it_is_ready_and_announces_a_stop_by_signal_or_by_shutdown() {
+    for is_abstract in [false, true] {
+        let [port] = ports();
+        let line = format!("node --bind 127.0.0.1 --port {port} --dir data --appendonly yes");
+        let mut node = Service::with(&line, is_abstract, &mut Command::new(BINARY));
+        node.notifies("READY=1");
+        assert_eq!(ask(port, "SET key value")[0], "+OK");
+        if is_abstract {
+            node.stops_on(Signal::TERM);
+        } else {
+            ask(port, "SHUTDOWN");
+            node.notifies("STOPPING=1");
+        }
+    }
+}
+
+#[test]
+fn a_node_of_a_cluster_is_ready_only_when_it_has_registered() {
+    let [port, meta_port] = ports();
+    let mut node = cluster_node(port, meta_port);
+    node.notifies("STATUS=waiting for the meta group");
+    node.logs("check --meta");
+    assert!(!node.heard.contains("READY") && !node.log().contains(" ready"), "{}{}", node.heard, node.log());
+
+    let mut meta = Service::start(&format!("meta --port {meta_port}"));
+    meta.notifies("READY=1");
+    TcpStream::connect(("127.0.0.1", meta_port)).expect("a meta server that is ready listens");
+    node.notifies("READY=1");
+    node.logs(" ready");
+    assert!(admin(meta_port, "nodes").contains(&format!(":{port}")));
+    let info = ask(port, "INFO server");
+    let worker = info.iter().find_map(|line| line.strip_prefix("process_id:")).expect("its process id");
+    assert!(has_notify_socket(&node.child.id().to_string()) && !has_notify_socket(worker));
+    node.stops_on(Signal::TERM);
+    meta.stops_on(Signal::TERM);
+}
+
+#[test]
+fn a_node_that_never_reached_its_meta_group_does_not_wait_for_it_to_stop() {
+    let [port, closed] = ports();
+    let mut node = cluster_node(port, closed);
+    node.logs("refused");
+    node.stops_on(Signal::TERM);
+    assert!(!node.log().contains("did not confirm"), "{}", node.log());
+}
+
+/// Only a debug build can be told that its disk hangs.
+#[cfg(debug_assertions)]
+#[test]
+fn dev_extends_the_timeout_while_its_nodes_load_and_is_ready_when_the_cluster_serves() {
+    let port = free_ports(&[0, 50, 10_000]).expect("ports");
+    let hang = tempfile::NamedTempFile::new().expect("a file");
+    let line = format!("dev --port {port} --shards 1 --replicas 0 --meta 1");
+    let mut dev =
+        Service::with(&line, false, Command::new(BINARY).env("CAPSTAN_DISK_HANGS_WHILE", hang.path()));
+    dev.notifies("EXTEND_TIMEOUT_USEC=");
+    dev.notifies("EXTEND_TIMEOUT_USEC=");
+    assert!(!dev.heard.contains("READY"), "{}", dev.heard);
+    drop(hang);
+    dev.notifies("READY=1");
+    assert_eq!(ask(port, "SET key value")[0], "+OK");
+    let read = |name| std::fs::read_to_string(dev.dir.path().join("capstan-dev").join(name)).expect("a list");
+    let children = read("pids") + &read("supervisors");
+    let pids: Vec<&str> = children.lines().filter_map(|line| line.split(' ').nth(1)).collect();
+    assert!(pids.len() == 3 && !pids.into_iter().any(has_notify_socket), "{children}");
+    dev.stops_on(Signal::TERM);
+}
+
+#[test]
+fn a_replica_that_sigint_stops_is_recorded_as_stopped_and_a_primary_is_not() {
+    let [meta_port, first, second] = ports();
+    let _meta = Service::start(&format!("meta --port {meta_port}"));
+    let [mut primary, mut replica] = [first, second].map(|port| cluster_node(port, meta_port));
+    primary.notifies("READY=1");
+    replica.notifies("READY=1");
+    admin(meta_port, &format!("create 127.0.0.1:{first} 127.0.0.1:{second} --replicas 1 --yes"));
+    let is_listed = |port: u16| ask(first, "CLUSTER SLOTS").contains(&format!(":{port}"));
+    let history = || admin(meta_port, "history --json");
+    let is_formed = || is_listed(second) && history().contains("raised the feature level");
+    assert!(wait_until(LIMIT, is_formed), "{}", history());
+    if ask(second, "ROLE").contains(&"master".to_owned()) {
+        std::mem::swap(&mut primary, &mut replica);
+    }
+
+    replica.stops_on(Signal::INT);
+    assert!(wait_until(LIMIT, || history().contains(" stopped in ")), "{}{}", history(), replica.log());
+    primary.stops_on(Signal::INT);
+    let history = history();
+    assert!(history.matches(" stopped in ").count() == 1 && !history.contains(" died "), "{history}");
+}
+
+/// Runs its arguments under a made-up control group, in a mount namespace of their own.
+const IN_A_CGROUP: &str = r#"set -e
+echo "$MEMBERSHIP" >cgroup; mount --bind cgroup /proc/$$/cgroup; mount -t tmpfs none /sys/fs/cgroup
+(cd /sys/fs/cgroup; mkdir -p pod/app cpu/app; touch pod/app/cgroup.controllers
+ echo "$QUOTA 100000" >pod/cpu.max; echo "max 100000" >pod/app/cpu.max
+ echo "$QUOTA" >cpu/app/cpu.cfs_quota_us; echo 100000 >cpu/app/cpu.cfs_period_us)
+exec "$0" "$@""#;
+
+#[test]
+fn threads_follow_the_cpu_limit_of_cgroup_v1_and_v2() {
+    let in_a_cgroup = |program: &str, membership: &str, quota: &str| {
+        let mut command = Command::new("unshare");
+        command.args(["-rm", "sh", "-c", IN_A_CGROUP, program]);
+        command.env("MEMBERSHIP", membership).env("QUOTA", quota);
+        command
+    };
+    let dir = tempfile::tempdir().expect("a directory");
+    let trial = in_a_cgroup("true", "", "").current_dir(dir.path()).output_in_time();
+    let has_cpus = std::thread::available_parallelism().is_ok_and(|cpus| cpus.get() > 1);
+    if !has_cpus || !trial.is_ok_and(|output| output.status.success()) {
+        #[allow(clippy::print_stdout)]
+        return println!("SKIPPED: this needs `unshare -rm` and two CPUs");
+    }
+    for membership in ["0::/pod/app", "1:cpu,cpuacct:/app"] {
+        for (quota, cpus) in [("50000", 1), ("150000", 1), ("200000", 2)] {
+            let mut command = in_a_cgroup(BINARY, membership, quota);
+            let node = Service::with("node --bind 127.0.0.1 --port 0", false, &mut command);
+            node.logs("worker_threads=");
+            assert!(node.log().contains(&format!("cpus={cpus} worker_threads=1")), "{quota}: {}", node.log());
+        }
+    }
+}
+
+#[test]
+fn the_version_stands_alone_in_the_first_line_and_the_feature_level_in_the_second() {
+    let output = Command::new(BINARY).arg("--version").output_in_time().expect("it runs");
+    let (version, level) = (env!("CARGO_PKG_VERSION"), capstan_proto::level::Level::NEWEST);
+    assert_eq!(
+        String::from_utf8_lossy(&output.stdout),
+        format!("capstan {version}\nfeature level {level}\n")
+    );
+}

@@ -1,0 +1,66 @@
+//! Whether the node is ready, for the server log and for whoever started the process.
+//!
+//! A standalone node is ready when its data is loaded, a node of a cluster when it has also registered with the meta group.
+
+use crate::config::Key;
+use crate::core::{Mode, NodeCore};
+use std::time::Duration;
+
+/// How often the start is looked at.
+const LOOK_EVERY: Duration = Duration::from_millis(20);
+/// Loading is reported again after this long, so that a service manager extends its timeout.
+const REPEAT_EVERY: Duration = Duration::from_secs(1);
+/// A node that has not registered by then logs a warning. An election takes less.
+const WARN_AFTER: Duration = Duration::from_secs(3);
+
+/// What a node is doing, as a service manager wants to know it.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum ServiceState {
+    /// It loads its data. Reported every second while that lasts.
+    Loading,
+    /// It has loaded its data, and waits for the meta group.
+    Registering,
+    /// It has started.
+    Ready,
+    /// It is about to exit.
+    Stopping,
+}
+
+/// Reports the states of the start up to [`ServiceState::Ready`], and returns.
+pub(super) async fn follow(core: &NodeCore, report: impl Fn(ServiceState)) {
+    let clock = &core.env.clock;
+    let (mut reported, mut since, mut warned) = (None, clock.boot(), false);
+    loop {
+        let (state, now) = (state(core), clock.boot());
+        if reported != Some(state) || state == ServiceState::Loading && now.since(since) >= REPEAT_EVERY {
+            (reported, since) = (Some(state), now);
+            report(state);
+        }
+        if state == ServiceState::Ready {
+            return tracing::info!(version = crate::CAPSTAN_VERSION, "ready");
+        }
+        if state == ServiceState::Registering && !warned && now.since(since) >= WARN_AFTER {
+            warned = true;
+            tracing::warn!(
+                meta = %core.config.text(Key::Meta),
+                "this node serves no keys until it has registered with the meta group: check --meta and the secret, and \
+                 that a majority of the meta servers runs"
+            );
+        }
+        tokio::select! {
+            biased;
+            () = core.disk.until_open(), if state == ServiceState::Loading => {}
+            () = tokio::time::sleep(LOOK_EVERY) => {}
+        }
+    }
+}
+
+fn state(core: &NodeCore) -> ServiceState {
+    if !core.disk.is_open() {
+        ServiceState::Loading
+    } else if core.mode == Mode::Cluster && core.admin.get().is_none() {
+        ServiceState::Registering
+    } else {
+        ServiceState::Ready
+    }
+}
