@@ -29,6 +29,7 @@ pub(crate) const DEV_META: &str = "127.0.0.1:7050,127.0.0.1:7051,127.0.0.1:7052"
 #[command(
     name = "capstan",
     version,
+    long_version = crate::manual::long_version(),
     about = "A Redis-Cluster-compatible store whose control plane is a Raft group"
 )]
 #[command(max_term_width = 100, arg_required_else_help = true)]

@@ -106,7 +106,7 @@ fn a_second_start_on_the_same_folder_is_the_same_cluster() {
     };
     let (before, epochs_before) = (same(&dev), epochs(&dev));
     let (code, said) = dev.second_start();
-    assert!(code == 1 && said.contains("another `capstan dev` runs in this folder"), "{said}");
+    assert!(code == 1 && said.contains("another `capstan dev` runs in this directory"), "{said}");
 
     let children = dev.children();
     assert_eq!(children.len(), 6, "three data nodes and three meta servers");

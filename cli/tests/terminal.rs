@@ -28,7 +28,7 @@ impl Node {
         let mut supervisor = command.stderr(Stdio::piped()).spawn().expect("the binary runs");
         let log = BufReader::new(supervisor.stderr.take().expect("a pipe"));
         let mut node = Self { _deadline: Deadline::of(&supervisor), supervisor, log, _folder: folder };
-        node.says("ready");
+        node.says("listening for peers");
         node
     }
 

@@ -363,8 +363,8 @@ fn a_node_that_cannot_start_says_why() {
     };
     assert!(fails(&[("port", &port)]).contains("is in use: another server listens there"));
     assert!(fails(&[("dir", folder)]).contains("in use by another process"));
-    assert!(fails(&[("bind", "192.0.2.1"), ("requirepass", "x")]).contains("is no address of this machine"));
-    assert!(fails(&[("bind", "no.such.host.invalid"), ("requirepass", "x")]).contains("is no address"));
+    assert!(fails(&[("bind", "192.0.2.1"), ("requirepass", "x")]).contains("is not an address of this host"));
+    assert!(fails(&[("bind", "no.such.host.invalid"), ("requirepass", "x")]).contains("cannot be resolved"));
 }
 
 /// A page in a browser can send these bytes to a server on the same machine, and commands behind them.

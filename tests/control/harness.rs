@@ -181,7 +181,8 @@ impl Metas {
 
     /// A supervisor's word that the process with this token has ended.
     pub(crate) async fn dead(&self, node: NodeId, token: SpawnToken) -> v1::DeadReply {
-        let request = v1::DeadRequest { node: node.0.to_vec().into(), token: token.0.to_vec().into() };
+        let request =
+            v1::DeadRequest { node: node.0.to_vec().into(), token: token.0.to_vec().into(), exit: None };
         self.of_any(async |mut nodes| nodes.dead(request.clone()).await).await
     }
 

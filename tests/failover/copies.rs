@@ -106,6 +106,8 @@ fn a_cluster_that_is_stopped_and_started_is_the_same_and_says_what_is_lost() {
     let key = key_of(&before[0], "kept");
     assert_eq!(ask(before[0].primary, &format!("SET {key} value")), "+OK");
     let nodes: Vec<_> = cluster.nodes().into_iter().map(|node| (node.id, node.port)).collect();
+    let is_raised = |event: &crate::cluster::Event| event.what.contains("raised the feature level");
+    cluster.wait("the history can tell a stop from a crash", || cluster.history().iter().any(is_raised));
     cluster.0.stop().expect("it stops");
     for port in [before[1].primary, before[1].replicas[0]] {
         std::fs::remove_dir_all(cluster.0.folder().join(format!("node-{port}/data"))).expect("it kept a log");

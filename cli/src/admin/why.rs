@@ -88,8 +88,9 @@ impl Decision {
             Self::Lives { node, life } => {
                 what.starts_with(&format!("registered node {node} in life {life}/"))
             }
-            Self::Ended { node } => after(&format!("node {node} "))
-                .is_some_and(|rest| rest.starts_with("died") || rest.starts_with("was declared lost")),
+            Self::Ended { node } => after(&format!("node {node} ")).is_some_and(|rest| {
+                ["died", "stopped", "was declared lost"].iter().any(|it| rest.starts_with(it))
+            }),
             Self::Drained { node } => what == format!("node {node} is drained"),
         }
     }

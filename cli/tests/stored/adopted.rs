@@ -100,6 +100,6 @@ fn an_adopted_node_stays_with_its_new_group_when_the_old_one_is_back_and_one_tha
     assert_eq!(["GET kept", "GET later"].map(|get| Client::of(&nodes[1]).ask(get)), ["1", "2"]);
     old.stop_node(&nodes[0]);
     fresh.wait("its supervisor tells the new group", |all| {
-        run(all, "history").to_string().contains("died in life")
+        run(all, "history").to_string().contains("supervisor saw")
     });
 }

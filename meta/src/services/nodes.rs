@@ -137,6 +137,7 @@ impl NodesService {
         seated: &Seated,
         node: NodeId,
         token: SpawnToken,
+        exit: Option<v1::Exit>,
     ) -> Result<v1::DeadReply, Status> {
         let mut request = [0; 16];
         self.0.env.random.fill(&mut request);
@@ -145,7 +146,10 @@ impl NodesService {
             author: format!("supervisor of node {node}"),
             at: self.0.env.clock.wall(),
             leader: None,
-            body: Body::Dead { node, token },
+            body: match exit.filter(|_| seated.raft.level() >= Level::SIXTH) {
+                Some(exit) => Body::Exited { node, token, exit },
+                None => Body::Dead { node, token },
+            },
         };
         let raft = &seated.raft;
         let outcome = raft.propose(command).await.map_err(|error| refused(&error))?;
@@ -202,7 +206,7 @@ impl v1::nodes_server::Nodes for NodesService {
         let bad = |why: &dyn std::fmt::Display| Status::invalid_argument(format!("death: {why}"));
         let node = NodeId::from_slice(&request.node).map_err(|why| bad(&why))?;
         let token = SpawnToken::from_slice(&request.token).map_err(|why| bad(&why))?;
-        self.dead_here(self.0.in_group()?, node, token).await.map(Response::new)
+        self.dead_here(self.0.in_group()?, node, token, request.exit).await.map(Response::new)
     }
 
     async fn heartbeat(

@@ -109,7 +109,10 @@ impl State {
                 members::register(self, register, command.leader, entry.switches.rules)
             }
             Body::Dead { node, token } => {
-                members::dead(self, (*node, *token), command.leader, entry.switches.rules)
+                members::dead(self, (*node, *token), None, command.leader, entry.switches.rules)
+            }
+            Body::Exited { node, token, exit } => {
+                members::dead(self, (*node, *token), Some(*exit), command.leader, entry.switches.rules)
             }
             Body::Update { node, incarnation, what } => members::update(self, *node, *incarnation, what),
             Body::Join { node, role } => members::joining::join(self, *node, *role),

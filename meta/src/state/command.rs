@@ -17,6 +17,7 @@ use capstan_proto::ids::{
 };
 use capstan_proto::level::Level;
 use capstan_proto::migration::MigrationId;
+use capstan_proto::rpc::v1::Exit;
 use capstan_proto::slot::SlotRange;
 use capstan_proto::topology::{Addresses, ProcessPlace};
 use serde::{Deserialize, Serialize};
@@ -169,6 +170,16 @@ pub enum Body {
         incarnation: Incarnation,
         /// What is known of it, for the history.
         why: String,
+    },
+    /// [`Body::Dead`] from a supervisor, with how the process ended.
+    #[serde(skip)]
+    Exited {
+        /// The node.
+        node: NodeId,
+        /// The incarnation that ended.
+        token: SpawnToken,
+        /// Its exit code or signal, for the history.
+        exit: Exit,
     },
     /// A replica goes to a primary that has none. Always names its leader (►2).
     #[serde(skip)]

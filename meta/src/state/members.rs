@@ -16,6 +16,7 @@ use capstan_proto::holding::Holding;
 use capstan_proto::ids::{GroupId, Incarnation, LeaderId, NodeId, ShardId, SpawnToken, Version};
 use capstan_proto::level::Level;
 use capstan_proto::reach::Reach;
+use capstan_proto::rpc::v1::Exit;
 use capstan_proto::rules::{Rule, Rules};
 use capstan_proto::topology::{Addresses, NodeRow, ProcessPlace, Row, ShardRow};
 
@@ -178,6 +179,7 @@ fn proof_of_end(
 pub(super) fn dead(
     state: &State,
     (node, token): (NodeId, SpawnToken),
+    exit: Option<Exit>,
     leader: Option<LeaderId>,
     rules: Rules,
 ) -> Result<Change, Rejection> {
@@ -196,6 +198,7 @@ pub(super) fn dead(
         return Ok(Change::nothing(done));
     }
     let (ended, evidence) = match leader {
+        None if exit == Some(Exit::default()) => ("stopped", "its supervisor saw a clean exit".to_owned()),
         None => ("died", "its supervisor saw the process end".to_owned()),
         Some(_) if row.dead => ("was declared lost", "its end was on record".to_owned()),
         Some(leader) => {
@@ -204,7 +207,11 @@ pub(super) fn dead(
     };
     let told = Told {
         what: format!("node {node} {ended} in life {incarnation}"),
-        why: String::new(),
+        why: match exit.unwrap_or_default() {
+            Exit { code: 0, signal: 0 } => String::new(),
+            Exit { code, signal: 0 } => format!("exit code {code}"),
+            Exit { signal, .. } => format!("signal {signal}"),
+        },
         evidence,
         subject: Subject { shard: row.shard, nodes: vec![node] },
     };

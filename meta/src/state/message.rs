@@ -83,6 +83,11 @@ impl Message {
                 incarnation: life(evict.incarnation)?,
                 why: evict.why,
             },
+            Deed::Exited(v1::DeadRequest { node, token, exit }) => Body::Exited {
+                node: NodeId::from_slice(&node)?,
+                token: SpawnToken::from_slice(&token)?,
+                exit: exit.unwrap_or_default(),
+            },
             Deed::MoveReplica(what) => Body::MoveReplica(what.try_into()?),
             Deed::Restore(what) => Body::Restore(Box::new(what.try_into()?)),
             Deed::Asked(asked) => {
@@ -138,6 +143,11 @@ fn deed(body: &Body) -> Option<(Level, Deed)> {
         Body::Evict { node, incarnation, why } => {
             let (node, incarnation) = (id(node), Some(incarnation.into()));
             (Level::SECOND, Deed::Evict(v1::Eviction { node, incarnation, why: why.clone() }))
+        }
+        Body::Exited { node, token, exit } => {
+            let exited =
+                v1::DeadRequest { node: id(node), token: token.0.to_vec().into(), exit: Some(*exit) };
+            (Level::SIXTH, Deed::Exited(exited))
         }
         Body::MoveReplica(what) => (Level::FOURTH, Deed::MoveReplica(what.into())),
         Body::Restore(what) => (Level::FIFTH, Deed::Restore(what.as_ref().into())),

@@ -33,6 +33,14 @@ pub enum Word {
     Anew,
     /// Its folder names other meta servers than `--meta` may (►20).
     Adopted,
+    /// It loads its data. Repeated every second.
+    Loading,
+    /// It has loaded its data, and waits for the meta group.
+    Registering,
+    /// Its start is complete.
+    Ready,
+    /// It stops, and is no shard's primary: the report of its exit causes no failover.
+    NotPrimary,
 }
 
 impl fmt::Display for Word {
@@ -43,22 +51,34 @@ impl fmt::Display for Word {
             Self::Ending => f.write_str("ending"),
             Self::Anew => f.write_str("anew"),
             Self::Adopted => f.write_str("adopted"),
+            Self::Loading => f.write_str("loading"),
+            Self::Registering => f.write_str("registering"),
+            Self::Ready => f.write_str("ready"),
+            Self::NotPrimary => f.write_str("not-primary"),
         }
     }
 }
 
 impl Word {
+    /// Those without an argument.
+    const PLAIN: [Self; 8] = [
+        Self::Registered,
+        Self::Ending,
+        Self::Anew,
+        Self::Adopted,
+        Self::Loading,
+        Self::Registering,
+        Self::Ready,
+        Self::NotPrimary,
+    ];
+
     /// Reads a line. `None`: a later program may say more than this one knows.
     #[must_use]
     pub fn parse(line: &str) -> Option<Self> {
         match line.split_once(' ') {
             Some(("node", id)) => id.parse().ok().map(Self::Node),
             Some(_) => None,
-            None if line == "registered" => Some(Self::Registered),
-            None if line == "ending" => Some(Self::Ending),
-            None if line == "anew" => Some(Self::Anew),
-            None if line == "adopted" => Some(Self::Adopted),
-            None => None,
+            None => Self::PLAIN.into_iter().find(|word| word.to_string() == line),
         }
     }
 }
@@ -145,7 +165,7 @@ mod tests {
 
     #[test]
     fn every_word_reads_back_and_what_is_not_known_is_skipped() {
-        for word in [Word::Node(NodeId([7; 20])), Word::Registered, Word::Ending, Word::Anew] {
+        for word in Word::PLAIN.into_iter().chain([Word::Node(NodeId([7; 20]))]) {
             let line = word.to_string();
             assert!(line.len() < LINE_MAX);
             assert_eq!(Word::parse(&line), Some(word));

@@ -70,7 +70,7 @@ class Capstan:
         return f"{self.host(port)}:{port}"
 
     def version(self):
-        return subprocess.run([self.binary, "--version"], capture_output=True, text=True, check=True).stdout.strip()
+        return subprocess.run([self.binary, "--version"], capture_output=True, text=True, check=True).stdout.splitlines()[0]
 
     def start(self):
         words = ["--port", self.base, "--dir", self.folder, "--shards", self.shape.shards]

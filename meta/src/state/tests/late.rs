@@ -66,7 +66,7 @@ fn kind(body: &Body) -> &'static str {
     match body {
         Body::Found { .. } => "Found",
         Body::Register(_) => "Register",
-        Body::Dead { .. } => "Dead",
+        Body::Dead { .. } | Body::Exited { .. } => "Dead",
         Body::Update { .. } => "Update",
         Body::Join { .. } => "Join",
         Body::AddSlots { .. } => "AddSlots",

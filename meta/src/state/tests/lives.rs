@@ -196,3 +196,20 @@ fn the_history_says_who_knew_of_an_end_a_supervisor_or_an_operator_who_has_given
         assert!(event.what.contains(what) && event.evidence.contains(evidence), "{event:?}");
     }
 }
+
+#[test]
+fn the_history_tells_a_clean_stop_from_a_crash() {
+    use capstan_proto::rpc::v1::Exit;
+    for (code, signal, what, why) in
+        [(0, 0, " stopped ", ""), (0, 9, " died ", "signal 9"), (1, 0, " died ", "exit code 1")]
+    {
+        let mut bench = Bench::cluster();
+        bench.raised();
+        let exited = Body::Exited { node: node(4), token: bench.life(4).token, exit: Exit { code, signal } };
+        let exited = bench.command(None, exited);
+        bench.apply(&exited);
+        let event = bench.state.history().iter().next_back().expect("an event");
+        assert!(event.what.contains(what) && event.why == why, "{event:?}");
+        assert!(bench.state.topology().nodes[&node(4)].dead);
+    }
+}

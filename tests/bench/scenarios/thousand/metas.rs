@@ -110,7 +110,11 @@ impl Metas {
             for address in self.list.split(',') {
                 let channel =
                     transport::channel(&Env::real(), &Secret::NONE, address).map_err(io::Error::other)?;
-                let death = v1::DeadRequest { node: node.0.to_vec().into(), token: token.0.to_vec().into() };
+                let death = v1::DeadRequest {
+                    node: node.0.to_vec().into(),
+                    token: token.0.to_vec().into(),
+                    exit: None,
+                };
                 tokio::spawn(async move { NodesClient::new(channel).dead(death).await });
             }
         }
