@@ -251,9 +251,10 @@ fn links_and_paths_in_the_documents_lead_somewhere() {
 }
 
 #[test]
-fn tests_named_in_docs_consistency_exist() {
-    let text = std::fs::read_to_string(top().join("docs/consistency.md")).expect("docs/consistency.md");
-    none("docs/consistency.md", docs::missing_tests(&text, &sources()));
+fn tests_named_on_the_page_of_invariants_exist() {
+    let page = "docs/internals/invariants.md";
+    let text = std::fs::read_to_string(top().join(page)).expect(page);
+    none(page, docs::missing_tests(&text, &sources()));
 }
 
 #[test]

@@ -1,4 +1,4 @@
-//! Every damage in every kind of file: each start ends as the table in docs/operations.md says, which is this test's list (I11).
+//! Every damage in every kind of file: each start ends as the table in docs/operations/damaged-files.md says (I11).
 
 use crate::starts::{LIMIT, LOGGED, ask, copy, until_shown};
 use capstan_tests::deadline::OutputInTime;
@@ -198,7 +198,8 @@ fn of_cluster_state() -> Vec<String> {
 fn each_start_on_a_damaged_folder_ends_as_documented() {
     let top = tempfile::tempdir().expect("a folder");
     prepare(top.path());
-    let table = include_str!("../../docs/operations.md").lines().skip_while(|line| *line != HEADING).skip(2);
+    let page = include_str!("../../docs/operations/damaged-files.md");
+    let table = page.lines().skip_while(|line| *line != HEADING).skip(2);
     let documented: Vec<&str> = table.take_while(|line| line.starts_with('|')).collect();
     let tried = |line: &&str| {
         let row = line.split('|').nth(1).expect("a name").trim();

@@ -1,6 +1,7 @@
 //! What a program can check in the documents: links, named paths, named tests, and which commands they show.
 
 use super::lex::Source;
+use std::collections::BTreeSet;
 use std::path::Path;
 
 /// Folders whose files are named in documents as `folder/…`.
@@ -54,23 +55,27 @@ pub(crate) fn commands(text: &str) -> Vec<&str> {
     lines.collect()
 }
 
-/// Tests that docs/consistency.md names as `path::test_name` and that are not there.
+/// Tests that a document names and that no source has. A test's name is a code span of four or more words in snake case.
 pub(crate) fn missing_tests(text: &str, sources: &[Source]) -> Vec<String> {
-    let mut missing = Vec::new();
-    let mut seen = 0;
-    for code in text.split('`').skip(1).step_by(2) {
-        let Some((path, name)) = code.split_once(".rs::") else { continue };
-        seen += 1;
-        let path = format!("{path}.rs");
-        let source = sources.iter().find(|s| s.path == path);
-        if !source.is_some_and(|s| s.code.contains(&format!("fn {name}("))) {
-            missing.push(format!("no test {name} in {path}"));
-        }
+    let is_test = |code: &&str| {
+        code.matches('_').count() >= 3
+            && code.bytes().all(|b| b == b'_' || b.is_ascii_lowercase() || b.is_ascii_digit())
+    };
+    let names: Vec<&str> = text.split('`').skip(1).step_by(2).filter(is_test).collect();
+    if names.is_empty() {
+        return vec!["names no test".to_owned()];
     }
-    if seen == 0 {
-        missing.push("names no test".to_owned());
-    }
-    missing
+    let after_fn = sources.iter().flat_map(|source| source.code.split("fn ").skip(1));
+    let functions: BTreeSet<&str> = after_fn.filter_map(|rest| Some(rest.split_once('(')?.0)).collect();
+    let missing = names.into_iter().filter(|name| !functions.contains(name));
+    missing.map(|name| format!("no test {name}")).collect()
+}
+
+#[test]
+fn a_named_test_that_no_source_has_is_found() {
+    let sources = [Source::new("a.rs".to_owned(), "//! A.\nfn this_test_is_there() {}\n".to_owned())];
+    let text = "`apply` `this_test_is_there` `this_test_is_gone`";
+    assert_eq!(missing_tests(text, &sources), ["no test this_test_is_gone"]);
 }
 
 #[test]
