@@ -170,10 +170,11 @@ impl Supervisor {
             }
         };
         let end = End { how, heard, told, lived: self.env.clock.boot().since(begun) };
-        let lived_ms = u64::try_from(end.lived.as_millis()).unwrap_or(u64::MAX);
-        match (how, told) {
-            (How::Code(0), _) | (_, Some(_)) => tracing::info!(pid, %how, lived_ms, "worker ended"),
-            (How::Code(_) | How::Signal(_), None) => tracing::warn!(pid, %how, lived_ms, "worker ended"),
+        let uptime_ms = u64::try_from(end.lived.as_millis()).unwrap_or(u64::MAX);
+        match how {
+            How::Code(0) => tracing::info!(pid, uptime_ms, "worker stopped"),
+            How::Code(_) => tracing::warn!(pid, uptime_ms, "worker failed ({how})"),
+            How::Signal(_) => tracing::warn!(pid, uptime_ms, "worker crashed ({how})"),
         }
         Ok(end)
     }
