@@ -57,7 +57,7 @@ fn a_worker_whose_terminal_is_closed_hears_of_it_from_its_supervisor_and_ends_in
     let mut node = Node::start("");
     node.terminal_is_closed();
     node.says("told to stop (SIGTERM)");
-    node.says("worker ended");
+    node.says("worker stopped");
     assert!(node.supervisor.wait().expect("a child").success());
 }
 
