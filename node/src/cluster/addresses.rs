@@ -6,6 +6,7 @@
 use crate::config::Key;
 use crate::core::NodeCore;
 use capstan_proto::topology::{Addresses, EndpointType};
+use parking_lot::Mutex;
 use std::net::{IpAddr, Ipv4Addr, Ipv6Addr};
 use std::sync::OnceLock;
 use std::time::Duration;
@@ -22,7 +23,9 @@ pub(crate) struct Local {
     /// Where its client port is bound.
     pub(crate) bound: OnceLock<Vec<IpAddr>>,
     /// The one of its addresses that connections to the meta group come from.
-    route: OnceLock<IpAddr>,
+    route: Mutex<Option<IpAddr>>,
+    /// The warning that this address is loopback.
+    warning: OnceLock<()>,
 }
 
 /// The addresses of this node now. The address is empty while nothing says it: clients then keep the host they used.
@@ -40,7 +43,7 @@ pub(crate) fn announced(core: &NodeCore) -> Addresses {
         0 => peer_bound.unwrap_or_else(|| bound_port.saturating_add(PEER_PORT_OFFSET)),
         announced => announced,
     };
-    let ip = config.text(Key::ClusterAnnounceIp);
+    let (ip, route) = (config.text(Key::ClusterAnnounceIp), *core.local.route.lock());
     let preferred = match config.shown(Key::ClusterPreferredEndpointType).as_str() {
         "hostname" => EndpointType::Hostname,
         "unknown-endpoint" => EndpointType::UnknownEndpoint,
@@ -48,7 +51,7 @@ pub(crate) fn announced(core: &NodeCore) -> Addresses {
     };
     Addresses {
         ip: if ip.is_empty() {
-            choose(&bound(core), core.local.route.get().copied()).map(|ip| ip.to_string()).unwrap_or_default()
+            choose(&bound(core), route).map(|ip| ip.to_string()).unwrap_or_default()
         } else {
             ip.as_ref().clone()
         },
@@ -83,19 +86,37 @@ fn is_in_wildcard(bound: &[IpAddr], ip: IpAddr) -> bool {
     bound.iter().any(|any| any.is_unspecified() && any.is_ipv4() == ip.is_ipv4())
 }
 
-/// Finds out from which address this node reaches a meta server, unless that is known or of no use.
+/// Finds out from which address this node reaches the meta group, unless that is known or of no use. `meta` is tried first.
+///
+/// Loopback counts only until a better address is found: many systems resolve their own host name to loopback, and the names
+/// of the other meta servers may not resolve yet.
 pub(super) async fn learn(core: &NodeCore, meta: &str) {
     let (net, bound) = (&core.env.net, bound(core));
-    if core.local.route.get().is_some() || bound.iter().all(IpAddr::is_loopback) {
+    let is_known = core.local.route.lock().is_some_and(|route| !route.is_loopback());
+    if is_known || bound.iter().all(IpAddr::is_loopback) {
         return;
     }
-    let servers = tokio::time::timeout(RESOLVE_LIMIT, net.resolve(meta)).await.unwrap_or_default();
-    let mut sources = servers.into_iter().filter_map(|server| net.source_for(server));
-    let Some(route) = sources.find(|source| choose(&bound, Some(*source)).is_some()) else { return };
-    core.local.route.get_or_init(|| route);
-    if route.is_loopback()
-        && is_in_wildcard(&bound, route)
+    let listed = core.config.text(Key::Meta).as_ref().clone();
+    let others = listed.split(',').map(str::trim).filter(|other| !other.is_empty() && *other != meta);
+    let names: Vec<&str> = [meta].into_iter().chain(others).collect();
+    let mut is_all_loopback = true;
+    for name in names {
+        let servers = tokio::time::timeout(RESOLVE_LIMIT, net.resolve(name)).await.unwrap_or_default();
+        let sources = servers.into_iter().filter_map(|server| net.source_for(server));
+        let usable = sources.filter(|source| choose(&bound, Some(*source)).is_some());
+        let Some(route) = usable.min_by_key(IpAddr::is_loopback) else {
+            is_all_loopback = false;
+            continue;
+        };
+        *core.local.route.lock() = Some(route);
+        if !route.is_loopback() {
+            return;
+        }
+    }
+    if is_all_loopback
+        && bound.iter().any(IpAddr::is_unspecified)
         && core.config.text(Key::ClusterAnnounceIp).is_empty()
+        && core.local.warning.set(()).is_ok()
     {
         tracing::warn!(
             "this node reaches the meta group over loopback, so other hosts cannot reach it: if there are any, set \

@@ -93,24 +93,31 @@ async fn last_heartbeat(group: &MetaGroup, row: &NodeRow) -> Option<v1::Heartbea
     (last.incarnation == Some((&row.incarnation).into())).then_some(last)
 }
 
-/// Whether a node that announces another address is reached at this one: it announces a name that stands for it, or it announces
-/// loopback, and so is on this host, which has that address.
+/// Whether a node that announces another address is reached at this one: it announces a name that stands for it, or one of the
+/// two addresses is loopback and the other one belongs to this host.
 async fn is_also_at(life: &Life, row: &NodeRow, at: SocketAddr) -> bool {
     let net = &life.core.env.net;
-    match row.addresses.ip.parse::<IpAddr>() {
-        Ok(ip) => ip.is_loopback() && !at.ip().is_loopback() && net.source_for(at) == Some(at.ip()),
-        Err(_) => net.resolve(&format!("{}:{}", row.addresses.ip, at.port())).await.contains(&at),
-    }
+    let is_here = |ip: IpAddr| ip.is_loopback() || net.source_for(SocketAddr::new(ip, at.port())) == Some(ip);
+    let is_same_host =
+        |ip: IpAddr| ip.is_loopback() != at.ip().is_loopback() && is_here(ip) && is_here(at.ip());
+    let announced = match row.addresses.ip.parse::<IpAddr>() {
+        Ok(ip) => vec![SocketAddr::new(ip, at.port())],
+        Err(_) => net.resolve(&format!("{}:{}", row.addresses.ip, at.port())).await,
+    };
+    announced.into_iter().any(|known| known == at || is_same_host(known.ip()))
 }
 
-/// The loopback address is the machine of the node that is asked. Of several that were there one that lives counts, and one
-/// that is still to join first.
+/// The loopback address is the machine of the node that is asked. The machine id alone does not identify it: containers of one
+/// image share theirs. Of several nodes that were there one that lives counts, and one that is still to join first.
 fn node_at(topology: &Topology, me: NodeId, ip: IpAddr, port: u16) -> Option<NodeId> {
-    let machine = topology.nodes.get(&me).map(|row| row.place.machine.as_str()).unwrap_or_default();
+    let own = topology.nodes.get(&me);
     let is_there = |row: &&NodeRow| {
         let known = row.addresses.ip.parse::<IpAddr>().ok();
-        let beside = ip.is_loopback() && row.place.machine == machine;
-        row.addresses.port == port && !row.dead && (known == Some(ip) || beside)
+        let is_local = row.addresses.ip.is_empty() || known.is_some_and(|known| known.is_loopback());
+        let is_beside = own.is_some_and(|own| {
+            row.place.machine == own.place.machine && (is_local || row.addresses.ip == own.addresses.ip)
+        });
+        row.addresses.port == port && !row.dead && (known == Some(ip) || ip.is_loopback() && is_beside)
     };
     let there = topology.nodes.values().filter(is_there);
     there.min_by_key(|row| row.shard.is_some()).map(|row| row.id)
@@ -135,6 +142,13 @@ mod tests {
         change(&mut topology, 5, |row| row.place.machine = "another".into());
         assert_eq!(found(&topology, "127.0.0.1", 7005), None);
         assert_eq!(found(&topology, "10.0.0.1", 7005), Some(node(5)));
+    }
+
+    #[test]
+    fn a_container_with_the_same_machine_id_is_not_found_on_loopback() {
+        let mut topology = cluster();
+        change(&mut topology, 5, |row| row.addresses.ip = "10.0.0.2".into());
+        assert_eq!(found(&topology, "127.0.0.1", 7005), None);
     }
 
     #[test]
