@@ -10,6 +10,7 @@ use crate::raft::{MetaNode, StoreToken};
 use capstan_proto::rpc::{redirect, v1};
 use std::collections::BTreeMap;
 use std::fmt;
+use std::net::SocketAddr;
 use std::str::FromStr;
 use std::time::Duration;
 
@@ -49,6 +50,17 @@ impl FromStr for Peer {
         }
         Ok(Self { id, address: address.to_owned() })
     }
+}
+
+/// Where a server without `--announce` is reached: at its own entry of `--peers` if that can lead to where it listens, which a
+/// wildcard or a name on either side allows. Otherwise where it listens.
+pub(crate) fn default_address(listen: &str, id: u64, peers: &[Peer]) -> String {
+    let is_exact = |address: &str| address.parse::<SocketAddr>().is_ok_and(|at| !at.ip().is_unspecified());
+    let fits = |entry: &&Peer| {
+        let is_same_port = entry.address.rsplit(':').next() == listen.rsplit(':').next();
+        entry.id == id && is_same_port && !(is_exact(listen) && is_exact(&entry.address))
+    };
+    peers.iter().find(fits).map_or(listen, |entry| &entry.address).to_owned()
 }
 
 /// A seat that was got: its number, and all founders if this server is to found the group.
@@ -162,6 +174,21 @@ async fn invite(host: &Host, me: u64, founders: &BTreeMap<u64, MetaNode>) -> Res
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn a_server_is_reached_at_its_entry_of_the_list_if_that_can_lead_to_where_it_listens() {
+        for (listen, entry, address) in [
+            ("0.0.0.0:7050", "1@one:7050", "one:7050"),
+            ("[::]:7050", "1@10.0.0.1:7050", "10.0.0.1:7050"),
+            ("10.0.0.1:7050", "1@one:7050", "one:7050"),
+            ("one:7050", "1@10.0.0.1:7050", "10.0.0.1:7050"),
+            ("127.0.0.1:7050", "1@10.0.0.1:7050", "127.0.0.1:7050"),
+            ("0.0.0.0:7051", "1@one:7050", "0.0.0.0:7051"),
+            ("0.0.0.0:7050", "2@two:7050", "0.0.0.0:7050"),
+        ] {
+            assert_eq!(default_address(listen, 1, &[entry.parse().expect("a founder")]), address);
+        }
+    }
 
     #[test]
     fn a_founder_reads_back_and_what_is_none_is_refused() {

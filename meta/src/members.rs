@@ -5,6 +5,8 @@
 //! lost its folder comes back under a new number (CRATES 1.3.8). A change that would leave the group without a living
 //! quorum is refused.
 
+pub(crate) mod relocation;
+
 use crate::raft::{MemberRow, MetaNode, MetaRaft, StoreToken};
 use capstan_proto::level::Level;
 use capstan_proto::rpc::{redirect, v1};
