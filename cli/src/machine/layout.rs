@@ -3,6 +3,7 @@
 //! Everything follows from the list, in whichever order it was written, so the machines agree without a word to each other.
 //! The shards are those that `capstan create` makes of the same nodes: each machine leads one, and has the copy of another.
 
+use super::host::Host;
 use crate::admin::formation::{Formation, Refusal};
 use crate::admin::plan::Step;
 use crate::admin::view::View;
@@ -10,7 +11,6 @@ use crate::args::operator::WithKeys;
 use crate::keeper::META_OFFSET;
 use capstan_proto::ids::ShardId;
 use capstan_proto::topology::NodeRow;
-use std::net::{IpAddr, SocketAddr};
 use std::time::Duration;
 
 /// Data nodes on each machine, and so copies of each shard.
@@ -19,42 +19,33 @@ const COPIES: usize = 2;
 /// The machines of a cluster, seen from one of them.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(super) struct Layout {
-    /// In rising order.
-    machines: Vec<IpAddr>,
-    pub(super) own: IpAddr,
-    port: u16,
+    /// As [`sorted`] returns them.
+    pub(super) machines: Vec<Host>,
+    pub(super) own: Host,
+    pub(super) port: u16,
+}
+
+/// The list in the order that all machines agree on, if it can be a cluster.
+pub(super) fn sorted(named: &[Host]) -> Result<Vec<Host>, String> {
+    let mut machines = named.to_vec();
+    machines.sort_unstable();
+    machines.dedup();
+    if ![3, 5].contains(&named.len()) || machines.len() < named.len() {
+        return Err("name three or five different machines: two of three go on without the third. \
+                    `capstan dev` is a cluster on one"
+            .to_owned());
+    }
+    let some_far = machines.iter().any(|host| !host.is_loopback());
+    match machines.iter().find(|host| host.is_wildcard() || host.is_loopback() && some_far) {
+        Some(host) => {
+            Err(format!("the other machines cannot reach {host}: name the address that they know it by"))
+        }
+        None => Ok(machines),
+    }
 }
 
 impl Layout {
-    /// `is_own` must say yes to exactly one of the machines.
-    pub(super) fn new(named: &[IpAddr], port: u16, is_own: impl Fn(IpAddr) -> bool) -> Result<Self, String> {
-        let mut machines = named.to_vec();
-        machines.sort_unstable();
-        machines.dedup();
-        if ![3, 5].contains(&named.len()) || machines.len() < named.len() {
-            return Err("name three or five different machines: two of three go on without the third. \
-                        `capstan dev` is a cluster on one"
-                .to_owned());
-        }
-        let some_far = machines.iter().any(|host| !host.is_loopback());
-        if let Some(host) =
-            machines.iter().find(|host| host.is_unspecified() || host.is_loopback() && some_far)
-        {
-            return Err(format!(
-                "the other machines cannot reach {host}: name the address that they know it by"
-            ));
-        }
-        match machines.iter().copied().filter(|host| is_own(*host)).collect::<Vec<_>>()[..] {
-            [own] => Ok(Self { machines, own, port }),
-            [] => Err("this machine is not in the list: one of its own addresses must be".to_owned()),
-            _ => {
-                Err("several addresses of the list are this machine's: say which it is with --bind"
-                    .to_owned())
-            }
-        }
-    }
-
-    /// The number of this machine and of its meta server, from 1.
+    /// The number of this machine, from 1. Its meta server founds the group under it.
     pub(super) fn number(&self) -> usize {
         self.machines.partition_point(|host| *host <= self.own)
     }
@@ -63,21 +54,24 @@ impl Layout {
         self.port + META_OFFSET
     }
 
-    /// Where the meta servers listen, in the order of their numbers.
+    /// Where the meta servers are reached, in the order of the machines.
     pub(super) fn meta_addresses(&self) -> Vec<String> {
-        self.machines.iter().map(|host| SocketAddr::new(*host, self.meta_port()).to_string()).collect()
+        self.machines.iter().map(|host| host.at(self.meta_port())).collect()
     }
 
-    /// The data nodes of a machine.
-    pub(super) fn nodes_of(&self, host: IpAddr) -> impl Iterator<Item = SocketAddr> + use<> {
-        (self.port..).take(COPIES).map(move |port| SocketAddr::new(host, port))
+    /// The ports of each machine's data nodes.
+    pub(super) fn node_ports(&self) -> impl Iterator<Item = u16> + use<> {
+        (self.port..).take(COPIES)
     }
 
     /// This machine's next step towards a formed cluster. The first machine asks for everything, so that no two requests meet.
     pub(super) fn next(&self, view: &View, fresh: impl FnOnce() -> ShardId) -> Step {
-        let all = self.machines.iter().flat_map(|host| self.nodes_of(*host));
-        let found =
-            all.map(|at| rows_at(view, at).max_by_key(|row| (row.shard.is_some(), !row.dead)).ok_or(at));
+        let all = self.machines.iter().flat_map(|host| self.node_ports().map(move |port| (host, port)));
+        let found = all.map(|(host, port)| {
+            rows_at(view, host, port)
+                .max_by_key(|row| (row.shard.is_some(), !row.dead))
+                .ok_or_else(|| host.at(port))
+        });
         let rows: Vec<&NodeRow> = match found.collect() {
             Ok(rows) => rows,
             Err(at) => return Step::Await(format!("data node {at} has not registered")),
@@ -97,20 +91,21 @@ impl Layout {
         }
     }
 
-    /// The nodes of this machine that are in a shard, once all are well; else what is missing. What was heard of them more than
+    /// The ports of this machine's nodes that are in a shard, once all are well; else what is missing. What was heard of them more than
     /// `since` ago may have been said before this start.
-    pub(super) fn members(&self, view: &View, since: Duration) -> Result<Vec<SocketAddr>, String> {
+    pub(super) fn members(&self, view: &View, since: Duration) -> Result<Vec<u16>, String> {
         let speaks = |row: &&NodeRow| {
             view.reports.get(&row.id).is_some_and(|report| {
                 report.life == Some(row.incarnation) && Duration::from_millis(report.heartbeat_age_ms) < since
             })
         };
         let mut members = Vec::new();
-        for at in self.nodes_of(self.own) {
-            match rows_at(view, at).find(speaks) {
+        for port in self.node_ports() {
+            let at = self.own.at(port);
+            match rows_at(view, &self.own, port).find(speaks) {
                 None => return Err(format!("data node {at} has not registered")),
                 Some(row) if row.shard.is_none() => {}
-                Some(row) if view.is_whole(row) => members.push(at),
+                Some(row) if view.is_whole(row) => members.push(port),
                 Some(_) => return Err(format!("data node {at} holds no complete copy yet")),
             }
         }
@@ -119,10 +114,8 @@ impl Layout {
 }
 
 /// The nodes at an address: several, if a folder was lost.
-fn rows_at(view: &View, at: SocketAddr) -> impl Iterator<Item = &NodeRow> {
-    let there =
-        move |row: &&NodeRow| row.addresses.port == at.port() && row.addresses.ip.parse() == Ok(at.ip());
-    view.topology.nodes.values().filter(there)
+fn rows_at<'a>(view: &'a View, host: &Host, port: u16) -> impl Iterator<Item = &'a NodeRow> {
+    view.topology.nodes.values().filter(move |row| row.addresses.port == port && host.is_in(&row.addresses))
 }
 
 #[cfg(test)]
@@ -130,8 +123,8 @@ mod tests {
     use super::*;
 
     fn layout(list: &str, own: &str) -> Result<Layout, String> {
-        let machines: Vec<IpAddr> = list.split(',').map(|host| host.parse().expect("an address")).collect();
-        Layout::new(&machines, 7000, |host| host.to_string().starts_with(own))
+        let named: Vec<Host> = list.split(',').map(|host| host.parse().expect("a host")).collect();
+        Ok(Layout { machines: sorted(&named)?, own: own.parse()?, port: 7000 })
     }
 
     #[test]
@@ -139,19 +132,21 @@ mod tests {
         let one = layout("fd00::3,fd00::1,fd00::2", "fd00::3").expect("possible");
         assert_eq!((one.number(), one.meta_addresses()[0].as_str()), (3, "[fd00::1]:7050"));
         assert_eq!(layout("fd00::1,fd00::2,fd00::3", "fd00::3"), Ok(one));
+        let mixed = layout("a,10.0.0.10,10.0.0.9", "a").expect("possible");
+        assert_eq!(mixed.meta_addresses(), ["10.0.0.9:7050", "10.0.0.10:7050", "a:7050"]);
     }
 
     #[test]
     fn a_list_that_cannot_be_a_cluster_is_refused_with_the_reason() {
-        for (list, own, why) in [
-            ("10.0.0.1,10.0.0.2", "10.0.0.1", "three or five"),
-            ("10.0.0.1,10.0.0.2,10.0.0.1", "10.0.0.2", "different"),
-            ("127.0.0.1,10.0.0.2,10.0.0.3", "127", "cannot reach 127.0.0.1"),
-            ("0.0.0.0,10.0.0.2,10.0.0.3", "0", "cannot reach 0.0.0.0"),
-            ("10.0.0.1,10.0.0.2,10.0.0.3", "10.0.0.4", "not in the list"),
-            ("127.0.0.1,127.0.0.2,127.0.0.3", "127", "--bind"),
+        for (list, why) in [
+            ("10.0.0.1,10.0.0.2", "three or five"),
+            ("10.0.0.1,10.0.0.2,10.0.0.1", "different"),
+            ("one,two,ONE", "different"),
+            ("127.0.0.1,10.0.0.2,10.0.0.3", "cannot reach 127.0.0.1"),
+            ("localhost,two,three", "cannot reach localhost"),
+            ("0.0.0.0,10.0.0.2,10.0.0.3", "cannot reach 0.0.0.0"),
         ] {
-            let said = layout(list, own).expect_err(list);
+            let said = layout(list, "10.0.0.2").expect_err(list);
             assert!(said.contains(why), "{list}: {said}");
         }
     }

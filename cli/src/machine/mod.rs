@@ -1,10 +1,14 @@
 //! `capstan machine`: one machine's part of a cluster, a meta server and two data nodes. The same command on three machines is
 //! a cluster that any one of them may leave (decision 0020).
 //!
-//! [`layout`] says what runs where and what comes next, [`crate::keeper`] keeps the processes. A cluster is formed once: what
+//! [`own`] finds this machine in the list, [`layout`] says what runs where and what comes next, [`crate::keeper`] keeps the processes. A cluster is formed once: what
 //! its operators make of it later is never undone by a start.
 
+mod host;
 mod layout;
+mod own;
+
+pub(crate) use host::Host;
 
 use crate::admin::client::Client;
 use crate::admin::plan::Step;
@@ -18,7 +22,7 @@ use capstan_node::config::{Key, load};
 use capstan_proto::auth::Secret;
 use capstan_proto::env::{Boot, Env};
 use layout::Layout;
-use std::net::{SocketAddr, TcpListener};
+use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr};
 use std::time::Duration;
 
 /// The file that says that this machine has seen its cluster formed.
@@ -39,14 +43,35 @@ const NO_SHARD: &str = "this machine's nodes are in no shard; `capstan add-node 
 /// Runs this machine's servers until it is told to stop.
 pub(crate) fn run(args: MachineArgs, settings: Settings) -> Ended {
     match Machine::prepare(args, settings) {
-        Ok(machine) => machine.keeper.run(machine.layout.own, machine.servers(), machine.come_up()),
+        Ok(machine) => machine.keeper.run(machine.listen, machine.servers(), machine.come_up()),
         Err(ended) => ended,
     }
+}
+
+/// Tells the data nodes where to listen, and to announce the entry of the list, by which the other machines find them.
+fn add_addresses(settings: &mut Settings, own: &Host, listen: IpAddr) -> Result<(), Ended> {
+    let bind = if listen == Ipv6Addr::UNSPECIFIED { "* -::*".to_owned() } else { listen.to_string() };
+    settings.push((Key::Bind.row().name.to_owned(), bind));
+    let name = match own {
+        Host::Ip(ip) if *ip == listen => return Ok(()),
+        Host::Ip(_) => Key::ClusterAnnounceIp.row().name,
+        Host::Name(_) => Key::ClusterAnnounceHostname.row().name,
+    };
+    if settings.iter().any(|(given, _)| given == name) {
+        return Err(Ended::usage(format!(
+            "--{name} cannot be set: this machine announces {own}, its entry of the list. Put the name that clients \
+             should see in the list"
+        )));
+    }
+    settings.push((name.to_owned(), own.to_string()));
+    Ok(())
 }
 
 struct Machine {
     keeper: Keeper,
     layout: Layout,
+    /// The address that its servers listen on.
+    listen: IpAddr,
     args: MachineArgs,
     /// Of both data nodes.
     settings: Settings,
@@ -56,37 +81,45 @@ struct Machine {
 impl Machine {
     /// Refuses what a server would refuse, before a folder is made; then takes the folder.
     fn prepare(args: MachineArgs, mut settings: Settings) -> Result<Self, Ended> {
-        let is_own = |host| args.bind.map_or_else(|| TcpListener::bind((host, 0)).is_ok(), |own| own == host);
-        let layout = Layout::new(&args.machines, args.port, is_own).map_err(Ended::usage)?;
+        let machines = layout::sorted(&args.machines).map_err(Ended::usage)?;
+        let (own, listen) = own::wait(&machines, args.bind.as_ref())?;
+        let layout = Layout { machines, own, port: args.port };
         let secret = secret::read(args.secret_file.as_deref())?;
-        if !secret.is_set() && !layout.own.is_loopback() {
+        if !secret.is_set() && !listen.is_loopback() {
             return Err(Ended::usage(
                 "beyond loopback the machines need a secret: make one with `(umask 077; head -c 32 /dev/urandom | \
                  base64 >secret)`, copy it to each of them, and name it with --secret-file",
             ));
         }
-        settings.push(("bind".to_owned(), layout.own.to_string()));
+        add_addresses(&mut settings, &layout.own, listen)?;
         settings.push(("meta".to_owned(), layout.meta_addresses().join(",")));
         let with_folder =
             settings.iter().cloned().chain([("dir".to_owned(), args.dir.display().to_string())]);
         load::load(None, |name| std::env::var(name).ok(), with_folder).map_err(Ended::usage)?;
         let keeper = Keeper::take(Env::real(), &args.dir, Extent::Machine)?;
-        let machine = Self { keeper, layout, args, settings, secret };
-        machine.stay_at_its_address().map_err(Ended::refused)?;
+        let machine = Self { keeper, layout, listen, args, settings, secret };
+        machine.record_address().map_err(Ended::refused)?;
         Ok(machine)
     }
 
-    /// Elsewhere its meta server would run and never be called: the group would have one member less, and look well here.
-    fn stay_at_its_address(&self) -> Result<(), String> {
+    /// A machine may come back at another address. But if the host still has the old one and would no longer listen there, a
+    /// wrong `--bind` or `--port` is more likely than a move.
+    fn record_address(&self) -> Result<(), String> {
         let Keeper { env, dir, .. } = &self.keeper;
-        let (file, now) =
-            (dir.join(ADDRESS), SocketAddr::new(self.layout.own, self.layout.meta_port()).to_string());
+        let (file, port) = (dir.join(ADDRESS), self.layout.meta_port());
+        let now = self.layout.own.at(port);
+        let is_abandoned = |before: &[u8]| {
+            String::from_utf8_lossy(before).parse::<SocketAddr>().is_ok_and(|at| {
+                let listens = at.port() == port && (self.listen.is_unspecified() || self.listen == at.ip());
+                !listens && own::is_local(at.ip())
+            })
+        };
         let failed = |why| format!("{}: {why}", file.display());
         match env.disk.read(&file).map_err(failed)? {
             Some(before) if before == now.as_bytes() => Ok(()),
-            Some(before) if dir.join(FORMED).exists() => Err(format!(
-                "this folder's meta server was at {}, not at {now}: start it as before, or tell the group \
-                 (`capstan meta move`) and remove {}",
+            Some(before) if dir.join(FORMED).exists() && is_abandoned(&before) => Err(format!(
+                "this directory's meta server was at {}, which this host still has, not at {now}: start it as before, \
+                 or remove {} to move it",
                 before.escape_ascii(),
                 file.display()
             )),
@@ -98,20 +131,22 @@ impl Machine {
         let Self { keeper, layout, .. } = self;
         let peers: Vec<String> =
             (1..).zip(layout.meta_addresses()).map(|(id, at)| format!("{id}@{at}")).collect();
-        let mut flags = match self.args.join {
+        // Once it is a member, `--peers` founds nothing: it tells the meta server where the others are now.
+        let mut flags = match self.args.join && !keeper.dir.join(FORMED).exists() {
             true => vec!["--join".to_owned()],
             false => vec![format!("--id={}", layout.number()), format!("--peers={}", peers.join(","))],
         };
-        flags.push(format!("--bind={}", layout.own));
+        flags.push(format!("--bind={}", self.listen));
+        flags.push(format!("--announce={}", layout.own.at(layout.meta_port())));
         flags.extend(self.secret_flag());
         let meta = keeper.server(Kind::Meta, "meta".to_owned(), layout.meta_port(), flags);
         let password = Key::Requirepass.row();
         let (hidden, shown): (Vec<_>, Vec<_>) = self.settings.iter().partition(|it| it.0 == password.name);
-        let nodes = (1..).zip(layout.nodes_of(layout.own)).map(|(number, at)| {
+        let nodes = (1..).zip(layout.node_ports()).map(|(number, port)| {
             let flags = shown.iter().map(|(name, value)| format!("--{name}={value}"));
             let flags = flags.chain(self.secret_flag()).collect();
             let variables = hidden.iter().map(|(_, value)| (password.variable(), value.clone())).collect();
-            Server { variables, ..keeper.server(Kind::Node, format!("node-{number}"), at.port(), flags) }
+            Server { variables, ..keeper.server(Kind::Node, format!("node-{number}"), port, flags) }
         });
         [meta].into_iter().chain(nodes).collect()
     }
@@ -125,7 +160,7 @@ impl Machine {
     async fn come_up(&self) -> Result<(), String> {
         let (Keeper { env, dir, .. }, layout) = (&self.keeper, &self.layout);
         let (begin, meta) = (env.clock.boot(), layout.meta_addresses());
-        let nodes: Vec<String> = layout.nodes_of(layout.own).map(|at| at.to_string()).collect();
+        let nodes: Vec<String> = layout.node_ports().map(|port| layout.own.at(port)).collect();
         output::line(format!(
             "machine {} of {}: data nodes {}, a meta server on port {}, folder {}",
             layout.number(),
@@ -177,8 +212,10 @@ impl Machine {
         if members.is_empty() {
             return Err(NO_SHARD.to_owned());
         }
-        for at in members {
-            let serves = tokio::time::timeout(ASK_LIMIT, ready::cluster_ok(at)).await;
+        let ip = if self.listen.is_unspecified() { Ipv4Addr::LOCALHOST.into() } else { self.listen };
+        for port in members {
+            let at = self.layout.own.at(port);
+            let serves = tokio::time::timeout(ASK_LIMIT, ready::cluster_ok(SocketAddr::new(ip, port))).await;
             serves
                 .map_err(|_| format!("data node {at} says that the cluster is down: see `capstan check`"))?;
         }

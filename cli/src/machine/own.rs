@@ -1,0 +1,180 @@
+//! Which entry of the list this machine is, and which address its servers listen on.
+//!
+//! A machine that is listed by name listens on all addresses: its name may resolve late, to its previous address, or, on the
+//! machine itself, to loopback.
+
+use super::host::Host;
+use crate::output::{self, Ended};
+use capstan_proto::env::{Clock, RealClock};
+use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, TcpListener, ToSocketAddrs};
+use std::time::Duration;
+
+/// How long this machine waits for a name of the list to resolve to it.
+const WAIT_LIMIT: Duration = Duration::from_secs(30);
+const LOOK_EVERY: Duration = Duration::from_millis(250);
+
+/// What the decision needs to know about this host and its resolver.
+struct Surroundings<'a> {
+    /// In lower case.
+    hostname: String,
+    /// The address that stands for all.
+    wildcard: IpAddr,
+    resolve: &'a dyn Fn(&str) -> Vec<IpAddr>,
+    is_local: &'a dyn Fn(IpAddr) -> bool,
+}
+
+#[derive(Debug, PartialEq, Eq, thiserror::Error)]
+enum Unknown {
+    #[error("this machine is not in the list: its host name or one of its own addresses must be")]
+    NotListed,
+    #[error("several addresses of the list are this machine's: say which it is with --bind")]
+    Several,
+}
+
+/// This machine's entry, and the address to listen on. Waits while a name of the list may still come to resolve to it.
+pub(super) fn wait(machines: &[Host], bind: Option<&Host>) -> Result<(Host, IpAddr), Ended> {
+    let here = Surroundings {
+        hostname: rustix::system::uname().nodename().to_string_lossy().to_ascii_lowercase(),
+        wildcard: wildcard(),
+        resolve: &|name| (name, 0).to_socket_addrs().into_iter().flatten().map(|at| at.ip()).collect(),
+        is_local: &is_local,
+    };
+    let has_names = machines.iter().any(|host| matches!(host, Host::Name(_)));
+    let found = here.find(machines, bind);
+    if found != Err(Unknown::NotListed) || !has_names {
+        return found.map_err(Ended::usage);
+    }
+    output::line(format!("waiting for a name of the list to resolve to this machine ({})", here.hostname));
+    let timer =
+        tokio::runtime::Builder::new_current_thread().enable_time().build().map_err(Ended::refused)?;
+    let begin = RealClock.boot();
+    while RealClock.boot().since(begin) < WAIT_LIMIT {
+        timer.block_on(async { tokio::time::sleep(LOOK_EVERY).await });
+        match here.find(machines, bind) {
+            Err(Unknown::NotListed) => {}
+            found => return found.map_err(Ended::usage),
+        }
+    }
+    Err(Ended::usage(format!("{}. Or name its entry with --bind", Unknown::NotListed)))
+}
+
+/// Whether this host has an address.
+pub(super) fn is_local(ip: IpAddr) -> bool {
+    TcpListener::bind((ip, 0)).is_ok()
+}
+
+/// `::` where one socket takes both families, else `0.0.0.0`.
+fn wildcard() -> IpAddr {
+    let socket = TcpListener::bind((Ipv6Addr::UNSPECIFIED, 0));
+    match socket.is_ok_and(|socket| rustix::net::sockopt::ipv6_v6only(&socket) == Ok(false)) {
+        true => Ipv6Addr::UNSPECIFIED.into(),
+        false => Ipv4Addr::UNSPECIFIED.into(),
+    }
+}
+
+impl Surroundings<'_> {
+    fn find(&self, machines: &[Host], bind: Option<&Host>) -> Result<(Host, IpAddr), Unknown> {
+        let own = self.entry(machines, bind)?;
+        let listen = match (bind, own) {
+            (Some(Host::Ip(ip)), _) | (_, Host::Ip(ip)) => *ip,
+            (_, Host::Name(_)) => self.shared_loopback(machines, own).unwrap_or(self.wildcard),
+        };
+        Ok((own.clone(), listen))
+    }
+
+    fn entry<'a>(&self, machines: &'a [Host], bind: Option<&Host>) -> Result<&'a Host, Unknown> {
+        if let Some(own) = machines.iter().find(|host| Some(*host) == bind) {
+            return Ok(own);
+        }
+        let only = |fits: &dyn Fn(&Host) -> bool| {
+            let found: Vec<&'a Host> = machines.iter().filter(|host| fits(host)).collect();
+            match found[..] {
+                [own] => Ok(own),
+                [] => Err(Unknown::NotListed),
+                _ => Err(Unknown::Several),
+            }
+        };
+        let by_hostname = || only(&|host| self.is_hostname(host));
+        let by_address =
+            |fits: &dyn Fn(IpAddr) -> bool| only(&|host| self.addresses(host).into_iter().any(fits));
+        match bind.filter(|bind| !bind.is_wildcard()).map(|bind| self.addresses(bind)) {
+            Some(bound) => {
+                by_address(&|ip| bound.contains(&ip)).or_else(|why| by_hostname().map_err(|_| why))
+            }
+            // The host name first: after a restart another machine's name may still resolve to this one's new address.
+            None => by_hostname().or_else(|_| by_address(self.is_local)),
+        }
+    }
+
+    /// `db-0` is the host name of `db-0.db`, and the other way round.
+    fn is_hostname(&self, host: &Host) -> bool {
+        let Host::Name(name) = host else { return false };
+        let (name, own) = (format!("{name}."), format!("{}.", self.hostname));
+        name.starts_with(&own) || own.starts_with(&name)
+    }
+
+    fn addresses(&self, host: &Host) -> Vec<IpAddr> {
+        match host {
+            Host::Ip(ip) => vec![*ip],
+            Host::Name(name) => (self.resolve)(name),
+        }
+    }
+
+    /// This machine's loopback address if all machines have one: they share a host then, and so cannot all take the wildcard.
+    fn shared_loopback(&self, machines: &[Host], own: &Host) -> Option<IpAddr> {
+        let loopback = |host: &Host| self.addresses(host).first().copied().filter(IpAddr::is_loopback);
+        loopback(own).filter(|_| machines.iter().all(|host| loopback(host).is_some()))
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    /// On the host `db-0` with the addresses 10.0.0.1 and 10.1.0.1.
+    fn find(list: &str, bind: &str) -> Result<String, Unknown> {
+        let known = [
+            ("a", "10.0.0.1"),
+            ("b", "10.0.0.2"),
+            ("self", "127.0.1.1"),
+            ("l2", "127.0.0.2"),
+            ("l3", "127.0.0.3"),
+        ];
+        let here = Surroundings {
+            hostname: "db-0".to_owned(),
+            wildcard: Ipv6Addr::UNSPECIFIED.into(),
+            resolve: &|name| {
+                known.iter().filter(|it| it.0 == name).filter_map(|it| it.1.parse().ok()).collect()
+            },
+            is_local: &|ip| ip.is_loopback() || ["10.0.0.1", "10.1.0.1"].contains(&ip.to_string().as_str()),
+        };
+        let machines: Vec<Host> = list.split(',').map(|host| host.parse().expect("a host")).collect();
+        here.find(&machines, bind.parse::<Host>().ok().as_ref())
+            .map(|(own, listen)| format!("{own} on {listen}"))
+    }
+
+    #[test]
+    fn a_machine_finds_itself_by_bind_then_by_its_host_name_then_by_its_address() {
+        for (list, bind, found) in [
+            ("10.0.0.1,10.0.0.2,10.0.0.3", "", "10.0.0.1 on 10.0.0.1"),
+            ("10.0.0.1,10.0.0.2,10.0.0.3", "0.0.0.0", "10.0.0.1 on 0.0.0.0"),
+            ("a,b,c", "", "a on ::"),
+            ("a,b,c", "c", "c on ::"),
+            ("a,b,c", "10.0.0.1", "a on 10.0.0.1"),
+            ("db-0.db,db-01.db,a", "", "db-0.db on ::"),
+            ("db-0.db,db-1.db,db-2.db", "10.1.0.1", "db-0.db on 10.1.0.1"),
+            ("self,b,c", "", "self on ::"),
+            ("self,l2,l3", "l2", "l2 on 127.0.0.2"),
+        ] {
+            assert_eq!(find(list, bind).as_deref(), Ok(found), "{list} with --bind {bind}");
+        }
+    }
+
+    #[test]
+    fn a_machine_that_is_in_the_list_twice_or_not_at_all_does_not_guess() {
+        assert_eq!(find("127.0.0.1,127.0.0.2,127.0.0.3", ""), Err(Unknown::Several));
+        assert_eq!(find("10.0.0.2,10.0.0.3,10.0.0.4", ""), Err(Unknown::NotListed));
+        assert_eq!(find("10.0.0.1,10.0.0.2,10.0.0.3", "10.1.0.1"), Err(Unknown::NotListed));
+        assert_eq!(find("b,c,d", ""), Err(Unknown::NotListed));
+    }
+}
