@@ -9,6 +9,7 @@ pub mod cluster;
 pub mod connection;
 pub mod counter;
 pub mod history;
+pub mod hosts;
 pub mod resp;
 pub mod serving;
 pub mod slots;

@@ -139,7 +139,8 @@ fn checked(mut config: MetaConfig) -> Result<MetaConfig, MetaError> {
     if !config.secret.is_set() && !is_loopback(&config.listen) {
         return Err(MetaError::Open(config.listen));
     }
-    let address = config.announce.get_or_insert_with(|| config.listen.clone()).clone();
+    let unannounced = founding::default_address(&config.listen, config.id, &config.peers);
+    let address = config.announce.get_or_insert(unannounced).clone();
     if config.joins {
         config.peers.clear();
         return Ok(config);
@@ -272,6 +273,7 @@ async fn take_part(
     host.sit(Seated { raft: raft.clone(), controller: Arc::clone(&controller) });
     let mut leading = JoinSet::new();
     leading.spawn(duties(raft.clone()));
+    leading.spawn(members::relocation::run(raft.clone(), config.clone()));
     leading.spawn(upkeep::run(raft.clone(), controller.clone()));
     leading.spawn(controller.run());
     let ended = tokio::select! {

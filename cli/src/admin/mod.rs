@@ -26,6 +26,7 @@ mod past;
 pub(crate) mod plan;
 mod replicas;
 mod reshape;
+mod resolve;
 mod restart;
 #[cfg(test)]
 mod scene;

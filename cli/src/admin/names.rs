@@ -1,7 +1,9 @@
-//! What people call nodes, shards and slots, and which one they mean. Pure.
+//! What people call nodes, shards and slots, and which one they mean. Pure, but for the lookup of a host name
+//! that no node announces.
 //!
 //! A name that fits two things is an error that lists both, never a guess.
 
+use super::resolve;
 use super::view::{View, address};
 use capstan_proto::ids::{NodeId, ShardId};
 use capstan_proto::slot::Slot;
@@ -46,6 +48,7 @@ fn node_that(view: &View, text: &str, rather: impl Fn(&NodeRow) -> bool) -> Resu
         by_id || is_at(node, text) || text.starts_with(':') && at.ends_with(text)
     };
     let found: Vec<&NodeRow> = view.topology.nodes.values().filter(fits).collect();
+    let found = if found.is_empty() { resolve::nodes_at(view, text) } else { found };
     let better: Vec<&NodeRow> = found.iter().copied().filter(|node| rather(node)).collect();
     let found = if better.len() == 1 { better } else { found };
     let found: Vec<NodeId> = found.iter().map(|node| node.id).collect();
@@ -61,7 +64,13 @@ pub(crate) fn nodes(view: &View, text: &str) -> Result<Vec<NodeId>, String> {
         !node.dead && !text.is_empty() && (named || text == "localhost" && local.contains(&&*addresses.ip))
     };
     let all: Vec<NodeId> = view.topology.nodes.values().filter(there).map(|node| node.id).collect();
-    if all.is_empty() { node(view, text).map(|one| vec![one]) } else { Ok(all) }
+    if !all.is_empty() {
+        return Ok(all);
+    }
+    node(view, text).map(|one| vec![one]).or_else(|why| {
+        let living = resolve::nodes_on(view, text).into_iter().filter(|node| !node.dead);
+        Some(living.map(|node| node.id).collect::<Vec<_>>()).filter(|all| !all.is_empty()).ok_or(why)
+    })
 }
 
 /// Whether a node is reached at `host:port`.

@@ -1,7 +1,7 @@
 //! The verbs that run several servers under one process.
 
+use crate::machine::Host;
 use clap::Args;
-use std::net::IpAddr;
 use std::path::PathBuf;
 
 /// The settings of its data nodes that `capstan machine` decides itself.
@@ -39,12 +39,12 @@ pub(crate) struct DevArgs {
 
 #[derive(Args)]
 pub(crate) struct MachineArgs {
-    /// The three (or five) machines, this one among them; the same list on each
-    #[arg(required = true, value_name = "IP", value_delimiter = ',')]
-    pub(crate) machines: Vec<IpAddr>,
-    /// Which of them this is; default: the one whose address this machine has
-    #[arg(long, value_name = "IP")]
-    pub(crate) bind: Option<IpAddr>,
+    /// The three (or five) machines by host name or IP address, this one among them; the same list on each
+    #[arg(required = true, value_name = "HOST", value_delimiter = ',')]
+    pub(crate) machines: Vec<Host>,
+    /// Which of them this is, or the IP address to listen on; default: the one with this machine's host name or address
+    #[arg(long, value_name = "HOST")]
+    pub(crate) bind: Option<Host>,
     /// The data nodes listen on this port and the next, the meta server 50 above; the same on each machine
     #[arg(long, default_value = "7000", value_parser = clap::value_parser!(u16).range(1..=55_534))]
     pub(crate) port: u16,

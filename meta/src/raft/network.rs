@@ -38,9 +38,13 @@ pub(crate) struct Links {
     env: Env,
     secret: Secret,
     open: Arc<Mutex<BTreeMap<String, Arc<Peer>>>>,
+    detours: Arc<Mutex<Detours>>,
     /// Set when another member says that this server was removed from the group.
     removed: watch::Sender<bool>,
 }
+
+/// For a member's number and recorded address, the address where it answers instead.
+type Detours = BTreeMap<(u64, String), String>;
 
 struct Peer {
     client: RaftClient<Channel>,
@@ -52,7 +56,7 @@ pub(crate) const REMOVED: &str = "this server was removed from the group";
 
 impl Links {
     pub(crate) fn new(env: Env, secret: Secret) -> Self {
-        Self { env, secret, open: Arc::default(), removed: watch::channel(false).0 }
+        Self { env, secret, open: Arc::default(), detours: Arc::default(), removed: watch::channel(false).0 }
     }
 
     /// Becomes true when another member says that this server was removed.
@@ -73,6 +77,11 @@ impl Links {
         let peer = Arc::new(Peer { client, reachable: AtomicBool::new(true) });
         open.insert(address.to_owned(), Arc::clone(&peer));
         Ok(peer)
+    }
+
+    /// Sends Raft's messages for these members, and no others, to another address than the recorded one.
+    pub(crate) fn set_detours(&self, detours: Detours) {
+        *self.detours.lock() = detours;
     }
 
     /// Forgets the channels to addresses that nobody has any more.
@@ -185,7 +194,9 @@ impl Link {
         let unreachable = |status: Status| RPCError::Unreachable(Unreachable::new(&status));
         let packed = wire::pack(kind, &(self.ends, asked));
         let packed = packed.map_err(|why| unreachable(Status::internal(why.to_string())))?;
-        let answer = self.links.call(&self.address, packed, limit).await.map_err(unreachable)?;
+        let detour = self.links.detours.lock().get(&(self.ends.to.id, self.address.clone())).cloned();
+        let address = detour.as_deref().unwrap_or(&self.address);
+        let answer = self.links.call(address, packed, limit).await.map_err(unreachable)?;
         let answer: Result<A, RaftError<u64, E>> = wire::unpack(&answer).map_err(unreachable)?;
         answer.map_err(|error| RPCError::RemoteError(RemoteError::new(self.ends.to.id, error)))
     }

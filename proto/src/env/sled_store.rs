@@ -31,6 +31,22 @@ const CACHE_BYTES: u64 = 32 << 20;
 const LET_GO_LOOK_EVERY: Duration = Duration::from_millis(10);
 const LET_GO_LOOKS: u32 = 200;
 
+/// Makes the path to a directory durable: any part of it may have just been created. It stops at a mount point, and at
+/// a directory that this process cannot write to: it created nothing beyond those.
+fn sync_ancestors(dir: &Path) -> io::Result<()> {
+    use rustix::fs::{Access, access, stat};
+    let device = stat(dir)?.st_dev;
+    let may_be_changed = |dir: &&Path| {
+        stat(*dir).is_ok_and(|stat| stat.st_dev == device)
+            && access(*dir, Access::READ_OK | Access::WRITE_OK).is_ok()
+    };
+    dir.canonicalize()?
+        .ancestors()
+        .skip(1)
+        .take_while(may_be_changed)
+        .try_for_each(|dir| File::open(dir)?.sync_all())
+}
+
 /// One sled tree in a folder, with the descriptor through which its file is synced.
 pub(super) struct SledStore {
     db: sled::Db,
@@ -58,6 +74,7 @@ impl SledStore {
         let file = File::open(dir.join("db"))?;
         file.sync_data()?;
         File::open(dir)?.sync_all()?;
+        sync_ancestors(dir)?;
         Ok(Self { db, file })
     }
 

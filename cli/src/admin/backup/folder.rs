@@ -67,7 +67,11 @@ pub(super) struct Draft {
 impl Draft {
     pub(super) fn begin(dir: &Path) -> Result<Self, Ended> {
         fs::create_dir_all(dir).map_err(at(dir))?;
-        if fs::read_dir(dir).map_err(at(dir))?.next().is_some() {
+        // The root of a fresh volume holds `lost+found`.
+        if fs::read_dir(dir)
+            .map_err(at(dir))?
+            .any(|entry| !entry.is_ok_and(|it| it.file_name() == "lost+found"))
+        {
             return Err(at(dir)("it is not empty: give each backup a folder of its own"));
         }
         Ok(Self { dir: dir.to_owned(), manifest: create(&dir.join(UNFINISHED))?, files: Vec::new() })

@@ -22,7 +22,9 @@ pub(super) async fn run(args: RemoveNodeArgs) -> Result<Ended, Ended> {
     let mut nodes = BTreeSet::new();
     for name in &args.nodes {
         // A host stands for its dead nodes, too.
-        let dead = view.topology.nodes.values().filter(|row| row.dead && row.addresses.ip == *name);
+        let dead = view.topology.nodes.values().filter(|row| {
+            row.dead && [&row.addresses.ip, &row.addresses.hostname].contains(&name) && !name.is_empty()
+        });
         let dead: Vec<_> = dead.map(|row| row.id).collect();
         match names::nodes(&view, name) {
             Err(why) if dead.is_empty() => return Err(Ended::refused(why)),
