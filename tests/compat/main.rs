@@ -13,6 +13,7 @@ mod exceptions;
 mod files;
 mod import;
 mod migrate;
+mod newer;
 mod pair;
 mod random;
 mod random_collections;
