@@ -94,7 +94,12 @@ impl RedisCli {
             println!("SKIPPED: redis-cli is not installed (Debian package redis-tools)");
             return None;
         };
-        Some(Self { program, output: tempfile::tempdir().expect("a temporary folder") })
+        Some(Self::at(program))
+    }
+
+    /// This build of it, or of valkey-cli.
+    pub(crate) fn at(program: PathBuf) -> Self {
+        Self { program, output: tempfile::tempdir().expect("a temporary folder") }
     }
 
     /// Runs `redis-cli --cluster`, types `yes` whenever it asks, and returns whether it ended well, and what it printed.

@@ -4,6 +4,7 @@
 //! Each test has one of the three sizes; `CAPSTAN_NODES=7` gives all of them that one.
 
 mod fix;
+mod newer;
 mod verbs;
 
 use crate::counting::Counting;
@@ -28,7 +29,13 @@ struct Cluster {
 
 /// Runs a test on a cluster of so many nodes. Afterwards it is well, and the checker has noticed only what the test excused.
 fn on(nodes: usize, test: impl FnOnce(&mut Cluster)) {
-    let Some(cli) = RedisCli::found() else { return };
+    if let Some(cli) = RedisCli::found() {
+        with(cli, nodes, test);
+    }
+}
+
+/// The same with a certain tool.
+fn with(cli: RedisCli, nodes: usize, test: impl FnOnce(&mut Cluster)) {
     let count = std::env::var("CAPSTAN_NODES").map_or(nodes, |text| text.parse().expect("a number"));
     let group = Group::start();
     let nodes = Nodes::start(&group, count);

@@ -4,6 +4,7 @@
 pub mod deadline;
 pub mod dev;
 pub mod matrix;
+pub mod newer;
 pub mod process;
 pub mod timing;
 pub mod wire;
