@@ -1,19 +1,27 @@
 //! The log of a process: one line an event on stderr, quiet unless something is worth knowing; and what a panic does.
 //!
-//! The lines of a server are written by a thread of their own ([`lines`]). A verb that asks and ends writes its few itself.
+//! The lines of a server are written by a thread of their own ([`lines`]). A subcommand that asks and ends writes its few itself.
+//! Identical lines are rate-limited ([`repeats`]). A data node's level and format follow its settings.
 
 mod lines;
+mod repeats;
 
 use crate::args::{Cli, LogFormat, Verb};
 use crate::output;
+use capstan_node::config::{Config, Key};
+use capstan_node::core::NodeCore;
+use capstan_proto::env::Env;
 use capstan_proto::panics;
 use lines::Lines;
+use repeats::Repeats;
 use std::fs::File;
 use std::io::{self, IsTerminal, Write};
 use std::os::fd::AsFd;
 use std::sync::{Arc, OnceLock};
-use tracing_subscriber::EnvFilter;
 use tracing_subscriber::fmt::writer::BoxMakeWriter;
+use tracing_subscriber::layer::SubscriberExt;
+use tracing_subscriber::util::SubscriberInitExt;
+use tracing_subscriber::{EnvFilter, Layer, Registry, reload};
 
 /// openraft names every unreachable peer at ERROR on every try; the servers say the same once, in their own words.
 const SERVER_FILTER: &str = "info,openraft=off,sled=warn,h2=warn,hyper=warn,tonic=warn,tower=warn";
@@ -21,6 +29,18 @@ const ADMIN_FILTER: &str = "warn,openraft=off";
 
 /// What a server says, once it has a log.
 static LINES: OnceLock<Arc<Lines>> = OnceLock::new();
+
+type Output = Box<dyn Layer<Registry> + Send + Sync>;
+
+/// What can change the log of a running server.
+struct Controls {
+    /// `--log`, if it is valid.
+    directives: String,
+    set_filter: Box<dyn Fn(EnvFilter) + Send + Sync>,
+    output: reload::Handle<Output, Registry>,
+}
+
+static CONTROLS: OnceLock<Controls> = OnceLock::new();
 
 /// Starts logging and makes every panic that is not contained end the process.
 pub(crate) fn start(cli: &Cli) {
@@ -48,42 +68,96 @@ pub(crate) fn start(cli: &Cli) {
         | Verb::Man(_) => false,
     };
     let default = if serves { SERVER_FILTER } else { ADMIN_FILTER };
-    let filter = match cli.log.as_deref().map(|text| EnvFilter::try_new(format!("{default},{text}"))) {
-        None => EnvFilter::new(default),
-        Some(Ok(filter)) => filter,
-        Some(Err(why)) => {
-            error(&format!("--log: {why}; logging as usual"));
-            EnvFilter::new(default)
-        }
-    };
-    let writer = match serves.then(write_aside) {
-        Some(Ok(lines)) => BoxMakeWriter::new(Arc::clone(LINES.get_or_init(|| lines))),
-        Some(Err(why)) => {
-            error(&format!("the log has no thread of its own: {why}"));
-            BoxMakeWriter::new(io::stderr)
-        }
-        None => BoxMakeWriter::new(io::stderr),
-    };
-    // What goes wrong with a line is told to nobody: the way to tell is what went wrong.
-    let log =
-        tracing_subscriber::fmt().with_env_filter(filter).with_writer(writer).log_internal_errors(false);
-    // A second start in one process (tests) keeps the first logger.
-    let _ = match cli.log_format {
-        LogFormat::Text => log.with_ansi(io::stderr().is_terminal()).try_init(),
-        LogFormat::Json => log.json().flatten_event(true).try_init(),
-    };
+    let mut directives = cli.log.clone().unwrap_or_default();
+    if let Err(why) = EnvFilter::try_new(format!("{default},{directives}")) {
+        error(&format!("--log is invalid and ignored: {why}"));
+        directives.clear();
+    }
+    let repeats = serves.then(|| Repeats::new(Env::real().clock));
+    match repeats.clone().map(write_aside) {
+        Some(Ok(lines)) => drop(LINES.set(lines)),
+        Some(Err(why)) => error(&format!("cannot start the log thread, writing directly: {why}")),
+        None => {}
+    }
+    let (output, output_handle) = reload::Layer::new(output(cli.log_format));
+    let (filter, filter_handle) = reload::Layer::new(EnvFilter::new(format!("{default},{directives}")));
+    // A second start in one process (tests) keeps the first logger. Reloading fails only if the logger is gone.
+    let _ = Registry::default().with(output).with(repeats).with(filter).try_init();
+    let set_filter = Box::new(move |filter: EnvFilter| drop(filter_handle.reload(filter)));
+    let _ = CONTROLS.set(Controls { directives, set_filter, output: output_handle });
     if serves {
         std::panic::set_hook(Box::new(on_panic));
     }
 }
 
+fn output(format: LogFormat) -> Output {
+    let writer = match LINES.get() {
+        Some(lines) => BoxMakeWriter::new(Arc::clone(lines)),
+        None => BoxMakeWriter::new(io::stderr),
+    };
+    // A line that cannot be written cannot be reported either.
+    let layer = tracing_subscriber::fmt::layer().with_writer(writer).log_internal_errors(false);
+    match format {
+        LogFormat::Text => layer.with_ansi(io::stderr().is_terminal()).boxed(),
+        LogFormat::Json => layer.json().flatten_event(true).boxed(),
+    }
+}
+
+/// Applies a data node's `log-format` and `loglevel`. Without a `loglevel`, a plain level in `--log` becomes its value.
+pub(crate) fn configure(config: &Config) {
+    let Some(controls) = CONTROLS.get() else { return };
+    if config.shown(Key::LogFormat) == "json" {
+        let _ = controls.output.reload(output(LogFormat::Json));
+    }
+    if config.is_configured(Key::Loglevel) {
+        return set_level(&config.shown(Key::Loglevel));
+    }
+    for directive in controls.directives.to_ascii_lowercase().split(',') {
+        match directive {
+            "trace" | "debug" => config.preset(Key::Loglevel, "debug"),
+            "warn" | "error" => config.preset(Key::Loglevel, "warning"),
+            "off" => config.preset(Key::Loglevel, "nothing"),
+            _ => {}
+        }
+    }
+}
+
+/// Follows `CONFIG SET loglevel` from now on. Within a runtime.
+pub(crate) fn follow_loglevel(core: Arc<NodeCore>) {
+    let (mut changes, mut level) = (core.config.watch(), core.config.shown(Key::Loglevel));
+    tokio::spawn(async move {
+        while changes.changed().await.is_ok() {
+            let wanted = core.config.shown(Key::Loglevel);
+            if wanted != level {
+                set_level(&wanted);
+                level = wanted;
+            }
+        }
+    });
+}
+
+/// Sets one of Redis' levels. The directives of `--log` for single modules stay in force.
+fn set_level(loglevel: &str) {
+    let Some(Controls { directives, set_filter, .. }) = CONTROLS.get() else { return };
+    let level = match loglevel {
+        "nothing" => return set_filter(EnvFilter::new("off")),
+        "warning" => "warn",
+        "verbose" => "info,capstan=debug",
+        "debug" => "debug",
+        _ => "info",
+    };
+    set_filter(EnvFilter::new(format!("{SERVER_FILTER},{directives},{level}")));
+}
+
 /// Starts the thread that writes a server's lines. It has stderr for itself: whoever else writes there may take the lock that
 /// the standard library has for it, and must not wait for a reader that hangs.
-fn write_aside() -> io::Result<Arc<Lines>> {
+fn write_aside(repeats: Repeats) -> io::Result<Arc<Lines>> {
     let out = File::from(io::stderr().as_fd().try_clone_to_owned()?);
     let lines = Arc::new(Lines::default());
     let writer = Arc::clone(&lines);
-    std::thread::Builder::new().name("log".into()).spawn(move || writer.write_to(out))?;
+    std::thread::Builder::new()
+        .name("log".into())
+        .spawn(move || writer.write_to(out, || repeats.report()))?;
     Ok(lines)
 }
 
@@ -110,12 +184,12 @@ fn on_panic(panic: &std::panic::PanicHookInfo<'_>) {
     let text = panic.payload_as_str().unwrap_or("no text");
     let place = panic.location().map(ToString::to_string).unwrap_or_default();
     if panics::is_contained() {
-        tracing::warn!(place, "foreign code stopped at what it read: {text}");
+        tracing::warn!(place, "a library panicked on its input: {text}");
         return;
     }
     let thread = std::thread::current().name().unwrap_or("unnamed").to_owned();
     let trace = std::backtrace::Backtrace::force_capture();
-    tracing::error!(place, thread, "panic, the process ends: {text}\n{trace}");
+    tracing::error!(place, thread, "panic, the process exits: {text}\n{trace}");
     end();
     std::process::abort();
 }

@@ -88,13 +88,13 @@ pub enum MetaError {
         error: io::Error,
     },
     /// openraft stopped: its storage failed. What was acknowledged is on the other servers.
-    #[error("this meta server cannot go on: {0}")]
+    #[error("this meta server cannot continue: {0}")]
     Stopped(String),
     /// The leader said so, for an operator: the process is to go on as the program that now lies at its path.
-    #[error("this meta server starts anew")]
+    #[error("this meta server is restarting")]
     Renewed,
     /// Another member said so, or the membership does.
-    #[error("this server was removed from the meta group; its folder is of no more use")]
+    #[error("this server was removed from the meta group; its directory can be deleted")]
     Removed,
 }
 
@@ -240,7 +240,7 @@ async fn answer(door: Door, host: Arc<Host>, listener: Box<dyn Listener>, end: i
         .add_service(sized!(v1::nodes_server::NodesServer::new(NodesService(Arc::clone(&host)))))
         .add_service(sized!(v1::watch_server::WatchServer::new(WatchService::new(host))));
     if let Err(error) = server.serve_with_incoming_shutdown(incoming(door, listener), end).await {
-        tracing::error!(%error, "the port is closed");
+        tracing::error!(%error, "the listener has failed");
     }
 }
 
@@ -268,7 +268,7 @@ async fn take_part(
         // A restart between this and the first entry of the log does it again.
         raft.initialize(founders).await.map_err(MetaError::Stopped)?;
     }
-    tracing::info!(number = seat.id, address = host.address, "this meta server takes part");
+    tracing::info!(number = seat.id, address = host.address, "this server is a member of the meta group");
     let controller = Controller::new(&host.env, raft.clone());
     host.sit(Seated { raft: raft.clone(), controller: Arc::clone(&controller) });
     let mut leading = JoinSet::new();
@@ -321,7 +321,10 @@ async fn found(raft: &MetaRaft) {
         body: Body::Found { group: GroupId(group) },
     };
     match raft.propose(command).await {
-        Ok(_) => tracing::info!(group = ?raft.state().group(), "the meta group is founded"),
+        Ok(_) => tracing::info!(
+            group = raft.state().group().map(tracing::field::display),
+            "the meta group is founded"
+        ),
         Err(error) => tracing::debug!(%error, "the founding is not committed yet"),
     }
 }
@@ -349,6 +352,6 @@ async fn released(store: &Weak<dyn Store>) {
         }
     };
     if tokio::time::timeout(RELEASE_LIMIT, gone).await.is_err() {
-        tracing::warn!("the store is still held by somebody");
+        tracing::warn!("the store is still open at shutdown");
     }
 }

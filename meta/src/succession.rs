@@ -17,7 +17,9 @@ use std::time::Duration;
 pub(crate) fn answers(state: &State, obeys: Option<&v1::Obeyed>, rules: Rules) -> Result<(), &'static str> {
     let Some(obeys) = obeys.filter(|_| rules.on(Rule::LostGroupIsFenced)) else { return Ok(()) };
     if state.group().is_none_or(|ours| ours.0 != obeys.group[..]) {
-        return Err("this node obeys another meta group: give it the right --meta, or see `capstan adopt`");
+        return Err(
+            "this node belongs to another meta group: give it the right --meta, or see `capstan adopt`",
+        );
     }
     match obeys.adopted && state.version().generation == 0 {
         true => Err("this node is adopted, and `capstan adopt` has not restored the cluster state yet"),

@@ -1,4 +1,4 @@
-//! What a leader sees to without being asked: the feature level, and room for new nodes.
+//! The leader's periodic maintenance: the feature level, room for new nodes, and settings from nodes' configurations.
 //!
 //! The level is raised once everybody reads the next one: every member of the meta group, dead or alive, since a log entry
 //! that a member cannot read stops it for good (a lost one is replaced by an operator anyway); and every data node in its
@@ -7,6 +7,10 @@
 //! says that it is lost.
 //! Nodes without a shard that have ended, or are gone for that long, make room when the table of nodes is nearly full.
 //! Who holds the level back is [`Census::behind`], which `capstan status` shows.
+
+mod settings;
+
+pub(crate) use settings::await_level_of;
 
 use crate::controller::Controller;
 use crate::members;
@@ -46,7 +50,8 @@ impl Census<'_> {
     pub fn behind(&self, level: Level, members: &[v1::Member]) -> Vec<String> {
         let servers = members.iter().filter_map(|member| {
             let reads = Level::announced(member.level);
-            let why = if member.reachable { format!("reads {reads}") } else { "does not answer".to_owned() };
+            let why =
+                if member.reachable { format!("supports level {reads}") } else { "unreachable".to_owned() };
             (reads < level).then(|| format!("meta server {} at {} ({why})", member.id, member.address))
         });
         servers.chain(self.nodes_behind(level)).collect()
@@ -68,7 +73,7 @@ impl Census<'_> {
             gone.map(|(row, _)| format!("{}:{}", row.addresses.ip, row.addresses.port)).collect();
         match gone.is_empty() {
             true => String::new(),
-            false => format!("; silent for long, and without a copy of a shard: {}", gone.join(", ")),
+            false => format!("; unreachable for long, and without a copy of a shard: {}", gone.join(", ")),
         }
     }
 
@@ -87,10 +92,11 @@ impl Census<'_> {
                 Some(reads) if reads >= level => Stands::Reads,
                 _ if silence >= GONE && !has_copy => Stands::Gone,
                 _ if silence >= GONE => Stands::Behind(
-                    "silent, and may hold the only copy of its shard: `capstan lost` gives it up".to_owned(),
+                    "unreachable, and may hold the only copy of its shard: `capstan lost` gives it up"
+                        .to_owned(),
                 ),
-                Some(reads) => Stands::Behind(format!("reads {reads}")),
-                None => Stands::Behind("not heard of yet".to_owned()),
+                Some(reads) => Stands::Behind(format!("supports level {reads}")),
+                None => Stands::Behind("no heartbeat yet".to_owned()),
             }
         };
         self.topology.nodes.values().map(|row| (row, stands(row))).collect()
@@ -105,8 +111,8 @@ impl Census<'_> {
         let mut gone: Vec<&NodeRow> = idle.filter(|row| row.dead || silent(row) >= GONE).collect();
         gone.sort_by_key(|row| (!row.dead, std::cmp::Reverse(silent(row))));
         let why = |row: &NodeRow| match row.dead {
-            true => "its process has ended".to_owned(),
-            false => format!("not heard of for {} s", silent(&row).as_secs()),
+            true => "its process has exited".to_owned(),
+            false => format!("unreachable for {} s", silent(&row).as_secs()),
         };
         gone.into_iter().take(over).map(|row| (row.id, row.incarnation, why(row))).collect()
     }
@@ -157,8 +163,9 @@ pub(crate) async fn run(raft: MetaRaft, leases: Arc<Controller>) {
     let mut said = Vec::new();
     let clock = raft.env().clock.clone();
     let mut ear = Ear { office: None, since: clock.boot(), looked: clock.boot() };
+    let mut pause = LOOK_EVERY;
     loop {
-        tokio::time::sleep(LOOK_EVERY).await;
+        tokio::time::sleep(std::mem::replace(&mut pause, LOOK_EVERY)).await;
         leases.look_at_ttl(&raft.state());
         let mine = raft.leads();
         let _kept = raft.keep_level().await;
@@ -169,11 +176,20 @@ pub(crate) async fn run(raft: MetaRaft, leases: Arc<Controller>) {
         let census = Census { topology: state.topology(), reports: &reports, listening };
         let body = match census.topology.level < Level::NEWEST {
             true => raise(&raft, census, &mut said).await,
-            false => make_room(&raft, mine, census),
+            false => batch(&raft, mine, [settings::initial(&state, &reports), evictions(census)].concat()),
         };
         drop(state);
         if let Some(body) = body {
+            let before = raft.level();
             propose(&raft, command(&raft, mine, body)).await;
+            let level = raft.level();
+            if level > before {
+                tracing::info!(
+                    "raised the feature level from {before} to {level}: releases that do not support it can no longer join"
+                );
+                // Settings from nodes' configurations have waited for it.
+                pause = Duration::ZERO;
+            }
         }
     }
 }
@@ -189,7 +205,7 @@ async fn raise(raft: &MetaRaft, census: Census<'_>, said: &mut Vec<String>) -> O
     let Some(level) = next else {
         let behind = if waits.is_empty() { census.behind(Level::NEWEST, &members) } else { waits };
         if *said != behind {
-            tracing::info!(%present, ?behind, "the feature level waits");
+            tracing::info!(waiting_for = behind.join(", "), "the feature level stays at {present}");
             *said = behind;
         }
         return None;
@@ -199,10 +215,17 @@ async fn raise(raft: &MetaRaft, census: Census<'_>, said: &mut Vec<String>) -> O
     Some(Body::Raise { level, evidence })
 }
 
-fn make_room(raft: &MetaRaft, mine: LeaderId, census: Census<'_>) -> Option<Body> {
-    let gone = census.evictable().into_iter();
-    let evict = |(node, incarnation, why)| command(raft, mine, Body::Evict { node, incarnation, why });
-    Some(gone.map(evict).collect::<Vec<_>>()).filter(|all| !all.is_empty()).map(Body::Batch)
+fn evictions(census: Census<'_>) -> Vec<Body> {
+    census
+        .evictable()
+        .into_iter()
+        .map(|(node, incarnation, why)| Body::Evict { node, incarnation, why })
+        .collect()
+}
+
+fn batch(raft: &MetaRaft, mine: LeaderId, bodies: Vec<Body>) -> Option<Body> {
+    let commands: Vec<Command> = bodies.into_iter().map(|body| command(raft, mine, body)).collect();
+    (!commands.is_empty()).then_some(Body::Batch(commands))
 }
 
 /// It rests on reports, so it names the leader that had them (►2), whoever leads by now.
@@ -216,12 +239,9 @@ fn command(raft: &MetaRaft, mine: LeaderId, body: Body) -> Command {
 
 async fn propose(raft: &MetaRaft, command: Command) {
     match raft.propose(command).await {
-        Ok(Outcome::Done { .. }) => tracing::info!(level = %raft.level(), "the meta leader has tidied up"),
-        Ok(Outcome::Rejected(why)) => {
-            tracing::warn!(%why, "what the meta leader wanted to tidy up was rejected")
-        }
-        // Looked at again.
-        Err(error) => tracing::debug!(%error, "not tidied up yet"),
+        Ok(Outcome::Done { .. }) => {}
+        Ok(Outcome::Rejected(why)) => tracing::warn!(%why, "a maintenance command was rejected"),
+        Err(error) => tracing::debug!(%error, "a maintenance command is not committed yet: retrying"),
     }
 }
 
@@ -283,14 +303,18 @@ mod tests {
         let waits = behind(&reports, now, &[]);
         assert_eq!(
             waits,
-            ["node ::1:2 (reads 1)", "node ::1:3 (not heard of yet)", "node ::1:4 (not heard of yet)"]
+            [
+                "node ::1:2 (supports level 1)",
+                "node ::1:3 (no heartbeat yet)",
+                "node ::1:4 (no heartbeat yet)"
+            ]
         );
         // Silent for long, whether heard of once or never.
         let reports = [report(1, life(2), 2, now), report(2, life(2), 0, GONE), report(3, life(2), 2, now)];
         assert_eq!(behind(&reports, GONE, &[]), [""; 0]);
         let server = |id, level, reachable| v1::Member { id, level, reachable, ..v1::Member::default() };
         let waits = behind(&reports, GONE, &[server(1, 2, true), server(2, 0, true), server(3, 0, false)]);
-        assert_eq!(waits, ["meta server 2 at  (reads 1)", "meta server 3 at  (does not answer)"]);
+        assert_eq!(waits, ["meta server 2 at  (supports level 1)", "meta server 3 at  (unreachable)"]);
     }
 
     /// Refused for its level it could give its copy to nobody, and what replaces it starts empty.
@@ -307,7 +331,7 @@ mod tests {
         let census = Census { topology: &topology, reports: &reports, listening: GONE };
         let waits = census.behind(Level::NEWEST, &[]);
         assert!(
-            waits.len() == 1 && waits[0].contains("::1:1 (silent") && waits[0].contains("lost"),
+            waits.len() == 1 && waits[0].contains("::1:1 (unreachable") && waits[0].contains("lost"),
             "{waits:?}"
         );
         topology.set(member(1, true, true));

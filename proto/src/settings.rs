@@ -1,7 +1,7 @@
-//! The settings of a cluster: one row each, with its default, its form and the check of a value (DESIGN 15).
+//! The settings of a cluster: one row each, with its default, its form and the check of a value.
 //!
 //! Settings of one node are not here: they belong to the node's own configuration. Values travel as text in their
-//! canonical form; a value equal to the default is not kept at all.
+//! canonical form. From feature level 6 on a reset to the default is stored too, so that no node's configuration undoes it.
 
 use crate::level::Level;
 use crate::timing::{LEASE_TTL_CEILING_MS, LEASE_TTL_DEFAULT_MS, LEASE_TTL_FLOOR_MS};
@@ -98,6 +98,8 @@ pub const UNFINISHED_CREATE: &str = "unfinished-create";
 pub const UNFINISHED_RESTORE: &str = "unfinished-restore";
 
 const DAY_MS: u64 = 86_400_000;
+/// The start of the description of a setting that is stored but not acted on.
+const NO_EFFECT: &str = "No effect";
 
 /// All settings of the cluster, by name.
 pub static CLUSTER_SETTINGS: &[ClusterSetting] = &[
@@ -106,140 +108,140 @@ pub static CLUSTER_SETTINGS: &[ClusterSetting] = &[
         default: "no",
         form: Form::YesNo,
         unit: "",
-        about: "answer reads although the cluster is down",
+        about: "Serve reads while the cluster is down",
     },
     ClusterSetting {
         name: REPLICA_MIGRATION,
         default: "yes",
         form: Form::YesNo,
         unit: "",
-        about: "give a primary without a replica one of the shard that has most",
+        about: "Move a replica from the shard that has the most to a primary that has none",
     },
     ClusterSetting {
         name: MIGRATION_BARRIER,
         default: "1",
         form: Form::Number { min: 0, max: 1000 },
         unit: "",
-        about: "replicas that a shard keeps when one of them migrates",
+        about: "Replicas that a shard must keep when one of them migrates",
     },
     ClusterSetting {
         name: NODE_TIMEOUT,
         default: "5000",
         form: Form::Clamped { floor: LEASE_TTL_FLOOR_MS, max: LEASE_TTL_CEILING_MS },
         unit: "ms",
-        about: "how long a primary may serve without a word from the meta group",
+        about: "Length of a primary's lease: how long it serves without an answer from the meta group",
     },
     ClusterSetting {
         name: FULL_COVERAGE,
         default: "yes",
         form: Form::YesNo,
         unit: "",
-        about: "refuse all keys while a slot has no owner",
+        about: "Refuse all keys while any slot is not served",
     },
     ClusterSetting {
         name: "databases",
         default: "1",
         form: Form::Number { min: 1, max: 1 },
         unit: "",
-        about: "databases of a cluster: always one",
+        about: "Number of databases; a cluster always has one",
     },
     ClusterSetting {
         name: FAILOVER_MAX_LOSS,
         default: "16777216",
         form: Form::Bytes { max: 1 << 40 },
         unit: "bytes",
-        about: "log that a promoted replica may lack before the restarted primary is waited for",
+        about: "Replication lag up to which a replica is promoted without waiting for the primary to restart",
     },
     ClusterSetting {
         name: HISTORY_LENGTH,
         default: "10000",
         form: Form::Number { min: 100, max: 100_000 },
         unit: "",
-        about: "events kept in the history, 8 MiB of them at most",
+        about: "Number of events kept in the history (8 MiB at most)",
     },
     ClusterSetting {
         name: HOLD_LIMIT,
         default: "2000",
         form: Form::Number { min: 1, max: DAY_MS },
         unit: "ms",
-        about: "how long a planned change may hold commands back",
+        about: "Longest time that a planned failover or slot migration may pause clients",
     },
     ClusterSetting {
         name: LOG_RETENTION,
         default: "0",
         form: Form::Number { min: 0, max: 366 * DAY_MS / 1000 },
         unit: "s",
-        about: "how long nodes keep their log for `backup restore --until`; 0: not at all",
+        about: "How long nodes keep old WAL for `backup restore --until`; 0 disables it",
     },
     ClusterSetting {
         name: LOG_RETENTION_SIZE,
         default: "17179869184",
         form: Form::Bytes { max: 1 << 44 },
         unit: "bytes",
-        about: "what each node keeps for that at most",
+        about: "Most old WAL that each node keeps for log-retention",
     },
     ClusterSetting {
         name: MIGRATION_RATE,
         default: "0",
         form: Form::Bytes { max: 1 << 40 },
         unit: "bytes",
-        about: "what a node copies to other shards in a second; 0: no limit",
+        about: "Most data per second that a node sends in slot migrations; 0 means no limit",
     },
     ClusterSetting {
         name: MIGRATIONS_PER_NODE,
         default: "2",
         form: Form::Number { min: 1, max: 16 },
         unit: "",
-        about: "migrations that a node gives to at a time, and takes of",
+        about: "Concurrent slot migrations that a node sends, and that it receives",
     },
     ClusterSetting {
         name: "min-in-sync",
         default: "1",
         form: Form::Number { min: 0, max: 32 },
         unit: "",
-        about: "replicas beside the primary that a strict write must reach",
+        about: "No effect in this version: replication is asynchronous (see min-replicas-to-write)",
     },
     ClusterSetting {
         name: MIN_REPLICAS_MAX_LAG,
         default: "10",
         form: Form::Number { min: 0, max: DAY_MS / 1000 },
         unit: "s",
-        about: "a replica that is silent longer does not count for min-replicas-to-write",
+        about: "A replica that has not answered for this long does not count for min-replicas-to-write",
     },
     ClusterSetting {
         name: MIN_REPLICAS_TO_WRITE,
         default: "0",
         form: Form::Number { min: 0, max: 32 },
         unit: "",
-        about: "refuse writes with fewer replicas attached",
+        about: "A primary refuses writes while fewer replicas are connected; 0 disables it",
     },
     ClusterSetting {
         name: RESTART_WAIT,
         default: "10000",
         form: Form::Number { min: 0, max: DAY_MS },
         unit: "ms",
-        about: "how long a restarted primary is waited for when the replicas lag too far",
+        about: "How long a failover waits for the primary to restart when all replicas lag by more than failover-max-loss",
     },
     ClusterSetting {
         name: "stalled-member-timeout",
         default: "1000",
         form: Form::Number { min: 10, max: DAY_MS },
         unit: "ms",
-        about: "a silent member of the in-sync set is removed after this",
+        about: "No effect in this version: replication is asynchronous",
     },
     ClusterSetting {
         name: "strict-reads",
         default: "lease",
         form: Form::Word(&["lease"]),
         unit: "",
-        about: "what a strict read rests on (this version: the lease)",
+        about: "No effect in this version: reads on a primary always rely on its lease",
     },
     ClusterSetting {
         name: "write-safety",
         default: "async",
         form: Form::Word(&["async"]),
         unit: "",
-        about: "when a write is acknowledged (this version: async)",
+        about: "When a write is acknowledged; this version has only asynchronous replication",
     },
 ];
 
@@ -287,6 +289,12 @@ impl ClusterSetting {
             MIGRATION_RATE | MIGRATIONS_PER_NODE => Level::FOURTH,
             _ => Level::FIRST,
         }
+    }
+
+    /// Whether this version stores the setting but does not act on it.
+    #[must_use]
+    pub fn has_no_effect(&self) -> bool {
+        self.about.starts_with(NO_EFFECT)
     }
 
     /// The value in its canonical form, or what would be one. The empty text stands for the default.
@@ -337,6 +345,25 @@ impl ClusterSetting {
     }
 }
 
+/// The known name that a mistyped one most likely means.
+pub fn closest<'a>(typed: &str, known: impl IntoIterator<Item = &'a str>) -> Option<&'a str> {
+    /// A shorter part of a name matches too many.
+    const PART_MIN: usize = 6;
+    let typed = typed.chars().take(VALUE_MAX).collect::<String>().to_ascii_lowercase().replace('_', "-");
+    let scored = known.into_iter().map(|name| (strsim::osa_distance(&typed, name), name));
+    let near = scored.filter(|(edits, name)| {
+        *edits <= 1 + typed.len() / 6 || typed.len() >= PART_MIN && name.contains(&typed)
+    });
+    near.min().map(|(_, name)| name)
+}
+
+/// ` (did you mean 'NAME'?)` for a mistyped setting of the cluster; empty if no name is close.
+#[must_use]
+pub fn suggestion(typed: &str) -> String {
+    let name = closest(typed, CLUSTER_SETTINGS.iter().map(|row| row.name)).filter(|name| *name != typed);
+    name.map(|name| format!(" (did you mean '{name}'?)")).unwrap_or_default()
+}
+
 /// Redis' memory sizes: `k`, `m`, `g` are powers of 1000, `kb`, `mb`, `gb` powers of 1024.
 fn bytes_of(text: &str) -> Option<u64> {
     let digits = text.bytes().take_while(u8::is_ascii_digit).count();
@@ -362,9 +389,11 @@ impl Topology {
         Some(self.settings.get(row.name).map_or(row.default, String::as_str))
     }
 
-    /// The settings that an operator has changed, with their values.
+    /// The settings that differ from their defaults, with their values.
     pub fn changed_settings(&self) -> impl Iterator<Item = (&String, &String)> {
-        self.settings.iter().filter(|(name, _)| !is_mark(name))
+        self.settings.iter().filter(|(name, value)| {
+            !is_mark(name) && ClusterSetting::find(name).is_none_or(|row| row.default != value.as_str())
+        })
     }
 
     /// Whether a yes-or-no setting is on.
@@ -396,6 +425,14 @@ mod tests {
             assert_eq!(row.check(""), Ok(same), "{}", row.name);
             assert!(row.default.len() <= VALUE_MAX && !row.about.is_empty());
         }
+    }
+
+    #[test]
+    fn a_mistyped_name_gets_the_closest_one_and_a_foreign_name_gets_none() {
+        for typed in ["cluster-node-timout", "CLUSTER_NODE_TIMEOUT", "node-timeout"] {
+            assert_eq!(suggestion(typed), " (did you mean 'cluster-node-timeout'?)", "{typed}");
+        }
+        assert_eq!(["maxmemory", "", "x", MIGRATION_RATE].map(suggestion), [""; 4]);
     }
 
     #[test]

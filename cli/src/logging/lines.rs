@@ -13,6 +13,9 @@ const WAITING_MAX: usize = 1 << 20;
 /// Whoever ends the process waits no longer than this for what was said before.
 const FLUSH_MAX: Duration = Duration::from_secs(1);
 
+/// How often an idle writer wakes.
+const TICK: Duration = Duration::from_secs(5);
+
 /// The lines of a log.
 #[derive(Debug, Default)]
 pub(crate) struct Lines {
@@ -35,9 +38,11 @@ struct State {
 
 impl Lines {
     /// Writes what is said, in its order, for ever. One call a line: several processes may share what is written to.
-    pub(crate) fn write_to(&self, mut out: impl Write) {
+    /// `tick` is called at least every [`TICK`], and may log.
+    pub(crate) fn write_to(&self, mut out: impl Write, tick: impl Fn()) {
         let mut flows = true;
         loop {
+            tick();
             let (lines, lost) = self.next(flows);
             if let Some(lost) = lost {
                 // It stands behind the lines that were taken, which are older than those that did not fit.
@@ -57,8 +62,8 @@ impl Lines {
         if state.waiting.is_empty() {
             self.written.notify_all();
         }
-        self.more
-            .wait_while(&mut state, |state| state.waiting.is_empty() && !(flows && state.lost > state.told));
+        let is_idle = |state: &mut State| state.waiting.is_empty() && !(flows && state.lost > state.told);
+        self.more.wait_while_for(&mut state, is_idle, TICK);
         (state.writing, state.bytes) = (true, 0);
         let news = flows && state.lost > state.told;
         if news {

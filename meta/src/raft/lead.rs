@@ -82,10 +82,14 @@ impl Lead {
             *since = now.map(|leader| (leader, self.clock.boot()));
             match now {
                 Some(leader) if leader.node == self.me => {
-                    tracing::info!(%leader, "this server leads the meta group")
+                    tracing::info!(term = leader.term, "this server was elected leader of the meta group")
                 }
-                Some(leader) => tracing::info!(%leader, "the meta group has a leader"),
-                None => tracing::warn!("the meta group has no leader that hears from a quorum"),
+                Some(leader) => tracing::info!(
+                    term = leader.term,
+                    "meta server {} is the leader of the meta group",
+                    leader.node
+                ),
+                None => tracing::warn!("the meta group has no leader with a quorum"),
             }
         }
     }

@@ -122,7 +122,7 @@ impl LogStore {
             from = [last, &[0][..]].concat();
             for (_, bytes) in &page {
                 let entry: Entry =
-                    codec::decode(FORMAT, bytes).map_err(|why| unreadable("a log entry", &why))?;
+                    codec::decode(FORMAT, bytes).map_err(|why| unreadable("a Raft log entry", &why))?;
                 mirror.insert(entry, bytes.len());
             }
         }
@@ -178,7 +178,7 @@ fn check_whole(mirror: &Mirror) -> io::Result<()> {
     let mut next = mirror.purged.map(|purged| purged.index + 1);
     for index in mirror.entries.keys() {
         if next.is_some_and(|next| next != *index) {
-            return Err(unreadable("the log", &format!("no entry before {index}")));
+            return Err(unreadable("the Raft log", &format!("no entry before {index}")));
         }
         next = Some(index + 1);
     }

@@ -74,14 +74,14 @@ const HAND_OVER_LIMIT: Duration = Duration::from_millis(2 * ELECTION_MAX_MS + 15
 
 const _: () = assert!(
     LAG_MAX > SNAPSHOT_EVERY + SNAPSHOT_STEPS * SNAPSHOT_STEP,
-    "a snapshot must be able to end a lag (CRATES 1.3.10)"
+    "a snapshot must be able to end a lag"
 );
 
 /// Why a linearizable read was not confirmed.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 pub enum ReadError {
     /// This server does not lead, or does not hear from a quorum.
-    #[error("this meta server does not lead the group{}", leader.as_deref().map(|at| format!("; {at} does")).unwrap_or_default())]
+    #[error("this meta server is not the leader{}", leader.as_deref().map(|at| format!("; the leader is {at}")).unwrap_or_default())]
     NotLeader {
         /// Who leads, HOST:PORT, if that is known and somebody else.
         leader: Option<String>,
@@ -355,7 +355,7 @@ impl MetaRaft {
                 return fatal.to_string();
             }
             if metrics.changed().await.is_err() {
-                return "openraft ended".to_owned();
+                return "Raft has stopped".to_owned();
             }
         }
     }
@@ -430,7 +430,7 @@ async fn look_after_the_log(shared: std::sync::Weak<Shared>) {
         let hangs = hang.look(shared.log.journal().work(), shared.env.clock.boot());
         let hangs_ms = u64::try_from(hangs.as_millis()).unwrap_or(u64::MAX);
         if hangs_ms != 0 && shared.hangs_ms.load(Ordering::Relaxed) == 0 {
-            tracing::error!(hangs_ms, "the disk does not answer");
+            tracing::error!(hangs_ms, "the disk is stalled");
         }
         shared.hangs_ms.store(hangs_ms, Ordering::Relaxed);
         if shared.log.bytes() > LOG_BYTES_MAX && shared.raft.trigger().snapshot().await.is_err() {

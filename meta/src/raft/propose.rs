@@ -35,19 +35,19 @@ const GATHER_BYTES_MAX: usize = 1 << 20;
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 pub enum ProposeError {
     /// This server does not lead, or does not hear from a quorum: nothing was written here.
-    #[error("this meta server does not lead the group{}", leader.as_deref().map(|at| format!("; {at} does")).unwrap_or_default())]
+    #[error("this meta server is not the leader{}", leader.as_deref().map(|at| format!("; the leader is {at}")).unwrap_or_default())]
     NotLeader {
         /// Who leads, HOST:PORT, if that is known and somebody else.
         leader: Option<String>,
     },
     /// Too much is waiting, or it waited too long for its turn: nothing was written.
-    #[error("the meta leader is too busy: nothing was done, ask again")]
+    #[error("the meta leader is too busy: nothing was done, try again")]
     Busy,
     /// It was written and not answered: it may have been done, or may still be. The same request id asks again.
-    #[error("outcome unknown: {0}; ask again with the same request id")]
+    #[error("outcome unknown: {0}; retry with the same request id")]
     Unknown(String),
     /// It could hold up everything behind it: nothing was written.
-    #[error("this change takes {bytes} bytes, the log takes {most} at most: send it in parts")]
+    #[error("this change takes {bytes} bytes, a Raft log entry holds {most} at most: send it in parts")]
     TooLarge {
         /// Its size.
         bytes: usize,
@@ -217,7 +217,7 @@ async fn submit(env: &Env, raft: &Raft, lead: &Lead, mut items: Vec<Item>, place
 /// The second may still stand in a third server's log, and be committed from there: so neither is a refusal.
 fn lost(error: &ClientWriteError<u64, MetaNode>) -> ProposeError {
     ProposeError::Unknown(match error {
-        ClientWriteError::ForwardToLeader(_) => "this server lost its leadership meanwhile".to_owned(),
+        ClientWriteError::ForwardToLeader(_) => "this server lost its leadership in the meantime".to_owned(),
         ClientWriteError::ChangeMembershipError(error) => error.to_string(),
     })
 }
@@ -231,7 +231,7 @@ fn refuse(items: Vec<Item>, error: &ProposeError) {
 
 fn hand_out(items: Vec<Item>, response: ClientWriteResponse<TypeConfig>) {
     let Reply::Applied { outcome, repeated, members_repeated } = response.data else {
-        return refuse(items, &ProposeError::Unknown("the entry was none of a command".to_owned()));
+        return refuse(items, &ProposeError::Unknown("the Raft log entry was not a command".to_owned()));
     };
     if items.len() == 1 {
         for item in items {
@@ -240,7 +240,7 @@ fn hand_out(items: Vec<Item>, response: ClientWriteResponse<TypeConfig>) {
         return;
     }
     let Outcome::Done { done: Done::Batch(outcomes), .. } = outcome else {
-        return refuse(items, &ProposeError::Unknown(format!("a batch was answered with {outcome:?}")));
+        return refuse(items, &ProposeError::Unknown("the batch was not applied as a batch".to_owned()));
     };
     for ((item, outcome), repeated) in items.into_iter().zip(outcomes).zip(members_repeated) {
         let _ = item.answer.send(Ok(Proposed { outcome, repeated }));

@@ -51,7 +51,7 @@ impl Kind {
             5 => Ok(Self::Status),
             6 => Ok(Self::Invite),
             7 => Ok(Self::Renew),
-            other => Err(Status::unimplemented(format!("no message of kind {other} is known"))),
+            other => Err(Status::unimplemented(format!("unknown message kind {other}"))),
         }
     }
 }

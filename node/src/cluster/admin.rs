@@ -129,7 +129,7 @@ pub enum AdminError {
         redis: Option<String>,
     },
     /// It cannot be reached, or has no leader: nothing was proposed.
-    #[error("the meta group cannot be asked: {0}")]
+    #[error("the meta group is unreachable: {0}")]
     Unreachable(String),
     /// The answer was lost: the change may or may not happen.
     #[error("the outcome is unknown: {0}")]

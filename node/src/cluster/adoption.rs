@@ -112,7 +112,7 @@ impl Ties<'_> {
         self.groups.iter().try_for_each(|way| way.turn_to(servers))?;
         self.core.allegiance.adopter.send_if_modified(|adopter| adopter.replace(group) != Some(group));
         self.supervisor.iter().for_each(|supervisor| supervisor.say(Word::Adopted));
-        tracing::info!(%group, servers, "this node is adopted");
+        tracing::info!(%group, servers, "a new meta group has adopted this node");
         Ok(())
     }
 

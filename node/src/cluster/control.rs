@@ -58,7 +58,7 @@ pub enum ControlError {
     Register(#[from] RegisterError),
     /// Another process took over this node id.
     #[error(
-        "node {node} is registered in life {theirs} now, this process was life {ours}: it stops serving and ends"
+        "node {node} has registered again as incarnation {theirs}: this process (incarnation {ours}) stops serving and exits"
     )]
     Replaced {
         /// The node.
@@ -69,7 +69,7 @@ pub enum ControlError {
         theirs: Incarnation,
     },
     /// This life was declared lost while nobody heard of it.
-    #[error("node {node} was declared lost in life {ours}: it ends, and the next life begins as a replica")]
+    #[error("node {node} was declared lost in incarnation {ours}: it exits, and restarts as a replica")]
     DeclaredLost {
         /// The node.
         node: NodeId,
@@ -78,11 +78,11 @@ pub enum ControlError {
     },
     /// The lost group had registered this life, and told nobody.
     #[error(
-        "the group that has adopted this node does not know its life {0}: it ends, and the next one registers"
+        "the meta group that adopted this node does not know its incarnation {0}: it exits, and registers again after the restart"
     )]
     Unknown(Incarnation),
     /// A part of it stopped, which none may.
-    #[error("the control path lost its {0}")]
+    #[error("an internal task of the control path has stopped: {0}")]
     Lost(&'static str),
     /// Its thread or runtime could not be made.
     #[error("the control path cannot start: {0}")]
@@ -123,7 +123,8 @@ pub async fn run(core: Arc<NodeCore>, config: ControlConfig) -> Result<(), Contr
     if node != identity.node {
         return Err(ControlError::Lost("identity"));
     }
-    tracing::info!(%node, group = ?identity.group, last = ?identity.last, "this node");
+    let last_incarnation = identity.last.map(|last| last.counter);
+    tracing::info!(id = %node, group = identity.group.map(tracing::field::display), last_incarnation, "opened the data directory");
     let supervisor = config.supervisor.as_deref();
     let ties = Ties { core: &core, folder: folder.clone(), groups: groups.clone(), supervisor };
     adopted.iter().try_for_each(|adoption| ties.turn(adoption))?;
@@ -173,7 +174,7 @@ async fn live(
         registered => registered?,
     };
     let Some(obeyed) = identity.group else { return Err(ControlError::Lost("group")) };
-    tracing::info!(%node, %incarnation, group = %obeyed, "registered");
+    tracing::info!(incarnation = incarnation.counter, group = %obeyed, "registered with the meta group");
 
     let mut life = Life::new(Arc::clone(&core), (node, incarnation), (leader, any), folder);
     life.program_began = supervisor.and_then(Supervised::began).unwrap_or(core.started);
@@ -224,7 +225,7 @@ async fn open(core: &Arc<NodeCore>) -> Result<(Opened, Option<Adoption>), Contro
         let (identity, adopted) = (folder.identity()?, folder.adoption()?);
         // It is only remembered: what cannot be read is fetched anew.
         let saved = folder.cluster_state().unwrap_or_else(|error| {
-            tracing::warn!(%error, "the cluster state is not remembered");
+            tracing::warn!(%error, "cannot read the cached cluster state: fetching it from the meta group");
             None
         });
         let saved = saved.filter(|saved| saved.topology.group == identity.group || adopted.is_some());
@@ -309,7 +310,7 @@ impl Tasks {
     async fn first_end(&mut self) -> &'static str {
         match self.set.join_next().await {
             Some(Ok(name)) => name,
-            Some(Err(_)) => "task: it panicked",
+            Some(Err(_)) => "it panicked",
             None => "tasks",
         }
     }

@@ -75,7 +75,7 @@ impl Gathering {
                 biased;
                 _ = dropped => {}
                 () = stands_still(&shared, number) => {
-                    tracing::warn!(%slot, "no key has moved for one hold-limit: those that are elsewhere count as missing");
+                    tracing::warn!(%slot, "the migration of this slot has made no progress for hold-limit: keys on the other shard count as missing");
                 }
             }
             shared.gatherings.slots.lock().remove(&number);

@@ -2,7 +2,7 @@
 //!
 //! It decides when to send (every tenth of a TTL, and at once when something changed), and when a server that does not
 //! answer is left for another. What a grant is worth is the lease's word (`lease.rs`). It runs on the control path's
-//! own thread and waits for nothing but the network: no lane, script or disk can delay it (DESIGN 5).
+//! own thread and waits for nothing but the network: no lane, script or disk can delay it.
 
 use super::addresses;
 use super::backoff::{Backoff, jittered};
@@ -40,7 +40,6 @@ const UNANSWERED_MAX: u32 = 3;
 /// Sends heartbeats until the life ends. `seen` is what the watch has brought.
 pub(crate) async fn run(life: Arc<Life>, group: GroupId, seen: watch::Receiver<Arc<Topology>>) {
     let mut number = 0;
-    let mut said = String::new();
     let mut backoff = Backoff::starting_at(PAUSE);
     loop {
         number += 1;
@@ -49,10 +48,8 @@ pub(crate) async fn run(life: Arc<Life>, group: GroupId, seen: watch::Receiver<A
             Ok(opened) => Stream::new((&life, &seen), group, StreamNumber(number), opened).beat().await,
             Err(why) => why,
         };
-        if said != why {
-            tracing::info!(why, "heartbeats go on with another connection");
-            said = why;
-        }
+        tracing::debug!(why, "the heartbeat stream has ended: reconnecting");
+        *life.trouble.lock() = format!("no meta leader is reachable ({why})");
         if life.heard() != heard {
             backoff.reset();
         }
@@ -99,7 +96,6 @@ struct Stream<'a> {
     down: Streaming<v1::HeartbeatReply>,
     unanswered: u32,
     lag: Lag,
-    refused: String,
     /// How many whole copies have come, and the first heartbeat since.
     copies: (u64, u64),
 }
@@ -112,8 +108,8 @@ impl<'a> Stream<'a> {
         opened: Opened,
     ) -> Self {
         let Opened { address, up, down } = opened;
-        let (lag, refused) = (Lag::default(), String::new());
-        Self { life, seen, group, number, address, up, down, unanswered: 0, lag, refused, copies: (0, 0) }
+        let lag = Lag::default();
+        Self { life, seen, group, number, address, up, down, unanswered: 0, lag, copies: (0, 0) }
     }
 
     /// Sends and listens until the stream is of no use any more, and says why.
@@ -131,7 +127,7 @@ impl<'a> Stream<'a> {
                         // The leader asks where this node stands: it hears that at once.
                         Ok(Some(reply)) if reply.ask => {
                             if reply.renew[..] == self.life.incarnation.token.0 {
-                                tracing::info!("told to start anew");
+                                tracing::info!("restarting for a rolling restart");
                                 self.life.core.stopping.renew();
                             }
                         }
@@ -196,6 +192,7 @@ impl<'a> Stream<'a> {
             clients: core.clients.count().into(),
             lives_ms: core.env.clock.boot().since(life.program_began).as_millis().max(1) as u64,
             disk_ms: life.writing.lasts(&*core.env.clock).as_millis() as u64,
+            settings: super::settings::differing(&core.config, &self.seen.borrow()),
             ..v1::Health::default()
         };
         place.send(v1::HeartbeatRequest {
@@ -222,18 +219,15 @@ impl<'a> Stream<'a> {
         self.life.core.view.load().note_offsets(&reply.offsets);
         self.life.group.leads(&self.address);
         self.life.set_ttl(reply.ttl_ms.clamp(LEASE_TTL_FLOOR_MS, LEASE_TTL_CEILING_MS));
-        if self.refused != reply.refused_why {
-            match reply.refused_why.as_str() {
-                "" => tracing::info!("the meta leader grants again"),
-                why => tracing::warn!(why, "the meta leader grants nothing"),
-            }
-            self.refused.clone_from(&reply.refused_why);
-        }
+        *self.life.trouble.lock() = match reply.refused_why.as_str() {
+            "" => String::new(),
+            why => format!("the meta leader refuses a lease: {why}"),
+        };
         let newest = reply.version.and_then(|version| Version::try_from(version).ok());
         let grant = match reply.grant.map(grant).transpose() {
             Ok(grant) => grant,
             Err(error) => {
-                tracing::error!(%error, address = self.address, "a grant that cannot be read");
+                tracing::error!(%error, address = self.address, "cannot decode a lease grant");
                 None
             }
         };
@@ -242,8 +236,11 @@ impl<'a> Stream<'a> {
             (lease.answered(number, reply.sequence, grant, now), lease.heard(), now)
         });
         heard.into_iter().for_each(|sent| self.life.core.log.is_granted(sent));
-        if let Some(worth @ (Worth::Unasked | Worth::NotOurs | Worth::Over | Worth::GivenUp)) = worth {
-            tracing::debug!(?worth, "a grant of no use");
+        if matches!(worth, Some(Worth::Unasked | Worth::NotOurs | Worth::Over | Worth::GivenUp)) {
+            tracing::debug!(
+                sequence = reply.sequence,
+                "ignored a lease grant that is stale or not for this role"
+            );
         }
         let newest = newest.or(grant.map(|grant| grant.version));
         if reply.sequence >= self.copies.1

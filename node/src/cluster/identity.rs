@@ -78,7 +78,7 @@ impl Identity {
 pub enum FolderError {
     /// Another process has it.
     #[error(
-        "the data folder {0} is in use by another process: stop that one first, or give this node its own --dir"
+        "the data directory {0} is in use by another process: stop that one first, or give this node its own --dir"
     )]
     InUse(PathBuf),
     /// A file does not hold what was written to it.
@@ -136,7 +136,10 @@ impl Folder {
 
     /// Who the node was, if it was anybody. Blocks.
     pub(crate) fn kept_identity(&self) -> Result<Option<Identity>, FolderError> {
-        self.read(IDENTITY, "restore it from a backup, or start the node on an empty folder, as a new node")
+        self.read(
+            IDENTITY,
+            "restore it from a backup, or start the node with an empty directory, as a new node",
+        )
     }
 
     /// Who the node was; drawn anew in an empty folder, and then kept before it is used. Blocks.
@@ -160,7 +163,7 @@ impl Folder {
     pub(crate) fn adoption(&self) -> Result<Option<Adoption>, FolderError> {
         self.read(
             ADOPTION,
-            "remove it, start the node with its present group's --meta, and say `capstan adopt`",
+            "remove it, start the node with its present group's --meta, and run `capstan adopt`",
         )
     }
 
@@ -175,7 +178,7 @@ impl Folder {
         let Some((path, bytes)) = self.bytes(CLUSTER_STATE)? else { return Ok(None) };
         let saved = checked(&bytes).and_then(|body| saved::read(body).map_err(|why| why.to_string()));
         if let Err(why) = &saved {
-            tracing::warn!(path = %path.display(), why, "the last cluster state is read anew from the meta group");
+            tracing::warn!(path = %path.display(), why, "cannot use the cached cluster state: fetching it from the meta group");
         }
         Ok(saved.ok())
     }
@@ -245,7 +248,7 @@ impl Folder {
 /// What stands before a checksum that matches.
 fn checked(bytes: &[u8]) -> Result<&[u8], String> {
     let Some((body, sum)) = bytes.split_last_chunk::<4>() else {
-        return Err(format!("{} bytes are too few", bytes.len()));
+        return Err(format!("it has only {} bytes", bytes.len()));
     };
     match crc32c::crc32c(body) == u32::from_le_bytes(*sum) {
         true => Ok(body),

@@ -47,7 +47,7 @@ pub(crate) async fn run(life: Arc<Life>, mut states: watch::Receiver<Arc<Topolog
     let mut installer = Installer { life: Arc::clone(&life), receiver: None, log: None, terms: None };
     let mut loaded_of = life.core.disk.recovered().and_then(|recovered| recovered.shard);
     while states.changed().await.is_ok() {
-        let topology = Arc::clone(&states.borrow_and_update());
+        let topology = super::settings::next_state(&life, &mut states).await;
         // It may have left its shard while it was down. A state that does not know this life yet may be older than the disk.
         let own = topology.nodes.get(&life.node).filter(|row| row.incarnation == life.incarnation);
         if own.is_some_and(|row| loaded_of.take().is_some_and(|shard| row.shard != Some(shard))) {
@@ -57,13 +57,14 @@ pub(crate) async fn run(life: Arc<Life>, mut states: watch::Receiver<Arc<Topolog
         let duty = Duty::of(&topology, life.node, life.incarnation);
         let before = *life.duty.borrow();
         let lead = duty.lead();
-        let lost = life.with_lease(|lease, _| {
+        let is_new_lead = life.with_lease(|lease, _| {
             let before = lease.lead();
             lease.attempt_is(duty.attempt().map(|attempt| attempt.id));
-            (lease.reach(version, lead), before != lead)
+            lease.reach(version, lead);
+            before != lead
         });
-        if let (lost, true) = lost {
-            tracing::info!(%version, ?lead, lease_ended = lost, "the role of this node has changed");
+        log_role(&topology, &before, &duty);
+        if is_new_lead {
             lead.iter().for_each(|lead| {
                 life.report.epoch_begins(lead.epoch);
                 life.core.replication.log_is_of(lead.shard);
@@ -72,7 +73,7 @@ pub(crate) async fn run(life: Arc<Life>, mut states: watch::Receiver<Arc<Topolog
         letting_go::begin(&life.core, &topology, life.node);
         if !installer.take_all(&topology, &role::steps(&before, &duty)).await {
             // Not all of it is in force, so nothing is: the lease runs out by itself.
-            tracing::error!(%version, "a cluster state could not be installed");
+            tracing::error!(%version, "cannot install the cluster state");
             continue;
         }
         life.core.lanes.tagging().raise_level(topology.level);
@@ -88,9 +89,25 @@ pub(crate) async fn run(life: Arc<Life>, mut states: watch::Receiver<Arc<Topolog
             life.core.hold.end(Until::HandedOver(attempt.id));
         }
         life.in_force.send_replace(version);
-        if lost.1 {
+        if is_new_lead {
             life.urge.notify_one();
         }
+    }
+}
+
+/// Logs a change of role, or of the primary that a replica follows.
+fn log_role(topology: &Topology, before: &Duty, duty: &Duty) {
+    let is_same = before.lead() == duty.lead() && (duty.lead().is_some() || before == duty);
+    match duty {
+        _ if is_same => {}
+        Duty::Primary { lead, .. } => {
+            tracing::info!(epoch = %lead.epoch, "this node is now the primary of shard {}", topology.shard_name(lead.shard));
+        }
+        Duty::Replica(source) => {
+            let (shard, primary) = (topology.shard_name(source.shard), topology.node_name(source.primary));
+            tracing::info!(epoch = %source.epoch, %primary, "this node is now a replica of shard {shard}");
+        }
+        Duty::Nothing => tracing::info!("this node is now neither a primary nor a replica"),
     }
 }
 
@@ -121,7 +138,7 @@ pub(crate) async fn settle(life: Arc<Life>) {
 /// This node has left its shard: its log is nobody's, and neither is a copy that it held. Blocks.
 fn leave(core: &NodeCore, data: Data) {
     if data == Data::Dropped {
-        tracing::info!("this node has left its shard: what it had copied is dropped");
+        tracing::info!("this node has left its shard: dropping its copy of the shard's data");
         // No checkpoint may take what is left for the shard's data.
         core.log.start_over(Position::default(), Vec::new());
         core.lanes.apply_node_wide(NodeWide::FlushAll);

@@ -50,7 +50,7 @@ pub(crate) async fn run(life: Arc<Life>, mut states: watch::Receiver<Arc<Topolog
         life.writing.0.store(0, Relaxed);
         if let Some(Err(error)) = kept {
             // A copy for the next start only: the node goes on, the next state is tried again.
-            tracing::error!(%error, "the cluster state is not on disk");
+            tracing::error!(%error, "cannot write the cluster state to disk");
         }
     }
 }

@@ -132,7 +132,11 @@ pub(crate) fn end(core: &NodeCore, topology: &Topology) {
     for id in core.hold.migrations().into_iter().filter(over) {
         let Some(since) = core.hold.end(Until::Migrated(id)) else { continue };
         let hold = core.env.clock.boot().since(since);
-        tracing::info!(migration = %id, hold_us = hold.as_micros() as u64, "clients of its slots are released");
+        tracing::info!(
+            migration = topology.migration_name(id),
+            paused_us = hold.as_micros() as u64,
+            "clients of the migrating slots are resumed"
+        );
         if state.asked.contains_key(&id) {
             core.report.set_held(Held { shard: id.source, attempt: id.attempt, hold });
             core.moves.lock().held(id, hold);

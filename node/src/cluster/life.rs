@@ -116,6 +116,10 @@ pub struct Life {
     pub(super) disconnected: Mutex<Disconnected>,
     /// The slots to free that the cluster state records no release for.
     pub(crate) unrecorded: Mutex<Unrecorded>,
+    /// When it was registered.
+    pub(super) registered: Boot,
+    /// Why heartbeats fail or get no lease, for the log; empty while they succeed.
+    pub(super) trouble: Mutex<String>,
     lease: Mutex<NodeLease>,
     stall: Mutex<Stall>,
     heard: AtomicU64,
@@ -158,6 +162,8 @@ impl Life {
             marks: Mutex::default(),
             disconnected: Mutex::default(),
             unrecorded: Mutex::default(),
+            registered: core.env.clock.boot(),
+            trouble: Mutex::default(),
             stall: Mutex::default(),
             lease: Mutex::new(NodeLease::new(node, incarnation, core.env.rules)),
             ttl_ms: AtomicU64::new(LEASE_TTL_DEFAULT_MS),
@@ -181,6 +187,11 @@ impl Life {
         done
     }
 
+    /// Reads the lease.
+    pub(super) fn read_lease<T>(&self, read: impl FnOnce(&NodeLease) -> T) -> T {
+        read(&self.lease.lock())
+    }
+
     /// The meta leader has answered.
     pub fn note_heard(&self) {
         self.heard.store(self.core.env.clock.boot().0, Ordering::Relaxed);
@@ -192,16 +203,13 @@ impl Life {
         Boot(self.heard.load(Ordering::Relaxed))
     }
 
-    /// Gives the lease up if the batcher has work and has not moved for half a TTL (DESIGN 5).
+    /// Gives the lease up if the batcher has work and has not moved for half a TTL.
     pub fn note_health(&self) {
         let ttl = self.ttl();
-        let (held, fit) = self.with_lease(|lease, now| {
+        self.with_lease(|lease, now| {
             let stuck_since = self.stall.lock().look(self.core.log.work(), now);
-            (lease.holds(now), lease.note_health(stuck_since, ttl, now))
+            lease.note_health(stuck_since, ttl, now)
         });
-        if held && !fit {
-            tracing::error!("the log does not move: the lease is given up");
-        }
     }
 
     /// The TTL in force, as the meta leader said last.

@@ -12,6 +12,7 @@ use super::life::Offload;
 use crate::CAPSTAN_VERSION;
 use crate::core::NodeCore;
 use bytes::Bytes;
+use capstan_proto::env::Boot;
 use capstan_proto::ids::{GroupId, Incarnation, NodeId, SpawnToken};
 use capstan_proto::level::Level;
 use capstan_proto::rpc::convert::BadMessage;
@@ -37,7 +38,7 @@ pub enum RegisterError {
     Folder(#[from] FolderError),
     /// Another meta group answers at these addresses (►20).
     #[error(
-        "the meta servers belong to group {theirs}, this node obeys group {ours}: give it its own group's --meta, or an empty --dir"
+        "the meta servers belong to group {theirs}, but this node belongs to group {ours}: give it its own group's --meta, or an empty --dir"
     )]
     OtherGroup {
         /// Whom the node obeys.
@@ -85,6 +86,16 @@ pub(crate) struct Applicant<'a> {
     pub offload: Offload,
 }
 
+/// A registration that takes longer than this is logged, and again at every [`LOG_EVERY`].
+const LOG_AFTER: Duration = Duration::from_secs(3);
+const LOG_EVERY: Duration = Duration::from_secs(60);
+
+/// How long the node has been waiting, and when it last logged that.
+struct Waiting {
+    since: Boot,
+    logged: Option<Boot>,
+}
+
 enum Next {
     Registered(GroupId, Incarnation),
     Again(Duration),
@@ -95,7 +106,7 @@ impl Applicant<'_> {
     pub(crate) async fn register(&self, identity: &mut Identity) -> Result<Incarnation, RegisterError> {
         identity.attempt(self.token);
         self.keep(identity).await?;
-        let mut said = String::new();
+        let mut said = Waiting { since: self.core.env.clock.boot(), logged: None };
         loop {
             let next = tokio::select! {
                 biased;
@@ -117,7 +128,7 @@ impl Applicant<'_> {
         }
     }
 
-    async fn ask(&self, identity: &mut Identity, said: &mut String) -> Result<Next, RegisterError> {
+    async fn ask(&self, identity: &mut Identity, said: &mut Waiting) -> Result<Next, RegisterError> {
         let (address, channel) = match self.group.pick() {
             Ok(picked) => picked,
             Err(error) => return Ok(self.later(said, &error.to_string())),
@@ -173,7 +184,7 @@ impl Applicant<'_> {
         &self,
         identity: &mut Identity,
         reply: v1::RegisterReply,
-        said: &mut String,
+        said: &mut Waiting,
     ) -> Result<Result<Next, RegisterError>, BadMessage> {
         if !reply.group.is_empty() {
             let theirs = GroupId::from_slice(&reply.group)?;
@@ -197,7 +208,7 @@ impl Applicant<'_> {
                     && identity.last.is_none_or(|last| last.counter <= current.counter) =>
                 {
                     tracing::warn!(
-                        %current,
+                        incarnation = current.counter,
                         "this directory is an older copy: the node has run elsewhere since, and what it wrote there is not here"
                     );
                     identity.last = Some(current);
@@ -213,11 +224,14 @@ impl Applicant<'_> {
         Ok(Ok(Next::Registered(GroupId::from_slice(&reply.group)?, incarnation)))
     }
 
-    /// Says once what is waited for.
-    fn later(&self, said: &mut String, why: &str) -> Next {
-        if said != why {
-            tracing::info!(why, "not registered yet");
-            why.clone_into(said);
+    /// Logs what is waited for, once it takes long.
+    fn later(&self, said: &mut Waiting, why: &str) -> Next {
+        let now = self.core.env.clock.boot();
+        if now.since(said.since) >= LOG_AFTER && said.logged.is_none_or(|at| now.since(at) >= LOG_EVERY) {
+            tracing::info!(why, "cannot register with the meta group yet: retrying");
+            said.logged = Some(now);
+        } else {
+            tracing::debug!(why, "not registered yet");
         }
         Next::Again(jittered(PAUSE, self.core.env.random.u64()))
     }

@@ -1,9 +1,11 @@
 //! A primary whose replicas have fallen silent asks the meta group more often, so that it soon knows whether anybody hears
 //! it (►23). Once its lease is over, nobody will: connections whose replies have waited for that are closed (►9).
 //!
-//! What silence is, and what waits for its end, `log/contact.rs` decides.
+//! What silence is, and what waits for its end, `log/contact.rs` decides. The same tick logs outages and unused settings.
 
 use super::life::Life;
+use super::outage::Outages;
+use super::settings::Conflicts;
 use crate::log::contact::SILENCE;
 use capstan_proto::env::Boot;
 use std::sync::Arc;
@@ -24,6 +26,7 @@ const _: () = assert!(
 /// Looks until the life ends.
 pub(crate) async fn run(life: Arc<Life>) {
     let (core, mut beaten) = (&life.core, Boot::default());
+    let (mut outages, mut conflicts) = (Outages::default(), Conflicts::default());
     loop {
         tokio::time::sleep(LOOK_EVERY).await;
         let (now, contact) = (core.env.clock.boot(), core.log.contact());
@@ -33,6 +36,10 @@ pub(crate) async fn run(life: Arc<Life>) {
         }
         if contact.is_lost() && !core.serving.covers(now) {
             core.releases.sweep(core);
+        }
+        outages.look(&life, now);
+        if life.in_force.borrow().index > 0 {
+            conflicts.look(&life, now);
         }
     }
 }

@@ -129,7 +129,7 @@ impl Supervised {
     /// Tells the supervisor something. One that is gone is noticed by [`Supervised::gone`].
     pub fn say(&self, word: Word) {
         if let Err(error) = (&self.pipe).write_all(format!("{word}\n").as_bytes()) {
-            tracing::debug!(%error, %word, "the supervisor does not listen");
+            tracing::debug!(%error, %word, "cannot write to the supervisor");
         }
     }
 

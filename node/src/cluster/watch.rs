@@ -33,7 +33,7 @@ pub enum WatchError {
     #[error(transparent)]
     Bad(#[from] BadMessage),
     /// Another group's state (►20).
-    #[error("the state of group {theirs} came, this node obeys group {ours}")]
+    #[error("received the state of group {theirs}, but this node belongs to group {ours}")]
     OtherGroup {
         /// Whom the node obeys.
         ours: GroupId,
@@ -98,7 +98,7 @@ pub async fn run(life: Arc<Life>, group: GroupId, known: Topology, states: watch
                     Next::Never => return,
                 }
             }
-            Err(why) => tracing::debug!(why, "no watch yet"),
+            Err(why) => tracing::debug!(why, "cannot watch the cluster state yet"),
         }
         if copy.version > before {
             backoff.reset();
@@ -161,7 +161,7 @@ async fn follow_stream(
             biased;
             // The sender lives in `life`: an error cannot happen while this is awaited.
             _ = rewatch.changed() => {
-                tracing::warn!(address, version = %copy.version, "the watch lags behind: another server is asked");
+                tracing::warn!(address, version = %copy.version, "this meta server's cluster state lags behind: switching to another");
                 life.watch_group.silent(address);
                 return Next::Resume;
             }
@@ -172,7 +172,11 @@ async fn follow_stream(
             Ok(None) => return Next::Resume,
             Err(status) => {
                 life.watch_group.failed(address, &status);
-                tracing::debug!(address, why = redirect::reason(&status), "the watch broke");
+                tracing::debug!(
+                    address,
+                    why = redirect::reason(&status),
+                    "the stream of cluster states has ended"
+                );
                 return Next::Resume;
             }
         };
@@ -186,11 +190,11 @@ async fn follow_stream(
             }
             Ok(None) => {}
             Err(error @ WatchError::TooOld(_)) => {
-                tracing::error!(%error, "this node cannot follow its cluster any more");
+                tracing::error!(%error, "this node can no longer follow the cluster state");
                 return Next::Never;
             }
             Err(error @ (WatchError::Bad(_) | WatchError::OtherGroup { .. })) => {
-                tracing::error!(address, %error, "a cluster state that cannot be taken over");
+                tracing::error!(address, %error, "cannot apply the received cluster state");
                 life.watch_group.silent(address);
                 return Next::Anew;
             }

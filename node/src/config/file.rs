@@ -9,10 +9,10 @@ use toml_edit::{DocumentMut, Formatted, Item, Value};
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 pub enum FileError {
     /// It is no TOML.
-    #[error("it is no TOML: {0}")]
+    #[error("it is not valid TOML (write `name = value`; redis.conf syntax is not supported): {0}")]
     Syntax(String),
     /// A value is neither text nor number nor truth value.
-    #[error("'{0}' is a table or a list, and should be a text, a number or true or false")]
+    #[error("'{0}' must be a string, an integer or a boolean")]
     NotPlain(String),
 }
 
@@ -37,6 +37,11 @@ pub(crate) fn rewritten<'a>(
             Ok(number) if number.to_string() == value => Value::Integer(Formatted::new(number)),
             _ => Value::String(Formatted::new(value.to_owned())),
         };
+        // The file may have it under its alias or in another case; of several the last one counts.
+        let key = |name: &str| super::rows::find(name).map(|row| row.key);
+        let same =
+            document.iter().filter(|(other, _)| key(other).is_some_and(|other| Some(other) == key(name)));
+        let name = &same.last().map_or(name, |(other, _)| other).to_owned();
         match document.get_mut(name).and_then(Item::as_value_mut) {
             Some(old) => {
                 // The spaces and the comment around a value belong to it.
@@ -85,6 +90,8 @@ mod tests {
             "# my node\nmaxmemory = 5 # enough\nport = 7000\n\nmine = true\nrequirepass = 'a\"b'\n"
         );
         assert!(read(&text).expect("valid").contains(&("requirepass".into(), "a\"b".into())));
+        let renamed = rewritten("disk-patience = 1\n", [("disk-failover-timeout", "2")].into_iter());
+        assert_eq!(renamed.as_deref(), Ok("disk-patience = 2\n"));
         assert_eq!(rewritten("", std::iter::empty()), Ok(String::new()));
     }
 }

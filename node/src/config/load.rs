@@ -3,9 +3,11 @@
 //! Pure: whoever starts the node hands in what was read. Every wrong value is an error that names where it stands; a
 //! name in the file that no setting has is refused too, since a mistyped limit must not pass in silence.
 
-use super::rows::{self, Key, ROWS};
+use super::configured::Configured;
+use super::rows::{self, Key, ROWS, Row};
 use super::{Config, Kind, file};
 use crate::cluster::addresses::PEER_PORT_OFFSET;
+use capstan_proto::settings::closest;
 use std::path::Path;
 
 /// Where a setting came from.
@@ -23,7 +25,7 @@ impl Source {
     fn name_of(self, name: &str) -> String {
         match self {
             Self::File => format!("'{name}' in the configuration file"),
-            Self::Environment => rows::find(name).map_or_else(|| name.to_owned(), rows::Row::variable),
+            Self::Environment => rows::variable(name),
             Self::Flag => format!("--{name}"),
         }
     }
@@ -36,8 +38,13 @@ pub enum LoadError {
     #[error("configuration file: {0}")]
     File(#[from] file::FileError),
     /// A name that no setting has.
-    #[error("{0}: there is no such setting")]
-    Unknown(String),
+    #[error("{place}: there is no such setting{}", .closest.map(|name| format!(" (did you mean '{name}'?)")).unwrap_or_default())]
+    Unknown {
+        /// Where it stands.
+        place: String,
+        /// The setting that it may mean.
+        closest: Option<&'static str>,
+    },
     /// A value that its setting cannot have.
     #[error("{place}: {why}")]
     Value {
@@ -46,9 +53,9 @@ pub enum LoadError {
         /// What is wrong with it.
         why: String,
     },
-    /// Open to others without a password (DESIGN 14).
+    /// Open to others without a password.
     #[error(
-        "bind: without a password the node listens on loopback addresses only, and '{0}' is none: set requirepass, or bind 127.0.0.1"
+        "bind: without a password the node listens on loopback addresses only, and '{0}' is not one: set requirepass, or bind 127.0.0.1"
     )]
     Exposed(String),
 }
@@ -60,39 +67,45 @@ pub fn load(
     flags: impl IntoIterator<Item = (String, String)>,
 ) -> Result<Config, LoadError> {
     let config = Config::default();
-    let mut said = Vec::new();
     for (name, value) in file.map(file::read).transpose()?.unwrap_or_default() {
-        said.push(set(&config, Source::File, &name, &value)?);
+        set(&config, Source::File, &name, &value)?;
     }
     let flags: Vec<(String, String)> = flags.into_iter().collect();
     let is_flag = |key| flags.iter().any(|(name, _)| rows::find(name).is_some_and(|row| row.key == key));
     for row in ROWS.iter().filter(|row| !is_flag(row.key)) {
         // Kubernetes sets CAPSTAN_PORT=tcp://... in every pod beside a service named capstan.
         let is_ours = |value: &String| row.key != Key::Port || !value.starts_with("tcp://");
-        if let Some(value) = variable(&row.variable()).filter(is_ours) {
-            said.push(set(&config, Source::Environment, row.name, &value)?);
+        if let Some((name, value)) = row
+            .names()
+            .find_map(|name| Some((name, variable(&rows::variable(name))?)))
+            .filter(|(_, value)| is_ours(value))
+        {
+            set(&config, Source::Environment, name, &value)?;
         }
     }
     for (name, value) in flags {
-        said.push(set(&config, Source::Flag, &name, &value)?);
+        set(&config, Source::Flag, &name, &value)?;
     }
     // A node of a cluster keeps its data unless it is told not to; one that is alone does as Redis does.
-    if config.in_cluster() && !config.text(Key::Dir).is_empty() && !said.contains(&Key::Appendonly) {
-        config.store(Key::Appendonly, super::Value::Number(1));
+    if config.in_cluster() && !config.text(Key::Dir).is_empty() {
+        config.preset(Key::Appendonly, "yes");
     }
     check(&config)?;
     Ok(config)
 }
 
-fn set(config: &Config, source: Source, name: &str, text: &str) -> Result<Key, LoadError> {
-    let row = rows::find(name).ok_or_else(|| LoadError::Unknown(source.name_of(name)))?;
+fn set(config: &Config, source: Source, name: &str, text: &str) -> Result<(), LoadError> {
+    let row = rows::find(name).ok_or_else(|| LoadError::Unknown {
+        place: source.name_of(name),
+        closest: closest(name, ROWS.iter().flat_map(Row::names)),
+    })?;
     let value = config.read(row, text);
     let value = value.map_err(|why| LoadError::Value { place: source.name_of(name), why })?;
-    if matches!(row.kind, Kind::Floored { .. }) && row.kind.show(&value) != text {
-        tracing::warn!(setting = row.name, asked = text, "below its floor: raised");
-    }
+    let shown = row.kind.show(&value);
+    let raised_from = (matches!(row.kind, Kind::Floored { .. }) && shown != text).then(|| text.to_owned());
+    config.book.lock().configured.insert(row.key, Configured { source, value: shown, raised_from });
     config.store(row.key, value);
-    Ok(row.key)
+    Ok(())
 }
 
 /// What no single value shows.
@@ -101,7 +114,7 @@ fn check(config: &Config) -> Result<(), LoadError> {
     logs.map_err(|why| LoadError::Value { place: "appendonly".into(), why })?;
     if config.in_cluster() && config.size(Key::Port) > u64::from(u16::MAX - PEER_PORT_OFFSET) {
         let why = format!(
-            "in a cluster it is {} at most, since peers use it + {PEER_PORT_OFFSET}",
+            "it must be {} at most in a cluster, because the peer port is port + {PEER_PORT_OFFSET}",
             u16::MAX - PEER_PORT_OFFSET
         );
         return Err(LoadError::Value { place: "port".into(), why });
@@ -177,7 +190,9 @@ mod tests {
         );
         assert!(error(None, Some("x"), &[]).starts_with("CAPSTAN_PORT: argument"));
         assert!(error(None, None, &[("port", "x")]).starts_with("--port: argument"));
-        assert!(error(Some("prot = 1"), None, &[]).ends_with("there is no such setting"));
+        assert!(error(Some("prot = 1"), None, &[]).ends_with("no such setting (did you mean 'port'?)"));
+        assert!(error(Some("colour = 1"), None, &[]).ends_with("there is no such setting"));
+        assert!(error(Some("port 7000"), None, &[]).contains("name = value"));
         assert!(error(None, None, &[("bind", "")]).starts_with("bind: at least one"));
     }
 

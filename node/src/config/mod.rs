@@ -4,12 +4,16 @@
 //! so the hot path may ask at every command. Refuses to touch files and sockets: [`mod@file`] says what a file should
 //! contain, the shells read and write it.
 
+mod configured;
 mod descriptors;
 pub(crate) mod file;
+mod help;
 pub(crate) mod kind;
 pub mod load;
 pub(crate) mod memory;
 pub(crate) mod output_limits;
+#[cfg(test)]
+pub(crate) mod reference;
 pub mod rows;
 
 pub use kind::{Kind, Value};
@@ -65,6 +69,10 @@ struct Book {
     file: Option<PathBuf>,
     /// Changed while running and not in the file.
     unsaved: BTreeSet<Key>,
+    /// The cluster's settings have been taken over once.
+    follows_cluster: bool,
+    /// What the node was started with.
+    configured: BTreeMap<Key, configured::Configured>,
 }
 
 /// All settings of one node.
@@ -218,7 +226,7 @@ impl Config {
         let clustered = changes.iter().filter(|change| change.key.row().scope == Scope::Cluster).count();
         if self.in_cluster() && clustered > 0 && changes.len() > 1 {
             let name = String::from_utf8_lossy(pairs[0].0).into();
-            let why = "a setting of the whole cluster is changed by a command of its own".into();
+            let why = "a cluster-wide setting cannot be set together with others".into();
             return Err(SetError::Refused { name, why });
         }
         Ok(changes)
@@ -248,10 +256,10 @@ impl Config {
             return Err("a node that listens beyond loopback needs a password".into());
         }
         if key == Key::Appendonly && *value == Value::Number(1) && self.text(Key::Dir).is_empty() {
-            return Err("this node has no data folder: start it with --dir".into());
+            return Err("this node has no data directory: start it with --dir".into());
         }
         if !self.in_cluster() && key.needs_cluster() && key.row().kind.show(value) != key.row().default {
-            return Err("this node is alone, and only a cluster obeys this setting".into());
+            return Err("this node is standalone, and only a cluster obeys this setting".into());
         }
         Ok(())
     }
@@ -279,8 +287,13 @@ impl Config {
         for change in changes {
             let row = change.key.row();
             if let Some(asked) = &change.raised_from {
-                tracing::warn!(setting = row.name, asked, "below its floor: raised");
+                tracing::warn!(
+                    setting = row.name,
+                    asked,
+                    "the value is below the minimum: using the minimum"
+                );
             }
+            self.warn_if_unused(row, &row.kind.show(&change.value));
             self.store(change.key, change.value);
             book.unsaved.insert(change.key);
             self.log(row);
@@ -292,18 +305,27 @@ impl Config {
     /// Takes over the cluster's settings as the meta group has them: what is not in there is at its default. A value
     /// that this version does not understand keeps the one in force.
     pub fn follow_cluster(&self, settings: &BTreeMap<String, String>) {
+        // The first state is the cached one, or none: replacing the configured values with it is no change to report.
+        let is_logged = std::mem::replace(&mut self.book.lock().follows_cluster, true);
         let mut changed = false;
         for row in ROWS.iter().filter(|row| row.scope == Scope::Cluster && row.when == When::Running) {
             let text = settings.get(row.name).map_or(row.default, String::as_str);
             match row.kind.read(text) {
                 Ok(value) if row.kind.show(&value) != self.shown(row.key) => {
                     self.store(row.key, value);
-                    self.log(row);
+                    if is_logged {
+                        self.log(row);
+                    }
                     changed = true;
                 }
                 Ok(_) => {}
                 Err(error) => {
-                    tracing::warn!(setting = row.name, text, error, "the cluster's value is not understood")
+                    tracing::warn!(
+                        setting = row.name,
+                        text,
+                        error,
+                        "the cluster's value is invalid for this version: keeping the current one"
+                    )
                 }
             }
         }
@@ -357,13 +379,13 @@ impl Config {
     }
 
     /// The settings that were changed while running and stand in no file: names and canonical values. In a cluster
-    /// the cluster's own settings are not among them, since the meta group keeps those.
+    /// the meta group keeps the cluster-wide ones: they count only if the file has another value for them.
     #[must_use]
     pub fn unsaved(&self) -> Vec<(&'static Row, String)> {
         let kept_elsewhere = |row: &Row| self.in_cluster() && row.scope == Scope::Cluster;
         let keys: Vec<Key> = self.book.lock().unsaved.iter().copied().collect();
         let rows = keys.into_iter().map(Key::row).filter(|row| !kept_elsewhere(row));
-        rows.map(|row| (row, self.shown(row.key))).collect()
+        rows.chain(self.outdated_in_file()).map(|row| (row, self.shown(row.key))).collect()
     }
 
     /// These values are in the file now; what changed meanwhile stays unsaved.
@@ -372,6 +394,11 @@ impl Config {
         for (row, value) in written {
             if self.shown(row.key) == *value {
                 book.unsaved.remove(&row.key);
+            }
+            if let Some(configured) =
+                book.configured.get_mut(&row.key).filter(|it| it.source == load::Source::File)
+            {
+                configured.value.clone_from(value);
             }
         }
     }
@@ -394,102 +421,4 @@ pub fn is_loopback(address: &str) -> bool {
 }
 
 #[cfg(test)]
-mod tests {
-    use super::*;
-
-    fn plan(config: &Config, pairs: &[(&str, &str)]) -> Result<Vec<Change>, String> {
-        let pairs: Vec<_> = pairs.iter().map(|(n, v)| (n.as_bytes(), v.as_bytes())).collect();
-        config.plan(&pairs).map_err(|error| error.to_string())
-    }
-
-    fn set(config: &Config, pairs: &[(&str, &str)]) {
-        config.apply(plan(config, pairs).expect("allowed"));
-    }
-
-    #[test]
-    fn all_pairs_are_set_or_none() {
-        let config = Config::default();
-        set(&config, &[("MaxMemory", "1gb"), ("timeout", "30")]);
-        assert_eq!((config.size(Key::Maxmemory), config.number(Key::Timeout)), (1 << 30, 30));
-        let error = plan(&config, &[("maxmemory", "2gb"), ("timeout", "x")]).expect_err("not a number");
-        assert_eq!(
-            error,
-            "ERR CONFIG SET failed (possibly related to argument 'timeout') - argument couldn't be parsed into an integer"
-        );
-        assert_eq!(config.shown(Key::Maxmemory), "1073741824");
-    }
-
-    #[test]
-    fn what_cannot_be_set_is_refused_in_the_words_of_redis() {
-        let config = Config::default();
-        let error = |pairs: &[(&str, &str)]| plan(&config, pairs).expect_err("refused");
-        assert_eq!(
-            error(&[("foo", "1")]),
-            "ERR Unknown option or number of arguments for CONFIG SET - 'foo'"
-        );
-        assert!(error(&[("port", "1")]).ends_with("'port') - can't set immutable config"));
-        assert!(error(&[("timeout", "1"), ("TIMEOUT", "2")]).ends_with("'TIMEOUT') - duplicate parameter"));
-        assert!(error(&[("appendonly", "yes")]).ends_with("start it with --dir"));
-        assert!(error(&[("maxmemory-policy", "allkeys-lru")]).contains("only 'noeviction'"));
-        assert!(error(&[("list-compress-depth", "1")]).ends_with("lists are not compressed"));
-        assert!(error(&[("latency-tracking", "yes")]).ends_with("no distribution of times is kept"));
-        assert!(error(&[("hold-limit", "1")]).ends_with("only a cluster obeys this setting"));
-        assert!(plan(&config, &[("save", ""), ("appendonly", "no"), ("slave-read-only", "yes")]).is_ok());
-    }
-
-    #[test]
-    fn get_takes_patterns_and_shows_old_names_beside_new_ones() {
-        let config = Config::default();
-        let get = |patterns: &[&str]| config.matching(patterns.iter().map(|p| p.as_bytes()));
-        let both = vec![("maxmemory", "0".into()), ("maxmemory-policy", "noeviction".into())];
-        assert_eq!(get(&["MAXMEM*y", "maxmemory"]), both);
-        assert_eq!(get(&["*-read-only"]).len(), 2);
-        assert!(get(&["nothing-like-it"]).is_empty());
-        assert!(get(&["*"]).len() > ROWS.len());
-    }
-
-    #[test]
-    fn a_lease_below_the_floor_is_raised_and_shown_so() {
-        let config = Config::default();
-        set(&config, &[("cluster-node-timeout", "100")]);
-        assert_eq!(config.shown(Key::ClusterNodeTimeout), "3000");
-    }
-
-    #[test]
-    fn a_node_that_others_reach_keeps_its_password() {
-        let config = Config::default();
-        config.store(Key::Bind, Value::Text("10.0.0.1 -::1".into()));
-        set(&config, &[("requirepass", "secret")]);
-        assert!(plan(&config, &[("requirepass", "")]).expect_err("open").contains("needs a password"));
-        assert!(!format!("{config:?}").contains("secret"));
-    }
-
-    #[test]
-    fn the_clusters_settings_are_followed_and_fall_back_to_their_defaults() {
-        let config = Config::default();
-        let mut settings = BTreeMap::from([("cluster-node-timeout".into(), "9000".into())]);
-        config.follow_cluster(&settings);
-        assert_eq!(config.number(Key::ClusterNodeTimeout), 9000);
-        settings.insert("cluster-node-timeout".into(), "strange".into());
-        config.follow_cluster(&settings);
-        assert_eq!(config.number(Key::ClusterNodeTimeout), 9000);
-        config.follow_cluster(&BTreeMap::new());
-        assert_eq!(config.number(Key::ClusterNodeTimeout), 5000);
-    }
-
-    #[test]
-    fn loopback_is_told_from_the_rest() {
-        for (address, loopback) in [
-            ("127.0.0.1", true),
-            ("127.9.9.9", true),
-            ("::1", true),
-            ("localhost", true),
-            ("0.0.0.0", false),
-            ("*", false),
-            ("::", false),
-            ("example.org", false),
-        ] {
-            assert_eq!(is_loopback(address), loopback, "{address}");
-        }
-    }
-}
+mod tests;

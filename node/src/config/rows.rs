@@ -35,12 +35,14 @@ pub struct Row {
     pub key: Key,
     /// Its name, everywhere.
     pub name: &'static str,
-    /// A name that Redis had for it before, or nothing.
+    /// An older name that still works, or nothing.
     pub alias: &'static str,
     /// What values it takes.
     pub kind: Kind,
     /// Its value if nobody sets it.
     pub default: &'static str,
+    /// What a number counts, unless it is an amount of memory: `us`, `ms`, `s`, `bytes`, `percent`, or nothing.
+    pub unit: &'static str,
     /// Who decides it.
     pub scope: Scope,
     /// When it can change.
@@ -51,7 +53,7 @@ pub struct Row {
 
 macro_rules! rows {
     (
-        of the node { $($key:ident $name:literal $(| $alias:literal)? : $kind:expr, $default:literal, $scope:ident, $when:ident, $about:literal;)* }
+        of the node { $($key:ident $name:literal $(| $alias:literal)? : $kind:expr, $default:literal $(in $unit:literal)?, $scope:ident, $when:ident, $about:literal;)* }
         of the cluster { $($shared:ident $shared_name:literal $(| $shared_alias:literal)?;)* }
     ) => {
         /// A setting's place in the table.
@@ -69,6 +71,7 @@ macro_rules! rows {
                 alias: concat!($($alias)?),
                 kind: $kind,
                 default: $default,
+                unit: concat!($($unit)?),
                 scope: Scope::$scope,
                 when: When::$when,
                 about: $about,
@@ -86,6 +89,7 @@ const fn of_cluster(key: Key, setting: ClusterSetting, alias: &'static str) -> R
         alias,
         kind: Kind::of(setting.form),
         default: setting.default,
+        unit: setting.unit,
         scope: Scope::Cluster,
         when: When::Running,
         about: setting.about,
@@ -127,7 +131,7 @@ const POLICIES: Kind = Kind::Choice {
         "noeviction",
     ],
     taken: &["noeviction"],
-    why: "keys are not evicted yet, only 'noeviction' is supported",
+    why: "eviction is not implemented, only 'noeviction' is supported",
 };
 const ENDPOINTS: Kind = Kind::Choice {
     all: &["ip", "hostname", "unknown-endpoint"],
@@ -142,61 +146,64 @@ const fn one_of(words: &'static [&'static str]) -> Kind {
 
 rows! {
     of the node {
-        Port "port": PORT, "6379", Node, Start, "The port that clients connect to; in a cluster 55535 at most, since peers connect to it + 10000. 0: any free port";
-        Bind "bind": Kind::Text, "127.0.0.1 -::1", Node, Start, "The addresses to listen on; a '-' before one: go on without it if it is not there";
-        ProtectedMode "protected-mode": Kind::Fixed("without a password a node listens on loopback addresses only"), "yes", Node, Running, "Without requirepass the node refuses to listen beyond loopback";
-        TcpBacklog "tcp-backlog": Kind::Int { min: 1, max: INT_MAX }, "511", Node, Start, "How many connections may wait to be accepted";
-        Dir "dir": Kind::Text, "", Node, Start, "The data folder; without one the node keeps nothing on disk and forgets who it was";
-        Meta "meta": Kind::Text, "", Node, Start, "The meta servers, HOST:PORT,...; without one the node is alone and owns every slot";
-        Lanes "lanes": Kind::PowerOfTwo { max: LANES_MAX as i64 }, "64", Node, Start, "Into how many parts, each with its lock, the slots are divided";
-        WorkerThreads "worker-threads": Kind::Int { min: 0, max: 1024 }, "0", Node, Start, "Threads that serve clients; 0: one less than there are cores, at least one";
-        Timeout "timeout": SECONDS, "0", Node, Running, "Seconds after which an idle client is cut off; 0: never";
-        TcpKeepalive "tcp-keepalive": SECONDS, "300", Node, Running, "Seconds between probes of silent clients; 0: none";
-        Maxclients "maxclients": Kind::Int { min: 1, max: u32::MAX as i64 }, "10000", Node, Running, "How many clients may be connected";
-        Maxmemory "maxmemory": Kind::Memory { min: 0, max: i64::MAX }, "0", Node, Running, "Bytes of data above which writes are refused; 0: no limit";
-        MaxmemoryPolicy "maxmemory-policy": POLICIES, "noeviction", Node, Running, "What happens when maxmemory is reached";
-        ClientOutputBufferLimit "client-output-buffer-limit": Kind::OutputLimits, "normal 0 0 0 slave 268435456 67108864 60 pubsub 33554432 8388608 60", Node, Running, "Bytes of replies that may wait for a client before it is cut off: class, hard, soft, seconds";
-        ClientQueryBufferLimit "client-query-buffer-limit": Kind::Memory { min: MIB, max: i64::MAX }, "1073741824", Node, Running, "Bytes of an unfinished request after which a client is cut off";
-        ProtoMaxBulkLen "proto-max-bulk-len": Kind::Memory { min: MIB, max: i64::MAX }, "536870912", Node, Running, "The longest argument and the longest string";
-        ReplBacklogSize "repl-backlog-size": Kind::Memory { min: 16384, max: i64::MAX }, "67108864", Node, Running, "Bytes of the newest changes kept in memory for replicas that come back";
-        Requirepass "requirepass": Kind::Secret, "", Node, Running, "The password of the user default; empty: none";
-        Databases "databases" | "cluster-databases": Kind::Int { min: 1, max: 16 }, "16", Cluster, Start, "Databases that SELECT reaches when the node is alone; a cluster has one";
-        ClusterEnabled "cluster-enabled": Kind::Fixed("Capstan always speaks to cluster clients"), "yes", Node, Start, "Capstan always answers cluster clients";
-        ClusterAnnounceIp "cluster-announce-ip": Kind::Text, "", Node, Running, "The address that clients and peers are told, if not the one that is bound";
-        ClusterAnnouncePort "cluster-announce-port": PORT, "0", Node, Running, "The client port that others are told; 0: the real one";
-        ClusterAnnounceBusPort "cluster-announce-bus-port": PORT, "0", Node, Running, "The peer port that others are told; 0: the real one";
-        ClusterAnnounceHostname "cluster-announce-hostname": Kind::Checked(hostname), "", Node, Running, "The host name that clients are told";
-        ClusterPreferredEndpointType "cluster-preferred-endpoint-type": ENDPOINTS, "ip", Node, Running, "Which form of its address clients are told first";
-        ReplicaReadOnly "replica-read-only" | "slave-read-only": Kind::Fixed("replicas never take writes"), "yes", Node, Running, "Replicas never take writes";
-        Save "save": Kind::Checked(points::read), "", Node, Running, "Pairs of seconds and changes after which a dump is written, as it is at the node's end then; empty: only on request";
-        Dbfilename "dbfilename": Kind::Checked(dump_name), "dump.rdb", Node, Start, "The dump in the data folder: what SAVE writes, and what a node without a log reads at its start";
-        LeaveOutUnknown "leave-out-unknown": Kind::YesNo, "no", Node, Start, "Whether files of Redis are read without the keys that cannot be kept here, instead of being refused";
-        Appendonly "appendonly": Kind::YesNo, "no", Node, Running, "Whether the data is kept in the data folder, as a log and checkpoints; in a cluster it is, unless this is set";
-        Appendfsync "appendfsync": one_of(&["everysec", "always", "no"]), "everysec", Node, Running, "When the log is synced: within a second, before each reply, or when the system likes";
-        Appendwrite "appendwrite": one_of(&["inline", "thread"]), "inline", Node, Running, "Who writes the log: workers while the disk is quick, or always a thread, for file systems that can freeze";
-        AutoAofRewritePercentage "auto-aof-rewrite-percentage": Kind::Int { min: 0, max: INT_MAX }, "100", Node, Running, "A checkpoint is written when the log has so many percent of the last one's size; 0: only when asked for";
-        AutoAofRewriteMinSize "auto-aof-rewrite-min-size": Kind::Memory { min: 0, max: i64::MAX }, "67108864", Node, Running, "Bytes of checkpoint and log below which their size causes no checkpoint";
-        DiskPatience "disk-patience": Kind::Int { min: 0, max: INT_MAX }, "500", Node, Running, "Milliseconds that writers wait for a primary's disk before a replica takes over whose disk answers; 0: until disk-timeout";
-        DiskTimeout "disk-timeout": Kind::Int { min: 100, max: INT_MAX }, "5000", Node, Running, "Milliseconds after which a disk that has not answered counts as failed";
-        Recover "recover": one_of(&["strict", "truncate-tail"]), "strict", Node, Start, "What a start does with a damaged log: refuse, or give up everything from the damage on";
-        SetAside "set-aside": Kind::YesNo, "yes", Node, Running, "Whether keys that may exist nowhere else are written to aside/ in the data folder before they are replaced or dropped";
-        SetAsideLimit "set-aside-limit": Kind::Memory { min: 0, max: i64::MAX }, "17179869184", Node, Running, "Bytes that may be set aside; a node that needs more waits for an operator";
-        SetAsideTailAge "set-aside-tail-age": Kind::Int { min: 0, max: INT_MAX }, "604800", Node, Running, "Seconds after which the writes that an asynchronous failover has lost are deleted from aside/; 0: never";
+        Port "port": PORT, "6379", Node, Start, "Client port; 0 picks a free one. In a cluster at most 55535, because the peer port is port + 10000";
+        Bind "bind": Kind::Text, "127.0.0.1 -::1", Node, Start, "Addresses to listen on, separated by spaces; one with a leading '-' is skipped if the host does not have it";
+        ProtectedMode "protected-mode": Kind::Fixed("without a password a node listens on loopback addresses only"), "yes", Node, Running, "Without requirepass the node listens on loopback only";
+        TcpBacklog "tcp-backlog": Kind::Int { min: 1, max: INT_MAX }, "511", Node, Start, "Length of the queue of connections that wait to be accepted";
+        Dir "dir": Kind::Text, "", Node, Start, "Data directory; without one the node stores nothing, not even its id";
+        Meta "meta": Kind::Text, "", Node, Start, "Meta servers as HOST:PORT,...; without them the node is standalone and owns all slots";
+        Lanes "lanes": Kind::PowerOfTwo { max: LANES_MAX as i64 }, "64", Node, Start, "Number of separately locked partitions of the slots";
+        WorkerThreads "worker-threads": Kind::Int { min: 0, max: 1024 }, "0", Node, Start, "Threads that serve clients; 0 means one less than the available cores, and at least one";
+        Timeout "timeout": SECONDS, "0" in "s", Node, Running, "Idle time after which a client is disconnected; 0 disables it";
+        TcpKeepalive "tcp-keepalive": SECONDS, "300" in "s", Node, Running, "Interval of TCP keepalive probes; 0 disables them";
+        Maxclients "maxclients": Kind::Int { min: 1, max: u32::MAX as i64 }, "10000", Node, Running, "Most clients that may be connected; lowered at startup to fit the limit on open files";
+        Maxmemory "maxmemory": Kind::Memory { min: 0, max: i64::MAX }, "0", Node, Running, "Size of the data above which writes are refused; 0 means no limit";
+        MaxmemoryPolicy "maxmemory-policy": POLICIES, "noeviction", Node, Running, "What happens at maxmemory; eviction is not implemented";
+        ClientOutputBufferLimit "client-output-buffer-limit": Kind::OutputLimits, "normal 0 0 0 slave 268435456 67108864 60 pubsub 33554432 8388608 60", Node, Running, "Pending replies at which a client is disconnected: class, hard limit, soft limit, seconds over the soft limit";
+        ClientQueryBufferLimit "client-query-buffer-limit": Kind::Memory { min: MIB, max: i64::MAX }, "1073741824", Node, Running, "Size of an incomplete request at which a client is disconnected";
+        ProtoMaxBulkLen "proto-max-bulk-len": Kind::Memory { min: MIB, max: i64::MAX }, "536870912", Node, Running, "Largest argument and largest string value";
+        ReplBacklogSize "repl-backlog-size": Kind::Memory { min: 16384, max: i64::MAX }, "67108864", Node, Running, "Recent writes kept in memory for the partial sync of replicas";
+        Requirepass "requirepass": Kind::Secret, "", Node, Running, "Password of the default user on this node; empty means none";
+        Databases "databases" | "cluster-databases": Kind::Int { min: 1, max: 16 }, "16", Cluster, Start, "Number of databases of a standalone node; a cluster always has one";
+        ClusterEnabled "cluster-enabled": Kind::Fixed("Capstan always speaks to cluster clients"), "yes", Node, Start, "The node always answers CLUSTER commands";
+        ClusterAnnounceIp "cluster-announce-ip": Kind::Text, "", Node, Running, "Address announced to clients and peers, if it differs from the node's own";
+        ClusterAnnouncePort "cluster-announce-port": PORT, "0", Node, Running, "Client port announced to others; 0 means the real one";
+        ClusterAnnounceBusPort "cluster-announce-bus-port": PORT, "0", Node, Running, "Peer port announced to others; 0 means the real one";
+        ClusterAnnounceHostname "cluster-announce-hostname": Kind::Checked(hostname), "", Node, Running, "Host name announced to clients";
+        ClusterPreferredEndpointType "cluster-preferred-endpoint-type": ENDPOINTS, "ip", Node, Running, "Form of a node's address in redirects and CLUSTER SLOTS";
+        ReplicaReadOnly "replica-read-only" | "slave-read-only": Kind::Fixed("replicas never take writes"), "yes", Node, Running, "Replicas never accept writes";
+        Save "save": Kind::Checked(points::read), "", Node, Running, "Pairs of seconds and changes after which an RDB dump is written; if set, also at shutdown. Empty means only on request";
+        Dbfilename "dbfilename": Kind::Checked(dump_name), "dump.rdb", Node, Start, "RDB dump in the data directory: SAVE writes it, and a node without a WAL loads it at startup";
+        LeaveOutUnknown "leave-out-unknown": Kind::YesNo, "no", Node, Start, "Load Redis files without their unsupported keys instead of refusing them";
+        Appendonly "appendonly": Kind::YesNo, "no", Node, Running, "Persist the data as a write-ahead log (WAL) and checkpoints. In a cluster the default is yes";
+        Appendfsync "appendfsync": one_of(&["everysec", "always", "no"]), "everysec", Node, Running, "When the WAL is synced: once a second, before each reply, or when the kernel decides";
+        Appendwrite "appendwrite": one_of(&["inline", "thread"]), "inline", Node, Running, "Which thread writes the WAL: a worker while the disk is fast, or always a dedicated one (for file systems that can freeze)";
+        AutoAofRewritePercentage "auto-aof-rewrite-percentage": Kind::Int { min: 0, max: INT_MAX }, "100" in "percent", Node, Running, "Size of the WAL, relative to the last checkpoint, at which a new checkpoint is written; 0 means only on request";
+        AutoAofRewriteMinSize "auto-aof-rewrite-min-size": Kind::Memory { min: 0, max: i64::MAX }, "67108864", Node, Running, "Size of checkpoint and WAL below which no checkpoint is written automatically";
+        DiskPatience "disk-failover-timeout" | "disk-patience": Kind::Int { min: 0, max: INT_MAX }, "500" in "ms", Node, Running, "How long writes wait for a primary's stalled disk before a replica with a healthy disk takes over; 0 waits until disk-timeout";
+        DiskTimeout "disk-timeout": Kind::Int { min: 100, max: INT_MAX }, "5000" in "ms", Node, Running, "Time after which a stalled disk counts as failed";
+        Recover "recover": one_of(&["strict", "truncate-tail"]), "strict", Node, Start, "What startup does with a corrupt WAL: refuse to start, or discard everything from the corruption on";
+        SetAside "set-aside": Kind::YesNo, "yes", Node, Running, "Save keys that may exist nowhere else to aside/ in the data directory before they are replaced or dropped";
+        SetAsideLimit "set-aside-limit": Kind::Memory { min: 0, max: i64::MAX }, "17179869184", Node, Running, "Most data that may be set aside; a node that needs more waits for an operator";
+        SetAsideTailAge "set-aside-tail-age": Kind::Int { min: 0, max: INT_MAX }, "604800" in "s", Node, Running, "Age at which writes lost in a failover are deleted from aside/; 0 keeps them";
+        Loglevel "loglevel": one_of(&["debug", "verbose", "notice", "warning", "nothing"]), "notice", Node, Running, "How much the server log shows";
+        LogFormat "log-format": one_of(&["text", "json"]), "text", Node, Start, "Format of the server log, which goes to standard error";
+        SecretFile "secret-file": Kind::Text, "", Node, Start, "File with the cluster secret";
         Daemonize "daemonize": Kind::Fixed("the process stays in the foreground"), "no", Node, Start, "The process stays in the foreground";
-        EnableDebugCommand "enable-debug-command": DEBUG, "no", Node, Start, "Who may say DEBUG: nobody, clients of the same machine, or all";
-        SlowlogLogSlowerThan "slowlog-log-slower-than": Kind::Int { min: -1, max: i64::MAX }, "10000", Node, Running, "Microseconds after which a command is entered in the slow log; -1: none is";
-        SlowlogMaxLen "slowlog-max-len": SIZE, "128", Node, Running, "How many entries the slow log keeps";
-        LatencyMonitorThreshold "latency-monitor-threshold": SIZE, "0", Node, Running, "Milliseconds after which LATENCY remembers a command; 0: none";
-        LatencyTracking "latency-tracking": Kind::Fixed("no distribution of times is kept"), "no", Node, Running, "No distribution of times is kept";
-        LatencyTrackingInfoPercentiles "latency-tracking-info-percentiles": Kind::Fixed("no distribution of times is kept"), "50 99 99.9", Node, Running, "No distribution of times is kept";
-        HashMaxListpackEntries "hash-max-listpack-entries" | "hash-max-ziplist-entries": SIZE, "512", Node, Running, "Fields up to which OBJECT ENCODING calls a hash a listpack";
-        HashMaxListpackValue "hash-max-listpack-value" | "hash-max-ziplist-value": Kind::Memory { min: 0, max: i64::MAX }, "64", Node, Running, "Bytes of a field or value up to which OBJECT ENCODING calls a hash a listpack";
-        SetMaxIntsetEntries "set-max-intset-entries": SIZE, "512", Node, Running, "Members up to which OBJECT ENCODING calls a set of integers an intset";
-        SetMaxListpackEntries "set-max-listpack-entries": SIZE, "128", Node, Running, "Members up to which OBJECT ENCODING calls a set a listpack";
-        SetMaxListpackValue "set-max-listpack-value": SIZE, "64", Node, Running, "Bytes of a member up to which OBJECT ENCODING calls a set a listpack";
-        ZsetMaxListpackEntries "zset-max-listpack-entries" | "zset-max-ziplist-entries": SIZE, "128", Node, Running, "Members up to which OBJECT ENCODING calls a sorted set a listpack";
-        ZsetMaxListpackValue "zset-max-listpack-value" | "zset-max-ziplist-value": Kind::Memory { min: 0, max: i64::MAX }, "64", Node, Running, "Bytes of a member up to which OBJECT ENCODING calls a sorted set a listpack";
-        ListMaxListpackSize "list-max-listpack-size" | "list-max-ziplist-size": Kind::Int { min: i32::MIN as i64, max: INT_MAX }, "-2", Node, Running, "Elements, or as -1 to -5 a size from 4 to 64 KiB, up to which OBJECT ENCODING calls a list a listpack";
+        EnableDebugCommand "enable-debug-command": DEBUG, "no", Node, Start, "Which clients may run DEBUG: none, local ones, or all";
+        SlowlogLogSlowerThan "slowlog-log-slower-than": Kind::Int { min: -1, max: i64::MAX }, "10000" in "us", Node, Running, "Duration from which a command enters the slow log; -1 disables it";
+        SlowlogMaxLen "slowlog-max-len": SIZE, "128", Node, Running, "Number of entries in the slow log";
+        LatencyMonitorThreshold "latency-monitor-threshold": SIZE, "0" in "ms", Node, Running, "Duration from which LATENCY records an event; 0 disables it";
+        LatencyTracking "latency-tracking": Kind::Fixed("latency histograms are not implemented"), "no", Node, Running, "Latency histograms are not implemented";
+        LatencyTrackingInfoPercentiles "latency-tracking-info-percentiles": Kind::Fixed("latency histograms are not implemented"), "50 99 99.9", Node, Running, "Latency histograms are not implemented";
+        HashMaxListpackEntries "hash-max-listpack-entries" | "hash-max-ziplist-entries": SIZE, "512", Node, Running, "Fields up to which OBJECT ENCODING reports a hash as a listpack; storage is not affected";
+        HashMaxListpackValue "hash-max-listpack-value" | "hash-max-ziplist-value": Kind::Memory { min: 0, max: i64::MAX }, "64", Node, Running, "Bytes of a field or value up to which OBJECT ENCODING reports a hash as a listpack; storage is not affected";
+        SetMaxIntsetEntries "set-max-intset-entries": SIZE, "512", Node, Running, "Members up to which OBJECT ENCODING reports a set of integers as an intset; storage is not affected";
+        SetMaxListpackEntries "set-max-listpack-entries": SIZE, "128", Node, Running, "Members up to which OBJECT ENCODING reports a set as a listpack; storage is not affected";
+        SetMaxListpackValue "set-max-listpack-value": SIZE, "64" in "bytes", Node, Running, "Bytes of a member up to which OBJECT ENCODING reports a set as a listpack; storage is not affected";
+        ZsetMaxListpackEntries "zset-max-listpack-entries" | "zset-max-ziplist-entries": SIZE, "128", Node, Running, "Members up to which OBJECT ENCODING reports a sorted set as a listpack; storage is not affected";
+        ZsetMaxListpackValue "zset-max-listpack-value" | "zset-max-ziplist-value": Kind::Memory { min: 0, max: i64::MAX }, "64", Node, Running, "Bytes of a member up to which OBJECT ENCODING reports a sorted set as a listpack; storage is not affected";
+        ListMaxListpackSize "list-max-listpack-size" | "list-max-ziplist-size": Kind::Int { min: i32::MIN as i64, max: INT_MAX }, "-2", Node, Running, "Elements, or as -1 to -5 a size from 4 to 64 KiB, up to which OBJECT ENCODING reports a list as a listpack; storage is not affected";
         ListCompressDepth "list-compress-depth": Kind::Fixed("lists are not compressed"), "0", Node, Running, "Lists are not compressed";
     }
     of the cluster {
@@ -264,8 +271,14 @@ impl Row {
     /// The environment variable that sets it.
     #[must_use]
     pub fn variable(&self) -> String {
-        format!("CAPSTAN_{}", self.name.to_ascii_uppercase().replace('-', "_"))
+        variable(self.name)
     }
+}
+
+/// The environment variable for a setting's name or alias.
+#[must_use]
+pub fn variable(name: &str) -> String {
+    format!("CAPSTAN_{}", name.to_ascii_uppercase().replace('-', "_"))
 }
 
 #[cfg(test)]

@@ -6,7 +6,7 @@ use crate::commands::lookup;
 use crate::config::Key;
 use crate::core::{Mode, NodeCore};
 use crate::info::gauges::Rates;
-use crate::store::lane::{DatabaseCount, LaneStats};
+use crate::store::lane::{DatabaseCount, Lane, LaneStats};
 use std::sync::atomic::Ordering::Relaxed;
 use std::time::Duration;
 
@@ -47,7 +47,9 @@ pub(crate) struct MemoryFacts {
     pub data: u64,
     /// Deleted, and still to be given back.
     pub freeing: u64,
-    /// Data, clients' buffers and what is still to be given back.
+    /// The fixed size of the empty store.
+    pub startup: u64,
+    /// That, data, clients' buffers and what is still to be given back.
     pub used: u64,
     /// The most that was seen in use.
     pub peak: u64,
@@ -144,9 +146,10 @@ fn clients_and_memory(core: &NodeCore) -> (ClientFacts, MemoryFacts) {
         largest: core.gauges.client_buffers(largest.0, largest.1),
     };
     let (data, freeing) = (core.lanes.memory() as u64, core.lanes.memory_pending() as u64);
-    let used = data + freeing + buffers;
+    let startup = (core.lanes.count() * size_of::<Lane>()) as u64;
+    let used = startup + data + freeing + buffers;
     let limit = core.config.size(Key::Maxmemory);
-    (clients, MemoryFacts { data, freeing, used, peak: core.gauges.memory_peak(used), limit })
+    (clients, MemoryFacts { data, freeing, startup, used, peak: core.gauges.memory_peak(used), limit })
 }
 
 fn totals(core: &NodeCore) -> TotalFacts {

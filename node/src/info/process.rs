@@ -14,6 +14,8 @@ const KIB: u64 = 1024;
 pub(crate) struct Process {
     /// Bytes in memory.
     pub resident: u64,
+    /// The part of it that is mapped from files: the program's code.
+    pub code: u64,
     /// CPU time spent outside the kernel.
     pub cpu_user: Duration,
     /// CPU time spent inside the kernel.
@@ -30,8 +32,10 @@ impl Process {
     pub(crate) fn now() -> Self {
         let read = |path: &str| std::fs::read_to_string(path).unwrap_or_default();
         let (cpu_user, cpu_system, cpu_children) = cpu_times(&read("/proc/self/stat"));
+        let status = read("/proc/self/status");
         Self {
-            resident: kib_of(&read("/proc/self/status"), "VmRSS:"),
+            resident: kib_of(&status, "VmRSS:"),
+            code: kib_of(&status, "RssFile:") + kib_of(&status, "RssShmem:"),
             cpu_user,
             cpu_system,
             cpu_children,

@@ -7,6 +7,9 @@ use crate::config::memory::human;
 use crate::{CAPSTAN_VERSION, REDIS_VERSION};
 use std::fmt::{Display, Write};
 
+/// What an idle node may have allocated beside its data: stacks, buffers, the allocator's first pages.
+const IDLE_HEAP: u64 = 64 << 20;
+
 /// The sections, one after another.
 #[must_use]
 pub(crate) fn print(facts: &Facts, sections: &[Section]) -> String {
@@ -101,6 +104,7 @@ fn memory(text: &mut Text, facts: &Facts) {
     let percent = |part: u64, whole: u64| part as f64 * 100.0 / (whole.max(1)) as f64;
     text.field("used_memory_peak_perc", format_args!("{:.2}%", percent(memory.used, memory.peak)));
     text.field("used_memory_overhead", memory.used - memory.data);
+    text.field("used_memory_startup", memory.startup);
     text.field("used_memory_dataset", memory.data);
     text.field("used_memory_dataset_perc", format_args!("{:.2}%", percent(memory.data, memory.used)));
     let mut both = |name: &str, bytes: u64| {
@@ -110,9 +114,11 @@ fn memory(text: &mut Text, facts: &Facts) {
     both("total_system_memory", process.machine_memory);
     both("maxmemory", memory.limit);
     text.field("maxmemory_policy", &facts.policy);
-    let ratio = process.resident as f64 / memory.used.max(1) as f64;
+    // The program's code and what an idle process allocates are resident too, and are not fragmentation.
+    let expected = memory.used + (process.code + IDLE_HEAP).min(process.resident.saturating_sub(memory.used));
+    let ratio = process.resident as f64 / expected.max(1) as f64;
     text.field("mem_fragmentation_ratio", format_args!("{ratio:.2}"));
-    text.field("mem_fragmentation_bytes", process.resident as i64 - memory.used as i64);
+    text.field("mem_fragmentation_bytes", process.resident as i64 - expected as i64);
     text.field("mem_clients_normal", facts.clients.buffers);
     text.field("mem_clients_slaves", 0);
     text.field("mem_allocator", "mimalloc");
@@ -212,6 +218,17 @@ mod tests {
         let facts = Facts { databases: vec![empty, full], ..Facts::default() };
         let text = print(&facts, &[Section::Keyspace]);
         assert_eq!(text, "# Keyspace\r\ndb1:keys=3,expires=1,avg_ttl=0\r\n");
+    }
+
+    #[test]
+    fn fragmentation_is_what_neither_the_data_nor_an_idle_process_explains() {
+        for (used_mib, resident_mib, ratio) in [(0, 40, "1.00"), (1000, 2148, "2.00"), (1000, 500, "0.50")] {
+            let mut facts = Facts::default();
+            (facts.memory.used, facts.process.resident, facts.process.code) =
+                (used_mib << 20, resident_mib << 20, 10 << 20);
+            let text = print(&facts, &[Section::Memory]);
+            assert!(text.contains(&format!("mem_fragmentation_ratio:{ratio}\r\n")), "{text}");
+        }
     }
 
     #[test]

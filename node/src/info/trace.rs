@@ -42,7 +42,7 @@ impl ServingTrace {
         // In one call, so that a killed process leaves whole lines.
         match file.write_all((head + lines).as_bytes()) {
             Ok(()) => *introduced = true,
-            Err(error) => tracing::error!(%error, "the trace is not complete"),
+            Err(error) => tracing::error!(%error, "cannot write the serving trace: it is incomplete"),
         }
     }
 }

@@ -1,0 +1,33 @@
+//! Cluster-wide settings for which a node's own configuration has another value than the cluster.
+
+use crate::admin::health::Finding;
+use crate::admin::view::View;
+use std::collections::BTreeMap;
+
+/// So many nodes are named in one finding.
+const NAMED_MAX: usize = 5;
+
+/// One finding for each configured value that is not in effect.
+pub(super) fn conflicts(view: &View) -> Vec<Finding> {
+    let mut nodes: BTreeMap<(&str, &str), Vec<String>> = BTreeMap::new();
+    for node in view.topology.nodes.values().filter(|node| !node.dead) {
+        for own in view.reports.get(&node.id).iter().flat_map(|report| &report.health.settings) {
+            if view.topology.setting(&own.name).is_some_and(|value| value != own.value) {
+                nodes.entry((&own.name, &own.value)).or_default().push(view.address(node.id));
+            }
+        }
+    }
+    let finding = |((name, own), nodes): ((&str, &str), Vec<String>)| {
+        let value = view.topology.setting(name).unwrap_or_default();
+        let mut named = nodes[..nodes.len().min(NAMED_MAX)].join(", ");
+        if nodes.len() > NAMED_MAX {
+            named.push_str(&format!(" and {} more", nodes.len() - NAMED_MAX));
+        }
+        let what = format!(
+            "{name} is {own} in the configuration of {named}, but the cluster's value {value} applies"
+        );
+        Finding::new("setting-conflict", name, what)
+            .advise(format!("remove it from the configuration, or run `capstan settings set {name} {own}`"))
+    };
+    nodes.into_iter().map(finding).collect()
+}

@@ -1,0 +1,111 @@
+//! Rate-limits identical log lines: the first few in a window are written, the others are counted and summed up in one line.
+
+use capstan_proto::env::{Boot, Clock};
+use parking_lot::Mutex;
+use std::collections::HashMap;
+use std::fmt::Debug;
+use std::hash::{DefaultHasher, Hash, Hasher};
+use std::sync::Arc;
+use std::time::Duration;
+use tracing::field::Field;
+use tracing::{Event, Level, Subscriber};
+use tracing_subscriber::layer::{Context, Layer};
+
+/// So many identical lines are written in one [`WINDOW`].
+const BURST: u64 = 5;
+const WINDOW: Duration = Duration::from_secs(30);
+/// So many different lines are counted at a time; further ones are all written.
+const LINES_MAX: usize = 1024;
+
+/// The filter of repeated lines.
+#[derive(Clone)]
+pub(super) struct Repeats {
+    clock: Arc<dyn Clock>,
+    counts: Arc<Mutex<Counts>>,
+}
+
+/// The lines of the open windows, by their hash.
+#[derive(Default)]
+struct Counts(HashMap<u64, Count>);
+
+struct Count {
+    since: Boot,
+    seen: u64,
+    level: Level,
+    message: String,
+}
+
+impl Counts {
+    /// Whether a line is written.
+    fn admit(&mut self, hash: u64, level: Level, message: String, now: Boot) -> bool {
+        if self.0.len() >= LINES_MAX && !self.0.contains_key(&hash) {
+            return true;
+        }
+        let count = self.0.entry(hash).or_insert(Count { since: now, seen: 0, level, message });
+        count.seen += 1;
+        count.seen <= BURST
+    }
+
+    /// Closes the windows that are over, and returns those in which lines were suppressed.
+    fn close(&mut self, now: Boot) -> Vec<Count> {
+        let over = self.0.extract_if(|_, count| now.since(count.since) >= WINDOW);
+        over.map(|(_, count)| count).filter(|count| count.seen > BURST).collect()
+    }
+}
+
+impl Repeats {
+    pub(super) fn new(clock: Arc<dyn Clock>) -> Self {
+        Self { clock, counts: Arc::default() }
+    }
+
+    /// Logs how many lines were suppressed in the windows that are over.
+    pub(super) fn report(&self) {
+        let closed = self.counts.lock().close(self.clock.boot());
+        for Count { seen, level, message, .. } in closed {
+            let summary = format!("suppressed {} repeats of: {message}", seen - BURST);
+            match level {
+                Level::INFO => tracing::info!("{summary}"),
+                _ => tracing::warn!("{summary}"),
+            }
+        }
+    }
+}
+
+impl<S: Subscriber> Layer<S> for Repeats {
+    fn event_enabled(&self, event: &Event<'_>, _: Context<'_, S>) -> bool {
+        let level = *event.metadata().level();
+        // Debug output was asked for, and is wanted in full.
+        if level > Level::INFO {
+            return true;
+        }
+        let (mut hasher, mut message) = (DefaultHasher::new(), String::new());
+        event.metadata().callsite().hash(&mut hasher);
+        event.record(&mut |field: &Field, value: &dyn Debug| {
+            // tracing hands over every value in this form.
+            let text = format!("{value:?}");
+            text.hash(&mut hasher);
+            if field.name() == "message" {
+                message = text;
+            }
+        });
+        self.counts.lock().admit(hasher.finish(), level, message, self.clock.boot())
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn repeats_are_counted_per_line_and_written_again_in_the_next_window() {
+        let mut counts = Counts::default();
+        let mut written = |hash, times| {
+            (0..times).filter(|_| counts.admit(hash, Level::WARN, "full".into(), Boot(0))).count()
+        };
+        assert_eq!((written(1, 200), written(2, 3)), (5, 3));
+        assert!(counts.close(Boot(1)).is_empty());
+        let later = Boot(0).after(WINDOW);
+        assert_eq!(Vec::from_iter(counts.close(later).iter().map(|count| count.seen)), [200]);
+        assert!(counts.admit(1, Level::WARN, "full".into(), later));
+    }
+}

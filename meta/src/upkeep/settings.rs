@@ -1,0 +1,60 @@
+//! Cluster-wide settings that nodes have in their own configuration.
+//!
+//! Nodes report them in their heartbeats. The leader proposes each one that has never been set; the state machine takes the
+//! first value and ignores later ones, so nodes that disagree cannot make a setting flap.
+
+use crate::raft::MetaRaft;
+use crate::state::{Body, Rejection, State};
+use capstan_proto::ids::NodeId;
+use capstan_proto::rpc::v1;
+use capstan_proto::settings::{ClusterSetting, is_mark};
+use std::collections::BTreeMap;
+use std::time::Duration;
+
+/// A new cluster reaches its feature level within this time.
+const LEVEL_WITHIN: Duration = Duration::from_secs(4);
+const LEVEL_POLL: Duration = Duration::from_millis(50);
+
+/// One command for each reported setting that has never been set.
+pub(super) fn initial(state: &State, reports: &[v1::NodeReport]) -> Vec<Body> {
+    let topology = state.topology();
+    let mut wanted = BTreeMap::new();
+    for report in reports {
+        let Ok(node) = NodeId::from_slice(&report.node) else { continue };
+        let health = report.last.as_ref().and_then(|last| last.health.as_ref());
+        let health = health.filter(|_| topology.nodes.get(&node).is_some_and(|row| !row.dead));
+        for v1::Setting { name, value } in health.iter().flat_map(|health| &health.settings) {
+            let Some(row) = ClusterSetting::find(name).filter(|_| !is_mark(name)) else { continue };
+            let differs = row.check(value).is_ok_and(|accepted| accepted.value != row.default);
+            if differs && !topology.settings.contains_key(row.name) {
+                wanted.entry(row.name).or_insert((node, value));
+            }
+        }
+    }
+    let command = |(name, (node, value)): (&str, (NodeId, &String))| {
+        // Below feature level 6 a reset left no row: only the history knows of it.
+        let change = format!("set {name} to ");
+        let was_reset = state.history().iter().any(|event| event.what.starts_with(&change));
+        Body::InitSetting {
+            node,
+            name: name.to_owned(),
+            value: if was_reset { String::new() } else { value.clone() },
+        }
+    };
+    wanted.into_iter().map(command).collect()
+}
+
+/// Waits for the feature level that a setting needs, which a new cluster reaches in its first seconds.
+pub(crate) async fn await_level_of(raft: &MetaRaft, name: &str) -> Result<(), Rejection> {
+    let Some(needs) = ClusterSetting::find(name).filter(|_| !is_mark(name)).map(ClusterSetting::since) else {
+        return Ok(());
+    };
+    let reached = async {
+        // A server that is not the leader redirects the request.
+        while raft.level() < needs && raft.leads().is_some() {
+            tokio::time::sleep(LEVEL_POLL).await;
+        }
+    };
+    let reached = tokio::time::timeout(LEVEL_WITHIN, reached).await;
+    reached.map_err(|_| Rejection::LevelTooLow { needs, level: raft.level() })
+}

@@ -1,0 +1,78 @@
+//! How a setting is described in `--help` and in the reference: its values, its unit and its default.
+
+use super::{Key, Kind, Row, Scope, When};
+
+/// A greater maximum is only the limit of the number's type.
+const MAX_SHOWN: i64 = i32::MAX as i64 - 1;
+
+impl Row {
+    /// The placeholder for its value: its choices or its unit.
+    #[must_use]
+    pub fn value_name(&self) -> String {
+        let unit = match self.unit {
+            "us" => "MICROSECONDS",
+            "ms" => "MILLISECONDS",
+            "s" => "SECONDS",
+            "bytes" => "BYTES",
+            "percent" => "PERCENT",
+            _ => "NUMBER",
+        };
+        match self.kind {
+            Kind::YesNo => "yes|no".to_owned(),
+            Kind::Choice { taken, .. } => taken.join("|"),
+            Kind::Fixed(_) => self.default.to_owned(),
+            Kind::Int { .. } | Kind::PowerOfTwo { .. } | Kind::Floored { .. } => unit.to_owned(),
+            Kind::Memory { .. } => "BYTES".to_owned(),
+            Kind::Secret => "PASSWORD".to_owned(),
+            Kind::Text | Kind::Checked(_) | Kind::OutputLimits => {
+                let named = [
+                    (Key::Dir, "DIR"),
+                    (Key::Meta, "HOST:PORT,..."),
+                    (Key::Dbfilename, "FILE"),
+                    (Key::SecretFile, "FILE"),
+                ];
+                named.iter().find(|(key, _)| *key == self.key).map_or("TEXT", |(_, name)| name).to_owned()
+            }
+        }
+    }
+
+    /// The values that it takes, in words.
+    #[must_use]
+    pub fn values(&self) -> String {
+        let range = |min: i64, max: i64, unit: &str| {
+            let unit = if unit.is_empty() { String::new() } else { format!(" {unit}") };
+            match (min < -1, max > MAX_SHOWN) {
+                (true, _) => "an integer".to_owned(),
+                (false, true) => format!("{min}{unit} or more"),
+                (false, false) => format!("{min} to {max}{unit}"),
+            }
+        };
+        match self.kind {
+            Kind::YesNo => "yes, no".to_owned(),
+            Kind::Choice { taken, .. } => taken.join(", "),
+            Kind::Fixed(_) => format!("only {}", self.default),
+            Kind::Int { min, max } => range(min, max, self.unit),
+            Kind::Floored { floor, max } => {
+                format!("{}; less is raised to {floor}", range(floor, max, self.unit))
+            }
+            Kind::PowerOfTwo { max } => format!("a power of two up to {max}"),
+            Kind::Memory { min, max } => format!("{}, also with kb, mb, gb", range(min, max, "bytes")),
+            Kind::Text | Kind::Secret | Kind::Checked(_) | Kind::OutputLimits => "text".to_owned(),
+        }
+    }
+
+    /// The help of its flag.
+    #[must_use]
+    pub fn help(&self) -> String {
+        let mut help = self.about.to_owned();
+        if self.scope == Scope::Cluster && self.when == When::Running {
+            help.push_str(" [cluster-wide]");
+        }
+        if self.key == Key::Appendonly {
+            help.push_str(" [default if standalone: no]");
+        } else if !self.default.is_empty() {
+            help.push_str(&format!(" [default: {}]", self.default));
+        }
+        help
+    }
+}
