@@ -8,6 +8,8 @@
 mod docs;
 #[path = "tidy/lex.rs"]
 mod lex;
+#[path = "tidy/messages.rs"]
+mod messages;
 
 use lex::Source;
 use std::collections::{BTreeMap, BTreeSet};

@@ -7,6 +7,7 @@ pub(crate) mod backup;
 mod keepers;
 mod members;
 mod moving;
+pub(crate) mod node_settings;
 pub(crate) mod operator;
 pub(crate) mod past;
 pub(crate) mod reshape;
@@ -15,9 +16,9 @@ pub(crate) use keepers::{DevArgs, MachineArgs};
 pub(crate) use members::{MembersArgs, MembersChange};
 pub(crate) use moving::{MigrationsArgs, MoveSlotsArgs};
 
-use capstan_node::config::rows::ROWS;
 use capstan_proto::ids::RequestId;
-use clap::{Arg, ArgMatches, Args, CommandFactory, FromArgMatches, Parser, Subcommand, ValueEnum};
+use clap::{Args, CommandFactory, FromArgMatches, Parser, Subcommand, ValueEnum};
+use node_settings::{settings_of, with_settings};
 use operator::Step;
 use std::ffi::OsString;
 use std::path::PathBuf;
@@ -393,7 +394,7 @@ pub(crate) fn read() -> (Cli, Settings) {
     let matches = command().get_matches();
     let cli = Cli::from_arg_matches(&matches).unwrap_or_else(|error| error.exit());
     let settings = match matches.subcommand() {
-        Some(("node", flags)) => settings_of(flags, &[]),
+        Some(("node", flags)) => [settings_of(flags, &[]), node_settings::shared_of(flags)].concat(),
         Some(("machine", flags)) => settings_of(flags, keepers::LAID_OUT),
         _ => Settings::new(),
     };
@@ -405,23 +406,6 @@ pub(crate) fn command() -> clap::Command {
     Cli::command()
         .mut_subcommand("node", |verb| with_settings(verb, &[]))
         .mut_subcommand("machine", |verb| with_settings(verb, keepers::LAID_OUT))
-}
-
-fn with_settings(verb: clap::Command, but: &[&str]) -> clap::Command {
-    ROWS.iter().filter(|row| !but.contains(&row.name)).fold(verb, |verb, row| {
-        let mut about = row.about.to_owned();
-        if !row.default.is_empty() {
-            about.push_str(&format!(" [default: {}]", row.default));
-        }
-        let flag = Arg::new(row.name).long(row.name).value_name("VALUE").help(about);
-        verb.arg(flag.allow_hyphen_values(true).help_heading("Settings"))
-    })
-}
-
-fn settings_of(matches: &ArgMatches, but: &[&str]) -> Settings {
-    let given = |name: &str| matches.get_one::<String>(name).cloned();
-    let rows = ROWS.iter().filter(|row| !but.contains(&row.name));
-    rows.filter_map(|row| Some((row.name.to_owned(), given(row.name)?))).collect()
 }
 
 #[cfg(test)]

@@ -87,8 +87,13 @@ pub(crate) fn program() -> PathBuf {
 
 /// Runs a data node until it is told to stop. In a cluster this process is its supervisor, and another one serves.
 pub(crate) fn node(args: NodeArgs, flags: Settings, announce: Announce) -> Ended {
-    let started =
-        settings(&args, flags).and_then(|config| Ok((config, secret::read(args.secret_file.as_deref())?)));
+    let started = settings(&args, flags).and_then(|config| {
+        logging::configure(&config);
+        let named = config.text(Key::SecretFile);
+        let named = (!named.is_empty()).then(|| Path::new(named.as_str()));
+        let secret = secret::read(args.secret_file.as_deref().or(named))?;
+        Ok((config, secret))
+    });
     let (config, secret) = match started {
         Ok(started) => started,
         Err(ended) => return ended,
@@ -104,6 +109,8 @@ pub(crate) fn node(args: NodeArgs, flags: Settings, announce: Announce) -> Ended
         let dir = config.text(Key::Dir).as_str().into();
         return Supervisor { env, secret, meta, dir, args, respawn, announce }.run();
     }
+    config.log_warnings();
+    args::node_settings::warn_of_mistyped_variables();
     if args.supervised {
         leave_the_terminal();
     }
@@ -131,6 +138,7 @@ pub(crate) fn node(args: NodeArgs, flags: Settings, announce: Announce) -> Ended
             server.observe(notify::node);
         }
         let stop = told_to_stop(signals, Arc::clone(server.core()));
+        logging::follow_loglevel(Arc::clone(server.core()));
         server.serve(stop).await.map_err(Ended::refused)
     })
 }

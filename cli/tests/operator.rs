@@ -147,7 +147,7 @@ fn another_meta_server_leads_when_told_to_and_one_is_found_where_it_has_moved() 
     let (code, _, err) = servers.verb(&["meta", "move", "3", &at]);
     assert!(code == 1 && err.contains("no meta server answers"), "{err}");
     let (code, _, err) = servers.verb(&["meta", "move", "3", &format!("127.0.0.1:{}", servers.meta_port(2))]);
-    assert!(code == 1 && err.contains("another folder"), "{err}");
+    assert!(code == 1 && err.contains("does not have the directory"), "{err}");
     servers.stop_meta(old);
     servers.meta(3, new, &["--join"]);
     servers.wait("it is found at its new address", |all| all.verb(&["meta", "move", "3", &at]).0 == 0);

@@ -99,7 +99,7 @@ impl Controller {
                     () = self.look_after_orphans(mine) => {}
                     () = lost(&self.raft, &mut leader, mine) => {}
                 }
-                tracing::info!(leader = %mine, "no longer leading");
+                tracing::info!(term = mine.term, "this server is no longer the meta leader");
                 // Nodes find the next leader; the book stays, in case that is this very one.
                 self.close_streams();
             } else if leader.changed().await.is_err() {
@@ -114,7 +114,7 @@ impl Controller {
         match book.as_mut().filter(|book| book.table.leader() == mine) {
             Some(book) => book.table.abandon_round(),
             None => {
-                tracing::info!(leader = %mine, "leading");
+                tracing::debug!(term = mine.term, "the controller has started");
                 let table = LeaseTable::new(mine, self.env.clock.boot(), self.env.rules);
                 *book = Some(Book::new(table));
             }

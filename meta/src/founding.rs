@@ -34,7 +34,7 @@ impl fmt::Display for Peer {
 
 /// A text that should have been a founder and is not.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
-#[error("'{0}' is no founder: want ID@HOST:PORT, with an ID from 1")]
+#[error("'{0}' is not a valid peer: use ID@HOST:PORT, with an ID of 1 or more")]
 pub struct BadPeer(pub String);
 
 impl FromStr for Peer {
@@ -96,11 +96,11 @@ pub(crate) async fn wait_for_seat(host: &Host, me: u64, peers: &[Peer]) -> std::
                 }
                 Err(why) => why,
             },
-            Look::Ready(_) => "all founders are there".to_owned(),
+            Look::Ready(_) => "all initial members are reachable".to_owned(),
             Look::NotYet(why) => why,
         };
         if why != said {
-            tracing::info!("not in a group yet: {why}");
+            tracing::info!("this server is not in a meta group yet: {why}");
             said = why;
         }
         tokio::select! {
@@ -113,7 +113,7 @@ pub(crate) async fn wait_for_seat(host: &Host, me: u64, peers: &[Peer]) -> std::
 
 async fn look(host: &Host, me: u64, peers: &[Peer]) -> Look {
     if peers.is_empty() {
-        let text = "waiting to be taken in with `capstan meta members add` or `replace`";
+        let text = "waiting to be added with `capstan meta members add` or `replace`";
         return Look::NotYet(format!("{text} ({})", host.address));
     }
     let mut founders = BTreeMap::new();
@@ -141,12 +141,11 @@ fn judge(host: &Host, peer: &Peer, status: &v1::ServerStatus) -> Result<MetaNode
         let known = status.members.iter().find(|member| member.address == host.address);
         return Err(match known {
             Some(known) => format!(
-                "{peer} belongs to a group that knows this address as meta server {}, with another folder. If that \
-                 folder is lost: capstan meta members replace {} NEW-ID {}",
+                "{peer} belongs to a group that knows this address as meta server {}, with another directory. If that directory is lost: capstan meta members replace {} NEW-ID {}",
                 known.id, known.id, host.address
             ),
             None => format!(
-                "{peer} belongs to a group already. To take this server in: capstan meta members add NEW-ID {}",
+                "{peer} belongs to a group already. To add this server: capstan meta members add NEW-ID {}",
                 host.address
             ),
         });
@@ -155,9 +154,9 @@ fn judge(host: &Host, peer: &Peer, status: &v1::ServerStatus) -> Result<MetaNode
         return Err(format!("{peer} was started with other --peers: {}", status.peers.join(",")));
     }
     if status.seat != 0 && status.seat != peer.id {
-        return Err(format!("the folder of {peer} is meta server {}", status.seat));
+        return Err(format!("the directory of {peer} belongs to meta server {}", status.seat));
     }
-    let store = status.store[..].try_into().map_err(|_| format!("{peer} does not name its folder"))?;
+    let store = status.store[..].try_into().map_err(|_| format!("{peer} did not identify its directory"))?;
     Ok(MetaNode { address: peer.address.clone(), store: StoreToken(store) })
 }
 
@@ -165,7 +164,7 @@ async fn invite(host: &Host, me: u64, founders: &BTreeMap<u64, MetaNode>) -> Res
     for (id, node) in founders.iter().filter(|(id, _)| **id != me) {
         let seat = v1::Invitation { store: node.store.0.to_vec().into(), id: *id };
         let refused =
-            |status| format!("{id}@{} did not take its seat: {}", node.address, redirect::reason(&status));
+            |status| format!("{id}@{} did not join the group: {}", node.address, redirect::reason(&status));
         host.links.invite(&node.address, seat).await.map_err(refused)?;
     }
     Ok(())

@@ -5,7 +5,7 @@
 //! only a folder without log and vote takes another.
 
 use crate::controller::Controller;
-use crate::raft::wire::{End, Kind};
+use crate::raft::wire::End;
 use crate::raft::{Identity, Links, LogStore, Machine, MetaRaft};
 use capstan_proto::env::{Boot, Env};
 use capstan_proto::level::Level;
@@ -70,8 +70,9 @@ impl Host {
 
     /// The server as a member, or why it answers nothing yet.
     pub(crate) fn seated(&self) -> Result<&Seated, Status> {
-        let waiting =
-            || Status::unavailable("this meta server is not in a group yet: it waits for the others");
+        let waiting = || {
+            Status::unavailable("this meta server is not in a group yet: it is waiting for the other servers")
+        };
         self.seated.get().ok_or_else(waiting)
     }
 
@@ -128,7 +129,9 @@ impl Host {
         }
         let held = identity.seat.filter(|_| !self.log.is_pristine() || self.taken.borrow().is_some());
         if let Some(held) = held {
-            let text = format!("this folder is meta server {held} already: start again with an empty --dir");
+            let text = format!(
+                "this directory already belongs to meta server {held}: start again with an empty --dir"
+            );
             return Err(io::Error::new(io::ErrorKind::AlreadyExists, text));
         }
         let fresh = Identity { seat: Some(id), ..*identity };
@@ -140,11 +143,11 @@ impl Host {
 
     /// Whether a message is for this folder. A folder that was offered a seat and restarted before it heard from the
     /// group takes the seat when the group first speaks to it.
-    pub(crate) async fn is_for_me(&self, kind: Kind, to: End) -> Result<(), Status> {
+    pub(crate) async fn is_for_me(&self, to: End) -> Result<(), Status> {
         let identity = self.identity().await;
         if identity.store != to.store || identity.seat != Some(to.id) {
             let text = format!(
-                "this is not the folder of meta server {}: if that one is lost, take this server in with `capstan \
+                "this is not the directory of meta server {}: if that one is lost, add this server with `capstan \
                  meta members replace`",
                 to.id
             );
@@ -152,7 +155,7 @@ impl Host {
         }
         if self.seated.get().is_none() {
             self.taken.send_replace(Some(to.id));
-            return Err(Status::unavailable(format!("starting; {kind:?} again")));
+            return Err(Status::unavailable("this meta server is starting: try again"));
         }
         Ok(())
     }

@@ -47,7 +47,7 @@ pub struct Holder {
 impl fmt::Display for Holder {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         let Self { node, incarnation, shard, epoch } = self;
-        write!(f, "node {node} life {} of shard {shard} epoch {epoch}", incarnation.counter)
+        write!(f, "node {node} incarnation {} of shard {shard} epoch {epoch}", incarnation.counter)
     }
 }
 
@@ -107,16 +107,16 @@ pub enum Refusal {
     #[error("this node id is not registered")]
     Unregistered,
     /// A newer life of the node has registered.
-    #[error("another life of this node id has registered (number {0})")]
+    #[error("a newer incarnation ({0}) of this node has registered")]
     OldIncarnation(u64),
     /// The end of this life is proved (►13): a contradiction, so it must not serve.
-    #[error("the end of this life of the node is on record")]
+    #[error("this incarnation of the node is recorded as exited")]
     Dead,
     /// The cluster state has another primary for that shard.
     #[error("this node is not the primary of that shard")]
     NotPrimary,
     /// The life that was promoted is another one; this one waits to be promoted itself.
-    #[error("this life of the node has not been promoted yet")]
+    #[error("this incarnation of the node has not been promoted yet")]
     NotPromoted,
     /// The node's copy of the cluster state is behind, or ahead of this leader's.
     #[error("the shard is in epoch {0}")]
@@ -128,7 +128,7 @@ pub enum Refusal {
     #[error("the quorum was too slow to confirm the leader")]
     Late,
     /// The round's state is older than one that this table has already acted on.
-    #[error("the leader read an old state")]
+    #[error("the leader read a stale state")]
     OldState,
     /// No quorum confirmed the leader.
     #[error("no quorum confirms the leader")]

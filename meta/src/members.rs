@@ -48,8 +48,8 @@ impl fmt::Display for Change {
             Self::Remove { id } => write!(f, "remove {id}"),
             Self::Replace { old, address, .. } => write!(f, "replace {old} by {address}"),
             Self::Move { id, address } => write!(f, "move {id} to {address}"),
-            Self::Lead { id: Some(id) } => write!(f, "have {id} lead"),
-            Self::Lead { id: None } => write!(f, "have another one lead"),
+            Self::Lead { id: Some(id) } => write!(f, "transfer leadership to {id}"),
+            Self::Lead { id: None } => write!(f, "transfer leadership"),
         }
     }
 }
@@ -97,8 +97,9 @@ pub(crate) async fn finish(raft: &MetaRaft) -> Result<(), Status> {
 /// Makes the server at an address a learner that is nearly level, and says its number.
 async fn take_in(raft: &MetaRaft, wanted: Option<u64>, address: &str) -> Result<u64, Status> {
     let status = who_is_at(raft, address).await?;
-    let store: [u8; 16] =
-        status.store[..].try_into().map_err(|_| Status::internal("a status without a folder"))?;
+    let store: [u8; 16] = status.store[..]
+        .try_into()
+        .map_err(|_| Status::internal("its status does not identify a directory"))?;
     let node = MetaNode { address: address.to_owned(), store: StoreToken(store) };
     let members = raft.members();
     if let Some(member) = members.iter().find(|row| row.node.store == node.store) {
@@ -110,7 +111,7 @@ async fn take_in(raft: &MetaRaft, wanted: Option<u64>, address: &str) -> Result<
     }
     if !status.pristine {
         return Err(refuse(format!(
-            "the server at {address} has taken part in a group as number {}: start it with an empty --dir",
+            "the server at {address} was a member of a group as number {}: start it with an empty --dir",
             status.seat
         )));
     }
@@ -135,14 +136,14 @@ async fn give_seat(
     let address = node.address.clone();
     let may_join = || {
         let why = raft.level().refuses(Level::announced(status.level));
-        why.map_or(Ok(()), |why| Err(refuse(format!("the server at {address} cannot take part: {why}"))))
+        why.map_or(Ok(()), |why| Err(refuse(format!("the server at {address} cannot join: {why}"))))
     };
     let _kept = raft.keep_level().await;
     may_join()?;
     let id = free_number(raft, wanted, status.seat)?;
     let seat = v1::Invitation { store: status.store.clone(), id };
     raft.links().invite(&address, seat).await.map_err(|status| {
-        refuse(format!("the server at {address} did not take the seat: {}", redirect::reason(&status)))
+        refuse(format!("the server at {address} did not join the group: {}", redirect::reason(&status)))
     })?;
     // One learner more changes no quorum.
     step(raft, ChangeMembers::AddNodes(BTreeMap::from([(id, node)])), true).await?;
@@ -173,7 +174,7 @@ async fn catch_up(raft: &MetaRaft, id: u64) -> Result<(), Status> {
             let metrics = raft.metrics();
             let last = metrics.last_log_index.unwrap_or(0);
             let Some(replication) = &metrics.replication else {
-                return Err(Status::unavailable("this server lost its leadership: ask again"));
+                return Err(Status::unavailable("this server lost its leadership: try again"));
             };
             if replication.get(&id).copied().flatten().is_some_and(|log| log.index + LEVEL >= last) {
                 return Ok(());
@@ -182,7 +183,7 @@ async fn catch_up(raft: &MetaRaft, id: u64) -> Result<(), Status> {
         }
     };
     let slow = format!(
-        "meta server {id} has not copied the state within {} s; it goes on as a learner: ask again",
+        "meta server {id} has not copied the state within {} s; it stays a learner: try again",
         CATCH_UP_LIMIT.as_secs()
     );
     tokio::time::timeout(CATCH_UP_LIMIT, level).await.unwrap_or(Err(Status::unavailable(slow)))
@@ -239,7 +240,7 @@ pub(crate) async fn check_without(raft: &MetaRaft, id: u64) -> Result<(), Status
         return Ok(());
     }
     Err(Status::unavailable(format!(
-        "without meta server {id} only {alive} of {count} voters would answer, which is no majority: ask again once the \
+        "without meta server {id} only {alive} of {count} voters would be reachable, which is not a majority: try again once the \
          others are back"
     )))
 }
@@ -261,13 +262,12 @@ async fn relocate(raft: &MetaRaft, id: u64, address: &str) -> Result<(), Status>
     let mut others = raft.members().into_iter().filter(|row| row.id != member.id);
     if is_local(address) && others.any(|row| !is_local(&row.node.address)) {
         return Err(refuse(format!(
-            "{address} leads only to the machine itself: name an address of meta server {id} that the others can reach"
+            "{address} is a loopback address: give an address of meta server {id} that the others can reach"
         )));
     }
     if who_is_at(raft, address).await?.store[..] != member.node.store.0[..] {
         return Err(refuse(format!(
-            "the server at {address} has another folder than meta server {id}: start it on that folder, or take it in \
-             with `capstan meta members replace`"
+            "the server at {address} does not have the directory of meta server {id}: start it on that directory, or add it with `capstan meta members replace`"
         )));
     }
     let node = MetaNode { address: address.to_owned(), ..member.node };
@@ -288,11 +288,11 @@ async fn hand_over(raft: &MetaRaft, to: Option<u64>) -> Result<(), Status> {
         who_is_at(raft, &member.node.address).await?;
     }
     if !raft.members().iter().any(|row| row.voter && row.id != raft.me()) {
-        return Err(refuse("there is no other meta server that could lead"));
+        return Err(refuse("no other meta server can become the leader"));
     }
     match raft.hand_over_to(to).await {
         true => Ok(()),
-        false => Err(Status::unavailable("no other meta server took over in time: ask again")),
+        false => Err(Status::unavailable("no other meta server took over in time: try again")),
     }
 }
 
@@ -305,7 +305,7 @@ async fn check_quorum(raft: &MetaRaft, voters: &BTreeSet<u64>) -> Result<(), Sta
         return Ok(());
     }
     Err(refuse(format!(
-        "of the {} voters that would remain only {alive} answer, which is no majority: bring them back first",
+        "of the {} voters that would remain only {alive} are reachable, which is not a majority: bring them back first",
         voters.len()
     )))
 }
@@ -314,15 +314,15 @@ async fn check_quorum(raft: &MetaRaft, voters: &BTreeSet<u64>) -> Result<(), Sta
 async fn step(raft: &MetaRaft, change: ChangeMembers<u64, MetaNode>, retain: bool) -> Result<(), Status> {
     let changing = raft.raft().change_membership(change, retain);
     let unknown =
-        |why: &str| Status::unknown(format!("outcome unknown: {why}; ask again to finish the change"));
+        |why: &str| Status::unknown(format!("outcome unknown: {why}; run it again to finish the change"));
     match tokio::time::timeout(STEP_LIMIT, changing).await {
         Ok(Ok(_)) => Ok(()),
         Ok(Err(RaftError::APIError(ClientWriteError::ForwardToLeader(_)))) => {
-            Err(unknown("this server lost its leadership meanwhile"))
+            Err(unknown("this server lost its leadership in the meantime"))
         }
         Ok(Err(RaftError::APIError(ClientWriteError::ChangeMembershipError(why)))) => Err(match why {
             ChangeMembershipError::InProgress(_) => {
-                Status::unavailable("another change of the meta servers is not committed yet: ask again")
+                Status::unavailable("another change of the meta servers is not committed yet: try again")
             }
             why @ (ChangeMembershipError::EmptyMembership(_) | ChangeMembershipError::LearnerNotFound(_)) => {
                 refuse(why.to_string())

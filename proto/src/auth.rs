@@ -81,7 +81,7 @@ pub enum AuthError {
     #[error("the cluster secret is empty: put at least one character into its file")]
     EmptySecret,
     /// The other end is no Capstan server, or speaks another version of the handshake.
-    #[error("the other end speaks no Capstan handshake of this version")]
+    #[error("the other side does not speak this version's Capstan handshake")]
     Foreign,
     /// One side has a secret, the other has none.
     #[error("one side has a cluster secret and the other has none: give both the same --secret-file")]
@@ -93,7 +93,7 @@ pub enum AuthError {
     #[error("no complete handshake within {} s", HANDSHAKE_LIMIT.as_secs())]
     Slow,
     /// No answer before its place was needed.
-    #[error("too many connections are in their handshake, and this one for the longest")]
+    #[error("too many handshakes are pending, and this one was the oldest")]
     Crowded,
     /// The connection broke.
     #[error("connection broken during the handshake: {0}")]

@@ -16,7 +16,7 @@ pub enum CodecError {
     #[error("no bytes where a version byte was expected")]
     Empty,
     /// Written by another version of the format.
-    #[error("format version {found}, this program reads {known}")]
+    #[error("format version {found}, but this version reads {known}")]
     Version {
         /// What the first byte said.
         found: u8,
@@ -24,7 +24,7 @@ pub enum CodecError {
         known: u8,
     },
     /// The bytes are not such a value.
-    #[error("damaged or foreign bytes: {0}")]
+    #[error("corrupt or unrecognised data: {0}")]
     Malformed(String),
     /// The value ended before the bytes did.
     #[error("{0} bytes left after the value")]

@@ -8,7 +8,7 @@ use std::str::FromStr;
 
 /// A text that should have been an identity and is not.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
-#[error("'{text}' is no {what}: {want}")]
+#[error("'{text}' is not a valid {what}: expected {want}")]
 pub struct BadId {
     /// What was read.
     pub text: String,

@@ -49,7 +49,7 @@ impl Level {
     #[must_use]
     pub fn refuses(self, theirs: Self) -> Option<String> {
         (theirs < self).then(|| {
-            format!("this cluster has come to feature level {self}, this process reads level {theirs} only: start a newer capstan")
+            format!("the cluster is at feature level {self}, but this process supports only level {theirs}: start a newer capstan")
         })
     }
 }

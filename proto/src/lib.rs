@@ -11,6 +11,7 @@ pub mod holding;
 pub mod ids;
 pub mod level;
 pub mod migration;
+mod names;
 pub mod panics;
 pub mod reach;
 pub mod rpc;

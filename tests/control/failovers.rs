@@ -117,8 +117,8 @@ async fn a_proof_of_death_promotes_the_whole_replica_at_once_and_the_history_say
     let history = pair.told("served its first command of shard 1 in epoch 2").await;
     for word in [
         "the primary's process has ended",
-        "witness: its end is on record",
-        "its supervisor saw the process end",
+        "confirmed by: its recorded exit",
+        "its supervisor saw the process exit",
         "at 1:41",
         "after the promotion was proposed: committed",
         "granted",
@@ -230,7 +230,7 @@ async fn both_machines_lose_power_only_the_primarys_comes_back_and_an_operator_f
     assert!(!well && said.contains("came back empty"), "{said}");
     assert!(!back.serves(), "the other one may have the data");
     let (refused, said) = verb(&["lost", &back.id().await.to_string()]);
-    assert!(!refused && said.contains("was heard of"), "{said}");
+    assert!(!refused && said.contains("still sends heartbeats"), "{said}");
     until("the other one is silent, and no lease of it can be out", || verb(&["lost", &lost]).0).await;
     until("it serves, empty", || serves(&back)).await;
     let history = metas.history().await;

@@ -81,7 +81,7 @@ fn a_primary_killed_with_its_supervisor_is_proved_dead_by_the_next_life_in_its_f
     let outcome = load.finish();
     let silence = outcome.longest_silence(&before, killed);
     outcome.say("both-killed", silence);
-    let proved = |event: &crate::cluster::Event| event.evidence.contains("holds the folder lock");
+    let proved = |event: &crate::cluster::Event| event.evidence.contains("holds the directory lock");
     assert!(cluster.history().iter().any(proved), "►13 by the folder's lock");
     cluster.nobody_served_twice();
 }

@@ -207,7 +207,5 @@ fn a_cold_copy_of_the_only_node_can_be_put_back() {
     put_back(&dir.with_extension("copy"), &dir);
     restart(&mut cluster, port);
     ends_with(&cluster, &shard, OLD_KEYS);
-    assert!(
-        cluster.history().iter().any(|event| event.evidence.contains("possible loss of what came after"))
-    );
+    assert!(cluster.history().iter().any(|event| event.evidence.contains("possible loss of writes after")));
 }

@@ -58,7 +58,7 @@ fn a_primary_that_dies_without_a_quorum_is_replaced_when_the_meta_servers_are_ba
     outcome.say("no-quorum-then-back", silence);
     // By its supervisor's word or by the next life in its folder, whichever reaches the new leader first.
     let proved = |event: &crate::cluster::Event| {
-        ["supervisor saw", "holds the folder lock"].iter().any(|proof| event.evidence.contains(proof))
+        ["supervisor saw", "holds the directory lock"].iter().any(|proof| event.evidence.contains(proof))
     };
     assert!(cluster.history().iter().any(proved), "nobody went on asking until somebody answered");
     cluster.nobody_served_twice();

@@ -104,7 +104,7 @@ fn a_primary_whose_replica_lags_is_waited_for_and_one_that_stays_away_is_rewound
     cluster.wait_for_another_primary(&again);
     let history = cluster.history();
     assert!(
-        history.iter().any(|event| event.evidence.contains("possible loss of what came after"))
+        history.iter().any(|event| event.evidence.contains("possible loss of writes after"))
             || term(&cluster) != first,
         "{history:#?}"
     );

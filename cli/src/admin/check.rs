@@ -3,6 +3,7 @@
 //! What is wrong is [`health`]'s judgement, which `status` shows too; what may be wrong soon is judged here. Both are pure.
 
 mod aside;
+mod settings;
 pub(super) mod unexplained;
 
 use super::client;
@@ -81,6 +82,7 @@ fn soon(view: &View, members: &v1::MembersReply) -> Vec<Finding> {
     }
     findings.extend(view.topology.nodes.values().filter_map(|node| of_node(view, node)));
     findings.extend(of_versions(view, members));
+    findings.extend(settings::conflicts(view));
     findings
 }
 

@@ -6,7 +6,7 @@ use super::view::View;
 use crate::args::{SettingsArgs, SettingsVerb};
 use crate::output::{self, Ended};
 use capstan_proto::rpc::v1;
-use capstan_proto::settings::{CLUSTER_SETTINGS, ClusterSetting, is_mark};
+use capstan_proto::settings::{CLUSTER_SETTINGS, ClusterSetting, is_mark, suggestion};
 use serde::Serialize;
 
 #[derive(Serialize)]
@@ -33,7 +33,9 @@ pub(super) async fn run(args: SettingsArgs) -> Result<Ended, Ended> {
         }
         Some(SettingsVerb::Get { name }) => {
             let found = rows(&View::now(&mut client).await?).into_iter().find(|row| row.name == name);
-            let row = found.ok_or_else(|| Ended::refused(format!("the cluster has no setting '{name}'")))?;
+            let row = found.ok_or_else(|| {
+                Ended::refused(format!("the cluster has no setting '{name}'{}", suggestion(&name)))
+            })?;
             if args.ask.json {
                 output::json(&row);
             } else {
@@ -48,7 +50,8 @@ pub(super) async fn run(args: SettingsArgs) -> Result<Ended, Ended> {
         }
         Some(SettingsVerb::Set { name, value, request_id }) => {
             let verb = v1::verb::Verb::SetSetting(v1::Setting { name: name.clone(), value: value.clone() });
-            let said = format!("{name} = {value}");
+            let note = no_effect(&name).map(|note| format!("; {note}")).unwrap_or_default();
+            let said = format!("{name} = {value}{note}");
             change::propose(&mut client, Change { verb, request_id, said, json: args.ask.json }).await
         }
     }
@@ -56,12 +59,18 @@ pub(super) async fn run(args: SettingsArgs) -> Result<Ended, Ended> {
 
 /// A setting and its value as the meta group would keep them, and a note if that is not what was asked for.
 pub(super) fn checked(name: &str, value: &str) -> Result<(&'static str, String, Option<String>), String> {
-    let unknown = || format!("the cluster has no setting '{name}': `capstan settings` shows them");
+    let unknown =
+        || format!("the cluster has no setting '{name}'{}: `capstan settings` shows them", suggestion(name));
     let row = ClusterSetting::find(name).filter(|_| !is_mark(name)).ok_or_else(unknown)?;
     let kept = row.check(value).map_err(|want| format!("{name} cannot be '{value}': {want}"))?;
     let note =
         kept.clamped.then(|| format!("{value} is too little for {name}: it is raised to {}", kept.value));
-    Ok((row.name, kept.value, note))
+    Ok((row.name, kept.value, note.or_else(|| no_effect(name))))
+}
+
+fn no_effect(name: &str) -> Option<String> {
+    let row = ClusterSetting::find(name).filter(|row| row.has_no_effect())?;
+    Some(format!("{} has no effect in this version", row.name))
 }
 
 /// Every setting of the cluster; those that only a later version knows come last, as they are stored.
@@ -73,7 +82,7 @@ fn rows(view: &View) -> Vec<Row> {
             name: row.name.to_owned(),
             value: stored.get(row.name).cloned().unwrap_or_else(|| row.default.to_owned()),
             default: row.default.to_owned(),
-            set: stored.contains_key(row.name),
+            set: stored.get(row.name).is_some_and(|value| value != row.default),
             about: row.about.to_owned(),
         })
         .collect();

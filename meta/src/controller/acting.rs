@@ -201,7 +201,7 @@ impl Controller {
             // One, or refused as a whole: each of them is.
             Ok(outcome) => Some(vec![outcome; count]),
             Err(error) => {
-                tracing::warn!(%error, count, "what was proposed is not settled");
+                tracing::warn!(%error, count, "proposed commands are not committed yet: retrying");
                 None
             }
         }
@@ -216,6 +216,11 @@ impl Controller {
         }
     }
 
+    /// An id, or a text with ids, as logs name nodes and shards.
+    pub(super) fn named(&self, text: impl ToString) -> String {
+        self.raft.state().topology().with_names(&text.to_string())
+    }
+
     fn settle(&self, mine: LeaderId, shard: ShardId, outcome: &Outcome) {
         self.with_book(mine, |book, now| {
             let Some(pending) = book.pending.remove(&shard) else { return };
@@ -225,14 +230,16 @@ impl Controller {
             book.resume(pending.old, self.raft.state().version());
             match outcome {
                 Outcome::Done { version, done } => {
-                    tracing::info!(%shard, %version, old = %pending.old, "promoted");
+                    let primary = self.raft.state().topology().shards.get(&shard).map(|row| row.primary.to_string());
+                    let text = format!("promoted {} to primary of shard {shard}", primary.unwrap_or_default());
+                    tracing::info!(%version, old = %self.named(pending.old.node), "{}", self.named(text));
                     if let Done::Promoted { epoch, .. } = done {
                         let course = Course { epoch: *epoch, proposed, committed: now, granted: None };
                         book.courses.insert(shard, course);
                     }
                 }
                 Outcome::Rejected(rejection) => {
-                    tracing::warn!(%shard, %rejection, "a promotion was rejected");
+                    tracing::warn!(shard = %self.named(shard), why = self.named(rejection), "a promotion was rejected");
                     book.pauses.begin(shard, pending.situation, now.after(REJECTED_PAUSE));
                 }
             }
@@ -247,7 +254,8 @@ impl Controller {
             for (Wish { about, body }, outcome) in wishes.iter().zip(outcomes) {
                 match (about, outcome) {
                     (About::Attempt(shard, _), Outcome::Done { done, .. }) => {
-                        tracing::info!(%shard, ?done, "a planned failover");
+                        let step = if matches!(done, Done::AttemptEnded) { "ended without a promotion" } else { "began" };
+                        tracing::info!("a planned failover of shard {} {step}", self.named(shard));
                         // What comes next is decided on a state that shows it; a node that asks again waits a little.
                         if matches!(done, Done::AttemptEnded) {
                             let situation = Situation::of(self.raft.state().topology(), *shard);
@@ -258,14 +266,14 @@ impl Controller {
                         }
                     }
                     (About::Attempt(shard, situation), Outcome::Rejected(rejection)) => {
-                        tracing::warn!(%shard, %rejection, "a planned failover was rejected");
+                        tracing::warn!(shard = %self.named(shard), why = self.named(rejection), "a planned failover was rejected");
                         book.pauses.begin(*shard, *situation, now.after(REJECTED_PAUSE));
                     }
                     (About::Migration(id), Outcome::Done { .. }) => {
-                        tracing::info!(migration = %id, "it has ended")
+                        tracing::info!("migration {} has ended", self.named(id))
                     }
                     (About::Migration(id), Outcome::Rejected(rejection)) => {
-                        tracing::warn!(migration = %id, %rejection, "the end of a migration was rejected");
+                        tracing::warn!(migration = self.named(id), why = self.named(rejection), "the end of a migration was rejected");
                         if let Some(course) = book.migrations.get_mut(id) {
                             course.not_before = now.after(MIGRATION_PAUSE);
                         }
@@ -275,7 +283,7 @@ impl Controller {
                     }
                     (About::News(_), Outcome::Done { .. }) => {}
                     (About::News(node), Outcome::Rejected(rejection)) => {
-                        tracing::warn!(%node, %rejection, "what a node said of itself was rejected");
+                        tracing::warn!(node = %self.named(node), why = self.named(rejection), "a node's report was rejected");
                         book.refuse(*node, body.clone());
                     }
                 }

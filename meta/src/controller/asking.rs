@@ -83,7 +83,7 @@ fn begin(view: &View<'_>, wish: &FailoverWish) -> Result<Begun, Rejection> {
             let first = shard.phase.planned().map(|(attempt, _)| Body::EndAttempt {
                 shard: shard.id,
                 attempt,
-                why: format!("{} forces another", wish.who),
+                why: format!("{} forced another failover", wish.who),
             });
             Ok(Begun { first, body })
         }
@@ -120,7 +120,7 @@ fn planned(view: &View<'_>, shard: &ShardRow, wish: &FailoverWish) -> Result<Bod
         candidate,
         expected_epoch: shard.epoch,
         last_attempt: shard.last_attempt,
-        why: format!("{} asked for it", wish.who),
+        why: format!("requested by {}", wish.who),
     })
 }
 
@@ -139,7 +139,7 @@ fn forced(view: &View<'_>, shard: &ShardRow, wish: &FailoverWish) -> Result<Body
             expected_epoch: shard.epoch,
             last_attempt: shard.last_attempt,
             who: wish.who.clone(),
-            why: format!("{} asked for it", wish.who),
+            why: format!("requested by {}", wish.who),
         });
     }
     let incarnation = row.incarnation;
@@ -156,8 +156,8 @@ fn forced(view: &View<'_>, shard: &ShardRow, wish: &FailoverWish) -> Result<Body
         fence: Fence::ProvenDead,
         attempt: None,
         consent: Consent::Operator { who: wish.who.clone() },
-        why: format!("{} asked for it", wish.who),
-        evidence: format!("life {incarnation} is registered after {}", holder(shard)),
+        why: format!("requested by {}", wish.who),
+        evidence: format!("incarnation {incarnation} has registered after {}", holder(shard)),
     }))
 }
 
@@ -256,7 +256,7 @@ mod tests {
         let mut scene = Scene::new(&[REPLICA]);
         scene.hear(PRIMARY);
         let refused = forced(&scene, Some(REPLICA)).expect_err("silent").to_string();
-        assert!(refused.contains("not been heard of"), "{refused}");
+        assert!(refused.contains("is unreachable"), "{refused}");
     }
 
     #[test]

@@ -45,7 +45,7 @@ impl Controller {
     /// Stops granting to a life, if its lease is over. Each `Over` must be followed by [`Controller::propose_end`].
     pub(crate) fn end_of_life(&self, node: NodeId, incarnation: Incarnation) -> EndOfLife {
         let judged = self.raft.leads().and_then(|mine| self.judge_end(mine, (node, incarnation)));
-        judged.unwrap_or_else(|| wait(JUDGE_LATER, "no meta leader is in office".to_owned()))
+        judged.unwrap_or_else(|| wait(JUDGE_LATER, "the meta group has no leader".to_owned()))
     }
 
     /// How long ago a life was heard of by this leader.
@@ -59,17 +59,23 @@ impl Controller {
                 return wait(JUDGE_LATER, "the meta leader was only just elected".to_owned());
             }
             if is_promoted(book, node, life) {
-                return wait(JUDGE_LATER, format!("life {life} is being promoted"));
+                return wait(JUDGE_LATER, format!("incarnation {life} is being promoted"));
             }
             let ttl_max = self.ttl_max(&self.raft.state());
             if let Err(left) = book.table.stop_life(node, life, ttl_max, now) {
-                return wait(left, format!("life {life} may hold a lease for {} ms", left.as_millis()));
+                return wait(
+                    left,
+                    format!("incarnation {life} may hold a lease for {} ms", left.as_millis()),
+                );
             }
             let evidence = match heard(book, (node, life), now) {
                 Some(ago) => {
-                    format!("its last heartbeat came {} ms before, its lease is over", ago.as_millis())
+                    format!(
+                        "its last heartbeat came {} ms before, and its lease has expired",
+                        ago.as_millis()
+                    )
                 }
-                None => "no heartbeat of it has come to this leader, the grace period is over".to_owned(),
+                None => "this leader has had no heartbeat from it, and the grace period is over".to_owned(),
             };
             EndOfLife::Over { leader: mine, evidence }
         })

@@ -22,7 +22,16 @@ impl Controller {
             let Some(what) = due.flatten() else { continue };
             let (node, shard) = (what.node, what.to);
             let outcome = self.raft.propose(self.command(mine, Body::MoveReplica(what))).await;
-            tracing::info!(%node, %shard, ?outcome, "a replica was to go to a primary without one");
+            let why = match outcome {
+                Ok(crate::state::Outcome::Done { .. }) => None,
+                Ok(crate::state::Outcome::Rejected(why)) => Some(self.named(why)),
+                Err(error) => Some(error.to_string()),
+            };
+            let what = self.named(format!("replica {node} to shard {shard}, which had none"));
+            match why {
+                None => tracing::info!("moved {what}"),
+                Some(why) => tracing::info!(why, "could not move {what}"),
+            }
         }
     }
 }

@@ -195,7 +195,7 @@ impl Controller {
         let beat = beat(stream, request).map_err(|bad| Status::invalid_argument(bad.to_string()))?;
         let life = (beat.heartbeat.node, beat.heartbeat.incarnation);
         if !self.streams.lock().speaks(stream, life) {
-            return Err(Status::invalid_argument("another life speaks on this stream"));
+            return Err(Status::invalid_argument("another incarnation is using this heartbeat stream"));
         }
         let not_leader = || redirect::not_leader(self.raft.leader_address().as_deref());
         if self.raft.leads() != Some(mine) {
@@ -246,7 +246,7 @@ async fn read(
         let request = match tokio::time::timeout(SILENCE_MAX, heartbeats.next()).await {
             Ok(Some(Ok(request))) => request,
             Ok(Some(Err(_)) | None) => return None,
-            Err(_) => return Some(Status::deadline_exceeded("no heartbeat came")),
+            Err(_) => return Some(Status::deadline_exceeded("no heartbeat arrived")),
         };
         let controller = me.upgrade()?;
         if let Err(why) = controller.take(mine, stream, request) {
@@ -261,15 +261,23 @@ fn beat(stream: StreamId, mut last: v1::HeartbeatRequest) -> Result<Beat, BadMes
     if health.busy_command.len() > TEXT_MAX {
         return Err(BadMessage::Field { field: "busy command", why: "it is too long".to_owned() });
     }
+    if health.settings.len() > TEXT_MAX
+        || health.settings.iter().any(|it| it.name.len() + it.value.len() > TEXT_MAX)
+    {
+        return Err(BadMessage::Field { field: "settings", why: "they are too long".to_owned() });
+    }
     last.health = Some(health);
     if last.disk.as_ref().is_some_and(|disk| {
         disk.trouble.len().max(disk.outrun_by.len()).max(disk.disconnected.len()) > TEXT_MAX
     }) {
-        return Err(BadMessage::Field { field: "trouble of the disk", why: "it is too long".to_owned() });
+        return Err(BadMessage::Field { field: "disk status", why: "it is too long".to_owned() });
     }
     let trouble = last.taken_in.iter().any(|taken| taken.trouble.len() > TEXT_MAX);
     if trouble || last.let_go.len().max(last.taken_in.len()) > MIGRATIONS_MAX {
-        return Err(BadMessage::Field { field: "migrations", why: "there is too much of them".to_owned() });
+        return Err(BadMessage::Field {
+            field: "migrations",
+            why: "they are too many or too long".to_owned(),
+        });
     }
     let addresses: Addresses = last.addresses.clone().unwrap_or_default().try_into()?;
     if addresses.ip.len() > TEXT_MAX || addresses.hostname.len() > TEXT_MAX {

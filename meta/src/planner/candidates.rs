@@ -14,9 +14,9 @@ use std::time::Duration;
 /// A replica that has not been heard of for longer is not chosen for a planned failover: two heartbeats and a half.
 pub(super) const RECENT: Duration = Duration::from_millis(1250);
 
-const ENDED: &str = "its process has ended";
-const SILENT: &str = "it has not been heard of lately";
-const BASING: &str = "it still writes its copy to its disk";
+const ENDED: &str = "its process has exited";
+const SILENT: &str = "it is unreachable";
+const BASING: &str = "it is still writing its copy to disk";
 const BEHIND: &str = "it has not caught up with its primary yet";
 
 /// Where a candidate says that it stands.
@@ -81,7 +81,7 @@ pub fn why_not(view: &View<'_>, shard: &ShardRow, row: &NodeRow) -> Option<&'sta
         return Some("it is drained");
     }
     if !row.whole {
-        return Some("it has no complete copy yet");
+        return Some("it has not completed a full sync yet");
     }
     if is_silent(view, row.id) {
         return Some(SILENT);
@@ -90,7 +90,7 @@ pub fn why_not(view: &View<'_>, shard: &ShardRow, row: &NodeRow) -> Option<&'sta
         return Some(BEHIND);
     }
     if view.present(row.id).is_some_and(Said::is_sick) {
-        return Some("its disk takes no writes");
+        return Some("its disk has failed");
     }
     // The floor is no reason: who follows catches up within the attempt.
     view.present(row.id)?.disk?.basing.then_some(BASING)
@@ -102,7 +102,7 @@ pub fn why_never(view: &View<'_>, row: &NodeRow) -> Option<&'static str> {
     match row.dead {
         true => Some(ENDED),
         false if is_silent(view, row.id) => Some(SILENT),
-        false => disks::shown(view, row).is_none().then_some("it still reads its disk"),
+        false => disks::shown(view, row).is_none().then_some("it is still loading its data"),
     }
 }
 

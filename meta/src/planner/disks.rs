@@ -192,10 +192,10 @@ pub(super) fn loss(
             format!("{} may have more, and did not come back in time", names.join(", "))
         }
         _ if view.topology.nodes.get(&best.node)?.whole => return None,
-        (Some(_), None) => "the primary's disk may lack the end of its log".to_owned(),
-        (None, None) => "the primary has brought back no log that reaches to its end".to_owned(),
+        (Some(_), None) => "the primary's disk may lack the end of its WAL".to_owned(),
+        (None, None) => "the primary restarted without a complete WAL".to_owned(),
     };
-    Some(format!("; possible loss of what came after {}: {why}", best.position))
+    Some(format!("; possible loss of writes after {}: {why}", best.position))
 }
 
 #[cfg(test)]

@@ -52,7 +52,7 @@ pub fn plan(view: &View<'_>, shard: &ShardRow) -> Option<Decision> {
     }
     let loss = disks::loss(view, shard, best, wait.as_ref());
     let reached =
-        disks::reached(view, shard).map(|reached| format!("; the primary had come to {}", reached.last));
+        disks::reached(view, shard).map(|reached| format!("; the primary had reached {}", reached.last));
     Some(Decision::Promote(Box::new(Promotion {
         old,
         candidate: best.node,
@@ -82,8 +82,8 @@ impl Stake {
     const fn in_words(self) -> &'static str {
         match self {
             Self::Little => "",
-            Self::SilentOnes => "; possible loss: a replica that had more does not answer",
-            Self::Epoch => "; possible loss: no replica answers that had caught up with it",
+            Self::SilentOnes => "; possible loss: a replica with more data is unreachable",
+            Self::Epoch => "; possible loss: no replica that had caught up is reachable",
         }
     }
 }
@@ -180,19 +180,19 @@ fn evidence(
 ) -> String {
     let witness = match (fence, view.topology.nodes.get(&old.node)) {
         (Fence::ProvenDead, Some(row)) if row.incarnation != old.incarnation => {
-            format!("the registration of its life {}", row.incarnation.counter)
+            format!("the registration of its incarnation {}", row.incarnation.counter)
         }
-        (Fence::ProvenDead, Some(_) | None) => "its end is on record".to_owned(),
+        (Fence::ProvenDead, Some(_) | None) => "its recorded exit".to_owned(),
         (Fence::LeaseOver, _) => "this leader's lease table".to_owned(),
         (Fence::HandedOver, _) => "the primary itself".to_owned(),
     };
     let one = |row: &&NodeRow| match answers.iter().find(|answer| answer.node == row.id) {
         Some(answer) => format!("{} at {}", row.id, answer.position),
-        None => format!("{} silent", row.id),
+        None => format!("{} unreachable", row.id),
     };
     let listed: Vec<String> = candidates.iter().map(one).collect();
     format!(
-        "{}; witness: {witness}; candidates asked {} ms before: {}",
+        "{}; confirmed by: {witness}; candidates asked {} ms before: {}",
         last_heartbeat(view, old),
         waited.as_millis(),
         listed.join(", ")

@@ -63,7 +63,7 @@ fn end(view: &View<'_>, migration: &Migration) -> Option<(End, Option<Rejection>
         Some((End::Arrived { source, target, floor, evidence }, None))
     };
     if migration.way == Way::Left && has_died_out(view, source) {
-        return arrived(None, "every node of their shard is dead: data lost".to_owned());
+        return arrived(None, "every node of the source shard is dead: data lost".to_owned());
     }
     let Some(keys) = let_go(view, migration.id) else { return overdue(view, migration) };
     match migration.way {
@@ -78,9 +78,10 @@ fn end(view: &View<'_>, migration: &Migration) -> Option<(End, Option<Rejection>
                 Some(floor),
                 format!("its primary had stopped serving them; the target holds all of it from {floor} on"),
             ),
-            None if view.said.get(&source.primary)?.broken.contains(&migration.id) => {
-                Some(undone(migration, "the link to the target broke after the owner had stopped".to_owned()))
-            }
+            None if view.said.get(&source.primary)?.broken.contains(&migration.id) => Some(undone(
+                migration,
+                "the link to the target broke after the source had stopped serving the slots".to_owned(),
+            )),
             None => overdue(view, migration),
         },
     }
@@ -120,10 +121,12 @@ fn overdue(view: &View<'_>, migration: &Migration) -> Option<(End, Option<Reject
     let limit = hold_limit(view).as_millis();
     let why = match migration.way {
         Way::Copied => {
-            format!("the target did not have everything within {limit} ms after the owner had stopped")
+            format!(
+                "the target did not catch up within {limit} ms after the source had stopped serving the slots"
+            )
         }
         Way::Emptied | Way::Left => {
-            format!("the primary of their owner did not let them go within {limit} ms")
+            format!("the source's primary did not release the slots within {limit} ms")
         }
     };
     Some(undone(migration, why))

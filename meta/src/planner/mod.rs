@@ -225,6 +225,6 @@ pub fn next_deadline(view: &View<'_>) -> Option<Boot> {
 fn last_heartbeat(view: &View<'_>, old: Holder) -> String {
     match view.said.get(&old.node).filter(|said| said.incarnation == old.incarnation) {
         Some(said) => format!("last heartbeat {} ms before", view.now.since(said.received).as_millis()),
-        None => "no heartbeat of it came to this leader".to_owned(),
+        None => "this leader has had no heartbeat from it".to_owned(),
     }
 }

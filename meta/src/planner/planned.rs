@@ -55,10 +55,10 @@ fn begin(view: &View<'_>, shard: &ShardRow) -> Option<Decision> {
         (true, _) => "the primary is drained",
         (false, true) => "the primary is about to stop",
         (false, false) if view.present(shard.primary).is_some_and(Said::is_sick) => {
-            "the primary's disk takes no writes"
+            "the primary's disk has failed"
         }
         (false, false) if quicker.is_some() => {
-            "the primary's disk keeps writers waiting, and the candidate's answers"
+            "the primary's disk is stalled, and the candidate's is healthy"
         }
         (false, false) => return None,
     };
@@ -142,9 +142,9 @@ fn promote(
 /// The attempt leads nowhere: its candidate fell away, or it lasts too long.
 fn end(view: &View<'_>, shard: &ShardRow, (attempt, candidate): (AttemptId, NodeId)) -> Option<Decision> {
     let why = match living(view, shard, candidate) {
-        None => "the candidate has ended".to_owned(),
+        None => "the candidate has exited".to_owned(),
         Some(row) if fell_back(view, shard, row) && matches!(shard.phase, ShardPhase::Planned { .. }) => {
-            "the candidate holds no complete copy any more".to_owned()
+            "the candidate is no longer in sync".to_owned()
         }
         Some(_) => {
             let lasts = view.now.since(since(view, shard));

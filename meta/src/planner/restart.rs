@@ -26,11 +26,13 @@ pub fn plan(view: &View<'_>, shard: &ShardRow) -> Option<Decision> {
         return None;
     }
     let old = holder(shard);
-    let ended =
-        if is_back { "the primary's process was replaced by its next life" } else { "the primary is lost" };
+    let ended = if is_back {
+        "the primary's process was replaced by its next incarnation"
+    } else {
+        "the primary is lost"
+    };
     let heard = last_heartbeat(view, old);
-    let loss =
-        has(best).map(|has| format!("; loss of what came after {has}, slots that moved here among it"));
+    let loss = has(best).map(|has| format!("; loss of writes after {has}, including slots that moved here"));
     Some(Decision::Promote(Box::new(Promotion {
         old,
         candidate: best.id,
@@ -41,7 +43,7 @@ pub fn plan(view: &View<'_>, shard: &ShardRow) -> Option<Decision> {
         consent: Consent::NoCopyLeft,
         why: format!("{ended}, and no complete copy is left{}", loss.unwrap_or_default()),
         evidence: format!(
-            "life {} led, life {} is on record; {heard}; no whole replica lives",
+            "incarnation {} was primary, incarnation {} is registered; {heard}; no in-sync replica is alive",
             shard.incarnation, node.incarnation
         ),
     })))

@@ -69,7 +69,7 @@ fn request_id(bytes: &[u8]) -> Result<RequestId, Status> {
 
 /// The command that a verb asks for, whatever the leader knows beside the state.
 fn body(verb: v1::Verb, who: &str) -> Result<Body, Status> {
-    let verb = verb.verb.ok_or_else(|| bad("a request without a verb that this version knows"))?;
+    let verb = verb.verb.ok_or_else(|| bad("this version does not know the requested operation"))?;
     Ok(match verb {
         v1::verb::Verb::Join(join) => {
             let node = NodeId::from_slice(&join.node).map_err(bad)?;
@@ -97,12 +97,12 @@ fn body(verb: v1::Verb, who: &str) -> Result<Body, Status> {
         v1::verb::Verb::Evict(evict) => Body::Evict {
             node: NodeId::from_slice(&evict.node).map_err(bad)?,
             incarnation: evict.incarnation.unwrap_or_default().try_into().map_err(bad)?,
-            why: format!("{who} asked for it"),
+            why: format!("requested by {who}"),
         },
         v1::verb::Verb::EndAttempt(end) => Body::EndAttempt {
             shard: ShardId::from_slice(&end.shard).map_err(bad)?,
             attempt: AttemptId(end.attempt),
-            why: format!("{who} asked for it"),
+            why: format!("requested by {who}"),
         },
         v1::verb::Verb::Asked(asked) => {
             let (node, ask) = read_asked(asked).map_err(bad)?;
@@ -110,14 +110,14 @@ fn body(verb: v1::Verb, who: &str) -> Result<Body, Status> {
         }
         v1::verb::Verb::BeginMigration(what) => Body::BeginMigration {
             request: what.try_into().map_err(bad)?,
-            why: format!("{who} asked for it"),
+            why: format!("requested by {who}"),
         },
         v1::verb::Verb::CancelMigration(id) => Body::EndMigration {
             migration: id.try_into().map_err(bad)?,
-            end: End::Undone { why: format!("{who} asked for it") },
+            end: End::Undone { why: format!("requested by {who}") },
         },
         v1::verb::Verb::Failover(_) | v1::verb::Verb::Lost(_) | v1::verb::Verb::Restore(_) => {
-            return Err(bad("this is the leader's to decide"));
+            return Err(bad("only the meta leader can decide this request"));
         }
     })
 }
@@ -143,6 +143,11 @@ type Judged = Result<(Option<LeaderId>, Begun), Rejection>;
 async fn judge(seated: &Seated, verb: v1::Verb, who: &str) -> Result<Judged, Status> {
     let Some(v1::verb::Verb::Failover(failover)) = &verb.verb else {
         let body = body(verb, who)?;
+        if let Body::SetSetting { name, .. } = &body
+            && let Err(rejection) = crate::upkeep::await_level_of(&seated.raft, name).await
+        {
+            return Ok(Err(rejection));
+        }
         let judged = seated.controller.judge_leaving(&body).and(seated.controller.judge_import(&body).await);
         return Ok(judged.map(|()| (None, Begun { first: None, body })));
     };
@@ -399,7 +404,7 @@ impl v1::admin_server::Admin for AdminService {
         let wanted = change(request.change)?;
         let raft = &self.host.in_group()?.raft;
         raft.read_index().await.map_err(read_status)?;
-        let busy = |_| Status::unavailable("another change of the meta servers is under way: ask again");
+        let busy = |_| Status::unavailable("another change of the meta servers is under way: try again");
         let _changing = self.changing.try_lock().map_err(busy)?;
         tracing::info!(author = request.author, change = %wanted, "changing the meta servers");
         members::change(raft, &wanted).await?;

@@ -38,7 +38,8 @@ pub(super) async fn declare(
     let drain = Body::Drain { node, what: Draining::Begins };
     if row.dead {
         // Its disk may still be waited for.
-        let leader = raft.leads().ok_or_else(|| Status::unavailable("this server leads no more"))?;
+        let leader =
+            raft.leads().ok_or_else(|| Status::unavailable("this server is no longer the meta leader"))?;
         let lost = command(other, Some(leader), Body::Dead { node, token: life.token });
         let lost = raft.submit(lost).await.map_err(|error| refused(&error))?;
         if let Outcome::Rejected(_) = lost.outcome {
@@ -51,7 +52,9 @@ pub(super) async fn declare(
         let ago = ago.as_millis();
         return Ok(no(
             "ALIVE",
-            format!("node {node} was heard of {ago} ms ago, so it is not gone: stop it first"),
+            format!(
+                "node {node} still sends heartbeats (the last {ago} ms ago): stop it first, or use `capstan remove-node`"
+            ),
         ));
     }
     let leader = match controller.end_of_life(node, life) {

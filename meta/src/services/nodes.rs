@@ -91,8 +91,7 @@ impl NodesService {
         }
         if let (Some(theirs), Some(ours)) = (group, state.group().filter(|ours| group != Some(*ours))) {
             return Err(Status::failed_precondition(format!(
-                "this node belongs to meta group {theirs}, this is group {ours}: give it the right --meta, or an \
-                 empty --dir (►20)"
+                "this node belongs to meta group {theirs}, this is group {ours}: give it the right --meta, or an empty --dir"
             )));
         }
         if let Some(why) = state.topology().level.refuses(reads) {
@@ -172,9 +171,7 @@ fn reply(raft: &MetaRaft, node: NodeId, outcome: Outcome) -> Result<v1::Register
             version: Some((&version).into()),
             ..v1::RegisterReply::default()
         }),
-        Outcome::Done { done, .. } => {
-            Err(Status::internal(format!("a registration was answered with {done:?}")))
-        }
+        Outcome::Done { .. } => Err(Status::internal("a registration had the outcome of another command")),
         Outcome::Rejected(why @ (Rejection::MustWait { .. } | Rejection::ForeignLeader { .. })) => {
             Ok(wait(raft, ASK_AGAIN, why.to_string()))
         }

@@ -51,7 +51,7 @@ impl RaftService {
             return Err(bad("meta servers are numbered from 1"));
         }
         if self.0.identity().await.store.0[..] != seat.store[..] {
-            return Err(bad("it is for another folder"));
+            return Err(bad("it is for another directory"));
         }
         self.0.take_seat(seat.id).await.map_err(|error| Status::failed_precondition(error.to_string()))?;
         Ok(self.status().await)
@@ -59,13 +59,13 @@ impl RaftService {
 
     async fn append(&self, envelope: &v1::Envelope) -> Result<v1::Envelope, Status> {
         let (ends, rpc): (Ends, AppendEntriesRequest<TypeConfig>) = wire::unpack(envelope)?;
-        self.0.is_for_me(Kind::Append, ends.to).await?;
+        self.0.is_for_me(ends.to).await?;
         packed(Kind::Append, &self.0.seated()?.raft.raft().append_entries(rpc).await)
     }
 
     async fn vote(&self, envelope: &v1::Envelope) -> Result<v1::Envelope, Status> {
         let (ends, rpc): (Ends, VoteRequest<u64>) = wire::unpack(envelope)?;
-        self.0.is_for_me(Kind::Vote, ends.to).await?;
+        self.0.is_for_me(ends.to).await?;
         let raft = &self.0.seated()?.raft;
         // Only one that is known to have been removed: a newer member may not be known here yet, and may be needed.
         let known = raft.members().into_iter().find(|row| row.id.0 == ends.from.id);
@@ -78,7 +78,7 @@ impl RaftService {
 
     async fn snapshot(&self, envelope: &v1::Envelope) -> Result<v1::Envelope, Status> {
         let (ends, rpc): (Ends, InstallSnapshotRequest<TypeConfig>) = wire::unpack(envelope)?;
-        self.0.is_for_me(Kind::Snapshot, ends.to).await?;
+        self.0.is_for_me(ends.to).await?;
         if rpc.offset.saturating_add(rpc.data.len() as u64) > SNAPSHOT_MAX {
             return Err(Status::invalid_argument("the snapshot is larger than any cluster state can be"));
         }
@@ -86,24 +86,24 @@ impl RaftService {
     }
 
     /// Checks that the leader says this, and to this server.
-    async fn by_leader(&self, kind: Kind, envelope: &v1::Envelope) -> Result<&MetaRaft, Status> {
+    async fn by_leader(&self, envelope: &v1::Envelope) -> Result<&MetaRaft, Status> {
         let ends: Ends = wire::unpack(envelope)?;
-        self.0.is_for_me(kind, ends.to).await?;
+        self.0.is_for_me(ends.to).await?;
         let raft = &self.0.seated()?.raft;
         match raft.leader_now().0.is_some_and(|leader| leader.node.0 == ends.from.id) {
             true => Ok(raft),
-            false => Err(Status::failed_precondition(format!("only the leader may say this: {kind:?}"))),
+            false => Err(Status::failed_precondition("only the meta leader may send this message")),
         }
     }
 
     async fn renew(&self, envelope: &v1::Envelope) -> Result<v1::Envelope, Status> {
-        self.by_leader(Kind::Renew, envelope).await?;
+        self.by_leader(envelope).await?;
         self.0.renew();
         Ok(wire::envelope(Kind::Renew, bytes::Bytes::new()))
     }
 
     async fn campaign(&self, envelope: &v1::Envelope) -> Result<v1::Envelope, Status> {
-        let raft = self.by_leader(Kind::Campaign, envelope).await?;
+        let raft = self.by_leader(envelope).await?;
         let triggered = raft.raft().trigger().elect().await;
         triggered.map_err(|error| Status::unavailable(error.to_string()))?;
         Ok(wire::envelope(Kind::Campaign, bytes::Bytes::new()))

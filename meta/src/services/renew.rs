@@ -19,14 +19,14 @@ pub(super) async fn renew(host: &Host, request: v1::RenewRequest) -> Result<v1::
     }
     let Some(process) = request.process else { return Ok(v1::RenewReply::default()) };
     if !controller.restarts(|restarts, now| restarts.obeys(&run, now))? {
-        let not_now = "another meta leader or another rolling restart has come in between".to_owned();
+        let not_now = "the meta leader has changed, or another rolling restart has started".to_owned();
         return Ok(v1::RenewReply { not_now });
     }
     match process {
         Process::Life(life) => {
             let life =
                 SpawnToken::from_slice(&life).map_err(|bad| Status::invalid_argument(bad.to_string()))?;
-            tracing::info!(author = run.author, %life, "a data node starts anew");
+            tracing::info!(author = run.author, "restarting a data node");
             if !controller.renew(life) {
                 // Asked again it might be told long after anybody has looked.
                 return Ok(v1::RenewReply {
@@ -37,7 +37,7 @@ pub(super) async fn renew(host: &Host, request: v1::RenewRequest) -> Result<v1::
         Process::Server(id) => {
             let member = members::member(raft, id)?;
             members::check_without(raft, id).await?;
-            tracing::info!(author = run.author, server = id, "a meta server starts anew");
+            tracing::info!(author = run.author, server = id, "restarting a meta server");
             match member.id == raft.me() {
                 true => host.renew(),
                 false => raft.renew(&member).await?,

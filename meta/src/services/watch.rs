@@ -60,7 +60,7 @@ impl v1::watch_server::Watch for WatchService {
         let (node, places) = (NodeId::from_slice(&request.node).ok(), Arc::clone(&self.places));
         let watcher = Watcher { raft, node, places, from, reads: Level::announced(request.level) };
         watcher.level()?;
-        let full = |_| Status::resource_exhausted(format!("{WATCHERS_MAX} watchers are served already"));
+        let full = |_| Status::resource_exhausted(format!("the limit of {WATCHERS_MAX} watchers is reached"));
         let place = Arc::clone(&self.places).try_acquire_owned().map_err(full)?;
         let (events, stream) = mpsc::channel(ON_THE_WAY);
         let mut stopping = self.host.stopping();
@@ -164,7 +164,7 @@ async fn gather(
 async fn send(events: &Events, event: v1::WatchEvent) -> Result<(), Status> {
     match tokio::time::timeout(SLOW_LIMIT, events.send(Ok(event))).await {
         Ok(Ok(())) => Ok(()),
-        Ok(Err(_)) => Err(Status::cancelled("the watcher has gone")),
+        Ok(Err(_)) => Err(Status::cancelled("the watcher has disconnected")),
         Err(_) => Err(Status::data_loss("the watcher is too slow: start again")),
     }
 }

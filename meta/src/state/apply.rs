@@ -136,6 +136,9 @@ impl State {
             Body::SetSetting { name, value } => {
                 settings::set_setting(self, name, value, self.latest.max(command.at))
             }
+            Body::InitSetting { node, name, value } => {
+                settings::init_setting(self, *node, (name, value), self.latest.max(command.at))
+            }
             Body::Raise { level, evidence } => levels::raise(self, *level, evidence),
             Body::Evict { node, incarnation, why } => members::evict(self, *node, *incarnation, why),
             Body::MoveReplica(what) => replicas::judge(self, what, command.leader),

@@ -181,6 +181,16 @@ pub enum Body {
         /// Its exit code or signal, for the history.
         exit: Exit,
     },
+    /// A cluster-wide setting from a node's configuration becomes the cluster's value, unless it has been set before.
+    #[serde(skip)]
+    InitSetting {
+        /// The node whose configuration has it.
+        node: NodeId,
+        /// Its name, as in CONFIG.
+        name: String,
+        /// Its value; empty records an earlier reset to the default.
+        value: String,
+    },
     /// A replica goes to a primary that has none. Always names its leader (►2).
     #[serde(skip)]
     MoveReplica(ReplicaMove),

@@ -177,8 +177,8 @@ fn told(shard: &ShardRow, candidate: &NodeRow, promote: &Promote, epoch: ShardEp
         Consent::Operator { who } => format!("; {who} consented to the loss"),
     };
     let fence = match promote.fence {
-        Fence::ProvenDead => "its end was proved",
-        Fence::LeaseOver => "its lease was over",
+        Fence::ProvenDead => "its exit was confirmed",
+        Fence::LeaseOver => "its lease had expired",
         Fence::HandedOver => "it handed over",
     };
     let (node, number) = (candidate.id, shard.number);

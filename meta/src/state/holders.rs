@@ -75,7 +75,7 @@ pub(crate) fn may_leave_unserved(
         return Ok(());
     }
     let text = format!(
-        "node {} may hold the last copy of shard {}, which nobody serves: wait until the shard is served, or stop the \
+        "node {} may hold the last copy of shard {}, which is not served: wait until the shard is served, or stop the \
          node and give its copy up with `capstan lost`",
         node.id, shard.number
     );

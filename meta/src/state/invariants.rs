@@ -72,7 +72,7 @@ pub enum Broken {
     #[error("{0} vanished")]
     Vanished(String),
     /// ►13: a life that came back, or one that skipped a number.
-    #[error("node {0} went back in its lives")]
+    #[error("node {0} went back in its incarnations")]
     LifeNotGrown(NodeId),
     /// The version, the highest config epoch or the last attempt went back.
     #[error("{0} went back")]

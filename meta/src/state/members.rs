@@ -95,7 +95,9 @@ pub(super) fn register(
         (None, _) if state.topology.nodes.len() >= NODES_MAX => {
             return Err(Rejection::Full { what: "nodes".to_owned(), most: NODES_MAX as u32 });
         }
-        (None, Some(last)) => (last.counter.saturating_add(1), None, "it had no row any more".to_owned()),
+        (None, Some(last)) => {
+            (last.counter.saturating_add(1), None, "it had been removed from the cluster state".to_owned())
+        }
         (None, None) => (1, None, "first registration".to_owned()),
     };
     let row = NodeRow {
@@ -158,17 +160,17 @@ fn proof_of_end(
         return Ok("nothing: the rule is switched off".to_owned());
     }
     if row.dead {
-        return Ok(format!("life {last} was on record as ended"));
+        return Ok(format!("incarnation {last} was recorded as exited"));
     }
     if register.place.proves_end_of(&row.place) {
-        return Ok(format!("it holds the folder lock that life {last} held, in the same boot"));
+        return Ok(format!("it holds the directory lock that incarnation {last} held, in the same boot"));
     }
     match (&register.lease_over, leader) {
         (Some(LeaseOver { incarnation, evidence }), Some(leader)) if *incarnation == last => {
-            Ok(format!("leader {leader} counted the lease of life {last} as over: {evidence}"))
+            Ok(format!("leader {leader} saw the lease of incarnation {last} expire: {evidence}"))
         }
         (Some(LeaseOver { incarnation, .. }), None) if *incarnation == last => {
-            Err(Rejection::LeaderUnnamed { what: "registration by a lease's end".to_owned() })
+            Err(Rejection::LeaderUnnamed { what: "registration after a lease's expiry".to_owned() })
         }
         (Some(_) | None, _) => Err(Rejection::MustWait { node: row.id, current: last }),
     }
@@ -199,10 +201,10 @@ pub(super) fn dead(
     }
     let (ended, evidence) = match leader {
         None if exit == Some(Exit::default()) => ("stopped", "its supervisor saw a clean exit".to_owned()),
-        None => ("died", "its supervisor saw the process end".to_owned()),
-        Some(_) if row.dead => ("was declared lost", "its end was on record".to_owned()),
+        None => ("died", "its supervisor saw the process exit".to_owned()),
+        Some(_) if row.dead => ("was declared lost", "its exit was already recorded".to_owned()),
         Some(leader) => {
-            ("was declared lost", format!("nobody saw it end; leader {leader} counted its lease as over"))
+            ("was declared lost", format!("its exit was not observed; leader {leader} saw its lease expire"))
         }
     };
     let told = Told {

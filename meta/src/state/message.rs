@@ -28,7 +28,7 @@ impl TryFrom<(Level, Vec<u8>)> for Message {
         if needs > Level::NEWEST {
             let ours = Level::NEWEST;
             return Err(format!(
-                "a command of feature level {needs}, this program reads {ours}: start a newer one"
+                "a command of feature level {needs}, but this version supports level {ours}: upgrade it"
             ));
         }
         let message = Self { needs, deed };
@@ -53,7 +53,7 @@ impl Message {
     pub(super) fn read(&self) -> Result<Body, BadMessage> {
         let garbled = |why: prost::DecodeError| BadMessage::Field { field: "command", why: why.to_string() };
         let deed = v1::Deed::decode(&self.deed[..]).map_err(garbled)?.deed;
-        Ok(match deed.ok_or(BadMessage::Missing("a deed that this version knows"))? {
+        Ok(match deed.ok_or(BadMessage::Missing("a command that this version knows"))? {
             Deed::Register(register) => Body::Register(register.try_into()?),
             Deed::Addresses(new) => Body::Update {
                 node: NodeId::from_slice(&new.node)?,
@@ -88,6 +88,9 @@ impl Message {
                 token: SpawnToken::from_slice(&token)?,
                 exit: exit.unwrap_or_default(),
             },
+            Deed::InitSetting(v1::InitialSetting { node, name, value }) => {
+                Body::InitSetting { node: NodeId::from_slice(&node)?, name, value }
+            }
             Deed::MoveReplica(what) => Body::MoveReplica(what.try_into()?),
             Deed::Restore(what) => Body::Restore(Box::new(what.try_into()?)),
             Deed::Asked(asked) => {
@@ -148,6 +151,10 @@ fn deed(body: &Body) -> Option<(Level, Deed)> {
             let exited =
                 v1::DeadRequest { node: id(node), token: token.0.to_vec().into(), exit: Some(*exit) };
             (Level::SIXTH, Deed::Exited(exited))
+        }
+        Body::InitSetting { node, name, value } => {
+            let setting = v1::InitialSetting { node: id(node), name: name.clone(), value: value.clone() };
+            (Level::SIXTH, Deed::InitSetting(setting))
         }
         Body::MoveReplica(what) => (Level::FOURTH, Deed::MoveReplica(what.into())),
         Body::Restore(what) => (Level::FIFTH, Deed::Restore(what.as_ref().into())),

@@ -31,10 +31,10 @@ pub enum NotKept {
     )]
     Before(Version),
     /// It is newer than this one.
-    #[error("the cluster has only come to version {0}: see `capstan history`")]
+    #[error("the cluster has only reached version {0}: see `capstan history`")]
     After(Version),
     /// The way to it cannot be read.
-    #[error("what is kept of it is damaged: {0}")]
+    #[error("the stored past is corrupt: {0}")]
     Damaged(#[from] BadMessage),
 }
 

@@ -25,14 +25,14 @@ pub enum Rejection {
     },
     /// ►2: the command rests on leases or reports and names no leader.
     #[error(
-        "a {what} rests on leases or reports and must name the leader that decided it: set its leader id"
+        "a {what} depends on leases or reports and must name the leader that decided it: set its leader id"
     )]
     LeaderUnnamed {
         /// Which command.
         what: String,
     },
     /// The request id stands for another command.
-    #[error("this request id was used for another command before: draw a fresh id")]
+    #[error("this request id was used for another command before: use a new id")]
     RequestIdReused,
     /// A batch in a batch, or too many commands in one.
     #[error("a batch holds 1 to {most} commands and no other batch: send it in parts")]
@@ -44,7 +44,7 @@ pub enum Rejection {
     #[error("the meta group has no identity yet: wait until its founding is committed, then send it again")]
     NotFounded,
     /// There is a group already.
-    #[error("this meta group is {group} already: leave it, or found another on an empty folder")]
+    #[error("this meta group is {group} already: leave it, or found another with an empty directory")]
     AlreadyFounded {
         /// Its identity.
         group: GroupId,
@@ -60,7 +60,7 @@ pub enum Rejection {
         most: u32,
     },
     /// A field that does not hold what it should.
-    #[error("{field} '{value}' cannot be kept: it must be {want}")]
+    #[error("{field} '{value}' is invalid: it must be {want}")]
     BadField {
         /// Which.
         field: String,
@@ -91,7 +91,7 @@ pub enum Rejection {
     },
     /// Another life than the present one.
     #[error(
-        "{given} is not the present life of node {node}, which is {current}: read the state and decide again"
+        "{given} is not the current incarnation of node {node}, which is {current}: read the state and decide again"
     )]
     StaleIncarnation {
         /// The node.
@@ -103,7 +103,7 @@ pub enum Rejection {
     },
     /// ►13: the node is registered in another life whose end is not proved.
     #[error(
-        "node {node} may still be served by its life {current}: its end is not proved, so wait until its lease is over and register again"
+        "node {node} may still be running as incarnation {current}: its exit is not confirmed, so wait until its lease has expired and register again"
     )]
     MustWait {
         /// The node.
@@ -113,7 +113,7 @@ pub enum Rejection {
     },
     /// The node claims to have lived before, and nobody here knows it.
     #[error(
-        "node {node} names an earlier life {given}, but this meta group never knew it: does the folder belong to another cluster?"
+        "node {node} names an earlier incarnation {given} that this meta group does not know: does the directory belong to another cluster?"
     )]
     NeverRegistered {
         /// The node.
@@ -122,7 +122,7 @@ pub enum Rejection {
         given: Incarnation,
     },
     /// ►13: its end is proved.
-    #[error("the life {incarnation} of node {node} has ended: wait for the node to register again")]
+    #[error("incarnation {incarnation} of node {node} has exited: wait for the node to register again")]
     NodeDead {
         /// The node.
         node: NodeId,
@@ -138,7 +138,7 @@ pub enum Rejection {
         shard: ShardId,
     },
     /// It has no shard.
-    #[error("node {node} is no member of shard {shard}: check `capstan nodes` and decide again")]
+    #[error("node {node} is not a member of shard {shard}: check `capstan nodes` and decide again")]
     NotMember {
         /// The node.
         node: NodeId,
@@ -146,7 +146,7 @@ pub enum Rejection {
         shard: ShardId,
     },
     /// The id of a new shard is in use.
-    #[error("there is a shard {shard} already: draw a fresh id for a new one")]
+    #[error("there is a shard {shard} already: use another id for a new one")]
     ShardExists {
         /// The id.
         shard: ShardId,
@@ -178,7 +178,7 @@ pub enum Rejection {
         slot: Slot,
     },
     /// Not slots.
-    #[error("Invalid or out of range slot: {first}-{last} is no run within 0-16383")]
+    #[error("Invalid or out of range slot: {first}-{last} is not a range within 0-16383")]
     BadSlots {
         /// Its start.
         first: u16,
@@ -200,7 +200,7 @@ pub enum Rejection {
     },
     /// It serves already.
     #[error(
-        "node {node} in its life {incarnation} is the primary of shard {shard} already: nothing to promote"
+        "node {node} in incarnation {incarnation} is the primary of shard {shard} already: nothing to promote"
     )]
     AlreadyPrimary {
         /// The node.
@@ -212,7 +212,7 @@ pub enum Rejection {
     },
     /// ►3: the candidate never held a complete copy in this life.
     #[error(
-        "node {node} holds no complete copy of shard {shard}: promote a whole one, wait for it, or consent to the loss"
+        "node {node} is not in sync with shard {shard}: promote a replica that is, wait for it, or consent to the loss"
     )]
     NotWhole {
         /// The candidate.
@@ -236,7 +236,7 @@ pub enum Rejection {
     },
     /// A whole copy may still be there.
     #[error(
-        "node {holder} holds a complete copy of shard {shard} and is not proved dead: promote it, or let an operator consent to the loss"
+        "node {holder} holds a complete copy of shard {shard} and is not confirmed dead: promote it, or let an operator consent to the loss"
     )]
     CopyLeft {
         /// Who holds it.
@@ -246,7 +246,7 @@ pub enum Rejection {
     },
     /// I4: the fence that the command names does not hold.
     #[error(
-        "the present primary {primary} of shard {shard} is not shown to have stopped: wait for its lease's end, a proof of death or its hand-over"
+        "the primary {primary} of shard {shard} may still be serving: wait until its lease expires, its exit is confirmed or it hands over"
     )]
     NotFenced {
         /// The present primary.
@@ -276,14 +276,14 @@ pub enum Rejection {
     },
     /// No such setting of the cluster.
     #[error(
-        "'{name}' is no setting of the cluster: see `capstan settings`; settings of one node are set with CONFIG SET"
+        "'{name}' is not a cluster-wide setting{}: see `capstan settings`; use CONFIG SET for the settings of one node", capstan_proto::settings::suggestion(.name)
     )]
     UnknownSetting {
         /// What was asked for.
         name: String,
     },
     /// Not a value of that setting.
-    #[error("'{value}' is no value of {name}: {want}")]
+    #[error("'{value}' is not a valid value for {name}: {want}")]
     BadSetting {
         /// The setting.
         name: String,
@@ -308,7 +308,7 @@ pub enum Rejection {
     },
     /// A planned failover needs a primary that takes part in it.
     #[error(
-        "the primary {primary} of shard {shard} is not there to hand over: wait for the failover, or force it (`capstan failover --force`)"
+        "the primary {primary} of shard {shard} is unavailable and cannot hand over: wait for the failover, or force it (`capstan failover --force`)"
     )]
     PrimaryAway {
         /// The shard.
@@ -340,7 +340,7 @@ pub enum Rejection {
     },
     /// Its clients would be held for nothing.
     #[error(
-        "the primary {primary} of shard {shard} has been in one command for {ms} ms, and hands over when that is done: ask again (`capstan nodes` names the command)"
+        "the primary {primary} of shard {shard} has been in one command for {ms} ms, and hands over when that is done: try again (`capstan nodes` names the command)"
     )]
     #[serde(skip)]
     PrimaryBusy {
@@ -356,14 +356,14 @@ pub enum Rejection {
     #[serde(skip)]
     ReplicaStays(String),
     /// It leads no shard.
-    #[error("node {node} leads no shard: ask the primary of one (`capstan nodes`)")]
+    #[error("node {node} is not a primary: send this to one (`capstan nodes`)")]
     #[serde(skip)]
     NotPrimary {
         /// The node.
         node: NodeId,
     },
     /// It will bring the slot along already.
-    #[error("Slot {slot} is already busy: node {node} will bring it along when it joins")]
+    #[error("Slot {slot} is already busy: node {node} has claimed it and will own it when it joins")]
     #[serde(skip)]
     SlotStaged {
         /// The slot.
@@ -458,7 +458,7 @@ pub enum Rejection {
         peer: NodeId,
     },
     /// Somebody counts on it.
-    #[error("node {node} leads shard {shard}, {why}")]
+    #[error("node {node} is the primary of shard {shard}, {why}")]
     #[serde(skip)]
     Needed {
         /// The node.

@@ -39,10 +39,12 @@ pub(super) fn judge(state: &State, restore: &Restore, rules: Rules) -> Result<Ch
     let (last, refused) = (&restore.last, Rejection::NotRestored);
     let group = state.group().ok_or(Rejection::NotFounded)?;
     if !state.is_fresh() {
-        return Err(refused("this group has had a cluster: start meta servers on empty folders".to_owned()));
+        return Err(refused(
+            "this group already has a cluster: start meta servers with empty directories".to_owned(),
+        ));
     }
     let lost = last.group.filter(|lost| *lost != group);
-    let lost = lost.ok_or_else(|| refused("it is no state of another group".to_owned()))?;
+    let lost = lost.ok_or_else(|| refused("the state is not that of another group".to_owned()))?;
     if last.level > state.topology.level {
         return Err(Rejection::LevelTooLow { needs: last.level, level: state.topology.level });
     }

@@ -6,7 +6,9 @@ use super::history::Subject;
 use super::outcome::Done;
 use super::rejection::Rejection;
 use capstan_proto::env::UnixMs;
-use capstan_proto::settings::{ClusterSetting, NODE_TIMEOUT, VALUE_MAX};
+use capstan_proto::ids::NodeId;
+use capstan_proto::level::Level;
+use capstan_proto::settings::{ClusterSetting, NODE_TIMEOUT, VALUE_MAX, is_mark};
 use capstan_proto::timing::counted_by_leader;
 use capstan_proto::topology::Row;
 use std::time::Duration;
@@ -29,7 +31,8 @@ pub(super) fn set_setting(state: &State, name: &str, value: &str, now: UnixMs) -
     let before = state.topology.setting(setting.name).unwrap_or(setting.default);
     let clamped_from = accepted.clamped.then(|| value.trim().to_owned());
     let why = match &clamped_from {
-        Some(asked) => format!("{asked} was asked for and is below the floor"),
+        Some(asked) => format!("{asked} is below the minimum"),
+        None if setting.has_no_effect() => "the setting has no effect in this version".to_owned(),
         None => String::new(),
     };
     let told = Told {
@@ -38,8 +41,10 @@ pub(super) fn set_setting(state: &State, name: &str, value: &str, now: UnixMs) -
         evidence: String::new(),
         subject: Subject::default(),
     };
-    // Only values that differ from the default are kept; an empty one stands for it.
-    let kept = if accepted.value == setting.default { String::new() } else { accepted.value.clone() };
+    // An empty value removes the row. From level 6 on a reset keeps one, so that no node's configuration undoes it.
+    let keeps_default = state.topology.level >= Level::SIXTH && !is_mark(setting.name);
+    let is_kept = accepted.value != setting.default || keeps_default;
+    let kept = if is_kept { accepted.value.clone() } else { String::new() };
     let row = Row::Setting { name: setting.name.to_owned(), value: kept };
     let lowered = match setting.name {
         NODE_TIMEOUT => lowered_ttl(state, &accepted.value, now),
@@ -47,6 +52,27 @@ pub(super) fn set_setting(state: &State, name: &str, value: &str, now: UnixMs) -
     };
     let done = Done::SettingStored { value: accepted.value, clamped_from };
     Ok(Change { lowered, ..Change::told(done, vec![row], told) })
+}
+
+/// A value from a node's configuration counts only while the setting has never been set: the first one wins.
+pub(super) fn init_setting(
+    state: &State,
+    node: NodeId,
+    (name, value): (&str, &str),
+    now: UnixMs,
+) -> Result<Change, Rejection> {
+    if ClusterSetting::find(name).is_some_and(|row| state.topology.settings.contains_key(row.name)) {
+        return Ok(Change::nothing(Done::Updated));
+    }
+    let mut change = set_setting(state, name, value, now)?;
+    if let Some(told) = &mut change.told {
+        told.why = match value.is_empty() {
+            true => format!("an earlier reset overrides the configuration of node {node}"),
+            false => format!("node {node} has it in its configuration, and it had not been set"),
+        };
+        told.subject = Subject::node(node);
+    }
+    Ok(change)
 }
 
 /// ►10: a TTL that is lowered while an earlier lowering is still in force keeps the longer of both, and the later end.

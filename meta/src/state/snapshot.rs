@@ -37,7 +37,7 @@ pub enum BadSnapshot {
     #[error(transparent)]
     Message(#[from] BadMessage),
     /// Written by a cluster whose level this program does not read.
-    #[error("the state of a cluster at feature level {0}, this program reads {newest}: start a newer one", newest = Level::NEWEST)]
+    #[error("the state of a cluster at feature level {0}, but this version supports level {newest}: upgrade it", newest = Level::NEWEST)]
     Newer(Level),
     /// The format, but not a state that `apply` could have made.
     #[error("a snapshot that breaks an invariant: {0}")]

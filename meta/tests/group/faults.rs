@@ -241,7 +241,7 @@ async fn a_server_whose_disk_fails_ends_with_a_clear_error_and_nothing_acknowled
         let stream = Stream::start(&servers, 4);
         let how = by_id(&mut servers, leader).end().await.expect_err("it cannot go on");
         let text = how.to_string();
-        assert!(text.contains("cannot go on") && text.contains("injected fault"), "{fault:?}: {text}");
+        assert!(text.contains("cannot continue") && text.contains("injected fault"), "{fault:?}: {text}");
         by_id(&mut servers, leader).kill();
         stream.goes_on(20).await;
         stream.check(&servers).await;

@@ -128,7 +128,7 @@ async fn changes_that_would_leave_no_quorum_or_name_nobody_are_refused() {
     servers.iter_mut().find(|server| server.config.id == followers[0]).expect("it was there").kill();
     let refused =
         asker.change(Change::Remove(followers[1])).await.expect_err("a dead and a living would be left");
-    assert!(refused.message().contains("no majority"), "{refused}");
+    assert!(refused.message().contains("not a majority"), "{refused}");
     for (change, why) in [
         (Change::Remove(77), "no meta server 77"),
         (

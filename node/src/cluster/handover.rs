@@ -45,7 +45,7 @@ pub async fn run(life: Arc<Life>) {
 async fn hand_over(life: &Arc<Life>, attempt: Attempt, duty: &mut watch::Receiver<Duty>) {
     life.handing_over.store(attempt.id.0, SeqCst);
     let lead = duty.borrow().lead();
-    tracing::info!(attempt = %attempt.id, candidate = %attempt.candidate, "clients are paused for a planned failover");
+    tracing::info!(attempt = %attempt.id, candidate = %life.core.topology.load().node_name(attempt.candidate), "clients are paused for a planned failover");
     let over = |duty: &Duty| course::of(attempt, lead, duty) != Course::Stands;
     let gave_up = tokio::select! {
         biased;

@@ -132,9 +132,10 @@ fn propose(ctx: &mut Ctx<'_>, change: &Change) -> Outcome {
     let admin = ctx.core.admin.get().cloned();
     let admin = admin.ok_or_else(|| refused(&"the node has not joined its cluster yet"))?;
     if let Some(asked) = &change.raised_from {
-        tracing::warn!(setting = row.name, asked, "below its floor: raised");
+        tracing::warn!(setting = row.name, asked, "the value is below the minimum: using the minimum");
     }
     let value = row.kind.show(&change.value);
+    ctx.core.config.warn_if_unused(row, &value);
     ctx.session.later = Some(Later::new(IfLeft::GoesOn, async move {
         let answered = admin.change(Verb::SetSetting { name: row.name, value }).await;
         Answer::without_data(answered.map(|_| Some(b"+OK\r\n".to_vec())).map_err(|error| refused(&error)))
@@ -163,7 +164,7 @@ fn rewrite(ctx: &mut Ctx<'_>, _: Args<'_>) -> Outcome {
     let pairs = unsaved.iter().map(|(row, value)| (row.name, value.as_str()));
     let new = file::rewritten(&old, pairs).map_err(|error| failed(&error))?;
     if new != old {
-        disk.replace(&path, new.as_bytes()).map_err(|error| failed(&error))?;
+        disk.rewrite(&path, new.as_bytes()).map_err(|error| failed(&error))?;
     }
     config.saved(&unsaved);
     tracing::info!(file = %path.display(), settings = unsaved.len(), "settings written");

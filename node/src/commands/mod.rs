@@ -31,6 +31,8 @@ pub(crate) mod list;
 pub(crate) mod lookup;
 pub(crate) mod memory;
 mod patience;
+#[cfg(test)]
+mod reference;
 pub(crate) mod replication;
 mod sample;
 mod save;

@@ -207,7 +207,7 @@ fn refuse(
         if core.gauges.may_warn_of_http(core.env.clock.boot()) {
             let from = session.client.as_ref().map(|client| client.from);
             tracing::warn!(
-                ?from,
+                from = from.map(tracing::field::display),
                 "a web page's request reached the port for clients: closed, nothing of it is executed"
             );
         }

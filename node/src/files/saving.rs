@@ -155,7 +155,7 @@ impl Turn {
             .inspect_err(|why| tracing::error!("{why}"))?;
         (book.saved, book.changes, book.count) =
             (Some((now, clock.wall())), book.changes - changes, book.count + 1);
-        tracing::info!(file = %path.display(), keys, took = ?now.since(began), "saved");
+        tracing::info!(file = %path.display(), keys, took_ms = now.since(began).as_millis() as u64, "saved");
         Ok(())
     }
 }

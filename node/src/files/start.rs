@@ -210,6 +210,12 @@ fn load(core: &NodeCore, source: &Source) -> Result<(), Refusal> {
         tracing::warn!("libraries of functions are left out: there is nothing here that runs them");
     }
     let took = core.env.clock.boot().since(began);
-    tracing::info!(keys = filled.keys, expired = filled.expired, ?took, "{} is read", from.display());
+    tracing::info!(
+        keys = filled.keys,
+        expired = filled.expired,
+        took_ms = took.as_millis() as u64,
+        "{} is read",
+        from.display()
+    );
     Ok(())
 }

@@ -93,7 +93,8 @@ pub(crate) async fn serve(
     let (taken, heard, has_let_go) = Default::default();
     let session = Session { core, wish, lead, migration, slots, lanes, out, taken, heard, has_let_go };
     let id = session.migration.id;
-    tracing::info!(migration = %id, target = %session.wish.node, "slots are being copied to another shard");
+    let name = core.topology.load().migration_name(id);
+    tracing::info!(migration = name, target = %core.topology.load().node_name(session.wish.node), "migrating slots to another shard");
     let ended = tokio::select! {
         biased;
         ended = session.listen(read, inbox) => ended,
@@ -109,7 +110,7 @@ pub(crate) async fn serve(
         core.report.set_broken(id, lead);
     }
     let Err(ended) = ended;
-    tracing::info!(migration = %id, %ended, "the target of a migration is gone");
+    tracing::info!(migration = name, %ended, "the target of a migration has disconnected");
     ended
 }
 
@@ -358,7 +359,9 @@ impl Session<'_> {
             match course.rounds.took(took, course.sent - sent) {
                 Verdict::Level if self.core.hold_for(&self.migration, self.lead) => return Ok(()),
                 Verdict::Level => tokio::time::sleep(LOOK_EVERY).await,
-                Verdict::Again(price) => tracing::debug!(?took, ?price, "the target is not level yet"),
+                Verdict::Again(_) => {
+                    tracing::debug!(took_ms = took.as_millis() as u64, "the target has not caught up yet")
+                }
             }
             self.press(course);
         }

@@ -87,7 +87,7 @@ pub(super) async fn run(core: Arc<NodeCore>, migration: Migration, lead: Lead) {
         if matches!(error, TargetError::Refused(Refusal::Full)) {
             (told.waits, pause) = (true, pause.min(TURN_EVERY));
         } else {
-            tracing::warn!(migration = %migration.id, %error, "slots are not copied here yet: beginning anew");
+            tracing::warn!(migration = core.topology.load().migration_name(migration.id), %error, "the import of slots has failed: retrying");
             told.trouble = error.to_string();
         }
         core.report.set_taken_in(lead, migration.id, told);
@@ -154,7 +154,7 @@ async fn import(
         whole_at = import.take_in(read, turn) => whole_at?,
         ended = &mut acknowledging => return ended,
     };
-    tracing::info!(migration = %migration.id, %position, "everything is here: the slots can change their owner");
+    tracing::info!(migration = core.topology.load().migration_name(migration.id), %position, "imported all keys: the slots can change their owner");
     // The link stays, since the source takes its end for a failure. Here it is none any more.
     tokio::select! {
         biased;
@@ -229,7 +229,12 @@ impl Import<'_> {
                     Moving::Refused(refusal) => return Err(TargetError::Refused(refusal)),
                     Moving::Begin { keys, bytes } => {
                         self.judge_memory(bytes, &mut turn).await?;
-                        tracing::info!(migration = %self.migration.id, keys, bytes, "slots are being copied here");
+                        tracing::info!(
+                            migration = self.core.topology.load().migration_name(self.migration.id),
+                            keys,
+                            bytes,
+                            "importing slots"
+                        );
                         (told.keys_expected, told.bytes_expected) = (keys, bytes);
                     }
                     Moving::Part { keys, effects } => {

@@ -119,7 +119,7 @@ impl Receiver {
     pub fn start(core: &Arc<NodeCore>, shard: ShardId, primary: NodeId, epoch: ShardEpoch) -> Self {
         let target = Target { shard, primary, epoch };
         if core.replication.log_is_of(shard) {
-            tracing::info!(%shard, "this node replicates another shard now: its log begins anew");
+            tracing::info!("this node has changed its shard: its replication log starts over");
             core.disk.aside.remember(aside::origin(core));
             core.log.start_over(Position::default(), Vec::new());
             core.report.set_whole_of(None);

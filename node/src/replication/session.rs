@@ -114,7 +114,7 @@ pub(super) async fn serve(
     let session =
         Session { core, hello, lead, out, follower, copied: AtomicU64::new(0), heard: Notify::new() };
     let (who, position) = (session.hello.node, session.hello.position);
-    tracing::info!(replica = %who, %from, ?position, "a replica follows");
+    tracing::info!(replica = %session.name(), %from, position = position.map(tracing::field::display), "a replica has connected");
     let ended = tokio::select! {
         biased;
         ended = session.listen(read, inbox, view) => ended,
@@ -123,7 +123,7 @@ pub(super) async fn serve(
     };
     core.replication.serves_no_more(who);
     let Err(ended) = ended;
-    tracing::info!(replica = %who, %ended, "a replica is gone");
+    tracing::info!(replica = %session.name(), %ended, "a replica has disconnected");
     ended
 }
 
@@ -185,6 +185,11 @@ pub(super) struct Session<'a> {
 }
 
 impl Session<'_> {
+    /// The replica as logs name it.
+    pub(super) fn name(&self) -> String {
+        self.core.topology.load().node_name(self.hello.node)
+    }
+
     /// Counts acknowledgements, for as long as the replica is one (I5).
     async fn listen(&self, mut read: ReadHalf<Stream>, mut inbox: Inbox, mut view: Arc<View>) -> Endless {
         loop {
@@ -276,10 +281,10 @@ impl Session<'_> {
         }
         self.core.replication.refused_positions.fetch_add(1, Relaxed);
         tracing::info!(
-            replica = %self.hello.node,
+            replica = %self.name(),
             theirs = %position,
             ours = %log.last(),
-            "the log of the replica is no prefix of this one, or lies too far back"
+            "partial sync is not possible: the replica's log has diverged or is too far behind"
         );
         None
     }

@@ -40,7 +40,7 @@ impl Session<'_> {
         let starts = log.epochs().iter().map(|start| -> Start { (start.epoch.0, start.first.0) }).collect();
         let answer = Message::Answer(Answer::Copy { copy, from, starts, keys });
         self.out.send(answer.to_bytes()?).await?;
-        tracing::info!(replica = %self.hello.node, keys, %from, "copying everything to a replica");
+        tracing::info!(replica = %self.name(), keys, %from, "starting a full sync of a replica");
         let mut progress = Progress {
             copy,
             position: from,
@@ -64,7 +64,7 @@ impl Session<'_> {
         self.out.send(end.to_bytes()?).await?;
         let seconds = self.core.env.clock.boot().since(now).as_secs_f64();
         let Progress { keys, bytes, .. } = progress;
-        tracing::info!(replica = %self.hello.node, keys, bytes, seconds, "everything is copied to a replica");
+        tracing::info!(replica = %self.name(), keys, bytes, seconds, "finished the full sync of a replica");
         Ok(progress.position)
     }
 
@@ -106,12 +106,12 @@ impl Session<'_> {
         let left =
             progress.keys_all.saturating_sub(progress.keys) as f64 * seconds / progress.keys.max(1) as f64;
         tracing::info!(
-            replica = %self.hello.node,
+            replica = %self.name(),
             keys = progress.keys,
             of = progress.keys_all,
             mib_per_second = format!("{:.1}", progress.bytes as f64 / seconds / f64::from(1 << 20)),
             seconds_left = format!("{left:.0}"),
-            "copying"
+            "full sync in progress"
         );
     }
 }

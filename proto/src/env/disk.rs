@@ -69,6 +69,11 @@ pub trait Disk: Send + Sync + 'static {
     fn exchange(&self, path: &Path, bytes: &[u8]) -> io::Result<()> {
         self.replace(path, bytes)
     }
+    /// Replaces the content of an operator's file and keeps its links, owner and mode. In one step where the file can be
+    /// renamed over; in place where it cannot, as with a bind mount or in a read-only directory.
+    fn rewrite(&self, path: &Path, bytes: &[u8]) -> io::Result<()> {
+        self.replace(path, bytes)
+    }
     /// Makes a folder if need be and takes its lock; `WouldBlock` if another process holds it.
     fn lock_folder(&self, dir: &Path) -> io::Result<Arc<dyn FolderLock>>;
     /// Its large files; on a disk without them a data node keeps no data.
@@ -133,6 +138,10 @@ impl Disk for RealDisk {
         File::open(dir)?.sync_all()
     }
 
+    fn rewrite(&self, path: &Path, bytes: &[u8]) -> io::Result<()> {
+        super::rewrite::rewrite(path, bytes)
+    }
+
     fn exchange(&self, path: &Path, bytes: &[u8]) -> io::Result<()> {
         use rustix::fs::{CWD, RenameFlags, renameat_with};
         let (dir, spare) = (File::open(directory_of(path))?, path.with_extension("spare"));
@@ -164,7 +173,7 @@ impl Disk for RealDisk {
 }
 
 /// The parent of a bare file name is empty.
-fn directory_of(path: &Path) -> &Path {
+pub(super) fn directory_of(path: &Path) -> &Path {
     path.parent().filter(|dir| !dir.as_os_str().is_empty()).unwrap_or(Path::new("."))
 }
 

@@ -193,7 +193,7 @@ impl Disk for MemDisk {
     fn lock_folder(&self, dir: &Path) -> io::Result<Arc<dyn FolderLock>> {
         let mut folders = self.folders.lock();
         if folders.locked.contains_key(dir) {
-            return Err(io::Error::new(io::ErrorKind::WouldBlock, "another server holds this folder"));
+            return Err(io::Error::new(io::ErrorKind::WouldBlock, "another server holds this directory"));
         }
         folders.takings += 1;
         let taking = folders.takings;

@@ -16,6 +16,7 @@ mod mem_files;
 mod mem_store;
 mod net;
 mod random;
+mod rewrite;
 mod sled_store;
 #[cfg(test)]
 mod sled_store_tests;

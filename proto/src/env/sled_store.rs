@@ -191,7 +191,10 @@ fn refuse(dir: &Path, why: &str) -> io::Error {
 fn check_format(dir: &Path, db: &sled::Db) -> io::Result<()> {
     match db.get(FORMAT_KEY).map_err(broken)?.as_deref() {
         Some([FORMAT]) => Ok(()),
-        Some(other) => Err(refuse(dir, &format!("format {other:?}, this program reads {FORMAT}"))),
+        Some(other) => {
+            let found = other.iter().map(u8::to_string).collect::<Vec<_>>().join(".");
+            Err(refuse(dir, &format!("it has format {found}, but this version reads {FORMAT}")))
+        }
         None if db.is_empty() => db.insert(FORMAT_KEY, &[FORMAT]).map(drop).map_err(broken),
         None => Err(refuse(dir, "it has entries but no format number")),
     }

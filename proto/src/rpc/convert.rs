@@ -204,7 +204,7 @@ both_ways!(
     |w| {
         let slot = |field, number| {
             Slot::new(narrow(field, number)?)
-                .ok_or(BadMessage::Field { field, why: format!("{number} is no slot") })
+                .ok_or(BadMessage::Field { field, why: format!("{number} is not a valid slot") })
         };
         let run = Self {
             first: slot("first slot", w.first)?,
@@ -256,7 +256,7 @@ both_ways!(
             other => {
                 return Err(BadMessage::Field {
                     field: "way of a migration",
-                    why: format!("{other} is none"),
+                    why: format!("unknown value {other}"),
                 });
             }
         },
@@ -267,7 +267,7 @@ fn open_row(open: v1::OpenSlot) -> Result<Row, BadMessage> {
     let v1::OpenSlot { slot, shard, migrating_to, importing_from } = open;
     let number = slot;
     let slot = narrow("slot", number).map(Slot::new)?;
-    let none = BadMessage::Field { field: "slot", why: format!("{number} is no slot") };
+    let none = BadMessage::Field { field: "slot", why: format!("{number} is not a valid slot") };
     let mark = match (migrating_to, importing_from) {
         (Some(to), _) => Some(Mark::Migrating { to: ShardId::from_slice(&to)? }),
         (None, Some(from)) => Some(Mark::Importing { from: ShardId::from_slice(&from)? }),

@@ -93,8 +93,8 @@ impl Door {
         let asked = !matches!(error, AuthError::Io(_));
         let told = if asked { self.refusals.lock().add(self.env.clock.boot()) } else { None };
         match told {
-            Some(others) => tracing::warn!(%from, %error, others, "a connection is refused"),
-            None => tracing::debug!(%from, %error, "a connection is refused"),
+            Some(others) => tracing::warn!(%from, %error, others, "refused a connection"),
+            None => tracing::debug!(%from, %error, "refused a connection"),
         }
         false
     }

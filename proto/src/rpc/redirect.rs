@@ -11,9 +11,9 @@ const LEADER_KEY: &str = "x-leader";
 #[must_use]
 pub fn not_leader(leader: Option<&str>) -> Status {
     let Some(value) = leader.and_then(|address| address.parse().ok()) else {
-        return Status::unavailable("this meta server does not lead the group and knows no leader");
+        return Status::unavailable("this meta server is not the leader and knows of none");
     };
-    let mut status = Status::failed_precondition("this meta server does not lead the group");
+    let mut status = Status::failed_precondition("this meta server is not the leader");
     status.metadata_mut().insert(LEADER_KEY, value);
     status
 }

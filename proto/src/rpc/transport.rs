@@ -38,7 +38,7 @@ const ACCEPT_BACKOFF: Duration = Duration::from_millis(100);
 
 /// An address that no channel can be made to.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
-#[error("'{0}' is no HOST:PORT")]
+#[error("'{0}' is not a valid HOST:PORT")]
 pub struct BadAddress(pub String);
 
 /// A channel to one meta server. It dials when it is first used and again after every break; the caller bounds each
@@ -73,7 +73,7 @@ pub async fn dial(env: &Env, service: Service, secret: &Secret, address: &str) -
     };
     match tokio::time::timeout(DIAL_LIMIT, opening).await {
         Ok(result) => result,
-        Err(_) => Err(io::Error::new(io::ErrorKind::TimedOut, "no connection in time")),
+        Err(_) => Err(io::Error::new(io::ErrorKind::TimedOut, "connection timed out")),
     }
 }
 
@@ -106,7 +106,7 @@ impl AsyncRead for Accepted {
             if buf.filled().len() > before {
                 self.silent_until = None;
             } else if polled.is_pending() && limit.as_mut().poll(cx).is_ready() {
-                return Poll::Ready(Err(io::Error::new(io::ErrorKind::TimedOut, "the peer said nothing")));
+                return Poll::Ready(Err(io::Error::new(io::ErrorKind::TimedOut, "the peer sent nothing")));
             }
         }
         polled

@@ -67,7 +67,7 @@ fn a_replica_that_has_kept_up_waits_for_nobody() {
     is_back(&mut scene, PRIMARY, LOADING, 0);
     let promotion = scene.promotion();
     assert_eq!((promotion.candidate, promotion.consent), (REPLICA, Consent::None));
-    assert!(promotion.evidence.contains("primary had come to 4:100"), "{}", promotion.evidence);
+    assert!(promotion.evidence.contains("primary had reached 4:100"), "{}", promotion.evidence);
 }
 
 #[test]
@@ -77,7 +77,7 @@ fn a_replica_that_lags_takes_over_after_a_bounded_wait_and_the_history_says_from
     assert_eq!(scene.plan(), []);
     scene.pass(1);
     let why = scene.promotion().why;
-    assert!(why.contains("possible loss of what came after 4:79"), "{why}");
+    assert!(why.contains("possible loss of writes after 4:79"), "{why}");
 }
 
 #[test]
@@ -291,6 +291,6 @@ fn a_replica_that_writes_its_first_checkpoint_is_passed_over_and_says_why() {
     let (view, shard) = (scene.view(), &scene.topology.shards[&SHARD]);
     assert_eq!(candidates::best(&view, shard), Some(OTHER));
     assert_eq!(candidates::best_by_force(&view, shard), Some(REPLICA), "it has more");
-    assert!(candidates::all_refused(&view, shard).contains("still writes its copy"));
+    assert!(candidates::all_refused(&view, shard).contains("still writing its copy"));
     assert!(candidates::is_nearly_fit(&view, shard, Some(REPLICA)));
 }

@@ -57,14 +57,14 @@ fn the_end_of_a_process_needs_no_lease_to_be_over_and_its_witness_is_named() {
     scene.hear(REPLICA);
     let promotion = scene.promotion();
     assert_eq!(promotion.fence, Fence::ProvenDead);
-    assert!(promotion.evidence.contains("witness: its end is on record"), "{}", promotion.evidence);
+    assert!(promotion.evidence.contains("confirmed by: its recorded exit"), "{}", promotion.evidence);
     // The next life has registered: as good a proof.
     scene.node(PRIMARY).dead = false;
     scene.node(PRIMARY).incarnation = life(2);
     scene.node(PRIMARY).whole = false;
     let promotion = scene.promotion();
     assert_eq!((promotion.candidate, promotion.fence), (REPLICA, Fence::ProvenDead));
-    assert!(promotion.evidence.contains("the registration of its life 2"), "{}", promotion.evidence);
+    assert!(promotion.evidence.contains("the registration of its incarnation 2"), "{}", promotion.evidence);
 }
 
 #[test]

@@ -21,7 +21,7 @@ fn ranges(runs: Vec<v1::SlotRun>) -> Result<Vec<SlotRange>, BadMessage> {
 
 fn slot(number: u32) -> Result<Slot, BadMessage> {
     let slot = u16::try_from(number).ok().and_then(Slot::new);
-    slot.ok_or_else(|| BadMessage::Field { field: "slot", why: format!("{number} is no slot") })
+    slot.ok_or_else(|| BadMessage::Field { field: "slot", why: format!("{number} is not a valid slot") })
 }
 
 /// For this node.
@@ -58,7 +58,7 @@ pub(in crate::state) fn write(node: NodeId, ask: &Ask) -> v1::Asked {
 
 /// Who was asked, and for what.
 pub(crate) fn read(asked: v1::Asked) -> Result<(NodeId, Ask), BadMessage> {
-    let ask = match asked.ask.ok_or(BadMessage::Missing("a question that this version knows"))? {
+    let ask = match asked.ask.ok_or(BadMessage::Missing("a request that this version knows"))? {
         Wire::AddSlots(v1::AddedSlots { runs, new_shard }) => {
             Ask::AddSlots { ranges: ranges(runs)?, new_shard: ShardId::from_slice(&new_shard)? }
         }

@@ -136,7 +136,7 @@ pub(super) fn judge(state: &State, node: NodeId, ask: &Ask, planted: Planted) ->
         Ask::SetConfigEpoch { epoch } => set_config_epoch(state, asked, *epoch),
         Ask::BumpEpoch => bump_epoch(state, asked),
         Ask::Meet { peer, new_shards } => joining::meet(state, asked, state.living(*peer)?, *new_shards),
-        Ask::Forget { node } => leaving::judge(state, state.node(*node)?, "it was to be forgotten"),
+        Ask::Forget { node } => leaving::judge(state, state.node(*node)?, "a client ran CLUSTER FORGET"),
         Ask::Reset => leaving::judge(state, asked, "it was reset"),
         Ask::Open { slot, side } => open(state, asked, *slot, *side),
         Ask::Keep { ranges } => keep(state, asked, ranges),
@@ -219,7 +219,7 @@ fn del_slots(state: &State, asked: &NodeRow, ranges: &[SlotRange]) -> Result<Cha
         None => Err(Rejection::SlotUnowned { slot }),
     })?;
     let request = Request { source: source.id, target: None, slots: SlotRange::of(&named), way: Way::Left };
-    migrations::begin(state, &request, "its primary was told to give them up")
+    migrations::begin(state, &request, "a client asked its primary to give them up")
 }
 
 fn set_config_epoch(state: &State, asked: &NodeRow, epoch: ConfigEpoch) -> Result<Change, Rejection> {
@@ -328,7 +328,7 @@ fn own(
             }
             Some(_) | None => {
                 let request = Request { source: present, target: Some(next.id), slots, way: Way::Emptied };
-                migrations::begin(state, &request, "its keys have left, one by one")
+                migrations::begin(state, &request, "its keys were moved one by one")
             }
         },
         None => {

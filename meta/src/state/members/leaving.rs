@@ -84,9 +84,9 @@ fn needed(state: &State, shard: &ShardRow) -> Option<&'static str> {
     } else if !shard.replicas.is_empty() {
         Some("which has replicas: give them another shard first")
     } else if topology.migrations.values().any(concerned) {
-        Some("and slots are on their way: wait for them")
+        Some("and a slot migration is under way: wait for it")
     } else if topology.open.iter().any(comes) {
-        Some("and keys of an open slot come to it: finish that first")
+        Some("and it is importing an open slot: finish that first")
     } else {
         None
     }

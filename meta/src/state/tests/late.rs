@@ -36,7 +36,7 @@ struct Case {
     then: Then<'static>,
 }
 
-const KINDS: [&str; 22] = [
+const KINDS: [&str; 23] = [
     "Found",
     "Register",
     "Dead",
@@ -54,6 +54,7 @@ const KINDS: [&str; 22] = [
     "Note",
     "Raise",
     "Evict",
+    "InitSetting",
     "MoveReplica",
     "Asked",
     "BeginMigration",
@@ -81,6 +82,7 @@ fn kind(body: &Body) -> &'static str {
         Body::Note { .. } => "Note",
         Body::Raise { .. } => "Raise",
         Body::Evict { .. } => "Evict",
+        Body::InitSetting { .. } => "InitSetting",
         Body::MoveReplica(_) => "MoveReplica",
         Body::Asked { .. } => "Asked",
         Body::BeginMigration { .. } => "BeginMigration",

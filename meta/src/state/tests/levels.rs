@@ -38,7 +38,7 @@ fn what_the_first_release_cannot_read_is_refused_before_it_is_written() {
 fn a_command_of_a_later_level_is_an_error_where_the_log_is_read_and_never_judged() {
     let bytes = codec::encode(1, &(Level(Level::NEWEST.0 + 1), vec![0u8; 4])).expect("plain data");
     let error = codec::decode::<Message>(1, &bytes).expect_err("a later release wrote it");
-    assert!(error.to_string().contains("start a newer one"), "{error}");
+    assert!(error.to_string().contains("upgrade it"), "{error}");
     // Of our own level, but of no kind that we know.
     let bytes = codec::encode(1, &(Level::NEWEST, vec![0xfa, 0x7f, 0x00])).expect("plain data");
     assert!(codec::decode::<Message>(1, &bytes).is_err());

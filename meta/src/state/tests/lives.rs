@@ -186,7 +186,7 @@ fn texts_that_would_break_cluster_nodes_or_have_no_end_are_refused() {
 #[test]
 fn the_history_says_who_knew_of_an_end_a_supervisor_or_an_operator_who_has_given_the_node_up() {
     for (leader, what, evidence) in [
-        (None, "died", "its supervisor saw the process end"),
+        (None, "died", "its supervisor saw the process exit"),
         (Some(LEADER), "was declared lost", "nobody saw it end"),
     ] {
         let mut bench = Bench::cluster();

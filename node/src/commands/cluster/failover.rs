@@ -31,19 +31,20 @@ pub(super) fn run(ctx: &mut Ctx<'_>, args: Args<'_>) -> Outcome {
     };
     let runtime = tokio::runtime::Handle::try_current().map_err(|error| refused(&error))?;
     let (log, epoch) = (ctx.core.log.clone(), view.shard().map(|shard| shard.epoch));
+    let (name, forced) = (view.topology().shard_name(shard), kind == FailoverKind::Forced);
     runtime.spawn(async move {
         let is_ready = log.journal().until(|it| {
             (kind == FailoverKind::Forced || it.gate() > 0 || it.sickness().is_some()).then_some(())
         });
         let _ = tokio::time::timeout(CHECKPOINT_LIMIT, is_ready).await;
         if admin.core().is_ok_and(|core| core.view_now().shard().map(|shard| shard.epoch) != epoch) {
-            return tracing::warn!(%shard, "a client asked for a failover to this node: another came first");
+            return tracing::warn!(shard = %name, "CLUSTER FAILOVER is dropped: another failover came first");
         }
         match admin.change(Verb::Failover { shard, kind }).await {
             Ok(_) => {
-                tracing::info!(%shard, ?kind, "a client asked for a failover to this node: it has begun")
+                tracing::info!(shard = %name, forced, "CLUSTER FAILOVER has begun")
             }
-            Err(error) => tracing::warn!(%shard, ?kind, %error, "a client asked for a failover to this node"),
+            Err(error) => tracing::warn!(shard = %name, forced, %error, "CLUSTER FAILOVER has failed"),
         }
     });
     ctx.out.ok();

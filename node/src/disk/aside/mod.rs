@@ -130,8 +130,12 @@ pub(crate) fn begin(core: &Arc<NodeCore>, loss: Loss) {
     let directory = Directory::of(core).filter(|_| is_wanted && core.has_keys());
     let Some(directory) = directory else {
         if core.has_keys() {
+            let keys = match loss {
+                Loss::After(position) => format!("written after {position}"),
+                Loss::All(_) => "all".to_owned(),
+            };
             tracing::warn!(
-                ?loss,
+                keys,
                 "keys that may exist nowhere else are erased: the node has no --dir, or `set-aside no`"
             );
         }

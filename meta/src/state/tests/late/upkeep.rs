@@ -23,6 +23,15 @@ pub(super) fn cases() -> Vec<Case> {
             Then::Refused("STALEINCARNATION"),
         ),
         case(
+            "a setting from a node's configuration, after an operator has reset it",
+            |bench| {
+                bench.done(Body::Raise { level: Level::SIXTH, evidence: String::new() });
+                Body::InitSetting { node: node(2), name: "hold-limit".into(), value: "7".into() }
+            },
+            |bench| drop(bench.done(Body::SetSetting { name: "hold-limit".into(), value: String::new() })),
+            Then::Nothing(Done::Updated),
+        ),
+        case(
             "a migration of a replica, after it has its new copy",
             migrates,
             |bench| bench.whole(3),
