@@ -25,7 +25,8 @@ mount -t tmpfs tmpfs /run
 mkdir "$1"
 echo '127.0.0.1 localhost' >"$1/hosts"
 mount --bind "$1/hosts" /etc/hosts
-[ ! -e /etc/resolv.conf ] || mount --bind /dev/null /etc/resolv.conf
+echo 'nameserver 127.0.0.1' >"$1/resolv.conf"
+[ ! -e /etc/resolv.conf ] || mount --bind "$1/resolv.conf" /etc/resolv.conf
 ip link set lo up
 ip link add bridge0 address 02:00:00:00:00:01 up type bridge
 ip address add 192.0.2.1/24 dev bridge0

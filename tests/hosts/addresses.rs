@@ -45,10 +45,10 @@ fn machines_listed_by_address_move_all_at_once_or_one_alone() {
         start(site, [24, 13, 12]);
         assert_healthy(META, 50);
 
-        // The other two keep their list.
+        // The other two keep their list. This one also goes over to a wildcard.
         site.kill(&["three"]);
         site.bed.boot("three", address(35)).expect("it boots");
-        site.start("three", "machine", &machine([24, 13, 35]));
+        site.start("three", "machine", &format!("{} --bind 0.0.0.0", machine([24, 13, 35])));
         await_members([24, 13, 35]);
         assert_healthy(META, 50);
     });

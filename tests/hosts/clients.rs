@@ -4,7 +4,7 @@
 //! Each client makes one cluster connection, and then repeats a round: it writes 30 keys of its own, and reads `key:0` to
 //! `key:29` from replicas. It prints a line for each round: `ok`, `error ...`, or `wrong ...` if it read a wrong value.
 
-use crate::site::{HOSTS, eventually, redis_cli};
+use crate::site::{HOSTS, eventually, output, redis_cli};
 use std::fs::File;
 use std::path::{Path, PathBuf};
 use std::process::{Child, Command, Stdio};
@@ -21,22 +21,22 @@ const GOOD_ROUNDS: usize = 3;
 
 pub(crate) struct Clients(Vec<(&'static str, Child)>);
 
-fn log_of(name: &str) -> PathBuf {
-    Path::new("/run").join(format!("{name}.log"))
+fn file_of(name: &str, stream: &str) -> PathBuf {
+    Path::new("/run").join(format!("{name}.{stream}"))
 }
 
 fn rounds_of(name: &str) -> Vec<String> {
-    std::fs::read_to_string(log_of(name)).expect("its output").lines().map(str::to_owned).collect()
+    std::fs::read_to_string(file_of(name, "out")).expect("its output").lines().map(str::to_owned).collect()
 }
 
 impl Clients {
     pub(crate) fn start() -> Self {
         let Some(dir) = std::env::var_os("CAPSTAN_HOST_CLIENTS") else { return Self(Vec::new()) };
         let start = |(name, line): (&'static str, &str)| {
-            let log = File::create(log_of(name)).expect("room");
+            let [out, err] = ["out", "err"].map(|stream| File::create(file_of(name, stream)).expect("room"));
             let mut command = Command::new("env");
             command.args(line.split(' ')).args(HOSTS).current_dir(&dir).stdin(Stdio::null());
-            (name, command.stdout(log).spawn().expect("it starts"))
+            (name, command.stdout(out).stderr(err).spawn().expect("it starts"))
         };
         Self(ALL.into_iter().map(start).collect())
     }
@@ -75,8 +75,12 @@ impl Clients {
 
 impl Drop for Clients {
     fn drop(&mut self) {
-        for (_, child) in &mut self.0 {
+        for (name, child) in &mut self.0 {
             let _ = child.kill().and_then(|()| child.wait());
+            if std::thread::panicking() {
+                let said = output(Command::new("tail").arg("-v").arg(file_of(name, "err")));
+                eprintln!("{}", said.unwrap_or_else(|said| said));
+            }
         }
     }
 }

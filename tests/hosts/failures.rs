@@ -23,11 +23,10 @@ fn survives_a_dead_host_and_new_addresses(site: &mut Site, start: impl Fn(&mut S
     site.kill(&["one"]);
     clients.await_service();
     for host in ["two", "three"] {
-        eventually("the dead host's primary is replaced", || {
-            let nodes = redis_cli(&format!("-h {host} -p 7000 CLUSTER NODES"))?;
-            let has_slots = |line: &&str| line.split(' ').count() > 8;
-            let is_dead = |line: &str| line.contains(&format!(" {}:", address(BEFORE[0])));
-            if nodes.lines().filter(has_slots).any(is_dead) { Err(nodes) } else { Ok(()) }
+        eventually("CLUSTER SLOTS leaves out the dead host", || {
+            let slots = redis_cli(&format!("-h {host} -p 7000 CLUSTER SLOTS"))?;
+            let has = |number: u8| slots.contains(&address(number).to_string());
+            (BEFORE.map(has) == [false, true, true]).then_some(()).ok_or(slots)
         });
     }
     write_keys("two", 100..200);
