@@ -51,13 +51,14 @@ fn a_cluster_of_capstan_machine() {
     on_the_bed("failures::a_cluster_of_capstan_machine", |site| {
         let start = |site: &mut Site, host: &str| site.start(host, "machine", "machine one,two,three");
         site.boot(BEFORE);
-        // As Debian does, one host resolves its own name to loopback.
-        site.shell("one", "sed 's/.* one$/127.0.1.1 one/' /etc/hosts >own && mount --bind own /etc/hosts");
         // As in a StatefulSet, a name resolves only after its servers have started.
         site.bed.resolve("three", None).expect("a hosts file");
+        // As Debian does, one host resolves its own name to loopback.
+        site.shell("one", "sed 's/.* one$/127.0.1.1 one/' /etc/hosts >own && mount --bind own /etc/hosts");
         HOSTS.into_iter().for_each(|host| start(site, host));
-        site.await_log("three", "capstan-machine/logs/meta", "not in a group yet", 1);
+        site.await_log("one", "capstan-machine/logs/meta", "no answer from 2@three:7050", 1);
         site.bed.resolve("three", Some(address(BEFORE[2]))).expect("a hosts file");
+        site.shell("one", &format!("echo {} three >>own", address(BEFORE[2])));
         HOSTS.into_iter().for_each(|host| site.await_log(host, "machine", "ready after", 1));
 
         survives_a_dead_host_and_new_addresses(site, start);
