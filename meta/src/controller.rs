@@ -5,39 +5,39 @@
 //! quorum for a moment (a proposal of it may still commit, ►6), and is dropped when the id changes (►5). Every proposal
 //! names the id (►2). It refuses to hold its lock across an await.
 //!
-//! [`streams`] are the heartbeats' connections, [`rounds`] the quorum-confirmed answers, [`acting`] the proposals,
+//! [`streams`] are the heartbeats' connections, [`rounds`] the quorum-confirmed answers, [`reconcile`] the proposals,
 //! `asking` what people ask for, `ends` lives that are to be replaced or declared dead, `book` what is known and owed,
 //! `drains` how often a drained primary is asked to hand over, `lowered` when a TTL that was lowered counts no more,
 //! `orphans` primaries without a replica, `pauses` shards that are left alone for a moment,
 //! `restarts` which rolling restart has the floor.
 
-pub mod acting;
-mod asking;
-mod book;
 mod drains;
-mod ends;
+mod fencing;
 mod importing;
+mod leader_state;
 mod leaving;
 mod lowered;
+mod manual_failover;
 mod offsets;
 mod orphans;
 mod pauses;
+pub mod reconcile;
 mod restarts;
 pub mod rounds;
 pub mod streams;
 
-pub(crate) use asking::{Begun, FailoverKind, FailoverWish};
-pub(crate) use ends::EndOfLife;
+pub(crate) use fencing::EndOfLife;
+pub(crate) use manual_failover::{Begun, FailoverKind, FailoverWish};
 pub(crate) use restarts::{Restarts, Run};
 
 use crate::lease::LeaseTable;
 use crate::raft::MetaRaft;
 use crate::state::{Rejection, State};
-use book::Book;
 use capstan_proto::env::{Boot, Env, UnixMs};
 use capstan_proto::ids::{LeaderId, NodeId};
 use capstan_proto::migration::MigrationId;
 use capstan_proto::rpc::{redirect, v1};
+use leader_state::LeaderState;
 use lowered::Lowered;
 use parking_lot::Mutex;
 use std::sync::{Arc, Weak};
@@ -54,7 +54,7 @@ const WALL_CLOCK_ERROR_MS: u64 = 3_600_000;
 pub struct Controller {
     env: Env,
     raft: MetaRaft,
-    book: Mutex<Option<Book>>,
+    book: Mutex<Option<LeaderState>>,
     streams: Mutex<Streams>,
     heartbeat_came: Notify,
     /// A heartbeat came that something waits for.
@@ -116,13 +116,13 @@ impl Controller {
             None => {
                 tracing::debug!(term = mine.term, "the controller has started");
                 let table = LeaseTable::new(mine, self.env.clock.boot(), self.env.rules);
-                *book = Some(Book::new(table));
+                *book = Some(LeaderState::new(table));
             }
         }
     }
 
     /// Works on the book of this leader id, if it is still the book.
-    fn with_book<T>(&self, mine: LeaderId, work: impl FnOnce(&mut Book, Boot) -> T) -> Option<T> {
+    fn with_book<T>(&self, mine: LeaderId, work: impl FnOnce(&mut LeaderState, Boot) -> T) -> Option<T> {
         let mut book = self.book.lock();
         let book = book.as_mut().filter(|book| book.table.leader() == mine)?;
         Some(work(book, self.env.clock.boot()))
@@ -183,7 +183,7 @@ impl Controller {
     /// Why a migration came to nothing, if this leader has decided so.
     pub(crate) fn why_undone(&self, migration: MigrationId) -> Option<Rejection> {
         let mine = self.raft.leads()?;
-        let why = |book: &mut Book, _| {
+        let why = |book: &mut LeaderState, _| {
             let undone = book.undone.iter().rev().find(|(id, _)| *id == migration);
             undone.map(|(_, why)| why.clone())
         };
@@ -198,10 +198,10 @@ impl Controller {
     }
 }
 
-fn all_reports(book: &Book, state: &State, now: Boot) -> Vec<v1::NodeReport> {
+fn all_reports(book: &LeaderState, state: &State, now: Boot) -> Vec<v1::NodeReport> {
     let leads_since = |node| state.topology().led_by(node).map(|shard| shard.epoch).unwrap_or_default();
     let millis = |duration: Duration| u64::try_from(duration.as_millis()).unwrap_or(u64::MAX);
-    let report = |(node, report): (&NodeId, &book::Report)| v1::NodeReport {
+    let report = |(node, report): (&NodeId, &leader_state::Report)| v1::NodeReport {
         node: report.last.node.clone(),
         heartbeat_age_ms: millis(
             book.said.get(node).map(|said| now.since(said.received)).unwrap_or_default(),

@@ -70,7 +70,7 @@ pub struct Heartbeat {
 
 /// What the applied cluster state says about a node that asks.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Hash)]
-pub struct Standing {
+pub struct NodeStatus {
     /// Its present life.
     pub incarnation: Incarnation,
     /// The end of this life is proved (►13).
@@ -79,7 +79,7 @@ pub struct Standing {
     pub leads: Option<(ShardId, Incarnation, ShardEpoch)>,
 }
 
-impl Standing {
+impl NodeStatus {
     /// Reads a node's standing off the cluster state; nothing if the node is unknown there.
     #[must_use]
     pub fn of(topology: &Topology, node: NodeId) -> Option<Self> {
@@ -262,7 +262,7 @@ impl LeaseTable {
         &mut self,
         round: RoundId,
         read: Read,
-        standing: impl Fn(NodeId) -> Option<Standing>,
+        standing: impl Fn(NodeId) -> Option<NodeStatus>,
         now: Boot,
     ) -> Vec<Answer> {
         let heartbeats = self.take_round(round);
@@ -304,7 +304,7 @@ impl LeaseTable {
     fn judge(
         &mut self,
         heartbeat: &Heartbeat,
-        standing: Option<Standing>,
+        standing: Option<NodeStatus>,
         (received, now): (Boot, Boot),
         read: Read,
     ) -> Verdict {
@@ -327,7 +327,7 @@ impl LeaseTable {
         Verdict::Granted(Grant { holder, duration: read.ttl, version: read.version })
     }
 
-    fn entitled(&self, holder: Holder, standing: Standing) -> Result<(), Refusal> {
+    fn entitled(&self, holder: Holder, standing: NodeStatus) -> Result<(), Refusal> {
         if standing.dead {
             return Err(Refusal::Dead);
         }
@@ -359,7 +359,7 @@ impl LeaseTable {
     }
 
     /// Leases that are over and stops that the state has overtaken need no row any more.
-    fn tidy(&mut self, standing: &impl Fn(NodeId) -> Option<Standing>, now: Boot) {
+    fn tidy(&mut self, standing: &impl Fn(NodeId) -> Option<NodeStatus>, now: Boot) {
         self.leases.retain(|_, until| *until > now);
         let leads = |holder: &Holder| {
             let Holder { node, incarnation, shard, epoch } = *holder;

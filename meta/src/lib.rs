@@ -1,15 +1,15 @@
 //! The meta group: the one place that decides who owns a slot, who is primary, which epoch it is.
 #![forbid(unsafe_code)]
 
+pub mod bootstrap;
 pub mod controller;
-pub mod founding;
+mod group_fencing;
 mod host;
 pub mod lease;
+pub mod maintenance;
 mod members;
 pub mod planner;
 pub mod raft;
 pub mod server;
 mod services;
 pub mod state;
-mod succession;
-pub mod upkeep;

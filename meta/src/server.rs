@@ -1,18 +1,18 @@
 //! One meta server from start to stop: its folder, its port, its seat in the group, and how it leaves.
 //!
 //! Numbered list of a start: 1 the folder's lock; 2 the store, read whole; 3 the port, open for whoever asks who is
-//! there; 4 a seat ([`crate::founding`]); 5 Raft; 6 the group's identity, if there is none; 7 leases. It stops when it
+//! there; 4 a seat ([`crate::bootstrap`]); 5 Raft; 6 the group's identity, if there is none; 7 leases. It stops when it
 //! is told to, when openraft cannot go on (its storage failed), or when it was removed from the group.
 
+use crate::bootstrap::{self, Peer, Seat};
 use crate::controller::Controller;
-use crate::founding::{self, Peer, Seat};
 use crate::host::{Host, Seated};
+use crate::maintenance;
 use crate::members;
 use crate::raft::wire::End;
 use crate::raft::{Found, Identity, Links, LogStore, Machine, MetaRaft, StoreToken};
 use crate::services::{AdminService, NodesService, RaftService, WatchService};
 use crate::state::{Body, Command};
-use crate::upkeep;
 use capstan_proto::auth::{Secret, Service};
 use capstan_proto::env::{Env, FolderLock, Listener, Store};
 use capstan_proto::ids::{GroupId, RequestId};
@@ -139,7 +139,7 @@ fn checked(mut config: MetaConfig) -> Result<MetaConfig, MetaError> {
     if !config.secret.is_set() && !is_loopback(&config.listen) {
         return Err(MetaError::Open(config.listen));
     }
-    let unannounced = founding::default_address(&config.listen, config.id, &config.peers);
+    let unannounced = bootstrap::default_address(&config.listen, config.id, &config.peers);
     let address = config.announce.get_or_insert(unannounced).clone();
     if config.joins {
         config.peers.clear();
@@ -256,7 +256,7 @@ async fn take_part(
         Some(id) if !host.log.is_pristine() => Seat { id, founders: None },
         _ => tokio::select! {
             biased;
-            seat = founding::wait_for_seat(host, config.id, &config.peers) => seat.map_err(folder)?,
+            seat = bootstrap::wait_for_seat(host, config.id, &config.peers) => seat.map_err(folder)?,
             () = &mut stop => return Ok(()),
         },
     };
@@ -274,7 +274,7 @@ async fn take_part(
     let mut leading = JoinSet::new();
     leading.spawn(duties(raft.clone()));
     leading.spawn(members::relocation::run(raft.clone(), config.clone()));
-    leading.spawn(upkeep::run(raft.clone(), controller.clone()));
+    leading.spawn(maintenance::run(raft.clone(), controller.clone()));
     leading.spawn(controller.run());
     let ended = tokio::select! {
         biased;

@@ -4,7 +4,7 @@
 //! neither does a target that is down or loading: the move then waits a moment for a new count, and is refused without one.
 
 use super::Controller;
-use super::book::Book;
+use super::leader_state::LeaderState;
 use crate::state::{Body, Rejection, Request, State};
 use capstan_proto::ids::{NodeId, Version};
 use capstan_proto::level::Level;
@@ -47,7 +47,7 @@ impl Controller {
     }
 }
 
-fn verdict(state: &State, book: &Book, request: &Request) -> Verdict {
+fn verdict(state: &State, book: &LeaderState, request: &Request) -> Verdict {
     let topology = state.topology();
     // The nodes of earlier levels report no count. `apply` refuses a target that does not exist.
     let target = request.target.filter(|_| request.way == Way::Copied && topology.level >= Level::SIXTH);

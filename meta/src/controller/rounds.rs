@@ -4,9 +4,9 @@
 //! It decides the pace only: one round runs, the next one gathers, at least [`GRANT_ROUND_MIN_MS`] lie between their
 //! starts. What each heartbeat is answered is the table's word.
 
-use super::book::Book;
+use super::leader_state::LeaderState;
 use super::{Controller, offsets};
-use crate::lease::{Answer, Read, Refusal, RoundId, Standing, Verdict};
+use crate::lease::{Answer, NodeStatus, Read, Refusal, RoundId, Verdict};
 use bytes::Bytes;
 use capstan_proto::env::Boot;
 use capstan_proto::ids::LeaderId;
@@ -38,7 +38,7 @@ impl Controller {
             let read = Read { version: state.version(), ttl: Duration::from_millis(topology.lease_ttl_ms()) };
             let mut answers = if confirmed && self.raft.leads() == Some(mine) {
                 book.ready = true;
-                book.table.round_confirmed(round, read, |node| Standing::of(topology, node), now)
+                book.table.round_confirmed(round, read, |node| NodeStatus::of(topology, node), now)
             } else {
                 book.table.round_failed(round)
             };
@@ -77,7 +77,7 @@ impl Controller {
 }
 
 /// For the history: when the holder of an epoch got its first grant.
-fn note_first_grant(book: &mut Book, verdict: &Verdict, now: Boot) {
+fn note_first_grant(book: &mut LeaderState, verdict: &Verdict, now: Boot) {
     let Verdict::Granted(grant) = verdict else { return };
     let course =
         book.courses.get_mut(&grant.holder.shard).filter(|course| course.epoch == grant.holder.epoch);

@@ -4,13 +4,13 @@
 //! leading any more (then the next leader is named). It refuses to judge a heartbeat.
 
 use super::Controller;
-use super::book::{Book, Report};
+use super::leader_state::{LeaderState, Report};
+use crate::group_fencing;
 use crate::lease::{Heartbeat, StreamId};
 use crate::planner::Said;
 use crate::planner::disks::{Disk, Reached};
 use crate::planner::migrations::TakenIn;
 use crate::state::{MIGRATIONS_MAX, NODES_MAX};
-use crate::succession;
 use capstan_proto::env::Boot;
 use capstan_proto::ids::{
     AttemptId, BatchNumber, Incarnation, LeaderId, NodeId, Position, ShardEpoch, ShardId, SpawnToken, Version,
@@ -190,7 +190,7 @@ impl Controller {
     }
 
     fn take(&self, mine: LeaderId, stream: StreamId, request: v1::HeartbeatRequest) -> Result<(), Status> {
-        succession::answers(&self.raft.state(), request.obeys.as_ref(), self.env.rules)
+        group_fencing::answers(&self.raft.state(), request.obeys.as_ref(), self.env.rules)
             .map_err(Status::unavailable)?;
         let beat = beat(stream, request).map_err(|bad| Status::invalid_argument(bad.to_string()))?;
         let life = (beat.heartbeat.node, beat.heartbeat.incarnation);
@@ -364,7 +364,7 @@ fn taken_in(said: &v1::TakenIn) -> Result<TakenIn, BadMessage> {
 }
 
 /// Whether the planner is woken for a heartbeat: one with news, or from a shard whose candidates were asked.
-fn is_awaited(book: &Book, (node, shard): (NodeId, Option<ShardId>), said: &Said) -> bool {
+fn is_awaited(book: &LeaderState, (node, shard): (NodeId, Option<ShardId>), said: &Said) -> bool {
     shard.is_some_and(|shard| book.asked.contains_key(&shard))
         || book.said.get(&node).is_none_or(|old| differs(old, said))
 }
@@ -397,7 +397,8 @@ mod tests {
 
     #[test]
     fn while_one_shard_is_asked_the_heartbeats_of_the_others_do_not_wake_the_planner() {
-        let mut book = Book::new(LeaseTable::new(LeaderId { term: 1, node: MetaId(1) }, Boot(0), Rules::ALL));
+        let mut book =
+            LeaderState::new(LeaseTable::new(LeaderId { term: 1, node: MetaId(1) }, Boot(0), Rules::ALL));
         let mut scene = Scene::new(&[REPLICA]);
         let said = scene.hear(REPLICA).clone();
         book.said.insert(REPLICA, said.clone());

@@ -45,9 +45,9 @@ fn beat(sequence: u64, counter: u64, epoch: u64) -> Heartbeat {
     }
 }
 
-fn primary(counter: u64, epoch: u64) -> impl Fn(NodeId) -> Option<Standing> {
+fn primary(counter: u64, epoch: u64) -> impl Fn(NodeId) -> Option<NodeStatus> {
     move |node| {
-        (node == NODE).then_some(Standing {
+        (node == NODE).then_some(NodeStatus {
             incarnation: life(counter),
             dead: false,
             leads: Some((SHARD, life(counter), ShardEpoch(epoch))),
@@ -159,13 +159,13 @@ fn a_state_that_is_older_than_the_outcome_grants_nothing() {
 
 #[test]
 fn who_is_not_the_promoted_life_of_the_primary_in_this_epoch_is_told_why() {
-    let asks = |counter, epoch, standing: Standing| {
+    let asks = |counter, epoch, standing: NodeStatus| {
         let mut table = table();
         table.arrived(beat(1, counter, epoch), ms(10_000));
         let round = table.start_round().expect("one waits");
         table.round_confirmed(round, read(1, TTL), |_| Some(standing), ms(10_000))[0].verdict
     };
-    let of = |counter, dead, leads| Standing { incarnation: life(counter), dead, leads };
+    let of = |counter, dead, leads| NodeStatus { incarnation: life(counter), dead, leads };
     let leads = |counter, epoch| Some((SHARD, life(counter), ShardEpoch(epoch)));
     let refused = |why| Verdict::Refused(why);
     assert_eq!(asks(1, 1, of(2, false, leads(2, 2))), refused(Refusal::OldIncarnation(2)));

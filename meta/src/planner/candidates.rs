@@ -21,7 +21,7 @@ const BEHIND: &str = "it has not caught up with its primary yet";
 
 /// Where a candidate says that it stands.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub struct Standing {
+pub struct CandidatePosition {
     /// Who.
     pub node: NodeId,
     /// The newest batch in its log; the lowest of all if it said none.
@@ -129,20 +129,24 @@ fn is_silent(view: &View<'_>, node: NodeId) -> bool {
 
 /// Where a replica said that it stands, in its present life.
 #[must_use]
-pub fn standing(view: &View<'_>, node: NodeId) -> Option<Standing> {
-    view.present(node).map(|said| Standing { node, position: said.position.unwrap_or_default() })
+pub fn standing(view: &View<'_>, node: NodeId) -> Option<CandidatePosition> {
+    view.present(node).map(|said| CandidatePosition { node, position: said.position.unwrap_or_default() })
 }
 
 /// The one with the highest position; of equals the one with the lowest id, so that every look says the same.
 #[must_use]
-pub fn highest(standings: impl Iterator<Item = Standing>) -> Option<Standing> {
+pub fn highest(standings: impl Iterator<Item = CandidatePosition>) -> Option<CandidatePosition> {
     standings.max_by_key(|standing| (standing.position, std::cmp::Reverse(standing.node)))
 }
 
 /// The one that has most. Of equals one that is not drained, that can write, that has lived on, that has led.
 #[must_use]
-pub fn highest_free(view: &View<'_>, shard: &ShardRow, standings: &[Standing]) -> Option<Standing> {
-    standings.iter().copied().max_by_key(|&Standing { node, position }| {
+pub fn highest_free(
+    view: &View<'_>,
+    shard: &ShardRow,
+    standings: &[CandidatePosition],
+) -> Option<CandidatePosition> {
+    standings.iter().copied().max_by_key(|&CandidatePosition { node, position }| {
         let free = !view.topology.drained.contains(&node);
         let writes = !view.present(node).is_some_and(Said::is_sick);
         let lived_on = view.topology.nodes.get(&node).is_some_and(|row| row.whole);

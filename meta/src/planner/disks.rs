@@ -5,7 +5,7 @@
 //! how old its copy is, so every holder shows its position first, however long that takes. Only an operator ends that wait,
 //! with `lost` or by force.
 
-use super::candidates::{self, Standing};
+use super::candidates::{self, CandidatePosition};
 use super::{Said, View};
 pub use crate::state::holders::{has_no_copy, holders, holds, is_given_up};
 use crate::state::{Consent, Fence, LEAP};
@@ -79,7 +79,7 @@ pub(super) fn shown<'v>(view: &'v View<'_>, row: &NodeRow) -> Option<&'v Said> {
 }
 
 /// Members that may hold more than this, and have not said that they do not.
-pub(super) fn missing<'a>(view: &View<'a>, shard: &ShardRow, best: Standing) -> Vec<&'a NodeRow> {
+pub(super) fn missing<'a>(view: &View<'a>, shard: &ShardRow, best: CandidatePosition) -> Vec<&'a NodeRow> {
     let may_have_more = |row: &&NodeRow| match shown(view, row) {
         _ if row.id == best.node || is_given_up(view.topology, row) => false,
         Some(_) if !row.whole => recovered(view, shard, row) > Some(best.position),
@@ -113,7 +113,7 @@ pub(super) fn reached(view: &View<'_>, shard: &ShardRow) -> Option<Reached> {
 
 /// The primary's disk, if that is back with a log of the epoch that it led, and of all slots that came in it (►22), and the best
 /// one has all of that.
-fn of_primary(view: &View<'_>, shard: &ShardRow, best: Standing) -> Option<Disk> {
+fn of_primary(view: &View<'_>, shard: &ShardRow, best: CandidatePosition) -> Option<Disk> {
     let row = view.topology.nodes.get(&shard.primary)?;
     let position = recovered(view, shard, row)?;
     let mut disk = view.present(shard.primary)?.disk.filter(|disk| !disk.stale)?;
@@ -125,7 +125,12 @@ fn of_primary(view: &View<'_>, shard: &ShardRow, best: Standing) -> Option<Disk>
 }
 
 /// Who is waited for before the best of those that have answered takes over.
-pub(super) fn wait<'a>(view: &View<'a>, shard: &ShardRow, fence: Fence, best: Standing) -> Option<Wait<'a>> {
+pub(super) fn wait<'a>(
+    view: &View<'a>,
+    shard: &ShardRow,
+    fence: Fence,
+    best: CandidatePosition,
+) -> Option<Wait<'a>> {
     let row = view.topology.nodes.get(&best.node)?;
     let was_connected = row.whole && !row.holding.missed_writes && candidates::follows(view, shard, row.id);
     // A leader that never heard the primary has only the replica's word.
@@ -180,7 +185,7 @@ pub(super) fn restart_wait(view: &View<'_>) -> Duration {
 pub(super) fn loss(
     view: &View<'_>,
     shard: &ShardRow,
-    best: Standing,
+    best: CandidatePosition,
     wait: Option<&Wait<'_>>,
 ) -> Option<String> {
     let why = match (of_primary(view, shard, best), wait) {

@@ -8,7 +8,7 @@
 //! says what that may cost. It refuses to act while the primary is heard claiming its shard: it lacks no more than a quorum
 //! of the meta group. What disks add to all this is in [`super::disks`].
 
-use super::candidates::{self, Standing};
+use super::candidates::{self, CandidatePosition};
 use super::{Asked, Decision, Promotion, View, disks, holder, last_heartbeat};
 use crate::lease::Holder;
 use crate::state::{Consent, Fence};
@@ -91,8 +91,8 @@ impl Stake {
 fn stake(
     view: &View<'_>,
     shard: &ShardRow,
-    (candidates, answers): (&[&NodeRow], &[Standing]),
-    best: Standing,
+    (candidates, answers): (&[&NodeRow], &[CandidatePosition]),
+    best: CandidatePosition,
 ) -> Stake {
     if !candidates::follows(view, shard, best.node) {
         return Stake::Epoch;
@@ -157,7 +157,12 @@ pub(crate) fn is_heard(view: &View<'_>, shard: &ShardRow) -> bool {
 }
 
 /// What candidates said after they were asked.
-fn answers(view: &View<'_>, shard: &ShardRow, candidates: &[&NodeRow], asked: &Asked) -> Vec<Standing> {
+fn answers(
+    view: &View<'_>,
+    shard: &ShardRow,
+    candidates: &[&NodeRow],
+    asked: &Asked,
+) -> Vec<CandidatePosition> {
     let answered = |row: &&&NodeRow| view.present(row.id).is_some_and(|said| said.number > asked.after);
     let standings = candidates.iter().filter(answered).filter_map(|row| candidates::standing(view, row.id));
     standings.filter(|standing| shard.floor.is_none_or(|floor| standing.position >= floor)).collect()
@@ -176,7 +181,7 @@ fn evidence(
     view: &View<'_>,
     old: Holder,
     (fence, candidates): (Fence, &[&NodeRow]),
-    (answers, waited): (&[Standing], Duration),
+    (answers, waited): (&[CandidatePosition], Duration),
 ) -> String {
     let witness = match (fence, view.topology.nodes.get(&old.node)) {
         (Fence::ProvenDead, Some(row)) if row.incarnation != old.incarnation => {

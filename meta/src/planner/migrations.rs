@@ -31,7 +31,7 @@ pub struct TakenIn {
 
 /// Since when this leader knows of a migration.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub struct Course {
+pub struct MigrationTimes {
     /// That it has begun.
     pub begun: Boot,
     /// That its slots were let go.

@@ -3,17 +3,17 @@
 //! Pure: it returns decisions, `controller` stops, looks again and proposes (►6). Level-triggered: each call looks at
 //! everything, so that nothing depends on an event having been seen. One file a kind of decision: [`failover`] puts a
 //! replica in the place of a primary that has ended, [`restart`] a new life in the place of one of which no copy is
-//! left, [`planned`] begins and ends attempts, [`migrations`] ends migrations, [`news`] is what nodes say of themselves, [`candidates`] who could take
+//! left, [`planned`] begins and ends attempts, [`migrations`] ends migrations, [`reports`] is what nodes say of themselves, [`candidates`] who could take
 //! over, [`disks`] who is waited for. It refuses to decide anything twice: what is proposed and not settled is the caller's `busy`.
 
 pub mod candidates;
 pub mod disks;
 pub mod failover;
 pub mod migrations;
-pub mod news;
 pub(crate) mod orphans;
 pub mod planned;
 pub(crate) mod reach;
+pub mod reports;
 pub mod restart;
 #[cfg(test)]
 pub(crate) mod scene;
@@ -108,7 +108,7 @@ pub struct View<'a> {
     /// Since when this leader knows of the attempt under way.
     pub attempts: &'a BTreeMap<ShardId, (AttemptId, Boot)>,
     /// Since when this leader knows of each migration.
-    pub migrations: &'a BTreeMap<MigrationId, migrations::Course>,
+    pub migrations: &'a BTreeMap<MigrationId, migrations::MigrationTimes>,
     /// The leader's clock.
     pub now: Boot,
     /// All of them, but in tests that show what breaks without one.
@@ -207,7 +207,7 @@ pub fn plan(view: &View<'_>) -> Vec<Decision> {
         decisions.extend(decision);
     }
     decisions.extend(migrations::plan(view));
-    decisions.extend(news::plan(view));
+    decisions.extend(reports::plan(view));
     decisions
 }
 

@@ -5,7 +5,7 @@
 //! on. It is the last resort: as long as a member has a copy, or may have one on its disk, [`super::failover`] promotes that,
 //! or waits (DESIGN 6). A copy that lacks slots which came later (►22) is still better than none.
 
-use super::candidates::{self, Standing};
+use super::candidates::{self, CandidatePosition};
 use super::{Decision, Promotion, View, disks, holder, last_heartbeat};
 use crate::state::{Consent, Fence};
 use capstan_proto::topology::{NodeRow, ShardRow, Topology};
@@ -21,7 +21,7 @@ pub fn plan(view: &View<'_>, shard: &ShardRow) -> Option<Decision> {
     let has = |row: &NodeRow| disks::recovered(view, shard, row);
     let best = disks::members(view, shard).into_iter().max_by_key(|row| (has(row), row.id == node.id))?;
     let position = has(best).unwrap_or_default();
-    let missing = disks::missing(view, shard, Standing { node: best.id, position });
+    let missing = disks::missing(view, shard, CandidatePosition { node: best.id, position });
     if best.dead || !missing.is_empty() || !candidates::of(view, shard).is_empty() {
         return None;
     }

@@ -1,6 +1,6 @@
 //! One shard and its nodes for the planner's tests, in words.
 
-use super::migrations::Course;
+use super::migrations::MigrationTimes;
 use super::{Asked, Decision, Promotion, Said, View, plan};
 use crate::state::Body;
 use capstan_proto::env::Boot;
@@ -35,7 +35,7 @@ pub(crate) struct Scene {
     pub(crate) young: BTreeSet<ShardId>,
     pub(crate) asked: BTreeMap<ShardId, Asked>,
     pub(crate) attempts: BTreeMap<ShardId, (AttemptId, Boot)>,
-    pub(crate) migrations: BTreeMap<MigrationId, Course>,
+    pub(crate) migrations: BTreeMap<MigrationId, MigrationTimes>,
     pub(crate) now: Boot,
     pub(crate) rules: Rules,
     beats: u64,

@@ -5,15 +5,15 @@
 //! asks again. Reads that must not be stale are confirmed by a quorum first.
 
 use super::settled::settled;
-use super::{lost, past, read_status, refused, renew};
+use super::{lost, past, read_status, refused, restart};
 use crate::controller::{Begun, FailoverKind, FailoverWish};
+use crate::group_fencing::{self, Interregnum};
 use crate::host::{Host, Seated};
 use crate::members::{self, Change};
 use crate::raft::MetaRaft;
 use crate::state::{
     Body, Command, Done, Draining, End, Event, JoinRole, Outcome, Rejection, Restore, read_asked,
 };
-use crate::succession::{self, Interregnum};
 use capstan_proto::ids::{AttemptId, LeaderId, NodeId, RequestId, ShardId, Version};
 use capstan_proto::rpc::convert::BadMessage;
 use capstan_proto::rpc::{redirect, v1};
@@ -144,7 +144,7 @@ async fn judge(seated: &Seated, verb: v1::Verb, who: &str) -> Result<Judged, Sta
     let Some(v1::verb::Verb::Failover(failover)) = &verb.verb else {
         let body = body(verb, who)?;
         if let Body::SetSetting { name, .. } = &body
-            && let Err(rejection) = crate::upkeep::await_level_of(&seated.raft, name).await
+            && let Err(rejection) = crate::maintenance::await_level_of(&seated.raft, name).await
         {
             return Ok(Err(rejection));
         }
@@ -291,7 +291,7 @@ impl v1::admin_server::Admin for AdminService {
         let id = request_id(&id)?;
         let seated = self.host.in_group()?;
         let raft = &seated.raft;
-        succession::answers(&raft.state(), obeys.as_ref(), self.host.env.rules)
+        group_fencing::answers(&raft.state(), obeys.as_ref(), self.host.env.rules)
             .map_err(Status::unavailable)?;
         let verb = verb.unwrap_or_default();
         // What these need is decided anew each time, so their bodies differ: a request that is known is only answered. Any
@@ -413,16 +413,16 @@ impl v1::admin_server::Admin for AdminService {
     }
 
     async fn renew(&self, request: Request<v1::RenewRequest>) -> Result<Response<v1::RenewReply>, Status> {
-        renew::renew(&self.host, request.into_inner()).await.map(Response::new)
+        restart::renew(&self.host, request.into_inner()).await.map(Response::new)
     }
 }
 
 #[cfg(test)]
 mod tests {
     use super::*;
-    use capstan_proto::rpc::v1::finished_request::Outcome as Told;
+    use capstan_proto::rpc::v1::finished_request::Outcome as Wire;
 
-    fn told(outcome: &Outcome) -> (v1::ProposeReply, Option<Told>) {
+    fn told(outcome: &Outcome) -> (v1::ProposeReply, Option<Wire>) {
         let mut reply = reply(outcome, false, Version::default());
         let all = reply.finished.take().and_then(|finished| finished.outcome);
         (reply, all)
@@ -432,14 +432,14 @@ mod tests {
     fn a_sender_of_the_first_release_and_one_of_today_are_told_the_same() {
         let done = |done| Outcome::Done { version: Version::default(), done };
         let (first, all) = told(&done(Done::AttemptBegun { attempt: AttemptId(3) }));
-        assert_eq!((first.done, first.attempt, all), (true, 3, Some(Told::AttemptBegun(3))));
+        assert_eq!((first.done, first.attempt, all), (true, 3, Some(Wire::AttemptBegun(3))));
         let clamped_from = Some("10".to_owned());
         let (first, all) = told(&done(Done::SettingStored { value: "3000".into(), clamped_from }));
         assert_eq!(first.note, "10 is out of bounds: set to 3000");
-        assert!(matches!(all, Some(Told::Setting(setting)) if setting.value == "3000"));
+        assert!(matches!(all, Some(Wire::Setting(setting)) if setting.value == "3000"));
         let node = NodeId([7; 20]);
         let (first, all) = told(&Outcome::Rejected(Rejection::UnknownNode { node }));
-        let Some(Told::Refused(refusal)) = all else { panic!("{all:?}") };
+        let Some(Wire::Refused(refusal)) = all else { panic!("{all:?}") };
         assert_eq!((first.rejected_code, first.rejected_why), (refusal.code, refusal.text));
         assert_eq!(refusal.redis, format!("Unknown node {node}"));
     }

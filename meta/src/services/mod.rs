@@ -6,7 +6,7 @@ mod lost;
 mod nodes;
 mod past;
 mod raft;
-mod renew;
+mod restart;
 mod settled;
 mod watch;
 

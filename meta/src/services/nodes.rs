@@ -7,10 +7,10 @@
 use super::{read_status, refused};
 use crate::controller::EndOfLife;
 use crate::controller::streams::HeartbeatReplies;
+use crate::group_fencing;
 use crate::host::{Host, Seated};
 use crate::raft::MetaRaft;
 use crate::state::{Body, Command, Done, LeaseOver, Outcome, Register, Rejection};
-use crate::succession;
 use capstan_proto::ids::{GroupId, Incarnation, LeaderId, NodeId, RequestId, SpawnToken, Version};
 use capstan_proto::level::Level;
 use capstan_proto::rpc::v1;
@@ -87,7 +87,7 @@ impl NodesService {
         // Who may yet be adopted is told to wait: one that has ended cannot be.
         if state.is_fresh() || adopted || state.topology().nodes.contains_key(&register.node) {
             let obeys = group.map(|group| v1::Obeyed { group: group.0.to_vec().into(), adopted });
-            succession::answers(&state, obeys.as_ref(), self.0.env.rules).map_err(Status::unavailable)?;
+            group_fencing::answers(&state, obeys.as_ref(), self.0.env.rules).map_err(Status::unavailable)?;
         }
         if let (Some(theirs), Some(ours)) = (group, state.group().filter(|ours| group != Some(*ours))) {
             return Err(Status::failed_precondition(format!(

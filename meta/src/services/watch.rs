@@ -6,9 +6,9 @@
 
 mod pace;
 
+use crate::group_fencing;
 use crate::host::Host;
 use crate::raft::{Change, MetaRaft, Start};
-use crate::succession;
 use capstan_proto::ids::{NodeId, Version};
 use capstan_proto::level::Level;
 use capstan_proto::rpc::v1;
@@ -55,7 +55,7 @@ impl v1::watch_server::Watch for WatchService {
         let request = request.into_inner();
         let from = request.from.map(|from| Version { generation: from.generation, index: from.index });
         let raft = self.host.in_group()?.raft.clone();
-        succession::answers(&raft.state(), request.obeys.as_ref(), self.host.env.rules)
+        group_fencing::answers(&raft.state(), request.obeys.as_ref(), self.host.env.rules)
             .map_err(Status::unavailable)?;
         let (node, places) = (NodeId::from_slice(&request.node).ok(), Arc::clone(&self.places));
         let watcher = Watcher { raft, node, places, from, reads: Level::announced(request.level) };

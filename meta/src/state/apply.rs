@@ -3,7 +3,7 @@
 //! Judging takes `&State` and returns a [`Change`], a value; [`State::commit`] is the only place that writes. So a
 //! command that is refused half-way has changed nothing, by construction.
 
-use super::change::{Change, Told, within};
+use super::change::{Change, EventText, within};
 use super::command::{Body, Command};
 use super::history::{EVIDENCE_MAX, Event, WHY_MAX, clip};
 use super::outcome::{Applied, Done, Outcome};
@@ -225,7 +225,7 @@ fn digest_of(body: &Body) -> Digest {
     Digest(digest)
 }
 
-fn event(version: Version, time: UnixMs, who: &str, told: Told) -> Event {
+fn event(version: Version, time: UnixMs, who: &str, told: EventText) -> Event {
     Event {
         version,
         time,

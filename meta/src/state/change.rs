@@ -19,7 +19,7 @@ pub(super) struct Change {
     /// The rows that it changes, in order.
     pub(super) rows: Vec<Row>,
     /// What the history will say; none if there is nothing to say.
-    pub(super) told: Option<Told>,
+    pub(super) told: Option<EventText>,
     /// A TTL that stays in force beside the new one (►10).
     pub(super) lowered: Option<LoweredTtl>,
     /// How many shards are founded: the count goes on.
@@ -33,7 +33,7 @@ pub(super) struct Change {
 /// The part of an event that the command's own kind knows. For people: two releases may word it differently, so no
 /// judgement reads it, but for the notes of `notes.rs` below the second level.
 #[derive(Debug)]
-pub(super) struct Told {
+pub(super) struct EventText {
     pub(super) what: String,
     pub(super) why: String,
     pub(super) evidence: String,
@@ -50,7 +50,7 @@ pub struct LoweredTtl {
     pub until: UnixMs,
 }
 
-impl Told {
+impl EventText {
     /// Something that explains itself.
     pub(super) fn plain(what: String, subject: Subject) -> Self {
         Self { what, why: String::new(), evidence: String::new(), subject }
@@ -64,7 +64,7 @@ impl Change {
     }
 
     /// Changed rows and an event.
-    pub(super) fn told(done: Done, rows: Vec<Row>, told: Told) -> Self {
+    pub(super) fn told(done: Done, rows: Vec<Row>, told: EventText) -> Self {
         Self { rows, told: Some(told), ..Self::nothing(done) }
     }
 }

@@ -3,7 +3,7 @@
 //! Judges only. A promotion is the only thing that changes a primary, and each raises the shard epoch by one (I3). It
 //! decides from the command and the state; leases and positions are the leader's to weigh, under its leader id (►2).
 
-use super::change::{Change, Told};
+use super::change::{Change, EventText};
 use super::command::{Consent, Fence, Promote};
 use super::history::Subject;
 use super::outcome::Done;
@@ -164,7 +164,7 @@ fn judge_copy(
     }
 }
 
-fn told(shard: &ShardRow, candidate: &NodeRow, promote: &Promote, epoch: ShardEpoch) -> Told {
+fn told(shard: &ShardRow, candidate: &NodeRow, promote: &Promote, epoch: ShardEpoch) -> EventText {
     let loss = match &promote.consent {
         Consent::None => "",
         _ if !candidate.whole && promote.position == Position::default() => ", empty: data lost",
@@ -182,7 +182,7 @@ fn told(shard: &ShardRow, candidate: &NodeRow, promote: &Promote, epoch: ShardEp
         Fence::HandedOver => "it handed over",
     };
     let (node, number) = (candidate.id, shard.number);
-    Told {
+    EventText {
         what: format!("promoted node {node} to primary of shard {number} in epoch {epoch}{loss}"),
         why: promote.why.clone(),
         evidence: format!(

@@ -4,7 +4,7 @@
 //! costs a wait and never data. A restart changes nothing of it: a member stops being a holder when it leaves its shard, or
 //! when an operator declares it lost.
 
-use super::change::{Change, Told};
+use super::change::{Change, EventText};
 use super::history::Subject;
 use super::outcome::Done;
 use super::rejection::Rejection;
@@ -116,5 +116,9 @@ pub(super) fn missed_writes(
         }
     };
     let fresh = NodeRow { holding: Holding { missed_writes, ..row.holding }, ..row.clone() };
-    Ok(Change::told(Done::Updated, vec![Row::Node(fresh)], Told::plain(what, Subject::shard(shard, &[node]))))
+    Ok(Change::told(
+        Done::Updated,
+        vec![Row::Node(fresh)],
+        EventText::plain(what, Subject::shard(shard, &[node])),
+    ))
 }

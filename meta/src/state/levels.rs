@@ -5,7 +5,7 @@
 //! the reason. So no follower ever meets an entry that it cannot read, and all make the same state of it (I1).
 
 use super::State;
-use super::change::{Change, Told};
+use super::change::{Change, EventText};
 use super::command::{Body, Command, Consent, Promote};
 use super::history::{BYTES_MAX, Subject};
 use super::message::Message;
@@ -21,7 +21,7 @@ pub(super) fn raise(state: &State, level: Level, evidence: &str) -> Result<Chang
     if level <= before {
         return Ok(Change::nothing(Done::Updated));
     }
-    let told = Told {
+    let told = EventText {
         what: format!("raised the feature level from {before} to {level}"),
         why: "every process reads it".to_owned(),
         evidence: evidence.to_owned(),

@@ -6,7 +6,7 @@
 pub(super) mod joining;
 pub(super) mod leaving;
 
-use super::change::{Change, Told, within};
+use super::change::{Change, EventText, within};
 use super::command::{LeaseOver, NodeUpdate, Register};
 use super::history::Subject;
 use super::outcome::Done;
@@ -49,7 +49,7 @@ pub(super) fn found(state: &State, group: GroupId) -> Result<Change, Rejection> 
         Some(known) => Err(Rejection::AlreadyFounded { group: known }),
         None => {
             let row = Row::Cluster { group, config_epoch: state.topology.config_epoch };
-            let told = Told::plain(format!("founded group {group}"), Subject::default());
+            let told = EventText::plain(format!("founded group {group}"), Subject::default());
             Ok(Change::told(Done::Founded { group }, vec![row], told))
         }
     }
@@ -131,7 +131,7 @@ fn holding_after_restart(state: &State, register: &Register) -> Holding {
 fn registered(state: &State, row: NodeRow, evidence: String) -> Change {
     let (node, incarnation) = (row.id, row.incarnation);
     let subject = Subject { shard: row.shard, nodes: vec![node] };
-    let mut told = Told {
+    let mut told = EventText {
         what: format!("registered node {node} in life {incarnation}"),
         why: String::new(),
         evidence,
@@ -207,7 +207,7 @@ pub(super) fn dead(
             ("was declared lost", format!("its exit was not observed; leader {leader} saw its lease expire"))
         }
     };
-    let told = Told {
+    let told = EventText {
         what: format!("node {node} {ended} in life {incarnation}"),
         why: match exit.unwrap_or_default() {
             Exit { code: 0, signal: 0 } => String::new(),
@@ -235,7 +235,7 @@ pub(super) fn evict(
         let given = incarnation.to_string();
         return Err(Rejection::StaleIncarnation { node, given, current: row.incarnation });
     }
-    let told = Told {
+    let told = EventText {
         what: format!("forgot node {node}, which has no shard"),
         why: "to make room for others".to_owned(),
         evidence: why.to_owned(),
@@ -295,7 +295,7 @@ pub(super) fn update(
         return Ok(Change::nothing(Done::Updated));
     }
     let subject = Subject { shard: row.shard, nodes: vec![node] };
-    Ok(Change::told(Done::Updated, vec![Row::Node(fresh)], Told::plain(told, subject)))
+    Ok(Change::told(Done::Updated, vec![Row::Node(fresh)], EventText::plain(told, subject)))
 }
 
 fn check_place(place: &ProcessPlace) -> Result<(), Rejection> {

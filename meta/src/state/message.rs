@@ -133,12 +133,8 @@ fn deed(body: &Body) -> Option<(Level, Deed)> {
             (Level::SIXTH, Deed::MissedWrites(said))
         }
         Body::Update { node, incarnation, what: NodeUpdate::Reachable(reachable) } => {
-            let mark = v1::Reachable {
-                node: id(node),
-                incarnation: Some(incarnation.into()),
-                reachable: *reachable,
-            };
-            (Level::SIXTH, Deed::Reachable(mark))
+            let (node, incarnation) = (id(node), Some(incarnation.into()));
+            (Level::SIXTH, Deed::Reachable(v1::Reachable { node, incarnation, reachable: *reachable }))
         }
         Body::Raise { level, evidence } => {
             (*level, Deed::Raise(v1::Raise { level: level.0, evidence: evidence.clone() }))

@@ -6,7 +6,7 @@
 //! promotion in between makes it void.
 
 use super::State;
-use super::change::{Change, Told};
+use super::change::{Change, EventText};
 use super::history::Subject;
 use super::outcome::Done;
 use super::rejection::Rejection;
@@ -89,7 +89,7 @@ pub(super) fn begin(state: &State, request: &Request, why: &str) -> Result<Chang
     let id = MigrationId { source: *source, attempt };
     let migration = Migration { id, target: *target, slots: SlotRange::of(&named), way: *way };
     let what = format!("began migration {attempt} of shard {}: {}", row.number, course(&migration, to));
-    let told = Told { what, why: why.to_owned(), evidence: String::new(), subject: subject(row, to) };
+    let told = EventText { what, why: why.to_owned(), evidence: String::new(), subject: subject(row, to) };
     let rows = vec![Row::Shard(ShardRow { last_attempt: attempt, ..row.clone() }), Row::Migration(migration)];
     Ok(Change::told(Done::MigrationBegun { migration: id }, rows, told))
 }
@@ -130,7 +130,7 @@ pub(super) fn end(
     let (number, attempt, course) = (source.number, id.attempt, course(migration, target));
     let mut rows = vec![Row::MigrationGone(id)];
     let told = match end {
-        End::Undone { why } => Told {
+        End::Undone { why } => EventText {
             what: format!("undid migration {attempt} of shard {number}: {course}"),
             why: why.clone(),
             evidence: String::new(),
@@ -147,7 +147,7 @@ pub(super) fn end(
                 same_epoch(target, *taken)?;
             }
             rows.extend(arrived(state, migration, target, *floor));
-            Told {
+            EventText {
                 what: ended(source, attempt) + &course,
                 why: String::new(),
                 evidence: evidence.clone(),

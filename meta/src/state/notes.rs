@@ -5,7 +5,7 @@
 //! snapshots of the first release have no room for that: below the second level the words of the event tell.
 
 use super::State;
-use super::change::{Change, Told};
+use super::change::{Change, EventText};
 use super::command::Noted;
 use super::history::Subject;
 use super::outcome::Done;
@@ -55,7 +55,7 @@ pub(super) fn note(
     if is_noted(state, shard, node, what) {
         return Ok(Change::nothing(Done::Noted));
     }
-    let told = Told {
+    let told = EventText {
         what: text(row, node, what),
         why: String::new(),
         evidence: evidence.to_owned(),

@@ -4,7 +4,7 @@
 //! the attempt was ended; whoever holds clients for it waits for one of the two commits.
 
 use super::State;
-use super::change::{Change, Told};
+use super::change::{Change, EventText};
 use super::command::Draining;
 use super::history::Subject;
 use super::outcome::Done;
@@ -84,7 +84,7 @@ fn begun(
     (what, why): (String, &str),
 ) -> Change {
     let subject = Subject::shard(row.id, &[candidate, row.primary]);
-    let told = Told { what, why: why.to_owned(), evidence: String::new(), subject };
+    let told = EventText { what, why: why.to_owned(), evidence: String::new(), subject };
     let fresh = ShardRow { phase, last_attempt: attempt, ..row.clone() };
     Change::told(Done::AttemptBegun { attempt }, vec![Row::Shard(fresh)], told)
 }
@@ -94,7 +94,7 @@ pub(super) fn end(state: &State, shard: ShardId, attempt: AttemptId, why: &str) 
     let row = state.shard(shard)?;
     match row.phase.planned() {
         Some((now, candidate)) if now == attempt => {
-            let told = Told {
+            let told = EventText {
                 what: format!("ended planned failover {attempt} of shard {} without a promotion", row.number),
                 why: why.to_owned(),
                 evidence: String::new(),
@@ -131,5 +131,5 @@ pub(super) fn drain(state: &State, node: NodeId, what: Draining) -> Result<Chang
         Draining::Ends => format!("node {node} is not drained any more"),
     };
     let subject = Subject { shard: row.shard, nodes: vec![node] };
-    Ok(Change::told(Done::Drained, vec![Row::Drain { node, on }], Told::plain(text, subject)))
+    Ok(Change::told(Done::Drained, vec![Row::Drain { node, on }], EventText::plain(text, subject)))
 }

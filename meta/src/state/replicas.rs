@@ -4,7 +4,7 @@
 //! death, a failover or an operator has overtaken takes no copy that is needed by now.
 
 use super::State;
-use super::change::{Change, Told};
+use super::change::{Change, EventText};
 use super::history::Subject;
 use super::members::joining;
 use super::rejection::Rejection;
@@ -66,7 +66,7 @@ pub(super) fn judge(
         return stays("its shard cannot spare it");
     }
     let staying = heirs.iter().filter(|row| row.id != node).map(|row| row.id.to_string());
-    let told = Told {
+    let told = EventText {
         what: format!("node {node} migrated from shard {} to shard {} as a replica", from.number, to.number),
         why: format!("shard {} had no living replica", to.number),
         evidence: format!(

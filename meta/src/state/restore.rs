@@ -4,7 +4,7 @@
 //! more than anybody saw, so every number that it handed out leaps beyond its reach. What was under way is undone: whoever acts
 //! on the end of a failover or a migration has seen it, and then it would be in this state (►14).
 
-use super::change::{Change, Told};
+use super::change::{Change, EventText};
 use super::history::Subject;
 use super::outcome::Done;
 use super::rejection::Rejection;
@@ -53,7 +53,7 @@ pub(super) fn judge(state: &State, restore: &Restore, rules: Rules) -> Result<Ch
     let mut after = State { shards_founded: founds, history: Default::default(), ..state.clone() };
     rows.iter().for_each(|row| after.topology.set(row.clone()));
     invariants::well_formed(&after).map_err(|broken| refused(broken.to_string()))?;
-    let told = Told {
+    let told = EventText {
         what: format!("restored the cluster of group {lost} from its version {}", last.version),
         why: "that group is lost; failovers and migrations that were under way are undone".to_owned(),
         evidence: restore.evidence.clone(),

@@ -1,7 +1,7 @@
 //! Settings of the cluster: judged by their rows in `capstan_proto::settings`; a lowered TTL stays in force (►10).
 
 use super::State;
-use super::change::{Change, LoweredTtl, Told, within};
+use super::change::{Change, EventText, LoweredTtl, within};
 use super::history::Subject;
 use super::outcome::Done;
 use super::rejection::Rejection;
@@ -35,7 +35,7 @@ pub(super) fn set_setting(state: &State, name: &str, value: &str, now: UnixMs) -
         None if setting.has_no_effect() => "the setting has no effect in this version".to_owned(),
         None => String::new(),
     };
-    let told = Told {
+    let told = EventText {
         what: format!("set {} to {} (it was {before})", setting.name, accepted.value),
         why,
         evidence: String::new(),

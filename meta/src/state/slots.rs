@@ -3,7 +3,7 @@
 //! Judges only: all the slots of a command, or none. A slot that has an owner is never taken from it here (I2, I9).
 
 use super::State;
-use super::change::{Change, Told};
+use super::change::{Change, EventText};
 use super::history::Subject;
 use super::outcome::Done;
 use super::planted::{Bug, Planted};
@@ -23,7 +23,7 @@ pub(super) fn add_slots(
     let named = unowned(state, ranges, planted)?;
     let (runs, slots) = (SlotRange::of(&named), named.len() as u32);
     let list: Vec<String> = runs.iter().map(|run| format!("{}-{}", run.first, run.last)).collect();
-    let told = Told::plain(
+    let told = EventText::plain(
         format!("gave {slots} slots to shard {number}: {}", list.join(",")),
         Subject { shard: Some(shard), nodes: Vec::new() },
     );

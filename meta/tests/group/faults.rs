@@ -19,7 +19,7 @@ const PATIENCE: Duration = Duration::from_millis(1500);
 
 /// What the clients of the stream were told.
 #[derive(Default)]
-struct Told {
+struct Outcomes {
     done: Vec<RequestId>,
     rejected: Vec<RequestId>,
     unknown: Vec<(RequestId, String)>,
@@ -29,7 +29,7 @@ struct Told {
 struct Stream {
     end: Arc<AtomicBool>,
     acknowledged: Arc<AtomicUsize>,
-    clients: Vec<JoinHandle<Told>>,
+    clients: Vec<JoinHandle<Outcomes>>,
 }
 
 impl Stream {
@@ -38,7 +38,7 @@ impl Stream {
         let client = |_| {
             let (mut asker, end, count) = (Asker::of(servers), Arc::clone(&end), Arc::clone(&acknowledged));
             tokio::spawn(async move {
-                let mut told = Told::default();
+                let mut told = Outcomes::default();
                 let mut n = 0u32;
                 while !end.load(Ordering::Relaxed) {
                     n += 1;
@@ -77,7 +77,7 @@ impl Stream {
     /// Ends the stream, resolves what is unknown by asking again under the same id, and checks the history.
     async fn check(self, servers: &[Server]) -> (usize, usize, usize) {
         self.end.store(true, Ordering::Relaxed);
-        let mut all = Told::default();
+        let mut all = Outcomes::default();
         for client in self.clients {
             let told = client.await.expect("no panic");
             all.done.extend(told.done);

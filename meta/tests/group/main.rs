@@ -66,7 +66,7 @@ async fn a_whole_group_on_sled_restarts_complete_after_a_stop() {
     let peers = founders(3);
     let dirs: Vec<_> = peers.iter().map(|_| tempfile::tempdir().expect("a folder")).collect();
     let env = capstan_proto::env::Env::real();
-    let make = |(peer, dir): (&capstan_meta::founding::Peer, &tempfile::TempDir)| {
+    let make = |(peer, dir): (&capstan_meta::bootstrap::Peer, &tempfile::TempDir)| {
         Server::on(env.clone(), peer.id, &peer.address, &peers, dir.path().to_owned())
     };
     let mut servers: Vec<Server> = peers.iter().zip(&dirs).map(make).collect();

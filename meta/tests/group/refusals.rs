@@ -2,7 +2,7 @@
 
 use crate::asker::Asker;
 use crate::servers::{Server, founders, free_address, group};
-use capstan_meta::founding::Peer;
+use capstan_meta::bootstrap::Peer;
 use capstan_meta::server::MetaError;
 use capstan_proto::auth::Secret;
 use capstan_proto::env::Env;

@@ -1,7 +1,7 @@
 //! Meta servers in this process, each on a runtime of its own, so that one can be killed like a process: nothing of it
 //! runs on, and its disk forgets what was not flushed.
 
-use capstan_meta::founding::Peer;
+use capstan_meta::bootstrap::Peer;
 use capstan_meta::server::{MetaConfig, MetaError, run};
 use capstan_proto::auth::Secret;
 use capstan_proto::env::{Env, MemDisk, Random, RealRandom};

@@ -93,7 +93,7 @@ fn a_candidate_that_does_not_answer_is_left_out_after_a_while_if_another_has() {
     scene.pass(1);
     let promotion = scene.promotion();
     assert_eq!(promotion.candidate, OTHER);
-    assert!(promotion.evidence.contains(&format!("{REPLICA} silent")), "{}", promotion.evidence);
+    assert!(promotion.evidence.contains(&format!("{REPLICA} unreachable")), "{}", promotion.evidence);
 }
 
 #[test]

@@ -26,7 +26,7 @@ fn scene(way: Way) -> (Scene, MigrationId) {
     ] {
         scene.topology.set(row);
     }
-    let course = Course { begun: scene.now, let_go: None, not_before: Boot(0) };
+    let course = MigrationTimes { begun: scene.now, let_go: None, not_before: Boot(0) };
     scene.migrations.insert(id, course);
     (scene, id)
 }

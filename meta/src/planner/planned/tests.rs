@@ -99,16 +99,16 @@ fn an_attempt_is_ended_at_the_hold_limit_or_when_its_candidate_falls_away() {
     assert!(ended(&scene).contains("2500 ms"), "{}", ended(&scene));
     let mut scene = planned();
     scene.node(REPLICA).dead = true;
-    assert!(ended(&scene).contains("has ended"));
+    assert!(ended(&scene).contains("has exited"));
     let mut scene = planned();
     scene.node(REPLICA).incarnation = life(2);
     scene.node(REPLICA).whole = false;
-    assert!(ended(&scene).contains("no complete copy"));
+    assert!(ended(&scene).contains("no longer in sync"));
     scene.hear(PRIMARY).handed_over = Some((AttemptId(7), at(4, 50)));
-    assert!(ended(&scene).contains("no complete copy"), "handed over to a copy that is gone by now");
+    assert!(ended(&scene).contains("no longer in sync"), "handed over to a copy that is gone by now");
     let mut scene = planned();
     scene.hear(REPLICA).whole_of = None;
-    assert!(ended(&scene).contains("no complete copy"), "it fell out of the log, and is copied anew");
+    assert!(ended(&scene).contains("no longer in sync"), "it fell out of the log, and is copied anew");
     scene.said.remove(&REPLICA);
     assert_eq!(scene.plan(), [], "a new leader has not heard of it yet");
 }

@@ -11,7 +11,7 @@ pub(crate) use message::read;
 pub(super) use message::write;
 
 use super::State;
-use super::change::{Change, Told};
+use super::change::{Change, EventText};
 use super::history::Subject;
 use super::members::{joining, leaving};
 use super::migrations::{self, Request};
@@ -191,7 +191,7 @@ fn staged(state: &State, node: NodeId) -> Staged {
 
 fn stage(asked: &NodeRow, staged: Staged, done: Done) -> Change {
     let runs: Vec<String> = staged.slots.iter().map(ToString::to_string).collect();
-    let told = Told::plain(
+    let told = EventText::plain(
         format!(
             "node {} will join with slots [{}] and epoch {}",
             asked.id,
@@ -242,7 +242,7 @@ fn bump_epoch(state: &State, asked: &NodeRow) -> Result<Change, Rejection> {
         vec![Row::Shard(ShardRow { config_epoch, ..shard.clone() }), Row::Cluster { group, config_epoch }];
     let subject = Subject::shard(shard.id, &[asked.id]);
     let done = Done::EpochBumped { epoch: config_epoch, higher: true };
-    Ok(Change::told(done, rows, Told::plain(told, subject)))
+    Ok(Change::told(done, rows, EventText::plain(told, subject)))
 }
 
 /// SETSLOT MIGRATING, IMPORTING and STABLE.
@@ -281,7 +281,7 @@ fn open(state: &State, asked: &NodeRow, slot: Slot, side: Option<Side>) -> Resul
             format!("slot {slot} is open at shard {}: its keys come", here.number)
         }
     };
-    let told = Told::plain(what, Subject::shard(here.id, &[asked.id]));
+    let told = EventText::plain(what, Subject::shard(here.id, &[asked.id]));
     Ok(Change::told(Done::Updated, vec![Row::Open { slot, shard: here.id, mark }], told))
 }
 
@@ -302,7 +302,7 @@ fn keep(state: &State, asked: &NodeRow, ranges: &[SlotRange]) -> Result<Change, 
         rows.len(),
         here.number
     );
-    Ok(Change::told(Done::Updated, rows, Told::plain(what, Subject::shard(here.id, &[asked.id]))))
+    Ok(Change::told(Done::Updated, rows, EventText::plain(what, Subject::shard(here.id, &[asked.id]))))
 }
 
 /// SETSLOT NODE. Who owns a slot gives it up first, if its keys have left; whoever is told afterwards finds it done.

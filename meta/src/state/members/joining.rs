@@ -3,7 +3,7 @@
 //!
 //! Judges only. Config epochs are handed out once (►1).
 
-use super::super::change::{Change, Told};
+use super::super::change::{Change, EventText};
 use super::super::command::JoinRole;
 use super::super::history::Subject;
 use super::super::outcome::Done;
@@ -27,7 +27,7 @@ pub(in crate::state) fn join(state: &State, node: NodeId, role: JoinRole) -> Res
             let (rows, shard_row) = attach(state, row, shard)?;
             let told = format!("node {node} joined shard {} as a replica", shard_row.number);
             let done = Done::Joined { shard, epoch: shard_row.epoch };
-            Ok(Change::told(done, rows, Told::plain(told, Subject::shard(shard, &[node]))))
+            Ok(Change::told(done, rows, EventText::plain(told, Subject::shard(shard, &[node]))))
         }
     }
 }
@@ -79,7 +79,7 @@ pub(in crate::state) fn found_shard(state: &State, node: &NodeRow, id: ShardId) 
         rows.extend(given.map(Row::Slots));
         rows.push(Row::Staged { node: node.id, staged: Staged::default() });
     }
-    Ok(Change { founds: 1, ..Change::told(done, rows, Told::plain(told, subject)) })
+    Ok(Change { founds: 1, ..Change::told(done, rows, EventText::plain(told, subject)) })
 }
 
 /// The rows that make a node a replica of a shard, and the shard's new row.
@@ -119,7 +119,7 @@ pub(in crate::state) fn replicate(state: &State, node: NodeId, shard: ShardId) -
     rows.extend(attached);
     let told = format!("node {node} replicates shard {}{left}", shard_row.number);
     let subject = Subject::shard(shard, &[node]);
-    Ok(Change::told(Done::Replicating, rows, Told::plain(told, subject)))
+    Ok(Change::told(Done::Replicating, rows, EventText::plain(told, subject)))
 }
 
 /// MEET: whichever of the two is outside joins, and leads a shard of its own.
@@ -148,7 +148,7 @@ pub(in crate::state) fn meet(
             let subject = Subject { shard: Some(mine), nodes: vec![asked.id, peer.id] };
             let rows = first.rows.into_iter().chain(second.rows).collect();
             let founds = first.founds.saturating_add(second.founds);
-            Ok(Change { founds, ..Change::told(Done::Updated, rows, Told::plain(told, subject)) })
+            Ok(Change { founds, ..Change::told(Done::Updated, rows, EventText::plain(told, subject)) })
         }
     }
 }

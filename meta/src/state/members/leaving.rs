@@ -4,7 +4,7 @@
 //! replicas ends with its primary's leaving. It serves nothing, so nothing has to be revoked (►11).
 
 use super::super::State;
-use super::super::change::{Change, Told};
+use super::super::change::{Change, EventText};
 use super::super::history::Subject;
 use super::super::outcome::Done;
 use super::super::rejection::Rejection;
@@ -27,7 +27,7 @@ pub(in crate::state) fn judge(state: &State, node: &NodeRow, why: &str) -> Resul
     let old = state.shard(old)?;
     let mut rows = rows(state, node, old)?;
     rows.push(Row::Node(NodeRow { shard: None, whole: false, holding: Holding::default(), ..node.clone() }));
-    let told = Told {
+    let told = EventText {
         what: format!("node {id} left shard {}", old.number),
         why: why.to_owned(),
         evidence: String::new(),

@@ -171,7 +171,7 @@ fn a_lowered_ttl_stays_in_force_for_one_old_ttl_whatever_the_clocks_say() {
     let behind = Command { at: UnixMs(5), ..bench.command(None, set("3000")) };
     bench.apply(&behind);
     assert_eq!(bench.state.lease_ttl_max_ms(after(20_199)), 20_000, "►10");
-    let event = bench.state.history().iter().find(|event| event.why.contains("below the floor"));
+    let event = bench.state.history().iter().find(|event| event.why.contains("below the minimum"));
     assert!(event.is_some(), "clamping is an event");
 }
 

@@ -5,8 +5,8 @@
 //! epoch, incarnation or attempt that it names, or is so already. Three kinds name none of these, since they are an operator's
 //! wish and the last one counts: of those only the request id tells a duplicate from a new wish.
 
+mod maintenance;
 mod moving;
-mod upkeep;
 
 use super::builders::{Bench, LEADER, OTHER, node, promotion, range, register, request, shard};
 use crate::state::{
@@ -355,7 +355,7 @@ fn failovers() -> Vec<Case> {
 }
 
 fn cases() -> Vec<Case> {
-    [lives(), members(), failovers(), upkeep::cases(), moving::cases()].into_iter().flatten().collect()
+    [lives(), members(), failovers(), maintenance::cases(), moving::cases()].into_iter().flatten().collect()
 }
 
 /// The state after a command was done and the world went on, the command, and its answer.

@@ -187,7 +187,7 @@ fn texts_that_would_break_cluster_nodes_or_have_no_end_are_refused() {
 fn the_history_says_who_knew_of_an_end_a_supervisor_or_an_operator_who_has_given_the_node_up() {
     for (leader, what, evidence) in [
         (None, "died", "its supervisor saw the process exit"),
-        (Some(LEADER), "was declared lost", "nobody saw it end"),
+        (Some(LEADER), "was declared lost", "its exit was not observed"),
     ] {
         let mut bench = Bench::cluster();
         let dead = bench.command(leader, Body::Dead { node: node(4), token: bench.life(4).token });

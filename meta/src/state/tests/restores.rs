@@ -1,8 +1,8 @@
 //! A fresh group in the place of a lost one, with ►20 and without.
 
 use super::builders::{Bench, LEADER, node, promotion, range, register, shard, token};
+use crate::group_fencing::{Interregnum, answers};
 use crate::state::{Body, Request, Restore, State, Switches, invariants};
-use crate::succession::{Interregnum, answers};
 use capstan_proto::env::Boot;
 use capstan_proto::ids::{AttemptId, GroupId, Incarnation, Version};
 use capstan_proto::level::Level;

@@ -1,11 +1,11 @@
-//! Lives whose end nobody has proved, and that are to be replaced by their next one or declared dead (►13).
+//! Fencing of incarnations whose exit is not confirmed, before they are replaced or declared dead (►13).
 //!
 //! It decides whether a life can still hold a lease. If not, it is stopped in every role, and stays so until the proposal
 //! that rests on it is settled (►6): whoever asked may be gone by then, and an outcome that is not known is asked for
 //! until it is, or until another leader id makes the proposal void (►2).
 
 use super::Controller;
-use super::book::Book;
+use super::leader_state::LeaderState;
 use crate::raft::ProposeError;
 use crate::state::{Body, Command, Outcome, Promote};
 use capstan_proto::env::Boot;
@@ -116,13 +116,13 @@ impl Controller {
     }
 }
 
-fn heard(book: &Book, (node, life): (NodeId, Incarnation), now: Boot) -> Option<Duration> {
+fn heard(book: &LeaderState, (node, life): (NodeId, Incarnation), now: Boot) -> Option<Duration> {
     let said = book.said.get(&node).filter(|said| said.incarnation == life)?;
     Some(now.since(said.received))
 }
 
 /// Whether a promotion of this very life is under way.
-fn is_promoted(book: &Book, node: NodeId, life: Incarnation) -> bool {
+fn is_promoted(book: &LeaderState, node: NodeId, life: Incarnation) -> bool {
     let to = |body: &Body| matches!(body, Body::Promote(Promote { candidate, incarnation, .. }) if (*candidate, *incarnation) == (node, life));
     book.pending.values().any(|pending| to(&pending.command.body))
 }

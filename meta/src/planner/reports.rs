@@ -1,4 +1,4 @@
-//! What nodes say of themselves that the state does not know yet: addresses, logs on disk, complete copies, what they have done.
+//! Nodes' reports that the state does not have yet: addresses, WALs, completed syncs, and notes for the history.
 //!
 //! Level-triggered: a heartbeat repeats it until the state shows it, or until the caller knows that it was refused. A
 //! complete copy counts only of the shard, the life and the epoch that are the present ones (►3).

@@ -1,10 +1,10 @@
-//! Failovers that people ask for: what the leader begins on what it knows of the replicas.
+//! Manual failovers: how the leader begins one from what it knows of the replicas.
 //!
 //! It decides who takes over where nobody was named, and refuses what could come to nothing: it is better to say at once
 //! why a failover is not begun than to hold clients for one that must end without a promotion.
 
 use super::Controller;
-use super::book::Book;
+use super::leader_state::LeaderState;
 use crate::planner::{View, candidates, failover, holder, planned as plans};
 use crate::state::{Body, Consent, Fence, Promote, Rejection};
 use capstan_proto::env::Boot;
@@ -50,7 +50,7 @@ pub(crate) struct Begun {
 impl Controller {
     /// A replica is shown as whole a moment before its copy is on its disk. Who asks for it just then waits, and no client does.
     pub(crate) async fn until_ripe(&self, wish: &FailoverWish) {
-        let is_early = |book: &mut Book, now| {
+        let is_early = |book: &mut LeaderState, now| {
             let state = self.raft.state();
             let moment = book.moment(&state, self.ttl_max(&state), now);
             let view = book.view(&moment);
@@ -66,7 +66,12 @@ impl Controller {
         let _ = tokio::time::timeout(RIPENS_WITHIN, ripens).await;
     }
 
-    pub(super) fn judge_wish(&self, book: &Book, wish: &FailoverWish, now: Boot) -> Result<Begun, Rejection> {
+    pub(super) fn judge_wish(
+        &self,
+        book: &LeaderState,
+        wish: &FailoverWish,
+        now: Boot,
+    ) -> Result<Begun, Rejection> {
         let state = self.raft.state();
         begin(&book.view(&book.moment(&state, self.ttl_max(&state), now)), wish)
     }
@@ -203,12 +208,12 @@ mod tests {
         let refused =
             |scene: &Scene, wish: &FailoverWish| begin(&scene.view(), wish).expect_err("refused").to_string();
         let planned = |candidate| wish(candidate, FailoverKind::Planned);
-        assert!(refused(&scene, &planned(Some(PRIMARY))).contains("no member"));
+        assert!(refused(&scene, &planned(Some(PRIMARY))).contains("not a member"));
         scene.node(REPLICA).whole = false;
         scene.node(OTHER).dead = true;
         let text = refused(&scene, &planned(None));
-        assert!(text.contains("no complete copy") && text.contains("has ended"), "{text}");
-        assert!(refused(&scene, &planned(Some(REPLICA))).contains("no complete copy"));
+        assert!(text.contains("not completed a full sync") && text.contains("has exited"), "{text}");
+        assert!(refused(&scene, &planned(Some(REPLICA))).contains("not completed a full sync"));
         let mut scene = heard();
         scene.node(PRIMARY).dead = true;
         assert!(refused(&scene, &planned(None)).contains("--force"));

@@ -1,4 +1,4 @@
-//! How a server without a seat gets one: by founding a group with the others it was started with, or by invitation.
+//! Bootstrap: how a server becomes a member, by founding a group with its `--peers` or by invitation.
 //!
 //! The founder is the server with the lowest number in `--peers`. It founds when every one of them answers, has
 //! neither log nor vote, and was started with the same list: so a folder that was lost is never mistaken for a new

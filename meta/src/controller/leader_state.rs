@@ -1,4 +1,4 @@
-//! What one leader id knows and owes: leases, reports, questions, proposals that are not settled.
+//! The state of one leader term: leases, reports, open questions, and proposals that are not settled.
 //!
 //! It decides when granting to a stopped holder may go on: only once nothing of this leader that rests on the stop is
 //! under way any more (►6). Everything in it is bounded by the nodes and shards of the state.
@@ -42,7 +42,7 @@ pub(super) struct Report {
 
 /// When a promotion of this leader was proposed, committed and first granted, for the history.
 #[derive(Debug, Clone, Copy)]
-pub(super) struct Course {
+pub(super) struct PromotionTimes {
     pub(super) epoch: ShardEpoch,
     pub(super) proposed: Boot,
     pub(super) committed: Boot,
@@ -66,7 +66,7 @@ pub(super) struct Moment<'a> {
 }
 
 /// What one leader id knows and owes.
-pub(super) struct Book {
+pub(super) struct LeaderState {
     pub(super) table: LeaseTable,
     /// The state was read once under this leader id: it holds everything that earlier leaders committed.
     pub(super) ready: bool,
@@ -77,7 +77,7 @@ pub(super) struct Book {
     pub(super) asked: BTreeMap<ShardId, Asked>,
     pub(super) attempts: BTreeMap<ShardId, (AttemptId, Boot)>,
     /// Migrations that are under way.
-    pub(super) migrations: BTreeMap<MigrationId, migrations::Course>,
+    pub(super) migrations: BTreeMap<MigrationId, migrations::MigrationTimes>,
     /// Why the last ones came to nothing, oldest first: for those who wait for them.
     pub(super) undone: VecDeque<(MigrationId, Rejection)>,
     /// Since when this leader knows each shard in its present epoch.
@@ -87,7 +87,7 @@ pub(super) struct Book {
     pub(super) pending: BTreeMap<ShardId, Pending>,
     /// When what is pending was proposed first.
     pub(super) proposed: BTreeMap<ShardId, Boot>,
-    pub(super) courses: BTreeMap<ShardId, Course>,
+    pub(super) courses: BTreeMap<ShardId, PromotionTimes>,
     pub(super) detector: Detector,
     pub(super) drains: Drains,
     pub(super) restarts: Restarts,
@@ -96,7 +96,7 @@ pub(super) struct Book {
     pub(super) refused: BTreeMap<NodeId, Vec<Body>>,
 }
 
-impl Book {
+impl LeaderState {
     pub(super) fn new(table: LeaseTable) -> Self {
         Self {
             table,
@@ -251,7 +251,7 @@ impl Book {
     fn follow_migrations(&mut self, topology: &Topology, now: Boot) {
         self.migrations.retain(|id, _| topology.migrations.contains_key(id));
         for id in topology.migrations.keys() {
-            let fresh = migrations::Course { begun: now, let_go: None, not_before: Boot::default() };
+            let fresh = migrations::MigrationTimes { begun: now, let_go: None, not_before: Boot::default() };
             let course = self.migrations.entry(*id).or_insert(fresh);
             let primary = topology.shards.get(&id.source).map(|source| source.primary);
             let said = primary.and_then(|primary| self.said.get(&primary));

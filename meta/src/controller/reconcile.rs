@@ -1,4 +1,4 @@
-//! What the leader does: what the planner decides is stopped, looked at again, asked, proposed, and settled (►6).
+//! The leader's reconcile loop: the planner's decisions are fenced, checked again, proposed and settled (►6).
 //!
 //! It decides what an outcome means: committed or rejected settles a proposal; unknown keeps its holder stopped, and the
 //! same command is proposed again under the same request id until its outcome is known or the leader id changes. It
@@ -6,7 +6,7 @@
 //! changes what is due: a proof of death is acted on within milliseconds.
 
 use super::Controller;
-use super::book::{Book, Course, Moment, Pending};
+use super::leader_state::{LeaderState, Moment, Pending, PromotionTimes};
 use super::pauses::Situation;
 use crate::planner::{self, Asked, Decision, Promotion};
 use crate::state::{Body, Command, Done, End, Fence, Outcome, Promote};
@@ -92,7 +92,7 @@ impl Controller {
         }
     }
 
-    fn due(&self, mine: LeaderId, book: &mut Book, now: Boot) -> Due {
+    fn due(&self, mine: LeaderId, book: &mut LeaderState, now: Boot) -> Due {
         let state = self.raft.state();
         book.tidy(&state, now);
         let moment = book.moment(&state, self.ttl_max(&state), now);
@@ -113,7 +113,7 @@ impl Controller {
     fn take_up(
         &self,
         mine: LeaderId,
-        book: &mut Book,
+        book: &mut LeaderState,
         moment: &Moment<'_>,
         decision: Decision,
         due: &mut Due,
@@ -121,7 +121,7 @@ impl Controller {
         let Moment { state, now, ttl_max, .. } = *moment;
         let situation = |shard| Situation::of(state.topology(), shard);
         // ►6: stopped first, then looked at again, both under one lock.
-        let stop = |book: &mut Book, old, fence| match fence {
+        let stop = |book: &mut LeaderState, old, fence| match fence {
             Fence::ProvenDead | Fence::HandedOver => {
                 book.table.stop_ended(old);
                 true
@@ -165,9 +165,7 @@ impl Controller {
                 due.wishes.push(Wish { about: About::Migration(id), body });
             }
             Decision::News { node, body } => {
-                let refused =
-                    book.refused.get(&node).is_some_and(|refused| refused.iter().any(|b| same(b, &body)));
-                if refused {
+                if book.refused.get(&node).is_some_and(|refused| refused.iter().any(|b| same(b, &body))) {
                     return;
                 }
                 // An earlier leader had it written down.
@@ -234,7 +232,7 @@ impl Controller {
                     let text = format!("promoted {} to primary of shard {shard}", primary.unwrap_or_default());
                     tracing::info!(%version, old = %self.named(pending.old.node), "{}", self.named(text));
                     if let Done::Promoted { epoch, .. } = done {
-                        let course = Course { epoch: *epoch, proposed, committed: now, granted: None };
+                        let course = PromotionTimes { epoch: *epoch, proposed, committed: now, granted: None };
                         book.courses.insert(shard, course);
                     }
                 }
@@ -303,12 +301,12 @@ fn same(known: &Body, body: &Body) -> bool {
 }
 
 /// The end of a migration with what its target has told this leader of it.
-fn counted(book: &Book, id: MigrationId, end: End) -> End {
+fn counted(book: &LeaderState, id: MigrationId, end: End) -> End {
     planner::migrations::counted(end, id, book.reports.values().flat_map(|report| &report.last.taken_in))
 }
 
 /// A note of the first command with the whole course of the failover, as far as this leader saw it.
-fn explained(book: &Book, body: Body) -> Body {
+fn explained(book: &LeaderState, body: Body) -> Body {
     let Body::Note { shard, node, what, evidence } = body else { return body };
     let evidence = match (book.courses.get(&shard), what, book.said.get(&node)) {
         (Some(course), crate::state::Noted::FirstServed { epoch }, Some(said)) if course.epoch == epoch => {

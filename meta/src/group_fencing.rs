@@ -1,4 +1,4 @@
-//! What keeps a lost meta group and the one that follows it apart (►20). Pure.
+//! Fencing between a lost meta group and the one that replaces it (►20). Pure.
 //!
 //! The fresh group may listen where the lost one did, and the lost one may come back: so a node says whom it obeys, and nobody
 //! else answers it. Nodes that could not be told may still hold leases: the restore waits until those are over. Before it the
