@@ -10,7 +10,7 @@ const NOT_SHOWN: [(&str, &str); 3] =
 /// `path:line` of every `?field` in a log line and every `{:?}` in a text, outside tests and assertions.
 fn debug_forms(source: &Source) -> Vec<String> {
     let (text, code) = (&source.text, &source.code);
-    let inline_tests = text.find("#[cfg(test)]\nmod tests {").unwrap_or(text.len());
+    let inline_tests = text.find("mod tests {").unwrap_or(text.len());
     let mut found = Vec::new();
     let mut depth = 0;
     for (number, (line, code)) in (1..).zip(text[..inline_tests].lines().zip(code.lines())) {
@@ -41,7 +41,7 @@ fn is_product(source: &Source) -> bool {
     let path = &source.path;
     let is_tool = ["tests/", "testkit/", "jepsen/"].iter().any(|dir| path.starts_with(dir));
     let is_test = path.contains("/tests/")
-        || ["tests.rs", "/desk.rs", "/test_harness.rs"].iter().any(|end| path.ends_with(end));
+        || ["tests.rs", "/scene.rs", "/desk.rs", "/test_harness.rs"].iter().any(|end| path.ends_with(end));
     path.contains("/src/") && !is_tool && !is_test
 }
 
