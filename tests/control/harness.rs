@@ -1,6 +1,6 @@
 //! Meta servers and nodes inside the test process, each on a runtime of its own, as a process would have it.
 
-use capstan_meta::founding::Peer;
+use capstan_meta::bootstrap::Peer;
 use capstan_meta::server::{self, MetaConfig};
 use capstan_node::cluster::control::{self, ControlConfig, ControlError};
 use capstan_node::cluster::identity::Folder;

@@ -6,7 +6,7 @@ use crate::operator::{observe, operate, supervise};
 use crate::plan::{Fault, HEAL_MS, METAS, NODES, Plan, QUIET_MS, RUN_MS, plan};
 use crate::seams::Machine;
 use crate::stage::{Outcome, Stage};
-use capstan_meta::founding::Peer;
+use capstan_meta::bootstrap::Peer;
 use capstan_meta::server::{self, MetaConfig};
 use capstan_proto::env::MemDisk;
 use capstan_proto::rules::Rules;

@@ -3,7 +3,7 @@
 //! Who counts is the meta leader's own judgement ([`Census`]); this only puts it into a line.
 
 use super::view::View;
-use capstan_meta::upkeep::Census;
+use capstan_meta::maintenance::Census;
 use capstan_proto::level::Level;
 use capstan_proto::rpc::v1;
 use serde::Serialize;

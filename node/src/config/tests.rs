@@ -61,9 +61,9 @@ fn a_lease_below_the_floor_is_raised_and_shown_so() {
 fn a_node_that_others_reach_keeps_its_password() {
     let config = Config::default();
     config.store(Key::Bind, Value::Text("10.0.0.1 -::1".into()));
-    set(&config, &[("requirepass", "secret")]);
+    set(&config, &[("requirepass", "hunter2")]);
     assert!(plan(&config, &[("requirepass", "")]).expect_err("open").contains("needs a password"));
-    assert!(!format!("{config:?}").contains("secret"));
+    assert!(!format!("{config:?}").contains("hunter2"));
 }
 
 #[test]

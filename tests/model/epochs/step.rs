@@ -1,7 +1,7 @@
 //! What can happen next, and what it changes. Everything that decides is a call into the product's files.
 
 use super::world::{Batch, Bounds, NODES, Role, World, frame, id};
-use capstan_meta::planner::candidates::{self, Standing};
+use capstan_meta::planner::candidates::{self, CandidatePosition};
 use capstan_node::log::ring;
 use capstan_proto::ids::{Position, ShardEpoch};
 use capstan_proto::rules::Rules;
@@ -82,7 +82,8 @@ impl World {
 
     fn promote(&mut self) -> Option<()> {
         let there: Vec<usize> = (0..NODES).filter(|at| self.nodes[*at].role != Role::Away).collect();
-        let standings = there.iter().map(|at| Standing { node: id(*at), position: self.nodes[*at].last() });
+        let standings =
+            there.iter().map(|at| CandidatePosition { node: id(*at), position: self.nodes[*at].last() });
         let highest = candidates::highest(standings)?;
         let chosen = there.iter().copied().find(|at| id(*at) == highest.node)?;
         let has_all = |at: usize| self.nodes[at].log.starts_with(&self.served);

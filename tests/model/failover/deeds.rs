@@ -3,7 +3,7 @@
 use super::committed::{Committed, life, registration};
 use super::step::{Failover, Step};
 use super::world::{B, Hold, Leader, Process, Proposed, SHARD, Story, TTL, World};
-use capstan_meta::lease::{Heartbeat, Holder, Read, Standing, StreamId, Verdict};
+use capstan_meta::lease::{Heartbeat, Holder, NodeStatus, Read, StreamId, Verdict};
 use capstan_meta::planner::{self, Asked, Decision, Promotion, Said, View};
 use capstan_meta::state::{Body, Consent, Fence, LeaseOver, Promote};
 use capstan_node::cluster::handover::course::{self, Course};
@@ -17,7 +17,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
 impl Leader {
-    /// What `controller/book.rs` does before each look.
+    /// What `controller/leader_state.rs` does before each look.
     fn tidy(&mut self, topology: &Topology, now: Boot) {
         let shard = &topology.shards[&SHARD];
         let holder = planner::holder(shard);
@@ -194,7 +194,7 @@ impl Failover {
             return Some(());
         }
         let read = Read { version: state.version(), ttl: TTL };
-        let answers = leader.table.round_confirmed(round, read, |node| Standing::of(topology, node), now);
+        let answers = leader.table.round_confirmed(round, read, |node| NodeStatus::of(topology, node), now);
         for answer in answers {
             let stream = StreamNumber(answer.stream.0);
             let process = &mut world.processes[answer.stream.0 as usize];
@@ -210,7 +210,7 @@ impl Failover {
         Some(())
     }
 
-    /// What `controller/acting.rs` does with the planner's decisions.
+    /// What `controller/reconcile.rs` does with the planner's decisions.
     fn look(&self, world: &mut World) {
         let state = self.committed.state(world.state);
         let (topology, now) = (state.topology(), world.now());

@@ -2,7 +2,7 @@
 //!
 //! It decides who *could* execute a command right now. It refuses to change anything: `step.rs` does.
 
-use capstan_meta::lease::{Holder, LeaseTable, RoundId, Standing, StreamId};
+use capstan_meta::lease::{Holder, LeaseTable, NodeStatus, RoundId, StreamId};
 use capstan_node::cluster::lease::{Grant, Lead, NodeLease, StreamNumber};
 use capstan_proto::env::Boot;
 use capstan_proto::ids::{Incarnation, LeaderId, MetaId, NodeId, ShardEpoch, ShardId, SpawnToken, Version};
@@ -92,10 +92,10 @@ impl Rows {
         Holder { node: self.primary, incarnation: self.promoted, shard: SHARD, epoch: self.epoch }
     }
 
-    pub(super) fn standing(&self, story: Story, node: NodeId) -> Standing {
+    pub(super) fn standing(&self, story: Story, node: NodeId) -> NodeStatus {
         let other = (story == Story::Take && node == B).then_some((OTHER, life(1), ShardEpoch(1)));
         let leads = (self.primary == node).then_some((SHARD, self.promoted, self.epoch)).or(other);
-        Standing { incarnation: self.registered(node), dead: false, leads }
+        NodeStatus { incarnation: self.registered(node), dead: false, leads }
     }
 
     pub(super) fn lead(&self, story: Story, node: NodeId, incarnation: Incarnation) -> Option<Lead> {

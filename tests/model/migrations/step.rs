@@ -2,7 +2,7 @@
 
 use super::committed::{Committed, Id, SHARDS, life, slot};
 use super::world::{Bounds, Import, World, led, under_way};
-use capstan_meta::planner::migrations::Course;
+use capstan_meta::planner::migrations::MigrationTimes;
 use capstan_meta::planner::{self, Decision, View};
 use capstan_meta::state::{Body, Consent, End, Fence, Promote, Request, Switches};
 use capstan_proto::env::Boot;
@@ -146,11 +146,11 @@ impl Migrations {
         Some(())
     }
 
-    /// What `controller/acting.rs` does with the planner's decisions on migrations; the others are not made here.
+    /// What `controller/reconcile.rs` does with the planner's decisions on migrations; the others are not made here.
     fn look(&self, world: &mut World) -> Option<()> {
         let state = self.committed.state(world.state);
         let none = BTreeSet::new();
-        let course = Course { begun: Boot(0), let_go: None, not_before: Boot(0) };
+        let course = MigrationTimes { begun: Boot(0), let_go: None, not_before: Boot(0) };
         let migrations = state.topology().migrations.keys().map(|id| (*id, course)).collect();
         let said = world.processes.iter().filter(|process| process.runs);
         let said = said.map(|process| (process.node, process.says(&self.committed))).collect();
