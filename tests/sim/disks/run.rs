@@ -279,7 +279,7 @@ impl Run {
         }
         let is_heard = self.world.hosts[node].cut_from_meta_until <= self.world.ms;
         if let Some((node, life)) = life.filter(|_| is_heard && matches!(how, Stop::Worker | Stop::Sigterm)) {
-            self.world.stage.tell(Death { node, token: life.token, registered: true });
+            self.world.stage.tell(Death { node, token: life.token, registered: true, exit: None });
         }
         if how == Stop::DiskLost {
             self.world.replace_disk(node);
