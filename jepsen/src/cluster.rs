@@ -20,7 +20,6 @@ pub struct ClusterClient {
     owners: Vec<Option<u16>>,
     nodes: Vec<String>,
     connections: HashMap<String, Connection>,
-    redirects: u64,
     refusals: u64,
     /// How often the slot map was read: each time another node is asked first.
     refreshes: usize,
@@ -35,18 +34,11 @@ impl ClusterClient {
             owners: vec![None; usize::from(capstan_proto::slot::SLOTS)],
             nodes: Vec::new(),
             connections: HashMap::new(),
-            redirects: 0,
             refusals: 0,
             refreshes: 0,
         };
         client.refresh().await?;
         Ok(client)
-    }
-
-    /// How many redirects were followed so far.
-    #[must_use]
-    pub fn redirects(&self) -> u64 {
-        self.redirects
     }
 
     /// How many refusals (CLUSTERDOWN, TRYAGAIN and their like) were answered by trying again so far.
@@ -87,8 +79,10 @@ impl ClusterClient {
                 Err(error) => last = error,
                 Ok(reply) => match parse_slots(&reply, &address) {
                     None => {
-                        last =
-                            CallError::NotSent { to: address, why: format!("CLUSTER SLOTS gave {reply:?}") }
+                        last = CallError::NotSent {
+                            to: address,
+                            why: format!("CLUSTER SLOTS returned {reply:?}"),
+                        }
                     }
                     Some(ranges) => {
                         self.owners.fill(None);
@@ -133,11 +127,9 @@ impl ClusterClient {
                     let Some(text) = reply.error() else { return Ok(reply) };
                     match Redirect::parse(&text, &address) {
                         Some(Redirect::Moved { to, .. }) => {
-                            self.redirects += 1;
                             self.set_owner(slot, &to);
                         }
                         Some(Redirect::Ask { to, .. }) => {
-                            self.redirects += 1;
                             sent_on = Some(to);
                         }
                         None if is_refusal(&text) => {

@@ -3,8 +3,7 @@
 //! It tells a caller whether a command can have been executed: an error before the first byte was written is another
 //! thing than silence after it. It retries nothing.
 
-use crate::resp::{DecodeError, Decoder, Limits, Value, encode_command};
-use std::collections::VecDeque;
+use crate::resp::{Decoder, Value, encode_command};
 use std::io;
 use std::time::Duration;
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
@@ -17,12 +16,8 @@ pub struct Options {
     pub connect_timeout: Duration,
     /// The longest wait for the replies to one call.
     pub reply_timeout: Duration,
-    /// What a reply may hold.
-    pub limits: Limits,
     /// The pause of a cluster client after a refusal or a failed connection.
     pub pause: Duration,
-    /// Sent by `HELLO 3`; without it the connection stays with RESP2.
-    pub resp3: bool,
     /// User and password, if the server wants them.
     pub auth: Option<(String, String)>,
 }
@@ -30,14 +25,7 @@ pub struct Options {
 impl Default for Options {
     fn default() -> Self {
         let second = Duration::from_secs(1);
-        Self {
-            connect_timeout: second,
-            reply_timeout: 5 * second,
-            limits: Limits::default(),
-            pause: second / 20,
-            resp3: false,
-            auth: None,
-        }
+        Self { connect_timeout: second, reply_timeout: 5 * second, pause: second / 20, auth: None }
     }
 }
 
@@ -77,45 +65,30 @@ impl CallError {
 pub struct Connection {
     stream: TcpStream,
     decoder: Decoder,
-    options: Options,
+    reply_timeout: Duration,
     address: String,
-    pushes: VecDeque<Value>,
 }
 
-/// Pushes that nobody fetched are kept up to this many; then the oldest go.
-const PUSHES_MAX: usize = 1024;
-
 impl Connection {
-    /// Connects and says hello as the options ask.
+    /// Connects and authenticates, if the options have a password.
     pub async fn open(address: &str, options: &Options) -> Result<Self, CallError> {
         let failed = |why: String| CallError::NotSent { to: address.to_owned(), why };
         let connected = tokio::time::timeout(options.connect_timeout, TcpStream::connect(address)).await;
         let stream = match connected {
-            Err(_late) => return Err(failed("connecting took too long".into())),
+            Err(_late) => return Err(failed("the connection timed out".into())),
             Ok(Err(error)) => return Err(failed(error.to_string())),
             Ok(Ok(stream)) => stream,
         };
         stream.set_nodelay(true).map_err(|error| failed(error.to_string()))?;
-        let mut connection = Self {
-            stream,
-            decoder: Decoder::new(options.limits),
-            options: options.clone(),
-            address: address.to_owned(),
-            pushes: VecDeque::new(),
-        };
-        for hello in greeting(options) {
-            let reply = connection.call(&hello).await?;
-            if let Some(error) = reply.error() {
-                return Err(failed(format!("{} refused: {error}", hello[0])));
-            }
+        let Options { reply_timeout, .. } = *options;
+        let mut connection =
+            Self { stream, decoder: Decoder::default(), reply_timeout, address: address.to_owned() };
+        if let Some((user, password)) = &options.auth
+            && let Some(error) = connection.call(&["AUTH", user, password]).await?.error()
+        {
+            return Err(failed(format!("AUTH refused: {error}")));
         }
         Ok(connection)
-    }
-
-    /// The server's `host:port`.
-    #[must_use]
-    pub fn address(&self) -> &str {
-        &self.address
     }
 
     /// Whether the server is known to have hung up: what would be sent now cannot be done, and need not be tried.
@@ -133,17 +106,14 @@ impl Connection {
 
     /// Sends a command and waits for its reply.
     pub async fn call<A: AsRef<[u8]>>(&mut self, args: &[A]) -> Result<Value, CallError> {
-        let mut bytes = Vec::with_capacity(64);
-        encode_command(args, &mut bytes);
-        let mut replies = self.exchange(&bytes, 1).await?;
+        let mut replies = self.pipeline(&[Vec::from_iter(args)]).await?;
         replies.pop().ok_or_else(|| self.unknown("no reply"))
     }
 
     /// Sends many commands at once and waits for all replies, in order.
     pub async fn pipeline<A: AsRef<[u8]>>(&mut self, commands: &[Vec<A>]) -> Result<Vec<Value>, CallError> {
-        let mut bytes = Vec::with_capacity(64 * commands.len());
-        commands.iter().for_each(|args| encode_command(args, &mut bytes));
-        self.exchange(&bytes, commands.len()).await
+        let (replies, error) = self.pipeline_as_far(commands).await;
+        error.map_or(Ok(replies), Err)
     }
 
     /// Sends many commands at once. What comes back are the replies that came, in order, and what went wrong before the
@@ -155,41 +125,14 @@ impl Connection {
         let mut bytes = Vec::with_capacity(64 * commands.len());
         commands.iter().for_each(|args| encode_command(args, &mut bytes));
         let mut values = Vec::with_capacity(commands.len().min(4096));
-        let error = self.exchange_into(&bytes, commands.len(), &mut values).await.err();
-        (values, error)
-    }
-
-    /// Sends bytes as they are, and waits for this many replies. For tests that say strange things.
-    pub async fn exchange(&mut self, bytes: &[u8], replies: usize) -> Result<Vec<Value>, CallError> {
-        let mut values = Vec::with_capacity(replies.min(4096));
-        self.exchange_into(bytes, replies, &mut values).await.map(|()| values)
-    }
-
-    async fn exchange_into(
-        &mut self,
-        bytes: &[u8],
-        replies: usize,
-        values: &mut Vec<Value>,
-    ) -> Result<(), CallError> {
-        let wait = self.options.reply_timeout;
-        match tokio::time::timeout(wait, self.write_and_read(bytes, replies, values)).await {
-            Ok(Ok(())) => Ok(()),
-            Ok(Err(error)) => Err(self.unknown(&error.to_string())),
-            Err(_late) => Err(self.unknown(&format!("no reply within {wait:?}"))),
-        }
-    }
-
-    /// Waits for one more reply (or push) without sending anything.
-    pub async fn receive(&mut self) -> Result<Value, CallError> {
-        if let Some(push) = self.pushes.pop_front() {
-            return Ok(push);
-        }
-        let wait = self.options.reply_timeout;
-        match tokio::time::timeout(wait, self.read_value()).await {
-            Ok(Ok(value)) => Ok(value),
-            Ok(Err(error)) => Err(self.unknown(&error.to_string())),
-            Err(_late) => Err(self.unknown(&format!("nothing came within {wait:?}"))),
-        }
+        let wait = self.reply_timeout;
+        let error = match tokio::time::timeout(wait, self.write_and_read(&bytes, commands.len(), &mut values))
+            .await
+        {
+            Ok(done) => done.err().map(|error| error.to_string()),
+            Err(_late) => Some(format!("no reply within {wait:?}")),
+        };
+        (values, error.map(|why| self.unknown(&why)))
     }
 
     fn unknown(&self, why: &str) -> CallError {
@@ -204,10 +147,10 @@ impl Connection {
         values: &mut Vec<Value>,
     ) -> io::Result<()> {
         while values.len() < replies {
-            if let Some(value) = self.next_decoded()? {
-                match value {
-                    Value::Push(_) => self.keep_push(value),
-                    reply => values.push(reply),
+            if let Some(value) = self.decoder.decode().map_err(io::Error::other)? {
+                // A push answers no command.
+                if !matches!(value, Value::Push(_)) {
+                    values.push(value);
                 }
                 continue;
             }
@@ -222,38 +165,6 @@ impl Connection {
             }
         }
         Ok(())
-    }
-
-    async fn read_value(&mut self) -> io::Result<Value> {
-        loop {
-            if let Some(value) = self.next_decoded()? {
-                return Ok(value);
-            }
-            if self.stream.read_buf(self.decoder.buffer()).await? == 0 {
-                return Err(io::Error::new(io::ErrorKind::UnexpectedEof, "the server closed the connection"));
-            }
-        }
-    }
-
-    fn next_decoded(&mut self) -> io::Result<Option<Value>> {
-        self.decoder.decode().map_err(|error: DecodeError| io::Error::new(io::ErrorKind::InvalidData, error))
-    }
-
-    fn keep_push(&mut self, push: Value) {
-        if self.pushes.len() == PUSHES_MAX {
-            self.pushes.pop_front();
-        }
-        self.pushes.push_back(push);
-    }
-}
-
-fn greeting(options: &Options) -> Vec<Vec<String>> {
-    let words = |words: &[&str]| words.iter().map(|&w| w.to_owned()).collect::<Vec<_>>();
-    match (options.resp3, &options.auth) {
-        (true, Some((user, password))) => vec![words(&["HELLO", "3", "AUTH", user, password])],
-        (true, None) => vec![words(&["HELLO", "3"])],
-        (false, Some((user, password))) => vec![words(&["AUTH", user, password])],
-        (false, None) => Vec::new(),
     }
 }
 
@@ -278,13 +189,12 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn a_pipeline_gets_its_replies_in_order_and_pushes_are_kept_apart() {
+    async fn a_pipeline_gets_its_replies_in_order_and_a_push_is_none_of_them() {
         let address = server(b"+one\r\n>1\r\n+news\r\n:1\r\n:2\r\n", false).await;
         let mut connection = Connection::open(&address, &Options::default()).await.unwrap();
         let replies = connection.pipeline(&[vec!["A"], vec!["B"]]).await.unwrap();
         assert_eq!(replies, [Value::Simple("one".into()), Value::Integer(1)]);
-        assert_eq!(connection.receive().await.unwrap(), Value::Push(vec![Value::Simple("news".into())]));
-        assert_eq!(connection.receive().await.unwrap(), Value::Integer(2));
+        assert_eq!(connection.call(&["C"]).await.unwrap(), Value::Integer(2));
     }
 
     #[tokio::test]

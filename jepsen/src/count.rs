@@ -13,10 +13,10 @@ const STEP_EVERY: Duration = Duration::from_millis(1);
 
 #[derive(clap::Args)]
 pub(crate) struct Flags {
-    /// Some nodes of the cluster
+    /// Seed nodes of the cluster
     #[arg(required = true, value_name = "HOST:PORT")]
     nodes: Vec<String>,
-    /// How many keys: count:0, count:1, ...; nobody else may write them
+    /// Number of keys (count:0, count:1, ...); no other client may write them
     #[arg(long, default_value_t = 1000, value_parser = clap::value_parser!(u32).range(1..=10_000_000))]
     keys: u32,
     /// The password of the nodes
@@ -25,7 +25,7 @@ pub(crate) struct Flags {
 }
 
 pub(crate) async fn run(flags: Flags) -> Result<(), String> {
-    let listen = |kind| signal(kind).map_err(|why| format!("no signals: {why}"));
+    let listen = |kind| signal(kind).map_err(|why| format!("cannot handle signals: {why}"));
     let (mut interrupt, mut terminate) = (listen(SignalKind::interrupt())?, listen(SignalKind::terminate())?);
     let auth = flags.password.map(|password| ("default".to_owned(), password));
     let client = ClusterClient::connect(&flags.nodes, Options { auth, ..Options::default() }).await;
@@ -56,6 +56,8 @@ pub(crate) async fn run(flags: Flags) -> Result<(), String> {
     println!("in all: {tally}");
     match (tally.lost, tally.surplus) {
         (0, 0) => read,
-        (lost, surplus) => Err(format!("{lost} increments were lost, {surplus} were never made")),
+        (lost, surplus) => {
+            Err(format!("{lost} increments were lost, {surplus} appeared that were never sent"))
+        }
     }
 }

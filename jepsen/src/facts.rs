@@ -2,6 +2,7 @@
 
 use capstan_jepsen::cluster::ClusterClient;
 use capstan_jepsen::connection::{CallError, Connection, Options};
+use capstan_jepsen::resp::{Value, info_field};
 use capstan_jepsen::slots::{Range, parse_slots};
 use serde::Serialize;
 
@@ -15,14 +16,9 @@ pub(crate) struct Server {
     pub(crate) node_timeout_ms: String,
 }
 
-/// The value of a field of INFO.
-pub(crate) fn field<'a>(info: &'a str, name: &str) -> Option<&'a str> {
-    info.lines().find_map(|line| line.strip_prefix(name)?.strip_prefix(':')).map(str::trim)
-}
-
 /// How many replicas follow a primary, by its INFO replication; nothing if it is none.
 pub(crate) fn following(info: &str) -> Option<usize> {
-    (field(info, "role") == Some("master")).then_some(())?;
+    (info_field(info, "role") == Some("master")).then_some(())?;
     let replicas = info.lines().filter(|line| {
         let number = line.strip_prefix("slave").and_then(|rest| rest.split(':').next());
         number.is_some_and(|number| number.bytes().all(|b| b.is_ascii_digit()))
@@ -35,15 +31,11 @@ pub(crate) fn following(info: &str) -> Option<usize> {
 pub(crate) async fn slots(nodes: &[String], options: &Options) -> Result<Vec<Range>, CallError> {
     let mut last = CallError::NotSent { to: "the cluster".into(), why: "no address was given".into() };
     for node in nodes {
-        let asked = async {
-            let mut connection = Connection::open(node, options).await?;
-            connection.call(&["CLUSTER", "SLOTS"]).await
-        };
-        match asked.await {
+        match call(node, options, &["CLUSTER", "SLOTS"]).await {
             Ok(reply) => match parse_slots(&reply, node) {
                 Some(ranges) if !ranges.is_empty() => return Ok(ranges),
                 Some(_) | None => {
-                    let why = format!("CLUSTER SLOTS gave {reply:?}");
+                    let why = format!("CLUSTER SLOTS returned {reply:?}");
                     last = CallError::NotSent { to: node.clone(), why };
                 }
             },
@@ -53,11 +45,14 @@ pub(crate) async fn slots(nodes: &[String], options: &Options) -> Result<Vec<Ran
     Err(last)
 }
 
-/// Asks one node for a text.
+/// Sends one command to one node, on a connection of its own.
+pub(crate) async fn call(node: &str, options: &Options, args: &[&str]) -> Result<Value, CallError> {
+    Connection::open(node, options).await?.call(args).await
+}
+
+/// The same for a reply that is a text.
 pub(crate) async fn text(node: &str, options: &Options, args: &[&str]) -> Result<String, CallError> {
-    let mut connection = Connection::open(node, options).await?;
-    let reply = connection.call(args).await?;
-    Ok(reply.text().unwrap_or_default())
+    Ok(call(node, options, args).await?.text().unwrap_or_default())
 }
 
 /// What every primary says of itself.
@@ -70,8 +65,8 @@ pub(crate) async fn servers(nodes: &[String], options: &Options) -> Result<Vec<S
         let timeout = timeout.items().and_then(|items| items.get(1)?.text()).unwrap_or_default();
         servers.push(Server {
             address,
-            redis_version: field(&info, "redis_version").unwrap_or("unknown").to_owned(),
-            capstan_version: field(&info, "capstan_version").map(str::to_owned),
+            redis_version: info_field(&info, "redis_version").unwrap_or("unknown").to_owned(),
+            capstan_version: info_field(&info, "capstan_version").map(str::to_owned),
             node_timeout_ms: timeout,
         });
     }
@@ -89,7 +84,7 @@ mod tests {
                     slave1:ip=127.0.0.1,port=7004,state=wait_bgsave,offset=0,lag=0\r\nslave_x:state=online\r\n";
         assert_eq!(following(info), Some(1));
         assert_eq!(following("role:slave\r\nslave0:state=online\r\n"), None);
-        assert_eq!(field(info, "connected_slaves"), Some("2"));
-        assert_eq!(field(info, "connected"), None);
+        assert_eq!(info_field(info, "connected_slaves"), Some("2"));
+        assert_eq!(info_field(info, "connected"), None);
     }
 }

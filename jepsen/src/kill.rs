@@ -34,7 +34,7 @@ pub(crate) struct Plan {
     pub(crate) kills: usize,
     /// The least time from one kill to the next.
     pub(crate) every: Duration,
-    /// A shard that is not whole again within this ends the run.
+    /// A shard that has not recovered within this ends the run.
     pub(crate) ready_within: Duration,
     pub(crate) replicas: Replicas,
 }
@@ -50,34 +50,19 @@ pub(crate) struct Kill {
 
 impl Plan {
     /// Kills, one after the other; `told` hears of each at once.
-    pub(crate) async fn run(
-        &self,
-        shared: &Shared,
-        mut told: impl FnMut(&Kill),
-    ) -> Result<Vec<Kill>, String> {
-        let mut kills: Vec<Kill> = Vec::new();
-        for number in 0..self.kills {
-            let shard = self.shards[number % self.shards.len()];
-            if let Some(last) = kills.last() {
-                tokio::time::sleep(self.every.saturating_sub(RealClock.boot().since(last.at))).await;
-            }
-            let node = self.whole(shared, shard).await?;
-            let kill = self.kill(shard, node)?;
-            told(&kill);
-            kills.push(kill);
+    pub(crate) async fn run(&self, shared: &Shared, mut told: impl FnMut(Kill)) -> Result<(), String> {
+        for &shard in self.shards.iter().cycle().take(self.kills) {
+            told(self.kill(shard, self.await_healthy(shared, shard).await?)?);
+            tokio::time::sleep(self.every).await;
         }
-        // The last one has its time, too, and its shard is left whole.
-        if let Some(last) = kills.last() {
-            tokio::time::sleep(self.every.saturating_sub(RealClock.boot().since(last.at))).await;
-            for shard in &self.shards {
-                self.whole(shared, *shard).await?;
-            }
+        for &shard in self.shards.iter().filter(|_| self.kills > 0) {
+            self.await_healthy(shared, shard).await?;
         }
-        Ok(kills)
+        Ok(())
     }
 
-    /// Waits until a shard is served and its primary followed; its primary.
-    async fn whole(&self, shared: &Shared, shard: usize) -> Result<String, String> {
+    /// Waits until a shard is served and has a replica in sync, and returns its primary.
+    async fn await_healthy(&self, shared: &Shared, shard: usize) -> Result<String, String> {
         let begun = RealClock.boot();
         loop {
             let why = match self.look(shared, shard).await {
@@ -85,7 +70,7 @@ impl Plan {
                 Err(why) => why,
             };
             if RealClock.boot().since(begun) > self.ready_within {
-                return Err(format!("shard {shard} is not whole after {:?}: {why}", self.ready_within));
+                return Err(format!("shard {shard} has not recovered after {:?}: {why}", self.ready_within));
             }
             tokio::time::sleep(LOOK_EVERY).await;
         }
@@ -105,8 +90,8 @@ impl Plan {
             let info = info.map_err(|error| error.to_string())?;
             match facts::following(&info) {
                 Some(1..) => {}
-                Some(0) => return Err(format!("no replica follows {primary}")),
-                None => return Err(format!("{primary} says that it is no primary")),
+                Some(0) => return Err(format!("{primary} has no replica in sync")),
+                None => return Err(format!("{primary} reports that it is not a primary")),
             }
         }
         Ok(primary)
@@ -115,7 +100,7 @@ impl Plan {
     fn kill(&self, shard: usize, node: String) -> Result<Kill, String> {
         let pid = pid_at(&self.pids, &node)?;
         let process = i32::try_from(pid).ok().and_then(Pid::from_raw);
-        let process = process.ok_or_else(|| format!("{pid} is no process"))?;
+        let process = process.ok_or_else(|| format!("{pid} is not a process id"))?;
         let at = RealClock.boot();
         kill_process(process, Signal::KILL).map_err(|why| format!("{node}, process {pid}: {why}"))?;
         Ok(Kill { at, shard, node, pid })
@@ -128,7 +113,7 @@ fn pid_at(pids: &Path, node: &str) -> Result<u32, String> {
     let port = node.rsplit(':').next().unwrap_or_default();
     let row = text.lines().find_map(|line| line.split_once(' ').filter(|(at, _)| *at == port));
     let pid = row.and_then(|(_, pid)| pid.trim().parse().ok());
-    pid.ok_or_else(|| format!("{} names no process at port {port}", pids.display()))
+    pid.ok_or_else(|| format!("{} lists no process for port {port}", pids.display()))
 }
 
 #[cfg(test)]

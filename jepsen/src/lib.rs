@@ -1,5 +1,5 @@
 //! What the project's test tools share: a RESP client that trusts no server, a cluster client that keeps a slot map,
-//! and the history of what clients asked and what they learnt.
+//! and the checkers of counters and of serving traces.
 //!
 //! The program `capstan-jepsen` (`main.rs`) runs workloads under faults with it. Nothing here is linked into the product.
 
@@ -8,7 +8,6 @@
 pub mod cluster;
 pub mod connection;
 pub mod counter;
-pub mod history;
 pub mod hosts;
 pub mod resp;
 pub mod serving;

@@ -14,7 +14,7 @@ use capstan_proto::env::{Boot, Clock, Random, RealClock, RealRandom};
 use rand::rngs::SmallRng;
 use rand::{Rng, SeedableRng};
 use serde::Serialize;
-use std::sync::atomic::{AtomicBool, AtomicU64, Ordering::Relaxed};
+use std::sync::atomic::{AtomicBool, Ordering::Relaxed};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 use tokio::task::JoinHandle;
@@ -22,28 +22,28 @@ use tokio::task::JoinHandle;
 /// What is sent, and how patient the clients are.
 #[derive(Debug, Clone, Serialize, clap::Args)]
 pub(crate) struct Flags {
-    /// Any nodes of the cluster: HOST:PORT,...
+    /// Seed nodes of the cluster: HOST:PORT,...
     #[arg(long, required = true, value_delimiter = ',')]
     pub(crate) nodes: Vec<String>,
-    /// Clients; each has one connection to every shard
+    /// Number of clients; each has one connection to every shard
     #[arg(long, default_value_t = 20)]
     pub(crate) clients: usize,
-    /// Keys, in equal numbers in every shard
+    /// Number of keys, spread evenly over the shards
     #[arg(long, default_value_t = 3000)]
     pub(crate) keys: usize,
-    /// Operations a second in all; 0: as many as the cluster takes
+    /// Total operations per second; 0 for no limit
     #[arg(long, default_value_t = 22_000)]
     pub(crate) rate: u64,
-    /// Commands that a connection sends at once, at most
+    /// Maximum number of commands that a connection pipelines
     #[arg(long, default_value_t = 8)]
     pub(crate) pipeline: usize,
-    /// A connection that is not made within this has failed
+    /// Timeout for connecting
     #[arg(long, value_name = "MS", default_value_t = 250)]
     pub(crate) connect_timeout: u64,
-    /// A reply that has not come within this never will
+    /// Timeout for a reply; the outcome of the command then counts as unknown
     #[arg(long, value_name = "MS", default_value_t = 1000)]
     pub(crate) reply_timeout: u64,
-    /// The pause after a refusal or a failed connection
+    /// Delay before retrying after a refusal or a failed connection
     #[arg(long, value_name = "MS", default_value_t = 20)]
     pub(crate) pause: u64,
 }
@@ -59,19 +59,8 @@ impl Flags {
     }
 }
 
-/// How often what happened.
-#[derive(Debug, Default)]
-struct Tally {
-    acknowledged: AtomicU64,
-    unknown: AtomicU64,
-    refused: AtomicU64,
-    redirected: AtomicU64,
-    not_sent: AtomicU64,
-    other_errors: AtomicU64,
-}
-
-/// The same, read.
-#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize)]
+/// How many commands had which outcome.
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Serialize)]
 pub(crate) struct Counts {
     pub(crate) acknowledged: u64,
     /// Sent, and no reply came.
@@ -91,7 +80,7 @@ pub(crate) struct Shared {
     pub(crate) shards: Vec<Shard>,
     pub(crate) ledger: Ledger,
     timelines: Vec<Mutex<Timeline>>,
-    tally: Tally,
+    counts: Mutex<Counts>,
     strange: Mutex<Option<String>>,
     end: AtomicBool,
     begun: Boot,
@@ -110,17 +99,8 @@ impl Shared {
         self.timelines[shard].lock().unwrap_or_else(PoisonError::into_inner)
     }
 
-    pub(crate) fn counts(&self) -> Counts {
-        let read = |counter: &AtomicU64| counter.load(Relaxed);
-        let tally = &self.tally;
-        Counts {
-            acknowledged: read(&tally.acknowledged),
-            unknown: read(&tally.unknown),
-            refused: read(&tally.refused),
-            redirected: read(&tally.redirected),
-            not_sent: read(&tally.not_sent),
-            other_errors: read(&tally.other_errors),
-        }
+    pub(crate) fn counts(&self) -> MutexGuard<'_, Counts> {
+        self.counts.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
     /// The first error that no client expects.
@@ -133,7 +113,7 @@ impl Shared {
     }
 
     fn note_strange(&self, error: String) {
-        self.tally.other_errors.fetch_add(1, Relaxed);
+        self.counts().other_errors += 1;
         self.strange.lock().unwrap_or_else(PoisonError::into_inner).get_or_insert(error);
     }
 }
@@ -143,8 +123,8 @@ impl Load {
     pub(crate) fn start(flags: &Flags, shards: Vec<Shard>, ledger: Ledger) -> Self {
         let begun = RealClock.boot();
         let timelines = shards.iter().map(|_| Mutex::new(Timeline::new(begun))).collect();
-        let (tally, strange, end) = (Tally::default(), Mutex::default(), AtomicBool::new(false));
-        let shared = Arc::new(Shared { shards, ledger, timelines, tally, strange, end, begun });
+        let (counts, strange, end) = (Mutex::default(), Mutex::default(), AtomicBool::new(false));
+        let shared = Arc::new(Shared { shards, ledger, timelines, counts, strange, end, begun });
         let count = flags.clients * shared.shards.len();
         let one = |number: usize| {
             let worker = Worker {
@@ -165,7 +145,7 @@ impl Load {
         self.shared.end.store(true, Relaxed);
         for worker in self.workers {
             if let Err(error) = worker.await {
-                self.shared.note_strange(format!("a client ended: {error}"));
+                self.shared.note_strange(format!("a client failed: {error}"));
             }
         }
         self.shared
@@ -240,17 +220,13 @@ impl Worker {
     }
 
     async fn run(mut self) {
-        let mut client = None;
-        while !self.ends() {
+        let mut client = loop {
             match ClusterClient::connect(&self.flags.nodes, self.flags.options()).await {
-                Ok(connected) => {
-                    client = Some(connected);
-                    break;
-                }
+                Ok(client) => break client,
+                Err(_) if self.ends() => return,
                 Err(_) => self.pause().await,
             }
-        }
-        let Some(mut client) = client else { return };
+        };
         while !self.ends() {
             match self.pace.due(RealClock.boot()) {
                 Err(wait) => tokio::time::sleep(wait).await,
@@ -287,14 +263,13 @@ impl Worker {
         }
         let Some(error) = error else { return next };
         let rest = &keys[replies.len()..];
-        let tally = &shared.tally;
         match error {
             CallError::NotSent { .. } => {
-                tally.not_sent.fetch_add(rest.len() as u64, Relaxed);
+                self.shared.counts().not_sent += rest.len() as u64;
                 Next::WaitAndLook
             }
             CallError::Unknown { .. } => {
-                tally.unknown.fetch_add(rest.len() as u64, Relaxed);
+                self.shared.counts().unknown += rest.len() as u64;
                 rest.iter().for_each(|key| shared.ledger.leave_unknown(*key));
                 Next::Look
             }
@@ -305,7 +280,7 @@ impl Worker {
         let done = keys.iter().zip(replies).filter(|(_, reply)| matches!(reply, Value::Integer(_)));
         let count = done.inspect(|(key, _)| self.shared.ledger.acknowledge(**key)).count();
         if count > 0 {
-            self.shared.tally.acknowledged.fetch_add(count as u64, Relaxed);
+            self.shared.counts().acknowledged += count as u64;
             // The clock is read with the lock held, so that instants are noted in their order.
             let mut timeline = self.shared.timeline(self.shard);
             timeline.note(RealClock.boot(), count as u32, node);
@@ -320,15 +295,14 @@ impl Worker {
             }
             return Next::GoOn;
         };
-        let tally = &self.shared.tally;
         match Redirect::parse(&error, node) {
             Some(Redirect::Moved { to, .. }) => {
-                tally.redirected.fetch_add(1, Relaxed);
+                self.shared.counts().redirected += 1;
                 self.shared.shards[self.shard].slots().for_each(|slot| client.set_owner(slot, &to));
                 Next::GoOn
             }
             None if is_refusal(&error) => {
-                tally.refused.fetch_add(1, Relaxed);
+                self.shared.counts().refused += 1;
                 Next::WaitAndLook
             }
             Some(Redirect::Ask { .. }) | None => {

@@ -13,11 +13,11 @@ mod kill;
 mod ledger;
 mod load;
 mod marks;
+mod plots;
 mod redis_cluster;
 mod report;
 mod run;
 mod shards;
-mod svg;
 mod timeline;
 
 use clap::{Parser, Subcommand};
@@ -29,25 +29,25 @@ use std::process::ExitCode;
 #[command(name = "capstan-jepsen", version, about, long_about = None)]
 struct Args {
     #[command(subcommand)]
-    verb: Verb,
+    command: Command,
 }
 
 #[derive(Subcommand)]
-enum Verb {
-    /// Counts keys up and checks every value as it goes, until Ctrl-C; exit code 1 if one was wrong
+enum Command {
+    /// Increment keys and check every value until Ctrl-C; exit code 1 if a value was incorrect
     Count(count::Flags),
-    /// Increments random keys, then reads all of them and says what was lost
+    /// Increment random keys, then read them all and report lost writes
     Increments(Increments),
-    /// The same while the primaries are killed in turn with SIGKILL
+    /// Run `increments` while killing the primaries in turn with SIGKILL
     Kills(Kills),
-    /// Adds the present instant to a file of marks, for `increments --marks`
+    /// Append the current time to a file of marks, for `increments --marks`
     Mark {
-        /// The file
+        /// The file of marks
         file: PathBuf,
-        /// What happens now
+        /// A description of the fault
         label: String,
     },
-    /// Starts a cluster of redis-server to compare with, until Ctrl-C
+    /// Run a Redis Cluster to compare with, until Ctrl-C
     RedisCluster(redis_cluster::Flags),
 }
 
@@ -55,16 +55,16 @@ enum Verb {
 struct Increments {
     #[command(flatten)]
     load: load::Flags,
-    /// How long
+    /// Duration of the run
     #[arg(long, default_value_t = 10)]
     seconds: u64,
-    /// Instants of faults, a line each: nanoseconds of CLOCK_BOOTTIME and what happened; read at the end
+    /// File with one fault per line: nanoseconds of CLOCK_BOOTTIME and a label; read at the end
     #[arg(long)]
     marks: Option<PathBuf>,
-    /// How long after a mark its consequences are looked for
+    /// Time after a mark in which an outage is attributed to it
     #[arg(long, value_name = "SECONDS", default_value_t = 15)]
     window: u64,
-    /// Where reports and raw files go
+    /// Directory for reports, plots and raw data
     #[arg(long)]
     out: PathBuf,
 }
@@ -73,50 +73,52 @@ struct Increments {
 struct Kills {
     #[command(flatten)]
     load: load::Flags,
-    /// The list of processes: PORT PID a line, rewritten at each start
+    /// File with PORT PID on each line, kept current by `capstan dev` or `redis-cluster`
     #[arg(long)]
     pids: PathBuf,
     /// The shards whose primaries are killed in turn, counted from 0 in the order of their slots; all of them by default
     #[arg(long, value_delimiter = ',')]
     shards: Vec<usize>,
-    /// How many kills
+    /// Number of kills
     #[arg(long, default_value_t = 30)]
     kills: usize,
-    /// The least number of seconds from one kill to the next
+    /// Minimum time between two kills
     #[arg(long, value_name = "SECONDS", default_value_t = 5)]
     every: u64,
-    /// The run ends if a shard has no served primary with a replica for so long
+    /// Fail if a shard has no serving primary with a replica in sync for this long
     #[arg(long, value_name = "SECONDS", default_value_t = 90)]
     ready_within: u64,
-    /// Kill although there are no replicas: all data is lost, and the times are those of a restart
+    /// Kill primaries that have no replica; the times are then those of a restart
     #[arg(long)]
     without_replicas: bool,
-    /// How long after a kill its consequences are looked for
+    /// Time after a kill in which an outage is attributed to it
     #[arg(long, value_name = "SECONDS", default_value_t = 30)]
     window: u64,
-    /// Where reports and raw files go
+    /// Directory for reports, plots and raw data
     #[arg(long)]
     out: PathBuf,
 }
 
 fn main() -> ExitCode {
-    let verb = Args::parse().verb;
-    let runtime = match &verb {
-        Verb::Increments(_) | Verb::Kills(_) | Verb::Mark { .. } => {
+    let command = Args::parse().command;
+    let runtime = match &command {
+        Command::Increments(_) | Command::Kills(_) | Command::Mark { .. } => {
             tokio::runtime::Builder::new_multi_thread().worker_threads(2).enable_all().build()
         }
-        Verb::Count(_) | Verb::RedisCluster(_) => {
+        Command::Count(_) | Command::RedisCluster(_) => {
             tokio::runtime::Builder::new_current_thread().enable_all().build()
         }
     };
     let ended = runtime.map_err(|why| why.to_string()).and_then(|runtime| {
         runtime.block_on(async {
-            match verb {
-                Verb::Count(flags) => count::run(flags).await,
-                Verb::Increments(args) => run::increments(args).await,
-                Verb::Kills(args) => run::kills(args).await,
-                Verb::Mark { file, label } => marks::add(&file, &label).map_err(|why| why.to_string()),
-                Verb::RedisCluster(flags) => redis_cluster::run(flags).await.map_err(|why| why.to_string()),
+            match command {
+                Command::Count(flags) => count::run(flags).await,
+                Command::Increments(args) => run::increments(args).await,
+                Command::Kills(args) => run::kills(args).await,
+                Command::Mark { file, label } => marks::add(&file, &label).map_err(|why| why.to_string()),
+                Command::RedisCluster(flags) => {
+                    redis_cluster::run(flags).await.map_err(|why| why.to_string())
+                }
             }
         })
     });

@@ -22,7 +22,8 @@ pub(crate) fn read(text: &str) -> Result<Vec<Mark>, String> {
     let lines = text.lines().enumerate().filter(|(_, line)| !line.trim().is_empty());
     let mark = |(number, line): (usize, &str)| {
         let (at, label) = line.split_once(' ').unwrap_or((line, ""));
-        let at = at.parse().map_err(|_| format!("line {}: '{at}' is no instant", number + 1))?;
+        let at =
+            at.parse().map_err(|_| format!("line {}: '{at}' is not a time in nanoseconds", number + 1))?;
         Ok(Mark { at: Boot(at), label: label.to_owned() })
     };
     lines.map(mark).collect()

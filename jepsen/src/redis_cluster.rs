@@ -1,8 +1,9 @@
 //! A cluster of Debian's redis-server beside which ours is measured: primaries and one replica of each, every process by
-//! its own folder, started again when it ends, and listed in `DIR/pids` as `capstan dev` lists its own.
+//! its own directory, started again when it ends, and listed in `DIR/pids` as `capstan dev` lists its own.
 
 use crate::facts;
-use capstan_jepsen::connection::{CallError, Connection, Options};
+use capstan_jepsen::connection::{CallError, Options};
+use capstan_jepsen::resp::info_field;
 use capstan_proto::slot::SLOTS;
 use std::collections::BTreeMap;
 use std::io;
@@ -19,23 +20,23 @@ const LOOK_EVERY: Duration = Duration::from_millis(50);
 /// What is started, and where.
 #[derive(Debug, Clone, clap::Args)]
 pub(crate) struct Flags {
-    /// The first port; the others follow, and each one's bus is 10000 above it
+    /// First port; the others follow, and each cluster bus port is 10000 higher
     #[arg(long, default_value_t = 7400)]
     port: u16,
-    /// Where its folders, logs and the list of processes go
+    /// Directory for the data, the logs and the list of processes
     #[arg(long, default_value = "./redis-cluster")]
     dir: PathBuf,
-    /// Primaries; each has one replica
+    /// Number of primaries; each has one replica
     #[arg(long, default_value_t = 3)]
     shards: u16,
     /// cluster-node-timeout in milliseconds
     #[arg(long, default_value_t = 5000)]
     node_timeout: u64,
-    /// A process that ended is started again after so many milliseconds. A primary that is back before its replica is
+    /// Milliseconds before a process that has exited is restarted. A primary that is back before its replica is
     /// elected stays primary, without any data
     #[arg(long, default_value_t = 15_000)]
     respawn_after: u64,
-    /// The program
+    /// The redis-server program
     #[arg(long, default_value = "redis-server")]
     redis: PathBuf,
 }
@@ -120,11 +121,11 @@ async fn keep(flags: Flags, port: u16, mut child: Child, pids: Arc<Pids>) {
     loop {
         let ended = child.wait().await;
         pids.set(port, None);
-        eprintln!("the process at port {port} ended: {ended:?}");
+        eprintln!("the process at port {port} exited: {ended:?}");
         tokio::time::sleep(Duration::from_millis(flags.respawn_after)).await;
         match spawn(&flags, port) {
             Ok(again) => child = again,
-            Err(why) => return eprintln!("the process at port {port} cannot be started again: {why}"),
+            Err(why) => return eprintln!("the process at port {port} cannot be restarted: {why}"),
         }
         pids.set(port, child.id());
     }
@@ -140,10 +141,9 @@ async fn ask(port: u16, args: &[&str]) -> Result<String, CallError> {
 
 /// Asks for something that must be done.
 async fn must(port: u16, args: &[&str]) -> Result<(), String> {
-    let mut connection =
-        Connection::open(&address(port), &Options::default()).await.map_err(|error| error.to_string())?;
-    let reply = connection.call(args).await.map_err(|error| error.to_string())?;
-    if reply.is_ok() { Ok(()) } else { Err(format!("{args:?} at port {port} gave {reply:?}")) }
+    let reply =
+        facts::call(&address(port), &Options::default(), args).await.map_err(|why| why.to_string())?;
+    if reply.is_ok() { Ok(()) } else { Err(format!("{args:?} at port {port} returned {reply:?}")) }
 }
 
 async fn until(mut so: impl AsyncFnMut() -> bool) {
@@ -158,7 +158,7 @@ async fn form(ports: &[u16], shards: usize) -> Result<(), String> {
     for port in ports {
         until(async || ask(*port, &["PING"]).await.is_ok()).await;
     }
-    if !is_whole(ports, shards).await {
+    if !is_formed(ports, shards).await {
         for (at, port) in ports.iter().enumerate() {
             // Refused on a second start: it is set already.
             let _ = must(*port, &["CLUSTER", "SET-CONFIG-EPOCH", &(at + 1).to_string()]).await;
@@ -174,7 +174,7 @@ async fn form(ports: &[u16], shards: usize) -> Result<(), String> {
             until(async || must(*port, &["CLUSTER", "REPLICATE", &primary]).await.is_ok()).await;
         }
     }
-    until(async || is_whole(ports, shards).await).await;
+    until(async || is_formed(ports, shards).await).await;
     Ok(())
 }
 
@@ -184,12 +184,12 @@ fn slots_of(shard: usize, shards: usize) -> (usize, usize) {
     (slots * shard / shards, slots * (shard + 1) / shards - 1)
 }
 
-async fn is_whole(ports: &[u16], shards: usize) -> bool {
+async fn is_formed(ports: &[u16], shards: usize) -> bool {
     let mut primaries = 0;
     for port in ports {
         let info = ask(*port, &["CLUSTER", "INFO"]).await.unwrap_or_default();
-        let ok = facts::field(&info, "cluster_state") == Some("ok");
-        if !ok || facts::field(&info, "cluster_known_nodes") != Some(&ports.len().to_string()) {
+        let ok = info_field(&info, "cluster_state") == Some("ok");
+        if !ok || info_field(&info, "cluster_known_nodes") != Some(&ports.len().to_string()) {
             return false;
         }
         let replication = ask(*port, &["INFO", "replication"]).await.unwrap_or_default();

@@ -133,7 +133,7 @@ pub(crate) fn summary_of(outages: &[Outage]) -> String {
 pub(crate) fn counts(counts: &Counts, totals: &Totals, seconds: f64) -> Vec<String> {
     vec![
         format!(
-            "{} acknowledged in {seconds:.1} s: {:.0} a second; {} unknown, {} refused, {} redirected, {} not sent, {} other errors",
+            "{} acknowledged in {seconds:.1} s: {:.0} per second; {} unknown, {} refused, {} redirected, {} not sent, {} other errors",
             counts.acknowledged,
             counts.acknowledged as f64 / seconds,
             counts.unknown,

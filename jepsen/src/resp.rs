@@ -138,6 +138,12 @@ impl Value {
     }
 }
 
+/// The value of the line `name:value` of INFO.
+#[must_use]
+pub fn info_field<'a>(info: &'a str, name: &str) -> Option<&'a str> {
+    info.lines().find_map(|line| line.strip_prefix(name)?.strip_prefix(':')).map(str::trim)
+}
+
 /// Appends a command as clients send it: an array of bulk strings.
 pub fn encode_command<A: AsRef<[u8]>>(args: &[A], out: &mut Vec<u8>) {
     header(b'*', args.len(), out);

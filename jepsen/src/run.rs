@@ -4,7 +4,7 @@ use crate::kill::{Kill, Plan, Replicas};
 use crate::ledger::{Ledger, Verdict};
 use crate::load::{Flags, Load, Shared};
 use crate::report::{self, Outage, Totals};
-use crate::{Increments, Kills, facts, marks, shards, svg};
+use crate::{Increments, Kills, facts, marks, plots, shards};
 use capstan_jepsen::cluster::ClusterClient;
 use capstan_proto::env::{Boot, Clock, Random, RealClock, RealRandom};
 use serde::Serialize;
@@ -82,9 +82,9 @@ impl<'a> Run<'a> {
             ));
         }
         let flags = self.flags;
-        let rate = if flags.rate == 0 { "no limit".to_owned() } else { format!("{} a second", flags.rate) };
+        let rate = if flags.rate == 0 { "no limit".to_owned() } else { format!("{} per second", flags.rate) };
         self.say(format!(
-            "{} clients with a connection to each of {shards} shards, {keys} keys, rate: {rate}, at most {} commands at once",
+            "{} clients with a connection to each of {shards} shards, {keys} keys, rate: {rate}, pipeline depth {}",
             flags.clients, flags.pipeline
         ));
         self.say(format!(
@@ -99,7 +99,7 @@ impl<'a> Run<'a> {
         let shared = load.end().await;
         let seconds = end.since(shared.begun()).as_secs_f64();
         let verdicts = read_all(self.flags, &shared).await?;
-        let (counts, totals) = (shared.counts(), report::totals(&verdicts));
+        let (counts, totals) = (*shared.counts(), report::totals(&verdicts));
         let outages = report::outages(&shared, kills, end, window);
         if !outages.is_empty() {
             report::table(&outages).into_iter().for_each(|line| self.say(line));
@@ -111,7 +111,7 @@ impl<'a> Run<'a> {
             self.say(format!("shard {shard}: longest silence of the whole run {ms:.1} ms"));
         }
         if let Some(error) = shared.strange() {
-            self.say(format!("the first error that no client expects: {error}"));
+            self.say(format!("first unexpected error: {error}"));
         }
         let silences: Vec<f64> = outages.iter().map(|outage| outage.longest_silence_ms).collect();
         let summary = Summary {
@@ -159,10 +159,10 @@ impl<'a> Run<'a> {
             let title = "Longest time without an acknowledged operation on the shard's keys, from SIGKILL";
             std::fs::write(
                 self.out.join("silences.svg"),
-                svg::bars(title, &bars, summary.median_silence_ms),
+                plots::bars(title, &bars, summary.median_silence_ms)?,
             )?;
         }
-        std::fs::write(self.out.join("rates.svg"), rates(shared, kills, end))?;
+        std::fs::write(self.out.join("rates.svg"), rates(shared, kills, end)?)?;
         std::fs::write(self.out.join("report.txt"), self.lines.join("\n") + "\n")
     }
 }
@@ -181,7 +181,7 @@ fn write_acknowledgements(shared: &Shared, kills: &[Kill], mut file: impl Write)
     file.flush()
 }
 
-fn rates(shared: &Shared, kills: &[Kill], end: Boot) -> String {
+fn rates(shared: &Shared, kills: &[Kill], end: Boot) -> io::Result<String> {
     let per_second = 1000.0 / SPAN_MS as f64;
     let shard = |shard| {
         let counts = shared.timeline(shard).counts(shared.begun(), end, SPAN_MS);
@@ -190,7 +190,7 @@ fn rates(shared: &Shared, kills: &[Kill], end: Boot) -> String {
     let shards: Vec<Vec<f64>> = (0..shared.shards.len()).map(shard).collect();
     let marks: Vec<(usize, f64)> =
         kills.iter().map(|kill| (kill.shard, kill.at.since(shared.begun()).as_secs_f64())).collect();
-    svg::rates("Acknowledged operations a second, by shard", &shards, SPAN_MS as f64 / 1000.0, &marks)
+    plots::rates("Acknowledged operations per second, by shard", &shards, SPAN_MS as f64 / 1000.0, &marks)
 }
 
 /// Reads every key, once nobody writes any more.
@@ -250,7 +250,7 @@ pub(crate) async fn kills(args: Kills) -> Result<(), String> {
     let count = load.shared.shards.len();
     let chosen = if args.shards.is_empty() { (0..count).collect() } else { args.shards.clone() };
     if let Some(shard) = chosen.iter().find(|shard| **shard >= count) {
-        return Err(format!("there is no shard {shard}: the cluster has {count}, from 0"));
+        return Err(format!("shard {shard} does not exist: the cluster has {count} shards, numbered from 0"));
     }
     tokio::time::sleep(WARM_UP).await;
     let plan = Plan {
@@ -269,12 +269,12 @@ pub(crate) async fn kills(args: Kills) -> Result<(), String> {
         replicas: if args.without_replicas { Replicas::None } else { Replicas::Needed },
     };
     let mut killed = Vec::new();
-    let told = |kill: &Kill| {
+    let told = |kill: Kill| {
         println!("SIGKILL to {} (process {}), primary of shard {}", kill.node, kill.pid, kill.shard);
-        killed.push(kill.clone());
+        killed.push(kill);
     };
     let ended = plan.run(&load.shared, told).await;
     // What was seen until then is written down, however it ended.
     run.finish(load, &killed, Duration::from_secs(args.window)).await?;
-    ended.map(drop)
+    ended
 }
