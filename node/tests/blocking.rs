@@ -8,8 +8,7 @@ use capstan_node::store::object::{End, list};
 use capstan_node::store::{Access, Change, Data, Locked};
 use capstan_proto::env::{Boot, UnixMs};
 use capstan_proto::slot::Slot;
-use std::io::Write;
-use wire::{Client, Node, Value, wait_until};
+use wire::{Client, Node, Parts, Value, wait_until};
 
 /// Sends a command that waits, and returns once the node counts `waiting` of them.
 fn block(node: &Node, command: &str, waiting: usize) -> Client {
@@ -19,25 +18,21 @@ fn block(node: &Node, command: &str, waiting: usize) -> Client {
     client
 }
 
-fn texts(value: Value) -> Vec<String> {
-    value.texts()
-}
-
 #[test]
 fn those_who_wait_are_served_in_the_order_in_which_they_came() {
     let node = Node::start(&[]);
     let mut waiting: Vec<Client> = (1..=5).map(|n| block(&node, "BLPOP list 0", n)).collect();
     // One command feeds three of them, and nothing of what they took is seen in its wake.
-    assert_eq!(node.client().ask("RPUSH list a b c"), Value::Int(3));
+    assert_eq!(node.client().ask("RPUSH list a b c"), Value::Integer(3));
     for (client, element) in waiting.iter_mut().zip(["a", "b", "c"]) {
-        assert_eq!(texts(client.read().expect("served")), ["list", element]);
+        assert_eq!(client.read().expect("served").texts(), ["list", element]);
     }
-    assert_eq!(node.client().ask("LLEN list"), Value::Int(0));
-    assert_eq!(node.client().ask("RPUSH list d e f"), Value::Int(3));
+    assert_eq!(node.client().ask("LLEN list"), Value::Integer(0));
+    assert_eq!(node.client().ask("RPUSH list d e f"), Value::Integer(3));
     for (client, element) in waiting[3..].iter_mut().zip(["d", "e"]) {
-        assert_eq!(texts(client.read().expect("served")), ["list", element]);
+        assert_eq!(client.read().expect("served").texts(), ["list", element]);
     }
-    assert_eq!(texts(node.client().ask("LRANGE list 0 -1")), ["f"]);
+    assert_eq!(node.client().ask("LRANGE list 0 -1").texts(), ["f"]);
     wait_until("nobody waits", || node.core.blocking.count() == 0);
 }
 
@@ -48,8 +43,8 @@ fn a_client_that_has_left_takes_nothing_with_it() {
     drop(gone);
     wait_until("its wait has ended", || node.core.blocking.count() == 0);
     let mut waiting = block(&node, "BRPOP list 0", 1);
-    assert_eq!(node.client().ask("RPUSH list a"), Value::Int(1));
-    assert_eq!(texts(waiting.read().expect("served")), ["list", "a"]);
+    assert_eq!(node.client().ask("RPUSH list a"), Value::Integer(1));
+    assert_eq!(waiting.read().expect("served").texts(), ["list", "a"]);
 }
 
 #[test]
@@ -69,12 +64,12 @@ fn a_client_that_leaves_with_much_behind_its_waiting_command_takes_nothing_with_
     let node = Node::start(&[]);
     for behind in [70_000, 3_000_000] {
         let mut gone = block(&node, "BLPOP list 0", 1);
-        gone.stream.write_all(&b"SET k v\n".repeat(behind / 8)).expect("it is taken");
+        gone.0.send(&b"SET k v\n".repeat(behind / 8)).expect("it is taken");
         drop(gone);
         wait_until("its wait has ended", || node.core.blocking.count() == 0);
-        assert_eq!(node.client().ask("RPUSH list a"), Value::Int(1));
-        assert_eq!(node.client().ask("LPOP list").text(), "a");
-        assert_eq!(node.client().ask("EXISTS k"), Value::Int(0), "nothing behind it is executed");
+        assert_eq!(node.client().ask("RPUSH list a"), Value::Integer(1));
+        assert_eq!(node.client().ask("LPOP list").string(), "a");
+        assert_eq!(node.client().ask("EXISTS k"), Value::Integer(0), "nothing behind it is executed");
     }
 }
 
@@ -92,7 +87,7 @@ fn an_element_that_is_pushed_while_its_taker_leaves_stays() {
     data.apply(key, Change::List(list::Change::Push { end: End::Left, value: b"a" }));
     assert!(data.has_ready());
     blocking::serve(lanes, node.core.serving.tenure(Boot(0)), data);
-    assert_eq!(node.client().ask("LPOP list").text(), "a");
+    assert_eq!(node.client().ask("LPOP list").string(), "a");
 }
 
 #[test]
@@ -101,7 +96,7 @@ fn a_client_that_sends_without_end_while_it_waits_is_cut_off() {
     let mut waiting = block(&node, "BLPOP list 0", 1);
     let piece = b"SET k v\n".repeat(8192);
     // It may be closed before everything is sent.
-    let _ = (0..64).try_for_each(|_| waiting.stream.write_all(&piece));
+    let _ = (0..64).try_for_each(|_| waiting.0.send(&piece));
     assert!(waiting.is_closed());
     wait_until("its wait has ended", || node.core.blocking.count() == 0);
     assert_eq!(node.client().info_field("client_query_buffer_limit_disconnections"), "1");
@@ -113,11 +108,11 @@ fn what_is_sent_behind_a_waiting_command_runs_after_it() {
     let mut waiting = block(&node, "BLPOP list 0", 1);
     waiting.send("SET k v");
     waiting.send("GET k");
-    assert_eq!(node.client().ask("EXISTS k"), Value::Int(0));
+    assert_eq!(node.client().ask("EXISTS k"), Value::Integer(0));
     node.client().ask("LPUSH list a");
-    assert_eq!(texts(waiting.read().expect("served")), ["list", "a"]);
+    assert_eq!(waiting.read().expect("served").texts(), ["list", "a"]);
     assert_eq!(waiting.read(), Ok(Value::Simple("OK".into())));
-    assert_eq!(waiting.read().expect("an answer").text(), "v");
+    assert_eq!(waiting.read().expect("an answer").string(), "v");
 }
 
 #[test]
@@ -127,11 +122,11 @@ fn a_chain_of_moves_is_served_in_one_go() {
     let mut last = block(&node, "BLPOP c 0", 1);
     let mut second = block(&node, "BLMOVE b c LEFT RIGHT 0", 2);
     let mut first = block(&node, "BRPOPLPUSH a b 0", 3);
-    assert_eq!(node.client().ask("RPUSH a x"), Value::Int(1));
-    assert_eq!(first.read().expect("served").text(), "x");
-    assert_eq!(second.read().expect("served").text(), "x");
-    assert_eq!(texts(last.read().expect("served")), ["c", "x"]);
-    assert_eq!(node.client().ask("EXISTS a b c"), Value::Int(0));
+    assert_eq!(node.client().ask("RPUSH a x"), Value::Integer(1));
+    assert_eq!(first.read().expect("served").string(), "x");
+    assert_eq!(second.read().expect("served").string(), "x");
+    assert_eq!(last.read().expect("served").texts(), ["c", "x"]);
+    assert_eq!(node.client().ask("EXISTS a b c"), Value::Integer(0));
 }
 
 #[test]
@@ -147,8 +142,8 @@ fn a_wait_in_a_transaction_is_none_and_what_a_transaction_pushes_is_served_at_it
     client.ok("MULTI");
     client.ask("RPUSH {t}list a b");
     client.ask("LPOP {t}list");
-    assert_eq!(client.ask("EXEC").items()[1].text(), "a");
-    assert_eq!(texts(waiting.read().expect("served")), ["{t}list", "b"]);
+    assert_eq!(client.ask("EXEC").list()[1].string(), "a");
+    assert_eq!(waiting.read().expect("served").texts(), ["{t}list", "b"]);
 }
 
 #[test]
@@ -158,10 +153,10 @@ fn a_value_of_another_type_leaves_them_waiting() {
     let mut zset = block(&node, "BZPOPMIN k 0", 2);
     node.client().ask("SET k v");
     node.client().ask("DEL k");
-    assert_eq!(node.client().ask("ZADD k 1.5 m"), Value::Int(1));
-    assert_eq!(texts(zset.read().expect("served")), ["k", "m", "1.5"]);
-    assert_eq!(node.client().ask("RPUSH k a"), Value::Int(1));
-    assert_eq!(texts(list.read().expect("served")), ["k", "a"]);
+    assert_eq!(node.client().ask("ZADD k 1.5 m"), Value::Integer(1));
+    assert_eq!(zset.read().expect("served").texts(), ["k", "m", "1.5"]);
+    assert_eq!(node.client().ask("RPUSH k a"), Value::Integer(1));
+    assert_eq!(list.read().expect("served").texts(), ["k", "a"]);
 }
 
 #[test]
@@ -171,12 +166,12 @@ fn rename_copy_and_swapdb_bring_elements_too() {
     let mut waiting = block(&node, "BLPOP {t}k 0", 1);
     client.ask("RPUSH {t}other a");
     client.ok("RENAME {t}other {t}k");
-    assert_eq!(texts(waiting.read().expect("served")), ["{t}k", "a"]);
+    assert_eq!(waiting.read().expect("served").texts(), ["{t}k", "a"]);
     let mut waiting = block(&node, "BLPOP k 0", 1);
     client.ok("SELECT 1");
     client.ask("RPUSH k b");
     client.ok("SWAPDB 0 1");
-    assert_eq!(texts(waiting.read().expect("served")), ["k", "b"]);
+    assert_eq!(waiting.read().expect("served").texts(), ["k", "b"]);
 }
 
 #[test]
@@ -191,32 +186,32 @@ fn a_time_that_is_over_and_client_unblock_end_a_wait() {
         ("ERROR", Value::Error("UNBLOCKED client unblocked via CLIENT UNBLOCK".into())),
     ] {
         let mut waiting = node.client();
-        let id = waiting.ask("CLIENT ID").text();
+        let id = waiting.ask("CLIENT ID").string();
         waiting.send("BLPOP nokey 0");
         wait_until("blocked", || node.core.blocking.count() == 1);
         assert_eq!(client.info_field("blocked_clients"), "1");
         wait_until("it is listed as blocked", || {
-            let list = client.ask("CLIENT LIST").text();
+            let list = client.ask("CLIENT LIST").string();
             list.lines().any(|line| line.starts_with(&format!("id={id} ")) && line.contains(" flags=b "))
         });
-        assert_eq!(client.ask(&format!("CLIENT UNBLOCK {id} {how}")), Value::Int(1));
+        assert_eq!(client.ask(&format!("CLIENT UNBLOCK {id} {how}")), Value::Integer(1));
         assert_eq!(waiting.read(), Ok(answer));
-        assert_eq!(client.ask(&format!("CLIENT UNBLOCK {id}")), Value::Int(0));
+        assert_eq!(client.ask(&format!("CLIENT UNBLOCK {id}")), Value::Integer(0));
         wait_until("nobody waits", || node.core.blocking.count() == 0);
     }
     // What nobody waits for any more stays.
     client.ask("RPUSH nokey a");
-    assert_eq!(client.ask("LLEN nokey"), Value::Int(1));
+    assert_eq!(client.ask("LLEN nokey"), Value::Integer(1));
 }
 
 #[test]
 fn a_killed_client_and_the_end_of_the_node_end_a_wait() {
     let mut node = Node::start(&[]);
     let mut waiting = node.client();
-    let id = waiting.ask("CLIENT ID").text();
+    let id = waiting.ask("CLIENT ID").string();
     waiting.send("BLPOP nokey 0");
     wait_until("blocked", || node.core.blocking.count() == 1);
-    assert_eq!(node.client().ask(&format!("CLIENT KILL ID {id}")), Value::Int(1));
+    assert_eq!(node.client().ask(&format!("CLIENT KILL ID {id}")), Value::Integer(1));
     assert!(waiting.is_closed());
     wait_until("nobody waits", || node.core.blocking.count() == 0);
     let mut waiting = block(&node, "BLPOP nokey 0", 1);
@@ -238,7 +233,7 @@ fn when_the_role_changes_or_the_slot_leaves_those_who_wait_are_told() {
     assert!(matches!(leaves.read(), Ok(Value::Error(_))), "the way to the slot's owner");
     assert_eq!(node.core.blocking.count(), 1);
     blocking::release_all(&node.core, Why::RoleChanged);
-    let Ok(Value::Error(text)) = stays.read() else { panic!("no error") };
+    let text = stays.read().expect("an answer").error().expect("an error");
     assert!(text.starts_with("UNBLOCKED force unblock from blocking operation"), "{text}");
 }
 
@@ -272,7 +267,7 @@ fn many_pushers_and_many_who_wait_lose_and_double_nothing() {
     taken.sort();
     taken.dedup();
     assert_eq!((all, taken.len()), (4 * EACH, 4 * EACH));
-    assert_eq!(node.client().ask("DBSIZE"), Value::Int(0));
+    assert_eq!(node.client().ask("DBSIZE"), Value::Integer(0));
 }
 
 #[test]
@@ -283,5 +278,5 @@ fn a_reply_that_the_client_does_not_want_is_not_sent_although_it_had_to_be_waite
     client.send("BLPOP list 0");
     wait_until("blocked", || node.core.blocking.count() == 1);
     node.client().ask("RPUSH list a");
-    assert_eq!(client.ask("PING shown").text(), "shown");
+    assert_eq!(client.ask("PING shown").string(), "shown");
 }

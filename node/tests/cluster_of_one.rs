@@ -3,7 +3,7 @@
 mod wire;
 
 use std::process::Command;
-use wire::Node;
+use wire::{Node, Parts};
 
 /// Runs `redis-cli --cluster VERB ADDRESS MORE...`; its exit code and what it printed.
 fn manager(node: &Node, verb: &str, more: &[&str]) -> (bool, String) {
@@ -37,7 +37,7 @@ fn a_node_alone_keeps_its_id_with_its_folder_and_draws_one_without() {
     let flags = [("dir", dir.path().to_str().expect("text"))];
     let id = |flags: &[(&str, &str)]| {
         let mut node = Node::start(flags);
-        let id = node.client().ask("CLUSTER MYID").text();
+        let id = node.client().ask("CLUSTER MYID").string();
         node.stop().expect("a clean stop");
         id
     };
@@ -50,9 +50,9 @@ fn a_node_alone_tells_its_port_and_what_it_is_told_to_announce() {
     let node = Node::start(&[]);
     let mut client = node.client();
     let port = node.address.port();
-    let nodes = client.ask("CLUSTER NODES").text();
+    let nodes = client.ask("CLUSTER NODES").string();
     assert!(nodes.contains(&format!(" 127.0.0.1:{port}@")), "{nodes}");
     client.ask("CONFIG SET cluster-announce-ip 10.1.2.3 cluster-announce-port 7777");
-    let nodes = client.ask("CLUSTER NODES").text();
+    let nodes = client.ask("CLUSTER NODES").string();
     assert!(nodes.contains(" 10.1.2.3:7777@"), "{nodes}");
 }

@@ -9,9 +9,8 @@ use capstan_proto::env::Boot;
 use capstan_proto::ids::{Incarnation, NodeId, Position, ShardEpoch, SpawnToken};
 use capstan_proto::level::Level;
 use std::io::{Read, Write};
-use std::net::TcpStream;
 use std::sync::atomic::Ordering::Relaxed;
-use wire::{Node, PATIENCE, Value, wait_until};
+use wire::{Node, Parts, Value, wait_until};
 
 fn logged() -> Node {
     let node = Node::start(&[]);
@@ -60,8 +59,7 @@ fn every_write_that_was_answered_is_in_the_log_in_the_order_of_its_key() {
 #[test]
 fn a_long_pipeline_of_writes_reads_and_a_goodbye_is_answered_in_order_to_its_last_byte() {
     let node = logged();
-    let mut stream = TcpStream::connect(node.address).expect("a node");
-    stream.set_read_timeout(Some(PATIENCE)).expect("a socket");
+    let mut stream = node.client().0.stream;
     let mut request = Vec::new();
     let mut want = Vec::new();
     for i in 0..20_000u32 {
@@ -83,8 +81,7 @@ fn a_client_that_does_not_read_its_replies_bounds_what_waits_and_gets_all_of_it_
     let node = logged();
     let mut client = node.client();
     client.ok(&format!("SET big {}", "x".repeat(100_000)));
-    let mut stream = TcpStream::connect(node.address).expect("a node");
-    stream.set_read_timeout(Some(PATIENCE)).expect("a socket");
+    let mut stream = node.client().0.stream;
     let rounds = 300usize;
     let mut writing = stream.try_clone().expect("a socket");
     let writer = std::thread::spawn(move || {
@@ -114,12 +111,12 @@ fn another_name_for_a_large_value_is_one_short_entry_of_the_log() {
     node.core.lanes.tagging().raise_level(Level::NEWEST);
     let mut client = node.client();
     let members: String = (0..5000).map(|i| format!(" {i}")).collect();
-    assert_eq!(client.ask(&format!("SADD {{t}}a{members}")), Value::Int(5000));
+    assert_eq!(client.ask(&format!("SADD {{t}}a{members}")), Value::Integer(5000));
     client.ok("RENAME {t}a {t}b");
     let all = frames(&node);
     let last = all.last().expect("its frame");
     assert!(last.entries().count() == 1 && last.body().len() < 100, "{} bytes", last.body().len());
-    assert_eq!(client.ask("SCARD {t}b"), Value::Int(5000));
+    assert_eq!(client.ask("SCARD {t}b"), Value::Integer(5000));
 }
 
 #[test]
@@ -127,14 +124,14 @@ fn wait_is_answered_by_the_acknowledgement_of_a_replica() {
     let node = logged();
     let mut client = node.client();
     client.ok("SET a 1");
-    assert_eq!(client.ask("WAIT 1 20"), Value::Int(0));
+    assert_eq!(client.ask("WAIT 1 20"), Value::Integer(0));
     let life = Incarnation { counter: 1, token: SpawnToken([0; 16]) };
     let follower = node.core.log.follow(NodeId([1; 20]), life, FollowerOut::new(tokio::io::sink()));
     let waiter = std::thread::spawn(move || client.ask("WAIT 1 0"));
     let mut other = node.client();
-    wait_until("the client waits", || other.ask("PING").text() == "PONG");
+    wait_until("the client waits", || other.ask("PING").string() == "PONG");
     follower.acked(node.core.log.last().batch.0, 0);
-    assert_eq!(waiter.join().expect("answered"), Value::Int(1));
+    assert_eq!(waiter.join().expect("answered"), Value::Integer(1));
 }
 
 #[test]
@@ -152,7 +149,7 @@ fn what_a_client_has_waited_for_is_answered_when_its_removal_is_in_the_log() {
             matches!(change, capstan_node::store::Change::List(list::Change::Pop { .. }))
         });
         assert_eq!(pops.count(), round + 1);
-        assert_eq!(pushing.read(), Ok(Value::Int(1)));
+        assert_eq!(pushing.read(), Ok(Value::Integer(1)));
         wait_until("nobody waits", || node.core.blocking.count() == 0);
     }
 }
@@ -164,8 +161,7 @@ fn a_pipeline_behind_a_write_is_executed_no_faster_than_its_replies_are_taken() 
     let mut client = node.client();
     client.ok(&format!("SET big {}", "x".repeat(100_000)));
     let before = node.core.stats.processed.load(Relaxed);
-    let mut greedy = TcpStream::connect(node.address).expect("a node");
-    greedy.set_read_timeout(Some(PATIENCE)).expect("a socket");
+    let mut greedy = node.client().0.stream;
     greedy.write_all(format!("SET a 1\r\n{}", "GET big\r\n".repeat(READS)).as_bytes()).expect("sent");
     greedy.read_exact(&mut [0; 5]).expect("the answer of SET");
     let mut reply = vec![0; 9 + 100_000 + 2];

@@ -8,12 +8,12 @@ use capstan_node::store::{Busy, Change, Data, Effect, Lanes, Locked, Patience};
 use capstan_proto::env::{Boot, Clock, RealClock, UnixMs};
 use capstan_proto::ids::ShardEpoch;
 use capstan_proto::slot::Slot;
-use std::io::{Read, Write};
+use std::io::Read;
 use std::sync::atomic::{AtomicBool, AtomicU32, AtomicUsize, Ordering::SeqCst};
 use std::sync::{Arc, mpsc};
 use std::task::{Context, Waker};
 use std::time::Duration;
-use wire::{Client, Node, PATIENCE, Value, settings, wait_until};
+use wire::{Client, Node, PATIENCE, Parts, Value, settings, wait_until};
 
 /// More than the node has workers: if each of them stopped one, nobody would be left.
 const CLIENTS: usize = 5;
@@ -34,11 +34,11 @@ fn what_looks_at_the_whole_node_is_answered_while_a_long_command_holds_a_lane() 
     let held = node.core.lanes.lock_long(lane(&node, "a"));
     for client in &mut clients(&node) {
         assert!(client.info("").iter().any(|(field, value)| field == "db0" && value.starts_with("keys=2,")));
-        assert_eq!(client.ask("DBSIZE"), Value::Int(2));
-        assert_eq!(client.ask("RANDOMKEY").text(), "b", "the other one cannot be looked at");
+        assert_eq!(client.ask("DBSIZE"), Value::Integer(2));
+        assert_eq!(client.ask("RANDOMKEY").string(), "b", "the other one cannot be looked at");
         client.ok("CONFIG RESETSTAT");
         // A scan ends its call before the lane, and does not begin the next one there.
-        let next = client.ask("SCAN 0 COUNT 1000").items()[0].text();
+        let next = client.ask("SCAN 0 COUNT 1000").list()[0].string();
         assert_ne!(next, "0");
         client.send(&format!("SCAN {next} COUNT 1000"));
     }
@@ -111,7 +111,7 @@ fn a_write_is_answered_while_a_long_command_of_another_lane_has_written_and_goes
     held.apply(&Effect { slot, db: 0, key, change: Change::set(b"1", None) });
     node.client().ok("SET b 1");
     drop(held);
-    assert_eq!(node.client().ask("GET a").text(), "1");
+    assert_eq!(node.client().ask("GET a").string(), "1");
 }
 
 /// A list that takes long to search, in a lane before the last one.
@@ -166,7 +166,7 @@ fn who_waits_for_an_answer_is_not_idle_however_long_that_takes() {
     copy.send("SYNC");
     let mut admin = node.client();
     wait_until("all are under way", || {
-        let list = admin.ask("CLIENT LIST").text();
+        let list = admin.ask("CLIENT LIST").string();
         ["cmd=lpos", "cmd=keys", "cmd=sync"].iter().all(|command| list.contains(command))
     });
     // Silent for less long than the others.
@@ -179,7 +179,7 @@ fn who_waits_for_an_answer_is_not_idle_however_long_that_takes() {
     drop(held);
     assert_eq!((one.read(), all.read()), (Ok(Value::Null), Ok(Value::Array(Vec::new()))));
     let mut file = Vec::new();
-    copy.stream.read_to_end(&mut file).expect("a file");
+    copy.0.stream.read_to_end(&mut file).expect("a file");
     assert!(file.len() > 2 * MARK && file.ends_with(&file["$EOF:".len()..][..MARK]), "it was cut off");
     // Nor are they idle a moment later, for having been silent all the time.
     wait_until("they count as heard of", || {
@@ -199,14 +199,14 @@ fn a_long_command_that_is_still_waiting_for_its_lane_stops_no_worker_either() {
     let mut writers = clients(&node);
     let read = || node.core.stats.bytes_in.load(SeqCst);
     let before = read();
-    writers.iter_mut().for_each(|client| client.stream.write_all(SET).expect("sent"));
+    writers.iter_mut().for_each(|client| client.0.send(SET).expect("sent"));
     wait_until("each worker has come to the lane", || read() >= before + 2 * SET.len() as u64);
     for client in &mut clients(&node) {
         assert_eq!(client.ask("PING"), Value::Simple("PONG".into()));
     }
     drop(held);
     writers.iter_mut().for_each(|client| assert_eq!(client.read(), Ok(Value::Simple("OK".into()))));
-    assert!(keys.read().expect("an answer").items().len() <= 1);
+    assert!(keys.read().expect("an answer").list().len() <= 1);
 }
 
 /// Stops the threads, also when the test fails.
@@ -275,11 +275,11 @@ fn who_needs_several_lanes_gets_them_though_long_commands_take_turns_in_them_wit
         }
         wait_until("a lane is held", || last.load(SeqCst) != usize::MAX);
         let mut client = node.client();
-        assert_eq!(client.ask("MGET a b").items(), [Value::Null, Value::Null]);
+        assert_eq!(client.ask("MGET a b").list(), [Value::Null, Value::Null]);
         client.ok("MULTI");
-        assert_eq!(client.ask("MGET a b").text(), "QUEUED");
-        assert_eq!(client.ask("FLUSHALL").text(), "QUEUED");
-        assert_eq!(client.ask("EXEC").items().len(), 2);
+        assert_eq!(client.ask("MGET a b").string(), "QUEUED");
+        assert_eq!(client.ask("FLUSHALL").string(), "QUEUED");
+        assert_eq!(client.ask("EXEC").list().len(), 2);
     });
 }
 
@@ -337,18 +337,18 @@ fn one_pipeline_does_not_keep_its_worker_from_the_other_clients() {
         other.ask("PING");
         // Held for a moment, as far as the worker knows: it waits for the lane, and has no other client served.
         let held = node.core.lanes.lock(lane(&node, "a"));
-        first.stream.write_all(format!("SET b 1\n{}", "GET a\n".repeat(gets)).as_bytes()).expect("sent");
+        first.0.send(format!("SET b 1\n{}", "GET a\n".repeat(gets)).as_bytes()).expect("sent");
         wait_until("the pipeline has begun", || node.core.lanes.by_database()[0].keys == 2);
         other.send("INFO stats");
         let reader = std::thread::spawn(move || {
             let mut left = gets * (format!("${len}\r\n\r\n").len() + len) + "+OK\r\n".len();
             let mut chunk = vec![0; 1 << 20];
             while left > 0 {
-                left -= first.stream.read(&mut chunk).expect("replies");
+                left -= first.0.stream.read(&mut chunk).expect("replies");
             }
         });
         drop(held);
-        let stats = other.read().expect("an answer").text();
+        let stats = other.read().expect("an answer").string();
         let executed = stats.lines().find_map(|line| line.strip_prefix("total_commands_processed:"));
         let executed: usize = executed.and_then(|count| count.trim().parse().ok()).expect("a number");
         assert!(executed < gets, "answered behind all {gets} commands of the other client");

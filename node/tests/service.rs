@@ -4,8 +4,7 @@
 mod disk;
 mod wire;
 
-use std::io::Write;
-use wire::{Client, Node, Value, settings, wait_until};
+use wire::{Client, Node, Parts, Value, settings, wait_until};
 
 const PREFIX: &str = "ERR CONFIG SET failed (possibly related to argument";
 
@@ -130,24 +129,24 @@ fn a_client_is_listed_named_and_killed() {
     a.ok("CLIENT SETNAME alpha");
     a.ok("CLIENT SETINFO LIB-NAME test");
     b.ok("CLIENT SETNAME beta");
-    assert_eq!(a.ask("CLIENT GETNAME").text(), "alpha");
-    let list = a.ask("CLIENT LIST").text();
+    assert_eq!(a.ask("CLIENT GETNAME").string(), "alpha");
+    let list = a.ask("CLIENT LIST").string();
     assert_eq!(list.lines().count(), 2);
     let own = list.lines().find(|line| line.contains(" name=alpha ")).expect("listed");
     assert!(own.contains(" lib-name=test ") && own.contains(" cmd=client|list "), "{own}");
-    let id = b.ask("CLIENT ID").text();
-    assert_eq!(a.ask(&format!("CLIENT LIST ID {id}")).text().lines().count(), 1);
-    assert!(a.ask("CLIENT INFO").text().starts_with("id="));
-    assert_eq!(a.ask(&format!("CLIENT KILL ID {id}")), Value::Int(1));
+    let id = b.ask("CLIENT ID").string();
+    assert_eq!(a.ask(&format!("CLIENT LIST ID {id}")).string().lines().count(), 1);
+    assert!(a.ask("CLIENT INFO").string().starts_with("id="));
+    assert_eq!(a.ask(&format!("CLIENT KILL ID {id}")), Value::Integer(1));
     assert!(b.is_closed());
-    assert_eq!(a.ask(&format!("CLIENT KILL ID {id}")), Value::Int(0));
+    assert_eq!(a.ask(&format!("CLIENT KILL ID {id}")), Value::Integer(0));
     let mut c = node.client();
     c.ask("PING");
-    let address = c.stream.local_addr().expect("an address").to_string();
+    let address = c.0.stream.local_addr().expect("an address").to_string();
     a.ok(&format!("CLIENT KILL {address}"));
     assert!(c.is_closed());
     assert_eq!(a.error("CLIENT KILL 1.2.3.4:5"), "ERR No such client");
-    assert_eq!(a.ask("CLIENT KILL TYPE normal SKIPME no"), Value::Int(1), "killed, but answered");
+    assert_eq!(a.ask("CLIENT KILL TYPE normal SKIPME no"), Value::Integer(1), "killed, but answered");
     assert!(a.is_closed());
 }
 
@@ -157,7 +156,7 @@ fn client_reply_off_and_skip_hold_answers_back() {
     let mut client = node.client();
     client.send("CLIENT REPLY SKIP");
     client.send("PING skipped");
-    assert_eq!(client.ask("PING shown").text(), "shown");
+    assert_eq!(client.ask("PING shown").string(), "shown");
     client.send("CLIENT REPLY OFF");
     client.send("PING hidden");
     client.ok("CLIENT REPLY ON");
@@ -179,7 +178,7 @@ fn clients_beyond_maxclients_are_told_so_and_closed() {
     assert_eq!(a.info_field("rejected_connections"), "1");
     drop(b);
     wait_until("the place is free", || node.core.clients.count() == 1);
-    assert_eq!(node.client().ask("PING").text(), "PONG");
+    assert_eq!(node.client().ask("PING").string(), "PONG");
 }
 
 #[test]
@@ -192,7 +191,7 @@ fn an_idle_client_is_closed_and_a_busy_one_is_not() {
         node.core.clients.count() == 1
     });
     assert!(idle.is_closed());
-    assert_eq!(busy.ask("PING").text(), "PONG");
+    assert_eq!(busy.ask("PING").string(), "PONG");
 }
 
 #[test]
@@ -208,8 +207,8 @@ fn above_maxmemory_writes_are_refused_and_reads_and_deletes_are_not() {
         client.ask_args(&[b"SET", b"more", &value]),
         Value::Error("OOM command not allowed when used memory > 'maxmemory'.".into())
     );
-    assert_eq!(client.ask("GET key0"), Value::Bulk(value.clone()));
-    (0..30).for_each(|i| assert_eq!(client.ask(&format!("DEL key{i}")), Value::Int(1)));
+    assert_eq!(client.ask("GET key0"), Value::Bulk(value.clone().into()));
+    (0..30).for_each(|i| assert_eq!(client.ask(&format!("DEL key{i}")), Value::Integer(1)));
     wait_until("writes are taken again", || client.ask("SET more 1") == Value::Simple("OK".into()));
     assert!(
         client.error("CONFIG SET maxmemory-policy allkeys-lru").contains("only 'noeviction' is supported")
@@ -227,17 +226,17 @@ fn a_client_that_never_reads_is_cut_off_at_its_output_limit() {
     greedy.send("GET huge");
     wait_until("it is cut off", || client.info_field("client_output_buffer_limit_disconnections") == "1");
     wait_until("it is gone", || node.core.clients.count() == 1);
-    assert_eq!(client.ask("GET big"), Value::Bulk(value), "others are served");
+    assert_eq!(client.ask("GET big"), Value::Bulk(value.into()), "others are served");
 }
 
 #[test]
 fn a_request_beyond_its_limit_is_cut_off() {
     let node = Node::start(&[("client-query-buffer-limit", "1mb")]);
     let mut client = node.client();
-    client.stream.write_all(b"*3\r\n$3\r\nSET\r\n$1\r\na\r\n$4000000\r\n").expect("sent");
+    client.0.send(b"*3\r\n$3\r\nSET\r\n$1\r\na\r\n$4000000\r\n").expect("sent");
     let piece = vec![b'x'; 64 * 1024];
     // It may be closed before everything is sent.
-    let _ = (0..64).try_for_each(|_| client.stream.write_all(&piece));
+    let _ = (0..64).try_for_each(|_| client.0.send(&piece));
     assert!(client.is_closed());
     let mut other = node.client();
     wait_until("it is counted", || other.info_field("client_query_buffer_limit_disconnections") == "1");
@@ -257,15 +256,15 @@ fn with_a_password_nothing_is_done_before_it_was_given() {
     assert!(client.error("AUTH other secret").starts_with("WRONGPASS"));
     client.ok("AUTH secret");
     assert_eq!(client.ask("GET a"), Value::Null);
-    assert_eq!(client.ask("RESET").text(), "RESET");
+    assert_eq!(client.ask("RESET").string(), "RESET");
     assert_eq!(client.error("GET a"), "NOAUTH Authentication required.");
     let hello = client.ask("HELLO 3 AUTH default secret SETNAME me");
-    assert_eq!((hello.get("proto"), hello.get("version").text()), (Value::Int(3), "7.2.4".into()));
-    assert_eq!((hello.get("mode").text(), hello.get("role").text()), ("cluster".into(), "master".into()));
-    assert_eq!(client.ask("CLIENT GETNAME").text(), "me");
+    assert_eq!((hello.get("proto"), hello.get("version").string()), (Value::Integer(3), "7.2.4".into()));
+    assert_eq!((hello.get("mode").string(), hello.get("role").string()), ("cluster".into(), "master".into()));
+    assert_eq!(client.ask("CLIENT GETNAME").string(), "me");
     assert_eq!(client.ask("GET a"), Value::Null);
     client.ok("CONFIG SET requirepass other");
-    assert_eq!(client.ask("PING").text(), "PONG", "who is in stays in");
+    assert_eq!(client.ask("PING").string(), "PONG", "who is in stays in");
     assert!(node.client().error("AUTH secret").starts_with("WRONGPASS"));
 }
 
@@ -278,12 +277,12 @@ fn without_a_password_auth_says_so_and_hello_needs_none() {
     assert_eq!(client.error("HELLO 9"), "NOPROTO unsupported protocol version");
     assert_eq!(client.error("HELLO x"), "ERR Protocol version is not an integer or out of range");
     assert_eq!(client.error("HELLO 3 FOO"), "ERR Syntax error in HELLO option 'FOO'");
-    assert_eq!(client.ask("HELLO").get("proto"), Value::Int(2));
+    assert_eq!(client.ask("HELLO").get("proto"), Value::Integer(2));
     client.ok("SELECT 15");
     assert_eq!(client.error("SELECT 16"), "ERR DB index is out of range");
     assert_eq!(client.error("SELECT x"), "ERR value is not an integer or out of range");
-    assert_eq!(client.ask("ROLE").items()[0].text(), "master");
-    assert_eq!(client.ask("TIME").items().len(), 2);
+    assert_eq!(client.ask("ROLE").list()[0].string(), "master");
+    assert_eq!(client.ask("TIME").list().len(), 2);
     client.ok("QUIT");
     assert!(client.is_closed());
 }
@@ -295,22 +294,22 @@ fn every_command_has_ten_elements_and_docs() {
         let mut client = node.client();
         client.ask(&format!("HELLO {protocol}"));
         let all = client.ask("COMMAND");
-        assert_eq!(Value::Int(all.items().len() as i64), client.ask("COMMAND COUNT"));
-        for entry in all.items() {
-            assert_eq!(entry.items().len(), 10, "{entry:?}");
-            entry.items()[9].items().iter().for_each(|sub| assert_eq!(sub.items().len(), 10));
+        assert_eq!(Value::Integer(all.list().len() as i64), client.ask("COMMAND COUNT"));
+        for entry in all.list() {
+            assert_eq!(entry.list().len(), 10, "{entry:?}");
+            entry.list()[9].list().iter().for_each(|sub| assert_eq!(sub.list().len(), 10));
         }
         let docs = client.ask("COMMAND DOCS");
-        assert_eq!(docs.pairs().len(), all.items().len());
+        assert_eq!(docs.pairs().len(), all.list().len());
         for (name, doc) in docs.pairs() {
-            assert!(!doc.get("summary").text().is_empty(), "{}", name.text());
+            assert!(!doc.get("summary").string().is_empty(), "{}", name.string());
         }
     }
     let mut client = node.client();
     let info = client.ask("COMMAND INFO get nothing client|kill");
-    assert_eq!(info.items()[0].items()[..6].len(), 6);
-    assert_eq!(info.items()[1], Value::Null);
-    assert_eq!(info.items()[2].items()[0].text(), "client|kill");
+    assert_eq!(info.list()[0].list()[..6].len(), 6);
+    assert_eq!(info.list()[1], Value::Null);
+    assert_eq!(info.list()[2].list()[0].string(), "client|kill");
     assert!(client.ask("COMMAND LIST FILTERBY PATTERN cli*").texts().contains(&"client|kill".into()));
     assert!(client.ask("COMMAND LIST FILTERBY ACLCAT string").texts().contains(&"get".into()));
     assert_eq!(client.ask("COMMAND GETKEYS DEL a b").texts(), ["a", "b"]);
@@ -344,7 +343,7 @@ fn a_stop_closes_every_client_and_frees_the_port() {
     node.stop().expect("a clean end");
     assert!(clients.iter_mut().all(Client::is_closed));
     let port = node.address.port().to_string();
-    assert_eq!(Node::start(&[("port", &port)]).client().ask("PING").text(), "PONG");
+    assert_eq!(Node::start(&[("port", &port)]).client().ask("PING").string(), "PONG");
 }
 
 #[test]
@@ -373,7 +372,7 @@ fn what_begins_like_http_ends_the_connection_and_nothing_behind_it_is_executed()
     let node = Node::start(&[]);
     for head in ["POST / HTTP/1.1\r\n", "post /x HTTP/1.1\r\n", "GET / HTTP/1.1\r\nHost: localhost\r\n"] {
         let mut page = node.client();
-        page.stream.write_all(format!("{head}\r\nSET written yes\r\n").as_bytes()).expect("sent");
+        page.0.send(format!("{head}\r\nSET written yes\r\n").as_bytes()).expect("sent");
         assert!(page.is_closed());
     }
     assert_eq!(node.client().ask("GET written"), Value::Null);
@@ -388,7 +387,7 @@ fn an_expiry_is_never_shown_longer_than_it_was_asked_for() {
     for _ in 0..200 {
         let wanted = RealClock.wall().0 + 10_000;
         client.ask(&format!("GETEX k PXAT {wanted}"));
-        let Value::Int(left) = client.ask("PTTL k") else { panic!("no number") };
+        let Value::Integer(left) = client.ask("PTTL k") else { panic!("no number") };
         assert!(left <= 10_000, "{left} ms are left of 10000");
     }
 }
@@ -404,7 +403,7 @@ fn each_command_is_counted_once_and_errors_in_a_transaction_by_their_code() {
     client.ok("SET k v");
     client.ok("MULTI");
     client.ask("LPUSH k v");
-    assert_eq!(client.ask("EXEC").items().len(), 1);
+    assert_eq!(client.ask("EXEC").list().len(), 1);
     assert_eq!(client.info_field("errorstat_WRONGTYPE"), "count=1");
 }
 
@@ -414,7 +413,7 @@ fn writes_of_a_node_alone_are_refused_when_it_is_to_have_replicas() {
     let mut client = node.client();
     let get = client.ask("CONFIG GET min-replicas-*");
     assert_eq!(
-        (get.get("min-replicas-to-write").text(), get.get("min-replicas-max-lag").text()),
+        (get.get("min-replicas-to-write").string(), get.get("min-replicas-max-lag").string()),
         ("0".into(), "10".into())
     );
     client.ok("CONFIG SET min-slaves-to-write 1");
@@ -438,10 +437,9 @@ fn slow_commands_are_remembered_alone_in_a_pipeline_and_in_a_transaction() {
     client.ask("KEYS *");
     client.ok("CONFIG SET slowlog-log-slower-than -1");
     let newest = client.ask("SLOWLOG GET -1");
-    let commands: Vec<String> =
-        newest.items().iter().map(|entry| entry.items()[3].texts().join(" ")).collect();
+    let commands: Vec<String> = newest.list().iter().map(|entry| entry.list()[3].texts().join(" ")).collect();
     let want = ["KEYS *", "GET k", "MULTI", "SET k v", "SLOWLOG RESET"];
     assert_eq!(commands, want);
-    assert!(newest.items().iter().all(|entry| entry.items()[5].text() == "me"));
-    assert_eq!(client.ask("SLOWLOG LEN"), Value::Int(5));
+    assert!(newest.list().iter().all(|entry| entry.list()[5].string() == "me"));
+    assert_eq!(client.ask("SLOWLOG LEN"), Value::Integer(5));
 }

@@ -1,18 +1,15 @@
 //! Questions to a server, one at a time, and what INFO answers.
 
-use capstan_jepsen::resp::{Decoder, Value, encode_command};
-use std::io::{self, Read, Write};
-use std::net::{SocketAddr, TcpStream};
+use capstan_tests::wire::{Value, Wire, encode, info_field};
+use std::io;
+use std::net::SocketAddr;
 use std::time::Duration;
 
 /// FLUSHALL of some million keys may take seconds.
 const REPLY_MAX: Duration = Duration::from_secs(120);
 
 /// A connection that asks one thing at a time.
-pub(crate) struct Admin {
-    stream: TcpStream,
-    decoder: Decoder,
-}
+pub(crate) struct Admin(pub(crate) Wire);
 
 /// How replication stands, by INFO.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -28,7 +25,7 @@ pub(crate) struct Replication {
 impl Replication {
     /// Reads the section. The offset of a replica is what it has applied.
     fn parse(info: &str) -> Option<Self> {
-        let primary = match info_field(info, "role")?.as_str() {
+        let primary = match info_field(info, "role")? {
             "master" => true,
             "slave" => false,
             _neither => return None,
@@ -36,7 +33,7 @@ impl Replication {
         let offset = if primary { "master_repl_offset" } else { "slave_repl_offset" };
         // Redis' replica has no offset of its own until it was copied to.
         let offset = info_field(info, offset)?.parse::<i64>().ok()?.max(0).unsigned_abs();
-        let says = |name, value: &str| info_field(info, name).is_some_and(|field| field == value);
+        let says = |name, value: &str| info_field(info, name) == Some(value);
         let link_up = says("master_link_status", "up") && says("master_sync_in_progress", "0");
         Some(Self { primary, offset, link_up })
     }
@@ -50,44 +47,18 @@ impl Admin {
 
     /// Connects, and gives up on a reply after this time: a process that is being killed still accepts.
     pub(crate) fn patient(to: SocketAddr, reply_max: Duration) -> io::Result<Self> {
-        let stream = TcpStream::connect(to)?;
-        stream.set_read_timeout(Some(reply_max))?;
-        Ok(Self { stream, decoder: Decoder::default() })
+        Wire::with_timeout(to, reply_max).map(Self)
     }
 
     /// Asks. An error reply is a reply.
     pub(crate) fn call(&mut self, args: &[&str]) -> io::Result<Value> {
-        let mut bytes = Vec::new();
-        encode_command(args, &mut bytes);
-        self.stream.write_all(&bytes)?;
-        self.reply()
+        self.0.call(args)
     }
 
     /// Asks several things at once; gives the replies in their order.
     pub(crate) fn pipeline(&mut self, commands: &[[&str; 2]]) -> io::Result<Vec<Value>> {
-        let mut bytes = Vec::new();
-        commands.iter().for_each(|command| encode_command(command, &mut bytes));
-        self.stream.write_all(&bytes)?;
-        commands.iter().map(|_| self.reply()).collect()
-    }
-
-    /// Sends commands whose replies are read later.
-    pub(crate) fn send(&mut self, commands: &[u8]) -> io::Result<()> {
-        self.stream.write_all(commands)
-    }
-
-    /// The next reply.
-    pub(crate) fn reply(&mut self) -> io::Result<Value> {
-        loop {
-            if let Some(value) = self.decoder.decode().map_err(io::Error::other)? {
-                return Ok(value);
-            }
-            let mut buffer = [0; 16 << 10];
-            match self.stream.read(&mut buffer)? {
-                0 => return Err(io::ErrorKind::UnexpectedEof.into()),
-                count => self.decoder.feed(&buffer[..count]),
-            }
-        }
+        self.0.send(&Vec::from_iter(commands.iter().flat_map(|command| encode(command))))?;
+        commands.iter().map(|_| self.0.value()).collect()
     }
 
     /// Asks for a text.
@@ -130,12 +101,6 @@ impl Admin {
         let count = info_field(&info, "sync_full").and_then(|count| count.parse().ok());
         count.ok_or_else(|| io::Error::other("INFO names no sync_full"))
     }
-}
-
-/// The value of a line `name:value` of INFO.
-pub(crate) fn info_field(info: &str, name: &str) -> Option<String> {
-    let mut lines = info.lines();
-    lines.find_map(|line| line.strip_prefix(name)?.strip_prefix(':').map(|value| value.trim().to_owned()))
 }
 
 #[cfg(test)]

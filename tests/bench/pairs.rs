@@ -3,7 +3,9 @@
 
 use crate::admin::Admin;
 use crate::process::{Process, kill_9};
-use crate::servers::{Configuration, Kind, READY_MAX, SHORT, Server, serves, try_until};
+use crate::servers::{Configuration, Kind, READY_MAX, SHORT, Server, serves};
+use capstan_tests::ports::local;
+use capstan_tests::wait::try_until;
 use std::io;
 use std::net::SocketAddr;
 use std::path::Path;
@@ -105,7 +107,7 @@ impl Pair {
         kill_9(self.replica.pid)?;
         if let Keeper::Us([_, replica]) = &mut self.keeper {
             // What the last copy left on the disk would let it go on from there.
-            let _ = std::fs::remove_file(replica.folder().join("dump.rdb"));
+            let _ = std::fs::remove_file(replica.dir.join("dump.rdb"));
             replica.start_again()?;
         }
         Ok(())
@@ -126,10 +128,6 @@ impl Pair {
     pub(crate) fn configurations(&self) -> io::Result<[Configuration; 2]> {
         Ok([self.primary.configuration()?, self.replica.configuration()?])
     }
-}
-
-fn local(port: u16) -> SocketAddr {
-    SocketAddr::from(([127, 0, 0, 1], port))
 }
 
 /// Whether the first one leads, once one does and the other follows.

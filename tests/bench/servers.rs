@@ -1,13 +1,14 @@
 //! The servers that are compared: real processes on loopback, in folders of their own, stopped by pid.
 
-use crate::admin::{Admin, info_field};
+use crate::admin::Admin;
 use crate::engine::now;
 use crate::process::{Process, kill_9};
-use capstan_jepsen::resp::Value;
-use capstan_tests::process::{free_port, on_path, wait_until};
+use capstan_tests::dev::Shape;
+use capstan_tests::process::{free_port, on_path};
+use capstan_tests::wire::{Value, info_field};
 use serde::Serialize;
 use std::io;
-use std::net::{SocketAddr, TcpListener};
+use std::net::SocketAddr;
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
@@ -15,10 +16,6 @@ use std::time::Duration;
 pub(crate) const READY_MAX: Duration = Duration::from_secs(60);
 /// A question while servers come and go.
 pub(crate) const SHORT: Duration = Duration::from_secs(2);
-/// Where the ports of the meta servers of `capstan dev` begin.
-const META_PORTS: u16 = 50;
-/// The ports between servers, from those for clients.
-const PEER_PORTS: u16 = 10_000;
 
 /// What is started.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -152,19 +149,10 @@ impl Kind {
 
     /// A port from which on every port that it listens on is free.
     pub(crate) fn free_base(&self) -> io::Result<u16> {
-        let offsets: Vec<u16> = match self {
-            Self::CapstanCluster { meta, .. } => {
-                [1, 1 + PEER_PORTS].into_iter().chain(META_PORTS..META_PORTS + meta).collect()
-            }
-            Self::CapstanEmulated { .. } | Self::Redis { .. } => vec![],
-        };
-        for _ in 0..100 {
-            let base = free_port()?;
-            if offsets.iter().all(|offset| TcpListener::bind(("127.0.0.1", base + offset)).is_ok()) {
-                return Ok(base);
-            }
+        match self {
+            Self::CapstanCluster { meta, .. } => Shape { shards: 1, replicas: 1, meta: *meta }.free_base(),
+            Self::CapstanEmulated { .. } | Self::Redis { .. } => free_port(),
         }
-        Err(io::Error::other("no free ports"))
     }
 
     /// Starts it and waits until it serves every slot.
@@ -214,26 +202,6 @@ pub(crate) fn serves(admin: &mut Admin) -> io::Result<()> {
     admin.ok(&["SET", "ready", "yes"])
 }
 
-/// Tries until it succeeds or the time is over; fails with the last failure.
-pub(crate) fn try_until<T>(
-    limit: Duration,
-    what: &str,
-    mut attempt: impl FnMut() -> io::Result<T>,
-) -> io::Result<T> {
-    let mut outcome = None;
-    wait_until(limit, || {
-        let tried = attempt();
-        let done = tried.is_ok();
-        outcome = Some(tried);
-        done
-    });
-    match outcome {
-        Some(Ok(value)) => Ok(value),
-        Some(Err(why)) => Err(io::Error::other(format!("{what} within {limit:?}: {why}"))),
-        None => Err(io::Error::other(format!("{what}: never tried"))),
-    }
-}
-
 impl Server {
     /// A connection for questions.
     pub(crate) fn admin(&self) -> io::Result<Admin> {
@@ -245,7 +213,8 @@ impl Server {
         let mut admin = self.admin()?;
         let info = admin.text(&["INFO", "server"])?;
         let field = |name| info_field(&info, name);
-        let version = field("capstan_version").or_else(|| field("redis_version")).unwrap_or_default();
+        let version =
+            field("capstan_version").or_else(|| field("redis_version")).unwrap_or_default().to_owned();
         let settings = admin.call(&["CONFIG", "GET", "*"])?;
         let texts: Vec<String> =
             settings.items().unwrap_or_default().iter().filter_map(Value::text).collect();

@@ -4,8 +4,8 @@ use crate::group::LIMIT;
 use capstan_jepsen::cluster::ClusterClient;
 use capstan_jepsen::connection::Options;
 use capstan_jepsen::counter::{Counter, Tally};
-use capstan_proto::slot::Slot;
 use capstan_tests::process::wait_until;
+use capstan_tests::talk::key_in;
 use parking_lot::Mutex;
 use std::net::SocketAddr;
 use std::sync::Arc;
@@ -18,8 +18,7 @@ pub(crate) const KEYS_A_SLOT: usize = 3;
 
 /// The key with this number in a slot. The first ones are the checker's.
 pub(crate) fn key(slot: u16, number: usize) -> String {
-    let tag = (0..u32::MAX).find(|tag| Slot::of_key(tag.to_string().as_bytes()).number() == slot);
-    format!("{{{}}}{number}", tag.expect("a slot"))
+    format!("{}{number}", key_in(slot))
 }
 
 /// A checker, which runs until this is dropped.
@@ -80,7 +79,7 @@ impl Counting {
         self.lost_at_most(0);
     }
 
-    /// The same after a crash, which may take the writes that were not yet at the replica (DESIGN 8). Those are some of the last
+    /// The same after a crash, which may take the writes that were not yet at the replica. Those are some of the last
     /// round; a key that is gone counts for all rounds.
     #[track_caller]
     pub(crate) fn survived_a_crash(&mut self) {

@@ -1,39 +1,37 @@
 //! `capstan machine`, three times: 127.0.0.1, 127.0.0.2 and 127.0.0.3 stand for the machines.
 
 use crate::counting::Counting;
-use crate::group::{Ended, LIMIT, Operator, send};
+use crate::group::{Ended, LIMIT, Operator};
 use crate::nodes::ask;
-use capstan_tests::deadline::{OutputInTime, WaitInTime};
-use capstan_tests::process::{capstan_binary, free_ports, wait_until};
-use rustix::process::{Pid, Signal, kill_process};
+use capstan_tests::admin::{Admin, run};
+use capstan_tests::fleet::Fleet;
+use capstan_tests::process::{PATIENT, Process, capstan_binary, free_ports, signal, try_signal, wait_until};
+use rustix::process::Signal;
 use serde_json::Value;
-use std::collections::{BTreeMap, BTreeSet};
-use std::fs::File;
+use std::collections::BTreeSet;
 use std::net::SocketAddr;
 use std::path::PathBuf;
-use std::process::{Child, Command, Stdio};
+use std::process::Command;
 
 const ALL: [u8; 3] = [1, 2, 3];
 
 struct Machines {
-    running: BTreeMap<u8, Child>,
+    /// Each machine is named by its number.
+    fleet: Fleet,
     port: u16,
-    root: tempfile::TempDir,
 }
 
 impl Machines {
     /// None runs yet. The program is reached by a link, as releases often are.
     fn new() -> Self {
-        let root = tempfile::tempdir().expect("a temporary folder");
-        std::fs::write(root.path().join("secret"), "a secret of the tests\n").expect("room");
+        let fleet = Fleet::with_secret();
         let binary = capstan_binary().and_then(std::fs::canonicalize).expect("a binary");
-        std::os::unix::fs::symlink(binary, root.path().join("capstan")).expect("a link");
-        let port = free_ports(&[0, 1, 50, 10_000, 10_001]).expect("free ports");
-        Self { running: BTreeMap::new(), port, root }
+        std::os::unix::fs::symlink(binary, fleet.path("capstan")).expect("a link");
+        Self { fleet, port: free_ports(&[0, 1, 50]).expect("free ports") }
     }
 
     fn path(&self, name: impl ToString) -> PathBuf {
-        self.root.path().join(name.to_string())
+        self.fleet.path(&name.to_string())
     }
 
     fn read(&self, name: String) -> String {
@@ -43,48 +41,41 @@ impl Machines {
     /// Starts these, and waits until they are ready.
     fn start(&mut self, machines: &[u8], flags: &[&str]) {
         for machine in machines {
-            let output = File::create(self.path(format!("{machine}.out"))).expect("room");
             let mut command = Command::new(self.path("capstan"));
-            command.envs(capstan_tests::process::PATIENT);
             command.args(["machine", "127.0.0.1,127.0.0.2,127.0.0.3", "--secret-file=secret"]).args(flags);
-            command.args([
-                format!("--bind=127.0.0.{machine}"),
-                format!("--port={}", self.port),
-                format!("--dir={machine}"),
-            ]);
-            command.current_dir(&self.root).stdin(Stdio::null());
-            command.stdout(output.try_clone().expect("a descriptor")).stderr(output);
-            self.running.insert(*machine, command.spawn().expect("the binary starts"));
+            command.args([format!("--bind=127.0.0.{machine}"), format!("--port={}", self.port)]);
+            command.arg(format!("--dir={machine}")).envs(PATIENT).current_dir(self.fleet.root());
+            let process = Process::logged(&mut command, self.path(format!("{machine}.log")));
+            self.fleet.running.insert(machine.to_string(), process.expect("the binary starts"));
         }
         let says = if flags.contains(&"--join") { "are in no shard" } else { "ready after" };
-        let ready = |machine: &u8| self.read(format!("{machine}.out")).contains(says);
+        let ready = |machine: &u8| self.keeper(*machine).output().contains(says);
         assert!(wait_until(LIMIT, || machines.iter().all(ready)), "{machines:?} do not get ready");
+    }
+
+    fn keeper(&self, machine: u8) -> &Process {
+        &self.fleet.running[&machine.to_string()]
     }
 
     /// Every process of a machine: its own, the supervisors, those that serve.
     fn processes(&self, machine: u8) -> Vec<u32> {
         let lists = ["supervisors", "pids"].map(|list| self.read(format!("{machine}/{list}"))).concat();
         let listed = lists.lines().filter_map(|line| line.split_once(' ')?.1.parse().ok());
-        [self.running[&machine].id()].into_iter().chain(listed).collect()
+        [self.keeper(machine).pid()].into_iter().chain(listed).collect()
     }
 
     /// As if its power failed: no process sees the end of another.
     fn kill(&mut self, machine: u8) {
         let processes = self.processes(machine);
         for signal in [Signal::STOP, Signal::KILL] {
-            let all = processes.iter().rev().filter_map(|pid| Pid::from_raw(pid.cast_signed()));
-            all.for_each(|pid| kill_process(pid, signal).unwrap_or_default());
+            processes.iter().rev().for_each(|pid| try_signal(*pid, signal).unwrap_or_default());
         }
-        self.running.remove(&machine).expect("it runs").wait_in_time().expect("it ends");
+        self.fleet.take(&machine.to_string()).wait();
     }
 
-    fn stop(&mut self, machines: &[u8], signal: Signal) {
-        machines.iter().for_each(|machine| send(self.running[machine].id(), signal));
-        for machine in machines {
-            assert!(
-                self.running.remove(machine).expect("it runs").wait_in_time().expect("it ends").success()
-            );
-        }
+    fn stop(&mut self, machines: &[u8], with: Signal) {
+        machines.iter().for_each(|machine| signal(self.keeper(*machine).pid(), with));
+        machines.iter().for_each(|machine| assert!(self.fleet.take(&machine.to_string()).wait().success()));
     }
 
     fn node(&self, machine: u8, place: u16) -> SocketAddr {
@@ -93,7 +84,7 @@ impl Machines {
 
     fn operator(&self) -> Operator {
         let meta = ALL.map(|machine| self.node(machine, 50).to_string()).join(",");
-        Operator::new(&self.path("capstan"), &self.path("secret"), meta)
+        Operator::new(Admin { binary: self.path("capstan"), ..self.fleet.admin(meta) })
     }
 
     #[track_caller]
@@ -142,10 +133,7 @@ impl Machines {
 
 impl Drop for Machines {
     fn drop(&mut self) {
-        while let Some(machine) = self.running.keys().next().copied() {
-            if std::thread::panicking() {
-                eprintln!("machine {machine}:\n{}", self.read(format!("{machine}.out")));
-            }
+        while let Some(machine) = self.fleet.running.keys().find_map(|name| name.parse().ok()) {
             self.kill(machine);
         }
     }
@@ -190,7 +178,12 @@ fn a_rolling_restart_upgrades_every_process_of_a_machine_and_its_keeper_goes_on_
     // By another process: a file that this one has open for writing while it starts others may not be executed.
     let upgrade = "cp -L capstan newer && ln -s newer link && mv link capstan";
     assert!(
-        Command::new("sh").args(["-c", upgrade]).current_dir(&machines.root).status().expect("sh").success()
+        Command::new("sh")
+            .args(["-c", upgrade])
+            .current_dir(machines.fleet.root())
+            .status()
+            .expect("sh")
+            .success()
     );
     machines.does(&["rolling-restart", "--yes", "--wait", "60"]);
     counting.lost_nothing();
@@ -200,7 +193,7 @@ fn a_rolling_restart_upgrades_every_process_of_a_machine_and_its_keeper_goes_on_
     assert!(wait_until(LIMIT, || ALL.into_iter().all(all_new)), "an old program still runs");
 
     let meta = machines.processes(3)[5];
-    send(meta, Signal::KILL);
+    signal(meta, Signal::KILL);
     let replaced = || !machines.processes(3).contains(&meta) && all_new(3);
     assert!(wait_until(LIMIT, replaced), "an inherited child is not started again");
     machines.well();
@@ -215,7 +208,7 @@ fn a_rolling_restart_upgrades_every_process_of_a_machine_and_its_keeper_goes_on_
     std::fs::remove_dir_all(machines.path(3)).expect("its folder");
     machines.start(&[3], &["--join"]);
     machines.does(&["meta", "members", "replace", "3", "4", &machines.node(3, 50).to_string()]);
-    let is_ready = || machines.read("3.out".to_owned()).contains("ready after");
+    let is_ready = || machines.keeper(3).output().contains("ready after");
     assert!(!is_ready(), "it holds nothing yet");
     for place in [0, 1] {
         machines.does(&["add-node", &machines.node(3, place).to_string()]);
@@ -231,9 +224,8 @@ fn beyond_loopback_a_machine_needs_a_secret_and_a_password() {
     for (flags, missing) in [(&[][..], "--secret-file"), (&["--secret-file=secret"], "requirepass")] {
         let mut command = Command::new(machines.path("capstan"));
         command.args(["machine", "192.0.2.1,192.0.2.2,192.0.2.3", "--bind=192.0.2.1"]).args(flags);
-        let ended = command.current_dir(&machines.root).output_in_time().expect("the binary starts");
-        let said = String::from_utf8_lossy(&ended.stderr);
-        assert!(ended.status.code() == Some(2) && said.contains(missing), "{said}");
+        let (code, _, said) = run(command.current_dir(machines.fleet.root()));
+        assert!(code == 2 && said.contains(missing), "{said}");
         assert!(!machines.path("capstan-machine").exists());
     }
 }
@@ -248,7 +240,6 @@ fn the_folder_of_a_machine_is_not_started_at_another_address() {
     }
     let mut command = Command::new(machines.path("capstan"));
     command.args(["machine", "127.0.0.1,127.0.0.2,127.0.0.3", "--bind=127.0.0.1"]);
-    let ended = command.current_dir(&machines.root).output_in_time().expect("the binary starts");
-    let said = String::from_utf8_lossy(&ended.stderr);
-    assert!(ended.status.code() == Some(1) && said.contains("was at 127.0.0.9:7050"), "{said}");
+    let (code, _, said) = run(command.current_dir(machines.fleet.root()));
+    assert!(code == 1 && said.contains("was at 127.0.0.9:7050"), "{said}");
 }

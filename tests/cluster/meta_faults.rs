@@ -1,10 +1,11 @@
-//! "Done when" 4 of the first slice: leaders killed, two of three killed and back, members replaced, the whole group
+//! Faults of the meta group: leaders killed, two of three killed and back, members replaced, the whole group
 //! restarted, all under a stream of `capstan` commands. Every acknowledged one is there once, rejected ones are not,
 //! unknown ones are resolved by their request id.
 
 use crate::group::{Ended, Group, LIMIT, Operator};
 use capstan_proto::env::{Random, RealRandom};
-use capstan_tests::process::wait_until;
+use capstan_tests::admin::run;
+use capstan_tests::process::{capstan, free_port, wait_until};
 use rustix::process::Signal;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
@@ -125,39 +126,32 @@ impl Stream {
     }
 }
 
-#[test]
-fn leaders_are_killed_under_a_stream_of_commands() {
+/// Three times the leader is taken away under a stream of commands, and brought back when it has a successor.
+fn leaders_are_lost(take_away: fn(&mut Group, u64), bring_back: fn(&mut Group, u64)) {
     let mut group = Group::start();
     let operator = group.operator();
     let stream = Stream::start(&operator.impatient());
     for _ in 0..3 {
         stream.goes_on(5);
         let leader = group.leader();
-        group.kill_9(leader);
+        take_away(&mut group, leader);
         stream.goes_on(5);
         assert_ne!(group.leader(), leader);
-        group.start_one(leader);
+        bring_back(&mut group, leader);
     }
     stream.goes_on(5);
     stream.check(&operator);
 }
 
+#[test]
+fn leaders_are_killed_under_a_stream_of_commands() {
+    leaders_are_lost(Group::kill_9, Group::start_one);
+}
+
 /// A frozen leader takes commands and never answers; when it goes on it may still try to have them committed.
 #[test]
 fn leaders_are_frozen_under_a_stream_of_commands() {
-    let mut group = Group::start();
-    let operator = group.operator();
-    let stream = Stream::start(&operator.impatient());
-    for _ in 0..3 {
-        stream.goes_on(5);
-        let leader = group.leader();
-        group.freeze(leader);
-        stream.goes_on(5);
-        assert_ne!(group.leader(), leader);
-        group.thaw(leader);
-    }
-    stream.goes_on(5);
-    stream.check(&operator);
+    leaders_are_lost(Group::freeze, Group::thaw);
 }
 
 /// What the leader had in its log when its quorum was gone is committed if it leads again, and only then.
@@ -247,13 +241,12 @@ fn a_member_that_lost_its_folder_is_replaced_and_one_is_added_and_removed() {
     stream.goes_on(3);
     let lost = group.leader() % 3 + 1;
     group.kill_9(lost);
-    let folder = group.find(lost).folder.clone();
-    std::fs::remove_dir_all(&folder).expect("it was there");
+    std::fs::remove_dir_all(group.dir(lost)).expect("it was there");
     group.start_one(lost);
     let told = wait_until(LIMIT, || group.log(lost).contains("capstan meta members replace"));
     assert!(told, "an empty folder in the place of a member does not say what to do: {}", group.log(lost));
     let operator = group.operator();
-    let address = group.find(lost).address.clone();
+    let address = group.address(lost);
     let same = operator.verb(&["meta", "members", "replace", &lost.to_string(), &lost.to_string(), &address]);
     assert!(matches!(&same, Ended::Refused(why) if why.contains("used before")), "{same:?}");
     let replaced = operator.verb(&["meta", "members", "replace", &lost.to_string(), "4", &address]);
@@ -295,11 +288,10 @@ fn the_whole_group_is_restarted_in_order_and_by_kill_9() {
 
 #[test]
 fn a_second_process_on_the_same_folder_is_refused() {
-    let mut group = Group::start();
-    let leader = group.leader();
-    let folder = group.find(leader).folder.clone();
-    let second = group.second_on(&folder);
-    assert_eq!(second.status.code(), Some(1));
-    let error = String::from_utf8_lossy(&second.stderr).into_owned();
+    let (group, port) = (Group::start(), free_port().expect("a free port"));
+    let mut second = capstan(&["meta", "--port", &port.to_string(), "--dir"]);
+    second.arg(group.dir(group.leader())).arg("--secret-file").arg(group.fleet.path("secret"));
+    let (code, _, error) = run(&mut second);
+    assert_eq!(code, 1);
     assert!(error.contains("another process uses"), "{error}");
 }

@@ -1,12 +1,13 @@
 //! What clients of the data nodes notice when the meta group loses its leader, or its quorum: nothing, or CLUSTERDOWN
 //! when the leases end and not a moment of it after a quorum is back. Default settings.
 
-use crate::group::{LIMIT, Operator, send};
+use crate::group::{LIMIT, Operator};
 use crate::writers::{Seen, Writers};
 use capstan_proto::env::{Boot, Clock, RealClock};
 use capstan_proto::timing::{LEASE_TTL_DEFAULT_MS, heartbeat_every_ms};
 use capstan_tests::dev::{DevCluster, Shape};
-use capstan_tests::process::{is_stopped, wait_until};
+use capstan_tests::ports::port_of;
+use capstan_tests::process::{is_stopped, signal, wait_until};
 use capstan_tests::timing;
 use rustix::process::Signal;
 use std::time::Duration;
@@ -19,14 +20,12 @@ const AGE: Duration = Duration::from_millis(2 * heartbeat_every_ms(LEASE_TTL_DEF
 
 fn cluster() -> (DevCluster, Operator) {
     let cluster = DevCluster::start(Shape { shards: 3, replicas: 0, meta: 3 }, &[]).expect("a cluster");
-    let meta: Vec<String> = cluster.meta().iter().map(ToString::to_string).collect();
-    let operator = Operator::new(cluster.binary(), &cluster.secret_file(), meta.join(","));
+    let operator = Operator::new(cluster.admin.clone());
     (cluster, operator)
 }
 
 fn pid_at(cluster: &DevCluster, address: &str) -> u32 {
-    let port = address.rsplit(':').next().and_then(|port| port.parse().ok()).expect("HOST:PORT");
-    cluster.pid_at(port).expect("a process at this port")
+    cluster.pid_at(port_of(address)).expect("a process at this port")
 }
 
 fn now() -> Boot {
@@ -44,24 +43,24 @@ fn clients_notice_nothing_while_the_leader_of_the_meta_group_is_killed_and_while
     let (cluster, operator) = cluster();
     let writers = Writers::start(&cluster.nodes());
     all(&writers, "a first write", |seen| !seen.acknowledged.is_empty());
-    for signal in [Signal::KILL, Signal::STOP] {
+    for fault in [Signal::KILL, Signal::STOP] {
         let old = operator.leader();
         let pid = pid_at(&cluster, &old.address);
         let lost = now();
-        send(pid, signal);
+        signal(pid, fault);
         // A killed one is started again at once, and may be elected again.
         let replaced = wait_until(LIMIT, || operator.leader().term > old.term);
-        assert!(replaced, "{old:?} leads on after {signal:?}");
+        assert!(replaced, "{old:?} leads on after {fault:?}");
         // Only grants of the new leader can have carried the traffic as far as this.
         all(&writers, "writes a lease later", |seen| {
             seen.acknowledged_after(lost.after(TTL + MARGIN)).is_some()
         });
-        if signal == Signal::STOP {
-            send(pid, Signal::CONT);
+        if fault == Signal::STOP {
+            signal(pid, Signal::CONT);
         }
         for (seen, node) in writers.seen().iter().zip(cluster.nodes()) {
             let silence = seen.longest_silence(lost);
-            println!("{node} after {signal:?} of the leader: longest silence {silence:?}");
+            println!("{node} after {fault:?} of the leader: longest silence {silence:?}");
             timing::report("meta-leader-lost", silence);
         }
     }
@@ -79,7 +78,7 @@ fn without_a_quorum_clients_are_served_to_the_end_of_the_leases_and_again_when_i
     let follower = cluster.meta().iter().map(ToString::to_string).find(|at| *at != leader).expect("two");
     let gone = [pid_at(&cluster, &leader), pid_at(&cluster, &follower)];
     let lost = now();
-    gone.iter().for_each(|pid| send(*pid, Signal::STOP));
+    gone.iter().for_each(|pid| signal(*pid, Signal::STOP));
     assert!(wait_until(LIMIT, || gone.iter().all(|pid| is_stopped(*pid))), "they do not stop");
     let leases_over = now().after(TTL);
     all(&writers, "refused", |seen| seen.refused_after(lost).is_some());
@@ -96,7 +95,7 @@ fn without_a_quorum_clients_are_served_to_the_end_of_the_leases_and_again_when_i
         assert!(served + AGE >= TTL, "{node} stopped after {served:?}");
         assert_eq!(seen.acknowledged_after(*at), None, "{node} acknowledged something after its lease");
     }
-    gone.iter().for_each(|pid| send(*pid, Signal::CONT));
+    gone.iter().for_each(|pid| signal(*pid, Signal::CONT));
     let back = now();
     all(&writers, "served again", |seen| seen.acknowledged_after(back).is_some());
     for (seen, node) in writers.end().iter().zip(cluster.nodes()) {

@@ -14,17 +14,17 @@ use capstan_proto::rpc::v1::admin_client::AdminClient;
 use capstan_proto::rpc::v1::nodes_client::NodesClient;
 use capstan_proto::rpc::{redirect, transport, v1};
 use capstan_proto::slot::Slot;
-use capstan_tests::deadline::OutputInTime;
-use capstan_tests::process::capstan_binary;
+use capstan_tests::admin::run;
+use capstan_tests::process::capstan;
 use std::path::PathBuf;
-use std::process::Command;
 use std::sync::Arc;
 use std::time::Duration;
 use tokio::net::{TcpListener, TcpStream};
 use tokio::sync::oneshot;
+use tonic::transport::Channel;
+use tonic::{Response, Status};
 
-/// Nothing in these tests takes longer.
-pub(crate) const LIMIT: Duration = Duration::from_secs(60);
+pub(crate) use capstan_tests::wait::LIMIT;
 
 /// A free port of the loopback address, below the range from which connections take theirs.
 pub(crate) fn free_port() -> u16 {
@@ -33,12 +33,20 @@ pub(crate) fn free_port() -> u16 {
 
 /// Waits until something is so, and says what it was if it never is.
 pub(crate) async fn until(what: &str, mut so: impl FnMut() -> bool) {
+    eventually(what, async || so().then_some(())).await;
+}
+
+/// Polls until there is a value.
+pub(crate) async fn eventually<T>(what: &str, mut poll: impl AsyncFnMut() -> Option<T>) -> T {
     let waiting = async {
-        while !so() {
-            tokio::time::sleep(Duration::from_millis(2)).await;
+        loop {
+            if let Some(found) = poll().await {
+                return found;
+            }
+            tokio::time::sleep(Duration::from_millis(5)).await;
         }
     };
-    assert!(tokio::time::timeout(LIMIT, waiting).await.is_ok(), "never: {what}");
+    tokio::time::timeout(LIMIT, waiting).await.unwrap_or_else(|_| panic!("never: {what}"))
 }
 
 struct Running {
@@ -138,45 +146,40 @@ impl Metas {
         leader
     }
 
-    async fn ask<T>(
-        &self,
-        call: impl AsyncFn(AdminClient<tonic::transport::Channel>) -> Result<T, tonic::Status>,
-    ) -> T {
-        let asking = async {
-            loop {
-                for peer in &self.peers {
-                    let made = transport::channel(&Env::real(), &Secret::NONE, &peer.address);
-                    let asked = call(AdminClient::new(made.expect("an address")));
-                    match tokio::time::timeout(Duration::from_secs(6), asked).await {
-                        Ok(Ok(answer)) => return answer,
-                        Ok(Err(status)) => assert!(
-                            redirect::try_the_next(&status) || redirect::leader(&status).is_some(),
-                            "{status:?}"
-                        ),
-                        Err(_) => {}
-                    }
+    /// The first answer of any server, each asked in turn on a connection of its own.
+    async fn first_answer<T>(&self, ask: impl AsyncFn(Channel) -> Option<T>) -> T {
+        let round = async || {
+            for peer in &self.peers {
+                let channel = transport::channel(&Env::real(), &Secret::NONE, &peer.address);
+                if let Some(answer) = ask(channel.expect("an address")).await {
+                    return Some(answer);
                 }
-                tokio::time::sleep(Duration::from_millis(20)).await;
             }
+            None
         };
-        tokio::time::timeout(LIMIT, asking).await.expect("the meta group answers")
+        eventually("the meta group answers", round).await
+    }
+
+    /// The same for the admin service, whose only errors may be those that send a client to another server.
+    async fn ask<T>(&self, call: impl AsyncFn(AdminClient<Channel>) -> Result<Response<T>, Status>) -> T {
+        let is_redirect =
+            |status: &Status| redirect::try_the_next(status) || redirect::leader(status).is_some();
+        let ask = async |channel| {
+            let asked =
+                tokio::time::timeout(Duration::from_secs(6), call(AdminClient::new(channel))).await.ok()?;
+            asked.inspect_err(|status| assert!(is_redirect(status), "{status:?}")).ok()
+        };
+        self.first_answer(ask).await.into_inner()
     }
 
     pub(crate) async fn state(&self) -> v1::StateReply {
-        let state = async |mut admin: AdminClient<_>| {
-            let asked = admin.state(v1::StateRequest { linearizable: true }).await;
-            asked.map(tonic::Response::into_inner)
-        };
-        self.ask(state).await
+        self.ask(async |mut admin| admin.state(v1::StateRequest { linearizable: true }).await).await
     }
 
     /// All that has been decided, oldest first.
     pub(crate) async fn history(&self) -> Vec<v1::HistoryEvent> {
-        let asked = async |mut admin: AdminClient<_>| {
-            let request = v1::HistoryRequest { linearizable: true, ..v1::HistoryRequest::default() };
-            admin.history(request).await.map(tonic::Response::into_inner)
-        };
-        self.ask(asked).await.events
+        let request = || v1::HistoryRequest { linearizable: true, ..v1::HistoryRequest::default() };
+        self.ask(async |mut admin| admin.history(request()).await).await.events
     }
 
     /// A supervisor's word that the process with this token has ended.
@@ -188,11 +191,8 @@ impl Metas {
 
     /// What a `capstan` verb says to these servers, and whether it ended well.
     pub(crate) fn verb(&self, args: &[&str]) -> (bool, String) {
-        let binary = capstan_binary().expect("CAPSTAN_BIN, or a binary beside this test");
-        let output = Command::new(binary).args(args).args(["--meta", &self.list()]).output_in_time();
-        let output = output.expect("the binary starts");
-        let said = [output.stdout, output.stderr].concat();
-        (output.status.success(), String::from_utf8_lossy(&said).into_owned())
+        let (code, out, err) = run(capstan(args).args(["--meta", &self.list()]));
+        (code == 0, out + &err)
     }
 
     /// What a registration gets that a test has made by hand.
@@ -201,35 +201,18 @@ impl Metas {
     }
 
     /// What the first meta server says that answers.
-    async fn of_any<T>(
-        &self,
-        ask: impl AsyncFn(NodesClient<tonic::transport::Channel>) -> Result<tonic::Response<T>, tonic::Status>,
-    ) -> T {
-        let asking = async {
-            loop {
-                for peer in &self.peers {
-                    let made = transport::channel(&Env::real(), &Secret::NONE, &peer.address);
-                    let asked = ask(NodesClient::new(made.expect("an address"))).await;
-                    if let Ok(reply) = asked {
-                        return reply.into_inner();
-                    }
-                }
-                tokio::time::sleep(Duration::from_millis(10)).await;
-            }
-        };
-        tokio::time::timeout(LIMIT, asking).await.expect("the meta group answers")
+    async fn of_any<T>(&self, ask: impl AsyncFn(NodesClient<Channel>) -> Result<Response<T>, Status>) -> T {
+        self.first_answer(async |channel| ask(NodesClient::new(channel)).await.ok()).await.into_inner()
     }
 
     /// The numbers of the meta servers.
     pub(crate) async fn members(&self) -> Vec<u64> {
-        let asked = async |mut admin: AdminClient<_>| {
-            admin.members(v1::MembersRequest::default()).await.map(tonic::Response::into_inner)
-        };
-        self.ask(asked).await.members.into_iter().map(|member| member.id).collect()
+        let reply = self.ask(async |mut admin| admin.members(v1::MembersRequest::default()).await).await;
+        reply.members.into_iter().map(|member| member.id).collect()
     }
 
     /// Takes in the meta server at an address; the answer comes when it has copied the state.
-    pub(crate) fn take_in(&self, address: String) -> impl Future<Output = Result<(), tonic::Status>> + use<> {
+    pub(crate) fn take_in(&self, address: String) -> impl Future<Output = Result<(), Status>> + use<> {
         let channel = transport::channel(&Env::real(), &Secret::NONE, &self.peers[0].address);
         let channel = channel.expect("an address");
         let fresh = v1::Member { address, ..v1::Member::default() };
@@ -250,11 +233,7 @@ impl Metas {
             obeys: None,
             verb: Some(v1::Verb { verb: Some(verb) }),
         };
-        let reply = self
-            .ask(async |mut admin: AdminClient<_>| {
-                admin.propose(request.clone()).await.map(tonic::Response::into_inner)
-            })
-            .await;
+        let reply = self.ask(async |mut admin| admin.propose(request.clone()).await).await;
         assert!(reply.done, "{reply:?}");
     }
 

@@ -1,7 +1,7 @@
 //! What hangs under a node and stops nobody: a lane that is held for longer than a lease, a disk that does not answer, a
 //! transaction that asks the whole cluster. And what the end of a node waits for.
 
-use super::harness::{LIMIT, Metas, Node, free_port, until};
+use super::harness::{LIMIT, Metas, Node, eventually, free_port, until};
 use super::leases::{folder, primary_in, primary_under};
 use capstan_node::cluster::admin::{AdminError, Verb};
 use capstan_node::cluster::identity::{Folder, FolderError};
@@ -70,12 +70,8 @@ async fn a_lane_that_is_held_for_longer_than_a_lease_holds_back_nothing_but_the_
     let newest = node.core.topology.load().version;
     drop(let_go);
     holder.join().expect("no panic");
-    let confirming = async {
-        while confirmed(&said(&metas).await) < newest {
-            tokio::time::sleep(Duration::from_millis(5)).await;
-        }
-    };
-    tokio::time::timeout(LIMIT, confirming).await.expect("confirmed once every lane was taken");
+    let is_confirmed = async || (confirmed(&said(&metas).await) >= newest).then_some(());
+    eventually("confirmed once every lane was taken", is_confirmed).await;
     node.stop().await;
 }
 
@@ -105,16 +101,9 @@ async fn the_meta_group_hears_what_a_node_holds_whom_it_serves_and_what_keeps_it
     let mut client = node.client().await;
     says(&mut client, "SET a 1\r\n", "+OK\r\n").await;
     let sorting = node.core.busy.begin("sort", node.now());
-    let heard = async {
-        loop {
-            let health = said(&metas).await.health.unwrap_or_default();
-            if (health.keys, health.clients, &health.busy_command[..]) == (1, 1, "sort") {
-                return;
-            }
-            tokio::time::sleep(Duration::from_millis(5)).await;
-        }
-    };
-    tokio::time::timeout(LIMIT, heard).await.expect("one key, one client, SORT");
+    let is_all =
+        |health: &v1::Health| (health.keys, health.clients, &health.busy_command[..]) == (1, 1, "sort");
+    eventually("one key, one client, SORT", async || said(&metas).await.health.filter(is_all)).await;
     drop(sorting);
     node.stop().await;
 }

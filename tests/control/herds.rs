@@ -1,7 +1,7 @@
 //! What a thousand of something would make unbearable: connections, silent sockets, changes that are about others.
 
-use super::harness::{LIMIT, Metas, Node, free_port, until};
-use super::leases::{folder, primary_under};
+use super::harness::{Metas, Node, eventually, free_port, until};
+use super::leases::{folder, long_lease, primary_under};
 use capstan_node::cluster::client::MetaGroup;
 use capstan_proto::auth::{Secret, Service};
 use capstan_proto::env::{BoxFuture, Env, Listener, Net, RealNet, Stream};
@@ -13,7 +13,6 @@ use std::io;
 use std::process::Stdio;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU32, Ordering::SeqCst};
-use std::time::Duration;
 use tokio::io::AsyncReadExt;
 use tokio::net::TcpStream;
 use tokio::process::{Child, Command};
@@ -30,12 +29,8 @@ async fn leaderless(dir: &tempfile::TempDir) -> (Child, String) {
         .kill_on_drop(true)
         .spawn();
     let address = format!("127.0.0.1:{port}");
-    let listens = async {
-        while transport::dial(&Env::real(), Service::Meta, &Secret::NONE, &address).await.is_err() {
-            tokio::time::sleep(Duration::from_millis(5)).await;
-        }
-    };
-    tokio::time::timeout(LIMIT, listens).await.expect("it listens");
+    let dial = async || transport::dial(&Env::real(), Service::Meta, &Secret::NONE, &address).await.ok();
+    eventually("it listens", dial).await;
     (child.expect("a shell"), address)
 }
 
@@ -95,18 +90,16 @@ async fn until_confirmed(metas: &Metas, node: &Node) {
         let confirmed = report.last.and_then(|said| said.confirmed);
         report.node[..] == id.0 && confirmed.is_some_and(|confirmed| confirmed.index >= index)
     };
-    let confirming = async {
-        while !metas.state().await.reports.into_iter().any(has) {
-            tokio::time::sleep(Duration::from_millis(20)).await;
-        }
-    };
-    tokio::time::timeout(LIMIT, confirming).await.expect("it confirms what it knows");
+    let confirmed = async || metas.state().await.reports.into_iter().any(has).then_some(());
+    eventually("it confirms what it knows", confirmed).await;
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_change_that_is_about_others_is_confirmed_without_a_lane_being_taken() {
     let (metas, dir) = (Metas::start(1), folder());
     let node = primary_under(Rules::ALL, &metas, &dir).await;
+    // A lease that ended on a busy machine would change its shard's row.
+    long_lease(&metas, &node).await;
     until("the level is raised", || node.core.topology.load().level == capstan_proto::level::Level::NEWEST)
         .await;
     // That changes its own row, which does affect its lanes.

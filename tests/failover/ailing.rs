@@ -10,8 +10,7 @@ use crate::talk::{Talk, ask};
 use crate::wired::{Disks, Links, Wired};
 use capstan_node::config::{Config, Key};
 use capstan_tests::dev::Shape;
-use std::io::{Read, Write};
-use std::net::TcpStream;
+use capstan_tests::wire::Wire;
 use std::time::Duration;
 
 const TOLD: Disks = Disks::Ailing("everysec");
@@ -34,16 +33,13 @@ fn races(port: u16) {
 }
 
 fn says(cluster: &impl Asked, verb: &[&str], what: &str) {
-    cluster.wait(what, || String::from_utf8_lossy(&cluster.verb(verb).stdout).contains(what));
+    cluster.wait(what, || cluster.printed(verb).contains(what));
 }
 
 /// Whether a write is answered like this. One that is caught with a worker is not waited for.
 fn write_gets(port: u16, reply: &str) -> bool {
-    let mut client = TcpStream::connect(address(port)).expect("it listens");
-    let mut got = vec![0; reply.len()];
-    let sent =
-        client.set_read_timeout(Some(REPLY_WITHIN)).and_then(|()| client.write_all(b"INCR written\r\n"));
-    sent.and_then(|()| client.read_exact(&mut got)).is_ok() && got == reply.as_bytes()
+    let mut client = Wire::with_timeout(address(port), REPLY_WITHIN).expect("it listens");
+    client.tell("INCR written").is_ok_and(|got| got.starts_with(reply))
 }
 
 fn under_load(disks: Disks, story: impl FnOnce(&Wired, &Load)) {
@@ -53,7 +49,7 @@ fn under_load(disks: Disks, story: impl FnOnce(&Wired, &Load)) {
         assert_eq!([client.ask("SET read me"), client.ask("WAIT 1 0")], ["+OK", ":1"]);
         let load = Load::paced(&cluster.clients(), 0..6, Duration::from_millis(1));
         story(&cluster, &load);
-        cluster.wait("all is well again", || cluster.verb(&["status", "--check"]).status.success());
+        cluster.wait("all is well again", || cluster.succeeds(&["status", "--check"]));
         load.wait_for(500);
         let outcome = load.finish();
         assert_eq!((outcome.lost(), outcome.gone().len()), (0, 0), "{outcome:?}");
@@ -178,9 +174,7 @@ fn slots_move_to_a_shard_whose_replica_has_a_sick_disk() {
         let (from, to) = (cluster.shard(1), cluster.shard(2));
         assert_eq!(ask(from.primary, &format!("SET {} moved", crate::talk::key_in(0))), "+OK");
         ails(&cluster, to.replicas[0], "full");
-        cluster.wait("the move begins", || {
-            cluster.verb(&["move-slots", "1", "2", "0", "--no-wait"]).status.success()
-        });
+        cluster.wait("the move begins", || cluster.succeeds(&["move-slots", "1", "2", "0", "--no-wait"]));
         cluster.wait("it ends", || cluster.shard(2).owns(0));
         cluster.wait("the replica has the key", || ask(to.replicas[0], "DBSIZE") == ":1");
     }

@@ -5,19 +5,18 @@ use crate::proxy::Link;
 use crate::returns::fill;
 use crate::talk::ask;
 use crate::wired::{Links, Wired};
-use capstan_tests::process::{capstan_binary, capstan_node_in, on_path, redis_server, wait_until};
-use capstan_tests::wire::encode;
+use capstan_tests::admin::run;
+use capstan_tests::ports::local;
+use capstan_tests::process::{capstan, capstan_node_in, on_path, redis_server, wait_until};
+use capstan_tests::wire::{encode, tell};
 use rustix::process::Signal;
 use serde_json::Value;
 use std::path::Path;
-use std::process::{Command, Stdio};
 
 /// The exit code of `capstan aside VERB DIR ...`, and its answer.
 fn aside(verb: &str, dir: &Path, more: &[&str]) -> (Option<i32>, Value) {
-    let mut command = Command::new(capstan_binary().expect("our binary"));
-    let output = command.args(["aside", verb, "--json"]).arg(dir).args(more).stdin(Stdio::null()).output();
-    let output = output.expect("it runs");
-    (output.status.code(), serde_json::from_slice(&output.stdout).unwrap_or_default())
+    let (code, out, _) = run(capstan(&["aside", verb, "--json"]).arg(dir).args(more));
+    (Some(code), serde_json::from_str(&out).unwrap_or_default())
 }
 
 /// One field of each entry.
@@ -47,19 +46,10 @@ fn exported(dir: &Path) -> String {
 
 /// Waits until `check` has a finding of this kind in this section.
 fn finding(cluster: &Wired, section: &str, kind: &str) -> String {
-    let mut found = None;
-    cluster.wait(kind, || {
-        let report: Value =
-            serde_json::from_slice(&cluster.verb(&["check", "--json"]).stdout).unwrap_or_default();
-        found = report[section]
-            .as_array()
-            .into_iter()
-            .flatten()
-            .find(|it| it["kind"] == kind)
-            .map(Value::to_string);
-        found.is_some()
-    });
-    found.unwrap_or_default()
+    cluster.wait_for(kind, || {
+        let report: Value = serde_json::from_str(&cluster.printed(&["check", "--json"])).ok()?;
+        report[section].as_array()?.iter().find(|it| it["kind"] == kind).map(Value::to_string)
+    })
 }
 
 /// Stops a node in order, and with no change of roles.
@@ -73,17 +63,14 @@ fn stop(cluster: &Wired, port: u16) {
 }
 
 fn holds(cluster: &Wired, port: u16, keys: usize) {
-    let dbsize = || capstan_tests::wire::Wire::connect(([127, 0, 0, 1], port).into())?.ask(&["DBSIZE"]);
-    cluster.wait(&format!("{port} has {keys} keys"), || {
-        dbsize().is_ok_and(|it| it == format!(":{keys}\r\n").as_bytes())
-    });
+    let has_them = || tell(local(port), "DBSIZE").is_ok_and(|it| it == format!(":{keys}"));
+    cluster.wait(&format!("{port} has {keys} keys"), has_them);
 }
 
 /// One shard with a replica, at the newest feature level.
 fn pair(links: Links) -> (Wired, Shard) {
     let cluster = Wired::start(1, 1, links);
-    let level = || cluster.json(&["status"]).and_then(|status| status["feature_level"]["level"].as_u64());
-    cluster.wait("the feature level is raised", || level() >= Some(6));
+    cluster.wait_for_level(6);
     let shard = cluster.shard(1);
     (cluster, shard)
 }
@@ -114,10 +101,8 @@ fn a_dump_that_is_newer_than_the_log_wins_over_it_and_over_a_stale_replica() {
     stop(&cluster, replica);
     assert_eq!(ask(primary, "CONFIG SET appendonly no"), "+OK");
     cluster.wait("the log is off", || ask(primary, "SAVE") == "+OK" && is_ahead(&cluster.dir(primary)));
-    let mut client =
-        capstan_tests::wire::Wire::connect(([127, 0, 0, 1], primary).into()).expect("it listens");
-    for words in [&["CONFIG", "SET", "save", "3600 1"][..], &["FLUSHALL"], &["SET", "new", "1"]] {
-        assert_eq!(client.ask(words).expect("a reply"), b"+OK\r\n");
+    for line in ["CONFIG SET save '3600 1'", "FLUSHALL", "SET new 1"] {
+        assert_eq!(tell(local(primary), line).expect("a reply"), "+OK");
     }
     stop(&cluster, primary);
     [replica, primary].into_iter().for_each(|port| cluster.start_again(port));
@@ -202,7 +187,7 @@ fn a_lost_tail_is_set_aside_and_alarms_nobody_and_an_orderly_removal_leaves_noth
         finding(&cluster, "soon", "set-aside-tail")
             .contains(&format!("aside export {} {name}", dir.display()))
     );
-    cluster.wait("all is well", || cluster.verb(&["check", "--strict"]).status.success());
+    cluster.wait("all is well", || cluster.succeeds(&["check", "--strict"]));
     assert_eq!(
         [&name[..], "unknown"].map(|name| aside("delete", &dir, &[name]).0),
         [Some(1); 2],

@@ -2,17 +2,19 @@
 
 use crate::talk::ask;
 use capstan_proto::env::{Clock, RealClock};
+use capstan_proto::slot::Slot;
 use capstan_proto::timing::LEASE_TTL_DEFAULT_MS;
 use capstan_tests::dev::{DevCluster, Shape};
-use capstan_tests::process::{is_stopped, wait_until};
-use rustix::process::{Pid, Signal, kill_process};
+use capstan_tests::fleet::{files_in, log_tails};
+use capstan_tests::wait::wait_for;
 use serde_json::Value;
 use std::collections::BTreeMap;
+use std::path::Path;
 use std::process::Output;
-use std::time::Duration;
 
-/// Nothing that must come by itself takes longer.
-pub(crate) const LIMIT: Duration = Duration::from_secs(60);
+pub(crate) use capstan_tests::process::{alive, pause, signal};
+pub(crate) use capstan_tests::wait::LIMIT;
+
 /// The lease at its floor, for tests in which one has to end.
 pub(crate) const TTL_FLOOR_MS: u64 = 3000;
 /// A lease that outlasts [`LIMIT`] many times over: a test that waited for its end would fail.
@@ -36,6 +38,10 @@ pub(crate) struct Shard {
 impl Shard {
     pub(crate) fn owns(&self, slot: u16) -> bool {
         self.slots.iter().any(|[first, last]| (*first..=*last).contains(&slot))
+    }
+
+    pub(crate) fn owns_key(&self, key: &str) -> bool {
+        self.owns(Slot::of_key(key.as_bytes()).number())
     }
 }
 
@@ -78,8 +84,22 @@ pub(crate) trait Asked: Sized {
         assert!(output.status.success(), "capstan {args:?}: {said}\n{}", self.logs());
     }
 
+    /// Whether a subcommand succeeds.
+    fn succeeds(&self, args: &[&str]) -> bool {
+        self.verb(args).status.success()
+    }
+
+    /// What a subcommand prints, whatever its exit code.
+    fn printed(&self, args: &[&str]) -> String {
+        String::from_utf8_lossy(&self.verb(args).stdout).into_owned()
+    }
+
+    /// The list that a subcommand prints as JSON; an empty one if it fails.
+    fn rows(&self, subcommand: &str) -> Vec<Value> {
+        self.json(&[subcommand]).and_then(|rows| rows.as_array().cloned()).unwrap_or_default()
+    }
+
     fn nodes(&self) -> Vec<Node> {
-        let rows = self.json(&["nodes"]).and_then(|rows| rows.as_array().cloned()).unwrap_or_default();
         let port = |row: &Value| row["address"].as_str()?.rsplit(':').next()?.parse().ok();
         let node = |row: Value| Node {
             id: row["id"].as_str().unwrap_or_default().to_owned(),
@@ -89,7 +109,7 @@ pub(crate) trait Asked: Sized {
             whole: row["whole"] == true,
             replica: row["role"] == "replica",
         };
-        rows.into_iter().map(node).collect()
+        self.rows("nodes").into_iter().map(node).collect()
     }
 
     fn shards(&self) -> Vec<Shard> {
@@ -112,41 +132,32 @@ pub(crate) trait Asked: Sized {
             serving: row["serving"] == true,
             slots: list(&row["slots"]).iter().map(|run| [bound(run, 0), bound(run, 1)]).collect(),
         };
-        self.json(&["shards"]).map(|rows| list(&rows).iter().map(shard).collect()).unwrap_or_default()
+        self.rows("shards").iter().map(shard).collect()
     }
 
     fn shard(&self, number: u64) -> Shard {
-        let mut found = None;
-        self.wait("the meta group shows the shard", || {
-            found = self.shards().into_iter().find(|shard| shard.number == number);
-            found.is_some()
-        });
-        found.expect("just found")
+        self.wait_for("the shard is listed", || self.shards().into_iter().find(|it| it.number == number))
     }
 
     fn node(&self, port: u16) -> Node {
-        let mut found = None;
-        self.wait("the meta group shows the node", || {
-            found = self.nodes().into_iter().find(|node| node.port == port);
-            found.is_some()
-        });
-        found.expect("just found")
+        self.wait_for("the node is listed", || self.nodes().into_iter().find(|it| it.port == port))
     }
 
     /// What was decided so far, oldest first.
     fn history(&self) -> Vec<Event> {
-        let mut events = Vec::new();
-        self.wait("the history can be read", || {
-            let Some(rows) = self.json(&["history", "--limit", "10000"]) else { return false };
-            let text = |row: &Value, name: &str| row[name].as_str().unwrap_or_default().to_owned();
-            let event = |row: &Value| Event {
-                what: text(row, "what"),
-                evidence: format!("{} {}", text(row, "why"), text(row, "evidence")),
-            };
-            events = rows.as_array().map(|rows| rows.iter().map(event).collect()).unwrap_or_default();
-            true
-        });
-        events
+        let rows = self.wait_for("the history can be read", || self.json(&["history", "--limit", "10000"]));
+        let text = |row: &Value, name: &str| row[name].as_str().unwrap_or_default().to_owned();
+        let event = |row: &Value| Event {
+            what: text(row, "what"),
+            evidence: format!("{} {}", text(row, "why"), text(row, "evidence")),
+        };
+        rows.as_array().into_iter().flatten().map(event).collect()
+    }
+
+    /// The id of the meta server that leads.
+    fn meta_leader_id(&self) -> u64 {
+        let leader = || self.json(&["meta", "members"])?["leader"].as_u64().filter(|id| *id != 0);
+        self.wait_for("the meta group has a leader", leader)
     }
 
     /// Ends leases as soon as they can be, and waits until the old ones count no longer: one old TTL, and 1 % for the rate of
@@ -174,16 +185,34 @@ pub(crate) trait Asked: Sized {
 
     /// What is left of a node's lease, as the meta leader counts it; 0 if that is not known.
     fn lease_left_ms(&self, port: u16) -> u64 {
-        let rows = self.json(&["nodes"]).and_then(|rows| rows.as_array().cloned()).unwrap_or_default();
         let is_it =
             |row: &&Value| row["address"].as_str().is_some_and(|at| at.ends_with(&format!(":{port}")));
-        rows.iter().find(is_it).and_then(|row| row["lease_left_ms"].as_u64()).unwrap_or_default()
+        self.rows("nodes")
+            .iter()
+            .find(is_it)
+            .and_then(|row| row["lease_left_ms"].as_u64())
+            .unwrap_or_default()
     }
 
     /// Waits for a condition; the logs are shown if it never comes.
     fn wait(&self, what: &str, mut done: impl FnMut() -> bool) {
-        let mut look = || done();
-        wait_or_show(what, &mut look, &|| self.logs());
+        self.wait_for(what, || done().then_some(()));
+    }
+
+    /// The same for a value.
+    fn wait_for<T>(&self, what: &str, poll: impl FnMut() -> Option<T>) -> T {
+        wait_for(LIMIT, poll).unwrap_or_else(|| panic!("never: {what}\n{}", self.logs()))
+    }
+
+    /// Waits until a node has registered in a later incarnation than this one.
+    fn wait_for_restart(&self, port: u16, incarnation: u64) {
+        self.wait("the next incarnation is registered", || self.node(port).incarnation > incarnation);
+    }
+
+    /// Waits until the cluster has reached a feature level.
+    fn wait_for_level(&self, level: u64) {
+        let now = || self.json(&["status"])?["feature_level"]["level"].as_u64();
+        self.wait("the feature level is raised", || now() >= Some(level));
     }
 
     /// Waits until another node leads a shard and serves, and says which.
@@ -197,12 +226,8 @@ pub(crate) trait Asked: Sized {
     }
 
     fn wait_until_served(&self, before: &Shard, is_new: impl Fn(&Shard) -> bool) -> Shard {
-        let mut now = before.clone();
-        self.wait("another primary", || {
-            let found = self.shards().into_iter().find(|shard| shard.number == before.number);
-            now = found.unwrap_or_else(|| before.clone());
-            is_new(&now) && now.serving
-        });
+        let is_served = |now: &Shard| now.number == before.number && is_new(now) && now.serving;
+        let now = self.wait_for("another primary", || self.shards().into_iter().find(is_served));
         assert!(now.epoch > before.epoch, "I3: epoch {} after {}", now.epoch, before.epoch);
         assert!(now.config_epoch > before.config_epoch, "clients would keep the old primary");
         assert_eq!(now.slots, before.slots);
@@ -223,10 +248,6 @@ pub(crate) trait Asked: Sized {
                 && nodes.iter().all(|node| node.whole && !node.dead)
         });
     }
-}
-
-fn wait_or_show(what: &str, done: &mut dyn FnMut() -> bool, logs: &dyn Fn() -> String) {
-    assert!(wait_until(LIMIT, done), "never: {what}\n{}", logs());
 }
 
 /// A dev cluster under test.
@@ -256,48 +277,29 @@ impl Cluster {
 
     /// The process that serves on this port.
     pub(crate) fn worker(&self, port: u16) -> u32 {
-        let mut pid = None;
-        self.wait("the process of a port is listed", || {
-            pid = self.0.serving().get(&port).copied();
-            pid.is_some()
-        });
-        pid.expect("just seen")
+        self.wait_for("the process of a port is listed", || self.0.pid_at(port))
     }
 
     /// The process that starts the one that serves on this port.
     pub(crate) fn supervisor(&self, port: u16) -> u32 {
-        let mut pid = None;
-        self.wait("the supervisor of a port is listed", || {
-            pid = self.0.supervisors().get(&port).copied();
-            pid.is_some()
-        });
-        pid.expect("just seen")
+        self.wait_for("the supervisor of a port is listed", || self.0.supervisors().get(&port).copied())
     }
 
     /// The meta server that leads, as the port of its process.
     pub(crate) fn meta_leader(&self) -> u16 {
-        let mut leader = 0;
-        self.wait("the meta group has a leader", || {
-            let members = self.json(&["meta", "members"]);
-            leader = members.and_then(|members| members["leader"].as_u64()).unwrap_or_default();
-            leader != 0
-        });
-        let at = usize::try_from(leader - 1).expect("a small number");
-        self.0.meta()[at].port()
+        self.0.meta()[self.meta_leader_id() as usize - 1].port()
     }
 
     /// Asserts I4 by what the nodes wrote down, and returns how much that was.
     pub(crate) fn nobody_served_twice(&self) -> usize {
-        let traces = std::fs::read_dir(self.0.folder().join("logs")).expect("the logs");
-        let paths = traces.filter_map(Result::ok).map(|file| file.path());
-        check_traces(paths.filter(|path| path.extension().is_some_and(|end| end == "serving")))
+        check_traces(&self.0.folder().join("logs"))
     }
 }
 
-/// Asserts that no two of these serving traces overlap (I4), and returns how many spans they hold.
-pub(crate) fn check_traces(paths: impl Iterator<Item = std::path::PathBuf>) -> usize {
+/// Asserts that no two of the serving traces in a directory overlap (I4), and returns how many spans they hold.
+pub(crate) fn check_traces(dir: &Path) -> usize {
     let mut traces = capstan_jepsen::serving::Traces::default();
-    for path in paths {
+    for path in files_in(dir, "serving") {
         let file = std::fs::File::open(&path).expect("a trace");
         traces.read(std::io::BufReader::new(file)).unwrap_or_else(|why| panic!("{}: {why}", path.display()));
     }
@@ -310,50 +312,15 @@ pub(crate) fn check_traces(paths: impl Iterator<Item = std::path::PathBuf>) -> u
 
 impl Asked for Cluster {
     fn verb(&self, args: &[&str]) -> Output {
-        self.0.verb(args).expect("the binary runs")
+        self.0.admin.output(args)
     }
 
     fn logs(&self) -> String {
-        let names = self.0.nodes().into_iter().map(|at| format!("node-{}", at.port()));
-        let names = names.chain((1..=self.0.meta().len()).map(|id| format!("meta-{id}")));
-        let last = |name: String| format!("--- {name}\n{}\n", tail(&self.0.log(&name)));
-        format!("{}\n{}", self.0.output(), names.map(last).collect::<String>())
+        self.0.output() + &log_tails(&self.0.folder().join("logs"))
     }
-}
-
-impl Drop for Cluster {
-    fn drop(&mut self) {
-        if std::thread::panicking() {
-            eprintln!("{}", self.logs());
-        }
-    }
-}
-
-/// The last lines of a log.
-pub(crate) fn tail(text: &str) -> String {
-    let lines: Vec<&str> = text.lines().collect();
-    lines[lines.len().saturating_sub(25)..].join("\n")
 }
 
 /// Now, in nanoseconds of `CLOCK_BOOTTIME`.
 pub(crate) fn now() -> u64 {
     RealClock.boot().0
-}
-
-/// Sends a signal to one process.
-pub(crate) fn signal(pid: u32, signal: Signal) {
-    let pid = i32::try_from(pid).ok().and_then(Pid::from_raw).expect("a pid");
-    kill_process(pid, signal).expect("a process of ours");
-}
-
-/// Stops a process, and waits until none of its threads runs: a signal takes its time, and the process goes on meanwhile.
-pub(crate) fn pause(pid: u32) {
-    signal(pid, Signal::STOP);
-    assert!(wait_until(LIMIT, || is_stopped(pid)), "process {pid} does not stop");
-}
-
-/// Whether a process runs; a zombie does not.
-pub(crate) fn alive(pid: u32) -> bool {
-    let stat = std::fs::read_to_string(format!("/proc/{pid}/stat")).unwrap_or_default();
-    stat.rsplit_once(") ").is_some_and(|(_, rest)| !rest.starts_with(['Z', 'X']))
 }

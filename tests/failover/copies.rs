@@ -5,7 +5,7 @@ use crate::load::{KEYS_EACH, Load, counter};
 use crate::pauses::{address, key_of};
 use crate::talk::{Talk, ask};
 use capstan_tests::dev::Shape;
-use capstan_tests::wire::{Wire, encode, number};
+use capstan_tests::wire::{Wire, encode};
 use rustix::process::Signal;
 
 /// So many keys that a copy takes long enough to be interrupted.
@@ -30,15 +30,13 @@ fn fill(primary: u16) {
 }
 
 /// What each counter of the load is, as this primary has it.
-fn counters(port: u16) -> Vec<Vec<u8>> {
-    let mut client = Wire::connect(address(port)).expect("it listens");
+fn counters(port: u16) -> Vec<String> {
     let names = (0..CLIENTS).flat_map(|client| (0..KEYS_EACH).map(move |key| counter(client, key)));
-    names.map(|name| client.ask(&["GET", &name]).expect("an answer")).collect()
+    names.map(|name| ask(port, &format!("GET {name}"))).collect()
 }
 
 fn keys(port: u16) -> i64 {
-    let mut client = Wire::connect(address(port)).expect("it listens");
-    number(&client.ask(&["DBSIZE"]).expect("an answer")).expect("a number")
+    ask(port, "DBSIZE")[1..].parse().expect("a number")
 }
 
 /// Kills a worker whose next life finds nothing on its disk.
@@ -60,13 +58,9 @@ fn a_replica_killed_while_it_is_copied_becomes_whole_in_the_end() {
     for _ in 0..5 {
         let (life, worker) = (cluster.node(replica).incarnation, cluster.worker(replica));
         kill_with_its_data(&cluster, replica);
-        cluster.wait("the next life of the replica", || {
-            cluster.nodes().iter().any(|node| node.port == replica && node.incarnation > life)
-        });
+        cluster.wait_for_restart(replica, life);
         // Its copy has begun, or is about to.
-        cluster.wait("the next process is listed", || {
-            cluster.0.serving().get(&replica).is_some_and(|now| *now != worker)
-        });
+        cluster.wait("the next process is listed", || cluster.worker(replica) != worker);
     }
     cluster.wait_until_whole();
     assert_eq!(cluster.shard(1), shard, "a replica's death changed the shard");
@@ -91,9 +85,9 @@ fn a_primary_that_is_told_to_end_while_its_only_replica_is_copied_loses_nothing(
     let (replica, wanted) = (shard.replicas[0], keys(shard.primary));
     let life = cluster.node(replica).incarnation;
     kill_with_its_data(&cluster, replica);
-    cluster.wait("the next life of the replica", || cluster.node(replica).incarnation > life);
+    cluster.wait_for_restart(replica, life);
     // With the answer the primary knows of that life, too: for a dead replica it would not wait.
-    assert_eq!(crate::talk::ask(shard.primary, "CONFIG SET hold-limit 5000"), "+OK");
+    assert_eq!(ask(shard.primary, "CONFIG SET hold-limit 5000"), "+OK");
     signal(cluster.worker(shard.primary), Signal::TERM);
     let after = cluster.wait_for_another_primary(&shard);
     assert_eq!((after.primary, keys(replica)), (replica, wanted), "{:#?}", cluster.history());

@@ -8,13 +8,12 @@ use crate::pauses::{address, key_of};
 use crate::proxy::Link;
 use crate::wired::{Links, Wired};
 use capstan_tests::process::wait_until;
-use capstan_tests::wire::Wire;
+use capstan_tests::wire::tell;
 use std::time::Duration;
 
 /// What a node answers to a write now.
 pub(crate) fn answer(port: u16, key: &str) -> String {
-    let asked = Wire::connect(address(port)).and_then(|mut wire| wire.ask(&["INCR", key]));
-    asked.map_or_else(|end| end.to_string(), |reply| String::from_utf8_lossy(&reply).into_owned())
+    tell(address(port), &format!("INCR {key}")).unwrap_or_else(|end| end.to_string())
 }
 
 /// Cuts links of the primary that it needs for its lease, and follows the failover until the cut is mended; then the same to the
@@ -93,8 +92,7 @@ fn a_primary_lost_with_its_supervisor_for_good_is_replaced_when_its_lease_is_ove
     let (fault, _) = Fault::answered(&cluster, &before, killed, &key_of(&before, "lost"));
     load.wait_for(1000);
     let outcome = load.finish();
-    let silence = outcome.longest_silence(&before, killed);
-    outcome.say("lost-for-good", silence);
+    outcome.say_silence("lost-for-good", &before, killed);
     // Nobody could prove the death: a promotion before the end of the lease would be a guess.
     assert!(
         fault.served > lease_ends,

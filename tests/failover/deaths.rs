@@ -1,11 +1,10 @@
 //! Processes that are killed: the one that serves, its supervisor, both; and processes that must not be taken for them.
 
-use crate::cluster::{Asked, Cluster, DEFAULT, alive, now, signal};
+use crate::cluster::{Asked, Cluster, DEFAULT, Event, alive, now, signal};
 use crate::load::Load;
-use capstan_tests::process::{free_port, wait_until};
+use capstan_tests::process::{Process, free_port, wait_until};
 use rustix::process::Signal;
 use std::path::Path;
-use std::process::{Child, Command, Stdio};
 use std::time::Duration;
 
 #[test]
@@ -18,16 +17,12 @@ fn a_primary_killed_under_load_is_replaced_within_a_blink_by_the_word_of_its_sup
     signal(worker, Signal::KILL);
     // Its next life wins, if that has read more from its disk by the time that the replica answers.
     let after = cluster.wait_for_another_epoch(&before);
-    cluster.wait("the next worker", || {
-        cluster.0.serving().get(&before.primary).is_some_and(|now| *now != worker)
-    });
+    cluster.wait("the next worker", || cluster.worker(before.primary) != worker);
     cluster.wait_until_whole();
     load.wait_for(1000);
     let outcome = load.finish();
-    let silence = outcome.longest_silence(&before, killed);
-    outcome.say("worker-killed", silence);
-    let others = outcome.lost.keys().filter(|key| !owned(&before, key)).count();
-    assert_eq!(others, 0, "keys of other shards were lost");
+    outcome.say_silence("worker-killed", &before, killed);
+    outcome.lost_only_in(&before);
     let history = cluster.history();
     let died = format!("node {} died in life {}", node.id, node.incarnation);
     let death = history.iter().find(|event| event.what.starts_with(&died));
@@ -37,10 +32,6 @@ fn a_primary_killed_under_load_is_replaced_within_a_blink_by_the_word_of_its_sup
     );
     assert!(after.replicas == [before.primary] || after.replicas == before.replicas, "both stay: {after:?}");
     assert!(cluster.nobody_served_twice() > 1000);
-}
-
-fn owned(shard: &crate::cluster::Shard, key: &str) -> bool {
-    shard.owns(capstan_proto::slot::Slot::of_key(key.as_bytes()).number())
 }
 
 #[test]
@@ -54,14 +45,11 @@ fn a_worker_that_loses_its_supervisor_hands_over_without_loss_and_ends() {
     signal(supervisor, Signal::KILL);
     cluster.wait_for_another_primary(&before);
     cluster.wait("the worker ends by itself", || !alive(worker));
-    cluster.wait("another supervisor", || {
-        cluster.0.supervisors().get(&before.primary).is_some_and(|now| *now != supervisor)
-    });
+    cluster.wait("another supervisor", || cluster.supervisor(before.primary) != supervisor);
     cluster.wait_until_whole();
     load.wait_for(1000);
     let outcome = load.finish();
-    let silence = outcome.longest_silence(&before, killed);
-    outcome.say("supervisor-killed", silence);
+    outcome.say_silence("supervisor-killed", &before, killed);
     assert_eq!(outcome.lost(), 0, "I10: {:?}", outcome.lost);
     cluster.nobody_served_twice();
 }
@@ -79,33 +67,17 @@ fn a_primary_killed_with_its_supervisor_is_proved_dead_by_the_next_life_in_its_f
     cluster.wait_until_whole();
     load.wait_for(1000);
     let outcome = load.finish();
-    let silence = outcome.longest_silence(&before, killed);
-    outcome.say("both-killed", silence);
-    let proved = |event: &crate::cluster::Event| event.evidence.contains("holds the directory lock");
+    outcome.say_silence("both-killed", &before, killed);
+    let proved = |event: &Event| event.evidence.contains("holds the directory lock");
     assert!(cluster.history().iter().any(proved), "►13 by the folder's lock");
     cluster.nobody_served_twice();
 }
 
 /// A data node that the test starts itself, as a second process of some node.
-fn second(cluster: &Cluster, dir: &Path, log: &Path) -> Child {
-    let meta: Vec<String> = cluster.0.meta().iter().map(ToString::to_string).collect();
+fn second(cluster: &Cluster, dir: &Path) -> Process {
     let port = free_port().expect("a free port").to_string();
-    let log = std::fs::File::create(log).expect("room");
-    let mut command = Command::new(cluster.0.binary());
-    command.args(["node", "--bind", "127.0.0.1", "--port", &port, "--meta", &meta.join(",")]);
-    command.arg("--dir").arg(dir).arg("--secret-file").arg(cluster.0.secret_file());
-    let output = log.try_clone().expect("a descriptor");
-    command.stdin(Stdio::null()).stdout(output).stderr(log).spawn().expect("the binary starts")
-}
-
-/// Kills what a test has started, with the worker below it.
-struct Reaped(Child);
-
-impl Drop for Reaped {
-    fn drop(&mut self) {
-        let _ = self.0.kill();
-        let _ = self.0.wait();
-    }
+    let mut command = cluster.0.admin.command(&["node", "--bind", "127.0.0.1", "--port", &port]);
+    Process::logged(command.arg("--dir").arg(dir), cluster.0.folder().join("second.log")).expect("it starts")
 }
 
 #[test]
@@ -116,15 +88,9 @@ fn a_second_process_on_a_folder_is_refused_and_changes_nothing() {
     let decided = || cluster.history().iter().filter(|event| !event.what.starts_with("raised the")).count();
     let (events, worker) = (decided(), cluster.worker(shard.primary));
     let dir = cluster.0.folder().join(format!("node-{}", shard.primary));
-    let log = cluster.0.folder().join("second.log");
-    let mut second = Reaped(second(&cluster, &dir, &log));
-    let mut code = None;
-    cluster.wait("the second process ends", || {
-        code = second.0.try_wait().expect("a child of ours");
-        code.is_some()
-    });
-    let said = std::fs::read_to_string(&log).unwrap_or_default();
-    assert_eq!(code.and_then(|status| status.code()), Some(1), "{said}");
+    let mut second = second(&cluster, &dir);
+    let (code, said) = (second.wait().code(), second.output());
+    assert_eq!(code, Some(1), "{said}");
     assert!(said.contains("is in use by another process"), "{said}");
     assert_eq!((decided(), cluster.worker(shard.primary)), (events, worker));
     assert_eq!(cluster.shard(1), shard);
@@ -142,19 +108,17 @@ fn a_copied_folder_started_elsewhere_proves_nobody_dead() {
         let from = cluster.0.folder().join(format!("node-{}", shard.primary)).join(file);
         std::fs::copy(from, copy.join(file)).expect("room");
     }
-    let log = cluster.0.folder().join("copy.log");
-    let mut copied = Reaped(second(&cluster, &copy, &log));
-    let said = || std::fs::read_to_string(&log).unwrap_or_default();
-    cluster.wait("the copy asks to be registered", || said().contains("not registered yet"));
+    let mut copied = second(&cluster, &copy);
+    cluster.wait("the copy asks to be registered", || copied.output().contains("not registered yet"));
     // Two leases and more: enough for whatever waits for the end of one.
     let moved = || cluster.node(shard.primary) != node || cluster.shard(1).epoch != shard.epoch;
-    assert!(!wait_until(Duration::from_secs(7), moved), "the copy took over\n{}", said());
-    assert!(copied.0.try_wait().expect("a child of ours").is_none_or(|status| !status.success()));
+    assert!(!wait_until(Duration::from_secs(7), moved), "the copy took over\n{}", copied.output());
+    assert!(copied.child.try_wait().expect("a child of ours").is_none_or(|status| !status.success()));
     drop(copied);
     load.wait_for(1000);
     let outcome = load.finish();
     assert_eq!((outcome.lost(), outcome.unknown), (0, 0), "{outcome:?}");
-    let died = |event: &crate::cluster::Event| event.what.contains(" died in life ");
+    let died = |event: &Event| event.what.contains(" died in life ");
     assert!(!cluster.history().iter().any(died), "a death was proved by a copy");
     cluster.nobody_served_twice();
 }

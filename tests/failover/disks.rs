@@ -45,13 +45,12 @@ fn hangs(cluster: &Wired, load: &Load, server: &str, named: &str, setting: &str)
     let slowest = slowest_answer(cluster, begun + HANGS_FOR);
     // A client that waited for the disk would wait for ever.
     cluster.wait("every counter goes on while the disk hangs", || load.has_gone_on(begun + HANGS_FOR / 2));
-    let said = cluster.verb(&["status"]).stdout;
+    let said = cluster.printed(&["status"]);
     let ended = now();
     std::fs::remove_file(&file).expect("it was there");
-    let said = String::from_utf8_lossy(&said);
     let names = |line: &str| line.contains(named) && line.contains("its disk has not answered");
     assert!(said.lines().any(names), "{named} is the sick one:\n{said}");
-    cluster.wait("all is well again", || cluster.verb(&["status", "--check"]).status.success());
+    cluster.wait("all is well again", || cluster.succeeds(&["status", "--check"]));
     (begun..ended, slowest)
 }
 

@@ -37,7 +37,7 @@ impl Fault {
         });
         let served = now();
         assert!(serves, "the replica still says {said}\n{}", cluster.logs());
-        assert_eq!(said, ":1\r\n");
+        assert_eq!(said, ":1");
         let after = cluster.wait_for_another_primary(before);
         assert_eq!(after.primary, successor);
         (Self { done, served, over: served }, after)
@@ -46,15 +46,11 @@ impl Fault {
     /// Waits until the old primary follows the new one, and clients are served again.
     pub(crate) fn heals(self, cluster: &impl Asked, load: &Load, after: &Shard, key: &str) -> Self {
         // It stays whole, whatever it lacks: that it has once been so is what the word says.
-        let follows = || {
-            let wire = Wire::connect(address(after.primary));
-            let asked = wire.and_then(|mut wire| {
-                wire.ask(&["INCR", key])?;
-                wire.ask(&["WAIT", "1", "1000"])
-            });
-            asked.is_ok_and(|reply| reply == b":1\r\n")
+        let replicas = || {
+            let mut wire = Wire::connect(address(after.primary))?;
+            wire.ask(&["INCR", key]).and_then(|_| wire.tell("WAIT 1 1000"))
         };
-        cluster.wait("a write reaches the replica", follows);
+        cluster.wait("a write reaches the replica", || replicas().is_ok_and(|count| count == ":1"));
         cluster.wait_until_whole();
         load.wait_for(1000);
         Self { over: now(), ..self }

@@ -13,9 +13,7 @@ const NEW_KEYS: usize = 400;
 /// One shard whose two nodes have the old keys on their disks. No timer is longer than a lease.
 fn filled(links: Links) -> (Wired, Shard) {
     let cluster = Wired::on(Disks::Synced("always"), 1, 1, links);
-    cluster.wait("feature level 6", || {
-        cluster.json(&["status"]).is_some_and(|status| status["feature_level"]["level"].as_u64() >= Some(6))
-    });
+    cluster.wait_for_level(6);
     cluster.short_lease();
     cluster.done(&["settings", "set", "restart-wait", "100"]);
     let shard = cluster.shard(1);
@@ -35,12 +33,6 @@ fn replace_keys(shard: &Shard) {
     fill(shard, "new", NEW_KEYS);
 }
 
-fn restart(cluster: &mut Wired, port: u16) {
-    let life = cluster.node(port).incarnation;
-    cluster.start_again(port);
-    cluster.wait("its next life", || cluster.node(port).incarnation > life);
-}
-
 fn restart_metas(cluster: &mut Wired) {
     cluster.kill_at_once(&[], &Vec::from_iter(1..=METAS));
     (1..=METAS).for_each(|id| cluster.start_meta(id));
@@ -48,12 +40,7 @@ fn restart_metas(cluster: &mut Wired) {
 
 /// Waits until `check` names the node that the shard waits for, and then for ten times `restart-wait`: nobody takes over.
 fn waits_for(cluster: &Wired, shard: &Shard, port: u16) {
-    let check = || {
-        String::from_utf8_lossy(&cluster.verb(&["check"]).stdout)
-            .split_whitespace()
-            .collect::<Vec<_>>()
-            .join(" ")
-    };
+    let check = || cluster.printed(&["check"]).split_whitespace().collect::<Vec<_>>().join(" ");
     cluster.wait("check names it", || {
         check().contains(&format!("capstan lost 127.0.0.1:{port}` if it is gone"))
     });
@@ -84,11 +71,11 @@ fn a_restarted_replica_waits_for_its_primary_however_late_that_returns() {
     cluster.kill_at_once(&shard.replicas, &[]);
     replace_keys(&shard);
     cluster.kill_at_once(&[shard.primary], &[]);
-    restart(&mut cluster, shard.replicas[0]);
+    cluster.restart(shard.replicas[0]);
     waits_for(&cluster, &shard, shard.primary);
     let refusal = ask(shard.replicas[0], "CLUSTER RESET");
     assert!(refusal.contains("may hold the last copy"), "{refusal}");
-    restart(&mut cluster, shard.primary);
+    cluster.restart(shard.primary);
     let served = cluster.wait_for_another_epoch(&shard);
     assert_eq!((served.primary, ask(shard.primary, "DBSIZE")), (shard.primary, format!(":{NEW_KEYS}")));
 }
@@ -98,14 +85,13 @@ fn a_replica_that_was_disconnected_waits_for_its_primary_under_a_new_meta_leader
     let (mut cluster, shard) = filled(Links::Relayed);
     cluster.cuts.cut(crate::proxy::Link::Peers(shard.primary));
     replace_keys(&shard);
-    let check =
-        |cluster: &Wired| String::from_utf8_lossy(&cluster.verb(&["check", "--json"]).stdout).into_owned();
+    let check = |cluster: &Wired| cluster.printed(&["check", "--json"]);
     cluster.wait("it is on record", || check(&cluster).contains("\"disconnected\""));
     cluster.kill_at_once(&[shard.primary], &[]);
     restart_metas(&mut cluster);
     cluster.cuts.mend();
     waits_for(&cluster, &shard, shard.primary);
-    restart(&mut cluster, shard.primary);
+    cluster.restart(shard.primary);
     ends_with(&cluster, &shard, NEW_KEYS);
 }
 
@@ -116,10 +102,10 @@ fn writes_that_an_operator_gave_up_are_set_aside_for_good() {
     cluster.stop(shard.replicas[0]);
     fill(&shard, "new", NEW_KEYS);
     cluster.stop(shard.primary);
-    restart(&mut cluster, shard.replicas[0]);
+    cluster.restart(shard.replicas[0]);
     cluster.done(&["lost", &primary]);
     cluster.wait_for_another_primary(&shard);
-    restart(&mut cluster, shard.primary);
+    cluster.restart(shard.primary);
     let names = || {
         let files =
             std::fs::read_dir(cluster.dir(shard.primary).join("aside")).into_iter().flatten().flatten();
@@ -136,15 +122,15 @@ fn repair_gives_up_no_copy_that_is_on_the_disk_of_a_stopped_node() {
     assert_eq!(ask(shard.primary, "SET last one"), "+OK");
     has_on_disk(&cluster, replica, OLD_KEYS + 1);
     cluster.kill_at_once(&[replica, shard.primary], &[]);
-    restart(&mut cluster, replica);
+    cluster.restart(replica);
     // A drain is no word about its disk.
     cluster.done(&["drain", &cluster.node(replica).id]);
     cluster.stop(replica);
     let spare = cluster.start_registered();
-    cluster.wait("the primary is declared lost", || cluster.verb(&["lost", &primary]).status.success());
+    cluster.wait("the primary is declared lost", || cluster.succeeds(&["lost", &primary]));
     cluster.done(&["repair", "--yes"]);
     waits_for(&cluster, &shard, replica);
-    restart(&mut cluster, replica);
+    cluster.restart(replica);
     // It is drained, so it hands over as soon as the spare has its copy.
     cluster.wait("the spare leads", || cluster.shard(1).primary == spare);
     assert!(ask(spare, "DBSIZE")[1..].parse::<usize>().expect("a number") >= OLD_KEYS);
@@ -167,7 +153,7 @@ fn a_primary_without_a_log_waits_for_the_log_of_its_replica() {
     restart_metas(&mut cluster);
     cluster.start_with(shard.primary, &["--appendonly", "no"]);
     waits_for(&cluster, &shard, shard.replicas[0]);
-    restart(&mut cluster, shard.replicas[0]);
+    cluster.restart(shard.replicas[0]);
     assert_eq!(cluster.wait_for_another_epoch(&shard).primary, shard.replicas[0]);
     assert_eq!(ask(shard.replicas[0], "DBSIZE"), format!(":{OLD_KEYS}"));
 }
@@ -186,9 +172,9 @@ fn an_older_copy_of_the_primarys_directory_waits_for_the_replica() {
     cluster.stop(shard.primary);
     restart_metas(&mut cluster);
     put_back(&snapshot, &dir);
-    restart(&mut cluster, shard.primary);
+    cluster.restart(shard.primary);
     waits_for(&cluster, &shard, shard.replicas[0]);
-    restart(&mut cluster, shard.replicas[0]);
+    cluster.restart(shard.replicas[0]);
     ends_with(&cluster, &shard, NEW_KEYS);
 }
 
@@ -200,12 +186,12 @@ fn a_cold_copy_of_the_only_node_can_be_put_back() {
     fill(&first, "old", OLD_KEYS);
     cluster.stop(port);
     copy(&dir, &dir.with_extension("copy"));
-    restart(&mut cluster, port);
+    cluster.restart(port);
     let shard = cluster.wait_for_another_epoch(&first);
     replace_keys(&shard);
     cluster.stop(port);
     put_back(&dir.with_extension("copy"), &dir);
-    restart(&mut cluster, port);
+    cluster.restart(port);
     ends_with(&cluster, &shard, OLD_KEYS);
     assert!(cluster.history().iter().any(|event| event.evidence.contains("possible loss of writes after")));
 }

@@ -215,6 +215,20 @@ impl Outcome {
         self.acks.0.first().map(|ack| ack.at).unwrap_or_default()
     }
 
+    /// Asserts that no other shard than this one has lost an increment.
+    #[track_caller]
+    pub(crate) fn lost_only_in(&self, shard: &Shard) {
+        assert!(self.lost.keys().all(|key| shard.owns_key(key)), "other shards lost keys: {:?}", self.lost);
+    }
+
+    /// Asserts that clients noticed nothing but a wait (I10).
+    #[track_caller]
+    pub(crate) fn nobody_noticed(&self) {
+        assert_eq!((self.lost(), self.unknown), (0, 0), "I10: {self:?}");
+        assert!(self.errors.is_empty(), "{:?}", self.errors);
+        assert_eq!(self.refusals, 0, "clients were refused instead of paused");
+    }
+
     /// How many acknowledged increments are gone.
     pub(crate) fn lost(&self) -> u64 {
         self.lost.values().sum()
@@ -240,7 +254,12 @@ impl Outcome {
         self.acks.0.iter().rev().filter(gone).copied().collect()
     }
 
-    /// Says all of it, under the name of the test.
+    /// Prints the totals, and the longest silence of a shard since an instant, under the name of the test.
+    pub(crate) fn say_silence(&self, test: &str, shard: &Shard, since: u64) {
+        self.say(test, self.longest_silence(shard, since));
+    }
+
+    /// The same with a silence that the test has measured.
     pub(crate) fn say(&self, test: &str, silence_ms: u64) {
         self.say_worst(test, silence_ms);
         self.say_totals(test);

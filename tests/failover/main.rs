@@ -1,5 +1,5 @@
 //! Whole clusters of real processes that lose primaries, supervisors, meta servers and links: who takes over, how soon, and
-//! that nobody serves twice (DESIGN 6, 8; I3, I4, I10).
+//! that nobody serves twice (I3, I4, I10).
 //!
 //! The lease is at its floor where one has to end, and very long where none may be waited for. Everything is waited for by
 //! condition; no test is tried again. Times are printed as `worst NAME MS` for `capstan-bench failovers` and `tests/repeat`.
@@ -29,6 +29,7 @@ mod redis;
 mod restarts;
 mod returns;
 mod silence;
-mod talk;
 mod under_way;
 mod wired;
+
+use capstan_tests::talk;

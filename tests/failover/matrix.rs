@@ -29,7 +29,7 @@ const CLIENTS: u64 = 8;
 /// A move cannot be kept in a phase for longer: leases and holds end. On a machine that slow the next one is tried.
 const SHOWN_WITHIN: Duration = Duration::from_secs(4);
 const MISSES_MAX: u32 = 10;
-/// A failover costs the writes of half a second at most (DESIGN 8); clients may hear of them as much later.
+/// A failover costs the writes of half a second at most; clients may hear of them as much later.
 const LOST_MS: u64 = 1000;
 
 /// How messages between the two primaries begin (`node/src/migration/wire.rs`): version, magic, kind.
@@ -130,7 +130,7 @@ impl Matrix {
         let (from, to) = (source.number.to_string(), target.number.to_string());
         let slots = format!("{}-{}", MOVING.start(), MOVING.end());
         // A young cluster has not reached the feature level for it yet.
-        let begin = || cluster.verb(&["move-slots", &from, &to, &slots, "--no-wait"]).status.success();
+        let begin = || cluster.succeeds(&["move-slots", &from, &to, &slots, "--no-wait"]);
         cluster.wait("the slots begin to move", begin);
         let shows = |what: &dyn Fn() -> bool| wait_until(SHOWN_WITHIN, what);
         if !shows(&|| cuts.has_stopped() && self.phase() == Some(phase.min(Phase::LetGo))) {
@@ -191,11 +191,8 @@ impl Matrix {
 
     /// The shards as they are now. Asserts that the slots have one owner (I9).
     fn sides(&self) -> Sides {
-        let mut shards = Vec::new();
-        self.cluster.wait("the meta group shows the shards", || {
-            shards = self.cluster.shards();
-            shards.first().is_some_and(|shard| shard.primary != 0)
-        });
+        let is_shown = |shards: &Vec<Shard>| shards.first().is_some_and(|shard| shard.primary != 0);
+        let mut shards = self.cluster.wait_for("the shards", || Some(self.cluster.shards()).filter(is_shown));
         shards.sort_by_key(|shard| !shard.owns(*MOVING.start()));
         let [source, target] = <[Shard; 2]>::try_from(shards).expect("two shards");
         assert!(MOVING.into_iter().all(|slot| source.owns(slot)), "a part has moved: {source:?}");
@@ -223,10 +220,10 @@ fn kill(cluster: &Wired, port: u16) {
     cluster.wait("the worker has ended", || !alive(worker));
     cluster.cuts.mend();
     cluster.wait_for_worker_other_than(port, worker);
-    cluster.wait("its next life is registered", || cluster.node(port).incarnation > life);
+    cluster.wait_for_restart(port, life);
 }
 
-/// Asserts that a write is lost only with a primary that has served its key and was replaced (DESIGN 8), and none by the move.
+/// Asserts that a write is lost only with a primary that has served its key and was replaced, and none by the move.
 fn only_failovers_have_lost(outcome: &Outcome, cell: Option<Cell>, before: &Sides, after: &Sides) {
     let replaced = |old: &Shard| {
         [&after.source, &after.target].iter().any(|new| new.number == old.number && new.epoch != old.epoch)

@@ -1,6 +1,6 @@
 //! Meta servers that are lost while a primary dies: nothing is decided without a quorum, and everything afterwards.
 
-use crate::cluster::{Asked, Cluster, DEFAULT, now, signal};
+use crate::cluster::{Asked, Cluster, DEFAULT, Event, now, signal};
 use crate::cuts::answer;
 use crate::load::Load;
 use crate::pauses::key_of;
@@ -21,13 +21,8 @@ fn a_primary_that_dies_with_the_meta_leader_is_replaced_by_the_next_leader() {
     cluster.wait_until_whole();
     load.wait_for(1000);
     let outcome = load.finish();
-    let silence = outcome.longest_silence(&before, killed);
-    outcome.say("meta-leader-and-primary-killed", silence);
-    let others = outcome
-        .lost
-        .keys()
-        .filter(|key| !before.owns(capstan_proto::slot::Slot::of_key(key.as_bytes()).number()));
-    assert_eq!(others.count(), 0, "keys of other shards were lost");
+    outcome.say_silence("meta-leader-and-primary-killed", &before, killed);
+    outcome.lost_only_in(&before);
     cluster.nobody_served_twice();
 }
 
@@ -54,10 +49,9 @@ fn a_primary_that_dies_without_a_quorum_is_replaced_when_the_meta_servers_are_ba
     cluster.wait_until_whole();
     load.wait_for(500);
     let outcome = load.finish();
-    let silence = outcome.longest_silence(&before, back);
-    outcome.say("no-quorum-then-back", silence);
+    outcome.say_silence("no-quorum-then-back", &before, back);
     // By its supervisor's word or by the next life in its folder, whichever reaches the new leader first.
-    let proved = |event: &crate::cluster::Event| {
+    let proved = |event: &Event| {
         ["supervisor saw", "holds the directory lock"].iter().any(|proof| event.evidence.contains(proof))
     };
     assert!(cluster.history().iter().any(proved), "nobody went on asking until somebody answered");

@@ -8,12 +8,8 @@ use serde_json::Value;
 
 /// Moves so many slots, and says how long their clients were held, in microseconds.
 fn move_slots(cluster: &Cluster, from: &str, to: &str, count: &str) -> u64 {
-    let mut moved = None;
-    cluster.wait("the slots have moved", || {
-        moved = cluster.json(&["move-slots", from, to, "--count", count]);
-        moved.is_some()
-    });
-    let moved: Value = moved.expect("just seen");
+    let moved =
+        cluster.wait_for("the slots move", || cluster.json(&["move-slots", from, to, "--count", count]));
     assert_eq!(moved["tries"], 1, "{moved}");
     moved["hold_us"].as_u64().expect("the old owner tells how long it held its clients")
 }
@@ -36,12 +32,9 @@ fn slots_move_to_and_fro_under_load_and_no_client_notices_more_than_a_short_wait
         load.wait_for(500);
     }
     let outcome = load.finish();
-    let silence = outcome.longest_silence(&first, outcome.begun());
-    outcome.say("moved-slots", silence);
+    outcome.say_silence("moved-slots", &first, outcome.begun());
     println!("clients were held for {holds:?} us");
-    assert_eq!((outcome.lost(), outcome.unknown), (0, 0), "I10: {outcome:?}");
-    assert!(outcome.errors.is_empty(), "{:?}", outcome.errors);
-    assert_eq!(outcome.refusals, 0, "clients were sent away instead of held");
+    outcome.nobody_noticed();
     cluster.nobody_served_twice();
 }
 
@@ -70,7 +63,7 @@ fn a_move_ends_whoever_of_the_two_primaries_is_killed_meanwhile() {
     }
     let outcome = load.finish();
     outcome.say_totals("moved-slots-with-a-kill");
-    // A killed process may take with it what it had not sent yet (DESIGN 8), which is next to nothing.
+    // A killed process may take with it what it had not sent yet, which is next to nothing.
     assert!(outcome.lost() <= 20, "{outcome:?}");
     cluster.nobody_served_twice();
 }

@@ -5,7 +5,9 @@ use crate::cluster::LIMIT;
 use crate::pauses::address;
 use crate::proxy::{CLIENTS, Cuts, Front, Link, relay};
 use crate::silence::{RATE, paced, say_lost};
+use capstan_tests::ports::PEER_OFFSET;
 use capstan_tests::process::{Server, free_port, on_path, redis_server, wait_until};
+use capstan_tests::wait::eventually;
 use std::net::SocketAddr;
 use std::path::Path;
 use std::sync::Arc;
@@ -15,7 +17,6 @@ const TIMEOUT_DEFAULT_MS: u64 = 15_000;
 const TIMEOUT_SHORT_MS: u64 = 2000;
 /// The only shard with keys, and two primaries more, since a majority of them has to agree.
 const SLOTS: [[&str; 2]; 3] = [["0", "16381"], ["16382", "16382"], ["16383", "16383"]];
-const PEER_PORTS: u16 = 10_000;
 
 /// Three primaries, and a replica of the first, with links that can be cut; each with the port that it is known by.
 struct Redis {
@@ -24,8 +25,7 @@ struct Redis {
 }
 
 fn text(server: &Server, question: &[&str]) -> String {
-    let reply = server.connect().and_then(|mut wire| wire.ask(question)).expect("redis-server answers");
-    String::from_utf8_lossy(&reply).into_owned()
+    server.connect().and_then(|mut wire| wire.tell(&question.join(" "))).expect("redis-server answers")
 }
 
 impl Redis {
@@ -41,7 +41,7 @@ impl Redis {
             let server = redis_server(program, &[&cluster[..], &known].concat()).expect("it starts");
             let real = server.address();
             relay(&cuts, Front::Clients(ports[0]), address(ports[0]), real);
-            relay(&cuts, Front::Peers(ports[0]), address(ports[1]), address(real.port() + PEER_PORTS));
+            relay(&cuts, Front::Peers(ports[0]), address(ports[1]), address(real.port() + PEER_OFFSET));
             cuts.name(server.pid(), ports[0]);
             ((ports[0], server), peers)
         };
@@ -54,26 +54,25 @@ impl Redis {
     fn form(&self, peers: &[String]) {
         let first = self.servers[0].0.to_string();
         for (epoch, (_, server)) in (1..).zip(&self.servers) {
-            assert_eq!(text(server, &["CLUSTER", "SET-CONFIG-EPOCH", &epoch.to_string()]), "+OK\r\n");
+            assert_eq!(text(server, &["CLUSTER", "SET-CONFIG-EPOCH", &epoch.to_string()]), "+OK");
         }
         let id = text(&self.servers[0].1, &["CLUSTER", "MYID"]);
-        let id = id.lines().nth(1).expect("an id").to_owned();
         for (_, server) in &self.servers[1..] {
             // Redis gives a handshake up after the node timeout, and does not try again.
             let has_met = || {
                 let known = text(server, &["CLUSTER", "NODES"]);
                 if !known.contains(&id) && !known.contains("handshake") {
-                    assert_eq!(text(server, &["CLUSTER", "MEET", "127.0.0.1", &first, &peers[0]]), "+OK\r\n");
+                    assert_eq!(text(server, &["CLUSTER", "MEET", "127.0.0.1", &first, &peers[0]]), "+OK");
                 }
                 known.contains(&id)
             };
             assert!(wait_until(LIMIT, has_met), "nobody answers CLUSTER MEET");
         }
         for ([from, to], (_, server)) in SLOTS.iter().zip(&self.servers) {
-            assert_eq!(text(server, &["CLUSTER", "ADDSLOTSRANGE", from, to]), "+OK\r\n");
+            assert_eq!(text(server, &["CLUSTER", "ADDSLOTSRANGE", from, to]), "+OK");
         }
         // It must have heard of its primary first.
-        let follows = || text(&self.servers[SLOTS.len()].1, &["CLUSTER", "REPLICATE", &id]) == "+OK\r\n";
+        let follows = || text(&self.servers[SLOTS.len()].1, &["CLUSTER", "REPLICATE", &id]) == "+OK";
         assert!(wait_until(LIMIT, follows), "nobody knows the first primary");
         self.whole();
     }
@@ -85,8 +84,7 @@ impl Redis {
     /// Waits until every slot is served and the shard with the keys has a replica; its primary, and that replica.
     fn whole(&self) -> (&(u16, Server), &(u16, Server)) {
         let members = [&self.servers[0], &self.servers[SLOTS.len()]];
-        let mut found = None;
-        let whole = wait_until(LIMIT, || {
+        let replica = eventually("the cluster of redis-server is complete", || {
             let well = |(_, server): &(u16, Server)| {
                 let said = text(server, &["CLUSTER", "INFO"]);
                 said.contains("cluster_state:ok") && said.contains("cluster_known_nodes:4")
@@ -94,11 +92,8 @@ impl Redis {
             let follows = members.iter().position(|(_, server)| {
                 text(server, &["INFO", "replication"]).contains("master_link_status:up")
             });
-            found = follows.filter(|_| self.servers.iter().all(well));
-            found.is_some()
+            follows.filter(|_| self.servers.iter().all(well))
         });
-        assert!(whole, "the cluster of redis-server does not become whole");
-        let replica = found.expect("just seen");
         (members[1 - replica], members[replica])
     }
 }

@@ -31,23 +31,18 @@ fn filled() -> (Wired, Shard) {
     let cluster = Wired::start(1, 1, Links::Relayed);
     let shard = cluster.shard(1);
     fill(&shard, "old", OLD_KEYS);
-    let mut client = Wire::connect(address(shard.primary)).expect("it listens");
+    let mut client = Talk::to(shard.primary);
     // A replica tells what it has synced from the fifth level on, which all of this needs.
     cluster.wait("the replica has synced them", || {
-        let wrote = client.ask(&["SET", "last", "one"]).and_then(|_| client.ask(&["DEL", "last"]));
-        wrote
-            .and_then(|_| client.ask(&["WAITAOF", "0", "1", "3000"]))
-            .expect("an answer")
-            .ends_with(b":1\r\n")
+        ["SET last one", "DEL last", "WAITAOF 0 1 3000"].map(|line| client.ask(line))[2].ends_with(":1")
     });
     (cluster, shard)
 }
 
 /// Starts a node, and waits until it holds so many keys; it must have fetched far less than all.
 fn returns(cluster: &mut Wired, port: u16, keys: usize) {
-    let (life, before) = (cluster.node(port).incarnation, cluster.cuts.carried());
-    cluster.start_again(port);
-    cluster.wait("its next life", || cluster.node(port).incarnation > life);
+    let before = cluster.cuts.carried();
+    cluster.restart(port);
     cluster.wait_until_whole();
     assert_eq!(ask(port, "DBSIZE"), format!(":{keys}"));
     let bytes = cluster.cuts.carried() - before;
@@ -67,7 +62,7 @@ fn a_replica_fetches_only_what_it_missed_and_drops_everything_once_it_was_forgot
     cluster.kill_at_once(&[replica], &[]);
     assert_eq!(ask(shard.primary, &format!("CLUSTER FORGET {}", node.id)), "+OK");
     cluster.start_again(replica);
-    cluster.wait("its next life", || cluster.node(replica).incarnation > node.incarnation);
+    cluster.wait_for_restart(replica, node.incarnation);
     cluster.wait("it holds nothing", || ask(replica, "DBSIZE") == ":0");
 }
 
@@ -122,8 +117,8 @@ fn a_restarted_replica_leads_once_its_primary_is_declared_lost() {
     last_client.say("SHUTDOWN NOW");
     cluster.wait("its end is on record", || cluster.node(shard.primary).dead);
     cluster.start_again(replica);
-    let status = || String::from_utf8_lossy(&cluster.verb(&["status"]).stdout).into_owned();
-    cluster.wait("status says what to do", || status().contains("its disk may have more"));
+    cluster
+        .wait("status says what to do", || cluster.printed(&["status"]).contains("its disk may have more"));
     cluster.done(&["lost", &primary]);
     cluster.wait_for_another_primary(&shard);
     assert_eq!(ask(replica, "DBSIZE"), format!(":{OLD_KEYS}"));

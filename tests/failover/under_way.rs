@@ -3,31 +3,24 @@
 //! At a rate of one byte a second the first piece is copied, and no second one.
 
 use crate::cluster::{Asked, Cluster};
+use crate::talk::Talk;
 use capstan_tests::deadline::WaitInTime;
 use capstan_tests::dev::Shape;
-use capstan_tests::wire::{Wire, encode};
 use serde_json::Value;
 
 /// Keys with the tag `{afps}` are in the first slot; so many fit into one piece.
 const KEYS: usize = 100;
 
-fn ask(wire: &mut Wire, line: &str) -> String {
-    let reply = wire.ask(&line.split(' ').collect::<Vec<_>>()).expect("a reply");
-    String::from_utf8_lossy(&reply).trim_end().to_owned()
+fn primary(cluster: &Cluster, shard: u64) -> Talk {
+    Talk::to(cluster.shard(shard).primary)
 }
 
-fn primary(cluster: &Cluster, shard: u64) -> Wire {
-    Wire::connect(([127, 0, 0, 1], cluster.shard(shard).primary).into()).expect("it serves")
-}
-
-fn throttled() -> (Cluster, Wire, Wire) {
+fn throttled() -> (Cluster, Talk, Talk) {
     let cluster = Cluster::start(Shape { shards: 3, replicas: 0, meta: 1 });
-    cluster.done(&["settings", "set", "hold-limit", "60000"]);
-    cluster.wait("the feature level", || {
-        cluster.verb(&["settings", "set", "migration-rate", "1"]).status.success()
-    });
+    cluster.long_hold_limit();
+    cluster.wait("the feature level", || cluster.succeeds(&["settings", "set", "migration-rate", "1"]));
     let (mut source, target) = (primary(&cluster, 1), primary(&cluster, 2));
-    (0..KEYS).for_each(|n| assert_eq!(ask(&mut source, &format!("SET {{afps}}{n} value")), "+OK"));
+    (0..KEYS).for_each(|n| assert_eq!(source.ask(&format!("SET {{afps}}{n} value")), "+OK"));
     (cluster, source, target)
 }
 
@@ -42,16 +35,16 @@ fn is_copied(all: &[Value]) -> bool {
 }
 
 /// One call of SCAN: the next cursor, and the keys.
-fn scan(wire: &mut Wire, cursor: &str) -> (String, Vec<String>) {
-    let reply = ask(wire, &format!("SCAN {cursor} COUNT 20"));
-    let mut texts = reply.lines().filter(|line| !line.starts_with(['*', '$'])).map(str::to_owned);
+fn scan(node: &mut Talk, cursor: &str) -> (String, Vec<String>) {
+    let reply = node.ask(&format!("SCAN {cursor} COUNT 20"));
+    let mut texts = reply.split(' ').filter(|word| !word.starts_with('*')).map(str::to_owned);
     (texts.next().expect("a cursor"), texts.collect())
 }
 
-fn scan_to_the_end(wire: &mut Wire, cursor: &str) -> Vec<String> {
-    let (mut cursor, mut all) = scan(wire, cursor);
+fn scan_to_the_end(node: &mut Talk, cursor: &str) -> Vec<String> {
+    let (mut cursor, mut all) = scan(node, cursor);
     while cursor != "0" {
-        let (next, keys) = scan(wire, &cursor);
+        let (next, keys) = scan(node, &cursor);
         all.extend(keys);
         cursor = next;
     }
@@ -62,31 +55,31 @@ fn scan_to_the_end(wire: &mut Wire, cursor: &str) -> Vec<String> {
 fn expiry_goes_with_its_key_and_who_waits_watches_or_scans_learns_that_the_slot_has_left() {
     let (cluster, mut source, mut target) = throttled();
     for line in ["SET {afps}late v PXAT 9000000000000", "SET {afps}soon v", "SET b stays"] {
-        assert_eq!(ask(&mut source, line), "+OK");
+        assert_eq!(source.ask(line), "+OK");
     }
     let [mut served, mut blocked, mut watching] = [1; 3].map(|shard| primary(&cluster, shard));
-    served.send(&encode(&["BLPOP", "{afps}first", "0"])).expect("sent");
-    blocked.send(&encode(&["BLPOP", "{afps}second", "0"])).expect("sent");
-    cluster.wait("both wait", || ask(&mut source, "INFO clients").contains("blocked_clients:2"));
-    assert_eq!(ask(&mut watching, "WATCH {afps}1"), "+OK");
+    served.say("BLPOP {afps}first 0");
+    blocked.say("BLPOP {afps}second 0");
+    cluster.wait("both wait", || source.ask("INFO clients").contains("blocked_clients:2"));
+    assert_eq!(watching.ask("WATCH {afps}1"), "+OK");
     cluster.done(&["move-slots", "1", "2", "0", "--no-wait"]);
     wait_for_migrations(&cluster, "the slot is copied", is_copied);
 
-    assert_eq!(ask(&mut source, "RPUSH {afps}first element"), ":1");
-    assert!(served.reply().expect("it is served").ends_with(b"element\r\n"));
-    assert_eq!(ask(&mut source, "PEXPIRE {afps}soon 1"), ":1");
+    assert_eq!(source.ask("RPUSH {afps}first element"), ":1");
+    assert!(served.hear().ends_with("element"));
+    assert_eq!(source.ask("PEXPIRE {afps}soon 1"), ":1");
     assert_eq!(scan_to_the_end(&mut target, "0").len(), 0, "nobody sees the copy");
     let (cursor, _) = scan(&mut source, "0");
     cluster.done(&["settings", "set", "migration-rate", "0"]);
 
-    assert!(blocked.reply().expect("it is sent on").starts_with(b"-MOVED 0 "));
-    assert_eq!(ask(&mut target, "PEXPIRETIME {afps}late"), ":9000000000000");
-    assert_eq!(ask(&mut target, "EXISTS {afps}soon {afps}first"), ":0");
+    assert!(blocked.hear().starts_with("-MOVED 0 "));
+    assert_eq!(target.ask("PEXPIRETIME {afps}late"), ":9000000000000");
+    assert_eq!(target.ask("EXISTS {afps}soon {afps}first"), ":0");
     assert_eq!(scan_to_the_end(&mut source, &cursor), ["b"]);
     assert_eq!(scan_to_the_end(&mut target, "0").len(), KEYS + 1);
-    cluster.wait("the slot is freed", || ask(&mut source, "DBSIZE") == ":1");
+    cluster.wait("the slot is freed", || source.ask("DBSIZE") == ":1");
     cluster.done(&["move-slots", "2", "1", "0"]);
-    let replies = ["MULTI", "SET {afps}1 other", "EXEC"].map(|line| ask(&mut watching, line));
+    let replies = ["MULTI", "SET {afps}1 other", "EXEC"].map(|line| watching.ask(line));
     assert_eq!(replies, ["+OK", "+QUEUED", "*-1"], "it was elsewhere meanwhile");
 }
 
@@ -94,11 +87,11 @@ fn expiry_goes_with_its_key_and_who_waits_watches_or_scans_learns_that_the_slot_
 fn migrations_wait_for_room_and_for_their_turn_and_one_that_is_cancelled_is_not_begun_again() {
     let (cluster, _, mut target) = throttled();
     cluster.done(&["settings", "set", "migrations-per-node", "1"]);
-    assert_eq!(ask(&mut target, "CONFIG SET maxmemory 1000"), "+OK");
+    assert_eq!(target.ask("CONFIG SET maxmemory 1000"), "+OK");
     let mut mover = cluster.0.verb_command(&["move-slots", "1", "2", "0"]).spawn().expect("it starts");
     let lacks_room = |it: &Value| it["trouble"].as_str().is_some_and(|why| why.contains("maxmemory"));
     wait_for_migrations(&cluster, "there is no room", |all| all.iter().any(lacks_room));
-    assert_eq!(ask(&mut target, "CONFIG SET maxmemory 100mb"), "+OK");
+    assert_eq!(target.ask("CONFIG SET maxmemory 100mb"), "+OK");
     wait_for_migrations(&cluster, "the slot is copied", is_copied);
 
     // One waits for its source, one for its target.
@@ -111,7 +104,7 @@ fn migrations_wait_for_room_and_for_their_turn_and_one_that_is_cancelled_is_not_
     assert_eq!(mover.wait_in_time().expect("it ends").code(), Some(1));
     wait_for_migrations(&cluster, "the others have had their turn", <[Value]>::is_empty);
     assert!(cluster.shard(1).owns(0) && cluster.shard(3).owns(1) && cluster.shard(2).owns(16383));
-    cluster.wait("the copy is freed", || ask(&mut target, "DBSIZE") == ":0");
+    cluster.wait("the copy is freed", || target.ask("DBSIZE") == ":0");
 
     cluster.done(&["move-slots", "1", "2", "0"]);
     let counted = format!("1 slots, {KEYS} keys, ");

@@ -1,20 +1,20 @@
 //! A cluster whose servers the test starts itself, one by one, with links that it can cut between data nodes, meta servers and
 //! each other. `capstan dev` would start again what is to stay down.
 
-use crate::cluster::{Asked, alive, check_traces, now, pause, signal, tail};
+use crate::cluster::{Asked, alive, check_traces, now, pause, signal};
 use crate::device::{Device, reboot};
-use crate::pauses::address;
 use crate::proxy::{Cuts, Front, relay};
 use capstan_proto::env::cut_power;
-use capstan_tests::deadline::OutputInTime;
-use capstan_tests::process::{PATIENT, capstan_binary, free_port};
-use capstan_tests::wire::Wire;
+use capstan_tests::admin::Admin;
+use capstan_tests::fleet::{Fleet, log_tails};
+use capstan_tests::ports::{PEER_OFFSET, free_port, local};
+use capstan_tests::process::{Process, capstan};
+use capstan_tests::wire::tell;
 use rustix::process::Signal;
 use std::collections::BTreeMap;
-use std::fs::File;
 use std::net::SocketAddr;
 use std::path::PathBuf;
-use std::process::{Child, Command, Output, Stdio};
+use std::process::{Command, Output};
 use std::sync::Arc;
 
 /// Meta servers of each cluster.
@@ -43,19 +43,16 @@ pub(crate) enum Disks {
 
 /// The servers, by meta id or client port.
 pub(crate) struct Wired {
-    binary: PathBuf,
-    /// By the names of their servers; they go before the folder does.
+    /// By the names of their servers; they are unmounted before the directory is removed.
     devices: BTreeMap<String, Device>,
-    folder: tempfile::TempDir,
+    /// `meta-ID`, and the supervisor of each data node as `node-PORT`.
+    fleet: Fleet,
     links: Links,
     disks: Disks,
     pub(crate) cuts: Arc<Cuts>,
     /// Where each meta server listens, and where it says it does.
     meta_ports: BTreeMap<u64, (u16, u16)>,
-    metas: BTreeMap<u64, Child>,
-    /// The supervisor of each data node.
-    nodes: BTreeMap<u16, Child>,
-    /// Where each says that its peer port is.
+    /// Where each data node says that its peer port is.
     peer_ports: BTreeMap<u16, u16>,
 }
 
@@ -67,18 +64,14 @@ impl Wired {
 
     pub(crate) fn on(disks: Disks, shards: usize, replicas: usize, links: Links) -> Self {
         let mut cluster = Self {
-            binary: capstan_binary().expect("CAPSTAN_BIN, or a binary beside this test"),
-            folder: tempfile::tempdir().expect("a folder"),
+            fleet: Fleet::with_secret(),
             devices: BTreeMap::new(),
             links,
             disks,
             cuts: Arc::default(),
             meta_ports: BTreeMap::new(),
-            metas: BTreeMap::new(),
-            nodes: BTreeMap::new(),
             peer_ports: BTreeMap::new(),
         };
-        std::fs::write(cluster.secret(), "a secret of the tests\n").expect("room");
         for id in 1..=METAS {
             let (real, shown) = cluster.port_and_front(0);
             cluster.meta_ports.insert(id, (real, shown));
@@ -87,10 +80,6 @@ impl Wired {
         (1..=METAS).for_each(|id| cluster.start_meta(id));
         cluster.form(shards, replicas);
         cluster
-    }
-
-    fn secret(&self) -> PathBuf {
-        self.folder.path().join("secret")
     }
 
     /// A free port, and the one in front of it: the same if links are direct.
@@ -104,35 +93,21 @@ impl Wired {
 
     fn relayed(&self, front: Front, shown: u16, real: u16) {
         if self.links == Links::Relayed {
-            relay(&self.cuts, front, address(shown), address(real));
+            relay(&self.cuts, front, local(shown), local(real));
         }
     }
 
     pub(crate) fn start_meta(&mut self, id: u64) {
         let shown = |id: u64| format!("127.0.0.1:{}", self.meta_ports[&id].1);
         let peers: Vec<String> = (1..=METAS).map(|id| format!("{id}@{}", shown(id))).collect();
-        let (port, id_text) = (self.meta_ports[&id].0.to_string(), id.to_string());
-        let announced = shown(id);
-        let child = self.spawn(
-            &format!("meta-{id}"),
-            &[
-                "meta",
-                "--port",
-                &port,
-                "--id",
-                &id_text,
-                "--announce",
-                &announced,
-                "--peers",
-                &peers.join(","),
-            ],
-        );
-        self.metas.insert(id, child);
+        let (port, announced) = (self.meta_ports[&id].0, shown(id));
+        let line = format!("meta --port {port} --id {id} --announce {announced} --peers {}", peers.join(","));
+        self.spawn(&format!("meta-{id}"), capstan(&[]).args(line.split(' ')));
     }
 
     fn start_node(&mut self) -> u16 {
-        let (port, peers) = self.port_and_front(10_000);
-        self.relayed(Front::Peers(port), peers, port + 10_000);
+        let (port, peers) = self.port_and_front(PEER_OFFSET);
+        self.relayed(Front::Peers(port), peers, port + PEER_OFFSET);
         self.peer_ports.insert(port, peers);
         self.start_again(port);
         port
@@ -146,40 +121,23 @@ impl Wired {
     /// The same with more flags.
     pub(crate) fn start_with(&mut self, port: u16, flags: &[&str]) {
         let name = format!("node-{port}");
-        let trace = self.folder.path().join(format!("{name}.serving")).display().to_string();
-        let (port_text, peers, meta) =
-            (port.to_string(), self.peer_ports[&port].to_string(), self.meta_list());
-        let args = [
-            &["node", "--port", &port_text, "--bind", "127.0.0.1", "--meta", &meta][..],
-            &["--cluster-announce-bus-port", &peers, "--trace-serving", &trace],
-            flags,
-        ];
-        let child = self.spawn(&name, &args.concat());
-        self.nodes.insert(port, child);
+        let mut command = capstan(&["node", "--port", &port.to_string(), "--bind", "127.0.0.1"]);
+        command.args(["--meta", &self.admin().meta]);
+        command.args(["--cluster-announce-bus-port", &self.peer_ports[&port].to_string()]);
+        command.arg("--trace-serving").arg(self.fleet.path(&format!("{name}.serving")));
+        self.spawn(&name, command.args(flags));
     }
 
-    fn spawn(&mut self, name: &str, args: &[&str]) -> Child {
-        let log =
-            File::options().create(true).append(true).open(self.folder.path().join(format!("{name}.log")));
-        let log = log.expect("room for a log");
-        let mut command = Command::new(&self.binary);
-        command
-            .envs(PATIENT)
-            .args(args)
-            .arg("--dir")
-            .arg(self.folder.path().join(name))
-            .arg("--secret-file")
-            .arg(self.secret());
-        let output = log.try_clone().expect("a descriptor");
+    fn spawn(&mut self, name: &str, command: &mut Command) {
         if !matches!(self.disks, Disks::Real | Disks::Hanging) {
             // They start often, and a huge page takes long to clear.
             command.env("MIMALLOC_ALLOW_THP", "0");
         }
         match self.disks {
-            Disks::Real => &mut command,
+            Disks::Real => &mut *command,
             Disks::Synced(policy) => command.env("CAPSTAN_APPENDFSYNC", policy),
             Disks::Devices(policy) => {
-                self.devices.entry(name.into()).or_insert_with(|| Device::at(self.folder.path().join(name)));
+                self.devices.entry(name.into()).or_insert_with(|| Device::at(self.fleet.path(name)));
                 command.env("CAPSTAN_APPENDFSYNC", policy)
             }
             Disks::Hanging => command
@@ -189,12 +147,12 @@ impl Wired {
                 command.env("CAPSTAN_DISK_AILS", "ails").env("CAPSTAN_APPENDFSYNC", policy)
             }
         };
-        command.stdin(Stdio::null()).stdout(output).stderr(log).spawn().expect("the binary starts")
+        self.fleet.start(name, command);
     }
 
     /// As long as this file is there, the disk under a server hangs, if that is a debug build: `node-PORT`, `meta-ID`.
     pub(crate) fn hangs_while(&self, server: &str) -> PathBuf {
-        self.folder.path().join(format!("{server}.hangs"))
+        self.fleet.path(&format!("{server}.hangs"))
     }
 
     /// Starts data nodes one after the other, so that the first ones lead, and waits until all are whole.
@@ -213,8 +171,7 @@ impl Wired {
             }
         }
         self.wait_until_whole();
-        let ports: Vec<u16> = self.nodes.keys().copied().collect();
-        for port in ports {
+        for port in self.ports() {
             self.wait("a node shows the cluster", || self.serves(port));
             self.wait_for_checkpoint(port);
         }
@@ -227,40 +184,46 @@ impl Wired {
         port
     }
 
-    fn meta_list(&self) -> String {
-        let shown = self.meta_ports.values().map(|(_, shown)| format!("127.0.0.1:{shown}"));
-        shown.collect::<Vec<_>>().join(",")
+    fn admin(&self) -> Admin {
+        let shown = self.meta_ports.values().map(|(_, shown)| local(*shown).to_string());
+        self.fleet.admin(shown.collect::<Vec<_>>().join(","))
     }
 
     /// What a data node has logged.
     pub(crate) fn log(&self, port: u16) -> String {
-        std::fs::read_to_string(self.folder.path().join(format!("node-{port}.log"))).expect("it logs")
+        self.fleet.log(&format!("node-{port}"))
+    }
+
+    /// The client ports of the data nodes that run.
+    fn ports(&self) -> impl Iterator<Item = u16> {
+        self.fleet.running.keys().filter_map(|name| name.strip_prefix("node-")?.parse().ok())
     }
 
     /// Where clients connect.
     pub(crate) fn clients(&self) -> Vec<SocketAddr> {
-        self.nodes.keys().map(|port| address(*port)).collect()
+        self.ports().map(local).collect()
+    }
+
+    fn supervisor(&self, port: u16) -> u32 {
+        self.fleet.running[&format!("node-{port}")].pid()
     }
 
     /// The process that serves on this port.
     pub(crate) fn worker(&self, port: u16) -> u32 {
-        let mut worker = None;
-        self.wait("a worker", || {
-            worker = self.workers(port).first().copied();
-            worker.is_some()
-        });
-        worker.expect("just seen")
+        self.wait_for("a worker", || self.workers(port).first().copied())
     }
 
     fn workers(&self, port: u16) -> Vec<u32> {
-        let supervisor = self.nodes[&port].id();
-        let children = std::fs::read_to_string(format!("/proc/{supervisor}/task/{supervisor}/children"));
-        let children = children.unwrap_or_default();
-        children
-            .split_ascii_whitespace()
-            .filter_map(|pid| pid.parse().ok())
-            .filter(|pid| alive(*pid))
-            .collect()
+        let list = format!("/proc/{0}/task/{0}/children", self.supervisor(port));
+        let children = std::fs::read_to_string(list).unwrap_or_default();
+        children.split_whitespace().filter_map(|pid| pid.parse().ok()).filter(|pid| alive(*pid)).collect()
+    }
+
+    /// Starts a data node that does not run, and waits until it has registered.
+    pub(crate) fn restart(&mut self, port: u16) {
+        let incarnation = self.node(port).incarnation;
+        self.start_again(port);
+        self.wait_for_restart(port, incarnation);
     }
 
     pub(crate) fn wait_for_worker_other_than(&self, port: u16, old: u32) {
@@ -270,73 +233,49 @@ impl Wired {
 
     /// Whether a node answers clients as if all were well.
     pub(crate) fn serves(&self, port: u16) -> bool {
-        let info = Wire::connect(address(port)).and_then(|mut wire| wire.ask(&["CLUSTER", "INFO"]));
-        info.is_ok_and(|info| String::from_utf8_lossy(&info).contains("cluster_state:ok"))
-    }
-
-    fn members(&self) -> Option<u64> {
-        self.json(&["meta", "members"])?["leader"].as_u64().filter(|leader| *leader != 0)
+        tell(local(port), "CLUSTER INFO").is_ok_and(|info| info.contains("cluster_state:ok"))
     }
 
     pub(crate) fn meta_leader(&self) -> u64 {
-        let mut leader = None;
-        self.wait("a meta leader", || {
-            leader = self.members();
-            leader.is_some()
-        });
-        leader.expect("just seen")
+        self.meta_leader_id()
     }
 
     pub(crate) fn meta_followers(&self) -> Vec<u64> {
         let leader = self.meta_leader();
-        self.metas.keys().copied().filter(|id| *id != leader).collect()
+        (1..=METAS)
+            .filter(|id| *id != leader && self.fleet.running.contains_key(&format!("meta-{id}")))
+            .collect()
     }
 
     pub(crate) fn kill_meta(&mut self, id: u64) {
-        let mut child = self.metas.remove(&id).expect("it runs");
-        child.kill().expect("a child of ours");
-        child.wait().expect("it ends");
+        self.fleet.take(&format!("meta-{id}")).stop(Signal::KILL);
     }
 
     /// Stops a data node in good order, and waits until its end is on record.
     pub(crate) fn stop(&mut self, port: u16) {
-        let mut supervisor = self.nodes.remove(&port).expect("it runs");
-        signal(supervisor.id(), Signal::TERM);
-        self.wait("it has stopped", || supervisor.try_wait().expect("a child of ours").is_some());
+        self.fleet.take(&format!("node-{port}")).stop(Signal::TERM);
         self.wait("its end is on record", || self.node(port).dead);
     }
 
     /// Kills a data node's supervisor and worker; nobody starts them again.
     pub(crate) fn kill_node(&mut self, port: u16) {
-        let worker = self.worker(port);
-        let mut supervisor = self.nodes.remove(&port).expect("it runs");
-        // Neither sees the end of the other: the worker would hand over, the supervisor would tell.
-        pause(supervisor.id());
-        signal(worker, Signal::KILL);
-        self.wait("the worker has ended", || !alive(worker));
-        supervisor.kill().expect("a child of ours");
-        supervisor.wait().expect("it ends");
+        self.kill_at_once(&[port], &[]);
     }
 
     /// Kills these data nodes and meta servers so that none sees the end of another, and says when.
     pub(crate) fn kill_at_once(&mut self, ports: &[u16], metas: &[u64]) -> u64 {
         // One that has just started must not start a worker behind our back.
-        ports.iter().for_each(|port| pause(self.nodes[port].id()));
+        ports.iter().for_each(|port| pause(self.supervisor(*port)));
         let workers: Vec<u32> = ports.iter().flat_map(|port| self.workers(*port)).collect();
-        let mut children: Vec<Child> = metas.iter().filter_map(|id| self.metas.remove(id)).collect();
+        let mut metas: Vec<Process> =
+            metas.iter().filter_map(|id| self.fleet.running.remove(&format!("meta-{id}"))).collect();
         let struck = now();
-        workers
-            .iter()
-            .copied()
-            .chain(children.iter().map(Child::id))
-            .for_each(|pid| signal(pid, Signal::KILL));
+        workers.iter().for_each(|pid| signal(*pid, Signal::KILL));
+        metas.iter_mut().for_each(|meta| meta.signal(Signal::KILL));
         // The last thread of a process lets go of its folder and its ports.
         let threads = |pid| std::fs::read_dir(format!("/proc/{pid}/task")).map_or(0, Iterator::count);
         self.wait("the workers have ended", || workers.iter().all(|pid| !alive(*pid) && threads(*pid) <= 1));
-        children.extend(ports.iter().filter_map(|port| self.nodes.remove(port)));
-        for mut child in children {
-            child.kill().and_then(|()| child.wait()).expect("a child of ours");
-        }
+        ports.iter().for_each(|port| drop(self.fleet.take(&format!("node-{port}"))));
         struck
     }
 
@@ -346,7 +285,7 @@ impl Wired {
             return ports.iter().for_each(|port| cut_power(&self.dir(*port), seed()).expect("its files"));
         }
         std::thread::scope(|all| self.devices.values().for_each(|it| drop(all.spawn(|| it.cut_power()))));
-        reboot(self.folder.path());
+        reboot(self.fleet.root());
     }
 
     pub(crate) fn device(&self, port: u16) -> Option<&Device> {
@@ -355,13 +294,13 @@ impl Wired {
 
     /// The folder of a data node.
     pub(crate) fn dir(&self, port: u16) -> PathBuf {
-        self.folder.path().join(format!("node-{port}"))
+        self.fleet.path(&format!("node-{port}"))
     }
 
     /// Whether its disks can be told to ail, if they are meant to; said aloud if not.
     pub(crate) fn can_ail(&self) -> bool {
         let can = !matches!(self.disks, Disks::Ailing(_))
-            || self.nodes.keys().all(|port| self.log(*port).contains("ails as this file says"));
+            || self.ports().all(|port| self.log(port).contains("ails as this file says"));
         if !can {
             println!("SKIPPED: only the disk under a debug build can be told to ail, or to lose power");
         }
@@ -370,41 +309,24 @@ impl Wired {
 
     /// Asserts I4 by what the nodes wrote down.
     pub(crate) fn nobody_served_twice(&self) -> usize {
-        let files = std::fs::read_dir(self.folder.path()).expect("our folder").filter_map(Result::ok);
-        let traces = files.map(|file| file.path());
-        check_traces(traces.filter(|path| path.extension().is_some_and(|end| end == "serving")))
+        check_traces(self.fleet.root())
     }
 }
 
 impl Asked for Wired {
     fn verb(&self, args: &[&str]) -> Output {
-        let mut command = Command::new(&self.binary);
-        command.args(args).args(["--meta", &self.meta_list(), "--secret-file"]).arg(self.secret());
-        command.output_in_time().expect("the binary starts")
+        self.admin().output(args)
     }
 
     fn logs(&self) -> String {
-        let files = std::fs::read_dir(self.folder.path()).expect("our folder").filter_map(Result::ok);
-        let logs =
-            files.map(|file| file.path()).filter(|path| path.extension().is_some_and(|end| end == "log"));
-        let last = |path: PathBuf| {
-            let text = std::fs::read_to_string(&path).unwrap_or_default();
-            format!("--- {}\n{}\n", path.display(), tail(&text))
-        };
-        logs.map(last).collect()
+        log_tails(self.fleet.root())
     }
 }
 
 impl Drop for Wired {
     fn drop(&mut self) {
-        if std::thread::panicking() {
-            eprintln!("{}", self.logs());
-        }
         self.cuts.mend();
-        // Workers end with their supervisors.
-        for child in self.nodes.values_mut().chain(self.metas.values_mut()) {
-            let _ = child.kill();
-            let _ = child.wait();
-        }
+        // Before the devices are unmounted. Workers end with their supervisors.
+        self.fleet.running.clear();
     }
 }

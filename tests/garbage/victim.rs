@@ -5,13 +5,11 @@ use crate::port::{Port, Speaks};
 use capstan_jepsen::connection::{CallError, Connection, Options};
 use capstan_jepsen::resp::Value;
 use capstan_proto::env::{Clock, RealClock};
-use capstan_tests::deadline::OutputInTime;
+use capstan_tests::admin::Admin;
 use capstan_tests::dev::DevCluster;
 use capstan_tests::process::Server;
 use std::io;
 use std::net::SocketAddr;
-use std::path::PathBuf;
-use std::process::{Command, Stdio};
 use std::time::Duration;
 
 /// How long free memory may take to go back.
@@ -36,11 +34,9 @@ pub(crate) struct Victim {
 
 /// A meta server, and how to ask it.
 struct Meta {
-    at: SocketAddr,
     pid: u32,
     bytes: u64,
-    binary: PathBuf,
-    secret_file: PathBuf,
+    admin: Admin,
 }
 
 impl Victim {
@@ -51,15 +47,10 @@ impl Victim {
 
     /// The first node and the first meta server of a cluster.
     pub(crate) async fn cluster(cluster: &DevCluster) -> io::Result<Self> {
-        let pid = cluster.pids("meta")?.first().copied();
-        let pid = pid.ok_or_else(|| io::Error::other("no process of a meta server below capstan dev"))?;
-        let (at, binary, secret_file) =
-            (cluster.meta()[0], cluster.binary().to_owned(), cluster.secret_file());
-        Self::fill(
-            cluster.nodes()[0],
-            Some(Meta { at, pid, bytes: resident_bytes(pid), binary, secret_file }),
-        )
-        .await
+        let at = cluster.meta()[0];
+        let pid = cluster.pid_at(at.port()).ok_or_else(|| io::Error::other("no process of a meta server"))?;
+        let admin = Admin { meta: at.to_string(), ..cluster.admin.clone() };
+        Self::fill(cluster.nodes()[0], Some(Meta { pid, bytes: resident_bytes(pid), admin })).await
     }
 
     async fn fill(node: SocketAddr, meta: Option<Meta>) -> io::Result<Self> {
@@ -164,13 +155,9 @@ impl Victim {
     /// A meta server answers when the command line can show the cluster's status.
     fn check_meta(&self) -> Result<(), String> {
         let Some(meta) = &self.meta else { return Ok(()) };
-        let mut command = Command::new(&meta.binary);
-        command.args(["status", "--meta", &meta.at.to_string(), "--json"]).stdin(Stdio::null());
-        command.env("CAPSTAN_SECRET_FILE", &meta.secret_file);
-        let output = command.output_in_time().map_err(|error| error.to_string())?;
-        if !output.status.success() {
-            let text = [output.stdout, output.stderr].concat();
-            return Err(format!("capstan status failed: {}", String::from_utf8_lossy(&text)));
+        let (code, out, err) = meta.admin.run(&["status", "--json"]);
+        if code != 0 {
+            return Err(format!("capstan status failed: {out}{err}"));
         }
         match std::fs::metadata(format!("/proc/{}", meta.pid)) {
             Ok(_) => Ok(()),

@@ -1,10 +1,8 @@
-//! What tests of the whole product share: servers as processes, and a client that shows the bytes.
+//! What tests of the whole product share: the modules of `capstan-testkit`, and a few of their own.
 #![forbid(unsafe_code)]
 
-pub mod deadline;
-pub mod dev;
+pub use capstan_testkit::{admin, deadline, dev, fleet, ports, process, talk, wait, wire};
+
 pub mod matrix;
 pub mod newer;
-pub mod process;
 pub mod timing;
-pub mod wire;

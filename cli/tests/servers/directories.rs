@@ -1,22 +1,23 @@
 //! Servers on directories that have data before they start.
 
-use super::{Running, Servers, free_ports, port_of};
+use super::Servers;
+use capstan_testkit::ports::port_of;
 use std::net::TcpStream;
-use std::path::{Path, PathBuf};
+use std::path::PathBuf;
 use std::process::Command;
 
 impl Servers {
     /// Nothing runs yet, and this archive is unpacked where the servers' directories are.
     pub(crate) fn unpacked(archive: &str) -> Self {
-        let folder = tempfile::tempdir().expect("a folder");
-        let tar = Command::new("tar").args(["-xzf", archive, "-C"]).arg(folder.path()).status();
+        let servers = Self::empty();
+        let tar = Command::new("tar").args(["-xzf", archive, "-C"]).arg(servers.fleet.root()).status();
         assert!(tar.expect("tar runs").success(), "{archive}");
-        Self { folder, first: free_ports(), metas: Vec::new(), nodes: Vec::new(), env: Vec::new() }
+        servers
     }
 
     /// A file or directory beside the servers' directories.
     pub(crate) fn path(&self, name: &str) -> PathBuf {
-        self.folder.path().join(name)
+        self.fleet.path(name)
     }
 
     /// The address of the data node with this number, from 0 on.
@@ -31,7 +32,7 @@ impl Servers {
 
     /// Starts a server without `--meta`, and waits until it has loaded.
     pub(crate) fn standalone(&mut self, address: &str, flags: &[&str]) {
-        self.start_on(address, &self.dir(address), flags);
+        self.start_node(address, flags);
         self.wait("it answers", |all| {
             TcpStream::connect(address).is_ok() && all.tell(address, "DBSIZE").starts_with(':')
         });
@@ -39,22 +40,13 @@ impl Servers {
 
     /// Starts a server without `--meta`, and waits until it has said why it does not run.
     pub(crate) fn standalone_is_refused(&mut self, address: &str, why: &str) {
-        let dir = self.dir(address);
-        self.start_on(address, &dir, &[]);
-        self.wait(why, |_| {
-            std::fs::read_to_string(dir.with_extension("log")).is_ok_and(|log| log.contains(why))
-        });
+        self.start_node(address, &[]);
+        self.wait(why, |all| all.fleet.log(&format!("node-{}", port_of(address))).contains(why));
     }
 
     /// Starts a data node of this meta group on whatever its directory holds.
     pub(crate) fn node_at(&mut self, address: &str, flags: &[&str]) {
-        let meta = self.group();
-        self.start_on(address, &self.dir(address), &[&["--meta", &meta], flags].concat());
-    }
-
-    fn start_on(&mut self, address: &str, dir: &Path, flags: &[&str]) {
-        let port = port_of(address);
-        let child = self.spawn(&[&["node", "--port", &port.to_string()], flags].concat(), dir);
-        self.nodes.push(Running { port, child });
+        let meta = self.admin().meta;
+        self.start_node(address, &[&["--meta", &meta], flags].concat());
     }
 }

@@ -1,7 +1,7 @@
 //! A fresh meta group adopts the nodes of a lost one (►20): the walk of docs/operations.md.
 
 use super::load::{self, Client, Load};
-use super::{FILLED, backed_up, client, fill, is_refused, restores, run, started};
+use super::{FILLED, backed_up, client, fill, is_refused, restores, run, started, until_all_write};
 use crate::servers::Servers;
 use crate::{addresses, list, text};
 
@@ -17,11 +17,6 @@ fn leads(servers: &Servers) -> Vec<(String, u64)> {
 
 fn until_well(servers: &Servers, line: &str) {
     servers.wait(line, |all| all.verb(&Vec::from_iter(line.split(' '))).0 == 0);
-}
-
-fn until_all_write(servers: &Servers, load: &Load) {
-    let earlier = load.counts();
-    servers.wait("all write", |_| load.counts().iter().zip(earlier).all(|(now, then)| *now > then + 10));
 }
 
 #[test]

@@ -80,9 +80,13 @@ fn restores(servers: &Servers, what: &str, between: [Counts; 2]) {
     FILLED.iter().for_each(|(command, answer)| assert_eq!(client.ask(command), *answer, "{command}"));
 }
 
-fn backed_up(servers: &Servers, load: &Load, dir: &str) -> [Counts; 2] {
+fn until_all_write(servers: &Servers, load: &Load) {
     let earlier = load.counts();
     servers.wait("all write", |_| load.counts().iter().zip(earlier).all(|(now, then)| *now > then + 10));
+}
+
+fn backed_up(servers: &Servers, load: &Load, dir: &str) -> [Counts; 2] {
+    until_all_write(servers, load);
     let before = load.counts();
     run(servers, &format!("backup create {dir}"));
     [before, load.counts()]

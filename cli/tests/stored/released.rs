@@ -3,7 +3,7 @@
 use super::{client, is_refused, run, started};
 use crate::servers::Servers;
 use crate::{addresses, list, text};
-use capstan_proto::slot::Slot;
+use capstan_testkit::talk::key_in;
 use std::path::PathBuf;
 
 const HOST: &str = "127.0.0.1";
@@ -102,7 +102,7 @@ impl Shards {
     /// Begins a move to the second shard that does not end, and waits until some of the test's keys are there.
     fn copy_slowly(&self) {
         // Slot 15 comes later, and takes minutes.
-        client(&self.servers).ask(&format!("SETRANGE {{{}}} 20000000 x", tag(15)));
+        client(&self.servers).ask(&format!("SETRANGE {} 20000000 x", key_in(15)));
         run(&self.servers, "settings set migration-rate 100kb");
         run(&self.servers, "move-slots 1 2 0-15 --no-wait");
         self.servers.wait("the keys are copied", |_| self.held(2) == keys().len());
@@ -116,15 +116,8 @@ impl Shards {
     }
 }
 
-fn tag(slot: u16) -> String {
-    (0..)
-        .map(|n: u32| n.to_string())
-        .find(|tag| Slot::of_key(tag.as_bytes()).number() == slot)
-        .expect("a tag")
-}
-
 fn keys() -> Vec<String> {
-    (0..SLOTS).map(tag).flat_map(|tag| (0..5).map(move |n| format!("{{{tag}}}{n}"))).collect()
+    (0..SLOTS).map(key_in).flat_map(|tag| (0..5).map(move |n| format!("{tag}{n}"))).collect()
 }
 
 #[test]

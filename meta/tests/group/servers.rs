@@ -4,9 +4,7 @@
 use capstan_meta::bootstrap::Peer;
 use capstan_meta::server::{MetaConfig, MetaError, run};
 use capstan_proto::auth::Secret;
-use capstan_proto::env::{Env, MemDisk, Random, RealRandom};
-use std::collections::BTreeSet;
-use std::net::TcpListener;
+use capstan_proto::env::{Env, MemDisk};
 use std::path::PathBuf;
 use std::sync::{Arc, Mutex};
 use std::time::Duration;
@@ -27,16 +25,7 @@ pub(crate) struct Server {
 
 /// An address that nobody uses now, below the ports that connections take for themselves.
 pub(crate) fn free_address() -> String {
-    // Never the same twice: who was given it may not listen yet, or be down for a while.
-    static GIVEN: Mutex<BTreeSet<u64>> = Mutex::new(BTreeSet::new());
-    let random = RealRandom;
-    loop {
-        let port = 11_000 + random.u64() % 11_000;
-        let address = format!("127.0.0.1:{port}");
-        if GIVEN.lock().expect("nobody panics with it").insert(port) && TcpListener::bind(&address).is_ok() {
-            return address;
-        }
-    }
+    format!("127.0.0.1:{}", capstan_testkit::ports::free_port().expect("a free port"))
 }
 
 impl Server {

@@ -1,6 +1,6 @@
 //! What clients see of a node that keeps its data on a real disk, sound or sick.
 
-use super::wire::{Client, Node, Value, settings, wait_until};
+use super::wire::{Client, Node, Parts, Value, settings, wait_until};
 use capstan_proto::env::{AilingDisk, Env};
 use std::io::Read;
 use std::sync::Arc;
@@ -48,7 +48,7 @@ fn the_log_is_switched_on_and_off_under_way_and_holds_what_was_there_before() {
         assert_eq!(client.ask("WAITAOF 1 0 0").texts(), ["1", "0"]);
     }
     drop(node);
-    assert_eq!(home.start(1, &[]).1.ask("DBSIZE"), Value::Int(0), "neither read nor removed");
+    assert_eq!(home.start(1, &[]).1.ask("DBSIZE"), Value::Integer(0), "neither read nor removed");
     assert!(home.start(1, &[]).1.error("CONFIG SET appendonly yes").contains("would be replaced"));
     assert_eq!(home.start(1, &[ON]).1.ask("MGET a b").texts(), ["2", "2"]);
 }
@@ -65,7 +65,7 @@ fn files_that_were_left_behind_do_not_claim_to_hold_everything() {
     client.ok("CONFIG SET appendonly yes");
     drop(node);
     assert!(is_complete(), "a stop waits for the first checkpoint");
-    assert_eq!(home.start(1, &[ON]).1.ask("SETNX a 2"), Value::Int(0));
+    assert_eq!(home.start(1, &[ON]).1.ask("SETNX a 2"), Value::Integer(0));
 }
 
 #[test]
@@ -74,7 +74,7 @@ fn checkpoints_among_writers_on_several_workers_hold_each_write_once() {
     let (node, mut client) = home.start(3, &flags);
     client.ask(&format!("RPUSH list0{}", " large-enough-for-parts".repeat(20_000)));
     client.ask("SETRANGE text 600000 end");
-    assert_eq!(client.ask("BGREWRITEAOF").text(), "Background append only file rewriting started");
+    assert_eq!(client.ask("BGREWRITEAOF").string(), "Background append only file rewriting started");
     let write = |mut client: Client| {
         while client.info_field("aof_rewrite_in_progress") == "1" {
             (0..50).for_each(|n| client.send(&format!("RPUSH list{n} {n}")));
@@ -110,15 +110,15 @@ fn on_a_sick_disk_reads_go_on_and_writers_are_told_why_until_it_is_well_again() 
             writer
                 .read()
                 .map_err(|_| writer = node.client())
-                .is_ok_and(|reply| reply.text().starts_with("MISCONF") && reply.text().contains(why))
+                .is_ok_and(|reply| reply.string().starts_with("MISCONF") && reply.string().contains(why))
         });
-        assert_eq!(client.ask("GET kept").text(), "1");
+        assert_eq!(client.ask("GET kept").string(), "1");
         client.ok("CONFIG SET disk-timeout 60000");
         home.ail("");
         wait_until("writes go on", || {
             let mut writer = node.client();
             writer.send("INCR count");
-            matches!(writer.read(), Ok(Value::Int(_)))
+            matches!(writer.read(), Ok(Value::Integer(_)))
         });
         let count = client.ask("GET count");
         drop(node);
@@ -138,7 +138,7 @@ fn under_always_no_reply_leaves_before_its_sync() {
     let mut first = node.client();
     first.send("DEL a");
     wait_until("it has run", || client.ask("GET a") == Value::Null);
-    assert_eq!(client.ask("DEL a"), Value::Int(0));
+    assert_eq!(client.ask("DEL a"), Value::Integer(0));
     assert_eq!(node.core.log.journal().durable(), Some(4), "nor that of a write which found its work done");
 }
 
@@ -164,13 +164,13 @@ fn migrate_removes_a_key_only_when_the_target_has_synced_it_or_has_no_log() {
     let (_source, mut client) = here.start(1, &[ON]);
     let (target, mut theirs) = there.start(1, &[ON, ("appendfsync", "no")]);
     client.ok("MSET a 1 b 2 c 3");
-    assert_eq!(migrate(&mut client, &target, "a 0 60000").text(), "OK");
+    assert_eq!(migrate(&mut client, &target, "a 0 60000").string(), "OK");
     assert_eq!(target.core.log.journal().durable(), Some(1));
     there.ail("hung");
-    assert!(migrate(&mut client, &target, "b 0 300").text().starts_with("IOERR"));
+    assert!(migrate(&mut client, &target, "b 0 300").string().starts_with("IOERR"));
     there.ail("");
     theirs.ok("CONFIG SET appendonly no");
-    assert_eq!(migrate(&mut client, &target, "c 0 60000").text(), "OK");
+    assert_eq!(migrate(&mut client, &target, "c 0 60000").string(), "OK");
     assert_eq!(client.ask("KEYS *").texts(), ["b"]);
 }
 
@@ -189,7 +189,7 @@ fn a_log_that_is_moved_away_is_written_anew_and_is_known_to_be_old_when_it_is_pu
     drop(node);
     let found = || {
         let (node, mut client) = home.start(1, &[ON]);
-        (client.ask("GET a").text(), node.core.disk.recovered().map(|it| (it.complete, it.stale)))
+        (client.ask("GET a").string(), node.core.disk.recovered().map(|it| (it.complete, it.stale)))
     };
     assert_eq!(found(), ("2".into(), Some((true, false))));
     rename("data", "third");
@@ -204,12 +204,12 @@ fn bgrewriteaof_without_a_log_leaves_what_a_start_with_one_reads() {
     let home = Home::new();
     let (node, mut client) = home.start(1, &[]);
     for _ in 0..2 {
-        assert_eq!(client.ask("BGREWRITEAOF").text(), "Background append only file rewriting started");
+        assert_eq!(client.ask("BGREWRITEAOF").string(), "Background append only file rewriting started");
         until_rewritten(&mut client);
         client.ask("INCR a");
     }
     drop(node);
-    assert_eq!(home.start(1, &[ON]).1.ask("GET a").text(), "1");
+    assert_eq!(home.start(1, &[ON]).1.ask("GET a").string(), "1");
     std::fs::remove_file(home.0.path().join("dump.rdb")).expect("that was it");
     assert!(home.start(1, &[]).1.error("BGREWRITEAOF").contains("switched off"), "the log would come first");
 }
@@ -241,5 +241,5 @@ fn bgsave_has_each_key_once_that_is_renamed_or_moved_by_a_transaction_meanwhile(
     drop(node);
     std::fs::write(home.0.path().join("dump.rdb"), dump).expect("written");
     let (_node, mut client) = home.start(1, &[]);
-    assert_eq!((client.ask("KEYS *:0").texts().len(), client.ask("DBSIZE")), (100, Value::Int(140)));
+    assert_eq!((client.ask("KEYS *:0").texts().len(), client.ask("DBSIZE")), (100, Value::Integer(140)));
 }

@@ -1,22 +1,22 @@
-//! A node in this process on a port of its own, and a client that speaks RESP to it byte by byte.
+//! A node in this process on a port of its own, and a client of it.
 //!
 //! Decides nothing: what an answer should be is said by the tests. Every wait is for a condition and ends with a
 //! panic after [`PATIENCE`].
 
-#![allow(dead_code, unreachable_pub)]
+#![allow(dead_code, unreachable_pub, unused_imports)]
 
 use capstan_node::config::{Config, load};
 use capstan_node::core::NodeCore;
 use capstan_node::server::{NodeConfig, NodeError, Server};
-use capstan_proto::env::{Clock, Env, RealClock};
-use std::io::{Read, Write};
-use std::net::{SocketAddr, TcpStream};
+use capstan_proto::env::Env;
+use capstan_testkit::wire::{Wire, encode};
+use std::io::ErrorKind;
+use std::net::SocketAddr;
 use std::sync::Arc;
-use std::time::Duration;
 use tokio::sync::oneshot;
 
-/// Longer than anything here may take on a busy machine.
-pub const PATIENCE: Duration = Duration::from_secs(30);
+pub use capstan_testkit::wait::{LIMIT as PATIENCE, until as wait_until};
+pub use capstan_testkit::wire::Value;
 
 /// A running node. It stops when this is dropped.
 pub struct Node {
@@ -90,61 +90,42 @@ impl Drop for Node {
     }
 }
 
-/// What a node answers.
-#[derive(Debug, Clone, PartialEq)]
-pub enum Value {
-    Simple(String),
-    Error(String),
-    Int(i64),
-    Bulk(Vec<u8>),
-    Null,
-    Array(Vec<Value>),
-    Map(Vec<(Value, Value)>),
-    Double(String),
-    Bool(bool),
+/// The parts of a reply. The test fails if the reply is of another type.
+pub trait Parts {
+    fn string(&self) -> String;
+    fn list(&self) -> &[Value];
+    /// The pairs of a map, or of a flat array that stands for one.
+    fn pairs(&self) -> Vec<(Value, Value)>;
+
+    fn texts(&self) -> Vec<String> {
+        self.list().iter().map(Value::string).collect()
+    }
+
+    fn get(&self, name: &str) -> Value {
+        self.pairs().into_iter().find(|(key, _)| key.string() == name).expect(name).1
+    }
 }
 
-impl Value {
-    pub fn text(&self) -> String {
-        match self {
-            Self::Simple(text) | Self::Error(text) | Self::Double(text) => text.clone(),
-            Self::Bulk(bytes) => String::from_utf8_lossy(bytes).into(),
-            Self::Int(number) => number.to_string(),
-            other => panic!("{other:?} is no text"),
-        }
+impl Parts for Value {
+    fn string(&self) -> String {
+        let text = self.text().or_else(|| Some(self.integer()?.to_string()));
+        text.unwrap_or_else(|| panic!("{self:?} is not a string"))
     }
 
-    pub fn items(&self) -> &[Self] {
-        match self {
-            Self::Array(items) => items,
-            other => panic!("{other:?} is no array"),
-        }
+    fn list(&self) -> &[Value] {
+        self.items().unwrap_or_else(|| panic!("{self:?} is not an array"))
     }
 
-    pub fn texts(&self) -> Vec<String> {
-        self.items().iter().map(Self::text).collect()
-    }
-
-    /// The pairs of a map, or of a flat array that stands for one.
-    pub fn pairs(&self) -> Vec<(Self, Self)> {
+    fn pairs(&self) -> Vec<(Value, Value)> {
         match self {
             Self::Map(pairs) => pairs.clone(),
-            Self::Array(items) => items.chunks(2).map(|two| (two[0].clone(), two[1].clone())).collect(),
-            other => panic!("{other:?} is no map"),
+            flat => flat.list().chunks(2).map(|two| (two[0].clone(), two[1].clone())).collect(),
         }
-    }
-
-    pub fn get(&self, name: &str) -> Self {
-        let found = self.pairs().into_iter().find(|(key, _)| key.text() == name);
-        found.unwrap_or_else(|| panic!("no {name} in {self:?}")).1
     }
 }
 
 /// A connection.
-pub struct Client {
-    pub stream: TcpStream,
-    buffer: Vec<u8>,
-}
+pub struct Client(pub Wire);
 
 /// The connection was closed.
 #[derive(Debug, PartialEq, Eq)]
@@ -152,31 +133,12 @@ pub struct Closed;
 
 impl Client {
     pub fn connect(address: SocketAddr) -> Self {
-        let stream = TcpStream::connect(address).expect("connects");
-        stream.set_read_timeout(Some(PATIENCE)).expect("a timeout");
-        stream.set_write_timeout(Some(PATIENCE)).expect("a timeout");
-        stream.set_nodelay(true).expect("no delay");
-        Self { stream, buffer: Vec::new() }
+        Self(Wire::connect(address).expect("connects"))
     }
 
     /// Sends a command, split at blanks, without waiting for the answer.
     pub fn send(&mut self, command: &str) {
-        let words: Vec<&[u8]> = command.split_ascii_whitespace().map(str::as_bytes).collect();
-        self.send_args(&words);
-    }
-
-    pub fn send_args(&mut self, words: &[&[u8]]) {
-        self.try_send_args(words).expect("sent");
-    }
-
-    pub fn try_send_args(&mut self, words: &[&[u8]]) -> std::io::Result<()> {
-        let mut bytes = format!("*{}\r\n", words.len()).into_bytes();
-        for word in words {
-            bytes.extend_from_slice(format!("${}\r\n", word.len()).as_bytes());
-            bytes.extend_from_slice(word);
-            bytes.extend_from_slice(b"\r\n");
-        }
-        self.stream.write_all(&bytes)
+        self.0.send(&encode(&Vec::from_iter(command.split_ascii_whitespace()))).expect("sent");
     }
 
     pub fn ask(&mut self, command: &str) -> Value {
@@ -185,16 +147,13 @@ impl Client {
     }
 
     pub fn ask_args(&mut self, words: &[&[u8]]) -> Value {
-        self.send_args(words);
-        self.read().expect("an answer")
+        self.0.call(words).expect("an answer")
     }
 
     /// The text of an error reply.
     pub fn error(&mut self, command: &str) -> String {
-        match self.ask(command) {
-            Value::Error(text) => text,
-            other => panic!("{command}: {other:?} is no error"),
-        }
+        let reply = self.ask(command);
+        reply.error().unwrap_or_else(|| panic!("{command}: {reply:?} is not an error"))
     }
 
     pub fn ok(&mut self, command: &str) {
@@ -203,7 +162,7 @@ impl Client {
 
     /// INFO as a list of fields.
     pub fn info(&mut self, section: &str) -> Vec<(String, String)> {
-        let text = self.ask(&format!("INFO {section}")).text();
+        let text = self.ask(&format!("INFO {section}")).string();
         let fields = text.split("\r\n").filter(|line| !line.is_empty() && !line.starts_with('#'));
         fields.map(|line| line.split_once(':').map(|(a, b)| (a.into(), b.into())).expect("a field")).collect()
     }
@@ -222,70 +181,9 @@ impl Client {
     }
 
     pub fn read(&mut self) -> Result<Value, Closed> {
-        let line = self.line()?;
-        let (kind, rest) = line.split_at(1);
-        let number = || rest.parse::<i64>().expect("a number");
-        Ok(match kind {
-            "+" => Value::Simple(rest.into()),
-            "-" => Value::Error(rest.into()),
-            ":" => Value::Int(number()),
-            "," => Value::Double(rest.into()),
-            "#" => Value::Bool(rest == "t"),
-            "_" => Value::Null,
-            "$" | "=" if number() < 0 => Value::Null,
-            "$" => Value::Bulk(self.bytes(number() as usize)?),
-            "=" => Value::Bulk(self.bytes(number() as usize)?.split_off(4)),
-            "*" if number() < 0 => Value::Null,
-            "*" | "~" | ">" => Value::Array((0..number()).map(|_| self.read()).collect::<Result<_, _>>()?),
-            "%" => {
-                let pairs = (0..number()).map(|_| Ok((self.read()?, self.read()?)));
-                Value::Map(pairs.collect::<Result<_, _>>()?)
-            }
-            other => panic!("unknown type {other:?} in {line:?}"),
+        self.0.value().map_err(|why| match why.kind() {
+            ErrorKind::UnexpectedEof | ErrorKind::ConnectionReset => Closed,
+            _ => panic!("no answer: {why}"),
         })
-    }
-
-    fn line(&mut self) -> Result<String, Closed> {
-        loop {
-            if let Some(end) = self.buffer.windows(2).position(|two| two == b"\r\n") {
-                let rest = self.buffer.split_off(end + 2);
-                let line = std::mem::replace(&mut self.buffer, rest);
-                return Ok(String::from_utf8_lossy(&line[..end]).into());
-            }
-            self.fill()?;
-        }
-    }
-
-    fn bytes(&mut self, len: usize) -> Result<Vec<u8>, Closed> {
-        while self.buffer.len() < len + 2 {
-            self.fill()?;
-        }
-        let rest = self.buffer.split_off(len + 2);
-        let mut bytes = std::mem::replace(&mut self.buffer, rest);
-        bytes.truncate(len);
-        Ok(bytes)
-    }
-
-    fn fill(&mut self) -> Result<(), Closed> {
-        let mut chunk = [0; 64 * 1024];
-        match self.stream.read(&mut chunk) {
-            Ok(0) => Err(Closed),
-            Ok(len) => {
-                self.buffer.extend_from_slice(&chunk[..len]);
-                Ok(())
-            }
-            Err(error) if error.kind() == std::io::ErrorKind::ConnectionReset => Err(Closed),
-            Err(error) => panic!("no answer: {error}"),
-        }
-    }
-}
-
-/// Asks again and again until the condition holds.
-pub fn wait_until(what: &str, mut holds: impl FnMut() -> bool) {
-    let clock = RealClock;
-    let end = clock.boot().after(PATIENCE);
-    while !holds() {
-        assert!(clock.boot() < end, "{what}: not within {PATIENCE:?}");
-        std::thread::yield_now();
     }
 }

@@ -4,10 +4,11 @@ mod checkpoint;
 mod recovery;
 mod writes;
 
-use crate::admin::info_field;
 use crate::report::Row;
-use crate::servers::{Configuration, Kind, Running, Server, try_until};
+use crate::servers::{Configuration, Kind, Running, Server};
 use crate::stats::paired_ratio;
+use capstan_tests::wait::try_until;
+use capstan_tests::wire::info_field;
 use std::io;
 use std::time::Duration;
 
@@ -94,7 +95,7 @@ fn rewrite(server: &Server) -> io::Result<()> {
     try_until(LONGEST, "no checkpoint", || {
         std::thread::park_timeout(LOOK_EVERY);
         let info = admin.text(&["INFO", "persistence"])?;
-        let is_done = done.iter().all(|(name, value)| info_field(&info, name).as_deref() == Some(value));
+        let is_done = done.iter().all(|(name, value)| info_field(&info, name) == Some(*value));
         if is_done { Ok(()) } else { Err(io::Error::other(info)) }
     })
 }

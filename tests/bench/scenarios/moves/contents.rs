@@ -4,9 +4,10 @@
 
 use super::MOVING;
 use crate::admin::Admin;
-use crate::servers::{READY_MAX, Server, try_until};
+use crate::servers::{READY_MAX, Server};
 use capstan_jepsen::resp::{Value, encode_command};
 use capstan_proto::slot::Slot;
+use capstan_tests::wait::try_until;
 use std::io;
 
 const SLOTS: usize = MOVING as usize;
@@ -65,10 +66,7 @@ fn expect(what: impl std::fmt::Debug, reply: &Value, wanted: Option<u64>) -> io:
 }
 
 fn ask(admin: &mut Admin, words: impl IntoIterator<Item = impl AsRef<[u8]>>) -> io::Result<Value> {
-    let mut bytes = Vec::new();
-    encode_command(&words.into_iter().collect::<Vec<_>>(), &mut bytes);
-    admin.send(&bytes)?;
-    let reply = admin.reply()?;
+    let reply = admin.0.call(&words.into_iter().collect::<Vec<_>>())?;
     reply.error().map_or(Ok(reply), |error| Err(io::Error::other(error)))
 }
 

@@ -3,8 +3,9 @@
 use super::{MOVING, Plan};
 use crate::admin::Admin;
 use crate::process::Process;
-use crate::servers::{Kind, READY_MAX, SHORT, Server, try_until};
+use crate::servers::{Kind, READY_MAX, SHORT, Server};
 use capstan_tests::dev::{DevCluster, Shape};
+use capstan_tests::wait::try_until;
 use std::io;
 use std::net::SocketAddr;
 use std::path::PathBuf;

@@ -90,14 +90,14 @@ impl Clients<'_> {
             }
             self.contents.command(write, out);
         }
-        self.links.iter_mut().zip(&commands).try_for_each(|(link, commands)| link.send(commands))?;
+        self.links.iter_mut().zip(&commands).try_for_each(|(link, commands)| link.0.send(commands))?;
         let mut sent_on = Vec::new();
         for &(write, server, asking) in writes {
             let link: &mut Admin = &mut self.links[link(write, server)];
             if asking {
-                link.reply()?;
+                link.0.value()?;
             }
-            let reply = link.reply()?;
+            let reply = link.0.value()?;
             match reply.error() {
                 Some(error) if error.starts_with("ASK ") => sent_on.push((write, 1 - server, true)),
                 Some(error) if error.starts_with("MOVED ") => {

@@ -1,7 +1,7 @@
 //! Three real meta servers, and what an operator and the supervisors of nodes say to them.
 
 use crate::process::Process;
-use crate::servers::{READY_MAX, try_until};
+use crate::servers::READY_MAX;
 use capstan_node::cluster::client::MetaGroup;
 use capstan_proto::auth::Secret;
 use capstan_proto::env::{Env, Random, RealRandom};
@@ -12,7 +12,7 @@ use capstan_proto::rpc::v1::verb::Verb;
 use capstan_proto::rpc::{transport, v1};
 use capstan_proto::topology::{Row, Topology};
 use capstan_tests::process::free_port;
-use std::collections::BTreeSet;
+use capstan_tests::wait::try_until;
 use std::io;
 use std::path::Path;
 use tokio::runtime::Runtime;
@@ -40,10 +40,7 @@ pub(super) struct Led {
 
 impl Metas {
     pub(super) fn start(binary: &Path, folder: &Path) -> io::Result<Self> {
-        let mut ports = BTreeSet::new();
-        while ports.len() < SERVERS {
-            ports.insert(free_port()?);
-        }
+        let ports = (0..SERVERS).map(|_| free_port()).collect::<io::Result<Vec<u16>>>()?;
         let addresses: Vec<String> = ports.iter().map(|port| format!("127.0.0.1:{port}")).collect();
         let peers: Vec<String> = (1..).zip(&addresses).map(|(id, at)| format!("{id}@{at}")).collect();
         let start = |(id, port): (u64, u16)| {

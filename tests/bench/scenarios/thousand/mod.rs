@@ -9,7 +9,7 @@ mod metas;
 
 use crate::proc::Cpu;
 use crate::report::{Row, short};
-use crate::servers::{READY_MAX, try_until};
+use crate::servers::READY_MAX;
 use crate::stats::median;
 use bytes::Bytes;
 use capstan_proto::env::{Boot, Clock, Random, RealClock, RealNet, RealRandom};
@@ -20,6 +20,7 @@ use capstan_proto::settings::HOLD_LIMIT;
 use capstan_proto::slot::SLOTS;
 use capstan_proto::timing::LEASE_TTL_DEFAULT_MS;
 use capstan_tests::process::{free_port, wait_until};
+use capstan_tests::wait::try_until;
 use crowd::{Crowd, Members, Wanted};
 use metas::Metas;
 use std::io;

@@ -1,0 +1,57 @@
+//! Subcommands of `capstan` against a meta group, each as a process of its own.
+
+use crate::deadline::OutputInTime;
+use serde_json::Value;
+use std::path::PathBuf;
+use std::process::{Command, Output, Stdio};
+
+/// What a subcommand needs to reach a meta group.
+#[derive(Debug, Clone)]
+pub struct Admin {
+    /// The program.
+    pub binary: PathBuf,
+    /// The meta servers, as `--meta` takes them.
+    pub meta: String,
+    /// The file with the cluster secret, if there is one.
+    pub secret: Option<PathBuf>,
+}
+
+impl Admin {
+    /// A subcommand that is not started yet.
+    #[must_use]
+    pub fn command(&self, args: &[&str]) -> Command {
+        let mut command = Command::new(&self.binary);
+        command.args(args).args(["--meta", &self.meta]).stdin(Stdio::null());
+        if let Some(secret) = &self.secret {
+            command.arg("--secret-file").arg(secret);
+        }
+        command
+    }
+
+    /// Runs a subcommand.
+    #[must_use]
+    pub fn output(&self, args: &[&str]) -> Output {
+        self.command(args).output_in_time().expect("capstan runs")
+    }
+
+    /// The same as [`run`] returns it.
+    #[must_use]
+    pub fn run(&self, args: &[&str]) -> (i32, String, String) {
+        run(&mut self.command(args))
+    }
+
+    /// What a subcommand prints with `--json`. It must succeed.
+    #[track_caller]
+    pub fn json(&self, args: &[&str]) -> Value {
+        let (code, out, err) = self.run(&[args, &["--json"]].concat());
+        assert_eq!(code, 0, "{args:?}: {out}{err}");
+        serde_json::from_str(&out).unwrap_or_else(|why| panic!("{args:?}: {why}: {out}"))
+    }
+}
+
+/// Runs a command, and returns its exit code (-1 after a signal), its standard output and its standard error.
+pub fn run(command: &mut Command) -> (i32, String, String) {
+    let output = command.output_in_time().expect("the program runs");
+    let text = |bytes: &[u8]| String::from_utf8_lossy(bytes).into_owned();
+    (output.status.code().unwrap_or(-1), text(&output.stdout), text(&output.stderr))
+}

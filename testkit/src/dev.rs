@@ -1,0 +1,191 @@
+//! A whole cluster as real processes: `capstan dev` in a temporary directory.
+
+use crate::admin::Admin;
+use crate::deadline::OutputInTime;
+use crate::fleet::show_logs_on_failure;
+use crate::ports::{PEER_OFFSET, free_ports, local};
+use crate::process::{PATIENT, Process, capstan_binary};
+use rustix::process::Signal;
+use std::collections::BTreeMap;
+use std::io;
+use std::net::SocketAddr;
+use std::path::{Path, PathBuf};
+use std::process::{Command, Output};
+
+/// The distance from the first data node's port to the first meta server's.
+const META_OFFSET: u16 = 50;
+
+/// What `capstan dev` is asked for.
+#[derive(Debug, Clone, Copy)]
+pub struct Shape {
+    /// Shards, each with one primary.
+    pub shards: u16,
+    /// Replicas of each.
+    pub replicas: u16,
+    /// Meta servers.
+    pub meta: u16,
+}
+
+impl Shape {
+    const fn nodes(self) -> u16 {
+        self.shards * (1 + self.replicas)
+    }
+
+    /// A value for `--port` at which all ports of such a cluster are free.
+    pub fn free_base(self) -> io::Result<u16> {
+        free_ports(&Vec::from_iter((0..self.nodes()).chain(META_OFFSET..META_OFFSET + self.meta)))
+    }
+}
+
+/// A running cluster. It is stopped with SIGTERM when it is dropped.
+pub struct DevCluster {
+    /// `capstan dev` itself.
+    pub process: Process,
+    /// Subcommands against it.
+    pub admin: Admin,
+    base: u16,
+    shape: Shape,
+    args: Vec<String>,
+    root: tempfile::TempDir,
+}
+
+impl DevCluster {
+    /// Starts one and waits until it is ready; `args` come after the usual ones.
+    pub fn start(shape: Shape, args: &[&str]) -> io::Result<Self> {
+        Self::start_program(capstan_binary()?, shape, args)
+    }
+
+    /// The same with another build.
+    pub fn start_program(binary: PathBuf, shape: Shape, args: &[&str]) -> io::Result<Self> {
+        let (root, base) = (tempfile::tempdir()?, shape.free_base()?);
+        let Shape { shards, replicas, meta } = shape;
+        let usual = format!("--port {base} --shards {shards} --replicas {replicas} --meta {meta}");
+        let args = Vec::from_iter(usual.split(' ').chain(args.iter().copied()).map(str::to_owned));
+        let process = spawn(&binary, root.path(), &args)?;
+        let meta = Vec::from_iter((0..meta).map(|at| local(base + META_OFFSET + at).to_string())).join(",");
+        let admin = Admin { binary, meta, secret: Some(root.path().join("cluster/secret")) };
+        let mut cluster = Self { process, admin, base, shape, args, root };
+        cluster.process.await_output("ready after")?;
+        Ok(cluster)
+    }
+
+    /// Starts it again on its directory, after [`DevCluster::stop`], and waits until it is ready.
+    pub fn restart(&mut self) -> io::Result<()> {
+        self.restart_with(&self.args.clone())
+    }
+
+    /// The same with these flags instead of those of the first start.
+    pub fn restart_with(&mut self, args: &[String]) -> io::Result<()> {
+        self.process = spawn(self.binary(), self.root.path(), args)?;
+        self.process.await_output("ready after")
+    }
+
+    /// Stops it as Ctrl-C does, and waits until it has exited.
+    pub fn stop(&mut self) -> io::Result<()> {
+        self.process.stop(Signal::INT);
+        Ok(())
+    }
+
+    /// Runs a subcommand against it.
+    pub fn verb(&self, args: &[&str]) -> io::Result<Output> {
+        self.verb_command(args).output_in_time()
+    }
+
+    /// A subcommand against it that is not started yet.
+    #[must_use]
+    pub fn verb_command(&self, args: &[&str]) -> Command {
+        self.admin.command(args)
+    }
+
+    /// The process that serves on each port, as `DIR/pids` has it now.
+    #[must_use]
+    pub fn serving(&self) -> BTreeMap<u16, u32> {
+        pids_by_port(&self.folder().join("pids"))
+    }
+
+    /// The process that serves on this port.
+    #[must_use]
+    pub fn pid_at(&self, port: u16) -> Option<u32> {
+        self.serving().get(&port).copied()
+    }
+
+    /// The supervisor of each data node, as `DIR/supervisors` has it now.
+    #[must_use]
+    pub fn supervisors(&self) -> BTreeMap<u16, u32> {
+        pids_by_port(&self.folder().join("supervisors"))
+    }
+
+    /// What a server has logged: `node-PORT`, `meta-ID`.
+    #[must_use]
+    pub fn log(&self, name: &str) -> String {
+        std::fs::read_to_string(self.folder().join(format!("logs/{name}.log"))).unwrap_or_default()
+    }
+
+    /// The client ports of the data nodes.
+    #[must_use]
+    pub fn nodes(&self) -> Vec<SocketAddr> {
+        (0..self.shape.nodes()).map(|at| local(self.base + at)).collect()
+    }
+
+    /// The peer ports of the data nodes.
+    #[must_use]
+    pub fn peers(&self) -> Vec<SocketAddr> {
+        self.nodes().iter().map(|node| local(node.port() + PEER_OFFSET)).collect()
+    }
+
+    /// The meta servers.
+    #[must_use]
+    pub fn meta(&self) -> Vec<SocketAddr> {
+        (0..self.shape.meta).map(|at| local(self.base + META_OFFSET + at)).collect()
+    }
+
+    /// The binary that it runs.
+    #[must_use]
+    pub fn binary(&self) -> &Path {
+        &self.admin.binary
+    }
+
+    /// The directory of the cluster.
+    #[must_use]
+    pub fn folder(&self) -> PathBuf {
+        self.root.path().join("cluster")
+    }
+
+    /// The file with the cluster secret that `capstan dev` made.
+    #[must_use]
+    pub fn secret_file(&self) -> PathBuf {
+        self.folder().join("secret")
+    }
+
+    /// What `capstan dev` has printed since its last start.
+    #[must_use]
+    pub fn output(&self) -> String {
+        self.process.output()
+    }
+}
+
+impl Drop for DevCluster {
+    fn drop(&mut self) {
+        show_logs_on_failure(self.root.path());
+        show_logs_on_failure(&self.folder().join("logs"));
+    }
+}
+
+fn spawn(binary: &Path, root: &Path, args: &[String]) -> io::Result<Process> {
+    let mut command = Command::new(binary);
+    command.args(["dev", "--dir"]).arg(root.join("cluster")).args(args).envs(PATIENT);
+    let mut process = Process::logged(&mut command, root.join("dev.log"))?;
+    process.stop_with = Signal::TERM;
+    Ok(process)
+}
+
+/// Reads a file that has `PORT PID` on each line.
+#[must_use]
+pub fn pids_by_port(path: &Path) -> BTreeMap<u16, u32> {
+    let text = std::fs::read_to_string(path).unwrap_or_default();
+    let pair = |line: &str| {
+        let (port, pid) = line.split_once(' ')?;
+        Some((port.parse().ok()?, pid.parse().ok()?))
+    };
+    text.lines().filter_map(pair).collect()
+}

@@ -1,0 +1,14 @@
+//! The library of the integration tests: ports, processes, clusters and blocking RESP clients.
+//!
+//! It depends on neither the data node nor the meta server, so the tests of every crate can use it.
+#![forbid(unsafe_code)]
+
+pub mod admin;
+pub mod deadline;
+pub mod dev;
+pub mod fleet;
+pub mod ports;
+pub mod process;
+pub mod talk;
+pub mod wait;
+pub mod wire;

@@ -1,0 +1,257 @@
+//! Child processes that are stopped when they are dropped, and standalone servers: a node of ours, or a redis-server to compare with.
+
+use crate::deadline::WaitInTime;
+use crate::ports::local;
+use crate::wait::{LIMIT, try_until, until};
+use crate::wire::Wire;
+use rustix::process::{Pid, Signal, kill_process};
+use std::ffi::OsStr;
+use std::fs::File;
+use std::io;
+use std::net::SocketAddr;
+use std::path::{Path, PathBuf};
+use std::process::{Child, Command, ExitStatus, Stdio};
+use std::time::Duration;
+
+pub use crate::ports::{free_port, free_ports};
+pub use crate::wait::wait_until;
+
+/// For the environment of a cluster: a stall of this machine's disk is no reason for a failover.
+pub const PATIENT: [(&str, &str); 1] = [("CAPSTAN_DISK_PATIENCE", "0")];
+/// A dropped process has so long to stop before it is killed.
+const STOP_WITHIN: Duration = Duration::from_secs(20);
+
+/// A child process.
+pub struct Process {
+    /// For its pipes.
+    pub child: Child,
+    /// The signal that it gets when it is dropped: SIGKILL, unless this is changed.
+    pub stop_with: Signal,
+    /// Its log, and the length that the file had when it started.
+    log: (PathBuf, usize),
+}
+
+impl Process {
+    /// Starts a command as it is.
+    pub fn spawn(command: &mut Command) -> io::Result<Self> {
+        Ok(Self { child: command.spawn()?, stop_with: Signal::KILL, log: Default::default() })
+    }
+
+    /// Starts a command without input, and appends what it prints to a file.
+    pub fn logged(command: &mut Command, log: PathBuf) -> io::Result<Self> {
+        let file = File::options().create(true).append(true).open(&log)?;
+        let log = (log, file.metadata()?.len() as usize);
+        let child = command.stdin(Stdio::null()).stdout(file.try_clone()?).stderr(file).spawn()?;
+        Ok(Self { child, stop_with: Signal::KILL, log })
+    }
+
+    /// Its process id.
+    #[must_use]
+    pub fn pid(&self) -> u32 {
+        self.child.id()
+    }
+
+    /// What it has printed to its log.
+    #[must_use]
+    pub fn output(&self) -> String {
+        let all = std::fs::read(&self.log.0).unwrap_or_default();
+        String::from_utf8_lossy(all.get(self.log.1..).unwrap_or_default()).into_owned()
+    }
+
+    /// Whether it has exited.
+    pub fn has_ended(&mut self) -> bool {
+        !matches!(self.child.try_wait(), Ok(None))
+    }
+
+    /// Sends it a signal, unless it has exited.
+    pub fn signal(&mut self, which: Signal) {
+        if !self.has_ended() {
+            signal(self.pid(), which);
+        }
+    }
+
+    /// Waits until it exits. The test fails if it does not.
+    pub fn wait(&mut self) -> ExitStatus {
+        self.child.wait_in_time().expect("the process exits")
+    }
+
+    /// Sends it a signal, and waits until it exits.
+    pub fn stop(&mut self, with: Signal) -> ExitStatus {
+        self.signal(with);
+        self.wait()
+    }
+
+    /// Retries until an attempt succeeds. Fails with the process' output if it exits or the time is over.
+    pub fn await_ready<T>(
+        &mut self,
+        limit: Duration,
+        mut attempt: impl FnMut(&Self) -> io::Result<T>,
+    ) -> io::Result<T> {
+        let poll = || if self.has_ended() { Ok(None) } else { attempt(self).map(Some) };
+        try_until(limit, "not ready", poll)
+            .and_then(|ready| ready.ok_or_else(|| io::Error::other("the process has exited")))
+            .map_err(|why| io::Error::other(format!("{why}; its output:\n{}", self.output())))
+    }
+
+    /// Waits until it has printed a text.
+    pub fn await_output(&mut self, text: &str) -> io::Result<()> {
+        self.await_ready(LIMIT, |process| match process.output().contains(text) {
+            true => Ok(()),
+            false => Err(io::Error::other(format!("it has not printed {text:?}"))),
+        })
+    }
+}
+
+impl Drop for Process {
+    fn drop(&mut self) {
+        self.signal(self.stop_with);
+        if !wait_until(STOP_WITHIN, || self.has_ended()) {
+            let _ = self.child.kill();
+            let _ = self.child.wait();
+        }
+    }
+}
+
+/// Sends a signal to a process.
+pub fn try_signal(pid: u32, signal: Signal) -> io::Result<()> {
+    let process = i32::try_from(pid).ok().and_then(Pid::from_raw);
+    Ok(kill_process(process.ok_or_else(|| io::Error::other(format!("{pid} is not a process id")))?, signal)?)
+}
+
+/// Sends a signal to a process that must exist.
+#[track_caller]
+pub fn signal(pid: u32, signal: Signal) {
+    try_signal(pid, signal).expect("a process of this test");
+}
+
+/// Sends SIGSTOP, and waits until no thread of the process runs: the signal takes time, and the process goes on meanwhile.
+pub fn pause(pid: u32) {
+    signal(pid, Signal::STOP);
+    until("the process is stopped", || is_stopped(pid));
+}
+
+/// The state letter in a `stat` file of `/proc`.
+fn state(stat: impl AsRef<Path>) -> Option<char> {
+    std::fs::read_to_string(stat).ok()?.rsplit_once(") ")?.1.chars().next()
+}
+
+/// Whether every thread of a process is stopped.
+#[must_use]
+pub fn is_stopped(pid: u32) -> bool {
+    let Ok(threads) = std::fs::read_dir(format!("/proc/{pid}/task")) else { return false };
+    threads.filter_map(|thread| state(thread.ok()?.path().join("stat"))).all(|state| state == 'T')
+}
+
+/// Whether a process runs. A zombie does not.
+#[must_use]
+pub fn alive(pid: u32) -> bool {
+    state(format!("/proc/{pid}/stat")).is_some_and(|state| !matches!(state, 'Z' | 'X'))
+}
+
+/// Our binary: `CAPSTAN_BIN`, else the one beside the test executable.
+pub fn capstan_binary() -> io::Result<PathBuf> {
+    if let Some(path) = std::env::var_os("CAPSTAN_BIN").filter(|p| !p.is_empty()) {
+        return Ok(path.into());
+    }
+    let exe = std::env::current_exe()?;
+    // A program lies in target/<profile> like capstan itself, a test in target/<profile>/deps.
+    let mut beside = exe.ancestors().skip(1).take(2).map(|dir| dir.join("capstan"));
+    beside.find(|path| path.is_file()).ok_or_else(|| {
+        io::Error::other("no capstan binary: build it first (cargo build), or name it in CAPSTAN_BIN")
+    })
+}
+
+/// Our binary with these arguments and [`PATIENT`].
+#[must_use]
+pub fn capstan(args: &[&str]) -> Command {
+    let mut command = Command::new(capstan_binary().expect("the capstan binary"));
+    command.args(args).envs(PATIENT);
+    command
+}
+
+/// A program on the PATH.
+#[must_use]
+pub fn on_path(program: impl AsRef<OsStr>) -> Option<PathBuf> {
+    let path = std::env::var_os("PATH")?;
+    std::env::split_paths(&path).map(|dir| dir.join(program.as_ref())).find(|file| file.is_file())
+}
+
+/// A standalone server on loopback, in a temporary directory.
+pub struct Server {
+    process: Process,
+    address: SocketAddr,
+    dir: tempfile::TempDir,
+}
+
+impl Server {
+    /// Starts `program` with arguments made from the port and the directory, and waits until it answers PING.
+    pub fn start(program: &Path, args: impl Fn(u16, &Path) -> Vec<String>) -> io::Result<Self> {
+        let (dir, address) = (tempfile::tempdir()?, local(free_port()?));
+        let mut command = Command::new(program);
+        command.args(args(address.port(), dir.path())).current_dir(&dir).envs(PATIENT);
+        let mut process = Process::logged(&mut command, dir.path().join("stdout.log"))?;
+        process.await_ready(LIMIT, |_| match Wire::connect(address)?.ask(&["PING"])? == b"+PONG\r\n" {
+            true => Ok(()),
+            false => Err(io::Error::other(format!("no PONG from {address}"))),
+        })?;
+        Ok(Self { process, address, dir })
+    }
+
+    /// Where it listens.
+    #[must_use]
+    pub fn address(&self) -> SocketAddr {
+        self.address
+    }
+
+    /// Its process id.
+    #[must_use]
+    pub fn pid(&self) -> u32 {
+        self.process.pid()
+    }
+
+    /// The directory of its log and data.
+    #[must_use]
+    pub fn folder(&self) -> &Path {
+        self.dir.path()
+    }
+
+    /// A new connection to it.
+    pub fn connect(&self) -> io::Result<Wire> {
+        Wire::connect(self.address)
+    }
+
+    /// What it has printed.
+    #[must_use]
+    pub fn output(&self) -> String {
+        self.process.output()
+    }
+
+    /// Waits until it exits, and returns whether the exit code is 0.
+    pub fn ends_well(&mut self) -> bool {
+        self.process.wait().success()
+    }
+}
+
+/// A standalone node with these additional flags.
+pub fn capstan_node(settings: &[&str]) -> io::Result<Server> {
+    capstan_node_in(Path::new("data"), settings)
+}
+
+/// The same on a data directory that may outlive it. If it refuses to start, the error has its output.
+pub fn capstan_node_in(dir: &Path, settings: &[&str]) -> io::Result<Server> {
+    Server::start(&capstan_binary()?, |port, own| {
+        let (port, dir) = (port.to_string(), own.join(dir).display().to_string());
+        let fixed = ["node", "--port", &port, "--dir", &dir];
+        fixed.iter().chain(settings).map(|s| (*s).to_owned()).collect()
+    })
+}
+
+/// Redis without persistence, with these additional flags.
+pub fn redis_server(program: &Path, settings: &[&str]) -> io::Result<Server> {
+    Server::start(program, |port, dir| {
+        let (port, dir) = (port.to_string(), dir.display().to_string());
+        let fixed =
+            ["--port", &port, "--bind", "127.0.0.1", "--dir", &dir, "--save", "", "--appendonly", "no"];
+        fixed.iter().chain(settings).map(|s| (*s).to_owned()).collect()
+    })
+}

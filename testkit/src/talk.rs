@@ -1,0 +1,85 @@
+//! Clients whose commands and replies are lines of text. They fail the test when they get no reply.
+
+use crate::ports::local;
+use crate::wait::{LIMIT, wait_for};
+use crate::wire::{Wire, encode};
+use capstan_proto::slot::Slot;
+use std::collections::BTreeMap;
+use std::net::SocketAddr;
+
+/// One connection to one node.
+pub struct Talk(pub Wire);
+
+impl Talk {
+    /// Connects to a port of 127.0.0.1.
+    #[must_use]
+    pub fn to(port: u16) -> Self {
+        Self(Wire::connect(local(port)).expect("it listens"))
+    }
+
+    /// Sends a command, split at spaces.
+    pub fn say(&mut self, line: &str) {
+        self.0.send(&encode(&line.split(' ').collect::<Vec<_>>())).expect("connected");
+    }
+
+    /// The next reply or push as one line, without the lengths of its strings.
+    pub fn hear(&mut self) -> String {
+        let text = String::from_utf8_lossy(&self.0.reply().expect("it answers")).into_owned();
+        text.lines().filter(|line| !line.starts_with('$')).collect::<Vec<_>>().join(" ")
+    }
+
+    /// Both.
+    pub fn ask(&mut self, line: &str) -> String {
+        self.say(line);
+        self.hear()
+    }
+}
+
+/// What a node answers on a connection of its own.
+pub fn ask(port: u16, line: &str) -> String {
+    Talk::to(port).ask(line)
+}
+
+/// A key of a slot, whatever is appended to it.
+#[must_use]
+pub fn key_in(slot: u16) -> String {
+    let mut keys = (0..u32::MAX).map(|n| format!("{{{n}}}"));
+    keys.find(|key| Slot::of_key(key.as_bytes()).number() == slot).expect("every slot has keys")
+}
+
+/// A cluster client that follows MOVED, and retries after any other error or a lost connection.
+pub struct Routed {
+    seed: SocketAddr,
+    owners: BTreeMap<Slot, SocketAddr>,
+    connections: BTreeMap<SocketAddr, Wire>,
+}
+
+impl Routed {
+    /// A client that knows the node at `HOST:PORT`.
+    #[must_use]
+    pub fn of(seed: &str) -> Self {
+        Self { seed: seed.parse().expect("HOST:PORT"), owners: BTreeMap::new(), connections: BTreeMap::new() }
+    }
+
+    /// The reply, as [`Wire::tell`] returns it, to a command whose second word is its key.
+    pub fn ask(&mut self, line: &str) -> String {
+        let slot = Slot::of_key(line.split(' ').nth(1).expect("a key").as_bytes());
+        let mut last = Ok(String::new());
+        let reply = wait_for(LIMIT, || {
+            last = self.ask_owner(slot, line);
+            last.as_ref().ok().filter(|reply| !reply.starts_with('-')).cloned()
+        });
+        reply.unwrap_or_else(|| panic!("{line:.80}: {last:?}"))
+    }
+
+    fn ask_owner(&mut self, slot: Slot, line: &str) -> std::io::Result<String> {
+        let owner = *self.owners.get(&slot).unwrap_or(&self.seed);
+        let mut wire = self.connections.remove(&owner).map_or_else(|| Wire::connect(owner), Ok)?;
+        let reply = wire.tell(line)?;
+        self.connections.insert(owner, wire);
+        if let Some((_, to)) = reply.strip_prefix("-MOVED ").and_then(|rest| rest.split_once(' ')) {
+            self.owners.insert(slot, to.parse().expect("HOST:PORT"));
+        }
+        Ok(reply)
+    }
+}

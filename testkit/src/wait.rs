@@ -1,0 +1,54 @@
+//! Waiting for a condition, with a deadline.
+
+use capstan_proto::env::{Clock, RealClock};
+use std::io;
+use std::time::Duration;
+
+/// Nothing that must happen by itself takes longer, even on a busy machine.
+pub const LIMIT: Duration = Duration::from_secs(60);
+
+/// Polls until there is a value, or the time is over.
+pub fn wait_for<T>(limit: Duration, mut poll: impl FnMut() -> Option<T>) -> Option<T> {
+    let start = RealClock.boot();
+    loop {
+        let asked = RealClock.boot();
+        let found = poll();
+        let (waited, cost) = (RealClock.boot().since(start), RealClock.boot().since(asked));
+        if found.is_some() || waited > limit {
+            return found;
+        }
+        // The pause grows to 5 ms. It is longer after a costly poll: one that starts a process would take a core from the servers.
+        std::thread::park_timeout(
+            cost.clamp(waited.min(Duration::from_millis(5)), Duration::from_millis(50)),
+        );
+    }
+}
+
+/// Polls until a condition holds or the time is over, and returns whether it held.
+pub fn wait_until(limit: Duration, mut holds: impl FnMut() -> bool) -> bool {
+    wait_for(limit, || holds().then_some(())).is_some()
+}
+
+/// Retries until an attempt succeeds or the time is over. The error then has `what` and the last failure.
+pub fn try_until<T>(
+    limit: Duration,
+    what: &str,
+    mut attempt: impl FnMut() -> io::Result<T>,
+) -> io::Result<T> {
+    let mut last = String::new();
+    wait_for(limit, || attempt().map_err(|why| last = why.to_string()).ok())
+        .ok_or_else(|| io::Error::other(format!("{what} within {limit:?}: {last}")))
+}
+
+/// Polls until there is a value. The test fails if there is none within [`LIMIT`].
+#[track_caller]
+pub fn eventually<T>(what: &str, poll: impl FnMut() -> Option<T>) -> T {
+    let Some(found) = wait_for(LIMIT, poll) else { panic!("never: {what}") };
+    found
+}
+
+/// Polls until a condition holds. The test fails if it does not within [`LIMIT`].
+#[track_caller]
+pub fn until(what: &str, holds: impl FnMut() -> bool) {
+    assert!(wait_until(LIMIT, holds), "never: {what}");
+}
