@@ -1,6 +1,8 @@
 //! How a verb ends and what it prints: tables for people, JSON for programs, one exit code for each kind of end.
 
-use capstan_proto::env::UnixMs;
+pub(crate) use crate::time::{duration, time};
+
+use comfy_table::{ColumnConstraint, Table, Width, presets};
 use serde::Serialize;
 use std::io::{IsTerminal, Write};
 
@@ -91,14 +93,14 @@ pub(crate) fn on_a_terminal() -> bool {
 pub(crate) fn json(value: &impl Serialize) {
     match serde_json::to_string_pretty(value) {
         Ok(text) => verbatim(text),
-        Err(why) => crate::logging::error(&format!("this answer has no form in JSON: {why}")),
+        Err(why) => drop(writeln!(std::io::stderr(), "capstan: cannot encode the result as JSON: {why}")),
     }
 }
 
 /// Prints a value as JSON in one line, for a reader who is to go on reading.
 pub(crate) fn json_line(value: &impl Serialize) -> Result<(), Ended> {
     let text = serde_json::to_string(value)
-        .map_err(|why| Ended::refused(format!("this answer has no form in JSON: {why}")))?;
+        .map_err(|why| Ended::refused(format!("cannot encode the result as JSON: {why}")))?;
     line_for_a_reader(text)
 }
 
@@ -129,29 +131,30 @@ fn width() -> usize {
     if on_a_terminal() { WIDTH } else { usize::MAX }
 }
 
-/// The lines of a table. A last column that would pass the width goes on below itself, as does one of several lines.
+/// The lines of a table. Only the last column wraps, or has cells of several lines.
 fn lay_out(rows: &[Vec<String>], width: usize) -> Vec<String> {
-    let columns = rows.iter().map(Vec::len).max().unwrap_or_default();
-    let wide = |column: usize| {
-        let cells = rows.iter().filter_map(|row| row.get(column));
-        cells.map(|cell| cell.chars().count()).max().unwrap_or_default()
-    };
-    let widths: Vec<usize> = (0..columns.saturating_sub(1)).map(|column| wide(column) + GAP).collect();
-    let before: usize = widths.iter().sum();
-    let room = width.saturating_sub(before).max(LAST_MIN);
-    let mut lines = Vec::new();
-    for row in rows {
-        let cells = row.iter().zip(&widths);
-        let mut begin: String = cells.map(|(cell, width)| format!("{cell:width$}")).collect();
-        for part in row.last().into_iter().flat_map(|last| folded(last, room)) {
-            lines.push(format!("{begin}{part}").trim_end().to_owned());
-            begin = " ".repeat(before);
-        }
+    let mut table = Table::new();
+    table.load_style(presets::NOTHING);
+    for (last, others) in rows.iter().filter_map(|row| row.split_last()) {
+        table.add_row(others.iter().map(|cell| printable(cell)).chain([within(last, usize::MAX)]));
     }
-    lines
+    let before: usize =
+        table.column_max_content_widths().iter().rev().skip(1).map(|it| usize::from(*it) + GAP).sum();
+    let room = width.saturating_sub(before).max(LAST_MIN).try_into().unwrap_or(u16::MAX);
+    table.column_iter_mut().for_each(|column| _ = column.set_padding((0, GAP as u16)));
+    if let Some(last) = table.column_iter_mut().last() {
+        last.set_padding((0, 0)).set_constraint(ColumnConstraint::UpperBoundary(Width::Fixed(room)));
+    }
+    table.lines().map(|line| line.trim_end().to_owned()).collect()
 }
 
-/// A text whose lines go on below themselves, indented, where they would pass the width.
+/// A text with its control characters escaped, so that it cannot break a row or steer a terminal.
+pub(crate) fn printable(text: &str) -> String {
+    let escaped = |c: char| if c.is_control() { c.escape_default().to_string() } else { c.to_string() };
+    text.chars().map(escaped).collect()
+}
+
+/// Wraps each line at the width, with a hanging indent, and makes it [`printable`].
 pub(crate) fn within(text: &str, width: usize) -> String {
     let fit = |line: &str| {
         if line.chars().count() <= width {
@@ -161,77 +164,23 @@ pub(crate) fn within(text: &str, width: usize) -> String {
         let parts = folded(line, width.saturating_sub(indent.len() + GAP));
         format!("{indent}{}", parts.join(&format!("\n{indent}{:GAP$}", "")))
     };
-    text.split('\n').map(fit).collect::<Vec<_>>().join("\n")
+    text.split('\n').map(|line| fit(&printable(line))).collect::<Vec<_>>().join("\n")
 }
 
 /// A text in lines of at most this many characters, cut at spaces; a longer word stays whole.
 fn folded(text: &str, width: usize) -> Vec<String> {
-    let mut lines = Vec::new();
-    for paragraph in text.split('\n') {
-        let mut line = String::new();
-        for word in paragraph.split(' ') {
-            if !line.is_empty() && line.chars().count() + 1 + word.chars().count() > width {
-                lines.push(std::mem::take(&mut line));
-            }
-            if !line.is_empty() {
-                line.push(' ');
-            }
-            line.push_str(word);
+    let (mut lines, mut line) = (Vec::new(), String::new());
+    for word in text.split(' ') {
+        if !line.is_empty() && line.chars().count() + 1 + word.chars().count() > width {
+            lines.push(std::mem::take(&mut line));
         }
-        lines.push(line);
+        if !line.is_empty() {
+            line.push(' ');
+        }
+        line.push_str(word);
     }
+    lines.push(line);
     lines
-}
-
-/// Milliseconds since 1970 as `2026-11-22T20:07:44.123Z`.
-pub(crate) fn time(ms: u64) -> String {
-    let (days, of_day) = (ms / 86_400_000, ms % 86_400_000);
-    // Days since 0000-03-01, in years that end with February (Howard Hinnant's civil_from_days).
-    let shifted = days + 719_468;
-    let (era, of_era) = (shifted / 146_097, shifted % 146_097);
-    let year_of_era = (of_era - of_era / 1460 + of_era / 36_524 - of_era / 146_096) / 365;
-    let of_year = of_era - (365 * year_of_era + year_of_era / 4 - year_of_era / 100);
-    let month_from_march = (5 * of_year + 2) / 153;
-    let day = of_year - (153 * month_from_march + 2) / 5 + 1;
-    let month = if month_from_march < 10 { month_from_march + 3 } else { month_from_march - 9 };
-    let year = era * 400 + year_of_era + u64::from(month <= 2);
-    let (hour, minute) = (of_day / 3_600_000, of_day / 60_000 % 60);
-    format!(
-        "{year:04}-{month:02}-{day:02}T{hour:02}:{minute:02}:{:02}.{:03}Z",
-        of_day / 1000 % 60,
-        of_day % 1000
-    )
-}
-
-/// Reads such a time; the milliseconds may be missing.
-pub(crate) fn read_time(text: &str) -> Result<UnixMs, String> {
-    let bad = || format!("'{text}' is no time like 2026-11-22T20:07:44Z");
-    let (date, clock) = text.strip_suffix('Z').and_then(|text| text.split_once('T')).ok_or_else(bad)?;
-    let numbers = |text: &str, gap: char| -> Option<[u64; 3]> {
-        let all: Option<Vec<u64>> = text.split(gap).map(|part| part.parse().ok()).collect();
-        all?.try_into().ok()
-    };
-    let (clock, ms) = clock.split_once('.').unwrap_or((clock, "0"));
-    let [year, month, day] = numbers(date, '-').ok_or_else(bad)?;
-    let [hour, minute, second] = numbers(clock, ':').ok_or_else(bad)?;
-    let ms: u64 = ms.parse().ok().filter(|ms| *ms < 1000).ok_or_else(bad)?;
-    let sane = (1970..=9999).contains(&year) && (1..=12).contains(&month) && (1..=31).contains(&day);
-    if !sane || hour > 23 || minute > 59 || second > 59 {
-        return Err(bad());
-    }
-    // The reverse of `time`.
-    let (year, month) = if month > 2 { (year, month - 3) } else { (year - 1, month + 9) };
-    let days = 365 * year + year / 4 - year / 100 + year / 400 + (153 * month + 2) / 5 + day - 1 - 719_468;
-    Ok(UnixMs((((days * 24 + hour) * 60 + minute) * 60 + second) * 1000 + ms))
-}
-
-/// A duration as people read it: `850 ms`, `4.2 s`, `3 min`.
-pub(crate) fn duration(ms: u64) -> String {
-    match ms {
-        0..1000 => format!("{ms} ms"),
-        1000..120_000 => format!("{}.{} s", ms / 1000, ms % 1000 / 100),
-        _ => format!("{} min", ms / 60_000),
-    }
 }
 
 /// So many of a thing.
@@ -254,45 +203,17 @@ mod tests {
     use super::*;
 
     #[test]
-    fn times_are_printed_as_utc_through_leap_years_and_year_ends() {
-        assert_eq!(time(0), "1970-01-01T00:00:00.000Z");
-        assert_eq!(time(951_782_400_000), "2000-02-29T00:00:00.000Z");
-        assert_eq!(time(1_767_225_599_999), "2025-12-31T23:59:59.999Z");
-        assert_eq!(time(1_795_378_064_001), "2026-11-22T20:07:44.001Z");
-    }
-
-    #[test]
-    fn a_time_that_was_printed_reads_back_and_nothing_else_does() {
-        for ms in [0, 951_782_400_000, 951_868_800_000, 1_767_225_599_999, 1_795_378_064_001] {
-            assert_eq!(read_time(&time(ms)), Ok(UnixMs(ms)), "{}", time(ms));
-        }
-        assert_eq!(read_time("1970-01-02T00:00:01Z"), Ok(UnixMs(86_401_000)));
-        for text in [
-            "",
-            "now",
-            "2026-13-01T00:00:00Z",
-            "2026-11-22 20:07:44",
-            "2026-11-22T24:00:00Z",
-            "-1-1-1T1:1:1Z",
-        ] {
-            assert!(read_time(text).is_err(), "{text}");
-        }
-    }
-
-    #[test]
     fn a_table_is_as_wide_as_it_may_be_and_its_last_column_goes_on_below_itself() {
         let row = |cells: &[&str]| cells.iter().map(|cell| (*cell).to_owned()).collect::<Vec<_>>();
         let rows = [row(&["A", "WHY"]), row(&["1", "one two three four five"]), row(&["22", "x\ny"])];
         assert_eq!(lay_out(&rows, 24), ["A   WHY", "1   one two three four", "    five", "22  x", "    y"]);
         assert_eq!(lay_out(&rows[..2], usize::MAX)[1], "1  one two three four five");
+        let rows = [row(&["a\nb", "\x1b[2J"]), row(&["日本", "x"])];
+        assert_eq!(lay_out(&rows, 80), ["a\\nb  \\u{1b}[2J", "日本  x"]);
     }
 
     #[test]
-    fn durations_and_sizes_change_their_unit_where_a_person_would() {
-        assert_eq!(
-            (duration(999), duration(1250), duration(600_000)),
-            ("999 ms".into(), "1.2 s".into(), "10 min".into())
-        );
+    fn a_size_changes_its_unit() {
         assert_eq!(
             (bytes(1023), bytes(2048), bytes(5 << 20)),
             ("1023 B".into(), "2 KiB".into(), "5 MiB".into())

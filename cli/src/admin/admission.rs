@@ -6,8 +6,7 @@
 use super::client::Client;
 use super::health;
 use super::view::{Role, View};
-use crate::args::Ask;
-use crate::args::operator::WithKeys;
+use crate::args::common::{Ask, WithKeys};
 use crate::output::{Ended, counted};
 use capstan_proto::env::{Clock, RealClock};
 use capstan_proto::ids::{NodeId, ShardId, Version};
@@ -71,7 +70,7 @@ pub(super) async fn known(
         let awaits_level =
             || view.topology.level < Level::SIXTH && nodes.iter().any(|node| own_keys(&view, *node) != Ok(0));
         match nodes.iter().find_map(|node| Some((node, own_keys(&view, *node).err()?))) {
-            Some((node, why)) if has_ended(node) || waited >= Duration::from_secs(ask.patience) => {
+            Some((node, why)) if has_ended(node) || waited >= Duration::from_secs(ask.timeout) => {
                 return Err(Ended::refused(format!(
                     "nothing was done: {why}, so it may hold keys. Try again when it is up, or wait longer with --patience"
                 )));
@@ -197,9 +196,9 @@ pub(super) fn free(view: &View, nodes: impl IntoIterator<Item = NodeId>) -> Vec<
 
 #[cfg(test)]
 pub(crate) mod tests {
-    use super::super::scene::{REPLICA, SHARD, free, life, node, well};
-    use super::super::view::Report;
     use super::*;
+    use crate::admin::fixtures::{REPLICA, SHARD, free, life, node, well};
+    use crate::admin::view::Report;
     use capstan_proto::ids::ShardEpoch;
     use capstan_proto::rpc::v1;
     use capstan_proto::topology::Row;

@@ -3,22 +3,19 @@
 //! Every change has a request id that is printed when the outcome is unknown: sent again with it, the request is
 //! answered again, not done again.
 
-use super::client::{AskError, Client};
-use super::view::{Role, View};
-use super::{admission, author, client, names, request_id};
-use crate::args::{AddSlotsArgs, JoinArgs, OutcomeArgs};
-use crate::output::{self, Code, Ended};
+use super::client::Client;
+use super::names;
+use super::view::View;
+use crate::output::{self, Ended};
 use capstan_proto::env::Env;
 use capstan_proto::ids::{RequestId, ShardId, Version};
 use capstan_proto::rpc::v1;
-use capstan_proto::rpc::v1::finished_request::Outcome as Told;
 use capstan_proto::rpc::v1::verb::Verb;
-use capstan_proto::slot::SlotRange;
 use serde::Serialize;
 
 /// What is printed of a change that was done.
 #[derive(Serialize)]
-struct Done<'a> {
+struct ChangeReport<'a> {
     request_id: String,
     done: bool,
     /// It had been done before, by this very request.
@@ -80,33 +77,6 @@ pub(super) async fn in_words(client: &mut Client, mut reply: v1::ProposeReply) -
     reply
 }
 
-/// What was done, for somebody who knows the id of a request only. A meta server of the first release does not tell.
-fn in_short(reply: &v1::ProposeReply) -> Option<String> {
-    let told = reply.finished.as_ref()?.outcome.as_ref()?;
-    Some(match told {
-        Told::Refused(refusal) => refusal.text.clone(),
-        Told::Founded(_) => "the meta group was founded".to_owned(),
-        Told::Registered(_) => "a node was registered".to_owned(),
-        Told::Dead(_) => "a node counts as dead".to_owned(),
-        Told::Updated(_) => "the cluster state says so".to_owned(),
-        Told::Joined(joined) => {
-            let shard = ShardId::from_slice(&joined.shard).map(|shard| shard.to_string()).unwrap_or_default();
-            format!("a node joined shard {shard}")
-        }
-        Told::SlotsAdded(slots) => format!("a shard got {slots} slots"),
-        Told::Replicating(_) => "a node became a replica".to_owned(),
-        Told::Promoted(promoted) => format!("a shard got a primary, in epoch {}", promoted.epoch),
-        Told::AttemptBegun(attempt) => format!("failover attempt {attempt} began"),
-        Told::AttemptEnded(_) => "a failover was given up".to_owned(),
-        Told::Setting(setting) => format!("a setting became {}", setting.value),
-        Told::Drained(_) => "a node is drained, or not any more".to_owned(),
-        Told::Noted(_) => "it stands in the history".to_owned(),
-        Told::MigrationBegun(id) => format!("migration {} began", id.attempt),
-        Told::MigrationEnded(_) => "a migration ended".to_owned(),
-        Told::EpochBumped(bumped) => format!("a shard has config epoch {}", bumped.epoch),
-    })
-}
-
 pub(super) fn answer(
     request: RequestId,
     reply: &v1::ProposeReply,
@@ -119,7 +89,7 @@ pub(super) fn answer(
     let version = reply.version.map(Version::try_from).and_then(Result::ok).unwrap_or_default().to_string();
     if json {
         let (request_id, note) = (request.to_string(), &reply.note[..]);
-        output::json(&Done { request_id, done: true, repeated: reply.repeated, version, said, note });
+        output::json(&ChangeReport { request_id, done: true, repeated: reply.repeated, version, said, note });
     } else {
         output::line(line(&version, reply, said));
     }
@@ -132,89 +102,33 @@ fn line(version: &str, reply: &v1::ProposeReply, said: &str) -> String {
     format!("done at version {version}: {said}{before}{note}")
 }
 
-pub(super) async fn join(args: JoinArgs) -> Result<Ended, Ended> {
-    let mut client = client(&args.request.ask)?;
-    let view = View::now(&mut client).await?;
-    let node = names::free_node(&view, &args.node).map_err(Ended::refused)?;
-    let role = if args.shard.is_some() { Role::Replica } else { Role::Primary };
-    let (view, note) = match admission::free(&view, [node]).is_empty() {
-        true => (view, None),
-        false => admission::admit(&mut client, view, (node, role), args.keys, &args.request.ask).await?,
-    };
-    let mut fresh = [0; 20];
-    Env::real().random.fill(&mut fresh);
-    let (shard, said) = match &args.shard {
-        None => (None, format!("{} is the primary of a new shard", view.address(node))),
-        Some(text) => {
-            let shard = names::shard(&view, text).map_err(Ended::refused)?;
-            (Some(shard.0.to_vec().into()), format!("{} is a replica of shard {text}", view.address(node)))
-        }
-    };
-    let said = [said].into_iter().chain(note).collect::<Vec<_>>().join("; ");
-    if args.step.dry_run {
-        return match view.topology.nodes.get(&node).and_then(|row| view.shard_number(row)) {
-            Some(number) => {
-                Err(Ended::refused(format!("{} is in shard {number} already", view.address(node))))
-            }
-            None => Ok(would(&said, args.request.ask.json)),
-        };
-    }
-    let new_shard = if shard.is_some() { Vec::new() } else { ShardId(fresh).0.to_vec() };
-    let verb = Verb::Join(v1::JoinVerb { node: node.0.to_vec().into(), shard, new_shard: new_shard.into() });
-    let request_id = args.request.request_id;
-    propose(&mut client, Change { verb, request_id, said, json: args.request.ask.json }).await
+/// The id of a request: the one that was given, else a new one.
+pub(crate) fn request_id(given: Option<RequestId>) -> RequestId {
+    given.unwrap_or_else(|| {
+        let mut bytes = [0; 16];
+        Env::real().random.fill(&mut bytes);
+        RequestId(bytes)
+    })
 }
 
-pub(super) async fn add_slots(args: AddSlotsArgs) -> Result<Ended, Ended> {
-    let runs: Result<Vec<_>, _> = args.slots.iter().map(|text| names::slots(text)).collect();
-    let runs = runs.map_err(Ended::usage)?;
-    let mut client = client(&args.request.ask)?;
-    let view = View::now(&mut client).await?;
-    let shard = names::shard(&view, &args.shard).map_err(Ended::refused)?;
-    let said = format!("shard {} has {}", args.shard, super::view::runs(&runs));
-    if args.step.dry_run {
-        let mut slots = runs.iter().flat_map(|run| SlotRange { first: run.first, last: run.last }.slots());
-        return match slots.find(|slot| view.topology.owner(*slot).is_some()) {
-            Some(slot) => Err(Ended::refused(format!("slot {slot} has an owner: see `capstan slots`"))),
-            None => Ok(would(&said, args.request.ask.json)),
-        };
-    }
-    let runs = runs.iter().map(Into::into).collect();
-    let verb = Verb::AddSlots(v1::AddSlotsVerb { shard: shard.0.to_vec().into(), runs });
-    let request_id = args.request.request_id;
-    propose(&mut client, Change { verb, request_id, said, json: args.request.ask.json }).await
+/// Who asks, for the history: user and machine.
+pub(crate) fn author() -> String {
+    let user = std::env::var("USER").or_else(|_| std::env::var("LOGNAME"));
+    let host = rustix::system::uname().nodename().to_string_lossy().into_owned();
+    format!("{}@{host}", user.unwrap_or_else(|_| format!("uid {}", rustix::process::getuid().as_raw())))
 }
 
-pub(super) async fn outcome(args: OutcomeArgs) -> Result<Ended, Ended> {
-    let mut client = client(&args.ask)?;
-    // Whoever cannot be asked has not said no: 1 would mean that the request was refused.
-    let unasked = |error: AskError| Ended::Badly {
-        code: Code::Unknown,
-        message: format!("the outcome of request {} cannot be learnt now: {error}", args.request_id),
-    };
-    let reply = client.outcome(args.request_id).await.map_err(unasked)?;
-    match reply.outcome.filter(|_| reply.found) {
-        Some(outcome) => {
-            let outcome = in_words(&mut client, outcome).await;
-            let mut said = in_short(&outcome).unwrap_or_else(|| "that request".to_owned());
-            if let Ok(view) = View::now(&mut client).await {
-                said = names::in_words(&view, &said);
-            }
-            answer(args.request_id, &outcome, &said, args.ask.json)
-        }
-        None => Err(Ended::Badly {
-            code: Code::Unknown,
-            message: format!(
-                "request {} is not committed so far, and may still be; the same verb with --request-id {} settles it",
-                args.request_id, args.request_id
-            ),
-        }),
-    }
+/// The id of a new shard.
+pub(crate) fn new_shard_id() -> ShardId {
+    let mut id = [0; 20];
+    Env::real().random.fill(&mut id);
+    ShardId(id)
 }
 
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::output::Code;
 
     #[test]
     fn a_value_that_was_raised_to_its_floor_is_told_with_the_answer() {

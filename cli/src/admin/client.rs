@@ -3,8 +3,11 @@
 //! A request that changes something keeps its id through all tries, so that it is done once. It decides what an
 //! error says about the request: nothing was sent, it was refused, or its outcome is unknown.
 
+use crate::args::common::Ask;
+use crate::keeper::META_OFFSET;
 use crate::output::{Code, Ended};
-use capstan_proto::auth::Secret;
+use crate::{logging, secret};
+use capstan_proto::auth::{AuthError, Secret};
 use capstan_proto::env::{BoxFuture, Env};
 use capstan_proto::ids::RequestId;
 use capstan_proto::rpc::convert::BadMessage;
@@ -18,16 +21,18 @@ use tonic::{Response, Status};
 
 /// How often one try follows the way to the leader before it starts again from the list.
 const REDIRECTS_MAX: usize = 4;
-/// One try is not cut off before, even if the patience ends.
+/// One try is not cut off before, even if the timeout has passed.
 const TRY_MIN: Duration = Duration::from_millis(2500);
 /// The pause before the whole list is tried again.
 const ROUND_PAUSE: Duration = Duration::from_millis(100);
+/// The user is told after this long that no connection has succeeded.
+const WARN_AFTER: Duration = Duration::from_secs(1);
 
 /// Why the group gave no answer that could be used.
 #[derive(Debug, thiserror::Error)]
 pub(crate) enum AskError {
     /// No server was reached, or none had an answer in time. What was asked changes nothing, or was never sent.
-    #[error("no meta server answered: {}", tried.iter().map(|(a, why)| format!("{a}: {why}")).collect::<Vec<_>>().join("; "))]
+    #[error("no meta server answered: {}", by_reason(tried))]
     Silent {
         /// Each server's last word.
         tried: BTreeMap<String, String>,
@@ -80,7 +85,9 @@ pub(crate) struct Client {
     addresses: Vec<String>,
     channels: BTreeMap<String, Channel>,
     leader: Option<String>,
-    patience: Duration,
+    timeout: Duration,
+    /// Whether to tell the user, once, that no server can be reached yet.
+    warns: bool,
 }
 
 const _: () = assert!(TRY_MIN.as_millis() > DIAL_LIMIT.as_millis());
@@ -90,8 +97,8 @@ type Call<T> = dyn Fn(AdminClient<Channel>) -> BoxFuture<'static, Result<Respons
 
 impl Client {
     /// A client of the group that has servers at these addresses.
-    pub(crate) fn new(env: Env, secret: Secret, addresses: Vec<String>, patience: Duration) -> Self {
-        Self { env, secret, addresses, channels: BTreeMap::new(), leader: None, patience }
+    pub(crate) fn new(env: Env, secret: Secret, addresses: Vec<String>, timeout: Duration) -> Self {
+        Self { env, secret, addresses, channels: BTreeMap::new(), leader: None, timeout, warns: false }
     }
 
     /// The cluster state. Linearizable: not older than the question; else what any server has.
@@ -215,9 +222,9 @@ impl Client {
         }
     }
 
-    /// Tries every server, the leader first, round after round until the patience ends.
+    /// Tries every server, the leader first, round after round until the timeout has passed.
     async fn until_answered<T>(&mut self, call: &Call<T>) -> Result<T, Exhausted> {
-        let deadline = self.env.clock.boot().after(self.patience);
+        let deadline = self.env.clock.boot().after(self.timeout);
         let mut tried = BTreeMap::new();
         let mut any_sent = false;
         loop {
@@ -243,6 +250,13 @@ impl Client {
             if self.env.clock.boot() >= deadline {
                 return Err(Exhausted::Silent { tried, sent: any_sent });
             }
+            let left = deadline.since(self.env.clock.boot());
+            if !any_sent && left + WARN_AFTER <= self.timeout && std::mem::take(&mut self.warns) {
+                logging::error(&format!(
+                    "cannot reach a meta server yet; trying for {} s (--timeout)",
+                    self.timeout.as_secs()
+                ));
+            }
             tokio::time::sleep(ROUND_PAUSE).await;
         }
     }
@@ -264,8 +278,23 @@ impl Client {
         // Long enough for a connection to fail by itself: only then it is known that nothing was sent.
         match tokio::time::timeout(left.max(TRY_MIN), call(admin)).await {
             Ok(Ok(response)) => Answer::Here(response.into_inner()),
-            Ok(Err(status)) => judge(&status),
+            Ok(Err(status)) => match judge(&status) {
+                Answer::Nothing { why, sent: false } => {
+                    Answer::Nothing { why: self.with_advice(why), sent: false }
+                }
+                answer => answer,
+            },
             Err(_) => Answer::Nothing { why: "no answer in time".into(), sent: true },
+        }
+    }
+
+    /// Says what to do about a connection that failed for this reason.
+    fn with_advice(&self, why: String) -> String {
+        match (why.contains(&AuthError::OneSided.to_string()), self.secret.is_set()) {
+            (true, false) => "the server requires the cluster secret: pass --secret-file".to_owned(),
+            (true, true) => "the server runs without a cluster secret, but this command has read one (see --secret-file in --help)".to_owned(),
+            (false, _) if why.contains(&AuthError::Mismatch.to_string()) => why,
+            (false, _) => format!("{why}. Check that --meta names running meta servers (default port 7050), not data nodes"),
         }
     }
 
@@ -298,6 +327,44 @@ fn judge<T>(status: &Status) -> Answer<T> {
         );
     }
     Answer::Refused(status.message().to_owned())
+}
+
+/// A client for the meta servers that the flags or the environment name, else for those of the dev cluster.
+pub(super) fn connect(ask: &Ask) -> Result<Client, Ended> {
+    let secret = secret::read_or_dev(ask.secret_file.as_deref())?;
+    let given = Vec::from_iter(ask.meta.iter().filter(|address| !address.is_empty()).cloned());
+    let addresses = if given.is_empty() { dev_addresses() } else { given };
+    addresses.iter().try_for_each(|address| host_and_port(address)).map_err(Ended::usage)?;
+    let client = Client::new(Env::real(), secret, addresses, Duration::from_secs(ask.timeout));
+    Ok(Client { warns: true, ..client })
+}
+
+/// The meta servers of `capstan dev` in the current directory, or where it would start them.
+fn dev_addresses() -> Vec<String> {
+    let layout = std::fs::read("./capstan-dev/dev.json").unwrap_or_default();
+    let layout: serde_json::Value = serde_json::from_slice(&layout).unwrap_or_default();
+    let number =
+        |name: &str, default| layout[name].as_u64().and_then(|it| it.try_into().ok()).unwrap_or(default);
+    let first: u16 = number("port", 7000u16).saturating_add(META_OFFSET);
+    (first..first.saturating_add(number("meta", 3))).map(|port| format!("127.0.0.1:{port}")).collect()
+}
+
+/// Checks an address before it is asked for or stored.
+pub(crate) fn host_and_port(address: &str) -> Result<(), String> {
+    let bad = || format!("'{address}' is no HOST:PORT");
+    let (host, port) = address.rsplit_once(':').ok_or_else(bad)?;
+    match port.parse::<u16>() {
+        Ok(port) if port > 0 && !host.is_empty() && !host.contains([' ', '/', '@', ',']) => Ok(()),
+        Ok(_) | Err(_) => Err(bad()),
+    }
+}
+
+/// Each reason once, after the servers that it holds for.
+fn by_reason(tried: &BTreeMap<String, String>) -> String {
+    let mut reasons: BTreeMap<&str, Vec<&str>> = BTreeMap::new();
+    tried.iter().for_each(|(address, why)| reasons.entry(why).or_default().push(address));
+    Vec::from_iter(reasons.iter().map(|(why, addresses)| format!("{}: {why}", addresses.join(", "))))
+        .join("; ")
 }
 
 #[cfg(test)]

@@ -7,11 +7,12 @@
 use super::admission;
 use super::plan::{self, Part, Step};
 use super::view::{self, Role, View};
-use crate::args::operator::WithKeys;
+use crate::args::common::WithKeys;
 use crate::output::counted;
 use capstan_proto::ids::{AttemptId, NodeId, ShardId};
 use capstan_proto::migration::{Migration, MigrationId, Way};
-use capstan_proto::rpc::v1::{self, verb::Verb};
+use capstan_proto::rpc::v1;
+use capstan_proto::rpc::v1::verb::Verb;
 use capstan_proto::settings::UNFINISHED_CREATE;
 use capstan_proto::slot::SlotRange;
 use capstan_proto::topology::{NodeRow, SlotRun};
@@ -155,9 +156,9 @@ fn as_begun(view: &View, rows: &[&NodeRow], replicas: usize, spreads: bool) -> R
 
 #[cfg(test)]
 mod tests {
-    use super::super::admission::tests::loaded;
-    use super::super::plan::tests::{obey, registered};
     use super::*;
+    use crate::admin::admission::tests::loaded;
+    use crate::admin::plan::tests::{obey, registered};
     use capstan_proto::ids::ShardEpoch;
     use capstan_proto::level::Level;
     use capstan_proto::topology::Row;

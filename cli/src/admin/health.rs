@@ -7,6 +7,7 @@ use crate::output;
 use capstan_meta::planner::disks;
 use capstan_proto::rpc::v1;
 use capstan_proto::rules::Rules;
+use capstan_proto::settings::UNFINISHED_RESTORE;
 use capstan_proto::topology::{NodeRow, ShardRow};
 use serde::Serialize;
 
@@ -78,7 +79,7 @@ pub(super) fn wrong(view: &View, members: &v1::MembersReply) -> (Served, Vec<Fin
         }
         findings.extend(view.topology.nodes.get(node).and_then(|row| of_disk(view, row)));
     }
-    findings.extend(super::backup::unfinished::finding(view));
+    findings.extend(unfinished_restore(view));
     (served, findings)
 }
 
@@ -253,4 +254,16 @@ fn why_no_lease(view: &View, shard: &ShardRow) -> String {
     }
     let refused = view.reports.get(&primary.id).map(|report| report.refused_why.clone());
     refused.filter(|why| !why.is_empty()).unwrap_or_else(|| "it has asked for none yet".to_owned())
+}
+
+/// A restore that has begun to replace keys and has not finished.
+pub(super) fn unfinished_restore(view: &View) -> Option<Finding> {
+    let taken_ms = Some(view.topology.setting_number(UNFINISHED_RESTORE)).filter(|taken_ms| *taken_ms > 0)?;
+    let what = format!(
+        "the restore of the backup of {} has not finished: some slots may hold the backup's keys, others what they held before",
+        output::time(taken_ms)
+    );
+    Some(Finding::new("unfinished-restore", "", what).advise(
+        "unless it still runs, `capstan backup restore DIR --replace` completes it, and `capstan backup accept-partial` keeps the data as it is",
+    ))
 }

@@ -1,64 +1,65 @@
-//! What Ctrl-C leaves behind. Pure: a verb only asks and waits, so what it has asked for goes on without it, and whoever
-//! stops it hears how to look after that, or to take it back.
+//! What Ctrl-C leaves behind. Requests that were sent go on in the cluster; the message says how to resume or cancel them.
 
-use super::Verb;
-use crate::args::backup::BackupVerb;
-use crate::args::operator::OperatorVerb;
+use crate::args::AdminCommand;
+use crate::args::maintenance::MaintenanceCommand as Maintenance;
+use crate::args::monitoring::MonitoringCommand as Monitoring;
+use crate::args::recovery::{BackupCommand, RecoveryCommand as Recovery};
+use crate::args::scaling::ScalingCommand as Scaling;
 use crate::output::{self, Code, Ended};
 use capstan_proto::env::UnixMs;
 
-/// How a verb ends that was begun `now` and is stopped from the keyboard.
-pub(super) fn left_behind(verb: &Verb, now: UnixMs) -> Ended {
-    let goes_on = match verb {
-        Verb::Status(args) if args.watch => return Ended::Well,
-        Verb::History(args) if args.follow => return Ended::Well,
-        Verb::Migrations(args) if args.watch => return Ended::Well,
-        Verb::Status(_)
-        | Verb::Nodes(_)
-        | Verb::Shards(_)
-        | Verb::Slots(_)
-        | Verb::History(_)
-        | Verb::Outcome(_)
-        | Verb::Operator(OperatorVerb::Topology(_) | OperatorVerb::Diff(_))
-        | Verb::Operator(OperatorVerb::Check(_) | OperatorVerb::Why(_) | OperatorVerb::Verify(_)) => {
+/// The result of a subcommand that started `now`, if it is interrupted.
+pub(super) fn left_behind(command: &AdminCommand, now: UnixMs) -> Ended {
+    let goes_on = match command {
+        AdminCommand::Monitoring(Monitoring::Status(args)) if args.watch => return Ended::Well,
+        AdminCommand::Monitoring(Monitoring::History(args)) if args.follow => return Ended::Well,
+        AdminCommand::Monitoring(_)
+        | AdminCommand::Maintenance(Maintenance::Outcome(_))
+        | AdminCommand::Recovery(Recovery::Verify(_) | Recovery::Inspect(_) | Recovery::Aside(_)) => {
             return Ended::Said { code: Code::Interrupted as u8 };
         }
-        Verb::MoveSlots(_) | Verb::Migrations(_) => {
-            "a migration that has begun goes on; `capstan migrations` shows it, and `--cancel` gives it up"
+        AdminCommand::Scaling(Scaling::Migrations(args)) if args.watch => return Ended::Well,
+        AdminCommand::Scaling(Scaling::MoveSlots(_) | Scaling::Migrations(_)) => {
+            "a migration that has started continues; `capstan migrations` shows it, and `--cancel` cancels it"
         }
-        Verb::Failover(_) => "a failover that has begun goes on; `capstan failover SHARD --end` gives it up",
-        Verb::Operator(OperatorVerb::RollingRestart(args)) => {
-            let since = output::time(args.since.unwrap_or(now).0);
-            return interrupted(&format!(
-                "who was told to restart does; `capstan rolling-restart --since {since}` goes on from here"
-            ));
+        AdminCommand::Scaling(Scaling::Create(_)) | AdminCommand::Recovery(Recovery::Adopt(_)) => {
+            "run the same command again to resume"
         }
-        Verb::Operator(OperatorVerb::Create(_) | OperatorVerb::Adopt(_)) => {
-            "the same command again finishes what is missing"
+        AdminCommand::Scaling(Scaling::AddNode(_) | Scaling::Replicate(_)) => {
+            "a node that has joined continues its full sync; `capstan nodes` shows it"
         }
-        Verb::Operator(OperatorVerb::AddNode(_) | OperatorVerb::Replicate(_)) => {
-            "a node that has joined is copied to all the same; `capstan nodes` shows it"
+        AdminCommand::Scaling(
+            Scaling::Rebalance(_) | Scaling::RemoveNode(_) | Scaling::Repair(_) | Scaling::Apply(_),
+        ) => {
+            "steps in progress continue (`capstan migrations`), and no others start; run the same command again to resume"
         }
-        Verb::Operator(OperatorVerb::Reshape(_)) => {
-            "what has begun goes on (`capstan migrations`), and nothing else begins; the same command does the rest"
+        AdminCommand::Scaling(Scaling::Join(_) | Scaling::AddSlots(_))
+        | AdminCommand::Maintenance(Maintenance::Settings(_) | Maintenance::Meta(_)) => {
+            "the change may have been applied: see `capstan history`"
         }
-        Verb::Operator(OperatorVerb::Backup(args)) => match args.verb {
-            BackupVerb::Create(_) => "there is no backup, and nothing goes on",
-            BackupVerb::Restore(_) => {
-                "a part may be restored; the same command with --replace does all of it"
+        AdminCommand::Maintenance(Maintenance::Failover(_)) => {
+            "a failover that has started continues; `capstan failover SHARD --end` cancels it"
+        }
+        AdminCommand::Maintenance(Maintenance::RollingRestart(args)) => &format!(
+            "a restart in progress continues; resume with `capstan rolling-restart --since {}`",
+            output::time(args.since.unwrap_or(now).0)
+        ),
+        AdminCommand::Maintenance(Maintenance::Drain(_)) => {
+            "the node stays drained; `capstan drain NODE --end` ends that"
+        }
+        AdminCommand::Maintenance(Maintenance::Lost(_)) => {
+            "the node is not declared lost unless `capstan history` shows it; run the same command again to resume"
+        }
+        AdminCommand::Recovery(Recovery::Backup(args)) => match args.command {
+            BackupCommand::Create(_) => "no backup was made",
+            BackupCommand::Restore(_) => {
+                "the backup may be partly restored; run the same command with --replace to complete it"
             }
-            BackupVerb::AcceptPartial(_) => "it may be accepted: `capstan check` tells",
-            BackupVerb::List { .. } | BackupVerb::Verify { .. } => "nothing was changed",
+            BackupCommand::AcceptPartial(_) => {
+                "the partial restore may have been accepted: see `capstan check`"
+            }
+            BackupCommand::List { .. } | BackupCommand::Verify { .. } => "nothing was changed",
         },
-        Verb::Drain(_) => "the node stays drained; `capstan drain NODE --end` takes that back",
-        Verb::Lost(_) => "nothing was given up unless the history says so: ask again to go on",
-        Verb::Settings(_) | Verb::Join(_) | Verb::AddSlots(_) | Verb::Members(_) => {
-            "what was asked for may be done: `capstan history` tells"
-        }
     };
-    interrupted(goes_on)
-}
-
-fn interrupted(goes_on: &str) -> Ended {
     Ended::Badly { code: Code::Interrupted, message: format!("interrupted: {goes_on}") }
 }

@@ -2,35 +2,21 @@
 //!
 //! Who counts is the meta leader's own judgement ([`Census`]); this only puts it into a line.
 
-use super::view::View;
+use super::view::{Levels, View};
 use capstan_meta::maintenance::Census;
 use capstan_proto::level::Level;
 use capstan_proto::rpc::v1;
 use serde::Serialize;
-use std::time::Duration;
-
-/// What the leader has heard, and for how long it has listened.
-#[derive(Debug, Clone, Default)]
-pub(crate) struct Levels {
-    reports: Vec<v1::NodeReport>,
-    listening: Duration,
-}
-
-impl Levels {
-    pub(crate) fn heard(reply: &v1::StateReply) -> Self {
-        Self { reports: reply.reports.clone(), listening: Duration::from_millis(reply.leader_since_ms) }
-    }
-}
 
 /// As it is printed.
 #[derive(Debug, Default, PartialEq, Eq, Serialize)]
-pub(super) struct Said {
+pub(super) struct FeatureLevel {
     level: u32,
     /// Processes that do not read the newest level that this program knows.
     held_back_by: Vec<String>,
 }
 
-impl Said {
+impl FeatureLevel {
     pub(super) fn of(view: &View, members: &v1::MembersReply) -> Self {
         let Levels { reports, listening } = &view.levels;
         let census = Census { topology: &view.topology, reports, listening: *listening };

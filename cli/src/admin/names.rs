@@ -3,6 +3,8 @@
 //!
 //! A name that fits two things is an error that lists both, never a guess.
 
+pub(crate) use super::view::short;
+
 use super::resolve;
 use super::view::{View, address};
 use capstan_proto::ids::{NodeId, ShardId};
@@ -11,19 +13,12 @@ use capstan_proto::topology::{NodeRow, SlotRun};
 
 /// The fewest digits that may stand for an id.
 const PREFIX_MIN: usize = 4;
-/// So much of an id is shown to people: it is enough to name a node.
-const SHOWN_DIGITS: usize = 8;
 /// The digits of a node's or a shard's id.
 const ID_DIGITS: usize = 40;
 /// The digits of a group's id, and of the token of a life.
 const TOKEN_DIGITS: usize = 32;
 /// Longer numbers are starts of ids.
 const SHARD_DIGITS_MAX: usize = 5;
-
-/// An id as people see and type it.
-pub(crate) fn short(id: impl ToString) -> String {
-    id.to_string().chars().take(SHOWN_DIGITS).collect()
-}
 
 /// The node that a text means: its id, the start of it, `host:port`, or `:port` where that is unique. Of several at one
 /// address it is the living one: whoever took the place of a lost node listens where that one did.
@@ -37,7 +32,7 @@ pub(crate) fn free_node(view: &View, text: &str) -> Result<NodeId, String> {
 }
 
 /// The same; of several it is the one that nobody hears of.
-pub(crate) fn silent_node(view: &View, text: &str) -> Result<NodeId, String> {
+pub(crate) fn unreachable_node(view: &View, text: &str) -> Result<NodeId, String> {
     node_that(view, text, |node| !node.dead && view.silent_for(node.id).is_some())
 }
 
@@ -252,7 +247,7 @@ mod tests {
         let free = free_node(&view, "127.0.0.1:7000").expect("one has no shard");
         assert_eq!(free.0[19], 0);
         view.reports.insert(free, Default::default());
-        assert_eq!(silent_node(&view, "127.0.0.1:7000"), Ok(NodeId([0xab; 20])));
+        assert_eq!(unreachable_node(&view, "127.0.0.1:7000"), Ok(NodeId([0xab; 20])));
     }
 
     #[test]

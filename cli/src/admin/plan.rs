@@ -238,14 +238,14 @@ fn free_runs(view: &View, of: SlotRun) -> Vec<SlotRun> {
 
 #[cfg(test)]
 pub(super) mod tests {
-    use super::super::scene::{free, life};
-    use super::super::view::Report;
     use super::*;
+    use crate::admin::fixtures::{free, life};
+    use crate::admin::view::Report;
     use capstan_proto::ids::{AttemptId, ConfigEpoch, ShardEpoch};
     use capstan_proto::topology::{Row, ShardPhase};
 
     /// Registered nodes on these machines, a port each.
-    pub(in crate::admin) fn registered(machines: &[&str]) -> (View, Vec<NodeId>) {
+    pub(crate) fn registered(machines: &[&str]) -> (View, Vec<NodeId>) {
         let mut view = View::default();
         let row = |(at, ip): (usize, &&str)| free(NodeId([at as u8 + 1; 20]), ip, 7000 + at as u16);
         let rows: Vec<NodeRow> = machines.iter().enumerate().map(row).collect();
@@ -260,7 +260,7 @@ pub(super) mod tests {
     }
 
     /// What the meta group does with a request.
-    pub(in crate::admin) fn obey(view: &mut View, verb: &Verb) {
+    pub(crate) fn obey(view: &mut View, verb: &Verb) {
         match verb {
             Verb::Join(join) => {
                 let node = NodeId::from_slice(&join.node).expect("an id");

@@ -1,8 +1,7 @@
 //! What the meta group answered, as domain types: the topology, and what each node last reported to the leader.
 
 use super::client::{AskError, Client};
-use super::levels::Levels;
-use super::names;
+
 use crate::output;
 use capstan_proto::ids::{Incarnation, NodeId, ShardEpoch, ShardId, Version};
 use capstan_proto::rpc::convert::BadMessage;
@@ -10,6 +9,7 @@ use capstan_proto::rpc::v1;
 use capstan_proto::slot::Slot;
 use capstan_proto::topology::{Addresses, NodeRow, Row, ShardRow, SlotRun, Topology};
 use std::collections::BTreeMap;
+use std::time::Duration;
 
 /// What the leader knows of a node beside its row.
 #[derive(Debug, Clone, Default)]
@@ -133,8 +133,8 @@ impl View {
 
     /// The pause before the next look of somebody who waits. A look costs the meta leader some 600 bytes a node: a megabyte
     /// a second is enough.
-    pub(crate) fn pause(&self, at_least: std::time::Duration) -> std::time::Duration {
-        at_least.max(std::time::Duration::from_micros(600 * self.topology.nodes.len() as u64))
+    pub(crate) fn pause(&self, at_least: Duration) -> Duration {
+        at_least.max(Duration::from_micros(600 * self.topology.nodes.len() as u64))
     }
 
     pub(crate) fn role(&self, node: &NodeRow) -> Role {
@@ -190,7 +190,7 @@ impl View {
 
     /// Where a node is reached by clients; the start of its id if it is no more.
     pub(crate) fn address(&self, node: NodeId) -> String {
-        self.topology.nodes.get(&node).map_or_else(|| names::short(node), |row| address(&row.addresses))
+        self.topology.nodes.get(&node).map_or_else(|| short(node), |row| address(&row.addresses))
     }
 
     /// What people call a node's shard.
@@ -221,4 +221,25 @@ pub(crate) fn runs(runs: &[SlotRun]) -> String {
 /// How many slots these runs hold.
 pub(crate) fn count(runs: &[SlotRun]) -> usize {
     runs.iter().map(|run| run.last.index() - run.first.index() + 1).sum()
+}
+
+/// What the leader has heard, and for how long it has listened.
+#[derive(Debug, Clone, Default)]
+pub(crate) struct Levels {
+    pub(super) reports: Vec<v1::NodeReport>,
+    pub(super) listening: Duration,
+}
+
+impl Levels {
+    pub(crate) fn heard(reply: &v1::StateReply) -> Self {
+        Self { reports: reply.reports.clone(), listening: Duration::from_millis(reply.leader_since_ms) }
+    }
+}
+
+/// So much of an id is shown to people: it is enough to name a node.
+const SHOWN_DIGITS: usize = 8;
+
+/// An id as people see and type it.
+pub(crate) fn short(id: impl ToString) -> String {
+    id.to_string().chars().take(SHOWN_DIGITS).collect()
 }

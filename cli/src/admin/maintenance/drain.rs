@@ -1,0 +1,125 @@
+//! `capstan drain`: a node, or all nodes of a machine, are to lead nothing; waits until that is so, and says what it still
+//! waits for.
+//!
+//! The mark stays on a node over its restarts until `--end`. A shard without another copy that could take over stays
+//! where it is: that is said, and the meta group goes on trying after this program has gone.
+
+use crate::admin::client::{Client, connect};
+use crate::admin::view::View;
+use crate::admin::{change, names};
+use crate::args::maintenance::DrainArgs;
+use crate::output::{self, Code, Ended};
+use crate::progress::StatusLines;
+use capstan_proto::env::Env;
+use capstan_proto::ids::NodeId;
+use capstan_proto::rpc::v1;
+use capstan_proto::rpc::v1::verb::Verb;
+use capstan_proto::topology::ShardRow;
+use serde::Serialize;
+use std::time::Duration;
+
+const LOOK_EVERY: Duration = Duration::from_millis(100);
+
+#[derive(Serialize)]
+struct DrainReport {
+    /// False: this is what would be done.
+    done: bool,
+    nodes: Vec<String>,
+    /// Whether they are drained from now on; else they may lead again.
+    drained: bool,
+    /// The shards that they lead now.
+    leads: Vec<u32>,
+}
+
+pub(super) async fn run(args: DrainArgs) -> Result<Ended, Ended> {
+    let json = args.request.ask.json;
+    let mut client = connect(&args.request.ask)?;
+    let view = View::now(&mut client).await?;
+    let nodes = names::nodes(&view, &args.node).map_err(Ended::refused)?;
+    if args.step.dry_run {
+        return Ok(answer(&view, &nodes, (false, !args.end), json));
+    }
+    let given = args.request.request_id;
+    if given.is_some() && nodes.len() > 1 {
+        return Err(Ended::usage("--request-id stands for one node, and this names a machine of several"));
+    }
+    // All of them first: none is to hand over to another one of the same machine.
+    for node in &nodes {
+        let drain = v1::DrainVerb { node: node.0.to_vec().into(), end: args.end };
+        change::ask(&mut client, given, Verb::Drain(drain)).await?;
+    }
+    if !args.end {
+        until_idle(&mut client, &nodes, &args).await?;
+    }
+    let view = View::now(&mut client).await?;
+    Ok(answer(&view, &nodes, (true, !args.end), json))
+}
+
+/// Waits until none of them leads anything.
+async fn until_idle(client: &mut Client, nodes: &[NodeId], args: &DrainArgs) -> Result<(), Ended> {
+    let clock = Env::real().clock;
+    let until = clock.boot().after(Duration::from_secs(args.wait));
+    let mut progress = StatusLines::new(args.request.ask.json);
+    loop {
+        let view = View::now(client).await?;
+        let Some((node, left)) = led(&view, nodes).next() else { return Ok(()) };
+        let told = waits_for(&view, left);
+        if clock.boot() >= until {
+            let (address, name) = (view.address(node), &args.node);
+            let message = format!(
+                "{address} still leads: {told}. It stays drained, and the meta group goes on trying; `capstan drain \
+                 {name} --end` takes that back"
+            );
+            return Err(Ended::Badly { code: Code::Unknown, message });
+        }
+        progress.say(&told);
+        tokio::time::sleep(view.pause(LOOK_EVERY)).await;
+    }
+}
+
+/// Who of them leads which shard.
+fn led<'v>(view: &'v View, nodes: &'v [NodeId]) -> impl Iterator<Item = (NodeId, &'v ShardRow)> {
+    nodes.iter().filter_map(|node| view.topology.led_by(*node).map(|shard| (*node, shard)))
+}
+
+fn answer(view: &View, nodes: &[NodeId], (done, drained): (bool, bool), json: bool) -> Ended {
+    let addresses: Vec<String> = nodes.iter().map(|node| view.address(*node)).collect();
+    let leads: Vec<u32> = led(view, nodes).map(|(_, shard)| shard.number).collect();
+    if json {
+        output::json(&DrainReport { done, nodes: addresses, drained, leads });
+        return Ended::Well;
+    }
+    let shards = match leads.is_empty() {
+        true => "leading nothing".to_owned(),
+        false => format!("leading shard {}", leads.iter().map(u32::to_string).collect::<Vec<_>>().join(", ")),
+    };
+    let list = addresses.join(" ");
+    output::line(match (done, drained) {
+        (true, true) => format!("drained: {list}; now {shards}"),
+        (true, false) => format!("may lead again: {list}"),
+        (false, true) => format!("would be drained: {list}; now {shards}"),
+        (false, false) => format!("would be allowed to lead again: {list}"),
+    });
+    Ended::Well
+}
+
+/// What a drained node's shard is waiting for, in words.
+fn waits_for(view: &View, shard: &ShardRow) -> String {
+    if let Some((attempt, candidate)) = shard.phase.planned() {
+        return format!("shard {}: attempt {attempt} to {}", shard.number, view.address(candidate));
+    }
+    let able = |node: &&NodeId| {
+        let row = view.topology.nodes.get(node);
+        row.is_some_and(|row| view.is_whole(row) && !row.dead) && !view.topology.drained.contains(node)
+    };
+    match shard.replicas.iter().find(able) {
+        Some(node) => {
+            let at = view.address(*node);
+            format!(
+                "shard {}: a failover begins when {at} has nearly everything; after a vain one comes a pause",
+                shard.number
+            )
+        }
+        None => format!("shard {}: no other node has a complete copy of it", shard.number),
+    }
+}

@@ -1,0 +1,248 @@
+//! `capstan failover`: hands a shard over to another replica, waits for the end, and says how long clients were held.
+//!
+//! The meta group decides and goes on deciding whether this program waits or not: what is printed is what the cluster
+//! state shows.
+
+use crate::admin::change::{Change, answer, author, in_words, propose, request_id, would};
+use crate::admin::client::{Client, connect};
+use crate::admin::names;
+use crate::admin::view::View;
+use crate::args::maintenance::FailoverArgs;
+use crate::output::{self, Code, Ended};
+use capstan_proto::env::{Boot, Env};
+use capstan_proto::ids::{AttemptId, NodeId, ShardEpoch, ShardId};
+use capstan_proto::rpc::v1;
+use capstan_proto::rpc::v1::verb::Verb;
+use capstan_proto::topology::ShardRow;
+use serde::Serialize;
+use std::time::Duration;
+
+const LOOK_EVERY: Duration = Duration::from_millis(50);
+/// The old primary tells how long it held its clients as soon as it has let them go.
+const HOLD_TOLD_WITHIN: Duration = Duration::from_millis(1500);
+/// An attempt ends by itself before: a hold limit, or the lease and a grace period of a forced one.
+const END_WITHIN: Duration = Duration::from_secs(60);
+
+#[derive(Serialize)]
+struct FailoverReport {
+    shard: u32,
+    attempt: u64,
+    epoch: u64,
+    primary: String,
+    primary_address: String,
+    old_primary: String,
+    /// How long clients of the old primary were held, microseconds; none if it did not tell.
+    hold_us: Option<u64>,
+    /// From the answer to the request until the promotion was seen.
+    took_ms: u64,
+}
+
+/// What is looked for: the end of this attempt, begun in this epoch.
+#[derive(Debug, Clone, Copy)]
+struct Wanted {
+    shard: ShardId,
+    epoch: ShardEpoch,
+    attempt: AttemptId,
+    old: NodeId,
+}
+
+#[derive(Debug, PartialEq, Eq)]
+enum AttemptState {
+    Promoted(NodeId, ShardEpoch),
+    UnderWay,
+    Ended,
+}
+
+pub(super) async fn run(args: FailoverArgs) -> Result<Ended, Ended> {
+    let mut client = connect(&args.request.ask)?;
+    let view = View::now(&mut client).await?;
+    let id = names::shard(&view, &args.shard).map_err(Ended::refused)?;
+    let to = args.to.as_ref().map(|text| names::node(&view, text)).transpose().map_err(Ended::refused)?;
+    let Some(before) = view.topology.shards.get(&id).cloned() else {
+        return Err(Ended::refused(format!("shard {} is gone", args.shard)));
+    };
+    if args.end {
+        return end(&mut client, &before, args).await;
+    }
+    if args.step.dry_run {
+        let said = foreseen(&view, &before, to, &args).map_err(Ended::refused)?;
+        return Ok(would(&said, args.request.ask.json));
+    }
+    let verb = Verb::Failover(v1::FailoverVerb {
+        shard: id.0.to_vec().into(),
+        candidate: to.map(|node| node.0.to_vec().into()),
+        kind: u32::from(args.force),
+    });
+    let request = request_id(args.request.request_id);
+    let reply = client.propose(request, &author(), verb).await?;
+    if reply.rejected_code == "NOTMEMBER" && to == Some(before.primary) {
+        let primary = view.address(before.primary);
+        return Err(Ended::refused(format!(
+            "refused: {primary} is the primary of shard {} already",
+            before.number
+        )));
+    }
+    let reply = in_words(&mut client, reply).await;
+    if !reply.done || reply.repeated {
+        let said = format!("shard {} fails over", args.shard);
+        return answer(request, &reply, &said, args.request.ask.json);
+    }
+    let attempt = AttemptId(reply.attempt);
+    let wanted = Wanted { shard: id, epoch: before.epoch, attempt, old: before.primary };
+    let began = now();
+    let (view, primary, epoch) = wait(&mut client, wanted, before.number).await?;
+    let took = now().since(began);
+    let hold_us = hold(&mut client, wanted).await;
+    let done = FailoverReport {
+        shard: before.number,
+        attempt: attempt.0,
+        epoch: epoch.0,
+        primary: primary.to_string(),
+        primary_address: view.address(primary),
+        old_primary: before.primary.to_string(),
+        hold_us,
+        took_ms: u64::try_from(took.as_millis()).unwrap_or(u64::MAX),
+    };
+    if args.request.ask.json {
+        output::json(&done);
+    } else {
+        let held = hold_us.map_or_else(|| "not told".to_owned(), |us| format!("{us} us"));
+        output::line(format!(
+            "shard {}: {} is primary in epoch {} (attempt {}); clients held: {held}; took {} ms",
+            done.shard, done.primary_address, done.epoch, done.attempt, done.took_ms
+        ));
+    }
+    Ok(Ended::Well)
+}
+
+/// Who could take a shard over now. Which of several has most is known only when it is done.
+fn foreseen(
+    view: &View,
+    shard: &ShardRow,
+    to: Option<NodeId>,
+    args: &FailoverArgs,
+) -> Result<String, String> {
+    let members = shard.replicas.iter().chain([&shard.primary]).filter_map(|id| view.topology.nodes.get(id));
+    let meant = members.filter(|row| match row.id == shard.primary {
+        true => args.force && to == Some(row.id) && row.incarnation != shard.incarnation,
+        false => to.is_none_or(|to| to == row.id) && (args.force || view.is_whole(row)),
+    });
+    let heard = meant.filter(|row| !row.dead && view.silent_for(row.id).is_none());
+    let heirs = heard.map(|row| view.address(row.id)).collect::<Vec<_>>().join(" or ");
+    let (number, cost) = (shard.number, if args.force { ", and what it lacks is given up" } else { "" });
+    match heirs.is_empty() {
+        true => Err(format!("shard {number} has no such replica that could take over: see `capstan nodes`")),
+        false => Ok(format!("{heirs} takes shard {number} over{cost}")),
+    }
+}
+
+/// Gives up the attempt that is under way.
+async fn end(
+    client: &mut Client,
+    shard: &ShardRow,
+    FailoverArgs { request, step, .. }: FailoverArgs,
+) -> Result<Ended, Ended> {
+    let Some((attempt, _)) = shard.phase.planned() else {
+        return Err(Ended::refused(format!("shard {} is in no failover that could be ended", shard.number)));
+    };
+    let verb = Verb::EndAttempt(v1::EndAttemptVerb { shard: shard.id.0.to_vec().into(), attempt: attempt.0 });
+    let said = format!("attempt {attempt} of shard {} is given up", shard.number);
+    if step.dry_run {
+        return Ok(would(&said, request.ask.json));
+    }
+    propose(client, Change { verb, request_id: request.request_id, said, json: request.ask.json }).await
+}
+
+fn now() -> Boot {
+    Env::real().clock.boot()
+}
+
+async fn wait(client: &mut Client, wanted: Wanted, number: u32) -> Result<(View, NodeId, ShardEpoch), Ended> {
+    let until = now().after(END_WITHIN);
+    loop {
+        let view = View::now(client).await?;
+        match look(&view, wanted) {
+            AttemptState::Promoted(primary, epoch) => return Ok((view, primary, epoch)),
+            AttemptState::Ended => {
+                let why = last_words(client, &view, wanted.shard).await;
+                return Err(Ended::refused(format!("shard {number} was not failed over: {why}")));
+            }
+            AttemptState::UnderWay if now() >= until => {
+                let message = format!("attempt {} of shard {number} is still under way", wanted.attempt);
+                return Err(Ended::Badly { code: Code::Unknown, message });
+            }
+            AttemptState::UnderWay => tokio::time::sleep(view.pause(LOOK_EVERY)).await,
+        }
+    }
+}
+
+fn look(view: &View, wanted: Wanted) -> AttemptState {
+    match view.topology.shards.get(&wanted.shard) {
+        Some(row) if row.epoch > wanted.epoch => AttemptState::Promoted(row.primary, row.epoch),
+        Some(row) if row.phase.planned().is_some_and(|(attempt, _)| attempt == wanted.attempt) => {
+            AttemptState::UnderWay
+        }
+        Some(_) | None => AttemptState::Ended,
+    }
+}
+
+/// The newest event of the shard: it tells how the attempt ended.
+async fn last_words(client: &mut Client, view: &View, shard: ShardId) -> String {
+    let request = v1::HistoryRequest {
+        limit: 1,
+        shard: shard.to_string(),
+        linearizable: true,
+        ..v1::HistoryRequest::default()
+    };
+    let events = client.history(request).await.map(|reply| reply.events).unwrap_or_default();
+    let Some(event) = events.last() else { return "its attempt has ended".to_owned() };
+    names::in_words(view, &format!("{} ({})", event.what, event.why))
+}
+
+async fn hold(client: &mut Client, wanted: Wanted) -> Option<u64> {
+    let until = now().after(HOLD_TOLD_WITHIN);
+    loop {
+        let view = View::now(client).await.ok()?;
+        let held = view.reports.get(&wanted.old).and_then(|report| report.held.clone());
+        let ours = held.filter(|held| held.attempt == wanted.attempt.0 && held.shard[..] == wanted.shard.0);
+        match ours {
+            Some(held) => return Some(held.hold_us),
+            None if now() >= until => return None,
+            None => tokio::time::sleep(view.pause(LOOK_EVERY)).await,
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use capstan_proto::ids::{ConfigEpoch, Incarnation, SpawnToken};
+    use capstan_proto::topology::{Row, ShardPhase};
+
+    #[test]
+    fn an_attempt_is_under_way_until_its_shard_has_another_epoch_or_phase() {
+        let (shard, old, new) = (ShardId([9; 20]), NodeId([1; 20]), NodeId([2; 20]));
+        let wanted = Wanted { shard, epoch: ShardEpoch(4), attempt: AttemptId(2), old };
+        let row = |phase, epoch, primary| ShardRow {
+            id: shard,
+            number: 1,
+            primary,
+            incarnation: Incarnation { counter: 1, token: SpawnToken([1; 16]) },
+            epoch: ShardEpoch(epoch),
+            config_epoch: ConfigEpoch(1),
+            replicas: vec![new],
+            phase,
+            last_attempt: AttemptId(2),
+            floor: None,
+        };
+        let mut view = View::default();
+        assert_eq!(look(&view, wanted), AttemptState::Ended);
+        let under_way = |attempt| ShardPhase::Planned { attempt: AttemptId(attempt), candidate: new };
+        view.topology.set(Row::Shard(row(under_way(2), 4, old)));
+        assert_eq!(look(&view, wanted), AttemptState::UnderWay);
+        view.topology.set(Row::Shard(row(under_way(3), 4, old)));
+        assert_eq!(look(&view, wanted), AttemptState::Ended);
+        view.topology.set(Row::Shard(row(ShardPhase::Steady, 5, new)));
+        assert_eq!(look(&view, wanted), AttemptState::Promoted(new, ShardEpoch(5)));
+    }
+}

@@ -1,0 +1,58 @@
+//! `capstan lost`: a node's machine is gone for good. Waits until no lease of it can be out, and says so.
+//!
+//! Whoever says it gives up the data that only this node had. The meta group refuses it for a node that is heard of.
+
+use crate::admin::change::{answer, author, in_words, request_id, would};
+use crate::admin::client::connect;
+use crate::admin::names;
+use crate::admin::view::View;
+use crate::args::maintenance::LostArgs;
+use crate::output::{self, Code, Ended};
+use capstan_proto::env::Env;
+use capstan_proto::rpc::v1;
+use capstan_proto::rpc::v1::verb::Verb;
+use std::time::Duration;
+
+const ASK_EVERY: Duration = Duration::from_millis(250);
+/// What the meta group says while the node may still hold a lease.
+const MUST_WAIT: &str = "MUSTWAIT";
+/// A lease, the grace period of a meta leader that was elected meanwhile, and an election.
+const fn wait_at_most(ttl_ms: u64) -> Duration {
+    Duration::from_millis(ttl_ms * 2 + 10_000)
+}
+
+pub(super) async fn run(args: LostArgs) -> Result<Ended, Ended> {
+    let json = args.request.ask.json;
+    let mut client = connect(&args.request.ask)?;
+    let view = View::now(&mut client).await?;
+    let node = names::unreachable_node(&view, &args.node).map_err(Ended::refused)?;
+    let said = format!("{} is gone for good", view.address(node));
+    if args.step.dry_run {
+        let is_dead = view.topology.nodes.get(&node).is_some_and(|row| row.dead);
+        return match is_dead || view.silent_for(node).is_some() {
+            true => Ok(would(&format!("{said}, and what only it had is given up"), json)),
+            false => Err(Ended::refused(format!("{} is still heard of", view.address(node)))),
+        };
+    }
+    let request = request_id(args.request.request_id);
+    let clock = Env::real().clock;
+    let until = clock.boot().after(wait_at_most(view.topology.lease_ttl_ms()));
+    let mut told = false;
+    loop {
+        let verb = Verb::Lost(v1::LostVerb { node: node.0.to_vec().into() });
+        let reply = client.propose(request, &author(), verb).await?;
+        let reply = in_words(&mut client, reply).await;
+        if reply.done || reply.rejected_code != MUST_WAIT {
+            return answer(request, &reply, &said, json);
+        }
+        if clock.boot() >= until {
+            let message = format!("not done yet: {}; ask again", reply.rejected_why);
+            return Err(Ended::Badly { code: Code::Refused, message });
+        }
+        if !told && !json {
+            output::line(format!("waits for the end of its lease: {}", reply.rejected_why));
+            told = true;
+        }
+        tokio::time::sleep(ASK_EVERY).await;
+    }
+}

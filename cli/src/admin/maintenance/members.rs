@@ -1,0 +1,182 @@
+//! `capstan meta ...`: the servers of the meta group, shown, added, removed, replaced, moved, and which of them leads.
+
+use crate::admin::change::{author, request_id, would};
+use crate::admin::client::{connect, host_and_port};
+use crate::admin::view::DISK_HANGS_MS;
+use crate::args::maintenance::{MembersArgs, MembersChange, MoveArgs, TransferArgs};
+use crate::output::{self, Ended};
+use capstan_proto::rpc::v1;
+use capstan_proto::rpc::v1::change_members_request::Change;
+use serde::Serialize;
+use std::time::Duration;
+
+/// How often a group is asked who leads it.
+const LOOK_EVERY: Duration = Duration::from_millis(50);
+/// A server that was elected a moment ago hears from its quorum within this.
+const LOOKS_MAX: u32 = 40;
+
+#[derive(Serialize)]
+struct MemberEntry {
+    id: u64,
+    address: String,
+    /// `voter`, or `learner` while it copies the state.
+    part: &'static str,
+    leader: bool,
+    reachable: bool,
+    applied: u64,
+    /// Entries behind the leader.
+    lag: u64,
+    /// Milliseconds that its disk has not answered for.
+    disk_hangs_ms: u64,
+    software: String,
+}
+
+#[derive(Serialize)]
+struct Members {
+    group: String,
+    leader: u64,
+    term: u64,
+    commit: u64,
+    quorum: bool,
+    answered_by: u64,
+    members: Vec<MemberEntry>,
+}
+
+pub(super) async fn run(args: MembersArgs) -> Result<Ended, Ended> {
+    let mut client = connect(&args.ask)?;
+    let reply = match args.change {
+        None => client.members().await?,
+        Some(change) if args.step.dry_run => {
+            let said = foreseen(&change, &client.members().await?.members).map_err(Ended::refused)?;
+            return wire(change).map(|_| would(&said, args.ask.json));
+        }
+        Some(change) => {
+            let (change, given) = wire(change)?;
+            client.change_members(request_id(given), &author(), change).await?
+        }
+    };
+    print(reply, args.ask.json);
+    Ok(Ended::Well)
+}
+
+/// Has another server lead, and shows the group under it.
+pub(super) async fn transfer(args: TransferArgs) -> Result<Ended, Ended> {
+    let mut client = connect(&args.ask)?;
+    let v1::MembersReply { leader: before, members, .. } = client.members().await?;
+    if args.step.dry_run {
+        let able =
+            |it: &&v1::Member| it.voter && it.reachable && args.to.map_or(it.id != before, |to| it.id == to);
+        let heirs: Vec<String> = members.iter().filter(able).map(|member| member.id.to_string()).collect();
+        return match heirs.is_empty() {
+            true => Err(Ended::refused("no such meta server votes and answers: see `capstan meta members`")),
+            false => Ok(would(&format!("meta server {} leads", heirs.join(" or ")), args.ask.json)),
+        };
+    }
+    let change = Change::Lead(args.to.unwrap_or_default());
+    let mut reply = client.change_members(request_id(None), &author(), change).await?;
+    for _ in 0..LOOKS_MAX {
+        if reply.quorum && (reply.leader != before || args.to == Some(before)) {
+            break;
+        }
+        tokio::time::sleep(LOOK_EVERY).await;
+        reply = client.members().await?;
+    }
+    print(reply, args.ask.json);
+    Ok(Ended::Well)
+}
+
+/// Tells the group where one of its servers listens now.
+pub(super) async fn relocate(args: MoveArgs) -> Result<Ended, Ended> {
+    host_and_port(&args.address).map_err(Ended::usage)?;
+    let mut client = connect(&args.ask)?;
+    let members = client.members().await?.members;
+    let meant = |member: &&v1::Member| member.address == args.server || member.id.to_string() == args.server;
+    let Some(member) = members.iter().find(meant) else {
+        let why = format!("there is no meta server {}: see `capstan meta members`", args.server);
+        return Err(Ended::refused(why));
+    };
+    if args.step.dry_run {
+        let said =
+            format!("meta server {} is reached at {} instead of {}", member.id, args.address, member.address);
+        return Ok(would(&said, args.ask.json));
+    }
+    let change = Change::Moved(v1::MovedMember { id: member.id, address: args.address });
+    print(client.change_members(request_id(None), &author(), change).await?, args.ask.json);
+    Ok(Ended::Well)
+}
+
+/// What a change would make of these servers.
+fn foreseen(change: &MembersChange, members: &[v1::Member]) -> Result<String, String> {
+    let leaves = |id: &u64| match members.iter().find(|member| member.id == *id) {
+        Some(member) => Ok(format!("meta server {id} at {} leaves the group", member.address)),
+        None => Err(format!("there is no meta server {id}: see `capstan meta members`")),
+    };
+    let joins = |id, address| format!("meta server {id} at {address} joins the group");
+    Ok(match change {
+        MembersChange::Add { id, address, .. } => joins(id, address),
+        MembersChange::Remove { id, .. } => leaves(id)?,
+        MembersChange::Replace { old, id, address, .. } => {
+            format!("{}; {}", joins(id, address), leaves(old)?)
+        }
+    })
+}
+
+fn wire(change: MembersChange) -> Result<(Change, Option<capstan_proto::ids::RequestId>), Ended> {
+    let fresh = |id, address: String| -> Result<v1::Member, Ended> {
+        host_and_port(&address).map_err(Ended::usage)?;
+        if id == 0 {
+            return Err(Ended::usage("a meta server's number is at least 1"));
+        }
+        Ok(v1::Member { id, address, ..v1::Member::default() })
+    };
+    Ok(match change {
+        MembersChange::Add { id, address, request_id } => (Change::Add(fresh(id, address)?), request_id),
+        MembersChange::Remove { id, request_id } => (Change::Remove(id), request_id),
+        MembersChange::Replace { old, id, address, request_id } => {
+            let fresh = Some(fresh(id, address)?);
+            (Change::Replace(v1::ReplaceMember { old, fresh }), request_id)
+        }
+    })
+}
+
+fn print(reply: v1::MembersReply, json: bool) {
+    let row = |member: v1::Member| MemberEntry {
+        id: member.id,
+        address: member.address,
+        part: if member.voter { "voter" } else { "learner" },
+        leader: member.leader,
+        reachable: member.reachable,
+        applied: member.applied,
+        lag: member.lag,
+        disk_hangs_ms: member.disk_hangs_ms,
+        software: member.software,
+    };
+    let members = Members {
+        group: reply.group.iter().map(|b| format!("{b:02x}")).collect(),
+        leader: reply.leader,
+        term: reply.term,
+        commit: reply.commit,
+        quorum: reply.quorum,
+        answered_by: reply.answered_by,
+        members: reply.members.into_iter().map(row).collect(),
+    };
+    if json {
+        output::json(&members);
+        return;
+    }
+    let cells = |row: MemberEntry| {
+        let part = if row.leader { "leader" } else { row.part };
+        let answers = match (row.reachable, row.disk_hangs_ms >= DISK_HANGS_MS) {
+            (true, false) => "yes",
+            (true, true) => "yes, but its disk hangs",
+            (false, _) => "no",
+        };
+        let (id, applied, lag) = (row.id.to_string(), row.applied.to_string(), row.lag.to_string());
+        vec![id, row.address, part.to_owned(), answers.to_owned(), applied, lag, row.software]
+    };
+    let header = ["ID", "ADDRESS", "PART", "ANSWERS", "APPLIED", "LAG", "SOFTWARE"];
+    output::table(&header, members.members.into_iter().map(cells));
+    if !members.quorum {
+        output::line("no quorum: nothing can change until enough servers are back");
+    }
+}

@@ -1,0 +1,65 @@
+//! `capstan outcome`: the result of a request whose reply was lost.
+
+use crate::admin::change::{answer, in_words};
+use crate::admin::client::{AskError, connect};
+use crate::admin::names;
+use crate::admin::view::View;
+use crate::args::maintenance::OutcomeArgs;
+use crate::output::{Code, Ended};
+use capstan_proto::ids::ShardId;
+use capstan_proto::rpc::v1;
+use capstan_proto::rpc::v1::finished_request::Outcome;
+
+pub(super) async fn run(args: OutcomeArgs) -> Result<Ended, Ended> {
+    let mut client = connect(&args.ask)?;
+    // Whoever cannot be asked has not said no: 1 would mean that the request was refused.
+    let unasked = |error: AskError| Ended::Badly {
+        code: Code::Unknown,
+        message: format!("the outcome of request {} cannot be learnt now: {error}", args.request_id),
+    };
+    let reply = client.outcome(args.request_id).await.map_err(unasked)?;
+    match reply.outcome.filter(|_| reply.found) {
+        Some(outcome) => {
+            let outcome = in_words(&mut client, outcome).await;
+            let mut said = in_short(&outcome).unwrap_or_else(|| "that request".to_owned());
+            if let Ok(view) = View::now(&mut client).await {
+                said = names::in_words(&view, &said);
+            }
+            answer(args.request_id, &outcome, &said, args.ask.json)
+        }
+        None => Err(Ended::Badly {
+            code: Code::Unknown,
+            message: format!(
+                "request {} is not committed so far, and may still be; the same verb with --request-id {} settles it",
+                args.request_id, args.request_id
+            ),
+        }),
+    }
+}
+
+/// What was done, for somebody who knows the id of a request only. A meta server of the first release does not tell.
+fn in_short(reply: &v1::ProposeReply) -> Option<String> {
+    let told = reply.finished.as_ref()?.outcome.as_ref()?;
+    Some(match told {
+        Outcome::Refused(refusal) => refusal.text.clone(),
+        Outcome::Founded(_) => "the meta group was founded".to_owned(),
+        Outcome::Registered(_) => "a node was registered".to_owned(),
+        Outcome::Dead(_) => "a node counts as dead".to_owned(),
+        Outcome::Updated(_) => "the cluster state says so".to_owned(),
+        Outcome::Joined(joined) => {
+            let shard = ShardId::from_slice(&joined.shard).map(|shard| shard.to_string()).unwrap_or_default();
+            format!("a node joined shard {shard}")
+        }
+        Outcome::SlotsAdded(slots) => format!("a shard got {slots} slots"),
+        Outcome::Replicating(_) => "a node became a replica".to_owned(),
+        Outcome::Promoted(promoted) => format!("a shard got a primary, in epoch {}", promoted.epoch),
+        Outcome::AttemptBegun(attempt) => format!("failover attempt {attempt} began"),
+        Outcome::AttemptEnded(_) => "a failover was given up".to_owned(),
+        Outcome::Setting(setting) => format!("a setting became {}", setting.value),
+        Outcome::Drained(_) => "a node is drained, or not any more".to_owned(),
+        Outcome::Noted(_) => "it stands in the history".to_owned(),
+        Outcome::MigrationBegun(id) => format!("migration {} began", id.attempt),
+        Outcome::MigrationEnded(_) => "a migration ended".to_owned(),
+        Outcome::EpochBumped(bumped) => format!("a shard has config epoch {}", bumped.epoch),
+    })
+}

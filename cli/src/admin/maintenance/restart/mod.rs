@@ -1,0 +1,340 @@
+//! `capstan rolling-restart`: every process goes on, one after the other, as the program that now lies at its path: this is
+//! how a cluster is upgraded. [`order`] says whose turn it is; here the processes are told, and waited for.
+
+mod order;
+
+use crate::admin::change::{self, author};
+use crate::admin::client::{AskError, Client, connect};
+use crate::admin::prompt;
+use crate::admin::view::View;
+use crate::args::maintenance::RestartArgs;
+use crate::output::{self, Ended};
+use crate::progress::StatusLines;
+use capstan_proto::env::{Boot, Clock, Env};
+use capstan_proto::ids::{Incarnation, ShardId};
+use capstan_proto::rpc::v1;
+use capstan_proto::rpc::v1::renew_request::Process;
+use capstan_proto::rpc::v1::verb::Verb;
+use order::Turn;
+use serde::Serialize;
+use std::sync::Arc;
+use std::time::Duration;
+
+const LOOK_EVERY: Duration = Duration::from_millis(200);
+/// Whoever was told and is still there is told again after this: the first word may have been lost.
+const TELL_AGAIN: Duration = Duration::from_secs(5);
+
+/// A process that is to be restarted.
+#[derive(Serialize)]
+struct Planned {
+    process: String,
+    before: String,
+    part: String,
+}
+
+/// A process that was restarted.
+#[derive(Serialize)]
+struct Restarted {
+    process: String,
+    before: String,
+    after: String,
+    took_ms: u64,
+}
+
+/// The one whose turn it is.
+struct Current {
+    turn: Turn,
+    name: String,
+    before: String,
+    /// The life of a data node that is to end.
+    life: Option<Incarnation>,
+    began: Boot,
+    told: Option<Boot>,
+}
+
+pub(super) async fn run(args: RestartArgs) -> Result<Ended, Ended> {
+    let env = Env::real();
+    let (begun, wall) = (env.clock.boot(), env.clock.wall());
+    let since = args.since.unwrap_or(wall);
+    let before = Duration::from_millis(wall.0.saturating_sub(since.0));
+    let mut client = connect(&args.ask)?;
+    let (view, members) = look(&mut client, &*env.clock).await?;
+    let elapsed = env.clock.boot().since(begun) + before;
+    order::next(&view, &members, elapsed).map_err(Ended::refused)?;
+    let planned = planned(&view, &members, elapsed);
+    if args.steps.dry_run {
+        match args.ask.json {
+            true => output::json(&planned),
+            false => {
+                show(planned);
+                output::line("nothing was done");
+            }
+        }
+        return Ok(Ended::Well);
+    }
+    let count = planned.len();
+    if !args.steps.yes && !args.ask.json {
+        show(planned);
+    }
+    prompt::confirm(args.steps, &format!("Restart {count} processes, one after the other?")).await?;
+    let restart = Restart {
+        run: env.random.u64().max(1),
+        clock: env.clock,
+        client,
+        begun,
+        before,
+        wait: Duration::from_secs(args.wait),
+        progress: StatusLines::new(args.ask.json),
+        current: None,
+        done: Vec::new(),
+    };
+    let go_on = format!("`capstan rolling-restart --since {}` goes on from here", output::time(since.0));
+    let done = restart.finish().await.map_err(|why| Ended::refused(format!("{why}; {go_on}")))?;
+    match args.ask.json {
+        true => output::json(&done),
+        false => output::line(format!("{} processes were restarted", done.len())),
+    }
+    Ok(Ended::Well)
+}
+
+struct Restart {
+    /// Tells this restart from any other at the meta leader, who gives one of them the floor.
+    run: u64,
+    clock: Arc<dyn Clock>,
+    client: Client,
+    begun: Boot,
+    /// For how long the restart had gone on before this program began.
+    before: Duration,
+    wait: Duration,
+    progress: StatusLines,
+    current: Option<Current>,
+    done: Vec<Restarted>,
+}
+
+impl Restart {
+    async fn finish(mut self) -> Result<Vec<Restarted>, String> {
+        let mut moved = self.clock.boot();
+        loop {
+            let now = self.clock.boot();
+            if now.since(moved) > self.wait {
+                let waits =
+                    self.current.map_or_else(|| self.progress.last().to_owned(), |current| current.name);
+                return Err(format!(
+                    "nothing has moved for {} s: {waits}. See `capstan check`",
+                    self.wait.as_secs()
+                ));
+            }
+            // While the leader of the meta group is restarted nobody answers for a moment.
+            if self.has_the_floor().await
+                && let Ok((view, members)) = look(&mut self.client, &*self.clock).await
+            {
+                // Read after the answers, which may have taken long: who began since the restart did is never older than it.
+                let now = self.clock.boot();
+                let elapsed = now.since(self.begun) + self.before;
+                let turn = match order::next(&view, &members, elapsed) {
+                    // Whoever starts anew is missing for a moment.
+                    Err(why) if self.current.is_some() => Turn::Wait(why),
+                    turn => turn?,
+                };
+                self.current.take_if(|current| current.has_crashed(&view, elapsed));
+                if self.current.as_ref().is_some_and(|current| current.is_over(&turn, &view)) {
+                    moved = now;
+                    self.end_of_turn(&view, &members, now);
+                }
+                match turn {
+                    Turn::Done if self.current.is_none() => return Ok(self.done),
+                    Turn::Wait(what) => self.progress.say(&what),
+                    turn => self.take(turn, (&view, &members), now).await?,
+                }
+            }
+            tokio::time::sleep(LOOK_EVERY).await;
+        }
+    }
+
+    /// Asked before each look: what is seen then, no other restart acts on.
+    async fn has_the_floor(&mut self) -> bool {
+        match self.renew(None).await {
+            Ok(has) => has,
+            // A leader of an earlier release knows no floor. It is restarted before any data node is.
+            Err(why) => matches!(why, AskError::Refused(_)),
+        }
+    }
+
+    /// Whether the leader has done it; if not, why is said.
+    async fn renew(&mut self, process: Option<Process>) -> Result<bool, AskError> {
+        let reply = self.client.renew(v1::RenewRequest { author: author(), run: self.run, process }).await?;
+        if !reply.not_now.is_empty() {
+            self.progress.say(&reply.not_now);
+        }
+        Ok(reply.not_now.is_empty())
+    }
+
+    fn end_of_turn(&mut self, view: &View, members: &v1::MembersReply, now: Boot) {
+        let Some(restarted) = self.current.take().and_then(|current| current.ended(view, members, now))
+        else {
+            return;
+        };
+        self.progress.say(&restarted.line());
+        self.done.push(restarted);
+    }
+
+    /// Tells whose turn it is; again if nothing has come of it for a while.
+    async fn take(
+        &mut self,
+        turn: Turn,
+        (view, members): (&View, &v1::MembersReply),
+        now: Boot,
+    ) -> Result<(), String> {
+        let current = self.current.get_or_insert_with(|| Current::new(turn, view, members, now));
+        if current.told.is_some_and(|told| now.since(told) < TELL_AGAIN) {
+            return Ok(());
+        }
+        current.told = Some(now);
+        let process = match current.turn {
+            Turn::Server(id) => Process::Server(id),
+            Turn::Node(_) => match current.life {
+                Some(life) => Process::Life(life.token.0.to_vec().into()),
+                None => return Ok(()),
+            },
+            Turn::HandOver(shard) => {
+                if let Err(why) = hand_over(&mut self.client, shard).await {
+                    self.progress.say(&format!("{}: {}", current.name, why.why()));
+                }
+                return Ok(());
+            }
+            Turn::Wait(_) | Turn::Done => return Ok(()),
+        };
+        let name = current.name.clone();
+        match self.renew(Some(process)).await {
+            Err(why @ AskError::Refused(_)) => Err(format!(
+                "{name} cannot be told to start anew ({why}): one of an earlier release is restarted by hand"
+            )),
+            // It is told again.
+            Ok(_) | Err(_) => Ok(()),
+        }
+    }
+}
+
+/// The cluster, with the age of each process as it is when this returns.
+async fn look(client: &mut Client, clock: &dyn Clock) -> Result<(View, v1::MembersReply), Ended> {
+    let (mut members, answered) = (client.members().await?, clock.boot());
+    let view = View::newest(client, members.quorum).await?;
+    let since_ms = clock.boot().since(answered).as_millis() as u64;
+    for member in members.members.iter_mut().filter(|member| member.lives_ms > 0) {
+        member.lives_ms = member.lives_ms.saturating_add(since_ms);
+    }
+    Ok((view, members))
+}
+
+async fn hand_over(client: &mut Client, shard: ShardId) -> Result<(), Ended> {
+    let verb = v1::FailoverVerb { shard: shard.0.to_vec().into(), candidate: None, kind: 0 };
+    change::ask(client, None, Verb::Failover(verb)).await.map(drop)
+}
+
+fn name(view: &View, turn: &Turn) -> String {
+    match turn {
+        Turn::Server(id) => format!("meta server {id}"),
+        Turn::Node(node) => format!("data node {}", view.address(*node)),
+        Turn::HandOver(shard) => {
+            let number = view.topology.shards.get(shard).map_or(0, |shard| shard.number);
+            format!("the primary of shard {number}")
+        }
+        Turn::Wait(_) | Turn::Done => String::new(),
+    }
+}
+
+/// The version that a process runs.
+fn version(view: &View, members: &v1::MembersReply, turn: &Turn) -> String {
+    let found = match turn {
+        Turn::Server(id) => {
+            members.members.iter().find(|member| member.id == *id).map(|member| member.software.clone())
+        }
+        Turn::Node(id) => view.topology.nodes.get(id).map(|row| row.software.clone()),
+        Turn::HandOver(_) | Turn::Wait(_) | Turn::Done => None,
+    };
+    found.unwrap_or_default()
+}
+
+impl Current {
+    fn new(turn: Turn, view: &View, members: &v1::MembersReply, now: Boot) -> Self {
+        let (name, before) = (name(view, &turn), version(view, members, &turn));
+        let life = match turn {
+            Turn::Node(node) => view.topology.nodes.get(&node).map(|row| row.incarnation),
+            Turn::Server(_) | Turn::HandOver(_) | Turn::Wait(_) | Turn::Done => None,
+        };
+        Self { turn, name, before, life, began: now, told: None }
+    }
+
+    /// Whether a data node lives again, but as the program that it was: its turn comes once more.
+    fn has_crashed(&self, view: &View, elapsed: Duration) -> bool {
+        let mut to_come = order::nodes(view, elapsed).into_iter();
+        to_come.any(|row| self.turn == Turn::Node(row.id) && Some(row.incarnation) != self.life)
+    }
+
+    /// Whether its turn is over: it is another one's, and a data node lives again.
+    fn is_over(&self, next: &Turn, view: &View) -> bool {
+        let lives = match self.turn {
+            Turn::Node(node) => view
+                .topology
+                .nodes
+                .get(&node)
+                .is_none_or(|row| !row.dead && Some(row.incarnation) != self.life),
+            Turn::Server(_) | Turn::HandOver(_) | Turn::Wait(_) | Turn::Done => true,
+        };
+        lives && self.turn != *next && !matches!(next, Turn::Wait(_))
+    }
+
+    /// What came of it; nothing to tell of a shard that was handed over.
+    fn ended(self, view: &View, members: &v1::MembersReply, now: Boot) -> Option<Restarted> {
+        let after = version(view, members, &self.turn);
+        let took_ms = u64::try_from(now.since(self.began).as_millis()).unwrap_or(u64::MAX);
+        let restarts = !matches!(self.turn, Turn::HandOver(_));
+        restarts.then_some(Restarted { process: self.name, before: self.before, after, took_ms })
+    }
+}
+
+impl Restarted {
+    fn line(&self) -> String {
+        let Self { process, before, after, took_ms } = self;
+        format!("{process}: {before} -> {after} in {}", output::duration(*took_ms))
+    }
+}
+
+/// Everybody whose turn is to come, in its order.
+fn planned(view: &View, members: &v1::MembersReply, elapsed: Duration) -> Vec<Planned> {
+    let servers = order::servers(members, elapsed).into_iter().map(|member| {
+        let role = if member.leader { "leader" } else { "follower" };
+        (Turn::Server(member.id), format!("{role} at {}", member.address))
+    });
+    let nodes = order::nodes(view, elapsed).into_iter().map(|node| {
+        let shard = view.shard_number(node).map_or_else(String::new, |number| format!(" of shard {number}"));
+        (Turn::Node(node.id), format!("{}{shard}", view.role(node).name()))
+    });
+    let planned =
+        |(turn, part)| Planned { process: name(view, &turn), before: version(view, members, &turn), part };
+    servers.chain(nodes).map(planned).collect()
+}
+
+fn show(planned: Vec<Planned>) {
+    let rows = planned.into_iter().map(|Planned { process, before, part }| vec![process, before, part]);
+    output::table(&["PROCESS", "RUNS", "AS"], rows);
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::admin::fixtures::{REPLICA, life, node, well};
+
+    #[test]
+    fn a_worker_that_crashes_in_its_turn_is_not_taken_for_restarted() {
+        let (mut view, elapsed) = (well(), Duration::from_secs(10));
+        let current = Current::new(Turn::Node(REPLICA), &view, &v1::MembersReply::default(), Boot(0));
+        assert!(!current.has_crashed(&view, elapsed));
+        node(&mut view, REPLICA).incarnation = life(2);
+        for (supervisor_lives_ms, crashed) in [(60_000, true), (1000, false)] {
+            let report = view.reports.entry(REPLICA).or_default();
+            (report.life, report.health.lives_ms) = (Some(life(2)), supervisor_lives_ms);
+            assert_eq!(current.has_crashed(&view, elapsed), crashed);
+        }
+    }
+}

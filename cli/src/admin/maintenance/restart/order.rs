@@ -1,0 +1,203 @@
+//! Whose turn it is in a rolling restart. Pure: it looks at the cluster and at how long each process lives, and remembers
+//! nothing, so a restart that was interrupted goes on where it stopped.
+//!
+//! Nobody's turn comes before everything is well. Meta servers come first and their leader last; then replicas; a primary
+//! hands its shard over before its turn comes, so that no shard is ever left to a copy that is being made.
+
+use crate::admin::view::{Report, Role, View};
+use capstan_proto::ids::{NodeId, ShardId};
+use capstan_proto::rpc::v1;
+use capstan_proto::topology::{NodeRow, ShardRow};
+use std::time::Duration;
+
+/// What comes next.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub(super) enum Turn {
+    Server(u64),
+    /// Its primary is to be a replica when its turn comes.
+    HandOver(ShardId),
+    Node(NodeId),
+    /// Something is not well (yet).
+    Wait(String),
+    Done,
+}
+
+/// Whose turn it is, `elapsed` after the restart began; an error if going on would leave a shard without a server.
+pub(super) fn next(view: &View, members: &v1::MembersReply, elapsed: Duration) -> Result<Turn, String> {
+    if let Some(shard) = view.shards().into_iter().find(|shard| has_no_heir(view, shard, elapsed)) {
+        return Err(format!(
+            "shard {} has no replica that could take over: a restart would leave its slots unserved. Give it one first: \
+             `capstan add-node HOST:PORT --shard {0}`",
+            shard.number
+        ));
+    }
+    if let Some(why) = of_meta(members) {
+        return Ok(Turn::Wait(why));
+    }
+    if let Some(server) = servers(members, elapsed).first() {
+        return Ok(Turn::Server(server.id));
+    }
+    if view.leader_is_new {
+        return Ok(Turn::Wait("the meta leader is new, and not all nodes have found it yet".to_owned()));
+    }
+    if let Some(why) = view.shards().into_iter().find_map(|shard| of_shard(view, shard)) {
+        return Ok(Turn::Wait(why));
+    }
+    if let Some(node) = view.topology.nodes.values().find(|node| is_between_lives(view, node)) {
+        return Ok(Turn::Wait(format!("{} is starting", view.address(node.id))));
+    }
+    Ok(nodes(view, elapsed).first().map_or(Turn::Done, |node| match view.topology.led_by(node.id) {
+        // One without slots holds nothing.
+        Some(shard) if !view.topology.runs_of(shard.id).is_empty() => Turn::HandOver(shard.id),
+        Some(_) | None => Turn::Node(node.id),
+    }))
+}
+
+/// The meta servers whose turn is still to come, in its order.
+pub(super) fn servers(members: &v1::MembersReply, elapsed: Duration) -> Vec<&v1::Member> {
+    let mut servers: Vec<_> =
+        members.members.iter().filter(|member| is_old(member.lives_ms, elapsed)).collect();
+    servers.sort_by_key(|member| (member.leader, member.id));
+    servers
+}
+
+/// The same of the data nodes. Their age is their supervisor's: a worker that crashed is followed by the same program.
+pub(super) fn nodes(view: &View, elapsed: Duration) -> Vec<&NodeRow> {
+    let mut nodes: Vec<_> =
+        view.topology.nodes.values().filter(|node| turn_comes(view, node, elapsed)).collect();
+    nodes.sort_by_key(|node| {
+        (view.role(node) == Role::Primary, view.shard_number(node).unwrap_or(u32::MAX), node.id)
+    });
+    nodes
+}
+
+/// A life has ended a moment ago, and the next has not said yet whether it is of the new program.
+fn is_between_lives(view: &View, node: &NodeRow) -> bool {
+    let lately = view.reports.get(&node.id).filter(|report| report.heartbeat_age_ms < SILENT_MS);
+    lately.is_some_and(|report| node.dead || report.life != Some(node.incarnation))
+}
+
+/// A process that does not say how long it lives is of a release that did not, and so older than this restart.
+fn is_old(lives_ms: u64, elapsed: Duration) -> bool {
+    lives_ms == 0 || Duration::from_millis(lives_ms) > elapsed
+}
+
+fn turn_comes(view: &View, node: &NodeRow, elapsed: Duration) -> bool {
+    let of_this_life = |report: &&Report| !node.dead && report.life == Some(node.incarnation);
+    let report = view.reports.get(&node.id).filter(of_this_life);
+    report.is_some_and(|report| {
+        let said = report.health.lives_ms;
+        is_old(if said == 0 { 0 } else { said + report.heartbeat_age_ms }, elapsed)
+    })
+}
+
+/// A replica that has ended is waited for so long: it has crashed, or another restart has told it to go.
+const BACK_WITHIN_MS: u64 = 30_000;
+
+/// A shard whose primary still has to be restarted, without anybody who could lead it meanwhile.
+fn has_no_heir(view: &View, shard: &ShardRow, elapsed: Duration) -> bool {
+    let expected = |node: &NodeRow| {
+        !view.is_lost(node)
+            && view.reports.get(&node.id).is_some_and(|it| it.heartbeat_age_ms < BACK_WITHIN_MS)
+    };
+    let lives = |id: &NodeId| view.topology.nodes.get(id).is_some_and(|node| !node.dead || expected(node));
+    let to_come = view.topology.nodes.get(&shard.primary).is_some_and(|node| turn_comes(view, node, elapsed));
+    to_come && !view.topology.runs_of(shard.id).is_empty() && !shard.replicas.iter().any(lives)
+}
+
+fn of_meta(members: &v1::MembersReply) -> Option<String> {
+    if !members.quorum {
+        return Some("the meta group has no quorum".to_owned());
+    }
+    let behind = |member: &&v1::Member| !member.reachable || member.lag > LAG_MAX;
+    let member = members.members.iter().find(behind)?;
+    let what = if member.reachable { "copies what it has missed" } else { "does not answer" };
+    Some(format!("meta server {} {what}", member.id))
+}
+
+/// Entries that a server which follows may lack at any moment.
+const LAG_MAX: u64 = 100;
+
+/// A node speaks many times within this.
+const SILENT_MS: u64 = 1500;
+
+/// What a shard lacks before another one of its nodes may go.
+fn of_shard(view: &View, shard: &ShardRow) -> Option<String> {
+    let (number, slots) = (shard.number, view.topology.runs_of(shard.id));
+    if !slots.is_empty() && !view.holds_lease(shard.primary) {
+        return Some(format!("shard {number}: {} is not served yet", view.address(shard.primary)));
+    }
+    let replicas = shard.replicas.iter().filter_map(|id| view.topology.nodes.get(id));
+    let counted: Vec<&NodeRow> = replicas.filter(|node| !view.is_lost(node)).collect();
+    let primary = view.topology.nodes.get(&shard.primary).filter(|_| !slots.is_empty());
+    let is_silent = |node: &&&NodeRow| {
+        view.reports.get(&node.id).is_none_or(|report| report.heartbeat_age_ms >= SILENT_MS)
+    };
+    if let Some(silent) = primary.iter().chain(&counted).find(is_silent) {
+        return Some(format!("shard {number}: nothing is heard of {}", view.address(silent.id)));
+    }
+    let is_basing =
+        |id| view.reports.get(&id).and_then(|it| it.disk.as_ref()).is_some_and(|disk| disk.basing);
+    let behind = counted.into_iter().find(|node| node.dead || !view.is_whole(node) || is_basing(node.id))?;
+    Some(format!("shard {number}: {} holds no complete copy yet", view.address(behind.id)))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::admin::fixtures::{PRIMARY, REPLICA, SHARD, node, well};
+
+    const ELAPSED: Duration = Duration::from_secs(10);
+
+    fn meta(lives_ms: [u64; 3]) -> v1::MembersReply {
+        let member = |(at, lives_ms)| v1::Member {
+            id: at as u64 + 1,
+            leader: at == 0,
+            reachable: true,
+            lives_ms,
+            ..v1::Member::default()
+        };
+        let members = lives_ms.into_iter().enumerate().map(member).collect();
+        v1::MembersReply { quorum: true, members, ..v1::MembersReply::default() }
+    }
+
+    fn old() -> View {
+        let mut view = well();
+        view.reports.values_mut().for_each(|report| report.health.lives_ms = 60_000);
+        view
+    }
+
+    #[test]
+    fn meta_servers_come_first_and_their_leader_last() {
+        let turn = |lives| next(&old(), &meta(lives), ELAPSED);
+        assert_eq!(turn([60_000, 60_000, 0]), Ok(Turn::Server(2)));
+        assert_eq!(turn([60_000, 9000, 0]), Ok(Turn::Server(3)), "one that does not say is older");
+        assert_eq!(turn([60_000, 9000, 9000]), Ok(Turn::Server(1)));
+        let mut silent = meta([60_000; 3]);
+        silent.members[1].reachable = false;
+        assert!(matches!(next(&old(), &silent, ELAPSED), Ok(Turn::Wait(_))));
+        let unheard = View { leader_is_new: true, reports: Default::default(), ..old() };
+        assert!(matches!(next(&unheard, &meta([1; 3]), ELAPSED), Ok(Turn::Wait(_))), "nobody is done yet");
+    }
+
+    #[test]
+    fn a_primary_hands_over_before_its_turn_and_nobody_goes_while_a_copy_is_made() {
+        let (mut view, fresh) = (old(), meta([1; 3]));
+        assert_eq!(next(&view, &fresh, ELAPSED), Ok(Turn::Node(REPLICA)));
+        view.reports.entry(REPLICA).or_default().health.lives_ms = 1000;
+        node(&mut view, REPLICA).whole = false;
+        assert!(matches!(next(&view, &fresh, ELAPSED), Ok(Turn::Wait(_))));
+        node(&mut view, REPLICA).whole = true;
+        assert_eq!(next(&view, &fresh, ELAPSED), Ok(Turn::HandOver(SHARD)));
+        view.reports.entry(PRIMARY).or_default().health.lives_ms = 1000;
+        assert_eq!(next(&view, &fresh, ELAPSED), Ok(Turn::Done));
+    }
+
+    #[test]
+    fn a_shard_whose_only_copy_would_be_lost_stops_everything_before_it_begins() {
+        let mut view = old();
+        view.topology.shards.get_mut(&SHARD).expect("there").replicas.clear();
+        let why = next(&view, &meta([60_000; 3]), ELAPSED).expect_err("its data would be lost");
+        assert!(why.contains("shard 1 has no replica") && why.contains("--shard 1"), "{why}");
+    }
+}

@@ -1,0 +1,100 @@
+//! `capstan settings`: the settings of the cluster, shown with their defaults, or changed on every node at once.
+
+use crate::admin::change::{self, Change};
+use crate::admin::client::connect;
+use crate::admin::view::View;
+use crate::args::maintenance::{SettingsArgs, SettingsCommand};
+use crate::output::{self, Ended};
+use capstan_proto::rpc::v1;
+use capstan_proto::settings::{CLUSTER_SETTINGS, ClusterSetting, is_mark, suggestion};
+use serde::Serialize;
+
+#[derive(Serialize)]
+struct SettingEntry {
+    name: String,
+    value: String,
+    default: String,
+    /// Whether somebody set it.
+    set: bool,
+    about: String,
+}
+
+pub(super) async fn run(args: SettingsArgs) -> Result<Ended, Ended> {
+    let mut client = connect(&args.ask)?;
+    match args.command {
+        None => {
+            let rows = rows(&View::now(&mut client).await?);
+            if args.ask.json {
+                output::json(&rows);
+            } else {
+                output::table(&["SETTING", "VALUE", "DEFAULT", "WHAT"], rows.into_iter().map(cells));
+            }
+            Ok(Ended::Well)
+        }
+        Some(SettingsCommand::Get { name }) => {
+            let found = rows(&View::now(&mut client).await?).into_iter().find(|row| row.name == name);
+            let row = found.ok_or_else(|| {
+                Ended::refused(format!("the cluster has no setting '{name}'{}", suggestion(&name)))
+            })?;
+            if args.ask.json {
+                output::json(&row);
+            } else {
+                output::line(&row.value);
+            }
+            Ok(Ended::Well)
+        }
+        Some(SettingsCommand::Set { name, value, .. }) if args.step.dry_run || is_mark(&name) => {
+            let (name, value, note) = checked(&name, &value).map_err(Ended::refused)?;
+            let note = note.map(|note| format!("; {note}")).unwrap_or_default();
+            Ok(change::would(&format!("{name} = {value}{note}"), args.ask.json))
+        }
+        Some(SettingsCommand::Set { name, value, request_id }) => {
+            let verb = v1::verb::Verb::SetSetting(v1::Setting { name: name.clone(), value: value.clone() });
+            let note = no_effect(&name).map(|note| format!("; {note}")).unwrap_or_default();
+            let said = format!("{name} = {value}{note}");
+            change::propose(&mut client, Change { verb, request_id, said, json: args.ask.json }).await
+        }
+    }
+}
+
+/// A setting and its value as the meta group would keep them, and a note if that is not what was asked for.
+pub(crate) fn checked(name: &str, value: &str) -> Result<(&'static str, String, Option<String>), String> {
+    let unknown =
+        || format!("the cluster has no setting '{name}'{}: `capstan settings` shows them", suggestion(name));
+    let row = ClusterSetting::find(name).filter(|_| !is_mark(name)).ok_or_else(unknown)?;
+    let kept = row.check(value).map_err(|want| format!("{name} cannot be '{value}': {want}"))?;
+    let note =
+        kept.clamped.then(|| format!("{value} is too little for {name}: it is raised to {}", kept.value));
+    Ok((row.name, kept.value, note.or_else(|| no_effect(name))))
+}
+
+fn no_effect(name: &str) -> Option<String> {
+    let row = ClusterSetting::find(name).filter(|row| row.has_no_effect())?;
+    Some(format!("{} has no effect in this version", row.name))
+}
+
+/// Every setting of the cluster; those that only a later version knows come last, as they are stored.
+fn rows(view: &View) -> Vec<SettingEntry> {
+    let stored = &view.topology.settings;
+    let mut all: Vec<SettingEntry> = CLUSTER_SETTINGS
+        .iter()
+        .map(|row| SettingEntry {
+            name: row.name.to_owned(),
+            value: stored.get(row.name).cloned().unwrap_or_else(|| row.default.to_owned()),
+            default: row.default.to_owned(),
+            set: stored.get(row.name).is_some_and(|value| value != row.default),
+            about: row.about.to_owned(),
+        })
+        .collect();
+    for (name, value) in view.topology.changed_settings() {
+        if !all.iter().any(|row| row.name == *name) {
+            let (name, value) = (name.clone(), value.clone());
+            all.push(SettingEntry { name, value, default: String::new(), set: true, about: String::new() });
+        }
+    }
+    all
+}
+
+fn cells(row: SettingEntry) -> Vec<String> {
+    vec![row.name, row.value, row.default, row.about]
+}

@@ -1,0 +1,230 @@
+//! `capstan check`: what is wrong now, what may be soon, and what to do about each.
+//!
+//! What is wrong is [`health`]'s judgement, which `status` shows too; what may be wrong soon is judged here. Both are pure.
+
+mod aside;
+mod settings;
+
+use crate::admin::client::connect;
+use crate::admin::health::{self, Finding};
+use crate::admin::plan::machine;
+use crate::admin::unexplained::{self, Unexplained};
+use crate::admin::view::{self, Role, View, address};
+use crate::admin::{admission, levels};
+use crate::args::monitoring::CheckArgs;
+use crate::output::{self, Ended};
+use capstan_proto::rpc::v1;
+use capstan_proto::slot::SlotRange;
+use capstan_proto::topology::{NodeRow, ShardRow};
+use serde::Serialize;
+use std::collections::{BTreeMap, BTreeSet};
+
+#[derive(Serialize)]
+struct CheckReport {
+    wrong: Vec<Finding>,
+    soon: Vec<Finding>,
+}
+
+pub(super) async fn run(args: CheckArgs) -> Result<Ended, Ended> {
+    let mut client = connect(&args.ask)?;
+    let members = client.members().await?;
+    let view = View::newest(&mut client, members.quorum).await?;
+    let view = if members.quorum { unexplained::counted_in(&mut client, view).await? } else { view };
+    let of_keys = open_slots(&view).into_iter().chain(Unexplained::all(&view).map(|keys| keys.finding()));
+    let wrong = health::wrong(&view, &members).1.into_iter().chain(of_keys).collect();
+    let mut report = CheckReport { wrong, soon: soon(&view, &members) };
+    report.wrong.extend(aside::wrong(&view));
+    report.soon.extend(aside::soon(&view));
+    if args.ask.json {
+        output::json(&report);
+    } else {
+        print(&report);
+    }
+    let (wrong, soon) = (report.wrong.len(), report.soon.len());
+    match wrong > 0 || args.strict && report.soon.iter().any(|found| found.kind != aside::TAIL) {
+        true => Err(Ended::refused(format!("{wrong} wrong, {soon} may be soon"))),
+        false => Ok(Ended::Well),
+    }
+}
+
+fn print(report: &CheckReport) {
+    let rows = |name: &'static str, findings: &[Finding]| -> Vec<(&'static str, String)> {
+        let text = |found: &Finding| match found.advice.is_empty() {
+            true => found.what.clone(),
+            false => format!("{}\n-> {}", found.what, found.advice),
+        };
+        findings.iter().map(|found| (name, text(found))).collect()
+    };
+    let all = [rows("wrong", &report.wrong), rows("soon", &report.soon)].concat();
+    if all.is_empty() {
+        output::line("nothing is wrong, and no trouble is in sight");
+    }
+    output::lay_out_here(all).iter().for_each(output::line);
+}
+
+/// They are served, so `status` does not mind them; but commands on several keys fail there, and they cannot be moved.
+fn open_slots(view: &View) -> Option<Finding> {
+    let open = SlotRange::of(&view.topology.open.keys().map(|(slot, _)| *slot).collect());
+    let list: Vec<String> = open.iter().map(ToString::to_string).collect();
+    let what = format!("open slots, whose keys may be at two shards: {}", list.join(" "));
+    let found =
+        Finding::new("open-slots", "", what).advise("unless a tool still moves them: `capstan repair`");
+    (!open.is_empty()).then_some(found)
+}
+
+/// What is well, and would not survive the next thing that breaks.
+fn soon(view: &View, members: &v1::MembersReply) -> Vec<Finding> {
+    let mut findings = of_meta(members);
+    let machines: BTreeSet<&str> = view.topology.nodes.values().map(machine).collect();
+    for shard in view.shards() {
+        findings.extend(of_shard(view, shard, machines.len() > 1));
+    }
+    findings.extend(view.topology.nodes.values().filter_map(|node| of_node(view, node)));
+    findings.extend(of_versions(view, members));
+    findings.extend(settings::conflicts(view));
+    findings
+}
+
+fn of_meta(members: &v1::MembersReply) -> Vec<Finding> {
+    let mut findings = Vec::new();
+    let voters: Vec<&v1::Member> = members.members.iter().filter(|member| member.voter).collect();
+    let (all, alive) = (voters.len(), voters.iter().filter(|member| member.reachable).count());
+    if all == 1 {
+        let found =
+            Finding::new("one-meta-server", "", "the meta group is one server: without it nothing is served");
+        findings.push(found.advise("start two more with --join: `capstan meta members add ID HOST:PORT`"));
+    } else if members.quorum && alive <= all / 2 + 1 && alive < all {
+        let what = format!("{alive} of {all} meta servers answer: one less, and nothing is served");
+        findings.push(Finding::new("last-quorum", "", what).advise("bring the others back, or replace them"));
+    } else if all > 0 && all.is_multiple_of(2) {
+        let what = format!("{all} meta servers survive no more failures than {}", all - 1);
+        findings.push(Finding::new("even-meta-servers", "", what).advise("add or remove one"));
+    }
+    let mut hosts: BTreeMap<&str, usize> = BTreeMap::new();
+    voters.iter().for_each(|member| *hosts.entry(host(member)).or_default() += 1);
+    let most = hosts.iter().find(|(_, count)| hosts.len() > 1 && **count > all / 2);
+    if let Some((host, count)) = most {
+        let what = format!("{count} of {all} meta servers are on {host}: its loss stops the cluster");
+        findings.push(Finding::new("meta-on-one-machine", host, what).advise("move one to another machine"));
+    }
+    findings
+}
+
+fn host(member: &v1::Member) -> &str {
+    member.address.rsplit_once(':').map_or("", |(host, _)| host)
+}
+
+fn of_shard(view: &View, shard: &ShardRow, many_machines: bool) -> Vec<Finding> {
+    let (number, mut findings) = (shard.number, Vec::new());
+    let slots = view::count(&view.topology.runs_of(shard.id));
+    if slots == 0 {
+        let found = Finding::new("no-slots", number, format!("shard {number} has no slots"));
+        findings.push(found.advise("`capstan rebalance` gives it its share"));
+    }
+    let primary = view.topology.nodes.get(&shard.primary);
+    let replicas: Vec<&NodeRow> =
+        shard.replicas.iter().filter_map(|id| view.topology.nodes.get(id)).filter(|row| !row.dead).collect();
+    if shard.replicas.is_empty() && slots > 0 {
+        let what = format!("shard {number} has no replica: what it holds is lost when its node dies");
+        let advice = format!("`capstan add-node HOST:PORT --shard {number}`");
+        findings.push(Finding::new("no-replica", number, what).advise(advice));
+    } else if let Some(primary) = primary.filter(|_| many_machines && !replicas.is_empty())
+        && replicas.iter().all(|row| machine(row) == machine(primary))
+    {
+        let what =
+            format!("every copy of shard {number} is on {}: its loss takes them all", machine(primary));
+        let advice = format!("`capstan add-node HOST:PORT --shard {number}` with a node elsewhere");
+        findings.push(Finding::new("copies-on-one-machine", number, what).advise(advice));
+    }
+    findings
+}
+
+fn of_node(view: &View, node: &NodeRow) -> Option<Finding> {
+    let at = address(&node.addresses);
+    let health = view.reports.get(&node.id).map(|report| &report.health);
+    let free = view.role(node) == Role::Unassigned && !node.dead;
+    if view.topology.drained.contains(&node.id) && !node.dead {
+        let found = Finding::new("drained", &at, format!("node {at} is drained: it leads nothing"));
+        return Some(found.advise(format!("`capstan drain {at} --end` when its work is done")));
+    }
+    if free && view.silent_for(node.id).is_none() {
+        let found = Finding::new("free", &at, format!("node {at} belongs to no shard"));
+        let refusal = admission::must_be_empty(view, &[node.id]).err();
+        return Some(
+            found.advise(refusal.unwrap_or_else(|| format!("`capstan add-node {at}` has it hold a copy"))),
+        );
+    }
+    let busy = health.filter(|health| health.busy_ms >= BUSY_MS)?;
+    let (command, lasting) = (&busy.busy_command, output::duration(busy.busy_ms));
+    let what = format!("node {at} has been in {command} for {lasting}: its clients wait");
+    Some(Finding::new("busy", &at, what))
+}
+
+/// Who has been in one command for so long keeps others waiting.
+const BUSY_MS: u64 = 1000;
+
+/// An upgrade that was left half way.
+fn of_versions(view: &View, members: &v1::MembersReply) -> Option<Finding> {
+    let nodes = view.topology.nodes.values().filter(|node| !node.dead).map(|node| node.software.as_str());
+    let servers =
+        members.members.iter().filter(|member| member.reachable).map(|member| member.software.as_str());
+    let versions: BTreeSet<&str> = nodes.chain(servers).filter(|version| !version.is_empty()).collect();
+    if versions.len() > 1 {
+        let list = versions.into_iter().collect::<Vec<_>>().join(", ");
+        let found = Finding::new("versions", "", format!("processes run different versions: {list}"));
+        return Some(found.advise("restart the older ones with the new program"));
+    }
+    levels::FeatureLevel::of(view, members)
+        .held_back()
+        .map(|who| Finding::new("level", "", format!("new features wait for {who}")))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::admin::fixtures::{REPLICA, SHARD, node, well};
+
+    fn meta(hosts: &[(&str, bool)]) -> v1::MembersReply {
+        let member = |(at, (host, reachable)): (usize, &(&str, bool))| v1::Member {
+            id: at as u64 + 1,
+            address: format!("{host}:7050"),
+            voter: true,
+            reachable: *reachable,
+            level: 99,
+            ..v1::Member::default()
+        };
+        let members = hosts.iter().enumerate().map(member).collect();
+        v1::MembersReply { quorum: true, members, ..v1::MembersReply::default() }
+    }
+
+    fn kinds(findings: Vec<Finding>) -> Vec<&'static str> {
+        findings.into_iter().map(|found| found.kind).collect()
+    }
+
+    #[test]
+    fn what_the_next_failure_would_take_is_said_before_it_comes() {
+        let (a, b, c) = (("a", true), ("b", true), ("c", true));
+        assert!(kinds(of_meta(&meta(&[a, b, c]))).is_empty());
+        assert_eq!(kinds(of_meta(&meta(&[a]))), ["one-meta-server"]);
+        assert_eq!(kinds(of_meta(&meta(&[a, b, ("c", false)]))), ["last-quorum"]);
+        assert_eq!(kinds(of_meta(&meta(&[a, b]))), ["even-meta-servers"]);
+        assert_eq!(kinds(of_meta(&meta(&[a, a, b]))), ["meta-on-one-machine"]);
+        let mut view = well();
+        assert!(of_shard(&view, &view.topology.shards[&SHARD], false).is_empty());
+        assert_eq!(kinds(of_shard(&view, &view.topology.shards[&SHARD], true)), ["copies-on-one-machine"]);
+        node(&mut view, REPLICA).addresses.ip = "10.0.0.2".into();
+        assert!(of_shard(&view, &view.topology.shards[&SHARD], true).is_empty());
+        view.topology.shards.get_mut(&SHARD).expect("there").replicas.clear();
+        assert_eq!(kinds(of_shard(&view, &view.topology.shards[&SHARD], true)), ["no-replica"]);
+    }
+
+    #[test]
+    fn an_upgrade_that_was_left_half_way_is_named() {
+        let mut view = well();
+        node(&mut view, REPLICA).software = "0.2.0".into();
+        let mut members = meta(&[("a", true)]);
+        members.members[0].software = "0.1.0".into();
+        let found = of_versions(&view, &members).expect("two versions");
+        assert!(found.what.contains("0.1.0, 0.2.0"), "{found:?}");
+    }
+}

@@ -1,0 +1,160 @@
+//! `capstan history`: what was decided, when, by whom and why; on what evidence, if that is asked for.
+//!
+//! People see names where the meta group keeps ids; programs get both as they are kept.
+
+use crate::admin::client::{Client, connect};
+use crate::admin::names;
+use crate::admin::view::View;
+use crate::args::monitoring::HistoryArgs;
+use crate::output::{self, Ended};
+use capstan_proto::rpc::v1;
+use serde::Serialize;
+use std::time::Duration;
+
+/// How often it is asked what is new.
+const LOOK_EVERY: Duration = Duration::from_millis(500);
+/// The columns; the last but one is as wide as most authors, so that later events stand below earlier ones.
+const HEADER: [&str; 4] = ["INDEX", "TIME", "WHO           ", "WHAT"];
+
+#[derive(Serialize)]
+struct EventEntry {
+    index: u64,
+    version: String,
+    time: String,
+    time_ms: u64,
+    who: String,
+    what: String,
+    subject: String,
+    why: String,
+    evidence: String,
+}
+
+pub(super) async fn run(args: HistoryArgs) -> Result<Ended, Ended> {
+    let mut client = connect(&args.ask)?;
+    // A server that was down a moment ago may not have caught up: with a quorum it is asked first.
+    let linearizable = client.members().await?.quorum;
+    if !linearizable {
+        crate::logging::error(
+            "the meta group has no quorum: this is what one of its servers has, which may be old",
+        );
+    }
+    let view = View::newest(&mut client, linearizable).await?;
+    let shard =
+        args.shard.as_ref().map(|text| names::shard(&view, text)).transpose().map_err(Ended::usage)?;
+    let node = args.node.as_ref().map(|text| names::node(&view, text)).transpose().map_err(Ended::usage)?;
+    let request = v1::HistoryRequest {
+        after_index: args.after,
+        limit: args.limit,
+        shard: shard.map(|id| id.to_string()).unwrap_or_default(),
+        node: node.map(|id| id.to_string()).unwrap_or_default(),
+        linearizable,
+    };
+    let events = client.history(request.clone()).await?.events;
+    if args.follow {
+        return follow(&mut client, &args, request, events).await;
+    }
+    if args.ask.json {
+        output::json(&events.into_iter().map(row).collect::<Vec<_>>());
+        return Ok(Ended::Well);
+    }
+    output::table(&HEADER, events.iter().map(|event| cells(&view, event, args.evidence)));
+    Ok(Ended::Well)
+}
+
+/// Prints events as they come, until it is stopped. While nobody can be asked it says so once, and waits.
+async fn follow(
+    client: &mut Client,
+    args: &HistoryArgs,
+    mut request: v1::HistoryRequest,
+    mut events: Vec<v1::HistoryEvent>,
+) -> Result<Ended, Ended> {
+    let (mut view, mut first, mut silent) = (View::default(), true, false);
+    // What one server has is enough: it is asked again in a moment.
+    (request.linearizable, request.limit) = (false, 0);
+    loop {
+        if let Some(last) = events.iter().filter_map(|event| event.version).map(|at| at.index).max() {
+            request.after_index = last;
+            view = View::newest(client, false).await.unwrap_or(view);
+        }
+        if args.ask.json {
+            events.drain(..).map(row).try_for_each(|row| output::json_line(&row))?;
+        } else if first || !events.is_empty() {
+            let rows = events.drain(..).map(|event| cells(&view, &event, args.evidence));
+            output::more_of_a_table(&HEADER, rows, if first { 0 } else { 1 })?;
+        }
+        first = false;
+        tokio::time::sleep(LOOK_EVERY).await;
+        events = match client.history(request.clone()).await {
+            Ok(reply) => {
+                silent = false;
+                reply.events
+            }
+            Err(why) => {
+                if !std::mem::replace(&mut silent, true) {
+                    crate::logging::error(&format!("{why}; waiting"));
+                }
+                Vec::new()
+            }
+        };
+    }
+}
+
+fn row(event: v1::HistoryEvent) -> EventEntry {
+    let version = event.version.unwrap_or_default();
+    EventEntry {
+        index: version.index,
+        version: format!("{}.{}", version.generation, version.index),
+        time: output::time(event.time_ms),
+        time_ms: event.time_ms,
+        who: event.who,
+        what: event.what,
+        subject: event.subject,
+        why: event.why,
+        evidence: event.evidence,
+    }
+}
+
+fn cells(view: &View, event: &v1::HistoryEvent, evidence: bool) -> Vec<String> {
+    let mut what = names::in_words(view, &event.what);
+    if !event.why.is_empty() {
+        what.push_str(&format!(" ({})", names::in_words(view, &event.why)));
+    }
+    if evidence && !event.evidence.is_empty() {
+        what.push_str(&format!("\n- {}", names::in_words(view, &event.evidence)));
+    }
+    let index = event.version.unwrap_or_default().index.to_string();
+    vec![index, output::time(event.time_ms), who(view, event), what]
+}
+
+/// Who decided it: a process that spoke of itself, or of its own worker, needs no name beside what is said of it.
+pub(super) fn who(view: &View, event: &v1::HistoryEvent) -> String {
+    match event.who.strip_prefix("supervisor of ").unwrap_or(&event.who) {
+        node if node.starts_with("node ") && event.subject.contains(node) => match node == event.who {
+            true => "the node".to_owned(),
+            false => "its supervisor".to_owned(),
+        },
+        _ => names::in_words(view, &event.who),
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::admin::fixtures::{PRIMARY, SHARD, well};
+
+    #[test]
+    fn an_event_is_told_in_names_and_its_evidence_only_if_that_is_asked_for() {
+        let event = v1::HistoryEvent {
+            who: format!("supervisor of node {PRIMARY}"),
+            what: format!("node {PRIMARY} died in life 3/{}", "12".repeat(16)),
+            why: format!("shard {SHARD} moved"),
+            evidence: "its supervisor saw the process end".into(),
+            subject: format!("shard {SHARD} node {PRIMARY}"),
+            ..v1::HistoryEvent::default()
+        };
+        let said = cells(&well(), &event, false);
+        assert_eq!(said[2..], ["its supervisor", "node 127.0.0.1:7001 died in life 3 (shard 1 moved)"]);
+        let said = cells(&well(), &event, true);
+        assert!(said[3].ends_with("\n- its supervisor saw the process end"), "{said:?}");
+    }
+}

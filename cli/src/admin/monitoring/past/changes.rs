@@ -1,0 +1,148 @@
+//! What differs between two versions of a cluster. Pure.
+//!
+//! It compares what `capstan topology --json` shows, field by field, so that a new field needs no word here. Things are the same
+//! by their ids: another node at the same address is one that went and one that came.
+
+use super::snapshot::{self, Snapshot};
+use crate::admin::names;
+use crate::admin::view::View;
+use capstan_proto::slot::Slot;
+use serde::Serialize;
+use serde_json::{Map, Value, json};
+
+type Fields = Map<String, Value>;
+
+/// Something that came, went or changed. Of one that changed only the fields that differ are told.
+#[derive(Debug, Serialize)]
+pub(super) struct Difference {
+    kind: &'static str,
+    id: String,
+    /// What people call it.
+    name: String,
+    from: Option<Fields>,
+    to: Option<Fields>,
+}
+
+pub(super) fn between(old: &View, new: &View) -> Vec<Difference> {
+    let (mut gone, mut changes) = (things(old), Vec::new());
+    for mut thing in things(new) {
+        let known = gone.iter().position(|was| (was.kind, &was.id) == (thing.kind, &thing.id));
+        thing.from = known.and_then(|at| gone.remove(at).to);
+        if let (Some(from), Some(to)) = (&mut thing.from, &mut thing.to) {
+            // Slots that have changed hands are told by themselves.
+            from.retain(|field, value| field != "slots" && to.get(field) != Some(value));
+            to.retain(|field, _| from.contains_key(field));
+        }
+        changes.extend((thing.from != thing.to).then_some(thing));
+    }
+    changes.extend(gone.into_iter().map(|thing| Difference { from: thing.to, to: None, ..thing }));
+    changes.extend(slots(old, new));
+    changes
+}
+
+/// Everything of a version, as if it had just come.
+fn things(view: &View) -> Vec<Difference> {
+    let Snapshot { level, shards, nodes, migrations, open_slots, settings, .. } = Snapshot::of(view);
+    let mut all =
+        vec![came("cluster", "", "", json!({ "level": level })), came("settings", "", "", settings)];
+    all.extend(shards.iter().map(|shard| came("shard", &shard.id, &shard.number.to_string(), shard)));
+    all.extend(nodes.iter().map(|node| came("node", &node.id, &node.address, node)));
+    all.extend(migrations.iter().map(|moving| came("migration", &moving.id, &moving.id, moving)));
+    all.extend(open_slots.iter().map(|open| came("open slot", &open.name(), &open.name(), open)));
+    all
+}
+
+fn came(kind: &'static str, id: &str, name: &str, what: impl Serialize) -> Difference {
+    Difference { kind, id: id.to_owned(), name: name.to_owned(), from: None, to: fields(what) }
+}
+
+fn fields(of: impl Serialize) -> Option<Fields> {
+    serde_json::to_value(of).and_then(serde_json::from_value).ok()
+}
+
+/// The runs of slots that have another owner.
+fn slots(old: &View, new: &View) -> Vec<Difference> {
+    let owners = |slot| [old, new].map(|view| snapshot::number(view, view.topology.owner(slot)?));
+    let all: Vec<_> = Slot::all().map(|slot| (slot.number(), owners(slot))).collect();
+    let runs = all.chunk_by(|one, next| one.1 == next.1).filter_map(|run| {
+        let ((first, [from, to]), (last, _)) = (run.first()?, run.last()?);
+        let name = snapshot::written(&[[*first, *last]]);
+        let moved = came("slots", &name, &name, json!({ "shard": to }));
+        (from != to).then(|| Difference { from: fields(json!({ "shard": from })), ..moved })
+    });
+    runs.collect()
+}
+
+impl Difference {
+    /// For people, who know each node by the name that it had at the time.
+    pub(super) fn cells(&self, old: &View, new: &View) -> Vec<String> {
+        let (sign, told): (char, Vec<String>) = match (&self.from, &self.to) {
+            (Some(from), Some(to)) => {
+                let both = from.iter().zip(to.values());
+                (
+                    '~',
+                    both.map(|((field, from), to)| {
+                        format!("{field} {} -> {}", text(old, from), text(new, to))
+                    })
+                    .collect(),
+                )
+            }
+            (None, to) => ('+', to.iter().flatten().filter_map(|field| worth_telling(new, field)).collect()),
+            (from, None) => {
+                ('-', from.iter().flatten().filter_map(|field| worth_telling(old, field)).collect())
+            }
+        };
+        let gap = if sign == '~' { "\n" } else { ", " };
+        vec![format!("{sign} {} {}", self.kind, self.name), told.join(gap)]
+    }
+}
+
+fn worth_telling(view: &View, (field, value): (&String, &Value)) -> Option<String> {
+    let text = text(view, value);
+    let names_it = ["id", "number", "address"].contains(&field.as_str());
+    (!names_it && text != "none" && text != "no").then(|| format!("{field} {text}"))
+}
+
+fn text(view: &View, value: &Value) -> String {
+    let said = match value {
+        Value::Null => String::new(),
+        Value::Bool(so) => if *so { "yes" } else { "no" }.to_owned(),
+        Value::String(text) => names::in_words(view, text),
+        Value::Array(all) => {
+            // Two numbers are a run of slots.
+            let gap = if all.iter().all(Value::is_number) { "-" } else { " " };
+            all.iter().map(|one| text(view, one)).collect::<Vec<_>>().join(gap)
+        }
+        Value::Number(_) | Value::Object(_) => value.to_string(),
+    };
+    if said.is_empty() { "none".to_owned() } else { said }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::admin::fixtures::{REPLICA, SHARD, free, well};
+    use capstan_proto::ids::NodeId;
+    use capstan_proto::topology::Row;
+
+    #[test]
+    fn what_came_went_and_changed_is_told_by_the_names_of_its_time() {
+        let (old, mut new) = (well(), well());
+        assert!(between(&old, &new).is_empty());
+        new.topology.set(Row::NodeGone(REPLICA));
+        new.topology.shards.get_mut(&SHARD).expect("there").replicas.clear();
+        new.topology.set(Row::Node(free(NodeId([3; 20]), "127.0.0.1", 7002)));
+        new.topology.set(Row::Slots(names::slots("7-9").expect("slots")));
+        new.topology.set(Row::Setting { name: "hold-limit".into(), value: "500".into() });
+        let told: Vec<String> =
+            between(&old, &new).iter().map(|change| change.cells(&old, &new).join("|")).collect();
+        let expected = [
+            "~ settings |hold-limit 2000 -> 500",
+            "~ shard 1|replicas 127.0.0.1:7002 -> none\nslot_count 16384 -> 16381",
+            "+ node 127.0.0.1:7002|incarnation 1, role unassigned, whole yes",
+            "- node 127.0.0.1:7002|incarnation 1, role replica, shard 1, whole yes",
+            "~ slots 7-9|shard 1 -> none",
+        ];
+        assert_eq!(told, expected);
+    }
+}

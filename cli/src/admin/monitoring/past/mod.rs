@@ -1,0 +1,100 @@
+//! `capstan topology` and `capstan diff`: the cluster as it was decided at some version, and what differs between two.
+//!
+//! Only what was committed is shown: who was heard of, or held a lease, is not kept. [`snapshot`] is what is shown of one version,
+//! [`changes`] compares two; here they are asked for and printed.
+
+mod changes;
+mod snapshot;
+
+use crate::admin::client::{Client, connect};
+use crate::admin::names;
+use crate::admin::view::View;
+use crate::args::monitoring::{DiffArgs, TopologyArgs};
+use crate::output::{self, Ended};
+use capstan_proto::rpc::v1;
+use capstan_proto::rpc::v1::past_request::At;
+use serde::Serialize;
+use serde_json::json;
+use snapshot::Snapshot;
+
+/// A version, and what made it as long as the history tells.
+#[derive(Serialize)]
+struct Moment {
+    version: String,
+    time: Option<String>,
+    what: Option<String>,
+}
+
+impl Moment {
+    fn text(&self) -> String {
+        self.time.as_ref().map_or_else(|| self.version.clone(), |time| format!("{} of {time}", self.version))
+    }
+}
+
+#[derive(Serialize)]
+struct TopologyReport {
+    #[serde(flatten)]
+    moment: Moment,
+    #[serde(flatten)]
+    snapshot: Snapshot,
+}
+
+pub(super) async fn topology(args: TopologyArgs) -> Result<Ended, Ended> {
+    let (moment, view) = look(&mut connect(&args.ask)?, args.at).await?;
+    let snapshot = Snapshot::of(&view);
+    if args.ask.json {
+        output::json(&TopologyReport { moment, snapshot });
+        return Ok(Ended::Well);
+    }
+    let made = moment.what.iter().map(|what| ("after", what.clone()));
+    let head = [("version", moment.text())].into_iter().chain(made).chain(snapshot.remarks());
+    let head = head.map(|(name, text)| (name, names::in_words(&view, &text)));
+    output::lay_out_here(head).iter().for_each(output::line);
+    output::line("");
+    output::table(&snapshot::Shard::HEADER, snapshot.shards.iter().map(|shard| shard.cells(&view)));
+    output::line("");
+    output::table(&snapshot::Node::HEADER, snapshot.nodes.iter().map(snapshot::Node::cells));
+    Ok(Ended::Well)
+}
+
+pub(super) async fn diff(args: DiffArgs) -> Result<Ended, Ended> {
+    let mut client = connect(&args.ask)?;
+    let (to, new) = look(&mut client, args.to).await?;
+    let (from, old) = match (args.from, new.topology.version.generation) {
+        // Nobody has to keep what a cluster begins with.
+        (At::Index(index @ 0..=1), 0)
+        | (At::Version(v1::Version { generation: 0, index: index @ 0..=1 }), _) => {
+            (Moment { version: format!("0.{index}"), time: None, what: None }, View::default())
+        }
+        (at, _) => look(&mut client, Some(at)).await?,
+    };
+    let changes = changes::between(&old, &new);
+    if args.ask.json {
+        output::json(&json!({ "from": from, "to": to, "changes": changes }));
+        return Ok(Ended::Well);
+    }
+    output::lay_out_here([("from", from.text()), ("to", to.text())]).iter().for_each(output::line);
+    output::line("");
+    match changes.is_empty() {
+        true => output::line("nothing differs"),
+        false => {
+            output::table(&["  WHAT", "DIFFERENCE"], changes.iter().map(|change| change.cells(&old, &new)))
+        }
+    }
+    Ok(Ended::Well)
+}
+
+/// The past is the same on every server that has come so far, so it can be looked at without a quorum, too.
+async fn look(client: &mut Client, at: Option<At>) -> Result<(Moment, View), Ended> {
+    let linearizable = client.members().await?.quorum;
+    if !linearizable && matches!(at, None | Some(At::TimeMs(_))) {
+        crate::logging::error(
+            "the meta group has no quorum: this is what one of its servers has, which may be old",
+        );
+    }
+    let v1::PastReply { version, rows, made_by } = client.past(v1::PastRequest { at, linearizable }).await?;
+    let view =
+        View::read(v1::StateReply { version, rows, ..v1::StateReply::default() }).map_err(Ended::refused)?;
+    let (time, what) = made_by.map(|event| (output::time(event.time_ms), event.what)).unzip();
+    Ok((Moment { version: view.topology.version.to_string(), time, what }, view))
+}

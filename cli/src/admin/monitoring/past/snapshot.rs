@@ -1,0 +1,226 @@
+//! What is shown of one version of the cluster: to programs as it stands here, to people as rows of tables. Pure.
+
+use crate::admin::names;
+use crate::admin::view::{self, Role, View};
+use capstan_proto::ids::ShardId;
+use capstan_proto::migration::{Mark, Migration};
+use capstan_proto::settings::CLUSTER_SETTINGS;
+use capstan_proto::slot::{Slot, SlotRange};
+use capstan_proto::topology::{NodeRow, ShardRow, SlotRun};
+use serde::Serialize;
+use std::collections::BTreeMap;
+
+#[derive(Serialize)]
+pub(super) struct Snapshot {
+    pub(super) level: u32,
+    pub(super) shards: Vec<Shard>,
+    pub(super) nodes: Vec<Node>,
+    pub(super) migrations: Vec<Moving>,
+    pub(super) open_slots: Vec<Open>,
+    /// All of them, also those at their default.
+    pub(super) settings: BTreeMap<&'static str, String>,
+    #[serde(skip)]
+    unowned: Vec<SlotRun>,
+}
+
+#[derive(Serialize)]
+pub(super) struct Shard {
+    pub(super) number: u32,
+    pub(super) id: String,
+    primary: String,
+    replicas: Vec<String>,
+    epoch: u64,
+    config_epoch: u64,
+    slot_count: usize,
+    slots: Vec<[u16; 2]>,
+    failover_to: Option<String>,
+}
+
+#[derive(Serialize)]
+pub(super) struct Node {
+    pub(super) id: String,
+    pub(super) address: String,
+    hostname: String,
+    shard: Option<u32>,
+    role: &'static str,
+    incarnation: u64,
+    whole: bool,
+    dead: bool,
+    drained: bool,
+    software: String,
+    /// The slots that it has when it joins.
+    brings: Vec<[u16; 2]>,
+}
+
+#[derive(Serialize)]
+pub(super) struct Moving {
+    /// `SHARD.ATTEMPT`.
+    pub(super) id: String,
+    source: Option<u32>,
+    target: Option<u32>,
+    slots: Vec<[u16; 2]>,
+}
+
+#[derive(Serialize)]
+pub(super) struct Open {
+    slot: u16,
+    shard: Option<u32>,
+    migrating_to: Option<u32>,
+    importing_from: Option<u32>,
+}
+
+impl Snapshot {
+    pub(super) fn of(view: &View) -> Self {
+        let (topology, runs) = (&view.topology, view.topology.runs());
+        let owned = |owner| runs.iter().filter(|run| run.owner == owner).copied().collect::<Vec<_>>();
+        let mut nodes: Vec<Node> = topology.nodes.values().map(|row| Node::of(view, row)).collect();
+        nodes.sort_by_cached_key(|node| (node.shard.unwrap_or(u32::MAX), node.role, node.address.clone()));
+        let setting = |name| (name, topology.setting(name).unwrap_or_default().to_owned());
+        Self {
+            level: topology.level.0,
+            shards: view.shards().into_iter().map(|row| Shard::of(row, &owned(Some(row.id)))).collect(),
+            nodes,
+            migrations: topology.migrations.values().map(|row| Moving::of(view, row)).collect(),
+            open_slots: topology.open.iter().map(|(at, mark)| Open::of(view, *at, *mark)).collect(),
+            settings: CLUSTER_SETTINGS.iter().map(|row| setting(row.name)).collect(),
+            unowned: owned(None),
+        }
+    }
+
+    /// What the tables have no place for: a name and a text each.
+    pub(super) fn remarks(&self) -> Vec<(&'static str, String)> {
+        let mut all = vec![("level", self.level.to_string())];
+        for row in CLUSTER_SETTINGS {
+            let set = self.settings.get(row.name).filter(|value| *value != row.default);
+            all.extend(set.map(|value| ("setting", format!("{} {value}", row.name))));
+        }
+        all.extend((!self.unowned.is_empty()).then(|| ("unowned", view::runs(&self.unowned))));
+        for Shard { number, failover_to, .. } in &self.shards {
+            all.extend(failover_to.iter().map(|node| ("failover", format!("of shard {number} to {node}"))));
+        }
+        for Moving { source, target, slots, .. } in &self.migrations {
+            all.push(("moving", format!("{} from {} to {}", written(slots), owner(*source), owner(*target))));
+        }
+        for open in &self.open_slots {
+            let way = if open.migrating_to.is_some() { "to" } else { "from" };
+            all.push((
+                "open",
+                format!("{}, {way} {}", open.name(), owner(open.migrating_to.or(open.importing_from))),
+            ));
+        }
+        all
+    }
+}
+
+impl Shard {
+    pub(super) const HEADER: [&str; 6] = ["SHARD", "PRIMARY", "REPLICAS", "EPOCH", "COUNT", "SLOTS"];
+
+    fn of(row: &ShardRow, runs: &[SlotRun]) -> Self {
+        Self {
+            number: row.number,
+            id: row.id.to_string(),
+            primary: row.primary.to_string(),
+            replicas: row.replicas.iter().map(ToString::to_string).collect(),
+            epoch: row.epoch.0,
+            config_epoch: row.config_epoch.0,
+            slot_count: view::count(runs),
+            slots: runs.iter().map(|run| [run.first.number(), run.last.number()]).collect(),
+            failover_to: row.phase.planned().map(|(_, candidate)| candidate.to_string()),
+        }
+    }
+
+    pub(super) fn cells(&self, view: &View) -> Vec<String> {
+        vec![
+            self.number.to_string(),
+            names::in_words(view, &self.primary),
+            self.replicas.len().to_string(),
+            self.epoch.to_string(),
+            self.slot_count.to_string(),
+            written(&self.slots),
+        ]
+    }
+}
+
+impl Node {
+    pub(super) const HEADER: [&str; 7] = ["NODE", "ADDRESS", "SHARD", "ROLE", "LIFE", "RUNS", "STATE"];
+
+    fn of(view: &View, row: &NodeRow) -> Self {
+        Self {
+            id: row.id.to_string(),
+            address: view::address(&row.addresses),
+            hostname: row.addresses.hostname.clone(),
+            shard: view.shard_number(row),
+            role: view.role(row).name(),
+            incarnation: row.incarnation.counter,
+            whole: row.whole,
+            dead: row.dead,
+            drained: view.topology.drained.contains(&row.id),
+            software: row.software.clone(),
+            brings: view.topology.staged.get(&row.id).map(|staged| pairs(&staged.slots)).unwrap_or_default(),
+        }
+    }
+
+    pub(super) fn cells(&self) -> Vec<String> {
+        let state = match (self.dead, self.whole) {
+            (true, _) => "dead".to_owned(),
+            (false, true) => "whole".to_owned(),
+            (false, false) if self.role == Role::Replica.name() => "copying".to_owned(),
+            (false, false) if self.brings.is_empty() => "empty".to_owned(),
+            (false, false) => format!("brings {}", written(&self.brings)),
+        };
+        vec![
+            names::short(&self.id),
+            self.address.clone(),
+            self.shard.map_or_else(|| "-".to_owned(), |number| number.to_string()),
+            self.role.to_owned(),
+            self.incarnation.to_string(),
+            self.software.clone(),
+            if self.drained { format!("{state}, drained") } else { state },
+        ]
+    }
+}
+
+impl Moving {
+    fn of(view: &View, row: &Migration) -> Self {
+        let (source, target) = (number(view, row.id.source), row.target.and_then(|id| number(view, id)));
+        Self {
+            id: format!("{}.{}", source.unwrap_or_default(), row.id.attempt),
+            source,
+            target,
+            slots: pairs(&row.slots),
+        }
+    }
+}
+
+impl Open {
+    fn of(view: &View, (slot, shard): (Slot, ShardId), mark: Mark) -> Self {
+        let (migrating_to, importing_from) = match mark {
+            Mark::Migrating { to } => (number(view, to), None),
+            Mark::Importing { from } => (None, number(view, from)),
+        };
+        Self { slot: slot.number(), shard: number(view, shard), migrating_to, importing_from }
+    }
+
+    pub(super) fn name(&self) -> String {
+        format!("{} at {}", self.slot, owner(self.shard))
+    }
+}
+
+pub(super) fn number(view: &View, shard: ShardId) -> Option<u32> {
+    view.topology.shards.get(&shard).map(|row| row.number)
+}
+
+fn owner(number: Option<u32>) -> String {
+    number.map_or_else(|| "nobody".to_owned(), |number| format!("shard {number}"))
+}
+
+fn pairs(ranges: &[SlotRange]) -> Vec<[u16; 2]> {
+    ranges.iter().map(|range| [range.first.number(), range.last.number()]).collect()
+}
+
+/// `0-5460 9000`.
+pub(super) fn written(runs: &[[u16; 2]]) -> String {
+    let one =
+        |[first, last]: &[u16; 2]| if first == last { first.to_string() } else { format!("{first}-{last}") };
+    runs.iter().map(one).collect::<Vec<_>>().join(" ")
+}

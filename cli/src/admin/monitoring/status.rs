@@ -1,0 +1,289 @@
+//! `capstan status`: is the cluster well, and if not, what is wrong with it.
+//!
+//! What is wrong is judged in [`health`]; here it is counted and put into lines.
+
+use crate::admin::client::{Client, connect};
+use crate::admin::health::{self, Finding};
+use crate::admin::migration::MigrationProgress;
+use crate::admin::view::{Role, View};
+use crate::admin::{levels, names};
+use crate::args::monitoring::StatusArgs;
+use crate::output::{self, Ended};
+use capstan_proto::rpc::v1;
+use capstan_proto::slot::SLOTS;
+use capstan_proto::topology::NodeRow;
+use serde::{Serialize, Serializer};
+use std::time::Duration;
+
+/// The pause before a meta leader that is new is asked again.
+const ASK_AGAIN: Duration = Duration::from_millis(200);
+
+#[derive(Serialize)]
+pub(super) struct Meta {
+    quorum: bool,
+    pub(super) leader: u64,
+    term: u64,
+    members: usize,
+    reachable: usize,
+}
+
+#[derive(Serialize)]
+struct Nodes {
+    total: usize,
+    primaries: usize,
+    /// Primaries that hold a lease.
+    serving: usize,
+    replicas: usize,
+    unassigned: usize,
+}
+
+impl Nodes {
+    fn of(view: &View) -> Self {
+        let nodes = || view.topology.nodes.values();
+        let count = |role| nodes().filter(|node| view.role(node) == role).count();
+        let serves = |node: &&NodeRow| view.role(node) == Role::Primary && view.holds_lease(node.id);
+        Self {
+            total: nodes().count(),
+            primaries: count(Role::Primary),
+            serving: nodes().filter(serves).count(),
+            replicas: count(Role::Replica),
+            unassigned: count(Role::Unassigned),
+        }
+    }
+
+    /// Replicas are not to look like nodes that do not serve.
+    fn line(&self) -> String {
+        let Self { total, primaries, serving, replicas, unassigned } = self;
+        format!(
+            "{total}: {serving} of {primaries} primaries serve, {replicas} replicas, {unassigned} unassigned"
+        )
+    }
+}
+
+#[derive(Serialize)]
+struct Slots {
+    owned: usize,
+    served: usize,
+    unassigned: usize,
+}
+
+/// What is printed; with `--json` exactly this.
+#[derive(Serialize)]
+pub(super) struct StatusReport {
+    /// `ok`, `degraded` (all slots are served, something else is wrong), `down` (some slot is not served), or `asking`: the
+    /// meta leader is new, and not all primaries have reported to it yet.
+    pub(super) state: &'static str,
+    group: Option<String>,
+    /// The meta server that was asked.
+    via: String,
+    version: String,
+    pub(super) meta: Meta,
+    nodes: Nodes,
+    shards: usize,
+    slots: Slots,
+    migrations: Vec<MigrationProgress>,
+    feature_level: levels::FeatureLevel,
+    #[serde(serialize_with = "as_lines")]
+    pub(super) problems: Vec<Finding>,
+}
+
+fn as_lines<S: Serializer>(problems: &[Finding], serializer: S) -> Result<S::Ok, S::Error> {
+    serializer.collect_seq(problems.iter().map(Finding::line))
+}
+
+pub(super) async fn run(args: StatusArgs) -> Result<Ended, Ended> {
+    let mut client = connect(&args.ask)?;
+
+    let report = loop {
+        let report = look(&mut client).await?;
+        // Whoever wants a yes or a no gets it a moment later.
+        if report.state != ASKING || !args.check {
+            break report;
+        }
+        tokio::time::sleep(ASK_AGAIN).await;
+    };
+    if args.ask.json {
+        output::json(&report);
+    } else {
+        report.lines().iter().for_each(output::line);
+    }
+    if args.check && report.state != "ok" {
+        return Err(Ended::refused(format!("the cluster is {}", report.state)));
+    }
+    Ok(Ended::Well)
+}
+
+/// The cluster as it is now.
+pub(super) async fn look(client: &mut Client) -> Result<StatusReport, Ended> {
+    let members = client.members().await?;
+    let view = View::newest(client, members.quorum).await?;
+    Ok(judge(&view, &members))
+}
+
+const ASKING: &str = "asking";
+
+fn judge(view: &View, members: &v1::MembersReply) -> StatusReport {
+    let (served, problems) = health::wrong(view, members);
+    let unassigned_slots = view.unassigned_slots();
+    let all = usize::from(SLOTS);
+    StatusReport {
+        state: match (served.now == all, served.now + served.perhaps == all, problems.is_empty()) {
+            _ if !members.quorum => "down",
+            (true, _, true) => "ok",
+            (true, _, false) => "degraded",
+            (false, true, _) => ASKING,
+            (false, false, _) => "down",
+        },
+        group: view.topology.group.map(|group| group.to_string()),
+        via: via(members),
+        version: view.topology.version.to_string(),
+        meta: Meta {
+            quorum: members.quorum,
+            leader: members.leader,
+            term: members.term,
+            members: members.members.len(),
+            reachable: members.members.iter().filter(|m| m.reachable).count(),
+        },
+        nodes: Nodes::of(view),
+        shards: view.topology.shards.len(),
+        slots: Slots { owned: all - unassigned_slots, served: served.now, unassigned: unassigned_slots },
+        migrations: view.topology.migrations.values().map(|it| MigrationProgress::of(view, it)).collect(),
+        feature_level: levels::FeatureLevel::of(view, members),
+        problems,
+    }
+}
+
+fn via(members: &v1::MembersReply) -> String {
+    let asked = members.members.iter().find(|member| member.id == members.answered_by);
+    asked.map(|member| member.address.clone()).unwrap_or_default()
+}
+
+impl StatusReport {
+    pub(super) fn lines(&self) -> Vec<String> {
+        let Self { meta, nodes, slots, .. } = self;
+        let leader = if meta.quorum { format!("leader {}", meta.leader) } else { "no quorum".to_owned() };
+        let group = self.group.as_ref().map_or_else(|| "not founded yet".to_owned(), names::short);
+        let why = match self.state {
+            ASKING => ": the meta leader is new, and not all nodes have found it yet",
+            _ => "",
+        };
+        let (answer, members, term) = (meta.reachable, meta.members, meta.term);
+        let mut rows = vec![
+            ("cluster", format!("{group} via {}", self.via)),
+            ("state", format!("{}{why}", self.state)),
+            ("version", self.version.clone()),
+            ("meta", format!("{answer} of {members} servers answer, {leader}, term {term}")),
+            ("nodes", nodes.line()),
+            ("shards", self.shards.to_string()),
+            ("slots", format!("{} of {SLOTS} served, {} owned", slots.served, slots.owned)),
+            ("level", self.feature_level.line()),
+        ];
+        rows.extend(self.migrations.iter().map(|migration| ("moving", migration.sentence())));
+        rows.extend(self.problems.iter().map(|problem| ("problem", problem.line())));
+        output::lay_out_here(rows)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::admin::fixtures::{PRIMARY, REPLICA, SHARD, life, node, well};
+    use crate::admin::view::Report as Heard;
+    use capstan_proto::ids::{NodeId, ShardEpoch};
+    use capstan_proto::topology::{NodeRow, Row};
+
+    fn said(view: &View) -> (&'static str, String) {
+        let members = v1::MembersReply { quorum: true, ..v1::MembersReply::default() };
+        let report = judge(view, &members);
+        let problems: Vec<String> = report.problems.iter().map(Finding::line).collect();
+        (report.state, problems.join("; "))
+    }
+
+    #[test]
+    fn a_replica_is_not_counted_among_those_that_should_serve() {
+        assert_eq!(Nodes::of(&well()).line(), "2: 1 of 1 primaries serve, 1 replicas, 0 unassigned");
+    }
+
+    #[test]
+    fn a_replica_that_no_failover_can_use_is_a_problem_until_its_copy_is_complete() {
+        let mut view = well();
+        assert_eq!(said(&view), ("ok", String::new()));
+        node(&mut view, REPLICA).whole = false;
+        let (state, problems) = said(&view);
+        assert!(
+            state == "degraded" && problems.contains("127.0.0.1:7002 holds no complete copy"),
+            "{problems}"
+        );
+        let mut view = well();
+        view.reports.entry(REPLICA).or_default().whole_of = None;
+        let (state, problems) = said(&view);
+        assert!(state == "degraded" && problems.contains("127.0.0.1:7002 has not caught up"), "{problems}");
+    }
+
+    #[test]
+    fn a_replica_whose_machine_is_lost_is_a_problem_until_another_one_has_taken_its_place() {
+        let mut view = well();
+        view.reports.entry(REPLICA).or_default().heartbeat_age_ms = 60_000;
+        let (state, problems) = said(&view);
+        assert!(state == "degraded" && problems.contains("capstan lost 127.0.0.1:7002"), "{problems}");
+        view.reports.remove(&REPLICA);
+        assert_eq!(said(&view).0, "degraded", "it was never heard of");
+        node(&mut view, REPLICA).dead = true;
+        view.topology.set(Row::Drain { node: REPLICA, on: true });
+        let (state, problems) = said(&view);
+        assert!(state == "degraded" && problems.contains("every replica is lost"), "{problems}");
+        let fresh = NodeId([3; 20]);
+        let row = NodeRow { id: fresh, dead: false, ..node(&mut view, REPLICA).clone() };
+        view.topology.set(Row::Node(row));
+        view.reports.insert(fresh, Heard { whole_of: Some((SHARD, ShardEpoch(1))), ..Heard::default() });
+        view.topology.shards.get_mut(&SHARD).expect("there").replicas.push(fresh);
+        assert_eq!(said(&view), ("ok", String::new()));
+    }
+
+    #[test]
+    fn a_primary_without_a_lease_is_said_to_be_what_it_is() {
+        let mut view = well();
+        view.reports.entry(PRIMARY).or_default().lease_left_ms = 0;
+        node(&mut view, PRIMARY).incarnation = life(2);
+        let (state, problems) = said(&view);
+        assert!(state == "down" && problems.contains("came back empty"), "{problems}");
+        view.reports.entry(PRIMARY).or_default().heartbeat_age_ms = 7000;
+        assert!(said(&view).1.contains("silent for 7.0 s"), "{}", said(&view).1);
+    }
+
+    #[test]
+    fn a_new_meta_leader_asks_before_it_says_that_anything_is_down() {
+        let mut view = well();
+        view.reports.clear();
+        view.leader_is_new = true;
+        assert_eq!(said(&view), (ASKING, String::new()));
+        view.leader_is_new = false;
+        assert_eq!(said(&view).0, "down");
+    }
+
+    #[test]
+    fn whose_disk_hangs_is_named() {
+        let mut view = well();
+        view.reports.entry(REPLICA).or_default().health.disk_ms = 4000;
+        let sick = v1::Member {
+            id: 2,
+            address: "127.0.0.1:7051".into(),
+            reachable: true,
+            disk_hangs_ms: 3000,
+            ..v1::Member::default()
+        };
+        let members = v1::MembersReply { quorum: true, members: vec![sick], ..v1::MembersReply::default() };
+        let problems = judge(&view, &members).problems;
+        assert!(problems[0].what.contains("127.0.0.1:7051: its disk"), "{problems:?}");
+        assert!(problems[1].what.contains("127.0.0.1:7002: its disk"), "{problems:?}");
+    }
+
+    #[test]
+    fn an_empty_cluster_is_down_and_a_lost_quorum_is_named_first() {
+        let report = judge(&View::default(), &v1::MembersReply::default());
+        assert_eq!(report.state, "down");
+        assert!(report.problems[0].what.contains("quorum"), "{:?}", report.problems);
+        let (state, problems) = said(&View::default());
+        assert_eq!((state, problems), ("down", String::new()));
+    }
+}

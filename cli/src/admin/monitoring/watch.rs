@@ -1,0 +1,110 @@
+//! `capstan status --watch`: the status for as long as somebody looks, in place on a terminal, else each change as it comes.
+//!
+//! What counts as a change is pure: the state, the meta leader, and problems that come and go, whatever their words say of time.
+
+use super::status::{self, StatusReport};
+use crate::admin::client::connect;
+use crate::admin::health::Finding;
+use crate::args::common::Ask;
+use crate::output::{self, Ended};
+use capstan_proto::env::Env;
+use std::time::Duration;
+
+/// How often the cluster is looked at.
+const LOOK_EVERY: Duration = Duration::from_secs(1);
+/// On a terminal: to its first line; forget what is right of here; forget what is below.
+const HOME: &str = "\x1b[H";
+const END_OF_LINE: &str = "\x1b[K";
+const BELOW: &str = "\x1b[J";
+
+pub(super) async fn run(ask: Ask) -> Result<Ended, Ended> {
+    let (client, json) = (&mut connect(&ask)?, ask.json);
+    let mut before = Seen::default();
+    loop {
+        let looked = status::look(client).await;
+        let time = output::time(Env::real().clock.wall().0);
+        if output::on_a_terminal() && !json {
+            let shown = looked.map_or_else(|ended| vec![ended.why().to_owned()], |report| report.lines());
+            output::text(&in_place(&time, &shown))?;
+        } else {
+            let now = looked.as_ref().map_or_else(Seen::nothing, Seen::of);
+            let changes = now.since(&before);
+            match looked {
+                Ok(report) if json && !changes.is_empty() => output::json_line(&report)?,
+                Ok(_) | Err(_) if json => {}
+                Ok(_) | Err(_) => changes
+                    .iter()
+                    .try_for_each(|change| output::line_for_a_reader(format!("{time}  {change}")))?,
+            }
+            before = now;
+        }
+        tokio::time::sleep(LOOK_EVERY).await;
+    }
+}
+
+/// A whole screen, drawn over the last one.
+fn in_place(time: &str, lines: &[String]) -> String {
+    let lines = std::iter::once(time).chain(lines.iter().map(String::as_str));
+    let drawn: String = lines.map(|line| format!("{line}{END_OF_LINE}\n")).collect();
+    format!("{HOME}{drawn}{BELOW}")
+}
+
+/// What was seen at one look.
+#[derive(Debug, Clone, Default, PartialEq, Eq)]
+struct Seen {
+    state: String,
+    leader: u64,
+    problems: Vec<Finding>,
+}
+
+impl Seen {
+    fn of(report: &StatusReport) -> Self {
+        let StatusReport { state, problems, meta, .. } = report;
+        Self { state: (*state).to_owned(), leader: meta.leader, problems: problems.clone() }
+    }
+
+    fn nothing(ended: &Ended) -> Self {
+        Self { state: format!("unknown: {}", ended.why()), ..Self::default() }
+    }
+
+    /// What is to be said, after what was said before.
+    fn since(&self, before: &Self) -> Vec<String> {
+        let mut said = Vec::new();
+        if self.state != before.state {
+            said.push(format!("state    {}", self.state));
+        }
+        if self.leader != before.leader && self.leader != 0 {
+            said.push(format!("leader   meta server {}", self.leader));
+        }
+        let only_in = |one: &'_ [Finding], other: &[Finding]| -> Vec<String> {
+            let fresh = one.iter().filter(|found| other.iter().all(|known| known.key() != found.key()));
+            fresh.map(Finding::line).collect()
+        };
+        said.extend(only_in(&self.problems, &before.problems).iter().map(|line| format!("problem  {line}")));
+        said.extend(only_in(&before.problems, &self.problems).iter().map(|line| format!("solved   {line}")));
+        said
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_change_is_told_once_whatever_its_words_say_of_time() {
+        let silent = |ms: u64| Finding::new("silent", "a:1", format!("a:1 is silent for {ms} ms"));
+        let seen = |state: &str, problems| Seen { state: state.to_owned(), leader: 2, problems };
+        let (well, first) = (seen("ok", Vec::new()), seen("degraded", vec![silent(1)]));
+        assert_eq!(well.since(&Seen::default()), ["state    ok", "leader   meta server 2"]);
+        assert_eq!(first.since(&well), ["state    degraded", "problem  a:1 is silent for 1 ms"]);
+        let later = seen("degraded", vec![silent(900)]);
+        assert!(later.since(&first).is_empty());
+        assert_eq!(well.since(&later), ["state    ok", "solved   a:1 is silent for 900 ms"]);
+    }
+
+    #[test]
+    fn a_screen_is_drawn_over_the_last_one_without_leaving_any_of_it() {
+        let drawn = in_place("now", &["state    ok".to_owned()]);
+        assert_eq!(drawn, "\x1b[Hnow\x1b[K\nstate    ok\x1b[K\n\x1b[J");
+    }
+}

@@ -1,0 +1,353 @@
+//! `capstan why`: why a shard, a node or a slot is as it is. What it is comes from the cluster state, who decided it from the
+//! history; where that does not reach back far enough, this is said, and nothing is guessed.
+//!
+//! The history tells in sentences. [`Decision`] holds the beginnings of those that it looks for, and nobody else reads them.
+
+use super::history::who;
+use crate::admin::client::connect;
+use crate::admin::view::{self, Role, View};
+use crate::admin::{health, names};
+use crate::args::monitoring::WhyArgs;
+use crate::output::{self, Ended};
+use capstan_proto::ids::{NodeId, ShardId};
+use capstan_proto::rpc::v1;
+use capstan_proto::slot::Slot;
+use capstan_proto::topology::{NodeRow, ShardRow};
+use serde::Serialize;
+
+/// What is asked about.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+enum Subject {
+    Shard(ShardId),
+    Node(NodeId),
+    Slot(Slot),
+}
+
+/// Something that is so because somebody decided it.
+#[derive(Debug, Clone, PartialEq, Eq)]
+enum Decision {
+    /// This node leads this shard, by its number, in this epoch.
+    Leads {
+        shard: u32,
+        epoch: u64,
+    },
+    /// This slot belongs to this shard, by its number.
+    Owns {
+        shard: u32,
+        slot: Slot,
+    },
+    /// This node copies this shard: it joined as a replica, was moved, or another one took over from it.
+    Copies {
+        node: NodeId,
+        shard: u32,
+    },
+    /// This life of a node.
+    Lives {
+        node: NodeId,
+        life: u64,
+    },
+    Ended {
+        node: NodeId,
+    },
+    Drained {
+        node: NodeId,
+    },
+}
+
+impl Decision {
+    /// Whether this sentence of the history tells it.
+    fn is_told_by(&self, what: &str) -> bool {
+        let after = |text: &str| what.strip_prefix(text).map(str::to_owned);
+        match self {
+            Self::Leads { shard, epoch: 1 } => what.contains(&format!("founded shard {shard} ")),
+            Self::Leads { shard, epoch } => {
+                let promoted = format!(" to primary of shard {shard} in epoch {epoch}");
+                what.split_once(&promoted)
+                    .is_some_and(|(_, rest)| !rest.starts_with(|c: char| c.is_ascii_digit()))
+            }
+            Self::Owns { shard, slot } => {
+                let given = what.split_once(&format!(" to shard {shard}: ")).map(|(_, runs)| runs);
+                let ended = what.strip_prefix("ended migration ").and_then(|it| it.split_once(": slots "));
+                let moved = ended.and_then(|(_, rest)| rest.strip_suffix(&format!(" to shard {shard}")));
+                given.or(moved).is_some_and(|runs| {
+                    runs.split(',')
+                        .any(|run| names::slots(run).is_ok_and(|run| run.first <= *slot && *slot <= run.last))
+                })
+            }
+            Self::Copies { node, shard } => {
+                let own = after(&format!("node {node} "));
+                let joined = own.as_ref().is_some_and(|rest| {
+                    rest.starts_with(&format!("joined shard {shard} "))
+                        || rest.ends_with(&format!(" to shard {shard} as a replica"))
+                        || *rest == format!("replicates shard {shard}")
+                        || rest.starts_with(&format!("replicates shard {shard} "))
+                });
+                let succeeded = what.contains(&format!(" to primary of shard {shard} "))
+                    && !what.starts_with(&format!("promoted node {node} "));
+                joined || succeeded
+            }
+            Self::Lives { node, life } => {
+                what.starts_with(&format!("registered node {node} in life {life}/"))
+            }
+            Self::Ended { node } => after(&format!("node {node} ")).is_some_and(|rest| {
+                ["died", "stopped", "was declared lost"].iter().any(|it| rest.starts_with(it))
+            }),
+            Self::Drained { node } => what == format!("node {node} is drained"),
+        }
+    }
+}
+
+#[derive(Serialize)]
+struct Because {
+    version: String,
+    time: String,
+    who: String,
+    what: String,
+    why: String,
+    evidence: String,
+}
+
+#[derive(Serialize)]
+struct Explanation {
+    /// What it is now.
+    now: String,
+    /// The newest decision first.
+    because: Vec<Because>,
+    /// Decisions that the history has forgotten.
+    forgotten: usize,
+}
+
+pub(super) async fn run(args: WhyArgs) -> Result<Ended, Ended> {
+    let mut client = connect(&args.ask)?;
+    let quorum = client.members().await?.quorum;
+    let view = View::newest(&mut client, quorum).await?;
+    let slot = args.key.as_ref().map(|key| Slot::of_key(key.as_bytes())).or(args.slot.and_then(Slot::new));
+    let subject = match (slot, &args.name) {
+        (Some(slot), _) => Subject::Slot(slot),
+        (None, Some(name)) => meant(&view, name).map_err(Ended::refused)?,
+        (None, None) => return Err(Ended::usage("name a shard, a node or a slot")),
+    };
+    let (now, decisions, of) = state(&view, subject);
+    let mut events = Vec::new();
+    if let Some(of) = of {
+        let (shard, node) = match of {
+            Subject::Shard(shard) => (shard.to_string(), String::new()),
+            Subject::Node(node) => (String::new(), node.to_string()),
+            Subject::Slot(_) => Default::default(),
+        };
+        let request =
+            v1::HistoryRequest { shard, node, linearizable: quorum, ..v1::HistoryRequest::default() };
+        events = client.history(request).await?.events;
+    }
+    let answer = answer(&view, now, &decisions, &events);
+    if args.ask.json {
+        output::json(&answer);
+    } else {
+        print(&answer);
+    }
+    Ok(Ended::Well)
+}
+
+/// A name that fits nothing else is a slot's number.
+fn meant(view: &View, name: &str) -> Result<Subject, String> {
+    let slot = name.parse().ok().and_then(Slot::new);
+    match (names::shard(view, name), names::node(view, name), slot) {
+        (Ok(shard), Err(_), _) => Ok(Subject::Shard(shard)),
+        (Err(_), Ok(_), Some(slot)) => {
+            Err(format!("'{name}' fits a node and a slot: say --slot {slot}, or more digits of the id"))
+        }
+        (Err(_), Ok(node), None) => Ok(Subject::Node(node)),
+        (Ok(_), Ok(_), _) => Err(format!("'{name}' fits a shard and a node: use more digits of the id")),
+        (Err(_), Err(_), Some(slot)) => Ok(Subject::Slot(slot)),
+        (Err(_), Err(_), None) if name.parse::<u64>().is_ok() => {
+            Err(format!("{name} is no shard's number, and slots go from 0 to 16383"))
+        }
+        (Err(_), Err(why), None) => Err(why),
+    }
+}
+
+/// What it is now, which decisions made it so, and whose history tells them.
+fn state(view: &View, subject: Subject) -> (String, Vec<Decision>, Option<Subject>) {
+    match subject {
+        Subject::Slot(slot) => {
+            let owner = view.topology.owner(slot).and_then(|id| view.topology.shards.get(&id));
+            let Some(shard) = owner else {
+                return (format!("slot {slot} belongs to no shard"), Vec::new(), None);
+            };
+            let (of, leads) = of_shard(view, shard);
+            let owns = Decision::Owns { shard: shard.number, slot };
+            let is_open = view.topology.open.keys().any(|(open, _)| *open == slot);
+            let meanwhile = match view.topology.migration_of(slot) {
+                Some(_) => "; it is on its way (`capstan migrations`)",
+                None if is_open => "; it is open, and its keys may be at two shards",
+                None => "",
+            };
+            // A migration stands in the history of the shard that gave.
+            (format!("slot {slot} belongs to {of}{meanwhile}"), vec![owns, leads], Some(subject))
+        }
+        Subject::Shard(id) => match view.topology.shards.get(&id) {
+            Some(shard) => {
+                let (now, leads) = of_shard(view, shard);
+                (now, vec![leads], Some(subject))
+            }
+            None => ("the shard is gone".to_owned(), Vec::new(), None),
+        },
+        Subject::Node(id) => match view.topology.nodes.get(&id) {
+            Some(node) => {
+                let (now, decisions) = of_node(view, node);
+                (now, decisions, Some(subject))
+            }
+            None => ("the node is gone".to_owned(), Vec::new(), None),
+        },
+    }
+}
+
+/// What is wrong with the disks of these nodes, each behind a semicolon.
+fn disks<'a>(view: &View, nodes: impl IntoIterator<Item = &'a NodeId>) -> String {
+    let findings = nodes.into_iter().filter_map(|id| health::of_disk(view, view.topology.nodes.get(id)?));
+    findings.map(|finding| format!("; {}", finding.what)).collect()
+}
+
+fn of_shard(view: &View, shard: &ShardRow) -> (String, Decision) {
+    let (number, epoch, primary) = (shard.number, shard.epoch.0, view.address(shard.primary));
+    let slots = view::runs(&view.topology.runs_of(shard.id));
+    let slots = if slots.is_empty() { "no slots".to_owned() } else { format!("slots {slots}") };
+    let serves = if view.holds_lease(shard.primary) { "led" } else { "not served, though led" };
+    let now = format!("shard {number} with {slots}: {serves} by {primary} in epoch {epoch}");
+    (
+        now + &disks(view, [&shard.primary].into_iter().chain(&shard.replicas)),
+        Decision::Leads { shard: number, epoch },
+    )
+}
+
+fn of_node(view: &View, node: &NodeRow) -> (String, Vec<Decision>) {
+    let (id, life, at) = (node.id, node.incarnation.counter, view.address(node.id));
+    let mut decisions = Vec::new();
+    if node.dead {
+        decisions.push(Decision::Ended { node: id });
+    }
+    let drained = view.topology.drained.contains(&id);
+    if drained {
+        decisions.push(Decision::Drained { node: id });
+    }
+    let shard = node.shard.and_then(|id| view.topology.shards.get(&id));
+    let part = match (view.role(node), shard) {
+        (Role::Primary, Some(shard)) => {
+            decisions.push(Decision::Leads { shard: shard.number, epoch: shard.epoch.0 });
+            format!("primary of shard {}", shard.number)
+        }
+        (Role::Replica, Some(shard)) => {
+            decisions.push(Decision::Copies { node: id, shard: shard.number });
+            format!("replica of shard {}", shard.number)
+        }
+        (Role::Primary | Role::Replica | Role::Unassigned, _) => "member of no shard".to_owned(),
+    };
+    decisions.push(Decision::Lives { node: id, life });
+    let marks = match (node.dead, drained) {
+        (true, true) => ", gone for good",
+        (true, false) => ", dead",
+        (false, true) => ", drained",
+        (false, false) => "",
+    };
+    (
+        format!("node {at} ({}): {part}, in life {life}{marks}", names::short(id)) + &disks(view, [&id]),
+        decisions,
+    )
+}
+
+fn answer(view: &View, now: String, decisions: &[Decision], events: &[v1::HistoryEvent]) -> Explanation {
+    let told = |decision: &Decision| events.iter().rev().find(|event| decision.is_told_by(&event.what));
+    let mut found: Vec<&v1::HistoryEvent> = decisions.iter().filter_map(told).collect();
+    let forgotten = decisions.len() - found.len();
+    found.sort_by_key(|event| std::cmp::Reverse(event.time_ms));
+    found.dedup();
+    let because = found.into_iter().map(|event| {
+        let version = event.version.unwrap_or_default();
+        Because {
+            version: format!("{}.{}", version.generation, version.index),
+            time: output::time(event.time_ms),
+            who: who(view, event),
+            what: names::in_words(view, &event.what),
+            why: names::in_words(view, &event.why),
+            evidence: names::in_words(view, &event.evidence),
+        }
+    });
+    Explanation { now, because: because.collect(), forgotten }
+}
+
+fn print(answer: &Explanation) {
+    output::line(&answer.now);
+    for Because { version, time, who, what, why, evidence } in &answer.because {
+        let rows = [
+            ("since", format!("{time}, version {version}")),
+            ("what", what.clone()),
+            ("who", who.clone()),
+            ("why", why.clone()),
+            ("evidence", evidence.clone()),
+        ];
+        output::line("");
+        let told = rows.into_iter().filter(|(_, text)| !text.is_empty());
+        output::lay_out_here(told).iter().for_each(output::line);
+    }
+    if answer.forgotten > 0 {
+        output::line("");
+        output::line(
+            "the rest was decided before the history begins (`history-length` says how much it keeps)",
+        );
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::admin::fixtures::{PRIMARY, REPLICA, SHARD, node, well};
+    use capstan_proto::ids::ShardEpoch;
+
+    fn event(time_ms: u64, what: String) -> v1::HistoryEvent {
+        v1::HistoryEvent { time_ms, what, who: "planner".into(), ..v1::HistoryEvent::default() }
+    }
+
+    fn told(view: &View, name: &str, events: &[v1::HistoryEvent]) -> (String, Vec<String>, usize) {
+        let (now, decisions, _) = state(view, meant(view, name).expect("it fits"));
+        let answer = answer(view, now, &decisions, events);
+        (answer.now, answer.because.into_iter().map(|because| because.what).collect(), answer.forgotten)
+    }
+
+    #[test]
+    fn the_decision_that_holds_is_told_and_no_earlier_one() {
+        let mut view = well();
+        view.topology.shards.get_mut(&SHARD).expect("there").epoch = ShardEpoch(2);
+        let events = [
+            event(1, format!("node {REPLICA} founded shard 1 ({SHARD})")),
+            event(2, "gave 16384 slots to shard 1: 0-16383".to_owned()),
+            event(3, format!("promoted node {PRIMARY} to primary of shard 1 in epoch 2")),
+            event(4, format!("promoted node {PRIMARY} to primary of shard 1 in epoch 22")),
+        ];
+        let promoted = "promoted node 127.0.0.1:7001 to primary of shard 1 in epoch 2".to_owned();
+        let given = "gave 16384 slots to shard 1: 0-16383".to_owned();
+        assert_eq!(told(&view, "1", &events).1.concat(), promoted);
+        assert_eq!(told(&view, "866", &events).1, [promoted.clone(), given]);
+        let (now, because, forgotten) = told(&view, ":7002", &events[..3]);
+        assert!(now.contains("replica of shard 1"), "{now}");
+        assert_eq!((because, forgotten), (vec![promoted], 1), "another one took over from it");
+    }
+
+    #[test]
+    fn what_ended_or_drained_a_node_is_told_too() {
+        let mut view = well();
+        node(&mut view, REPLICA).dead = true;
+        let events = [
+            event(1, format!("registered node {REPLICA} in life 1/{}", "01".repeat(16))),
+            event(2, format!("node {REPLICA} replicates shard 1 instead of shard 2")),
+            event(3, format!("node {REPLICA} died in life 1/{}", "01".repeat(16))),
+        ];
+        let (now, because, forgotten) = told(&view, ":7002", &events);
+        assert!(now.ends_with("dead") && because.len() == 3 && forgotten == 0, "{now}: {because:?}");
+        assert!(because[0].contains("died in life 1"), "{because:?}");
+    }
+
+    #[test]
+    fn a_number_beyond_the_slots_is_not_called_a_node() {
+        assert!(meant(&well(), "16384").is_err_and(|why| why.contains("0 to 16383")));
+    }
+}

@@ -1,0 +1,139 @@
+//! The client of a data node's peer port, authenticated by the cluster secret. Every error names its node.
+//!
+//! Subcommands take the types of that protocol from here, not from the node's crate.
+
+use super::client::Client;
+use super::view::{View, address};
+use crate::args::common::Ask;
+use crate::output::Ended;
+use crate::secret;
+use capstan_node::backup::wire::{Greeting, Link};
+use capstan_proto::env::{Clock, Env, RealClock};
+use capstan_proto::ids::{NodeId, ShardId};
+use capstan_proto::level::Level;
+use capstan_proto::slot::SlotRange;
+use capstan_proto::topology::{Addresses, ShardRow};
+use std::io;
+use std::time::Duration;
+
+pub(super) use capstan_node::backup::account::Account;
+pub(super) use capstan_node::backup::stamps::{Stamp, Told, each_told};
+pub(super) use capstan_node::backup::wire::{self, Present, Reply, Request, Sum};
+pub(super) use capstan_node::cluster::addresses::PEER_PORT_OFFSET;
+pub(super) use capstan_node::log::Frame;
+
+pub(super) const LOOK_EVERY: Duration = Duration::from_millis(100);
+
+/// A connection to one data node.
+pub(super) struct Peer {
+    /// Where clients reach it.
+    pub(super) name: String,
+    pub(super) greeting: Greeting,
+    link: Link,
+}
+
+fn failed(name: &str) -> impl Fn(io::Error) -> Ended {
+    move |why| match why.kind() {
+        io::ErrorKind::UnexpectedEof => Ended::refused(format!("{name} has closed the connection")),
+        _ => Ended::refused(format!("{name}: {why}")),
+    }
+}
+
+impl Peer {
+    /// Whoever listens there.
+    pub(super) async fn at(ask: &Ask, addresses: &Addresses) -> Result<Self, Ended> {
+        let secret = secret::read_or_dev(ask.secret_file.as_deref())?;
+        let (name, port) = (address(addresses), addresses.peer_port);
+        let opened =
+            Link::open(&Env::real(), &secret, &address(&Addresses { port, ..addresses.clone() })).await;
+        let (link, greeting) = opened.map_err(failed(&format!("{name} (peer port {port})")))?;
+        Ok(Self { name, greeting, link })
+    }
+
+    /// This very node.
+    pub(super) async fn of(ask: &Ask, view: &View, node: NodeId) -> Result<Self, Ended> {
+        let gone = || Ended::refused(format!("{} is not the node that it was", view.address(node)));
+        let peer = Self::at(ask, &view.topology.nodes.get(&node).ok_or_else(gone)?.addresses).await?;
+        let Greeting { node: there, group, .. } = peer.greeting;
+        ((there, group) == (node, view.topology.group)).then_some(peer).ok_or_else(gone)
+    }
+
+    pub(super) async fn ask(&mut self, request: &Request, load: &[u8]) -> Result<(), Ended> {
+        self.link.ask(request, load).await.map_err(failed(&self.name))
+    }
+
+    pub(super) async fn reply(&mut self) -> Result<Reply, Ended> {
+        self.link.reply().await.map_err(failed(&self.name))
+    }
+
+    pub(super) async fn call(&mut self, request: &Request) -> Result<Reply, Ended> {
+        self.ask(request, &[]).await?;
+        self.reply().await
+    }
+}
+
+/// All are asked before any is waited for.
+pub(super) async fn round(peers: &mut [Peer], request: &Request) -> Result<Vec<Reply>, Ended> {
+    for peer in &mut *peers {
+        peer.ask(request, &[]).await?;
+    }
+    let mut replies = Vec::new();
+    for peer in peers {
+        replies.push(peer.reply().await?);
+    }
+    Ok(replies)
+}
+
+/// The shards that have slots, in the order of their numbers.
+pub(super) fn owners(view: &View) -> Vec<&ShardRow> {
+    view.shards().into_iter().filter(|shard| !view.topology.runs_of(shard.id).is_empty()).collect()
+}
+
+/// Their primaries.
+pub(super) async fn primaries(ask: &Ask, view: &View) -> Result<Vec<Peer>, Ended> {
+    let mut all = Vec::new();
+    for shard in owners(view) {
+        all.push(Peer::of(ask, view, shard.primary).await?);
+    }
+    Ok(all)
+}
+
+/// The cluster, once every slot is in one place and served by a node that knows it.
+pub(super) async fn at_rest(client: &mut Client, ask: &Ask) -> Result<View, Ended> {
+    let until = RealClock.boot().after(Duration::from_secs(ask.timeout));
+    loop {
+        let view = View::now(client).await?;
+        let is_late = RealClock.boot() >= until;
+        // In a cluster that never rests somebody always lacks the last news, which need not be about him.
+        let knows = |shard: &&ShardRow| {
+            view.reports.get(&shard.primary).is_some_and(|report| report.version >= view.topology.version)
+        };
+        match unrest(&view) {
+            None if is_late || owners(&view).iter().all(knows) => return Ok(view),
+            Some(why) if is_late => return Err(Ended::refused(why)),
+            Some(_) | None => tokio::time::sleep(view.pause(LOOK_EVERY)).await,
+        }
+    }
+}
+
+fn unrest(view: &View) -> Option<String> {
+    let (topology, owners) = (&view.topology, owners(view));
+    if owners.is_empty() {
+        return Some("no shard has slots: `capstan create` forms a cluster".to_owned());
+    }
+    if topology.level < Level::FIFTH {
+        return Some("some servers are of an earlier release (`capstan status`): upgrade them".to_owned());
+    }
+    if !topology.migrations.is_empty() || !topology.open.is_empty() {
+        return Some(
+            "slots are moving or open (`capstan check`): ask again, or with more --patience".to_owned(),
+        );
+    }
+    let serves = |shard: &ShardRow| view.holds_lease(shard.primary) && shard.phase.planned().is_none();
+    let number = owners.into_iter().find(|shard| !serves(shard))?.number;
+    Some(format!("shard {number} does not serve, or is changing: see `capstan why {number}`"))
+}
+
+pub(super) fn slots_of(view: &View, shard: ShardId) -> Vec<SlotRange> {
+    view.topology.runs_of(shard).iter().map(|run| SlotRange { first: run.first, last: run.last }).collect()
+}

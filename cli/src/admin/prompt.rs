@@ -1,0 +1,73 @@
+//! The confirmation prompt of subcommands that take several steps.
+
+use super::client::Client;
+use super::view::View;
+use crate::args::common::Steps;
+use crate::output::{Code, Ended};
+use capstan_proto::slot::Slot;
+use capstan_proto::topology::Topology;
+use std::io::{IsTerminal, Write};
+
+/// Asks the person at the terminal. Without one nothing is done unless `--yes` says so.
+pub(super) async fn confirm(steps: Steps, question: &str) -> Result<(), Ended> {
+    if steps.yes {
+        return Ok(());
+    }
+    if !std::io::stdin().is_terminal() {
+        return Err(Ended::refused(
+            "nothing was done: there is no terminal to ask at, so say --yes (or --dry-run)",
+        ));
+    }
+    let question = format!("{question} [y/N] ");
+    let asked = tokio::task::spawn_blocking(move || {
+        let mut answer = String::new();
+        let _ = write!(std::io::stderr(), "{question}");
+        std::io::stdin().read_line(&mut answer).map(|_| answer)
+    });
+    let answer = tokio::select! {
+        biased;
+        Ok(()) = tokio::signal::ctrl_c() => {
+            let _ = writeln!(std::io::stderr());
+            let message = "interrupted: nothing was done".to_owned();
+            return Err(Ended::Badly { code: Code::Interrupted, message });
+        }
+        answer = asked => answer,
+    };
+    match answer {
+        Ok(Ok(answer)) if ["y", "yes"].contains(&answer.trim().to_ascii_lowercase().as_str()) => Ok(()),
+        Ok(_) | Err(_) => Err(Ended::refused("nothing was done")),
+    }
+}
+
+/// The same for a plan that rests on a view: the answer may come hours later.
+pub(super) async fn confirm_on(
+    client: &mut Client,
+    view: &View,
+    steps: Steps,
+    question: &str,
+) -> Result<(), Ended> {
+    confirm(steps, question).await?;
+    if steps.yes || is_as_planned(&view.topology, &View::now(client).await?.topology) {
+        return Ok(());
+    }
+    Err(Ended::refused(format!(
+        "nothing was done: the cluster has changed since this was shown (`capstan diff {}`); ask again",
+        view.topology.version
+    )))
+}
+
+/// Whether all is as it was that a plan may rest on. Slots may have arrived, copies be complete, and further nodes be there.
+fn is_as_planned(then: &Topology, now: &Topology) -> bool {
+    let shape = |of: &Topology| {
+        let goal = |slot| of.migration_of(slot).map_or(of.owner(slot), |migration| migration.target);
+        let node = |id| of.nodes.get(id).map(|row| (row.incarnation, row.dead));
+        let shards = of.shards.values().map(|row| (row.id, row.epoch, row.replicas.clone()));
+        (
+            Vec::from_iter(Slot::all().map(goal)),
+            Vec::from_iter(then.nodes.keys().map(node)),
+            Vec::from_iter(shards),
+        )
+    };
+    shape(then) == shape(now)
+        && (&then.open, &then.settings, &then.drained) == (&now.open, &now.settings, &now.drained)
+}

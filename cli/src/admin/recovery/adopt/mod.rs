@@ -1,0 +1,155 @@
+//! `capstan adopt`: a fresh meta group takes the data nodes of a lost one over (►20, decision 0026).
+//!
+//! First every node is bound to the fresh group, so that what it knows is final; then all are asked again ([`survey`]), and what
+//! follows from that ([`recovered_state`]) is restored by one command. Each step can be repeated. Once the group is restored only the
+//! first is left, for nodes that come late.
+
+mod recovered_state;
+mod survey;
+
+use super::backup::directory;
+use crate::admin::change::{author, request_id};
+use crate::admin::client::{Client, connect};
+use crate::admin::prompt::confirm;
+use crate::admin::view::View;
+use crate::args::common::Ask;
+use crate::args::recovery::AdoptArgs;
+use crate::output::{self, Code, Ended};
+use crate::progress::StatusLines;
+use capstan_meta::state::Restore;
+use capstan_proto::env::{Clock, RealClock};
+use capstan_proto::ids::{GroupId, NodeId};
+use capstan_proto::level::Level;
+use capstan_proto::rpc::v1;
+use capstan_proto::topology::Topology;
+use recovered_state::RecoveredState;
+use serde_json::json;
+use std::time::Duration;
+use survey::Survey;
+
+const LOOK_EVERY: Duration = Duration::from_millis(250);
+
+pub(crate) async fn run(args: AdoptArgs) -> Result<Ended, Ended> {
+    let (ask, mut client) = (&args.ask, connect(&args.ask)?);
+    let present = look(&mut client, ask, |view| view.topology.level >= Level::FIFTH).await?.topology;
+    let group = present.group.filter(|_| present.level >= Level::FIFTH).ok_or_else(|| {
+        Ended::refused("some servers of this group are away, or of an earlier release: see `capstan status`")
+    })?;
+    let level = present.level;
+    let is_restored = present.version.generation > 0;
+    let known = if is_restored { present } else { beginning(&args, &present)? };
+    let mut survey = Survey::take(&args, group, known).await?;
+    let mut recovered = RecoveredState::of(&survey).map_err(Ended::refused)?;
+    let strangers = survey.strangers();
+    let names = Vec::from_iter(strangers.iter().map(|node| survey.newest.address(*node)));
+    if !ask.json {
+        recovered.notes.iter().for_each(output::line);
+        names.iter().for_each(|name| output::line(format!("{name} is to obey group {group}")));
+    }
+    if !args.steps.dry_run {
+        if !is_restored || !strangers.is_empty() {
+            confirm(args.steps, "Is their old meta group gone for good?").await?;
+            if !args.steps.yes {
+                // The answer may have come hours later, and the old group before it.
+                survey = Survey::take(&args, group, survey.newest.topology).await?;
+                RecoveredState::of(&survey).map_err(Ended::refused)?;
+            }
+            bind(&mut client, ask, &survey).await?;
+        }
+        if !is_restored {
+            survey = Survey::take(&args, group, survey.newest.topology).await?;
+            let shown =
+                std::mem::replace(&mut recovered, RecoveredState::of(&survey).map_err(Ended::refused)?);
+            if shown.last != recovered.last || !survey.strangers().is_empty() {
+                return Err(Ended::refused("the nodes know more than a moment ago: say the same again"));
+            }
+            if level < Level::SIXTH {
+                // Meta servers of an earlier release cannot read releases: the keys are kept instead.
+                recovered.last.slot_versions = Default::default();
+            }
+            restore(&mut client, ask, &survey, &recovered).await?;
+        }
+        welcome(&mut client, ask, &survey, group).await?;
+    }
+    if ask.json {
+        let (done, group) = (!args.steps.dry_run, group.to_string());
+        output::json(&json!({ "done": done, "group": group, "adopted": names, "notes": recovered.notes }));
+    }
+    Ok(Ended::Well)
+}
+
+/// The cluster once it is so, or when patience ends.
+async fn look(client: &mut Client, ask: &Ask, is_so: impl Fn(&View) -> bool) -> Result<View, Ended> {
+    let until = RealClock.boot().after(Duration::from_secs(ask.timeout));
+    loop {
+        let view = View::now(client).await?;
+        if is_so(&view) || RealClock.boot() >= until {
+            return Ok(view);
+        }
+        tokio::time::sleep(view.pause(LOOK_EVERY)).await;
+    }
+}
+
+/// What is known of the lost group before any node is asked.
+fn beginning(args: &AdoptArgs, present: &Topology) -> Result<Topology, Ended> {
+    if present.config_epoch.0 > 0 {
+        return Err(Ended::refused(
+            "this meta group is not fresh, it has a cluster: start meta servers on empty folders, and name those with --meta",
+        ));
+    }
+    match &args.backup {
+        Some(dir) => directory::manifest(dir)?.state().ok_or_else(|| {
+            Ended::refused(format!("{} holds no cluster state: name a data node instead", dir.display()))
+        }),
+        None if args.nodes.is_empty() => Err(Ended::usage("name a data node, or a --backup")),
+        None => Ok(Topology::default()),
+    }
+}
+
+async fn bind(client: &mut Client, ask: &Ask, survey: &Survey) -> Result<(), Ended> {
+    let servers = Vec::from_iter(client.members().await?.members.into_iter().map(|member| member.address));
+    survey.bind(ask, &servers.join(",")).await.map_err(|ended| {
+        Ended::refused(format!("{}. Others may be adopted: say the same again, or --without it", ended.why()))
+    })
+}
+
+async fn restore(
+    client: &mut Client,
+    ask: &Ask,
+    survey: &Survey,
+    recovered: &RecoveredState,
+) -> Result<(), Ended> {
+    let restore = Restore { last: recovered.last.clone(), evidence: recovered.notes.join("; ") };
+    let leases_ms = survey.accounts.values().map(|account| account.leases_ms).max().unwrap_or_default();
+    let verb = v1::verb::Verb::Restore(v1::Restoration { leases_ms, ..(&restore).into() });
+    let (request, mut progress) = (request_id(None), StatusLines::new(ask.json));
+    loop {
+        let reply = client.propose(request, &author(), verb.clone()).await?;
+        if reply.rejected_code != "MUSTWAIT" {
+            return reply.done.then_some(()).ok_or_else(|| Ended::refused(reply.rejected_why));
+        }
+        if progress.last().is_empty() {
+            progress.say(&reply.rejected_why);
+        }
+        tokio::time::sleep(survey.newest.pause(LOOK_EVERY)).await;
+    }
+}
+
+/// Waits until all who were found follow the group.
+async fn welcome(client: &mut Client, ask: &Ask, survey: &Survey, group: GroupId) -> Result<(), Ended> {
+    let missed = |view: &View| {
+        let generation = |node: &NodeId| view.reports.get(node).map(|report| report.version.generation);
+        survey.accounts.keys().find(|node| generation(node) != Some(view.topology.version.generation))
+    };
+    let view = look(client, ask, |view| missed(view).is_none()).await?;
+    if let Some(name) = missed(&view).map(|node| view.address(*node)) {
+        let message =
+            format!("the cluster is restored, but {name} has not reached its new group yet: see its log");
+        return Err(Ended::Badly { code: Code::Unknown, message });
+    }
+    if !ask.json {
+        let nodes = output::counted(survey.accounts.len() as u64, "data node");
+        output::line(format!("group {group} leads {nodes}: `capstan check` shows what is left to do"));
+    }
+    Ok(())
+}

@@ -1,0 +1,286 @@
+//! What a lost group has left: the newest state that was found, mended where the nodes' data proves it old. Pure.
+//!
+//! A node that has lived on knows every state that it has acted on. One that has restarted knows only what had reached its disk,
+//! and its data may be further: of a later epoch, or with slots that have moved. To follow the state there would wipe that out.
+//! A log records each slot that its shard acquires or releases before it takes a write there (►25), so nothing has to be guessed.
+
+use super::survey::Survey;
+use crate::admin::peer::Account;
+use crate::output;
+use capstan_proto::ids::{NodeId, ShardId};
+use capstan_proto::level::Level;
+use capstan_proto::migration::{Migration, Way};
+use capstan_proto::slot::{Slot, SlotRange};
+use capstan_proto::topology::{Row, ShardRow, SlotRun, SlotVersion, SlotVersions, Topology};
+use std::collections::{BTreeMap, BTreeSet};
+
+pub(super) struct RecoveredState {
+    pub(super) last: Topology,
+    /// For the operator, and for the history.
+    pub(super) notes: Vec<String>,
+}
+
+impl RecoveredState {
+    pub(super) fn of(survey: &Survey) -> Result<Self, String> {
+        let (view, found) = (&survey.newest, &survey.newest.topology);
+        let mut notes = vec![format!(
+            "the newest cluster state is version {}, with {}: {} of {} answered",
+            found.version,
+            output::counted(found.shards.len() as u64, "shard"),
+            survey.accounts.len(),
+            output::counted(found.nodes.len() as u64, "node"),
+        )];
+        notes.extend(survey.missed().map(|row| {
+            format!(
+                "{} is left out: what only it holds may be lost, and it still obeys whom it did",
+                view.address(row.id)
+            )
+        }));
+        let mut recovered = Self { last: found.clone(), notes };
+        if !survey.is_restored() {
+            objection(survey).map_or(Ok(()), Err)?;
+            found.shards.values().for_each(|shard| recovered.follow_epoch(survey, shard));
+            found.migrations.values().for_each(|migration| recovered.end_migration(survey, migration));
+            recovered.follow_acquisitions(survey);
+        } else {
+            for node in survey.strangers() {
+                let serves = survey.accounts.get(&node).is_some_and(|account| account.has_lease);
+                let (name, how) = (
+                    view.address(node),
+                    if serves { "STILL SERVES under the old group" } else { "comes late" },
+                );
+                recovered.notes.push(format!(
+                    "{name} {how}: if another leads its shard now, it drops what that one lacks"
+                ));
+            }
+        }
+        Ok(recovered)
+    }
+
+    /// A log of a later epoch proves a promotion. Its holder has restarted, so the group chooses among the members anew.
+    fn follow_epoch(&mut self, survey: &Survey, shard: &ShardRow) {
+        let ahead = furthest(survey, shard).filter(|(_, account)| account.position.epoch > shard.epoch);
+        let Some((node, account)) = ahead else { return };
+        let Some(row) = survey.newest.topology.nodes.get(&node) else { return };
+        let replicas =
+            BTreeSet::from_iter(members(shard).filter(|node| *node != row.id)).into_iter().collect();
+        let (primary, incarnation, epoch) = (row.id, row.incarnation, account.position.epoch);
+        self.last.set(Row::Shard(ShardRow { primary, incarnation, epoch, replicas, ..shard.clone() }));
+        let name = survey.newest.address(row.id);
+        self.notes
+            .push(format!("shard {} has failed over since: it goes on from the log of {name}", shard.number));
+    }
+
+    /// A migration that was under way has arrived if the log of either side says so. Otherwise it is undone.
+    fn end_migration(&mut self, survey: &Survey, migration: &Migration) {
+        let found = &survey.newest.topology;
+        let Some(source) = found.shards.get(&migration.id.source) else { return };
+        let name = format!("migration {} of shard {}", migration.id.attempt, source.number);
+        let Some(target) = migration.target.filter(|_| migration.way == Way::Copied) else {
+            return self.notes.push(format!("{name} is undone"));
+        };
+        let (slots, number) = (&migration.slots, found.slot_versions.next(&migration.slots));
+        // All of its slots arrive by one commit, so one that is logged speaks for the others.
+        let has_logged = |shard, move_of: fn(SlotVersion) -> u32| {
+            logged(survey, shard).any(|(slot, version)| move_of(version) == number && migration.has(slot))
+        };
+        if has_logged(source.id, |it| it.released) || has_logged(target, |it| it.acquired) {
+            self.arrive(slots, (source.id, target), number);
+            return self.notes.push(format!("{name} had ended, as the logs show"));
+        }
+        // Without versions in the logs, only nodes that have not restarted can say that it had not ended.
+        let has_log = |shard| found.shards.get(&shard).and_then(|row| furthest(survey, row)).is_some();
+        let knows = |shard| self.knows(survey, shard) || found.level >= Level::SIXTH && has_log(shard);
+        let doubt =
+            if knows(source.id) && knows(target) { "" } else { ": possible loss, if it had ended unseen" };
+        // A target that has logged an acquisition keeps its keys in spite of this release, however late it comes.
+        if knows(source.id) && (knows(target) || found.level >= Level::SIXTH) {
+            SlotVersions::release(target, slots, number).into_iter().for_each(|row| self.last.set(row));
+        }
+        self.notes.push(format!("{name} is undone{doubt}"));
+    }
+
+    /// Slots that a shard's log has acquired by a move that the state does not know are that shard's: the earliest move first.
+    fn follow_acquisitions(&mut self, survey: &Survey) {
+        let mut moves: BTreeMap<(u32, ShardId), BTreeSet<Slot>> = BTreeMap::new();
+        for &shard in survey.newest.topology.shards.keys() {
+            let known = self.last.slot_versions.of(shard);
+            for (slot, version) in
+                logged(survey, shard).filter(|(slot, it)| it.acquired > known.of(*slot).number())
+            {
+                moves.entry((version.acquired, shard)).or_default().insert(slot);
+            }
+        }
+        for ((number, shard), slots) in moves {
+            for &slot in &slots {
+                let from = self.last.owner(slot).unwrap_or(shard);
+                self.arrive(&[SlotRange { first: slot, last: slot }], (from, shard), number);
+            }
+            let (count, to) = (output::counted(slots.len() as u64, "slot"), self.last.shards.get(&shard));
+            self.notes.extend(
+                to.map(|to| format!("shard {} has acquired {count} since, as its log shows", to.number)),
+            );
+        }
+    }
+
+    /// Does what the lost group did when it committed this move.
+    fn arrive(&mut self, slots: &[SlotRange], (from, to): (ShardId, ShardId), number: u32) {
+        let mut rows = self.last.slot_versions.acquire(to, slots, number);
+        if from != to {
+            rows.extend(SlotVersions::release(from, slots, number));
+        }
+        for run in slots {
+            rows.push(Row::Slots(SlotRun { first: run.first, last: run.last, owner: Some(to) }));
+            rows.extend(
+                run.slots().flat_map(|slot| [from, to].map(|shard| Row::Open { slot, shard, mark: None })),
+            );
+        }
+        rows.into_iter().for_each(|row| self.last.set(row));
+    }
+
+    /// Whether a shard has acted on no newer state than was found.
+    fn knows(&self, survey: &Survey, shard: ShardId) -> bool {
+        let primary = self.last.shards.get(&shard).and_then(|shard| survey.accounts.get(&shard.primary));
+        primary.is_some_and(|account| account.has_lived_on)
+    }
+}
+
+/// Why nothing should be restored.
+fn objection(survey: &Survey) -> Option<String> {
+    let found = &survey.newest.topology;
+    if found.shards.is_empty() || survey.accounts.is_empty() {
+        return Some("no node was found that knows of a shard: name another".to_owned());
+    }
+    // What has begun is finished, even if the old group is back.
+    let has_begun = survey.strangers().len() < survey.accounts.len();
+    survey.accounts.iter().find_map(|(node, account)| {
+        let name = survey.newest.address(*node);
+        if account.has_lease && !has_begun {
+            return Some(format!("{name} still has a lease: its meta group lives, or did until a moment ago"));
+        }
+        let holds = account.shard.filter(|_| !account.has_lived_on && !account.filled.is_empty())?;
+        let is_known = found.shards.get(&holds).is_some_and(|shard| {
+            members(shard).any(|member| member == *node) || account.position.epoch <= shard.epoch
+        });
+        (!is_known).then(|| {
+            format!("{name} has data that no cluster state explains, and would drop it: find a node or a --backup that knows more, or say --without {name}")
+        })
+    })
+}
+
+fn members(shard: &ShardRow) -> impl Iterator<Item = NodeId> {
+    shard.replicas.iter().copied().chain([shard.primary])
+}
+
+/// The versions of slots in the longest log of a shard.
+fn logged(survey: &Survey, shard: ShardId) -> impl Iterator<Item = (Slot, SlotVersion)> {
+    let account = survey.newest.topology.shards.get(&shard).and_then(|row| furthest(survey, row));
+    let runs = account.into_iter().flat_map(|(_, account)| &account.versions);
+    runs.flat_map(|(run, version)| run.slots().map(|slot| (slot, *version)))
+}
+
+/// The member with the longest log of a shard.
+fn furthest<'a>(survey: &'a Survey, shard: &ShardRow) -> Option<(NodeId, &'a Account)> {
+    let heard = members(shard).filter_map(|node| Some((node, survey.accounts.get(&node)?)));
+    heard
+        .filter(|(_, it)| it.shard == Some(shard.id) && it.position.epoch.0 > 0)
+        .max_by_key(|(_, it)| it.position)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::admin::fixtures::{self, PRIMARY, REPLICA, SHARD};
+    use capstan_proto::ids::{AttemptId, BatchNumber, GroupId, Position, ShardEpoch};
+    use capstan_proto::migration::MigrationId;
+
+    const OTHER: ShardId = ShardId([8; 20]);
+
+    /// Of a node that has restarted, with these keys.
+    fn account(shard: ShardId, epoch: u64, keys: &[u8]) -> Account {
+        let filled = SlotRange::of(&keys.chunks(1).map(Slot::of_key).collect());
+        let position = Position { epoch: ShardEpoch(epoch), batch: BatchNumber(9) };
+        Account { shard: Some(shard), position, filled, ..Account::default() }
+    }
+
+    fn survey(second: Account) -> Survey {
+        let mut survey = Survey::new(GroupId([2; 16]), scene::well().topology);
+        survey.accounts.extend([(PRIMARY, account(SHARD, 1, b"a")), (REPLICA, second)]);
+        survey
+    }
+
+    #[test]
+    fn a_log_of_a_later_epoch_is_not_made_to_follow_the_old_primary() {
+        let primary = |epoch| {
+            RecoveredState::of(&survey(account(SHARD, epoch, b"a"))).map(|it| it.last.shards[&SHARD].primary)
+        };
+        assert_eq!([1, 2].map(primary), [Ok(PRIMARY), Ok(REPLICA)]);
+    }
+
+    /// Two shards that have restarted. The first owns the slots of "a" and "b", and the second has keys in both.
+    fn two_shards(is_moving: bool) -> Survey {
+        let mut survey = survey(account(OTHER, 1, b"ab"));
+        assert!(RecoveredState::of(&survey).is_err_and(|why| why.contains("no cluster state explains")));
+        let topology = &mut survey.newest.topology;
+        topology.level = Level::SIXTH;
+        let first = ShardRow { replicas: Vec::new(), ..topology.shards[&SHARD].clone() };
+        for shard in [ShardRow { id: OTHER, primary: REPLICA, ..first.clone() }, first] {
+            topology.set(Row::Shard(shard));
+        }
+        let (id, slots) =
+            (MigrationId { source: SHARD, attempt: AttemptId(1) }, survey.accounts[&REPLICA].filled.clone());
+        if is_moving {
+            topology.set(Row::Migration(Migration { id, target: Some(OTHER), slots, way: Way::Copied }));
+        }
+        survey
+    }
+
+    /// A node's log has this version of the slot of "a".
+    fn logs(mut survey: Survey, node: NodeId, released: u32, acquired: u32) -> Survey {
+        let slots = SlotRange { first: Slot::of_key(b"a"), last: Slot::of_key(b"a") };
+        survey.accounts.entry(node).or_default().versions = vec![(slots, SlotVersion { released, acquired })];
+        survey
+    }
+
+    /// For "a" and "b": who owns the slot, and who frees the keys that it had before any move.
+    fn outcome(survey: &Survey) -> [(ShardId, Option<ShardId>); 2] {
+        let last = RecoveredState::of(survey).expect("no objection").last;
+        [b"a", b"b"].map(|key| Slot::of_key(key)).map(|slot| {
+            let frees = |shard: &ShardId| last.slot_versions.of(*shard).of(slot).released > 0;
+            (last.owner(slot).expect("it is owned"), [SHARD, OTHER].into_iter().find(frees))
+        })
+    }
+
+    #[test]
+    fn a_slot_changes_its_owner_only_if_a_log_has_recorded_its_move() {
+        let (stays, arrived, undone) = ((SHARD, None), (OTHER, Some(SHARD)), (SHARD, Some(OTHER)));
+        assert_eq!(outcome(&two_shards(false)), [stays; 2], "keys alone prove nothing, and are kept");
+        assert_eq!(outcome(&logs(two_shards(false), REPLICA, 0, 1)), [arrived, stays]);
+        assert_eq!(outcome(&two_shards(true)), [undone; 2]);
+        assert_eq!(outcome(&logs(two_shards(true), REPLICA, 0, 1)), [arrived; 2]);
+        assert_eq!(outcome(&logs(two_shards(true), PRIMARY, 1, 0)), [arrived; 2]);
+        assert_eq!(
+            outcome(&logs(two_shards(true), REPLICA, 1, 2)),
+            [arrived, undone],
+            "a second, smaller move"
+        );
+    }
+
+    #[test]
+    fn an_unfinished_copy_is_kept_if_nobody_can_say_that_the_source_has_the_keys() {
+        let mut left_out = two_shards(true);
+        left_out.accounts.remove(&PRIMARY);
+        assert_eq!(outcome(&left_out), [(SHARD, None); 2]);
+        let mut without_versions = two_shards(true);
+        without_versions.newest.topology.level = Level::FIFTH;
+        assert_eq!(outcome(&without_versions), [(SHARD, None); 2]);
+    }
+
+    #[test]
+    fn nodes_with_leases_are_taken_from_their_group_only_to_finish_what_has_begun() {
+        let mut survey = survey(Account { has_lease: true, ..Account::default() });
+        assert!(RecoveredState::of(&survey).is_err_and(|why| why.contains("still has a lease")));
+        survey.accounts.entry(PRIMARY).or_default().adopter = Some(survey.group);
+        assert!(RecoveredState::of(&survey).is_ok());
+    }
+}

@@ -1,0 +1,132 @@
+//! Every data node that can be found is asked: those that are named, and all that the newest state so far knows of.
+//!
+//! A member of a shard that does not answer may know or hold more than all others: only the operator can do without it.
+
+use crate::admin::peer::{Account, PEER_PORT_OFFSET, Peer, Request};
+use crate::admin::view::{View, address};
+use crate::args::common::Ask;
+use crate::args::recovery::AdoptArgs;
+use crate::output::Ended;
+use capstan_meta::planner::disks::is_given_up;
+use capstan_proto::ids::{GroupId, NodeId};
+use capstan_proto::topology::{Addresses, NodeRow, Topology};
+use std::collections::BTreeMap;
+
+pub(super) struct Survey {
+    /// Who adopts.
+    pub(super) group: GroupId,
+    pub(super) newest: View,
+    /// Of the nodes in that state that have answered.
+    pub(super) accounts: BTreeMap<NodeId, Account>,
+    /// Where they have.
+    places: BTreeMap<NodeId, Addresses>,
+}
+
+impl Survey {
+    pub(super) fn new(group: GroupId, topology: Topology) -> Self {
+        let newest = View { topology, ..View::default() };
+        Self { group, newest, accounts: BTreeMap::new(), places: BTreeMap::new() }
+    }
+
+    pub(super) async fn take(args: &AdoptArgs, group: GroupId, known: Topology) -> Result<Self, Ended> {
+        let (mut survey, mut named) = (Self::new(group, known), Vec::new());
+        for name in args.nodes.iter().filter(|name| !args.without.contains(name)) {
+            let at =
+                addresses(name).ok_or_else(|| Ended::usage(format!("'{name}' is no HOST:PORT of a node")))?;
+            named.push((name, survey.hear(&args.ask, &at, None).await?));
+        }
+        // By address too: a newer state may know a better one.
+        let mut failed = BTreeMap::new();
+        let key = |row: &NodeRow| (row.id, address(&row.addresses));
+        let is_wanted = |row: &&NodeRow| !args.without.contains(&key(row).1);
+        loop {
+            let next = survey.absent().filter(is_wanted).find(|row| !failed.contains_key(&key(row))).cloned();
+            let Some(row) = next else { break };
+            if let Err(ended) = survey.hear(&args.ask, &row.addresses, Some(row.id)).await {
+                failed.insert(key(&row), ended);
+            }
+        }
+        let nodes = &survey.newest.topology.nodes;
+        if let Some((name, _)) = named.iter().find(|(_, node)| !nodes.contains_key(node)) {
+            return Err(Ended::refused(format!(
+                "{name} is no node of the newest cluster state that was found"
+            )));
+        }
+        survey.accounts.retain(|node, _| nodes.contains_key(node));
+        let missed = Vec::from_iter(survey.missed().filter_map(|row| failed.get_key_value(&key(row))));
+        match missed.first().filter(|_| !survey.is_restored()) {
+            None => Ok(survey),
+            Some((_, ended)) => {
+                let names = Vec::from_iter(missed.iter().map(|((_, name), _)| name.as_str())).join(",");
+                Err(Ended::refused(format!("{}. Start what is down, or say --without {names}", ended.why())))
+            }
+        }
+    }
+
+    async fn hear(&mut self, ask: &Ask, at: &Addresses, expected: Option<NodeId>) -> Result<NodeId, Ended> {
+        let (mut peer, newest) = (reach(ask, at, expected).await?, &self.newest.topology);
+        let reply = peer.call(&Request::Account(newest.version)).await?;
+        let refused = |why| Ended::refused(format!("{} {why}", peer.name));
+        let (account, news) = Account::read(&reply).ok_or_else(|| refused("is of another release"))?;
+        let (theirs, ours) = (account.version.generation, newest.version.generation);
+        let is_foreign = account.group.zip(newest.group).is_some_and(|(theirs, ours)| theirs != ours);
+        if is_foreign && (theirs == ours || theirs > ours && self.is_restored()) {
+            return Err(refused(
+                "belongs to another cluster, or to another group that has restored this one",
+            ));
+        }
+        if account.group == Some(self.group) && !self.is_restored() {
+            return Err(refused("knows only the fresh group: name a node of the lost one"));
+        }
+        if let Some(news) = news {
+            self.newest.topology = news;
+        }
+        self.accounts.insert(peer.greeting.node, account);
+        self.places.insert(peer.greeting.node, at.clone());
+        Ok(peer.greeting.node)
+    }
+
+    pub(super) fn is_restored(&self) -> bool {
+        self.newest.topology.group == Some(self.group)
+    }
+
+    fn absent(&self) -> impl Iterator<Item = &NodeRow> {
+        self.newest.topology.nodes.values().filter(|row| !self.accounts.contains_key(&row.id))
+    }
+
+    /// Those who have not answered, and may hold data.
+    pub(super) fn missed(&self) -> impl Iterator<Item = &NodeRow> {
+        self.absent().filter(|row| row.shard.is_some() && !is_given_up(&self.newest.topology, row))
+    }
+
+    /// Those who have answered, and do not obey the group yet.
+    pub(super) fn strangers(&self) -> Vec<NodeId> {
+        let others = self.accounts.iter().filter(|(_, it)| it.adopter.or(it.group) != Some(self.group));
+        others.map(|(node, _)| *node).collect()
+    }
+
+    /// They obey it from now on.
+    pub(super) async fn bind(&self, ask: &Ask, servers: &str) -> Result<(), Ended> {
+        let obey = Request::Obey(self.group, servers.to_owned());
+        for (node, at) in self.strangers().iter().filter_map(|node| self.places.get_key_value(node)) {
+            reach(ask, at, Some(*node)).await?.call(&obey).await?;
+        }
+        Ok(())
+    }
+}
+
+async fn reach(ask: &Ask, at: &Addresses, expected: Option<NodeId>) -> Result<Peer, Ended> {
+    let peer = Peer::at(ask, at).await?;
+    match expected.is_none_or(|node| node == peer.greeting.node) {
+        true => Ok(peer),
+        false => Err(Ended::refused(format!("{} is not the node that it was", peer.name))),
+    }
+}
+
+fn addresses(text: &str) -> Option<Addresses> {
+    let (text, peer) = text.split_once('@').map_or((text, None), |(text, peer)| (text, Some(peer)));
+    let (host, port) = text.rsplit_once(':')?;
+    let (ip, port) = (host.trim_matches(['[', ']']).to_owned(), port.parse::<u16>().ok()?);
+    let peer_port = peer.map_or(port.checked_add(PEER_PORT_OFFSET), |peer| peer.parse().ok())?;
+    Some(Addresses { ip, port, peer_port, ..Addresses::default() })
+}

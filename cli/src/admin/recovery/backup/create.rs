@@ -1,0 +1,121 @@
+//! `capstan backup create`: all primaries are copied until each is level with its log, stand still together, and give the rest up
+//! to there. Each vouches for its own slots under its own lease, so a failover or a migration ends a try and cannot spoil it.
+
+use super::directory::Draft;
+use super::manifest::{Data, Manifest};
+use super::summary::tell;
+use crate::admin::client::connect;
+use crate::admin::health::unfinished_restore;
+use crate::admin::peer::{self, Peer, Reply, Request, round};
+use crate::admin::view::View;
+use crate::args::common::Ask;
+use crate::args::recovery::TakeArgs;
+use crate::output::{self, Ended};
+use crate::progress::{Meter, StatusLines};
+use capstan_proto::env::{Clock, RealClock};
+use serde_json::json;
+use std::time::Duration;
+
+/// A backup begins so often at most.
+const TRIES_MAX: u32 = 5;
+/// What has ended a try is in the cluster state after so long.
+const NEWS_TAKE: Duration = Duration::from_secs(1);
+/// For how long primaries wait for each other, hold after hold.
+const HOLD_LIMITS_MS: [u64; 6] = [50, 100, 250, 500, 1000, 1000];
+
+pub(super) async fn run(args: &TakeArgs, ask: &Ask) -> Result<(), Ended> {
+    let mut draft = Draft::begin(&args.dir)?;
+    let taken = take(args, ask, &mut draft).await;
+    let (manifest, held) =
+        taken.map_err(|ended| Ended::refused(format!("no backup was made: {}", ended.why())))?;
+    draft.finish(&manifest).await?;
+    let held_ms = held.map(|held| held.as_secs_f64() * 1000.0);
+    let waited = held_ms.map(|ms| format!("; clients waited {ms:.1} ms at most")).unwrap_or_default();
+    tell(
+        &manifest,
+        &format!("is in {}{waited}", args.dir.display()),
+        json!({ "held_ms": held_ms }),
+        ask.json,
+    );
+    Ok(())
+}
+
+/// A backup, and for how long it held clients.
+type Taken = (Manifest, Option<Duration>);
+
+async fn take(args: &TakeArgs, ask: &Ask, draft: &mut Draft) -> Result<Taken, Ended> {
+    let (mut client, mut tries) = (connect(ask)?, 1);
+    if args.topology_only {
+        return Ok((Manifest::of(&View::now(&mut client).await?, RealClock.wall()), None));
+    }
+    loop {
+        let view = peer::at_rest(&mut client, ask).await?;
+        if let Some(found) = unfinished_restore(&view).filter(|_| tries == 1) {
+            StatusLines::new(ask.json)
+                .say(&format!("warning: this backup will hold a mixture, as {}", found.what));
+        }
+        let ended = match copy(ask, &view, draft).await {
+            Err(ended) if tries < TRIES_MAX => ended,
+            taken => return taken,
+        };
+        tokio::time::sleep(NEWS_TAKE).await;
+        StatusLines::new(ask.json).say(&format!("{}; beginning again", ended.why()));
+        tries += 1;
+    }
+}
+
+/// From the primary of each shard that has slots.
+async fn copy(ask: &Ask, view: &View, draft: &mut Draft) -> Result<Taken, Ended> {
+    let mut peers = peer::primaries(ask, view).await?;
+    let mut manifest = Manifest::of(view, RealClock.wall());
+    let shards: Vec<_> = manifest.shards.iter_mut().filter(|shard| !shard.slots.is_empty()).collect();
+    draft.open(shards.iter().map(|shard| shard.number))?;
+    for (peer, shard) in peers.iter_mut().zip(&shards) {
+        peer.call(&Request::Copy(shard.slots.clone())).await?;
+    }
+    let mut meter = Meter::new("copied", peers.iter().map(|peer| peer.greeting.keys).sum(), ask.json);
+    until_level(&mut peers, draft, &mut meter).await?;
+    let (cut, longest) = cut(&mut peers).await?;
+    manifest.taken = output::time(RealClock.wall().0);
+    let mut data = until_level(&mut peers, draft, &mut meter).await?;
+    data.iter_mut().zip(cut).for_each(|(data, cut)| data.keys = cut.keys);
+    shards.into_iter().zip(data).for_each(|(shard, data)| shard.data = Some(data));
+    Ok((manifest, Some(longest)))
+}
+
+/// Who is level goes on following his log until all are. One reply is in memory at a time.
+async fn until_level(peers: &mut [Peer], draft: &mut Draft, meter: &mut Meter) -> Result<Vec<Data>, Ended> {
+    loop {
+        for peer in &mut *peers {
+            peer.ask(&Request::Next, &[]).await?;
+        }
+        let (mut all, mut are_level) = (Vec::new(), true);
+        for (place, peer) in peers.iter_mut().enumerate() {
+            let Reply { done, keys, position, load, .. } = peer.reply().await?;
+            let file = draft.append(place, &load).await?;
+            all.push(Data { from: peer.name.clone(), position: position.to_string(), keys, file });
+            are_level &= done;
+        }
+        if are_level {
+            return Ok(all);
+        }
+        meter.at(all.iter().map(|data| data.keys).sum());
+    }
+}
+
+/// What each held while all stood still, and the longest that any did.
+async fn cut(peers: &mut [Peer]) -> Result<(Vec<Reply>, Duration), Ended> {
+    let mut longest = Duration::ZERO;
+    for limit in HOLD_LIMITS_MS.map(Duration::from_millis) {
+        let began = RealClock.boot();
+        let cut = round(peers, &Request::Hold(limit)).await?;
+        let lasted = round(peers, &Request::Go).await?;
+        longest = longest.max(RealClock.boot().since(began));
+        if lasted.iter().all(|reply| reply.done) {
+            return Ok((cut, longest));
+        }
+    }
+    Err(Ended::refused(
+        "the primaries never stood still together: long commands (SLOWLOG), or a slow network",
+    ))
+}

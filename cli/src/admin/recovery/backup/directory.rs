@@ -1,0 +1,164 @@
+//! A backup on disk: a file of blocks for each shard, and the manifest. That is called `unfinished` until all is synced, so a
+//! folder with a `manifest` was whole once. Only its owner can read any of it.
+
+use super::manifest::{Data, Manifest, Tally};
+use crate::admin::peer::wire;
+use crate::output::Ended;
+use capstan_proto::slot::Slot;
+use std::fmt::Display;
+use std::fs;
+use std::io::{self, Write};
+use std::os::unix::fs::OpenOptionsExt;
+use std::path::{Path, PathBuf};
+use tokio::fs::File;
+use tokio::io::{AsyncWriteExt, BufReader, BufWriter};
+
+const MANIFEST: &str = "manifest";
+const UNFINISHED: &str = "unfinished";
+
+fn file_of(dir: &Path, shard: u32) -> PathBuf {
+    dir.join(format!("shard-{shard}"))
+}
+
+fn at<E: Display>(path: &Path) -> impl Fn(E) -> Ended {
+    move |why| Ended::refused(format!("{}: {why}", path.display()))
+}
+
+fn create(path: &Path) -> Result<fs::File, Ended> {
+    fs::File::options().write(true).create_new(true).mode(0o600).open(path).map_err(at(path))
+}
+
+/// The backups in a folder, itself included, finished or not.
+pub(super) fn all_in(dir: &Path) -> Result<Vec<PathBuf>, Ended> {
+    let inside = fs::read_dir(dir).map_err(at(dir))?.flatten().map(|entry| entry.path());
+    let mut all: Vec<PathBuf> = inside.chain([dir.to_owned()]).collect();
+    all.retain(|dir| dir.join(MANIFEST).exists() || dir.join(UNFINISHED).exists());
+    all.sort();
+    Ok(all)
+}
+
+/// The manifest of a backup whose files are all there, as long as they were.
+pub(crate) fn manifest(dir: &Path) -> Result<Manifest, Ended> {
+    if dir.join(UNFINISHED).exists() {
+        return Err(at(dir)("unfinished: it is being written, or was given up and can be removed"));
+    }
+    let path = dir.join(MANIFEST);
+    let manifest = Manifest::read(&fs::read_to_string(&path).map_err(at(&path))?).map_err(at(&path))?;
+    for (shard, data) in manifest.files() {
+        let path = file_of(dir, shard);
+        let bytes = fs::metadata(&path).map_err(at(&path))?.len();
+        if bytes != data.file.bytes {
+            return Err(at(&path)(format!(
+                "it is damaged: it has {bytes} bytes, and had {}",
+                data.file.bytes
+            )));
+        }
+    }
+    Ok(manifest)
+}
+
+/// A backup in the making. Dropped, its files are removed.
+pub(super) struct Draft {
+    dir: PathBuf,
+    manifest: fs::File,
+    files: Vec<(PathBuf, BufWriter<File>, Tally)>,
+}
+
+impl Draft {
+    pub(super) fn begin(dir: &Path) -> Result<Self, Ended> {
+        fs::create_dir_all(dir).map_err(at(dir))?;
+        // The root of a fresh volume holds `lost+found`.
+        if fs::read_dir(dir)
+            .map_err(at(dir))?
+            .any(|entry| !entry.is_ok_and(|it| it.file_name() == "lost+found"))
+        {
+            return Err(at(dir)("it is not empty: give each backup a folder of its own"));
+        }
+        Ok(Self { dir: dir.to_owned(), manifest: create(&dir.join(UNFINISHED))?, files: Vec::new() })
+    }
+
+    /// Empty files for these shards, in the place of any before.
+    pub(super) fn open(&mut self, shards: impl IntoIterator<Item = u32>) -> Result<(), Ended> {
+        self.files.drain(..).try_for_each(|(path, ..)| fs::remove_file(&path).map_err(at(&path)))?;
+        for path in shards.into_iter().map(|shard| file_of(&self.dir, shard)) {
+            let file = BufWriter::new(create(&path)?.into());
+            self.files.push((path, file, Tally::default()));
+        }
+        Ok(())
+    }
+
+    /// Appends effects to the so-manieth file, and says what that holds then.
+    pub(super) async fn append(&mut self, place: usize, load: &[u8]) -> Result<Tally, Ended> {
+        let (path, file, tally) = &mut self.files[place];
+        if !load.is_empty() {
+            tally.add(load, wire::write_block(file, load).await.map_err(at(path))?);
+        }
+        Ok(*tally)
+    }
+
+    pub(super) async fn finish(mut self, manifest: &Manifest) -> Result<(), Ended> {
+        for (path, file, _) in &mut self.files {
+            file.flush().await.map_err(at(path))?;
+            file.get_ref().sync_all().await.map_err(at(path))?;
+        }
+        self.seal(manifest).map_err(at(&self.dir))
+    }
+
+    fn seal(&mut self, manifest: &Manifest) -> io::Result<()> {
+        self.manifest.write_all(manifest.write()?.as_bytes())?;
+        self.manifest.sync_all()?;
+        let folder = fs::File::open(&self.dir)?;
+        folder.sync_all()?;
+        fs::rename(self.dir.join(UNFINISHED), self.dir.join(MANIFEST))?;
+        self.files.clear();
+        folder.sync_all()?;
+        // The folder may be new itself, and lie in one that is not ours to read.
+        fs::File::open(self.dir.join("..")).map_or(Ok(()), |above| above.sync_all())
+    }
+}
+
+impl Drop for Draft {
+    fn drop(&mut self) {
+        // What cannot be removed stays marked.
+        if self.open([]).is_ok() {
+            let _ = fs::remove_file(self.dir.join(UNFINISHED));
+        }
+    }
+}
+
+/// A shard's file, checked as it is read.
+pub(super) struct Reader {
+    path: PathBuf,
+    file: BufReader<File>,
+    read: Tally,
+    whole: Tally,
+}
+
+impl Reader {
+    pub(super) async fn all(dir: &Path, manifest: &Manifest) -> Result<Vec<Self>, Ended> {
+        let mut all = Vec::new();
+        for (shard, data) in manifest.files() {
+            all.push(Self::of(dir, shard, data).await?);
+        }
+        Ok(all)
+    }
+
+    pub(super) async fn of(dir: &Path, shard: u32, data: &Data) -> Result<Self, Ended> {
+        let path = file_of(dir, shard);
+        let file = BufReader::new(File::open(&path).await.map_err(at(&path))?);
+        Ok(Self { path, file, read: Tally::default(), whole: data.file })
+    }
+
+    /// Shows the effects of the next block. False: there is none, and the file is what the manifest says.
+    pub(super) async fn next(&mut self, each: impl FnMut(Slot, &[u8])) -> Result<bool, Ended> {
+        let offset = self.read.bytes;
+        if offset >= self.whole.bytes {
+            let foreign = "it is damaged, or belongs to another backup";
+            return (self.read == self.whole).then_some(false).ok_or(foreign).map_err(at(&self.path));
+        }
+        let damaged = |why| at(&self.path)(format!("it is damaged in the block at offset {offset}: {why}"));
+        let (block, sum) = wire::read_block(&mut self.file, self.whole.longest).await.map_err(damaged)?;
+        self.read.add(&block, sum);
+        wire::each_effect(&block, each).map(|()| true).map_err(damaged)
+    }
+}

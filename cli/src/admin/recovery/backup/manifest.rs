@@ -1,0 +1,153 @@
+//! What a backup says of itself: a line with version and checksum, then JSON (docs/formats.md). Pure.
+
+use crate::admin::peer::slots_of;
+use crate::admin::view::View;
+use crate::output;
+use capstan_node::cluster::saved;
+use capstan_proto::env::UnixMs;
+use capstan_proto::slot::{SLOTS, SlotRange};
+use capstan_proto::topology::{ShardRow, Topology};
+use serde::{Deserialize, Serialize};
+use std::collections::BTreeMap;
+
+const BEGINNING: &str = "capstan backup 1 ";
+
+#[derive(Debug, Serialize, Deserialize)]
+pub(crate) struct Manifest {
+    /// The time of the cut, on the verb's machine.
+    pub(super) taken: String,
+    pub(super) software: String,
+    pub(super) group: Option<String>,
+    pub(super) version: String,
+    /// The whole cluster state as a node keeps it, in hex.
+    #[serde(default)]
+    pub(super) state: String,
+    /// Those that somebody has set.
+    pub(super) settings: BTreeMap<String, String>,
+    pub(super) shards: Vec<Shard>,
+    /// Made of another backup and the logs: it need not be a cut, and its keys were counted while they changed.
+    #[serde(default)]
+    pub(super) until: Option<Until>,
+}
+
+#[derive(Debug, Serialize, Deserialize)]
+pub(super) struct Until {
+    /// When the other one was taken.
+    pub(super) from: String,
+    /// All that was acknowledged before this time is in it.
+    pub(super) complete: String,
+}
+
+#[derive(Debug, Serialize, Deserialize)]
+pub(super) struct Shard {
+    pub(super) number: u32,
+    pub(super) id: String,
+    pub(super) slots: Vec<SlotRange>,
+    /// Their addresses, the primary's first.
+    pub(super) nodes: Vec<String>,
+    /// None without slots, and in a backup of the topology.
+    pub(super) data: Option<Data>,
+}
+
+/// What a shard's file holds.
+#[derive(Debug, Clone, Default, Serialize, Deserialize)]
+pub(super) struct Data {
+    /// The node that gave it.
+    pub(super) from: String,
+    pub(super) position: String,
+    pub(super) keys: u64,
+    pub(super) file: Tally,
+}
+
+/// Tells a file from one whose blocks are all sound, and others or in another order.
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub(super) struct Tally {
+    pub(super) bytes: u64,
+    pub(super) longest: u64,
+    checksum: u32,
+}
+
+impl Tally {
+    pub(super) fn add(&mut self, block: &[u8], sum: u32) {
+        self.bytes += (size_of::<u64>() + size_of::<u32>() + block.len()) as u64;
+        self.longest = self.longest.max(block.len() as u64);
+        self.checksum = crc32c::crc32c_append(self.checksum, &sum.to_le_bytes());
+    }
+}
+
+impl Manifest {
+    /// Of the topology only.
+    pub(super) fn of(view: &View, now: UnixMs) -> Self {
+        let shard = |row: &ShardRow| Shard {
+            number: row.number,
+            id: row.id.to_string(),
+            slots: slots_of(view, row.id),
+            nodes: [&row.primary].into_iter().chain(&row.replicas).map(|node| view.address(*node)).collect(),
+            data: None,
+        };
+        Self {
+            taken: output::time(now.0),
+            software: capstan_node::CAPSTAN_VERSION.to_owned(),
+            group: view.topology.group.map(|group| group.to_string()),
+            version: view.topology.version.to_string(),
+            state: saved::write(&view.topology).iter().flatten().map(|byte| format!("{byte:02x}")).collect(),
+            settings: view
+                .topology
+                .changed_settings()
+                .map(|(name, value)| (name.clone(), value.clone()))
+                .collect(),
+            shards: view.shards().into_iter().map(shard).collect(),
+            until: None,
+        }
+    }
+
+    pub(super) fn write(&self) -> serde_json::Result<String> {
+        let body = serde_json::to_string_pretty(self)? + "\n";
+        Ok(format!("{BEGINNING}{:08x}\n{body}", crc32c::crc32c(body.as_bytes())))
+    }
+
+    pub(super) fn read(text: &str) -> Result<Self, String> {
+        let parts = text.strip_prefix(BEGINNING).and_then(|rest| rest.split_once('\n'));
+        let (sum, body) = parts.ok_or("it is damaged, or was written by a later capstan")?;
+        if sum != format!("{:08x}", crc32c::crc32c(body.as_bytes())) {
+            return Err("it is damaged: its checksum does not fit".to_owned());
+        }
+        let read: Self = serde_json::from_str(body).map_err(|why| why.to_string())?;
+        let are_slots = read.slots().all(|run| run.first <= run.last && run.last.number() < SLOTS);
+        are_slots.then_some(read).ok_or_else(|| "it names slots that do not exist".to_owned())
+    }
+
+    pub(crate) fn state(&self) -> Option<Topology> {
+        let byte = |at| u8::from_str_radix(self.state.get(at..at + 2)?, 16).ok();
+        let bytes: Vec<u8> = (0..self.state.len()).step_by(2).map(byte).collect::<Option<_>>()?;
+        Some(saved::read(&bytes).ok()?.topology)
+    }
+
+    pub(super) fn slots(&self) -> impl Iterator<Item = &SlotRange> {
+        self.shards.iter().flat_map(|shard| &shard.slots)
+    }
+
+    pub(super) fn files(&self) -> impl Iterator<Item = (u32, &Data)> {
+        self.shards.iter().filter_map(|shard| Some((shard.number, shard.data.as_ref()?)))
+    }
+
+    /// None in a backup of the topology.
+    pub(super) fn keys(&self) -> Option<u64> {
+        self.files().map(|(_, data)| data.keys).reduce(u64::saturating_add)
+    }
+
+    pub(super) fn bytes(&self) -> u64 {
+        self.files().map(|(_, data)| data.file.bytes).fold(0, u64::saturating_add)
+    }
+
+    pub(super) fn contents(&self) -> String {
+        let shards = output::counted(self.shards.len() as u64, "shard");
+        match self.keys() {
+            Some(keys) => {
+                let about = if self.until.is_some() { "about " } else { "" };
+                format!("{shards}, {about}{}, {}", output::counted(keys, "key"), output::bytes(self.bytes()))
+            }
+            None => format!("{shards}, topology only"),
+        }
+    }
+}

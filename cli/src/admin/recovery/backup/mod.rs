@@ -1,0 +1,57 @@
+//! `capstan backup` (decision 0024).
+//!
+//! [`create`] and [`restore`] work in rounds, each a bounded step on every primary's peer port. A backup is a [`directory`] with
+//! a [`manifest`]. `list` and `verify`, which only read one, are here.
+
+mod create;
+pub(super) mod directory;
+mod manifest;
+mod replicas;
+mod restore;
+mod shape;
+mod summary;
+mod unfinished;
+mod until;
+
+use crate::args::recovery::{BackupArgs, BackupCommand};
+use crate::output::{self, Ended};
+
+use serde_json::json;
+use std::path::Path;
+use summary::{check, tell};
+
+pub(super) async fn run(BackupArgs { command, ask }: BackupArgs) -> Result<Ended, Ended> {
+    match command {
+        BackupCommand::Create(args) => create::run(&args, &ask).await?,
+        BackupCommand::List { dir } => list(&dir, ask.json)?,
+        BackupCommand::Verify { dir } => verify(&dir, ask.json).await?,
+        BackupCommand::Restore(args) => restore::run(&args, &ask).await?,
+        BackupCommand::AcceptPartial(steps) => unfinished::accept(steps, &ask).await?,
+    }
+    Ok(Ended::Well)
+}
+
+fn list(dir: &Path, json: bool) -> Result<(), Ended> {
+    let found =
+        directory::all_in(dir)?.into_iter().map(|dir| (directory::manifest(&dir), dir.display().to_string()));
+    if json {
+        output::json(&Vec::from_iter(found.map(|(read, dir)| match read {
+            Ok(manifest) => json!({ "dir": dir, "keys": manifest.keys(), "backup": manifest }),
+            Err(ended) => json!({ "dir": dir, "error": ended.why() }),
+        })));
+        return Ok(());
+    }
+    let rows = found.map(|(read, dir)| match read {
+        Ok(manifest) => vec![dir, manifest.taken.clone(), manifest.contents()],
+        Err(ended) => vec![dir, "-".to_owned(), ended.why().to_owned()],
+    });
+    output::table(&["BACKUP", "TAKEN", "WHAT"], rows);
+    Ok(())
+}
+
+async fn verify(dir: &Path, json: bool) -> Result<(), Ended> {
+    let manifest = directory::manifest(dir)?;
+    check(dir, &manifest, json).await?;
+    tell(&manifest, "is whole", json!({}), json);
+    Ok(())
+}

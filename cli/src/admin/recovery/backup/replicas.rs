@@ -1,0 +1,64 @@
+//! The replicas' part in a restore: it does not begin if one would stall it, and is not over before each has all of it for good.
+
+use crate::admin::client::Client;
+use crate::admin::peer::{LOOK_EVERY, Peer, Request, owners};
+use crate::admin::view::View;
+use crate::args::common::Ask;
+use crate::output::{Code, Ended};
+use crate::progress::StatusLines;
+use capstan_proto::env::{Boot, Clock, RealClock};
+use capstan_proto::ids::{Position, ShardId};
+use capstan_proto::topology::NodeRow;
+
+fn living(view: &View, shard: ShardId) -> impl Iterator<Item = &NodeRow> {
+    let replicas = view.topology.shards.get(&shard).into_iter().flat_map(|shard| &shard.replicas);
+    replicas.filter_map(|node| view.topology.nodes.get(node)).filter(|row| !row.dead)
+}
+
+/// Each step waits for whoever may be promoted (►22).
+pub(super) async fn are_there(ask: &Ask, view: &View) -> Result<(), Ended> {
+    for row in owners(view).iter().flat_map(|shard| living(view, shard.id)).filter(|row| row.whole) {
+        let absent = |ended: Ended| {
+            Ended::refused(format!("{}. Start that replica, or say `capstan lost`", ended.why()))
+        };
+        Peer::of(ask, view, row.id).await.map_err(absent)?;
+    }
+    Ok(())
+}
+
+/// Returns when all that run may be promoted, and have their shard's log up to its end here, synced where they keep one.
+pub(super) async fn have(
+    client: &mut Client,
+    ask: &Ask,
+    ends: &[(ShardId, Position)],
+    until: Boot,
+) -> Result<(), Ended> {
+    let mut progress = StatusLines::new(ask.json);
+    for &(shard, end) in ends {
+        while let Err(ended) = all_have(client, ask, shard, end).await {
+            if RealClock.boot() >= until {
+                let message = format!(
+                    "the primaries have all of the backup, and not every replica yet (`capstan check`): {}",
+                    ended.why()
+                );
+                return Err(Ended::Badly { code: Code::Unknown, message });
+            }
+            progress.say(ended.why());
+            tokio::time::sleep(LOOK_EVERY).await;
+        }
+    }
+    Ok(())
+}
+
+async fn all_have(client: &mut Client, ask: &Ask, shard: ShardId, end: Position) -> Result<(), Ended> {
+    let view = View::now(client).await?;
+    // The primary may be another by now.
+    let primary = view.topology.shards.get(&shard).map(|shard| shard.primary);
+    for row in living(&view, shard).chain(primary.and_then(|node| view.topology.nodes.get(&node))) {
+        let is_in_sync = row.whole || Some(row.id) == primary;
+        let has = is_in_sync && Peer::of(ask, &view, row.id).await?.call(&Request::Sync(end)).await?.done;
+        let what = if is_in_sync { "is waited for" } else { "is being copied to" };
+        has.then_some(()).ok_or_else(|| Ended::refused(format!("{} {what}", view.address(row.id))))?;
+    }
+    Ok(())
+}

@@ -1,0 +1,230 @@
+//! `capstan backup restore`: settings, the shape if there is none, and each effect to the primary that has its slot now.
+//!
+//! No key changes before the whole backup was read, checked and built up beside the data, and has as many keys as at its cut.
+
+use super::directory::{self, Reader};
+use super::manifest::Manifest;
+use super::summary::{check, tell};
+use super::{replicas, shape, unfinished, until};
+use crate::admin::client::{Client, connect};
+use crate::admin::peer::{self, Peer, Present, Request, owners, round, slots_of};
+use crate::admin::view::{Role, View};
+use crate::admin::{admission, change, prompt};
+use crate::args::common::{Ask, WithKeys};
+use crate::args::recovery::RestoreArgs;
+use crate::output::{self, Code, Ended};
+use crate::progress::{Meter, StatusLines};
+use capstan_proto::env::{Clock, RealClock};
+use capstan_proto::ids::{Position, ShardId};
+use capstan_proto::rpc::v1;
+use capstan_proto::rpc::v1::verb::Verb;
+use capstan_proto::slot::{SLOTS, SlotRange};
+use serde_json::json;
+use std::time::Duration;
+
+/// Effects are sent on when so many bytes of them were read.
+const ROUND_BYTES: u64 = 16 << 20;
+
+pub(super) async fn run(args: &RestoreArgs, ask: &Ask) -> Result<(), Ended> {
+    let Some(time) = args.until else { return restore(args, ask).await };
+    let dir = until::backup(args, time, &View::now(&mut connect(ask)?).await?, ask).await?;
+    restore(&RestoreArgs { dir, keep_settings: true, ..args.clone() }, ask).await
+}
+
+async fn restore(args: &RestoreArgs, ask: &Ask) -> Result<(), Ended> {
+    let (manifest, mut client) = (directory::manifest(&args.dir)?, connect(ask)?);
+    let view = View::now(&mut client).await?;
+    let joining = shape::joining(&manifest, &view);
+    let view = admission::known(&mut client, view, &joining, ask).await?;
+    let (requests, mut said) = plan(&manifest, &view, args)?;
+    let keys = manifest.keys().filter(|_| !args.topology_only);
+    if let Some(keys) = keys {
+        let there = consent(&peer::primaries(ask, &view).await?, args)?;
+        said.extend(
+            args.replace
+                .then(|| format!("all that the cluster holds is removed: {}", output::counted(there, "key"))),
+        );
+        said.push(format!("it gets the {} of {}", output::counted(keys, "key"), manifest.taken));
+        said.extend(
+            manifest.until.iter().map(|it| format!("with all that was acknowledged before {}", it.complete)),
+        );
+    }
+    said.iter().for_each(|line| StatusLines::new(ask.json).say(line));
+    if args.steps.dry_run {
+        if keys.is_some() {
+            check(&args.dir, &manifest, ask.json).await?;
+        }
+        tell(
+            &manifest,
+            "would be restored; nothing was done",
+            json!({ "done": false, "steps": said }),
+            ask.json,
+        );
+        return Ok(());
+    }
+    prompt::confirm(args.steps, "Restore this backup?").await?;
+    let changed = if requests.is_empty() {
+        "nothing was changed"
+    } else {
+        "settings and shape are as shown, and no key was changed"
+    };
+    if keys.is_some() && !requests.is_empty() {
+        check(&args.dir, &manifest, ask.json).await?;
+    }
+    for verb in requests {
+        change::ask(&mut client, None, verb).await?;
+    }
+    if let Some(keys) = keys {
+        restore_keys(&mut client, (&manifest, keys), args, ask, changed).await?;
+    }
+    let what = if keys.is_some() { "is restored" } else { "is restored, without keys" };
+    tell(&manifest, what, json!({ "done": true, "steps": said }), ask.json);
+    Ok(())
+}
+
+/// `changed` says what a failure leaves behind before the first key is replaced.
+async fn restore_keys(
+    client: &mut Client,
+    (manifest, keys): (&Manifest, u64),
+    args: &RestoreArgs,
+    ask: &Ask,
+    changed: &str,
+) -> Result<(), Ended> {
+    let began = RealClock.boot();
+    let sent = send(client, manifest, args, ask).await;
+    let unchanged = |ended: Ended| Ended::refused(format!("{changed}: {}", ended.why()));
+    let mut peers = sent.map_err(unchanged)?;
+    unfinished::begin(client, manifest).await.map_err(unchanged)?;
+    let ends = put(&mut peers, args, Meter::new("in place", keys, ask.json)).await.map_err(|ended| {
+        Ended::Badly {
+            code: Code::Unknown,
+            message: format!(
+                "{}. A part may be restored; the same command with --replace does all of it",
+                ended.why()
+            ),
+        }
+    })?;
+    // While the connections are open no other restore can begin, whose mark this would clear.
+    unfinished::end(client).await.map_err(|ended| Ended::Badly {
+            code: Code::Unknown,
+            message: format!(
+                "the primaries have all of the backup, and that could not be recorded: {}. If `capstan check` reports this \
+                 restore, say `capstan backup accept-partial`",
+                ended.why()
+            ),
+        })?;
+    drop(peers);
+    // A first copy is less work than all this was.
+    let limit = 2 * RealClock.boot().since(began) + Duration::from_secs(ask.timeout);
+    replicas::have(client, ask, &ends, RealClock.boot().after(limit)).await?;
+    Ok(())
+}
+
+/// What the meta group is asked for, and the same in words.
+fn plan(manifest: &Manifest, view: &View, args: &RestoreArgs) -> Result<(Vec<Verb>, Vec<String>), Ended> {
+    let (mut requests, mut said) = (Vec::new(), Vec::new());
+    for (name, value) in manifest.settings.clone() {
+        if !args.keep_settings && view.topology.settings.get(&name) != Some(&value) {
+            said.push(format!("{name} = {value}"));
+            requests.push(Verb::SetSetting(v1::Setting { name, value }));
+        }
+    }
+    if shape::is_formed(manifest, view) {
+        said.push(format!(
+            "the cluster keeps its {}, and each slot stays where it is",
+            output::counted(owners(view).len() as u64, "shard")
+        ));
+        return Ok((requests, said));
+    }
+    let members = shape::members(manifest, view).map_err(Ended::refused)?;
+    requests.extend(shape::requests(manifest, view, &members, change::new_shard_id).map_err(Ended::refused)?);
+    let flag = WithKeys { with_keys: args.keys.with_keys || args.replace };
+    for (shard, nodes) in manifest.shards.iter().zip(members) {
+        for node in admission::free(view, nodes.iter().copied()) {
+            let role = if nodes.first() == Some(&node) { Role::Primary } else { Role::Replica };
+            said.extend(admission::judge(view, node, role, flag).map_err(Ended::refused)?);
+        }
+        let nodes = Vec::from_iter(nodes.into_iter().map(|node| view.address(node)));
+        said.push(format!("the backup's shard {} is formed of {}", shard.number, nodes.join(" ")));
+    }
+    Ok((requests, said))
+}
+
+/// How many keys are there, if they may be removed.
+fn consent(primaries: &[Peer], args: &RestoreArgs) -> Result<u64, Ended> {
+    match primaries.iter().map(|peer| peer.greeting.keys).sum() {
+        there if there == 0 || args.replace => Ok(there),
+        there => Err(Ended::refused(format!(
+            "the cluster has {}: restore into an empty one, or say --replace to lose what is there",
+            output::counted(there, "key")
+        ))),
+    }
+}
+
+/// The primaries, once each has all of its slots beside its data.
+async fn send(
+    client: &mut Client,
+    manifest: &Manifest,
+    args: &RestoreArgs,
+    ask: &Ask,
+) -> Result<Vec<Peer>, Ended> {
+    let view = peer::at_rest(client, ask).await?;
+    let mut peers = peer::primaries(ask, &view).await?;
+    consent(&peers, args)?;
+    replicas::are_there(ask, &view).await?;
+    // A slot that has lost its owner a moment ago goes to the first, who refuses it.
+    let mut places = vec![0; usize::from(SLOTS)];
+    for (place, (peer, shard)) in peers.iter_mut().zip(owners(&view)).enumerate() {
+        let slots = slots_of(&view, shard.id);
+        slots.iter().flat_map(SlotRange::slots).for_each(|slot| places[slot.index()] = place);
+        peer.call(&Request::Restore(slots)).await?;
+    }
+    let mut readers = std::collections::VecDeque::from(Reader::all(&args.dir, manifest).await?);
+    let (mut meter, mut read, mut keys) = (Meter::new("sent", manifest.bytes(), ask.json), 0, 0);
+    while !readers.is_empty() {
+        let (mut loads, enough) = (vec![Vec::new(); peers.len()], read + ROUND_BYTES);
+        // The files take turns, so that several nodes have work.
+        while read < enough
+            && let Some(mut reader) = readers.pop_front()
+        {
+            let more = reader.next(|slot, effect| {
+                loads[places[slot.index()]].extend_from_slice(effect);
+                read += effect.len() as u64;
+            });
+            if more.await? {
+                readers.push_back(reader);
+            }
+        }
+        for (peer, load) in peers.iter_mut().zip(loads) {
+            peer.ask(&Request::Take, &load).await?;
+        }
+        keys = 0;
+        for peer in &mut peers {
+            keys += peer.reply().await?.keys;
+        }
+        meter.at(read);
+    }
+    let differs =
+        || Ended::refused(format!("the backup comes to {keys} keys, and says: {}", manifest.contents()));
+    (Some(keys) == manifest.keys() || manifest.until.is_some()).then_some(peers).ok_or_else(differs)
+}
+
+/// Says where each log ends with it.
+async fn put(
+    peers: &mut [Peer],
+    args: &RestoreArgs,
+    mut meter: Meter,
+) -> Result<Vec<(ShardId, Position)>, Ended> {
+    let request = Request::Put(if args.replace { Present::Replaced } else { Present::Kept });
+    loop {
+        let replies = round(peers, &request).await?;
+        if replies.iter().all(|reply| reply.done) {
+            let ends = peers
+                .iter()
+                .zip(replies)
+                .filter_map(|(peer, reply)| Some((peer.greeting.shard?, reply.position)));
+            return Ok(ends.collect());
+        }
+        meter.at(replies.iter().map(|reply| reply.keys).sum());
+    }
+}

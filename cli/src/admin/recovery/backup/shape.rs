@@ -1,0 +1,84 @@
+//! How a cluster that is not formed yet gets the shape of a backup. Pure.
+//!
+//! Who gets which part follows from the nodes that are registered, and slots are given last: so whoever is interrupted finds the
+//! cluster not formed, comes to the same parts, and asks for what is missing.
+
+use super::manifest::Manifest;
+use crate::admin::view::{View, address};
+use crate::admin::{admission, plan};
+use capstan_proto::ids::{NodeId, ShardId};
+use capstan_proto::rpc::v1;
+use capstan_proto::rpc::v1::verb::Verb;
+use capstan_proto::slot::SlotRange;
+use capstan_proto::topology::{NodeRow, SlotRun};
+use std::collections::BTreeMap;
+
+const OTHERWISE: &str =
+    "the cluster is formed in part, and not as the backup was: give every slot an owner first";
+
+/// Whether every slot of the backup has an owner.
+pub(super) fn is_formed(manifest: &Manifest, view: &View) -> bool {
+    manifest.slots().flat_map(SlotRange::slots).all(|slot| view.topology.owner(slot).is_some())
+}
+
+/// The members of each shard, its founder first: those at the same addresses if all are there, else all nodes, spread over the machines.
+pub(super) fn members(manifest: &Manifest, view: &View) -> Result<Vec<Vec<NodeId>>, String> {
+    let living = view.topology.nodes.values().filter(|row| !row.dead);
+    let living: BTreeMap<String, &NodeRow> = living.map(|row| (address(&row.addresses), row)).collect();
+    let same =
+        manifest.shards.iter().map(|shard| shard.nodes.iter().map(|at| Some(living.get(at)?.id)).collect());
+    if let Some(same) = same.collect() {
+        return Ok(same);
+    }
+    let (nodes, shards) = (Vec::from_iter(living.into_values()), manifest.shards.len());
+    if nodes.len() < shards {
+        return Err(format!(
+            "the backup has {shards} shards, and {} nodes are there: start more, or form fewer shards by `capstan create`",
+            nodes.len()
+        ));
+    }
+    let parts = plan::spread(&Vec::from_iter(nodes.iter().map(|row| row.machine())), shards);
+    Ok(parts.iter().map(|part| part.iter().map(|at| nodes[*at].id).collect()).collect())
+}
+
+/// The nodes that a restore would put into shards.
+pub(super) fn joining(manifest: &Manifest, view: &View) -> Vec<NodeId> {
+    let members = members(manifest, view).ok().filter(|_| !is_formed(manifest, view));
+    admission::free(view, members.into_iter().flatten().flatten())
+}
+
+/// All that is still to be asked for, in its order.
+pub(super) fn requests(
+    manifest: &Manifest,
+    view: &View,
+    members: &[Vec<NodeId>],
+    fresh: impl Fn() -> ShardId,
+) -> Result<Vec<Verb>, &'static str> {
+    let shard_of = |node: &NodeId| view.topology.nodes.get(node).and_then(|row| row.shard);
+    // Within one group no shard begins twice: its positions would mean two things.
+    let keeps_names = view.topology.group.map(|group| group.to_string()) != manifest.group;
+    let (mut joins, mut slots) = (Vec::new(), Vec::new());
+    for (shard, nodes) in manifest.shards.iter().zip(members) {
+        let named = shard.id.parse().ok().filter(|_| keeps_names);
+        let id = nodes.first().and_then(shard_of).or(named).unwrap_or_else(&fresh);
+        let wanted = || shard.slots.iter().flat_map(SlotRange::slots);
+        let owners = wanted().filter_map(|slot| view.topology.owner(slot));
+        if nodes.iter().filter_map(shard_of).chain(owners).any(|other| other != id) {
+            return Err(OTHERWISE);
+        }
+        for (place, node) in nodes.iter().enumerate().filter(|(_, node)| shard_of(node).is_none()) {
+            let (node, id) = (node.0.to_vec().into(), id.0.to_vec().into());
+            joins.push(Verb::Join(match place {
+                0 => v1::JoinVerb { node, shard: None, new_shard: id },
+                _ => v1::JoinVerb { node, shard: Some(id), new_shard: Default::default() },
+            }));
+        }
+        let free = SlotRange::of(&wanted().filter(|slot| view.topology.owner(*slot).is_none()).collect());
+        let runs = free.iter().map(|run| (&SlotRun { first: run.first, last: run.last, owner: None }).into());
+        if !free.is_empty() {
+            slots
+                .push(Verb::AddSlots(v1::AddSlotsVerb { shard: id.0.to_vec().into(), runs: runs.collect() }));
+        }
+    }
+    Ok([joins, slots].concat())
+}

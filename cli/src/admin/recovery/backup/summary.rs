@@ -1,0 +1,29 @@
+//! Shared by the backup subcommands: the integrity check, and the final line about a backup.
+
+use super::directory::Reader;
+use super::manifest::Manifest;
+use crate::output::{self, Ended};
+use crate::progress::Meter;
+use serde_json::json;
+use std::path::Path;
+
+/// Reads every block and every effect.
+pub(super) async fn check(dir: &Path, manifest: &Manifest, json: bool) -> Result<(), Ended> {
+    let (mut meter, mut read) = (Meter::new("read", manifest.bytes(), json), 0);
+    for mut reader in Reader::all(dir, manifest).await? {
+        while reader.next(|_, effect| read += effect.len() as u64).await? {
+            meter.at(read);
+        }
+    }
+    Ok(())
+}
+
+/// The last word about a backup; programs get `more` in the place of `what`.
+pub(super) fn tell(manifest: &Manifest, what: &str, mut more: serde_json::Value, json: bool) {
+    if json {
+        (more["keys"], more["backup"]) = (json!(manifest.keys()), json!(manifest));
+        output::json(&more);
+    } else {
+        output::line(format!("the backup of {} ({}) {what}", manifest.taken, manifest.contents()));
+    }
+}

@@ -1,0 +1,63 @@
+//! The mark of a restore that has begun to replace keys and has not finished.
+//!
+//! It is committed before the first key changes and cleared after the last, so it outlasts the verb however that ends. Until a
+//! restore completes, or an operator accepts the mixture by `capstan backup accept-partial`, `check` and `status` report it.
+
+use super::manifest::Manifest;
+use crate::admin::change::{self, Change};
+use crate::admin::client::{Client, connect};
+use crate::admin::health::unfinished_restore;
+use crate::admin::prompt;
+use crate::admin::view::View;
+use crate::args::common::{Ask, Steps};
+use crate::output::{self, Ended};
+use crate::time;
+use capstan_proto::level::Level;
+use capstan_proto::rpc::v1;
+use capstan_proto::rpc::v1::verb::Verb;
+use capstan_proto::settings::UNFINISHED_RESTORE;
+
+/// `taken_ms` is the time of the backup; 0 clears the mark.
+fn request(taken_ms: u64) -> Verb {
+    Verb::SetSetting(v1::Setting { name: UNFINISHED_RESTORE.to_owned(), value: taken_ms.to_string() })
+}
+
+/// Commits the mark. A cluster that still has servers of an earlier release cannot keep one.
+pub(super) async fn begin(client: &mut Client, manifest: &Manifest) -> Result<(), Ended> {
+    if View::now(client).await?.topology.level >= Level::SIXTH {
+        let taken_ms = time::parse(&manifest.taken).map_or(0, |taken| taken.0);
+        change::ask(client, None, request(taken_ms.max(1))).await?;
+    }
+    Ok(())
+}
+
+/// Clears the mark.
+pub(super) async fn end(client: &mut Client) -> Result<(), Ended> {
+    if unfinished_restore(&View::now(client).await?).is_some() {
+        change::ask(client, None, request(0)).await?;
+    }
+    Ok(())
+}
+
+/// `capstan backup accept-partial`
+pub(super) async fn accept(steps: Steps, ask: &Ask) -> Result<(), Ended> {
+    let mut client = connect(ask)?;
+    let view = View::now(&mut client).await?;
+    let Some(found) = unfinished_restore(&view) else {
+        let said = "nothing to do: no restore is unfinished";
+        match ask.json {
+            true => output::json(&serde_json::json!({ "done": !steps.dry_run, "said": said })),
+            false => output::line(said),
+        }
+        return Ok(());
+    };
+    let said = "the partly restored data is accepted as it is".to_owned();
+    if steps.dry_run {
+        change::would(&said, ask.json);
+        return Ok(());
+    }
+    prompt::confirm_on(&mut client, &view, steps, &format!("{}. Keep the data as it is?", found.what))
+        .await?;
+    let change = Change { verb: request(0), request_id: None, said, json: ask.json };
+    change::propose(&mut client, change).await.map(drop)
+}

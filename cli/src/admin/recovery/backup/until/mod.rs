@@ -1,0 +1,273 @@
+//! `--until`: of a backup and the logs that nodes have kept, another backup is made, which is then restored like any (decision 0025).
+//!
+//! Each log is read twice ([`fetch`]): to learn where it stood at the time, and with which slots ([`timeline`]); then for the effects
+//! of just these. Nothing in the cluster changes here.
+
+mod fetch;
+mod timeline;
+
+use super::directory::{self, Draft, Reader};
+use super::manifest::{Data, Manifest, Shard, Tally, Until};
+use crate::admin::peer::{Peer, Request, Told, each_told};
+use crate::admin::view::View;
+use crate::args::common::Ask;
+use crate::args::recovery::RestoreArgs;
+use crate::output::{self, Ended};
+use crate::progress::{Meter, StatusLines};
+use capstan_proto::env::{Clock, RealClock, UnixMs};
+use capstan_proto::settings::LOG_RETENTION;
+use capstan_proto::slot::{SLOTS, Slot, SlotRange};
+use capstan_proto::topology::ShardRow;
+use fetch::{Fetch, Lineage};
+use std::collections::BTreeSet;
+use std::path::{Path, PathBuf};
+use timeline::Timeline;
+
+/// A primary's clock that is further from this machine's is told of.
+const SKEW_MAX_MS: u64 = 500;
+/// People are told so many runs of slots that are missing.
+const NAMED_MAX: usize = 8;
+/// A block ends with the frame that takes it beyond this.
+const BLOCK_BYTES: usize = 4 << 20;
+
+/// The folder of the backup of that time. One that an earlier try has made is taken: the logs may be gone by now.
+pub(super) async fn backup(
+    args: &RestoreArgs,
+    until: UnixMs,
+    view: &View,
+    ask: &Ask,
+) -> Result<PathBuf, Ended> {
+    let (base, time) = (directory::manifest(&args.dir)?, output::time(until.0));
+    let into = args.into.clone().unwrap_or_else(|| args.dir.join(format!("until-{}", time.replace(':', ""))));
+    if !directory::manifest(&into).is_ok_and(|made| made.taken == time && made.group == base.group) {
+        let making = Making { ask, view, dir: &args.dir, base: &base, until };
+        making
+            .make(&into)
+            .await
+            .map_err(|ended| Ended::refused(format!("nothing was changed: {}", ended.why())))?;
+    }
+    StatusLines::new(ask.json).say(&format!("the backup of {time} is in {}", into.display()));
+    Ok(into)
+}
+
+struct Making<'a> {
+    ask: &'a Ask,
+    view: &'a View,
+    dir: &'a Path,
+    base: &'a Manifest,
+    until: UnixMs,
+}
+
+/// A shard's log, after the first reading.
+struct Log<'a> {
+    shard: &'a ShardRow,
+    /// The file of the backup that it follows.
+    file: Option<(u32, &'a Data)>,
+    lineage: Lineage,
+    /// It has no hole behind this batch.
+    from: u64,
+    timeline: Timeline,
+}
+
+impl<'a> Making<'a> {
+    fn obstacle(&self) -> Option<String> {
+        let (base, topology) = (self.base, &self.view.topology);
+        if base.keys().is_none() || base.until.is_some() {
+            return Some(
+                "--until begins with a backup that `backup create` has taken of a running cluster's keys"
+                    .to_owned(),
+            );
+        }
+        if base.group != topology.group.map(|group| group.to_string()) {
+            return Some("the backup is of another meta group, and only its nodes have the log".to_owned());
+        }
+        if self.until < self.taken() {
+            return Some(format!("the backup is of {}: take an earlier one", base.taken));
+        }
+        let slots = self.slots_of_base();
+        if let Some(slot) = Slot::all().find(|slot| topology.owner(*slot).is_some() && !slots.contains(slot))
+        {
+            return Some(format!("slot {slot} had no owner at the backup, and no log tells what it held"));
+        }
+        (topology.setting_number(LOG_RETENTION) == 0)
+            .then(|| format!("no log is kept ({LOG_RETENTION} is 0): restore without --until"))
+    }
+
+    async fn make(&self, into: &Path) -> Result<(), Ended> {
+        self.obstacle().map_or(Ok(()), |why| Err(Ended::refused(why)))?;
+        let (mut logs, mut troubles) = (Vec::new(), Vec::new());
+        for shard in self.view.shards() {
+            let file = self.base.shards.iter().find(|it| it.id == shard.id.to_string());
+            let file = file.and_then(|it| Some((it.number, it.data.as_ref()?)));
+            let timeline = Timeline::new(self.until, 0, Slot::all().collect());
+            let mut log = Log { shard, file, lineage: Lineage(Vec::new()), from: 0, timeline };
+            // It matters only if the shard had slots at that time.
+            troubles.extend(
+                self.follow(&mut log)
+                    .await
+                    .err()
+                    .map(|ended| format!("shard {}: {}", shard.number, ended.why())),
+            );
+            logs.push(log);
+        }
+        let shares = self.share(&logs, &troubles)?;
+        let complete =
+            logs.iter().filter(|log| log.timeline.reaches()).map(|log| log.timeline.complete).min();
+        let until =
+            Until { from: self.base.taken.clone(), complete: output::time(complete.unwrap_or_default().0) };
+        let mut manifest = Manifest { until: Some(until), ..Manifest::of(self.view, self.until) };
+        manifest.shards.iter_mut().zip(shares).for_each(|(shard, slots)| shard.slots = slots);
+        let givers = Vec::from_iter(
+            manifest.shards.iter_mut().zip(&logs).filter(|(shard, _)| !shard.slots.is_empty()),
+        );
+        let mut draft = Draft::begin(into)?;
+        draft.open(givers.iter().map(|(shard, _)| shard.number))?;
+        for (place, (shard, log)) in givers.into_iter().enumerate() {
+            let (file, stamp) = (self.write(log, shard, (&mut draft, place)).await?, &log.timeline.stamp);
+            shard.data = Some(Data {
+                position: stamp.position.to_string(),
+                keys: stamp.keys,
+                file,
+                ..Data::default()
+            });
+        }
+        draft.finish(&manifest).await
+    }
+
+    /// Reads a log up to the time: from the backup's cut, or from wherever it is kept if the shard had no slots then.
+    async fn follow(&self, log: &mut Log<'a>) -> Result<(), Ended> {
+        log.lineage = self.lineage(log.shard).await?;
+        if let Some((_, Data { position, .. })) = log.file {
+            let cut =
+                position.split_once(':').and_then(|(_, batch)| log.lineage.position(batch.parse().ok()?));
+            let other =
+                "its log does not go on from the backup: it has lost data since, or had too many failovers";
+            log.from =
+                cut.filter(|cut| cut.to_string() == *position).ok_or_else(|| Ended::refused(other))?.batch.0;
+            log.timeline = Timeline::new(self.until, log.from, BTreeSet::new());
+        }
+        let (mut fetch, mut batch) = (Fetch::new(self.ask, self.view, log.shard, &log.lineage), log.from);
+        let taken = self.taken().0;
+        let mut meter = Meter::new("of a log read", self.until.0.saturating_sub(taken), self.ask.json);
+        while !log.timeline.is_over {
+            match fetch.behind(batch).await {
+                Ok(frames) => {
+                    for frame in frames {
+                        batch = frame.number();
+                        each_told(&frame, |told| log.timeline.note(batch, told)).map_err(Ended::refused)?;
+                    }
+                }
+                Err(_) if log.timeline.reaches() => break,
+                Err(Some(later)) if log.file.is_none() => {
+                    log.timeline.skip(later);
+                    (log.from, batch) = (later, later);
+                }
+                Err(_) => return Err(missing(&fetch, batch)),
+            }
+            meter.at(log.timeline.stamp.time.0.saturating_sub(taken));
+        }
+        if log.file.is_none() {
+            log.from = log.from.max(log.timeline.bare);
+        }
+        log.timeline
+            .reaches()
+            .then_some(())
+            .ok_or_else(|| Ended::refused("it did not serve then, kept no log, or its clock has jumped"))
+    }
+
+    async fn lineage(&self, shard: &ShardRow) -> Result<Lineage, Ended> {
+        let mut primary = Peer::of(self.ask, self.view, shard.primary).await?;
+        let asked = RealClock.wall().0;
+        let reply = primary.call(&Request::Epochs(shard.id)).await?;
+        let (ahead, behind) =
+            (reply.time.0.saturating_sub(RealClock.wall().0), asked.saturating_sub(reply.time.0));
+        for (ms, how) in
+            [(ahead, "ahead of"), (behind, "behind")].into_iter().filter(|(ms, _)| *ms > SKEW_MAX_MS)
+        {
+            let (name, skew) = (&primary.name, output::duration(ms));
+            crate::logging::error(&format!(
+                "the time is read on the clock of {name}, which is {skew} {how} this machine's"
+            ));
+        }
+        Ok(Lineage(reply.epochs))
+    }
+
+    fn taken(&self) -> UnixMs {
+        crate::time::parse(&self.base.taken).unwrap_or_default()
+    }
+
+    fn slots_of_base(&self) -> BTreeSet<Slot> {
+        self.base.slots().flat_map(SlotRange::slots).collect()
+    }
+
+    /// The slots that each log gives; or why that is not all, and which time can be had.
+    fn share(&self, logs: &[Log<'_>], troubles: &[String]) -> Result<Vec<Vec<SlotRange>>, Ended> {
+        let (timelines, needed) =
+            (Vec::from_iter(logs.iter().map(|log| &log.timeline)), self.slots_of_base());
+        timeline::share(&timelines, &needed).map_err(|lacking| {
+            let mut named = Vec::from_iter(lacking.iter().take(NAMED_MAX).map(SlotRange::to_string));
+            named.extend((lacking.len() > NAMED_MAX).then(|| "and more".to_owned()));
+            let why = match troubles.is_empty() {
+                true => {
+                    "they were open or changing hands, their shard is gone, or so is the log of their arrival"
+                        .to_owned()
+                }
+                false => troubles.join("; "),
+            };
+            let instead = match timeline::latest(&timelines, &needed).filter(|time| *time >= self.taken()) {
+                Some(time) => {
+                    format!("The latest before it that can be had is --until {}", output::time(time.0))
+                }
+                None => format!("Only the backup itself can be had, of {}", self.base.taken),
+            };
+            Ended::refused(format!("no log gives slots {} at that time ({why}). {instead}", named.join(" ")))
+        })
+    }
+
+    /// Fills a shard's file with what the backup and the log up to its stamp say of its slots.
+    async fn write(
+        &self,
+        log: &Log<'_>,
+        shard: &Shard,
+        (draft, place): (&mut Draft, usize),
+    ) -> Result<Tally, Ended> {
+        let (mut is_given, mut block) = (vec![false; usize::from(SLOTS)], Vec::new());
+        shard.slots.iter().flat_map(SlotRange::slots).for_each(|slot| is_given[slot.index()] = true);
+        let add = |block: &mut Vec<u8>, slot: Slot, effect: &[u8]| {
+            block.extend_from_slice(if is_given[slot.index()] { effect } else { &[] });
+        };
+        if let Some((number, data)) = log.file {
+            let mut reader = Reader::of(self.dir, number, data).await?;
+            while reader.next(|slot, effect| add(&mut block, slot, effect)).await? {
+                draft.append(place, &std::mem::take(&mut block)).await?;
+            }
+        }
+        let (mut batch, last) = (log.from, log.timeline.stamp.position.batch.0);
+        let mut fetch = Fetch::new(self.ask, self.view, log.shard, &log.lineage);
+        let mut meter = Meter::new("of a log copied", last.saturating_sub(batch), self.ask.json);
+        while batch < last {
+            let frames = fetch.behind(batch).await.map_err(|_| missing(&fetch, batch))?;
+            for frame in frames.iter().take_while(|frame| frame.number() <= last) {
+                batch = frame.number();
+                let read = each_told(frame, |told| match told {
+                    Told::Emptied(slot, effect) | Told::Changed(slot, effect) => {
+                        add(&mut block, slot, effect)
+                    }
+                    Told::Stamp(_) => {}
+                });
+                read.map_err(Ended::refused)?;
+                if block.len() >= BLOCK_BYTES {
+                    draft.append(place, &std::mem::take(&mut block)).await?;
+                }
+            }
+            meter.at(batch - log.from);
+        }
+        draft.append(place, &block).await
+    }
+}
+
+fn missing(fetch: &Fetch<'_>, batch: u64) -> Ended {
+    let unasked =
+        String::from_iter(fetch.failures.iter().map(|why| format!("; ask again when this is mended: {why}")));
+    Ended::refused(format!("no node has the log behind batch {batch}{unasked}"))
+}

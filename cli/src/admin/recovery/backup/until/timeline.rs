@@ -1,0 +1,194 @@
+//! Which slots a shard's log can give for which times, and who gives which. Pure.
+//!
+//! The intuition: a slot that moves is written to its target's log from nothing. So all of a slot is in the backup and the log of
+//! the one shard that has it in the end, wherever it has been, and no two logs have to be brought into an order.
+
+use crate::admin::peer::{Stamp, Told};
+use capstan_proto::env::UnixMs;
+use capstan_proto::slot::{Slot, SlotRange};
+use std::cmp::Reverse;
+use std::collections::BTreeSet;
+
+/// A stamp stands for the time up to the next one if that comes within so long. A later one may be of a clock that has jumped.
+const GAP_MAX_MS: u64 = 2000;
+
+/// For the times behind `from`, and up to `to`, a log gives these slots.
+struct Span {
+    from: UnixMs,
+    to: UnixMs,
+    slots: Vec<SlotRange>,
+}
+
+/// A log, as far as it was read.
+pub(super) struct Timeline {
+    until: UnixMs,
+    /// Slots that may hold what neither the backup has nor the log since, and the batch that last made them fewer.
+    unknown: BTreeSet<Slot>,
+    learnt: u64,
+    /// The last batch that changed anything.
+    changed: u64,
+    spans: Vec<Span>,
+    /// The last one before the time, with those of its slots that are known; blank at first, and behind a hole.
+    pub(super) stamp: Stamp,
+    /// All that was acknowledged before this is in the log up to that stamp.
+    pub(super) complete: UnixMs,
+    /// Behind this batch the shard had nothing, for the last time.
+    pub(super) bare: u64,
+    /// The log has reached the time.
+    pub(super) is_over: bool,
+}
+
+impl Timeline {
+    /// Of a log behind this batch.
+    pub(super) fn new(until: UnixMs, batch: u64, unknown: BTreeSet<Slot>) -> Self {
+        let (spans, stamp, complete, is_over) = Default::default();
+        Self { until, unknown, learnt: batch, changed: batch, spans, stamp, complete, bare: 0, is_over }
+    }
+
+    /// The log is missing up to this batch.
+    pub(super) fn skip(&mut self, batch: u64) {
+        (self.unknown, self.learnt, self.changed) = (Slot::all().collect(), batch, batch);
+        self.stamp = Stamp::default();
+    }
+
+    pub(super) fn note(&mut self, batch: u64, told: Told<'_>) {
+        match told {
+            Told::Emptied(slot, _) if self.unknown.remove(&slot) => {
+                (self.learnt, self.changed) = (batch, batch)
+            }
+            Told::Emptied(..) | Told::Changed(..) => self.changed = batch,
+            Told::Stamp(stamp) if !self.is_over && stamp.position.batch.0 >= self.learnt => {
+                self.stamped(stamp)
+            }
+            Told::Stamp(_) => {}
+        }
+    }
+
+    fn stamped(&mut self, mut next: Stamp) {
+        if next.is_bare {
+            self.unknown.clear();
+        }
+        next.slots.retain(|run| self.unknown.range(run.first..=run.last).next().is_none());
+        // Under a clock that is set back, or a next primary's that is behind, time stands still.
+        let before = self.spans.last().map_or(UnixMs(0), |span| UnixMs(span.to.0.saturating_sub(1)));
+        let time = next.time.clamp(before, self.until);
+        let is_same = self.changed <= self.stamp.position.batch.0 && next.slots == self.stamp.slots;
+        let is_near = next.time.0.saturating_sub(self.stamp.time.0) <= GAP_MAX_MS;
+        let goes_on = self.stamp != Stamp::default() && is_near;
+        self.spans.last_mut().filter(|_| goes_on).into_iter().for_each(|span| span.to = time);
+        self.is_over = time == self.until;
+        if self.is_over {
+            self.complete = if is_same { time } else { self.complete };
+            return;
+        }
+        if next.is_bare {
+            self.bare = next.position.batch.0;
+        }
+        let to = UnixMs(time.0 + 1);
+        match self.spans.last_mut().filter(|span| goes_on && span.slots == next.slots) {
+            Some(span) => span.to = to,
+            None => self.spans.push(Span { from: time, to, slots: next.slots.clone() }),
+        }
+        (self.complete, self.stamp) = (next.time, next);
+    }
+
+    fn slots_at(&self, time: UnixMs) -> Option<&[SlotRange]> {
+        let span = self.spans[..self.spans.partition_point(|span| span.from < time)].last()?;
+        (time <= span.to).then_some(&span.slots)
+    }
+
+    /// Whether its stamp stands for the time that is wanted.
+    pub(super) fn reaches(&self) -> bool {
+        self.slots_at(self.until).is_some() && self.stamp != Stamp::default()
+    }
+}
+
+/// The slots that each log gives, or those of the needed ones that none does. Of two that have a slot, the one with the newer
+/// cluster state has got it from the other.
+pub(super) fn share(
+    timelines: &[&Timeline],
+    needed: &BTreeSet<Slot>,
+) -> Result<Vec<Vec<SlotRange>>, Vec<SlotRange>> {
+    let mut order = Vec::from_iter(timelines.iter().enumerate().filter(|(_, timeline)| timeline.reaches()));
+    order.sort_by_key(|(_, timeline)| Reverse(timeline.stamp.version));
+    let (mut shares, mut given) = (vec![Vec::new(); timelines.len()], BTreeSet::new());
+    for (place, timeline) in order {
+        let slots = timeline.stamp.slots.iter().flat_map(SlotRange::slots);
+        shares[place] = SlotRange::of(&slots.filter(|slot| given.insert(*slot)).collect());
+    }
+    if needed.is_subset(&given) { Ok(shares) } else { Err(SlotRange::of(&(needed - &given))) }
+}
+
+/// The latest time for which they give all that is needed.
+pub(super) fn latest(timelines: &[&Timeline], needed: &BTreeSet<Slot>) -> Option<UnixMs> {
+    let ends = BTreeSet::from_iter(timelines.iter().flat_map(|timeline| &timeline.spans).map(|span| span.to));
+    ends.into_iter().rfind(|time| {
+        let runs = timelines.iter().filter_map(|timeline| timeline.slots_at(*time)).flatten();
+        needed.is_subset(&runs.flat_map(SlotRange::slots).collect())
+    })
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    /// Logs in words, a batch each: `w` writes to the one slot and `e` empties it; `+T` is a stamp with it, `-T` one without, `bT`
+    /// a bare one; `?` is missing. Which log gives the slot up to which batch, or the latest time that can be had.
+    fn restored(until: u64, logs: &[&str]) -> Result<(usize, u64), Option<u64>> {
+        let slot = Slot::of_key(b"k");
+        let timelines = Vec::from_iter(logs.iter().enumerate().map(|(place, log)| {
+            let mut timeline = Timeline::new(UnixMs(until), 0, BTreeSet::new());
+            for (word, batch) in log.split(' ').zip(1..) {
+                match word.split_at(1) {
+                    ("w", _) => timeline.note(batch, Told::Changed(slot, b"")),
+                    ("e", _) => timeline.note(batch, Told::Emptied(slot, b"")),
+                    ("?", _) => timeline.skip(batch),
+                    (sign, time) => {
+                        let mut stamp = Stamp {
+                            time: UnixMs(time.parse().expect("a time")),
+                            is_bare: sign == "b",
+                            ..Stamp::default()
+                        };
+                        (stamp.position.batch.0, stamp.version.index) = (batch - 1, place as u64);
+                        stamp.slots.extend((sign == "+").then_some(SlotRange { first: slot, last: slot }));
+                        timeline.note(batch, Told::Stamp(stamp));
+                    }
+                }
+            }
+            timeline
+        }));
+        let (timelines, needed) = (Vec::from_iter(&timelines), BTreeSet::from([slot]));
+        let shares =
+            share(&timelines, &needed).map_err(|_| latest(&timelines, &needed).map(|time| time.0))?;
+        let place = shares.iter().position(|share| !share.is_empty()).expect("somebody gives it");
+        Ok((place, timelines[place].stamp.position.batch.0))
+    }
+
+    #[test]
+    fn nothing_is_taken_from_behind_the_first_stamp_that_has_reached_the_time() {
+        assert_eq!(restored(200, &["w +100 w +200 w +300"]), Ok((0, 1)));
+        assert_eq!(restored(201, &["w +100 w +200 w +300"]), Ok((0, 3)));
+        assert_eq!(restored(250, &["w +100 w +300 w +200 +400"]), Ok((0, 1)), "a clock was set back");
+        assert_eq!(restored(350, &["w +100 w +300 w +200 +400"]), Ok((0, 5)));
+    }
+
+    #[test]
+    fn a_time_that_no_stamp_stands_for_is_refused_with_one_that_is_not() {
+        assert_eq!(restored(50, &["w +100"]), Err(None));
+        for log in ["w +100", "w +100 w +9000", "w +100 ? +200 +9000", "w +100 -101 -8000 +9000"] {
+            assert_eq!(restored(5000, &[log]), Err(Some(101)), "{log}");
+        }
+        assert_eq!(restored(101, &["w +100 w +9000"]), Ok((0, 1)));
+        assert_eq!(restored(5000, &["w +100 +9000 w +300 w +4900"]), Err(Some(101)), "a clock was ahead");
+    }
+
+    #[test]
+    fn a_slot_comes_from_its_newest_owner_if_that_log_has_it_from_its_beginning() {
+        let source = "w +100 -300 e -900";
+        assert_eq!(restored(150, &[source, "? e w +200 +900"]), Ok((0, 1)));
+        assert_eq!(restored(250, &[source, "? e w +200 +900"]), Ok((1, 3)));
+        assert_eq!(restored(500, &[source, "? b50 w +200 +900"]), Ok((1, 3)), "key by key");
+        assert_eq!(restored(500, &[source, "? w +200 +900"]), Err(Some(300)));
+        assert_eq!(restored(350, &[source, "? e w +400"]), Err(Some(300)), "between two owners");
+    }
+}

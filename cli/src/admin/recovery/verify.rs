@@ -1,0 +1,130 @@
+//! `capstan verify`: each replica beside its primary, a few slots at a time, both at the same position of the log
+//! (`node/src/backup/sums.rs`). A slot that could not be compared is never counted as the same.
+
+use crate::admin::client::connect;
+use crate::admin::peer::{self, Peer, Request, Sum, owners, slots_of};
+use crate::admin::view::View;
+use crate::args::common::Ask;
+use crate::output::{self, Code, Ended};
+use crate::progress::Meter;
+use capstan_proto::ids::NodeId;
+use capstan_proto::slot::{Slot, SlotRange};
+use capstan_proto::topology::ShardRow;
+use serde::Serialize;
+use std::collections::BTreeSet;
+
+/// A shard is gone through so often at most, for slots at which a replica has not waited.
+const PASSES_MAX: usize = 3;
+/// People are told so many slots that differ.
+const NAMED_MAX: usize = 8;
+
+#[derive(Default, Serialize)]
+struct Compared {
+    shard: u32,
+    replica: String,
+    /// Of the slots that were compared, at the primary.
+    keys: u64,
+    different: BTreeSet<Slot>,
+    not_compared: BTreeSet<Slot>,
+    error: Option<String>,
+}
+
+impl Compared {
+    fn note(&mut self, primary: &[Sum], replica: &[Sum]) {
+        for (ours, theirs) in primary.iter().zip(replica) {
+            self.keys += if self.not_compared.remove(&ours.slot) { ours.keys } else { 0 };
+            self.different.extend((ours != theirs).then_some(ours.slot));
+        }
+    }
+
+    /// What is wrong.
+    fn finding(&self) -> Option<String> {
+        let count = |slots: &BTreeSet<Slot>| output::counted(slots.len() as u64, "slot");
+        if !self.different.is_empty() {
+            let named = Vec::from_iter(self.different.iter().take(NAMED_MAX).map(Slot::to_string));
+            return Some(format!("DIFFERS in {}: {}", count(&self.different), named.join(" ")));
+        }
+        let why = self.error.as_deref().unwrap_or("they have moved, or take too long under writes");
+        (!self.not_compared.is_empty()).then(|| format!("{} not compared: {why}", count(&self.not_compared)))
+    }
+}
+
+pub(crate) async fn run(ask: Ask) -> Result<Ended, Ended> {
+    let view = peer::at_rest(&mut connect(&ask)?, &ask).await?;
+    let mut all = Vec::new();
+    for shard in owners(&view) {
+        for &node in &shard.replicas {
+            let not_compared = slots_of(&view, shard.id).iter().flat_map(SlotRange::slots).collect();
+            let mut one = Compared {
+                shard: shard.number,
+                replica: view.address(node),
+                not_compared,
+                ..Compared::default()
+            };
+            one.error =
+                compare(&ask, &view, shard, node, &mut one).await.err().map(|ended| ended.why().to_owned());
+            all.push(one);
+        }
+    }
+    let cells = |one: &Compared| {
+        let finding = one.finding().unwrap_or_else(|| "the same".to_owned());
+        vec![one.shard.to_string(), one.replica.clone(), one.keys.to_string(), finding]
+    };
+    match ask.json {
+        true => output::json(&all),
+        false => output::table(&["SHARD", "REPLICA", "KEYS", "RESULT"], all.iter().map(cells)),
+    }
+    for shard in owners(&view).iter().filter(|shard| shard.replicas.is_empty() && !ask.json) {
+        output::line(format!("shard {} has no replica: there is nothing to compare", shard.number));
+    }
+    let is_well = all.iter().all(|one| one.finding().is_none());
+    Ok(if is_well { Ended::Well } else { Ended::Said { code: Code::Refused as u8 } })
+}
+
+async fn compare(
+    ask: &Ask,
+    view: &View,
+    shard: &ShardRow,
+    node: NodeId,
+    found: &mut Compared,
+) -> Result<(), Ended> {
+    let mut replica = Peer::of(ask, view, node).await?;
+    let mut meter = Meter::new("of a replica compared", replica.greeting.keys, ask.json);
+    for _ in 0..PASSES_MAX {
+        let (mut primary, mut done) = (Peer::of(ask, view, shard.primary).await?, false);
+        while !done {
+            replica.call(&Request::Pause).await?;
+            let ours = primary.call(&Request::Sum).await?;
+            let slots = ours.sums.iter().map(|sum| sum.slot).collect();
+            let theirs = replica.call(&Request::SumAt(ours.position, slots)).await?;
+            if theirs.position < ours.position {
+                return Err(Ended::refused("it is far behind, or being copied to"));
+            }
+            found.note(&ours.sums, &theirs.sums);
+            if found.not_compared.is_empty() {
+                return Ok(());
+            }
+            meter.at(found.keys);
+            done = ours.done;
+        }
+    }
+    Ok(())
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_slot_is_the_same_only_if_both_have_summed_it_up_alike() {
+        let sum = Sum { slot: Slot::of_key(b"foo"), keys: 1, checksum: 7 };
+        let finding = |theirs: &[Sum]| {
+            let mut one = Compared { not_compared: [sum.slot].into(), ..Compared::default() };
+            one.note(&[sum], theirs);
+            one.finding().unwrap_or_default()
+        };
+        assert_eq!(finding(&[sum]), "");
+        assert!(finding(&[]).starts_with("1 slot not compared"));
+        assert_eq!(finding(&[Sum { checksum: 8, ..sum }]), "DIFFERS in 1 slot: 12182");
+    }
+}

@@ -1,0 +1,215 @@
+//! `capstan create`: a cluster from started data nodes. The decisions are [`Formation`]'s; here people are shown them and asked,
+//! and the requests are sent one after the other.
+
+use crate::admin::client::{Client, connect};
+use crate::admin::formation::{Formation, Refusal};
+use crate::admin::plan::{self, Part, Step};
+use crate::admin::view::{View, address};
+use crate::admin::{admission, change, migration, names, prompt};
+use crate::args::scaling::CreateArgs;
+use crate::output::{self, Code, Ended};
+use crate::progress::StatusLines;
+use capstan_proto::env::Env;
+use capstan_proto::ids::NodeId;
+use capstan_proto::migration::MigrationId;
+use capstan_proto::rpc::v1::finished_request::Outcome;
+use capstan_proto::rpc::v1::verb::Verb;
+use capstan_proto::slot::SLOTS;
+use capstan_proto::topology::{NodeRow, ShardRow};
+use serde::Serialize;
+use std::collections::BTreeSet;
+use std::time::Duration;
+
+const LOOK_EVERY: Duration = Duration::from_millis(100);
+/// A migration that was undone is begun again so often, each time after a pause that is one second longer.
+const RETRIES_MAX: u64 = 7;
+
+#[derive(Serialize)]
+struct Shard {
+    /// None: not founded yet.
+    number: Option<u32>,
+    slots: [u16; 2],
+    primary: String,
+    replicas: Vec<String>,
+    /// Copies that are lost together, since they are on one machine.
+    same_machine: bool,
+}
+
+#[derive(Serialize)]
+struct Created {
+    /// False: this is what would be done.
+    done: bool,
+    /// Requests that were sent; none if all was there already.
+    steps: usize,
+    shards: Vec<Shard>,
+    /// What becomes of the keys that nodes have.
+    notes: Vec<String>,
+}
+
+pub(super) async fn run(args: CreateArgs) -> Result<Ended, Ended> {
+    let json = args.ask.json;
+    let mut client = connect(&args.ask)?;
+    let (view, nodes) = registered(&mut client, &args).await?;
+    let free = admission::free(&view, nodes.iter().copied());
+    let view = admission::known(&mut client, view, &free, &args.ask).await?;
+    let rows: Vec<&NodeRow> = nodes.iter().filter_map(|id| view.topology.nodes.get(id)).collect();
+    let plan =
+        Formation::of(&view, &rows, usize::from(args.replicas), args.keys).map_err(|why| match why {
+            Refusal::Count(why) => Ended::usage(why),
+            Refusal::Keys(why) => Ended::refused(why),
+        })?;
+    let first = plan.next(&view, change::new_shard_id).map_err(Ended::refused)?;
+    if !json {
+        show(&view, &plan.parts);
+        plan.notes.iter().for_each(|(_, note)| output::line(note));
+    }
+    if args.steps.dry_run {
+        return Ok(end(&view, &plan, (false, 0), json));
+    }
+    if matches!(first, Step::Propose { .. }) || !free.is_empty() {
+        prompt::confirm_on(&mut client, &view, args.steps, "Form this cluster?").await?;
+    }
+    let steps = form(&mut client, &plan, &args).await?;
+    let view = View::now(&mut client).await?;
+    Ok(end(&view, &plan, (true, steps), json))
+}
+
+/// Sends what is missing until all is there. How many requests that took.
+async fn form(client: &mut Client, plan: &Formation, args: &CreateArgs) -> Result<usize, Ended> {
+    let clock = Env::real().clock;
+    let (mut sent, mut sent_at, mut progress) = (0, clock.boot(), StatusLines::new(args.ask.json));
+    let (mut begun, mut retries): (Option<(Verb, MigrationId, u64)>, u64) = (None, 0);
+    loop {
+        let view = View::now(client).await?;
+        match plan.next(&view, change::new_shard_id).map_err(Ended::refused)? {
+            Step::Propose { verb, said } => {
+                if let Some((_, id, index)) = begun.take().filter(|(last, ..)| *last == verb) {
+                    retries += 1;
+                    pause_after_undone(client, (id, index), retries, &mut progress).await?;
+                    continue;
+                }
+                let reply = change::ask(client, None, verb.clone()).await?;
+                if let Some(Outcome::MigrationBegun(id)) =
+                    reply.finished.and_then(|finished| finished.outcome)
+                {
+                    begun = MigrationId::try_from(id).ok().map(|id| (verb, id, view.topology.version.index));
+                }
+                progress.say(&said);
+                (sent, sent_at) = (sent + 1, clock.boot());
+                continue;
+            }
+            Step::Formed => return Ok(sent),
+            Step::Await(what) if clock.boot().since(sent_at) >= Duration::from_secs(args.wait.seconds) => {
+                let all_joined =
+                    admission::free(&view, plan.parts.iter().flat_map(|it| it.nodes.clone())).is_empty();
+                let message = match all_joined && !plan.spreads {
+                    true => format!("all is asked for, and goes on by itself: {what}"),
+                    false => format!("the cluster is not finished ({what}): run the same command again"),
+                };
+                return Err(Ended::Badly { code: Code::Unknown, message });
+            }
+            Step::Await(what) => progress.say(&what),
+        }
+        tokio::time::sleep(LOOK_EVERY).await;
+    }
+}
+
+/// Says why a migration was undone that began after this index. An error if an operator cancelled it, or it fails too often.
+async fn pause_after_undone(
+    client: &mut Client,
+    (id, index): (MigrationId, u64),
+    retries: u64,
+    progress: &mut StatusLines,
+) -> Result<(), Ended> {
+    let why = migration::why_undone(client, id, index).await?;
+    if retries > RETRIES_MAX {
+        return Err(Ended::refused(format!(
+            "slots could not be moved: {why}. The first shard still serves them; the same command goes on from here"
+        )));
+    }
+    progress.say(&format!("the migration was undone ({why}), and begins again in {retries} s"));
+    tokio::time::sleep(Duration::from_secs(retries)).await;
+    Ok(())
+}
+
+/// The nodes that are meant, once all have registered: they may have been started a moment ago.
+async fn registered(client: &mut Client, args: &CreateArgs) -> Result<(View, Vec<NodeId>), Ended> {
+    let clock = Env::real().clock;
+    let until = clock.boot().after(Duration::from_secs(args.ask.timeout));
+    loop {
+        let view = View::now(client).await?;
+        let found: Result<Vec<NodeId>, String> =
+            args.nodes.iter().map(|text| names::node(&view, text)).collect();
+        match found {
+            Ok(nodes) if nodes.iter().collect::<BTreeSet<_>>().len() < nodes.len() => {
+                return Err(Ended::usage("a node is named twice"));
+            }
+            Ok(nodes) => return Ok((view, nodes)),
+            Err(why) if clock.boot() >= until => {
+                return Err(Ended::refused(format!(
+                    "{why}. Start it with `capstan node --meta ...`; nothing was done"
+                )));
+            }
+            Err(_) => tokio::time::sleep(LOOK_EVERY).await,
+        }
+    }
+}
+
+fn shards(view: &View, plan: &[Part]) -> Vec<Shard> {
+    let one = |part: &Part| {
+        let rows: Vec<&NodeRow> = part.nodes.iter().filter_map(|id| view.topology.nodes.get(id)).collect();
+        let machines: BTreeSet<&str> = rows.iter().map(|row| plan::machine(row)).collect();
+        let of_first = rows.first().and_then(|row| row.shard);
+        let shard: Option<&ShardRow> = of_first.and_then(|id| view.topology.shards.get(&id));
+        // Another one may lead by now.
+        let leads = shard.map(|shard| shard.primary).or(part.nodes.first().copied());
+        let (primary, replicas): (Vec<&NodeRow>, Vec<&NodeRow>) =
+            rows.iter().copied().partition(|row| Some(row.id) == leads);
+        let at = |rows: Vec<&NodeRow>| rows.iter().map(|row| address(&row.addresses)).collect::<Vec<_>>();
+        Shard {
+            number: shard.map(|shard| shard.number),
+            slots: [part.slots.first.number(), part.slots.last.number()],
+            primary: at(primary).concat(),
+            replicas: at(replicas),
+            same_machine: machines.len() < rows.len(),
+        }
+    };
+    plan.iter().map(one).collect()
+}
+
+fn show(view: &View, plan: &[Part]) {
+    let shards = shards(view, plan);
+    let all: BTreeSet<&str> = view.topology.nodes.values().map(plan::machine).collect();
+    let alone = shards.iter().all(|shard| shard.replicas.is_empty());
+    let crowded = shards.iter().any(|shard| shard.same_machine) && all.len() > 1;
+    let cells = |shard: Shard| {
+        let [first, last] = shard.slots;
+        let mark = if shard.same_machine && all.len() > 1 { " (*)" } else { "" };
+        let replicas = if shard.replicas.is_empty() { "-".to_owned() } else { shard.replicas.join(" ") };
+        vec![format!("{first}-{last}"), shard.primary, format!("{replicas}{mark}")]
+    };
+    output::table(&["SLOTS", "PRIMARY", "REPLICAS"], shards.into_iter().map(cells));
+    if crowded {
+        output::line("(*) some copies are on one machine: its loss takes them together");
+    }
+    if alone {
+        output::line(
+            "no replicas: whatever a node holds is lost when it dies (`--replicas 1` gives each shard one)",
+        );
+    }
+}
+
+fn end(view: &View, plan: &Formation, (done, steps): (bool, usize), json: bool) -> Ended {
+    if json {
+        let notes = plan.notes.iter().map(|(_, note)| note.clone()).collect();
+        output::json(&Created { done, steps, shards: shards(view, &plan.parts), notes });
+    } else if done && steps == 0 {
+        output::line("all of it was there already");
+    } else if done {
+        let (shards, slots) = (plan.parts.len(), usize::from(SLOTS) - view.unassigned_slots());
+        output::line(format!("the cluster serves: {shards} shards, {slots} slots"));
+    } else {
+        output::line("nothing was done");
+    }
+    Ended::Well
+}

@@ -1,0 +1,64 @@
+//! `capstan migrations`: lists slot migrations with their progress, or cancels one.
+
+use crate::admin::change::{Change, propose, would};
+use crate::admin::client::connect;
+use crate::admin::migration::MigrationProgress;
+use crate::admin::names;
+use crate::admin::view::View;
+use crate::args::scaling::MigrationsArgs;
+use crate::output::{self, Ended};
+use capstan_proto::ids::AttemptId;
+use capstan_proto::migration::MigrationId;
+use capstan_proto::rpc::v1::verb::Verb;
+use std::time::Duration;
+
+const LOOK_EVERY: Duration = Duration::from_secs(1);
+
+pub(super) async fn run(args: MigrationsArgs) -> Result<Ended, Ended> {
+    let mut client = connect(&args.ask)?;
+    let mut view = View::now(&mut client).await?;
+    if let Some(text) = &args.cancel {
+        let id = named(&view, text).map_err(Ended::refused)?;
+        let said = format!("migration {text} is given up: its slots stay where they are");
+        if args.step.dry_run {
+            return Ok(would(&said, args.ask.json));
+        }
+        let verb = Verb::CancelMigration((&id).into());
+        return propose(&mut client, Change { verb, request_id: None, said, json: args.ask.json }).await;
+    }
+    loop {
+        let seen: Vec<MigrationProgress> =
+            view.topology.migrations.values().map(|it| MigrationProgress::of(&view, it)).collect();
+        show(&seen, args.ask.json);
+        if !args.watch || seen.is_empty() {
+            return Ok(Ended::Well);
+        }
+        tokio::time::sleep(LOOK_EVERY).await;
+        view = View::now(&mut client).await?;
+    }
+}
+
+/// Which migration such a name means.
+fn named(view: &View, text: &str) -> Result<MigrationId, String> {
+    let bad = || format!("'{text}' is no SHARD.ATTEMPT as `capstan migrations` shows it");
+    let (shard, attempt) = text.split_once('.').ok_or_else(bad)?;
+    let attempt = AttemptId(attempt.parse().map_err(|_| bad())?);
+    let id = MigrationId { source: names::shard(view, shard)?, attempt };
+    match view.topology.migrations.contains_key(&id) {
+        true => Ok(id),
+        false => Err(format!("no migration {text} is under way: `capstan migrations` shows those that are")),
+    }
+}
+
+fn show(seen: &[MigrationProgress], json: bool) {
+    if json {
+        output::json(&seen);
+    } else if seen.is_empty() {
+        output::line("no slots are on their way");
+    } else {
+        output::table(
+            &["MIGRATION", "FROM", "TO", "SLOTS", "PROGRESS"],
+            seen.iter().map(MigrationProgress::row),
+        );
+    }
+}

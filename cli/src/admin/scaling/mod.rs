@@ -1,0 +1,27 @@
+//! Subcommands that form a cluster and change its shards, nodes and slots.
+
+mod create;
+mod join;
+mod migrations;
+mod move_slots;
+mod replicas;
+mod reshape;
+
+use crate::args::scaling::ScalingCommand;
+use crate::output::Ended;
+
+pub(super) async fn run(command: ScalingCommand) -> Result<Ended, Ended> {
+    match command {
+        ScalingCommand::Create(args) => create::run(args).await,
+        ScalingCommand::AddNode(args) => replicas::add(args).await,
+        ScalingCommand::RemoveNode(args) => reshape::remove::run(args).await,
+        ScalingCommand::Replicate(args) => replicas::replicate(args).await,
+        ScalingCommand::Rebalance(args) => reshape::rebalance::run(args).await,
+        ScalingCommand::MoveSlots(args) => move_slots::run(args).await,
+        ScalingCommand::Migrations(args) => migrations::run(args).await,
+        ScalingCommand::Apply(args) => reshape::apply::run(args).await,
+        ScalingCommand::Repair(args) => reshape::repair::run(args).await,
+        ScalingCommand::Join(args) => join::join(args).await,
+        ScalingCommand::AddSlots(args) => join::add_slots(args).await,
+    }
+}

@@ -1,0 +1,248 @@
+//! `capstan move-slots`: slots go from shard to shard while clients use them.
+//!
+//! The cluster state has the migration from its begin to its end, whether this program waits or not. One that was undone has
+//! changed nothing; it is begun again, after a pause that grows, for as long as this program runs: who stops it stops the
+//! tries, and `capstan migrations --cancel` both those and the one that is under way.
+
+use crate::admin::change::{author, in_words, request_id};
+use crate::admin::client::{Client, connect};
+use crate::admin::migration::{MigrationProgress, name, why_undone};
+use crate::admin::names;
+use crate::admin::unexplained::{self, Unexplained};
+use crate::admin::view::View;
+use crate::args::scaling::MoveSlotsArgs;
+use crate::output::{self, Code, Ended};
+use crate::progress::Meter;
+use capstan_proto::env::{Boot, Env};
+use capstan_proto::ids::{AttemptId, RequestId, ShardId};
+use capstan_proto::migration::{Migration, MigrationId, Way};
+use capstan_proto::rpc::v1::finished_request::Outcome;
+use capstan_proto::rpc::v1::verb::Verb;
+use capstan_proto::slot::{Slot, SlotRange};
+use capstan_proto::topology::{SlotRun, Topology};
+use serde::Serialize;
+use std::collections::BTreeSet;
+use std::time::Duration;
+
+const LOOK_EVERY: Duration = Duration::from_millis(50);
+/// The first pause after a migration was undone; doubled each time.
+const PAUSE_FIRST: Duration = Duration::from_secs(1);
+/// The longest.
+const PAUSE_MAX: Duration = Duration::from_secs(60);
+/// The old owner tells how long it held its clients as soon as it has let them go.
+const HOLD_TOLD_WITHIN: Duration = Duration::from_millis(1500);
+
+/// What is to move.
+struct SlotMove {
+    from: ShardId,
+    to: ShardId,
+    slots: Vec<SlotRange>,
+}
+
+#[derive(Serialize)]
+struct MoveReport {
+    migration: String,
+    slots: Vec<[u16; 2]>,
+    from: String,
+    to: String,
+    /// How long clients of these slots were held, microseconds; none if the old owner did not tell.
+    hold_us: Option<u64>,
+    took_ms: u64,
+    /// How often it was begun.
+    tries: u32,
+}
+
+pub(super) async fn run(args: MoveSlotsArgs) -> Result<Ended, Ended> {
+    let mut client = connect(&args.request.ask)?;
+    let view = View::now(&mut client).await?;
+    // `repair` may have brought reported keys home a moment ago.
+    let has_keys = Unexplained::all(&view).next().is_some();
+    let view = if has_keys { unexplained::counted_in(&mut client, view).await? } else { view };
+    let plan = plan(&view, &args)?;
+    let count = output::counted(plan.slots.iter().map(SlotRange::count).sum::<u32>().into(), "slot");
+    let said = format!("{count} from shard {} to shard {}: {}", args.from, args.to, list(&plan.slots));
+    let json = args.request.ask.json;
+    let slots: Vec<_> = plan.slots.iter().map(|range| [range.first.number(), range.last.number()]).collect();
+    if args.step.dry_run {
+        if plan.from == plan.to {
+            return Err(Ended::refused("FROM and TO are the same shard"));
+        }
+        let is_foreign = |slot: &Slot| view.topology.owner(*slot) != Some(plan.from);
+        if let Some(slot) = plan.slots.iter().flat_map(SlotRange::slots).find(is_foreign) {
+            let why = format!("shard {} does not own slot {slot}: see `capstan slots`", args.from);
+            return Err(Ended::refused(why));
+        }
+        match json {
+            true => output::json(
+                &serde_json::json!({ "done": false, "from": args.from, "to": args.to, "slots": slots }),
+            ),
+            false => output::line(format!("would move {said}")),
+        }
+        return Ok(Ended::Well);
+    }
+    let clock = Env::real().clock;
+    let (began, mut pause, mut tries) = (clock.boot(), PAUSE_FIRST, 0);
+    let mut request = request_id(args.request.request_id);
+    loop {
+        tries += 1;
+        let id = begin(&mut client, &plan, request).await?;
+        let called = name(&view, id);
+        if !json {
+            output::line(format!("migration {called}: {said}"));
+        } else if args.no_wait {
+            output::json(&serde_json::json!({ "migration": called }));
+        }
+        if args.no_wait {
+            return Ok(Ended::Well);
+        }
+        let after = tokio::select! {
+            biased;
+            _ = tokio::signal::ctrl_c() => return Err(left(&called)),
+            after = over(&mut client, id, json) => after?,
+        };
+        if has_moved(&after.topology, &plan) {
+            let hold_us = hold(&mut client, &after, id, clock.boot().after(HOLD_TOLD_WITHIN)).await?;
+            let took_ms = clock.boot().since(began).as_millis() as u64;
+            let (from, to) = (args.from, args.to);
+            tell(&MoveReport { migration: called, slots, from, to, hold_us, took_ms, tries }, json);
+            return Ok(Ended::Well);
+        }
+        let why = why_undone(&mut client, id, view.topology.version.index).await?;
+        if !json {
+            let pause = output::duration(pause.as_millis() as u64);
+            output::line(format!("undone, nothing has changed: {why}; again in {pause}"));
+        }
+        tokio::time::sleep(pause).await;
+        pause = (pause * 2).min(PAUSE_MAX);
+        request = request_id(None);
+    }
+}
+
+fn tell(done: &MoveReport, json: bool) {
+    if json {
+        return output::json(done);
+    }
+    let took = output::duration(done.took_ms);
+    let hold = match done.hold_us {
+        Some(hold) => format!("; clients of these slots waited {hold} us"),
+        None => String::new(),
+    };
+    output::line(format!("moved in {took}{hold}"));
+}
+
+/// This program goes, the migration does not.
+fn left(called: &str) -> Ended {
+    Ended::Badly {
+        code: Code::Interrupted,
+        message: format!(
+            "migration {called} goes on: `capstan migrations` shows it, `capstan migrations --cancel {called}` gives it up"
+        ),
+    }
+}
+
+fn list(slots: &[SlotRange]) -> String {
+    slots.iter().map(ToString::to_string).collect::<Vec<_>>().join(" ")
+}
+
+/// Which slots move.
+fn plan(view: &View, args: &MoveSlotsArgs) -> Result<SlotMove, Ended> {
+    let from = names::shard(view, &args.from).map_err(Ended::refused)?;
+    let to = names::shard(view, &args.to).map_err(Ended::refused)?;
+    let slots = match args.count {
+        Some(count) => last(&view.topology, from, count).map_err(Ended::refused)?,
+        None => {
+            let runs: Result<Vec<SlotRun>, String> =
+                args.slots.iter().map(|text| names::slots(text)).collect();
+            let runs = runs.map_err(Ended::usage)?;
+            let ranges = runs.iter().map(|run| SlotRange { first: run.first, last: run.last });
+            ranges.flat_map(|range| range.slots()).collect()
+        }
+    };
+    // The copy would replace the keys that the target has in these slots.
+    let is_replaced = |keys: &Unexplained<'_>| {
+        keys.shard.id == to && keys.within.iter().flat_map(SlotRange::slots).any(|slot| slots.contains(&slot))
+    };
+    if let Some(keys) = Unexplained::all(view).find(is_replaced) {
+        return Err(Ended::refused(format!("{}: run `capstan repair` first", keys.finding().what)));
+    }
+    Ok(SlotMove { from, to, slots: SlotRange::of(&slots) })
+}
+
+/// The last slots of a shard.
+fn last(topology: &Topology, shard: ShardId, count: u16) -> Result<BTreeSet<Slot>, String> {
+    let owned: Vec<Slot> = Slot::all().filter(|slot| topology.owner(*slot) == Some(shard)).collect();
+    match owned.len().checked_sub(usize::from(count)) {
+        Some(left) => Ok(owned.into_iter().skip(left).collect()),
+        None => Err(format!("that shard has {} slots only", owned.len())),
+    }
+}
+
+async fn begin(client: &mut Client, plan: &SlotMove, request: RequestId) -> Result<MigrationId, Ended> {
+    let id = MigrationId { source: plan.from, attempt: AttemptId(0) };
+    let wanted = Migration { id, target: Some(plan.to), slots: plan.slots.clone(), way: Way::Copied };
+    let reply = client.propose(request, &author(), Verb::BeginMigration((&wanted).into())).await?;
+    let reply = in_words(client, reply).await;
+    if !reply.done {
+        return Err(Ended::refused(format!("refused: {} ({})", reply.rejected_why, reply.rejected_code)));
+    }
+    let begun = match reply.finished.and_then(|finished| finished.outcome) {
+        Some(Outcome::MigrationBegun(id)) => MigrationId::try_from(id).ok(),
+        Some(_) | None => None,
+    };
+    begun.ok_or_else(|| Ended::refused("the meta group does not say which migration has begun"))
+}
+
+/// Waits for the end of a migration, and says meanwhile how far it is. What the cluster is like then.
+async fn over(client: &mut Client, id: MigrationId, json: bool) -> Result<View, Ended> {
+    let mut meter = Meter::new("", 100, json);
+    loop {
+        let view = View::now(client).await?;
+        let Some(migration) = view.topology.migrations.get(&id) else { return Ok(view) };
+        let progress = MigrationProgress::of(&view, migration);
+        meter.show(progress.percent, progress.line());
+        tokio::time::sleep(LOOK_EVERY).await;
+    }
+}
+
+fn has_moved(topology: &Topology, plan: &SlotMove) -> bool {
+    plan.slots.iter().flat_map(SlotRange::slots).all(|slot| topology.owner(slot) == Some(plan.to))
+}
+
+/// How long the old owner has held clients.
+async fn hold(client: &mut Client, after: &View, id: MigrationId, until: Boot) -> Result<Option<u64>, Ended> {
+    let Some(source) = after.topology.shards.get(&id.source).map(|shard| shard.primary) else {
+        return Ok(None);
+    };
+    let told = |view: &View| {
+        let held = view.reports.get(&source)?.held.as_ref()?;
+        (held.attempt == id.attempt.0 && held.shard == id.source.0[..]).then_some(held.hold_us)
+    };
+    loop {
+        let view = View::now(client).await?;
+        if let Some(hold) = told(&view) {
+            return Ok(Some(hold));
+        }
+        if Env::real().clock.boot() >= until {
+            return Ok(None);
+        }
+        tokio::time::sleep(LOOK_EVERY).await;
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use capstan_proto::topology::Row;
+
+    #[test]
+    fn so_many_slots_are_the_last_ones_of_the_shard_in_as_few_runs_as_that_makes() {
+        let (mut topology, shard) = (Topology::default(), ShardId([1; 20]));
+        for (first, end) in [(10, 19), (100, 109)] {
+            let slot = |n| Slot::new(n).expect("a slot");
+            topology.set(Row::Slots(SlotRun { first: slot(first), last: slot(end), owner: Some(shard) }));
+        }
+        let slots = last(&topology, shard, 12).map(|slots| list(&SlotRange::of(&slots)));
+        assert_eq!(slots, Ok("18-19 100-109".to_owned()));
+        assert!(last(&topology, shard, 21).is_err());
+    }
+}

@@ -1,0 +1,207 @@
+//! `capstan add-node` and `capstan replicate`: nodes that join a shard, or move to another one, and get a copy of it.
+
+use crate::admin::client::{Client, connect};
+use crate::admin::plan::machine;
+use crate::admin::view::{Role, View};
+use crate::admin::{admission, change, health, names, prompt};
+use crate::args::scaling::{AddNodeArgs, ReplicateArgs};
+use crate::output::{self, Code, Ended};
+use crate::progress::StatusLines;
+use capstan_proto::env::Env;
+use capstan_proto::ids::{NodeId, ShardId};
+use capstan_proto::rpc::v1;
+use capstan_proto::rpc::v1::verb::Verb;
+use capstan_proto::topology::{NodeRow, ShardRow};
+use serde::Serialize;
+use std::time::Duration;
+
+#[derive(Serialize)]
+struct JoinReport<'a> {
+    /// False: this is what would be done.
+    done: bool,
+    node: &'a str,
+    /// None: a fresh one that has no number yet.
+    shard: Option<u32>,
+    role: &'static str,
+    said: &'a str,
+}
+
+/// What a node is to become.
+struct Assignment {
+    node: NodeId,
+    address: String,
+    shard: Option<(ShardId, u32)>,
+    /// What becomes of the keys that it has.
+    note: Option<String>,
+}
+
+impl Assignment {
+    fn said(&self) -> String {
+        let role = match self.shard {
+            Some((_, number)) => format!("{} is a replica of shard {number}", self.address),
+            None => format!("{} leads a new shard, which has no slots yet", self.address),
+        };
+        [role].into_iter().chain(self.note.clone()).collect::<Vec<_>>().join("; ")
+    }
+
+    fn answer(&self, done: bool, json: bool) -> Ended {
+        let (said, shard) = (self.said(), self.shard.map(|(_, number)| number));
+        if json {
+            let role = if shard.is_some() { "replica" } else { "primary" };
+            output::json(&JoinReport { done, node: &self.address, shard, role, said: &said });
+        } else {
+            output::line(if done { said } else { format!("would be done: {said}") });
+        }
+        Ended::Well
+    }
+}
+
+pub(super) async fn add(args: AddNodeArgs) -> Result<Ended, Ended> {
+    let json = args.request.ask.json;
+    let mut client = connect(&args.request.ask)?;
+    let view = View::now(&mut client).await?;
+    let node = names::free_node(&view, &args.node).map_err(Ended::refused)?;
+    let role = if args.new_shard { Role::Primary } else { Role::Replica };
+    let (view, note) = match admission::free(&view, [node]).is_empty() {
+        true => (view, None),
+        false => admission::admit(&mut client, view, (node, role), args.keys, &args.request.ask).await?,
+    };
+    let Some(row) = view.topology.nodes.get(&node) else { return Err(Ended::refused("the node is gone")) };
+    let shard = match (&args.shard, args.new_shard, row.shard) {
+        (Some(text), _, _) => Some(names::shard(&view, text).map_err(Ended::refused)?),
+        (None, true, _) => None,
+        // Asked again after an interruption.
+        (None, false, Some(own)) => Some(own),
+        (None, false, None) => Some(neediest(&view, row).ok_or_else(|| {
+            Ended::refused("the cluster has no shard yet: `capstan create` forms one, --new-shard founds one")
+        })?),
+    };
+    shard.map_or(Ok(()), |shard| admission::must_have_copy(&view, shard)).map_err(Ended::refused)?;
+    let part = part(&view, node, shard, note);
+    if args.step.dry_run {
+        return Ok(part.answer(false, json));
+    }
+    let joined = row.shard.is_some() && row.shard == shard;
+    if !joined {
+        let new_shard = if shard.is_some() { Vec::new() } else { change::new_shard_id().0.to_vec() };
+        let to = shard.map(|shard| shard.0.to_vec().into());
+        let join = v1::JoinVerb { node: node.0.to_vec().into(), shard: to, new_shard: new_shard.into() };
+        change::ask(&mut client, args.request.request_id, Verb::Join(join)).await?;
+    }
+    copied(&mut client, &part, args.wait.seconds, json).await
+}
+
+pub(super) async fn replicate(args: ReplicateArgs) -> Result<Ended, Ended> {
+    let json = args.request.ask.json;
+    let mut client = connect(&args.request.ask)?;
+    let view = View::now(&mut client).await?;
+    let node = names::node(&view, &args.node).map_err(Ended::refused)?;
+    let shard = names::shard(&view, &args.shard).map_err(Ended::refused)?;
+    let joining = (node, Role::Replica);
+    let (view, note) = admission::admit(&mut client, view, joining, args.keys, &args.request.ask).await?;
+    admission::must_have_copy(&view, shard).map_err(Ended::refused)?;
+    let part = part(&view, node, Some(shard), note);
+    if args.steps.dry_run {
+        return Ok(part.answer(false, json));
+    }
+    let left = view.shards().into_iter().find(|row| row.replicas == [node] && row.id != shard);
+    if let Some(left) = left {
+        let question = format!("{} is the only replica of shard {}. Move it?", part.address, left.number);
+        prompt::confirm_on(&mut client, &view, args.steps, &question).await?;
+    }
+    let verb = v1::ReplicateVerb { node: node.0.to_vec().into(), shard: shard.0.to_vec().into() };
+    change::ask(&mut client, args.request.request_id, Verb::Replicate(verb)).await?;
+    copied(&mut client, &part, args.wait.seconds, json).await
+}
+
+fn part(view: &View, node: NodeId, shard: Option<ShardId>, note: Option<String>) -> Assignment {
+    let shard = shard.and_then(|id| view.topology.shards.get(&id)).map(|shard| (shard.id, shard.number));
+    Assignment { node, address: view.address(node), shard, note }
+}
+
+async fn copied(client: &mut Client, part: &Assignment, seconds: u64, json: bool) -> Result<Ended, Ended> {
+    if part.shard.is_some() {
+        until_in_sync(client, part.node, seconds, json).await?;
+    }
+    Ok(part.answer(true, json))
+}
+
+/// The shard that a further replica helps most: of those that have a copy the one with the fewest that live, of these one on other machines.
+fn neediest(view: &View, node: &NodeRow) -> Option<ShardId> {
+    let need = |shard: &&&ShardRow| {
+        let members = [&shard.primary].into_iter().chain(&shard.replicas);
+        let living: Vec<&NodeRow> =
+            members.filter_map(|id| view.topology.nodes.get(id)).filter(|row| !row.dead).collect();
+        let replicas = living.iter().filter(|row| view.role(row) == Role::Replica).count();
+        let beside = living.iter().any(|row| machine(row) == machine(node));
+        (health::has_no_copy(view, shard), replicas, beside, shard.number)
+    };
+    view.shards().iter().min_by_key(need).map(|shard| shard.id)
+}
+
+const LOOK_EVERY: Duration = Duration::from_millis(200);
+
+/// Waits until a replica holds a complete copy of its shard; the copying goes on without this program.
+async fn until_in_sync(client: &mut Client, node: NodeId, seconds: u64, json: bool) -> Result<(), Ended> {
+    let clock = Env::real().clock;
+    let until = clock.boot().after(Duration::from_secs(seconds));
+    let mut progress = StatusLines::new(json);
+    loop {
+        let view = View::now(client).await?;
+        let Some(row) = view.topology.nodes.get(&node) else {
+            return Err(Ended::refused("the node is gone"));
+        };
+        if view.is_whole(row) && view.reports.contains_key(&node) {
+            return Ok(());
+        }
+        row.shard.map_or(Ok(()), |shard| admission::must_have_copy(&view, shard)).map_err(Ended::refused)?;
+        let address = view.address(node);
+        let unserved = view
+            .topology
+            .shards
+            .values()
+            .find(|it| Some(it.id) == row.shard && !view.holds_lease(it.primary));
+        let doing = match unserved {
+            Some(shard) => format!("waiting for shard {} to be served (`capstan check`)", shard.number),
+            None => "being copied to".to_owned(),
+        };
+        if clock.boot() >= until {
+            let message =
+                format!("{address} is a replica, and still {doing}: `capstan nodes` shows when it is done");
+            return Err(Ended::Badly { code: Code::Unknown, message });
+        }
+        progress.say(&format!("{address} is {doing}"));
+        tokio::time::sleep(LOOK_EVERY).await;
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::admin::fixtures::{REPLICA, SHARD, free, node, well};
+    use capstan_proto::topology::Row;
+
+    #[test]
+    fn a_node_that_is_not_told_where_helps_the_shard_with_the_fewest_copies() {
+        let mut view = well();
+        let (other, lead) = (ShardId([8; 20]), NodeId([3; 20]));
+        let row = NodeRow { shard: Some(other), ..free(lead, "10.0.0.1", 7003) };
+        view.topology.set(Row::Node(row));
+        let shard = view.topology.shards[&SHARD].clone();
+        view.topology.set(Row::Shard(ShardRow {
+            id: other,
+            number: 2,
+            primary: lead,
+            replicas: Vec::new(),
+            ..shard
+        }));
+        let fresh = free(NodeId([4; 20]), "10.0.0.1", 7004);
+        assert_eq!(neediest(&view, &fresh), Some(other), "it has no replica at all");
+        node(&mut view, REPLICA).dead = true;
+        assert_eq!(
+            neediest(&view, &fresh),
+            Some(SHARD),
+            "both have none; the other's primary is on this machine"
+        );
+    }
+}

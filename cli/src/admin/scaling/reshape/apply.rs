@@ -1,0 +1,222 @@
+//! `capstan apply`: the cluster becomes what a file says, by the steps that lie between the two.
+//!
+//! Shards have no names in the file: each is the one that has most of its nodes. Free nodes get their copies before others
+//! are given up, and a shard ends only when its slots have left, so no file loses data. A node that changes shards may leave one
+//! without a replica, which a note says.
+
+use super::declared::{self, Declared, Shard};
+use super::keys::Primaries;
+use super::plan::{Plan, members};
+use super::step::{Step, lives};
+use super::{execute, remove};
+use crate::admin::client::connect;
+use crate::admin::plan::machine;
+use crate::admin::view::View;
+use crate::admin::{admission, change};
+use crate::args::scaling::ApplyArgs;
+use crate::output::{self, Ended};
+use capstan_proto::ids::{NodeId, ShardId};
+use capstan_proto::slot::Slot;
+use std::cmp::Reverse;
+use std::collections::{BTreeMap, BTreeSet};
+
+pub(crate) async fn run(args: ApplyArgs) -> Result<Ended, Ended> {
+    let mut client = connect(&args.reshape.ask)?;
+    let view = View::now(&mut client).await?;
+    let Some(file) = args.file else {
+        output::verbatim(declared::write(&view));
+        return Ok(Ended::Well);
+    };
+    let (file, text) = if file.as_os_str() == "-" {
+        let read = tokio::task::spawn_blocking(|| std::io::read_to_string(std::io::stdin()));
+        ("standard input".to_owned(), read.await.unwrap_or_else(|why| Err(why.into())))
+    } else {
+        (file.display().to_string(), tokio::fs::read_to_string(&file).await)
+    };
+    let declared = text.map_err(|why| why.to_string()).and_then(|text| declared::read(&text, &view));
+    let declared = declared.map_err(|why| Ended::usage(format!("{file}: {why}")))?;
+    let free = admission::free(&view, declared.shards.iter().flat_map(|shard| shard.nodes.iter().copied()));
+    let view = admission::known(&mut client, view, &free, &args.reshape.ask).await?;
+    admission::must_be_empty(&view, &free).map_err(Ended::refused)?;
+    let plan = plan(&view, &declared, change::new_shard_id).map_err(Ended::refused)?;
+    let idle = format!("the cluster is as {file} says");
+    execute::run((&mut client, &Primaries::default()), &plan, &args.reshape, &idle).await
+}
+
+pub(super) fn plan<'v>(
+    view: &'v View,
+    declared: &Declared,
+    mut fresh: impl FnMut() -> ShardId,
+) -> Result<Plan<'v>, String> {
+    let mut plan = Plan::new(view);
+    plan.notes.clone_from(&declared.notes);
+    plan.notes.extend(declared.shards.iter().filter_map(|shard| crowded(view, shard)));
+    for (name, value) in &declared.settings {
+        if view.topology.setting(name) != Some(value) {
+            plan.then(Step::Set { name, value: value.clone() });
+        }
+    }
+    if declared.shards.is_empty() {
+        return Ok(plan);
+    }
+    let ids = matched(view, &declared.shards).into_iter().map(|id| id.unwrap_or_else(&mut fresh));
+    let shards: Vec<(ShardId, &Shard)> = ids.zip(&declared.shards).collect();
+    let places = view.topology.nodes.values().filter_map(|row| Some((row.id, row.shard?))).collect();
+    let mut shaping = Shaping { plan, shards: &shards, places, leaders: BTreeSet::new() };
+    let stays = |shard: ShardId| shards.iter().any(|(id, _)| *id == shard);
+    shaping.follow(|from, to| from.is_none() && view.topology.shards.contains_key(&to))?;
+    shaping.hand_over()?;
+    shaping.found()?;
+    shaping.follow(|from, _| from.is_none_or(stays))?;
+    shaping.share()?;
+    for shard in view.shards().into_iter().filter(|shard| !stays(shard.id)) {
+        if !view.topology.runs_of(shard.id).is_empty() {
+            remove::must_be_led(view, shard)?;
+        }
+        shaping.plan.then(Step::Dissolve { shard: shard.id });
+    }
+    shaping.follow(|_, _| true)?;
+    shaping.finish(stays);
+    Ok(shaping.plan)
+}
+
+/// A note on a shard whose copies are all on one machine, in a cluster that has others.
+fn crowded(view: &View, shard: &Shard) -> Option<String> {
+    let nodes = &view.topology.nodes;
+    let host = machine(nodes.get(shard.nodes.get(1)?)?);
+    let mut elsewhere = nodes.values().filter(|row| machine(row) != host).peekable();
+    (elsewhere.peek().is_some() && !elsewhere.any(|row| shard.nodes.contains(&row.id))).then(|| {
+        let all: Vec<String> = shard.nodes.iter().map(|node| view.address(*node)).collect();
+        format!("{} are on one machine: its loss takes every copy of their shard", all.join(" and "))
+    })
+}
+
+/// Which shard of the cluster each one of the file is; none: a new one. Having its primary counts first among equals.
+fn matched(view: &View, declared: &[Shard]) -> Vec<Option<ShardId>> {
+    let mut pairs = BTreeSet::new();
+    for (at, shard) in declared.iter().enumerate() {
+        let of = |node: &NodeId| view.topology.shards.get(&view.topology.nodes.get(node)?.shard?);
+        for row in shard.nodes.iter().filter_map(of) {
+            let common = members(row).filter(|node| shard.nodes.contains(node)).count();
+            pairs.insert((Reverse((common, shard.nodes.contains(&row.primary))), row.number, at, row.id));
+        }
+    }
+    let mut ids = vec![None; declared.len()];
+    for (_, _, at, id) in pairs {
+        if ids[at].is_none() && !ids.contains(&Some(id)) {
+            ids[at] = Some(id);
+        }
+    }
+    ids
+}
+
+/// A plan on its way to what is declared.
+struct Shaping<'v, 'd> {
+    plan: Plan<'v>,
+    shards: &'d [(ShardId, &'d Shard)],
+    /// The shard that each node was last put in.
+    places: BTreeMap<NodeId, ShardId>,
+    /// Who leads the declared shards after the steps so far.
+    leaders: BTreeSet<NodeId>,
+}
+
+impl Shaping<'_, '_> {
+    fn place(&mut self, node: NodeId, shard: ShardId) -> Result<Option<ShardId>, String> {
+        let (view, address) = (self.plan.view, self.plan.view.address(node));
+        if !lives(view, node) {
+            return Err(format!("{address} does not answer: start it first"));
+        }
+        let from = self.places.insert(node, shard);
+        let left = from.filter(|from| *from != shard && self.shards.iter().any(|(id, _)| id == from));
+        if let Some(row) = left.and_then(|id| view.topology.shards.get(&id))
+            && self.places.iter().filter(|(id, at)| **at == row.id && lives(view, **id)).count() < 2
+        {
+            let risk = "until it has another, what it holds is lost when its node dies";
+            self.plan.notes.push(format!("shard {} has no replica once {address} left: {risk}", row.number));
+        }
+        Ok(from)
+    }
+
+    /// Nodes go to their shards, as far as that can be done now: by where they are, and where they are to be.
+    fn follow(&mut self, now: impl Fn(Option<ShardId>, ShardId) -> bool) -> Result<(), String> {
+        let view = self.plan.view;
+        for &(shard, declared) in self.shards {
+            for &node in &declared.nodes {
+                let (from, step) = (self.places.get(&node).copied(), Step::Follow { node, shard });
+                // An interrupted plan may have begun this copy: it is complete before another is given up.
+                let begun = from == Some(shard)
+                    && lives(view, node)
+                    && view.topology.nodes.get(&node).is_some_and(|row| row.shard == from && !row.whole);
+                if from != Some(shard) && now(from, shard) || begun && !self.plan.steps.contains(&step) {
+                    admission::must_have_copy(view, shard)?;
+                    self.place(node, shard)?;
+                    self.plan.then(step);
+                }
+            }
+        }
+        Ok(())
+    }
+
+    /// Primaries that do not stay in their shards hand them over.
+    fn hand_over(&mut self) -> Result<(), String> {
+        let view = self.plan.view;
+        for (shard, declared) in self.shards {
+            let Some(row) = view.topology.shards.get(shard) else { continue };
+            if members(row).any(|node| !declared.nodes.contains(&node)) {
+                remove::must_be_led(view, row)?;
+            }
+            let named = declared.primary.iter().chain(&declared.nodes).copied();
+            let heirs: Vec<NodeId> = named.filter(|node| self.places.get(node) == Some(shard)).collect();
+            let stays = heirs.contains(&row.primary);
+            self.leaders.insert(if stays { row.primary } else { self.plan.hand_over(row, &heirs)? });
+        }
+        Ok(())
+    }
+
+    /// The nodes of a new shard are free, or replicas by now: with one of a shard that ends it would be that shard.
+    fn found(&mut self) -> Result<(), String> {
+        let known = &self.plan.view.topology.shards;
+        for &(shard, declared) in self.shards.iter().filter(|(id, _)| !known.contains_key(id)) {
+            let Some(node) = declared.primary.or(declared.nodes.first().copied()) else { continue };
+            if self.place(node, shard)?.is_some() {
+                self.plan.then(Step::Leave { node });
+            }
+            self.plan.then(Step::Found { node, shard });
+            self.leaders.insert(node);
+        }
+        Ok(())
+    }
+
+    fn share(&mut self) -> Result<(), String> {
+        let (plan, mut rest) = (&mut self.plan, Slot::all().collect::<BTreeSet<_>>());
+        // Who gave a slot up has kept its keys, and would free them once it is another's.
+        let keys = plan.view.leader_is_new || plan.view.reports.values().any(|it| it.health.keys > 0);
+        if keys && !plan.view.topology.shards.is_empty() && plan.view.unassigned_slots() > 0 {
+            return Err(
+                "some slots belong to no shard, and may have keys: run `capstan repair` first".to_owned()
+            );
+        }
+        plan.let_arrive()?;
+        for (shard, declared) in self.shards {
+            let named: Vec<Slot> = declared.slots.iter().filter_map(|slot| rest.take(slot)).collect();
+            plan.share(&named, &[(*shard, 1)], 0.0);
+        }
+        let weights: Vec<_> = self.shards.iter().map(|(shard, declared)| (*shard, declared.weight)).collect();
+        plan.share(&Vec::from_iter(rest), &weights, 0.0);
+        Ok(())
+    }
+
+    /// Who is to lead does, and who is not named leaves.
+    fn finish(&mut self, stays: impl Fn(ShardId) -> bool) {
+        for &(shard, declared) in self.shards {
+            if let Some(node) = declared.primary.filter(|node| !self.leaders.contains(node)) {
+                self.plan.then(Step::Lead { node, shard });
+            }
+            self.places.retain(|node, _| !declared.nodes.contains(node));
+        }
+        for (&node, _) in self.places.iter().filter(|(_, shard)| stays(**shard)) {
+            self.plan.then(Step::Leave { node });
+        }
+        self.plan.forget(self.places.keys().copied());
+    }
+}

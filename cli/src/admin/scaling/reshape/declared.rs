@@ -1,0 +1,152 @@
+//! The file that says what a cluster is to be: read, and written from one that runs. Pure.
+//!
+//! Whatever is not understood is an error: a misspelt word must not read as "this is to go".
+
+use super::plan::{Plan, members};
+use crate::admin::maintenance::settings;
+use crate::admin::names;
+use crate::admin::view::{self, View};
+use crate::args::scaling::{WEIGHT_ONE, weight};
+use capstan_proto::ids::NodeId;
+use capstan_proto::settings::CLUSTER_SETTINGS;
+use capstan_proto::slot::{SLOTS, Slot, SlotRange};
+use std::collections::{BTreeMap, BTreeSet};
+use toml_edit::{Array, DocumentMut, Item, Table, Value};
+
+/// What a file says.
+#[derive(Debug, Default)]
+pub(super) struct Declared {
+    /// Every setting in its canonical form; none if the file does not speak of settings.
+    pub(super) settings: BTreeMap<&'static str, String>,
+    /// Every shard; none if the file does not speak of shards.
+    pub(super) shards: Vec<Shard>,
+    /// What is taken otherwise than it is written.
+    pub(super) notes: Vec<String>,
+}
+
+#[derive(Debug, Default)]
+pub(super) struct Shard {
+    /// At least one, and in no other shard.
+    pub(super) nodes: Vec<NodeId>,
+    /// One of them; none: whichever.
+    pub(super) primary: Option<NodeId>,
+    /// Those that it has by name.
+    pub(super) slots: BTreeSet<Slot>,
+    /// Its share of those that nobody has by name.
+    pub(super) weight: u32,
+}
+
+pub(super) fn read(text: &str, view: &View) -> Result<Declared, String> {
+    let document = text.parse::<DocumentMut>().map_err(|why| why.to_string())?;
+    let mut declared = Declared::default();
+    for (key, item) in document.iter() {
+        match (key, item) {
+            ("settings", Item::Table(table)) => declared.settings = settings(table, &mut declared.notes)?,
+            ("shard", Item::ArrayOfTables(tables)) => {
+                for (table, place) in tables.iter().zip(1..) {
+                    declared
+                        .shards
+                        .push(shard(table, view).map_err(|why| format!("[[shard]] {place}: {why}"))?);
+                }
+            }
+            _ => return Err(format!("'{key}' is neither [settings] nor [[shard]]")),
+        }
+    }
+    let (shards, mut nodes, mut slots) = (&declared.shards, BTreeSet::new(), BTreeSet::new());
+    if let Some(node) = shards.iter().flat_map(|shard| &shard.nodes).find(|node| !nodes.insert(**node)) {
+        return Err(format!("node {} is named twice", view.address(*node)));
+    }
+    if let Some(slot) = shards.iter().flat_map(|shard| &shard.slots).find(|slot| !slots.insert(**slot)) {
+        return Err(format!("slot {slot} is given to two shards"));
+    }
+    match (usize::from(SLOTS) - slots.len(), shards.iter().map(|shard| shard.weight).max()) {
+        (left @ 1.., Some(0)) => {
+            Err(format!("{left} slots are given to no shard: name them, or give one a weight"))
+        }
+        (0, Some(1..)) => {
+            Err("all slots are given by name, so none is left for a shard without `slots`".to_owned())
+        }
+        (_, None) if declared.settings.is_empty() => {
+            Err("it has neither [settings] nor a [[shard]]".to_owned())
+        }
+        _ => Ok(declared),
+    }
+}
+
+/// A single value, as it would stand on a command line.
+fn plain(key: &str, item: &Item) -> Result<String, String> {
+    match item.as_value() {
+        Some(Value::String(text)) => Ok(text.value().clone()),
+        Some(Value::Integer(number)) => Ok(number.value().to_string()),
+        Some(Value::Float(number)) => Ok(number.value().to_string()),
+        Some(Value::Boolean(on)) => Ok(if *on.value() { "yes" } else { "no" }.to_owned()),
+        Some(_) | None => Err(format!("`{key}` takes a text or a number")),
+    }
+}
+
+fn settings(table: &Table, notes: &mut Vec<String>) -> Result<BTreeMap<&'static str, String>, String> {
+    let mut all: BTreeMap<_, _> =
+        CLUSTER_SETTINGS.iter().map(|row| (row.name, row.default.to_owned())).collect();
+    for (name, item) in table {
+        let (name, value, note) = settings::checked(name, &plain(name, item)?)?;
+        all.insert(name, value);
+        notes.extend(note);
+    }
+    Ok(all)
+}
+
+fn shard(table: &Table, view: &View) -> Result<Shard, String> {
+    const NODES: &str = "`nodes` must be a list like [\"10.0.1.1:6379\", \"10.0.1.2:6379\"]";
+    let mut shard =
+        Shard { weight: if table.contains_key("slots") { 0 } else { WEIGHT_ONE }, ..Shard::default() };
+    for (key, item) in table {
+        match key {
+            "nodes" => {
+                for name in item.as_array().ok_or(NODES)? {
+                    shard.nodes.push(names::node(view, name.as_str().ok_or(NODES)?)?);
+                }
+            }
+            "primary" => shard.primary = Some(names::node(view, &plain(key, item)?)?),
+            "weight" => shard.weight = weight(&plain(key, item)?)?,
+            "slots" => {
+                for run in plain(key, item)?.split([' ', ',', '\n']).filter(|run| !run.is_empty()) {
+                    let run = names::slots(run)?;
+                    shard.slots.extend(SlotRange { first: run.first, last: run.last }.slots());
+                }
+            }
+            _ => return Err(format!("'{key}' is none of nodes, primary, weight, slots")),
+        }
+    }
+    match shard.primary {
+        _ if shard.nodes.is_empty() => Err(NODES.to_owned()),
+        Some(node) if !shard.nodes.contains(&node) => Err("its `primary` is none of its `nodes`".to_owned()),
+        Some(_) | None => Ok(shard),
+    }
+}
+
+/// A file that changes nothing. It names no primary, so that it stays true over failovers, and slots only if they are not
+/// shared evenly, so that a shard more or less is all that has to be written.
+pub(super) fn write(view: &View) -> String {
+    let mut lines =
+        vec!["# For `capstan apply -f`. Settings that are not named have their defaults.".to_owned()];
+    lines.push("[settings]".to_owned());
+    for (name, value) in view.topology.changed_settings() {
+        lines.push(format!("{name} = {}", value.parse::<i64>().map_or_else(|_| value.into(), Value::from)));
+    }
+    let mut evened = Plan::new(view);
+    let equal: Vec<_> = view.shards().iter().map(|shard| (shard.id, WEIGHT_ONE)).collect();
+    evened.share(&Slot::all().collect::<Vec<_>>(), &equal, 0.0);
+    // Another node may listen where a lost one did.
+    let name = |node: NodeId| match names::node(view, &view.address(node)) == Ok(node) {
+        true => view.address(node),
+        false => names::short(node),
+    };
+    for shard in view.shards() {
+        let nodes: BTreeSet<String> = members(shard).map(name).collect();
+        lines.push(format!("\n[[shard]] # {}\nnodes = {}", shard.number, Array::from_iter(nodes)));
+        if !evened.steps.is_empty() {
+            lines.push(format!("slots = \"{}\"", view::runs(&view.topology.runs_of(shard.id))));
+        }
+    }
+    lines.join("\n")
+}

@@ -1,0 +1,217 @@
+//! Shows a plan, asks, and carries it out: one step after the other, and moves between different shards side by side.
+//!
+//! What is refused or undone has changed nothing, and is tried again after a pause that grows: a failover or an election in the
+//! middle of a plan costs time and nothing else.
+
+use super::keys::{Primaries, Trouble};
+use super::plan::Plan;
+use super::show::PlanReport;
+use super::step::{Next, Step, has_stayed};
+use crate::admin::change::{self, author, request_id};
+use crate::admin::client::Client;
+use crate::admin::view::View;
+use crate::admin::{migration, prompt};
+use crate::args::scaling::Reshape;
+use crate::output::{self, Code, Ended, counted};
+use crate::progress::StatusLines;
+use capstan_proto::env::{Boot, Env};
+use capstan_proto::migration::MigrationId;
+use capstan_proto::rpc::v1::verb::Verb;
+use std::time::Duration;
+
+const LOOK_EVERY: Duration = Duration::from_millis(100);
+const SAY_EVERY: Duration = Duration::from_secs(1);
+/// Between the first try and the second; doubled each time.
+const PAUSE_FIRST: Duration = Duration::from_millis(250);
+/// Their pauses add up to 32 s: several leases and elections.
+const TRIES_MAX: u32 = 8;
+
+/// A step that is not done yet.
+struct Pending<'c> {
+    step: &'c Step,
+    /// With its number.
+    said: String,
+    /// What was last tried for it, how often, and why that came to nothing.
+    tried: Option<Next>,
+    tries: u32,
+    vain: String,
+    not_before: Boot,
+    /// The migration that was last seen to work for it, and at which index.
+    under_way: Option<(MigrationId, u64)>,
+}
+
+/// What came of a look at a step.
+enum Look {
+    Done,
+    /// Something was asked for: what was seen of the cluster is old.
+    Asked,
+    Waits(Option<String>),
+}
+
+/// All that is left to do for a verb that has its plan. `idle` is what it means that there is no step in it.
+pub(super) async fn run(
+    (client, primaries): (&mut Client, &Primaries),
+    plan: &Plan<'_>,
+    args: &Reshape,
+    idle: &str,
+) -> Result<Ended, Ended> {
+    let (mut shown, clock) = (PlanReport::of(plan), Env::real().clock);
+    let all = counted(plan.steps.len() as u64, "step");
+    if !args.ask.json {
+        shown.print();
+    }
+    let end = if plan.steps.is_empty() {
+        format!("nothing to do: {idle}")
+    } else if args.steps.dry_run {
+        "nothing was done".to_owned()
+    } else {
+        prompt::confirm_on(client, plan.view, args.steps, &format!("Take {all}?")).await?;
+        let began = clock.boot();
+        let mut pending = Pending::all(plan, &shown).peekable();
+        let moves = |it: &Pending<'_>| matches!(it.step, Step::Move { .. });
+        while let Some(first) = pending.next() {
+            let mut together = vec![first];
+            while let Some(next) = pending.next_if(|next| moves(&together[0]) && moves(next)) {
+                together.push(next);
+            }
+            side_by_side(client, primaries, together, args).await.map_err(half_way)?;
+        }
+        format!("done: {all} in {}", output::duration(clock.boot().since(began).as_millis() as u64))
+    };
+    shown.done = !args.steps.dry_run;
+    match args.ask.json {
+        true => output::json(&shown),
+        false => output::line(end),
+    }
+    Ok(Ended::Well)
+}
+
+fn half_way(mut ended: Ended) -> Ended {
+    if let Ended::Badly { message, .. } = &mut ended {
+        message.push_str(". What is done stays done; the same command goes on from there");
+    }
+    ended
+}
+
+async fn side_by_side(
+    client: &mut Client,
+    primaries: &Primaries,
+    mut pending: Vec<Pending<'_>>,
+    args: &Reshape,
+) -> Result<(), Ended> {
+    let (clock, mut progress) = (Env::real().clock, StatusLines::new(args.ask.json));
+    let (mut last, mut changed, mut said) = (Vec::new(), clock.boot(), clock.boot());
+    'looks: while !pending.is_empty() {
+        let (view, mut awaited) = (View::now(client).await?, Vec::new());
+        for at in 0..pending.len() {
+            match pending[at].look(client, primaries, &view).await? {
+                Look::Done => progress.say(&pending.remove(at).said),
+                Look::Asked => {}
+                Look::Waits(what) => {
+                    awaited.extend(what);
+                    continue;
+                }
+            }
+            changed = clock.boot();
+            continue 'looks;
+        }
+        if awaited.is_empty() {
+            awaited.push("another migration comes first: `capstan migrations` shows it".to_owned());
+        }
+        let now = clock.boot();
+        if awaited != last {
+            (last, changed) = (awaited, now);
+        } else if now.since(changed) >= Duration::from_secs(args.wait) {
+            let message = format!("nothing has got on for {} s: {}", args.wait, last.join("; "));
+            return Err(Ended::Badly { code: Code::Unknown, message });
+        }
+        if now.since(said) >= SAY_EVERY {
+            progress.say(&format!("... {}", last.join("\n  ... ")));
+            said = now;
+        }
+        tokio::time::sleep(LOOK_EVERY).await;
+    }
+    Ok(())
+}
+
+impl<'c> Pending<'c> {
+    fn all(plan: &'c Plan<'_>, shown: &'c PlanReport) -> impl Iterator<Item = Self> {
+        plan.steps.iter().zip(&shown.steps).enumerate().map(|(at, (step, entry))| {
+            let said = format!("{}/{} {}", at + 1, shown.steps.len(), entry.said);
+            Self {
+                step,
+                said,
+                tried: None,
+                tries: 0,
+                vain: String::new(),
+                not_before: Boot::default(),
+                under_way: None,
+            }
+        })
+    }
+
+    async fn look(&mut self, client: &mut Client, primaries: &Primaries, view: &View) -> Result<Look, Ended> {
+        let stopped = |why: &str| Ended::refused(format!("stopped at step {}: {why}", self.said));
+        let (next, clock) = (self.step.next(view).map_err(|why| stopped(&why))?, Env::real().clock);
+        // What an operator has cancelled is not begun again.
+        if let Some((id, seen)) = self.under_way.take_if(|(id, _)| !view.topology.migrations.contains_key(id))
+            && next != Next::Done
+        {
+            self.vain =
+                migration::why_undone(client, id, seen).await.map_err(|ended| stopped(ended.why()))?;
+        }
+        if let Step::Move { slots, .. } = self.step
+            && let Some(migration) = slots.first().and_then(|slot| view.topology.migration_of(*slot))
+        {
+            self.under_way = Some((migration.id, view.topology.version.index));
+        }
+        let tries = if self.tried.as_ref() == Some(&next) { self.tries } else { 0 };
+        if tries >= TRIES_MAX {
+            return Err(stopped(&self.vain));
+        }
+        if tries > 0 && clock.boot() < self.not_before {
+            return Ok(Look::Waits(Some(format!("to be tried again: {}", self.vain))));
+        }
+        self.vain = match &next {
+            Next::Done => return Ok(Look::Done),
+            Next::Turn => return Ok(Look::Waits(None)),
+            Next::Await(what) => return Ok(Look::Waits(Some(what.clone()))),
+            Next::Ask(verb) => ask(client, verb).await?,
+            Next::Close { slot, empty, verb } => match primaries.count(view, *empty, &[*slot]).await {
+                Ok(keys) if keys != [0] => {
+                    let at = view.address(*empty);
+                    return Err(stopped(&format!("{at} has keys of it by now, which nobody would find")));
+                }
+                Ok(_) if has_stayed(view, &View::now(client).await?, *empty) => ask(client, verb).await?,
+                Ok(_) => "who counted the keys has ended or was replaced".to_owned(),
+                Err(trouble) => trouble.to_string(),
+            },
+            Next::Send { slot, from, to, duplicates } => {
+                match primaries.send(view, *slot, [*from, *to], *duplicates).await {
+                    Ok(()) => {
+                        if has_stayed(view, &View::now(client).await?, *from) {
+                            return Ok(Look::Done);
+                        }
+                        "who sent the keys has ended or was replaced, and some may be left".to_owned()
+                    }
+                    Err(trouble @ (Trouble::Duplicates { .. } | Trouble::Password { .. })) => {
+                        return Err(stopped(&trouble.to_string()));
+                    }
+                    Err(trouble @ Trouble::Failed { .. }) => trouble.to_string(),
+                }
+            }
+        };
+        (self.tried, self.tries) = (Some(next), tries + 1);
+        self.not_before = clock.boot().after(PAUSE_FIRST * 2u32.pow(tries));
+        Ok(Look::Asked)
+    }
+}
+
+/// Asks the meta group, and says why that was in vain: nobody reads it unless it has to be asked for again.
+async fn ask(client: &mut Client, verb: &Verb) -> Result<String, Ended> {
+    let reply = client.propose(request_id(None), &author(), verb.clone()).await?;
+    Ok(match reply.done {
+        true => "it was undone, and `capstan history` says why".to_owned(),
+        false => change::in_words(client, reply).await.rejected_why,
+    })
+}

@@ -1,0 +1,234 @@
+//! What only data nodes know and do, asked of them as a client would: how much is in a slot, and keys sent one by one.
+
+use super::plan::Loads;
+use super::step::Duplicates;
+use crate::admin::plan::machine;
+use crate::admin::view::View;
+use crate::args::scaling::Measure;
+use capstan_proto::env::{Env, Stream};
+use capstan_proto::ids::{NodeId, ShardId};
+use capstan_proto::slot::Slot;
+use std::collections::BTreeMap;
+use std::io;
+use std::time::Duration;
+use tokio::io::{AsyncBufReadExt, AsyncReadExt, AsyncWriteExt, BufReader};
+
+const DIAL_LIMIT: Duration = Duration::from_secs(10);
+/// For one MIGRATE.
+const SEND_LIMIT_MS: u64 = 60_000;
+/// For any answer: MIGRATE gives up first.
+const ANSWER_LIMIT: Duration = Duration::from_millis(SEND_LIMIT_MS + 10_000);
+/// Keys of one MIGRATE, and questions whose answers were not read yet.
+const BATCH: usize = 100;
+/// A primary that has not heard of the last move is asked again after this, and so often: for ten seconds.
+const ASK_AGAIN: Duration = Duration::from_millis(100);
+const ASKS_MAX: u32 = 100;
+/// A line of an answer.
+const LINE_MAX: u64 = 64 * 1024;
+/// The values of an answer: SLOT-STATS has five for each slot.
+const WORDS_MAX: usize = 100_000;
+
+#[derive(Debug, thiserror::Error)]
+pub(super) enum Trouble {
+    #[error("node {at} cannot be asked: {why}")]
+    Failed { at: String, why: String },
+    #[error("node {at} wants its clients' password: name it in CAPSTAN_REQUIREPASS")]
+    Password { at: String },
+    #[error(
+        "key \"{key}\" is at both shards. Clients do not see the one at {at} (ASKING, then DUMP, shows it); \
+         --drop-duplicates gives such keys up"
+    )]
+    Duplicates { at: String, key: String },
+}
+
+/// The values of an answer one after the other, whatever lists they stand in; or the error that it is.
+type RespReply = Result<Vec<Vec<u8>>, String>;
+
+/// The way to the data nodes.
+#[derive(Default)]
+pub(super) struct Primaries {
+    pub(super) password: Option<String>,
+}
+
+impl Primaries {
+    /// What each slot weighs at its owner.
+    pub(super) async fn loads(&self, view: &View, by: Measure) -> Result<Loads, Trouble> {
+        let mut loads = Loads { by, ..Loads::default() };
+        let metric: &[u8] = match by {
+            Measure::Slots => return Ok(loads),
+            Measure::Keys => b"key-count",
+            Measure::Bytes => b"memory-bytes",
+        };
+        for shard in view.shards() {
+            let mut line = self.dial(view, shard.primary).await?;
+            loads.told.extend(line.loads(view, shard.id, metric).await?);
+        }
+        Ok(loads)
+    }
+
+    /// How many keys a node has in each of these slots, whoever owns them.
+    pub(super) async fn count(&self, view: &View, node: NodeId, slots: &[Slot]) -> Result<Vec<u64>, Trouble> {
+        let (mut line, mut counts) = (self.dial(view, node).await?, Vec::new());
+        for some in slots.chunks(BATCH) {
+            some.iter()
+                .for_each(|slot| line.say(&[b"CLUSTER", b"COUNTKEYSINSLOT", slot.to_string().as_bytes()]));
+            for _ in some {
+                let words = line.hear().await?.map_err(|why| line.failed(why))?;
+                counts.push(number(&words.concat()).ok_or_else(|| line.failed("its answer is no number"))?);
+            }
+        }
+        Ok(counts)
+    }
+
+    /// Has one node send another all that it has in an open slot.
+    pub(super) async fn send(
+        &self,
+        view: &View,
+        slot: Slot,
+        [from, to]: [NodeId; 2],
+        duplicates: Duplicates,
+    ) -> Result<(), Trouble> {
+        let mut line = self.dial(view, from).await?;
+        let to = view.topology.nodes.get(&to).ok_or_else(|| line.failed("the other node is gone"))?;
+        let (port, limit) = (to.addresses.port.to_string(), SEND_LIMIT_MS.to_string());
+        let mut migrate = vec!["MIGRATE", machine(to), &port, "", "0", &limit];
+        migrate.extend((duplicates == Duplicates::Replaces).then_some("REPLACE"));
+        migrate.extend(self.password.iter().flat_map(|password| ["AUTH", password]));
+        migrate.push("KEYS");
+        let (slot, mut batch) = (slot.to_string(), BATCH);
+        loop {
+            let most = batch.to_string();
+            let keys = line.must(&[b"CLUSTER", b"GETKEYSINSLOT", slot.as_bytes(), most.as_bytes()]).await?;
+            let Some(first) = keys.first() else { return Ok(()) };
+            let words = migrate.iter().map(|word| word.as_bytes()).chain(keys.iter().map(Vec::as_slice));
+            line.say(&words.collect::<Vec<_>>());
+            match line.hear().await? {
+                Ok(_) => {}
+                Err(why) if !why.contains("BUSYKEY") => return Err(line.failed(why)),
+                // The answer does not say which.
+                Err(_) if keys.len() > 1 => batch = 1,
+                Err(_) if duplicates == Duplicates::IsDropped => {
+                    line.must(&[b"ASKING"]).await?;
+                    line.must(&[b"UNLINK", first]).await?;
+                }
+                Err(_) => {
+                    return Err(Trouble::Duplicates { at: line.at, key: first.escape_ascii().to_string() });
+                }
+            }
+        }
+    }
+
+    async fn dial(&self, view: &View, node: NodeId) -> Result<Line, Trouble> {
+        let (at, net) = (view.address(node), Env::real().net);
+        let stream = within(DIAL_LIMIT, net.connect(&at)).await;
+        let stream = stream.map_err(|why| Trouble::Failed { at: at.clone(), why: why.to_string() })?;
+        let mut line = Line { at, stream: BufReader::new(stream), unsent: Vec::new() };
+        if let Some(password) = &self.password {
+            line.must(&[b"AUTH", password.as_bytes()]).await?;
+        }
+        Ok(line)
+    }
+}
+
+/// A connection to one node.
+struct Line {
+    at: String,
+    stream: BufReader<Stream>,
+    unsent: Vec<u8>,
+}
+
+impl Line {
+    fn failed(&self, why: impl ToString) -> Trouble {
+        let (at, why) = (self.at.clone(), why.to_string());
+        match why.starts_with("NOAUTH") || why.starts_with("WRONGPASS") {
+            true => Trouble::Password { at },
+            false => Trouble::Failed { at, why },
+        }
+    }
+
+    /// What the slots of its shard weigh, once it knows of them all.
+    async fn loads(
+        &mut self,
+        view: &View,
+        shard: ShardId,
+        metric: &[u8],
+    ) -> Result<BTreeMap<Slot, u64>, Trouble> {
+        for _ in 0..ASKS_MAX {
+            let words = self.must(&[b"CLUSTER", b"SLOT-STATS", b"SLOTSRANGE", b"0", b"16383"]).await?;
+            // A slot, then names with a number each.
+            let (mut words, mut slot, mut told) = (words.iter(), None, BTreeMap::new());
+            while let Some(word) = words.next() {
+                if let Some(number) = number(word) {
+                    slot = Slot::new(number);
+                } else if let Some(load) = words.next().filter(|_| word == metric) {
+                    told.extend(slot.zip(number::<u64>(load)));
+                }
+            }
+            if agrees(view, shard, &told) {
+                return Ok(told);
+            }
+            tokio::time::sleep(ASK_AGAIN).await;
+        }
+        Err(self.failed("it lags behind the meta group, or slots have moved meanwhile; ask again"))
+    }
+
+    fn say(&mut self, words: &[&[u8]]) {
+        self.unsent.extend(format!("*{}\r\n", words.len()).bytes());
+        for word in words {
+            self.unsent.extend([format!("${}\r\n", word.len()).as_bytes(), word, b"\r\n"].concat());
+        }
+    }
+
+    async fn hear(&mut self) -> Result<RespReply, Trouble> {
+        within(ANSWER_LIMIT, self.exchange()).await.map_err(|why| self.failed(why))
+    }
+
+    async fn must(&mut self, words: &[&[u8]]) -> Result<Vec<Vec<u8>>, Trouble> {
+        self.say(words);
+        self.hear().await?.map_err(|why| self.failed(why))
+    }
+
+    /// Memory grows with what has come, not with what is announced (I12).
+    async fn exchange(&mut self) -> io::Result<RespReply> {
+        self.stream.write_all(&std::mem::take(&mut self.unsent)).await?;
+        let garbled = || io::Error::other("it has hung up, or speaks no RESP");
+        let (mut words, mut due) = (Vec::new(), 1usize);
+        while due > 0 {
+            let (mut head, mut word) = (Vec::new(), Vec::new());
+            (&mut self.stream).take(LINE_MAX).read_until(b'\n', &mut head).await?;
+            due -= 1;
+            match head.strip_suffix(b"\r\n").filter(|_| words.len() < WORDS_MAX) {
+                Some([b'-', why @ ..]) => return Ok(Err(String::from_utf8_lossy(why).into_owned())),
+                Some([b'+' | b':', word @ ..]) => words.push(word.to_vec()),
+                Some([b'*', count @ ..]) => due = due.saturating_add(number(count).ok_or_else(garbled)?),
+                Some([b'$', length @ ..]) => {
+                    (&mut self.stream)
+                        .take(number(length).ok_or_else(garbled)?)
+                        .read_to_end(&mut word)
+                        .await?;
+                    self.stream.read_exact(&mut [0; 2]).await?;
+                    words.push(word);
+                }
+                Some(_) | None => return Err(garbled()),
+            }
+        }
+        Ok(Ok(words))
+    }
+}
+
+/// Whether a primary has told of just the slots that a view gives its shard. Those on their way may be on either side.
+pub(super) fn agrees(view: &View, shard: ShardId, told: &BTreeMap<Slot, u64>) -> bool {
+    let topology = &view.topology;
+    Slot::all().all(|slot| {
+        told.contains_key(&slot) == (topology.owner(slot) == Some(shard))
+            || topology.migration_of(slot).is_some()
+    })
+}
+
+async fn within<T>(limit: Duration, work: impl Future<Output = io::Result<T>>) -> io::Result<T> {
+    tokio::time::timeout(limit, work).await?
+}
+
+fn number<T: std::str::FromStr>(word: &[u8]) -> Option<T> {
+    std::str::from_utf8(word).ok()?.parse().ok()
+}

@@ -1,0 +1,19 @@
+//! `rebalance`, `remove-node`, `repair` and `apply`: the subcommands that change the layout of a cluster.
+//!
+//! Each reads the cluster state once and writes a [`plan`]: a list of [`step`]s. `--dry-run` prints that list, and [`execute`] gets
+//! nothing else, so nothing is done that was not shown. A step tells from the cluster state alone whether it is done. An
+//! interrupted subcommand therefore resumes by planning again.
+
+pub(super) mod apply;
+mod balance;
+mod declared;
+mod execute;
+mod keys;
+mod plan;
+pub(super) mod rebalance;
+pub(super) mod remove;
+pub(super) mod repair;
+mod show;
+mod step;
+#[cfg(test)]
+mod tests;

@@ -1,0 +1,143 @@
+//! A plan while it is written: its steps so far, and who owns which slot once they are done. Pure.
+
+use super::balance::{self, Holder};
+use super::step::{Step, lives};
+use crate::admin::unexplained::Unexplained;
+use crate::admin::view::View;
+use crate::args::scaling::Measure;
+use capstan_proto::ids::{NodeId, ShardId};
+use capstan_proto::migration::Way;
+use capstan_proto::slot::{Slot, SlotRange};
+use capstan_proto::topology::ShardRow;
+use std::collections::{BTreeMap, BTreeSet};
+
+/// What each slot weighs.
+#[derive(Debug, Default)]
+pub(super) struct Loads {
+    pub(super) by: Measure,
+    pub(super) told: BTreeMap<Slot, u64>,
+}
+
+impl Loads {
+    pub(super) fn of(&self, slot: Slot) -> u64 {
+        match self.by {
+            Measure::Slots => 1,
+            Measure::Keys | Measure::Bytes => self.told.get(&slot).copied().unwrap_or(0),
+        }
+    }
+}
+
+/// What is to be done to a cluster, in order.
+pub(super) struct Plan<'v> {
+    /// The cluster before.
+    pub(super) view: &'v View,
+    pub(super) steps: Vec<Step>,
+    /// What whoever agrees should know.
+    pub(super) notes: Vec<String>,
+    pub(super) loads: Loads,
+    owners: Vec<Option<ShardId>>,
+}
+
+impl<'v> Plan<'v> {
+    pub(super) fn new(view: &'v View) -> Self {
+        let owners = Slot::all().map(|slot| view.topology.owner(slot)).collect();
+        Self { view, steps: Vec::new(), notes: Vec::new(), loads: Loads::default(), owners }
+    }
+
+    /// Who owns a slot after the steps so far.
+    pub(super) fn owner(&self, slot: Slot) -> Option<ShardId> {
+        self.owners.get(slot.index()).copied().flatten()
+    }
+
+    pub(super) fn then(&mut self, step: Step) {
+        if let Step::Move { to, slots, .. } = &step {
+            slots.iter().for_each(|slot| self.owners[slot.index()] = Some(*to));
+        } else if let Step::Own { slot, shard } = &step {
+            self.owners[slot.index()] = Some(*shard);
+        }
+        self.steps.push(step);
+    }
+
+    /// Before slots are shared out. Those that are on their way count as arrived: an interrupted plan may have sent them.
+    pub(super) fn let_arrive(&mut self) -> Result<(), String> {
+        let topology = &self.view.topology;
+        if let Some((slot, _)) = topology.open.keys().next() {
+            return Err(format!(
+                "slot {slot} is open: wait for whoever moves its keys, or run `capstan repair`"
+            ));
+        }
+        if let Some(keys) = Unexplained::all(self.view).next() {
+            return Err(format!("{}: run `capstan repair` first", keys.finding().what));
+        }
+        for migration in topology.migrations.values().filter(|migration| migration.way == Way::Copied) {
+            let slots = migration.slots.iter().flat_map(SlotRange::slots).collect();
+            if let Some(to) = migration.target {
+                self.then(Step::Move { from: Some(migration.id.source), to, slots });
+            }
+        }
+        Ok(())
+    }
+
+    /// Shares these slots out by weight; an owner that has none gives them up.
+    pub(super) fn share(&mut self, slots: &[Slot], weights: &[(ShardId, u32)], percent: f64) {
+        let mut owners: Vec<Option<ShardId>> = weights.iter().map(|(shard, _)| Some(*shard)).collect();
+        let mut holders: Vec<Holder> =
+            weights.iter().map(|(_, weight)| Holder { weight: *weight, slots: Vec::new() }).collect();
+        for slot in slots {
+            let owner = self.owner(*slot);
+            let at = owners.iter().position(|known| *known == owner).unwrap_or(owners.len());
+            if at == owners.len() {
+                owners.push(owner);
+                holders.push(Holder::default());
+            }
+            holders[at].slots.push((*slot, self.loads.of(*slot)));
+        }
+        for ((from, to), slots) in balance::moves(&holders, percent) {
+            if let Some(to) = owners[to] {
+                self.then(Step::Move { from: owners[from], to, slots });
+            }
+        }
+    }
+
+    /// Gives these slots, and no others, to those of some shards that have the fewest.
+    pub(super) fn spread(&mut self, slots: &[Slot], takers: &[ShardId]) {
+        let has = |shard: &ShardId| self.owners.iter().filter(|owner| **owner == Some(*shard)).count();
+        let mut fewest: BTreeSet<(usize, usize)> = takers.iter().map(has).zip(0..).collect();
+        let mut gets: Vec<(ShardId, u32)> = takers.iter().map(|shard| (*shard, 0)).collect();
+        for _ in slots {
+            let Some((has, at)) = fewest.pop_first() else { return };
+            gets[at].1 += 1;
+            fewest.insert((has + 1, at));
+        }
+        self.share(slots, &gets, 0.0);
+    }
+
+    /// One of these nodes leads the shard: the first that holds a complete copy, else the first that will.
+    pub(super) fn hand_over(&mut self, shard: &ShardRow, heirs: &[NodeId]) -> Result<NodeId, String> {
+        let view = self.view;
+        let able = heirs.iter().filter(|node| lives(view, **node) && !view.topology.drained.contains(node));
+        let rows = able.filter_map(|node| view.topology.nodes.get(node));
+        let Some(heir) = rows.min_by_key(|row| row.shard != Some(shard.id) || !view.is_whole(row)) else {
+            let heirs: Vec<String> = heirs.iter().map(|node| view.address(*node)).collect();
+            let (number, heirs) = (shard.number, heirs.join(" "));
+            return Err(format!(
+                "nobody can take shard {number} over: {heirs} does not answer, or is drained. `capstan add-node HOST:PORT --shard \
+                 {number}` gives it another replica"
+            ));
+        };
+        self.then(Step::Lead { node: heir.id, shard: shard.id });
+        Ok(heir.id)
+    }
+
+    /// Those of these nodes whose processes have ended are not listed any more.
+    pub(super) fn forget(&mut self, nodes: impl IntoIterator<Item = NodeId>) {
+        let rows = &self.view.topology.nodes;
+        let ended = nodes.into_iter().filter(|node| rows.get(node).is_some_and(|row| row.dead));
+        self.steps.extend(ended.map(|node| Step::Forget { node }));
+    }
+}
+
+/// The nodes of a shard, its primary first.
+pub(super) fn members(shard: &ShardRow) -> impl Iterator<Item = NodeId> {
+    std::iter::once(shard.primary).chain(shard.replicas.iter().copied())
+}

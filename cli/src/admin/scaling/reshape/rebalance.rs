@@ -1,0 +1,63 @@
+//! `capstan rebalance`: each shard gets its share of the slots, the keys or the bytes.
+
+use super::execute;
+use super::keys::Primaries;
+use super::plan::{Loads, Plan};
+use crate::admin::client::connect;
+use crate::admin::names;
+use crate::admin::view::View;
+use crate::args::scaling::{Measure, RebalanceArgs, WEIGHT_ONE};
+use crate::output::Ended;
+use capstan_proto::ids::ShardId;
+use capstan_proto::slot::Slot;
+use std::collections::BTreeMap;
+
+pub(crate) async fn run(args: RebalanceArgs) -> Result<Ended, Ended> {
+    let mut client = connect(&args.reshape.ask)?;
+    let view = View::now(&mut client).await?;
+    let primaries = Primaries { password: args.password.requirepass };
+    let loads = primaries.loads(&view, args.by).await.map_err(Ended::refused)?;
+    let plan = plan(&view, &args.weight, loads, args.threshold).map_err(Ended::refused)?;
+    let idle =
+        format!("each shard is within {} % of its share, or as near as whole slots allow", args.threshold);
+    execute::run((&mut client, &primaries), &plan, &args.reshape, &idle).await
+}
+
+pub(super) fn plan<'v>(
+    view: &'v View,
+    given: &[(String, u32)],
+    loads: Loads,
+    percent: f64,
+) -> Result<Plan<'v>, String> {
+    let weights = weights(view, given)?;
+    if let ownerless @ 1.. = view.unassigned_slots() {
+        return Err(format!("{ownerless} slots belong to no shard: run `capstan repair` first"));
+    }
+    let mut plan = Plan::new(view);
+    match loads.by == Measure::Slots || loads.told.values().any(|load| *load > 0) {
+        true => plan.loads = loads,
+        false => plan.notes.push("the cluster has no keys, so slots are counted".to_owned()),
+    }
+    plan.let_arrive()?;
+    plan.share(&Slot::all().collect::<Vec<_>>(), &weights, percent);
+    Ok(plan)
+}
+
+/// Of every shard. One is named by itself, or by one of its nodes.
+fn weights(view: &View, given: &[(String, u32)]) -> Result<Vec<(ShardId, u32)>, String> {
+    let mut named = BTreeMap::new();
+    for (name, weight) in given {
+        let of_node = || view.topology.nodes.get(&names::node(view, name).ok()?)?.shard;
+        let shard = names::shard(view, name).or_else(|why| of_node().ok_or(why))?;
+        if named.insert(shard, *weight).is_some() {
+            return Err(format!("shard '{name}' is given two weights"));
+        }
+    }
+    let weighed = |id: ShardId| (id, named.get(&id).copied().unwrap_or(WEIGHT_ONE));
+    let all: Vec<(ShardId, u32)> = view.shards().iter().map(|shard| weighed(shard.id)).collect();
+    match all.iter().map(|(_, weight)| *weight).max() {
+        None => Err("the cluster has no shard yet: `capstan create` forms one".to_owned()),
+        Some(0) => Err("every shard has the weight 0: the slots must be somewhere".to_owned()),
+        Some(_) => Ok(all),
+    }
+}

@@ -1,0 +1,105 @@
+//! `capstan remove-node`: nodes leave the cluster, and all that they hold stays in it.
+//!
+//! A primary hands its shard to a replica that stays; a shard of which nobody stays gives its slots to the others, and ends.
+//! No flag makes this lose data: the word for that is `capstan lost`.
+
+use super::execute;
+use super::keys::Primaries;
+use super::plan::{Plan, members};
+use super::step::{Step, is_led, lives};
+use crate::admin::client::connect;
+use crate::admin::names;
+use crate::admin::view::View;
+use crate::args::scaling::RemoveNodeArgs;
+use crate::output::Ended;
+use capstan_proto::ids::{NodeId, ShardId};
+use capstan_proto::slot::Slot;
+use capstan_proto::topology::ShardRow;
+use std::collections::BTreeSet;
+
+pub(crate) async fn run(args: RemoveNodeArgs) -> Result<Ended, Ended> {
+    let mut client = connect(&args.reshape.ask)?;
+    let view = View::now(&mut client).await?;
+    let mut nodes = BTreeSet::new();
+    for name in &args.nodes {
+        // A host stands for its dead nodes, too.
+        let dead = view.topology.nodes.values().filter(|row| {
+            row.dead && [&row.addresses.ip, &row.addresses.hostname].contains(&name) && !name.is_empty()
+        });
+        let dead: Vec<_> = dead.map(|row| row.id).collect();
+        match names::nodes(&view, name) {
+            Err(why) if dead.is_empty() => return Err(Ended::refused(why)),
+            living => nodes.extend(living.unwrap_or_default().into_iter().chain(dead)),
+        }
+    }
+    let plan = plan(&view, &nodes).map_err(Ended::refused)?;
+    let idle = "who was named belongs to no shard, and can be stopped";
+    execute::run((&mut client, &Primaries::default()), &plan, &args.reshape, idle).await
+}
+
+pub(super) fn plan<'v>(view: &'v View, nodes: &BTreeSet<NodeId>) -> Result<Plan<'v>, String> {
+    let mut plan = Plan::new(view);
+    let (ending, staying): (Vec<&ShardRow>, Vec<&ShardRow>) =
+        view.shards().into_iter().partition(|shard| members(shard).all(|node| nodes.contains(&node)));
+    if !ending.is_empty() {
+        empty(&mut plan, &ending, &staying)?;
+    }
+    for shard in staying {
+        let (mut go, stay): (Vec<NodeId>, Vec<NodeId>) =
+            members(shard).partition(|node| nodes.contains(node));
+        if go.is_empty() {
+            continue;
+        }
+        must_be_led(view, shard)?;
+        if go.contains(&shard.primary) {
+            plan.hand_over(shard, &stay)?;
+        }
+        // Incomplete copies first: a complete one would wait for them.
+        go.sort_by_key(|node| view.topology.nodes.get(node).is_some_and(|row| row.whole));
+        go.into_iter().for_each(|node| plan.then(Step::Leave { node }));
+        if stay.into_iter().filter(|node| lives(view, *node)).count() < 2 {
+            let note = "has no replica afterwards: what it holds is lost when its node dies";
+            plan.notes.push(format!("shard {} {note}", shard.number));
+        }
+    }
+    if !plan.steps.is_empty() && nodes.iter().any(|node| lives(view, *node)) {
+        plan.notes
+            .push("who leaves still shows clients the way: let it run for another minute or two".to_owned());
+    }
+    plan.forget(nodes.iter().copied());
+    Ok(plan)
+}
+
+fn empty(plan: &mut Plan<'_>, ending: &[&ShardRow], staying: &[&ShardRow]) -> Result<(), String> {
+    let view = plan.view;
+    plan.let_arrive()?;
+    let mut slots = Vec::new();
+    for shard in ending {
+        let own: Vec<Slot> = Slot::all().filter(|slot| plan.owner(*slot) == Some(shard.id)).collect();
+        if !own.is_empty() {
+            must_be_led(view, shard)?;
+        }
+        slots.extend(own);
+    }
+    let takers: Vec<ShardId> = staying.iter().filter(|it| is_led(view, it)).map(|it| it.id).collect();
+    if takers.is_empty() && !slots.is_empty() {
+        let advice = "`capstan add-node HOST:PORT` takes another node in first";
+        return Err(format!("no shard that serves would be left for the slots and their keys: {advice}"));
+    }
+    plan.spread(&slots, &takers);
+    ending.iter().for_each(|shard| plan.then(Step::Dissolve { shard: shard.id }));
+    Ok(())
+}
+
+/// Of a shard that nobody serves it is not known who has its data.
+pub(super) fn must_be_led(view: &View, shard: &ShardRow) -> Result<(), String> {
+    let (number, primary) = (shard.number, view.address(shard.primary));
+    match is_led(view, shard) {
+        true => Ok(()),
+        false => Err(format!(
+            "nobody serves shard {number}, so whoever leaves it may have the last copy. Wait for {primary} or a successor; if it \
+             is gone for good, `capstan lost {primary}` gives up what only it had, and `capstan repair` \
+             puts another node in its place"
+        )),
+    }
+}

@@ -1,0 +1,258 @@
+//! `capstan repair`: mends what `capstan check` finds, as far as that takes no machine and no decision, and names the rest.
+//!
+//! A slot without an owner goes to whoever has most of its keys. A move by hand that was left half way is finished, and one
+//! that had not begun is taken back. Keys that nothing explains go to their owner too. So all keys of a slot end there, and clients go on seeing the values that
+//! they saw. Nodes that are lost for good make room for others that have no shard.
+
+use super::execute;
+use super::keys::{Primaries, Trouble};
+use super::plan::{Plan, members};
+use super::step::{Duplicates, Step, has_stayed, is_given_up, is_led, is_lost, lives};
+use crate::admin::client::connect;
+use crate::admin::plan::machine;
+use crate::admin::unexplained::{self, Unexplained};
+use crate::admin::view::View;
+use crate::admin::{admission, health};
+use crate::args::scaling::RepairArgs;
+use crate::output::Ended;
+use capstan_proto::ids::{NodeId, ShardId};
+use capstan_proto::migration::Mark;
+use capstan_proto::slot::{Slot, SlotRange};
+use capstan_proto::topology::NodeRow;
+use std::collections::{BTreeMap, BTreeSet};
+
+/// For each slot that is open, has no owner, or has keys at another shard: the shards that have keys in it, and how many.
+pub(super) type Found = BTreeMap<Slot, BTreeMap<ShardId, u64>>;
+
+/// The kinds of findings that the plan mends, or speaks of by itself.
+const MENDED: [&str; 2] = ["ownerless-slots", "replicas-lost"];
+const START_ONE: &str = "start another node, and ask again";
+
+pub(crate) async fn run(args: RepairArgs) -> Result<Ended, Ended> {
+    let mut client = connect(&args.reshape.ask)?;
+    let servers = client.members().await?;
+    let view = admission::with_spares(&mut client).await?;
+    let view = unexplained::counted_in(&mut client, view).await?;
+    if view.topology.shards.is_empty() {
+        return Err(Ended::refused("the cluster has no shard yet: `capstan create` forms one"));
+    }
+    let primaries = Primaries { password: args.password.requirepass };
+    let unknown = |why| Ended::refused(format!("nothing was done, since not all keys can be found: {why}"));
+    let found = search(&view, &primaries).await.map_err(unknown)?;
+    if !found.is_empty() {
+        let after = View::now(&mut client).await?;
+        if let Some(shard) = view.shards().into_iter().find(|it| !has_stayed(&view, &after, it.primary)) {
+            let why = "it has ended or was replaced while keys were counted; ask again".to_owned();
+            return Err(unknown(Trouble::Failed { at: view.address(shard.primary), why }));
+        }
+    }
+    let mut plan =
+        plan(&view, &found, if args.drop_duplicates { Duplicates::IsDropped } else { Duplicates::Stops });
+    let left = health::wrong(&view, &servers).1.into_iter().filter(|found| !MENDED.contains(&found.kind));
+    let given_up =
+        |about: &str| view.shards().iter().any(|it| it.number.to_string() == about && is_given_up(&view, it));
+    let left = left.filter(|found| !given_up(&found.about));
+    plan.notes.extend(left.map(|found| format!("left to you: {}", found.line())));
+    execute::run((&mut client, &primaries), &plan, &args.reshape, "nothing is wrong that this could mend")
+        .await
+}
+
+async fn search(view: &View, primaries: &Primaries) -> Result<Found, Trouble> {
+    let topology = &view.topology;
+    let ownerless = Slot::all().filter(|slot| topology.owner(*slot).is_none());
+    let astray: Vec<SlotRange> = Unexplained::all(view).flat_map(|keys| keys.within).collect();
+    let scattered =
+        topology.open.keys().map(|(slot, _)| *slot).chain(astray.iter().flat_map(SlotRange::slots));
+    let scattered = scattered.filter(|slot| topology.migration_of(*slot).is_none());
+    let mut found: Found = ownerless.chain(scattered).map(|slot| (slot, BTreeMap::new())).collect();
+    let slots: Vec<Slot> = found.keys().copied().collect();
+    for shard in view.shards().into_iter().filter(|_| !slots.is_empty()) {
+        if is_lost(view, shard.primary) {
+            if is_given_up(view, shard) {
+                continue;
+            }
+            let why = "it is lost, and a replica may have its keys; ask again when that one leads".to_owned();
+            return Err(Trouble::Failed { at: view.address(shard.primary), why });
+        }
+        if topology.nodes.get(&shard.primary).is_some_and(|row| row.incarnation != shard.incarnation) {
+            let why = "it has started anew, and may be empty; ask again when its shard is served".to_owned();
+            return Err(Trouble::Failed { at: view.address(shard.primary), why });
+        }
+        let counts = primaries.count(view, shard.primary, &slots).await?;
+        for (holders, keys) in found.values_mut().zip(counts).filter(|(_, keys)| *keys > 0) {
+            holders.insert(shard.id, keys);
+        }
+    }
+    Ok(found)
+}
+
+/// Primaries and owners first: without them the cluster may be down, and no key could be sent.
+pub(super) fn plan<'v>(view: &'v View, found: &Found, strays: Duplicates) -> Plan<'v> {
+    let mut plan = Plan::new(view);
+    let idle = |row: &&NodeRow| {
+        row.shard.is_none() && lives(view, row.id) && !view.topology.drained.contains(&row.id)
+    };
+    let is_empty = |row: &&NodeRow| admission::own_keys(view, row.id) == Ok(0);
+    let mut free = view.topology.nodes.values().filter(idle).filter(is_empty).collect();
+    plan.notes.extend(admission::no_spares(view));
+    inherit(&mut plan, &mut free);
+    cover(&mut plan, found);
+    for (slot, holders) in found {
+        close(&mut plan, *slot, holders, strays);
+    }
+    if !view.topology.open.is_empty() {
+        plan.notes.push("slots are open while a tool moves their keys, too: see that none runs".to_owned());
+    }
+    replace(&mut plan, free);
+    plan
+}
+
+fn cover(plan: &mut Plan<'_>, found: &Found) {
+    let view = plan.view;
+    let (mut given, mut empty) = (BTreeMap::<ShardId, BTreeSet<Slot>>::new(), Vec::new());
+    for (&slot, holders) in found.iter().filter(|(slot, _)| view.topology.owner(**slot).is_none()) {
+        let Some((&owner, _)) = holders.iter().max_by_key(|(_, keys)| **keys) else {
+            empty.push(slot);
+            continue;
+        };
+        given.entry(owner).or_default().insert(slot);
+    }
+    // An empty slot goes where the one before it goes, or else the one behind it: what was given up as a run comes back as one.
+    for (order, step) in [(empty.clone(), -1), (empty.iter().rev().copied().collect(), 1)] {
+        for slot in order {
+            let beside = slot.number().checked_add_signed(step).and_then(Slot::new);
+            if !given.values().any(|slots| slots.contains(&slot))
+                && let Some(slots) = given.values_mut().find(|it| beside.is_some_and(|at| it.contains(&at)))
+            {
+                slots.insert(slot);
+            }
+        }
+    }
+    given.into_iter().for_each(|(to, slots)| plan.then(Step::Move { from: None, to, slots }));
+    empty.retain(|slot| plan.owner(*slot).is_none());
+    let takers: Vec<ShardId> = view.shards().iter().filter(|it| is_led(view, it)).map(|it| it.id).collect();
+    plan.spread(&empty, &takers);
+}
+
+/// Brings the keys of a slot together, and leaves it open nowhere.
+fn close(plan: &mut Plan<'_>, slot: Slot, holders: &BTreeMap<ShardId, u64>, strays: Duplicates) {
+    let (topology, Some(owner)) = (&plan.view.topology, plan.owner(slot)) else { return };
+    let marks = topology.open.range((slot, ShardId([0; 20]))..=(slot, ShardId([u8::MAX; 20])));
+    let mut open: BTreeSet<ShardId> = marks.map(|((_, shard), _)| *shard).collect();
+    let to = match topology.open.get(&(slot, owner)) {
+        Some(Mark::Migrating { to }) if open.contains(to) || holders.contains_key(to) => *to,
+        Some(Mark::Migrating { .. } | Mark::Importing { .. }) | None => owner,
+    };
+    // A shard can send only the keys of a slot that is open there.
+    for &at in holders.keys().filter(|at| ![owner, to].contains(at)) {
+        if open.insert(at) {
+            plan.then(Step::Open { slot, at, from: Some(owner) });
+        }
+    }
+    let gather = |from, duplicates| Step::Gather {
+        slot,
+        from,
+        to,
+        keys: *holders.get(&from).unwrap_or(&0),
+        duplicates,
+    };
+    if to != owner {
+        if !open.contains(&to) {
+            plan.then(Step::Open { slot, at: to, from: Some(owner) });
+        }
+        plan.then(gather(owner, Duplicates::Replaces));
+    } else if open.contains(&owner) {
+        plan.then(Step::Open { slot, at: owner, from: None });
+    }
+    for at in open.into_iter().filter(|at| ![owner, to].contains(at)) {
+        plan.then(gather(at, strays));
+        plan.then(Step::Open { slot, at, from: None });
+    }
+    if to != owner {
+        plan.then(Step::Own { slot, shard: to });
+    }
+}
+
+/// Shards of which nothing is left are served again: by a replica that was waiting for a copy, or by a node without a shard.
+fn inherit(plan: &mut Plan<'_>, free: &mut Vec<&NodeRow>) {
+    let view = plan.view;
+    for shard in view.shards().into_iter().filter(|shard| is_given_up(view, shard)) {
+        let waiting = shard.replicas.iter().copied().find(|node| lives(view, *node));
+        match waiting.or_else(|| free.pop().map(|row| row.id)) {
+            Some(node) => plan.then(Step::Inherit { node, shard: shard.id }),
+            None => plan.notes.push(format!("left to you: shard {} has no node; {START_ONE}", shard.number)),
+        }
+    }
+}
+
+/// A shard without a second copy gets a node that has no shard, on another machine if there is one.
+fn replace(plan: &mut Plan<'_>, mut free: Vec<&NodeRow>) {
+    let (view, topology) = (plan.view, &plan.view.topology);
+    for shard in view.shards() {
+        let Some(primary) = heir(plan, shard.id).or(is_led(view, shard).then_some(shard.primary)) else {
+            // It waits for its last holder. A node that is a member by then gets its copy as soon as that one is back.
+            let left = members(shard).filter(|node| !is_lost(view, *node)).count();
+            if is_lost(view, shard.primary)
+                && left == 1
+                && let Some(spare) = free.pop()
+            {
+                plan.then(Step::Follow { node: spare.id, shard: shard.id });
+            }
+            continue;
+        };
+        let (lost, kept): (Vec<NodeId>, Vec<NodeId>) =
+            members(shard).filter(|node| *node != primary).partition(|node| is_lost(view, *node));
+        if kept.is_empty() && !topology.runs_of(shard.id).is_empty() {
+            let here = topology.nodes.get(&primary).map(machine);
+            let Some(at) = (0..free.len()).min_by_key(|at| Some(machine(free[*at])) == here) else {
+                plan.notes.push(format!("left to you: shard {} has no replica; {START_ONE}", shard.number));
+                // Who was lost stays until then, and keeps `status` red.
+                continue;
+            };
+            plan.then(Step::Follow { node: free.remove(at).id, shard: shard.id });
+        }
+        lost.iter().for_each(|node| plan.then(Step::Leave { node: *node }));
+        plan.forget(lost);
+    }
+}
+
+fn heir(plan: &Plan<'_>, of: ShardId) -> Option<NodeId> {
+    plan.steps.iter().find_map(|step| {
+        let Step::Inherit { node, shard } = step else { return None };
+        (*shard == of).then_some(*node)
+    })
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::admin::fixtures::{PRIMARY, REPLICA, SHARD, life, node, well};
+
+    #[test]
+    fn what_a_primary_said_does_not_count_if_it_has_started_anew_since() {
+        let mut after = well();
+        assert!(has_stayed(&well(), &after, PRIMARY));
+        node(&mut after, PRIMARY).incarnation = life(2);
+        assert!(!has_stayed(&well(), &after, PRIMARY));
+    }
+
+    #[tokio::test]
+    async fn the_shard_of_a_lost_primary_is_not_taken_for_empty_while_a_replica_lives() {
+        let (mut view, slot) = (well(), Slot::new(5).expect("a slot"));
+        view.topology.open.insert((slot, SHARD), Mark::Migrating { to: ShardId([8; 20]) });
+        view.topology.drained.insert(PRIMARY);
+        node(&mut view, PRIMARY).dead = true;
+        search(&view, &Primaries::default()).await.expect_err("its replica has the keys");
+        node(&mut view, REPLICA).dead = true;
+        search(&view, &Primaries::default()).await.expect("nobody has any");
+    }
+
+    #[tokio::test]
+    async fn a_primary_that_has_started_anew_is_not_asked_which_keys_its_shard_has() {
+        let (mut view, slot) = (well(), Slot::new(5).expect("a slot"));
+        view.topology.open.insert((slot, SHARD), Mark::Migrating { to: ShardId([9; 20]) });
+        node(&mut view, PRIMARY).incarnation = life(9);
+        let why = search(&view, &Primaries::default()).await.expect_err("its replica has the keys");
+        assert!(why.to_string().contains("has started anew"), "{why}");
+    }
+}

@@ -1,0 +1,211 @@
+//! A plan as people and programs read it: what each shard has before and after, and a line for each step.
+
+use super::plan::{Plan, members};
+use super::step::{Duplicates, Step};
+use crate::args::scaling::Measure;
+use crate::output::{self, counted};
+use capstan_proto::ids::{NodeId, ShardId};
+use capstan_proto::slot::{Slot, SlotRange};
+use serde::Serialize;
+use std::collections::{BTreeMap, BTreeSet};
+
+/// The bar of the shard that has most.
+const BAR: u128 = 24;
+/// People are shown so many runs of a move.
+const RUNS_SHOWN: usize = 3;
+
+#[derive(Serialize)]
+pub(super) struct PlanReport {
+    /// False: this is what would be done.
+    pub(super) done: bool,
+    by: Measure,
+    shards: Vec<Shard>,
+    pub(super) steps: Vec<StepEntry>,
+    notes: Vec<String>,
+}
+
+#[derive(Serialize, Default)]
+struct Shard {
+    /// None: it is founded by this plan.
+    number: Option<u32>,
+    primary: String,
+    /// Before and after.
+    slots: [u64; 2],
+    /// The same, in what is measured.
+    load: [u64; 2],
+}
+
+#[derive(Serialize)]
+pub(super) struct StepEntry {
+    kind: &'static str,
+    /// As in a diff: something comes, goes, or changes.
+    #[serde(skip)]
+    sign: char,
+    pub(super) said: String,
+    #[serde(flatten)]
+    moved: Option<Moved>,
+}
+
+#[derive(Serialize)]
+struct Moved {
+    from: Option<u32>,
+    to: Option<u32>,
+    slots: Vec<[u16; 2]>,
+}
+
+impl PlanReport {
+    pub(super) fn of(plan: &Plan<'_>) -> Self {
+        let steps = plan.steps.iter().map(|step| entry(plan, step)).collect();
+        Self { done: false, by: plan.loads.by, shards: shards(plan), steps, notes: plan.notes.clone() }
+    }
+
+    pub(super) fn print(&self) {
+        if self.shards.iter().any(|shard| shard.slots[0] != shard.slots[1]) {
+            self.print_shards();
+            output::line("");
+        }
+        if !self.steps.is_empty() {
+            let row =
+                |(step, at): (&StepEntry, u32)| vec![at.to_string(), format!("{} {}", step.sign, step.said)];
+            output::table(&["STEP", "WHAT"], self.steps.iter().zip(1..).map(row));
+            output::line("");
+        }
+        output::lay_out_here(self.notes.iter().map(|note| ("note", note.clone())))
+            .iter()
+            .for_each(output::line);
+    }
+
+    fn print_shards(&self) {
+        let plain: fn(u64) -> String = |count| count.to_string();
+        let (header, unit): (&[&str], _) = match self.by {
+            Measure::Slots => (&["SHARD", "PRIMARY", "SLOTS", "SHARE"], None),
+            Measure::Keys => (&["SHARD", "PRIMARY", "SLOTS", "KEYS", "SHARE"], Some(plain)),
+            Measure::Bytes => (&["SHARD", "PRIMARY", "SLOTS", "BYTES", "SHARE"], Some(output::bytes as _)),
+        };
+        let change = |[before, after]: [u64; 2], unit: fn(u64) -> String| match before == after {
+            true => format!("{:>5}", unit(before)),
+            false => format!("{:>5} -> {}", unit(before), unit(after)),
+        };
+        let most = self.shards.iter().flat_map(|shard| shard.load).max().unwrap_or(0);
+        let row = |shard: &Shard| {
+            let number = shard.number.map_or_else(|| "new".to_owned(), |number| number.to_string());
+            let mut cells = vec![number, shard.primary.clone(), change(shard.slots, plain)];
+            cells.extend(unit.map(|unit| change(shard.load, unit)));
+            cells.push(bar(shard.load, most));
+            cells
+        };
+        output::table(header, self.shards.iter().map(row));
+    }
+}
+
+/// What stays, then what comes or goes.
+fn bar(load: [u64; 2], most: u64) -> String {
+    let most = u128::from(most.max(1));
+    let [before, after] = load.map(|load| ((u128::from(load) * BAR + most / 2) / most) as usize);
+    let change = if after > before { "+" } else { "-" };
+    "#".repeat(before.min(after)) + &change.repeat(before.abs_diff(after))
+}
+
+fn founded(plan: &Plan<'_>) -> impl Iterator<Item = (ShardId, NodeId)> {
+    let founds =
+        |step: &Step| if let Step::Found { node, shard } = step { Some((*shard, *node)) } else { None };
+    plan.steps.iter().filter_map(founds)
+}
+
+fn number(plan: &Plan<'_>, shard: ShardId) -> Option<u32> {
+    plan.view.topology.shards.get(&shard).map(|row| row.number)
+}
+
+fn shards(plan: &Plan<'_>) -> Vec<Shard> {
+    let mut sums: BTreeMap<Option<ShardId>, Shard> = BTreeMap::new();
+    for slot in Slot::all() {
+        for (when, owner) in [plan.view.topology.owner(slot), plan.owner(slot)].into_iter().enumerate() {
+            let sum = sums.entry(owner).or_default();
+            sum.slots[when] += 1;
+            sum.load[when] = sum.load[when].saturating_add(plan.loads.of(slot));
+        }
+    }
+    let all = plan.view.shards().into_iter().map(|row| (row.id, row.primary)).chain(founded(plan));
+    let shard = |(id, primary)| Shard {
+        number: number(plan, id),
+        primary: plan.view.address(primary),
+        ..sums.remove(&Some(id)).unwrap_or_default()
+    };
+    all.map(shard).collect()
+}
+
+fn entry(plan: &Plan<'_>, step: &Step) -> StepEntry {
+    let (view, mut moved) = (plan.view, None);
+    let at = |node: &NodeId| view.address(*node);
+    let name = |shard: &ShardId| match founded(plan).find(|(id, _)| id == shard) {
+        Some((_, founder)) => format!("the shard of {}", at(&founder)),
+        None => format!("shard {}", number(plan, *shard).unwrap_or_default()),
+    };
+    let its = |node: &NodeId| view.topology.nodes.get(node).and_then(|row| row.shard).as_ref().map(name);
+    let (sign, kind, said) = match step {
+        Step::Set { name, value } => {
+            ('~', "set", format!("{name}: {} -> {value}", view.topology.setting(name).unwrap_or_default()))
+        }
+        Step::Found { node, .. } => ('+', "found", format!("{} leads a new shard", at(node))),
+        Step::Follow { node, shard } => {
+            let other = its(node).filter(|old| *old != name(shard));
+            let instead = other.map(|old| format!(" instead of {old}")).unwrap_or_default();
+            ('+', "follow", format!("{} holds a copy of {}{instead}", at(node), name(shard)))
+        }
+        Step::Lead { node, shard } => ('~', "lead", format!("{} takes {} over", at(node), name(shard))),
+        Step::Inherit { node, shard } => (
+            '~',
+            "inherit",
+            format!("{} takes {} over, empty: its keys were declared lost", at(node), name(shard)),
+        ),
+        Step::Leave { node } => {
+            ('-', "leave", format!("{} leaves {}", at(node), its(node).unwrap_or_default()))
+        }
+        Step::Forget { node } => ('-', "forget", format!("{}, which has ended, is forgotten", at(node))),
+        Step::Dissolve { shard } => {
+            let nodes = view.topology.shards.get(shard).into_iter().flat_map(members);
+            let nodes: Vec<String> = nodes.map(|node| at(&node)).collect();
+            ('-', "dissolve", format!("{} ends, and is left by {}", name(shard), nodes.join(" ")))
+        }
+        Step::Move { from, to, slots } => {
+            moved = Some(Moved {
+                from: from.and_then(|from| number(plan, from)),
+                to: number(plan, *to),
+                slots: SlotRange::of(slots)
+                    .iter()
+                    .map(|run| [run.first.number(), run.last.number()])
+                    .collect(),
+            });
+            let (count, from) =
+                (counted(slots.len() as u64, "slot"), from.as_ref().map_or("nobody".into(), name));
+            let under_way = slots.first().and_then(|slot| view.topology.migration_of(*slot));
+            let begun = if under_way.is_some_and(|it| it.target == Some(*to)) { " (under way)" } else { "" };
+            ('~', "move", format!("{count} from {from} to {}: {}{begun}", name(to), runs(slots)))
+        }
+        Step::Open { slot, at, from: Some(_) } => {
+            ('~', "open", format!("slot {slot} is opened at {}", name(at)))
+        }
+        Step::Open { slot, at, from: None } => {
+            ('~', "close", format!("slot {slot} is closed at {}", name(at)))
+        }
+        Step::Gather { slot, from, to, keys, duplicates } => {
+            let but = if *duplicates == Duplicates::IsDropped {
+                "; what is there already is dropped here"
+            } else {
+                ""
+            };
+            let keys = counted(*keys, "key");
+            ('~', "gather", format!("{keys} of slot {slot} from {} to {}{but}", name(from), name(to)))
+        }
+        Step::Own { slot, shard } => {
+            ('~', "own", format!("slot {slot} is closed, and belongs to {}", name(shard)))
+        }
+    };
+    StepEntry { kind, sign, said, moved }
+}
+
+fn runs(slots: &BTreeSet<Slot>) -> String {
+    let runs = SlotRange::of(slots);
+    let shown = runs.iter().take(RUNS_SHOWN).map(ToString::to_string).collect::<Vec<_>>().join(" ");
+    if runs.len() > RUNS_SHOWN { format!("{shown} ...") } else { shown }
+}

@@ -1,0 +1,317 @@
+//! One step of a plan, and what it needs next. Pure.
+//!
+//! A step names what is to be true, and is held against the cluster as it is each time: whoever leads a shard by then is the
+//! one that is meant, and what has become unsafe since the plan was shown waits, or stops it.
+
+use crate::admin::health;
+use crate::admin::migration::MigrationProgress;
+use crate::admin::view::View;
+use capstan_meta::planner::disks;
+use capstan_proto::ids::{AttemptId, NodeId, ShardId};
+use capstan_proto::migration::{Mark, Migration, MigrationId, Way};
+use capstan_proto::rpc::v1;
+use capstan_proto::rpc::v1::asked::Ask;
+use capstan_proto::rpc::v1::verb::Verb;
+use capstan_proto::slot::{Slot, SlotRange};
+use capstan_proto::topology::{NodeRow, ShardRow};
+use std::collections::BTreeSet;
+
+/// What is to be true.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub(super) enum Step {
+    /// A setting has this value, in its canonical form.
+    Set { name: &'static str, value: String },
+    /// A node without a shard leads a new one.
+    Found { node: NodeId, shard: ShardId },
+    /// A node holds a complete copy of a shard; or is a member, while the shard's primary is lost.
+    Follow { node: NodeId, shard: ShardId },
+    /// A replica leads its shard.
+    Lead { node: NodeId, shard: ShardId },
+    /// An empty node leads a shard whose every copy an operator has declared lost.
+    Inherit { node: NodeId, shard: ShardId },
+    /// A replica belongs to no shard.
+    Leave { node: NodeId },
+    /// A node without a shard, whose process has ended, is in no list.
+    Forget { node: NodeId },
+    /// A shard without slots is no more, and its nodes belong to none.
+    Dissolve { shard: ShardId },
+    /// Slots are a shard's, with what is in them; from nobody if they have no owner.
+    Move { from: Option<ShardId>, to: ShardId, slots: BTreeSet<Slot> },
+    /// A slot is open at a shard for keys of another one; without that it is closed there.
+    Open { slot: Slot, at: ShardId, from: Option<ShardId> },
+    /// The keys that one shard has in an open slot are at another.
+    Gather { slot: Slot, from: ShardId, to: ShardId, keys: u64, duplicates: Duplicates },
+    /// An open slot whose keys have all left belongs to the shard that has them.
+    Own { slot: Slot, shard: ShardId },
+}
+
+/// What becomes of a key that is at both shards.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(super) enum Duplicates {
+    /// The one that comes is the one that clients see: it takes the other's place.
+    Replaces,
+    /// Clients see the other, and an operator has said that this one may go.
+    IsDropped,
+    /// Clients see the other: both stay, and somebody has to look.
+    Stops,
+}
+
+/// What a step needs now.
+#[derive(Debug, Clone, PartialEq)]
+pub(super) enum Next {
+    Done,
+    /// A request to the meta group.
+    Ask(Verb),
+    /// The same, once a node is found to have no key in a slot.
+    Close {
+        slot: Slot,
+        empty: NodeId,
+        verb: Verb,
+    },
+    /// Keys sent from one node to another.
+    Send {
+        slot: Slot,
+        from: NodeId,
+        to: NodeId,
+        duplicates: Duplicates,
+    },
+    /// Time, for this.
+    Await(String),
+    /// The end of another migration of one of its shards.
+    Turn,
+}
+
+impl Step {
+    /// An error if the cluster has changed so that it cannot be done as it was shown.
+    pub(super) fn next(&self, view: &View) -> Result<Next, String> {
+        let topology = &view.topology;
+        let unless = |done: bool, verb: Verb| if done { Next::Done } else { Next::Ask(verb) };
+        let primary = |id: &ShardId| shard_row(view, *id).map(|row| row.primary);
+        Ok(match self {
+            Self::Set { name, value } => {
+                let setting = v1::Setting { name: (*name).to_owned(), value: value.clone() };
+                unless(topology.setting(name) == Some(value), Verb::SetSetting(setting))
+            }
+            Self::Found { node, shard } => {
+                let join = v1::JoinVerb { node: wire(node.0), shard: None, new_shard: wire(shard.0) };
+                unless(topology.shards.contains_key(shard), Verb::Join(join))
+            }
+            Self::Follow { node, shard } => follow(view, node_row(view, *node)?, *shard),
+            Self::Lead { node, shard } => lead(view, node_row(view, *node)?, shard_row(view, *shard)?),
+            Self::Inherit { node, shard } => inherit(view, node_row(view, *node)?, shard_row(view, *shard)?)?,
+            Self::Leave { node } => leave(view, *node)?,
+            Self::Forget { node } => match topology.nodes.get(node).filter(|row| row.dead) {
+                Some(row) => {
+                    let incarnation = Some((&row.incarnation).into());
+                    Next::Ask(Verb::Evict(v1::EvictVerb { node: wire(node.0), incarnation }))
+                }
+                None => Next::Done,
+            },
+            Self::Dissolve { shard } => match topology.shards.get(shard) {
+                Some(row) if topology.runs_of(*shard).is_empty() => {
+                    out(view, row.replicas.first().copied().unwrap_or(row.primary))?
+                }
+                Some(row) => return Err(format!("shard {} has got slots meanwhile", row.number)),
+                None => Next::Done,
+            },
+            Self::Move { from, to, slots } => moved(view, *from, shard_row(view, *to)?, slots)?,
+            Self::Open { slot, at, from } => {
+                let importing_from = from.as_ref().map(primary).transpose()?.map(|node| wire(node.0));
+                let open = v1::OpenedSlot { slot: slot.number().into(), migrating_to: None, importing_from };
+                let verb = asked(primary(at)?, Ask::Open(open));
+                match *from {
+                    Some(from) => {
+                        unless(topology.open.get(&(*slot, *at)) == Some(&Mark::Importing { from }), verb)
+                    }
+                    None => close(view, *slot, *at, verb),
+                }
+            }
+            Self::Gather { slot, from, to, duplicates, .. } => {
+                gather(view, *slot, [*from, *to], *duplicates)?
+            }
+            Self::Own { slot, shard } => {
+                let owned = v1::OwnedSlot { slot: slot.number().into(), owner: wire(primary(shard)?.0) };
+                unless(topology.owner(*slot) == Some(*shard), asked(primary(shard)?, Ask::Own(owned)))
+            }
+        })
+    }
+}
+
+fn wire<Bytes: From<Vec<u8>>>(id: [u8; 20]) -> Bytes {
+    id.to_vec().into()
+}
+
+fn asked(node: NodeId, ask: Ask) -> Verb {
+    Verb::Asked(v1::Asked { node: wire(node.0), ask: Some(ask) })
+}
+
+fn node_row(view: &View, node: NodeId) -> Result<&NodeRow, String> {
+    view.topology.nodes.get(&node).ok_or_else(|| "the node is gone".to_owned())
+}
+
+fn shard_row(view: &View, shard: ShardId) -> Result<&ShardRow, String> {
+    view.topology.shards.get(&shard).ok_or_else(|| "the shard has ended meanwhile".to_owned())
+}
+
+/// Whether a node runs, as far as the meta group hears.
+pub(super) fn lives(view: &View, node: NodeId) -> bool {
+    view.topology.nodes.get(&node).is_some_and(|row| !row.dead) && view.silent_for(node).is_none()
+}
+
+/// Whether the life that leads a shard still runs: the next one would be empty.
+pub(super) fn is_led(view: &View, shard: &ShardRow) -> bool {
+    let same =
+        view.topology.nodes.get(&shard.primary).is_some_and(|row| row.incarnation == shard.incarnation);
+    same && lives(view, shard.primary)
+}
+
+pub(super) fn is_lost(view: &View, node: NodeId) -> bool {
+    view.topology.nodes.get(&node).is_some_and(|row| view.is_lost(row))
+}
+
+/// Whether everybody who had a copy of a shard was declared lost.
+pub(super) fn is_given_up(view: &View, shard: &ShardRow) -> bool {
+    health::has_no_copy(view, shard)
+}
+
+/// Whether a primary is the same in two views, in the same life and epoch: then what it said between them is true of its shard.
+pub(super) fn has_stayed(before: &View, after: &View, primary: NodeId) -> bool {
+    let term = |view: &View| {
+        let life = view.topology.nodes.get(&primary).map(|row| (row.incarnation, row.dead));
+        (life, view.topology.led_by(primary).map(|shard| (shard.id, shard.epoch)))
+    };
+    term(before) == term(after)
+}
+
+fn until_served(view: &View, shard: &ShardRow) -> Option<Next> {
+    let served = is_led(view, shard) && view.holds_lease(shard.primary);
+    (!served).then(|| Next::Await(format!("nobody serves shard {} at the moment", shard.number)))
+}
+
+/// A copy is given up only while its shard is served: else it may be the last one. The only complete replica also waits for
+/// one that is being made.
+fn until_spare(view: &View, node: &NodeRow) -> Option<Next> {
+    let shard = view
+        .topology
+        .shards
+        .get(&node.shard?)
+        .filter(|_| disks::holds(&view.topology, node) || !node.dead)?;
+    let others = shard.replicas.iter().filter(|id| **id != node.id && lives(view, **id));
+    let best = others.filter_map(|id| view.topology.nodes.get(id)).max_by_key(|row| view.is_whole(row));
+    until_served(view, shard)
+        .or(best.filter(|_| node.whole && !node.dead).and_then(|row| until_in_sync(view, row)))
+}
+
+fn until_in_sync(view: &View, node: &NodeRow) -> Option<Next> {
+    let whole = view.is_whole(node) && view.reports.contains_key(&node.id);
+    (!whole).then(|| Next::Await(format!("{} is being copied to", view.address(node.id))))
+}
+
+fn follow(view: &View, node: &NodeRow, shard: ShardId) -> Next {
+    if node.shard == Some(shard) {
+        // Without a primary there is nobody to copy from, for as long as the shard waits for a disk.
+        let has_source = view.topology.shards.get(&shard).is_some_and(|row| !is_lost(view, row.primary));
+        return until_in_sync(view, node).filter(|_| has_source).unwrap_or(Next::Done);
+    }
+    let replicate = v1::ReplicateVerb { node: wire(node.id.0), shard: wire(shard.0) };
+    until_spare(view, node).unwrap_or(Next::Ask(Verb::Replicate(replicate)))
+}
+
+fn lead(view: &View, node: &NodeRow, shard: &ShardRow) -> Next {
+    if shard.primary == node.id {
+        return until_served(view, shard).unwrap_or(Next::Done);
+    }
+    if shard.phase.planned().is_some() {
+        return Next::Await(format!("shard {} is being handed over", shard.number));
+    }
+    let failover = v1::FailoverVerb { shard: wire(shard.id.0), candidate: Some(wire(node.id.0)), kind: 0 };
+    until_served(view, shard).or(until_in_sync(view, node)).unwrap_or(Next::Ask(Verb::Failover(failover)))
+}
+
+fn inherit(view: &View, node: &NodeRow, shard: &ShardRow) -> Result<Next, String> {
+    if shard.primary == node.id || shard.phase.planned().is_some() {
+        return Ok(lead(view, node, shard));
+    }
+    let forced = v1::FailoverVerb { shard: wire(shard.id.0), candidate: Some(wire(node.id.0)), kind: 1 };
+    match node.shard == Some(shard.id) {
+        _ if !is_given_up(view, shard) => Err(format!("a node of shard {} is back", shard.number)),
+        true => Ok(Next::Ask(Verb::Failover(forced))),
+        false => Ok(follow(view, node, shard.id)),
+    }
+}
+
+fn leave(view: &View, node: NodeId) -> Result<Next, String> {
+    if let Some(shard) = view.topology.led_by(node) {
+        return Err(format!("it has become the primary of shard {} meanwhile", shard.number));
+    }
+    match view.topology.nodes.get(&node).filter(|row| row.shard.is_some()) {
+        Some(row) => until_spare(view, row).map_or_else(|| out(view, node), Ok),
+        None => Ok(Next::Done),
+    }
+}
+
+/// Without its mark nobody finds the keys that are not at a slot's owner: so there must be none.
+fn close(view: &View, slot: Slot, at: ShardId, verb: Verb) -> Next {
+    let topology = &view.topology;
+    let away = match topology.open.get(&(slot, at)) {
+        None => return Next::Done,
+        Some(Mark::Migrating { to }) if topology.owner(slot) == Some(at) => *to,
+        Some(Mark::Migrating { .. } | Mark::Importing { .. }) => at,
+    };
+    match topology.shards.get(&away) {
+        Some(row) if topology.owner(slot) != Some(away) && !is_given_up(view, row) => {
+            until_served(view, row).unwrap_or(Next::Close { slot, empty: row.primary, verb })
+        }
+        Some(_) | None => Next::Ask(verb),
+    }
+}
+
+/// Keys go only to where their slot is or is going, and only its owner's replace others. A primary that has started anew would
+/// say that none is left.
+fn gather(view: &View, slot: Slot, [from, to]: [ShardId; 2], duplicates: Duplicates) -> Result<Next, String> {
+    let owner = view.topology.owner(slot);
+    let goal = match owner.and_then(|owner| view.topology.open.get(&(slot, owner))) {
+        Some(Mark::Migrating { to }) => Some(*to),
+        Some(Mark::Importing { .. }) | None => owner,
+    };
+    if goal != Some(to) || (owner == Some(from)) != (duplicates == Duplicates::Replaces) {
+        return Err(format!("slot {slot} has changed hands, or was opened or closed, meanwhile"));
+    }
+    let (from, to) = (shard_row(view, from)?, shard_row(view, to)?);
+    let send = Next::Send { slot, from: from.primary, to: to.primary, duplicates };
+    Ok(until_served(view, from).or(until_served(view, to)).unwrap_or(send))
+}
+
+/// As CLUSTER FORGET does it, which is said to somebody who lives.
+fn out(view: &View, node: NodeId) -> Result<Next, String> {
+    let living = view.topology.nodes.values().find(|row| !row.dead).ok_or("no data node runs")?;
+    Ok(Next::Ask(asked(living.id, Ask::Forget(wire(node.0)))))
+}
+
+/// A shard takes part in one migration at a time: its clients are to notice little.
+fn moved(view: &View, from: Option<ShardId>, to: &ShardRow, slots: &BTreeSet<Slot>) -> Result<Next, String> {
+    let topology = &view.topology;
+    let left: BTreeSet<Slot> =
+        slots.iter().copied().filter(|it| topology.owner(*it) != Some(to.id)).collect();
+    let Some(first) = left.first() else { return Ok(Next::Done) };
+    if let Some(migration) = topology.migration_of(*first) {
+        let progress = MigrationProgress::of(view, migration);
+        return Ok(Next::Await(format!("migration {} {}", progress.name, progress.line())));
+    }
+    let ours = |shard: Option<ShardId>| shard == from || shard == Some(to.id);
+    if from.is_some() && topology.migrations.values().any(|it| ours(Some(it.id.source)) || ours(it.target)) {
+        return Ok(Next::Turn);
+    }
+    if let Some(slot) = left.iter().find(|slot| topology.owner(**slot) != from) {
+        return Err(format!("slot {slot} has changed hands meanwhile"));
+    }
+    let slots = SlotRange::of(&left);
+    let Some(source) = from else {
+        let runs = slots.iter().map(Into::into).collect();
+        return Ok(Next::Ask(Verb::AddSlots(v1::AddSlotsVerb { shard: wire(to.id.0), runs })));
+    };
+    let id = MigrationId { source, attempt: AttemptId(0) };
+    let wanted = Migration { id, target: Some(to.id), slots, way: Way::Copied };
+    let unserved = until_served(view, shard_row(view, source)?).or(until_served(view, to));
+    Ok(unserved.unwrap_or(Next::Ask(Verb::BeginMigration((&wanted).into()))))
+}

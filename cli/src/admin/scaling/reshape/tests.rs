@@ -1,0 +1,265 @@
+//! The plans of the four verbs, as they are shown, on clusters that exist on paper.
+
+use super::plan::{Loads, Plan};
+use super::show::PlanReport;
+use super::step::{Duplicates, Next, Step};
+use super::{apply, declared, keys, rebalance, remove, repair};
+use crate::admin::admission::tests::loaded;
+use crate::admin::fixtures::{SHARD, free, node, well};
+use crate::admin::plan;
+use crate::admin::view::{Report, View};
+use capstan_proto::ids::{AttemptId, NodeId, ShardEpoch, ShardId};
+use capstan_proto::migration::{Mark, Migration, MigrationId, Way};
+use capstan_proto::slot::{Slot, SlotRange};
+use capstan_proto::topology::{NodeRow, Row, ShardRow, SlotRun};
+
+fn id(port: u8) -> NodeId {
+    NodeId([port; 20])
+}
+
+fn shard(number: u8) -> ShardId {
+    ShardId([number; 20])
+}
+
+fn slot(number: u16) -> Slot {
+    Slot::new(number).expect("a slot")
+}
+
+/// Shard 1 of h:1 and h:2, shard 2 of h:3 and h:4, with half of the slots each; h:5 and h:6 are free.
+fn cluster() -> View {
+    let mut view = View::default();
+    for port in 1..=6u8 {
+        let its = (port <= 4).then(|| shard(port.div_ceil(2)));
+        view.topology.set(Row::Node(NodeRow { shard: its, ..free(id(port), "h", port.into()) }));
+        let whole_of = its.map(|shard| (shard, ShardEpoch(1)));
+        view.reports.insert(id(port), Report { lease_left_ms: 4000, whole_of, ..loaded(0) });
+    }
+    for n in 1..=2u8 {
+        let (primary, replicas) = (id(n * 2 - 1), vec![id(n * 2)]);
+        let like = well().topology.shards[&SHARD].clone();
+        view.topology.set(Row::Shard(ShardRow { id: shard(n), number: n.into(), primary, replicas, ..like }));
+        let half = plan::slots(usize::from(n) - 1, 2).expect("slots");
+        view.topology.set(Row::Slots(SlotRun { owner: Some(shard(n)), ..half }));
+    }
+    view
+}
+
+fn said(plan: Result<Plan<'_>, String>) -> Vec<String> {
+    plan.map_or_else(
+        |why| vec![why],
+        |it| PlanReport::of(&it).steps.into_iter().map(|step| step.said).collect(),
+    )
+}
+
+fn removed(view: &View, ports: &[u8]) -> Vec<String> {
+    said(remove::plan(view, &ports.iter().copied().map(id).collect()))
+}
+
+fn applied(view: &View, file: &str) -> Vec<String> {
+    said(declared::read(file, view).and_then(|declared| apply::plan(view, &declared, || shard(3))))
+}
+
+#[test]
+fn a_primary_hands_over_before_it_leaves_and_the_last_of_a_shard_give_their_slots_away() {
+    let view = cluster();
+    assert_eq!(removed(&view, &[1]), ["h:2 takes shard 1 over", "h:1 leaves shard 1"]);
+    let emptied = ["8192 slots from shard 1 to shard 2: 0-8191", "shard 1 ends, and is left by h:1 h:2"];
+    assert_eq!(removed(&view, &[1, 2]), emptied);
+    assert!(removed(&view, &[1, 2, 3, 4])[0].starts_with("no shard that serves"));
+    assert!(removed(&view, &[5]).is_empty());
+}
+
+#[test]
+fn what_may_be_the_last_copy_stays_also_if_the_primary_dies_after_the_course_was_shown() {
+    let mut view = cluster();
+    node(&mut view, id(1)).dead = true;
+    for ports in [&[1][..], &[2], &[1, 2]] {
+        assert!(removed(&view, ports)[0].starts_with("nobody serves shard 1"));
+    }
+    for step in [Step::Leave { node: id(2) }, Step::Follow { node: id(2), shard: shard(2) }] {
+        assert!(matches!(step.next(&view), Ok(Next::Await(_))));
+    }
+    assert!(Step::Dissolve { shard: shard(2) }.next(&view).is_err(), "it has slots");
+}
+
+#[test]
+fn slots_that_are_on_their_way_are_waited_for_and_not_planned_again() {
+    let mut view = cluster();
+    let id = MigrationId { source: shard(1), attempt: AttemptId(1) };
+    let slots = vec![SlotRange { first: slot(0), last: slot(4095) }];
+    view.topology.set(Row::Migration(Migration { id, target: Some(shard(2)), slots, way: Way::Copied }));
+    let plan = rebalance::plan(&view, &[("h:4".into(), 3000)], Loads::default(), 2.0).expect("a plan");
+    assert!(matches!(plan.steps[0].next(&view), Ok(Next::Await(_))));
+    assert_eq!(said(Ok(plan)), ["4096 slots from shard 1 to shard 2: 0-4095 (under way)"]);
+}
+
+#[test]
+fn a_move_by_hand_that_never_began_is_taken_back_and_a_slot_goes_to_most_of_its_keys() {
+    let mut view = cluster();
+    view.topology.set(Row::Open {
+        slot: slot(1),
+        shard: shard(1),
+        mark: Some(Mark::Migrating { to: shard(2) }),
+    });
+    view.topology.set(Row::Slots(SlotRun { first: slot(6), last: slot(8), owner: None }));
+    let mut found: repair::Found = [1, 6, 8].map(|number| (slot(number), [].into())).into();
+    found.insert(slot(7), [(shard(1), 1), (shard(2), 5)].into());
+    let steps = [
+        "3 slots from nobody to shard 2: 6-8",
+        "slot 1 is closed at shard 1",
+        "slot 7 is opened at shard 1",
+        "1 key of slot 7 from shard 1 to shard 2",
+        "slot 7 is closed at shard 1",
+    ];
+    assert_eq!(said(Ok(repair::plan(&view, &found, Duplicates::Stops))), steps);
+}
+
+#[test]
+fn no_key_is_dropped_at_a_shard_that_has_become_its_owner_since_the_course_was_shown() {
+    let step = Step::Gather {
+        slot: slot(1),
+        from: shard(1),
+        to: shard(2),
+        keys: 1,
+        duplicates: Duplicates::IsDropped,
+    };
+    assert!(step.next(&cluster()).is_err());
+}
+
+#[test]
+fn a_node_is_replaced_when_it_was_given_up_and_not_before() {
+    let mut view = cluster();
+    let repaired = |view: &View| said(Ok(repair::plan(view, &repair::Found::new(), Duplicates::Stops)));
+    node(&mut view, id(2)).dead = true;
+    assert!(repaired(&view).is_empty());
+    view.topology.drained.insert(id(2));
+    let steps = ["h:5 holds a copy of shard 1", "h:2 leaves shard 1", "h:2, which has ended, is forgotten"];
+    assert_eq!(repaired(&view), steps);
+    node(&mut view, id(1)).dead = true;
+    assert!(repaired(&view).is_empty());
+    assert!(Step::Inherit { node: id(6), shard: shard(1) }.next(&view).is_err());
+    view.topology.drained.insert(id(1));
+    assert_eq!(
+        repaired(&view)[..2],
+        ["h:6 takes shard 1 over, empty: its keys were declared lost", steps[0]]
+    );
+}
+
+#[test]
+fn the_file_of_a_cluster_changes_nothing_in_it() {
+    let mut view = cluster();
+    view.topology.set(Row::Setting { name: "cluster-node-timeout".into(), value: "4000".into() });
+    view.topology.set(Row::Setting { name: "cluster-require-full-coverage".into(), value: "no".into() });
+    assert_eq!(applied(&view, &declared::write(&view)), [""; 0]);
+    view.topology.set(Row::Slots(SlotRun { first: slot(7), last: slot(9), owner: Some(shard(2)) }));
+    assert_eq!(applied(&view, &declared::write(&view)), [""; 0]);
+    let file = "[settings]\ncluster-require-full-coverage = false";
+    assert_eq!(applied(&view, file), ["cluster-node-timeout: 4000 -> 5000"]);
+}
+
+#[test]
+fn copies_are_made_before_others_are_given_up() {
+    let steps = [
+        "h:5 holds a copy of shard 1",
+        "h:2 takes shard 1 over",
+        "8192 slots from shard 2 to shard 1: 8192-16383",
+        "shard 2 ends, and is left by h:3 h:4",
+        "h:4 holds a copy of shard 1 instead of shard 2",
+        "h:1 leaves shard 1",
+    ];
+    assert_eq!(applied(&cluster(), "[[shard]]\nnodes = ['h:5', 'h:2', 'h:4']"), steps);
+}
+
+#[test]
+fn a_file_that_is_not_understood_in_every_word_is_refused() {
+    for (file, why) in [
+        ("", "neither"),
+        ("[[shards]]", "'shards' is neither"),
+        ("[settings]\nport = 1", "no setting 'port'"),
+        ("[settings]\nhold-limit = 'long'", "cannot be 'long'"),
+        ("[[shard]]", "must be a list"),
+        ("[[shard]]\nnodes = ['h:9']", "no node 'h:9'"),
+        ("[[shard]]\nnodes = ['h:1', ':1']", "named twice"),
+        ("[[shard]]\nnodes = ['h:1']\nreplicas = 1", "'replicas' is none of"),
+        ("[[shard]]\nnodes = ['h:1']\nprimary = 'h:2'", "none of its `nodes`"),
+        ("[[shard]]\nnodes = ['h:1']\nweight = nan", "no weight"),
+        ("[[shard]]\nnodes = ['h:1']\nslots = '1-16383'", "given to no shard"),
+    ] {
+        let told = declared::read(file, &cluster()).expect_err(file);
+        assert!(told.contains(why), "{file}: {told}");
+    }
+}
+
+#[test]
+fn the_only_complete_replica_stays_while_another_is_being_made() {
+    let (mut view, leave) = (cluster(), Step::Leave { node: id(2) });
+    assert!(matches!(leave.next(&view), Ok(Next::Ask(_))));
+    view.topology.shards.get_mut(&shard(1)).expect("there").replicas.push(id(5));
+    node(&mut view, id(5)).shard = Some(shard(1));
+    node(&mut view, id(5)).whole = false;
+    assert!(matches!(leave.next(&view), Ok(Next::Await(_))));
+    assert_eq!(removed(&view, &[2, 5]), ["h:5 leaves shard 1", "h:2 leaves shard 1"]);
+    node(&mut view, id(5)).whole = true;
+    view.reports.entry(id(5)).or_default().whole_of = Some((shard(1), ShardEpoch(1)));
+    assert!(matches!(leave.next(&view), Ok(Next::Ask(_))));
+}
+
+#[test]
+fn a_file_that_takes_the_only_replica_of_a_shard_for_another_is_warned_of() {
+    let (view, file) = (cluster(), "[[shard]]\nnodes = ['h:1', 'h:4']\n[[shard]]\nnodes = ['h:3', 'h:2']");
+    let declared = declared::read(file, &view).expect("a file");
+    let notes = apply::plan(&view, &declared, || shard(3)).expect("a plan").notes;
+    assert!(matches!(&notes[..], [note] if note.starts_with("shard 2 has no replica")), "{notes:?}");
+}
+
+#[test]
+fn keys_are_gathered_only_from_a_served_shard_and_towards_where_their_slot_goes() {
+    let mut view = cluster();
+    let gather = Step::Gather {
+        slot: slot(1),
+        from: shard(1),
+        to: shard(2),
+        keys: 1,
+        duplicates: Duplicates::Replaces,
+    };
+    assert!(gather.next(&view).is_err(), "the move was taken back");
+    view.topology.open.insert((slot(1), shard(1)), Mark::Migrating { to: shard(2) });
+    assert!(matches!(gather.next(&view), Ok(Next::Send { .. })));
+    node(&mut view, id(1)).dead = true;
+    assert!(matches!(gather.next(&view), Ok(Next::Await(_))));
+    view.topology.set(Row::Slots(SlotRun { first: slot(1), last: slot(1), owner: Some(shard(2)) }));
+    assert!(gather.next(&view).is_err(), "they would replace what clients see");
+}
+
+#[test]
+fn a_value_that_is_raised_and_copies_on_one_machine_are_warned_of() {
+    let mut view = cluster();
+    node(&mut view, id(4)).addresses.ip = "i".into();
+    let file = declared::write(&view).replace("[settings]", "[settings]\ncluster-node-timeout = 10");
+    let declared = declared::read(&file, &view).expect("a file");
+    let notes = [
+        "10 is too little for cluster-node-timeout: it is raised to 3000",
+        "h:1 and h:2 are on one machine: its loss takes every copy of their shard",
+    ];
+    assert_eq!(apply::plan(&view, &declared, || shard(3)).expect("a plan").notes, notes);
+}
+
+#[test]
+fn keys_away_from_their_owner_are_counted_again_before_a_slot_is_closed() {
+    for (at, mark) in [(1, Mark::Migrating { to: shard(2) }), (2, Mark::Importing { from: shard(1) })] {
+        let (mut view, close) = (cluster(), Step::Open { slot: slot(1), at: shard(at), from: None });
+        assert_eq!(close.next(&view), Ok(Next::Done));
+        view.topology.open.insert((slot(1), shard(at)), mark);
+        assert!(matches!(close.next(&view), Ok(Next::Close { empty, .. }) if empty == id(3)));
+        node(&mut view, id(3)).dead = true;
+        assert!(matches!(close.next(&view), Ok(Next::Await(_))));
+    }
+}
+
+#[test]
+fn what_a_primary_has_counted_before_it_heard_of_the_last_move_is_not_planned_with() {
+    for (slots, agrees) in [(8191, false), (8192, true), (8193, false)] {
+        let told = Slot::all().take(slots).map(|slot| (slot, 1)).collect();
+        assert_eq!(keys::agrees(&cluster(), shard(1), &told), agrees, "{slots}");
+    }
+}

@@ -1,0 +1,65 @@
+//! Keys that a primary holds in slots of other shards, with no migration and no open slot to explain them (►25).
+
+use super::client::{AskError, Client};
+use super::health::Finding;
+use super::view::View;
+use crate::output::counted;
+use capstan_proto::ids::Version;
+use capstan_proto::level::Level;
+use capstan_proto::rpc::v1;
+use capstan_proto::slot::SlotRange;
+use capstan_proto::topology::ShardRow;
+use std::time::Duration;
+
+const LOOK_EVERY: Duration = Duration::from_millis(50);
+/// A primary that has not counted after so many looks is taken at its last word.
+const LOOKS_MAX: usize = 30;
+
+/// What the primary of one shard has reported.
+pub(crate) struct Unexplained<'v> {
+    pub(crate) shard: &'v ShardRow,
+    /// The keys are in some of these slots.
+    pub(crate) within: Vec<SlotRange>,
+    told: &'v v1::Unexplained,
+}
+
+impl<'v> Unexplained<'v> {
+    /// Of every shard that has such keys.
+    pub(crate) fn all(view: &'v View) -> impl Iterator<Item = Self> {
+        view.shards().into_iter().filter_map(|shard| {
+            let told = view.reports.get(&shard.primary)?.unexplained.as_ref().filter(|told| told.keys > 0)?;
+            let within = told.within.iter().filter_map(|run| run.clone().try_into().ok()).collect();
+            Some(Self { shard, within, told })
+        })
+    }
+
+    pub(crate) fn finding(&self) -> Finding {
+        let (keys, slots) = (counted(self.told.keys, "key"), counted(self.told.slots.into(), "slot"));
+        let what = format!(
+            "shard {} holds {keys} in {slots} of other shards, where no client finds them",
+            self.shard.number
+        );
+        Finding::new("unexplained-keys", self.shard.number, what)
+            .advise("`capstan repair` moves them to their owners")
+    }
+}
+
+/// This view or a later one, once the primaries that serve have counted their keys under its version.
+pub(crate) async fn counted_in(client: &mut Client, mut view: View) -> Result<View, AskError> {
+    let wanted = view.topology.version;
+    for _ in 0..LOOKS_MAX {
+        let is_behind = |shard: &ShardRow| {
+            let told = view.reports.get(&shard.primary).and_then(|report| report.unexplained.as_ref());
+            let version = told.and_then(|told| Version::try_from(told.version?).ok());
+            // The nodes of earlier levels do not count.
+            let counts = view.topology.level >= Level::SIXTH;
+            view.holds_lease(shard.primary) && version.map_or(counts, |version| version < wanted)
+        };
+        if !view.topology.shards.values().any(is_behind) {
+            break;
+        }
+        tokio::time::sleep(LOOK_EVERY).await;
+        view = View::newest(client, true).await?;
+    }
+    Ok(view)
+}

@@ -1,0 +1,71 @@
+//! Options that several admin subcommands share.
+
+use capstan_proto::ids::RequestId;
+use clap::Args;
+use std::path::PathBuf;
+
+/// Options of every subcommand that contacts the meta group.
+#[derive(Args, Clone, Debug)]
+pub(crate) struct Ask {
+    /// Meta servers [default: those of ./capstan-dev, else 127.0.0.1:7050 to 7052]
+    #[arg(long, global = true, env = "CAPSTAN_META", value_name = "HOST:PORT,...", value_delimiter = ',')]
+    pub(crate) meta: Vec<String>,
+    /// File with the cluster secret [default: ./capstan-dev/secret, if it exists]
+    #[arg(long, global = true, env = "CAPSTAN_SECRET_FILE", value_name = "FILE")]
+    pub(crate) secret_file: Option<PathBuf>,
+    /// Print JSON
+    #[arg(long, global = true)]
+    pub(crate) json: bool,
+    /// How long to wait for the meta group or a node to answer
+    #[arg(long, alias = "patience", global = true, value_name = "SECONDS", default_value = "10", value_parser = clap::value_parser!(u64).range(1..=3600))]
+    pub(crate) timeout: u64,
+}
+
+/// Options of a subcommand that sends one change.
+#[derive(Args, Clone, Debug)]
+pub(crate) struct Request {
+    #[command(flatten)]
+    pub(crate) ask: Ask,
+    /// Retry the request with this id; it is applied at most once
+    #[arg(long, value_name = "ID")]
+    pub(crate) request_id: Option<RequestId>,
+}
+
+/// Options of a subcommand that prompts before it acts.
+#[derive(Args, Clone, Copy, Debug)]
+pub(crate) struct Steps {
+    /// Show what would be done, and change nothing
+    #[arg(long)]
+    pub(crate) dry_run: bool,
+    /// Do not prompt for confirmation; required without a terminal
+    #[arg(long, short)]
+    pub(crate) yes: bool,
+}
+
+/// The same options for a subcommand that never prompts.
+#[derive(Args, Clone, Copy, Debug)]
+pub(crate) struct Step {
+    /// Show what would be done, and change nothing
+    #[arg(long, global = true)]
+    pub(crate) dry_run: bool,
+    /// Accepted and ignored: this command never prompts
+    #[arg(long, short, global = true)]
+    yes: bool,
+}
+
+/// How long to wait for a full sync, which continues after the timeout.
+#[derive(Args, Clone, Copy, Debug)]
+pub(crate) struct Wait {
+    /// How long to wait until new replicas are in sync
+    #[arg(long = "wait", value_name = "SECONDS", default_value = "600", value_parser = clap::value_parser!(u64).range(0..=86_400))]
+    pub(crate) seconds: u64,
+}
+
+/// The operator's consent that a node joins although it has keys.
+#[derive(Args, Clone, Copy, Debug, Default)]
+pub(crate) struct WithKeys {
+    /// Allow a node that has keys to join. A replica sets them aside on its disk (see `capstan aside`). A primary keeps them:
+    /// `capstan check` reports those in other shards' slots, and `capstan repair` moves them there
+    #[arg(long)]
+    pub(crate) with_keys: bool,
+}

@@ -1,0 +1,204 @@
+//! Arguments of the subcommands for failovers, restarts, settings and the meta group's members.
+
+use super::common::{Ask, Request, Step, Steps};
+use crate::time;
+use capstan_proto::env::UnixMs;
+use capstan_proto::ids::RequestId;
+use clap::{Args, Subcommand};
+
+#[derive(Subcommand)]
+pub(crate) enum MaintenanceCommand {
+    /// Promote a replica to primary without losing acknowledged writes
+    Failover(FailoverArgs),
+    /// Fail over all primaries on a node or host, and keep it from promotion until --end
+    Drain(DrainArgs),
+    /// Restart or upgrade all servers one at a time, keeping every shard available
+    RollingRestart(RestartArgs),
+    /// Show or change cluster-wide settings
+    Settings(SettingsArgs),
+    /// Declare a node permanently lost, and give up the data that only it had
+    Lost(LostArgs),
+    /// Look up the result of a request that ended with exit code 3
+    Outcome(OutcomeArgs),
+    /// Parsed below `capstan meta`.
+    #[command(skip)]
+    Meta(MetaCommand),
+}
+
+#[derive(Args)]
+pub(crate) struct FailoverArgs {
+    /// Shard: number, id or id prefix
+    pub(crate) shard: String,
+    /// Replica to promote: address, id or id prefix [default: the most up to date]
+    #[arg(long, value_name = "NODE")]
+    pub(crate) to: Option<String>,
+    /// Promote the replica even if it lags; the writes it lacks are lost. Still waits until the old primary has stopped or its
+    /// lease has expired. Replaces a failover in progress; --to may also name a primary that restarted empty
+    #[arg(long)]
+    pub(crate) force: bool,
+    /// Cancel the failover in progress; the old primary keeps serving
+    #[arg(long, conflicts_with_all = ["to", "force"])]
+    pub(crate) end: bool,
+    #[command(flatten)]
+    pub(crate) step: Step,
+    #[command(flatten)]
+    pub(crate) request: Request,
+}
+
+#[derive(Args)]
+pub(crate) struct DrainArgs {
+    /// Node (address, id or id prefix), or a host without a port for all its nodes
+    #[arg(value_name = "NODE|HOST")]
+    pub(crate) node: String,
+    #[command(flatten)]
+    pub(crate) step: Step,
+    /// End the drain: the node may be promoted again
+    #[arg(long)]
+    pub(crate) end: bool,
+    /// How long to wait for the failovers
+    #[arg(long, value_name = "SECONDS", default_value = "60", value_parser = clap::value_parser!(u64).range(1..=86_400))]
+    pub(crate) wait: u64,
+    #[command(flatten)]
+    pub(crate) request: Request,
+}
+
+#[derive(Args)]
+pub(crate) struct RestartArgs {
+    /// Resume an interrupted restart: skip processes started since this time (RFC 3339, or "10m ago")
+    #[arg(long, value_name = "TIME", value_parser = time::parse_flag)]
+    pub(crate) since: Option<UnixMs>,
+    /// How long to wait for each process to come back
+    #[arg(long, value_name = "SECONDS", default_value = "600", value_parser = clap::value_parser!(u64).range(1..=86_400))]
+    pub(crate) wait: u64,
+    #[command(flatten)]
+    pub(crate) steps: Steps,
+    #[command(flatten)]
+    pub(crate) ask: Ask,
+}
+
+#[derive(Args)]
+pub(crate) struct SettingsArgs {
+    #[command(subcommand)]
+    pub(crate) command: Option<SettingsCommand>,
+    #[command(flatten)]
+    pub(crate) step: Step,
+    #[command(flatten)]
+    pub(crate) ask: Ask,
+}
+
+#[derive(Subcommand)]
+pub(crate) enum SettingsCommand {
+    /// Show one setting
+    Get {
+        /// Setting name, as in CONFIG GET
+        name: String,
+    },
+    /// Change a setting on every node
+    Set {
+        /// Setting name, as in CONFIG GET
+        name: String,
+        /// New value, in the unit that `capstan settings` shows; an empty one restores the default
+        #[arg(allow_hyphen_values = true)]
+        value: String,
+        /// Retry the request with this id; it is applied at most once
+        #[arg(long, value_name = "ID")]
+        request_id: Option<RequestId>,
+    },
+}
+
+#[derive(Args)]
+pub(crate) struct LostArgs {
+    /// Node: address, id or id prefix
+    pub(crate) node: String,
+    #[command(flatten)]
+    pub(crate) step: Step,
+    #[command(flatten)]
+    pub(crate) request: Request,
+}
+
+#[derive(Args)]
+pub(crate) struct OutcomeArgs {
+    /// Request id, from the error message
+    pub(crate) request_id: RequestId,
+    #[command(flatten)]
+    pub(crate) ask: Ask,
+}
+
+#[derive(Subcommand)]
+pub(crate) enum MetaCommand {
+    /// List, add, remove or replace meta servers
+    Members(MembersArgs),
+    /// Transfer leadership to another meta server
+    Transfer(TransferArgs),
+    /// Record the new address of a meta server that kept its data directory
+    Move(MoveArgs),
+}
+
+#[derive(Args)]
+pub(crate) struct MembersArgs {
+    #[command(subcommand)]
+    pub(crate) change: Option<MembersChange>,
+    #[command(flatten)]
+    pub(crate) step: Step,
+    #[command(flatten)]
+    pub(crate) ask: Ask,
+}
+
+#[derive(Subcommand)]
+pub(crate) enum MembersChange {
+    /// Add a running meta server; it votes once it has caught up
+    Add {
+        /// Its id; never reuse one
+        id: u64,
+        /// Its address, as HOST:PORT
+        address: String,
+        /// Retry the request with this id; it is applied at most once
+        #[arg(long, value_name = "ID")]
+        request_id: Option<RequestId>,
+    },
+    /// Remove a meta server, running or not
+    Remove {
+        /// Its id
+        id: u64,
+        /// Retry the request with this id; it is applied at most once
+        #[arg(long, value_name = "ID")]
+        request_id: Option<RequestId>,
+    },
+    /// Replace a meta server whose data directory is lost
+    Replace {
+        /// Id of the lost server
+        old: u64,
+        /// Id of the new server; never reuse one
+        id: u64,
+        /// Address of the new server, as HOST:PORT
+        address: String,
+        /// Retry the request with this id; it is applied at most once
+        #[arg(long, value_name = "ID")]
+        request_id: Option<RequestId>,
+    },
+}
+
+#[derive(Args)]
+pub(crate) struct TransferArgs {
+    /// Id of the new leader [default: the most up-to-date server]
+    #[arg(value_name = "SERVER", value_parser = clap::value_parser!(u64).range(1..))]
+    pub(crate) to: Option<u64>,
+    #[command(flatten)]
+    pub(crate) step: Step,
+    #[command(flatten)]
+    pub(crate) ask: Ask,
+}
+
+#[derive(Args)]
+pub(crate) struct MoveArgs {
+    /// Meta server: id or old address
+    #[arg(value_name = "OLD")]
+    pub(crate) server: String,
+    /// Its new address
+    #[arg(value_name = "HOST:PORT")]
+    pub(crate) address: String,
+    #[command(flatten)]
+    pub(crate) step: Step,
+    #[command(flatten)]
+    pub(crate) ask: Ask,
+}

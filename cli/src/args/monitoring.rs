@@ -1,0 +1,134 @@
+//! Arguments of the subcommands that only read the cluster state.
+
+use super::common::Ask;
+use crate::time;
+use capstan_proto::rpc::v1::{self, past_request::At};
+use clap::{Args, Subcommand};
+
+#[derive(Subcommand)]
+pub(crate) enum MonitoringCommand {
+    /// Show the health of the cluster
+    Status(StatusArgs),
+    /// List errors and warnings with advice; exit with 1 on an error
+    Check(CheckArgs),
+    /// List the data nodes
+    Nodes(Ask),
+    /// List the shards
+    Shards(Ask),
+    /// Show which shard owns which slots
+    Slots(SlotsArgs),
+    /// List past decisions: what changed, who decided it, and why
+    History(HistoryArgs),
+    /// Explain the state of a shard, node or slot, and whether a failover lost writes
+    Why(WhyArgs),
+    /// Show shards, nodes and slots, now or at an earlier time
+    Topology(TopologyArgs),
+    /// Compare two versions of the cluster state
+    Diff(DiffArgs),
+}
+
+#[derive(Args)]
+pub(crate) struct StatusArgs {
+    #[command(flatten)]
+    pub(crate) ask: Ask,
+    /// Exit with 1 unless the state is ok
+    #[arg(long)]
+    pub(crate) check: bool,
+    /// Refresh until Ctrl-C; without a terminal, print a line for each change
+    #[arg(long, short, conflicts_with = "check")]
+    pub(crate) watch: bool,
+}
+
+#[derive(Args)]
+pub(crate) struct CheckArgs {
+    /// Exit with 1 on warnings too
+    #[arg(long)]
+    pub(crate) strict: bool,
+    #[command(flatten)]
+    pub(crate) ask: Ask,
+}
+
+#[derive(Args)]
+pub(crate) struct SlotsArgs {
+    /// Show only this slot (0-16383)
+    #[arg(value_parser = clap::value_parser!(u16).range(0..=16383), conflicts_with = "key")]
+    pub(crate) slot: Option<u16>,
+    /// Show only the slot of this key
+    #[arg(long)]
+    pub(crate) key: Option<String>,
+    #[command(flatten)]
+    pub(crate) ask: Ask,
+}
+
+#[derive(Args)]
+pub(crate) struct HistoryArgs {
+    /// Show at most this many events, the newest (1-10000)
+    #[arg(long, default_value = "50", value_parser = clap::value_parser!(u32).range(1..=10_000))]
+    pub(crate) limit: u32,
+    /// Show only events after this index
+    #[arg(long, value_name = "INDEX", default_value = "0")]
+    pub(crate) after: u64,
+    /// Show only events of this shard: number, id or id prefix
+    #[arg(long)]
+    pub(crate) shard: Option<String>,
+    /// Show only events of this node: address, id or id prefix
+    #[arg(long)]
+    pub(crate) node: Option<String>,
+    /// Also show the evidence for each decision
+    #[arg(long, short = 'v', visible_alias = "verbose")]
+    pub(crate) evidence: bool,
+    /// Print new events until Ctrl-C; with --json, one object per line
+    #[arg(long, short)]
+    pub(crate) follow: bool,
+    #[command(flatten)]
+    pub(crate) ask: Ask,
+}
+
+#[derive(Args)]
+pub(crate) struct WhyArgs {
+    /// Shard number, node address, or an id prefix of either. Any other number is a slot
+    #[arg(value_name = "SHARD|NODE|SLOT", required_unless_present_any = ["slot", "key"], conflicts_with_all = ["slot", "key"])]
+    pub(crate) name: Option<String>,
+    /// Explain this slot (0-16383)
+    #[arg(long, conflicts_with = "key", value_parser = clap::value_parser!(u16).range(0..=16383))]
+    pub(crate) slot: Option<u16>,
+    /// Explain the slot of this key
+    #[arg(long)]
+    pub(crate) key: Option<String>,
+    #[command(flatten)]
+    pub(crate) ask: Ask,
+}
+
+#[derive(Args)]
+pub(crate) struct TopologyArgs {
+    /// A past state: a state version (0.37), a history index (37), an RFC 3339 time, or "10m ago"
+    #[arg(long, value_name = "VERSION|TIME", value_parser = moment)]
+    pub(crate) at: Option<At>,
+    #[command(flatten)]
+    pub(crate) ask: Ask,
+}
+
+#[derive(Args)]
+pub(crate) struct DiffArgs {
+    /// Older state: a state version (0.37), a history index (37), an RFC 3339 time, or "10m ago"
+    #[arg(value_parser = moment)]
+    pub(crate) from: At,
+    /// Newer state, in the same forms [default: now]
+    #[arg(value_parser = moment)]
+    pub(crate) to: Option<At>,
+    #[command(flatten)]
+    pub(crate) ask: Ask,
+}
+
+fn moment(text: &str) -> Result<At, String> {
+    let version = || {
+        let (generation, index) = text.split_once('.')?;
+        Some(At::Version(v1::Version { generation: generation.parse().ok()?, index: index.parse().ok()? }))
+    };
+    match text.parse().ok().map(At::Index).or_else(version) {
+        Some(at) => Ok(at),
+        None => time::parse_flag(text)
+            .map(|time| At::TimeMs(time.0))
+            .map_err(|why| format!("{why}, or a version such as 0.37 or 37")),
+    }
+}

@@ -1,0 +1,156 @@
+//! Arguments of the subcommands for backups, data checks and disaster recovery.
+
+use super::common::{Ask, Steps, WithKeys};
+use crate::time;
+use capstan_proto::env::UnixMs;
+use clap::{Args, Subcommand};
+use std::path::PathBuf;
+
+#[derive(Subcommand)]
+pub(crate) enum RecoveryCommand {
+    /// Create, list, verify or restore backups of the cluster
+    Backup(BackupArgs),
+    /// Compare every replica with its primary, under load; exit with 1 on a difference
+    Verify(Ask),
+    /// Attach running data nodes to a new meta group (--meta) after the old one is lost
+    Adopt(AdoptArgs),
+    /// Check a node's files for corruption, read-only; exit with 1 if one is corrupt
+    Inspect(InspectArgs),
+    /// List, export or delete data that a node has set aside instead of erasing it
+    Aside(AsideArgs),
+}
+
+#[derive(Args)]
+pub(crate) struct BackupArgs {
+    #[command(subcommand)]
+    pub(crate) command: BackupCommand,
+    #[command(flatten)]
+    pub(crate) ask: Ask,
+}
+
+#[derive(Subcommand)]
+pub(crate) enum BackupCommand {
+    /// Write a consistent backup of all shards, slots and settings to a local directory
+    Create(TakeArgs),
+    /// List the backups in a directory
+    List {
+        /// A backup, or a directory of backups
+        dir: PathBuf,
+    },
+    /// Check a backup for corruption; needs no cluster
+    Verify {
+        /// Directory of the backup
+        dir: PathBuf,
+    },
+    /// Restore a backup into any number of shards; an unformed cluster gets the backup's layout
+    Restore(RestoreArgs),
+    /// Keep the data of an interrupted restore, and clear its error in `capstan check`
+    AcceptPartial(Steps),
+}
+
+#[derive(Args)]
+pub(crate) struct TakeArgs {
+    /// A new or empty directory
+    pub(crate) dir: PathBuf,
+    /// Back up shards, slots and settings, but no keys
+    #[arg(long)]
+    pub(crate) topology_only: bool,
+}
+
+#[derive(Args, Clone)]
+pub(crate) struct RestoreArgs {
+    /// Directory of the backup
+    pub(crate) dir: PathBuf,
+    /// Delete all keys of the cluster first; without this it must be empty
+    #[arg(long, conflicts_with = "topology_only")]
+    pub(crate) replace: bool,
+    /// Point-in-time recovery: replay the WAL kept by `log-retention` to just before this time (RFC 3339 such as
+    /// 2026-11-22T15:02:59+01:00, or "10m ago")
+    #[arg(long, value_name = "TIME", value_parser = time::parse_flag, conflicts_with = "topology_only")]
+    pub(crate) until: Option<UnixMs>,
+    /// Where to write the backup as of that time, also in a dry run [default: DIR/until-TIME]
+    #[arg(long, value_name = "DIR", requires = "until")]
+    pub(crate) into: Option<PathBuf>,
+    /// Restore no keys: only settings, and shards and slots if the cluster has none
+    #[arg(long)]
+    pub(crate) topology_only: bool,
+    /// Keep the current cluster settings
+    #[arg(long)]
+    pub(crate) keep_settings: bool,
+    #[command(flatten)]
+    pub(crate) keys: WithKeys,
+    #[command(flatten)]
+    pub(crate) steps: Steps,
+}
+
+#[derive(Args)]
+pub(crate) struct AdoptArgs {
+    /// Client addresses of data nodes. One is enough, unless others have changed their address
+    #[arg(value_name = "HOST:PORT[@PEERPORT]")]
+    pub(crate) nodes: Vec<String>,
+    /// A backup of any age: lists the nodes, and supplies the cluster state if no node has a newer one
+    #[arg(long, value_name = "DIR")]
+    pub(crate) backup: Option<PathBuf>,
+    /// Proceed without these data nodes; data and state that only they have are lost
+    #[arg(long, value_name = "HOST:PORT,...", value_delimiter = ',')]
+    pub(crate) without: Vec<String>,
+    #[command(flatten)]
+    pub(crate) steps: Steps,
+    #[command(flatten)]
+    pub(crate) ask: Ask,
+}
+
+#[derive(Args)]
+pub(crate) struct InspectArgs {
+    /// A node's data directory, a file in it, or a Redis RDB or AOF file. Files in use can look corrupt: stop the node, or run
+    /// this twice
+    #[arg(value_name = "PATH")]
+    pub(crate) dir: PathBuf,
+    /// Print JSON
+    #[arg(long)]
+    pub(crate) json: bool,
+}
+
+#[derive(Args)]
+pub(crate) struct AsideArgs {
+    #[command(subcommand)]
+    pub(crate) command: AsideCommand,
+    /// Print JSON
+    #[arg(long, global = true)]
+    pub(crate) json: bool,
+}
+
+#[derive(Subcommand)]
+pub(crate) enum AsideCommand {
+    /// List the entries with size, time and reason
+    List {
+        /// The --dir of a data node
+        dir: PathBuf,
+    },
+    /// Export an entry as an RDB file that Redis and Capstan can load
+    Export {
+        /// The --dir of a data node
+        dir: PathBuf,
+        /// The entry, as `list` names it
+        entry: String,
+        /// The file to write; it must not exist
+        file: PathBuf,
+    },
+    /// Delete entries permanently; they may be the only copy of their keys
+    Delete {
+        /// The --dir of a data node
+        dir: PathBuf,
+        /// The entries, as `list` names them
+        #[arg(value_name = "ENTRY", required_unless_present = "all")]
+        entries: Vec<String>,
+        /// Delete every entry
+        #[arg(long, conflicts_with = "entries")]
+        all: bool,
+        /// Do not prompt for confirmation; required without a terminal
+        #[arg(long, short)]
+        yes: bool,
+        /// Show what would be deleted, and delete nothing
+        #[arg(long)]
+        dry_run: bool,
+    },
+}

@@ -1,0 +1,60 @@
+//! Arguments of `node` and `meta`.
+
+use super::maintenance::MetaCommand;
+use clap::Args;
+use std::path::PathBuf;
+
+#[derive(Args)]
+pub(crate) struct NodeArgs {
+    /// TOML file with settings [default: DIR/capstan.toml, if it exists]
+    #[arg(long, value_name = "FILE")]
+    pub(crate) config: Option<PathBuf>,
+    /// File with the cluster secret
+    #[arg(long, env = "CAPSTAN_SECRET_FILE", value_name = "FILE")]
+    pub(crate) secret_file: Option<PathBuf>,
+    /// In a cluster, exit when the worker process exits instead of restarting it
+    #[arg(long)]
+    pub(crate) no_respawn: bool,
+    /// Record when each lane was served in which epoch, for consistency checkers; slows the node down
+    #[arg(long, value_name = "FILE")]
+    pub(crate) trace_serving: Option<PathBuf>,
+    /// For the supervisor's child: standard input is its control pipe
+    #[arg(long, hide = true)]
+    pub(crate) supervised: bool,
+}
+
+#[derive(Args)]
+pub(crate) struct MetaArgs {
+    #[command(subcommand)]
+    pub(crate) command: Option<MetaCommand>,
+    #[command(flatten)]
+    pub(crate) server: MetaServer,
+}
+
+#[derive(Args)]
+pub(crate) struct MetaServer {
+    /// Port for data nodes, admin subcommands and the other meta servers
+    #[arg(long, default_value = "7050", value_parser = clap::value_parser!(u16).range(1..))]
+    pub(crate) port: u16,
+    /// Address to listen on; any but loopback needs --secret-file
+    #[arg(long, default_value = "127.0.0.1", value_name = "ADDRESS")]
+    pub(crate) bind: String,
+    /// Address at which others reach this server [default: BIND:PORT]
+    #[arg(long, value_name = "HOST:PORT")]
+    pub(crate) announce: Option<String>,
+    /// Data directory
+    #[arg(long, default_value = "./capstan-meta", value_name = "DIR")]
+    pub(crate) dir: PathBuf,
+    /// This server's id in the meta group; never reuse one
+    #[arg(long, default_value = "1", value_parser = clap::value_parser!(u64).range(1..))]
+    pub(crate) id: u64,
+    /// Initial members of a new group, including this server; give each the same list
+    #[arg(long, value_name = "ID@HOST:PORT,...", value_delimiter = ',', conflicts_with = "join")]
+    pub(crate) peers: Vec<String>,
+    /// Wait to be added to an existing group by `capstan meta members add`
+    #[arg(long)]
+    pub(crate) join: bool,
+    /// File with the cluster secret
+    #[arg(long, env = "CAPSTAN_SECRET_FILE", value_name = "FILE")]
+    pub(crate) secret_file: Option<PathBuf>,
+}

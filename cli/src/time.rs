@@ -1,0 +1,93 @@
+//! Times and durations, as printed and as read from flags.
+
+use capstan_proto::env::{Clock, RealClock, UnixMs};
+use jiff::civil::DateTime;
+use jiff::fmt::friendly::{Designator, FractionalUnit, Spacing, SpanPrinter};
+use jiff::{SignedDuration, Span, Timestamp, Unit};
+use std::time::Duration;
+
+const EPOCH: DateTime = DateTime::constant(1970, 1, 1, 0, 0, 0, 0);
+
+fn utc(ms: u64) -> DateTime {
+    EPOCH.saturating_add(Duration::from_millis(ms))
+}
+
+/// Milliseconds since 1970 as `2026-11-22T20:07:44.123Z`.
+pub(crate) fn time(ms: u64) -> String {
+    format!("{:.3}Z", utc(ms))
+}
+
+/// A duration as `850 ms`, `4.2 s` or `3 mins 5 secs`.
+pub(crate) fn duration(ms: u64) -> String {
+    let printer = SpanPrinter::new().spacing(Spacing::BetweenUnitsAndDesignators);
+    let (printer, ms) = match ms {
+        0..1000 => (printer.zero_unit(Unit::Millisecond), ms),
+        1000..60_000 => (printer.fractional(Some(FractionalUnit::Second)).precision(Some(1)), ms),
+        _ => (printer.designator(Designator::Short), ms - ms % 1000),
+    };
+    printer.unsigned_duration_to_string(&Duration::from_millis(ms))
+}
+
+/// Reads an RFC 3339 time with any offset. In UTC, leading zeros are optional.
+pub(crate) fn parse(text: &str) -> Option<UnixMs> {
+    let lenient = |_| DateTime::strptime("%Y-%m-%dT%H:%M:%S%.fZ", text).map(|it| it.duration_since(EPOCH));
+    unix_ms(text.parse().map(Timestamp::as_duration).or_else(lenient).ok()?)
+}
+
+/// Reads the value of a flag: a time as for [`parse`], or one relative to now.
+pub(crate) fn parse_flag(text: &str) -> Result<UnixMs, String> {
+    parse(text).or_else(|| ago(text, RealClock.wall())).ok_or_else(|| {
+        "expected a time such as 2026-11-22T20:07:44Z, 2026-11-22T21:07:44+01:00 or \"10m ago\"".to_owned()
+    })
+}
+
+fn ago(text: &str, now: UnixMs) -> Option<UnixMs> {
+    let span: Span = text.parse().ok().filter(|_| text.ends_with("ago"))?;
+    unix_ms(utc(now.0).checked_add(span).ok()?.duration_since(EPOCH))
+}
+
+fn unix_ms(since_epoch: SignedDuration) -> Option<UnixMs> {
+    since_epoch.as_millis().try_into().ok().map(UnixMs)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_printed_time_is_utc_and_reads_back() {
+        for (ms, text) in [
+            (0, "1970-01-01T00:00:00.000Z"),
+            (951_782_400_000, "2000-02-29T00:00:00.000Z"),
+            (1_795_378_064_001, "2026-11-22T20:07:44.001Z"),
+            (253_402_300_799_999, "9999-12-31T23:59:59.999Z"),
+        ] {
+            assert_eq!((time(ms).as_str(), parse(text)), (text, Some(UnixMs(ms))));
+        }
+        assert!(time(u64::MAX).starts_with("9999-"));
+    }
+
+    #[test]
+    fn a_time_has_any_offset_or_is_relative_to_now() {
+        for text in ["1970-01-02T01:00:01.5+01:00", "1970-01-01 18:30:01.500999-05:30", "1970-1-2T0:0:1.500Z"]
+        {
+            assert_eq!(parse(text), Some(UnixMs(86_401_500)), "{text}");
+        }
+        for (text, ms) in [("10m ago", 600_000), ("1h 30m ago", 5_400_000), ("2 days ago", 172_800_000)] {
+            assert_eq!(ago(text, UnixMs(200_000_000)), Some(UnixMs(200_000_000 - ms)), "{text}");
+        }
+        for text in
+            ["", "10m", "99y ago", "2026-02-30T00:00:00Z", "2026-11-22 20:07:44", "1969-01-01T00:00:00Z"]
+        {
+            assert!(parse_flag(text).is_err(), "{text}");
+        }
+    }
+
+    #[test]
+    fn a_duration_changes_its_unit_with_its_size() {
+        assert_eq!(
+            [0, 999, 1250, 7000, 605_300].map(duration),
+            ["0 ms", "999 ms", "1.2 s", "7.0 s", "10 mins 5 secs"]
+        );
+    }
+}
