@@ -25,7 +25,7 @@ use std::path::PathBuf;
 #[command(
     name = "capstan",
     version,
-    long_version = crate::manual::long_version(),
+    long_version = help::long_version(),
     about = "A Redis-Cluster-compatible store whose control plane is a Raft group"
 )]
 #[command(max_term_width = 100, arg_required_else_help = true)]

@@ -1,4 +1,4 @@
-//! How a verb ends and what it prints: tables for people, JSON for programs, one exit code for each kind of end.
+//! Exit codes and printing: tables for people, JSON for programs.
 
 pub(crate) use crate::time::{duration, time};
 
@@ -13,7 +13,7 @@ const LAST_MIN: usize = 20;
 /// Between two columns.
 const GAP: usize = 2;
 
-/// The exit codes; a contract with scripts (docs/operations.md).
+/// The exit codes; a contract with scripts (docs/reference/cli.md).
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 #[repr(u8)]
 pub(crate) enum Code {
@@ -27,7 +27,7 @@ pub(crate) enum Code {
     Interrupted = 130,
 }
 
-/// How a verb ended.
+/// How a subcommand ended.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(crate) enum Ended {
     /// Exit code 0.
@@ -183,7 +183,12 @@ fn folded(text: &str, width: usize) -> Vec<String> {
     lines
 }
 
-/// So many of a thing.
+/// A clause on how long clients were paused, if the node has reported that.
+pub(crate) fn paused(us: Option<u64>) -> String {
+    us.map(|us| format!("; clients were paused for {:.1} ms", us as f64 / 1000.0)).unwrap_or_default()
+}
+
+/// A count with its noun, in the plural unless it is 1.
 pub(crate) fn counted(count: u64, what: &str) -> String {
     format!("{count} {what}{}", if count == 1 { "" } else { "s" })
 }

@@ -7,7 +7,7 @@ use std::io::{self, Write};
 use std::os::unix::fs::{OpenOptionsExt, PermissionsExt};
 use std::path::Path;
 
-/// Where the dev cluster of the current folder keeps its secret: the default of every admin verb.
+/// Where the dev cluster of the current directory keeps its secret: the default of every admin subcommand.
 pub(crate) const DEV_SECRET: &str = "./capstan-dev/secret";
 /// A longer secret file is a wrong file.
 const SECRET_MAX: u64 = 64 << 10;
@@ -32,7 +32,7 @@ pub(crate) fn read(path: Option<&Path>) -> Result<Secret, Ended> {
     Ok(secret)
 }
 
-/// The secret file of an admin verb: the one that was named, else the dev cluster's if it is there.
+/// The secret file of an admin subcommand: the one that was named, else the dev cluster's if it is there.
 pub(crate) fn read_or_dev(path: Option<&Path>) -> Result<Secret, Ended> {
     let dev = Path::new(DEV_SECRET);
     read(path.or_else(|| dev.exists().then_some(dev)))
@@ -46,7 +46,7 @@ pub(crate) fn make(env: &Env, path: &Path) -> io::Result<()> {
     if path.exists() {
         return Ok(());
     }
-    // By rename, so that a crash never leaves half a secret. The caller holds the folder's lock.
+    // By rename, so that a crash never leaves half a secret. The caller holds the directory's lock.
     let fresh = path.with_extension("new");
     let mut file =
         std::fs::OpenOptions::new().write(true).create(true).truncate(true).mode(0o600).open(&fresh)?;
@@ -61,7 +61,7 @@ mod tests {
 
     #[test]
     fn a_made_secret_is_private_and_stays_the_same() {
-        let dir = tempfile::tempdir().expect("a folder");
+        let dir = tempfile::tempdir().expect("a directory");
         let path = dir.path().join("secret");
         make(&Env::real(), &path).expect("made");
         let first = std::fs::read_to_string(&path).expect("readable");
@@ -73,7 +73,7 @@ mod tests {
 
     #[test]
     fn an_empty_or_missing_secret_file_is_an_error_that_names_the_file() {
-        let dir = tempfile::tempdir().expect("a folder");
+        let dir = tempfile::tempdir().expect("a directory");
         let path = dir.path().join("secret");
         for content in [None, Some(" \n")] {
             if let Some(content) = content {

@@ -4,7 +4,7 @@ use capstan_tests::deadline::OutputInTime;
 use std::process::{Command, Output};
 
 fn capstan(args: &[&str]) -> Output {
-    let dir = tempfile::tempdir().expect("a folder");
+    let dir = tempfile::tempdir().expect("a directory");
     let mut command = Command::new(env!("CARGO_BIN_EXE_capstan"));
     command.args(args).current_dir(dir.path()).env_remove("CAPSTAN_META").env_remove("CAPSTAN_SECRET_FILE");
     command.output_in_time().expect("the binary runs")
@@ -69,6 +69,10 @@ fn help_and_version_end_with_0() {
         help.contains("--maxmemory") && help.contains("--cluster-node-timeout"),
         "settings are flags: {help}"
     );
+    assert!(help.contains("Examples:\n  capstan node "), "{help}");
+    let help = String::from_utf8_lossy(&capstan(&["--help"]).stdout).into_owned();
+    assert!(help.contains("\nMonitoring:\n  status ") && help.matches("\nShell:").count() == 1, "{help}");
+    assert!(ended(&["restore"]).1.contains("capstan backup restore"));
 }
 
 #[test]
@@ -81,7 +85,7 @@ fn shells_complete_and_man_pages_tell_what_the_command_line_knows() {
             "{shell}"
         );
     }
-    let dir = tempfile::tempdir().expect("a folder");
+    let dir = tempfile::tempdir().expect("a directory");
     let pages = dir.path().join("man1");
     assert_eq!(ended(&["man", &pages.display().to_string()]).0, 0);
     for page in ["capstan.1", "capstan-create.1", "capstan-meta-members.1"] {
@@ -98,10 +102,13 @@ fn a_group_that_cannot_be_reached_is_named_and_nothing_was_asked() {
         &["settings", "set", "cluster-node-timeout", "4000"],
         &["join", "abcd", "--shard", "1"],
     ] {
-        let args = [args, &["--meta", "127.0.0.1:1", "--patience", "1"]].concat();
+        let args = [args, &["--meta", "127.0.0.1:1", "--timeout", "1"]].concat();
         let (code, said) = ended(&args);
         assert_eq!(code, 1, "{args:?}: {said}");
-        assert!(said.contains("127.0.0.1:1") && said.contains("refused"), "{said}");
+        assert!(
+            said.contains("127.0.0.1:1") && said.contains("refused") && said.contains("--meta"),
+            "{said}"
+        );
     }
 }
 
@@ -123,7 +130,7 @@ fn a_secret_file_that_cannot_be_read_is_named() {
 
 #[test]
 fn dev_refuses_what_is_too_large_and_taken_ports_before_it_makes_anything() {
-    let dir = tempfile::tempdir().expect("a folder");
+    let dir = tempfile::tempdir().expect("a directory");
     let cluster = dir.path().join("cluster").display().to_string();
     let (code, said) = ended(&["dev", "--shards", "26", "--dir", &cluster]);
     assert_eq!(code, 2);

@@ -1,4 +1,4 @@
-//! The verbs that run a cluster as a whole, as an operator uses them: servers that were started by hand, and real files.
+//! The subcommands that run a cluster as a whole, as an operator uses them: servers that were started by hand, and real files.
 
 mod joining;
 mod manners;
@@ -124,6 +124,9 @@ fn whoever_watches_is_told_what_happens_until_he_stops() {
     status.line_with("state    down");
     servers.json(&["settings", "set", "cluster-node-timeout", "4000"]);
     history.line_with("cluster-node-timeout");
+    for at in ["0s ago", "2999-01-01T01:00:00+01:00"] {
+        assert_eq!(servers.json(&["topology", "--at", at])["settings"]["cluster-node-timeout"], "4000");
+    }
     assert_eq!((history.interrupt(), status.interrupt()), (Some(0), Some(0)));
 }
 
@@ -133,7 +136,7 @@ fn another_meta_server_leads_when_told_to_and_one_is_found_where_it_has_moved() 
     servers.wait("a quorum", |all| all.json(&["meta", "members"])["quorum"] == true);
     let leader = servers.json(&["meta", "members"])["leader"].as_u64().expect("a number");
     let next = leader % 3 + 1;
-    let said = format!("would be done: meta server {next} leads\n");
+    let said = format!("would be done: meta server {next} becomes the leader\n");
     servers.wait("it could lead", |all| {
         all.verb(&["meta", "transfer", &next.to_string(), "--dry-run"]).1 == said
     });

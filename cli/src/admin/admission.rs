@@ -31,7 +31,7 @@ pub(crate) fn own_keys(view: &View, node: NodeId) -> Result<u64, String> {
         return unknown(&format!("cannot load its data ({why})"));
     }
     if row.dead {
-        return unknown("does not run");
+        return unknown("is not running");
     }
     if let Some(silent) = view.silent_for(node) {
         return unknown(&format!("has sent no heartbeat {silent}"));
@@ -51,7 +51,7 @@ pub(crate) fn own_keys(view: &View, node: NodeId) -> Result<u64, String> {
     }
 }
 
-/// Waits until it is known what these nodes hold, for at most `--patience`. Returns the view that tells.
+/// Waits until it is known what these nodes hold, for at most `--timeout`. Returns the view that tells.
 pub(super) async fn known(
     client: &mut Client,
     mut view: View,
@@ -72,7 +72,7 @@ pub(super) async fn known(
         match nodes.iter().find_map(|node| Some((node, own_keys(&view, *node).err()?))) {
             Some((node, why)) if has_ended(node) || waited >= Duration::from_secs(ask.timeout) => {
                 return Err(Ended::refused(format!(
-                    "nothing was done: {why}, so it may hold keys. Try again when it is up, or wait longer with --patience"
+                    "nothing was done: {why}, so it may hold keys. Try again when it is up, or raise --timeout"
                 )));
             }
             None if waited >= START_LIMIT || !awaits_level() => return Ok(view),
@@ -106,7 +106,7 @@ fn running_free(view: &View) -> impl Iterator<Item = NodeId> {
     free.map(|row| row.id).filter(|node| view.silent_for(*node).is_none())
 }
 
-/// For verbs that have no `--with-keys`: refuses the first of these nodes that has no shard and may have keys.
+/// For subcommands that have no `--with-keys`: refuses the first of these nodes that has no shard and may have keys.
 pub(super) fn must_be_empty(view: &View, nodes: &[NodeId]) -> Result<(), String> {
     free(view, nodes.iter().copied()).into_iter().try_for_each(|node| match own_keys(view, node)? {
         0 => Ok(()),
@@ -114,12 +114,12 @@ pub(super) fn must_be_empty(view: &View, nodes: &[NodeId]) -> Result<(), String>
     })
 }
 
-/// The refusal of a node with keys, by a verb that has no `--with-keys`.
+/// The refusal of a node with keys, by a subcommand that has no `--with-keys`.
 pub(crate) fn not_empty(view: &View, node: NodeId, keys: u64) -> String {
     let address = view.address(node);
     let way_in = match view.topology.shards.is_empty() {
         true => "`capstan create` forms a cluster that keeps them".to_owned(),
-        false => format!("`capstan add-node {address} --with-keys` takes it in all the same"),
+        false => format!("`capstan add-node {address} --with-keys` adds it anyway"),
     };
     format!("{address} is not empty: it has {}. Start it on an empty --dir; {way_in}", counted(keys, "key"))
 }
@@ -143,7 +143,7 @@ pub(super) fn judge(view: &View, node: NodeId, role: Role, flag: WithKeys) -> Re
     let (address, fate) = (view.address(node), fate(role));
     if !flag.with_keys {
         return Err(format!(
-            "{address} is not empty: it has {keys}. Start it on an empty --dir, or say --with-keys: {fate}"
+            "{address} is not empty: it has {keys}. Start it on an empty --dir, or pass --with-keys: {fate}"
         ));
     }
     must_keep_keys(view, node)?;
@@ -153,7 +153,8 @@ pub(super) fn judge(view: &View, node: NodeId, role: Role, flag: WithKeys) -> Re
 const fn fate(role: Role) -> &'static str {
     match role {
         Role::Replica => {
-            "as a replica it sets its keys aside on its disk and serves them no more (`capstan aside` lists, exports or deletes them)"
+            "as a replica it sets its keys aside on its disk and stops serving them (`capstan aside` lists, exports or \
+             deletes them)"
         }
         Role::Primary | Role::Unassigned => {
             "as a primary it keeps its keys; those in other shards' slots are not served until `capstan repair` moves them there"
@@ -181,9 +182,9 @@ pub(super) fn must_have_copy(view: &View, shard: ShardId) -> Result<(), String> 
         return Ok(());
     };
     Err(format!(
-        "shard {} has no copy that a replica could sync from: its nodes are empty or were declared lost. Start a lost one \
-         if its disk is back; else `capstan repair` has a node without a shard serve its slots, empty, and `capstan backup \
-         restore` brings keys back",
+        "shard {} has no copy that a replica could sync from: its nodes are empty or were declared lost. Start a lost \
+         node if its disk is back. Otherwise `capstan repair` gives the slots to an unassigned node, empty, and `capstan \
+         backup restore` brings the keys back",
         row.number
     ))
 }

@@ -1,4 +1,4 @@
-//! Verbs that change the cluster state, and what becomes of a request whose answer was lost.
+//! Subcommands that change the cluster state, and what becomes of a request whose answer was lost.
 //!
 //! Every change has a request id that is printed when the outcome is unknown: sent again with it, the request is
 //! answered again, not done again.

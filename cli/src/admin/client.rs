@@ -39,7 +39,7 @@ pub(crate) enum AskError {
     },
     /// A change was sent, and whether it was done is not known.
     #[error(
-        "request {request} was sent and no answer came ({why}); it may be done, now or later. Ask with: capstan outcome {request}"
+        "request {request} was sent, but no reply came ({why}); it may still be applied. Check with: capstan outcome {request}"
     )]
     Unknown {
         /// The request.
@@ -51,7 +51,7 @@ pub(crate) enum AskError {
     #[error("refused: {0}")]
     Refused(String),
     /// An answer of another version of the program.
-    #[error("the answer cannot be understood: {0}")]
+    #[error("the meta server's reply cannot be decoded: {0}")]
     Foreign(#[from] BadMessage),
 }
 
@@ -323,7 +323,7 @@ fn judge<T>(status: &Status) -> Answer<T> {
     }
     if status.code() == tonic::Code::Unimplemented && status.message().is_empty() {
         return Answer::Refused(
-            "the meta server is of an earlier release that does not know this: upgrade it".into(),
+            "the meta server runs an earlier release that does not support this request: upgrade it".into(),
         );
     }
     Answer::Refused(status.message().to_owned())
@@ -351,7 +351,7 @@ fn dev_addresses() -> Vec<String> {
 
 /// Checks an address before it is asked for or stored.
 pub(crate) fn host_and_port(address: &str) -> Result<(), String> {
-    let bad = || format!("'{address}' is no HOST:PORT");
+    let bad = || format!("'{address}' is not a HOST:PORT address");
     let (host, port) = address.rsplit_once(':').ok_or_else(bad)?;
     match port.parse::<u16>() {
         Ok(port) if port > 0 && !host.is_empty() && !host.contains([' ', '/', '@', ',']) => Ok(()),

@@ -67,14 +67,14 @@ pub(super) fn wrong(view: &View, members: &v1::MembersReply) -> (Served, Vec<Fin
         let finding = Finding::new("ownerless-slots", "", format!("{ownerless} slots belong to no shard"));
         findings.push(finding.advise(match view.topology.shards.is_empty() {
             true => "`capstan create` forms a cluster",
-            false => "`capstan repair` shares them out, `capstan add-slots` gives them to one",
+            false => "`capstan repair` spreads them over the shards; `capstan add-slots` assigns them to one",
         }));
     }
     for (node, report) in &view.reports {
         let hangs_ms = report.health.disk_ms;
         if hangs_ms >= DISK_HANGS_MS {
             let (address, hangs) = (view.address(*node), output::duration(hangs_ms));
-            let what = format!("node {address}: its disk has not answered for {hangs}");
+            let what = format!("node {address}: its disk has been stalled for {hangs}");
             findings.push(Finding::new("disk-hangs", address, what));
         }
         findings.extend(view.topology.nodes.get(node).and_then(|row| of_disk(view, row)));
@@ -83,7 +83,7 @@ pub(super) fn wrong(view: &View, members: &v1::MembersReply) -> (Served, Vec<Fin
     (served, findings)
 }
 
-/// What the present life of a node says of its log on disk.
+/// What the present incarnation of a node says of its WAL.
 fn disk<'v>(view: &'v View, row: &NodeRow) -> Option<&'v v1::DiskLog> {
     let is_heard = !row.dead && view.silent_for(row.id).is_none();
     view.reports.get(&row.id).filter(|report| is_heard && report.life == Some(row.incarnation))?.disk.as_ref()
@@ -96,20 +96,25 @@ pub(super) fn of_disk(view: &View, row: &NodeRow) -> Option<Finding> {
     }
     let disk = disk(view, row)?;
     if disk.loading {
-        return Some(Finding::new("loading", &address, format!("node {address} reads its data from disk")));
+        return Some(Finding::new(
+            "loading",
+            &address,
+            format!("node {address} is loading its data from disk"),
+        ));
     }
-    let what = format!("node {address}: its disk takes no writes ({})", disk.trouble);
+    let what = format!("node {address}: its disk refuses writes ({})", disk.trouble);
     (!disk.trouble.is_empty()).then(|| {
-        Finding::new("disk-sick", &address, what).advise("make room or mend it: the node goes on by itself")
+        Finding::new("disk-sick", &address, what)
+            .advise("free space or repair the disk; the node resumes by itself")
     })
 }
 
-/// Whether a node's log on disk is that of its shard.
+/// Whether a node's WAL is that of its shard.
 fn has_log(view: &View, row: &NodeRow) -> bool {
     disk(view, row).zip(row.shard).is_some_and(|(disk, shard)| disk.shard == shard.0[..])
 }
 
-/// Whether the present life of a node is heard, and has read its disk.
+/// Whether the present incarnation of a node is heard, and has read its disk.
 fn has_shown(view: &View, row: &NodeRow) -> bool {
     let report = view.reports.get(&row.id).filter(|report| report.life == Some(row.incarnation));
     !row.dead
@@ -125,7 +130,9 @@ pub(super) fn has_no_copy(view: &View, shard: &ShardRow) -> bool {
 /// For whom a shard without a primary waits, and what ends the wait.
 fn awaited(view: &View, shard: &ShardRow) -> Option<String> {
     if has_no_copy(view, shard) {
-        return Some("every copy is lost: `capstan repair` has its slots served again, empty".to_owned());
+        return Some(
+            "every copy is lost: `capstan repair` brings its slots back into service, empty".to_owned(),
+        );
     }
     let holders = disks::holders(&view.topology, shard);
     let is_away = |row: &&NodeRow| row.dead || view.silent_for(row.id).is_some();
@@ -134,16 +141,17 @@ fn awaited(view: &View, shard: &ShardRow) -> Option<String> {
     let mut advice = match away[..] {
         [] => return None,
         [_] => format!(
-            "it waits for {names}, as its disk may have more: start that node, or run `capstan lost {names}` if it is gone for good"
+            "it waits for {names}, whose disk may have newer data: start that node, or run `capstan lost {names}` if it \
+             is gone for good"
         ),
         _ => format!(
-            "it waits for {names}, as their disks may have more: start those nodes, or run `capstan lost NODE` for each that is gone for good"
+            "it waits for {names}, whose disks may have newer data: start those nodes, or run `capstan lost NODE` for \
+             each that is gone for good"
         ),
     };
     let mut members = [&shard.primary].into_iter().chain(&shard.replicas);
     if members.any(|id| view.topology.nodes.get(id).is_some_and(|row| has_shown(view, row))) {
-        advice +=
-            &format!("; `capstan failover {number} --force` goes on with the best copy that is running");
+        advice += &format!("; `capstan failover {number} --force` promotes the best running copy");
     }
     Some(advice)
 }
@@ -152,16 +160,18 @@ fn awaited(view: &View, shard: &ShardRow) -> Option<String> {
 fn of_meta(members: &v1::MembersReply) -> Vec<Finding> {
     let mut findings = Vec::new();
     if !members.quorum {
-        let what = "the meta group has no quorum: nothing can change, and leases end";
-        findings.push(Finding::new("no-quorum", "", what));
+        let what = "the meta group has no quorum: the cluster state cannot change, and primaries stop serving when their leases expire";
+        findings.push(Finding::new("no-quorum", "", what).advise(
+            "start a majority of the meta servers; if their data is lost, see `capstan adopt --help`",
+        ));
     }
     for v1::Member { id, address, reachable, disk_hangs_ms, .. } in &members.members {
         if !reachable {
-            let what = format!("meta server {id} at {address} does not answer");
+            let what = format!("meta server {id} at {address} is unreachable");
             findings.push(Finding::new("meta-silent", address, what));
         } else if *disk_hangs_ms >= DISK_HANGS_MS {
             let hangs = output::duration(*disk_hangs_ms);
-            let what = format!("meta server {id} at {address}: its disk has not answered for {hangs}");
+            let what = format!("meta server {id} at {address}: its disk has been stalled for {hangs}");
             findings.push(Finding::new("disk-hangs", address, what));
         }
     }
@@ -189,10 +199,9 @@ fn of_shard(
     let replicas: Vec<&NodeRow> =
         shard.replicas.iter().filter_map(|id| view.topology.nodes.get(id)).collect();
     if !replicas.is_empty() && replicas.iter().all(|row| view.is_lost(row)) {
-        let what = format!("shard {number}: every replica is lost for good");
+        let what = format!("shard {number}: every replica is lost permanently");
         let finding = Finding::new("replicas-lost", number, what);
-        findings
-            .push(finding.advise(format!("give it another: `capstan add-node HOST:PORT --shard {number}`")));
+        findings.push(finding.advise(format!("add one with `capstan add-node HOST:PORT --shard {number}`")));
     }
     // Without a quorum nobody hears of anybody.
     let known = replicas.into_iter().filter(|row| quorum && !view.is_lost(row));
@@ -201,25 +210,27 @@ fn of_shard(
 
 fn of_replica(view: &View, row: &NodeRow) -> Option<Finding> {
     let replica = view.address(row.id);
-    let lost = format!("if its machine is gone for good: `capstan lost {replica}`");
+    let lost = format!("if its host is gone for good, run `capstan lost {replica}`");
     let found = |kind, what| Some(Finding::new(kind, &replica, what));
     match view.silent_for(row.id) {
         _ if view.unreadable(row.id).is_some() => None,
         _ if row.dead => found("dead", format!("node {replica} is dead")).map(|found| found.advise(lost)),
-        Some(silent) => {
-            found("silent", format!("replica {replica} is silent {silent}")).map(|found| found.advise(lost))
-        }
+        Some(silent) => found("silent", format!("replica {replica} has been unreachable {silent}"))
+            .map(|found| found.advise(lost)),
         None if !row.whole && has_log(view, row) => found(
             "no-copy",
-            format!("replica {replica} has what its disk held, and has not caught up with a primary since"),
+            format!(
+                "replica {replica} has loaded its data from disk, but has not caught up with a primary since"
+            ),
         ),
-        None if !row.whole => {
-            found("no-copy", format!("replica {replica} holds no complete copy yet: no failover can use it"))
-        }
+        None if !row.whole => found(
+            "no-copy",
+            format!("replica {replica} has not finished its full sync: it cannot be promoted yet"),
+        ),
         None if row.holding.missed_writes => found(
             "disconnected",
             format!(
-                "replica {replica} is disconnected from its primary and misses writes: it will not take over by itself"
+                "replica {replica} is disconnected from its primary and misses writes: it will not be promoted automatically"
             ),
         ),
         None if !view.is_whole(row) => found(
@@ -239,21 +250,23 @@ fn why_no_lease(view: &View, shard: &ShardRow) -> String {
         return "it cannot read its data".to_owned();
     }
     if primary.dead {
-        return "its process has ended".to_owned();
+        return "its process has exited".to_owned();
     }
     if let Some(silent) = view.silent_for(primary.id) {
-        return format!("silent {silent}");
+        return format!("unreachable {silent}");
     }
     if primary.incarnation != shard.incarnation {
         let why = match disk(view, primary) {
-            Some(disk) if disk.loading => "it reads its data from disk",
-            Some(disk) if !disk.shard.is_empty() => "it has restarted, and another member may have more",
+            Some(disk) if disk.loading => "it is loading its data from disk",
+            Some(disk) if !disk.shard.is_empty() => {
+                "it has restarted, and another member may have newer data"
+            }
             Some(_) | None => "it came back empty, and waits for a replica that may have the data",
         };
         return why.to_owned();
     }
     let refused = view.reports.get(&primary.id).map(|report| report.refused_why.clone());
-    refused.filter(|why| !why.is_empty()).unwrap_or_else(|| "it has asked for none yet".to_owned())
+    refused.filter(|why| !why.is_empty()).unwrap_or_else(|| "it has not requested one yet".to_owned())
 }
 
 /// A restore that has begun to replace keys and has not finished.

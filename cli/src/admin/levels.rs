@@ -33,8 +33,9 @@ impl FeatureLevel {
 
     pub(super) fn line(&self) -> String {
         match self.held_back_by.is_empty() {
-            true => self.level.to_string(),
-            false => format!("{}, held back by {}", self.level, self.held_back_by.join(", ")),
+            true if self.level >= Level::NEWEST.0 => format!("{} (feature level)", self.level),
+            true => format!("{} (feature level; rises by itself once all servers support more)", self.level),
+            false => format!("{} (feature level), held back by {}", self.level, self.held_back_by.join(", ")),
         }
     }
 }

@@ -89,22 +89,32 @@ impl MigrationProgress {
         }
     }
 
+    /// The phase for people; JSON keeps its released values.
+    fn phase_text(&self) -> &'static str {
+        match self.phase {
+            "changes hands" => "is switching owner",
+            "waits for its turn" => "is queued",
+            "is copied" => "is copying",
+            _ => "is releasing its slots",
+        }
+    }
+
     /// In one line.
     pub(super) fn line(&self) -> String {
-        let Self { phase, keys, keys_expected, trouble, .. } = self;
+        let (Self { keys, keys_expected, trouble, .. }, phase) = (self, self.phase_text());
         match (trouble.is_empty(), self.bytes) {
-            (false, _) => format!("is held up: {trouble}"),
-            (true, 0) => (*phase).to_owned(),
+            (false, _) => format!("is stalled: {trouble}"),
+            (true, 0) => phase.to_owned(),
             (true, _) => format!("{phase}: {keys} of {keys_expected} keys, {}", self.pace()),
         }
     }
 
     /// What moves where, and in short how far it is.
     pub(super) fn sentence(&self) -> String {
-        let to = self.to.map_or_else(|| "nobody".to_owned(), |to| format!("shard {to}"));
+        let to = self.to.map_or_else(|| "no shard".to_owned(), |to| format!("shard {to}"));
         let slots = output::counted(self.slots.into(), "slot");
         let Self { from, name, percent, .. } = self;
-        let phase = if self.trouble.is_empty() { self.phase } else { "is held up" };
+        let phase = if self.trouble.is_empty() { self.phase_text() } else { "is stalled" };
         format!("{slots} from shard {from} to {to}: migration {name} {phase}, {percent}% done")
     }
 
@@ -119,7 +129,7 @@ impl MigrationProgress {
         vec![
             self.name.clone(),
             self.from.to_string(),
-            self.to.map_or_else(|| "nobody".to_owned(), |to| to.to_string()),
+            self.to.map_or_else(|| "no shard".to_owned(), |to| to.to_string()),
             self.slots.to_string(),
             self.line(),
         ]
@@ -145,7 +155,10 @@ pub(super) async fn why_undone(
     let undid = format!("undid migration {} of", id.attempt);
     match client.history(asked).await?.events.into_iter().rfind(|event| event.what.starts_with(&undid)) {
         Some(event) if event.who == "planner" => Ok(event.why),
-        Some(event) => Err(Ended::refused(format!("given up, its slots stay where they are: {}", event.why))),
+        Some(event) => Err(Ended::refused(format!(
+            "the migration was cancelled, and its slots stay on the source: {}",
+            event.why
+        ))),
         None => Ok("see `capstan history`".to_owned()),
     }
 }
@@ -161,7 +174,7 @@ mod tests {
             phase: "is copied",
             ..MigrationProgress::counted(taken)
         };
-        assert_eq!(progress(v1::TakenIn::default()).line(), "is copied");
+        assert_eq!(progress(v1::TakenIn::default()).line(), "is copying");
         let later = progress(v1::TakenIn {
             slots: 300,
             keys: 300_000,
@@ -171,6 +184,6 @@ mod tests {
             took_ms: 2000,
             ..v1::TakenIn::default()
         });
-        assert_eq!(later.line(), "is copied: 300000 of 1000000 keys, 20 MiB, 10 MiB/s, 6.0 s left");
+        assert_eq!(later.line(), "is copying: 300000 of 1000000 keys, 20 MiB, 10 MiB/s, 6.0 s left");
     }
 }

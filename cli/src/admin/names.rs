@@ -15,7 +15,7 @@ use capstan_proto::topology::{NodeRow, SlotRun};
 const PREFIX_MIN: usize = 4;
 /// The digits of a node's or a shard's id.
 const ID_DIGITS: usize = 40;
-/// The digits of a group's id, and of the token of a life.
+/// The digits of a group's id, and of the token of an incarnation.
 const TOKEN_DIGITS: usize = 32;
 /// Longer numbers are starts of ids.
 const SHARD_DIGITS_MAX: usize = 5;
@@ -86,7 +86,7 @@ fn told_apart(view: &View, id: NodeId) -> String {
     };
     let heard = match view.silent_for(id) {
         _ if row.dead => ", dead".to_owned(),
-        Some(silent) => format!(", silent {silent}"),
+        Some(silent) => format!(", unreachable {silent}"),
         None => String::new(),
     };
     format!("{} ({}, {part}{heard})", short(id), address(&row.addresses))
@@ -110,7 +110,7 @@ fn only<T: Copy>(found: &[T], what: &str, text: &str, show: impl Fn(T) -> String
         [one] => Ok(*one),
         many => {
             let list: Vec<String> = many.iter().map(|one| format!("\n  {}", show(*one))).collect();
-            Err(format!("'{text}' fits more than one {what}; name one by its id:{}", list.concat()))
+            Err(format!("'{text}' matches more than one {what}; name one by its id:{}", list.concat()))
         }
     }
 }
@@ -138,11 +138,27 @@ pub(crate) fn in_words(view: &View, text: &str) -> String {
             }
             (true, TOKEN_DIGITS) if said.ends_with('/') => drop(said.pop()),
             (true, TOKEN_DIGITS) => said.push_str(&short(word)),
+            (_, _)
+                if word == "life"
+                    && before.trim().is_empty()
+                    && !after.starts_with(['.', '@', ':', '-', '_']) =>
+            {
+                said.push_str("incarnation")
+            }
             (_, _) => said.push_str(word),
         }
     }
-    said + rest
+    OLD_TERMS.iter().fold(said + rest, |said, (old, new)| said.replace(old, new))
 }
+
+/// The history keeps its texts as they were written, also by earlier releases.
+const OLD_TERMS: [(&str, &str); 5] = [
+    ("its end was proved", "its exit was confirmed"),
+    ("witness: its end is on record", "confirmed by: the exit report"),
+    ("witness: ", "confirmed by: "),
+    ("the primary had come to", "the primary had last reported"),
+    ("no whole replica lives", "no synced replica is running"),
+];
 
 /// What people call the shard or the node with this id.
 fn name(view: &View, id: &str) -> String {
@@ -155,7 +171,7 @@ fn name(view: &View, id: &str) -> String {
 
 /// `77` or `0-5460`.
 pub(crate) fn slots(text: &str) -> Result<SlotRun, String> {
-    let bad = || format!("'{text}' is no slot and no FIRST-LAST within 0-16383");
+    let bad = || format!("'{text}' is not a slot or a FIRST-LAST range within 0-16383");
     let slot = |text: &str| text.parse().ok().and_then(Slot::new).ok_or_else(bad);
     let (first, last) = text.split_once('-').unwrap_or((text, text));
     let run = SlotRun { first: slot(first)?, last: slot(last)?, owner: None };
@@ -268,7 +284,7 @@ mod tests {
         let said = "shard 1 is busy, node 127.0.0.1:17000: wait; adadadad is a stranger";
         assert_eq!(in_words(&view, &text), said);
         let text = format!("founded shard 1 ({shard}) in life 2/{}, deadbeef", "12".repeat(16));
-        assert_eq!(in_words(&view, &text), "founded shard 1 in life 2, deadbeef");
+        assert_eq!(in_words(&view, &text), "founded shard 1 in incarnation 2, deadbeef");
     }
 
     #[test]

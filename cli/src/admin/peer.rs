@@ -52,7 +52,7 @@ impl Peer {
 
     /// This very node.
     pub(super) async fn of(ask: &Ask, view: &View, node: NodeId) -> Result<Self, Ended> {
-        let gone = || Ended::refused(format!("{} is not the node that it was", view.address(node)));
+        let gone = || Ended::refused(format!("{} is now a different node", view.address(node)));
         let peer = Self::at(ask, &view.topology.nodes.get(&node).ok_or_else(gone)?.addresses).await?;
         let Greeting { node: there, group, .. } = peer.greeting;
         ((there, group) == (node, view.topology.group)).then_some(peer).ok_or_else(gone)
@@ -122,16 +122,16 @@ fn unrest(view: &View) -> Option<String> {
         return Some("no shard has slots: `capstan create` forms a cluster".to_owned());
     }
     if topology.level < Level::FIFTH {
-        return Some("some servers are of an earlier release (`capstan status`): upgrade them".to_owned());
+        return Some("some servers run an earlier release (`capstan status`): upgrade them".to_owned());
     }
     if !topology.migrations.is_empty() || !topology.open.is_empty() {
         return Some(
-            "slots are moving or open (`capstan check`): ask again, or with more --patience".to_owned(),
+            "slots are migrating or open (`capstan check`): try again, or raise --timeout".to_owned(),
         );
     }
     let serves = |shard: &ShardRow| view.holds_lease(shard.primary) && shard.phase.planned().is_none();
     let number = owners.into_iter().find(|shard| !serves(shard))?.number;
-    Some(format!("shard {number} does not serve, or is changing: see `capstan why {number}`"))
+    Some(format!("shard {number} is not serving, or is failing over: see `capstan why {number}`"))
 }
 
 pub(super) fn slots_of(view: &View, shard: ShardId) -> Vec<SlotRange> {

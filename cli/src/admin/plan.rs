@@ -50,7 +50,7 @@ pub(crate) fn plan(nodes: &[&NodeRow], replicas: usize) -> Result<Vec<Part>, Str
     if shards == 0 {
         let needed = replicas + 1;
         return Err(format!(
-            "{} nodes are too few for a shard with {replicas} replicas: {needed} are",
+            "{} nodes are too few: a shard with {replicas} replicas needs {needed}",
             nodes.len()
         ));
     }
@@ -131,7 +131,7 @@ pub(crate) fn next(plan: &[Part], view: &View, fresh: impl FnOnce() -> ShardId) 
         let join = v1::JoinVerb { node: node.0.to_vec().into(), shard: None, new_shard };
         return Ok(Step::Propose {
             verb: Verb::Join(join),
-            said: format!("{} leads a new shard", said(node)),
+            said: format!("{} is the primary of a new shard", said(node)),
         });
     }
     let parts = || plan.iter().zip(shards.iter().flatten());
@@ -170,7 +170,7 @@ fn awaited(view: &View, shard: &ShardRow) -> Option<String> {
     }
     let replicas = shard.replicas.iter().filter_map(|id| view.topology.nodes.get(id));
     let behind = replicas.into_iter().find(|row| !view.is_whole(row) || !view.reports.contains_key(&row.id));
-    behind.map(|row| format!("shard {}: {} is being copied to", shard.number, address(&row.addresses)))
+    behind.map(|row| format!("shard {}: {} is syncing", shard.number, address(&row.addresses)))
 }
 
 /// The shard of each part, as far as it is founded.
@@ -194,7 +194,8 @@ fn founded<'v>(plan: &[Part], view: &'v View) -> Result<Vec<Option<&'v ShardRow>
                 let number = view.topology.shards.get(&own).map_or(0, |shard| shard.number);
                 let slots = view::runs(&[run]);
                 return Err(format!(
-                    "shard {number} has slots {slots} already, which it would not get: the cluster is formed otherwise"
+                    "shard {number} has slots {slots} already, which this plan would not give it: the cluster has a \
+                     different layout"
                 ));
             }
         }
@@ -202,7 +203,7 @@ fn founded<'v>(plan: &[Part], view: &'v View) -> Result<Vec<Option<&'v ShardRow>
     }
     match view.shards().into_iter().find(|shard| !taken.contains(&shard.id)) {
         Some(shard) => Err(format!(
-            "the cluster has a shard {} of other nodes already: `capstan add-node` takes further ones in",
+            "the cluster has a shard {} of other nodes already: use `capstan add-node` to add nodes",
             shard.number
         )),
         None => Ok(shards),
@@ -212,7 +213,7 @@ fn founded<'v>(plan: &[Part], view: &'v View) -> Result<Vec<Option<&'v ShardRow>
 fn otherwise(view: &View, node: NodeId, shard: ShardId) -> String {
     let number = view.topology.shards.get(&shard).map_or(0, |shard| shard.number);
     format!(
-        "{} is in shard {number} already, where it would not be: name the nodes as before, or use `capstan add-node`",
+        "{} is in shard {number} already, which contradicts this plan: list the nodes as before, or use `capstan add-node`",
         view.address(node)
     )
 }

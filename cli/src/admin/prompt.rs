@@ -15,7 +15,7 @@ pub(super) async fn confirm(steps: Steps, question: &str) -> Result<(), Ended> {
     }
     if !std::io::stdin().is_terminal() {
         return Err(Ended::refused(
-            "nothing was done: there is no terminal to ask at, so say --yes (or --dry-run)",
+            "nothing was done: there is no terminal to prompt on, so pass --yes (or --dry-run)",
         ));
     }
     let question = format!("{question} [y/N] ");
@@ -51,7 +51,7 @@ pub(super) async fn confirm_on(
         return Ok(());
     }
     Err(Ended::refused(format!(
-        "nothing was done: the cluster has changed since this was shown (`capstan diff {}`); ask again",
+        "nothing was done: the cluster has changed since this was shown (`capstan diff {}`); try again",
         view.topology.version
     )))
 }

@@ -15,7 +15,7 @@ use std::time::Duration;
 #[derive(Debug, Clone, Default)]
 pub(crate) struct Report {
     pub(crate) heartbeat_age_ms: u64,
-    /// The life that has spoken: a later one may be registered already.
+    /// The incarnation that has spoken: a later one may be registered already.
     pub(crate) life: Option<Incarnation>,
     /// 0: no lease.
     pub(crate) lease_left_ms: u64,
@@ -30,7 +30,7 @@ pub(crate) struct Report {
     pub(crate) let_go: Vec<v1::LetGo>,
     /// It holds everything of the primary that led this shard in this epoch.
     pub(crate) whole_of: Option<(ShardId, ShardEpoch)>,
-    /// Its log on disk, if it keeps one.
+    /// Its WAL, if it keeps one.
     pub(crate) disk: Option<v1::DiskLog>,
     /// Its keys in slots of other shards, if it is a primary that has counted them.
     pub(crate) unexplained: Option<v1::Unexplained>,
@@ -52,7 +52,7 @@ pub(crate) struct View {
 /// Nodes that are well have found a new meta leader within this.
 const LEADER_NEW_MS: u64 = 3000;
 /// A node that was not heard of for so long is not well: it beats at least twice a second.
-const SILENT_MS: u64 = 3000;
+pub(crate) const SILENT_MS: u64 = 3000;
 /// A disk that lets something wait for so long hangs.
 pub(crate) const DISK_HANGS_MS: u64 = 1000;
 

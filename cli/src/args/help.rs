@@ -1,14 +1,13 @@
-//! What clap does not generate by itself: grouped subcommands, examples, the flags of settings, and hints for typos.
+//! What clap does not generate by itself: grouped subcommands, examples, and hints for typos.
 
 use super::maintenance::MaintenanceCommand;
 use super::monitoring::MonitoringCommand;
 use super::recovery::RecoveryCommand;
 use super::scaling::ScalingCommand;
-use capstan_node::config::kind::Kind;
-use capstan_node::config::rows::Row;
-use capstan_proto::settings::ClusterSetting;
+use capstan_proto::level::Level;
 use clap::error::{ContextKind, ContextValue};
-use clap::{Arg, Command, Subcommand};
+use clap::{Command, Subcommand};
+use std::sync::LazyLock;
 
 /// One command line each. A subcommand shows those that begin with its name.
 pub(super) const EXAMPLES: &str = include_str!("examples.txt");
@@ -53,45 +52,6 @@ fn with_examples(parent: &str, command: Command) -> Command {
         .mut_subcommands(|command| with_examples(&path, command))
 }
 
-/// The flag of a node's setting, with its unit, choices and default.
-pub(super) fn setting_flag(row: &'static Row) -> Arg {
-    let mut help = row.about.to_owned();
-    let value_name = match row.kind {
-        Kind::YesNo => "yes|no",
-        Kind::Memory { .. } => "BYTES",
-        Kind::Int { .. } | Kind::Floored { .. } | Kind::PowerOfTwo { .. } => unit(row),
-        Kind::Choice { taken, .. } => {
-            help += &format!(" [possible values: {}]", taken.join(", "));
-            "MODE"
-        }
-        Kind::Secret => "PASSWORD",
-        Kind::Fixed(_) if !row.default.is_empty() => row.default,
-        Kind::Text | Kind::Checked(_) | Kind::OutputLimits | Kind::Fixed(_) => "TEXT",
-    };
-    match row.name {
-        "appendonly" => help += " [default: yes in a cluster, else no]",
-        _ if row.default.is_empty() => {}
-        _ => help += &format!(" [default: {}]", row.default),
-    }
-    let flag = Arg::new(row.name).long(row.name).aliases(row.names().skip(1)).value_name(value_name);
-    flag.help(help).allow_hyphen_values(true).help_heading("Settings (BYTES takes kb, mb and gb)")
-}
-
-/// A cluster setting has its unit in its row; a node's setting names it in its description.
-fn unit(row: &Row) -> &'static str {
-    let about = row.about.to_ascii_uppercase();
-    match ClusterSetting::find(row.name).map(|setting| setting.unit) {
-        Some("ms") => "MILLISECONDS",
-        Some("s") => "SECONDS",
-        Some("bytes") => "BYTES",
-        Some(_) => "NUMBER",
-        None => ["MICROSECONDS", "MILLISECONDS", "SECONDS"]
-            .into_iter()
-            .find(|unit| about.contains(unit))
-            .unwrap_or("NUMBER"),
-    }
-}
-
 /// Suggests our subcommand for a word known from Redis' tools, where the closest spelling would mislead.
 pub(super) fn with_hint(mut error: clap::Error) -> clap::Error {
     let typed = error.get(ContextKind::InvalidSubcommand).map(ToString::to_string).unwrap_or_default();
@@ -109,4 +69,11 @@ pub(super) fn with_hint(mut error: clap::Error) -> clap::Error {
     let meant = meant.iter().map(ToString::to_string).collect();
     error.insert(ContextKind::SuggestedSubcommand, ContextValue::Strings(meant));
     error
+}
+
+/// What `--version` prints after the program's name. Scripts read the first line, so it has the version alone.
+pub(super) fn long_version() -> &'static str {
+    static TEXT: LazyLock<String> =
+        LazyLock::new(|| format!("{}\nfeature level {}", env!("CARGO_PKG_VERSION"), Level::NEWEST));
+    &TEXT
 }

@@ -1,4 +1,4 @@
-//! What all verbs have in common: dry runs that change nothing, and how they treat a person at a terminal.
+//! What all subcommands have in common: dry runs that change nothing, and how they treat a person at a terminal.
 
 use crate::past::formed;
 use crate::servers::Servers;
@@ -14,11 +14,11 @@ fn nothing_is_done_by_a_dry_run_nor_after_ctrl_c_nor_by_a_plan_that_has_gone_sta
     let before = shape();
     for (line, code, says) in [
         (&*format!("join {free} --shard 1"), 0, "is a replica of shard 1"),
-        (&*format!("lost {free}"), 1, "still heard of"),
+        (&*format!("lost {free}"), 1, "still sends heartbeats"),
         ("add-slots 1 5,7", 1, "slot 5 has an owner"),
         ("move-slots 1 2 1,5-6 9", 0, "4 slots from shard 1 to shard 2: 1 5-6 9"),
-        ("migrations --cancel 1.99", 1, "no migration 1.99 is under way"),
-        ("failover 1", 0, "takes shard 1 over"),
+        ("migrations --cancel 1.99", 1, "no migration 1.99 is in progress"),
+        ("failover 1", 0, "becomes the primary of shard 1"),
         ("settings set cluster-node-timeout 10", 0, "raised to 3000"),
         ("meta members add 2 127.0.0.1:1", 0, "joins the group"),
         ("meta members remove 7", 1, "no meta server 7"),

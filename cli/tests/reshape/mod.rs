@@ -45,7 +45,7 @@ fn a_cluster_changes_its_shape_as_each_dry_run_said_and_keeps_its_keys() {
     applied(&servers, &format!("[[shard]]\nnodes = {:?}\nprimary = {a:?}", [a, c, d]));
     assert_eq!(node(&servers.json(&["nodes"]), a)["role"], "primary");
     let (code, _, why) = servers.verb(&["remove-node", "127.0.0.1", "--yes"]);
-    assert!(code == 1 && why.contains("no shard that serves would be left"), "{why}");
+    assert!(code == 1 && why.contains("no serving shard would be left"), "{why}");
     servers.stop_node(d);
     servers.wait("its end is known", |all| node(&all.json(&["nodes"]), d)["dead"] == true);
     assert_eq!(kinds(&servers.json(&["remove-node", d, "--yes"])), ["leave", "forget"]);
@@ -153,7 +153,7 @@ fn is_repaired(servers: &Servers, [a, b]: [&str; 2]) {
     }
     assert_eq!(servers.tell(a, &format!("CLUSTER DELSLOTS {given_up}")), "+OK");
     let (code, said, _) = servers.verb(&["check"]);
-    assert!(code == 1 && said.contains("open slots") && said.contains("belong to no shard"), "{said}");
+    assert!(code == 1 && said.contains("slots are open") && said.contains("belong to no shard"), "{said}");
     assert!(servers.verb(&["rebalance", "--yes"]).2.contains("capstan repair"));
 
     let plan = servers.json(&["repair", "--dry-run"]);

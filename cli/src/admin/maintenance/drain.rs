@@ -41,7 +41,7 @@ pub(super) async fn run(args: DrainArgs) -> Result<Ended, Ended> {
     }
     let given = args.request.request_id;
     if given.is_some() && nodes.len() > 1 {
-        return Err(Ended::usage("--request-id stands for one node, and this names a machine of several"));
+        return Err(Ended::usage("--request-id applies to one node, but this host has several"));
     }
     // All of them first: none is to hand over to another one of the same machine.
     for node in &nodes {
@@ -67,8 +67,8 @@ async fn until_idle(client: &mut Client, nodes: &[NodeId], args: &DrainArgs) -> 
         if clock.boot() >= until {
             let (address, name) = (view.address(node), &args.node);
             let message = format!(
-                "{address} still leads: {told}. It stays drained, and the meta group goes on trying; `capstan drain \
-                 {name} --end` takes that back"
+                "{address} is still a primary: {told}. It stays drained, and the meta group keeps trying; `capstan drain \
+                 {name} --end` ends the drain"
             );
             return Err(Ended::Badly { code: Code::Unknown, message });
         }
@@ -90,15 +90,17 @@ fn answer(view: &View, nodes: &[NodeId], (done, drained): (bool, bool), json: bo
         return Ended::Well;
     }
     let shards = match leads.is_empty() {
-        true => "leading nothing".to_owned(),
-        false => format!("leading shard {}", leads.iter().map(u32::to_string).collect::<Vec<_>>().join(", ")),
+        true => "primary of no shard".to_owned(),
+        false => {
+            format!("primary of shard {}", leads.iter().map(u32::to_string).collect::<Vec<_>>().join(", "))
+        }
     };
     let list = addresses.join(" ");
     output::line(match (done, drained) {
         (true, true) => format!("drained: {list}; now {shards}"),
-        (true, false) => format!("may lead again: {list}"),
+        (true, false) => format!("no longer drained: {list}"),
         (false, true) => format!("would be drained: {list}; now {shards}"),
-        (false, false) => format!("would be allowed to lead again: {list}"),
+        (false, false) => format!("would no longer be drained: {list}"),
     });
     Ended::Well
 }
@@ -106,7 +108,11 @@ fn answer(view: &View, nodes: &[NodeId], (done, drained): (bool, bool), json: bo
 /// What a drained node's shard is waiting for, in words.
 fn waits_for(view: &View, shard: &ShardRow) -> String {
     if let Some((attempt, candidate)) = shard.phase.planned() {
-        return format!("shard {}: attempt {attempt} to {}", shard.number, view.address(candidate));
+        return format!(
+            "shard {}: failover {attempt} to {} is in progress",
+            shard.number,
+            view.address(candidate)
+        );
     }
     let able = |node: &&NodeId| {
         let row = view.topology.nodes.get(node);
@@ -116,10 +122,10 @@ fn waits_for(view: &View, shard: &ShardRow) -> String {
         Some(node) => {
             let at = view.address(*node);
             format!(
-                "shard {}: a failover begins when {at} has nearly everything; after a vain one comes a pause",
+                "shard {}: the failover starts when {at} has nearly caught up; a failed attempt is retried after a pause",
                 shard.number
             )
         }
-        None => format!("shard {}: no other node has a complete copy of it", shard.number),
+        None => format!("shard {}: no replica is in sync", shard.number),
     }
 }

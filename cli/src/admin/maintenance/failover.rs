@@ -106,10 +106,13 @@ pub(super) async fn run(args: FailoverArgs) -> Result<Ended, Ended> {
     if args.request.ask.json {
         output::json(&done);
     } else {
-        let held = hold_us.map_or_else(|| "not told".to_owned(), |us| format!("{us} us"));
+        let paused = output::paused(hold_us);
         output::line(format!(
-            "shard {}: {} is primary in epoch {} (attempt {}); clients held: {held}; took {} ms",
-            done.shard, done.primary_address, done.epoch, done.attempt, done.took_ms
+            "shard {}: {} is primary in epoch {} after {}{paused}",
+            done.shard,
+            done.primary_address,
+            done.epoch,
+            output::duration(done.took_ms)
         ));
     }
     Ok(Ended::Well)
@@ -129,10 +132,12 @@ fn foreseen(
     });
     let heard = meant.filter(|row| !row.dead && view.silent_for(row.id).is_none());
     let heirs = heard.map(|row| view.address(row.id)).collect::<Vec<_>>().join(" or ");
-    let (number, cost) = (shard.number, if args.force { ", and what it lacks is given up" } else { "" });
+    let (number, cost) = (shard.number, if args.force { ", and the writes it lacks are lost" } else { "" });
     match heirs.is_empty() {
-        true => Err(format!("shard {number} has no such replica that could take over: see `capstan nodes`")),
-        false => Ok(format!("{heirs} takes shard {number} over{cost}")),
+        true => {
+            Err(format!("shard {number} has no matching replica that can be promoted: see `capstan nodes`"))
+        }
+        false => Ok(format!("{heirs} becomes the primary of shard {number}{cost}")),
     }
 }
 
@@ -143,10 +148,10 @@ async fn end(
     FailoverArgs { request, step, .. }: FailoverArgs,
 ) -> Result<Ended, Ended> {
     let Some((attempt, _)) = shard.phase.planned() else {
-        return Err(Ended::refused(format!("shard {} is in no failover that could be ended", shard.number)));
+        return Err(Ended::refused(format!("shard {} has no failover in progress", shard.number)));
     };
     let verb = Verb::EndAttempt(v1::EndAttemptVerb { shard: shard.id.0.to_vec().into(), attempt: attempt.0 });
-    let said = format!("attempt {attempt} of shard {} is given up", shard.number);
+    let said = format!("failover {attempt} of shard {} is cancelled", shard.number);
     if step.dry_run {
         return Ok(would(&said, request.ask.json));
     }
@@ -168,7 +173,7 @@ async fn wait(client: &mut Client, wanted: Wanted, number: u32) -> Result<(View,
                 return Err(Ended::refused(format!("shard {number} was not failed over: {why}")));
             }
             AttemptState::UnderWay if now() >= until => {
-                let message = format!("attempt {} of shard {number} is still under way", wanted.attempt);
+                let message = format!("failover {} of shard {number} is still in progress", wanted.attempt);
                 return Err(Ended::Badly { code: Code::Unknown, message });
             }
             AttemptState::UnderWay => tokio::time::sleep(view.pause(LOOK_EVERY)).await,

@@ -26,12 +26,15 @@ pub(super) async fn run(args: LostArgs) -> Result<Ended, Ended> {
     let mut client = connect(&args.request.ask)?;
     let view = View::now(&mut client).await?;
     let node = names::unreachable_node(&view, &args.node).map_err(Ended::refused)?;
-    let said = format!("{} is gone for good", view.address(node));
+    let said = format!("{} is declared lost", view.address(node));
     if args.step.dry_run {
         let is_dead = view.topology.nodes.get(&node).is_some_and(|row| row.dead);
         return match is_dead || view.silent_for(node).is_some() {
-            true => Ok(would(&format!("{said}, and what only it had is given up"), json)),
-            false => Err(Ended::refused(format!("{} is still heard of", view.address(node)))),
+            true => Ok(would(&format!("{said}, and the data that only it had is given up"), json)),
+            false => Err(Ended::refused(format!(
+                "refused: {} still sends heartbeats. Stop it first, or use `capstan remove-node`",
+                view.address(node)
+            ))),
         };
     }
     let request = request_id(args.request.request_id);
@@ -46,11 +49,11 @@ pub(super) async fn run(args: LostArgs) -> Result<Ended, Ended> {
             return answer(request, &reply, &said, json);
         }
         if clock.boot() >= until {
-            let message = format!("not done yet: {}; ask again", reply.rejected_why);
+            let message = format!("not done yet: {}; try again", reply.rejected_why);
             return Err(Ended::Badly { code: Code::Refused, message });
         }
         if !told && !json {
-            output::line(format!("waits for the end of its lease: {}", reply.rejected_why));
+            output::line(format!("waiting for its lease to expire: {}", reply.rejected_why));
             told = true;
         }
         tokio::time::sleep(ASK_EVERY).await;

@@ -68,8 +68,12 @@ pub(super) async fn transfer(args: TransferArgs) -> Result<Ended, Ended> {
             |it: &&v1::Member| it.voter && it.reachable && args.to.map_or(it.id != before, |to| it.id == to);
         let heirs: Vec<String> = members.iter().filter(able).map(|member| member.id.to_string()).collect();
         return match heirs.is_empty() {
-            true => Err(Ended::refused("no such meta server votes and answers: see `capstan meta members`")),
-            false => Ok(would(&format!("meta server {} leads", heirs.join(" or ")), args.ask.json)),
+            true => Err(Ended::refused(
+                "no matching meta server is a reachable voter: see `capstan meta members`",
+            )),
+            false => {
+                Ok(would(&format!("meta server {} becomes the leader", heirs.join(" or ")), args.ask.json))
+            }
         };
     }
     let change = Change::Lead(args.to.unwrap_or_default());
@@ -125,7 +129,7 @@ fn wire(change: MembersChange) -> Result<(Change, Option<capstan_proto::ids::Req
     let fresh = |id, address: String| -> Result<v1::Member, Ended> {
         host_and_port(&address).map_err(Ended::usage)?;
         if id == 0 {
-            return Err(Ended::usage("a meta server's number is at least 1"));
+            return Err(Ended::usage("a meta server's id must be at least 1"));
         }
         Ok(v1::Member { id, address, ..v1::Member::default() })
     };
@@ -168,15 +172,15 @@ fn print(reply: v1::MembersReply, json: bool) {
         let part = if row.leader { "leader" } else { row.part };
         let answers = match (row.reachable, row.disk_hangs_ms >= DISK_HANGS_MS) {
             (true, false) => "yes",
-            (true, true) => "yes, but its disk hangs",
+            (true, true) => "yes, but its disk is stalled",
             (false, _) => "no",
         };
         let (id, applied, lag) = (row.id.to_string(), row.applied.to_string(), row.lag.to_string());
         vec![id, row.address, part.to_owned(), answers.to_owned(), applied, lag, row.software]
     };
-    let header = ["ID", "ADDRESS", "PART", "ANSWERS", "APPLIED", "LAG", "SOFTWARE"];
+    let header = ["ID", "ADDRESS", "ROLE", "REACHABLE", "APPLIED", "LAG", "SOFTWARE"];
     output::table(&header, members.members.into_iter().map(cells));
     if !members.quorum {
-        output::line("no quorum: nothing can change until enough servers are back");
+        output::line("no quorum: nothing can change until a majority of the meta servers is back");
     }
 }

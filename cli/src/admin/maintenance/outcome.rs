@@ -15,7 +15,7 @@ pub(super) async fn run(args: OutcomeArgs) -> Result<Ended, Ended> {
     // Whoever cannot be asked has not said no: 1 would mean that the request was refused.
     let unasked = |error: AskError| Ended::Badly {
         code: Code::Unknown,
-        message: format!("the outcome of request {} cannot be learnt now: {error}", args.request_id),
+        message: format!("the outcome of request {} cannot be looked up now: {error}", args.request_id),
     };
     let reply = client.outcome(args.request_id).await.map_err(unasked)?;
     match reply.outcome.filter(|_| reply.found) {
@@ -30,7 +30,7 @@ pub(super) async fn run(args: OutcomeArgs) -> Result<Ended, Ended> {
         None => Err(Ended::Badly {
             code: Code::Unknown,
             message: format!(
-                "request {} is not committed so far, and may still be; the same verb with --request-id {} settles it",
+                "request {} is not committed yet, but still may be; run the same command with --request-id {} to settle it",
                 args.request_id, args.request_id
             ),
         }),
@@ -44,8 +44,8 @@ fn in_short(reply: &v1::ProposeReply) -> Option<String> {
         Outcome::Refused(refusal) => refusal.text.clone(),
         Outcome::Founded(_) => "the meta group was founded".to_owned(),
         Outcome::Registered(_) => "a node was registered".to_owned(),
-        Outcome::Dead(_) => "a node counts as dead".to_owned(),
-        Outcome::Updated(_) => "the cluster state says so".to_owned(),
+        Outcome::Dead(_) => "a node was marked dead".to_owned(),
+        Outcome::Updated(_) => "the cluster state was updated".to_owned(),
         Outcome::Joined(joined) => {
             let shard = ShardId::from_slice(&joined.shard).map(|shard| shard.to_string()).unwrap_or_default();
             format!("a node joined shard {shard}")
@@ -54,10 +54,10 @@ fn in_short(reply: &v1::ProposeReply) -> Option<String> {
         Outcome::Replicating(_) => "a node became a replica".to_owned(),
         Outcome::Promoted(promoted) => format!("a shard got a primary, in epoch {}", promoted.epoch),
         Outcome::AttemptBegun(attempt) => format!("failover attempt {attempt} began"),
-        Outcome::AttemptEnded(_) => "a failover was given up".to_owned(),
+        Outcome::AttemptEnded(_) => "a failover was cancelled".to_owned(),
         Outcome::Setting(setting) => format!("a setting became {}", setting.value),
-        Outcome::Drained(_) => "a node is drained, or not any more".to_owned(),
-        Outcome::Noted(_) => "it stands in the history".to_owned(),
+        Outcome::Drained(_) => "a drain began or ended".to_owned(),
+        Outcome::Noted(_) => "a note was added to the history".to_owned(),
         Outcome::MigrationBegun(id) => format!("migration {} began", id.attempt),
         Outcome::MigrationEnded(_) => "a migration ended".to_owned(),
         Outcome::EpochBumped(bumped) => format!("a shard has config epoch {}", bumped.epoch),

@@ -14,6 +14,8 @@ struct SettingEntry {
     name: String,
     value: String,
     default: String,
+    /// `ms`, `s`, `bytes`, or empty.
+    unit: &'static str,
     /// Whether somebody set it.
     set: bool,
     about: String,
@@ -27,7 +29,10 @@ pub(super) async fn run(args: SettingsArgs) -> Result<Ended, Ended> {
             if args.ask.json {
                 output::json(&rows);
             } else {
-                output::table(&["SETTING", "VALUE", "DEFAULT", "WHAT"], rows.into_iter().map(cells));
+                output::table(
+                    &["SETTING", "VALUE", "DEFAULT", "UNIT", "DESCRIPTION"],
+                    rows.into_iter().map(cells),
+                );
             }
             Ok(Ended::Well)
         }
@@ -63,8 +68,9 @@ pub(crate) fn checked(name: &str, value: &str) -> Result<(&'static str, String, 
         || format!("the cluster has no setting '{name}'{}: `capstan settings` shows them", suggestion(name));
     let row = ClusterSetting::find(name).filter(|_| !is_mark(name)).ok_or_else(unknown)?;
     let kept = row.check(value).map_err(|want| format!("{name} cannot be '{value}': {want}"))?;
-    let note =
-        kept.clamped.then(|| format!("{value} is too little for {name}: it is raised to {}", kept.value));
+    let note = kept
+        .clamped
+        .then(|| format!("{value} is below the minimum of {name}: it is raised to {}", kept.value));
     Ok((row.name, kept.value, note.or_else(|| no_effect(name))))
 }
 
@@ -82,6 +88,7 @@ fn rows(view: &View) -> Vec<SettingEntry> {
             name: row.name.to_owned(),
             value: stored.get(row.name).cloned().unwrap_or_else(|| row.default.to_owned()),
             default: row.default.to_owned(),
+            unit: row.unit,
             set: stored.get(row.name).is_some_and(|value| value != row.default),
             about: row.about.to_owned(),
         })
@@ -89,12 +96,20 @@ fn rows(view: &View) -> Vec<SettingEntry> {
     for (name, value) in view.topology.changed_settings() {
         if !all.iter().any(|row| row.name == *name) {
             let (name, value) = (name.clone(), value.clone());
-            all.push(SettingEntry { name, value, default: String::new(), set: true, about: String::new() });
+            all.push(SettingEntry {
+                name,
+                value,
+                default: String::new(),
+                unit: "",
+                set: true,
+                about: String::new(),
+            });
         }
     }
     all
 }
 
 fn cells(row: SettingEntry) -> Vec<String> {
-    vec![row.name, row.value, row.default, row.about]
+    let unit = if row.unit.is_empty() { "-" } else { row.unit };
+    vec![row.name, row.value, row.default, unit.to_owned(), row.about]
 }

@@ -1,6 +1,6 @@
-//! `capstan check`: what is wrong now, what may be soon, and what to do about each.
+//! `capstan check`: errors and warnings, each with advice.
 //!
-//! What is wrong is [`health`]'s judgement, which `status` shows too; what may be wrong soon is judged here. Both are pure.
+//! Errors come from [`health`], which `status` shows too. Warnings are found here. In JSON they are `wrong` and `soon`.
 
 mod aside;
 mod settings;
@@ -12,7 +12,7 @@ use crate::admin::unexplained::{self, Unexplained};
 use crate::admin::view::{self, Role, View, address};
 use crate::admin::{admission, levels};
 use crate::args::monitoring::CheckArgs;
-use crate::output::{self, Ended};
+use crate::output::{self, Ended, counted};
 use capstan_proto::rpc::v1;
 use capstan_proto::slot::SlotRange;
 use capstan_proto::topology::{NodeRow, ShardRow};
@@ -42,7 +42,11 @@ pub(super) async fn run(args: CheckArgs) -> Result<Ended, Ended> {
     }
     let (wrong, soon) = (report.wrong.len(), report.soon.len());
     match wrong > 0 || args.strict && report.soon.iter().any(|found| found.kind != aside::TAIL) {
-        true => Err(Ended::refused(format!("{wrong} wrong, {soon} may be soon"))),
+        true => Err(Ended::refused(format!(
+            "{}, {}",
+            counted(wrong as u64, "error"),
+            counted(soon as u64, "warning")
+        ))),
         false => Ok(Ended::Well),
     }
 }
@@ -55,9 +59,9 @@ fn print(report: &CheckReport) {
         };
         findings.iter().map(|found| (name, text(found))).collect()
     };
-    let all = [rows("wrong", &report.wrong), rows("soon", &report.soon)].concat();
+    let all = [rows("error", &report.wrong), rows("warning", &report.soon)].concat();
     if all.is_empty() {
-        output::line("nothing is wrong, and no trouble is in sight");
+        output::line("0 errors, 0 warnings");
     }
     output::lay_out_here(all).iter().for_each(output::line);
 }
@@ -66,9 +70,9 @@ fn print(report: &CheckReport) {
 fn open_slots(view: &View) -> Option<Finding> {
     let open = SlotRange::of(&view.topology.open.keys().map(|(slot, _)| *slot).collect());
     let list: Vec<String> = open.iter().map(ToString::to_string).collect();
-    let what = format!("open slots, whose keys may be at two shards: {}", list.join(" "));
-    let found =
-        Finding::new("open-slots", "", what).advise("unless a tool still moves them: `capstan repair`");
+    let what = format!("slots are open, so their keys may be on two shards: {}", list.join(" "));
+    let found = Finding::new("open-slots", "", what)
+        .advise("run `capstan repair`, unless a tool is still moving them");
     (!open.is_empty()).then_some(found)
 }
 
@@ -90,14 +94,23 @@ fn of_meta(members: &v1::MembersReply) -> Vec<Finding> {
     let voters: Vec<&v1::Member> = members.members.iter().filter(|member| member.voter).collect();
     let (all, alive) = (voters.len(), voters.iter().filter(|member| member.reachable).count());
     if all == 1 {
-        let found =
-            Finding::new("one-meta-server", "", "the meta group is one server: without it nothing is served");
-        findings.push(found.advise("start two more with --join: `capstan meta members add ID HOST:PORT`"));
+        let found = Finding::new(
+            "one-meta-server",
+            "",
+            "the meta group is one server: the cluster stops serving if it fails",
+        );
+        findings.push(
+            found.advise(
+                "start two more with --join, and add each with `capstan meta members add ID HOST:PORT`",
+            ),
+        );
     } else if members.quorum && alive <= all / 2 + 1 && alive < all {
-        let what = format!("{alive} of {all} meta servers answer: one less, and nothing is served");
-        findings.push(Finding::new("last-quorum", "", what).advise("bring the others back, or replace them"));
+        let what = format!(
+            "{alive} of {all} meta servers are reachable: the cluster stops serving if another one fails"
+        );
+        findings.push(Finding::new("last-quorum", "", what).advise("start the others, or replace them"));
     } else if all > 0 && all.is_multiple_of(2) {
-        let what = format!("{all} meta servers survive no more failures than {}", all - 1);
+        let what = format!("{all} meta servers tolerate no more failures than {}", all - 1);
         findings.push(Finding::new("even-meta-servers", "", what).advise("add or remove one"));
     }
     let mut hosts: BTreeMap<&str, usize> = BTreeMap::new();
@@ -125,14 +138,16 @@ fn of_shard(view: &View, shard: &ShardRow, many_machines: bool) -> Vec<Finding> 
     let replicas: Vec<&NodeRow> =
         shard.replicas.iter().filter_map(|id| view.topology.nodes.get(id)).filter(|row| !row.dead).collect();
     if shard.replicas.is_empty() && slots > 0 {
-        let what = format!("shard {number} has no replica: what it holds is lost when its node dies");
+        let what = format!("shard {number} has no replica: its data is lost if its node fails");
         let advice = format!("`capstan add-node HOST:PORT --shard {number}`");
         findings.push(Finding::new("no-replica", number, what).advise(advice));
     } else if let Some(primary) = primary.filter(|_| many_machines && !replicas.is_empty())
         && replicas.iter().all(|row| machine(row) == machine(primary))
     {
-        let what =
-            format!("every copy of shard {number} is on {}: its loss takes them all", machine(primary));
+        let what = format!(
+            "every copy of shard {number} is on {}: losing that host loses them all",
+            machine(primary)
+        );
         let advice = format!("`capstan add-node HOST:PORT --shard {number}` with a node elsewhere");
         findings.push(Finding::new("copies-on-one-machine", number, what).advise(advice));
     }
@@ -144,19 +159,19 @@ fn of_node(view: &View, node: &NodeRow) -> Option<Finding> {
     let health = view.reports.get(&node.id).map(|report| &report.health);
     let free = view.role(node) == Role::Unassigned && !node.dead;
     if view.topology.drained.contains(&node.id) && !node.dead {
-        let found = Finding::new("drained", &at, format!("node {at} is drained: it leads nothing"));
-        return Some(found.advise(format!("`capstan drain {at} --end` when its work is done")));
+        let found = Finding::new("drained", &at, format!("node {at} is drained: it will not be promoted"));
+        return Some(found.advise(format!("run `capstan drain {at} --end` when the maintenance is done")));
     }
     if free && view.silent_for(node.id).is_none() {
         let found = Finding::new("free", &at, format!("node {at} belongs to no shard"));
         let refusal = admission::must_be_empty(view, &[node.id]).err();
         return Some(
-            found.advise(refusal.unwrap_or_else(|| format!("`capstan add-node {at}` has it hold a copy"))),
+            found.advise(refusal.unwrap_or_else(|| format!("`capstan add-node {at}` makes it a replica"))),
         );
     }
     let busy = health.filter(|health| health.busy_ms >= BUSY_MS)?;
     let (command, lasting) = (&busy.busy_command, output::duration(busy.busy_ms));
-    let what = format!("node {at} has been in {command} for {lasting}: its clients wait");
+    let what = format!("node {at} has been executing {command} for {lasting}: its clients are waiting");
     Some(Finding::new("busy", &at, what))
 }
 
@@ -172,11 +187,11 @@ fn of_versions(view: &View, members: &v1::MembersReply) -> Option<Finding> {
     if versions.len() > 1 {
         let list = versions.into_iter().collect::<Vec<_>>().join(", ");
         let found = Finding::new("versions", "", format!("processes run different versions: {list}"));
-        return Some(found.advise("restart the older ones with the new program"));
+        return Some(found.advise("restart the older ones with the new binary"));
     }
     levels::FeatureLevel::of(view, members)
         .held_back()
-        .map(|who| Finding::new("level", "", format!("new features wait for {who}")))
+        .map(|who| Finding::new("level", "", format!("the feature level is held back by {who}")))
 }
 
 #[cfg(test)]

@@ -35,7 +35,7 @@ pub(super) async fn run(args: HistoryArgs) -> Result<Ended, Ended> {
     let linearizable = client.members().await?.quorum;
     if !linearizable {
         crate::logging::error(
-            "the meta group has no quorum: this is what one of its servers has, which may be old",
+            "the meta group has no quorum: showing the state of one server, which may be stale",
         );
     }
     let view = View::newest(&mut client, linearizable).await?;
@@ -115,12 +115,13 @@ fn row(event: v1::HistoryEvent) -> EventEntry {
 }
 
 fn cells(view: &View, event: &v1::HistoryEvent, evidence: bool) -> Vec<String> {
-    let mut what = names::in_words(view, &event.what);
+    let text = |stored: &str| output::printable(&names::in_words(view, stored));
+    let mut what = text(&event.what);
     if !event.why.is_empty() {
-        what.push_str(&format!(" ({})", names::in_words(view, &event.why)));
+        what.push_str(&format!(" ({})", text(&event.why)));
     }
     if evidence && !event.evidence.is_empty() {
-        what.push_str(&format!("\n- {}", names::in_words(view, &event.evidence)));
+        what.push_str(&format!("\n- {}", text(&event.evidence)));
     }
     let index = event.version.unwrap_or_default().index.to_string();
     vec![index, output::time(event.time_ms), who(view, event), what]
@@ -153,7 +154,10 @@ mod tests {
             ..v1::HistoryEvent::default()
         };
         let said = cells(&well(), &event, false);
-        assert_eq!(said[2..], ["its supervisor", "node 127.0.0.1:7001 died in life 3 (shard 1 moved)"]);
+        assert_eq!(
+            said[2..],
+            ["its supervisor", "node 127.0.0.1:7001 died in incarnation 3 (shard 1 moved)"]
+        );
         let said = cells(&well(), &event, true);
         assert!(said[3].ends_with("\n- its supervisor saw the process end"), "{said:?}");
     }

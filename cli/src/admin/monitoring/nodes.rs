@@ -2,7 +2,7 @@
 
 use crate::admin::client::connect;
 use crate::admin::names;
-use crate::admin::view::{self, DISK_HANGS_MS, View};
+use crate::admin::view::{self, DISK_HANGS_MS, SILENT_MS, View};
 use crate::args::common::Ask;
 use crate::output::{self, Ended};
 use serde::Serialize;
@@ -46,7 +46,7 @@ pub(super) async fn run(ask: Ask) -> Result<Ended, Ended> {
         output::json(&rows);
         return Ok(Ended::Well);
     }
-    let header = ["ADDRESS", "ID", "ROLE", "SHARD", "HEARD", "KEYS", "MEMORY", "CLIENTS", "STATE"];
+    let header = ["ADDRESS", "ID", "ROLE", "SHARD", "HEARTBEAT", "KEYS", "MEMORY", "CLIENTS", "STATE"];
     output::table(&header, rows.into_iter().map(cells));
     Ok(Ended::Well)
 }
@@ -86,22 +86,23 @@ fn rows(view: &View) -> Vec<NodeEntry> {
 /// What is to be said of a node, the worst first.
 fn state(row: &NodeEntry) -> String {
     match row {
-        NodeEntry { dead: true, drained: true, .. } => "gone for good".to_owned(),
+        NodeEntry { dead: true, drained: true, .. } => "lost".to_owned(),
         NodeEntry { dead: true, .. } => "dead".to_owned(),
+        NodeEntry { heartbeat_age_ms: Some(SILENT_MS..), .. } => "unreachable".to_owned(),
         NodeEntry { disk_hangs_ms: DISK_HANGS_MS.., .. } => {
-            format!("its disk hangs for {}", output::duration(row.disk_hangs_ms))
+            format!("disk stalled for {}", output::duration(row.disk_hangs_ms))
         }
         NodeEntry { busy_ms: 1.., .. } => {
             format!("busy in {} for {}", row.busy_command, output::duration(row.busy_ms))
         }
         NodeEntry { refused_why, .. } if !refused_why.is_empty() => refused_why.clone(),
-        NodeEntry { shard: Some(_), whole: false, .. } => "no complete copy yet".to_owned(),
+        NodeEntry { shard: Some(_), whole: false, .. } => "syncing".to_owned(),
         NodeEntry { drained: true, .. } => "drained".to_owned(),
         // The lease of one that has handed over may still be counted.
-        NodeEntry { role: "primary", lease_left_ms: 1.., .. } => "serves".to_owned(),
-        NodeEntry { role: "primary", .. } => "holds no lease".to_owned(),
-        NodeEntry { shard: Some(_), .. } => "whole copy".to_owned(),
-        NodeEntry { shard: None, .. } => "free".to_owned(),
+        NodeEntry { role: "primary", lease_left_ms: 1.., .. } => "serving".to_owned(),
+        NodeEntry { role: "primary", .. } => "no lease".to_owned(),
+        NodeEntry { shard: Some(_), .. } => "in sync".to_owned(),
+        NodeEntry { shard: None, .. } => "unassigned".to_owned(),
     }
 }
 

@@ -33,7 +33,7 @@ pub(super) async fn run(ask: Ask) -> Result<Ended, Ended> {
         output::json(&rows);
         return Ok(Ended::Well);
     }
-    let header = ["SHARD", "PRIMARY", "SERVING", "REPLICAS", "EPOCH", "CONFIG", "COUNT", "SLOTS"];
+    let header = ["SHARD", "PRIMARY", "SERVING", "REPLICAS", "EPOCH", "CONFIG-EPOCH", "SLOT-COUNT", "SLOTS"];
     output::table(&header, rows.into_iter().map(cells));
     Ok(Ended::Well)
 }

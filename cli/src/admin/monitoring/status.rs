@@ -55,7 +55,7 @@ impl Nodes {
     fn line(&self) -> String {
         let Self { total, primaries, serving, replicas, unassigned } = self;
         format!(
-            "{total}: {serving} of {primaries} primaries serve, {replicas} replicas, {unassigned} unassigned"
+            "{total}: {serving} of {primaries} primaries serving, {replicas} replicas, {unassigned} unassigned"
         )
     }
 }
@@ -171,8 +171,8 @@ impl StatusReport {
         let mut rows = vec![
             ("cluster", format!("{group} via {}", self.via)),
             ("state", format!("{}{why}", self.state)),
-            ("version", self.version.clone()),
-            ("meta", format!("{answer} of {members} servers answer, {leader}, term {term}")),
+            ("version", format!("{} (of the cluster state)", self.version)),
+            ("meta", format!("{answer} of {members} servers reachable, {leader}, term {term}")),
             ("nodes", nodes.line()),
             ("shards", self.shards.to_string()),
             ("slots", format!("{} of {SLOTS} served, {} owned", slots.served, slots.owned)),
@@ -201,7 +201,7 @@ mod tests {
 
     #[test]
     fn a_replica_is_not_counted_among_those_that_should_serve() {
-        assert_eq!(Nodes::of(&well()).line(), "2: 1 of 1 primaries serve, 1 replicas, 0 unassigned");
+        assert_eq!(Nodes::of(&well()).line(), "2: 1 of 1 primaries serving, 1 replicas, 0 unassigned");
     }
 
     #[test]
@@ -211,7 +211,7 @@ mod tests {
         node(&mut view, REPLICA).whole = false;
         let (state, problems) = said(&view);
         assert!(
-            state == "degraded" && problems.contains("127.0.0.1:7002 holds no complete copy"),
+            state == "degraded" && problems.contains("127.0.0.1:7002 has not finished its full sync"),
             "{problems}"
         );
         let mut view = well();
@@ -248,7 +248,7 @@ mod tests {
         let (state, problems) = said(&view);
         assert!(state == "down" && problems.contains("came back empty"), "{problems}");
         view.reports.entry(PRIMARY).or_default().heartbeat_age_ms = 7000;
-        assert!(said(&view).1.contains("silent for 7.0 s"), "{}", said(&view).1);
+        assert!(said(&view).1.contains("unreachable for 7.0 s"), "{}", said(&view).1);
     }
 
     #[test]

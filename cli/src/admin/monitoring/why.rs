@@ -41,7 +41,7 @@ enum Decision {
         node: NodeId,
         shard: u32,
     },
-    /// This life of a node.
+    /// This incarnation of a node.
     Lives {
         node: NodeId,
         life: u64,
@@ -105,6 +105,9 @@ struct Because {
     what: String,
     why: String,
     evidence: String,
+    /// Of a promotion: whether acknowledged writes may have been lost.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    writes: Option<&'static str>,
 }
 
 #[derive(Serialize)]
@@ -154,13 +157,13 @@ fn meant(view: &View, name: &str) -> Result<Subject, String> {
     match (names::shard(view, name), names::node(view, name), slot) {
         (Ok(shard), Err(_), _) => Ok(Subject::Shard(shard)),
         (Err(_), Ok(_), Some(slot)) => {
-            Err(format!("'{name}' fits a node and a slot: say --slot {slot}, or more digits of the id"))
+            Err(format!("'{name}' matches a node and a slot: pass --slot {slot}, or more digits of the id"))
         }
         (Err(_), Ok(node), None) => Ok(Subject::Node(node)),
-        (Ok(_), Ok(_), _) => Err(format!("'{name}' fits a shard and a node: use more digits of the id")),
+        (Ok(_), Ok(_), _) => Err(format!("'{name}' matches a shard and a node: use more digits of the id")),
         (Err(_), Err(_), Some(slot)) => Ok(Subject::Slot(slot)),
         (Err(_), Err(_), None) if name.parse::<u64>().is_ok() => {
-            Err(format!("{name} is no shard's number, and slots go from 0 to 16383"))
+            Err(format!("{name} is not a shard number, and slots range from 0 to 16383"))
         }
         (Err(_), Err(why), None) => Err(why),
     }
@@ -178,8 +181,8 @@ fn state(view: &View, subject: Subject) -> (String, Vec<Decision>, Option<Subjec
             let owns = Decision::Owns { shard: shard.number, slot };
             let is_open = view.topology.open.keys().any(|(open, _)| *open == slot);
             let meanwhile = match view.topology.migration_of(slot) {
-                Some(_) => "; it is on its way (`capstan migrations`)",
-                None if is_open => "; it is open, and its keys may be at two shards",
+                Some(_) => "; it is being migrated (`capstan migrations`)",
+                None if is_open => "; it is open, and its keys may be on two shards",
                 None => "",
             };
             // A migration stands in the history of the shard that gave.
@@ -212,8 +215,8 @@ fn of_shard(view: &View, shard: &ShardRow) -> (String, Decision) {
     let (number, epoch, primary) = (shard.number, shard.epoch.0, view.address(shard.primary));
     let slots = view::runs(&view.topology.runs_of(shard.id));
     let slots = if slots.is_empty() { "no slots".to_owned() } else { format!("slots {slots}") };
-    let serves = if view.holds_lease(shard.primary) { "led" } else { "not served, though led" };
-    let now = format!("shard {number} with {slots}: {serves} by {primary} in epoch {epoch}");
+    let serves = if view.holds_lease(shard.primary) { "" } else { ", but is not serving" };
+    let now = format!("shard {number} with {slots}: {primary} is primary in epoch {epoch}{serves}");
     (
         now + &disks(view, [&shard.primary].into_iter().chain(&shard.replicas)),
         Decision::Leads { shard: number, epoch },
@@ -244,13 +247,14 @@ fn of_node(view: &View, node: &NodeRow) -> (String, Vec<Decision>) {
     };
     decisions.push(Decision::Lives { node: id, life });
     let marks = match (node.dead, drained) {
-        (true, true) => ", gone for good",
+        (true, true) => ", declared lost",
         (true, false) => ", dead",
         (false, true) => ", drained",
         (false, false) => "",
     };
     (
-        format!("node {at} ({}): {part}, in life {life}{marks}", names::short(id)) + &disks(view, [&id]),
+        format!("node {at} ({}): {part}, in incarnation {life}{marks}", names::short(id))
+            + &disks(view, [&id]),
         decisions,
     )
 }
@@ -270,30 +274,47 @@ fn answer(view: &View, now: String, decisions: &[Decision], events: &[v1::Histor
             what: names::in_words(view, &event.what),
             why: names::in_words(view, &event.why),
             evidence: names::in_words(view, &event.evidence),
+            writes: event.what.starts_with("promoted ").then(|| lost_writes(event)),
         }
     });
     Explanation { now, because: because.collect(), forgotten }
 }
 
+/// What a promotion means for acknowledged writes. It rules a loss out only if the history proves that.
+fn lost_writes(event: &v1::HistoryEvent) -> &'static str {
+    let says = |words: &str| event.what.contains(words) || event.why.contains(words);
+    if says("data lost") {
+        "acknowledged writes were lost: the new primary started empty"
+    } else if says("loss") {
+        "acknowledged writes may have been lost: the new primary may not have had the newest data"
+    } else if event.why.starts_with("planned failover") || says("its disk had all that was acknowledged") {
+        "no acknowledged write was lost"
+    } else {
+        "the last acknowledged writes may have been lost, since replication is asynchronous"
+    }
+}
+
 fn print(answer: &Explanation) {
     output::line(&answer.now);
-    for Because { version, time, who, what, why, evidence } in &answer.because {
+    for Because { version, time, who, what, why, evidence, writes } in &answer.because {
         let rows = [
             ("since", format!("{time}, version {version}")),
             ("what", what.clone()),
             ("who", who.clone()),
             ("why", why.clone()),
+            ("writes", writes.unwrap_or_default().to_owned()),
             ("evidence", evidence.clone()),
         ];
         output::line("");
-        let told = rows.into_iter().filter(|(_, text)| !text.is_empty());
+        let told = rows
+            .into_iter()
+            .filter(|(_, text)| !text.is_empty())
+            .map(|(name, text)| (name, output::printable(&text)));
         output::lay_out_here(told).iter().for_each(output::line);
     }
     if answer.forgotten > 0 {
         output::line("");
-        output::line(
-            "the rest was decided before the history begins (`history-length` says how much it keeps)",
-        );
+        output::line("earlier decisions are no longer in the history (see the setting `history-length`)");
     }
 }
 
@@ -343,7 +364,26 @@ mod tests {
         ];
         let (now, because, forgotten) = told(&view, ":7002", &events);
         assert!(now.ends_with("dead") && because.len() == 3 && forgotten == 0, "{now}: {because:?}");
-        assert!(because[0].contains("died in life 1"), "{because:?}");
+        assert!(because[0].contains("died in incarnation 1"), "{because:?}");
+    }
+
+    #[test]
+    fn a_loss_of_writes_is_ruled_out_only_after_a_planned_failover_or_by_an_intact_disk() {
+        for (mark, why, verdict) in [
+            ("", "planned failover 3", "no acknowledged"),
+            (
+                ", with what it had on disk",
+                "ended; its disk had all that was acknowledged",
+                "no acknowledged",
+            ),
+            ("", "the primary's process has ended", "the last acknowledged writes may"),
+            (", possible loss", "forced failover 3", "acknowledged writes may"),
+            ("", "ended; possible loss: a replica that had more does not answer", "acknowledged writes may"),
+            (", empty: data lost", "no complete copy is left", "acknowledged writes were"),
+        ] {
+            let promotion = v1::HistoryEvent { why: why.into(), ..event(1, format!("promoted node{mark}")) };
+            assert!(lost_writes(&promotion).starts_with(verdict), "{promotion:?}");
+        }
     }
 
     #[test]

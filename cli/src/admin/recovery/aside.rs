@@ -88,14 +88,14 @@ fn export(dir: &Path, name: &str, file: &Path, json: bool) -> Result<(), Ended> 
 
 fn confirm(entries: &[Entry]) -> Result<(), Ended> {
     if !std::io::stdin().is_terminal() {
-        return Err(Ended::refused("nothing was deleted: there is no terminal to ask at, so say --yes"));
+        return Err(Ended::refused("nothing was deleted: there is no terminal to prompt on, so pass --yes"));
     }
     let (mut terminal, mut answer) = (std::io::stderr(), String::new());
     for entry in entries {
         let _ =
             writeln!(terminal, "{} ({}): {}", entry.name, output::bytes(entry.bytes), entry.reason.text());
     }
-    let _ = write!(terminal, "These keys may exist nowhere else. Delete them for good? [y/N] ");
+    let _ = write!(terminal, "These keys may exist nowhere else. Delete them permanently? [y/N] ");
     match std::io::stdin().read_line(&mut answer) {
         Ok(_) if ["y", "yes"].contains(&answer.trim().to_ascii_lowercase().as_str()) => Ok(()),
         Ok(_) | Err(_) => Err(Ended::refused("nothing was deleted")),

@@ -67,7 +67,7 @@ pub(crate) async fn run(ask: Ask) -> Result<Ended, Ended> {
         }
     }
     let cells = |one: &Compared| {
-        let finding = one.finding().unwrap_or_else(|| "the same".to_owned());
+        let finding = one.finding().unwrap_or_else(|| "identical".to_owned());
         vec![one.shard.to_string(), one.replica.clone(), one.keys.to_string(), finding]
     };
     match ask.json {
@@ -98,7 +98,7 @@ async fn compare(
             let slots = ours.sums.iter().map(|sum| sum.slot).collect();
             let theirs = replica.call(&Request::SumAt(ours.position, slots)).await?;
             if theirs.position < ours.position {
-                return Err(Ended::refused("it is far behind, or being copied to"));
+                return Err(Ended::refused("it is far behind, or in a full sync"));
             }
             found.note(&ours.sums, &theirs.sums);
             if found.not_compared.is_empty() {

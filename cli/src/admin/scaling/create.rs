@@ -103,7 +103,9 @@ async fn form(client: &mut Client, plan: &Formation, args: &CreateArgs) -> Resul
                 let all_joined =
                     admission::free(&view, plan.parts.iter().flat_map(|it| it.nodes.clone())).is_empty();
                 let message = match all_joined && !plan.spreads {
-                    true => format!("all is asked for, and goes on by itself: {what}"),
+                    true => {
+                        format!("all requests were applied, and the rest continues in the background: {what}")
+                    }
                     false => format!("the cluster is not finished ({what}): run the same command again"),
                 };
                 return Err(Ended::Badly { code: Code::Unknown, message });
@@ -124,10 +126,10 @@ async fn pause_after_undone(
     let why = migration::why_undone(client, id, index).await?;
     if retries > RETRIES_MAX {
         return Err(Ended::refused(format!(
-            "slots could not be moved: {why}. The first shard still serves them; the same command goes on from here"
+            "slots could not be moved: {why}. The first shard still serves them; run the same command again to resume"
         )));
     }
-    progress.say(&format!("the migration was undone ({why}), and begins again in {retries} s"));
+    progress.say(&format!("the migration was rolled back ({why}); retrying in {retries} s"));
     tokio::time::sleep(Duration::from_secs(retries)).await;
     Ok(())
 }
@@ -190,12 +192,10 @@ fn show(view: &View, plan: &[Part]) {
     };
     output::table(&["SLOTS", "PRIMARY", "REPLICAS"], shards.into_iter().map(cells));
     if crowded {
-        output::line("(*) some copies are on one machine: its loss takes them together");
+        output::line("(*) some copies share a host: losing it loses them together");
     }
     if alone {
-        output::line(
-            "no replicas: whatever a node holds is lost when it dies (`--replicas 1` gives each shard one)",
-        );
+        output::line("no replicas: a node's data is lost if it fails (`--replicas 1` gives each shard one)");
     }
 }
 
@@ -204,10 +204,10 @@ fn end(view: &View, plan: &Formation, (done, steps): (bool, usize), json: bool) 
         let notes = plan.notes.iter().map(|(_, note)| note.clone()).collect();
         output::json(&Created { done, steps, shards: shards(view, &plan.parts), notes });
     } else if done && steps == 0 {
-        output::line("all of it was there already");
+        output::line("the cluster was formed already");
     } else if done {
         let (shards, slots) = (plan.parts.len(), usize::from(SLOTS) - view.unassigned_slots());
-        output::line(format!("the cluster serves: {shards} shards, {slots} slots"));
+        output::line(format!("the cluster is serving: {shards} shards, {slots} slots"));
     } else {
         output::line("nothing was done");
     }

@@ -52,7 +52,9 @@ pub(super) async fn add_slots(args: AddSlotsArgs) -> Result<Ended, Ended> {
     if args.step.dry_run {
         let mut slots = runs.iter().flat_map(|run| SlotRange { first: run.first, last: run.last }.slots());
         return match slots.find(|slot| view.topology.owner(*slot).is_some()) {
-            Some(slot) => Err(Ended::refused(format!("slot {slot} has an owner: see `capstan slots`"))),
+            Some(slot) => {
+                Err(Ended::refused(format!("slot {slot} has an owner already: see `capstan slots`")))
+            }
             None => Ok(would(&said, args.request.ask.json)),
         };
     }

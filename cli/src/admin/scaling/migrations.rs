@@ -19,7 +19,7 @@ pub(super) async fn run(args: MigrationsArgs) -> Result<Ended, Ended> {
     let mut view = View::now(&mut client).await?;
     if let Some(text) = &args.cancel {
         let id = named(&view, text).map_err(Ended::refused)?;
-        let said = format!("migration {text} is given up: its slots stay where they are");
+        let said = format!("migration {text} is cancelled: its slots stay on the source");
         if args.step.dry_run {
             return Ok(would(&said, args.ask.json));
         }
@@ -40,13 +40,13 @@ pub(super) async fn run(args: MigrationsArgs) -> Result<Ended, Ended> {
 
 /// Which migration such a name means.
 fn named(view: &View, text: &str) -> Result<MigrationId, String> {
-    let bad = || format!("'{text}' is no SHARD.ATTEMPT as `capstan migrations` shows it");
+    let bad = || format!("'{text}' is not a SHARD.ATTEMPT: see the first column of `capstan migrations`");
     let (shard, attempt) = text.split_once('.').ok_or_else(bad)?;
     let attempt = AttemptId(attempt.parse().map_err(|_| bad())?);
     let id = MigrationId { source: names::shard(view, shard)?, attempt };
     match view.topology.migrations.contains_key(&id) {
         true => Ok(id),
-        false => Err(format!("no migration {text} is under way: `capstan migrations` shows those that are")),
+        false => Err(format!("no migration {text} is in progress: see `capstan migrations`")),
     }
 }
 
@@ -54,7 +54,7 @@ fn show(seen: &[MigrationProgress], json: bool) {
     if json {
         output::json(&seen);
     } else if seen.is_empty() {
-        output::line("no slots are on their way");
+        output::line("no migration is in progress");
     } else {
         output::table(
             &["MIGRATION", "FROM", "TO", "SLOTS", "PROGRESS"],

@@ -110,7 +110,7 @@ pub(super) async fn run(args: MoveSlotsArgs) -> Result<Ended, Ended> {
         let why = why_undone(&mut client, id, view.topology.version.index).await?;
         if !json {
             let pause = output::duration(pause.as_millis() as u64);
-            output::line(format!("undone, nothing has changed: {why}; again in {pause}"));
+            output::line(format!("the migration was rolled back: {why}; retrying in {pause}"));
         }
         tokio::time::sleep(pause).await;
         pause = (pause * 2).min(PAUSE_MAX);
@@ -122,12 +122,7 @@ fn tell(done: &MoveReport, json: bool) {
     if json {
         return output::json(done);
     }
-    let took = output::duration(done.took_ms);
-    let hold = match done.hold_us {
-        Some(hold) => format!("; clients of these slots waited {hold} us"),
-        None => String::new(),
-    };
-    output::line(format!("moved in {took}{hold}"));
+    output::line(format!("moved in {}{}", output::duration(done.took_ms), output::paused(done.hold_us)));
 }
 
 /// This program goes, the migration does not.
@@ -135,7 +130,8 @@ fn left(called: &str) -> Ended {
     Ended::Badly {
         code: Code::Interrupted,
         message: format!(
-            "migration {called} goes on: `capstan migrations` shows it, `capstan migrations --cancel {called}` gives it up"
+            "migration {called} continues: `capstan migrations` shows it, and `capstan migrations --cancel {called}` \
+             cancels it"
         ),
     }
 }
@@ -173,7 +169,7 @@ fn last(topology: &Topology, shard: ShardId, count: u16) -> Result<BTreeSet<Slot
     let owned: Vec<Slot> = Slot::all().filter(|slot| topology.owner(*slot) == Some(shard)).collect();
     match owned.len().checked_sub(usize::from(count)) {
         Some(left) => Ok(owned.into_iter().skip(left).collect()),
-        None => Err(format!("that shard has {} slots only", owned.len())),
+        None => Err(format!("that shard has only {} slots", owned.len())),
     }
 }
 
@@ -189,7 +185,7 @@ async fn begin(client: &mut Client, plan: &SlotMove, request: RequestId) -> Resu
         Some(Outcome::MigrationBegun(id)) => MigrationId::try_from(id).ok(),
         Some(_) | None => None,
     };
-    begun.ok_or_else(|| Ended::refused("the meta group does not say which migration has begun"))
+    begun.ok_or_else(|| Ended::refused("the meta group did not report which migration it started"))
 }
 
 /// Waits for the end of a migration, and says meanwhile how far it is. What the cluster is like then.

@@ -39,7 +39,7 @@ impl Assignment {
     fn said(&self) -> String {
         let role = match self.shard {
             Some((_, number)) => format!("{} is a replica of shard {number}", self.address),
-            None => format!("{} leads a new shard, which has no slots yet", self.address),
+            None => format!("{} is the primary of a new shard, which has no slots yet", self.address),
         };
         [role].into_iter().chain(self.note.clone()).collect::<Vec<_>>().join("; ")
     }
@@ -73,7 +73,7 @@ pub(super) async fn add(args: AddNodeArgs) -> Result<Ended, Ended> {
         // Asked again after an interruption.
         (None, false, Some(own)) => Some(own),
         (None, false, None) => Some(neediest(&view, row).ok_or_else(|| {
-            Ended::refused("the cluster has no shard yet: `capstan create` forms one, --new-shard founds one")
+            Ended::refused("the cluster has no shard yet: `capstan create` forms a cluster, and --new-shard creates one shard")
         })?),
     };
     shard.map_or(Ok(()), |shard| admission::must_have_copy(&view, shard)).map_err(Ended::refused)?;
@@ -163,7 +163,7 @@ async fn until_in_sync(client: &mut Client, node: NodeId, seconds: u64, json: bo
             .find(|it| Some(it.id) == row.shard && !view.holds_lease(it.primary));
         let doing = match unserved {
             Some(shard) => format!("waiting for shard {} to be served (`capstan check`)", shard.number),
-            None => "being copied to".to_owned(),
+            None => "syncing".to_owned(),
         };
         if clock.boot() >= until {
             let message =

@@ -46,7 +46,7 @@ struct Current {
     turn: Turn,
     name: String,
     before: String,
-    /// The life of a data node that is to end.
+    /// The incarnation of a data node that is to end.
     life: Option<Incarnation>,
     began: Boot,
     told: Option<Boot>,
@@ -88,7 +88,7 @@ pub(super) async fn run(args: RestartArgs) -> Result<Ended, Ended> {
         current: None,
         done: Vec::new(),
     };
-    let go_on = format!("`capstan rolling-restart --since {}` goes on from here", output::time(since.0));
+    let go_on = format!("resume with `capstan rolling-restart --since {}`", output::time(since.0));
     let done = restart.finish().await.map_err(|why| Ended::refused(format!("{why}; {go_on}")))?;
     match args.ask.json {
         true => output::json(&done),
@@ -120,7 +120,7 @@ impl Restart {
                 let waits =
                     self.current.map_or_else(|| self.progress.last().to_owned(), |current| current.name);
                 return Err(format!(
-                    "nothing has moved for {} s: {waits}. See `capstan check`",
+                    "no progress for {} s: {waits}. See `capstan check`",
                     self.wait.as_secs()
                 ));
             }
@@ -207,7 +207,7 @@ impl Restart {
         let name = current.name.clone();
         match self.renew(Some(process)).await {
             Err(why @ AskError::Refused(_)) => Err(format!(
-                "{name} cannot be told to start anew ({why}): one of an earlier release is restarted by hand"
+                "{name} cannot be told to restart ({why}): restart a server of an earlier release by hand"
             )),
             // It is told again.
             Ok(_) | Err(_) => Ok(()),
@@ -317,7 +317,7 @@ fn planned(view: &View, members: &v1::MembersReply, elapsed: Duration) -> Vec<Pl
 
 fn show(planned: Vec<Planned>) {
     let rows = planned.into_iter().map(|Planned { process, before, part }| vec![process, before, part]);
-    output::table(&["PROCESS", "RUNS", "AS"], rows);
+    output::table(&["PROCESS", "SOFTWARE", "ROLE"], rows);
 }
 
 #[cfg(test)]

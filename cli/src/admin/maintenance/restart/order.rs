@@ -71,7 +71,7 @@ pub(super) fn nodes(view: &View, elapsed: Duration) -> Vec<&NodeRow> {
     nodes
 }
 
-/// A life has ended a moment ago, and the next has not said yet whether it is of the new program.
+/// An incarnation has ended a moment ago, and the next has not said yet whether it is of the new program.
 fn is_between_lives(view: &View, node: &NodeRow) -> bool {
     let lately = view.reports.get(&node.id).filter(|report| report.heartbeat_age_ms < SILENT_MS);
     lately.is_some_and(|report| node.dead || report.life != Some(node.incarnation))
@@ -111,7 +111,7 @@ fn of_meta(members: &v1::MembersReply) -> Option<String> {
     }
     let behind = |member: &&v1::Member| !member.reachable || member.lag > LAG_MAX;
     let member = members.members.iter().find(behind)?;
-    let what = if member.reachable { "copies what it has missed" } else { "does not answer" };
+    let what = if member.reachable { "is catching up" } else { "is unreachable" };
     Some(format!("meta server {} {what}", member.id))
 }
 
@@ -134,12 +134,12 @@ fn of_shard(view: &View, shard: &ShardRow) -> Option<String> {
         view.reports.get(&node.id).is_none_or(|report| report.heartbeat_age_ms >= SILENT_MS)
     };
     if let Some(silent) = primary.iter().chain(&counted).find(is_silent) {
-        return Some(format!("shard {number}: nothing is heard of {}", view.address(silent.id)));
+        return Some(format!("shard {number}: {} is unreachable", view.address(silent.id)));
     }
     let is_basing =
         |id| view.reports.get(&id).and_then(|it| it.disk.as_ref()).is_some_and(|disk| disk.basing);
     let behind = counted.into_iter().find(|node| node.dead || !view.is_whole(node) || is_basing(node.id))?;
-    Some(format!("shard {number}: {} holds no complete copy yet", view.address(behind.id)))
+    Some(format!("shard {number}: {} is not in sync yet", view.address(behind.id)))
 }
 
 #[cfg(test)]

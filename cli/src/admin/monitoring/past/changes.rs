@@ -82,7 +82,7 @@ impl Difference {
                 (
                     '~',
                     both.map(|((field, from), to)| {
-                        format!("{field} {} -> {}", text(old, from), text(new, to))
+                        format!("{} {} -> {}", label(field), text(old, from), text(new, to))
                     })
                     .collect(),
                 )
@@ -97,10 +97,15 @@ impl Difference {
     }
 }
 
+/// The name of a JSON field for people.
+fn label(field: &str) -> &str {
+    if field == "whole" { "synced" } else { field }
+}
+
 fn worth_telling(view: &View, (field, value): (&String, &Value)) -> Option<String> {
     let text = text(view, value);
     let names_it = ["id", "number", "address"].contains(&field.as_str());
-    (!names_it && text != "none" && text != "no").then(|| format!("{field} {text}"))
+    (!names_it && text != "none" && text != "no").then(|| format!("{} {text}", label(field)))
 }
 
 fn text(view: &View, value: &Value) -> String {
@@ -139,8 +144,8 @@ mod tests {
         let expected = [
             "~ settings |hold-limit 2000 -> 500",
             "~ shard 1|replicas 127.0.0.1:7002 -> none\nslot_count 16384 -> 16381",
-            "+ node 127.0.0.1:7002|incarnation 1, role unassigned, whole yes",
-            "- node 127.0.0.1:7002|incarnation 1, role replica, shard 1, whole yes",
+            "+ node 127.0.0.1:7002|incarnation 1, role unassigned, synced yes",
+            "- node 127.0.0.1:7002|incarnation 1, role replica, shard 1, synced yes",
             "~ slots 7-9|shard 1 -> none",
         ];
         assert_eq!(told, expected);

@@ -76,7 +76,7 @@ pub(super) async fn diff(args: DiffArgs) -> Result<Ended, Ended> {
     output::lay_out_here([("from", from.text()), ("to", to.text())]).iter().for_each(output::line);
     output::line("");
     match changes.is_empty() {
-        true => output::line("nothing differs"),
+        true => output::line("no differences"),
         false => {
             output::table(&["  WHAT", "DIFFERENCE"], changes.iter().map(|change| change.cells(&old, &new)))
         }
@@ -89,7 +89,7 @@ async fn look(client: &mut Client, at: Option<At>) -> Result<(Moment, View), End
     let linearizable = client.members().await?.quorum;
     if !linearizable && matches!(at, None | Some(At::TimeMs(_))) {
         crate::logging::error(
-            "the meta group has no quorum: this is what one of its servers has, which may be old",
+            "the meta group has no quorum: showing the state of one server, which may be stale",
         );
     }
     let v1::PastReply { version, rows, made_by } = client.past(v1::PastRequest { at, linearizable }).await?;

@@ -89,7 +89,7 @@ impl Snapshot {
 
     /// What the tables have no place for: a name and a text each.
     pub(super) fn remarks(&self) -> Vec<(&'static str, String)> {
-        let mut all = vec![("level", self.level.to_string())];
+        let mut all = vec![("level", format!("{} (feature level)", self.level))];
         for row in CLUSTER_SETTINGS {
             let set = self.settings.get(row.name).filter(|value| *value != row.default);
             all.extend(set.map(|value| ("setting", format!("{} {value}", row.name))));
@@ -113,7 +113,7 @@ impl Snapshot {
 }
 
 impl Shard {
-    pub(super) const HEADER: [&str; 6] = ["SHARD", "PRIMARY", "REPLICAS", "EPOCH", "COUNT", "SLOTS"];
+    pub(super) const HEADER: [&str; 6] = ["SHARD", "PRIMARY", "REPLICAS", "EPOCH", "SLOT-COUNT", "SLOTS"];
 
     fn of(row: &ShardRow, runs: &[SlotRun]) -> Self {
         Self {
@@ -142,7 +142,8 @@ impl Shard {
 }
 
 impl Node {
-    pub(super) const HEADER: [&str; 7] = ["NODE", "ADDRESS", "SHARD", "ROLE", "LIFE", "RUNS", "STATE"];
+    pub(super) const HEADER: [&str; 7] =
+        ["NODE", "ADDRESS", "SHARD", "ROLE", "INCARNATION", "SOFTWARE", "STATE"];
 
     fn of(view: &View, row: &NodeRow) -> Self {
         Self {
@@ -163,8 +164,8 @@ impl Node {
     pub(super) fn cells(&self) -> Vec<String> {
         let state = match (self.dead, self.whole) {
             (true, _) => "dead".to_owned(),
-            (false, true) => "whole".to_owned(),
-            (false, false) if self.role == Role::Replica.name() => "copying".to_owned(),
+            (false, true) => "in sync".to_owned(),
+            (false, false) if self.role == Role::Replica.name() => "syncing".to_owned(),
             (false, false) if self.brings.is_empty() => "empty".to_owned(),
             (false, false) => format!("brings {}", written(&self.brings)),
         };
@@ -211,7 +212,7 @@ pub(super) fn number(view: &View, shard: ShardId) -> Option<u32> {
 }
 
 fn owner(number: Option<u32>) -> String {
-    number.map_or_else(|| "nobody".to_owned(), |number| format!("shard {number}"))
+    number.map_or_else(|| "no shard".to_owned(), |number| format!("shard {number}"))
 }
 
 fn pairs(ranges: &[SlotRange]) -> Vec<[u16; 2]> {

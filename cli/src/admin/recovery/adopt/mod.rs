@@ -33,7 +33,7 @@ pub(crate) async fn run(args: AdoptArgs) -> Result<Ended, Ended> {
     let (ask, mut client) = (&args.ask, connect(&args.ask)?);
     let present = look(&mut client, ask, |view| view.topology.level >= Level::FIFTH).await?.topology;
     let group = present.group.filter(|_| present.level >= Level::FIFTH).ok_or_else(|| {
-        Ended::refused("some servers of this group are away, or of an earlier release: see `capstan status`")
+        Ended::refused("some servers of this meta group are unreachable, or run an earlier release: see `capstan status`")
     })?;
     let level = present.level;
     let is_restored = present.version.generation > 0;
@@ -44,7 +44,7 @@ pub(crate) async fn run(args: AdoptArgs) -> Result<Ended, Ended> {
     let names = Vec::from_iter(strangers.iter().map(|node| survey.newest.address(*node)));
     if !ask.json {
         recovered.notes.iter().for_each(output::line);
-        names.iter().for_each(|name| output::line(format!("{name} is to obey group {group}")));
+        names.iter().for_each(|name| output::line(format!("{name} will join meta group {group}")));
     }
     if !args.steps.dry_run {
         if !is_restored || !strangers.is_empty() {
@@ -61,7 +61,7 @@ pub(crate) async fn run(args: AdoptArgs) -> Result<Ended, Ended> {
             let shown =
                 std::mem::replace(&mut recovered, RecoveredState::of(&survey).map_err(Ended::refused)?);
             if shown.last != recovered.last || !survey.strangers().is_empty() {
-                return Err(Ended::refused("the nodes know more than a moment ago: say the same again"));
+                return Err(Ended::refused("the nodes now report a newer state: run the same command again"));
             }
             if level < Level::SIXTH {
                 // Meta servers of an earlier release cannot read releases: the keys are kept instead.
@@ -94,7 +94,8 @@ async fn look(client: &mut Client, ask: &Ask, is_so: impl Fn(&View) -> bool) -> 
 fn beginning(args: &AdoptArgs, present: &Topology) -> Result<Topology, Ended> {
     if present.config_epoch.0 > 0 {
         return Err(Ended::refused(
-            "this meta group is not fresh, it has a cluster: start meta servers on empty folders, and name those with --meta",
+            "this meta group is not fresh, it has a cluster: start meta servers on empty directories, and name those with \
+             --meta",
         ));
     }
     match &args.backup {
@@ -109,7 +110,7 @@ fn beginning(args: &AdoptArgs, present: &Topology) -> Result<Topology, Ended> {
 async fn bind(client: &mut Client, ask: &Ask, survey: &Survey) -> Result<(), Ended> {
     let servers = Vec::from_iter(client.members().await?.members.into_iter().map(|member| member.address));
     survey.bind(ask, &servers.join(",")).await.map_err(|ended| {
-        Ended::refused(format!("{}. Others may be adopted: say the same again, or --without it", ended.why()))
+        Ended::refused(format!("{}. Other nodes may be adopted already: run the same command again, or exclude it with --without", ended.why()))
     })
 }
 
@@ -149,7 +150,7 @@ async fn welcome(client: &mut Client, ask: &Ask, survey: &Survey, group: GroupId
     }
     if !ask.json {
         let nodes = output::counted(survey.accounts.len() as u64, "data node");
-        output::line(format!("group {group} leads {nodes}: `capstan check` shows what is left to do"));
+        output::line(format!("meta group {group} manages {nodes}: `capstan check` shows what is left to do"));
     }
     Ok(())
 }

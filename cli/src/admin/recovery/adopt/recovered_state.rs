@@ -32,7 +32,7 @@ impl RecoveredState {
         )];
         notes.extend(survey.missed().map(|row| {
             format!(
-                "{} is left out: what only it holds may be lost, and it still obeys whom it did",
+                "{} is left out: data that only it holds may be lost, and it still belongs to the old meta group",
                 view.address(row.id)
             )
         }));
@@ -47,10 +47,10 @@ impl RecoveredState {
                 let serves = survey.accounts.get(&node).is_some_and(|account| account.has_lease);
                 let (name, how) = (
                     view.address(node),
-                    if serves { "STILL SERVES under the old group" } else { "comes late" },
+                    if serves { "STILL SERVES under the old group" } else { "joins late" },
                 );
                 recovered.notes.push(format!(
-                    "{name} {how}: if another leads its shard now, it drops what that one lacks"
+                    "{name} {how}: if its shard has another primary now, it drops the writes that primary lacks"
                 ));
             }
         }
@@ -67,8 +67,10 @@ impl RecoveredState {
         let (primary, incarnation, epoch) = (row.id, row.incarnation, account.position.epoch);
         self.last.set(Row::Shard(ShardRow { primary, incarnation, epoch, replicas, ..shard.clone() }));
         let name = survey.newest.address(row.id);
-        self.notes
-            .push(format!("shard {} has failed over since: it goes on from the log of {name}", shard.number));
+        self.notes.push(format!(
+            "shard {} has failed over since: it continues from the WAL of {name}",
+            shard.number
+        ));
     }
 
     /// A migration that was under way has arrived if the log of either side says so. Otherwise it is undone.
@@ -77,7 +79,7 @@ impl RecoveredState {
         let Some(source) = found.shards.get(&migration.id.source) else { return };
         let name = format!("migration {} of shard {}", migration.id.attempt, source.number);
         let Some(target) = migration.target.filter(|_| migration.way == Way::Copied) else {
-            return self.notes.push(format!("{name} is undone"));
+            return self.notes.push(format!("{name} is rolled back"));
         };
         let (slots, number) = (&migration.slots, found.slot_versions.next(&migration.slots));
         // All of its slots arrive by one commit, so one that is logged speaks for the others.
@@ -97,7 +99,7 @@ impl RecoveredState {
         if knows(source.id) && (knows(target) || found.level >= Level::SIXTH) {
             SlotVersions::release(target, slots, number).into_iter().for_each(|row| self.last.set(row));
         }
-        self.notes.push(format!("{name} is undone{doubt}"));
+        self.notes.push(format!("{name} is rolled back{doubt}"));
     }
 
     /// Slots that a shard's log has acquired by a move that the state does not know are that shard's: the earliest move first.
@@ -156,14 +158,15 @@ fn objection(survey: &Survey) -> Option<String> {
     survey.accounts.iter().find_map(|(node, account)| {
         let name = survey.newest.address(*node);
         if account.has_lease && !has_begun {
-            return Some(format!("{name} still has a lease: its meta group lives, or did until a moment ago"));
+            return Some(format!("{name} still has a lease: its meta group is running, or was until a moment ago"));
         }
         let holds = account.shard.filter(|_| !account.has_lived_on && !account.filled.is_empty())?;
         let is_known = found.shards.get(&holds).is_some_and(|shard| {
             members(shard).any(|member| member == *node) || account.position.epoch <= shard.epoch
         });
         (!is_known).then(|| {
-            format!("{name} has data that no cluster state explains, and would drop it: find a node or a --backup that knows more, or say --without {name}")
+            format!("{name} has data that no cluster state explains, and would drop it: find a node or a --backup with a newer \
+             state, or pass --without {name}")
         })
     })
 }

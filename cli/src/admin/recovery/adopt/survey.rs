@@ -32,7 +32,7 @@ impl Survey {
         let (mut survey, mut named) = (Self::new(group, known), Vec::new());
         for name in args.nodes.iter().filter(|name| !args.without.contains(name)) {
             let at =
-                addresses(name).ok_or_else(|| Ended::usage(format!("'{name}' is no HOST:PORT of a node")))?;
+                addresses(name).ok_or_else(|| Ended::usage(format!("'{name}' is not a node's HOST:PORT")))?;
             named.push((name, survey.hear(&args.ask, &at, None).await?));
         }
         // By address too: a newer state may know a better one.
@@ -49,7 +49,7 @@ impl Survey {
         let nodes = &survey.newest.topology.nodes;
         if let Some((name, _)) = named.iter().find(|(_, node)| !nodes.contains_key(node)) {
             return Err(Ended::refused(format!(
-                "{name} is no node of the newest cluster state that was found"
+                "{name} is not a node of the newest cluster state that was found"
             )));
         }
         survey.accounts.retain(|node, _| nodes.contains_key(node));
@@ -58,7 +58,10 @@ impl Survey {
             None => Ok(survey),
             Some((_, ended)) => {
                 let names = Vec::from_iter(missed.iter().map(|((_, name), _)| name.as_str())).join(",");
-                Err(Ended::refused(format!("{}. Start what is down, or say --without {names}", ended.why())))
+                Err(Ended::refused(format!(
+                    "{}. Start the nodes that are down, or pass --without {names}",
+                    ended.why()
+                )))
             }
         }
     }
@@ -67,7 +70,7 @@ impl Survey {
         let (mut peer, newest) = (reach(ask, at, expected).await?, &self.newest.topology);
         let reply = peer.call(&Request::Account(newest.version)).await?;
         let refused = |why| Ended::refused(format!("{} {why}", peer.name));
-        let (account, news) = Account::read(&reply).ok_or_else(|| refused("is of another release"))?;
+        let (account, news) = Account::read(&reply).ok_or_else(|| refused("runs another release"))?;
         let (theirs, ours) = (account.version.generation, newest.version.generation);
         let is_foreign = account.group.zip(newest.group).is_some_and(|(theirs, ours)| theirs != ours);
         if is_foreign && (theirs == ours || theirs > ours && self.is_restored()) {
@@ -119,7 +122,7 @@ async fn reach(ask: &Ask, at: &Addresses, expected: Option<NodeId>) -> Result<Pe
     let peer = Peer::at(ask, at).await?;
     match expected.is_none_or(|node| node == peer.greeting.node) {
         true => Ok(peer),
-        false => Err(Ended::refused(format!("{} is not the node that it was", peer.name))),
+        false => Err(Ended::refused(format!("{} is now a different node", peer.name))),
     }
 }
 

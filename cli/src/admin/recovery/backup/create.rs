@@ -30,7 +30,8 @@ pub(super) async fn run(args: &TakeArgs, ask: &Ask) -> Result<(), Ended> {
         taken.map_err(|ended| Ended::refused(format!("no backup was made: {}", ended.why())))?;
     draft.finish(&manifest).await?;
     let held_ms = held.map(|held| held.as_secs_f64() * 1000.0);
-    let waited = held_ms.map(|ms| format!("; clients waited {ms:.1} ms at most")).unwrap_or_default();
+    let waited =
+        held_ms.map(|ms| format!("; clients were paused for at most {ms:.1} ms")).unwrap_or_default();
     tell(
         &manifest,
         &format!("is in {}{waited}", args.dir.display()),
@@ -59,7 +60,7 @@ async fn take(args: &TakeArgs, ask: &Ask, draft: &mut Draft) -> Result<Taken, En
             taken => return taken,
         };
         tokio::time::sleep(NEWS_TAKE).await;
-        StatusLines::new(ask.json).say(&format!("{}; beginning again", ended.why()));
+        StatusLines::new(ask.json).say(&format!("{}; retrying", ended.why()));
         tries += 1;
     }
 }
@@ -116,6 +117,6 @@ async fn cut(peers: &mut [Peer]) -> Result<(Vec<Reply>, Duration), Ended> {
         }
     }
     Err(Ended::refused(
-        "the primaries never stood still together: long commands (SLOWLOG), or a slow network",
+        "the primaries could not be paused at the same time: look for long commands (SLOWLOG) or a slow network",
     ))
 }

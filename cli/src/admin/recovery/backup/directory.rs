@@ -1,5 +1,5 @@
 //! A backup on disk: a file of blocks for each shard, and the manifest. That is called `unfinished` until all is synced, so a
-//! folder with a `manifest` was whole once. Only its owner can read any of it.
+//! directory with a `manifest` was whole once. Only its owner can read any of it.
 
 use super::manifest::{Data, Manifest, Tally};
 use crate::admin::peer::wire;
@@ -28,7 +28,7 @@ fn create(path: &Path) -> Result<fs::File, Ended> {
     fs::File::options().write(true).create_new(true).mode(0o600).open(path).map_err(at(path))
 }
 
-/// The backups in a folder, itself included, finished or not.
+/// The backups in a directory, itself included, finished or not.
 pub(super) fn all_in(dir: &Path) -> Result<Vec<PathBuf>, Ended> {
     let inside = fs::read_dir(dir).map_err(at(dir))?.flatten().map(|entry| entry.path());
     let mut all: Vec<PathBuf> = inside.chain([dir.to_owned()]).collect();
@@ -40,7 +40,7 @@ pub(super) fn all_in(dir: &Path) -> Result<Vec<PathBuf>, Ended> {
 /// The manifest of a backup whose files are all there, as long as they were.
 pub(crate) fn manifest(dir: &Path) -> Result<Manifest, Ended> {
     if dir.join(UNFINISHED).exists() {
-        return Err(at(dir)("unfinished: it is being written, or was given up and can be removed"));
+        return Err(at(dir)("unfinished: it is being written, or was abandoned and can be removed"));
     }
     let path = dir.join(MANIFEST);
     let manifest = Manifest::read(&fs::read_to_string(&path).map_err(at(&path))?).map_err(at(&path))?;
@@ -72,7 +72,7 @@ impl Draft {
             .map_err(at(dir))?
             .any(|entry| !entry.is_ok_and(|it| it.file_name() == "lost+found"))
         {
-            return Err(at(dir)("it is not empty: give each backup a folder of its own"));
+            return Err(at(dir)("it is not empty: give each backup its own directory"));
         }
         Ok(Self { dir: dir.to_owned(), manifest: create(&dir.join(UNFINISHED))?, files: Vec::new() })
     }
@@ -112,7 +112,7 @@ impl Draft {
         fs::rename(self.dir.join(UNFINISHED), self.dir.join(MANIFEST))?;
         self.files.clear();
         folder.sync_all()?;
-        // The folder may be new itself, and lie in one that is not ours to read.
+        // The directory may be new itself, and lie in one that is not ours to read.
         fs::File::open(self.dir.join("..")).map_or(Ok(()), |above| above.sync_all())
     }
 }

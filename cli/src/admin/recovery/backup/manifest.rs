@@ -14,7 +14,7 @@ const BEGINNING: &str = "capstan backup 1 ";
 
 #[derive(Debug, Serialize, Deserialize)]
 pub(crate) struct Manifest {
-    /// The time of the cut, on the verb's machine.
+    /// The time of the cut, on the subcommand's machine.
     pub(super) taken: String,
     pub(super) software: String,
     pub(super) group: Option<String>,
@@ -110,7 +110,7 @@ impl Manifest {
         let parts = text.strip_prefix(BEGINNING).and_then(|rest| rest.split_once('\n'));
         let (sum, body) = parts.ok_or("it is damaged, or was written by a later capstan")?;
         if sum != format!("{:08x}", crc32c::crc32c(body.as_bytes())) {
-            return Err("it is damaged: its checksum does not fit".to_owned());
+            return Err("it is damaged: its checksum does not match".to_owned());
         }
         let read: Self = serde_json::from_str(body).map_err(|why| why.to_string())?;
         let are_slots = read.slots().all(|run| run.first <= run.last && run.last.number() < SLOTS);

@@ -52,6 +52,6 @@ fn list(dir: &Path, json: bool) -> Result<(), Ended> {
 async fn verify(dir: &Path, json: bool) -> Result<(), Ended> {
     let manifest = directory::manifest(dir)?;
     check(dir, &manifest, json).await?;
-    tell(&manifest, "is whole", json!({}), json);
+    tell(&manifest, "is intact", json!({}), json);
     Ok(())
 }

@@ -19,7 +19,7 @@ fn living(view: &View, shard: ShardId) -> impl Iterator<Item = &NodeRow> {
 pub(super) async fn are_there(ask: &Ask, view: &View) -> Result<(), Ended> {
     for row in owners(view).iter().flat_map(|shard| living(view, shard.id)).filter(|row| row.whole) {
         let absent = |ended: Ended| {
-            Ended::refused(format!("{}. Start that replica, or say `capstan lost`", ended.why()))
+            Ended::refused(format!("{}. Start that replica, or run `capstan lost`", ended.why()))
         };
         Peer::of(ask, view, row.id).await.map_err(absent)?;
     }
@@ -38,7 +38,7 @@ pub(super) async fn have(
         while let Err(ended) = all_have(client, ask, shard, end).await {
             if RealClock.boot() >= until {
                 let message = format!(
-                    "the primaries have all of the backup, and not every replica yet (`capstan check`): {}",
+                    "the backup is restored on the primaries, but not yet on every replica (`capstan check`): {}",
                     ended.why()
                 );
                 return Err(Ended::Badly { code: Code::Unknown, message });
@@ -57,7 +57,7 @@ async fn all_have(client: &mut Client, ask: &Ask, shard: ShardId, end: Position)
     for row in living(&view, shard).chain(primary.and_then(|node| view.topology.nodes.get(&node))) {
         let is_in_sync = row.whole || Some(row.id) == primary;
         let has = is_in_sync && Peer::of(ask, &view, row.id).await?.call(&Request::Sync(end)).await?.done;
-        let what = if is_in_sync { "is waited for" } else { "is being copied to" };
+        let what = if is_in_sync { "has not caught up yet" } else { "is syncing" };
         has.then_some(()).ok_or_else(|| Ended::refused(format!("{} {what}", view.address(row.id))))?;
     }
     Ok(())

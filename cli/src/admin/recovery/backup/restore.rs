@@ -41,12 +41,18 @@ async fn restore(args: &RestoreArgs, ask: &Ask) -> Result<(), Ended> {
     if let Some(keys) = keys {
         let there = consent(&peer::primaries(ask, &view).await?, args)?;
         said.extend(
-            args.replace
-                .then(|| format!("all that the cluster holds is removed: {}", output::counted(there, "key"))),
+            args.replace.then(|| format!("all existing keys are deleted: {}", output::counted(there, "key"))),
         );
-        said.push(format!("it gets the {} of {}", output::counted(keys, "key"), manifest.taken));
+        said.push(format!(
+            "the cluster gets the {} of the backup of {}",
+            output::counted(keys, "key"),
+            manifest.taken
+        ));
         said.extend(
-            manifest.until.iter().map(|it| format!("with all that was acknowledged before {}", it.complete)),
+            manifest
+                .until
+                .iter()
+                .map(|it| format!("including every write acknowledged before {}", it.complete)),
         );
     }
     said.iter().for_each(|line| StatusLines::new(ask.json).say(line));
@@ -66,7 +72,7 @@ async fn restore(args: &RestoreArgs, ask: &Ask) -> Result<(), Ended> {
     let changed = if requests.is_empty() {
         "nothing was changed"
     } else {
-        "settings and shape are as shown, and no key was changed"
+        "settings and layout were applied, but no key was changed"
     };
     if keys.is_some() && !requests.is_empty() {
         check(&args.dir, &manifest, ask.json).await?;
@@ -99,7 +105,7 @@ async fn restore_keys(
         Ended::Badly {
             code: Code::Unknown,
             message: format!(
-                "{}. A part may be restored; the same command with --replace does all of it",
+                "{}. The backup may be partly restored; run the same command with --replace to complete it",
                 ended.why()
             ),
         }
@@ -108,8 +114,8 @@ async fn restore_keys(
     unfinished::end(client).await.map_err(|ended| Ended::Badly {
             code: Code::Unknown,
             message: format!(
-                "the primaries have all of the backup, and that could not be recorded: {}. If `capstan check` reports this \
-                 restore, say `capstan backup accept-partial`",
+                "the backup is restored on the primaries, but that could not be recorded: {}. If `capstan check` reports \
+                 this restore, run `capstan backup accept-partial`",
                 ended.why()
             ),
         })?;
@@ -155,7 +161,7 @@ fn consent(primaries: &[Peer], args: &RestoreArgs) -> Result<u64, Ended> {
     match primaries.iter().map(|peer| peer.greeting.keys).sum() {
         there if there == 0 || args.replace => Ok(there),
         there => Err(Ended::refused(format!(
-            "the cluster has {}: restore into an empty one, or say --replace to lose what is there",
+            "the cluster has {}: restore into an empty one, or pass --replace to delete them",
             output::counted(there, "key")
         ))),
     }
@@ -204,8 +210,12 @@ async fn send(
         }
         meter.at(read);
     }
-    let differs =
-        || Ended::refused(format!("the backup comes to {keys} keys, and says: {}", manifest.contents()));
+    let differs = || {
+        Ended::refused(format!(
+            "the backup contains {keys} keys, but its manifest says: {}",
+            manifest.contents()
+        ))
+    };
     (Some(keys) == manifest.keys() || manifest.until.is_some()).then_some(peers).ok_or_else(differs)
 }
 

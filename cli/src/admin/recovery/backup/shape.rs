@@ -14,7 +14,7 @@ use capstan_proto::topology::{NodeRow, SlotRun};
 use std::collections::BTreeMap;
 
 const OTHERWISE: &str =
-    "the cluster is formed in part, and not as the backup was: give every slot an owner first";
+    "the cluster is partly formed, with another layout than the backup's: assign every slot first";
 
 /// Whether every slot of the backup has an owner.
 pub(super) fn is_formed(manifest: &Manifest, view: &View) -> bool {
@@ -33,7 +33,8 @@ pub(super) fn members(manifest: &Manifest, view: &View) -> Result<Vec<Vec<NodeId
     let (nodes, shards) = (Vec::from_iter(living.into_values()), manifest.shards.len());
     if nodes.len() < shards {
         return Err(format!(
-            "the backup has {shards} shards, and {} nodes are there: start more, or form fewer shards by `capstan create`",
+            "the backup has {shards} shards, but only {} nodes are running: start more, or form fewer shards with \
+             `capstan create`",
             nodes.len()
         ));
     }

@@ -1,6 +1,6 @@
 //! The mark of a restore that has begun to replace keys and has not finished.
 //!
-//! It is committed before the first key changes and cleared after the last, so it outlasts the verb however that ends. Until a
+//! It is committed before the first key changes and cleared after the last, so it outlasts the subcommand however that ends. Until a
 //! restore completes, or an operator accepts the mixture by `capstan backup accept-partial`, `check` and `status` report it.
 
 use super::manifest::Manifest;

@@ -87,7 +87,7 @@ fn crowded(view: &View, shard: &Shard) -> Option<String> {
     let mut elsewhere = nodes.values().filter(|row| machine(row) != host).peekable();
     (elsewhere.peek().is_some() && !elsewhere.any(|row| shard.nodes.contains(&row.id))).then(|| {
         let all: Vec<String> = shard.nodes.iter().map(|node| view.address(*node)).collect();
-        format!("{} are on one machine: its loss takes every copy of their shard", all.join(" and "))
+        format!("{} are on one host: losing it loses every copy of their shard", all.join(" and "))
     })
 }
 
@@ -124,14 +124,14 @@ impl Shaping<'_, '_> {
     fn place(&mut self, node: NodeId, shard: ShardId) -> Result<Option<ShardId>, String> {
         let (view, address) = (self.plan.view, self.plan.view.address(node));
         if !lives(view, node) {
-            return Err(format!("{address} does not answer: start it first"));
+            return Err(format!("{address} is unreachable: start it first"));
         }
         let from = self.places.insert(node, shard);
         let left = from.filter(|from| *from != shard && self.shards.iter().any(|(id, _)| id == from));
         if let Some(row) = left.and_then(|id| view.topology.shards.get(&id))
             && self.places.iter().filter(|(id, at)| **at == row.id && lives(view, **id)).count() < 2
         {
-            let risk = "until it has another, what it holds is lost when its node dies";
+            let risk = "until it has another, its data is lost if its node fails";
             self.plan.notes.push(format!("shard {} has no replica once {address} left: {risk}", row.number));
         }
         Ok(from)

@@ -80,7 +80,7 @@ fn plain(key: &str, item: &Item) -> Result<String, String> {
         Some(Value::Integer(number)) => Ok(number.value().to_string()),
         Some(Value::Float(number)) => Ok(number.value().to_string()),
         Some(Value::Boolean(on)) => Ok(if *on.value() { "yes" } else { "no" }.to_owned()),
-        Some(_) | None => Err(format!("`{key}` takes a text or a number")),
+        Some(_) | None => Err(format!("`{key}` takes a string or a number")),
     }
 }
 
@@ -114,12 +114,14 @@ fn shard(table: &Table, view: &View) -> Result<Shard, String> {
                     shard.slots.extend(SlotRange { first: run.first, last: run.last }.slots());
                 }
             }
-            _ => return Err(format!("'{key}' is none of nodes, primary, weight, slots")),
+            _ => return Err(format!("'{key}' is not one of nodes, primary, weight, slots")),
         }
     }
     match shard.primary {
         _ if shard.nodes.is_empty() => Err(NODES.to_owned()),
-        Some(node) if !shard.nodes.contains(&node) => Err("its `primary` is none of its `nodes`".to_owned()),
+        Some(node) if !shard.nodes.contains(&node) => {
+            Err("its `primary` is not one of its `nodes`".to_owned())
+        }
         Some(_) | None => Ok(shard),
     }
 }

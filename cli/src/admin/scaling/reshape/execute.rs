@@ -48,7 +48,7 @@ enum Look {
     Waits(Option<String>),
 }
 
-/// All that is left to do for a verb that has its plan. `idle` is what it means that there is no step in it.
+/// All that is left to do for a subcommand that has its plan. `idle` is what it means that there is no step in it.
 pub(super) async fn run(
     (client, primaries): (&mut Client, &Primaries),
     plan: &Plan<'_>,
@@ -65,7 +65,7 @@ pub(super) async fn run(
     } else if args.steps.dry_run {
         "nothing was done".to_owned()
     } else {
-        prompt::confirm_on(client, plan.view, args.steps, &format!("Take {all}?")).await?;
+        prompt::confirm_on(client, plan.view, args.steps, &format!("Run {all}?")).await?;
         let began = clock.boot();
         let mut pending = Pending::all(plan, &shown).peekable();
         let moves = |it: &Pending<'_>| matches!(it.step, Step::Move { .. });
@@ -88,7 +88,7 @@ pub(super) async fn run(
 
 fn half_way(mut ended: Ended) -> Ended {
     if let Ended::Badly { message, .. } = &mut ended {
-        message.push_str(". What is done stays done; the same command goes on from there");
+        message.push_str(". Completed steps are kept; run the same command again to resume");
     }
     ended
 }
@@ -122,7 +122,7 @@ async fn side_by_side(
         if awaited != last {
             (last, changed) = (awaited, now);
         } else if now.since(changed) >= Duration::from_secs(args.wait) {
-            let message = format!("nothing has got on for {} s: {}", args.wait, last.join("; "));
+            let message = format!("no progress for {} s: {}", args.wait, last.join("; "));
             return Err(Ended::Badly { code: Code::Unknown, message });
         }
         if now.since(said) >= SAY_EVERY {
@@ -170,7 +170,7 @@ impl<'c> Pending<'c> {
             return Err(stopped(&self.vain));
         }
         if tries > 0 && clock.boot() < self.not_before {
-            return Ok(Look::Waits(Some(format!("to be tried again: {}", self.vain))));
+            return Ok(Look::Waits(Some(format!("waiting to retry: {}", self.vain))));
         }
         self.vain = match &next {
             Next::Done => return Ok(Look::Done),
@@ -180,10 +180,12 @@ impl<'c> Pending<'c> {
             Next::Close { slot, empty, verb } => match primaries.count(view, *empty, &[*slot]).await {
                 Ok(keys) if keys != [0] => {
                     let at = view.address(*empty);
-                    return Err(stopped(&format!("{at} has keys of it by now, which nobody would find")));
+                    return Err(stopped(&format!(
+                        "{at} now has keys in that slot, which clients would not find"
+                    )));
                 }
                 Ok(_) if has_stayed(view, &View::now(client).await?, *empty) => ask(client, verb).await?,
-                Ok(_) => "who counted the keys has ended or was replaced".to_owned(),
+                Ok(_) => "the node that counted the keys has exited or was replaced".to_owned(),
                 Err(trouble) => trouble.to_string(),
             },
             Next::Send { slot, from, to, duplicates } => {
@@ -192,7 +194,8 @@ impl<'c> Pending<'c> {
                         if has_stayed(view, &View::now(client).await?, *from) {
                             return Ok(Look::Done);
                         }
-                        "who sent the keys has ended or was replaced, and some may be left".to_owned()
+                        "the node that sent the keys has exited or was replaced, and some may be left"
+                            .to_owned()
                     }
                     Err(trouble @ (Trouble::Duplicates { .. } | Trouble::Password { .. })) => {
                         return Err(stopped(&trouble.to_string()));
@@ -211,7 +214,7 @@ impl<'c> Pending<'c> {
 async fn ask(client: &mut Client, verb: &Verb) -> Result<String, Ended> {
     let reply = client.propose(request_id(None), &author(), verb.clone()).await?;
     Ok(match reply.done {
-        true => "it was undone, and `capstan history` says why".to_owned(),
+        true => "it was rolled back: see `capstan history`".to_owned(),
         false => change::in_words(client, reply).await.rejected_why,
     })
 }

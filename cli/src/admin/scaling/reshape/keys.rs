@@ -30,13 +30,13 @@ const WORDS_MAX: usize = 100_000;
 
 #[derive(Debug, thiserror::Error)]
 pub(super) enum Trouble {
-    #[error("node {at} cannot be asked: {why}")]
+    #[error("node {at} cannot be queried: {why}")]
     Failed { at: String, why: String },
-    #[error("node {at} wants its clients' password: name it in CAPSTAN_REQUIREPASS")]
+    #[error("node {at} requires its client password: set CAPSTAN_REQUIREPASS")]
     Password { at: String },
     #[error(
-        "key \"{key}\" is at both shards. Clients do not see the one at {at} (ASKING, then DUMP, shows it); \
-         --drop-duplicates gives such keys up"
+        "key \"{key}\" is on both shards. Clients do not see the copy on {at} (ASKING, then DUMP, shows it); \
+         --drop-duplicates deletes such copies"
     )]
     Duplicates { at: String, key: String },
 }
@@ -74,7 +74,7 @@ impl Primaries {
                 .for_each(|slot| line.say(&[b"CLUSTER", b"COUNTKEYSINSLOT", slot.to_string().as_bytes()]));
             for _ in some {
                 let words = line.hear().await?.map_err(|why| line.failed(why))?;
-                counts.push(number(&words.concat()).ok_or_else(|| line.failed("its answer is no number"))?);
+                counts.push(number(&words.concat()).ok_or_else(|| line.failed("its reply is not a number"))?);
             }
         }
         Ok(counts)
@@ -169,7 +169,7 @@ impl Line {
             }
             tokio::time::sleep(ASK_AGAIN).await;
         }
-        Err(self.failed("it lags behind the meta group, or slots have moved meanwhile; ask again"))
+        Err(self.failed("it lags behind the meta group, or slots have moved meanwhile; try again"))
     }
 
     fn say(&mut self, words: &[&[u8]]) {
@@ -191,7 +191,7 @@ impl Line {
     /// Memory grows with what has come, not with what is announced (I12).
     async fn exchange(&mut self) -> io::Result<RespReply> {
         self.stream.write_all(&std::mem::take(&mut self.unsent)).await?;
-        let garbled = || io::Error::other("it has hung up, or speaks no RESP");
+        let garbled = || io::Error::other("it closed the connection, or does not speak RESP");
         let (mut words, mut due) = (Vec::new(), 1usize);
         while due > 0 {
             let (mut head, mut word) = (Vec::new(), Vec::new());

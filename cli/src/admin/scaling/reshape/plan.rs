@@ -63,7 +63,7 @@ impl<'v> Plan<'v> {
         let topology = &self.view.topology;
         if let Some((slot, _)) = topology.open.keys().next() {
             return Err(format!(
-                "slot {slot} is open: wait for whoever moves its keys, or run `capstan repair`"
+                "slot {slot} is open: wait for the tool that is moving its keys, or run `capstan repair`"
             ));
         }
         if let Some(keys) = Unexplained::all(self.view).next() {
@@ -121,8 +121,8 @@ impl<'v> Plan<'v> {
             let heirs: Vec<String> = heirs.iter().map(|node| view.address(*node)).collect();
             let (number, heirs) = (shard.number, heirs.join(" "));
             return Err(format!(
-                "nobody can take shard {number} over: {heirs} does not answer, or is drained. `capstan add-node HOST:PORT --shard \
-                 {number}` gives it another replica"
+                "shard {number} has no failover candidate: {heirs} is unreachable or drained. `capstan add-node HOST:PORT \
+                 --shard {number}` gives it another replica"
             ));
         };
         self.then(Step::Lead { node: heir.id, shard: shard.id });

@@ -57,7 +57,7 @@ fn weights(view: &View, given: &[(String, u32)]) -> Result<Vec<(ShardId, u32)>, 
     let all: Vec<(ShardId, u32)> = view.shards().iter().map(|shard| weighed(shard.id)).collect();
     match all.iter().map(|(_, weight)| *weight).max() {
         None => Err("the cluster has no shard yet: `capstan create` forms one".to_owned()),
-        Some(0) => Err("every shard has the weight 0: the slots must be somewhere".to_owned()),
+        Some(0) => Err("every shard has the weight 0: give at least one a higher weight".to_owned()),
         Some(_) => Ok(all),
     }
 }

@@ -33,7 +33,7 @@ pub(crate) async fn run(args: RemoveNodeArgs) -> Result<Ended, Ended> {
         }
     }
     let plan = plan(&view, &nodes).map_err(Ended::refused)?;
-    let idle = "who was named belongs to no shard, and can be stopped";
+    let idle = "the named nodes belong to no shard, and can be stopped";
     execute::run((&mut client, &Primaries::default()), &plan, &args.reshape, idle).await
 }
 
@@ -58,13 +58,13 @@ pub(super) fn plan<'v>(view: &'v View, nodes: &BTreeSet<NodeId>) -> Result<Plan<
         go.sort_by_key(|node| view.topology.nodes.get(node).is_some_and(|row| row.whole));
         go.into_iter().for_each(|node| plan.then(Step::Leave { node }));
         if stay.into_iter().filter(|node| lives(view, *node)).count() < 2 {
-            let note = "has no replica afterwards: what it holds is lost when its node dies";
+            let note = "has no replica afterwards: its data is lost if its node fails";
             plan.notes.push(format!("shard {} {note}", shard.number));
         }
     }
     if !plan.steps.is_empty() && nodes.iter().any(|node| lives(view, *node)) {
         plan.notes
-            .push("who leaves still shows clients the way: let it run for another minute or two".to_owned());
+            .push("Removed nodes still redirect clients. Keep them running for 1-2 minutes.".to_owned());
     }
     plan.forget(nodes.iter().copied());
     Ok(plan)
@@ -83,8 +83,8 @@ fn empty(plan: &mut Plan<'_>, ending: &[&ShardRow], staying: &[&ShardRow]) -> Re
     }
     let takers: Vec<ShardId> = staying.iter().filter(|it| is_led(view, it)).map(|it| it.id).collect();
     if takers.is_empty() && !slots.is_empty() {
-        let advice = "`capstan add-node HOST:PORT` takes another node in first";
-        return Err(format!("no shard that serves would be left for the slots and their keys: {advice}"));
+        let advice = "`capstan add-node HOST:PORT` adds another node; run that first";
+        return Err(format!("no serving shard would be left for the slots and their keys: {advice}"));
     }
     plan.spread(&slots, &takers);
     ending.iter().for_each(|shard| plan.then(Step::Dissolve { shard: shard.id }));
@@ -97,9 +97,9 @@ pub(super) fn must_be_led(view: &View, shard: &ShardRow) -> Result<(), String> {
     match is_led(view, shard) {
         true => Ok(()),
         false => Err(format!(
-            "nobody serves shard {number}, so whoever leaves it may have the last copy. Wait for {primary} or a successor; if it \
-             is gone for good, `capstan lost {primary}` gives up what only it had, and `capstan repair` \
-             puts another node in its place"
+            "shard {number} is not being served, so a node that leaves it may have the last copy. Wait for {primary} or a \
+             successor; if it is gone for good, `capstan lost {primary}` gives up the data that only it had, and `capstan \
+             repair` puts another node in its place"
         )),
     }
 }

@@ -26,7 +26,7 @@ pub(super) type Found = BTreeMap<Slot, BTreeMap<ShardId, u64>>;
 
 /// The kinds of findings that the plan mends, or speaks of by itself.
 const MENDED: [&str; 2] = ["ownerless-slots", "replicas-lost"];
-const START_ONE: &str = "start another node, and ask again";
+const START_ONE: &str = "start another node, and run `capstan repair` again";
 
 pub(crate) async fn run(args: RepairArgs) -> Result<Ended, Ended> {
     let mut client = connect(&args.reshape.ask)?;
@@ -42,7 +42,7 @@ pub(crate) async fn run(args: RepairArgs) -> Result<Ended, Ended> {
     if !found.is_empty() {
         let after = View::now(&mut client).await?;
         if let Some(shard) = view.shards().into_iter().find(|it| !has_stayed(&view, &after, it.primary)) {
-            let why = "it has ended or was replaced while keys were counted; ask again".to_owned();
+            let why = "it exited or was replaced while keys were counted; try again".to_owned();
             return Err(unknown(Trouble::Failed { at: view.address(shard.primary), why }));
         }
     }
@@ -52,9 +52,8 @@ pub(crate) async fn run(args: RepairArgs) -> Result<Ended, Ended> {
     let given_up =
         |about: &str| view.shards().iter().any(|it| it.number.to_string() == about && is_given_up(&view, it));
     let left = left.filter(|found| !given_up(&found.about));
-    plan.notes.extend(left.map(|found| format!("left to you: {}", found.line())));
-    execute::run((&mut client, &primaries), &plan, &args.reshape, "nothing is wrong that this could mend")
-        .await
+    plan.notes.extend(left.map(|found| format!("not repaired: {}", found.line())));
+    execute::run((&mut client, &primaries), &plan, &args.reshape, "found nothing that `repair` can fix").await
 }
 
 async fn search(view: &View, primaries: &Primaries) -> Result<Found, Trouble> {
@@ -71,11 +70,12 @@ async fn search(view: &View, primaries: &Primaries) -> Result<Found, Trouble> {
             if is_given_up(view, shard) {
                 continue;
             }
-            let why = "it is lost, and a replica may have its keys; ask again when that one leads".to_owned();
+            let why = "it is lost, and a replica may have its keys; try again when that replica is promoted"
+                .to_owned();
             return Err(Trouble::Failed { at: view.address(shard.primary), why });
         }
         if topology.nodes.get(&shard.primary).is_some_and(|row| row.incarnation != shard.incarnation) {
-            let why = "it has started anew, and may be empty; ask again when its shard is served".to_owned();
+            let why = "it has restarted, and may be empty; try again when its shard is served".to_owned();
             return Err(Trouble::Failed { at: view.address(shard.primary), why });
         }
         let counts = primaries.count(view, shard.primary, &slots).await?;
@@ -101,7 +101,9 @@ pub(super) fn plan<'v>(view: &'v View, found: &Found, strays: Duplicates) -> Pla
         close(&mut plan, *slot, holders, strays);
     }
     if !view.topology.open.is_empty() {
-        plan.notes.push("slots are open while a tool moves their keys, too: see that none runs".to_owned());
+        plan.notes.push(
+            "slots are also open while a tool moves their keys: make sure that none is running".to_owned(),
+        );
     }
     replace(&mut plan, free);
     plan
@@ -180,7 +182,7 @@ fn inherit(plan: &mut Plan<'_>, free: &mut Vec<&NodeRow>) {
         let waiting = shard.replicas.iter().copied().find(|node| lives(view, *node));
         match waiting.or_else(|| free.pop().map(|row| row.id)) {
             Some(node) => plan.then(Step::Inherit { node, shard: shard.id }),
-            None => plan.notes.push(format!("left to you: shard {} has no node; {START_ONE}", shard.number)),
+            None => plan.notes.push(format!("not repaired: shard {} has no node; {START_ONE}", shard.number)),
         }
     }
 }
@@ -205,7 +207,7 @@ fn replace(plan: &mut Plan<'_>, mut free: Vec<&NodeRow>) {
         if kept.is_empty() && !topology.runs_of(shard.id).is_empty() {
             let here = topology.nodes.get(&primary).map(machine);
             let Some(at) = (0..free.len()).min_by_key(|at| Some(machine(free[*at])) == here) else {
-                plan.notes.push(format!("left to you: shard {} has no replica; {START_ONE}", shard.number));
+                plan.notes.push(format!("not repaired: shard {} has no replica; {START_ONE}", shard.number));
                 // Who was lost stays until then, and keeps `status` red.
                 continue;
             };
@@ -253,6 +255,6 @@ mod tests {
         view.topology.open.insert((slot, SHARD), Mark::Migrating { to: ShardId([9; 20]) });
         node(&mut view, PRIMARY).incarnation = life(9);
         let why = search(&view, &Primaries::default()).await.expect_err("its replica has the keys");
-        assert!(why.to_string().contains("has started anew"), "{why}");
+        assert!(why.to_string().contains("has restarted"), "{why}");
     }
 }

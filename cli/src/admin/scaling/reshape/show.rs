@@ -146,26 +146,36 @@ fn entry(plan: &Plan<'_>, step: &Step) -> StepEntry {
         Step::Set { name, value } => {
             ('~', "set", format!("{name}: {} -> {value}", view.topology.setting(name).unwrap_or_default()))
         }
-        Step::Found { node, .. } => ('+', "found", format!("{} leads a new shard", at(node))),
+        Step::Found { node, .. } => ('+', "found", format!("{} is the primary of a new shard", at(node))),
         Step::Follow { node, shard } => {
             let other = its(node).filter(|old| *old != name(shard));
             let instead = other.map(|old| format!(" instead of {old}")).unwrap_or_default();
-            ('+', "follow", format!("{} holds a copy of {}{instead}", at(node), name(shard)))
+            ('+', "follow", format!("{} becomes a replica of {}{instead}", at(node), name(shard)))
         }
-        Step::Lead { node, shard } => ('~', "lead", format!("{} takes {} over", at(node), name(shard))),
+        Step::Lead { node, shard } => {
+            ('~', "lead", format!("{} becomes the primary of {}", at(node), name(shard)))
+        }
         Step::Inherit { node, shard } => (
             '~',
             "inherit",
-            format!("{} takes {} over, empty: its keys were declared lost", at(node), name(shard)),
+            format!(
+                "{} becomes the primary of {}, empty: its keys were declared lost",
+                at(node),
+                name(shard)
+            ),
         ),
         Step::Leave { node } => {
             ('-', "leave", format!("{} leaves {}", at(node), its(node).unwrap_or_default()))
         }
-        Step::Forget { node } => ('-', "forget", format!("{}, which has ended, is forgotten", at(node))),
+        Step::Forget { node } => ('-', "forget", format!("{} has exited, and is forgotten", at(node))),
         Step::Dissolve { shard } => {
             let nodes = view.topology.shards.get(shard).into_iter().flat_map(members);
             let nodes: Vec<String> = nodes.map(|node| at(&node)).collect();
-            ('-', "dissolve", format!("{} ends, and is left by {}", name(shard), nodes.join(" ")))
+            (
+                '-',
+                "dissolve",
+                format!("{} is removed, and {} become unassigned", name(shard), nodes.join(" ")),
+            )
         }
         Step::Move { from, to, slots } => {
             moved = Some(Moved {
@@ -177,9 +187,10 @@ fn entry(plan: &Plan<'_>, step: &Step) -> StepEntry {
                     .collect(),
             });
             let (count, from) =
-                (counted(slots.len() as u64, "slot"), from.as_ref().map_or("nobody".into(), name));
+                (counted(slots.len() as u64, "slot"), from.as_ref().map_or("no shard".into(), name));
             let under_way = slots.first().and_then(|slot| view.topology.migration_of(*slot));
-            let begun = if under_way.is_some_and(|it| it.target == Some(*to)) { " (under way)" } else { "" };
+            let begun =
+                if under_way.is_some_and(|it| it.target == Some(*to)) { " (in progress)" } else { "" };
             ('~', "move", format!("{count} from {from} to {}: {}{begun}", name(to), runs(slots)))
         }
         Step::Open { slot, at, from: Some(_) } => {
@@ -190,7 +201,7 @@ fn entry(plan: &Plan<'_>, step: &Step) -> StepEntry {
         }
         Step::Gather { slot, from, to, keys, duplicates } => {
             let but = if *duplicates == Duplicates::IsDropped {
-                "; what is there already is dropped here"
+                "; duplicates are deleted from the source"
             } else {
                 ""
             };

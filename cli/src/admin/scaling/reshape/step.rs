@@ -111,7 +111,7 @@ impl Step {
                 Some(row) if topology.runs_of(*shard).is_empty() => {
                     out(view, row.replicas.first().copied().unwrap_or(row.primary))?
                 }
-                Some(row) => return Err(format!("shard {} has got slots meanwhile", row.number)),
+                Some(row) => return Err(format!("shard {} was given slots meanwhile", row.number)),
                 None => Next::Done,
             },
             Self::Move { from, to, slots } => moved(view, *from, shard_row(view, *to)?, slots)?,
@@ -150,7 +150,7 @@ fn node_row(view: &View, node: NodeId) -> Result<&NodeRow, String> {
 }
 
 fn shard_row(view: &View, shard: ShardId) -> Result<&ShardRow, String> {
-    view.topology.shards.get(&shard).ok_or_else(|| "the shard has ended meanwhile".to_owned())
+    view.topology.shards.get(&shard).ok_or_else(|| "the shard was removed meanwhile".to_owned())
 }
 
 /// Whether a node runs, as far as the meta group hears.
@@ -158,7 +158,7 @@ pub(super) fn lives(view: &View, node: NodeId) -> bool {
     view.topology.nodes.get(&node).is_some_and(|row| !row.dead) && view.silent_for(node).is_none()
 }
 
-/// Whether the life that leads a shard still runs: the next one would be empty.
+/// Whether the incarnation that leads a shard still runs: the next one would be empty.
 pub(super) fn is_led(view: &View, shard: &ShardRow) -> bool {
     let same =
         view.topology.nodes.get(&shard.primary).is_some_and(|row| row.incarnation == shard.incarnation);
@@ -174,7 +174,7 @@ pub(super) fn is_given_up(view: &View, shard: &ShardRow) -> bool {
     health::has_no_copy(view, shard)
 }
 
-/// Whether a primary is the same in two views, in the same life and epoch: then what it said between them is true of its shard.
+/// Whether a primary is the same in two views, in the same incarnation and epoch: then what it said between them is true of its shard.
 pub(super) fn has_stayed(before: &View, after: &View, primary: NodeId) -> bool {
     let term = |view: &View| {
         let life = view.topology.nodes.get(&primary).map(|row| (row.incarnation, row.dead));
@@ -185,7 +185,7 @@ pub(super) fn has_stayed(before: &View, after: &View, primary: NodeId) -> bool {
 
 fn until_served(view: &View, shard: &ShardRow) -> Option<Next> {
     let served = is_led(view, shard) && view.holds_lease(shard.primary);
-    (!served).then(|| Next::Await(format!("nobody serves shard {} at the moment", shard.number)))
+    (!served).then(|| Next::Await(format!("shard {} is not being served", shard.number)))
 }
 
 /// A copy is given up only while its shard is served: else it may be the last one. The only complete replica also waits for
@@ -204,7 +204,7 @@ fn until_spare(view: &View, node: &NodeRow) -> Option<Next> {
 
 fn until_in_sync(view: &View, node: &NodeRow) -> Option<Next> {
     let whole = view.is_whole(node) && view.reports.contains_key(&node.id);
-    (!whole).then(|| Next::Await(format!("{} is being copied to", view.address(node.id))))
+    (!whole).then(|| Next::Await(format!("{} is syncing", view.address(node.id))))
 }
 
 fn follow(view: &View, node: &NodeRow, shard: ShardId) -> Next {
@@ -222,7 +222,7 @@ fn lead(view: &View, node: &NodeRow, shard: &ShardRow) -> Next {
         return until_served(view, shard).unwrap_or(Next::Done);
     }
     if shard.phase.planned().is_some() {
-        return Next::Await(format!("shard {} is being handed over", shard.number));
+        return Next::Await(format!("shard {} is failing over", shard.number));
     }
     let failover = v1::FailoverVerb { shard: wire(shard.id.0), candidate: Some(wire(node.id.0)), kind: 0 };
     until_served(view, shard).or(until_in_sync(view, node)).unwrap_or(Next::Ask(Verb::Failover(failover)))
@@ -275,7 +275,7 @@ fn gather(view: &View, slot: Slot, [from, to]: [ShardId; 2], duplicates: Duplica
         Some(Mark::Importing { .. }) | None => owner,
     };
     if goal != Some(to) || (owner == Some(from)) != (duplicates == Duplicates::Replaces) {
-        return Err(format!("slot {slot} has changed hands, or was opened or closed, meanwhile"));
+        return Err(format!("slot {slot} has changed its owner, or was opened or closed, meanwhile"));
     }
     let (from, to) = (shard_row(view, from)?, shard_row(view, to)?);
     let send = Next::Send { slot, from: from.primary, to: to.primary, duplicates };
@@ -284,7 +284,7 @@ fn gather(view: &View, slot: Slot, [from, to]: [ShardId; 2], duplicates: Duplica
 
 /// As CLUSTER FORGET does it, which is said to somebody who lives.
 fn out(view: &View, node: NodeId) -> Result<Next, String> {
-    let living = view.topology.nodes.values().find(|row| !row.dead).ok_or("no data node runs")?;
+    let living = view.topology.nodes.values().find(|row| !row.dead).ok_or("no data node is running")?;
     Ok(Next::Ask(asked(living.id, Ask::Forget(wire(node.0)))))
 }
 
@@ -303,7 +303,7 @@ fn moved(view: &View, from: Option<ShardId>, to: &ShardRow, slots: &BTreeSet<Slo
         return Ok(Next::Turn);
     }
     if let Some(slot) = left.iter().find(|slot| topology.owner(**slot) != from) {
-        return Err(format!("slot {slot} has changed hands meanwhile"));
+        return Err(format!("slot {slot} has changed its owner meanwhile"));
     }
     let slots = SlotRange::of(&left);
     let Some(source) = from else {

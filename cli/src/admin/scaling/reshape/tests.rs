@@ -1,4 +1,4 @@
-//! The plans of the four verbs, as they are shown, on clusters that exist on paper.
+//! The plans of the four subcommands, as they are shown, on clusters that exist on paper.
 
 use super::plan::{Loads, Plan};
 use super::show::PlanReport;
@@ -62,10 +62,11 @@ fn applied(view: &View, file: &str) -> Vec<String> {
 #[test]
 fn a_primary_hands_over_before_it_leaves_and_the_last_of_a_shard_give_their_slots_away() {
     let view = cluster();
-    assert_eq!(removed(&view, &[1]), ["h:2 takes shard 1 over", "h:1 leaves shard 1"]);
-    let emptied = ["8192 slots from shard 1 to shard 2: 0-8191", "shard 1 ends, and is left by h:1 h:2"];
+    assert_eq!(removed(&view, &[1]), ["h:2 becomes the primary of shard 1", "h:1 leaves shard 1"]);
+    let emptied =
+        ["8192 slots from shard 1 to shard 2: 0-8191", "shard 1 is removed, and h:1 h:2 become unassigned"];
     assert_eq!(removed(&view, &[1, 2]), emptied);
-    assert!(removed(&view, &[1, 2, 3, 4])[0].starts_with("no shard that serves"));
+    assert!(removed(&view, &[1, 2, 3, 4])[0].starts_with("no serving shard"));
     assert!(removed(&view, &[5]).is_empty());
 }
 
@@ -74,7 +75,7 @@ fn what_may_be_the_last_copy_stays_also_if_the_primary_dies_after_the_course_was
     let mut view = cluster();
     node(&mut view, id(1)).dead = true;
     for ports in [&[1][..], &[2], &[1, 2]] {
-        assert!(removed(&view, ports)[0].starts_with("nobody serves shard 1"));
+        assert!(removed(&view, ports)[0].starts_with("shard 1 is not being served"));
     }
     for step in [Step::Leave { node: id(2) }, Step::Follow { node: id(2), shard: shard(2) }] {
         assert!(matches!(step.next(&view), Ok(Next::Await(_))));
@@ -90,7 +91,7 @@ fn slots_that_are_on_their_way_are_waited_for_and_not_planned_again() {
     view.topology.set(Row::Migration(Migration { id, target: Some(shard(2)), slots, way: Way::Copied }));
     let plan = rebalance::plan(&view, &[("h:4".into(), 3000)], Loads::default(), 2.0).expect("a plan");
     assert!(matches!(plan.steps[0].next(&view), Ok(Next::Await(_))));
-    assert_eq!(said(Ok(plan)), ["4096 slots from shard 1 to shard 2: 0-4095 (under way)"]);
+    assert_eq!(said(Ok(plan)), ["4096 slots from shard 1 to shard 2: 0-4095 (in progress)"]);
 }
 
 #[test]
@@ -105,7 +106,7 @@ fn a_move_by_hand_that_never_began_is_taken_back_and_a_slot_goes_to_most_of_its_
     let mut found: repair::Found = [1, 6, 8].map(|number| (slot(number), [].into())).into();
     found.insert(slot(7), [(shard(1), 1), (shard(2), 5)].into());
     let steps = [
-        "3 slots from nobody to shard 2: 6-8",
+        "3 slots from no shard to shard 2: 6-8",
         "slot 1 is closed at shard 1",
         "slot 7 is opened at shard 1",
         "1 key of slot 7 from shard 1 to shard 2",
@@ -133,7 +134,8 @@ fn a_node_is_replaced_when_it_was_given_up_and_not_before() {
     node(&mut view, id(2)).dead = true;
     assert!(repaired(&view).is_empty());
     view.topology.drained.insert(id(2));
-    let steps = ["h:5 holds a copy of shard 1", "h:2 leaves shard 1", "h:2, which has ended, is forgotten"];
+    let steps =
+        ["h:5 becomes a replica of shard 1", "h:2 leaves shard 1", "h:2 has exited, and is forgotten"];
     assert_eq!(repaired(&view), steps);
     node(&mut view, id(1)).dead = true;
     assert!(repaired(&view).is_empty());
@@ -141,7 +143,7 @@ fn a_node_is_replaced_when_it_was_given_up_and_not_before() {
     view.topology.drained.insert(id(1));
     assert_eq!(
         repaired(&view)[..2],
-        ["h:6 takes shard 1 over, empty: its keys were declared lost", steps[0]]
+        ["h:6 becomes the primary of shard 1, empty: its keys were declared lost", steps[0]]
     );
 }
 
@@ -160,11 +162,11 @@ fn the_file_of_a_cluster_changes_nothing_in_it() {
 #[test]
 fn copies_are_made_before_others_are_given_up() {
     let steps = [
-        "h:5 holds a copy of shard 1",
-        "h:2 takes shard 1 over",
+        "h:5 becomes a replica of shard 1",
+        "h:2 becomes the primary of shard 1",
         "8192 slots from shard 2 to shard 1: 8192-16383",
-        "shard 2 ends, and is left by h:3 h:4",
-        "h:4 holds a copy of shard 1 instead of shard 2",
+        "shard 2 is removed, and h:3 h:4 become unassigned",
+        "h:4 becomes a replica of shard 1 instead of shard 2",
         "h:1 leaves shard 1",
     ];
     assert_eq!(applied(&cluster(), "[[shard]]\nnodes = ['h:5', 'h:2', 'h:4']"), steps);
@@ -180,9 +182,9 @@ fn a_file_that_is_not_understood_in_every_word_is_refused() {
         ("[[shard]]", "must be a list"),
         ("[[shard]]\nnodes = ['h:9']", "no node 'h:9'"),
         ("[[shard]]\nnodes = ['h:1', ':1']", "named twice"),
-        ("[[shard]]\nnodes = ['h:1']\nreplicas = 1", "'replicas' is none of"),
-        ("[[shard]]\nnodes = ['h:1']\nprimary = 'h:2'", "none of its `nodes`"),
-        ("[[shard]]\nnodes = ['h:1']\nweight = nan", "no weight"),
+        ("[[shard]]\nnodes = ['h:1']\nreplicas = 1", "'replicas' is not one of"),
+        ("[[shard]]\nnodes = ['h:1']\nprimary = 'h:2'", "not one of its `nodes`"),
+        ("[[shard]]\nnodes = ['h:1']\nweight = nan", "not a weight"),
         ("[[shard]]\nnodes = ['h:1']\nslots = '1-16383'", "given to no shard"),
     ] {
         let told = declared::read(file, &cluster()).expect_err(file);
@@ -238,8 +240,8 @@ fn a_value_that_is_raised_and_copies_on_one_machine_are_warned_of() {
     let file = declared::write(&view).replace("[settings]", "[settings]\ncluster-node-timeout = 10");
     let declared = declared::read(&file, &view).expect("a file");
     let notes = [
-        "10 is too little for cluster-node-timeout: it is raised to 3000",
-        "h:1 and h:2 are on one machine: its loss takes every copy of their shard",
+        "10 is below the minimum of cluster-node-timeout: it is raised to 3000",
+        "h:1 and h:2 are on one host: losing it loses every copy of their shard",
     ];
     assert_eq!(apply::plan(&view, &declared, || shard(3)).expect("a plan").notes, notes);
 }

@@ -30,7 +30,7 @@ const NAMED_MAX: usize = 8;
 /// A block ends with the frame that takes it beyond this.
 const BLOCK_BYTES: usize = 4 << 20;
 
-/// The folder of the backup of that time. One that an earlier try has made is taken: the logs may be gone by now.
+/// The directory of the backup of that time. One that an earlier try has made is taken: the logs may be gone by now.
 pub(super) async fn backup(
     args: &RestoreArgs,
     until: UnixMs,
@@ -73,24 +73,26 @@ impl<'a> Making<'a> {
     fn obstacle(&self) -> Option<String> {
         let (base, topology) = (self.base, &self.view.topology);
         if base.keys().is_none() || base.until.is_some() {
-            return Some(
-                "--until begins with a backup that `backup create` has taken of a running cluster's keys"
-                    .to_owned(),
-            );
+            return Some("--until needs a backup with keys that `capstan backup create` made".to_owned());
         }
         if base.group != topology.group.map(|group| group.to_string()) {
-            return Some("the backup is of another meta group, and only its nodes have the log".to_owned());
+            return Some(
+                "the backup is of another meta group, and only that group's nodes have the WAL".to_owned(),
+            );
         }
         if self.until < self.taken() {
-            return Some(format!("the backup is of {}: take an earlier one", base.taken));
+            return Some(format!(
+                "the backup was taken at {}, after that time: use an earlier one",
+                base.taken
+            ));
         }
         let slots = self.slots_of_base();
         if let Some(slot) = Slot::all().find(|slot| topology.owner(*slot).is_some() && !slots.contains(slot))
         {
-            return Some(format!("slot {slot} had no owner at the backup, and no log tells what it held"));
+            return Some(format!("slot {slot} had no owner at the backup, and no WAL records what it held"));
         }
         (topology.setting_number(LOG_RETENTION) == 0)
-            .then(|| format!("no log is kept ({LOG_RETENTION} is 0): restore without --until"))
+            .then(|| format!("no WAL is retained ({LOG_RETENTION} is 0): restore without --until"))
     }
 
     async fn make(&self, into: &Path) -> Result<(), Ended> {
@@ -140,15 +142,14 @@ impl<'a> Making<'a> {
         if let Some((_, Data { position, .. })) = log.file {
             let cut =
                 position.split_once(':').and_then(|(_, batch)| log.lineage.position(batch.parse().ok()?));
-            let other =
-                "its log does not go on from the backup: it has lost data since, or had too many failovers";
+            let other = "its WAL does not continue from the backup: it has lost data since, or had too many failovers";
             log.from =
                 cut.filter(|cut| cut.to_string() == *position).ok_or_else(|| Ended::refused(other))?.batch.0;
             log.timeline = Timeline::new(self.until, log.from, BTreeSet::new());
         }
         let (mut fetch, mut batch) = (Fetch::new(self.ask, self.view, log.shard, &log.lineage), log.from);
         let taken = self.taken().0;
-        let mut meter = Meter::new("of a log read", self.until.0.saturating_sub(taken), self.ask.json);
+        let mut meter = Meter::new("of a WAL read", self.until.0.saturating_sub(taken), self.ask.json);
         while !log.timeline.is_over {
             match fetch.behind(batch).await {
                 Ok(frames) => {
@@ -172,7 +173,7 @@ impl<'a> Making<'a> {
         log.timeline
             .reaches()
             .then_some(())
-            .ok_or_else(|| Ended::refused("it did not serve then, kept no log, or its clock has jumped"))
+            .ok_or_else(|| Ended::refused("it did not serve then, kept no WAL, or its clock has jumped"))
     }
 
     async fn lineage(&self, shard: &ShardRow) -> Result<Lineage, Ended> {
@@ -209,18 +210,18 @@ impl<'a> Making<'a> {
             named.extend((lacking.len() > NAMED_MAX).then(|| "and more".to_owned()));
             let why = match troubles.is_empty() {
                 true => {
-                    "they were open or changing hands, their shard is gone, or so is the log of their arrival"
+                    "they were open or being migrated, their shard is gone, or the WAL of their migration is gone"
                         .to_owned()
                 }
                 false => troubles.join("; "),
             };
             let instead = match timeline::latest(&timelines, &needed).filter(|time| *time >= self.taken()) {
                 Some(time) => {
-                    format!("The latest before it that can be had is --until {}", output::time(time.0))
+                    format!("The latest earlier time that can be restored is --until {}", output::time(time.0))
                 }
-                None => format!("Only the backup itself can be had, of {}", self.base.taken),
+                None => format!("Only the backup itself can be restored, taken at {}", self.base.taken),
             };
-            Ended::refused(format!("no log gives slots {} at that time ({why}). {instead}", named.join(" ")))
+            Ended::refused(format!("no WAL covers slots {} at that time ({why}). {instead}", named.join(" ")))
         })
     }
 
@@ -244,7 +245,7 @@ impl<'a> Making<'a> {
         }
         let (mut batch, last) = (log.from, log.timeline.stamp.position.batch.0);
         let mut fetch = Fetch::new(self.ask, self.view, log.shard, &log.lineage);
-        let mut meter = Meter::new("of a log copied", last.saturating_sub(batch), self.ask.json);
+        let mut meter = Meter::new("of a WAL copied", last.saturating_sub(batch), self.ask.json);
         while batch < last {
             let frames = fetch.behind(batch).await.map_err(|_| missing(&fetch, batch))?;
             for frame in frames.iter().take_while(|frame| frame.number() <= last) {
@@ -268,6 +269,6 @@ impl<'a> Making<'a> {
 
 fn missing(fetch: &Fetch<'_>, batch: u64) -> Ended {
     let unasked =
-        String::from_iter(fetch.failures.iter().map(|why| format!("; ask again when this is mended: {why}")));
-    Ended::refused(format!("no node has the log behind batch {batch}{unasked}"))
+        String::from_iter(fetch.failures.iter().map(|why| format!("; try again when this is fixed: {why}")));
+    Ended::refused(format!("no node has the WAL after batch {batch}{unasked}"))
 }
