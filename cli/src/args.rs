@@ -5,6 +5,7 @@
 
 pub(crate) mod common;
 mod help;
+mod host;
 mod keepers;
 pub(crate) mod maintenance;
 pub(crate) mod monitoring;
@@ -13,6 +14,7 @@ pub(crate) mod recovery;
 pub(crate) mod scaling;
 mod servers;
 
+pub(crate) use host::Host;
 pub(crate) use keepers::{DevArgs, MachineArgs};
 pub(crate) use servers::{MetaArgs, MetaServer, NodeArgs};
 

@@ -1,6 +1,6 @@
 //! Arguments of `dev` and `machine`, which run several servers under one process.
 
-use crate::machine::Host;
+use super::host::Host;
 use clap::Args;
 use std::path::PathBuf;
 

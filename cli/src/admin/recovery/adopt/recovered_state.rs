@@ -207,7 +207,7 @@ mod tests {
     }
 
     fn survey(second: Account) -> Survey {
-        let mut survey = Survey::new(GroupId([2; 16]), scene::well().topology);
+        let mut survey = Survey::new(GroupId([2; 16]), fixtures::well().topology);
         survey.accounts.extend([(PRIMARY, account(SHARD, 1, b"a")), (REPLICA, second)]);
         survey
     }

@@ -18,26 +18,26 @@ pub(crate) enum Host {
 
 impl Host {
     /// `HOST:PORT`.
-    pub(super) fn at(&self, port: u16) -> String {
+    pub(crate) fn at(&self, port: u16) -> String {
         match self {
             Self::Ip(ip) => SocketAddr::new(*ip, port).to_string(),
             Self::Name(name) => format!("{name}:{port}"),
         }
     }
 
-    pub(super) fn is_loopback(&self) -> bool {
+    pub(crate) fn is_loopback(&self) -> bool {
         match self {
             Self::Ip(ip) => ip.is_loopback(),
             Self::Name(name) => name == "localhost",
         }
     }
 
-    pub(super) fn is_wildcard(&self) -> bool {
+    pub(crate) fn is_wildcard(&self) -> bool {
         matches!(self, Self::Ip(ip) if ip.is_unspecified())
     }
 
     /// Whether a node with these addresses announces this host.
-    pub(super) fn is_in(&self, addresses: &Addresses) -> bool {
+    pub(crate) fn is_in(&self, addresses: &Addresses) -> bool {
         match self {
             Self::Ip(ip) => addresses.ip.parse() == Ok(*ip),
             Self::Name(name) => addresses.hostname == *name,
