@@ -69,6 +69,7 @@ fn help_and_version_end_with_0() {
         help.contains("--maxmemory") && help.contains("--cluster-node-timeout"),
         "settings are flags: {help}"
     );
+    assert!(help.contains("--hold-limit <MILLISECONDS>") && help.contains("<everysec|always|no>"), "{help}");
     assert!(help.contains("Examples:\n  capstan node "), "{help}");
     let help = String::from_utf8_lossy(&capstan(&["--help"]).stdout).into_owned();
     assert!(help.contains("\nMonitoring:\n  status ") && help.matches("\nShell:").count() == 1, "{help}");

@@ -138,6 +138,7 @@ pub(crate) fn in_words(view: &View, text: &str) -> String {
             }
             (true, TOKEN_DIGITS) if said.ends_with('/') => drop(said.pop()),
             (true, TOKEN_DIGITS) => said.push_str(&short(word)),
+            // The history stores the older term.
             (_, _)
                 if word == "life"
                     && before.trim().is_empty()
@@ -148,17 +149,8 @@ pub(crate) fn in_words(view: &View, text: &str) -> String {
             (_, _) => said.push_str(word),
         }
     }
-    OLD_TERMS.iter().fold(said + rest, |said, (old, new)| said.replace(old, new))
+    said + rest
 }
-
-/// The history keeps its texts as they were written, also by earlier releases.
-const OLD_TERMS: [(&str, &str); 5] = [
-    ("its end was proved", "its exit was confirmed"),
-    ("witness: its end is on record", "confirmed by: the exit report"),
-    ("witness: ", "confirmed by: "),
-    ("the primary had come to", "the primary had last reported"),
-    ("no whole replica lives", "no synced replica is running"),
-];
 
 /// What people call the shard or the node with this id.
 fn name(view: &View, id: &str) -> String {

@@ -63,7 +63,7 @@ fn an_orphaned_primary_gets_a_replica_and_the_cluster_shows_how_it_was_before() 
         shows_no_long_id(&servers, verb);
     }
     for (then, code, says) in
-        [("1", 1, "oldest version"), ("99999", 1, "only come to"), ("soon", 2, "no version")]
+        [("1", 1, "oldest version"), ("99999", 1, "only reached"), ("soon", 2, "or a version such as")]
     {
         let (ended, _, err) = servers.verb(&["topology", "--at", then]);
         assert!(ended == code && err.contains(says), "{then}: {err}");

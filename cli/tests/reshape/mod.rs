@@ -159,7 +159,7 @@ fn is_repaired(servers: &Servers, [a, b]: [&str; 2]) {
     let plan = servers.json(&["repair", "--dry-run"]);
     assert_eq!(kinds(&plan), ["move", "gather", "own", "gather", "close", "follow"]);
     let (code, _, why) = servers.verb(&["repair", "--yes"]);
-    assert!(code == 1 && why.contains("step 4/6") && why.contains("\"{c}both\" is at both"), "{why}");
+    assert!(code == 1 && why.contains("step 4/6") && why.contains("\"{c}both\" is on both"), "{why}");
     assert_eq!(kinds(&as_it_said(servers, &["repair", "--drop-duplicates"])), ["gather", "close", "follow"]);
     let owners = owners(servers);
     assert_eq!([half, astray, given_up].map(|slot| owners[slot.index()]), [2, 1, 1].map(Some));

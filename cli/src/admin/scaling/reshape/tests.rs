@@ -71,7 +71,7 @@ fn a_primary_hands_over_before_it_leaves_and_the_last_of_a_shard_give_their_slot
 }
 
 #[test]
-fn what_may_be_the_last_copy_stays_also_if_the_primary_dies_after_the_course_was_shown() {
+fn what_may_be_the_last_copy_stays_also_if_the_primary_dies_after_the_plan_was_shown() {
     let mut view = cluster();
     node(&mut view, id(1)).dead = true;
     for ports in [&[1][..], &[2], &[1, 2]] {
@@ -116,7 +116,7 @@ fn a_move_by_hand_that_never_began_is_taken_back_and_a_slot_goes_to_most_of_its_
 }
 
 #[test]
-fn no_key_is_dropped_at_a_shard_that_has_become_its_owner_since_the_course_was_shown() {
+fn no_key_is_dropped_at_a_shard_that_has_become_its_owner_since_the_plan_was_shown() {
     let step = Step::Gather {
         slot: slot(1),
         from: shard(1),
