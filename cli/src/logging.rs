@@ -6,7 +6,7 @@
 mod lines;
 mod repeats;
 
-use crate::args::{Cli, LogFormat, Verb};
+use crate::args::{Cli, LogFormat};
 use crate::output;
 use capstan_node::config::{Config, Key};
 use capstan_node::core::NodeCore;
@@ -44,29 +44,7 @@ static CONTROLS: OnceLock<Controls> = OnceLock::new();
 
 /// Starts logging and makes every panic that is not contained end the process.
 pub(crate) fn start(cli: &Cli) {
-    let serves = match &cli.verb {
-        Verb::Node(_) | Verb::Dev(_) | Verb::Machine(_) => true,
-        Verb::Meta(meta) => meta.verb.is_none(),
-        Verb::Status(_)
-        | Verb::Nodes(_)
-        | Verb::Shards(_)
-        | Verb::Slots(_)
-        | Verb::History(_)
-        | Verb::Settings(_)
-        | Verb::Join(_)
-        | Verb::AddSlots(_)
-        | Verb::Failover(_)
-        | Verb::Drain(_)
-        | Verb::Lost(_)
-        | Verb::MoveSlots(_)
-        | Verb::Migrations(_)
-        | Verb::Outcome(_)
-        | Verb::Operator(_)
-        | Verb::Completion(_)
-        | Verb::Inspect(_)
-        | Verb::Aside(_)
-        | Verb::Man(_) => false,
-    };
+    let serves = cli.command.is_server();
     let default = if serves { SERVER_FILTER } else { ADMIN_FILTER };
     let mut directives = cli.log.clone().unwrap_or_default();
     if let Err(why) = EnvFilter::try_new(format!("{default},{directives}")) {

@@ -6,21 +6,22 @@
 
 mod admin;
 mod args;
-mod aside;
 mod dev;
-mod inspect;
 mod keeper;
 mod logging;
 mod machine;
 mod manual;
 mod notify;
 mod output;
+mod progress;
 mod secret;
 mod servers;
 mod stops;
 mod supervisor;
+mod time;
 
-use args::Verb;
+use args::maintenance::MaintenanceCommand;
+use args::{AdminCommand, Command};
 use output::Ended;
 use std::process::ExitCode;
 use supervisor::Announce;
@@ -32,8 +33,8 @@ fn main() -> ExitCode {
     let (cli, settings) = args::read();
     logging::start(&cli);
     let ended = match cli.die_with.map(servers::die_with) {
-        None => run(cli.verb, settings, Announce::Nothing),
-        Some(Ok(())) => run(cli.verb, settings, Announce::Workers),
+        None => run(cli.command, settings, Announce::Nothing),
+        Some(Ok(())) => run(cli.command, settings, Announce::Workers),
         Some(Err(ended)) => ended,
     };
     let ended = match ended {
@@ -52,33 +53,17 @@ fn main() -> ExitCode {
     code
 }
 
-fn run(verb: Verb, settings: args::Settings, announce: Announce) -> Ended {
-    match verb {
-        Verb::Node(args) => servers::node(args, settings, announce),
-        Verb::Meta(args) => match args.verb {
-            Some(verb) => admin::run(admin::Verb::Members(verb)),
+fn run(command: Command, settings: args::Settings, announce: Announce) -> Ended {
+    match command {
+        Command::Node(args) => servers::node(args, settings, announce),
+        Command::Meta(args) => match args.command {
+            Some(command) => admin::run(AdminCommand::Maintenance(MaintenanceCommand::Meta(command))),
             None => servers::meta(args.server, announce),
         },
-        Verb::Dev(args) => dev::run(args),
-        Verb::Machine(args) => machine::run(args, settings),
-        Verb::Status(args) => admin::run(admin::Verb::Status(args)),
-        Verb::Nodes(args) => admin::run(admin::Verb::Nodes(args)),
-        Verb::Shards(args) => admin::run(admin::Verb::Shards(args)),
-        Verb::Slots(args) => admin::run(admin::Verb::Slots(args)),
-        Verb::History(args) => admin::run(admin::Verb::History(args)),
-        Verb::Settings(args) => admin::run(admin::Verb::Settings(args)),
-        Verb::Join(args) => admin::run(admin::Verb::Join(args)),
-        Verb::AddSlots(args) => admin::run(admin::Verb::AddSlots(args)),
-        Verb::MoveSlots(args) => admin::run(admin::Verb::MoveSlots(args)),
-        Verb::Migrations(args) => admin::run(admin::Verb::Migrations(args)),
-        Verb::Failover(args) => admin::run(admin::Verb::Failover(args)),
-        Verb::Drain(args) => admin::run(admin::Verb::Drain(args)),
-        Verb::Lost(args) => admin::run(admin::Verb::Lost(args)),
-        Verb::Outcome(args) => admin::run(admin::Verb::Outcome(args)),
-        Verb::Operator(verb) => admin::run(admin::Verb::Operator(verb)),
-        Verb::Inspect(args) => inspect::run(args),
-        Verb::Aside(args) => aside::run(args),
-        Verb::Completion(args) => manual::completion(args.shell),
-        Verb::Man(args) => manual::pages(&args.dir),
+        Command::Dev(args) => dev::run(args),
+        Command::Machine(args) => machine::run(args, settings),
+        Command::Admin(command) => admin::run(command),
+        Command::Completion { shell } => manual::completion(shell),
+        Command::Man { dir } => manual::pages(&dir),
     }
 }

@@ -2,29 +2,8 @@
 
 use crate::args;
 use crate::output::{self, Ended};
-use capstan_proto::level::Level;
 use clap_complete::Shell;
-use std::path::{Path, PathBuf};
-use std::sync::LazyLock;
-
-#[derive(clap::Args)]
-pub(crate) struct CompletionArgs {
-    /// Which shell
-    pub(crate) shell: Shell,
-}
-
-#[derive(clap::Args)]
-pub(crate) struct ManArgs {
-    /// The directory; created if it does not exist
-    pub(crate) dir: PathBuf,
-}
-
-/// What `--version` prints after the program's name. Scripts read the first line, so it has the version alone.
-pub(crate) fn long_version() -> &'static str {
-    static TEXT: LazyLock<String> =
-        LazyLock::new(|| format!("{}\nfeature level {}", env!("CARGO_PKG_VERSION"), Level::NEWEST));
-    &TEXT
-}
+use std::path::Path;
 
 /// Writes the completion for a shell to standard output.
 pub(crate) fn completion(shell: Shell) -> Ended {

@@ -67,7 +67,7 @@ fn a_change_is_done_once_refused_or_unknown_and_says_which() {
 
     let (code, _, err) = dev.admin.run(&["outcome", "ffffffffffffffffffffffffffffffff"]);
     assert_eq!(code, 3, "{err}");
-    assert!(err.contains("not committed so far"), "{err}");
+    assert!(err.contains("not committed yet"), "{err}");
     for refused in [
         &["settings", "set", "no-such-setting", "1"][..],
         &["settings", "set", "cluster-node-timeout", "soon"],

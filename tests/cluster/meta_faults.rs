@@ -33,7 +33,7 @@ impl Unknown {
     fn resolve(&mut self, operator: &Operator, command: &Sent) -> Ended {
         match operator.outcome(&command.request) {
             Ended::Unknown(why) => {
-                assert!(why.contains("not committed so far"), "there is a quorum: {why}");
+                assert!(why.contains("not committed yet"), "there is a quorum: {why}");
                 self.sent_again += 1;
                 operator.set(&command.value, &command.request)
             }

@@ -236,7 +236,7 @@ async fn both_machines_lose_power_only_the_primarys_comes_back_and_an_operator_f
     let history = metas.history().await;
     assert!(history.iter().any(|event| event.what.contains("data lost")), "{history:#?}");
     let (_, said) = verb(&["status"]);
-    assert!(said.contains("every replica is lost for good"), "{said}");
+    assert!(said.contains("every replica is lost permanently"), "{said}");
     back.stop().await;
 }
 

@@ -74,7 +74,7 @@ fn both_disks_are(disks: Disks, how: &str) {
         cluster.wait("clients are sent there", || write_gets(first, "-MOVED"));
         times_out(first, 500);
         for verb in [&["status"][..], &["why", "1"], &["why", &format!(":{first}")]] {
-            says(cluster, verb, &format!("node 127.0.0.1:{first}: its disk takes no writes"));
+            says(cluster, verb, &format!("node 127.0.0.1:{first}: its disk refuses writes"));
         }
         load.wait_for(200);
 

@@ -118,7 +118,7 @@ fn a_restarted_replica_leads_once_its_primary_is_declared_lost() {
     cluster.wait("its end is on record", || cluster.node(shard.primary).dead);
     cluster.start_again(replica);
     cluster
-        .wait("status says what to do", || cluster.printed(&["status"]).contains("its disk may have more"));
+        .wait("status says what to do", || cluster.printed(&["status"]).contains("disk may have newer data"));
     cluster.done(&["lost", &primary]);
     cluster.wait_for_another_primary(&shard);
     assert_eq!(ask(replica, "DBSIZE"), format!(":{OLD_KEYS}"));

@@ -20,7 +20,6 @@ use form::Step;
 use layout::{Layout, Wish};
 use std::io;
 use std::net::{IpAddr, Ipv4Addr};
-use std::path::Path;
 use std::time::Duration;
 
 /// Where every server listens.
@@ -33,11 +32,6 @@ const LOOK_EVERY: Duration = Duration::from_millis(50);
 const SLOW_AFTER: Duration = Duration::from_secs(10);
 /// How often the same request may be refused before the start fails.
 const REFUSALS_MAX: u32 = 20;
-
-/// The meta servers of the dev cluster in a folder, if one was ever started there.
-pub(crate) fn meta_addresses(dir: &Path) -> Option<Vec<String>> {
-    Layout::load(dir).ok().flatten().map(|layout| layout.meta_addresses())
-}
 
 /// Runs the cluster until it is told to stop.
 pub(crate) fn run(args: DevArgs) -> Ended {

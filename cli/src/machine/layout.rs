@@ -3,11 +3,11 @@
 //! Everything follows from the list, in whichever order it was written, so the machines agree without a word to each other.
 //! The shards are those that `capstan create` makes of the same nodes: each machine leads one, and has the copy of another.
 
-use super::host::Host;
 use crate::admin::formation::{Formation, Refusal};
 use crate::admin::plan::Step;
 use crate::admin::view::View;
-use crate::args::operator::WithKeys;
+use crate::args::Host;
+use crate::args::common::WithKeys;
 use crate::keeper::META_OFFSET;
 use capstan_proto::ids::ShardId;
 use capstan_proto::topology::NodeRow;

@@ -4,17 +4,14 @@
 //! [`own`] finds this machine in the list, [`layout`] says what runs where and what comes next, [`crate::keeper`] keeps the processes. A cluster is formed once: what
 //! its operators make of it later is never undone by a start.
 
-mod host;
 mod layout;
 mod own;
 
-pub(crate) use host::Host;
-
+use crate::admin::change;
 use crate::admin::client::Client;
 use crate::admin::plan::Step;
 use crate::admin::view::View;
-use crate::admin::{change, create};
-use crate::args::{MachineArgs, Settings};
+use crate::args::{Host, MachineArgs, Settings};
 use crate::keeper::{Extent, Keeper, Kind, Server, ready};
 use crate::output::{self, Ended};
 use crate::secret;
@@ -196,7 +193,7 @@ impl Machine {
         })?;
         let formed = dir.join(FORMED);
         if !formed.exists() {
-            match if self.args.join { Step::Formed } else { self.layout.next(&view, create::draw) } {
+            match if self.args.join { Step::Formed } else { self.layout.next(&view, change::new_shard_id) } {
                 Step::Await(what) => return Err(what),
                 Step::Propose { verb, said } => {
                     change::ask(client, None, verb).await.map_err(|ended| ended.why().to_owned())?;

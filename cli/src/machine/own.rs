@@ -3,7 +3,7 @@
 //! A machine that is listed by name listens on all addresses: its name may resolve late, to its previous address, or, on the
 //! machine itself, to loopback.
 
-use super::host::Host;
+use crate::args::Host;
 use crate::output::{self, Ended};
 use capstan_proto::env::{Clock, RealClock};
 use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, TcpListener, ToSocketAddrs};

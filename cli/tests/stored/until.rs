@@ -98,7 +98,7 @@ fn a_time_is_restored_across_failovers_restarts_and_slots_that_move_and_then_ano
         assert_eq!(lengths(&servers), [length; 3], "at {time}");
     }
     kept(&servers, &second[1]).iter().for_each(|path| std::fs::remove_file(path).expect("a file"));
-    is_refused(&servers, &format!("{} --into {dir}/again", restore(&late)), "no node has the log");
+    is_refused(&servers, &format!("{} --into {dir}/again", restore(&late)), "no node has the WAL");
     assert_eq!(lengths(&servers), [":1"; 3]);
 
     run(&servers, "settings set log-retention 0");
