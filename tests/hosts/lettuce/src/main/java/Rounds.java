@@ -8,6 +8,7 @@ import io.lettuce.core.cluster.ClusterClientOptions;
 import io.lettuce.core.cluster.ClusterTopologyRefreshOptions;
 import io.lettuce.core.cluster.RedisClusterClient;
 import io.lettuce.core.cluster.api.sync.RedisAdvancedClusterCommands;
+import io.lettuce.core.cluster.models.partitions.RedisClusterNode.NodeFlag;
 import java.time.Duration;
 import java.util.Arrays;
 
@@ -36,7 +37,9 @@ public final class Rounds {
     // A dead host sends no reset, so no adaptive refresh is triggered.
     var refresh = ClusterTopologyRefreshOptions.builder().enablePeriodicRefresh(Duration.ofSeconds(2)).build();
     var socket = SocketOptions.builder().connectTimeout(TIMEOUT).build();
-    client.setOptions(ClusterClientOptions.builder().topologyRefreshOptions(refresh).socketOptions(socket).build());
+    var options = ClusterClientOptions.builder().topologyRefreshOptions(refresh).socketOptions(socket);
+    // By default Lettuce ignores the flag `fail`, and reads from a dead replica until TCP gives up on it.
+    client.setOptions(options.nodeFilter(node -> !node.is(NodeFlag.FAIL)).build());
     var connection = client.connect();
     connection.setReadFrom(ReadFrom.REPLICA_PREFERRED);
     while (true) {
