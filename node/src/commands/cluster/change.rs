@@ -10,7 +10,7 @@ use super::{epochs, members, slots};
 use crate::cluster::admin::{Done, Verb};
 use crate::cluster::gathering::Gathering;
 use crate::cluster::propose::Proposer;
-use crate::cluster::view::View;
+use crate::cluster::view::{Standing, View};
 use crate::commands::args::OwnedArgs;
 use crate::commands::lookup::Command;
 use crate::connection::session::{Answer, IfLeft, Later};
@@ -18,6 +18,11 @@ use crate::core::{Mode, NodeCore};
 use crate::resp::{Error, Reply, Resp};
 use capstan_proto::rpc::v1::asked::Ask;
 use std::sync::Arc;
+use std::time::Duration;
+
+/// A new node answers PING before it has registered. A change waits so long for that, and looks so often.
+const REGISTERED_WITHIN: Duration = Duration::from_secs(5);
+const LOOK_EVERY: Duration = Duration::from_millis(20);
 
 /// A verb, and what it is judged by.
 pub(super) struct Asked<'a> {
@@ -67,6 +72,13 @@ impl Asked<'_> {
 /// Any of these verbs, said by a client.
 pub(super) fn run(ctx: &mut Ctx<'_>, args: Args<'_>) -> Outcome {
     let Some((name, judge)) = verb(args) else { return Err(Error::Syntax) };
+    if is_registering(ctx.core)
+        && let Some(core) = ctx.core.me.upgrade()
+    {
+        let answer = once_registered(core, (name, judge), args.to_owned());
+        ctx.session.later = Some(Later::new(IfLeft::GoesOn, async move { answered(answer.await) }));
+        return Ok(());
+    }
     may_gather(ctx, args);
     let verbs = match judge(&Asked { core: ctx.core, view: &ctx.core.view_now(), args })? {
         Deed::Done(done) => {
@@ -76,11 +88,39 @@ pub(super) fn run(ctx: &mut Ctx<'_>, args: Args<'_>) -> Outcome {
         Deed::Ask(verbs) => verbs,
     };
     let admin = way_to_meta(ctx.core, name)?;
-    ctx.session.later = Some(Later::new(IfLeft::GoesOn, async move {
-        let done = ask_all(&admin, name, verbs).await;
-        Answer::without_data(done.map(|done| Some(format!("+{}\r\n", done.text()).into_bytes())))
-    }));
+    ctx.session.later =
+        Some(Later::new(IfLeft::GoesOn, async move { answered(ask_all(&admin, name, verbs).await) }));
     Ok(())
+}
+
+fn answered(done: Result<Done, Error>) -> Answer {
+    Answer::without_data(done.map(|done| Some(format!("+{}\r\n", done.text()).into_bytes())))
+}
+
+/// Whether this node is in no shard and has not heard from its meta group yet.
+fn is_registering(core: &NodeCore) -> bool {
+    let view = core.view_now();
+    view.standing() == Standing::Saved && view.shard().is_none()
+}
+
+/// `redis-cli --cluster create` ignores the error of an early ADDSLOTS, and would leave slots without an owner.
+async fn once_registered(
+    core: Arc<NodeCore>,
+    (name, judge): (&str, Judge),
+    args: OwnedArgs,
+) -> Result<Done, Error> {
+    let began = core.env.clock.boot();
+    while is_registering(&core) && core.env.clock.boot().since(began) < REGISTERED_WITHIN {
+        tokio::time::sleep(LOOK_EVERY).await;
+    }
+    let deed = judge(&Asked { core: &core, view: &core.view_now(), args: args.args() })?;
+    match deed {
+        Deed::Done(done) => Ok(done),
+        Deed::Ask(verbs) => {
+            let admin = way_to_meta(&core, name)?;
+            ask_all(&admin, name, verbs).await
+        }
+    }
 }
 
 pub(super) fn way_to_meta(core: &NodeCore, name: &str) -> Result<Arc<Proposer>, Error> {
