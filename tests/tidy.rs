@@ -20,8 +20,8 @@ const FILE_LINES: usize = 500;
 /// A function has fewer lines than this, its signature included.
 const FUNCTION_LINES: usize = 70;
 /// The one module that may contain `unsafe`, and the one crate root that can therefore only deny it.
-const UNSAFE_MODULE: &str = "node/src/store/raw";
-const UNSAFE_ROOT: &str = "node/src/lib.rs";
+const UNSAFE_MODULE: &str = "node/store/src/raw";
+const UNSAFE_ROOT: &str = "node/store/src/lib.rs";
 /// The only place that reads clocks and draws random numbers.
 const ENV: &str = "proto/src/env/";
 
@@ -184,15 +184,15 @@ fn unsafe_code_lives_in_one_module_and_every_other_crate_forbids_it() {
         if !may && lex::has_words(&source.code, &["unsafe"]) {
             breaches.push(format!("{}: unsafe outside {UNSAFE_MODULE}", source.path));
         }
-        let file = source.path.split_once('/').map_or("", |(_, rest)| rest);
-        let root = file == "src/lib.rs" || file == "src/main.rs" || file.starts_with("src/bin/");
+        let file = source.path.split_once("/src/").map_or("", |(_, rest)| rest);
+        let root = file == "lib.rs" || file == "main.rs" || file.starts_with("bin/");
         let lint =
             if source.path == UNSAFE_ROOT { "#![deny(unsafe_code)]" } else { "#![forbid(unsafe_code)]" };
         if root && !source.code.contains(lint) {
             breaches.push(format!("{}: a crate root without {lint}", source.path));
         }
         if !may && source.code.contains("allow(unsafe_code)") {
-            let raw_module = source.path == "node/src/store/mod.rs";
+            let raw_module = source.path == UNSAFE_ROOT;
             breaches.extend((!raw_module).then(|| format!("{}: allow(unsafe_code)", source.path)));
         }
     }
@@ -201,7 +201,7 @@ fn unsafe_code_lives_in_one_module_and_every_other_crate_forbids_it() {
 
 #[test]
 fn server_code_does_not_unwrap() {
-    let servers = ["proto/src/", "meta/src/", "node/src/", "cli/src/"];
+    let servers = ["proto/src/", "meta/src/", "node/", "cli/src/"];
     let breaches = sources()
         .into_iter()
         .filter(|s| servers.iter().any(|dir| s.path.starts_with(dir)))

@@ -1,5 +1,6 @@
 //! The data node: speaks RESP, keeps the data, serves under a lease.
-#![deny(unsafe_code)]
+#![forbid(unsafe_code)]
+
 /// The Redis that is right where versions differ, as INFO and HELLO announce it (DESIGN 13).
 pub const REDIS_VERSION: &str = "7.2.4";
 /// Our own version.
@@ -16,12 +17,11 @@ pub mod dispatch;
 pub(crate) mod files;
 pub mod info;
 pub mod inspect;
-pub mod key;
 pub mod log;
 pub(crate) mod migration;
-pub(crate) mod numbers;
 pub mod rdb;
 pub mod replication;
-pub mod resp;
 pub mod server;
-pub mod store;
+
+pub use capstan_node_resp::{self as resp, key, numbers};
+pub use capstan_node_store as store;

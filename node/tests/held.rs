@@ -3,7 +3,7 @@
 mod wire;
 
 use capstan_node::log::Wanted;
-use capstan_node::store::leavings::{Interest, Left};
+use capstan_node::store::deferred_cleanup::{Interest, Left};
 use capstan_node::store::{Busy, Change, Data, Effect, Lanes, Locked, Patience};
 use capstan_proto::env::{Boot, Clock, RealClock, UnixMs};
 use capstan_proto::ids::ShardEpoch;

@@ -5,9 +5,9 @@
 
 use crate::cluster::life::Life;
 use crate::core::NodeCore;
-use crate::log::frame::HEAD;
 use crate::log::{Frame, FrameError, Kind};
 use crate::store::effect::KeyChange;
+use crate::store::frame::HEAD;
 use crate::store::log::take_logged;
 use crate::store::{Change, Effect, codec as effects};
 use capstan_proto::codec;

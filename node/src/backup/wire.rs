@@ -3,9 +3,9 @@
 //! Behind the first message of the peer protocol all is blocks: length u64, CRC32C u32, bytes. A request or a reply is two of
 //! them: its fields, and its load. A backup's files are made of the same blocks. A length is believed only as far as bytes come (I12).
 
-use crate::log::frame::{Frame, Head};
 use crate::replication::wire::Message;
 use crate::store::codec as effects;
+use crate::store::frame::{Frame, Head};
 use capstan_proto::auth::{Secret, Service};
 use capstan_proto::codec;
 use capstan_proto::env::{Env, Stream, UnixMs};

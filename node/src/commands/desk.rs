@@ -1,13 +1,13 @@
 //! For tests: runs one command after the other against a node without connections, with a clock that stands still.
 
 use super::Ctx;
-use super::args::Args;
 use super::lookup::{self, Command};
 use crate::config::{Change, Config, Key, Value};
 use crate::connection::session::Session;
 use crate::core::NodeCore;
 use crate::dispatch::{Account, Within, call};
 use crate::key::{KeyAt, Span};
+use crate::resp::args::Args;
 use crate::resp::{Reply, Resp};
 use crate::store::object::Kind;
 use crate::store::{Data, Effect, Locked, codec, rebuild};

@@ -4,8 +4,8 @@
 //! belongs to; when elements have changed their places since, the iteration begins again, and after
 //! [`RESTARTS_MAX`] such restarts the rest is shown at once, so every iteration ends.
 
-use super::args::Args;
 use super::keys::cursor::{Cursor, RESTARTS_MAX};
+use crate::resp::args::Args;
 use crate::resp::glob::{self, Case};
 use crate::resp::{Error, Reply};
 use crate::store::object::Places;

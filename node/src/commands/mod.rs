@@ -5,7 +5,6 @@
 //! is done by `dispatch` before the function runs.
 
 pub(crate) mod acks;
-pub(crate) mod args;
 pub(crate) mod auth;
 pub(crate) mod bitmap;
 pub(crate) mod categories;
@@ -58,7 +57,7 @@ use crate::resp::{Reply, Resp};
 use crate::store::Data;
 use capstan_proto::env::UnixMs;
 
-pub(crate) use args::Args;
+pub(crate) use crate::resp::args::Args;
 pub(crate) use table::{Arg, Flags, Group, Keys, Spec};
 
 /// What a command function answers: the reply is in `ctx.out`, or the error is written for it.

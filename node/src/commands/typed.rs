@@ -2,14 +2,7 @@
 
 use crate::resp::Error;
 use crate::store::Entry;
-use crate::store::edit::WrongType;
 use crate::store::object::{Collection, Hash, List, Set, Value, Zset, hash, list, set, zset};
-
-impl From<WrongType> for Error {
-    fn from(_: WrongType) -> Self {
-        Self::WrongType
-    }
-}
 
 /// As a string.
 #[inline]

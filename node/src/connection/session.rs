@@ -2,12 +2,12 @@
 
 use crate::cluster::gathering::Gathering;
 use crate::commands::Flags;
-use crate::commands::args::OwnedArgs;
 use crate::commands::lookup::Command;
 use crate::commands::sync::Pouring;
 use crate::connection::clients::Client;
 use crate::connection::listening::Listening;
 use crate::connection::outbox::Stamp;
+use crate::resp::args::OwnedArgs;
 use crate::resp::{Error, Resp};
 use crate::store::watch::Watched;
 use capstan_proto::env::BoxFuture;

@@ -4,7 +4,7 @@ use super::folder::{Folder, Listing};
 use super::format::{END, HEADER, Name};
 use super::{Damage, DiskError};
 use crate::log::Frame;
-use crate::log::frame::{HEAD, Head};
+use crate::store::frame::{HEAD, Head};
 use bytes::{Buf, Bytes};
 use capstan_proto::env::File;
 use std::ops::Range;

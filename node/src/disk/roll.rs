@@ -9,7 +9,7 @@ use super::folder::Folder;
 use super::format::{HEADER, Manifest, Name};
 use crate::core::NodeCore;
 use crate::log::Frame;
-use crate::log::frame::HEAD;
+use crate::store::frame::HEAD;
 use std::io;
 
 /// Where a frame begins, and how.

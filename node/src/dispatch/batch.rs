@@ -6,12 +6,12 @@
 
 use super::Call;
 use crate::commands::Group;
-use crate::commands::args::Args;
 use crate::commands::key_specs::Shape;
 use crate::commands::lookup::{self, Command};
 use crate::connection::input::Input;
 use crate::core::NodeCore;
 use crate::key::{KeyAt, Span};
+use crate::resp::args::Args;
 use crate::resp::parse::{Limits, Parsed, ProtocolError};
 use crate::store::Lanes;
 use crate::store::entries::Reach;

@@ -16,10 +16,10 @@ use crate::connection::session::{Answer, IfLeft, Later, Session};
 use crate::core::NodeCore;
 use crate::key::Key;
 use crate::resp::{Error, Reply, Resp};
-use crate::store::leavings::{Interest, Left};
+use crate::store::deferred_cleanup::{Interest, Left};
 use crate::store::log::{logged, take_logged};
 use crate::store::object::Kind;
-use crate::store::waiting::Ready;
+use crate::store::waiting::{self, Ready};
 use crate::store::{Access, Data, Entry, Lanes, Locked};
 use capstan_proto::env::UnixMs;
 use capstan_proto::slot::Slot;
@@ -78,6 +78,16 @@ impl std::fmt::Debug for Waiter {
     }
 }
 
+impl waiting::Waiter for Waiter {
+    fn kind(&self) -> Kind {
+        self.wanted.kind
+    }
+
+    fn is_waiting(&self) -> bool {
+        self.right.lock().sender.is_some()
+    }
+}
+
 impl Waiter {
     /// Takes the right to answer.
     fn claim(&self) -> Option<oneshot::Sender<Answer>> {
@@ -97,18 +107,6 @@ impl Waiter {
                 true
             }
         }
-    }
-
-    /// Whether nobody has answered yet.
-    #[must_use]
-    pub fn is_waiting(&self) -> bool {
-        self.right.lock().sender.is_some()
-    }
-
-    /// The type that it waits for.
-    #[must_use]
-    pub const fn kind(&self) -> Kind {
-        self.wanted.kind
     }
 
     /// Ends the wait with nothing or with an error, if nobody has answered or does. Whether the client learns it.
@@ -318,11 +316,12 @@ fn serve_key(data: &mut Data<'_>, ready: &Ready, served: &mut Vec<Due>) -> Optio
     loop {
         let kind = data.peek(key).map(Entry::kind)?;
         let waiter = data.lane(key.slot).waiting.first(ready.db, key.bytes, kind)?;
+        let waiter: Arc<Waiter> = Arc::downcast(waiter).ok()?;
         let target = waiter.wanted.target.filter(|slot| !data.holds(*slot));
         if target.is_some() {
             return target;
         }
-        data.lane(key.slot).waiting.remove(ready.db, key.bytes, &waiter);
+        data.lane(key.slot).waiting.remove(ready.db, key.bytes, &*waiter);
         let Some(sender) = waiter.claim() else { continue };
         let mut out = Reply::over(Vec::new(), waiter.resp);
         match (waiter.wanted.attempt)(data, &mut out, key) {

@@ -5,12 +5,12 @@
 //! and whether it may touch them. Everybody goes these three steps; EXEC goes the first two once, for all that it runs.
 
 use super::account::Account;
-use crate::commands::args::Args;
 use crate::commands::lookup::Command;
 use crate::commands::{Ctx, Flags, Spec};
 use crate::connection::session::Session;
 use crate::core::{Mode, NodeCore};
 use crate::key::KeyAt;
+use crate::resp::args::Args;
 use crate::resp::{Error, Reply};
 use crate::store::{Busy, Unanswered};
 use std::sync::atomic::Ordering;

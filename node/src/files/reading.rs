@@ -5,9 +5,9 @@
 //! and not read; whether that may be is for the caller to say. Commands have no checksum: only their form can be judged.
 
 use crate::commands::Args;
-use crate::commands::args::OwnedArgs;
 use crate::key::Span;
 use crate::rdb::file::{Found, Reading, Trouble};
+use crate::resp::args::OwnedArgs;
 use crate::resp::parse::{Limits, Parsed, Parser};
 use crate::store::hash::Hasher;
 use crate::store::raw::LENGTH_MAX;

@@ -4,7 +4,7 @@
 //! taken again, oldest first, and what is kept for that is bounded in bytes. A frame lies within one segment; a longer one
 //! gets a larger segment.
 
-use super::frame::HEAD;
+use crate::store::frame::HEAD;
 use bytes::BytesMut;
 use std::collections::VecDeque;
 

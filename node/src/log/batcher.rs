@@ -7,11 +7,11 @@
 
 use super::arena::Arena;
 use super::follower::{Pushed, Slot};
-use super::frame::{BODY_MAX, Frame, Kind};
 use super::{Log, Shared, Wanted};
 use crate::connection::departure;
 use crate::core::NodeCore;
 use crate::store::Held;
+use crate::store::frame::{BODY_MAX, Frame, Kind};
 use crate::store::log::{LaneBits, Part};
 use capstan_proto::ids::{BatchNumber, Position, ShardEpoch};
 use std::sync::Arc;

@@ -5,8 +5,8 @@
 //! session finishes it; a follower whose queue is full is no longer level and reads the log again. A follower that blocks
 //! is not waited for by anybody but those who ask for acknowledgements.
 
-use super::frame::Frame;
 use super::{Gone, Log};
+use crate::store::frame::Frame;
 use bytes::{Buf, Bytes};
 use capstan_proto::env::Boot;
 use capstan_proto::ids::{BatchNumber, Incarnation, NodeId, Position};

@@ -13,13 +13,12 @@ pub(crate) mod arena;
 pub mod batcher;
 pub(crate) mod contact;
 pub(crate) mod follower;
-pub mod frame;
 mod required;
 pub mod ring;
 
+pub use crate::store::frame::{self, Frame, FrameError, Kind};
 pub use contact::Heirs;
 pub use follower::{Follower, FollowerOut};
-pub use frame::{Frame, FrameError, Kind};
 pub use required::Required;
 pub use ring::{EpochStart, Gone, NotNext};
 

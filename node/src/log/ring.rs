@@ -4,7 +4,7 @@
 //! not below the previous one. The intuition: a position names everything before it, so a log that has begun epoch e at
 //! number f holds the position (e, n) exactly if f <= n and n lies before the next epoch's start. Pure: its caller locks it.
 
-use super::frame::Frame;
+use crate::store::frame::Frame;
 use capstan_proto::ids::{BatchNumber, Position, ShardEpoch};
 use capstan_proto::rules::{Rule, Rules};
 use std::collections::VecDeque;
@@ -223,9 +223,9 @@ mod tests {
     }
 
     fn frame(epoch: u64, batch: u64, body: usize) -> Frame {
-        let mut room = BytesMut::zeroed(super::super::frame::HEAD);
-        room.resize(super::super::frame::HEAD + body, 1);
-        Frame::seal(room, at(epoch, batch), super::super::frame::Kind::Effects, 0)
+        let mut room = BytesMut::zeroed(crate::store::frame::HEAD);
+        room.resize(crate::store::frame::HEAD + body, 1);
+        Frame::seal(room, at(epoch, batch), crate::store::frame::Kind::Effects, 0)
     }
 
     fn numbers(frames: &[Frame]) -> Vec<u64> {

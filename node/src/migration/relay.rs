@@ -6,8 +6,8 @@
 //! of slots: each shard has its own.
 
 use crate::log::FrameError;
-use crate::log::frame::{Frame, Kind};
 use crate::store::effect::{KeyChange, NodeWide};
+use crate::store::frame::{Frame, Kind};
 use crate::store::slot_set::SlotSet;
 use crate::store::slot_stream::Taken;
 use crate::store::{Change, Effect, codec};

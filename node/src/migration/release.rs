@@ -1,7 +1,7 @@
 //! Keys are freed only on a committed release of their slot (►25).
 //!
 //! The cluster state and the data each have a version for every slot. A primary compares them whenever it takes a lane under a new
-//! state (`store/standing.rs`), before any command runs there, and logs the result for its replicas and its disk.
+//! state (`store/access_table.rs`), before any command runs there, and logs the result for its replicas and its disk.
 //!
 //! Below feature level 6 the state records no releases. A node then frees the slots of the copied migrations that it has seen end.
 

@@ -4,12 +4,13 @@
 //! there are and every one of them is in. The frames that came meanwhile are kept, the newest within [`RECENT_MAX`]: they
 //! become this node's own log, so that other replicas can go on from here after a promotion.
 
+use super::WINDOW;
+use super::receiver::LinkError;
 use super::standing::CopyProgress;
 use super::wire::{Piece, Start};
-use super::{WINDOW, receiver::LinkError};
-use crate::log::frame::{Frame, Kind};
 use crate::log::{EpochStart, Log};
 use crate::store::effect::KeyChange;
+use crate::store::frame::{Frame, Kind};
 use crate::store::shadow::Shadow;
 use crate::store::{Change, Lanes};
 use capstan_proto::env::Boot;

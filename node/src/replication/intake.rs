@@ -5,17 +5,16 @@
 //! opened under is refused (I5). An entry that cannot be applied makes the data a prefix of nothing: it is complete no
 //! more, and the next link asks for a whole copy.
 
-use super::apply;
 use super::copying::Copying;
 use super::receiver::{LinkError, Target};
-use super::replaced;
 use super::rewinding::Rewinding;
 use super::wire::{Ack, Answer, Fork, Message, Received};
+use super::{apply, replaced};
 use crate::cluster::life::Offload;
 use crate::cluster::report::WholeOf;
 use crate::core::NodeCore;
 use crate::disk::aside::{self, Loss};
-use crate::log::frame::{Frame, Kind};
+use crate::store::frame::{Frame, Kind};
 use capstan_proto::ids::Position;
 use std::sync::Arc;
 

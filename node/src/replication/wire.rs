@@ -1,15 +1,15 @@
 //! What two data nodes say to each other on the peer port, as bytes. Pure.
 //!
 //! Everything begins with eight bytes, little-endian: version u8, magic u8, kind u16, length of what follows u32. Frames of
-//! the log travel as they are: theirs begin the same way, with a magic of their own (`log/frame.rs`). The replica dials and
+//! the log travel as they are: theirs begin the same way, with a magic of their own (`store/frame.rs`). The replica dials and
 //! sends [`Hello`]; the primary answers with [`Answer`], then pieces and frames; the replica says how far it came by
 //! [`Ack`]. What both sides have to authenticate before is in `capstan_proto::auth`.
 //!
 //! A length is believed only as far as bytes come: a header reserves at most [`RESERVE_MAX`] (I12), and each side takes
 //! only the kinds that the other has reason to send.
 
-use crate::log::frame::{Frame, FrameError, HEAD, Head};
 use crate::migration::wire::{self as moving, Moving};
+use crate::store::frame::{Frame, FrameError, HEAD, Head};
 use bytes::{Buf, BufMut, Bytes, BytesMut};
 use capstan_proto::codec::{self, CodecError};
 use capstan_proto::ids::{GroupId, Incarnation, NodeId, Position, ShardEpoch, ShardId};

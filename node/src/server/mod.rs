@@ -161,7 +161,7 @@ impl Server {
 
     async fn serve_until(self, stop: Boxed<'_, ()>) -> Result<(), NodeError> {
         let core = self.core;
-        crate::store::ahead::start();
+        crate::store::prefault::start();
         let mut tasks = tokio::task::JoinSet::new();
         for listener in self.listeners {
             let core = core.clone();

@@ -1,8 +1,8 @@
 //! What was written reads back however it is cut, and garbage is refused without memory.
 
 use super::*;
-use crate::log::frame::Kind;
 use crate::log::ring::EPOCHS_MAX;
+use crate::store::frame::Kind;
 use capstan_proto::ids::{BatchNumber, SpawnToken};
 use proptest::prelude::*;
 

@@ -10,7 +10,7 @@ use crate::dispatch::again::{self, Stopped};
 use crate::key::Key;
 use crate::rdb::payload;
 use crate::resp::Error;
-use crate::store::leavings::{Interest, Left};
+use crate::store::deferred_cleanup::{Interest, Left};
 use crate::store::moving::Way;
 use crate::store::watch::Watched;
 use crate::store::{Access, Change, Data};

@@ -1,0 +1,115 @@
+//! What this node may do with each slot, and whether it logs what it does: put down for lanes that nobody has taken since
+//! that changed.
+//!
+//! The cluster state never waits for a lane: it is written here, and each lane is marked as stale. Whoever takes a lane next
+//! brings it up to date before anything else (►8). On a primary that includes freeing the slots that its shard has released, so no
+//! command ever sees their old keys (►25).
+
+use super::effect::{Change, Effect, KeyChange};
+use super::lane::{Access, Lane};
+use capstan_proto::slot::Slot;
+use capstan_proto::topology::{ShardVersions, SlotVersion};
+use parking_lot::Mutex;
+use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering::SeqCst};
+
+/// One for all lanes of a node.
+#[derive(Debug)]
+pub(super) struct AccessTable {
+    lanes: usize,
+    /// Under one lock, so that no slot is opened without its version.
+    access: Mutex<(Arc<[Access]>, Option<ShardVersions>)>,
+    /// By lane: what may be done with its slots has changed since it was brought up to date.
+    behind: Box<[AtomicBool]>,
+    /// Effects are recorded.
+    wanted: AtomicBool,
+}
+
+impl AccessTable {
+    /// Nothing is said yet.
+    pub(super) fn new(lanes: usize) -> Self {
+        let behind = (0..lanes).map(|_| AtomicBool::new(false)).collect();
+        Self { lanes, access: Mutex::default(), behind, wanted: AtomicBool::new(false) }
+    }
+
+    /// This is so from now on.
+    pub(super) fn put(&self, access: impl Fn(Slot) -> Access, versions: Option<ShardVersions>) {
+        let fresh = (Slot::all().map(access).collect(), versions);
+        let mut known = self.access.lock();
+        if *known != fresh {
+            *known = fresh;
+            self.behind.iter().for_each(|behind| behind.store(true, SeqCst));
+        }
+    }
+
+    /// Whether effects are recorded from now on.
+    pub(super) fn want(&self, wanted: bool) {
+        self.wanted.store(wanted, SeqCst);
+    }
+
+    /// Brings a stale lane up to date.
+    #[cold]
+    pub(super) fn freshen(&self, stale: &AtomicBool, lane: &mut Lane) {
+        // First the flag, then the table: what is said in between raises the flag once more.
+        stale.swap(false, SeqCst);
+        lane.gathered().want(self.wanted.load(SeqCst));
+        if self.behind[lane.number()].swap(false, SeqCst) {
+            self.set_access(lane);
+        }
+    }
+
+    fn set_access(&self, lane: &mut Lane) {
+        let (access, versions) = self.access.lock().clone();
+        // Whoever watches a key of a slot that leaves cannot know what becomes of it.
+        let is_own = |slot: Slot| access.get(slot.index()).is_some_and(|access| access.is_own());
+        let leaves = |slot: Slot| lane.slot(slot).access().is_own() && !is_own(slot);
+        lane.watchers.touch_where(|_, key| leaves(Slot::of_key(key)));
+        for (slot, wanted) in access.iter().enumerate().skip(lane.number()).step_by(self.lanes) {
+            if let Some(slot) = Slot::new(slot as u16) {
+                lane.set_access(slot, *wanted);
+                versions.iter().for_each(|versions| lane.reach_version(slot, versions.of(slot)));
+            }
+        }
+    }
+}
+
+impl Lane {
+    /// Frees a slot's keys if `current` releases them, and records that the slot is at that version. Both are logged together.
+    fn reach_version(&mut self, slot: Slot, current: SlotVersion) {
+        let stored = self.slot(slot).version;
+        if stored.is_released_by(current) {
+            self.empty(slot);
+        }
+        if stored != current {
+            self.set_version(slot, current);
+        }
+    }
+
+    /// Says which ownership of a slot its keys belong to.
+    pub fn set_version(&mut self, slot: Slot, version: SlotVersion) {
+        self.apply(&Effect { slot, db: 0, key: b"", change: Change::Key(KeyChange::Version(version)) });
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::Lanes;
+    use capstan_proto::slot::SlotRange;
+
+    #[test]
+    fn a_released_slot_of_a_held_lane_is_emptied_once_by_its_next_holder_and_nobody_waits() {
+        let (lanes, slot) = (Lanes::new(4, 1, 0), Slot::of_key(b"k"));
+        let (lane, set) =
+            (lanes.of(slot), Effect { slot, db: 0, key: b"k", change: Change::set(b"v", None) });
+        let mut held = lanes.lock_long(lane);
+        held.apply(&set);
+        let released = (SlotRange { first: slot, last: slot }, SlotVersion { released: 1, acquired: 0 });
+        lanes.put_standing_in_force(|_| Access::Elsewhere, Some([released].into_iter().collect()));
+        drop(held);
+        assert!(lanes.lock(lane).slot(slot).is_empty());
+        lanes.lock(lane).apply(&set);
+        lanes.put_standing_in_force(|_| Access::Mine, Some([released].into_iter().collect()));
+        assert_eq!(lanes.lock(lane).slot(slot).len(), 1);
+    }
+}

@@ -1,0 +1,314 @@
+//! Effects as bytes: what a lane's pending buffer, a batch, a replica's stream and the disk log hold.
+//!
+//! One entry, little-endian:
+//!
+//! ```text
+//! op u8 | flags u8 | slot u16 | key length u32 | value length u32
+//! db u8                         if flags has DB      (else database 0)
+//! expiry u64                    if flags has EXPIRES
+//! number u32                    if op is Write (an offset), HashSet (the field's length), ListPop (a count),
+//!                               ListSet or ListInsert (an index), Put (the type: 1 hash, 2 list, 3 set, 4 sorted set)
+//! score f64                     if op is ZsetSet
+//! key | value
+//! ```
+//!
+//! The value of HashSet is field and value together; that of ListRemove are indices of four bytes each; that of Put is
+//! described in `store/object/whole.rs`; that of Rename is the other key. Put and Rename are written only where everybody
+//! reads them: [`capstan_proto::level::Level::SECOND`]. Clear has neither key nor value, and is written from
+//! [`capstan_proto::level::Level::THIRD`] on. Room has the type as its number (0: a string) and the size as its value, four
+//! bytes, and is written from [`capstan_proto::level::Level::FOURTH`] on. Version has no key, and two numbers of four bytes as its
+//! value; it is written from [`capstan_proto::level::Level::SIXTH`] on.
+//!
+//! Refuses what it does not know: an op or a flag from a newer version is an error, never skipped. Lengths are
+//! checked against what is there before anything is allocated (I12).
+
+use super::effect::{Change, Effect, Indices, KeyChange, TextChange};
+use super::object::{End, Kind, Room, Score, Whole, hash, list, set, zset};
+use capstan_proto::env::UnixMs;
+use capstan_proto::slot::Slot;
+use capstan_proto::topology::SlotVersion;
+
+const OP_SET: u8 = 1;
+const OP_WRITE: u8 = 2;
+const OP_EXPIRE: u8 = 3;
+const OP_DELETE: u8 = 4;
+const OP_PUT: u8 = 5;
+const OP_RENAME: u8 = 6;
+const OP_CLEAR: u8 = 7;
+const OP_ROOM: u8 = 8;
+const OP_VERSION: u8 = 9;
+/// Far from the changes of data, which are numbered on from 1.
+const OP_MARKER: u8 = 64;
+const OP_HASH_SET: u8 = 16;
+const OP_HASH_DELETE: u8 = 17;
+const OP_LIST_PUSH_LEFT: u8 = 18;
+const OP_LIST_PUSH_RIGHT: u8 = 19;
+const OP_LIST_POP_LEFT: u8 = 20;
+const OP_LIST_POP_RIGHT: u8 = 21;
+const OP_LIST_SET: u8 = 22;
+const OP_LIST_INSERT: u8 = 23;
+const OP_LIST_REMOVE: u8 = 24;
+const OP_SET_ADD: u8 = 25;
+const OP_SET_REMOVE: u8 = 26;
+const OP_ZSET_SET: u8 = 27;
+const OP_ZSET_REMOVE: u8 = 28;
+const FLAG_DB: u8 = 1;
+const FLAG_EXPIRES: u8 = 2;
+const HEAD: usize = 12;
+/// A marker's value: its copy and its piece.
+const MARKER: usize = 16;
+/// What may lie between head and key: database, expiry, number or score.
+const BETWEEN_MAX: usize = 1 + 8 + 8;
+
+/// Why bytes are no effect.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, thiserror::Error)]
+pub enum DecodeError {
+    /// They end too early.
+    #[error("the entry is cut off")]
+    Short,
+    /// The op is unknown.
+    #[error("unknown operation {0}")]
+    Op(u8),
+    /// A flag is unknown, or does not fit the op.
+    #[error("flags {1:#x} do not fit operation {0}")]
+    Flags(u8, u8),
+    /// There is no such slot.
+    #[error("slot {0} does not exist")]
+    Slot(u16),
+    /// A deletion or an expiry with a value, or a value that is not what the op needs.
+    #[error("operation {0} carries a value that does not fit it")]
+    Value(u8),
+}
+
+/// What an entry holds beside its key.
+struct Parts<'a> {
+    op: u8,
+    expires: Option<UnixMs>,
+    number: Option<u32>,
+    score: Option<Score>,
+    /// The value is these, one after the other.
+    value: [&'a [u8]; 2],
+}
+
+impl<'a> Parts<'a> {
+    const fn new(op: u8, value: &'a [u8]) -> Self {
+        Self { op, expires: None, number: None, score: None, value: [value, b""] }
+    }
+
+    const fn with_number(self, number: u32) -> Self {
+        Self { number: Some(number), ..self }
+    }
+
+    #[inline]
+    fn of(change: Change<'a>, place: &'a mut [u8; MARKER]) -> Self {
+        match change {
+            Change::Key(change) => Self::of_key(change, place),
+            Change::Text(TextChange::Set { value, expires }) => Self { expires, ..Self::new(OP_SET, value) },
+            Change::Text(TextChange::Write { offset, bytes }) => {
+                Self::new(OP_WRITE, bytes).with_number(offset)
+            }
+            Change::Hash(hash::Change::Set { field, value }) => {
+                let parts = Self { value: [field, value], ..Self::new(OP_HASH_SET, b"") };
+                parts.with_number(field.len() as u32)
+            }
+            Change::Hash(hash::Change::Delete { field }) => Self::new(OP_HASH_DELETE, field),
+            Change::List(change) => Self::of_list(change),
+            Change::Set(set::Change::Add { member }) => Self::new(OP_SET_ADD, member),
+            Change::Set(set::Change::Remove { member }) => Self::new(OP_SET_REMOVE, member),
+            Change::Zset(zset::Change::Set { member, score }) => {
+                Self { score: Some(score), ..Self::new(OP_ZSET_SET, member) }
+            }
+            Change::Zset(zset::Change::Remove { member }) => Self::new(OP_ZSET_REMOVE, member),
+        }
+    }
+
+    fn of_key(change: KeyChange<'a>, place: &'a mut [u8; MARKER]) -> Self {
+        match change {
+            KeyChange::Put { value, expires } => {
+                Self { expires, ..Self::new(OP_PUT, value.bytes()) }.with_number(value.kind() as u32)
+            }
+            KeyChange::Room(Room { kind, size, expires }) => {
+                place[..4].copy_from_slice(&size.to_le_bytes());
+                Self { expires, ..Self::new(OP_ROOM, &place[..4]) }.with_number(kind as u32)
+            }
+            KeyChange::Rename { to } => Self::new(OP_RENAME, to),
+            KeyChange::Expire { at } => Self { expires: at, ..Self::new(OP_EXPIRE, b"") },
+            KeyChange::Delete => Self::new(OP_DELETE, b""),
+            KeyChange::Clear => Self::new(OP_CLEAR, b""),
+            KeyChange::Version(SlotVersion { released, acquired }) => {
+                place[..4].copy_from_slice(&released.to_le_bytes());
+                place[4..8].copy_from_slice(&acquired.to_le_bytes());
+                Self::new(OP_VERSION, &place[..8])
+            }
+            KeyChange::Marker { copy, piece } => {
+                place[..8].copy_from_slice(&copy.to_le_bytes());
+                place[8..].copy_from_slice(&piece.to_le_bytes());
+                Self::new(OP_MARKER, place)
+            }
+        }
+    }
+
+    const fn of_list(change: list::Change<'a>) -> Self {
+        match change {
+            list::Change::Push { end: End::Left, value } => Self::new(OP_LIST_PUSH_LEFT, value),
+            list::Change::Push { end: End::Right, value } => Self::new(OP_LIST_PUSH_RIGHT, value),
+            list::Change::Pop { end: End::Left, count } => {
+                Self::new(OP_LIST_POP_LEFT, b"").with_number(count)
+            }
+            list::Change::Pop { end: End::Right, count } => {
+                Self::new(OP_LIST_POP_RIGHT, b"").with_number(count)
+            }
+            list::Change::Set { index, value } => Self::new(OP_LIST_SET, value).with_number(index),
+            list::Change::Insert { index, value } => Self::new(OP_LIST_INSERT, value).with_number(index),
+            list::Change::Remove { indices } => Self::new(OP_LIST_REMOVE, indices.bytes()),
+        }
+    }
+}
+
+/// Whether a number stands before the key.
+const fn has_number(op: u8) -> bool {
+    matches!(
+        op,
+        OP_WRITE
+            | OP_PUT
+            | OP_ROOM
+            | OP_HASH_SET
+            | OP_LIST_POP_LEFT
+            | OP_LIST_POP_RIGHT
+            | OP_LIST_SET
+            | OP_LIST_INSERT
+    )
+}
+
+/// Appends an effect.
+pub fn encode(effect: &Effect<'_>, out: &mut Vec<u8>) {
+    let mut place = [0; MARKER];
+    let Parts { op, expires, number, score, value: [first, second] } = Parts::of(effect.change, &mut place);
+    let value_len = first.len() + second.len();
+    let db = u8::from(effect.db != 0) * FLAG_DB;
+    let flags = db | (u8::from(expires.is_some()) * FLAG_EXPIRES);
+    let mut head = [0; HEAD];
+    head[0] = op;
+    head[1] = flags;
+    head[2..4].copy_from_slice(&effect.slot.number().to_le_bytes());
+    head[4..8].copy_from_slice(&(effect.key.len() as u32).to_le_bytes());
+    head[8..12].copy_from_slice(&(value_len as u32).to_le_bytes());
+    out.reserve(HEAD + BETWEEN_MAX + effect.key.len() + value_len);
+    out.extend_from_slice(&head);
+    if db != 0 {
+        out.push(effect.db);
+    }
+    if let Some(expires) = expires {
+        out.extend_from_slice(&expires.0.to_le_bytes());
+    }
+    if let Some(number) = number {
+        out.extend_from_slice(&number.to_le_bytes());
+    }
+    if let Some(score) = score {
+        out.extend_from_slice(&score.value().to_le_bytes());
+    }
+    out.extend_from_slice(effect.key);
+    out.extend_from_slice(first);
+    out.extend_from_slice(second);
+}
+
+/// Reads the effect at the start of some bytes; also says what follows it.
+pub fn decode(bytes: &[u8]) -> Result<(Effect<'_>, &[u8]), DecodeError> {
+    let (head, rest) = bytes.split_first_chunk::<HEAD>().ok_or(DecodeError::Short)?;
+    let (op, flags) = (head[0], head[1]);
+    let number = u16::from_le_bytes([head[2], head[3]]);
+    let slot = Slot::new(number).ok_or(DecodeError::Slot(number))?;
+    let key_len = u32::from_le_bytes([head[4], head[5], head[6], head[7]]) as usize;
+    let value_len = u32::from_le_bytes([head[8], head[9], head[10], head[11]]) as usize;
+    let may_expire = matches!(op, OP_SET | OP_EXPIRE | OP_PUT | OP_ROOM);
+    if flags & !(FLAG_DB | FLAG_EXPIRES) != 0 || (flags & FLAG_EXPIRES != 0 && !may_expire) {
+        return Err(DecodeError::Flags(op, flags));
+    }
+    let ([db], rest) = if flags & FLAG_DB != 0 { take::<1>(rest)? } else { ([0], rest) };
+    let (expires, rest) = if flags & FLAG_EXPIRES != 0 {
+        let (at, rest) = take::<8>(rest)?;
+        (Some(UnixMs(u64::from_le_bytes(at))), rest)
+    } else {
+        (None, rest)
+    };
+    let (number, rest) = if has_number(op) { take::<4>(rest)? } else { ([0; 4], rest) };
+    let (score, rest) = if op == OP_ZSET_SET { take::<8>(rest)? } else { ([0; 8], rest) };
+    let (key, rest) = rest.split_at_checked(key_len).ok_or(DecodeError::Short)?;
+    let (value, rest) = rest.split_at_checked(value_len).ok_or(DecodeError::Short)?;
+    let between = Between { expires, number: u32::from_le_bytes(number), score: f64::from_le_bytes(score) };
+    let change = change(op, &between, value)?;
+    Ok((Effect { slot, db, key, change }, rest))
+}
+
+/// What stood between head and key.
+struct Between {
+    expires: Option<UnixMs>,
+    number: u32,
+    score: f64,
+}
+
+fn change<'a>(op: u8, between: &Between, value: &'a [u8]) -> Result<Change<'a>, DecodeError> {
+    let &Between { expires, number, score } = between;
+    let empty = matches!(op, OP_EXPIRE | OP_DELETE | OP_CLEAR | OP_LIST_POP_LEFT | OP_LIST_POP_RIGHT);
+    if empty && !value.is_empty() {
+        return Err(DecodeError::Value(op));
+    }
+    let refused = DecodeError::Value(op);
+    Ok(match op {
+        OP_SET => Change::set(value, expires),
+        OP_WRITE => Change::write(number, value),
+        OP_EXPIRE => Change::expire(expires),
+        OP_DELETE => Change::DELETE,
+        OP_PUT => {
+            let kind = Kind::ALL.into_iter().find(|kind| *kind as u32 == number).ok_or(refused)?;
+            Change::Key(KeyChange::Put { value: Whole::new(kind, value).ok_or(refused)?, expires })
+        }
+        OP_ROOM => {
+            let kind = *Kind::ALL.get(number as usize).ok_or(refused)?;
+            let room =
+                Room { kind, size: u32::from_le_bytes(value.try_into().map_err(|_| refused)?), expires };
+            Change::Key(KeyChange::Room(room.is_bounded().then_some(room).ok_or(refused)?))
+        }
+        OP_RENAME => Change::Key(KeyChange::Rename { to: value }),
+        OP_CLEAR => Change::Key(KeyChange::Clear),
+        OP_VERSION => {
+            let ([released, acquired], []) = value.as_chunks() else { return Err(refused) };
+            let (released, acquired) = (u32::from_le_bytes(*released), u32::from_le_bytes(*acquired));
+            Change::Key(KeyChange::Version(SlotVersion { released, acquired }))
+        }
+        OP_MARKER => Change::Key(marker(value)?),
+        OP_HASH_SET => {
+            let (field, value) = value.split_at_checked(number as usize).ok_or(refused)?;
+            Change::Hash(hash::Change::Set { field, value })
+        }
+        OP_HASH_DELETE => Change::Hash(hash::Change::Delete { field: value }),
+        OP_LIST_PUSH_LEFT => Change::List(list::Change::Push { end: End::Left, value }),
+        OP_LIST_PUSH_RIGHT => Change::List(list::Change::Push { end: End::Right, value }),
+        OP_LIST_POP_LEFT => Change::List(list::Change::Pop { end: End::Left, count: number }),
+        OP_LIST_POP_RIGHT => Change::List(list::Change::Pop { end: End::Right, count: number }),
+        OP_LIST_SET => Change::List(list::Change::Set { index: number, value }),
+        OP_LIST_INSERT => Change::List(list::Change::Insert { index: number, value }),
+        OP_LIST_REMOVE => Change::List(list::Change::Remove { indices: Indices::new(value).ok_or(refused)? }),
+        OP_SET_ADD => Change::Set(set::Change::Add { member: value }),
+        OP_SET_REMOVE => Change::Set(set::Change::Remove { member: value }),
+        OP_ZSET_SET => {
+            let score = Score::new(score).ok_or(refused)?;
+            Change::Zset(zset::Change::Set { member: value, score })
+        }
+        OP_ZSET_REMOVE => Change::Zset(zset::Change::Remove { member: value }),
+        unknown => return Err(DecodeError::Op(unknown)),
+    })
+}
+
+fn marker(value: &[u8]) -> Result<KeyChange<'static>, DecodeError> {
+    let (copy, piece) = take::<8>(value).map_err(|_| DecodeError::Value(OP_MARKER))?;
+    let piece = piece.try_into().map_err(|_| DecodeError::Value(OP_MARKER))?;
+    Ok(KeyChange::Marker { copy: u64::from_le_bytes(copy), piece: u64::from_le_bytes(piece) })
+}
+
+fn take<const N: usize>(bytes: &[u8]) -> Result<([u8; N], &[u8]), DecodeError> {
+    bytes.split_first_chunk::<N>().map(|(taken, rest)| (*taken, rest)).ok_or(DecodeError::Short)
+}
+
+#[cfg(test)]
+mod tests;

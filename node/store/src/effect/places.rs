@@ -1,0 +1,236 @@
+//! Where entries are: finding, putting, moving and removing them, with every counter that depends on them.
+//!
+//! What is replaced keeps its bucket, so that whoever iterates over the keys meanwhile does not lose it.
+
+use crate::lane::Lane;
+use crate::object::{Collection, Object, list::ChangeCounters};
+use crate::raw::Entry;
+use crate::reclaim::Garbage;
+use capstan_proto::env::UnixMs;
+use capstan_proto::slot::Slot;
+
+/// Where a key belongs.
+#[derive(Debug, Clone, Copy)]
+pub(crate) struct Spot<'a> {
+    /// Its slot.
+    pub(crate) slot: Slot,
+    /// Its hash in the slot's table.
+    pub(crate) hash: u64,
+    /// Its database.
+    pub(crate) db: u8,
+    /// The key.
+    pub(crate) key: &'a [u8],
+}
+
+/// An entry's share of its slot's counters.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub struct Share {
+    bytes: usize,
+    expiring: u32,
+}
+
+impl Share {
+    const NONE: Self = Self { bytes: 0, expiring: 0 };
+
+    /// What an entry counts for at present.
+    #[inline]
+    pub(crate) fn of(entry: &Entry) -> Self {
+        Self { bytes: entry.allocated(), expiring: u32::from(entry.expires().is_some()) }
+    }
+}
+
+/// Moves the counters of slot, database and lane from an entry's old share to its new one.
+#[inline]
+pub(crate) fn recount(lane: &mut Lane, spot: Spot<'_>, old: Share, new: Share) {
+    let slot = lane.slot_mut(spot.slot);
+    slot.bytes = slot.bytes + new.bytes - old.bytes;
+    slot.expiring = slot.expiring + new.expiring - old.expiring;
+    if old.expiring != new.expiring
+        && let Some(database) = lane.count_mut(spot.slot, spot.db)
+    {
+        database.expiring = database.expiring + u64::from(new.expiring) - u64::from(old.expiring);
+    }
+    if old.bytes != new.bytes {
+        lane.account(new.bytes as i64 - old.bytes as i64);
+    }
+}
+
+#[inline]
+fn find(lane: &Lane, spot: Spot<'_>) -> Option<usize> {
+    lane.slot(spot.slot).entries.find_bucket_index(spot.hash, |entry| entry.is(spot.db, spot.key))
+}
+
+/// The entry in a bucket.
+#[inline]
+pub(crate) fn entry_mut(lane: &mut Lane, slot: Slot, at: usize) -> Option<&mut Entry> {
+    lane.slot_mut(slot).entries.get_bucket_mut(at)
+}
+
+#[inline]
+pub(super) fn set(lane: &mut Lane, spot: Spot<'_>, value: &[u8], expires: Option<UnixMs>) {
+    let found = find(lane, spot);
+    set_at(lane, spot, found, value, expires);
+}
+
+/// The same for a caller that has looked the key up: its bucket, if it is there.
+#[inline(always)]
+pub(crate) fn set_at(
+    lane: &mut Lane,
+    spot: Spot<'_>,
+    found: Option<usize>,
+    value: &[u8],
+    expires: Option<UnixMs>,
+) {
+    if let Some(entry) = found.and_then(|at| entry_mut(lane, spot.slot, at)) {
+        let old = Share::of(entry);
+        if old.bytes >= Garbage::WORTH_BYTES {
+            return put(lane, spot, Entry::new(spot.db, spot.key, value, expires));
+        }
+        entry.replace(spot.key, value, expires);
+        let new = Share::of(entry);
+        recount(lane, spot, old, new);
+    } else {
+        insert(lane, spot, Entry::new(spot.db, spot.key, value, expires));
+    }
+}
+
+/// Adds an entry whose key is not there; says in which bucket it is.
+pub(crate) fn insert(lane: &mut Lane, spot: Spot<'_>, entry: Entry) -> usize {
+    let share = Share::of(&entry);
+    let hasher = lane.hasher.clone();
+    let slot = lane.slot_mut(spot.slot);
+    let before = slot.entries.allocation_size();
+    let full = slot.entries.capacity() == slot.entries.len();
+    let at = slot.entries.insert_unique(spot.hash, entry, |entry| hasher.hash(entry.key()));
+    if full && slot.entries.capacity() > slot.entries.len() {
+        // There was no room and now there is: the table grew, or was cleaned up, and entries moved.
+        slot.moves = slot.moves.wrapping_add(1);
+    }
+    let table = slot.entries.allocation_size() as i64 - before as i64;
+    if table != 0 {
+        lane.account(table);
+    }
+    if let Some(database) = lane.count_mut(spot.slot, spot.db) {
+        database.keys += 1;
+    }
+    recount(lane, spot, Share::NONE, share);
+    at
+}
+
+/// The key has this entry now, in the bucket of the one that it had before.
+pub(crate) fn put(lane: &mut Lane, spot: Spot<'_>, mut entry: Entry) {
+    if let Some(Object::List(list)) = entry.object_mut() {
+        list.wear = ChangeCounters::default();
+    }
+    let Some(there) = find(lane, spot).and_then(|at| entry_mut(lane, spot.slot, at)) else {
+        insert(lane, spot, entry);
+        return;
+    };
+    if let (Some(new), Some(old)) = (entry.object_mut(), there.object()) {
+        new.follow(old);
+    }
+    let new = Share::of(&entry);
+    let gone = std::mem::replace(there, entry);
+    let old = Share::of(&gone);
+    recount(lane, spot, old, new);
+    if old.bytes >= Garbage::WORTH_BYTES {
+        lane.reclaimer.free(Garbage::Entry(gone));
+    }
+}
+
+/// The value moves to another key of the slot, if there is one.
+pub(super) fn rename(lane: &mut Lane, from: Spot<'_>, to: Spot<'_>) {
+    let same = (from.db, from.key) == (to.db, to.key);
+    if !same && let Some(entry) = take(lane, from) {
+        put(lane, to, entry.renamed(to.db, to.key));
+        note_rename(lane, to.slot);
+    }
+}
+
+/// A copy of the slot that is under way may have passed by one of the two keys and not yet by the other: it begins again.
+pub(crate) fn note_rename(lane: &mut Lane, slot: Slot) {
+    let slot = lane.slot_mut(slot);
+    slot.renames = slot.renames.wrapping_add(1);
+}
+
+pub(super) fn write(lane: &mut Lane, spot: Spot<'_>, offset: usize, bytes: &[u8]) {
+    let found = lane.slot_mut(spot.slot).entries.find_mut(spot.hash, |e| e.is(spot.db, spot.key));
+    if let Some(entry) = found {
+        let old = Share::of(entry);
+        entry.write(offset, bytes);
+        let new = Share::of(entry);
+        recount(lane, spot, old, new);
+    } else {
+        let mut entry = Entry::new(spot.db, spot.key, b"", None);
+        entry.write(offset, bytes);
+        insert(lane, spot, entry);
+    }
+}
+
+pub(super) fn expire(lane: &mut Lane, spot: Spot<'_>, at: Option<UnixMs>) {
+    let found = lane.slot_mut(spot.slot).entries.find_mut(spot.hash, |e| e.is(spot.db, spot.key));
+    if let Some(entry) = found {
+        let old = Share::of(entry);
+        entry.set_expires(at);
+        let new = Share::of(entry);
+        recount(lane, spot, old, new);
+    }
+}
+
+/// Changes a collection. Total like all effects: one that adds to what is of another type replaces it, one that takes
+/// away from what is not there changes nothing.
+pub(super) fn change<T: Collection>(lane: &mut Lane, spot: Spot<'_>, change: T::Change<'_>) {
+    let hasher = lane.hasher.clone();
+    let found = lane.slot_mut(spot.slot).entries.find_mut(spot.hash, |e| e.is(spot.db, spot.key));
+    match found {
+        Some(entry) if entry.kind() == T::KIND => {
+            let old = Share::of(entry);
+            // Its form may change where its elements do not.
+            T::change(entry, &hasher, change);
+            let new = Share::of(entry);
+            recount(lane, spot, old, new);
+        }
+        Some(_) | None if T::makes(change) => {
+            let mut entry = Entry::packed(spot.db, spot.key, T::KIND, b"", None);
+            T::change(&mut entry, &hasher, change);
+            put(lane, spot, entry);
+        }
+        Some(_) | None => {}
+    }
+}
+
+pub(crate) fn delete(lane: &mut Lane, spot: Spot<'_>) {
+    if let Some(entry) = take(lane, spot)
+        && entry.allocated() >= Garbage::WORTH_BYTES
+    {
+        lane.reclaimer.free(Garbage::Entry(entry));
+    }
+}
+
+/// Takes a key's entry out, and counts it out.
+pub(crate) fn take(lane: &mut Lane, spot: Spot<'_>) -> Option<Entry> {
+    let slot = lane.slot_mut(spot.slot);
+    let found = slot.entries.find_bucket_index(spot.hash, |entry| entry.is(spot.db, spot.key))?;
+    let entry = slot.entries.remove(spot.hash, found)?;
+    shrink(lane, spot.slot);
+    if let Some(database) = lane.count_mut(spot.slot, spot.db) {
+        database.keys -= 1;
+    }
+    recount(lane, spot, Share::of(&entry), Share::NONE);
+    Some(entry)
+}
+
+/// Gives back the table of a slot that has become empty, or nearly so compared with its size.
+fn shrink(lane: &mut Lane, slot: Slot) {
+    let hasher = lane.hasher.clone();
+    let table = &mut lane.slot_mut(slot).entries;
+    let (len, buckets) = (table.len(), table.num_buckets());
+    if (len == 0 && buckets > 16) || (buckets > 64 && len < buckets / 16) {
+        let before = table.allocation_size();
+        table.shrink_to(len * 2, |entry| hasher.hash(entry.key()));
+        let after = table.allocation_size();
+        let slot = lane.slot_mut(slot);
+        slot.moves = slot.moves.wrapping_add(1);
+        lane.account(after as i64 - before as i64);
+    }
+}

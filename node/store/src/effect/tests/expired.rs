@@ -1,0 +1,62 @@
+//! A key whose time has come: who removes it, who only says that it is gone, and what else learns of it.
+
+use crate::key::Key;
+use crate::watch::Watched;
+use crate::{Access, Change, Data, Entry, Lanes, Locked};
+use capstan_proto::env::UnixMs;
+use capstan_proto::level::Level;
+use capstan_proto::slot::Slot;
+
+/// An expired key, and what somebody sees two milliseconds later who may do this with its slot.
+fn expired(access: Access) -> (Lanes, Key<'static>) {
+    let lanes = Lanes::new(1, 1, 0);
+    lanes.set_access(|_| access);
+    lanes.tagging().raise_level(Level::NEWEST);
+    let key = key(&lanes, b"{t}brief");
+    seen(&lanes).apply(key, Change::set(b"v", Some(UnixMs(5))));
+    (lanes, key)
+}
+
+fn key<'k>(lanes: &Lanes, bytes: &'k [u8]) -> Key<'k> {
+    Key { bytes, slot: Slot::of_key(bytes), hash: lanes.hash(bytes) }
+}
+
+fn seen(lanes: &Lanes) -> Data<'_> {
+    Data::new(lanes, Locked::One(lanes.lock(0)), 0, UnixMs(7))
+}
+
+#[test]
+fn a_primary_removes_what_has_expired_and_a_replica_only_says_that_it_is_missing() {
+    for (access, stays) in [(Access::Mine, false), (Access::Replica, true)] {
+        let (lanes, brief) = expired(access);
+        assert!(seen(&lanes).read(brief).is_none());
+        assert_eq!(lanes.lock(0).find(0, brief).is_some(), stays, "{access:?}");
+    }
+}
+
+#[test]
+fn what_has_expired_counts_as_expired_although_another_value_takes_its_place() {
+    for len in [10, 20_000] {
+        let (lanes, brief) = expired(Access::Mine);
+        let other = key(&lanes, b"{t}other");
+        let mut data = seen(&lanes);
+        data.apply(other, Change::set(&vec![1; len], None));
+        data.rename(other, (0, brief));
+        assert!(data.peek(brief).is_some_and(|entry| entry.value().len() == len));
+        data.apply(other, Change::set(b"v", Some(UnixMs(5))));
+        data.put(other, Entry::new(0, other.bytes, b"w", None));
+        drop(data);
+        assert_eq!(lanes.stats().expired, 2, "{len}");
+    }
+}
+
+#[test]
+fn the_end_of_a_watched_key_is_a_change_unless_it_had_expired_before() {
+    // On a replica: a primary removes the key before it is watched.
+    let (lanes, brief) = expired(Access::Replica);
+    for (watched_at, changed) in [(4, true), (6, false)] {
+        let mut watched = Watched::default();
+        Data::new(&lanes, Locked::One(lanes.lock(0)), 0, UnixMs(watched_at)).watch(brief, &mut watched);
+        assert_eq!(seen(&lanes).is_dirty(&watched), changed, "watched at {watched_at}");
+    }
+}

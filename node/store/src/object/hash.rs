@@ -1,0 +1,324 @@
+//! Hashes: fields and values in turn inside their entry while small, a table from then on. A hash that has become large
+//! stays so, as in Redis.
+
+use super::packed::{Head, Packed};
+use super::table::{Keyed, Table};
+use super::{Collection, Done, Kind, Object, PACKED_ELEMENTS_MAX, PACKED_TEXT_MAX, Places, Value};
+use crate::effect;
+use crate::hash::Hasher;
+use crate::raw::{Entry, class};
+
+/// The type.
+#[derive(Debug)]
+pub enum Hash {}
+
+/// How a hash changes.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum Change<'a> {
+    /// The field has this value.
+    Set {
+        /// The field.
+        field: &'a [u8],
+        /// Its value.
+        value: &'a [u8],
+    },
+    /// The hash has this field no more.
+    Delete {
+        /// The field.
+        field: &'a [u8],
+    },
+}
+
+/// Fields with values.
+#[derive(Debug, Clone, Copy)]
+pub enum View<'a> {
+    /// Fields and values in turn.
+    Small(Packed<'a>),
+    /// Any size.
+    Large(&'a Table<Pair>),
+}
+
+/// A field and its value in one allocation.
+#[derive(Debug, Clone, Default)]
+pub struct Pair {
+    bytes: Box<[u8]>,
+    field: u32,
+}
+
+impl Pair {
+    fn new(field: &[u8], value: &[u8]) -> Self {
+        Self { bytes: [field, value].concat().into(), field: field.len() as u32 }
+    }
+
+    fn parts(&self) -> (&[u8], &[u8]) {
+        self.bytes.split_at(self.field as usize)
+    }
+}
+
+impl Keyed for Pair {
+    fn key(&self) -> &[u8] {
+        self.parts().0
+    }
+
+    fn heap(&self) -> usize {
+        class(self.bytes.len())
+    }
+}
+
+impl Collection for Hash {
+    const KIND: Kind = Kind::Hash;
+    type View<'a> = View<'a>;
+    type Change<'a> = Change<'a>;
+
+    #[inline]
+    fn of(value: Value<'_>) -> Option<View<'_>> {
+        if let Value::Hash(hash) = value { Some(hash) } else { None }
+    }
+
+    #[inline]
+    fn makes(change: Change<'_>) -> bool {
+        match change {
+            Change::Set { .. } => true,
+            Change::Delete { .. } => false,
+        }
+    }
+
+    #[inline]
+    fn change(entry: &mut Entry, hasher: &Hasher, change: Change<'_>) -> Done {
+        match change {
+            Change::Set { field, value } => set(entry, hasher, field, value),
+            Change::Delete { field } => delete(entry, field),
+        }
+    }
+
+    #[inline]
+    fn named<'a>(change: Self::Change<'a>) -> effect::Change<'a> {
+        effect::Change::Hash(change)
+    }
+}
+
+/// Where a field's value begins, its length included, and where the next field does; or how many fields there are.
+#[inline]
+fn find(packed: Packed<'_>, field: &[u8]) -> Result<(usize, usize), usize> {
+    let (mut at, mut fields) = (0, 0);
+    while let Some((there, value_at)) = packed.read(at)
+        && let Some((_, next)) = packed.read(value_at)
+    {
+        if there == field {
+            return Ok((value_at, next));
+        }
+        (at, fields) = (next, fields + 1);
+    }
+    Err(fields)
+}
+
+fn set(entry: &mut Entry, hasher: &Hasher, field: &[u8], value: &[u8]) -> Done {
+    if let Some(Object::Hash(table)) = entry.object_mut() {
+        if let Some(pair) = table.get_mut(field)
+            && pair.parts().1.len() == value.len()
+        {
+            pair.bytes[field.len()..].copy_from_slice(value);
+            return Done::Changed;
+        }
+        return if table.put(Pair::new(field, value)).is_none() { Done::Added } else { Done::Changed };
+    }
+    let packed = Packed::new(entry.inside().unwrap_or_default());
+    let fits = field.len() <= PACKED_TEXT_MAX && value.len() <= PACKED_TEXT_MAX;
+    match find(packed, field) {
+        Ok((at, next)) if fits => {
+            entry.splice(at, next - at, &[Head::of(value.len()).bytes(), value]);
+            Done::Changed
+        }
+        Err(0..PACKED_ELEMENTS_MAX) if fits => {
+            let (at, heads) = (packed.size(), [Head::of(field.len()), Head::of(value.len())]);
+            entry.splice(at, 0, &[heads[0].bytes(), field, heads[1].bytes(), value]);
+            Done::Added
+        }
+        Ok(_) | Err(_) => {
+            let mut table = Table::new(hasher.clone());
+            for (field, value) in View::Small(packed).iter() {
+                table.put(Pair::new(field, value));
+            }
+            entry.enlarge(Object::Hash(table));
+            set(entry, hasher, field, value)
+        }
+    }
+}
+
+fn delete(entry: &mut Entry, field: &[u8]) -> Done {
+    let was_there = if let Some(Object::Hash(table)) = entry.object_mut() {
+        table.take(field).is_some()
+    } else {
+        let packed = Packed::new(entry.inside().unwrap_or_default());
+        let found = find(packed, field).ok();
+        if let Some((value_at, next)) = found {
+            let at = value_at - field.len() - Head::of(field.len()).bytes().len();
+            entry.splice(at, next - at, &[]);
+        }
+        found.is_some()
+    };
+    if was_there { Done::Removed } else { Done::Nothing }
+}
+
+impl<'a> View<'a> {
+    /// How many fields there are.
+    #[must_use]
+    pub fn len(self) -> usize {
+        match self {
+            Self::Small(packed) => packed.len() / 2,
+            Self::Large(table) => table.len(),
+        }
+    }
+
+    /// Whether there are none.
+    #[must_use]
+    pub fn is_empty(self) -> bool {
+        match self {
+            Self::Small(packed) => packed.is_empty(),
+            Self::Large(table) => table.is_empty(),
+        }
+    }
+
+    /// As OBJECT ENCODING names it.
+    #[must_use]
+    pub const fn encoding(self) -> &'static str {
+        match self {
+            Self::Small(_) => "listpack",
+            Self::Large(_) => "hashtable",
+        }
+    }
+
+    /// The value of a field.
+    #[must_use]
+    pub fn get(self, field: &[u8]) -> Option<&'a [u8]> {
+        match self {
+            Self::Small(packed) => {
+                let (value_at, _) = find(packed, field).ok()?;
+                packed.read(value_at).map(|(value, _)| value)
+            }
+            Self::Large(table) => table.get(field).map(|pair| pair.parts().1),
+        }
+    }
+
+    /// All fields and values, in no order.
+    pub fn iter(self) -> impl Iterator<Item = (&'a [u8], &'a [u8])> {
+        let (small, large) = match self {
+            Self::Small(packed) => (Some(packed.iter()), None),
+            Self::Large(table) => (None, Some(table.iter().map(Pair::parts))),
+        };
+        let small = small
+            .into_iter()
+            .flat_map(|mut all| std::iter::from_fn(move || Some((all.next()?, all.next()?))));
+        small.chain(large.into_iter().flatten())
+    }
+}
+
+impl<'a> Places for View<'a> {
+    type Item = (&'a [u8], &'a [u8]);
+
+    fn count(self) -> usize {
+        self.len()
+    }
+
+    fn places(self) -> usize {
+        match self {
+            Self::Small(_) => self.len(),
+            Self::Large(table) => table.places(),
+        }
+    }
+
+    fn at_place(self, place: usize) -> Option<Self::Item> {
+        match self {
+            Self::Small(packed) => {
+                let (field, next) = packed.read(packed.offset(2 * place))?;
+                Some((field, packed.read(next)?.0))
+            }
+            Self::Large(table) => table.at_place(place).map(Pair::parts),
+        }
+    }
+
+    fn each(self, show: impl FnMut(Self::Item)) {
+        self.iter().for_each(show);
+    }
+
+    fn layout_tag(self) -> Option<u16> {
+        match self {
+            Self::Small(_) => None,
+            Self::Large(table) => table.layout_tag(),
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use proptest::prelude::*;
+    use std::collections::BTreeMap;
+
+    fn empty() -> Entry {
+        Entry::packed(0, b"key", Kind::Hash, b"", None)
+    }
+
+    fn view(entry: &Entry) -> View<'_> {
+        Hash::of(Value::of(entry)).expect("a hash")
+    }
+
+    proptest! {
+        #![proptest_config(ProptestConfig { cases: if cfg!(miri) { 2 } else { 128 }, ..Default::default() })]
+        #[test]
+        fn a_hash_holds_what_a_map_would_hold(
+            fields in 1u16..300, longest in 1usize..80,
+            steps in proptest::collection::vec((0u8..4, any::<u16>(), any::<usize>()), 0..500)
+        ) {
+            let hasher = Hasher::seeded(7);
+            let (mut hash, mut model) = (empty(), BTreeMap::new());
+            for (what, field, len) in steps {
+                let (field, value) = (format!("f{}", field % fields).into_bytes(), vec![what; len % longest]);
+                if what > 0 {
+                    let done = Hash::change(&mut hash, &hasher, Change::Set { field: &field, value: &value });
+                    let old = model.insert(field, value);
+                    prop_assert_eq!(done, if old.is_some() { Done::Changed } else { Done::Added });
+                } else {
+                    let done = Hash::change(&mut hash, &hasher, Change::Delete { field: &field });
+                    let old = model.remove(&field);
+                    prop_assert_eq!(done, if old.is_some() { Done::Removed } else { Done::Nothing });
+                }
+                prop_assert_eq!((view(&hash).len(), view(&hash).is_empty()), (model.len(), model.is_empty()));
+            }
+            let hash = view(&hash);
+            let there: BTreeMap<_, _> = hash.iter().map(|(f, v)| (f.to_vec(), v.to_vec())).collect();
+            prop_assert_eq!(&there, &model);
+            let placed: BTreeMap<_, _> = (0..hash.places()).filter_map(|at| hash.at_place(at))
+                .map(|(f, v)| (f.to_vec(), v.to_vec())).collect();
+            prop_assert_eq!(&placed, &model);
+            prop_assert!(model.iter().all(|(field, value)| hash.get(field) == Some(value)));
+        }
+    }
+
+    #[test]
+    fn a_hash_is_packed_up_to_128_fields_of_64_bytes() {
+        let hasher = Hasher::seeded(7);
+        let set = |hash: &mut Entry, field: &str, value: &[u8]| {
+            Hash::change(hash, &hasher, Change::Set { field: field.as_bytes(), value })
+        };
+        let mut hash = empty();
+        for i in 0..128 {
+            set(&mut hash, &format!("f{i}"), &[b'v'; 64]);
+        }
+        assert_eq!(view(&hash).encoding(), "listpack");
+        set(&mut hash, "f128", b"v");
+        assert_eq!((view(&hash).encoding(), view(&hash).len()), ("hashtable", 129));
+        let mut hash = empty();
+        set(&mut hash, "f", &[b'v'; 65]);
+        assert_eq!(view(&hash).encoding(), "hashtable");
+    }
+
+    #[test]
+    fn a_small_hash_occupies_one_allocation_with_its_key() {
+        let mut hash = Entry::packed(0, &[b'k'; 16], Kind::Hash, b"", None);
+        for field in [b"field1", b"field2", b"field3", b"field4", b"field5"] {
+            Hash::change(&mut hash, &Hasher::seeded(7), Change::Set { field, value: &[b'v'; 32] });
+        }
+        assert_eq!(hash.allocated(), 224);
+    }
+}

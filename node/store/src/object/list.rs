@@ -1,0 +1,294 @@
+//! Lists: packed into their entry while small, then chunks. A list that has become small again moves back.
+
+mod change_counters;
+
+use super::packed::{self, Head, Packed};
+use super::{Collection, Done, Kind, Object, Value};
+use crate::effect::{self, Indices};
+use crate::hash::Hasher;
+use crate::raw::Entry;
+
+mod chunk;
+mod chunks;
+
+pub(crate) use change_counters::{ChangeCounters, Spoilt};
+pub use chunks::Chunks;
+
+/// A list of up to so many bytes lies in its entry, where each push moves the others.
+const SMALL_BYTES: usize = 512;
+/// So does one of up to so many, as long as it has [`FEW`] elements: it is walked as fast, and chunks lie three pointers away.
+const FEW_BYTES: usize = 2048;
+const FEW: usize = 64;
+/// They are counted whenever it has grown by so many bytes, not at each push.
+const COUNTED_EVERY: usize = 256;
+/// A large one moves back when no more than this is left.
+const BACK_BYTES: usize = SMALL_BYTES / 2;
+
+/// An end of a list.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum End {
+    /// The head.
+    Left,
+    /// The tail.
+    Right,
+}
+
+/// The type.
+#[derive(Debug)]
+pub enum List {}
+
+/// How a list changes.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum Change<'a> {
+    /// The list has one element more.
+    Push {
+        /// At which end.
+        end: End,
+        /// The element.
+        value: &'a [u8],
+    },
+    /// The list has so many elements less.
+    Pop {
+        /// At which end.
+        end: End,
+        /// How many.
+        count: u32,
+    },
+    /// The element at an index is this one.
+    Set {
+        /// The index.
+        index: u32,
+        /// The element.
+        value: &'a [u8],
+    },
+    /// There is one element more before the one that had this index.
+    Insert {
+        /// The index that it has now.
+        index: u32,
+        /// The element.
+        value: &'a [u8],
+    },
+    /// The elements at these indices are gone.
+    Remove {
+        /// Ascending.
+        indices: Indices<'a>,
+    },
+}
+
+/// Elements.
+#[derive(Debug, Clone, Copy)]
+pub enum View<'a> {
+    /// A few.
+    Small(Packed<'a>),
+    /// Any number.
+    Large(&'a Chunks),
+}
+
+/// Whether these elements, pushed one by one, would surely stay in their entry.
+pub(super) fn stays_small(elements: Packed<'_>) -> bool {
+    elements.size() <= SMALL_BYTES || elements.size() <= FEW_BYTES && elements.len() <= FEW
+}
+
+impl Collection for List {
+    const KIND: Kind = Kind::List;
+    type View<'a> = View<'a>;
+    type Change<'a> = Change<'a>;
+
+    #[inline]
+    fn of(value: Value<'_>) -> Option<View<'_>> {
+        if let Value::List(list) = value { Some(list) } else { None }
+    }
+
+    #[inline]
+    fn makes(change: Change<'_>) -> bool {
+        match change {
+            Change::Push { .. } | Change::Insert { .. } => true,
+            Change::Pop { .. } | Change::Set { .. } | Change::Remove { .. } => false,
+        }
+    }
+
+    #[inline]
+    fn change(entry: &mut Entry, _: &Hasher, change: Change<'_>) -> Done {
+        if let Some(Object::List(chunks)) = entry.object_mut() {
+            let done = chunks.change(change);
+            if let Some(bytes) = chunks.packed(BACK_BYTES) {
+                *entry = Entry::packed(entry.db(), entry.key(), Kind::List, &bytes, entry.expires());
+            }
+            return done;
+        }
+        let more = match change {
+            Change::Push { value, .. } | Change::Set { value, .. } | Change::Insert { value, .. } => {
+                value.len()
+            }
+            Change::Pop { .. } | Change::Remove { .. } => 0,
+        };
+        let packed = Packed::new(entry.inside().unwrap_or_default());
+        let size = packed.size() + Head::of(more).bytes().len() + more;
+        let grows = more > 0 || Self::makes(change);
+        let is_due = size.div_ceil(COUNTED_EVERY) > packed.size().div_ceil(COUNTED_EVERY);
+        if grows && size > SMALL_BYTES && (size > FEW_BYTES || is_due && packed.len() >= FEW) {
+            let mut chunks = Chunks::of(packed.iter());
+            let done = chunks.change(change);
+            entry.enlarge(Object::List(chunks));
+            return done;
+        }
+        change_small(entry, change)
+    }
+
+    #[inline]
+    fn named<'a>(change: Self::Change<'a>) -> effect::Change<'a> {
+        effect::Change::List(change)
+    }
+}
+
+fn change_small(entry: &mut Entry, change: Change<'_>) -> Done {
+    let packed = Packed::new(entry.inside().unwrap_or_default());
+    match change {
+        Change::Push { end, value } => {
+            let at = if end == End::Left { 0 } else { packed.size() };
+            entry.splice(at, 0, &[Head::of(value.len()).bytes(), value]);
+            Done::Added
+        }
+        Change::Insert { index, value } => {
+            entry.splice(packed.offset(index as usize), 0, &[Head::of(value.len()).bytes(), value]);
+            Done::Added
+        }
+        Change::Set { index, value } => {
+            let at = packed.offset(index as usize);
+            let Some((_, next)) = packed.read(at) else { return Done::Nothing };
+            entry.splice(at, next - at, &[Head::of(value.len()).bytes(), value]);
+            Done::Changed
+        }
+        Change::Pop { end, count } => {
+            let count = count as usize;
+            let (at, next) = match end {
+                End::Left => (0, packed.offset(count)),
+                End::Right => (packed.offset(packed.len().saturating_sub(count)), packed.size()),
+            };
+            entry.splice(at, next - at, &[]);
+            if next > at { Done::Removed } else { Done::Nothing }
+        }
+        Change::Remove { indices } => {
+            let (mut kept, mut gone) = (Vec::with_capacity(packed.size()), indices.iter().peekable());
+            for (index, element) in packed.iter().enumerate() {
+                while gone.next_if(|at| *at < index).is_some() {}
+                if gone.peek() != Some(&index) {
+                    packed::push(&mut kept, &[element]);
+                }
+            }
+            let size = packed.size();
+            let done = if kept.len() < size { Done::Removed } else { Done::Nothing };
+            entry.splice(0, size, &[&kept]);
+            done
+        }
+    }
+}
+
+impl<'a> View<'a> {
+    /// How many elements there are.
+    #[must_use]
+    pub fn len(self) -> usize {
+        match self {
+            Self::Small(packed) => packed.len(),
+            Self::Large(chunks) => chunks.len(),
+        }
+    }
+
+    /// No more elements than this, known without a walk: each takes a byte at least.
+    #[must_use]
+    pub const fn most(self) -> usize {
+        match self {
+            Self::Small(packed) => packed.size(),
+            Self::Large(chunks) => chunks.len(),
+        }
+    }
+
+    /// Whether there are none.
+    #[must_use]
+    pub const fn is_empty(self) -> bool {
+        match self {
+            Self::Small(packed) => packed.is_empty(),
+            Self::Large(chunks) => chunks.is_empty(),
+        }
+    }
+
+    /// As OBJECT ENCODING names it.
+    #[must_use]
+    pub const fn encoding(self) -> &'static str {
+        match self {
+            Self::Small(_) => "listpack",
+            Self::Large(chunks) => chunks.encoding(),
+        }
+    }
+
+    /// The element at an index.
+    #[must_use]
+    pub fn get(self, index: usize) -> Option<&'a [u8]> {
+        match self {
+            Self::Small(packed) => packed.get(index),
+            Self::Large(chunks) => chunks.get(index),
+        }
+    }
+
+    /// The first or the last element.
+    #[must_use]
+    pub fn at_end(self, end: End) -> Option<&'a [u8]> {
+        match (self, end) {
+            (Self::Small(packed), End::Left) => packed.get(0),
+            (Self::Small(packed), End::Right) => packed.last(),
+            (Self::Large(chunks), End::Left) => chunks.get(0),
+            (Self::Large(chunks), End::Right) => chunks.get(chunks.len().checked_sub(1)?),
+        }
+    }
+
+    /// The elements from an index on.
+    #[must_use]
+    pub fn iter_from(self, index: usize) -> Iter<'a> {
+        self.iter_between(index, usize::MAX)
+    }
+
+    /// The elements from `begin` up to and without `end`, to be walked from either end.
+    #[must_use]
+    pub fn iter_between(self, begin: usize, end: usize) -> Iter<'a> {
+        match self {
+            Self::Small(packed) => {
+                let first = packed.offset(begin);
+                Iter::Small(packed.between(first, packed.offset_from(first, end.saturating_sub(begin))))
+            }
+            Self::Large(chunks) => Iter::Large(chunks.iter_between(begin, end)),
+        }
+    }
+}
+
+/// Walks a stretch of a list from either end.
+#[derive(Debug, Clone)]
+pub enum Iter<'a> {
+    /// Of a small one.
+    Small(packed::Iter<'a>),
+    /// Of a large one.
+    Large(chunks::Iter<'a>),
+}
+
+impl<'a> Iterator for Iter<'a> {
+    type Item = &'a [u8];
+
+    #[inline]
+    fn next(&mut self) -> Option<&'a [u8]> {
+        match self {
+            Self::Small(all) => all.next(),
+            Self::Large(all) => all.next(),
+        }
+    }
+}
+
+impl DoubleEndedIterator for Iter<'_> {
+    fn next_back(&mut self) -> Option<Self::Item> {
+        match self {
+            Self::Small(all) => all.next_back(),
+            Self::Large(all) => all.next_back(),
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests;

@@ -1,0 +1,260 @@
+//! Collections: the types of values beside strings, one file or folder each.
+//!
+//! A small collection is packed into its entry; a large one is an [`Object`] that the entry points to. Each type is a
+//! [`Collection`]: what its values look like ([`Collection::View`]), and in which ways they change
+//! ([`Collection::Change`]). A new type is a file of its own and a line in each list that the compiler then asks for.
+//! The names that OBJECT ENCODING shows for the forms, and the sizes at which one becomes the other, are those of
+//! Redis 7.2. Pure data: who changes one is `store::effect` or `store::edit`, under the lane lock.
+
+pub mod hash;
+pub mod list;
+pub(crate) mod packed;
+pub(crate) mod ranked;
+mod reserve;
+pub(crate) mod score;
+pub mod set;
+pub(crate) mod table;
+pub(crate) mod whole;
+pub mod zset;
+
+pub use hash::Hash;
+pub use list::{End, List};
+pub use reserve::Room;
+pub use score::Score;
+pub use set::{Member, Set};
+pub use whole::Whole;
+pub use zset::Zset;
+
+use super::effect::Change;
+use super::hash::Hasher;
+use super::raw::Entry;
+use packed::Packed;
+use table::{Table, Text};
+
+/// A packed hash, set or sorted set has at most so many elements (`*-max-listpack-entries` of Redis).
+pub const PACKED_ELEMENTS_MAX: usize = 128;
+/// And none of its texts is longer than this (`*-max-listpack-value`).
+pub const PACKED_TEXT_MAX: usize = 64;
+
+/// What type a value has.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Hash)]
+#[repr(u8)]
+pub enum Kind {
+    /// A string.
+    Text = 0,
+    /// Fields with values.
+    Hash = 1,
+    /// A list.
+    List = 2,
+    /// A set.
+    Set = 3,
+    /// A sorted set.
+    Zset = 4,
+}
+
+impl Kind {
+    /// Every type there is, by its number.
+    pub const ALL: [Self; 5] = [Self::Text, Self::Hash, Self::List, Self::Set, Self::Zset];
+
+    /// As TYPE and SCAN call it.
+    #[must_use]
+    pub const fn name(self) -> &'static str {
+        match self {
+            Self::Text => "string",
+            Self::Hash => "hash",
+            Self::List => "list",
+            Self::Set => "set",
+            Self::Zset => "zset",
+        }
+    }
+}
+
+/// A type of collection.
+pub trait Collection {
+    /// Its name among the types.
+    const KIND: Kind;
+    /// What is there, to be read.
+    type View<'a>: Copy;
+    /// How it changes, as effects say it.
+    type Change<'a>: Copy;
+
+    /// The value, if it is of this type.
+    fn of(value: Value<'_>) -> Option<Self::View<'_>>;
+
+    /// Whether a change makes the collection where there is none.
+    fn makes(change: Self::Change<'_>) -> bool;
+
+    /// Changes the value of an entry of this type. Total: what does not fit what is there does nothing.
+    fn change(entry: &mut Entry, hasher: &Hasher, change: Self::Change<'_>) -> Done;
+
+    /// The change among those of all types.
+    fn named<'a>(change: Self::Change<'a>) -> Change<'a>;
+}
+
+/// What a change has done.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum Done {
+    /// All was as it should be, or there was nothing to change: it need not be logged.
+    Nothing,
+    /// Something that was there is another now.
+    Changed,
+    /// There is one element more.
+    Added,
+    /// One or more have gone.
+    Removed,
+}
+
+/// The value of an entry, to be read.
+#[derive(Debug, Clone, Copy)]
+pub enum Value<'a> {
+    /// A string.
+    Text(&'a [u8]),
+    /// Fields with values.
+    Hash(hash::View<'a>),
+    /// A list.
+    List(list::View<'a>),
+    /// A set.
+    Set(set::View<'a>),
+    /// A sorted set.
+    Zset(zset::View<'a>),
+}
+
+impl<'a> Value<'a> {
+    /// The value of an entry.
+    #[inline(always)]
+    #[must_use]
+    pub fn of(entry: &'a Entry) -> Self {
+        match entry.object() {
+            Some(Object::Hash(table)) => Self::Hash(hash::View::Large(table)),
+            Some(Object::List(chunks)) => Self::List(list::View::Large(chunks)),
+            Some(Object::Set(table)) => Self::Set(set::View::Large(table)),
+            Some(Object::Zset(large)) => Self::Zset(zset::View::Large(large)),
+            None => Self::inside(entry.kind(), entry.inside().unwrap_or_default()),
+        }
+    }
+
+    /// The value that these bytes in an entry are.
+    #[inline]
+    fn inside(kind: Kind, bytes: &'a [u8]) -> Self {
+        match kind {
+            Kind::Text => Self::Text(bytes),
+            Kind::Hash => Self::Hash(hash::View::Small(Packed::new(bytes))),
+            Kind::List => Self::List(list::View::Small(Packed::new(bytes))),
+            Kind::Set => Self::Set(set::View::small(bytes)),
+            Kind::Zset => Self::Zset(zset::View::Small(Packed::new(bytes))),
+        }
+    }
+
+    /// Whether it is a collection without elements: only between an effect that took the last one and the deletion that
+    /// follows it.
+    #[must_use]
+    pub fn is_empty(self) -> bool {
+        match self {
+            Self::Text(_) => false,
+            Self::Hash(hash) => hash.is_empty(),
+            Self::List(list) => list.is_empty(),
+            Self::Set(set) => set.is_empty(),
+            Self::Zset(zset) => zset.is_empty(),
+        }
+    }
+}
+
+/// A large collection.
+#[derive(Debug, Clone)]
+pub enum Object {
+    /// Fields with values.
+    Hash(Table<hash::Pair>),
+    /// A list.
+    List(list::Chunks),
+    /// A set.
+    Set(Table<Text>),
+    /// A sorted set.
+    Zset(zset::Indexed),
+}
+
+impl Object {
+    /// Its type.
+    #[must_use]
+    pub const fn kind(&self) -> Kind {
+        match self {
+            Self::Hash(_) => Kind::Hash,
+            Self::List(_) => Kind::List,
+            Self::Set(_) => Kind::Set,
+            Self::Zset(_) => Kind::Zset,
+        }
+    }
+
+    /// How many elements it has.
+    #[must_use]
+    pub fn len(&self) -> usize {
+        match self {
+            Self::Hash(table) => table.len(),
+            Self::List(chunks) => chunks.len(),
+            Self::Set(table) => table.len(),
+            Self::Zset(large) => large.len(),
+        }
+    }
+
+    /// Whether it has none.
+    #[must_use]
+    pub fn is_empty(&self) -> bool {
+        self.len() == 0
+    }
+
+    /// What it occupies, itself included. Kept up to date by every change, in constant time.
+    #[must_use]
+    pub fn memory(&self) -> usize {
+        let inside = match self {
+            Self::Hash(table) => table.memory(),
+            Self::List(chunks) => chunks.memory(),
+            Self::Set(table) => table.memory(),
+            Self::Zset(large) => large.memory(),
+        };
+        size_of::<Self>() + inside
+    }
+
+    /// How often elements have changed their places; nothing for a list, whose elements have none.
+    #[must_use]
+    pub const fn moves(&self) -> Option<u32> {
+        match self {
+            Self::Hash(table) => Some(table.moves()),
+            Self::List(_) => None,
+            Self::Set(table) => Some(table.moves()),
+            Self::Zset(large) => Some(large.moves()),
+        }
+    }
+
+    /// This takes the place of another value, whose elements may have been in other places: iterations notice.
+    pub fn follow(&mut self, old: &Self) {
+        let Some(moves) = old.moves() else { return };
+        match self {
+            Self::Hash(table) => table.follow(moves),
+            Self::List(_) => {}
+            Self::Set(table) => table.follow(moves),
+            Self::Zset(large) => large.follow(moves),
+        }
+    }
+}
+
+/// A collection whose elements have places, for iterations and random choices: numbers from 0 to [`Places::places`],
+/// some of which may be empty. Places stay the same until the collection changes.
+pub trait Places: Copy {
+    /// What is at a place.
+    type Item;
+
+    /// How many elements there are.
+    fn count(self) -> usize;
+
+    /// How many places there are, empty ones included.
+    fn places(self) -> usize;
+
+    /// The element at a place.
+    fn at_place(self, place: usize) -> Option<Self::Item>;
+
+    /// Shows every element. For a small collection, whose places are found by a walk, this is one walk.
+    fn each(self, show: impl FnMut(Self::Item));
+
+    /// Differs whenever elements may have changed their places; nothing for a small collection, which is always
+    /// iterated in one go.
+    fn layout_tag(self) -> Option<u16>;
+}

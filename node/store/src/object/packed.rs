@@ -1,0 +1,254 @@
+//! Byte strings one after the other, each behind its length: how a small collection lies in its entry, and how a whole
+//! value travels in an effect.
+//!
+//! The length is in LEB128: seven bits a byte, the low ones first. Nothing else is stored, neither a number of elements
+//! nor a way back from the last one: small collections are walked. Whoever changes one splices its entry's value.
+
+/// Some byte strings. Any bytes will do: the walk ends where they make no sense.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
+pub struct Packed<'a>(&'a [u8]);
+
+/// A length as it is written before an element.
+#[derive(Debug, Clone, Copy)]
+pub(crate) struct Head {
+    bytes: [u8; 5],
+    len: u8,
+}
+
+impl Head {
+    /// The head of an element with so many bytes.
+    #[inline]
+    #[must_use]
+    pub(crate) const fn of(len: usize) -> Self {
+        let (mut bytes, mut at, mut rest) = ([0; 5], 0, len);
+        while rest >= 0x80 && at < 4 {
+            bytes[at] = rest as u8 | 0x80;
+            (at, rest) = (at + 1, rest >> 7);
+        }
+        bytes[at] = rest as u8 & 0x7f;
+        Self { bytes, len: at as u8 + 1 }
+    }
+
+    /// Its bytes.
+    #[inline]
+    #[must_use]
+    pub fn bytes(&self) -> &[u8] {
+        &self.bytes[..usize::from(self.len)]
+    }
+}
+
+/// Adds an element, given in parts, at the end of others.
+pub(crate) fn push(out: &mut Vec<u8>, parts: &[&[u8]]) {
+    out.extend_from_slice(Head::of(parts.iter().map(|part| part.len()).sum()).bytes());
+    parts.iter().for_each(|part| out.extend_from_slice(part));
+}
+
+impl<'a> Packed<'a> {
+    /// What these bytes hold.
+    #[must_use]
+    pub const fn new(bytes: &'a [u8]) -> Self {
+        Self(bytes)
+    }
+
+    /// All bytes.
+    #[must_use]
+    pub const fn bytes(self) -> &'a [u8] {
+        self.0
+    }
+
+    /// What they take.
+    #[must_use]
+    pub const fn size(self) -> usize {
+        self.0.len()
+    }
+
+    /// Whether there are none.
+    #[must_use]
+    pub const fn is_empty(self) -> bool {
+        self.0.is_empty()
+    }
+
+    /// How many there are, counted by a walk.
+    #[must_use]
+    pub fn len(self) -> usize {
+        self.iter().count()
+    }
+
+    /// The element that begins at `at`, and where the next one does.
+    #[inline]
+    #[must_use]
+    pub fn read(self, at: usize) -> Option<(&'a [u8], usize)> {
+        let first = *self.0.get(at)?;
+        let (len, from) = if first < 0x80 { (usize::from(first), at + 1) } else { self.long_head(at)? };
+        let end = from.checked_add(len)?;
+        Some((self.0.get(from..end)?, end))
+    }
+
+    #[cold]
+    fn long_head(self, mut at: usize) -> Option<(usize, usize)> {
+        let (mut len, mut shift) = (0, 0);
+        loop {
+            let byte = *self.0.get(at)?;
+            len |= usize::from(byte & 0x7f) << shift;
+            (at, shift) = (at + 1, shift + 7);
+            if byte < 0x80 {
+                return Some((len, at));
+            }
+            if shift > 28 {
+                return None;
+            }
+        }
+    }
+
+    /// Whether the bytes are elements to their end.
+    #[must_use]
+    pub fn is_whole(self) -> bool {
+        let mut all = self.iter();
+        all.by_ref().for_each(drop);
+        all.offset() == self.0.len()
+    }
+
+    /// The elements, from either end.
+    #[inline]
+    #[must_use]
+    pub const fn iter(self) -> Iter<'a> {
+        self.between(0, self.0.len())
+    }
+
+    /// The elements that lie between two offsets.
+    #[inline]
+    #[must_use]
+    pub const fn between(self, front: usize, back: usize) -> Iter<'a> {
+        Iter { packed: self, front, back, begins: None }
+    }
+
+    /// Where the `index`th element begins; the end if there are not so many.
+    #[must_use]
+    pub fn offset(self, index: usize) -> usize {
+        self.offset_from(0, index)
+    }
+
+    /// Where the `count`th element after the one at `at` begins.
+    #[must_use]
+    pub fn offset_from(self, mut at: usize, count: usize) -> usize {
+        for _ in 0..count {
+            let Some((_, next)) = self.read(at) else { break };
+            at = next;
+        }
+        at
+    }
+
+    /// The last element.
+    #[must_use]
+    pub fn last(self) -> Option<&'a [u8]> {
+        let (mut at, mut last) = (0, None);
+        while let Some((element, next)) = self.read(at) {
+            (at, last) = (next, Some(element));
+        }
+        last
+    }
+
+    /// The `index`th element.
+    #[must_use]
+    pub fn get(self, index: usize) -> Option<&'a [u8]> {
+        self.read(self.offset(index)).map(|(bytes, _)| bytes)
+    }
+}
+
+/// Walks packed elements from either end. Whoever begins at the back first notes where all of them begin.
+#[derive(Debug, Clone)]
+pub struct Iter<'a> {
+    packed: Packed<'a>,
+    front: usize,
+    back: usize,
+    begins: Option<Vec<u32>>,
+}
+
+impl Iter<'_> {
+    /// Where the next element begins.
+    #[inline]
+    #[must_use]
+    pub const fn offset(&self) -> usize {
+        self.front
+    }
+}
+
+impl<'a> Iterator for Iter<'a> {
+    type Item = &'a [u8];
+
+    #[inline]
+    fn next(&mut self) -> Option<&'a [u8]> {
+        if self.front >= self.back {
+            return None;
+        }
+        let (bytes, next) = self.packed.read(self.front)?;
+        self.front = next;
+        Some(bytes)
+    }
+}
+
+impl DoubleEndedIterator for Iter<'_> {
+    fn next_back(&mut self) -> Option<Self::Item> {
+        let (packed, mut at, back) = (self.packed, self.front, self.back);
+        let begins = self.begins.get_or_insert_with(|| {
+            let mut begins = Vec::new();
+            while at < back
+                && let Some((_, next)) = packed.read(at)
+            {
+                begins.push(at as u32);
+                at = next;
+            }
+            begins
+        });
+        let begin = begins.pop()? as usize;
+        if begin < self.front {
+            return None;
+        }
+        self.back = begin;
+        packed.read(begin).map(|(bytes, _)| bytes)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use proptest::prelude::*;
+
+    proptest! {
+        #![proptest_config(ProptestConfig { cases: if cfg!(miri) { 4 } else { 128 }, ..Default::default() })]
+        #[test]
+        fn packed_texts_are_walked_from_either_end_and_from_both(
+            lengths in proptest::collection::vec(prop_oneof![9 => 0usize..70, 1 => 100usize..20_000], 0..20),
+            ends: u32, cut: usize
+        ) {
+            let texts: Vec<Vec<u8>> = lengths.iter().enumerate().map(|(i, len)| vec![i as u8; *len]).collect();
+            let mut bytes = Vec::new();
+            texts.iter().for_each(|text| push(&mut bytes, &[&text[..text.len() / 2], &text[text.len() / 2..]]));
+            let packed = Packed::new(&bytes);
+            prop_assert!(packed.is_whole() && packed.len() == texts.len());
+            prop_assert!(packed.iter().eq(texts.iter().map(Vec::as_slice)));
+            prop_assert!(packed.iter().rev().eq(texts.iter().rev().map(Vec::as_slice)));
+            prop_assert!(texts.iter().enumerate().all(|(i, text)| packed.get(i) == Some(text)));
+            let (mut mixed, mut model) = (packed.iter(), texts.iter());
+            for i in 0..=texts.len() {
+                let (got, want) = if ends >> (i % 32) & 1 == 0 {
+                    (mixed.next(), model.next())
+                } else {
+                    (mixed.next_back(), model.next_back())
+                };
+                prop_assert_eq!(got, want.map(Vec::as_slice));
+            }
+            if !bytes.is_empty() {
+                // A cut makes fewer elements, never a panic.
+                prop_assert!(Packed::new(&bytes[..cut % bytes.len()]).len() < texts.len().max(1));
+            }
+        }
+
+        #[test]
+        fn any_bytes_are_walked_without_a_panic(bytes in proptest::collection::vec(any::<u8>(), 0..60), at: usize) {
+            let packed = Packed::new(&bytes);
+            prop_assert!(packed.iter().count() == packed.iter().rev().count());
+            let _ = (packed.is_whole(), packed.read(at), packed.get(at % 70));
+        }
+    }
+}

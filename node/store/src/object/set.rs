@@ -1,0 +1,394 @@
+//! Sets: sorted integers while all members are some, packed texts while small, else a table.
+//!
+//! What lies in the entry of a small set begins with the width of its integers, or with 0 before texts.
+
+use super::packed::{self, Head, Packed};
+use super::table::{Table, Text};
+use super::{Collection, Done, Kind, Object, PACKED_ELEMENTS_MAX, PACKED_TEXT_MAX, Places, Value};
+use crate::effect;
+use crate::hash::Hasher;
+use crate::numbers::text::parse_int;
+use crate::raw::Entry;
+use integers::Integers;
+use std::ops::Deref;
+
+mod integers;
+
+/// So many integers are kept sorted (`set-max-intset-entries` of Redis).
+const INTEGERS_MAX: usize = 512;
+/// What texts begin behind.
+const TEXTS: u8 = 0;
+
+/// The type.
+#[derive(Debug)]
+pub enum Set {}
+
+/// How a set changes.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum Change<'a> {
+    /// The set has this member.
+    Add {
+        /// The member.
+        member: &'a [u8],
+    },
+    /// And this one no more.
+    Remove {
+        /// The member.
+        member: &'a [u8],
+    },
+}
+
+/// Members.
+#[derive(Debug, Clone, Copy)]
+pub enum View<'a> {
+    /// Integers only, sorted.
+    Integers(Integers<'a>),
+    /// Members in the order in which they came.
+    Small(Packed<'a>),
+    /// Any size.
+    Large(&'a Table<Text>),
+}
+
+/// A member as text.
+#[derive(Debug, Clone, Copy)]
+pub enum Member<'a> {
+    /// Kept as text.
+    Text(&'a [u8]),
+    /// Kept as a number: its digits, and how many there are.
+    Digits([u8; 20], u8),
+}
+
+impl Member<'_> {
+    fn integer(value: i64) -> Self {
+        let (mut digits, mut buffer) = ([0; 20], itoa::Buffer::new());
+        let text = buffer.format(value).as_bytes();
+        digits[..text.len()].copy_from_slice(text);
+        Self::Digits(digits, text.len() as u8)
+    }
+}
+
+impl Deref for Member<'_> {
+    type Target = [u8];
+
+    fn deref(&self) -> &[u8] {
+        match self {
+            Self::Text(text) => text,
+            Self::Digits(digits, len) => &digits[..usize::from(*len)],
+        }
+    }
+}
+
+/// What lies in the entry of a set of these members, if they fit there and the first is no integer.
+pub(super) fn of_texts(members: Packed<'_>, fit: impl FnOnce() -> bool) -> Option<Vec<u8>> {
+    (parse_int(members.get(0)?).is_none() && fit()).then(|| [&[TEXTS], members.bytes()].concat())
+}
+
+impl Collection for Set {
+    const KIND: Kind = Kind::Set;
+    type View<'a> = View<'a>;
+    type Change<'a> = Change<'a>;
+
+    #[inline]
+    fn of(value: Value<'_>) -> Option<View<'_>> {
+        if let Value::Set(set) = value { Some(set) } else { None }
+    }
+
+    #[inline]
+    fn makes(change: Change<'_>) -> bool {
+        match change {
+            Change::Add { .. } => true,
+            Change::Remove { .. } => false,
+        }
+    }
+
+    #[inline]
+    fn change(entry: &mut Entry, hasher: &Hasher, change: Change<'_>) -> Done {
+        match change {
+            Change::Add { member } if add(entry, hasher, member) => Done::Added,
+            Change::Remove { member } if remove(entry, member) => Done::Removed,
+            Change::Add { .. } | Change::Remove { .. } => Done::Nothing,
+        }
+    }
+
+    #[inline]
+    fn named<'a>(change: Self::Change<'a>) -> effect::Change<'a> {
+        effect::Change::Set(change)
+    }
+}
+
+/// Where a text begins and ends, or how many others there are.
+fn find(packed: Packed<'_>, member: &[u8]) -> Result<(usize, usize), usize> {
+    let (mut at, mut members) = (0, 0);
+    while let Some((there, next)) = packed.read(at) {
+        if there == member {
+            return Ok((at, next));
+        }
+        (at, members) = (next, members + 1);
+    }
+    Err(members)
+}
+
+/// It is a member now; says whether it was none before.
+fn add(entry: &mut Entry, hasher: &Hasher, member: &[u8]) -> bool {
+    if let Some(Object::Set(table)) = entry.object_mut() {
+        return table.get(member).is_none() && table.put(member.into()).is_none();
+    }
+    let set = View::small(entry.inside().unwrap_or_default());
+    match set {
+        View::Integers(integers) => {
+            let Some(value) = parse_int(member) else {
+                admit_text(entry, hasher, member);
+                return add(entry, hasher, member);
+            };
+            let Err(index) = integers.find(value) else { return false };
+            if integers.len() >= INTEGERS_MAX {
+                enlarge(entry, hasher);
+                return add(entry, hasher, member);
+            }
+            if let Some((bytes, width)) = integers.narrow(value) {
+                entry.splice(integers.place(index).0, 0, &[&bytes[..width]]);
+            } else {
+                let (all, old) = (integers.widened(index, value), entry.inside().map_or(0, <[u8]>::len));
+                entry.splice(0, old, &[&all]);
+            }
+            true
+        }
+        View::Small(packed) => match find(packed, member) {
+            Ok(_) => false,
+            Err(0..PACKED_ELEMENTS_MAX) if member.len() <= PACKED_TEXT_MAX => {
+                entry.splice(1 + packed.size(), 0, &[Head::of(member.len()).bytes(), member]);
+                true
+            }
+            Err(_) => {
+                enlarge(entry, hasher);
+                add(entry, hasher, member)
+            }
+        },
+        // Seen above.
+        View::Large(_) => false,
+    }
+}
+
+/// Gives up being integers, for a member that is none.
+fn admit_text(entry: &mut Entry, hasher: &Hasher, member: &[u8]) {
+    let bytes = entry.inside().unwrap_or_default();
+    let set = View::small(bytes);
+    if set.len() >= PACKED_ELEMENTS_MAX || member.len() > PACKED_TEXT_MAX {
+        return enlarge(entry, hasher);
+    }
+    let (mut texts, old) = (vec![TEXTS], bytes.len());
+    set.iter().for_each(|member| packed::push(&mut texts, &[&member]));
+    entry.splice(0, old, &[&texts]);
+}
+
+fn enlarge(entry: &mut Entry, hasher: &Hasher) {
+    let mut table = Table::new(hasher.clone());
+    for member in View::small(entry.inside().unwrap_or_default()).iter() {
+        table.put((*member).into());
+    }
+    entry.enlarge(Object::Set(table));
+}
+
+/// It is no member any more; says whether it was one.
+fn remove(entry: &mut Entry, member: &[u8]) -> bool {
+    if let Some(Object::Set(table)) = entry.object_mut() {
+        return table.take(member).is_some();
+    }
+    let found = match View::small(entry.inside().unwrap_or_default()) {
+        View::Integers(integers) => {
+            let index = parse_int(member).and_then(|value| integers.find(value).ok());
+            index.map(|index| integers.place(index))
+        }
+        View::Small(packed) => find(packed, member).ok().map(|(at, next)| (1 + at, next - at)),
+        // Seen above.
+        View::Large(_) => None,
+    };
+    if let Some((at, len)) = found {
+        entry.splice(at, len, &[]);
+    }
+    found.is_some()
+}
+
+impl<'a> View<'a> {
+    /// What these bytes in an entry are.
+    #[inline]
+    pub(super) const fn small(bytes: &'a [u8]) -> Self {
+        match bytes.split_first() {
+            Some((&TEXTS, texts)) => Self::Small(Packed::new(texts)),
+            Some((&width, integers)) => Self::Integers(Integers::new(width, integers)),
+            None => Self::Integers(Integers::new(1, bytes)),
+        }
+    }
+
+    /// How many members there are.
+    #[must_use]
+    pub fn len(self) -> usize {
+        match self {
+            Self::Integers(integers) => integers.len(),
+            Self::Small(packed) => packed.len(),
+            Self::Large(table) => table.len(),
+        }
+    }
+
+    /// Whether there are none.
+    #[must_use]
+    pub fn is_empty(self) -> bool {
+        match self {
+            Self::Integers(integers) => integers.is_empty(),
+            Self::Small(packed) => packed.is_empty(),
+            Self::Large(table) => table.is_empty(),
+        }
+    }
+
+    /// As OBJECT ENCODING names it.
+    #[must_use]
+    pub const fn encoding(self) -> &'static str {
+        match self {
+            Self::Integers(_) => "intset",
+            Self::Small(_) => "listpack",
+            Self::Large(_) => "hashtable",
+        }
+    }
+
+    /// Whether something is a member.
+    #[must_use]
+    pub fn contains(self, member: &[u8]) -> bool {
+        match self {
+            Self::Integers(integers) => parse_int(member).is_some_and(|value| integers.find(value).is_ok()),
+            Self::Small(packed) => find(packed, member).is_ok(),
+            Self::Large(table) => table.get(member).is_some(),
+        }
+    }
+
+    /// All members; integers ascend, others have no order.
+    pub fn iter(self) -> impl Iterator<Item = Member<'a>> {
+        let (integers, small, large) = match self {
+            Self::Integers(integers) => (Some(integers.iter()), None, None),
+            Self::Small(packed) => (None, Some(packed.iter()), None),
+            Self::Large(table) => (None, None, Some(table.iter())),
+        };
+        let integers = integers.into_iter().flatten().map(Member::integer);
+        let small = small.into_iter().flatten().map(Member::Text);
+        let large = large.into_iter().flatten().map(|text| Member::Text(text));
+        integers.chain(small).chain(large)
+    }
+}
+
+impl<'a> Places for View<'a> {
+    type Item = Member<'a>;
+
+    fn count(self) -> usize {
+        self.len()
+    }
+
+    fn places(self) -> usize {
+        match self {
+            Self::Integers(_) | Self::Small(_) => self.len(),
+            Self::Large(table) => table.places(),
+        }
+    }
+
+    fn at_place(self, place: usize) -> Option<Member<'a>> {
+        match self {
+            Self::Integers(integers) => integers.get(place).map(Member::integer),
+            Self::Small(packed) => packed.get(place).map(Member::Text),
+            Self::Large(table) => table.at_place(place).map(|text| Member::Text(text)),
+        }
+    }
+
+    fn each(self, show: impl FnMut(Self::Item)) {
+        self.iter().for_each(show);
+    }
+
+    fn layout_tag(self) -> Option<u16> {
+        match self {
+            Self::Integers(_) | Self::Small(_) => None,
+            Self::Large(table) => table.layout_tag(),
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use proptest::prelude::*;
+    use std::collections::BTreeSet;
+
+    fn empty() -> Entry {
+        Entry::packed(0, b"key", Kind::Set, b"", None)
+    }
+
+    fn view(entry: &Entry) -> View<'_> {
+        Set::of(Value::of(entry)).expect("a set")
+    }
+
+    fn member(kind: u8, number: i64) -> Vec<u8> {
+        match kind {
+            0..=4 => number.to_string().into_bytes(),
+            // Of every width.
+            5 => (number << (number.unsigned_abs() % 54)).to_string().into_bytes(),
+            6..=8 => format!("m{number}").into_bytes(),
+            _ => vec![b'x'; 60 + number.unsigned_abs() as usize % 10],
+        }
+    }
+
+    proptest! {
+        #![proptest_config(ProptestConfig { cases: if cfg!(miri) { 2 } else { 96 }, ..Default::default() })]
+        #[test]
+        fn a_set_holds_what_a_tree_would_hold(
+            kinds in 1u8..11,
+            steps in proptest::collection::vec((0u8..4, any::<u8>(), -400i64..400), 0..900)
+        ) {
+            let hasher = Hasher::seeded(7);
+            let (mut set, mut model) = (empty(), BTreeSet::new());
+            for (what, kind, number) in steps {
+                let member = member(kind % kinds, number);
+                if what > 0 {
+                    let done = Set::change(&mut set, &hasher, Change::Add { member: &member });
+                    prop_assert_eq!(done, if model.insert(member) { Done::Added } else { Done::Nothing });
+                } else {
+                    let done = Set::change(&mut set, &hasher, Change::Remove { member: &member });
+                    prop_assert_eq!(done, if model.remove(&member) { Done::Removed } else { Done::Nothing });
+                }
+                prop_assert_eq!((view(&set).len(), view(&set).is_empty()), (model.len(), model.is_empty()));
+            }
+            let set = view(&set);
+            let there: BTreeSet<Vec<u8>> = set.iter().map(|m| m.to_vec()).collect();
+            prop_assert_eq!(&there, &model);
+            let placed: BTreeSet<_> = (0..set.places()).filter_map(|at| set.at_place(at)).map(|m| m.to_vec()).collect();
+            prop_assert_eq!(&placed, &model);
+            prop_assert!(model.iter().all(|m| set.contains(m)) && !set.contains(b"none"));
+            if let View::Integers(integers) = set {
+                prop_assert!(integers.iter().is_sorted());
+            }
+        }
+    }
+
+    #[test]
+    fn a_set_changes_its_form_where_redis_does() {
+        let hasher = Hasher::seeded(7);
+        let add = |set: &mut Entry, member: &str| {
+            Set::change(set, &hasher, Change::Add { member: member.as_bytes() });
+        };
+        let mut set = empty();
+        (0..512).for_each(|i| add(&mut set, &i.to_string()));
+        assert_eq!(view(&set).encoding(), "intset");
+        add(&mut set, "512");
+        assert_eq!(view(&set).encoding(), "hashtable");
+        let mut set = empty();
+        add(&mut set, "1");
+        (0..127).for_each(|i| add(&mut set, &format!("m{i}")));
+        assert_eq!((view(&set).encoding(), view(&set).len()), ("listpack", 128));
+        add(&mut set, "more");
+        assert_eq!(view(&set).encoding(), "hashtable");
+    }
+
+    #[test]
+    fn a_few_integers_take_little_more_than_their_key() {
+        let mut set = Entry::packed(0, &[b'k'; 16], Kind::Set, b"", None);
+        for member in ["100000", "200000", "300000", "400000", "500000"] {
+            Set::change(&mut set, &Hasher::seeded(7), Change::Add { member: member.as_bytes() });
+        }
+        assert_eq!(set.allocated(), 48);
+    }
+}

@@ -1,0 +1,180 @@
+//! A whole collection as bytes: what the effect `Put` carries.
+//!
+//! The bytes are texts, each behind its length ([`super::packed`]): a hash's fields and values in turn, a list's elements,
+//! a set's members, a sorted set's members, each of them behind the eight bytes of its score.
+
+use super::packed::{self, Packed};
+use super::{
+    Collection, Hash, Kind, List, PACKED_ELEMENTS_MAX, PACKED_TEXT_MAX, Score, Set, Zset, hash, list, set,
+    zset,
+};
+use crate::effect::Change;
+use crate::hash::Hasher;
+use crate::raw::Entry;
+use capstan_proto::env::UnixMs;
+use std::borrow::Cow;
+
+/// A collection's type and elements, checked when it was made.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub struct Whole<'a> {
+    kind: Kind,
+    elements: Packed<'a>,
+}
+
+impl<'a> Whole<'a> {
+    /// Bytes as a collection; nothing if they are none, or have no element.
+    #[must_use]
+    pub fn new(kind: Kind, bytes: &'a [u8]) -> Option<Self> {
+        let elements = Packed::new(bytes);
+        let fits = !elements.is_empty()
+            && elements.is_whole()
+            && match kind {
+                Kind::Text => false,
+                Kind::Hash => elements.len().is_multiple_of(2),
+                Kind::List | Kind::Set => true,
+                Kind::Zset => elements.iter().all(|element| scored(element).is_some()),
+            };
+        fits.then_some(Self { kind, elements })
+    }
+
+    /// Its type.
+    #[must_use]
+    pub const fn kind(self) -> Kind {
+        self.kind
+    }
+
+    /// Its elements as bytes.
+    #[must_use]
+    pub const fn bytes(self) -> &'a [u8] {
+        self.elements.bytes()
+    }
+
+    /// An entry with this value.
+    #[must_use]
+    pub fn entry(self, (db, key): (u8, &[u8]), expires: Option<UnixMs>, hasher: &Hasher) -> Entry {
+        match self.inside(hasher) {
+            Some(inside) => Entry::packed(db, key, self.kind, &inside, expires),
+            None => self.one_by_one((db, key), expires, hasher),
+        }
+    }
+
+    /// What lies in the entry of a small one, where that can be told in one pass: each element that is added searches all before it.
+    fn inside(self, hasher: &Hasher) -> Option<Cow<'a, [u8]>> {
+        let all = || self.elements.iter();
+        match self.kind {
+            Kind::Text => None,
+            Kind::Hash => (can_be_packed(|| all().step_by(2), hasher)
+                && all().all(|text| text.len() <= PACKED_TEXT_MAX))
+            .then(|| self.bytes().into()),
+            Kind::List => list::stays_small(self.elements).then(|| self.bytes().into()),
+            Kind::Set => set::of_texts(self.elements, || can_be_packed(all, hasher)).map(Cow::from),
+            Kind::Zset => {
+                let all = || all().filter_map(scored);
+                can_be_packed(|| all().map(|(member, _)| member), hasher)
+                    .then(|| zset::of_sorted(all()))?
+                    .map(Cow::from)
+            }
+        }
+    }
+
+    fn one_by_one(self, (db, key): (u8, &[u8]), expires: Option<UnixMs>, hasher: &Hasher) -> Entry {
+        let mut entry = Entry::packed(db, key, self.kind, b"", expires);
+        let mut all = self.elements.iter();
+        while let Some(element) = all.next() {
+            match self.kind {
+                Kind::Text => {}
+                Kind::Hash => {
+                    let value = all.next().unwrap_or_default();
+                    Hash::change(&mut entry, hasher, hash::Change::Set { field: element, value });
+                }
+                Kind::List => {
+                    let change = list::Change::Push { end: super::End::Right, value: element };
+                    List::change(&mut entry, hasher, change);
+                }
+                Kind::Set => {
+                    Set::change(&mut entry, hasher, set::Change::Add { member: element });
+                }
+                Kind::Zset => {
+                    if let Some((member, score)) = scored(element) {
+                        Zset::change(&mut entry, hasher, zset::Change::Set { member, score });
+                    }
+                }
+            }
+        }
+        entry
+    }
+}
+
+/// Whether names are few and short, and none is there twice.
+fn can_be_packed<'a, I: Iterator<Item = &'a [u8]>>(names: impl Fn() -> I, hasher: &Hasher) -> bool {
+    let mut seen = [0u64; 64];
+    names().enumerate().all(|(at, name)| {
+        let hash = hasher.hash(name);
+        let (word, bit) = (&mut seen[hash as usize / 64 % 64], 1 << (hash % 64));
+        let is_new = *word & bit == 0 || names().take(at).all(|earlier| earlier != name);
+        *word |= bit;
+        is_new && at < PACKED_ELEMENTS_MAX && name.len() <= PACKED_TEXT_MAX
+    })
+}
+
+fn scored(element: &[u8]) -> Option<zset::Element<'_>> {
+    let (score, member) = element.split_first_chunk()?;
+    Some((member, Score::new(f64::from_le_bytes(*score))?))
+}
+
+/// Adds what a change brings to the bytes of a whole collection; says whether it brings an element.
+pub(crate) fn add(bytes: &mut Vec<u8>, change: Change<'_>) -> bool {
+    match change {
+        Change::Hash(hash::Change::Set { field, value }) => {
+            packed::push(bytes, &[field]);
+            packed::push(bytes, &[value]);
+        }
+        Change::List(list::Change::Push { end: _, value }) => packed::push(bytes, &[value]),
+        Change::Set(set::Change::Add { member }) => packed::push(bytes, &[member]),
+        Change::Zset(zset::Change::Set { member, score }) => {
+            packed::push(bytes, &[&score.value().to_le_bytes(), member]);
+        }
+        Change::Key(_)
+        | Change::Text(_)
+        | Change::Hash(hash::Change::Delete { .. })
+        | Change::List(_)
+        | Change::Set(set::Change::Remove { .. })
+        | Change::Zset(zset::Change::Remove { .. }) => return false,
+    }
+    true
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use proptest::prelude::RngExt;
+    use proptest::test_runner::{RngAlgorithm, TestRng};
+
+    #[test]
+    fn a_collection_that_is_made_in_one_pass_is_what_its_elements_would_make_one_by_one() {
+        let (mut dice, hasher, mut quick) =
+            (TestRng::deterministic_rng(RngAlgorithm::ChaCha), Hasher::seeded(1), [0; 4]);
+        for round in 0..800 {
+            let mut among = |all: &[u64]| all[dice.random_range(0..all.len())];
+            let (count, width) =
+                (among(&[1, 2, 6, 64, 65, 128, 129, 256, 258]), among(&[1, 9, 64, 65]) as usize);
+            let (names, scores) = (among(&[9, 1 << 30, 1 << 30]), among(&[1, 1, 3]));
+            let (kind, mut bytes) = (Kind::ALL[1 + round % 4], Vec::new());
+            for at in 0..count {
+                let score = ((at + dice.random_range(0..scores)) as f64 / 2.0).to_le_bytes();
+                let name = format!("{:width$}", dice.random_range(0..names));
+                packed::push(&mut bytes, &[if kind == Kind::Zset { &score } else { &[] }, name.as_bytes()]);
+            }
+            let Some(whole) = Whole::new(kind, &bytes) else { continue };
+            if let Some(inside) = whole.inside(&hasher) {
+                assert_eq!(
+                    whole.one_by_one((0, b"k"), None, &hasher).inside(),
+                    Some(&*inside),
+                    "round {round}"
+                );
+                quick[round % 4] += 1;
+            }
+        }
+        assert!(quick.iter().all(|count| *count > 20), "{quick:?}");
+    }
+}

@@ -1,0 +1,138 @@
+//! The heap of a process that serves: mimalloc behind Rust's interface, and when its free memory goes back.
+//!
+//! Rust names an alignment with every allocation, and mimalloc gives whoever names one the next larger size class,
+//! unless the size is a power of two: an eighth to a quarter of every small hash would be lost. All that it hands out is
+//! aligned to 16 bytes anyway (8 where no more than 8 are asked for), so the alignment is named only where more is wanted.
+
+use libmimalloc_sys as mi;
+use std::alloc::{GlobalAlloc, Layout};
+
+/// What [`std::alloc`] goes to, where a program says so.
+#[derive(Debug)]
+pub struct Heap;
+
+/// The alignment of everything that has at least so many bytes.
+const ALIGNED: usize = 16;
+
+/// Whether a block is aligned as asked without asking.
+#[inline]
+const fn is_aligned(size: usize, align: usize) -> bool {
+    align <= ALIGNED / 2 || (align == ALIGNED && size >= ALIGNED)
+}
+
+// SAFETY: all memory comes from mimalloc, in blocks of at least the size and the alignment of the layout, and goes back
+// to it; it never unwinds.
+unsafe impl GlobalAlloc for Heap {
+    #[inline]
+    unsafe fn alloc(&self, layout: Layout) -> *mut u8 {
+        let (size, align) = (layout.size(), layout.align());
+        // SAFETY: any size and any power of two are fine; what cannot be had is null.
+        unsafe {
+            if is_aligned(size, align) { mi::mi_malloc(size) } else { mi::mi_malloc_aligned(size, align) }
+                .cast()
+        }
+    }
+
+    #[inline]
+    unsafe fn alloc_zeroed(&self, layout: Layout) -> *mut u8 {
+        let (size, align) = (layout.size(), layout.align());
+        // SAFETY: as in `alloc`.
+        unsafe {
+            if is_aligned(size, align) { mi::mi_zalloc(size) } else { mi::mi_zalloc_aligned(size, align) }
+                .cast()
+        }
+    }
+
+    #[inline]
+    unsafe fn dealloc(&self, at: *mut u8, _: Layout) {
+        // SAFETY: by the caller `at` came from here and is not used again.
+        unsafe { mi::mi_free(at.cast()) }
+    }
+
+    #[inline]
+    unsafe fn realloc(&self, at: *mut u8, layout: Layout, size: usize) -> *mut u8 {
+        // SAFETY: by the caller `at` came from here, and is not used again unless this answers null.
+        unsafe {
+            if is_aligned(size, layout.align()) {
+                mi::mi_realloc(at.cast(), size)
+            } else {
+                mi::mi_realloc_aligned(at.cast(), size, layout.align())
+            }
+            .cast()
+        }
+    }
+}
+
+/// A delay that never passes, and that can be added to a clock.
+const A_DAY_MS: std::ffi::c_long = 24 * 60 * 60 * 1000;
+
+/// Pages of one size that a thread takes for its own because it has freed something in them.
+const OWN_PAGES_MAX: std::ffi::c_long = 16;
+
+/// Options that are not exported, by their places in the list.
+const PURGE_DELAY: mi::mi_option_t = mi::mi_option_use_numa_nodes - 1;
+const PAGE_MAX_RECLAIM: mi::mi_option_t = mi::mi_option_use_numa_nodes + 25;
+
+/// From now on the allocator gives memory back only when it is told to, and no thread owns many pages. What another one frees
+/// in such a page its owner has to walk through, in the midst of some allocation: 30 ms after a million keys have left.
+pub(crate) fn spare_the_workers() {
+    for (option, value) in [(PURGE_DELAY, A_DAY_MS), (PAGE_MAX_RECLAIM, OWN_PAGES_MAX)] {
+        // SAFETY: sets an integer that mimalloc reads and writes atomically.
+        unsafe { mi::mi_option_set(option, value) };
+    }
+}
+
+/// Gives all free memory back to the system at once, in this thread.
+pub(crate) fn give_back_free_memory() {
+    // SAFETY: frees nothing that is in use, may be called from any thread at any time, and takes no pointer.
+    unsafe { mi::mi_collect(true) };
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::raw::class;
+
+    #[test]
+    fn what_is_allocated_takes_its_size_class_and_is_aligned_as_asked() {
+        for size in (1..=2048).chain([5000, 70_000, 3_000_000]) {
+            for align in [1, 8, 16, 64, 4096] {
+                let layout = Layout::from_size_align(size, align).expect("a layout");
+                // SAFETY: the block is used within its size and given back with its layout, or with the one that it
+                // was reallocated to.
+                unsafe {
+                    let block = Heap.alloc(layout);
+                    assert!(!block.is_null() && block.addr().is_multiple_of(align), "{size} at {align}");
+                    let usable = mi::mi_usable_size(block.cast());
+                    assert!(align > 8 || size > 2048 || usable <= class(size), "{size} takes {usable}");
+                    block.write_bytes(7, size);
+                    let grown = Heap.realloc(block, layout, size + 100);
+                    assert!(grown.addr().is_multiple_of(align) && grown.add(size - 1).read() == 7);
+                    Heap.dealloc(grown, Layout::from_size_align_unchecked(size + 100, align));
+                    let zeroed = Heap.alloc_zeroed(layout);
+                    assert!(zeroed.addr().is_multiple_of(align) && zeroed.add(size - 1).read() == 0);
+                    Heap.dealloc(zeroed, layout);
+                }
+            }
+        }
+    }
+
+    /// mimalloc reads its options from the environment once, so a process of its own is asked.
+    #[test]
+    fn the_options_are_where_they_are_looked_for() {
+        const NAMED: [(&str, &str); 2] =
+            [("MIMALLOC_PURGE_DELAY", "4321"), ("MIMALLOC_PAGE_MAX_RECLAIM", "77")];
+        if std::env::var_os(NAMED[0].0).is_some() {
+            // SAFETY: reads integers that mimalloc reads and writes atomically.
+            let found = [PURGE_DELAY, PAGE_MAX_RECLAIM].map(|option| unsafe { mi::mi_option_get(option) });
+            assert_eq!(found, [4321, 77]);
+            return;
+        }
+        let test = "store::raw::heap::tests::the_options_are_where_they_are_looked_for";
+        let program = std::env::current_exe().expect("this program");
+        let asked = std::process::Command::new(program).args(["--exact", test]).envs(NAMED).output();
+        let told = asked.expect("it can be started again");
+        let text = String::from_utf8_lossy(&told.stdout).into_owned();
+        assert!(told.status.success() && text.contains("1 passed"), "mimalloc's options have moved: {text}");
+    }
+}

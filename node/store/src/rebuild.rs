@@ -1,0 +1,245 @@
+//! An entry as the effects that make it anew on a copy: what a full copy sends, and what the log says of a value that was
+//! put somewhere whole (COPY, SORT STORE and their kin). In pieces, so that a large collection can be sent without holding
+//! its lane for long, and no effect is larger than a piece or a string.
+//!
+//! A piece ends after [`PIECE_BYTES`] or with the entry. Whoever lets go of the lane between two pieces must know that
+//! the entry has not changed, or begin again.
+
+use super::effect::{Change, KeyChange};
+use super::object::{End, Places, Value, Whole, hash, list, set, whole, zset};
+use super::raw::Entry;
+use capstan_proto::level::Level;
+
+/// What one piece holds at least, unless it is the last.
+pub const PIECE_BYTES: usize = 256 * 1024;
+
+/// How far an entry has been walked: 0 at the beginning.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
+pub struct Place(pub(super) usize);
+
+/// Shows the changes of the next piece to `each`, for a copy that does not have the key. Says where the next one begins,
+/// unless this was the last.
+pub fn piece(entry: &Entry, from: Place, each: impl FnMut(Change<'_>)) -> Option<Place> {
+    part(entry, from, PIECE_BYTES, each)
+}
+
+/// A piece that ends after so many bytes.
+pub(super) fn part(
+    entry: &Entry,
+    from: Place,
+    most: usize,
+    mut each: impl FnMut(Change<'_>),
+) -> Option<Place> {
+    let next = match Value::of(entry) {
+        Value::Text(value) => {
+            each(Change::set(value, entry.expires()));
+            if entry.was_written() {
+                // Nothing, at its end: that it was written into is all that this says.
+                each(Change::write(value.len() as u32, b""));
+            }
+            return None;
+        }
+        Value::Hash(hash) => by_place(hash, from, most, |(field, value)| {
+            each(Change::Hash(hash::Change::Set { field, value }));
+            field.len() + value.len()
+        }),
+        Value::List(list) => {
+            let (mut index, mut bytes) = (from.0, 0);
+            let mut rest = list.iter_from(from.0).peekable();
+            while bytes < most
+                && let Some(value) = rest.next()
+            {
+                each(Change::List(list::Change::Push { end: End::Right, value }));
+                (index, bytes) = (index + 1, bytes + value.len() + OVERHEAD);
+            }
+            rest.peek().map(|_| Place(index))
+        }
+        Value::Set(set) => by_place(set, from, most, |member| {
+            each(Change::Set(set::Change::Add { member: &member }));
+            member.len()
+        }),
+        Value::Zset(zset) => by_place(zset, from, most, |(member, score)| {
+            each(Change::Zset(zset::Change::Set { member, score }));
+            member.len()
+        }),
+    };
+    if next.is_none() && entry.expires().is_some() {
+        each(Change::expire(entry.expires()));
+    }
+    next
+}
+
+/// Shows all changes, for who holds the entry anyway.
+pub fn all(entry: &Entry, mut each: impl FnMut(Change<'_>)) {
+    let mut from = Some(Place::default());
+    while let Some(place) = from {
+        from = piece(entry, place, &mut each);
+    }
+}
+
+/// Shows the changes after which a key has exactly this value, whatever it had before, to readers of a level. From the
+/// second one on nothing is missing in between: the first piece replaces what was there, the others add to it.
+pub fn instead(entry: &Entry, level: Level, mut each: impl FnMut(Change<'_>)) {
+    if matches!(Value::of(entry), Value::Text(_)) {
+        return all(entry, each);
+    }
+    if level < Level::SECOND {
+        each(Change::DELETE);
+        return all(entry, each);
+    }
+    let mut bytes = Vec::with_capacity(entry.allocated().min(PIECE_BYTES));
+    let mut next = piece(entry, Place::default(), |change| {
+        whole::add(&mut bytes, change);
+    });
+    if let Some(value) = Whole::new(entry.kind(), &bytes) {
+        each(Change::Key(KeyChange::Put { value, expires: entry.expires() }));
+    }
+    while let Some(place) = next {
+        next = piece(entry, place, &mut each);
+    }
+}
+
+/// What an element costs beside its own bytes.
+const OVERHEAD: usize = 32;
+
+fn by_place<P: Places>(
+    places: P,
+    from: Place,
+    most: usize,
+    mut each: impl FnMut(P::Item) -> usize,
+) -> Option<Place> {
+    if places.layout_tag().is_none() {
+        places.each(|item| {
+            each(item);
+        });
+        return None;
+    }
+    let mut bytes = 0;
+    for place in from.0..places.places() {
+        if bytes >= most {
+            return Some(Place(place));
+        }
+        bytes += 1;
+        if let Some(item) = places.at_place(place) {
+            bytes += each(item) + OVERHEAD;
+        }
+    }
+    None
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::object::{Kind, Score};
+    use crate::{Effect, Lanes, SHORT_MAX};
+    use capstan_proto::env::UnixMs;
+    use capstan_proto::slot::Slot;
+
+    const KEY: &[u8] = b"key";
+
+    fn apply(lanes: &Lanes, change: Change<'_>) {
+        let slot = Slot::of_key(KEY);
+        lanes.lock(lanes.of(slot)).apply(&Effect { slot, db: 0, key: KEY, change });
+    }
+
+    /// Rebuilds the key piece by piece in other lanes; says in how many pieces.
+    fn rebuilt(lanes: &Lanes, copy: &Lanes) -> usize {
+        let held = lanes.lock(lanes.of(Slot::of_key(KEY)));
+        let entry = held.slot(Slot::of_key(KEY)).entries().next().expect("one key");
+        let (mut from, mut pieces) = (Some(Place::default()), 0);
+        while let Some(place) = from {
+            from = piece(entry, place, |change| apply(copy, change));
+            pieces += 1;
+        }
+        let there = copy.lock(copy.of(Slot::of_key(KEY)));
+        let copied = there.slot(Slot::of_key(KEY)).entries().next().expect("one key");
+        assert_eq!((copied.kind(), copied.expires()), (entry.kind(), entry.expires()));
+        assert_eq!(content(copied), content(entry));
+        pieces
+    }
+
+    fn content(entry: &Entry) -> Vec<String> {
+        let mut all = Vec::new();
+        super::all(entry, |change| all.push(format!("{change:?}")));
+        if entry.kind() != Kind::List {
+            all.sort();
+        }
+        all
+    }
+
+    #[test]
+    fn a_collection_of_each_type_is_rebuilt_in_pieces_with_its_expiry() {
+        let makes: [fn(&Lanes, &[u8]); 4] = [
+            |lanes, text| apply(lanes, Change::Hash(hash::Change::Set { field: text, value: text })),
+            |lanes, text| apply(lanes, Change::List(list::Change::Push { end: End::Left, value: text })),
+            |lanes, text| apply(lanes, Change::Set(set::Change::Add { member: text })),
+            |lanes, text| {
+                let score = Score::new(text.len() as f64).expect("a number");
+                apply(lanes, Change::Zset(zset::Change::Set { member: text, score }));
+            },
+        ];
+        for make in makes {
+            for (count, some_pieces) in [(3, 1..=1), (20_000, 2..=99)] {
+                let (lanes, copy) = (Lanes::new(1, 1, 1), Lanes::new(2, 1, 2));
+                (0..count).for_each(|i| make(&lanes, format!("text {i}").as_bytes()));
+                apply(&lanes, Change::expire(Some(UnixMs(5))));
+                let pieces = rebuilt(&lanes, &copy);
+                assert!(some_pieces.contains(&pieces), "{pieces} pieces of {count} elements");
+            }
+        }
+    }
+
+    #[test]
+    fn a_value_that_was_put_somewhere_replaces_what_another_copy_had_at_every_level() {
+        let source = Lanes::new(1, 1, 1);
+        for (count, expires) in [(3, None), (20_000, Some(UnixMs(9)))] {
+            apply(&source, Change::DELETE);
+            for i in 0..count {
+                let field = format!("field {i}").into_bytes();
+                apply(&source, Change::Hash(hash::Change::Set { field: &field, value: &field }));
+            }
+            apply(&source, Change::expire(expires));
+            let held = source.lock(0);
+            let entry = held.slot(Slot::of_key(KEY)).entries().next().expect("one key");
+            for level in [Level::FIRST, Level::SECOND] {
+                let copy = Lanes::new(2, 1, 2);
+                for old in [b"old", b"new"] {
+                    apply(&copy, Change::Hash(hash::Change::Set { field: old, value: old }));
+                }
+                apply(&copy, Change::expire(Some(UnixMs(3))));
+                let (mut deletes, mut longest) = (0, 0);
+                instead(entry, level, |change| {
+                    deletes += usize::from(change == Change::DELETE);
+                    if let Change::Key(KeyChange::Put { value, .. }) = change {
+                        longest = value.bytes().len();
+                    }
+                    apply(&copy, change);
+                });
+                assert_eq!(deletes, usize::from(level == Level::FIRST));
+                assert!(longest < PIECE_BYTES + 100 && (longest == 0) == (level == Level::FIRST));
+                let there = copy.lock(copy.of(Slot::of_key(KEY)));
+                let copied = there.slot(Slot::of_key(KEY)).entries().next().expect("one key");
+                assert_eq!((content(copied), copied.expires()), (content(entry), expires));
+            }
+        }
+    }
+
+    #[test]
+    fn a_copy_of_a_short_string_remembers_that_it_was_written_into() {
+        for (len, changes) in [(SHORT_MAX, 2), (SHORT_MAX + 1, 1)] {
+            let (lanes, copy) = (Lanes::new(1, 1, 1), Lanes::new(2, 1, 2));
+            apply(&lanes, Change::write(0, &vec![b'x'; len]));
+            assert_eq!(rebuilt(&lanes, &copy), 1);
+            let held = copy.lock(copy.of(Slot::of_key(KEY)));
+            let copied = held.slot(Slot::of_key(KEY)).entries().next().expect("one key");
+            assert_eq!(content(copied).len(), changes, "{len} bytes");
+        }
+    }
+
+    #[test]
+    fn a_string_is_one_change() {
+        let (lanes, copy) = (Lanes::new(1, 1, 1), Lanes::new(2, 1, 2));
+        apply(&lanes, Change::set(b"value", Some(UnixMs(7))));
+        assert_eq!(rebuilt(&lanes, &copy), 1);
+    }
+}

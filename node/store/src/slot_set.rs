@@ -1,0 +1,66 @@
+//! A set of slots: one bit each. Pure.
+
+use capstan_proto::slot::{SLOTS, Slot, SlotRange};
+
+const WORDS: usize = SLOTS as usize / 64;
+
+/// Some slots of the cluster.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct SlotSet(Box<[u64; WORDS]>);
+
+impl Default for SlotSet {
+    fn default() -> Self {
+        Self(Box::new([0; WORDS]))
+    }
+}
+
+impl SlotSet {
+    /// The slots of these runs.
+    #[must_use]
+    pub fn of(runs: &[SlotRange]) -> Self {
+        let mut set = Self::default();
+        runs.iter().flat_map(SlotRange::slots).for_each(|slot| {
+            set.add(slot);
+        });
+        set
+    }
+
+    /// Whether a slot is among them.
+    #[inline]
+    #[must_use]
+    pub fn has(&self, slot: Slot) -> bool {
+        self.0[slot.index() / 64] & (1 << (slot.index() % 64)) != 0
+    }
+
+    /// Adds a slot.
+    pub fn add(&mut self, slot: Slot) {
+        self.0[slot.index() / 64] |= 1 << (slot.index() % 64);
+    }
+
+    /// How many they are.
+    pub fn count(&self) -> u32 {
+        self.0.iter().map(|word| word.count_ones()).sum()
+    }
+
+    /// All of them, in order.
+    pub fn slots(&self) -> impl Iterator<Item = Slot> + '_ {
+        Slot::all().filter(|slot| self.has(*slot))
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_set_holds_what_was_put_into_it_and_nothing_else() {
+        let range = |first, last| SlotRange {
+            first: Slot::new(first).expect("a slot"),
+            last: Slot::new(last).expect("a slot"),
+        };
+        let mut set = SlotSet::of(&[range(0, 0), range(62, 65), range(16383, 16383)]);
+        set.add(range(7, 7).first);
+        let numbers: Vec<u16> = set.slots().map(Slot::number).collect();
+        assert_eq!(numbers, [0, 7, 62, 63, 64, 65, 16383]);
+    }
+}
