@@ -6,6 +6,8 @@
 
 #[path = "tidy/docs.rs"]
 mod docs;
+#[path = "tidy/layers.rs"]
+mod layers;
 #[path = "tidy/lex.rs"]
 mod lex;
 #[path = "tidy/messages.rs"]

@@ -6,12 +6,12 @@ use crate::output::Ended;
 use crate::supervisor::{Announce, Respawn, Supervisor};
 use crate::{keeper, logging, notify, output, secret, stops};
 use capstan_meta::server::{MetaConfig, MetaError};
-use capstan_node::cluster::supervised::Supervised;
 use capstan_node::config::load::{self, LoadError};
 use capstan_node::config::{Config, Key};
-use capstan_node::connection::departure;
+use capstan_node::control::supervised::Supervised;
 use capstan_node::core::NodeCore;
-use capstan_node::info::trace::ServingTrace;
+use capstan_node::engine::flush;
+use capstan_node::metrics::trace::ServingTrace;
 use capstan_node::server::{NodeConfig, Server};
 use capstan_proto::env::Env;
 use rustix::io::Errno;
@@ -130,7 +130,7 @@ pub(crate) fn node(args: NodeArgs, flags: Settings, announce: Announce) -> Ended
     let has_spare = worker_threads == 1 && config.number(Key::Appendonly) != 0;
     run("capstan-worker", worker_threads + usize::from(has_spare), |env, signals| async move {
         if has_spare {
-            capstan_node::disk::stand_in::keep_spare(&tokio::runtime::Handle::current());
+            capstan_node::persistence::watchdog::keep_spare(&tokio::runtime::Handle::current());
         }
         let config = NodeConfig { settings: config, secret, supervisor, trace };
         let mut server = Server::bind(env, config).await.map_err(Ended::refused)?;
@@ -292,8 +292,8 @@ fn runtime(name: &str, threads: usize) -> io::Result<Runtime> {
         .worker_threads(threads)
         .thread_name(name)
         .enable_all()
-        .on_thread_start(departure::gather_on_this_thread)
-        .on_thread_park(departure::depart)
+        .on_thread_start(flush::gather_on_this_thread)
+        .on_thread_park(flush::depart)
         .build()
 }
 

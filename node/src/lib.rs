@@ -1,27 +1,20 @@
 //! The data node: speaks RESP, keeps the data, serves under a lease.
+//!
+//! This crate has the upper layers, and re-exports the lower ones. `docs/internals/architecture.md` has their order.
 #![forbid(unsafe_code)]
 
-/// The Redis that is right where versions differ, as INFO and HELLO announce it (DESIGN 13).
-pub const REDIS_VERSION: &str = "7.2.4";
-/// Our own version.
-pub const CAPSTAN_VERSION: &str = env!("CARGO_PKG_VERSION");
-
-pub mod backup;
-pub mod cluster;
-pub(crate) mod commands;
-pub mod config;
+pub mod clients;
+pub mod commands;
 pub mod connection;
+pub mod control;
 pub mod core;
-pub mod disk;
 pub mod dispatch;
-pub(crate) mod files;
-pub mod info;
-pub mod inspect;
-pub mod log;
-pub(crate) mod migration;
-pub mod rdb;
-pub mod replication;
+pub mod metrics;
 pub mod server;
 
+pub use capstan_node_engine::{
+    CAPSTAN_VERSION, REDIS_VERSION, backup, config, engine, log, migration, persistence, replication,
+    services, view,
+};
 pub use capstan_node_resp::{self as resp, key, numbers};
-pub use capstan_node_store as store;
+pub use capstan_node_store::{self as store, rdb};

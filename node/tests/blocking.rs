@@ -2,7 +2,7 @@
 
 mod wire;
 
-use capstan_node::dispatch::blocking::{self, Why};
+use capstan_node::clients::blocking::{self, Why};
 use capstan_node::key::Key;
 use capstan_node::store::object::{End, list};
 use capstan_node::store::{Access, Change, Data, Locked};
@@ -229,10 +229,10 @@ fn when_the_role_changes_or_the_slot_leaves_those_who_wait_are_told() {
     // A slot whose clients are held for a hand-over may stay.
     let stays_here = Slot::of_key(b"stays");
     node.core.lanes.lock(node.core.lanes.of(stays_here)).set_access(stays_here, Access::Held);
-    blocking::release_all(&node.core, Why::SlotsLeft);
+    blocking::release_all(&node.core, &node.core.blocking, Why::SlotsLeft);
     assert!(matches!(leaves.read(), Ok(Value::Error(_))), "the way to the slot's owner");
     assert_eq!(node.core.blocking.count(), 1);
-    blocking::release_all(&node.core, Why::RoleChanged);
+    blocking::release_all(&node.core, &node.core.blocking, Why::RoleChanged);
     let text = stays.read().expect("an answer").error().expect("an error");
     assert!(text.starts_with("UNBLOCKED force unblock from blocking operation"), "{text}");
 }

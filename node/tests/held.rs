@@ -128,7 +128,7 @@ fn a_change_of_the_whole_node_that_waits_for_one_lane_keeps_long_commands_of_no_
     assert_ne!(lane(&node, "a"), last);
     let held = node.core.lanes.lock_long(last);
     changing.send("SWAPDB 3 4");
-    wait_until("it is under way", || node.core.busy.longest(node.core.env.clock.boot()).is_some());
+    wait_until("it is under way", || node.core.control.busy.longest(node.core.env.clock.boot()).is_some());
     for _ in 0..20 {
         assert_eq!(client.ask("LPOS a none"), Value::Null);
     }
@@ -195,7 +195,7 @@ fn a_long_command_that_is_still_waiting_for_its_lane_stops_no_worker_either() {
     let held = node.core.lanes.lock(lane(&node, "a"));
     let mut keys = node.client();
     keys.send("KEYS *");
-    wait_until("it goes from lane to lane", || node.core.busy.longest(Boot(0)).is_some());
+    wait_until("it goes from lane to lane", || node.core.control.busy.longest(Boot(0)).is_some());
     let mut writers = clients(&node);
     let read = || node.core.stats.bytes_in.load(SeqCst);
     let before = read();

@@ -4,9 +4,9 @@
 use super::disks::slowest_write;
 use super::harness::{Metas, Node, until};
 use super::leases::long_lease;
-use capstan_node::cluster::report::{HandedOver, WholeOf};
 use capstan_node::core::NodeCore;
-use capstan_node::log::batcher;
+use capstan_node::engine::run_batcher;
+use capstan_node::view::report::{HandedOver, WholeOf};
 use capstan_proto::ids::{BatchNumber, NodeId, Position, ShardEpoch, ShardId};
 use capstan_proto::rpc::v1;
 use capstan_proto::rpc::v1::verb::Verb;
@@ -251,7 +251,7 @@ async fn a_primary_whose_replicas_have_all_ended_goes_on_writing_while_the_meta_
     let primary = &pair.primary;
     until("the primary knows of it", || primary.core.topology.load().nodes[&id].dead).await;
     // Its writes are logged, so somebody has to send them on.
-    let sending = tokio::spawn(batcher::run(Arc::clone(&primary.core)));
+    let sending = tokio::spawn(run_batcher(Arc::clone(&primary.core.engine)));
     let mut client = primary.client().await;
     let (_, disk) = pair.metas.disk_of_leader().await;
     disk.stop();

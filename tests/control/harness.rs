@@ -2,11 +2,11 @@
 
 use capstan_meta::bootstrap::Peer;
 use capstan_meta::server::{self, MetaConfig};
-use capstan_node::cluster::control::{self, ControlConfig, ControlError};
-use capstan_node::cluster::identity::Folder;
 use capstan_node::config::{Key, load};
 use capstan_node::connection::accept;
+use capstan_node::control::{self, ControlConfig, ControlError};
 use capstan_node::core::NodeCore;
+use capstan_node::persistence::identity::Folder;
 use capstan_proto::auth::Secret;
 use capstan_proto::env::{Answers, Boot, Env, HangingDisk};
 use capstan_proto::ids::{NodeId, SpawnToken};
@@ -288,7 +288,8 @@ impl Node {
         let flags = flags.into_iter().map(|(name, value)| (name.to_owned(), value));
         let config = load::load(None, |_| None, flags).expect("good settings");
         let core = NodeCore::new(env, config);
-        let running = tokio::spawn(control::run_on_own_thread(Arc::clone(&core), ControlConfig::default()));
+        let running =
+            tokio::spawn(control::run_on_own_thread(Arc::clone(&core.control), ControlConfig::default()));
         Self { core, running }
     }
 

@@ -3,9 +3,9 @@
 
 use super::harness::{LIMIT, Metas, Node, eventually, free_port, until};
 use super::leases::{folder, primary_in, primary_under};
-use capstan_node::cluster::admin::{AdminError, Verb};
-use capstan_node::cluster::identity::{Folder, FolderError};
 use capstan_node::config::load;
+use capstan_node::control::admin::{AdminError, Verb};
+use capstan_node::persistence::identity::{Folder, FolderError};
 use capstan_node::server::{NodeConfig, Server};
 use capstan_node::store::Access;
 use capstan_proto::env::{Answers, Env, HangingDisk};
@@ -100,7 +100,7 @@ async fn the_meta_group_hears_what_a_node_holds_whom_it_serves_and_what_keeps_it
     let node = primary_under(Rules::ALL, &metas, &dir).await;
     let mut client = node.client().await;
     says(&mut client, "SET a 1\r\n", "+OK\r\n").await;
-    let sorting = node.core.busy.begin("sort", node.now());
+    let sorting = node.core.control.busy.begin("sort", node.now());
     let is_all =
         |health: &v1::Health| (health.keys, health.clients, &health.busy_command[..]) == (1, 1, "sort");
     eventually("one key, one client, SORT", async || said(&metas).await.health.filter(is_all)).await;
@@ -155,7 +155,7 @@ async fn the_folder_of_a_node_stays_locked_until_its_last_client_is_done() {
     let serving = tokio::spawn(server.serve(async {
         let _ = stopped.await;
     }));
-    until("the node is registered", || core.admin.get().is_some()).await;
+    until("the node is registered", || core.control.admin.get().is_some()).await;
     metas.give_all_slots(*core.id.get().expect("registered")).await;
     // A lease may come before the slots do.
     let owns = || core.lanes.lock(0).slots().all(|(_, slot)| slot.access() == Access::Mine);
@@ -177,7 +177,7 @@ async fn the_folder_of_a_node_stays_locked_until_its_last_client_is_done() {
     client.write_all(b"SET a 2\r\n").await.expect("connected");
     until("the command has been read", || core.stats.bytes_in.load(Ordering::Relaxed) > received).await;
     stop.send(()).expect("it serves");
-    let admin = Arc::clone(core.admin.get().expect("registered"));
+    let admin = Arc::clone(core.control.admin.get().expect("registered"));
     let ask = || admin.change(Verb::SetSetting { name: SETTING, value: "yes".to_owned() });
     while !matches!(ask().await, Err(AdminError::Unreachable(_))) {
         // The control path still runs.

@@ -2,7 +2,7 @@
 
 use super::harness::{Metas, Node, eventually, free_port, until};
 use super::leases::{folder, long_lease, primary_under};
-use capstan_node::cluster::client::MetaGroup;
+use capstan_node::control::client::MetaGroup;
 use capstan_proto::auth::{Secret, Service};
 use capstan_proto::env::{BoxFuture, Env, Listener, Net, RealNet, Stream};
 use capstan_proto::rpc::v1::admin_client::AdminClient;

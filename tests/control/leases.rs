@@ -1,7 +1,7 @@
 //! A node and its lease, while meta servers come and go.
 
 use super::harness::{LIMIT, Metas, Node, until};
-use capstan_node::cluster::admin::Verb;
+use capstan_node::control::admin::Verb;
 use capstan_proto::env::Env;
 use capstan_proto::rules::Rules;
 use capstan_proto::timing::LEASE_TTL_FLOOR_MS;
@@ -138,7 +138,7 @@ async fn a_copied_folder_waits_for_ever_while_the_first_node_lives() {
 async fn a_setting_of_the_cluster_is_in_force_here_when_its_sender_gets_the_answer() {
     let (metas, dir) = (Metas::start(1), folder());
     let node = primary(&metas, &dir).await;
-    let admin = node.core.admin.get().expect("registered").clone();
+    let admin = node.core.control.admin.get().expect("registered").clone();
     let ttl = |value: &str| Verb::SetSetting { name: "cluster-node-timeout", value: value.to_owned() };
     admin.change(ttl("4000")).await.expect("committed");
     assert_eq!(node.core.topology.load().lease_ttl_ms(), 4000);

@@ -2,7 +2,7 @@
 //! that is on record as ended and goes on.
 
 use super::harness::{LIMIT, Metas, Node, until};
-use capstan_node::cluster::control::ControlError;
+use capstan_node::control::ControlError;
 use capstan_proto::ids::{Incarnation, SpawnToken};
 use capstan_proto::level::Level;
 use capstan_proto::rpc::v1;

@@ -32,7 +32,7 @@ const MISSES_MAX: u32 = 10;
 /// A failover costs the writes of half a second at most; clients may hear of them as much later.
 const LOST_MS: u64 = 1000;
 
-/// How messages between the two primaries begin (`node/src/migration/wire.rs`): version, magic, kind.
+/// How messages between the two primaries begin (`node/engine/src/replication/wire/migration.rs`): version, magic, kind.
 const WISH: &[u8] = &[2, 0xC9, 8, 0];
 const END: &[u8] = &[2, 0xC9, 13, 0];
 const TAKEN: &[u8] = &[2, 0xC9, 14, 0];

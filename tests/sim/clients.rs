@@ -7,11 +7,11 @@
 use crate::checks::Served;
 use crate::plan::SHARDS;
 use crate::stage::{Answered, Stage};
-use capstan_node::connection::input::Input;
-use capstan_node::connection::outbox::Stamp;
-use capstan_node::connection::session::Session;
+use capstan_node::commands::session::Session;
 use capstan_node::core::NodeCore;
+use capstan_node::dispatch::input::Input;
 use capstan_node::dispatch::{self, Ran, Scratch};
+use capstan_node::engine::outbox::Stamp;
 use capstan_node::resp::{Reply, Resp};
 use capstan_node::store::Access;
 use capstan_proto::slot::{SLOTS, Slot};

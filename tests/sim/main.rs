@@ -149,10 +149,12 @@ fn every_choice_on_the_control_path_is_biased() {
     let folders = [
         "proto/src",
         "meta/src",
-        "node/src/cluster",
-        "node/src/replication",
-        "node/src/log",
-        "node/src/migration",
+        "node/src/control",
+        "node/engine/src/view",
+        "node/engine/src/engine",
+        "node/engine/src/replication",
+        "node/engine/src/log",
+        "node/engine/src/migration",
     ];
     let mut open: Vec<_> = folders.map(|dir| top.join(dir)).to_vec();
     let (mut looked_at, mut drawn) = (0, Vec::new());

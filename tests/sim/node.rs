@@ -2,11 +2,11 @@
 
 use crate::clients;
 use crate::stage::Stage;
-use capstan_node::cluster::control::{self, ControlConfig};
 use capstan_node::config::load;
+use capstan_node::control::{self, ControlConfig};
 use capstan_node::core::NodeCore;
-use capstan_node::log::batcher;
-use capstan_node::replication::peer_port;
+use capstan_node::engine::run_batcher;
+use capstan_node::services::peer_port;
 use capstan_proto::auth::Secret;
 use capstan_proto::env::Env;
 use std::sync::Arc;
@@ -72,7 +72,7 @@ pub(crate) async fn live(
             };
             tokio::select! {
                 biased;
-                result = control::run(Arc::clone(&core), config) => {
+                result = control::run(Arc::clone(&core.control), config) => {
                     result.map_or_else(|error| error.to_string(), |()| "it was stopped".to_owned())
                 }
                 _ = tasks.join_next() => "its log or its peer port ended".to_owned(),
@@ -93,11 +93,12 @@ async fn start(
 ) -> Result<(Arc<NodeCore>, JoinSet<()>), String> {
     let core = core(env, machine, node, settings)?;
     let mut tasks = JoinSet::new();
-    let listeners = peer_port::bind(&core, &secret()).await.map_err(|error| error.to_string())?;
+    let listeners =
+        peer_port::bind(&core.control.services, &secret()).await.map_err(|error| error.to_string())?;
     for listener in listeners {
-        tasks.spawn(peer_port::run(Arc::clone(&core), listener, secret()));
+        tasks.spawn(peer_port::run(Arc::clone(&core.control.services), listener, secret()));
     }
     // As the server starts it.
-    tasks.spawn(tokio::task::unconstrained(batcher::run(Arc::clone(&core))));
+    tasks.spawn(tokio::task::unconstrained(run_batcher(Arc::clone(&core.engine))));
     Ok((core, tasks))
 }

@@ -3,8 +3,8 @@
 use crate::contents;
 use crate::ledger::{Ledger, Life, Opening};
 use crate::logs::Logs;
-use capstan_node::cluster::view::View;
 use capstan_node::core::NodeCore;
+use capstan_node::view::View;
 use capstan_proto::ids::{Position, ShardEpoch, ShardId};
 use capstan_proto::topology::Topology;
 use std::collections::{BTreeMap, VecDeque};

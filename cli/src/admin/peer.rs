@@ -17,9 +17,9 @@ use std::io;
 use std::time::Duration;
 
 pub(super) use capstan_node::backup::account::Account;
-pub(super) use capstan_node::backup::stamps::{Stamp, Told, each_told};
+pub(super) use capstan_node::backup::stamps::{LogRecord, Stamp, each_record};
 pub(super) use capstan_node::backup::wire::{self, Present, Reply, Request, Sum};
-pub(super) use capstan_node::cluster::addresses::PEER_PORT_OFFSET;
+pub(super) use capstan_node::config::PEER_PORT_OFFSET;
 pub(super) use capstan_node::log::Frame;
 
 pub(super) const LOOK_EVERY: Duration = Duration::from_millis(100);

@@ -5,7 +5,7 @@
 
 use super::deaths::Death;
 use crate::output::Ended;
-use capstan_node::cluster::supervised::Word;
+use capstan_node::control::supervised::Word;
 use capstan_proto::ids::{NodeId, SpawnToken};
 use capstan_proto::rpc::v1::Exit;
 use std::time::Duration;

@@ -15,8 +15,8 @@ pub(crate) use signals::Signals;
 
 use crate::output::{self, Ended};
 use crate::{keeper, notify};
-use capstan_node::cluster::adoption;
-use capstan_node::cluster::supervised::Word;
+use capstan_node::control::adoption;
+use capstan_node::control::supervised::Word;
 use capstan_node::server::ServiceState;
 use capstan_proto::auth::Secret;
 use capstan_proto::env::Env;

@@ -5,7 +5,7 @@
 
 use super::judge::How;
 use crate::notify;
-use capstan_node::cluster::supervised::{LINE_MAX, Word};
+use capstan_node::control::supervised::{LINE_MAX, Word};
 use capstan_proto::env::Boot;
 use capstan_proto::ids::SpawnToken;
 use rustix::process::{Pid, Signal, kill_process};

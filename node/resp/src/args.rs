@@ -15,12 +15,14 @@ pub struct Args<'a> {
 
 impl<'a> Args<'a> {
     /// Arguments that lie in `bytes`, and which of them are keys.
+    #[inline]
     #[must_use]
     pub const fn new(bytes: &'a [u8], spans: &'a [Span], keys: &'a [KeyAt]) -> Self {
         Self { bytes, spans, keys }
     }
 
     /// The same, once its keys are known.
+    #[inline]
     pub const fn with_keys(self, keys: &'a [KeyAt]) -> Self {
         Self { keys, ..self }
     }
@@ -91,6 +93,7 @@ impl<'a> Args<'a> {
     }
 
     /// Whether an argument is this word, in any case.
+    #[inline]
     #[must_use]
     pub fn is(&self, i: usize, word: &str) -> bool {
         self.at(i).eq_ignore_ascii_case(word.as_bytes())

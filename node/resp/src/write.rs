@@ -30,6 +30,7 @@ impl Reply {
     }
 
     /// The version that is written from here on.
+    #[inline]
     #[must_use]
     pub const fn resp(&self) -> Resp {
         self.resp
@@ -47,6 +48,7 @@ impl Reply {
     }
 
     /// How many bytes wait.
+    #[inline]
     #[must_use]
     pub fn len(&self) -> usize {
         self.bytes.len()
@@ -70,6 +72,7 @@ impl Reply {
     }
 
     /// Bytes that are RESP already (cached answers).
+    #[inline]
     pub fn raw(&mut self, bytes: &[u8]) {
         self.bytes.extend_from_slice(bytes);
     }
@@ -81,6 +84,7 @@ impl Reply {
     }
 
     /// A simple string. The text must not hold CR or LF: they are replaced by spaces.
+    #[inline]
     pub fn simple(&mut self, text: &str) {
         self.line(b'+', text.as_bytes());
     }
@@ -131,6 +135,7 @@ impl Reply {
     }
 
     /// A count, as an integer.
+    #[inline]
     pub fn count(&mut self, value: usize) {
         self.int(i64::try_from(value).unwrap_or(i64::MAX));
     }
@@ -153,6 +158,7 @@ impl Reply {
     }
 
     /// The head of an array of `len` values, which the caller writes next.
+    #[inline]
     pub fn array(&mut self, len: usize) {
         self.head(b'*', len as u64);
     }

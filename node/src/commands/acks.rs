@@ -5,13 +5,13 @@
 
 use super::table::Categories;
 use super::{Arg, Args, Ctx, Flags, Group, Outcome, Spec};
+use crate::clients::answer::{Answer, IfLeft, Later};
+use crate::clients::blocking::role_changed;
 use crate::config::Key;
-use crate::connection::session::{Answer, IfLeft, Later};
-use crate::core::Role;
-use crate::dispatch::blocking::role_changed;
 use crate::log::Log;
 use crate::resp::{Error, Reply};
 use crate::store::log::logged;
+use crate::view::role::Role;
 use capstan_proto::ids::ShardEpoch;
 use std::sync::Arc;
 use std::time::Duration;
@@ -192,15 +192,15 @@ fn say_synced(out: &mut Reply, counts: [i64; 2]) {
 
 /// `BGREWRITEAOF`
 fn bgrewriteaof(ctx: &mut Ctx<'_>, _: Args<'_>) -> Outcome {
-    crate::disk::rewrite(ctx.core)?;
+    crate::persistence::rewrite(&ctx.core.disk)?;
     ctx.out.simple("Background append only file rewriting started");
     Ok(())
 }
 
 #[cfg(test)]
 mod tests {
-    use super::super::desk::Desk;
-    use crate::dispatch::Within;
+    use crate::commands::invoke::call::Within;
+    use crate::commands::test_harness::Desk;
     use crate::log::{EpochStart, Follower, FollowerOut, Log, Wanted};
     use crate::store::log::take_logged;
     use capstan_proto::ids::{BatchNumber, Incarnation, NodeId, Position, ShardEpoch, SpawnToken};

@@ -1,12 +1,12 @@
 //! CLIENT: connections, as seen and managed from one of them.
 
 use super::client_filter::Filter;
+use super::listening::Listening;
+use super::session::ReplyMode;
 use super::table::ArgKind;
 use super::{Arg, Args, Ctx, Flags, Group, Outcome, Spec, help, lookup};
-use crate::connection::clients::{Client, line};
-use crate::connection::listening::Listening;
-use crate::connection::session::ReplyMode;
-use crate::dispatch::blocking::Unblock;
+use crate::clients::blocking::Unblock;
+use crate::clients::{Client, line};
 use crate::resp::{Error, Resp};
 use std::sync::Arc;
 
@@ -244,7 +244,11 @@ fn info(ctx: &mut Ctx<'_>, _: Args<'_>) -> Outcome {
 fn note_own(ctx: &Ctx<'_>, client: &Client) {
     let name = lookup::command(b"client");
     let command = name.and_then(|container| lookup::subcommand(container, b"list"));
-    client.note_session(ctx.session, ctx.core.env.clock.boot(), command.map(|command| command.id));
+    client.note_session(
+        (ctx.session.db, ctx.session.resp, ctx.session.readonly),
+        ctx.core.env.clock.boot(),
+        command.map(|command| command.id),
+    );
 }
 
 fn list(ctx: &mut Ctx<'_>, args: Args<'_>) -> Outcome {

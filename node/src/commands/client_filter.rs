@@ -1,7 +1,7 @@
 //! Which clients CLIENT KILL and CLIENT LIST mean. Pure.
 
 use super::Args;
-use crate::connection::clients::Client;
+use crate::clients::Client;
 use crate::resp::Error;
 
 /// A client matches when it matches all that is set.

@@ -13,12 +13,12 @@ mod slots;
 pub(crate) use change::{all_queued, may_gather};
 pub(crate) use rows::ROWS;
 
+use super::session::own_ip;
 use super::{Args, Ctx, Outcome};
-use crate::cluster::render::info::{self, Lease};
-use crate::cluster::render::nodes;
-use crate::cluster::route::own_ip;
-use crate::cluster::view::View;
 use crate::resp::Error;
+use crate::view::View;
+use crate::view::render::info::{self, Lease};
+use crate::view::render::nodes;
 use capstan_proto::ids::{NodeId, ShardId};
 use capstan_proto::slot::Slot;
 use capstan_proto::topology::NodeRow;

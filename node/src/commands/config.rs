@@ -5,10 +5,9 @@
 //! runs off the I/O workers.
 
 use super::{Arg, Args, Ctx, Flags, Group, Outcome, Spec, help};
-use crate::cluster::admin::Verb;
-use crate::config::{Change, Key, Scope, Value, file};
-use crate::connection::session::{Answer, IfLeft, Later};
-use crate::core::Mode;
+use crate::clients::answer::{Answer, IfLeft, Later};
+use crate::config::{Change, Key, Mode, Scope, Value, file};
+use crate::control::admin::Verb;
 use crate::resp::Error;
 
 const FLAGS: Flags = Flags::ADMIN.and(Flags::NOSCRIPT).and(Flags::LOADING).and(Flags::STALE);
@@ -113,7 +112,7 @@ fn set(ctx: &mut Ctx<'_>, args: Args<'_>) -> Outcome {
         [one] if ctx.core.mode == Mode::Cluster && one.key.row().scope == Scope::Cluster => propose(ctx, one),
         _ => {
             ctx.core.config.apply(changes);
-            crate::disk::obey(ctx.core);
+            crate::persistence::obey(&ctx.core.disk);
             ctx.out.ok();
             Ok(())
         }
@@ -129,7 +128,7 @@ fn propose(ctx: &mut Ctx<'_>, change: &Change) -> Outcome {
     if !ctx.within.may_wait() {
         return Err(refused(&"the whole cluster is asked for it, and a transaction waits for nobody"));
     }
-    let admin = ctx.core.admin.get().cloned();
+    let admin = ctx.core.control.admin.get().cloned();
     let admin = admin.ok_or_else(|| refused(&"the node has not joined its cluster yet"))?;
     if let Some(asked) = &change.raised_from {
         tracing::warn!(setting = row.name, asked, "the value is below the minimum: using the minimum");
@@ -173,7 +172,7 @@ fn rewrite(ctx: &mut Ctx<'_>, _: Args<'_>) -> Outcome {
 }
 
 fn resetstat(ctx: &mut Ctx<'_>, _: Args<'_>) -> Outcome {
-    crate::files::saving::reset_stats(ctx.core);
+    crate::persistence::saving::reset_stats(&ctx.core.disk);
     ctx.core.gauges.reset(ctx.core.lanes.memory() as u64);
     ctx.core.lanes.reset_stats();
     ctx.out.ok();

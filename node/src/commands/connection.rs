@@ -1,11 +1,10 @@
 //! The connection itself: who it is, which protocol and database it speaks to, and its end.
 
+use super::session::ReplyMode;
 use super::{Arg, Args, Ctx, Flags, Group, Outcome, Spec, auth};
 use crate::REDIS_VERSION;
-use crate::config::Key;
-use crate::connection::clients::line;
-use crate::connection::session::ReplyMode;
-use crate::core::Mode;
+use crate::clients::line;
+use crate::config::{Key, Mode};
 use crate::resp::{Error, Resp};
 use std::sync::atomic::Ordering::Relaxed;
 

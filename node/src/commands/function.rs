@@ -125,7 +125,7 @@ fn restore(ctx: &mut Ctx<'_>, args: Args<'_>) -> Outcome {
 
 #[cfg(test)]
 mod tests {
-    use crate::commands::desk::Desk;
+    use crate::commands::test_harness::Desk;
     use crate::rdb::crc64;
 
     #[test]

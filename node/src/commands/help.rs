@@ -54,7 +54,7 @@ fn syntax(arg: &Arg) -> String {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::commands::desk::Desk;
+    use crate::commands::test_harness::Desk;
 
     #[test]
     fn help_shows_every_subcommand_with_its_arguments_and_what_it_does() {

@@ -74,7 +74,7 @@ fn purge(ctx: &mut Ctx<'_>, _: Args<'_>) -> Outcome {
 
 #[cfg(test)]
 mod tests {
-    use crate::commands::desk::Desk;
+    use crate::commands::test_harness::Desk;
 
     #[test]
     fn the_usage_of_a_key_grows_with_its_value_and_a_missing_key_has_none() {

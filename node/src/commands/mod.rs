@@ -17,51 +17,60 @@ pub(crate) mod connection;
 pub(crate) mod deadline;
 pub(crate) mod debug;
 pub(crate) mod describe;
-#[cfg(test)]
-pub(crate) mod desk;
 pub(crate) mod function;
 pub(crate) mod hash;
 pub(crate) mod help;
+pub(crate) mod import;
+pub mod info;
+pub(crate) mod invoke;
 mod iterate;
 pub(crate) mod key_specs;
 pub(crate) mod keys;
 pub(crate) mod limits;
 pub(crate) mod list;
+pub mod listening;
 pub(crate) mod lookup;
 pub(crate) mod memory;
-mod patience;
 #[cfg(test)]
 mod reference;
 pub(crate) mod replication;
 mod sample;
 mod save;
 pub(crate) mod server;
+pub mod session;
 pub(crate) mod set;
 pub(crate) mod slow;
 pub(crate) mod string;
 pub(crate) mod sync;
 pub(crate) mod table;
+#[cfg(test)]
+mod table_tests;
+#[cfg(test)]
+pub(crate) mod test_harness;
+mod timeout;
 pub(crate) mod transaction;
 mod transaction_rows;
 pub(crate) mod transfer;
 mod typed;
-#[cfg(test)]
-mod walk;
 pub(crate) mod work;
 pub(crate) mod zset;
 
-use crate::connection::session::Session;
+use crate::clients::blocking::{self, Wanted};
 use crate::core::NodeCore;
-use crate::dispatch::Within;
+use crate::key::Key;
 use crate::resp::{Reply, Resp};
 use crate::store::Data;
 use capstan_proto::env::UnixMs;
+use invoke::call::Within;
+use session::Session;
+use session::own_ip;
+use std::time::Duration;
 
 pub(crate) use crate::resp::args::Args;
 pub(crate) use table::{Arg, Flags, Group, Keys, Spec};
 
 /// What a command function answers: the reply is in `ctx.out`, or the error is written for it.
-pub(crate) type Outcome = Result<(), crate::resp::Error>;
+pub type Outcome = Result<(), crate::resp::Error>;
 
 /// What a command can see and do. The fields are apart so that a value borrowed from `data` can be written to `out`.
 #[allow(missing_debug_implementations)]
@@ -81,6 +90,19 @@ pub struct Ctx<'a> {
 }
 
 impl Ctx<'_> {
+    /// Lets the command wait for one of these keys, whose lanes are held. Not inside a transaction.
+    fn block_on<'k>(
+        &mut self,
+        keys: impl Iterator<Item = Key<'k>>,
+        wanted: Wanted,
+        timeout: Option<Duration>,
+    ) {
+        let id = self.session.client.as_ref().map_or(0, |client| client.id);
+        let (node, client) =
+            ((&self.core.lanes, &self.core.blocking), (id, self.session.resp, own_ip(self.session)));
+        self.session.later = Some(blocking::wait(node, client, &mut self.data, keys, wanted, timeout));
+    }
+
     /// Changes the protocol version from the next byte on. RESP2 has no pushes.
     pub fn set_resp(&mut self, resp: Resp) {
         self.session.resp = resp;

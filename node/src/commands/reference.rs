@@ -1,7 +1,9 @@
 //! Generates docs/reference/commands.md from the command table.
 
+mod settings;
+
 use super::{Spec, lookup};
-use crate::config::reference::assert_current;
+use settings::assert_current;
 use std::collections::BTreeMap;
 
 const HEAD: &str = "# Commands

@@ -120,7 +120,7 @@ fn psync(ctx: &mut Ctx<'_>, args: Args<'_>) -> Outcome {
 
 #[cfg(test)]
 mod tests {
-    use crate::commands::desk::Desk;
+    use crate::commands::test_harness::Desk;
 
     #[test]
     fn the_words_of_another_replication_are_known_and_refused() {

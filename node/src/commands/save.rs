@@ -2,12 +2,13 @@
 
 use super::table::Categories;
 use super::{Arg, Args, Ctx, Flags, Group, Outcome, Spec};
-use crate::connection::session::{Answer, IfLeft, Later};
-use crate::core::{Mode, NodeCore};
-use crate::files::dump::Moment;
-use crate::files::saving::{self, AtTheEnd, SaveError, Turn};
+use crate::clients::answer::{Answer, IfLeft, Later};
+use crate::config::Mode;
+use crate::core::NodeCore;
+use crate::engine::stopping::Hurry;
+use crate::persistence::dump::Moment;
+use crate::persistence::saving::{self, AtTheEnd, Turn};
 use crate::resp::Error;
-use crate::server::stopping::Hurry;
 use std::sync::Arc;
 
 /// What every row of this family has in common.
@@ -45,18 +46,12 @@ pub(crate) static ROWS: &[Spec] = &[
     },
 ];
 
-impl From<SaveError> for Error {
-    fn from(why: SaveError) -> Self {
-        Self::err(why.to_string())
-    }
-}
-
 /// A checkpoint is in nobody's way, so there is nothing to schedule it behind.
 fn bgsave(ctx: &mut Ctx<'_>, args: Args<'_>) -> Outcome {
     if args.len() > 2 || args.len() == 2 && !args.is(1, "SCHEDULE") {
         return Err(Error::Syntax);
     }
-    Turn::now(ctx.core)?.in_background();
+    Turn::now(&ctx.core.disk)?.in_background();
     ctx.out.simple(if ctx.within.may_wait() {
         "Background saving started"
     } else {
@@ -66,7 +61,7 @@ fn bgsave(ctx: &mut Ctx<'_>, args: Args<'_>) -> Outcome {
 }
 
 fn lastsave(ctx: &mut Ctx<'_>, _: Args<'_>) -> Outcome {
-    ctx.out.int(saving::last(ctx.core).cast_signed());
+    ctx.out.int(saving::last(&ctx.core.disk).cast_signed());
     Ok(())
 }
 
@@ -76,7 +71,7 @@ fn save(ctx: &mut Ctx<'_>, _: Args<'_>) -> Outcome {
         Mode::Emulated => Moment::One,
         Mode::Cluster => Moment::EachItsOwn,
     };
-    let saved = Turn::now(ctx.core)?.save(moment);
+    let saved = Turn::now(&ctx.core.disk)?.save(moment);
     let answer =
         async { Answer::without_data(saved.await.map(|()| Some(b"+OK\r\n".into())).map_err(Into::into)) };
     ctx.session.later = Some(Later::new(IfLeft::GoesOn, answer));
@@ -85,9 +80,9 @@ fn save(ctx: &mut Ctx<'_>, _: Args<'_>) -> Outcome {
 
 /// SHUTDOWN with a dump: a node that cannot write one stays. What is written after it is saved at the very end.
 pub(super) async fn then_shut_down(core: Arc<NodeCore>, hurry: Hurry) -> Answer {
-    let saved = async { Turn::next(&core).await?.save(Moment::EachItsOwn).await }.await;
+    let saved = async { Turn::next(&core.disk).await?.save(Moment::EachItsOwn).await }.await;
     if saved.is_ok() {
-        AtTheEnd::IfChanged.choose(&core);
+        AtTheEnd::IfChanged.choose(&core.disk);
         core.stopping.shut_down(hurry);
     }
     // As in Redis nothing is answered: the connection ends with the node.

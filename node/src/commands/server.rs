@@ -1,14 +1,15 @@
 //! The node as a whole: INFO, TIME, ROLE, SHUTDOWN.
 
+use super::info::facts::Facts;
+use super::info::{self, text};
 use super::table::Categories;
 use super::{Arg, Args, Ctx, Flags, Group, Outcome, Spec};
-use crate::connection::session::{IfLeft, Later};
-use crate::core::Role;
-use crate::files::saving::AtTheEnd;
-use crate::info::replication::ReplicationFacts;
-use crate::info::{self, facts::Facts, text};
+use crate::clients::answer::{IfLeft, Later};
+use crate::engine::stopping::Hurry;
+use crate::persistence::saving::AtTheEnd;
+use crate::replication::facts::ReplicationFacts;
 use crate::resp::Error;
-use crate::server::stopping::Hurry;
+use crate::view::role::Role;
 
 /// What every row of this family has in common.
 const BASE: Spec = Spec { group: Group::Server, ..Spec::DEFAULT };
@@ -87,7 +88,7 @@ fn time(ctx: &mut Ctx<'_>, _: Args<'_>) -> Outcome {
 }
 
 fn role(ctx: &mut Ctx<'_>, _: Args<'_>) -> Outcome {
-    let facts = ReplicationFacts::collect(ctx.core);
+    let facts = ReplicationFacts::collect(&ctx.core.replication);
     let offset = |batch: u64| i64::try_from(batch).unwrap_or(i64::MAX);
     match &facts.role {
         Role::Primary => {
@@ -139,11 +140,11 @@ fn shutdown(ctx: &mut Ctx<'_>, args: Args<'_>) -> Outcome {
         (false, false) => AtTheEnd::AsSet,
     };
     let hurry = if now { Hurry::Yes } else { Hurry::No };
-    if let Some(core) = ctx.core.me.upgrade().filter(|core| dump.saves(core) && !force) {
+    if let Some(core) = ctx.core.me.upgrade().filter(|core| dump.saves(&core.disk) && !force) {
         ctx.session.later = Some(Later::new(IfLeft::GoesOn, super::save::then_shut_down(core, hurry)));
         return Ok(());
     }
-    dump.choose(ctx.core);
+    dump.choose(&ctx.core.disk);
     // As in Redis nothing is answered: the connection just ends.
     ctx.session.closing = true;
     ctx.core.stopping.shut_down(hurry);

@@ -1,8 +1,8 @@
-//! SLOWLOG and LATENCY: what took long, told from `info/slow.rs`.
+//! SLOWLOG and LATENCY: what took long, told from `metrics/slow.rs`.
 
 use super::{Arg, Args, Ctx, Flags, Group, Outcome, Spec, help, lookup};
 use crate::config::Key;
-use crate::info::slow::Event;
+use crate::metrics::slow::Event;
 use std::sync::atomic::Ordering::Relaxed;
 
 /// SLOWLOG GET without a number shows so many.

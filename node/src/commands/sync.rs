@@ -5,7 +5,7 @@
 
 use super::{Args, Ctx, Outcome};
 use crate::core::NodeCore;
-use crate::files::dump::Dump;
+use crate::persistence::dump::Dump;
 use std::sync::Arc;
 
 /// What stands around a file whose length is not known before: so many letters, which nobody can put into a value.
@@ -47,7 +47,7 @@ impl Pouring {
 
 #[cfg(test)]
 mod tests {
-    use super::super::desk::Desk;
+    use crate::commands::test_harness::Desk;
     use crate::rdb::file::{self, Found};
     use crate::store::hash::Hasher;
     use std::collections::BTreeMap;

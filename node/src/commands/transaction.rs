@@ -4,10 +4,11 @@
 //! when [`exec`] runs: nothing else runs on these lanes between the look at the watched keys and the last command. A
 //! command that fails does not undo the others, as in Redis.
 
+use super::invoke::account::Account;
+use super::invoke::call::{Within, call};
 pub(crate) use super::transaction_rows::ROWS;
 use super::{Args, Ctx, Outcome, cluster};
 use crate::config::Key as Setting;
-use crate::dispatch::{Account, Within, call};
 use crate::resp::Error;
 use crate::store::watch::WatchedKey;
 

@@ -3,9 +3,9 @@
 //! The listener itself stays sound whatever happens: what fails is one connection that is gone already, or the limits
 //! of the system, which are not helped by asking again at once.
 
+use crate::clients::{Full, Place};
 use crate::config::Key;
 use crate::connection;
-use crate::connection::clients::{Full, Place};
 use crate::core::NodeCore;
 use std::io;
 use std::os::fd::AsRawFd;

@@ -2,27 +2,21 @@
 //!
 //! One task per connection on tokio's workers; commands run in place under their lanes' locks. One read and one write a
 //! turn, so a pipeline costs two system calls. While replies wait for the socket nothing more is read from the client,
-//! so what waits for it is bounded: at most [`dispatch::FLUSH_BYTES`] and one reply more (I12). Buffers are lent by the
+//! so what waits for it is bounded: at most [`output::FLUSH_BYTES`] and one reply more (I12). Buffers are lent by the
 //! worker thread for the length of a turn: an idle connection owns none.
 
 pub mod accept;
-pub(crate) mod clients;
-pub mod departure;
-pub mod input;
-pub mod listening;
-pub mod outbox;
-pub(crate) mod output;
-pub(crate) mod release;
-pub mod session;
 
+use crate::clients::answer::{IfLeft, Later};
+use crate::clients::{Activity, Client, Place};
+use crate::commands::session::Session;
 use crate::commands::sync::Pouring;
 use crate::config::{Key, Verdict};
-use crate::connection::clients::{Activity, Client, Place};
-use crate::connection::input::Input;
-use crate::connection::outbox::{Outbox, Stamp, Trouble, WAITING_MAX};
-use crate::connection::session::{IfLeft, Later, Session};
 use crate::core::NodeCore;
-use crate::dispatch::{self, LongCall, Ran, Scratch, Step, soon};
+use crate::dispatch::input::Input;
+use crate::dispatch::{self, LongCall, Ran, Scratch, Step, prefetch};
+use crate::engine::outbox::{Outbox, Stamp, Trouble, WAITING_MAX};
+use crate::engine::{flush, output};
 use crate::resp::{Reply, Resp};
 use capstan_proto::env::Boot;
 use rustix::net::RecvFlags;
@@ -126,12 +120,13 @@ impl Connection {
             }
             if !read.waited || self.input.pending().len() > LONG_INPUT {
                 // What others have been answered does not wait for a client that sends without end.
-                departure::depart();
+                flush::depart();
             }
-            if read.waited && read.len <= SINGLE && soon::announce(&self.core.lanes, self.input.pending()) {
+            if read.waited && read.len <= SINGLE && prefetch::announce(&self.core.lanes, self.input.pending())
+            {
                 self.input.set_aside();
                 let_others_read().await;
-                soon::prefetch(&self.core.lanes);
+                prefetch::prefetch(&self.core.lanes);
             }
             while !self.turn().await? {
                 // There is more to execute, once what it adds to is short enough.
@@ -213,7 +208,11 @@ impl Connection {
         if !ran.pause.is_zero() {
             tokio::time::sleep(ran.pause).await;
         }
-        if let Some(pushes) = self.session.listens().and_then(|listening| listening.ahead_of(&ran, &step)) {
+        if let Some(pushes) = self
+            .session
+            .listens()
+            .and_then(|listening| listening.ahead_of(ran.last_command, matches!(step, Step::Held)))
+        {
             self.send(pushes, Stamp::default()).await?;
         }
         self.send(out.into_bytes(), ran.stamp()).await?;
@@ -223,7 +222,7 @@ impl Connection {
             Step::Flush | Step::GiveWay => {
                 tokio::task::yield_now().await;
                 // What the others were answered meanwhile does not wait for this client.
-                departure::depart();
+                flush::depart();
                 Ok(false)
             }
             Step::Close => Err(End::Closed),

@@ -4,11 +4,11 @@
 //! Nothing in here executes or decides anything about a command; what is wrong with one (no such command, wrong
 //! arity) is noted and answered in its turn.
 
-use super::Call;
+use super::input::Input;
 use crate::commands::Group;
+use crate::commands::invoke::call::Call;
 use crate::commands::key_specs::Shape;
 use crate::commands::lookup::{self, Command};
-use crate::connection::input::Input;
 use crate::core::NodeCore;
 use crate::key::{KeyAt, Span};
 use crate::resp::args::Args;

@@ -4,21 +4,21 @@
 //! Order: what needs no lane (`call::admit`), queued if MULTI is open, owner and role and lease under the lane lock (►8), short
 //! enough for an I/O worker, run (`call::call`).
 
-use super::account::Account;
-use super::call::{self, Call, Within};
-use super::locks::{self, LaneSet};
-use super::{Now, Ran, open};
+use super::{Ran, open};
+use crate::clients::blocking;
+use crate::commands::invoke::account::Account;
+use crate::commands::invoke::call::{self, Call, Within};
+use crate::commands::invoke::locks::{self, LaneSet, Now, Refused, Stop};
 use crate::commands::lookup::Command;
+use crate::commands::session::{ReplyMode, Session};
 use crate::commands::{Ctx, Flags, Spec, work};
-use crate::connection::session::{ReplyMode, Session};
 use crate::core::NodeCore;
-use crate::dispatch::blocking;
-use crate::info::trace::Touched;
+use crate::metrics::trace::Touched;
+use crate::resp::Reply;
 use crate::resp::args::OwnedArgs;
-use crate::resp::{Error, Reply};
 use crate::store::log::take_logged;
 use crate::store::moving::Way;
-use crate::store::{Access, Busy, Data, Locked, Patience};
+use crate::store::{Access, Data, Locked, Patience};
 use std::sync::Arc;
 use tokio::sync::Semaphore;
 
@@ -61,8 +61,8 @@ impl LongCall {
         let call = Call { command: self.command, args: self.args.args(), keys: self.args.key_places() };
         let now = Now::read(core);
         let mut ran = Ran { tenure: core.serving.tenure(now.boot), ..Ran::default() };
-        let _running = self.command.map(|command| core.busy.begin(command.spec.name, now.boot));
-        let touched = Touched::begin(core, now.boot);
+        let _running = self.command.map(|command| core.control.busy.begin(command.spec.name, now.boot));
+        let touched = Touched::begin(core, core.trace.get(), now.boot);
         let account = Account::of_each(core, now.boot);
         let mut runner = Runner { patience: Patience::Blocks, now, account };
         ran.under_lease = match one(core, session, out, &call, &mut runner) {
@@ -93,45 +93,6 @@ pub(super) struct Runner<'c> {
     pub(super) now: Now,
     /// Where they are counted.
     pub(super) account: Account<'c>,
-}
-
-/// What a command has to wait for before it can run.
-#[derive(Debug)]
-pub(super) enum Stop {
-    /// The lane's turn.
-    Busy(Busy),
-    /// The end of the hold on its slot.
-    Held,
-    /// The end of the way that a key of it is on.
-    Moving(Arc<Way>),
-    /// A thread for long commands.
-    Long,
-}
-
-/// Why a command did not run.
-pub(super) enum Refused {
-    /// Try again when it can run.
-    Stop(Stop),
-    /// Answer this.
-    Error(Error),
-}
-
-impl From<Busy> for Refused {
-    fn from(busy: Busy) -> Self {
-        Self::Stop(Stop::Busy(busy))
-    }
-}
-
-impl From<Stop> for Refused {
-    fn from(stop: Stop) -> Self {
-        Self::Stop(stop)
-    }
-}
-
-impl From<Error> for Refused {
-    fn from(error: Error) -> Self {
-        Self::Error(error)
-    }
 }
 
 /// Runs, queues or refuses one command and writes its reply; honours CLIENT REPLY and ASKING, which hold for one command. Says
@@ -203,7 +164,11 @@ fn attempt(
             now.renew(core, patience);
             let access = locks::may_touch_all(core, session, spec, &locked, keys, *now)?;
             if spec.flags.has(Flags::WRITE) {
-                core.saves.frozen.keep(&core.lanes, &locked, call.args.keys(), patience).ok_or(Stop::Long)?;
+                core.disk
+                    .saves
+                    .frozen
+                    .keep(&core.lanes, &locked, call.args.keys(), patience)
+                    .ok_or(Stop::Long)?;
             }
             (locked, access)
         }

@@ -5,44 +5,38 @@
 //! how each is run, whoever asks for it. What cannot go on without waiting (a lane held by a long command, a full reply buffer, a
 //! command that belongs off the I/O workers) is handed back to the connection as a [`Step`].
 
-mod account;
-pub(crate) mod again;
 mod batch;
-pub mod blocking;
-mod call;
 mod execute;
-mod locks;
+pub mod input;
 mod open;
+pub(crate) mod prefetch;
 mod queue;
-pub(crate) mod soon;
 
-pub(crate) use account::Account;
-pub use batch::Scratch;
-pub(crate) use call::call;
-pub use call::{Call, Within};
-pub use execute::LongCall;
-
-use crate::cluster::serving::Tenure;
 use crate::commands::Flags;
-use crate::connection::input::Input;
-use crate::connection::outbox::Stamp;
-use crate::connection::session::Session;
+use crate::commands::invoke::account::Account;
+use crate::commands::invoke::call::Call;
+use crate::commands::invoke::locks::{Now, Stop};
+use crate::commands::session::Session;
 use crate::core::NodeCore;
-use crate::info::trace::Touched;
+use crate::engine::outbox::Stamp;
+use crate::engine::output::FLUSH_BYTES;
+use crate::metrics::trace::Touched;
 use crate::resp::parse::{Limits, ProtocolError};
 use crate::resp::{Error, Reply};
 use crate::store::log::take_logged;
 use crate::store::moving::Way;
 use crate::store::{Busy, Patience};
+use crate::view::serving::Tenure;
+pub use batch::Scratch;
+pub use execute::LongCall;
+
 use batch::{Batch, End};
-use capstan_proto::env::{Boot, UnixMs};
-use execute::{Runner, Stop};
+use capstan_proto::env::Boot;
+use execute::Runner;
+use input::Input;
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
 use std::time::Duration;
-
-/// Replies are sent when so many bytes of them wait.
-pub const FLUSH_BYTES: usize = 256 * 1024;
 
 /// A pipeline runs for so long at a stretch; the worker's other connections, and the log, come in between.
 const STRETCH: Duration = Duration::from_millis(1);
@@ -113,29 +107,6 @@ impl Ran {
     fn note_logged(&mut self, session: &mut Session) {
         self.batch = self.batch.max(take_logged());
         session.note_written(self.tenure.epoch, self.batch);
-    }
-}
-
-/// The times that a chunk of commands is judged by.
-#[derive(Debug, Clone, Copy)]
-pub struct Now {
-    /// For expiry.
-    pub wall: UnixMs,
-    /// For the lease.
-    pub boot: Boot,
-}
-
-impl Now {
-    fn read(core: &NodeCore) -> Self {
-        Self { wall: core.env.clock.wall(), boot: core.env.clock.boot() }
-    }
-
-    /// The lanes are held. Who may have waited for them is judged by the time at which it begins (►8); a worker never has.
-    #[inline]
-    fn renew(&mut self, core: &NodeCore, patience: Patience) {
-        if patience == Patience::Blocks {
-            *self = Self::read(core);
-        }
     }
 }
 
@@ -235,7 +206,7 @@ fn chunk(
         ran.tenure = core.serving.tenure(now.boot);
     }
     ran.at = now.boot;
-    let mut touched = Touched::begin(core, now.boot);
+    let mut touched = Touched::begin(core, core.trace.get(), now.boot);
     let account = Account::of_chunk(core, now.boot);
     let mut runner = Runner { patience: Patience::Worker, now, account };
     batch.prefetch(&core.lanes);
@@ -276,7 +247,12 @@ fn chunk(
     touched.into_iter().for_each(Touched::end);
     // A long command is taken from the input, too.
     let taken = done + usize::from(matches!(step, Some(Step::Long(_))));
-    ran.pause = ran.pause.max(core.pressure.on(batch.calls().take(taken), now.boot));
+    let writes = batch
+        .calls()
+        .take(taken)
+        .filter(|call| call.command.is_some_and(|it| it.spec.flags.has(Flags::WRITE)));
+    ran.pause =
+        ran.pause.max(core.migrations.pressure.on(writes.map(|call| (call.keys, call.args)), now.boot));
     if core.log.journal().is_on() {
         mind_disk(core, session, batch.calls().take(taken), ran);
     }

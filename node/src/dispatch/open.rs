@@ -3,15 +3,14 @@
 //! Only a slot that its lane calls open comes here, so all others pay nothing. What is found under the lane's lock stays true
 //! while the command runs.
 
-use super::Now;
-use super::execute::{Refused, Stop};
-use crate::cluster::hold::Patience;
-use crate::cluster::route::{self, Found, Refusal};
-use crate::commands::{Flags, Spec};
-use crate::connection::session::Session;
+use crate::commands::invoke::locks::{Now, Refused, Stop};
+use crate::commands::session::Session;
+use crate::commands::{Flags, Spec, session};
 use crate::core::NodeCore;
 use crate::key::Key;
 use crate::store::{Access, Busy, Lane, Locked};
+use crate::view::hold::Patience;
+use crate::view::route::{self, Found, Refusal};
 
 /// The command that moves them: whoever is told to has to find them where they are.
 const MOVES_KEYS: &str = "migrate";
@@ -43,7 +42,7 @@ pub(super) fn may_run<'k>(
     let queued = || session.multi.as_ref().map(|multi| multi.flags).unwrap_or_default();
     let brings_keys = spec.map_or_else(queued, |spec| spec.flags).has(Flags::ASKING);
     let (slot, access) = (first.slot, lane.slot(first.slot).access());
-    let (view, own_ip) = (core.view.load(), route::own_ip(session));
+    let (view, own_ip) = (core.view.load(), session::own_ip(session));
     let (gathered, patience) = (core.hold.gathers(slot), core.hold.patience_at(now.boot, Some(slot)));
     if lane.is_stale() {
         // A hold may have ended since the lane was taken, and the slot be closed.

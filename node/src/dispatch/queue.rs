@@ -3,16 +3,14 @@
 //! The commands of the transaction family (`commands::transaction`) open, run and discard the queue; this file makes
 //! sure that EXEC runs with every lane that its commands, and its watched keys, live in.
 
-use super::Now;
-use super::call::Call;
-use super::execute::{Refused, Stop};
-use super::locks::{self, LaneSet};
 use super::open;
+use crate::commands::invoke::call::Call;
+use crate::commands::invoke::locks::{self, LaneSet, Now, Refused, Stop};
 use crate::commands::lookup::Command;
+use crate::commands::session::Session;
 use crate::commands::{Flags, work};
-use crate::config::Key;
-use crate::connection::session::Session;
-use crate::core::{Mode, NodeCore};
+use crate::config::{Key, Mode};
+use crate::core::NodeCore;
 use crate::resp::{Error, Reply};
 use crate::store::{Locked, Patience};
 
@@ -83,7 +81,7 @@ pub(super) fn lock<'c>(
     let queue = session.multi.iter().flat_map(|multi| &multi.queue);
     let writes = queue.filter(|(command, _)| command.spec.flags.has(Flags::WRITE));
     let keys = writes.flat_map(|(_, args)| args.args().keys());
-    core.saves.frozen.keep(&core.lanes, &locked, keys, patience).ok_or(Stop::Long)?;
+    core.disk.saves.frozen.keep(&core.lanes, &locked, keys, patience).ok_or(Stop::Long)?;
     Ok(locked)
 }
 

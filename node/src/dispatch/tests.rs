@@ -1,9 +1,10 @@
 //! The hot path without sockets: bytes in, replies out.
 
 use super::*;
-use crate::cluster::hold::Until;
 use crate::config::Config;
 use crate::store::{Access, Change, Effect};
+use crate::view::hold::Until;
+use capstan_proto::env::UnixMs;
 use capstan_proto::env::{Clock, Env};
 use capstan_proto::ids::{AttemptId, ShardEpoch};
 use capstan_proto::slot::Slot;

@@ -1,11 +1,11 @@
 //! What is done now and then: rates for INFO ten times a second, a look over all clients once a second, and the
 //! reclaimer's ticks.
 
+use crate::clients::sweep::{self, Reason};
 use crate::config::Key;
-use crate::connection::clients::sweep::{self, Reason};
 use crate::core::NodeCore;
-use crate::info::gauges::{TICK, Totals};
 use crate::log::Required;
+use crate::metrics::gauges::{TICK, Totals};
 use crate::store::reclaim::Reclaimer;
 use std::sync::Arc;
 use std::sync::atomic::Ordering::Relaxed;
@@ -37,7 +37,7 @@ pub(super) async fn run(core: Arc<NodeCore>) {
         count = count.wrapping_add(1);
         if count.is_multiple_of(SWEEP_TICKS) {
             sweep_clients(&core);
-            crate::files::saving::when_due(&core);
+            crate::persistence::saving::when_due(&core.disk);
             core.targets.sweep(core.env.clock.boot());
         }
         if count.is_multiple_of(RECLAIM_TICKS) {

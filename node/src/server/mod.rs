@@ -4,32 +4,29 @@
 //! caller (signals) or by SHUTDOWN. Then nobody is accepted any more, each connection finishes the commands it has
 //! begun, its replies leave, and it ends; who is not done within [`GRACE`] is cut off.
 
+mod build;
 mod housekeeping;
 mod listen;
 mod readiness;
-pub(crate) mod stopping;
 
 pub use readiness::ServiceState;
 
-use crate::cluster::control::{self, ControlConfig, ControlError};
-use crate::cluster::identity::{Folder, FolderError};
-use crate::cluster::leaving;
-use crate::cluster::supervised::{Supervised, Word};
-use crate::config::{Config, Key};
+use crate::config::{Config, Key, Mode};
 use crate::connection::accept;
-use crate::core::{Mode, NodeCore};
-use crate::info::trace::ServingTrace;
-use crate::replication::peer_port;
+use crate::control::supervised::{Supervised, Word};
+use crate::control::{self, ControlConfig, ControlError, graceful_shutdown};
+use crate::core::NodeCore;
+use crate::engine::run_batcher;
+use crate::engine::stopping::GRACE;
+use crate::metrics::trace::ServingTrace;
+use crate::persistence::identity::{Folder, FolderError};
+use crate::services::peer_port;
 use capstan_proto::auth::Secret;
 use capstan_proto::env::{Env, Listener, RealNet};
 use capstan_proto::ids::NodeId;
 use std::net::SocketAddr;
 use std::sync::Arc;
-use std::time::Duration;
 use tokio::net::TcpListener;
-
-/// How long connections may take to finish when the node stops.
-pub const GRACE: Duration = Duration::from_secs(5);
 
 /// Why a node does not start.
 #[derive(Debug, thiserror::Error)]
@@ -121,7 +118,7 @@ impl Server {
             Mode::Cluster => {
                 let bound = listeners.iter().filter_map(|listener| listener.local_addr().ok());
                 core.local.bound.get_or_init(|| bound.map(|address| address.ip()).collect());
-                peer_port::bind(&core, &secret).await?
+                peer_port::bind(&core.control.services, &secret).await?
             }
             Mode::Emulated => Vec::new(),
         };
@@ -173,12 +170,12 @@ impl Server {
         // Replicas are served until the last client is done: what it is told was written, they have.
         let mut peers = tokio::task::JoinSet::new();
         for listener in self.peers {
-            peers.spawn(peer_port::run(core.clone(), listener, self.control.secret.clone()));
+            peers.spawn(peer_port::run(core.control.services.clone(), listener, self.control.secret.clone()));
         }
         tasks.spawn(housekeeping::run(core.clone()));
         tasks.spawn(crate::commands::keys::active::run(core.clone()));
         // Without tokio's budget: a budget that is used up would look like a replica's socket that is full.
-        let batcher = tokio::spawn(tokio::task::unconstrained(crate::log::batcher::run(core.clone())));
+        let batcher = tokio::spawn(tokio::task::unconstrained(run_batcher(core.engine.clone())));
         let supervisor = self.control.supervisor.clone();
         let of_cluster = self.control.folder.clone();
         let control = control(core.clone(), self.control);
@@ -206,11 +203,11 @@ impl Server {
         // Replies wait for it: it ends after the last client.
         batcher.abort();
         peers.shutdown().await;
-        if !crate::disk::close(&core).await {
+        if !crate::persistence::close(&core.disk).await {
             // A call of the disk may still change the folder: it stays locked until the process has ended.
             std::mem::forget((self.folder.clone(), of_cluster.clone()));
         }
-        let saved = crate::files::saving::at_the_end(&core).await;
+        let saved = crate::persistence::saving::at_the_end(&core.disk).await;
         // Last: its lock proves that nothing is executed here any more (►13).
         drop((self.folder, of_cluster));
         tracing::info!("stopped");
@@ -253,12 +250,12 @@ async fn control(core: Arc<NodeCore>, config: ControlConfig) -> Result<(), Contr
             tokio::select! {
                 biased;
                 () = core.stopping.wanted() => return Ok(()),
-                () = crate::disk::until_owned(&core) => {}
+                () = crate::persistence::until_owned(&core.disk) => {}
             }
-            control::run_on_own_thread(core, config).await
+            control::run_on_own_thread(core.control.clone(), config).await
         }
         Mode::Emulated => {
-            crate::disk::start(&core).await?;
+            crate::persistence::start(&core.disk).await?;
             std::future::pending().await
         }
     }
@@ -268,7 +265,7 @@ async fn control(core: Arc<NodeCore>, config: ControlConfig) -> Result<(), Contr
 async fn to_end(core: &NodeCore) {
     core.stopping.wanted().await;
     if core.mode == Mode::Cluster
-        && tokio::time::timeout(leaving::LONGEST, core.stopping.begun()).await.is_err()
+        && tokio::time::timeout(graceful_shutdown::LONGEST, core.stopping.begun()).await.is_err()
     {
         tracing::error!("the handover did not finish in time: the node stops without it");
     }
@@ -297,7 +294,7 @@ async fn open_alone(env: &Env, settings: &Config) -> Result<(Folder, NodeId), No
         // One that has registered and never saw a shard may go back: it may hold databases that a cluster cannot load.
         let is_standalone = identity.group.is_none()
             || folder.cluster_state()?.is_none_or(|saved| saved.topology.shards.is_empty())
-                && crate::disk::standalone::is_of_no_shard(&env, std::path::Path::new(&*dir));
+                && crate::persistence::standalone::is_of_no_shard(&env, std::path::Path::new(&*dir));
         match is_standalone {
             true => Ok((folder, identity.node)),
             false => Err(NodeError::OfACluster(dir.as_ref().clone())),

@@ -2,8 +2,8 @@
 //!
 //! A standalone node is ready when its data is loaded, a node of a cluster when it has also registered with the meta group.
 
-use crate::config::Key;
-use crate::core::{Mode, NodeCore};
+use crate::config::{Key, Mode};
+use crate::core::NodeCore;
 use std::time::Duration;
 
 /// How often the start is looked at.
@@ -58,7 +58,7 @@ pub(super) async fn follow(core: &NodeCore, report: impl Fn(ServiceState)) {
 fn state(core: &NodeCore) -> ServiceState {
     if !core.disk.is_open() {
         ServiceState::Loading
-    } else if core.mode == Mode::Cluster && core.admin.get().is_none() {
+    } else if core.mode == Mode::Cluster && core.control.admin.get().is_none() {
         ServiceState::Registering
     } else {
         ServiceState::Ready

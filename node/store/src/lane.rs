@@ -124,6 +124,7 @@ impl SlotTable {
     }
 
     /// What this node may do with the slot.
+    #[inline]
     #[must_use]
     pub const fn access(&self) -> Access {
         self.access
@@ -135,6 +136,7 @@ impl SlotTable {
     }
 
     /// The table itself, for scans that remember a bucket.
+    #[inline]
     #[must_use]
     pub const fn table(&self) -> &Entries {
         &self.entries
@@ -302,6 +304,7 @@ impl Lane {
     }
 
     /// What was changed since the lane was taken, for the log.
+    #[inline]
     pub fn gathered(&mut self) -> &mut Gathered {
         &mut self.log
     }

@@ -234,6 +234,7 @@ impl Lanes {
     }
 
     /// How many lanes there are.
+    #[inline]
     #[must_use]
     pub fn count(&self) -> usize {
         self.lanes.len()
@@ -260,12 +261,14 @@ impl Lanes {
     }
 
     /// What entries and tables occupy, at most 16 KiB a lane off.
+    #[inline]
     #[must_use]
     pub fn memory(&self) -> usize {
         usize::try_from(self.memory.load(Ordering::Relaxed)).unwrap_or(0)
     }
 
     /// What was deleted and is still to be freed in the background.
+    #[inline]
     #[must_use]
     pub fn memory_pending(&self) -> usize {
         self.reclaimer.pending()
@@ -437,6 +440,7 @@ impl Lanes {
     }
 
     /// What a lane has recorded, whoever holds it.
+    #[inline]
     #[must_use]
     pub const fn recorded(&self, lane: usize) -> &Recorded {
         &self.lanes[lane].recorded

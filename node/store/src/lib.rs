@@ -21,6 +21,7 @@ pub mod moving;
 pub mod object;
 pub mod prefault;
 pub mod raw;
+pub mod rdb;
 pub mod rebuild;
 pub mod reclaim;
 pub mod replay;
@@ -132,24 +133,28 @@ impl<'a> Data<'a> {
     }
 
     /// The lanes themselves.
+    #[inline]
     #[must_use]
     pub const fn lanes(&self) -> &'a Lanes {
         self.lanes
     }
 
     /// The database.
+    #[inline]
     #[must_use]
     pub const fn db(&self) -> u8 {
         self.db
     }
 
     /// The time that expiry is judged by.
+    #[inline]
     #[must_use]
     pub const fn now(&self) -> UnixMs {
         self.now
     }
 
     /// The same lanes seen from another database (COPY, MOVE, SWAPDB).
+    #[inline]
     pub const fn set_db(&mut self, db: u8) {
         self.db = db;
     }
@@ -190,6 +195,7 @@ impl<'a> Data<'a> {
     }
 
     /// The command has an answer without the lane that it could not have.
+    #[inline]
     pub const fn has_answer(&mut self) {
         if let Locked::Visiting(visit) = &mut self.locked {
             visit.busy = None;
@@ -350,6 +356,7 @@ impl<'a> Data<'a> {
     }
 
     /// Whether the lane of a slot is held.
+    #[inline]
     #[must_use]
     pub fn holds(&self, slot: Slot) -> bool {
         self.locked.lane(self.lanes.of(slot)).is_some()

@@ -46,6 +46,7 @@ pub fn take_logged() -> u64 {
 }
 
 /// As [`take_logged`], for a command in the middle of a run (WAIT); forgets nothing.
+#[inline]
 #[must_use]
 pub fn logged() -> u64 {
     LOGGED.get()
@@ -182,6 +183,7 @@ impl Tagging {
     }
 
     /// The number that the next entry is tagged with.
+    #[inline]
     #[must_use]
     pub fn open(&self) -> u64 {
         self.open.load(SeqCst)
@@ -193,6 +195,7 @@ impl Tagging {
     }
 
     /// Whether something waits to be drained.
+    #[inline]
     #[must_use]
     pub fn has_work(&self) -> bool {
         self.dirty.iter().any(DirtyLanes::any) || !self.closed.lock().is_empty()
@@ -240,6 +243,7 @@ impl Tagging {
     }
 
     /// The batcher begins: who records from now on has to schedule it again. Comes before the drain.
+    #[inline]
     pub fn unschedule(&self) {
         self.scheduled.store(false, SeqCst);
     }

@@ -63,7 +63,7 @@ impl<'a> Share<'a> {
     }
 
     /// Applies its part of frames that follow each other.
-    pub(crate) fn apply(&mut self, frames: &[Frame]) -> Result<(), Unfit> {
+    pub fn apply(&mut self, frames: &[Frame]) -> Result<(), Unfit> {
         let mut group = Vec::with_capacity(GROUP);
         for frame in frames {
             if frame.kind() == Kind::NodeWide {

@@ -57,7 +57,8 @@ fn the_log_is_switched_on_and_off_under_way_and_holds_what_was_there_before() {
 fn files_that_were_left_behind_do_not_claim_to_hold_everything() {
     let home = Home::new();
     let (node, mut client) = home.start(1, &[ON]);
-    let is_complete = || capstan_node::disk::verify(home.0.path()).expect("sound").expect("data").complete;
+    let is_complete =
+        || capstan_node::persistence::verify(home.0.path()).expect("sound").expect("data").complete;
     client.ok("CONFIG SET appendonly no");
     wait_until("it is off", || !node.core.log.journal().is_on());
     client.ok("SET a 1");

@@ -1,9 +1,9 @@
 //! What there is in the model: the logs with what is truly in them, the roles, and what must hold. It changes nothing.
 
 use bytes::BytesMut;
-use capstan_node::log::frame::HEAD;
 use capstan_node::log::ring::{EpochStart, Ring};
 use capstan_node::log::{Frame, Kind};
+use capstan_node::store::frame::HEAD;
 use capstan_proto::ids::{BatchNumber, NodeId, Position, ShardEpoch};
 use capstan_proto::rules::Rules;
 

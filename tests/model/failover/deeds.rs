@@ -6,9 +6,9 @@ use super::world::{B, Hold, Leader, Process, Proposed, SHARD, Story, TTL, World}
 use capstan_meta::lease::{Heartbeat, Holder, NodeStatus, Read, StreamId, Verdict};
 use capstan_meta::planner::{self, Asked, Decision, Promotion, Said, View};
 use capstan_meta::state::{Body, Consent, Fence, LeaseOver, Promote};
-use capstan_node::cluster::handover::course::{self, Course};
-use capstan_node::cluster::lease::{Grant, Lead, StreamNumber};
-use capstan_node::cluster::role::Duty;
+use capstan_node::control::handover::outcome::{self, AttemptOutcome};
+use capstan_node::view::lease::{Grant, Lead, StreamNumber};
+use capstan_node::view::role::Duty;
 use capstan_proto::env::Boot;
 use capstan_proto::ids::{Incarnation, LeaderId, Position};
 use capstan_proto::rules::Rule;
@@ -70,10 +70,10 @@ impl World {
         let begun = duty.attempt().map(|attempt| Hold { attempt, lead, since: time, handed_over: false });
         process.hold = match process.hold {
             None => begun,
-            Some(hold) => match course::of(hold.attempt, hold.lead, &duty) {
-                Course::Stands => Some(hold),
-                Course::Followed => begun,
-                Course::Kept | Course::LeadsAnew | Course::Left => None,
+            Some(hold) => match outcome::of(hold.attempt, hold.lead, &duty) {
+                AttemptOutcome::Stands => Some(hold),
+                AttemptOutcome::Followed => begun,
+                AttemptOutcome::Kept | AttemptOutcome::LeadsAnew | AttemptOutcome::Left => None,
             },
         };
     }
@@ -344,7 +344,7 @@ impl Failover {
         let follows = |other: &&Process| other.node == hold.attempt.candidate && other.runs;
         let acked = world.processes.iter().filter(follows).map(|other| u64::from(other.writes)).max();
         let process = &mut world.processes[number];
-        course::may_give_up(hold.attempt, acked, u64::from(process.writes)).then_some(())?;
+        outcome::may_give_up(hold.attempt, acked, u64::from(process.writes)).then_some(())?;
         // Without ►14 it keeps its lease, since its clients wait.
         if self.bounds.node.on(Rule::AttemptEndsByCommit) {
             process.lease.hand_over(hold.attempt.id).then_some(())?;

@@ -7,7 +7,7 @@ use super::world::{
     A, B, Beat, Bounds, Command, Owner, Reply, Rows, SHARD, Story, TTL, World, life, stream, version,
 };
 use capstan_meta::lease::{Heartbeat, Read, Verdict};
-use capstan_node::cluster::lease::{Grant, Lead};
+use capstan_node::view::lease::{Grant, Lead};
 use stateright::{Model, Property};
 
 #[derive(Debug, Clone, PartialEq, Eq, Hash)]

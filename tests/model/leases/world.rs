@@ -3,7 +3,7 @@
 //! It decides who *could* execute a command right now. It refuses to change anything: `step.rs` does.
 
 use capstan_meta::lease::{Holder, LeaseTable, NodeStatus, RoundId, StreamId};
-use capstan_node::cluster::lease::{Grant, Lead, NodeLease, StreamNumber};
+use capstan_node::view::lease::{Grant, Lead, NodeLease, StreamNumber};
 use capstan_proto::env::Boot;
 use capstan_proto::ids::{Incarnation, LeaderId, MetaId, NodeId, ShardEpoch, ShardId, SpawnToken, Version};
 use capstan_proto::rules::Rules;

@@ -8,7 +8,7 @@ use crate::operator::{at, fetch, send};
 use crate::stage::Stage;
 use bytes::Bytes;
 use capstan_meta::planner::disks;
-use capstan_node::cluster::client::MetaGroup;
+use capstan_node::control::client::MetaGroup;
 use capstan_proto::env::Env;
 use capstan_proto::ids::{NodeId, ShardId};
 use capstan_proto::level::Level;

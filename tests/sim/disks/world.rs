@@ -9,7 +9,7 @@ use crate::operator::supervise;
 use crate::seams::Machine;
 use crate::stage::Stage;
 use crate::world::{add_meta, meta_address, meta_name, simulation};
-use capstan_node::cluster::client::MetaGroup;
+use capstan_node::control::client::MetaGroup;
 use capstan_proto::env::{MemDisk, MemFiles};
 use capstan_proto::rules::Rules;
 use parking_lot::Mutex;

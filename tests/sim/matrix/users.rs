@@ -6,9 +6,9 @@
 use super::book::{Book, Deed, Lists};
 use crate::clients::{bytes, execute, is_able};
 use crate::stage::Stage;
-use capstan_node::connection::outbox::Stamp;
-use capstan_node::connection::session::Session;
+use capstan_node::commands::session::Session;
 use capstan_node::core::NodeCore;
+use capstan_node::engine::outbox::Stamp;
 use capstan_proto::slot::{Slot, SlotRange};
 use parking_lot::Mutex;
 use std::sync::Arc;

@@ -2,7 +2,7 @@
 
 use crate::args::recovery::{AsideArgs, AsideCommand};
 use crate::output::{self, Ended};
-use capstan_node::disk::aside::entries::{Directory, Entry};
+use capstan_node::persistence::aside::entries::{Directory, Entry};
 use serde_json::json;
 use std::io::{IsTerminal, Write};
 use std::path::Path;

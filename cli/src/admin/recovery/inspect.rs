@@ -2,7 +2,7 @@
 
 use crate::args::recovery::InspectArgs;
 use crate::output::{self, Code, Ended};
-use capstan_node::inspect::{self, Verdict};
+use capstan_node::persistence::inspect::{self, Verdict};
 use capstan_proto::env::Env;
 use std::collections::BTreeMap;
 use std::path::Path;

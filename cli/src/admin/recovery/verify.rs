@@ -1,5 +1,5 @@
 //! `capstan verify`: each replica beside its primary, a few slots at a time, both at the same position of the log
-//! (`node/src/backup/sums.rs`). A slot that could not be compared is never counted as the same.
+//! (`node/engine/src/backup/sums.rs`). A slot that could not be compared is never counted as the same.
 
 use crate::admin::client::connect;
 use crate::admin::peer::{self, Peer, Request, Sum, owners, slots_of};

@@ -45,7 +45,7 @@ fn counts_bits(args: Args<'_>, i: usize) -> Result<bool, Error> {
 
 #[cfg(test)]
 mod tests {
-    use crate::commands::desk::Desk;
+    use crate::commands::test_harness::Desk;
 
     #[test]
     fn a_field_that_would_end_behind_the_longest_value_is_refused() {

@@ -7,15 +7,16 @@
 
 use super::super::{Args, Ctx, Outcome};
 use super::{epochs, members, slots};
-use crate::cluster::admin::{Done, Verb};
-use crate::cluster::gathering::Gathering;
-use crate::cluster::propose::Proposer;
-use crate::cluster::view::{Standing, View};
+use crate::clients::answer::{Answer, IfLeft, Later};
 use crate::commands::lookup::Command;
-use crate::connection::session::{Answer, IfLeft, Later};
-use crate::core::{Mode, NodeCore};
+use crate::config::Mode;
+use crate::control::admin::{Done, Verb};
+use crate::control::propose::Proposer;
+use crate::core::NodeCore;
+use crate::engine::gathering::Gathering;
 use crate::resp::args::OwnedArgs;
 use crate::resp::{Error, Reply, Resp};
+use crate::view::{View, ViewSource};
 use capstan_proto::rpc::v1::asked::Ask;
 use std::sync::Arc;
 use std::time::Duration;
@@ -100,7 +101,7 @@ fn answered(done: Result<Done, Error>) -> Answer {
 /// Whether this node is in no shard and has not heard from its meta group yet.
 fn is_registering(core: &NodeCore) -> bool {
     let view = core.view_now();
-    view.standing() == Standing::Saved && view.shard().is_none()
+    view.standing() == ViewSource::Saved && view.shard().is_none()
 }
 
 /// `redis-cli --cluster create` ignores the error of an early ADDSLOTS, and would leave slots without an owner.
@@ -128,7 +129,7 @@ pub(super) fn way_to_meta(core: &NodeCore, name: &str) -> Result<Arc<Proposer>, 
         Mode::Emulated => "this node belongs to no cluster",
         Mode::Cluster => "the node has not joined its cluster yet",
     };
-    let admin = core.admin.get().cloned();
+    let admin = core.control.admin.get().cloned();
     admin.ok_or_else(|| Error::err(format!("CLUSTER {name} failed: {why}")))
 }
 
@@ -146,7 +147,8 @@ async fn ask_all(admin: &Proposer, name: &str, verbs: Vec<Verb>) -> Result<Done,
 /// Before a verb is carried out, or a queue that begins with it: keys may be about to follow.
 pub(crate) fn may_gather(ctx: &mut Ctx<'_>, args: Args<'_>) {
     if let Some(slot) = slots::gathered(&ctx.core.view_now(), args) {
-        ctx.session.gathering = Gathering::begin(ctx.core, slot);
+        let registered = ctx.core.control.admin.get().and_then(|admin| admin.core().ok());
+        ctx.session.gathering = registered.map(|core| Gathering::begin(&core.engine, slot));
     }
 }
 
@@ -155,11 +157,13 @@ pub(crate) fn all_queued(core: &NodeCore, resp: Resp, queue: &[(Command, OwnedAr
     let is_change = |(command, args): &(Command, OwnedArgs)| {
         command.spec.container == "cluster" && verb(args.args()).is_some()
     };
-    let admin = core.admin.get().filter(|_| !queue.is_empty() && queue.iter().all(is_change)).cloned()?;
+    let admin =
+        core.control.admin.get().filter(|_| !queue.is_empty() && queue.iter().all(is_change)).cloned()?;
+    let core = core.me.upgrade()?;
     let queue: Vec<OwnedArgs> = queue.iter().map(|(_, args)| args.clone()).collect();
     Some(Later::new(IfLeft::GoesOn, async move {
         let answered = match admin.core() {
-            Ok(core) => Ok(Some(one_by_one(&core, &admin, resp, &queue).await)),
+            Ok(_) => Ok(Some(one_by_one(&core, &admin, resp, &queue).await)),
             Err(error) => Err(error.reply("EXEC")),
         };
         Answer::without_data(answered)
@@ -220,10 +224,10 @@ fn swap(
 #[cfg(test)]
 pub(super) mod tests {
     use super::*;
-    use crate::cluster::view::tests::seen_by;
     use crate::commands::lookup;
     use crate::config::Config;
     use crate::key::Span;
+    use crate::view::samples::seen_by;
     use capstan_proto::env::Env;
     use capstan_proto::topology::Topology;
 

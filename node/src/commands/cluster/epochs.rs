@@ -1,7 +1,7 @@
 //! Config epochs, which clients see: the one that a node brings along when it joins, and a higher one on demand.
 
 use super::change::{Asked, Deed};
-use crate::cluster::admin::Done;
+use crate::control::admin::Done;
 use crate::resp::Error;
 use capstan_proto::ids::ConfigEpoch;
 use capstan_proto::rpc::v1;
@@ -38,7 +38,7 @@ pub(super) fn bump(asked: &Asked<'_>) -> Result<Deed, Error> {
 #[cfg(test)]
 mod tests {
     use super::super::change::tests::judged;
-    use crate::cluster::view::tests::{cluster, node};
+    use crate::view::samples::{cluster, node};
     use capstan_proto::ids::ConfigEpoch;
     use capstan_proto::migration::Staged;
     use capstan_proto::topology::Row;

@@ -4,10 +4,10 @@
 //! it gives up what this replica lacks, and waits for the primary's end like every promotion (I4).
 
 use super::super::{Args, Ctx, Outcome};
-use crate::cluster::admin::{FailoverKind, Verb};
-use crate::cluster::view::View;
-use crate::core::Mode;
+use crate::config::Mode;
+use crate::control::admin::{FailoverKind, Verb};
 use crate::resp::Error;
+use crate::view::View;
 use capstan_proto::ids::ShardId;
 use std::time::Duration;
 
@@ -26,7 +26,7 @@ pub(super) fn run(ctx: &mut Ctx<'_>, args: Args<'_>) -> Outcome {
     if ctx.core.mode == Mode::Emulated {
         return Err(refused(&"this node belongs to no cluster"));
     }
-    let Some(admin) = ctx.core.admin.get().cloned() else {
+    let Some(admin) = ctx.core.control.admin.get().cloned() else {
         return Err(refused(&"the node has not joined its cluster yet"));
     };
     let runtime = tokio::runtime::Handle::try_current().map_err(|error| refused(&error))?;
@@ -69,8 +69,8 @@ fn judge(view: &View, kind: FailoverKind) -> Result<ShardId, Error> {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::cluster::view::Standing;
-    use crate::commands::desk::Desk;
+    use crate::commands::test_harness::Desk;
+    use crate::view::ViewSource;
     use capstan_proto::env::UnixMs;
     use capstan_proto::ids::NodeId;
     use capstan_proto::topology::{Addresses, Row, Topology};
@@ -90,7 +90,7 @@ mod tests {
         topology.set(Row::Shard(shard));
         primary.dead = primary_is_dead;
         topology.set(Row::Node(primary));
-        View::new(Arc::new(topology), me, None, Standing::Live, UnixMs(0))
+        View::new(Arc::new(topology), me, None, ViewSource::Live, UnixMs(0))
     }
 
     fn text(judged: Result<ShardId, Error>) -> String {

@@ -4,7 +4,7 @@
 
 use super::change::{Asked, Deed};
 use super::{named, slots};
-use crate::cluster::admin::{Done, Verb};
+use crate::control::admin::{Done, Verb};
 use crate::resp::Error;
 use capstan_proto::ids::NodeId;
 use capstan_proto::rpc::v1;
@@ -125,9 +125,9 @@ fn followers_leave(topology: &Topology, shard: &ShardRow) -> Vec<Verb> {
 mod tests {
     use super::super::change::tests::{judged, on};
     use super::*;
-    use crate::cluster::report::WholeOf;
-    use crate::cluster::view::tests::{cluster, node, seen_by, slot};
-    use crate::commands::desk::Desk;
+    use crate::commands::test_harness::Desk;
+    use crate::view::report::WholeOf;
+    use crate::view::samples::{cluster, node, seen_by, slot};
     use capstan_proto::topology::{Row, SlotRun};
 
     fn told(byte: u8, line: &str) -> String {

@@ -8,14 +8,14 @@ pub(super) mod valkey;
 
 use super::super::{Ctx, Outcome};
 use super::change::way_to_meta;
-use crate::cluster::admin::{AdminError, Done, Verb};
-use crate::cluster::lease::Lead;
-use crate::cluster::moves::{Cause, Fate, Move};
-use crate::cluster::propose::Proposer;
-use crate::cluster::view::View;
-use crate::connection::session::{Answer, IfLeft, Later};
-use crate::core::NodeCore;
+use crate::clients::answer::{Answer, IfLeft, Later};
+use crate::control::admin::{AdminError, Done, Verb};
+use crate::control::propose::Proposer;
+use crate::engine::Engine;
 use crate::resp::Reply;
+use crate::view::View;
+use crate::view::lease::Lead;
+use crate::view::moves::{Cause, Fate, Move};
 use capstan_proto::migration::MigrationId;
 use capstan_proto::slot::SlotRange;
 use std::sync::Arc;
@@ -39,7 +39,7 @@ fn is_replica(view: &View) -> bool {
 }
 
 /// What is wrong with a move, as far as this node knows; empty if nothing is.
-fn trouble(core: &NodeCore, shown: &Move) -> String {
+fn trouble(core: &Engine, shown: &Move) -> String {
     match shown.fate {
         Fate::Arrived => String::new(),
         Fate::Undone => match &shown.cause {
@@ -78,11 +78,11 @@ fn show(out: &mut Reply, fields: &[(&str, Field<'_>)]) {
 fn show_all(
     ctx: &mut Ctx<'_>,
     wanted: impl Fn(&Move) -> bool,
-    each: fn(&NodeCore, &mut Reply, &Move),
+    each: fn(&Engine, &mut Reply, &Move),
 ) -> Outcome {
     let mut moves = ctx.core.moves.lock().such(wanted);
     let is_unexplained = |it: &Move| it.fate == Fate::Undone && it.cause.is_none();
-    let write = move |core: &NodeCore, out: &mut Reply, moves: &[Move]| {
+    let write = move |core: &Engine, out: &mut Reply, moves: &[Move]| {
         out.array(moves.len());
         moves.iter().for_each(|shown| each(core, out, shown));
     };
@@ -132,7 +132,7 @@ async fn begin(admin: &Proposer, verb: Verb) -> Result<MigrationId, AdminError> 
 }
 
 /// Those that a client of this node may cancel.
-fn cancellable(core: &NodeCore, wanted: impl Fn(&Move) -> bool) -> Vec<MigrationId> {
+fn cancellable(core: &Engine, wanted: impl Fn(&Move) -> bool) -> Vec<MigrationId> {
     let leads = !is_replica(&core.view_now());
     let moves = core.moves.lock().such(|it| leads && it.fate == Fate::UnderWay && wanted(it));
     moves.iter().map(|it| it.migration.id).collect()

@@ -4,12 +4,12 @@
 //! as Redis' tools say it, in one transaction, and leaves its keys where they are, for them to fetch.
 
 use super::change::{Asked, Deed};
-use crate::cluster::admin::{Done, Verb};
-use crate::cluster::propose::fresh_shard;
-use crate::cluster::view::View;
 use crate::commands::Args;
+use crate::control::admin::{Done, Verb};
+use crate::control::propose::fresh_shard;
 use crate::numbers::text::parse_int;
 use crate::resp::Error;
+use crate::view::View;
 use bytes::Bytes;
 use capstan_proto::ids::{NodeId, ShardId};
 use capstan_proto::migration::Mark;
@@ -116,7 +116,7 @@ fn runs(slots: &BTreeSet<Slot>) -> Vec<v1::SlotRun> {
 }
 
 fn added(asked: &Asked<'_>, slots: &BTreeSet<Slot>) -> Verb {
-    let new_shard = Bytes::copy_from_slice(&fresh_shard(asked.core).0);
+    let new_shard = Bytes::copy_from_slice(&fresh_shard(&asked.core.control).0);
     asked.of_me(Ask::AddSlots(v1::AddedSlots { runs: runs(slots), new_shard }))
 }
 

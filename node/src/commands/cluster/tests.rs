@@ -1,6 +1,6 @@
 //! CLUSTER as a client on a node alone sees it.
 
-use crate::commands::desk::Desk;
+use crate::commands::test_harness::Desk;
 
 #[test]
 fn readonly_readwrite_and_asking_answer_ok_and_are_remembered() {

@@ -89,7 +89,7 @@ fn allowed(ctx: &Ctx<'_>) -> Outcome {
 
 #[cfg(test)]
 mod tests {
-    use crate::commands::desk::Desk;
+    use crate::commands::test_harness::Desk;
 
     #[test]
     fn values_have_the_digests_of_redis() {

@@ -5,8 +5,8 @@
 //! at most [`BUCKETS_A_HOLD`] buckets, and one that is busy is left for the next round. Removals are effects like any
 //! other (►18); a slot of which this node is not the primary is left alone.
 
-use crate::connection::departure;
 use crate::core::NodeCore;
+use crate::engine::flush;
 use crate::key::Key;
 use crate::store::{Lane, Lanes};
 use capstan_proto::env::UnixMs;
@@ -73,7 +73,7 @@ pub(crate) async fn run(core: Arc<NodeCore>) {
 /// And lets go what they are answered: this worker does not rest meanwhile.
 async fn let_others_run() {
     tokio::task::yield_now().await;
-    departure::depart();
+    flush::depart();
 }
 
 /// Holds a lane for a moment; a busy one is left alone. A primary whose lease is over changes nothing (►8).

@@ -107,7 +107,7 @@ impl Bounds {
 
 #[cfg(test)]
 mod tests {
-    use crate::commands::desk::Desk;
+    use crate::commands::test_harness::Desk;
 
     /// The encoding of a key after these commands.
     fn encoding(desk: &mut Desk, commands: &[&str], key: &str) -> String {

@@ -3,7 +3,7 @@
 //! A value that moves is not copied: its entry gets another key. What was there before gives way to it in one step.
 
 use crate::commands::{Args, Ctx, Outcome};
-use crate::core::Mode;
+use crate::config::Mode;
 use crate::resp::Error;
 
 /// `RENAME key newkey`

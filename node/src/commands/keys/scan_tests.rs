@@ -1,6 +1,6 @@
 //! SCAN promises: whoever is there from the first call to the last is shown, whatever happens in between.
 
-use crate::commands::desk::Desk;
+use crate::commands::test_harness::Desk;
 use std::collections::BTreeSet;
 
 /// The cursor and the keys of one call's reply.

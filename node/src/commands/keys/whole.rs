@@ -1,7 +1,7 @@
 //! Whole databases: DBSIZE, FLUSHALL, FLUSHDB, SWAPDB.
 
 use crate::commands::{Args, Ctx, Outcome};
-use crate::core::Mode;
+use crate::config::Mode;
 use crate::resp::Error;
 use crate::store::NodeWide;
 
@@ -14,7 +14,7 @@ pub(super) fn dbsize(ctx: &mut Ctx<'_>, _: Args<'_>) -> Outcome {
 
 /// `FLUSHALL [ASYNC | SYNC]`
 pub(super) fn flushall(ctx: &mut Ctx<'_>, args: Args<'_>) -> Outcome {
-    flush(ctx, args, NodeWide::FlushAll).inspect(|()| crate::files::saving::flushed(ctx.core))
+    flush(ctx, args, NodeWide::FlushAll).inspect(|()| crate::persistence::saving::flushed(&ctx.core.disk))
 }
 
 /// `FLUSHDB [ASYNC | SYNC]`

@@ -3,8 +3,8 @@
 use super::end;
 use super::ends::{lmpop_options, pop_first, take};
 use super::moves::move_one;
-use crate::commands::{Args, Ctx, Outcome, patience};
-use crate::dispatch::blocking::{self, Wanted};
+use crate::clients::blocking::Wanted;
+use crate::commands::{Args, Ctx, Outcome, timeout};
 use crate::key::Key;
 use crate::resp::{Error, Reply};
 use crate::store::Data;
@@ -22,7 +22,7 @@ pub(super) fn brpop(ctx: &mut Ctx<'_>, args: Args<'_>) -> Outcome {
 }
 
 fn pop(ctx: &mut Ctx<'_>, args: Args<'_>, end: End) -> Outcome {
-    let timeout = patience::read(args, args.len() - 1)?;
+    let timeout = timeout::read(args, args.len() - 1)?;
     for key in args.keys() {
         if pop_one(&mut ctx.data, ctx.out, key, end)? {
             return Ok(());
@@ -35,7 +35,7 @@ fn pop(ctx: &mut Ctx<'_>, args: Args<'_>, end: End) -> Outcome {
     let attempt =
         Box::new(move |data: &mut Data<'_>, out: &mut Reply, key: Key<'_>| pop_one(data, out, key, end));
     let wanted = Wanted { kind: Kind::List, target: None, attempt };
-    blocking::wait(ctx.core, (ctx.session, &mut ctx.data), args.keys(), wanted, timeout);
+    ctx.block_on(args.keys(), wanted, timeout);
     Ok(())
 }
 
@@ -53,13 +53,13 @@ fn pop_one(data: &mut Data<'_>, out: &mut Reply, key: Key<'_>, end: End) -> Resu
 /// `BLMOVE source destination LEFT | RIGHT LEFT | RIGHT timeout`
 pub(super) fn blmove(ctx: &mut Ctx<'_>, args: Args<'_>) -> Outcome {
     let (from, to) = (end(args, 3)?, end(args, 4)?);
-    let timeout = patience::read(args, 5)?;
+    let timeout = timeout::read(args, 5)?;
     moved(ctx, args, from, to, timeout)
 }
 
 /// `BRPOPLPUSH source destination timeout`
 pub(super) fn brpoplpush(ctx: &mut Ctx<'_>, args: Args<'_>) -> Outcome {
-    let timeout = patience::read(args, 3)?;
+    let timeout = timeout::read(args, 3)?;
     moved(ctx, args, End::Right, End::Left, timeout)
 }
 
@@ -77,14 +77,14 @@ fn moved(ctx: &mut Ctx<'_>, args: Args<'_>, from: End, to: End, timeout: Option<
         move_one(data, out, (key, from), (Key { bytes: &bytes, slot, hash }, to))
     });
     let wanted = Wanted { kind: Kind::List, target: Some(slot), attempt };
-    blocking::wait(ctx.core, (ctx.session, &mut ctx.data), [source].into_iter(), wanted, timeout);
+    ctx.block_on([source].into_iter(), wanted, timeout);
     Ok(())
 }
 
 /// `BLMPOP timeout numkeys key [key ...] LEFT | RIGHT [COUNT count]`
 pub(super) fn blmpop(ctx: &mut Ctx<'_>, args: Args<'_>) -> Outcome {
     let (end, count) = lmpop_options(args, 2)?;
-    let timeout = patience::read(args, 1)?;
+    let timeout = timeout::read(args, 1)?;
     if pop_first(&mut ctx.data, ctx.out, args.keys(), end, count)? {
         return Ok(());
     }
@@ -96,6 +96,6 @@ pub(super) fn blmpop(ctx: &mut Ctx<'_>, args: Args<'_>) -> Outcome {
         pop_first(data, out, [key].into_iter(), end, count)
     });
     let wanted = Wanted { kind: Kind::List, target: None, attempt };
-    blocking::wait(ctx.core, (ctx.session, &mut ctx.data), args.keys(), wanted, timeout);
+    ctx.block_on(args.keys(), wanted, timeout);
     Ok(())
 }

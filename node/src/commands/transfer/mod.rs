@@ -5,5 +5,5 @@ mod migrate;
 mod restore;
 mod rows;
 
-pub(crate) use migrate::{Targets, secrets};
+pub(crate) use migrate::secrets;
 pub(crate) use rows::ROWS;

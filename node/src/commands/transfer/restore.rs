@@ -4,10 +4,9 @@
 
 use crate::commands::work::Value;
 use crate::commands::{Args, Ctx, Outcome};
-use crate::rdb::Fault;
 use crate::rdb::decode::Place;
-use crate::rdb::form;
 use crate::rdb::payload::{self, Refusal};
+use crate::rdb::{Fault, form};
 use crate::resp::Error;
 use crate::store::Change;
 use capstan_proto::env::UnixMs;
@@ -111,7 +110,7 @@ pub(super) fn work(args: Args<'_>, _: &Value<'_>) -> usize {
 
 #[cfg(test)]
 mod tests {
-    use crate::commands::desk::Desk;
+    use crate::commands::test_harness::Desk;
     use crate::rdb::crc64;
 
     /// What DUMP answers, without the reply around it.

@@ -2,8 +2,8 @@
 
 use super::pop::{Side, pop_first, zmpop_options};
 use super::remove::remove_ranks;
-use crate::commands::{Args, Ctx, Outcome, patience};
-use crate::dispatch::blocking::{self, Wanted};
+use crate::clients::blocking::Wanted;
+use crate::commands::{Args, Ctx, Outcome, timeout};
 use crate::key::Key;
 use crate::resp::{Error, Reply};
 use crate::store::Data;
@@ -20,7 +20,7 @@ pub(super) fn bzpopmax(ctx: &mut Ctx<'_>, args: Args<'_>) -> Outcome {
 }
 
 fn pop(ctx: &mut Ctx<'_>, args: Args<'_>, side: Side) -> Outcome {
-    let timeout = patience::read(args, args.len() - 1)?;
+    let timeout = timeout::read(args, args.len() - 1)?;
     for key in args.keys() {
         if pop_one(&mut ctx.data, ctx.out, key, side)? {
             return Ok(());
@@ -33,7 +33,7 @@ fn pop(ctx: &mut Ctx<'_>, args: Args<'_>, side: Side) -> Outcome {
     let attempt =
         Box::new(move |data: &mut Data<'_>, out: &mut Reply, key: Key<'_>| pop_one(data, out, key, side));
     let wanted = Wanted { kind: Kind::Zset, target: None, attempt };
-    blocking::wait(ctx.core, (ctx.session, &mut ctx.data), args.keys(), wanted, timeout);
+    ctx.block_on(args.keys(), wanted, timeout);
     Ok(())
 }
 
@@ -54,7 +54,7 @@ fn pop_one(data: &mut Data<'_>, out: &mut Reply, key: Key<'_>, side: Side) -> Re
 /// `BZMPOP timeout numkeys key [key ...] MIN | MAX [COUNT count]`
 pub(super) fn bzmpop(ctx: &mut Ctx<'_>, args: Args<'_>) -> Outcome {
     let (side, count) = zmpop_options(args, 2)?;
-    let timeout = patience::read(args, 1)?;
+    let timeout = timeout::read(args, 1)?;
     if pop_first(&mut ctx.data, ctx.out, args.keys(), side, count)? {
         return Ok(());
     }
@@ -66,6 +66,6 @@ pub(super) fn bzmpop(ctx: &mut Ctx<'_>, args: Args<'_>) -> Outcome {
         pop_first(data, out, [key].into_iter(), side, count)
     });
     let wanted = Wanted { kind: Kind::Zset, target: None, attempt };
-    blocking::wait(ctx.core, (ctx.session, &mut ctx.data), args.keys(), wanted, timeout);
+    ctx.block_on(args.keys(), wanted, timeout);
     Ok(())
 }

@@ -1,8 +1,8 @@
 //! A replica whose primary frees a slot before the replica has heard who owns it now.
 
 use super::*;
-use crate::cluster::view::tests::{cluster, seen_by};
 use crate::store::effect::KeyChange;
+use crate::view::samples::{cluster, seen_by};
 
 #[test]
 fn a_replica_sends_readers_of_a_freed_slot_on_instead_of_saying_that_their_keys_are_missing() {

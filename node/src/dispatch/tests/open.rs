@@ -1,7 +1,7 @@
 //! Slots whose keys are on their way one by one: COMPATIBILITY's decision order, seen by a client.
 
 use super::*;
-use crate::cluster::view::tests::{cluster, node, seen_by};
+use crate::view::samples::{cluster, node, seen_by};
 use capstan_proto::migration::Mark;
 use capstan_proto::topology::Row;
 

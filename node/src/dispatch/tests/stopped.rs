@@ -2,8 +2,8 @@
 //! not.
 
 use super::*;
+use crate::commands::invoke::locks::{self, Refused};
 use crate::commands::lookup;
-use crate::dispatch::execute::Refused;
 use crate::key::KeyAt;
 use crate::store::slot_set::SlotSet;
 use crate::store::{Held, Locked};
@@ -117,7 +117,7 @@ fn writes_to_slots_under_pressure_wait_also_in_a_transaction_and_nothing_else_do
     let (mut bench, mut slots) = (Bench::new(), SlotSet::default());
     slots.add(Slot::of_key(b"moves"));
     let id = MigrationId { source: ShardId([1; 20]), attempt: AttemptId(1) };
-    bench.core.pressure.set(id, &Arc::new(slots), Duration::from_millis(1));
+    bench.core.migrations.pressure.set(id, &Arc::new(slots), Duration::from_millis(1));
     let lines = ["GET moves\nSET stays 1\n", "SET moves 1\n", "MULTI\nINCR moves\nINCR moves\nEXEC\n"];
     let pauses = lines.map(|lines| {
         bench.arrive(lines.as_bytes());

@@ -24,7 +24,7 @@ pub(crate) struct Spot<'a> {
 
 /// An entry's share of its slot's counters.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub struct Share {
+pub(crate) struct Share {
     bytes: usize,
     expiring: u32,
 }

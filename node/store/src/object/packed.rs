@@ -32,7 +32,7 @@ impl Head {
     /// Its bytes.
     #[inline]
     #[must_use]
-    pub fn bytes(&self) -> &[u8] {
+    pub(crate) fn bytes(&self) -> &[u8] {
         &self.bytes[..usize::from(self.len)]
     }
 }

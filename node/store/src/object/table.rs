@@ -15,7 +15,7 @@ pub trait Keyed {
 }
 
 /// A text as an element of its own.
-pub type Text = Box<[u8]>;
+pub(crate) type Text = Box<[u8]>;
 
 impl Keyed for Text {
     fn key(&self) -> &[u8] {

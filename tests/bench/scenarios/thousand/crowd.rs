@@ -3,11 +3,11 @@
 //! Each node is the shipped core with its whole control path, its log and its peer port, a folder, a loopback address and
 //! connections of its own; replicas follow their primaries. They share one thread, and have neither client ports nor supervisors.
 
-use capstan_node::cluster::control::{self, ControlConfig};
 use capstan_node::config::load;
+use capstan_node::control::{self, ControlConfig};
 use capstan_node::core::NodeCore;
-use capstan_node::log::batcher;
-use capstan_node::replication::peer_port;
+use capstan_node::engine::run_batcher;
+use capstan_node::services::peer_port;
 use capstan_proto::auth::Secret;
 use capstan_proto::env::Env;
 use capstan_proto::ids::{NodeId, SpawnToken};
@@ -163,11 +163,11 @@ async fn node(ip: Ipv4Addr, port: u16, metas: &str) -> io::Result<Arc<NodeCore>>
     // Nobody was before: the core is a new one.
     let _ = core.port.set(port);
     core.replication.prepare(Secret::NONE);
-    for listener in peer_port::bind(&core, &Secret::NONE).await.map_err(io::Error::other)? {
-        tokio::spawn(peer_port::run(Arc::clone(&core), listener, Secret::NONE));
+    for listener in peer_port::bind(&core.control.services, &Secret::NONE).await.map_err(io::Error::other)? {
+        tokio::spawn(peer_port::run(Arc::clone(&core.control.services), listener, Secret::NONE));
     }
-    tokio::spawn(tokio::task::unconstrained(batcher::run(Arc::clone(&core))));
-    let controlled = control::run(Arc::clone(&core), ControlConfig::default());
+    tokio::spawn(tokio::task::unconstrained(run_batcher(Arc::clone(&core.engine))));
+    let controlled = control::run(Arc::clone(&core.control), ControlConfig::default());
     tokio::spawn(async move { eprintln!("node {ip} has ended: {:?}", controlled.await) });
     Ok(core)
 }

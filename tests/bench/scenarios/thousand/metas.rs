@@ -2,7 +2,7 @@
 
 use crate::process::Process;
 use crate::servers::READY_MAX;
-use capstan_node::cluster::client::MetaGroup;
+use capstan_node::control::client::MetaGroup;
 use capstan_proto::auth::Secret;
 use capstan_proto::env::{Env, Random, RealRandom};
 use capstan_proto::ids::{NodeId, SpawnToken};

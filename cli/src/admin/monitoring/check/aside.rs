@@ -3,7 +3,7 @@
 use crate::admin::health::Finding;
 use crate::admin::view::View;
 use crate::output;
-use capstan_node::disk::aside::entries::Reason;
+use capstan_node::persistence::aside::entries::Reason;
 use capstan_proto::rpc::v1;
 
 /// The kind of finding that every asynchronous failover may leave. It asks for nothing, so `--strict` does not count it.

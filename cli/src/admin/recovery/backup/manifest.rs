@@ -3,7 +3,7 @@
 use crate::admin::peer::slots_of;
 use crate::admin::view::View;
 use crate::output;
-use capstan_node::cluster::saved;
+use capstan_node::view::saved;
 use capstan_proto::env::UnixMs;
 use capstan_proto::slot::{SLOTS, SlotRange};
 use capstan_proto::topology::{ShardRow, Topology};

@@ -3,12 +3,12 @@
 use super::super::slots;
 use super::Field::{Number, Text};
 use super::{begin, cancel, cancellable, is_replica, later, listed, name, show, show_all, trouble};
-use crate::cluster::admin::Verb;
-use crate::cluster::moves::{Fate, Move, Side};
-use crate::cluster::view::View;
 use crate::commands::{Args, Ctx, Outcome};
-use crate::core::NodeCore;
+use crate::control::admin::Verb;
+use crate::engine::Engine;
 use crate::resp::{Error, Reply};
+use crate::view::View;
+use crate::view::moves::{Fate, Move, Side};
 use capstan_proto::slot::SlotRange;
 
 /// `CLUSTER MIGRATION IMPORT start-slot end-slot [...] | CANCEL <ID id | ALL> | STATUS <ID id | ALL>`
@@ -72,7 +72,7 @@ pub(super) fn import(view: &View, args: Args<'_>) -> Result<Verb, Error> {
     }
 }
 
-fn status(core: &NodeCore, out: &mut Reply, shown: &Move) {
+fn status(core: &Engine, out: &mut Reply, shown: &Move) {
     let [source, target] = shown.primaries.map(|node| node.to_string());
     let (operation, under_way) = match shown.side {
         Side::Gives => ("migrate", "send-bulk-and-stream"),

@@ -2,9 +2,8 @@
 
 use super::super::change::tests::on;
 use super::{redis, valkey};
-use crate::cluster::notices::tests::moving;
-use crate::cluster::view::tests::{node, seen_by, unassign};
-use crate::commands::desk::Desk;
+use crate::commands::test_harness::Desk;
+use crate::view::samples::{moving, node, seen_by, unassign};
 
 const ARITY: &str = "wrong number of arguments for 'cluster|migration' command";
 

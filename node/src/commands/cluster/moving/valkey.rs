@@ -3,13 +3,13 @@
 use super::super::{named, slots};
 use super::Field::{Number, Text};
 use super::{begin, cancel, cancellable, is_replica, later, listed, name, show, show_all, trouble};
-use crate::cluster::admin::{AdminError, Verb};
-use crate::cluster::moves::{Cause, Fate, Move, Side};
-use crate::cluster::propose::Proposer;
-use crate::cluster::view::View;
 use crate::commands::{Args, Ctx, Outcome};
-use crate::core::NodeCore;
+use crate::control::admin::{AdminError, Verb};
+use crate::control::propose::Proposer;
+use crate::engine::Engine;
 use crate::resp::{Error, Reply};
+use crate::view::View;
+use crate::view::moves::{Cause, Fate, Move, Side};
 use capstan_proto::ids::ShardId;
 use capstan_proto::slot::{Slot, SlotRange};
 use std::collections::BTreeSet;
@@ -133,7 +133,7 @@ pub(in crate::commands::cluster) fn list(ctx: &mut Ctx<'_>, _: Args<'_>) -> Outc
     show_all(ctx, |_| true, job)
 }
 
-fn job(core: &NodeCore, out: &mut Reply, shown: &Move) {
+fn job(core: &Engine, out: &mut Reply, shown: &Move) {
     let [source, target] = shown.primaries.map(|node| node.to_string());
     let [begun, changed] = [shown.begun, shown.ended.unwrap_or(shown.begun)].map(|at| (at.0 / 1000) as i64);
     let (operation, under_way) = match shown.side {

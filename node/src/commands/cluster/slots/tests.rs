@@ -2,9 +2,9 @@
 
 use super::super::change::tests::{judged, on};
 use super::*;
-use crate::cluster::view::tests::{cluster, node, seen_by, slot, unassign};
 use crate::config::Config;
 use crate::core::NodeCore;
+use crate::view::samples::{cluster, node, seen_by, slot, unassign};
 use capstan_proto::env::Env;
 use capstan_proto::ids::ConfigEpoch;
 use capstan_proto::migration::Staged;

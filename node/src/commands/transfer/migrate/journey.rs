@@ -2,11 +2,12 @@
 
 use super::Order;
 use super::part::{Packed, Part};
-use super::target::{Target, Trouble, refusal};
-use crate::connection::outbox::Stamp;
-use crate::connection::session::Answer;
-use crate::core::{Mode, NodeCore};
-use crate::dispatch::again::{self, Stopped};
+use crate::clients::answer::Answer;
+use crate::clients::outgoing::{Target, Trouble, refusal};
+use crate::commands::invoke::relock::{self, Stopped};
+use crate::config::Mode;
+use crate::core::NodeCore;
+use crate::engine::outbox::Stamp;
 use crate::key::Key;
 use crate::rdb::payload;
 use crate::resp::Error;
@@ -221,7 +222,7 @@ impl Journey {
             part.pack(command, replace)
         };
         let (core, order) = (self.core.clone(), (self.order.to.clone(), self.order.patience));
-        let connect = || Target::connect(&core, &order.0, order.1);
+        let connect = || Target::connect((&core.targets, &core.clients), &order.0, order.1);
         let mut target = match to.take().or_else(|| core.targets.take(&order.0, order.1)) {
             Some(target) => target,
             None => connect().await?,
@@ -260,7 +261,7 @@ impl Journey {
         loop {
             let under_lanes = move || {
                 let (core, slots) = (self.core.clone(), std::mem::take(&mut self.slots));
-                let done = again::go_on(&core, self.db, &slots, |data| act(&mut self, data));
+                let done = relock::go_on(&core, self.db, &slots, |data| act(&mut self, data));
                 self.slots = slots;
                 (self, done)
             };

@@ -18,23 +18,19 @@
 //! | within EXEC | refused there: nothing waits for another server while lanes are held |
 
 mod journey;
-mod names;
 mod part;
-mod target;
 #[cfg(test)]
 mod tests;
 
-pub(crate) use target::Targets;
-
+use crate::clients::answer::{IfLeft, Later};
+use crate::clients::outgoing::Address;
 use crate::commands::{Args, Ctx, Outcome};
-use crate::connection::session::{IfLeft, Later};
 use crate::key::Key;
 use crate::resp::Error;
 use journey::Journey;
 use std::ops::Range;
 use std::sync::Arc;
 use std::time::Duration;
-use target::Address;
 
 /// The argument that is the key, or empty where several are listed.
 const KEY: usize = 3;

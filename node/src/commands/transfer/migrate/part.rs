@@ -36,7 +36,7 @@ pub(super) struct Packed {
 }
 
 impl Part {
-    pub(super) fn is_empty(&self) -> bool {
+    pub(crate) fn is_empty(&self) -> bool {
         self.numbers.is_empty()
     }
 

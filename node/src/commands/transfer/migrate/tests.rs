@@ -1,10 +1,11 @@
 //! MIGRATE against servers that the test plays: one that does as it is told, and others that refuse, stop or fall silent.
 
-use crate::commands::desk::Desk;
-use crate::connection::input::Input;
-use crate::connection::session::Session;
+use crate::commands::invoke::call::Within;
+use crate::commands::session::Session;
+use crate::commands::test_harness::Desk;
 use crate::core::NodeCore;
-use crate::dispatch::{Ran, Scratch, Step, Within, run};
+use crate::dispatch::input::Input;
+use crate::dispatch::{Ran, Scratch, Step, run};
 use crate::resp::{Reply, Resp};
 use crate::store::{Change, Effect};
 use capstan_proto::slot::Slot;

@@ -8,7 +8,7 @@ mod timeline;
 
 use super::directory::{self, Draft, Reader};
 use super::manifest::{Data, Manifest, Shard, Tally, Until};
-use crate::admin::peer::{Peer, Request, Told, each_told};
+use crate::admin::peer::{LogRecord, Peer, Request, each_record};
 use crate::admin::view::View;
 use crate::args::common::Ask;
 use crate::args::recovery::RestoreArgs;
@@ -155,7 +155,7 @@ impl<'a> Making<'a> {
                 Ok(frames) => {
                     for frame in frames {
                         batch = frame.number();
-                        each_told(&frame, |told| log.timeline.note(batch, told)).map_err(Ended::refused)?;
+                        each_record(&frame, |told| log.timeline.note(batch, told)).map_err(Ended::refused)?;
                     }
                 }
                 Err(_) if log.timeline.reaches() => break,
@@ -250,11 +250,11 @@ impl<'a> Making<'a> {
             let frames = fetch.behind(batch).await.map_err(|_| missing(&fetch, batch))?;
             for frame in frames.iter().take_while(|frame| frame.number() <= last) {
                 batch = frame.number();
-                let read = each_told(frame, |told| match told {
-                    Told::Emptied(slot, effect) | Told::Changed(slot, effect) => {
+                let read = each_record(frame, |told| match told {
+                    LogRecord::Emptied(slot, effect) | LogRecord::Changed(slot, effect) => {
                         add(&mut block, slot, effect)
                     }
-                    Told::Stamp(_) => {}
+                    LogRecord::Stamp(_) => {}
                 });
                 read.map_err(Ended::refused)?;
                 if block.len() >= BLOCK_BYTES {

@@ -3,7 +3,7 @@
 //! The intuition: a slot that moves is written to its target's log from nothing. So all of a slot is in the backup and the log of
 //! the one shard that has it in the end, wherever it has been, and no two logs have to be brought into an order.
 
-use crate::admin::peer::{Stamp, Told};
+use crate::admin::peer::{LogRecord, Stamp};
 use capstan_proto::env::UnixMs;
 use capstan_proto::slot::{Slot, SlotRange};
 use std::cmp::Reverse;
@@ -51,16 +51,16 @@ impl Timeline {
         self.stamp = Stamp::default();
     }
 
-    pub(super) fn note(&mut self, batch: u64, told: Told<'_>) {
+    pub(super) fn note(&mut self, batch: u64, told: LogRecord<'_>) {
         match told {
-            Told::Emptied(slot, _) if self.unknown.remove(&slot) => {
+            LogRecord::Emptied(slot, _) if self.unknown.remove(&slot) => {
                 (self.learnt, self.changed) = (batch, batch)
             }
-            Told::Emptied(..) | Told::Changed(..) => self.changed = batch,
-            Told::Stamp(stamp) if !self.is_over && stamp.position.batch.0 >= self.learnt => {
+            LogRecord::Emptied(..) | LogRecord::Changed(..) => self.changed = batch,
+            LogRecord::Stamp(stamp) if !self.is_over && stamp.position.batch.0 >= self.learnt => {
                 self.stamped(stamp)
             }
-            Told::Stamp(_) => {}
+            LogRecord::Stamp(_) => {}
         }
     }
 
@@ -140,8 +140,8 @@ mod tests {
             let mut timeline = Timeline::new(UnixMs(until), 0, BTreeSet::new());
             for (word, batch) in log.split(' ').zip(1..) {
                 match word.split_at(1) {
-                    ("w", _) => timeline.note(batch, Told::Changed(slot, b"")),
-                    ("e", _) => timeline.note(batch, Told::Emptied(slot, b"")),
+                    ("w", _) => timeline.note(batch, LogRecord::Changed(slot, b"")),
+                    ("e", _) => timeline.note(batch, LogRecord::Emptied(slot, b"")),
                     ("?", _) => timeline.skip(batch),
                     (sign, time) => {
                         let mut stamp = Stamp {
@@ -151,7 +151,7 @@ mod tests {
                         };
                         (stamp.position.batch.0, stamp.version.index) = (batch - 1, place as u64);
                         stamp.slots.extend((sign == "+").then_some(SlotRange { first: slot, last: slot }));
-                        timeline.note(batch, Told::Stamp(stamp));
+                        timeline.note(batch, LogRecord::Stamp(stamp));
                     }
                 }
             }

@@ -1,0 +1,151 @@
+//! A verb's connection: each request is answered before the next is read, and a refusal ends it.
+
+use super::export::Giving;
+use super::restoring::Restoring;
+use super::sums::{self, Cursor, PAUSE_MAX, Pause};
+use super::wire::{Greeting, Link, Reply, Request};
+use super::{Refusal, account, aside};
+use crate::backup::Backups;
+use crate::engine::allegiance;
+use crate::persistence::retention;
+use crate::store::slot_set::SlotSet;
+use capstan_proto::env::Stream;
+use capstan_proto::ids::{Position, ShardId};
+use std::convert::Infallible;
+use std::io;
+use std::sync::Arc;
+use tokio::io::{AsyncBufReadExt, BufStream};
+
+/// What a verb has begun.
+struct Session<'a> {
+    core: &'a Arc<Backups>,
+    keeps_log: bool,
+    giving: Option<Giving<'a>>,
+    restoring: Option<Restoring>,
+    pause: Option<Pause<'a>>,
+    cursor: Cursor,
+}
+
+/// Serves a verb to its end.
+pub(crate) async fn serve(core: &Arc<Backups>, stream: Stream) -> io::Error {
+    let (keeps_log, giving, restoring, pause, cursor) = Default::default();
+    let mut session = Session { core, keeps_log, giving, restoring, pause, cursor };
+    let Err(ended) = session.talk(Link(BufStream::new(stream))).await;
+    let keeps_log = session.keeps_log;
+    // First: it may hold the lanes.
+    drop(session);
+    if keeps_log {
+        // Fails only where the node ends.
+        let _ = count_readers(core, -1).await;
+    }
+    ended
+}
+
+async fn count_readers(core: &Arc<Backups>, more: isize) -> Result<(), Refusal> {
+    let counting = aside(core, move |core| {
+        core.log.count_readers(more);
+        Ok(())
+    });
+    counting.await
+}
+
+fn greeting(core: &Backups) -> Result<Greeting, Refusal> {
+    let node = *core.id.get().filter(|_| core.disk.is_open()).ok_or(Refusal::Loading)?;
+    let view = core.view.load();
+    Ok(Greeting {
+        node,
+        group: view.topology().group,
+        shard: core.log_of(),
+        keys: core.lanes.by_database().iter().map(|database| database.keys).sum(),
+    })
+}
+
+fn epochs(core: &Backups, shard: ShardId) -> Result<Reply, Refusal> {
+    (core.log.leads().0 != 0 && core.log_of() == Some(shard)).then_some(()).ok_or(Refusal::NotPrimary)?;
+    let epochs = core.log.epochs().iter().map(|it| Position { epoch: it.epoch, batch: it.first }).collect();
+    Ok(Reply { epochs, time: core.env.clock.wall(), ..Reply::default() })
+}
+
+impl Session<'_> {
+    async fn talk(&mut self, mut link: Link) -> io::Result<Infallible> {
+        let greeting = greeting(self.core).map_err(|refusal| refusal.to_string());
+        link.send(&greeting, &[]).await?;
+        greeting.map_err(io::Error::other)?;
+        loop {
+            let (request, load) = {
+                let mut receiving = std::pin::pin!(link.receive());
+                match tokio::time::timeout(PAUSE_MAX, &mut receiving).await {
+                    Ok(received) => received?,
+                    Err(_) => {
+                        self.pause = None;
+                        receiving.await?
+                    }
+                }
+            };
+            // Replicas or a disk may be waited for without end: not longer than the verb is there.
+            let may_hang = matches!(request, Request::Put(_));
+            let reply = tokio::select! {
+                biased;
+                reply = self.answer(request, load) => reply,
+                _ = link.0.fill_buf(), if may_hang => Err(Refusal::OutOfPlace),
+            };
+            let reply = reply.map_err(|refusal| refusal.to_string());
+            link.send(&reply, reply.as_ref().map_or(&[], |reply| &reply.load)).await?;
+            reply.map_err(io::Error::other)?;
+        }
+    }
+
+    async fn answer(&mut self, request: Request, load: Vec<u8>) -> Result<Reply, Refusal> {
+        let (core, pause, mut reply) = (self.core, self.pause.take(), Reply::default());
+        match request {
+            Request::Copy(slots) => {
+                if !std::mem::replace(&mut self.keeps_log, true) {
+                    count_readers(core, 1).await?;
+                }
+                self.giving = Some(Giving::begin(core, SlotSet::of(&slots))?);
+            }
+            Request::Next => reply = begun(self.giving.as_mut())?.next().await?,
+            Request::Hold(limit) => reply = begun(self.giving.as_mut())?.hold(limit).await?,
+            Request::Go => reply.done = begun(self.giving.as_mut())?.go().await?,
+            Request::Restore(slots) => {
+                self.restoring = Some(Restoring::begin(core, SlotSet::of(&slots)).await?)
+            }
+            Request::Take => {
+                let restoring = begun(self.restoring.take())?;
+                let restoring = aside(core, move |core| restoring.take(core, &load)).await?;
+                reply.keys = self.restoring.insert(restoring).keys();
+            }
+            Request::Put(present) => {
+                let restoring = begun(self.restoring.take())?.put(core, present).await?;
+                reply = self.restoring.insert(restoring).progress();
+            }
+            Request::Sync(position) => {
+                let synced =
+                    tokio::time::timeout(PAUSE_MAX, core.log.journal().until_durable(position.batch.0));
+                reply.done = core.log.holds(position) && synced.await.is_ok();
+            }
+            Request::Epochs(shard) => reply = epochs(core, shard)?,
+            Request::Log(shard, from) => {
+                let of = Arc::clone(core);
+                let (load, later) = core.env.on_disk(move |_| retention::read(&of.disk, shard, from)).await?;
+                (reply.load, reply.position.batch.0) = (load, later.unwrap_or(0));
+            }
+            Request::Pause => {
+                drop(pause);
+                self.pause = Some(core.disk.between_batches().await);
+            }
+            Request::Sum => {
+                let cursor = self.cursor;
+                (reply, self.cursor) = aside(core, move |core| sums::next(core, cursor)).await?;
+            }
+            Request::SumAt(position, slots) => reply = sums::at(core, pause, position, slots).await?,
+            Request::Account(known) => reply = aside(core, move |core| account::give(core, known)).await?,
+            Request::Obey(group, servers) => allegiance::obey(core, group, servers).await?,
+        }
+        Ok(reply)
+    }
+}
+
+fn begun<T>(work: Option<T>) -> Result<T, Refusal> {
+    work.ok_or(Refusal::OutOfPlace)
+}

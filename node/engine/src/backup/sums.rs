@@ -1,0 +1,115 @@
+//! Checksums of slots at equal positions, while writes go on.
+//!
+//! The replicas pause, so they are not ahead of what comes next: their primary sums some slots of one lane up, and says behind which
+//! batch. They go on to just that batch, and do the same. Nothing is put into the log, and the primary waits for nobody.
+
+use super::wire::{Reply, Sum};
+use super::{Refusal, aside, has_lease};
+use crate::backup::Backups;
+use crate::log::Drained;
+use crate::rdb::crc64;
+use crate::store::object::Value;
+use crate::store::{Entry, SlotTable};
+use capstan_proto::ids::Position;
+use capstan_proto::slot::Slot;
+use std::sync::Arc;
+use std::time::Duration;
+
+/// A replica goes on by itself after so long.
+pub(super) const PAUSE_MAX: Duration = Duration::from_secs(1);
+/// It has so long to reach a position.
+const REACH_MAX: Duration = Duration::from_secs(10);
+const LOOK_EVERY: Duration = Duration::from_millis(1);
+/// A lane is let go behind the slot that passes so many bytes.
+const HOLD_BYTES: usize = 256 * 1024;
+
+/// While it is held, a replica's data is what its log says.
+pub(super) type Pause<'a> = tokio::sync::MutexGuard<'a, ()>;
+/// A lane, and a place among its slots.
+pub(super) type Cursor = (usize, usize);
+
+/// A primary's next sums. Blocks.
+pub(super) fn next(core: &Backups, (number, mut at): Cursor) -> Result<(Reply, Cursor), Refusal> {
+    (number < core.lanes.count()).then_some(()).ok_or(Refusal::OutOfPlace)?;
+    let lane = core.lanes.lock_long(number);
+    has_lease(core).then_some(()).ok_or(Refusal::NotPrimary)?;
+    let (mut sums, mut bytes) = (Vec::new(), 0);
+    while let Some((slot, table)) = lane.slot_at(at).filter(|_| bytes < HOLD_BYTES) {
+        if table.access().is_served() {
+            sums.push(of_slot(slot, table));
+            bytes += table.bytes();
+        }
+        at += 1;
+    }
+    // The lane holds no part of a batch that is still open.
+    while core.log.drain() == Drained::Taken {
+        std::thread::yield_now();
+    }
+    core.lanes.tagging().schedule();
+    let cursor = if lane.slot_at(at).is_some() { (number, at) } else { (number + 1, 0) };
+    let done = cursor.0 == core.lanes.count();
+    Ok((Reply { done, position: core.log.last(), sums, ..Reply::default() }, cursor))
+}
+
+/// A replica's sums at a position; none if it is past that, or does not get there.
+pub(super) async fn at<'a>(
+    core: &'a Arc<Backups>,
+    mut pause: Option<Pause<'a>>,
+    position: Position,
+    slots: Vec<Slot>,
+) -> Result<Reply, Refusal> {
+    let until = core.env.clock.boot().after(REACH_MAX);
+    while pause.is_none() || core.log.last() < position && core.env.clock.boot() < until {
+        let before = core.log.last();
+        // In line again before it lets go: the lock is fair, so one batch comes in between at most.
+        let again = tokio::task::unconstrained(core.disk.between_batches());
+        let (again, ()) = tokio::join!(biased; again, async move { drop(pause) });
+        pause = Some(again);
+        tokio::task::yield_now().await;
+        if core.log.last() == before {
+            tokio::time::sleep(LOOK_EVERY).await;
+        }
+    }
+    let summing = aside(core, move |core| {
+        let sum = |slot| {
+            let lane = core.lanes.lock_long(core.lanes.of(slot));
+            // Under the lock: a whole copy comes in without regard to a pause.
+            (core.log.last() == position).then(|| of_slot(slot, lane.slot(slot)))
+        };
+        let sums: Option<Vec<Sum>> = slots.into_iter().map(sum).collect();
+        let (done, position) = (sums.is_some(), core.log.last());
+        Ok(Reply { done, position, sums: sums.unwrap_or_default(), ..Reply::default() })
+    });
+    summing.await
+}
+
+pub(super) fn of_slot(slot: Slot, table: &SlotTable) -> Sum {
+    Sum { slot, keys: table.len() as u64, checksum: in_any_order(table.entries().map(of_entry)) }
+}
+
+/// The same however the value lies in memory.
+fn of_entry(entry: &Entry) -> u64 {
+    let value = match Value::of(entry) {
+        Value::Text(text) => in_order([text]),
+        Value::List(list) => in_order(list.iter_from(0)),
+        Value::Set(set) => in_any_order(set.iter().map(|member| in_order([&member[..]]))),
+        Value::Hash(hash) => in_any_order(hash.iter().map(|(field, value)| in_order([field, value]))),
+        // There are two zeros, whose sum is one of them.
+        Value::Zset(zset) => in_any_order(
+            zset.iter().map(|(member, score)| in_order([member, &(score.value() + 0.0).to_le_bytes()])),
+        ),
+    };
+    let expires = entry.expires().map_or(0, |at| at.0);
+    in_order([entry.key(), entry.kind().name().as_bytes(), &value.to_le_bytes(), &expires.to_le_bytes()])
+}
+
+fn in_order<'t>(texts: impl IntoIterator<Item = &'t [u8]>) -> u64 {
+    let add = |sum, text: &[u8]| crc64::update(crc64::update(sum, &(text.len() as u64).to_le_bytes()), text);
+    texts.into_iter().fold(1, add)
+}
+
+/// A CRC is linear: unmixed, two values that have changed places might cancel out.
+fn in_any_order(sums: impl Iterator<Item = u64>) -> u64 {
+    let mixed = sums.map(|sum| sum.wrapping_mul(0x9e37_79b9_7f4a_7c15));
+    mixed.fold(0, |all, sum| all.wrapping_add(sum ^ (sum >> 32)))
+}

@@ -1,0 +1,100 @@
+//! What real clusters do not show on demand: a verb that falls silent, a slot that leaves, data that differs.
+
+use super::export::Giving;
+use super::*;
+use crate::config::Config;
+use crate::engine::run_batcher;
+use crate::log::Wanted;
+use crate::replication::snapshot::hold;
+use crate::replication::tests::pair::Shard;
+use crate::services::Services;
+use crate::store::slot_set::SlotSet;
+use crate::store::{Change, Effect, Lanes};
+use capstan_proto::env::{Env, UnixMs};
+use capstan_proto::ids::ShardEpoch;
+use capstan_proto::rules::Rules;
+
+/// Without replicas and without a disk.
+fn primary() -> Arc<Services> {
+    let core = Services::bare(Env::real(), Config::default());
+    core.log.open_epoch(ShardEpoch(1));
+    core.log.begin(Wanted::No);
+    core.log.count_readers(1);
+    tokio::spawn(run_batcher(Arc::clone(&core)));
+    core
+}
+
+async fn copied(core: &Arc<Services>) -> Giving<'_> {
+    let mut slots = SlotSet::default();
+    Slot::all().for_each(|slot| slots.add(slot));
+    let mut giving = Giving::begin(&core.backups, slots).expect("it serves");
+    rest(&mut giving).await;
+    giving
+}
+
+async fn rest(giving: &mut Giving<'_>) -> String {
+    let mut all = String::new();
+    loop {
+        let reply = giving.next().await.expect("it goes on");
+        all += &String::from_utf8_lossy(&reply.load);
+        if reply.done {
+            return all;
+        }
+    }
+}
+
+async fn write(lanes: &Lanes, key: &[u8], change: Change<'_>) {
+    let slot = Slot::of_key(key);
+    hold(lanes, lanes.of(slot), |lane| lane.apply(&Effect { slot, db: 0, key, change })).await;
+}
+
+#[tokio::test]
+async fn a_hold_ends_by_itself_and_says_so_and_nothing_from_behind_it_is_given() {
+    let core = primary();
+    let mut giving = copied(&core).await;
+    write(&core.lanes, b"before", Change::set(b"1", None)).await;
+    assert_eq!(giving.hold(Duration::from_millis(20)).await.expect("it serves").keys, 1);
+    write(&core.lanes, b"behind", Change::set(b"1", None)).await;
+    assert!(!giving.go().await.expect("it has held"), "something was written before the word came");
+    let _ = core.log.seal();
+    let given = rest(&mut giving).await;
+    assert!(given.contains("before") && !given.contains("behind"), "{given:?}");
+}
+
+#[tokio::test]
+async fn there_is_no_cut_once_a_slot_or_the_lead_has_gone_elsewhere() {
+    let (core, moved) = (primary(), Slot::of_key(b"moved"));
+    let mut giving = copied(&core).await;
+    for access in [Access::Elsewhere, Access::Migrating, Access::Held] {
+        core.lanes.set_access(|slot| if slot == moved { access } else { Access::Mine });
+        assert!(matches!(giving.hold(Duration::ZERO).await, Err(Refusal::Slot(slot)) if slot == moved));
+    }
+    core.log.step_down();
+    assert!(matches!(giving.hold(Duration::ZERO).await, Err(Refusal::NotPrimary)));
+}
+
+#[tokio::test]
+async fn a_checksum_tells_values_and_expiries_apart_but_not_the_order_of_writes() {
+    let sum = async |writes: [(&[u8; 4], &[u8; 1]); 2], expires, seed| {
+        let (lanes, slot) = (Lanes::new(1, 1, seed), Slot::of_key(b"s"));
+        for (key, value) in writes {
+            write(&lanes, key, Change::set(value, expires)).await;
+        }
+        sums::of_slot(slot, lanes.lock(0).slot(slot))
+    };
+    let first = sum([(b"{s}a", b"1"), (b"{s}b", b"2")], None, 1).await;
+    assert_eq!(first, sum([(b"{s}b", b"2"), (b"{s}a", b"1")], None, 2).await);
+    assert_ne!(first, sum([(b"{s}a", b"2"), (b"{s}b", b"1")], None, 1).await);
+    assert_ne!(first, sum([(b"{s}a", b"1"), (b"{s}b", b"2")], Some(UnixMs(9)), 1).await);
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_second_restore_is_refused_until_the_first_has_ended() {
+    let shard = Shard::start(0, 1 << 20, Rules::ALL).await;
+    let begin = || restoring::Restoring::begin(&shard.core(1).backups, SlotSet::default());
+    let first = begin().await.expect("it leads");
+    assert!(matches!(begin().await, Err(Refusal::Restoring)));
+    drop(first);
+    assert!(begin().await.is_ok());
+    shard.stop().await;
+}

@@ -1,0 +1,54 @@
+//! `maxclients` against the limit on open files: idle clients must not take the descriptors that the log and peers need.
+
+use super::{Config, Key, Value};
+
+/// Kept for the log, checkpoints, peers, the meta group and the runtime; half of a limit that is lower than twice this.
+const RESERVED: u64 = 256;
+
+/// How many clients fit into a limit on open files.
+fn clients_max(descriptors: usize) -> u64 {
+    let descriptors = descriptors as u64;
+    descriptors - RESERVED.min(descriptors / 2)
+}
+
+/// Why CONFIG SET may not allow so many clients, in Redis' words.
+pub(super) fn check(value: &Value, descriptors: usize) -> Result<(), String> {
+    let most = clients_max(descriptors);
+    match value {
+        Value::Number(wanted) if wanted.unsigned_abs() > most => Err(format!(
+            "The operating system is not able to handle the specified number of clients, try with {most}"
+        )),
+        Value::Number(_) | Value::Text(_) => Ok(()),
+    }
+}
+
+impl Config {
+    /// Lowers `maxclients` to what a starting process can have open.
+    pub fn fit_maxclients(&self, descriptors: usize) {
+        let (wanted, most) = (self.size(Key::Maxclients), clients_max(descriptors));
+        if wanted > most {
+            tracing::warn!(
+                "maxclients is lowered from {wanted} to {most}, since this process may open {descriptors} files: raise \
+                 `ulimit -Hn` or LimitNOFILE to {}",
+                wanted + RESERVED
+            );
+            self.store(Key::Maxclients, Value::Number(most.cast_signed()));
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn clients_leave_descriptors_for_the_log_and_peers() {
+        for (descriptors, clients) in [(usize::MAX, 10_000), (10_256, 10_000), (1024, 768), (256, 128)] {
+            let config = Config::default();
+            config.fit_maxclients(descriptors);
+            assert_eq!(config.size(Key::Maxclients), clients);
+        }
+        assert_eq!(check(&Value::Number(768), 1024), Ok(()));
+        assert!(check(&Value::Number(769), 1024).is_err_and(|why| why.ends_with("try with 768")));
+    }
+}

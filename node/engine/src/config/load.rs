@@ -1,0 +1,205 @@
+//! Puts the settings of a starting node together: file, then environment, then flags; the later wins.
+//!
+//! Pure: whoever starts the node hands in what was read. Every wrong value is an error that names where it stands; a
+//! name in the file that no setting has is refused too, since a mistyped limit must not pass in silence.
+
+use super::configured::Configured;
+use super::rows::{self, Key, ROWS, Row};
+use super::{Config, Kind, PEER_PORT_OFFSET, file};
+use capstan_proto::settings::closest;
+use std::path::Path;
+
+/// Where a setting came from.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum Source {
+    /// The TOML file.
+    File,
+    /// A variable `CAPSTAN_…`.
+    Environment,
+    /// `--name value`.
+    Flag,
+}
+
+impl Source {
+    fn name_of(self, name: &str) -> String {
+        match self {
+            Self::File => format!("'{name}' in the configuration file"),
+            Self::Environment => rows::variable(name),
+            Self::Flag => format!("--{name}"),
+        }
+    }
+}
+
+/// Why a node does not start with these settings.
+#[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
+pub enum LoadError {
+    /// The file cannot be used.
+    #[error("configuration file: {0}")]
+    File(#[from] file::FileError),
+    /// A name that no setting has.
+    #[error("{place}: there is no such setting{}", .closest.map(|name| format!(" (did you mean '{name}'?)")).unwrap_or_default())]
+    Unknown {
+        /// Where it stands.
+        place: String,
+        /// The setting that it may mean.
+        closest: Option<&'static str>,
+    },
+    /// A value that its setting cannot have.
+    #[error("{place}: {why}")]
+    Value {
+        /// Where it stands.
+        place: String,
+        /// What is wrong with it.
+        why: String,
+    },
+    /// Open to others without a password.
+    #[error(
+        "bind: without a password the node listens on loopback addresses only, and '{0}' is not one: set requirepass, or bind 127.0.0.1"
+    )]
+    Exposed(String),
+}
+
+/// The settings of the three sources over the defaults. `variable` asks the environment; `flags` are names and values.
+pub fn load(
+    file: Option<&str>,
+    variable: impl Fn(&str) -> Option<String>,
+    flags: impl IntoIterator<Item = (String, String)>,
+) -> Result<Config, LoadError> {
+    let config = Config::default();
+    for (name, value) in file.map(file::read).transpose()?.unwrap_or_default() {
+        set(&config, Source::File, &name, &value)?;
+    }
+    let flags: Vec<(String, String)> = flags.into_iter().collect();
+    let is_flag = |key| flags.iter().any(|(name, _)| rows::find(name).is_some_and(|row| row.key == key));
+    for row in ROWS.iter().filter(|row| !is_flag(row.key)) {
+        // Kubernetes sets CAPSTAN_PORT=tcp://... in every pod beside a service named capstan.
+        let is_ours = |value: &String| row.key != Key::Port || !value.starts_with("tcp://");
+        if let Some((name, value)) = row
+            .names()
+            .find_map(|name| Some((name, variable(&rows::variable(name))?)))
+            .filter(|(_, value)| is_ours(value))
+        {
+            set(&config, Source::Environment, name, &value)?;
+        }
+    }
+    for (name, value) in flags {
+        set(&config, Source::Flag, &name, &value)?;
+    }
+    // A node of a cluster keeps its data unless it is told not to; one that is alone does as Redis does.
+    if config.in_cluster() && !config.text(Key::Dir).is_empty() {
+        config.preset(Key::Appendonly, "yes");
+    }
+    check(&config)?;
+    Ok(config)
+}
+
+fn set(config: &Config, source: Source, name: &str, text: &str) -> Result<(), LoadError> {
+    let row = rows::find(name).ok_or_else(|| LoadError::Unknown {
+        place: source.name_of(name),
+        closest: closest(name, ROWS.iter().flat_map(Row::names)),
+    })?;
+    let value = config.read(row, text);
+    let value = value.map_err(|why| LoadError::Value { place: source.name_of(name), why })?;
+    let shown = row.kind.show(&value);
+    let raised_from = (matches!(row.kind, Kind::Floored { .. }) && shown != text).then(|| text.to_owned());
+    config.book.lock().configured.insert(row.key, Configured { source, value: shown, raised_from });
+    config.store(row.key, value);
+    Ok(())
+}
+
+/// What no single value shows.
+fn check(config: &Config) -> Result<(), LoadError> {
+    let logs = config.check_now(Key::Appendonly, &super::Value::Number(config.number(Key::Appendonly)));
+    logs.map_err(|why| LoadError::Value { place: "appendonly".into(), why })?;
+    if config.in_cluster() && config.size(Key::Port) > u64::from(u16::MAX - PEER_PORT_OFFSET) {
+        let why = format!(
+            "it must be {} at most in a cluster, because the peer port is port + {PEER_PORT_OFFSET}",
+            u16::MAX - PEER_PORT_OFFSET
+        );
+        return Err(LoadError::Value { place: "port".into(), why });
+    }
+    let addresses = config.bind_addresses();
+    if addresses.is_empty() {
+        let why = "at least one address to listen on is needed".into();
+        return Err(LoadError::Value { place: "bind".into(), why });
+    }
+    if config.text(Key::Requirepass).is_empty()
+        && let Some((open, _)) = addresses.into_iter().find(|(address, _)| !super::is_loopback(address))
+    {
+        return Err(LoadError::Exposed(open));
+    }
+    Ok(())
+}
+
+/// The file that a node reads and CONFIG REWRITE writes: the one that is named, else `capstan.toml` in its folder.
+#[must_use]
+pub fn file_of(named: Option<&Path>, dir: Option<&Path>) -> Option<std::path::PathBuf> {
+    named.map(Path::to_owned).or_else(|| dir.map(|dir| dir.join("capstan.toml")))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn flags(pairs: &[(&str, &str)]) -> Vec<(String, String)> {
+        pairs.iter().map(|(name, value)| ((*name).into(), (*value).into())).collect()
+    }
+
+    #[test]
+    fn a_flag_wins_over_the_environment_and_that_over_the_file() {
+        let file = "maxmemory = '1mb'\ntimeout = 1\nmaxclients = 11\n";
+        let variable = |name: &str| match name {
+            "CAPSTAN_TIMEOUT" => Some("2".into()),
+            "CAPSTAN_MAXCLIENTS" => Some("22".into()),
+            _ => None,
+        };
+        let config = load(Some(file), variable, flags(&[("maxclients", "33")])).expect("valid");
+        assert_eq!(config.number(Key::Maxmemory), 1 << 20);
+        assert_eq!(config.number(Key::Timeout), 2);
+        assert_eq!(config.number(Key::Maxclients), 33);
+    }
+
+    #[test]
+    fn a_variable_is_not_read_beside_its_flag_nor_is_the_port_of_a_kubernetes_service() {
+        let port = |text: &str, given: &[(&str, &str)]| {
+            let variable = |name: &str| (name == "CAPSTAN_PORT").then(|| text.to_owned());
+            load(None, variable, flags(given)).map(|config| config.number(Key::Port)).ok()
+        };
+        assert_eq!(port("tcp://10.96.0.1:6379", &[]), Some(6379));
+        assert_eq!(port("nonsense", &[("port", "7000")]), Some(7000));
+        assert_eq!(port("60999", &[]), Some(60999), "a standalone node has no peer port");
+        assert_eq!(port("60999", &[("meta", "a:1")]), None);
+    }
+
+    #[test]
+    fn a_node_of_a_cluster_keeps_a_log_unless_it_is_told_not_to() {
+        let logs =
+            |file| load(Some(file), |_| None, flags(&[("dir", "d")])).expect("valid").shown(Key::Appendonly);
+        assert_eq!(["meta = 'a:1'", "meta = 'a:1'\nappendonly = false", ""].map(logs), ["yes", "no", "no"]);
+    }
+
+    #[test]
+    fn a_wrong_value_is_named_with_its_place() {
+        let error = |file: Option<&str>, variable: Option<&str>, flag: &[(&str, &str)]| {
+            let ask = |name: &str| variable.filter(|_| name == "CAPSTAN_PORT").map(Into::into);
+            load(file, ask, flags(flag)).expect_err("refused").to_string()
+        };
+        assert!(
+            error(Some("port = 'x'"), None, &[]).starts_with("'port' in the configuration file: argument")
+        );
+        assert!(error(None, Some("x"), &[]).starts_with("CAPSTAN_PORT: argument"));
+        assert!(error(None, None, &[("port", "x")]).starts_with("--port: argument"));
+        assert!(error(Some("prot = 1"), None, &[]).ends_with("no such setting (did you mean 'port'?)"));
+        assert!(error(Some("colour = 1"), None, &[]).ends_with("there is no such setting"));
+        assert!(error(Some("port 7000"), None, &[]).contains("name = value"));
+        assert!(error(None, None, &[("bind", "")]).starts_with("bind: at least one"));
+    }
+
+    #[test]
+    fn without_a_password_only_loopback_is_listened_on() {
+        let none = |_: &str| None;
+        let error = load(None, none, flags(&[("bind", "0.0.0.0")])).expect_err("open").to_string();
+        assert!(error.contains("set requirepass"), "{error}");
+        assert!(load(None, none, flags(&[("bind", "0.0.0.0"), ("requirepass", "x")])).is_ok());
+    }
+}

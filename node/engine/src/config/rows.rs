@@ -1,0 +1,379 @@
+//! The settings: one row each. Flags, environment variables, the TOML file, CONFIG and the documentation derive from
+//! these rows; nothing about a setting stands anywhere else. What the cluster decides has its row in
+//! `capstan_proto::settings`, where the meta group reads it too, and is only named here.
+//!
+//! A name that Redis has is here only if its value is true of Capstan: `daemonize` says `no` and cannot be switched
+//! on, because the process stays in the foreground.
+
+use super::dumps;
+use super::dumps::dump_name;
+use super::kind::{Kind, hostname};
+use crate::store::lanes::LANES_MAX;
+use capstan_proto::settings::{CLUSTER_SETTINGS, ClusterSetting};
+
+/// Who decides a setting.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum Scope {
+    /// Each node for itself.
+    Node,
+    /// The cluster: in a cluster a change is a proposal to the meta group, and holds on every node.
+    Cluster,
+}
+
+/// When a setting can change.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum When {
+    /// At any time, by CONFIG SET.
+    Running,
+    /// Only when the node starts.
+    Start,
+}
+
+/// A setting.
+#[derive(Debug)]
+pub struct Row {
+    /// Which one.
+    pub key: Key,
+    /// Its name, everywhere.
+    pub name: &'static str,
+    /// An older name that still works, or nothing.
+    pub alias: &'static str,
+    /// What values it takes.
+    pub kind: Kind,
+    /// Its value if nobody sets it.
+    pub default: &'static str,
+    /// What a number counts, unless it is an amount of memory: `us`, `ms`, `s`, `bytes`, `percent`, or nothing.
+    pub unit: &'static str,
+    /// Who decides it.
+    pub scope: Scope,
+    /// When it can change.
+    pub when: When,
+    /// What it is, for `--help` and the documentation.
+    pub about: &'static str,
+}
+
+macro_rules! rows {
+    (
+        of the node { $($key:ident $name:literal $(| $alias:literal)? : $kind:expr, $default:literal $(in $unit:literal)?, $scope:ident, $when:ident, $about:literal;)* }
+        of the cluster { $($shared:ident $shared_name:literal $(| $shared_alias:literal)?;)* }
+    ) => {
+        /// A setting's place in the table.
+        #[derive(Debug, Clone, Copy, PartialEq, Eq, Hash, PartialOrd, Ord)]
+        pub enum Key {
+            $(#[doc = $about] $key,)*
+            $(#[doc = concat!("`", $shared_name, "`, which the cluster decides")] $shared,)*
+        }
+
+        /// All settings, in the order of [`Key`].
+        pub static ROWS: &[Row] = &[
+            $(Row {
+                key: Key::$key,
+                name: $name,
+                alias: concat!($($alias)?),
+                kind: $kind,
+                default: $default,
+                unit: concat!($($unit)?),
+                scope: Scope::$scope,
+                when: When::$when,
+                about: $about,
+            },)*
+            $(of_cluster(Key::$shared, setting(CLUSTER_SETTINGS, $shared_name), concat!($($shared_alias)?)),)*
+        ];
+    };
+}
+
+/// The row of a setting that the cluster decides.
+const fn of_cluster(key: Key, setting: ClusterSetting, alias: &'static str) -> Row {
+    Row {
+        key,
+        name: setting.name,
+        alias,
+        kind: Kind::of(setting.form),
+        default: setting.default,
+        unit: setting.unit,
+        scope: Scope::Cluster,
+        when: When::Running,
+        about: setting.about,
+    }
+}
+
+/// Looks a setting up while this is compiled: a name that the meta group does not know does not build.
+const fn setting(all: &[ClusterSetting], name: &str) -> ClusterSetting {
+    let mut at = 0;
+    while !is_same(all[at].name.as_bytes(), name.as_bytes()) {
+        at += 1;
+    }
+    all[at]
+}
+
+const fn is_same(a: &[u8], b: &[u8]) -> bool {
+    let mut at = 0;
+    while at < a.len() && at < b.len() && a[at] == b[at] {
+        at += 1;
+    }
+    at == a.len() && at == b.len()
+}
+
+const INT_MAX: i64 = i32::MAX as i64;
+const PORT: Kind = Kind::Int { min: 0, max: 65535 };
+const SECONDS: Kind = Kind::Int { min: 0, max: INT_MAX };
+const MIB: i64 = 1 << 20;
+/// Elements or bytes up to which Redis packs a collection.
+const SIZE: Kind = Kind::Int { min: 0, max: i64::MAX };
+const POLICIES: Kind = Kind::Choice {
+    all: &[
+        "volatile-lru",
+        "volatile-lfu",
+        "volatile-random",
+        "volatile-ttl",
+        "allkeys-lru",
+        "allkeys-lfu",
+        "allkeys-random",
+        "noeviction",
+    ],
+    taken: &["noeviction"],
+    why: "eviction is not implemented, only 'noeviction' is supported",
+};
+const ENDPOINTS: Kind = Kind::Choice {
+    all: &["ip", "hostname", "unknown-endpoint"],
+    taken: &["ip", "hostname", "unknown-endpoint"],
+    why: "",
+};
+const DEBUG: Kind = Kind::Choice { all: &["no", "local", "yes"], taken: &["no", "local", "yes"], why: "" };
+
+const fn one_of(words: &'static [&'static str]) -> Kind {
+    Kind::Choice { all: words, taken: words, why: "" }
+}
+
+rows! {
+    of the node {
+        Port "port": PORT, "6379", Node, Start, "Client port; 0 picks a free one. In a cluster at most 55535, because the peer port is port + 10000";
+        Bind "bind": Kind::Text, "127.0.0.1 -::1", Node, Start, "Addresses to listen on, separated by spaces; one with a leading '-' is skipped if the host does not have it";
+        ProtectedMode "protected-mode": Kind::Fixed("without a password a node listens on loopback addresses only"), "yes", Node, Running, "Without requirepass the node listens on loopback only";
+        TcpBacklog "tcp-backlog": Kind::Int { min: 1, max: INT_MAX }, "511", Node, Start, "Length of the queue of connections that wait to be accepted";
+        Dir "dir": Kind::Text, "", Node, Start, "Data directory; without one the node stores nothing, not even its id";
+        Meta "meta": Kind::Text, "", Node, Start, "Meta servers as HOST:PORT,...; without them the node is standalone and owns all slots";
+        Lanes "lanes": Kind::PowerOfTwo { max: LANES_MAX as i64 }, "64", Node, Start, "Number of separately locked partitions of the slots";
+        WorkerThreads "worker-threads": Kind::Int { min: 0, max: 1024 }, "0", Node, Start, "Threads that serve clients; 0 means one less than the available cores, and at least one";
+        Timeout "timeout": SECONDS, "0" in "s", Node, Running, "Idle time after which a client is disconnected; 0 disables it";
+        TcpKeepalive "tcp-keepalive": SECONDS, "300" in "s", Node, Running, "Interval of TCP keepalive probes; 0 disables them";
+        Maxclients "maxclients": Kind::Int { min: 1, max: u32::MAX as i64 }, "10000", Node, Running, "Most clients that may be connected; lowered at startup to fit the limit on open files";
+        Maxmemory "maxmemory": Kind::Memory { min: 0, max: i64::MAX }, "0", Node, Running, "Size of the data above which writes are refused; 0 means no limit";
+        MaxmemoryPolicy "maxmemory-policy": POLICIES, "noeviction", Node, Running, "What happens at maxmemory; eviction is not implemented";
+        ClientOutputBufferLimit "client-output-buffer-limit": Kind::OutputLimits, "normal 0 0 0 slave 268435456 67108864 60 pubsub 33554432 8388608 60", Node, Running, "Pending replies at which a client is disconnected: class, hard limit, soft limit, seconds over the soft limit";
+        ClientQueryBufferLimit "client-query-buffer-limit": Kind::Memory { min: MIB, max: i64::MAX }, "1073741824", Node, Running, "Size of an incomplete request at which a client is disconnected";
+        ProtoMaxBulkLen "proto-max-bulk-len": Kind::Memory { min: MIB, max: i64::MAX }, "536870912", Node, Running, "Largest argument and largest string value";
+        ReplBacklogSize "repl-backlog-size": Kind::Memory { min: 16384, max: i64::MAX }, "67108864", Node, Running, "Recent writes kept in memory for the partial sync of replicas";
+        Requirepass "requirepass": Kind::Secret, "", Node, Running, "Password of the default user on this node; empty means none";
+        Databases "databases" | "cluster-databases": Kind::Int { min: 1, max: 16 }, "16", Cluster, Start, "Number of databases of a standalone node; a cluster always has one";
+        ClusterEnabled "cluster-enabled": Kind::Fixed("Capstan always speaks to cluster clients"), "yes", Node, Start, "The node always answers CLUSTER commands";
+        ClusterAnnounceIp "cluster-announce-ip": Kind::Text, "", Node, Running, "Address announced to clients and peers, if it differs from the node's own";
+        ClusterAnnouncePort "cluster-announce-port": PORT, "0", Node, Running, "Client port announced to others; 0 means the real one";
+        ClusterAnnounceBusPort "cluster-announce-bus-port": PORT, "0", Node, Running, "Peer port announced to others; 0 means the real one";
+        ClusterAnnounceHostname "cluster-announce-hostname": Kind::Checked(hostname), "", Node, Running, "Host name announced to clients";
+        ClusterPreferredEndpointType "cluster-preferred-endpoint-type": ENDPOINTS, "ip", Node, Running, "Form of a node's address in redirects and CLUSTER SLOTS";
+        ReplicaReadOnly "replica-read-only" | "slave-read-only": Kind::Fixed("replicas never take writes"), "yes", Node, Running, "Replicas never accept writes";
+        Save "save": Kind::Checked(dumps::read), "", Node, Running, "Pairs of seconds and changes after which an RDB dump is written; if set, also at shutdown. Empty means only on request";
+        Dbfilename "dbfilename": Kind::Checked(dump_name), "dump.rdb", Node, Start, "RDB dump in the data directory: SAVE writes it, and a node without a WAL loads it at startup";
+        LeaveOutUnknown "leave-out-unknown": Kind::YesNo, "no", Node, Start, "Load Redis files without their unsupported keys instead of refusing them";
+        Appendonly "appendonly": Kind::YesNo, "no", Node, Running, "Persist the data as a write-ahead log (WAL) and checkpoints. In a cluster the default is yes";
+        Appendfsync "appendfsync": one_of(&["everysec", "always", "no"]), "everysec", Node, Running, "When the WAL is synced: once a second, before each reply, or when the kernel decides";
+        Appendwrite "appendwrite": one_of(&["inline", "thread"]), "inline", Node, Running, "Which thread writes the WAL: a worker while the disk is fast, or always a dedicated one (for file systems that can freeze)";
+        AutoAofRewritePercentage "auto-aof-rewrite-percentage": Kind::Int { min: 0, max: INT_MAX }, "100" in "percent", Node, Running, "Size of the WAL, relative to the last checkpoint, at which a new checkpoint is written; 0 means only on request";
+        AutoAofRewriteMinSize "auto-aof-rewrite-min-size": Kind::Memory { min: 0, max: i64::MAX }, "67108864", Node, Running, "Size of checkpoint and WAL below which no checkpoint is written automatically";
+        DiskPatience "disk-failover-timeout" | "disk-patience": Kind::Int { min: 0, max: INT_MAX }, "500" in "ms", Node, Running, "How long writes wait for a primary's stalled disk before a replica with a healthy disk takes over; 0 waits until disk-timeout";
+        DiskTimeout "disk-timeout": Kind::Int { min: 100, max: INT_MAX }, "5000" in "ms", Node, Running, "Time after which a stalled disk counts as failed";
+        Recover "recover": one_of(&["strict", "truncate-tail"]), "strict", Node, Start, "What startup does with a corrupt WAL: refuse to start, or discard everything from the corruption on";
+        SetAside "set-aside": Kind::YesNo, "yes", Node, Running, "Save keys that may exist nowhere else to aside/ in the data directory before they are replaced or dropped";
+        SetAsideLimit "set-aside-limit": Kind::Memory { min: 0, max: i64::MAX }, "17179869184", Node, Running, "Most data that may be set aside; a node that needs more waits for an operator";
+        SetAsideTailAge "set-aside-tail-age": Kind::Int { min: 0, max: INT_MAX }, "604800" in "s", Node, Running, "Age at which writes lost in a failover are deleted from aside/; 0 keeps them";
+        Loglevel "loglevel": one_of(&["debug", "verbose", "notice", "warning", "nothing"]), "notice", Node, Running, "How much the server log shows";
+        LogFormat "log-format": one_of(&["text", "json"]), "text", Node, Start, "Format of the server log, which goes to standard error";
+        SecretFile "secret-file": Kind::Text, "", Node, Start, "File with the cluster secret";
+        Daemonize "daemonize": Kind::Fixed("the process stays in the foreground"), "no", Node, Start, "The process stays in the foreground";
+        EnableDebugCommand "enable-debug-command": DEBUG, "no", Node, Start, "Which clients may run DEBUG: none, local ones, or all";
+        SlowlogLogSlowerThan "slowlog-log-slower-than": Kind::Int { min: -1, max: i64::MAX }, "10000" in "us", Node, Running, "Duration from which a command enters the slow log; -1 disables it";
+        SlowlogMaxLen "slowlog-max-len": SIZE, "128", Node, Running, "Number of entries in the slow log";
+        LatencyMonitorThreshold "latency-monitor-threshold": SIZE, "0" in "ms", Node, Running, "Duration from which LATENCY records an event; 0 disables it";
+        LatencyTracking "latency-tracking": Kind::Fixed("latency histograms are not implemented"), "no", Node, Running, "Latency histograms are not implemented";
+        LatencyTrackingInfoPercentiles "latency-tracking-info-percentiles": Kind::Fixed("latency histograms are not implemented"), "50 99 99.9", Node, Running, "Latency histograms are not implemented";
+        HashMaxListpackEntries "hash-max-listpack-entries" | "hash-max-ziplist-entries": SIZE, "512", Node, Running, "Fields up to which OBJECT ENCODING reports a hash as a listpack; storage is not affected";
+        HashMaxListpackValue "hash-max-listpack-value" | "hash-max-ziplist-value": Kind::Memory { min: 0, max: i64::MAX }, "64", Node, Running, "Bytes of a field or value up to which OBJECT ENCODING reports a hash as a listpack; storage is not affected";
+        SetMaxIntsetEntries "set-max-intset-entries": SIZE, "512", Node, Running, "Members up to which OBJECT ENCODING reports a set of integers as an intset; storage is not affected";
+        SetMaxListpackEntries "set-max-listpack-entries": SIZE, "128", Node, Running, "Members up to which OBJECT ENCODING reports a set as a listpack; storage is not affected";
+        SetMaxListpackValue "set-max-listpack-value": SIZE, "64" in "bytes", Node, Running, "Bytes of a member up to which OBJECT ENCODING reports a set as a listpack; storage is not affected";
+        ZsetMaxListpackEntries "zset-max-listpack-entries" | "zset-max-ziplist-entries": SIZE, "128", Node, Running, "Members up to which OBJECT ENCODING reports a sorted set as a listpack; storage is not affected";
+        ZsetMaxListpackValue "zset-max-listpack-value" | "zset-max-ziplist-value": Kind::Memory { min: 0, max: i64::MAX }, "64", Node, Running, "Bytes of a member up to which OBJECT ENCODING reports a sorted set as a listpack; storage is not affected";
+        ListMaxListpackSize "list-max-listpack-size" | "list-max-ziplist-size": Kind::Int { min: i32::MIN as i64, max: INT_MAX }, "-2", Node, Running, "Elements, or as -1 to -5 a size from 4 to 64 KiB, up to which OBJECT ENCODING reports a list as a listpack; storage is not affected";
+        ListCompressDepth "list-compress-depth": Kind::Fixed("lists are not compressed"), "0", Node, Running, "Lists are not compressed";
+    }
+    of the cluster {
+        ClusterNodeTimeout "cluster-node-timeout";
+        ClusterRequireFullCoverage "cluster-require-full-coverage";
+        ClusterAllowReadsWhenDown "cluster-allow-reads-when-down";
+        ClusterAllowReplicaMigration "cluster-allow-replica-migration";
+        ClusterMigrationBarrier "cluster-migration-barrier";
+        MinReplicasToWrite "min-replicas-to-write" | "min-slaves-to-write";
+        MinReplicasMaxLag "min-replicas-max-lag" | "min-slaves-max-lag";
+        FailoverMaxLoss "failover-max-loss";
+        HistoryLength "history-length";
+        HoldLimit "hold-limit";
+        LogRetention "log-retention";
+        LogRetentionSize "log-retention-size";
+        MigrationRate "migration-rate";
+        MigrationsPerNode "migrations-per-node";
+        MinInSync "min-in-sync";
+        RestartWait "restart-wait";
+        StalledMemberTimeout "stalled-member-timeout";
+        StrictReads "strict-reads";
+        WriteSafety "write-safety";
+    }
+}
+
+impl Key {
+    /// Whether nothing obeys it on a node that is alone. Redis has the other settings of the cluster too, and its tools set
+    /// them on any node.
+    #[must_use]
+    pub const fn needs_cluster(self) -> bool {
+        matches!(
+            self,
+            Self::FailoverMaxLoss
+                | Self::HistoryLength
+                | Self::HoldLimit
+                | Self::MigrationRate
+                | Self::MigrationsPerNode
+                | Self::MinInSync
+                | Self::RestartWait
+                | Self::StalledMemberTimeout
+                | Self::StrictReads
+                | Self::WriteSafety
+        )
+    }
+
+    /// Its row.
+    #[must_use]
+    pub fn row(self) -> &'static Row {
+        &ROWS[self as usize]
+    }
+}
+
+/// The row with this name or alias, in any case of letters.
+#[must_use]
+pub fn find(name: &str) -> Option<&'static Row> {
+    ROWS.iter().find(|row| row.names().any(|own| own.eq_ignore_ascii_case(name)))
+}
+
+impl Row {
+    /// Its name, and its alias if it has one.
+    pub fn names(&self) -> impl Iterator<Item = &'static str> {
+        [self.name, self.alias].into_iter().filter(|name| !name.is_empty())
+    }
+
+    /// The environment variable that sets it.
+    #[must_use]
+    pub fn variable(&self) -> String {
+        variable(self.name)
+    }
+}
+
+/// The environment variable for a setting's name or alias.
+#[must_use]
+pub fn variable(name: &str) -> String {
+    format!("CAPSTAN_{}", name.to_ascii_uppercase().replace('-', "_"))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::config::Config;
+    use capstan_proto::settings::Form;
+    use std::collections::HashSet;
+
+    #[test]
+    fn every_row_stands_at_its_key_with_a_name_of_its_own_and_a_valid_default() {
+        let mut names = HashSet::new();
+        for (at, row) in ROWS.iter().enumerate() {
+            assert_eq!(row.key as usize, at, "{}", row.name);
+            assert!(row.names().all(|name| names.insert(name)), "{} stands twice", row.name);
+            assert!(!row.about.is_empty());
+            let value = row.kind.read(row.default).unwrap_or_else(|error| panic!("{}: {error}", row.name));
+            assert_eq!(row.kind.show(&value), row.default, "{}", row.name);
+            assert_eq!(find(&row.name.to_uppercase()).map(|found| found.key), Some(row.key));
+        }
+        assert_eq!(Key::Maxmemory.row().variable(), "CAPSTAN_MAXMEMORY");
+    }
+
+    #[test]
+    fn sizes_take_units_and_words_any_case_and_are_shown_as_ever() {
+        let config = Config::default();
+        for (name, text, shown) in [
+            ("hash-max-listpack-value", "1k", "1000"),
+            ("zset-max-ziplist-value", "1kb", "1024"),
+            ("protected-mode", "YES", "yes"),
+        ] {
+            let changes = config.plan(&[(name.as_bytes(), text.as_bytes())]);
+            config.apply(changes.unwrap_or_else(|error| panic!("{name}: {error}")));
+            assert_eq!(find(name).map(|row| config.shown(row.key)), Some(shown.into()), "{name}");
+        }
+    }
+
+    #[test]
+    fn every_setting_of_the_cluster_can_be_read_on_a_node() {
+        for shared in CLUSTER_SETTINGS {
+            assert_eq!(find(shared.name).map(|row| row.scope), Some(Scope::Cluster), "{}", shared.name);
+        }
+    }
+
+    /// Values at and beyond the bounds of a setting of the cluster, in the form in which it is kept, and others.
+    fn values(form: Form) -> (Vec<String>, Vec<&'static str>) {
+        let numbers = |all: &[i128]| all.iter().map(ToString::to_string).collect();
+        match form {
+            Form::Number { min, max } => {
+                let (min, max) = (i128::from(min), i128::from(max));
+                (numbers(&[-1, min - 1, min, max, max + 1]), vec!["x", "", "1.5", " 1", "+1", "007"])
+            }
+            Form::Clamped { floor, max } => {
+                let (floor, max) = (i128::from(floor), i128::from(max));
+                (numbers(&[-1, floor, floor + 1, max, max + 1]), vec!["0", "1", "x", "5s"])
+            }
+            Form::Bytes { max } => (
+                numbers(&[-1, 0, i128::from(max), i128::from(max) + 1]),
+                vec!["1k", "1kb", "16MB", "1tb", "x"],
+            ),
+            Form::YesNo => (vec!["yes".into(), "no".into(), "maybe".into()], vec!["YES", "1"]),
+            Form::Word(words) => (words.iter().map(ToString::to_string).collect(), vec!["no such word", ""]),
+        }
+    }
+
+    /// What a client sets here is checked here and again by the meta group, and comes back as text.
+    #[test]
+    fn a_setting_of_the_cluster_is_the_same_to_a_node_and_to_the_meta_group() {
+        for row in ROWS {
+            let Some(shared) = ClusterSetting::find(row.name) else {
+                assert_eq!(row.scope, Scope::Node, "the meta group does not know {}", row.name);
+                continue;
+            };
+            assert_eq!(row.scope, Scope::Cluster, "the meta group decides {}", row.name);
+            if row.key == Key::Databases {
+                // A node alone has more of them, and in a cluster the number cannot change.
+                assert_eq!((row.when, shared.form), (When::Start, Form::Number { min: 1, max: 1 }));
+                continue;
+            }
+            assert_eq!((row.when, row.default), (When::Running, shared.default), "{}", row.name);
+            let here = |text: &str| row.kind.read(text).ok().map(|value| row.kind.show(&value));
+            let there = |text: &str| shared.check(text).ok().map(|accepted| accepted.value);
+            let (kept, others) = values(shared.form);
+            for text in kept {
+                assert_eq!(here(&text), there(&text), "{} '{text}'", row.name);
+            }
+            for text in others {
+                if let Some(shown) = here(text) {
+                    assert_eq!(Some(shown), there(text), "{} '{text}' would be refused there", row.name);
+                }
+                if let Some(kept) = there(text) {
+                    assert_eq!(here(&kept), Some(kept.clone()), "{} '{text}' as it is kept", row.name);
+                }
+            }
+        }
+    }
+}

@@ -1,0 +1,147 @@
+//! How this node says it can be reached: what its settings announce, else what it is bound to, and for a wildcard the
+//! address from which it reaches the meta group.
+//!
+//! It decides nothing else, and looks at the settings each time, so that a change of them is seen.
+
+use crate::config::Key;
+use crate::config::PEER_PORT_OFFSET;
+use crate::engine::Engine;
+use capstan_proto::topology::{Addresses, EndpointType};
+use parking_lot::Mutex;
+use std::net::{IpAddr, Ipv4Addr, Ipv6Addr};
+use std::sync::OnceLock;
+use std::time::Duration;
+
+/// A name server is waited for so long.
+const RESOLVE_LIMIT: Duration = Duration::from_secs(2);
+
+/// What a node has found out about its host.
+#[derive(Debug, Default)]
+pub struct Local {
+    /// Where its client port is bound.
+    pub bound: OnceLock<Vec<IpAddr>>,
+    /// The one of its addresses that connections to the meta group come from.
+    route: Mutex<Option<IpAddr>>,
+    /// The warning that this address is loopback.
+    warning: OnceLock<()>,
+}
+
+/// The addresses of this node now. The address is empty while nothing says it: clients then keep the host they used.
+#[must_use]
+pub fn announced(core: &Engine) -> Addresses {
+    let config = &core.config;
+    let number = |key| u16::try_from(config.number(key)).unwrap_or_default();
+    let bound_port = core.port.get().copied().unwrap_or_else(|| number(Key::Port));
+    let port = match number(Key::ClusterAnnouncePort) {
+        0 => bound_port,
+        announced => announced,
+    };
+    let peer_bound = core.peer_port.get().copied();
+    let peer_port = match number(Key::ClusterAnnounceBusPort) {
+        0 => peer_bound.unwrap_or_else(|| bound_port.saturating_add(PEER_PORT_OFFSET)),
+        announced => announced,
+    };
+    let (ip, route) = (config.text(Key::ClusterAnnounceIp), *core.local.route.lock());
+    let preferred = match config.shown(Key::ClusterPreferredEndpointType).as_str() {
+        "hostname" => EndpointType::Hostname,
+        "unknown-endpoint" => EndpointType::UnknownEndpoint,
+        _ => EndpointType::Ip,
+    };
+    Addresses {
+        ip: if ip.is_empty() {
+            choose(&bound(core), route).map(|ip| ip.to_string()).unwrap_or_default()
+        } else {
+            ip.as_ref().clone()
+        },
+        port,
+        peer_port,
+        hostname: config.text(Key::ClusterAnnounceHostname).as_ref().clone(),
+        preferred,
+    }
+}
+
+/// Where the client port is bound; for a node that has not recorded that, the numeric addresses of `bind`.
+pub(crate) fn bound(core: &Engine) -> Vec<IpAddr> {
+    let numeric = |(name, _): (String, _)| match name.trim_matches(['[', ']']) {
+        "*" => Some(Ipv4Addr::UNSPECIFIED.into()),
+        "::*" => Some(Ipv6Addr::UNSPECIFIED.into()),
+        name => name.parse().ok(),
+    };
+    let named = || core.config.bind_addresses().into_iter().filter_map(numeric).collect();
+    core.local.bound.get().cloned().unwrap_or_else(named)
+}
+
+/// The address that others can dial. A node whose meta group is beyond loopback has its peers there too.
+fn choose(bound: &[IpAddr], route: Option<IpAddr>) -> Option<IpAddr> {
+    let named = || bound.iter().copied().filter(|ip| !ip.is_unspecified());
+    let by_wildcard = route.filter(|route| is_in_wildcard(bound, *route));
+    let outer = route.filter(|route| !route.is_loopback());
+    let outer = outer.and_then(|_| named().find(|ip| !ip.is_loopback()).or(by_wildcard));
+    outer.or_else(|| named().next()).or(by_wildcard)
+}
+
+fn is_in_wildcard(bound: &[IpAddr], ip: IpAddr) -> bool {
+    bound.iter().any(|any| any.is_unspecified() && any.is_ipv4() == ip.is_ipv4())
+}
+
+/// Finds out from which address this node reaches the meta group, unless that is known or of no use. `meta` is tried first.
+///
+/// Loopback counts only until a better address is found: many systems resolve their own host name to loopback, and the names
+/// of the other meta servers may not resolve yet.
+pub async fn learn(core: &Engine, meta: &str) {
+    let (net, bound) = (&core.env.net, bound(core));
+    let is_known = core.local.route.lock().is_some_and(|route| !route.is_loopback());
+    if is_known || bound.iter().all(IpAddr::is_loopback) {
+        return;
+    }
+    let listed = core.config.text(Key::Meta).as_ref().clone();
+    let others = listed.split(',').map(str::trim).filter(|other| !other.is_empty() && *other != meta);
+    let names: Vec<&str> = [meta].into_iter().chain(others).collect();
+    let mut is_all_loopback = true;
+    for name in names {
+        let servers = tokio::time::timeout(RESOLVE_LIMIT, net.resolve(name)).await.unwrap_or_default();
+        let sources = servers.into_iter().filter_map(|server| net.source_for(server));
+        let usable = sources.filter(|source| choose(&bound, Some(*source)).is_some());
+        let Some(route) = usable.min_by_key(IpAddr::is_loopback) else {
+            is_all_loopback = false;
+            continue;
+        };
+        *core.local.route.lock() = Some(route);
+        if !route.is_loopback() {
+            return;
+        }
+    }
+    if is_all_loopback
+        && bound.iter().any(IpAddr::is_unspecified)
+        && core.config.text(Key::ClusterAnnounceIp).is_empty()
+        && core.local.warning.set(()).is_ok()
+    {
+        tracing::warn!(
+            "this node reaches the meta group over loopback, so other hosts cannot reach it: if there are any, set \
+             cluster-announce-ip, or name the meta servers by their outer addresses"
+        );
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_wildcard_is_announced_as_the_address_that_reaches_the_meta_group() {
+        for (bound, route, announced) in [
+            ("0.0.0.0", "10.0.0.5", "10.0.0.5"),
+            ("0.0.0.0 ::", "fd00::5", "fd00::5"),
+            ("0.0.0.0", "127.0.0.1", "127.0.0.1"),
+            ("0.0.0.0", "fd00::5", ""),
+            ("0.0.0.0", "", ""),
+            ("127.0.0.1 10.0.0.5", "10.0.0.5", "10.0.0.5"),
+            ("127.0.0.1 10.0.0.5", "127.0.0.1", "127.0.0.1"),
+            ("10.1.0.5 10.0.0.5", "10.0.0.5", "10.1.0.5"),
+            ("127.0.0.1 ::1", "10.0.0.5", "127.0.0.1"),
+        ] {
+            let ips: Vec<IpAddr> = bound.split(' ').map(|ip| ip.parse().expect("an address")).collect();
+            assert_eq!(choose(&ips, route.parse().ok()), announced.parse().ok(), "{bound} by {route}");
+        }
+    }
+}

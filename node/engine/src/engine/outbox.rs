@@ -1,0 +1,267 @@
+//! The one door through which a connection's bytes leave.
+//!
+//! Whatever a client is told is put into its [`Outbox`]: whole replies, in the order in which they come, from whichever thread. Only
+//! the outbox writes to the socket, and it ends what it has begun before it begins anything else: nothing can land inside a reply that
+//! is half written. When replies leave is a matter of what they depend on (their [`Stamp`]) and of who else is answered: at once,
+//! when the worker parks (`flush.rs`), or when their batch was sent to the replicas (`release.rs`). Each time the lease is
+//! looked at once more (►9): replies to commands that executed under a lease that has ended never leave, though the next one is
+//! held, and their connection is closed, since their outcome must stay unknown. A socket that takes no more is left to its connection, which reads nothing
+//! meanwhile (I12). An outbox that is empty takes over the buffer of a reply as it is: that costs one lock that nobody else wants.
+
+use super::output::FLUSH_BYTES;
+use super::{flush, output};
+use crate::engine::Engine;
+use crate::view::serving::Tenure;
+use capstan_proto::rules::Rule;
+use parking_lot::Mutex;
+use std::collections::VecDeque;
+use std::io;
+use std::sync::Arc;
+use std::sync::atomic::Ordering::Relaxed;
+use std::task::{Context, Poll, Waker};
+use tokio::net::TcpStream;
+
+/// While so many bytes of replies wait, nothing more is read from the client.
+pub const WAITING_MAX: usize = 2 * FLUSH_BYTES;
+
+/// What replies depend on when they leave.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
+pub struct Stamp {
+    /// The batch that must have been sent; 0: none.
+    pub batch: u64,
+    /// Some command touched data under the lease (►9).
+    pub under_lease: bool,
+    /// The lease under which they executed, without a break since.
+    pub tenure: Tenure,
+}
+
+impl Stamp {
+    /// Whether these replies may leave now, as far as lease and epoch go (►9).
+    #[must_use]
+    pub fn may_leave(&self, core: &Engine) -> bool {
+        let serving = &core.serving;
+        !self.under_lease
+            || !core.env.rules.on(Rule::CheckBeforeReply)
+            || serving.still_covers(self.tenure, serving.now(&*core.env.clock))
+    }
+}
+
+/// Why an outbox needs its connection.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum Trouble {
+    /// The socket takes no more: wait for it, then [`Outbox::write`].
+    Blocked,
+    /// Replies may not leave any more (►9): close.
+    LeaseLost,
+    /// The socket failed.
+    Failed(io::ErrorKind),
+}
+
+struct Mark {
+    stamp: Stamp,
+    /// Behind the last of its bytes, counted from the beginning of the buffer.
+    end: usize,
+}
+
+#[derive(Default)]
+struct Inner {
+    buffer: Vec<u8>,
+    /// So many of its bytes have left.
+    gone: usize,
+    /// So many may leave.
+    ready: usize,
+    marks: VecDeque<Mark>,
+    trouble: Option<Trouble>,
+    waker: Option<Waker>,
+    /// The newest batch for which the outbox stands in the node's queue.
+    queued_for: u64,
+    /// The connection waits for no more than this to wait.
+    wanted_most: Option<usize>,
+}
+
+/// The replies of one connection that have not left yet.
+pub struct Outbox {
+    stream: Arc<TcpStream>,
+    inner: Mutex<Inner>,
+}
+
+impl std::fmt::Debug for Outbox {
+    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+        f.debug_struct("Outbox").field("waiting", &self.waiting()).finish_non_exhaustive()
+    }
+}
+
+impl Outbox {
+    /// For a connection.
+    #[must_use]
+    pub fn new(stream: Arc<TcpStream>) -> Self {
+        Self { stream, inner: Mutex::default() }
+    }
+
+    /// Bytes that have not left.
+    #[must_use]
+    pub fn waiting(&self) -> usize {
+        let inner = self.inner.lock();
+        inner.buffer.len() - inner.gone
+    }
+
+    /// Takes over whole replies. Whether all is well; if not, the connection has to see to it before it goes on.
+    pub fn put(self: &Arc<Self>, core: &Arc<Engine>, bytes: Vec<u8>, stamp: Stamp) -> bool {
+        let mut inner = self.inner.lock();
+        let (is_first, len) = (inner.buffer.is_empty(), bytes.len());
+        let is_new = inner.add(bytes, stamp);
+        let is_well = inner.trouble.is_none();
+        if stamp.batch > 0 {
+            drop(inner);
+            core.releases.enlist(core, self, stamp.batch, is_new);
+        } else if is_first && flush::gathers(len) {
+            drop(inner);
+            flush::enlist(core, self);
+        } else {
+            inner.release(core, &self.stream, core.log.leaves_up_to());
+            return inner.trouble.is_none();
+        }
+        is_well
+    }
+
+    /// Lets the replies go whose batch is not above `batch`.
+    pub(super) fn release(&self, core: &Engine, batch: u64) {
+        self.inner.lock().release(core, &self.stream, batch);
+    }
+
+    /// What waits was executed under an epoch that is over: closes the connection if anything does.
+    /// Says whether it did.
+    pub(super) fn sweep(&self, core: &Engine) -> bool {
+        let mut inner = self.inner.lock();
+        let swept = inner.marks.iter().any(|mark| !mark.stamp.may_leave(core));
+        if swept {
+            inner.end(Trouble::LeaseLost);
+        }
+        swept
+    }
+
+    /// What cannot leave now never will.
+    pub(super) fn abandon(&self, core: &Engine) {
+        let mut inner = self.inner.lock();
+        inner.release(core, &self.stream, core.log.leaves_up_to());
+        if !inner.marks.is_empty() {
+            inner.end(Trouble::Failed(io::ErrorKind::ConnectionAborted));
+        }
+    }
+
+    /// Writes what may leave, after [`Trouble::Blocked`]. Whether the socket took it all.
+    pub fn write(&self, core: &Engine) -> bool {
+        let mut inner = self.inner.lock();
+        if inner.trouble == Some(Trouble::Blocked) {
+            inner.trouble = None;
+        }
+        if inner.trouble.is_none() {
+            inner.write(core, &self.stream);
+        }
+        inner.trouble != Some(Trouble::Blocked)
+    }
+
+    /// Returns when the outbox needs its connection, or when no more than `most` bytes wait.
+    pub fn poll_at_most(&self, most: usize, context: &mut Context<'_>) -> Poll<Option<Trouble>> {
+        let mut inner = self.inner.lock();
+        match inner.trouble {
+            Some(trouble) => return Poll::Ready(Some(trouble)),
+            None if inner.buffer.len() - inner.gone <= most => return Poll::Ready(None),
+            None => {}
+        }
+        inner.wanted_most = Some(most);
+        inner.enlist(context);
+        Poll::Pending
+    }
+
+    /// Returns when the outbox needs its connection.
+    pub fn poll_trouble(&self, context: &mut Context<'_>) -> Poll<Trouble> {
+        let mut inner = self.inner.lock();
+        if let Some(trouble) = inner.trouble {
+            return Poll::Ready(trouble);
+        }
+        inner.enlist(context);
+        Poll::Pending
+    }
+}
+
+impl Inner {
+    /// Says whether the outbox has to be put into the node's queue for the batch, if that was not sent yet.
+    fn add(&mut self, bytes: Vec<u8>, stamp: Stamp) -> bool {
+        if self.buffer.is_empty() {
+            output::give_back(std::mem::replace(&mut self.buffer, bytes));
+        } else {
+            self.buffer.extend_from_slice(&bytes);
+            output::give_back(bytes);
+        }
+        self.marks.push_back(Mark { stamp, end: self.buffer.len() });
+        let is_new = stamp.batch > self.queued_for;
+        self.queued_for = self.queued_for.max(stamp.batch);
+        is_new
+    }
+
+    fn release(&mut self, core: &Engine, stream: &TcpStream, batch: u64) {
+        while let Some(mark) = self.marks.front().filter(|mark| mark.stamp.batch <= batch) {
+            if !mark.stamp.may_leave(core) {
+                return self.end(Trouble::LeaseLost);
+            }
+            self.ready = mark.end;
+            self.marks.pop_front();
+        }
+        if self.marks.is_empty() {
+            // It needs no place in the queue, and the numbers of a new epoch may begin lower.
+            self.queued_for = 0;
+        }
+        if self.trouble.is_none() {
+            self.write(core, stream);
+        }
+    }
+
+    fn enlist(&mut self, context: &Context<'_>) {
+        if self.waker.as_ref().is_none_or(|waker| !waker.will_wake(context.waker())) {
+            self.waker = Some(context.waker().clone());
+        }
+    }
+
+    fn end(&mut self, trouble: Trouble) {
+        self.trouble = Some(trouble);
+        self.marks.clear();
+        (self.buffer, self.gone, self.ready) = (Vec::new(), 0, 0);
+        self.wake();
+    }
+
+    fn wake(&mut self) {
+        self.wanted_most = None;
+        if let Some(waker) = self.waker.take() {
+            waker.wake();
+        }
+    }
+
+    fn write(&mut self, core: &Engine, stream: &TcpStream) {
+        while self.gone < self.ready {
+            match stream.try_write(self.buffer.get(self.gone..self.ready).unwrap_or_default()) {
+                Ok(taken) => self.gone += taken,
+                Err(error) if error.kind() == io::ErrorKind::WouldBlock => {
+                    self.trouble = Some(Trouble::Blocked);
+                    return self.wake();
+                }
+                Err(error) => return self.end(Trouble::Failed(error.kind())),
+            }
+        }
+        core.stats.bytes_out.fetch_add(self.gone as u64, Relaxed);
+        if self.marks.is_empty() {
+            let buffer = std::mem::take(&mut self.buffer);
+            output::give_back(buffer);
+        } else if self.gone > 0 {
+            self.buffer.drain(..self.gone);
+            self.marks.iter_mut().for_each(|mark| mark.end -= self.gone);
+        }
+        (self.gone, self.ready) = (0, 0);
+        if self.wanted_most.is_some_and(|most| self.buffer.len() <= most) {
+            self.wake();
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests;

@@ -1,0 +1,345 @@
+//! Replies over real sockets: what waits, in which order it leaves, and what never leaves.
+
+use super::*;
+use crate::config::Config;
+use crate::engine::stats::Stats;
+use crate::log::Wanted;
+use crate::store::log::take_logged;
+use crate::store::{Change, Effect};
+use capstan_proto::env::{Boot, Clock, Env, UnixMs};
+use capstan_proto::ids::ShardEpoch;
+use capstan_proto::rules::Rules;
+use capstan_proto::slot::Slot;
+use std::future::poll_fn;
+use std::sync::atomic::AtomicU64;
+use tokio::io::AsyncReadExt;
+use tokio::net::TcpListener;
+
+/// A clock that stands still until it is moved.
+#[derive(Default)]
+struct Still(AtomicU64);
+
+impl Clock for Still {
+    fn boot(&self) -> Boot {
+        Boot(self.0.load(Relaxed))
+    }
+
+    fn wall(&self) -> UnixMs {
+        UnixMs(0)
+    }
+}
+
+const FIRST: Tenure = Tenure { epoch: ShardEpoch(1), number: 1 };
+
+struct Scene {
+    core: Arc<Engine>,
+    clock: Arc<Still>,
+    outbox: Arc<Outbox>,
+    client: TcpStream,
+}
+
+impl Scene {
+    /// A primary of epoch 1 with a log and a lease until 1000, and one connection.
+    async fn new(rules: Rules) -> Self {
+        let clock = Arc::new(Still::default());
+        let core = Engine::new(
+            Env { clock: clock.clone(), rules, ..Env::real() },
+            Config::default(),
+            Stats::new([]),
+        );
+        core.log.open_epoch(ShardEpoch(1));
+        core.log.set_wanted(Wanted::Yes);
+        core.serving.hold(ShardEpoch(1), Boot(1000), Boot(0));
+        let listener = TcpListener::bind("127.0.0.1:0").await.expect("a free port");
+        let address = listener.local_addr().expect("bound");
+        let (client, accepted) = tokio::join!(TcpStream::connect(address), listener.accept());
+        let stream = Arc::new(accepted.expect("a connection").0);
+        stream.writable().await.expect("a connection");
+        Self { core, clock, outbox: Arc::new(Outbox::new(stream)), client: client.expect("a connection") }
+    }
+
+    /// A write, and its reply.
+    fn write(&self, key: &[u8], reply: &[u8]) {
+        let slot = Slot::of_key(key);
+        take_logged();
+        let lane = self.core.lanes.of(slot);
+        self.core.lanes.lock(lane).apply(&Effect { slot, db: 0, key, change: Change::DELETE });
+        let batch = take_logged();
+        self.answer(reply, Stamp { batch, under_lease: true, tenure: FIRST });
+    }
+
+    fn answer(&self, reply: &[u8], stamp: Stamp) {
+        self.outbox.put(&self.core, reply.to_vec(), stamp);
+    }
+
+    /// What the batcher does.
+    fn drain(&self) {
+        self.core.log.drain();
+        self.core.releases.release(&self.core, self.core.log.sent());
+    }
+
+    fn trouble(&self) -> Option<Trouble> {
+        self.outbox.inner.lock().trouble
+    }
+
+    async fn reads(&mut self, want: &[u8]) {
+        let mut got = vec![0; want.len()];
+        self.client.read_exact(&mut got).await.expect("replies");
+        assert_eq!(got.escape_ascii().to_string(), want.escape_ascii().to_string());
+    }
+
+    fn reads_nothing(&mut self) {
+        let mut byte = [0];
+        let read = self.client.try_read(&mut byte);
+        assert!(read.as_ref().is_err_and(|error| error.kind() == io::ErrorKind::WouldBlock), "{read:?}");
+    }
+}
+
+#[tokio::test]
+async fn a_reply_leaves_once_its_batch_was_sent_and_those_behind_it_not_before_it() {
+    let mut scene = Scene::new(Rules::ALL).await;
+    scene.write(b"a", b"1");
+    scene.answer(b"2", Stamp::default());
+    scene.write(b"b", b"3");
+    scene.reads_nothing();
+    assert_eq!(scene.outbox.waiting(), 3);
+    scene.drain();
+    scene.reads(b"123").await;
+    assert!(scene.outbox.waiting() == 0 && scene.core.releases.is_empty());
+    // What waits for a batch that was sent already does not wait.
+    scene.answer(b"4", Stamp { batch: 1, ..Stamp::default() });
+    scene.reads(b"4").await;
+}
+
+#[tokio::test]
+async fn a_reply_whose_batch_is_sent_leaves_although_a_later_one_waits() {
+    let mut scene = Scene::new(Rules::ALL).await;
+    scene.write(b"a", b"1");
+    scene.core.log.drain();
+    scene.write(b"b", b"2");
+    scene.core.releases.release(&scene.core, scene.core.log.sent());
+    scene.reads(b"1").await;
+    scene.reads_nothing();
+    assert_eq!(scene.outbox.waiting(), 1);
+    scene.drain();
+    scene.reads(b"2").await;
+}
+
+#[tokio::test]
+async fn a_reply_does_not_leave_when_the_lease_has_ended_and_its_connection_is_closed() {
+    for (rules, leaves) in [(Rules::ALL, false), (Rules::ALL.without(Rule::CheckBeforeReply), true)] {
+        let mut scene = Scene::new(rules).await;
+        scene.write(b"a", b"1");
+        scene.clock.0.store(1000, Relaxed);
+        scene.drain();
+        if leaves {
+            scene.reads(b"1").await;
+        } else {
+            assert_eq!(scene.trouble(), Some(Trouble::LeaseLost));
+            let told = poll_fn(|context| scene.outbox.poll_trouble(context)).await;
+            assert_eq!(told, Trouble::LeaseLost);
+            scene.reads_nothing();
+        }
+    }
+}
+
+#[tokio::test]
+async fn replies_of_an_epoch_that_has_ended_never_leave_though_a_new_lease_is_held() {
+    let mut scene = Scene::new(Rules::ALL).await;
+    scene.write(b"a", b"1");
+    // Promoted again before the batcher came by: the outcome of what was executed before is unknown.
+    scene.core.serving.set_epoch(ShardEpoch(3));
+    scene.core.serving.set_until(Boot(u64::MAX - 1));
+    scene.drain();
+    assert_eq!(scene.trouble(), Some(Trouble::LeaseLost));
+    scene.reads_nothing();
+}
+
+#[tokio::test]
+async fn replies_of_a_lease_that_has_ended_never_leave_though_the_next_one_is_of_the_same_epoch() {
+    let mut scene = Scene::new(Rules::ALL).await;
+    scene.write(b"a", b"1");
+    scene.clock.0.store(2000, Relaxed);
+    scene.core.serving.hold(ShardEpoch(1), Boot(3000), Boot(2000));
+    scene.drain();
+    assert_eq!(scene.trouble(), Some(Trouble::LeaseLost));
+    scene.reads_nothing();
+}
+
+#[tokio::test]
+async fn a_change_of_roles_closes_those_who_wait_without_waiting_for_a_batch() {
+    let mut scene = Scene::new(Rules::ALL).await;
+    scene.write(b"a", b"1");
+    scene.core.releases.sweep(&scene.core);
+    assert_eq!(scene.trouble(), None, "the lease holds");
+    scene.core.serving.set_epoch(ShardEpoch(0));
+    scene.core.releases.sweep(&scene.core);
+    assert_eq!(scene.trouble(), Some(Trouble::LeaseLost));
+    scene.reads_nothing();
+}
+
+#[tokio::test]
+async fn replies_of_writes_wait_while_nobody_hears_their_primary_and_leave_in_order_when_somebody_does() {
+    const MS: u64 = 1_000_000;
+    for (rules, waits) in [(Rules::ALL, true), (Rules::ALL.without(Rule::SilenceHoldsReplies), false)] {
+        let mut scene = Scene::new(rules).await;
+        scene.core.serving.set_until(Boot(1000 * MS));
+        scene.write(b"a", b"1");
+        scene.drain();
+        scene.reads(b"1").await;
+        // No replica has answered that, and no heartbeat was granted since. The process may have been paused meanwhile.
+        scene.clock.0.store(300 * MS, Relaxed);
+        scene.write(b"b", b"2");
+        scene.answer(b"3", Stamp::default());
+        scene.drain();
+        if !waits {
+            scene.reads(b"23").await;
+            continue;
+        }
+        scene.reads_nothing();
+        scene.core.log.is_granted(Boot(200 * MS));
+        scene.drain();
+        scene.reads(b"23").await;
+        // Nobody answers until the lease is over.
+        scene.clock.0.store(999 * MS, Relaxed);
+        scene.write(b"c", b"4");
+        scene.drain();
+        scene.core.releases.sweep(&scene.core);
+        assert_eq!((scene.trouble(), scene.outbox.waiting()), (None, 1));
+        scene.clock.0.store(1000 * MS, Relaxed);
+        scene.core.releases.sweep(&scene.core);
+        assert_eq!(scene.trouble(), Some(Trouble::LeaseLost));
+        assert!(scene.core.releases.is_empty(), "its socket can be closed");
+        scene.reads_nothing();
+    }
+}
+
+#[tokio::test]
+async fn what_a_socket_does_not_take_is_left_to_its_connection_and_arrives_complete() {
+    let scene = Scene::new(Rules::ALL).await;
+    let big: Vec<u8> = (0..20 << 20).map(|i: u32| (i / 7) as u8).collect();
+    scene.write(b"a", &big);
+    scene.write(b"b", b"end");
+    scene.drain();
+    assert_eq!(scene.trouble(), Some(Trouble::Blocked));
+    let Scene { core, outbox, mut client, .. } = scene;
+    let reader = tokio::spawn(async move {
+        let mut got = vec![0; big.len() + 3];
+        client.read_exact(&mut got).await.expect("replies");
+        assert!(got[..big.len()] == big && got[big.len()..] == *b"end");
+        client
+    });
+    while !outbox.write(&core) {
+        outbox.stream.writable().await.expect("a reader");
+    }
+    drop(reader.await.expect("everything came"));
+    assert_eq!(outbox.waiting(), 0);
+}
+
+#[tokio::test]
+async fn a_connection_that_waits_for_room_is_told_when_there_is() {
+    let scene = Scene::new(Rules::ALL).await;
+    scene.write(b"a", &[b'x'; 100]);
+    let waiting = tokio::spawn({
+        let outbox = scene.outbox.clone();
+        async move { poll_fn(|context| outbox.poll_at_most(10, context)).await }
+    });
+    tokio::task::yield_now().await;
+    assert!(!waiting.is_finished());
+    scene.drain();
+    assert_eq!(waiting.await.expect("told"), None);
+}
+
+#[tokio::test]
+async fn a_client_that_has_left_is_noticed_when_its_reply_leaves() {
+    let scene = Scene::new(Rules::ALL).await;
+    socket2::SockRef::from(&*scene.outbox.stream).shutdown(std::net::Shutdown::Both).expect("connected");
+    scene.write(b"a", b"1");
+    scene.drain();
+    assert!(matches!(scene.trouble(), Some(Trouble::Failed(_))), "{:?}", scene.trouble());
+}
+
+#[tokio::test]
+async fn what_another_thread_sends_does_not_land_inside_a_reply_that_is_half_written() {
+    let scene = Scene::new(Rules::ALL).await;
+    let big = vec![b'x'; 20 << 20];
+    assert!(!scene.outbox.put(&scene.core, big.clone(), Stamp::default()), "the socket does not take it all");
+    let Scene { core, outbox, mut client, .. } = scene;
+    std::thread::scope(|threads| {
+        // While the rest waits, and while it leaves.
+        threads.spawn(|| outbox.put(&core, b"+message\r\n".to_vec(), Stamp::default()));
+    });
+    let reader = tokio::spawn(async move {
+        let mut got = vec![0; big.len() + 10];
+        client.read_exact(&mut got).await.expect("replies");
+        assert!(got.starts_with(&big) && got.ends_with(b"x+message\r\n"));
+    });
+    while !outbox.write(&core) {
+        outbox.stream.writable().await.expect("a reader");
+    }
+    reader.await.expect("everything came");
+}
+
+#[tokio::test]
+async fn gathered_replies_leave_together_when_the_worker_parks_or_when_many_wait() {
+    let mut scene = Scene::new(Rules::ALL).await;
+    flush::gather_on_this_thread();
+    assert!(flush::gathers(10) && !flush::gathers(100_000));
+    let stamp = Stamp { batch: 0, under_lease: true, tenure: FIRST };
+    let outboxes: Vec<_> = (0..34).map(|_| Arc::new(Outbox::new(scene.outbox.stream.clone()))).collect();
+    let waiting = || outboxes.iter().map(|outbox| outbox.waiting()).sum::<usize>();
+    for outbox in &outboxes[..2] {
+        assert!(outbox.put(&scene.core, b"+1\r\n".to_vec(), stamp));
+    }
+    assert_eq!(waiting(), 8);
+    flush::depart();
+    scene.reads(b"+1\r\n+1\r\n").await;
+    for outbox in &outboxes[2..] {
+        assert!(outbox.put(&scene.core, b"+2\r\n".to_vec(), stamp));
+    }
+    assert_eq!(waiting(), 0, "they do not wait for ever");
+    scene.reads(&b"+2\r\n".repeat(32)).await;
+}
+
+#[tokio::test]
+async fn gathered_replies_do_not_leave_after_the_lease() {
+    let scene = Scene::new(Rules::ALL).await;
+    flush::gather_on_this_thread();
+    scene.answer(b"+1\r\n", Stamp { batch: 0, under_lease: true, tenure: FIRST });
+    scene.clock.0.store(1000, Relaxed);
+    flush::depart();
+    assert_eq!((scene.trouble(), scene.outbox.waiting()), (Some(Trouble::LeaseLost), 0));
+}
+
+#[tokio::test]
+async fn a_connection_that_has_written_before_a_failover_is_answered_though_batch_numbers_begin_lower() {
+    let mut scene = Scene::new(Rules::ALL).await;
+    let is_new = scene.outbox.inner.lock().add(b"1".to_vec(), Stamp { batch: 100, ..Stamp::default() });
+    assert!(is_new, "it waits");
+    scene.outbox.release(&scene.core, 100);
+    scene.reads(b"1").await;
+    // The next primary has not received the last batches; it gives their numbers anew.
+    scene.write(b"a", b"2");
+    scene.reads_nothing();
+    scene.drain();
+    scene.reads(b"2").await;
+}
+
+#[tokio::test]
+async fn a_second_reply_of_a_batch_that_was_sent_before_everybody_fell_silent_leaves_when_somebody_answers() {
+    const MS: u64 = 1_000_000;
+    let mut scene = Scene::new(Rules::ALL).await;
+    scene.core.serving.set_until(Boot(1000 * MS));
+    scene.write(b"a", b"1");
+    scene.drain();
+    scene.reads(b"1").await;
+    // Nobody has answered since.
+    scene.clock.0.store(300 * MS, Relaxed);
+    scene.write(b"b", b"2");
+    scene.drain();
+    scene.answer(b"3", Stamp { batch: 1, under_lease: true, tenure: FIRST });
+    scene.reads_nothing();
+    scene.core.log.is_granted(Boot(200 * MS));
+    scene.drain();
+    scene.reads(b"23").await;
+}

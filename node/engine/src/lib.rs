@@ -1,0 +1,22 @@
+//! The middle layers of the data node: settings, the log, the view of the cluster, and what consumes the log.
+//!
+//! It knows neither commands nor the meta group. `docs/internals/architecture.md` has the order of the modules.
+#![forbid(unsafe_code)]
+
+pub mod backup;
+pub mod config;
+pub mod engine;
+pub mod log;
+pub mod migration;
+pub mod persistence;
+pub mod replication;
+pub mod services;
+pub mod view;
+
+use capstan_node_resp::{self as resp, key};
+use capstan_node_store::{self as store, rdb};
+
+/// The Redis that is right where versions differ, as INFO and HELLO announce it (DESIGN 13).
+pub const REDIS_VERSION: &str = "7.2.4";
+/// Our own version.
+pub const CAPSTAN_VERSION: &str = env!("CARGO_PKG_VERSION");

@@ -1,0 +1,132 @@
+//! What the migrations of a node share: so many turns at a time, so many bytes a second, and the room that is left.
+//!
+//! Giving and taking are counted apart, and nobody waits for one turn while having another: two shards that give to each other
+//! cannot hold each other up.
+
+use capstan_proto::env::Boot;
+use parking_lot::Mutex;
+use std::time::Duration;
+use tokio::sync::Notify;
+
+/// A throttle makes up for so much time that was not used: timers are not exact.
+const SAVED_MAX: Duration = Duration::from_millis(20);
+
+/// One for a node.
+#[derive(Debug, Default)]
+pub(crate) struct Limits {
+    pub(super) giving: Turns,
+    pub(super) taking: Turns,
+    pub(super) throttle: Mutex<Throttle>,
+}
+
+/// Migrations that are being copied in one direction.
+#[derive(Debug, Default)]
+pub(super) struct Turns {
+    used: Mutex<Used>,
+    ended: Notify,
+}
+
+#[derive(Debug, Default)]
+struct Used {
+    turns: u64,
+    /// Bytes that they will still bring.
+    promised: u64,
+}
+
+/// One of them, until it is dropped.
+pub(super) struct Turn<'a> {
+    of: &'a Turns,
+    promised: u64,
+}
+
+impl Turns {
+    /// A turn, if fewer than so many are taken.
+    pub(super) fn take(&self, most: u64) -> Option<Turn<'_>> {
+        let mut used = self.used.lock();
+        (used.turns < most).then(|| {
+            used.turns += 1;
+            Turn { of: self, promised: 0 }
+        })
+    }
+
+    /// Returns when one has ended, to whoever has waited longest.
+    pub(crate) async fn ended(&self) {
+        self.ended.notified().await;
+    }
+}
+
+impl Turn<'_> {
+    /// Sets so many bytes of what is free aside, if the others leave them; else says how many they do.
+    pub(super) fn promise(&mut self, bytes: u64, free: u64) -> Result<(), u64> {
+        let mut used = self.of.used.lock();
+        let left = free.saturating_sub(used.promised);
+        if bytes > left {
+            return Err(left);
+        }
+        used.promised += bytes;
+        self.promised += bytes;
+        Ok(())
+    }
+
+    /// So many of them have come, and are counted as data.
+    pub(super) fn came(&mut self, bytes: u64) {
+        let bytes = bytes.min(self.promised);
+        self.promised -= bytes;
+        self.of.used.lock().promised -= bytes;
+    }
+}
+
+impl Drop for Turn<'_> {
+    fn drop(&mut self) {
+        self.came(u64::MAX);
+        self.of.used.lock().turns -= 1;
+        self.of.ended.notify_one();
+    }
+}
+
+/// Bytes that were copied ahead of their time. Pure.
+#[derive(Debug, Default)]
+pub(super) struct Throttle {
+    ahead: f64,
+    at: Boot,
+}
+
+impl Throttle {
+    /// So many more were copied. How long nothing should be, at so many bytes a second; 0 is no limit.
+    pub(super) fn spent(&mut self, bytes: usize, rate: u64, now: Boot) -> Duration {
+        let passed = now.since(std::mem::replace(&mut self.at, now)).as_secs_f64();
+        if rate == 0 {
+            self.ahead = 0.0;
+            return Duration::ZERO;
+        }
+        let rate = rate as f64;
+        self.ahead = (self.ahead - passed * rate).max(-SAVED_MAX.as_secs_f64() * rate) + bytes as f64;
+        Duration::try_from_secs_f64(self.ahead / rate).unwrap_or_default()
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn turns_are_limited_and_room_is_promised_once() {
+        let turns = Turns::default();
+        let (mut first, mut second) = (turns.take(2).expect("free"), turns.take(2).expect("free"));
+        assert!(turns.take(2).is_none());
+        assert_eq!((first.promise(70, 100), second.promise(70, 100)), (Ok(()), Err(30)));
+        first.came(20);
+        assert_eq!(second.promise(70, 80), Err(30));
+        drop(first);
+        assert!(second.promise(70, 80).is_ok() && turns.take(2).is_some());
+    }
+
+    #[test]
+    fn a_throttle_saves_little_up_and_follows_its_rate_at_once() {
+        let (mut throttle, at) = (Throttle::default(), |s: u64| Boot(s * 1_000_000_000));
+        assert_eq!(throttle.spent(3020, 1000, at(60)), Duration::from_secs(3));
+        assert_eq!(throttle.spent(0, 1000, at(61)), Duration::from_secs(2));
+        assert_eq!(throttle.spent(0, 2000, at(61)), Duration::from_secs(1));
+        assert_eq!(throttle.spent(9000, 0, at(61)), Duration::ZERO);
+    }
+}

@@ -1,0 +1,128 @@
+//! Keys are freed only on a committed release of their slot (►25).
+//!
+//! The cluster state and the data each have a version for every slot. A primary compares them whenever it takes a lane under a new
+//! state (`store/access_table.rs`), before any command runs there, and logs the result for its replicas and its disk.
+//!
+//! Below feature level 6 the state records no releases. A node then frees the slots of the copied migrations that it has seen end.
+
+use crate::engine::Engine;
+use crate::replication::snapshot::hold;
+use crate::store::{Access, Lane, SlotTable};
+use crate::view::lease::Lead;
+use capstan_proto::ids::ShardId;
+use capstan_proto::level::Level;
+use capstan_proto::migration::Way;
+use capstan_proto::rules::Rule;
+use capstan_proto::slot::{Slot, SlotRange};
+use capstan_proto::topology::Topology;
+use std::collections::BTreeSet;
+use std::sync::Arc;
+
+/// Whether the newest state releases what a slot holds, and its lane does not know that yet.
+pub fn is_due(core: &Engine, shard: ShardId, slot: Slot, table: &SlotTable) -> bool {
+    core.env.rules.on(Rule::KeysGoByRelease)
+        && table.version.is_released_by(core.topology.load().slot_versions.of(shard).of(slot))
+}
+
+/// Whether a shard has a reason to hold keys in a slot.
+pub fn is_explained(topology: &Topology, shard: ShardId, slot: Slot) -> bool {
+    topology.owner(slot) == Some(shard)
+        || topology.open.contains_key(&(slot, shard))
+        || topology.migration_of(slot).is_some_and(|migration| migration.target == Some(shard))
+}
+
+/// The slots that this node has seen being copied from or to its shard below feature level 6. Pure.
+#[derive(Debug, Default)]
+pub struct Unrecorded {
+    /// The shard, and the generation of its meta group: an adoption undoes migrations that may have ended.
+    of: Option<(ShardId, u64)>,
+    slots: BTreeSet<Slot>,
+}
+
+impl Unrecorded {
+    /// Takes note of a state.
+    pub fn follow(&mut self, topology: &Topology, shard: Option<ShardId>) {
+        let of = shard.map(|shard| (shard, topology.version.generation));
+        if self.of != of {
+            *self = Self { of, slots: BTreeSet::new() };
+        }
+        let Some(shard) = shard else { return };
+        self.slots.retain(|slot| !is_explained(topology, shard, *slot));
+        let copied =
+            topology.migrations.values().filter(|it| it.way == Way::Copied && topology.level < Level::SIXTH);
+        let ours = copied.filter(|it| it.id.source == shard || it.target == Some(shard));
+        self.slots.extend(ours.flat_map(|it| it.slots.iter().flat_map(SlotRange::slots)));
+    }
+
+    /// Those whose migration has ended with the slot at another shard.
+    pub fn ended(&self, topology: &Topology, shard: ShardId) -> BTreeSet<Slot> {
+        self.slots.iter().copied().filter(|slot| !is_explained(topology, shard, *slot)).collect()
+    }
+
+    /// These slots are empty now.
+    pub fn freed(&mut self, topology: &Topology, shard: ShardId, slots: &BTreeSet<Slot>) {
+        self.slots.retain(|slot| !slots.contains(slot) || is_explained(topology, shard, *slot));
+    }
+}
+
+/// Empties slots of [`Unrecorded`], one at a time; nothing if it has to be tried again.
+pub async fn free(core: Arc<Engine>, lead: Lead, slots: BTreeSet<Slot>) -> Option<()> {
+    for slot in slots {
+        hold(&core.lanes, core.lanes.of(slot), |lane| empty(&core, lead, lane, slot)).await?;
+    }
+    // The next start would not know that a move had left these keys.
+    core.log.journal().urge(core.lanes.tagging().newest());
+    Some(())
+}
+
+/// Empties a slot unless its keys have a reason by now; nothing if this node may not write at present.
+fn empty(core: &Engine, lead: Lead, lane: &mut Lane, slot: Slot) -> Option<()> {
+    if lane.slot(slot).is_empty() || is_explained(&core.topology.load(), lead.shard, slot) {
+        return Some(());
+    }
+    let now = core.serving.now(&*core.env.clock);
+    let leads = core.serving.covers(now) && core.serving.tenure(now).epoch == lead.epoch;
+    (leads && matches!(lane.slot(slot).access(), Access::Elsewhere | Access::Unassigned))
+        .then(|| lane.empty(slot))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::view::samples::{cluster, node, slot};
+    use capstan_proto::ids::AttemptId;
+    use capstan_proto::migration::{Migration, MigrationId};
+    use capstan_proto::topology::{Row, SlotRun};
+
+    /// Whether the first shard frees a slot that has left it this way, for the shards of these nodes in turn; 0: none.
+    fn is_freed_after(level: Level, way: Way, owners: &[u8]) -> bool {
+        let (mut topology, mut seen, slot) = (cluster(), Unrecorded::default(), slot(200));
+        topology.level = level;
+        let ours = topology.owner(slot).expect("it is owned");
+        let id = MigrationId { source: ours, attempt: AttemptId(1) };
+        let target = topology.led_by(node(owners[0])).map(|shard| shard.id);
+        let slots = vec![SlotRange { first: slot, last: slot }];
+        topology.set(Row::Migration(Migration { id, target, slots, way }));
+        seen.follow(&topology, Some(ours));
+        topology.set(Row::MigrationGone(id));
+        for byte in owners {
+            let owner = topology.led_by(node(*byte)).map(|shard| shard.id);
+            topology.set(Row::Slots(SlotRun { first: slot, last: slot, owner }));
+            seen.follow(&topology, Some(ours));
+        }
+        seen.ended(&topology, ours).contains(&slot)
+    }
+
+    #[test]
+    fn below_the_sixth_level_only_a_slot_that_was_seen_being_copied_away_is_freed() {
+        assert!(is_freed_after(Level::FIFTH, Way::Copied, &[2]));
+        assert!(is_freed_after(Level::FIFTH, Way::Copied, &[2, 0]), "DELSLOTS at its new owner");
+        assert!(!is_freed_after(Level::FIFTH, Way::Copied, &[2, 1]));
+        assert!(
+            !is_freed_after(Level::FIFTH, Way::Left, &[0]),
+            "ADDSLOTS finds the keys that DELSLOTS has left"
+        );
+        assert!(!is_freed_after(Level::FIFTH, Way::Left, &[2]));
+        assert!(!is_freed_after(Level::SIXTH, Way::Copied, &[2]), "only a release frees it");
+    }
+}

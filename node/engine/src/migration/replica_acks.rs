@@ -1,0 +1,98 @@
+//! Who may be promoted in the place of a primary that takes slots in, and whether they hold them (►22).
+//!
+//! A replica that is whole may lead at any time, and one whose copy has ended may be on record as whole before this node hears of
+//! it. One that is still copied to will be whole only of a later position, and the floor that the migration leaves sees to the rest.
+//! So it does for one whose disk is sick: its memory counts, and what its next life finds on that disk lies below the floor.
+
+use crate::engine::Engine;
+use crate::log::Log;
+use crate::view::lease::Lead;
+use capstan_proto::ids::{BatchNumber, Position, ShardId};
+use capstan_proto::rules::Rule;
+use capstan_proto::topology::Topology;
+use std::time::Duration;
+
+/// The cluster state may have fewer of them by now.
+const LOOK_EVERY: Duration = Duration::from_millis(50);
+
+/// The position from which on the log holds an import, once every heir has it. `batch` is the newest with any of the import; 0 if
+/// no log was kept then, and who came later has it by his copy.
+pub(crate) async fn floor(core: &Engine, lead: Lead, batch: u64) -> Position {
+    let floor = match batch {
+        0 => core.log.last(),
+        _ => Position { epoch: lead.epoch, batch: BatchNumber(batch) },
+    };
+    // The source is about to free what may be the only copy on a disk.
+    core.log.journal().until_durable(floor.batch.0).await;
+    have(core, lead.shard, floor.batch.0).await;
+    floor
+}
+
+/// Returns when this batch is held by every replica of this node's shard that may be promoted.
+pub(super) async fn have(core: &Engine, shard: ShardId, batch: u64) {
+    if batch == 0 || !core.env.rules.on(Rule::TargetIsWhole) {
+        return;
+    }
+    loop {
+        let held = core.log.until_acked(batch, |log| all_have(log, &core.topology.load(), shard, batch));
+        if tokio::time::timeout(LOOK_EVERY, held).await.is_ok() {
+            return;
+        }
+    }
+}
+
+fn all_have(log: &Log, topology: &Topology, shard: ShardId, batch: u64) -> Option<()> {
+    let followers = log.followers();
+    let has = |replica| {
+        let Some(row) = topology.nodes.get(replica).filter(|row| !row.dead) else { return true };
+        match followers.iter().find(|it| (it.who, it.incarnation) == (row.id, row.incarnation)) {
+            Some(it) if it.is_level || it.acked > 0 => it.acked.max(it.holds) >= batch,
+            Some(_) | None => !row.whole,
+        }
+    };
+    let replicas = topology.shards.get(&shard).map(|shard| &shard.replicas[..]).unwrap_or_default();
+    (log.is_sent(batch) && replicas.iter().all(has)).then_some(())
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::config::Config;
+    use crate::log::{FollowerOut, Wanted};
+    use crate::view::samples::{change, cluster, node};
+    use capstan_proto::env::Env;
+    use std::sync::Arc;
+
+    /// Node 1 has imported without a log. Now it keeps one, and node 4 follows.
+    async fn floor_waits_for_the_replica(topology: Topology) {
+        let core = crate::services::Services::bare(Env::real(), Config::default());
+        let shard = topology.led_by(node(1)).expect("it leads");
+        let (lead, life) =
+            (Lead { shard: shard.id, epoch: shard.epoch }, topology.nodes[&node(4)].incarnation);
+        core.topology.store(Arc::new(topology));
+        core.log.open_epoch(lead.epoch);
+        core.log.begin(Wanted::No);
+        core.log.set_wanted(Wanted::Yes);
+        let (last, replica) =
+            (core.log.last(), core.log.follow(node(4), life, FollowerOut::new(tokio::io::sink())));
+        assert_eq!(replica.level_from(last), Ok(true));
+        for batch in [last.batch.0, 0] {
+            let named = tokio::time::timeout(Duration::ZERO, floor(&core, lead, batch)).await;
+            assert_eq!(named.ok(), None, "a floor that the replica has not reached (import up to {batch})");
+        }
+        replica.acked(last.batch.0, 0);
+        assert_eq!(floor(&core, lead, 0).await, last);
+    }
+
+    #[tokio::test]
+    async fn the_floor_of_an_import_without_a_log_is_held_by_a_replica_that_came_meanwhile() {
+        floor_waits_for_the_replica(cluster()).await;
+    }
+
+    #[tokio::test]
+    async fn a_replica_whose_copy_is_complete_is_waited_for_before_the_cluster_state_says_so() {
+        let mut topology = cluster();
+        change(&mut topology, 4, |row| row.whole = false);
+        floor_waits_for_the_replica(topology).await;
+    }
+}

@@ -1,0 +1,416 @@
+//! The owner's side of a migration: copies the slots under way, follows with what is written to them, and lets them go when
+//! the target is nearly level.
+//!
+//! Three things go on at once, and the end of one is the end of the session: listening, giving, signs of life. The memory that
+//! a target can cost is a window of effects. Once the slots were let go only the cluster state says who serves them (►14): no
+//! error in here gives them back, and no other connection gets them for the same attempt.
+
+use super::pressure::{PRICE_MAX, Rounds, Verdict};
+use super::relay::{LAST, Relay};
+use super::{admission, give_way};
+use crate::config::Key;
+use crate::engine::slot_handoff;
+use crate::log::{FollowerOut, FrameError, Gone};
+use crate::migration::Migrations;
+use crate::replication::snapshot::{Taking, Which, hold, put_mark};
+use crate::replication::wire::migration::{Moving, Refusal, Wish};
+use crate::replication::wire::{Inbox, Message, Received, WireError};
+use crate::replication::{ECHO_EVERY, LINK_TIMEOUT, WINDOW};
+use crate::store::Access;
+use crate::store::slot_set::SlotSet;
+use crate::store::slot_stream::Place;
+use crate::view::lease::Lead;
+use capstan_proto::env::Stream;
+use capstan_proto::ids::Position;
+use capstan_proto::level::Level;
+use capstan_proto::migration::{Migration, MigrationId};
+use capstan_proto::settings::{MIGRATION_RATE, MIGRATIONS_PER_NODE};
+use std::collections::BTreeSet;
+use std::convert::Infallible;
+use std::io;
+use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, AtomicU64, Ordering::Relaxed};
+use std::time::Duration;
+use tokio::io::{AsyncReadExt, ReadHalf};
+use tokio::sync::Notify;
+
+/// A target that knows more than this node is refused only if this node has not heard of it within this.
+const NEWS_LIMIT: Duration = Duration::from_millis(500);
+/// How often is looked whether something has come about.
+const LOOK_EVERY: Duration = Duration::from_millis(1);
+/// A copy that is throttled follows the log this often.
+const FOLLOW_EVERY: Duration = Duration::from_millis(10);
+/// A target that lives and confirms nothing for so long is given up: it has a turn, and writers pay for it.
+const STALL_MAX: Duration = Duration::from_secs(10);
+/// The log is read in portions of this size.
+const PORTION: usize = 256 * 1024;
+/// Effects are sent when there are so many bytes of them.
+const PART: usize = 64 * 1024;
+
+/// Why a session ended.
+#[derive(Debug, thiserror::Error)]
+pub(crate) enum SourceError {
+    #[error(transparent)]
+    Io(#[from] io::Error),
+    #[error("the target closed the connection")]
+    Closed,
+    #[error("nothing heard for {} s", LINK_TIMEOUT.as_secs())]
+    Silent,
+    #[error("the target has confirmed nothing for {} s", STALL_MAX.as_secs())]
+    Stalled,
+    #[error(transparent)]
+    Wire(#[from] WireError),
+    #[error("a message that has no place here")]
+    OutOfPlace,
+    #[error("refused: {0}")]
+    Refused(#[from] Refusal),
+    #[error("it fell out of the log: {0}")]
+    Gone(#[from] Gone),
+    #[error("the log cannot be read: {0}")]
+    Log(#[from] FrameError),
+    #[error("the migration is over, or a role has changed")]
+    Over,
+}
+
+/// Serves a target to its end.
+pub(crate) async fn serve(
+    core: &Arc<Migrations>,
+    read: ReadHalf<Stream>,
+    out: FollowerOut,
+    inbox: Inbox,
+    wish: Wish,
+) -> SourceError {
+    let (lead, migration) = match judge(core, &wish).await {
+        Ok(judged) => judged,
+        Err(refusal) => return refuse(&out, refusal).await,
+    };
+    let most = core.topology.load().setting_number(MIGRATIONS_PER_NODE);
+    let Some(_turn) = core.limits.giving.take(most) else {
+        return refuse(&out, Refusal::Full).await;
+    };
+    let slots = Arc::new(SlotSet::of(&migration.slots));
+    let lanes: BTreeSet<usize> = slots.slots().map(|slot| core.lanes.of(slot)).collect();
+    let (taken, heard, has_let_go) = Default::default();
+    let session = Session { core, wish, lead, migration, slots, lanes, out, taken, heard, has_let_go };
+    let id = session.migration.id;
+    let name = core.topology.load().migration_name(id);
+    tracing::info!(migration = name, target = %core.topology.load().node_name(session.wish.node), "migrating slots to another shard");
+    let ended = tokio::select! {
+        biased;
+        ended = session.listen(read, inbox) => ended,
+        ended = session.give() => ended,
+        ended = session.show_life() => ended,
+    };
+    core.pressure.set(id, &session.slots, Duration::ZERO);
+    // An older target hangs up when it has everything.
+    if session.has_let_go.load(Relaxed)
+        && core.slot_handoff.has(id, lead)
+        && core.topology.load().level >= Level::FOURTH
+    {
+        core.report.set_broken(id, lead);
+    }
+    let Err(ended) = ended;
+    tracing::info!(migration = name, %ended, "the target of a migration has disconnected");
+    ended
+}
+
+/// Judges a target by the newest state, and waits for that for a moment.
+async fn judge(core: &Migrations, wish: &Wish) -> Result<(Lead, Migration), Refusal> {
+    let until = core.env.clock.boot().after(NEWS_LIMIT);
+    loop {
+        let judged = admission::judge(wish, &core.view.load());
+        match judged {
+            Ok((lead, _)) if core.slot_handoff.has(wish.id(), lead) => return Err(Refusal::LetGo),
+            Ok(judged) => return Ok(judged),
+            Err(refusal) if core.env.clock.boot() >= until => return Err(refusal),
+            Err(_) => tokio::time::sleep(LOOK_EVERY).await,
+        }
+    }
+}
+
+/// Says why it gets nothing.
+pub(crate) async fn refuse(out: &FollowerOut, refusal: Refusal) -> SourceError {
+    let told = async {
+        let refused = Message::Moving(Moving::Refused(refusal)).to_bytes()?;
+        Ok::<_, SourceError>(out.send(refused).await?)
+    };
+    match tokio::time::timeout(LINK_TIMEOUT, told).await {
+        Ok(Ok(())) => refusal.into(),
+        Ok(Err(error)) => error,
+        Err(_) => SourceError::Silent,
+    }
+}
+
+/// These loops end by an error only.
+type Endless = Result<Infallible, SourceError>;
+
+struct Session<'a> {
+    core: &'a Arc<Migrations>,
+    wish: Wish,
+    lead: Lead,
+    migration: Migration,
+    slots: Arc<SlotSet>,
+    /// Those of the slots.
+    lanes: BTreeSet<usize>,
+    out: FollowerOut,
+    /// Bytes of effects that the target has for good.
+    taken: AtomicU64,
+    heard: Notify,
+    /// The slots are held for this very connection.
+    has_let_go: AtomicBool,
+}
+
+/// How far it is.
+struct SendProgress {
+    relay: Relay,
+    /// Everything up to here is in what was sent, or in `ready`.
+    position: Position,
+    /// Effects that are still to be sent.
+    ready: Vec<u8>,
+    /// Bytes that were sent.
+    sent: u64,
+    rounds: Rounds,
+    price: Duration,
+}
+
+impl Session<'_> {
+    async fn listen(&self, mut read: ReadHalf<Stream>, mut inbox: Inbox) -> Endless {
+        loop {
+            while let Some(received) = inbox.pop()? {
+                let Received::Message(Message::Moving(Moving::Taken { bytes })) = received else {
+                    return Err(SourceError::OutOfPlace);
+                };
+                self.taken.fetch_max(bytes, Relaxed);
+                self.heard.notify_one();
+            }
+            match tokio::time::timeout(LINK_TIMEOUT, read.read_buf(inbox.room())).await {
+                Err(_) => return Err(SourceError::Silent),
+                Ok(Ok(0)) => return Err(SourceError::Closed),
+                Ok(Ok(_)) => {}
+                Ok(Err(error)) => return Err(error.into()),
+            }
+        }
+    }
+
+    /// Shows that it lives, for as long as there is a reason to.
+    async fn show_life(&self) -> Endless {
+        loop {
+            tokio::time::sleep(ECHO_EVERY).await;
+            let judged = admission::judge(&self.wish, &self.core.view.load());
+            match judged {
+                Ok((lead, _)) if lead == self.lead => self.say(Moving::Still).await?,
+                Ok(_) | Err(_) => return Err(SourceError::Over),
+            }
+        }
+    }
+
+    async fn say(&self, message: Moving) -> Result<(), SourceError> {
+        Ok(self.out.send(Message::Moving(message).to_bytes()?).await?)
+    }
+
+    /// Everything, from the first key to the end mark.
+    async fn give(&self) -> Endless {
+        self.until_logged().await;
+        let (mut keys, mut bytes) = (0, 0);
+        for lane in &self.lanes {
+            let held = hold(&self.core.lanes, *lane, |lane| {
+                let moving = lane.slots().filter(|(slot, _)| self.slots.has(*slot));
+                moving.fold((0, 0), |sum, (_, table)| {
+                    (sum.0 + table.len(), sum.1 + table.bytes() + table.table().allocation_size())
+                })
+            });
+            let held = held.await;
+            (keys, bytes) = (keys + held.0 as u64, bytes + held.1 as u64);
+        }
+        self.say(Moving::Begin { keys, bytes }).await?;
+        let copy = self.core.env.random.u64();
+        let mut course = SendProgress {
+            relay: Relay::new(copy, Arc::clone(&self.slots)),
+            position: self.core.log.last(),
+            ready: Vec::new(),
+            sent: 0,
+            rounds: Rounds::default(),
+            price: Duration::ZERO,
+        };
+        self.copy(copy, &mut course).await?;
+        self.get_level(&mut course).await?;
+        self.let_go(copy, &mut course).await?;
+        std::future::pending().await
+    }
+
+    /// A primary without replicas keeps no log, until it has heard of the migration.
+    async fn until_logged(&self) {
+        while !hold(&self.core.lanes, 0, |lane| lane.gathered().is_wanted()).await {
+            tokio::time::sleep(LOOK_EVERY).await;
+        }
+    }
+
+    async fn copy(&self, copy: u64, course: &mut SendProgress) -> Result<(), SourceError> {
+        let taking = Taking::new(self.core, copy, Which::Some(Arc::clone(&self.slots)));
+        let mut pieces = 0;
+        for lane in &self.lanes {
+            let mut place = Place::default();
+            while let Some(taken) = taking.next(*lane, &mut place, pieces).await {
+                pieces += 1;
+                let bytes = taken.effects.len();
+                course.relay.wait_for(taken);
+                self.follow(course, |course| !course.relay.is_waiting()).await?;
+                self.throttle(course, bytes).await?;
+                give_way().await;
+            }
+        }
+        Ok(())
+    }
+
+    /// Waits for as long as `migration-rate` asks after a piece of so many bytes. What clients write does not count, and is
+    /// sent on meanwhile: or a low rate would make a migration endless.
+    async fn throttle(&self, course: &mut SendProgress, mut bytes: usize) -> Result<(), SourceError> {
+        loop {
+            let (rate, now) =
+                (self.core.topology.load().setting_number(MIGRATION_RATE), self.core.env.clock.boot());
+            let wait = self.core.limits.throttle.lock().spent(std::mem::take(&mut bytes), rate, now);
+            if wait.is_zero() {
+                return Ok(());
+            }
+            tokio::time::sleep(wait.min(FOLLOW_EVERY)).await;
+            self.catch_up(course).await?;
+        }
+    }
+
+    /// Sends on what the log has by now.
+    async fn catch_up(&self, course: &mut SendProgress) -> Result<(), SourceError> {
+        let end = self.core.log.last();
+        self.follow(course, |course| course.position >= end).await
+    }
+
+    /// Sends on what the log says, until it has said enough.
+    async fn follow(
+        &self,
+        course: &mut SendProgress,
+        enough: impl Fn(&SendProgress) -> bool,
+    ) -> Result<(), SourceError> {
+        let log = &self.core.log;
+        while !enough(course) {
+            let frames = log.read_after(course.position, PORTION)?;
+            if frames.is_empty() {
+                let position = course.position;
+                log.until(|log| (log.last() != position).then_some(())).await;
+                continue;
+            }
+            for frame in &frames {
+                course.relay.frame(frame, &mut course.ready)?;
+                course.position = frame.position();
+                if course.ready.len() >= PART {
+                    self.send(course).await?;
+                }
+            }
+            self.press(course);
+            if !enough(course) {
+                give_way().await;
+            }
+        }
+        self.send(course).await
+    }
+
+    /// Sends what is ready, and waits while more than a window is under way.
+    async fn send(&self, course: &mut SendProgress) -> Result<(), SourceError> {
+        if course.ready.is_empty() {
+            return Ok(());
+        }
+        let (keys, effects) = (course.relay.keys(), std::mem::take(&mut course.ready));
+        course.sent += effects.len() as u64;
+        self.say(Moving::Part { keys, effects: effects.into() }).await?;
+        self.until_taken(course, course.sent.saturating_sub(WINDOW)).await
+    }
+
+    async fn until_taken(&self, course: &mut SendProgress, bytes: u64) -> Result<(), SourceError> {
+        let clock = &self.core.env.clock;
+        let (mut taken, mut since) = (self.taken.load(Relaxed), clock.boot());
+        while taken < bytes {
+            self.press(course);
+            self.heard.notified().await;
+            if taken < self.taken.load(Relaxed) {
+                (taken, since) = (self.taken.load(Relaxed), clock.boot());
+            } else if clock.boot().since(since) > STALL_MAX {
+                return Err(SourceError::Stalled);
+            }
+        }
+        Ok(())
+    }
+
+    /// Slows writers down as the last round says, and as much as possible if this session is about to fall out of the log.
+    fn press(&self, course: &mut SendProgress) {
+        let log = &self.core.log;
+        let ((first, bytes), last) = (log.held(), log.last().batch.0);
+        let (behind, held) = (last.saturating_sub(course.position.batch.0), last.saturating_sub(first));
+        let is_full = bytes as u64 > self.core.config.size(Key::ReplBacklogSize) / 2;
+        let price = if is_full && behind > held / 2 { PRICE_MAX } else { course.rounds.price() };
+        if course.price != price {
+            course.price = price;
+            self.core.pressure.set(self.migration.id, &self.slots, price);
+        }
+    }
+
+    /// Follows until what is missing can be sent while clients wait, and has them wait.
+    async fn get_level(&self, course: &mut SendProgress) -> Result<(), SourceError> {
+        let clock = &self.core.env.clock;
+        loop {
+            let (began, sent) = (clock.boot(), course.sent);
+            self.catch_up(course).await?;
+            self.until_taken(course, course.sent).await?;
+            let took = clock.boot().since(began);
+            match course.rounds.took(took, course.sent - sent) {
+                Verdict::Level if self.core.hold_for(&self.migration, self.lead) => return Ok(()),
+                Verdict::Level => tokio::time::sleep(LOOK_EVERY).await,
+                Verdict::Again(_) => {
+                    tracing::debug!(took_ms = took.as_millis() as u64, "the target has not caught up yet")
+                }
+            }
+            self.press(course);
+        }
+    }
+
+    /// Stops serving the slots, and sends the last of them.
+    async fn let_go(&self, copy: u64, course: &mut SendProgress) -> Result<(), SourceError> {
+        self.has_let_go.store(true, Relaxed);
+        // Who is sent on at the end has paid enough.
+        course.rounds = Rounds::default();
+        // Whatever becomes of this session: who ends a hold must hear of it.
+        let (core, lanes, slots) = (Arc::clone(self.core), self.lanes.clone(), Arc::clone(&self.slots));
+        let settling = settle(core, (self.lead, self.migration.id), lanes, slots, copy);
+        let settled = self.core.spawn(settling).await;
+        if !settled.unwrap_or(false) {
+            return Err(SourceError::Over);
+        }
+        self.follow(course, |course| course.relay.ended() == self.lanes.len()).await?;
+        self.say(Moving::End { bytes: course.sent }).await
+    }
+}
+
+/// Takes each lane of held slots once, marks that as the last of their copy, and tells that they are let go. False: they are not,
+/// since this node's role has changed a moment ago.
+async fn settle(
+    core: Arc<Migrations>,
+    (lead, id): (Lead, MigrationId),
+    lanes: BTreeSet<usize>,
+    slots: Arc<SlotSet>,
+    copy: u64,
+) -> bool {
+    let mut keys = 0;
+    for lane in lanes {
+        let ended = hold(&core.lanes, lane, |lane| {
+            let moving = lane.slots().filter(|(slot, _)| slots.has(*slot));
+            let keys = moving.map(|(_, table)| (table.access() != Access::Mine).then_some(table.len()));
+            let keys = keys.sum::<Option<usize>>();
+            put_mark(lane, (copy, LAST));
+            keys
+        });
+        let Some(ended) = ended.await else {
+            slot_handoff::keeps(&core, lead, id);
+            return false;
+        };
+        keys += ended as u64;
+    }
+    slot_handoff::has_let_go(&core, lead, (id, keys));
+    true
+}

@@ -1,0 +1,362 @@
+//! The other side of a migration: the primary of the shard that is to own the slots takes in what their owner sends.
+//!
+//! What comes is applied to this shard's own tables, as effects like any other: so it is in the log and at the replicas, and
+//! nobody sees it while the slots are staged ([`Access::Staged`]). A connection that breaks, a promotion on either side, or a
+//! change of the whole node begins the import anew, and each slot begins by being emptied. The target is whole when
+//! everything up to the source's end mark is held by every replica that may be promoted (►22); then clients who know of the
+//! new owner before this node does already wait for it.
+
+use super::limits::Turn;
+use super::{give_way, release, replica_acks};
+use crate::config::Key;
+use crate::migration::Migrations;
+use crate::replication::snapshot::hold;
+use crate::replication::wire::migration::{Moving, Refusal, Wish};
+use crate::replication::wire::{Inbox, Message, Received, Side, WireError};
+use crate::replication::{ECHO_EVERY, LINK_TIMEOUT, apply, receiver};
+use crate::store::codec::DecodeError;
+use crate::store::slot_set::SlotSet;
+use crate::store::{Access, Lane};
+use crate::view::hold::Until;
+use crate::view::lease::Lead;
+use crate::view::report::TakenIn;
+use capstan_proto::auth::Service;
+use capstan_proto::env::Stream;
+use capstan_proto::ids::{Position, ShardEpoch};
+use capstan_proto::migration::Migration;
+use capstan_proto::rpc::transport;
+use capstan_proto::settings::MIGRATIONS_PER_NODE;
+use capstan_proto::slot::Slot;
+use parking_lot::Mutex;
+use std::convert::Infallible;
+use std::io;
+use std::sync::Arc;
+use std::time::Duration;
+use tokio::io::{AsyncReadExt, AsyncWriteExt, ReadHalf, WriteHalf};
+use tokio::sync::Notify;
+
+/// The first pause after an import broke; doubled each time.
+const BACK_OFF_FIRST: Duration = Duration::from_millis(20);
+/// The longest.
+const BACK_OFF_MAX: Duration = Duration::from_secs(2);
+/// The source hears so often how far this is, whatever comes.
+const SAY_EVERY: Duration = Duration::from_millis(100);
+/// Who waits for a turn asks again after so long at the latest.
+const TURN_EVERY: Duration = Duration::from_millis(250);
+
+/// Why an import broke.
+#[derive(Debug, thiserror::Error)]
+enum TargetError {
+    #[error(transparent)]
+    Io(#[from] io::Error),
+    #[error("the source closed the connection")]
+    Closed,
+    #[error("nothing heard from the source for {} s", LINK_TIMEOUT.as_secs())]
+    Silent,
+    #[error(transparent)]
+    Wire(#[from] WireError),
+    #[error(transparent)]
+    Entry(#[from] DecodeError),
+    #[error("a message that has no place here")]
+    OutOfPlace,
+    #[error("the source refuses: {0}")]
+    Refused(Refusal),
+    #[error("this node does not know how to reach the primary of the source")]
+    Unknown,
+    #[error(
+        "maxmemory has room for {left} bytes more, the slots take {bytes}: raise it on the target, or cancel"
+    )]
+    Memory { bytes: u64, left: u64 },
+    #[error("this node has no lease, or the whole node was changed meanwhile")]
+    Interrupted,
+    #[error("the source has another primary")]
+    OtherSource,
+}
+
+/// Imports until it is stopped.
+pub(super) async fn run(core: Arc<Migrations>, migration: Migration, lead: Lead) {
+    let mut pause = BACK_OFF_FIRST;
+    loop {
+        let turn = turn(&core, &migration, lead).await;
+        let began = core.env.clock.boot();
+        let source = core.topology.load().shards.get(&migration.id.source).map(|shard| shard.epoch);
+        let source = source.unwrap_or_default();
+        let Err(error) = import(&core, &migration, (lead, source), turn).await;
+        core.hold.end(Until::Migrated(migration.id));
+        let mut told = TakenIn { source, ..TakenIn::default() };
+        if matches!(error, TargetError::Refused(Refusal::Full)) {
+            (told.waits, pause) = (true, pause.min(TURN_EVERY));
+        } else {
+            tracing::warn!(migration = core.topology.load().migration_name(migration.id), %error, "the import of slots has failed: retrying");
+            told.trouble = error.to_string();
+        }
+        core.report.set_taken_in(lead, migration.id, told);
+        if core.env.clock.boot().since(began) > LINK_TIMEOUT {
+            pause = BACK_OFF_FIRST;
+        }
+        tokio::time::sleep(pause).await;
+        pause = (pause * 2).min(BACK_OFF_MAX);
+        until_followed(&core, &migration, lead).await;
+    }
+}
+
+/// Returns when those follow who must have what comes: until then another try would only cost the source.
+async fn until_followed(core: &Migrations, migration: &Migration, lead: Lead) {
+    let batch = core.log.last().batch.0;
+    while tokio::time::timeout(ECHO_EVERY, replica_acks::have(core, lead.shard, batch)).await.is_err() {
+        let trouble = "a replica of the target does not follow: see `capstan status`".to_owned();
+        core.report.set_taken_in(lead, migration.id, TakenIn { trouble, ..TakenIn::default() });
+    }
+}
+
+/// Waits until this node takes of fewer migrations than it may.
+async fn turn<'c>(core: &'c Migrations, migration: &Migration, lead: Lead) -> Turn<'c> {
+    let turns = &core.limits.taking;
+    loop {
+        if let Some(turn) = turns.take(core.topology.load().setting_number(MIGRATIONS_PER_NODE)) {
+            return turn;
+        }
+        core.report.set_taken_in(lead, migration.id, TakenIn { waits: true, ..TakenIn::default() });
+        // The limit may rise meanwhile.
+        let _ = tokio::time::timeout(TURN_EVERY, turns.ended()).await;
+    }
+}
+
+/// These end by an error only.
+type Endless = Result<Infallible, TargetError>;
+
+async fn import(
+    core: &Arc<Migrations>,
+    migration: &Migration,
+    (lead, source): (Lead, ShardEpoch),
+    turn: Turn<'_>,
+) -> Endless {
+    let (stream, wish) = dial(core, migration, lead, source).await?;
+    let (read, write) = tokio::io::split(stream);
+    let lanes = 0..core.lanes.count();
+    let mut swept = Vec::with_capacity(lanes.len());
+    for lane in lanes {
+        swept.push(hold(&core.lanes, lane, |lane| lane.swept()).await);
+    }
+    let import = Import {
+        core,
+        migration,
+        lead,
+        wish,
+        swept,
+        slots: SlotSet::of(&migration.slots),
+        course: Mutex::default(),
+        news: Notify::new(),
+    };
+    let mut acknowledging = std::pin::pin!(import.acknowledge(write));
+    let position = tokio::select! {
+        biased;
+        whole_at = import.take_in(read, turn) => whole_at?,
+        ended = &mut acknowledging => return ended,
+    };
+    tracing::info!(migration = core.topology.load().migration_name(migration.id), %position, "imported all keys: the slots can change their owner");
+    // The link stays, since the source takes its end for a failure. Here it is none any more.
+    tokio::select! {
+        biased;
+        ended = import.stays_whole() => ended,
+        _ = acknowledging => import.stays_whole().await,
+    }
+}
+
+/// A connection to the slots' owner, which has been told what is wanted.
+async fn dial(
+    core: &Migrations,
+    migration: &Migration,
+    lead: Lead,
+    source: ShardEpoch,
+) -> Result<(Stream, Wish), TargetError> {
+    let view = core.view.load_full();
+    let owner = view.topology().shards.get(&migration.id.source).ok_or(TargetError::Unknown)?;
+    let wish = Wish {
+        group: view.topology().group.ok_or(TargetError::Unknown)?,
+        source: owner.id,
+        source_epoch: source,
+        attempt: migration.id.attempt,
+        target: lead.shard,
+        target_epoch: lead.epoch,
+        node: view.me(),
+        incarnation: view.incarnation().ok_or(TargetError::Unknown)?,
+    };
+    let address = receiver::address(&core.replication, owner.primary).ok_or(TargetError::Unknown)?;
+    let secret = core.replication.secret();
+    let mut stream = transport::dial(&core.env, Service::Peer, &secret, &address).await?;
+    stream.write_all(&Message::Moving(Moving::Wish(wish.clone())).to_bytes()?).await?;
+    stream.flush().await?;
+    Ok((stream, wish))
+}
+
+/// How far it is.
+#[derive(Debug, Default)]
+struct ReceiveProgress {
+    /// Bytes of effects that were applied here.
+    applied: u64,
+    /// The newest batch of this shard's log that holds any of them; 0: it keeps none.
+    batch: u64,
+    /// Bytes that everybody has for good.
+    held: u64,
+}
+
+struct Import<'a> {
+    core: &'a Arc<Migrations>,
+    migration: &'a Migration,
+    lead: Lead,
+    wish: Wish,
+    /// How often the whole node had been changed when it began, by lane.
+    swept: Vec<u32>,
+    slots: SlotSet,
+    course: Mutex<ReceiveProgress>,
+    news: Notify,
+}
+
+impl Import<'_> {
+    /// Applies what comes, up to the source's end mark, and waits until everybody has it. Says from which position on.
+    async fn take_in(&self, mut read: ReadHalf<Stream>, mut turn: Turn<'_>) -> Result<Position, TargetError> {
+        let mut inbox = Inbox::new(Side::Target);
+        let mut told = TakenIn { source: self.wish.source_epoch, ..TakenIn::default() };
+        let (clock, mut begun) = (&self.core.env.clock, SlotSet::default());
+        let began = clock.boot();
+        loop {
+            while let Some(received) = inbox.pop()? {
+                let Received::Message(Message::Moving(message)) = received else {
+                    return Err(TargetError::OutOfPlace);
+                };
+                match message {
+                    Moving::Refused(refusal) => return Err(TargetError::Refused(refusal)),
+                    Moving::Begin { keys, bytes } => {
+                        self.judge_memory(bytes, &mut turn).await?;
+                        tracing::info!(
+                            migration = self.core.topology.load().migration_name(self.migration.id),
+                            keys,
+                            bytes,
+                            "importing slots"
+                        );
+                        (told.keys_expected, told.bytes_expected) = (keys, bytes);
+                    }
+                    Moving::Part { keys, effects } => {
+                        self.apply(&effects, &mut begun).await?;
+                        turn.came(effects.len() as u64);
+                        (told.keys, told.bytes) = (keys, told.bytes + effects.len() as u64);
+                    }
+                    Moving::Still => {}
+                    Moving::End { bytes } => return self.end(bytes, told).await,
+                    Moving::Wish(_) | Moving::Taken { .. } => return Err(TargetError::OutOfPlace),
+                }
+                (told.slots, told.took) = (begun.count(), clock.boot().since(began));
+                self.core.report.set_taken_in(self.lead, self.migration.id, told.clone());
+                give_way().await;
+            }
+            match tokio::time::timeout(LINK_TIMEOUT, read.read_buf(inbox.room())).await {
+                Err(_) => return Err(TargetError::Silent),
+                Ok(Ok(0)) => return Err(TargetError::Closed),
+                Ok(Ok(_)) => {}
+                Ok(Err(error)) => return Err(error.into()),
+            }
+        }
+    }
+
+    /// Whether the slots have room here, beside the data and what other migrations will bring.
+    async fn judge_memory(&self, bytes: u64, turn: &mut Turn<'_>) -> Result<(), TargetError> {
+        let (lanes, most) = (&self.core.lanes, self.core.config.size(Key::Maxmemory));
+        if most == 0 {
+            return Ok(());
+        }
+        // What an earlier try has brought will go.
+        let mut earlier = 0;
+        for slot in self.slots.slots() {
+            earlier += hold(lanes, lanes.of(slot), |lane| lane.slot(slot).bytes()).await;
+        }
+        let free = most.saturating_sub(self.core.data_bytes().saturating_sub(earlier) as u64);
+        turn.promise(bytes, free).map_err(|left| TargetError::Memory { bytes, left })
+    }
+
+    async fn apply(&self, effects: &[u8], begun: &mut SlotSet) -> Result<(), TargetError> {
+        let applied = apply::as_guest(&self.core.lanes, effects, |lane, slot| {
+            begun.add(slot);
+            self.slots.has(slot) && self.may_change(lane, slot)
+        });
+        let batch = applied.await?.ok_or(TargetError::Interrupted)?;
+        let mut course = self.course.lock();
+        course.applied += effects.len() as u64;
+        course.batch = course.batch.max(batch);
+        drop(course);
+        self.news.notify_one();
+        Ok(())
+    }
+
+    /// Whether this node still leads as it did, and the slot is still staged and not about to be freed (►25). Asked under the lane's lock (►8).
+    fn may_change(&self, lane: &Lane, slot: Slot) -> bool {
+        let serving = &self.core.serving;
+        let now = serving.now(&*self.core.env.clock);
+        serving.covers(now)
+            && serving.tenure(now).epoch == self.lead.epoch
+            && lane.slot(slot).access() == Access::Staged
+            && !release::is_due(self.core, self.lead.shard, slot, lane.slot(slot))
+            && self.swept.get(lane.number()) == Some(&lane.swept())
+    }
+
+    /// Tells the source up to where everybody has what it has sent.
+    async fn acknowledge(&self, mut write: WriteHalf<Stream>) -> Endless {
+        loop {
+            let (applied, batch, held) = {
+                let course = self.course.lock();
+                (course.applied, course.batch, course.held)
+            };
+            let more = async {
+                if applied == held {
+                    self.news.notified().await;
+                } else {
+                    // This disk too: what it is behind would else be synced while clients are held.
+                    self.core.log.journal().until_durable(batch).await;
+                    replica_acks::have(self.core, self.lead.shard, batch).await;
+                    self.course.lock().held = applied;
+                }
+            };
+            let _ = tokio::time::timeout(SAY_EVERY, more).await;
+            let bytes = self.course.lock().held;
+            write.write_all(&Message::Moving(Moving::Taken { bytes }).to_bytes()?).await?;
+            write.flush().await?;
+        }
+    }
+
+    /// The source has sent everything, and serves the slots no more.
+    async fn end(&self, bytes: u64, told: TakenIn) -> Result<Position, TargetError> {
+        self.core.expect_arrival_of(self.migration);
+        let (applied, batch) = {
+            let course = self.course.lock();
+            (course.applied, course.batch)
+        };
+        if applied != bytes {
+            return Err(TargetError::OutOfPlace);
+        }
+        for slot in self.slots.slots() {
+            // Whoever changes the whole node from now on waits for the end of the migration.
+            let lane = self.core.lanes.of(slot);
+            let is_whole = hold(&self.core.lanes, lane, |lane| self.may_change(lane, slot));
+            if !is_whole.await {
+                return Err(TargetError::Interrupted);
+            }
+        }
+        let position = replica_acks::floor(self.core, self.lead, batch).await;
+        let whole = TakenIn { whole_at: Some(position), ..told };
+        self.core.report.set_taken_in(self.lead, self.migration.id, whole);
+        Ok(position)
+    }
+
+    /// Returns when the source has another primary, whose word on what the slots hold is another. The end of the migration
+    /// stops the import.
+    async fn stays_whole(&self) -> Endless {
+        loop {
+            tokio::time::sleep(SAY_EVERY).await;
+            let topology = self.core.topology.load();
+            let source = topology.shards.get(&self.migration.id.source).map(|shard| shard.epoch);
+            if source != Some(self.wish.source_epoch) {
+                return Err(TargetError::OtherSource);
+            }
+        }
+    }
+}

@@ -1,0 +1,424 @@
+//! The two shards, what the meta group would decide for them, and clients that write whatever happens.
+
+use super::super::{Imports, release};
+use crate::engine::{run_batcher, slot_handoff};
+use crate::replication::Receiver;
+use crate::replication::tests::pair::{
+    Contents, CuttableNet, Dice, GROUP, config, contents_of, first_difference, life, node, until,
+};
+use crate::services::{Services, peer_port};
+use crate::store::effect::KeyChange;
+use crate::store::object::{End, hash, list};
+use crate::store::{Access, Change, Effect, Lanes};
+use crate::view::role::{Duty, Source};
+use crate::view::{View, ViewSource};
+use capstan_proto::auth::Secret;
+use capstan_proto::env::{Boot, Env, UnixMs};
+use capstan_proto::ids::{AttemptId, ConfigEpoch, ShardEpoch, ShardId};
+use capstan_proto::level::Level;
+use capstan_proto::migration::{Migration, MigrationId, Way};
+use capstan_proto::slot::{SLOTS, Slot, SlotRange};
+use capstan_proto::topology::{
+    Addresses, EndpointType, NodeRow, ProcessPlace, Row, ShardPhase, ShardRow, SlotRun, Topology,
+};
+use parking_lot::{Mutex, RwLock};
+use std::collections::{BTreeMap, BTreeSet};
+use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, AtomicU64, Ordering::Relaxed};
+use std::time::Duration;
+use tokio::task::JoinSet;
+
+pub(super) const FROM: ShardId = ShardId([0xa1; 20]);
+pub(super) const TO: ShardId = ShardId([0xb2; 20]);
+
+/// Slots that the first shard has at the beginning, and the half of them that moves.
+const OWNED: u16 = SLOTS / 2;
+const MOVING: u16 = OWNED / 2;
+
+pub(super) fn range(first: u16, end: u16) -> SlotRange {
+    let slot = |n| Slot::new(n).expect("a slot");
+    SlotRange { first: slot(first), last: slot(end - 1) }
+}
+
+pub(super) struct Node {
+    pub(super) core: Arc<Services>,
+    duty: Duty,
+    pub(super) receiver: Option<Receiver>,
+    imports: Imports,
+    tasks: JoinSet<()>,
+}
+
+/// What clients see of the nodes, and what they have written.
+pub(super) struct World {
+    /// Held by whoever writes; taken whole when everybody has to wait.
+    gate: RwLock<()>,
+    cores: Mutex<BTreeMap<u8, Arc<Services>>>,
+    model: Lanes,
+    pub(super) written: AtomicU64,
+    over: AtomicBool,
+}
+
+pub(super) struct Shards {
+    pub(super) nodes: BTreeMap<u8, Node>,
+    pub(super) net: Arc<CuttableNet>,
+    pub(super) topology: Topology,
+    pub(super) world: Arc<World>,
+    pub(super) undone: u32,
+    /// For so long clients may wait before a move is undone for the first time.
+    pub(super) hold_limit: Duration,
+}
+
+impl Shards {
+    /// Nodes 1 and 2 lead the two shards; 3 and 4 are their replicas, if there are any.
+    pub(super) async fn start(replicas: bool) -> Self {
+        let net = CuttableNet::new();
+        let env = Env { net: net.clone(), ..Env::real() };
+        let mut topology = Topology::default();
+        topology.level = Level::FOURTH;
+        topology.set(Row::Cluster { group: GROUP, config_epoch: ConfigEpoch(1) });
+        for (first, end, owner) in [(0, OWNED, FROM), (OWNED, SLOTS, TO)] {
+            let SlotRange { first, last } = range(first, end);
+            topology.set(Row::Slots(SlotRun { first, last, owner: Some(owner) }));
+        }
+        let world = World {
+            gate: RwLock::default(),
+            cores: Mutex::default(),
+            model: Lanes::new(64, 1, 77),
+            written: AtomicU64::new(0),
+            over: AtomicBool::new(false),
+        };
+        let mut shards = Self {
+            nodes: BTreeMap::new(),
+            net,
+            topology,
+            world: Arc::new(world),
+            undone: 0,
+            hold_limit: Duration::from_millis(700),
+        };
+        for (byte, shard) in [(1, FROM), (2, TO), (3, FROM), (4, TO)] {
+            if byte <= 2 || replicas {
+                shards.add(&env, byte, shard).await;
+            }
+        }
+        for (shard, primary, replica) in [(FROM, 1, 3), (TO, 2, 4)] {
+            let replicas = if replicas { vec![node(replica)] } else { Vec::new() };
+            shards.topology.set(Row::Shard(ShardRow {
+                id: shard,
+                number: u32::from(primary),
+                primary: node(primary),
+                incarnation: life(primary),
+                epoch: ShardEpoch(1),
+                config_epoch: ConfigEpoch(1),
+                replicas,
+                phase: ShardPhase::Steady,
+                last_attempt: AttemptId(0),
+                floor: None,
+            }));
+        }
+        shards.tell_all().await;
+        shards
+    }
+
+    async fn add(&mut self, env: &Env, byte: u8, shard: ShardId) {
+        let core = Services::bare(env.clone(), config(64 << 20));
+        core.id.set(node(byte)).expect("set once");
+        core.replication.prepare(Secret::NONE);
+        core.lanes.tagging().raise_level(Level::FOURTH);
+        let mut tasks = JoinSet::new();
+        for listener in peer_port::bind(&core, &Secret::NONE).await.expect("a free port") {
+            tasks.spawn(peer_port::run(core.clone(), listener, Secret::NONE));
+        }
+        tasks.spawn(run_batcher(core.engine.clone()));
+        let addresses = Addresses {
+            ip: "127.0.0.1".into(),
+            port: 7000 + u16::from(byte),
+            peer_port: core.peer_port.get().copied().expect("bound"),
+            hostname: String::new(),
+            preferred: EndpointType::Ip,
+        };
+        self.topology.set(Row::Node(NodeRow {
+            id: node(byte),
+            incarnation: life(byte),
+            place: ProcessPlace::default(),
+            addresses,
+            shard: Some(shard),
+            dead: false,
+            whole: true,
+            software: String::new(),
+            holding: Default::default(),
+            reach: Default::default(),
+        }));
+        self.world.cores.lock().insert(byte, core.clone());
+        let (duty, receiver, imports) = (Duty::Nothing, None, Imports::default());
+        self.nodes.insert(byte, Node { core, duty, receiver, imports, tasks });
+    }
+
+    pub(super) fn core(&self, byte: u8) -> &Arc<Services> {
+        &self.nodes[&byte].core
+    }
+
+    /// The node that leads a shard.
+    pub(super) fn primary(&self, shard: ShardId) -> u8 {
+        self.topology.shards[&shard].primary.0[0]
+    }
+
+    pub(super) async fn tell_all(&mut self) {
+        let all: Vec<u8> = self.nodes.keys().copied().collect();
+        for byte in all {
+            self.tell(byte).await;
+        }
+    }
+
+    /// A node hears of the newest state, and does what `control/install.rs` does with it.
+    pub(super) async fn tell(&mut self, byte: u8) {
+        let topology = Arc::new(self.topology.clone());
+        let each = self.nodes.get_mut(&byte).expect("it lives");
+        let duty = Duty::of(&topology, node(byte), life(byte));
+        let before = std::mem::replace(&mut each.duty, duty);
+        let follows = |duty: &Duty| match duty {
+            Duty::Replica(source) => Some(*source),
+            Duty::Nothing | Duty::Primary { .. } => None,
+        };
+        if follows(&before) != follows(&duty)
+            && let Some(receiver) = each.receiver.take()
+        {
+            receiver.stop_and_join().await;
+        }
+        let (core, of) = (each.core.clone(), topology.clone());
+        let installed = tokio::task::spawn_blocking(move || {
+            let view = View::new(of, node(byte), Some(life(byte)), ViewSource::Live, UnixMs(0));
+            match duty {
+                Duty::Primary { lead, wanted, .. } if before.lead() != Some(lead) => {
+                    core.log.open_epoch(lead.epoch);
+                    core.log.begin(wanted);
+                    core.install(view);
+                    core.serving.hold(lead.epoch, Boot(u64::MAX - 1), core.env.clock.boot());
+                }
+                Duty::Primary { wanted, .. } => {
+                    core.install(view);
+                    if !matches!(before, Duty::Primary { wanted: was, .. } if was == wanted) {
+                        core.log.set_wanted(wanted);
+                    }
+                }
+                Duty::Nothing | Duty::Replica(_) => core.install(view),
+            }
+            core.lanes.settle_access();
+        });
+        installed.await.expect("no panic");
+        slot_handoff::end(&each.core, &topology);
+        if let Some(Source { shard, primary, epoch }) = follows(&duty)
+            && follows(&before) != follows(&duty)
+        {
+            each.receiver = Some(Receiver::start(&each.core.replication, shard, primary, epoch));
+        }
+        each.imports.follow(&each.core.migrations, duty.lead());
+    }
+
+    /// A migration of half of the first shard's slots begins.
+    pub(super) async fn begin(&mut self) -> MigrationId {
+        let row = self.topology.shards[&FROM].clone();
+        let attempt = row.last_attempt.next();
+        let id = MigrationId { source: FROM, attempt };
+        self.topology.set(Row::Shard(ShardRow { last_attempt: attempt, ..row }));
+        let slots = vec![range(0, MOVING)];
+        self.topology.set(Row::Migration(Migration { id, target: Some(TO), slots, way: Way::Copied }));
+        self.tell_all().await;
+        id
+    }
+
+    pub(super) fn has_let_go(&self, id: MigrationId) -> bool {
+        let source = &self.nodes[&self.primary(FROM)];
+        source.core.report.let_go(source.duty.lead()).iter().any(|(let_go, _)| *let_go == id)
+    }
+
+    /// The target's primary says that everything is there.
+    pub(super) fn is_whole(&self, id: MigrationId) -> bool {
+        let target = &self.nodes[&self.primary(TO)];
+        let epoch = self.topology.shards[&FROM].epoch;
+        let taken = target.core.report.taken_in(target.duty.lead());
+        taken.iter().any(|(it, taken)| *it == id && taken.source == epoch && taken.whole_at.is_some())
+    }
+
+    /// What the planner of the meta group does, until the slots have moved. `dice` says who hears of it first.
+    pub(super) async fn finish(&mut self, mut id: MigrationId, dice: &mut Dice) {
+        let clock = Env::real().clock;
+        let (began, mut let_go) = (clock.boot(), None);
+        loop {
+            assert!(clock.boot().since(began) < Duration::from_secs(90), "the migration does not end");
+            if self.has_let_go(id) && self.is_whole(id) {
+                return self.commit(id, dice).await;
+            }
+            let_go = self.has_let_go(id).then(|| let_go.unwrap_or(clock.boot()));
+            if let_go.is_some_and(|since| clock.boot().since(since) > self.patience()) {
+                self.topology.set(Row::MigrationGone(id));
+                self.tell_all().await;
+                self.undone += 1;
+                (id, let_go) = (self.begin().await, None);
+            }
+            tokio::time::sleep(Duration::from_millis(1)).await;
+        }
+    }
+
+    /// A planner gives up what clients wait for. A machine on which that comes too soon is given longer each time.
+    fn patience(&self) -> Duration {
+        self.hold_limit.saturating_mul(1 << self.undone.min(6))
+    }
+
+    async fn commit(&mut self, id: MigrationId, dice: &mut Dice) {
+        let SlotRange { first, last } = range(0, MOVING);
+        self.topology.set(Row::MigrationGone(id));
+        self.topology.set(Row::Slots(SlotRun { first, last, owner: Some(TO) }));
+        let mut all: Vec<u8> = self.nodes.keys().copied().collect();
+        while !all.is_empty() {
+            let next = all.swap_remove(dice.below(all.len() as u64) as usize);
+            self.tell(next).await;
+            tokio::time::sleep(Duration::from_millis(dice.below(5))).await;
+        }
+    }
+
+    /// A primary dies while everybody waits and its replica has everything; the replica takes over.
+    pub(super) async fn kill(&mut self, shard: ShardId) {
+        let world = self.world.clone();
+        let old = self.primary(shard);
+        let heir = old + 2;
+        let mut dead = self.nodes.remove(&old).expect("it lives");
+        let core = dead.core.clone();
+        let settling = tokio::task::spawn_blocking(move || {
+            let gate = world.gate.write();
+            let began = core.env.clock.boot();
+            let last = core.log.seal().batch.0;
+            while core.log.count_acked(last) == 0 {
+                let waited = core.env.clock.boot().since(began);
+                assert!(waited < Duration::from_secs(30), "the replica has not got it");
+                std::thread::park_timeout(Duration::from_millis(1));
+            }
+            world.cores.lock().remove(&old);
+            drop(gate);
+        });
+        settling.await.expect("no panic");
+        dead.imports = Imports::default();
+        dead.tasks.shutdown().await;
+        let row = self.topology.shards[&shard].clone();
+        let gone = self.topology.nodes[&node(old)].clone();
+        self.topology.set(Row::Node(NodeRow { dead: true, ..gone }));
+        self.topology.set(Row::Shard(ShardRow {
+            primary: node(heir),
+            incarnation: life(heir),
+            epoch: row.epoch.next(),
+            replicas: vec![node(old)],
+            ..row
+        }));
+        self.tell_all().await;
+    }
+
+    /// What a migration has left is freed, as the end of one has it.
+    pub(super) async fn free(&self) {
+        for shard in [FROM, TO] {
+            let Node { core, duty, .. } = &self.nodes[&self.primary(shard)];
+            let over: BTreeSet<Slot> = range(0, MOVING).slots().collect();
+            let lead = duty.lead().expect("it leads");
+            release::free(core.engine.clone(), lead, over).await.expect("it has a lease");
+        }
+    }
+
+    /// Every key is where its slot is, as it was written last, and nowhere else; replicas have the same.
+    pub(super) async fn check(&self) {
+        let model = contents_of(&self.world.model);
+        assert!(model.len() > 100, "{} keys: this tests nothing", model.len());
+        for shard in [FROM, TO] {
+            let primary = self.core(self.primary(shard));
+            let owned = |(_, key): &(u8, Vec<u8>)| self.topology.owner(Slot::of_key(key)) == Some(shard);
+            let wanted: Contents =
+                model.iter().filter(|(key, _)| owned(key)).map(|(k, v)| (k.clone(), v.clone())).collect();
+            let found = contents_of(&primary.lanes);
+            if let Some(difference) = first_difference(&wanted, &found) {
+                panic!("{} keys written, {} there: {difference}", wanted.len(), found.len());
+            }
+            let counted: u64 = primary.lanes.by_lane(0).map(|count| count.keys).sum();
+            assert_eq!(counted, found.len() as u64);
+            let last = tokio::task::block_in_place(|| primary.log.seal());
+            for replica in
+                self.topology.shards[&shard].replicas.iter().filter_map(|id| self.nodes.get(&id.0[0]))
+            {
+                until("the replica is level", || {
+                    primary.log.count_acked(last.batch.0) > 0 && replica.core.log.last() >= last
+                })
+                .await;
+                assert_eq!(first_difference(&found, &contents_of(&replica.core.lanes)), None);
+            }
+        }
+    }
+
+    pub(super) async fn stop(mut self) {
+        for each in self.nodes.values_mut() {
+            each.imports = Imports::default();
+            if let Some(receiver) = each.receiver.take() {
+                receiver.stop_and_join().await;
+            }
+            each.tasks.shutdown().await;
+        }
+    }
+}
+
+impl World {
+    /// A client writes: where the slot is served, once it is.
+    pub(super) fn write(&self, key: &[u8], change: Change<'_>) {
+        let slot = Slot::of_key(key);
+        let effect = Effect { slot, db: 0, key, change };
+        while !self.over.load(Relaxed) {
+            {
+                let _open = self.gate.read();
+                let cores: Vec<_> = self.cores.lock().values().cloned().collect();
+                for core in cores {
+                    let mut lane = core.lanes.lock(core.lanes.of(slot));
+                    let serves = lane.slot(slot).access() == Access::Mine
+                        && core.serving.covers(core.env.clock.boot())
+                        && !lane.is_stale();
+                    if serves {
+                        lane.apply(&effect);
+                        self.model.lock(self.model.of(slot)).apply(&effect);
+                        self.written.fetch_add(1, Relaxed);
+                        return;
+                    }
+                }
+            }
+            std::thread::park_timeout(Duration::from_micros(200));
+        }
+    }
+
+    /// Some client writes its own keys until the world ends.
+    pub(super) fn client(self: &Arc<Self>, number: u64, mut dice: Dice) -> std::thread::JoinHandle<()> {
+        let world = Arc::clone(self);
+        std::thread::spawn(move || {
+            while !world.over.load(Relaxed) {
+                world.write_something(number, &mut dice);
+                if dice.below(20) == 0 {
+                    std::thread::park_timeout(Duration::from_micros(300));
+                }
+            }
+        })
+    }
+
+    fn write_something(&self, number: u64, dice: &mut Dice) {
+        let tag = dice.below(150);
+        let key = |which| format!("{{{number}.{tag}}}{which}");
+        let (name, other) = (key(dice.below(3)), key(dice.below(3)));
+        let value = vec![dice.below(256) as u8; dice.below(90) as usize];
+        let large = vec![7; if dice.below(300) == 0 { 300_000 } else { 300 }];
+        let change = match dice.below(12) {
+            0 | 1 => Change::DELETE,
+            2 => Change::expire(Some(UnixMs(u64::MAX - dice.below(99)))),
+            3 => Change::write(dice.below(200) as u32, &value),
+            4 => Change::Key(KeyChange::Rename { to: other.as_bytes() }),
+            5 | 6 => Change::Hash(hash::Change::Set { field: &value[..value.len() / 2], value: &value }),
+            7 | 8 => Change::List(list::Change::Push { end: End::Left, value: &value }),
+            9 => Change::set(&large, None),
+            _ => Change::set(&value, None),
+        };
+        self.write(name.as_bytes(), change);
+    }
+
+    pub(super) fn end(&self) {
+        self.over.store(true, Relaxed);
+    }
+}

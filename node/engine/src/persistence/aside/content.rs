@@ -1,0 +1,100 @@
+//! The keys of an entry, as the bytes of an RDB file. The data does not change while they are taken. Blocks.
+
+use super::Loss;
+use super::entries::Reason;
+use crate::key::Key;
+use crate::log::Kind;
+use crate::persistence::Persistence;
+use crate::persistence::dump::Dump;
+use crate::rdb::file::Writing;
+use crate::store::effect::KeyChange;
+use crate::store::{Change, NodeWide};
+use capstan_proto::ids::Position;
+use capstan_proto::settings::FAILOVER_MAX_LOSS;
+use std::collections::BTreeSet;
+use std::io;
+
+/// The keys of a tail are gathered in memory up to this size. Beyond it all keys are set aside, piece by piece.
+const GATHERED_MAX: usize = 64 << 20;
+
+/// What goes into an entry.
+pub(super) struct Content {
+    pub(super) reason: Reason,
+    /// The whole file; none if it is all keys of the node.
+    gathered: Option<Vec<u8>>,
+}
+
+impl Content {
+    /// Nothing if the loss concerns no key that is here: a tail of deletions, or one without writes.
+    pub(super) fn of(core: &Persistence, loss: Loss, was_primary: bool) -> Option<Self> {
+        let fork = match loss {
+            Loss::All(reason) => return Some(Self { reason, gathered: None }),
+            Loss::After(fork) => fork,
+        };
+        let Some(tail) = Tail::after(core, fork) else {
+            return Some(Self { reason: Reason::Replaced, gathered: None });
+        };
+        let reason = if was_primary && tail.is_short { Reason::Tail } else { Reason::Writes };
+        (tail.keys > 0).then_some(Self { reason, gathered: Some(tail.file) })
+    }
+
+    /// Shows the file from its first byte to its last.
+    pub(super) fn pieces(
+        &self,
+        core: &Persistence,
+        mut each: impl FnMut(&[u8]) -> io::Result<()>,
+    ) -> io::Result<()> {
+        if let Some(file) = &self.gathered {
+            return each(file);
+        }
+        let mut dump = Dump::new(core.env.clock.wall());
+        while !dump.has_ended() {
+            each(&dump.piece(&core.lanes, &[]))?;
+        }
+        Ok(())
+    }
+}
+
+/// The keys that the end of the log has written, as they are now. All other keys are as they were at the fork.
+struct Tail {
+    file: Vec<u8>,
+    keys: u64,
+    /// It is no more than an asynchronous failover may lose: of one epoch, within `failover-max-loss`, and without FLUSHALL.
+    is_short: bool,
+}
+
+impl Tail {
+    /// Nothing if the log in memory cannot tell the keys, or they are too large.
+    fn after(core: &Persistence, fork: Position) -> Option<Self> {
+        let frames = core.log.read_after(fork, usize::MAX).ok().filter(|frames| !frames.is_empty())?;
+        let bytes: u64 = frames.iter().map(|frame| frame.bytes().len() as u64).sum();
+        let mut is_short = bytes <= core.topology.load().setting_number(FAILOVER_MAX_LOSS)
+            && frames.first()?.position().epoch == frames.last()?.position().epoch;
+        let mut written = BTreeSet::new();
+        for frame in &frames {
+            if frame.kind() == Kind::NodeWide {
+                (!matches!(frame.whole_node_change().ok()?, NodeWide::SwapDb(..))).then_some(())?;
+                is_short = false;
+                continue;
+            }
+            for effect in frame.entries() {
+                let effect = effect.ok()?;
+                if let Change::Key(KeyChange::Rename { to }) = effect.change {
+                    written.insert((effect.db, effect.slot, to));
+                }
+                written.insert((effect.db, effect.slot, effect.key));
+            }
+        }
+        let (mut file, mut keys) = (Writing::new(&[("redis-ver", crate::REDIS_VERSION)]), 0);
+        for (db, slot, bytes) in written {
+            let lane = core.lanes.lock_long(core.lanes.of(slot));
+            let Some(entry) = lane.find(db, Key { bytes, slot, hash: lane.hasher().hash(bytes) }) else {
+                continue;
+            };
+            let size = entry.object().map_or(entry.value().len(), |object| object.memory());
+            (file.size() + size <= GATHERED_MAX).then(|| file.key(entry))?;
+            keys += 1;
+        }
+        Some(Self { file: file.finish(), keys, is_short })
+    }
+}

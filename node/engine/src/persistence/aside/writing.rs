@@ -1,0 +1,168 @@
+//! Writes one entry within the limit of space, and tries again until that works or nobody needs it any more.
+//!
+//! The node waits for every entry, with one exception: a failover tail that a failing disk does not take stays in memory until
+//! the disk is back, and the replica goes on. Its primary may need it, and a sick disk is why many failovers happen.
+
+use super::content::Content;
+use super::entries::{self, Directory, Reason};
+use super::{Loss, review};
+use crate::config::Key;
+use crate::engine::offload::Offload;
+use crate::persistence::Persistence;
+use std::io::{self, IoSlice};
+use std::path::Path;
+use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering::SeqCst};
+use std::time::Duration;
+use tokio::sync::watch;
+
+/// A replica waits so long for a disk that does not answer to take a failover tail.
+const TAIL_PATIENCE: Duration = Duration::from_secs(2);
+/// A job that waits looks this often whether an operator has made room.
+const LOOK_EVERY: Duration = Duration::from_millis(200);
+/// If nobody has, the pause before the next try is so many times what the last one took.
+const REST: u32 = 20;
+/// So many bytes are synced at a time: syncs of the WAL wait behind no more.
+const SYNC_BYTES: u64 = 4 << 20;
+
+/// Why an entry was not written.
+#[derive(Debug, thiserror::Error)]
+enum Failure {
+    #[error(
+        "set-aside-limit is {limit} bytes, of which {used} are in use, and the data needs more than the rest"
+    )]
+    Limit { limit: u64, used: u64 },
+    #[error("{0}")]
+    Disk(#[from] io::Error),
+}
+
+/// One loss on its way into an entry.
+pub(super) struct Job {
+    pub(super) core: Arc<Persistence>,
+    pub(super) directory: Directory,
+    pub(super) id: u32,
+    pub(super) loss: Loss,
+    pub(super) was_primary: bool,
+    pub(super) is_abandoned: Arc<AtomicBool>,
+    /// Says that the data may be changed.
+    pub(super) pass: watch::Sender<bool>,
+}
+
+impl Job {
+    pub(super) async fn run(self) {
+        let job = Arc::new(self);
+        let (aside, of) = (&job.core.aside, Arc::clone(&job));
+        let _turn = aside.turn.acquire().await;
+        let content = Offload::of(&job.core.env).run(move || Content::of(&of.core, of.loss, of.was_primary));
+        let is_safe = match content.await {
+            Some(Some(content)) => job.store(Arc::new(content)).await,
+            Some(None) => true,
+            None => false,
+        };
+        aside.state.lock().blocked.clear();
+        if is_safe {
+            job.pass.send_replace(true);
+        }
+    }
+
+    /// Once the data may have changed, the entry is the only copy, and is given up with the process only.
+    fn is_over(&self) -> bool {
+        !*self.pass.borrow() && self.is_abandoned.load(SeqCst) || self.core.stopping.has_begun()
+    }
+
+    /// False if the job was given up.
+    async fn store(self: &Arc<Self>, content: Arc<Content>) -> bool {
+        let (core, is_tail, mut said) = (&self.core, content.reason == Reason::Tail, String::new());
+        while !self.is_over() {
+            if core.config.number(Key::SetAside) == 0 {
+                tracing::warn!("keys that may exist nowhere else are erased: `set-aside no`");
+                return true;
+            }
+            let (job, of, began, room) =
+                (Arc::clone(self), Arc::clone(&content), core.env.clock.boot(), self.room());
+            let mut writing = std::pin::pin!(Offload::of(&core.env).run(move || job.write(&of)));
+            let written = match tokio::time::timeout(TAIL_PATIENCE, &mut writing).await {
+                Ok(written) => written,
+                Err(_) => {
+                    self.pass.send_modify(|is_passed| *is_passed |= is_tail);
+                    writing.await
+                }
+            };
+            let Some(Err(failure)) = written else { return written.is_some() };
+            let why = format!("{} cannot be set aside: {failure}", content.reason.text());
+            if is_tail && matches!(failure, Failure::Disk(_)) {
+                self.pass.send_replace(true);
+                core.aside.state.lock().blocked.clear();
+            } else {
+                core.aside.state.lock().blocked.clone_from(&why);
+            }
+            if said != why && !self.is_over() {
+                tracing::error!(
+                    "{why}. Nothing is erased: make room with `capstan aside delete`, or raise set-aside-limit"
+                );
+                said = why;
+            }
+            let now = core.env.clock.boot();
+            let again = now.after((REST * now.since(began)).max(LOOK_EVERY));
+            while !self.is_over() && self.room() == room && core.env.clock.boot() < again {
+                tokio::time::sleep(LOOK_EVERY).await;
+            }
+        }
+        false
+    }
+
+    /// What an operator changes to end a wait.
+    fn room(&self) -> [u64; 3] {
+        let (config, used) = (&self.core.config, entries::bytes(&self.core.aside.state.lock().entries));
+        [config.size(Key::SetAside), config.size(Key::SetAsideLimit), used]
+    }
+
+    /// Blocks.
+    fn write(&self, content: &Content) -> Result<(), Failure> {
+        let (core, directory) = (&self.core, &self.directory);
+        let (files, all) = (&directory.files, directory.list()?);
+        if !all.iter().any(|entry| entry.has_id(self.id)) {
+            let (part, name) =
+                (directory.part(), entries::name(core.env.clock.wall(), content.reason, self.id));
+            // A crash may have left one.
+            files.remove(&part)?;
+            let filled = self.fill(&part, content, entries::bytes(&all));
+            let bytes = filled.inspect_err(|_| drop(files.remove(&part)))?;
+            files.rename(&part, &part.with_file_name(&name))?;
+            tracing::warn!(
+                entry = name,
+                bytes,
+                "set aside: {}. See `capstan aside list`",
+                content.reason.text()
+            );
+        }
+        directory.sync()?;
+        review(core, directory);
+        Ok(())
+    }
+
+    /// Says how long the file is. Blocks.
+    fn fill(&self, path: &Path, content: &Content, used: u64) -> Result<u64, Failure> {
+        let (files, limit) = (&self.directory.files, self.core.config.size(Key::SetAsideLimit));
+        // The other half is left to the checkpoint of the data that comes next.
+        let free = files.room(&self.directory.dir).map_or(u64::MAX, |free| free / 2);
+        let (file, mut end) = (files.write(path)?, 0);
+        let written = content.pieces(&self.core, |piece| {
+            let at = end;
+            end += piece.len() as u64;
+            if end > free.min(limit.saturating_sub(used)) {
+                return Err(io::Error::other("it would take more than half of the free space of the disk"));
+            }
+            // Asked after each piece was taken: the data may have changed under a job that is over.
+            if self.is_over() {
+                return Err(io::ErrorKind::Interrupted.into());
+            }
+            file.write_at(&mut [IoSlice::new(piece)], at)?;
+            if end / SYNC_BYTES > at / SYNC_BYTES { file.sync() } else { Ok(()) }
+        });
+        if end > limit.saturating_sub(used) {
+            return Err(Failure::Limit { limit, used });
+        }
+        Ok(written.and_then(|()| file.sync()).map(|()| end)?)
+    }
+}

@@ -1,0 +1,263 @@
+//! A checkpoint: the slot stream of all lanes in a file, taken between clients' commands with a megabyte of memory.
+//!
+//! A replica cannot put markers into its shard's log, so each piece bears its own (►21): it is taken while its lane holds exactly
+//! the batches up to some number, and is a frame with that number. Recovery applies it right behind that batch. A slot begins
+//! with the effect that empties it.
+
+use super::Persistence;
+use crate::engine::flush;
+use crate::engine::offload::Offload;
+use crate::log::wal::State;
+use crate::log::wal::error::Care;
+use crate::log::wal::folder::Folder;
+use crate::log::wal::format::{Manifest, Name};
+use crate::log::wal::watermarks::{Footing, SEGMENT};
+use crate::log::{Drained, Frame, Kind};
+use crate::store::effect::KeyChange;
+use crate::store::frame::{BODY_MAX, HEAD};
+use crate::store::slot_stream::{self, Budget, Place, Taken};
+use crate::store::{Change, Effect, Lane, codec};
+use bytes::{Bytes, BytesMut};
+use capstan_proto::env::{Boot, File};
+use capstan_proto::ids::Position;
+use capstan_proto::level::Level;
+use std::collections::VecDeque;
+use std::io::{self, IoSlice};
+use std::sync::Arc;
+use std::sync::atomic::Ordering::Relaxed;
+use std::time::Duration;
+
+/// Pieces are written when they are so many bytes.
+const WRITE_BYTES: u64 = 1 << 20;
+/// And synced after so many: the log's own syncs would wait behind more.
+const SYNC_BYTES: u64 = 8 << 20;
+/// While clients are served it works for so long, and rests for so long.
+const WORK: Duration = Duration::from_micros(500);
+const REST: Duration = Duration::from_millis(1);
+/// So many segments are kept to be used again.
+const SPARES_MAX: usize = 16;
+
+/// Why a checkpoint came to nothing.
+#[derive(Debug, thiserror::Error)]
+pub(super) enum Unfinished {
+    #[error("its history has ended, or the node")]
+    Overtaken,
+    #[error(transparent)]
+    Io(#[from] io::Error),
+}
+
+/// Writes a checkpoint, puts it in force, and removes what is needless then. One at a time.
+pub(super) async fn write(core: &Arc<Persistence>, folder: &Folder) -> Result<Manifest, Unfinished> {
+    let written = attempt(core, folder).await;
+    if matches!(written, Err(Unfinished::Io(_))) {
+        // The next try of a first checkpoint needs none of the log so far.
+        core.log.journal().change(|State { ledger, .. }| {
+            ledger.durable().is_none().then(|| ledger.break_off(ledger.history.last))
+        });
+    }
+    // A disk that may be full gets all the room back.
+    let spares_max = if written.is_ok() { SPARES_MAX } else { 0 };
+    let (of, folder) = (Arc::clone(core), folder.clone());
+    if let Err(error) = core.env.on_disk(move |_| sweep(&of, &folder, spares_max)).await {
+        tracing::debug!(%error, "old files stay until the next checkpoint");
+    }
+    written
+}
+
+async fn attempt(core: &Arc<Persistence>, folder: &Folder) -> Result<Manifest, Unfinished> {
+    let (journal, checkpoint) = (core.log.journal(), core.env.random.u64());
+    let (files, path) = (Arc::clone(&folder.files), folder.path(Name::Checkpoint(checkpoint)));
+    let file = call(core, move || files.write(&path)).await?;
+    let (stream, shard, from, needless) = journal.change(|state| {
+        state.ledger.end_segment();
+        let history = &state.ledger.history;
+        (history.stream, state.ledger.shard, history.last, history.grown)
+    });
+    let epochs = core.log.epochs().iter().map(|start| (start.epoch.0, start.first.0)).collect();
+    let (to, began) = (from.batch.0, core.env.clock.wall());
+    let manifest = Manifest { stream, shard, from, to, epochs, checkpoint, began, ..Manifest::default() };
+    let waiting = vec![Name::Checkpoint(checkpoint).header().into()];
+    let mut writing =
+        Writing { core, file, manifest, waiting, written: 0, rested: (core.env.clock.boot(), 0) };
+    writing.copy().await?;
+    let Writing { file, manifest, .. } = writing;
+    call(core, move || file.sync()).await?;
+    // The pieces are a state that ever was only together with the log up to the last of them.
+    journal.urge(manifest.to);
+    let logged = journal.until(|journal| {
+        let state = journal.state.lock();
+        match (&state.ledger.history, &state.writing.failure) {
+            (history, _) if history.stream != stream => Some(Err(Unfinished::Overtaken)),
+            (history, _) if history.synced >= manifest.to || !Care::AwaitLog.is_taken() => Some(Ok(())),
+            // This very file may have taken the room that the log needs.
+            (_, failure) => failure.clone().map(|why| Err(io::Error::other(why).into())),
+        }
+    });
+    logged.await?;
+    let folder = folder.clone();
+    let (manifest, confirmed) =
+        call(core, move || folder.commit(&manifest).map(|()| (manifest, folder.confirm()))).await?;
+    journal.change(|State { ledger, .. }| {
+        (ledger.history.stream == stream).then(|| ledger.history.roll.base(&manifest))
+    });
+    confirmed?;
+    journal.change(|state| {
+        state.ledger.commit(stream, manifest.to, needless);
+        state.basing.failure.take_if(|_| state.ledger.footing == Footing::Based);
+    });
+    // The batcher lets replies go that have waited for this.
+    core.lanes.tagging().schedule();
+    Ok(manifest)
+}
+
+/// A call of the disk, which is watched.
+async fn call<T: Send + 'static>(
+    core: &Persistence,
+    call: impl FnOnce() -> io::Result<T> + Send + 'static,
+) -> io::Result<T> {
+    let state = &core.log.journal().state;
+    state.lock().basing.since = Some(core.env.clock.boot());
+    let done = core.env.on_disk(|_| call()).await;
+    state.lock().basing.since = None;
+    done
+}
+
+/// Removes what is needless, but for segments that are kept, or worth being used again. Blocks.
+pub(super) fn sweep(core: &Persistence, folder: &Folder, spares_max: usize) -> io::Result<()> {
+    let state = &core.log.journal().state;
+    let mut needless = folder.needless(|| state.lock().ledger.history.stream)?;
+    super::retention::take(core, folder, &mut needless)?;
+    {
+        let history = &mut state.lock().ledger.history;
+        let own = |first| Name::Segment { stream: history.stream, first };
+        let own = own(history.inherited + 1)..=own(u64::MAX);
+        let spares = needless.extract_if(own, |_, len| (SEGMENT..2 * SEGMENT).contains(len));
+        history.spares = spares.take(spares_max).map(|(name, _)| name).collect();
+    }
+    needless.into_keys().try_for_each(|name| folder.files.remove(&folder.path(name)))
+}
+
+struct Writing<'a> {
+    core: &'a Arc<Persistence>,
+    file: Arc<dyn File>,
+    manifest: Manifest,
+    waiting: Vec<Bytes>,
+    written: u64,
+    /// When it last did, and what clients had had executed by then.
+    rested: (Boot, u64),
+}
+
+/// A lane's next piece if it has one, and behind which batch of which history.
+type Piece = (Option<Taken>, u64, Position);
+
+/// Nothing if the lane holds a part of a batch that somebody else is sealing at this moment.
+fn take(core: &Persistence, lane: &mut Lane, place: &mut Place, budget: Budget) -> Option<Piece> {
+    if lane.gathered().newest() > core.log.last().batch.0 {
+        let drained = core.log.drain();
+        core.lanes.tagging().schedule();
+        (drained == Drained::All).then_some(())?;
+    }
+    let level = core.topology.load().level.max(Level::FIFTH);
+    let taken = slot_stream::take_of(lane, place, (budget, level), |_| true);
+    let history = &core.log.journal().state.lock().ledger.history;
+    Some((taken, history.stream, history.last))
+}
+
+impl Writing<'_> {
+    async fn copy(&mut self) -> Result<(), Unfinished> {
+        let mut lanes: VecDeque<_> =
+            (0..self.core.lanes.count()).map(|lane| (lane, Place::default())).collect();
+        while let Some((lane, mut place)) = lanes.pop_front() {
+            let (taken, stream, at) = self.next(lane, &mut place).await?;
+            let can_wait = self.core.is_to_close.load(Relaxed) && self.core.log.journal().durable().is_some();
+            if stream != self.manifest.stream || can_wait {
+                return Err(Unfinished::Overtaken);
+            }
+            let Some(taken) = taken else { continue };
+            // Lanes take turns, so that all cores have work when this is read; a large slot is ended first.
+            lanes.insert(if taken.begins.is_empty() { 0 } else { lanes.len() }, (lane, place));
+            self.add(&taken, at)?;
+            if self.manifest.tally.bytes >= self.written + WRITE_BYTES {
+                self.write().await?;
+            }
+            self.rest().await;
+        }
+        Ok(self.write().await?)
+    }
+
+    async fn next(&self, number: usize, place: &mut Place) -> Result<Piece, Unfinished> {
+        let core = self.core;
+        loop {
+            let between = core.between_batches().await;
+            let mut piece =
+                core.lanes.enter(number).map(|mut lane| take(core, &mut lane, place, Budget::OF_A_HOLD));
+            if matches!(&piece, Ok(Some((Some(taken), ..))) if taken.wants_long_hold()) {
+                let (of, mut there) = (Arc::clone(core), place.clone());
+                let long = Offload::of(&core.env).run(move || {
+                    let budget = Budget { long: true, ..Budget::OF_A_HOLD };
+                    (Ok(take(&of, &mut of.lanes.lock_long(number), &mut there, budget)), there)
+                });
+                (piece, *place) = long.await.ok_or(Unfinished::Overtaken)?;
+            }
+            drop(between);
+            match piece {
+                Ok(Some(piece)) => return Ok(piece),
+                Ok(None) => tokio::task::yield_now().await,
+                Err(busy) => core.lanes.turn(busy).await,
+            }
+        }
+    }
+
+    fn add(&mut self, taken: &Taken, at: Position) -> io::Result<()> {
+        let mut bytes = vec![0; HEAD];
+        // Before the first batch of the log every slot is empty anyway.
+        for &slot in taken.begins.iter().filter(|_| at != self.manifest.from) {
+            codec::encode(
+                &Effect { slot, db: 0, key: b"", change: Change::Key(KeyChange::Clear) },
+                &mut bytes,
+            );
+        }
+        bytes.extend_from_slice(&taken.effects);
+        if bytes.len() - HEAD > BODY_MAX {
+            return Err(io::Error::other(
+                "a slot of more than 4 GiB changes too quickly to be taken in pieces",
+            ));
+        }
+        if bytes.len() > HEAD {
+            let piece = Frame::seal(BytesMut::from(Bytes::from(bytes)), at, Kind::Effects, 0);
+            self.manifest.tally.add(piece.bytes());
+            self.waiting.push(piece.bytes().clone());
+        }
+        self.manifest.to = at.batch.0;
+        self.manifest.keys += taken.keys;
+        self.core.copied(taken.keys);
+        Ok(())
+    }
+
+    async fn write(&mut self) -> io::Result<()> {
+        let (file, pieces, offset) =
+            (Arc::clone(&self.file), std::mem::take(&mut self.waiting), self.written);
+        self.written += pieces.iter().map(|piece| piece.len() as u64).sum::<u64>();
+        let syncs = self.written / SYNC_BYTES > offset / SYNC_BYTES;
+        call(self.core, move || {
+            file.write_at(&mut pieces.iter().map(|piece| IoSlice::new(piece)).collect::<Vec<_>>(), offset)?;
+            if syncs { file.sync() } else { Ok(()) }
+        })
+        .await
+    }
+
+    /// Others on this worker have their turn; clients get most of the processor too, unless their replies wait for this.
+    async fn rest(&mut self) {
+        tokio::task::yield_now().await;
+        flush::depart();
+        let (clock, processed) = (&self.core.env.clock, &self.core.stats.processed);
+        if clock.boot().since(self.rested.0) >= WORK {
+            let is_awaited = self.core.log.journal().state.lock().ledger.footing == Footing::Anew;
+            let before = processed.load(Relaxed);
+            if before != self.rested.1 && !is_awaited {
+                tokio::time::sleep(REST).await;
+            }
+            self.rested = (clock.boot(), before);
+        }
+    }
+}

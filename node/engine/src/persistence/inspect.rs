@@ -1,0 +1,133 @@
+//! What a node's folder holds, and what is wrong with it. Everything is read as a start reads it; nothing is locked, changed, or
+//! kept in memory. Blocks.
+
+use super::identity::Folder;
+use super::import::sources::{self, Checked};
+use crate::persistence;
+use capstan_proto::env::Env;
+use serde::Serialize;
+use std::collections::BTreeSet;
+use std::io;
+use std::path::{Path, PathBuf};
+
+/// How something is.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize)]
+#[serde(rename_all = "lowercase")]
+pub enum Verdict {
+    /// As it was written.
+    Sound,
+    /// It keeps no node from starting, and is worth a look.
+    Note,
+    /// No node starts that needs it.
+    Damaged,
+}
+
+/// One thing that was found.
+#[derive(Debug, Serialize)]
+pub struct Finding {
+    /// A file or folder within the node's.
+    pub about: String,
+    /// How it is.
+    pub verdict: Verdict,
+    /// What it holds, or where it is damaged and what can be done.
+    pub text: String,
+}
+
+/// Looks at a folder. Nothing is found in one that is no node's.
+fn folder(env: &Env, dir: &Path) -> io::Result<Vec<Finding>> {
+    let mut all = Vec::new();
+    let mut say =
+        |about: &str, verdict, text: String| all.push(Finding { about: about.to_owned(), verdict, text });
+    let folder = Folder::unlocked(env, dir);
+    match folder.kept_identity() {
+        Ok(Some(it)) => {
+            let place = it.group.map_or("in no cluster".to_owned(), |group| format!("of group {group}"));
+            say("identity", Verdict::Sound, format!("node {}, {place}", it.node));
+        }
+        Ok(None) if dir.join("data").exists() => {
+            say("identity", Verdict::Note, "missing: the next start is that of a new node".into())
+        }
+        Ok(None) => {}
+        Err(why) => say("identity", Verdict::Damaged, why.to_string()),
+    }
+    match folder.adoption() {
+        Ok(Some(it)) => say("adoption", Verdict::Sound, format!("by group {} at {}", it.group, it.servers)),
+        Ok(None) => {}
+        Err(why) => say("adoption", Verdict::Damaged, why.to_string()),
+    }
+    match folder.cluster_state() {
+        Ok(Some(saved)) => {
+            say("cluster-state", Verdict::Sound, format!("version {}", saved.topology.version))
+        }
+        Ok(None) if !dir.join("cluster-state").exists() => {}
+        Ok(None) | Err(_) => {
+            say("cluster-state", Verdict::Note, "it cannot be read, and is fetched anew".into())
+        }
+    }
+    log(dir, |verdict, text| say("data", verdict, text));
+    all.extend(sources::within(dir)?.iter().flat_map(|name| of_redis(dir, name)));
+    Ok(all)
+}
+
+/// Looks at a node's folder, at something within one, or at a file or folder of Redis. Says in which folder the findings are.
+pub fn any(env: &Env, path: &Path) -> io::Result<(PathBuf, Vec<Finding>)> {
+    let (is_folder, path) = (path.metadata()?.is_dir(), std::path::absolute(path)?);
+    let above = path.parent().unwrap_or(&path);
+    let name = path.file_name().unwrap_or_default().to_string_lossy();
+    let within = if is_folder { sources::names(&path)? } else { BTreeSet::new() };
+    let part = |dir: &Path, about: &str| {
+        Ok((dir.to_owned(), folder(env, dir)?.into_iter().filter(|it| it.about == about).collect()))
+    };
+    // The files of a log, and those that a manifest of Redis lists, mean something only together.
+    match &*name {
+        "data" if within.iter().any(|name| persistence::is_own_name(name)) => part(above, "data"),
+        _ if is_folder && !within.iter().any(|name| name.ends_with(".manifest")) => {
+            Ok((path.clone(), folder(env, &path)?))
+        }
+        "identity" | "adoption" | "cluster-state" => part(above, &name),
+        "reached" => part(above, "data"),
+        _ if above.ends_with("data") && name.starts_with("kept-") && name.contains("-log-") => {
+            Err(io::Error::other(
+                "only `capstan backup restore --until` reads a kept segment: try it with --dry-run",
+            ))
+        }
+        _ if persistence::is_own_name(&name) || name.ends_with(".manifest") => any(env, above),
+        _ => Ok((above.to_owned(), of_redis(above, &name))),
+    }
+}
+
+fn of_redis(dir: &Path, name: &str) -> Vec<Finding> {
+    let finding = |verdict, text| Finding { about: name.to_owned(), verdict, text };
+    match sources::check(dir.join(name)) {
+        Ok(Checked { keys, unknown, commands, torn }) => {
+            let sound = finding(
+                Verdict::Sound,
+                format!("{keys} keys, {unknown} more of unknown types, {commands} commands"),
+            );
+            [sound].into_iter().chain(torn.map(|torn| finding(Verdict::Note, torn))).collect()
+        }
+        Err(why) => vec![finding(Verdict::Damaged, why.to_string())],
+    }
+}
+
+fn log(dir: &Path, mut say: impl FnMut(Verdict, String)) {
+    let found = match persistence::verify(dir) {
+        Ok(Some(found)) => found,
+        Ok(None) => return,
+        Err(why) => return say(Verdict::Damaged, why.to_string()),
+    };
+    let persistence::Recovered { keys, checkpoint, batches, position, .. } = found;
+    let whose = found.shard.map(|shard| format!(", of shard {shard}")).unwrap_or_default();
+    say(
+        Verdict::Sound,
+        format!(
+            "a checkpoint of about {keys} keys at {checkpoint} and {batches} batches of later writes, up to {position}{whose}"
+        ),
+    );
+    if let Some(cut) = found.cut {
+        say(Verdict::Note, format!("what is not known to have been synced is cut off: {cut}"));
+    }
+    if !found.complete {
+        say(Verdict::Note, "`synced` does not vouch for the end: the last writes may be missing".into());
+    }
+}

@@ -1,0 +1,41 @@
+//! A shard's data without the file `identity` keeps a node of a cluster from starting.
+//!
+//! With a fresh identity the node would belong to no shard, and the shard would wait in vain for the member that has its data.
+
+use super::{Persistence, identity};
+use crate::config::Key;
+use crate::log::wal::folder::Folder;
+use capstan_proto::ids::ShardId;
+use std::path::Path;
+use std::sync::Arc;
+use std::time::Duration;
+
+const LOOK_EVERY: Duration = Duration::from_millis(250);
+/// The error is logged again after so many looks: once a minute.
+const SAY_EVERY: u64 = 240;
+
+/// The shard whose data lies in a directory that has no identity. What cannot be read is left to the start to report. Blocks.
+fn ownerless(core: &Persistence) -> Option<ShardId> {
+    let (folder, dir) = (Folder::of(&core.env, &core.config)?, core.config.text(Key::Dir));
+    let identity = identity::Folder::unlocked(&core.env, Path::new(&*dir)).kept_identity().ok()?;
+    identity.is_none().then(|| folder.manifest(&folder.list().ok()?).ok()??.shard)?
+}
+
+/// Returns when the node may start. Until then it changes no file, does not register, and answers clients with LOADING.
+pub async fn until_owned(core: &Arc<Persistence>) {
+    for look in 0u64.. {
+        let of = Arc::clone(core);
+        let Ok(Some(shard)) = core.env.on_disk(move |_| Ok(ownerless(&of))).await else { return };
+        if look.is_multiple_of(SAY_EVERY) {
+            let dir = core.config.text(Key::Dir);
+            core.begin_loading(0);
+            tracing::error!(
+                "the start is refused: {dir}/data holds data of shard {shard}, but {dir}/identity is missing. Nothing was \
+                 changed. Put the file back, and the start goes on. If it is lost and the shard has another copy, move \
+                 {dir}/data away: the start goes on as a new node. If this is the only copy, start the node without --meta \
+                 and with --appendonly yes: it serves these keys, and `redis-cli --rdb FILE` saves them for an import (docs/set-aside.md)"
+            );
+        }
+        tokio::time::sleep(LOOK_EVERY).await;
+    }
+}

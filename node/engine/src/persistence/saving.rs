@@ -1,0 +1,277 @@
+//! Who has a dump written, and how that went: SAVE and BGSAVE, `save`, the node's end. One is written at a time.
+//!
+//! Changes are counted by what is counted anyway, so that no command pays for it: calls of commands that write, or the
+//! batches of the log where those are more. No dump is written before the node has read its folder: it would replace a
+//! whole one by a part.
+
+use super::Persistence;
+use super::dump::{self, Moment};
+use super::frozen::Frozen;
+use crate::config::{Key, dumps};
+use capstan_proto::env::{Boot, UnixMs};
+use capstan_proto::ids::Position;
+use parking_lot::Mutex;
+use std::io;
+use std::path::{Path, PathBuf};
+use std::sync::Arc;
+use std::time::Duration;
+use tokio::sync::OwnedMutexGuard;
+
+/// `save` tries again so long after a failure.
+const AGAIN_AFTER: Duration = Duration::from_secs(5);
+/// A node ends without its last dump if that does not get on for so long.
+const STILL_MAX: Duration = Duration::from_secs(60);
+
+/// Why no dump was written.
+#[derive(Debug, thiserror::Error)]
+pub enum SaveError {
+    /// There is no place for it.
+    #[error("SAVE is not possible: this node has no data folder. Start it with --dir")]
+    NoFolder,
+    /// It is too early.
+    #[error("SAVE is not possible: this node has not read its data yet")]
+    Loading,
+    /// Another one is being written.
+    #[error("Background save already in progress")]
+    Busy,
+    /// The disk said no.
+    #[error("{0} could not be written, and is as it was: {1}")]
+    Disk(PathBuf, io::Error),
+}
+
+/// Whether a node that ends writes a dump.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
+pub enum AtTheEnd {
+    /// If `save` is not empty.
+    #[default]
+    AsSet,
+    /// SHUTDOWN SAVE
+    Save,
+    /// SHUTDOWN has written one: only if that lacks something.
+    IfChanged,
+    /// SHUTDOWN NOSAVE
+    NoSave,
+}
+
+/// A node's dumps.
+#[derive(Debug, Default)]
+pub struct Saves {
+    turn: Arc<tokio::sync::Mutex<()>>,
+    book: Mutex<Book>,
+    /// Old values that the running dump still needs.
+    pub frozen: Arc<Frozen>,
+}
+
+#[derive(Debug, Default)]
+struct Book {
+    /// When the last dump was whole, or else when the folder was read.
+    saved: Option<(Boot, UnixMs)>,
+    failed: Option<Boot>,
+    took: Option<Duration>,
+    count: u64,
+    under_way: Option<Progress>,
+    /// Those that no dump has.
+    changes: u64,
+    /// The calls, and the end of the log, up to which they are counted.
+    counted: (u64, Position),
+    /// FLUSHALL was said since the last dump began.
+    is_flushed: bool,
+    at_the_end: AtTheEnd,
+}
+
+#[derive(Debug, Clone, Copy)]
+struct Progress {
+    began: Boot,
+    keys: u64,
+    keys_in_all: u64,
+}
+
+impl Book {
+    fn changes(&mut self, core: &Persistence) -> u64 {
+        let calls = core.stats.write_calls();
+        let end = core.log.last();
+        let (calls_before, end_before) = std::mem::replace(&mut self.counted, (calls, end));
+        let batches = end.batch.0.abs_diff(end_before.batch.0);
+        self.changes += calls.saturating_sub(calls_before).max(batches);
+        self.changes
+    }
+}
+
+/// The right to write the next dump.
+pub struct Turn {
+    core: Arc<Persistence>,
+    path: PathBuf,
+    _alone: OwnedMutexGuard<()>,
+}
+
+impl Turn {
+    /// At once, or not at all.
+    pub fn now(core: &Persistence) -> Result<Self, SaveError> {
+        Self::with(core, core.saves.turn.clone().try_lock_owned().map_err(|_| SaveError::Busy)?)
+    }
+
+    /// Behind the dump that is being written.
+    pub async fn next(core: &Persistence) -> Result<Self, SaveError> {
+        Self::with(core, core.saves.turn.clone().lock_owned().await)
+    }
+
+    fn with(core: &Persistence, alone: OwnedMutexGuard<()>) -> Result<Self, SaveError> {
+        let path = path(core).ok_or(SaveError::NoFolder)?;
+        let mut book = core.saves.book.lock();
+        let shared = core.me.upgrade().filter(|_| book.saved.is_some()).ok_or(SaveError::Loading)?;
+        let keys_in_all = core.lanes.by_database().iter().map(|database| database.keys).sum();
+        book.under_way = Some(Progress { began: core.env.clock.boot(), keys: 0, keys_in_all });
+        Ok(Self { core: shared, path, _alone: alone })
+    }
+
+    /// Writes it while clients go on. How it went is in the log and in INFO.
+    pub fn in_background(self) {
+        tokio::task::spawn_blocking(|| self.write(Moment::EachItsOwn));
+    }
+
+    /// Writes it, whether or not anybody waits for the outcome.
+    pub fn save(self, moment: Moment) -> impl Future<Output = Result<(), SaveError>> {
+        let path = self.path.clone();
+        let written = tokio::task::spawn_blocking(move || self.write(moment));
+        async { written.await.map_err(|ended| SaveError::Disk(path, ended.into()))? }
+    }
+
+    fn write(self, moment: Moment) -> Result<(), SaveError> {
+        let Self { core, path, _alone: alone } = self;
+        let (book, clock) = (&core.saves.book, &core.env.clock);
+        let (changes, began) = (book.lock().changes(&core), clock.boot());
+        let was_flushed = std::mem::take(&mut book.lock().is_flushed);
+        let so_far = |keys| book.lock().under_way.iter_mut().for_each(|progress| progress.keys = keys);
+        let written = dump::write(&core, &path, moment, so_far);
+        let (mut book, now) = (book.lock(), clock.boot());
+        // Whoever sees that it has ended can have the next one.
+        drop(alone);
+        book.is_flushed |= was_flushed && written.is_err();
+        let keys = book.under_way.take().map(|progress| progress.keys);
+        (book.took, book.failed) = (Some(now.since(began)), written.is_err().then_some(now));
+        written
+            .map_err(|error| SaveError::Disk(path.clone(), error))
+            .inspect_err(|why| tracing::error!("{why}"))?;
+        (book.saved, book.changes, book.count) =
+            (Some((now, clock.wall())), book.changes - changes, book.count + 1);
+        tracing::info!(file = %path.display(), keys, took_ms = now.since(began).as_millis() as u64, "saved");
+        Ok(())
+    }
+}
+
+/// Where the dump lies. Clients can change neither of the two settings.
+pub(super) fn path(core: &Persistence) -> Option<PathBuf> {
+    let dir = core.config.text(Key::Dir);
+    (!dir.is_empty()).then(|| Path::new(&*dir).join(&*core.config.text(Key::Dbfilename)))
+}
+
+/// The folder was read: what the node holds counts as saved.
+pub(super) fn allow(core: &Persistence) {
+    let mut book = core.saves.book.lock();
+    book.changes(core);
+    (book.saved, book.changes) = (Some((core.env.clock.boot(), core.env.clock.wall())), 0);
+}
+
+/// Resets the statistics, and loses no change over it.
+pub fn reset_stats(core: &Persistence) {
+    let mut book = core.saves.book.lock();
+    book.changes(core);
+    core.stats.reset();
+    book.counted.0 = 0;
+}
+
+/// FLUSHALL: with `save`, no later start is to bring the keys back.
+pub fn flushed(core: &Persistence) {
+    core.saves.book.lock().is_flushed = true;
+}
+
+/// Begins a dump if `save` asks for one.
+pub fn when_due(core: &Persistence) {
+    let (points, now) = (core.config.text(Key::Save), core.env.clock.boot());
+    let is_due = !points.is_empty() && {
+        let mut book = core.saves.book.lock();
+        let changes = book.changes(core);
+        book.failed.is_none_or(|at| now.since(at) >= AGAIN_AFTER)
+            && book
+                .saved
+                .is_some_and(|(at, _)| book.is_flushed || dumps::are_reached(&points, now.since(at), changes))
+    };
+    if is_due && let Ok(turn) = Turn::now(core) {
+        turn.in_background();
+    }
+}
+
+impl AtTheEnd {
+    /// Whether that means a dump here and now.
+    pub fn saves(self, core: &Persistence) -> bool {
+        match self {
+            Self::AsSet => {
+                !core.config.text(Key::Save).is_empty()
+                    && path(core).is_some()
+                    && core.saves.book.lock().saved.is_some()
+            }
+            Self::Save => true,
+            Self::IfChanged => core.saves.book.lock().changes(core) > 0,
+            Self::NoSave => false,
+        }
+    }
+
+    /// So the node will end.
+    pub fn choose(self, core: &Persistence) {
+        core.saves.book.lock().at_the_end = self;
+    }
+}
+
+/// The last client has left: writes the last dump, if one is wanted.
+pub async fn at_the_end(core: &Persistence) -> Result<(), SaveError> {
+    let wanted = core.saves.book.lock().at_the_end;
+    if !wanted.saves(core) {
+        return Ok(());
+    }
+    let mut saving = std::pin::pin!(async { Turn::next(core).await?.save(Moment::EachItsOwn).await });
+    let so_far = || core.saves.book.lock().under_way.map(|progress| progress.keys);
+    loop {
+        let before = so_far();
+        match tokio::time::timeout(STILL_MAX, &mut saving).await {
+            Ok(saved) => return saved,
+            Err(late) if so_far() == before => {
+                return Err(SaveError::Disk(path(core).unwrap_or_default(), late.into()));
+            }
+            Err(_) => {}
+        }
+    }
+}
+
+/// LASTSAVE, in seconds: before the first dump, when the node started.
+pub fn last(core: &Persistence) -> u64 {
+    let saved = core.saves.book.lock().saved;
+    saved.map_or_else(|| core.env.clock.wall(), |(_, at)| at).0 / 1000
+}
+
+/// For INFO.
+pub fn facts(core: &Persistence) -> Vec<(&'static str, String)> {
+    let (last, now) = (last(core), core.env.clock.boot());
+    let mut book = core.saves.book.lock();
+    let seconds = |time: Option<Duration>| time.map_or("-1".to_owned(), |time| time.as_secs().to_string());
+    let spent = book.under_way.map(|progress| now.since(progress.began));
+    let (keys, all) = book.under_way.map_or((0, 0), |it| (it.keys, it.keys_in_all.max(it.keys)));
+    let left = spent.filter(|_| keys > 0).map(|spent| spent.mul_f64((all - keys) as f64 / keys as f64));
+    vec![
+        ("current_save_keys_processed", keys.to_string()),
+        ("current_save_keys_total", all.to_string()),
+        ("current_save_eta_seconds", seconds(left)),
+        ("rdb_changes_since_last_save", book.changes(core).to_string()),
+        ("rdb_bgsave_in_progress", u8::from(spent.is_some()).to_string()),
+        ("rdb_last_save_time", last.to_string()),
+        ("rdb_last_bgsave_status", if book.failed.is_some() { "err" } else { "ok" }.to_owned()),
+        ("rdb_last_bgsave_time_sec", seconds(book.took)),
+        ("rdb_current_bgsave_time_sec", seconds(spent)),
+        ("rdb_saves", book.count.to_string()),
+    ]
+}
+
+impl From<SaveError> for crate::resp::Error {
+    fn from(why: SaveError) -> Self {
+        Self::err(why.to_string())
+    }
+}

@@ -1,0 +1,12 @@
+//! Whether the data in a directory may be served by a standalone server.
+
+use crate::log::wal::folder::Folder;
+use capstan_proto::env::Env;
+use std::path::Path;
+
+/// Whether the directory is known to hold no WAL of a shard. Blocks.
+pub fn is_of_no_shard(env: &Env, dir: &Path) -> bool {
+    let Some(folder) = env.disk.files().map(|files| Folder::within(files, dir)) else { return false };
+    let manifest = folder.list().and_then(|listing| folder.manifest(&listing));
+    manifest.is_ok_and(|manifest| manifest.is_none_or(|manifest| manifest.shard.is_none()))
+}

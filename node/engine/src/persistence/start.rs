@@ -1,0 +1,265 @@
+//! From the files of the last life to a node that logs: one thread reads and checks, all cores apply.
+//!
+//! The data grows in a shadow, so a start that is refused has shown nothing to anybody; nor has it changed a file.
+
+use super::aside::Origin;
+use super::import::{self, Brought, LogEnd, Own};
+use super::recovery::{Consent, Found, Recovered};
+use super::stamp::Stamp;
+use super::{Persistence, checkpoint, high_water_mark, maintenance};
+use crate::config::{Key, Mode};
+use crate::engine::offload::Offload;
+use crate::log::ring::Ring;
+use crate::log::wal::error::DiskError;
+use crate::log::wal::folder::Folder;
+use crate::log::wal::format::Name;
+use crate::log::wal::watermarks::Footing;
+use crate::log::{EpochStart, Frame};
+use crate::store::shadow::Shadow;
+use capstan_proto::ids::{BatchNumber, Position, ShardEpoch, ShardId};
+use std::sync::atomic::Ordering::Relaxed;
+use std::sync::{Arc, mpsc};
+
+/// Frames are handed to the threads in parcels of so many bytes, of which so many wait at most.
+const PARCEL: usize = 512 * 1024;
+const PARCELS_MAX: usize = 32;
+/// Each thread decodes everything: more of them would do little else.
+const THREADS_MAX: usize = 16;
+/// An import counts as so many batches: more than a replica can have got that were never written here (I6).
+const IMPORT_BATCHES: u64 = 1_000_000_000;
+
+/// Loads what the last life has left, and has everything logged from now on if the settings say so. The node's folder is locked,
+/// and nothing is served yet.
+pub async fn start(core: &Arc<Persistence>) -> Result<(), DiskError> {
+    if let Some(folder) = Folder::of(&core.env, &core.config) {
+        let (of, at) = (Arc::clone(core), folder.clone());
+        let opened = Offload::of(&core.env).run(move || open(&of, &at)).await;
+        let failed = || DiskError::Refused("loading the data has failed".into());
+        let (mut brought, of) = (opened.ok_or_else(failed)??, Arc::clone(core));
+        maintenance::start(core, folder);
+        if brought.was_read && !core.log.journal().until_durable(0).await {
+            // No log has what they hold: they keep their names.
+            brought = Brought::default();
+        }
+        Offload::of(&core.env).run(move || brought.finish(&of)).await.ok_or_else(failed)??;
+    }
+    core.opened();
+    Ok(())
+}
+
+/// Whether an earlier life has left a log here. Blocks.
+#[must_use]
+pub fn has_data(core: &Persistence) -> bool {
+    let listing = Folder::of(&core.env, &core.config).and_then(|folder| folder.list().ok());
+    listing.is_some_and(|listing| listing.contains_key(&Name::Manifest))
+}
+
+/// The shard and the epoch that this node led, by the cluster state that it has saved.
+fn led(core: &Persistence) -> Option<(ShardId, ShardEpoch)> {
+    core.topology.load().led_by(*core.id.get()?).map(|shard| (shard.id, shard.epoch))
+}
+
+/// Where files that were read count as the last write of the epoch that this node led: no other copy of that epoch has more.
+/// That is known of a dump that it wrote at its stop, and of files of Redis in a shard that was empty.
+fn import_follows(
+    core: &Persistence,
+    folder: &Folder,
+    brought: &Brought,
+    log: Option<&Recovered>,
+) -> Option<Origin> {
+    let (shard, epoch) = led(core).filter(|_| core.mode == Mode::Cluster)?;
+    let origin = match (&brought.stamp, log) {
+        (Some(stamp), Some(_)) => stamp.origin().filter(|_| stamp.has("last")),
+        (Some(_), None) => None,
+        (None, Some(log)) => log.shard.filter(|_| log.complete).map(|shard| (shard, log.position)),
+        (None, None) => high_water_mark::was_empty(folder, shard).map(|position| (shard, position)),
+    };
+    origin.filter(|(of, position)| (*of, position.epoch) == (shard, epoch))
+}
+
+/// A full sync need not set aside what a dump has of the primary's own log. A node that is alone changes that data at once.
+fn remember_origin(core: &Persistence, brought: &Brought) {
+    let origin = brought.stamp.as_ref().and_then(Stamp::origin);
+    core.aside.remember(origin.filter(|_| core.mode == Mode::Cluster));
+}
+
+/// A primary without a log has read the dump that it wrote at its stop. Its replicas' copies of that epoch are part of it, and
+/// need not be set aside.
+fn continue_epoch(core: &Persistence, brought: &Brought) {
+    let last = brought.stamp.as_ref().filter(|stamp| stamp.has("last")).and_then(Stamp::origin);
+    let Some((shard, mut position)) =
+        last.filter(|(shard, at)| core.mode == Mode::Cluster && led(core) == Some((*shard, at.epoch)))
+    else {
+        return remember_origin(core, brought);
+    };
+    position.batch.0 = position.batch.0.saturating_add(IMPORT_BATCHES);
+    core.log.start_over(position, vec![EpochStart { epoch: position.epoch, first: BatchNumber(1) }]);
+    core.log.journal().belongs_to(shard);
+    core.log_is_of(shard);
+}
+
+/// Files have filled the node in the place of this log. Unless they follow a position they have none, and any copy comes first.
+fn place_import(core: &Persistence, folder: &Folder, brought: &Brought, log: Option<Recovered>) {
+    let Some((shard, mut position)) = import_follows(core, folder, brought, log.as_ref()) else {
+        if led(core).is_some() {
+            tracing::warn!(
+                "the files are not known to be newer than the other copies of this shard: if one of those is promoted, \
+                 their keys are set aside"
+            );
+        }
+        remember_origin(core, brought);
+        return core.log.start_over(Position::default(), Vec::new());
+    };
+    position.batch.0 = position.batch.0.saturating_add(IMPORT_BATCHES);
+    // Without a log there are no earlier epochs: a replica that has keys after all finds no prefix, and sets them aside.
+    core.log.start_over(position, core.log.epochs());
+    core.log.journal().belongs_to(shard);
+    core.log_is_of(shard);
+    let recovered = Recovered {
+        shard: Some(shard),
+        position,
+        keys: core.lanes.by_database().iter().map(|database| database.keys).sum(),
+        complete: log.is_some(),
+        stale: false,
+        cut: None,
+        checkpoint: position,
+        batches: 0,
+        bytes: 0,
+    };
+    core.has_recovered(recovered, 0);
+}
+
+/// Blocks.
+pub(super) fn open(core: &Persistence, folder: &Folder) -> Result<Brought, DiskError> {
+    let journal = core.log.journal();
+    journal.prepare(folder, core.env.random.u64());
+    maintenance::obey(core);
+    let is_wanted = maintenance::is_wanted(core);
+    let mut loaded = load(core, folder)?;
+    let own = match &loaded {
+        Some((_, recovered)) if recovered.keys > 0 => Own::Keys,
+        Some(_) => Own::Empty,
+        None if is_wanted => Own::Missing,
+        None => Own::Off,
+    };
+    let is_stale = loaded.as_ref().is_some_and(|(_, recovered)| recovered.stale);
+    let brought = import::read(core, own, &folder.dir, if is_stale { LogEnd::Short } else { LogEnd::Whole })?;
+    led(core).into_iter().for_each(|(shard, epoch)| core.aside.leads(shard, epoch));
+    match (brought.was_read, is_wanted) {
+        (true, true) => place_import(core, folder, &brought, loaded.take().map(|(_, recovered)| recovered)),
+        (true, false) => continue_epoch(core, &brought),
+        (false, _) => {}
+    }
+    let Some((found, mut recovered)) = loaded else {
+        if is_wanted {
+            maintenance::switch(core, |ledger, last| ledger.begin(Footing::Anew, last));
+        }
+        return Ok(brought);
+    };
+    let end = recovered.position.batch.0;
+    // The doubt outlasts this life, whose witness will know no better than the files.
+    let ended =
+        found.end_at(end).and_then(|()| if recovered.stale { found.promise_nothing(end) } else { Ok(()) });
+    maintenance::switch(core, |ledger, last| {
+        ledger.shard = recovered.shard;
+        ledger.resume(found.manifest.stream, last, recovered.bytes - found.manifest.tally.bytes);
+        ledger.history.roll = found.roll.take();
+        ledger.history.roll.base(&found.manifest);
+    });
+    if let Err(error) = &ended {
+        tracing::warn!(%error, "the log cannot go on where it ends: a checkpoint comes first");
+        journal.change(|state| state.ledger.give_up(found.synced()));
+    }
+    match recovered.shard {
+        Some(shard) if core.mode == Mode::Cluster => _ = core.log_is_of(shard),
+        // What was counted elsewhere means nothing here.
+        shard
+            if shard.is_some() || core.mode == Mode::Cluster && recovered.position != Position::default() =>
+        {
+            (recovered.shard, recovered.position) = (None, Position::default());
+            core.log.start_over(recovered.position, Vec::new());
+            maintenance::switch(core, |ledger, _| ledger.shard = None);
+        }
+        Some(_) | None => {}
+    }
+    // What cannot be removed now is after the next checkpoint.
+    let _ = checkpoint::sweep(core, folder, 0);
+    core.has_recovered(recovered, found.manifest.tally.bytes);
+    Ok(brought)
+}
+
+/// Fills the lanes. Says from which history, if that is to go on.
+fn load(core: &Persistence, folder: &Folder) -> Result<Option<(Found, Recovered)>, DiskError> {
+    if !maintenance::is_wanted(core) {
+        if has_data(core) {
+            core.has_unread.store(true, Relaxed);
+            let dir = folder.dir.display();
+            tracing::warn!(%dir, "there is data here, which is not loaded: start with `--appendonly yes` to have it");
+            if let Ok(Some(found)) = Found::in_folder(folder)
+                && let Err(error) = found.promise_nothing(found.synced())
+            {
+                tracing::warn!(%dir, %error, "it could not be marked as stale");
+            }
+        }
+        return Ok(None);
+    }
+    let Some(found) = Found::in_folder(folder)? else { return Ok(None) };
+    let began = core.env.clock.boot();
+    core.begin_loading(found.bytes());
+    let mut ring = found.ring(usize::try_from(core.config.size(Key::ReplBacklogSize)).unwrap_or(usize::MAX));
+    let mut shadow = Shadow::of(&core.lanes);
+    let mut recovered = replay(core, &found, &mut ring, &mut shadow)?;
+    shadow.swap_into(&core.lanes, || core.log.restore(ring));
+    recovered.keys = core.lanes.by_database().iter().map(|database| database.keys).sum();
+    let Recovered { keys, position, batches, bytes, complete, .. } = recovered;
+    if let Some(cut) = &recovered.cut {
+        tracing::warn!(%cut, last = %position, "the end of the log is cut off");
+    }
+    let seconds = core.env.clock.boot().since(began).as_secs_f64();
+    tracing::info!(keys, %position, batches, bytes, seconds, complete, "the data is recovered");
+    Ok(Some((found, recovered)))
+}
+
+fn replay(
+    core: &Persistence,
+    found: &Found,
+    ring: &mut Ring,
+    shadow: &mut Shadow,
+) -> Result<Recovered, DiskError> {
+    let consent =
+        if core.config.shown(Key::Recover) == "strict" { Consent::Strict } else { Consent::TruncateTail };
+    let cores = std::thread::available_parallelism().map_or(1, usize::from);
+    std::thread::scope(|scope| {
+        let (mut queues, mut threads) = (Vec::new(), Vec::new());
+        for mut share in shadow.shares(cores.min(THREADS_MAX)) {
+            let (queue, parcels) = mpsc::sync_channel::<Arc<Vec<Frame>>>(PARCELS_MAX);
+            let apply = move || parcels.into_iter().try_for_each(|parcel| share.apply(&parcel));
+            let thread = std::thread::Builder::new().name("recovery".into()).spawn_scoped(scope, apply);
+            threads.push(thread.map_err(|error| found.unfit(error))?);
+            queues.push(queue);
+        }
+        let hand_out = move |parcel: Vec<Frame>| {
+            let parcel = Arc::new(parcel);
+            let taken = queues.iter().all(|queue| queue.send(Arc::clone(&parcel)).is_ok());
+            (taken && !core.stopping.has_begun()).then_some(()).ok_or_else(|| found.unfit("the node stops"))
+        };
+        let (mut parcel, mut bytes) = (Vec::new(), 0);
+        let read = found.read(consent, ring, |frame| {
+            parcel.push(frame.clone());
+            bytes += frame.bytes().len();
+            if bytes < PARCEL {
+                return Ok(());
+            }
+            core.loaded(bytes as u64);
+            // A large parcel takes the places of several.
+            (0..(std::mem::take(&mut bytes) / PARCEL).min(PARCELS_MAX))
+                .try_for_each(|_| hand_out(std::mem::take(&mut parcel)))
+        });
+        let read = read.and_then(move |recovered| hand_out(parcel).map(|()| recovered));
+        // A thread that has given up knows better why.
+        for thread in threads {
+            thread.join().map_err(|_| found.unfit("a thread has failed"))?.map_err(|why| found.unfit(why))?;
+        }
+        read
+    })
+}

@@ -1,0 +1,363 @@
+//! What clients notice of the disk: LOADING, MISCONF, writers that are slowed down, and the figures of INFO.
+
+use super::aside::Aside;
+use super::dump::Moment;
+use super::saving::{Saves, Turn};
+use super::{Frontend, Recovered, maintenance};
+use crate::config::Mode;
+use crate::engine::Engine;
+use crate::key::KeyAt;
+use crate::log::wal::watermarks::Footing;
+use crate::resp::Error;
+use capstan_proto::env::{Boot, Clock};
+use parking_lot::Mutex;
+use std::sync::atomic::{AtomicBool, AtomicU8, Ordering::Relaxed};
+use std::sync::{Arc, OnceLock, Weak};
+use std::time::Duration;
+use tokio::sync::watch;
+use tokio::task::JoinHandle;
+
+/// A line about progress is logged this often.
+const SAY_EVERY: Duration = Duration::from_secs(2);
+/// Clients are left waiting for so long at a start, rather than be told that the node loads.
+const QUICK_LOAD: Duration = Duration::from_millis(200);
+/// Writers rest for so long after each turn while the disk is far behind.
+const PAUSE: Duration = Duration::from_millis(50);
+
+/// Why commands do not simply run.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(super) enum Trouble {
+    Loading = 1,
+    Sick = 2,
+    Behind = 4,
+}
+
+#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
+enum Phase {
+    Unopened,
+    Loading,
+    Open,
+}
+
+/// How far something long is.
+#[derive(Debug, Clone, Copy)]
+pub(super) struct Progress {
+    began: Boot,
+    said: Boot,
+    pub(super) moved: Boot,
+    done: u64,
+    all: u64,
+}
+
+impl Progress {
+    pub(crate) const fn new(all: u64, now: Boot) -> Self {
+        Self { began: now, said: now, moved: now, done: 0, all }
+    }
+
+    fn percent(&self) -> String {
+        format!("{:.2}", (100.0 * self.done as f64 / self.all.max(1) as f64).min(100.0))
+    }
+
+    /// At the pace so far.
+    fn seconds_left(&self, now: Boot) -> u64 {
+        let left = self.all.saturating_sub(self.done) as f64;
+        if self.done == 0 {
+            1
+        } else {
+            (now.since(self.began).as_secs_f64() * left / self.done as f64) as u64
+        }
+    }
+
+    fn add(&mut self, more: u64, now: Boot, what: &str) {
+        (self.done, self.moved) = (self.done + more, now);
+        if now.since(self.said) >= SAY_EVERY {
+            self.said = now;
+            tracing::info!(percent = self.percent(), seconds_left = self.seconds_left(now), "{what}");
+        }
+    }
+}
+
+/// What is known of checkpoints.
+#[derive(Debug, Clone, Copy, Default)]
+pub(super) struct Checkpoints {
+    pub(super) is_asked_for: bool,
+    pub(super) under_way: Option<Progress>,
+    pub(super) count: u64,
+    /// In a row.
+    pub(super) failures: u32,
+    /// Of the one in force.
+    pub(crate) bytes: u64,
+    /// Of the last try.
+    pub(super) took: Option<Duration>,
+    pub(super) ended: Boot,
+}
+
+/// A node's data on disk, and the state of loading, checkpoints and dumps.
+#[allow(missing_debug_implementations)]
+pub struct Persistence {
+    /// The data, the log and the view.
+    pub engine: Arc<Engine>,
+    pub(super) me: Weak<Self>,
+    pub(super) frontend: Weak<dyn Frontend>,
+    /// Asks the replicas to sync at once.
+    pub(super) urge_replicas: fn(&Engine),
+    /// Its RDB dumps.
+    pub saves: Saves,
+    clock: Arc<dyn Clock>,
+    troubles: AtomicU8,
+    phase: watch::Sender<Phase>,
+    loading: Mutex<Option<Progress>>,
+    recovered: OnceLock<Recovered>,
+    /// Why loading was given up.
+    pub unreadable: OnceLock<String>,
+    pub(super) checkpoints: Mutex<Checkpoints>,
+    batches: tokio::sync::Mutex<()>,
+    /// Held by whoever lists or renames what `retention.rs` keeps; never by a worker.
+    pub(super) keeping: Mutex<()>,
+    /// The node ends, and `maintenance.rs` has not come to that yet.
+    pub(super) is_to_close: AtomicBool,
+    /// There is no log, and a dump is being written in the place of a checkpoint.
+    dumps: AtomicU8,
+    /// The node has started without the log that lies in its folder.
+    pub(super) has_unread: AtomicBool,
+    /// And without a dump that has the data of that log.
+    pub(crate) ignores_log: AtomicBool,
+    /// The data that it sets aside.
+    pub aside: Aside,
+    pub(super) tending: Mutex<Option<JoinHandle<()>>>,
+}
+
+impl std::ops::Deref for Persistence {
+    type Target = Arc<Engine>;
+
+    #[inline]
+    fn deref(&self) -> &Arc<Engine> {
+        &self.engine
+    }
+}
+
+impl Persistence {
+    pub(crate) fn new(
+        engine: Arc<Engine>,
+        frontend: Weak<dyn Frontend>,
+        urge_replicas: fn(&Engine),
+    ) -> Arc<Self> {
+        let clock = Arc::clone(&engine.env.clock);
+        Arc::new_cyclic(|me| Self {
+            engine,
+            me: me.clone(),
+            frontend,
+            urge_replicas,
+            saves: Saves::default(),
+            troubles: AtomicU8::new(0),
+            phase: watch::Sender::new(Phase::Unopened),
+            loading: Mutex::default(),
+            recovered: OnceLock::new(),
+            unreadable: OnceLock::new(),
+            checkpoints: Mutex::new(Checkpoints { ended: clock.boot(), ..Checkpoints::default() }),
+            batches: tokio::sync::Mutex::default(),
+            keeping: Mutex::default(),
+            is_to_close: AtomicBool::new(false),
+            dumps: AtomicU8::new(0),
+            has_unread: AtomicBool::new(false),
+            ignores_log: AtomicBool::new(false),
+            aside: Aside::default(),
+            tending: Mutex::default(),
+            clock,
+        })
+    }
+
+    /// Whether a command has anything to ask about the disk. One load.
+    #[inline]
+    pub fn is_troubled(&self) -> bool {
+        self.troubles.load(Relaxed) != 0
+    }
+
+    /// A new log would take the place of one that nobody has read.
+    pub fn would_replace_unread(&self) -> bool {
+        self.has_unread.load(Relaxed)
+    }
+
+    fn has(&self, trouble: Trouble) -> bool {
+        self.troubles.load(Relaxed) & trouble as u8 != 0
+    }
+
+    pub(super) fn set(&self, trouble: Trouble, is_so: bool) {
+        match is_so {
+            true => self.troubles.fetch_or(trouble as u8, Relaxed),
+            false => self.troubles.fetch_and(!(trouble as u8), Relaxed),
+        };
+    }
+
+    /// Whether data is being loaded.
+    #[must_use]
+    pub fn is_loading(&self) -> bool {
+        self.has(Trouble::Loading)
+    }
+
+    /// Whether writes are refused.
+    pub fn is_sick(&self) -> bool {
+        self.has(Trouble::Sick)
+    }
+
+    /// How long a client rests that has written, or the link of a replica.
+    pub fn pause(&self) -> Duration {
+        if self.has(Trouble::Behind) { PAUSE } else { Duration::ZERO }
+    }
+
+    /// So many bytes are about to be loaded.
+    pub fn begin_loading(&self, bytes: u64) {
+        *self.loading.lock() = Some(Progress::new(bytes, self.clock.boot()));
+        self.set(Trouble::Loading, true);
+        self.phase.send_replace(Phase::Loading);
+    }
+
+    /// So many more of them are.
+    pub fn loaded(&self, bytes: u64) {
+        self.loading.lock().iter_mut().for_each(|it| it.add(bytes, self.clock.boot(), "loading"));
+    }
+
+    pub(crate) fn copied(&self, keys: u64) {
+        let under_way = &mut self.checkpoints.lock().under_way;
+        under_way.iter_mut().for_each(|it| it.add(keys, self.clock.boot(), "writing a checkpoint"));
+    }
+
+    pub(super) fn has_recovered(&self, recovered: Recovered, checkpoint_bytes: u64) {
+        self.recovered.get_or_init(|| recovered);
+        self.checkpoints.lock().bytes = checkpoint_bytes;
+    }
+
+    /// What this life has found on disk.
+    #[must_use]
+    pub fn recovered(&self) -> Option<&Recovered> {
+        self.recovered.get()
+    }
+
+    pub(super) fn opened(&self) {
+        self.set(Trouble::Loading, false);
+        *self.loading.lock() = None;
+        self.phase.send_replace(Phase::Open);
+    }
+
+    /// Whether everything is loaded that there was.
+    #[must_use]
+    pub fn is_open(&self) -> bool {
+        *self.phase.borrow() == Phase::Open
+    }
+
+    /// Returns when it is.
+    pub async fn until_open(&self) {
+        self.reached(Phase::Open).await;
+    }
+
+    async fn reached(&self, wanted: Phase) {
+        // The sender lives as long as `self`.
+        let _ = self.phase.subscribe().wait_for(|phase| *phase >= wanted).await;
+    }
+
+    /// Returns when clients are let in. A node that is alone would serve them before it knows that there is something to load.
+    pub async fn until_presentable(&self, mode: Mode) {
+        if mode == Mode::Emulated {
+            self.reached(Phase::Loading).await;
+        }
+        let _ = tokio::time::timeout(QUICK_LOAD, self.until_open()).await;
+    }
+
+    /// Held by a replica from appending a batch until it is applied, and by a checkpoint while it takes a piece.
+    pub async fn between_batches(&self) -> tokio::sync::MutexGuard<'_, ()> {
+        match self.batches.try_lock() {
+            Ok(between) => between,
+            Err(_) => self.batches.lock().await,
+        }
+    }
+
+    /// Has a checkpoint written; false if one is under way.
+    fn ask_for_checkpoint(&self) -> bool {
+        let mut checkpoints = self.checkpoints.lock();
+        checkpoints.under_way.is_none() && !std::mem::replace(&mut checkpoints.is_asked_for, true)
+    }
+}
+
+/// BGREWRITEAOF. As in Redis a node without a log leaves what a start with one would read: here that is a dump.
+pub fn rewrite(core: &Persistence) -> Result<(), Error> {
+    let disk = core;
+    if maintenance::is_wanted(core) {
+        return disk
+            .ask_for_checkpoint()
+            .then_some(())
+            .ok_or_else(|| Error::err("Background append only file rewriting already in progress"));
+    }
+    if disk.would_replace_unread() || disk.recovered().is_some() || disk.checkpoints.lock().took.is_some() {
+        return Err(Error::err(
+            "the log in data/ is switched off: CONFIG SET appendonly yes writes it anew, BGSAVE a dump",
+        ));
+    }
+    let (saved, core) = (Turn::now(core)?.save(Moment::EachItsOwn), core.me.clone());
+    disk.dumps.fetch_add(1, Relaxed);
+    tokio::spawn(async move {
+        let (has_failed, Some(core)) = (saved.await.is_err(), core.upgrade()) else { return };
+        let mut last = core.checkpoints.lock();
+        (last.count, last.failures) = (last.count + u64::from(!has_failed), has_failed.into());
+        core.dumps.fetch_sub(1, Relaxed);
+    });
+    Ok(())
+}
+
+/// Why a command with these keys is refused. Who is to be sent to another node is not.
+#[cold]
+pub fn refusal(
+    core: &Persistence,
+    (writes, runs_while_loading): (bool, bool),
+    keys: &[KeyAt],
+) -> Result<(), Error> {
+    if core.is_loading() && !runs_while_loading {
+        return Err(Error::Loading);
+    }
+    let is_served = |key: &KeyAt| core.view.load().access(key.slot).is_served();
+    let runs_here = || core.mode == Mode::Emulated || keys.first().map_or(core.log.leads().0 != 0, is_served);
+    match (writes && runs_here()).then(|| core.log.journal().sickness()).flatten() {
+        Some(why) => Err(Error::Custom(format!("MISCONF Errors writing to the AOF file: {why}").into())),
+        None => Ok(()),
+    }
+}
+
+/// The fields of INFO. Redis' append-only file is log and checkpoint together, and its rewrite is a checkpoint.
+pub fn facts(core: &Persistence) -> Vec<(&'static str, String)> {
+    let (journal, now, mut facts) = (core.log.journal(), core.env.clock.boot(), Vec::new());
+    let mut say = |name, value: &dyn ToString| facts.push((name, value.to_string()));
+    let (loading, checkpoints) = (*core.loading.lock(), *core.checkpoints.lock());
+    say("loading", &u8::from(loading.is_some()));
+    say("async_loading", &0);
+    if let Some(loading) = loading {
+        say("loading_total_bytes", &loading.all);
+        say("loading_loaded_bytes", &loading.done);
+        say("loading_loaded_perc", &loading.percent());
+        say("loading_eta_seconds", &loading.seconds_left(now));
+    }
+    let (is_wanted, sickness) = (maintenance::is_wanted(core), journal.sickness());
+    let state = journal.state.lock();
+    let is_owed = core.dumps.load(Relaxed) > 0
+        || is_wanted && (checkpoints.is_asked_for || state.ledger.footing != Footing::Based);
+    let seconds = |time: Option<Duration>| time.map_or(-1, |time| time.as_secs() as i64);
+    say("aof_enabled", &u8::from(is_wanted));
+    say("aof_rewrite_in_progress", &u8::from(is_owed || checkpoints.under_way.is_some()));
+    say("aof_rewrite_scheduled", &0);
+    say("aof_last_rewrite_time_sec", &seconds(checkpoints.took));
+    say("aof_current_rewrite_time_sec", &seconds(checkpoints.under_way.map(|it| now.since(it.began))));
+    say("aof_last_bgrewrite_status", &if checkpoints.failures == 0 { "ok" } else { "err" });
+    say("aof_rewrites", &checkpoints.count);
+    say("aof_rewrites_consecutive_failures", &checkpoints.failures);
+    say("aof_last_write_status", &if sickness.is_none() { "ok" } else { "err" });
+    sickness.iter().for_each(|why| say("capstan_disk_trouble", why));
+    if is_wanted {
+        say("aof_current_size", &(checkpoints.bytes + state.ledger.history.grown));
+        say("aof_base_size", &checkpoints.bytes);
+        say("aof_buffer_length", &state.ledger.history.queued);
+        say("capstan_synced_offset", &state.ledger.durable().unwrap_or(0));
+    }
+    if let Some(progress) = checkpoints.under_way {
+        say("capstan_checkpoint_perc", &progress.percent());
+        say("capstan_checkpoint_eta_seconds", &progress.seconds_left(now));
+    }
+    facts
+}

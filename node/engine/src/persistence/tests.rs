@@ -1,0 +1,114 @@
+//! The disk under crashes, damage and the passing of releases: nodes on a machine whose time, chance and medium a test moves.
+
+mod aside;
+mod crashes;
+mod files;
+
+use super::{checkpoint, start};
+use crate::config::load::load;
+use crate::log::wal::error::{Care, DiskError};
+use crate::log::wal::folder::Folder;
+use crate::replication::tests::pair::Dice;
+use crate::replication::tests::stepped::poll;
+use crate::services::Services;
+use capstan_proto::env::{Boot, Clock, Disk, Env, Files, FolderLock, MemFiles, Random, Store, UnixMs};
+use parking_lot::Mutex;
+use std::cell::Cell;
+use std::io;
+use std::path::Path;
+use std::pin::Pin;
+use std::sync::Arc;
+
+thread_local! {
+    static LEFT_OUT: Cell<Option<Care>> = const { Cell::new(None) };
+}
+
+impl Care {
+    pub(crate) fn is_taken(self) -> bool {
+        LEFT_OUT.get() != Some(self)
+    }
+}
+
+struct Machine {
+    files: MemFiles,
+    now: Mutex<Boot>,
+    dice: Mutex<Dice>,
+}
+
+impl Clock for Machine {
+    fn boot(&self) -> Boot {
+        *self.now.lock()
+    }
+
+    fn wall(&self) -> UnixMs {
+        UnixMs(1_800_000_000_000)
+    }
+}
+
+impl Random for Machine {
+    fn fill(&self, bytes: &mut [u8]) {
+        bytes.fill_with(|| self.below(256) as u8);
+    }
+}
+
+impl Disk for Machine {
+    fn inline(&self) -> bool {
+        true
+    }
+
+    fn open_store(&self, _: &Path) -> io::Result<Arc<dyn Store>> {
+        Err(io::ErrorKind::Unsupported.into())
+    }
+
+    fn read(&self, _: &Path) -> io::Result<Option<Vec<u8>>> {
+        Ok(None)
+    }
+
+    fn replace(&self, _: &Path, _: &[u8]) -> io::Result<()> {
+        Err(io::ErrorKind::Unsupported.into())
+    }
+
+    fn lock_folder(&self, _: &Path) -> io::Result<Arc<dyn FolderLock>> {
+        Err(io::ErrorKind::Unsupported.into())
+    }
+
+    fn files(&self) -> Option<Arc<dyn Files>> {
+        Some(Arc::new(self.files.clone()))
+    }
+}
+
+impl Machine {
+    fn new(seed: u64) -> Arc<Self> {
+        Arc::new(Self { files: MemFiles::default(), now: Mutex::default(), dice: Mutex::new(Dice::of(seed)) })
+    }
+
+    fn below(&self, end: u64) -> u64 {
+        self.dice.lock().below(end)
+    }
+
+    fn folder(&self) -> Folder {
+        Folder::within(Arc::new(self.files.clone()), Path::new("/node"))
+    }
+
+    /// A life that has recovered. It has neither threads nor tasks: the test does their jobs.
+    fn start(self: &Arc<Self>, flags: &[(&str, &str)]) -> Result<Arc<Services>, DiskError> {
+        let flags = [("dir", "/node"), ("appendonly", "yes"), ("lanes", "4")].iter().chain(flags);
+        let config = load(None, |_| None, flags.map(|(name, value)| (name.to_string(), value.to_string())));
+        let env = Env { disk: self.clone(), clock: self.clone(), random: self.clone(), ..Env::real() };
+        let core = Services::bare(env, config.expect("settings"));
+        start::open(&core.disk, &self.folder()).map(|_| core)
+    }
+
+    /// Does every job that is due.
+    fn work(&self, core: &Services) {
+        let journal = core.log.journal();
+        std::iter::from_fn(|| journal.state.lock().take(self.boot())).for_each(|job| journal.perform(job));
+    }
+
+    fn begin_checkpoint(&self, core: &Arc<Services>) -> UnderWay {
+        let (core, folder) = (Arc::clone(core), self.folder());
+        Box::pin(async move { drop(checkpoint::write(&core.disk, &folder).await) })
+    }
+}
+
+type UnderWay = Pin<Box<dyn Future<Output = ()>>>;

@@ -1,0 +1,363 @@
+//! The crash model (I11): life after life of the shipped code on one medium, each ended at a seeded point.
+//!
+//! A life recovers, leads or follows, is rewound, writes checkpoints and meets a disk that fails; a seed says in which order all
+//! that takes its steps. It ends within any call of the disk, killed or with the power. The next one must find exactly the data of
+//! some position, and no earlier one than was promised. `CAPSTAN_CRASHES=10000` is the long form, `SEED` the first seed.
+//!
+//! Whom it follows is a second node, which takes over from some earlier batch: its session and this node's intake settle between them
+//! whether the log goes on, is rewound by keys or copied whole.
+
+use super::super::obey;
+use super::{Care, LEFT_OUT, Machine, UnderWay, poll};
+use crate::key::Key;
+use crate::log::wal::{Job, file_check};
+use crate::log::{Kind, Wanted};
+use crate::persistence::high_water_mark;
+use crate::replication::tests::pair::SHARD;
+use crate::replication::tests::stepped::{Link, promote};
+use crate::replication::wire::{Answer, Message, Received};
+use crate::services::Services;
+use crate::store::effect::KeyChange;
+use crate::store::object::{End, list};
+use crate::store::{Change, Effect, NodeWide, codec, rebuild};
+use capstan_proto::env::{Clock, UnixMs};
+use capstan_proto::ids::{BatchNumber, Position, ShardEpoch};
+use capstan_proto::slot::Slot;
+use std::collections::BTreeMap;
+use std::pin::pin;
+use std::sync::Arc;
+use std::task::Poll;
+
+const KEYS: u64 = 12;
+const LIVES: u64 = 10;
+const POLICIES: [&str; 3] = ["always", "everysec", "no"];
+
+/// Two in each slot.
+fn key(number: u64) -> Vec<u8> {
+    format!("{{{}}}{number}", number / 2).into_bytes()
+}
+
+/// All the data, as the effects that would build it.
+fn data(core: &Services) -> Vec<u8> {
+    let mut all = Vec::new();
+    for key in (0..KEYS).map(key) {
+        let (key, slot) = (&key[..], Slot::of_key(&key));
+        let lane = core.lanes.lock(core.lanes.of(slot));
+        if let Some(entry) = lane.find(0, Key { bytes: key, slot, hash: core.lanes.hash(key) }) {
+            rebuild::all(entry, |change| codec::encode(&Effect { slot, db: 0, key, change }, &mut all));
+        }
+    }
+    all
+}
+
+fn apply(core: &Services, mut effects: &[u8]) {
+    while !effects.is_empty() {
+        let (effect, rest) = codec::decode(effects).expect("an effect");
+        core.lanes.lock(core.lanes.of(effect.slot)).apply(&effect);
+        effects = rest;
+    }
+}
+
+/// The newest position of a log that is not behind a batch.
+fn up_to(core: &Services, batch: u64) -> Position {
+    let batch = BatchNumber(batch).min(core.log.last().batch);
+    let epochs = core.log.epochs();
+    epochs
+        .iter()
+        .rfind(|start| start.first <= batch)
+        .map(|start| Position { epoch: start.epoch, batch })
+        .unwrap_or_default()
+}
+
+/// How often a link has come to follow, by the answer that it began with.
+type Ways = BTreeMap<&'static str, u64>;
+
+/// What the world outside the machine knows.
+#[derive(Default)]
+struct Witness {
+    data: BTreeMap<Position, Vec<u8>>,
+    epoch: u64,
+    acknowledged: Position,
+    /// What a power cut must leave.
+    safe: Position,
+}
+
+struct Life<'a> {
+    machine: &'a Machine,
+    witness: &'a mut Witness,
+    ways: &'a mut Ways,
+    core: &'a Arc<Services>,
+    /// The other node of the shard, which never ends.
+    peer: &'a Arc<Services>,
+    policy: &'static str,
+    link: Option<Link<'a>>,
+    /// The answer that it has got, until it follows.
+    way: Option<&'static str>,
+    /// Taken by a thread, and not done yet.
+    jobs: Vec<Job>,
+    checkpoint: Option<UnderWay>,
+    has_failed: bool,
+}
+
+impl Life<'_> {
+    fn step(&mut self) {
+        let (machine, journal) = (self.machine, self.core.log.journal());
+        match machine.below(200) {
+            0..60 => apply(self.primary(), &self.effect()),
+            60..80 => self.seal(),
+            80..90 => journal.flush(|| ()),
+            90..120 => self.jobs.extend(journal.state.lock().take(machine.boot())),
+            120..150 if self.jobs.is_empty() => {}
+            120..150 => journal.perform(self.jobs.remove(machine.below(self.jobs.len() as u64) as usize)),
+            150..190 => (0..machine.below(6)).for_each(|_| self.take_piece()),
+            190..194 => self.let_a_second_pass(),
+            194..196 => self.lead(),
+            196 => self.follow(),
+            197 => self.flush_all(),
+            _ => {
+                self.policy = POLICIES[machine.below(3) as usize];
+                let config = &self.core.config;
+                config.apply(config.plan(&[(b"appendfsync", self.policy.as_bytes())]).expect("a policy"));
+                obey(&self.core.disk);
+            }
+        }
+        if self.core.log.leads().0 == 0 {
+            self.receive();
+        }
+        self.look();
+    }
+
+    /// Most tell whether they were applied twice, or out of order.
+    fn effect(&self) -> Vec<u8> {
+        let below = |end| self.machine.below(end);
+        let (number, value, mut bytes) =
+            (below(KEYS), &vec![below(256) as u8; 60 * below(8) as usize], Vec::new());
+        let (key, to) = (&key(number), &key(number ^ 1));
+        let change = match (below(10), number < KEYS / 2) {
+            (0, _) => Change::DELETE,
+            (1, _) => Change::Key(KeyChange::Rename { to }),
+            (2, _) => Change::expire(Some(UnixMs(1 + below(99)))),
+            (3..6, true) => Change::set(value, None),
+            (_, true) => Change::write(below(99) as u32, b"written"),
+            (_, false) => Change::List(list::Change::Push { end: End::Left, value }),
+        };
+        codec::encode(&Effect { slot: Slot::of_key(key), db: 0, key, change }, &mut bytes);
+        bytes
+    }
+
+    fn primary(&self) -> &Services {
+        if self.core.log.leads().0 == 0 { self.peer } else { self.core }
+    }
+
+    fn seal(&mut self) {
+        self.primary().log.drain();
+        self.look();
+    }
+
+    /// The replica takes in the next thing that has come.
+    fn receive(&mut self) {
+        let core = self.core;
+        let mut link = self.link.take().unwrap_or_else(|| Link::new(Arc::clone(self.peer), core));
+        let Some(received) = link.next() else { return self.link = Some(link) };
+        if let Received::Message(Message::Answer(answer)) = &received {
+            core.report.set_whole_of(None);
+            self.way = Some(match answer {
+                Answer::Continue { .. } => "continued",
+                Answer::Forked(_) => "rewound",
+                Answer::Copy { .. } => "copied",
+                Answer::Refused(why) => panic!("{why}"),
+            });
+        }
+        // A long command stops a batch half way, and a checkpoint tries to come between.
+        let is_applied = self.way.is_none()
+            && matches!(&received, Received::Frame(frame) if frame.kind() == Kind::Effects);
+        let mut long =
+            is_applied.then(|| core.lanes.lock_long(self.machine.below(core.lanes.count() as u64) as usize));
+        let mut taking = Box::pin(link.take(received));
+        let lives = loop {
+            let taken = poll(taking.as_mut());
+            drop(long.take());
+            match taken {
+                Poll::Ready(lives) => break lives,
+                Poll::Pending => self.take_piece(),
+            }
+        };
+        drop(taking);
+        self.link = lives.then_some(link);
+        if let Some(way) = self.way.take_if(|_| core.report.told().whole_of.is_some()) {
+            *self.ways.entry(way).or_default() += 1;
+        }
+    }
+
+    fn take_piece(&mut self) {
+        if self.core.log.journal().durable().is_none() || self.machine.below(40) == 0 {
+            self.checkpoint.get_or_insert_with(|| self.machine.begin_checkpoint(self.core));
+        }
+        self.checkpoint.take_if(|checkpoint| poll(checkpoint.as_mut()).is_ready());
+    }
+
+    fn let_a_second_pass(&mut self) {
+        self.jobs.drain(..).for_each(|job| self.core.log.journal().perform(job));
+        self.machine.now.lock().0 += 1_000_000_000;
+        self.machine.work(self.core);
+        let folder = self.machine.folder();
+        let _ = poll(pin!(high_water_mark::attest(self.core, &folder)));
+        // A sound disk gives no false alarm.
+        assert!(
+            self.checkpoint.is_some()
+                || file_check::call(self.core.log.journal(), &folder)
+                || self.has_failed
+                || self.machine.files.fails()
+        );
+        if self.policy != "no" && !self.has_failed && !self.machine.files.fails() {
+            self.witness.safe = self.witness.safe.max(self.witness.acknowledged);
+        }
+    }
+
+    fn step_down(&mut self) {
+        self.seal();
+        self.link = None;
+        self.primary().log.step_down();
+        self.witness.epoch += 1;
+    }
+
+    fn lead(&mut self) {
+        self.step_down();
+        self.core.log.open_epoch(ShardEpoch(self.witness.epoch));
+        self.core.log.begin(Wanted::No);
+    }
+
+    /// The other node takes over with what it had of this one's log.
+    fn follow(&mut self) {
+        self.step_down();
+        let (core, peer, last) = (self.core, self.peer, self.core.log.last());
+        let fork = up_to(core, last.batch.0.saturating_sub(self.machine.below(4)));
+        let fork = if self.witness.data.contains_key(&fork) { fork } else { last };
+        peer.lanes.apply_node_wide(NodeWide::FlushAll);
+        apply(peer, &self.witness.data[&fork]);
+        peer.log.start_over(fork, core.log.epochs());
+        promote(peer, self.witness.epoch);
+        self.look();
+    }
+
+    fn flush_all(&mut self) {
+        self.seal();
+        self.primary().lanes.apply_node_wide(NodeWide::FlushAll);
+        self.seal();
+    }
+
+    /// Notes the primary's data at a new position, and what may be acknowledged by now.
+    fn look(&mut self) {
+        let (core, last) = (self.core, self.primary().log.last());
+        if !self.witness.data.contains_key(&last) {
+            let data = data(self.primary());
+            self.witness.data.insert(last, data);
+        }
+        let (journal, witness) = (core.log.journal(), &mut *self.witness);
+        let passed = up_to(core, journal.gate().max(self.link.as_ref().map_or(0, Link::acknowledged)));
+        witness.acknowledged = witness.acknowledged.max(passed);
+        witness.safe = witness.safe.max(up_to(core, journal.durable().unwrap_or(0)));
+        if self.policy == "always" {
+            witness.safe = witness.safe.max(passed);
+        } else if passed.epoch == self.core.log.leads() {
+            // ►12
+            witness.safe = witness.safe.max(Position { batch: BatchNumber(0), ..passed });
+        }
+    }
+
+    fn live(&mut self) {
+        let machine = self.machine;
+        self.core.log.journal().belongs_to(SHARD);
+        if machine.below(2) == 0 {
+            self.lead();
+        } else if self.peer.log.leads().0 == 0 {
+            self.follow();
+        }
+        self.look();
+        for _ in 0..machine.below(800) {
+            if machine.files.fails() {
+                if machine.below(4) > 0 {
+                    return;
+                }
+                self.has_failed = true;
+                (0..20).for_each(|_| self.step());
+                machine.files.fail_after(Some(machine.below(100)));
+            }
+            self.step();
+        }
+    }
+}
+
+/// One machine through all its lives; an error says which promise was broken.
+fn run(seed: u64, ways: &mut Ways) -> Result<(), String> {
+    let runtime = tokio::runtime::Builder::new_current_thread().enable_time().build().expect("a runtime");
+    let _never_driven = runtime.enter();
+    let (machine, mut due) = (Machine::new(seed), Position::default());
+    let mut witness = Witness { data: [(due, Vec::new())].into(), epoch: 1, ..Witness::default() };
+    let peer = &Machine::new(seed).start(&[("meta", "127.0.0.1:1"), ("appendonly", "no")]).expect("empty");
+    for life in 0..=LIVES {
+        let broken = |what: String| format!("SEED={seed}, life {life}: {what}");
+        let (policy, lanes) = (POLICIES[machine.below(3) as usize], (1 << machine.below(4)).to_string());
+        machine.files.fail_after(Some(machine.below([6, 60, 200, 200][machine.below(4) as usize])));
+        // Setting data aside needs a runtime that runs; `aside.rs` cuts the power under that.
+        let settings =
+            [("meta", "127.0.0.1:1"), ("appendfsync", policy), ("lanes", &lanes), ("set-aside", "no")];
+        let core = machine.start(&settings);
+        let core = core.map_err(|error| broken(error.to_string()))?;
+        let found = core.log.last();
+        if witness.data.get(&found) != Some(&data(&core)) {
+            return Err(broken(format!("the data never was so at {found}")));
+        }
+        if core.disk.recovered().is_some_and(|recovered| recovered.complete) {
+            due = due.max(witness.acknowledged);
+        }
+        if found < due {
+            return Err(broken(format!("the log ends at {found}, and {due} was promised")));
+        }
+        witness.data.retain(|position, _| *position <= found || position.epoch == peer.log.leads());
+        witness.acknowledged = witness.acknowledged.min(found);
+        let (machine, witness, core, jobs) = (&*machine, &mut witness, &core, Vec::new());
+        Life {
+            machine,
+            witness,
+            ways,
+            core,
+            peer,
+            policy,
+            link: None,
+            way: None,
+            jobs,
+            checkpoint: None,
+            has_failed: false,
+        }
+        .live();
+        due = witness.safe.max(witness.acknowledged);
+        if machine.below(3) > 0 {
+            machine.files.cut_power(machine.below(u64::MAX));
+            due = witness.safe;
+        }
+    }
+    Ok(())
+}
+
+fn number(variable: &str) -> Option<u64> {
+    std::env::var(variable).ok()?.parse().ok()
+}
+
+#[test]
+fn after_any_crash_the_data_is_that_of_some_position_and_holds_what_was_promised() {
+    let (first, crashes) = (number("SEED").unwrap_or(0), number("CAPSTAN_CRASHES").unwrap_or(500));
+    let mut ways = Ways::new();
+    assert_eq!((first..first + crashes.div_ceil(LIVES)).try_for_each(|seed| run(seed, &mut ways)), Ok(()));
+    println!("{ways:?}");
+    assert!(ways.len() == 3 || crashes < 500);
+}
+
+#[test]
+fn each_planted_bug_is_found() {
+    for care in [Care::SyncNames, Care::AwaitLog, Care::SyncInherited] {
+        LEFT_OUT.set(Some(care));
+        let found = (0..1000).try_for_each(|seed| run(seed, &mut Ways::new())).err();
+        println!("without {care:?}: {}", found.unwrap_or_else(|| panic!("{care:?} is not missed")));
+    }
+}

@@ -1,0 +1,296 @@
+//! The files as such: those of each release are opened for ever, damage is told, and old ones go or are used again.
+
+use super::super::recovery::{Consent, Found};
+use super::super::{log_end, log_ends, verify};
+use super::{Machine, poll};
+use crate::log::Wanted;
+use crate::log::wal::error::DiskError;
+use crate::log::wal::file_check;
+use crate::log::wal::format::{END, Name};
+use crate::persistence::high_water_mark;
+use crate::replication::tests::pair::{SHARD, contents, set};
+use crate::services::Services;
+use capstan_proto::env::Files;
+use capstan_proto::ids::{Position, ShardEpoch};
+use std::io::IoSlice;
+use std::path::PathBuf;
+use std::sync::Arc;
+
+const ALWAYS: (&str, &str) = ("appendfsync", "always");
+const IN_CLUSTER: (&str, &str) = ("meta", "127.0.0.1:1");
+
+fn pinned() -> PathBuf {
+    [env!("CARGO_MANIFEST_DIR"), "src/persistence/tests/version-1"].iter().collect()
+}
+
+impl Machine {
+    fn checkpoint(&self, core: &Arc<Services>) {
+        let mut checkpoint = self.begin_checkpoint(core);
+        while poll(checkpoint.as_mut()).is_pending() {
+            self.work(core);
+        }
+        self.work(core);
+    }
+
+    fn write(&self, core: &Services, batches: u8) {
+        for batch in 0..batches {
+            set(core, "key", &[batch; 500]);
+            core.log.drain();
+            self.work(core);
+        }
+    }
+
+    fn all_files(&self) -> Vec<(Name, Vec<u8>)> {
+        let (folder, listing) = (self.folder(), self.folder().list().expect("a folder"));
+        listing
+            .keys()
+            .map(|name| (*name, folder.read(&listing, *name).expect("read").expect("there")))
+            .collect()
+    }
+
+    fn put(&self, name: Name, bytes: &[u8]) {
+        let path = self.folder().path(name);
+        let file = self.files.remove(&path).and_then(|()| self.files.write(&path));
+        file.and_then(|file| file.write_at(&mut [IoSlice::new(bytes)], 0)).expect("written");
+    }
+
+    fn with_pinned_files() -> Arc<Self> {
+        let machine = Self::new(2);
+        for file in std::fs::read_dir(pinned().join("data")).expect("pinned files").flatten() {
+            let name = Name::parse(&file.file_name().to_string_lossy()).expect("one of ours");
+            machine.put(name, &std::fs::read(file.path()).expect("read"));
+        }
+        machine
+    }
+}
+
+#[test]
+fn the_files_of_version_1_are_sound() {
+    let found = verify(&pinned()).expect("sound").expect("data");
+    assert_eq!((found.keys, found.batches, found.complete, found.cut), (7, 12, true, None));
+}
+
+#[test]
+fn any_flipped_byte_and_any_cut_of_what_is_needed_is_told_with_its_file() {
+    let machine = Machine::with_pinned_files();
+    let read = || {
+        let found = Found::in_folder(&machine.folder())?.expect("data");
+        found.read(Consent::Strict, &mut found.ring(0), |_| Ok(())).map(|found| found.position)
+    };
+    let last = read().expect("sound");
+    for (name, sound) in machine.all_files() {
+        let needed = match name {
+            Name::Mark | Name::NextManifest | Name::Segment { first: 1, .. } => 0,
+            Name::Manifest | Name::Checkpoint(_) => sound.len(),
+            Name::Segment { .. } => sound.len() - END.len(),
+        };
+        for at in 0..sound.len() {
+            let flipped = [&sound[..at], &[sound[at] ^ 4], &sound[at + 1..]].concat();
+            for bytes in [&flipped[..], &sound[..at]] {
+                machine.put(name, bytes);
+                match read() {
+                    Ok(found) if at >= needed => assert_eq!(found, last),
+                    Err(DiskError::Damaged { damage, .. }) if at < needed && damage.offset <= at as u64 => {
+                        assert_eq!(damage.path, machine.folder().path(name));
+                    }
+                    other => panic!("{name} at {at}: {other:?}"),
+                }
+            }
+        }
+        machine.put(name, &sound);
+    }
+}
+
+#[test]
+fn a_log_that_lacks_a_segment_is_cut_only_by_consent_and_then_for_good() {
+    let machine = Machine::new(1);
+    let core = machine.start(&[ALWAYS]).expect("empty");
+    machine.checkpoint(&core);
+    machine.write(&core, 12);
+    let (middle, _) = machine.all_files().into_iter().nth_back(1).expect("three segments");
+    machine.files.remove(&machine.folder().path(middle)).expect("there");
+    let (before, refusal) = (machine.all_files(), machine.start(&[]).err().expect("damage").to_string());
+    assert!(
+        refusal.contains(&middle.to_string()) && refusal.contains("--recover truncate-tail"),
+        "{refusal}"
+    );
+    assert_eq!(machine.all_files(), before);
+    let core = machine.start(&[("recover", "truncate-tail")]).expect("by consent");
+    assert!(core.disk.recovered().is_some_and(|it| it.batches == 4 && it.cut.is_some() && !it.complete));
+    let core = machine.start(&[ALWAYS]).expect("once is enough");
+    machine.write(&core, 4);
+    assert_eq!(machine.start(&[]).expect("sound").log.last().batch.0, 8, "what was cut off stays away");
+}
+
+#[test]
+fn segments_are_used_again_and_their_old_batches_never_come_back() {
+    let machine = Machine::new(1);
+    let core = machine.start(&[ALWAYS]).expect("empty");
+    for batches in [20, 20, 20, 20, 1] {
+        machine.checkpoint(&core);
+        machine.write(&core, batches);
+    }
+    let files = machine.all_files();
+    assert!(files.len() <= 3 + 6, "{} files", files.len());
+    assert!(files.last().is_some_and(|(_, bytes)| bytes.len() > 2000), "one batch in a file that had four");
+    let next = machine.start(&[]).expect("sound");
+    assert!(next.disk.recovered().is_some_and(|it| it.position == core.log.last() && it.cut.is_none()));
+}
+
+#[test]
+fn a_busy_segment_grows_in_steps_and_their_zeros_are_no_torn_tail() {
+    let machine = Machine::new(1);
+    let core = machine.start(&[ALWAYS]).expect("empty");
+    machine.checkpoint(&core);
+    for batch in 0..12 {
+        set(&core, "key", &[batch; 50]);
+        core.log.drain();
+        machine.work(&core);
+    }
+    assert_eq!(machine.all_files().last().map(|(_, bytes)| bytes.len()), Some(3 * 512));
+    let next = machine.start(&[]).expect("sound");
+    assert!(next.disk.recovered().is_some_and(|it| it.position == core.log.last() && it.cut.is_none()));
+}
+
+#[test]
+fn a_recovered_log_has_its_epochs_and_the_batches_before_the_checkpoint() {
+    let machine = Machine::new(1);
+    let core = machine.start(&[ALWAYS, IN_CLUSTER]).expect("empty");
+    core.log.journal().belongs_to(SHARD);
+    for epoch in [3, 5] {
+        machine.checkpoint(&core);
+        core.log.open_epoch(ShardEpoch(epoch));
+        core.log.begin(Wanted::No);
+        machine.write(&core, 2);
+        core.log.step_down();
+    }
+    let next = machine.start(&[IN_CLUSTER]).expect("sound");
+    let all = |core: &Services| (core.log.epochs(), core.log.read_after(Position::default(), usize::MAX));
+    assert_eq!(all(&next), all(&core));
+    assert!(next.disk.recovered().is_some_and(|it| it.shard == Some(SHARD) && it.is_whole()));
+}
+
+#[test]
+fn what_a_node_has_counted_alone_is_no_position_in_a_cluster_and_its_databases_are_not_dropped() {
+    let machine = Machine::new(1);
+    let core = machine.start(&[ALWAYS]).expect("empty");
+    machine.checkpoint(&core);
+    machine.write(&core, 2);
+    let next = machine.start(&[IN_CLUSTER]).expect("sound");
+    assert_eq!((next.log.last(), contents(&next)), (Position::default(), contents(&core)));
+    let refusal = Machine::with_pinned_files().start(&[IN_CLUSTER]).err().expect("one database").to_string();
+    assert!(refusal.contains("database 3"), "{refusal}");
+}
+
+#[test]
+fn a_life_without_a_log_leaves_files_that_do_not_claim_to_hold_everything() {
+    let machine = Machine::with_pinned_files();
+    machine.start(&[("appendonly", "no")]).expect("empty");
+    assert!(
+        machine
+            .start(&[])
+            .expect("sound")
+            .disk
+            .recovered()
+            .is_some_and(|it| it.batches == 12 && !it.complete)
+    );
+}
+
+#[test]
+fn what_a_start_could_not_sync_is_not_missed_after_a_power_cut() {
+    for seed in 0..5 {
+        let machine = Machine::new(seed);
+        let core = machine.start(&[]).expect("empty");
+        machine.checkpoint(&core);
+        machine.write(&core, 3);
+        machine.files.fail_after(Some(0));
+        let core = machine.start(&[]).expect("it can be read");
+        machine.files.fail_after(None);
+        machine.work(&core);
+        machine.files.cut_power(seed);
+        machine.start(&[]).expect("no damage");
+    }
+}
+
+#[test]
+fn any_file_that_is_removed_or_cut_under_a_node_is_noticed_and_made_up_for() {
+    // Manifest, mark, checkpoint, an inherited segment, a full one, and the one that is written to.
+    for (which, is_cut) in (0..6).flat_map(|which| [(which, false), (which, true)]) {
+        let machine = Machine::new(1);
+        let core = machine.start(&[ALWAYS]).expect("empty");
+        machine.checkpoint(&core);
+        machine.write(&core, 2);
+        let (core, folder) = (machine.start(&[ALWAYS]).expect("sound"), machine.folder());
+        machine.write(&core, 6);
+        assert!(file_check::call(core.log.journal(), &folder));
+        let (name, bytes) = machine.all_files().remove(which);
+        match is_cut && name != Name::Mark {
+            true => machine.put(name, &bytes[..bytes.len() / 2]),
+            false => machine.files.remove(&folder.path(name)).expect("there"),
+        }
+        assert!(!file_check::call(core.log.journal(), &folder) && core.log.journal().gate() == 0, "{name}");
+        machine.checkpoint(&core);
+        assert!(file_check::call(core.log.journal(), &folder));
+        assert_eq!(contents(&machine.start(&[]).expect("sound")), contents(&core));
+    }
+}
+
+#[test]
+fn a_segment_that_is_replaced_by_its_own_copy_is_noticed_behind_the_next_write() {
+    let machine = Machine::new(1);
+    let core = machine.start(&[ALWAYS]).expect("empty");
+    machine.checkpoint(&core);
+    machine.write(&core, 1);
+    let (name, bytes) = machine.all_files().pop().expect("a segment");
+    machine.put(name, &[bytes, vec![0; 2000]].concat());
+    machine.write(&core, 1);
+    assert!(!file_check::call(core.log.journal(), &machine.folder()));
+}
+
+#[test]
+fn after_a_power_cut_damage_in_what_was_attested_is_no_torn_tail() {
+    for seed in 0..8 {
+        let machine = Machine::new(seed);
+        let core = machine.start(&[ALWAYS]).expect("empty");
+        machine.checkpoint(&core);
+        machine.write(&core, 3);
+        assert!(poll(std::pin::pin!(high_water_mark::attest(&core, &machine.folder()))).is_ready());
+        machine.files.cut_power(seed);
+        let (name, bytes) = machine.all_files().pop().expect("a segment");
+        machine.put(name, &bytes[..bytes.len() - 100]);
+        assert!(matches!(machine.start(&[]), Err(DiskError::Damaged { .. })), "seed {seed}");
+    }
+}
+
+#[test]
+fn wherever_a_checkpoint_fails_the_manifest_is_known_as_our_own() {
+    for calls in 0..30 {
+        let machine = Machine::new(1);
+        let core = machine.start(&[ALWAYS]).expect("empty");
+        machine.checkpoint(&core);
+        machine.write(&core, 2);
+        machine.files.fail_after(Some(calls));
+        machine.checkpoint(&core);
+        machine.files.fail_after(None);
+        assert!(file_check::call(core.log.journal(), &machine.folder()), "after {calls} calls");
+    }
+}
+
+#[test]
+fn a_dump_knows_a_log_that_never_got_the_last_writes() {
+    for is_anew in [false, true] {
+        let machine = Machine::new(1);
+        let core = machine.start(&[ALWAYS]).expect("empty");
+        machine.checkpoint(&core);
+        machine.write(&core, 2);
+        is_anew.then(|| core.log.journal().break_off(core.log.last()));
+        set(&core, "key", b"in memory only");
+        let ends = log_ends(&core.disk);
+        let is_known = || log_end(&core.disk).is_some_and(|end| ends.contains(&end));
+        assert!(is_known());
+        machine.checkpoint(&core);
+        assert!(is_known(), "it has caught up");
+        machine.write(&core, 1);
+        assert!(!is_known());
+    }
+}

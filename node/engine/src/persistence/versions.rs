@@ -1,0 +1,96 @@
+//! The versions of the slots in a dump (►25), as a field in its header that Redis ignores.
+//!
+//! The field is a shard's id followed by `FIRST-LAST:RELEASED:ACQUIRED` for each run of slots that has moved. It is `none` in a dump
+//! that is no shard's own. Only the same shard goes by the versions: for anybody else the keys are imported.
+
+use super::import::sources::{Source, long_fact};
+use crate::config::Mode;
+use crate::engine::Engine;
+use capstan_proto::ids::ShardId;
+use capstan_proto::slot::{Slot, SlotRange};
+use capstan_proto::topology::{ShardVersions, SlotVersion};
+
+/// The name of the field.
+pub(super) const FIELD: &str = "capstan-slots";
+/// Its value in a dump that is no shard's own.
+pub(super) const NONE: &str = "none";
+
+/// This node's shard, by the newest cluster state that it knows.
+pub(super) fn shard(core: &Engine) -> Option<ShardId> {
+    core.topology.load().nodes.get(core.id.get()?)?.shard.filter(|_| core.mode == Mode::Cluster)
+}
+
+/// The value of the field. Pure.
+pub(super) fn write(shard: ShardId, versions: &ShardVersions) -> String {
+    let runs =
+        versions.runs().iter().map(|(SlotRange { first, last }, SlotVersion { released, acquired })| {
+            format!(" {first}-{last}:{released}:{acquired}")
+        });
+    shard.to_string() + &runs.collect::<String>()
+}
+
+/// The versions in a field, unless it is another shard's or cannot be read. Pure.
+fn read(field: &[u8], shard: Option<ShardId>) -> Option<ShardVersions> {
+    let mut words = std::str::from_utf8(field).ok()?.split(' ');
+    // A node that has lost its copy of the cluster state has not changed its shard by that.
+    words.next().filter(|of| *of != NONE && shard.is_none_or(|shard| shard.to_string() == *of))?;
+    let run = |word: &str| {
+        let mut numbers = word.split(['-', ':']).map(|number| number.parse::<u32>().ok());
+        let mut slot = || Slot::new(numbers.next()??.try_into().ok()?);
+        let slots = SlotRange { first: slot()?, last: slot()? };
+        Some((slots, SlotVersion { released: numbers.next()??, acquired: numbers.next()?? }))
+    };
+    words.map(run).collect()
+}
+
+/// Gives the keys that were just read from a file their versions. Blocks.
+pub fn assign(core: &Engine, source: &Source) {
+    let versions = match source {
+        // A release that does not write the field has written the dump before any slot was released.
+        Source::OurDump(path) => {
+            long_fact(path, FIELD).map_or(Some(ShardVersions::default()), |field| read(&field, shard(core)))
+        }
+        Source::Appended(_) | Source::Dump(_) => None,
+    };
+    // A standalone node keeps the versions of a shard's dump, in case it returns to that shard. It writes no others.
+    if core.mode != Mode::Cluster && versions.is_none() {
+        return;
+    }
+    for slot in Slot::all() {
+        let mut lane = core.lanes.lock(core.lanes.of(slot));
+        let imported =
+            if lane.slot(slot).is_empty() { lane.slot(slot).version } else { SlotVersion::IMPORTED };
+        let version = versions.as_ref().map_or(imported, |versions| versions.of(slot));
+        if lane.slot(slot).version != version {
+            lane.set_version(slot, version);
+        }
+    }
+}
+
+/// The versions that the data has. Blocks.
+pub(crate) fn stored(lanes: &crate::store::Lanes) -> ShardVersions {
+    let mut all = Vec::new();
+    for lane in (0..lanes.count()).map(|lane| lanes.lock(lane)) {
+        all.extend(lane.slots().map(|(slot, table)| (SlotRange { first: slot, last: slot }, table.version)));
+    }
+    all.sort_unstable_by_key(|(slots, _)| *slots);
+    all.into_iter().collect()
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn only_the_same_shard_goes_by_the_versions_of_a_dump() {
+        let (ours, slot) = (ShardId([1; 20]), Slot::of_key(b"k"));
+        let run = (SlotRange { first: slot, last: slot }, SlotVersion { released: 2, acquired: 3 });
+        let versions: ShardVersions = [run].into_iter().collect();
+        let field = write(ours, &versions);
+        assert_eq!(read(field.as_bytes(), Some(ours)), Some(versions));
+        assert_eq!(read(field.as_bytes(), Some(ShardId([2; 20]))), None);
+        for other in [NONE.to_owned(), format!("{ours} 1-16384:1:1"), format!("{ours} 1-2:1")] {
+            assert_eq!(read(other.as_bytes(), None), None, "{other}");
+        }
+    }
+}

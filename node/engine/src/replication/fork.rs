@@ -1,0 +1,152 @@
+//! A primary's side of a rewind (►15): where a replica's log parts from its own, and the keys that the replica's tail has touched.
+//!
+//! Keys are taken as the pieces of a copy are, each marked in the log under the hold of its lane (►21). All pieces leave first;
+//! the log follows from the fork on. What is too large for a short hold ends the session, and the replica asks for everything.
+
+use super::LINK_TIMEOUT;
+use super::session::{Session, SessionError};
+use super::snapshot::{Taking, Which, hold, put_mark};
+use super::wire::{Answer, Fork, Hello, Inbox, Message, Piece, Received, Start};
+use crate::engine::offload::Offload;
+use crate::key::Key;
+use crate::log::FollowerOut;
+use crate::replication::Replication;
+use crate::store::slot_stream::Budget;
+use crate::store::{Change, Effect, Lane, Lanes, codec, rebuild};
+use bytes::Bytes;
+use capstan_proto::env::Stream;
+use capstan_proto::ids::{BatchNumber, Position, ShardEpoch};
+use capstan_proto::level::Level;
+use capstan_proto::slot::Slot;
+use std::sync::Arc;
+use tokio::io::{AsyncReadExt, ReadHalf};
+
+/// A value that occupies more is not taken in one hold: a millisecond or two of small elements.
+const VALUE_MAX: usize = 1 << 20;
+
+/// A key, and where it lies.
+type Name = (Slot, u8, Bytes);
+
+/// A rewind that a replica has agreed to.
+pub(super) struct Rewind {
+    fork: Fork,
+    /// By lane.
+    keys: Vec<Vec<Name>>,
+}
+
+/// The last position that two logs share (I6), each given by the starts of its epochs and its last batch.
+pub(super) fn shared(ours: (&[Start], u64), theirs: (&[Start], u64)) -> Option<Position> {
+    let end = |(starts, last): (&[Start], u64), epoch| {
+        let at = starts.iter().position(|start| start.0 == epoch)?;
+        starts.get(at + 1).map_or(Some(last), |next| next.1.checked_sub(1))
+    };
+    ours.0.iter().rev().find_map(|&(epoch, _)| {
+        let batch = end(ours, epoch)?.min(end(theirs, epoch)?);
+        Some(Position { epoch: ShardEpoch(epoch), batch: BatchNumber(batch) })
+    })
+}
+
+/// Where a replica's log parts from this one, if it does, and this one still holds what follows.
+fn find(core: &Replication, hello: &Hello) -> Option<Fork> {
+    let theirs = hello.position.filter(|_| core.topology.load().level >= Level::FIFTH)?;
+    let starts: Vec<Start> = core.log.epochs().iter().map(|start| (start.epoch.0, start.first.0)).collect();
+    let level = core.log.last();
+    let at = shared((&starts, level.batch.0), (&hello.starts, theirs.batch.0))?;
+    (at != theirs && core.log.read_after(at, 0).is_ok()).then(|| Fork {
+        at,
+        copy: core.env.random.u64(),
+        level,
+    })
+}
+
+/// Tells a replica with a tail where that begins, and hears what it wants.
+pub(super) async fn offer(
+    core: &Replication,
+    hello: &Hello,
+    out: &FollowerOut,
+    (read, inbox): (&mut ReadHalf<Stream>, &mut Inbox),
+) -> Result<Option<Rewind>, SessionError> {
+    let Some(fork) = find(core, hello) else { return Ok(None) };
+    out.send(Message::Answer(Answer::Forked(fork)).to_bytes()?).await?;
+    let touched = loop {
+        match inbox.pop()? {
+            Some(Received::Message(Message::Touched(touched))) => break touched,
+            Some(Received::Message(Message::WantsCopy)) => return Ok(None),
+            Some(Received::Message(Message::Ack(_) | Message::Holds(_))) => continue,
+            Some(Received::Message(_) | Received::Frame(_)) => return Err(SessionError::SecondHello),
+            None => {}
+        }
+        let came = tokio::time::timeout(LINK_TIMEOUT, read.read_buf(inbox.room())).await;
+        if came.map_err(|_| SessionError::Silent)?? == 0 {
+            return Err(SessionError::Closed);
+        }
+    };
+    let lanes = Arc::clone(&core.lanes);
+    let keys = Offload::of(&core.env).run(move || by_lane(&lanes, &touched)).await.flatten();
+    Ok(Some(Rewind { fork, keys: keys.ok_or(SessionError::NoRewind("its keys cannot be read"))? }))
+}
+
+fn by_lane(lanes: &Lanes, touched: &Bytes) -> Option<Vec<Vec<Name>>> {
+    let (mut keys, mut left) = (vec![Vec::new(); lanes.count()], &touched[..]);
+    while !left.is_empty() {
+        let (effect, rest) = codec::decode(left).ok()?;
+        keys[lanes.of(effect.slot)].push((effect.slot, effect.db, touched.slice_ref(effect.key)));
+        left = rest;
+    }
+    Some(keys)
+}
+
+impl Session<'_> {
+    /// Sends the keys as they are now; says behind which position the log is to follow.
+    pub(super) async fn rewind(&self, Rewind { fork, keys }: Rewind) -> Result<Position, SessionError> {
+        let (copy, mut number) = (fork.copy, 0);
+        let mut pace = Taking::new(self.core, copy, Which::All);
+        for (lane, mut keys) in keys.into_iter().enumerate() {
+            while !keys.is_empty() {
+                let taken = hold(&self.core.lanes, lane, |lane| take(lane, &mut keys, (copy, number))).await;
+                let effects = taken.ok_or(SessionError::NoRewind("its tail has touched a large value"))?;
+                self.out
+                    .send(Message::Piece(Piece { copy, number, begins: Vec::new(), effects }).to_bytes()?)
+                    .await?;
+                number += 1;
+                tokio::task::yield_now().await;
+                pace.rest().await;
+            }
+        }
+        self.out.send(Message::CopyEnd { copy, pieces: number }.to_bytes()?).await?;
+        Ok(fork.at)
+    }
+}
+
+/// One hold's worth of these keys: each is deleted, and built anew if it is here.
+fn take(lane: &mut Lane, keys: &mut Vec<Name>, mark: (u64, u64)) -> Option<Bytes> {
+    let mut effects = Vec::new();
+    for _ in 0..Budget::OF_A_HOLD.steps {
+        let Some((slot, db, key)) = keys.pop_if(|_| effects.len() < Budget::OF_A_HOLD.bytes) else { break };
+        let mut put =
+            |change: Change<'_>| codec::encode(&Effect { slot, db, key: &key, change }, &mut effects);
+        put(Change::DELETE);
+        if let Some(entry) = lane.find(db, Key { bytes: &key, slot, hash: lane.hasher().hash(&key) }) {
+            let size = entry.object().map_or(entry.value().len(), |object| object.memory());
+            (size <= VALUE_MAX).then(|| rebuild::all(entry, put))?;
+        }
+    }
+    put_mark(lane, mark);
+    Some(effects.into())
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn two_logs_part_where_the_first_of_them_leaves_the_newest_epoch_that_both_know() {
+        let at = |theirs: &[Start], last| {
+            shared((&[(1, 1), (3, 10), (6, 20)], 30), (theirs, last)).map(|at| (at.epoch.0, at.batch.0))
+        };
+        assert_eq!(at(&[(1, 1), (3, 10)], 25), Some((3, 19)));
+        assert_eq!(at(&[(1, 1), (3, 10), (4, 15)], 16), Some((3, 14)));
+        assert_eq!(at(&[(1, 1), (2, 12)], 40), Some((1, 9)));
+        assert_eq!(at(&[(2, 1)], 5), None);
+    }
+}

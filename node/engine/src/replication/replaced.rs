@@ -1,0 +1,143 @@
+//! Decides what a node would lose when its data is replaced or dropped, and has that set aside first (►26).
+//!
+//! Nothing is lost if the node's log is a prefix of the log of a primary that answers (I6). That is the case for a replica that
+//! lags, and for one that is taken out of a shard that lives on. In every other case keys may exist nowhere else.
+
+use super::receiver::{self, LinkError};
+use super::wire::{Answer, Hello, Inbox, Message, Received, Refusal, Side, Start};
+use super::{LINK_TIMEOUT, fork};
+use crate::log::EpochStart;
+use crate::log::ring::Ring;
+use crate::persistence::aside::entries::Reason;
+use crate::persistence::aside::{self, Loss, Origin};
+use crate::replication::Replication;
+use crate::view::role::Data;
+use capstan_proto::auth::Service;
+use capstan_proto::ids::{BatchNumber, Incarnation, Position, ShardEpoch, ShardId, SpawnToken};
+use capstan_proto::rpc::transport;
+use capstan_proto::topology::Topology;
+use std::sync::Arc;
+use std::time::Duration;
+use tokio::io::{AsyncReadExt, AsyncWriteExt};
+
+/// An open link waits so long for data to be set aside, and a promotion waits for the link. After that it is dialled again.
+const LINK_WAITS: Duration = Duration::from_millis(500);
+/// The primary of a former shard has so long to answer.
+const ANSWER_LIMIT: Duration = Duration::from_secs(2);
+/// Before a former shard's keys are set aside, its primary is asked so often, with this pause.
+const ASKS_MAX: usize = 4;
+const ASK_AGAIN: Duration = Duration::from_millis(250);
+const _: () = assert!(LINK_WAITS.as_millis() + ANSWER_LIMIT.as_millis() < LINK_TIMEOUT.as_millis());
+
+/// A log, by the starts of its epochs and its last position.
+type History<'a> = (&'a [Start], Position);
+
+/// What of our log the other one lacks. Pure.
+fn lacked(ours: History<'_>, (starts, last): History<'_>) -> Option<Loss> {
+    let start = |&(epoch, first): &Start| EpochStart { epoch: ShardEpoch(epoch), first: BatchNumber(first) };
+    let mut theirs = Ring::new(0);
+    theirs.start_over(last, starts.iter().map(start).collect());
+    let fork = fork::shared((starts, last.batch.0), (ours.0, ours.1.batch.0)).filter(|at| theirs.agrees(*at));
+    (!theirs.agrees(ours.1)).then(|| fork.map_or(Loss::All(Reason::Replaced), Loss::After))
+}
+
+/// A full sync from the primary of a shard is about to begin.
+pub(super) async fn before_full_sync(
+    core: &Arc<Replication>,
+    shard: ShardId,
+    theirs: History<'_>,
+) -> Result<(), LinkError> {
+    let starts: Vec<Start> = core.log.epochs().iter().map(|start| (start.epoch.0, start.first.0)).collect();
+    let loss = match aside::origin(&core.disk) {
+        _ if !core.has_keys() => None,
+        None => Some(Loss::All(Reason::Replaced)),
+        Some((of, last)) if of == shard => lacked((&starts, last), theirs),
+        Some(origin) => (!is_held_by_primary(core, &core.topology.load_full(), origin).await)
+            .then_some(Loss::All(Reason::Left)),
+    };
+    match loss {
+        Some(loss) => on_a_link(core, loss).await,
+        None => Ok(()),
+    }
+}
+
+/// Has a loss set aside while a primary waits for an answer.
+pub(super) async fn on_a_link(core: &Arc<Replication>, loss: Loss) -> Result<(), LinkError> {
+    aside::begin(&core.disk, loss);
+    let is_passed = tokio::time::timeout(LINK_WAITS, core.disk.aside.until_passed()).await;
+    if is_passed == Ok(true) { Ok(()) } else { Err(LinkError::SettingAside) }
+}
+
+/// The node has left its shard. Returns when it may do this with its data, however long that takes.
+pub async fn before_leaving(core: &Arc<Replication>, topology: &Topology, data: Data) {
+    match data {
+        Data::Kept => {}
+        Data::Dropped => before_dropping(core, topology).await,
+    }
+    core.disk.aside.has_changed();
+}
+
+async fn before_dropping(core: &Arc<Replication>, topology: &Topology) {
+    if let Some(origin) = aside::origin(&core.disk) {
+        // A successor may not have heard of its promotion yet, or be slow for a moment.
+        for _ in 0..ASKS_MAX {
+            if !core.has_keys() || is_held_by_primary(core, topology, origin).await {
+                return;
+            }
+            tokio::time::sleep(ASK_AGAIN).await;
+        }
+    }
+    aside::begin(&core.disk, Loss::All(Reason::Left));
+    while !core.disk.aside.until_passed().await {
+        tokio::time::sleep(LINK_WAITS).await;
+        aside::begin(&core.disk, Loss::All(Reason::Left));
+    }
+}
+
+/// Whether the primary that made the log up to this position still leads that epoch. The cluster state alone does not tell: it
+/// names a primary whose machine is gone until somebody replaces it.
+async fn is_held_by_primary(core: &Replication, topology: &Topology, (shard, last): Origin) -> bool {
+    // A primary that is removed may leave before it has a batch of its successor.
+    let successor = core.handed_over.lock().filter(|(position, _)| *position == last);
+    let epoch = successor.map_or(last.epoch, |(_, epoch)| epoch);
+    let ask = async {
+        let primary = topology.shards.get(&shard).filter(|row| row.epoch == epoch)?.primary;
+        // No incarnation has this number, so no session begins. A primary looks at it after shard and epoch.
+        let incarnation = Incarnation { counter: 0, token: SpawnToken([0; 16]) };
+        let (group, node) = (topology.group?, *core.id.get().filter(|node| **node != primary)?);
+        let hello = Hello { group, shard, node, incarnation, epoch, position: None, starts: Vec::new() };
+        let (address, secret) = (receiver::address_in(topology, primary)?, core.secret());
+        let mut stream = transport::dial(&core.env, Service::Peer, &secret, &address).await.ok()?;
+        stream.write_all(&Message::Hello(hello).to_bytes().ok()?).await.ok()?;
+        stream.flush().await.ok()?;
+        let mut inbox = Inbox::new(Side::Replica);
+        while stream.read_buf(inbox.room()).await.ok()? > 0 {
+            if let Some(first) = inbox.pop().ok()? {
+                return Some(matches!(
+                    first,
+                    Received::Message(Message::Answer(Answer::Refused(Refusal::NoReplica)))
+                ));
+            }
+        }
+        None
+    };
+    tokio::time::timeout(ANSWER_LIMIT, ask).await == Ok(Some(true))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn only_a_prefix_of_the_primarys_log_is_replaced_without_loss() {
+        let at = |epoch, batch| Position { epoch: ShardEpoch(epoch), batch: BatchNumber(batch) };
+        let lost = |starts: &[Start], last| lacked((starts, last), (&[(2, 10), (4, 20)], at(4, 30)));
+        assert_eq!(lost(&[(2, 10)], at(2, 19)), None);
+        assert_eq!(lost(&[], at(4, 25)), None, "a dump knows no epochs");
+        assert_eq!(lost(&[(2, 10)], at(2, 25)), Some(Loss::After(at(2, 19))));
+        assert_eq!(lost(&[(2, 10), (3, 15)], at(3, 16)), Some(Loss::After(at(2, 14))));
+        let all = Some(Loss::All(Reason::Replaced));
+        assert_eq!(lost(&[(1, 1)], at(1, 5)), all, "the primary began empty");
+        assert_eq!(lost(&[(2, 1)], at(2, 5)), all, "the primary began with imported files");
+    }
+}

@@ -1,0 +1,117 @@
+//! A primary copies everything to a replica, piece by piece, under way (►21): between two pieces the lanes are free.
+//!
+//! Each piece is taken, and marked in the log, under one hold of its lane (`snapshot.rs`); it leaves before any
+//! frame that can hold its marker, because this session alone sends on the connection until the copy ends. What has been
+//! sent and is not taken in yet stays within [`WINDOW`], so neither side's memory grows with the data. A replica that is
+//! too slow for the log falls out of it, and starts over.
+
+use super::WINDOW;
+use super::session::{Session, SessionError};
+use super::snapshot::{Taking, Which};
+use super::wire::{Answer, Message, Piece, Start};
+use crate::store::slot_stream::{Place, Taken};
+use capstan_proto::env::Boot;
+use capstan_proto::ids::Position;
+use std::sync::atomic::Ordering::Relaxed;
+use std::time::Duration;
+
+/// A line about progress is logged this often.
+const SAY_EVERY: Duration = Duration::from_secs(2);
+
+/// How far a copy is.
+struct Progress {
+    copy: u64,
+    position: Position,
+    pieces: u64,
+    keys: u64,
+    bytes: u64,
+    keys_all: u64,
+    began: Boot,
+    said: Boot,
+}
+
+impl Session<'_> {
+    /// Copies everything; says up to where the log was sent meanwhile.
+    pub(super) async fn copy(&self) -> Result<Position, SessionError> {
+        let (log, lanes) = (&self.core.log, &self.core.lanes);
+        let now = self.core.env.clock.boot();
+        let (copy, from) = (self.core.env.random.u64(), log.last());
+        let keys = lanes.by_database().iter().map(|database| database.keys).sum();
+        let starts = log.epochs().iter().map(|start| -> Start { (start.epoch.0, start.first.0) }).collect();
+        let answer = Message::Answer(Answer::Copy { copy, from, starts, keys });
+        self.out.send(answer.to_bytes()?).await?;
+        tracing::info!(replica = %self.name(), keys, %from, "starting a full sync of a replica");
+        let mut progress = Progress {
+            copy,
+            position: from,
+            pieces: 0,
+            keys: 0,
+            bytes: 0,
+            keys_all: keys,
+            began: now,
+            said: now,
+        };
+        let mut taking = Taking::new(self.core, copy, Which::All);
+        for lane in 0..lanes.count() {
+            let mut place = Place::default();
+            while let Some(taken) = taking.next(lane, &mut place, progress.pieces).await {
+                self.send_piece(taken, &mut progress).await?;
+                self.keep_window(&mut progress).await?;
+                taking.rest().await;
+            }
+        }
+        let end = Message::CopyEnd { copy, pieces: progress.pieces };
+        self.out.send(end.to_bytes()?).await?;
+        let seconds = self.core.env.clock.boot().since(now).as_secs_f64();
+        let Progress { keys, bytes, .. } = progress;
+        tracing::info!(replica = %self.name(), keys, bytes, seconds, "finished the full sync of a replica");
+        Ok(progress.position)
+    }
+
+    async fn send_piece(&self, taken: Taken, progress: &mut Progress) -> Result<(), SessionError> {
+        progress.bytes += (taken.effects.len() + 2 * taken.begins.len()) as u64;
+        progress.keys += taken.keys;
+        let (copy, number) = (progress.copy, progress.pieces);
+        let piece = Piece { copy, number, begins: taken.begins, effects: taken.effects.into() };
+        progress.pieces += 1;
+        self.out.send(Message::Piece(piece).to_bytes()?).await?;
+        self.say(progress);
+        Ok(())
+    }
+
+    /// Sends the log as far as it is, and waits while more than a window of pieces is under way.
+    async fn keep_window(&self, progress: &mut Progress) -> Result<(), SessionError> {
+        loop {
+            progress.position = self.catch_up(progress.position).await?;
+            if progress.bytes - self.copied.load(Relaxed).min(progress.bytes) <= WINDOW {
+                // Others on this worker have their turn between two pieces.
+                tokio::task::yield_now().await;
+                return Ok(());
+            }
+            tokio::select! {
+                biased;
+                () = self.follower.changed() => {}
+                () = self.heard.notified() => {}
+            }
+        }
+    }
+
+    fn say(&self, progress: &mut Progress) {
+        let now = self.core.env.clock.boot();
+        if now.since(progress.said) < SAY_EVERY {
+            return;
+        }
+        progress.said = now;
+        let seconds = now.since(progress.began).as_secs_f64();
+        let left =
+            progress.keys_all.saturating_sub(progress.keys) as f64 * seconds / progress.keys.max(1) as f64;
+        tracing::info!(
+            replica = %self.name(),
+            keys = progress.keys,
+            of = progress.keys_all,
+            mib_per_second = format!("{:.1}", progress.bytes as f64 / seconds / f64::from(1 << 20)),
+            seconds_left = format!("{left:.0}"),
+            "full sync in progress"
+        );
+    }
+}

@@ -1,0 +1,371 @@
+//! The nodes, the network between them, and what is compared in the end.
+
+use super::super::receiver::Receiver;
+use crate::config::Config;
+use crate::config::load::load;
+use crate::engine::run_batcher;
+use crate::log::Wanted;
+use crate::services::{Services, peer_port};
+use crate::store::object::{End, Kind, hash, list};
+use crate::store::{Change, Effect, Lanes, NodeWide, rebuild};
+use crate::view::{View, ViewSource};
+use capstan_proto::auth::Secret;
+use capstan_proto::env::{BoxFuture, Env, Listener, Net, RealNet, Stream, UnixMs};
+use capstan_proto::ids::{
+    AttemptId, ConfigEpoch, GroupId, Incarnation, NodeId, ShardEpoch, ShardId, SpawnToken,
+};
+use capstan_proto::rules::Rules;
+use capstan_proto::slot::{SLOTS, Slot};
+use capstan_proto::topology::{
+    Addresses, EndpointType, NodeRow, ProcessPlace, Row, ShardPhase, ShardRow, SlotRun, Topology,
+};
+use std::collections::BTreeMap;
+use std::io;
+use std::sync::Arc;
+use std::sync::atomic::{AtomicU64, Ordering};
+use std::time::Duration;
+use tokio::sync::watch;
+use tokio::task::JoinSet;
+
+pub(crate) const SHARD: ShardId = ShardId([0xa1; 20]);
+pub(crate) const GROUP: GroupId = GroupId([7; 16]);
+
+pub(crate) fn node(byte: u8) -> NodeId {
+    NodeId([byte; 20])
+}
+
+pub(crate) fn life(byte: u8) -> Incarnation {
+    Incarnation { counter: 1, token: SpawnToken([byte; 16]) }
+}
+
+/// The machine's network, but every connection that it makes can be cut.
+pub(crate) struct CuttableNet {
+    cuts: watch::Sender<u64>,
+    pub(crate) made: AtomicU64,
+}
+
+impl CuttableNet {
+    pub(crate) fn new() -> Arc<Self> {
+        Arc::new(Self { cuts: watch::Sender::new(0), made: AtomicU64::new(0) })
+    }
+
+    /// Breaks every connection, with whatever is on its way.
+    pub(crate) fn cut(&self) {
+        self.cuts.send_modify(|cuts| *cuts += 1);
+    }
+}
+
+impl Net for CuttableNet {
+    fn connect<'a>(&'a self, to: &'a str) -> BoxFuture<'a, io::Result<Stream>> {
+        Box::pin(async move {
+            let mut far = RealNet.connect(to).await?;
+            let (near, mut middle) = tokio::io::duplex(64 * 1024);
+            let mut cuts = self.cuts.subscribe();
+            self.made.fetch_add(1, Ordering::Relaxed);
+            tokio::spawn(async move {
+                tokio::select! {
+                    biased;
+                    _ = cuts.changed() => {}
+                    _ = tokio::io::copy_bidirectional(&mut far, &mut middle) => {}
+                }
+            });
+            Ok(Box::new(near) as Stream)
+        })
+    }
+
+    fn listen<'a>(&'a self, at: &'a str) -> BoxFuture<'a, io::Result<Box<dyn Listener>>> {
+        RealNet.listen(at)
+    }
+}
+
+/// One node and what runs on it.
+pub(crate) struct Node {
+    pub(crate) core: Arc<Services>,
+    pub(crate) receiver: Option<Receiver>,
+    tasks: JoinSet<()>,
+}
+
+/// A shard of a primary (node 1) and some replicas (2, 3, …), all of whose connections can be cut.
+pub(crate) struct Shard {
+    pub(crate) nodes: Vec<Node>,
+    pub(crate) net: Arc<CuttableNet>,
+    pub(crate) topology: Topology,
+}
+
+pub(super) fn row(byte: u8, peer_port: u16) -> Row {
+    let addresses = Addresses {
+        ip: "127.0.0.1".into(),
+        port: 7000 + u16::from(byte),
+        peer_port,
+        hostname: String::new(),
+        preferred: EndpointType::Ip,
+    };
+    Row::Node(NodeRow {
+        id: node(byte),
+        incarnation: life(byte),
+        place: ProcessPlace::default(),
+        addresses,
+        shard: Some(SHARD),
+        dead: false,
+        whole: true,
+        software: String::new(),
+        holding: Default::default(),
+        reach: Default::default(),
+    })
+}
+
+/// The shard of so many nodes.
+pub(super) fn led_by(byte: u8, epoch: u64, all: u8) -> Row {
+    Row::Shard(ShardRow {
+        id: SHARD,
+        number: 1,
+        primary: node(byte),
+        incarnation: life(byte),
+        epoch: ShardEpoch(epoch),
+        config_epoch: ConfigEpoch(epoch),
+        replicas: (1..=all).filter(|other| *other != byte).map(node).collect(),
+        phase: ShardPhase::Steady,
+        last_attempt: AttemptId(0),
+        floor: None,
+    })
+}
+
+pub(crate) fn config(backlog: u64) -> Config {
+    let text =
+        format!("meta = \"127.0.0.1:1\"\nbind = \"127.0.0.1\"\nport = 0\nrepl-backlog-size = {backlog}\n");
+    load(Some(&text), |_| None, Vec::new()).expect("settings")
+}
+
+impl Shard {
+    pub(crate) async fn start(replicas: u8, backlog: u64, rules: Rules) -> Self {
+        let net = CuttableNet::new();
+        let env = Env { net: net.clone(), rules, ..Env::real() };
+        let mut topology = Topology::default();
+        topology.set(Row::Cluster { group: GROUP, config_epoch: ConfigEpoch(1) });
+        let slot = |n| Slot::new(n).expect("below SLOTS");
+        topology.set(Row::Slots(SlotRun { first: slot(0), last: slot(SLOTS - 1), owner: Some(SHARD) }));
+        let mut nodes = Vec::new();
+        for byte in 1..=replicas + 1 {
+            let core = Services::bare(env.clone(), config(backlog));
+            core.id.set(node(byte)).expect("set once");
+            core.replication.prepare(Secret::NONE);
+            let mut tasks = JoinSet::new();
+            for listener in peer_port::bind(&core, &Secret::NONE).await.expect("a free port") {
+                tasks.spawn(peer_port::run(core.clone(), listener, Secret::NONE));
+            }
+            tasks.spawn(run_batcher(core.engine.clone()));
+            let peer_port = core.peer_port.get().copied().expect("bound");
+            topology.set(row(byte, peer_port));
+            nodes.push(Node { core, receiver: None, tasks });
+        }
+        let mut shard = Self { nodes, net, topology };
+        shard.promote(1, 1).await;
+        shard
+    }
+
+    pub(crate) fn core(&self, byte: u8) -> &Arc<Services> {
+        &self.nodes[usize::from(byte) - 1].core
+    }
+
+    /// Makes a node the primary of an epoch, in the order of `view/role.rs`; all others follow it.
+    pub(crate) async fn promote(&mut self, byte: u8, epoch: u64) {
+        self.decide(byte, epoch);
+        let all = 1..=self.nodes.len() as u8;
+        for other in all.clone() {
+            self.hear(other, byte, epoch).await;
+        }
+        for other in all.filter(|other| *other != byte) {
+            self.follow(other, byte, epoch);
+        }
+    }
+
+    /// A node is the primary of an epoch, which nobody has heard of yet.
+    pub(crate) fn decide(&mut self, byte: u8, epoch: u64) {
+        let all = self.nodes.len() as u8;
+        self.topology.set(led_by(byte, epoch, all));
+    }
+
+    /// One node hears what was decided.
+    pub(crate) async fn hear(&mut self, other: u8, byte: u8, epoch: u64) {
+        let topology = Arc::new(self.topology.clone());
+        let each = &mut self.nodes[usize::from(other) - 1];
+        let receiver = each.receiver.take();
+        let followed = receiver.is_some();
+        if let Some(receiver) = receiver {
+            receiver.stop_and_join().await;
+        }
+        let core = each.core.clone();
+        let installed = tokio::task::spawn_blocking(move || {
+            if other == byte {
+                if !followed {
+                    // It may have led before.
+                    core.log.step_down();
+                }
+                core.log.open_epoch(ShardEpoch(epoch));
+                core.log.begin(Wanted::Yes);
+            } else {
+                core.log.step_down();
+            }
+            core.install(View::new(topology, node(other), Some(life(other)), ViewSource::Live, UnixMs(0)));
+        });
+        installed.await.expect("no panic");
+    }
+
+    /// A node follows the primary of an epoch.
+    pub(crate) fn follow(&mut self, other: u8, byte: u8, epoch: u64) {
+        let each = &mut self.nodes[usize::from(other) - 1];
+        each.receiver = Some(Receiver::start(&each.core.replication, SHARD, node(byte), ShardEpoch(epoch)));
+    }
+
+    /// Waits until a replica has everything that its primary has, and it is in force.
+    pub(crate) async fn level(&self, primary: u8, replica: u8) {
+        let (primary, who, replica) = (self.core(primary), node(replica), self.core(replica));
+        let epoch = primary.log.last().epoch;
+        // A batch is in the replica's log a moment before it is applied; acknowledged it is afterwards.
+        let acked = || primary.log.followers().iter().find(|it| it.who == who).map(|it| it.acked);
+        until("the replica is level", || {
+            let whole = replica.report.told().whole_of.is_some_and(|whole| whole.epoch == epoch);
+            // In this order: what is drained behind one look is seen by the next.
+            let drained = is_drained(primary);
+            let last = primary.log.last();
+            whole && drained && replica.log.last() == last && acked() == Some(last.batch.0)
+        })
+        .await;
+    }
+
+    pub(crate) async fn stop(mut self) {
+        for each in &mut self.nodes {
+            if let Some(receiver) = each.receiver.take() {
+                receiver.stop_and_join().await;
+            }
+            each.tasks.shutdown().await;
+        }
+    }
+}
+
+/// Everything that was recorded is in the log.
+fn is_drained(core: &Services) -> bool {
+    let tagging = core.lanes.tagging();
+    !tagging.has_something() && core.log.last().batch.0 + 1 == tagging.open()
+}
+
+/// Waits for a condition; a minute is a failure.
+pub(crate) async fn until(what: &str, mut condition: impl FnMut() -> bool) {
+    let limit = tokio::time::timeout(Duration::from_secs(60), async {
+        while !condition() {
+            tokio::time::sleep(Duration::from_millis(2)).await;
+        }
+    });
+    assert!(limit.await.is_ok(), "not within a minute: {what}");
+}
+
+/// What each key is rebuilt from.
+pub(crate) type Contents = BTreeMap<(u8, Vec<u8>), (Vec<String>, Option<UnixMs>)>;
+
+/// Every key with its value and expiry.
+pub(crate) fn contents(core: &Services) -> Contents {
+    contents_of(&core.lanes)
+}
+
+/// The same of lanes without a node.
+pub(crate) fn contents_of(lanes: &Lanes) -> Contents {
+    let mut found = Contents::new();
+    for number in 0..lanes.count() {
+        let lane = lanes.lock(number);
+        for entry in lane.slots().flat_map(|(_, table)| table.entries()) {
+            let place = (entry.db(), entry.key().to_vec());
+            let mut changes = Vec::new();
+            rebuild::all(entry, |change| changes.push(format!("{change:?}")));
+            if entry.kind() != Kind::List {
+                changes.sort();
+            }
+            found.insert(place, (changes, entry.expires()));
+        }
+    }
+    found
+}
+
+/// Compares all keys; says the first that differs rather than all of them.
+pub(crate) fn assert_equal(primary: &Services, replica: &Services) {
+    let (ours, theirs) = (contents(primary), contents(replica));
+    if let Some(difference) = first_difference(&ours, &theirs) {
+        panic!("primary {} keys, replica {}: {difference}", ours.len(), theirs.len());
+    }
+}
+
+pub(crate) fn first_difference(ours: &Contents, theirs: &Contents) -> Option<String> {
+    let say = |key: &[u8], what: &str| Some(format!("{}: {what}", key.escape_ascii()));
+    for ((db, key), value) in ours {
+        match theirs.get(&(*db, key.clone())) {
+            None => return say(key, "missing at the replica"),
+            Some(theirs) if theirs != value => return say(key, "another value at the replica"),
+            Some(_) => {}
+        }
+    }
+    theirs.keys().find(|key| !ours.contains_key(*key)).and_then(|(_, key)| say(key, "only at the replica"))
+}
+
+pub(crate) fn apply(core: &Services, key: &[u8], change: Change<'_>) {
+    let slot = Slot::of_key(key);
+    core.lanes.lock(core.lanes.of(slot)).apply(&Effect { slot, db: 0, key, change });
+}
+
+pub(crate) fn set(core: &Services, key: &str, value: &[u8]) {
+    apply(core, key.as_bytes(), Change::set(value, None));
+}
+
+/// A seeded stream of numbers (SplitMix64): a failing run is run again with the seed that it has printed.
+pub(crate) struct Dice(u64);
+
+impl Dice {
+    /// A seed from the environment, or a new one; printed.
+    pub(crate) fn cast() -> Self {
+        let given = std::env::var("SEED").ok().and_then(|text| text.parse().ok());
+        let seed = given.unwrap_or_else(|| Env::real().random.u64());
+        println!("SEED={seed}");
+        Self(seed)
+    }
+
+    /// This seed.
+    pub(crate) const fn of(seed: u64) -> Self {
+        Self(seed)
+    }
+
+    pub(crate) fn below(&mut self, end: u64) -> u64 {
+        self.0 = self.0.wrapping_add(0x9e37_79b9_7f4a_7c15);
+        let mut z = self.0;
+        z = (z ^ (z >> 30)).wrapping_mul(0xbf58_476d_1ce4_e5b9);
+        z = (z ^ (z >> 27)).wrapping_mul(0x94d0_49bb_1331_11eb);
+        (z ^ (z >> 31)) % end
+    }
+}
+
+/// One random change of one of `keys` keys; now and then a change of the whole node.
+pub(crate) fn change(core: &Services, dice: &mut Dice, keys: u64) {
+    let key = format!("key{}", dice.below(keys));
+    let value = vec![dice.below(256) as u8; dice.below(120) as usize];
+    match dice.below(4000) {
+        0 => core.lanes.apply_node_wide(NodeWide::FlushAll),
+        n if n % 8 == 1 => apply(core, key.as_bytes(), Change::DELETE),
+        n if n % 8 == 2 => {
+            apply(core, key.as_bytes(), Change::expire(Some(UnixMs(u64::MAX - dice.below(99)))))
+        }
+        n if n % 8 == 3 => {
+            let offset = dice.below(200) as u32;
+            apply(core, key.as_bytes(), Change::write(offset, &value));
+        }
+        n if n % 8 == 5 => apply(
+            core,
+            key.as_bytes(),
+            Change::Hash(hash::Change::Set { field: &value[..value.len() / 2], value: &value }),
+        ),
+        n if n % 8 == 6 => {
+            apply(core, key.as_bytes(), Change::List(list::Change::Push { end: End::Left, value: &value }))
+        }
+        n if n % 512 == 4 => {
+            let large = vec![1; 200_000 + dice.below(400_000) as usize];
+            apply(core, key.as_bytes(), Change::set(&large, None));
+        }
+        _ => apply(core, key.as_bytes(), Change::set(&value, None)),
+    }
+}

@@ -1,0 +1,78 @@
+//! Tails that the next primary never had: rewound by keys, copied whole where that cannot be, and without ►15.
+
+use super::pair::*;
+use crate::services::Services;
+use crate::store::effect::KeyChange;
+use crate::store::object::{End, list};
+use crate::store::{Change, NodeWide};
+use capstan_proto::level::Level;
+use capstan_proto::rules::{Rule, Rules};
+use std::sync::Arc;
+use std::sync::atomic::Ordering::Relaxed;
+
+/// Changes that must be applied exactly once, to the right value.
+fn write(core: &Services, dice: &mut Dice, count: u32) {
+    for _ in 0..count {
+        let (key, value) = (format!("key{}", dice.below(300)), dice.below(u64::MAX).to_le_bytes());
+        let change = match dice.below(10) {
+            0 => Change::DELETE,
+            1 => Change::write(dice.below(20) as u32, &value),
+            _ => Change::List(list::Change::Push { end: End::Left, value: &value }),
+        };
+        apply(core, key.as_bytes(), change);
+    }
+}
+
+/// Node 1 writes a tail, node 2 takes over, does `then` and goes on writing. How many whole copies it made, and what differs.
+async fn after(rules: Rules, tail: fn(&Services), then: fn(&Services)) -> (u64, Option<String>) {
+    let (mut shard, mut dice) = (Shard::start(1, 64 << 20, rules).await, Dice::cast());
+    shard.topology.level = Level::FIFTH;
+    let (old, new) = (Arc::clone(shard.core(1)), Arc::clone(shard.core(2)));
+    set(&old, "{a}", b"of both");
+    write(&old, &mut dice, 1000);
+    shard.level(1, 2).await;
+    shard.decide(2, 2);
+    shard.hear(2, 2, 2).await;
+    write(&old, &mut dice, 200);
+    tail(&old);
+    shard.hear(1, 2, 2).await;
+    then(&new);
+    shard.follow(1, 2, 2);
+    until("node 1 follows", || {
+        write(&new, &mut dice, 50);
+        old.report.told().whole_of.is_some()
+    })
+    .await;
+    shard.level(2, 1).await;
+    shard.stop().await;
+    (new.replication.copies.load(Relaxed), first_difference(&contents(&new), &contents(&old)))
+}
+
+fn rename(core: &Services) {
+    apply(core, b"{a}", Change::Key(KeyChange::Rename { to: b"{a}2" }));
+}
+
+fn flush(core: &Services) {
+    core.lanes.apply_node_wide(NodeWide::FlushAll);
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_tail_is_rewound_by_its_keys_while_they_are_written_to() {
+    assert_eq!(after(Rules::ALL, rename, |_| ()).await, (0, None));
+    assert_eq!(after(Rules::ALL, |_| (), rename).await, (0, None));
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn what_keys_cannot_mend_is_copied_whole() {
+    let touch = |core: &Services| set(core, "{a}", b"of the tail");
+    assert_eq!(after(Rules::ALL, flush, |_| ()).await, (1, None));
+    assert_eq!(after(Rules::ALL, touch, flush).await, (1, None));
+    assert_eq!(after(Rules::ALL, touch, rename).await, (1, None));
+    assert_eq!(after(Rules::ALL, touch, |core| set(core, "{a}", &vec![1; 2 << 20])).await, (1, None));
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[cfg(debug_assertions)]
+async fn without_rule_15_a_tail_lives_on_in_the_replica() {
+    assert!(after(Rules::ALL.without(Rule::TailIsNotContinued), rename, |_| ()).await.1.is_some());
+}

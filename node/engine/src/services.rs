@@ -1,0 +1,64 @@
+//! The four consumers of the log and of slot streams, wired to one engine, and the peer port that serves three of them.
+
+pub mod peer_port;
+
+use crate::backup::Backups;
+use crate::engine::Engine;
+use crate::migration::Migrations;
+use crate::persistence::{Frontend, Persistence};
+use crate::replication::{Replication, urge_replicas};
+use std::sync::{Arc, Weak};
+
+/// Everything of a node below the control path. Dereferences to the [`Engine`].
+#[allow(missing_debug_implementations)]
+pub struct Services {
+    /// The data, the log and the view.
+    pub engine: Arc<Engine>,
+    /// WAL, checkpoints and dumps.
+    pub disk: Arc<Persistence>,
+    /// The link to its primary, or to its replicas.
+    pub replication: Arc<Replication>,
+    /// Slots that move.
+    pub migrations: Arc<Migrations>,
+    pub(crate) backups: Arc<Backups>,
+}
+
+impl Services {
+    /// Builds the parts. Starts no task and opens no file.
+    #[must_use]
+    pub fn new(engine: Arc<Engine>, frontend: Weak<dyn Frontend>) -> Arc<Self> {
+        let disk = Persistence::new(engine.clone(), frontend, urge_replicas);
+        let replication = Arc::new(Replication::new(disk.clone()));
+        let (pressure, limits, restoring) = Default::default();
+        let migrations =
+            Migrations { engine: engine.clone(), replication: replication.clone(), pressure, limits };
+        let backups = Backups { engine: engine.clone(), disk: disk.clone(), restoring };
+        Arc::new(Self { engine, disk, replication, migrations: migrations.into(), backups: backups.into() })
+    }
+
+    /// A node without commands and clients.
+    #[cfg(test)]
+    pub(crate) fn bare(env: capstan_proto::env::Env, config: crate::config::Config) -> Arc<Self> {
+        enum Nobody {}
+        impl Frontend for Nobody {
+            fn import(
+                &self,
+                _: &crate::persistence::import::sources::Source,
+            ) -> Result<(), crate::persistence::import::Refusal> {
+                match *self {}
+            }
+            fn has_clients(&self) -> bool {
+                match *self {}
+            }
+        }
+        Self::new(Engine::new(env, config, crate::engine::stats::Stats::new([])), Weak::<Nobody>::new())
+    }
+}
+
+impl std::ops::Deref for Services {
+    type Target = Arc<Engine>;
+
+    fn deref(&self) -> &Arc<Engine> {
+        &self.engine
+    }
+}

@@ -1,0 +1,187 @@
+//! The peer port: takes connections of other nodes in, lets them authenticate, and hands each to replication, migration or backup.
+//!
+//! Without a cluster secret it listens on loopback only. Whoever is slow or silent is cut off by the handshake's and the
+//! session's limits; the listener itself stays sound whatever comes.
+
+use crate::config::{Key, PEER_PORT_OFFSET};
+use crate::engine::addresses;
+use crate::log::FollowerOut;
+use crate::migration::source;
+use crate::replication::session::{self, HELLO_LIMIT, SessionError};
+use crate::replication::wire::migration::{self as moving, Moving, Wish};
+use crate::replication::wire::{Hello, Inbox, Message, Received, Refusal, Side, WireError};
+use crate::services::Services;
+use capstan_proto::auth::{Secret, Service};
+use capstan_proto::env::{Listener, Stream};
+use capstan_proto::rpc::door::Door;
+use std::error::Error;
+use std::io;
+use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr};
+use std::sync::Arc;
+use std::time::Duration;
+use tokio::io::{AsyncReadExt, ReadHalf};
+use tokio::sync::Semaphore;
+use tokio::task::JoinSet;
+
+/// Connections at once, those in their handshake included; above it new ones are closed at once.
+const CONNECTIONS_MAX: usize = 16_384;
+/// Replicas that are served at once.
+const SESSIONS_MAX: usize = 64;
+/// After a failed accept (out of descriptors) wait so long.
+const ACCEPT_BACKOFF: Duration = Duration::from_millis(100);
+
+/// Why peers cannot be listened to.
+#[derive(Debug, thiserror::Error)]
+#[error("peer port {address}: {error}. Peers use the client port + {PEER_PORT_OFFSET}: choose a client port below {} whose peer port is free", u16::MAX - PEER_PORT_OFFSET + 1)]
+pub struct BindError {
+    /// Where.
+    address: String,
+    /// What the system said.
+    error: io::Error,
+}
+
+/// Listens for peers on the port that belongs to a client port; remembers which it is. A client port that the system has
+/// picked may have no free peer port: then that is picked as well.
+pub async fn bind(core: &Services, secret: &Secret) -> Result<Vec<Box<dyn Listener>>, BindError> {
+    let client = core.port.get().copied().unwrap_or_default();
+    let wanted = client.checked_add(PEER_PORT_OFFSET).unwrap_or(0);
+    let picked = core.config.number(Key::Port) == 0;
+    let mut listeners: Vec<Box<dyn Listener>> = Vec::new();
+    let all = addresses(core, secret);
+    let has_any_v6 = all.contains(&Ipv6Addr::UNSPECIFIED.into());
+    for ip in all {
+        let port = core.peer_port.get().copied().unwrap_or(wanted);
+        let first = listeners.is_empty();
+        let bound = match core.env.net.listen(&at(ip, port)).await {
+            Err(_) if picked && first => core.env.net.listen(&at(ip, 0)).await,
+            // On most systems the wildcard of IPv6, which came first, takes IPv4 too.
+            Err(error) if has_any_v6 && ip.is_ipv4() && error.kind() == io::ErrorKind::AddrInUse => continue,
+            bound => bound,
+        };
+        let listener = bound.map_err(|error| BindError { address: at(ip, port), error })?;
+        if let Ok(address) = listener.local_addr() {
+            // Set once: every address has the same port.
+            let _ = core.peer_port.set(address.port());
+            tracing::info!(%address, "listening for peers");
+        }
+        listeners.push(listener);
+    }
+    Ok(listeners)
+}
+
+fn at(ip: IpAddr, port: u16) -> String {
+    SocketAddr::new(ip, port).to_string()
+}
+
+/// Where to listen: where the client port is bound; without a secret on loopback only.
+fn addresses(core: &Services, secret: &Secret) -> Vec<IpAddr> {
+    let mut chosen = addresses::bound(core);
+    chosen.retain(|ip| secret.is_set() || ip.is_loopback());
+    chosen.sort_by_key(|ip| *ip != Ipv6Addr::UNSPECIFIED);
+    if chosen.is_empty() {
+        chosen.push(Ipv4Addr::LOCALHOST.into());
+    }
+    chosen
+}
+
+/// Serves peers until it is dropped.
+pub async fn run(core: Arc<Services>, mut listener: Box<dyn Listener>, secret: Secret) {
+    let door = Arc::new(Door::new(&core.env, &secret, Service::Peer));
+    let connections = Arc::new(Semaphore::new(CONNECTIONS_MAX));
+    let sessions = Arc::new(Semaphore::new(SESSIONS_MAX));
+    let mut tasks = JoinSet::new();
+    loop {
+        let accepted = tokio::select! {
+            biased;
+            Some(_) = tasks.join_next() => continue,
+            accepted = listener.accept() => accepted,
+        };
+        let (stream, from) = match accepted {
+            Ok(accepted) => accepted,
+            Err(error) => {
+                tracing::warn!(%error, "no further peer can be accepted now");
+                tokio::time::sleep(ACCEPT_BACKOFF).await;
+                continue;
+            }
+        };
+        let Ok(place) = Arc::clone(&connections).try_acquire_owned() else { continue };
+        let (core, door, sessions) = (core.clone(), door.clone(), sessions.clone());
+        tasks.spawn(async move {
+            welcome(&core, &door, stream, from, &sessions).await;
+            drop(place);
+        });
+    }
+}
+
+async fn welcome(
+    core: &Arc<Services>,
+    door: &Door,
+    mut stream: Stream,
+    from: SocketAddr,
+    sessions: &Semaphore,
+) {
+    if !door.admits(&mut stream, from).await {
+        return;
+    }
+    let ended = serve(core, stream, from, sessions).await;
+    tracing::debug!(%from, %ended, "a peer's connection has ended");
+}
+
+/// Serves one connection to its end, as what its first message says it is.
+pub(crate) async fn serve(
+    core: &Services,
+    stream: Stream,
+    from: SocketAddr,
+    places: &Semaphore,
+) -> Box<dyn Error + Send + Sync> {
+    let (mut read, write) = tokio::io::split(stream);
+    let mut inbox = Inbox::new(Side::Primary);
+    let first = match tokio::time::timeout(HELLO_LIMIT, first_words(&mut read, &mut inbox)).await {
+        Ok(Ok(Some(first))) => first,
+        Ok(Ok(None)) => {
+            let Ok(_place) = places.try_acquire() else { return Refusal::Full.into() };
+            return Box::pin(crate::backup::session::serve(&core.backups, read.unsplit(write))).await.into();
+        }
+        Ok(Err(error)) => return error.into(),
+        Err(_) => return SessionError::NoHello.into(),
+    };
+    let out = match Message::Ask.to_bytes() {
+        Ok(ask) => FollowerOut::new(write).asking_with(ask),
+        Err(error) => return error.into(),
+    };
+    let place = places.try_acquire().map_err(|_| Refusal::Full);
+    let hello = match (first, &place) {
+        (First::Replica(hello), _) => hello,
+        (First::Target(wish), Ok(_)) => {
+            return source::serve(&core.migrations, read, out, inbox, wish).await.into();
+        }
+        (First::Target(_), Err(_)) => return source::refuse(&out, moving::Refusal::Full).await.into(),
+    };
+    session::serve(&core.replication, (read, out, inbox), (hello, from), place).await.into()
+}
+
+/// What a peer says first.
+enum First {
+    /// It follows.
+    Replica(Hello),
+    /// It takes slots over.
+    Target(Wish),
+}
+
+/// None from an admin verb, which is no peer.
+async fn first_words(read: &mut ReadHalf<Stream>, inbox: &mut Inbox) -> Result<Option<First>, SessionError> {
+    loop {
+        if read.read_buf(inbox.room()).await? == 0 {
+            return Err(SessionError::Closed);
+        }
+        match inbox.pop()? {
+            None => {}
+            Some(Received::Message(Message::Hello(hello))) => return Ok(Some(First::Replica(hello))),
+            Some(Received::Message(Message::Moving(Moving::Wish(wish)))) => {
+                return Ok(Some(First::Target(wish)));
+            }
+            Some(Received::Message(Message::Verb)) => return Ok(None),
+            Some(Received::Message(_) | Received::Frame(_)) => return Err(WireError::Foreign.into()),
+        }
+    }
+}

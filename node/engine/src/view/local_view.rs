@@ -1,0 +1,110 @@
+//! What commands on this node go by, of all that the cluster state says. Pure.
+//!
+//! Most versions of a large cluster are about other shards and leave it as it was. They affect no lane (►8): none is taken
+//! for them, and the meta leader need not hear at once that they have arrived.
+
+use super::View;
+use crate::store::Access;
+use capstan_proto::level::Level;
+use capstan_proto::settings::{HOLD_LIMIT, MIGRATION_RATE, MIGRATIONS_PER_NODE};
+use capstan_proto::topology::{NodeRow, ShardRow, ShardVersions, SlotRun};
+use std::collections::BTreeMap;
+
+/// Settings that say how long and how fast, and let no command in or out.
+const PACES: [&str; 3] = [HOLD_LIMIT, MIGRATION_RATE, MIGRATIONS_PER_NODE];
+
+/// Two views with equal terms let in the same commands.
+#[derive(Debug, PartialEq, Eq)]
+pub struct LocalView {
+    node: Option<NodeRow>,
+    shard: Option<ShardRow>,
+    /// But for those of [`PACES`].
+    settings: BTreeMap<String, String>,
+    level: Level,
+    is_up: bool,
+    /// What may be done with the slots that have an owner, as the fewest runs: whose they are elsewhere is all the same.
+    access: Vec<(SlotRun, Access)>,
+    /// Which slots its shard has released.
+    versions: Option<ShardVersions>,
+}
+
+impl LocalView {
+    /// None while slots move from or to this node's shard: then every version counts.
+    pub fn of(view: &View) -> Option<Self> {
+        let (topology, own) = (view.topology(), view.shard().map(|shard| shard.id));
+        let moves = topology.migrations.values().any(|it| Some(it.id.source) == own || it.target == own);
+        if moves || topology.open.keys().any(|(_, shard)| Some(*shard) == own) {
+            return None;
+        }
+        let mut access: Vec<(SlotRun, Access)> = Vec::new();
+        for run in view.runs() {
+            let next = if run.owner == own { view.access(run.first) } else { Access::Elsewhere };
+            match access.last_mut() {
+                Some((last, same)) if *same == next && last.last.number() + 1 == run.first.number() => {
+                    last.last = run.last;
+                }
+                Some(_) | None => access.push((SlotRun { owner: None, ..*run }, next)),
+            }
+        }
+        let (node, shard) = (view.node(view.me()).cloned(), view.shard().cloned());
+        let mut settings = topology.settings.clone();
+        settings.retain(|name, _| !PACES.contains(&name.as_str()));
+        let versions = own.map(|shard| topology.slot_versions.of(shard));
+        Some(Self { node, shard, settings, level: topology.level, is_up: view.is_up(), access, versions })
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::view::samples::{cluster, node, slot};
+    use crate::view::{ViewSource, access_table};
+    use capstan_proto::env::UnixMs;
+    use capstan_proto::ids::{AttemptId, ShardId};
+    use capstan_proto::migration::{Mark, Migration, MigrationId, Way};
+    use capstan_proto::topology::Row;
+    use std::sync::Arc;
+
+    /// Whether these rows leave the terms of node 1 as they were; then what it may do with each slot is as it was, too.
+    fn stay(rows: &[Row]) -> bool {
+        let [before, after] = [&[], rows].map(|rows| {
+            let mut topology = cluster();
+            rows.iter().for_each(|row| topology.set(row.clone()));
+            let life = topology.nodes[&node(1)].incarnation;
+            View::new(Arc::new(topology), node(1), Some(life), ViewSource::Live, UnixMs(0))
+        });
+        let stay = LocalView::of(&before) == LocalView::of(&after);
+        assert!(!stay || access_table(&before) == access_table(&after));
+        stay
+    }
+
+    #[test]
+    fn what_happens_elsewhere_leaves_the_terms_alone_and_nothing_else_does() {
+        let topology = cluster();
+        let [own, other] = [1, 2].map(|byte| topology.led_by(node(byte)).expect("it leads").clone());
+        let promoted = |shard: &ShardRow| Row::Shard(ShardRow { epoch: shard.epoch.next(), ..shard.clone() });
+        let theirs = topology.runs_of(other.id)[0].first;
+        let given = |owner| Row::Slots(SlotRun { first: theirs, last: theirs, owner });
+        let third = ShardRow { id: ShardId([3; 20]), ..other.clone() };
+        assert!(stay(&[promoted(&other), given(Some(third.id)), Row::Shard(third)]));
+        assert!(stay(&[Row::Setting { name: "hold-limit".into(), value: "1".into() }]));
+
+        let moving = |source, target| {
+            let id = MigrationId { source, attempt: AttemptId(1) };
+            Row::Migration(Migration { id, target: Some(target), slots: Vec::new(), way: Way::Copied })
+        };
+        for row in [
+            promoted(&own),
+            given(Some(own.id)),
+            given(None),
+            moving(own.id, other.id),
+            moving(other.id, own.id),
+            Row::Open { slot: slot(0), shard: own.id, mark: Some(Mark::Migrating { to: other.id }) },
+            Row::Setting { name: "cluster-node-timeout".into(), value: "9000".into() },
+            // Nobody is left to serve the other shard: the cluster is down.
+            Row::Node(NodeRow { dead: true, ..topology.nodes[&node(2)].clone() }),
+        ] {
+            assert!(!stay(std::slice::from_ref(&row)), "{row:?}");
+        }
+    }
+}

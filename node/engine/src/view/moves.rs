@@ -1,0 +1,189 @@
+//! The copied migrations from and to this node's shard, as the node has seen them begin and end. Pure.
+//!
+//! The cluster state forgets a migration with its end, but tools ask both primaries until they hear how it went. Neither of
+//! the two can miss one that arrives, since it needs their word. Like Redis, a node remembers for as long as it runs.
+
+use super::View;
+use capstan_proto::env::UnixMs;
+use capstan_proto::ids::NodeId;
+use capstan_proto::migration::{Migration, MigrationId, Way};
+use capstan_proto::rpc::v1;
+use std::collections::VecDeque;
+use std::time::Duration;
+
+/// So many that have ended are remembered.
+const ENDED_MAX: usize = 128;
+
+/// What this node's shard does in a move.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum Side {
+    /// It is the source.
+    Gives,
+    /// It is the target.
+    Takes,
+}
+
+/// How far a move is.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum Fate {
+    /// It has not ended.
+    UnderWay,
+    /// The target owns the slots.
+    Arrived,
+    /// The slots stayed with the source.
+    Undone,
+}
+
+/// One of them.
+#[derive(Debug, Clone)]
+pub struct Move {
+    /// Its row in the cluster state.
+    pub migration: Migration,
+    /// The part of this node's shard.
+    pub side: Side,
+    /// Of its source and its target, when it was last seen under way.
+    pub primaries: [NodeId; 2],
+    /// How it has ended.
+    pub fate: Fate,
+    /// When this node first saw it.
+    pub begun: UnixMs,
+    /// When this node saw it end.
+    pub ended: Option<UnixMs>,
+    /// How long this node has held clients for it.
+    pub hold: Duration,
+    /// Why it was undone, once the history was asked.
+    pub cause: Option<Cause>,
+}
+
+/// What the history says of a move that was undone.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub enum Cause {
+    /// Somebody asked for it.
+    Cancelled(String),
+    /// The meta group gave it up.
+    Failed(String),
+    /// It does not reach back so far.
+    Forgotten,
+}
+
+impl Cause {
+    /// By the history of its source.
+    pub fn of(id: MigrationId, history: &[v1::HistoryEvent]) -> Self {
+        let undid = format!("undid migration {} of", id.attempt);
+        match history.iter().rfind(|event| event.what.starts_with(&undid)) {
+            Some(event) if event.who == "planner" => Self::Failed(event.why.clone()),
+            Some(event) => Self::Cancelled(event.why.clone()),
+            None => Self::Forgotten,
+        }
+    }
+}
+
+/// All of them: those under way, then the others, the newest first in both.
+#[derive(Debug, Default)]
+pub struct Moves {
+    under_way: Vec<Move>,
+    ended: VecDeque<Move>,
+}
+
+impl Moves {
+    /// Takes over a view that is in force.
+    pub fn follow(&mut self, view: &View) {
+        let (topology, now, own) = (view.topology(), view.installed(), view.shard().map(|shard| shard.id));
+        for over in self.under_way.extract_if(.., |it| !topology.migrations.contains_key(&it.migration.id)) {
+            // Only what this shard owns is sure not to have changed once more since.
+            let owner = over.migration.slots.first().and_then(|run| topology.owner(run.first));
+            let has_arrived = match over.side {
+                Side::Gives => owner != Some(over.migration.id.source),
+                Side::Takes => owner == over.migration.target,
+            };
+            let fate = if has_arrived { Fate::Arrived } else { Fate::Undone };
+            self.ended.push_front(Move { fate, ended: Some(now), ..over });
+        }
+        self.ended.truncate(ENDED_MAX);
+        for migration in topology.migrations.values().filter(|migration| migration.way == Way::Copied) {
+            let shards = [Some(migration.id.source), migration.target];
+            let primaries = shards.map(|shard| Some(topology.shards.get(&shard?)?.primary));
+            let ([Some(from), Some(to)], true) = (primaries, shards.contains(&own)) else { continue };
+            match self.find(migration.id) {
+                Some(known) => known.primaries = [from, to],
+                None => self.under_way.push(Move {
+                    migration: migration.clone(),
+                    side: if migration.target == own { Side::Takes } else { Side::Gives },
+                    primaries: [from, to],
+                    fate: Fate::UnderWay,
+                    begun: now,
+                    ended: None,
+                    hold: Duration::ZERO,
+                    cause: None,
+                }),
+            }
+        }
+    }
+
+    /// The clients of one that is about to end were held for so long.
+    pub(crate) fn held(&mut self, id: MigrationId, hold: Duration) {
+        if let Some(known) = self.find(id) {
+            known.hold = hold;
+        }
+    }
+
+    /// One was undone for this.
+    pub fn explain(&mut self, id: MigrationId, cause: Cause) {
+        if let Some(known) = self.ended.iter_mut().find(|known| known.migration.id == id) {
+            known.cause = Some(cause);
+        }
+    }
+
+    fn find(&mut self, id: MigrationId) -> Option<&mut Move> {
+        self.under_way.iter_mut().find(|known| known.migration.id == id)
+    }
+
+    /// A copy of those that are wanted.
+    pub fn such(&self, wanted: impl Fn(&Move) -> bool) -> Vec<Move> {
+        self.under_way.iter().rev().chain(&self.ended).filter(|known| wanted(known)).cloned().collect()
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::view::samples::seen_by;
+    use crate::view::samples::{arrived, moving};
+    use capstan_proto::topology::Topology;
+
+    fn seen(byte: u8, states: impl IntoIterator<Item = Topology>) -> Vec<(u64, Side, Fate)> {
+        let mut moves = Moves::default();
+        states.into_iter().for_each(|state| moves.follow(&seen_by(byte, state)));
+        moves.such(|_| true).iter().map(|it| (it.migration.id.attempt.0, it.side, it.fate)).collect()
+    }
+
+    #[test]
+    fn both_shards_remember_how_their_moves_have_ended_and_nobody_else_does() {
+        let states = || [moving(1), moving(2), moving(2), arrived()];
+        for (byte, side) in [(1, Side::Gives), (4, Side::Gives), (2, Side::Takes)] {
+            assert_eq!(seen(byte, states()), [(2, side, Fate::Arrived), (1, side, Fate::Undone)]);
+        }
+        assert_eq!(seen(5, states()), []);
+    }
+
+    #[test]
+    fn the_oldest_are_forgotten() {
+        let seen = seen(1, (1..=140).map(moving));
+        assert_eq!((seen.len(), seen[0]), (ENDED_MAX + 1, (140, Side::Gives, Fate::UnderWay)));
+    }
+
+    #[test]
+    fn a_move_that_nobody_has_cancelled_has_failed() {
+        let id = *moving(1).migrations.keys().next().expect("one");
+        let told = |who: &str, attempt: u64| {
+            let what = format!("undid migration {attempt} of shard 1: slots 200 to shard 2");
+            Cause::of(
+                id,
+                &[v1::HistoryEvent { who: who.into(), what, why: "so".into(), ..Default::default() }],
+            )
+        };
+        assert_eq!(told("planner", 1), Cause::Failed("so".into()));
+        assert_eq!(told("ann@here", 1), Cause::Cancelled("so".into()));
+        assert_eq!(told("planner", 11), Cause::Forgotten);
+    }
+}

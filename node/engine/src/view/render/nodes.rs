@@ -1,0 +1,88 @@
+//! `CLUSTER NODES`: one line a node, every line ends with a line feed (redis-cli ignores one that does not).
+//!
+//! `id ip:port@peer-port[,hostname] flags primary ping pong config-epoch link slots...`
+
+use crate::view::View;
+use capstan_proto::migration::Mark;
+use capstan_proto::topology::{NodeRow, ShardRow};
+use std::fmt::Write;
+
+/// The whole text.
+#[must_use]
+pub(crate) fn text(view: &View, own_ip: &str) -> String {
+    let mut text = String::new();
+    for node in view.nodes() {
+        line(view, node, own_ip, &mut text);
+        text.push('\n');
+    }
+    text
+}
+
+/// One node, without the line feed: `CLUSTER REPLICAS` shows these too.
+pub fn line(view: &View, node: &NodeRow, own_ip: &str, out: &mut String) {
+    let shard = view.shard_of(node);
+    let primary = view.shown_primary_of(node);
+    let is_me = node.id == view.me();
+    let at = &node.addresses;
+    // Writing to a String cannot fail.
+    let _ = write!(out, "{} {}:{}@{}", node.id, view.ip(node, own_ip), at.port, at.peer_port);
+    if !at.hostname.is_empty() {
+        let _ = write!(out, ",{}", at.hostname);
+    }
+    out.push(' ');
+    if is_me {
+        out.push_str("myself,");
+    }
+    out.push_str(if primary.is_some() { "slave" } else { "master" });
+    if view.shows_failed(node) {
+        out.push_str(",fail");
+    }
+    if at.ip.is_empty() && !is_me {
+        out.push_str(",noaddr");
+    }
+    match primary {
+        Some(primary) => {
+            let _ = write!(out, " {primary}");
+        }
+        None => out.push_str(" -"),
+    }
+    // Nobody pings here: the meta group watches. The last word heard of a node is the version that this view shows.
+    let heard = if is_me { 0 } else { view.installed().0 };
+    // A failed old primary shows no epoch, so that no two primaries share one.
+    let of_shard = shard.filter(|shard| primary.is_some() || shard.primary == node.id);
+    let epoch = if is_me { view.own_epoch().0 } else { of_shard.map_or(0, |shard| shard.config_epoch.0) };
+    let link = if view.shows_failed(node) { "disconnected" } else { "connected" };
+    let _ = write!(out, " 0 {heard} {epoch} {link}");
+    if let Some(shard) = shard.filter(|shard| shard.primary == node.id) {
+        slots(view, shard, out);
+        if is_me {
+            open_slots(view, shard, out);
+        }
+    }
+    if let Some(staged) = view.staged().filter(|_| is_me) {
+        staged.slots.iter().for_each(|run| out.push_str(&format!(" {run}")));
+    }
+}
+
+/// Slots whose keys are on their way, one by one: by the primaries of the other side.
+fn open_slots(view: &View, shard: &ShardRow, out: &mut String) {
+    let primary = |shard| view.topology().shards.get(shard).map(|shard| shard.primary);
+    for ((slot, _), mark) in view.topology().open.iter().filter(|((_, at), _)| *at == shard.id) {
+        let (sign, other) = match mark {
+            Mark::Migrating { to } => ("->-", primary(to)),
+            Mark::Importing { from } => ("-<-", primary(from)),
+        };
+        if let Some(other) = other {
+            let _ = write!(out, " [{slot}{sign}{other}]");
+        }
+    }
+}
+
+fn slots(view: &View, shard: &ShardRow, out: &mut String) {
+    for run in view.runs_of(shard.id) {
+        let _ = match run.first == run.last {
+            true => write!(out, " {}", run.first),
+            false => write!(out, " {}-{}", run.first, run.last),
+        };
+    }
+}

@@ -1,0 +1,438 @@
+//! What this life of the node is to its shard, and what has to be done when that changes. Pure.
+//!
+//! It decides the order of a change of roles; `control/install.rs` carries it out. The intuition: whoever becomes a primary first
+//! has everything that it was sent (the receiver is joined), then opens its epoch in the log (►12), then wants or does
+//! not want a log, and only then do its lanes serve; whoever stops being one first stops serving, then closes its log,
+//! so that its position names everything it has executed, and its replies that still wait never leave (►9).
+
+use super::lease::Lead;
+use crate::log::{Heirs, Wanted};
+use capstan_proto::ids::{AttemptId, Incarnation, NodeId, ShardEpoch, ShardId};
+use capstan_proto::migration::{Migration, Way};
+use capstan_proto::topology::{ShardPhase, ShardRow, Topology};
+
+/// A planned failover that is under way (►14).
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Hash)]
+pub struct Attempt {
+    /// Its number.
+    pub id: AttemptId,
+    /// Who is to be primary.
+    pub candidate: NodeId,
+    /// What is waited for first.
+    pub catch_up: CatchUp,
+}
+
+/// Whether the candidate catches up before its primary gives up its lease.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Hash)]
+pub enum CatchUp {
+    /// It has everything first.
+    Whole,
+    /// An operator gave up what it lacks.
+    Skipped,
+}
+
+/// Whom a replica follows (I5).
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Hash)]
+pub struct Source {
+    /// The shard.
+    pub shard: ShardId,
+    /// Its primary.
+    pub primary: NodeId,
+    /// Since which promotion.
+    pub epoch: ShardEpoch,
+}
+
+/// What a life of a node is to its shard.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Hash, Default)]
+pub enum Duty {
+    /// Nothing: it has no shard, or an earlier life of it is the primary.
+    #[default]
+    Nothing,
+    /// It is the primary.
+    Primary {
+        /// Of which shard, since which promotion.
+        lead: Lead,
+        /// Whether anybody reads its log.
+        wanted: Wanted,
+        /// A planned failover to somebody else.
+        attempt: Option<Attempt>,
+    },
+    /// It follows the primary.
+    Replica(Source),
+}
+
+impl Duty {
+    /// Reads it off a copy of the cluster state.
+    #[must_use]
+    pub fn of(topology: &Topology, node: NodeId, incarnation: Incarnation) -> Self {
+        let present = topology.nodes.get(&node).filter(|row| row.incarnation == incarnation && !row.dead);
+        let Some(shard) = present.and_then(|row| topology.shards.get(&row.shard?)) else {
+            return Self::Nothing;
+        };
+        if let Some(lead) = Lead::of(topology, node, incarnation) {
+            return Self::Primary { lead, wanted: wanted(topology, shard), attempt: attempt(shard) };
+        }
+        if shard.primary == node || !shard.replicas.contains(&node) {
+            return Self::Nothing;
+        }
+        Self::Replica(Source { shard: shard.id, primary: shard.primary, epoch: shard.epoch })
+    }
+
+    /// What it leads.
+    #[must_use]
+    pub const fn lead(&self) -> Option<Lead> {
+        match self {
+            Self::Primary { lead, .. } => Some(*lead),
+            Self::Nothing | Self::Replica(_) => None,
+        }
+    }
+
+    /// The planned failover that is under way here.
+    #[must_use]
+    pub const fn attempt(&self) -> Option<Attempt> {
+        match self {
+            Self::Primary { attempt, .. } => *attempt,
+            Self::Nothing | Self::Replica(_) => None,
+        }
+    }
+
+    /// The shard that it belongs to.
+    const fn shard(&self) -> Option<ShardId> {
+        match self {
+            Self::Nothing => None,
+            Self::Primary { lead, .. } => Some(lead.shard),
+            Self::Replica(source) => Some(source.shard),
+        }
+    }
+
+    const fn source(&self) -> Option<Source> {
+        match self {
+            Self::Replica(source) => Some(*source),
+            Self::Nothing | Self::Primary { .. } => None,
+        }
+    }
+
+    const fn wanted(&self) -> Option<Wanted> {
+        match self {
+            Self::Primary { wanted, .. } => Some(*wanted),
+            Self::Nothing | Self::Replica(_) => None,
+        }
+    }
+}
+
+/// Replicas read a log, and so do other shards that copy slots of this one.
+fn wanted(topology: &Topology, shard: &ShardRow) -> Wanted {
+    let copied = |migration: &Migration| migration.id.source == shard.id && migration.way == Way::Copied;
+    match shard.replicas.is_empty() && !topology.migrations.values().any(copied) {
+        true => Wanted::No,
+        false => Wanted::Yes,
+    }
+}
+
+fn attempt(shard: &ShardRow) -> Option<Attempt> {
+    match shard.phase {
+        ShardPhase::Steady => None,
+        ShardPhase::Planned { attempt, candidate } => {
+            Some(Attempt { id: attempt, candidate, catch_up: CatchUp::Whole })
+        }
+        ShardPhase::Forced { attempt, candidate, .. } => {
+            Some(Attempt { id: attempt, candidate, catch_up: CatchUp::Skipped })
+        }
+    }
+}
+
+/// Whether anybody could take over from the primary that a node is. A replica that is on record as ended is no heir until its
+/// next life was copied to, and only a life that this node knows of is: so its own copy of the state is enough to say so.
+#[must_use]
+pub fn heirs(topology: &Topology, node: NodeId) -> Heirs {
+    let replicas = topology.led_by(node).map(|shard| &shard.replicas[..]).unwrap_or_default();
+    match replicas.iter().filter_map(|id| topology.nodes.get(id)).all(|replica| replica.dead) {
+        true => Heirs::AllEnded,
+        false => Heirs::Living,
+    }
+}
+
+/// One step of a change of roles. The lease has learnt of it before the first.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum Step {
+    /// Stop following, with everything that came applied and in the log.
+    StopReceiver,
+    /// Open the epoch in the log (►12).
+    OpenEpoch(ShardEpoch),
+    /// Record effects from now on, or no more.
+    Want(Wanted),
+    /// The same for a primary that goes on serving: nothing waits for it, since it waits for every lane.
+    WantMeanwhile(Wanted),
+    /// Commands on the shard wait for the end of this attempt (►14).
+    Hold(AttemptId),
+    /// Commands wait for the first lease of a new epoch.
+    AwaitLease,
+    /// Whoever takes a lane from now on goes by the new state (►8).
+    Lanes,
+    /// Close the log behind what was executed; replies that wait for it are dropped with their connections (►9).
+    StepDown,
+    /// Follow a primary.
+    Receive(Source),
+    /// The log is no shard's any more, and data is kept or not.
+    Leave(Data),
+}
+
+/// What becomes of the data of a shard that a node has left.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum Data {
+    /// It was the primary, so nobody else has it: it stays until somebody deletes it.
+    Kept,
+    /// It was a copy: another shard that this node comes to lead must not find it.
+    Dropped,
+}
+
+/// The steps from one duty to the next, in the order in which they are safe.
+#[must_use]
+pub fn steps(before: &Duty, after: &Duty) -> Vec<Step> {
+    let left = before.shard().filter(|shard| after.shard() != Some(*shard));
+    match (left, after) {
+        (None, _) => steps_within(before, after),
+        // What only a former primary has is set aside by the full sync from its new one.
+        (Some(_), Duty::Replica(_)) if before.lead().is_some() => steps_within(before, after),
+        (Some(_), Duty::Nothing) => steps_out(before),
+        // As if the state in between had been seen. The new shard may never send a copy, and then promote this node.
+        (Some(_), Duty::Primary { .. } | Duty::Replica(_)) => {
+            steps_out(before).into_iter().chain(steps_within(&Duty::Nothing, after)).collect()
+        }
+    }
+}
+
+/// Out of its shard. Clients are sent away first: none of them may take what is dropped for keys that are missing.
+fn steps_out(before: &Duty) -> Vec<Step> {
+    let data = if before.lead().is_some() { Data::Kept } else { Data::Dropped };
+    steps_within(before, &Duty::Nothing).into_iter().chain([Step::Leave(data)]).collect()
+}
+
+fn steps_within(before: &Duty, after: &Duty) -> Vec<Step> {
+    let mut steps = Vec::new();
+    let (left, taken) = (before.lead(), after.lead());
+    if before.source().is_some() && before.source() != after.source() {
+        steps.push(Step::StopReceiver);
+    }
+    match after.lead() {
+        Some(lead) if left != taken => {
+            if left.is_some() {
+                // The lease of the old epoch is void: nothing executes although the lanes do not know yet.
+                steps.push(Step::StepDown);
+            }
+            steps.push(Step::OpenEpoch(lead.epoch));
+            steps.push(Step::AwaitLease);
+        }
+        Some(_) | None => {}
+    }
+    if let Some(wanted) = after.wanted() {
+        if left != taken {
+            steps.push(Step::Want(wanted));
+        } else if before.wanted() != Some(wanted) {
+            // A log that begins later has a gap, which it knows of: replicas are copied anew, and nothing is wrong.
+            steps.push(Step::WantMeanwhile(wanted));
+        }
+    }
+    if let Some(attempt) = after.attempt()
+        && before.attempt() != Some(attempt)
+    {
+        steps.push(Step::Hold(attempt.id));
+    }
+    steps.push(Step::Lanes);
+    if left.is_some() && taken.is_none() {
+        steps.push(Step::StepDown);
+    }
+    if let Some(source) = after.source()
+        && before.source() != Some(source)
+    {
+        steps.push(Step::Receive(source));
+    }
+    steps
+}
+
+/// What a node is in its shard, as INFO and ROLE tell it.
+#[derive(Debug, Clone, PartialEq, Eq, Default)]
+pub enum Role {
+    /// It serves, or would if it had slots.
+    #[default]
+    Primary,
+    /// It follows a primary.
+    Replica {
+        /// The primary's address.
+        host: String,
+        /// The primary's port.
+        port: u16,
+    },
+}
+
+impl Role {
+    /// As new clients call it.
+    #[must_use]
+    pub const fn text(&self) -> &'static str {
+        match self {
+            Self::Primary => "master",
+            Self::Replica { .. } => "replica",
+        }
+    }
+
+    /// As INFO and ROLE have always called it.
+    #[must_use]
+    pub const fn word_of_old(&self) -> &'static str {
+        match self {
+            Self::Primary => "master",
+            Self::Replica { .. } => "slave",
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::view::samples::{cluster, node};
+    use capstan_proto::ids::SpawnToken;
+    use capstan_proto::topology::{NodeRow, Row};
+
+    fn life(byte: u8) -> Incarnation {
+        Incarnation { counter: 1, token: SpawnToken([byte; 16]) }
+    }
+
+    fn lead(epoch: u64) -> Lead {
+        Lead { shard: ShardId([1; 20]), epoch: ShardEpoch(epoch) }
+    }
+
+    fn primary(epoch: u64, wanted: Wanted) -> Duty {
+        Duty::Primary { lead: lead(epoch), wanted, attempt: None }
+    }
+
+    fn source(epoch: u64) -> Source {
+        Source { shard: ShardId([1; 20]), primary: node(9), epoch: ShardEpoch(epoch) }
+    }
+
+    #[test]
+    fn a_duty_is_read_off_the_cluster_state() {
+        let mut topology = cluster();
+        let led = |byte| Lead::of(&cluster(), node(byte), life(byte)).expect("leads");
+        let of = |topology: &Topology, byte| Duty::of(topology, node(byte), life(byte));
+        assert_eq!(
+            of(&topology, 1),
+            Duty::Primary { lead: led(1), wanted: Wanted::Yes, attempt: None },
+            "with a replica"
+        );
+        assert_eq!(
+            of(&topology, 2),
+            Duty::Primary { lead: led(2), wanted: Wanted::No, attempt: None },
+            "without"
+        );
+        let follows = Source { shard: led(1).shard, primary: node(1), epoch: led(1).epoch };
+        assert_eq!(of(&topology, 4), Duty::Replica(follows));
+        assert_eq!(of(&topology, 5), Duty::Nothing, "no shard");
+        assert_eq!(Duty::of(&topology, node(1), life(7)), Duty::Nothing, "an earlier life leads");
+
+        let mut shard = topology.shards[&led(1).shard].clone();
+        shard.phase = ShardPhase::Planned { attempt: AttemptId(6), candidate: node(4) };
+        topology.set(Row::Shard(shard));
+        let attempt = Attempt { id: AttemptId(6), candidate: node(4), catch_up: CatchUp::Whole };
+        assert_eq!(of(&topology, 1).attempt(), Some(attempt));
+        assert_eq!(of(&topology, 4), Duty::Replica(follows), "the candidate follows until it is promoted");
+    }
+
+    #[test]
+    fn only_replicas_that_are_on_record_as_ended_are_no_heirs() {
+        let mut topology = cluster();
+        assert_eq!(heirs(&topology, node(1)), Heirs::Living);
+        let replica = topology.nodes[&node(4)].clone();
+        topology.set(Row::Node(NodeRow { whole: false, ..replica.clone() }));
+        assert_eq!(heirs(&topology, node(1)), Heirs::Living, "it may be whole by now");
+        topology.set(Row::Node(NodeRow { dead: true, ..replica }));
+        assert_eq!(heirs(&topology, node(1)), Heirs::AllEnded);
+    }
+
+    #[test]
+    fn a_promotion_ends_with_the_lanes_once_everything_received_is_in_and_the_epoch_is_open() {
+        assert_eq!(
+            steps(&Duty::Replica(source(3)), &primary(4, Wanted::Yes)),
+            [
+                Step::StopReceiver,
+                Step::OpenEpoch(ShardEpoch(4)),
+                Step::AwaitLease,
+                Step::Want(Wanted::Yes),
+                Step::Lanes
+            ]
+        );
+        assert_eq!(
+            steps(&Duty::Nothing, &primary(1, Wanted::No)),
+            [Step::OpenEpoch(ShardEpoch(1)), Step::AwaitLease, Step::Want(Wanted::No), Step::Lanes]
+        );
+    }
+
+    #[test]
+    fn a_demotion_begins_with_the_lanes_and_follows_once_the_log_is_closed() {
+        assert_eq!(
+            steps(&primary(3, Wanted::Yes), &Duty::Replica(source(4))),
+            [Step::Lanes, Step::StepDown, Step::Receive(source(4))]
+        );
+        assert_eq!(
+            steps(&primary(3, Wanted::Yes), &Duty::Nothing),
+            [Step::Lanes, Step::StepDown, Step::Leave(Data::Kept)]
+        );
+    }
+
+    #[test]
+    fn a_replica_that_leaves_its_shard_is_emptied_before_it_can_lead_another() {
+        let out = [Step::StopReceiver, Step::Lanes, Step::Leave(Data::Dropped)];
+        assert_eq!(steps(&Duty::Replica(source(3)), &Duty::Nothing), out);
+        let lead = Lead { shard: ShardId([2; 20]), epoch: ShardEpoch(1) };
+        let other = Duty::Primary { lead, wanted: Wanted::No, attempt: None };
+        let at_once = steps(&Duty::Replica(source(3)), &other);
+        assert_eq!(at_once[..3], out, "it has not seen what was in between");
+        assert_eq!(at_once[3..], steps(&Duty::Nothing, &other));
+        let of_another = Source { shard: lead.shard, ..source(3) };
+        assert_eq!(
+            steps(&Duty::Replica(source(3)), &Duty::Replica(of_another)),
+            [&out[..], &[Step::Lanes, Step::Receive(of_another)]].concat(),
+            "promoted before its first copy, it must not have the keys of its old shard"
+        );
+    }
+
+    #[test]
+    fn a_primary_that_missed_its_own_demotion_closes_the_old_epoch_before_it_opens_the_new_one() {
+        assert_eq!(
+            steps(&primary(3, Wanted::Yes), &primary(5, Wanted::Yes)),
+            [
+                Step::StepDown,
+                Step::OpenEpoch(ShardEpoch(5)),
+                Step::AwaitLease,
+                Step::Want(Wanted::Yes),
+                Step::Lanes
+            ]
+        );
+    }
+
+    #[test]
+    fn a_replica_follows_another_primary_or_epoch_and_stays_with_the_same() {
+        let (old, new) = (Duty::Replica(source(3)), Duty::Replica(source(4)));
+        assert_eq!(steps(&old, &new), [Step::StopReceiver, Step::Lanes, Step::Receive(source(4))]);
+        assert_eq!(steps(&old, &old), [Step::Lanes]);
+    }
+
+    #[test]
+    fn a_planned_failover_holds_before_the_lanes_know_and_its_end_touches_nothing_but_them() {
+        let attempt = |id| Duty::Primary {
+            lead: lead(3),
+            wanted: Wanted::Yes,
+            attempt: Some(Attempt { id: AttemptId(id), candidate: node(4), catch_up: CatchUp::Whole }),
+        };
+        let steady = primary(3, Wanted::Yes);
+        assert_eq!(steps(&steady, &attempt(1)), [Step::Hold(AttemptId(1)), Step::Lanes]);
+        assert_eq!(steps(&attempt(1), &attempt(1)), [Step::Lanes]);
+        assert_eq!(steps(&attempt(1), &attempt(2)), [Step::Hold(AttemptId(2)), Step::Lanes]);
+        assert_eq!(steps(&attempt(1), &steady), [Step::Lanes]);
+    }
+
+    #[test]
+    fn a_first_replica_starts_the_log_and_the_last_one_to_go_ends_it() {
+        let (without, with) = (primary(3, Wanted::No), primary(3, Wanted::Yes));
+        assert_eq!(steps(&without, &with), [Step::WantMeanwhile(Wanted::Yes), Step::Lanes]);
+        assert_eq!(steps(&with, &without), [Step::WantMeanwhile(Wanted::No), Step::Lanes]);
+    }
+}

@@ -1,0 +1,266 @@
+//! The server that keys are moved to: one connection, its greeting, and those that are kept for the next command.
+//!
+//! A tool that moves a slot sends one MIGRATE after the other to the same place, so a connection is kept for a while. It is
+//! used only by who names the same database with the same password. Every step has the command's time limit for itself.
+
+mod names;
+
+use super::Clients;
+use crate::resp::{Error, Reply, Resp};
+use capstan_proto::env::Boot;
+use names::Names;
+use parking_lot::Mutex;
+use std::io;
+use std::net::SocketAddr;
+use std::sync::Arc;
+use std::time::Duration;
+use tokio::io::{AsyncBufReadExt, AsyncReadExt, AsyncWriteExt, BufReader};
+use tokio::net::TcpStream;
+use tokio::time::timeout;
+
+/// So many connections are kept, and each for so long.
+const KEPT_MAX: usize = 64;
+const KEPT_FOR: Duration = Duration::from_secs(10);
+/// A reply is one line, and no longer.
+const LINE_MAX: u64 = 4096;
+/// But for a section of INFO.
+const INFO_MAX: usize = 64 * 1024;
+/// What only a Capstan with a log on disk says there.
+const SYNCS_AT_ONCE: &[u8] = b"\ncapstan_synced_offset:";
+/// So much is written in one step.
+const STEP_BYTES: usize = 64 * 1024;
+
+/// Where keys go, and as whom. Never printed: it holds a password.
+#[derive(PartialEq, Eq)]
+pub(crate) struct Address {
+    pub(crate) host: String,
+    pub(crate) port: u16,
+    pub(crate) db: i64,
+    /// What AUTH is told, if anything is.
+    pub(crate) login: Option<Vec<Box<[u8]>>>,
+}
+
+/// A step that came to nothing.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(crate) struct Trouble {
+    step: Step,
+    /// The time was over; else the connection has ended.
+    timed_out: bool,
+}
+
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+enum Step {
+    Connecting,
+    Writing,
+    Reading,
+}
+
+impl From<Trouble> for Error {
+    fn from(trouble: Trouble) -> Self {
+        let text = match trouble.step {
+            Step::Connecting => "IOERR error or timeout connecting to the client",
+            Step::Writing => "IOERR error or timeout writing to target instance",
+            Step::Reading => "IOERR error or timeout reading to target instance",
+        };
+        Self::Custom(text.into())
+    }
+}
+
+/// What the target says instead of doing it, as the client hears it. Only Redis' own yes is one: keys are removed for it.
+pub(crate) fn refusal(line: &[u8]) -> Option<Error> {
+    if line == b"+OK" {
+        return None;
+    }
+    let text = line.strip_prefix(b"-").unwrap_or(line);
+    Some(Error::err(format!("Target instance replied with error: {}", String::from_utf8_lossy(text))))
+}
+
+/// A connection that has been greeted.
+pub(crate) struct Target {
+    stream: BufReader<TcpStream>,
+    patience: Duration,
+    /// It was kept, and nothing has been heard since: it may have been closed meanwhile.
+    doubtful: bool,
+}
+
+impl Target {
+    /// Connects, and says who asks and for which database.
+    pub(crate) async fn connect(
+        (targets, clients): (&Targets, &Clients),
+        to: &Address,
+        patience: Duration,
+    ) -> Result<Self, Error> {
+        let connecting = async {
+            let addresses = targets.names.addresses(&to.host, to.port).await?;
+            TcpStream::connect(&addresses[..]).await
+        };
+        let connected = timeout(patience, connecting).await;
+        let step = |step| Trouble { step, timed_out: false };
+        let stream = match connected {
+            Ok(Ok(stream)) => stream,
+            // Redis finds out that nobody listens only when it writes.
+            Ok(Err(error)) if error.kind() == io::ErrorKind::ConnectionRefused => {
+                return Err(step(Step::Writing).into());
+            }
+            Ok(Err(_)) | Err(_) => return Err(step(Step::Connecting).into()),
+        };
+        // Whether small packets wait is a matter of speed alone.
+        let _ = stream.set_nodelay(true);
+        let own = stream.local_addr().ok();
+        let mut target = Self { stream: BufReader::new(stream), patience, doubtful: false };
+        let db = to.db.to_string();
+        let login =
+            to.login.as_ref().map(|login| [&b"AUTH"[..]].into_iter().chain(login.iter().map(|word| &**word)));
+        let greeting = [login.map(|words| words.collect()), Some(vec![&b"SELECT"[..], db.as_bytes()])];
+        for words in greeting.iter().flatten() {
+            if let Some(refusal) = refusal(&target.ask(words).await?) {
+                return Err(refusal);
+            }
+        }
+        // Whoever has answered has this connection among its clients.
+        if own.is_some_and(|own| is_here(clients, own)) {
+            return Err(step(Step::Reading).into());
+        }
+        Ok(target)
+    }
+
+    /// The first line of its reply.
+    async fn ask(&mut self, words: &[&[u8]]) -> Result<Vec<u8>, Trouble> {
+        let mut out = Reply::over(Vec::new(), Resp::Two);
+        out.array(words.len());
+        words.iter().for_each(|word| out.bulk(word));
+        self.write(out.bytes()).await?;
+        self.line().await
+    }
+
+    /// Has all synced that was sent, if it is a server that does so on request. A Redis would let its own second pass.
+    pub(crate) async fn sync(&mut self) -> Result<(), Error> {
+        if memchr::memmem::find(&self.persistence().await?, SYNCS_AT_ONCE).is_none() {
+            return Ok(());
+        }
+        let first = self.ask(&[b"WAITAOF", b"1", b"0", b"0"]).await?;
+        if first == b"*2" && self.line().await? == b":1" {
+            self.line().await?;
+            return Ok(());
+        }
+        let why = first.strip_prefix(b"-").map(|why| format!(": {}", String::from_utf8_lossy(why)));
+        Err(Error::err(format!(
+            "the target has not synced the keys, which stay here too{}",
+            why.unwrap_or_default()
+        )))
+    }
+
+    /// What it tells of its disk; nothing if it may not.
+    async fn persistence(&mut self) -> Result<Vec<u8>, Trouble> {
+        let first = self.ask(&[b"INFO", b"persistence"]).await?;
+        let Some(len) = first.strip_prefix(b"$") else { return Ok(Vec::new()) };
+        let trouble = Trouble { step: Step::Reading, timed_out: false };
+        let len: usize =
+            String::from_utf8_lossy(len).parse().ok().filter(|len| *len <= INFO_MAX).ok_or(trouble)?;
+        let mut text = vec![0; len + 2];
+        let read = timeout(self.patience, self.stream.read_exact(&mut text)).await;
+        if matches!(read, Ok(Ok(_))) { Ok(text) } else { Err(trouble) }
+    }
+
+    pub(crate) async fn write(&mut self, bytes: &[u8]) -> Result<(), Trouble> {
+        for step in bytes.chunks(STEP_BYTES) {
+            let written = timeout(self.patience, self.stream.write_all(step)).await;
+            if !matches!(written, Ok(Ok(()))) {
+                return Err(Trouble { step: Step::Writing, timed_out: written.is_err() });
+            }
+        }
+        Ok(())
+    }
+
+    /// The next line that it says, without its end.
+    pub(crate) async fn line(&mut self) -> Result<Vec<u8>, Trouble> {
+        let mut line = Vec::new();
+        let mut limited = (&mut self.stream).take(LINE_MAX);
+        let read = timeout(self.patience, limited.read_until(b'\n', &mut line)).await;
+        // Half a line shows as well that it was open.
+        self.doubtful &= line.is_empty();
+        let is_whole = matches!(read, Ok(Ok(_))) && line.ends_with(b"\n");
+        if !is_whole {
+            return Err(Trouble { step: Step::Reading, timed_out: read.is_err() });
+        }
+        line.truncate(line.trim_ascii_end().len());
+        Ok(line)
+    }
+
+    /// Whether nothing has come since the last reply. What nobody asked for would pass for the next one.
+    fn is_quiet(&self) -> bool {
+        let read = self.stream.get_ref().try_read(&mut [0]);
+        self.stream.buffer().is_empty() && read.is_err_and(|why| why.kind() == io::ErrorKind::WouldBlock)
+    }
+
+    /// Whether this came about only because the connection was kept for too long.
+    pub(crate) const fn was_closed_before(&self, trouble: Trouble) -> bool {
+        self.doubtful && !trouble.timed_out
+    }
+}
+
+/// Whether one of this node's own clients has that address.
+fn is_here(clients: &Clients, own: SocketAddr) -> bool {
+    let place = |address: SocketAddr| (address.ip().to_canonical(), address.port());
+    clients.list().iter().any(|client| place(client.from) == place(own))
+}
+
+struct Kept {
+    to: Arc<Address>,
+    since: Boot,
+    target: Target,
+}
+
+/// Connections that wait for the next command.
+#[derive(Default)]
+pub(crate) struct Targets {
+    kept: Mutex<Vec<Kept>>,
+    names: Names,
+}
+
+impl Targets {
+    /// One that is there already.
+    pub(crate) fn take(&self, to: &Address, patience: Duration) -> Option<Target> {
+        let mut kept = self.kept.lock();
+        loop {
+            let at = kept.iter().rposition(|kept| *kept.to == *to)?;
+            let target = kept.swap_remove(at).target;
+            if target.is_quiet() {
+                return Some(Target { patience, doubtful: true, ..target });
+            }
+        }
+    }
+
+    /// It may be of use again.
+    pub(crate) fn keep(&self, to: Arc<Address>, target: Target, now: Boot) {
+        let mut kept = self.kept.lock();
+        if kept.len() < KEPT_MAX {
+            kept.push(Kept { to, since: now, target });
+        }
+    }
+
+    /// Closes those that nobody has wanted for long.
+    pub(crate) fn sweep(&self, now: Boot) {
+        self.kept.lock().retain(|kept| now.since(kept.since) < KEPT_FOR);
+    }
+
+    /// How many there are.
+    pub(crate) fn count(&self) -> usize {
+        self.kept.lock().len()
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_server_that_speaks_something_else_has_taken_nothing() {
+        assert!(refusal(b"+OK").is_none());
+        let told = |line| refusal(line).map(|error| format!("{error:?}")).unwrap_or_default();
+        assert!(told(b"-BUSYKEY is there").contains("error: BUSYKEY is there"));
+        for line in [&b"HTTP/1.1 400 Bad Request"[..], b"+PONG", b":1", b"$-1", b""] {
+            assert!(told(line).contains("Target instance replied with error"), "{line:?}");
+        }
+    }
+}

@@ -1,5 +1,0 @@
-//! What clients are told about the cluster, to the byte (COMPATIBILITY A.1, A.2, A.12). Pure: a view in, bytes out.
-
-pub(crate) mod info;
-pub(crate) mod nodes;
-pub(crate) mod topology;

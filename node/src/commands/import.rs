@@ -1,0 +1,444 @@
+//! Makes keys of what files of Redis say, before the node serves. Every lane is held, and no slot is anybody's.
+//!
+//! Time stands at 0 meanwhile: a key whose time is over by now was alive when the next command found it. A key of a type that
+//! does not exist here gets a stand-in, which is deleted, renamed and flushed like the key itself. Only what is there in the
+//! end is judged.
+//!
+//! Commands that exist here are run as for a client. The others that Redis 8.8 and Valkey 9.1 log are replayed by
+//! [`newer`], [`fields`], [`geo`], [`hyperloglog`] and [`slots`]. A server logs only commands that took effect, so a
+//! condition on a whole command is not checked again.
+
+mod fields;
+#[cfg(test)]
+mod file_tests;
+mod geo;
+mod hyperloglog;
+mod newer;
+mod slots;
+#[cfg(test)]
+mod tests;
+
+use super::invoke::call::Within;
+use super::session::Session;
+use crate::commands::{Args, Ctx, Flags, Group, Outcome, Spec, lookup};
+use crate::core::NodeCore;
+use crate::key::{Key, KeyAt};
+use crate::persistence::import::Refusal as StartError;
+use crate::persistence::import::reading::{Item, Show};
+use crate::persistence::import::sources::Source;
+use crate::persistence::versions;
+use crate::rdb::decode::Place;
+use crate::rdb::file::Found;
+use crate::rdb::payload::{self, Refusal};
+use crate::rdb::{Fault, Foreign};
+use crate::resp::{Error, Reply, Resp};
+use crate::store::hash::Hasher;
+use crate::store::object::Kind;
+use crate::store::{Change, Data, Effect, Entry, Lane, Locked};
+use capstan_proto::env::UnixMs;
+use capstan_proto::slot::{Slot, SlotRange};
+use std::collections::{BTreeMap, BTreeSet};
+use std::fmt;
+
+/// So many keys are named, each by so many bytes.
+const NAMED_MAX: usize = 100;
+const NAME_BYTES_MAX: usize = 200;
+/// Redis logs these, though they change no value.
+const IDLE: [&str; 5] = ["SCRIPT", "PUBLISH", "SPUBLISH", "PING", "REPLCONF"];
+/// Ends the name of a stand-in whose key is gone if a command removed its last element.
+const MAYBE_GONE: &str = ", unless it was emptied";
+
+/// Replays a command that does not exist here, in the selected database.
+type Replay = fn(&mut Filling<'_>, Args<'_>) -> Outcome;
+
+/// A way to keep keys that `--leave-out-unknown` would lose.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
+enum Remedy {
+    Rewrite,
+    Persist,
+    Databases,
+}
+
+/// Keys that cannot be kept here.
+#[derive(Debug, Default)]
+pub(crate) struct Unknown {
+    named: BTreeSet<String>,
+    are_more: bool,
+    remedies: BTreeSet<Remedy>,
+}
+
+impl Unknown {
+    pub(super) fn is_empty(&self) -> bool {
+        self.named.is_empty()
+    }
+
+    /// What to do: first what keeps keys, last what loses them.
+    pub(super) fn advice(&self) -> String {
+        let remedies = self.remedies.iter().map(|remedy| match remedy {
+            Remedy::Rewrite => {
+                "First run BGREWRITEAOF on the server that wrote the files and take the new ones, in which some of these keys may be readable or gone. "
+            }
+            Remedy::Persist => "To keep a hash, run HPERSIST on its expiring fields there and save again. ",
+            Remedy::Databases => {
+                "To keep the keys of another database, start a standalone node with enough --databases, or MOVE them to database 0 there. "
+            }
+        });
+        remedies.chain(["With --leave-out-unknown yes the node starts without the named keys"]).collect()
+    }
+
+    fn note(&mut self, key: &[u8], what: impl fmt::Display) {
+        self.named.insert(format!("'{}' ({what})", key[..key.len().min(NAME_BYTES_MAX)].escape_ascii()));
+        self.are_more |= self.named.len() > NAMED_MAX && self.named.pop_last().is_some();
+    }
+}
+
+impl fmt::Display for Unknown {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        let names = self.named.iter().map(String::as_str).chain(self.are_more.then_some("and more"));
+        f.write_str(&names.collect::<Vec<_>>().join(", "))
+    }
+}
+
+/// What has come of the files.
+#[derive(Debug, Default)]
+pub(super) struct Filled {
+    pub(super) keys: usize,
+    pub(super) expired: usize,
+    pub(super) unknown: Unknown,
+    pub(super) has_functions: bool,
+}
+
+/// A node that is being filled.
+struct Filling<'a> {
+    ctx: Ctx<'a>,
+    /// As the file has selected it: this node may have fewer.
+    db: i64,
+    /// What stand-ins begin with, and no value does.
+    sign: [u8; 16],
+    /// Some hash has had a field that expires.
+    has_deadlines: bool,
+    /// Some stand-in has been [`MAYBE_GONE`].
+    has_emptied: bool,
+    /// The slots of each import that has begun and not ended.
+    imports: BTreeMap<Vec<u8>, Vec<SlotRange>>,
+    filled: Filled,
+}
+
+/// Fills a node that is empty. Blocks.
+pub(super) fn fill<T, E>(
+    core: &NodeCore,
+    read: impl FnOnce(&Hasher, Show<'_>) -> Result<T, E>,
+) -> Result<(Filled, T), E> {
+    let hasher = core.lanes.lock(0).hasher().clone();
+    let (session, out, now) = (&mut Session::default(), &mut Reply::over(Vec::new(), Resp::Two), UnixMs(0));
+    let data = Data::new(&core.lanes, Locked::Many(core.lanes.lock_several(|_| true)), 0, now);
+    let ctx = Ctx { core, session, out, data, now, within: Within::Exec };
+    let mut filling = Filling {
+        ctx,
+        db: 0,
+        sign: [0; 16],
+        has_deadlines: false,
+        has_emptied: false,
+        imports: BTreeMap::new(),
+        filled: Filled::default(),
+    };
+    core.env.random.fill(&mut filling.sign);
+    let said = read(&hasher, &mut |item| filling.take(item))?;
+    let now = core.env.clock.wall();
+    filling.drop_unfinished_imports();
+    for slot in Slot::all() {
+        filling.expire_fields(slot, now);
+        filling.sweep(slot, now);
+    }
+    Ok((filling.filled, said))
+}
+
+impl Filling<'_> {
+    fn take(&mut self, item: Item<'_>) -> Result<(), String> {
+        match item {
+            Item::Found(found) => self.put(found),
+            Item::Commands => self.db = 0,
+            Item::Command(args) => self.repeat(args)?,
+            Item::Bytes(bytes) => self.ctx.core.disk.loaded(bytes as u64),
+        }
+        Ok(())
+    }
+
+    /// Takes in what a dump holds.
+    fn put(&mut self, found: Found<'_>) {
+        match found {
+            Found::Key(entry) => self.put_entry(entry, &[]),
+            Found::ExpiringFields(entry, deadlines) => self.put_entry(entry, &deadlines),
+            Found::Foreign { db, expires, .. } if self.is_idle(db, expires) => self.filled.expired += 1,
+            Found::Foreign { db, key, what, expires } => self.stand_in(db.into(), key, what, expires),
+            Found::Import { name, slots } => _ = self.imports.insert(name.to_vec(), slots),
+            Found::Functions(_) => self.filled.has_functions = true,
+        }
+    }
+
+    fn put_entry(&mut self, entry: Entry, deadlines: &[(Box<[u8]>, UnixMs)]) {
+        if self.is_idle(entry.db(), entry.expires()) {
+            self.filled.expired += 1;
+        } else if self.enter(entry.db().into(), entry.key()) {
+            let name = entry.key().to_vec();
+            self.ctx.data.put(self.key(&name), entry);
+            deadlines.iter().for_each(|(field, at)| self.set_deadline(&name, field, Some(*at)));
+        }
+    }
+
+    /// Whether a key has expired in a database that this node lacks. A command that would bring it back has it named.
+    fn is_idle(&self, db: u8, expires: Option<UnixMs>) -> bool {
+        let core = self.ctx.core;
+        usize::from(db) >= core.lanes.databases() && expires.is_some_and(|at| at < core.env.clock.wall())
+    }
+
+    /// Does once more what a Redis has done.
+    fn repeat(&mut self, args: Args<'_>) -> Result<(), String> {
+        let name = || args.at(0)[..args.at(0).len().min(NAME_BYTES_MAX)].escape_ascii();
+        let writes =
+            |spec: &&Spec| spec.flags.has(Flags::WRITE) && spec.fits(args.len()) && spec.name != "migrate";
+        if let Some((at, replay)) = replay_of(args) {
+            return self.replay(args, at, replay).map_err(|why| format!("{} fails here: {why}", name()));
+        }
+        if let Some(spec) = lookup::command(args.at(0)).map(|command| command.spec).filter(writes) {
+            return self.run(spec, args).map_err(|why| format!("{} fails here: {why}", name()));
+        }
+        if args.is(0, "SELECT") && args.len() == 2 {
+            self.db = args.int(1).map_err(|why| format!("SELECT fails here: {why}"))?;
+        } else if let Some(outcome) = self.replay_for_slots(args) {
+            outcome.map_err(|why| format!("{} fails here: {why}", name()))?;
+        } else if args.is(0, "FUNCTION") {
+            self.filled.has_functions = true;
+        } else if !IDLE.iter().any(|idle| args.is(0, idle)) {
+            let (key, what) = foreign(args).ok_or_else(|| format!("{} cannot be repeated here", name()))?;
+            self.has_emptied |= what.ends_with(MAYBE_GONE);
+            self.stand_in(self.db, key, what, None);
+        }
+        Ok(())
+    }
+
+    /// Runs a [`Replay`] whose first key is argument `at`.
+    fn replay(&mut self, args: Args<'_>, at: usize, replay: Replay) -> Outcome {
+        let key = args.get(at).ok_or(Error::Syntax)?;
+        if !self.enter(self.db, key) {
+            return Ok(());
+        }
+        self.drop_if_emptied(key);
+        replay(self, args)
+    }
+
+    /// The value of a key that a command of a type that exists here reads.
+    fn source(&mut self, key: &[u8]) -> Result<Option<&Entry>, Error> {
+        self.drop_if_emptied(key);
+        if self.stands_in(key) {
+            return Err(Error::WrongType);
+        }
+        Ok(self.ctx.data.peek(self.key(key)))
+    }
+
+    /// A command of another type has succeeded on this key, so a value that may have been emptied was.
+    fn drop_if_emptied(&mut self, key: &[u8]) {
+        if !self.has_emptied {
+            return;
+        }
+        let key = self.key(key);
+        let what = self.ctx.data.peek(key).and_then(|entry| stands_for(entry, &self.sign));
+        if what.is_some_and(|what| what.ends_with(MAYBE_GONE.as_bytes())) {
+            self.ctx.data.apply(key, Change::DELETE);
+        }
+    }
+
+    fn run(&mut self, spec: &Spec, args: Args<'_>) -> Outcome {
+        let mut places = Vec::new();
+        spec.keys.find(args, &mut places);
+        let placed = |arg: u32| {
+            let Key { slot, hash, .. } = self.key(args.at(arg as usize));
+            KeyAt { arg, slot, hash }
+        };
+        let keys: Vec<KeyAt> = places.into_iter().map(placed).collect();
+        let args = args.with_keys(&keys);
+        let first = args.keys().next().map(|key| key.bytes);
+        match (spec.name, first) {
+            ("flushall", _) => self.filled.unknown = Unknown::default(),
+            ("flushdb", _) if !self.select(self.db) => return Ok(()),
+            ("move" | "copy", _) if !self.select(self.db) => return Err(Error::DbIndexOutOfRange),
+            (_, Some(key)) if !self.enter(self.db, key) => return Ok(()),
+            (_, Some(_) | None) => {}
+        }
+        match spec.name {
+            "restore" | "restore-asking" => self.drop_if_emptied(args.at(1)),
+            "renamenx" => self.drop_if_emptied(args.at(2)),
+            "copy" if args.len() == 3 => self.drop_if_emptied(args.at(2)),
+            _ if spec.group == Group::Generic => {}
+            _ => args.keys().for_each(|key| self.drop_if_emptied(key.bytes)),
+        }
+        self.clear_deadlines(spec.name, args);
+        self.ctx.now = if counts_from_now(spec, args) { self.ctx.core.env.clock.wall() } else { UnixMs(0) };
+        self.ctx.out.truncate(0);
+        match ((spec.run)(&mut self.ctx, args), first) {
+            (Err(why), Some(key)) if spec.name.starts_with("restore") => {
+                let ttl = args.int(2).ok().and_then(|ttl| u64::try_from(ttl).ok()).filter(|ttl| *ttl > 0);
+                let expires = ttl.map(|ttl| UnixMs(self.ctx.now.0.saturating_add(ttl)));
+                // It takes the place of what was there, and of its expiry.
+                self.ctx.data.apply(self.key(key), Change::DELETE);
+                let hasher = self.ctx.data.lane(Slot::of_key(key)).hasher().clone();
+                let place = Place { db: self.ctx.data.db(), key, hasher: &hasher };
+                match payload::read_with_deadlines(args.at(3), place) {
+                    Ok((mut entry, deadlines)) => {
+                        entry.set_expires(expires);
+                        self.put_entry(entry, &deadlines);
+                    }
+                    Err(Refusal::Value(Fault::Foreign(what))) => self.stand_in(self.db, key, what, expires),
+                    Err(Refusal::Frame | Refusal::Value(_)) => {
+                        self.filled.unknown.remedies.insert(Remedy::Rewrite);
+                        self.stand_in(self.db, key, why, expires);
+                    }
+                }
+            }
+            // A value whose payload could not be read is written to like any other.
+            (Err(_), Some(key)) if keys.len() == 1 && self.stands_in(key) => {}
+            (outcome, _) => outcome?,
+        }
+        Ok(())
+    }
+
+    fn key<'k>(&self, bytes: &'k [u8]) -> Key<'k> {
+        Key { bytes, slot: Slot::of_key(bytes), hash: self.ctx.core.lanes.hash(bytes) }
+    }
+
+    /// Goes to a database, if this node has it.
+    fn select(&mut self, db: i64) -> bool {
+        let here = u8::try_from(db).ok().filter(|db| usize::from(*db) < self.ctx.core.lanes.databases());
+        self.ctx.session.db = here.unwrap_or(0);
+        self.ctx.data.set_db(self.ctx.session.db);
+        here.is_some()
+    }
+
+    /// The same for a key, which cannot be kept otherwise.
+    fn enter(&mut self, db: i64, key: &[u8]) -> bool {
+        let is_here = self.select(db);
+        if !is_here {
+            self.filled.unknown.remedies.insert(Remedy::Databases);
+            self.filled.unknown.note(key, format_args!("in database {db}"));
+        }
+        is_here
+    }
+
+    fn stand_in(&mut self, db: i64, key: &[u8], what: impl fmt::Display, expires: Option<UnixMs>) {
+        if self.enter(db, key) {
+            let value = [&self.sign, what.to_string().as_bytes()].concat();
+            let expires = expires.or(self.ctx.data.peek(self.key(key)).and_then(Entry::expires));
+            self.ctx.data.apply(self.key(key), Change::set(&value, expires));
+        }
+    }
+
+    fn stands_in(&mut self, key: &[u8]) -> bool {
+        self.ctx.data.peek(self.key(key)).is_some_and(|entry| stands_for(entry, &self.sign).is_some())
+    }
+
+    /// Removes what has expired, and the stand-ins.
+    fn sweep(&mut self, slot: Slot, now: UnixMs) {
+        let (lane, mut gone) = (self.ctx.data.lane(slot), Vec::new());
+        for entry in lane.slot(slot).entries() {
+            match stands_for(entry, &self.sign) {
+                _ if Lane::has_expired(entry, now) => self.filled.expired += 1,
+                Some(what) => {
+                    let unknown = &mut self.filled.unknown;
+                    unknown.remedies.extend(what.ends_with(MAYBE_GONE.as_bytes()).then_some(Remedy::Rewrite));
+                    unknown.note(entry.key(), what[..what.len().min(NAME_BYTES_MAX)].escape_ascii());
+                }
+                None => continue,
+            }
+            gone.push((entry.db(), entry.key().to_vec()));
+        }
+        gone.iter().for_each(|(db, key)| lane.apply(&Effect { slot, db: *db, key, change: Change::DELETE }));
+        self.filled.keys += lane.slot(slot).len();
+    }
+}
+
+fn stands_for<'e>(entry: &'e Entry, sign: &[u8]) -> Option<&'e [u8]> {
+    (entry.kind() == Kind::Text).then(|| entry.value().strip_prefix(sign))?
+}
+
+/// How a command is replayed that does not exist here, or not with these options; and where its first key stands.
+fn replay_of(args: Args<'_>) -> Option<(usize, Replay)> {
+    // Longer than any name below, and on the stack: this runs for every command of a file.
+    let mut buffer = [0; 24];
+    let name = buffer.get_mut(..args.at(0).len())?;
+    name.copy_from_slice(args.at(0));
+    name.make_ascii_uppercase();
+    let found: (usize, Replay) = match &*name {
+        b"SET" if newer::has_comparison(args) => (1, newer::set),
+        b"MSETEX" => (2, newer::msetex),
+        b"DELEX" | b"DELIFEQ" => (1, newer::delete),
+        b"BITOP" if newer::bit_operation(args).is_some() => (2, newer::bitop),
+        b"ZUNIONSTORE" | b"ZINTERSTORE" if newer::counts_members(args) => (1, newer::store_counts),
+        b"HSETEX" => (1, fields::hsetex),
+        b"HPEXPIREAT" => (1, fields::hpexpireat),
+        b"HPERSIST" => (1, fields::hpersist),
+        b"HGETDEL" => (1, fields::hgetdel),
+        b"GEOSEARCHSTORE" | b"GEORADIUS" | b"GEORADIUSBYMEMBER" => (1, geo::store),
+        b"PFADD" => (1, hyperloglog::pfadd),
+        b"PFMERGE" => (1, hyperloglog::pfmerge),
+        b"PFCOUNT" => (1, hyperloglog::pfcount),
+        b"PFDEBUG" => (2, hyperloglog::pfdebug),
+        _ => return None,
+    };
+    Some(found)
+}
+
+/// The one key that a command of another type changes, and what that is.
+fn foreign(args: Args<'_>) -> Option<(&[u8], String)> {
+    let (at, what) = match &args.at(0).to_ascii_uppercase()[..] {
+        b"XGROUP" => (2, Foreign::Stream.to_string()),
+        [b'X', ..] => (1, Foreign::Stream.to_string()),
+        b"ARSET" | b"ARMSET" | b"ARINSERT" | b"ARRING" | b"ARSEEK" => (1, Foreign::Array.to_string()),
+        b"ARDEL" | b"ARDELRANGE" => (1, format!("{}{MAYBE_GONE}", Foreign::Array)),
+        b"VADD" | b"VSETATTR" => (1, "a vector set".to_owned()),
+        b"VREM" => (1, format!("a vector set{MAYBE_GONE}")),
+        b"JSON.DEL" | b"JSON.FORGET" => (1, format!("{}{MAYBE_GONE}", Foreign::Module)),
+        name if name.contains(&b'.') => (1, Foreign::Module.to_string()),
+        _ => return None,
+    };
+    Some((args.get(at)?, what))
+}
+
+/// Whether a command says for how long a key lives, and not until when. Older servers log some of those, and count from their start.
+fn counts_from_now(spec: &Spec, args: Args<'_>) -> bool {
+    let has = |from, word| (from..args.len()).any(|at| args.is(at, word));
+    match spec.name {
+        "expire" | "pexpire" | "setex" | "psetex" => true,
+        "set" => has(3, "EX") || has(3, "PX"),
+        "getex" => has(2, "EX") || has(2, "PX"),
+        "restore" | "restore-asking" => !has(4, "ABSTTL"),
+        _ => false,
+    }
+}
+
+/// Fills the node from a file, or from the files of a manifest. Blocks.
+pub(crate) fn load(core: &NodeCore, source: &Source) -> Result<(), StartError> {
+    let (from, began) = (source.path(), core.env.clock.boot());
+    core.disk.begin_loading(source.bytes()?);
+    let (filled, torn) = fill(core, |hasher, show| source.read(hasher, show))?;
+    versions::assign(core, source);
+    torn.iter().for_each(|torn| tracing::warn!("{torn}"));
+    match filled.unknown {
+        unknown if unknown.is_empty() => {}
+        unknown if core.config.number(crate::config::Key::LeaveOutUnknown) == 0 => {
+            return Err(StartError::Unknown(from.to_owned(), format!("{unknown}. {}", unknown.advice())));
+        }
+        unknown => tracing::warn!("left out, as asked: {unknown}"),
+    }
+    if filled.has_functions {
+        tracing::warn!("libraries of functions are left out: there is nothing here that runs them");
+    }
+    let took = core.env.clock.boot().since(began);
+    tracing::info!(
+        keys = filled.keys,
+        expired = filled.expired,
+        took_ms = took.as_millis() as u64,
+        "{} is read",
+        from.display()
+    );
+    Ok(())
+}

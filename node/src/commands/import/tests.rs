@@ -1,0 +1,88 @@
+//! Commands and opcodes of newer servers, in forms that are hard to get from a real one at the right moment.
+
+use super::{Filled, fill};
+use crate::commands::test_harness::Desk;
+use crate::persistence::import::reading::{Unreadable, Window};
+
+/// Loads a dump, if there is one, and commands with `;` between them.
+fn load(dump: &[u8], lines: &str) -> Result<(Desk, Filled), Unreadable> {
+    let mut bytes = if dump.is_empty() { Vec::new() } else { [dump, b"\xff", &[0; 8]].concat() };
+    for line in lines.split_terminator(';') {
+        let words: Vec<String> =
+            line.split_whitespace().map(|word| format!("${}\r\n{word}\r\n", word.len())).collect();
+        bytes.extend(format!("*{}\r\n{}", words.len(), words.concat()).bytes());
+    }
+    let desk = Desk::new();
+    let (filled, _) = fill(&desk.core, |hasher, show| Window::open(&bytes[..], show)?.appended(hasher))?;
+    Ok((desk, filled))
+}
+
+#[test]
+fn keys_of_an_import_are_kept_only_if_it_has_finished() {
+    // Key b is in slot 3300.
+    let dump = b"VALKEY080\xf3\x03job\x01\x00\x4f\xff\0\x01b\x011\0\x01a\x011";
+    let keys = |dump: &[u8], lines: &str| load(dump, lines).unwrap().1.keys;
+    let finish = "CLUSTER SYNCSLOTS FINISH STATE success NAME job";
+    assert_eq!([keys(dump, ""), keys(dump, finish)], [1, 2]);
+    let begun = "CLUSTER SYNCSLOTS ESTABLISH SOURCE x NAME job SLOTSRANGE 0 1 3300 3300; SET a 1; SET b 1";
+    assert_eq!([keys(b"", begun), keys(b"", &format!("{begun}; {finish}"))], [1, 2]);
+    assert_eq!(keys(b"", "SET a 1; SET b 1; TRIMSLOTS RANGES 2 0 1 3300 3301"), 1);
+    assert_eq!(keys(b"", "SET a 1; SET b 1; CLUSTER FLUSHSLOT 3300 ASYNC"), 1);
+}
+
+#[test]
+fn the_same_opcode_of_redis_is_the_metadata_of_a_key() {
+    let (mut desk, _) = load(b"REDIS0014\xf3\x01name\x05\x02xy\x00\0\x01b\x011", "").unwrap();
+    assert_eq!(desk.say("INCR b"), ":2\\r\\n");
+}
+
+#[test]
+fn a_hash_is_refused_only_while_a_field_is_still_to_expire() {
+    let begin = "HSET h f 1 g 2; HPEXPIREAT h 99999999999999 FIELDS 2 f missing; RENAME h k";
+    for (end, fields) in [
+        ("HPERSIST k FIELDS 1 f", 2),
+        ("HSET k f 1", 2),
+        ("HSETEX k FIELDS 1 f 1", 2),
+        ("HDEL k f", 1),
+        ("HGETDEL k FIELDS 2 f g", 0),
+        ("HPEXPIREAT k 5 XX FIELDS 2 f g", 1),
+        ("HPEXPIREAT k 5 FIELDS 2 f g LT", 0),
+    ] {
+        let (mut desk, filled) = load(b"", &format!("{begin}; {end}")).unwrap();
+        assert!(filled.unknown.is_empty(), "{end}");
+        assert_eq!(desk.say("HLEN k"), format!(":{fields}\\r\\n"), "{end}");
+    }
+    for end in ["HINCRBY k f 1", "HSETEX k KEEPTTL FIELDS 1 f 1", "HPEXPIREAT k 5 NX FIELDS 2 f g"] {
+        let unknown = load(b"", &format!("{begin}; {end}")).unwrap().1.unknown;
+        assert_eq!(unknown.to_string(), "'k' (a hash whose fields expire by themselves)", "{end}");
+        assert!(unknown.advice().starts_with("To keep a hash, run HPERSIST"));
+    }
+}
+
+#[test]
+fn what_keeps_keys_is_advised_before_what_loses_them() {
+    for (lines, first) in [
+        ("RESTORE r 0 unreadable", "First run BGREWRITEAOF"),
+        ("ARSET a 0 x; ARDEL a 0", "First run BGREWRITEAOF"),
+        ("SELECT 99; SET far 1", "To keep the keys of another database"),
+        ("ARSET a 0 x", "With --leave-out-unknown yes"),
+    ] {
+        assert!(load(b"", lines).unwrap().1.unknown.advice().starts_with(first), "{lines}");
+    }
+}
+
+#[test]
+fn malformed_commands_are_refused() {
+    for lines in [
+        "MSETEX 9223372036854775807 a 1",
+        "HSETEX h FIELDS 9223372036854775807 f v",
+        "SET a 1 IFEQ",
+        "BITOP ONE d",
+        "TRIMSLOTS RANGES 1 0 16384",
+        "GEOSEARCHSTORE d s BYPOLYGON 9223372036854775807 1 1",
+        "GEORADIUS g 1e300 0 1 m STORE d",
+        "SET p HYLL\x01; PFADD p a",
+    ] {
+        assert!(matches!(load(b"", lines), Err(Unreadable::Refused(..))), "{lines}");
+    }
+}

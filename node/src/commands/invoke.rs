@@ -1,0 +1,7 @@
+//! How one command is run, for a connection as for EXEC: its checks, its lanes, the call and what is counted.
+
+pub(crate) mod account;
+pub(crate) mod call;
+pub(crate) mod locks;
+pub(crate) mod relock;
+pub(crate) mod stopwatch;

@@ -1,0 +1,119 @@
+//! What a connection remembers between commands. Pure state: who changes it are the commands and `dispatch`.
+
+use super::listening::Listening;
+use crate::clients::Client;
+use crate::clients::answer::Later;
+use crate::commands::Flags;
+use crate::commands::lookup::Command;
+use crate::commands::sync::Pouring;
+use crate::engine::gathering::Gathering;
+use crate::resp::Resp;
+use crate::resp::args::OwnedArgs;
+use crate::store::watch::Watched;
+use capstan_proto::ids::{BatchNumber, Position, ShardEpoch};
+use std::sync::Arc;
+
+/// The state of one connection.
+#[derive(Debug, Default)]
+pub struct Session {
+    /// Its record among the clients; nothing for a session without a connection (tests).
+    pub client: Option<Arc<Client>>,
+    /// The selected database.
+    pub db: u8,
+    /// The protocol version.
+    pub resp: Resp,
+    /// It may do more than HELLO and AUTH.
+    pub authenticated: bool,
+    /// The user it acts as.
+    pub user: Box<str>,
+    /// READONLY was said: reads may be served from a replica.
+    pub readonly: bool,
+    /// ASKING was said: holds for the next command.
+    pub asking: bool,
+    /// The slot whose keys this connection brings together.
+    pub gathering: Option<Gathering>,
+    /// MULTI was said.
+    pub multi: Option<Box<Multi>>,
+    /// All that the transactions do which have run since the disk was last minded.
+    pub executed: Flags,
+    /// The keys under WATCH.
+    pub watched: Watched,
+    /// CLIENT REPLY.
+    pub reply: ReplyMode,
+    /// CLIENT NO-TOUCH: reads leave the access clock alone.
+    pub no_touch: bool,
+    /// CLIENT MAINT_NOTIFICATIONS is on.
+    pub listening: Option<Box<Listening>>,
+    /// The answer of the last command comes later: no command of this connection runs before it is there.
+    pub later: Option<Later>,
+    /// A file follows the last answer, and then nothing any more.
+    pub pouring: Option<Box<Pouring>>,
+    /// How often in a row the next command has found a lane taken.
+    pub tries: u32,
+    /// The newest batch that holds something this connection has written, and the epoch that made it: what WAIT waits for.
+    pub written: Position,
+    /// Close when the replies written so far have left (QUIT, a protocol error).
+    pub closing: bool,
+}
+
+impl Session {
+    /// What it has heard of notices, if it wants them and may be told now.
+    #[inline]
+    pub(crate) fn listens(&mut self) -> Option<&mut Listening> {
+        self.listening.as_deref_mut().filter(|_| self.reply == ReplyMode::On && self.multi.is_none())
+    }
+
+    /// Whether the last command has not answered yet.
+    #[must_use]
+    pub const fn answers_later(&self) -> bool {
+        self.later.is_some() || self.pouring.is_some()
+    }
+
+    /// Something of this connection is in that batch; 0: nothing is in any.
+    pub fn note_written(&mut self, epoch: ShardEpoch, batch: u64) {
+        if batch > 0 {
+            self.written = self.written.max(Position { epoch, batch: BatchNumber(batch) });
+        }
+    }
+
+    /// Whether the client wants the answer that has been waited for. CLIENT REPLY SKIP has had its one answer then.
+    pub fn wants_late_answer(&mut self) -> bool {
+        let mode = self.reply;
+        if mode == ReplyMode::SkipNext {
+            self.reply = ReplyMode::On;
+        }
+        mode == ReplyMode::On
+    }
+}
+
+/// The commands queued since MULTI.
+#[derive(Debug, Default)]
+pub struct Multi {
+    /// In the order in which they came.
+    pub queue: Vec<(Command, OwnedArgs)>,
+    /// One was refused: EXEC will abort.
+    pub aborted: bool,
+    /// What the queue occupies.
+    pub size: usize,
+    /// All that its commands do.
+    pub flags: Flags,
+}
+
+/// What CLIENT REPLY asked for.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
+pub enum ReplyMode {
+    /// Every reply.
+    #[default]
+    On,
+    /// No reply.
+    Off,
+    /// CLIENT REPLY SKIP was just said: no reply to the next command, then `On`.
+    SkipNext,
+}
+
+/// The address that a client reached, for a node that knows no other of its own.
+#[must_use]
+pub(crate) fn own_ip(session: &Session) -> String {
+    let reached = session.client.as_ref().map(|client| client.to.ip());
+    reached.filter(|ip| !ip.is_unspecified()).map(|ip| ip.to_canonical().to_string()).unwrap_or_default()
+}

@@ -1,0 +1,36 @@
+//! A slot that has moved away, and comes back before this node has freed it (►25).
+
+use super::*;
+use capstan_proto::level::Level;
+use capstan_proto::rules::{Rule, Rules};
+use capstan_proto::slot::{Slot, SlotRange};
+use capstan_proto::topology::SlotVersion;
+
+/// What a client reads of a key that was stored under this version, once the node hears that the slot has left and is back.
+async fn read_again(rules: Rules, stored: SlotVersion) -> String {
+    let mut scene = Scene::under(rules).await;
+    let (core, slot, shard) = (scene.core.clone(), Slot::of_key(KEY.as_bytes()), scene.shard());
+    assert_eq!(say(&core, &format!("SET {KEY} 1\n")).expect("served"), "+OK\r\n");
+    core.lanes.lock(core.lanes.of(slot)).set_version(slot, stored);
+    let (slots, version) = (SlotRange { first: slot, last: slot }, SlotVersion { released: 1, acquired: 2 });
+    scene.topology.level = Level::SIXTH;
+    scene.topology.set(Row::SlotVersion { shard: shard.id, slots, version });
+    scene.topology.set(Row::Shard(ShardRow { epoch: shard.epoch.next(), ..shard }));
+    scene.install().await;
+    scene.grant();
+    say(&core, &format!("GET {KEY}\n")).expect("served")
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn keys_that_a_move_has_left_do_not_come_back_with_their_slot() {
+    assert_eq!(read_again(Rules::ALL, SlotVersion::default()).await, "$-1\r\n");
+    for kept in [SlotVersion { released: 1, acquired: 0 }, SlotVersion::IMPORTED] {
+        assert_eq!(read_again(Rules::ALL, kept).await, "$1\r\n1\r\n", "{kept:?}");
+    }
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn without_the_rule_of_releases_keys_of_an_earlier_ownership_come_back() {
+    let rules = Rules::ALL.without(Rule::KeysGoByRelease);
+    assert_eq!(read_again(rules, SlotVersion::default()).await, "$1\r\n1\r\n");
+}

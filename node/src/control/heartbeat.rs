@@ -1,0 +1,330 @@
+//! The stream of heartbeats to the meta leader, and what its answers do to the lease.
+//!
+//! It decides when to send (every tenth of a TTL, and at once when something changed), and when a server that does not
+//! answer is left for another. What a grant is worth is the lease's word (`view/lease.rs`). It runs on the control path's
+//! own thread and waits for nothing but the network: no lane, script or disk can delay it.
+
+use super::backoff::{Backoff, jittered};
+use super::lag::Lag;
+use super::life::Life;
+use super::on_disk;
+use crate::engine::addresses;
+use crate::view::lease::{Grant, Lead, StreamNumber, Worth};
+use crate::view::report::TakenIn;
+use bytes::Bytes;
+use capstan_proto::ids::{GroupId, NodeId, Position, ShardEpoch, ShardId, Version};
+use capstan_proto::level::Level;
+use capstan_proto::migration::MigrationId;
+use capstan_proto::rpc::convert::BadMessage;
+use capstan_proto::rpc::v1::nodes_client::NodesClient;
+use capstan_proto::rpc::{redirect, v1};
+use capstan_proto::timing::{LEASE_TTL_CEILING_MS, LEASE_TTL_FLOOR_MS, heartbeat_every_ms};
+use capstan_proto::topology::Topology;
+use std::sync::Arc;
+use std::sync::atomic::Ordering;
+use std::time::Duration;
+use tokio::sync::{mpsc, watch};
+use tokio_stream::wrappers::ReceiverStream;
+use tonic::Streaming;
+
+/// Heartbeats that may wait for the connection. When it is full the connection does not move, or the next one tells
+/// the news.
+const QUEUE: usize = 16;
+/// A server answers the request for a stream within this, or another is asked.
+const OPEN_LIMIT: Duration = Duration::from_secs(1);
+/// The first pause before another try.
+const PAUSE: Duration = Duration::from_millis(50);
+/// A server that has left so many heartbeats in a row unanswered is left.
+const UNANSWERED_MAX: u32 = 3;
+
+/// Sends heartbeats until the life ends. `seen` is what the watch has brought.
+pub(crate) async fn run(life: Arc<Life>, group: GroupId, seen: watch::Receiver<Arc<Topology>>) {
+    let mut number = 0;
+    let mut backoff = Backoff::starting_at(PAUSE);
+    loop {
+        number += 1;
+        let heard = life.heard();
+        let why = match open(&life).await {
+            Ok(opened) => Stream::new((&life, &seen), group, StreamNumber(number), opened).beat().await,
+            Err(why) => why,
+        };
+        tracing::debug!(why, "the heartbeat stream has ended: reconnecting");
+        *life.trouble.lock() = format!("no meta leader is reachable ({why})");
+        if life.heard() != heard {
+            backoff.reset();
+        }
+        let (nodes, chance) = (seen.borrow().nodes.len(), life.core.env.random.u64());
+        let pause = match life.group.knows_leader() {
+            true => jittered(PAUSE, chance),
+            false => backoff.pause(nodes, chance),
+        };
+        tokio::time::sleep(pause).await;
+    }
+}
+
+struct Opened {
+    address: String,
+    up: mpsc::Sender<v1::HeartbeatRequest>,
+    down: Streaming<v1::HeartbeatReply>,
+}
+
+async fn open(life: &Life) -> Result<Opened, String> {
+    let (address, channel) = life.group.pick().map_err(|error| error.to_string())?;
+    let (up, requests) = mpsc::channel(QUEUE);
+    let mut client = NodesClient::new(channel);
+    match tokio::time::timeout(OPEN_LIMIT, client.heartbeat(ReceiverStream::new(requests))).await {
+        Ok(Ok(down)) => Ok(Opened { address, up, down: down.into_inner() }),
+        Ok(Err(status)) => {
+            life.group.failed(&address, &status);
+            Err(format!("{address}: {}", redirect::reason(&status)))
+        }
+        Err(_) => {
+            life.group.silent(&address);
+            Err(format!("{address} does not answer"))
+        }
+    }
+}
+
+/// One stream to one server.
+struct Stream<'a> {
+    life: &'a Life,
+    seen: &'a watch::Receiver<Arc<Topology>>,
+    group: GroupId,
+    number: StreamNumber,
+    address: String,
+    up: mpsc::Sender<v1::HeartbeatRequest>,
+    down: Streaming<v1::HeartbeatReply>,
+    unanswered: u32,
+    lag: Lag,
+    /// How many whole copies have come, and the first heartbeat since.
+    copies: (u64, u64),
+}
+
+impl<'a> Stream<'a> {
+    fn new(
+        (life, seen): (&'a Life, &'a watch::Receiver<Arc<Topology>>),
+        group: GroupId,
+        number: StreamNumber,
+        opened: Opened,
+    ) -> Self {
+        let Opened { address, up, down } = opened;
+        let lag = Lag::default();
+        Self { life, seen, group, number, address, up, down, unanswered: 0, lag, copies: (0, 0) }
+    }
+
+    /// Sends and listens until the stream is of no use any more, and says why.
+    async fn beat(mut self) -> String {
+        let mut next = Box::pin(tokio::time::sleep(Duration::ZERO));
+        loop {
+            let mut due = false;
+            tokio::select! {
+                biased;
+                () = &mut next => due = true,
+                () = self.life.urge.notified() => {}
+                () = self.life.report.urged() => {}
+                reply = self.down.message() => {
+                    match reply {
+                        // The leader asks where this node stands: it hears that at once.
+                        Ok(Some(reply)) if reply.ask => {
+                            if reply.renew[..] == self.life.incarnation.token.0 {
+                                tracing::info!("restarting for a rolling restart");
+                                self.life.core.stopping.renew();
+                            }
+                        }
+                        Ok(Some(reply)) => {
+                            self.heard(reply);
+                            continue;
+                        }
+                        Ok(None) => {
+                            self.life.group.silent(&self.address);
+                            return format!("{} ended the stream", self.address);
+                        }
+                        Err(status) => {
+                            self.life.group.failed(&self.address, &status);
+                            return format!("{}: {}", self.address, redirect::reason(&status));
+                        }
+                    }
+                }
+            }
+            let sent = self.send();
+            if due && (self.unanswered >= UNANSWERED_MAX || !sent) {
+                self.life.group.silent(&self.address);
+                return format!("{} does not answer heartbeats", self.address);
+            }
+            if !due {
+                continue;
+            }
+            // Only those are counted that leave time for an answer: news can come in several heartbeats at once.
+            self.unanswered += 1;
+            let ttl_ms = u64::try_from(self.life.ttl().as_millis()).unwrap_or(u64::MAX);
+            let pause = Duration::from_millis(heartbeat_every_ms(ttl_ms));
+            next = Box::pin(tokio::time::sleep(pause));
+        }
+    }
+
+    /// Whether the connection took it.
+    fn send(&mut self) -> bool {
+        let life = self.life;
+        let fresh = addresses::announced(&life.core);
+        if **life.addresses.load() != fresh {
+            life.addresses.store(Arc::new(fresh));
+        }
+        let Ok(place) = self.up.try_reserve() else { return false };
+        life.note_health();
+        // Numbered, and its instant noted, before the bytes leave (►4).
+        let (sequence, reached, confirmed, claim) = life.with_lease(|lease, now| {
+            let sequence = lease.send(self.number, now);
+            (sequence, lease.reached(), lease.confirmed(), lease.claim())
+        });
+        let copies = life.report.copies();
+        if copies != self.copies.0 {
+            self.copies = (copies, sequence);
+        }
+        let core = &life.core;
+        let busy = core.busy.longest(core.env.clock.boot());
+        let (command, lasting) = busy.unwrap_or_default();
+        let health = v1::Health {
+            busy_command: command.to_owned(),
+            busy_ms: lasting.as_millis() as u64,
+            memory_bytes: core.lanes.memory() as u64,
+            operations: core.stats.processed.load(Ordering::Relaxed),
+            keys: core.lanes.by_database().iter().map(|held| held.keys).sum(),
+            clients: core.clients.count().into(),
+            lives_ms: core.env.clock.boot().since(life.program_began).as_millis().max(1) as u64,
+            disk_ms: life.writing.lasts(&*core.env.clock).as_millis() as u64,
+            settings: super::settings::differing(&core.config, &self.seen.borrow()),
+            ..v1::Health::default()
+        };
+        place.send(v1::HeartbeatRequest {
+            sequence,
+            node: Bytes::copy_from_slice(&life.node.0),
+            incarnation: Some((&life.incarnation).into()),
+            version: Some((&reached).into()),
+            confirmed: Some((&confirmed).into()),
+            role: role(life, claim),
+            shard: claim.map(|lead| Bytes::copy_from_slice(&lead.shard.0)).unwrap_or_default(),
+            epoch: claim.map(|lead| lead.epoch.0).unwrap_or_default(),
+            health: Some(health),
+            addresses: Some((&**life.addresses.load()).into()),
+            level: Level::NEWEST.0,
+            obeys: Some(core.allegiance.obeys(self.group)),
+            ..told(life, claim)
+        });
+        true
+    }
+
+    fn heard(&mut self, reply: v1::HeartbeatReply) {
+        self.unanswered = 0;
+        self.life.note_heard();
+        self.life.core.view.load().note_offsets(&reply.offsets);
+        self.life.group.leads(&self.address);
+        self.life.set_ttl(reply.ttl_ms.clamp(LEASE_TTL_FLOOR_MS, LEASE_TTL_CEILING_MS));
+        *self.life.trouble.lock() = match reply.refused_why.as_str() {
+            "" => String::new(),
+            why => format!("the meta leader refuses a lease: {why}"),
+        };
+        let newest = reply.version.and_then(|version| Version::try_from(version).ok());
+        let grant = match reply.grant.map(grant).transpose() {
+            Ok(grant) => grant,
+            Err(error) => {
+                tracing::error!(%error, address = self.address, "cannot decode a lease grant");
+                None
+            }
+        };
+        let number = self.number;
+        let (worth, heard, now) = self.life.with_lease(|lease, now| {
+            (lease.answered(number, reply.sequence, grant, now), lease.heard(), now)
+        });
+        heard.into_iter().for_each(|sent| self.life.core.log.is_granted(sent));
+        if matches!(worth, Some(Worth::Unasked | Worth::NotOurs | Worth::Over | Worth::GivenUp)) {
+            tracing::debug!(
+                sequence = reply.sequence,
+                "ignored a lease grant that is stale or not for this role"
+            );
+        }
+        let newest = newest.or(grant.map(|grant| grant.version));
+        if reply.sequence >= self.copies.1
+            && newest.is_some_and(|newest| *self.life.in_force.borrow() >= newest)
+        {
+            self.life.report.set_current_after(self.copies.0);
+        }
+        let seen = self.seen.borrow().version;
+        if self.lag.look(seen, newest.unwrap_or_default(), now) {
+            self.life.rewatch.send_replace(());
+        }
+    }
+}
+
+/// What there is to say beside the lease. The first command is told of the epoch that is claimed, and no other.
+fn told(life: &Life, claim: Option<Lead>) -> v1::HeartbeatRequest {
+    let report = &life.core.report;
+    let (told, disk) = (report.told(), on_disk::told(life));
+    let position = Some(life.core.log.last()).filter(|last| *last != Position::default());
+    let now = life.core.env.clock.boot();
+    let micros = |duration: Duration| u64::try_from(duration.as_micros()).unwrap_or(u64::MAX);
+    let first = told.first_served.filter(|(epoch, _)| claim.is_some_and(|lead| lead.epoch == *epoch));
+    v1::HeartbeatRequest {
+        disk,
+        set_aside: crate::persistence::aside::told(&life.core.disk),
+        position: position.as_ref().map(Into::into),
+        handed_over: told
+            .handed_over
+            .map(|over| v1::HandedOver { attempt: over.attempt.0, position: Some((&over.position).into()) }),
+        whole_of: told.whole_of.map(|whole| Bytes::copy_from_slice(&whole.shard.0)).unwrap_or_default(),
+        whole_epoch: told.whole_of.map(|whole| whole.epoch.0).unwrap_or_default(),
+        wants_handover: report.wants_handover(),
+        first_served: first
+            .map(|(epoch, at)| v1::FirstServed { epoch: epoch.0, ago_us: micros(now.since(at)) }),
+        held: told.held.map(|held| v1::Held {
+            shard: Bytes::copy_from_slice(&held.shard.0),
+            attempt: held.attempt.0,
+            hold_us: micros(held.hold),
+        }),
+        let_go: report
+            .let_go(claim)
+            .into_iter()
+            .map(|(id, keys)| v1::LetGo { id: Some((&id).into()), keys, broken: report.is_broken(id, claim) })
+            .collect(),
+        taken_in: report.taken_in(claim).into_iter().map(taken_in).collect(),
+        unexplained: report.unexplained(claim),
+        ..v1::HeartbeatRequest::default()
+    }
+}
+
+fn taken_in((id, taken): (MigrationId, TakenIn)) -> v1::TakenIn {
+    v1::TakenIn {
+        id: Some((&id).into()),
+        source_epoch: taken.source.0,
+        keys: taken.keys,
+        keys_expected: taken.keys_expected,
+        bytes: taken.bytes,
+        bytes_expected: taken.bytes_expected,
+        slots: taken.slots,
+        took_ms: taken.took.as_micros().div_ceil(1000) as u64,
+        waits: taken.waits,
+        whole_at: taken.whole_at.as_ref().map(Into::into),
+        trouble: taken.trouble,
+        // The source knows, and tells it when clients are released.
+        hold_us: 0,
+    }
+}
+
+fn role(life: &Life, claim: Option<Lead>) -> u32 {
+    let topology = life.core.topology.load();
+    let member = topology.nodes.get(&life.node).is_some_and(|node| node.shard.is_some());
+    match claim {
+        Some(_) => 1,
+        None if member && topology.led_by(life.node).is_none() => 2,
+        None => 0,
+    }
+}
+
+fn grant(grant: v1::Grant) -> Result<Grant, BadMessage> {
+    Ok(Grant {
+        node: NodeId::from_slice(&grant.node)?,
+        incarnation: grant.incarnation.ok_or(BadMessage::Missing("incarnation"))?.try_into()?,
+        lead: Lead { shard: ShardId::from_slice(&grant.shard)?, epoch: ShardEpoch(grant.epoch) },
+        duration: Duration::from_millis(grant.duration_ms.min(LEASE_TTL_CEILING_MS)),
+        version: grant.version.ok_or(BadMessage::Missing("version"))?.try_into()?,
+    })
+}

@@ -1,0 +1,162 @@
+//! CLUSTER MEET names a node by its address: who that is, by this node's own copy of the cluster state.
+//!
+//! Every node of the meta group is registered there, whether a shard has taken it in or not. One that has just started may
+//! not have come here yet, so it is waited for. A node with keys does not join a cluster that serves, unless it brings slots along.
+
+use super::admin::AdminError;
+use super::client::MetaGroup;
+use super::life::Life;
+use capstan_proto::ids::{NodeId, Version};
+use capstan_proto::rpc::v1::{self, admin_client::AdminClient};
+use capstan_proto::slot::Slot;
+use capstan_proto::topology::{NodeRow, Topology};
+use std::net::{IpAddr, SocketAddr};
+use std::time::Duration;
+
+/// Who has just registered is known here long before.
+const LIMIT: Duration = Duration::from_secs(2);
+/// The pause before the meta leader is asked again what a node holds.
+const PAUSE: Duration = Duration::from_millis(50);
+
+/// The node that clients reach at an address.
+pub(super) async fn found(life: &Life, ip: IpAddr, port: u16) -> Result<NodeId, AdminError> {
+    let mut in_force = life.in_force.subscribe();
+    let looking = async {
+        loop {
+            let topology = life.core.topology.load_full();
+            if let Some(peer) = node_at(&topology, life.node, ip, port) {
+                return peer;
+            }
+            for row in topology.nodes.values().filter(|row| row.addresses.port == port && !row.dead) {
+                if is_also_at(life, row, SocketAddr::new(ip, port)).await {
+                    return row.id;
+                }
+            }
+            // The sender lives in `life`: an error cannot happen while this is awaited.
+            let _ = in_force.changed().await;
+        }
+    };
+    tokio::time::timeout(LIMIT, looking).await.map_err(|_| AdminError::Rejected {
+        why: format!(
+            "no node of this meta group announces {ip} port {port}: start it with the same --meta, and see `capstan nodes`"
+        ),
+        redis: None,
+    })
+}
+
+/// Refuses the meeting if one of the two would join with keys and no slot, so that none of its keys would be served. A node that
+/// the meta leader cannot tell of is let in: it becomes a primary, which erases nothing.
+pub(super) async fn refuse_keys(life: &Life, group: &MetaGroup, peer: NodeId) -> Result<(), AdminError> {
+    let topology = life.core.topology.load_full();
+    let joins_without_slots = |row: &&NodeRow| {
+        row.shard.is_none() && topology.staged.get(&row.id).is_none_or(|staged| staged.slots.is_empty())
+    };
+    let both = [life.node, peer].map(|node| topology.nodes.get(&node));
+    let Some(row) = both.into_iter().flatten().find(joins_without_slots) else { return Ok(()) };
+    if Slot::all().all(|slot| topology.owner(slot).is_none()) {
+        return Ok(());
+    }
+    let mut objection = None;
+    let asking = async {
+        loop {
+            if let Some(last) = last_heartbeat(group, row).await {
+                let version = last.version.and_then(|it| Version::try_from(it).ok()).unwrap_or_default();
+                // A node installs its first cluster state after loading. A copy of the shard that it has just left is dropped.
+                objection = match last.health.unwrap_or_default().keys {
+                    _ if version == Version::default() => Some("is still loading its data"),
+                    1.. if last.whole_of.is_empty() => Some("is not empty"),
+                    _ => None,
+                };
+                if objection.is_none() || version >= topology.version {
+                    return;
+                }
+            }
+            tokio::time::sleep(PAUSE).await;
+        }
+    };
+    // At the limit the last heartbeat counts.
+    let _ = tokio::time::timeout(LIMIT, asking).await;
+    let Some(objection) = objection else { return Ok(()) };
+    let (ip, port) = (&row.addresses.ip, row.addresses.port);
+    let why = format!(
+        "the node at {ip} port {port} {objection}: a node with keys joins by `capstan add-node --with-keys`"
+    );
+    Err(AdminError::Rejected { why, redis: None })
+}
+
+/// What the meta leader has last heard from this incarnation of a node.
+async fn last_heartbeat(group: &MetaGroup, row: &NodeRow) -> Option<v1::HeartbeatRequest> {
+    let (address, channel) = group.pick().ok()?;
+    let reply = AdminClient::new(channel).state(v1::StateRequest { linearizable: true }).await;
+    let reports = reply.inspect_err(|status| group.failed(&address, status)).ok()?.into_inner().reports;
+    let last = reports.into_iter().find(|report| report.node == row.id.0[..])?.last?;
+    (last.incarnation == Some((&row.incarnation).into())).then_some(last)
+}
+
+/// Whether a node that announces another address is reached at this one: it announces a name that stands for it, or one of the
+/// two addresses is loopback and the other one belongs to this host.
+async fn is_also_at(life: &Life, row: &NodeRow, at: SocketAddr) -> bool {
+    let net = &life.core.env.net;
+    let is_here = |ip: IpAddr| ip.is_loopback() || net.source_for(SocketAddr::new(ip, at.port())) == Some(ip);
+    let is_same_host =
+        |ip: IpAddr| ip.is_loopback() != at.ip().is_loopback() && is_here(ip) && is_here(at.ip());
+    let announced = match row.addresses.ip.parse::<IpAddr>() {
+        Ok(ip) => vec![SocketAddr::new(ip, at.port())],
+        Err(_) => net.resolve(&format!("{}:{}", row.addresses.ip, at.port())).await,
+    };
+    announced.into_iter().any(|known| known == at || is_same_host(known.ip()))
+}
+
+/// The loopback address is the machine of the node that is asked. The machine id alone does not identify it: containers of one
+/// image share theirs. Of several nodes that were there one that lives counts, and one that is still to join first.
+fn node_at(topology: &Topology, me: NodeId, ip: IpAddr, port: u16) -> Option<NodeId> {
+    let own = topology.nodes.get(&me);
+    let is_there = |row: &&NodeRow| {
+        let known = row.addresses.ip.parse::<IpAddr>().ok();
+        let is_local = row.addresses.ip.is_empty() || known.is_some_and(|known| known.is_loopback());
+        let is_beside = own.is_some_and(|own| {
+            row.place.machine == own.place.machine && (is_local || row.addresses.ip == own.addresses.ip)
+        });
+        row.addresses.port == port && !row.dead && (known == Some(ip) || ip.is_loopback() && is_beside)
+    };
+    let there = topology.nodes.values().filter(is_there);
+    there.min_by_key(|row| row.shard.is_some()).map(|row| row.id)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::view::samples::{change, cluster, node};
+
+    fn found(topology: &Topology, ip: &str, port: u16) -> Option<NodeId> {
+        node_at(topology, node(1), ip.parse().expect("an address"), port)
+    }
+
+    #[test]
+    fn a_node_is_found_by_what_it_announces_or_as_a_neighbour_by_its_port() {
+        let mut topology = cluster();
+        assert_eq!(found(&topology, "10.0.0.1", 7005), Some(node(5)));
+        assert_eq!(found(&topology, "10.0.0.1", 7009), None);
+        assert_eq!(found(&topology, "10.0.0.9", 7005), None);
+        assert_eq!(found(&topology, "127.0.0.1", 7005), Some(node(5)), "on this machine");
+        change(&mut topology, 5, |row| row.place.machine = "another".into());
+        assert_eq!(found(&topology, "127.0.0.1", 7005), None);
+        assert_eq!(found(&topology, "10.0.0.1", 7005), Some(node(5)));
+    }
+
+    #[test]
+    fn a_container_with_the_same_machine_id_is_not_found_on_loopback() {
+        let mut topology = cluster();
+        change(&mut topology, 5, |row| row.addresses.ip = "10.0.0.2".into());
+        assert_eq!(found(&topology, "127.0.0.1", 7005), None);
+    }
+
+    #[test]
+    fn of_two_that_say_the_same_address_the_one_that_lives_and_is_to_join_is_meant() {
+        let mut topology = cluster();
+        change(&mut topology, 4, |row| row.addresses.port = 7005);
+        assert_eq!(found(&topology, "10.0.0.1", 7005), Some(node(5)));
+        change(&mut topology, 5, |row| row.dead = true);
+        assert_eq!(found(&topology, "10.0.0.1", 7005), Some(node(4)));
+    }
+}

@@ -1,0 +1,77 @@
+//! Cluster-wide settings in this node's own configuration.
+//!
+//! Heartbeats report those that differ from the cluster's, and the meta leader adopts each one that has never been set. The
+//! node warns of the others.
+
+use super::life::Life;
+use crate::config::Config;
+use crate::view::lease::Lead;
+use capstan_proto::env::Boot;
+use capstan_proto::ids::ShardEpoch;
+use capstan_proto::level::Level;
+use capstan_proto::rpc::v1;
+use capstan_proto::topology::Topology;
+use std::sync::Arc;
+use std::time::Duration;
+use tokio::sync::watch;
+
+/// The first primary of a shard waits so long for its settings to be adopted.
+const ADOPTED_WITHIN: Duration = Duration::from_secs(3);
+/// A feature level that is still too low after this long is not that of a new cluster.
+const LEVEL_WITHIN: Duration = Duration::from_secs(10);
+
+/// The configured values that are not the cluster's.
+pub(super) fn differing(config: &Config, topology: &Topology) -> Vec<v1::Setting> {
+    let all = config.cluster_wide().into_iter();
+    let differing = all.filter(|(name, value)| topology.setting(name) != Some(value.as_str()));
+    differing.map(|(name, value)| v1::Setting { name: name.to_owned(), value }).collect()
+}
+
+/// The next state to install. A node that founds a shard does not acknowledge its first writes under weaker rules than it was
+/// configured with, such as `min-replicas-to-write`.
+pub(super) async fn next_state(life: &Life, states: &mut watch::Receiver<Arc<Topology>>) -> Arc<Topology> {
+    let is_decided = |state: &Arc<Topology>| {
+        differing(&life.core.config, state).iter().all(|own| state.settings.contains_key(&own.name))
+    };
+    let state = Arc::clone(&states.borrow_and_update());
+    let founds =
+        Lead::of(&state, life.node, life.incarnation).is_some_and(|lead| lead.epoch == ShardEpoch(1));
+    if !founds || life.duty.borrow().lead().is_some() || is_decided(&state) {
+        return state;
+    }
+    // During an upgrade nothing is adopted yet: then it serves without.
+    let _ = tokio::time::timeout(ADOPTED_WITHIN, async { states.wait_for(is_decided).await.is_ok() }).await;
+    Arc::clone(&states.borrow_and_update())
+}
+
+/// Warns once of each configured value that is not used.
+#[derive(Debug, Default)]
+pub(super) struct Conflicts {
+    warned: Vec<String>,
+}
+
+impl Conflicts {
+    /// Compares with the state in force.
+    pub(super) fn look(&mut self, life: &Life, now: Boot) {
+        let topology = life.core.topology.load();
+        let is_upgrading = topology.level < Level::SIXTH && now.since(life.core.started) >= LEVEL_WITHIN;
+        let warning = |v1::Setting { name, value }| match topology.settings.get(&name) {
+            Some(set) => Some(format!(
+                "{name} is {value} in this node's configuration, but the cluster's value {set} applies: \
+                 remove it from the configuration, or run `capstan settings set {name} {value}`"
+            )),
+            None => is_upgrading.then(|| {
+                format!(
+                    "{name} {value} in this node's configuration has no effect below feature level 6: \
+                 finish the upgrade, or run `capstan settings set {name} {value}`"
+                )
+            }),
+        };
+        let warnings: Vec<String> =
+            differing(&life.core.config, &topology).into_iter().filter_map(warning).collect();
+        for warning in warnings.iter().filter(|warning| !self.warned.contains(warning)) {
+            tracing::warn!("{warning}");
+        }
+        self.warned = warnings;
+    }
+}

@@ -1,0 +1,158 @@
+//! Keys in slots of other shards that no migration and no open slot explains: they are kept, counted and reported (►25).
+//!
+//! They come from a file of Redis, from a server that ran alone, or from DELSLOTS. Those that a node holds when it becomes a primary
+//! have their slots opened as importing, because `redis-cli --cluster fix` looks only there. Nothing depends on that mark.
+
+use super::admin::Verb;
+use super::life::Life;
+use crate::control::Control;
+use crate::migration::release::{self, is_explained};
+use crate::replication::snapshot::hold;
+use crate::store::Lane;
+use crate::view::lease::Lead;
+use capstan_proto::ids::{ShardId, Version};
+use capstan_proto::level::Level;
+use capstan_proto::rpc::v1::{self, asked::Ask};
+use capstan_proto::slot::{Slot, SlotRange};
+use std::collections::{BTreeMap, BTreeSet};
+use std::sync::Arc;
+use std::time::Duration;
+
+/// Keys are counted no more often than this, however fast the cluster state changes.
+const PAUSE: Duration = Duration::from_millis(50);
+/// And this often without a change, while there are some: they may expire or be flushed.
+const AGAIN_WITH_KEYS: Duration = Duration::from_secs(1);
+/// The same while there are none.
+const AGAIN_WITHOUT: Duration = Duration::from_secs(10);
+/// A heartbeat names so many runs of slots.
+const RUNS_MAX: usize = 64;
+
+/// How many keys each slot holds.
+type Counts = BTreeMap<Slot, u64>;
+
+/// Counts after every change of the cluster state while this node is a primary. Runs until the life ends.
+pub(crate) async fn run(life: Arc<Life>) {
+    let mut in_force = life.in_force.subscribe();
+    let mut counter = Counter { life: &life, last: None, found: Counts::new(), to_open: BTreeSet::new() };
+    loop {
+        let version = *in_force.borrow_and_update();
+        let again = counter.look(version).await;
+        tokio::time::sleep(PAUSE).await;
+        // The sender lives in `life`: its error cannot happen while this is awaited.
+        if tokio::time::timeout(again, in_force.changed()).await.is_err() {
+            counter.last = counter.last.map(|(lead, _)| (lead, None));
+        }
+    }
+}
+
+struct Counter<'a> {
+    life: &'a Life,
+    /// As which lead it counted last, and the last version that had affected the lanes then, if that count is still good.
+    last: Option<(Lead, Option<Version>)>,
+    /// Slots without an owner included.
+    found: Counts,
+    /// Slots that held such keys when this node became the primary, and that are not open yet.
+    to_open: BTreeSet<Slot>,
+}
+
+impl Counter<'_> {
+    /// Reports what holds under this version, and says when to look again at the latest.
+    async fn look(&mut self, version: Version) -> Duration {
+        let (life, core) = (self.life, &self.life.core);
+        let Some(lead) = life.duty.borrow().lead() else {
+            self.last = None;
+            return AGAIN_WITHOUT;
+        };
+        let ended = life.unrecorded.lock().ended(&core.topology.load(), lead.shard);
+        // No lane is ever taken on the control path's own thread.
+        if !ended.is_empty() {
+            let freed = core.spawn(release::free(Arc::clone(core), lead, ended.clone())).await;
+            let Ok(Some(())) = freed else { return Duration::ZERO };
+            life.unrecorded.lock().freed(&core.topology.load(), lead.shard, &ended);
+        }
+        // A later version is marked as affecting the lanes before it is in force: this count may miss it.
+        let affected = Some(version.min(*life.affected.lock()));
+        if self.last != Some((lead, affected)) {
+            let Ok(found) = core.spawn(count(Arc::clone(core), lead.shard)).await else {
+                return AGAIN_WITH_KEYS;
+            };
+            if self.last.is_none_or(|(before, _)| before != lead) {
+                self.to_open = found.keys().copied().collect();
+            }
+            (self.last, self.found) = (Some((lead, affected)), found);
+        }
+        self.to_open.retain(|slot| self.found.contains_key(slot));
+        let topology = core.topology.load_full();
+        let mut elsewhere = self.found.clone();
+        elsewhere.retain(|slot, _| topology.owner(*slot).is_some());
+        core.report.set_unexplained(lead, report(version, &elsewhere));
+        let can_open = |slot: &Slot| elsewhere.contains_key(slot) && topology.migration_of(*slot).is_none();
+        let slots: BTreeSet<Slot> = self.to_open.iter().copied().filter(can_open).collect();
+        if !slots.is_empty() && topology.level >= Level::FIFTH && open(life, &slots).await {
+            self.to_open = &self.to_open - &slots;
+        }
+        if self.found.is_empty() { AGAIN_WITHOUT } else { AGAIN_WITH_KEYS }
+    }
+}
+
+async fn count(core: Arc<Control>, shard: ShardId) -> Counts {
+    let mut found = Counts::new();
+    for lane in (0..core.lanes.count()).filter(|lane| core.lanes.keys_of(*lane, 0) > 0) {
+        let look = |lane: &mut Lane| {
+            let topology = core.topology.load();
+            let filled = lane.slots().filter(|(_, table)| !table.is_empty() && !table.access().is_served());
+            let unexplained = filled.filter(|(slot, table)| {
+                !is_explained(&topology, shard, *slot) && !release::is_due(&core, shard, *slot, table)
+            });
+            found.extend(unexplained.map(|(slot, table)| (slot, table.len() as u64)));
+        };
+        hold(&core.lanes, lane, look).await;
+    }
+    found
+}
+
+/// What a heartbeat says of them. Pure.
+fn report(version: Version, found: &Counts) -> v1::Unexplained {
+    let mut runs = SlotRange::of(&found.keys().copied().collect());
+    let rest = runs.split_off(runs.len().min(RUNS_MAX - 1));
+    runs.extend(
+        rest.first().zip(rest.last()).map(|(from, to)| SlotRange { first: from.first, last: to.last }),
+    );
+    v1::Unexplained {
+        version: Some((&version).into()),
+        keys: found.values().sum(),
+        slots: found.len() as u32,
+        within: runs.iter().map(Into::into).collect(),
+    }
+}
+
+/// Asks the meta group to open these slots here as importing, and says whether it has.
+async fn open(life: &Life, slots: &BTreeSet<Slot>) -> bool {
+    let Some(admin) = life.core.admin.get() else { return false };
+    let ask = Ask::Keep(v1::SlotRuns { runs: SlotRange::of(slots).iter().map(Into::into).collect() });
+    let opened = admin.change(Verb::Ask { node: life.node, ask }).await;
+    match &opened {
+        Ok(_) => tracing::warn!(
+            slots = slots.len(),
+            "keys of other shards are kept here: `redis-cli --cluster fix` or `capstan repair` brings them home"
+        ),
+        Err(why) => {
+            tracing::warn!(%why, "keys of other shards are kept here, and their slots are not open yet")
+        }
+    }
+    opened.is_ok()
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_report_of_many_slots_is_bounded_and_covers_them_all() {
+        let found: Counts = Slot::all().step_by(2).map(|slot| (slot, 3)).collect();
+        let told = report(Version::default(), &found);
+        assert_eq!((told.keys, told.slots, told.within.len()), (3 * 8192, 8192, RUNS_MAX));
+        let is_covered = |slot: u32| told.within.iter().any(|run| (run.first..=run.last).contains(&slot));
+        assert!(found.keys().all(|slot| is_covered(slot.number().into())) && !is_covered(1));
+    }
+}

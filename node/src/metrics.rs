@@ -1,0 +1,6 @@
+//! What is measured of commands and clients, for INFO, SLOWLOG, LATENCY, heartbeats and checkers.
+
+pub(crate) mod busy;
+pub(crate) mod gauges;
+pub(crate) mod slow;
+pub mod trace;

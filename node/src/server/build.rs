@@ -1,0 +1,61 @@
+//! Builds the layers of a node from the bottom up, and wires them.
+
+use crate::commands::{Flags, lookup};
+use crate::config::Config;
+use crate::control::Control;
+use crate::core::NodeCore;
+use crate::engine::Engine;
+use crate::engine::stats::Stats;
+use crate::persistence::Frontend;
+use crate::persistence::import::Refusal;
+use crate::persistence::import::sources::Source;
+use crate::services::Services;
+use capstan_proto::env::Env;
+use std::sync::{Arc, OnceLock, Weak};
+use tokio::sync::Semaphore;
+
+/// So many long commands run, or wait for their lane, at once. Each has a thread of those that the node's own work needs too,
+/// of which there are 512.
+const LONG_AT_ONCE: usize = 64;
+/// And so many that look at the whole node.
+const WHOLE_AT_ONCE: usize = 8;
+
+impl NodeCore {
+    /// A node without data. Starts no task and opens no file.
+    #[must_use]
+    pub fn new(env: Env, config: Config) -> Arc<Self> {
+        let stats = Stats::new(lookup::all().iter().map(|command| command.spec.flags.has(Flags::WRITE)));
+        let engine = Engine::new(env, config, stats);
+        Arc::new_cyclic(|me: &Weak<Self>| {
+            let services = Services::new(engine.clone(), me.clone());
+            let (admin, notices, busy, clients, blocking) = Default::default();
+            let control = Arc::new(Control { services, admin, notices, busy, clients, blocking });
+            Self {
+                me: me.clone(),
+                engine,
+                disk: control.disk.clone(),
+                replication: control.replication.clone(),
+                migrations: control.migrations.clone(),
+                clients: control.clients.clone(),
+                blocking: control.blocking.clone(),
+                control,
+                targets: Default::default(),
+                long_room: Semaphore::new(LONG_AT_ONCE),
+                whole_room: Semaphore::new(WHOLE_AT_ONCE),
+                gauges: Default::default(),
+                slow: Default::default(),
+                trace: OnceLock::new(),
+            }
+        })
+    }
+}
+
+impl Frontend for NodeCore {
+    fn import(&self, source: &Source) -> Result<(), Refusal> {
+        crate::commands::import::load(self, source)
+    }
+
+    fn has_clients(&self) -> bool {
+        self.clients.count() > 0
+    }
+}

@@ -1,0 +1,279 @@
+//! Reads a value in any form that Redis or Valkey has given it, if its type exists here.
+//!
+//! An entry is built as effects build it, one element after the other, so what comes out is what the same commands would
+//! have left. An element that is there twice, and a collection without any, are faults: no server writes them, and
+//! whoever sends them wants to see what happens.
+
+use super::input::Input;
+use super::listpack::Item;
+use super::{Fault, Foreign, Origin, form, integers, listpack, skip, ziplist};
+use crate::Entry;
+use crate::hash::Hasher;
+use crate::numbers::double;
+use crate::object::{Collection, Done, End, Hash, List, Score, Set, Value, Zset, hash, list, set, zset};
+use capstan_proto::env::UnixMs;
+use std::marker::PhantomData;
+
+/// Where a value will be.
+#[derive(Debug, Clone, Copy)]
+pub struct Place<'a> {
+    /// The database.
+    pub db: u8,
+    /// The key.
+    pub key: &'a [u8],
+    /// What large collections find their elements with.
+    pub hasher: &'a Hasher,
+}
+
+/// The fields of a hash that expire, and when.
+pub type Deadlines = Vec<(Box<[u8]>, UnixMs)>;
+
+/// Reads a value of a form ([`form`]), with the deadlines of its fields, which no entry can hold. What stands behind it
+/// is left in the input, also if the value is [`Fault::Foreign`].
+pub(crate) fn value(
+    form: u8,
+    origin: Origin,
+    input: &mut Input<'_>,
+    place: Place<'_>,
+) -> Result<(Entry, Deadlines), Fault> {
+    let entry = match form {
+        _ if origin == Origin::Valkey && form > form::HASH_OF_TWO => Err(Fault::Unknown(form)),
+        form::TEXT => Ok(Entry::new(place.db, place.key, &input.text()?, None)),
+        form::LIST | form::LIST_ZIPLIST | form::LIST_ZIPLISTS | form::LIST_LISTPACKS => {
+            Making::new(place).list(form, input)
+        }
+        form::SET | form::SET_INTEGERS | form::SET_LISTPACK => Making::new(place).set(form, input),
+        form::HASH | form::HASH_ZIPMAP | form::HASH_ZIPLIST | form::HASH_LISTPACK => {
+            Making::new(place).hash(form, input)
+        }
+        form::HASH_OF_TWO
+        | form::HASH_EXPIRING_LISTPACK_EARLY
+        | form::HASH_EXPIRING
+        | form::HASH_EXPIRING_LISTPACK => return Making::new(place).expiring_hash(form, origin, input),
+        form::ZSET_DIGITS | form::ZSET | form::ZSET_ZIPLIST | form::ZSET_LISTPACK => {
+            Making::new(place).zset(form, input)
+        }
+        form::STREAM_1 | form::STREAM_2 | form::STREAM_3 | form::STREAM_4 | form::STREAM_5 => {
+            skip::stream(form, input)?;
+            Err(Fault::Foreign(Foreign::Stream))
+        }
+        form::MODULE => {
+            skip::module(input)?;
+            Err(Fault::Foreign(Foreign::Module))
+        }
+        form::ARRAY => {
+            skip::array(input)?;
+            Err(Fault::Foreign(Foreign::Array))
+        }
+        unknown => Err(Fault::Unknown(unknown)),
+    };
+    Ok((entry?, Deadlines::new()))
+}
+
+/// A collection that is being built.
+struct Making<'a, T> {
+    entry: Entry,
+    hasher: &'a Hasher,
+    of: PhantomData<T>,
+}
+
+impl<'a, T: Collection> Making<'a, T> {
+    fn new(place: Place<'a>) -> Self {
+        let entry = Entry::packed(place.db, place.key, T::KIND, b"", None);
+        Self { entry, hasher: place.hasher, of: PhantomData }
+    }
+
+    fn add(&mut self, change: T::Change<'_>) -> Result<(), Fault> {
+        match T::change(&mut self.entry, self.hasher, change) {
+            Done::Added => Ok(()),
+            Done::Nothing | Done::Changed | Done::Removed => Err(Fault::Corrupt("an element is there twice")),
+        }
+    }
+
+    fn finish(self) -> Result<Entry, Fault> {
+        if Value::of(&self.entry).is_empty() {
+            return Err(Fault::Corrupt("a collection has no element"));
+        }
+        Ok(self.entry)
+    }
+}
+
+impl Making<'_, List> {
+    fn list(mut self, form: u8, input: &mut Input<'_>) -> Result<Entry, Fault> {
+        if form == form::LIST_ZIPLIST {
+            self.push_all(ziplist::open(&input.text()?)?)?;
+            return self.finish();
+        }
+        for _ in 0..input.count()? {
+            match form {
+                form::LIST => self.push(&input.text()?)?,
+                form::LIST_ZIPLISTS => self.push_all(ziplist::open(&input.text()?)?)?,
+                _ => match input.number()? {
+                    ONE_ELEMENT => self.push(&input.text()?)?,
+                    PACKED => self.push_all(listpack::open(&input.text()?)?)?,
+                    _ => return Err(Fault::Corrupt("a part of a list is of no kind")),
+                },
+            }
+        }
+        self.finish()
+    }
+
+    fn push_all<'i>(&mut self, items: impl Iterator<Item = Result<Item<'i>, Fault>>) -> Result<(), Fault> {
+        for item in items {
+            self.push(item?.text(&mut itoa::Buffer::new()))?;
+        }
+        Ok(())
+    }
+
+    fn push(&mut self, value: &[u8]) -> Result<(), Fault> {
+        self.add(list::Change::Push { end: End::Right, value })
+    }
+}
+
+/// What a part of a list is.
+pub(super) const ONE_ELEMENT: u64 = 1;
+pub(super) const PACKED: u64 = 2;
+
+impl Making<'_, Set> {
+    fn set(mut self, form: u8, input: &mut Input<'_>) -> Result<Entry, Fault> {
+        match form {
+            form::SET => {
+                for _ in 0..input.count()? {
+                    self.add(set::Change::Add { member: &input.text()? })?;
+                }
+            }
+            form::SET_INTEGERS => integers::each(&input.text()?, |value| {
+                let mut digits = itoa::Buffer::new();
+                self.add(set::Change::Add { member: digits.format(value).as_bytes() })
+            })?,
+            _ => {
+                for item in listpack::open(&input.text()?)? {
+                    self.add(set::Change::Add { member: item?.text(&mut itoa::Buffer::new()) })?;
+                }
+            }
+        }
+        self.finish()
+    }
+}
+
+impl Making<'_, Hash> {
+    fn hash(mut self, form: u8, input: &mut Input<'_>) -> Result<Entry, Fault> {
+        match form {
+            form::HASH => {
+                for _ in 0..input.count()? {
+                    let field = input.text()?;
+                    self.set(&field, &input.text()?)?;
+                }
+            }
+            form::HASH_ZIPMAP => {
+                ziplist::each_pair(&input.text()?, |field, value| self.set(field, value))?;
+            }
+            form::HASH_ZIPLIST => each_pair(ziplist::open(&input.text()?)?, |field, value| {
+                self.set(field.text(&mut itoa::Buffer::new()), value.text(&mut itoa::Buffer::new()))
+            })?,
+            _ => each_pair(listpack::open(&input.text()?)?, |field, value| {
+                self.set(field.text(&mut itoa::Buffer::new()), value.text(&mut itoa::Buffer::new()))
+            })?,
+        }
+        self.finish()
+    }
+
+    fn set(&mut self, field: &[u8], value: &[u8]) -> Result<(), Fault> {
+        self.add(hash::Change::Set { field, value })
+    }
+
+    /// One whose fields may expire.
+    fn expiring_hash(
+        mut self,
+        form: u8,
+        origin: Origin,
+        input: &mut Input<'_>,
+    ) -> Result<(Entry, Deadlines), Fault> {
+        let has_earliest = matches!(form, form::HASH_EXPIRING | form::HASH_EXPIRING_LISTPACK);
+        let earliest = if has_earliest { u64::from_le_bytes(input.array()?) } else { 1 };
+        let mut deadlines = Deadlines::new();
+        let mut set = |field: &[u8], value: &[u8], at: Option<u64>| {
+            deadlines.extend(at.map(|at| (field.into(), UnixMs(at))));
+            self.set(field, value)
+        };
+        if matches!(form, form::HASH_EXPIRING_LISTPACK | form::HASH_EXPIRING_LISTPACK_EARLY) {
+            let bytes = input.text()?;
+            let mut items = listpack::open(&bytes)?;
+            while let Some(field) = items.next() {
+                let (Some(value), Some(at)) = (items.next(), items.next()) else { return Err(ODD) };
+                let Item::Integer(at @ 0..) = at? else {
+                    return Err(Fault::Corrupt("the expiry of a field is no time"));
+                };
+                let at = Some(at.unsigned_abs()).filter(|at| *at != 0);
+                set(field?.text(&mut itoa::Buffer::new()), value?.text(&mut itoa::Buffer::new()), at)?;
+            }
+        } else if origin == Origin::Valkey {
+            for _ in 0..input.count()? {
+                let (field, value, at) = (input.text()?, input.text()?, i64::from_le_bytes(input.array()?));
+                set(&field, &value, (at != -1).then(|| at.try_into().unwrap_or(0)))?;
+            }
+        } else {
+            for _ in 0..input.count()? {
+                // One more than the distance from the earliest, or 0 for never.
+                let at = input.number()?.checked_sub(1).map(|distance| earliest.saturating_add(distance));
+                set(&input.text()?, &input.text()?, at)?;
+            }
+        }
+        Ok((self.finish()?, deadlines))
+    }
+}
+
+impl Making<'_, Zset> {
+    fn zset(mut self, form: u8, input: &mut Input<'_>) -> Result<Entry, Fault> {
+        match form {
+            form::ZSET_DIGITS | form::ZSET => {
+                for _ in 0..input.count()? {
+                    let member = input.text()?;
+                    let score = if form == form::ZSET {
+                        f64::from_le_bytes(input.array()?)
+                    } else {
+                        score_in_digits(input)?
+                    };
+                    self.score(&member, score)?;
+                }
+            }
+            form::ZSET_ZIPLIST => each_pair(ziplist::open(&input.text()?)?, |m, s| self.scored(m, s))?,
+            _ => each_pair(listpack::open(&input.text()?)?, |member, score| self.scored(member, score))?,
+        }
+        self.finish()
+    }
+
+    fn scored(&mut self, member: Item<'_>, score: Item<'_>) -> Result<(), Fault> {
+        let score = double::read(score.text(&mut itoa::Buffer::new())).ok_or(NO_SCORE)?;
+        self.score(member.text(&mut itoa::Buffer::new()), score)
+    }
+
+    fn score(&mut self, member: &[u8], score: f64) -> Result<(), Fault> {
+        let score = Score::new(score).ok_or(NO_SCORE)?;
+        self.add(zset::Change::Set { member, score })
+    }
+}
+
+const NO_SCORE: Fault = Fault::Corrupt("a score is no number");
+const ODD: Fault = Fault::Corrupt("elements that belong together are not complete");
+
+/// A score as digits behind their number; three numbers that would be too many stand for what has no digits.
+fn score_in_digits(input: &mut Input<'_>) -> Result<f64, Fault> {
+    match input.byte()? {
+        253 => Err(NO_SCORE),
+        254 => Ok(f64::INFINITY),
+        255 => Ok(f64::NEG_INFINITY),
+        len => double::read(input.take(len.into())?).ok_or(NO_SCORE),
+    }
+}
+
+/// Shows elements two by two.
+fn each_pair<'i>(
+    mut items: impl Iterator<Item = Result<Item<'i>, Fault>>,
+    mut show: impl FnMut(Item<'i>, Item<'i>) -> Result<(), Fault>,
+) -> Result<(), Fault> {
+    while let Some(first) = items.next() {
+        show(first?, items.next().ok_or(ODD)??)?;
+    }
+    Ok(())
+}

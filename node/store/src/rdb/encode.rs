@@ -1,0 +1,127 @@
+//! Writes a value in the form that Redis 7.0 gives it, which every later server reads too.
+//!
+//! Which form that is depends on what the value holds, not on how it lies in memory here.
+
+use super::decode::{ONE_ELEMENT, PACKED};
+use super::listpack::Packing;
+use super::{form, integers, output};
+use crate::Entry;
+use crate::numbers::double;
+use crate::numbers::text::parse_int;
+use crate::object::{PACKED_ELEMENTS_MAX, PACKED_TEXT_MAX, Value, hash, list, set, zset};
+
+/// A set of more integers is written like any other (`set-max-intset-entries` of Redis).
+const INTEGERS_MAX: usize = 512;
+/// A part of a list ends before it would be longer.
+const PART_BYTES: usize = 8192;
+/// What an element takes in a listpack beside its bytes, at most.
+const BESIDE_ELEMENT: usize = 10;
+/// A longer element is a part by itself: a listpack's lengths have 32 bits.
+const ELEMENT_MAX: usize = 1 << 30;
+
+/// Appends a form's number, the key if one shall stand there, and the value.
+pub(crate) fn entry(entry: &Entry, key: Option<&[u8]>, out: &mut Vec<u8>) {
+    let begin = |form: u8, out: &mut Vec<u8>| {
+        out.push(form);
+        if let Some(key) = key {
+            output::text(out, key);
+        }
+    };
+    match Value::of(entry) {
+        Value::Text(text) => {
+            begin(form::TEXT, out);
+            output::text(out, text);
+        }
+        Value::List(list) => {
+            begin(form::LIST_LISTPACKS, out);
+            write_list(list, out);
+        }
+        Value::Set(set) => match integers_of(set) {
+            Some(all) => {
+                begin(form::SET_INTEGERS, out);
+                let mut bytes = Vec::new();
+                integers::write(all, &mut bytes);
+                output::text(out, &bytes);
+            }
+            None => {
+                begin(form::SET, out);
+                output::number(out, set.len() as u64);
+                set.iter().for_each(|member| output::text(out, &member));
+            }
+        },
+        Value::Hash(hash) => {
+            let small = is_small(hash.len(), || hash.iter().flat_map(|(field, value)| [field, value]));
+            begin(if small { form::HASH_LISTPACK } else { form::HASH }, out);
+            write_hash(hash, small, out);
+        }
+        Value::Zset(zset) => {
+            let small = is_small(zset.len(), || zset.iter().map(|(member, _)| member));
+            begin(if small { form::ZSET_LISTPACK } else { form::ZSET }, out);
+            write_zset(zset, small, out);
+        }
+    }
+}
+
+/// Whether a listpack is the form for these.
+fn is_small<'t, I: Iterator<Item = &'t [u8]>>(len: usize, texts: impl FnOnce() -> I) -> bool {
+    len <= PACKED_ELEMENTS_MAX && texts().all(|text| text.len() <= PACKED_TEXT_MAX)
+}
+
+fn integers_of(set: set::View<'_>) -> Option<Vec<i64>> {
+    if set.len() > INTEGERS_MAX { None } else { set.iter().map(|member| parse_int(&member)).collect() }
+}
+
+fn write_list(list: list::View<'_>, out: &mut Vec<u8>) {
+    let (mut parts, mut count, mut packing) = (Vec::new(), 0, Packing::default());
+    let mut end = |packing: &mut Packing, parts: &mut Vec<u8>| {
+        if packing.count() > 0 {
+            output::number(parts, PACKED);
+            output::text(parts, &std::mem::take(packing).finish());
+            count += 1;
+        }
+    };
+    let mut single = 0;
+    for element in list.iter_from(0) {
+        let size = packing.size() + element.len() + BESIDE_ELEMENT;
+        if size > PART_BYTES {
+            end(&mut packing, &mut parts);
+        }
+        if element.len() < ELEMENT_MAX {
+            packing.push(element);
+        } else {
+            output::number(&mut parts, ONE_ELEMENT);
+            output::plain(&mut parts, element);
+            single += 1;
+        }
+    }
+    end(&mut packing, &mut parts);
+    output::number(out, count + single);
+    out.append(&mut parts);
+}
+
+fn write_hash(hash: hash::View<'_>, small: bool, out: &mut Vec<u8>) {
+    if small {
+        let mut packing = Packing::default();
+        hash.iter().flat_map(|(field, value)| [field, value]).for_each(|text| packing.push(text));
+        return output::text(out, &packing.finish());
+    }
+    output::number(out, hash.len() as u64);
+    hash.iter().flat_map(|(field, value)| [field, value]).for_each(|text| output::text(out, text));
+}
+
+fn write_zset(zset: zset::View<'_>, small: bool, out: &mut Vec<u8>) {
+    if small {
+        let mut packing = Packing::default();
+        for (member, score) in zset.iter() {
+            packing.push(member);
+            packing.push(&double::text(score.value()));
+        }
+        return output::text(out, &packing.finish());
+    }
+    output::number(out, zset.len() as u64);
+    // From the highest on: who reads them puts each before all others.
+    for (member, score) in zset.iter().rev() {
+        output::text(out, member);
+        out.extend_from_slice(&score.value().to_le_bytes());
+    }
+}

@@ -1,0 +1,259 @@
+//! Reads a file, whole or step by step.
+
+use super::{
+    ABOUT, DATABASE, END, EXPIRES, EXPIRES_SECONDS, FREQUENCY, FUNCTIONS, HEAD, IDLE, MODULE_ASIDE, REDIS,
+    SIZES, SLOT, SLOT_IMPORT, VALKEY,
+};
+use crate::Entry;
+use crate::hash::Hasher;
+use crate::rdb::decode::{self, Deadlines, Place};
+use crate::rdb::input::Input;
+use crate::rdb::{Fault, Foreign, Origin, crc64, form, skip};
+use capstan_proto::env::UnixMs;
+use capstan_proto::slot::{Slot, SlotRange};
+
+/// From this version on a checksum ends the file.
+const SUMMED_FROM: u16 = 5;
+
+/// What a file holds.
+#[derive(Debug)]
+pub enum Found<'a> {
+    /// A key with its value and expiry, which may be over.
+    Key(Entry),
+    /// A key that cannot be kept here.
+    Foreign {
+        /// Its database.
+        db: u8,
+        /// The key.
+        key: &'a [u8],
+        /// What it holds.
+        what: Foreign,
+        /// When it expires.
+        expires: Option<UnixMs>,
+    },
+    /// A hash, and the fields of it that expire. It can be kept once none of them does.
+    ExpiringFields(Entry, Deadlines),
+    /// The server was importing slots, and had only a part of their keys.
+    Import {
+        /// What it calls the import.
+        name: &'a [u8],
+        /// The slots.
+        slots: Vec<SlotRange>,
+    },
+    /// The source text of a library of functions.
+    Functions(&'a [u8]),
+}
+
+/// Why a file was not read to its end.
+#[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
+pub enum Trouble {
+    /// It begins like none.
+    #[error("this is no RDB file")]
+    NoFile,
+    /// It is newer than this program.
+    #[error("version {0} of the format is not known here")]
+    Version(u16),
+    /// Something in it makes no sense.
+    #[error("byte {at}: {fault}")]
+    Between {
+        /// Where.
+        at: usize,
+        /// What.
+        fault: Fault,
+    },
+    /// A key's value makes no sense, or is of a type that says nothing of its end.
+    #[error("byte {at}, key {}: {fault}", key.escape_ascii())]
+    Key {
+        /// Where.
+        at: usize,
+        /// The key.
+        key: Box<[u8]>,
+        /// What.
+        fault: Fault,
+    },
+    /// It is not what was written.
+    #[error("the checksum is wrong")]
+    Sum,
+}
+
+/// Reads a file and shows what is in it; says how many bytes it has, as a log of commands may follow it. What was shown
+/// counts for nothing if there is trouble in the end.
+pub fn read(bytes: &[u8], hasher: &Hasher, mut show: impl FnMut(Found<'_>)) -> Result<usize, Trouble> {
+    let (mut reading, mut at) = Reading::begin(bytes, hasher)?;
+    while !reading.has_ended() {
+        at += reading.step(&bytes[at..], &mut show)?;
+    }
+    Ok(at)
+}
+
+impl Trouble {
+    /// Whether the file may be sound, and newer than this program.
+    pub const fn may_be_newer(&self) -> bool {
+        matches!(
+            self,
+            Self::Version(_)
+                | Self::Between { fault: Fault::Unknown(_), .. }
+                | Self::Key { fault: Fault::Unknown(_), .. }
+        )
+    }
+
+    /// Whether all may be well if the bytes go on.
+    pub const fn wants_more(&self) -> bool {
+        matches!(self, Self::Between { fault: Fault::Short, .. } | Self::Key { fault: Fault::Short, .. })
+    }
+}
+
+/// What a file that begins so states about itself under this name.
+pub fn stated(bytes: &[u8], fact: &str) -> Option<Vec<u8>> {
+    let mut input = Input::new(bytes.get(HEAD..).unwrap_or_default());
+    let next = || {
+        input.byte().ok().filter(|code| *code == ABOUT)?;
+        input.text().ok().zip(input.text().ok())
+    };
+    std::iter::from_fn(next).find(|(name, _)| **name == *fact.as_bytes()).map(|(_, text)| text.to_vec())
+}
+
+/// What begins with a smaller number is a key.
+const SLOT_AND_ABOVE: u8 = 241;
+
+fn head(bytes: &[u8]) -> Result<(Origin, u16), Trouble> {
+    let head = bytes.get(..HEAD).ok_or(Trouble::NoFile)?;
+    let (digits, magic) = match (head.strip_prefix(REDIS), head.strip_prefix(VALKEY)) {
+        (Some(digits), _) => (digits, Origin::Redis),
+        (None, Some(digits)) => (digits, Origin::Valkey),
+        (None, None) => return Err(Trouble::NoFile),
+    };
+    let version = digits.iter().try_fold(0, |number: u16, digit| {
+        digit.is_ascii_digit().then(|| number * 10 + u16::from(digit - b'0')).ok_or(Trouble::NoFile)
+    })?;
+    if Origin::of(version) == Some(magic) { Ok((magic, version)) } else { Err(Trouble::Version(version)) }
+}
+
+/// A file that is being read.
+pub struct Reading<'h> {
+    origin: Origin,
+    version: u16,
+    hasher: &'h Hasher,
+    /// How many bytes were read, and their checksum.
+    at: usize,
+    sum: u64,
+    has_ended: bool,
+    /// What is known of the next key.
+    db: u8,
+    expires: Option<UnixMs>,
+}
+
+impl<'h> Reading<'h> {
+    /// Reads the head, and says how long it is.
+    pub fn begin(bytes: &[u8], hasher: &'h Hasher) -> Result<(Self, usize), Trouble> {
+        let (origin, version) = head(bytes)?;
+        let sum = crc64::update(0, &bytes[..HEAD]);
+        Ok((Self { origin, version, hasher, at: HEAD, sum, has_ended: false, db: 0, expires: None }, HEAD))
+    }
+
+    /// Whether the end of the file was read.
+    pub const fn has_ended(&self) -> bool {
+        self.has_ended
+    }
+
+    /// Reads the next thing, with which the bytes begin, and says how long it is. Trouble leaves everything as it was.
+    pub fn step(&mut self, bytes: &[u8], mut show: impl FnMut(Found<'_>)) -> Result<usize, Trouble> {
+        let (mut input, at) = (Input::new(bytes), self.at);
+        let between = |fault| Trouble::Between { at, fault };
+        match input.byte().map_err(between)? {
+            END => {
+                // Who does not sum writes 0.
+                let sum = if self.version >= SUMMED_FROM { input.array().map_err(between)? } else { [0; 8] };
+                if ![0, crc64::update(self.sum, &[END])].contains(&u64::from_le_bytes(sum)) {
+                    return Err(Trouble::Sum);
+                }
+                self.has_ended = true;
+            }
+            form @ 0..SLOT_AND_ABOVE => self.key(form, &mut input, at, &mut show)?,
+            code => self.between(code, &mut input, &mut show).map_err(between)?,
+        }
+        let len = bytes.len() - input.rest().len();
+        (self.at, self.sum) = (at + len, crc64::update(self.sum, &bytes[..len]));
+        Ok(len)
+    }
+
+    fn key(
+        &mut self,
+        form: u8,
+        input: &mut Input<'_>,
+        at: usize,
+        show: &mut impl FnMut(Found<'_>),
+    ) -> Result<(), Trouble> {
+        let key = input.text().map_err(|fault| Trouble::Between { at, fault })?;
+        let expires = self.expires;
+        let place = Place { db: self.db, key: &key, hasher: self.hasher };
+        match decode::value(form, self.origin, input, place) {
+            Ok((mut entry, deadlines)) => {
+                if expires.is_some() {
+                    entry.set_expires(expires);
+                }
+                show(if deadlines.is_empty() {
+                    Found::Key(entry)
+                } else {
+                    Found::ExpiringFields(entry, deadlines)
+                });
+            }
+            Err(Fault::Foreign(what)) => show(Found::Foreign { db: self.db, key: &key, what, expires }),
+            Err(fault @ (Fault::Short | Fault::Corrupt(_) | Fault::Unknown(_))) => {
+                return Err(Trouble::Key { at, key: key.into(), fault });
+            }
+        }
+        self.expires = None;
+        Ok(())
+    }
+
+    /// What stands between keys.
+    fn between(
+        &mut self,
+        code: u8,
+        input: &mut Input<'_>,
+        show: &mut impl FnMut(Found<'_>),
+    ) -> Result<(), Fault> {
+        match code {
+            SLOT_IMPORT if self.origin == Origin::Valkey => {
+                let name = input.text()?;
+                let ranges =
+                    (0..input.count()?).map(|_| Ok(SlotRange { first: slot(input)?, last: slot(input)? }));
+                show(Found::Import { name: &name, slots: ranges.collect::<Result<_, Fault>>()? });
+                Ok(())
+            }
+            form::KEY_METADATA => skip::key_metadata(input),
+            SLOT => (0..3).try_for_each(|_| input.number().map(drop)),
+            FUNCTIONS => input.text().map(|source| show(Found::Functions(&source))),
+            MODULE_ASIDE => skip::module_aside(input),
+            IDLE => input.number().map(drop),
+            FREQUENCY => input.byte().map(drop),
+            ABOUT => (0..2).try_for_each(|_| input.text().map(drop)),
+            SIZES => (0..2).try_for_each(|_| input.number().map(drop)),
+            EXPIRES => {
+                self.expires = Some(time(i64::from_le_bytes(input.array()?)));
+                Ok(())
+            }
+            EXPIRES_SECONDS => {
+                self.expires = Some(time(i64::from(i32::from_le_bytes(input.array()?)) * 1000));
+                Ok(())
+            }
+            DATABASE => {
+                let db = u8::try_from(input.number()?);
+                self.db =
+                    db.map_err(|_| Fault::Corrupt("a database has a number beyond all that there are"))?;
+                Ok(())
+            }
+            unknown => Err(Fault::Unknown(unknown)),
+        }
+    }
+}
+
+fn slot(input: &mut Input<'_>) -> Result<Slot, Fault> {
+    u16::try_from(input.number()?).ok().and_then(Slot::new).ok_or(Fault::Corrupt("a slot is out of range"))
+}
+
+/// A time before 1970 is as over as 1970 is.
+fn time(ms: i64) -> UnixMs {
+    UnixMs(ms.try_into().unwrap_or(0))
+}

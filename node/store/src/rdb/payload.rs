@@ -1,0 +1,81 @@
+//! One value by itself, as DUMP gives it and RESTORE takes it: form and value, then the version of the format and a
+//! checksum of everything before it, both with the low end first.
+
+use super::decode::{self, Deadlines, Place};
+use super::input::Input;
+use super::{Fault, Foreign, Origin, VERSION, crc64, encode, form, output, skip};
+use crate::Entry;
+
+/// Why a payload is refused.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, thiserror::Error)]
+pub enum Refusal {
+    /// It was written by a newer server, or is damaged.
+    #[error("the version or the checksum is wrong")]
+    Frame,
+    /// The value is none that can be kept here.
+    #[error(transparent)]
+    Value(#[from] Fault),
+}
+
+/// A longer text is sent as it is: to compress it takes longer than to send it, and room for it once more.
+const PLAIN_MIN: usize = 1 << 20;
+/// What stands around such a text: its form and its length before it, version and checksum behind it.
+const AROUND_TEXT: usize = 32;
+
+/// The value of an entry.
+#[must_use]
+pub fn write(entry: &Entry) -> Vec<u8> {
+    let mut out = Vec::new();
+    encode::entry(entry, None, &mut out);
+    seal(&mut out);
+    out
+}
+
+/// The value of an entry for another server, as quickly as can be: [`seal`] it when nothing is held any more.
+#[must_use]
+pub fn draft(entry: &Entry) -> Vec<u8> {
+    let mut out = Vec::new();
+    match entry.text().filter(|text| text.len() >= PLAIN_MIN) {
+        Some(text) => {
+            out.reserve_exact(text.len() + AROUND_TEXT);
+            out.push(form::TEXT);
+            output::plain(&mut out, text);
+        }
+        None => encode::entry(entry, None, &mut out),
+    }
+    out
+}
+
+/// Adds the version and the checksum.
+pub fn seal(out: &mut Vec<u8>) {
+    out.extend_from_slice(&VERSION.to_le_bytes());
+    let sum = crc64::update(0, out);
+    out.extend_from_slice(&sum.to_le_bytes());
+}
+
+/// An entry with the value of a payload.
+pub fn read(payload: &[u8], place: Place<'_>) -> Result<Entry, Refusal> {
+    let (entry, deadlines) = read_with_deadlines(payload, place)?;
+    if deadlines.is_empty() { Ok(entry) } else { Err(Fault::Foreign(Foreign::FieldExpiry).into()) }
+}
+
+/// The same for a caller that can deal with a hash whose fields expire.
+pub fn read_with_deadlines(payload: &[u8], place: Place<'_>) -> Result<(Entry, Deadlines), Refusal> {
+    let (summed, sum) = payload.split_last_chunk().ok_or(Refusal::Frame)?;
+    let (value, version) = summed.split_last_chunk().ok_or(Refusal::Frame)?;
+    let origin = Origin::of(u16::from_le_bytes(*version)).ok_or(Refusal::Frame)?;
+    // Redis 8 leaves the checksum out, as zeros, when it migrates slots.
+    if *sum != [0; 8] && crc64::update(0, summed) != u64::from_le_bytes(*sum) {
+        return Err(Refusal::Frame);
+    }
+    let mut input = Input::new(value);
+    if origin == Origin::Redis && value.first() == Some(&form::KEY_METADATA) {
+        input.byte()?;
+        skip::key_metadata(&mut input)?;
+    }
+    let decoded = decode::value(input.byte()?, origin, &mut input, place)?;
+    if !input.rest().is_empty() {
+        return Err(Fault::Corrupt("something stands behind the value").into());
+    }
+    Ok(decoded)
+}

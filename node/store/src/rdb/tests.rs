@@ -1,0 +1,354 @@
+//! Every type in every form, there and back; old forms by a writer of their own; and bytes that an enemy has changed.
+
+use super::decode::Place;
+use super::file::{self, Found, Trouble, Writing};
+use super::payload::{self, Refusal};
+use super::{Fault, Foreign, crc64, form, output};
+use crate::hash::Hasher;
+use crate::object::{End, Hash, Kind, List, Score, Set, Zset, hash, list, set, zset};
+use crate::{Entry, rebuild};
+use capstan_proto::env::UnixMs;
+use proptest::prelude::*;
+
+fn hasher() -> Hasher {
+    Hasher::seeded(7)
+}
+
+/// What an entry is made of, in an order that does not depend on how it came to be.
+fn content(entry: &Entry) -> (Kind, Vec<String>) {
+    let mut changes = Vec::new();
+    rebuild::all(entry, |change| changes.push(format!("{change:?}")));
+    if entry.kind() != Kind::List {
+        changes.sort();
+    }
+    (entry.kind(), changes)
+}
+
+/// A value of a type with these texts for elements.
+fn made(kind: Kind, texts: &[Vec<u8>]) -> Entry {
+    use crate::object::Collection;
+    let (hasher, first) = (hasher(), texts.first().cloned().unwrap_or_default());
+    let mut entry = match kind {
+        Kind::Text => return Entry::new(0, b"key", &first, None),
+        Kind::Hash | Kind::List | Kind::Set | Kind::Zset => Entry::packed(0, b"key", kind, b"", None),
+    };
+    for (number, text) in texts.iter().enumerate() {
+        match kind {
+            Kind::Text => {}
+            Kind::Hash => {
+                Hash::change(&mut entry, &hasher, hash::Change::Set { field: text, value: &first });
+            }
+            Kind::List => {
+                List::change(&mut entry, &hasher, list::Change::Push { end: End::Right, value: text });
+            }
+            Kind::Set => {
+                Set::change(&mut entry, &hasher, set::Change::Add { member: text });
+            }
+            Kind::Zset => {
+                let score = [number as f64, -0.1 * number as f64, f64::INFINITY, 1e300][number % 4];
+                let score = Score::new(score).expect("a number");
+                Zset::change(&mut entry, &hasher, zset::Change::Set { member: text, score });
+            }
+        }
+    }
+    entry
+}
+
+fn read(payload: &[u8]) -> Result<Entry, Refusal> {
+    payload::read(payload, Place { db: 0, key: b"key", hasher: &hasher() })
+}
+
+/// How the reading of a file ends.
+fn outcome(file: &[u8]) -> Result<usize, Trouble> {
+    file::read(file, &hasher(), |_| {})
+}
+
+/// A payload around a value that was written by hand.
+fn framed(form: u8, value: &[u8], version: u16) -> Vec<u8> {
+    let mut payload = [&[form], value, &version.to_le_bytes()].concat();
+    payload.extend_from_slice(&crc64::update(0, &payload).to_le_bytes());
+    payload
+}
+
+fn texts() -> impl Strategy<Value = Vec<Vec<u8>>> {
+    let text = prop_oneof![
+        4 => (-5000i64..5000).prop_map(|number| number.to_string().into_bytes()),
+        1 => any::<i64>().prop_map(|number| number.to_string().into_bytes()),
+        4 => proptest::collection::vec(any::<u8>(), 0..30),
+        1 => (any::<u8>(), 0usize..20_000).prop_map(|(byte, len)| vec![byte; len]),
+    ];
+    proptest::collection::vec(text, 1..40)
+}
+
+proptest! {
+    #![proptest_config(ProptestConfig { cases: if cfg!(miri) { 1 } else { 128 }, ..Default::default() })]
+    #[test]
+    fn a_value_of_each_type_comes_back(texts in texts()) {
+        for kind in Kind::ALL {
+            let entry = made(kind, &texts);
+            let back = read(&payload::write(&entry)).expect("what was written can be read");
+            prop_assert_eq!(content(&back), content(&entry));
+        }
+    }
+
+    #[test]
+    fn changed_bytes_are_refused_or_are_another_value_and_nothing_worse(
+        texts in texts(), changes in proptest::collection::vec((any::<prop::sample::Index>(), any::<u8>()), 1..4),
+        cut in any::<prop::sample::Index>()
+    ) {
+        for kind in Kind::ALL {
+            let right = payload::write(&made(kind, &texts));
+            let mut value = right[..right.len() - 10].to_vec();
+            for (at, byte) in &changes {
+                let at = at.index(value.len());
+                value[at] = *byte;
+            }
+            for value in [&value[..], &value[..1 + cut.index(value.len())]] {
+                if let Ok(entry) = read(&framed(value[0], &value[1..], 10)) {
+                    prop_assert!(!content(&entry).1.is_empty());
+                }
+            }
+        }
+    }
+}
+
+#[test]
+fn fuzzing_finds_no_panic_and_no_empty_collection() {
+    bolero::check!().for_each(|bytes: &[u8]| {
+        let [form, value @ ..] = bytes else { return };
+        for version in [10, 80] {
+            if let Ok(entry) = read(&framed(*form, value, version)) {
+                assert!(!content(&entry).1.is_empty());
+            }
+        }
+        let head: &[u8] = if form % 2 == 0 { b"REDIS0004" } else { b"VALKEY080" };
+        let _ = outcome(&[head, value].concat());
+    });
+}
+
+#[test]
+fn large_collections_come_back_too() {
+    let texts: Vec<Vec<u8>> = (0..3000).map(|i| format!("element {i}").into_bytes()).collect();
+    for kind in Kind::ALL {
+        let entry = made(kind, &texts);
+        assert_eq!(read(&payload::write(&entry)).map(|back| content(&back)), Ok(content(&entry)));
+    }
+}
+
+#[test]
+fn a_damaged_frame_is_told_from_a_value_without_sense() {
+    let right = payload::write(&made(Kind::Text, &[b"text".into()]));
+    for at in 0..right.len() {
+        let mut wrong = right.clone();
+        wrong[at] ^= 1;
+        assert_eq!(read(&wrong).map(|entry| content(&entry)), Err(Refusal::Frame), "byte {at}");
+    }
+    assert_eq!(read(b"").map(drop), Err(Refusal::Frame));
+    let version = |version| read(&framed(form::TEXT, b"\x01a", version)).map(drop);
+    assert_eq!((version(17), version(18)), (Ok(()), Err(Refusal::Frame)), "newer than all that is known");
+    assert_eq!((version(79), version(80)), (Err(Refusal::Frame), Ok(())));
+    let behind = read(&framed(form::TEXT, b"\x01ab", 10)).map(drop);
+    assert_eq!(behind, Err(Fault::Corrupt("something stands behind the value").into()));
+}
+
+/// A text as files have it.
+fn text(text: &[u8]) -> Vec<u8> {
+    let mut out = Vec::new();
+    output::plain(&mut out, text);
+    out
+}
+
+/// A ziplist as Redis up to 6 writes it.
+fn ziplist(elements: &[&[u8]]) -> Vec<u8> {
+    let (mut bytes, mut before) = (vec![0; 10], 0usize);
+    for element in elements {
+        let begin = bytes.len();
+        if before < 254 {
+            bytes.push(before as u8);
+        } else {
+            bytes.push(254);
+            bytes.extend_from_slice(&(before as u32).to_le_bytes());
+        }
+        let number: Option<i64> = std::str::from_utf8(element).ok().and_then(|text| text.parse().ok());
+        match number {
+            Some(0..=12) => bytes.push(0xf1 + number.unwrap_or(0) as u8),
+            Some(number @ -128..=127) => bytes.extend_from_slice(&[0xfe, number as u8]),
+            Some(number @ -0x8000..=0x7fff) => {
+                bytes.push(0xc0);
+                bytes.extend_from_slice(&(number as i16).to_le_bytes());
+            }
+            Some(number @ -0x80_0000..=0x7f_ffff) => {
+                bytes.push(0xf0);
+                bytes.extend_from_slice(&number.to_le_bytes()[..3]);
+            }
+            Some(number) if i32::try_from(number).is_ok() => {
+                bytes.push(0xd0);
+                bytes.extend_from_slice(&(number as i32).to_le_bytes());
+            }
+            Some(number) => {
+                bytes.push(0xe0);
+                bytes.extend_from_slice(&number.to_le_bytes());
+            }
+            None => {
+                match element.len() {
+                    len @ 0..0x40 => bytes.push(len as u8),
+                    len @ 0x40..0x4000 => bytes.extend_from_slice(&[0x40 | (len >> 8) as u8, len as u8]),
+                    len => {
+                        bytes.push(0x80);
+                        bytes.extend_from_slice(&(len as u32).to_be_bytes());
+                    }
+                }
+                bytes.extend_from_slice(element);
+            }
+        }
+        before = bytes.len() - begin;
+    }
+    bytes.push(255);
+    let all = (bytes.len() as u32).to_le_bytes();
+    bytes[..4].copy_from_slice(&all);
+    bytes[8..10].copy_from_slice(&(elements.len() as u16).to_le_bytes());
+    bytes
+}
+
+#[test]
+fn values_that_old_servers_packed_are_read() {
+    let (medium, long) = (vec![b'm'; 300], vec![b'l'; 20_000]);
+    let elements: [&[u8]; 12] = [
+        b"0",
+        b"12",
+        b"13",
+        b"-100",
+        b"30000",
+        b"-8000000",
+        b"2000000000",
+        b"9000000000",
+        b"text",
+        &medium,
+        &long,
+        b"last",
+    ];
+    let owned: Vec<Vec<u8>> = elements.iter().map(|element| element.to_vec()).collect();
+    let list = content(&made(Kind::List, &owned));
+    let packed = text(&ziplist(&elements));
+    let read = |form, value: &[u8]| read(&framed(form, value, 6)).map(|entry| content(&entry));
+    assert_eq!(read(form::LIST_ZIPLIST, &packed), Ok(list.clone()));
+    let parts = [&[2], &text(&ziplist(&elements[..5]))[..], &text(&ziplist(&elements[5..]))].concat();
+    assert_eq!(read(form::LIST_ZIPLISTS, &parts), Ok(list.clone()));
+    let plain: Vec<u8> = [12].into_iter().chain(elements.iter().flat_map(|element| text(element))).collect();
+    assert_eq!(read(form::LIST, &plain), Ok(list));
+
+    let hash = Ok(content(&made(Kind::Hash, &[b"field".into()])));
+    assert_eq!(read(form::HASH_ZIPLIST, &text(&ziplist(&[b"field", b"field"]))), hash);
+    let zipmap = b"\x01\x05field\x05\x02field--\xff";
+    assert_eq!(read(form::HASH_ZIPMAP, &text(zipmap)), hash);
+
+    let zset = Ok(content(&made(Kind::Zset, &[b"a".into(), b"b".into(), b"c".into()])));
+    assert_eq!(read(form::ZSET_ZIPLIST, &text(&ziplist(&[b"b", b"-0.1", b"a", b"0", b"c", b"inf"]))), zset);
+    assert_eq!(read(form::ZSET_DIGITS, b"\x03\x01a\x010\x01b\x04-0.1\x01c\xfe"), zset);
+}
+
+/// Chance seldom gets past the head of these forms, and this program writes none of them.
+#[test]
+fn no_changed_byte_of_an_old_form_does_worse_than_make_another_value() {
+    let packed = text(&ziplist(&[b"a", b"12", b"-100", b"30000", b"-8000000", b"9000000000"]));
+    for (form, right) in [
+        (form::LIST_ZIPLISTS, [&[1], &packed[..]].concat()),
+        (form::HASH_ZIPLIST, packed.clone()),
+        (form::ZSET_ZIPLIST, packed),
+        (form::HASH_ZIPMAP, text(b"\x01\x05field\x05\x02field--\xff")),
+        (form::ZSET_DIGITS, b"\x03\x01a\x010\x01b\x04-0.1\x01c\xfe".to_vec()),
+    ] {
+        assert!(read(&framed(form, &right, 6)).is_ok(), "form {form}");
+        for (at, byte) in (0..right.len()).flat_map(|at| (0..=u8::MAX).map(move |byte| (at, byte))) {
+            let mut value = right.clone();
+            value[at] = byte;
+            if let Ok(entry) = read(&framed(form, &value, 6)) {
+                assert!(!content(&entry).1.is_empty(), "form {form}, {byte} at {at}");
+            }
+        }
+    }
+}
+
+#[test]
+fn what_cannot_be_kept_is_named() {
+    let foreign =
+        |form, value: &[u8], version| read(&framed(form, value, version)).map(|entry| content(&entry));
+    let says = |what| Err(Refusal::Value(Fault::Foreign(what)));
+    let hash = Ok(content(&made(Kind::Hash, &[b"f".into()])));
+    // Fields that expire, or could: of Redis, then of Valkey.
+    let head = [0u8; 8];
+    assert_eq!(foreign(form::HASH_EXPIRING, &[&head[..], b"\x01\x00\x01f\x01f"].concat(), 12), hash);
+    let expires = foreign(form::HASH_EXPIRING, &[&head[..], b"\x01\x05\x01f\x01f"].concat(), 12);
+    assert_eq!(expires, says(Foreign::FieldExpiry));
+    assert_eq!(foreign(form::HASH_OF_TWO, b"\x01\x01f\x01f\xff\xff\xff\xff\xff\xff\xff\xff", 80), hash);
+    assert_eq!(
+        foreign(form::HASH_OF_TWO, b"\x01\x01f\x01f\x01\0\0\0\0\0\0\0", 80),
+        says(Foreign::FieldExpiry)
+    );
+    assert_eq!(foreign(form::HASH_OF_TWO, b"\x01\x00\x01f\x01f", 12), hash);
+    // A module's value: a number, a text, the end.
+    assert_eq!(foreign(form::MODULE, b"\x05\x02\x07\x05\x01x\x00", 10), says(Foreign::Module));
+    // An empty stream with one group and one consumer.
+    let group = b"\x01\x01g\x00\x00\x00\x00\x01\x01c\0\0\0\0\0\0\0\0\0\0\0\0\0\0\0\0\x00";
+    let stream = [&[0; 9][..], group].concat();
+    assert_eq!(foreign(form::STREAM_3, &stream, 11), says(Foreign::Stream));
+    // An array with a place for the next insertion, a text and an integer.
+    let array = b"\x02\x01\x00\x00\x03\x01q\x01\x01\x05\0\0\0\0\0\0\0";
+    assert_eq!(foreign(form::ARRAY, array, 14), says(Foreign::Array));
+    assert_eq!(foreign(form::ARRAY, array, 80), Err(Refusal::Value(Fault::Unknown(28))));
+    assert_eq!(foreign(99, b"", 14), Err(Refusal::Value(Fault::Unknown(99))));
+    // What a module has attached to a hash.
+    assert_eq!(foreign(form::KEY_METADATA, b"\x01name\x02\x05\x00\x04\x01\x01f\x01f", 14), hash);
+}
+
+#[test]
+fn what_is_there_twice_or_empty_is_refused() {
+    let fault = |form, value: &[u8]| read(&framed(form, value, 10)).map(drop);
+    let twice = Err(Fault::Corrupt("an element is there twice").into());
+    assert_eq!(fault(form::SET, b"\x02\x01a\x01a"), twice);
+    assert_eq!(fault(form::HASH, b"\x02\x01a\x01b\x01a\x01c"), twice);
+    assert_eq!(fault(form::ZSET_DIGITS, b"\x02\x01a\x011\x01a\x011"), twice);
+    assert_eq!(fault(form::SET_INTEGERS, &text(b"\x02\0\0\0\x02\0\0\0\x05\0\x05\0")), twice);
+    let empty = Err(Fault::Corrupt("a collection has no element").into());
+    for form in [form::LIST, form::SET, form::HASH, form::ZSET, form::LIST_LISTPACKS] {
+        assert_eq!(fault(form, b"\x00"), empty);
+    }
+}
+
+#[test]
+fn a_file_holds_every_key_with_its_database_and_expiry() {
+    let texts: Vec<Vec<u8>> = (0..5).map(|i| format!("element {i}").into_bytes()).collect();
+    let mut writing = Writing::new(&[("redis-ver", "7.2.4")]);
+    let (mut bytes, mut wanted) = (Vec::new(), Vec::new());
+    for (db, kind) in Kind::ALL.into_iter().chain(Kind::ALL).enumerate() {
+        let mut entry = made(kind, &texts).renamed(db as u8 / 3, format!("key {db}").as_bytes());
+        if db % 2 == 0 {
+            entry.set_expires(Some(UnixMs(1_700_000_000_000 + db as u64)));
+        }
+        writing.key(&entry);
+        // However it is taken.
+        if db % 4 == 0 {
+            bytes.append(&mut writing.take());
+        }
+        wanted.push(entry);
+    }
+    bytes.append(&mut writing.finish());
+    let facts = |entry: &Entry| (entry.db(), entry.key().to_vec(), entry.expires(), content(entry));
+    let mut found = Vec::new();
+    let log_behind = [&bytes[..], b"*1\r\n"].concat();
+    let read = file::read(&log_behind, &hasher(), |there| match there {
+        Found::Key(entry) => found.push(facts(&entry)),
+        Found::Foreign { .. } | Found::ExpiringFields(..) | Found::Import { .. } | Found::Functions(_) => {
+            panic!("{there:?}")
+        }
+    });
+    assert_eq!((read, found), (Ok(bytes.len()), wanted.iter().map(facts).collect()));
+
+    let mut wrong = bytes.clone();
+    *wrong.last_mut().expect("a sum") ^= 1;
+    assert_eq!(outcome(&wrong), Err(Trouble::Sum));
+    assert_eq!(outcome(b"REDIS0018\xff"), Err(Trouble::Version(18)));
+    assert_eq!(outcome(b"VALKEY011\xff"), Err(Trouble::Version(11)));
+    let unknown = outcome(b"REDIS0014\x63\x05later").expect_err("a type that is not known");
+    assert_eq!(unknown.to_string(), "byte 9, key later: values of type 99 are not known here");
+}
