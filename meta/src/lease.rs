@@ -1,4 +1,4 @@
-//! Who may be serving, as the meta leader counts it (DESIGN 5): a table of leases that belongs to one leader id.
+//! Who may be serving, as the meta leader counts it (docs/internals/leases.md): a table of leases that belongs to one leader id.
 //!
 //! It decides which heartbeat is answered with a grant, and when a lease counts as over. The intuition: a node counts
 //! from before the leader heard of it, the leader from after and a little longer, so the node has always stopped when

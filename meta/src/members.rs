@@ -2,7 +2,7 @@
 //!
 //! Every change is level-triggered: it looks at the membership and does what is missing, so that one that was cut off
 //! half way is finished by asking again. A number is given once only, and a seat belongs to one folder: a server that
-//! lost its folder comes back under a new number (CRATES 1.3.8). A change that would leave the group without a living
+//! lost its folder comes back under a new number. A change that would leave the group without a living
 //! quorum is refused.
 
 pub(crate) mod relocation;

@@ -4,7 +4,7 @@
 //! answer can be reflected. Who opened the connection proves first: a stranger who knocks learns nothing that he could
 //! guess the secret from. And the label names the service: a server that dials a stranger proves itself to one kind of
 //! port only, so he cannot pass that on to another. Without a secret both sides say so, and servers listen on loopback
-//! only. The stream itself is not encrypted; mutual TLS takes that place later (DESIGN 14).
+//! only. The stream itself is not encrypted; mutual TLS takes that place later (docs/operations/security.md).
 
 use crate::env::{Random, Stream};
 use hmac::{Hmac, Mac};

@@ -1,7 +1,7 @@
 //! Values as bytes: one version byte, then bincode (little endian, varint), with a limit on every length.
 //!
 //! This is the one place that knows bincode. A format that changes gets a new version byte and keeps the decoder of
-//! the old one; bincode itself cannot tell the difference (CRATES 3).
+//! the old one; bincode itself cannot tell the difference.
 
 use bincode::config;
 use serde::{Serialize, de::DeserializeOwned};

@@ -81,7 +81,7 @@ hex_id!(
     RequestId, 16, "request id", "32 hex digits"
 );
 hex_id!(
-    /// Drawn for one life of a node's process by whoever starts it (DESIGN 6, proof of death).
+    /// Drawn for one life of a node's process by whoever starts it (►13).
     SpawnToken, 16, "spawn token", "32 hex digits"
 );
 

@@ -1,4 +1,4 @@
-//! The switches of the numbered rules ►1..►26 of docs/consistency.md, for tests that show what breaks without one.
+//! The switches of the numbered rules ►1..►26 of docs/internals/invariants.md, for tests that show what breaks without one.
 //!
 //! In a release build there is one value only, with every rule on: the switches do not exist there.
 

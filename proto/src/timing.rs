@@ -1,6 +1,6 @@
 //! Every duration that two parts must agree on, and the relations between them, proved at compile time.
 //!
-//! Milliseconds unless the name says otherwise. DESIGN 5 says why each relation must hold.
+//! Milliseconds unless the name says otherwise. docs/internals/leases.md says why each relation must hold.
 
 use std::time::Duration;
 
@@ -8,7 +8,7 @@ use std::time::Duration;
 pub const RAFT_HEARTBEAT_MS: u64 = 100;
 /// The start of the earliest election window.
 pub const ELECTION_BASE_MS: u64 = 400;
-/// Meta servers get disjoint windows, this far apart (CRATES 1.3.1).
+/// Meta servers get disjoint windows, this far apart.
 pub const ELECTION_STEP_MS: u64 = 60;
 /// How wide one window is.
 pub const ELECTION_WIDTH_MS: u64 = 50;
@@ -18,7 +18,7 @@ pub const ELECTION_WINDOWS: u64 = 3;
 /// The latest end of an election window.
 pub const ELECTION_MAX_MS: u64 =
     ELECTION_BASE_MS + ELECTION_STEP_MS * (ELECTION_WINDOWS - 1) + ELECTION_WIDTH_MS;
-/// openraft fails over after the old leader's lease and an election timeout of its own (CRATES 1.3.2).
+/// openraft fails over after the old leader's lease and an election timeout of its own.
 pub const META_FAILOVER_MAX_MS: u64 = 2 * ELECTION_MAX_MS;
 
 /// The shortest lease that an operator can set as `cluster-node-timeout`.

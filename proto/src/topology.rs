@@ -1,7 +1,7 @@
 //! The part of the cluster state that data nodes and tools hold a copy of: nodes, shards, slot owners, settings.
 //!
 //! Rows have a key each and travel alone, so that a watcher gets the changed rows only and an older node can apply
-//! what a newer meta group sends (DESIGN 3). [`Topology::change`] is the one way in, on both sides.
+//! what a newer meta group sends. [`Topology::change`] is the one way in, on both sides.
 //!
 //! What serde makes of these types is the form of the first release, and frozen. They grow all the same: a new field or
 //! a new kind of row is `#[serde(skip)]` and travels in the messages of `rpc/convert.rs`, which are all that is written
@@ -175,7 +175,7 @@ pub struct ShardRow {
     pub phase: ShardPhase,
     /// The last attempt that was numbered.
     pub last_attempt: AttemptId,
-    /// A candidate below this position is refused (DESIGN 11).
+    /// A candidate below this position is refused.
     pub floor: Option<Position>,
 }
 

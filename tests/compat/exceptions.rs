@@ -1,5 +1,5 @@
 //! Every difference from Debian's Redis 7.0.15 that is meant, with its reason. 7.2.4 is right where the two differ
-//! (DESIGN 13).
+//! (docs/compatibility.md).
 
 use crate::pair::Replies;
 

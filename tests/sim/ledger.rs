@@ -4,7 +4,7 @@
 //! write is *held* by a replica once its primary has counted the replica's acknowledgement, or was taken by the socket of
 //! a level replica over a link that nothing has happened to, a moment before: whatever kind of failover then makes that
 //! very process the primary, the write is there. What else was acknowledged and is gone is counted: a planned failover
-//! may lose none of that either (I10), the others may (DESIGN 8, asynchronous).
+//! may lose none of that either (I10), the others may (docs/guarantees.md).
 
 use capstan_proto::ids::{Incarnation, NodeId, ShardEpoch, ShardId};
 use std::collections::BTreeMap;

@@ -22,7 +22,7 @@ const FIRST_MS: u64 = 4_000;
 pub(crate) const HEAL_MS: u64 = 44_000;
 /// After this no client sends anything, so that the copies of a shard can be compared.
 pub(crate) const QUIET_MS: u64 = 58_500;
-/// Clocks differ by less than 1 % between any two machines (DESIGN 5, the assumption).
+/// Clocks differ by less than 1 % between any two machines (docs/guarantees.md).
 const DRIFT_MAX_PPM: i64 = 4_900;
 /// Kinds of faults.
 const KINDS: u32 = 19;

@@ -96,7 +96,7 @@ pub struct Hit {
     pub moved: bool,
     /// Writes that clients were told of.
     pub acknowledged: u64,
-    /// Those of them that a failover has cost (DESIGN 8).
+    /// Those of them that a failover has cost (docs/guarantees.md).
     pub lost: u64,
 }
 

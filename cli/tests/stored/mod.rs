@@ -1,4 +1,4 @@
-//! Backups under load, and the disasters of docs/operations.md. No two nodes have a folder in common, nor one with the verb.
+//! Backups under load, and the disasters of docs/operations/disaster-recovery.md. No two nodes have a folder in common, nor one with the verb.
 
 mod adopted;
 mod earlier;

@@ -23,7 +23,7 @@ impl Controller {
             let pause = tokio::time::sleep(Duration::from_millis(GRANT_ROUND_MIN_MS));
             let Some(started) = self.with_book(mine, |book, _| book.table.start_round()) else { return };
             let Some(round) = started else { continue };
-            // Begun after each heartbeat of the round has arrived (DESIGN 5, first row).
+            // Begun after each heartbeat of the round has arrived (docs/internals/leases.md).
             let confirmed = self.raft.read_index().await.is_ok();
             self.finish_round(mine, round, confirmed);
             pause.await;

@@ -1,4 +1,4 @@
-//! Which primary has been without a living replica for a node timeout, and which replica goes to it (DESIGN 6). Pure.
+//! Which primary has been without a living replica for a node timeout, and which replica goes to it. Pure.
 //!
 //! Both shards must have been as they are for that long: so a replica that only restarts is not replaced, and an operator who
 //! is between two steps is not interfered with. Nothing goes back and forth, since whoever gives keeps a replica. Nobody waits

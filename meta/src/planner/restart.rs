@@ -3,7 +3,7 @@
 //! The intuition: a registration is committed only when the old life's end was proved or its lease was over (►13), so
 //! a later life in the node's row *is* the proof; no lease is waited for here. A restarted primary never simply goes
 //! on. It is the last resort: as long as a member has a copy, or may have one on its disk, [`super::failover`] promotes that,
-//! or waits (DESIGN 6). A copy that lacks slots which came later (►22) is still better than none.
+//! or waits. A copy that lacks slots which came later (►22) is still better than none.
 
 use super::candidates::{self, CandidatePosition};
 use super::{Decision, Promotion, View, disks, holder, last_heartbeat};

@@ -1,6 +1,6 @@
 //! Who leads, as far as this server may say so.
 //!
-//! openraft's leader stays `Leader` for ever when it is cut off from its quorum (CRATES 1.3.3). Here a leader whose
+//! openraft's leader stays `Leader` for ever when it is cut off from its quorum. Here a leader whose
 //! last acknowledgement by a quorum is older than an election window counts as none: the others may have elected
 //! another by then. Nothing may act on a bare `Leader` state; everything asks this file.
 

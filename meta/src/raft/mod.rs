@@ -360,7 +360,7 @@ impl MetaRaft {
         }
     }
 
-    /// Stops. A leader hands over first, so that the group is not without one (CRATES 1.3.7).
+    /// Stops. A leader hands over first, so that the group is not without one.
     pub(crate) async fn stop(&self) {
         if self.leads().is_some()
             && tokio::time::timeout(HAND_OVER_LIMIT, self.hand_over(None)).await.is_err()

@@ -184,7 +184,7 @@ impl RaftNetworkFactory<TypeConfig> for Factory {
 type Failure<E> = RPCError<u64, MetaNode, RaftError<u64, E>>;
 
 impl Link {
-    /// Timeouts and refusals alike are "unreachable", so that openraft backs off (CRATES 1.1).
+    /// Timeouts and refusals alike are "unreachable", so that openraft backs off.
     async fn call<Q, A, E>(&self, kind: Kind, asked: &Q, limit: Duration) -> Result<A, Failure<E>>
     where
         Q: Serialize,

@@ -1,6 +1,6 @@
 //! The way of a command into the log: a bounded queue, and one task that writes what arrives together as one entry.
 //!
-//! openraft 0.9 flushes once an entry (CRATES 1.3.6), so commands that wait while others are written share the next
+//! openraft 0.9 flushes once an entry, so commands that wait while others are written share the next
 //! entry as a [`Body::Batch`]. It decides what is known about a command that was not answered: not written at all, or
 //! unknown. An unknown one may still commit; its sender asks again with the same request id.
 

@@ -1,6 +1,6 @@
 //! The types that openraft is told about, and the runtime that it runs on.
 //!
-//! Decides one thing: chance comes from `Env`, so that a seed replays an election (CRATES 6).
+//! Decides one thing: chance comes from `Env`, so that a seed replays an election.
 
 use crate::state::{Command, Outcome};
 use capstan_proto::env::Random;
@@ -40,7 +40,7 @@ pub(super) type SnapshotMeta = openraft::SnapshotMeta<u64, MetaNode>;
 pub(super) type StoredMembership = openraft::StoredMembership<u64, MetaNode>;
 
 /// Drawn when a folder becomes a meta server's. A server that lost its folder has another one, so nobody takes the
-/// empty newcomer for the member whose votes and log it has forgotten (CRATES 1.3.8).
+/// empty newcomer for the member whose votes and log it has forgotten.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Default, Serialize, Deserialize)]
 pub struct StoreToken(pub [u8; 16]);
 

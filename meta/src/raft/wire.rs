@@ -26,7 +26,7 @@ pub(crate) enum Kind {
     Vote = 2,
     /// openraft's InstallSnapshot, one chunk.
     Snapshot = 3,
-    /// Please campaign: the leader is about to stop (CRATES 1.3.7).
+    /// Please campaign: the leader is about to stop.
     Campaign = 4,
     /// Who is there? A [`v1::ServerStatus`] comes back.
     Status = 5,

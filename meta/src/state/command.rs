@@ -371,7 +371,7 @@ pub enum Fence {
 pub enum Consent {
     /// Nothing: the candidate must be whole and at or above the floor.
     None,
-    /// No living whole copy is left (DESIGN 6, restarts: promoted empty, "data lost"). Checked: refused while any
+    /// No living whole copy is left (promoted empty, "data lost"). Checked: refused while any
     /// other member is whole and not proved dead.
     NoCopyLeft,
     /// An operator accepts the loss.

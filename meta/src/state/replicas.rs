@@ -1,4 +1,4 @@
-//! Replica migration: a shard that has replicas to spare gives one to a primary that has none (DESIGN 6).
+//! Replica migration: a shard that has replicas to spare gives one to a primary that has none.
 //!
 //! Judges only. The leader says whom it hears and whom not (►2); all else is looked at again here, so that a decision which a
 //! death, a failover or an operator has overtaken takes no copy that is needed by now.

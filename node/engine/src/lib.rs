@@ -16,7 +16,7 @@ pub mod view;
 use capstan_node_resp::{self as resp, key};
 use capstan_node_store::{self as store, rdb};
 
-/// The Redis that is right where versions differ, as INFO and HELLO announce it (DESIGN 13).
+/// The Redis that is right where versions differ, as INFO and HELLO announce it (docs/compatibility.md).
 pub const REDIS_VERSION: &str = "7.2.4";
 /// Our own version.
 pub const CAPSTAN_VERSION: &str = env!("CARGO_PKG_VERSION");

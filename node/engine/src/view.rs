@@ -43,7 +43,7 @@ use std::sync::{Arc, OnceLock};
 pub enum ViewSource {
     /// No meta group: this node is the cluster.
     Alone,
-    /// Read from disk, or nothing at all: says who to ask, and nothing is served on the strength of it (DESIGN 9).
+    /// Read from disk, or nothing at all: says who to ask, and nothing is served on the strength of it.
     Saved,
     /// From the meta group.
     Live,

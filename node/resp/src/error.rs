@@ -1,4 +1,4 @@
-//! The closed list of errors that a client can see, each with Redis' exact text (DESIGN 13).
+//! The closed list of errors that a client can see, each with Redis' exact text (docs/compatibility.md).
 //!
 //! A command returns one of these; nobody compares texts. What Redis words differently from case to case carries the
 //! differing part as a field.

@@ -1,5 +1,5 @@
 //! The reply writer: one buffer, both protocol versions. A command says what it answers; this file decides how that
-//! looks in RESP2 and in RESP3 (DESIGN 13). Refuses nothing: any value of any type can be written.
+//! looks in RESP2 and in RESP3 (docs/compatibility.md). Refuses nothing: any value of any type can be written.
 
 use super::Error;
 use crate::numbers::double;

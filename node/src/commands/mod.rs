@@ -1,4 +1,4 @@
-//! The commands: one row in [`table`] and one function each, one file a family (STYLE 2.3).
+//! The commands: one row in [`table`] and one function each, one file a family.
 //!
 //! A command gets a [`Ctx`] and its arguments. Reads record no effects; writes change data only through
 //! [`crate::store::Data::apply`] and [`crate::store::edit`]. What needs more than the row (arity, keys, routing, queueing in MULTI, memory limit)

@@ -171,7 +171,7 @@ impl Flags {
     pub const ALLOW_BUSY: Self = Self(1 << 16);
     /// Runs at once inside MULTI instead of being queued (EXEC, DISCARD, MULTI, WATCH, QUIT, RESET). Not shown.
     pub const UNQUEUED: Self = Self(1 << 24);
-    /// May need more than a millisecond: runs off the I/O workers (DESIGN 12). Not shown.
+    /// May need more than a millisecond: runs off the I/O workers. Not shown.
     pub const LONG: Self = Self(1 << 25);
     /// Looks at the whole node: inside EXEC every lane is locked for it. Not shown.
     pub const WHOLE_NODE: Self = Self(1 << 26);

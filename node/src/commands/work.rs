@@ -1,7 +1,7 @@
 //! How much a command has to do where that depends on what its keys hold, told from what it asks for. Pure.
 //!
 //! A row names one of these functions. `dispatch` asks it while the key's lane is held, before the command runs: what would
-//! take more than about a millisecond runs off the I/O workers (DESIGN 12). What is missing, of another type or asked for
+//! take more than about a millisecond runs off the I/O workers. What is missing, of another type or asked for
 //! in words that nobody understands is little work.
 
 use super::list::between;

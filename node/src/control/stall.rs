@@ -1,4 +1,4 @@
-//! Whether the batcher moves: a primary whose log does not must not go on serving (DESIGN 5). Pure.
+//! Whether the batcher moves: a primary whose log does not must not go on serving (docs/internals/leases.md). Pure.
 //!
 //! It decides since when there has been work without progress, from looks that are a heartbeat apart. The batcher waits for
 //! no lane, so a long command is no stall.

@@ -1,5 +1,5 @@
 //! The worker's end of its control pipe: what it tells the supervisor that started it, and how it learns that the
-//! supervisor has ended (DESIGN 6, proof of death).
+//! supervisor has ended (►13).
 //!
 //! The pipe is a socket pair that the supervisor leaves as the worker's standard input. It carries lines of text: first the
 //! spawn token and when the supervisor began, down; then [`Word`]s, up. Its end is the message that matters most: the kernel closes a pipe however its

@@ -8,7 +8,7 @@ use crate::resp::parse::Parser;
 use std::cell::RefCell;
 use std::sync::atomic::{AtomicUsize, Ordering};
 
-/// The size of a lent buffer: one read can take a pipeline of 16 values of 16 KB (PERFORMANCE A, large values).
+/// The size of a lent buffer: one read can take a pipeline of 16 values of 16 KB.
 pub const BUFFER: usize = 256 * 1024;
 /// A worker keeps this many idle buffers.
 const KEPT: usize = 4;

@@ -1,4 +1,4 @@
-//! From bytes that were read to replies that can be sent: the hot path of DESIGN 12, without any waiting.
+//! From bytes that were read to replies that can be sent: the hot path, without any waiting.
 //!
 //! [`run`] takes the complete commands of a read in chunks: `batch` parses them, finds their rows, keys, slots and
 //! hashes, and prefetches what they will touch; `execute` takes them one by one through all checks and their lanes' locks; `call` is

@@ -6,7 +6,7 @@
 //! the commands of others. So a connection that has read one announces its key and lets the other ready connections
 //! of its worker do the same; the first that goes on prefetches for all, and then they execute one after the other,
 //! which also keeps the code of each half in the processor's instruction cache. Nothing is decided here: an announced
-//! key is a hint, and one that is forgotten costs time only (docs/decisions/0012).
+//! key is a hint, and one that is forgotten costs time only (docs/internals/decisions/0012).
 
 use crate::store::Lanes;
 use crate::store::entries::Reach;

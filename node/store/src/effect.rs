@@ -175,7 +175,7 @@ impl<'a> Indices<'a> {
     }
 }
 
-/// A change of the whole node: a batch of its own, a barrier on all lanes (DESIGN 1).
+/// A change of the whole node: a batch of its own, a barrier on all lanes.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum NodeWide {
     /// Every database is empty.

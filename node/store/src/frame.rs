@@ -1,4 +1,4 @@
-//! A frame: one batch of a shard's log as bytes, the same in memory, on the wire and on disk (DESIGN 7).
+//! A frame: one batch of a shard's log as bytes, the same in memory, on the wire and on disk.
 //!
 //! The header is 40 bytes, little-endian:
 //!

@@ -1,6 +1,6 @@
 //! All lanes of a node and their locks.
 //!
-//! An I/O worker never blocks on a lane (DESIGN 12): it tries, spins briefly, and if a long command holds the lane, or
+//! An I/O worker never blocks on a lane: it tries, spins briefly, and if a long command holds the lane, or
 //! comes next, it gives the connection up until [`Lanes::turn`] comes. Between workers the hold is microseconds, so there
 //! a worker may park for a moment when the holder has been preempted.
 //!

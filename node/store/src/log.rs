@@ -5,7 +5,7 @@
 //! drainer never waits for a lane, however long a command holds it, and what is done in one hold is in one batch.
 //!
 //! [`Recorded`] has two buffers, chosen by the parity of the open batch number, so that batch n holds exactly the entries
-//! tagged n and every batch is a prefix of what was executed (DESIGN 7). The rule that makes the tags exact, without a
+//! tagged n and every batch is a prefix of what was executed. The rule that makes the tags exact, without a
 //! lock that all lanes share:
 //!
 //! * whoever records takes the small lock, sets the lane's dirty bit (SeqCst), then reads the open number *again*; if it

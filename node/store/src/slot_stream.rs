@@ -1,4 +1,4 @@
-//! A copy of all slots as a stream of pieces: one mechanism for full copies, checkpoints, migrations (DESIGN 10, ►21).
+//! A copy of all slots as a stream of pieces: one mechanism for full copies, checkpoints, migrations (►21).
 //!
 //! A lane is held for one piece at a time, and under the same hold the caller marks in the log where the piece was
 //! taken. So every key is copied at one point of the log: what changes it later is in the log after the marker. A key

@@ -1,6 +1,6 @@
 //! The one file that reads clocks.
 //!
-//! Leases are counted on `CLOCK_BOOTTIME`, which goes on while a machine sleeps (DESIGN 5). Waiting is tokio's
+//! Leases are counted on `CLOCK_BOOTTIME`, which goes on while a machine sleeps (docs/internals/leases.md). Waiting is tokio's
 //! business (`tokio::time::sleep`), which a simulation runs in virtual time.
 
 use serde::{Deserialize, Serialize};

@@ -1,4 +1,4 @@
-//! sled behind the [`Store`] seam, made durable and hardened (CRATES 2).
+//! sled behind the [`Store`] seam, made durable and hardened.
 //!
 //! Three things that sled 0.34 does not do by itself are decided here:
 //!

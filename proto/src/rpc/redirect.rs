@@ -26,7 +26,7 @@ pub fn leader(status: &Status) -> Option<&str> {
 }
 
 /// Whether an error says nothing about the request but that this server did not answer it: another one may, and what
-/// was asked may still have been done (CRATES 4: a cut shows as any of these).
+/// was asked may still have been done (a cut shows as any of these).
 #[must_use]
 pub fn try_the_next(status: &Status) -> bool {
     match status.code() {

@@ -1,4 +1,4 @@
-//! Two members with logs on disk that are killed at once, with the meta leader, and come back in any order (DESIGN 6).
+//! Two members with logs on disk that are killed at once, with the meta leader, and come back in any order.
 //!
 //! The planner and `apply` decide; modelled are disks, starts, heartbeats, and time in steps longer than every bounded wait.
 //! Leases are the other explorations' concern: here one is over whenever its holder is.

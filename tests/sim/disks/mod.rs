@@ -1,7 +1,7 @@
 //! The disk scenario: one shard whose members stop, lose power or their disks, stay away for any time and return in any order.
 //!
 //! `plan.rs` draws the schedule, `world.rs` has the machines, `run.rs` drives them, `operator.rs` gives the operator's commands,
-//! and `judge.rs` decides which of the writes in `history.rs` may be missing. docs/simulation.md describes the rules.
+//! and `judge.rs` decides which of the writes in `history.rs` may be missing. docs/internals/simulation.md describes the rules.
 
 mod history;
 mod judge;

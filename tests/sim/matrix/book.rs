@@ -2,7 +2,7 @@
 //!
 //! The keys are lists of numbers that no two writes share, so one that is lost, doubled, or back after its deletion shows. A new
 //! server has exactly what was there behind some write. It lacks the later ones only if they are the last of a primary that
-//! was struck (DESIGN 8); a move lacks none (I9).
+//! was struck (docs/guarantees.md); a move lacks none (I9).
 
 use std::collections::BTreeMap;
 use std::ops::RangeInclusive;

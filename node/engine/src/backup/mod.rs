@@ -1,4 +1,4 @@
-//! What `capstan backup` and `capstan verify` ask of a node on its peer port (DESIGN 9, decision 0024).
+//! What `capstan backup` and `capstan verify` ask of a node on its peer port (decision 0024).
 //!
 //! The verb asks and the node answers, one bounded step at a time (`wire.rs`), so nothing queues on either side. All that a verb
 //! has begun belongs to its connection (`session.rs`), and ends with it.

@@ -1,4 +1,4 @@
-//! Replies that wait until their batch was sent to the replicas (DESIGN 7, PERFORMANCE B10).
+//! Replies that wait until their batch was sent to the replicas.
 //!
 //! A connection whose commands were logged goes on reading while its replies wait in its [`Outbox`], which stands in the node's one
 //! queue. Whoever advances the gate (the batcher) takes out those whose batch has passed and has them write to their

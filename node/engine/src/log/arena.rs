@@ -1,6 +1,6 @@
 //! Memory for frames: segments that are written once and used again when all their frames are gone.
 //!
-//! Touching fresh memory costs more than copying into it (PERFORMANCE B5), so what the in-memory log has let go of is
+//! Touching fresh memory costs more than copying into it, so what the in-memory log has let go of is
 //! taken again, oldest first, and what is kept for that is bounded in bytes. A frame lies within one segment; a longer one
 //! gets a larger segment.
 

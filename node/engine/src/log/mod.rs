@@ -1,4 +1,4 @@
-//! A shard's log on this node: numbered batches in memory, made here by a primary or received by a replica (DESIGN 7).
+//! A shard's log on this node: numbered batches in memory, made here by a primary or received by a replica.
 //!
 //! 1. Lanes record effects, tagged with the open batch (`store/log.rs`).
 //! 2. [`batcher`] closes the batch, drains the lanes and seals a [`frame`].

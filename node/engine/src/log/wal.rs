@@ -1,7 +1,7 @@
 //! The log on disk as the rest of the node sees it: frames go in, and a gate says what may be acknowledged.
 //!
 //! There are two jobs, writing and syncing, each done by one at a time and never under a lock. A write to the page cache costs
-//! less than waking a thread, so the worker that has the frames does it (PERFORMANCE 11), unless the disk has given a sign of being
+//! less than waking a thread, so the worker that has the frames does it, unless the disk has given a sign of being
 //! slow. Two threads do all the rest. A write that fails is tried again; a sync that fails has lost pages for good, so another
 //! history begins.
 

@@ -1,4 +1,4 @@
-//! Slots move from shard to shard while clients use them (DESIGN 10, 11): the way of the data.
+//! Slots move from shard to shard while clients use them: the way of the data.
 //!
 //! 1. The cluster state has a migration whose target this node leads: it begins to import when its turn comes (`limits.rs`,
 //!    [`run`], `target.rs`).

@@ -3,7 +3,7 @@
 //! It decides what is kept in the data folder and in which form: a version byte, the value, a checksum over both; each
 //! file is replaced in one step. An identity that is damaged is an error that names it, never a guess (I11); the cluster
 //! state is only a copy, and does without. What is read
-//! here says whom to ask and who the node was; nothing is served on the strength of it (DESIGN 9).
+//! here says whom to ask and who the node was; nothing is served on the strength of it.
 
 use crate::engine::allegiance::Adoption;
 use crate::view::saved::{self, Saved};

@@ -1,4 +1,4 @@
-//! A node's data on disk: a checkpoint, and the log behind it (DESIGN 9, I11).
+//! A node's data on disk: a checkpoint, and the log behind it (I11).
 //!
 //! 1. Each frame that enters the log in memory enters the [`Journal`] too, which writes and syncs it (`log/wal/segments.rs`). What
 //!    may be acknowledged by then, and what is due next, `log/wal/watermarks.rs` decides.

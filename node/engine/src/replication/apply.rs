@@ -1,4 +1,4 @@
-//! A frame's effects become data: in groups, so that their cache misses overlap (PERFORMANCE B8), and those of a large
+//! A frame's effects become data: in groups, so that their cache misses overlap, and those of a large
 //! frame by all workers, each with lanes of its own.
 //!
 //! Three passes over each group: decode, hash and ask for the slots' heads; ask for the entries; apply. A lane is kept for

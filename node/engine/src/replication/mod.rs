@@ -1,4 +1,4 @@
-//! How a shard's replicas get its data: the peer port, the sessions of a primary, the receiver of a replica (DESIGN 7).
+//! How a shard's replicas get its data: the peer port, the sessions of a primary, the receiver of a replica.
 //!
 //! 1. The replica dials the primary of the newest epoch it knows (`receiver.rs`, I5) and says how far its log goes.
 //! 2. The primary judges who asks (`admission.rs`), then goes on from that position or copies everything (`session.rs`,

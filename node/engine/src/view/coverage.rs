@@ -37,7 +37,7 @@ impl Failed {
     }
 }
 
-/// Whether nobody is left who could serve a shard. Between two primaries it counts as covered (DESIGN 13).
+/// Whether nobody is left who could serve a shard. Between two primaries it counts as covered (docs/compatibility.md).
 fn has_failed(topology: &Topology, shard: ShardId) -> bool {
     let Some(shard) = topology.shards.get(&shard) else { return false };
     let replicas = || shard.replicas.iter().filter_map(|id| topology.nodes.get(id));

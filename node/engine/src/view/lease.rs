@@ -1,4 +1,4 @@
-//! Until when this node may serve, as the node itself counts it (DESIGN 5).
+//! Until when this node may serve, as the node itself counts it (docs/internals/leases.md).
 //!
 //! It decides what a grant is worth: it counts from the instant at which the heartbeat was *sent* (►4), is used only by
 //! the life, shard and epoch that it names, and only once the version that it was computed from is in force here (►7).

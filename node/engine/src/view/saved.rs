@@ -18,7 +18,7 @@ const SECOND: u8 = 2;
 /// What was read.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Saved {
-    /// The state: good to show, never to serve on (DESIGN 9).
+    /// The state: good to show, never to serve on.
     pub topology: Topology,
     /// It holds all that this program would have kept, so that only what changed since is missing.
     pub complete: bool,

@@ -1,4 +1,4 @@
-//! Whether this node may serve at this moment: its lease (DESIGN 5).
+//! Whether this node may serve at this moment: its lease (docs/internals/leases.md).
 //!
 //! Decides nothing: `cluster::lease` moves `lease_until`, connections ask. A node without a meta group holds a lease
 //! without end.

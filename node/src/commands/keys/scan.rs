@@ -15,7 +15,7 @@ use capstan_proto::slot::{SLOTS, Slot};
 
 /// COUNT when nothing is said.
 const COUNT_DEFAULT: u64 = 10;
-/// However large COUNT is, one call looks at about so many entries: less than a millisecond (DESIGN 12).
+/// However large COUNT is, one call looks at about so many entries: less than a millisecond.
 const COUNT_MAX: u64 = 8192;
 /// A table of at most so many buckets is visited in one go.
 const WHOLE_BUCKETS: usize = 128;

@@ -1,4 +1,4 @@
-//! What a backup says of itself: a line with version and checksum, then JSON (docs/formats.md). Pure.
+//! What a backup says of itself: a line with version and checksum, then JSON (docs/reference/formats.md). Pure.
 
 use crate::admin::peer::slots_of;
 use crate::admin::view::View;

@@ -1,4 +1,4 @@
-//! Names and bytes of the files, as docs/formats.md promises them. Pure.
+//! Names and bytes of the files, as docs/reference/formats.md promises them. Pure.
 
 use crate::log::EpochStart;
 use capstan_proto::codec;

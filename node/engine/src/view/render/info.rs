@@ -5,7 +5,7 @@ use crate::view::View;
 use capstan_proto::slot::SLOTS;
 use std::collections::BTreeSet;
 
-/// Whether this node serves at this moment, which its lease decides (DESIGN 5).
+/// Whether this node serves at this moment, which its lease decides (docs/internals/leases.md).
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Lease {
     /// It covers now, or none is needed.
