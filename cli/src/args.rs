@@ -3,13 +3,13 @@
 //! There is one file for each group of `capstan --help`. A node's settings are flags too. They come from the table of
 //! settings, so a setting has the same name as a flag, in the environment, in TOML and in CONFIG.
 
-pub(crate) mod common;
 mod help;
 mod host;
 mod keepers;
 pub(crate) mod maintenance;
 pub(crate) mod monitoring;
 pub(crate) mod node_settings;
+pub(crate) mod options;
 pub(crate) mod recovery;
 pub(crate) mod scaling;
 mod servers;

@@ -6,7 +6,7 @@
 use super::client::Client;
 use super::health;
 use super::view::{Role, View};
-use crate::args::common::{Ask, WithKeys};
+use crate::args::options::{Ask, WithKeys};
 use crate::output::{Ended, counted};
 use capstan_proto::env::{Clock, RealClock};
 use capstan_proto::ids::{NodeId, ShardId, Version};

@@ -3,7 +3,7 @@
 //! A request that changes something keeps its id through all tries, so that it is done once. It decides what an
 //! error says about the request: nothing was sent, it was refused, or its outcome is unknown.
 
-use crate::args::common::Ask;
+use crate::args::options::Ask;
 use crate::keeper::META_OFFSET;
 use crate::output::{Code, Ended};
 use crate::{logging, secret};

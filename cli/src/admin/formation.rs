@@ -7,7 +7,7 @@
 use super::admission;
 use super::plan::{self, Part, Step};
 use super::view::{self, Role, View};
-use crate::args::common::WithKeys;
+use crate::args::options::WithKeys;
 use crate::output::counted;
 use capstan_proto::ids::{AttemptId, NodeId, ShardId};
 use capstan_proto::migration::{Migration, MigrationId, Way};

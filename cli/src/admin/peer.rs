@@ -4,7 +4,7 @@
 
 use super::client::Client;
 use super::view::{View, address};
-use crate::args::common::Ask;
+use crate::args::options::Ask;
 use crate::output::Ended;
 use crate::secret;
 use capstan_node::backup::wire::{Greeting, Link};

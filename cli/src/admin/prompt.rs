@@ -2,7 +2,7 @@
 
 use super::client::Client;
 use super::view::View;
-use crate::args::common::Steps;
+use crate::args::options::Steps;
 use crate::output::{Code, Ended};
 use capstan_proto::slot::Slot;
 use capstan_proto::topology::Topology;

@@ -1,6 +1,6 @@
 //! Arguments of the subcommands for failovers, restarts, settings and the meta group's members.
 
-use super::common::{Ask, Request, Step, Steps};
+use super::options::{Ask, Request, Step, Steps};
 use crate::time;
 use capstan_proto::env::UnixMs;
 use capstan_proto::ids::RequestId;

@@ -1,6 +1,6 @@
 //! Arguments of the subcommands that only read the cluster state.
 
-use super::common::Ask;
+use super::options::Ask;
 use crate::time;
 use capstan_proto::rpc::v1::{self, past_request::At};
 use clap::{Args, Subcommand};

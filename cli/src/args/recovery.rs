@@ -1,6 +1,6 @@
 //! Arguments of the subcommands for backups, data checks and disaster recovery.
 
-use super::common::{Ask, Steps, WithKeys};
+use super::options::{Ask, Steps, WithKeys};
 use crate::time;
 use capstan_proto::env::UnixMs;
 use clap::{Args, Subcommand};

@@ -1,6 +1,6 @@
 //! Arguments of the subcommands that form a cluster and change its shards, nodes and slots.
 
-use super::common::{Ask, Request, Step, Steps, Wait, WithKeys};
+use super::options::{Ask, Request, Step, Steps, Wait, WithKeys};
 use clap::{Args, Subcommand, ValueEnum};
 use serde::Serialize;
 use std::path::PathBuf;

@@ -7,7 +7,7 @@ use crate::admin::formation::{Formation, Refusal};
 use crate::admin::plan::Step;
 use crate::admin::view::View;
 use crate::args::Host;
-use crate::args::common::WithKeys;
+use crate::args::options::WithKeys;
 use crate::keeper::META_OFFSET;
 use capstan_proto::ids::ShardId;
 use capstan_proto::topology::NodeRow;

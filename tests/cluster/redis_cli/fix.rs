@@ -1,4 +1,4 @@
-//! `fix`, with each of its cases provoked (COMPATIBILITY A.10). One cannot be: no slot ever has two owners (I2).
+//! `fix`, with each of its cases provoked. One cannot be: no slot ever has two owners (I2).
 
 use super::{Cluster, SLOTS_COUNTED, id, on, slots, tell, value, well};
 use crate::counting::{KEYS_A_SLOT, key};

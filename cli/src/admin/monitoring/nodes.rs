@@ -3,7 +3,7 @@
 use crate::admin::client::connect;
 use crate::admin::names;
 use crate::admin::view::{self, DISK_HANGS_MS, SILENT_MS, View};
-use crate::args::common::Ask;
+use crate::args::options::Ask;
 use crate::output::{self, Ended};
 use serde::Serialize;
 

@@ -2,7 +2,7 @@
 
 use crate::admin::client::connect;
 use crate::admin::view::{self, View};
-use crate::args::common::Ask;
+use crate::args::options::Ask;
 use crate::output::{self, Ended};
 use capstan_proto::topology::{ShardPhase, ShardRow};
 use serde::Serialize;

@@ -5,7 +5,7 @@
 use super::status::{self, StatusReport};
 use crate::admin::client::connect;
 use crate::admin::health::Finding;
-use crate::args::common::Ask;
+use crate::args::options::Ask;
 use crate::output::{self, Ended};
 use capstan_proto::env::Env;
 use std::time::Duration;

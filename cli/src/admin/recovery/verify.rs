@@ -4,7 +4,7 @@
 use crate::admin::client::connect;
 use crate::admin::peer::{self, Peer, Request, Sum, owners, slots_of};
 use crate::admin::view::View;
-use crate::args::common::Ask;
+use crate::args::options::Ask;
 use crate::output::{self, Code, Ended};
 use crate::progress::Meter;
 use capstan_proto::ids::NodeId;

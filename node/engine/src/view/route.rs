@@ -1,5 +1,4 @@
-//! What a client is told about a slot that this node does not serve: Redis' decision order and Redis' words
-//! (COMPATIBILITY A.12).
+//! What a client is told about a slot that this node does not serve: Redis' decision order and Redis' words.
 //!
 //! The fast path asks one byte under the lane lock; only what is not plainly served comes here. Keys in different slots
 //! were refused before (CROSSSLOT). [`decide`] is pure: view, command, connection in, error out.

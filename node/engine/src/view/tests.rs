@@ -49,7 +49,7 @@ fn cluster_nodes_marks_the_dead_the_replica_that_asks_and_a_single_slot() {
 
 #[test]
 fn every_node_shows_the_same_ids_and_ranges() {
-    // redis-cli compares the signature of each node (COMPATIBILITY A.2).
+    // redis-cli compares the signature of each node.
     let signature = |byte: u8| {
         let view = seen_by(byte, cluster());
         let mut parts: Vec<String> = Vec::new();

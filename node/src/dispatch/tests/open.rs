@@ -1,4 +1,4 @@
-//! Slots whose keys are on their way one by one: COMPATIBILITY's decision order, seen by a client.
+//! Slots whose keys are on their way one by one: Redis' decision order, seen by a client.
 
 use super::*;
 use crate::view::samples::{cluster, node, seen_by};

@@ -12,7 +12,7 @@ use crate::admin::change::{author, request_id};
 use crate::admin::client::{Client, connect};
 use crate::admin::prompt::confirm;
 use crate::admin::view::View;
-use crate::args::common::Ask;
+use crate::args::options::Ask;
 use crate::args::recovery::AdoptArgs;
 use crate::output::{self, Code, Ended};
 use crate::progress::StatusLines;

@@ -4,7 +4,7 @@
 
 use crate::admin::peer::{Account, PEER_PORT_OFFSET, Peer, Request};
 use crate::admin::view::{View, address};
-use crate::args::common::Ask;
+use crate::args::options::Ask;
 use crate::args::recovery::AdoptArgs;
 use crate::output::Ended;
 use capstan_meta::planner::disks::is_given_up;

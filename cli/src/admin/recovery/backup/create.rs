@@ -8,7 +8,7 @@ use crate::admin::client::connect;
 use crate::admin::health::unfinished_restore;
 use crate::admin::peer::{self, Peer, Reply, Request, round};
 use crate::admin::view::View;
-use crate::args::common::Ask;
+use crate::args::options::Ask;
 use crate::args::recovery::TakeArgs;
 use crate::output::{self, Ended};
 use crate::progress::{Meter, StatusLines};

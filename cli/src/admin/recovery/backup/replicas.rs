@@ -3,7 +3,7 @@
 use crate::admin::client::Client;
 use crate::admin::peer::{LOOK_EVERY, Peer, Request, owners};
 use crate::admin::view::View;
-use crate::args::common::Ask;
+use crate::args::options::Ask;
 use crate::output::{Code, Ended};
 use crate::progress::StatusLines;
 use capstan_proto::env::{Boot, Clock, RealClock};

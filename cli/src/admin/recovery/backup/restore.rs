@@ -10,7 +10,7 @@ use crate::admin::client::{Client, connect};
 use crate::admin::peer::{self, Peer, Present, Request, owners, round, slots_of};
 use crate::admin::view::{Role, View};
 use crate::admin::{admission, change, prompt};
-use crate::args::common::{Ask, WithKeys};
+use crate::args::options::{Ask, WithKeys};
 use crate::args::recovery::RestoreArgs;
 use crate::output::{self, Code, Ended};
 use crate::progress::{Meter, StatusLines};

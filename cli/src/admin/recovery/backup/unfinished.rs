@@ -9,7 +9,7 @@ use crate::admin::client::{Client, connect};
 use crate::admin::health::unfinished_restore;
 use crate::admin::prompt;
 use crate::admin::view::View;
-use crate::args::common::{Ask, Steps};
+use crate::args::options::{Ask, Steps};
 use crate::output::{self, Ended};
 use crate::time;
 use capstan_proto::level::Level;

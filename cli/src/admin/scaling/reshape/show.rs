@@ -155,15 +155,10 @@ fn entry(plan: &Plan<'_>, step: &Step) -> StepEntry {
         Step::Lead { node, shard } => {
             ('~', "lead", format!("{} becomes the primary of {}", at(node), name(shard)))
         }
-        Step::Inherit { node, shard } => (
-            '~',
-            "inherit",
-            format!(
-                "{} becomes the primary of {}, empty: its keys were declared lost",
-                at(node),
-                name(shard)
-            ),
-        ),
+        Step::Inherit { node, shard } => {
+            let lead = format!("{} becomes the primary of {}", at(node), name(shard));
+            ('~', "inherit", format!("{lead}, empty: its keys were declared lost"))
+        }
         Step::Leave { node } => {
             ('-', "leave", format!("{} leaves {}", at(node), its(node).unwrap_or_default()))
         }
@@ -171,21 +166,14 @@ fn entry(plan: &Plan<'_>, step: &Step) -> StepEntry {
         Step::Dissolve { shard } => {
             let nodes = view.topology.shards.get(shard).into_iter().flat_map(members);
             let nodes: Vec<String> = nodes.map(|node| at(&node)).collect();
-            (
-                '-',
-                "dissolve",
-                format!("{} is removed, and {} become unassigned", name(shard), nodes.join(" ")),
-            )
+            let said = format!("{} is removed, and {} become unassigned", name(shard), nodes.join(" "));
+            ('-', "dissolve", said)
         }
         Step::Move { from, to, slots } => {
-            moved = Some(Moved {
-                from: from.and_then(|from| number(plan, from)),
-                to: number(plan, *to),
-                slots: SlotRange::of(slots)
-                    .iter()
-                    .map(|run| [run.first.number(), run.last.number()])
-                    .collect(),
-            });
+            let ranges =
+                SlotRange::of(slots).iter().map(|run| [run.first.number(), run.last.number()]).collect();
+            let source = from.and_then(|from| number(plan, from));
+            moved = Some(Moved { from: source, to: number(plan, *to), slots: ranges });
             let (count, from) =
                 (counted(slots.len() as u64, "slot"), from.as_ref().map_or("no shard".into(), name));
             let under_way = slots.first().and_then(|slot| view.topology.migration_of(*slot));
@@ -200,11 +188,8 @@ fn entry(plan: &Plan<'_>, step: &Step) -> StepEntry {
             ('~', "close", format!("slot {slot} is closed at {}", name(at)))
         }
         Step::Gather { slot, from, to, keys, duplicates } => {
-            let but = if *duplicates == Duplicates::IsDropped {
-                "; duplicates are deleted from the source"
-            } else {
-                ""
-            };
+            let drops = *duplicates == Duplicates::IsDropped;
+            let but = if drops { "; duplicates are deleted from the source" } else { "" };
             let keys = counted(*keys, "key");
             ('~', "gather", format!("{keys} of slot {slot} from {} to {}{but}", name(from), name(to)))
         }

@@ -1,4 +1,4 @@
-//! The decision order of COMPATIBILITY A.12, case by case, in Redis' words.
+//! The order in which Redis decides, case by case, in Redis' words.
 
 use super::*;
 use crate::view::samples::{change, cluster, node, seen_by, set, slot, unassign};

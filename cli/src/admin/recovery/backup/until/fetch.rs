@@ -5,7 +5,7 @@
 
 use crate::admin::peer::{Frame, Peer, Reply, Request, wire};
 use crate::admin::view::View;
-use crate::args::common::Ask;
+use crate::args::options::Ask;
 use crate::output::Ended;
 use capstan_proto::ids::{BatchNumber, NodeId, Position, ShardId};
 use capstan_proto::topology::ShardRow;

@@ -10,7 +10,7 @@ use super::directory::{self, Draft, Reader};
 use super::manifest::{Data, Manifest, Shard, Tally, Until};
 use crate::admin::peer::{LogRecord, Peer, Request, each_record};
 use crate::admin::view::View;
-use crate::args::common::Ask;
+use crate::args::options::Ask;
 use crate::args::recovery::RestoreArgs;
 use crate::output::{self, Ended};
 use crate::progress::{Meter, StatusLines};
