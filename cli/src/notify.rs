@@ -12,6 +12,11 @@ use std::os::unix::net::{SocketAddr, UnixDatagram};
 use std::sync::Once;
 use std::time::Duration;
 
+/// What a meta server says to its keeper when a program begins in it.
+pub(crate) const BEGUN: &str = "begun";
+/// What a data node says to its keeper every second while it loads its data.
+pub(crate) const LOADING: &str = "loading";
+
 /// The environment variable with the manager's socket.
 pub(crate) const SOCKET: &str = "NOTIFY_SOCKET";
 /// Each report of loading asks for so much more time. Reports come every second.

@@ -4,7 +4,7 @@
 use crate::args::{self, MetaServer, NodeArgs, Settings};
 use crate::output::Ended;
 use crate::supervisor::{Announce, Respawn, Supervisor};
-use crate::{keeper, logging, notify, output, secret, stops};
+use crate::{logging, notify, output, secret, stops};
 use capstan_meta::server::{MetaConfig, MetaError};
 use capstan_node::config::load::{self, LoadError};
 use capstan_node::config::{Config, Key};
@@ -211,7 +211,7 @@ pub(crate) fn meta(args: MetaServer, announce: Announce) -> Ended {
         secret,
     };
     if announce != Announce::Nothing {
-        output::line(keeper::BEGUN);
+        output::line(notify::BEGUN);
     }
     run("capstan-meta", META_THREADS, |env, mut signals| async move {
         let loading = tokio::spawn(report_loading());

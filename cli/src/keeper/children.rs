@@ -21,10 +21,6 @@ use tokio::io::{AsyncBufReadExt, AsyncReadExt, BufReader};
 use tokio::net::unix::pipe;
 use tokio::sync::{Notify, watch};
 
-/// What a meta server says to its keeper when a program begins in it.
-pub(crate) const BEGUN: &str = "begun";
-/// What a data node says to its keeper every second while it loads its data.
-pub(crate) const LOADING: &str = "loading";
 /// The first pause before a child is started again; it doubles up to the last.
 const PAUSE_MIN: Duration = Duration::from_millis(100);
 const PAUSE_MAX: Duration = Duration::from_secs(5);
@@ -239,9 +235,9 @@ async fn listen(said: Option<pipe::Receiver>, port: u16, mut programs: u64, fami
     while (&mut said).take(LINE_MAX).read_line(&mut line).await.is_ok_and(|count| count > 0) {
         if let Some(pid) = line.strip_prefix("worker ").and_then(process::number) {
             family.serving.set(port, Some(pid));
-        } else if line.trim_end() == LOADING {
+        } else if line.trim_end() == notify::LOADING {
             family.loading.notify_one();
-        } else if line.trim_end() == BEGUN {
+        } else if line.trim_end() == notify::BEGUN {
             programs += 1;
             if programs > 1 {
                 family.renewed.notify_one();

@@ -7,7 +7,7 @@ mod children;
 mod process;
 pub(crate) mod ready;
 
-pub(crate) use children::{BEGUN, Kind, LOADING, Server};
+pub(crate) use children::{Kind, Server};
 
 use crate::notify;
 use crate::output::{self, Ended};

@@ -13,8 +13,8 @@ mod worker;
 pub(crate) use judge::{Respawn, Told};
 pub(crate) use signals::Signals;
 
+use crate::notify;
 use crate::output::{self, Ended};
-use crate::{keeper, notify};
 use capstan_node::control::adoption;
 use capstan_node::control::supervised::Word;
 use capstan_node::server::ServiceState;
@@ -189,7 +189,7 @@ impl Supervisor {
             Word::Node(_) | Word::Registered | Word::Anew | Word::Adopted | Word::NotPrimary => return,
         });
         if word == Word::Loading && self.announce == Announce::Workers {
-            output::line(keeper::LOADING);
+            output::line(notify::LOADING);
         }
     }
 

@@ -1,7 +1,7 @@
 //! Prefetching across connections: what a single command will touch is on its way to the cache while the other ready
 //! connections of the worker are read.
 //!
-//! A lookup waits for memory several times in a row ([`crate::store::entries::Step`]), and a pipeline of
+//! A lookup waits for memory several times in a row (`store/entries.rs`), and a pipeline of
 //! many commands overlaps those waits. A client that sends one command at a time leaves nothing to overlap them with but
 //! the commands of others. So a connection that has read one announces its key and lets the other ready connections
 //! of its worker do the same; the first that goes on prefetches for all, and then they execute one after the other,

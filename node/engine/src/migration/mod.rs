@@ -1,7 +1,7 @@
 //! Slots move from shard to shard while clients use them: the way of the data.
 //!
 //! 1. The cluster state has a migration whose target this node leads: it begins to import when its turn comes (`limits.rs`,
-//!    [`run`], `target.rs`).
+//!    [`Imports`], `target.rs`).
 //! 2. The primary of the slots' owner judges who asks (`admission.rs`), copies the slots piece by piece and follows with what is
 //!    written to them (`source.rs`, `relay.rs`); writers that are faster than that are slowed down (`pressure.rs`).
 //! 3. Once little is missing it lets the slots go (`engine/slot_handoff.rs`), sends the rest and an end mark.

@@ -1,12 +1,13 @@
 //! A node's data on disk: a checkpoint, and the log behind it (I11).
 //!
-//! 1. Each frame that enters the log in memory enters the [`Journal`] too, which writes and syncs it (`log/wal/segments.rs`). What
+//! 1. Each frame that enters the log in memory enters the [`Journal`](crate::log::wal::Journal) too, which writes and syncs it (`log/wal/segments.rs`). What
 //!    may be acknowledged by then, and what is due next, `log/wal/watermarks.rs` decides.
 //! 2. `checkpoint.rs` copies the lanes piece by piece. Its manifest takes the place of the last one, and what only that one
 //!    needed goes (`log/wal/folder.rs`). `maintenance.rs` says when, and whether the disk is sick; `stall_detector.rs`, whether a replica should take over before that.
 //! 3. `start.rs` has `recovery.rs` merge both, and all cores apply them.
 //! 4. `log/wal/file_check.rs` notices files that go under a running node, `high_water_mark.rs` a log that has grown shorter between two lives.
 //! 5. [`aside`] keeps what may exist nowhere else before it is replaced; `stamp.rs` tells whether a dump is newer than the log.
+//! 6. [`saving`] and [`dump`] write RDB files. [`import`] decides which files of Redis a start reads.
 //!
 //! A *history* is a log without a gap, known by its stream id. When the data changes in a way that the log does not tell, another
 //! begins; the disk holds the old one until the first manifest of the new one is in place.

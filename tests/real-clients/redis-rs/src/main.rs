@@ -1,4 +1,5 @@
 //! redis-rs' cluster client: every key, a pipeline, a transaction, a redirect from a node that is not the owner.
+#![forbid(unsafe_code)]
 
 use redis::cluster::ClusterClient;
 use redis::cluster_async::ClusterConnection;
