@@ -32,7 +32,7 @@ pub struct LongCall {
 impl Call<'_> {
     /// A copy that outlives the read buffer.
     #[must_use]
-    pub fn to_long(&self) -> LongCall {
+    pub fn to_long(self) -> LongCall {
         LongCall { command: self.command, args: self.args.to_owned() }
     }
 }
