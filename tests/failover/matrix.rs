@@ -37,7 +37,7 @@ const WISH: &[u8] = &[2, 0xC9, 8, 0];
 const END: &[u8] = &[2, 0xC9, 13, 0];
 const TAKEN: &[u8] = &[2, 0xC9, 14, 0];
 /// What a target logs when it and its replica have everything.
-const IS_WHOLE: &str = "everything is here";
+const IS_WHOLE: &str = "imported all keys";
 
 #[test]
 fn slots_are_wholly_moved_or_wholly_back_whoever_dies_in_whichever_phase() {

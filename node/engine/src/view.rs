@@ -314,7 +314,7 @@ impl View {
     }
 
     /// What this node may do with a slot, for [`crate::store::Lanes::set_access`]. A slot of its own while the cluster
-    /// is down, or while its shard waits for a promotion, is not `Mine`: [`route::check`] finds the words.
+    /// is down, or while its shard waits for a promotion, is not `Mine`: [`route::decide`] finds the words.
     #[must_use]
     pub fn access(&self, slot: Slot) -> Access {
         let access = self.access_if_closed(slot);

@@ -92,7 +92,7 @@ pub(crate) fn may_touch_all(
 
 /// Whether this node may run a command on a key: it is the slot's primary and its lease holds, or the exact reason
 /// why not. The lane is held, so what is found here stays true while the command runs (►8). In an open slot it depends on
-/// what is there, too: see [`crate::dispatch::open`].
+/// what is there, too: see `dispatch/open.rs`.
 #[inline(always)]
 pub(crate) fn may_touch(
     core: &NodeCore,

@@ -128,7 +128,7 @@ mod tests {
             assert_eq!(found, [4321, 77]);
             return;
         }
-        let test = "store::raw::heap::tests::the_options_are_where_they_are_looked_for";
+        let test = "raw::heap::tests::the_options_are_where_they_are_looked_for";
         let program = std::env::current_exe().expect("this program");
         let asked = std::process::Command::new(program).args(["--exact", test]).envs(NAMED).output();
         let told = asked.expect("it can be started again");
