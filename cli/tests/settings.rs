@@ -65,7 +65,8 @@ fn a_cluster_wide_setting_in_a_file_is_the_initial_value_and_an_operator_overrid
         reply.starts_with("-NOREPLICAS")
     });
 
-    servers.member("b", b, "min-slaves-to-write = 2");
+    // b is in no shard yet, so its `hold-limit` must not become the cluster's.
+    servers.member("b", b, "min-slaves-to-write = 2\nhold-limit = 666");
     until("b warns", || {
         servers.lines("b", "is 2 in this node's configuration, but the cluster's value 1") == 1
     });
@@ -76,6 +77,7 @@ fn a_cluster_wide_setting_in_a_file_is_the_initial_value_and_an_operator_overrid
     servers.fleet.take("b").stop(Signal::TERM);
     // Both settings are in one heartbeat: when the second is adopted, the first has been passed over.
     servers.member("b", b, "min-slaves-to-write = 2\nhold-limit = 777");
+    until("b joins", || tell(b, &format!("CLUSTER MEET 127.0.0.1 {a}")) == "+OK");
     until("a setting that was never set is adopted", || servers.setting("hold-limit") == "777");
     assert_eq!(servers.setting(NAME), "0");
     assert_eq!(servers.admin.json(&["settings", "get", NAME])["set"], false);

@@ -8,6 +8,7 @@ use crate::state::{Body, Rejection, State};
 use capstan_proto::ids::NodeId;
 use capstan_proto::rpc::v1;
 use capstan_proto::settings::{ClusterSetting, is_mark};
+use capstan_proto::topology::NodeRow;
 use std::collections::BTreeMap;
 use std::time::Duration;
 
@@ -22,7 +23,10 @@ pub(super) fn initial(state: &State, reports: &[v1::NodeReport]) -> Vec<Body> {
     for report in reports {
         let Ok(node) = NodeId::from_slice(&report.node) else { continue };
         let health = report.last.as_ref().and_then(|last| last.health.as_ref());
-        let health = health.filter(|_| topology.nodes.get(&node).is_some_and(|row| !row.dead));
+        // A spare node must not reconfigure a cluster that it has not joined.
+        let counts =
+            |row: &NodeRow| !row.dead && (row.shard.is_some() || topology.shards.values().next().is_none());
+        let health = health.filter(|_| topology.nodes.get(&node).is_some_and(counts));
         for v1::Setting { name, value } in health.iter().flat_map(|health| &health.settings) {
             let Some(row) = ClusterSetting::find(name).filter(|_| !is_mark(name)) else { continue };
             let differs = row.check(value).is_ok_and(|accepted| accepted.value != row.default);

@@ -1,8 +1,9 @@
 //! Brings a group together again after its servers have restarted at other addresses, even if no majority is left at the old ones.
 //!
 //! `--peers` says where to look. A member that does not answer at its recorded address, but at one of the list, gets Raft's
-//! messages there, so the group can elect a leader. Each server then asks that leader to record its own new address. This is
-//! safe whatever the list says: every message names the directory that it is for, and any other server refuses it.
+//! messages there, so the group can elect a leader. Each server then asks that leader to record its own new address. Every
+//! message names the directory that it is for, and any other server refuses it. A copy of a directory would accept it, so the
+//! search ends if two servers answer for one directory, and only servers of the list are asked to record an address.
 
 use super::ask_all;
 use crate::raft::{MemberRow, MetaRaft};
@@ -10,7 +11,7 @@ use crate::server::MetaConfig;
 use capstan_proto::rpc::v1::admin_client::AdminClient;
 use capstan_proto::rpc::v1::change_members_request::Change;
 use capstan_proto::rpc::{redirect, transport, v1};
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeMap;
 use std::time::Duration;
 use tonic::Status;
 
@@ -29,12 +30,27 @@ pub(crate) async fn run(raft: MetaRaft, config: MetaConfig) {
     let mut said = String::new();
     loop {
         let answers = ask_all(&raft, raft.members()).await;
+        let present: Vec<v1::ServerStatus> =
+            answers.iter().filter_map(|(_, status)| status.clone()).collect();
         let missing: Vec<MemberRow> =
             answers.into_iter().filter(|(_, status)| status.is_none()).map(|(row, _)| row).collect();
         if missing.is_empty() {
             return raft.links().set_detours(BTreeMap::new());
         }
-        search(&raft, &config, &missing, &mut found).await;
+        let mut listed = Vec::new();
+        for peer in &config.peers {
+            listed.extend(
+                raft.links().status(&peer.address).await.map(|status| (peer.address.as_str(), status)),
+            );
+        }
+        if let Some((original, copy)) = listed.iter().find_map(|(_, status)| duplicate(&present, status)) {
+            tracing::error!(
+                "the meta servers at {original} and {copy} run on copies of one directory, so no new address is recorded. Stop \
+                 the copy: it can corrupt the meta group"
+            );
+            return raft.links().set_detours(BTreeMap::new());
+        }
+        note_found(&listed, &missing, &mut found);
         let detour =
             |row: &MemberRow| Some(((row.id.0, row.node.address.clone()), found.get(&row.id.0)?.clone()));
         raft.links().set_detours(missing.iter().filter_map(detour).collect());
@@ -57,33 +73,33 @@ fn disagrees(raft: &MetaRaft, config: &MetaConfig) -> bool {
     })
 }
 
-/// Asks every address of `--peers` who is there. The numbers of the list do not count: `capstan machine` derives them from the
-/// order of the addresses.
-async fn search(
-    raft: &MetaRaft,
-    config: &MetaConfig,
-    missing: &[MemberRow],
-    found: &mut BTreeMap<u64, String>,
-) {
-    for peer in &config.peers {
-        let Ok(status) = raft.links().status(&peer.address).await else { continue };
+/// The announced addresses of two servers with one directory: one of `present`, and `listed`.
+fn duplicate<'a>(
+    present: &'a [v1::ServerStatus],
+    listed: &'a v1::ServerStatus,
+) -> Option<(&'a str, &'a str)> {
+    let other = present.iter().find(|it| it.store == listed.store && it.address != listed.address)?;
+    Some((&other.address, &listed.address))
+}
+
+/// Finds missing members among the servers that answer at the addresses of `--peers`. The numbers of the list do not count:
+/// `capstan machine` derives them from the order of the addresses.
+fn note_found(listed: &[(&str, v1::ServerStatus)], missing: &[MemberRow], found: &mut BTreeMap<u64, String>) {
+    for (address, status) in listed {
         let Some(row) = missing.iter().find(|row| row.node.store.0[..] == status.store[..]) else { continue };
-        let is_news = found.insert(row.id.0, peer.address.clone()).as_ref() != Some(&peer.address);
-        if is_news && peer.address != row.node.address {
-            tracing::info!("meta server {} has moved from {} to {}", row.id, row.node.address, peer.address);
+        let is_news = found.insert(row.id.0, (*address).to_owned()).as_deref() != Some(*address);
+        if is_news && *address != row.node.address {
+            tracing::info!("meta server {} has moved from {} to {address}", row.id, row.node.address);
         }
     }
 }
 
-/// Asks the leader to record this server's address. It tries every server that it knows of: a server that has moved hears from no
+/// Asks the leader to record this server's address. It tries every server of `--peers`: a server that has moved hears from no
 /// leader, and a redirect may name an old address.
 async fn record(raft: &MetaRaft, config: &MetaConfig, address: &str) -> Result<(), String> {
-    let listed = config.peers.iter().map(|peer| peer.address.clone());
-    let servers: BTreeSet<String> =
-        listed.chain(raft.members().into_iter().map(|row| row.node.address)).collect();
     let mut why = "no leader answers".to_owned();
-    for server in servers {
-        match ask(raft, config, &server, address).await {
+    for peer in &config.peers {
+        match ask(raft, config, &peer.address, address).await {
             Ok(()) => return Ok(()),
             Err(status) if redirect::try_the_next(&status) || redirect::leader(&status).is_some() => {}
             Err(status) => why = redirect::reason(&status),
@@ -104,4 +120,22 @@ async fn ask(raft: &MetaRaft, config: &MetaConfig, server: &str, address: &str) 
     let mut client = AdminClient::new(channel.map_err(|why| Status::invalid_argument(why.to_string()))?);
     let answer = tokio::time::timeout(ASK_LIMIT, client.change_members(request)).await;
     answer.map_err(|_| Status::deadline_exceeded("no answer in time"))?.map(drop)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_directory_that_answers_under_two_announced_addresses_has_been_copied() {
+        let server = |store: u8, address: &str| v1::ServerStatus {
+            store: vec![store; 16].into(),
+            address: address.to_owned(),
+            ..v1::ServerStatus::default()
+        };
+        let present = [server(1, "a:1"), server(2, "b:1")];
+        assert_eq!(duplicate(&present, &server(2, "c:1")), Some(("b:1", "c:1")));
+        assert_eq!(duplicate(&present, &server(2, "b:1")), None, "one server, reached in two ways");
+        assert_eq!(duplicate(&present, &server(3, "c:1")), None, "a server that has moved");
+    }
 }
