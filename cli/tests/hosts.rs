@@ -80,7 +80,7 @@ kill -STOP $supervisor
 kill -KILL "$worker" $supervisor
 eventually flock -n a/lock true
 "$CAPSTAN" node --port 7000 --dir a >>a.log 2>&1 &
-is_proved() { "$CAPSTAN" history --json | grep -q 'holds the folder lock'; }
+is_proved() { "$CAPSTAN" history --json | grep -q 'holds the directory lock'; }
 eventually is_proved
 "#,
     );
