@@ -109,7 +109,9 @@ fn a_copied_folder_started_elsewhere_proves_nobody_dead() {
         std::fs::copy(from, copy.join(file)).expect("room");
     }
     let mut copied = second(&cluster, &copy);
-    cluster.wait("the copy asks to be registered", || copied.output().contains("not registered yet"));
+    cluster.wait("the copy asks to be registered", || {
+        copied.output().contains("cannot register with the meta group yet")
+    });
     // Two leases and more: enough for whatever waits for the end of one.
     let moved = || cluster.node(shard.primary) != node || cluster.shard(1).epoch != shard.epoch;
     assert!(!wait_until(Duration::from_secs(7), moved), "the copy took over\n{}", copied.output());
