@@ -74,7 +74,7 @@ fn redis_valkey_and_capstan_begin_show_and_cancel_the_same_moves() {
         let (id, name) = two.under_way(to);
         assert_eq!(begun, id);
         cluster.done(&["migrations", "--cancel", &name]);
-        two.shows(to, "MIGRATION STATUS ALL", &[&id, "state canceled", "asked for it"]);
+        two.shows(to, "MIGRATION STATUS ALL", &[&id, "state canceled", "requested by"]);
     });
     assert!(ask(from, "CLUSTER BUMPEPOCH").starts_with('+'), "it has caught up");
     two.without(to, || {
