@@ -170,6 +170,8 @@ def run_containers(hosts: list[Host], args: list[str], env: dict[str, str], prob
         return host.run(probe, env).returncode == 0
 
     processes = [start(host) for host in hosts]
+    # The probe alone can pass while a new cluster has its primaries and no replica yet.
+    wait_for("the replicas", lambda: all("ready after" in (host.root / "output.log").read_text() for host in hosts))
     wait_for("the probes", lambda: all(map(passes_probe, hosts)))
     wait_for("a SET", lambda: hosts[0].takes_a_key(hosts[1].name, 7000))
     stop([processes.pop()])
