@@ -56,7 +56,7 @@ impl Admin {
     }
 
     /// Asks several things at once; gives the replies in their order.
-    pub(crate) fn pipeline(&mut self, commands: &[[&str; 2]]) -> io::Result<Vec<Value>> {
+    pub(crate) fn pipeline<const N: usize>(&mut self, commands: &[[&str; N]]) -> io::Result<Vec<Value>> {
         self.0.send(&Vec::from_iter(commands.iter().flat_map(|command| encode(command))))?;
         commands.iter().map(|_| self.0.value()).collect()
     }

@@ -25,7 +25,16 @@ pub(crate) enum Verb {
     Sadd,
     /// ZADD key score member, another score for a member that is there
     Zadd,
+    /// EVALSHA of [`LIMITER`], with one key and one argument
+    Evalsha,
+    /// PUBLISH channel message
+    Publish,
 }
+
+/// A small script, as rate limiters have them.
+pub(crate) const LIMITER: &str = "local n = redis.call('INCR', KEYS[1]) if n == 1 then redis.call('PEXPIRE', KEYS[1], ARGV[1]) end return n";
+/// Its SHA-1.
+const LIMITER_SHA: &str = "48c498783e0713464295b58efbb06f20970fe481";
 
 impl Verb {
     /// As in Redis.
@@ -40,14 +49,22 @@ impl Verb {
             Self::Lpop => "LPOP",
             Self::Sadd => "SADD",
             Self::Zadd => "ZADD",
+            Self::Evalsha => "EVALSHA",
+            Self::Publish => "PUBLISH",
         }
+    }
+
+    /// The words before the key.
+    fn head(self) -> String {
+        if self == Self::Evalsha { format!("EVALSHA {LIMITER_SHA} 1") } else { self.name().to_owned() }
     }
 
     /// The first four letters of the keys that it is for.
     pub(crate) fn letters(self) -> &'static str {
         match self {
             Self::Set | Self::Get => "key:",
-            Self::Incr => "ctr:",
+            Self::Incr | Self::Evalsha => "ctr:",
+            Self::Publish => "chn:",
             Self::Hset | Self::Hget => Shape::Hash.letters(),
             Self::Lpush | Self::Lpop => Shape::List.letters(),
             Self::Sadd => Shape::Integers.letters(),
@@ -59,7 +76,8 @@ impl Verb {
     fn lines(self, value: &str) -> Vec<Vec<String>> {
         match self {
             Self::Get | Self::Incr | Self::Lpop => vec![vec![]],
-            Self::Set | Self::Lpush => vec![vec![value.into()]],
+            Self::Set | Self::Lpush | Self::Publish => vec![vec![value.into()]],
+            Self::Evalsha => vec![vec!["3600000".into()]],
             Self::Hset => (0..5).map(|i| vec![field(i), value.into()]).collect(),
             Self::Hget => (0..5).map(|i| vec![field(i)]).collect(),
             Self::Sadd => (0..16).map(|i| vec![integer(i)]).collect(),
@@ -172,14 +190,13 @@ struct Template {
 const DIGITS: usize = 12;
 
 impl Template {
-    /// `verb key rest ...`
-    fn new(verb: &str, letters: &str, rest: &[String]) -> Self {
-        let mut bytes = format!(
-            "*{}\r\n${}\r\n{verb}\r\n${}\r\n{letters}",
-            2 + rest.len(),
-            verb.len(),
-            letters.len() + DIGITS
-        );
+    /// `head key rest ...`
+    fn new(head: &str, letters: &str, rest: &[String]) -> Self {
+        let mut bytes = format!("*{}\r\n", head.split(' ').count() + 1 + rest.len());
+        for word in head.split(' ') {
+            bytes.push_str(&format!("${}\r\n{word}\r\n", word.len()));
+        }
+        bytes.push_str(&format!("${}\r\n{letters}", letters.len() + DIGITS));
         let digits_at = bytes.len();
         bytes.push_str(&"0".repeat(DIGITS));
         bytes.push_str("\r\n");
@@ -203,7 +220,7 @@ impl Commands {
         let value = value(value_bytes);
         let of = |verb: &Verb| {
             let lines = verb.lines(&value).into_iter();
-            lines.map(|rest| Template::new(verb.name(), letters, &rest)).collect::<Vec<_>>()
+            lines.map(|rest| Template::new(&verb.head(), letters, &rest)).collect::<Vec<_>>()
         };
         let templates = verbs.iter().flat_map(of).collect();
         Self { templates, turn: 0, keys }

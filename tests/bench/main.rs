@@ -26,7 +26,8 @@ use pairs::Pair;
 use report::{Report, Row};
 use scenarios::tails::Phase;
 use scenarios::{
-    collections, disk, failovers, held, kills, memory, moves, ratios, replica, resync, tails, thousand,
+    applications, collections, disk, failovers, held, kills, memory, moves, ratios, replica, resync, tails,
+    thousand,
 };
 use servers::{Configuration, Kind};
 use std::io;
@@ -50,6 +51,9 @@ struct Args {
     /// Redis' binary (default: redis-server on the PATH).
     #[arg(long, global = true)]
     redis: Option<PathBuf>,
+    /// For `applications`: Valkey's binary. Each figure is then compared with the better of Redis and Valkey.
+    #[arg(long, global = true)]
+    valkey: Option<PathBuf>,
     /// A node alone instead of a node of a cluster: no lease is checked.
     #[arg(long, global = true)]
     emulated: bool,
@@ -68,7 +72,7 @@ struct Args {
     /// Operations of each run, as a part of the usual number.
     #[arg(long, global = true, default_value_t = 1.0)]
     scale: f64,
-    /// For `failovers`: only the figures with this in their name.
+    /// For `failovers` and `applications`: only the figures with this in their name.
     #[arg(long, global = true, default_value = "")]
     only: String,
     /// Where NAME.json and NAME.svg go.
@@ -105,6 +109,8 @@ enum Scenario {
         #[arg(long)]
         pipeline: Option<usize>,
     },
+    /// Server CPU per EVALSHA, per PUBLISH and per SET while evicting; hit rates and resident memory of a cache.
+    Applications,
     /// Resident bytes per key at 1 and at 5 million keys.
     Memory,
     /// Other clients' p99.9 while a table of 5 million keys grows.
@@ -212,6 +218,7 @@ fn run(args: &Args) -> io::Result<bool> {
             Scenario::Ratios { keys: 1_000_000, pipeline: None },
             Scenario::Large { replica: false },
             Scenario::Memory,
+            Scenario::Applications,
             Scenario::Collections { keys: 200_000, memory: false, pipeline: None },
             Scenario::Tails,
             Scenario::Replica { keys: 1_000_000 },
@@ -265,6 +272,7 @@ fn measure(args: &Args, kinds: [&Kind; 2], scenario: Scenario) -> io::Result<boo
             }
             finish(args, "collections", vec![servers[0].configuration()?, servers[1].configuration()?], rows)
         }
+        Scenario::Applications => for_applications(args, kinds),
         Scenario::Growth => tails(args, "growth", kinds, vec![Phase::Growth]),
         Scenario::Flushall => tails(args, "flushall", kinds, vec![Phase::Flush]),
         Scenario::Tails => tails(args, "tails", kinds, vec![Phase::Growth, Phase::Flush]),
@@ -325,6 +333,14 @@ fn on_disk(args: &Args, kinds: [&Kind; 2], plan: disk::Plan) -> io::Result<bool>
     let mut run = disk::Run { kinds, rounds: args.rounds, scale: args.scale, say, servers: Vec::new() };
     let rows = run.measure(plan)?;
     finish(args, &format!("disk-{:?}", plan.part).to_lowercase(), run.servers, rows)
+}
+
+fn for_applications(args: &Args, kinds: [&Kind; 2]) -> io::Result<bool> {
+    let valkey = args.valkey.clone().map(|binary| Kind::Redis { binary });
+    let kinds: Vec<&Kind> = kinds.into_iter().chain(&valkey).collect();
+    let plan = applications::Plan { kinds: &kinds, rounds: args.rounds, scale: args.scale, say };
+    let (servers, rows) = plan.run(&args.only)?;
+    finish(args, "applications", servers, rows)
 }
 
 fn kills_plan(trials: usize, seed: Option<u64>) -> kills::Plan {

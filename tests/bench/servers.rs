@@ -120,6 +120,7 @@ impl Kind {
     pub(crate) fn name(&self) -> &'static str {
         match self {
             Self::CapstanCluster { .. } | Self::CapstanEmulated { .. } => "capstan",
+            Self::Redis { binary } if binary.ends_with("valkey-server") => "valkey",
             Self::Redis { .. } => "redis",
         }
     }

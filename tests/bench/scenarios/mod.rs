@@ -1,5 +1,6 @@
 //! What is measured, scenario by scenario: each takes two running servers in turn and gives rows of a report.
 
+pub(crate) mod applications;
 pub(crate) mod collections;
 pub(crate) mod disk;
 pub(crate) mod failovers;
@@ -52,7 +53,9 @@ pub(crate) fn check(server: &Server, verb: Verb, closed: &Closed, value_bytes: u
         Verb::Hget => tally.bulks == closed.ops && tally.bulk_bytes == closed.ops * value_bytes as u64,
         // A list may have become empty before.
         Verb::Lpop => tally.bulks + tally.nils == closed.ops && tally.bulks > closed.ops / 2,
-        Verb::Incr | Verb::Hset | Verb::Lpush | Verb::Sadd | Verb::Zadd => tally.integers == closed.ops,
+        Verb::Incr | Verb::Hset | Verb::Lpush | Verb::Sadd | Verb::Zadd | Verb::Evalsha | Verb::Publish => {
+            tally.integers == closed.ops
+        }
     };
     if right && tally.errors == 0 {
         return Ok(());

@@ -1,0 +1,106 @@
+//! A cache at its memory limit: CPU per SET while it evicts, resident memory, and hit rates on a Zipf load.
+
+use super::Plan;
+use crate::commands::{Commands, Keys, Verb};
+use crate::engine::Engine;
+use crate::proc::resident_bytes;
+use crate::report::{Row, short};
+use crate::scenarios::ratios::Cell;
+use crate::scenarios::{CONNECTIONS, VALUE_BYTES, check};
+use crate::servers::Server;
+use capstan_tests::wire::{Value, info_field};
+use rand::rngs::SmallRng;
+use rand::{Rng, SeedableRng};
+use std::io;
+
+const MIB: u64 = 1 << 20;
+/// `maxmemory` while CPU and resident memory are measured.
+const LIMIT: u64 = 128 * MIB;
+/// So many keys that nearly every SET makes a new one.
+const ENDLESS: u64 = 1 << 32;
+/// `maxmemory` while hits are counted. With values of this size, all servers hold about a tenth of the keys.
+const ZIPF_LIMIT: u64 = 64 * MIB;
+const ZIPF_VALUE_BYTES: usize = 1000;
+const ZIPF_KEYS: u64 = 500_000;
+/// Reads sent at once.
+const CHUNK: usize = 100;
+
+fn configure(server: &Server, policy: &str, limit: u64) -> io::Result<()> {
+    let mut admin = server.admin()?;
+    admin.ok(&["FLUSHALL"])?;
+    admin.ok(&["CONFIG", "SET", "maxmemory-policy", policy])?;
+    admin.ok(&["CONFIG", "SET", "maxmemory", &limit.to_string()])
+}
+
+pub(super) fn evicting(plan: &Plan<'_>, servers: &[&Server]) -> io::Result<Vec<Row>> {
+    for server in servers {
+        configure(server, "allkeys-lru", LIMIT)?;
+        let mut commands = Commands::new(&[Verb::Set], "key:", Keys::Sequence(0), VALUE_BYTES);
+        let closed = Engine::connect(server.address, CONNECTIONS)?.closed(&mut commands, 16, LIMIT / 48)?;
+        check(server, Verb::Set, &closed, VALUE_BYTES)?;
+        if info_field(&server.admin()?.text(&["INFO", "stats"])?, "evicted_keys")
+            .is_none_or(|keys| keys == "0")
+        {
+            return Err(io::Error::other(format!("{} has evicted nothing", server.name)));
+        }
+    }
+    let cell = Cell { verb: Verb::Set, pipeline: 16, ops: plan.scaled(1_000_000), bound: Some(0.6) };
+    let cpu = plan.cpu(servers, "SET evicting", cell, ENDLESS)?;
+    let resident = servers.iter().map(|server| Ok(resident_bytes(server.pid)? as f64 / MIB as f64));
+    let resident = resident.collect::<io::Result<Vec<f64>>>()?;
+    let memory = Row {
+        name: "resident MiB, evicting".to_owned(),
+        unit: "MiB, with a maxmemory of 128",
+        result: resident[0],
+        bound: Some(1.1 * (LIMIT / MIB) as f64 + 20.0),
+        capstan: vec![resident[0]],
+        redis: vec![resident[1..].iter().copied().fold(f64::INFINITY, f64::min)],
+        notes: Vec::new(),
+    };
+    Ok(vec![cpu, memory])
+}
+
+pub(super) fn hits(plan: &Plan<'_>, servers: &[&Server]) -> io::Result<Vec<Row>> {
+    let mut rows = Vec::new();
+    for policy in ["allkeys-lru", "allkeys-lfu"] {
+        let mut rates = Vec::new();
+        for server in servers {
+            configure(server, policy, ZIPF_LIMIT)?;
+            let (reads, mut rng) = (plan.scaled(1_000_000), SmallRng::seed_from_u64(1));
+            hit_rate(server, reads, &mut rng)?;
+            let rate = hit_rate(server, reads, &mut rng)?;
+            (plan.say)(format!("{:<8} {policy}: {} % hits", server.name, short(rate)));
+            rates.push(rate);
+        }
+        let best = rates[1..].iter().copied().fold(0.0, f64::max);
+        rows.push(Row {
+            name: format!("points behind, {policy}"),
+            unit: "% of reads that hit",
+            result: best - rates[0],
+            bound: Some(1.0),
+            capstan: vec![rates[0]],
+            redis: vec![best],
+            notes: Vec::new(),
+        });
+    }
+    Ok(rows)
+}
+
+/// Reads keys, and writes each that was missing. The key of rank r is read in proportion to about 1/r.
+fn hit_rate(server: &Server, reads: u64, rng: &mut SmallRng) -> io::Result<f64> {
+    let (mut admin, value) = (server.admin()?, "v".repeat(ZIPF_VALUE_BYTES));
+    let (mut asked, mut missed) = (0, 0);
+    while asked < reads {
+        let key = |_| format!("key:{}", (ZIPF_KEYS as f64).powf(rng.gen_range(0.0..1.0)) as u64);
+        let keys: Vec<String> = (0..CHUNK).map(key).collect();
+        let gets: Vec<[&str; 2]> = keys.iter().map(|key| ["GET", key]).collect();
+        let replies = admin.pipeline(&gets)?;
+        let missing = keys.iter().zip(&replies).filter(|(_, reply)| matches!(reply, Value::Null));
+        let sets: Vec<[&str; 3]> = missing.map(|(key, _)| ["SET", key, &value]).collect();
+        if let Some(error) = admin.pipeline(&sets)?.iter().chain(&replies).find_map(Value::error) {
+            return Err(io::Error::other(format!("{} answered {error}", server.name)));
+        }
+        (asked, missed) = (asked + CHUNK as u64, missed + sets.len() as u64);
+    }
+    Ok(100.0 * (asked - missed) as f64 / asked as f64)
+}

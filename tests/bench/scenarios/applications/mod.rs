@@ -1,0 +1,94 @@
+//! What applications lean on beside plain commands: scripts, pub/sub and eviction, each compared with the best of the other servers.
+
+mod cache;
+mod publish;
+
+use super::VALUE_BYTES;
+use super::ratios::{self, Cell, Runs};
+use crate::commands::{LIMITER, Verb};
+use crate::report::{Row, short};
+use crate::servers::{Configuration, Kind, Running, Server};
+use crate::stats::{median, paired_ratio};
+use std::io;
+
+/// The whole scenario.
+pub(crate) struct Plan<'a> {
+    /// Capstan first, then the others.
+    pub(crate) kinds: &'a [&'a Kind],
+    /// How often the servers take turns.
+    pub(crate) rounds: usize,
+    /// Operations of each run, as a part of the usual number.
+    pub(crate) scale: f64,
+    /// Hears of each run.
+    pub(crate) say: fn(String),
+}
+
+/// A part of the scenario, on fresh servers.
+type Part = fn(&Plan<'_>, &[&Server]) -> io::Result<Vec<Row>>;
+
+impl Plan<'_> {
+    /// Runs the parts that have `only` in their name.
+    pub(crate) fn run(&self, only: &str) -> io::Result<(Vec<Configuration>, Vec<Row>)> {
+        let parts: [(&str, Part); 4] = [
+            ("scripts", scripts),
+            ("publish", publish::run),
+            ("evicting", cache::evicting),
+            ("hits", cache::hits),
+        ];
+        publish::allow_descriptors()?;
+        let (mut configurations, mut rows) = (Vec::new(), Vec::new());
+        for (_, part) in parts.into_iter().filter(|(name, _)| name.contains(only)) {
+            let running = self.kinds.iter().map(|kind| kind.start_with(&[("maxclients", "11000")]));
+            let running = running.collect::<io::Result<Vec<Running>>>()?;
+            let servers: Vec<&Server> = running.iter().map(|running| &running.server).collect();
+            configurations =
+                servers.iter().map(|server| server.configuration()).collect::<io::Result<_>>()?;
+            rows.extend(part(self, &servers)?);
+        }
+        Ok((configurations, rows))
+    }
+
+    fn scaled(&self, usual: u64) -> u64 {
+        ((usual as f64 * self.scale) as u64).max(1)
+    }
+
+    /// Server CPU per command of one cell, on so many random keys.
+    fn cpu(&self, servers: &[&Server], name: &str, cell: Cell, keys: u64) -> io::Result<Row> {
+        let plan = ratios::Plan { cells: Vec::new(), keys, value_bytes: VALUE_BYTES, rounds: self.rounds };
+        let mut runs: Vec<Runs> = servers.iter().map(|_| Runs::default()).collect();
+        for round in 0..self.rounds {
+            ratios::measure(servers, &plan, cell, round as u64, &mut runs)?.into_iter().for_each(self.say);
+        }
+        let figures: Vec<Vec<f64>> = runs.into_iter().map(|runs| runs.cpu_us).collect();
+        Ok(cpu_row(format!("{name} pipeline {}", cell.pipeline), servers, &figures, cell.bound))
+    }
+}
+
+fn scripts(plan: &Plan<'_>, servers: &[&Server]) -> io::Result<Vec<Row>> {
+    for server in servers {
+        server.admin()?.text(&["SCRIPT", "LOAD", LIMITER])?;
+    }
+    let cell =
+        |pipeline, ops| Cell { verb: Verb::Evalsha, pipeline, ops: plan.scaled(ops), bound: Some(0.8) };
+    [cell(1, 200_000), cell(16, 600_000)]
+        .map(|cell| plan.cpu(servers, "EVALSHA", cell, 10_000))
+        .into_iter()
+        .collect()
+}
+
+/// Compares the first server's figures with those of the cheapest other one.
+fn cpu_row(name: String, servers: &[&Server], figures: &[Vec<f64>], bound: Option<f64>) -> Row {
+    let best =
+        figures[1..].iter().min_by(|a, b| median(a).total_cmp(&median(b))).cloned().unwrap_or_default();
+    let note =
+        |(server, figures): (&&Server, &Vec<f64>)| format!("{}: {}", server.name, short(median(figures)));
+    Row {
+        name,
+        unit: "us of server CPU an operation",
+        result: paired_ratio(&figures[0], &best),
+        bound,
+        notes: servers.iter().zip(figures).map(note).collect(),
+        capstan: figures[0].clone(),
+        redis: best,
+    }
+}
