@@ -11,7 +11,7 @@ fn machine(numbers: [u8; 3]) -> String {
     format!("machine {}", numbers.map(|number| address(number).to_string()).join(","))
 }
 
-/// Waits until the group has recorded these addresses, and reaches a member at each.
+/// Waits until the group has recorded these addresses and reaches a member at each, and the data nodes are listed there.
 #[track_caller]
 fn await_members(numbers: [u8; 3]) {
     let expected = BTreeSet::from(numbers.map(|number| format!("{}:7050", address(number))));
@@ -23,6 +23,11 @@ fn await_members(numbers: [u8; 3]) {
         let reached: BTreeSet<String> =
             reached.filter_map(|it| Some(it["address"].as_str()?.to_owned())).collect();
         (reached == expected && group["quorum"] == true).then_some(()).ok_or(said)
+    });
+    eventually("the data nodes are listed at the new addresses", || {
+        let nodes = redis_cli("-h two -p 7000 CLUSTER NODES")?;
+        let is_listed = |number| nodes.matches(&format!(" {}:700", address(number))).count() == 2;
+        numbers.into_iter().all(is_listed).then_some(()).ok_or(nodes)
     });
 }
 

@@ -102,7 +102,10 @@ pub(crate) fn write_keys(host: &str, keys: Range<usize>) {
 #[track_caller]
 pub(crate) fn assert_healthy(meta: &str, keys: usize) {
     eventually("the cluster is healthy", || capstan(meta, "check --strict"));
-    eventually("redis-cli finds all nodes in agreement", || redis_cli("--cluster check two:7000"));
+    // Just after a restart a node still lists old addresses, and redis-cli would dial a dead one for two minutes.
+    eventually("redis-cli finds all nodes in agreement", || {
+        output(Command::new("timeout").args("10 redis-cli --cluster check two:7000".split(' ')))
+    });
     let expected: Vec<String> = (0..keys).map(|n| format!("value:{n}")).collect();
     eventually("every key is read", || {
         let replies = for_keys("two", 0..keys, |n| format!("GET key:{n}"))?;
