@@ -4,7 +4,7 @@ use super::client_filter::Filter;
 use super::listening::Listening;
 use super::session::ReplyMode;
 use super::table::ArgKind;
-use super::{Arg, Args, Ctx, Flags, Group, Outcome, Spec, help, lookup};
+use super::{Arg, Args, Ctx, Flags, Group, Outcome, Spec, help, lookup, pause};
 use crate::clients::blocking::Unblock;
 use crate::clients::{Client, line};
 use crate::resp::{Error, Resp};
@@ -52,6 +52,16 @@ pub(crate) static ROWS: &[Spec] = &[Spec {
 }];
 
 static SUBCOMMANDS: &[Spec] = &[
+    Spec {
+        name: "capa",
+        arity: -3,
+        flags: COMMON.and(Flags::ALLOW_BUSY),
+        since: "8.0.0",
+        summary: "Accepts the capabilities that a client announces",
+        args: &[Arg::string("capability").multiple()],
+        run: capa,
+        ..BASE
+    },
     Spec {
         name: "getname",
         since: "2.6.9",
@@ -155,6 +165,22 @@ static SUBCOMMANDS: &[Spec] = &[
         ..BASE
     },
     Spec {
+        name: "pause",
+        arity: -3,
+        flags: ADMIN,
+        since: "2.9.50",
+        summary: "Suspends all commands, or all writes, for some milliseconds",
+        args: &[
+            Arg::integer("timeout"),
+            Arg::one_of("mode", &[Arg::word("write", "WRITE"), Arg::word("all", "ALL")])
+                .since("6.2.0")
+                .optional(),
+        ],
+        history: &[("6.2.0", "WRITE and ALL")],
+        run: pause::pause,
+        ..BASE
+    },
+    Spec {
         name: "reply",
         arity: 3,
         since: "3.2.0",
@@ -206,6 +232,15 @@ static SUBCOMMANDS: &[Spec] = &[
         run: unblock,
         ..BASE
     },
+    Spec {
+        name: "unpause",
+        flags: ADMIN,
+        since: "6.2.0",
+        complexity: "O(n), n = paused connections",
+        summary: "Ends the pause that CLIENT PAUSE began",
+        run: pause::unpause,
+        ..BASE
+    },
 ];
 
 /// The connection's own record. Every connection has one; only a session made by a test has not.
@@ -216,6 +251,12 @@ fn own(ctx: &Ctx<'_>) -> Result<Arc<Client>, Error> {
 fn shown(ctx: &Ctx<'_>, client: &Client) -> String {
     let name = |id: usize| lookup::all().get(id).map(|command| command.spec.full_name());
     line::of(client, ctx.core.env.clock.boot(), name)
+}
+
+/// Unknown capabilities are ignored, as in Valkey. Its only one, `redirect`, asks for what a cluster node does anyway.
+fn capa(ctx: &mut Ctx<'_>, _: Args<'_>) -> Outcome {
+    ctx.out.ok();
+    Ok(())
 }
 
 fn id(ctx: &mut Ctx<'_>, _: Args<'_>) -> Outcome {

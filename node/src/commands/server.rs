@@ -1,4 +1,4 @@
-//! The node as a whole: INFO, TIME, ROLE, SHUTDOWN.
+//! The node as a whole: INFO, LOLWUT, TIME, ROLE, SHUTDOWN.
 
 use super::info::facts::Facts;
 use super::info::{self, text};
@@ -10,6 +10,7 @@ use crate::persistence::saving::AtTheEnd;
 use crate::replication::facts::ReplicationFacts;
 use crate::resp::Error;
 use crate::view::role::Role;
+use crate::{CAPSTAN_VERSION, REDIS_VERSION};
 
 /// What every row of this family has in common.
 const BASE: Spec = Spec { group: Group::Server, ..Spec::DEFAULT };
@@ -26,6 +27,16 @@ pub(crate) static ROWS: &[Spec] = &[
         tips: &["nondeterministic_output", "request_policy:all_shards", "response_policy:special"],
         history: &[("7.0.0", "several sections")],
         run: show_info,
+        ..BASE
+    },
+    Spec {
+        name: "lolwut",
+        arity: -1,
+        flags: Flags::READONLY.and(Flags::FAST),
+        since: "5.0.0",
+        summary: "Returns a drawing and the server's version",
+        args: &[Arg::integer("version").with_token("VERSION").optional()],
+        run: lolwut,
         ..BASE
     },
     Spec {
@@ -74,8 +85,28 @@ pub(crate) static ROWS: &[Spec] = &[
 fn show_info(ctx: &mut Ctx<'_>, args: Args<'_>) -> Outcome {
     let sections = info::wanted(args.from(1));
     let lanes = &ctx.core.lanes;
-    let facts = Facts::collect(ctx.core, lanes.stats(), lanes.by_database());
+    let mut facts = Facts::collect(ctx.core, lanes.stats(), lanes.by_database());
+    if sections.contains(&info::Section::Latencystats) {
+        facts.latencies = super::slow::percentile_fields(ctx.core);
+    }
     ctx.out.verbatim(*b"txt", text::print(&facts, &sections).as_bytes());
+    Ok(())
+}
+
+/// `LOLWUT [VERSION version]`: every version has the same drawing. Client libraries look for `Redis ver.` in the reply.
+fn lolwut(ctx: &mut Ctx<'_>, args: Args<'_>) -> Outcome {
+    const DRAWING: &str = r"       _____
+o=====[_____]=====o
+       \   /
+       )===(~~~~~~~~~~~~
+       /___\
+     _[_____]_
+";
+    if args.len() >= 3 && args.is(1, "version") {
+        args.int(2)?;
+    }
+    let text = format!("{DRAWING}\nCapstan {CAPSTAN_VERSION}, compatible with Redis ver. {REDIS_VERSION}\n");
+    ctx.out.verbatim(*b"txt", text.as_bytes());
     Ok(())
 }
 

@@ -2,7 +2,10 @@
 
 use super::{Arg, Args, Ctx, Flags, Group, Outcome, Spec, help, lookup};
 use crate::config::Key;
+use crate::core::NodeCore;
+use crate::metrics::graph::draw;
 use crate::metrics::slow::Event;
+use crate::resp::Error;
 use std::sync::atomic::Ordering::Relaxed;
 
 /// SLOWLOG GET without a number shows so many.
@@ -97,6 +100,14 @@ static LOG_ROWS: &[Spec] = &[
 static LATENCY_ROWS: &[Spec] = &[
     Spec { name: "doctor", summary: "Says in words what was slow", run: doctor, ..LATENCY },
     Spec {
+        name: "graph",
+        arity: 3,
+        summary: "Draws the samples of an event as text",
+        args: &[Arg::string("event")],
+        run: graph,
+        ..LATENCY
+    },
+    Spec {
         name: "help",
         flags: HELP_FLAGS,
         summary: "Lists the subcommands",
@@ -109,7 +120,7 @@ static LATENCY_ROWS: &[Spec] = &[
         arity: -2,
         since: "7.0.0",
         complexity: "O(n), n = commands shown",
-        summary: "Counts the calls of commands",
+        summary: "Shows the distribution of the times that commands took",
         args: &[Arg::string("command").optional().multiple()],
         run: histogram,
         ..LATENCY
@@ -139,7 +150,7 @@ fn get(ctx: &mut Ctx<'_>, args: Args<'_>) -> Outcome {
     let count = match args.len() {
         2 => SHOWN,
         3 => args.int_from(2, -1, "count should be greater than or equal to -1")?,
-        _ => return Err(crate::resp::Error::Syntax),
+        _ => return Err(Error::Syntax),
     };
     let entries = ctx.core.slow.newest(usize::try_from(count).unwrap_or(usize::MAX));
     ctx.out.array(entries.len());
@@ -203,26 +214,68 @@ fn forget(ctx: &mut Ctx<'_>, args: Args<'_>) -> Outcome {
     Ok(())
 }
 
-/// `LATENCY HISTOGRAM [command ...]`: calls are counted; how long each took is not kept, and no distribution is made up.
-fn histogram(ctx: &mut Ctx<'_>, args: Args<'_>) -> Outcome {
-    let wanted = |command: &&lookup::Command| {
-        let name = command.spec.full_name();
-        let named = args.len() == 2
-            || (2..args.len()).any(|at| args.is(at, &name) || args.is(at, command.spec.container));
-        named && ctx.core.stats.command(command.id).calls.load(Relaxed) > 0
+/// `LATENCY GRAPH event`
+fn graph(ctx: &mut Ctx<'_>, args: Args<'_>) -> Outcome {
+    let Some((name, event)) = ctx.core.slow.events().into_iter().find(|(name, _)| args.is(2, name)) else {
+        let name = String::from_utf8_lossy(args.at(2));
+        return Err(Error::err(format!("No samples available for event '{name}'")));
     };
-    let commands: Vec<&lookup::Command> = lookup::all().iter().filter(wanted).collect();
-    ctx.out.map(commands.len());
-    for command in commands {
-        let calls = ctx.core.stats.command(command.id).calls.load(Relaxed);
-        ctx.out.bulk(command.spec.full_name().as_bytes());
+    ctx.out.verbatim(*b"txt", draw(name, &event, ctx.now.0 / 1000).as_bytes());
+    Ok(())
+}
+
+/// `LATENCY HISTOGRAM [command ...]`. While `latency-tracking` is off, a command without recorded times shows its calls and an
+/// empty histogram.
+fn histogram(ctx: &mut Ctx<'_>, args: Args<'_>) -> Outcome {
+    let core = ctx.core;
+    let is_tracking = core.config.number(Key::LatencyTracking) != 0;
+    let row = |command: &lookup::Command| {
+        let (name, container) = (command.spec.full_name(), command.spec.container);
+        let names = |at| args.is(at, &name) || (!container.is_empty() && args.is(at, container));
+        if args.len() > 2 && !(2..args.len()).any(names) {
+            return None;
+        }
+        let (calls, bounds) = match core.latencies.of(command.id) {
+            Some(times) => (times.calls(), times.by_doubling_bounds()),
+            None if is_tracking => return None,
+            None => (core.stats.command(command.id).calls.load(Relaxed), Vec::new()),
+        };
+        (calls > 0).then_some((name, calls, bounds))
+    };
+    let rows: Vec<_> = lookup::all().iter().filter_map(row).collect();
+    let signed = |number: u64| i64::try_from(number).unwrap_or(i64::MAX);
+    ctx.out.map(rows.len());
+    for (name, calls, bounds) in rows {
+        ctx.out.bulk(name.as_bytes());
         ctx.out.map(2);
         ctx.out.bulk(b"calls");
-        ctx.out.int(i64::try_from(calls).unwrap_or(i64::MAX));
+        ctx.out.int(signed(calls));
         ctx.out.bulk(b"histogram_usec");
-        ctx.out.map(0);
+        ctx.out.map(bounds.len());
+        for (micros, calls) in bounds {
+            ctx.out.int(signed(micros));
+            ctx.out.int(signed(calls));
+        }
     }
     Ok(())
+}
+
+/// The fields of `INFO latencystats`.
+pub(super) fn percentile_fields(core: &NodeCore) -> Vec<(String, String)> {
+    let wanted = core.config.text(Key::LatencyTrackingInfoPercentiles);
+    if core.config.number(Key::LatencyTracking) == 0 || wanted.is_empty() {
+        return Vec::new();
+    }
+    let field = |command: &lookup::Command| {
+        let times = core.latencies.of(command.id)?;
+        let one = |percent: &str| {
+            let nanos = times.percentile(percent.parse().ok()?);
+            Some(format!("p{percent}={}.{:03}", nanos / 1000, nanos % 1000))
+        };
+        let values: Vec<String> = wanted.split(' ').filter_map(one).collect();
+        Some((format!("latency_percentiles_usec_{}", command.spec.full_name()), values.join(",")))
+    };
+    lookup::all().iter().filter_map(field).collect()
 }
 
 /// `LATENCY DOCTOR`

@@ -3,7 +3,8 @@
 //! A command that runs off the I/O workers is timed for itself. The others are timed by the chunk in which they were
 //! read, and at next to no cost: only a chunk during which the kernel's coarse clock has moved on can have lasted
 //! [`COARSE`], so only then is the exact clock read. If such a chunk was slow, its entry names the command that may have
-//! had most to do, and says with how many others it ran. Whoever asks for less than [`COARSE`] has every command timed.
+//! had most to do, and says with how many others it ran. Whoever asks for less than [`COARSE`], or for
+//! `latency-tracking`, has every command timed.
 //! The time is that of the command itself and of waiting for its keys' lock, never that of the client.
 
 use crate::config::{Config, Key};
@@ -61,6 +62,7 @@ pub struct Event {
 pub(crate) struct Thresholds {
     log: Option<Duration>,
     latency: Option<Duration>,
+    histograms: bool,
 }
 
 impl Thresholds {
@@ -73,7 +75,15 @@ impl Thresholds {
         Self {
             log: u64::try_from(log).ok().map(Duration::from_micros),
             latency: (latency > 0).then(|| Duration::from_millis(latency.unsigned_abs())),
+            histograms: config.number(Key::LatencyTracking) != 0,
         }
+    }
+
+    /// Whether `latency-tracking` is on.
+    #[inline]
+    #[must_use]
+    pub(crate) const fn want_histograms(self) -> bool {
+        self.histograms
     }
 
     /// Whether the coarse clock would miss what is asked for.
@@ -81,7 +91,7 @@ impl Thresholds {
     #[must_use]
     pub(crate) fn want_each(self) -> bool {
         let is_short = |threshold: Option<Duration>| threshold.is_some_and(|threshold| threshold < COARSE);
-        is_short(self.log) || is_short(self.latency)
+        self.histograms || is_short(self.log) || is_short(self.latency)
     }
 
     /// Whether anybody wants to know of this.

@@ -1,0 +1,125 @@
+//! The state of CLIENT PAUSE: which commands wait, and until when.
+//!
+//! The deadline and the mode share one word, so a command checks for a pause with one relaxed load. Commands check while
+//! they hold their lanes, and CLIENT PAUSE takes every lane once before it replies: no paused command runs after that reply.
+
+use capstan_proto::env::{Boot, Clock};
+use std::sync::atomic::{AtomicU64, Ordering::Relaxed};
+use std::time::Duration;
+use tokio::sync::Notify;
+
+/// The bit of the word that says [`Mode::All`]. The other bits are the deadline.
+const ALL: u64 = 1;
+/// A waiting client tries again after this time at the latest: a milder pause may have replaced the one that stopped it.
+const SLEEP_MAX: Duration = Duration::from_secs(1);
+
+/// Which commands a pause stops.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum Mode {
+    /// Those that may change data or publish a message.
+    Write,
+    /// All.
+    All,
+}
+
+/// The pause of a node's clients.
+#[derive(Debug, Default)]
+pub struct Pause {
+    word: AtomicU64,
+    lifted: Notify,
+    waiting: AtomicU64,
+}
+
+/// Counts a client as waiting until it is dropped.
+struct Waiting<'a>(&'a AtomicU64);
+
+impl Drop for Waiting<'_> {
+    fn drop(&mut self) {
+        self.0.fetch_sub(1, Relaxed);
+    }
+}
+
+impl Pause {
+    /// Whether a pause of either mode is in force. Keys neither expire nor are evicted then.
+    #[inline]
+    #[must_use]
+    pub fn is_on(&self, now: Boot) -> bool {
+        self.word.load(Relaxed) > (now.0 | ALL)
+    }
+
+    /// The mode and the remaining time of the pause in force.
+    #[must_use]
+    pub fn current(&self, now: Boot) -> Option<(Mode, Duration)> {
+        let word = self.word.load(Relaxed);
+        let mode = if word & ALL == 0 { Mode::Write } else { Mode::All };
+        (word > (now.0 | ALL)).then(|| (mode, Boot(word & !ALL).since(now)))
+    }
+
+    /// Starts a pause. If one is in force, the later deadline and the stricter mode apply.
+    pub fn begin(&self, mode: Mode, milliseconds: u64, now: Boot) {
+        let until = now.0.saturating_add(milliseconds.saturating_mul(1_000_000)) & !ALL;
+        let all = u64::from(mode == Mode::All);
+        let merged = |old: u64| match old > (now.0 | ALL) {
+            true => Some(until.max(old & !ALL) | all | (old & ALL)),
+            false => Some(until | all),
+        };
+        // The closure never refuses.
+        let _ = self.word.fetch_update(Relaxed, Relaxed, merged);
+    }
+
+    /// Ends the pause and wakes the clients that wait.
+    pub fn lift(&self) {
+        self.word.store(0, Relaxed);
+        self.lifted.notify_waiters();
+    }
+
+    /// How many clients wait for the pause to end.
+    #[must_use]
+    pub fn waiting(&self) -> u64 {
+        self.waiting.load(Relaxed)
+    }
+
+    /// Returns when a stopped command should be tried again: at the end of the pause, or earlier. May be cancelled.
+    pub async fn wait(&self, clock: &dyn Clock) {
+        self.waiting.fetch_add(1, Relaxed);
+        let _waiting = Waiting(&self.waiting);
+        // Created before the check, so that a lift in between is not missed.
+        let lifted = self.lifted.notified();
+        if let Some((_, left)) = self.current(clock.boot()) {
+            // Both outcomes lead to another try.
+            let _ = tokio::time::timeout(left.min(SLEEP_MAX), lifted).await;
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    const fn at(milliseconds: u64) -> Boot {
+        Boot(milliseconds * 1_000_000)
+    }
+
+    #[test]
+    fn overlapping_pauses_take_the_later_deadline_and_the_stricter_mode() {
+        let pause = Pause::default();
+        pause.begin(Mode::Write, 100, at(1));
+        pause.begin(Mode::All, 10, at(2));
+        pause.begin(Mode::Write, 10, at(3));
+        assert_eq!(pause.current(at(51)), Some((Mode::All, Duration::from_millis(50))));
+        assert!(pause.is_on(at(100)) && !pause.is_on(at(101)));
+        pause.begin(Mode::Write, 10, at(101));
+        assert_eq!(pause.current(at(101)), Some((Mode::Write, Duration::from_millis(10))));
+    }
+
+    #[test]
+    fn a_pause_of_zero_is_none_and_the_longest_lasts_until_it_is_lifted() {
+        let pause = Pause::default();
+        pause.begin(Mode::All, 0, at(1));
+        assert!(!pause.is_on(at(1)));
+        pause.begin(Mode::Write, u64::MAX, at(1));
+        assert!(pause.is_on(at(1 << 40)));
+        pause.lift();
+        assert_eq!(pause.current(at(2)), None);
+    }
+}

@@ -1,0 +1,42 @@
+//! A connection whose next command cannot run yet: its slot is changing hands, or CLIENT PAUSE is in force.
+
+use super::{Connection, End, Read};
+use crate::config::Key;
+use crate::engine::outbox::WAITING_MAX;
+use std::sync::atomic::Ordering;
+
+impl Connection {
+    /// Waits until the command should be tried again.
+    pub(super) async fn held(&mut self) -> Result<(), End> {
+        if std::mem::take(&mut self.session.is_paused) {
+            // Boxed, so that a connection that is never paused does not carry this state.
+            return Box::pin(self.paused()).await;
+        }
+        self.core.hold.passed(&*self.core.env.clock).await;
+        Ok(())
+    }
+
+    /// Reads the socket meanwhile: the command of a client that leaves, or is killed, must not run after the pause.
+    async fn paused(&mut self) -> Result<(), End> {
+        let core = self.core.clone();
+        let mut over = std::pin::pin!(core.pause.wait(&*core.env.clock));
+        self.place.client().note_blocked(true);
+        loop {
+            if self.input.pending().len() as u64 > core.config.size(Key::ClientQueryBufferLimit) {
+                core.gauges.cut_for_query.fetch_add(1, Ordering::Relaxed);
+                return Err(End::Cut);
+            }
+            tokio::select! {
+                biased;
+                () = &mut over => break,
+                read = self.read() => match read? {
+                    Some(Read { len: 0, .. }) => return Err(End::Closed),
+                    Some(_) => {}
+                    None => self.wait_until_at_most(WAITING_MAX).await?,
+                },
+            }
+        }
+        self.place.client().note_blocked(false);
+        Ok(())
+    }
+}
