@@ -9,6 +9,7 @@ pub mod answer;
 pub mod blocking;
 pub(crate) mod line;
 pub(crate) mod outgoing;
+pub mod pause;
 pub(crate) mod sweep;
 
 use crate::resp::Resp;

@@ -3,10 +3,12 @@
 use crate::clients::Clients;
 use crate::clients::blocking::Blocking;
 use crate::clients::outgoing::Targets;
+use crate::clients::pause::Pause;
 use crate::config::Key;
 use crate::control::Control;
 use crate::engine::Engine;
 use crate::metrics::gauges::Gauges;
+use crate::metrics::histogram::Histograms;
 use crate::metrics::slow::SlowCommands;
 use crate::metrics::trace::ServingTrace;
 use crate::migration::Migrations;
@@ -36,6 +38,8 @@ pub struct NodeCore {
     pub clients: Arc<Clients>,
     /// Who waits for elements.
     pub blocking: Arc<Blocking>,
+    /// CLIENT PAUSE.
+    pub pause: Pause,
     /// Connections to servers that keys were moved to.
     pub(crate) targets: Targets,
     /// Room for commands that run off the I/O workers; the others wait in the order in which they came.
@@ -47,6 +51,8 @@ pub struct NodeCore {
     pub gauges: Gauges,
     /// Commands that took long.
     pub slow: SlowCommands,
+    /// How long commands took, while `latency-tracking` is on.
+    pub latencies: Histograms,
     /// Where it is written down what was served when, if anybody wants to know.
     pub trace: OnceLock<ServingTrace>,
 }

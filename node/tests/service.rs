@@ -2,6 +2,10 @@
 
 #[path = "service/disk.rs"]
 mod disk;
+#[path = "service/latency.rs"]
+mod latency;
+#[path = "service/pause.rs"]
+mod pause;
 mod wire;
 
 use wire::{Client, Node, Parts, Value, settings, wait_until};

@@ -71,5 +71,6 @@ scripts! {
     payloads_are_those_of_redis: "payloads.txt";
     sort_answers_as_in_redis: "sort.txt";
     transactions_answer_as_in_redis: "transactions.txt";
+    pauses_and_latency_settings_answer_as_in_redis: "monitoring.txt";
     wrong_arities_answer_as_in_redis: "arity.txt";
 }

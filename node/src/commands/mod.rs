@@ -31,6 +31,8 @@ pub(crate) mod list;
 pub mod listening;
 pub(crate) mod lookup;
 pub(crate) mod memory;
+mod module;
+pub(crate) mod pause;
 #[cfg(test)]
 mod reference;
 pub(crate) mod replication;

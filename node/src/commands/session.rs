@@ -42,6 +42,8 @@ pub struct Session {
     pub reply: ReplyMode,
     /// CLIENT NO-TOUCH: reads leave the access clock alone.
     pub no_touch: bool,
+    /// CLIENT PAUSE has stopped the next command.
+    pub is_paused: bool,
     /// CLIENT MAINT_NOTIFICATIONS is on.
     pub listening: Option<Box<Listening>>,
     /// The answer of the last command comes later: no command of this connection runs before it is there.

@@ -27,6 +27,7 @@ pub(crate) static FAMILIES: &[&[Spec]] = &[
     super::list::BLOCKING_ROWS,
     super::list::ROWS,
     super::memory::ROWS,
+    super::module::ROWS,
     super::replication::ROWS,
     super::save::ROWS,
     super::server::ROWS,

@@ -74,6 +74,7 @@ const EXAMPLES: &[(&str, &[&str])] = &[
     ("incrbyfloat", &["INCRBYFLOAT float 0.1"]),
     ("keys", &["KEYS *"]),
     ("lcs", &["LCS {t}from {t}to"]),
+    ("lolwut", &["LOLWUT"]),
     ("memory|usage", &["MEMORY USAGE text", "MEMORY USAGE list"]),
     ("mget", &["MGET text nokey number"]),
     ("move", &["MOVE text 2", "MOVE hash 2"]),

@@ -6,6 +6,7 @@
 //! worker thread for the length of a turn: an idle connection owns none.
 
 pub mod accept;
+mod paused;
 
 use crate::clients::answer::{IfLeft, Later};
 use crate::clients::{Activity, Client, Place};
@@ -230,10 +231,7 @@ impl Connection {
                 self.core.lanes.turn(busy).await;
                 Ok(false)
             }
-            Step::Held => {
-                self.core.hold.passed(&*self.core.env.clock).await;
-                Ok(false)
-            }
+            Step::Held => self.held().await.map(|()| false),
             Step::Moving(way) => {
                 way.passed(&*self.core.env.clock).await;
                 Ok(false)
@@ -284,7 +282,7 @@ impl Connection {
                     return if self.session.closing { Err(End::Closed) } else { self.later().await };
                 }
                 Err(Some(way)) => way.passed(clock).await,
-                Err(None) => self.core.hold.passed(clock).await,
+                Err(None) => self.held().await?,
             }
         }
     }

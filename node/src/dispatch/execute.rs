@@ -11,7 +11,7 @@ use crate::commands::invoke::call::{self, Call, Within};
 use crate::commands::invoke::locks::{self, LaneSet, Now, Refused, Stop};
 use crate::commands::lookup::Command;
 use crate::commands::session::{ReplyMode, Session};
-use crate::commands::{Ctx, Flags, Spec, work};
+use crate::commands::{Ctx, Flags, Spec, pause, work};
 use crate::core::NodeCore;
 use crate::metrics::trace::Touched;
 use crate::resp::Reply;
@@ -148,6 +148,7 @@ fn attempt(
     let spec = command.spec;
     let (patience, now, account) = (runner.patience, &mut runner.now, &mut runner.account);
     if session.multi.is_some() && !spec.flags.has(Flags::UNQUEUED) {
+        pause::check(core, session, (spec, call.args), now.boot)?;
         return super::queue::push(core, session, out, call, command, (*now, patience)).map(|()| false);
     }
     let leased = core.serving.covers(now.boot);
@@ -173,6 +174,7 @@ fn attempt(
             (locked, access)
         }
     };
+    let _keep_expired = pause::check(core, session, (spec, call.args), now.boot)?;
     if access.is_open() {
         open::may_run(core, session, Some(spec), &locked, call.args.keys(), *now)?;
     }

@@ -56,7 +56,7 @@ pub enum Step {
     GiveWay,
     /// A long command holds the lane of the next command: wait for its turn, then run again.
     Busy(Busy),
-    /// A planned change holds the slot of the next command: wait for its end, then run again.
+    /// A planned change holds the slot of the next command, or CLIENT PAUSE stops it: wait for its end, then run again.
     Held,
     /// The next command would change a key that is on its way to another server: wait for its end, then run again.
     Moving(Arc<Way>),

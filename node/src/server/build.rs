@@ -6,6 +6,7 @@ use crate::control::Control;
 use crate::core::NodeCore;
 use crate::engine::Engine;
 use crate::engine::stats::Stats;
+use crate::metrics::histogram::Histograms;
 use crate::persistence::Frontend;
 use crate::persistence::import::Refusal;
 use crate::persistence::import::sources::Source;
@@ -39,11 +40,13 @@ impl NodeCore {
                 clients: control.clients.clone(),
                 blocking: control.blocking.clone(),
                 control,
+                pause: Default::default(),
                 targets: Default::default(),
                 long_room: Semaphore::new(LONG_AT_ONCE),
                 whole_room: Semaphore::new(WHOLE_AT_ONCE),
                 gauges: Default::default(),
                 slow: Default::default(),
+                latencies: Histograms::new(lookup::all().len()),
                 trace: OnceLock::new(),
             }
         })

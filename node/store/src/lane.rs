@@ -388,7 +388,7 @@ impl Lane {
         let slot = self.slot(key.slot);
         let at = slot.entries.find_bucket_index(key.hash, |entry| entry.is(db, key.bytes))?;
         if slot.entries.get_bucket(at).is_some_and(|entry| Self::has_expired(entry, now)) {
-            if slot.access.is_served() {
+            if slot.access.is_served() && !super::keep_expired::is_on() {
                 self.expire(db, key);
             }
             return None;

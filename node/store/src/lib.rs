@@ -13,6 +13,7 @@ pub mod entries;
 mod fairness;
 pub mod frame;
 pub mod hash;
+pub mod keep_expired;
 mod key_filter;
 pub mod lane;
 pub mod lanes;

@@ -14,6 +14,7 @@ pub mod load;
 pub mod memory;
 mod mode;
 pub(crate) mod output_limits;
+mod percentiles;
 pub mod rows;
 
 pub use kind::{Kind, Value};

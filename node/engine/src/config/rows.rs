@@ -195,8 +195,8 @@ rows! {
         SlowlogLogSlowerThan "slowlog-log-slower-than": Kind::Int { min: -1, max: i64::MAX }, "10000" in "us", Node, Running, "Duration from which a command enters the slow log; -1 disables it";
         SlowlogMaxLen "slowlog-max-len": SIZE, "128", Node, Running, "Number of entries in the slow log";
         LatencyMonitorThreshold "latency-monitor-threshold": SIZE, "0" in "ms", Node, Running, "Duration from which LATENCY records an event; 0 disables it";
-        LatencyTracking "latency-tracking": Kind::Fixed("latency histograms are not implemented"), "no", Node, Running, "Latency histograms are not implemented";
-        LatencyTrackingInfoPercentiles "latency-tracking-info-percentiles": Kind::Fixed("latency histograms are not implemented"), "50 99 99.9", Node, Running, "Latency histograms are not implemented";
+        LatencyTracking "latency-tracking": Kind::YesNo, "no", Node, Running, "Whether every command is timed for `INFO latencystats` and LATENCY HISTOGRAM";
+        LatencyTrackingInfoPercentiles "latency-tracking-info-percentiles": Kind::Checked(super::percentiles::check), "50 99 99.9", Node, Running, "Percentiles that `INFO latencystats` shows";
         HashMaxListpackEntries "hash-max-listpack-entries" | "hash-max-ziplist-entries": SIZE, "512", Node, Running, "Fields up to which OBJECT ENCODING reports a hash as a listpack; storage is not affected";
         HashMaxListpackValue "hash-max-listpack-value" | "hash-max-ziplist-value": Kind::Memory { min: 0, max: i64::MAX }, "64", Node, Running, "Bytes of a field or value up to which OBJECT ENCODING reports a hash as a listpack; storage is not affected";
         SetMaxIntsetEntries "set-max-intset-entries": SIZE, "512", Node, Running, "Members up to which OBJECT ENCODING reports a set of integers as an intset; storage is not affected";

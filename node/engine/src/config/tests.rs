@@ -34,7 +34,7 @@ fn what_cannot_be_set_is_refused_in_the_words_of_redis() {
     assert!(error(&[("appendonly", "yes")]).ends_with("start it with --dir"));
     assert!(error(&[("maxmemory-policy", "allkeys-lru")]).contains("only 'noeviction'"));
     assert!(error(&[("list-compress-depth", "1")]).ends_with("lists are not compressed"));
-    assert!(error(&[("latency-tracking", "yes")]).ends_with("latency histograms are not implemented"));
+    assert!(error(&[("latency-tracking-info-percentiles", "101")]).ends_with("between [0.0,100.0]"));
     assert!(error(&[("hold-limit", "1")]).ends_with("only a cluster obeys this setting"));
     assert!(plan(&config, &[("save", ""), ("appendonly", "no"), ("slave-read-only", "yes")]).is_ok());
 }

@@ -32,7 +32,7 @@ pub(crate) struct ClientFacts {
     pub count: u64,
     /// How many there may be.
     pub most: u64,
-    /// How many wait for elements.
+    /// How many wait for elements, or for the end of CLIENT PAUSE.
     pub blocked: u64,
     /// Bytes in all their buffers.
     pub buffers: u64,
@@ -96,7 +96,10 @@ pub(crate) struct Facts {
     pub targets_kept: u64,
     pub databases: Vec<DatabaseCount>,
     pub commands: Vec<CommandFacts>,
+    /// Left empty by [`Facts::collect`], because it reads every histogram.
+    pub latencies: Vec<(String, String)>,
     pub errors: Vec<(String, u64)>,
+    pub pause: Option<(crate::clients::pause::Mode, Duration)>,
 }
 
 impl Facts {
@@ -125,7 +128,9 @@ impl Facts {
             targets_kept: core.targets.count() as u64,
             databases,
             commands: commands(core),
+            latencies: Vec::new(),
             errors: core.gauges.errors(),
+            pause: core.pause.current(core.env.clock.boot()),
         }
     }
 }
@@ -141,7 +146,7 @@ fn clients_and_memory(core: &NodeCore) -> (ClientFacts, MemoryFacts) {
     let clients = ClientFacts {
         count: core.clients.count().into(),
         most: core.config.size(Key::Maxclients),
-        blocked: core.blocking.count() as u64,
+        blocked: core.blocking.count() as u64 + core.pause.waiting(),
         buffers,
         largest: core.gauges.client_buffers(largest.0, largest.1),
     };

@@ -15,7 +15,7 @@ const IDLE_HEAP: u64 = 64 << 20;
 pub(crate) fn print(facts: &Facts, sections: &[Section]) -> String {
     let mut text = Text(String::with_capacity(4096));
     for section in sections {
-        // A node has no modules and no latency histograms: Redis prints an empty section then, too.
+        // A node has no modules: Redis prints an empty section then, too.
         if !text.0.is_empty() {
             text.0.push_str("\r\n");
         }
@@ -28,7 +28,8 @@ pub(crate) fn print(facts: &Facts, sections: &[Section]) -> String {
             Section::Stats => stats(&mut text, facts),
             Section::Replication => replication::print(&mut text, &facts.replication),
             Section::Cpu => cpu(&mut text, facts),
-            Section::Modules | Section::Latencystats => {}
+            Section::Modules => {}
+            Section::Latencystats => facts.latencies.iter().for_each(|(name, value)| text.field(name, value)),
             Section::Commandstats => commandstats(&mut text, facts),
             Section::Errorstats => errorstats(&mut text, facts),
             Section::Cluster => text.field("cluster_enabled", 1),
@@ -90,6 +91,7 @@ fn clients(text: &mut Text, facts: &Facts) {
         ("clients_in_timeout_table", 0),
         ("total_blocking_keys", 0),
     ]);
+    text.fields(&crate::commands::pause::info_fields(facts.pause));
 }
 
 fn memory(text: &mut Text, facts: &Facts) {

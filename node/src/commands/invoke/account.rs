@@ -57,6 +57,9 @@ impl<'c> Account<'c> {
             let spent = self.watch.lap(self.core, session, command.spec, args);
             let nanos = spent.as_nanos() as u64;
             self.core.stats.command(command.id).nanos.fetch_add(nanos, Ordering::Relaxed);
+            if self.watch.thresholds.want_histograms() {
+                self.core.latencies.record(command.id, nanos);
+            }
         }
     }
 

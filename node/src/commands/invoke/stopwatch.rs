@@ -10,7 +10,8 @@ use std::time::Duration;
 /// Runs while commands do.
 #[derive(Debug, Clone, Copy)]
 pub(crate) struct Stopwatch {
-    thresholds: Thresholds,
+    /// What the settings ask for.
+    pub thresholds: Thresholds,
     /// When the command began that runs now, or the first of those that are timed together.
     pub since: Boot,
     /// Every command is timed for itself.

@@ -79,7 +79,8 @@ async fn let_others_run() {
 /// Holds a lane for a moment; a busy one is left alone. A primary whose lease is over changes nothing (►8).
 fn sweep_lane(core: &NodeCore, number: usize, place: &mut Place) -> Swept {
     let Some(mut lane) = core.lanes.try_lock(number) else { return Swept::default() };
-    if core.disk.is_loading() || !core.serving.covers(core.serving.now(core.env.clock.as_ref())) {
+    let now = core.serving.now(core.env.clock.as_ref());
+    if core.disk.is_loading() || !core.serving.covers(now) || core.pause.is_on(core.env.clock.boot()) {
         return Swept::default();
     }
     sweep(&core.lanes, &mut lane, place, core.env.clock.wall())
