@@ -4,7 +4,7 @@ use super::{Arg, Args, Ctx, Flags, Group, Outcome, Spec, help, lookup};
 use crate::config::Key;
 use crate::core::NodeCore;
 use crate::metrics::graph::draw;
-use crate::metrics::slow::Event;
+use crate::metrics::slow::{Event, LogKind};
 use crate::resp::Error;
 use std::sync::atomic::Ordering::Relaxed;
 
@@ -152,28 +152,33 @@ fn get(ctx: &mut Ctx<'_>, args: Args<'_>) -> Outcome {
         3 => args.int_from(2, -1, "count should be greater than or equal to -1")?,
         _ => return Err(Error::Syntax),
     };
-    let entries = ctx.core.slow.newest(usize::try_from(count).unwrap_or(usize::MAX));
+    write_entries(ctx, LogKind::Slow, count);
+    Ok(())
+}
+
+/// Replies with the newest entries of a log; with all of them if `count` is negative.
+pub(super) fn write_entries(ctx: &mut Ctx<'_>, kind: LogKind, count: i64) {
+    let entries = ctx.core.slow.newest(kind, usize::try_from(count).unwrap_or(usize::MAX));
     ctx.out.array(entries.len());
     for entry in entries {
         ctx.out.array(6);
         ctx.out.count(usize::try_from(entry.id).unwrap_or(usize::MAX));
         ctx.out.count(usize::try_from(entry.at).unwrap_or(usize::MAX));
-        ctx.out.int(i64::try_from(entry.spent.as_micros()).unwrap_or(i64::MAX));
+        ctx.out.int(i64::try_from(entry.amount).unwrap_or(i64::MAX));
         ctx.out.array(entry.args.len());
         entry.args.iter().for_each(|arg| ctx.out.bulk(arg));
         ctx.out.bulk(entry.client.0.as_bytes());
         ctx.out.bulk(entry.client.1.as_bytes());
     }
-    Ok(())
 }
 
 fn len(ctx: &mut Ctx<'_>, _: Args<'_>) -> Outcome {
-    ctx.out.count(ctx.core.slow.len());
+    ctx.out.count(ctx.core.slow.len(LogKind::Slow));
     Ok(())
 }
 
 fn reset(ctx: &mut Ctx<'_>, _: Args<'_>) -> Outcome {
-    ctx.core.slow.clear();
+    ctx.core.slow.clear(LogKind::Slow);
     ctx.out.ok();
     Ok(())
 }
@@ -263,7 +268,7 @@ fn histogram(ctx: &mut Ctx<'_>, args: Args<'_>) -> Outcome {
 /// The fields of `INFO latencystats`.
 pub(super) fn percentile_fields(core: &NodeCore) -> Vec<(String, String)> {
     let wanted = core.config.text(Key::LatencyTrackingInfoPercentiles);
-    if core.config.number(Key::LatencyTracking) == 0 || wanted.is_empty() {
+    if core.config.number(Key::LatencyTracking) == 0 {
         return Vec::new();
     }
     let field = |command: &lookup::Command| {

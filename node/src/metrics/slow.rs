@@ -1,4 +1,4 @@
-//! Commands that took long: what SLOWLOG and LATENCY tell.
+//! Commands that took long: what SLOWLOG and LATENCY tell. COMMANDLOG adds two logs of large commands.
 //!
 //! A command that runs off the I/O workers is timed for itself. The others are timed by the chunk in which they were
 //! read, and at next to no cost: only a chunk during which the kernel's coarse clock has moved on can have lasted
@@ -24,15 +24,26 @@ const NOT_SHOWN: &[u8] = b"(not shown)";
 /// So many samples of an event are kept.
 const SAMPLES_MAX: usize = 160;
 
-/// A command that took long.
+/// Why a command is logged.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum LogKind {
+    /// It took long.
+    Slow,
+    /// Its arguments were large.
+    LargeRequest,
+    /// Its reply was large.
+    LargeReply,
+}
+
+/// A command in a log.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Entry {
     /// Counted from 0 since the process began.
     pub id: u64,
     /// When it ended, in seconds since 1970.
     pub at: u64,
-    /// How long it took.
-    pub spent: Duration,
+    /// Microseconds in the slow log, bytes in the others.
+    pub amount: u64,
     /// Its arguments, shortened.
     pub args: Vec<Vec<u8>>,
     /// The client's address and name.
@@ -63,6 +74,8 @@ pub(crate) struct Thresholds {
     log: Option<Duration>,
     latency: Option<Duration>,
     histograms: bool,
+    /// The lower of the thresholds for large requests and large replies.
+    pub large: u64,
 }
 
 impl Thresholds {
@@ -76,6 +89,9 @@ impl Thresholds {
             log: u64::try_from(log).ok().map(Duration::from_micros),
             latency: (latency > 0).then(|| Duration::from_millis(latency.unsigned_abs())),
             histograms: config.number(Key::LatencyTracking) != 0,
+            // -1, which turns a log off, becomes the largest size.
+            large: (config.number(Key::CommandlogRequestLargerThan) as u64)
+                .min(config.number(Key::CommandlogReplyLargerThan) as u64),
         }
     }
 
@@ -133,7 +149,8 @@ struct Log {
 /// What is remembered of slow commands.
 #[derive(Debug, Default)]
 pub struct SlowCommands {
-    log: Mutex<Log>,
+    /// By [`LogKind`].
+    logs: [Mutex<Log>; 3],
     events: Mutex<BTreeMap<&'static str, Event>>,
 }
 
@@ -147,39 +164,49 @@ impl SlowCommands {
             let milliseconds = u64::try_from(slow.spent.as_millis()).unwrap_or(u64::MAX);
             self.events.lock().entry(event).or_default().add(Sample { at: slow.at, milliseconds });
         }
-        let wanted = thresholds.log.is_some_and(|least| slow.spent >= least);
-        if wanted && !slow.is_skipped {
-            let most = usize::try_from(config.size(Key::SlowlogMaxLen)).unwrap_or(usize::MAX);
-            let (args, client) = (shown(slow), client());
-            let mut log = self.log.lock();
+        let micros = u64::try_from(slow.spent.as_micros()).unwrap_or(u64::MAX);
+        self.log(config, (LogKind::Slow, micros), slow, client);
+    }
+
+    /// Adds a command to a log, if the amount reaches that log's threshold.
+    pub fn log(
+        &self,
+        config: &Config,
+        (kind, amount): (LogKind, u64),
+        command: &Slow<'_>,
+        client: impl FnOnce() -> (String, String),
+    ) {
+        let (threshold, length) = match kind {
+            LogKind::Slow => (Key::SlowlogLogSlowerThan, Key::SlowlogMaxLen),
+            LogKind::LargeRequest => (Key::CommandlogRequestLargerThan, Key::CommandlogLargeRequestMaxLen),
+            LogKind::LargeReply => (Key::CommandlogReplyLargerThan, Key::CommandlogLargeReplyMaxLen),
+        };
+        if !command.is_skipped && u64::try_from(config.number(threshold)).is_ok_and(|least| amount >= least) {
+            let most = usize::try_from(config.size(length)).unwrap_or(usize::MAX);
+            let (args, client) = (shown(command), client());
+            let mut log = self.logs[kind as usize].lock();
             let id = log.next;
             log.next += 1;
-            log.entries.push_front(Entry { id, at: slow.at, spent: slow.spent, args, client });
+            log.entries.push_front(Entry { id, at: command.at, amount, args, client });
             log.entries.truncate(most);
         }
     }
 
-    /// The newest entries of the slow log, newest first.
+    /// The newest entries of a log, newest first.
     #[must_use]
-    pub fn newest(&self, count: usize) -> Vec<Entry> {
-        self.log.lock().entries.iter().take(count).cloned().collect()
+    pub fn newest(&self, kind: LogKind, count: usize) -> Vec<Entry> {
+        self.logs[kind as usize].lock().entries.iter().take(count).cloned().collect()
     }
 
-    /// How many entries there are.
+    /// How many entries a log has.
     #[must_use]
-    pub fn len(&self) -> usize {
-        self.log.lock().entries.len()
+    pub fn len(&self, kind: LogKind) -> usize {
+        self.logs[kind as usize].lock().entries.len()
     }
 
-    /// Whether there are none.
-    #[must_use]
-    pub fn is_empty(&self) -> bool {
-        self.len() == 0
-    }
-
-    /// SLOWLOG RESET.
-    pub fn clear(&self) {
-        self.log.lock().entries.clear();
+    /// Empties a log.
+    pub fn clear(&self, kind: LogKind) {
+        self.logs[kind as usize].lock().entries.clear();
     }
 
     /// What LATENCY remembers, by event.
@@ -274,24 +301,24 @@ mod tests {
             note(&slow, &config, &["get", &format!("k{i}")], (2, 10));
         }
         note(&slow, &config, &["config", "set", "requirepass", "secret"], (3, 10));
-        let entries = slow.newest(10);
+        let entries = slow.newest(LogKind::Slow, 10);
         assert_eq!(entries.iter().map(|entry| entry.id).collect::<Vec<_>>(), [4, 3, 2]);
         assert_eq!(entries[0].args, [&b"config"[..], b"set", b"(not shown)"]);
         let line = [
             "migrate", "there", "1", "", "0", "5", "auth2", "me", "secret", "auth", "secret", "keys", "auth",
         ];
         note(&slow, &config, &line, (3, 10));
-        let shown = slow.newest(1)[0].args.join(&b' ');
+        let shown = slow.newest(LogKind::Slow, 1)[0].args.join(&b' ');
         let hidden = "auth2 (not shown) (not shown) auth (not shown) keys auth";
         assert_eq!(shown, format!("migrate there 1  0 5 {hidden}").as_bytes());
         let many: Vec<String> = (0..40).map(|i| "x".repeat(100 + i)).collect();
         let words: Vec<&str> = ["del"].into_iter().chain(many.iter().map(String::as_str)).collect();
         note(&slow, &config, &words, (4, 10));
-        let args = &slow.newest(1)[0].args;
+        let args = &slow.newest(LogKind::Slow, 1)[0].args;
         assert_eq!((args.len(), &args[31][..]), (32, &b"... (10 more arguments)"[..]));
         assert!(args[30].ends_with(b"... (1 more bytes)"));
-        slow.clear();
-        assert!(slow.is_empty());
+        slow.clear(LogKind::Slow);
+        assert_eq!(slow.len(LogKind::Slow), 0);
     }
 
     #[test]
