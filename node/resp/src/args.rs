@@ -40,6 +40,17 @@ impl<'a> Args<'a> {
         self.spans.is_empty()
     }
 
+    /// An upper bound of the bytes in all arguments, in constant time.
+    #[inline]
+    #[must_use]
+    pub const fn extent(&self) -> usize {
+        match self.spans {
+            [] => 0,
+            [only] => only.len as usize,
+            [first, .., last] => last.at.wrapping_sub(first.at) as usize + last.len as usize,
+        }
+    }
+
     /// An argument, if there are so many.
     #[inline]
     #[must_use]

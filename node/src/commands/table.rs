@@ -16,6 +16,7 @@ pub(crate) static FAMILIES: &[&[Spec]] = &[
     super::client::ROWS,
     super::cluster::ROWS,
     super::command::ROWS,
+    super::commandlog::ROWS,
     super::config::ROWS,
     super::connection::ROWS,
     super::debug::ROWS,

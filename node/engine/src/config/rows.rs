@@ -192,8 +192,12 @@ rows! {
         SecretFile "secret-file": Kind::Text, "", Node, Start, "File with the cluster secret";
         Daemonize "daemonize": Kind::Fixed("the process stays in the foreground"), "no", Node, Start, "The process stays in the foreground";
         EnableDebugCommand "enable-debug-command": DEBUG, "no", Node, Start, "Which clients may run DEBUG: none, local ones, or all";
-        SlowlogLogSlowerThan "slowlog-log-slower-than": Kind::Int { min: -1, max: i64::MAX }, "10000" in "us", Node, Running, "Duration from which a command enters the slow log; -1 disables it";
-        SlowlogMaxLen "slowlog-max-len": SIZE, "128", Node, Running, "Number of entries in the slow log";
+        SlowlogLogSlowerThan "slowlog-log-slower-than" | "commandlog-execution-slower-than": Kind::Int { min: -1, max: i64::MAX }, "10000" in "us", Node, Running, "Duration from which a command enters the slow log; -1 disables it";
+        SlowlogMaxLen "slowlog-max-len" | "commandlog-slow-execution-max-len": SIZE, "128", Node, Running, "Number of entries in the slow log";
+        CommandlogRequestLargerThan "commandlog-request-larger-than": Kind::Int { min: -1, max: i64::MAX }, "1048576" in "bytes", Node, Running, "Size of its arguments from which a command enters the log of large requests; -1 disables it";
+        CommandlogLargeRequestMaxLen "commandlog-large-request-max-len": SIZE, "128", Node, Running, "Number of entries in the log of large requests";
+        CommandlogReplyLargerThan "commandlog-reply-larger-than": Kind::Int { min: -1, max: i64::MAX }, "1048576" in "bytes", Node, Running, "Size of its reply from which a command enters the log of large replies; -1 disables it";
+        CommandlogLargeReplyMaxLen "commandlog-large-reply-max-len": SIZE, "128", Node, Running, "Number of entries in the log of large replies";
         LatencyMonitorThreshold "latency-monitor-threshold": SIZE, "0" in "ms", Node, Running, "Duration from which LATENCY records an event; 0 disables it";
         LatencyTracking "latency-tracking": Kind::YesNo, "no", Node, Running, "Whether every command is timed for `INFO latencystats` and LATENCY HISTOGRAM";
         LatencyTrackingInfoPercentiles "latency-tracking-info-percentiles": Kind::Checked(super::percentiles::check), "50 99 99.9", Node, Running, "Percentiles that `INFO latencystats` shows";

@@ -45,6 +45,12 @@ impl<'c> Account<'c> {
         self.watch.since = now;
     }
 
+    /// The size from which a request or a reply may belong in COMMANDLOG.
+    #[inline]
+    pub(super) const fn large_from(&self) -> u64 {
+        self.watch.thresholds.large
+    }
+
     /// A command has run.
     #[inline(always)]
     pub(super) fn ran(&mut self, session: &Session, command: Command, args: Args<'_>) {

@@ -179,6 +179,10 @@ pub(crate) fn call(
     if let Err(error) = outcome {
         fail(ctx, before, command, &error);
     }
+    let reply = ctx.out.len() - before;
+    if args.extent().max(reply) as u64 >= account.large_from() {
+        crate::commands::commandlog::note_sizes(ctx, command.spec, args, reply);
+    }
     account.ran(ctx.session, command, args);
     Ok(())
 }

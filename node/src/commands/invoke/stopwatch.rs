@@ -86,13 +86,14 @@ impl Stopwatch {
     ) {
         if self.thresholds.are_met(spent) {
             let slow = slow((spec, args), others, spent, core.env.clock.wall().0 / 1000);
-            let client = || {
-                let client = session.client.as_ref();
-                client.map(|client| (client.from.to_string(), client.names().name)).unwrap_or_default()
-            };
-            core.slow.note(&core.config, &slow, client);
+            core.slow.note(&core.config, &slow, || client_of(session));
         }
     }
+}
+
+/// The address and the name of a session's client.
+pub(crate) fn client_of(session: &Session) -> (String, String) {
+    session.client.as_ref().map(|client| (client.from.to_string(), client.names().name)).unwrap_or_default()
 }
 
 /// What SLOWLOG and LATENCY need to know of a command.
