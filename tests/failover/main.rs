@@ -7,6 +7,7 @@
 
 mod ailing;
 mod aside;
+mod client_pause;
 mod cluster;
 mod copies;
 mod cuts;
