@@ -82,7 +82,7 @@ pub async fn serve(core: Arc<NodeCore>, stream: Arc<TcpStream>, place: Place, au
         user: "default".into(),
         ..Session::default()
     };
-    let outbox = Arc::new(Outbox::new(stream.clone()));
+    let outbox = place.client().outbox().cloned().unwrap_or_else(|| Arc::new(Outbox::new(stream.clone())));
     let mut connection = Connection { core, stream, place, session, input: Input::default(), outbox };
     match connection.run().await {
         Ok(()) | Err(End::Closed | End::Cut) => {}
@@ -96,17 +96,34 @@ pub async fn serve(core: Arc<NodeCore>, stream: Arc<TcpStream>, place: Place, au
 impl Drop for Connection {
     fn drop(&mut self) {
         self.core.lanes.unwatch(&mut self.session.watched);
+        self.end_pushes();
+        if self.outbox.has_overflowed() {
+            let client = self.place.client();
+            tracing::warn!(
+                client = client.id,
+                from = %client.from,
+                "client-output-buffer-limit of class pubsub reached: the connection is closed"
+            );
+            self.core.gauges.cut_for_output.fetch_add(1, Ordering::Relaxed);
+        }
     }
 }
 
 impl Connection {
     async fn run(&mut self) -> Result<(), End> {
         let ended = self.turns().await;
+        self.end_pushes();
         if matches!(ended, Ok(()) | Err(End::Closed)) {
             // What was executed is still answered, once it may be. A client that was cut off takes no more.
             self.wait_until_at_most(0).await?;
         }
         ended
+    }
+
+    /// Ends the client's subscriptions, and accepts no more pushes for it.
+    fn end_pushes(&self) {
+        self.outbox.close_pushes();
+        self.core.pubsub.forget(self.place.client());
     }
 
     async fn turns(&mut self) -> Result<(), End> {
@@ -188,10 +205,11 @@ impl Connection {
             match poll_fn(|context| outbox.poll_at_most(most, context)).await {
                 None => return Ok(()),
                 Some(Trouble::LeaseLost) => return Err(End::LeaseLost),
+                Some(Trouble::Overflow) => return Err(End::Cut),
                 Some(Trouble::Failed(kind)) => return Err(End::Failed(kind.into())),
                 Some(Trouble::Blocked) => {
                     while !outbox.write(core) {
-                        wait_for_socket(core, stream, place.client(), outbox.waiting()).await?;
+                        wait_for_socket(core, stream, place.client(), outbox).await?;
                     }
                     place.client().note_drained(core.env.clock.boot());
                 }
@@ -203,6 +221,7 @@ impl Connection {
     async fn turn(&mut self) -> Result<bool, End> {
         let mut out = Reply::over(output::borrow(), self.session.resp);
         let mut ran = Ran::default();
+        self.outbox.begin_turn();
         let Self { core, session, input, .. } = self;
         let step = Scratch::with(|scratch| dispatch::run(core, session, input, &mut out, scratch, &mut ran));
         self.note(&ran, &step);
@@ -216,7 +235,7 @@ impl Connection {
         {
             self.send(pushes, Stamp::default()).await?;
         }
-        self.send(out.into_bytes(), ran.stamp()).await?;
+        self.end_turn(out, &ran).await?;
         match step {
             Step::Drained => Ok(true),
             // A client that reads as quickly as it is answered would never let go of the worker.
@@ -264,6 +283,7 @@ impl Connection {
         loop {
             // Closed never, and held until the thread is done.
             let room = call.room(&self.core, &self.session).acquire().await;
+            self.outbox.begin_turn();
             let (core, call) = (self.core.clone(), call.clone());
             let mut session = std::mem::take(&mut self.session);
             let run = move || {
@@ -275,12 +295,11 @@ impl Connection {
             drop(room);
             let (session, out, ran) = done.map_err(|_| End::Closed)?;
             self.session = session;
+            self.end_turn(out, &ran.as_ref().copied().unwrap_or_default()).await?;
             let clock = &*self.core.env.clock;
             match ran {
-                Ok(ran) => {
-                    self.send(out.into_bytes(), ran.stamp()).await?;
-                    return if self.session.closing { Err(End::Closed) } else { self.later().await };
-                }
+                Ok(_) if self.session.closing => return Err(End::Closed),
+                Ok(_) => return self.later().await,
                 Err(Some(way)) => way.passed(clock).await,
                 Err(None) => self.held().await?,
             }
@@ -342,6 +361,17 @@ impl Connection {
         }
     }
 
+    /// Sends the replies of a turn, and behind them the pushes that came during it.
+    async fn end_turn(&mut self, out: Reply, ran: &Ran) -> Result<(), End> {
+        if self.session.closing || self.session.pouring.is_some() {
+            self.end_pushes();
+        }
+        if self.outbox.end_turn(&self.core, out.into_bytes(), ran.stamp()) {
+            return Ok(());
+        }
+        self.wait_until_at_most(WAITING_MAX).await
+    }
+
     /// Sends replies. While the socket takes no more, nothing goes on.
     async fn send(&mut self, bytes: Vec<u8>, stamp: Stamp) -> Result<(), End> {
         if bytes.is_empty() {
@@ -374,16 +404,21 @@ async fn wait_for_socket(
     core: &NodeCore,
     stream: &TcpStream,
     client: &Client,
-    waiting: usize,
+    outbox: &Outbox,
 ) -> Result<(), End> {
-    let limit = core.config.output_limits().normal;
+    let (limits, waiting) = (core.config.output_limits(), outbox.waiting());
+    let limit = if client.is_subscriber() { limits.pubsub } else { limits.normal };
     let now = core.env.clock.boot();
     if let Verdict::Over = limit.judge(waiting as u64, None, now) {
         core.gauges.cut_for_output.fetch_add(1, Ordering::Relaxed);
         return Err(End::Cut);
     }
     client.note_waiting(waiting);
-    Ok(stream.writable().await?)
+    tokio::select! {
+        biased;
+        () = poll_fn(|context| outbox.poll_unblocked(context)) => Ok(()),
+        writable = stream.writable() => Ok(writable?),
+    }
 }
 
 /// One recv(2), which is cheaper than a read(2) of a socket. A short one tells tokio that the socket is empty, which saves the read that would find that out.

@@ -17,6 +17,8 @@ use std::sync::Arc;
 const TOGETHER: usize = 32;
 /// Longer ones are written at once: their copies would cost more than is saved.
 const LONGEST: usize = 4096;
+/// A worker writes the pushes of so many outboxes itself. More are left to the fan-out task.
+const PUSHED_TO: usize = 8;
 
 #[derive(Default)]
 struct Gathered {
@@ -24,6 +26,7 @@ struct Gathered {
     on: bool,
     core: Option<Arc<Engine>>,
     outboxes: Vec<Arc<Outbox>>,
+    pushed_to: Vec<Arc<Outbox>>,
 }
 
 thread_local! {
@@ -60,17 +63,40 @@ pub fn enlist(core: &Arc<Engine>, outbox: &Arc<Outbox>) {
     }
 }
 
+/// The pushes of an outbox wait for this thread to park, if it gathers and has room. Says whether they do.
+pub(super) fn enlist_pushes(core: &Arc<Engine>, outbox: &Arc<Outbox>) -> bool {
+    let enlisted = GATHERED.try_with(|gathered| {
+        let mut gathered = gathered.borrow_mut();
+        let has_room = gathered.on && gathered.pushed_to.len() < PUSHED_TO;
+        let fits = has_room && Arc::ptr_eq(gathered.core.get_or_insert_with(|| core.clone()), core);
+        if fits {
+            gathered.pushed_to.push(outbox.clone());
+        }
+        fits
+    });
+    enlisted.unwrap_or(false)
+}
+
 /// Writes what has been gathered on this thread.
 pub fn depart() {
     // Nothing is borrowed while replies are written: buffers and wakers may lead anywhere.
-    let Ok((core, mut outboxes)) = GATHERED.try_with(|gathered| {
+    let Ok((core, mut outboxes, mut pushed_to)) = GATHERED.try_with(|gathered| {
         let mut gathered = gathered.borrow_mut();
-        (gathered.core.take(), std::mem::take(&mut gathered.outboxes))
+        (
+            gathered.core.take(),
+            std::mem::take(&mut gathered.outboxes),
+            std::mem::take(&mut gathered.pushed_to),
+        )
     }) else {
         return;
     };
     let Some(core) = core else { return };
+    // Pushes first: an invalidation is on its way before its writer is answered.
+    pushed_to.drain(..).for_each(|outbox| outbox.write_pushes(&core));
     let sent = core.log.leaves_up_to();
     outboxes.drain(..).for_each(|outbox| outbox.release(&core, sent));
-    let _ = GATHERED.try_with(|gathered| gathered.borrow_mut().outboxes = outboxes);
+    let _ = GATHERED.try_with(|gathered| {
+        let mut gathered = gathered.borrow_mut();
+        (gathered.outboxes, gathered.pushed_to) = (outboxes, pushed_to);
+    });
 }

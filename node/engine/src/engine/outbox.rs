@@ -8,16 +8,21 @@
 //! held, and their connection is closed, since their outcome must stay unknown. A socket that takes no more is left to its connection, which reads nothing
 //! meanwhile (I12). An outbox that is empty takes over the buffer of a reply as it is: that costs one lock that nobody else wants.
 
+mod pushes;
+
+pub use pushes::FanOut;
+
 use super::output::FLUSH_BYTES;
 use super::{flush, output};
 use crate::engine::Engine;
 use crate::view::serving::Tenure;
 use capstan_proto::rules::Rule;
-use parking_lot::Mutex;
+use parking_lot::{Mutex, MutexGuard};
+use pushes::Pushes;
 use std::collections::VecDeque;
 use std::io;
 use std::sync::Arc;
-use std::sync::atomic::Ordering::Relaxed;
+use std::sync::atomic::{AtomicBool, Ordering::Relaxed};
 use std::task::{Context, Poll, Waker};
 use tokio::net::TcpStream;
 
@@ -53,6 +58,8 @@ pub enum Trouble {
     Blocked,
     /// Replies may not leave any more (►9): close.
     LeaseLost,
+    /// The client has left too many pushes unread: close.
+    Overflow,
     /// The socket failed.
     Failed(io::ErrorKind),
 }
@@ -77,12 +84,17 @@ struct Inner {
     queued_for: u64,
     /// The connection waits for no more than this to wait.
     wanted_most: Option<usize>,
+    pushes: Pushes,
 }
 
 /// The replies of one connection that have not left yet.
 pub struct Outbox {
     stream: Arc<TcpStream>,
     inner: Mutex<Inner>,
+    /// The client's commands run, and their replies are not in here yet.
+    is_in_turn: AtomicBool,
+    /// Pushes have come meanwhile.
+    has_set_aside: AtomicBool,
 }
 
 impl std::fmt::Debug for Outbox {
@@ -95,7 +107,7 @@ impl Outbox {
     /// For a connection.
     #[must_use]
     pub fn new(stream: Arc<TcpStream>) -> Self {
-        Self { stream, inner: Mutex::default() }
+        Self { stream, inner: Mutex::default(), is_in_turn: false.into(), has_set_aside: false.into() }
     }
 
     /// Bytes that have not left.
@@ -107,7 +119,17 @@ impl Outbox {
 
     /// Takes over whole replies. Whether all is well; if not, the connection has to see to it before it goes on.
     pub fn put(self: &Arc<Self>, core: &Arc<Engine>, bytes: Vec<u8>, stamp: Stamp) -> bool {
-        let mut inner = self.inner.lock();
+        self.put_locked(self.inner.lock(), core, bytes, stamp)
+    }
+
+    #[inline]
+    fn put_locked(
+        self: &Arc<Self>,
+        mut inner: MutexGuard<'_, Inner>,
+        core: &Arc<Engine>,
+        bytes: Vec<u8>,
+        stamp: Stamp,
+    ) -> bool {
         let (is_first, len) = (inner.buffer.is_empty(), bytes.len());
         let is_new = inner.add(bytes, stamp);
         let is_well = inner.trouble.is_none();
@@ -226,6 +248,8 @@ impl Inner {
     fn end(&mut self, trouble: Trouble) {
         self.trouble = Some(trouble);
         self.marks.clear();
+        self.pushes.close();
+        self.pushes.unsent = 0;
         (self.buffer, self.gone, self.ready) = (Vec::new(), 0, 0);
         self.wake();
     }
@@ -243,23 +267,35 @@ impl Inner {
                 Ok(taken) => self.gone += taken,
                 Err(error) if error.kind() == io::ErrorKind::WouldBlock => {
                     self.trouble = Some(Trouble::Blocked);
+                    self.pushes.unsent = self.pushes.unsent.min(self.buffer.len() - self.gone);
+                    // Pushes keep coming, so the buffer of a slow reader may never run empty.
+                    if self.pushes.unsent > 0 && self.gone > self.buffer.len() / 2 {
+                        self.drop_sent(core);
+                    }
                     return self.wake();
                 }
                 Err(error) => return self.end(Trouble::Failed(error.kind())),
             }
         }
+        self.drop_sent(core);
+        if self.wanted_most.is_some_and(|most| self.buffer.len() <= most) {
+            self.wake();
+        }
+    }
+
+    /// Counts the bytes that have left, and takes them out of the buffer.
+    #[inline]
+    fn drop_sent(&mut self, core: &Engine) {
         core.stats.bytes_out.fetch_add(self.gone as u64, Relaxed);
-        if self.marks.is_empty() {
+        if self.gone == self.buffer.len() && self.marks.is_empty() {
             let buffer = std::mem::take(&mut self.buffer);
             output::give_back(buffer);
         } else if self.gone > 0 {
             self.buffer.drain(..self.gone);
             self.marks.iter_mut().for_each(|mark| mark.end -= self.gone);
         }
-        (self.gone, self.ready) = (0, 0);
-        if self.wanted_most.is_some_and(|most| self.buffer.len() <= most) {
-            self.wake();
-        }
+        (self.gone, self.ready) = (0, self.ready - self.gone);
+        self.pushes.unsent = self.pushes.unsent.min(self.buffer.len());
     }
 }
 

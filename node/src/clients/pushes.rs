@@ -1,0 +1,82 @@
+//! Sends a client what it has not asked for, and keeps the numbers of its subscriptions for those who list it.
+
+use super::Client;
+use crate::engine::Engine;
+use crate::engine::outbox::Outbox;
+use crate::resp::Resp;
+use std::sync::Arc;
+use std::sync::atomic::{AtomicUsize, Ordering::Relaxed};
+use tokio::net::TcpStream;
+
+/// The part of a client's record that pushes need.
+#[derive(Debug)]
+pub(super) struct Pushes {
+    outbox: Option<Arc<Outbox>>,
+    /// Channels, patterns and shard channels.
+    subscriptions: [AtomicUsize; 3],
+}
+
+impl Pushes {
+    pub(super) fn new(socket: Option<Arc<TcpStream>>) -> Self {
+        Self { outbox: socket.map(|socket| Arc::new(Outbox::new(socket))), subscriptions: Default::default() }
+    }
+}
+
+impl Client {
+    /// What its bytes leave through. A client without a socket has none.
+    #[inline]
+    #[must_use]
+    pub const fn outbox(&self) -> Option<&Arc<Outbox>> {
+        self.pushes.outbox.as_ref()
+    }
+
+    /// Sends one whole RESP value from any thread, without waiting. A leading `>` becomes `*` in RESP2. False if the client
+    /// is gone or has been cut off.
+    pub fn push(&self, core: &Arc<Engine>, bytes: &[u8]) -> bool {
+        self.outbox().is_some_and(|outbox| outbox.push(core, bytes))
+    }
+
+    /// As [`Self::push`]: the first value for a RESP3 client, the second for a RESP2 subscriber, nothing for any other.
+    pub fn push_either(&self, core: &Arc<Engine>, resp3: &[u8], resp2_subscriber: &[u8]) -> bool {
+        self.outbox().is_some_and(|outbox| outbox.push_either(core, resp3, resp2_subscriber))
+    }
+
+    /// Bytes of pushes that have not left.
+    #[must_use]
+    pub fn unsent_pushes(&self) -> usize {
+        self.outbox().map_or(0, |outbox| outbox.unsent_pushes())
+    }
+
+    /// Pushes use this protocol version from now on. Returns those of this turn in the other version.
+    pub fn set_push_resp(&self, resp: Resp) -> Vec<u8> {
+        self.resp.store(if resp == Resp::Three { 3 } else { 2 }, Relaxed);
+        self.outbox().map(|outbox| outbox.set_resp(resp)).unwrap_or_default()
+    }
+
+    /// How many channels, patterns and shard channels it subscribes to.
+    #[must_use]
+    pub fn subscriptions(&self) -> [usize; 3] {
+        self.pushes.subscriptions.each_ref().map(|count| count.load(Relaxed))
+    }
+
+    /// Records these numbers.
+    pub(crate) fn note_subscriptions(&self, counts: [usize; 3]) {
+        let was_subscriber = self.is_subscriber();
+        self.pushes.subscriptions.iter().zip(counts).for_each(|(cell, count)| cell.store(count, Relaxed));
+        if let Some(outbox) = self.outbox().filter(|_| was_subscriber != self.is_subscriber()) {
+            outbox.set_subscriber(!was_subscriber);
+        }
+    }
+
+    /// Whether it has any subscription.
+    #[must_use]
+    pub fn is_subscriber(&self) -> bool {
+        self.subscriptions() != [0; 3]
+    }
+
+    /// Whether it is a RESP2 subscriber, which could not tell most replies from messages.
+    #[must_use]
+    pub fn is_in_subscriber_mode(&self) -> bool {
+        self.resp.load(Relaxed) == 2 && self.is_subscriber()
+    }
+}

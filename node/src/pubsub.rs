@@ -1,0 +1,207 @@
+//! Pub/sub: who subscribes to what on this node, and the delivery of messages to them.
+//!
+//! Publishers share a read lock on the registry, and a change of subscriptions takes the write lock. Locks are taken in the
+//! order lane, registry, outbox. Nothing in here takes a lane or waits for a client.
+
+mod registry;
+
+use crate::clients::Client;
+use crate::engine::{Engine, output};
+use crate::resp::glob::{self, Case};
+use crate::resp::{Reply, Resp};
+use parking_lot::RwLock;
+use registry::{Audience, Registry};
+use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering::Relaxed};
+
+/// What a subscription names.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum Kind {
+    /// A channel of the whole cluster.
+    Channel,
+    /// Every channel that matches a glob pattern.
+    Pattern,
+    /// A channel of the shard that owns its slot.
+    Shard,
+}
+
+impl Kind {
+    const ALL: [Self; 3] = [Self::Channel, Self::Pattern, Self::Shard];
+
+    /// The first word of the confirmation of a subscription.
+    #[must_use]
+    pub const fn subscribed(self) -> &'static str {
+        match self {
+            Self::Channel => "subscribe",
+            Self::Pattern => "psubscribe",
+            Self::Shard => "ssubscribe",
+        }
+    }
+
+    /// The first word of the confirmation of its end.
+    #[must_use]
+    pub const fn unsubscribed(self) -> &'static str {
+        match self {
+            Self::Channel => "unsubscribe",
+            Self::Pattern => "punsubscribe",
+            Self::Shard => "sunsubscribe",
+        }
+    }
+
+    /// The number that confirmations report, of a client's channels, patterns and shard channels.
+    #[must_use]
+    pub const fn count(self, [channels, patterns, shard_channels]: [usize; 3]) -> usize {
+        match self {
+            Self::Channel | Self::Pattern => channels + patterns,
+            Self::Shard => shard_channels,
+        }
+    }
+}
+
+/// Writes the confirmation that a subscription has begun or ended.
+pub fn confirm(out: &mut Reply, word: &str, name: Option<&[u8]>, count: usize) {
+    out.push(3);
+    out.bulk(word.as_bytes());
+    out.bulk_or_null(name);
+    out.count(count);
+}
+
+/// The numbers that INFO shows.
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
+pub struct Counts {
+    /// Channels with a subscriber.
+    pub channels: u64,
+    /// Patterns with a subscriber.
+    pub patterns: u64,
+    /// Shard channels with a subscriber.
+    pub shard_channels: u64,
+    /// Clients with a subscription.
+    pub clients: u64,
+}
+
+/// The subscriptions of a node.
+pub struct PubSub {
+    engine: Arc<Engine>,
+    registry: RwLock<Registry>,
+    has_subscribers: AtomicBool,
+}
+
+impl std::fmt::Debug for PubSub {
+    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+        f.debug_struct("PubSub").field("counts", &self.counts()).finish_non_exhaustive()
+    }
+}
+
+impl PubSub {
+    /// Without subscribers. Starts no task.
+    #[must_use]
+    pub fn new(engine: Arc<Engine>) -> Arc<Self> {
+        Arc::new(Self { engine, registry: RwLock::default(), has_subscribers: AtomicBool::new(false) })
+    }
+
+    /// Whether any client of this node subscribes to a channel or a pattern.
+    #[inline]
+    #[must_use]
+    pub fn has_subscribers(&self) -> bool {
+        self.has_subscribers.load(Relaxed)
+    }
+
+    /// Sends a message to this node's subscribers of the channel and of matching patterns. Returns how many there are.
+    pub fn publish_local(&self, channel: &[u8], message: &[u8]) -> usize {
+        let registry = self.registry.read();
+        let direct = registry.audience(Kind::Channel, channel);
+        let mut count = direct.map_or(0, |audience| self.deliver(audience, &[b"message", channel, message]));
+        for (pattern, audience) in registry.all(Kind::Pattern) {
+            if glob::matches(pattern, channel, Case::Exact) {
+                count += self.deliver(audience, &[b"pmessage", pattern, channel, message]);
+            }
+        }
+        count
+    }
+
+    /// Sends a message to this node's subscribers of a shard channel. Returns how many there are.
+    pub fn publish_to_shard_local(&self, channel: &[u8], message: &[u8]) -> usize {
+        let registry = self.registry.read();
+        let audience = registry.audience(Kind::Shard, channel);
+        audience.map_or(0, |audience| self.deliver(audience, &[b"smessage", channel, message]))
+    }
+
+    /// Encodes once for all. The audience stays locked, so that all its members get its messages in one order.
+    fn deliver(&self, audience: &Audience, words: &[&[u8]]) -> usize {
+        let mut out = Reply::over(output::borrow(), Resp::Three);
+        out.push(words.len());
+        words.iter().for_each(|word| out.bulk(word));
+        let members = audience.lock();
+        for outbox in members.values() {
+            outbox.push(&self.engine, out.bytes());
+        }
+        output::give_back(out.into_bytes());
+        members.len()
+    }
+
+    /// Subscribes a client. `confirm` gets the number to report, and runs before any message can be sent for it.
+    pub fn subscribe(&self, client: &Arc<Client>, kind: Kind, name: &[u8], confirm: impl FnOnce(usize)) {
+        let mut registry = self.registry.write();
+        registry.add(client, kind, name);
+        let counts = registry.counts_of(client.id);
+        confirm(kind.count(counts));
+        client.note_subscriptions(counts);
+        self.note(&registry);
+    }
+
+    /// Ends a subscription, if the client has it. `confirm` gets the number to report, and runs after its last message.
+    pub fn unsubscribe(&self, client: &Client, kind: Kind, name: &[u8], confirm: impl FnOnce(usize)) {
+        let mut registry = self.registry.write();
+        registry.remove(client.id, kind, name);
+        let counts = registry.counts_of(client.id);
+        client.note_subscriptions(counts);
+        confirm(kind.count(counts));
+        self.note(&registry);
+    }
+
+    /// Ends all subscriptions of a client without telling it.
+    pub fn forget(&self, client: &Client) {
+        if !client.is_subscriber() {
+            return;
+        }
+        for kind in Kind::ALL {
+            self.names_of(client, kind).iter().for_each(|name| self.unsubscribe(client, kind, name, |_| {}));
+        }
+    }
+
+    fn note(&self, registry: &Registry) {
+        self.has_subscribers.store(registry.len(Kind::Channel) + registry.len(Kind::Pattern) > 0, Relaxed);
+    }
+
+    /// What a client subscribes to, in alphabetical order.
+    #[must_use]
+    pub fn names_of(&self, client: &Client, kind: Kind) -> Vec<Arc<[u8]>> {
+        self.registry.read().names_of(client.id, kind)
+    }
+
+    /// About how many bytes a client's subscriptions would occupy with these as well.
+    #[must_use]
+    pub fn size_with<'n>(&self, client: &Client, kind: Kind, names: impl Iterator<Item = &'n [u8]>) -> usize {
+        self.registry.read().size_with(client.id, kind, names)
+    }
+
+    /// The channels or patterns that have a subscriber.
+    #[must_use]
+    pub fn names(&self, kind: Kind) -> Vec<Arc<[u8]>> {
+        self.registry.read().all(kind).map(|(name, _)| name.clone()).collect()
+    }
+
+    /// How many clients subscribe to this very name.
+    #[must_use]
+    pub fn subscribers(&self, kind: Kind, name: &[u8]) -> usize {
+        self.registry.read().audience(kind, name).map_or(0, |audience| audience.lock().len())
+    }
+
+    /// The numbers that INFO shows.
+    #[must_use]
+    pub fn counts(&self) -> Counts {
+        let registry = self.registry.read();
+        let [channels, patterns, shard_channels] = Kind::ALL.map(|kind| registry.len(kind) as u64);
+        Counts { channels, patterns, shard_channels, clients: registry.clients() as u64 }
+    }
+}
