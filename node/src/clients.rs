@@ -10,6 +10,7 @@ pub mod blocking;
 pub(crate) mod line;
 pub(crate) mod outgoing;
 pub mod pause;
+mod pushes;
 pub(crate) mod sweep;
 
 use crate::resp::Resp;
@@ -74,6 +75,7 @@ pub struct Client {
     /// When it came.
     pub since: Boot,
     names: Mutex<Names>,
+    pushes: pushes::Pushes,
     socket: Option<Arc<TcpStream>>,
     killed: AtomicBool,
     no_evict: AtomicBool,
@@ -167,10 +169,10 @@ impl Client {
         Boot(self.used.load(Relaxed))
     }
 
-    /// Bytes of replies that wait.
+    /// Bytes of replies and pushes that wait.
     #[must_use]
     pub fn waiting(&self) -> usize {
-        self.waiting.load(Relaxed)
+        self.waiting.load(Relaxed).max(self.unsent_pushes())
     }
 
     /// Bytes that its request buffer occupies.
@@ -272,6 +274,7 @@ impl Clients {
             descriptor,
             since: now,
             names: Mutex::new(Names { user: "default".into(), ..Names::default() }),
+            pushes: pushes::Pushes::new(socket.clone()),
             socket,
             killed: AtomicBool::new(false),
             no_evict: AtomicBool::new(false),

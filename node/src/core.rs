@@ -40,6 +40,8 @@ pub struct NodeCore {
     pub blocking: Arc<Blocking>,
     /// CLIENT PAUSE.
     pub pause: Pause,
+    /// Who subscribes to what.
+    pub pubsub: Arc<crate::pubsub::PubSub>,
     /// Connections to servers that keys were moved to.
     pub(crate) targets: Targets,
     /// Room for commands that run off the I/O workers; the others wait in the order in which they came.

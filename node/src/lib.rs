@@ -10,6 +10,7 @@ pub mod control;
 pub mod core;
 pub mod dispatch;
 pub mod metrics;
+pub mod pubsub;
 pub mod server;
 
 pub use capstan_node_engine::{

@@ -19,6 +19,7 @@ const DIFFERENCES: &[(&str, &str, &str, &str)] = &[
     ("function|restore", "categories", "@scripting @slow", NO_FUNCTIONS),
     ("migrate", "arguments", MIGRATE, "the empty string is shown as one types it"),
     ("psetex", "instead", "deprecated 2.6.12 SET", SINCE_7_2),
+    ("psubscribe", "arguments", "pattern multiple", SINCE_7_2),
     ("quit", "instead", "deprecated 7.2.0 ", SINCE_7_2),
     ("setex", "instead", "deprecated 2.6.12 SET", SINCE_7_2),
     ("setnx", "instead", "deprecated 2.6.12 SET", SINCE_7_2),

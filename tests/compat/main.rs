@@ -15,6 +15,7 @@ mod import;
 mod migrate;
 mod newer;
 mod pair;
+mod pubsub;
 mod random;
 mod random_collections;
 mod samples;

@@ -54,6 +54,8 @@ pub struct Engine {
     pub log: Arc<Log>,
     /// Replies that wait for the log.
     pub releases: Releases,
+    /// Clients with pushes to be written.
+    pub fan_out: outbox::FanOut,
     /// The lease.
     pub serving: Serving,
     /// The newest cluster state that this node knows.
@@ -122,6 +124,7 @@ impl Engine {
             lanes,
             log,
             releases: Releases::default(),
+            fan_out: Default::default(),
             serving,
             topology: ArcSwap::default(),
             view: ArcSwap::from_pointee(view),

@@ -1,6 +1,6 @@
 //! The line that CLIENT LIST and CLIENT INFO show of a client, in Redis 7.2's format and order of fields.
 //!
-//! What Capstan has no such thing of (subscriptions, tracking) is shown as Redis shows it for a client without.
+//! What Capstan has no such thing of (tracking) is shown as Redis shows it for a client without.
 
 use super::Client;
 use capstan_proto::env::Boot;
@@ -12,10 +12,12 @@ pub(crate) fn of(client: &Client, now: Boot, command: impl Fn(usize) -> Option<S
     let names = client.names();
     let seconds = |since: Boot| now.since(since).as_secs();
     let (query, free, waiting) =
-        (client.query.load(Relaxed), client.query_free.load(Relaxed), client.waiting.load(Relaxed));
+        (client.query.load(Relaxed), client.query_free.load(Relaxed), client.waiting());
     let multi = client.multi.load(Relaxed);
+    let [channels, patterns, shard_channels] = client.subscriptions();
     let mut flags = String::new();
     for (set, letter) in [
+        (client.is_subscriber(), 'P'),
         (client.killed.load(Relaxed), 'A'),
         (client.readonly.load(Relaxed), 'r'),
         (multi >= 0, 'x'),
@@ -31,7 +33,8 @@ pub(crate) fn of(client: &Client, now: Boot, command: impl Fn(usize) -> Option<S
         flags.push('N');
     }
     format!(
-        "id={} addr={} laddr={} fd={} name={} age={} idle={} flags={flags} db={} sub=0 psub=0 ssub=0 multi={multi} \
+        "id={} addr={} laddr={} fd={} name={} age={} idle={} flags={flags} db={} sub={channels} psub={patterns} \
+         ssub={shard_channels} multi={multi} \
          qbuf={query} qbuf-free={free} argv-mem=0 multi-mem=0 rbs={free} rbp={free} obl={waiting} oll=0 omem={waiting} \
          tot-mem={} events={} cmd={} user={} redir=-1 resp={} lib-name={} lib-ver={}",
         client.id,

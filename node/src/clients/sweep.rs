@@ -26,13 +26,16 @@ pub(crate) enum Reason {
 pub(crate) fn judge(client: &Client, limits: &OutputLimits, idle_max: Duration, now: Boot) -> Option<Reason> {
     let waiting = client.waiting() as u64;
     let since = Some(Boot(client.above_since.load(Relaxed))).filter(|since| since.0 != u64::MAX);
-    match limits.normal.judge(waiting, since, now) {
+    // Invalidations and MONITOR's lines are bounded like messages.
+    let is_pushed_to = client.is_subscriber() || 2 * client.unsent_pushes() as u64 > waiting;
+    let limit = if is_pushed_to { limits.pubsub } else { limits.normal };
+    match limit.judge(waiting, since, now) {
         Verdict::Over => return Some(Reason::Output),
         Verdict::Above(since) => client.above_since.store(since.0, Relaxed),
         Verdict::Fine => client.above_since.store(u64::MAX, Relaxed),
     }
-    // Who waits for an answer of ours is not idle.
-    let owed = waiting > 0 || client.owed.load(Relaxed);
+    // Who waits for an answer of ours, or for messages, is not idle.
+    let owed = waiting > 0 || client.owed.load(Relaxed) || client.is_subscriber();
     let idle = !idle_max.is_zero() && !owed && now.since(client.last_used()) > idle_max;
     idle.then_some(Reason::Idle)
 }

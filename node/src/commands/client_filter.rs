@@ -11,8 +11,9 @@ pub(crate) struct Filter {
     from: Option<String>,
     to: Option<String>,
     user: Option<String>,
-    /// A kind of client that this node has none of (replicas, subscribers).
+    /// A kind of client that this node has none of (replicas).
     nobody: bool,
+    is_subscriber: Option<bool>,
     skip_me: Option<bool>,
 }
 
@@ -32,10 +33,10 @@ impl Filter {
     /// `TYPE …`.
     pub(crate) fn of_type(kind: &[u8]) -> Result<Self, Error> {
         let is = |word: &str| kind.eq_ignore_ascii_case(word.as_bytes());
-        if is("normal") {
-            return Ok(Self::default());
+        if is("normal") || is("pubsub") {
+            return Ok(Self { is_subscriber: Some(is("pubsub")), ..Self::default() });
         }
-        if ["master", "slave", "replica", "pubsub"].into_iter().any(is) {
+        if ["master", "slave", "replica"].into_iter().any(is) {
             return Ok(Self { nobody: true, ..Self::default() });
         }
         Err(Error::err(format!("Unknown client type '{}'", String::from_utf8_lossy(kind))))
@@ -53,7 +54,8 @@ impl Filter {
                 let id = id.ok_or_else(|| Error::err("client-id should be greater than 0"))?;
                 filter.ids = Some(vec![id.unsigned_abs()]);
             } else if args.is(at, "type") {
-                filter.nobody = Self::of_type(value)?.nobody;
+                let kind = Self::of_type(value)?;
+                (filter.nobody, filter.is_subscriber) = (kind.nobody, kind.is_subscriber);
             } else if args.is(at, "addr") {
                 filter.from = text();
             } else if args.is(at, "laddr") {
@@ -81,6 +83,7 @@ impl Filter {
     #[must_use]
     pub(crate) fn takes(&self, client: &Client) -> bool {
         !self.nobody
+            && self.is_subscriber.is_none_or(|wanted| wanted == client.is_subscriber())
             && self.ids.as_ref().is_none_or(|ids| ids.contains(&client.id))
             && self.from.as_ref().is_none_or(|from| *from == client.from.to_string())
             && self.to.as_ref().is_none_or(|to| *to == client.to.to_string())

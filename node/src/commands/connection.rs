@@ -96,6 +96,7 @@ pub(crate) static ROWS: &[Spec] = &[
 
 fn ping(ctx: &mut Ctx<'_>, args: Args<'_>) -> Outcome {
     match args.len() {
+        1 | 2 if ctx.session.is_in_subscriber_mode() => super::pubsub::pong(ctx, args),
         1 => ctx.out.simple("PONG"),
         2 => ctx.out.bulk(args.at(1)),
         _ => return Err(Error::WrongArity("ping".into())),
@@ -128,6 +129,7 @@ fn select(ctx: &mut Ctx<'_>, args: Args<'_>) -> Outcome {
 fn reset(ctx: &mut Ctx<'_>, _: Args<'_>) -> Outcome {
     ctx.session.multi = None;
     ctx.data.unwatch(&mut ctx.session.watched);
+    super::pubsub::reset(ctx);
     ctx.session.db = 0;
     ctx.session.readonly = false;
     ctx.session.asking = false;

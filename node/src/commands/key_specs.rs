@@ -21,6 +21,7 @@ impl KeyUse {
     const UPDATE: u16 = 1 << 5;
     const INSERT: u16 = 1 << 6;
     const DELETE: u16 = 1 << 7;
+    const NOT_KEY: u16 = 1 << 8;
 
     /// Learns something about the key or its value, but nothing that was stored: EXISTS, LLEN.
     pub const LOOKS: Self = Self(Self::RO);
@@ -42,10 +43,12 @@ impl KeyUse {
     pub const MAKES: Self = Self(Self::OW | Self::INSERT);
     /// Removes the key without looking at its value: DEL.
     pub const REMOVES: Self = Self(Self::RM | Self::DELETE);
+    /// It is a shard channel, which has a slot as a key does: SPUBLISH.
+    pub const CHANNEL: Self = Self(Self::NOT_KEY);
 
     /// As COMMAND INFO spells it.
     pub fn words(self) -> impl Iterator<Item = &'static str> + Clone {
-        const WORDS: [(u16, &str); 8] = [
+        const WORDS: [(u16, &str); 9] = [
             (KeyUse::RO, "RO"),
             (KeyUse::RW, "RW"),
             (KeyUse::OW, "OW"),
@@ -54,6 +57,7 @@ impl KeyUse {
             (KeyUse::UPDATE, "update"),
             (KeyUse::INSERT, "insert"),
             (KeyUse::DELETE, "delete"),
+            (KeyUse::NOT_KEY, "not_key"),
         ];
         WORDS.iter().filter(move |(bit, _)| self.0 & bit != 0).map(|(_, word)| *word)
     }
@@ -222,6 +226,12 @@ impl Keys {
         Self { shape, specs }
     }
 
+    /// Shard channels. Clients route by them as by keys, but they are no keys and lock no lane.
+    #[must_use]
+    pub const fn channels(specs: &'static [KeySpec]) -> Self {
+        Self { shape: Shape::None, specs }
+    }
+
     /// How much there is to do to find them.
     #[inline]
     #[must_use]
@@ -238,7 +248,7 @@ impl Keys {
     /// Whether the command has keys at all.
     #[must_use]
     pub const fn any(self) -> bool {
-        !self.specs.is_empty()
+        !matches!(self.shape, Shape::None)
     }
 
     /// Whether old clients, who know one run of keys, cannot find all.
@@ -251,7 +261,7 @@ impl Keys {
     /// contradict themselves.
     pub fn find(self, args: Args<'_>, found: &mut Vec<u32>) {
         let before = found.len();
-        if self.specs.iter().try_for_each(|spec| spec.find(args, found)).is_none() {
+        if self.any() && self.specs.iter().try_for_each(|spec| spec.find(args, found)).is_none() {
             found.truncate(before);
         }
     }

@@ -34,6 +34,7 @@ pub(crate) mod lookup;
 pub(crate) mod memory;
 mod module;
 pub(crate) mod pause;
+pub(crate) mod pubsub;
 #[cfg(test)]
 mod reference;
 pub(crate) mod replication;
@@ -106,8 +107,15 @@ impl Ctx<'_> {
         self.session.later = Some(blocking::wait(node, client, &mut self.data, keys, wanted, timeout));
     }
 
-    /// Changes the protocol version from the next byte on. RESP2 has no pushes.
+    /// Changes the protocol version from the next byte on. RESP2 has no maintenance notifications.
     pub fn set_resp(&mut self, resp: Resp) {
+        if let Some(client) = self.session.client.as_ref().filter(|_| resp != self.session.resp) {
+            let earlier = client.set_push_resp(resp);
+            // Inside EXEC's reply there is no place for pushes in the old version.
+            if self.within == Within::Connection {
+                self.out.raw(&earlier);
+            }
+        }
         self.session.resp = resp;
         self.session.listening.take_if(|_| resp == Resp::Two);
         self.out.set_resp(resp);

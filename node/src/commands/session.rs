@@ -7,8 +7,8 @@ use crate::commands::Flags;
 use crate::commands::lookup::Command;
 use crate::commands::sync::Pouring;
 use crate::engine::gathering::Gathering;
-use crate::resp::Resp;
 use crate::resp::args::OwnedArgs;
+use crate::resp::{Reply, Resp};
 use crate::store::watch::Watched;
 use capstan_proto::ids::{BatchNumber, Position, ShardEpoch};
 use std::sync::Arc;
@@ -44,6 +44,8 @@ pub struct Session {
     pub no_touch: bool,
     /// CLIENT PAUSE has stopped the next command.
     pub is_paused: bool,
+    /// It has asked for pushes at some time. Those that come while a command runs follow that command's reply.
+    pub receives_pushes: bool,
     /// CLIENT MAINT_NOTIFICATIONS is on.
     pub listening: Option<Box<Listening>>,
     /// The answer of the last command comes later: no command of this connection runs before it is there.
@@ -63,6 +65,24 @@ impl Session {
     #[inline]
     pub(crate) fn listens(&mut self) -> Option<&mut Listening> {
         self.listening.as_deref_mut().filter(|_| self.reply == ReplyMode::On && self.multi.is_none())
+    }
+
+    /// Whether it is a RESP2 subscriber.
+    #[inline]
+    pub(crate) fn is_in_subscriber_mode(&self) -> bool {
+        self.receives_pushes && self.client.as_ref().is_some_and(|client| client.is_in_subscriber_mode())
+    }
+
+    /// Writes the pushes that have come during this turn behind its replies so far, which must be whole.
+    #[inline]
+    pub(crate) fn take_pushes(&self, out: &mut Reply) {
+        if self.receives_pushes
+            && !self.closing
+            && self.pouring.is_none()
+            && let Some(outbox) = self.client.as_ref().and_then(|client| client.outbox())
+        {
+            outbox.take_pushes(out);
+        }
     }
 
     /// Whether the last command has not answered yet.

@@ -29,6 +29,7 @@ pub(crate) static FAMILIES: &[&[Spec]] = &[
     super::list::ROWS,
     super::memory::ROWS,
     super::module::ROWS,
+    super::pubsub::ROWS,
     super::replication::ROWS,
     super::save::ROWS,
     super::server::ROWS,

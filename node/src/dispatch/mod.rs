@@ -235,6 +235,7 @@ fn chunk(
             }
         }
         done += 1;
+        session.take_pushes(out);
         step = pause(session, out);
         if step.is_some() {
             break;

@@ -33,6 +33,7 @@ impl NodeCore {
             let control = Arc::new(Control { services, admin, notices, busy, clients, blocking });
             Self {
                 me: me.clone(),
+                pubsub: crate::pubsub::PubSub::new(engine.clone()),
                 engine,
                 disk: control.disk.clone(),
                 replication: control.replication.clone(),

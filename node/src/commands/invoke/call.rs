@@ -76,6 +76,9 @@ fn judge(core: &NodeCore, session: &Session, spec: &'static Spec, call: &Call<'_
     {
         return Err(Error::CrossSlot);
     }
+    if session.receives_pushes || spec.flags.has(Flags::PUBSUB) {
+        crate::commands::pubsub::admit(core, session, spec, call.args)?;
+    }
     // EXEC does what its queue does.
     let queued = session.multi.as_ref().filter(|_| spec.flags.has(Flags::EXEC));
     let does = queued.map_or(spec.flags, |multi| multi.flags);
