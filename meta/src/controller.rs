@@ -9,7 +9,7 @@
 //! `asking` what people ask for, `ends` lives that are to be replaced or declared dead, `book` what is known and owed,
 //! `drains` how often a drained primary is asked to hand over, `lowered` when a TTL that was lowered counts no more,
 //! `orphans` primaries without a replica, `pauses` shards that are left alone for a moment,
-//! `restarts` which rolling restart has the floor.
+//! `restarts` which rolling restart has the floor, `spread` the wait until every member has a version.
 
 mod drains;
 mod fencing;
@@ -24,6 +24,7 @@ mod pauses;
 pub mod reconcile;
 mod restarts;
 pub mod rounds;
+mod spread;
 pub mod streams;
 
 pub(crate) use fencing::EndOfLife;

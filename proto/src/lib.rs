@@ -10,6 +10,7 @@ pub mod env;
 pub mod holding;
 pub mod ids;
 pub mod level;
+pub mod library;
 pub mod migration;
 mod names;
 pub mod panics;

@@ -20,12 +20,14 @@ use crate::ids::{
     AttemptId, ConfigEpoch, GroupId, Incarnation, NodeId, Position, ShardEpoch, ShardId, Version,
 };
 use crate::level::Level;
+use crate::library::{Libraries, Library};
 use crate::migration::{Mark, Migration, MigrationId, Staged};
 use crate::reach::Reach;
 use crate::slot::{Slot, SlotRange};
 use owners::Owners;
 use serde::{Deserialize, Serialize};
 use std::collections::{BTreeMap, BTreeSet};
+use std::sync::Arc;
 
 /// Where a node can be reached, as it announces itself.
 #[derive(Debug, Clone, PartialEq, Eq, Hash, Default, Serialize, Deserialize)]
@@ -250,6 +252,12 @@ pub enum Row {
         /// The default: never.
         version: SlotVersion,
     },
+    /// A library of functions as it is now.
+    #[serde(skip)]
+    Library(Arc<Library>),
+    /// A library that was deleted.
+    #[serde(skip)]
+    LibraryGone(String),
 }
 
 /// What a row is about: a later row with the same key replaces it.
@@ -273,6 +281,8 @@ pub enum RowKey {
     Open(Slot, ShardId),
     /// What a node brings along.
     Staged(NodeId),
+    /// A library, there or gone.
+    Library(String),
 }
 
 impl Row {
@@ -293,6 +303,8 @@ impl Row {
             Self::MigrationGone(id) => RowKey::Migration(*id),
             Self::Open { slot, shard, .. } => RowKey::Open(*slot, *shard),
             Self::Staged { node, .. } => RowKey::Staged(*node),
+            Self::Library(library) => RowKey::Library(library.name.clone()),
+            Self::LibraryGone(name) => RowKey::Library(name.clone()),
         })
     }
 }
@@ -324,6 +336,8 @@ pub struct Topology {
     pub staged: BTreeMap<NodeId, Staged>,
     /// When each shard last released and acquired each slot.
     pub slot_versions: SlotVersions,
+    /// The libraries of functions.
+    pub libraries: Libraries,
     owners: Owners,
 }
 
@@ -342,6 +356,7 @@ impl Default for Topology {
             open: BTreeMap::new(),
             staged: BTreeMap::new(),
             slot_versions: SlotVersions::default(),
+            libraries: Libraries::default(),
             owners: Owners::default(),
         }
     }
@@ -386,6 +401,8 @@ impl Topology {
             Row::Staged { node, staged } if staged.is_empty() => self.staged.remove(&node).is_some(),
             Row::Staged { node, staged } => put(&mut self.staged, node, staged),
             Row::SlotVersion { shard, slots, version } => self.slot_versions.set(shard, slots, version),
+            Row::Library(library) => self.libraries.put(library),
+            Row::LibraryGone(name) => self.libraries.remove(&name),
         }
     }
 
@@ -416,6 +433,7 @@ impl Topology {
         rows.extend(staged.map(|(node, staged)| Row::Staged { node: *node, staged: staged.clone() }));
         let settings = self.settings.iter();
         rows.extend(settings.map(|(name, value)| Row::Setting { name: name.clone(), value: value.clone() }));
+        rows.extend(self.libraries.iter().cloned().map(Row::Library));
         rows
     }
 

@@ -14,6 +14,8 @@ use tokio::sync::broadcast;
 const WINDOW_CHANGES: usize = 4096;
 /// Rows in all of them together.
 const WINDOW_ROWS: usize = 64 * 1024;
+/// A library counts as one row for each so many bytes.
+const ROW_BYTES: usize = 256;
 /// Changes that a live watcher may lag behind.
 const LIVE_CHANGES: usize = 1024;
 
@@ -30,6 +32,12 @@ pub struct Change {
 impl Change {
     pub(crate) fn new(version: Version, rows: Vec<Row>) -> Self {
         Self { version, rows: rows.into(), encoded: Arc::default() }
+    }
+
+    /// What it counts against [`WINDOW_ROWS`].
+    fn weight(&self) -> usize {
+        let code = |row: &Row| if let Row::Library(library) = row { library.bytes() } else { 0 };
+        self.rows.len() + self.rows.iter().map(code).sum::<usize>() / ROW_BYTES
     }
 
     /// The rows as they travel: the first watcher encodes them for all.
@@ -64,7 +72,7 @@ pub struct Follow {
     pub live: broadcast::Receiver<Change>,
 }
 
-/// *Invariants:* `window` holds every change after `since`, in order; `rows` is the number of rows in it.
+/// *Invariants:* `window` holds every change after `since`, in order; `rows` is their weight.
 pub(super) struct Feed {
     since: Version,
     window: VecDeque<Change>,
@@ -87,11 +95,11 @@ impl Feed {
 
     pub(super) fn publish(&mut self, change: Change) {
         self.whole.take();
-        self.rows += change.rows.len();
+        self.rows += change.weight();
         self.window.push_back(change.clone());
         while self.window.len() > WINDOW_CHANGES || (self.rows > WINDOW_ROWS && self.window.len() > 1) {
             if let Some(oldest) = self.window.pop_front() {
-                self.rows -= oldest.rows.len();
+                self.rows -= oldest.weight();
                 self.since = oldest.version;
             }
         }

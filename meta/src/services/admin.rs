@@ -116,6 +116,7 @@ fn body(verb: v1::Verb, who: &str) -> Result<Body, Status> {
             migration: id.try_into().map_err(bad)?,
             end: End::Undone { why: format!("requested by {who}") },
         },
+        v1::verb::Verb::Libraries(change) => Body::Libraries(change.try_into().map_err(bad)?),
         v1::verb::Verb::Failover(_) | v1::verb::Verb::Lost(_) | v1::verb::Verb::Restore(_) => {
             return Err(bad("only the meta leader can decide this request"));
         }
@@ -331,6 +332,7 @@ impl v1::admin_server::Admin for AdminService {
                 return Ok(Response::new(reply(&refused, false, raft.state().version())));
             }
         };
+        let spreads = matches!(body, Body::Libraries(_));
         let command = match leader {
             None => command(id, None, body),
             // One entry, which another leader's log refuses as a whole: nothing of it is remembered under the request id.
@@ -344,6 +346,9 @@ impl v1::admin_server::Admin for AdminService {
         proposed.outcome = last_of(raft, proposed.outcome)?;
         if let Some(ask) = asked {
             proposed.outcome = settled(seated, &ask, proposed.outcome).await?;
+        }
+        if let (true, Outcome::Done { version, .. }) = (spreads, &proposed.outcome) {
+            seated.controller.until_spread(*version).await?;
         }
         Ok(Response::new(reply(&proposed.outcome, proposed.repeated, raft.state().version())))
     }

@@ -11,8 +11,8 @@ use super::planted::{Bug, Switches};
 use super::rejection::Rejection;
 use super::requests::{Digest, Finished};
 use super::{
-    State, asked, failover, levels, members, migrations, notes, past, planned, replicas, restore, settings,
-    slots, touched,
+    State, asked, failover, levels, libraries, members, migrations, notes, past, planned, replicas, restore,
+    settings, slots, touched,
 };
 use capstan_proto::codec;
 use capstan_proto::env::UnixMs;
@@ -148,6 +148,7 @@ impl State {
                 migrations::end(self, *migration, end, command.leader, entry.switches.rules)
             }
             Body::Restore(what) => restore::judge(self, what, entry.switches.rules),
+            Body::Libraries(change) => libraries::judge(self, change),
             // A message holds neither.
             Body::Batch(_) | Body::Message(_) => Err(Rejection::BadBatch { most: BATCH_MAX as u32 }),
         }

@@ -16,6 +16,7 @@ use capstan_proto::ids::{
     AttemptId, GroupId, Incarnation, LeaderId, NodeId, Position, RequestId, ShardEpoch, ShardId, SpawnToken,
 };
 use capstan_proto::level::Level;
+use capstan_proto::library::LibraryChange;
 use capstan_proto::migration::MigrationId;
 use capstan_proto::rpc::v1::Exit;
 use capstan_proto::slot::SlotRange;
@@ -221,6 +222,9 @@ pub enum Body {
     /// A fresh group goes on from the last state of a lost one (►20).
     #[serde(skip)]
     Restore(Box<Restore>),
+    /// Libraries of functions are loaded or deleted.
+    #[serde(skip)]
+    Libraries(LibraryChange),
 }
 
 /// Whether a node is drained from now on.

@@ -93,6 +93,7 @@ impl Message {
             }
             Deed::MoveReplica(what) => Body::MoveReplica(what.try_into()?),
             Deed::Restore(what) => Body::Restore(Box::new(what.try_into()?)),
+            Deed::Libraries(change) => Body::Libraries(change.try_into()?),
             Deed::Asked(asked) => {
                 let (node, ask) = asked::read(asked)?;
                 Body::Asked { node, ask }
@@ -154,6 +155,7 @@ fn deed(body: &Body) -> Option<(Level, Deed)> {
         }
         Body::MoveReplica(what) => (Level::FOURTH, Deed::MoveReplica(what.into())),
         Body::Restore(what) => (Level::FIFTH, Deed::Restore(what.as_ref().into())),
+        Body::Libraries(change) => (Level::SIXTH, Deed::Libraries(change.into())),
         Body::Asked { node, ask } => (ask.level(), Deed::Asked(asked::write(*node, ask))),
         Body::BeginMigration { request, why } => {
             let what = Some(request.into());

@@ -160,6 +160,8 @@ pub(super) fn replaced_by(before: &Topology, row: &Row) -> Vec<Row> {
         }
         Row::Drain { node, .. } => vec![drain(*node)],
         Row::Level(_) => vec![Row::Level(before.level)],
+        Row::Library(library) => vec![super::libraries::outline(before, &library.name)],
+        Row::LibraryGone(name) => vec![super::libraries::outline(before, name)],
         Row::Migration(row) => vec![migration(row.id)],
         Row::MigrationGone(id) => vec![migration(*id)],
         Row::Open { slot, shard, .. } => vec![open((*slot, *shard))],

@@ -83,6 +83,8 @@ pub(super) fn concerned(before: &Topology, row: &Row) -> Vec<ShardId> {
         | Row::Cluster { .. }
         | Row::Drain { .. }
         | Row::Level(_)
+        | Row::Library(_)
+        | Row::LibraryGone(_)
         // Its slots are the owner's until they leave, which it has to confirm.
         | Row::Migration(_)
         | Row::MigrationGone(_)

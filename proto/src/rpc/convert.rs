@@ -305,6 +305,8 @@ both_ways!(
                 }
                 Row::Drain { node, on } => W::Drain(v1::Drain { node: out(&node.0), on: *on }),
                 Row::Level(level) => W::Level(level.0),
+                Row::Library(library) => W::Library(library.into()),
+                Row::LibraryGone(name) => W::LibraryGone(name.clone()),
                 Row::Migration(migration) => W::Migration(migration.into()),
                 Row::MigrationGone(id) => W::MigrationGone(id.into()),
                 Row::Open { slot, shard, mark } => W::Open(open_out(*slot, *shard, *mark)),
@@ -337,6 +339,8 @@ both_ways!(
             },
             W::Drain(drain) => Self::Drain { node: NodeId::from_slice(&drain.node)?, on: drain.on },
             W::Level(level) => Self::Level(Level::announced(level)),
+            W::Library(library) => Self::Library(library.try_into()?),
+            W::LibraryGone(name) => Self::LibraryGone(name),
             W::Migration(migration) => Self::Migration(migration.try_into()?),
             W::MigrationGone(id) => Self::MigrationGone(id.try_into()?),
             W::Open(open) => open_row(open)?,

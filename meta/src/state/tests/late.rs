@@ -2,7 +2,7 @@
 //! has moved on.
 //!
 //! The same request is answered as the first time and does nothing, whoever leads by then. The same content is refused by the
-//! epoch, incarnation or attempt that it names, or is so already. Three kinds name none of these, since they are an operator's
+//! epoch, incarnation or attempt that it names, or is so already. Four kinds name none of these, since they are an operator's
 //! wish and the last one counts: of those only the request id tells a duplicate from a new wish.
 
 mod maintenance;
@@ -36,7 +36,7 @@ struct Case {
     then: Then<'static>,
 }
 
-const KINDS: [&str; 23] = [
+const KINDS: [&str; 24] = [
     "Found",
     "Register",
     "Dead",
@@ -60,6 +60,7 @@ const KINDS: [&str; 23] = [
     "BeginMigration",
     "EndMigration",
     "Restore",
+    "Libraries",
 ];
 
 /// A new kind of command has no name here until it has a case below.
@@ -88,6 +89,7 @@ fn kind(body: &Body) -> &'static str {
         Body::BeginMigration { .. } => "BeginMigration",
         Body::EndMigration { .. } => "EndMigration",
         Body::Restore(_) => "Restore",
+        Body::Libraries(_) => "Libraries",
         // One of the others in another form.
         Body::Message(_) => "Message",
     }

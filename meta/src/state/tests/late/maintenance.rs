@@ -6,6 +6,7 @@ use crate::state::tests::replicas::migrates;
 use crate::state::tests::restores::loses_its_group;
 use crate::state::{Body, Done};
 use capstan_proto::level::Level;
+use capstan_proto::library::{Library, LibraryChange, Policy};
 
 pub(super) fn cases() -> Vec<Case> {
     let case = |what, command, moves_on, then| Case { what, command, moves_on, then };
@@ -30,6 +31,19 @@ pub(super) fn cases() -> Vec<Case> {
             },
             |bench| drop(bench.done(Body::SetSetting { name: "hold-limit".into(), value: String::new() })),
             Then::Nothing(Done::Updated),
+        ),
+        case(
+            "a library, after it was deleted",
+            |bench| {
+                bench.done(Body::Raise { level: Level::SIXTH, evidence: String::new() });
+                let library = Library { name: "a".into(), code: b"code".to_vec(), functions: Vec::new() };
+                Body::Libraries(LibraryChange::Load {
+                    libraries: vec![library.into()],
+                    policy: Policy::Append,
+                })
+            },
+            |bench| drop(bench.done(Body::Libraries(LibraryChange::Delete { name: "a".into() }))),
+            Then::Wish,
         ),
         case(
             "a migration of a replica, after it has its new copy",

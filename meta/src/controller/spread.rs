@@ -1,0 +1,47 @@
+//! Waits until a committed version has reached every live member, so that a client may use a change on any node.
+
+use super::Controller;
+use super::leader_state::LeaderState;
+use capstan_proto::ids::{NodeId, Version};
+use capstan_proto::topology::{NodeRow, Topology};
+use std::collections::BTreeSet;
+use std::time::Duration;
+use tonic::Status;
+
+/// A member that is silent and not yet marked as failed delays the answer by no more than this.
+const LIMIT: Duration = Duration::from_secs(5);
+/// The pause between two questions doubles from the first to the second.
+const PAUSE_MIN: Duration = Duration::from_millis(1);
+const PAUSE_MAX: Duration = Duration::from_millis(100);
+
+/// The live members whose last heartbeat reports an older version.
+fn behind(book: &LeaderState, topology: &Topology, version: Version) -> BTreeSet<NodeId> {
+    let reached = |node: &NodeRow| {
+        let reported = book.reports.get(&node.id).and_then(|report| report.last.version);
+        reported.and_then(|reported| Version::try_from(reported).ok()).unwrap_or_default()
+    };
+    let live = topology.nodes.values().filter(|node| node.shard.is_some() && !node.is_failed());
+    live.filter(|node| reached(node) < version).map(|node| node.id).collect()
+}
+
+impl Controller {
+    /// Fails if this server stops leading: the sender then asks the next leader, under the same request id.
+    pub(crate) async fn until_spread(&self, version: Version) -> Result<(), Status> {
+        let (began, mut pause) = (self.env.clock.boot(), PAUSE_MIN);
+        loop {
+            let lost = || Status::unknown("the meta leader has changed: ask for the outcome again");
+            let (mine, state) = (self.raft.leads().ok_or_else(lost)?, self.raft.state());
+            let nodes = self.with_book(mine, |book, _| behind(book, state.topology(), version));
+            let nodes = nodes.ok_or_else(lost)?;
+            let Some(first) = nodes.first() else { return Ok(()) };
+            if self.env.clock.boot().since(began) >= LIMIT {
+                let (node, nodes) = (state.topology().node_name(*first), nodes.len());
+                tracing::warn!(%version, %node, nodes, "a change of the function libraries has not reached every node");
+                return Ok(());
+            }
+            self.ask(mine, &nodes);
+            tokio::time::sleep(pause).await;
+            pause = PAUSE_MAX.min(pause * 2);
+        }
+    }
+}

@@ -1,0 +1,49 @@
+//! Libraries of functions in the cluster state: a change is judged by `capstan_proto::library`, and becomes one row a library.
+
+use super::State;
+use super::change::{Change, EventText};
+use super::history::Subject;
+use super::outcome::Done;
+use super::rejection::Rejection;
+use capstan_proto::library::{Conflict, Function, Library, LibraryChange, Scope};
+use capstan_proto::topology::{Row, Topology};
+use std::sync::Arc;
+
+pub(super) fn judge(state: &State, change: &LibraryChange) -> Result<Change, Rejection> {
+    let before = &state.topology.libraries;
+    let after = before.after(change, Scope::Cluster).map_err(|conflict| rejection(&conflict))?;
+    let (mut rows, mut told) = (Vec::new(), Vec::new());
+    for gone in before.iter().filter(|library| after.get(&library.name).is_none()) {
+        told.push(format!("deleted function library {}", gone.name));
+        rows.push(Row::LibraryGone(gone.name.clone()));
+    }
+    for library in after.iter().filter(|library| before.get(&library.name) != Some(*library)) {
+        let verb = if before.get(&library.name).is_some() { "replaced" } else { "loaded" };
+        told.push(format!("{verb} function library {} ({} bytes)", library.name, library.code.len()));
+        rows.push(Row::Library(Arc::clone(library)));
+    }
+    if rows.is_empty() {
+        return Ok(Change::nothing(Done::Updated));
+    }
+    Ok(Change::told(Done::Updated, rows, EventText::plain(told.join(", "), Subject::default())))
+}
+
+fn rejection(conflict: &Conflict) -> Rejection {
+    let code = match conflict {
+        Conflict::LibraryExists(_) => "LIBRARYEXISTS",
+        Conflict::FunctionExists(_) => "FUNCTIONEXISTS",
+        Conflict::NotFound => "UNKNOWNLIBRARY",
+        Conflict::TooLarge { .. } => "FULL",
+    };
+    // Finished requests are remembered, and a name may be as long as a library.
+    let text = super::history::clip(&conflict.to_string(), super::history::WHY_MAX);
+    Rejection::InWords { code: code.to_owned(), redis: Some(text.clone()), text }
+}
+
+/// The row that undoes a change of this library. The past keeps only names: a few large libraries would displace all of it.
+pub(super) fn outline(before: &Topology, name: &str) -> Row {
+    let Some(library) = before.libraries.get(name) else { return Row::LibraryGone(name.to_owned()) };
+    let named = |function: &Function| Function { description: None, ..function.clone() };
+    let functions = library.functions.iter().map(named).collect();
+    Row::Library(Arc::new(Library { name: name.to_owned(), code: Vec::new(), functions }))
+}
