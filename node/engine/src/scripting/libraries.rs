@@ -1,0 +1,73 @@
+//! The libraries of functions that are in force on this node.
+//!
+//! A member of a cluster follows the cluster state. A standalone node changes them itself (`persistence/libraries.rs`).
+
+use arc_swap::{ArcSwap, Guard};
+use capstan_proto::ids::NodeId;
+use capstan_proto::library::Libraries;
+use capstan_proto::topology::Topology;
+use parking_lot::Mutex;
+use std::collections::VecDeque;
+use std::sync::Arc;
+use std::sync::atomic::{AtomicU64, Ordering};
+
+/// So many names of deleted libraries are remembered.
+const DELETED_MAX: usize = 256;
+
+/// The libraries in force. Readers take no lock.
+#[derive(Debug, Default)]
+pub struct LibraryStore {
+    current: ArcSwap<Libraries>,
+    version: AtomicU64,
+    /// Libraries that the cluster has deleted and that no client has deleted on this node yet, oldest first.
+    deleted: Mutex<VecDeque<String>>,
+}
+
+impl LibraryStore {
+    /// The libraries in force.
+    #[inline]
+    #[must_use]
+    pub fn load(&self) -> Guard<Arc<Libraries>> {
+        self.current.load()
+    }
+
+    /// Grows with every change. A [`Self::load`] after this call sees that version or a later one.
+    #[inline]
+    #[must_use]
+    pub fn version(&self) -> u64 {
+        self.version.load(Ordering::Acquire)
+    }
+
+    /// Puts a set in force. The caller keeps other writers out.
+    pub fn set(&self, libraries: Libraries) {
+        self.current.store(Arc::new(libraries));
+        self.version.fetch_add(1, Ordering::Release);
+    }
+
+    /// Follows the cluster state. A node without a shard has no libraries: `redis-cli --cluster add-node` insists on that.
+    pub fn follow(&self, topology: &Topology, me: NodeId) {
+        let is_member = topology.nodes.get(&me).is_some_and(|node| node.shard.is_some());
+        let next = if is_member { topology.libraries.clone() } else { Libraries::default() };
+        let (mut deleted, before) = (self.deleted.lock(), self.current.load_full());
+        if next == *before {
+            return;
+        }
+        deleted.extend(before.iter().map(|library| library.name.clone()));
+        deleted.retain(|name| is_member && next.get(name).is_none());
+        let excess = deleted.len().saturating_sub(DELETED_MAX);
+        deleted.drain(..excess);
+        self.set(next);
+    }
+
+    /// Whether this library was deleted through another node. It says so once: clients send FUNCTION DELETE to every primary.
+    pub fn take_deleted(&self, name: &str) -> bool {
+        let mut deleted = self.deleted.lock();
+        let found = deleted.iter().position(|other| other == name);
+        found.and_then(|at| deleted.remove(at)).is_some()
+    }
+
+    /// After a FUNCTION FLUSH on this node, no deletion is expected any more.
+    pub fn forget_deleted(&self) {
+        self.deleted.lock().clear();
+    }
+}
