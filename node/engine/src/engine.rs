@@ -19,6 +19,7 @@ pub use release::run_batcher;
 use crate::config::{Config, Key, Mode};
 use crate::engine::allegiance::Allegiance;
 use crate::log::Log;
+use crate::scripting::{LibraryStore, ScriptCache};
 use crate::store::{Access, Lanes};
 use crate::view::View;
 use crate::view::hold::Hold;
@@ -50,6 +51,10 @@ pub struct Engine {
     pub config: Arc<Config>,
     /// The data.
     pub lanes: Arc<Lanes>,
+    /// The libraries of functions in force.
+    pub libraries: LibraryStore,
+    /// The scripts that EVALSHA finds.
+    pub scripts: ScriptCache,
     /// What they have changed, as numbered batches.
     pub log: Arc<Log>,
     /// Replies that wait for the log.
@@ -123,6 +128,8 @@ impl Engine {
             config: Arc::new(config),
             lanes,
             log,
+            libraries: LibraryStore::default(),
+            scripts: ScriptCache::default(),
             releases: Releases::default(),
             fan_out: Default::default(),
             serving,

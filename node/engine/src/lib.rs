@@ -10,6 +10,7 @@ pub mod log;
 pub mod migration;
 pub mod persistence;
 pub mod replication;
+pub mod scripting;
 pub mod services;
 pub mod view;
 

@@ -6,6 +6,7 @@
 
 use crate::resp::Error;
 use capstan_proto::ids::{ConfigEpoch, NodeId, ShardId};
+use capstan_proto::library::LibraryChange;
 use capstan_proto::migration::MigrationId;
 use capstan_proto::rpc::v1::asked::Ask;
 use capstan_proto::slot::SlotRange;
@@ -21,6 +22,8 @@ pub enum Verb {
         /// Its value in its canonical form.
         value: String,
     },
+    /// Loads or deletes libraries of functions.
+    Libraries(LibraryChange),
     /// Makes a node a replica of a shard.
     Replicate {
         /// Which node.

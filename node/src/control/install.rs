@@ -55,6 +55,8 @@ pub(crate) async fn run(life: Arc<Life>, mut states: watch::Receiver<Arc<Topolog
             installer.take(&topology, Step::Leave(Data::Dropped)).await;
         }
         let version = topology.version;
+        // Before a heartbeat reports the version: FUNCTION LOAD answers on that report.
+        life.core.libraries.follow(&topology, life.node);
         let duty = Duty::of(&topology, life.node, life.incarnation);
         let before = *life.duty.borrow();
         let lead = duty.lead();

@@ -139,6 +139,7 @@ impl Proposer {
             Verb::SetSetting { name, value } => {
                 Wire::SetSetting(v1::Setting { name: name.to_owned(), value })
             }
+            Verb::Libraries(change) => Wire::Libraries((&change).into()),
             Verb::Replicate { node, shard } => {
                 Wire::Replicate(v1::ReplicateVerb { node: bytes(&node.0), shard: bytes(&shard.0) })
             }
@@ -228,6 +229,7 @@ async fn begun(life: &Life, id: MigrationId, verb: &Verb) -> Result<Done, AdminE
         Verb::Take { slots, to, from: _ } => (&slots[..], Some(*to), None),
         Verb::Vacate { slots, refusal, from: _ } => (&slots[..], None, Some(*refusal)),
         Verb::SetSetting { .. }
+        | Verb::Libraries(_)
         | Verb::Replicate { .. }
         | Verb::Ask { .. }
         | Verb::Meet { .. }
