@@ -3,8 +3,63 @@
 //! A number has one writer at a time, so raising it is a load and a store and no locked instruction. What is read over
 //! several lanes is no instant of the whole node; within a transaction that asks for it every lane is held, and it is.
 
-use super::lane::{DatabaseCount, LaneStats};
+use std::iter::Sum;
 use std::sync::atomic::{AtomicU64, Ordering::Relaxed};
+
+/// How many keys a database has in a lane.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
+pub struct DatabaseCount {
+    /// All.
+    pub keys: u64,
+    /// With an expiry.
+    pub expiring: u64,
+}
+
+/// What happened in lanes.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
+pub struct LaneStats {
+    /// Lookups by reads that found a key.
+    pub hits: u64,
+    /// And those that did not.
+    pub misses: u64,
+    /// Keys removed because they had expired.
+    pub expired: u64,
+    /// Keys removed to free memory.
+    pub evicted: u64,
+}
+
+impl Sum for DatabaseCount {
+    fn sum<I: Iterator<Item = Self>>(all: I) -> Self {
+        all.fold(Self::default(), |sum, one| Self {
+            keys: sum.keys + one.keys,
+            expiring: sum.expiring + one.expiring,
+        })
+    }
+}
+
+impl LaneStats {
+    /// What was counted between these and later ones.
+    #[must_use]
+    pub const fn until(&self, later: Self) -> Self {
+        Self {
+            hits: later.hits - self.hits,
+            misses: later.misses - self.misses,
+            expired: later.expired - self.expired,
+            evicted: later.evicted - self.evicted,
+        }
+    }
+}
+
+impl Sum for LaneStats {
+    fn sum<I: Iterator<Item = Self>>(all: I) -> Self {
+        all.fold(Self::default(), |sum, one| Self {
+            hits: sum.hits + one.hits,
+            misses: sum.misses + one.misses,
+            expired: sum.expired + one.expired,
+            evicted: sum.evicted + one.evicted,
+        })
+    }
+}
 
 /// The counters of one lane.
 #[derive(Debug)]
@@ -12,6 +67,7 @@ pub struct Counters {
     hits: Count,
     misses: Count,
     expired: Count,
+    evicted: Count,
     /// Keys, and those with an expiry, of each database.
     databases: Box<[(Count, Count)]>,
 }
@@ -39,7 +95,8 @@ impl Count {
 impl Counters {
     pub(super) fn new(databases: usize) -> Self {
         let databases = (0..databases).map(|_| Default::default()).collect();
-        Self { hits: Count::default(), misses: Count::default(), expired: Count::default(), databases }
+        let (hits, misses, expired, evicted) = Default::default();
+        Self { hits, misses, expired, evicted, databases }
     }
 
     /// A read has found a key.
@@ -59,6 +116,11 @@ impl Counters {
         self.expired.raise();
     }
 
+    /// A key was removed to free memory.
+    pub(super) fn evict(&self) {
+        self.evicted.raise();
+    }
+
     /// A database of the lane holds so much now.
     #[inline]
     pub(super) fn tell(&self, db: usize, count: DatabaseCount) {
@@ -71,7 +133,12 @@ impl Counters {
     /// What has happened in the lane since it was made.
     #[must_use]
     pub fn stats(&self) -> LaneStats {
-        LaneStats { hits: self.hits.get(), misses: self.misses.get(), expired: self.expired.get() }
+        LaneStats {
+            hits: self.hits.get(),
+            misses: self.misses.get(),
+            expired: self.expired.get(),
+            evicted: self.evicted.get(),
+        }
     }
 
     /// What a database holds in this lane.

@@ -142,6 +142,29 @@ impl Entries {
         self.groups.len() * STRIDE
     }
 
+    /// How many groups it has.
+    #[inline]
+    pub(crate) const fn groups(&self) -> usize {
+        self.groups.len()
+    }
+
+    /// Asks for the group that a hash names.
+    #[inline]
+    pub(crate) fn fetch_group(&self, hash: u64) {
+        if let Some(group) = self.groups.get(home(hash, self.groups.len())) {
+            Lines::at(&raw const **group).fetch();
+        }
+    }
+
+    /// The entries, with their places, of at most `span` groups from the one that a hash names.
+    #[inline]
+    pub(crate) fn groups_from(&self, hash: u64, span: usize) -> impl Iterator<Item = (usize, &Entry)> {
+        let first = home(hash, self.groups.len());
+        (first..).zip(&self.groups[first..]).take(span).flat_map(|(at, group)| {
+            (at * STRIDE..).zip(&group.entries).filter_map(|(place, entry)| Some((place, entry.as_ref()?)))
+        })
+    }
+
     /// What the table occupies, its entries not included.
     #[must_use]
     pub fn allocation_size(&self) -> usize {

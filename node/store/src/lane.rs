@@ -16,19 +16,21 @@ use super::counters::Counters;
 use super::effect::{Change, Effect, KeyChange, NodeWide};
 use super::entries::Entries;
 use super::hash::Hasher;
+use super::lanes::memory::{LaneMemory, MemorySum};
 use super::log::Gathered;
 use super::moving::Moving;
 use super::raw::Entry;
 use super::reclaim::Reclaimer;
+use super::usage::{Stamper, Usage};
 use super::waiting::Waiting;
 use super::watch::Watchers;
 use crate::key::Key;
 use capstan_proto::env::UnixMs;
 use capstan_proto::slot::Slot;
 use capstan_proto::topology::SlotVersion;
-use std::iter::Sum;
 use std::sync::Arc;
-use std::sync::atomic::{AtomicI64, Ordering};
+
+pub use super::counters::{DatabaseCount, LaneStats};
 
 /// What this node may do with a slot. One byte, read under the lane lock (►8).
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
@@ -143,64 +145,13 @@ impl SlotTable {
     }
 }
 
-/// How many keys a database has in a lane.
-#[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
-pub struct DatabaseCount {
-    /// All.
-    pub keys: u64,
-    /// With an expiry.
-    pub expiring: u64,
-}
-
-/// What happened in lanes.
-#[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
-pub struct LaneStats {
-    /// Lookups by reads that found a key.
-    pub hits: u64,
-    /// And those that did not.
-    pub misses: u64,
-    /// Keys removed because they had expired.
-    pub expired: u64,
-}
-
-impl Sum for DatabaseCount {
-    fn sum<I: Iterator<Item = Self>>(all: I) -> Self {
-        all.fold(Self::default(), |sum, one| Self {
-            keys: sum.keys + one.keys,
-            expiring: sum.expiring + one.expiring,
-        })
-    }
-}
-
-impl LaneStats {
-    /// What was counted between these and later ones.
-    #[must_use]
-    pub const fn until(&self, later: Self) -> Self {
-        Self {
-            hits: later.hits - self.hits,
-            misses: later.misses - self.misses,
-            expired: later.expired - self.expired,
-        }
-    }
-}
-
-impl Sum for LaneStats {
-    fn sum<I: Iterator<Item = Self>>(all: I) -> Self {
-        all.fold(Self::default(), |sum, one| Self {
-            hits: sum.hits + one.hits,
-            misses: sum.misses + one.misses,
-            expired: sum.expired + one.expired,
-        })
-    }
-}
-
 /// The slots of one lane and what belongs to them.
 #[derive(Debug)]
 pub struct Lane {
     number: usize,
     /// Slot `s` is `slots[s >> shift]`.
     pub(super) slots: Box<[SlotTable]>,
-    shift: u32,
+    pub(super) shift: u32,
     pub(super) databases: Vec<DatabaseCount>,
     pub(super) staged: DatabaseCount,
     /// How often the whole node was changed.
@@ -215,19 +166,9 @@ pub struct Lane {
     pub moving: Moving,
     pub(super) log: Gathered,
     pub(super) reclaimer: Arc<Reclaimer>,
-    memory: Memory,
+    memory: LaneMemory,
+    pub(super) stamper: Stamper,
 }
-
-/// What the lane's entries occupy, reported to the node's sum now and then.
-#[derive(Debug)]
-struct Memory {
-    unreported: i64,
-    node: Arc<AtomicI64>,
-}
-
-/// A lane tells the node's sum about changes of its memory once they reach this many bytes: with 64 lanes the sum is
-/// at most 1 MiB off.
-const REPORT_BYTES: i64 = 16 * 1024;
 
 impl Lane {
     pub(super) fn new(
@@ -236,7 +177,7 @@ impl Lane {
         databases: usize,
         hasher: Hasher,
         reclaimer: Arc<Reclaimer>,
-        node: Arc<AtomicI64>,
+        (sum, usage): (Arc<MemorySum>, Arc<Usage>),
     ) -> Self {
         let slots = usize::from(capstan_proto::slot::SLOTS) / lanes;
         Self {
@@ -246,6 +187,7 @@ impl Lane {
             databases: vec![DatabaseCount::default(); databases],
             staged: DatabaseCount::default(),
             swept: 0,
+            stamper: Stamper::new(usage, hasher.hash(&number.to_le_bytes())),
             hasher,
             counters: Arc::new(Counters::new(databases)),
             waiting: Waiting::default(),
@@ -253,7 +195,7 @@ impl Lane {
             moving: Moving::default(),
             log: Gathered::default(),
             reclaimer,
-            memory: Memory { unreported: 0, node },
+            memory: LaneMemory::new(sum),
         }
     }
 
@@ -458,7 +400,7 @@ impl Lane {
         (0..self.databases.len()).for_each(|db| self.tell_count(db));
     }
 
-    /// Tells the node's sum what it has not been told yet: before the lane is dropped.
+    /// Tells the node's sum what it has not been told yet.
     pub(super) fn report_memory(&mut self) {
         self.memory.report();
     }
@@ -480,17 +422,6 @@ impl Lane {
 
     #[inline]
     pub(super) fn account(&mut self, bytes: i64) {
-        self.memory.unreported += bytes;
-        if self.memory.unreported.abs() >= REPORT_BYTES {
-            self.memory.report();
-        }
-    }
-}
-
-impl Memory {
-    #[cold]
-    fn report(&mut self) {
-        self.node.fetch_add(self.unreported, Ordering::Relaxed);
-        self.unreported = 0;
+        self.memory.add(bytes);
     }
 }

@@ -11,6 +11,7 @@
 //! behind in a lane that is held is cleared away by whoever takes it next.
 
 mod fetch;
+pub(crate) mod memory;
 mod several;
 
 use super::access_table::AccessTable;
@@ -22,13 +23,15 @@ use super::hash::Hasher;
 use super::lane::{Access, DatabaseCount, Lane, LaneStats};
 use super::log::{self, Order, Recorded, Tagging};
 use super::reclaim::Reclaimer;
+use super::usage::Usage;
 use super::watch::Watched;
 use capstan_proto::slot::Slot;
 use capstan_proto::topology::ShardVersions;
+use memory::MemorySum;
 use parking_lot::{Mutex, MutexGuard};
 use std::ops::{Deref, DerefMut};
 use std::sync::Arc;
-use std::sync::atomic::{AtomicBool, AtomicI64, Ordering};
+use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 use tokio::sync::Notify;
 
@@ -177,7 +180,8 @@ pub struct Lanes {
     databases: usize,
     hasher: Hasher,
     reclaimer: Arc<Reclaimer>,
-    memory: Arc<AtomicI64>,
+    memory: Arc<MemorySum>,
+    usage: Arc<Usage>,
     tagging: Arc<Tagging>,
     /// What had been counted when the statistics were reset.
     counted_before: Mutex<LaneStats>,
@@ -205,17 +209,28 @@ impl Lanes {
         let databases = databases.clamp(1, 256);
         let hasher = Hasher::seeded(seed);
         let reclaimer = Arc::new(Reclaimer::start());
-        let memory = Arc::new(AtomicI64::new(0));
+        let (memory, usage): (Arc<MemorySum>, Arc<Usage>) = Default::default();
         let access_table = Arc::new(AccessTable::new(lanes));
         let padded = |number| {
             let (hasher, reclaimer, memory) = (hasher.clone(), reclaimer.clone(), memory.clone());
-            let lane = Lane::new(number, lanes, databases, hasher, reclaimer, memory);
+            let lane = Lane::new(number, lanes, databases, hasher, reclaimer, (memory, usage.clone()));
             Padded::new(lane, tagging.clone(), access_table.clone())
         };
         let lanes: Box<[Padded]> = (0..lanes).map(padded).collect();
         let tables = lanes.iter().map(|padded| padded.lane.lock().tables_address()).collect();
         let counted_before = Mutex::default();
-        Self { lanes, tables, databases, hasher, reclaimer, memory, tagging, counted_before, access_table }
+        Self {
+            lanes,
+            tables,
+            databases,
+            hasher,
+            reclaimer,
+            memory,
+            usage,
+            tagging,
+            counted_before,
+            access_table,
+        }
     }
 
     /// Empty lanes like these, whose tables can be exchanged for theirs: same hashes, same accounts.
@@ -228,9 +243,9 @@ impl Lanes {
         self.one_alike(0, Arc::default())
     }
 
-    fn one_alike(&self, number: usize, memory: Arc<AtomicI64>) -> Lane {
+    fn one_alike(&self, number: usize, memory: Arc<MemorySum>) -> Lane {
         let (hasher, reclaimer) = (self.hasher.clone(), self.reclaimer.clone());
-        Lane::new(number, self.count(), self.databases, hasher, reclaimer, memory)
+        Lane::new(number, self.count(), self.databases, hasher, reclaimer, (memory, self.usage.clone()))
     }
 
     /// How many lanes there are.
@@ -258,20 +273,6 @@ impl Lanes {
     #[must_use]
     pub fn hash(&self, key: &[u8]) -> u64 {
         self.hasher.hash(key)
-    }
-
-    /// What entries and tables occupy, at most 16 KiB a lane off.
-    #[inline]
-    #[must_use]
-    pub fn memory(&self) -> usize {
-        usize::try_from(self.memory.load(Ordering::Relaxed)).unwrap_or(0)
-    }
-
-    /// What was deleted and is still to be freed in the background.
-    #[inline]
-    #[must_use]
-    pub fn memory_pending(&self) -> usize {
-        self.reclaimer.pending()
     }
 
     /// What has happened in all lanes since the statistics were reset.

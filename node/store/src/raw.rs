@@ -4,7 +4,7 @@
 //! Layout of an allocation, aligned to 8 bytes:
 //!
 //! ```text
-//! 0   klen u16 | vlen u16 | kind u8 | db u8 | access u16      the header
+//! 0   kind | db | klen | vlen | access                        the header, one u64
 //! 8   expiry u64, milliseconds since 1970                     if kind has EXPIRES
 //! +   klen u32 | vlen u32                                     if kind has WIDE (the header's lengths are 0 then)
 //! +   the key's bytes, the value's bytes
@@ -14,7 +14,7 @@
 //! size of an allocation is always [`class`] of what it holds, so no capacity is stored, a value is overwritten in
 //! place while the class stays the same, and growing by appends reallocates a logarithmic number of times.
 //!
-//! `access` is room for the clock of an eviction policy. The upper four bits of `kind` tell the type of the value: 0 is
+//! `access` is the stamp that eviction ranks the key by. The upper four bits of `kind` tell the type of the value: 0 is
 //! a string. A small collection is packed into the value's place, a large one keeps a pointer to its [`Object`] there. Of
 //! a short string WRITTEN remembers that it was written into, which OBJECT ENCODING tells.
 //!
@@ -33,12 +33,15 @@ use std::alloc::{Layout, alloc, dealloc, handle_alloc_error};
 use std::ptr::NonNull;
 
 mod fetch;
+mod header;
 #[cfg(not(miri))]
 mod heap;
 mod shape;
 mod zeros;
 
 pub use fetch::{Lines, prefetch};
+pub(super) use header::ACCESS_BITS;
+use header::Header;
 #[cfg(not(miri))]
 pub use heap::Heap;
 #[cfg(not(miri))]
@@ -47,17 +50,7 @@ pub use shape::LENGTH_MAX;
 pub(super) use shape::class;
 use shape::{ALIGN, EXPIRES, HEADER, POINTS, Shape, TYPE, WIDE, WRITTEN, form};
 
-#[derive(Clone, Copy)]
-#[repr(C)]
-struct Header {
-    klen: u16,
-    vlen: u16,
-    kind: u8,
-    db: u8,
-    access: u16,
-}
-
-const _: () = assert!(size_of::<Header>() == HEADER && align_of::<Header>() <= ALIGN);
+const _: () = assert!(size_of::<u64>() == HEADER && align_of::<u64>() <= ALIGN);
 
 /// Of a string up to this length it is remembered whether it was written into: Redis calls all longer ones the same.
 pub const SHORT_MAX: usize = 44;
@@ -114,7 +107,14 @@ impl Entry {
 
     /// The value becomes a large collection.
     pub fn enlarge(&mut self, object: Object) {
-        *self = Self::large(self.db(), self.key(), object, self.expires());
+        self.succeed_with(Self::large(self.db(), self.key(), object, self.expires()));
+    }
+
+    /// Becomes another entry of the same key, and keeps its access stamp.
+    #[inline]
+    pub(crate) fn succeed_with(&mut self, mut successor: Self) {
+        successor.set_access(self.access());
+        *self = successor;
     }
 
     /// The same value under another key; the pointer of a large collection is in both until one gives it up.
@@ -129,7 +129,8 @@ impl Entry {
     /// The value moves to another key, however large it is.
     #[must_use]
     pub fn renamed(mut self, db: u8, key: &[u8]) -> Self {
-        let twin = self.twin(db, key, self.expires());
+        let mut twin = self.twin(db, key, self.expires());
+        twin.set_access(self.access());
         self.disown();
         twin
     }
@@ -212,15 +213,15 @@ impl Entry {
     }
 
     /// Writes header, expiry and wide lengths. The allocation must be large enough for `shape`.
-    fn write_head(&mut self, shape: Shape, db: u8, access: u16, expires: Option<UnixMs>) {
+    fn write_head(&mut self, shape: Shape, db: u8, access: u32, expires: Option<UnixMs>) {
         let wide = shape.kind & WIDE != 0;
-        let (klen, vlen) = if wide { (0, 0) } else { (shape.klen as u16, shape.vlen as u16) };
+        let (klen, vlen) = if wide { (0, 0) } else { (shape.klen as u8, shape.vlen as u16) };
         let header = Header { klen, vlen, kind: shape.kind, db, access };
         // SAFETY: by the caller the allocation holds at least `shape.size()` bytes, and header, expiry and wide
         // lengths lie before `shape.key_at() <= shape.size()`; the base is aligned to 8, and so are offsets 8 and 16.
         unsafe {
             let base = self.0.as_ptr();
-            base.cast::<Header>().write(header);
+            base.cast::<u64>().write(header.pack());
             let mut at = base.add(HEADER);
             if let Some(expires) = expires {
                 at.cast::<u64>().write(expires.0);
@@ -243,12 +244,6 @@ impl Entry {
             std::ptr::copy_nonoverlapping(key.as_ptr(), self.0.as_ptr().add(shape.key_at()), key.len());
         }
         self.write_value(0, value);
-    }
-
-    #[inline]
-    fn header(&self) -> Header {
-        // SAFETY: every allocation begins with an initialised header, aligned to 8.
-        unsafe { self.0.as_ptr().cast::<Header>().read() }
     }
 
     #[inline]
@@ -330,9 +325,7 @@ impl Entry {
 
     /// Moves the entry to another database.
     pub fn set_db(&mut self, db: u8) {
-        let header = Header { db, ..self.header() };
-        // SAFETY: as in `header`; `&mut self` is the only access.
-        unsafe { self.0.as_ptr().cast::<Header>().write(header) };
+        self.set_header(Header { db, ..self.header() });
     }
 
     /// Replaces value and expiry; in place if the size class allows. `key` is the entry's own key once more, from
@@ -349,7 +342,7 @@ impl Entry {
                 self.fill(key, value);
             }
         } else {
-            *self = Self::new(header.db, key, value, expires);
+            self.succeed_with(Self::new(header.db, key, value, expires));
         }
     }
 
@@ -364,7 +357,7 @@ impl Entry {
             (None, Some(_)) | (Some(_), None) => {
                 let twin = self.twin(self.db(), self.key(), expires);
                 self.disown();
-                *self = twin;
+                self.succeed_with(twin);
             }
         }
     }
@@ -372,16 +365,15 @@ impl Entry {
     /// Leaves the object to somebody else, who owns it from now on.
     fn disown(&mut self) {
         let header = self.header();
-        let header = Header { kind: header.kind & !POINTS, ..header };
-        // SAFETY: as in `header`; `&mut self` is the only access. The pointer's bytes stay as the value.
-        unsafe { self.0.as_ptr().cast::<Header>().write(header) };
+        // The pointer's bytes stay as the value.
+        self.set_header(Header { kind: header.kind & !POINTS, ..header });
     }
 
     /// Writes bytes into a string from an offset on; what lies between its end and the offset becomes zero.
     pub fn write(&mut self, offset: usize, bytes: &[u8]) {
         if self.shape().kind & TYPE != 0 {
             // The last of what is not a string: it is overwritten whole.
-            *self = Self::new(self.db(), self.key(), &[], None);
+            self.succeed_with(Self::new(self.db(), self.key(), &[], None));
         }
         let (old, end) = (self.shape(), offset + bytes.len());
         if end > old.vlen {
@@ -393,9 +385,8 @@ impl Entry {
         self.write_value(offset, bytes);
         let header = self.header();
         let written = if self.shape().vlen <= SHORT_MAX { WRITTEN } else { 0 };
-        let header = Header { kind: header.kind & !WRITTEN | written, ..header };
-        // SAFETY: as in `header`; `&mut self` is the only access. No length or place depends on the bit.
-        unsafe { self.0.as_ptr().cast::<Header>().write(header) };
+        // No length or place depends on the bit.
+        self.set_header(Header { kind: header.kind & !WRITTEN | written, ..header });
     }
 
     /// Whether this is a short string that was written into since it was set whole.
@@ -437,7 +428,7 @@ impl Entry {
             let mut moved = Self::allocate(shape, header.db, expires);
             moved.fill(self.key(), self.bytes(old.value_at(), at));
             moved.write_value(at + room, self.bytes(old.value_at() + at + gone, rest));
-            *self = moved;
+            self.succeed_with(moved);
         }
     }
 

@@ -63,6 +63,9 @@ const KEPT_TICKS: u32 = 6;
 /// It is not kept for longer than this, however much garbage comes.
 const KEPT_TICKS_MAX: u32 = 30;
 
+/// With more than this still to free, the thread is handed no more strings.
+const BEHIND_BYTES: usize = 4 << 20;
+
 /// Frees at most this many entries before letting others run.
 const STEP: usize = 256;
 
@@ -104,6 +107,12 @@ impl Reclaimer {
     /// Frees something soon.
     pub fn free(&self, garbage: Garbage) {
         let bytes = garbage.bytes();
+        // A string is one block, so freeing it here is brief, and writers of large values cannot outrun the thread.
+        if matches!(&garbage, Garbage::Entry(entry) if entry.object().is_none())
+            && self.pending() > BEHIND_BYTES
+        {
+            return;
+        }
         self.left.bytes.fetch_add(bytes, Ordering::Relaxed);
         if let Err(refused) = self.queue.send(Job::Free(garbage)) {
             drop(refused);

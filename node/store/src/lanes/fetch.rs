@@ -57,7 +57,7 @@ impl Lanes {
 
     /// Looks at a slot's table if nobody else has its lane. Nothing is done here that a holder has to do.
     #[inline(always)]
-    fn glance<T>(
+    pub(crate) fn glance<T>(
         &self,
         held: Option<&Lane>,
         slot: Slot,

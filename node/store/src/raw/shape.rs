@@ -1,6 +1,7 @@
 //! Where the parts of an entry lie in its allocation, and how large that is. Pure arithmetic; the layout is drawn in
 //! [`super`].
 
+use super::header::{NARROW_KEY_MAX, NARROW_VALUE_MAX};
 use crate::object::Kind;
 
 pub(super) const EXPIRES: u8 = 1;
@@ -13,8 +14,6 @@ pub(super) const TYPE: u8 = 0xf0;
 const TYPE_SHIFT: u32 = TYPE.trailing_zeros();
 pub(super) const HEADER: usize = 8;
 pub(super) const ALIGN: usize = 8;
-/// The longest key or value whose length fits the header.
-const NARROW_MAX: usize = u16::MAX as usize;
 /// The longest key and the longest value of an entry.
 pub const LENGTH_MAX: usize = u32::MAX as usize >> 1;
 
@@ -31,7 +30,7 @@ impl Shape {
     #[inline]
     pub(super) fn new(klen: usize, vlen: usize, form: u8, expires: bool) -> Self {
         assert!(klen <= LENGTH_MAX && vlen <= LENGTH_MAX, "the parser admits no longer argument");
-        let wide = klen > NARROW_MAX || vlen > NARROW_MAX;
+        let wide = klen > NARROW_KEY_MAX || vlen > NARROW_VALUE_MAX;
         let kind = form & (TYPE | POINTS | WRITTEN) | (u8::from(expires) * EXPIRES) | (u8::from(wide) * WIDE);
         Self { kind, klen, vlen }
     }

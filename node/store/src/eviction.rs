@@ -1,0 +1,290 @@
+//! Chooses the keys to evict, and deletes them as logged effects (►18).
+//!
+//! A round samples groups of buckets at even distances over all tables of the node, so every evictable key is equally
+//! likely to be seen, whatever its lane, slot or database. The worst-ranked `1 / samples` of the sample wait in a pool until
+//! memory is needed. A key that was used in the meantime is spared.
+//!
+//! No lane is waited for longer than a moment, and no two are held at once. The caller brings the clocks.
+
+mod weights;
+
+use super::effect::{Change, Effect};
+use super::entries::Entries;
+use super::lane::{Lane, SlotTable};
+use super::lanes::Lanes;
+use super::raw::Entry;
+use super::usage::{Dice, Reading};
+use crate::key::Key;
+use capstan_proto::env::{Boot, UnixMs};
+use capstan_proto::slot::Slot;
+use std::time::Duration;
+use weights::{Probe, Weights};
+
+/// A round chooses about so many keys, and a step evicts at most so many.
+const ROUND_KEYS: usize = 32;
+/// The keys that a probe finds in a table that is about as full as usual.
+const KEYS_A_PROBE: usize = 5;
+/// Probes whose cache misses overlap.
+const PROBES_TOGETHER: usize = 32;
+/// After so long without a round, the pool and the weights are out of date.
+const STALE_AFTER: Duration = Duration::from_secs(1);
+/// The rank of a key that has expired; all others are below it.
+const RANK_MAX: u64 = (1 << 48) - 1;
+/// Random bits below the rank, which break ties.
+const TIE_BITS: u32 = 16;
+
+/// Which keys may be evicted.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum Scope {
+    /// Any key.
+    AllKeys,
+    /// Only keys with an expiry.
+    Volatile,
+}
+
+/// Which of them go first.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum Order {
+    /// The least recently used.
+    Lru,
+    /// The least frequently used.
+    Lfu,
+    /// Any.
+    Random,
+    /// Those that expire soonest.
+    Ttl,
+}
+
+/// A `maxmemory-policy` that evicts.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub struct Policy {
+    /// Which keys may be evicted.
+    pub scope: Scope,
+    /// Which of them go first.
+    pub order: Order,
+}
+
+/// What a step is asked to do.
+#[derive(Debug, Clone, Copy)]
+pub struct Request {
+    /// The policy in force.
+    pub policy: Policy,
+    /// `maxmemory-samples`: keys that are looked at for each one evicted.
+    pub samples: usize,
+    /// Keys are evicted while [`Lanes::memory`] is above this.
+    pub target: usize,
+    /// The time that expiry is judged by.
+    pub wall: UnixMs,
+    /// The time that everything else is judged by.
+    pub boot: Boot,
+}
+
+/// How a step has ended.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum Progress {
+    /// Memory is at or below the target.
+    Done,
+    /// Another step can do more.
+    More,
+    /// There may be evictable keys, but they cannot be changed at this moment.
+    Blocked,
+    /// The node has no key that the policy may evict.
+    Exhausted,
+}
+
+/// A sampled bucket, and the rank of the key that was in it.
+#[derive(Debug, Clone, Copy)]
+struct Candidate {
+    /// The rank, above [`TIE_BITS`] random bits.
+    score: u64,
+    slot: Slot,
+    bucket: usize,
+}
+
+/// The state of a node's eviction between steps.
+#[derive(Debug)]
+pub struct Evictor {
+    dice: Dice,
+    weights: Weights,
+    probes: Vec<Probe>,
+    /// The next to go is last.
+    pool: Vec<Candidate>,
+    /// The policy and the time of the last round.
+    last: Option<(Policy, Boot)>,
+    /// A copy of the key that is being deleted.
+    key: Vec<u8>,
+}
+
+impl Evictor {
+    /// An evictor for these lanes; its random choices derive from their seed.
+    #[must_use]
+    pub fn new(lanes: &Lanes) -> Self {
+        let (dice, weights) = (Dice(lanes.hash(b"eviction")), Weights::new(lanes.count()));
+        Self { dice, weights, probes: Vec::new(), pool: Vec::new(), last: None, key: Vec::new() }
+    }
+
+    /// Evicts a few keys. `may_write` is asked under the lock of each key's lane (►8).
+    pub fn step(&mut self, lanes: &Lanes, request: &Request, may_write: impl Fn() -> bool) -> Progress {
+        let is_current =
+            |(policy, at): (Policy, Boot)| policy == request.policy && request.boot.since(at) < STALE_AFTER;
+        if !self.last.is_some_and(is_current) {
+            self.pool.clear();
+            self.weights.invalidate();
+        }
+        let usage = lanes.usage().now();
+        if self.pool.is_empty()
+            && let Err(progress) = self.round(lanes, request, usage)
+        {
+            return if lanes.memory() <= request.target { Progress::Done } else { progress };
+        }
+        let (mut evicted, mut blocked) = (false, false);
+        for _ in 0..ROUND_KEYS {
+            if lanes.memory() <= request.target {
+                return Progress::Done;
+            }
+            let Some(candidate) = self.pool.pop() else { break };
+            let Some(mut lane) = lanes.enter_briefly(lanes.of(candidate.slot)) else {
+                blocked = true;
+                continue;
+            };
+            // In this order: the lease may know of a change of owner that the lane does not.
+            if !may_write() || lane.is_stale() {
+                return Progress::Blocked;
+            }
+            evicted |= self.evict(&mut lane, candidate, request, usage);
+        }
+        if blocked && !evicted { Progress::Blocked } else { Progress::More }
+    }
+
+    /// Fills the pool, or says why it stays empty.
+    fn round(&mut self, lanes: &Lanes, request: &Request, usage: Reading) -> Result<(), Progress> {
+        self.last = Some((request.policy, request.boot));
+        self.weights.refresh(lanes, request.policy.scope)?;
+        let samples = if request.policy.order == Order::Random { 1 } else { request.samples.max(1) };
+        let count = (ROUND_KEYS * samples).div_ceil(KEYS_A_PROBE).max(PROBES_TOGETHER);
+        self.weights.choose(count, &mut self.dice, &mut self.probes);
+        let (mut outdated, mut blocked) = (0, 0);
+        for probes in self.probes.chunks(PROBES_TOGETHER) {
+            prefetch(lanes, probes);
+            for probe in probes {
+                let Some(lane) = lanes.enter_briefly(lanes.of(probe.slot)) else {
+                    blocked += 1;
+                    continue;
+                };
+                let table = lane.slot(probe.slot);
+                let Some(span) = weights::span(table, request.policy.scope) else {
+                    outdated += 1;
+                    continue;
+                };
+                for (bucket, entry) in table.table().groups_from(probe.position, span) {
+                    if let Some(rank) =
+                        rank(entry, request, usage).filter(|_| !is_moving(&lane, entry, request))
+                    {
+                        let score = rank << TIE_BITS | self.dice.below(1 << TIE_BITS);
+                        self.pool.push(Candidate { score, slot: probe.slot, bucket });
+                    }
+                }
+            }
+        }
+        if outdated * 4 > self.probes.len() {
+            self.weights.invalidate();
+        }
+        let Some(spared) = self.pool.len().checked_sub(self.pool.len().div_ceil(samples).max(1)) else {
+            // Probes that cover everything and find nothing have met only keys under MIGRATE.
+            let is_hopeless = blocked > 0 || outdated == 0 && self.probes.len() < count;
+            return Err(if is_hopeless { Progress::Blocked } else { Progress::More });
+        };
+        self.pool.select_nth_unstable_by_key(spared, |candidate| candidate.score);
+        self.pool.drain(..spared);
+        self.pool.sort_unstable_by_key(|candidate| candidate.score);
+        Ok(())
+    }
+
+    /// Deletes what is in the candidate's bucket now, if it ranks at least as the sampled key did.
+    fn evict(&mut self, lane: &mut Lane, candidate: Candidate, request: &Request, usage: Reading) -> bool {
+        let (slot, table) = (candidate.slot, lane.slot(candidate.slot));
+        let entry = table.table().get_bucket(candidate.bucket).filter(|_| table.access().is_served());
+        let Some(entry) = entry.filter(|entry| !is_moving(lane, entry, request)) else { return false };
+        let Some(rank) = rank(entry, request, usage).filter(|rank| *rank >= candidate.score >> TIE_BITS)
+        else {
+            return false;
+        };
+        let db = entry.db();
+        self.key.clear();
+        self.key.extend_from_slice(entry.key());
+        let key = Key { bytes: &self.key, slot, hash: lane.hasher().hash(&self.key) };
+        if rank == RANK_MAX {
+            lane.expire(db, key)
+        } else {
+            lane.evict(db, key)
+        }
+        lane.free_empty_table(slot);
+        lane.report_memory();
+        // A huge key must not leave its copy behind.
+        self.key.clear();
+        self.key.shrink_to(1024);
+        true
+    }
+}
+
+/// The higher, the sooner the key goes; `None` if the policy does not evict it.
+#[inline]
+fn rank(entry: &Entry, request: &Request, usage: Reading) -> Option<u64> {
+    let expires = entry.expires();
+    match expires {
+        None if request.policy.scope == Scope::Volatile => return None,
+        Some(at) if at <= request.wall => return Some(RANK_MAX),
+        None | Some(_) => {}
+    }
+    let idle = u64::from(usage.idle_ticks(entry));
+    Some(match request.policy.order {
+        Order::Lru => idle,
+        Order::Lfu => u64::from(u8::MAX - usage.frequency(entry)) << u32::BITS | idle,
+        Order::Random => 0,
+        Order::Ttl => expires.map_or(0, |at| (RANK_MAX - 1).saturating_sub(at.0)),
+    })
+}
+
+/// Whether MIGRATE is sending the key to another server.
+#[inline]
+fn is_moving(lane: &Lane, entry: &Entry, request: &Request) -> bool {
+    !lane.moving.is_empty() && lane.moving.way_of(lane.hasher().hash(entry.key()), request.boot).is_some()
+}
+
+/// Brings the list of groups, the group and its entries into the cache, each step for all probes at once.
+fn prefetch(lanes: &Lanes, probes: &[Probe]) {
+    fn each(lanes: &Lanes, probes: &[Probe], step: impl Fn(&Entries, u64)) {
+        for probe in probes {
+            lanes.glance(None, probe.slot, |entries| {
+                step(entries, probe.position);
+                Some(())
+            });
+        }
+    }
+    each(lanes, probes, |entries, position| entries.first_line(position).fetch());
+    each(lanes, probes, Entries::fetch_group);
+    each(lanes, probes, |entries, position| {
+        entries.groups_from(position, 1).for_each(|(_, entry)| entry.first_line().fetch());
+    });
+}
+
+impl Lane {
+    /// Removes a key to free memory (►18: logged like any deletion).
+    fn evict(&mut self, db: u8, key: Key<'_>) {
+        self.counters().evict();
+        self.apply_hashed(key.hash, &Effect { slot: key.slot, db, key: key.bytes, change: Change::DELETE });
+    }
+
+    /// Frees the table of a slot without keys. Deletions keep small tables, which add up to 2 MiB over all slots.
+    fn free_empty_table(&mut self, slot: Slot) {
+        let SlotTable { entries, moves, .. } = self.slot_mut(slot);
+        if entries.is_empty() && entries.num_buckets() > 0 {
+            let bytes = std::mem::take(entries).allocation_size();
+            *moves = moves.wrapping_add(1);
+            self.account(-(bytes as i64));
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests;

@@ -1,0 +1,165 @@
+//! Where to sample: how many probes it takes to cover each slot's table.
+//!
+//! The weights are a cache, so that writes keep no index for eviction. Each round refreshes a share of them that grows as
+//! the node holds fewer keys: all are renewed before an eighth of the keys have been evicted.
+
+use super::{KEYS_A_PROBE, Progress, ROUND_KEYS, Scope};
+use crate::lane::{Access, SlotTable};
+use crate::lanes::Lanes;
+use crate::usage::Dice;
+use capstan_proto::slot::{SLOTS, Slot};
+
+/// Slots of one lane that are refreshed together.
+const BLOCK_MAX: usize = 64;
+/// A probe reads at most so many groups of a table in which few keys are evictable.
+const SPAN_MAX: usize = 64;
+/// Full refreshes while every key is evicted once.
+const REFRESHES: usize = 8;
+
+/// A place to sample.
+#[derive(Debug, Clone, Copy)]
+pub(super) struct Probe {
+    pub(super) slot: Slot,
+    /// A hash that names the first group.
+    pub(super) position: u64,
+}
+
+/// The groups that one probe of this table reads; `None` if nothing in it may be evicted.
+#[inline]
+pub(super) fn span(table: &SlotTable, scope: Scope) -> Option<usize> {
+    let (groups, keys) = (table.table().groups(), evictable(table, scope));
+    if keys == 0 || !table.access().is_served() {
+        return None;
+    }
+    // Enough for two keys on average.
+    Some(if keys >= 2 * groups { 1 } else { (2 * groups).div_ceil(keys).min(groups).min(SPAN_MAX) })
+}
+
+#[inline]
+fn evictable(table: &SlotTable, scope: Scope) -> usize {
+    match scope {
+        Scope::AllKeys => table.len(),
+        Scope::Volatile => table.expiring() as usize,
+    }
+}
+
+/// The weights of all slots, in blocks. A lane's blocks follow each other.
+#[derive(Debug)]
+pub(super) struct Weights {
+    lanes: usize,
+    block: usize,
+    /// For each slot, the sum of the weights in its block up to and including its own.
+    running: Box<[u32]>,
+    /// The sum of each block.
+    sums: Box<[u32]>,
+    total: u64,
+    /// The block that is refreshed next.
+    next: usize,
+    is_valid: bool,
+}
+
+impl Weights {
+    pub(super) fn new(lanes: usize) -> Self {
+        let slots = usize::from(SLOTS);
+        let block = (slots / lanes).min(BLOCK_MAX);
+        let (running, sums) = (vec![0; slots].into(), vec![0; slots / block].into());
+        Self { lanes, block, running, sums, total: 0, next: 0, is_valid: false }
+    }
+
+    /// The next refresh renews everything.
+    pub(super) const fn invalidate(&mut self) {
+        self.is_valid = false;
+    }
+
+    /// Brings some weights up to date, or says why there is nothing to sample.
+    pub(super) fn refresh(&mut self, lanes: &Lanes, scope: Scope) -> Result<(), Progress> {
+        let blocks = self.sums.len();
+        let keys = self.total as usize * KEYS_A_PROBE;
+        let due = (blocks * ROUND_KEYS * REFRESHES).div_ceil(keys.max(1));
+        if self.is_valid && due < blocks {
+            for _ in 0..due {
+                self.weigh(lanes, scope, self.next);
+                self.next = (self.next + 1) % blocks;
+            }
+            if self.total > 0 {
+                return Ok(());
+            }
+        }
+        self.is_valid = true;
+        let (per_lane, mut blocked) = (blocks / self.lanes, false);
+        for lane in 0..self.lanes {
+            let count = lanes.count_of(lane);
+            let has_keys = if scope == Scope::Volatile { count.expiring > 0 } else { count.keys > 0 };
+            for block in lane * per_lane..(lane + 1) * per_lane {
+                // Empty tables are freed on the way, which is no reason to visit a lane under a volatile policy.
+                if has_keys || scope == Scope::AllKeys {
+                    blocked |= !self.weigh(lanes, scope, block) && has_keys;
+                } else {
+                    self.set_sum(block, 0);
+                }
+            }
+        }
+        match (self.total, blocked) {
+            (0, true) => Err(Progress::Blocked),
+            (0, false) => Err(Progress::Exhausted),
+            _ => Ok(()),
+        }
+    }
+
+    /// Renews one block. False if its lane is busy, or a paused slot in it has evictable keys.
+    fn weigh(&mut self, lanes: &Lanes, scope: Scope, block: usize) -> bool {
+        let (number, first) = self.place(block);
+        let Some(mut lane) = lanes.enter_briefly(number) else { return false };
+        let (mut sum, mut is_paused) = (0u32, false);
+        for (index, running) in (first..).zip(&mut self.running[block * self.block..][..self.block]) {
+            if let Some((slot, table)) = lane.slot_at(index) {
+                match span(table, scope) {
+                    Some(1) => sum = sum.saturating_add(table.table().groups() as u32),
+                    Some(span) => sum = sum.saturating_add(table.table().groups().div_ceil(span) as u32),
+                    None if table.is_empty() => lane.free_empty_table(slot),
+                    None => is_paused |= table.access() == Access::Held && evictable(table, scope) > 0,
+                }
+            }
+            *running = sum;
+        }
+        lane.report_memory();
+        self.set_sum(block, sum);
+        !is_paused
+    }
+
+    fn set_sum(&mut self, block: usize, sum: u32) {
+        self.total = self.total + u64::from(sum) - u64::from(std::mem::replace(&mut self.sums[block], sum));
+    }
+
+    /// A block's lane, and the index there of its first slot.
+    fn place(&self, block: usize) -> (usize, usize) {
+        // Both are powers of two.
+        let bits = self.sums.len().trailing_zeros() - self.lanes.trailing_zeros();
+        (block >> bits, (block & ((1 << bits) - 1)) * self.block)
+    }
+
+    /// Cuts the total weight into `count` equal parts and puts one probe into each; fewer if fewer cover everything.
+    pub(super) fn choose(&self, count: usize, dice: &mut Dice, probes: &mut Vec<Probe>) {
+        probes.clear();
+        let count = self.total.min(count as u64);
+        let (mut block, mut before, mut from) = (0, 0, 0);
+        for part in 1..=count {
+            let to = self.total * part / count;
+            let point = from + dice.below(to - from);
+            from = to;
+            while point >= before + u64::from(self.sums[block]) {
+                before += u64::from(self.sums[block]);
+                block += 1;
+            }
+            let (running, point) =
+                (&self.running[block * self.block..][..self.block], (point - before) as u32);
+            let at = running.partition_point(|sum| *sum <= point);
+            let start = at.checked_sub(1).map_or(0, |previous| running[previous]);
+            // The upper half of a hash names a group by its share of the table, so a table that has grown is still covered.
+            let share = (u64::from(point - start) << 32).div_ceil(u64::from(running[at] - start));
+            let (lane, first) = self.place(block);
+            let slot = Slot::new(((first + at) * self.lanes + lane) as u16);
+            probes.extend(slot.map(|slot| Probe { slot, position: share << 32 }));
+        }
+    }
+}

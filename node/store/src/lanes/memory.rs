@@ -1,0 +1,108 @@
+//! What the lanes occupy, and what eviction needs of them.
+
+use super::{Held, Lanes, PARKED_MAX};
+use crate::lane::DatabaseCount;
+use crate::usage::Usage;
+use std::sync::Arc;
+use std::sync::atomic::{AtomicI64, Ordering::Acquire, Ordering::Relaxed};
+
+/// Without a memory limit, a lane reports changes once they reach this many bytes.
+const STEP_UNLIMITED: i64 = 16 * 1024;
+/// With a limit, at this many at most: what is reported at once is also evicted at once.
+const STEP_LIMITED: u64 = 2048;
+/// The sum is never off by more than this part of the limit.
+const PRECISION: u64 = 256;
+
+/// What the entries and tables of all lanes occupy.
+#[derive(Debug)]
+pub(crate) struct MemorySum {
+    bytes: AtomicI64,
+    step: AtomicI64,
+}
+
+impl Default for MemorySum {
+    fn default() -> Self {
+        Self { bytes: AtomicI64::new(0), step: AtomicI64::new(STEP_UNLIMITED) }
+    }
+}
+
+/// One lane's changes of memory, which it adds to the node's sum now and then.
+#[derive(Debug)]
+pub(crate) struct LaneMemory {
+    unreported: i64,
+    /// The sum's step at the last report.
+    step: i64,
+    sum: Arc<MemorySum>,
+}
+
+impl LaneMemory {
+    pub(crate) const fn new(sum: Arc<MemorySum>) -> Self {
+        Self { unreported: 0, step: STEP_UNLIMITED, sum }
+    }
+
+    #[inline]
+    pub(crate) fn add(&mut self, bytes: i64) {
+        self.unreported += bytes;
+        if self.unreported.abs() >= self.step {
+            self.report();
+        }
+    }
+
+    #[inline(never)]
+    pub(crate) fn report(&mut self) {
+        if self.unreported != 0 {
+            self.sum.bytes.fetch_add(std::mem::take(&mut self.unreported), Relaxed);
+        }
+        self.step = self.sum.step.load(Relaxed);
+    }
+}
+
+impl Lanes {
+    /// What entries and tables occupy, at most 16 KiB a lane off.
+    #[inline]
+    #[must_use]
+    pub fn memory(&self) -> usize {
+        usize::try_from(self.memory.bytes.load(Relaxed)).unwrap_or(0)
+    }
+
+    /// What was deleted and is still to be freed in the background.
+    #[inline]
+    #[must_use]
+    pub fn memory_pending(&self) -> usize {
+        self.reclaimer.pending()
+    }
+
+    /// Makes [`Self::memory`] exact for every lane that is free, and precise enough from now on for this limit (0: none).
+    pub fn settle_memory(&self, limit: u64) {
+        let step = match limit {
+            0 => STEP_UNLIMITED,
+            _ => (limit / PRECISION / self.count() as u64).clamp(1, STEP_LIMITED) as i64,
+        };
+        self.memory.step.store(step, Relaxed);
+        for padded in &self.lanes {
+            if let Some(mut lane) = padded.lane.try_lock() {
+                lane.report_memory();
+            }
+        }
+    }
+
+    /// The clock and the settings of access stamps.
+    #[inline]
+    #[must_use]
+    pub fn usage(&self) -> &Usage {
+        &self.usage
+    }
+
+    /// What a lane holds in all databases.
+    pub(crate) fn count_of(&self, lane: usize) -> DatabaseCount {
+        (0..self.databases).map(|db| self.lanes[lane].counters.database(db)).sum()
+    }
+
+    /// Takes a lane unless a long command holds it, or another holder keeps it for more than a moment.
+    #[inline]
+    pub(crate) fn enter_briefly(&self, lane: usize) -> Option<Held<'_>> {
+        let padded = &self.lanes[lane];
+        let wait = || if padded.long.load(Acquire) { None } else { padded.lane.try_lock_for(PARKED_MAX) };
+        padded.lane.try_lock().or_else(wait).map(|lane| padded.held(lane))
+    }
+}

@@ -1,0 +1,333 @@
+//! How recently or how often each key is used: the access stamp in its entry, which eviction ranks keys by.
+//!
+//! ```text
+//! recency     0 | minute 18 | 512ths of the minute 9
+//! frequency   1 | minute 18 | 0 | logarithmic counter 8
+//! ```
+//!
+//! A stamp says which of the two it is, so keys keep a sensible rank when the policy changes. The clock counts from the start
+//! of the node and wraps after 182 days. Stamps are local to a node: they are neither logged nor stored.
+
+use super::Data;
+use super::effect::Change;
+use super::effect::places::Spot;
+use super::lane::Lane;
+use super::raw::{ACCESS_BITS, Entry};
+use crate::key::Key;
+use capstan_proto::slot::Slot;
+use std::sync::Arc;
+use std::sync::atomic::{AtomicU32, Ordering::Relaxed};
+use std::time::Duration;
+
+/// Set in a stamp that counts frequency.
+const FREQUENCY: u32 = 1 << (ACCESS_BITS - 1);
+/// The bits of the clock.
+const CLOCK: u32 = FREQUENCY - 1;
+const MINUTE_SHIFT: u32 = 9;
+const TICKS_A_MINUTE: u32 = 1 << MINUTE_SHIFT;
+/// The bits of the clock that count minutes.
+const MINUTES: u32 = CLOCK & !(TICKS_A_MINUTE - 1);
+/// The counter of a new key: above 0, so that it is not evicted before it has had a chance to be read.
+const COUNTER_NEW: u8 = 5;
+
+/// What stamps record.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum Measure {
+    /// The time of the last access.
+    Recency,
+    /// A logarithmic count of accesses that decays.
+    Frequency {
+        /// `lfu-log-factor`: the higher, the more accesses it takes to raise the counter.
+        log_factor: u32,
+        /// `lfu-decay-time`: the counter falls by one in so many minutes; 0 means never.
+        decay_minutes: u32,
+    },
+}
+
+/// The clock and the settings that all lanes of a node stamp their entries with.
+#[derive(Debug, Default)]
+#[repr(align(64))]
+pub struct Usage {
+    /// The stamp of a key that is created now.
+    fresh: AtomicU32,
+    log_factor: AtomicU32,
+    decay_minutes: AtomicU32,
+}
+
+impl Usage {
+    /// The clock should be set this often.
+    pub const TICK: Duration = Duration::from_millis(100);
+
+    /// Sets the clock, and what is recorded from now on.
+    pub fn set(&self, uptime: Duration, measure: Measure) {
+        // A minute ahead, so that no stamp is 0 at the start.
+        let clock = (ticks(uptime) as u32).wrapping_add(TICKS_A_MINUTE) & CLOCK;
+        let fresh = match measure {
+            Measure::Recency => clock,
+            Measure::Frequency { log_factor, decay_minutes } => {
+                self.log_factor.store(log_factor, Relaxed);
+                self.decay_minutes.store(decay_minutes, Relaxed);
+                counting(clock, COUNTER_NEW)
+            }
+        };
+        self.fresh.store(fresh, Relaxed);
+    }
+
+    /// The clock and the settings at this moment.
+    #[inline]
+    #[must_use]
+    pub fn now(&self) -> Reading {
+        Reading { fresh: self.fresh.load(Relaxed), decay_minutes: self.decay_minutes.load(Relaxed) }
+    }
+}
+
+const fn ticks(time: Duration) -> u128 {
+    time.as_millis() * TICKS_A_MINUTE as u128 / 60_000
+}
+
+/// A frequency stamp with the minute of `clock`.
+const fn counting(clock: u32, counter: u8) -> u32 {
+    FREQUENCY | clock & MINUTES | counter as u32
+}
+
+/// The time in a stamp of either kind.
+const fn time_of(stamp: u32) -> u32 {
+    if stamp & FREQUENCY == 0 { stamp } else { stamp & MINUTES }
+}
+
+/// Ticks from one time to another. A time that is slightly ahead was stamped by a thread with a newer reading.
+const fn ticks_between(then: u32, now: u32) -> u32 {
+    let ticks = now.wrapping_sub(then) & CLOCK;
+    if ticks > CLOCK - 2 * TICKS_A_MINUTE { 0 } else { ticks }
+}
+
+/// One reading of [`Usage`], which interprets stamps.
+#[derive(Debug, Clone, Copy)]
+pub struct Reading {
+    fresh: u32,
+    decay_minutes: u32,
+}
+
+impl Reading {
+    /// Ticks since the entry was last used; below 2^27.
+    #[inline]
+    pub(crate) fn idle_ticks(self, entry: &Entry) -> u32 {
+        ticks_between(time_of(entry.access()), time_of(self.fresh))
+    }
+
+    /// OBJECT IDLETIME, rounded to the nearest second.
+    #[must_use]
+    pub fn idle_seconds(self, entry: &Entry) -> u32 {
+        ((u64::from(self.idle_ticks(entry)) * 60 + u64::from(TICKS_A_MINUTE / 2)) >> MINUTE_SHIFT) as u32
+    }
+
+    /// OBJECT FREQ: the counter after its decay. A key that was last used under another policy counts as created then.
+    #[inline]
+    #[must_use]
+    pub fn frequency(self, entry: &Entry) -> u8 {
+        let stamp = entry.access();
+        let counter = if stamp & FREQUENCY == 0 { COUNTER_NEW } else { stamp as u8 };
+        let minutes = ticks_between(stamp & MINUTES, self.fresh & MINUTES) >> MINUTE_SHIFT;
+        if minutes == 0 {
+            return counter;
+        }
+        let periods = minutes.checked_div(self.decay_minutes).unwrap_or(0);
+        counter.saturating_sub(u8::try_from(periods).unwrap_or(u8::MAX))
+    }
+
+    /// RESTORE IDLETIME; ignored while frequency is recorded.
+    pub fn set_idle(self, entry: &mut Entry, idle: Duration) {
+        if self.fresh & FREQUENCY == 0 {
+            // Half the clock's range at most, so that the key can go on ageing.
+            let ticks = ticks(idle).min(u128::from(CLOCK / 2)) as u32;
+            entry.set_access((self.fresh.wrapping_sub(ticks) & CLOCK).max(1));
+        }
+    }
+
+    /// RESTORE FREQ; ignored unless frequency is recorded.
+    pub fn set_frequency(self, entry: &mut Entry, counter: u8) {
+        if self.fresh & FREQUENCY != 0 {
+            entry.set_access(counting(self.fresh, counter));
+        }
+    }
+}
+
+/// A small generator (SplitMix64) for a seed that came from `Env`.
+#[derive(Debug)]
+pub(crate) struct Dice(pub(crate) u64);
+
+impl Dice {
+    #[inline]
+    pub(crate) const fn roll(&mut self) -> u64 {
+        self.0 = self.0.wrapping_add(0x9e37_79b9_7f4a_7c15);
+        let mixed = (self.0 ^ self.0 >> 30).wrapping_mul(0xbf58_476d_1ce4_e5b9);
+        let mixed = (mixed ^ mixed >> 27).wrapping_mul(0x94d0_49bb_1331_11eb);
+        mixed ^ mixed >> 31
+    }
+
+    /// A number below `end`, or 0 if that is 0.
+    #[inline]
+    pub(crate) const fn below(&mut self, end: u64) -> u64 {
+        ((self.roll() as u128 * end as u128) >> 64) as u64
+    }
+}
+
+/// Stamps the entries of one lane.
+#[derive(Debug)]
+pub(crate) struct Stamper {
+    usage: Arc<Usage>,
+    dice: Dice,
+}
+
+impl Stamper {
+    pub(crate) const fn new(usage: Arc<Usage>, seed: u64) -> Self {
+        Self { usage, dice: Dice(seed) }
+    }
+
+    /// An entry is put into a table. One that is renamed or restored may bring a stamp.
+    #[inline]
+    pub(crate) fn create(&self, entry: &mut Entry) {
+        if entry.access() == 0 {
+            entry.set_access(self.usage.fresh.load(Relaxed));
+        }
+    }
+
+    /// Records one access.
+    #[inline(always)]
+    fn touch(&mut self, entry: &mut Entry) {
+        let fresh = self.usage.fresh.load(Relaxed);
+        if fresh & FREQUENCY == 0 { entry.set_access(fresh) } else { self.count(entry, fresh) }
+    }
+
+    /// Redis' logarithmic counter: it rises with probability 1 / ((counter - 5) * factor + 1).
+    #[inline(never)]
+    fn count(&mut self, entry: &mut Entry, fresh: u32) {
+        let counter = Reading { fresh, ..self.usage.now() }.frequency(entry);
+        let odds =
+            u64::from(counter.saturating_sub(COUNTER_NEW)) * u64::from(self.usage.log_factor.load(Relaxed));
+        let rises = self.dice.below(odds + 1) == 0;
+        entry.set_access(counting(fresh, counter.saturating_add(rises.into())));
+    }
+}
+
+impl Lane {
+    /// The entry in a bucket, with an access recorded if `touches` says so.
+    #[inline(always)]
+    pub(crate) fn use_entry(&mut self, slot: Slot, at: usize, touches: bool) -> Option<&mut Entry> {
+        let entry = self.slots[slot.index() >> self.shift].entries.get_bucket_mut(at)?;
+        if touches {
+            self.stamper.touch(entry);
+        }
+        Some(entry)
+    }
+
+    /// The entry of a key that an effect changes, with an access recorded.
+    #[inline]
+    pub(crate) fn use_key(&mut self, spot: Spot<'_>) -> Option<&mut Entry> {
+        let entries = &mut self.slots[spot.slot.index() >> self.shift].entries;
+        let entry = entries.find_mut(spot.hash, |entry| entry.is(spot.db, spot.key))?;
+        self.stamper.touch(entry);
+        Some(entry)
+    }
+
+    /// An entry is about to replace the one in a bucket. Unless it brings a stamp, that is one more access of the key.
+    pub(crate) fn inherit_stamp(&mut self, slot: Slot, at: usize, heir: &mut Entry) {
+        if heir.access() == 0
+            && let Some(old) = self.slot(slot).entries.get_bucket(at)
+        {
+            heir.set_access(old.access());
+            self.stamper.touch(heir);
+        }
+    }
+}
+
+impl Data<'_> {
+    /// Whether commands record their accesses from now on; not under CLIENT NO-TOUCH.
+    #[inline]
+    pub const fn set_touching(&mut self, touches: bool) {
+        self.touches = touches;
+    }
+
+    /// [`Self::read`] for a command that asks about a key without using it (EXISTS, TTL).
+    #[inline]
+    pub fn inspect(&mut self, key: Key<'_>) -> Option<&Entry> {
+        self.read_touching(key, false)
+    }
+
+    /// [`Self::peek`] for a command that uses the value.
+    pub fn peek_used(&mut self, key: Key<'_>) -> Option<&Entry> {
+        let (db, now, touches) = (self.db, self.now, self.touches);
+        let lane = self.lane(key.slot);
+        let at = lane.live(db, key, now)?;
+        lane.use_entry(key.slot, at, touches).map(|entry| &*entry)
+    }
+
+    /// [`Self::apply`] under CLIENT NO-TOUCH: a key that was there keeps its stamp.
+    #[cold]
+    pub(crate) fn apply_untouched(&mut self, key: Key<'_>, change: Change<'_>) {
+        let db = self.db;
+        let stamp = self.lane(key.slot).find(db, key).map(Entry::access);
+        self.touches = true;
+        self.apply(key, change);
+        self.touches = false;
+        let entries = &mut self.lane(key.slot).slot_mut(key.slot).entries;
+        if let (Some(stamp), Some(entry)) = (stamp, entries.find_mut(key.hash, |it| it.is(db, key.bytes))) {
+            entry.set_access(stamp);
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    const LFU: Measure = Measure::Frequency { log_factor: 10, decay_minutes: 2 };
+
+    fn created(measure: Measure, seconds: u64) -> (Arc<Usage>, Stamper, Entry) {
+        let usage = Arc::new(Usage::default());
+        usage.set(Duration::from_secs(seconds), measure);
+        let (stamper, mut entry) = (Stamper::new(usage.clone(), 1), Entry::new(0, b"k", b"v", None));
+        stamper.create(&mut entry);
+        (usage, stamper, entry)
+    }
+
+    #[test]
+    fn idle_time_is_right_across_the_wrap_of_the_clock() {
+        let wrap = u64::from(CLOCK >> MINUTE_SHIFT) * 60;
+        for start in [0, wrap - 50] {
+            let (usage, mut stamper, mut entry) = created(Measure::Recency, start);
+            usage.set(Duration::from_secs(start + 100), Measure::Recency);
+            assert_eq!(usage.now().idle_seconds(&entry), 100);
+            stamper.touch(&mut entry);
+            usage.set(Duration::from_secs(start + 99), Measure::Recency);
+            assert_eq!(usage.now().idle_seconds(&entry), 0, "a stamp ahead of the reading is new");
+            usage.now().set_idle(&mut entry, Duration::from_secs(1_000_000));
+            assert_eq!(usage.now().idle_seconds(&entry), 1_000_000);
+        }
+    }
+
+    #[test]
+    fn the_counter_grows_logarithmically_and_decays() {
+        let (usage, mut stamper, mut entry) = created(LFU, 0);
+        assert_eq!(usage.now().frequency(&entry), 5);
+        (0..1000).for_each(|_| stamper.touch(&mut entry));
+        let counter = usage.now().frequency(&entry);
+        assert!((14..=25).contains(&counter), "{counter} after 1000 accesses");
+        usage.set(Duration::from_secs(7 * 60), LFU);
+        assert_eq!(usage.now().frequency(&entry), counter - 3);
+        usage.set(Duration::from_secs(7 * 60), Measure::Frequency { log_factor: 0, decay_minutes: 0 });
+        assert_eq!(usage.now().frequency(&entry), counter);
+        (0..300).for_each(|_| stamper.touch(&mut entry));
+        assert_eq!(usage.now().frequency(&entry), 255);
+    }
+
+    #[test]
+    fn a_stamp_keeps_its_age_when_the_policy_changes() {
+        let (usage, mut stamper, mut entry) = created(Measure::Recency, 30);
+        usage.set(Duration::from_secs(4 * 60), LFU);
+        assert_eq!(usage.now().frequency(&entry), 3);
+        stamper.touch(&mut entry);
+        usage.set(Duration::from_secs(5 * 60), Measure::Recency);
+        assert_eq!(usage.now().idle_seconds(&entry), 60);
+    }
+}
