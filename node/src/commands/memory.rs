@@ -1,4 +1,6 @@
-//! MEMORY: what a key occupies, and giving free memory back to the system at once.
+//! MEMORY: what a key and the node occupy, and giving free memory back to the system at once.
+
+mod report;
 
 use super::table::{KeySpec, KeyUse};
 use super::{Arg, Args, Ctx, Flags, Group, Keys, Outcome, Spec, help};
@@ -7,6 +9,9 @@ use crate::resp::Error;
 /// What every row of this family has in common.
 const BASE: Spec = Spec { group: Group::Server, since: "4.0.0", ..Spec::DEFAULT };
 
+const REPORT_TIPS: &[&str] =
+    &["nondeterministic_output", "request_policy:all_shards", "response_policy:special"];
+
 /// The family.
 pub(crate) static ROWS: &[Spec] = &[Spec {
     name: "memory",
@@ -14,6 +19,16 @@ pub(crate) static ROWS: &[Spec] = &[Spec {
     complexity: "That of the subcommand",
     summary: "Tells what keys occupy, and gives free memory back",
     subcommands: &[
+        Spec {
+            name: "doctor",
+            container: "memory",
+            arity: 2,
+            complexity: "O(n), n = clients",
+            summary: "Reports memory problems of this node",
+            tips: REPORT_TIPS,
+            run: report::doctor,
+            ..BASE
+        },
         Spec {
             name: "help",
             container: "memory",
@@ -24,6 +39,16 @@ pub(crate) static ROWS: &[Spec] = &[Spec {
             ..BASE
         },
         Spec {
+            name: "malloc-stats",
+            container: "memory",
+            arity: 2,
+            complexity: "O(1)",
+            summary: "Answers that the allocator has no statistics",
+            tips: REPORT_TIPS,
+            run: report::malloc_stats,
+            ..BASE
+        },
+        Spec {
             name: "purge",
             container: "memory",
             arity: 2,
@@ -31,6 +56,16 @@ pub(crate) static ROWS: &[Spec] = &[Spec {
             summary: "Gives free memory back to the system now rather than later",
             tips: &["request_policy:all_shards", "response_policy:all_succeeded"],
             run: purge,
+            ..BASE
+        },
+        Spec {
+            name: "stats",
+            container: "memory",
+            arity: 2,
+            complexity: "O(n), n = clients",
+            summary: "Tells what the memory of this node is used for",
+            tips: REPORT_TIPS,
+            run: report::stats,
             ..BASE
         },
         Spec {

@@ -53,7 +53,7 @@ pub enum Patience {
 
 /// A lane and its lock, alone on its cache lines.
 #[repr(C, align(64))]
-struct Padded {
+struct Lined<const PADDING: usize> {
     /// What this node may do with the lane's slots has changed since it was last taken. On the cache line of the lock.
     stale: AtomicBool,
     /// A long command holds the lane, or comes next.
@@ -71,8 +71,10 @@ struct Padded {
     turn: Notify,
     passing: Passing,
     /// Makes the number of lines odd. With eight, all locks would crowd into an eighth of the cache and push each other out.
-    _odd: [u8; 64],
+    _odd: [u8; PADDING],
 }
+
+type Padded = Lined<{ (size_of::<Lined<0>>() + 64) % 128 }>;
 
 impl Padded {
     fn new(lane: Lane, tagging: Arc<Tagging>, access_table: Arc<AccessTable>) -> Self {
@@ -86,7 +88,7 @@ impl Padded {
             line: Mutex::default(),
             turn: Notify::new(),
             passing: Passing::default(),
-            _odd: [0; 64],
+            _odd: [0; _],
             lane: Mutex::new(lane),
         }
     }

@@ -1,4 +1,61 @@
 //! Amounts of memory as people write them: `512mb`, `1g`, `1048576`. Units are Redis': `k` is 1000, `kb` is 1024.
+//! Also the values of `maxmemory-policy` and `maxmemory-clients`.
+
+use super::{Config, Key};
+use crate::store::eviction::{Order, Policy, Scope};
+
+/// The values of `maxmemory-policy`, in the order of [`POLICIES`]. The last one evicts nothing.
+pub(super) const POLICY_NAMES: &[&str] = &[
+    "volatile-lru",
+    "volatile-lfu",
+    "volatile-random",
+    "volatile-ttl",
+    "allkeys-lru",
+    "allkeys-lfu",
+    "allkeys-random",
+    "noeviction",
+];
+const POLICIES: [(Scope, Order); POLICY_NAMES.len() - 1] = [
+    (Scope::Volatile, Order::Lru),
+    (Scope::Volatile, Order::Lfu),
+    (Scope::Volatile, Order::Random),
+    (Scope::Volatile, Order::Ttl),
+    (Scope::AllKeys, Order::Lru),
+    (Scope::AllKeys, Order::Lfu),
+    (Scope::AllKeys, Order::Random),
+];
+
+/// As in Redis, a lower `maxmemory-clients` counts as this, so that the setting can still be corrected.
+const CLIENTS_LIMIT_MIN: u64 = 128 * 1024;
+
+/// The eviction policy in force; `None` for `noeviction`.
+#[inline]
+#[must_use]
+pub fn policy(config: &Config) -> Option<Policy> {
+    POLICIES.get(config.size(Key::MaxmemoryPolicy) as usize).map(|&(scope, order)| Policy { scope, order })
+}
+
+/// Checks a value of `maxmemory-clients`, and gives it the form that CONFIG GET shows.
+pub(super) fn bytes_or_percent(text: &str) -> Result<String, String> {
+    const WRONG: &str = "argument must be a memory or percent value";
+    let Some(digits) = text.strip_suffix('%') else { return Ok(read(text).ok_or(WRONG)?.to_string()) };
+    match digits.parse::<u64>().ok().filter(|_| !digits.starts_with('+')).ok_or(WRONG)? {
+        0 => Ok("0".into()),
+        percent @ 1..=100 => Ok(format!("{percent}%")),
+        _ => Err("percentage argument must be less or equal to 100".into()),
+    }
+}
+
+/// The bytes that the buffers of all clients may occupy together, if there is a limit.
+#[must_use]
+pub fn clients_limit(config: &Config) -> Option<usize> {
+    let text = config.text(Key::MaxmemoryClients);
+    let bytes = match text.strip_suffix('%') {
+        Some(percent) => config.size(Key::Maxmemory).div_ceil(100).saturating_mul(percent.parse().ok()?),
+        None => text.parse().ok()?,
+    };
+    usize::try_from(bytes.max(CLIENTS_LIMIT_MIN)).ok().filter(|_| bytes > 0)
+}
 
 /// The units, with what they stand for.
 const UNITS: [(&str, u64); 8] = [
@@ -37,6 +94,22 @@ pub fn human(bytes: u64) -> String {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn the_limit_for_clients_is_bytes_or_a_share_of_maxmemory() {
+        let limit = |most: &str, clients: &str| {
+            let config = Config::default();
+            let pairs = [(&b"maxmemory"[..], most.as_bytes()), (b"maxmemory-clients", clients.as_bytes())];
+            config.apply(config.plan(&pairs).expect("valid"));
+            clients_limit(&config)
+        };
+        assert_eq!([limit("1g", "0"), limit("0", "10%"), limit("1g", "0%")], [None; 3]);
+        assert_eq!([limit("1g", "10%"), limit("0", "100m")], [Some(100_000_000); 2]);
+        assert_eq!(limit("0", "1"), Some(128 * 1024));
+        for wrong in ["", "%", "-1", "+1%", "101%", "1.5%", "1mb%"] {
+            assert!(bytes_or_percent(wrong).is_err(), "{wrong}");
+        }
+    }
 
     #[test]
     fn units_are_those_of_redis() {

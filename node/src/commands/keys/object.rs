@@ -1,6 +1,7 @@
-//! OBJECT: how a value is stored.
+//! OBJECT: how a value is stored, and how its key is used.
 
 use crate::commands::{Args, Ctx, Outcome};
+use crate::eviction::counts_frequency;
 use crate::resp::Error;
 
 /// `OBJECT ENCODING key`
@@ -21,29 +22,34 @@ pub(super) fn refcount(ctx: &mut Ctx<'_>, args: Args<'_>) -> Outcome {
     Ok(())
 }
 
-/// `OBJECT IDLETIME key`: no access clock is kept while nothing can be evicted, and no number is made up.
+/// The end of both errors about what the policy does not track.
+const SWITCHING: &str = "Please note that when switching between policies at runtime LRU and LFU data will take some time to adjust.";
+
+/// `OBJECT IDLETIME key`
 pub(super) fn idletime(ctx: &mut Ctx<'_>, args: Args<'_>) -> Outcome {
     match ctx.data.peek(args.key(0)) {
-        Some(_) => {
-            Err(Error::err("Access times are not tracked: this server has no eviction policy but noeviction"))
+        Some(_) if counts_frequency(&ctx.core.config) => {
+            return Err(Error::err(format!(
+                "An LFU maxmemory policy is selected, idle time not tracked. {SWITCHING}"
+            )));
         }
-        None => {
-            ctx.out.null();
-            Ok(())
-        }
+        Some(entry) => ctx.out.int(ctx.core.lanes.usage().now().idle_seconds(entry).into()),
+        None => ctx.out.null(),
     }
+    Ok(())
 }
 
 /// `OBJECT FREQ key`
 pub(super) fn freq(ctx: &mut Ctx<'_>, args: Args<'_>) -> Outcome {
     match ctx.data.peek(args.key(0)) {
-        Some(_) => Err(Error::err(
-            "An LFU maxmemory policy is not selected, access frequency not tracked. Please note that when switching \
-             between policies at runtime LRU and LFU data will take some time to adjust.",
-        )),
-        None => {
-            ctx.out.null();
-            Ok(())
+        Some(entry) if counts_frequency(&ctx.core.config) => {
+            ctx.out.int(ctx.core.lanes.usage().now().frequency(entry).into());
         }
+        Some(_) => {
+            let what = "An LFU maxmemory policy is not selected, access frequency not tracked.";
+            return Err(Error::err(format!("{what} {SWITCHING}")));
+        }
+        None => ctx.out.null(),
     }
+    Ok(())
 }

@@ -1,0 +1,189 @@
+//! Keeps the node within `maxmemory`: decides when keys are evicted and for how long. `store/eviction.rs` chooses them.
+//!
+//! A command that may need memory evicts first, before it takes its lanes. If its time runs out, the command runs anyway and
+//! a background task evicts the rest. Until that has caught up, a command evicts only what was added since the last one, so
+//! lowering `maxmemory` slows no client down and writers cannot outrun eviction.
+
+use crate::config::memory::policy;
+use crate::config::{Config, Key};
+use crate::core::NodeCore;
+use crate::engine::{Engine, flush};
+use crate::store::eviction::{Evictor, Order, Policy, Progress, Request};
+use crate::store::usage::{Measure, Usage};
+use crate::store::{Lane, Lanes};
+use std::sync::Arc;
+use std::sync::atomic::Ordering::Relaxed;
+use std::time::Duration;
+
+/// No worker evicts for longer at a stretch, whatever `maxmemory-eviction-tenacity` says.
+const STRETCH_MAX: Duration = Duration::from_millis(20);
+/// A worker that is far above the limit waits so long for another one that is evicting.
+const WAIT_MAX: Duration = Duration::from_millis(1);
+/// Memory is far above a limit when it exceeds it by this part.
+const FAR: usize = 32;
+/// While the evictable keys cannot be reached, writes are accepted until the limit is exceeded by this part.
+const BLOCKED_EXCESS: usize = 8;
+/// Eviction goes below the limit by this part of it, so that the next few writes need none.
+const MARGIN: usize = 1024;
+/// And by at most so many bytes.
+const MARGIN_MAX: usize = 8 * 1024;
+/// Memory goes back to the system after the background task has freed at least so much, and an eighth of the data.
+const GIVE_BACK_MIN: usize = 16 << 20;
+
+/// What the empty store occupies: `used_memory_startup`.
+#[must_use]
+pub(crate) fn startup_bytes(lanes: &Lanes) -> usize {
+    lanes.count() * size_of::<Lane>()
+}
+
+/// Whether a command that may need more memory can run; evicts for it. The caller should hold no lane.
+#[inline]
+pub(crate) fn make_room(core: &NodeCore) -> bool {
+    core.config.size(Key::Maxmemory) == 0 || make_room_within_limit(core)
+}
+
+#[inline(never)]
+fn make_room_within_limit(core: &NodeCore) -> bool {
+    let Some(policy) = policy(&core.config) else { return !core.is_over_memory_limit() };
+    let (state, limit, used) = (&core.eviction, data_limit(core), core.lanes.memory());
+    let level = state.level.load(Relaxed);
+    let goal = limit.max(level);
+    if used <= goal {
+        return true;
+    }
+    if !may_evict(core) {
+        // The command is redirected, held or refused for the same reason, which tells its client more than OOM.
+        return true;
+    }
+    let is_far = used - goal > limit / FAR;
+    let evictor = if is_far { state.evictor.try_lock_for(WAIT_MAX) } else { state.evictor.try_lock() };
+    let Some(mut evictor) = evictor else { return true };
+    let stretch = if is_far && level != 0 { STRETCH_MAX } else { stretch(&core.config) };
+    let progress = evict(core, &mut evictor, policy, goal, stretch);
+    drop(evictor);
+    match progress {
+        Progress::Done => true,
+        Progress::More => {
+            state.wake.notify_one();
+            true
+        }
+        Progress::Blocked => !may_evict(core) || used - goal <= limit / BLOCKED_EXCESS,
+        Progress::Exhausted => core.lanes.memory() as u64 <= core.config.size(Key::Maxmemory),
+    }
+}
+
+/// What the data may occupy so that `used_memory` stays within `maxmemory`.
+fn data_limit(core: &NodeCore) -> usize {
+    let limit = usize::try_from(core.config.size(Key::Maxmemory)).unwrap_or(usize::MAX);
+    limit.saturating_sub(startup_bytes(&core.lanes))
+}
+
+/// Whether the node may change data at this moment.
+fn may_evict(core: &NodeCore) -> bool {
+    let now = core.env.clock.boot();
+    core.serving.covers(now)
+        && !core.pause.is_on(now)
+        && !core.disk.is_loading()
+        && !core.disk.is_sick()
+        && !core.log.lacks_replicas()
+}
+
+/// How long one eviction may take, on Redis' scale: 50 us for each point of tenacity up to 10, then 15% more for each.
+fn stretch(config: &Config) -> Duration {
+    let tenacity = config.size(Key::MaxmemoryEvictionTenacity).min(100) as u32;
+    let linear = Duration::from_micros(50) * tenacity.min(10);
+    (10..tenacity).fold(linear, |time, _| time * 23 / 20).min(STRETCH_MAX)
+}
+
+/// Evicts until the data fits into `goal` or the time is over, and notes how far that has come.
+fn evict(
+    core: &NodeCore,
+    evictor: &mut Option<Evictor>,
+    policy: Policy,
+    goal: usize,
+    stretch: Duration,
+) -> Progress {
+    let evictor = evictor.get_or_insert_with(|| Evictor::new(&core.lanes));
+    let (clock, began) = (&core.env.clock, core.env.clock.boot());
+    let samples = core.config.size(Key::MaxmemorySamples) as usize;
+    let target = goal - (goal / MARGIN).min(MARGIN_MAX);
+    let mut request = Request { policy, samples, target, wall: clock.wall(), boot: began };
+    let progress = loop {
+        // The clock is read again for each key, under its lane's lock, unless the lease has no end.
+        let may_write =
+            || core.serving.covers(core.serving.now(clock.as_ref())) && !core.pause.is_on(request.boot);
+        let progress = evictor.step(&core.lanes, &request, may_write);
+        if progress != Progress::More {
+            break progress;
+        }
+        request.boot = clock.boot();
+        if request.boot.since(began) >= stretch {
+            break progress;
+        }
+    };
+    let (level, used) = (&core.eviction.level, core.lanes.memory());
+    match progress {
+        Progress::More => level.store(used, Relaxed),
+        Progress::Done if used > data_limit(core) => {}
+        Progress::Done | Progress::Blocked | Progress::Exhausted => level.store(0, Relaxed),
+    }
+    progress
+}
+
+/// Sets the access clock, and has the store follow the memory settings.
+pub(crate) fn follow_settings(engine: &Engine) {
+    let config = &engine.config;
+    let number = |key| u32::try_from(config.size(key)).unwrap_or(u32::MAX);
+    let measure = match counts_frequency(config) {
+        true => Measure::Frequency {
+            log_factor: number(Key::LfuLogFactor),
+            decay_minutes: number(Key::LfuDecayTime),
+        },
+        false => Measure::Recency,
+    };
+    engine.lanes.usage().set(engine.env.clock.boot().since(engine.started), measure);
+    engine.lanes.settle_memory(config.size(Key::Maxmemory));
+}
+
+/// Whether the policy is one of the two LFU policies.
+#[must_use]
+pub(crate) fn counts_frequency(config: &Config) -> bool {
+    policy(config).is_some_and(|policy| policy.order == Order::Lfu)
+}
+
+/// The background task: runs until it is dropped.
+pub(crate) async fn run(core: Arc<NodeCore>) {
+    loop {
+        follow_settings(&core);
+        let (began, before) = (core.env.clock.boot(), core.lanes.memory());
+        let mut ticked = began;
+        while catch_up(&core) {
+            tokio::task::yield_now().await;
+            flush::depart();
+            if core.env.clock.boot().since(ticked) >= Usage::TICK {
+                ticked = core.env.clock.boot();
+                follow_settings(&core);
+            }
+        }
+        if before.saturating_sub(core.lanes.memory()) >= GIVE_BACK_MIN.max(before / 8)
+            && core.config.size(Key::Maxmemory) != 0
+        {
+            core.lanes.give_memory_back();
+        }
+        // Either way it is time to look again.
+        let _ = tokio::time::timeout(Usage::TICK, core.eviction.wake.notified()).await;
+    }
+}
+
+/// Evicts for one stretch if the node is above its limit. Says whether there is more to do.
+fn catch_up(core: &NodeCore) -> bool {
+    let limit = data_limit(core);
+    let is_over = core.config.size(Key::Maxmemory) != 0 && core.lanes.memory() > limit;
+    let Some(policy) = policy(&core.config).filter(|_| is_over && may_evict(core)) else {
+        core.eviction.level.store(0, Relaxed);
+        return false;
+    };
+    // A command that is evicting wakes this task if it does not finish.
+    let Some(mut evictor) = core.eviction.evictor.try_lock_for(WAIT_MAX) else { return false };
+    evict(core, &mut evictor, policy, limit, stretch(&core.config)) == Progress::More
+}
