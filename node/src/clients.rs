@@ -8,6 +8,7 @@
 pub mod answer;
 pub mod blocking;
 pub(crate) mod line;
+pub(crate) mod memory;
 pub(crate) mod outgoing;
 pub mod pause;
 mod pushes;
@@ -53,6 +54,8 @@ pub struct Activity {
     pub resp: u8,
     /// Commands that wait for EXEC; -1 outside of MULTI.
     pub multi: i32,
+    /// Bytes of these commands.
+    pub queued: usize,
     /// READONLY was said.
     pub readonly: bool,
     /// Bytes of an unfinished request, and room left behind them.
@@ -88,6 +91,7 @@ pub struct Client {
     db: AtomicU8,
     resp: AtomicU8,
     multi: AtomicI32,
+    queued: AtomicUsize,
     query: AtomicUsize,
     query_free: AtomicUsize,
     waiting: AtomicUsize,
@@ -106,6 +110,7 @@ impl Client {
         self.db.store(activity.db, Relaxed);
         self.resp.store(activity.resp, Relaxed);
         self.multi.store(activity.multi, Relaxed);
+        self.queued.store(activity.queued, Relaxed);
         self.readonly.store(activity.readonly, Relaxed);
         self.query.store(activity.query.0, Relaxed);
         self.query_free.store(activity.query.1, Relaxed);
@@ -287,6 +292,7 @@ impl Clients {
             db: AtomicU8::new(0),
             resp: AtomicU8::new(2),
             multi: AtomicI32::new(-1),
+            queued: AtomicUsize::new(0),
             query: AtomicUsize::new(0),
             query_free: AtomicUsize::new(0),
             waiting: AtomicUsize::new(0),

@@ -1,5 +1,7 @@
 //! The whole node, as commands and connections see it. `server/build.rs` builds it; no lower layer knows it.
 
+pub(crate) mod eviction;
+
 use crate::clients::Clients;
 use crate::clients::blocking::Blocking;
 use crate::clients::outgoing::Targets;
@@ -49,6 +51,8 @@ pub struct NodeCore {
     /// The same for those that need several lanes, one after the other or all at once: what waits for a lane that is held leaves
     /// the others their room.
     pub whole_room: Semaphore,
+    /// The state of eviction.
+    pub(crate) eviction: eviction::Eviction,
     /// Rates, peaks, errors.
     pub gauges: Gauges,
     /// Commands that took long.

@@ -9,6 +9,7 @@ pub mod connection;
 pub mod control;
 pub mod core;
 pub mod dispatch;
+mod eviction;
 pub mod metrics;
 pub mod pubsub;
 pub mod server;

@@ -2,6 +2,8 @@
 
 #[path = "service/disk.rs"]
 mod disk;
+#[path = "service/eviction.rs"]
+mod eviction;
 #[path = "service/latency.rs"]
 mod latency;
 #[path = "service/pause.rs"]
@@ -214,9 +216,6 @@ fn above_maxmemory_writes_are_refused_and_reads_and_deletes_are_not() {
     assert_eq!(client.ask("GET key0"), Value::Bulk(value.clone().into()));
     (0..30).for_each(|i| assert_eq!(client.ask(&format!("DEL key{i}")), Value::Integer(1)));
     wait_until("writes are taken again", || client.ask("SET more 1") == Value::Simple("OK".into()));
-    assert!(
-        client.error("CONFIG SET maxmemory-policy allkeys-lru").contains("only 'noeviction' is supported")
-    );
 }
 
 #[test]

@@ -27,11 +27,6 @@ pub(crate) const EXCEPTIONS: &[Exception] = &[
     Exception { command: "BLPOP l 1e300", capstan: "-ERR timeout is out of range\r\n", reason: LONG_WAITS },
     Exception { command: r#""EXEC""#, capstan: "*-1\r\n", reason: GREW_UNTOLD },
     Exception { command: r#""EXEC""#, capstan: "_\r\n", reason: GREW_UNTOLD },
-    Exception {
-        command: "OBJECT IDLETIME k",
-        capstan: "-ERR Access times are not tracked: this server has no eviction policy but noeviction\r\n",
-        reason: "no access clock is kept while nothing can be evicted, and no number is made up",
-    },
 ];
 
 /// Redis does not look whether the sum of INCRBYFLOAT is a whole number.

@@ -14,6 +14,7 @@ mod cuts;
 mod deaths;
 mod device;
 mod disks;
+mod eviction;
 mod faults;
 mod holders;
 mod load;

@@ -112,6 +112,8 @@ fn set(ctx: &mut Ctx<'_>, args: Args<'_>) -> Outcome {
         [one] if ctx.core.mode == Mode::Cluster && one.key.row().scope == Scope::Cluster => propose(ctx, one),
         _ => {
             ctx.core.config.apply(changes);
+            crate::eviction::follow_settings(ctx.core);
+            ctx.core.eviction.wake.notify_one();
             crate::persistence::obey(&ctx.core.disk);
             ctx.out.ok();
             Ok(())
@@ -175,6 +177,7 @@ fn resetstat(ctx: &mut Ctx<'_>, _: Args<'_>) -> Outcome {
     crate::persistence::saving::reset_stats(&ctx.core.disk);
     ctx.core.gauges.reset(ctx.core.lanes.memory() as u64);
     ctx.core.lanes.reset_stats();
+    ctx.core.eviction.clients.store(0, std::sync::atomic::Ordering::Relaxed);
     ctx.core.latencies.reset();
     ctx.out.ok();
     Ok(())

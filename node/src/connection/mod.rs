@@ -271,6 +271,7 @@ impl Connection {
             db: session.db,
             resp: if session.resp == Resp::Two { 2 } else { 3 },
             multi: session.multi.as_ref().map_or(-1, |multi| multi.queue.len() as i32),
+            queued: session.multi.as_ref().map_or(0, |multi| multi.size),
             readonly: session.readonly,
             query: self.input.size(),
             waiting: 0,

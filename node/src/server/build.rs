@@ -27,6 +27,7 @@ impl NodeCore {
     pub fn new(env: Env, config: Config) -> Arc<Self> {
         let stats = Stats::new(lookup::all().iter().map(|command| command.spec.flags.has(Flags::WRITE)));
         let engine = Engine::new(env, config, stats);
+        crate::eviction::follow_settings(&engine);
         Arc::new_cyclic(|me: &Weak<Self>| {
             let services = Services::new(engine.clone(), me.clone());
             let (admin, notices, busy, clients, blocking) = Default::default();
@@ -45,6 +46,7 @@ impl NodeCore {
                 targets: Default::default(),
                 long_room: Semaphore::new(LONG_AT_ONCE),
                 whole_room: Semaphore::new(WHOLE_AT_ONCE),
+                eviction: Default::default(),
                 gauges: Default::default(),
                 slow: Default::default(),
                 latencies: Histograms::new(lookup::all().len()),

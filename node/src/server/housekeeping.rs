@@ -2,7 +2,7 @@
 //! reclaimer's ticks.
 
 use crate::clients::sweep::{self, Reason};
-use crate::config::Key;
+use crate::config::{Key, memory};
 use crate::core::NodeCore;
 use crate::log::Required;
 use crate::metrics::gauges::{TICK, Totals};
@@ -16,6 +16,9 @@ const SWEEP_TICKS: u32 = (sweep::EVERY.as_millis() / TICK.as_millis()) as u32;
 
 /// The reclaimer's ticks are so many of ours.
 const RECLAIM_TICKS: u32 = (Reclaimer::TICK.as_millis() / TICK.as_millis()) as u32;
+
+/// A node with a memory limit keeps this much of a log that nobody reads from memory.
+const UNREAD_LOG_BYTES: usize = 1 << 20;
 
 /// Runs until it is dropped.
 pub(super) async fn run(core: Arc<NodeCore>) {
@@ -32,7 +35,10 @@ pub(super) async fn run(core: Arc<NodeCore>) {
         };
         core.gauges.tick(core.env.clock.boot(), totals);
         core.gauges.memory_peak((core.lanes.memory() + core.lanes.memory_pending()) as u64);
-        core.log.set_budget(usize::try_from(core.config.size(Key::ReplBacklogSize)).unwrap_or(usize::MAX));
+        let backlog = usize::try_from(core.config.size(Key::ReplBacklogSize)).unwrap_or(usize::MAX);
+        let is_limited = core.config.size(Key::Maxmemory) != 0;
+        core.log.set_budgets(backlog, if is_limited { UNREAD_LOG_BYTES } else { backlog });
+        evict_clients(&core);
         core.log.set_required(required(&core));
         count = count.wrapping_add(1);
         if count.is_multiple_of(SWEEP_TICKS) {
@@ -51,6 +57,17 @@ fn required(core: &NodeCore) -> Required {
     Required {
         replicas: core.config.size(Key::MinReplicasToWrite),
         lag_max: Duration::from_secs(core.config.size(Key::MinReplicasMaxLag)),
+    }
+}
+
+/// Disconnects the clients with the largest buffers while all together exceed `maxmemory-clients`.
+fn evict_clients(core: &NodeCore) {
+    let limit = memory::clients_limit(&core.config).filter(|_| !core.pause.is_on(core.env.clock.boot()));
+    let Some(limit) = limit else { return };
+    for (bytes, client) in crate::clients::memory::over_limit(core.clients.list(), limit) {
+        tracing::warn!(client = client.id, from = %client.from, bytes, "maxmemory-clients reached: the connection is closed");
+        core.eviction.clients.fetch_add(1, Relaxed);
+        client.kill();
     }
 }
 

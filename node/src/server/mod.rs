@@ -172,6 +172,7 @@ impl Server {
         for listener in self.peers {
             peers.spawn(peer_port::run(core.control.services.clone(), listener, self.control.secret.clone()));
         }
+        tasks.spawn(crate::eviction::run(core.clone()));
         tasks.spawn(housekeeping::run(core.clone()));
         tasks.spawn(crate::commands::keys::active::run(core.clone()));
         // Without tokio's budget: a budget that is used up would look like a replica's socket that is full.

@@ -61,7 +61,7 @@ impl Place<'_, '_> {
         let counts_as_before = self.entry().is_some_and(|old| old.expires().is_some() == expires.is_some());
         let (db, key) = (self.data.db, self.key);
         let lane = self.data.lane(key.slot);
-        places::set_at(lane, spot(db, key), self.there, value, expires);
+        places::set_at(lane, spot(db, key), (self.there, false), value, expires);
         if !counts_as_before {
             lane.tell_count(db.into());
         }
@@ -75,19 +75,20 @@ impl<'l> Data<'l> {
     /// Looks a key up, as a write does.
     #[inline(always)]
     pub fn look_up<'d>(&'d mut self, key: Key<'d>) -> Place<'d, 'l> {
-        let (db, now) = (self.db, self.now);
-        let there = self.lane(key.slot).live(db, key, now);
+        let (db, now, touches) = (self.db, self.now, self.touches);
+        let lane = self.lane(key.slot);
+        let there = lane.live(db, key, now).filter(|at| lane.use_entry(key.slot, *at, touches).is_some());
         Place { data: self, key, there }
     }
 
     /// Begins to change the collection of a key.
     #[inline(always)]
     pub fn edit<'d, T: Collection>(&'d mut self, key: Key<'d>) -> Result<Edit<'d, 'l, T>, WrongType> {
-        let (db, now) = (self.db, self.now);
+        let (db, now, touches) = (self.db, self.now, self.touches);
         let lane = self.lane(key.slot);
         let mut there = None;
         if let Some(at) = lane.live(db, key, now)
-            && let Some(entry) = places::entry_mut(lane, key.slot, at)
+            && let Some(entry) = lane.use_entry(key.slot, at, touches)
         {
             if entry.kind() != T::KIND {
                 return Err(WrongType);

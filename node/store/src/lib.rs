@@ -10,6 +10,7 @@ pub mod deferred_cleanup;
 pub mod edit;
 pub mod effect;
 pub mod entries;
+pub mod eviction;
 mod fairness;
 pub mod frame;
 pub mod hash;
@@ -29,6 +30,7 @@ pub mod replay;
 pub mod shadow;
 pub mod slot_set;
 pub mod slot_stream;
+pub mod usage;
 pub mod waiting;
 pub mod watch;
 
@@ -51,6 +53,8 @@ pub struct Data<'a> {
     locked: Locked<'a>,
     db: u8,
     now: UnixMs,
+    /// Lookups and changes count as accesses of their keys.
+    touches: bool,
     /// Keys that somebody waits for and that have been pushed to.
     ready: Vec<Ready>,
     /// An empty lane that is nobody's: see [`astray`].
@@ -130,7 +134,7 @@ impl<'a> Data<'a> {
     #[inline]
     #[must_use]
     pub const fn new(lanes: &'a Lanes, locked: Locked<'a>, db: u8, now: UnixMs) -> Self {
-        Self { lanes, locked, db, now, ready: Vec::new(), astray: None }
+        Self { lanes, locked, db, now, touches: true, ready: Vec::new(), astray: None }
     }
 
     /// The lanes themselves.
@@ -287,12 +291,18 @@ impl<'a> Data<'a> {
     /// A key's entry, if it is there and has not expired. Counts a hit or a miss, as a read does.
     #[inline]
     pub fn read(&mut self, key: Key<'_>) -> Option<&Entry> {
+        self.read_touching(key, self.touches)
+    }
+
+    /// The same, with the caller's choice whether that is an access of the key.
+    #[inline]
+    pub fn read_touching(&mut self, key: Key<'_>, touches: bool) -> Option<&Entry> {
         let (db, now) = (self.db, self.now);
         let lane = self.lane(key.slot);
         match lane.live(db, key, now) {
             Some(at) => {
                 lane.counters().hit();
-                lane.slot(key.slot).table().get_bucket(at)
+                lane.use_entry(key.slot, at, touches).map(|entry| &*entry)
             }
             None => {
                 lane.counters().miss();
@@ -313,6 +323,9 @@ impl<'a> Data<'a> {
     /// Changes a key.
     #[inline]
     pub fn apply(&mut self, key: Key<'_>, change: Change<'_>) {
+        if !self.touches {
+            return self.apply_untouched(key, change);
+        }
         let db = self.db;
         let effect = Effect { slot: key.slot, db, key: key.bytes, change };
         let lane = self.lane(key.slot);

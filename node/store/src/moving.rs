@@ -56,6 +56,12 @@ impl Moving {
         self.by_hash.get(&hash).filter(|way| way.is_waited_for(now))
     }
 
+    /// Whether no key is on its way.
+    #[inline]
+    pub(crate) fn is_empty(&self) -> bool {
+        self.by_hash.is_empty()
+    }
+
     /// A key begins its way.
     pub fn add(&mut self, hash: u64, way: &Arc<Way>) {
         self.by_hash.insert(hash, way.clone());

@@ -8,6 +8,7 @@
 use super::dumps;
 use super::dumps::dump_name;
 use super::kind::{Kind, hostname};
+use super::memory::{POLICY_NAMES, bytes_or_percent};
 use crate::store::lanes::LANES_MAX;
 use capstan_proto::settings::{CLUSTER_SETTINGS, ClusterSetting};
 
@@ -120,20 +121,6 @@ const SECONDS: Kind = Kind::Int { min: 0, max: INT_MAX };
 const MIB: i64 = 1 << 20;
 /// Elements or bytes up to which Redis packs a collection.
 const SIZE: Kind = Kind::Int { min: 0, max: i64::MAX };
-const POLICIES: Kind = Kind::Choice {
-    all: &[
-        "volatile-lru",
-        "volatile-lfu",
-        "volatile-random",
-        "volatile-ttl",
-        "allkeys-lru",
-        "allkeys-lfu",
-        "allkeys-random",
-        "noeviction",
-    ],
-    taken: &["noeviction"],
-    why: "eviction is not implemented, only 'noeviction' is supported",
-};
 const ENDPOINTS: Kind = Kind::Choice {
     all: &["ip", "hostname", "unknown-endpoint"],
     taken: &["ip", "hostname", "unknown-endpoint"],
@@ -158,8 +145,14 @@ rows! {
         Timeout "timeout": SECONDS, "0" in "s", Node, Running, "Idle time after which a client is disconnected; 0 disables it";
         TcpKeepalive "tcp-keepalive": SECONDS, "300" in "s", Node, Running, "Interval of TCP keepalive probes; 0 disables them";
         Maxclients "maxclients": Kind::Int { min: 1, max: u32::MAX as i64 }, "10000", Node, Running, "Most clients that may be connected; lowered at startup to fit the limit on open files";
-        Maxmemory "maxmemory": Kind::Memory { min: 0, max: i64::MAX }, "0", Node, Running, "Size of the data above which writes are refused; 0 means no limit";
-        MaxmemoryPolicy "maxmemory-policy": POLICIES, "noeviction", Node, Running, "What happens at maxmemory; eviction is not implemented";
+        Maxmemory "maxmemory": Kind::Memory { min: 0, max: i64::MAX }, "0", Node, Running, "Size of the data above which keys are evicted or writes are refused; 0 means no limit";
+        MaxmemoryPolicy "maxmemory-policy": one_of(POLICY_NAMES), "noeviction", Node, Running, "Which keys are evicted at maxmemory; noeviction refuses writes instead";
+        MaxmemorySamples "maxmemory-samples": Kind::Int { min: 1, max: 64 }, "5", Node, Running, "Keys that are examined for each evicted key; more is more exact and costs more CPU";
+        MaxmemoryEvictionTenacity "maxmemory-eviction-tenacity": Kind::Int { min: 0, max: 100 }, "10", Node, Running, "How long a worker evicts at a stretch: 10 means 0.5 ms, and 37 or more the maximum of 20 ms";
+        MaxmemoryClients "maxmemory-clients": Kind::Checked(bytes_or_percent), "0", Node, Running, "Size of all clients' buffers, in bytes or as a percentage of maxmemory such as 10%, above which the largest are disconnected; 0 means no limit";
+        LfuLogFactor "lfu-log-factor": Kind::Int { min: 0, max: INT_MAX }, "10", Node, Running, "How slowly a key's LFU counter rises; 0 counts every access";
+        LfuDecayTime "lfu-decay-time": Kind::Int { min: 0, max: INT_MAX }, "1", Node, Running, "Minutes in which a key's LFU counter falls by one; 0 means never";
+        LazyfreeLazyEviction "lazyfree-lazy-eviction": Kind::Fixed("large evicted values are always freed in the background"), "yes", Node, Running, "Large evicted values are always freed in the background";
         ClientOutputBufferLimit "client-output-buffer-limit": Kind::OutputLimits, "normal 0 0 0 slave 268435456 67108864 60 pubsub 33554432 8388608 60", Node, Running, "Pending replies at which a client is disconnected: class, hard limit, soft limit, seconds over the soft limit";
         ClientQueryBufferLimit "client-query-buffer-limit": Kind::Memory { min: MIB, max: i64::MAX }, "1073741824", Node, Running, "Size of an incomplete request at which a client is disconnected";
         ProtoMaxBulkLen "proto-max-bulk-len": Kind::Memory { min: MIB, max: i64::MAX }, "536870912", Node, Running, "Largest argument and largest string value";

@@ -32,7 +32,7 @@ fn what_cannot_be_set_is_refused_in_the_words_of_redis() {
     assert!(error(&[("port", "1")]).ends_with("'port') - can't set immutable config"));
     assert!(error(&[("timeout", "1"), ("TIMEOUT", "2")]).ends_with("'TIMEOUT') - duplicate parameter"));
     assert!(error(&[("appendonly", "yes")]).ends_with("start it with --dir"));
-    assert!(error(&[("maxmemory-policy", "allkeys-lru")]).contains("only 'noeviction'"));
+    assert!(error(&[("maxmemory-policy", "volatile")]).contains("must be one of the following"));
     assert!(error(&[("list-compress-depth", "1")]).ends_with("lists are not compressed"));
     assert!(error(&[("latency-tracking-info-percentiles", "101")]).ends_with("between [0.0,100.0]"));
     assert!(error(&[("hold-limit", "1")]).ends_with("only a cluster obeys this setting"));

@@ -206,7 +206,7 @@ impl Log {
         let mut targets = std::mem::take(&mut drain.targets);
         {
             let mut shared = self.shared.lock();
-            let Shared { ring, followers } = &mut *shared;
+            let Shared { ring, followers, .. } = &mut *shared;
             if let Err(error) = ring.append(frame.clone()) {
                 // Cannot be: numbers are given here. Whoever follows must not go on from a hole.
                 tracing::error!(%error, "the log's own frame does not follow");

@@ -52,6 +52,18 @@ pub enum Wanted {
 struct Shared {
     ring: Ring,
     followers: Vec<Arc<Slot>>,
+    /// The ring's budget while somebody may read it, and while nobody does.
+    budgets: (usize, usize),
+    /// This node makes the log, and only its disk gets it.
+    is_unread: bool,
+}
+
+impl Shared {
+    fn apply_budget(&mut self) -> usize {
+        let budget = if self.is_unread { self.budgets.1 } else { self.budgets.0 };
+        self.ring.set_budget(budget);
+        budget
+    }
 }
 
 /// The log of the shard that this node belongs to.
@@ -85,7 +97,12 @@ impl Log {
             clock,
             rules,
             drain: Mutex::new(Drain::new(budget)),
-            shared: Mutex::new(Shared { ring: Ring::new(budget), followers: Vec::new() }),
+            shared: Mutex::new(Shared {
+                ring: Ring::new(budget),
+                followers: Vec::new(),
+                budgets: (budget, budget),
+                is_unread: false,
+            }),
             sent: AtomicU64::new(0),
             leads: AtomicU64::new(0),
             progress: Notify::new(),
@@ -182,11 +199,25 @@ impl Log {
 
     /// This many bytes are kept from now on (`repl-backlog-size`).
     pub fn set_budget(&self, budget: usize) {
-        self.shared.lock().ring.set_budget(budget);
+        self.set_budgets(budget, budget);
+    }
+
+    /// The same, with a smaller budget for a log that only the disk gets: no replica, migration or backup reads it.
+    pub fn set_budgets(&self, budget: usize, unread: usize) {
+        let mut shared = self.shared.lock();
+        shared.budgets = (budget, unread.min(budget));
+        let budget = shared.apply_budget();
+        drop(shared);
         // While somebody drains the memory is in use: the next call comes soon.
         if let Some(mut drain) = self.drain.try_lock() {
             drain.set_budget(budget);
         }
+    }
+
+    fn set_unread(&self, is_unread: bool) {
+        let mut shared = self.shared.lock();
+        shared.is_unread = is_unread;
+        shared.apply_budget();
     }
 
     /// A new primary opens its epoch with a batch before it serves ([`ring::opening`], ►12). Waits for no lane: until now
@@ -223,6 +254,8 @@ impl Log {
             drain.readers = drain.readers.saturating_add_signed(more);
             if self.leads().0 != 0 {
                 self.want(drain, drain.wanted);
+            } else {
+                self.set_unread(false);
             }
         });
     }
@@ -230,6 +263,7 @@ impl Log {
     /// A log that goes on after a time without one has a gap, which sends every replica to a whole copy.
     fn want(&self, drain: &mut Drain, wanted: Wanted) {
         drain.wanted = wanted;
+        self.set_unread(wanted == Wanted::No && drain.readers == 0);
         let wanted = wanted == Wanted::Yes || self.journal.is_on() || drain.readers > 0;
         if wanted && drain.has_gap {
             let position = Position { epoch: drain.epoch, batch: BatchNumber(drain.next) };
@@ -246,6 +280,7 @@ impl Log {
         self.settled(|drain| {
             self.lanes.put_wanted_in_force(false);
             self.leads.store(0, SeqCst);
+            self.set_unread(false);
             let mut shared = self.shared.lock();
             shared.followers.drain(..).for_each(|slot| slot.end());
             if std::mem::take(&mut drain.has_gap) {

@@ -8,13 +8,14 @@
 
 use super::limits::Turn;
 use super::{give_way, release, replica_acks};
-use crate::config::Key;
+use crate::config::{Key, memory};
 use crate::migration::Migrations;
 use crate::replication::snapshot::hold;
 use crate::replication::wire::migration::{Moving, Refusal, Wish};
 use crate::replication::wire::{Inbox, Message, Received, Side, WireError};
 use crate::replication::{ECHO_EVERY, LINK_TIMEOUT, apply, receiver};
 use crate::store::codec::DecodeError;
+use crate::store::eviction::Scope;
 use crate::store::slot_set::SlotSet;
 use crate::store::{Access, Lane};
 use crate::view::hold::Until;
@@ -270,7 +271,10 @@ impl Import<'_> {
         for slot in self.slots.slots() {
             earlier += hold(lanes, lanes.of(slot), |lane| lane.slot(slot).bytes()).await;
         }
-        let free = most.saturating_sub(self.core.data_bytes().saturating_sub(earlier) as u64);
+        // A cache is always full, and evicts its own keys for those that arrive.
+        let makes_room = memory::policy(&self.core.config).is_some_and(|it| it.scope == Scope::AllKeys);
+        let staying = if makes_room { 0 } else { self.core.data_bytes().saturating_sub(earlier) };
+        let free = most.saturating_sub(staying as u64);
         turn.promise(bytes, free).map_err(|left| TargetError::Memory { bytes, left })
     }
 

@@ -45,7 +45,7 @@ pub(super) fn bitfield_ro(ctx: &mut Ctx<'_>, args: Args<'_>) -> Outcome {
 fn run(ctx: &mut Ctx<'_>, args: Args<'_>, variant: Variant) -> Outcome {
     let operations = operations(ctx, args, variant)?;
     let key = args.key(0);
-    let len = typed::text(ctx.data.peek(key))?.map_or(0, |value| value.len() as u64);
+    let len = typed::text(ctx.data.peek_used(key))?.map_or(0, |value| value.len() as u64);
     ctx.out.array(operations.len());
     // Redis makes the string long enough for every write of the command before the first one.
     let is_write = |operation: &&Operation| !matches!(operation.what, What::Get);

@@ -6,7 +6,7 @@ use crate::config::{Key, Mode};
 use crate::core::NodeCore;
 use crate::metrics::gauges::Rates;
 use crate::replication::facts::ReplicationFacts;
-use crate::store::lane::{DatabaseCount, Lane, LaneStats};
+use crate::store::lane::{DatabaseCount, LaneStats};
 use std::sync::atomic::Ordering::Relaxed;
 use std::time::Duration;
 
@@ -55,6 +55,21 @@ pub(crate) struct MemoryFacts {
     pub peak: u64,
     /// `maxmemory`.
     pub limit: u64,
+    /// The in-memory log, which is not in `used`.
+    pub backlog: u64,
+}
+
+/// What an idle node may have allocated beside its data: stacks, buffers, the allocator's first pages.
+const IDLE_HEAP: u64 = 64 << 20;
+
+impl MemoryFacts {
+    /// The resident size compared with what explains it: as a ratio, and as a difference.
+    pub(crate) fn fragmentation(&self, process: &Process) -> (f64, i64) {
+        // The log, the program's code and what an idle process allocates are resident too, and are not fragmentation.
+        let other = self.backlog + process.code + IDLE_HEAP;
+        let expected = self.used + other.min(process.resident.saturating_sub(self.used));
+        (process.resident as f64 / expected.max(1) as f64, process.resident as i64 - expected as i64)
+    }
 }
 
 /// Totals since the start or since CONFIG RESETSTAT.
@@ -70,6 +85,7 @@ pub(crate) struct TotalFacts {
     pub logins_refused: u64,
     pub cut_for_query: u64,
     pub cut_for_output: u64,
+    pub evicted_clients: u64,
 }
 
 /// Everything.
@@ -142,7 +158,7 @@ fn clients_and_memory(core: &NodeCore) -> (ClientFacts, MemoryFacts) {
     let mut largest = (0, 0);
     for client in core.clients.list() {
         let (input, output) = (client.query_size() as u64, client.waiting() as u64);
-        buffers += input + output;
+        buffers += client.buffer_bytes() as u64;
         largest = (input.max(largest.0), output.max(largest.1));
     }
     let clients = ClientFacts {
@@ -152,11 +168,16 @@ fn clients_and_memory(core: &NodeCore) -> (ClientFacts, MemoryFacts) {
         buffers,
         largest: core.gauges.client_buffers(largest.0, largest.1),
     };
-    let (data, freeing) = (core.lanes.memory() as u64, core.lanes.memory_pending() as u64);
-    let startup = (core.lanes.count() * size_of::<Lane>()) as u64;
-    let used = startup + data + freeing + buffers;
     let limit = core.config.size(Key::Maxmemory);
-    (clients, MemoryFacts { data, freeing, startup, used, peak: core.gauges.memory_peak(used), limit })
+    core.lanes.settle_memory(limit);
+    let (data, freeing) = (core.lanes.memory() as u64, core.lanes.memory_pending() as u64);
+    let startup = crate::eviction::startup_bytes(&core.lanes) as u64;
+    let used = startup + data + freeing + buffers;
+    let backlog = core.log.held().1 as u64;
+    (
+        clients,
+        MemoryFacts { data, freeing, startup, used, peak: core.gauges.memory_peak(used), limit, backlog },
+    )
 }
 
 fn totals(core: &NodeCore) -> TotalFacts {
@@ -170,6 +191,7 @@ fn totals(core: &NodeCore) -> TotalFacts {
         errors: stats.errors.load(Relaxed),
         logins_refused: gauges.logins_refused.load(Relaxed),
         cut_for_query: gauges.cut_for_query.load(Relaxed),
+        evicted_clients: core.eviction.clients.load(Relaxed),
         cut_for_output: gauges.cut_for_output.load(Relaxed),
     }
 }

@@ -7,9 +7,6 @@ use crate::config::memory::human;
 use crate::{CAPSTAN_VERSION, REDIS_VERSION};
 use std::fmt::{Display, Write};
 
-/// What an idle node may have allocated beside its data: stacks, buffers, the allocator's first pages.
-const IDLE_HEAP: u64 = 64 << 20;
-
 /// The sections, one after another.
 #[must_use]
 pub(crate) fn print(facts: &Facts, sections: &[Section]) -> String {
@@ -117,11 +114,11 @@ fn memory(text: &mut Text, facts: &Facts) {
     both("total_system_memory", process.machine_memory);
     both("maxmemory", memory.limit);
     text.field("maxmemory_policy", &facts.policy);
-    // The program's code and what an idle process allocates are resident too, and are not fragmentation.
-    let expected = memory.used + (process.code + IDLE_HEAP).min(process.resident.saturating_sub(memory.used));
-    let ratio = process.resident as f64 / expected.max(1) as f64;
+    let (ratio, wasted) = memory.fragmentation(process);
     text.field("mem_fragmentation_ratio", format_args!("{ratio:.2}"));
-    text.field("mem_fragmentation_bytes", process.resident as i64 - expected as i64);
+    text.field("mem_fragmentation_bytes", wasted);
+    text.field("mem_not_counted_for_evict", memory.used - memory.data - memory.startup);
+    text.field("mem_replication_backlog", memory.backlog);
     text.field("mem_clients_normal", facts.clients.buffers);
     text.field("mem_clients_slaves", 0);
     text.field("mem_allocator", "mimalloc");
@@ -150,8 +147,8 @@ fn stats(text: &mut Text, facts: &Facts) {
         ("sync_partial_ok", facts.replication.resumptions.1),
         ("sync_partial_err", facts.replication.resumptions.2),
         ("expired_keys", facts.lanes.expired),
-        ("evicted_keys", 0),
-        ("evicted_clients", 0),
+        ("evicted_keys", facts.lanes.evicted),
+        ("evicted_clients", totals.evicted_clients),
         ("keyspace_hits", facts.lanes.hits),
         ("keyspace_misses", facts.lanes.misses),
         ("pubsub_channels", facts.pubsub.channels),

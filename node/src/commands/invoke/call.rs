@@ -82,7 +82,7 @@ fn judge(core: &NodeCore, session: &Session, spec: &'static Spec, call: &Call<'_
     // EXEC does what its queue does.
     let queued = session.multi.as_ref().filter(|_| spec.flags.has(Flags::EXEC));
     let does = queued.map_or(spec.flags, |multi| multi.flags);
-    if does.has(Flags::DENYOOM) && core.is_over_memory_limit() {
+    if does.has(Flags::DENYOOM) && !crate::eviction::make_room(core) {
         return Err(Error::OutOfMemory);
     }
     if core.disk.is_troubled() {
@@ -168,6 +168,7 @@ pub(crate) fn call(
     args: Args<'_>,
 ) -> Result<(), Busy> {
     let before = ctx.out.len();
+    ctx.data.set_touching(!ctx.session.no_touch);
     let mut outcome = (command.spec.run)(ctx, args);
     match ctx.data.unanswered() {
         None => {}

@@ -124,7 +124,7 @@ pub(super) fn pexpiretime(ctx: &mut Ctx<'_>, args: Args<'_>) -> Outcome {
 
 /// -2 without the key, -1 without an expiry; seconds are rounded to the nearest.
 fn show(ctx: &mut Ctx<'_>, args: Args<'_>, unit: Unit, from: From) -> Outcome {
-    let answer = match ctx.data.read(args.key(0)).map(|entry| entry.expires()) {
+    let answer = match ctx.data.inspect(args.key(0)).map(|entry| entry.expires()) {
         None => -2,
         Some(None) => -1,
         Some(Some(at)) => {

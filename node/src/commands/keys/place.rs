@@ -9,7 +9,7 @@ use crate::resp::Error;
 /// `RENAME key newkey`
 pub(super) fn rename(ctx: &mut Ctx<'_>, args: Args<'_>) -> Outcome {
     let (from, to) = (args.key(0), args.key(1));
-    if ctx.data.peek(from).is_none() {
+    if ctx.data.peek_used(from).is_none() {
         return Err(Error::NoSuchKey);
     }
     if from.bytes != to.bytes {
@@ -22,7 +22,7 @@ pub(super) fn rename(ctx: &mut Ctx<'_>, args: Args<'_>) -> Outcome {
 /// `RENAMENX key newkey`
 pub(super) fn renamenx(ctx: &mut Ctx<'_>, args: Args<'_>) -> Outcome {
     let (from, to) = (args.key(0), args.key(1));
-    if ctx.data.peek(from).is_none() {
+    if ctx.data.peek_used(from).is_none() {
         return Err(Error::NoSuchKey);
     }
     let renames = from.bytes != to.bytes && ctx.data.peek(to).is_none();
@@ -58,7 +58,7 @@ pub(super) fn copy(ctx: &mut Ctx<'_>, args: Args<'_>) -> Outcome {
     ctx.data.set_db(there);
     let may_write = replace || ctx.data.peek(to).is_none();
     ctx.data.set_db(home);
-    let copied = ctx.data.peek(from).filter(|_| may_write).map(|entry| entry.copied(there, to.bytes));
+    let copied = ctx.data.peek_used(from).filter(|_| may_write).map(|entry| entry.copied(there, to.bytes));
     let writes = copied.is_some();
     if let Some(copied) = copied {
         ctx.data.set_db(there);

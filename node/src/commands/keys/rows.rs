@@ -124,7 +124,7 @@ pub(crate) static ROWS: &[Spec] = &[
                 flags: Flags::READONLY,
                 keys: Keys::of(&[KeySpec::at(2, KeyUse::LOOKS)]),
                 since: "2.2.3",
-                summary: "Tells how long nobody has used a key, where that is recorded",
+                summary: "Tells for how many seconds a key has not been used",
                 args: &[Arg::key("key")],
                 tips: &["nondeterministic_output"],
                 run: object::idletime,

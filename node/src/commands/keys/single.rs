@@ -25,15 +25,17 @@ pub(super) fn unlink(ctx: &mut Ctx<'_>, args: Args<'_>) -> Outcome {
 pub(super) fn exists(ctx: &mut Ctx<'_>, args: Args<'_>) -> Outcome {
     let mut there = 0;
     for key in args.keys() {
-        there += usize::from(ctx.data.read(key).is_some());
+        there += usize::from(ctx.data.inspect(key).is_some());
     }
     ctx.out.count(there);
     Ok(())
 }
 
-/// `TOUCH key [key ...]`
+/// `TOUCH key [key ...]`: counts as an access even under CLIENT NO-TOUCH.
 pub(super) fn touch(ctx: &mut Ctx<'_>, args: Args<'_>) -> Outcome {
-    exists(ctx, args)
+    let there = args.keys().filter(|key| ctx.data.read_touching(*key, true).is_some()).count();
+    ctx.out.count(there);
+    Ok(())
 }
 
 /// `TYPE key`

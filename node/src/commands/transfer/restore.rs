@@ -1,6 +1,4 @@
 //! RESTORE: a key gets the value that a payload holds, whole and in one step.
-//!
-//! IDLETIME and FREQ are read and judged as Redis judges them; no clock of accesses is kept that they could set.
 
 use crate::commands::work::Value;
 use crate::commands::{Args, Ctx, Outcome};
@@ -10,6 +8,7 @@ use crate::rdb::{Fault, form};
 use crate::resp::Error;
 use crate::store::Change;
 use capstan_proto::env::UnixMs;
+use std::time::Duration;
 
 /// So many bytes of a text are copied as fast as an element of usual size is found.
 const BYTES_AN_ELEMENT: usize = 32;
@@ -19,12 +18,13 @@ struct Options {
     replace: bool,
     /// The time to live is a point in time.
     absolute: bool,
+    idle: Option<Duration>,
+    frequency: Option<u8>,
 }
 
 impl Options {
     fn read(args: Args<'_>) -> Result<Self, Error> {
-        let mut options = Self { replace: false, absolute: false };
-        let (mut idle, mut frequency) = (false, false);
+        let mut options = Self { replace: false, absolute: false, idle: None, frequency: None };
         let mut at = 4;
         while at < args.len() {
             let has_more = at + 1 < args.len();
@@ -32,18 +32,16 @@ impl Options {
                 options.replace = true;
             } else if args.is(at, "ABSTTL") {
                 options.absolute = true;
-            } else if args.is(at, "IDLETIME") && has_more && !frequency {
+            } else if args.is(at, "IDLETIME") && has_more && options.frequency.is_none() {
                 at += 1;
-                if args.int(at)? < 0 {
-                    return Err(Error::err("Invalid IDLETIME value, must be >= 0"));
-                }
-                idle = true;
-            } else if args.is(at, "FREQ") && has_more && !idle {
+                let seconds = u64::try_from(args.int(at)?)
+                    .map_err(|_| Error::err("Invalid IDLETIME value, must be >= 0"))?;
+                options.idle = Some(Duration::from_secs(seconds));
+            } else if args.is(at, "FREQ") && has_more && options.idle.is_none() {
                 at += 1;
-                if !(0..=255).contains(&args.int(at)?) {
-                    return Err(Error::err("Invalid FREQ value, must be >= 0 and <= 255"));
-                }
-                frequency = true;
+                let counter = u8::try_from(args.int(at)?)
+                    .map_err(|_| Error::err("Invalid FREQ value, must be >= 0 and <= 255"))?;
+                options.frequency = Some(counter);
             } else {
                 return Err(Error::Syntax);
             }
@@ -82,6 +80,12 @@ pub(super) fn restore(ctx: &mut Ctx<'_>, args: Args<'_>) -> Outcome {
     } else {
         if expires.is_some() {
             entry.set_expires(expires);
+        }
+        let usage = ctx.core.lanes.usage().now();
+        if let Some(idle) = options.idle {
+            usage.set_idle(&mut entry, idle);
+        } else if let Some(counter) = options.frequency {
+            usage.set_frequency(&mut entry, counter);
         }
         ctx.data.put(key, entry);
     }

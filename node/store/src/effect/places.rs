@@ -69,22 +69,24 @@ pub(crate) fn entry_mut(lane: &mut Lane, slot: Slot, at: usize) -> Option<&mut E
 #[inline]
 pub(super) fn set(lane: &mut Lane, spot: Spot<'_>, value: &[u8], expires: Option<UnixMs>) {
     let found = find(lane, spot);
-    set_at(lane, spot, found, value, expires);
+    set_at(lane, spot, (found, true), value, expires);
 }
 
-/// The same for a caller that has looked the key up: its bucket, if it is there.
+/// The same for a caller that has looked the key up: its bucket, if it is there, and whether the access is still to be recorded.
 #[inline(always)]
 pub(crate) fn set_at(
     lane: &mut Lane,
     spot: Spot<'_>,
-    found: Option<usize>,
+    (found, touches): (Option<usize>, bool),
     value: &[u8],
     expires: Option<UnixMs>,
 ) {
-    if let Some(entry) = found.and_then(|at| entry_mut(lane, spot.slot, at)) {
+    if let Some(entry) = found.and_then(|at| lane.use_entry(spot.slot, at, touches)) {
         let old = Share::of(entry);
         if old.bytes >= Garbage::WORTH_BYTES {
-            return put(lane, spot, Entry::new(spot.db, spot.key, value, expires));
+            let mut new = Entry::new(spot.db, spot.key, value, expires);
+            new.set_access(entry.access());
+            return put(lane, spot, new);
         }
         entry.replace(spot.key, value, expires);
         let new = Share::of(entry);
@@ -95,7 +97,8 @@ pub(crate) fn set_at(
 }
 
 /// Adds an entry whose key is not there; says in which bucket it is.
-pub(crate) fn insert(lane: &mut Lane, spot: Spot<'_>, entry: Entry) -> usize {
+pub(crate) fn insert(lane: &mut Lane, spot: Spot<'_>, mut entry: Entry) -> usize {
+    lane.stamper.create(&mut entry);
     let share = Share::of(&entry);
     let hasher = lane.hasher.clone();
     let slot = lane.slot_mut(spot.slot);
@@ -122,7 +125,8 @@ pub(crate) fn put(lane: &mut Lane, spot: Spot<'_>, mut entry: Entry) {
     if let Some(Object::List(list)) = entry.object_mut() {
         list.wear = ChangeCounters::default();
     }
-    let Some(there) = find(lane, spot).and_then(|at| entry_mut(lane, spot.slot, at)) else {
+    let found = find(lane, spot).inspect(|at| lane.inherit_stamp(spot.slot, *at, &mut entry));
+    let Some(there) = found.and_then(|at| entry_mut(lane, spot.slot, at)) else {
         insert(lane, spot, entry);
         return;
     };
@@ -154,7 +158,7 @@ pub(crate) fn note_rename(lane: &mut Lane, slot: Slot) {
 }
 
 pub(super) fn write(lane: &mut Lane, spot: Spot<'_>, offset: usize, bytes: &[u8]) {
-    let found = lane.slot_mut(spot.slot).entries.find_mut(spot.hash, |e| e.is(spot.db, spot.key));
+    let found = lane.use_key(spot);
     if let Some(entry) = found {
         let old = Share::of(entry);
         entry.write(offset, bytes);
@@ -168,7 +172,7 @@ pub(super) fn write(lane: &mut Lane, spot: Spot<'_>, offset: usize, bytes: &[u8]
 }
 
 pub(super) fn expire(lane: &mut Lane, spot: Spot<'_>, at: Option<UnixMs>) {
-    let found = lane.slot_mut(spot.slot).entries.find_mut(spot.hash, |e| e.is(spot.db, spot.key));
+    let found = lane.use_key(spot);
     if let Some(entry) = found {
         let old = Share::of(entry);
         entry.set_expires(at);
@@ -181,7 +185,7 @@ pub(super) fn expire(lane: &mut Lane, spot: Spot<'_>, at: Option<UnixMs>) {
 /// away from what is not there changes nothing.
 pub(super) fn change<T: Collection>(lane: &mut Lane, spot: Spot<'_>, change: T::Change<'_>) {
     let hasher = lane.hasher.clone();
-    let found = lane.slot_mut(spot.slot).entries.find_mut(spot.hash, |e| e.is(spot.db, spot.key));
+    let found = lane.use_key(spot);
     match found {
         Some(entry) if entry.kind() == T::KIND => {
             let old = Share::of(entry);

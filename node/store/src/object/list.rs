@@ -112,7 +112,13 @@ impl Collection for List {
         if let Some(Object::List(chunks)) = entry.object_mut() {
             let done = chunks.change(change);
             if let Some(bytes) = chunks.packed(BACK_BYTES) {
-                *entry = Entry::packed(entry.db(), entry.key(), Kind::List, &bytes, entry.expires());
+                entry.succeed_with(Entry::packed(
+                    entry.db(),
+                    entry.key(),
+                    Kind::List,
+                    &bytes,
+                    entry.expires(),
+                ));
             }
             return done;
         }
