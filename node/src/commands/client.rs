@@ -244,7 +244,7 @@ static SUBCOMMANDS: &[Spec] = &[
 ];
 
 /// The connection's own record. Every connection has one; only a session made by a test has not.
-fn own(ctx: &Ctx<'_>) -> Result<Arc<Client>, Error> {
+pub(super) fn own(ctx: &Ctx<'_>) -> Result<Arc<Client>, Error> {
     ctx.session.client.clone().ok_or_else(|| Error::err("this session has no connection"))
 }
 

@@ -1,4 +1,4 @@
-//! The node as a whole: INFO, LOLWUT, TIME, ROLE, SHUTDOWN.
+//! The node as a whole: INFO, LOLWUT, MONITOR, TIME, ROLE, SHUTDOWN.
 
 use super::info::facts::Facts;
 use super::info::{self, text};
@@ -37,6 +37,14 @@ pub(crate) static ROWS: &[Spec] = &[
         summary: "Returns a drawing and the server's version",
         args: &[Arg::integer("version").with_token("VERSION").optional()],
         run: lolwut,
+        ..BASE
+    },
+    Spec {
+        name: "monitor",
+        arity: 1,
+        flags: Flags::ADMIN.and(Flags::NOSCRIPT).and(Flags::LOADING).and(Flags::STALE),
+        summary: "Streams every command that this node runs",
+        run: super::monitor::monitor,
         ..BASE
     },
     Spec {
