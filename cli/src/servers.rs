@@ -292,7 +292,8 @@ fn runtime(name: &str, threads: usize) -> io::Result<Runtime> {
         .worker_threads(threads)
         .thread_name(name)
         .enable_all()
-        .on_thread_start(flush::gather_on_this_thread)
+        // Not at a thread's start: blocking threads start too, but never park.
+        .on_thread_unpark(flush::gather_on_this_thread)
         .on_thread_park(flush::depart)
         .build()
 }

@@ -9,6 +9,7 @@ pub mod answer;
 pub mod blocking;
 pub(crate) mod line;
 pub(crate) mod memory;
+pub mod monitors;
 pub(crate) mod outgoing;
 pub mod pause;
 mod pushes;
@@ -83,6 +84,7 @@ pub struct Client {
     killed: AtomicBool,
     no_evict: AtomicBool,
     no_touch: AtomicBool,
+    monitor: AtomicBool,
     blocked: AtomicBool,
     owed: AtomicBool,
     readonly: AtomicBool,
@@ -284,6 +286,7 @@ impl Clients {
             killed: AtomicBool::new(false),
             no_evict: AtomicBool::new(false),
             no_touch: AtomicBool::new(false),
+            monitor: AtomicBool::new(false),
             blocked: AtomicBool::new(false),
             owed: AtomicBool::new(false),
             readonly: AtomicBool::new(false),

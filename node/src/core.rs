@@ -4,6 +4,7 @@ pub(crate) mod eviction;
 
 use crate::clients::Clients;
 use crate::clients::blocking::Blocking;
+use crate::clients::monitors::Monitors;
 use crate::clients::outgoing::Targets;
 use crate::clients::pause::Pause;
 use crate::config::Key;
@@ -42,6 +43,8 @@ pub struct NodeCore {
     pub blocking: Arc<Blocking>,
     /// CLIENT PAUSE.
     pub pause: Pause,
+    /// The clients that have sent MONITOR.
+    pub monitors: Arc<Monitors>,
     /// Who subscribes to what.
     pub pubsub: Arc<crate::pubsub::PubSub>,
     /// Connections to servers that keys were moved to.

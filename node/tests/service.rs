@@ -6,6 +6,8 @@ mod disk;
 mod eviction;
 #[path = "service/latency.rs"]
 mod latency;
+#[path = "service/monitor.rs"]
+mod monitor;
 #[path = "service/pause.rs"]
 mod pause;
 mod wire;

@@ -13,6 +13,7 @@ mod exceptions;
 mod files;
 mod import;
 mod migrate;
+mod monitor;
 mod newer;
 mod pair;
 mod pubsub;

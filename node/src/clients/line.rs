@@ -17,6 +17,7 @@ pub(crate) fn of(client: &Client, now: Boot, command: impl Fn(usize) -> Option<S
     let [channels, patterns, shard_channels] = client.subscriptions();
     let mut flags = String::new();
     for (set, letter) in [
+        (client.monitor.load(Relaxed), 'O'),
         (client.is_subscriber(), 'P'),
         (client.killed.load(Relaxed), 'A'),
         (client.readonly.load(Relaxed), 'r'),

@@ -35,7 +35,8 @@ pub(crate) fn judge(client: &Client, limits: &OutputLimits, idle_max: Duration, 
         Verdict::Fine => client.above_since.store(u64::MAX, Relaxed),
     }
     // Who waits for an answer of ours, or for messages, is not idle.
-    let owed = waiting > 0 || client.owed.load(Relaxed) || client.is_subscriber();
+    let listens = client.is_subscriber() || client.monitor.load(Relaxed);
+    let owed = waiting > 0 || client.owed.load(Relaxed) || listens;
     let idle = !idle_max.is_zero() && !owed && now.since(client.last_used()) > idle_max;
     idle.then_some(Reason::Idle)
 }

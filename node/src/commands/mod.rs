@@ -33,6 +33,7 @@ pub mod listening;
 pub(crate) mod lookup;
 pub(crate) mod memory;
 mod module;
+pub(crate) mod monitor;
 pub(crate) mod pause;
 pub(crate) mod pubsub;
 #[cfg(test)]

@@ -44,6 +44,8 @@ pub struct Session {
     pub no_touch: bool,
     /// CLIENT PAUSE has stopped the next command.
     pub is_paused: bool,
+    /// MONITOR was said.
+    pub monitoring: Option<crate::clients::monitors::Monitoring>,
     /// It has asked for pushes at some time. Those that come while a command runs follow that command's reply.
     pub receives_pushes: bool,
     /// CLIENT MAINT_NOTIFICATIONS is on.

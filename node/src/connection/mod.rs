@@ -290,6 +290,8 @@ impl Connection {
             let run = move || {
                 let mut out = Reply::over(Vec::new(), session.resp);
                 let ran = call.run(&core, &mut session, &mut out);
+                // This thread may have been a worker once, and then gathers pushes.
+                flush::depart();
                 (session, out, ran)
             };
             let done = tokio::task::spawn_blocking(run).await;

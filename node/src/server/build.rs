@@ -43,6 +43,7 @@ impl NodeCore {
                 blocking: control.blocking.clone(),
                 control,
                 pause: Default::default(),
+                monitors: Default::default(),
                 targets: Default::default(),
                 long_room: Semaphore::new(LONG_AT_ONCE),
                 whole_room: Semaphore::new(WHOLE_AT_ONCE),

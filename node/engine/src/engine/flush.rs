@@ -33,7 +33,7 @@ thread_local! {
     static GATHERED: RefCell<Gathered> = RefCell::default();
 }
 
-/// For the start of a thread of a runtime that calls [`depart`] whenever such a thread is about to park.
+/// For the workers of a runtime that calls [`depart`] whenever such a thread is about to park.
 pub fn gather_on_this_thread() {
     GATHERED.with_borrow_mut(|gathered| gathered.on = true);
 }

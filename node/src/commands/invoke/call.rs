@@ -169,6 +169,10 @@ pub(crate) fn call(
 ) -> Result<(), Busy> {
     let before = ctx.out.len();
     ctx.data.set_touching(!ctx.session.no_touch);
+    let is_monitored = ctx.core.monitors.any();
+    if is_monitored {
+        crate::commands::monitor::before(ctx, command.spec, args);
+    }
     let mut outcome = (command.spec.run)(ctx, args);
     match ctx.data.unanswered() {
         None => {}
@@ -182,6 +186,9 @@ pub(crate) fn call(
     }
     if let Err(error) = outcome {
         fail(ctx, before, command, &error);
+    }
+    if is_monitored {
+        crate::commands::monitor::after(ctx, command.spec, args);
     }
     let reply = ctx.out.len() - before;
     if args.extent().max(reply) as u64 >= account.large_from() {
