@@ -1,18 +1,29 @@
-//! Pub/sub: who subscribes to what on this node, and the delivery of messages to them.
+//! Pub/sub: who subscribes to what on this node, and the delivery of messages to them and to other nodes.
 //!
 //! Publishers share a read lock on the registry, and a change of subscriptions takes the write lock. Locks are taken in the
-//! order lane, registry, outbox. Nothing in here takes a lane or waits for a client.
+//! order lane, registry, link or outbox. Nothing in here takes a lane, and no publisher waits for a client or a node.
 
+mod incoming;
+mod outgoing;
 mod registry;
+pub mod shards;
+mod wire;
 
 use crate::clients::Client;
-use crate::engine::{Engine, output};
+use crate::config::Mode;
+use crate::engine::output;
 use crate::resp::glob::{self, Case};
 use crate::resp::{Reply, Resp};
+use crate::services::Services;
+use incoming::Incoming;
+use outgoing::Outgoing;
 use parking_lot::RwLock;
 use registry::{Audience, Registry};
+use std::io;
 use std::sync::Arc;
-use std::sync::atomic::{AtomicBool, Ordering::Relaxed};
+use std::sync::atomic::{AtomicBool, AtomicU64, Ordering::Relaxed};
+use tokio::io::{AsyncWrite, AsyncWriteExt};
+use wire::{Interest, Scope};
 
 /// What a subscription names.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -27,6 +38,21 @@ pub enum Kind {
 
 impl Kind {
     const ALL: [Self; 3] = [Self::Channel, Self::Pattern, Self::Shard];
+
+    const fn scope(self) -> Scope {
+        match self {
+            Self::Channel | Self::Pattern => Scope::Cluster,
+            Self::Shard => Scope::Shard,
+        }
+    }
+
+    /// What other nodes are told of a name that has subscribers.
+    fn interest(self, name: &[u8]) -> Interest<'_> {
+        match self {
+            Self::Channel | Self::Shard => Interest::Channel(wire::hash(name)),
+            Self::Pattern => Interest::in_pattern(name),
+        }
+    }
 
     /// The first word of the confirmation of a subscription.
     #[must_use]
@@ -77,13 +103,41 @@ pub struct Counts {
     pub shard_channels: u64,
     /// Clients with a subscription.
     pub clients: u64,
+    /// Messages written to other nodes.
+    pub sent: u64,
+    /// Messages received from other nodes.
+    pub received: u64,
+    /// Messages given up for a node that was too slow or could not be reached.
+    pub dropped: u64,
+}
+
+/// Counts the messages between nodes, once for each node.
+#[derive(Debug, Default)]
+struct Traffic {
+    sent: AtomicU64,
+    received: AtomicU64,
+    dropped: AtomicU64,
+}
+
+/// Writes to another node, unless it takes nothing for too long.
+async fn write_patiently(write: &mut (impl AsyncWrite + Unpin), mut bytes: &[u8]) -> io::Result<()> {
+    while !bytes.is_empty() {
+        if tokio::time::timeout(outgoing::PATIENCE, write.write_buf(&mut bytes)).await?? == 0 {
+            return Err(io::ErrorKind::WriteZero.into());
+        }
+    }
+    tokio::time::timeout(outgoing::PATIENCE, write.flush()).await?
 }
 
 /// The subscriptions of a node.
 pub struct PubSub {
-    engine: Arc<Engine>,
+    core: Arc<Services>,
     registry: RwLock<Registry>,
     has_subscribers: AtomicBool,
+    /// By scope.
+    outgoing: [Outgoing; 2],
+    incoming: [Incoming; 2],
+    traffic: Arc<Traffic>,
 }
 
 impl std::fmt::Debug for PubSub {
@@ -93,10 +147,15 @@ impl std::fmt::Debug for PubSub {
 }
 
 impl PubSub {
-    /// Without subscribers. Starts no task.
+    /// Without subscribers. The peer port hands it the links of other nodes. Starts no task.
     #[must_use]
-    pub fn new(engine: Arc<Engine>) -> Arc<Self> {
-        Arc::new(Self { engine, registry: RwLock::default(), has_subscribers: AtomicBool::new(false) })
+    pub fn new(core: Arc<Services>) -> Arc<Self> {
+        Arc::new_cyclic(|me: &std::sync::Weak<Self>| {
+            core.subscribers.get_or_init(|| me.clone());
+            let (registry, has_subscribers, incoming, traffic) = Default::default();
+            let outgoing = [Scope::Cluster, Scope::Shard].map(Outgoing::new);
+            Self { core, registry, has_subscribers, outgoing, incoming, traffic }
+        })
     }
 
     /// Whether any client of this node subscribes to a channel or a pattern.
@@ -104,6 +163,31 @@ impl PubSub {
     #[must_use]
     pub fn has_subscribers(&self) -> bool {
         self.has_subscribers.load(Relaxed)
+    }
+
+    /// Sends a message to the subscribers on all nodes. Returns how many there are on this one.
+    pub fn publish(&self, channel: &[u8], message: &[u8]) -> usize {
+        self.send_to_peers(Scope::Cluster, channel, message);
+        self.publish_local(channel, message)
+    }
+
+    /// Sends a message to the subscribers of a shard channel in this node's shard. Returns how many there are on this node.
+    pub fn publish_to_shard(&self, channel: &[u8], message: &[u8]) -> usize {
+        self.send_to_peers(Scope::Shard, channel, message);
+        self.publish_to_shard_local(channel, message)
+    }
+
+    #[inline]
+    fn send_to_peers(&self, scope: Scope, channel: &[u8], message: &[u8]) {
+        if self.core.mode == Mode::Cluster {
+            self.outgoing[scope as usize].send(&self.core, &self.traffic, channel, message);
+        }
+    }
+
+    /// Returns when every message that any node publishes from then on will reach the present subscribers.
+    pub async fn announced(&self) {
+        let [cluster, shard] = self.incoming.each_ref().map(|links| links.announced(&*self.core.env.clock));
+        tokio::join!(cluster, shard);
     }
 
     /// Sends a message to this node's subscribers of the channel and of matching patterns. Returns how many there are.
@@ -120,7 +204,7 @@ impl PubSub {
     }
 
     /// Sends a message to this node's subscribers of a shard channel. Returns how many there are.
-    pub fn publish_to_shard_local(&self, channel: &[u8], message: &[u8]) -> usize {
+    fn publish_to_shard_local(&self, channel: &[u8], message: &[u8]) -> usize {
         let registry = self.registry.read();
         let audience = registry.audience(Kind::Shard, channel);
         audience.map_or(0, |audience| self.deliver(audience, &[b"smessage", channel, message]))
@@ -133,7 +217,7 @@ impl PubSub {
         words.iter().for_each(|word| out.bulk(word));
         let members = audience.lock();
         for outbox in members.values() {
-            outbox.push(&self.engine, out.bytes());
+            outbox.push(&self.core, out.bytes());
         }
         output::give_back(out.into_bytes());
         members.len()
@@ -142,7 +226,9 @@ impl PubSub {
     /// Subscribes a client. `confirm` gets the number to report, and runs before any message can be sent for it.
     pub fn subscribe(&self, client: &Arc<Client>, kind: Kind, name: &[u8], confirm: impl FnOnce(usize)) {
         let mut registry = self.registry.write();
-        registry.add(client, kind, name);
+        if registry.add(client, kind, name) {
+            self.incoming[kind.scope() as usize].add(kind.interest(name));
+        }
         let counts = registry.counts_of(client.id);
         confirm(kind.count(counts));
         client.note_subscriptions(counts);
@@ -152,11 +238,18 @@ impl PubSub {
     /// Ends a subscription, if the client has it. `confirm` gets the number to report, and runs after its last message.
     pub fn unsubscribe(&self, client: &Client, kind: Kind, name: &[u8], confirm: impl FnOnce(usize)) {
         let mut registry = self.registry.write();
-        registry.remove(client.id, kind, name);
+        confirm(self.remove(&mut registry, client, kind, name));
+    }
+
+    /// Returns the number to report.
+    fn remove(&self, registry: &mut Registry, client: &Client, kind: Kind, name: &[u8]) -> usize {
+        if registry.remove(client.id, kind, name) {
+            self.incoming[kind.scope() as usize].remove(kind.interest(name));
+        }
         let counts = registry.counts_of(client.id);
         client.note_subscriptions(counts);
-        confirm(kind.count(counts));
-        self.note(&registry);
+        self.note(registry);
+        kind.count(counts)
     }
 
     /// Ends all subscriptions of a client without telling it.
@@ -202,6 +295,16 @@ impl PubSub {
     pub fn counts(&self) -> Counts {
         let registry = self.registry.read();
         let [channels, patterns, shard_channels] = Kind::ALL.map(|kind| registry.len(kind) as u64);
-        Counts { channels, patterns, shard_channels, clients: registry.clients() as u64 }
+        let Traffic { sent, received, dropped } = &*self.traffic;
+        let [sent, received, dropped] = [sent, received, dropped].map(|count| count.load(Relaxed));
+        Counts {
+            channels,
+            patterns,
+            shard_channels,
+            clients: registry.clients() as u64,
+            sent,
+            received,
+            dropped,
+        }
     }
 }

@@ -1,6 +1,7 @@
 //! The four consumers of the log and of slot streams, wired to one engine, and the peer port that serves three of them.
 
 pub mod peer_port;
+pub mod pubsub_link;
 
 use crate::backup::Backups;
 use crate::engine::Engine;
@@ -21,6 +22,8 @@ pub struct Services {
     /// Slots that move.
     pub migrations: Arc<Migrations>,
     pub(crate) backups: Arc<Backups>,
+    /// Who takes the messages that other nodes publish.
+    pub subscribers: std::sync::OnceLock<Weak<dyn pubsub_link::Subscribers>>,
 }
 
 impl Services {
@@ -33,7 +36,14 @@ impl Services {
         let migrations =
             Migrations { engine: engine.clone(), replication: replication.clone(), pressure, limits };
         let backups = Backups { engine: engine.clone(), disk: disk.clone(), restoring };
-        Arc::new(Self { engine, disk, replication, migrations: migrations.into(), backups: backups.into() })
+        Arc::new(Self {
+            engine,
+            disk,
+            replication,
+            migrations: migrations.into(),
+            backups: backups.into(),
+            subscribers: Default::default(),
+        })
     }
 
     /// A node without commands and clients.

@@ -369,6 +369,9 @@ impl Connection {
         if self.session.closing || self.session.pouring.is_some() {
             self.end_pushes();
         }
+        if std::mem::take(&mut self.session.has_subscribed) {
+            Box::pin(self.core.pubsub.announced()).await;
+        }
         if self.outbox.end_turn(&self.core, out.into_bytes(), ran.stamp()) {
             return Ok(());
         }

@@ -80,7 +80,6 @@ impl Registry {
     }
 
     /// The clients that subscribe to this very name.
-    #[expect(dead_code)]
     pub(super) fn members(&self, kind: Kind, name: &[u8]) -> Vec<Arc<Client>> {
         let Some(audience) = self.audience(kind, name) else { return Vec::new() };
         audience.lock().keys().filter_map(|id| Some(self.subscribers.get(id)?.client.clone())).collect()

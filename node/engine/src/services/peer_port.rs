@@ -1,4 +1,4 @@
-//! The peer port: takes connections of other nodes in, lets them authenticate, and hands each to replication, migration or backup.
+//! The peer port: takes connections of other nodes in, lets them authenticate, and hands each to replication, migration, backup or pub/sub.
 //!
 //! Without a cluster secret it listens on loopback only. Whoever is slow or silent is cut off by the handshake's and the
 //! session's limits; the listener itself stays sound whatever comes.
@@ -11,6 +11,7 @@ use crate::replication::session::{self, HELLO_LIMIT, SessionError};
 use crate::replication::wire::migration::{self as moving, Moving, Wish};
 use crate::replication::wire::{Hello, Inbox, Message, Received, Refusal, Side, WireError};
 use crate::services::Services;
+use crate::services::pubsub_link::OPENING;
 use capstan_proto::auth::{Secret, Service};
 use capstan_proto::env::{Listener, Stream};
 use capstan_proto::rpc::door::Door;
@@ -138,6 +139,15 @@ pub(crate) async fn serve(
     let mut inbox = Inbox::new(Side::Primary);
     let first = match tokio::time::timeout(HELLO_LIMIT, first_words(&mut read, &mut inbox)).await {
         Ok(Ok(Some(first))) => first,
+        Ok(Ok(None)) if inbox.room().starts_with(&OPENING) => {
+            let Some(subscribers) = core.subscribers.get().and_then(std::sync::Weak::upgrade) else {
+                return WireError::Foreign.into();
+            };
+            return subscribers
+                .serve(read.unsplit(write), inbox.room().split_off(OPENING.len()))
+                .await
+                .into();
+        }
         Ok(Ok(None)) => {
             let Ok(_place) = places.try_acquire() else { return Refusal::Full.into() };
             return Box::pin(crate::backup::session::serve(&core.backups, read.unsplit(write))).await.into();
@@ -168,11 +178,14 @@ enum First {
     Target(Wish),
 }
 
-/// None from an admin verb, which is no peer.
+/// None from an admin verb, and from a pub/sub link, whose opening stays in the inbox.
 async fn first_words(read: &mut ReadHalf<Stream>, inbox: &mut Inbox) -> Result<Option<First>, SessionError> {
     loop {
         if read.read_buf(inbox.room()).await? == 0 {
             return Err(SessionError::Closed);
+        }
+        if inbox.room().starts_with(&OPENING) {
+            return Ok(None);
         }
         match inbox.pop()? {
             None => {}

@@ -52,7 +52,7 @@ pub(crate) fn pong(ctx: &mut Ctx<'_>, args: Args<'_>) {
 
 /// `PUBLISH channel message`. As in Redis Cluster, the reply counts the subscribers of this node only.
 fn publish(ctx: &mut Ctx<'_>, args: Args<'_>) -> Outcome {
-    ctx.out.count(ctx.core.pubsub.publish_local(args.at(1), args.at(2)));
+    ctx.out.count(ctx.core.pubsub.publish(args.at(1), args.at(2)));
     Ok(())
 }
 
@@ -62,7 +62,7 @@ fn spublish(ctx: &mut Ctx<'_>, args: Args<'_>) -> Outcome {
         // The slot may have moved since the command was queued.
         route::check(ctx.core, ctx.session, args.from(1).take(1))?;
     }
-    ctx.out.count(ctx.core.pubsub.publish_to_shard_local(args.at(1), args.at(2)));
+    ctx.out.count(ctx.core.pubsub.publish_to_shard(args.at(1), args.at(2)));
     Ok(())
 }
 

@@ -7,8 +7,9 @@ use crate::commands::session::{Session, own_ip};
 use crate::commands::{Args, Flags, Outcome, Spec};
 use crate::config::Mode;
 use crate::core::NodeCore;
+use crate::pubsub::shards::Relation;
 use crate::resp::Error;
-use crate::store::Access;
+use crate::view::hold::Patience;
 use crate::view::route::Refusal;
 use capstan_proto::slot::Slot;
 
@@ -36,8 +37,16 @@ pub(super) fn check<'n>(
         return Err(Error::CrossSlot);
     }
     let view = core.view.load();
-    let is_ours = view.owner(slot).zip(view.shard()).is_some_and(|(owner, own)| owner.id == own.id);
-    if is_ours || session.asking && view.access(slot) == Access::Importing {
+    let is_served = match Relation::of(&view, slot) {
+        Relation::Own => true,
+        // The move is being committed, and its source may have heard of that first: it would send the client back here.
+        Relation::Arriving => {
+            session.asking || core.hold.patience_at(core.env.clock.boot(), Some(slot)) == Patience::Wait
+        }
+        Relation::Importing => session.asking,
+        Relation::Foreign => false,
+    };
+    if is_served {
         return Ok(());
     }
     let refusal = view.guide().owner(slot).map_or(Refusal::Unowned, |shard| Refusal::Moved(shard.primary));

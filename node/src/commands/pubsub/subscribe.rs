@@ -6,7 +6,7 @@
 use crate::clients::Client;
 use crate::commands::invoke::call::Within;
 use crate::commands::{Args, Ctx, Outcome};
-use crate::config::Key;
+use crate::config::{Key, Mode};
 use crate::engine::output;
 use crate::pubsub::{self, Kind};
 use crate::resp::{Error, Reply};
@@ -42,6 +42,11 @@ pub(super) fn subscribe(ctx: &mut Ctx<'_>, args: Args<'_>, kind: Kind) -> Outcom
         core.pubsub.subscribe(&client, kind, name, |count| {
             confirm(ctx, &client, kind.subscribed(), Some(name), count);
         });
+    }
+    ctx.session.has_subscribed = core.mode == Mode::Cluster;
+    if kind == Kind::Shard && super::route::check(core, ctx.session, args.from(1)).is_err() {
+        // The slot has left since the command was admitted.
+        core.pubsub.end_foreign_subscriptions();
     }
     Ok(())
 }

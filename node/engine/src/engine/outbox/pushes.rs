@@ -8,6 +8,7 @@ use super::{Inner, Outbox, Stamp, Trouble};
 use crate::engine::{Engine, flush, output};
 use crate::resp::{Reply, Resp};
 use parking_lot::Mutex;
+use std::io::IoSlice;
 use std::sync::Arc;
 use std::sync::atomic::Ordering::Relaxed;
 use std::task::{Context, Poll};
@@ -17,6 +18,9 @@ use std::time::Duration;
 const WRITE_AT: usize = 16 * 1024;
 /// The fan-out task writes to so many sockets before other tasks of its worker run.
 const WRITES_IN_A_ROW: usize = 32;
+/// It writes to more in a row if a round would have more steps than this. Busy publishers run between the steps, and would
+/// make the last subscriber of a long round wait for seconds.
+const STEPS_MAX: usize = 16;
 /// The fan-out task rests for so long after a round, so that the next one has more for each socket.
 const REST: Duration = Duration::from_millis(1);
 
@@ -91,12 +95,20 @@ impl Outbox {
             self.has_set_aside.store(true, Relaxed);
             return true;
         }
+        let is_direct = bytes.len() >= WRITE_AT && inner.buffer.is_empty() && inner.trouble.is_none();
+        let written = if is_direct { self.write_directly(core, bytes, resp) } else { 0 };
+        if written == bytes.len() {
+            return true;
+        }
         if inner.buffer.capacity() == 0 {
             inner.buffer = output::borrow();
             inner.buffer.reserve(inner.pushes.last_round);
         }
-        append(&mut inner.buffer, bytes, resp);
-        inner.pushes.unsent += bytes.len();
+        match written {
+            0 => append(&mut inner.buffer, bytes, resp),
+            _ => inner.buffer.extend_from_slice(&bytes[written..]),
+        }
+        inner.pushes.unsent += bytes.len() - written;
         if let Some(last) = inner.marks.back_mut() {
             // It leaves with the replies in front of it.
             last.end = inner.buffer.len();
@@ -114,6 +126,18 @@ impl Outbox {
             }
         }
         true
+    }
+
+    /// Writes a long push from the sender's bytes, without a copy, and says how much the socket took. The caller holds the
+    /// lock of an empty outbox. An error shows again when the rest is written.
+    fn write_directly(&self, core: &Engine, bytes: &[u8], resp: Resp) -> usize {
+        let (first, rest): (&[u8], _) = match bytes {
+            [b'>', rest @ ..] if resp == Resp::Two => (b"*", rest),
+            _ => (&[], bytes),
+        };
+        let written = self.stream.try_write_vectored(&[IoSlice::new(first), IoSlice::new(rest)]).unwrap_or(0);
+        core.stats.bytes_out.fetch_add(written as u64, Relaxed);
+        written
     }
 
     /// The scheduled write.
@@ -237,7 +261,7 @@ impl FanOut {
 
 async fn fan_out(core: Arc<Engine>) {
     while let Some(round) = core.fan_out.next_round() {
-        for outboxes in round.chunks(WRITES_IN_A_ROW) {
+        for outboxes in round.chunks(WRITES_IN_A_ROW.max(round.len().div_ceil(STEPS_MAX))) {
             tokio::task::yield_now().await;
             // This worker does not park during a round, so its replies leave here.
             flush::depart();

@@ -1,0 +1,31 @@
+//! Opens the peer connections that carry pub/sub messages. What is said on them belongs to a higher layer.
+
+use crate::replication::receiver;
+use crate::replication::wire::VERSION;
+use crate::services::Services;
+use bytes::BytesMut;
+use capstan_proto::auth::Service;
+use capstan_proto::env::{BoxFuture, Stream};
+use capstan_proto::ids::NodeId;
+use capstan_proto::rpc::transport;
+use std::io;
+use std::sync::Arc;
+use tokio::io::AsyncWriteExt;
+
+/// The first message of such a connection: kind 64, without a body. From level 6 on.
+pub(super) const OPENING: [u8; 8] = [VERSION, 0xC9, 64, 0, 0, 0, 0, 0];
+
+/// Takes the messages that other nodes publish.
+pub trait Subscribers: Send + Sync {
+    /// Serves an authenticated connection, and returns why it ended. `read` are the bytes that came behind its opening.
+    fn serve(self: Arc<Self>, stream: Stream, read: BytesMut) -> BoxFuture<'static, io::Error>;
+}
+
+/// Connects to the peer port of a node, authenticates, and writes the opening.
+pub async fn dial(core: &Services, node: NodeId) -> io::Result<Stream> {
+    let address = receiver::address(&core.replication, node)
+        .ok_or_else(|| io::Error::other("the node is not in the cluster state"))?;
+    let mut stream = transport::dial(&core.env, Service::Peer, &core.replication.secret(), &address).await?;
+    stream.write_all(&OPENING).await?;
+    Ok(stream)
+}

@@ -1,0 +1,254 @@
+//! The links on which other nodes send what their clients publish.
+//!
+//! Each of these nodes is told what this one has subscribers for, and holds a lease on that list (`outgoing/queue.rs`). A
+//! subscription is confirmed once every node has acknowledged it or has lost its lease.
+
+use super::outgoing::LEASE;
+use super::wire::{self, Record, Records, Scope};
+use super::{Kind, PubSub};
+use crate::engine::flush;
+use crate::services::pubsub_link::Subscribers;
+use bytes::BytesMut;
+use capstan_proto::env::{Boot, BoxFuture, Clock, Stream};
+use capstan_proto::ids::NodeId;
+use parking_lot::Mutex;
+use std::collections::BTreeMap;
+use std::convert::Infallible;
+use std::io;
+use std::sync::Arc;
+use std::sync::atomic::Ordering::Relaxed;
+use std::time::Duration;
+use tokio::io::{AsyncReadExt, ReadHalf, WriteHalf};
+use tokio::sync::Notify;
+
+/// A lease ends so much later here than at its holder, whose clock may be slower.
+const LEASE_MARGIN: Duration = Duration::from_millis(50);
+/// A node that leaves so many bytes of changes unread is disconnected. It gets the whole list when it is back.
+const CHANGES_MAX: usize = 16 << 20;
+/// After so many deliveries a link lets the other tasks of its worker run.
+const DELIVERIES_IN_A_ROW: usize = 10_000;
+
+/// The links of one scope.
+#[derive(Default)]
+pub(super) struct Incoming {
+    state: Mutex<State>,
+    /// A node has acknowledged something, or is gone.
+    progress: Notify,
+}
+
+#[derive(Default)]
+struct State {
+    /// The number of the newest interest.
+    announced: u64,
+    peers: BTreeMap<NodeId, Peer>,
+}
+
+struct Peer {
+    link: Arc<Link>,
+    unwritten: Vec<u8>,
+    acknowledged: u64,
+    lease_end: Boot,
+}
+
+/// One connection.
+#[derive(Default)]
+struct Link {
+    has_output: Notify,
+    /// Held while a message is delivered, so that none of an old connection overtakes one of the node's next.
+    is_closed: Mutex<bool>,
+}
+
+impl Incoming {
+    /// Tells all nodes of a new interest. The caller holds the registry's write lock.
+    pub(super) fn add(&self, interest: wire::Interest<'_>) {
+        let mut state = self.state.lock();
+        state.announced += 1;
+        let record = Record::Add(state.announced, interest);
+        state.tell_all(record);
+    }
+
+    /// Tells all nodes of the end of an interest. The caller holds the registry's write lock.
+    pub(super) fn remove(&self, interest: wire::Interest<'_>) {
+        self.state.lock().tell_all(Record::Remove(interest));
+    }
+
+    /// Returns when no node can publish any more without knowing the present interests. That takes one lease at most.
+    pub(super) async fn announced(&self, clock: &dyn Clock) {
+        let number = self.state.lock().announced;
+        // A later lease comes behind these interests on its link.
+        let Some(deadline) = self.state.lock().ignorant_until(number) else { return };
+        loop {
+            let progress = self.progress.notified();
+            let Some(until) = self.state.lock().ignorant_until(number) else { return };
+            let left = until.min(deadline).since(clock.boot());
+            if left.is_zero() {
+                return;
+            }
+            // Either way it is time to look again.
+            let _ = tokio::time::timeout(left, progress).await;
+        }
+    }
+}
+
+impl State {
+    fn tell_all(&mut self, record: Record<'_>) {
+        for peer in self.peers.values_mut() {
+            if peer.unwritten.len() < CHANGES_MAX {
+                record.put(&mut peer.unwritten);
+            }
+            peer.link.has_output.notify_one();
+        }
+    }
+
+    /// The end of the last lease among the nodes that have not acknowledged this number.
+    fn ignorant_until(&self, number: u64) -> Option<Boot> {
+        self.peers.values().filter(|peer| peer.acknowledged < number).map(|peer| peer.lease_end).max()
+    }
+}
+
+/// A connection's place among the links, given up when it is dropped.
+struct Admitted<'p> {
+    pubsub: &'p PubSub,
+    incoming: &'p Incoming,
+    scope: Scope,
+    from: NodeId,
+    link: Arc<Link>,
+}
+
+impl Drop for Admitted<'_> {
+    fn drop(&mut self) {
+        self.incoming.state.lock().peers.retain(|_, peer| !Arc::ptr_eq(&peer.link, &self.link));
+        self.incoming.progress.notify_waiters();
+    }
+}
+
+impl Subscribers for PubSub {
+    fn serve(self: Arc<Self>, stream: Stream, read: BytesMut) -> BoxFuture<'static, io::Error> {
+        Box::pin(async move {
+            let Err(error) = serve(&self, stream, Records::beginning_with(read)).await;
+            error
+        })
+    }
+}
+
+async fn serve(pubsub: &PubSub, stream: Stream, mut records: Records) -> io::Result<Infallible> {
+    let (mut read, write) = tokio::io::split(stream);
+    let (from, scope) = loop {
+        match records.pop()? {
+            Some(Record::Hello { from, to, scope }) if pubsub.core.id.get() == Some(&to) => {
+                break (from, scope);
+            }
+            Some(Record::Hello { .. }) => return Err(io::Error::other("the peer meant another node")),
+            Some(_) => return Err(wire::malformed()),
+            None => tokio::time::timeout(super::outgoing::PATIENCE, fill(&mut read, &mut records)).await??,
+        }
+    };
+    let (admitted, interests) = Admitted::new(pubsub, from, scope);
+    tokio::select! {
+        biased;
+        ended = admitted.write(write, interests) => ended,
+        ended = admitted.listen(read, records) => ended,
+    }
+}
+
+async fn fill(read: &mut ReadHalf<Stream>, records: &mut Records) -> io::Result<()> {
+    match read.read_buf(records.room()).await? {
+        0 => Err(io::ErrorKind::UnexpectedEof.into()),
+        _ => Ok(()),
+    }
+}
+
+fn replaced() -> io::Error {
+    io::Error::other("the peer has opened another connection")
+}
+
+impl<'p> Admitted<'p> {
+    /// Takes the place of the node's earlier connection. Also returns the records of all present interests.
+    fn new(pubsub: &'p PubSub, from: NodeId, scope: Scope) -> (Self, Vec<u8>) {
+        let (incoming, link, mut interests) = (&pubsub.incoming[scope as usize], Arc::default(), Vec::new());
+        let registry = pubsub.registry.read();
+        let acknowledged = incoming.state.lock().announced;
+        for kind in Kind::ALL.into_iter().filter(|kind| kind.scope() == scope) {
+            for (name, _) in registry.all(kind) {
+                Record::Add(acknowledged, kind.interest(name)).put(&mut interests);
+            }
+        }
+        let peer =
+            Peer { link: Arc::clone(&link), unwritten: Vec::new(), acknowledged, lease_end: Boot::default() };
+        let earlier = incoming.state.lock().peers.insert(from, peer);
+        drop(registry);
+        if let Some(earlier) = earlier {
+            *earlier.link.is_closed.lock() = true;
+            earlier.link.has_output.notify_one();
+        }
+        (Self { pubsub, incoming, scope, from, link }, interests)
+    }
+
+    fn with_peer<T>(&self, change: impl FnOnce(&mut Peer) -> T) -> io::Result<T> {
+        let mut state = self.incoming.state.lock();
+        let peer = state.peers.get_mut(&self.from).filter(|peer| Arc::ptr_eq(&peer.link, &self.link));
+        peer.map(change).ok_or_else(replaced)
+    }
+
+    async fn write(&self, mut write: WriteHalf<Stream>, mut bytes: Vec<u8>) -> io::Result<Infallible> {
+        loop {
+            super::write_patiently(&mut write, &std::mem::take(&mut bytes)).await?;
+            self.link.has_output.notified().await;
+            bytes = self.with_peer(|peer| std::mem::take(&mut peer.unwritten))?;
+            if bytes.len() >= CHANGES_MAX {
+                return Err(io::Error::other("the peer does not read the changes of subscriptions"));
+            }
+        }
+    }
+
+    async fn listen(&self, mut read: ReadHalf<Stream>, mut records: Records) -> io::Result<Infallible> {
+        loop {
+            let mut deliveries = 0;
+            while let Some(record) = records.pop()? {
+                deliveries += self.hear(record)?;
+                if deliveries >= DELIVERIES_IN_A_ROW {
+                    deliveries = 0;
+                    flush::depart();
+                    tokio::task::yield_now().await;
+                }
+            }
+            // This worker does not park while the link is busy.
+            flush::depart();
+            fill(&mut read, &mut records).await?;
+        }
+    }
+
+    /// Acts on a record. Returns how many clients got a message.
+    fn hear(&self, record: Record<'_>) -> io::Result<usize> {
+        match record {
+            Record::Message { channel, message } => {
+                let is_closed = self.link.is_closed.lock();
+                if *is_closed {
+                    return Err(replaced());
+                }
+                self.pubsub.traffic.received.fetch_add(1, Relaxed);
+                return Ok(match self.scope {
+                    Scope::Cluster => self.pubsub.publish_local(channel, message),
+                    Scope::Shard => self.pubsub.publish_to_shard_local(channel, message),
+                });
+            }
+            Record::Ping => {
+                self.with_peer(|peer| {
+                    peer.lease_end = self.pubsub.core.env.clock.boot().after(LEASE + LEASE_MARGIN);
+                    if peer.unwritten.len() < CHANGES_MAX {
+                        Record::Pong.put(&mut peer.unwritten);
+                    }
+                })?;
+                self.link.has_output.notify_one();
+            }
+            Record::Ack(number) => {
+                self.with_peer(|peer| peer.acknowledged = number)?;
+                self.incoming.progress.notify_waiters();
+            }
+            Record::Hello { .. } | Record::Pong | Record::Add(..) | Record::Remove(_) => {
+                return Err(wire::malformed());
+            }
+        }
+        Ok(0)
+    }
+}

@@ -1,0 +1,249 @@
+//! The links on which this node sends what its clients publish: one for each other node, opened by the first message.
+//!
+//! A publisher only puts its message into queues (`queue.rs`). A task per link dials, writes, and listens to what the other
+//! node subscribes to. One connection carries the messages in the order of the queue, and none is written twice.
+
+mod queue;
+
+pub(super) use queue::LEASE;
+
+use super::Traffic;
+use super::wire::{self, Record, Records, Scope};
+use crate::services::{Services, pubsub_link};
+use arc_swap::ArcSwap;
+use capstan_proto::env::{Boot, Stream};
+use capstan_proto::ids::NodeId;
+use capstan_proto::level::Level;
+use capstan_proto::topology::{NodeRow, Topology};
+use parking_lot::Mutex;
+use queue::{Message, Offered, Queue};
+use std::collections::BTreeMap;
+use std::convert::Infallible;
+use std::io;
+use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering::Relaxed};
+use std::time::Duration;
+use tokio::io::{AsyncReadExt, ReadHalf, WriteHalf};
+use tokio::sync::Notify;
+use tokio::task::AbortHandle;
+
+/// A connection is given up when the other node takes no byte, or does not answer a ping, for so long.
+pub(super) const PATIENCE: Duration = Duration::from_secs(10);
+/// The pause between two attempts to reach a node.
+const REDIAL: Duration = Duration::from_millis(250);
+/// Messages wait so long for feature level 6, which a new cluster reaches in its first seconds.
+const LEVEL_PATIENCE: Duration = Duration::from_secs(5);
+const LEVEL_POLL: Duration = Duration::from_millis(20);
+
+/// The links of one scope.
+pub(super) struct Outgoing {
+    scope: Scope,
+    links: ArcSwap<Links>,
+    /// Held while the links are brought up to date.
+    updating: Mutex<()>,
+}
+
+/// The links that one topology asks for.
+#[derive(Default)]
+struct Links {
+    topology: Option<Arc<Topology>>,
+    all: Vec<Arc<Handle>>,
+}
+
+impl Links {
+    fn are_for(&self, topology: &Arc<Topology>) -> bool {
+        self.topology.as_ref().is_some_and(|own| Arc::ptr_eq(own, topology))
+    }
+}
+
+/// Owns the task of a link.
+struct Handle {
+    link: Arc<Link>,
+    task: AbortHandle,
+}
+
+impl Drop for Handle {
+    fn drop(&mut self) {
+        self.task.abort();
+    }
+}
+
+struct Link {
+    core: Arc<Services>,
+    traffic: Arc<Traffic>,
+    from: NodeId,
+    to: NodeId,
+    scope: Scope,
+    queue: Mutex<Queue>,
+    has_output: Notify,
+    /// The log has said that messages are dropped, and no connection was made since.
+    has_warned: AtomicBool,
+}
+
+fn encode((channel, hash): (&[u8], u64), message: &[u8], published: Boot) -> Option<Message> {
+    let bytes = wire::message(channel, message)?;
+    let end = bytes.len() - message.len();
+    Some(Message { bytes, channel: end - channel.len()..end, hash, published })
+}
+
+impl Outgoing {
+    pub(super) fn new(scope: Scope) -> Self {
+        Self { scope, links: ArcSwap::default(), updating: Mutex::default() }
+    }
+
+    /// Queues a message for the other nodes that may have a subscriber for it.
+    pub(super) fn send(&self, core: &Arc<Services>, traffic: &Arc<Traffic>, channel: &[u8], message: &[u8]) {
+        let mut links = self.links.load();
+        if !links.are_for(&core.topology.load()) {
+            self.update(core, traffic);
+            links = self.links.load();
+        }
+        if links.all.is_empty() {
+            return;
+        }
+        let (channel, now, mut encoded) = ((channel, wire::hash(channel)), core.env.clock.boot(), None);
+        for Handle { link, .. } in links.all.iter().map(|handle| &**handle) {
+            let mut queue = link.queue.lock();
+            let had_output = queue.has_output();
+            let shared = || encoded.get_or_insert_with(|| encode(channel, message, now)).clone();
+            let offered = queue.offer(channel, now, shared);
+            let is_news = !had_output && queue.has_output();
+            drop(queue);
+            if is_news {
+                link.has_output.notify_one();
+            }
+            if offered == Offered::Dropped {
+                link.note_dropped(1, &"the node takes them more slowly than they are published");
+            }
+        }
+    }
+
+    /// Closes the links to nodes that have left, without waiting for the next message.
+    pub(super) fn follow_topology(&self, core: &Arc<Services>, traffic: &Arc<Traffic>) {
+        if !self.links.load().all.is_empty() {
+            self.update(core, traffic);
+        }
+    }
+
+    #[cold]
+    fn update(&self, core: &Arc<Services>, traffic: &Arc<Traffic>) {
+        let _updating = self.updating.lock();
+        let (before, topology) = (self.links.load(), core.topology.load_full());
+        let Some(from) = core.id.get().copied().filter(|_| !before.are_for(&topology)) else { return };
+        let mut kept: BTreeMap<_, _> =
+            before.all.iter().map(|handle| (handle.link.to, handle.clone())).collect();
+        let own_shard = topology.nodes.get(&from).and_then(|node| node.shard);
+        let is_in_scope = |node: &&NodeRow| match self.scope {
+            Scope::Cluster => true,
+            Scope::Shard => own_shard.is_some() && node.shard == own_shard,
+        };
+        let open = |to| {
+            let (queue, has_output, has_warned) = Default::default();
+            let (core, traffic, scope) = (core.clone(), traffic.clone(), self.scope);
+            let link = Arc::new(Link { core, traffic, from, to, scope, queue, has_output, has_warned });
+            Arc::new(Handle { task: link.core.spawn(link.clone().run()).abort_handle(), link })
+        };
+        let others = topology.nodes.values().filter(is_in_scope).filter(|node| node.id != from);
+        let all = others.map(|node| kept.remove(&node.id).unwrap_or_else(|| open(node.id))).collect();
+        self.links.store(Arc::new(Links { topology: Some(topology), all }));
+    }
+}
+
+impl Link {
+    fn now(&self) -> Boot {
+        self.core.env.clock.boot()
+    }
+
+    fn note_dropped(&self, count: u64, why: &dyn std::fmt::Display) {
+        self.traffic.dropped.fetch_add(count, Relaxed);
+        if count > 0 && !self.has_warned.swap(true, Relaxed) {
+            tracing::warn!(node = %self.to, %why, "published messages are not delivered to this node");
+        }
+    }
+
+    /// Connects whenever a message waits. A failed attempt drops the messages that were published before it began.
+    async fn run(self: Arc<Self>) {
+        loop {
+            while !self.queue.lock().has_output() {
+                self.has_output.notified().await;
+            }
+            let began = self.now();
+            let Err(error) = self.connect().await;
+            let has_answered = self.queue.lock().disconnect();
+            if has_answered {
+                tracing::debug!(node = %self.to, %error, "a pub/sub link has ended");
+                self.has_warned.store(false, Relaxed);
+            } else {
+                let dropped = self.queue.lock().drop_held(began);
+                self.note_dropped(dropped, &error);
+                tokio::time::sleep(REDIAL).await;
+            }
+        }
+    }
+
+    async fn connect(&self) -> io::Result<Infallible> {
+        let deadline = self.now().after(LEVEL_PATIENCE);
+        while self.core.topology.load().level < Level::SIXTH {
+            if self.now() >= deadline {
+                return Err(io::Error::other(
+                    "pub/sub between nodes needs feature level 6: upgrade every process",
+                ));
+            }
+            tokio::time::sleep(LEVEL_POLL).await;
+        }
+        let (read, write) = tokio::io::split(pubsub_link::dial(&self.core, self.to).await?);
+        tokio::select! {
+            biased;
+            ended = self.listen(read) => ended,
+            ended = self.write(write) => ended,
+        }
+    }
+
+    async fn listen(&self, mut read: ReadHalf<Stream>) -> io::Result<Infallible> {
+        let mut records = Records::default();
+        while read.read_buf(records.room()).await? > 0 {
+            let mut queue = self.queue.lock();
+            while let Some(record) = records.pop()? {
+                if !queue.hear(record) {
+                    return Err(wire::malformed());
+                }
+            }
+            self.has_output.notify_one();
+        }
+        Err(io::ErrorKind::UnexpectedEof.into())
+    }
+
+    async fn write(&self, mut write: WriteHalf<Stream>) -> io::Result<Infallible> {
+        let mut bytes = Vec::new();
+        Record::Hello { from: self.from, to: self.to, scope: self.scope }.put(&mut bytes);
+        loop {
+            let (long, count) = self.queue.lock().take(self.now(), &mut bytes);
+            super::write_patiently(&mut write, &bytes).await?;
+            super::write_patiently(&mut write, &long.unwrap_or_default()).await?;
+            self.traffic.sent.fetch_add(count, Relaxed);
+            bytes.clear();
+            self.wait_for_output().await?;
+        }
+    }
+
+    async fn wait_for_output(&self) -> io::Result<()> {
+        loop {
+            let (has_output, pinged) = {
+                let queue = self.queue.lock();
+                (queue.has_output(), queue.pinged())
+            };
+            if has_output {
+                return Ok(());
+            }
+            match pinged {
+                None => self.has_output.notified().await,
+                Some(pinged) => {
+                    let left = pinged.after(PATIENCE).since(self.now());
+                    tokio::time::timeout(left, self.has_output.notified()).await?;
+                }
+            }
+            // The other ready connections of this worker publish first, and share the write.
+            tokio::task::yield_now().await;
+        }
+    }
+}

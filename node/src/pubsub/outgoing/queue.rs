@@ -1,0 +1,297 @@
+//! What one other node subscribes to, and the messages that wait for it. Pure.
+//!
+//! The list of its interests is leased: it counts for [`LEASE`] from the moment at which a ping was sent that has been
+//! answered. That node confirms a subscription only when this one has acknowledged it, or when the lease has ended. So a
+//! message that is published within the lease can be judged at once. Any other is held until the next pong, and judged then.
+
+use crate::pubsub::wire::{Interest, Record};
+use crate::resp::glob::{self, Case};
+use bytes::Bytes;
+use capstan_proto::env::Boot;
+use std::collections::{BTreeMap, HashMap, VecDeque};
+use std::ops::Range;
+use std::time::Duration;
+
+/// How long a list of interests counts.
+pub(in crate::pubsub) const LEASE: Duration = Duration::from_secs(1);
+/// A node that publishes renews the lease when this much of it is left.
+const RENEW_AT: Duration = Duration::from_millis(500);
+/// While so many bytes wait for a node, further messages for it are dropped.
+pub(super) const QUEUE_MAX: usize = 64 << 20;
+/// About what a waiting message occupies beside its bytes.
+const OVERHEAD: usize = 128;
+/// Messages are copied together into writes of about this size. A longer one is written from where it is.
+const WRITE: usize = 64 * 1024;
+/// An empty queue keeps room for so many messages.
+const ROOM_KEPT: usize = 256;
+
+/// A published message, shared by the queues that it waits in.
+#[derive(Debug, Clone)]
+pub(super) struct Message {
+    /// Its record.
+    pub(super) bytes: Bytes,
+    /// Where the channel is in there.
+    pub(super) channel: Range<usize>,
+    pub(super) hash: u64,
+    pub(super) published: Boot,
+}
+
+impl Message {
+    fn size(&self) -> usize {
+        self.bytes.len() + OVERHEAD
+    }
+}
+
+/// Each interest, with the number of names that give it.
+#[derive(Debug, Default)]
+struct Interests {
+    channels: HashMap<u64, usize>,
+    patterns: BTreeMap<Box<[u8]>, usize>,
+}
+
+impl Interests {
+    fn matches(&self, channel: &[u8], hash: u64) -> bool {
+        self.channels.contains_key(&hash)
+            || self.patterns.keys().any(|pattern| glob::matches(pattern, channel, Case::Exact))
+    }
+
+    fn add(&mut self, interest: Interest<'_>) {
+        match interest {
+            Interest::Channel(hash) => *self.channels.entry(hash).or_default() += 1,
+            Interest::Pattern(pattern) => *self.patterns.entry(pattern.into()).or_default() += 1,
+        }
+    }
+
+    fn remove(&mut self, interest: Interest<'_>) {
+        let is_last = |count: &mut usize| {
+            *count -= 1;
+            *count == 0
+        };
+        match interest {
+            Interest::Channel(hash) if self.channels.get_mut(&hash).is_some_and(is_last) => {
+                self.channels.remove(&hash);
+            }
+            Interest::Pattern(pattern) if self.patterns.get_mut(pattern).is_some_and(is_last) => {
+                self.patterns.remove(pattern);
+            }
+            Interest::Channel(_) | Interest::Pattern(_) => {}
+        }
+    }
+}
+
+/// What became of a message.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(super) enum Offered {
+    /// The node has no subscriber for it.
+    Unwanted,
+    /// It waits.
+    Queued,
+    /// Too much waits already.
+    Dropped,
+}
+
+/// The publishing end of a link.
+#[derive(Debug, Default)]
+pub(super) struct Queue {
+    interests: Interests,
+    lease_end: Boot,
+    /// When the ping was sent that is not answered yet.
+    pinged: Option<Boot>,
+    wants_lease: bool,
+    unacknowledged: Option<u64>,
+    /// Messages that the node wants. They are older than all that are held.
+    ready: VecDeque<Message>,
+    held: VecDeque<Message>,
+    size: usize,
+}
+
+impl Queue {
+    /// Takes a message unless the node is known not to want it. `encode` is called only then.
+    pub(super) fn offer(
+        &mut self,
+        (channel, hash): (&[u8], u64),
+        now: Boot,
+        encode: impl FnOnce() -> Option<Message>,
+    ) -> Offered {
+        self.wants_lease |= now.after(RENEW_AT) >= self.lease_end;
+        let can_judge = now < self.lease_end && self.held.is_empty();
+        if can_judge && !self.interests.matches(channel, hash) {
+            return Offered::Unwanted;
+        }
+        let Some(message) = (self.size < QUEUE_MAX).then(encode).flatten() else { return Offered::Dropped };
+        self.size += message.size();
+        (if can_judge { &mut self.ready } else { &mut self.held }).push_back(message);
+        Offered::Queued
+    }
+
+    /// Whether [`Self::take`] has something.
+    pub(super) fn has_output(&self) -> bool {
+        !self.ready.is_empty() || self.unacknowledged.is_some() || self.needs_ping()
+    }
+
+    fn needs_ping(&self) -> bool {
+        self.pinged.is_none() && (self.wants_lease || !self.held.is_empty())
+    }
+
+    /// When the ping was sent that is not answered yet.
+    pub(super) const fn pinged(&self) -> Option<Boot> {
+        self.pinged
+    }
+
+    /// Appends what is to be written next. Returns a long message that follows it, and how many messages there are in all.
+    pub(super) fn take(&mut self, now: Boot, out: &mut Vec<u8>) -> (Option<Bytes>, u64) {
+        if let Some(number) = self.unacknowledged.take() {
+            Record::Ack(number).put(out);
+        }
+        if self.needs_ping() {
+            self.pinged = Some(now);
+            Record::Ping.put(out);
+        }
+        let mut count = 0;
+        while out.len() < WRITE {
+            let Some(message) = self.ready.pop_front() else {
+                self.ready.shrink_to(ROOM_KEPT);
+                break;
+            };
+            self.size -= message.size();
+            count += 1;
+            if message.bytes.len() >= WRITE {
+                return (Some(message.bytes), count);
+            }
+            out.extend_from_slice(&message.bytes);
+        }
+        (None, count)
+    }
+
+    /// Takes in a record of the other node. False if it is out of place.
+    pub(super) fn hear(&mut self, record: Record<'_>) -> bool {
+        match record {
+            Record::Add(number, interest) => {
+                self.interests.add(interest);
+                self.unacknowledged = Some(number);
+            }
+            Record::Remove(interest) => self.interests.remove(interest),
+            Record::Pong => {
+                let Some(pinged) = self.pinged.take() else { return false };
+                (self.lease_end, self.wants_lease) = (pinged.after(LEASE), false);
+                self.judge_held();
+            }
+            Record::Hello { .. } | Record::Message { .. } | Record::Ping | Record::Ack(_) => return false,
+        }
+        true
+    }
+
+    fn judge_held(&mut self) {
+        while let Some(message) = self.held.pop_front_if(|message| message.published < self.lease_end) {
+            if self.interests.matches(&message.bytes[message.channel.clone()], message.hash) {
+                self.ready.push_back(message);
+            } else {
+                self.size -= message.size();
+            }
+        }
+        self.held.shrink_to(ROOM_KEPT);
+    }
+
+    /// The connection has ended: nothing is known of the node, and all that was not written is held for the next one.
+    /// Says whether the node had ever answered on it.
+    pub(super) fn disconnect(&mut self) -> bool {
+        let Self { mut ready, mut held, size, lease_end, .. } = std::mem::take(self);
+        ready.append(&mut held);
+        (self.held, self.size) = (ready, size);
+        lease_end != Boot::default()
+    }
+
+    /// Drops the held messages that were published up to this moment, and says how many.
+    pub(super) fn drop_held(&mut self, until: Boot) -> u64 {
+        let mut count = 0;
+        while let Some(message) = self.held.pop_front_if(|message| message.published <= until) {
+            self.size -= message.size();
+            count += 1;
+        }
+        self.held.shrink_to(ROOM_KEPT);
+        count
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::pubsub::wire::{Records, hash};
+
+    fn at(ms: u64) -> Boot {
+        Boot(ms * 1_000_000)
+    }
+
+    fn offer(queue: &mut Queue, channel: &str, ms: u64) -> Offered {
+        let (channel, hash) = (channel.as_bytes(), hash(channel.as_bytes()));
+        queue.offer((channel, hash), at(ms), || super::super::encode((channel, hash), b"x", at(ms)))
+    }
+
+    /// The channels of the messages that are written now, and the other records.
+    fn written(queue: &mut Queue, ms: u64) -> Vec<String> {
+        let (mut bytes, mut all) = (Vec::new(), Vec::new());
+        queue.take(at(ms), &mut bytes);
+        let mut records = Records::beginning_with(bytes[..].into());
+        while let Some(record) = records.pop().expect("records") {
+            all.push(match record {
+                Record::Message { channel, .. } => channel.escape_ascii().to_string(),
+                other => format!("{other:?}"),
+            });
+        }
+        all
+    }
+
+    #[test]
+    fn messages_are_held_until_the_interests_are_known_and_then_judged_in_order() {
+        let mut queue = Queue::default();
+        for channel in ["p1", "other", "a"] {
+            assert_eq!(offer(&mut queue, channel, 10), Offered::Queued);
+        }
+        assert_eq!(written(&mut queue, 11), ["Ping"]);
+        queue.hear(Record::Add(1, Interest::Channel(hash(b"a"))));
+        queue.hear(Record::Add(2, Interest::Pattern(b"p*")));
+        queue.hear(Record::Pong);
+        assert_eq!(
+            [offer(&mut queue, "other", 20), offer(&mut queue, "p2", 20)],
+            [Offered::Unwanted, Offered::Queued]
+        );
+        assert_eq!(written(&mut queue, 21), ["Ack(2)", "p1", "a", "p2"]);
+        queue.hear(Record::Remove(Interest::Pattern(b"p*")));
+        assert_eq!(offer(&mut queue, "p3", 30), Offered::Unwanted);
+        assert!(queue.size == 0 && !queue.has_output());
+    }
+
+    #[test]
+    fn a_late_pong_does_not_judge_messages_from_after_its_lease() {
+        let mut queue = Queue::default();
+        offer(&mut queue, "early", 10);
+        assert_eq!(written(&mut queue, 10), ["Ping"]);
+        offer(&mut queue, "late", 1010);
+        queue.hear(Record::Pong);
+        assert_eq!(written(&mut queue, 1020), ["Ping"]);
+        queue.hear(Record::Add(1, Interest::Channel(hash(b"late"))));
+        queue.hear(Record::Pong);
+        assert_eq!(written(&mut queue, 1021), ["Ack(1)", "late"]);
+        assert_eq!(offer(&mut queue, "other", 1600), Offered::Unwanted);
+        assert_eq!(written(&mut queue, 1600), ["Ping"], "the lease is renewed before it ends");
+    }
+
+    #[test]
+    fn unwritten_messages_survive_a_connection_and_the_queue_is_bounded() {
+        let mut queue = Queue::default();
+        let subscribe = |queue: &mut Queue| {
+            written(queue, 10);
+            assert!(queue.hear(Record::Add(1, Interest::Pattern(b"*"))) && queue.hear(Record::Pong));
+        };
+        offer(&mut queue, "first", 10);
+        subscribe(&mut queue);
+        offer(&mut queue, "second", 2000);
+        assert!(queue.disconnect() && !queue.disconnect());
+        subscribe(&mut queue);
+        assert_eq!(written(&mut queue, 2000), ["Ack(1)", "Ping", "first"]);
+        let long = "x".repeat(QUEUE_MAX / 2);
+        let offers = [0; 3].map(|_| offer(&mut queue, &long, 2001));
+        assert_eq!(offers, [Offered::Queued, Offered::Queued, Offered::Dropped]);
+        assert_eq!((queue.drop_held(at(2000)), queue.drop_held(at(2001)), queue.size), (1, 2, 0));
+    }
+}
