@@ -129,7 +129,7 @@ fn shard_channels_stay_in_their_shard_through_a_failover_and_end_when_the_slot_m
     let mut global = subscriber(primary, "SUBSCRIBE news");
     cluster.done(&["remove-node", &format!("127.0.0.1:{primary}"), "--yes"]);
     assert_eq!(subscribers[0][1 - moved].hear(), format!("*3 sunsubscribe {} :0", channels[1 - moved]));
-    ask(primary, "PUBLISH news x");
+    ask(other, "PUBLISH news x");
     assert_eq!(global.hear(), "*3 message news x");
 }
 

@@ -247,3 +247,44 @@ impl Link {
         }
     }
 }
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::config::load;
+    use crate::core::NodeCore;
+    use crate::view::samples::{node, node_row};
+    use capstan_proto::env::Env;
+    use capstan_proto::topology::Row;
+    use tokio::net::TcpListener;
+    use tokio::time::timeout;
+
+    #[tokio::test]
+    async fn no_node_is_dialled_below_level_6_and_messages_for_one_that_refuses_are_dropped() {
+        let flags = [("meta", "127.0.0.1:1")].map(|(name, value)| (name.into(), value.into()));
+        let core = NodeCore::new(Env::real(), load::load(None, |_| None, flags).expect("valid settings"));
+        core.id.get_or_init(|| node(1));
+        let listener = TcpListener::bind("127.0.0.1:0").await.expect("a free port");
+        let mut other = node_row(2, None);
+        other.addresses.ip = "127.0.0.1".into();
+        other.addresses.peer_port = listener.local_addr().expect("an address").port();
+        let publish_at = |level| {
+            let mut topology = Topology::default();
+            topology.set(Row::Node(other.clone()));
+            topology.level = level;
+            core.topology.store(Arc::new(topology));
+            core.pubsub.publish(b"news", b"x");
+        };
+        publish_at(Level::FIFTH);
+        assert!(timeout(5 * LEVEL_POLL, listener.accept()).await.is_err());
+        publish_at(Level::SIXTH);
+        let refusing = async {
+            while core.pubsub.counts().dropped < 2 {
+                // The connection is closed at once.
+                let _ = timeout(LEVEL_POLL, listener.accept()).await;
+            }
+        };
+        timeout(Duration::from_secs(60), refusing).await.expect("both messages are given up");
+        assert_eq!((core.pubsub.counts().dropped, core.pubsub.counts().sent), (2, 0));
+    }
+}
