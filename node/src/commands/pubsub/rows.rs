@@ -41,7 +41,7 @@ pub(crate) static ROWS: &[Spec] = &[
         arity: -2,
         since: "2.8.0",
         group: Group::Pubsub,
-        complexity: "see the subcommands",
+        complexity: "That of the subcommand",
         summary: "Shows the subscriptions of this node",
         subcommands: SUBCOMMANDS,
         ..Spec::DEFAULT
