@@ -27,6 +27,7 @@ mod open;
 mod pauses;
 mod planned;
 mod proxy;
+mod pubsub;
 mod redis;
 mod restarts;
 mod returns;

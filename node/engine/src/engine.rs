@@ -67,6 +67,8 @@ pub struct Engine {
     pub topology: ArcSwap<Topology>,
     /// The same as this node sees it, with the answers for clients; replaced by `install`.
     pub view: ArcSwap<View>,
+    /// Wakes one task after the view has been replaced.
+    pub view_changed: tokio::sync::Notify,
     /// Clients that a planned failover holds.
     pub hold: Hold,
     /// Slots that leave it.
@@ -135,6 +137,7 @@ impl Engine {
             serving,
             topology: ArcSwap::default(),
             view: ArcSwap::from_pointee(view),
+            view_changed: Default::default(),
             hold: Hold::default(),
             slot_handoff: SlotHandoff::default(),
             gatherings: Gatherings::default(),
@@ -229,6 +232,7 @@ impl Engine {
     pub fn tell_clients(&self, view: View) {
         self.topology.store(view.topology().clone());
         self.view.store(Arc::new(view.after(&self.view.load())));
+        self.view_changed.notify_one();
     }
 
     /// The view that clients are answered from. A node without a meta group is as it announces itself at this moment:

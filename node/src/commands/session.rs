@@ -48,6 +48,8 @@ pub struct Session {
     pub monitoring: Option<crate::clients::monitors::Monitoring>,
     /// It has asked for pushes at some time. Those that come while a command runs follow that command's reply.
     pub receives_pushes: bool,
+    /// It has subscribed in this turn, whose replies wait until the other nodes know of that.
+    pub has_subscribed: bool,
     /// CLIENT MAINT_NOTIFICATIONS is on.
     pub listening: Option<Box<Listening>>,
     /// The answer of the last command comes later: no command of this connection runs before it is there.

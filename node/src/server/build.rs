@@ -34,7 +34,7 @@ impl NodeCore {
             let control = Arc::new(Control { services, admin, notices, busy, clients, blocking });
             Self {
                 me: me.clone(),
-                pubsub: crate::pubsub::PubSub::new(engine.clone()),
+                pubsub: crate::pubsub::PubSub::new(control.services.clone()),
                 engine,
                 disk: control.disk.clone(),
                 replication: control.replication.clone(),
