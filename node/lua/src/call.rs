@@ -1,0 +1,149 @@
+//! One call of a native function from Lua: its arguments, with the checks and messages of Lua's own libraries.
+
+use crate::errors::{self, Raised};
+use crate::run::Run;
+use mlua::{IntoLuaMulti, Lua, LuaString, MultiValue, Result, Table, Value};
+use std::rc::Rc;
+
+/// What a native function is given. Arguments are counted from 1, as in Lua's messages.
+pub(crate) struct Call<'a> {
+    pub(crate) lua: &'a Lua,
+    pub(crate) run: &'a Run,
+    pub(crate) values: MultiValue,
+}
+
+/// A table that is being filled with native functions.
+pub(crate) struct Module<'a> {
+    pub(crate) lua: &'a Lua,
+    pub(crate) run: &'a Rc<Run>,
+    pub(crate) table: Table,
+}
+
+impl<'a> Module<'a> {
+    pub(crate) fn new(lua: &'a Lua, run: &'a Rc<Run>) -> Result<Self> {
+        Ok(Self { lua, run, table: lua.create_table()? })
+    }
+
+    pub(crate) fn define<R: IntoLuaMulti + 'static>(
+        &self,
+        name: &str,
+        function: impl Fn(&Call<'_>) -> Result<R> + 'static,
+    ) -> Result<()> {
+        // Boxed, so that mlua's glue is compiled once for each result type and not for each function.
+        self.define_boxed(name, Box::new(function))
+    }
+
+    fn define_boxed<R: IntoLuaMulti + 'static>(&self, name: &str, function: Native<R>) -> Result<()> {
+        let run = Rc::clone(self.run);
+        let function =
+            self.lua.create_function(move |lua, values| function(&Call { lua, run: &run, values }))?;
+        self.table.raw_set(name, function)
+    }
+}
+
+type Native<R> = Box<dyn Fn(&Call<'_>) -> Result<R>>;
+
+impl Call<'_> {
+    pub(crate) fn count(&self) -> usize {
+        self.values.len()
+    }
+
+    /// An argument; `None` if there are not so many.
+    pub(crate) fn get(&self, n: usize) -> Option<&Value> {
+        self.values.get(n - 1)
+    }
+
+    /// Whether an argument is there and is not nil.
+    pub(crate) fn has(&self, n: usize) -> bool {
+        self.get(n).is_some_and(|value| !value.is_nil())
+    }
+
+    /// An argument as a number, if it is one or a string that reads as one.
+    pub(crate) fn to_number(&self, n: usize) -> Result<Option<f64>> {
+        match self.get(n) {
+            Some(text @ Value::String(_)) => self.lua.coerce_number(text.clone()),
+            other => Ok(other.and_then(number)),
+        }
+    }
+
+    pub(crate) fn number(&self, n: usize) -> Result<f64> {
+        self.to_number(n)?.ok_or_else(|| self.expected(n, "number"))
+    }
+
+    pub(crate) fn integer(&self, n: usize) -> Result<i64> {
+        self.number(n).map(truncate)
+    }
+
+    pub(crate) fn integer_or(&self, n: usize, default: i64) -> Result<i64> {
+        if self.has(n) { self.integer(n) } else { Ok(default) }
+    }
+
+    /// An argument as a string, if it is one or a number.
+    pub(crate) fn to_text(&self, n: usize) -> Result<Option<LuaString>> {
+        match self.get(n) {
+            Some(Value::String(text)) => Ok(Some(text.clone())),
+            Some(other) => self.lua.coerce_string(other.clone()),
+            None => Ok(None),
+        }
+    }
+
+    pub(crate) fn text(&self, n: usize) -> Result<LuaString> {
+        self.to_text(n)?.ok_or_else(|| self.expected(n, "string"))
+    }
+
+    /// An error that begins with the caller's line.
+    #[cold]
+    pub(crate) fn error(&self, text: impl AsRef<str>) -> mlua::Error {
+        let prefix = errors::position_at(self.lua, 1).map(|position| position.prefix).unwrap_or_default();
+        Raised::Text(prefix + text.as_ref()).into()
+    }
+
+    /// An error about one argument. It names the function as the caller did.
+    #[cold]
+    pub(crate) fn bad_argument(&self, n: usize, text: &str) -> mlua::Error {
+        let (name, is_method) = self
+            .lua
+            .inspect_stack(0, |frame| {
+                let names = frame.names();
+                (names.name.map(String::from), names.name_what == Some("method"))
+            })
+            .unwrap_or_default();
+        let name = name.as_deref().unwrap_or("?");
+        if is_method && n == 1 {
+            return self.error(format!("calling '{name}' on bad self ({text})"));
+        }
+        self.error(format!("bad argument #{} to '{name}' ({text})", n.saturating_sub(usize::from(is_method))))
+    }
+
+    #[cold]
+    pub(crate) fn expected(&self, n: usize, wanted: &str) -> mlua::Error {
+        self.bad_argument(n, &format!("{wanted} expected, got {}", self.get(n).map_or("no value", type_name)))
+    }
+
+    pub(crate) fn string(&self, bytes: &[u8]) -> Result<Value> {
+        self.lua.create_string(bytes).map(Value::String)
+    }
+}
+
+/// The value of a Lua number. mlua presents whole numbers as integers, though Lua 5.1 has only doubles.
+pub(crate) fn number(value: &Value) -> Option<f64> {
+    match *value {
+        Value::Integer(value) => Some(value as f64),
+        Value::Number(value) => Some(value),
+        _ => None,
+    }
+}
+
+/// Cuts off the fraction. What does not fit becomes the least integer, as in Redis on x86-64.
+pub(crate) fn truncate(value: f64) -> i64 {
+    if value.abs() < i64::MAX as f64 { value as i64 } else { i64::MIN }
+}
+
+/// The name that Lua's `type` gives.
+pub(crate) fn type_name(value: &Value) -> &'static str {
+    match value {
+        Value::Integer(_) => "number",
+        Value::LightUserData(_) | Value::Error(_) => "userdata",
+        other => other.type_name(),
+    }
+}

@@ -1,0 +1,251 @@
+//! The state of the script that an interpreter is running, and its way to the host.
+//!
+//! Native functions live as long as the interpreter, and a host only for one run. So each run lends its host to one scoped
+//! function, the bridge, and the native functions call that.
+
+use crate::errors::{self, Position};
+use crate::host::{Command, Host, LogLevel, Tick};
+use crate::library::Registered;
+use capstan_node_resp::{Reply, Resp};
+use mlua::{Function, Lua, LuaString, Result, Value};
+use std::cell::{Cell, RefCell};
+
+/// Lua instructions, or comparable steps of a native function, between two ticks.
+pub(crate) const TICK_EVERY: u32 = 1000;
+/// How much of the thread's stack the recursion of native functions may take.
+const STACK_MAX: usize = 1 << 20;
+/// How many ticks in a row may fail to reach the host, for lack of stack, before the script is stopped.
+const MISSED_TICKS_MAX: u8 = 3;
+/// A buffer that has grown beyond this is freed after the run.
+const BUFFER_KEPT: usize = 64 << 10;
+
+/// Why a script must end, whatever it catches.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(crate) enum Halt {
+    Killed,
+    /// The script stays so deep in its calls that the host cannot be asked.
+    TooDeep,
+}
+
+/// What the bridge is asked to do with [`Run::command`].
+#[derive(Debug, Clone, Copy)]
+pub(crate) enum Request {
+    Call,
+    Tick,
+    AclCheck,
+    Log(LogLevel),
+}
+
+/// The keys of the tables that stand for reply types, interned once.
+pub(crate) struct Fields {
+    pub(crate) err: LuaString,
+    pub(crate) ok: LuaString,
+    pub(crate) double: LuaString,
+    pub(crate) big_number: LuaString,
+    pub(crate) verbatim_string: LuaString,
+    pub(crate) map: LuaString,
+    pub(crate) set: LuaString,
+}
+
+impl Fields {
+    /// `{field = value}`.
+    pub(crate) fn wrap_value(&self, lua: &Lua, field: &LuaString, value: Value) -> Result<Value> {
+        let table = lua.create_table_with_capacity(0, 1)?;
+        table.raw_set(field, value)?;
+        Ok(Value::Table(table))
+    }
+
+    /// `{field = text}`.
+    pub(crate) fn wrap(&self, lua: &Lua, field: &LuaString, text: &[u8]) -> Result<Value> {
+        self.wrap_value(lua, field, Value::String(lua.create_string(text)?))
+    }
+}
+
+/// What the native functions of one interpreter share.
+pub(crate) struct Run {
+    pub(crate) memory_max: usize,
+    pub(crate) fields: Fields,
+    /// Counts the runs, so that a library can tell whether its settings belong to this one.
+    pub(crate) serial: Cell<u64>,
+    /// The version that `redis.setresp` chose.
+    pub(crate) resp: Cell<Resp>,
+    pub(crate) command: RefCell<Command>,
+    pub(crate) reply: RefCell<Reply>,
+    pub(crate) allowed: Cell<Option<bool>>,
+    pub(crate) halt: Cell<Option<Halt>>,
+    /// Where the error arose that ends the run.
+    pub(crate) position: Cell<Option<Position>>,
+    /// The error of a Lua callback, while it passes through a native function.
+    pub(crate) thrown: Cell<Value>,
+    /// The state of `math.random`, once this run has seeded it.
+    pub(crate) seed: Cell<Option<u64>>,
+    /// The functions that a library has registered so far; `None` unless one is being loaded.
+    pub(crate) registered: RefCell<Option<Registered>>,
+    /// The bytes in the buffers of native functions that wait for a callback.
+    pub(crate) held: Cell<usize>,
+    bridge: RefCell<Option<Function>>,
+    request: Cell<Request>,
+    work: Cell<usize>,
+    missed_ticks: Cell<u8>,
+    stack_base: Cell<usize>,
+}
+
+impl Run {
+    pub(crate) fn new(lua: &Lua, memory_max: usize) -> Result<Self> {
+        let fields = Fields {
+            err: lua.create_string("err")?,
+            ok: lua.create_string("ok")?,
+            double: lua.create_string("double")?,
+            big_number: lua.create_string("big_number")?,
+            verbatim_string: lua.create_string("verbatim_string")?,
+            map: lua.create_string("map")?,
+            set: lua.create_string("set")?,
+        };
+        Ok(Self {
+            memory_max,
+            fields,
+            serial: Cell::new(0),
+            resp: Cell::default(),
+            command: RefCell::default(),
+            reply: RefCell::default(),
+            allowed: Cell::new(None),
+            halt: Cell::new(None),
+            position: Cell::new(None),
+            thrown: Cell::default(),
+            seed: Cell::new(None),
+            registered: RefCell::new(None),
+            held: Cell::new(0),
+            bridge: RefCell::new(None),
+            request: Cell::new(Request::Tick),
+            work: Cell::new(0),
+            missed_ticks: Cell::new(0),
+            stack_base: Cell::new(0),
+        })
+    }
+
+    /// Does `work` as a new run whose requests go to `host`.
+    pub(crate) fn with_host<R>(
+        &self,
+        lua: &Lua,
+        host: &mut dyn Host,
+        work: impl FnOnce() -> Result<R>,
+    ) -> Result<R> {
+        self.serial.set(self.serial.get() + 1);
+        self.resp.set(Resp::Two);
+        self.halt.set(None);
+        self.position.set(None);
+        self.seed.set(None);
+        self.work.set(0);
+        self.missed_ticks.set(0);
+        self.stack_base.set(stack_address());
+        let result = lua.scope(|scope| {
+            let bridge = scope.create_function_mut(|_, ()| {
+                self.serve(host);
+                Ok(())
+            })?;
+            self.bridge.replace(Some(bridge));
+            work()
+        });
+        self.bridge.replace(None);
+        self.thrown.set(Value::Nil);
+        if self.command.borrow().capacity() > BUFFER_KEPT {
+            self.command.take();
+        }
+        result
+    }
+
+    fn serve(&self, host: &mut dyn Host) {
+        match self.request.get() {
+            Request::Call => host.call(&self.command.borrow(), &mut self.reply.borrow_mut()),
+            Request::Tick => match host.tick() {
+                Tick::Continue => {}
+                Tick::Kill => self.halt.set(Some(Halt::Killed)),
+            },
+            Request::AclCheck => self.allowed.set(host.acl_check(&self.command.borrow())),
+            Request::Log(level) => host.log(level, self.command.borrow().args().at(0)),
+        }
+    }
+
+    /// Passes a request to the host, unless the script must end.
+    pub(crate) fn ask(&self, request: Request) -> Result<()> {
+        self.check_halt()?;
+        self.request.set(request);
+        self.bridge.borrow().as_ref().map_or(Ok(()), |bridge| bridge.call(()))
+    }
+
+    /// Keeps the buffer of a command's reply for the next command, unless it is large.
+    pub(crate) fn recycle(&self, mut reply: Reply) {
+        if reply.len() <= BUFFER_KEPT {
+            reply.truncate(0);
+            self.reply.replace(reply);
+        }
+    }
+
+    /// Asks the host whether the script may go on. It fails only if the script must end.
+    ///
+    /// Lua runs the handler of an `xpcall` without hooks if the error came from a hook. The sandbox skips that handler only
+    /// for a halted script, so no other error may leave here.
+    pub(crate) fn tick(&self) -> Result<()> {
+        let missed =
+            if self.ask(Request::Tick).is_ok() { 0 } else { self.missed_ticks.get().saturating_add(1) };
+        self.missed_ticks.set(missed);
+        if missed > MISSED_TICKS_MAX && self.halt.get().is_none() {
+            self.halt.set(Some(Halt::TooDeep));
+        }
+        self.check_halt()
+    }
+
+    /// Counts steps of a native function, which the instruction hook does not see.
+    #[inline]
+    pub(crate) fn work(&self, steps: usize) -> Result<()> {
+        let done = self.work.get() + steps;
+        if done < TICK_EVERY as usize {
+            self.work.set(done);
+            return Ok(());
+        }
+        self.work.set(0);
+        self.tick()
+    }
+
+    fn check_halt(&self) -> Result<()> {
+        match self.halt.get() {
+            None => Ok(()),
+            Some(Halt::Killed | Halt::TooDeep) => Err(errors::refusal("Script stopped")),
+        }
+    }
+
+    /// Whether a native function may recurse once more.
+    #[inline]
+    pub(crate) fn has_stack(&self) -> bool {
+        self.stack_base.get().abs_diff(stack_address()) < STACK_MAX
+    }
+
+    /// Checks the size of a buffer that Lua's allocator does not count.
+    #[inline]
+    pub(crate) fn check_size(&self, size: usize) -> Result<()> {
+        if size > self.memory_max { Err(errors::out_of_memory()) } else { Ok(()) }
+    }
+
+    /// Does `build`, which runs no Lua code and makes values from `size` bytes, with one check of the memory limit.
+    ///
+    /// While a limit is set, mlua wraps each allocation in a protected call, which costs more than the allocation.
+    #[inline]
+    pub(crate) fn unmetered<R>(
+        &self,
+        lua: &Lua,
+        size: usize,
+        build: impl FnOnce() -> Result<R>,
+    ) -> Result<R> {
+        self.check_size(lua.used_memory() + size)?;
+        lua.set_memory_limit(0)?;
+        let result = build();
+        lua.set_memory_limit(self.memory_max)?;
+        result
+    }
+}
+
+#[inline]
+fn stack_address() -> usize {
+    let marker = 0_u8;
+    std::ptr::from_ref(std::hint::black_box(&marker)).addr()
+}

@@ -1,0 +1,81 @@
+//! Builds the world that scripts see: the native half. `sandbox.lua` is the other half.
+
+use crate::call::{Call, Module};
+use crate::errors::{self, SANDBOX, message};
+use crate::run::{Run, TICK_EVERY};
+use crate::{SOURCE_MAX, api, libs};
+use mlua::chunk::ChunkMode;
+use mlua::{Function, HookTriggers, Lua, Result, Table, Value, VmState};
+use std::rc::Rc;
+
+/// The ways into the sandbox. Each function gives `true` and a result, or `false` and an error.
+pub(crate) struct Entries {
+    /// The globals of all scripts and libraries, read-only.
+    pub(crate) environment: Table,
+    /// Takes a script, its keys and its arguments.
+    pub(crate) script: Function,
+    /// Takes a function, its keys and its arguments.
+    pub(crate) function: Function,
+    /// Takes the body of a library.
+    pub(crate) library: Function,
+}
+
+pub(crate) fn install(lua: &Lua, run: &Rc<Run>) -> Result<Entries> {
+    let native = Module::new(lua, run)?;
+    native.define("caught", caught)?;
+    native.define("locate", locate)?;
+    native.define("compile", loadstring)?;
+    native.define("work", |call| call.run.work(call.integer(1)? as usize))?;
+    native.table.raw_set("redis", api::for_running(lua, run)?)?;
+    native.table.raw_set("redis_for_loading", api::for_loading(lua, run)?)?;
+    native.table.raw_set("SOURCE_MAX", SOURCE_MAX)?;
+    libs::install(&native)?;
+    let chunk = lua.load(include_str!("sandbox.lua")).set_name(SANDBOX);
+    let (environment, script, function, library) = chunk.call(native.table)?;
+
+    // The global hook, because coroutines inherit only that one.
+    let hooked = Rc::clone(run);
+    lua.set_global_hook(HookTriggers::new().every_nth_instruction(TICK_EVERY), move |_, _| {
+        hooked.tick().map(|()| VmState::Continue)
+    })?;
+    lua.set_memory_limit(run.memory_max)?;
+    Ok(Entries { environment, script, function, library })
+}
+
+/// Compiles source text. Bytecode is refused, because Lua does not verify it.
+pub(crate) fn compile(lua: &Lua, source: &[u8], name: &str, environment: &Table) -> Result<Function> {
+    // The parser does not protect the chunk's name from the collector (CVE-2025-49844).
+    lua.gc_stop();
+    let chunk = lua.load(source).set_name(name).set_mode(ChunkMode::Text);
+    let function = chunk.set_environment(environment.clone()).into_function();
+    lua.gc_restart();
+    function
+}
+
+/// `compile(source, name, environment)`: a function, or nil and a message.
+fn loadstring(call: &Call<'_>) -> Result<(Value, Value)> {
+    let (source, name) = (call.text(1)?.as_bytes(), call.text(2)?.as_bytes());
+    let Some(Value::Table(environment)) = call.get(3) else { return Err(call.expected(3, "table")) };
+    if source.len() > SOURCE_MAX {
+        return Ok((Value::Nil, call.string(b"chunk is too long")?));
+    }
+    call.run.work(source.len())?;
+    // Messages show only the start of a name.
+    let name = String::from_utf8_lossy(errors::until_nul(&name[..name.len().min(256)]));
+    match compile(call.lua, &source, &name, environment) {
+        Ok(function) => Ok((Value::Function(function), Value::Nil)),
+        Err(error) => Ok((Value::Nil, call.string(message(&error).as_bytes())?)),
+    }
+}
+
+/// `caught(error)`: the error as the script must see it, and whether the script must end.
+fn caught(call: &Call<'_>) -> Result<(Value, Value)> {
+    let error = errors::caught(call.lua, call.run, call.get(1).cloned().unwrap_or_default())?;
+    Ok((error, Value::Boolean(call.run.halt.get().is_some())))
+}
+
+/// The handler of errors that end a run. It notes the line while the stack still shows it.
+fn locate(call: &Call<'_>) -> Result<Value> {
+    call.run.position.set(errors::position(call.lua));
+    errors::caught(call.lua, call.run, call.get(1).cloned().unwrap_or_default())
+}

@@ -1,0 +1,192 @@
+//! A script's source, its SHA1 and the flags of its shebang line.
+
+use crate::{Error, SOURCE_MAX};
+use capstan_node_resp::args::Args;
+use capstan_node_resp::inline;
+use sha1::{Digest, Sha1};
+use std::fmt;
+
+/// The SHA1 digest that names a script.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Hash, PartialOrd, Ord)]
+pub struct Sha(pub [u8; 20]);
+
+impl Sha {
+    /// The digest of some bytes.
+    #[must_use]
+    pub fn of(bytes: &[u8]) -> Self {
+        Self(Sha1::digest(bytes).into())
+    }
+
+    /// Reads 40 hexadecimal digits in either case.
+    #[must_use]
+    pub fn parse(hex: &[u8]) -> Option<Self> {
+        const DIGITS: [u8; 256] = {
+            let (mut digits, mut value) = ([0xff; 256], 0);
+            while value < 16 {
+                digits[b"0123456789abcdef"[value] as usize] = value as u8;
+                digits[b"0123456789ABCDEF"[value] as usize] = value as u8;
+                value += 1;
+            }
+            digits
+        };
+        let hex: &[u8; 40] = hex.try_into().ok()?;
+        let (mut digest, mut seen) = ([0; 20], 0);
+        for (byte, pair) in digest.iter_mut().zip(hex.chunks_exact(2)) {
+            let (high, low) = (DIGITS[usize::from(pair[0])], DIGITS[usize::from(pair[1])]);
+            seen |= high | low;
+            *byte = (high << 4) | low;
+        }
+        (seen < 16).then_some(Self(digest))
+    }
+
+    /// The 40 digits in lower case.
+    #[must_use]
+    pub fn hex(&self) -> [u8; 40] {
+        std::array::from_fn(|at| {
+            let byte = self.0[at / 2];
+            b"0123456789abcdef"[usize::from(if at % 2 == 0 { byte >> 4 } else { byte & 15 })]
+        })
+    }
+}
+
+impl fmt::Display for Sha {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.write_str(&String::from_utf8_lossy(&self.hex()))
+    }
+}
+
+/// What a script or a function declares about itself.
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
+pub struct Flags(u8);
+
+impl Flags {
+    /// No flag.
+    pub const NONE: Self = Self(0);
+    /// `no-writes`: it only reads.
+    pub const NO_WRITES: Self = Self(1);
+    /// `allow-oom`: it may run when memory is full.
+    pub const ALLOW_OOM: Self = Self(2);
+    /// `allow-stale`: it may run on a replica that has lost its primary.
+    pub const ALLOW_STALE: Self = Self(4);
+    /// `no-cluster`: it must not run in a cluster.
+    pub const NO_CLUSTER: Self = Self(8);
+    /// `allow-cross-slot-keys`: it may use keys of several slots.
+    pub const ALLOW_CROSS_SLOT_KEYS: Self = Self(16);
+
+    const NAMES: [(Self, &str); 5] = [
+        (Self::NO_WRITES, "no-writes"),
+        (Self::ALLOW_OOM, "allow-oom"),
+        (Self::ALLOW_STALE, "allow-stale"),
+        (Self::NO_CLUSTER, "no-cluster"),
+        (Self::ALLOW_CROSS_SLOT_KEYS, "allow-cross-slot-keys"),
+    ];
+
+    /// Whether all of `other` are set.
+    #[inline]
+    #[must_use]
+    pub const fn has(self, other: Self) -> bool {
+        self.0 & other.0 == other.0
+    }
+
+    /// The names of the flags that are set, in the order of FUNCTION LIST.
+    pub fn names(self) -> impl Iterator<Item = &'static str> {
+        Self::NAMES.into_iter().filter(move |(flag, _)| self.has(*flag)).map(|(_, name)| name)
+    }
+
+    pub(crate) fn named(name: &[u8]) -> Option<Self> {
+        Self::NAMES.into_iter().find(|(_, known)| known.as_bytes() == name).map(|(flag, _)| flag)
+    }
+}
+
+impl std::ops::BitOr for Flags {
+    type Output = Self;
+
+    fn bitor(self, other: Self) -> Self {
+        Self(self.0 | other.0)
+    }
+}
+
+/// The source of an EVAL script, with what can be known without compiling it.
+#[derive(Debug, Clone)]
+pub struct Script {
+    source: Box<[u8]>,
+    body_at: usize,
+    sha: Sha,
+    flags: Option<Flags>,
+}
+
+impl Script {
+    /// Checks the length and the shebang line. [`compile`](crate::compile) checks the rest.
+    pub fn new(source: &[u8]) -> Result<Self, Error> {
+        check_length(source)?;
+        let (mut flags, mut body_at) = (None, 0);
+        if source.starts_with(b"#!") {
+            body_at = memchr::memchr(b'\n', source).ok_or_else(|| Error::err("Invalid script shebang"))?;
+            flags = Some(shebang_flags(&source[..body_at])?);
+        }
+        Ok(Self { source: source.into(), body_at, sha: Sha::of(source), flags })
+    }
+
+    /// The digest of the whole source.
+    #[inline]
+    #[must_use]
+    pub const fn sha(&self) -> Sha {
+        self.sha
+    }
+
+    /// The source as the client sent it.
+    #[must_use]
+    pub fn source(&self) -> &[u8] {
+        &self.source
+    }
+
+    /// The flags of the shebang line; `None` if there is no such line.
+    #[inline]
+    #[must_use]
+    pub const fn flags(&self) -> Option<Flags> {
+        self.flags
+    }
+
+    /// The Lua code. It keeps the line break of the shebang line, so that line numbers stay right.
+    pub(crate) fn body(&self) -> &[u8] {
+        &self.source[self.body_at..]
+    }
+}
+
+pub(crate) fn check_length(source: &[u8]) -> Result<(), Error> {
+    if source.len() > SOURCE_MAX {
+        let length = source.len();
+        return Err(Error::err(format!(
+            "Lua source of {length} bytes exceeds the limit of {SOURCE_MAX} bytes. Pass data as arguments"
+        )));
+    }
+    Ok(())
+}
+
+/// The words of a shebang line, which may be quoted. `None` if a quote does not close.
+pub(crate) fn words(line: &[u8]) -> Option<Vec<String>> {
+    let (mut spans, mut bytes) = (Vec::new(), Vec::new());
+    inline::split(line, &mut spans, &mut bytes).ok()?;
+    Some(Args::new(&bytes, &spans, &[]).from(0).map(|word| String::from_utf8_lossy(word).into()).collect())
+}
+
+fn shebang_flags(line: &[u8]) -> Result<Flags, Error> {
+    let words = words(line).unwrap_or_default();
+    let (engine, options) =
+        words.split_first().ok_or_else(|| Error::err("Invalid engine in script shebang"))?;
+    if engine != "#!lua" {
+        return Err(Error::err(format!("Unexpected engine in script shebang: {engine}")));
+    }
+    let mut flags = Flags::NONE;
+    for option in options {
+        let names = option
+            .strip_prefix("flags=")
+            .ok_or_else(|| Error::err(format!("Unknown lua shebang option: {option}")))?;
+        for name in names.split(',').filter(|_| !names.is_empty()) {
+            let flag = Flags::named(name.as_bytes())
+                .ok_or_else(|| Error::err(format!("Unexpected flag in script shebang: {name}")))?;
+            flags = flags | flag;
+        }
+    }
+    Ok(flags)
+}

@@ -1,0 +1,100 @@
+//! The interpreter of each thread, and the functions that use it.
+
+use crate::interpreter::Interpreter;
+use crate::{Error, Host, Library, MEMORY_MAX, Outcome, Script, to_resp};
+use capstan_node_resp::Reply;
+use capstan_node_resp::args::Args;
+use std::cell::Cell;
+use std::sync::atomic::{AtomicU64, AtomicUsize, Ordering};
+
+/// How far an interpreter's memory may move before the shared counter hears of it. Small runs never write the counter.
+const REPORT_STEP: usize = 32 << 10;
+
+static FLUSHES: AtomicU64 = AtomicU64::new(0);
+static MEMORY: AtomicUsize = AtomicUsize::new(0);
+
+thread_local! {
+    static RESIDENT: Cell<Option<Box<Resident>>> = const { Cell::new(None) };
+}
+
+struct Resident {
+    interpreter: Interpreter,
+    flushes: u64,
+    reported: usize,
+}
+
+impl Resident {
+    fn report(&mut self, used: usize) {
+        MEMORY.fetch_add(used.wrapping_sub(self.reported), Ordering::Relaxed);
+        self.reported = used;
+    }
+}
+
+impl Drop for Resident {
+    fn drop(&mut self) {
+        self.report(0);
+    }
+}
+
+/// The interpreter leaves its place while it works, so a nested use makes another and a panic drops it.
+fn with_interpreter<R>(work: impl FnOnce(&mut Interpreter) -> R) -> Result<R, Error> {
+    let flushes = FLUSHES.load(Ordering::Relaxed);
+    let mut resident = match RESIDENT.take().filter(|resident| resident.flushes == flushes) {
+        Some(resident) => resident,
+        None => Box::new(Resident { interpreter: Interpreter::new(MEMORY_MAX)?, flushes, reported: 0 }),
+    };
+    let result = work(&mut resident.interpreter);
+    if let Some(used) = resident.interpreter.settle() {
+        if used.abs_diff(resident.reported) >= REPORT_STEP {
+            resident.report(used);
+        }
+        RESIDENT.set(Some(resident));
+    }
+    Ok(result)
+}
+
+/// Checks that a script compiles, and keeps the result for this thread.
+pub fn compile(script: &Script) -> Result<(), Error> {
+    with_interpreter(|interpreter| interpreter.compile(script))?
+}
+
+/// Runs a script and writes one reply.
+///
+/// `args` is the whole command: its first three arguments are skipped, the next `keys` are `KEYS`, and the rest is `ARGV`.
+pub fn eval(script: &Script, args: Args<'_>, keys: usize, host: &mut dyn Host, reply: &mut Reply) -> Outcome {
+    let result = with_interpreter(|interpreter| interpreter.eval(script, (args, keys), host, reply));
+    answered(result.flatten(), reply)
+}
+
+/// Runs the function with this index in [`Library::functions`] and writes one reply. The arguments are those of [`eval`].
+pub fn fcall(
+    library: &Library,
+    function: usize,
+    args: Args<'_>,
+    keys: usize,
+    host: &mut dyn Host,
+    reply: &mut Reply,
+) -> Outcome {
+    let result =
+        with_interpreter(|interpreter| interpreter.fcall(library, function, (args, keys), host, reply));
+    answered(result.flatten(), reply)
+}
+
+pub(crate) fn answered(result: Result<Outcome, Error>, reply: &mut Reply) -> Outcome {
+    result.unwrap_or_else(|error| {
+        to_resp::error(reply, error.0.as_bytes());
+        Outcome::Failed
+    })
+}
+
+/// Drops this thread's interpreter, and that of every other thread at its next use.
+pub fn flush() {
+    FLUSHES.fetch_add(1, Ordering::Relaxed);
+    RESIDENT.take();
+}
+
+/// The bytes that all interpreters of the process held after their last runs, to within 32 KiB each.
+#[must_use]
+pub fn used_memory() -> usize {
+    MEMORY.load(Ordering::Relaxed)
+}
