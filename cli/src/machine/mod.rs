@@ -159,7 +159,7 @@ impl Machine {
         let (begin, meta) = (env.clock.boot(), layout.meta_addresses());
         let nodes: Vec<String> = layout.node_ports().map(|port| layout.own.at(port)).collect();
         output::line(format!(
-            "machine {} of {}: data nodes {}, a meta server on port {}, folder {}",
+            "machine {} of {}: data nodes {}, a meta server on port {}, directory {}",
             layout.number(),
             meta.len(),
             nodes.join(" and "),

@@ -319,7 +319,7 @@ async fn one(core: &Arc<Persistence>, folder: &Folder) {
         Ok(manifest) => {
             (last.count, last.failures, last.bytes) = (last.count + 1, 0, manifest.tally.bytes);
             let (keys, seconds) = (manifest.keys, took.as_secs_f64());
-            tracing::info!(keys, bytes = last.bytes, from = %manifest.from, seconds, "a checkpoint is in force");
+            tracing::info!(keys, bytes = last.bytes, from = %manifest.from, seconds, "checkpoint written");
         }
         Err(Unfinished::Overtaken) => {}
         Err(Unfinished::Io(error)) => {

@@ -26,7 +26,7 @@ const STILL_MAX: Duration = Duration::from_secs(60);
 #[derive(Debug, thiserror::Error)]
 pub enum SaveError {
     /// There is no place for it.
-    #[error("SAVE is not possible: this node has no data folder. Start it with --dir")]
+    #[error("SAVE is not possible: this node has no data directory. Start it with --dir")]
     NoFolder,
     /// It is too early.
     #[error("SAVE is not possible: this node has not read its data yet")]

@@ -233,7 +233,7 @@ impl<'a> Intake<'a> {
         {
             *level = None;
             let Target { shard, epoch, .. } = self.target;
-            tracing::info!(position = %self.core.log.last(), %epoch, "this replica holds everything");
+            tracing::info!(position = %self.core.log.last(), %epoch, "this replica is in sync");
             self.core.report.set_whole_of(Some(WholeOf { shard, epoch }));
         }
     }
