@@ -3,5 +3,6 @@
 pub(crate) mod account;
 pub(crate) mod call;
 pub(crate) mod locks;
+pub(crate) mod open;
 pub(crate) mod relock;
 pub(crate) mod stopwatch;

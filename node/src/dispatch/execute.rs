@@ -4,11 +4,12 @@
 //! Order: what needs no lane (`call::admit`), queued if MULTI is open, owner and role and lease under the lane lock (►8), short
 //! enough for an I/O worker, run (`call::call`).
 
-use super::{Ran, open};
+use super::{Ran, script};
 use crate::clients::blocking;
 use crate::commands::invoke::account::Account;
 use crate::commands::invoke::call::{self, Call, Within};
 use crate::commands::invoke::locks::{self, LaneSet, Now, Refused, Stop};
+use crate::commands::invoke::open;
 use crate::commands::lookup::Command;
 use crate::commands::session::{ReplyMode, Session};
 use crate::commands::{Ctx, Flags, Spec, pause, work};
@@ -110,7 +111,11 @@ pub(super) fn one(
     if reply == ReplyMode::SkipNext {
         session.reply = ReplyMode::On;
     }
-    let under_lease = match attempt(core, session, out, call, runner) {
+    let attempted = attempt(core, session, out, call, runner).map_err(|refused| match refused {
+        Refused::Stop(stop) => script::unless_overdue(core, call, stop),
+        refused @ Refused::Error(_) => refused,
+    });
+    let under_lease = match attempted {
         Ok(under_lease) => under_lease,
         Err(Refused::Stop(stop)) => {
             out.truncate(before);
@@ -152,18 +157,21 @@ fn attempt(
         return super::queue::push(core, session, out, call, command, (*now, patience)).map(|()| false);
     }
     let leased = core.serving.covers(now.boot);
+    let runs_scripts = spec.flags.has(Flags::SCRIPT.and(Flags::EXEC)) && script::is_run_by(session, spec);
+    let (_gate, routed) =
+        if runs_scripts { script::before(core, session, spec, call, patience)? } else { (None, spec) };
     let (locked, access) = match call.keys {
         [] => (keyless(core, session, spec, now, patience)?, Access::Mine),
         [key] => {
             let held = core.lanes.claim(core.lanes.of(key.slot), patience)?;
             now.renew(core, patience);
-            let access = locks::may_touch(core, session, spec, &held, key, *now)?;
+            let access = locks::may_touch(core, session, routed, &held, key, *now)?;
             (Locked::One(held), access)
         }
         keys => {
             let locked = locks::claim_keys(core, keys, patience)?;
             now.renew(core, patience);
-            let access = locks::may_touch_all(core, session, spec, &locked, keys, *now)?;
+            let access = locks::may_touch_all(core, session, routed, &locked, keys, *now)?;
             if spec.flags.has(Flags::WRITE) {
                 core.disk
                     .saves
@@ -175,6 +183,9 @@ fn attempt(
         }
     };
     let _keep_expired = pause::check(core, session, (spec, call.args), now.boot)?;
+    if runs_scripts {
+        locked.all().try_for_each(|lane| locks::has_no_moving_keys(lane, *now))?;
+    }
     if access.is_open() {
         open::may_run(core, session, Some(spec), &locked, call.args.keys(), *now)?;
     }
@@ -191,10 +202,13 @@ fn attempt(
     // A replica's reads, and INFO of a node without a lease, rest on none: their replies need none to leave.
     let touches = !matches!(locked, Locked::Visiting(_)) || spec.flags.has(Flags::WHOLE_NODE);
     // One that is given up at this very moment counts too.
-    let under_lease = touches && (leased || core.serving.covers(now.boot));
+    let mut under_lease = touches && (leased || core.serving.covers(now.boot));
     let data = Data::new(&core.lanes, locked, session.db, now.wall);
     let mut ctx = Ctx { core, session, out, data, now: now.wall, within: Within::Connection };
     call::call(&mut ctx, account, command, call.args)?;
+    if runs_scripts {
+        under_lease |= script::after(&mut ctx, *now);
+    }
     if ctx.data.has_ready() {
         blocking::serve(&core.lanes, core.serving.tenure(now.boot), ctx.data);
     }

@@ -8,9 +8,9 @@
 mod batch;
 mod execute;
 pub mod input;
-mod open;
 pub(crate) mod prefetch;
 mod queue;
+mod script;
 
 use crate::commands::Flags;
 use crate::commands::invoke::account::Account;
@@ -29,6 +29,7 @@ use crate::store::{Busy, Patience};
 use crate::view::serving::Tenure;
 pub use batch::Scratch;
 pub use execute::LongCall;
+pub use script::turn;
 
 use batch::{Batch, End};
 use capstan_proto::env::Boot;
@@ -121,6 +122,7 @@ pub fn run(
 ) -> Step {
     // What somebody else has logged on this thread is no matter of this connection.
     take_logged();
+    crate::engine::flush::resume();
     let mut began = None;
     loop {
         if session.client.as_ref().is_some_and(|client| client.is_killed()) {
@@ -248,10 +250,8 @@ fn chunk(
     touched.into_iter().for_each(Touched::end);
     // A long command is taken from the input, too.
     let taken = done + usize::from(matches!(step, Some(Step::Long(_))));
-    let writes = batch
-        .calls()
-        .take(taken)
-        .filter(|call| call.command.is_some_and(|it| it.spec.flags.has(Flags::WRITE)));
+    let writes =
+        batch.calls().take(taken).filter(|call| call.command.is_some_and(|it| may_write(it.spec.flags)));
     ran.pause =
         ran.pause.max(core.migrations.pressure.on(writes.map(|call| (call.keys, call.args)), now.boot));
     if core.log.journal().is_on() {
@@ -284,6 +284,10 @@ fn mind_disk<'a>(
     }
 }
 
+const fn may_write(flags: Flags) -> bool {
+    flags.has(Flags::WRITE.and(Flags::SCRIPT)) && !flags.has(Flags::READONLY)
+}
+
 #[cold]
 fn long(call: &Call<'_>) -> Step {
     Step::Long(Box::new(call.to_long()))
@@ -291,13 +295,16 @@ fn long(call: &Call<'_>) -> Step {
 
 /// Whether the connection has something to do before the next command.
 #[inline]
-fn pause(session: &Session, out: &Reply) -> Option<Step> {
+fn pause(session: &mut Session, out: &Reply) -> Option<Step> {
     if session.closing {
         Some(Step::Close)
     } else if session.answers_later() {
         Some(Step::Later)
     } else if out.len() >= FLUSH_BYTES {
         Some(Step::Flush)
+    } else if session.scripts.gives_way {
+        session.scripts.gives_way = false;
+        Some(Step::GiveWay)
     } else {
         None
     }

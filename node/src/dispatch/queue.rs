@@ -3,9 +3,9 @@
 //! The commands of the transaction family (`commands::transaction`) open, run and discard the queue; this file makes
 //! sure that EXEC runs with every lane that its commands, and its watched keys, live in.
 
-use super::open;
 use crate::commands::invoke::call::Call;
 use crate::commands::invoke::locks::{self, LaneSet, Now, Refused, Stop};
+use crate::commands::invoke::open;
 use crate::commands::lookup::Command;
 use crate::commands::session::Session;
 use crate::commands::{Flags, work};

@@ -1,4 +1,4 @@
-//! One command, whoever asks for it: a client, or EXEC for what its client has queued.
+//! One command, whoever asks for it: a client, EXEC for what its client has queued, or a script.
 //!
 //! [`admit`] judges what needs no lane. [`call`] runs a command whose lanes are held: it is the only place that calls a command's
 //! function, and so the one where calls, failures and times are counted. In between `locks` says which lanes a command needs
@@ -34,6 +34,8 @@ pub enum Within {
     Connection,
     /// EXEC, which holds the lanes of all that it runs.
     Exec,
+    /// A script, which has taken the lanes of the command.
+    Script,
 }
 
 impl Within {
@@ -43,7 +45,7 @@ impl Within {
     pub const fn may_wait(self) -> bool {
         match self {
             Self::Connection => true,
-            Self::Exec => false,
+            Self::Exec | Self::Script => false,
         }
     }
 }

@@ -92,7 +92,7 @@ pub(crate) fn may_touch_all(
 
 /// Whether this node may run a command on a key: it is the slot's primary and its lease holds, or the exact reason
 /// why not. The lane is held, so what is found here stays true while the command runs (►8). In an open slot it depends on
-/// what is there, too: see `dispatch/open.rs`.
+/// what is there, too: see `open.rs`.
 #[inline(always)]
 pub(crate) fn may_touch(
     core: &NodeCore,
@@ -138,6 +138,12 @@ pub(crate) fn may_touch(
             Ok(access)
         }
     }
+}
+
+/// A script may write to any key of its lanes, and cannot wait for MIGRATE once it holds them: it waits before.
+#[inline]
+pub(crate) fn has_no_moving_keys(lane: &Held<'_>, now: Now) -> Result<(), Refused> {
+    lane.moving.any_way(now.boot).map_or(Ok(()), |way| Err(Stop::Moving(way.clone()).into()))
 }
 
 /// Whether a command that goes on may still touch a slot: this node may do with it what it could when the command began.

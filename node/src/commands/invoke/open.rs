@@ -17,7 +17,7 @@ const MOVES_KEYS: &str = "migrate";
 
 /// Whether a command may run here with these keys, which are in one open slot. Without a command: EXEC, with all that is queued.
 #[cold]
-pub(super) fn may_run<'k>(
+pub(crate) fn may_run<'k>(
     core: &NodeCore,
     session: &Session,
     spec: Option<&Spec>,

@@ -1,0 +1,209 @@
+//! The scripts that run for long, for BUSY, SCRIPT KILL and FUNCTION STATS; and the gate for scripts that take lanes on demand.
+//!
+//! A short script is never listed here. Two scripts that each hold a lane and want the other's would wait for ever, so only
+//! the holder of the [`Gate`] may wait for a lane while it holds one.
+
+use crate::resp::args::OwnedArgs;
+use crate::store::{Busy, Patience};
+use capstan_proto::env::Boot;
+use parking_lot::{Mutex, ReentrantMutex, ReentrantMutexGuard};
+use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, AtomicU8, AtomicUsize, Ordering};
+use std::time::Duration;
+use tokio::sync::Notify;
+
+/// The gate in the place of a lane, in [`Busy`] and among the lanes of a [`LongScript`].
+pub(crate) const GATE: usize = usize::MAX;
+/// A worker is parked no longer than this before it looks whether the gate is held for long.
+const PARKED_MAX: Duration = Duration::from_micros(100);
+
+/// What a script is called by.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(crate) enum Kind {
+    /// EVAL and EVALSHA.
+    Eval,
+    /// FCALL.
+    Function,
+}
+
+/// A script that has run for more than a moment.
+#[derive(Debug)]
+pub(crate) struct LongScript {
+    pub(crate) kind: Kind,
+    pub(crate) began: Boot,
+    /// The FCALL, for FUNCTION STATS.
+    pub(crate) call: Option<OwnedArgs>,
+    /// The lanes that it holds, and [`GATE`].
+    pub(crate) holds: Mutex<Vec<usize>>,
+    state: AtomicU8,
+}
+
+impl LongScript {
+    const CLEAN: u8 = 0;
+    const WROTE: u8 = 1;
+    const KILLED: u8 = 2;
+
+    pub(crate) fn new(kind: Kind, began: Boot, call: Option<OwnedArgs>, wrote: bool) -> Self {
+        let state = AtomicU8::new(if wrote { Self::WROTE } else { Self::CLEAN });
+        Self { kind, began, call, holds: Mutex::default(), state }
+    }
+
+    /// The first of writing and being killed excludes the other.
+    fn settle(&self, state: u8) -> bool {
+        let before = self.state.compare_exchange(Self::CLEAN, state, Ordering::AcqRel, Ordering::Acquire);
+        before.err().is_none_or(|before| before == state)
+    }
+
+    /// The script is about to write. False if it has been killed.
+    pub(crate) fn begin_writing(&self) -> bool {
+        self.settle(Self::WROTE)
+    }
+
+    /// Has the script end. False if it has written.
+    pub(crate) fn kill(&self) -> bool {
+        self.settle(Self::KILLED)
+    }
+
+    pub(crate) fn is_killed(&self) -> bool {
+        self.state.load(Ordering::Acquire) == Self::KILLED
+    }
+}
+
+/// The long scripts of a node.
+#[derive(Debug, Default)]
+pub(crate) struct RunningScripts {
+    pub(crate) gate: Gate,
+    long: Mutex<Vec<Arc<LongScript>>>,
+    count: AtomicUsize,
+}
+
+impl RunningScripts {
+    pub(crate) fn add(&self, script: Arc<LongScript>) {
+        self.long.lock().push(script);
+        self.count.fetch_add(1, Ordering::Relaxed);
+    }
+
+    pub(crate) fn remove(&self, script: &Arc<LongScript>) {
+        self.long.lock().retain(|there| !Arc::ptr_eq(there, script));
+        self.count.fetch_sub(1, Ordering::Relaxed);
+    }
+
+    /// How many there are.
+    #[inline]
+    pub(crate) fn count(&self) -> usize {
+        self.count.load(Ordering::Relaxed)
+    }
+
+    /// All of them, the oldest first.
+    pub(crate) fn list(&self) -> Vec<Arc<LongScript>> {
+        let mut all = self.long.lock().clone();
+        all.sort_by_key(|script| script.began);
+        all
+    }
+
+    /// The oldest one that holds a lane of which this is true.
+    pub(crate) fn holder(&self, is_wanted: impl Fn(usize) -> bool) -> Option<Arc<LongScript>> {
+        if self.count() == 0 {
+            return None;
+        }
+        self.list().into_iter().find(|script| script.holds.lock().iter().any(|lane| is_wanted(*lane)))
+    }
+}
+
+/// The right to wait for a lane while holding another, out of order.
+#[derive(Debug, Default)]
+pub(crate) struct Gate {
+    /// Reentrant only so that a thread can ask whether it is the holder.
+    lock: ReentrantMutex<()>,
+    /// The holder may keep it for long.
+    long: AtomicBool,
+    /// The lane that the holder waits for, plus one; 0 if none.
+    awaited: AtomicUsize,
+    turn: Notify,
+}
+
+/// The gate is held until this is dropped.
+#[derive(Debug)]
+pub(crate) struct GateGuard<'a> {
+    gate: &'a Gate,
+    _lock: ReentrantMutexGuard<'a, ()>,
+}
+
+impl Drop for GateGuard<'_> {
+    #[inline]
+    fn drop(&mut self) {
+        if self.gate.long.load(Ordering::Relaxed) {
+            self.gate.long.store(false, Ordering::Release);
+            self.gate.turn.notify_waiters();
+        }
+    }
+}
+
+impl Gate {
+    /// Takes the gate before any lane. A worker gives up if it is held for long.
+    #[inline]
+    pub(crate) fn claim(&self, patience: Patience) -> Result<GateGuard<'_>, Busy> {
+        if patience == Patience::Blocks {
+            let guard = GateGuard { gate: self, _lock: self.lock.lock() };
+            self.keep();
+            return Ok(guard);
+        }
+        loop {
+            if self.long.load(Ordering::Acquire) {
+                return Err(Busy { lane: GATE });
+            }
+            if let Some(guard) = self.lock_within(PARKED_MAX) {
+                return Ok(guard);
+            }
+        }
+    }
+
+    /// Takes the gate if it becomes free within this time.
+    #[inline]
+    pub(crate) fn lock_within(&self, limit: Duration) -> Option<GateGuard<'_>> {
+        self.lock.try_lock_for(limit).map(|lock| GateGuard { gate: self, _lock: lock })
+    }
+
+    /// Whether this thread holds it.
+    #[inline]
+    pub(crate) fn is_mine(&self) -> bool {
+        self.lock.is_owned_by_current_thread()
+    }
+
+    /// The holder may keep it for long.
+    pub(crate) fn keep(&self) {
+        self.long.store(true, Ordering::Release);
+    }
+
+    /// The holder says which lane it waits for.
+    pub(crate) fn set_awaited(&self, lane: Option<usize>) {
+        self.awaited.store(lane.map_or(0, |lane| lane + 1), Ordering::Release);
+    }
+
+    /// The lane that the holder waits for.
+    pub(crate) fn awaited(&self) -> Option<usize> {
+        self.awaited.load(Ordering::Acquire).checked_sub(1)
+    }
+
+    /// Waits until a long hold ends.
+    pub(crate) async fn turn(&self) {
+        let mut turn = std::pin::pin!(self.turn.notified());
+        turn.as_mut().enable();
+        if self.long.load(Ordering::Acquire) {
+            turn.await;
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_script_either_writes_or_is_killed() {
+        let script = || LongScript::new(Kind::Eval, Boot(0), None, false);
+        let (writer, victim) = (script(), script());
+        assert!(writer.begin_writing() && !writer.kill() && writer.begin_writing() && !writer.is_killed());
+        assert!(victim.kill() && !victim.begin_writing() && victim.kill() && victim.is_killed());
+    }
+}

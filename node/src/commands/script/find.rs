@@ -1,0 +1,144 @@
+//! Finds a script or a library in the form that the interpreter takes.
+//!
+//! The node's cache and its libraries decide what exists. Each thread remembers what it has looked up, so that a call takes
+//! no lock; an entry counts only while the node still has it.
+
+use super::long;
+use crate::commands::{Args, Ctx, Spec};
+use crate::core::NodeCore;
+use crate::resp::Error;
+use capstan_node_engine::scripting::{Origin, Script};
+use capstan_node_lua::{self as lua, Flags, Host, Sha, Tick};
+use capstan_proto::library::{Function, Libraries, Library};
+use std::cell::RefCell;
+use std::collections::HashMap;
+use std::rc::Rc;
+use std::sync::{Arc, Weak};
+
+/// Hashing and compiling a longer source is too much work for an I/O worker.
+const LONG_SOURCE: usize = 64 * 1024;
+/// A thread remembers so many scripts, and so many bytes of them; then it starts again.
+const REMEMBERED_MAX: (usize, usize) = (4096, 16 << 20);
+
+#[derive(Default)]
+struct Remembered {
+    /// The node that they belong to: one process may run several.
+    node: Weak<NodeCore>,
+    scripts: HashMap<Sha, (Arc<Script>, Rc<lua::Script>)>,
+    bytes: usize,
+    libraries: Vec<(Arc<Library>, Rc<lua::Library>)>,
+}
+
+thread_local! {
+    static REMEMBERED: RefCell<Remembered> = RefCell::default();
+}
+
+fn remember(core: &NodeCore, cached: Arc<Script>, script: lua::Script) -> Rc<lua::Script> {
+    let script = Rc::new(script);
+    REMEMBERED.with_borrow_mut(|all| {
+        let is_full = all.scripts.len() >= REMEMBERED_MAX.0 || all.bytes >= REMEMBERED_MAX.1;
+        if is_full || !all.node.ptr_eq(&core.me) {
+            all.scripts.clear();
+            (all.node, all.bytes) = (core.me.clone(), 0);
+        }
+        all.bytes += script.source().len();
+        all.scripts.insert(script.sha(), (cached, script.clone()));
+    });
+    script
+}
+
+#[inline]
+fn by_digest(core: &NodeCore, sha: Sha) -> Option<Rc<lua::Script>> {
+    let remembered = REMEMBERED.with_borrow(|all| {
+        let (cached, script) = all.scripts.get(&sha)?;
+        (cached.is_cached() && all.node.ptr_eq(&core.me)).then(|| {
+            cached.touch();
+            script.clone()
+        })
+    });
+    remembered.or_else(|| {
+        let cached = core.scripts.get(&sha.0)?;
+        let script = lua::Script::new(&cached.body).ok()?;
+        Some(remember(core, cached, script))
+    })
+}
+
+/// The script with this digest in hexadecimal.
+#[inline]
+pub(super) fn by_sha(core: &NodeCore, hex: &[u8]) -> Option<Rc<lua::Script>> {
+    by_digest(core, Sha::parse(hex)?)
+}
+
+/// The script of an EVAL. A new one is compiled and cached.
+pub(super) fn by_source(ctx: &mut Ctx<'_>, source: &[u8]) -> Result<Rc<lua::Script>, Error> {
+    leave_worker_for(ctx, source);
+    by_digest(ctx.core, Sha::of(source)).map_or_else(|| add(ctx.core, source, Origin::Evaluated), Ok)
+}
+
+/// Compiles and caches a script for SCRIPT LOAD.
+pub(super) fn load(ctx: &mut Ctx<'_>, source: &[u8]) -> Result<Sha, Error> {
+    leave_worker_for(ctx, source);
+    add(ctx.core, source, Origin::Loaded).map(|script| script.sha())
+}
+
+fn leave_worker_for(ctx: &mut Ctx<'_>, source: &[u8]) {
+    if source.len() > LONG_SOURCE {
+        long::keep_locks(ctx);
+        long::leave_worker(ctx);
+    }
+}
+
+fn add(core: &NodeCore, source: &[u8], origin: Origin) -> Result<Rc<lua::Script>, Error> {
+    let script = lua::Script::new(source)?;
+    lua::compile(&script)?;
+    let cached = core.scripts.insert(script.sha().0, source, origin);
+    Ok(remember(core, cached.map_err(|full| Error::Custom(full.to_string().into()))?, script))
+}
+
+/// A library that is ready to be called. Loading it counts as part of the function's run.
+pub(super) fn loaded(
+    current: &Libraries,
+    library: &Arc<Library>,
+    host: &mut dyn Host,
+) -> Result<Rc<lua::Library>, Error> {
+    let remembered = REMEMBERED.with_borrow(|all| {
+        all.libraries.iter().find(|(there, _)| Arc::ptr_eq(there, library)).map(|(_, loaded)| loaded.clone())
+    });
+    if let Some(loaded) = remembered {
+        return Ok(loaded);
+    }
+    let loaded = Rc::new(lua::Library::load(&library.code, &mut || matches!(host.tick(), Tick::Kill))?);
+    REMEMBERED.with_borrow_mut(|all| {
+        all.libraries.retain(|(old, _)| current.get(&old.name).is_some_and(|now| Arc::ptr_eq(now, old)));
+        all.libraries.push((library.clone(), loaded.clone()));
+    });
+    Ok(loaded)
+}
+
+/// The flags that a function was registered with.
+pub(super) fn flags_of(function: &Function) -> Flags {
+    let all = [
+        Flags::NO_WRITES,
+        Flags::ALLOW_OOM,
+        Flags::ALLOW_STALE,
+        Flags::NO_CLUSTER,
+        Flags::ALLOW_CROSS_SLOT_KEYS,
+    ];
+    let named = |name: &String| all.into_iter().find(|flag| flag.names().any(|there| there == name));
+    function.flags.iter().filter_map(named).fold(Flags::NONE, |flags, flag| flags | flag)
+}
+
+/// The flags of the script that a command calls. `None` if it has no shebang line, or cannot be called.
+pub(crate) fn declared_flags(core: &NodeCore, spec: &Spec, args: Args<'_>) -> Option<Flags> {
+    let called = args.at(1);
+    match spec.name {
+        "evalsha" | "evalsha_ro" => by_sha(core, called)?.flags(),
+        "fcall" | "fcall_ro" => {
+            core.libraries.load().function(called).map(|(_, function)| flags_of(function))
+        }
+        _ if called.starts_with(b"#!") => {
+            lua::Script::new(&called[..=memchr::memchr(b'\n', called)?]).ok()?.flags()
+        }
+        _ => None,
+    }
+}

@@ -1,0 +1,102 @@
+//! What `dispatch` does around a command that runs scripts, and for those that wait behind a long script.
+
+use crate::clients::scripts::{GATE, GateGuard};
+use crate::commands::invoke::call::Call;
+use crate::commands::invoke::locks::{Now, Refused, Stop};
+use crate::commands::script::{self, long};
+use crate::commands::session::Session;
+use crate::commands::{Ctx, Flags, Spec};
+use crate::config::Mode;
+use crate::core::NodeCore;
+use crate::resp::Error;
+use crate::store::{Busy, Patience};
+use capstan_node_lua as lua;
+use std::time::Duration;
+
+/// While so many scripts run for long, each on a thread, further ones wait for room among the long commands.
+const LONG_AT_ONCE: usize = 64;
+/// A waiting command notices a change of `busy-reply-threshold` within this time.
+const LOOK_EVERY: Duration = Duration::from_secs(1);
+
+/// Stands in for a script's row when a replica may serve it.
+static ON_REPLICA: Spec = Spec { flags: Flags::READONLY, ..Spec::DEFAULT };
+
+/// Whether a command is a script, or the EXEC of a transaction that has one.
+#[inline]
+pub(super) fn is_run_by(session: &Session, spec: &Spec) -> bool {
+    spec.flags.has(Flags::SCRIPT)
+        || session.multi.as_ref().is_some_and(|multi| multi.flags.has(Flags::SCRIPT))
+}
+
+/// Prepares a script or an EXEC before its lanes are taken. Returns the gate if it is needed, and the row to route by.
+pub(super) fn before<'c>(
+    core: &'c NodeCore,
+    session: &mut Session,
+    spec: &'static Spec,
+    call: &Call<'_>,
+    patience: Patience,
+) -> Result<(Option<GateGuard<'c>>, &'static Spec), Stop> {
+    let gate = || core.running_scripts.gate.claim(patience).map_err(Stop::Busy);
+    if patience == Patience::Worker && core.running_scripts.count() >= LONG_AT_ONCE {
+        return Err(Stop::Long);
+    }
+    session.scripts.is_out_of_memory = !spec.flags.has(Flags::READONLY) && !crate::eviction::make_room(core);
+    if core.mode == Mode::Emulated {
+        return Ok((Some(gate()?), spec));
+    }
+    if spec.flags.has(Flags::EXEC) {
+        return Ok((None, spec));
+    }
+    let flags = script::declared_flags(core, spec, call.args);
+    // A thread that may block takes the gate later: it must not wait for its first lane while it holds the gate.
+    let crosses = patience == Patience::Worker
+        && flags.is_some_and(|flags| flags.has(lua::Flags::ALLOW_CROSS_SLOT_KEYS));
+    let may_read = session.readonly && flags.is_none_or(|flags| flags.has(lua::Flags::NO_WRITES));
+    Ok((crosses.then(gate).transpose()?, if may_read { &ON_REPLICA } else { spec }))
+}
+
+/// Finishes a script or an EXEC while its lanes are held. Says whether a script took a slot under the lease.
+pub(super) fn after(ctx: &mut Ctx<'_>, now: Now) -> bool {
+    ctx.data.log_together();
+    let after = &mut ctx.session.scripts;
+    // The chunk's other commands would be judged by an old time.
+    after.gives_way |= after.until.since(now.boot) >= long::INLINE_MAX;
+    std::mem::take(&mut after.under_lease)
+}
+
+/// Turns a wait into the error BUSY if it would be for a script that is past `busy-reply-threshold`.
+#[cold]
+pub(super) fn unless_overdue(core: &NodeCore, call: &Call<'_>, stop: Stop) -> Refused {
+    let needs_all = || call.command.is_some_and(|command| command.spec.flags.has(Flags::WHOLE_NODE));
+    let error = match &stop {
+        Stop::Busy(busy) => overdue(core, |lane| lane == busy.lane),
+        Stop::Long if needs_all() => overdue(core, |lane| lane != GATE),
+        Stop::Long | Stop::Held | Stop::Moving(_) => None,
+    };
+    error.map_or(Refused::Stop(stop), Refused::Error)
+}
+
+fn overdue(core: &NodeCore, is_wanted: impl Fn(usize) -> bool) -> Option<Error> {
+    let script = core.running_scripts.holder(is_wanted)?;
+    long::is_overdue(core, &script).then(|| long::busy(script.kind))
+}
+
+/// Waits for the turn of a lane or of the gate, or until the script that holds it is past `busy-reply-threshold`.
+pub async fn turn(core: &NodeCore, busy: Busy) {
+    let overdue = async {
+        loop {
+            let holder = core.running_scripts.holder(|lane| lane == busy.lane);
+            let run_for = holder.map_or(Duration::ZERO, |script| core.env.clock.boot().since(script.began));
+            match long::threshold(core).map_or(LOOK_EVERY, |limit| limit.saturating_sub(run_for)) {
+                Duration::ZERO => return,
+                left => tokio::time::sleep(left.min(LOOK_EVERY)).await,
+            }
+        }
+    };
+    tokio::select! {
+        biased;
+        () = core.running_scripts.gate.turn(), if busy.lane == GATE => {}
+        () = core.lanes.turn(busy), if busy.lane != GATE => {}
+        () = overdue => {}
+    }
+}

@@ -1,0 +1,169 @@
+//! Lanes that a script takes on demand, in any order, and may keep for long.
+//!
+//! Everybody else takes lanes in ascending order. A script cannot, and cannot let go of a lane that it has changed. So before
+//! it waits, or runs for long, it marks its lanes as kept. Whoever meets a kept lane releases all lanes taken so far and
+//! waits without any. The caller makes sure that only one script at a time waits for a lane while it holds another.
+
+use super::{Held, Lanes, PARKED_MAX, Padded};
+use crate::log;
+use crate::{Data, Locked};
+use parking_lot::MutexGuard;
+use std::sync::atomic::Ordering;
+use std::time::Duration;
+
+impl Padded {
+    /// Whether a worker should give up on the lane until its turn.
+    pub(super) fn is_long(&self) -> bool {
+        self.long.load(Ordering::Acquire) || self.kept.load(Ordering::Acquire)
+    }
+
+    /// As `take_long`, for a caller that holds other lanes. `None` if a script keeps this one.
+    pub(super) fn take_unless_kept<'a>(&'a self, line: MutexGuard<'a, ()>) -> Option<Held<'a>> {
+        self.long.store(true, Ordering::Release);
+        loop {
+            if let Some(lane) = self.lane.try_lock_for(PARKED_MAX) {
+                let mut held = self.held(lane);
+                held.line = Some(line);
+                return Some(held);
+            }
+            if self.kept.load(Ordering::Acquire) {
+                self.long.store(false, Ordering::Release);
+                self.turn.notify_waiters();
+                return None;
+            }
+        }
+    }
+}
+
+impl Held<'_> {
+    /// Wakes those who wait for the end of a long hold. They are told a moment before the lock is free: who tries at once
+    /// parks for that moment.
+    #[cold]
+    pub(super) fn end_long(&self) {
+        if self.line.is_some() {
+            self.padded.long.store(false, Ordering::Release);
+        }
+        self.padded.kept.store(false, Ordering::Release);
+        self.padded.turn.notify_waiters();
+    }
+}
+
+impl Lanes {
+    /// Takes a lane if it becomes free within this time. Blocks for that long at most.
+    #[must_use]
+    pub fn lock_within(&self, lane: usize, limit: Duration) -> Option<Held<'_>> {
+        let padded = &self.lanes[lane];
+        padded.lane.try_lock_for(limit).map(|lane| padded.held(lane))
+    }
+}
+
+impl<'a> Data<'a> {
+    /// The lanes that are held.
+    #[inline]
+    #[must_use]
+    pub const fn locked(&self) -> &Locked<'a> {
+        &self.locked
+    }
+
+    /// Holds one more lane from now on.
+    pub fn add_lane(&mut self, held: Held<'a>) {
+        let number = held.number();
+        match &mut self.locked {
+            Locked::Many(all) => all[number] = Some(held),
+            Locked::Visiting(_) => self.locked = Locked::One(held),
+            Locked::One(_) => {
+                self.spread();
+                self.add_lane(held);
+            }
+        }
+    }
+
+    /// Makes room for every lane, as commands on the whole node expect.
+    pub fn spread(&mut self) {
+        if matches!(self.locked, Locked::Many(_)) {
+            return;
+        }
+        let room = Locked::Many((0..self.lanes.count()).map(|_| None).collect());
+        if let Locked::One(held) = std::mem::replace(&mut self.locked, room) {
+            self.add_lane(held);
+        }
+    }
+
+    /// Marks the held lanes as kept until they are released: nobody who holds another lane waits for them, and no worker does.
+    pub fn keep_lanes(&mut self) {
+        let keep = |held: &mut Held<'_>| {
+            held.is_kept = true;
+            held.padded.kept.store(true, Ordering::Release);
+        };
+        match &mut self.locked {
+            Locked::One(held) => keep(held),
+            Locked::Many(all) => all.iter_mut().flatten().for_each(keep),
+            Locked::Visiting(_) => {}
+        }
+    }
+
+    /// Puts what was changed in the held lanes into one batch. Released one by one, they could fall into two.
+    pub fn log_together(&mut self) {
+        if let Locked::Many(all) = &mut self.locked {
+            let changed = all.iter_mut().flatten().filter(|held| !held.lane.log.is_empty());
+            log::together::take_over(changed.map(|held| (&held.padded.recorded, &mut held.lane.log)));
+        }
+    }
+}
+
+impl<'a> Locked<'a> {
+    /// The lanes that are held until the command ends, in ascending order.
+    pub fn all(&self) -> impl Iterator<Item = &Held<'a>> {
+        let (one, many) = match self {
+            Self::One(held) => (Some(held), &[][..]),
+            Self::Many(all) => (None, &all[..]),
+            Self::Visiting(_) => (None, &[][..]),
+        };
+        one.into_iter().chain(many.iter().flatten())
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::{Busy, Change, Effect};
+    use capstan_proto::env::UnixMs;
+    use capstan_proto::slot::Slot;
+
+    #[test]
+    fn a_holder_of_several_lanes_gives_way_to_a_script_that_wants_a_lower_one() {
+        let lanes = Lanes::new(4, 1, 1);
+        let mut script = Data::new(&lanes, Locked::One(lanes.lock(3)), 0, UnixMs(0));
+        std::thread::scope(|scope| {
+            let all = scope.spawn(|| lanes.lock_all().len());
+            while !lanes.lanes[3].long.load(Ordering::Acquire) {
+                std::thread::yield_now();
+            }
+            assert!(lanes.try_lock(0).is_none(), "the other thread holds it and waits for lane 3");
+            script.keep_lanes();
+            script.add_lane(lanes.lock_within(0, Duration::from_secs(60)).expect("it has given way"));
+            assert_eq!(lanes.enter(3).err(), Some(Busy { lane: 3 }));
+            drop(script);
+            assert_eq!(all.join().ok(), Some(4));
+        });
+        assert!((0..4).all(|lane| !lanes.lanes[lane].is_long()));
+    }
+
+    #[test]
+    fn changes_of_several_lanes_are_in_one_batch_though_it_closes_between_their_releases() {
+        let lanes = Lanes::new(2, 1, 1);
+        let mut data = Data::new(&lanes, Locked::One(lanes.lock(1)), 0, UnixMs(0));
+        data.add_lane(lanes.lock(0));
+        let keys: [&[u8]; 2] = [b"a", b"b"];
+        for key in keys {
+            let slot = Slot::of_key(key);
+            let lane = data.lane(slot);
+            lane.log.want(true);
+            lane.log.record(&Effect { slot, db: 0, key, change: Change::DELETE });
+        }
+        data.log_together();
+        let number = lanes.tagging().open();
+        assert!(lanes.tagging().close(number).is_some());
+        assert_eq!([0, 1].map(|lane| lanes.recorded(lane).take(number, |_| {}).0), [1, 1]);
+    }
+}

@@ -1,0 +1,31 @@
+//! The effects of several lanes under one batch number: the rule of the parent module, applied to all of them at once.
+
+use super::{Gathered, Recorded, note_logged, parity};
+use std::sync::atomic::Ordering::{Relaxed, SeqCst};
+
+/// Takes over what these lanes have gathered. They are held, come in ascending order, and each has something.
+pub(crate) fn take_over<'a>(lanes: impl Iterator<Item = (&'a Recorded, &'a mut Gathered)>) {
+    let mut lanes: Vec<_> = lanes.map(|(lane, gathered)| (lane, lane.buffers.lock(), gathered)).collect();
+    let Some(&(first, ..)) = lanes.first() else { return };
+    let tagging = &first.tagging;
+    let mut tag = tagging.open.load(SeqCst);
+    loop {
+        lanes.iter().for_each(|(lane, ..)| tagging.dirty[parity(tag)].add(lane.lane));
+        let again = tagging.open.load(SeqCst);
+        if std::mem::replace(&mut tag, again) == again {
+            break;
+        }
+    }
+    tagging.newest.fetch_max(tag, Relaxed);
+    for (_, buffers, gathered) in &mut lanes {
+        let buffer = &mut buffers[parity(tag)];
+        if buffer.pending.entries == 0 {
+            buffer.tag = tag;
+        }
+        buffer.pending.append(&mut gathered.pending);
+        gathered.newest = tag;
+    }
+    drop(lanes);
+    note_logged(tag);
+    tagging.schedule();
+}

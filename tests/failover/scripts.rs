@@ -1,0 +1,88 @@
+//! Scripts in a cluster: which undeclared keys they may touch, on primaries, replicas and moving slots, and a long one.
+
+use crate::cluster::{Asked, Cluster};
+use crate::talk::{Talk, ask, key_in};
+use capstan_proto::env::{Clock, RealClock};
+use capstan_proto::timing::LEASE_TTL_DEFAULT_MS;
+use capstan_tests::dev::Shape;
+use std::time::Duration;
+
+const SET: &str = "'SET', key, 1";
+const NOT_LOCAL: &str = "-ERR Script attempted to access a non local key in a cluster node";
+
+/// Runs a command in a script, once for each undeclared `key`.
+fn on_each(client: &mut Talk, header: &str, command: &str, declared: &[&str], undeclared: &[&str]) -> String {
+    let script = format!("{header}for _, key in ipairs(ARGV) do redis.call({command}) end return #ARGV");
+    let count = declared.len().to_string();
+    let reply = client.0.ask(&[&["EVAL", &script, &count], declared, undeclared].concat()).expect("a reply");
+    String::from_utf8_lossy(&reply).trim_end().to_owned()
+}
+
+#[test]
+fn undeclared_keys_follow_the_slot_the_role_and_a_migration() {
+    let cluster = Cluster::with_long_lease(Shape { shards: 2, replicas: 1, meta: 1 });
+    let [here, there] = [1, 2].map(|number| cluster.shard(number));
+    let [a, b, missing] = ["a", "b", "missing"].map(|name| key_in(7) + name);
+    let (near, far) = (key_in(8), key_in(16383));
+    let mut client = Talk::to(here.primary);
+    let mut set =
+        |header, declared: &[&str], keys: &[&str]| on_each(&mut client, header, SET, declared, keys);
+    assert_eq!([set("", &[&a], &[&b]), set("", &[], &[&a, &b])], [":1", ":2"]);
+    for reply in [set("", &[&a], &[&near]), set("", &[], &[&a, &near])] {
+        assert!(reply.starts_with("-ERR Script attempted to access keys that do not hash"), "{reply}");
+    }
+    let crossing = "#!lua flags=allow-cross-slot-keys\n";
+    assert_eq!(set(crossing, &[&near], &[&a, &near]), ":2");
+    for reply in [set("", &[], &[&far]), set("", &[&a], &[&far]), set(crossing, &[&a], &[&far])] {
+        assert!(reply.starts_with(NOT_LOCAL), "{reply}");
+    }
+    assert!(set("", &[&far], &[]).starts_with("-MOVED 16383"));
+    assert!(set("#!lua flags=no-cluster\n", &[], &[]).contains("'no-cluster'"));
+    assert_eq!(client.ask(&format!("EVAL return(#redis.call('KEYS','*')) 1 {a}")), ":3");
+
+    assert_eq!(client.ask(&format!("EVAL return(redis.call('SET',ARGV[1],'last')) 0 {b}")), "+OK");
+    assert_eq!(client.ask("WAIT 1 0"), ":1");
+    let mut reader = Talk::to(here.replicas[0]);
+    let get = |command| format!("{command} return(redis.call('GET',ARGV[1])) 1 {a} {b}");
+    assert!(reader.ask(&get("EVAL_RO")).starts_with("-MOVED 7"));
+    reader.ask("READONLY");
+    assert_eq!([reader.ask(&get("EVAL_RO")), reader.ask(&get("EVAL"))], ["last"; 2]);
+    for declared in [&[&*a][..], &[]] {
+        assert!(on_each(&mut reader, "", SET, declared, &[&b]).starts_with("-READONLY"));
+    }
+    assert!(on_each(&mut reader, "#!lua\n", SET, &[&a], &[]).starts_with("-MOVED 7"));
+
+    let open = |port, how: &str, other| {
+        ask(port, &format!("CLUSTER SETSLOT 7 {how} {}", ask(other, "CLUSTER MYID")))
+    };
+    cluster.wait("the slot is open", || open(there.primary, "IMPORTING", here.primary) == "+OK");
+    assert_eq!(open(here.primary, "MIGRATING", there.primary), "+OK");
+    assert_eq!(on_each(&mut client, "", SET, &[&a], &[&b]), ":1");
+    assert!(on_each(&mut client, "", SET, &[&a], &[&missing]).starts_with(NOT_LOCAL));
+    assert!(on_each(&mut client, "", SET, &[&missing], &[]).starts_with("-ASK 7"));
+}
+
+#[test]
+fn while_a_script_runs_for_longer_than_a_lease_other_lanes_are_served() {
+    let cluster = Cluster::start(Shape { shards: 1, replicas: 1, meta: 1 });
+    let before = cluster.shard(1);
+    let (mut runner, mut other) = (Talk::to(before.primary), Talk::to(before.primary));
+    let (held, free) = (key_in(0), key_in(1));
+    assert_eq!(other.ask("CONFIG SET busy-reply-threshold 50"), "+OK");
+    runner.say(&format!("EVAL repeat--[[]]until(false) 1 {held}"));
+    cluster.wait("the script is busy", || other.ask(&format!("GET {held}")).starts_with("-BUSY"));
+    let end = RealClock.boot().after(Duration::from_millis(LEASE_TTL_DEFAULT_MS.max(4000) + 1000));
+    let mut count = 0;
+    while RealClock.boot() < end {
+        count += 1;
+        assert_eq!(
+            other.ask(&format!("EVAL return(redis.call('INCR',KEYS[1])) 1 {free}")),
+            format!(":{count}")
+        );
+        assert_eq!(other.ask("WAIT 1 0"), ":1");
+    }
+    assert_eq!(other.ask("SCRIPT KILL"), "+OK");
+    // The connection would have been closed instead, had the lease lapsed meanwhile.
+    assert!(runner.hear().starts_with("-ERR Script killed by user"));
+    assert_eq!(cluster.shard(1).epoch, before.epoch);
+}
