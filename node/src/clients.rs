@@ -13,6 +13,7 @@ pub mod monitors;
 pub(crate) mod outgoing;
 pub mod pause;
 mod pushes;
+pub(crate) mod scripts;
 pub(crate) mod sweep;
 
 use crate::resp::Resp;

@@ -7,6 +7,7 @@ use crate::clients::blocking::Blocking;
 use crate::clients::monitors::Monitors;
 use crate::clients::outgoing::Targets;
 use crate::clients::pause::Pause;
+use crate::clients::scripts::RunningScripts;
 use crate::config::Key;
 use crate::control::Control;
 use crate::engine::Engine;
@@ -49,6 +50,8 @@ pub struct NodeCore {
     pub pubsub: Arc<crate::pubsub::PubSub>,
     /// Connections to servers that keys were moved to.
     pub(crate) targets: Targets,
+    /// Scripts that run for long.
+    pub(crate) running_scripts: RunningScripts,
     /// Room for commands that run off the I/O workers; the others wait in the order in which they came.
     pub long_room: Semaphore,
     /// The same for those that need several lanes, one after the other or all at once: what waits for a lane that is held leaves

@@ -12,6 +12,8 @@ mod damage;
 mod exceptions;
 mod files;
 mod import;
+mod lua;
+mod lua_node;
 mod migrate;
 mod monitor;
 mod newer;

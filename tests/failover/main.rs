@@ -31,6 +31,7 @@ mod pubsub;
 mod redis;
 mod restarts;
 mod returns;
+mod scripts;
 mod silence;
 mod under_way;
 mod wired;

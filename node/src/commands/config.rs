@@ -174,6 +174,7 @@ fn rewrite(ctx: &mut Ctx<'_>, _: Args<'_>) -> Outcome {
 }
 
 fn resetstat(ctx: &mut Ctx<'_>, _: Args<'_>) -> Outcome {
+    ctx.core.scripts.reset_stats();
     crate::persistence::saving::reset_stats(&ctx.core.disk);
     ctx.core.gauges.reset(ctx.core.lanes.memory() as u64);
     ctx.core.lanes.reset_stats();

@@ -28,6 +28,8 @@ pub(crate) static ROWS: &[Spec] = &[Spec {
 }];
 
 static SUBCOMMANDS: &[Spec] = &[
+    super::script::FUNCTION_KILL,
+    super::script::FUNCTION_STATS,
     Spec { name: "dump", summary: "Tells all functions as bytes: those of none", run: dump, ..BASE },
     Spec {
         name: "help",

@@ -41,6 +41,7 @@ mod reference;
 pub(crate) mod replication;
 mod sample;
 mod save;
+pub(crate) mod script;
 pub(crate) mod server;
 pub mod session;
 pub(crate) mod set;

@@ -105,10 +105,13 @@ fn check_paused(
 }
 
 /// Whether Redis would count the command as one that may reach its replicas.
-pub(super) fn may_replicate(_core: &NodeCore, spec: &Spec, _args: Args<'_>) -> bool {
+pub(super) fn may_replicate(core: &NodeCore, spec: &Spec, args: Args<'_>) -> bool {
     match (spec.container, spec.name) {
-        ("", "eval" | "evalsha" | "fcall" | "publish" | "spublish" | "pfcount")
-        | ("function", "load" | "delete" | "flush" | "restore") => true,
+        ("", "eval" | "evalsha" | "fcall") => super::script::declared_flags(core, spec, args)
+            .is_none_or(|flags| !flags.has(capstan_node_lua::Flags::NO_WRITES)),
+        ("", "publish" | "spublish" | "pfcount") | ("function", "load" | "delete" | "flush" | "restore") => {
+            true
+        }
         _ => spec.flags.has(Flags::WRITE),
     }
 }

@@ -119,7 +119,7 @@ o=====[_____]=====o
 }
 
 fn time(ctx: &mut Ctx<'_>, _: Args<'_>) -> Outcome {
-    let micros = ctx.core.env.clock.wall().0 * 1000;
+    let micros = super::script::long::wall_time(ctx).0 * 1000;
     ctx.out.array(2);
     ctx.out.bulk((micros / 1_000_000).to_string().as_bytes());
     ctx.out.bulk((micros % 1_000_000).to_string().as_bytes());

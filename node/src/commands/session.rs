@@ -36,6 +36,8 @@ pub struct Session {
     pub multi: Option<Box<Multi>>,
     /// All that the transactions do which have run since the disk was last minded.
     pub executed: Flags,
+    /// What `dispatch` and the scripts of the current command tell each other.
+    pub scripts: super::script::ScriptState,
     /// The keys under WATCH.
     pub watched: Watched,
     /// CLIENT REPLY.

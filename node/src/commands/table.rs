@@ -32,6 +32,7 @@ pub(crate) static FAMILIES: &[&[Spec]] = &[
     super::pubsub::ROWS,
     super::replication::ROWS,
     super::save::ROWS,
+    super::script::ROWS,
     super::server::ROWS,
     super::set::ROWS,
     super::slow::ROWS,
@@ -180,6 +181,8 @@ impl Flags {
     pub const WHOLE_NODE: Self = Self(1 << 26);
     /// EXEC itself: the lanes of everything that is queued are locked for it. Not shown.
     pub const EXEC: Self = Self(1 << 27);
+    /// Runs a script, which may touch keys that it does not declare, and may write unless it is `READONLY`. Not shown.
+    pub const SCRIPT: Self = Self(1 << 31);
     /// Servers send it, not clients. COMMAND DOCS tells that, COMMAND INFO does not.
     pub const SYSTEM: Self = Self(1 << 28);
 

@@ -57,6 +57,9 @@ const EXAMPLES: &[(&str, &[&str])] = &[
     ("decrby", &["DECRBY number 7"]),
     ("del", &["DEL text nokey", "DEL list hash"]),
     ("dump", &["DUMP text", "DUMP list", "DUMP nokey"]),
+    ("eval_ro", &["EVAL_RO return(redis.call('GET',KEYS[1])) 1 text"]),
+    ("evalsha_ro", &["EVALSHA_RO 0000000000000000000000000000000000000000 1 text"]),
+    ("fcall_ro", &["FCALL_RO unknown 1 text"]),
     ("exists", &["EXISTS text nokey"]),
     ("expire", &["EXPIRE text 100", "EXPIRE brief -1", "EXPIRE hash 100"]),
     ("expireat", &["EXPIREAT text 4000000000", "EXPIREAT brief 1"]),
@@ -298,7 +301,7 @@ fn every_row_with_keys_says_whether_it_writes() {
     for row in lookup::all() {
         let says = row.spec.flags.has(Flags::WRITE.and(Flags::READONLY));
         let has_keys = row.spec.keys.any();
-        let excused = ["watch"].contains(&row.spec.name);
+        let excused = ["watch"].contains(&row.spec.name) || row.spec.flags.has(Flags::SCRIPT);
         assert!(says || !has_keys || excused, "{}", row.spec.full_name());
         let both = row.spec.flags.has(Flags::WRITE) && row.spec.flags.has(Flags::READONLY);
         assert!(!both, "{}", row.spec.full_name());
@@ -325,7 +328,7 @@ fn commands_on_a_value_of_another_type_are_refused_and_change_nothing() {
         // These take a key of any type, or overwrite what is there.
         let family = row.spec.group;
         let any = !row.spec.keys.any()
-            || matches!(family, Group::Generic | Group::Server)
+            || matches!(family, Group::Generic | Group::Server | Group::Scripting)
             || ["mset", "msetnx", "mget", "set", "setnx", "setex", "psetex"].contains(&&*name);
         if any || !flags.has(Flags::WRITE.and(Flags::READONLY)) {
             continue;

@@ -247,7 +247,7 @@ impl Connection {
             }
             Step::Close => Err(End::Closed),
             Step::Busy(busy) => {
-                self.core.lanes.turn(busy).await;
+                dispatch::turn(&self.core, busy).await;
                 Ok(false)
             }
             Step::Held => self.held().await.map(|()| false),

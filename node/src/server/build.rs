@@ -45,6 +45,7 @@ impl NodeCore {
                 pause: Default::default(),
                 monitors: Default::default(),
                 targets: Default::default(),
+                running_scripts: Default::default(),
                 long_room: Semaphore::new(LONG_AT_ONCE),
                 whole_room: Semaphore::new(WHOLE_AT_ONCE),
                 eviction: Default::default(),

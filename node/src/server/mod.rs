@@ -308,7 +308,13 @@ async fn open_alone(env: &Env, settings: &Config) -> Result<(Folder, NodeId), No
 /// Lets every connection finish, and cuts off those that do not.
 async fn finish_clients(core: &NodeCore) {
     core.clients.list().iter().for_each(|client| client.finish());
-    if tokio::time::timeout(GRACE, core.clients.all_gone()).await.is_ok() {
+    let gone = async {
+        tokio::select! {
+            () = core.clients.all_gone() => {}
+            () = crate::commands::script::long::until_only_stuck_clients(core) => {}
+        }
+    };
+    if tokio::time::timeout(GRACE, gone).await.is_ok() {
         return;
     }
     let late = core.clients.list();

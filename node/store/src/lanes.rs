@@ -12,6 +12,7 @@
 
 mod fetch;
 pub(crate) mod memory;
+mod on_demand;
 mod several;
 
 use super::access_table::AccessTable;
@@ -58,6 +59,8 @@ struct Lined<const PADDING: usize> {
     stale: AtomicBool,
     /// A long command holds the lane, or comes next.
     long: AtomicBool,
+    /// A script keeps the lane for long, or while it waits for another.
+    kept: AtomicBool,
     /// What clients have left behind.
     leavings: DeferredCleanup,
     lane: Mutex<Lane>,
@@ -82,6 +85,7 @@ impl Padded {
             stale: AtomicBool::new(false),
             access_table,
             long: AtomicBool::new(false),
+            kept: AtomicBool::new(false),
             recorded: Recorded::new(lane.number(), tagging),
             leavings: DeferredCleanup::default(),
             counters: lane.counters().clone(),
@@ -102,7 +106,7 @@ impl Padded {
         if self.leavings.has_some() {
             self.leavings.clear_from(&mut lane);
         }
-        Held { lane, padded: self, line: None }
+        Held { lane, padded: self, line: None, is_kept: false }
     }
 
     /// Comes next among long commands, once those have passed who waited for the last one.
@@ -131,6 +135,7 @@ pub struct Held<'a> {
     padded: &'a Padded,
     /// The first place in the line of long commands, for one of these.
     line: Option<MutexGuard<'a, ()>>,
+    is_kept: bool,
 }
 
 impl Held<'_> {
@@ -165,10 +170,8 @@ impl Drop for Held<'_> {
         if !self.lane.log.is_empty() {
             self.padded.recorded.take_over(&mut self.lane.log);
         }
-        if self.line.is_some() {
-            // Told a moment before the lock is free: who tries at once parks for that moment.
-            self.padded.long.store(false, Ordering::Release);
-            self.padded.turn.notify_waiters();
+        if self.line.is_some() | self.is_kept {
+            self.end_long();
         }
     }
 }
@@ -357,7 +360,7 @@ impl Lanes {
             if let Some(held) = self.try_lock(lane) {
                 return Ok(held);
             }
-            if padded.long.load(Ordering::Acquire) {
+            if padded.is_long() {
                 return Err(Busy { lane });
             }
         }
@@ -366,7 +369,7 @@ impl Lanes {
             if let Some(held) = padded.lane.try_lock_for(PARKED_MAX) {
                 return Ok(padded.held(held));
             }
-            if padded.long.load(Ordering::Acquire) {
+            if padded.is_long() {
                 return Err(Busy { lane });
             }
         }
@@ -389,7 +392,7 @@ impl Lanes {
         tokio::pin!(turn);
         // Enlist first, then look: a release in between cannot be missed.
         turn.as_mut().enable();
-        if padded.long.load(Ordering::Acquire) {
+        if padded.is_long() {
             turn.await;
         }
     }

@@ -17,6 +17,8 @@
 //! of the whole node holds every lane: it collects what all of them have into a closed batch and takes a number of its
 //! own. While nobody wants a log, recording an effect costs one comparison and keeps nothing.
 
+pub(crate) mod together;
+
 use super::codec;
 use super::effect::{Effect, NodeWide};
 use super::lanes::LANES_MAX;

@@ -58,8 +58,15 @@ impl Moving {
 
     /// Whether no key is on its way.
     #[inline]
-    pub(crate) fn is_empty(&self) -> bool {
+    #[must_use]
+    pub fn is_empty(&self) -> bool {
         self.by_hash.is_empty()
+    }
+
+    /// A way that a script has to wait for, which may write to any key.
+    #[must_use]
+    pub fn any_way(&self, now: Boot) -> Option<&Arc<Way>> {
+        self.by_hash.values().find(|way| way.is_waited_for(now))
     }
 
     /// A key begins its way.

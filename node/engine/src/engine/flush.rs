@@ -24,6 +24,8 @@ const PUSHED_TO: usize = 8;
 struct Gathered {
     /// This thread's runtime calls [`depart`].
     on: bool,
+    /// It may have stopped being a worker: see [`suspend`].
+    is_suspended: bool,
     core: Option<Arc<Engine>>,
     outboxes: Vec<Arc<Outbox>>,
     pushed_to: Vec<Arc<Outbox>>,
@@ -38,11 +40,23 @@ pub fn gather_on_this_thread() {
     GATHERED.with_borrow_mut(|gathered| gathered.on = true);
 }
 
+/// This thread hands its worker over, and will not park as one: it writes what it has gathered, and gathers no more.
+pub fn suspend() {
+    GATHERED.with_borrow_mut(|gathered| gathered.is_suspended = true);
+    depart();
+}
+
+/// This thread is a worker, whether or not it was suspended before.
+#[inline]
+pub fn resume() {
+    GATHERED.with_borrow_mut(|gathered| gathered.is_suspended = false);
+}
+
 /// Whether a reply of this length may wait for others on this thread.
 #[inline]
 #[must_use]
 pub fn gathers(len: usize) -> bool {
-    len <= LONGEST && GATHERED.with_borrow(|gathered| gathered.on)
+    len <= LONGEST && GATHERED.with_borrow(|gathered| gathered.on && !gathered.is_suspended)
 }
 
 /// The replies of an outbox wait for this thread to park.

@@ -116,6 +116,7 @@ pub(crate) struct Facts {
     /// Left empty by [`Facts::collect`], because it reads every histogram.
     pub latencies: Vec<(String, String)>,
     pub errors: Vec<(String, u64)>,
+    pub scripts: crate::commands::script::info::ScriptFacts,
     pub pause: Option<(crate::clients::pause::Mode, Duration)>,
 }
 
@@ -148,6 +149,7 @@ impl Facts {
             commands: commands(core),
             latencies: Vec::new(),
             errors: core.gauges.errors(),
+            scripts: crate::commands::script::info::ScriptFacts::collect(core),
             pause: core.pause.current(core.env.clock.boot()),
         }
     }

@@ -113,6 +113,7 @@ fn memory(text: &mut Text, facts: &Facts) {
     };
     both("total_system_memory", process.machine_memory);
     both("maxmemory", memory.limit);
+    text.fields(&facts.scripts.memory_fields());
     text.field("maxmemory_policy", &facts.policy);
     let (ratio, wasted) = memory.fragmentation(process);
     text.field("mem_fragmentation_ratio", format_args!("{ratio:.2}"));
@@ -149,6 +150,7 @@ fn stats(text: &mut Text, facts: &Facts) {
         ("expired_keys", facts.lanes.expired),
         ("evicted_keys", facts.lanes.evicted),
         ("evicted_clients", totals.evicted_clients),
+        ("evicted_scripts", facts.scripts.evicted()),
         ("keyspace_hits", facts.lanes.hits),
         ("keyspace_misses", facts.lanes.misses),
         ("pubsub_channels", facts.pubsub.channels),

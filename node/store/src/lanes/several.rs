@@ -2,7 +2,7 @@
 //!
 //! Whoever needs several waits for one long command at a time, and keeps nobody else waiting meanwhile: a place in the line
 //! of a lane is kept only if those of all the others can be had at once. Then the lanes are taken in ascending order, so
-//! that no two wait for each other.
+//! that no two wait for each other. A script takes lanes in any order: whoever meets one starts again (`on_demand`).
 
 use super::{Held, Lanes, Padded};
 use parking_lot::MutexGuard;
@@ -25,10 +25,18 @@ impl Lanes {
     pub fn lock_several(&self, wanted: impl Fn(usize) -> bool) -> Vec<Option<Held<'_>>> {
         // The first place in every line, then the lanes: long commands that are there end first, and others can use the
         // lanes meanwhile.
-        let places = self.places(&wanted);
-        let lanes = self.lanes.iter().zip(&places);
-        lanes.filter(|(_, place)| place.is_some()).for_each(|(padded, _)| padded.passing.let_pass());
-        self.lanes.iter().zip(places).map(|(padded, place)| Some(padded.take_long(place?))).collect()
+        loop {
+            let places = self.places(&wanted);
+            let lanes = self.lanes.iter().zip(&places);
+            lanes.filter(|(_, place)| place.is_some()).for_each(|(padded, _)| padded.passing.let_pass());
+            let all = places.into_iter().enumerate().map(|(lane, place)| {
+                place.map(|place| self.lanes[lane].take_unless_kept(place).ok_or(lane)).transpose()
+            });
+            match all.collect::<Result<_, _>>() {
+                Ok(all) => return all,
+                Err(kept) => drop(self.lock(kept)),
+            }
+        }
     }
 
     fn places<'a>(&'a self, wanted: &impl Fn(usize) -> bool) -> Places<'a> {
