@@ -34,7 +34,7 @@ pub(super) fn pause(ctx: &mut Ctx<'_>, args: Args<'_>) -> Outcome {
     ctx.core.pause.begin(mode, milliseconds, ctx.core.env.clock.boot());
     tracing::info!(
         client = ctx.session.client.as_ref().map(|client| client.id),
-        ?mode,
+        writes_only = mode == Mode::Write,
         milliseconds,
         "clients paused"
     );
