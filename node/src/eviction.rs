@@ -12,7 +12,7 @@ use crate::store::eviction::{Evictor, Order, Policy, Progress, Request};
 use crate::store::usage::{Measure, Usage};
 use crate::store::{Lane, Lanes};
 use std::sync::Arc;
-use std::sync::atomic::Ordering::Relaxed;
+use std::sync::atomic::{AtomicUsize, Ordering::Relaxed};
 use std::time::Duration;
 
 /// No worker evicts for longer at a stretch, whatever `maxmemory-eviction-tenacity` says.
@@ -21,7 +21,7 @@ const STRETCH_MAX: Duration = Duration::from_millis(20);
 const WAIT_MAX: Duration = Duration::from_millis(1);
 /// Memory is far above a limit when it exceeds it by this part.
 const FAR: usize = 32;
-/// While the evictable keys cannot be reached, writes are accepted until the limit is exceeded by this part.
+/// While the evictable keys cannot be reached, writes are accepted until memory has grown by this part of the limit.
 const BLOCKED_EXCESS: usize = 8;
 /// Eviction goes below the limit by this part of it, so that the next few writes need none.
 const MARGIN: usize = 1024;
@@ -58,7 +58,7 @@ fn make_room_within_limit(core: &NodeCore) -> bool {
     let is_far = used - goal > limit / FAR;
     let evictor = if is_far { state.evictor.try_lock_for(WAIT_MAX) } else { state.evictor.try_lock() };
     let Some(mut evictor) = evictor else { return true };
-    let stretch = if is_far && level != 0 { STRETCH_MAX } else { stretch(&core.config) };
+    let stretch = if level == 0 { stretch(&core.config) } else { STRETCH_MAX };
     let progress = evict(core, &mut evictor, policy, goal, stretch);
     drop(evictor);
     match progress {
@@ -67,7 +67,9 @@ fn make_room_within_limit(core: &NodeCore) -> bool {
             state.wake.notify_one();
             true
         }
-        Progress::Blocked => !may_evict(core) || used - goal <= limit / BLOCKED_EXCESS,
+        Progress::Blocked => {
+            !may_evict(core) || used.saturating_sub(state.blocked_at.load(Relaxed)) <= limit / BLOCKED_EXCESS
+        }
         Progress::Exhausted => core.lanes.memory() as u64 <= core.config.size(Key::Maxmemory),
     }
 }
@@ -76,6 +78,10 @@ fn make_room_within_limit(core: &NodeCore) -> bool {
 fn data_limit(core: &NodeCore) -> usize {
     let limit = usize::try_from(core.config.size(Key::Maxmemory)).unwrap_or(usize::MAX);
     limit.saturating_sub(startup_bytes(&core.lanes))
+}
+
+fn is_over(core: &NodeCore) -> bool {
+    core.config.size(Key::Maxmemory) != 0 && core.lanes.memory() > data_limit(core)
 }
 
 /// Whether the node may change data at this moment.
@@ -121,12 +127,18 @@ fn evict(
             break progress;
         }
     };
-    let (level, used) = (&core.eviction.level, core.lanes.memory());
+    let (state, used) = (&core.eviction, core.lanes.memory());
+    // The lowest memory since it was first noted: it rises only after eviction has caught up.
+    let lowest =
+        |noted: &AtomicUsize| Some(noted.load(Relaxed)).filter(|it| *it != 0).map_or(used, |it| it.min(used));
     match progress {
-        Progress::More => level.store(used, Relaxed),
+        Progress::More => state.level.store(lowest(&state.level), Relaxed),
+        Progress::Blocked => {}
         Progress::Done if used > data_limit(core) => {}
-        Progress::Done | Progress::Blocked | Progress::Exhausted => level.store(0, Relaxed),
+        Progress::Done | Progress::Exhausted => state.level.store(0, Relaxed),
     }
+    let blocked_at = if progress == Progress::Blocked { lowest(&state.blocked_at) } else { 0 };
+    state.blocked_at.store(blocked_at, Relaxed);
     progress
 }
 
@@ -155,9 +167,9 @@ pub(crate) fn counts_frequency(config: &Config) -> bool {
 pub(crate) async fn run(core: Arc<NodeCore>) {
     loop {
         follow_settings(&core);
-        let (began, before) = (core.env.clock.boot(), core.lanes.memory());
-        let mut ticked = began;
+        let (mut ticked, before) = (core.env.clock.boot(), core.lanes.memory());
         while catch_up(&core) {
+            core.eviction.note_exceeded(true, ticked);
             tokio::task::yield_now().await;
             flush::depart();
             if core.env.clock.boot().since(ticked) >= Usage::TICK {
@@ -170,6 +182,7 @@ pub(crate) async fn run(core: Arc<NodeCore>) {
         {
             core.lanes.give_memory_back();
         }
+        core.eviction.note_exceeded(is_over(&core), core.env.clock.boot());
         // Either way it is time to look again.
         let _ = tokio::time::timeout(Usage::TICK, core.eviction.wake.notified()).await;
     }
@@ -177,13 +190,12 @@ pub(crate) async fn run(core: Arc<NodeCore>) {
 
 /// Evicts for one stretch if the node is above its limit. Says whether there is more to do.
 fn catch_up(core: &NodeCore) -> bool {
-    let limit = data_limit(core);
-    let is_over = core.config.size(Key::Maxmemory) != 0 && core.lanes.memory() > limit;
-    let Some(policy) = policy(&core.config).filter(|_| is_over && may_evict(core)) else {
+    let Some(policy) = policy(&core.config).filter(|_| is_over(core) && may_evict(core)) else {
         core.eviction.level.store(0, Relaxed);
+        core.eviction.blocked_at.store(0, Relaxed);
         return false;
     };
     // A command that is evicting wakes this task if it does not finish.
     let Some(mut evictor) = core.eviction.evictor.try_lock_for(WAIT_MAX) else { return false };
-    evict(core, &mut evictor, policy, limit, stretch(&core.config)) == Progress::More
+    evict(core, &mut evictor, policy, data_limit(core), stretch(&core.config)) == Progress::More
 }

@@ -1,6 +1,7 @@
 //! Eviction and the memory reports, as clients see them.
 
 use super::wire::{Client, Node, Parts, Value, wait_until};
+use capstan_proto::slot::Slot;
 
 const OOM: &str = "OOM command not allowed when used memory > 'maxmemory'.";
 const LIMIT: i64 = 512 * 1024;
@@ -61,7 +62,7 @@ fn every_policy_keeps_the_limit_and_evicts_only_its_keys() {
         });
         if policy.starts_with("volatile") {
             assert_eq!(left(&mut client, "plain"), 40, "{policy}");
-            assert!(fill(&mut client, "more", 200, "") > 0, "{policy}: nothing is left to evict");
+            wait_until("nothing is left to evict", || fill(&mut client, "more", 200, "") > 0);
             assert_eq!(left(&mut client, "{one}"), 0, "{policy}: OOM comes only after the last eviction");
         } else {
             assert!(left(&mut client, "plain") < 40, "{policy}: keys of other lanes go too");
@@ -87,6 +88,21 @@ fn a_lower_limit_evicts_without_a_write_but_not_during_a_pause_and_aborts_watche
     watcher.ask("SET key7 new");
     watcher.ask("EXEC");
     assert_eq!(int(&mut client, "DBSIZE"), 0, "the transaction was aborted");
+}
+
+#[test]
+fn writes_go_on_for_a_while_when_a_long_command_holds_all_evictable_keys() {
+    let node = Node::start(&[("maxmemory", "512kb"), ("maxmemory-policy", "volatile-lru")]);
+    let mut client = node.client();
+    assert_eq!(fill(&mut client, "{a}", 200, "EX 9000"), 0);
+    within_limit(&mut client);
+    let held = node.core.lanes.lock_long(node.core.lanes.of(Slot::of_key(b"a")));
+    assert_eq!(fill(&mut client, "{b}", 8, ""), 0);
+    wait_until("the excess is bounded", || fill(&mut client, "{b}", 50, "") > 0);
+    wait_until("the time is counted", || number(&mut client, "current_eviction_exceeded_time") > 0);
+    drop(held);
+    within_limit(&mut client);
+    assert_eq!(fill(&mut client, "{b}", 50, ""), 0);
 }
 
 #[test]

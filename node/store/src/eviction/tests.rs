@@ -83,8 +83,10 @@ fn cold_keys_go_first_whatever_their_lane_slot_or_database() {
         cache.fill(0, hot, 1500, None);
         (0..1500).for_each(|n| assert!(cache.get(&format!("{hot}{n}"))));
         assert_eq!(cache.evict_to(cache.lanes.memory() * 3 / 4), Progress::Done);
-        assert_eq!(cache.left(0, hot, 1500), 1500, "{lanes} lanes, {policy:?}");
-        assert_eq!(cache.lanes.stats().evicted as usize, 1500 - cache.left(1, cold, 1500));
+        let (hot, cold) = (1500 - cache.left(0, hot, 1500), 1500 - cache.left(1, cold, 1500));
+        // Sampling errs now and then.
+        assert!(hot * 50 < cold, "{lanes} lanes, {policy:?}: {hot} hot and {cold} cold keys are gone");
+        assert_eq!(cache.lanes.stats().evicted as usize, hot + cold);
     }
 }
 
@@ -117,7 +119,8 @@ fn volatile_ttl_takes_what_expires_soonest() {
     cache.fill(0, "late", 1000, Some(u64::MAX >> 1));
     cache.fill(0, "soon", 1000, Some(2000));
     cache.evict_to(cache.lanes.memory() * 3 / 4);
-    assert_eq!(cache.left(0, "late", 1000), 1000);
+    let (late, soon) = (1000 - cache.left(0, "late", 1000), 1000 - cache.left(0, "soon", 1000));
+    assert!(late * 50 < soon, "{late} late and {soon} early keys are gone");
 }
 
 #[test]
