@@ -17,8 +17,8 @@ use std::time::Duration;
 
 /// No worker evicts for longer at a stretch, whatever `maxmemory-eviction-tenacity` says.
 const STRETCH_MAX: Duration = Duration::from_millis(20);
-/// A worker that is far above the limit waits so long for another one that is evicting.
-const WAIT_MAX: Duration = Duration::from_millis(1);
+/// A writer that is far above the limit waits so long for another thread that is evicting.
+const WAIT_MAX: Duration = STRETCH_MAX.saturating_mul(2);
 /// Memory is far above a limit when it exceeds it by this part.
 const FAR: usize = 32;
 /// While the evictable keys cannot be reached, writes are accepted until memory has grown by this part of the limit.
@@ -46,8 +46,7 @@ pub(crate) fn make_room(core: &NodeCore) -> bool {
 fn make_room_within_limit(core: &NodeCore) -> bool {
     let Some(policy) = policy(&core.config) else { return !core.is_over_memory_limit() };
     let (state, limit, used) = (&core.eviction, data_limit(core), core.lanes.memory());
-    let level = state.level.load(Relaxed);
-    let goal = limit.max(level);
+    let goal = limit.max(state.level.load(Relaxed));
     if used <= goal {
         return true;
     }
@@ -58,8 +57,10 @@ fn make_room_within_limit(core: &NodeCore) -> bool {
     let is_far = used - goal > limit / FAR;
     let evictor = if is_far { state.evictor.try_lock_for(WAIT_MAX) } else { state.evictor.try_lock() };
     let Some(mut evictor) = evictor else { return true };
+    // The thread that was waited for may have changed it.
+    let level = state.level.load(Relaxed);
     let stretch = if level == 0 { stretch(&core.config) } else { STRETCH_MAX };
-    let progress = evict(core, &mut evictor, policy, goal, stretch);
+    let progress = evict(core, &mut evictor, policy, limit.max(level), stretch);
     drop(evictor);
     match progress {
         Progress::Done => true,
@@ -195,7 +196,7 @@ fn catch_up(core: &NodeCore) -> bool {
         core.eviction.blocked_at.store(0, Relaxed);
         return false;
     };
-    // A command that is evicting wakes this task if it does not finish.
-    let Some(mut evictor) = core.eviction.evictor.try_lock_for(WAIT_MAX) else { return false };
+    // If a command is evicting for longer than that, the next tick comes back here.
+    let Some(mut evictor) = core.eviction.evictor.try_lock_for(stretch(&core.config)) else { return false };
     evict(core, &mut evictor, policy, data_limit(core), stretch(&core.config)) == Progress::More
 }

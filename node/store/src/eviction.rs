@@ -125,6 +125,9 @@ impl Evictor {
 
     /// Evicts a few keys. `may_write` is asked under the lock of each key's lane (►8).
     pub fn step(&mut self, lanes: &Lanes, request: &Request, may_write: impl Fn() -> bool) -> Progress {
+        if lanes.memory() <= request.target {
+            return Progress::Done;
+        }
         let is_current =
             |(policy, at): (Policy, Boot)| policy == request.policy && request.boot.since(at) < STALE_AFTER;
         if !self.last.is_some_and(is_current) {
