@@ -70,6 +70,7 @@ scripts! {
     sorted_sets_answer_as_in_redis: "zsets.txt";
     ranges_of_sorted_sets_answer_as_in_redis: "zranges.txt";
     expiry_answers_as_in_redis: "expiry.txt";
+    eviction_settings_and_counters_answer_as_in_redis: "eviction.txt";
     databases_answer_as_in_redis: "databases.txt";
     blocking_commands_answer_as_in_redis: "blocking.txt";
     payloads_are_those_of_redis: "payloads.txt";

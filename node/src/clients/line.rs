@@ -13,6 +13,7 @@ pub(crate) fn of(client: &Client, now: Boot, command: impl Fn(usize) -> Option<S
     let seconds = |since: Boot| now.since(since).as_secs();
     let (query, free, waiting) =
         (client.query.load(Relaxed), client.query_free.load(Relaxed), client.waiting());
+    let queued = client.queued.load(Relaxed);
     let multi = client.multi.load(Relaxed);
     let [channels, patterns, shard_channels] = client.subscriptions();
     let mut flags = String::new();
@@ -36,7 +37,7 @@ pub(crate) fn of(client: &Client, now: Boot, command: impl Fn(usize) -> Option<S
     format!(
         "id={} addr={} laddr={} fd={} name={} age={} idle={} flags={flags} db={} sub={channels} psub={patterns} \
          ssub={shard_channels} multi={multi} \
-         qbuf={query} qbuf-free={free} argv-mem=0 multi-mem=0 rbs={free} rbp={free} obl={waiting} oll=0 omem={waiting} \
+         qbuf={query} qbuf-free={free} argv-mem=0 multi-mem={queued} rbs={free} rbp={free} obl={waiting} oll=0 omem={waiting} \
          tot-mem={} events={} cmd={} user={} redir=-1 resp={} lib-name={} lib-ver={}",
         client.id,
         client.from,
@@ -46,7 +47,7 @@ pub(crate) fn of(client: &Client, now: Boot, command: impl Fn(usize) -> Option<S
         seconds(client.since),
         seconds(client.last_used()),
         client.db.load(Relaxed),
-        query + free + waiting + size_of::<Client>(),
+        query + free + queued + waiting + size_of::<Client>(),
         if waiting > 0 { "rw" } else { "r" },
         command(client.command.load(Relaxed)).unwrap_or_else(|| "NULL".into()),
         names.user,

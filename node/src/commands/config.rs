@@ -178,7 +178,7 @@ fn resetstat(ctx: &mut Ctx<'_>, _: Args<'_>) -> Outcome {
     crate::persistence::saving::reset_stats(&ctx.core.disk);
     ctx.core.gauges.reset(ctx.core.lanes.memory() as u64);
     ctx.core.lanes.reset_stats();
-    ctx.core.eviction.clients.store(0, std::sync::atomic::Ordering::Relaxed);
+    ctx.core.eviction.reset_stats();
     ctx.core.latencies.reset();
     ctx.out.ok();
     Ok(())

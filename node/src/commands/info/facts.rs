@@ -86,6 +86,8 @@ pub(crate) struct TotalFacts {
     pub cut_for_query: u64,
     pub cut_for_output: u64,
     pub evicted_clients: u64,
+    /// Time above `maxmemory`: this time, and in all.
+    pub exceeded: (Duration, Duration),
 }
 
 /// Everything.
@@ -194,6 +196,7 @@ fn totals(core: &NodeCore) -> TotalFacts {
         logins_refused: gauges.logins_refused.load(Relaxed),
         cut_for_query: gauges.cut_for_query.load(Relaxed),
         evicted_clients: core.eviction.clients.load(Relaxed),
+        exceeded: core.eviction.time_exceeded(core.env.clock.boot()),
         cut_for_output: gauges.cut_for_output.load(Relaxed),
     }
 }

@@ -151,6 +151,8 @@ fn stats(text: &mut Text, facts: &Facts) {
         ("evicted_keys", facts.lanes.evicted),
         ("evicted_clients", totals.evicted_clients),
         ("evicted_scripts", facts.scripts.evicted()),
+        ("total_eviction_exceeded_time", totals.exceeded.1.as_millis() as u64),
+        ("current_eviction_exceeded_time", totals.exceeded.0.as_millis() as u64),
         ("keyspace_hits", facts.lanes.hits),
         ("keyspace_misses", facts.lanes.misses),
         ("pubsub_channels", facts.pubsub.channels),
