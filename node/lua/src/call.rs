@@ -5,6 +5,9 @@ use crate::run::Run;
 use mlua::{IntoLuaMulti, Lua, LuaString, MultiValue, Result, Table, Value};
 use std::rc::Rc;
 
+/// How many values a native function may return. Lua allows 8,000 on its stack, arguments included.
+pub(crate) const RESULTS_MAX: usize = 7900;
+
 /// What a native function is given. Arguments are counted from 1, as in Lua's messages.
 pub(crate) struct Call<'a> {
     pub(crate) lua: &'a Lua,

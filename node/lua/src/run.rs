@@ -16,6 +16,8 @@ pub(crate) const TICK_EVERY: u32 = 1000;
 const STACK_MAX: usize = 1 << 20;
 /// How many ticks in a row may fail to reach the host, for lack of stack, before the script is stopped.
 const MISSED_TICKS_MAX: u8 = 3;
+/// Values can take many times the bytes that they are read from, so a larger input has each allocation checked.
+const UNMETERED_MAX: usize = 256 << 10;
 /// A buffer that has grown beyond this is freed after the run.
 const BUFFER_KEPT: usize = 64 << 10;
 
@@ -65,6 +67,8 @@ impl Fields {
 pub(crate) struct Run {
     pub(crate) memory_max: usize,
     pub(crate) fields: Fields,
+    /// Lua's `next`, for walking a table without recursion.
+    pub(crate) next: Function,
     /// Counts the runs, so that a library can tell whether its settings belong to this one.
     pub(crate) serial: Cell<u64>,
     /// The version that `redis.setresp` chose.
@@ -104,6 +108,7 @@ impl Run {
         Ok(Self {
             memory_max,
             fields,
+            next: lua.globals().raw_get("next")?,
             serial: Cell::new(0),
             resp: Cell::default(),
             command: RefCell::default(),
@@ -139,10 +144,11 @@ impl Run {
         self.missed_ticks.set(0);
         self.stack_base.set(stack_address());
         let result = lua.scope(|scope| {
-            let bridge = scope.create_function_mut(|_, ()| {
+            let serve = |_: &Lua, ()| {
                 self.serve(host);
                 Ok(())
-            })?;
+            };
+            let bridge = self.unmetered(lua, 0, || scope.create_function_mut(serve))?;
             self.bridge.replace(Some(bridge));
             work()
         });
@@ -237,6 +243,9 @@ impl Run {
         build: impl FnOnce() -> Result<R>,
     ) -> Result<R> {
         self.check_size(lua.used_memory() + size)?;
+        if size > UNMETERED_MAX {
+            return build();
+        }
         lua.set_memory_limit(0)?;
         let result = build();
         lua.set_memory_limit(self.memory_max)?;

@@ -226,30 +226,37 @@ local globals_for_loading = strict({ redis = redis_for_loading, server = redis_f
 
 -- The ways in
 
-local function run_script(script, keys, arguments)
-  globals.KEYS, globals.ARGV = keys, arguments
-  local ok, result = xpcall(script, locate)
-  globals.KEYS, globals.ARGV = nil, nil
-  return ok, result
-end
-
--- `xpcall` passes no arguments, and these save a closure for each call.
+-- `xpcall` passes no arguments, and these save a closure for each run.
 local callback, callback_keys, callback_arguments
 
-local function call_back()
-  return callback(callback_keys, callback_arguments)
+-- Both keep only the first result. With 20 or more, Lua's `xpcall` fails an assertion of its debug build.
+local function call_body()
+  return (callback())
+end
+
+local function call_function()
+  return (callback(callback_keys, callback_arguments))
+end
+
+local function run_script(script, keys, arguments)
+  callback, globals.KEYS, globals.ARGV = script, keys, arguments
+  local ok, result = xpcall(call_body, locate)
+  callback, globals.KEYS, globals.ARGV = nil, nil, nil
+  return ok, result
 end
 
 local function run_function(body, keys, arguments)
   callback, callback_keys, callback_arguments = body, keys, arguments
-  local ok, result = xpcall(call_back, locate)
+  local ok, result = xpcall(call_function, locate)
   callback, callback_keys, callback_arguments = nil, nil, nil
   return ok, result
 end
 
 local function run_library(body)
   environment_metatable.__index, behind[environment] = globals_for_loading, globals_for_loading
-  local ok, result = xpcall(body, locate)
+  callback = body
+  local ok, result = xpcall(call_body, locate)
+  callback = nil
   environment_metatable.__index, behind[environment] = globals, globals
   return ok, result
 end

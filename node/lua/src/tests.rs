@@ -107,5 +107,7 @@ fn shown(reply: &[u8]) -> String {
 }
 
 mod functions;
+mod fuzz;
+mod libraries;
 mod sandbox;
 mod scripts;

@@ -61,14 +61,17 @@ impl Writer<'_> {
         }
         if let Value::Table(map) = table.raw_get(&self.run.fields.map)? {
             self.reply.map(count_pairs(&map)?);
-            return map.for_each(|key: Value, value: Value| {
+            // Not `for_each`, which counts towards Lua's 200 nested native calls.
+            for pair in map.pairs::<Value, Value>() {
+                let (key, value) = pair?;
                 self.value(&key, depth)?;
-                self.value(&value, depth)
-            });
+                self.value(&value, depth)?;
+            }
+            return Ok(());
         }
         if let Value::Table(set) = table.raw_get(&self.run.fields.set)? {
             self.reply.set(count_pairs(&set)?);
-            return set.for_each(|key: Value, _: Value| self.value(&key, depth));
+            return set.pairs::<Value, Value>().try_for_each(|pair| self.value(&pair?.0, depth));
         }
         self.array(table, depth)
     }
@@ -126,7 +129,7 @@ impl Writer<'_> {
 }
 
 /// How many keys a table has.
-pub(crate) fn count_pairs(table: &Table) -> Result<usize> {
+fn count_pairs(table: &Table) -> Result<usize> {
     let mut count = 0;
     table.for_each(|_: Value, _: Value| {
         count += 1;

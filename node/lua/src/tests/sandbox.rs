@@ -131,6 +131,7 @@ fn deep_recursion_is_an_error_on_a_default_thread() {
             ("return string.find(('a'):rep(3e5), ('a?'):rep(3e5))", "pattern too complex"),
             (&format!("return {}1", "(".repeat(1000)), "too many syntax levels"),
         ]);
+        assert!(bench.eval("local t = {} t.map = {t} return t").ends_with(":1 -ERR reached lua stack limit"));
         assert!(bench.eval("local t = {} t[1] = t return t").ends_with("*1 -ERR reached lua stack limit"));
     };
     std::thread::Builder::new().stack_size(2 << 20).spawn(work).unwrap().join().unwrap();

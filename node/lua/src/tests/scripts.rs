@@ -9,6 +9,7 @@ fn results_become_replies() {
     let cases = [
         ("return", "$-1", "_"),
         ("return {42.9, -3.9, 1e30, true, false, 'a'}", "*6 :42 :-3 :-9223372036854775808 :1 $-1 $1 a", ""),
+        ("return string.byte(('a'):rep(100), 1, -1)", ":97", ""),
         ("return {1, nil, 3, x = 4}", "*1 :1", ""),
         ("return {ok = 'a\\r\\nb'}", "+a  b", ""),
         ("return {{err = 'X y\\n'}, type}", "*2 -X y $-1", ""),
