@@ -1,10 +1,13 @@
-//! WATCH: who wants to know that a key changed. Costs one comparison per effect while nobody watches anything.
+//! WATCH: who wants to know that a key changed. Costs two comparisons per effect while nobody watches or tracks anything.
 //!
 //! A connection has one flag for all its watched keys; a lane maps keys to the flags of those who watch them. The
 //! effect that changes a key raises the flags under the lane lock, so EXEC, which holds the same lock, cannot miss it.
 
 use super::deferred_cleanup::{Interest, Left};
+use super::hash::Hasher;
 use super::key_filter::Marks;
+use super::observe::Observers;
+use super::tracked::Tracked;
 use capstan_proto::slot::Slot;
 use std::collections::{HashMap, HashSet};
 use std::sync::Arc;
@@ -93,17 +96,37 @@ impl Watched {
 /// The flags of those who watch a key, by database and key.
 type Flags = HashMap<(u8, Box<[u8]>), Vec<Arc<AtomicBool>>>;
 
-/// The keys of a lane that somebody watches.
-#[derive(Debug, Default)]
+/// The keys of a lane that somebody watches or tracks.
+#[derive(Debug)]
 pub struct Watchers {
     by_key: Option<Box<Flags>>,
     marks: Marks,
+    /// The keys that clients may have cached.
+    pub tracked: Tracked,
 }
 
 impl Watchers {
-    /// Raises the flags of those who watch a key.
+    pub(crate) fn new(observers: Arc<Observers>, hasher: Hasher) -> Self {
+        Self { by_key: None, marks: Marks::default(), tracked: Tracked::new(observers, hasher) }
+    }
+
     #[inline]
-    pub fn touch(&self, db: u8, key: &[u8]) {
+    pub(crate) fn observers(&self) -> &Observers {
+        &self.tracked.observers
+    }
+
+    /// Whether nobody wants to know of changes.
+    #[inline]
+    pub(crate) fn is_idle(&self) -> bool {
+        self.by_key.is_none() && self.observers().is_idle()
+    }
+
+    /// A key has changed: raises the flags of those who watch it, and invalidates it for those who track it.
+    #[inline]
+    pub fn touch(&mut self, db: u8, key: &[u8]) {
+        if !self.observers().is_idle() {
+            self.tracked.touch(key);
+        }
         if let Some(by_key) = &self.by_key
             && self.marks.may_hold(key)
         {
@@ -144,7 +167,7 @@ impl Watchers {
             }
         }
         if by_key.is_empty() {
-            *self = Self::default();
+            (self.by_key, self.marks) = (None, Marks::default());
         }
     }
 }
@@ -166,7 +189,8 @@ mod tests {
 
     #[test]
     fn a_change_of_a_watched_key_is_seen_and_one_of_another_key_or_database_is_not() {
-        let (mut watched, mut watchers) = (Watched::default(), Watchers::default());
+        let (mut watched, mut watchers) =
+            (Watched::default(), Watchers::new(Arc::default(), Hasher::seeded(1)));
         let flag = watched.add(key(0, b"a")).expect("new");
         assert!(watched.add(key(0, b"a")).is_none(), "once is enough");
         watchers.add(0, b"a", flag);

@@ -1,0 +1,192 @@
+//! Keyspace events: their classes, the setting that selects them, and how a change raises one.
+//!
+//! An event goes to the [`Listener`](crate::observe::Listener) at once, while the lane of its key is held. So the events of one
+//! key are published in the order of its changes.
+
+pub(crate) mod replica;
+
+use crate::key::Key;
+use crate::{Access, Change, Data, Effect, Lane, observe};
+use capstan_proto::slot::Slot;
+use std::fmt::{self, Write as _};
+
+/// A set of the letters of `notify-keyspace-events`.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
+pub struct Class(pub(crate) u16);
+
+/// The classes that `A` stands for, in the order in which Redis shows them.
+const IN_ALL: [(char, Class); 10] = [
+    ('g', Class::GENERIC),
+    ('$', Class::STRING),
+    ('l', Class::LIST),
+    ('s', Class::SET),
+    ('h', Class::HASH),
+    ('z', Class::ZSET),
+    ('x', Class::EXPIRED),
+    ('e', Class::EVICTED),
+    ('t', Class::STREAM),
+    ('d', Class::MODULE),
+];
+const OTHERS: [(char, Class); 4] =
+    [('n', Class::NEW), ('K', Class::KEYSPACE), ('E', Class::KEYEVENT), ('m', Class::MISS)];
+
+/// The setting has a letter that names no class.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, thiserror::Error)]
+#[error("Invalid event class character. Use 'Ag$lshzxeKEtmdn'.")]
+pub struct UnknownClass;
+
+impl Class {
+    /// `g`: commands for keys of any type.
+    pub const GENERIC: Self = Self(1);
+    /// `$`: string commands.
+    pub const STRING: Self = Self(1 << 1);
+    /// `l`: list commands.
+    pub const LIST: Self = Self(1 << 2);
+    /// `s`: set commands.
+    pub const SET: Self = Self(1 << 3);
+    /// `h`: hash commands.
+    pub const HASH: Self = Self(1 << 4);
+    /// `z`: sorted set commands.
+    pub const ZSET: Self = Self(1 << 5);
+    /// `x`: a key expired.
+    pub const EXPIRED: Self = Self(1 << 6);
+    /// `e`: a key was evicted.
+    pub const EVICTED: Self = Self(1 << 7);
+    /// `t`: stream commands.
+    pub const STREAM: Self = Self(1 << 8);
+    /// `d`: module types. The letter is accepted, and nothing raises it.
+    pub const MODULE: Self = Self(1 << 9);
+    /// `n`: a key was created.
+    pub const NEW: Self = Self(1 << 10);
+    /// `m`: a read found no key.
+    pub const MISS: Self = Self(1 << 11);
+    /// `K`: publish on `__keyspace@<db>__:<key>`.
+    pub const KEYSPACE: Self = Self(1 << 12);
+    /// `E`: publish on `__keyevent@<db>__:<event>`.
+    pub const KEYEVENT: Self = Self(1 << 13);
+    const ALL: Self = Self((1 << 10) - 1);
+
+    /// Reads the value of the setting.
+    pub fn parse(letters: &str) -> Result<Self, UnknownClass> {
+        letters.chars().try_fold(Self::default(), |set, letter| {
+            let mut known = IN_ALL.iter().chain(&OTHERS).chain(&[('A', Self::ALL)]);
+            let (_, class) = known.find(|(name, _)| *name == letter).ok_or(UnknownClass)?;
+            Ok(Self(set.0 | class.0))
+        })
+    }
+
+    /// Whether all of `other` is in this set.
+    #[inline]
+    #[must_use]
+    pub const fn has(self, other: Self) -> bool {
+        self.0 & other.0 == other.0
+    }
+}
+
+impl fmt::Display for Class {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        let first: &[_] = if self.has(Self::ALL) { &[('A', Self::ALL)] } else { &IN_ALL };
+        let mut shown = first.iter().chain(&OTHERS).filter(|(_, class)| self.has(*class));
+        shown.try_for_each(|(letter, _)| f.write_char(*letter))
+    }
+}
+
+impl Lane {
+    /// Removes a key whose time has come (►18: logged like any deletion), and raises `expired`.
+    #[cold]
+    pub fn expire(&mut self, db: u8, key: Key<'_>) {
+        self.counters().expire();
+        let effect = Effect { slot: key.slot, db, key: key.bytes, change: Change::DELETE };
+        // The client that finds the key expired has not changed it, so NOLOOP does not apply.
+        observe::as_writer(None, || self.apply_hashed(key.hash, &effect));
+        self.notify(db, Class::EXPIRED, "expired", key.bytes);
+    }
+
+    /// Raises an event about a key of this lane, if its class is selected.
+    #[inline]
+    pub fn notify(&self, db: u8, class: Class, name: &'static str, key: &[u8]) {
+        let observers = self.watchers.observers();
+        if observers.classes().has(class) {
+            observers.raise(db, name, key);
+        }
+    }
+
+    /// Raises `new`, unless no client can see the slot.
+    #[inline]
+    pub(crate) fn notify_new(&self, slot: Slot, db: u8, key: &[u8]) {
+        let observers = self.watchers.observers();
+        if observers.classes().has(Class::NEW) && self.slot(slot).access() != Access::Staged {
+            observers.raise(db, "new", key);
+        }
+    }
+}
+
+impl Data<'_> {
+    /// Whether any event is selected: for a command that needs an extra lookup to raise the right ones.
+    #[inline]
+    #[must_use]
+    pub fn raises_events(&self) -> bool {
+        self.lanes.observers().classes() != Class::default()
+    }
+
+    /// Raises an event about a key that the command has changed, if its class is selected.
+    #[inline]
+    pub fn notify(&self, class: Class, name: &'static str, key: Key<'_>) {
+        let observers = self.lanes.observers();
+        if observers.classes().has(class) {
+            observers.raise(self.db, name, key.bytes);
+        }
+    }
+
+    /// Raises the event of a command that has removed elements, and then `del` if they were the last ones.
+    #[inline]
+    pub fn notify_removal(&mut self, class: Class, name: &'static str, key: Key<'_>) {
+        if self.raises_events() {
+            self.notify(class, name, key);
+            let db = self.db;
+            if self.lane(key.slot).find(db, key).is_none() {
+                self.notify(Class::GENERIC, "del", key);
+            }
+        }
+    }
+
+    /// Runs `store`, which replaces a key by a result or deletes it if that is empty, and raises the event for either.
+    pub fn notify_store(
+        &mut self,
+        (class, name): (Class, &'static str),
+        key: Key<'_>,
+        store: impl FnOnce(&mut Self),
+    ) {
+        if !self.raises_events() {
+            return store(self);
+        }
+        let (db, existed) = (self.db, self.peek(key).is_some());
+        store(self);
+        if self.lane(key.slot).find(db, key).is_some() {
+            self.notify(class, name, key);
+        } else if existed {
+            self.notify(Class::GENERIC, "del", key);
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn the_setting_is_shown_in_the_order_of_redis_and_loses_no_class() {
+        for (given, shown) in [
+            ("", ""),
+            ("KEA", "AKE"),
+            ("Ex", "xE"),
+            ("mndtexzhsl$gEK", "AnKEm"),
+            ("mntexzhsl$gEK", "g$lshzxetnKEm"),
+        ] {
+            let classes = Class::parse(given).expect("valid");
+            assert_eq!(classes.to_string(), shown);
+            assert_eq!(Class::parse(shown), Ok(classes));
+        }
+        assert_eq!(Class::parse("KEa"), Err(UnknownClass));
+    }
+}

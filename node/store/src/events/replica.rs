@@ -1,0 +1,45 @@
+//! The events of a replica. It applies effects and does not know the commands, so it raises the event of the simplest command
+//! that has each effect.
+
+use super::Class;
+use crate::Lane;
+use crate::effect::{Change, Effect, KeyChange, TextChange};
+use crate::object::{End, hash, list, set, zset};
+
+/// Raises the events of an effect that a replica has applied.
+pub(crate) fn raise(lane: &Lane, effect: &Effect<'_>) {
+    if let Some((class, name)) = event_of(effect.change) {
+        lane.notify(effect.db, class, name, effect.key);
+    }
+    if let Change::Key(KeyChange::Rename { to }) = effect.change {
+        lane.notify(effect.db, Class::GENERIC, "rename_to", to);
+    }
+}
+
+const fn event_of(change: Change<'_>) -> Option<(Class, &'static str)> {
+    Some(match change {
+        Change::Key(KeyChange::Put { .. }) => (Class::GENERIC, "restore"),
+        Change::Key(KeyChange::Rename { .. }) => (Class::GENERIC, "rename_from"),
+        Change::Key(KeyChange::Expire { at: Some(_) }) => (Class::GENERIC, "expire"),
+        Change::Key(KeyChange::Expire { at: None }) => (Class::GENERIC, "persist"),
+        Change::Key(KeyChange::Delete) => (Class::GENERIC, "del"),
+        Change::Key(
+            KeyChange::Room(_) | KeyChange::Clear | KeyChange::Version(_) | KeyChange::Marker { .. },
+        ) => return None,
+        Change::Text(TextChange::Set { .. }) => (Class::STRING, "set"),
+        Change::Text(TextChange::Write { .. }) => (Class::STRING, "setrange"),
+        Change::Hash(hash::Change::Set { .. }) => (Class::HASH, "hset"),
+        Change::Hash(hash::Change::Delete { .. }) => (Class::HASH, "hdel"),
+        Change::List(list::Change::Push { end: End::Left, .. }) => (Class::LIST, "lpush"),
+        Change::List(list::Change::Push { end: End::Right, .. }) => (Class::LIST, "rpush"),
+        Change::List(list::Change::Pop { end: End::Left, .. }) => (Class::LIST, "lpop"),
+        Change::List(list::Change::Pop { end: End::Right, .. }) => (Class::LIST, "rpop"),
+        Change::List(list::Change::Set { .. }) => (Class::LIST, "lset"),
+        Change::List(list::Change::Insert { .. }) => (Class::LIST, "linsert"),
+        Change::List(list::Change::Remove { .. }) => (Class::LIST, "lrem"),
+        Change::Set(set::Change::Add { .. }) => (Class::SET, "sadd"),
+        Change::Set(set::Change::Remove { .. }) => (Class::SET, "srem"),
+        Change::Zset(zset::Change::Set { .. }) => (Class::ZSET, "zadd"),
+        Change::Zset(zset::Change::Remove { .. }) => (Class::ZSET, "zrem"),
+    })
+}

@@ -1,0 +1,219 @@
+//! How the lanes tell the node about keyspace events and about keys that clients may have cached.
+//!
+//! All lanes share one [`Observers`]. While no event is selected and no client tracks keys, a change costs one relaxed load here.
+
+use crate::effect::{Change, Effect, KeyChange};
+use crate::events::{self, Class};
+use crate::{Access, Lane};
+use capstan_proto::slot::Slot;
+use std::cell::Cell;
+use std::num::NonZeroU64;
+use std::sync::atomic::{AtomicU32, AtomicU64, Ordering::Relaxed, Ordering::SeqCst};
+use std::sync::{OnceLock, Weak};
+
+/// Names one period in which a client has tracking on. No number is used twice.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash)]
+pub struct TrackerId(pub NonZeroU64);
+
+/// Receives what the lanes observe. It is called while lanes are held, so it must not wait or take a lane.
+pub trait Listener: Send + Sync {
+    /// An event of a selected class. `channels` has `K`, `E` or both.
+    fn event(&self, channels: Class, db: u8, name: &'static str, key: &[u8]);
+
+    /// A key that `readers` have read is no longer tracked. `writer` has changed it, if a tracking client has.
+    fn invalidate(&self, key: &[u8], readers: &[TrackerId], writer: Option<TrackerId>);
+
+    /// These keys have changed, each with its writer: for clients in broadcast mode. They are sorted and distinct.
+    fn broadcast(&self, keys: &[(&[u8], Option<TrackerId>)]);
+
+    /// Keys that cannot be named have changed.
+    fn invalidate_all(&self, whom: Audience);
+}
+
+/// Which tracking clients have to empty their caches.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum Audience {
+    /// All of them.
+    Everybody,
+    /// Those in broadcast mode. The others are told key by key.
+    Broadcast,
+}
+
+/// The bits of [`Observers::wanted`] that are event classes.
+const CLASSES: u32 = 0xffff;
+/// Some client has tracking on.
+const TRACKING: u32 = 1 << 16;
+/// Some client has tracking on in broadcast mode.
+const BROADCAST: u32 = 1 << 17;
+
+thread_local! {
+    /// The tracking client whose command runs on this thread.
+    static WRITER: Cell<Option<TrackerId>> = const { Cell::new(None) };
+}
+
+/// Attributes the changes that `run` makes to a tracking client, or to none.
+pub fn as_writer<T>(writer: Option<TrackerId>, run: impl FnOnce() -> T) -> T {
+    let outer = WRITER.replace(writer);
+    let result = run();
+    WRITER.set(outer);
+    result
+}
+
+/// The tracking client that the present change is attributed to.
+pub(crate) fn writer() -> Option<TrackerId> {
+    WRITER.get()
+}
+
+/// What is observed on a node, and by whom.
+#[derive(Debug, Default)]
+pub struct Observers {
+    wanted: AtomicU32,
+    listener: OnceLock<Weak<dyn Listener>>,
+    pub(crate) totals: Totals,
+}
+
+/// The size of all tracking tables. It has its own cache line: it changes often, and every write reads `wanted`.
+#[derive(Debug, Default)]
+#[repr(align(64))]
+pub(crate) struct Totals {
+    pub(crate) keys: AtomicU64,
+    pub(crate) items: AtomicU64,
+}
+
+impl Observers {
+    /// Sets the listener. Only the first call counts.
+    pub fn listen(&self, listener: Weak<dyn Listener>) {
+        self.listener.get_or_init(|| listener);
+    }
+
+    /// Selects the events to raise. Without `K` or `E` there is no channel for them, and none is raised.
+    pub fn select(&self, classes: Class) {
+        let has_channel = classes.has(Class::KEYSPACE) || classes.has(Class::KEYEVENT);
+        self.replace(CLASSES, if has_channel { classes.0.into() } else { 0 });
+    }
+
+    /// Sets how many clients have tracking on, and how many of them in broadcast mode.
+    pub fn set_trackers(&self, all: usize, broadcast: usize) {
+        let bit = |count: usize, bit: u32| if count > 0 { bit } else { 0 };
+        self.replace(TRACKING | BROADCAST, bit(all, TRACKING) | bit(broadcast, BROADCAST));
+    }
+
+    fn replace(&self, mask: u32, bits: u32) {
+        // The closure never refuses.
+        let _ = self.wanted.fetch_update(SeqCst, SeqCst, |wanted| Some((wanted & !mask) | bits));
+    }
+
+    /// How many keys are tracked.
+    #[must_use]
+    pub fn tracked_keys(&self) -> u64 {
+        self.totals.keys.load(Relaxed)
+    }
+
+    /// How many pairs of a key and a client are tracked.
+    #[must_use]
+    pub fn tracked_items(&self) -> u64 {
+        self.totals.items.load(Relaxed)
+    }
+
+    #[inline]
+    pub(crate) fn is_idle(&self) -> bool {
+        self.wanted.load(Relaxed) == 0
+    }
+
+    #[inline]
+    pub(crate) fn classes(&self) -> Class {
+        Class((self.wanted.load(Relaxed) & CLASSES) as u16)
+    }
+
+    pub(crate) fn broadcasts(&self) -> bool {
+        self.wanted.load(Relaxed) & BROADCAST != 0
+    }
+
+    #[cold]
+    pub(crate) fn raise(&self, db: u8, name: &'static str, key: &[u8]) {
+        self.tell(|listener| listener.event(self.classes(), db, name, key));
+    }
+
+    pub(crate) fn tell(&self, tell: impl FnOnce(&dyn Listener)) {
+        if let Some(listener) = self.listener.get().and_then(Weak::upgrade) {
+            tell(&*listener);
+        }
+    }
+}
+
+impl Lane {
+    /// Tells watchers, tracking clients and, on a replica, subscribers about an effect that was applied.
+    #[inline]
+    pub(crate) fn announce(&mut self, effect: &Effect<'_>) {
+        if !self.watchers.is_idle() {
+            self.announce_observed(effect);
+        }
+    }
+
+    #[inline(never)]
+    fn announce_observed(&mut self, effect: &Effect<'_>) {
+        let access = self.slot(effect.slot).access();
+        if access == Access::Staged
+            || matches!(
+                effect.change,
+                Change::Key(KeyChange::Clear | KeyChange::Version(_) | KeyChange::Marker { .. })
+            )
+        {
+            return;
+        }
+        self.watchers.touch(effect.db, effect.key);
+        if let Change::Key(KeyChange::Rename { to }) = effect.change {
+            self.watchers.touch(effect.db, to);
+        }
+        if access == Access::Replica {
+            events::replica::raise(self, effect);
+        }
+    }
+
+    /// Invalidates the keys of a slot that is about to be emptied. In a slot that clients cannot read, that is done already.
+    pub(crate) fn invalidate_cleared(&mut self, slot: Slot) {
+        if is_readable(self.slot(slot).access()) && !self.slot(slot).is_empty() {
+            self.watchers.tracked.invalidate_slots(|of| of == slot);
+        }
+    }
+
+    /// Invalidates the keys of slots whose changes this node may miss with the access that comes `next`, indexed by slot.
+    pub(crate) fn invalidate_leaving(&mut self, next: &[Access]) {
+        if self.watchers.is_idle() {
+            return;
+        }
+        let leaves = |slot: Slot, now| next.get(slot.index()).is_some_and(|next| loses_sight(now, *next));
+        let leaving = self.slots().filter(|(slot, table)| leaves(*slot, table.access()));
+        let leaving: Vec<usize> = leaving.map(|(slot, _)| slot.index()).collect();
+        if !leaving.is_empty() {
+            self.watchers.tracked.invalidate_slots(|slot| leaving.binary_search(&slot.index()).is_ok());
+        }
+    }
+
+    /// Invalidates every key. The caller holds all lanes and calls this for each, so clients are told for the first one only.
+    pub(crate) fn invalidate_all(&mut self) {
+        self.watchers.tracked.clear();
+        if self.number() == 0 {
+            self.watchers.observers().tell(|listener| listener.invalidate_all(Audience::Everybody));
+        }
+    }
+}
+
+const fn is_readable(access: Access) -> bool {
+    match access {
+        Access::Mine | Access::Migrating | Access::Importing | Access::Held | Access::Replica => true,
+        Access::Unassigned | Access::Elsewhere | Access::Staged => false,
+    }
+}
+
+/// Whether keys of a slot can change elsewhere, unseen by this node, after its access has changed so.
+fn loses_sight(now: Access, next: Access) -> bool {
+    match next {
+        Access::Unassigned | Access::Elsewhere | Access::Staged => is_readable(now),
+        // A demoted primary may lose its last writes, and may lag from now on.
+        Access::Replica | Access::Importing => now.is_own(),
+        // A key that was cached as missing is created on the target.
+        Access::Migrating => now == Access::Mine,
+        Access::Mine | Access::Held => false,
+    }
+}

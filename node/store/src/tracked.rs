@@ -1,0 +1,254 @@
+//! CLIENT TRACKING's table of one lane: which clients may have cached which keys.
+//!
+//! A read adds its keys and an effect removes its key, both under the lane lock, so no change can slip between a read and its
+//! registration. As in Redis the table ignores the database: a client's cache does too.
+
+use crate::hash::Hasher;
+use crate::key::Key;
+use crate::observe::{self, Audience, Observers, TrackerId};
+use capstan_proto::slot::Slot;
+use hashbrown::HashTable;
+use std::sync::Arc;
+use std::sync::atomic::Ordering::Relaxed;
+
+/// Changed keys are broadcast when the lane is released, or as soon as there are so many.
+const BROADCAST_KEYS_MAX: usize = 1024;
+/// Or as soon as they have so many bytes.
+const BROADCAST_BYTES_MAX: usize = 64 * 1024;
+/// One step of a sweep looks at so many buckets.
+const BUCKETS_A_STEP: usize = 1024;
+
+#[derive(Debug)]
+struct Item {
+    key: Box<[u8]>,
+    slot: Slot,
+    readers: Readers,
+}
+
+/// The clients that have read a key, in ascending order. A single one needs no allocation.
+#[derive(Debug)]
+enum Readers {
+    One(TrackerId),
+    Many(Vec<TrackerId>),
+}
+
+impl Readers {
+    fn as_slice(&self) -> &[TrackerId] {
+        match self {
+            Self::One(reader) => std::slice::from_ref(reader),
+            Self::Many(readers) => readers,
+        }
+    }
+
+    /// Returns whether the reader is new.
+    fn add(&mut self, reader: TrackerId) -> bool {
+        let Err(at) = self.as_slice().binary_search(&reader) else { return false };
+        match self {
+            Self::One(other) => *self = Self::Many(vec![reader.min(*other), reader.max(*other)]),
+            Self::Many(readers) => readers.insert(at, reader),
+        }
+        true
+    }
+
+    /// Returns how many readers were removed.
+    fn retain(&mut self, keep: impl Fn(TrackerId) -> bool) -> usize {
+        let before = self.as_slice().len();
+        match self {
+            Self::One(reader) if keep(*reader) => {}
+            Self::One(_) => *self = Self::Many(Vec::new()),
+            Self::Many(readers) => readers.retain(|reader| keep(*reader)),
+        }
+        before - self.as_slice().len()
+    }
+}
+
+/// How far a sweep has come in one table.
+#[derive(Debug, Clone, Copy, Default)]
+pub struct Sweep {
+    bucket: usize,
+    layout: u32,
+}
+
+/// The tracked keys of one lane.
+#[derive(Debug)]
+pub struct Tracked {
+    pub(crate) observers: Arc<Observers>,
+    hasher: Hasher,
+    table: HashTable<Item>,
+    /// The sum of the readers of all keys.
+    items: usize,
+    /// Rises whenever items may have changed their buckets.
+    layout: u32,
+    /// The bucket at which the next eviction begins.
+    hand: usize,
+    /// The keys that wait to be broadcast, one after the other.
+    changed: Vec<u8>,
+    /// Where each of them ends, and its writer.
+    ends: Vec<(usize, Option<TrackerId>)>,
+}
+
+impl Tracked {
+    pub(crate) fn new(observers: Arc<Observers>, hasher: Hasher) -> Self {
+        let (table, changed, ends) = (HashTable::new(), Vec::new(), Vec::new());
+        Self { observers, hasher, table, items: 0, layout: 0, hand: 0, changed, ends }
+    }
+
+    /// How many keys are tracked here.
+    #[must_use]
+    pub fn len(&self) -> usize {
+        self.table.len()
+    }
+
+    /// Whether no key is tracked here.
+    #[must_use]
+    pub fn is_empty(&self) -> bool {
+        self.table.is_empty()
+    }
+
+    /// Remembers that a client has read a key. If that takes the node above `most` keys, another key of this lane is
+    /// invalidated for it. 0 is no limit.
+    pub fn remember(&mut self, key: Key<'_>, reader: TrackerId, most: u64) {
+        if let Some(item) = self.table.find_mut(key.hash, |item| *item.key == *key.bytes) {
+            if item.readers.add(reader) {
+                self.count_in(0);
+            }
+            return;
+        }
+        if most > 0 && self.observers.tracked_keys() >= most {
+            self.evict();
+        }
+        if self.table.len() == self.table.capacity() {
+            self.layout = self.layout.wrapping_add(1);
+        }
+        let item = Item { key: key.bytes.into(), slot: key.slot, readers: Readers::One(reader) };
+        self.table.insert_unique(key.hash, item, |item| self.hasher.hash(&item.key));
+        self.count_in(1);
+    }
+
+    /// Invalidates one key to make room. Returns whether there was one.
+    pub fn evict(&mut self) -> bool {
+        let buckets = self.table.num_buckets();
+        // Consecutive buckets would leave one part of the table empty and crowd the rest.
+        let start = self.hand.wrapping_mul(0x9e37_79b9) % buckets.max(1);
+        self.hand = self.hand.wrapping_add(1);
+        let found = (start..buckets).chain(0..start).find(|at| self.table.get_bucket(*at).is_some());
+        let Some(Ok(entry)) = found.map(|at| self.table.get_bucket_entry(at)) else { return false };
+        let (item, _) = entry.remove();
+        self.invalidate(&item, None);
+        self.shrink();
+        true
+    }
+
+    /// Removes clients that track no more from some buckets. Returns whether the sweep has covered the table.
+    pub fn sweep(&mut self, sweep: &mut Sweep, is_tracking: impl Fn(TrackerId) -> bool) -> bool {
+        if sweep.layout != self.layout {
+            *sweep = Sweep { bucket: 0, layout: self.layout };
+        }
+        let buckets = self.table.num_buckets();
+        let end = buckets.min(sweep.bucket + BUCKETS_A_STEP);
+        let (mut keys, mut items) = (0, 0);
+        for at in sweep.bucket..end {
+            let Ok(mut entry) = self.table.get_bucket_entry(at) else { continue };
+            items += entry.get_mut().readers.retain(&is_tracking);
+            if entry.get().readers.as_slice().is_empty() {
+                entry.remove();
+                keys += 1;
+            }
+        }
+        self.count_out(keys, items);
+        sweep.bucket = end;
+        if end == buckets {
+            self.shrink();
+        }
+        end == buckets
+    }
+
+    /// A key has changed.
+    pub(crate) fn touch(&mut self, key: &[u8]) {
+        if !self.table.is_empty()
+            && let Ok(entry) = self.table.find_entry(self.hasher.hash(key), |item| *item.key == *key)
+        {
+            let (item, _) = entry.remove();
+            self.invalidate(&item, observe::writer());
+            self.shrink();
+        }
+        if self.observers.broadcasts() {
+            self.changed.extend_from_slice(key);
+            self.ends.push((self.changed.len(), observe::writer()));
+            if self.ends.len() >= BROADCAST_KEYS_MAX || self.changed.len() >= BROADCAST_BYTES_MAX {
+                self.broadcast();
+            }
+        }
+    }
+
+    /// The lane is about to be released.
+    #[inline]
+    pub(crate) fn release(&mut self) {
+        if !self.ends.is_empty() {
+            self.broadcast();
+        }
+    }
+
+    #[cold]
+    fn broadcast(&mut self) {
+        let mut start = 0;
+        let key = |(end, writer)| (&self.changed[std::mem::replace(&mut start, end)..end], writer);
+        let mut keys: Vec<_> = self.ends.drain(..).map(key).collect();
+        keys.sort_unstable();
+        // A key that had two writers must reach both of them, whatever NOLOOP says.
+        keys.dedup_by(|next, kept| {
+            if next.0 == kept.0 && next.1 != kept.1 {
+                kept.1 = None;
+            }
+            next.0 == kept.0
+        });
+        self.observers.tell(|listener| listener.broadcast(&keys));
+        self.changed.clear();
+        self.changed.shrink_to(BROADCAST_BYTES_MAX);
+    }
+
+    /// Invalidates all keys of some slots.
+    pub(crate) fn invalidate_slots(&mut self, is_affected: impl Fn(Slot) -> bool) {
+        let gone: Vec<Item> = self.table.extract_if(|item| is_affected(item.slot)).collect();
+        gone.iter().for_each(|item| self.invalidate(item, None));
+        self.shrink();
+        if self.observers.broadcasts() {
+            self.observers.tell(|listener| listener.invalidate_all(Audience::Broadcast));
+        }
+    }
+
+    /// Forgets all keys. The caller tells the clients.
+    pub(crate) fn clear(&mut self) {
+        self.count_out(self.table.len(), self.items);
+        self.table = HashTable::new();
+        self.layout = self.layout.wrapping_add(1);
+    }
+
+    /// Tells the readers of an item that was removed from the table.
+    fn invalidate(&mut self, item: &Item, writer: Option<TrackerId>) {
+        let readers = item.readers.as_slice();
+        self.count_out(1, readers.len());
+        self.observers.tell(|listener| listener.invalidate(&item.key, readers, writer));
+    }
+
+    /// Gives back the memory of a table that is mostly empty.
+    fn shrink(&mut self) {
+        if self.table.num_buckets() > 64 && self.table.len() < self.table.num_buckets() / 16 {
+            self.table.shrink_to(self.table.len() * 2, |item| self.hasher.hash(&item.key));
+            self.layout = self.layout.wrapping_add(1);
+        }
+    }
+
+    /// Counts one more reader, and so many more keys.
+    fn count_in(&mut self, keys: u64) {
+        self.items += 1;
+        self.observers.totals.keys.fetch_add(keys, Relaxed);
+        self.observers.totals.items.fetch_add(1, Relaxed);
+    }
+
+    fn count_out(&mut self, keys: usize, items: usize) {
+        self.items -= items;
+        self.observers.totals.keys.fetch_sub(keys as u64, Relaxed);
+        self.observers.totals.items.fetch_sub(items as u64, Relaxed);
+    }
+}
