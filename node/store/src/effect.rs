@@ -229,6 +229,7 @@ pub fn apply_made(lane: &mut Lane, effect: &Effect<'_>, entry: Entry) {
 
 /// A lane's part of a node-wide record. The caller holds all lanes.
 pub(super) fn apply_node_wide(lane: &mut Lane, record: NodeWide) {
+    lane.invalidate_all();
     match record {
         NodeWide::FlushAll => flush_all(lane),
         NodeWide::FlushDb(db) => flush_db(lane, db),
@@ -267,6 +268,7 @@ fn flush_all(lane: &mut Lane) {
 /// million keys as for one.
 pub(super) fn clear_slot(lane: &mut Lane, slot: Slot) {
     lane.watchers.touch_where(|db, key| Slot::of_key(key) == slot && is_there(lane, db, key));
+    lane.invalidate_cleared(slot);
     let table = lane.slot_mut(slot);
     table.is_freed = table.access == Access::Replica;
     let entries = std::mem::take(&mut table.entries);

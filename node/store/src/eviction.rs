@@ -276,6 +276,7 @@ impl Lane {
     fn evict(&mut self, db: u8, key: Key<'_>) {
         self.counters().evict();
         self.apply_hashed(key.hash, &Effect { slot: key.slot, db, key: key.bytes, change: Change::DELETE });
+        self.notify(db, crate::events::Class::EVICTED, "evicted", key.bytes);
     }
 
     /// Frees the table of a slot without keys. Deletions keep small tables, which add up to 2 MiB over all slots.

@@ -188,10 +188,10 @@ impl Lane {
             staged: DatabaseCount::default(),
             swept: 0,
             stamper: Stamper::new(usage, hasher.hash(&number.to_le_bytes())),
+            watchers: Watchers::new(Arc::default(), hasher.clone()),
             hasher,
             counters: Arc::new(Counters::new(databases)),
             waiting: Waiting::default(),
-            watchers: Watchers::default(),
             moving: Moving::default(),
             log: Gathered::default(),
             reclaimer,
@@ -351,7 +351,7 @@ impl Lane {
         super::effect::apply(self, hash, effect);
         self.tell_count(effect.db.into());
         self.log.record(effect);
-        self.watchers.touch(effect.db, effect.key);
+        self.announce(effect);
     }
 
     /// Removes all keys of a slot, if it has any.
@@ -371,6 +371,7 @@ impl Lane {
     /// told, what this node may do with each slot stays, and no table moves in memory.
     pub(super) fn exchange(&mut self, other: &mut Self) {
         self.watchers.touch_where(|_, _| true);
+        self.invalidate_all();
         let staged = self.slots().filter(|(_, table)| table.access == Access::Staged);
         let staged: Vec<Slot> = staged.map(|(slot, _)| slot).collect();
         staged.iter().for_each(|slot| self.set_access(*slot, Access::Elsewhere));
@@ -403,14 +404,6 @@ impl Lane {
     /// Tells the node's sum what it has not been told yet.
     pub(super) fn report_memory(&mut self) {
         self.memory.report();
-    }
-
-    /// Removes a key whose time has come (►18: logged like any deletion).
-    #[cold]
-    pub fn expire(&mut self, db: u8, key: Key<'_>) {
-        self.counters.expire();
-        let effect = Effect { slot: key.slot, db, key: key.bytes, change: Change::DELETE };
-        self.apply_hashed(key.hash, &effect);
     }
 
     /// This lane's part of a node-wide record; the caller holds every lane (barrier).

@@ -12,20 +12,22 @@
 
 mod fetch;
 pub(crate) mod memory;
+mod observed;
 mod on_demand;
 mod several;
 
 use super::access_table::AccessTable;
 use super::counters::Counters;
-use super::deferred_cleanup::{DeferredCleanup, Left};
+use super::deferred_cleanup::DeferredCleanup;
 use super::effect::NodeWide;
 use super::fairness::Passing;
 use super::hash::Hasher;
 use super::lane::{Access, DatabaseCount, Lane, LaneStats};
 use super::log::{self, Order, Recorded, Tagging};
+use super::observe::Observers;
 use super::reclaim::Reclaimer;
 use super::usage::Usage;
-use super::watch::Watched;
+use super::watch::Watchers;
 use capstan_proto::slot::Slot;
 use capstan_proto::topology::ShardVersions;
 use memory::MemorySum;
@@ -167,6 +169,7 @@ impl DerefMut for Held<'_> {
 impl Drop for Held<'_> {
     #[inline(always)]
     fn drop(&mut self) {
+        self.lane.watchers.tracked.release();
         if !self.lane.log.is_empty() {
             self.padded.recorded.take_over(&mut self.lane.log);
         }
@@ -191,6 +194,7 @@ pub struct Lanes {
     /// What had been counted when the statistics were reset.
     counted_before: Mutex<LaneStats>,
     access_table: Arc<AccessTable>,
+    observers: Arc<Observers>,
 }
 
 /// A lane that a long command holds: wait for its [`Lanes::turn`].
@@ -216,9 +220,11 @@ impl Lanes {
         let reclaimer = Arc::new(Reclaimer::start());
         let (memory, usage): (Arc<MemorySum>, Arc<Usage>) = Default::default();
         let access_table = Arc::new(AccessTable::new(lanes));
+        let observers = Arc::<Observers>::default();
         let padded = |number| {
             let (hasher, reclaimer, memory) = (hasher.clone(), reclaimer.clone(), memory.clone());
-            let lane = Lane::new(number, lanes, databases, hasher, reclaimer, (memory, usage.clone()));
+            let mut lane = Lane::new(number, lanes, databases, hasher, reclaimer, (memory, usage.clone()));
+            lane.watchers = Watchers::new(observers.clone(), lane.hasher().clone());
             Padded::new(lane, tagging.clone(), access_table.clone())
         };
         let lanes: Box<[Padded]> = (0..lanes).map(padded).collect();
@@ -235,6 +241,7 @@ impl Lanes {
             tagging,
             counted_before,
             access_table,
+            observers,
         }
     }
 
@@ -394,22 +401,6 @@ impl Lanes {
         turn.as_mut().enable();
         if padded.is_long() {
             turn.await;
-        }
-    }
-
-    /// A client has left a queue, or watches a key no more. Never waits: what cannot be cleared away now is left to the
-    /// lane's next holder.
-    pub fn leave(&self, lane: usize, left: Left) {
-        match self.try_lock(lane) {
-            Some(mut held) => left.clear_from(&mut held),
-            None => self.lanes[lane].leavings.add(left),
-        }
-    }
-
-    /// A connection watches nothing any more.
-    pub fn unwatch(&self, watched: &mut Watched) {
-        for (slot, left) in watched.leave() {
-            self.leave(self.of(slot), left);
         }
     }
 

@@ -10,6 +10,7 @@ pub mod deferred_cleanup;
 pub mod edit;
 pub mod effect;
 pub mod entries;
+pub mod events;
 pub mod eviction;
 mod fairness;
 pub mod frame;
@@ -21,6 +22,7 @@ pub mod lanes;
 pub mod log;
 pub mod moving;
 pub mod object;
+pub mod observe;
 pub mod prefault;
 pub mod raw;
 pub mod rdb;
@@ -30,6 +32,7 @@ pub mod replay;
 pub mod shadow;
 pub mod slot_set;
 pub mod slot_stream;
+pub mod tracked;
 pub mod usage;
 pub mod waiting;
 pub mod watch;
@@ -306,6 +309,7 @@ impl<'a> Data<'a> {
             }
             None => {
                 lane.counters().miss();
+                lane.notify(db, events::Class::MISS, "keymiss", key.bytes);
                 None
             }
         }

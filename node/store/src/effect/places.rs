@@ -117,6 +117,7 @@ pub(crate) fn insert(lane: &mut Lane, spot: Spot<'_>, mut entry: Entry) -> usize
         database.keys += 1;
     }
     recount(lane, spot, Share::NONE, share);
+    lane.notify_new(spot.slot, spot.db, spot.key);
     at
 }
 
