@@ -16,6 +16,7 @@ const COMMANDS: &[&[&[u8]]] = &[
     &[b"EXEC"],
     &[b"BLPOP", b"list", b"0.01"],
     &[b"KEYS", b"*"],
+    &[b"EVAL", b"redis.call('set', KEYS[1], 7) return redis.call('get', KEYS[1])", b"1", b"k"],
     &[b"CONFIG", b"SET", b"requirepass", b"secret"],
     &[b"AUTH", b"secret"],
     &[b"AUTH", b"default", b"wrong"],

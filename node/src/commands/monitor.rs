@@ -48,8 +48,10 @@ fn show(ctx: &Ctx<'_>, spec: &Spec, args: Args<'_>) {
     let mut line = Vec::with_capacity(128);
     // Writing to a vector cannot fail.
     let _ = write!(line, "+{}.{:03}000 [{db} ", now / 1000, now % 1000);
-    let is_from_client = [Within::Connection, Within::Exec].contains(&ctx.within);
-    let _ = if is_from_client { write!(line, "{}]", client.from) } else { write!(line, "lua]") };
+    let _ = match ctx.within {
+        Within::Script => write!(line, "lua]"),
+        Within::Connection | Within::Exec => write!(line, "{}]", client.from),
+    };
     let secrets = secrets(spec, args);
     let shown = |(at, arg)| if secrets.binary_search(&at).is_ok() { b"(redacted)".as_slice() } else { arg };
     append_arguments(&mut line, args.from(0).enumerate().map(shown), SHOWN_MAX);
