@@ -10,7 +10,7 @@
 
 mod settings;
 
-pub(crate) use settings::await_level_of;
+pub(crate) use settings::{await_level, await_level_of};
 
 use crate::controller::Controller;
 use crate::members;

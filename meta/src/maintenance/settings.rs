@@ -6,6 +6,7 @@
 use crate::raft::MetaRaft;
 use crate::state::{Body, Rejection, State};
 use capstan_proto::ids::NodeId;
+use capstan_proto::level::Level;
 use capstan_proto::rpc::v1;
 use capstan_proto::settings::{ClusterSetting, is_mark};
 use capstan_proto::topology::NodeRow;
@@ -53,6 +54,11 @@ pub(crate) async fn await_level_of(raft: &MetaRaft, name: &str) -> Result<(), Re
     let Some(needs) = ClusterSetting::find(name).filter(|_| !is_mark(name)).map(ClusterSetting::since) else {
         return Ok(());
     };
+    await_level(raft, needs).await
+}
+
+/// The same for any level.
+pub(crate) async fn await_level(raft: &MetaRaft, needs: Level) -> Result<(), Rejection> {
     let reached = async {
         // A server that is not the leader redirects the request.
         while raft.level() < needs && raft.leads().is_some() {

@@ -15,6 +15,7 @@ use crate::state::{
     Body, Command, Done, Draining, End, Event, JoinRole, Outcome, Rejection, Restore, read_asked,
 };
 use capstan_proto::ids::{AttemptId, LeaderId, NodeId, RequestId, ShardId, Version};
+use capstan_proto::level::Level;
 use capstan_proto::rpc::convert::BadMessage;
 use capstan_proto::rpc::{redirect, v1};
 use capstan_proto::slot::SlotRange;
@@ -146,6 +147,11 @@ async fn judge(seated: &Seated, verb: v1::Verb, who: &str) -> Result<Judged, Sta
         let body = body(verb, who)?;
         if let Body::SetSetting { name, .. } = &body
             && let Err(rejection) = crate::maintenance::await_level_of(&seated.raft, name).await
+        {
+            return Ok(Err(rejection));
+        }
+        if let Body::Libraries(_) = &body
+            && let Err(rejection) = crate::maintenance::await_level(&seated.raft, Level::SIXTH).await
         {
             return Ok(Err(rejection));
         }

@@ -7,6 +7,7 @@ mod interleavings;
 mod judgements;
 mod late;
 mod levels;
+mod libraries;
 mod lives;
 mod moving;
 mod past;

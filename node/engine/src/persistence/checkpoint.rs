@@ -67,7 +67,8 @@ pub(super) async fn write(core: &Arc<Persistence>, folder: &Folder) -> Result<Ma
 async fn attempt(core: &Arc<Persistence>, folder: &Folder) -> Result<Manifest, Unfinished> {
     let (journal, checkpoint) = (core.log.journal(), core.env.random.u64());
     let (files, path) = (Arc::clone(&folder.files), folder.path(Name::Checkpoint(checkpoint)));
-    let file = call(core, move || files.write(&path)).await?;
+    let of = Arc::clone(core);
+    let file = call(core, move || super::libraries::sync(&of).and_then(|()| files.write(&path))).await?;
     let (stream, shard, from, needless) = journal.change(|state| {
         state.ledger.end_segment();
         let history = &state.ledger.history;

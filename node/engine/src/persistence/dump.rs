@@ -10,6 +10,7 @@ use crate::rdb::file::Writing;
 use crate::store::{Access, Entry, Held, Lane, Lanes};
 use crate::{CAPSTAN_VERSION, REDIS_VERSION};
 use capstan_proto::env::UnixMs;
+use capstan_proto::library::Libraries;
 use capstan_proto::topology::ShardVersions;
 use std::fs::File;
 use std::io::{self, Write};
@@ -68,7 +69,16 @@ impl Dump {
         let mut facts = Vec::from_iter((!ends.is_empty()).then_some((BEHIND, &*ends)));
         facts.push((versions::FIELD, &field));
         let dump = Self::with(core.env.clock.wall(), &facts, Arc::clone(&core.saves.frozen));
-        Self { versions: own.map(|(_, all)| all), ..dump }
+        Self { versions: own.map(|(_, all)| all), ..dump }.with_libraries(&core.libraries.load())
+    }
+
+    /// Adds libraries of functions, before the first piece is taken.
+    #[must_use]
+    pub fn with_libraries(mut self, libraries: &Libraries) -> Self {
+        if let Some(writing) = &mut self.writing {
+            libraries.iter().for_each(|library| writing.library(&library.code));
+        }
+        self
     }
 
     fn with(now: UnixMs, facts: &[(&str, &str)], frozen: Arc<Frozen>) -> Self {

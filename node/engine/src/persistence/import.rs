@@ -33,6 +33,9 @@ pub enum Refusal {
     /// They hold more than this node can.
     #[error("{0} has keys that cannot be kept here: {1}")]
     Unknown(PathBuf, String),
+    /// Their libraries of functions cannot be added to those of this node.
+    #[error("the function libraries in {0} cannot be imported: {1}")]
+    Libraries(PathBuf, super::libraries::ChangeError),
     /// The node would go back in time.
     #[error(
         "{0} may be older than the log in {1}, which is not read with `appendonly no`: start with --appendonly yes, or take one of the two away"

@@ -3,6 +3,7 @@
 
 use super::identity::Folder;
 use super::import::sources::{self, Checked};
+use super::libraries;
 use crate::persistence;
 use capstan_proto::env::Env;
 use serde::Serialize;
@@ -64,6 +65,12 @@ fn folder(env: &Env, dir: &Path) -> io::Result<Vec<Finding>> {
             say("cluster-state", Verdict::Note, "it cannot be read, and is fetched anew".into())
         }
     }
+    let read = env.disk.read(&dir.join(libraries::NAME)).map_err(|error| error.to_string());
+    match read.and_then(|bytes| bytes.map(|bytes| libraries::parse(&bytes)).transpose()) {
+        Ok(Some(all)) => say(libraries::NAME, Verdict::Sound, format!("function libraries: {}", all.len())),
+        Ok(None) => {}
+        Err(why) => say(libraries::NAME, Verdict::Damaged, why),
+    }
     log(dir, |verdict, text| say("data", verdict, text));
     all.extend(sources::within(dir)?.iter().flat_map(|name| of_redis(dir, name)));
     Ok(all)
@@ -84,7 +91,7 @@ pub fn any(env: &Env, path: &Path) -> io::Result<(PathBuf, Vec<Finding>)> {
         _ if is_folder && !within.iter().any(|name| name.ends_with(".manifest")) => {
             Ok((path.clone(), folder(env, &path)?))
         }
-        "identity" | "adoption" | "cluster-state" => part(above, &name),
+        "identity" | "adoption" | "cluster-state" | libraries::NAME => part(above, &name),
         "reached" => part(above, "data"),
         _ if above.ends_with("data") && name.starts_with("kept-") && name.contains("-log-") => {
             Err(io::Error::other(

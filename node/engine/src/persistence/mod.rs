@@ -8,6 +8,7 @@
 //! 4. `log/wal/file_check.rs` notices files that go under a running node, `high_water_mark.rs` a log that has grown shorter between two lives.
 //! 5. [`aside`] keeps what may exist nowhere else before it is replaced; `stamp.rs` tells whether a dump is newer than the log.
 //! 6. [`saving`] and [`dump`] write RDB files. [`import`] decides which files of Redis a start reads.
+//! 7. [`libraries`] keeps libraries of functions in a file of their own.
 //!
 //! A *history* is a log without a gap, known by its stream id. When the data changes in a way that the log does not tell, another
 //! begins; the disk holds the old one until the first manifest of the new one is in place.
@@ -20,6 +21,7 @@ mod high_water_mark;
 pub mod identity;
 pub mod import;
 pub mod inspect;
+pub mod libraries;
 mod maintenance;
 mod owner;
 mod reading;

@@ -6,7 +6,7 @@ use super::aside::Origin;
 use super::import::{self, Brought, LogEnd, Own};
 use super::recovery::{Consent, Found, Recovered};
 use super::stamp::Stamp;
-use super::{Persistence, checkpoint, high_water_mark, maintenance};
+use super::{Persistence, checkpoint, high_water_mark, libraries, maintenance};
 use crate::config::{Key, Mode};
 use crate::engine::offload::Offload;
 use crate::log::ring::Ring;
@@ -135,6 +135,7 @@ pub(super) fn open(core: &Persistence, folder: &Folder) -> Result<Brought, DiskE
     journal.prepare(folder, core.env.random.u64());
     maintenance::obey(core);
     let is_wanted = maintenance::is_wanted(core);
+    libraries::open(core)?;
     let mut loaded = load(core, folder)?;
     let own = match &loaded {
         Some((_, recovered)) if recovered.keys > 0 => Own::Keys,

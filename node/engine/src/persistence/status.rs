@@ -103,6 +103,7 @@ pub struct Persistence {
     pub(super) urge_replicas: fn(&Engine),
     /// Its RDB dumps.
     pub saves: Saves,
+    pub(super) library_file: super::libraries::LibraryFile,
     clock: Arc<dyn Clock>,
     troubles: AtomicU8,
     phase: watch::Sender<Phase>,
@@ -149,6 +150,7 @@ impl Persistence {
             frontend,
             urge_replicas,
             saves: Saves::default(),
+            library_file: Default::default(),
             troubles: AtomicU8::new(0),
             phase: watch::Sender::new(Phase::Unopened),
             loading: Mutex::default(),

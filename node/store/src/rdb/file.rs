@@ -19,7 +19,7 @@ const SLOT_IMPORT: u8 = 243;
 /// Three numbers about a slot.
 const SLOT: u8 = 244;
 /// A library of functions.
-const FUNCTIONS: u8 = 245;
+pub(super) const FUNCTIONS: u8 = 245;
 /// What a module keeps beside its keys.
 const MODULE_ASIDE: u8 = 247;
 /// For how many seconds nobody has used the next key.

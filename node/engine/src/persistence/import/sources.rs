@@ -53,7 +53,7 @@ impl Source {
         path
     }
 
-    pub(super) const fn is_brought(&self) -> bool {
+    pub(crate) const fn is_brought(&self) -> bool {
         !matches!(self, Self::OurDump(_))
     }
 

@@ -2,7 +2,7 @@
 
 use super::{ABOUT, DATABASE, END, EXPIRES, REDIS};
 use crate::Entry;
-use crate::rdb::{VERSION, crc64, encode, output};
+use crate::rdb::{VERSION, crc64, encode, functions, output};
 
 /// A file that is being written.
 #[derive(Debug)]
@@ -25,6 +25,11 @@ impl Writing {
             output::text(&mut out, fact.as_bytes());
         }
         Self { out, sum: 0, db: None }
+    }
+
+    /// The source of a library of functions. Redis has these before the first key.
+    pub fn library(&mut self, source: &[u8]) {
+        functions::put(&mut self.out, source);
     }
 
     /// One key more. None may come twice.

@@ -1,0 +1,83 @@
+//! A change of the libraries in a cluster: the meta group commits it, and answers when every live member has it.
+//!
+//! A node without a shard shows no libraries and changes none, so a spare node cannot alter a live cluster. It accepts those
+//! that the cluster has already, because `redis-cli --cluster add-node` restores them before the node joins.
+
+use crate::clients::answer::{Answer, IfLeft, Later};
+use crate::commands::{Ctx, Outcome};
+use crate::control::admin::Verb;
+use crate::core::NodeCore;
+use crate::resp::Error;
+use crate::view::ViewSource;
+use capstan_proto::level::Level;
+use capstan_proto::library::{Conflict, Libraries, LibraryChange, Policy, Scope};
+use std::time::Duration;
+
+/// A node that has just started waits so long for the cluster state, and looks so often.
+const REGISTERED_WITHIN: Duration = Duration::from_secs(5);
+const LOOK_EVERY: Duration = Duration::from_millis(20);
+
+/// Answers with `reply` once the change is in force.
+pub(super) fn change(ctx: &mut Ctx<'_>, change: LibraryChange, reply: Vec<u8>) -> Outcome {
+    // What is too large by itself would not fit into a Raft entry.
+    Libraries::default().after(&change, Scope::Cluster).map_err(refused)?;
+    if is_void(ctx.core, &change) {
+        ctx.out.raw(&reply);
+        return Ok(());
+    }
+    if !ctx.within.may_wait() {
+        return Err(Error::err("the function libraries of a cluster cannot be changed inside a transaction"));
+    }
+    let core = ctx.core.me.upgrade().ok_or_else(|| Error::err("this node is stopping"))?;
+    let answer = async move { Answer::without_data(commit(&core, change).await.map(|()| Some(reply))) };
+    ctx.session.later = Some(Later::new(IfLeft::GoesOn, answer));
+    Ok(())
+}
+
+fn refused(conflict: Conflict) -> Error {
+    Error::err(conflict.to_string())
+}
+
+/// Whether a change does nothing, whatever the meta group knows.
+fn is_void(core: &NodeCore, change: &LibraryChange) -> bool {
+    let LibraryChange::Load { libraries, policy } = change else { return false };
+    let view = core.view.load();
+    let has_none = view.shard().is_none() || view.topology().level < Level::SIXTH;
+    libraries.is_empty() && (*policy != Policy::Flush || has_none)
+}
+
+async fn commit(core: &NodeCore, change: LibraryChange) -> Result<(), Error> {
+    let began = core.env.clock.boot();
+    let is_registering = || core.view.load().standing() == ViewSource::Saved;
+    while is_registering() && core.env.clock.boot().since(began) < REGISTERED_WITHIN {
+        tokio::time::sleep(LOOK_EVERY).await;
+    }
+    let view = core.view.load_full();
+    match &change {
+        LibraryChange::Delete { name } => {
+            if core.libraries.load().get(name).is_none() && !core.libraries.take_deleted(name) {
+                return Err(refused(Conflict::NotFound));
+            }
+        }
+        LibraryChange::Load { libraries, .. } if view.shard().is_none() => {
+            let known = &view.topology().libraries;
+            if libraries.iter().all(|library| known.get(&library.name) == Some(library)) {
+                return Ok(());
+            }
+            let text =
+                "this node has not joined a cluster yet: add it first, or load the library on a member";
+            return Err(Error::err(text));
+        }
+        LibraryChange::Load { .. } => {}
+    }
+    let admin = core.control.admin.get().cloned();
+    let admin =
+        admin.ok_or_else(|| Error::err("FUNCTION failed: this node has not reached its meta group yet"))?;
+    admin.change(Verb::Libraries(change.clone())).await.map_err(|error| error.reply("FUNCTION"))?;
+    match change {
+        LibraryChange::Delete { name } => _ = core.libraries.take_deleted(&name),
+        LibraryChange::Load { policy: Policy::Flush, .. } => core.libraries.forget_deleted(),
+        LibraryChange::Load { policy: Policy::Append | Policy::Replace, .. } => {}
+    }
+    Ok(())
+}

@@ -1,0 +1,68 @@
+//! FUNCTION on a standalone node. `tests/compat/functions.rs` compares the replies with those of Redis.
+
+use crate::commands::import;
+use crate::commands::test_harness::Desk;
+use crate::persistence::dump::Dump;
+use crate::persistence::import::reading::Window;
+use crate::rdb::{functions, payload};
+
+fn source(library: &str, function: &str) -> Vec<u8> {
+    format!("#!lua name={library}\nredis.register_function('{function}', function() return 1 end)")
+        .into_bytes()
+}
+
+fn names(desk: &Desk) -> Vec<String> {
+    desk.core.libraries.load().iter().map(|library| library.name.clone()).collect()
+}
+
+#[test]
+fn an_empty_dump_has_the_bytes_of_redis() {
+    let payload = b"\n\x00]\x9b\\@\x0f\x7f\xa2\xda";
+    assert_eq!(Desk::new().run(&[b"FUNCTION", b"DUMP"]), [b"$10\r\n", &payload[..], b"\r\n"].concat());
+}
+
+#[test]
+fn a_restore_that_fails_changes_nothing() {
+    let (mut desk, good) = (Desk::new(), source("b", "g"));
+    desk.run(&[b"FUNCTION", b"LOAD", &source("a", "f")]);
+    let sealed = |bytes: &[u8]| {
+        let mut bytes = bytes.to_vec();
+        payload::seal(&mut bytes);
+        bytes
+    };
+    for (payload, error) in [
+        (functions::write([&good[..], b"return 1"]), "Missing library metadata"),
+        (functions::write([&good[..], &good]), "Library 'b' already exists"),
+        (functions::write([&good[..], &source("c", "G")]), "Function G already exists"),
+        (sealed(b"\xf5\x09x"), "Failed loading library payload"),
+        (sealed(b"\xf6"), "Pre-GA function format not supported"),
+        (sealed(b"\x00\x01x"), "given type is not a function"),
+        (b"x".to_vec(), "DUMP payload version or checksum are wrong"),
+    ] {
+        let reply = desk.run(&[b"FUNCTION", b"RESTORE", &payload, b"FLUSH"]);
+        assert_eq!(String::from_utf8_lossy(&reply), format!("-ERR {error}\r\n"));
+        assert_eq!(names(&desk), ["a"]);
+    }
+}
+
+#[test]
+fn an_import_follows_the_commands_behind_a_dump_and_names_a_library_that_does_not_compile() {
+    let mut desk = Desk::new();
+    for (library, function) in [("kept", "f"), ("gone", "g")] {
+        desk.run(&[b"FUNCTION", b"LOAD", &source(library, function)]);
+    }
+    let mut file =
+        Dump::new(desk.now).with_libraries(&desk.core.libraries.load()).piece(&desk.core.lanes, &[]);
+    let added = source("added", "g");
+    for [verb, argument] in [[&b"DELETE"[..], b"gone"], [b"LOAD", &added], [b"LOAD", b"#!js name=other\n"]] {
+        let head = format!("*3\r\n$8\r\nFUNCTION\r\n${}\r\n{}\r\n", verb.len(), verb.escape_ascii());
+        file.extend(
+            [head.as_bytes(), format!("${}\r\n", argument.len()).as_bytes(), argument, b"\r\n"].concat(),
+        );
+    }
+    let read =
+        import::fill(&Desk::new().core, |hasher, show| Window::open(&file[..], show)?.appended(hasher));
+    let (filled, _) = read.expect("a sound file");
+    assert!(filled.libraries.iter().map(|library| &library.name).eq(["added", "kept"]));
+    assert!(filled.unknown.to_string().contains("#!js name=other"), "{}", filled.unknown);
+}

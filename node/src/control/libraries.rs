@@ -1,0 +1,75 @@
+//! Adds the libraries that this node has imported to the cluster state, once the node is a member.
+//!
+//! Every node of a Redis cluster brings the same libraries, and an identical one is accepted again. A library that conflicts
+//! with one of the cluster is kept in a file: an import never replaces what the cluster has.
+
+use super::admin::{AdminError, Verb};
+use super::life::Life;
+use crate::persistence::libraries;
+use capstan_proto::level::Level;
+use capstan_proto::library::{Libraries, Library, LibraryChange, Policy, Scope};
+use std::sync::Arc;
+use std::time::Duration;
+
+/// The pause before the meta group is asked again.
+const PAUSE: Duration = Duration::from_secs(1);
+
+/// Runs until the life ends.
+pub(crate) async fn run(life: Arc<Life>) {
+    let pending = libraries::pending(&life.core.disk);
+    if !pending.is_empty() {
+        hand_over(&life, &pending).await;
+    }
+    std::future::pending().await
+}
+
+async fn hand_over(life: &Life, pending: &Libraries) {
+    let is_ready = || {
+        let topology = life.core.topology.load();
+        topology.level >= Level::SIXTH
+            && topology.nodes.get(&life.node).is_some_and(|row| row.shard.is_some())
+    };
+    let mut in_force = life.in_force.subscribe();
+    // The sender lives in `life`: an error cannot happen while this is awaited.
+    let _ = in_force.wait_for(|_| is_ready()).await;
+    let mut refused = Libraries::default();
+    for library in pending.iter() {
+        if let Err(why) = propose(life, library).await {
+            tracing::warn!(
+                library = library.name,
+                why,
+                "the cluster has refused an imported function library"
+            );
+            refused.put(Arc::clone(library));
+        }
+    }
+    let (disk, added) = (Arc::clone(&life.core.disk), pending.len() - refused.len());
+    match life.offload.run(move || libraries::handed_over(&disk, &refused)).await {
+        Some(Ok(None)) => {
+            tracing::info!(libraries = added, "the cluster has the imported function libraries")
+        }
+        Some(Ok(Some(file))) => {
+            tracing::warn!(file = %file.display(), "the refused function libraries are kept as a payload for FUNCTION RESTORE");
+        }
+        Some(Err(error)) => {
+            tracing::warn!(%error, "cannot update the file `functions`: the next start imports its libraries again");
+        }
+        None => {}
+    }
+}
+
+/// Asks until the meta group has decided.
+async fn propose(life: &Life, library: &Arc<Library>) -> Result<(), String> {
+    let change = LibraryChange::Load { libraries: vec![Arc::clone(library)], policy: Policy::Append };
+    Libraries::default().after(&change, Scope::Cluster).map_err(|conflict| conflict.to_string())?;
+    loop {
+        if let Some(admin) = life.core.admin.get() {
+            match admin.change(Verb::Libraries(change.clone())).await {
+                Ok(_) => return Ok(()),
+                Err(AdminError::Rejected { why, redis: Some(_) }) => return Err(why),
+                Err(error) => tracing::debug!(%error, "cannot add an imported function library yet"),
+            }
+        }
+        tokio::time::sleep(PAUSE).await;
+    }
+}
