@@ -1,0 +1,165 @@
+//! The script cache on the peer port: a primary sends it to its replicas and to the target of a migration, from level 6 on.
+//!
+//! Scripts travel beside the log, and no reply waits for them. A script that is lost costs a client one NOSCRIPT error.
+
+use super::ECHO_EVERY;
+use super::wire::{Message, WireError};
+use crate::engine::Engine;
+use crate::log::FollowerOut;
+use crate::scripting::{Origin, Sha, Update};
+use bytes::{Buf, BufMut, Bytes, BytesMut};
+use capstan_proto::level::Level;
+use std::convert::Infallible;
+use std::io;
+use std::time::Duration;
+
+/// The kind of the message.
+pub(super) const KIND: u16 = 56;
+/// The longest message: more than any script that compiles.
+pub(super) const LENGTH_MAX: usize = 32 << 20;
+/// The sender pauses after so many scripts of EVAL: an application that pastes values into its scripts makes no end of them.
+const EVALUATED_BURST: u32 = 100;
+const PAUSE: Duration = Duration::from_millis(20);
+/// A target is sent scripts of at most so many bytes, because every migration sends them anew.
+const TARGET_BYTES_MAX: usize = 16 << 20;
+
+const FLUSH: u8 = 0;
+const LOADED: u8 = 1;
+const EVALUATED: u8 = 2;
+
+/// A change of the sender's cache.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub(crate) enum ScriptUpdate {
+    /// SCRIPT FLUSH.
+    Flush,
+    /// A script, with its name and its source.
+    Add(Origin, Sha, Bytes),
+}
+
+impl ScriptUpdate {
+    /// `what u8`, and for a script `SHA-1 | CRC32C of the source u32 | source`.
+    pub(super) fn put(&self, out: &mut BytesMut) {
+        let Self::Add(origin, sha, body) = self else { return out.put_u8(FLUSH) };
+        out.put_u8(match origin {
+            Origin::Loaded => LOADED,
+            Origin::Evaluated => EVALUATED,
+        });
+        out.extend_from_slice(sha);
+        out.put_u32_le(crc32c::crc32c(body));
+        out.extend_from_slice(body);
+    }
+
+    pub(super) fn read(mut body: Bytes) -> Result<Self, WireError> {
+        let (mut sha, wrong) = (Sha::default(), WireError::Length(KIND));
+        let origin = match body.first() {
+            Some(&FLUSH) if body.len() == 1 => return Ok(Self::Flush),
+            _ if body.len() < 1 + sha.len() + 4 => return Err(wrong),
+            Some(&LOADED) => Origin::Loaded,
+            Some(&EVALUATED) => Origin::Evaluated,
+            Some(_) | None => return Err(wrong),
+        };
+        body.advance(1);
+        body.copy_to_slice(&mut sha);
+        let sum = body.get_u32_le();
+        if crc32c::crc32c(&body) == sum { Ok(Self::Add(origin, sha, body)) } else { Err(WireError::Sum) }
+    }
+
+    /// Makes the same change here.
+    pub(crate) fn apply(&self, core: &Engine) {
+        match self {
+            Self::Flush => core.scripts.flush(),
+            // With a full cache a client gets NOSCRIPT, and then the reason from SCRIPT LOAD.
+            Self::Add(origin, sha, body) => drop(core.scripts.insert(*sha, body, *origin)),
+        }
+    }
+}
+
+/// Who is sent the cache.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(crate) enum Recipient {
+    /// It mirrors the cache.
+    Replica,
+    /// The primary of another shard: a flush here does not concern its own scripts.
+    Target,
+}
+
+/// Sends the cache and then its changes, until the connection fails.
+pub(crate) async fn send<E: From<io::Error>>(
+    core: &Engine,
+    out: &FollowerOut,
+    to: Recipient,
+) -> Result<Infallible, E> {
+    let (mut cursor, mut burst, mut sent) = (core.scripts.cursor(), 0, 0_usize);
+    loop {
+        let update = match core.scripts.next_update(&mut cursor) {
+            None => {
+                cursor.changed().await;
+                continue;
+            }
+            Some(Update::Flush) if to == Recipient::Target => continue,
+            Some(Update::Flush) => ScriptUpdate::Flush,
+            Some(Update::Add(script, origin)) => {
+                sent = sent.saturating_add(script.body.len());
+                if to == Recipient::Target && sent > TARGET_BYTES_MAX {
+                    return std::future::pending().await;
+                }
+                burst += u32::from(origin == Origin::Evaluated);
+                ScriptUpdate::Add(origin, script.sha, Bytes::copy_from_slice(&script.body))
+            }
+        };
+        // An older peer would end the link over a message that it does not know.
+        while core.topology.load().level < Level::SIXTH {
+            tokio::time::sleep(ECHO_EVERY).await;
+        }
+        if let Ok(bytes) = Message::Script(update).to_bytes() {
+            out.send(bytes).await?;
+        }
+        if burst >= EVALUATED_BURST {
+            burst = 0;
+            tokio::time::sleep(PAUSE).await;
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::config::Config;
+    use crate::replication::wire::{Inbox, Received, Side};
+    use crate::services::Services;
+    use capstan_proto::env::Env;
+    use capstan_proto::topology::{Row, Topology};
+    use std::sync::Arc;
+    use tokio::io::AsyncReadExt;
+
+    #[test]
+    fn a_script_that_is_cut_off_or_damaged_is_refused() {
+        let (update, mut bytes) =
+            (ScriptUpdate::Add(Origin::Evaluated, [7; 20], "return 1".into()), BytesMut::new());
+        update.put(&mut bytes);
+        let bytes = bytes.freeze();
+        assert!((0..bytes.len()).all(|cut| ScriptUpdate::read(bytes.slice(..cut)).is_err()));
+        assert_eq!(ScriptUpdate::read(bytes), Ok(update));
+    }
+
+    #[tokio::test]
+    async fn nothing_is_sent_below_the_sixth_level_and_everything_once_it_is_reached() {
+        let core = Services::bare(Env::real(), Config::default());
+        let set_level = |level| {
+            let mut topology = Topology::default();
+            topology.set(Row::Level(level));
+            core.topology.store(Arc::new(topology));
+        };
+        set_level(Level::FIFTH);
+        core.scripts.insert([7; 20], b"return 1", Origin::Loaded).expect("there is room");
+        let (near, mut far) = tokio::io::duplex(1024);
+        let (engine, out) = (Arc::clone(&core.engine), FollowerOut::new(near));
+        tokio::spawn(async move { send::<io::Error>(&engine, &out, Recipient::Replica).await });
+        let mut inbox = Inbox::new(Side::Replica);
+        assert!(tokio::time::timeout(PAUSE, far.read_buf(inbox.room())).await.is_err());
+        set_level(Level::SIXTH);
+        far.read_buf(inbox.room()).await.expect("the link is open");
+        let script = ScriptUpdate::Add(Origin::Loaded, [7; 20], "return 1".into());
+        assert_eq!(inbox.pop(), Ok(Some(Received::Message(Message::Script(script)))));
+    }
+}
