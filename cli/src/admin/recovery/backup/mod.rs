@@ -5,6 +5,7 @@
 
 mod create;
 pub(super) mod directory;
+mod libraries;
 mod manifest;
 mod replicas;
 mod restore;

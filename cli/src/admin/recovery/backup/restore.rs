@@ -5,7 +5,7 @@
 use super::directory::{self, Reader};
 use super::manifest::Manifest;
 use super::summary::{check, tell};
-use super::{replicas, shape, unfinished, until};
+use super::{libraries, replicas, shape, unfinished, until};
 use crate::admin::client::{Client, connect};
 use crate::admin::peer::{self, Peer, Present, Request, owners, round, slots_of};
 use crate::admin::view::{Role, View};
@@ -16,6 +16,7 @@ use crate::output::{self, Code, Ended};
 use crate::progress::{Meter, StatusLines};
 use capstan_proto::env::{Clock, RealClock};
 use capstan_proto::ids::{Position, ShardId};
+use capstan_proto::library::Policy;
 use capstan_proto::rpc::v1;
 use capstan_proto::rpc::v1::verb::Verb;
 use capstan_proto::slot::{SLOTS, SlotRange};
@@ -134,6 +135,11 @@ fn plan(manifest: &Manifest, view: &View, args: &RestoreArgs) -> Result<(Vec<Ver
             said.push(format!("{name} = {value}"));
             requests.push(Verb::SetSetting(v1::Setting { name, value }));
         }
+    }
+    let policy = if args.replace { Policy::Replace } else { Policy::Append };
+    if let Some((request, words)) = libraries::request(manifest, view, policy)? {
+        requests.push(request);
+        said.push(words);
     }
     if shape::is_formed(manifest, view) {
         said.push(format!(
