@@ -13,13 +13,15 @@ pub(crate) use rows::ROWS;
 
 use super::{Args, Ctx, Outcome};
 use crate::config::Mode;
+use crate::core::NodeCore;
 use crate::persistence::libraries;
 use crate::rdb::functions;
 use crate::resp::glob::{self, Case};
 use crate::resp::{Error, Reply};
 use crate::view::role::Role;
 use capstan_node_lua::LOAD_TIME_MAX;
-use capstan_proto::library::{Library, LibraryChange};
+use capstan_proto::library::{Library, LibraryChange, Policy};
+use std::sync::Arc;
 
 /// So many bytes of an argument are shown in an error.
 const SHOWN_MAX: usize = 128;
@@ -39,6 +41,10 @@ fn change(ctx: &mut Ctx<'_>, args: Args<'_>) -> Outcome {
         LibraryChange::Load { libraries, .. } if args.is(1, "LOAD") => {
             libraries.iter().for_each(|library| reply.bulk(library.name.as_bytes()));
         }
+        LibraryChange::Load { libraries, policy: Policy::Append } => {
+            refuse_taken(ctx.core, libraries)?;
+            reply.ok();
+        }
         LibraryChange::Load { .. } | LibraryChange::Delete { .. } => reply.ok(),
     }
     match ctx.core.mode {
@@ -48,6 +54,18 @@ fn change(ctx: &mut Ctx<'_>, args: Args<'_>) -> Outcome {
             ctx.out.raw(reply.bytes());
             Ok(())
         }
+    }
+}
+
+/// Redis words this conflict of FUNCTION RESTORE without the quotes that FUNCTION LOAD has.
+fn refuse_taken(core: &NodeCore, libraries: &[Arc<Library>]) -> Outcome {
+    let present = core.libraries.load();
+    let is_taken = |library: &&Arc<Library>| {
+        present.get(&library.name).is_some_and(|old| core.mode == Mode::Emulated || old != *library)
+    };
+    match libraries.iter().find(is_taken) {
+        Some(library) => Err(Error::err(format!("Library {} already exists", library.name))),
+        None => Ok(()),
     }
 }
 
