@@ -20,6 +20,7 @@ pub mod handover;
 pub(crate) mod heartbeat;
 pub(crate) mod install;
 pub(crate) mod lag;
+mod libraries;
 pub(crate) mod life;
 mod meeting;
 mod on_disk;
@@ -221,6 +222,7 @@ async fn live(
     tasks.start("disk", topology_cache::run(Arc::clone(&life), kept));
     tasks.start("hand-overs", handover::run(Arc::clone(&life)));
     tasks.start("imports", install::import_slots(Arc::clone(&life)));
+    tasks.start("imported libraries", libraries::run(Arc::clone(&life)));
     tasks.start("unexplained keys", unexplained::run(Arc::clone(&life)));
     tasks.start(
         "stamps",
@@ -266,6 +268,7 @@ async fn open(core: &Arc<Control>) -> Result<(Opened, Option<Adoption>), Control
         let place = folder.place();
         let now = of_disk.env.clock.wall();
         let shown = with_own_row(known.clone(), &of_disk, identity.node);
+        of_disk.libraries.follow(&known, identity.node);
         install::show(&of_disk, View::new(Arc::new(shown), identity.node, None, ViewSource::Saved, now));
         // What another release wrote is shown, and read anew.
         let known = if complete { known } else { Topology::default() };

@@ -15,8 +15,6 @@ const DIFFERENCES: &[(&str, &str, &str, &str)] = &[
     ("command|getkeys", "arguments", "string;string multiple optional", SINCE_7_2),
     ("command|getkeysandflags", "arguments", "string;string multiple optional", SINCE_7_2),
     ("client|kill", "arguments", KILL, "7.2 takes YES and NO for tokens"),
-    ("function|restore", "flags", "noscript", NO_FUNCTIONS),
-    ("function|restore", "categories", "@scripting @slow", NO_FUNCTIONS),
     ("migrate", "arguments", MIGRATE, "the empty string is shown as one types it"),
     ("psetex", "instead", "deprecated 2.6.12 SET", SINCE_7_2),
     ("psubscribe", "arguments", "pattern multiple", SINCE_7_2),
@@ -39,7 +37,6 @@ const MIGRATE: &str = "string;integer;oneof(key [0];pure-token \"\");integer;int
                        oneof optional(string AUTH since 4.0.7 optional;block AUTH2 since 6.0.0 optional(string;string));\
                        key KEYS since 3.0.6 [1] multiple optional";
 const SHORTEST_LINE: &str = "7.2 takes a command without arguments too, to say that it has no keys";
-const NO_FUNCTIONS: &str = "a dump of no functions changes nothing, and any other is refused";
 const SINCE_7_2: &str = "7.2 says so";
 
 /// Not shown by us: nothing is ever loaded behind the back of a node that serves.

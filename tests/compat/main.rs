@@ -11,6 +11,7 @@ mod compare;
 mod damage;
 mod exceptions;
 mod files;
+mod functions;
 mod import;
 mod lua;
 mod lua_node;
@@ -75,6 +76,7 @@ scripts! {
     blocking_commands_answer_as_in_redis: "blocking.txt";
     payloads_are_those_of_redis: "payloads.txt";
     sort_answers_as_in_redis: "sort.txt";
+    libraries_of_functions_answer_as_in_redis: "libraries.txt";
     transactions_answer_as_in_redis: "transactions.txt";
     pauses_and_latency_settings_answer_as_in_redis: "monitoring.txt";
     wrong_arities_answer_as_in_redis: "arity.txt";

@@ -88,7 +88,7 @@ impl Categories {
         let scripting = matches!(spec.group, Group::Scripting);
         let by_flags = [
             (flags.has(Flags::READONLY) && !scripting, Self::READ),
-            (flags.has(Flags::WRITE) && !scripting, Self::WRITE),
+            (flags.has(Flags::WRITE), Self::WRITE),
             (flags.has(Flags::ADMIN), Self::ADMIN.and(Self::DANGEROUS)),
             (flags.has(Flags::PUBSUB), Self::PUBSUB),
             (flags.has(Flags::BLOCKING), Self::BLOCKING),

@@ -13,6 +13,7 @@ mod fields;
 mod file_tests;
 mod geo;
 mod hyperloglog;
+mod libraries;
 mod newer;
 mod slots;
 #[cfg(test)]
@@ -105,7 +106,7 @@ pub(super) struct Filled {
     pub(super) keys: usize,
     pub(super) expired: usize,
     pub(super) unknown: Unknown,
-    pub(super) has_functions: bool,
+    pub(super) libraries: capstan_proto::library::Libraries,
 }
 
 /// A node that is being filled.
@@ -172,7 +173,7 @@ impl Filling<'_> {
             Found::Foreign { db, expires, .. } if self.is_idle(db, expires) => self.filled.expired += 1,
             Found::Foreign { db, key, what, expires } => self.stand_in(db.into(), key, what, expires),
             Found::Import { name, slots } => _ = self.imports.insert(name.to_vec(), slots),
-            Found::Functions(_) => self.filled.has_functions = true,
+            Found::Functions(code) => self.put_library(code),
         }
     }
 
@@ -208,7 +209,7 @@ impl Filling<'_> {
         } else if let Some(outcome) = self.replay_for_slots(args) {
             outcome.map_err(|why| format!("{} fails here: {why}", name()))?;
         } else if args.is(0, "FUNCTION") {
-            self.filled.has_functions = true;
+            self.replay_function(args);
         } else if !IDLE.iter().any(|idle| args.is(0, idle)) {
             let (key, what) = foreign(args).ok_or_else(|| format!("{} cannot be repeated here", name()))?;
             self.has_emptied |= what.ends_with(MAYBE_GONE);
@@ -429,9 +430,7 @@ pub(crate) fn load(core: &NodeCore, source: &Source) -> Result<(), StartError> {
         }
         unknown => tracing::warn!("left out, as asked: {unknown}"),
     }
-    if filled.has_functions {
-        tracing::warn!("libraries of functions are left out: there is nothing here that runs them");
-    }
+    crate::persistence::libraries::imported(&core.disk, &filled.libraries, source)?;
     let took = core.env.clock.boot().since(began);
     tracing::info!(
         keys = filled.keys,

@@ -24,7 +24,8 @@ pub(super) fn sync(ctx: &mut Ctx<'_>, _: Args<'_>) -> Outcome {
     ctx.core.env.random.fill(&mut chance);
     let mark: String = chance.iter().map(|byte| format!("{byte:02x}")).collect();
     ctx.out.raw(format!("$EOF:{mark}\r\n").as_bytes());
-    ctx.session.pouring = Some(Box::new(Pouring { mark, dump: Dump::new(ctx.now) }));
+    let dump = Dump::new(ctx.now).with_libraries(&ctx.core.libraries.load());
+    ctx.session.pouring = Some(Box::new(Pouring { mark, dump }));
     Ok(())
 }
 

@@ -258,7 +258,8 @@ fn node_wide(name: &str) -> Option<NodeWide> {
 fn the_effects_of_every_write_rebuild_its_data_and_no_read_records_any() {
     for row in lookup::all() {
         let (name, flags) = (row.spec.full_name(), row.spec.flags);
-        if AFTER_AN_ANSWER.contains(&&*name) {
+        // Libraries are no keys, and have no effects: `function/tests.rs` has their examples.
+        if AFTER_AN_ANSWER.contains(&&*name) || name.starts_with("function|") {
             continue;
         }
         let examples = EXAMPLES

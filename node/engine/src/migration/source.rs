@@ -1,7 +1,7 @@
 //! The owner's side of a migration: copies the slots under way, follows with what is written to them, and lets them go when
 //! the target is nearly level.
 //!
-//! Three things go on at once, and the end of one is the end of the session: listening, giving, signs of life. The memory that
+//! Four things go on at once, and the end of one is the end of the session: listening, scripts, giving, signs of life. The memory that
 //! a target can cost is a window of effects. Once the slots were let go only the cluster state says who serves them (►14): no
 //! error in here gives them back, and no other connection gets them for the same attempt.
 
@@ -12,6 +12,7 @@ use crate::config::Key;
 use crate::engine::slot_handoff;
 use crate::log::{FollowerOut, FrameError, Gone};
 use crate::migration::Migrations;
+use crate::replication::scripts::{self, Recipient};
 use crate::replication::snapshot::{Taking, Which, hold, put_mark};
 use crate::replication::wire::migration::{Moving, Refusal, Wish};
 use crate::replication::wire::{Inbox, Message, Received, WireError};
@@ -98,6 +99,7 @@ pub(crate) async fn serve(
     let ended = tokio::select! {
         biased;
         ended = session.listen(read, inbox) => ended,
+        ended = scripts::send(core, &session.out, Recipient::Target) => ended,
         ended = session.give() => ended,
         ended = session.show_life() => ended,
     };

@@ -223,6 +223,10 @@ impl Import<'_> {
         let began = clock.boot();
         loop {
             while let Some(received) = inbox.pop()? {
+                if let Received::Message(Message::Script(update)) = &received {
+                    update.apply(self.core);
+                    continue;
+                }
                 let Received::Message(Message::Moving(message)) = received else {
                     return Err(TargetError::OutOfPlace);
                 };

@@ -94,6 +94,10 @@ impl<'a> Intake<'a> {
                 self.core.log.journal().urge(self.applied());
                 Ok(())
             }
+            Received::Message(Message::Script(update)) => {
+                update.apply(self.core);
+                Ok(())
+            }
             Received::Message(Message::Ask) => {
                 self.asked = true;
                 Ok(())

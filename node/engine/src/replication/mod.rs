@@ -20,6 +20,7 @@ mod moderation;
 pub(crate) mod receiver;
 pub mod replaced;
 mod rewinding;
+pub(crate) mod scripts;
 pub(crate) mod session;
 pub mod snapshot;
 mod source;

@@ -1,11 +1,12 @@
 //! A primary's session with one replica: judge it, go on from its position or copy everything, then leave new frames to
 //! the batcher (`log/follower.rs`) and count what the replica acknowledges.
 //!
-//! Three things go on at once, and the end of one is the end of the session: listening, sending, signs of life. The
+//! Four things go on at once, and the end of one is the end of the session: listening, sending, signs of life, scripts. The
 //! memory that a replica can cost is what its socket's queue holds (`QUEUE_MAX`); one that cannot keep up reads from the
 //! log, and one that falls out of the log is copied anew.
 
 use super::fork::{self, Rewind};
+use super::scripts::{self, Recipient};
 use super::status::Serving;
 use super::wire::{Ack, Answer, Hello, Inbox, Message, Received, Refusal, WireError};
 use super::{ECHO_EVERY, LINK_TIMEOUT, admission};
@@ -85,6 +86,7 @@ pub(crate) async fn serve(
         ended = session.listen(read, inbox, view) => ended,
         ended = session.send(rewind) => ended,
         ended = session.show_life() => ended,
+        ended = scripts::send(core, &session.out, Recipient::Replica) => ended,
     };
     core.serves_no_more(who);
     let Err(ended) = ended;

@@ -10,6 +10,7 @@
 
 pub(crate) mod migration;
 
+use super::scripts::{self, ScriptUpdate};
 use crate::store::frame::{Frame, FrameError, HEAD, Head};
 use bytes::{Buf, BufMut, Bytes, BytesMut};
 use capstan_proto::codec::{self, CodecError};
@@ -172,6 +173,8 @@ pub(crate) enum Message {
     Touched(Bytes),
     /// It cannot tell them, and wants everything.
     WantsCopy,
+    /// A change of the script cache. From level 6 on.
+    Script(ScriptUpdate),
     /// About slots on their way to another shard.
     Moving(Moving),
     /// An admin verb's first: all behind it is as `backup/wire.rs` says.
@@ -242,6 +245,7 @@ impl Message {
             Self::Touched(_) => KIND_TOUCHED,
             Self::WantsCopy => KIND_WANTS_COPY,
             Self::Verb => KIND_VERB,
+            Self::Script(_) => scripts::KIND,
             Self::Moving(moving) => moving.kind(),
         }
     }
@@ -270,6 +274,7 @@ impl Message {
             Self::Echo { clock_ms } => out.put_u64_le(*clock_ms),
             Self::Touched(keys) => out.extend_from_slice(keys),
             Self::Ask | Self::Urge | Self::WantsCopy | Self::Verb => {}
+            Self::Script(update) => update.put(&mut out),
             Self::Moving(moving) => moving.put(&mut out)?,
         }
         let length = out.len() - PREFIX;
@@ -300,6 +305,7 @@ impl Message {
             KIND_TOUCHED => Ok(Self::Touched(body)),
             KIND_WANTS_COPY => exactly(0).map(|()| Self::WantsCopy),
             KIND_VERB => exactly(0).map(|()| Self::Verb),
+            scripts::KIND => ScriptUpdate::read(body).map(Self::Script),
             kind if Moving::has(kind) => Moving::read(kind, body).map(Self::Moving),
             unknown => Err(WireError::OutOfPlace(unknown)),
         }
@@ -311,6 +317,7 @@ const fn most(kind: u16) -> usize {
     match kind {
         KIND_PIECE | migration::PART => u32::MAX as usize,
         KIND_TOUCHED => TOUCHED_MAX,
+        scripts::KIND => scripts::LENGTH_MAX,
         _ => SHORT_MAX,
     }
 }
@@ -379,6 +386,7 @@ impl Side {
                         | migration::TAKEN
                 )
             }
+            Self::Replica | Self::Target if kind == scripts::KIND => true,
             Self::Replica => {
                 matches!(kind, KIND_ANSWER | KIND_PIECE | KIND_COPY_END | KIND_ECHO | KIND_ASK | KIND_URGE)
             }

@@ -13,6 +13,7 @@ pub mod decode;
 pub(crate) mod encode;
 pub mod file;
 pub mod form;
+pub mod functions;
 pub(crate) mod input;
 mod integers;
 mod listpack;
