@@ -45,6 +45,8 @@ fn subscribers_receive_what_they_do_from_redis() {
             ),
             ("UNSUBSCRIBE a c", "PUBSUB CHANNELS a b;PUBSUB NUMPAT x;PUBSUB NO;PUBSUB;PUBLISH a"),
             ("", "MULTI;SET k v;PUBLISH b 1;SPUBLISH a 2;PUBLISH b 3;EXEC;MULTI;PUBLISH b 4;DISCARD"),
+            ("", "EVAL return{redis.call('publish','b',1),redis.call('spublish','a',2)} 0"),
+            ("EVAL return{redis.call('ping'),redis.call('pubsub','numsub','b')} 0", ""),
             ("UNSUBSCRIBE;UNSUBSCRIBE;PUNSUBSCRIBE x", "PUBLISH b 5;COMMAND GETKEYS SPUBLISH a b"),
             ("PUNSUBSCRIBE;GET k;SUNSUBSCRIBE;GET k", "PUBLISH b 6;SPUBLISH a 7"),
             ("MULTI;SUBSCRIBE a;SSUBSCRIBE a;PING;EXEC", "PUBLISH a 8;SPUBLISH a 9"),

@@ -223,7 +223,9 @@ impl Connection {
         let mut ran = Ran::default();
         self.outbox.begin_turn();
         let Self { core, session, input, .. } = self;
-        let step = Scratch::with(|scratch| dispatch::run(core, session, input, &mut out, scratch, &mut ran));
+        let step = flush::gathering_pushes(|| {
+            Scratch::with(|scratch| dispatch::run(core, session, input, &mut out, scratch, &mut ran))
+        });
         self.note(&ran, &step);
         if !ran.pause.is_zero() {
             tokio::time::sleep(ran.pause).await;
@@ -290,8 +292,6 @@ impl Connection {
             let run = move || {
                 let mut out = Reply::over(Vec::new(), session.resp);
                 let ran = call.run(&core, &mut session, &mut out);
-                // This thread may have been a worker once, and then gathers pushes.
-                flush::depart();
                 (session, out, ran)
             };
             let done = tokio::task::spawn_blocking(run).await;

@@ -205,7 +205,7 @@ impl<'p> Admitted<'p> {
         loop {
             let mut deliveries = 0;
             while let Some(record) = records.pop()? {
-                deliveries += self.hear(record)?;
+                deliveries += flush::gathering_pushes(|| self.hear(record))?;
                 if deliveries >= DELIVERIES_IN_A_ROW {
                     deliveries = 0;
                     flush::depart();

@@ -10,7 +10,7 @@
 
 use super::outbox::Outbox;
 use crate::engine::Engine;
-use std::cell::RefCell;
+use std::cell::{Cell, RefCell};
 use std::sync::Arc;
 
 /// So many replies wait at most.
@@ -33,6 +33,8 @@ struct Gathered {
 
 thread_local! {
     static GATHERED: RefCell<Gathered> = RefCell::default();
+    /// Inside [`gathering_pushes`].
+    static GATHERS_PUSHES: Cell<bool> = const { Cell::new(false) };
 }
 
 /// For the workers of a runtime that calls [`depart`] whenever such a thread is about to park.
@@ -77,11 +79,21 @@ pub fn enlist(core: &Arc<Engine>, outbox: &Arc<Outbox>) {
     }
 }
 
+/// Runs a step of an async task, whose pushes may wait for this worker to park. Any other push is left to the fan-out task:
+/// a runtime starts its blocking threads as it does its workers, but they never park.
+#[inline]
+pub fn gathering_pushes<T>(step: impl FnOnce() -> T) -> T {
+    GATHERS_PUSHES.set(true);
+    let result = step();
+    GATHERS_PUSHES.set(false);
+    result
+}
+
 /// The pushes of an outbox wait for this thread to park, if it gathers and has room. Says whether they do.
 pub(super) fn enlist_pushes(core: &Arc<Engine>, outbox: &Arc<Outbox>) -> bool {
     let enlisted = GATHERED.try_with(|gathered| {
         let mut gathered = gathered.borrow_mut();
-        let has_room = gathered.on && gathered.pushed_to.len() < PUSHED_TO;
+        let has_room = gathered.on && GATHERS_PUSHES.get() && gathered.pushed_to.len() < PUSHED_TO;
         let fits = has_room && Arc::ptr_eq(gathered.core.get_or_insert_with(|| core.clone()), core);
         if fits {
             gathered.pushed_to.push(outbox.clone());

@@ -343,3 +343,19 @@ async fn a_second_reply_of_a_batch_that_was_sent_before_everybody_fell_silent_le
     scene.drain();
     scene.reads(b"23").await;
 }
+
+#[tokio::test]
+async fn a_push_from_a_thread_that_never_parks_is_written() {
+    let mut scene = Scene::new(Rules::ALL).await;
+    let (core, outbox) = (scene.core.clone(), scene.outbox.clone());
+    let pushing = tokio::task::spawn_blocking(move || {
+        flush::gather_on_this_thread();
+        outbox.push(&core, b">1\r\n:7\r\n")
+    });
+    assert!(pushing.await.expect("no panic"));
+    let mut bytes = [0; 8];
+    let reading =
+        tokio::time::timeout(std::time::Duration::from_secs(60), scene.client.read_exact(&mut bytes));
+    reading.await.expect("it arrives").expect("the socket is open");
+    assert_eq!(&bytes, b"*1\r\n:7\r\n");
+}
