@@ -150,6 +150,13 @@ impl Data<'_> {
         }
     }
 
+    /// Raises `new` if a key exists whose value is about to be replaced: Redis deletes such a key and adds it again.
+    pub fn notify_replaced(&mut self, key: Key<'_>) {
+        if self.lanes.observers().classes().has(Class::NEW) && self.peek(key).is_some() {
+            self.notify(Class::NEW, "new", key);
+        }
+    }
+
     /// Runs `store`, which replaces a key by a result or deletes it if that is empty, and raises the event for either.
     pub fn notify_store(
         &mut self,

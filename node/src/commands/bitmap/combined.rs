@@ -3,6 +3,7 @@
 use super::bits::{Combine, combine};
 use crate::commands::{Args, Ctx, Outcome, typed};
 use crate::resp::Error;
+use crate::store::events::Class;
 use crate::store::{Change, SHORT_MAX};
 
 /// `BITOP AND | OR | XOR | NOT destkey key [key ...]`
@@ -28,14 +29,18 @@ pub(super) fn bitop(ctx: &mut Ctx<'_>, args: Args<'_>) -> Outcome {
     let sources: Vec<&[u8]> = sources.iter().map(Vec::as_slice).collect();
     let result = combine(how, &sources);
     let target = args.key(0);
+    // Looked up first, so that a value that has expired is removed as such.
+    let existed = ctx.data.peek(target).is_some();
     if !result.is_empty() {
         ctx.data.apply(target, Change::set(&result, None));
         if result.len() <= SHORT_MAX {
             // OBJECT ENCODING calls it `raw` however short it is.
             ctx.data.apply(target, Change::write(0, b""));
         }
-    } else if ctx.data.peek(target).is_some() {
+        ctx.data.notify(Class::STRING, "set", target);
+    } else if existed {
         ctx.data.apply(target, Change::DELETE);
+        ctx.data.notify(Class::GENERIC, "del", target);
     }
     ctx.out.count(result.len());
     Ok(())

@@ -7,6 +7,7 @@ use crate::commands::{Args, Ctx, Outcome, typed};
 use crate::numbers::text::parse_int;
 use crate::resp::Error;
 use crate::store::Change;
+use crate::store::events::Class;
 
 /// One operation of a BITFIELD.
 #[derive(Debug, Clone, Copy)]
@@ -45,10 +46,12 @@ pub(super) fn bitfield_ro(ctx: &mut Ctx<'_>, args: Args<'_>) -> Outcome {
 fn run(ctx: &mut Ctx<'_>, args: Args<'_>, variant: Variant) -> Outcome {
     let operations = operations(ctx, args, variant)?;
     let key = args.key(0);
-    let len = typed::text(ctx.data.peek_used(key))?.map_or(0, |value| value.len() as u64);
+    let is_write = |operation: &&Operation| !matches!(operation.what, What::Get);
+    let writes = operations.iter().any(|operation| is_write(&operation));
+    let found = if writes { ctx.data.peek_used(key) } else { ctx.data.read(key) };
+    let len = typed::text(found)?.map_or(0, |value| value.len() as u64);
     ctx.out.array(operations.len());
     // Redis makes the string long enough for every write of the command before the first one.
-    let is_write = |operation: &&Operation| !matches!(operation.what, What::Get);
     let end = |operation: &Operation| (operation.offset + u64::from(operation.field.width)).div_ceil(8);
     let needed = operations.iter().filter(is_write).map(end).max().unwrap_or(0);
     if needed > len {
@@ -56,21 +59,26 @@ fn run(ctx: &mut Ctx<'_>, args: Args<'_>, variant: Variant) -> Outcome {
     } else if needed > 0 {
         ctx.data.count_as_written(key);
     }
+    let mut has_changed = false;
     for operation in operations {
-        execute(ctx, key, operation);
+        // As in Redis, a write that leaves the bits as they are counts if the string has grown.
+        has_changed |= execute(ctx, key, operation).is_some_and(|differs| differs || needed > len);
+    }
+    if has_changed {
+        ctx.data.notify(Class::STRING, "setbit", key);
     }
     Ok(())
 }
 
-/// Does one operation, writes its answer.
-fn execute(ctx: &mut Ctx<'_>, key: crate::key::Key<'_>, operation: Operation) {
+/// Does one operation, writes its answer. Returns whether the integer differs now, if the operation has written one.
+fn execute(ctx: &mut Ctx<'_>, key: crate::key::Key<'_>, operation: Operation) -> Option<bool> {
     let Operation { field, offset, what } = operation;
     let value = ctx.data.peek(key).map(|entry| entry.value()).unwrap_or_default();
     let old = field.read(value, offset);
     let (wanted, answer_is_old) = match what {
         What::Get => {
             ctx.out.int(old);
-            return;
+            return None;
         }
         What::Set(number, overflow) => (field.fit(field.given(number), overflow), true),
         What::IncrBy(increment, overflow) => {
@@ -79,13 +87,14 @@ fn execute(ctx: &mut Ctx<'_>, key: crate::key::Key<'_>, operation: Operation) {
     };
     let Some(new) = wanted else {
         ctx.out.null();
-        return;
+        return None;
     };
     let (from, bytes) = field.written(value, offset, new);
     if value.get(from..from + bytes.len()) != Some(bytes.as_slice()) {
         ctx.data.apply(key, Change::write(from as u32, &bytes));
     }
     ctx.out.int(if answer_is_old { old } else { new });
+    Some(old != new)
 }
 
 fn operations(ctx: &Ctx<'_>, args: Args<'_>, variant: Variant) -> Result<Vec<Operation>, Error> {

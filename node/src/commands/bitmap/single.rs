@@ -4,6 +4,7 @@ use super::{bit_offset, bits, counts_bits};
 use crate::commands::{Args, Ctx, Outcome, typed};
 use crate::resp::Error;
 use crate::store::Change;
+use crate::store::events::Class;
 
 /// `SETBIT key offset value`
 pub(super) fn setbit(ctx: &mut Ctx<'_>, args: Args<'_>) -> Outcome {
@@ -23,6 +24,7 @@ pub(super) fn setbit(ctx: &mut Ctx<'_>, args: Args<'_>) -> Outcome {
     // A bit that is what it should be changes nothing, unless the string has to grow.
     if there != Some(byte) {
         ctx.data.apply(key, Change::write(at as u32, &[byte]));
+        ctx.data.notify(Class::STRING, "setbit", key);
     } else {
         ctx.data.count_as_written(key);
     }

@@ -4,6 +4,7 @@ use crate::commands::{Args, Ctx, Outcome};
 use crate::numbers::extended::{self, Read};
 use crate::numbers::text::parse_int;
 use crate::resp::Error;
+use crate::store::events::Class;
 use crate::store::object::Done;
 use crate::store::object::Hash;
 use crate::store::object::hash::Change;
@@ -32,6 +33,8 @@ fn set_pairs(ctx: &mut Ctx<'_>, args: Args<'_>, command: &str) -> Result<usize, 
         let done = hash.apply(Change::Set { field: args.at(i), value: args.at(i + 1) });
         added += usize::from(done == Done::Added);
     }
+    drop(hash);
+    ctx.data.notify(Class::HASH, "hset", args.key(0));
     Ok(added)
 }
 
@@ -41,6 +44,8 @@ pub(super) fn hsetnx(ctx: &mut Ctx<'_>, args: Args<'_>) -> Outcome {
     let missing = hash.view().is_none_or(|hash| hash.get(field).is_none());
     if missing {
         hash.apply(Change::Set { field, value: args.at(3) });
+        drop(hash);
+        ctx.data.notify(Class::HASH, "hset", args.key(0));
     }
     ctx.out.int(i64::from(missing));
     Ok(())
@@ -50,6 +55,10 @@ pub(super) fn hsetnx(ctx: &mut Ctx<'_>, args: Args<'_>) -> Outcome {
 pub(super) fn hdel(ctx: &mut Ctx<'_>, args: Args<'_>) -> Outcome {
     let mut hash = ctx.data.edit::<Hash>(args.key(0))?;
     let deleted = args.from(2).filter(|field| hash.apply(Change::Delete { field }) == Done::Removed).count();
+    drop(hash);
+    if deleted > 0 {
+        ctx.data.notify_removal(Class::HASH, "hdel", args.key(0));
+    }
     ctx.out.count(deleted);
     Ok(())
 }
@@ -65,6 +74,8 @@ pub(super) fn hincrby(ctx: &mut Ctx<'_>, args: Args<'_>) -> Outcome {
     let new = old.checked_add(increment).ok_or(Error::Overflow)?;
     let mut digits = itoa::Buffer::new();
     hash.apply(Change::Set { field, value: digits.format(new).as_bytes() });
+    drop(hash);
+    ctx.data.notify(Class::HASH, "hincrby", args.key(0));
     ctx.out.int(new);
     Ok(())
 }
@@ -86,6 +97,8 @@ pub(super) fn hincrbyfloat(ctx: &mut Ctx<'_>, args: Args<'_>) -> Outcome {
     };
     let text = sum.ok_or(Error::NanOrInfinity)?.text();
     hash.apply(Change::Set { field, value: &text });
+    drop(hash);
+    ctx.data.notify(Class::HASH, "hincrbyfloat", args.key(0));
     ctx.out.bulk(&text);
     Ok(())
 }

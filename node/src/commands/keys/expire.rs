@@ -5,6 +5,7 @@ use crate::commands::deadline::{From, Stated, Unit};
 use crate::commands::{Args, Ctx, Outcome};
 use crate::resp::Error;
 use crate::store::Change;
+use crate::store::events::Class;
 use capstan_proto::env::UnixMs;
 
 /// `EXPIRE key seconds [NX | XX | GT | LT]`
@@ -36,12 +37,13 @@ fn set(ctx: &mut Ctx<'_>, args: Args<'_>, stated: Stated) -> Outcome {
         None => false,
     };
     if wanted {
-        let change = match u64::try_from(at) {
-            Ok(at) if at > ctx.now.0 => Change::expire(Some(UnixMs(at))),
+        let (change, event) = match u64::try_from(at) {
+            Ok(at) if at > ctx.now.0 => (Change::expire(Some(UnixMs(at))), "expire"),
             // Passed already, perhaps before 1970.
-            Ok(_) | Err(_) => Change::DELETE,
+            Ok(_) | Err(_) => (Change::DELETE, "del"),
         };
         ctx.data.apply(key, change);
+        ctx.data.notify(Class::GENERIC, event, key);
     }
     ctx.out.int(i64::from(wanted));
     Ok(())
@@ -97,6 +99,7 @@ pub(super) fn persist(ctx: &mut Ctx<'_>, args: Args<'_>) -> Outcome {
     let expires = ctx.data.peek(key).is_some_and(|entry| entry.expires().is_some());
     if expires {
         ctx.data.apply(key, Change::expire(None));
+        ctx.data.notify(Class::GENERIC, "persist", key);
     }
     ctx.out.int(i64::from(expires));
     Ok(())

@@ -4,7 +4,10 @@
 
 use crate::commands::{Args, Ctx, Outcome};
 use crate::config::Mode;
+use crate::key::Key;
 use crate::resp::Error;
+use crate::store::Data;
+use crate::store::events::Class;
 
 /// `RENAME key newkey`
 pub(super) fn rename(ctx: &mut Ctx<'_>, args: Args<'_>) -> Outcome {
@@ -13,7 +16,7 @@ pub(super) fn rename(ctx: &mut Ctx<'_>, args: Args<'_>) -> Outcome {
         return Err(Error::NoSuchKey);
     }
     if from.bytes != to.bytes {
-        ctx.data.rename(from, (ctx.data.db(), to));
+        rename_key(&mut ctx.data, from, to);
     }
     ctx.out.ok();
     Ok(())
@@ -27,10 +30,17 @@ pub(super) fn renamenx(ctx: &mut Ctx<'_>, args: Args<'_>) -> Outcome {
     }
     let renames = from.bytes != to.bytes && ctx.data.peek(to).is_none();
     if renames {
-        ctx.data.rename(from, (ctx.data.db(), to));
+        rename_key(&mut ctx.data, from, to);
     }
     ctx.out.int(i64::from(renames));
     Ok(())
+}
+
+fn rename_key(data: &mut Data<'_>, from: Key<'_>, to: Key<'_>) {
+    data.notify_replaced(to);
+    data.rename(from, (data.db(), to));
+    data.notify(Class::GENERIC, "rename_from", from);
+    data.notify(Class::GENERIC, "rename_to", to);
 }
 
 /// `COPY source destination [DB destination-db] [REPLACE]`
@@ -55,14 +65,17 @@ pub(super) fn copy(ctx: &mut Ctx<'_>, args: Args<'_>) -> Outcome {
     if home == there && from.bytes == to.bytes {
         return Err(Error::SameObject);
     }
+    let has_source = ctx.data.read(from).is_some();
     ctx.data.set_db(there);
-    let may_write = replace || ctx.data.peek(to).is_none();
+    let may_write = has_source && (replace || ctx.data.peek(to).is_none());
     ctx.data.set_db(home);
-    let copied = ctx.data.peek_used(from).filter(|_| may_write).map(|entry| entry.copied(there, to.bytes));
+    let copied = ctx.data.peek(from).filter(|_| may_write).map(|entry| entry.copied(there, to.bytes));
     let writes = copied.is_some();
     if let Some(copied) = copied {
         ctx.data.set_db(there);
+        ctx.data.notify_replaced(to);
         ctx.data.put(to, copied);
+        ctx.data.notify(Class::GENERIC, "copy_to", to);
         ctx.data.set_db(home);
     }
     ctx.out.int(i64::from(writes));
@@ -79,12 +92,16 @@ pub(super) fn move_key(ctx: &mut Ctx<'_>, args: Args<'_>) -> Outcome {
         return Err(Error::SameObject);
     }
     let key = args.key(0);
+    let has_source = ctx.data.peek(key).is_some();
     ctx.data.set_db(there);
-    let is_free = ctx.data.peek(key).is_none();
+    let moves = has_source && ctx.data.peek(key).is_none();
     ctx.data.set_db(home);
-    let moves = is_free && ctx.data.peek(key).is_some();
     if moves {
         ctx.data.rename(key, (there, key));
+        ctx.data.notify(Class::GENERIC, "move_from", key);
+        ctx.data.set_db(there);
+        ctx.data.notify(Class::GENERIC, "move_to", key);
+        ctx.data.set_db(home);
     }
     ctx.out.int(i64::from(moves));
     Ok(())

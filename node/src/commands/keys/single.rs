@@ -2,6 +2,7 @@
 
 use crate::commands::{Args, Ctx, Outcome};
 use crate::store::Change;
+use crate::store::events::Class;
 
 /// `DEL key [key ...]`
 pub(super) fn del(ctx: &mut Ctx<'_>, args: Args<'_>) -> Outcome {
@@ -9,6 +10,7 @@ pub(super) fn del(ctx: &mut Ctx<'_>, args: Args<'_>) -> Outcome {
     for key in args.keys() {
         if ctx.data.peek(key).is_some() {
             ctx.data.apply(key, Change::DELETE);
+            ctx.data.notify(Class::GENERIC, "del", key);
             deleted += 1;
         }
     }
@@ -40,6 +42,6 @@ pub(super) fn touch(ctx: &mut Ctx<'_>, args: Args<'_>) -> Outcome {
 
 /// `TYPE key`
 pub(super) fn kind(ctx: &mut Ctx<'_>, args: Args<'_>) -> Outcome {
-    ctx.out.simple(ctx.data.peek(args.key(0)).map_or("none", |entry| entry.kind().name()));
+    ctx.out.simple(ctx.data.inspect(args.key(0)).map_or("none", |entry| entry.kind().name()));
     Ok(())
 }

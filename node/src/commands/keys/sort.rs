@@ -6,6 +6,7 @@
 use crate::commands::{Args, Ctx, Outcome};
 use crate::numbers::text::parse_float;
 use crate::resp::Error;
+use crate::store::events::Class;
 use crate::store::object::list::Change;
 use crate::store::object::{End, List, Value};
 use std::cmp::Ordering;
@@ -182,7 +183,8 @@ fn store(ctx: &mut Ctx<'_>, args: Args<'_>, shown: &[Box<[u8]>], get: &[Get]) ->
     let values = shown
         .iter()
         .flat_map(|element| get.iter().map(move |get| if *get == Get::Itself { &**element } else { b"" }));
-    ctx.data.build::<List>(args.key(1), values.map(|value| Change::Push { end: End::Right, value }));
+    let (key, changes) = (args.key(1), values.map(|value| Change::Push { end: End::Right, value }));
+    ctx.data.notify_store((Class::LIST, "sortstore"), key, |data| data.build::<List>(key, changes));
     ctx.out.count(shown.len() * get.len());
     Ok(())
 }

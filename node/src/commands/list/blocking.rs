@@ -1,8 +1,8 @@
 //! Waiting for an element: BLPOP, BRPOP, BLMOVE, BRPOPLPUSH, BLMPOP.
 
-use super::end;
 use super::ends::{lmpop_options, pop_first, take};
 use super::moves::move_one;
+use super::{end, notify_pop};
 use crate::clients::blocking::Wanted;
 use crate::commands::{Args, Ctx, Outcome, timeout};
 use crate::key::Key;
@@ -47,6 +47,8 @@ fn pop_one(data: &mut Data<'_>, out: &mut Reply, key: Key<'_>, end: End) -> Resu
     out.bulk(key.bytes);
     out.bulk(element.unwrap_or_default());
     take(&mut list, end, 1);
+    drop(list);
+    notify_pop(data, key, end);
     Ok(true)
 }
 

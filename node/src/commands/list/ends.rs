@@ -1,6 +1,6 @@
 //! The ends of a list: LPUSH, RPUSH, LPUSHX, RPUSHX, LPOP, RPOP, LMPOP.
 
-use super::end;
+use super::{end, notify_pop, notify_push};
 use crate::commands::{Args, Ctx, Outcome};
 use crate::key::Key;
 use crate::resp::{Error, Reply};
@@ -49,6 +49,8 @@ fn push(ctx: &mut Ctx<'_>, args: Args<'_>, end: End, missing: Missing) -> Outcom
     }
     // Counted behind the push, which has brought all of a small list into the cache.
     ctx.out.count(list.view().map_or(0, View::len));
+    drop(list);
+    notify_push(&ctx.data, args.key(0), end);
     Ok(())
 }
 
@@ -90,6 +92,10 @@ fn pop(ctx: &mut Ctx<'_>, args: Args<'_>, end: End, command: &str) -> Outcome {
         (Some(list), Some(count)) => show(ctx.out, list, end, count),
     };
     take(&mut list, end, popped);
+    drop(list);
+    if popped > 0 {
+        notify_pop(&mut ctx.data, args.key(0), end);
+    }
     Ok(())
 }
 
@@ -160,6 +166,8 @@ pub(super) fn pop_first<'k>(
         out.bulk(key.bytes);
         let count = show(out, view, end, count);
         take(&mut list, end, count);
+        drop(list);
+        notify_pop(data, key, end);
         return Ok(true);
     }
     Ok(false)

@@ -5,6 +5,7 @@ use super::read::{between, place};
 use crate::commands::{Args, Ctx, Outcome};
 use crate::resp::Error;
 use crate::store::effect::Indices;
+use crate::store::events::Class;
 use crate::store::object::list::{Change, View};
 use crate::store::object::{End, List};
 
@@ -14,6 +15,8 @@ pub(super) fn lset(ctx: &mut Ctx<'_>, args: Args<'_>) -> Outcome {
     let len = list.view().ok_or(Error::NoSuchKey)?.len();
     let index = place(len, args.int(2)?).ok_or_else(|| Error::err("index out of range"))?;
     list.apply(Change::Set { index: index as u32, value: args.at(3) });
+    drop(list);
+    ctx.data.notify(Class::LIST, "lset", args.key(0));
     ctx.out.ok();
     Ok(())
 }
@@ -37,6 +40,8 @@ pub(super) fn linsert(ctx: &mut Ctx<'_>, args: Args<'_>) -> Outcome {
         Some(at) => {
             let index = (at + behind) as u32;
             list.apply(Change::Insert { index, value: args.at(4) });
+            drop(list);
+            ctx.data.notify(Class::LIST, "linsert", args.key(0));
             ctx.out.count(new);
         }
         None => ctx.out.int(-1),
@@ -68,6 +73,8 @@ pub(super) fn lrem(ctx: &mut Ctx<'_>, args: Args<'_>) -> Outcome {
         let bytes: Vec<u8> = found.iter().flat_map(|at| at.to_le_bytes()).collect();
         let indices = Indices::new(&bytes).ok_or(Error::Syntax)?;
         edit.apply(Change::Remove { indices });
+        drop(edit);
+        ctx.data.notify_removal(Class::LIST, "lrem", args.key(0));
     }
     ctx.out.count(found.len());
     Ok(())
@@ -83,6 +90,10 @@ pub(super) fn ltrim(ctx: &mut Ctx<'_>, args: Args<'_>) -> Outcome {
     take(&mut list, End::Left, begin);
     // As in Redis this is a change for those who watch the list, whatever was outside.
     list.touch();
+    drop(list);
+    if len > 0 {
+        ctx.data.notify_removal(Class::LIST, "ltrim", args.key(0));
+    }
     ctx.out.ok();
     Ok(())
 }

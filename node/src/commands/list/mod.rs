@@ -15,8 +15,23 @@ pub(super) use read::between;
 pub(crate) use rows::ROWS;
 
 use super::Args;
+use crate::key::Key;
 use crate::resp::Error;
+use crate::store::Data;
+use crate::store::events::Class;
 use crate::store::object::End;
+
+/// Raises the event of a push.
+#[inline]
+fn notify_push(data: &Data<'_>, key: Key<'_>, end: End) {
+    data.notify(Class::LIST, if end == End::Left { "lpush" } else { "rpush" }, key);
+}
+
+/// Raises the events of a pop.
+#[inline]
+fn notify_pop(data: &mut Data<'_>, key: Key<'_>, end: End) {
+    data.notify_removal(Class::LIST, if end == End::Left { "lpop" } else { "rpop" }, key);
+}
 
 /// An argument that names an end.
 fn end(args: Args<'_>, i: usize) -> Result<End, Error> {

@@ -1,7 +1,7 @@
 //! From one list to another: LMOVE, RPOPLPUSH.
 
-use super::end;
 use super::ends::room;
+use super::{end, notify_pop, notify_push};
 use crate::commands::{Args, Ctx, Outcome};
 use crate::key::Key;
 use crate::resp::{Error, Reply};
@@ -43,6 +43,7 @@ pub(super) fn move_one(
         // One edit, so it is never gone in between: the key keeps its expiry.
         list.apply(pop);
         list.apply(push);
+        drop(list);
     } else {
         drop(list);
         let mut list = data.edit::<List>(target)?;
@@ -51,6 +52,8 @@ pub(super) fn move_one(
         drop(list);
         data.edit::<List>(source)?.apply(pop);
     }
+    notify_push(data, target, to);
+    notify_pop(data, source, from);
     out.bulk(&element);
     Ok(true)
 }

@@ -6,6 +6,7 @@ use crate::commands::{Args, Ctx, Outcome, typed};
 use crate::key::Key;
 use crate::resp::Error;
 use crate::store::Data;
+use crate::store::events::Class;
 use crate::store::object::set::{Change, View};
 use crate::store::object::{Places, Set};
 use std::collections::HashSet;
@@ -62,7 +63,13 @@ fn answer(ctx: &mut Ctx<'_>, args: Args<'_>, combine: Combine) -> Outcome {
 
 fn store(ctx: &mut Ctx<'_>, args: Args<'_>, combine: Combine) -> Outcome {
     let members = combined(&mut ctx.data, args.keys().skip(1), combine)?;
-    ctx.data.build::<Set>(args.key(0), members.iter().map(|member| Change::Add { member }));
+    let event = match combine {
+        Combine::Inter => "sinterstore",
+        Combine::Union => "sunionstore",
+        Combine::Diff => "sdiffstore",
+    };
+    let (key, changes) = (args.key(0), members.iter().map(|member| Change::Add { member }));
+    ctx.data.notify_store((Class::SET, event), key, |data| data.build::<Set>(key, changes));
     ctx.out.count(members.len());
     Ok(())
 }

@@ -1,6 +1,7 @@
 //! Members: SADD, SREM, SCARD, SISMEMBER, SMISMEMBER, SMEMBERS, SMOVE.
 
 use crate::commands::{Args, Ctx, Outcome, typed};
+use crate::store::events::Class;
 use crate::store::object::set::Change;
 use crate::store::object::{Done, Set};
 
@@ -8,6 +9,10 @@ use crate::store::object::{Done, Set};
 pub(super) fn sadd(ctx: &mut Ctx<'_>, args: Args<'_>) -> Outcome {
     let mut set = ctx.data.edit::<Set>(args.key(0))?;
     let added = args.from(2).filter(|member| set.apply(Change::Add { member }) == Done::Added).count();
+    drop(set);
+    if added > 0 {
+        ctx.data.notify(Class::SET, "sadd", args.key(0));
+    }
     ctx.out.count(added);
     Ok(())
 }
@@ -16,6 +21,10 @@ pub(super) fn sadd(ctx: &mut Ctx<'_>, args: Args<'_>) -> Outcome {
 pub(super) fn srem(ctx: &mut Ctx<'_>, args: Args<'_>) -> Outcome {
     let mut set = ctx.data.edit::<Set>(args.key(0))?;
     let removed = args.from(2).filter(|member| set.apply(Change::Remove { member }) == Done::Removed).count();
+    drop(set);
+    if removed > 0 {
+        ctx.data.notify_removal(Class::SET, "srem", args.key(0));
+    }
     ctx.out.count(removed);
     Ok(())
 }
@@ -64,7 +73,11 @@ pub(super) fn smove(ctx: &mut Ctx<'_>, args: Args<'_>) -> Outcome {
     typed::set(ctx.data.peek(target))?;
     if there && source.bytes != target.bytes {
         ctx.data.edit::<Set>(source)?.apply(Change::Remove { member });
-        ctx.data.edit::<Set>(target)?.apply(Change::Add { member });
+        ctx.data.notify_removal(Class::SET, "srem", source);
+        let done = ctx.data.edit::<Set>(target)?.apply(Change::Add { member });
+        if done == Done::Added {
+            ctx.data.notify(Class::SET, "sadd", target);
+        }
     }
     ctx.out.int(i64::from(there));
     Ok(())

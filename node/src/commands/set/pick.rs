@@ -2,6 +2,7 @@
 
 use crate::commands::{Args, Ctx, Outcome, iterate, sample, typed};
 use crate::resp::Error;
+use crate::store::events::Class;
 use crate::store::object::set::Change;
 use crate::store::object::{Places, Set};
 
@@ -27,6 +28,10 @@ pub(super) fn spop(ctx: &mut Ctx<'_>, args: Args<'_>) -> Outcome {
     }
     for member in &chosen {
         set.apply(Change::Remove { member });
+    }
+    drop(set);
+    if !chosen.is_empty() {
+        ctx.data.notify_removal(Class::SET, "spop", args.key(0));
     }
     Ok(())
 }

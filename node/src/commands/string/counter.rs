@@ -5,6 +5,7 @@ use crate::key::Key;
 use crate::numbers::extended::{self, Extended, Read};
 use crate::numbers::text::parse_int;
 use crate::resp::Error;
+use crate::store::events::Class;
 
 /// `INCR key`
 pub(super) fn incr(ctx: &mut Ctx<'_>, args: Args<'_>) -> Outcome {
@@ -41,6 +42,7 @@ fn add(ctx: &mut Ctx<'_>, key: Key<'_>, increment: i64) -> Outcome {
     let new = old.checked_add(increment).ok_or(Error::Overflow)?;
     let mut digits = itoa::Buffer::new();
     place.set(digits.format(new).as_bytes(), expires);
+    ctx.data.notify(Class::STRING, "incrby", key);
     ctx.out.int(new);
     Ok(())
 }
@@ -61,6 +63,7 @@ pub(super) fn incrbyfloat(ctx: &mut Ctx<'_>, args: Args<'_>) -> Outcome {
     };
     let text = sum.ok_or(Error::NanOrInfinity)?.text();
     place.set(&text, expires);
+    ctx.data.notify(Class::STRING, "incrbyfloat", key);
     ctx.out.bulk(&text);
     Ok(())
 }

@@ -5,6 +5,7 @@ use crate::commands::limits::value_bytes_max;
 use crate::commands::{Args, Ctx, Outcome, typed};
 use crate::resp::Error;
 use crate::store::Change;
+use crate::store::events::Class;
 
 /// `APPEND key value`
 pub(super) fn append(ctx: &mut Ctx<'_>, args: Args<'_>) -> Outcome {
@@ -18,6 +19,7 @@ pub(super) fn append(ctx: &mut Ctx<'_>, args: Args<'_>) -> Outcome {
         // An empty piece changes no byte, but it counts as a change to whoever watches the key.
         ctx.data.apply(key, Change::write(offset as u32, bytes));
     }
+    ctx.data.notify(Class::STRING, "append", key);
     ctx.out.int(total as i64);
     Ok(())
 }
@@ -33,6 +35,7 @@ pub(super) fn setrange(ctx: &mut Ctx<'_>, args: Args<'_>) -> Outcome {
     }
     let end = bounded(ctx, offset, bytes.len())?;
     ctx.data.apply(key, Change::write(offset as u32, bytes));
+    ctx.data.notify(Class::STRING, "setrange", key);
     ctx.out.int(end.max(len as u64) as i64);
     Ok(())
 }

@@ -3,8 +3,10 @@
 use super::options::{Condition, Expiry, Of, Options};
 use crate::commands::deadline::{From, Stated, Unit};
 use crate::commands::{Args, Ctx, Outcome, typed};
+use crate::key::Key;
 use crate::resp::Error;
-use crate::store::Change;
+use crate::store::events::Class;
+use crate::store::{Change, Data};
 use capstan_proto::env::UnixMs;
 
 /// `SET key value [NX | XX] [GET] [EX s | PX ms | EXAT s | PXAT ms | KEEPTTL]`
@@ -12,12 +14,15 @@ pub(super) fn set(ctx: &mut Ctx<'_>, args: Args<'_>) -> Outcome {
     let key = args.key(0);
     let value = args.at(2);
     if args.len() == 3 {
-        ctx.data.apply(key, Change::set(value, None));
+        overwrite(&mut ctx.data, key, value, None);
         ctx.out.ok();
         return Ok(());
     }
     let options = Options::read(args, 3, Of::Set)?;
     let deadline = options.deadline(args, "set", ctx.now)?;
+    if options.get && ctx.data.raises_events() && ctx.data.peek(key).is_none() {
+        ctx.data.notify(Class::MISS, "keymiss", key);
+    }
     let mut place = ctx.data.look_up(key);
     let entry = place.entry();
     let (found, old_expiry) = (entry.is_some(), entry.and_then(|entry| entry.expires()));
@@ -31,6 +36,7 @@ pub(super) fn set(ctx: &mut Ctx<'_>, args: Args<'_>) -> Outcome {
     };
     if writes {
         place.set(value, if options.expiry == Expiry::Keep { old_expiry } else { deadline });
+        notify_set(&ctx.data, key, deadline);
     }
     match (options.get, writes) {
         (true, _) => {}
@@ -40,12 +46,34 @@ pub(super) fn set(ctx: &mut Ctx<'_>, args: Args<'_>) -> Outcome {
     Ok(())
 }
 
+/// Sets a key without looking at its old value.
+#[inline(always)]
+fn overwrite(data: &mut Data<'_>, key: Key<'_>, value: &[u8], expires: Option<UnixMs>) {
+    let raises_events = data.raises_events();
+    if raises_events {
+        // An old value that has expired raises `expired` first.
+        data.peek(key);
+    }
+    data.apply(key, Change::set(value, expires));
+    if raises_events {
+        notify_set(data, key, expires);
+    }
+}
+
+fn notify_set(data: &Data<'_>, key: Key<'_>, expires: Option<UnixMs>) {
+    data.notify(Class::STRING, "set", key);
+    if expires.is_some() {
+        data.notify(Class::GENERIC, "expire", key);
+    }
+}
+
 /// `SETNX key value`
 pub(super) fn setnx(ctx: &mut Ctx<'_>, args: Args<'_>) -> Outcome {
     let mut place = ctx.data.look_up(args.key(0));
     let missing = place.entry().is_none();
     if missing {
         place.set(args.at(2), None);
+        ctx.data.notify(Class::STRING, "set", args.key(0));
     }
     ctx.out.int(i64::from(missing));
     Ok(())
@@ -63,7 +91,7 @@ pub(super) fn psetex(ctx: &mut Ctx<'_>, args: Args<'_>) -> Outcome {
 
 fn set_expiring(ctx: &mut Ctx<'_>, args: Args<'_>, stated: Stated) -> Outcome {
     let expires = stated.positive(args.int(2)?, ctx.now)?;
-    ctx.data.apply(args.key(0), Change::set(args.at(3), Some(expires)));
+    overwrite(&mut ctx.data, args.key(0), args.at(3), Some(expires));
     ctx.out.ok();
     Ok(())
 }
@@ -73,6 +101,7 @@ pub(super) fn getset(ctx: &mut Ctx<'_>, args: Args<'_>) -> Outcome {
     let key = args.key(0);
     ctx.out.bulk_or_null(typed::text(ctx.data.read(key))?);
     ctx.data.apply(key, Change::set(args.at(2), None));
+    ctx.data.notify(Class::STRING, "set", key);
     Ok(())
 }
 
@@ -87,6 +116,7 @@ pub(super) fn getdel(ctx: &mut Ctx<'_>, args: Args<'_>) -> Outcome {
         }
     }
     ctx.data.apply(key, Change::DELETE);
+    ctx.data.notify(Class::GENERIC, "del", key);
     Ok(())
 }
 
@@ -102,13 +132,14 @@ pub(super) fn getex(ctx: &mut Ctx<'_>, args: Args<'_>) -> Outcome {
     // The number is looked at only where there is a key, but an error must leave nothing written.
     let deadline = options.deadline(args, "getex", ctx.now)?;
     ctx.out.bulk(value);
-    let change = match (options.expiry, deadline) {
-        (Expiry::At(..), Some(at)) if has_passed(at, ctx.now) => Change::DELETE,
-        (Expiry::At(..), at) => Change::expire(at),
-        (Expiry::Persist, _) if expires.is_some() => Change::expire(None),
+    let (change, event) = match (options.expiry, deadline) {
+        (Expiry::At(..), Some(at)) if has_passed(at, ctx.now) => (Change::DELETE, "del"),
+        (Expiry::At(..), at) => (Change::expire(at), "expire"),
+        (Expiry::Persist, _) if expires.is_some() => (Change::expire(None), "persist"),
         (Expiry::Persist | Expiry::Unsaid | Expiry::Keep, _) => return Ok(()),
     };
     ctx.data.apply(key, change);
+    ctx.data.notify(Class::GENERIC, event, key);
     Ok(())
 }
 
@@ -138,7 +169,7 @@ pub(super) fn msetnx(ctx: &mut Ctx<'_>, args: Args<'_>) -> Outcome {
 fn set_pairs(ctx: &mut Ctx<'_>, args: Args<'_>, command: &'static str) -> Outcome {
     whole_pairs(args, command)?;
     for (n, key) in args.keys().enumerate() {
-        ctx.data.apply(key, Change::set(args.at(2 + 2 * n), None));
+        overwrite(&mut ctx.data, key, args.at(2 + 2 * n), None);
     }
     Ok(())
 }

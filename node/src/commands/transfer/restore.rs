@@ -7,6 +7,7 @@ use crate::rdb::payload::{self, Refusal};
 use crate::rdb::{Fault, form};
 use crate::resp::Error;
 use crate::store::Change;
+use crate::store::events::Class;
 use capstan_proto::env::UnixMs;
 use std::time::Duration;
 
@@ -76,6 +77,7 @@ pub(super) fn restore(ctx: &mut Ctx<'_>, args: Args<'_>) -> Outcome {
     if expires.is_some_and(|at| at <= ctx.now) {
         if was_there {
             ctx.data.apply(key, Change::DELETE);
+            ctx.data.notify(Class::GENERIC, "del", key);
         }
     } else {
         if expires.is_some() {
@@ -87,7 +89,9 @@ pub(super) fn restore(ctx: &mut Ctx<'_>, args: Args<'_>) -> Outcome {
         } else if let Some(counter) = options.frequency {
             usage.set_frequency(&mut entry, counter);
         }
+        ctx.data.notify_replaced(key);
         ctx.data.put(key, entry);
+        ctx.data.notify(Class::GENERIC, "restore", key);
     }
     ctx.out.ok();
     Ok(())

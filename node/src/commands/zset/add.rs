@@ -4,6 +4,7 @@ use super::score;
 use crate::commands::{Args, Ctx, Outcome};
 use crate::resp::Error;
 use crate::store::edit::Edit;
+use crate::store::events::Class;
 use crate::store::object::zset::Change;
 use crate::store::object::{Done, Score, Zset};
 
@@ -109,6 +110,10 @@ fn add(ctx: &mut Ctx<'_>, args: Args<'_>, from: usize, options: Options) -> Outc
                 Some(score)
             }
         };
+    }
+    drop(zset);
+    if new + updated > 0 {
+        ctx.data.notify(Class::ZSET, if options.increments { "zincr" } else { "zadd" }, args.key(0));
     }
     match (options.increments, last) {
         (true, Some(score)) => ctx.out.double(score.value()),

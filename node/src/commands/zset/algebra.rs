@@ -116,7 +116,7 @@ fn run(ctx: &mut Ctx<'_>, args: Args<'_>, shape: Shape) -> Outcome {
     };
     match shape.purpose {
         Purpose::Stored => {
-            replace(&mut ctx.data, args.key(0), &elements);
+            replace(&mut ctx.data, args.key(0), shape.name, &elements);
             ctx.out.count(elements.len());
         }
         Purpose::Counted => ctx.out.count(elements.len().min(options.limit)),

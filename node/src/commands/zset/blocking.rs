@@ -48,6 +48,8 @@ fn pop_one(data: &mut Data<'_>, out: &mut Reply, key: Key<'_>, side: Side) -> Re
     out.bulk(member);
     out.double(score.value());
     remove_ranks(&mut edit, ranks);
+    drop(edit);
+    side.notify(data, key);
     Ok(true)
 }
 

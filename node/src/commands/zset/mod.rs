@@ -21,6 +21,7 @@ use crate::key::Key;
 use crate::numbers::text::parse_float;
 use crate::resp::{Error, Reply, Resp};
 use crate::store::Data;
+use crate::store::events::Class;
 use crate::store::object::zset::{Change, Element};
 use crate::store::object::{Score, Zset};
 
@@ -56,6 +57,7 @@ fn element(out: &mut Reply, (member, score): Element<'_>, shown: Shown) {
 }
 
 /// The key holds exactly these elements from now on, or is gone if there are none.
-fn replace(data: &mut Data<'_>, key: Key<'_>, elements: &[(Box<[u8]>, Score)]) {
-    data.build::<Zset>(key, elements.iter().map(|(member, score)| Change::Set { member, score: *score }));
+fn replace(data: &mut Data<'_>, key: Key<'_>, event: &'static str, elements: &[(Box<[u8]>, Score)]) {
+    let changes = elements.iter().map(|(member, score)| Change::Set { member, score: *score });
+    data.notify_store((Class::ZSET, event), key, |data| data.build::<Zset>(key, changes));
 }

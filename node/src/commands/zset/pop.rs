@@ -6,6 +6,7 @@ use crate::commands::{Args, Ctx, Outcome};
 use crate::key::Key;
 use crate::resp::{Error, Reply, Resp};
 use crate::store::Data;
+use crate::store::events::Class;
 use crate::store::object::Zset;
 use crate::store::object::zset::View;
 
@@ -19,6 +20,11 @@ pub(super) enum Side {
 }
 
 impl Side {
+    /// Raises the events of a pop at this end.
+    pub(super) fn notify(self, data: &mut Data<'_>, key: Key<'_>) {
+        data.notify_removal(Class::ZSET, if self == Self::Min { "zpopmin" } else { "zpopmax" }, key);
+    }
+
     /// The ranks of so many elements at this end.
     pub(super) fn ranks(self, zset: View<'_>, count: usize) -> (usize, usize) {
         let count = count.min(zset.len());
@@ -55,6 +61,10 @@ fn pop(ctx: &mut Ctx<'_>, args: Args<'_>, side: Side) -> Outcome {
     ctx.out.array(if nested { end - begin } else { 2 * (end - begin) });
     show(ctx.out, zset, side, (begin, end), nested);
     remove_ranks(&mut edit, (begin, end));
+    drop(edit);
+    if begin < end {
+        side.notify(&mut ctx.data, args.key(0));
+    }
     Ok(())
 }
 
@@ -115,6 +125,8 @@ pub(super) fn pop_first<'k>(
         out.array(ranks.1 - ranks.0);
         show(out, zset, side, ranks, true);
         remove_ranks(&mut edit, ranks);
+        drop(edit);
+        side.notify(data, key);
         return Ok(true);
     }
     Ok(false)

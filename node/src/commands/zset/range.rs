@@ -217,7 +217,7 @@ pub(super) fn zrangestore(ctx: &mut Ctx<'_>, args: Args<'_>) -> Outcome {
         }
         None => Vec::new(),
     };
-    replace(&mut ctx.data, args.key(0), &elements);
+    replace(&mut ctx.data, args.key(0), "zrangestore", &elements);
     ctx.out.count(elements.len());
     Ok(())
 }

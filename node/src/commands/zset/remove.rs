@@ -6,6 +6,7 @@ use crate::commands::work::Value;
 use crate::commands::{Args, Ctx, Outcome, typed};
 use crate::key::Key;
 use crate::store::edit::Edit;
+use crate::store::events::Class;
 use crate::store::object::zset::{Change, View};
 use crate::store::object::{Done, Zset};
 
@@ -14,6 +15,10 @@ pub(super) fn zrem(ctx: &mut Ctx<'_>, args: Args<'_>) -> Outcome {
     let mut zset = ctx.data.edit::<Zset>(args.key(0))?;
     let removed =
         args.from(2).filter(|member| zset.apply(Change::Remove { member }) == Done::Removed).count();
+    drop(zset);
+    if removed > 0 {
+        ctx.data.notify_removal(Class::ZSET, "zrem", args.key(0));
+    }
     ctx.out.count(removed);
     Ok(())
 }
@@ -21,19 +26,19 @@ pub(super) fn zrem(ctx: &mut Ctx<'_>, args: Args<'_>) -> Outcome {
 /// `ZREMRANGEBYRANK key start stop`
 pub(super) fn zremrangebyrank(ctx: &mut Ctx<'_>, args: Args<'_>) -> Outcome {
     let (start, stop) = (args.int(2)?, args.int(3)?);
-    remove(ctx, args.key(0), |zset| between(zset.len(), start, stop))
+    remove(ctx, args.key(0), "zremrangebyrank", |zset| between(zset.len(), start, stop))
 }
 
 /// `ZREMRANGEBYSCORE key min max`
 pub(super) fn zremrangebyscore(ctx: &mut Ctx<'_>, args: Args<'_>) -> Outcome {
     let range = ByScore::read(args.at(2), args.at(3))?;
-    remove(ctx, args.key(0), |zset| range.ranks(zset))
+    remove(ctx, args.key(0), "zremrangebyscore", |zset| range.ranks(zset))
 }
 
 /// `ZREMRANGEBYLEX key min max`
 pub(super) fn zremrangebylex(ctx: &mut Ctx<'_>, args: Args<'_>) -> Outcome {
     let range = ByLex::read(args.at(2), args.at(3))?;
-    remove(ctx, args.key(0), |zset| range.ranks(zset))
+    remove(ctx, args.key(0), "zremrangebylex", |zset| range.ranks(zset))
 }
 
 /// How many members lie between two scores.
@@ -52,10 +57,19 @@ fn length(value: &Value<'_>, ranks: impl FnOnce(View<'_>) -> (usize, usize)) -> 
     value.part(|_| end - begin)
 }
 
-fn remove(ctx: &mut Ctx<'_>, key: Key<'_>, ranks: impl FnOnce(View<'_>) -> (usize, usize)) -> Outcome {
+fn remove(
+    ctx: &mut Ctx<'_>,
+    key: Key<'_>,
+    event: &'static str,
+    ranks: impl FnOnce(View<'_>) -> (usize, usize),
+) -> Outcome {
     let mut zset = ctx.data.edit::<Zset>(key)?;
     let ranks = zset.view().map_or((0, 0), ranks);
     remove_ranks(&mut zset, ranks);
+    drop(zset);
+    if ranks.0 < ranks.1 {
+        ctx.data.notify_removal(Class::ZSET, event, key);
+    }
     ctx.out.count(ranks.1 - ranks.0);
     Ok(())
 }

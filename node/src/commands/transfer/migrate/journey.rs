@@ -12,6 +12,7 @@ use crate::key::Key;
 use crate::rdb::payload;
 use crate::resp::Error;
 use crate::store::deferred_cleanup::{Interest, Left};
+use crate::store::events::Class;
 use crate::store::moving::Way;
 use crate::store::watch::Watched;
 use crate::store::{Access, Change, Data};
@@ -143,6 +144,7 @@ impl Journey {
             // It may have been named twice.
             if data.peek(traveller.key()).is_some() {
                 data.apply(traveller.key(), Change::DELETE);
+                data.notify(Class::GENERIC, "del", traveller.key());
             }
         }
         all
