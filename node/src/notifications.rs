@@ -1,0 +1,143 @@
+//! Delivers what the lanes observe: keyspace events to subscribers, and invalidations to tracking clients. Also the task that
+//! keeps the tracking tables tidy.
+
+use crate::config::Key;
+use crate::core::NodeCore;
+use crate::engine::{Engine, flush, output};
+use crate::store::events::Class;
+use crate::store::observe::{Audience, Listener, TrackerId};
+use crate::store::tracked::Sweep;
+use crate::view::serving::Tenure;
+use std::sync::Arc;
+use std::time::Duration;
+
+/// How often the lease and the limit of tracked keys are checked.
+const TICK: Duration = Duration::from_millis(50);
+/// The keys of departed clients are swept out once in so many ticks at most.
+const SWEEP_TICKS: u32 = 10;
+/// So many keys are evicted from a lane's tracking table in one hold.
+const EVICTIONS_A_HOLD: usize = 64;
+
+/// Puts `notify-keyspace-events` in force.
+pub(crate) fn follow_settings(engine: &Engine) {
+    loop {
+        let letters = engine.config.text(Key::NotifyKeyspaceEvents);
+        engine.lanes.observers().select(Class::parse(&letters).unwrap_or_default());
+        // Of two concurrent changes the later one must stay.
+        if letters == engine.config.text(Key::NotifyKeyspaceEvents) {
+            return;
+        }
+    }
+}
+
+impl Listener for NodeCore {
+    fn event(&self, channels: Class, db: u8, name: &'static str, key: &[u8]) {
+        if !self.pubsub.has_subscribers() {
+            return;
+        }
+        let (mut channel, mut digits) = (output::borrow(), itoa::Buffer::new());
+        let (db, name) = (digits.format(db).as_bytes(), name.as_bytes());
+        for (class, start, subject, message) in
+            [(Class::KEYSPACE, b"__keyspace@", key, name), (Class::KEYEVENT, b"__keyevent@", name, key)]
+        {
+            if channels.has(class) {
+                channel.clear();
+                for part in [start.as_slice(), db, b"__:".as_slice(), subject] {
+                    channel.extend_from_slice(part);
+                }
+                self.pubsub.publish_local(&channel, message);
+            }
+        }
+        output::give_back(channel);
+    }
+
+    fn invalidate(&self, key: &[u8], readers: &[TrackerId], writer: Option<TrackerId>) {
+        self.trackers.invalidate(&self.engine, key, readers, writer);
+    }
+
+    fn broadcast(&self, keys: &[(&[u8], Option<TrackerId>)]) {
+        self.trackers.broadcast(&self.engine, keys);
+    }
+
+    fn invalidate_all(&self, whom: Audience) {
+        self.trackers.invalidate_all(&self.engine, whom);
+    }
+}
+
+/// Runs until it is dropped.
+pub(crate) async fn run(core: Arc<NodeCore>) {
+    tokio::join!(follow_lease(&core), tidy(&core));
+}
+
+/// Empties the clients' caches when the lease ends. Another node may take over then, and this one may never hear of it.
+async fn follow_lease(core: &NodeCore) {
+    let mut held: Option<Tenure> = None;
+    loop {
+        let now = core.env.clock.boot();
+        if held.take_if(|tenure| !core.serving.still_covers(*tenure, now)).is_some() {
+            core.invalidate_all(Audience::Everybody);
+        }
+        if held.is_none() && core.serving.covers(now) {
+            held = Some(core.serving.tenure(now));
+        }
+        tokio::time::sleep(TICK).await;
+    }
+}
+
+async fn tidy(core: &NodeCore) {
+    let mut swept = 0;
+    loop {
+        for _ in 0..SWEEP_TICKS {
+            tokio::time::sleep(TICK).await;
+            enforce_limit(core).await;
+        }
+        let departures = core.trackers.departures();
+        if departures != swept && sweep(core).await {
+            swept = departures;
+        }
+    }
+}
+
+/// Invalidates keys until no more than `tracking-table-max-keys` are tracked, or only busy lanes have any.
+async fn enforce_limit(core: &NodeCore) {
+    let is_over = || {
+        let most = core.config.size(Key::TrackingTableMaxKeys);
+        most > 0 && core.lanes.observers().tracked_keys() > most
+    };
+    let mut has_evicted = true;
+    while std::mem::take(&mut has_evicted) {
+        for number in (0..core.lanes.count()).take_while(|_| is_over()) {
+            if let Some(mut lane) = core.lanes.try_lock(number) {
+                let evicted =
+                    (0..EVICTIONS_A_HOLD).take_while(|_| is_over() && lane.watchers.tracked.evict());
+                has_evicted |= evicted.count() > 0;
+            }
+            let_others_run().await;
+        }
+    }
+}
+
+/// Removes departed clients from the tracking tables. Returns false if a long command kept it out of a lane.
+async fn sweep(core: &NodeCore) -> bool {
+    if core.lanes.observers().tracked_keys() == 0 {
+        return true;
+    }
+    let (is_tracking, mut is_complete) = (core.trackers.still_tracking(), true);
+    for number in 0..core.lanes.count() {
+        let (mut place, mut is_done) = (Sweep::default(), false);
+        while !is_done {
+            let step =
+                |mut lane: crate::store::Held<'_>| lane.watchers.tracked.sweep(&mut place, &is_tracking);
+            let done = core.lanes.enter(number).map(step);
+            is_complete &= done.is_ok();
+            is_done = done.unwrap_or(true);
+            let_others_run().await;
+        }
+    }
+    is_complete
+}
+
+async fn let_others_run() {
+    tokio::task::yield_now().await;
+    flush::depart();
+}
