@@ -15,6 +15,7 @@ pub mod pause;
 mod pushes;
 pub(crate) mod scripts;
 pub(crate) mod sweep;
+pub mod tracking;
 
 use crate::resp::Resp;
 use capstan_proto::env::Boot;
@@ -79,6 +80,8 @@ pub struct Client {
     pub descriptor: i32,
     /// When it came.
     pub since: Boot,
+    /// Its CLIENT TRACKING options.
+    pub tracking: tracking::Shown,
     names: Mutex<Names>,
     pushes: pushes::Pushes,
     socket: Option<Arc<TcpStream>>,
@@ -281,6 +284,7 @@ impl Clients {
             to,
             descriptor,
             since: now,
+            tracking: tracking::Shown::default(),
             names: Mutex::new(Names { user: "default".into(), ..Names::default() }),
             pushes: pushes::Pushes::new(socket.clone()),
             socket,

@@ -40,6 +40,8 @@ pub struct NodeCore {
     pub control: Arc<Control>,
     /// Who is connected.
     pub clients: Arc<Clients>,
+    /// Who caches keys.
+    pub trackers: Arc<crate::clients::tracking::Trackers>,
     /// Who waits for elements.
     pub blocking: Arc<Blocking>,
     /// CLIENT PAUSE.

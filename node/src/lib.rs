@@ -11,6 +11,7 @@ pub mod core;
 pub mod dispatch;
 mod eviction;
 pub mod metrics;
+mod notifications;
 pub mod pubsub;
 pub mod server;
 

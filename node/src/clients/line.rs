@@ -1,6 +1,4 @@
 //! The line that CLIENT LIST and CLIENT INFO show of a client, in Redis 7.2's format and order of fields.
-//!
-//! What Capstan has no such thing of (tracking) is shown as Redis shows it for a client without.
 
 use super::Client;
 use capstan_proto::env::Boot;
@@ -25,6 +23,9 @@ pub(crate) fn of(client: &Client, now: Boot, command: impl Fn(usize) -> Option<S
         (multi >= 0, 'x'),
         (client.no_evict.load(Relaxed), 'e'),
         (client.blocked.load(Relaxed), 'b'),
+        (client.tracking.redirect() >= 0, 't'),
+        (client.tracking.is_broken(), 'R'),
+        (client.tracking.is_broadcast(), 'B'),
         (client.no_touch.load(Relaxed), 'T'),
     ] {
         if set {
@@ -38,7 +39,7 @@ pub(crate) fn of(client: &Client, now: Boot, command: impl Fn(usize) -> Option<S
         "id={} addr={} laddr={} fd={} name={} age={} idle={} flags={flags} db={} sub={channels} psub={patterns} \
          ssub={shard_channels} multi={multi} \
          qbuf={query} qbuf-free={free} argv-mem=0 multi-mem={queued} rbs={free} rbp={free} obl={waiting} oll=0 omem={waiting} \
-         tot-mem={} events={} cmd={} user={} redir=-1 resp={} lib-name={} lib-ver={}",
+         tot-mem={} events={} cmd={} user={} redir={} resp={} lib-name={} lib-ver={}",
         client.id,
         client.from,
         client.to,
@@ -51,6 +52,7 @@ pub(crate) fn of(client: &Client, now: Boot, command: impl Fn(usize) -> Option<S
         if waiting > 0 { "rw" } else { "r" },
         command(client.command.load(Relaxed)).unwrap_or_else(|| "NULL".into()),
         names.user,
+        client.tracking.redirect(),
         client.resp.load(Relaxed),
         names.library,
         names.library_version,

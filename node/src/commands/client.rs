@@ -4,7 +4,7 @@ use super::client_filter::Filter;
 use super::listening::Listening;
 use super::session::ReplyMode;
 use super::table::ArgKind;
-use super::{Arg, Args, Ctx, Flags, Group, Outcome, Spec, help, lookup, pause};
+use super::{Arg, Args, Ctx, Flags, Group, Outcome, Spec, help, lookup, pause, tracking};
 use crate::clients::blocking::Unblock;
 use crate::clients::{Client, line};
 use crate::resp::{Error, Resp};
@@ -30,7 +30,7 @@ const LISTED_TYPES: &[Arg] = &[
 ];
 
 /// What every row of this family has in common.
-const BASE: Spec = Spec {
+pub(super) const BASE: Spec = Spec {
     container: "client",
     arity: 2,
     flags: COMMON,
@@ -52,6 +52,7 @@ pub(crate) static ROWS: &[Spec] = &[Spec {
 }];
 
 static SUBCOMMANDS: &[Spec] = &[
+    tracking::CACHING,
     Spec {
         name: "capa",
         arity: -3,
@@ -69,6 +70,7 @@ static SUBCOMMANDS: &[Spec] = &[
         run: getname,
         ..BASE
     },
+    tracking::GETREDIR,
     Spec {
         name: "help",
         flags: Flags::LOADING.and(Flags::STALE),
@@ -218,6 +220,8 @@ static SUBCOMMANDS: &[Spec] = &[
         run: setname,
         ..BASE
     },
+    tracking::TRACKING,
+    tracking::TRACKINGINFO,
     Spec {
         name: "unblock",
         arity: -3,

@@ -112,6 +112,7 @@ fn set(ctx: &mut Ctx<'_>, args: Args<'_>) -> Outcome {
         [one] if ctx.core.mode == Mode::Cluster && one.key.row().scope == Scope::Cluster => propose(ctx, one),
         _ => {
             ctx.core.config.apply(changes);
+            crate::notifications::follow_settings(ctx.core);
             crate::eviction::follow_settings(ctx.core);
             ctx.core.eviction.wake.notify_one();
             crate::persistence::obey(&ctx.core.disk);

@@ -131,6 +131,7 @@ fn reset(ctx: &mut Ctx<'_>, _: Args<'_>) -> Outcome {
     ctx.data.unwatch(&mut ctx.session.watched);
     super::pubsub::reset(ctx);
     ctx.session.monitoring = None;
+    ctx.session.tracking = None;
     ctx.session.db = 0;
     ctx.session.readonly = false;
     ctx.session.asking = false;

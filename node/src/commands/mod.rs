@@ -54,6 +54,7 @@ mod table_tests;
 #[cfg(test)]
 pub(crate) mod test_harness;
 mod timeout;
+mod tracking;
 pub(crate) mod transaction;
 mod transaction_rows;
 pub(crate) mod transfer;

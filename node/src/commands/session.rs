@@ -40,6 +40,8 @@ pub struct Session {
     pub scripts: super::script::ScriptState,
     /// The keys under WATCH.
     pub watched: Watched,
+    /// CLIENT TRACKING is on.
+    pub tracking: Option<Box<crate::clients::tracking::Tracking>>,
     /// CLIENT REPLY.
     pub reply: ReplyMode,
     /// CLIENT NO-TOUCH: reads leave the access clock alone.

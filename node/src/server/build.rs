@@ -28,7 +28,9 @@ impl NodeCore {
         let stats = Stats::new(lookup::all().iter().map(|command| command.spec.flags.has(Flags::WRITE)));
         let engine = Engine::new(env, config, stats);
         crate::eviction::follow_settings(&engine);
+        crate::notifications::follow_settings(&engine);
         Arc::new_cyclic(|me: &Weak<Self>| {
+            engine.lanes.observers().listen(me.clone());
             let services = Services::new(engine.clone(), me.clone());
             let (admin, notices, busy, clients, blocking) = Default::default();
             let control = Arc::new(Control { services, admin, notices, busy, clients, blocking });
@@ -42,6 +44,7 @@ impl NodeCore {
                 clients: control.clients.clone(),
                 blocking: control.blocking.clone(),
                 control,
+                trackers: Arc::default(),
                 pause: Default::default(),
                 monitors: Default::default(),
                 targets: Default::default(),

@@ -174,6 +174,7 @@ impl Server {
         }
         tasks.spawn(crate::eviction::run(core.clone()));
         tasks.spawn(housekeeping::run(core.clone()));
+        tasks.spawn(crate::notifications::run(core.clone()));
         tasks.spawn(core.pubsub.clone().follow_cluster());
         tasks.spawn(crate::commands::keys::active::run(core.clone()));
         // Without tokio's budget: a budget that is used up would look like a replica's socket that is full.

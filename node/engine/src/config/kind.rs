@@ -171,6 +171,11 @@ fn one_line(text: &str) -> Result<Value, String> {
     Ok(Value::Text(text.into()))
 }
 
+pub(super) fn event_classes(text: &str) -> Result<String, String> {
+    let classes = crate::store::events::Class::parse(text).map_err(|error| error.to_string())?;
+    Ok(classes.to_string())
+}
+
 pub(super) fn hostname(text: &str) -> Result<String, String> {
     if text.len() >= HOSTNAME_MAX {
         return Err(format!("Hostnames must be less than {HOSTNAME_MAX} characters"));

@@ -186,6 +186,8 @@ rows! {
         Daemonize "daemonize": Kind::Fixed("the process stays in the foreground"), "no", Node, Start, "The process stays in the foreground";
         EnableDebugCommand "enable-debug-command": DEBUG, "no", Node, Start, "Which clients may run DEBUG: none, local ones, or all";
         BusyReplyThreshold "busy-reply-threshold" | "lua-time-limit": SIZE, "5000" in "ms", Node, Running, "Run time of a script after which commands that wait for it get the error BUSY; 0 lets them wait";
+        NotifyKeyspaceEvents "notify-keyspace-events": Kind::Checked(super::kind::event_classes), "", Node, Running, "Classes of keyspace events that this node publishes, as letters; empty for none";
+        TrackingTableMaxKeys "tracking-table-max-keys": SIZE, "1000000", Node, Running, "Keys that this node remembers for client-side caches before it invalidates some; 0 for no limit";
         SlowlogLogSlowerThan "slowlog-log-slower-than" | "commandlog-execution-slower-than": Kind::Int { min: -1, max: i64::MAX }, "10000" in "us", Node, Running, "Duration from which a command enters the slow log; -1 disables it";
         SlowlogMaxLen "slowlog-max-len" | "commandlog-slow-execution-max-len": SIZE, "128", Node, Running, "Number of entries in the slow log";
         CommandlogRequestLargerThan "commandlog-request-larger-than": Kind::Int { min: -1, max: i64::MAX }, "1048576" in "bytes", Node, Running, "Size of its arguments from which a command enters the log of large requests; -1 disables it";

@@ -157,6 +157,7 @@ pub(crate) fn refuse(
     } else if let Some(multi) = &mut session.multi {
         multi.aborted = true;
     }
+    crate::commands::tracking::end_caching(session);
     out.error(error);
 }
 
@@ -175,7 +176,10 @@ pub(crate) fn call(
     if is_monitored {
         crate::commands::monitor::before(ctx, command.spec, args);
     }
-    let mut outcome = (command.spec.run)(ctx, args);
+    let mut outcome = match ctx.session.tracking {
+        None => (command.spec.run)(ctx, args),
+        Some(_) => crate::commands::tracking::run(ctx, command.spec, args),
+    };
     match ctx.data.unanswered() {
         None => {}
         Some(Unanswered::Busy(busy)) if ctx.within.may_wait() => return Err(busy),
