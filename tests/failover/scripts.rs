@@ -5,6 +5,7 @@ use crate::talk::{Talk, ask, key_in};
 use capstan_proto::env::{Clock, RealClock};
 use capstan_proto::timing::LEASE_TTL_DEFAULT_MS;
 use capstan_tests::dev::Shape;
+use capstan_tests::wait::LIMIT;
 use std::time::Duration;
 
 const SET: &str = "'SET', key, 1";
@@ -60,6 +61,38 @@ fn undeclared_keys_follow_the_slot_the_role_and_a_migration() {
     assert_eq!(on_each(&mut client, "", SET, &[&a], &[&b]), ":1");
     assert!(on_each(&mut client, "", SET, &[&a], &[&missing]).starts_with(NOT_LOCAL));
     assert!(on_each(&mut client, "", SET, &[&missing], &[]).starts_with("-ASK 7"));
+}
+
+#[test]
+fn a_script_that_declares_no_key_runs_whole_or_not_at_all_through_a_planned_failover() {
+    let cluster = Cluster::with_long_lease(Shape { shards: 1, replicas: 1, meta: 1 });
+    cluster.long_hold_limit();
+    let before = cluster.shard(1);
+    let script = r#"EVAL "redis.call('INCR','{t}a') return redis.call('INCR','{t}b')" 0"#;
+    let mut client = Talk::to(before.primary);
+    let mut count = 1;
+    assert_eq!(client.0.tell(script).expect("a reply"), ":1");
+    std::thread::scope(|scope| {
+        let writer = scope.spawn(|| {
+            let end = RealClock.boot().after(LIMIT);
+            while RealClock.boot() < end {
+                match client.0.tell(script) {
+                    Ok(reply) if reply == format!(":{}", count + 1) => count += 1,
+                    ended => return ended.ok(),
+                }
+            }
+            panic!("the old primary still runs scripts");
+        });
+        cluster.done(&["failover", "1"]);
+        let last = writer.join().expect("no panic");
+        assert!(
+            last.as_ref().is_none_or(|last| last.starts_with(NOT_LOCAL) || last.starts_with("-READONLY")),
+            "{last:?}"
+        );
+    });
+    let values = ask(before.replicas[0], "MGET {t}a {t}b");
+    // The last script has an unknown outcome if its connection was closed.
+    assert!([count, count + 1].iter().any(|n| values == format!("*2 {n} {n}")), "{values} after {count}");
 }
 
 #[test]

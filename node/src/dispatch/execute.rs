@@ -168,19 +168,7 @@ fn attempt(
             let access = locks::may_touch(core, session, routed, &held, key, *now)?;
             (Locked::One(held), access)
         }
-        keys => {
-            let locked = locks::claim_keys(core, keys, patience)?;
-            now.renew(core, patience);
-            let access = locks::may_touch_all(core, session, routed, &locked, keys, *now)?;
-            if spec.flags.has(Flags::WRITE) {
-                core.disk
-                    .saves
-                    .frozen
-                    .keep(&core.lanes, &locked, call.args.keys(), patience)
-                    .ok_or(Stop::Long)?;
-            }
-            (locked, access)
-        }
+        _ => several(core, session, routed, call, now, patience)?,
     };
     let _keep_expired = pause::check(core, session, (spec, call.args), now.boot)?;
     if runs_scripts {
@@ -213,6 +201,25 @@ fn attempt(
         blocking::serve(&core.lanes, core.serving.tenure(now.boot), ctx.data);
     }
     Ok(under_lease)
+}
+
+/// The lanes of a command with several keys, and what this node may do with their slots.
+#[inline]
+fn several<'c>(
+    core: &'c NodeCore,
+    session: &Session,
+    spec: &'static Spec,
+    call: &Call<'_>,
+    now: &mut Now,
+    patience: Patience,
+) -> Result<(Locked<'c>, Access), Refused> {
+    let locked = locks::claim_keys(core, call.keys, patience)?;
+    now.renew(core, patience);
+    let access = locks::may_touch_all(core, session, spec, &locked, call.keys, *now)?;
+    if spec.flags.has(Flags::WRITE) {
+        core.disk.saves.frozen.keep(&core.lanes, &locked, call.args.keys(), patience).ok_or(Stop::Long)?;
+    }
+    Ok((locked, access))
 }
 
 /// The lanes of a command without keys: those of a whole transaction, or all for a change of the whole node, or none.

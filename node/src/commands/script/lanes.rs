@@ -4,9 +4,10 @@
 //! for each slot, under its lane's lock (►8). While a slot is paused or its keys are being moved, the script waits without
 //! that lane.
 
+use super::long;
 use super::run::Run;
 use crate::clients::scripts::GateGuard;
-use crate::commands::invoke::locks::{self, Now, Refused};
+use crate::commands::invoke::locks::{self, Now, Refused, Stop};
 use crate::commands::invoke::open;
 use crate::commands::{Args, Ctx, Flags, Spec, pubsub};
 use crate::config::Mode;
@@ -149,17 +150,26 @@ impl<'c> Run<'_, 'c> {
         }
         loop {
             let lane = self.lock(number)?;
-            match check(self.ctx, &lane) {
+            let stop = match check(self.ctx, &lane) {
                 Ok(()) => {
                     self.add_lane(lane);
                     return Ok(());
                 }
-                Err(Refused::Stop(_)) => drop(lane),
+                Err(Refused::Stop(stop)) => stop,
                 Err(refused) => return Err(in_script(refused)),
-            }
-            // Each of these waits has its own deadline, after which the check gives an error.
+            };
+            drop(lane);
+            // Each of these waits has its own deadline, after which the check passes or gives an error.
             self.wait()?;
-            std::thread::sleep(POLL);
+            let has_waited = match &stop {
+                Stop::Held => long::block_on(core.hold.passed(&*core.env.clock)),
+                Stop::Moving(way) => long::block_on(way.passed(&*core.env.clock)),
+                // The lane was stale: it is up to date when it is taken again.
+                Stop::Busy(_) | Stop::Long => true,
+            };
+            if !has_waited {
+                return Err(in_script(stop.into()));
+            }
         }
     }
 

@@ -198,6 +198,18 @@ pub(super) fn keep_locks(ctx: &mut Ctx<'_>) {
     }
 }
 
+fn runtime_with_workers() -> Option<Handle> {
+    Handle::try_current().ok().filter(|runtime| runtime.runtime_flavor() == RuntimeFlavor::MultiThread)
+}
+
+/// Blocks until an event, but briefly enough to notice a kill. False where no other thread could bring the event about.
+pub(super) fn block_on(event: impl Future<Output = ()>) -> bool {
+    let Some(runtime) = runtime_with_workers() else { return false };
+    let limited = async { _ = tokio::time::timeout(REPEAT_MAX, event).await };
+    tokio::task::block_in_place(|| runtime.block_on(limited));
+    true
+}
+
 /// Has another thread take over as this worker. Does nothing much on a thread that is none.
 ///
 /// `block_in_place` offers the worker to the pool of blocking threads, and takes it back afterwards unless a thread has
@@ -206,8 +218,7 @@ pub(super) fn keep_locks(ctx: &mut Ctx<'_>) {
 pub(super) fn leave_worker(ctx: &mut Ctx<'_>) {
     ctx.session.scripts.gives_way = true;
     flush::suspend();
-    let Ok(runtime) = Handle::try_current() else { return };
-    if runtime.runtime_flavor() == RuntimeFlavor::MultiThread {
+    if let Some(runtime) = runtime_with_workers() {
         tokio::task::block_in_place(|| {
             let (runs, has_run) = mpsc::sync_channel(1);
             runtime.spawn_blocking(move || runs.send(()));
