@@ -191,7 +191,7 @@ fn keys_of(args: Args<'_>) -> Result<Vec<(u32, KeyUse)>, Error> {
         return Err(Error::err("Invalid number of arguments specified for command"));
     }
     let keys = spec.keys.uses(line);
-    if keys.is_empty() {
+    if keys.is_empty() && !spec.flags.has(Flags::SCRIPT) {
         return Err(Error::err("Invalid arguments specified for command"));
     }
     Ok(keys)

@@ -181,13 +181,13 @@ impl Flags {
     pub const WHOLE_NODE: Self = Self(1 << 26);
     /// EXEC itself: the lanes of everything that is queued are locked for it. Not shown.
     pub const EXEC: Self = Self(1 << 27);
-    /// Runs a script, which may touch keys that it does not declare, and may write unless it is `READONLY`. Not shown.
+    /// Runs a script, which may touch keys that it does not declare, and may write unless it is `READONLY`.
     pub const SCRIPT: Self = Self(1 << 31);
     /// Servers send it, not clients. COMMAND DOCS tells that, COMMAND INFO does not.
     pub const SYSTEM: Self = Self(1 << 28);
 
     /// Flags as COMMAND INFO spells them.
-    pub const SHOWN: [(Self, &'static str); 17] = [
+    pub const SHOWN: [(Self, &'static str); 18] = [
         (Self::WRITE, "write"),
         (Self::READONLY, "readonly"),
         (Self::DENYOOM, "denyoom"),
@@ -202,6 +202,7 @@ impl Flags {
         (Self::ASKING, "asking"),
         (Self::FAST, "fast"),
         (Self::NO_AUTH, "no_auth"),
+        (Self::SCRIPT, "no_mandatory_keys"),
         (Self::NO_MULTI, "no_multi"),
         (Self::MOVABLEKEYS, "movablekeys"),
         (Self::ALLOW_BUSY, "allow_busy"),
