@@ -106,6 +106,28 @@ fn writes_go_on_for_a_while_when_a_long_command_holds_all_evictable_keys() {
 }
 
 #[test]
+fn scripts_and_transactions_make_room_before_they_run() {
+    let node = Node::start(&[("maxmemory-policy", "allkeys-lru")]);
+    let mut client = node.client();
+    let (value, script) = (
+        vec![b'v'; 600_000],
+        b"redis.call('SET', KEYS[1], ARGV[1]) return redis.call('APPEND', KEYS[1], '+')",
+    );
+    client.ok("CONFIG SET maxmemory 512kb");
+    for key in ["first", "second"] {
+        assert_eq!(
+            client.ask_args(&[b"EVAL", script, b"1", key.as_bytes(), &value]),
+            Value::Integer(600_001)
+        );
+    }
+    client.ok("MULTI");
+    client.ask_args(&[b"SET", b"third", &value]);
+    client.ask("APPEND third +");
+    assert_eq!(client.ask("EXEC").texts(), ["OK", "600001"]);
+    wait_until("each key is evicted", || number(&mut client, "evicted_keys") == 3);
+}
+
+#[test]
 fn evictions_are_in_the_wal_and_the_unread_log_stays_small() {
     let home = tempfile::tempdir().expect("a folder");
     let start = |more: &[(&str, &str)]| {
