@@ -15,6 +15,13 @@ const CASES: &str = include_str!("lua_cases.txt");
 const DIFFERENCES: &[(&str, &str, &str)] = &[
     ("SCRIPT|DEBUG|YES", "-ERR SCRIPT DEBUG is not supported", "there is no debugger"),
     ("EVAL|return server.call('PING')|0", "+PONG", "Valkey's name for the table"),
+    ("EVAL|return {redis.call('BLPOP','none',0),1}|0", "*2\r\n$-1\r\n:1", "allowed since Redis 7.2"),
+    ("EVAL|return redis.call('ECHO',42.9)|0", "$4\r\n42.9\r\n", "the shortest digits since Redis 7.2"),
+    (
+        "EVAL|return redis.pcall('GET').ignore_error_stats_update|0",
+        "$-1",
+        "a field for Redis' own statistics",
+    ),
     ("EVAL|return redis.call('WAIT',0,0)|0", ":0", "allowed since Redis 7.2"),
     (
         "EVAL|local t=redis.call('TIME') for i=1,1e6 do end return t[2]==redis.call('TIME')[2] and 1|0",
@@ -65,7 +72,7 @@ fn number(rng: &mut SmallRng) -> String {
         1 => (f64::from(rng.gen_range(-4000..4000)) / 16.0).to_string(),
         2 => format!("({}2^{}+{})", pick(rng, &["", "-"]), rng.gen_range(5..46), rng.gen_range(-1..2)),
         3 => rng.r#gen::<i32>().to_string(),
-        _ => pick(rng, &["0", "1", "42.9", "-0.5", "1e9", "255", "65536"]),
+        _ => pick(rng, &["0", "1", "42.75", "-0.5", "1e9", "255", "65536"]),
     }
 }
 
@@ -116,7 +123,7 @@ const PATTERNS: &[&str] = &[
     "return redis.pcall(<command>)",
     "return redis.call(<command>)",
     "redis.setresp(3) return redis.pcall(<command>)",
-    "redis.setresp(<resp>) local r=redis.pcall(<command>) return {type(r),cjson.encode(r)}",
+    "redis.setresp(<resp>) local r=redis.pcall(<command>) return {type(r),type(r)=='table' and r.err or cjson.encode(r)}",
 ];
 
 const COMMANDS: &[&str] = &[
@@ -127,7 +134,7 @@ const COMMANDS: &[&str] = &[
     "'INCR','list'",
     "'RPUSH','list',<number>",
     "'LPOP','list',2",
-    "'BLPOP','none',0",
+    "'BLMPOP',0,1,'none','LEFT'",
     "'LRANGE','list',0,<small>",
     "'HSET','hash','field',<string>",
     "'HGETALL','hash'",
