@@ -10,6 +10,13 @@ type Facts = BTreeMap<(String, &'static str), String>;
 
 /// What is meant to differ: the command, what it is about, what we say, and why.
 const DIFFERENCES: &[(&str, &str, &str, &str)] = &[
+    ("blmove", "flags", "blocking denyoom write", IN_SCRIPTS),
+    ("blpop", "flags", "blocking write", IN_SCRIPTS),
+    ("brpop", "flags", "blocking write", IN_SCRIPTS),
+    ("brpoplpush", "flags", "blocking denyoom write", IN_SCRIPTS),
+    ("bzpopmax", "flags", "blocking fast write", IN_SCRIPTS),
+    ("bzpopmin", "flags", "blocking fast write", IN_SCRIPTS),
+    ("wait", "flags", "", IN_SCRIPTS),
     ("command|getkeys", "arity", "-3", SHORTEST_LINE),
     ("command|getkeysandflags", "arity", "-3", SHORTEST_LINE),
     ("command|getkeys", "arguments", "string;string multiple optional", SINCE_7_2),
@@ -37,6 +44,7 @@ const MIGRATE: &str = "string;integer;oneof(key [0];pure-token \"\");integer;int
                        oneof optional(string AUTH since 4.0.7 optional;block AUTH2 since 6.0.0 optional(string;string));\
                        key KEYS since 3.0.6 [1] multiple optional";
 const SHORTEST_LINE: &str = "7.2 takes a command without arguments too, to say that it has no keys";
+const IN_SCRIPTS: &str = "7.2 lets scripts call it";
 const SINCE_7_2: &str = "7.2 says so";
 
 /// Not shown by us: nothing is ever loaded behind the back of a node that serves.

@@ -30,7 +30,6 @@ pub(crate) static ROWS: &[Spec] = &[
     Spec {
         name: "wait",
         arity: 3,
-        flags: Flags::NOSCRIPT,
         since: "3.0.0",
         categories: Some(Categories::CONNECTION),
         summary: "Waits until enough replicas have this connection's writes, or the time is up",
@@ -42,7 +41,6 @@ pub(crate) static ROWS: &[Spec] = &[
     Spec {
         name: "waitaof",
         arity: 4,
-        flags: Flags::NOSCRIPT,
         since: "7.2.0",
         categories: Some(Categories::CONNECTION),
         summary: "Waits until this connection's writes are on disk, here and at replicas",

@@ -29,7 +29,7 @@ pub(crate) static ROWS: &[Spec] = &[
     Spec {
         name: "bzpopmax",
         arity: -3,
-        flags: Flags::WRITE.and(Flags::NOSCRIPT).and(Flags::BLOCKING).and(Flags::FAST),
+        flags: Flags::WRITE.and(Flags::BLOCKING).and(Flags::FAST),
         keys: Keys::of(&[KeySpec::run(1, -2, 1, KeyUse::TAKES)]),
         group: Group::SortedSet,
         since: "5.0.0",
@@ -43,7 +43,7 @@ pub(crate) static ROWS: &[Spec] = &[
     Spec {
         name: "bzpopmin",
         arity: -3,
-        flags: Flags::WRITE.and(Flags::NOSCRIPT).and(Flags::BLOCKING).and(Flags::FAST),
+        flags: Flags::WRITE.and(Flags::BLOCKING).and(Flags::FAST),
         keys: Keys::of(&[KeySpec::run(1, -2, 1, KeyUse::TAKES)]),
         group: Group::SortedSet,
         since: "5.0.0",
