@@ -42,7 +42,7 @@ pub(super) const TRACKING: Spec = Spec {
     args: &[
         Arg::one_of("status", &[Arg::word("on", "ON"), Arg::word("off", "OFF")]),
         Arg::integer("client-id").with_token("REDIRECT").optional(),
-        Arg::string("prefix").with_token("PREFIX").optional().multiple(),
+        Arg::string("prefix").with_token("PREFIX").optional().multiple_with_token(),
         Arg::word("bcast", "BCAST").optional(),
         Arg::word("optin", "OPTIN").optional(),
         Arg::word("optout", "OPTOUT").optional(),

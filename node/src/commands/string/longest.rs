@@ -46,8 +46,10 @@ pub(super) fn lcs(ctx: &mut Ctx<'_>, args: Args<'_>) -> Outcome {
         Ok(text) => Ok(text.unwrap_or_default().to_vec()),
         Err(_) => Err(Error::err("The specified keys must contain string values")),
     };
-    let a = value(ctx.data.read(args.key(0)))?;
-    let b = value(ctx.data.read(args.key(1)))?;
+    // As in Redis, both keys are looked up before either is refused.
+    let a = value(ctx.data.read(args.key(0)));
+    let b = value(ctx.data.read(args.key(1)));
+    let (a, b) = (a?, b?);
     let options = Options::read(args)?;
     if table::table_size(a.len(), b.len()) as u64 > value_bytes_max(ctx.core) {
         return Err(Error::err("Insufficient memory, transient memory for LCS exceeds proto-max-bulk-len"));
