@@ -252,3 +252,29 @@ impl Tracked {
         self.observers.totals.items.fetch_sub(items as u64, Relaxed);
     }
 }
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use std::num::NonZeroU64;
+
+    #[test]
+    fn a_sweep_misses_no_departed_reader_while_the_table_grows() {
+        let (observers, hasher) = (Arc::<Observers>::default(), Hasher::seeded(1));
+        let mut tracked = Tracked::new(observers.clone(), hasher.clone());
+        let [gone, staying] = [0, 1].map(|n| TrackerId(NonZeroU64::MIN.saturating_add(n)));
+        let read = |tracked: &mut Tracked, keys: std::ops::Range<u32>, reader| {
+            for bytes in keys.map(u32::to_le_bytes) {
+                let key = Key { bytes: &bytes, slot: Slot::of_key(&bytes), hash: hasher.hash(&bytes) };
+                tracked.remember(key, reader, 0);
+            }
+        };
+        read(&mut tracked, 0..3000, gone);
+        read(&mut tracked, 2000..3000, staying);
+        let mut sweep = Sweep::default();
+        assert!(!tracked.sweep(&mut sweep, |reader| reader == staying));
+        read(&mut tracked, 3000..9000, staying);
+        while !tracked.sweep(&mut sweep, |reader| reader == staying) {}
+        assert_eq!((tracked.len(), observers.tracked_keys(), observers.tracked_items()), (7000, 7000, 7000));
+    }
+}
