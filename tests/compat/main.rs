@@ -9,6 +9,7 @@
 mod commands;
 mod compare;
 mod damage;
+mod events;
 mod exceptions;
 mod files;
 mod functions;
@@ -25,6 +26,7 @@ mod random_collections;
 mod samples;
 mod script;
 mod starts;
+mod tracking;
 
 use pair::{Pair, Protocol};
 

@@ -194,7 +194,7 @@ const PATTERNS: &[&str] = &[
 ];
 
 /// Fills a pattern in.
-fn command(rng: &mut SmallRng) -> Vec<Vec<u8>> {
+pub(crate) fn command(rng: &mut SmallRng) -> Vec<Vec<u8>> {
     let pattern = match rng.gen_range(0..900) {
         0 => "FLUSHDB",
         1 => "FLUSHALL",
