@@ -7,6 +7,8 @@ use capstan_tests::talk::{Talk, key_in};
 use capstan_tests::wait::until;
 
 const FOR_EVER: &str = "repeat--[[]]until(false)";
+/// Takes long enough for the script to hand its worker over.
+const LEAVE_WORKER: &str = "for--[[]]i=1,(1e6)do--[[]]end;";
 
 fn start(settings: &[&str]) -> (Server, impl Fn() -> Talk + use<>) {
     let node = capstan_node(settings).expect("a node starts");
@@ -145,7 +147,11 @@ fn the_commands_of_a_script_are_counted_and_reach_subscribers_and_blocked_client
     until("it waits", || info(&mut client, "blocked_clients") == "1");
     let script =
         "redis.call('RPUSH','jobs','a','b')redis.call('PUBLISH','news','x')return(redis.call('LPOP','jobs'))";
-    assert_eq!(client.ask(&format!("EVAL {script} 0")), "a", "the blocked client is served after the script");
+    assert_eq!(
+        client.ask(&format!("EVAL {LEAVE_WORKER}{script} 0")),
+        "a",
+        "the blocked client is served after the script"
+    );
     assert_eq!((blocked.hear(), subscriber.hear()), ("*2 jobs b".into(), "*3 message news x".into()));
     let slow = client.ask("SLOWLOG GET 2");
     assert!(slow.contains("EVAL") && slow.contains("LPOP jobs"), "{slow}");
