@@ -93,7 +93,10 @@ pub fn gathering_pushes<T>(step: impl FnOnce() -> T) -> T {
 pub(super) fn enlist_pushes(core: &Arc<Engine>, outbox: &Arc<Outbox>) -> bool {
     let enlisted = GATHERED.try_with(|gathered| {
         let mut gathered = gathered.borrow_mut();
-        let has_room = gathered.on && GATHERS_PUSHES.get() && gathered.pushed_to.len() < PUSHED_TO;
+        let has_room = gathered.on
+            && !gathered.is_suspended
+            && GATHERS_PUSHES.get()
+            && gathered.pushed_to.len() < PUSHED_TO;
         let fits = has_room && Arc::ptr_eq(gathered.core.get_or_insert_with(|| core.clone()), core);
         if fits {
             gathered.pushed_to.push(outbox.clone());
