@@ -1,0 +1,254 @@
+//! The effects on a stream, and their bytes.
+//!
+//! Each effect states a result and never depends on what else the stream holds. So a copy under way, which has only
+//! some of the entries and groups, can apply the log as it comes.
+//!
+//! The value of an effect has its members in the order of their declaration. A number is LEB128, an ID has 16 bytes, a text
+//! follows its length, and an optional member follows a 1 or is a 0. Fields and lists of IDs take the rest.
+
+use super::node::{push_number, take_number};
+use super::{Activity, Counters, Delivery, Fields, Id, Idempotency, Progress, RawId};
+use std::ops::RangeInclusive;
+
+/// The ops that belong to streams.
+pub(crate) const OPS: RangeInclusive<u8> = 32..=47;
+const ADD: u8 = 32;
+const DELETE: u8 = 33;
+const TRIM: u8 = 34;
+const COUNTERS: u8 = 35;
+const GROUP: u8 = 36;
+const DESTROY_GROUP: u8 = 37;
+const CONSUMER: u8 = 38;
+const DELETE_CONSUMER: u8 = 39;
+const DELIVER: u8 = 40;
+const ACKNOWLEDGE: u8 = 41;
+const INDEX_BY_TIME: u8 = 42;
+const IDEMPOTENCY: u8 = 43;
+const TOKEN: u8 = 44;
+const FORGET_TOKENS: u8 = 45;
+
+/// A change of a stream. One that names a missing group does nothing.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum Change<'a> {
+    /// The stream has this entry.
+    Add {
+        /// Its ID.
+        id: Id,
+        /// Unless 0: the ID is the stream's last one, and so many entries were ever added.
+        added: u64,
+        /// Its names and values.
+        fields: Fields<'a>,
+    },
+    /// The entry with this ID is gone.
+    Delete(Id),
+    /// All entries up to this ID are gone.
+    Trim(Id),
+    /// The stream exists, and has these counters.
+    Counters(Counters),
+    /// The group exists, and has read so far.
+    Group {
+        /// Its name.
+        group: &'a [u8],
+        /// How far.
+        progress: Progress,
+    },
+    /// The group with this name is gone.
+    DestroyGroup(&'a [u8]),
+    /// The consumer exists.
+    Consumer {
+        /// Its group.
+        group: &'a [u8],
+        /// Its name.
+        name: &'a [u8],
+        /// When it was last heard of.
+        activity: Activity,
+    },
+    /// The consumer is gone, with its pending entries.
+    DeleteConsumer {
+        /// Its group.
+        group: &'a [u8],
+        /// Its name.
+        name: &'a [u8],
+    },
+    /// These entries are pending.
+    Deliver {
+        /// In which group.
+        group: &'a [u8],
+        /// Their consumer, unless they are released.
+        owner: Option<&'a [u8]>,
+        /// When and how often they were delivered.
+        delivery: Delivery,
+        /// Their IDs.
+        ids: &'a [RawId],
+    },
+    /// These entries are not pending.
+    Acknowledge {
+        /// In which group.
+        group: &'a [u8],
+        /// Their IDs.
+        ids: &'a [RawId],
+    },
+    /// The group with this name keeps an index of its pending entries by time. No data changes, so it is not logged.
+    IndexByTime(&'a [u8]),
+    /// Idempotent XADD has these settings and counters.
+    Idempotency(Idempotency),
+    /// A producer's token stands for an entry, or is forgotten.
+    Token {
+        /// The producer.
+        producer: &'a [u8],
+        /// The token.
+        token: &'a [u8],
+        /// The entry.
+        id: Option<Id>,
+    },
+    /// All tokens are forgotten.
+    ForgetTokens,
+}
+
+impl<'a> Change<'a> {
+    /// Whether a blocked reader may get an answer after this.
+    #[must_use]
+    pub const fn wakes_readers(&self) -> bool {
+        matches!(self, Self::Add { .. } | Self::DestroyGroup(_) | Self::Deliver { owner: None, .. })
+    }
+
+    /// Appends the effect's value, and returns its op.
+    pub fn encode(self, out: &mut Vec<u8>) -> u8 {
+        let out = Writer(out);
+        match self {
+            Self::Add { id, added, fields } => out.id(id).number(added).bytes(fields.bytes()).op(ADD),
+            Self::Delete(id) => out.id(id).op(DELETE),
+            Self::Trim(id) => out.id(id).op(TRIM),
+            Self::Counters(it) => out.id(it.last).id(it.max_deleted).number(it.added).op(COUNTERS),
+            Self::Group { group, progress } => {
+                out.text(group).id(progress.last).maybe(progress.read, Writer::number).op(GROUP)
+            }
+            Self::DestroyGroup(group) => out.text(group).op(DESTROY_GROUP),
+            Self::Consumer { group, name, activity: Activity { seen, active } } => {
+                out.text(group).text(name).number(seen).maybe(active, Writer::number).op(CONSUMER)
+            }
+            Self::DeleteConsumer { group, name } => out.text(group).text(name).op(DELETE_CONSUMER),
+            Self::Deliver { group, owner, delivery: Delivery { time, count }, ids } => {
+                let out = out.text(group).maybe(owner, Writer::text);
+                out.number(time).number(count).bytes(ids.as_flattened()).op(DELIVER)
+            }
+            Self::Acknowledge { group, ids } => out.text(group).bytes(ids.as_flattened()).op(ACKNOWLEDGE),
+            Self::IndexByTime(group) => out.text(group).op(INDEX_BY_TIME),
+            Self::Idempotency(Idempotency { seconds, tokens_max, added, duplicates }) => {
+                out.number(seconds).number(tokens_max).number(added).number(duplicates).op(IDEMPOTENCY)
+            }
+            Self::Token { producer, token, id } => out.text(producer).text(token).maybe(id, Writer::id).op(TOKEN),
+            Self::ForgetTokens => FORGET_TOKENS,
+        }
+    }
+
+    /// Reads an effect's value; nothing if the op is unknown or the value does not fit it.
+    pub(crate) fn decode(op: u8, value: &'a [u8]) -> Option<Self> {
+        let mut it = Reader(value);
+        let change = match op {
+            ADD => Self::Add { id: it.id()?, added: it.number()?, fields: Fields::new(it.rest())? },
+            DELETE => Self::Delete(it.id()?),
+            TRIM => Self::Trim(it.id()?),
+            COUNTERS => Self::Counters(Counters { last: it.id()?, max_deleted: it.id()?, added: it.number()? }),
+            GROUP => Self::Group {
+                group: it.text()?,
+                progress: Progress { last: it.id()?, read: it.maybe(Reader::number)? },
+            },
+            DESTROY_GROUP => Self::DestroyGroup(it.text()?),
+            CONSUMER => Self::Consumer {
+                group: it.text()?,
+                name: it.text()?,
+                activity: Activity { seen: it.number()?, active: it.maybe(Reader::number)? },
+            },
+            DELETE_CONSUMER => Self::DeleteConsumer { group: it.text()?, name: it.text()? },
+            DELIVER => Self::Deliver {
+                group: it.text()?,
+                owner: it.maybe(Reader::text)?,
+                delivery: Delivery { time: it.number()?, count: it.number()? },
+                ids: it.ids(),
+            },
+            ACKNOWLEDGE => Self::Acknowledge { group: it.text()?, ids: it.ids() },
+            INDEX_BY_TIME => Self::IndexByTime(it.text()?),
+            IDEMPOTENCY => Self::Idempotency(Idempotency {
+                seconds: it.number()?,
+                tokens_max: it.number()?,
+                added: it.number()?,
+                duplicates: it.number()?,
+            }),
+            TOKEN => Self::Token { producer: it.text()?, token: it.text()?, id: it.maybe(Reader::id)? },
+            FORGET_TOKENS => Self::ForgetTokens,
+            _ => return None,
+        };
+        it.0.is_empty().then_some(change)
+    }
+}
+
+struct Writer<'o>(&'o mut Vec<u8>);
+
+impl Writer<'_> {
+    fn bytes(self, bytes: &[u8]) -> Self {
+        self.0.extend_from_slice(bytes);
+        self
+    }
+
+    fn number(self, number: u64) -> Self {
+        push_number(self.0, number);
+        self
+    }
+
+    fn id(self, id: Id) -> Self {
+        self.bytes(&id.raw())
+    }
+
+    fn text(self, text: &[u8]) -> Self {
+        self.number(text.len() as u64).bytes(text)
+    }
+
+    fn maybe<T>(self, value: Option<T>, write: impl FnOnce(Self, T) -> Self) -> Self {
+        match value {
+            Some(value) => write(self.number(1), value),
+            None => self.number(0),
+        }
+    }
+
+    const fn op(self, op: u8) -> u8 {
+        op
+    }
+}
+
+struct Reader<'a>(&'a [u8]);
+
+impl<'a> Reader<'a> {
+    fn number(&mut self) -> Option<u64> {
+        take_number(&mut self.0)
+    }
+
+    fn id(&mut self) -> Option<Id> {
+        let (raw, rest) = self.0.split_first_chunk()?;
+        self.0 = rest;
+        Some(Id::of_raw(*raw))
+    }
+
+    fn text(&mut self) -> Option<&'a [u8]> {
+        let len = usize::try_from(self.number()?).ok()?;
+        self.0.split_off(..len)
+    }
+
+    fn maybe<T>(&mut self, read: impl FnOnce(&mut Self) -> Option<T>) -> Option<Option<T>> {
+        match self.number()? {
+            0 => Some(None),
+            1 => read(self).map(Some),
+            _ => None,
+        }
+    }
+
+    fn rest(&mut self) -> &'a [u8] {
+        std::mem::take(&mut self.0)
+    }
+
+    fn ids(&mut self) -> &'a [RawId] {
+        let (ids, rest) = self.0.as_chunks();
+        self.0 = rest;
+        ids
+    }
+}

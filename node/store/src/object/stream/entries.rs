@@ -1,0 +1,219 @@
+//! The entries of a stream: a queue of nodes, searched by bisection.
+
+use super::Id;
+use super::node::{Fields, Node, Record, Records};
+use std::collections::VecDeque;
+
+/// What trimming keeps.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum Keep {
+    /// So many of the newest entries (MAXLEN).
+    Newest(usize),
+    /// The entries from this ID on (MINID).
+    From(Id),
+}
+
+impl Keep {
+    /// Whether the oldest entry of so many is to go.
+    #[must_use]
+    pub fn drops(self, id: Id, len: usize) -> bool {
+        match self {
+            Self::Newest(count) => len > count,
+            Self::From(first) => id < first,
+        }
+    }
+}
+
+/// Entries in the order of their IDs. No node is empty, and the ID ranges of nodes do not overlap.
+#[derive(Debug, Clone, Default)]
+pub struct Entries {
+    nodes: VecDeque<Node>,
+    len: usize,
+    /// What the nodes have allocated.
+    bytes: usize,
+}
+
+impl Entries {
+    pub(super) const fn new() -> Self {
+        Self { nodes: VecDeque::new(), len: 0, bytes: 0 }
+    }
+
+    /// How many there are.
+    #[must_use]
+    pub const fn len(&self) -> usize {
+        self.len
+    }
+
+    /// Whether there are none.
+    #[must_use]
+    pub const fn is_empty(&self) -> bool {
+        self.len == 0
+    }
+
+    /// How many nodes hold them.
+    #[must_use]
+    pub fn node_count(&self) -> usize {
+        self.nodes.len()
+    }
+
+    pub(super) fn memory(&self) -> usize {
+        self.bytes + self.nodes.capacity() * size_of::<Node>()
+    }
+
+    /// The index of the first node that may hold this ID or a higher one.
+    #[inline]
+    fn locate(&self, id: Id) -> usize {
+        match self.nodes.back() {
+            Some(node) if node.last < id => self.nodes.len(),
+            Some(node) if node.first <= id => self.nodes.len() - 1,
+            Some(_) | None => self.nodes.partition_point(|node| node.last < id),
+        }
+    }
+
+    /// The entries from an ID on.
+    pub fn from(&self, id: Id) -> impl Iterator<Item = Record<'_>> + Clone {
+        let mut nodes = self.nodes.range(self.locate(id)..);
+        let mut head = nodes.next().map_or_else(Records::default, Node::records);
+        head.skip_below(id);
+        head.chain(nodes.flat_map(Node::records))
+    }
+
+    /// The entries from an ID downwards.
+    pub fn down_from(&self, id: Id) -> impl Iterator<Item = Record<'_>> + Clone {
+        let end = self.nodes.partition_point(|node| node.first <= id);
+        self.nodes.range(..end).rev().flat_map(move |node| {
+            let mut records = Vec::with_capacity(node.len());
+            records.extend(node.records().take_while(|record| record.id <= id));
+            records.into_iter().rev()
+        })
+    }
+
+    /// The entries, node by node.
+    pub fn by_node(&self) -> impl ExactSizeIterator<Item = impl Iterator<Item = Record<'_>> + Clone> {
+        self.nodes.iter().map(Node::records)
+    }
+
+    /// The entry with an ID.
+    #[must_use]
+    pub fn get(&self, id: Id) -> Option<Record<'_>> {
+        self.from(id).next().filter(|record| record.id == id)
+    }
+
+    /// The oldest entry.
+    #[must_use]
+    pub fn first(&self) -> Option<Record<'_>> {
+        self.nodes.front()?.records().next()
+    }
+
+    /// The newest entry.
+    #[must_use]
+    pub fn last(&self) -> Option<Record<'_>> {
+        self.nodes.back()?.records().last()
+    }
+
+    /// The ID up to which trimming removes entries, and how many those are. With a `limit` it removes whole nodes only,
+    /// and no more entries than that.
+    #[must_use]
+    pub fn excess(&self, keep: Keep, limit: Option<usize>) -> Option<(Id, usize)> {
+        let (mut through, mut count) = (None, 0);
+        for node in &self.nodes {
+            let goes = keep.drops(node.last, self.len - count - node.len() + 1);
+            if goes && limit.is_none_or(|limit| count + node.len() <= limit) {
+                (through, count) = (Some(node.last), count + node.len());
+                continue;
+            }
+            for record in node.records() {
+                if limit.is_some() || !keep.drops(record.id, self.len - count) {
+                    break;
+                }
+                (through, count) = (Some(record.id), count + 1);
+            }
+            break;
+        }
+        through.map(|id| (id, count))
+    }
+
+    /// Adds an entry unless its ID is there. Only the parts of a copy add anywhere but at the end.
+    #[inline]
+    pub(super) fn insert(&mut self, id: Id, fields: Fields<'_>) -> bool {
+        let at = self.locate(id);
+        if self.nodes.get(at).is_some_and(|node| node.first <= id) {
+            return self.insert_within(at, id, fields);
+        }
+        self.len += 1;
+        let mut before = at.checked_sub(1).and_then(|before| self.nodes.get_mut(before));
+        if let Some(node) = &mut before {
+            let has_room = node.has_room(fields);
+            self.bytes -= node.memory();
+            if has_room { node.push(id, fields) } else { node.shrink() }
+            self.bytes += node.memory();
+            if has_room {
+                return true;
+            }
+        }
+        let node = Node::new(id, fields, before.as_deref());
+        self.bytes += node.memory();
+        if self.nodes.capacity() == 0 {
+            self.nodes.reserve_exact(1);
+        }
+        self.nodes.insert(at, node);
+        true
+    }
+
+    /// Packs a node anew with an entry that lies within its range.
+    #[cold]
+    fn insert_within(&mut self, at: usize, id: Id, fields: Fields<'_>) -> bool {
+        if self.get(id).is_some() {
+            return false;
+        }
+        let Some(node) = self.take_node(at) else { return false };
+        let mut buffer = Vec::new();
+        for record in node.records().filter(|record| record.id < id) {
+            self.insert(record.id, record.fields(&mut buffer));
+        }
+        self.insert(id, fields);
+        for record in node.records().filter(|record| record.id > id) {
+            self.insert(record.id, record.fields(&mut buffer));
+        }
+        true
+    }
+
+    fn take_node(&mut self, at: usize) -> Option<Node> {
+        let node = self.nodes.remove(at)?;
+        (self.len, self.bytes) = (self.len - node.len(), self.bytes - node.memory());
+        if self.nodes.len() < self.nodes.capacity() / 8 {
+            self.nodes.shrink_to(2 * self.nodes.len());
+        }
+        Some(node)
+    }
+
+    /// Changes a node by removing entries from it, and drops it if that leaves none.
+    fn reduce(&mut self, at: usize, remove: impl FnOnce(&mut Node)) {
+        let Some(node) = self.nodes.get_mut(at) else { return };
+        (self.len, self.bytes) = (self.len - node.len(), self.bytes - node.memory());
+        remove(node);
+        (self.len, self.bytes) = (self.len + node.len(), self.bytes + node.memory());
+        if node.len() == 0 {
+            self.take_node(at);
+        }
+    }
+
+    /// Removes an entry; says whether it was there.
+    pub(super) fn remove(&mut self, id: Id) -> bool {
+        let mut was_there = false;
+        self.reduce(self.locate(id), |node| was_there = node.remove(id));
+        was_there
+    }
+
+    /// Removes all entries up to an ID; says whether there were any.
+    pub(super) fn trim(&mut self, through: Id) -> bool {
+        let before = self.len;
+        while self.nodes.front().is_some_and(|node| node.last <= through) {
+            self.take_node(0);
+        }
+        if let Some(kept) = through.next() {
+            self.reduce(0, |node| node.remove_below(kept));
+        }
+        self.len < before
+    }
+}

@@ -1,0 +1,260 @@
+//! Streams: entries in packed nodes, consumer groups, and the tokens of idempotent producers.
+//!
+//! Unlike other collections, a stream without entries stays a key. Its effects are written from feature level 6 on.
+
+mod change;
+mod entries;
+mod group;
+mod id;
+mod node;
+mod producers;
+#[cfg(test)]
+pub(crate) mod tests;
+mod walk;
+
+pub use change::Change;
+pub(crate) use change::OPS;
+pub use entries::{Entries, Keep};
+pub use group::{Activity, Consumer, Delivery, Group, Pending, Progress};
+pub use id::{Id, RawId};
+pub use node::{Fields, NODE_ENTRIES_MAX, Record};
+pub use producers::{Idempotency, Producer, Producers};
+pub(crate) use walk::Walk;
+
+use super::{Collection, Done, Kind, Object, Value};
+use crate::effect;
+use crate::hash::Hasher;
+use crate::raw::Entry;
+use std::collections::BTreeMap;
+
+/// In estimates of work, so many bytes of groups and tokens count as one element.
+const ELEMENT_BYTES: usize = 128;
+
+/// What a stream remembers of entries that it may no longer have.
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
+pub struct Counters {
+    /// A new entry's ID must be above this one.
+    pub last: Id,
+    /// The highest ID that was deleted by name. Trimming does not count.
+    pub max_deleted: Id,
+    /// How many entries were ever added.
+    pub added: u64,
+}
+
+/// A stream.
+#[derive(Debug, Clone, Default)]
+pub struct Stream {
+    /// Its entries.
+    pub entries: Entries,
+    /// Its counters.
+    pub counters: Counters,
+    groups: BTreeMap<Box<[u8]>, Box<Group>>,
+    /// What the groups occupy.
+    group_bytes: usize,
+    producers: Option<Box<Producers>>,
+}
+
+/// What an entry holds before its first change.
+pub(super) static EMPTY: Stream = Stream {
+    entries: Entries::new(),
+    counters: Counters { last: Id::MIN, max_deleted: Id::MIN, added: 0 },
+    groups: BTreeMap::new(),
+    group_bytes: 0,
+    producers: None,
+};
+
+static NO_PRODUCERS: Producers = Producers::new(Idempotency::DEFAULT);
+
+impl Stream {
+    /// One of its groups.
+    #[must_use]
+    pub fn group(&self, name: &[u8]) -> Option<&Group> {
+        self.groups.get(name).map(|group| &**group)
+    }
+
+    /// Its groups in the order of their names.
+    pub fn groups(&self) -> impl ExactSizeIterator<Item = (&[u8], &Group)> {
+        self.groups.iter().map(|(name, group)| (&**name, &**group))
+    }
+
+    /// What it remembers for idempotent XADD.
+    #[must_use]
+    pub fn producers(&self) -> &Producers {
+        self.producers.as_deref().unwrap_or(&NO_PRODUCERS)
+    }
+
+    /// The ID of its oldest entry, or `0-0`.
+    #[must_use]
+    pub fn first_id(&self) -> Id {
+        self.entries.first().map_or(Id::MIN, |record| record.id)
+    }
+
+    /// Shows the changes that rebuild it. They depend on its content only, not on how that lies in memory.
+    pub fn describe(&self, each: impl FnMut(Change<'_>)) {
+        Walk::default().part(self, usize::MAX, each);
+    }
+
+    /// How many entries were ever added up to an ID, where the counters tell that.
+    #[must_use]
+    pub fn added_up_to(&self, id: Id) -> Option<u64> {
+        let Counters { last, max_deleted, added } = self.counters;
+        if added == 0 || (self.entries.is_empty() && id <= last) {
+            return Some(added);
+        }
+        if id != Id::MIN && id < max_deleted {
+            return None;
+        }
+        if id >= last {
+            return (id == last).then_some(added);
+        }
+        let (first, gone) = (self.first_id(), added.saturating_sub(self.entries.len() as u64));
+        (id <= first && (max_deleted == Id::MIN || max_deleted < first)).then(|| gone + u64::from(id == first))
+    }
+
+    /// Whether an entry at or above an ID may have been deleted.
+    fn has_gap_from(&self, id: Id) -> bool {
+        !self.entries.is_empty() && self.counters.max_deleted != Id::MIN && id <= self.counters.max_deleted
+    }
+
+    /// A group's progress after it has read the next entry, which has this ID.
+    #[must_use]
+    pub fn advance(&self, Progress { last, read }: Progress, id: Id) -> Progress {
+        let read = match read {
+            Some(read) if !self.has_gap_from(last) && last >= self.first_id() => Some(read.saturating_add(1)),
+            Some(_) | None if self.counters.added > 0 => self.added_up_to(id),
+            unchanged => unchanged,
+        };
+        Progress { last: id, read }
+    }
+
+    /// How many entries a group has yet to read, where the counters tell that.
+    #[must_use]
+    pub fn lag(&self, Progress { last, read }: Progress) -> Option<i64> {
+        let (Counters { max_deleted, added, .. }, first) = (self.counters, self.first_id());
+        if added == 0 || self.entries.is_empty() {
+            return Some(0);
+        }
+        if last < first && max_deleted < first {
+            return Some(self.entries.len() as i64);
+        }
+        let read = read.filter(|_| !self.has_gap_from(last)).or_else(|| self.added_up_to(last))?;
+        Some(added.wrapping_sub(read) as i64)
+    }
+
+    fn bytes_beside_entries(&self) -> usize {
+        self.group_bytes + self.producers.as_deref().map_or(0, Producers::memory)
+    }
+
+    /// Its entries, and an equivalent for its groups and tokens.
+    pub(super) fn elements(&self) -> usize {
+        self.entries.len() + self.bytes_beside_entries() / ELEMENT_BYTES
+    }
+
+    pub(super) fn memory(&self) -> usize {
+        size_of::<Self>() + self.entries.memory() + self.bytes_beside_entries()
+    }
+
+    /// Applies a change; says whether it has to be logged.
+    #[inline]
+    pub(crate) fn apply(&mut self, change: Change<'_>) -> bool {
+        match change {
+            Change::Add { id, added, fields } => {
+                if added > 0 {
+                    (self.counters.last, self.counters.added) = (id, added);
+                }
+                return self.entries.insert(id, fields) || added > 0;
+            }
+            Change::Delete(id) => return self.entries.remove(id),
+            Change::Trim(through) => return self.entries.trim(through),
+            Change::Counters(counters) => self.counters = counters,
+            Change::Group { group, progress } => return self.set_group(group, progress),
+            Change::DestroyGroup(name) => {
+                let Some(group) = self.groups.remove(name) else { return false };
+                self.group_bytes -= name.len() + group.memory();
+            }
+            Change::Consumer { group, name, activity } => {
+                return self.in_group(group, |group| group.set_consumer(name, activity));
+            }
+            Change::DeleteConsumer { group, name } => {
+                return self.in_group(group, |group| group.remove_consumer(name));
+            }
+            Change::Deliver { group, owner, delivery, ids } => {
+                return self.in_group(group, |group| {
+                    group.deliver(owner, ids, delivery);
+                    true
+                });
+            }
+            Change::Acknowledge { group, ids } => {
+                return self.in_group(group, |group| {
+                    ids.iter().filter(|id| group.acknowledge(Id::of_raw(**id))).count() > 0
+                });
+            }
+            Change::IndexByTime(group) => {
+                return self.in_group(group, |group| {
+                    group.index_by_time();
+                    false
+                });
+            }
+            Change::Idempotency(idempotency) => self.producers_mut().idempotency = idempotency,
+            Change::Token { producer, token, id } => self.producers_mut().set(producer, token, id),
+            Change::ForgetTokens => *self.producers_mut() = Producers::new(self.producers().idempotency),
+        }
+        true
+    }
+
+    fn set_group(&mut self, name: &[u8], progress: Progress) -> bool {
+        if let Some(group) = self.groups.get_mut(name) {
+            return std::mem::replace(&mut group.progress, progress) != progress;
+        }
+        let mut group = Box::<Group>::default();
+        group.progress = progress;
+        self.group_bytes += name.len() + group.memory();
+        self.groups.insert(name.into(), group);
+        true
+    }
+
+    fn in_group(&mut self, name: &[u8], change: impl FnOnce(&mut Group) -> bool) -> bool {
+        let Some(group) = self.groups.get_mut(name) else { return false };
+        self.group_bytes -= group.memory();
+        let has_changed = change(group);
+        self.group_bytes += group.memory();
+        has_changed
+    }
+
+    fn producers_mut(&mut self) -> &mut Producers {
+        self.producers.get_or_insert_with(|| Box::new(Producers::new(Idempotency::DEFAULT)))
+    }
+}
+
+impl Collection for Stream {
+    const KIND: Kind = Kind::Stream;
+    type View<'a> = &'a Self;
+    type Change<'a> = Change<'a>;
+
+    #[inline]
+    fn of(value: Value<'_>) -> Option<&Self> {
+        if let Value::Stream(stream) = value { Some(stream) } else { None }
+    }
+
+    fn makes(change: Change<'_>) -> bool {
+        matches!(change, Change::Add { .. } | Change::Counters(_))
+    }
+
+    /// As in Redis, WATCH sees changes of the entries only.
+    fn is_watched(change: Change<'_>) -> bool {
+        matches!(change, Change::Add { .. } | Change::Delete(_) | Change::Trim(_) | Change::Counters(_))
+    }
+
+    #[inline]
+    fn change(entry: &mut Entry, _: &Hasher, change: Change<'_>) -> Done {
+        if entry.object().is_none() {
+            entry.enlarge(Object::Stream(Box::default()));
+        }
+        let Some(Object::Stream(stream)) = entry.object_mut() else { return Done::Nothing };
+        if stream.apply(change) { Done::Changed } else { Done::Nothing }
+    }
+
+    fn named<'a>(change: Self::Change<'a>) -> effect::Change<'a> {
+        effect::Change::Stream(change)
+    }
+}

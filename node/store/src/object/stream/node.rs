@@ -1,0 +1,284 @@
+//! A node: up to 100 consecutive entries of a stream in one allocation.
+//!
+//! ```text
+//! node:   the field names of its first entry | entries
+//! entry:  2 * body length + (1 if it has its own names) | ms - the node's first ms | seq | body
+//! body:   the values, or names and values in turn
+//! ```
+//!
+//! Numbers are LEB128, and texts are [`Packed`]. A deleted entry is removed at once; trimming only moves the start.
+
+use super::Id;
+use crate::object::packed::{self, Head, Packed};
+use crate::raw::class;
+
+/// A node takes so many entries, deleted ones included (`stream-node-max-entries` of Redis).
+pub const NODE_ENTRIES_MAX: usize = 100;
+/// A node takes no further entry that would bring its entries to this size (`stream-node-max-bytes`).
+const NODE_BYTES_MAX: usize = 4096;
+
+/// The names and values of an entry, in turn: at least one pair, and at most [`Fields::BYTES_MAX`].
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub struct Fields<'a>(Packed<'a>);
+
+impl<'a> Fields<'a> {
+    /// The size limit of an entry, as in Redis.
+    pub const BYTES_MAX: usize = 1 << 30;
+
+    /// Checks bytes that [`Self::bytes`] gave.
+    #[must_use]
+    pub fn new(bytes: &'a [u8]) -> Option<Self> {
+        let mut texts = Packed::new(bytes).iter();
+        let count = texts.by_ref().count();
+        (texts.offset() == bytes.len()).then(|| Self::counted(bytes, count))?
+    }
+
+    /// Packs names and values into a buffer, whose content they replace.
+    pub fn pack<'t>(texts: impl Iterator<Item = &'t [u8]>, buffer: &'a mut Vec<u8>) -> Option<Self> {
+        buffer.clear();
+        let mut count = 0;
+        for text in texts {
+            (buffer.len() + text.len() <= Self::BYTES_MAX).then_some(())?;
+            packed::push(buffer, &[text]);
+            count += 1;
+        }
+        Self::counted(buffer, count)
+    }
+
+    fn counted(bytes: &'a [u8], count: usize) -> Option<Self> {
+        let is_valid = count > 0 && count.is_multiple_of(2) && bytes.len() <= Self::BYTES_MAX;
+        is_valid.then_some(Self(Packed::new(bytes)))
+    }
+
+    /// Their bytes.
+    #[must_use]
+    pub const fn bytes(self) -> &'a [u8] {
+        self.0.bytes()
+    }
+
+    fn names(self) -> impl Iterator<Item = &'a [u8]> {
+        self.0.iter().step_by(2)
+    }
+
+    fn values(self) -> impl Iterator<Item = &'a [u8]> {
+        self.0.iter().skip(1).step_by(2)
+    }
+}
+
+/// An entry of a stream, to be read.
+#[derive(Debug, Clone, Copy)]
+pub struct Record<'a> {
+    /// Its ID.
+    pub id: Id,
+    /// The node's names, unless the body has its own.
+    names: Option<Packed<'a>>,
+    body: Packed<'a>,
+}
+
+impl<'a> Record<'a> {
+    /// How many names and values it has together.
+    #[must_use]
+    pub fn text_count(self) -> usize {
+        self.body.len() * if self.names.is_some() { 2 } else { 1 }
+    }
+
+    /// Its names and values, in turn.
+    pub fn texts(self) -> impl Iterator<Item = &'a [u8]> {
+        let (mut names, mut body, mut is_name) = (self.names.map(Packed::iter), self.body.iter(), false);
+        std::iter::from_fn(move || {
+            is_name = !is_name;
+            match &mut names {
+                Some(names) if is_name => names.next(),
+                Some(_) | None => body.next(),
+            }
+        })
+    }
+
+    /// Its fields as an effect carries them.
+    pub(super) fn fields<'b>(self, buffer: &'b mut Vec<u8>) -> Fields<'b>
+    where
+        'a: 'b,
+    {
+        if self.names.is_none() {
+            return Fields(self.body);
+        }
+        buffer.clear();
+        self.texts().for_each(|text| packed::push(buffer, &[text]));
+        Fields(Packed::new(buffer))
+    }
+}
+
+/// Some entries in the order of their IDs.
+#[derive(Debug)]
+pub(super) struct Node {
+    /// The lowest and the highest ID that it has ever held.
+    pub(super) first: Id,
+    pub(super) last: Id,
+    bytes: Vec<u8>,
+    /// Where the names end, and where the entries begin.
+    names_end: u32,
+    start: u32,
+    /// How many entries it has, and how many it has ever taken.
+    live: u16,
+    taken: u16,
+}
+
+impl Clone for Node {
+    /// Keeps the capacity, which the stream has counted.
+    fn clone(&self) -> Self {
+        let mut bytes = Vec::with_capacity(self.bytes.capacity());
+        bytes.extend_from_slice(&self.bytes);
+        Self { bytes, ..*self }
+    }
+}
+
+impl Node {
+    /// A node with one entry. It will probably grow as large as the node before it.
+    pub(super) fn new(id: Id, fields: Fields<'_>, before: Option<&Self>) -> Self {
+        let expected = before.map_or(0, |node| node.bytes.len().min(NODE_BYTES_MAX));
+        let needed = fields.bytes().len() + number_len(2 * fields.bytes().len() as u64) + 1 + number_len(id.seq);
+        let mut bytes = Vec::with_capacity(class(expected.max(needed)));
+        fields.names().for_each(|name| packed::push(&mut bytes, &[name]));
+        let start = bytes.len() as u32;
+        let mut node = Self { first: id, last: id, bytes, names_end: start, start, live: 0, taken: 0 };
+        node.push(id, fields);
+        node
+    }
+
+    pub(super) const fn len(&self) -> usize {
+        self.live as usize
+    }
+
+    pub(super) const fn memory(&self) -> usize {
+        self.bytes.capacity()
+    }
+
+    pub(super) fn has_room(&self, fields: Fields<'_>) -> bool {
+        let size = self.bytes.len() - self.names_end as usize + fields.bytes().len();
+        usize::from(self.taken) < NODE_ENTRIES_MAX && size < NODE_BYTES_MAX
+    }
+
+    fn names(&self) -> Packed<'_> {
+        Packed::new(&self.bytes[..self.names_end as usize])
+    }
+
+    /// Appends an entry whose ID is above all others.
+    pub(super) fn push(&mut self, id: Id, fields: Fields<'_>) {
+        let shares_names = fields.names().eq(self.names().iter());
+        let body = match shares_names {
+            true => fields.values().map(|value| Head::of(value.len()).bytes().len() + value.len()).sum(),
+            false => fields.bytes().len(),
+        };
+        let head = [2 * body as u64 + u64::from(!shares_names), id.ms - self.first.ms, id.seq];
+        let needed = self.bytes.len() + head.into_iter().map(number_len).sum::<usize>() + body;
+        if needed > self.bytes.capacity() {
+            let ahead = (self.bytes.len() * 3 / 2).min(NODE_BYTES_MAX);
+            self.bytes.reserve_exact(class(needed.max(ahead)) - self.bytes.len());
+        }
+        head.into_iter().for_each(|number| push_number(&mut self.bytes, number));
+        match shares_names {
+            true => fields.values().for_each(|value| packed::push(&mut self.bytes, &[value])),
+            false => self.bytes.extend_from_slice(fields.bytes()),
+        }
+        (self.last, self.live, self.taken) = (id, self.live + 1, self.taken + 1);
+    }
+
+    /// Gives back spare capacity. It copies, because the allocator would keep a block that shrinks by less than half.
+    pub(super) fn shrink(&mut self) {
+        let size = class(self.bytes.len());
+        if size < self.bytes.capacity() {
+            let mut bytes = Vec::with_capacity(size);
+            bytes.extend_from_slice(&self.bytes);
+            self.bytes = bytes;
+        }
+    }
+
+    pub(super) fn records(&self) -> Records<'_> {
+        Records { names: self.names(), first_ms: self.first.ms, rest: &self.bytes[self.start as usize..] }
+    }
+
+    /// Removes an entry; says whether it was there.
+    pub(super) fn remove(&mut self, id: Id) -> bool {
+        let mut records = self.records();
+        records.skip_below(id);
+        let from = self.bytes.len() - records.rest.len();
+        if records.next().is_none_or(|record| record.id != id) {
+            return false;
+        }
+        let to = self.bytes.len() - records.rest.len();
+        self.bytes.drain(from..to);
+        self.live -= 1;
+        if self.bytes.len() < self.bytes.capacity() / 4 {
+            self.shrink();
+        }
+        true
+    }
+
+    /// Removes the entries below an ID.
+    pub(super) fn remove_below(&mut self, id: Id) {
+        let mut records = self.records();
+        let count = records.skip_below(id);
+        self.start = (self.bytes.len() - records.rest.len()) as u32;
+        self.live -= count;
+    }
+}
+
+/// The entries of a node, from the lowest on.
+#[derive(Debug, Clone, Copy, Default)]
+pub(super) struct Records<'a> {
+    names: Packed<'a>,
+    first_ms: u64,
+    rest: &'a [u8],
+}
+
+impl Records<'_> {
+    /// Goes on to the first entry that is not below an ID; says how many it has passed.
+    #[inline]
+    pub(super) fn skip_below(&mut self, id: Id) -> u16 {
+        let (mut ahead, mut count) = (*self, 0);
+        while ahead.next().is_some_and(|record| record.id < id) {
+            (self.rest, count) = (ahead.rest, count + 1);
+        }
+        count
+    }
+}
+
+impl<'a> Iterator for Records<'a> {
+    type Item = Record<'a>;
+
+    #[inline]
+    fn next(&mut self) -> Option<Record<'a>> {
+        let size = take_number(&mut self.rest)?;
+        let id = Id { ms: self.first_ms + take_number(&mut self.rest)?, seq: take_number(&mut self.rest)? };
+        let body = self.rest.split_off(..(size / 2) as usize)?;
+        Some(Record { id, names: (size & 1 == 0).then_some(self.names), body: Packed::new(body) })
+    }
+}
+
+const fn number_len(number: u64) -> usize {
+    (number | 1).ilog2() as usize / 7 + 1
+}
+
+/// Appends a number in LEB128.
+#[inline]
+pub(super) fn push_number(out: &mut Vec<u8>, mut number: u64) {
+    while number >= 0x80 {
+        out.push(number as u8 | 0x80);
+        number >>= 7;
+    }
+    out.push(number as u8);
+}
+
+/// Takes a number in LEB128 from the start of some bytes.
+#[inline]
+pub(super) fn take_number(bytes: &mut &[u8]) -> Option<u64> {
+    let (mut number, mut shift) = (0, 0);
+    loop {
+        let byte = *bytes.split_off_first()?;
+        number |= u64::from(byte & 0x7f).checked_shl(shift)?;
+        if byte < 0x80 {
+            return Some(number);
+        }
+        shift += 7;
+    }
+}

@@ -1,0 +1,139 @@
+//! A stream as the effects that rebuild it, in parts between which it may change.
+//!
+//! The walk goes by IDs and names, which no change moves, so it never has to start again. Whatever changes behind it is in
+//! the log, and whatever it has yet to reach is stated when it gets there.
+
+use super::{Change, Group, Id, Stream};
+use std::ops::Bound;
+
+/// What an effect costs beside its texts.
+const OVERHEAD: usize = 48;
+
+type Name = Box<[u8]>;
+
+/// Where a walk goes on.
+#[derive(Debug, Clone, Default)]
+pub(crate) struct Walk(Stage);
+
+/// A range of IDs ends at the highest one that existed when the stage began: the log has the later ones.
+#[derive(Debug, Clone, Default)]
+enum Stage {
+    #[default]
+    Counters,
+    Entries(Id, Id),
+    /// The next group: the first, or the one after this.
+    Group(Option<Name>),
+    /// In a group, from a consumer on.
+    Consumers(Name, Name),
+    Pending(Name, Id, Id),
+    /// From a producer's token on.
+    Tokens(Name, Name),
+    End,
+}
+
+impl Walk {
+    /// Shows about so many bytes of effects, at least one; says whether there may be more.
+    pub(crate) fn part(&mut self, stream: &Stream, bytes: usize, each: impl FnMut(Change<'_>)) -> bool {
+        let mut part = Part { stream, left: bytes.max(1), each };
+        while part.left > 0 {
+            self.0 = match std::mem::take(&mut self.0) {
+                Stage::Counters => part.counters(),
+                Stage::Entries(from, to) => part.entries(from, to),
+                Stage::Group(after) => part.next_group(after.as_deref()),
+                Stage::Consumers(name, from) => match stream.group(&name) {
+                    Some(group) => part.consumers(name, group, &from),
+                    None => Stage::Group(Some(name)),
+                },
+                Stage::Pending(name, from, to) => match stream.group(&name) {
+                    Some(group) => part.pending(name, group, from, to),
+                    None => Stage::Group(Some(name)),
+                },
+                Stage::Tokens(producer, token) => part.tokens(&producer, &token),
+                Stage::End => Stage::End,
+            };
+            if matches!(self.0, Stage::End) {
+                return false;
+            }
+        }
+        true
+    }
+}
+
+struct Part<'s, F> {
+    stream: &'s Stream,
+    left: usize,
+    each: F,
+}
+
+impl<F: FnMut(Change<'_>)> Part<'_, F> {
+    fn put(&mut self, bytes: usize, change: Change<'_>) {
+        self.left = self.left.saturating_sub(OVERHEAD + bytes);
+        (self.each)(change);
+    }
+
+    fn counters(&mut self) -> Stage {
+        let stream = self.stream;
+        self.put(0, Change::Counters(stream.counters));
+        if !stream.producers().is_unused() {
+            self.put(0, Change::Idempotency(stream.producers().idempotency));
+        }
+        Stage::Entries(Id::MIN, stream.entries.last().map_or(Id::MIN, |record| record.id))
+    }
+
+    fn entries(&mut self, from: Id, to: Id) -> Stage {
+        let (stream, mut buffer) = (self.stream, Vec::new());
+        for record in stream.entries.from(from).take_while(|record| record.id <= to) {
+            if self.left == 0 {
+                return Stage::Entries(record.id, to);
+            }
+            let fields = record.fields(&mut buffer);
+            self.put(fields.bytes().len(), Change::Add { id: record.id, added: 0, fields });
+        }
+        Stage::Group(None)
+    }
+
+    fn next_group(&mut self, after: Option<&[u8]>) -> Stage {
+        let (stream, after) = (self.stream, after.map_or(Bound::Unbounded, Bound::Excluded));
+        let Some((name, group)) = stream.groups.range::<[u8], _>((after, Bound::Unbounded)).next() else {
+            return Stage::Tokens(Name::default(), Name::default());
+        };
+        self.put(name.len(), Change::Group { group: name, progress: group.progress });
+        Stage::Consumers(name.clone(), Name::default())
+    }
+
+    fn consumers(&mut self, group_name: Name, group: &Group, from: &[u8]) -> Stage {
+        for (name, consumer) in group.consumers_from(from) {
+            if self.left == 0 {
+                return Stage::Consumers(group_name, name.into());
+            }
+            let change = Change::Consumer { group: &group_name, name, activity: consumer.activity };
+            self.put(group_name.len() + name.len(), change);
+        }
+        Stage::Pending(group_name, Id::MIN, group.pending().last_key_value().map_or(Id::MIN, |(id, _)| *id))
+    }
+
+    fn pending(&mut self, name: Name, group: &Group, from: Id, to: Id) -> Stage {
+        for (id, pending) in group.pending().range(from..=to) {
+            if self.left == 0 {
+                return Stage::Pending(name, *id, to);
+            }
+            let (owner, delivery) = (pending.owner(), pending.delivery);
+            let change = Change::Deliver { group: &name, owner, delivery, ids: &[id.raw()] };
+            self.put(name.len() + owner.map_or(0, <[u8]>::len), change);
+        }
+        Stage::Group(Some(name))
+    }
+
+    fn tokens(&mut self, first_producer: &[u8], first_token: &[u8]) -> Stage {
+        let stream = self.stream;
+        for (producer, tokens) in stream.producers().from(first_producer) {
+            for (token, id) in tokens.tokens_from(if producer == first_producer { first_token } else { b"" }) {
+                if self.left == 0 {
+                    return Stage::Tokens(producer.into(), token.into());
+                }
+                self.put(producer.len() + token.len(), Change::Token { producer, token, id: Some(id) });
+            }
+        }
+        Stage::End
+    }
+}

@@ -1,0 +1,127 @@
+//! Streams through their RDB forms, whole and damaged.
+
+use super::{oldest_form, read, write};
+use crate::object::stream::tests::{content, dice, random_stream};
+use crate::object::stream::{Activity, Change, Delivery, Id, Idempotency, Progress, Stream};
+use crate::rdb::input::Input;
+use crate::rdb::listpack::Packing;
+use crate::rdb::{Fault, form, output};
+use proptest::prelude::RngExt;
+
+fn written(stream: &Stream) -> (u8, Vec<u8>) {
+    let (form, mut bytes) = (oldest_form(stream), Vec::new());
+    write(stream, form, &mut bytes);
+    (form, bytes)
+}
+
+/// A file keeps the order of released entries, but not their ranks.
+fn ranked_from_zero(mut stream: Stream) -> Stream {
+    for (group, it) in stream.clone().groups() {
+        for (rank, id) in it.released().enumerate() {
+            let delivery = Delivery { time: rank as u64, ..it.pending()[&id].delivery };
+            stream.apply(Change::Deliver { group, owner: None, delivery, ids: &[id.raw()] });
+        }
+    }
+    stream
+}
+
+/// Whatever is accepted can be written, and is read back the same.
+fn check_if_accepted(form: u8, bytes: &[u8]) {
+    if let Ok(stream) = read(form, &mut Input::new(bytes)) {
+        let (form, bytes) = written(&stream);
+        assert_eq!(read(form, &mut Input::new(&bytes)).map(|back| content(&back)), Ok(content(&stream)));
+    }
+}
+
+#[test]
+fn a_stream_comes_back_whole_and_a_damaged_one_is_refused_or_consistent() {
+    let mut dice = dice();
+    for changes in (0..60).chain([500, 3000]) {
+        let stream = ranked_from_zero(random_stream(&mut dice, changes));
+        let (form, bytes) = written(&stream);
+        let mut input = Input::new(&bytes);
+        assert!(read(form, &mut input).map(|back| content(&back)) == Ok(content(&stream)), "{changes}");
+        assert!(input.rest().is_empty());
+        for _ in 0..if changes < 60 { 30 } else { 2 } {
+            let (mut damaged, at) = (bytes.clone(), dice.random_range(0..bytes.len()));
+            assert_eq!(read(form, &mut Input::new(&bytes[..at])).err(), Some(Fault::Short));
+            damaged[at] = dice.random();
+            check_if_accepted(form, &damaged);
+        }
+    }
+}
+
+#[test]
+fn a_stream_is_written_in_the_oldest_form_that_holds_it() {
+    let (mut stream, group, name) = (Stream::default(), &b"g"[..], &b"c"[..]);
+    for (change, form) in [
+        (Change::Group { group, progress: Progress::default() }, 19),
+        (Change::Consumer { group, name, activity: Activity { seen: 5, active: Some(5) } }, 19),
+        (Change::Consumer { group, name, activity: Activity { seen: 6, active: Some(5) } }, 21),
+        (Change::Idempotency(Idempotency { seconds: 7, ..Idempotency::DEFAULT }), 26),
+        (Change::Deliver { group, owner: None, delivery: Delivery::default(), ids: &[[1; 16]] }, 27),
+    ] {
+        stream.apply(change);
+        assert_eq!(oldest_form(&stream), form, "{change:?}");
+    }
+}
+
+/// A stream of type 15 with one node, whose first ID is 1-0.
+fn with_node(items: &str, len: u8, last_ms: u8, groups: &[u8]) -> Result<usize, Fault> {
+    let (mut bytes, mut packing) = (vec![1], Packing::default());
+    items.split(' ').for_each(|item| packing.push(item.as_bytes()));
+    output::plain(&mut bytes, &Id { ms: 1, seq: 0 }.raw());
+    output::plain(&mut bytes, &packing.finish());
+    bytes.extend([len, last_ms, 0].iter().chain(groups));
+    read(form::STREAM_1, &mut Input::new(&bytes)).map(|stream| stream.entries.len())
+}
+
+#[test]
+fn a_stream_that_contradicts_itself_is_refused() {
+    let sound = "2 1 1 f 0 2 0 0 v 4 3 1 0 v 4 0 2 0 1 g w 6";
+    assert_eq!(with_node(sound, 2, 3, &[0]), Ok(2));
+    let is_corrupt = |outcome| matches!(outcome, Err(Fault::Corrupt(_)));
+    assert!(is_corrupt(with_node(sound, 3, 3, &[0])), "another length");
+    assert!(is_corrupt(with_node(sound, 2, 2, &[0])), "an entry above the last ID");
+    let bomb = format!("0 4000 1 {} 0{}", "n".repeat(50_000), " 3 0 0 v 4".repeat(4000));
+    for (items, len) in [
+        ("2 0 1 f 0 2 0 0 v 4 2 0 0 v 4", 2),
+        ("1 0 1 f 0 2 0 0 v 5", 1),
+        ("1 0 1 f 0 3 0 0 v 4", 0),
+        ("1 0 0 0 2 0 0 3", 1),
+        ("1 0 1 f 0 2 0 0 v 4 x", 1),
+        ("1 0 4000000000 f", 1),
+        ("1 0 1 f 0 0 0 0 4000000000 f v", 1),
+        ("-1 2 1 f 0 2 0 0 v 4", 1),
+        (&bomb, 0),
+    ] {
+        assert!(is_corrupt(with_node(items, len, 9, &[0])), "{items:.60}");
+    }
+    let pending = [&[7; 16][..], &[0; 8], &[1]].concat();
+    let owner = |name: u8| [&[1, name][..], &[0; 8], &[1], &[7; 16]].concat();
+    let group = |entries: usize, names: &[u8]| {
+        let consumers: Vec<u8> = names.iter().copied().flat_map(owner).collect();
+        let head = [1, 1, b'g', 0, 0, entries as u8];
+        with_node(sound, 2, 3, &[&head[..], &pending.repeat(entries), &[names.len() as u8], &consumers].concat())
+    };
+    assert_eq!(group(1, b"a"), Ok(2));
+    for (entries, names) in [(1, &b""[..]), (0, b"a"), (1, b"ab"), (1, b"aa"), (2, b"a")] {
+        assert!(is_corrupt(group(entries, names)), "{entries} pending, consumers {names:?}");
+    }
+}
+
+#[test]
+fn fuzzing_stream_payloads_finds_no_panic() {
+    let sound = written(&random_stream(&mut dice(), 60));
+    bolero::check!().for_each(|bytes: &[u8]| {
+        for form in [form::STREAM_1, form::STREAM_2, form::STREAM_3, form::STREAM_4, form::STREAM_5] {
+            check_if_accepted(form, bytes);
+        }
+        // Random bytes rarely get past the first node, so they also serve as edits of a sound stream.
+        let mut edited = sound.1.clone();
+        for [high, low, byte] in bytes.as_chunks().0.iter().take(3) {
+            edited[usize::from(u16::from_be_bytes([*high, *low])) % sound.1.len()] = *byte;
+        }
+        check_if_accepted(sound.0, &edited);
+    });
+}
