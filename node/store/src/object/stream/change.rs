@@ -11,7 +11,7 @@ use super::{Activity, Counters, Delivery, Fields, Id, Idempotency, Progress, Raw
 use std::ops::RangeInclusive;
 
 /// The ops that belong to streams.
-pub(crate) const OPS: RangeInclusive<u8> = 32..=47;
+pub(crate) const OPS: RangeInclusive<u8> = ADD..=FORGET_TOKENS;
 const ADD: u8 = 32;
 const DELETE: u8 = 33;
 const TRIM: u8 = 34;
@@ -137,7 +137,9 @@ impl<'a> Change<'a> {
             Self::Idempotency(Idempotency { seconds, tokens_max, added, duplicates }) => {
                 out.number(seconds).number(tokens_max).number(added).number(duplicates).op(IDEMPOTENCY)
             }
-            Self::Token { producer, token, id } => out.text(producer).text(token).maybe(id, Writer::id).op(TOKEN),
+            Self::Token { producer, token, id } => {
+                out.text(producer).text(token).maybe(id, Writer::id).op(TOKEN)
+            }
             Self::ForgetTokens => FORGET_TOKENS,
         }
     }
@@ -149,7 +151,9 @@ impl<'a> Change<'a> {
             ADD => Self::Add { id: it.id()?, added: it.number()?, fields: Fields::new(it.rest())? },
             DELETE => Self::Delete(it.id()?),
             TRIM => Self::Trim(it.id()?),
-            COUNTERS => Self::Counters(Counters { last: it.id()?, max_deleted: it.id()?, added: it.number()? }),
+            COUNTERS => {
+                Self::Counters(Counters { last: it.id()?, max_deleted: it.id()?, added: it.number()? })
+            }
             GROUP => Self::Group {
                 group: it.text()?,
                 progress: Progress { last: it.id()?, read: it.maybe(Reader::number)? },

@@ -1,7 +1,7 @@
 //! The entries of a stream: a queue of nodes, searched by bisection.
 
 use super::Id;
-use super::node::{Fields, Node, Record, Records};
+use super::node::{Fields, NODE_ENTRIES_MAX, Node, Record, Records};
 use std::collections::VecDeque;
 
 /// What trimming keeps.
@@ -88,6 +88,12 @@ impl Entries {
         })
     }
 
+    /// An upper bound for the number of entries between two IDs, without a walk.
+    #[must_use]
+    pub fn at_most_between(&self, start: Id, end: Id) -> usize {
+        ((self.locate(end) + 1).saturating_sub(self.locate(start)) * NODE_ENTRIES_MAX).min(self.len)
+    }
+
     /// The entries, node by node.
     pub fn by_node(&self) -> impl ExactSizeIterator<Item = impl Iterator<Item = Record<'_>> + Clone> {
         self.nodes.iter().map(Node::records)
@@ -145,7 +151,11 @@ impl Entries {
         if let Some(node) = &mut before {
             let has_room = node.has_room(fields);
             self.bytes -= node.memory();
-            if has_room { node.push(id, fields) } else { node.shrink() }
+            if has_room {
+                node.push(id, fields)
+            } else {
+                node.shrink()
+            }
             self.bytes += node.memory();
             if has_room {
                 return true;

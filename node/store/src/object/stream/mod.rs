@@ -108,7 +108,8 @@ impl Stream {
             return (id == last).then_some(added);
         }
         let (first, gone) = (self.first_id(), added.saturating_sub(self.entries.len() as u64));
-        (id <= first && (max_deleted == Id::MIN || max_deleted < first)).then(|| gone + u64::from(id == first))
+        (id <= first && (max_deleted == Id::MIN || max_deleted < first))
+            .then(|| gone + u64::from(id == first))
     }
 
     /// Whether an entry at or above an ID may have been deleted.

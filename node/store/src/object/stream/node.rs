@@ -136,7 +136,8 @@ impl Node {
     /// A node with one entry. It will probably grow as large as the node before it.
     pub(super) fn new(id: Id, fields: Fields<'_>, before: Option<&Self>) -> Self {
         let expected = before.map_or(0, |node| node.bytes.len().min(NODE_BYTES_MAX));
-        let needed = fields.bytes().len() + number_len(2 * fields.bytes().len() as u64) + 1 + number_len(id.seq);
+        let needed =
+            fields.bytes().len() + number_len(2 * fields.bytes().len() as u64) + 1 + number_len(id.seq);
         let mut bytes = Vec::with_capacity(class(expected.max(needed)));
         fields.names().for_each(|name| packed::push(&mut bytes, &[name]));
         let start = bytes.len() as u32;

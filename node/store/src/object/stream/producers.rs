@@ -114,7 +114,8 @@ impl Producers {
 
     /// Records a token with its entry, or forgets it.
     pub(super) fn set(&mut self, name: &[u8], token: &[u8], id: Option<Id>) {
-        let (name, mut producer) = self.by_name.remove_entry(name).unwrap_or_else(|| (name.into(), Producer::default()));
+        let (name, mut producer) =
+            self.by_name.remove_entry(name).unwrap_or_else(|| (name.into(), Producer::default()));
         if let Some(oldest) = producer.oldest() {
             self.by_age.remove(&(oldest, Arc::clone(&name)));
             self.bytes -= PRODUCER_BYTES + name.len();

@@ -16,7 +16,11 @@ pub(crate) fn content(stream: &Stream) -> Vec<String> {
 }
 
 /// Shows a change that a command might make to this stream.
-pub(crate) fn random_change(dice: &mut TestRng, Counters { last, added, .. }: Counters, show: impl FnOnce(Change<'_>)) {
+pub(crate) fn random_change(
+    dice: &mut TestRng,
+    Counters { last, added, .. }: Counters,
+    show: impl FnOnce(Change<'_>),
+) {
     let mut below = |end: u64| dice.random_range(0..end);
     let names: [&[u8]; 3] = [b"", b"a", b"12"];
     let (group, name) = (names[below(3) as usize], names[below(3) as usize]);
@@ -26,7 +30,8 @@ pub(crate) fn random_change(dice: &mut TestRng, Counters { last, added, .. }: Co
     let (time, count) = (below(1000), below(5));
     show(match below(200) {
         0..90 => {
-            let id = if count == 0 { Id { seq: last.seq + 1, ..last } } else { Id { ms: last.ms + 1, seq: 0 } };
+            let id =
+                if count == 0 { Id { seq: last.seq + 1, ..last } } else { Id { ms: last.ms + 1, seq: 0 } };
             let texts = [name, &value, b"n", group].into_iter().take(if time < 900 { 4 } else { 2 });
             Change::Add { id, added: added + 1, fields: Fields::pack(texts, &mut buffer).expect("pairs") }
         }
@@ -35,7 +40,9 @@ pub(crate) fn random_change(dice: &mut TestRng, Counters { last, added, .. }: Co
         106..108 => Change::Counters(Counters { last, max_deleted: id, added }),
         108..118 => Change::Group { group, progress: Progress { last: id, read: count.checked_sub(1) } },
         118 => Change::DestroyGroup(group),
-        119..130 => Change::Consumer { group, name, activity: Activity { seen: time, active: count.checked_sub(1) } },
+        119..130 => {
+            Change::Consumer { group, name, activity: Activity { seen: time, active: count.checked_sub(1) } }
+        }
         130..132 => Change::DeleteConsumer { group, name },
         132..170 => {
             let owner = (count > 0).then_some(name);
@@ -85,7 +92,9 @@ fn stream_entries_behave_like_a_sorted_map() {
         let owned = |record: super::Record<'_>| (record.id, record.texts().map(<[u8]>::to_vec).collect());
         let cloned = |(id, texts): (&Id, &Vec<Vec<u8>>)| (*id, texts.clone());
         assert!(stream.entries.from(id).take(3).map(owned).eq(model.range(id..).take(3).map(cloned)));
-        assert!(stream.entries.down_from(id).take(3).map(owned).eq(model.range(..=id).rev().take(3).map(cloned)));
+        assert!(
+            stream.entries.down_from(id).take(3).map(owned).eq(model.range(..=id).rev().take(3).map(cloned))
+        );
     }
     let mut copy = stream.clone();
     copy.apply(Change::Trim(Id::MAX));

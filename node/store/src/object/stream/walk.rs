@@ -127,7 +127,8 @@ impl<F: FnMut(Change<'_>)> Part<'_, F> {
     fn tokens(&mut self, first_producer: &[u8], first_token: &[u8]) -> Stage {
         let stream = self.stream;
         for (producer, tokens) in stream.producers().from(first_producer) {
-            for (token, id) in tokens.tokens_from(if producer == first_producer { first_token } else { b"" }) {
+            for (token, id) in tokens.tokens_from(if producer == first_producer { first_token } else { b"" })
+            {
                 if self.left == 0 {
                     return Stage::Tokens(producer.into(), token.into());
                 }

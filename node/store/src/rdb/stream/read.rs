@@ -2,7 +2,9 @@
 
 use super::{DELETED, NONE, SAME_NAMES};
 use crate::object::packed;
-use crate::object::stream::{Activity, Change, Counters, Delivery, Fields, Id, Idempotency, Progress, RawId, Stream};
+use crate::object::stream::{
+    Activity, Change, Counters, Delivery, Fields, Id, Idempotency, Progress, RawId, Stream,
+};
 use crate::rdb::input::Input;
 use crate::rdb::listpack::{self, Item, Items};
 use crate::rdb::{Fault, form};
@@ -90,7 +92,8 @@ fn node(stream: &mut Stream, first: Id, bytes: &[u8], highest: &mut Id) -> Resul
         if count(items)? != 3 + if has_names { 1 + 2 * pairs } else { pairs } {
             return Err(BAD_NODE);
         }
-        allowed = allowed.checked_sub(buffer.len()).ok_or(Fault::Corrupt("a node of a stream expands too far"))?;
+        allowed =
+            allowed.checked_sub(buffer.len()).ok_or(Fault::Corrupt("a node of a stream expands too far"))?;
         if flags & DELETED == 0 {
             if std::mem::replace(highest, id) >= id {
                 return Err(Fault::Corrupt("the IDs of a stream are out of order"));
@@ -122,7 +125,8 @@ fn group(stream: &mut Stream, form: u8, input: &mut Input<'_>) -> Result<(), Fau
     }
     for _ in 0..input.count()? {
         let (name, seen) = (&*input.text()?, time(input)?);
-        let active = if form >= form::STREAM_3 { Some(time(input)?).filter(|at| *at != NONE) } else { Some(seen) };
+        let active =
+            if form >= form::STREAM_3 { Some(time(input)?).filter(|at| *at != NONE) } else { Some(seen) };
         if stream.group(group).is_some_and(|group| group.consumer(name).is_some()) {
             return Err(TWICE);
         }
@@ -143,7 +147,9 @@ fn group(stream: &mut Stream, form: u8, input: &mut Input<'_>) -> Result<(), Fau
 
 fn producers(stream: &mut Stream, input: &mut Input<'_>) -> Result<(), Fault> {
     let (seconds, tokens_max) = (input.number()?, input.number()?);
-    if !(1..=Idempotency::SECONDS_MAX).contains(&seconds) || !(1..=Idempotency::TOKENS_MAX).contains(&tokens_max) {
+    if !(1..=Idempotency::SECONDS_MAX).contains(&seconds)
+        || !(1..=Idempotency::TOKENS_MAX).contains(&tokens_max)
+    {
         return Err(Fault::Corrupt("the idempotency settings of a stream are out of range"));
     }
     for _ in 0..input.count()? {
@@ -156,7 +162,8 @@ fn producers(stream: &mut Stream, input: &mut Input<'_>) -> Result<(), Fault> {
             stream.apply(Change::Token { producer, token, id: Some(id) });
         }
     }
-    let idempotency = Idempotency { seconds, tokens_max, added: input.number()?, duplicates: input.number()? };
+    let idempotency =
+        Idempotency { seconds, tokens_max, added: input.number()?, duplicates: input.number()? };
     if idempotency != Idempotency::DEFAULT {
         stream.apply(Change::Idempotency(idempotency));
     }

@@ -102,7 +102,12 @@ fn a_stream_that_contradicts_itself_is_refused() {
     let group = |entries: usize, names: &[u8]| {
         let consumers: Vec<u8> = names.iter().copied().flat_map(owner).collect();
         let head = [1, 1, b'g', 0, 0, entries as u8];
-        with_node(sound, 2, 3, &[&head[..], &pending.repeat(entries), &[names.len() as u8], &consumers].concat())
+        with_node(
+            sound,
+            2,
+            3,
+            &[&head[..], &pending.repeat(entries), &[names.len() as u8], &consumers].concat(),
+        )
     };
     assert_eq!(group(1, b"a"), Ok(2));
     for (entries, names) in [(1, &b""[..]), (0, b"a"), (1, b"ab"), (1, b"aa"), (2, b"a")] {

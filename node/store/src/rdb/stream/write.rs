@@ -52,7 +52,9 @@ fn node<'a>(records: impl Iterator<Item = Record<'a>> + Clone, out: &mut Vec<u8>
     let Some(first) = records.clone().next() else { return };
     let names: Vec<&[u8]> = first.texts().step_by(2).collect();
     let mut packing = Packing::default();
-    [records.clone().count(), 0, names.len()].into_iter().for_each(|count| packing.push_integer(count as i64));
+    [records.clone().count(), 0, names.len()]
+        .into_iter()
+        .for_each(|count| packing.push_integer(count as i64));
     names.iter().for_each(|name| packing.push(name));
     packing.push_integer(0);
     for record in records {

@@ -1,0 +1,142 @@
+//! Clients that wait in XREAD and XREADGROUP.
+//!
+//! They differ from those that pop in two ways. Each has a condition of its own, so a new entry is offered to all of them.
+//! And their answer can become due without a command on this node: a replica gets an entry, the stream expires or is
+//! evicted, a pending entry has been idle for long enough. A reader is nudged then, and looks at its keys itself.
+
+use super::{Blocking, Due, Waiter, Wanted, enqueue, until_served};
+use crate::clients::answer::{Answer, IfLeft, Later};
+use crate::engine::Engine;
+use crate::engine::outbox::Stamp;
+use crate::key::Key;
+use crate::resp::{Reply, Resp};
+use crate::store::keep_expired::KeepExpired;
+use crate::store::log::{logged, take_logged};
+use crate::store::object::Kind;
+use crate::store::waiting::{self, Ready};
+use crate::store::{Access, Data, Locked};
+use capstan_proto::env::Boot;
+use std::convert::Infallible;
+use std::sync::Arc;
+use std::time::Duration;
+
+/// A reader that could not look at a key tries again after so long.
+const RETRY: Duration = Duration::from_millis(5);
+
+/// What a client waits for in streams.
+#[allow(missing_debug_implementations)]
+pub struct Reader {
+    /// What serves it. The attempt must cope with a key of any type, and with a missing one.
+    pub wanted: Wanted,
+    /// Whether serving it changes the stream.
+    pub writes: bool,
+    /// It looks at its keys this often even if nobody nudges it.
+    pub every: Option<Duration>,
+    /// Tells whether writes are paused.
+    pub is_paused: Box<dyn Fn(Boot) -> bool + Send + Sync>,
+    /// How long it waits at most.
+    pub timeout: Option<Duration>,
+}
+
+/// Lets a client wait for one of these streams, whose lanes are held. Not inside a transaction.
+pub fn wait<'k>(
+    (engine, blocking): (&Arc<Engine>, &Arc<Blocking>),
+    client: (u64, Resp, String),
+    data: &mut Data<'_>,
+    keys: impl Iterator<Item = Key<'k>>,
+    Reader { wanted, writes, every, is_paused, timeout }: Reader,
+) -> Later {
+    let (place, receiver) = enqueue((&engine.lanes, blocking), client, data, keys, wanted);
+    let looking =
+        Looking { engine: Arc::clone(engine), waiter: Arc::clone(&place.waiter), writes, is_paused };
+    Later::new(IfLeft::GivenUp, async move {
+        tokio::select! {
+            biased;
+            answer = until_served(place, receiver, timeout) => answer,
+            never = looking.run(every) => match never {},
+        }
+    })
+}
+
+/// Offers a stream to all its readers, in the order in which they came.
+pub(super) fn serve_key(data: &mut Data<'_>, ready: &Ready, served: &mut Vec<Due>) {
+    let key = ready.key();
+    let readers = data.lane(key.slot).waiting.all(ready.db, key.bytes).filter(|it| it.kind() == Kind::Stream);
+    let readers: Vec<Arc<Waiter>> = readers.cloned().filter_map(|it| Arc::downcast(it).ok()).collect();
+    for waiter in &readers {
+        served.extend(offer(data, waiter, key));
+    }
+}
+
+/// Tries to serve a reader from one key.
+fn offer(data: &mut Data<'_>, waiter: &Waiter, key: Key<'_>) -> Option<Due> {
+    let Some(sender) = waiter.claim() else {
+        // Somebody may be trying another of its keys in vain.
+        waiting::Waiter::nudge(waiter);
+        return None;
+    };
+    let mut out = Reply::over(Vec::new(), waiter.resp);
+    let reply = match (waiter.wanted.attempt)(data, &mut out, key) {
+        Ok(true) => Ok(out.into_bytes()),
+        Err(error) => Err(error),
+        Ok(false) => {
+            waiter.give_back(sender);
+            return None;
+        }
+    };
+    data.lane(key.slot).waiting.remove(waiter.db, key.bytes, waiter);
+    Some((sender, reply))
+}
+
+/// A reader that looks at its keys itself.
+struct Looking {
+    engine: Arc<Engine>,
+    waiter: Arc<Waiter>,
+    writes: bool,
+    is_paused: Box<dyn Fn(Boot) -> bool + Send + Sync>,
+}
+
+impl Looking {
+    async fn run(self, every: Option<Duration>) -> Infallible {
+        loop {
+            let nudged = self.waiter.nudged.notified();
+            match every {
+                Some(every) => _ = tokio::time::timeout(every, nudged).await,
+                None => nudged.await,
+            }
+            for own in &self.waiter.keys {
+                let key = Key { bytes: &own.key, slot: own.slot, hash: self.engine.lanes.hash(&own.key) };
+                while self.look(key).is_none() {
+                    tokio::time::sleep(RETRY).await;
+                }
+            }
+            tokio::task::yield_now().await;
+        }
+    }
+
+    /// Looks at one key, under the conditions under which a command may (►8). Nothing if they do not hold at present.
+    fn look(&self, key: Key<'_>) -> Option<()> {
+        let (engine, lanes) = (&*self.engine, &*self.engine.lanes);
+        waiting::Waiter::is_waiting(&*self.waiter).then_some(())?;
+        let lane = lanes.enter(lanes.of(key.slot)).ok()?;
+        let now = engine.serving.now(engine.env.clock.as_ref());
+        let access = lane.slot(key.slot).access();
+        let under_lease = access.is_served() && engine.serving.covers(now) && !lane.is_stale();
+        let may_look = match self.writes {
+            true => under_lease && !(self.is_paused)(now) && lane.moving.way_of(key.hash, now).is_none(),
+            false => under_lease || access == Access::Replica,
+        };
+        may_look.then_some(())?;
+        let _keeps = (!self.writes).then(KeepExpired::begin);
+        take_logged();
+        let mut data = Data::new(lanes, Locked::One(lane), self.waiter.db, engine.env.clock.wall());
+        let due = offer(&mut data, &self.waiter, key);
+        drop(data);
+        let stamp = Stamp { batch: logged(), under_lease, tenure: engine.serving.tenure(now) };
+        if let Some((sender, reply)) = due {
+            // A receiver that is gone is a client that has left.
+            let _ = sender.send(Answer { reply: reply.map(Some), stamp });
+        }
+        Some(())
+    }
+}

@@ -1,0 +1,192 @@
+//! XREADGROUP.
+
+use super::group::Member;
+use super::read::{Manner, Options, begin_reply, begin_stream, reply};
+use super::{Edit, ids, no_key_or_group, one_more, typed, with_group, write_id, write_record};
+use crate::commands::{Args, Ctx, Outcome};
+use crate::key::Key;
+use crate::resp::{Error, Reply};
+use crate::store::Data;
+use crate::store::events::Class;
+use crate::store::object::Stream;
+use crate::store::object::stream::{Change, Delivery, Group, Id, RawId, Record};
+
+fn no_group(key: Key<'_>, member: Member<'_>) -> Error {
+    no_key_or_group(key.bytes, member.group, " in XREADGROUP with GROUP option")
+}
+
+/// The ID after which the consumer's own pending entries are read; nothing for `>`, which asks for new entries.
+fn position(text: &[u8]) -> Result<Option<Id>, Error> {
+    match text {
+        b">" => Ok(None),
+        [sign @ (b'$' | b'+')] => Err(Error::err(format!(
+            "The {0} ID is meaningless in the context of XREADGROUP: you want to read the history of this consumer by \
+             specifying a proper ID, or use the > ID to get new messages. The {0} ID would just return an empty \
+             result set.",
+            char::from(*sign)
+        ))),
+        // Redis takes the highest ID for `>`.
+        _ => ids::exact(text).map(|id| Some(id).filter(|id| *id != Id::MAX)),
+    }
+}
+
+/// `XREADGROUP GROUP group consumer [COUNT n] [BLOCK ms] [CLAIM min-idle-time] [NOACK] STREAMS key ... id ...`
+pub(super) fn xreadgroup(ctx: &mut Ctx<'_>, args: Args<'_>) -> Outcome {
+    let (options, now) = (Options::read(args, ctx.now.0)?, ctx.now.0);
+    let member = options.member.ok_or_else(|| Error::err("Missing GROUP option for XREADGROUP"))?;
+    let (manner, data) = (options.manner, &mut ctx.data);
+    for (key, id) in args.keys().zip(args.from(options.ids_at)) {
+        with_group(typed(data.read(key))?, member.group).ok_or_else(|| no_group(key, member))?;
+        position(id)?;
+    }
+    let has_replied = reply(ctx.out, args.key_count(), |out, number| {
+        let reading = Reading { key: args.key(number), member, manner, now };
+        reading.run(data, out, position(args.at(options.ids_at + number))?, Asked::ByCommand)
+    })?;
+    if !has_replied {
+        options.wait(ctx, args, || {
+            let (group, name) = (member.group.to_vec(), member.name.to_vec());
+            Box::new(move |data: &mut Data<'_>, out: &mut Reply, key: Key<'_>| {
+                let reading =
+                    Reading { key, member: Member { group: &group, name: &name }, manner, now: data.now().0 };
+                begin_reply(out, 1);
+                reading.run(data, out, None, Asked::WhileWaiting)
+            })
+        });
+    }
+    Ok(())
+}
+
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+enum Asked {
+    ByCommand,
+    /// An attempt that finds nothing leaves no trace.
+    WhileWaiting,
+}
+
+/// One consumer reads one stream.
+struct Reading<'a> {
+    key: Key<'a>,
+    member: Member<'a>,
+    manner: Manner,
+    now: u64,
+}
+
+/// What a consumer was given.
+#[derive(Default)]
+struct Given {
+    /// Entries that were pending before, each with its new delivery count.
+    again: Vec<(Id, u64)>,
+    new: Vec<RawId>,
+}
+
+impl Reading<'_> {
+    /// Writes the stream's part of the reply, if there is one, and records the deliveries.
+    fn run(
+        &self,
+        data: &mut Data<'_>,
+        out: &mut Reply,
+        after: Option<Id>,
+        asked: Asked,
+    ) -> Result<bool, Error> {
+        let mut edit = data.edit::<Stream>(self.key)?;
+        if self.manner.idle_min.is_some() {
+            edit.apply(Change::IndexByTime(self.member.group));
+        }
+        let found = with_group(edit.view(), self.member.group);
+        let (stream, group) = found.ok_or_else(|| no_group(self.key, self.member))?;
+        let given = match after {
+            Some(after) => Some(self.write_history(out, stream, group, after)),
+            None => self.write_news(out, stream, group),
+        };
+        if given.is_none() && asked == Asked::WhileWaiting {
+            return Ok(false);
+        }
+        let is_active =
+            |given: &Given| !given.again.is_empty() || (!given.new.is_empty() && !self.manner.no_ack);
+        let got_any = after.is_none() && given.as_ref().is_some_and(is_active);
+        let is_new = self.member.record_attempt(&mut edit, self.now, got_any);
+        given.iter().for_each(|given| self.record(&mut edit, given));
+        drop(edit);
+        if is_new {
+            data.notify(Class::STREAM, "xgroup-createconsumer", self.key);
+        }
+        Ok(given.is_some())
+    }
+
+    /// The consumer's own pending entries. One that the stream no longer has comes without fields.
+    fn write_history(&self, out: &mut Reply, stream: &Stream, group: &Group, after: Id) -> Given {
+        let owned =
+            group.consumer(self.member.name).zip(after.next()).map(|(it, from)| it.pending.range(from..));
+        let ids = owned.unwrap_or_default().take(self.manner.count);
+        let mut given = Given::default();
+        begin_stream(out, self.key);
+        out.array(ids.clone().count());
+        for id in ids {
+            if let Some((record, pending)) = stream.entries.get(*id).zip(group.pending().get(id)) {
+                write_record(out, record, 0);
+                given.again.push((*id, one_more(pending.delivery.count)));
+            } else {
+                out.array(2);
+                write_id(out, *id);
+                out.null_array();
+            }
+        }
+        given
+    }
+
+    /// What CLAIM takes over: entries with their idle times and delivery counts.
+    fn claimable<'s>(&self, stream: &'s Stream, group: &Group) -> Vec<(Record<'s>, u64, u64)> {
+        let Some(idle_min) = self.manner.idle_min else { return Vec::new() };
+        let all = group.longest_idle().map(|(time, id)| (self.now.saturating_sub(time), id));
+        let found = |(idle, id): (u64, Id)| {
+            Some((stream.entries.get(id)?, idle, group.pending().get(&id)?.delivery.count))
+        };
+        all.take_while(|(idle, _)| *idle >= idle_min).filter_map(found).take(self.manner.count).collect()
+    }
+
+    /// Claimed entries, then those that the group has not read yet.
+    fn write_news(&self, out: &mut Reply, stream: &Stream, group: &Group) -> Option<Given> {
+        let claimed = self.claimable(stream, group);
+        let unread = group.progress.last.next().map(|from| stream.entries.from(from));
+        let new = unread.into_iter().flatten().take(self.manner.count - claimed.len());
+        let given = Given {
+            again: claimed.iter().map(|(record, _, count)| (record.id, one_more(*count))).collect(),
+            new: new.clone().map(|record| record.id.raw()).collect(),
+        };
+        let total = given.again.len() + given.new.len();
+        (total > 0).then_some(())?;
+        begin_stream(out, self.key);
+        out.array(total);
+        for (record, idle, count) in claimed.into_iter().chain(new.map(|record| (record, 0, 0))) {
+            let has_claim = self.manner.idle_min.is_some();
+            write_record(out, record, if has_claim { 2 } else { 0 });
+            if has_claim {
+                out.int(idle as i64);
+                out.int(count as i64);
+            }
+        }
+        Some(given)
+    }
+
+    fn record(&self, edit: &mut Edit<'_, '_>, Given { again, new }: &Given) {
+        let (group, owner, time) = (self.member.group, Some(self.member.name), self.now);
+        for &(id, count) in again {
+            edit.apply(Change::Deliver {
+                group,
+                owner,
+                delivery: Delivery { time, count },
+                ids: &[id.raw()],
+            });
+        }
+        let Some((stream, found)) = with_group(edit.view(), group).filter(|_| !new.is_empty()) else {
+            return;
+        };
+        let progress =
+            new.iter().fold(found.progress, |progress, id| stream.advance(progress, Id::of_raw(*id)));
+        edit.apply(Change::Group { group, progress });
+        if !self.manner.no_ack {
+            edit.apply(Change::Deliver { group, owner, delivery: Delivery { time, count: 1 }, ids: new });
+        }
+    }
+}
