@@ -140,7 +140,7 @@ pub(super) fn xidmprecord(ctx: &mut Ctx<'_>, args: Args<'_>) -> Outcome {
     if stream.entries.get(id).is_none() && !is_import {
         return Err(Error::err("No such message in stream"));
     }
-    match find(stream, producer, token, ctx.now.0) {
+    match stream.producers().get(producer).and_then(|known| known.get(token)) {
         Some(known) if known == id => {}
         Some(_) if !is_import => {
             return Err(Error::err("IID already exists for this producer with a different stream ID"));

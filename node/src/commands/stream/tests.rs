@@ -9,7 +9,10 @@ use crate::persistence::import::reading::Window;
 pub(crate) const EXAMPLES: &[(&str, &[&str])] = &[
     ("xack", &["XACK stream group 1-1 9-9"]),
     ("xackdel", &["XACKDEL stream group IDS 1 1-1", "XACKDEL stream group ACKED IDS 2 1-1 2-1"]),
-    ("xadd", &["XADD stream MAXLEN 1 * f x", "XADD fresh 5-* a b", "XADD stream DELREF IDMPAUTO p MINID 9 * f x"]),
+    (
+        "xadd",
+        &["XADD stream MAXLEN 1 * f x", "XADD fresh 5-* a b", "XADD stream DELREF IDMPAUTO p MINID 9 * f x"],
+    ),
     ("xautoclaim", &["XAUTOCLAIM stream group bob 0 -"]),
     ("xcfgset", &["XCFGSET stream IDMP-MAXSIZE 5"]),
     ("xclaim", &["XCLAIM stream group bob 0 1-1 2-1 FORCE IDLE 5 LASTID 2-1"]),
@@ -31,7 +34,10 @@ pub(crate) const EXAMPLES: &[(&str, &[&str])] = &[
     ("xread", &["XREAD STREAMS stream 0"]),
     (
         "xreadgroup",
-        &["XREADGROUP GROUP group bob CLAIM 0 STREAMS stream >", "XREADGROUP GROUP group ann STREAMS stream 0"],
+        &[
+            "XREADGROUP GROUP group bob CLAIM 0 STREAMS stream >",
+            "XREADGROUP GROUP group ann STREAMS stream 0",
+        ],
     ),
     ("xrevrange", &["XREVRANGE stream + -"]),
     ("xsetid", &["XSETID stream 9-9 ENTRIESADDED 7"]),
@@ -41,7 +47,8 @@ pub(crate) const EXAMPLES: &[(&str, &[&str])] = &[
 /// The reply's texts and numbers, without its structure.
 fn ask(desk: &mut Desk, line: &str) -> String {
     let reply = desk.say(line);
-    let items = reply.split_terminator("\\r\\n").filter(|it| !it.starts_with(['*', '$']) || it.ends_with("-1"));
+    let items =
+        reply.split_terminator("\\r\\n").filter(|it| !it.starts_with(['*', '$']) || it.ends_with("-1"));
     items.collect::<Vec<_>>().join(" ")
 }
 
@@ -159,23 +166,32 @@ fn the_stream_commands_that_redis_8_logs_are_replayed() {
         xnack s g fail ids 1 2-1;xadd s idmp p i 3-0 a 3;xadd s idmp p i maxlen 0 * a 3";
     let command = |line: &str| encoded(&line.split_whitespace().collect::<Vec<_>>());
     let (bytes, mut desk) = (logged.split(';').map(command).collect::<String>(), Desk::new());
-    import::fill(&desk.core, |hasher, show| Window::open(bytes.as_bytes(), show)?.appended(hasher)).expect("it is read");
+    import::fill(&desk.core, |hasher, show| Window::open(bytes.as_bytes(), show)?.appended(hasher))
+        .expect("it is read");
     check(&mut desk, "XLEN s => :3\nXPENDING s g - + 9 => 1-1 c :1699999999000 :3 2-1  :-1 :1");
     assert!(ask(&mut desk, "XINFO STREAM s").contains("iids-added :1 iids-duplicates :1"));
 }
 
 fn encoded(words: &[&str]) -> String {
-    words.iter().fold(format!("*{}\r\n", words.len()), |all, word| format!("{all}${}\r\n{word}\r\n", word.len()))
+    words
+        .iter()
+        .fold(format!("*{}\r\n", words.len()), |all, word| format!("{all}${}\r\n{word}\r\n", word.len()))
 }
 
 #[test]
 fn no_stream_is_created_below_feature_level_6() {
     use crate::config::{Config, Key, Value};
     let dumped = prepared().run(&[b"DUMP", b"s"]);
-    let payload = &dumped[dumped.iter().position(|byte| *byte == b'\n').expect("a length") + 1..dumped.len() - 2];
+    let payload =
+        &dumped[dumped.iter().position(|byte| *byte == b'\n').expect("a length") + 1..dumped.len() - 2];
     let config = Config::default();
-    config.apply(vec![crate::config::Change { key: Key::Meta, value: Value::Text("127.0.0.1:1".into()), raised_from: None }]);
-    let mut desk = Desk { core: crate::core::NodeCore::new(capstan_proto::env::Env::real(), config), ..Desk::new() };
+    config.apply(vec![crate::config::Change {
+        key: Key::Meta,
+        value: Value::Text("127.0.0.1:1".into()),
+        raised_from: None,
+    }]);
+    let mut desk =
+        Desk { core: crate::core::NodeCore::new(capstan_proto::env::Env::real(), config), ..Desk::new() };
     let tries = |desk: &mut Desk| {
         let restored = desk.run(&[b"RESTORE", b"r", b"0", payload]).escape_ascii().to_string();
         [desk.say("XADD s 1-1 a b"), desk.say("XGROUP CREATE t g $ MKSTREAM"), restored]

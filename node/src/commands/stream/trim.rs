@@ -73,18 +73,26 @@ impl Trimming {
             Some(0) => usize::MAX,
             Some(limit) => limit,
         });
-        if self.references == Some(References::Acknowledged) {
-            let gone = unreferenced_excess(stream, keep, limit);
-            gone.iter().for_each(|id| _ = edit.apply(Change::Delete(*id)));
-            return gone.len();
+        match self.references.unwrap_or(References::Keep) {
+            References::Keep => {
+                let Some((through, count)) = stream.entries.excess(keep, limit) else { return 0 };
+                edit.apply(Change::Trim(through));
+                count
+            }
+            References::Delete => {
+                let gone = excess(stream, keep, limit, Id::MAX, |_| true);
+                forget(edit, &gone);
+                gone.last().into_iter().for_each(|id| _ = edit.apply(Change::Trim(Id::of_raw(*id))));
+                gone.len()
+            }
+            References::Acknowledged => {
+                let read_by_all =
+                    stream.groups().map(|(_, group)| group.progress.last).min().unwrap_or(Id::MAX);
+                let gone = excess(stream, keep, limit, read_by_all, |id| !is_referenced(stream, id));
+                gone.iter().for_each(|id| _ = edit.apply(Change::Delete(Id::of_raw(*id))));
+                gone.len()
+            }
         }
-        let Some((through, count)) = stream.entries.excess(keep, limit) else { return 0 };
-        if self.references == Some(References::Delete) {
-            let gone: Vec<RawId> = stream.entries.from(Id::MIN).take(count).map(|it| it.id.raw()).collect();
-            forget(edit, &gone);
-        }
-        edit.apply(Change::Trim(through));
-        count
     }
 }
 
@@ -92,22 +100,24 @@ fn not_negative(args: Args<'_>, at: usize, option: &str) -> Result<usize, Error>
     usize::try_from(args.int(at)?).map_err(|_| Error::err(format!("The {option} argument must be >= 0.")))
 }
 
-/// The entries that trimming with ACKED removes. With a `limit` it goes through whole nodes only.
-fn unreferenced_excess(stream: &Stream, keep: Keep, limit: Option<usize>) -> Vec<Id> {
-    let read_by_all = stream.groups().map(|(_, group)| group.progress.last).min().unwrap_or(Id::MAX);
-    let (mut gone, len) = (Vec::new(), stream.entries.len());
+/// The entries up to `end` that trimming removes one by one. As in Redis, it enters no node that might exceed the limit.
+fn excess(
+    stream: &Stream,
+    keep: Keep,
+    limit: Option<usize>,
+    end: Id,
+    may_go: impl Fn(Id) -> bool,
+) -> Vec<RawId> {
+    let mut gone = Vec::new();
     for node in stream.entries.by_node() {
-        if let Some(limit) = limit {
-            let (count, last) = node.clone().fold((0, Id::MIN), |(count, _), it| (count + 1, it.id));
-            if gone.len() + count > limit || !keep.drops(last, len - gone.len() - count + 1) {
-                break;
-            }
+        if limit.is_some_and(|limit| gone.len() + node.clone().count() > limit) {
+            break;
         }
         for record in node {
-            if record.id > read_by_all || !keep.drops(record.id, len - gone.len()) {
+            if record.id > end || !keep.drops(record.id, stream.entries.len() - gone.len()) {
                 return gone;
             }
-            gone.extend((!is_referenced(stream, record.id)).then_some(record.id));
+            gone.extend(may_go(record.id).then(|| record.id.raw()));
         }
     }
     gone
