@@ -12,6 +12,7 @@
 //! entry:      flags, ms and seq as differences from the first ID, [own names: their number], texts, number of items
 //! ```
 
+pub(super) mod activity;
 mod read;
 #[cfg(test)]
 mod tests;

@@ -1,15 +1,20 @@
 //! Streams through their RDB forms, whole and damaged.
 
 use super::{oldest_form, read, write};
+use crate::Entry;
+use crate::hash::Hasher;
 use crate::object::stream::tests::{content, dice, random_stream};
 use crate::object::stream::{Activity, Change, Delivery, Id, Idempotency, Progress, Stream};
+use crate::object::{Object, Value};
+use crate::rdb::decode::Place;
 use crate::rdb::input::Input;
 use crate::rdb::listpack::Packing;
-use crate::rdb::{Fault, form, output};
+use crate::rdb::{Fault, file, form, output, payload};
 use proptest::prelude::RngExt;
 
 fn written(stream: &Stream) -> (u8, Vec<u8>) {
-    let (form, mut bytes) = (oldest_form(stream), Vec::new());
+    // Type 19 would need the active times beside it.
+    let (form, mut bytes) = (oldest_form(stream).max(form::STREAM_3), Vec::new());
     write(stream, form, &mut bytes);
     (form, bytes)
 }
@@ -57,13 +62,35 @@ fn a_stream_is_written_in_the_oldest_form_that_holds_it() {
     for (change, form) in [
         (Change::Group { group, progress: Progress::default() }, 19),
         (Change::Consumer { group, name, activity: Activity { seen: 5, active: Some(5) } }, 19),
-        (Change::Consumer { group, name, activity: Activity { seen: 6, active: Some(5) } }, 21),
+        (Change::Consumer { group, name, activity: Activity { seen: 6, active: Some(5) } }, 19),
         (Change::Idempotency(Idempotency { seconds: 7, ..Idempotency::DEFAULT }), 26),
         (Change::Deliver { group, owner: None, delivery: Delivery::default(), ids: &[[1; 16]] }, 27),
     ] {
         stream.apply(change);
         assert_eq!(oldest_form(&stream), form, "{change:?}");
     }
+}
+
+#[test]
+fn the_active_times_of_a_stream_of_type_19_come_back_from_a_payload_and_from_a_file() {
+    let (mut stream, hasher) = (Stream::default(), Hasher::seeded(1));
+    for (group, name, active) in [(b"g", b"b", Some(3)), (b"g", b"a", None), (b"f", b"c", Some(9))] {
+        stream.apply(Change::Group { group, progress: Progress::default() });
+        stream.apply(Change::Consumer { group, name, activity: Activity { seen: 9, active } });
+    }
+    let entry = Entry::large(0, b"key", Object::Stream(Box::new(stream.clone())), None);
+    let is_same =
+        |back: &Entry| matches!(Value::of(back), Value::Stream(it) if content(it) == content(&stream));
+    let (bytes, place) = (payload::write(&entry), Place { db: 0, key: b"key", hasher: &hasher });
+    assert_eq!((bytes[0], bytes[bytes.len() - 10]), (19, 10));
+    assert!(is_same(&payload::read(&bytes, place).expect("it is read")));
+    let (mut writing, mut same) = (file::Writing::new(&[]), 0);
+    writing.key(&entry);
+    let count = |found: file::Found<'_>| {
+        same += usize::from(matches!(found, file::Found::Key(back) if is_same(&back)))
+    };
+    file::read(&writing.finish(), &hasher, count).expect("it is read");
+    assert_eq!(same, 1);
 }
 
 /// A stream of type 15 with one node, whose first ID is 1-0.

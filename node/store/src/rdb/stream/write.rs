@@ -5,15 +5,12 @@ use crate::object::stream::{Group, Id, Producers, Record, Stream};
 use crate::rdb::listpack::Packing;
 use crate::rdb::{form, output};
 
-/// The oldest form that loses nothing of a stream, and none below that of Redis 7.0.
+/// The oldest form from that of Redis 7.0 on that holds a stream, with [`super::activity`] beside it.
 pub(in crate::rdb) fn oldest_form(stream: &Stream) -> u8 {
-    let mut consumers = stream.groups().flat_map(|(_, group)| group.consumers());
     if stream.groups().any(|(_, group)| group.released().len() > 0) {
         form::STREAM_5
     } else if !stream.producers().is_unused() {
         form::STREAM_4
-    } else if consumers.any(|(_, consumer)| consumer.activity.active != Some(consumer.activity.seen)) {
-        form::STREAM_3
     } else {
         form::STREAM_2
     }
