@@ -28,6 +28,9 @@ const DIFFERENCES: &[(&str, &str, &str, &str)] = &[
     ("quit", "instead", "deprecated 7.2.0 ", SINCE_7_2),
     ("setex", "instead", "deprecated 2.6.12 SET", SINCE_7_2),
     ("setnx", "instead", "deprecated 2.6.12 SET", SINCE_7_2),
+    ("xadd", "arguments", XADD, SINCE_8),
+    ("xreadgroup", "arguments", XREADGROUP, SINCE_8),
+    ("xtrim", "arguments", XTRIM, SINCE_8),
     ("zrank", "arity", "-3", SINCE_7_2),
     ("zrank", "arguments", "key [0];string;pure-token WITHSCORE since 7.2.0 optional", SINCE_7_2),
     ("zrevrank", "arity", "-3", SINCE_7_2),
@@ -43,6 +46,19 @@ const MIGRATE: &str = "string;integer;oneof(key [0];pure-token \"\");integer;int
                        pure-token COPY since 3.0.0 optional;pure-token REPLACE since 3.0.0 optional;\
                        oneof optional(string AUTH since 4.0.7 optional;block AUTH2 since 6.0.0 optional(string;string));\
                        key KEYS since 3.0.6 [1] multiple optional";
+const XADD: &str = "key [0];pure-token NOMKSTREAM since 6.2.0 optional;\
+                    oneof since 8.2.0 optional(pure-token KEEPREF;pure-token DELREF;pure-token ACKED);\
+                    oneof since 8.6.0 optional(string IDMPAUTO;block IDMP(string;string));\
+                    block optional(oneof(pure-token MAXLEN;pure-token MINID since 6.2.0);\
+                    oneof optional(pure-token =;pure-token ~);string;integer LIMIT since 6.2.0 optional);\
+                    oneof(pure-token *;string);block multiple(string;string)";
+const XREADGROUP: &str = "block GROUP(string;string);integer COUNT optional;integer BLOCK optional;\
+                          integer CLAIM since 8.4.0 optional;pure-token NOACK optional;\
+                          block STREAMS(key [0] multiple;string multiple)";
+const XTRIM: &str = "key [0];block(oneof(pure-token MAXLEN;pure-token MINID since 6.2.0);\
+                     oneof optional(pure-token =;pure-token ~);string;integer LIMIT since 6.2.0 optional);\
+                     oneof since 8.2.0 optional(pure-token KEEPREF;pure-token DELREF;pure-token ACKED)";
+const SINCE_8: &str = "the options of Redis 8 are taken too";
 const SHORTEST_LINE: &str = "7.2 takes a command without arguments too, to say that it has no keys";
 const IN_SCRIPTS: &str = "7.2 lets scripts call it";
 const SINCE_7_2: &str = "7.2 says so";
@@ -94,6 +110,9 @@ fn a_command_line_has_the_keys_of_redis_and_the_same_is_done_to_them() {
         "ZUNIONSTORE to 2 a b",
         "SORT a BY b* STORE to",
         "MEMORY USAGE a",
+        "XREAD COUNT 1 STREAMS a b 0 0",
+        "XREADGROUP GROUP STREAMS STREAMS NOACK STREAMS a >",
+        "XGROUP CREATE a g 0",
         "MIGRATE host 1 a 0 5 COPY",
         "MIGRATE host 1  0 5 AUTH KEYS KEYS a b",
     ] {

@@ -26,6 +26,7 @@ mod random_collections;
 mod samples;
 mod script;
 mod starts;
+mod streams;
 mod tracking;
 
 use pair::{Pair, Protocol};
@@ -72,6 +73,7 @@ scripts! {
     sets_answer_as_in_redis: "sets.txt";
     sorted_sets_answer_as_in_redis: "zsets.txt";
     ranges_of_sorted_sets_answer_as_in_redis: "zranges.txt";
+    streams_answer_as_in_redis: "streams.txt";
     expiry_answers_as_in_redis: "expiry.txt";
     eviction_settings_and_counters_answer_as_in_redis: "eviction.txt";
     databases_answer_as_in_redis: "databases.txt";

@@ -97,6 +97,9 @@ fn shown(entry: &Entry) -> Value {
     match Stored::of(entry) {
         Stored::Text(value) => string(value),
         Stored::List(list) => list.iter_from(0).map(string).collect(),
+        Stored::Stream(stream) => {
+            stream.entries.by_node().flatten().map(|it| Value::String(it.id.to_string())).collect()
+        }
         Stored::Set(set) => set.iter().map(|member| string(&member)).collect(),
         Stored::Hash(hash) => hash.iter().map(|(field, value)| (text(field), string(value))).collect(),
         Stored::Zset(zset) => zset

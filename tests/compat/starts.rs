@@ -6,7 +6,7 @@ use crate::pair::Pair;
 use capstan_tests::deadline::OutputInTime;
 use capstan_tests::dev::{DevCluster, Shape};
 use capstan_tests::process::{capstan_node_in, on_path, redis_server, wait_until};
-use capstan_tests::wire::Wire;
+use capstan_tests::wire::{Wire, encode};
 use std::collections::BTreeMap;
 use std::net::SocketAddr;
 use std::path::Path;
@@ -65,12 +65,12 @@ fn content(at: SocketAddr, db: u8) -> BTreeMap<String, (Vec<String>, String)> {
     keys.into_iter().map(read).collect()
 }
 
-fn rewrite(redis: SocketAddr) {
+pub(crate) fn rewrite(redis: SocketAddr) {
     ask(redis, "BGREWRITEAOF");
     until_shown(redis, &["aof_rewrite_in_progress:0", "aof_rewrite_scheduled:0"]);
 }
 
-fn appending(dir: &Path) -> [&str; 6] {
+pub(crate) fn appending(dir: &Path) -> [&str; 6] {
     ["--dir", dir.to_str().expect("a name"), "--appendonly", "yes", "--appendfsync", "always"]
 }
 
@@ -107,15 +107,15 @@ fn a_node_starts_with_each_kind_of_file_that_redis_writes_and_redis_with_its_dum
 }
 
 #[test]
-fn a_stream_is_refused_by_its_key_unless_it_is_to_be_left_out() {
-    let theirs = tempfile::tempdir().expect("a folder");
-    let Some(pair) = Pair::start(&appending(theirs.path())) else { return };
-    ask(pair.redis_address(), "XADD events * a b; SET plain 1; SAVE");
-    for name in ["dump.rdb", "appendonlydir"] {
+fn a_value_of_a_module_is_refused_by_its_key_unless_it_is_to_be_left_out() {
+    let dump = [&b"REDIS0009\x07\x06events\x05\0\0\x05plain\x011\xff"[..], &[0; 8]].concat();
+    let log = [encode(&["JSON.SET", "events", "$", "1"]), encode(&["SET", "plain", "1"])].concat();
+    for (name, bytes) in [("dump.rdb", dump), ("appendonly.aof", log)] {
         let ours = tempfile::tempdir().expect("a folder");
-        copy(&theirs.path().join(name), &ours.path().join(name));
+        std::fs::write(ours.path().join(name), bytes).expect("written");
         let why = capstan_node_in(ours.path(), &LOGGED).err().expect("refused").to_string();
-        assert!(why.contains("'events' (a stream)") && why.contains("--leave-out-unknown yes"), "{why}");
+        let is_named = why.contains("'events' (the value of a module)");
+        assert!(is_named && why.contains("--leave-out-unknown yes"), "{why}");
         let node = capstan_node_in(ours.path(), &["--leave-out-unknown", "yes"]).expect("it starts");
         assert_eq!(ask(node.address(), "DBSIZE; INCR plain"), ":1;:2");
     }

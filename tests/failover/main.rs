@@ -33,6 +33,7 @@ mod restarts;
 mod returns;
 mod scripts;
 mod silence;
+mod streams;
 mod tracking;
 mod under_way;
 mod wired;

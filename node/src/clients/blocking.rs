@@ -9,6 +9,8 @@
 //!
 //! Nothing waits while lanes are held: inside a transaction these commands answer at once (`Within::may_wait`).
 
+pub mod readers;
+
 use super::answer::{Answer, IfLeft, Later};
 use crate::engine::Engine;
 use crate::engine::outbox::Stamp;
@@ -27,7 +29,7 @@ use parking_lot::Mutex;
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use std::time::Duration;
-use tokio::sync::oneshot;
+use tokio::sync::{Notify, oneshot};
 
 /// Tries to serve a waiter from a key that holds its type; whether there was enough. Writes the reply.
 pub type Attempt = Box<dyn Fn(&mut Data<'_>, &mut Reply, Key<'_>) -> Result<bool, Error> + Send + Sync>;
@@ -59,6 +61,8 @@ pub struct Waiter {
     keys: Vec<OwnKey>,
     wanted: Wanted,
     right: Mutex<Right>,
+    /// Asks a reader of streams to look at its keys again.
+    nudged: Notify,
 }
 
 /// The right to answer a waiter.
@@ -85,6 +89,10 @@ impl waiting::Waiter for Waiter {
 
     fn is_waiting(&self) -> bool {
         self.right.lock().sender.is_some()
+    }
+
+    fn nudge(&self) {
+        self.nudged.notify_one();
     }
 }
 
@@ -211,13 +219,24 @@ fn redirect(core: &Engine, slot: Slot, own_ip: &str) -> Option<Error> {
 
 /// Lets a client's command wait for one of these keys, whose lanes are held. Not inside a transaction.
 pub fn wait<'k>(
-    (lanes, blocking): (&Arc<Lanes>, &Arc<Blocking>),
-    (client, resp, own_ip): (u64, Resp, String),
+    node: (&Arc<Lanes>, &Arc<Blocking>),
+    client: (u64, Resp, String),
     data: &mut Data<'_>,
     keys: impl Iterator<Item = Key<'k>>,
     wanted: Wanted,
     timeout: Option<Duration>,
 ) -> Later {
+    let (place, receiver) = enqueue(node, client, data, keys, wanted);
+    Later::new(IfLeft::GivenUp, until_served(place, receiver, timeout))
+}
+
+fn enqueue<'k>(
+    (lanes, blocking): (&Arc<Lanes>, &Arc<Blocking>),
+    (client, resp, own_ip): (u64, Resp, String),
+    data: &mut Data<'_>,
+    keys: impl Iterator<Item = Key<'k>>,
+    wanted: Wanted,
+) -> (Place, oneshot::Receiver<Answer>) {
     let (sender, receiver) = oneshot::channel();
     let mut seen = BTreeSet::new();
     let keys: Vec<OwnKey> = keys
@@ -232,13 +251,13 @@ pub fn wait<'k>(
         keys,
         wanted,
         right: Mutex::new(Right { sender: Some(sender), end: None }),
+        nudged: Notify::new(),
     });
     for key in &waiter.keys {
         data.lane(key.slot).waiting.add(waiter.db, &key.key, waiter.clone());
     }
     blocking.waiting.lock().insert(waiter.client, waiter.clone());
-    let place = Place { lanes: lanes.clone(), blocking: blocking.clone(), waiter };
-    Later::new(IfLeft::GivenUp, until_served(place, receiver, timeout))
+    (Place { lanes: lanes.clone(), blocking: blocking.clone(), waiter }, receiver)
 }
 
 /// A waiter's places in the queues, given up when this is dropped: served, timed out, or the client has left.
@@ -316,6 +335,10 @@ fn serve_key(data: &mut Data<'_>, ready: &Ready, served: &mut Vec<Due>) -> Optio
     let key = ready.key();
     loop {
         let kind = data.peek(key).map(Entry::kind)?;
+        if kind == Kind::Stream {
+            readers::serve_key(data, ready, served);
+            return None;
+        }
         let waiter = data.lane(key.slot).waiting.first(ready.db, key.bytes, kind)?;
         let waiter: Arc<Waiter> = Arc::downcast(waiter).ok()?;
         let target = waiter.wanted.target.filter(|slot| !data.holds(*slot));
@@ -355,7 +378,7 @@ fn serve_across(lanes: Arc<Lanes>, tenure: Tenure, ready: Ready, target: Slot, n
 mod tests {
     use super::*;
 
-    /// No command's attempt fails after it was begun; one that reads a stream for a group will.
+    /// An attempt to read a stream fails if there is nothing new for that reader.
     #[tokio::test]
     async fn a_wait_that_was_to_end_while_somebody_tried_in_vain_to_serve_it_ends_then() {
         let (sender, receiver) = oneshot::channel();
@@ -367,6 +390,7 @@ mod tests {
             keys: Vec::new(),
             wanted: Wanted { kind: Kind::List, target: None, attempt: Box::new(|_, _, _| Ok(false)) },
             right: Mutex::new(Right { sender: Some(sender), end: None }),
+            nudged: Notify::new(),
         };
         let served = waiter.claim().expect("nobody has answered");
         assert!(waiter.give_back(served), "in vain: it waits on");

@@ -42,7 +42,8 @@ fn key_spec(out: &mut Reply, spec: &KeySpec) {
         Place::Run { first: at, .. } | Place::Chosen { shown: Shown::At(at), .. } => {
             kind_and_spec(out, "index", &[("index", at.into())]);
         }
-        Place::Chosen { shown: Shown::Behind(word), .. } => behind_word(out, word),
+        Place::Chosen { shown: Shown::Behind(word), .. } => behind_word(out, word, -2),
+        Place::Chosen { shown: Shown::FirstHalf(word, from), .. } => behind_word(out, word, from.into()),
         Place::Counted { count } => kind_and_spec(out, "index", &[("index", count.into())]),
         Place::Searched(_) | Place::Hidden => kind_and_spec(out, "unknown", &[]),
     }
@@ -55,6 +56,9 @@ fn key_spec(out: &mut Reply, spec: &KeySpec) {
         }
         Place::Chosen { shown: Shown::At(_), .. } => range(out, 0, 1),
         Place::Chosen { shown: Shown::Behind(_), .. } => range(out, -1, 1),
+        Place::Chosen { shown: Shown::FirstHalf(..), .. } => {
+            kind_and_spec(out, "range", &[("lastkey", -1), ("keystep", 1), ("limit", 2)]);
+        }
         Place::Counted { .. } => {
             kind_and_spec(out, "keynum", &[("keynumidx", 0), ("firstkey", 1), ("keystep", 1)]);
         }
@@ -66,8 +70,8 @@ fn range(out: &mut Reply, last: i64, step: i64) {
     kind_and_spec(out, "range", &[("lastkey", last), ("keystep", step), ("limit", 0)]);
 }
 
-/// The word is looked for from the last argument but one on, towards the beginning.
-fn behind_word(out: &mut Reply, word: &str) {
+/// The word is looked for from an argument on; if that is counted from the end, towards the beginning.
+fn behind_word(out: &mut Reply, word: &str, from: i64) {
     out.map(2);
     out.bulk(b"type");
     out.bulk(b"keyword");
@@ -76,7 +80,7 @@ fn behind_word(out: &mut Reply, word: &str) {
     out.bulk(b"keyword");
     out.bulk(word.as_bytes());
     out.bulk(b"startfrom");
-    out.int(-2);
+    out.int(from);
 }
 
 /// What is done to a key, as a set of words. One more may say how sure that is.

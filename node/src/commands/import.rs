@@ -201,7 +201,12 @@ impl Filling<'_> {
         if let Some((at, replay)) = replay_of(args) {
             return self.replay(args, at, replay).map_err(|why| format!("{} fails here: {why}", name()));
         }
-        if let Some(spec) = lookup::command(args.at(0)).map(|command| command.spec).filter(writes) {
+        let row = lookup::command(args.at(0));
+        let row = row
+            .filter(|row| row.spec.name == "xgroup")
+            .and_then(|row| lookup::subcommand(row, args.at(1)))
+            .or(row);
+        if let Some(spec) = row.map(|command| command.spec).filter(writes) {
             return self.run(spec, args).map_err(|why| format!("{} fails here: {why}", name()));
         }
         if args.is(0, "SELECT") && args.len() == 2 {
@@ -391,8 +396,6 @@ fn replay_of(args: Args<'_>) -> Option<(usize, Replay)> {
 /// The one key that a command of another type changes, and what that is.
 fn foreign(args: Args<'_>) -> Option<(&[u8], String)> {
     let (at, what) = match &args.at(0).to_ascii_uppercase()[..] {
-        b"XGROUP" => (2, Foreign::Stream.to_string()),
-        [b'X', ..] => (1, Foreign::Stream.to_string()),
         b"ARSET" | b"ARMSET" | b"ARINSERT" | b"ARRING" | b"ARSEEK" => (1, Foreign::Array.to_string()),
         b"ARDEL" | b"ARDELRANGE" => (1, format!("{}{MAYBE_GONE}", Foreign::Array)),
         b"VADD" | b"VSETATTR" => (1, "a vector set".to_owned()),
@@ -412,7 +415,8 @@ fn counts_from_now(spec: &Spec, args: Args<'_>) -> bool {
         "set" => has(3, "EX") || has(3, "PX"),
         "getex" => has(2, "EX") || has(2, "PX"),
         "restore" | "restore-asking" => !has(4, "ABSTTL"),
-        _ => false,
+        // Consumers that these create or use count as seen now.
+        _ => spec.group == Group::Stream,
     }
 }
 
@@ -421,6 +425,7 @@ pub(crate) fn load(core: &NodeCore, source: &Source) -> Result<(), StartError> {
     let (from, began) = (source.path(), core.env.clock.boot());
     core.disk.begin_loading(source.bytes()?);
     let (filled, torn) = fill(core, |hasher, show| source.read(hasher, show))?;
+    super::level::check_imported(core, source)?;
     versions::assign(core, source);
     torn.iter().for_each(|torn| tracing::warn!("{torn}"));
     match filled.unknown {

@@ -35,6 +35,8 @@ impl KeyUse {
     pub const TELLS_AND_CHANGES: Self = Self(Self::RW | Self::ACCESS | Self::UPDATE);
     /// Removes parts of the value: HDEL.
     pub const DROPS: Self = Self(Self::RW | Self::DELETE);
+    /// Changes the value and removes parts of it: XACKDEL.
+    pub const CHANGES_AND_DROPS: Self = Self(Self::RW | Self::UPDATE | Self::DELETE);
     /// Removes parts of the value, or all of it, and hands them out: LPOP.
     pub const TAKES: Self = Self(Self::RW | Self::ACCESS | Self::DELETE);
     /// Puts a value in the place of whatever is there: SETEX.
@@ -100,6 +102,8 @@ pub enum Shown {
     At(u16),
     /// All behind this word, which is looked for from the end. It can be something else: they may find too much.
     Behind(&'static str),
+    /// The first half of all behind this word, which is looked for from this argument on.
+    FirstHalf(&'static str, u16),
 }
 
 /// Some of a command's keys, to all of which it does the same.
@@ -347,6 +351,8 @@ mod tests {
         for row in lookup::all().iter().filter(|row| row.spec.keys.any()) {
             let reads = |spec: &KeySpec| spec.usage.words().any(|word| word == "RO");
             let only_reads = row.spec.keys.specs().iter().all(reads);
+            // Redis says that XREADGROUP only reads its keys.
+            let only_reads = only_reads && row.spec.name != "xreadgroup";
             assert_eq!(only_reads, !row.spec.flags.has(Flags::WRITE), "{}", row.spec.full_name());
         }
     }

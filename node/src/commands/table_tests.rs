@@ -28,6 +28,10 @@ const BEFORE: &[&str] = &[
     "ZADD {t}z 1 a 2 b",
     "ZADD {t}y 5 b 6 e",
     "ZADD {t}zone 1 a",
+    "XADD stream 1-1 f v",
+    "XADD stream 2-1 f w",
+    "XGROUP CREATE stream group 0",
+    "XREADGROUP GROUP group ann COUNT 1 STREAMS stream >",
 ];
 
 /// Payloads without blanks in them, as version 8 has them: a string, and a list of two elements.
@@ -265,6 +269,7 @@ fn the_effects_of_every_write_rebuild_its_data_and_no_read_records_any() {
         let examples = EXAMPLES
             .iter()
             .chain(COLLECTIONS)
+            .chain(super::stream::tests::EXAMPLES)
             .find(|(there, _)| *there == name)
             .map(|(_, examples)| *examples);
         if !flags.has(Flags::WRITE.and(Flags::READONLY)) {
@@ -334,7 +339,11 @@ fn commands_on_a_value_of_another_type_are_refused_and_change_nothing() {
         if any || !flags.has(Flags::WRITE.and(Flags::READONLY)) {
             continue;
         }
-        let examples = EXAMPLES.iter().chain(COLLECTIONS).find(|(there, _)| *there == name);
+        let examples = EXAMPLES
+            .iter()
+            .chain(COLLECTIONS)
+            .chain(super::stream::tests::EXAMPLES)
+            .find(|(there, _)| *there == name);
         let example = examples.map(|(_, examples)| examples[0]).expect("every row has an example");
         let mut desk = prepared();
         // Every key of the example becomes one of a type that no family but its own takes.

@@ -17,13 +17,14 @@
 //! reads them: [`capstan_proto::level::Level::SECOND`]. Clear has neither key nor value, and is written from
 //! [`capstan_proto::level::Level::THIRD`] on. Room has the type as its number (0: a string) and the size as its value, four
 //! bytes, and is written from [`capstan_proto::level::Level::FOURTH`] on. Version has no key, and two numbers of four bytes as its
-//! value; it is written from [`capstan_proto::level::Level::SIXTH`] on.
+//! value; it is written from [`capstan_proto::level::Level::SIXTH`] on. So are the effects on streams, whose values
+//! `store/object/stream/change.rs` describes, and Room with type 5, a stream.
 //!
 //! Refuses what it does not know: an op or a flag from a newer version is an error, never skipped. Lengths are
 //! checked against what is there before anything is allocated (I12).
 
 use super::effect::{Change, Effect, Indices, KeyChange, TextChange};
-use super::object::{End, Kind, Room, Score, Whole, hash, list, set, zset};
+use super::object::{End, Kind, Room, Score, Whole, hash, list, set, stream, zset};
 use capstan_proto::env::UnixMs;
 use capstan_proto::slot::Slot;
 use capstan_proto::topology::SlotVersion;
@@ -119,6 +120,8 @@ impl<'a> Parts<'a> {
                 Self { score: Some(score), ..Self::new(OP_ZSET_SET, member) }
             }
             Change::Zset(zset::Change::Remove { member }) => Self::new(OP_ZSET_REMOVE, member),
+            // `encode` fills in op and value.
+            Change::Stream(_) => Self::new(0, b""),
         }
     }
 
@@ -194,6 +197,7 @@ pub fn encode(effect: &Effect<'_>, out: &mut Vec<u8>) {
     head[4..8].copy_from_slice(&(effect.key.len() as u32).to_le_bytes());
     head[8..12].copy_from_slice(&(value_len as u32).to_le_bytes());
     out.reserve(HEAD + BETWEEN_MAX + effect.key.len() + value_len);
+    let start = out.len();
     out.extend_from_slice(&head);
     if db != 0 {
         out.push(effect.db);
@@ -210,6 +214,19 @@ pub fn encode(effect: &Effect<'_>, out: &mut Vec<u8>) {
     out.extend_from_slice(effect.key);
     out.extend_from_slice(first);
     out.extend_from_slice(second);
+    if let Change::Stream(change) = &effect.change {
+        finish_stream(change, start, out);
+    }
+}
+
+/// Appends the value of a stream's effect, and completes the head that begins at `start`.
+#[inline(never)]
+fn finish_stream(change: &stream::Change<'_>, start: usize, out: &mut Vec<u8>) {
+    let value_at = out.len();
+    let op = change.encode(out);
+    let value_len = (out.len() - value_at) as u32;
+    out[start] = op;
+    out[start + 8..start + HEAD].copy_from_slice(&value_len.to_le_bytes());
 }
 
 /// Reads the effect at the start of some bytes; also says what follows it.
@@ -296,6 +313,7 @@ fn change<'a>(op: u8, between: &Between, value: &'a [u8]) -> Result<Change<'a>, 
             Change::Zset(zset::Change::Set { member: value, score })
         }
         OP_ZSET_REMOVE => Change::Zset(zset::Change::Remove { member: value }),
+        _ if stream::OPS.contains(&op) => Change::Stream(stream::Change::decode(op, value).ok_or(refused)?),
         unknown => return Err(DecodeError::Op(unknown)),
     })
 }

@@ -205,9 +205,9 @@ impl<T: Collection> Edit<'_, '_, T> {
         let Some(entry) = places::entry_mut(lane, key.slot, at) else { return Done::Nothing };
         let done = T::change(entry, &hasher, change);
         if done != Done::Nothing {
+            self.changed |= T::is_watched(change);
             let change = T::named(change);
             lane.log.record(&Effect { slot: key.slot, db, key: key.bytes, change });
-            self.changed = true;
             self.brings |= change.brings_an_element();
         }
         done
@@ -256,6 +256,8 @@ impl<T: Collection> Drop for Edit<'_, '_, T> {
         }
         if self.changed {
             self.data.tell(key, self.brings);
+        } else if self.brings && lane.waiting.is_wanted(db, key.bytes) {
+            self.data.note_ready(key);
         }
     }
 }

@@ -4,10 +4,11 @@
 //! come through here. It has no clock and no chance in it, so the same effects give the same data everywhere.
 
 use super::lane::{Access, Lane, SlotTable};
-use super::object::{Hash, List, Room, Set, Whole, Zset, hash, list, set, zset};
+use super::object::{Hash, Kind, List, Room, Set, Stream, Whole, Zset, hash, list, set, stream, zset};
 use super::raw::Entry;
 use super::reclaim::Garbage;
 use capstan_proto::env::UnixMs;
+use capstan_proto::level::Level;
 use capstan_proto::slot::Slot;
 use capstan_proto::topology::SlotVersion;
 
@@ -43,6 +44,8 @@ pub enum Change<'a> {
     Set(set::Change<'a>),
     /// To a sorted set.
     Zset(zset::Change<'a>),
+    /// To a stream.
+    Stream(stream::Change<'a>),
 }
 
 /// A change of a key with any value.
@@ -127,11 +130,23 @@ impl<'a> Change<'a> {
         Self::Key(KeyChange::Expire { at })
     }
 
+    /// The feature level that the type of value needs which this makes or changes.
+    #[must_use]
+    pub const fn level(&self) -> Level {
+        match self {
+            Self::Stream(_) | Self::Key(KeyChange::Room(Room { kind: Kind::Stream, .. })) => Level::SIXTH,
+            Self::Key(_) | Self::Text(_) | Self::Hash(_) | Self::List(_) | Self::Set(_) | Self::Zset(_) => {
+                Level::FIRST
+            }
+        }
+    }
+
     /// Whether somebody may wait for what this brings (BLPOP and its kin).
     #[inline]
     #[must_use]
     pub const fn brings_an_element(&self) -> bool {
         match self {
+            Self::Stream(change) => change.wakes_readers(),
             Self::List(list::Change::Push { .. } | list::Change::Insert { .. })
             | Self::Zset(zset::Change::Set { .. })
             | Self::Key(KeyChange::Put { .. } | KeyChange::Rename { .. }) => true,
@@ -216,6 +231,13 @@ pub fn apply(lane: &mut Lane, hash: u64, effect: &Effect<'_>) {
         Change::List(change) => places::change::<List>(lane, spot, change),
         Change::Set(change) => places::change::<Set>(lane, spot, change),
         Change::Zset(change) => places::change::<Zset>(lane, spot, change),
+        Change::Stream(change) => {
+            places::change::<Stream>(lane, spot, change);
+            // On a replica no command follows that would serve those who wait in XREAD.
+            if change.wakes_readers() {
+                lane.waiting.nudge(effect.db, effect.key);
+            }
+        }
     }
 }
 
@@ -230,6 +252,7 @@ pub fn apply_made(lane: &mut Lane, effect: &Effect<'_>, entry: Entry) {
 /// A lane's part of a node-wide record. The caller holds all lanes.
 pub(super) fn apply_node_wide(lane: &mut Lane, record: NodeWide) {
     lane.invalidate_all();
+    lane.waiting.nudge_all();
     match record {
         NodeWide::FlushAll => flush_all(lane),
         NodeWide::FlushDb(db) => flush_db(lane, db),
@@ -269,6 +292,7 @@ fn flush_all(lane: &mut Lane) {
 pub(super) fn clear_slot(lane: &mut Lane, slot: Slot) {
     lane.watchers.touch_where(|db, key| Slot::of_key(key) == slot && is_there(lane, db, key));
     lane.invalidate_cleared(slot);
+    lane.waiting.nudge_all();
     let table = lane.slot_mut(slot);
     table.is_freed = table.access == Access::Replica;
     let entries = std::mem::take(&mut table.entries);

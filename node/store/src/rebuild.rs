@@ -6,7 +6,7 @@
 //! the entry has not changed, or begin again.
 
 use super::effect::{Change, KeyChange};
-use super::object::{End, Places, Value, Whole, hash, list, set, whole, zset};
+use super::object::{End, Kind, Places, Room, Value, Whole, hash, list, set, whole, zset};
 use super::raw::Entry;
 use capstan_proto::level::Level;
 
@@ -62,6 +62,11 @@ pub(super) fn part(
             each(Change::Zset(zset::Change::Set { member, score }));
             member.len()
         }),
+        // One piece, of small effects. Whoever lets go of the lane in between uses the stream's own walk.
+        Value::Stream(stream) => {
+            stream.describe(|change| each(Change::Stream(change)));
+            None
+        }
     };
     if next.is_none() && entry.expires().is_some() {
         each(Change::expire(entry.expires()));
@@ -83,6 +88,10 @@ pub fn instead(entry: &Entry, level: Level, mut each: impl FnMut(Change<'_>)) {
     if matches!(Value::of(entry), Value::Text(_)) {
         return all(entry, each);
     }
+    if entry.kind() == Kind::Stream {
+        each(Change::Key(KeyChange::Room(Room::like(entry))));
+        return all(entry, each);
+    }
     if level < Level::SECOND {
         each(Change::DELETE);
         return all(entry, each);
@@ -97,6 +106,12 @@ pub fn instead(entry: &Entry, level: Level, mut each: impl FnMut(Change<'_>)) {
     while let Some(place) = next {
         next = piece(entry, place, &mut each);
     }
+}
+
+/// The feature level from which a value may exist.
+#[must_use]
+pub fn level(entry: &Entry) -> Level {
+    if entry.kind() == Kind::Stream { Level::SIXTH } else { Level::FIRST }
 }
 
 /// What an element costs beside its own bytes.
@@ -130,7 +145,7 @@ fn by_place<P: Places>(
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::object::{Kind, Score};
+    use crate::object::Score;
     use crate::{Effect, Lanes, SHORT_MAX};
     use capstan_proto::env::UnixMs;
     use capstan_proto::slot::Slot;

@@ -13,6 +13,8 @@ pub trait Waiter: std::any::Any + std::fmt::Debug + Send + Sync {
     fn kind(&self) -> Kind;
     /// Whether nobody has answered yet.
     fn is_waiting(&self) -> bool;
+    /// Asks a reader of streams to look at its keys again soon. Called with a lane held.
+    fn nudge(&self) {}
 }
 
 /// Who waits, by database and key.
@@ -54,6 +56,22 @@ impl Waiting {
     pub fn is_wanted(&self, db: u8, key: &[u8]) -> bool {
         let by_key = self.by_key.as_ref().filter(|_| self.marks.may_hold(key));
         by_key.is_some_and(|by_key| by_key.contains_key(&(db, key.into())))
+    }
+
+    /// Everybody who waits for a key, in the order in which they came.
+    pub fn all(&self, db: u8, key: &[u8]) -> impl Iterator<Item = &Arc<dyn Waiter>> + use<'_> {
+        let by_key = self.by_key.as_ref().filter(|_| self.marks.may_hold(key));
+        by_key.and_then(|by_key| by_key.get(&(db, key.into()))).into_iter().flatten()
+    }
+
+    /// Nudges those who wait for a key.
+    pub(crate) fn nudge(&self, db: u8, key: &[u8]) {
+        self.all(db, key).for_each(|waiter| waiter.nudge());
+    }
+
+    /// Nudges those who wait for any key.
+    pub(crate) fn nudge_all(&self) {
+        self.by_key.iter().flat_map(|by_key| by_key.values()).flatten().for_each(|waiter| waiter.nudge());
     }
 
     /// The keys of some databases that somebody waits for.

@@ -61,6 +61,8 @@ enum Refusal {
         "the backup does not fit into maxmemory beside what is there: raise that, flush the node, or add shards"
     )]
     Memory,
+    #[error("the backup has values that need feature level {0}: finish the upgrade of the cluster first")]
+    Level(capstan_proto::level::Level),
     #[error("another restore is under way: wait for its end, or stop it")]
     Restoring,
     #[error("a client has written to slot {0} meanwhile, which --replace would remove")]

@@ -63,6 +63,8 @@ impl Restoring {
         while !load.is_empty() {
             let (effect, rest) = codec::decode(load)?;
             (effect.db == 0 && self.slots.has(effect.slot)).then_some(()).ok_or(Refusal::OutOfPlace)?;
+            let needed = effect.change.level();
+            (needed <= core.lanes.tagging().level()).then_some(()).ok_or(Refusal::Level(needed))?;
             self.shadow.lane(effect.slot).apply(&effect);
             load = rest;
         }

@@ -94,6 +94,15 @@ fn of_entry(entry: &Entry) -> u64 {
         Value::List(list) => in_order(list.iter_from(0)),
         Value::Set(set) => in_any_order(set.iter().map(|member| in_order([&member[..]]))),
         Value::Hash(hash) => in_any_order(hash.iter().map(|(field, value)| in_order([field, value]))),
+        Value::Stream(stream) => {
+            let (mut sum, mut bytes) = (0u64, Vec::new());
+            stream.describe(|change| {
+                bytes.clear();
+                let op = change.encode(&mut bytes);
+                sum = in_order([&sum.to_le_bytes()[..], &[op], &bytes]);
+            });
+            sum
+        }
         // There are two zeros, whose sum is one of them.
         Value::Zset(zset) => in_any_order(
             zset.iter().map(|(member, score)| in_order([member, &(score.value() + 0.0).to_le_bytes()])),

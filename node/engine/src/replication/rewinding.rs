@@ -53,6 +53,7 @@ impl Rewinding {
                     | Change::Hash(_)
                     | Change::List(_)
                     | Change::Set(_)
+                    | Change::Stream(_)
                     | Change::Zset(_) => None,
                 };
                 for key in other.into_iter().chain([effect.key]) {

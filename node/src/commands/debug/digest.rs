@@ -1,12 +1,13 @@
 //! DEBUG DIGEST-VALUE: what a value comes to in 20 bytes, the same for equal values and the same as in Redis.
 //!
-//! Order counts in a list only: what the elements of another collection come to is added up by XOR.
+//! Order counts in a list and a stream only: what the elements of another collection come to is added up by XOR.
 
 use super::sha1::{Digest, sha1};
 use crate::commands::{Args, Ctx, Outcome};
 use crate::key::Key;
 use crate::numbers::double;
 use crate::store::object::Value;
+use crate::store::object::stream::Id;
 use crate::store::{Entry, Lane};
 use capstan_proto::slot::Slot;
 
@@ -72,6 +73,14 @@ fn of_entry(entry: &Entry) -> Digest {
         Value::Hash(hash) => {
             begin(4);
             hash.iter().for_each(|(field, value)| add(&mut digest, &pair(field, value)));
+        }
+        // As in Redis, groups do not count.
+        Value::Stream(stream) => {
+            begin(6);
+            for record in stream.entries.from(Id::MIN) {
+                append(&mut digest, format!("{}.{}", record.id.ms, record.id.seq).as_bytes());
+                record.texts().for_each(|text| append(&mut digest, text));
+            }
         }
     }
     if entry.expires().is_some() {

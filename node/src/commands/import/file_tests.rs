@@ -52,9 +52,12 @@ fn a_file_that_is_cut_anywhere_gives_whole_transactions_with_or_without_zeros_be
 
 #[test]
 fn keys_that_cannot_be_kept_are_named_as_they_are_in_the_end() {
-    let lines = "XADD gone 1-1 a b; DEL gone; XGROUP CREATE s g 0 MKSTREAM; RENAME s t; SELECT 99; SET far 1; FLUSHDB";
+    let lines = "JSON.SET gone $ 1; DEL gone; JSON.SET s $ 1; RENAME s t; SELECT 99; SET far 1; FLUSHDB";
     let (filled, _) = read(&mut Desk::new(), &commands(lines)).unwrap();
-    assert_eq!((filled.keys, &*filled.unknown.to_string()), (0, "'far' (in database 99), 't' (a stream)"));
+    assert_eq!(
+        (filled.keys, &*filled.unknown.to_string()),
+        (0, "'far' (in database 99), 't' (the value of a module)")
+    );
 }
 
 #[test]
@@ -75,13 +78,16 @@ fn a_file_can_do_nothing_but_write_keys() {
 #[test]
 fn keys_that_cannot_be_kept_are_not_missed_once_they_have_expired() {
     let expired = b"\xfc\x01\0\0\0\0\0\0\0";
-    let (stream, far) = (b"\x0f\x01s\0\0\0\0\0", b"\0\x03far\x011");
-    let dump = [&b"REDIS0009"[..], expired, stream, b"\xfe\x3f", expired, far, b"\xff", &[0; 8]].concat();
+    let (module, far) = (b"\x07\x01s\x05\0", b"\0\x03far\x011");
+    let dump = [&b"REDIS0009"[..], expired, module, b"\xfe\x3f", expired, far, b"\xff", &[0; 8]].concat();
     let named = |lines| {
         read(&mut Desk::new(), &[dump.clone(), commands(lines)].concat()).unwrap().0.unknown.to_string()
     };
     assert_eq!(named("HSET h f v; PEXPIREAT h 5; HPEXPIREAT h 4 FIELDS 1 f; RESTORE r 5 other ABSTTL"), "");
-    assert_eq!(named("PERSIST s; SELECT 63; PERSIST far"), "'far' (in database 63), 's' (a stream)");
+    assert_eq!(
+        named("PERSIST s; SELECT 63; PERSIST far"),
+        "'far' (in database 63), 's' (the value of a module)"
+    );
 }
 
 /// `tests/make` beside this file has written them.

@@ -55,7 +55,7 @@ pub(super) fn store(filling: &mut Filling<'_>, args: Args<'_>) -> Outcome {
             }
             search.run(zset)
         }
-        Some(Value::Text(_) | Value::Hash(_) | Value::List(_) | Value::Set(_)) => {
+        Some(Value::Text(_) | Value::Hash(_) | Value::List(_) | Value::Set(_) | Value::Stream(_)) => {
             return Err(Error::WrongType);
         }
         None => Vec::new(),

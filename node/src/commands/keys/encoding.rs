@@ -39,6 +39,7 @@ pub(super) fn name(entry: &Entry, config: &Config) -> &'static str {
             let packed = bounds.admit(zset.len(), matches!(zset, zset::View::Large(_)), texts);
             if packed { "listpack" } else { "skiplist" }
         }
+        Value::Stream(_) => "stream",
         Value::List(list) => of_list(list, config.number(Key::ListMaxListpackSize)),
     }
 }

@@ -6,8 +6,8 @@ use crate::rdb::decode::Place;
 use crate::rdb::payload::{self, Refusal};
 use crate::rdb::{Fault, form};
 use crate::resp::Error;
-use crate::store::Change;
 use crate::store::events::Class;
+use crate::store::{Change, rebuild};
 use capstan_proto::env::UnixMs;
 use std::time::Duration;
 
@@ -74,6 +74,7 @@ pub(super) fn restore(ctx: &mut Ctx<'_>, args: Args<'_>) -> Outcome {
     let hasher = ctx.data.lane(key.slot).hasher().clone();
     let place = Place { db: ctx.data.db(), key: key.bytes, hasher: &hasher };
     let mut entry = payload::read(args.at(3), place).map_err(refused)?;
+    ctx.require_level(rebuild::level(&entry), "values of this kind")?;
     if expires.is_some_and(|at| at <= ctx.now) {
         if was_there {
             ctx.data.apply(key, Change::DELETE);
@@ -161,8 +162,8 @@ mod tests {
         let mut desk = Desk::new();
         desk.say("SET s text");
         let payload = dumped(&mut desk, b"s");
-        let mut of_a_stream = vec![15, 0, 0, 0, 0, 0, 10, 0];
-        of_a_stream.extend_from_slice(&crc64::update(0, &of_a_stream).to_le_bytes());
+        let mut of_a_module = vec![7, 5, 0, 10, 0];
+        of_a_module.extend_from_slice(&crc64::update(0, &of_a_module).to_le_bytes());
         for (payload, ttl, options, want) in [
             (&payload[..], "-1", "", "-ERR Invalid TTL value, must be >= 0"),
             (&payload, "x", "", "-ERR value is not an integer or out of range"),
@@ -172,7 +173,7 @@ mod tests {
             (&payload, "0", "REPLACED", "-ERR syntax error"),
             (&payload[2..], "0", "", "-ERR DUMP payload version or checksum are wrong"),
             (b"", "0", "", "-ERR DUMP payload version or checksum are wrong"),
-            (&of_a_stream, "0", "", "-ERR Bad data format: a stream cannot be kept here"),
+            (&of_a_module, "0", "", "-ERR Bad data format: the value of a module cannot be kept here"),
         ] {
             assert_eq!(restored(&mut desk, payload, "new", ttl, options), want);
         }

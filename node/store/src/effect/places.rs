@@ -3,7 +3,7 @@
 //! What is replaced keeps its bucket, so that whoever iterates over the keys meanwhile does not lose it.
 
 use crate::lane::Lane;
-use crate::object::{Collection, Object, list::ChangeCounters};
+use crate::object::{Collection, Kind, Object, list::ChangeCounters};
 use crate::raw::Entry;
 use crate::reclaim::Garbage;
 use capstan_proto::env::UnixMs;
@@ -83,7 +83,7 @@ pub(crate) fn set_at(
 ) {
     if let Some(entry) = found.and_then(|at| lane.use_entry(spot.slot, at, touches)) {
         let old = Share::of(entry);
-        if old.bytes >= Garbage::WORTH_BYTES {
+        if old.bytes >= Garbage::WORTH_BYTES || entry.kind() == Kind::Stream {
             let mut new = Entry::new(spot.db, spot.key, value, expires);
             new.set_access(entry.access());
             return put(lane, spot, new);
@@ -137,9 +137,18 @@ pub(crate) fn put(lane: &mut Lane, spot: Spot<'_>, mut entry: Entry) {
     let new = Share::of(&entry);
     let gone = std::mem::replace(there, entry);
     let old = Share::of(&gone);
+    nudge_readers(lane, spot, &gone);
     recount(lane, spot, old, new);
     if old.bytes >= Garbage::WORTH_BYTES {
         lane.reclaimer.free(Garbage::Entry(gone));
+    }
+}
+
+/// A stream has left a key or come to it, perhaps without a command: those who wait in XREAD or XREADGROUP look again.
+#[inline]
+fn nudge_readers(lane: &Lane, spot: Spot<'_>, entry: &Entry) {
+    if entry.kind() == Kind::Stream {
+        lane.waiting.nudge(spot.db, spot.key);
     }
 }
 
@@ -147,6 +156,7 @@ pub(crate) fn put(lane: &mut Lane, spot: Spot<'_>, mut entry: Entry) {
 pub(super) fn rename(lane: &mut Lane, from: Spot<'_>, to: Spot<'_>) {
     let same = (from.db, from.key) == (to.db, to.key);
     if !same && let Some(entry) = take(lane, from) {
+        nudge_readers(lane, to, &entry);
         put(lane, to, entry.renamed(to.db, to.key));
         note_rename(lane, to.slot);
     }
@@ -218,6 +228,7 @@ pub(crate) fn take(lane: &mut Lane, spot: Spot<'_>) -> Option<Entry> {
     let found = slot.entries.find_bucket_index(spot.hash, |entry| entry.is(spot.db, spot.key))?;
     let entry = slot.entries.remove(spot.hash, found)?;
     shrink(lane, spot.slot);
+    nudge_readers(lane, spot, &entry);
     if let Some(database) = lane.count_mut(spot.slot, spot.db) {
         database.keys -= 1;
     }

@@ -4,7 +4,7 @@
 use super::Class;
 use crate::Lane;
 use crate::effect::{Change, Effect, KeyChange, TextChange};
-use crate::object::{End, hash, list, set, zset};
+use crate::object::{End, hash, list, set, stream, zset};
 
 /// Raises the events of an effect that a replica has applied.
 pub(crate) fn raise(lane: &Lane, effect: &Effect<'_>) {
@@ -41,5 +41,12 @@ const fn event_of(change: Change<'_>) -> Option<(Class, &'static str)> {
         Change::Set(set::Change::Remove { .. }) => (Class::SET, "srem"),
         Change::Zset(zset::Change::Set { .. }) => (Class::ZSET, "zadd"),
         Change::Zset(zset::Change::Remove { .. }) => (Class::ZSET, "zrem"),
+        Change::Stream(stream::Change::Add { .. }) => (Class::STREAM, "xadd"),
+        Change::Stream(stream::Change::Delete(_)) => (Class::STREAM, "xdel"),
+        Change::Stream(stream::Change::Trim(_)) => (Class::STREAM, "xtrim"),
+        Change::Stream(stream::Change::DestroyGroup(_)) => (Class::STREAM, "xgroup-destroy"),
+        Change::Stream(stream::Change::DeleteConsumer { .. }) => (Class::STREAM, "xgroup-delconsumer"),
+        // Reads and deletions have these effects too.
+        Change::Stream(_) => return None,
     })
 }

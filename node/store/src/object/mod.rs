@@ -13,6 +13,7 @@ pub(crate) mod ranked;
 mod reserve;
 pub(crate) mod score;
 pub mod set;
+pub mod stream;
 pub(crate) mod table;
 pub(crate) mod whole;
 pub mod zset;
@@ -22,6 +23,7 @@ pub use list::{End, List};
 pub use reserve::Room;
 pub use score::Score;
 pub use set::{Member, Set};
+pub use stream::Stream;
 pub use whole::Whole;
 pub use zset::Zset;
 
@@ -50,11 +52,13 @@ pub enum Kind {
     Set = 3,
     /// A sorted set.
     Zset = 4,
+    /// A stream.
+    Stream = 5,
 }
 
 impl Kind {
     /// Every type there is, by its number.
-    pub const ALL: [Self; 5] = [Self::Text, Self::Hash, Self::List, Self::Set, Self::Zset];
+    pub const ALL: [Self; 6] = [Self::Text, Self::Hash, Self::List, Self::Set, Self::Zset, Self::Stream];
 
     /// As TYPE and SCAN call it.
     #[must_use]
@@ -65,6 +69,7 @@ impl Kind {
             Self::List => "list",
             Self::Set => "set",
             Self::Zset => "zset",
+            Self::Stream => "stream",
         }
     }
 }
@@ -83,6 +88,12 @@ pub trait Collection {
 
     /// Whether a change makes the collection where there is none.
     fn makes(change: Self::Change<'_>) -> bool;
+
+    /// Whether those who watch the key learn of a change that a command makes.
+    #[inline]
+    fn is_watched(_: Self::Change<'_>) -> bool {
+        true
+    }
 
     /// Changes the value of an entry of this type. Total: what does not fit what is there does nothing.
     fn change(entry: &mut Entry, hasher: &Hasher, change: Self::Change<'_>) -> Done;
@@ -117,6 +128,8 @@ pub enum Value<'a> {
     Set(set::View<'a>),
     /// A sorted set.
     Zset(zset::View<'a>),
+    /// A stream.
+    Stream(&'a Stream),
 }
 
 impl<'a> Value<'a> {
@@ -129,6 +142,7 @@ impl<'a> Value<'a> {
             Some(Object::List(chunks)) => Self::List(list::View::Large(chunks)),
             Some(Object::Set(table)) => Self::Set(set::View::Large(table)),
             Some(Object::Zset(large)) => Self::Zset(zset::View::Large(large)),
+            Some(Object::Stream(stream)) => Self::Stream(stream),
             None => Self::inside(entry.kind(), entry.inside().unwrap_or_default()),
         }
     }
@@ -142,15 +156,16 @@ impl<'a> Value<'a> {
             Kind::List => Self::List(list::View::Small(Packed::new(bytes))),
             Kind::Set => Self::Set(set::View::small(bytes)),
             Kind::Zset => Self::Zset(zset::View::Small(Packed::new(bytes))),
+            Kind::Stream => Self::Stream(&stream::EMPTY),
         }
     }
 
     /// Whether it is a collection without elements: only between an effect that took the last one and the deletion that
-    /// follows it.
+    /// follows it. A stream never is: it stays without entries.
     #[must_use]
     pub fn is_empty(self) -> bool {
         match self {
-            Self::Text(_) => false,
+            Self::Text(_) | Self::Stream(_) => false,
             Self::Hash(hash) => hash.is_empty(),
             Self::List(list) => list.is_empty(),
             Self::Set(set) => set.is_empty(),
@@ -170,6 +185,8 @@ pub enum Object {
     Set(Table<Text>),
     /// A sorted set.
     Zset(zset::Indexed),
+    /// A stream, of any size.
+    Stream(Box<Stream>),
 }
 
 impl Object {
@@ -181,6 +198,7 @@ impl Object {
             Self::List(_) => Kind::List,
             Self::Set(_) => Kind::Set,
             Self::Zset(_) => Kind::Zset,
+            Self::Stream(_) => Kind::Stream,
         }
     }
 
@@ -192,6 +210,7 @@ impl Object {
             Self::List(chunks) => chunks.len(),
             Self::Set(table) => table.len(),
             Self::Zset(large) => large.len(),
+            Self::Stream(stream) => stream.elements(),
         }
     }
 
@@ -209,16 +228,17 @@ impl Object {
             Self::List(chunks) => chunks.memory(),
             Self::Set(table) => table.memory(),
             Self::Zset(large) => large.memory(),
+            Self::Stream(stream) => stream.memory(),
         };
         size_of::<Self>() + inside
     }
 
-    /// How often elements have changed their places; nothing for a list, whose elements have none.
+    /// How often elements have changed their places; nothing for a list or a stream, whose elements have none.
     #[must_use]
     pub const fn moves(&self) -> Option<u32> {
         match self {
             Self::Hash(table) => Some(table.moves()),
-            Self::List(_) => None,
+            Self::List(_) | Self::Stream(_) => None,
             Self::Set(table) => Some(table.moves()),
             Self::Zset(large) => Some(large.moves()),
         }
@@ -229,7 +249,7 @@ impl Object {
         let Some(moves) = old.moves() else { return };
         match self {
             Self::Hash(table) => table.follow(moves),
-            Self::List(_) => {}
+            Self::List(_) | Self::Stream(_) => {}
             Self::Set(table) => table.follow(moves),
             Self::Zset(large) => large.follow(moves),
         }

@@ -45,7 +45,7 @@ impl Room {
         match self.kind {
             Kind::Text => self.size as usize >= Self::LONG_BYTES,
             Kind::Hash | Kind::Set | Kind::Zset => self.size as usize >= Self::LONG_BYTES / PLACE_BYTES,
-            Kind::List => false,
+            Kind::List | Kind::Stream => false,
         }
     }
 
@@ -56,6 +56,7 @@ impl Room {
             Kind::Text => return Entry::zeros(db, key, size, self.expires),
             Kind::Hash => Object::Hash(Table::expecting(size, hasher, hash::Pair::default)),
             Kind::List => Object::List(list::Chunks::default()),
+            Kind::Stream => Object::Stream(Box::default()),
             Kind::Set => Object::Set(Table::expecting(size, hasher, Text::default)),
             Kind::Zset => Object::Zset(zset::Indexed::expecting(size, hasher)),
         };

@@ -6,11 +6,13 @@
 
 use super::input::Input;
 use super::listpack::Item;
-use super::{Fault, Foreign, Origin, form, integers, listpack, skip, ziplist};
+use super::{Fault, Foreign, Origin, form, integers, listpack, skip, stream, ziplist};
 use crate::Entry;
 use crate::hash::Hasher;
 use crate::numbers::double;
-use crate::object::{Collection, Done, End, Hash, List, Score, Set, Value, Zset, hash, list, set, zset};
+use crate::object::{
+    Collection, Done, End, Hash, List, Object, Score, Set, Value, Zset, hash, list, set, zset,
+};
 use capstan_proto::env::UnixMs;
 use std::marker::PhantomData;
 
@@ -54,8 +56,8 @@ pub(crate) fn value(
             Making::new(place).zset(form, input)
         }
         form::STREAM_1 | form::STREAM_2 | form::STREAM_3 | form::STREAM_4 | form::STREAM_5 => {
-            skip::stream(form, input)?;
-            Err(Fault::Foreign(Foreign::Stream))
+            let stream = Object::Stream(Box::new(stream::read(form, input)?));
+            Ok(Entry::large(place.db, place.key, stream, None))
         }
         form::MODULE => {
             skip::module(input)?;

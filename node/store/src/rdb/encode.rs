@@ -1,10 +1,11 @@
-//! Writes a value in the form that Redis 7.0 gives it, which every later server reads too.
+//! Writes a value in the form that Redis 7.0 gives it, which every later server reads too. Only a stream may need a
+//! newer form.
 //!
 //! Which form that is depends on what the value holds, not on how it lies in memory here.
 
 use super::decode::{ONE_ELEMENT, PACKED};
 use super::listpack::Packing;
-use super::{form, integers, output};
+use super::{form, integers, output, stream};
 use crate::Entry;
 use crate::numbers::double;
 use crate::numbers::text::parse_int;
@@ -58,6 +59,14 @@ pub(crate) fn entry(entry: &Entry, key: Option<&[u8]>, out: &mut Vec<u8>) {
             let small = is_small(zset.len(), || zset.iter().map(|(member, _)| member));
             begin(if small { form::ZSET_LISTPACK } else { form::ZSET }, out);
             write_zset(zset, small, out);
+        }
+        Value::Stream(it) => {
+            let form = stream::oldest_form(it);
+            begin(form, out);
+            stream::write(it, form, out);
+            if key.is_none() {
+                out.extend(stream::activity::field(entry).unwrap_or_default());
+            }
         }
     }
 }

@@ -56,3 +56,12 @@ pub(crate) const STREAM_5: u8 = 27;
 pub(crate) const ARRAY: u8 = 28;
 /// Not a form: from Redis 8.6 on, what modules have attached to a key stands before its form, in files and in payloads.
 pub(crate) const KEY_METADATA: u8 = 243;
+
+/// The version of a payload that begins with this form: the oldest that has it, and none below [`super::VERSION`].
+pub(crate) const fn version(form: u8) -> u16 {
+    match form {
+        STREAM_4 => 13,
+        STREAM_5 => 14,
+        _ => super::VERSION,
+    }
+}

@@ -174,6 +174,17 @@ impl Packing {
             Some(value) => self.integer(value),
             None => self.text(text),
         }
+        self.end_element(begin);
+    }
+
+    /// One integer more.
+    pub(super) fn push_integer(&mut self, value: i64) {
+        let begin = self.bytes.len();
+        self.integer(value);
+        self.end_element(begin);
+    }
+
+    fn end_element(&mut self, begin: usize) {
         let (back, len) = back(self.bytes.len() - begin);
         self.bytes.extend_from_slice(&back[..len]);
         self.count += 1;

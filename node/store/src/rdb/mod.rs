@@ -21,11 +21,12 @@ mod lzf;
 mod output;
 pub mod payload;
 pub(crate) mod skip;
+mod stream;
 #[cfg(test)]
 mod tests;
 mod ziplist;
 
-/// The version that is written: Redis 7.0 and all that came later read it.
+/// The version that is written, unless a payload needs a newer one: Redis 7.0 and all that came later read it.
 pub const VERSION: u16 = 10;
 
 /// Why bytes are no value, or none that can be kept here.
@@ -48,8 +49,6 @@ pub enum Fault {
 /// What other servers have and this one has not.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Foreign {
-    /// A stream.
-    Stream,
     /// The value of a module.
     Module,
     /// A hash whose fields expire by themselves.
@@ -61,7 +60,6 @@ pub enum Foreign {
 impl std::fmt::Display for Foreign {
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
         f.write_str(match self {
-            Self::Stream => "a stream",
             Self::Array => "an array",
             Self::Module => "the value of a module",
             Self::FieldExpiry => "a hash whose fields expire by themselves",

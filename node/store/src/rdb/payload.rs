@@ -3,7 +3,7 @@
 
 use super::decode::{self, Deadlines, Place};
 use super::input::Input;
-use super::{Fault, Foreign, Origin, VERSION, crc64, encode, form, output, skip};
+use super::{Fault, Foreign, Origin, VERSION, crc64, encode, form, output, skip, stream};
 use crate::Entry;
 
 /// Why a payload is refused.
@@ -48,7 +48,8 @@ pub fn draft(entry: &Entry) -> Vec<u8> {
 
 /// Adds the version and the checksum.
 pub fn seal(out: &mut Vec<u8>) {
-    out.extend_from_slice(&VERSION.to_le_bytes());
+    let version = out.first().copied().map_or(VERSION, form::version);
+    out.extend_from_slice(&version.to_le_bytes());
     let sum = crc64::update(0, out);
     out.extend_from_slice(&sum.to_le_bytes());
 }
@@ -73,7 +74,12 @@ pub fn read_with_deadlines(payload: &[u8], place: Place<'_>) -> Result<(Entry, D
         input.byte()?;
         skip::key_metadata(&mut input)?;
     }
-    let decoded = decode::value(input.byte()?, origin, &mut input, place)?;
+    let mut decoded = decode::value(input.byte()?, origin, &mut input, place)?;
+    let mut behind = input;
+    if behind.text().is_ok_and(|name| *name == *stream::activity::FIELD) {
+        stream::activity::restore(&mut decoded.0, &behind.text()?)?;
+        input = behind;
+    }
     if !input.rest().is_empty() {
         return Err(Fault::Corrupt("something stands behind the value").into());
     }

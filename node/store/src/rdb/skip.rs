@@ -1,54 +1,9 @@
-//! Steps over what cannot be kept here but says where it ends: streams, arrays and the data of modules.
+//! Steps over what cannot be kept here but says where it ends: arrays and the data of modules.
 //!
 //! Nothing of it is judged beyond its length: every count is of things that take bytes, so a walk ends with the input.
 
+use super::Fault;
 use super::input::Input;
-use super::{Fault, form};
-
-/// The ID of a stream's entry, where it is not written as two numbers.
-const ID: usize = 16;
-/// A time in milliseconds.
-const TIME: usize = 8;
-
-/// Steps over a stream of a form.
-pub(crate) fn stream(form: u8, input: &mut Input<'_>) -> Result<(), Fault> {
-    let counts = form != form::STREAM_1;
-    let remembers = matches!(form, form::STREAM_4 | form::STREAM_5);
-    let has_two_times = remembers || form == form::STREAM_3;
-    for _ in 0..input.count()? {
-        texts(input, 2)?;
-    }
-    // Its length and its last ID; the first one, the highest that was deleted, and how many there ever were.
-    numbers(input, if counts { 8 } else { 3 })?;
-    for _ in 0..input.count()? {
-        texts(input, 1)?;
-        numbers(input, if counts { 3 } else { 2 })?;
-        for _ in 0..input.count()? {
-            input.take(ID + TIME)?;
-            numbers(input, 1)?;
-        }
-        for _ in 0..input.count()? {
-            texts(input, 1)?;
-            input.take(if has_two_times { 2 * TIME } else { TIME })?;
-            ids(input)?;
-        }
-        if form == form::STREAM_5 {
-            ids(input)?;
-        }
-    }
-    if remembers {
-        numbers(input, 2)?;
-        for _ in 0..input.count()? {
-            texts(input, 1)?;
-            for _ in 0..input.count()? {
-                texts(input, 1)?;
-                numbers(input, 2)?;
-            }
-        }
-        numbers(input, 2)?;
-    }
-    Ok(())
-}
 
 /// Steps over an array: its length, where the next insertion goes if that is set, then elements with index and kind.
 pub(crate) fn array(input: &mut Input<'_>) -> Result<(), Fault> {
@@ -96,11 +51,6 @@ fn module_parts(input: &mut Input<'_>) -> Result<(), Fault> {
             _ => return Err(Fault::Corrupt("a part of a module's value is of no kind")),
         }
     }
-}
-
-fn ids(input: &mut Input<'_>) -> Result<(), Fault> {
-    let count = input.count()?;
-    input.take(count.saturating_mul(ID)).map(drop)
 }
 
 fn numbers(input: &mut Input<'_>, count: usize) -> Result<(), Fault> {

@@ -30,11 +30,23 @@ fn made(kind: Kind, texts: &[Vec<u8>]) -> Entry {
     let (hasher, first) = (hasher(), texts.first().cloned().unwrap_or_default());
     let mut entry = match kind {
         Kind::Text => return Entry::new(0, b"key", &first, None),
-        Kind::Hash | Kind::List | Kind::Set | Kind::Zset => Entry::packed(0, b"key", kind, b"", None),
+        Kind::Hash | Kind::List | Kind::Set | Kind::Zset | Kind::Stream => {
+            Entry::packed(0, b"key", kind, b"", None)
+        }
     };
     for (number, text) in texts.iter().enumerate() {
         match kind {
             Kind::Text => {}
+            Kind::Stream => {
+                use crate::object::stream::{Change, Fields, Id, Stream};
+                let (added, mut buffer) = (number as u64 + 1, Vec::new());
+                let fields = Fields::pack([&first[..], &text[..]].into_iter(), &mut buffer).expect("a pair");
+                Stream::change(
+                    &mut entry,
+                    &hasher,
+                    Change::Add { id: Id { ms: added, seq: 0 }, added, fields },
+                );
+            }
             Kind::Hash => {
                 Hash::change(&mut entry, &hasher, hash::Change::Set { field: text, value: &first });
             }
@@ -288,10 +300,6 @@ fn what_cannot_be_kept_is_named() {
     assert_eq!(foreign(form::HASH_OF_TWO, b"\x01\x00\x01f\x01f", 12), hash);
     // A module's value: a number, a text, the end.
     assert_eq!(foreign(form::MODULE, b"\x05\x02\x07\x05\x01x\x00", 10), says(Foreign::Module));
-    // An empty stream with one group and one consumer.
-    let group = b"\x01\x01g\x00\x00\x00\x00\x01\x01c\0\0\0\0\0\0\0\0\0\0\0\0\0\0\0\0\x00";
-    let stream = [&[0; 9][..], group].concat();
-    assert_eq!(foreign(form::STREAM_3, &stream, 11), says(Foreign::Stream));
     // An array with a place for the next insertion, a text and an integer.
     let array = b"\x02\x01\x00\x00\x03\x01q\x01\x01\x05\0\0\0\0\0\0\0";
     assert_eq!(foreign(form::ARRAY, array, 14), says(Foreign::Array));

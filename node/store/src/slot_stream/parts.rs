@@ -3,10 +3,12 @@
 //! The copy begins as a blank, and gets the log's changes and the parts in the order in which they happened. Bytes of a string
 //! and elements of a table say what is so, however often: it is enough that each one which nobody changes is in some part. A
 //! value that has taken the key's place meanwhile is in the log whole, so a part of it does no harm. A list's changes count
-//! from its ends, and each part first mends what they did to the copy ([`ChangeCounters`]).
+//! from its ends, and each part first mends what they did to the copy ([`ChangeCounters`]). A stream is walked by IDs and
+//! names ([`Walk`]).
 
 use crate::effect::{Change, Indices, KeyChange};
 use crate::object::list::{self, ChangeCounters, Spoilt};
+use crate::object::stream::Walk;
 use crate::object::{End, Kind, Object, Room};
 use crate::raw::Entry;
 use crate::rebuild::{self, Place};
@@ -18,7 +20,7 @@ const BEGINNINGS_MAX: u32 = 8;
 const ELEMENTS_COST: usize = 2;
 
 /// How far a value is.
-#[derive(Debug, Clone, Copy, Default)]
+#[derive(Debug, Clone, Default)]
 pub(super) struct Parts {
     /// The next byte, place or index.
     at: usize,
@@ -31,6 +33,8 @@ pub(super) struct Parts {
     haste: usize,
     /// How long a string was at its first part. What is appended later is in the log.
     length: Option<usize>,
+    /// How far a stream is.
+    walk: Option<Walk>,
 }
 
 #[derive(Debug, Clone, Copy)]
@@ -52,7 +56,7 @@ pub(super) enum Went {
 /// What a large value begins with, for readers of a level.
 pub(super) fn blank(entry: &Entry, level: Level) -> Change<'static> {
     match (entry.kind(), level >= Level::FOURTH) {
-        (Kind::Text | Kind::Hash | Kind::Set | Kind::Zset, true) => {
+        (Kind::Text | Kind::Hash | Kind::Set | Kind::Zset, true) | (Kind::Stream, _) => {
             Change::Key(KeyChange::Room(Room::like(entry)))
         }
         (Kind::Text, false) => Change::set(b"", entry.expires()),
@@ -69,9 +73,21 @@ impl Parts {
         level: Level,
         mut put: impl FnMut(Change<'_>),
     ) -> Went {
+        if let Some(Object::Stream(stream)) = entry.object() {
+            let walk = self.walk.get_or_insert_with(|| {
+                put(blank(entry, level));
+                Walk::default()
+            });
+            // Each effect names the key.
+            let most = bytes / (1 + entry.key().len() / 32);
+            let goes_on = walk.part(stream, most, |change| put(Change::Stream(change)));
+            return if goes_on { Went::On } else { Went::ToTheEnd };
+        }
         let seen = entry.object().map(|object| match object {
             Object::List(list) => Seen::List(list.wear),
-            Object::Hash(_) | Object::Set(_) | Object::Zset(_) => Seen::Moves(object.moves()),
+            Object::Hash(_) | Object::Set(_) | Object::Zset(_) | Object::Stream(_) => {
+                Seen::Moves(object.moves())
+            }
         });
         let from = match (self.seen, seen) {
             (_, None) => return self.of_text(entry.value(), bytes, put),

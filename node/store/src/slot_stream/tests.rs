@@ -299,7 +299,13 @@ const LARGE: &[u8] = b"{afps}large";
 fn change_large(lanes: &Lanes, kind: Kind, n: u64, adds: bool) {
     let text = format!("element {n}").into_bytes();
     let (text, end) = (&text[..], if n.is_multiple_of(2) { End::Left } else { End::Right });
+    let (id, mut buffer) = (crate::object::stream::Id { ms: n, seq: 1 }, Vec::new());
+    let fields = crate::object::stream::Fields::pack([text, text].into_iter(), &mut buffer).expect("a pair");
     let change = match (kind, adds) {
+        (Kind::Stream, true) => {
+            Change::Stream(crate::object::stream::Change::Add { id, added: n + 1, fields })
+        }
+        (Kind::Stream, false) => Change::Stream(crate::object::stream::Change::Delete(id)),
         (Kind::Text, _) => Change::write(n as u32 * 11 + u32::from(adds), text),
         (Kind::Hash, true) => Change::Hash(hash::Change::Set { field: text, value: text }),
         (Kind::Hash, false) => Change::Hash(hash::Change::Delete { field: text }),

@@ -3,7 +3,7 @@
 use super::pair::*;
 use crate::services::Services;
 use crate::store::effect::KeyChange;
-use crate::store::object::{End, list};
+use crate::store::object::{End, list, stream};
 use crate::store::{Change, NodeWide};
 use capstan_proto::level::Level;
 use capstan_proto::rules::{Rule, Rules};
@@ -14,7 +14,15 @@ use std::sync::atomic::Ordering::Relaxed;
 fn write(core: &Services, dice: &mut Dice, count: u32) {
     for _ in 0..count {
         let (key, value) = (format!("key{}", dice.below(300)), dice.below(u64::MAX).to_le_bytes());
+        let (id, mut buffer) = (stream::Id { ms: dice.below(50), seq: 1 }, Vec::new());
+        let fields = stream::Fields::pack([&value[..]; 2].into_iter(), &mut buffer).expect("a pair");
+        let (group, delivery, ids) = (&b"group"[..], stream::Delivery { time: id.ms, count: 1 }, &[id.raw()]);
         let change = match dice.below(10) {
+            2.. if key.ends_with('7') => Change::Stream(match dice.below(3) {
+                0 => stream::Change::Add { id, added: id.ms, fields },
+                1 => stream::Change::Group { group, progress: stream::Progress { last: id, read: None } },
+                _ => stream::Change::Deliver { group, owner: Some(&value), delivery, ids },
+            }),
             0 => Change::DELETE,
             1 => Change::write(dice.below(20) as u32, &value),
             _ => Change::List(list::Change::Push { end: End::Left, value: &value }),

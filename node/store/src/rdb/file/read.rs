@@ -8,7 +8,7 @@ use crate::Entry;
 use crate::hash::Hasher;
 use crate::rdb::decode::{self, Deadlines, Place};
 use crate::rdb::input::Input;
-use crate::rdb::{Fault, Foreign, Origin, crc64, form, skip};
+use crate::rdb::{Fault, Foreign, Origin, crc64, form, skip, stream};
 use capstan_proto::env::UnixMs;
 use capstan_proto::slot::{Slot, SlotRange};
 
@@ -141,6 +141,7 @@ pub struct Reading<'h> {
     /// What is known of the next key.
     db: u8,
     expires: Option<UnixMs>,
+    active_times: Option<Vec<u8>>,
 }
 
 impl<'h> Reading<'h> {
@@ -148,7 +149,20 @@ impl<'h> Reading<'h> {
     pub fn begin(bytes: &[u8], hasher: &'h Hasher) -> Result<(Self, usize), Trouble> {
         let (origin, version) = head(bytes)?;
         let sum = crc64::update(0, &bytes[..HEAD]);
-        Ok((Self { origin, version, hasher, at: HEAD, sum, has_ended: false, db: 0, expires: None }, HEAD))
+        Ok((
+            Self {
+                origin,
+                version,
+                hasher,
+                at: HEAD,
+                sum,
+                has_ended: false,
+                db: 0,
+                expires: None,
+                active_times: None,
+            },
+            HEAD,
+        ))
     }
 
     /// Whether the end of the file was read.
@@ -189,6 +203,10 @@ impl<'h> Reading<'h> {
         let place = Place { db: self.db, key: &key, hasher: self.hasher };
         match decode::value(form, self.origin, input, place) {
             Ok((mut entry, deadlines)) => {
+                if let Some(times) = self.active_times.take() {
+                    // Another tool may have removed the key that they belong to, and left the field.
+                    let _ = stream::activity::restore(&mut entry, &times);
+                }
                 if expires.is_some() {
                     entry.set_expires(expires);
                 }
@@ -228,7 +246,11 @@ impl<'h> Reading<'h> {
             MODULE_ASIDE => skip::module_aside(input),
             IDLE => input.number().map(drop),
             FREQUENCY => input.byte().map(drop),
-            ABOUT => (0..2).try_for_each(|_| input.text().map(drop)),
+            ABOUT => {
+                let (name, fact) = (input.text()?, input.text()?);
+                self.active_times = (*name == *stream::activity::FIELD).then(|| fact.into_owned());
+                Ok(())
+            }
             SIZES => (0..2).try_for_each(|_| input.number().map(drop)),
             EXPIRES => {
                 self.expires = Some(time(i64::from_le_bytes(input.array()?)));

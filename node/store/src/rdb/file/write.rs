@@ -2,7 +2,7 @@
 
 use super::{ABOUT, DATABASE, END, EXPIRES, REDIS};
 use crate::Entry;
-use crate::rdb::{VERSION, crc64, encode, functions, output};
+use crate::rdb::{VERSION, crc64, encode, functions, output, stream};
 
 /// A file that is being written.
 #[derive(Debug)]
@@ -39,6 +39,10 @@ impl Writing {
             self.db = Some(entry.db());
             out.push(DATABASE);
             output::number(out, entry.db().into());
+        }
+        if let Some(field) = stream::activity::field(entry) {
+            out.push(ABOUT);
+            out.extend(field);
         }
         if let Some(at) = entry.expires() {
             out.push(EXPIRES);
