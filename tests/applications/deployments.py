@@ -1,0 +1,131 @@
+"""The servers under test: a standalone node, and a cluster of two shards whose slots can be given to other nodes in three ways."""
+
+import json
+import os
+import pathlib
+import signal
+import subprocess
+import types
+from typing import Any
+
+import resp
+import servers
+from capstan import Capstan, port_of
+from servers import Trouble
+
+LIMIT_S = 90
+
+
+def ask(port: int, *words: str) -> Any:
+    with resp.Connection(port, LIMIT_S) as connection:
+        return connection.ask(*words)
+
+
+class Standalone:
+    mode = "standalone"
+
+    def __init__(self, binary: str, folder: pathlib.Path, taken: list[int]) -> None:
+        self.binary, self.folder = binary, folder
+        self.process: subprocess.Popen[bytes] | None = None
+        self.port = servers.free_base([0])
+        while self.port in taken:
+            self.port = servers.free_base([0])
+        self.data = [self.port]
+
+    def start(self) -> None:
+        command = [self.binary, "node", "--port", str(self.port), "--bind", "127.0.0.1"]
+        with open(self.folder / "standalone.log", "wb") as log:
+            self.process = subprocess.Popen(command, cwd=self.folder, stdin=subprocess.DEVNULL, stdout=log, stderr=log)
+        servers.wait_for("the standalone node answers", LIMIT_S, self.answers)
+
+    def answers(self) -> bool:
+        try:
+            return ask(self.port, "DBSIZE") == 0
+        except (OSError, resp.Failure):
+            return False
+
+    def stop(self) -> None:
+        if self.process:
+            servers.end(self.process, "the standalone node")
+
+
+class Cluster(Capstan):
+    mode = "cluster"
+
+    def __init__(self, binary: str, folder: pathlib.Path) -> None:
+        super().__init__(binary, folder, types.SimpleNamespace(shards=2, replicas=1, meta=1))
+        self.port = self.base
+
+    def start(self) -> None:
+        super().start()
+        # No lease expires and no planned change is given up because the machine is busy.
+        for name, value in [("cluster-node-timeout", "60000"), ("hold-limit", "10000")]:
+            self.order("settings", "set", name, value)
+
+    def order(self, *words: str) -> str:
+        """Runs a subcommand of `capstan` against this cluster, and returns its output."""
+        command = [self.binary, *words, "--meta", f"127.0.0.1:{self.meta[0]}", "--secret-file", self.folder / "secret"]
+        done = subprocess.run([*command, "--timeout", str(LIMIT_S)], capture_output=True, text=True, timeout=2 * LIMIT_S)
+        if done.returncode != 0:
+            raise Trouble(f"`capstan {' '.join(words)}` failed: {done.stdout}{done.stderr}")
+        return done.stdout
+
+    def primaries(self) -> dict[int, int]:
+        """The shard of each primary, by port."""
+        nodes = json.loads(self.order("nodes", "--json"))
+        return {port_of(node): node["shard"] for node in nodes if node["role"] == "primary"}
+
+    def owners(self, slots: set[int], asked: int) -> dict[int, int]:
+        """The port that the node `asked` sends clients to, for each slot that it knows as served."""
+        ranges = ask(asked, "CLUSTER", "SLOTS")
+        return {slot: primary[1] for first, last, primary, *_ in ranges for slot in slots if first <= slot <= last}
+
+    def slots_of(self, name: str) -> set[int]:
+        """The slots of the keys and shard channels that contain this name, as the nodes report them."""
+        found = set()
+        for port in self.data:
+            with resp.Connection(port, LIMIT_S) as node:
+                names = node.ask("KEYS", f"*{name}*") + node.ask("PUBSUB", "SHARDCHANNELS", f"*{name}*")
+                found |= {node.ask("CLUSTER", "KEYSLOT", each) for each in names}
+        return found
+
+    def await_new_owners(self, before: dict[int, int]) -> None:
+        """Returns once the cluster is healthy, and every node names another owner for every slot."""
+
+        def changed() -> bool:
+            try:
+                views = [self.owners(set(before), port) for port in self.data]
+            except (OSError, resp.Failure):
+                return False
+            return all(view.get(slot, old) != old for view in views for slot, old in before.items()) and not self.unwell()
+
+        servers.wait_for(f"every slot has left its node: {before}", LIMIT_S, changed, self.alive)
+
+    def fail_over(self, owners: dict[int, int]) -> None:
+        shards = self.primaries()
+        for port in set(owners.values()):
+            self.order("failover", str(shards[port]))
+
+    def move_slots(self, owners: dict[int, int]) -> None:
+        shards = self.primaries()
+        for port in set(owners.values()):
+            (target,) = (shard for other, shard in shards.items() if other != port)
+            slots = ",".join(str(slot) for slot in sorted(owners) if owners[slot] == port)
+            self.order("move-slots", str(shards[port]), str(target), slots)
+
+    def await_replica(self, port: int) -> None:
+        """Returns once the replica has everything that this primary has written so far. WAIT counts only a connection's own writes."""
+        keys = {resp.slot_of(key): key for key in (f"barrier:{index}" for index in range(100))}
+        slot = next(slot for slot, owner in self.owners(set(keys), port).items() if owner == port)
+        with resp.Connection(port, LIMIT_S) as primary:
+            primary.ask("SET", keys[slot], "")
+            primary.ask("WAIT", 1, 0)
+
+    def crash(self, owners: dict[int, int]) -> None:
+        """Kills the worker of each primary. Replication is asynchronous, so the replicas catch up first."""
+        workers = []
+        for port in set(owners.values()):
+            self.await_replica(port)
+            workers.append(int(ask(port, "INFO", "server").split(b"process_id:")[1].split()[0]))
+        for worker in workers:
+            os.kill(worker, signal.SIGKILL)
