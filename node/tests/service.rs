@@ -274,6 +274,16 @@ fn with_a_password_nothing_is_done_before_it_was_given() {
 }
 
 #[test]
+fn hello_and_info_report_the_announced_version() {
+    let node = Node::start(&[]);
+    let mut client = node.client();
+    client.ok("CONFIG SET announced-redis-version 7.4.0");
+    assert_eq!(client.ask("HELLO").get("version").string(), "7.4.0");
+    assert!(client.info("server").contains(&("redis_version".into(), "7.4.0".into())));
+    assert!(client.error("CONFIG SET announced-redis-version 8.8.0").ends_with("7.2.4, 7.4.0"));
+}
+
+#[test]
 fn without_a_password_auth_says_so_and_hello_needs_none() {
     let node = Node::start(&[]);
     let mut client = node.client();

@@ -2,7 +2,6 @@
 
 use super::session::ReplyMode;
 use super::{Arg, Args, Ctx, Flags, Group, Outcome, Spec, auth};
-use crate::REDIS_VERSION;
 use crate::clients::line;
 use crate::config::{Key, Mode};
 use crate::resp::{Error, Resp};
@@ -240,13 +239,14 @@ fn hello(ctx: &mut Ctx<'_>, args: Args<'_>) -> Outcome {
         ctx.set_resp(resp);
     }
     let version = if ctx.session.resp == Resp::Three { 3 } else { 2 };
+    let announced = ctx.core.config.shown(Key::AnnouncedRedisVersion);
     ctx.out.map(7);
     let mut text = |name: &str, value: &str| {
         ctx.out.bulk(name.as_bytes());
         ctx.out.bulk(value.as_bytes());
     };
     text("server", "redis");
-    text("version", REDIS_VERSION);
+    text("version", &announced);
     ctx.out.bulk(b"proto");
     ctx.out.int(version);
     ctx.out.bulk(b"id");

@@ -184,6 +184,7 @@ rows! {
         LogFormat "log-format": one_of(&["text", "json"]), "text", Node, Start, "Format of the server log, which goes to standard error";
         SecretFile "secret-file": Kind::Text, "", Node, Start, "File with the cluster secret";
         Daemonize "daemonize": Kind::Fixed("the process stays in the foreground"), "no", Node, Start, "The process stays in the foreground";
+        AnnouncedRedisVersion "announced-redis-version": one_of(&[crate::REDIS_VERSION, "7.4.0"]), "7.2.4", Node, Running, "Redis version that HELLO and INFO report; it changes no command. Client-side caching in redis-py needs 7.4.0";
         EnableDebugCommand "enable-debug-command": DEBUG, "no", Node, Start, "Which clients may run DEBUG: none, local ones, or all";
         BusyReplyThreshold "busy-reply-threshold" | "lua-time-limit": SIZE, "5000" in "ms", Node, Running, "Run time of a script after which commands that wait for it get the error BUSY; 0 lets them wait";
         NotifyKeyspaceEvents "notify-keyspace-events": Kind::Checked(super::kind::event_classes), "", Node, Running, "Classes of keyspace events that this node publishes, as letters; empty for none";

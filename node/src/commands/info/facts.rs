@@ -96,6 +96,7 @@ pub(crate) struct TotalFacts {
 pub(crate) struct Facts {
     pub unix_micros: u64,
     pub uptime: Duration,
+    pub redis_version: String,
     pub run_id: String,
     pub port: u16,
     pub config_file: String,
@@ -131,6 +132,7 @@ impl Facts {
         Self {
             unix_micros: core.env.clock.wall().0 * 1000,
             uptime: core.env.clock.boot().since(core.started),
+            redis_version: core.config.shown(Key::AnnouncedRedisVersion),
             run_id: core.run_id.clone(),
             port: core.port.get().copied().unwrap_or(0),
             config_file: core.config.file().map(|path| path.display().to_string()).unwrap_or_default(),

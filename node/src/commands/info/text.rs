@@ -3,8 +3,8 @@
 use super::Section;
 use super::facts::Facts;
 use super::replication;
+use crate::CAPSTAN_VERSION;
 use crate::config::memory::human;
-use crate::{CAPSTAN_VERSION, REDIS_VERSION};
 use std::fmt::{Display, Write};
 
 /// The sections, one after another.
@@ -51,7 +51,7 @@ impl Text {
 }
 
 fn server(text: &mut Text, facts: &Facts) {
-    text.field("redis_version", REDIS_VERSION);
+    text.field("redis_version", &facts.redis_version);
     text.field("capstan_version", CAPSTAN_VERSION);
     text.field("redis_git_sha1", "00000000");
     text.field("redis_git_dirty", 0);
@@ -244,7 +244,7 @@ mod tests {
     #[test]
     fn every_line_is_a_heading_a_field_or_blank_and_no_field_stands_twice() {
         let mut seen = std::collections::HashSet::new();
-        let text = print(&Facts::default(), &Section::ALL);
+        let text = print(&Facts { redis_version: "7.2.4".into(), ..Facts::default() }, &Section::ALL);
         for line in text.split_terminator("\r\n").filter(|line| !line.is_empty() && !line.starts_with("# ")) {
             let (name, _) = line.split_once(':').unwrap_or_else(|| panic!("{line:?} is no field"));
             assert!(seen.insert(name.to_owned()), "{name} stands twice");
