@@ -245,8 +245,8 @@ fn subscriptions_beyond_the_query_buffer_limit_are_refused() {
 }
 
 #[test]
-fn every_counter_is_back_after_2000_clients_have_subscribed_blocked_and_died() {
-    const FIELDS: [&str; 7] = [
+fn every_counter_is_back_after_2000_clients_have_subscribed_blocked_tracked_and_died() {
+    const FIELDS: [&str; 9] = [
         "connected_clients",
         "blocked_clients",
         "pubsub_clients",
@@ -254,6 +254,8 @@ fn every_counter_is_back_after_2000_clients_have_subscribed_blocked_and_died() {
         "pubsub_patterns",
         "pubsubshard_channels",
         "tracking_clients",
+        "tracking_total_keys",
+        "tracking_total_items",
     ];
     // In waves, since a process may have no more than 1,024 descriptors.
     const WAVE: u64 = 500;
@@ -264,14 +266,14 @@ fn every_counter_is_back_after_2000_clients_have_subscribed_blocked_and_died() {
             let name = wave * WAVE + number;
             let mut wire = client(&node, &[]);
             let lines = format!(
-                "HELLO 3\r\nSUBSCRIBE all c{name}\r\nPSUBSCRIBE p{name}*\r\nSSUBSCRIBE s{name}\r\nBLPOP l{name} 0\r\n"
+                "HELLO 3\r\nCLIENT TRACKING ON\r\nGET k{name}\r\nSUBSCRIBE all c{name}\r\nPSUBSCRIBE p{name}*\r\nSSUBSCRIBE s{name}\r\nBLPOP l{name} 0\r\n"
             );
             wire.send(lines.as_bytes()).expect("sent");
             wire
         };
         let mut clients: Vec<Wire> = (0..WAVE).map(connect).collect();
         until("all are blocked", || info(&mut admin, "blocked_clients") == WAVE);
-        let wanted = [WAVE + 1, WAVE, WAVE, WAVE + 1, WAVE, WAVE, 0];
+        let wanted = [WAVE + 1, WAVE, WAVE, WAVE + 1, WAVE, WAVE, WAVE, WAVE, WAVE];
         assert_eq!(FIELDS.map(|field| info(&mut admin, field)), wanted);
         assert_eq!(tell(&mut admin, "PUBLISH all x"), format!(":{WAVE}"));
         // One half closes after reading everything, the other resets its connections.
@@ -280,7 +282,7 @@ fn every_counter_is_back_after_2000_clients_have_subscribed_blocked_and_died() {
         }
         drop(clients);
         until("the counters are back", || {
-            FIELDS.map(|field| info(&mut admin, field)) == [1, 0, 0, 0, 0, 0, 0]
+            FIELDS.map(|field| info(&mut admin, field)) == [1, 0, 0, 0, 0, 0, 0, 0, 0]
         });
     }
 }
