@@ -1,0 +1,207 @@
+//! Positions as scores, distances, and the scores that a search has to visit. Pure.
+//!
+//! A score is a cell of a grid of 2^26 by 2^26, with the bits of column and row interleaved. A search visits the coarser
+//! cell around its centre and that cell's neighbours. Size and order of the cells are those of Redis, because they decide
+//! the order of an unsorted reply and which members `COUNT n ANY` finds.
+
+use crate::store::object::Score;
+
+const EARTH_RADIUS_M: f64 = 6_372_797.560_856;
+/// Half the equator in the Mercator projection.
+const MERCATOR_MAX_M: f64 = 20_037_726.37;
+const RADIANS: f64 = std::f64::consts::PI / 180.0;
+/// The greatest longitude and latitude.
+pub(super) const LIMITS: Point = [180.0, 85.051_128_78];
+/// The bits of a column or row in a score.
+const BITS: u32 = 26;
+/// Steps east and north from the centre's cell, in the order of the search.
+const CELLS: [[i64; 2]; 9] = [[0, 0], [0, 1], [0, -1], [1, 0], [-1, 0], [1, 1], [-1, 1], [1, -1], [-1, -1]];
+/// Groups of 1, 2, 4 ... 32 bits, with as many zeros between them.
+const GROUPS: [u64; 6] = [
+    0x5555_5555_5555_5555,
+    0x3333_3333_3333_3333,
+    0x0f0f_0f0f_0f0f_0f0f,
+    0x00ff_00ff_00ff_00ff,
+    0x0000_ffff_0000_ffff,
+    0x0000_0000_ffff_ffff,
+];
+
+/// Longitude and latitude, in degrees.
+pub(super) type Point = [f64; 2];
+
+/// The form of an area. Lengths are in the area's unit.
+#[derive(Debug)]
+pub(super) enum Shape {
+    Circle(f64),
+    Box { width: f64, height: f64 },
+    Polygon(Vec<Point>),
+}
+
+/// What is searched.
+#[derive(Debug)]
+pub(super) struct Area {
+    pub(super) centre: Point,
+    pub(super) shape: Shape,
+    pub(super) unit_m: f64,
+}
+
+impl Area {
+    /// The metres from the centre to a point that is inside.
+    #[inline]
+    pub(super) fn distance_if_inside(&self, point: Point) -> Option<f64> {
+        let north_m = meridian_distance(point, self.centre);
+        let is_inside = match &self.shape {
+            Shape::Circle(radius) => {
+                let radius_m = radius * self.unit_m;
+                // The latitude alone rules out many points. The margin leaves those near the edge to the exact test.
+                let is_near = north_m <= radius_m * 1.001 + 1.0;
+                return is_near.then(|| distance(self.centre, point)).filter(|metres| *metres <= radius_m);
+            }
+            Shape::Box { width, height } => {
+                north_m <= height * self.unit_m / 2.0
+                    && distance(point, [self.centre[0], point[1]]) <= width * self.unit_m / 2.0
+            }
+            Shape::Polygon(corners) => {
+                // A ray from a point inside crosses an odd number of edges.
+                let crosses = |(b, a): &(&Point, &Point)| {
+                    (a[1] > point[1]) != (b[1] > point[1])
+                        && point[0] < (b[0] - a[0]) * (point[1] - a[1]) / (b[1] - a[1]) + a[0]
+                };
+                corners.iter().zip(corners.iter().cycle().skip(1)).filter(crosses).count() % 2 == 1
+            }
+        };
+        is_inside.then(|| distance(self.centre, point))
+    }
+
+    /// The south-western and north-eastern corners around the shape, and how many metres it reaches from its centre.
+    fn extent(&self) -> (Point, Point, f64) {
+        let (east, north, reach) = match &self.shape {
+            Shape::Circle(radius) => (*radius, *radius, *radius),
+            Shape::Box { width, height } => (width / 2.0, height / 2.0, (width / 2.0).hypot(height / 2.0)),
+            Shape::Polygon(corners) => {
+                let low = [0, 1].map(|axis| corners.iter().map(|it| it[axis]).fold(LIMITS[axis], f64::min));
+                let high = [0, 1].map(|axis| corners.iter().map(|it| it[axis]).fold(-LIMITS[axis], f64::max));
+                let reaches =
+                    [low, high, [low[0], high[1]], [high[0], low[1]]].map(|it| distance(self.centre, it));
+                return (low, high, reaches.into_iter().fold(0.0, f64::max));
+            }
+        };
+        let [longitude, latitude] = self.centre;
+        let north = north * self.unit_m / EARTH_RADIUS_M / RADIANS;
+        let east = east * self.unit_m / EARTH_RADIUS_M / ((latitude.abs() + north) * RADIANS).cos() / RADIANS;
+        ([longitude - east, latitude - north], [longitude + east, latitude + north], reach * self.unit_m)
+    }
+
+    /// The scores of each cell that is visited: from the first up to the second.
+    pub(super) fn score_ranges(&self) -> impl Iterator<Item = (u64, u64)> + use<> {
+        let (low, high, reach) = self.extent();
+        let mut bits = grid_bits(reach, self.centre[1]);
+        // The centroid of a polygon can lie nearer to a pole than the grid reaches.
+        let [longitude, latitude] = self.centre;
+        let centre =
+            [longitude, if latitude.abs() > LIMITS[1] { 85f64.copysign(latitude) } else { latitude }];
+        let cell = cell_of(centre, LIMITS, bits);
+        let is_too_fine = [0, 1].into_iter().any(|axis| {
+            let neighbour = |step: i64| (cell[axis] + step).rem_euclid(1 << bits);
+            edge(axis, neighbour(1) + 1, bits) < high[axis] || edge(axis, neighbour(-1), bits) > low[axis]
+        });
+        bits -= u32::from(is_too_fine && bits > 1);
+        let (cell, mut ranges, mut len) = (cell_of(centre, LIMITS, bits), [(0, 0); CELLS.len()], 0);
+        for steps in CELLS {
+            let is_beyond = |axis: usize| match steps[axis] {
+                -1 => edge(axis, cell[axis], bits) < low[axis],
+                1 => edge(axis, cell[axis] + 1, bits) > high[axis],
+                _ => false,
+            };
+            // A point on the eastern or northern limit has a cell beyond the grid, so only a step wraps around.
+            let code = interleave([0, 1].map(|axis| match steps[axis] {
+                0 => cell[axis],
+                step => (cell[axis] + step).rem_euclid(1 << bits),
+            }));
+            let range = (code << (2 * (BITS - bits)), (code + 1) << (2 * (BITS - bits)));
+            if (bits < 2 || !(0..2).any(is_beyond)) && !ranges[..len].contains(&range) {
+                ranges[len] = range;
+                len += 1;
+            }
+        }
+        ranges.into_iter().take(len)
+    }
+}
+
+/// The bits of a column or row in a grid whose cells are about as large as a search. Cells narrow towards the poles.
+fn grid_bits(reach_m: f64, latitude: f64) -> u32 {
+    let doublings = (0..32).take_while(|n| reach_m * f64::from(1u32 << *n) < MERCATOR_MAX_M).count() as u32;
+    doublings
+        .saturating_sub(1 + u32::from(latitude.abs() > 66.0) + u32::from(latitude.abs() > 80.0))
+        .clamp(1, BITS)
+}
+
+/// The column and the row of a point.
+fn cell_of(point: Point, limits: Point, bits: u32) -> [i64; 2] {
+    [0, 1].map(|axis| ((point[axis] + limits[axis]) / (2.0 * limits[axis]) * f64::from(1 << bits)) as i64)
+}
+
+/// Where a column (axis 0) or a row (axis 1) begins.
+#[inline]
+fn edge(axis: usize, number: i64, bits: u32) -> f64 {
+    -LIMITS[axis] + number as f64 / f64::from(1 << bits) * (2.0 * LIMITS[axis])
+}
+
+/// The column in the odd bits and the row in the even ones.
+fn interleave(cell: [i64; 2]) -> u64 {
+    let spread =
+        |number: i64| (0..5).rfold(number as u64, |bits, n: usize| (bits | bits << (1 << n)) & GROUPS[n]);
+    spread(cell[0]) << 1 | spread(cell[1])
+}
+
+/// The score of a point within [`LIMITS`].
+pub(super) fn score_of(point: Point) -> Score {
+    Score::ONE.times(interleave(cell_of(point, LIMITS, BITS)) as f64)
+}
+
+/// The middle of a score's cell.
+#[inline]
+pub(super) fn position(score: Score) -> Point {
+    let code = score.value() as i64 as u64;
+    [0, 1].map(|axis: usize| {
+        let spread = (code >> (1 - axis)) & GROUPS[0];
+        let number = (0..5).fold(spread, |bits, n: usize| (bits | bits >> (1 << n)) & GROUPS[n + 1]) as i64;
+        ((edge(axis, number, BITS) + edge(axis, number + 1, BITS)) / 2.0).clamp(-LIMITS[axis], LIMITS[axis])
+    })
+}
+
+/// The standard geohash of a point. A score has bits for ten letters, so the eleventh is always `0`.
+pub(super) fn geohash(point: Point) -> [u8; 11] {
+    const LETTERS: &[u8; 32] = b"0123456789bcdefghjkmnpqrstuvwxyz";
+    let code = interleave(cell_of(point, [180.0, 90.0], BITS));
+    std::array::from_fn(|n| if n < 10 { LETTERS[(code >> (47 - 5 * n)) as usize & 31] } else { b'0' })
+}
+
+/// The metres between the latitudes of two points.
+#[inline]
+fn meridian_distance(from: Point, to: Point) -> f64 {
+    EARTH_RADIUS_M * (to[1] * RADIANS - from[1] * RADIANS).abs()
+}
+
+/// In metres, by the haversine formula.
+pub(super) fn distance(from: Point, to: Point) -> f64 {
+    let half_sine = |axis: usize| ((to[axis] * RADIANS - from[axis] * RADIANS) / 2.0).sin();
+    let east = half_sine(0);
+    if east == 0.0 {
+        return meridian_distance(from, to);
+    }
+    let north = half_sine(1);
+    let haversine = north * north + (from[1] * RADIANS).cos() * (to[1] * RADIANS).cos() * east * east;
+    2.0 * EARTH_RADIUS_M * haversine.sqrt().min(1.0).asin()
+}
+
+/// The point above the mean of the corners in space.
+pub(super) fn centroid(corners: &[Point]) -> Point {
+    let mut sum = [0.0; 3];
+    for [longitude, latitude] in corners.iter().map(|point| point.map(|degrees| degrees * RADIANS)) {
+        let unit = [latitude.cos() * longitude.cos(), latitude.cos() * longitude.sin(), latitude.sin()];
+        sum.iter_mut().zip(unit).for_each(|(sum, part)| *sum += part);
+    }
+    let [x, y, z]: [f64; 3] = sum.map(|sum| sum / corners.len() as f64);
+    [y.atan2(x) / RADIANS, z.atan2((x * x + y * y).sqrt()) / RADIANS]
+}

@@ -1,0 +1,286 @@
+//! The bytes of a HyperLogLog, which are those of Redis. Pure.
+//!
+//! The header is `HYLL`, the encoding, three unused bytes and the cached count, whose top bit says that it is stale.
+//! Dense: 16,384 registers of six bits, low bits first. Sparse: runs of equal registers, each `00llllll` or
+//! `01llllll llllllll` (zeros) or `1vvvvvll`, with length and value less one.
+
+use super::estimate::{Histogram, REGISTERS, Register, estimate};
+use crate::resp::Error;
+
+const HEADER: usize = 16;
+const ENCODING_AT: usize = 4;
+/// Where the cached count begins.
+pub(super) const CACHE_AT: usize = 8;
+/// The byte that holds [`STALE`].
+pub(super) const STALE_AT: usize = HEADER - 1;
+/// The bit that marks the cached count as out of date.
+pub(super) const STALE: u8 = 0x80;
+const DENSE: u8 = 0;
+const SPARSE: u8 = 1;
+const DENSE_BYTES: usize = HEADER + REGISTERS * 6 / 8;
+const SPARSE_VALUE_MAX: u8 = 32;
+/// The longest run of registers that are not zero.
+const RUN_MAX: usize = 4;
+/// After a change, so many steps are spent on joining the runs around it.
+const JOIN_STEPS: usize = 5;
+
+/// One byte for each register.
+pub(super) type Registers = [u8; REGISTERS];
+
+/// Equal registers in the sparse encoding.
+#[derive(Debug, Clone, Copy)]
+struct Run {
+    value: u8,
+    len: usize,
+    /// Where its bytes begin and end.
+    at: usize,
+    end: usize,
+}
+
+/// Where a run begins: its first byte and its first register.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+struct Position {
+    at: usize,
+    index: usize,
+}
+
+const START: Position = Position { at: HEADER, index: 0 };
+
+fn corrupt() -> Error {
+    Error::Custom("INVALIDOBJ Corrupted HLL object detected".into())
+}
+
+/// A string with a valid header, and with the right length if it is dense. Runs are checked when they are read.
+#[derive(Debug, Clone, Copy)]
+pub(super) struct View<'a>(&'a [u8]);
+
+impl<'a> View<'a> {
+    pub(super) fn new(bytes: &'a [u8]) -> Result<Self, Error> {
+        match bytes {
+            [b'H', b'Y', b'L', b'L', DENSE, ..] if bytes.len() == DENSE_BYTES => Ok(Self(bytes)),
+            [b'H', b'Y', b'L', b'L', SPARSE, ..] if bytes.len() >= HEADER => Ok(Self(bytes)),
+            _ => Err(Error::Custom("WRONGTYPE Key is not a valid HyperLogLog string value.".into())),
+        }
+    }
+
+    pub(super) const fn bytes(self) -> &'a [u8] {
+        self.0
+    }
+
+    pub(super) const fn is_dense(self) -> bool {
+        self.0[ENCODING_AT] == DENSE
+    }
+
+    /// The cached count, unless it is stale.
+    pub(super) fn cached(self) -> Option<i64> {
+        let count = i64::from_le_bytes(*self.0[CACHE_AT..].first_chunk()?);
+        (count >= 0).then_some(count)
+    }
+
+    #[inline]
+    fn run_at(self, at: usize) -> Option<Run> {
+        let first = *self.0.get(at)?;
+        let low = usize::from(first & 0x3f);
+        let (value, len, bytes) = match first >> 6 {
+            0 => (0, low, 1),
+            1 => (0, (low << 8) | usize::from(*self.0.get(at + 1)?), 2),
+            _ => (((first >> 2) & 0x1f) + 1, low & 3, 1),
+        };
+        Some(Run { value, len: len + 1, at, end: at + bytes })
+    }
+
+    /// Shows each run with its first register. Fails unless the runs cover exactly all registers.
+    fn each_run(self, mut show: impl FnMut(usize, Run)) -> Result<(), Error> {
+        let Position { mut at, mut index } = START;
+        while let Some(run) = self.run_at(at).filter(|run| index + run.len <= REGISTERS) {
+            show(index, run);
+            (at, index) = (run.end, index + run.len);
+        }
+        if index == REGISTERS && at == self.0.len() { Ok(()) } else { Err(corrupt()) }
+    }
+
+    /// Finds a register's run, and returns the position of the run before it, its first register and the run itself.
+    #[inline]
+    fn find_run(self, from: Position, index: usize) -> Option<(Position, usize, Run)> {
+        let (mut before, mut first, mut run) = (from, from.index, self.run_at(from.at)?);
+        while first + run.len <= index {
+            before = Position { at: run.at, index: first };
+            (first, run) = (first + run.len, self.run_at(run.end)?);
+        }
+        Some((before, first, run))
+    }
+
+    /// Whether a register is lower than this.
+    pub(super) fn is_below(self, register: Register) -> Result<bool, Error> {
+        if self.is_dense() {
+            return Ok(self.dense_patch(register).is_some());
+        }
+        Ok(self.find_run(START, register.index).ok_or_else(corrupt)?.2.value < register.value)
+    }
+
+    /// The offset and the two bytes that raise a dense register, if it is lower.
+    #[inline]
+    pub(super) fn dense_patch(self, Register { index, value }: Register) -> Option<(usize, [u8; 2])> {
+        // The last register lies within the last byte, so its two bytes begin one earlier.
+        let at = (index * 6 / 8).min(DENSE_BYTES - HEADER - 2);
+        let (shift, at) = (index * 6 - at * 8, HEADER + at);
+        let (bits, value) = (u16::from_le_bytes([self.0[at], self.0[at + 1]]), u16::from(value));
+        ((bits >> shift) & 63 < value)
+            .then(|| (at, ((bits & !(63 << shift)) | (value << shift)).to_le_bytes()))
+    }
+
+    /// The dense registers, four at a time.
+    fn dense_groups(self) -> impl Iterator<Item = [u8; 4]> {
+        let unpack = |&[a, b, c]: &[u8; 3]| [a & 63, (a >> 6 | b << 2) & 63, (b >> 4 | c << 4) & 63, c >> 2];
+        self.0[HEADER..].as_chunks::<3>().0.iter().map(unpack)
+    }
+
+    /// Raises each of these registers to at least its own.
+    pub(super) fn merge_into(self, highest: &mut Registers) -> Result<(), Error> {
+        if self.is_dense() {
+            for (highest, values) in highest.as_chunks_mut::<4>().0.iter_mut().zip(self.dense_groups()) {
+                *highest = std::array::from_fn(|n| highest[n].max(values[n]));
+            }
+            return Ok(());
+        }
+        self.each_run(|index, run| {
+            if run.value > 0 {
+                highest[index..index + run.len].iter_mut().for_each(|it| *it = run.value.max(*it));
+            }
+        })
+    }
+
+    /// Estimates the count from the registers, whatever is cached.
+    pub(super) fn count(self) -> Result<i64, Error> {
+        if self.is_dense() {
+            return Ok(estimate(&Histogram::of(self.dense_groups())));
+        }
+        let mut histogram = Histogram([0; 64]);
+        self.each_run(|_, run| histogram.0[usize::from(run.value)] += run.len as u32)?;
+        Ok(estimate(&histogram))
+    }
+
+    /// The sparse runs as PFDEBUG DECODE shows them.
+    pub(super) fn describe(self) -> Result<String, Error> {
+        let mut words = Vec::new();
+        self.each_run(|_, run| {
+            words.push(match (run.value, run.end - run.at) {
+                (0, 1) => format!("z:{}", run.len),
+                (0, _) => format!("Z:{}", run.len),
+                (value, _) => format!("v:{value},{}", run.len),
+            });
+        })?;
+        Ok(words.join(" "))
+    }
+}
+
+/// A HyperLogLog that is valid throughout and can be changed.
+#[derive(Debug)]
+pub(super) struct Sketch {
+    bytes: Vec<u8>,
+    sparse_bytes_max: usize,
+    /// A run at or before the last change. A merge raises registers in order, and searches from here.
+    resume: Position,
+}
+
+impl Sketch {
+    /// A copy of a value, or an empty HyperLogLog. It turns dense rather than grow beyond `sparse_bytes_max`.
+    pub(super) fn new(old: Option<View<'_>>, sparse_bytes_max: usize) -> Result<Self, Error> {
+        let bytes = match old {
+            Some(old) if old.is_dense() => old.0,
+            Some(old) => old.each_run(|_, _| {}).map(|()| old.0)?,
+            None => b"HYLL\x01\0\0\0\0\0\0\0\0\0\0\0\x7f\xff",
+        };
+        // Room for a few splits, so that a short PFADD allocates once.
+        let mut copy = Vec::with_capacity(bytes.len() + 32);
+        copy.extend_from_slice(bytes);
+        Ok(Self { bytes: copy, sparse_bytes_max, resume: START })
+    }
+
+    pub(super) fn view(&self) -> View<'_> {
+        View(&self.bytes)
+    }
+
+    pub(super) fn mark_stale(&mut self) {
+        self.bytes[STALE_AT] |= STALE;
+    }
+
+    pub(super) fn make_dense(&mut self) {
+        if self.view().is_dense() {
+            return;
+        }
+        let mut registers = [0; REGISTERS];
+        let merged = self.view().merge_into(&mut registers);
+        debug_assert!(merged.is_ok(), "a sketch is valid");
+        self.bytes.truncate(HEADER);
+        self.bytes[ENCODING_AT] = DENSE;
+        let pack = |&[a, b, c, d]: &[u8; 4]| [a | b << 6, b >> 2 | c << 4, c >> 4 | d << 2];
+        self.bytes.extend(registers.as_chunks::<4>().0.iter().flat_map(pack));
+    }
+
+    /// Raises a register to at least this value.
+    #[inline]
+    pub(super) fn raise(&mut self, register: Register) {
+        if !self.view().is_dense() {
+            if register.value == 0 || self.raise_sparse(register).is_some() {
+                return;
+            }
+            self.make_dense();
+        }
+        if let Some((at, patch)) = self.view().dense_patch(register) {
+            self.bytes[at..at + 2].copy_from_slice(&patch);
+        }
+    }
+
+    /// Splits the register's run. `None` if the result does not fit the sparse encoding.
+    fn raise_sparse(&mut self, Register { index, value }: Register) -> Option<()> {
+        // The search has to pass the run before the register's.
+        let has_passed = self.resume.index + self.view().run_at(self.resume.at)?.len <= index;
+        let (before, first, run) =
+            self.view().find_run(if has_passed { self.resume } else { START }, index)?;
+        self.resume = before;
+        if run.value >= value {
+            return Some(());
+        }
+        if value > SPARSE_VALUE_MAX {
+            return None;
+        }
+        let parts = [(run.value, index - first), (value, 1), (run.value, first + run.len - index - 1)];
+        let split = parts.into_iter().flat_map(|(value, len)| encode_run(value, len));
+        let (mut buffer, mut len) = ([0; 5], 0);
+        for byte in split {
+            (buffer[len], len) = (byte, len + 1);
+        }
+        let growth = len.saturating_sub(run.end - run.at);
+        if growth > 0 && self.bytes.len() + growth > self.sparse_bytes_max {
+            return None;
+        }
+        self.bytes.splice(run.at..run.end, buffer[..len].iter().copied());
+        self.join_runs(before.at);
+        Some(())
+    }
+
+    fn join_runs(&mut self, mut at: usize) {
+        for _ in 0..JOIN_STEPS {
+            let Some(run) = self.view().run_at(at) else { return };
+            match self.view().run_at(run.end) {
+                Some(next) if run.value != 0 && next.value == run.value && run.len + next.len <= RUN_MAX => {
+                    self.bytes[at] += next.len as u8;
+                    self.bytes.remove(next.at);
+                }
+                Some(_) | None => at = run.end,
+            }
+        }
+    }
+}
+
+/// The bytes of a run; none if it is empty.
+fn encode_run(value: u8, len: usize) -> impl Iterator<Item = u8> {
+    let (bytes, used) = match (value, len.checked_sub(1)) {
+        (_, None) => ([0, 0], 0),
+        (0, Some(len @ 0..64)) => ([len as u8, 0], 1),
+        (0, Some(len)) => ([0x40 | (len >> 8) as u8, len as u8], 2),
+        (_, Some(len)) => ([0x80 | ((value - 1) << 2) | len as u8, 0], 1),
+    };
+    bytes.into_iter().take(used)
+}
