@@ -1,0 +1,182 @@
+//! CLUSTERSCAN: one iteration over the keys of the whole cluster, slot by slot.
+//!
+//! A cursor is `fingerprint-{tag}-position`. The tag hashes to the slot that comes next, so a client routes the cursor like
+//! a key. A position means something only to the process with that fingerprint: any other begins the slot again.
+
+use super::{Filter, Walk, readable};
+use crate::commands::keys::cursor::Cursor;
+use crate::commands::session::own_ip;
+use crate::commands::table::{Arg, ArgKind, Categories, Flags, Group, KeySpec, KeyUse, Keys, Spec};
+use crate::commands::{Args, Ctx, Outcome};
+use crate::resp::{Error, Reply};
+use crate::store::Access;
+use crate::view::route::Refusal;
+use capstan_proto::slot::{SLOTS, Slot};
+use std::sync::LazyLock;
+use xxhash_rust::xxh3::xxh3_64;
+
+/// The rows.
+pub(crate) static ROWS: &[Spec] = &[Spec {
+    name: "clusterscan",
+    arity: -2,
+    flags: Flags::READONLY.and(Flags::WHOLE_NODE),
+    keys: Keys::channels(&[KeySpec::at(1, KeyUse::CHANNEL)]),
+    group: Group::Cluster,
+    categories: Some(Categories::KEYSPACE),
+    since: "9.1.0",
+    complexity: "O(n), n = keys looked at",
+    summary: "Goes through the keys of the whole cluster, with a cursor that clients route like a key",
+    args: &[
+        Arg::string("cursor"),
+        Arg::new("pattern", ArgKind::Pattern).with_token("MATCH").optional(),
+        Arg::integer("count").with_token("COUNT").optional(),
+        Arg::string("type").with_token("TYPE").optional(),
+        Arg::integer("slot").with_token("SLOT").optional(),
+    ],
+    tips: &["nondeterministic_output"],
+    run: clusterscan,
+    ..Spec::DEFAULT
+}];
+
+/// For each slot, a number whose digits hash to it.
+static TAGS: LazyLock<Vec<u32>> = LazyLock::new(|| {
+    let (mut tags, mut missing, mut number) = (vec![0; SLOTS.into()], SLOTS, 0u32);
+    while missing > 0 {
+        number += 1;
+        let tag =
+            &mut tags[usize::from(Slot::of_key(itoa::Buffer::new().format(number).as_bytes()).number())];
+        if *tag == 0 {
+            (*tag, missing) = (number, missing - 1);
+        }
+    }
+    tags
+});
+
+/// The slot of a cursor, and the position in it.
+fn parse(text: &[u8], fingerprint: &str) -> Option<(Slot, Cursor)> {
+    let (made_by, rest) = std::str::from_utf8(text).ok()?.split_once("-{")?;
+    let position = Cursor { place: 0, ..Cursor::decode(rest.split_once("}-")?.1.parse().ok()?) };
+    Some((Slot::of_key(text), if made_by == fingerprint { position } else { Cursor::default() }))
+}
+
+/// The slot of the option SLOT.
+fn only_slot(args: Args<'_>) -> Result<Option<Slot>, Error> {
+    let Some(at) = (2..args.len()).step_by(2).rfind(|at| args.is(*at, "SLOT")) else { return Ok(None) };
+    let slot = args.int(at + 1).ok().and_then(|number| Slot::new(number.try_into().ok()?));
+    slot.map(Some).ok_or_else(|| Error::err("Invalid or out of range slot"))
+}
+
+/// `CLUSTERSCAN cursor [MATCH pattern] [COUNT count] [TYPE type] [SLOT slot]`
+fn clusterscan(ctx: &mut Ctx<'_>, args: Args<'_>) -> Outcome {
+    let (filter, only) = (Filter::read(args)?, only_slot(args)?);
+    let fingerprint = format!("{:x}", xxh3_64(&ctx.core.lanes.hash(b"cursor").to_le_bytes()) >> 24);
+    let (db, now, bulks) = (ctx.data.db(), ctx.now, Reply::over(Vec::new(), ctx.out.resp()));
+    let mut walk = Walk { filter, db, now, seen: 0, looks: 0, found: 0, bulks };
+    let next = if args.at(1) == b"0" {
+        // Any node answers the first call, with a cursor that leads to the right one.
+        only.or(Slot::new(0)).map(|slot| (slot, Cursor::default()))
+    } else {
+        let began = parse(args.at(1), &fingerprint).ok_or_else(|| Error::err("Invalid cursor"))?;
+        if only.is_some_and(|only| only != began.0) {
+            return Err(Error::err("Cursor slot mismatch with SLOT argument"));
+        }
+        advance(ctx, &mut walk, began, only)?
+    };
+    let text = next.map_or_else(
+        || "0".to_owned(),
+        |(slot, cursor)| {
+            format!("{fingerprint}-{{{}}}-{}", TAGS[usize::from(slot.number())], cursor.encode())
+        },
+    );
+    ctx.out.array(2);
+    ctx.out.bulk(text.as_bytes());
+    ctx.out.array(usize::try_from(walk.found).unwrap_or(usize::MAX));
+    ctx.out.raw(walk.bulks.bytes());
+    Ok(())
+}
+
+/// Walks through consecutive slots of this node, and returns where to go on.
+fn advance(
+    ctx: &mut Ctx<'_>,
+    walk: &mut Walk<'_>,
+    began: (Slot, Cursor),
+    only: Option<Slot>,
+) -> Result<Option<(Slot, Cursor)>, Error> {
+    let mut next = Some(began);
+    while let Some((slot, cursor)) = next.filter(|_| !walk.is_over()) {
+        let Some(lane) = ctx.data.visit(ctx.core.lanes.of(slot)) else {
+            // Without an answer, the command runs again when the lane is free.
+            if slot != began.0 {
+                ctx.data.has_answer();
+            }
+            break;
+        };
+        let access = lane.slot(slot).access();
+        let is_here = readable(lane.slot(slot))
+            && access != Access::Importing
+            && (access != Access::Replica || ctx.session.readonly);
+        if !is_here && slot == began.0 {
+            let view = ctx.core.view.load();
+            let refusal =
+                view.guide().owner(slot).map_or(Refusal::Unowned, |shard| Refusal::Moved(shard.primary));
+            return Err(refusal.error(&view, slot, &own_ip(ctx.session)));
+        }
+        if !is_here {
+            break;
+        }
+        walk.looks += 1;
+        next = match walk.visit(lane, slot, cursor) {
+            within @ Cursor { place: 0, .. } => Some((slot, within)),
+            Cursor { .. } => {
+                Slot::new(slot.number() + 1).filter(|_| only.is_none()).map(|slot| (slot, Cursor::default()))
+            }
+        };
+    }
+    Ok(next)
+}
+
+#[cfg(test)]
+mod tests {
+    use crate::commands::test_harness::Desk;
+    use std::collections::BTreeSet;
+
+    /// The keys of a whole iteration.
+    fn scan(desk: &mut Desk, options: &str) -> BTreeSet<String> {
+        let (mut cursor, mut keys) = ("0".to_owned(), BTreeSet::new());
+        loop {
+            let reply = desk.say(&format!("CLUSTERSCAN {cursor} {options}"));
+            let mut bulks = reply.split_terminator("\\r\\n").filter(|line| !line.starts_with(['*', '$']));
+            cursor = bulks.next().unwrap().to_owned();
+            assert!(!cursor.starts_with('-'), "{reply}");
+            keys.extend(bulks.map(str::to_owned));
+            if cursor == "0" {
+                return keys;
+            }
+        }
+    }
+
+    #[test]
+    fn an_iteration_finds_every_key_and_flushslot_removes_those_of_one_slot() {
+        let mut desk = Desk::new();
+        (0..300).for_each(|n| _ = desk.say(&format!("MSET key{n} v {{b}}{n} v")));
+        assert_eq!(scan(&mut desk, "COUNT 20").len(), 600);
+        assert_eq!(scan(&mut desk, "MATCH key1? TYPE string").len(), 10);
+        // The tag b is in slot 3300.
+        assert_eq!(scan(&mut desk, "SLOT 3300").len(), 300);
+        assert_eq!(desk.say("CLUSTER FLUSHSLOT 3300 ASYNC"), "+OK\\r\\n");
+        assert_eq!(scan(&mut desk, "").len(), 300);
+        for wrong in ["1", "x-{1}-y", "0 SLOT 16384", "0 SLOT", "x-{b}-0 SLOT 1"] {
+            assert!(desk.say(&format!("CLUSTERSCAN {wrong}")).starts_with("-ERR"), "{wrong}");
+        }
+    }
+
+    #[test]
+    fn the_position_of_another_process_begins_the_slot_again() {
+        let mut desk = Desk::new();
+        desk.say("SET b v");
+        let cursor = super::Cursor { bucket: 999, ..super::Cursor::default() };
+        assert_eq!(super::parse(b"mine-{b}-999", "mine").unwrap().1, cursor);
+        assert_eq!(super::parse(b"other-{b}-999", "mine").unwrap().1, super::Cursor::default());
+        assert!(desk.say("CLUSTERSCAN other-{b}-999 SLOT 3300").ends_with("$1\\r\\nb\\r\\n"));
+    }
+}
