@@ -22,6 +22,10 @@ const DIFFERENCES: &[(&str, &str, &str, &str)] = &[
     ("command|getkeys", "arguments", "string;string multiple optional", SINCE_7_2),
     ("command|getkeysandflags", "arguments", "string;string multiple optional", SINCE_7_2),
     ("client|kill", "arguments", KILL, "7.2 takes YES and NO for tokens"),
+    ("geosearch", "arguments", GEOSEARCH, POLYGONS),
+    ("geosearchstore", "arguments", GEOSEARCHSTORE, POLYGONS),
+    ("set", "arguments", SET, SINCE_8),
+    ("pfcount", "keys", PFCOUNT, "it caches its count only where it may write, so it is a read"),
     ("migrate", "arguments", MIGRATE, "the empty string is shown as one types it"),
     ("psetex", "instead", "deprecated 2.6.12 SET", SINCE_7_2),
     ("psubscribe", "arguments", "pattern multiple", SINCE_7_2),
@@ -59,6 +63,26 @@ const XTRIM: &str = "key [0];block(oneof(pure-token MAXLEN;pure-token MINID sinc
                      oneof optional(pure-token =;pure-token ~);string;integer LIMIT since 6.2.0 optional);\
                      oneof since 8.2.0 optional(pure-token KEEPREF;pure-token DELREF;pure-token ACKED)";
 const SINCE_8: &str = "the options of Redis 8 are taken too";
+const GEOSEARCH: &str = "key [0];\
+                         oneof(string FROMMEMBER;block FROMLONLAT(double;double));\
+                         oneof(block(double BYRADIUS;oneof(pure-token M;pure-token KM;pure-token FT;pure-token MI));\
+                         block(double BYBOX;double;oneof(pure-token M;pure-token KM;pure-token FT;pure-token MI));\
+                         block since 9.0.0(integer BYPOLYGON;block multiple(double;double)));\
+                         oneof optional(pure-token ASC;pure-token DESC);block optional(integer COUNT;pure-token ANY optional);\
+                         pure-token WITHCOORD optional;pure-token WITHDIST optional;pure-token WITHHASH optional";
+const GEOSEARCHSTORE: &str = "key [0];key [1];\
+                              oneof(string FROMMEMBER;block FROMLONLAT(double;double));\
+                              oneof(block(double BYRADIUS;oneof(pure-token M;pure-token KM;pure-token FT;pure-token MI));\
+                              block(double BYBOX;double;oneof(pure-token M;pure-token KM;pure-token FT;pure-token MI));\
+                              block since 9.0.0(integer BYPOLYGON;block multiple(double;double)));\
+                              oneof optional(pure-token ASC;pure-token DESC);block optional(integer COUNT;pure-token ANY optional);\
+                              pure-token STOREDIST optional";
+const SET: &str = "key [0];string;oneof since 2.6.12 optional(pure-token NX;pure-token XX;string IFEQ since 8.4.0;\
+                   string IFNE since 8.4.0;string IFDEQ since 8.4.0;string IFDNE since 8.4.0);\
+                   pure-token GET since 6.2.0 optional;oneof optional(integer EX since 2.6.12;integer PX since 2.6.12;\
+                   unix-time EXAT since 6.2.0;unix-time PXAT since 6.2.0;pure-token KEEPTTL since 6.0.0)";
+const POLYGONS: &str = "Valkey's BYPOLYGON is taken too";
+const PFCOUNT: &str = "RO access index(index=1) range(lastkey=-1 keystep=1 limit=0)";
 const SHORTEST_LINE: &str = "7.2 takes a command without arguments too, to say that it has no keys";
 const IN_SCRIPTS: &str = "7.2 lets scripts call it";
 const SINCE_7_2: &str = "7.2 says so";
@@ -109,6 +133,8 @@ fn a_command_line_has_the_keys_of_redis_and_the_same_is_done_to_them() {
         "BLPOP a b 0",
         "ZUNIONSTORE to 2 a b",
         "SORT a BY b* STORE to",
+        "GEORADIUS a 0 0 1 m STORE to",
+        "GEORADIUSBYMEMBER a store 1 m STOREDIST to",
         "MEMORY USAGE a",
         "XREAD COUNT 1 STREAMS a b 0 0",
         "XREADGROUP GROUP STREAMS STREAMS NOACK STREAMS a >",

@@ -13,6 +13,7 @@ mod events;
 mod exceptions;
 mod files;
 mod functions;
+mod generated;
 mod import;
 mod lua;
 mod lua_node;
@@ -74,6 +75,8 @@ scripts! {
     sorted_sets_answer_as_in_redis: "zsets.txt";
     ranges_of_sorted_sets_answer_as_in_redis: "zranges.txt";
     streams_answer_as_in_redis: "streams.txt";
+    hyperloglogs_answer_as_in_redis: "hyperloglog.txt";
+    geo_answers_as_in_redis: "geo.txt";
     expiry_answers_as_in_redis: "expiry.txt";
     eviction_settings_and_counters_answer_as_in_redis: "eviction.txt";
     databases_answer_as_in_redis: "databases.txt";

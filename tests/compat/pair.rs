@@ -41,9 +41,14 @@ impl Pair {
             println!("SKIPPED: redis-server is not installed (Debian package redis-server)");
             return None;
         };
-        let redis = redis_server(&program, redis_settings).expect("redis-server starts");
+        Some(Self::beside(&program, redis_settings))
+    }
+
+    /// Starts a node beside this server program.
+    pub(crate) fn beside(program: &std::path::Path, redis_settings: &[&str]) -> Self {
+        let redis = redis_server(program, redis_settings).expect("redis-server starts");
         let capstan = capstan_node(&[]).expect("a Capstan node starts");
-        Some(Self { redis, capstan })
+        Self { redis, capstan }
     }
 
     /// A connection to each, to say different things to them: Redis first.

@@ -45,6 +45,8 @@ fn key_spec(out: &mut Reply, spec: &KeySpec) {
         Place::Chosen { shown: Shown::Behind(word), .. } => behind_word(out, word, -2),
         Place::Chosen { shown: Shown::FirstHalf(word, from), .. } => behind_word(out, word, from.into()),
         Place::Counted { count } => kind_and_spec(out, "index", &[("index", count.into())]),
+        Place::Pairs { count } => kind_and_spec(out, "index", &[("index", count.into())]),
+        Place::Chosen { shown: Shown::After(word, from), .. } => behind_word(out, word, from.into()),
         Place::Searched(_) | Place::Hidden => kind_and_spec(out, "unknown", &[]),
     }
     out.bulk(b"find_keys");
@@ -54,13 +56,16 @@ fn key_spec(out: &mut Reply, spec: &KeySpec) {
             let last = if last < 0 { last.into() } else { i64::from(last) - i64::from(first) };
             range(out, last, step.into());
         }
-        Place::Chosen { shown: Shown::At(_), .. } => range(out, 0, 1),
+        Place::Chosen { shown: Shown::At(_) | Shown::After(..), .. } => range(out, 0, 1),
         Place::Chosen { shown: Shown::Behind(_), .. } => range(out, -1, 1),
         Place::Chosen { shown: Shown::FirstHalf(..), .. } => {
             kind_and_spec(out, "range", &[("lastkey", -1), ("keystep", 1), ("limit", 2)]);
         }
         Place::Counted { .. } => {
             kind_and_spec(out, "keynum", &[("keynumidx", 0), ("firstkey", 1), ("keystep", 1)]);
+        }
+        Place::Pairs { .. } => {
+            kind_and_spec(out, "keynum", &[("keynumidx", 0), ("firstkey", 1), ("keystep", 2)]);
         }
         Place::Searched(_) | Place::Hidden => kind_and_spec(out, "unknown", &[]),
     }

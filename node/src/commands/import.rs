@@ -5,14 +5,12 @@
 //! end is judged.
 //!
 //! Commands that exist here are run as for a client. The others that Redis 8.8 and Valkey 9.1 log are replayed by
-//! [`newer`], [`fields`], [`geo`], [`hyperloglog`] and [`slots`]. A server logs only commands that took effect, so a
+//! [`newer`], [`fields`] and [`slots`]. A server logs only commands that took effect, so a
 //! condition on a whole command is not checked again.
 
 mod fields;
 #[cfg(test)]
 mod file_tests;
-mod geo;
-mod hyperloglog;
 mod libraries;
 mod newer;
 mod slots;
@@ -374,20 +372,12 @@ fn replay_of(args: Args<'_>) -> Option<(usize, Replay)> {
     name.copy_from_slice(args.at(0));
     name.make_ascii_uppercase();
     let found: (usize, Replay) = match &*name {
-        b"SET" if newer::has_comparison(args) => (1, newer::set),
-        b"MSETEX" => (2, newer::msetex),
-        b"DELEX" | b"DELIFEQ" => (1, newer::delete),
-        b"BITOP" if newer::bit_operation(args).is_some() => (2, newer::bitop),
         b"ZUNIONSTORE" | b"ZINTERSTORE" if newer::counts_members(args) => (1, newer::store_counts),
         b"HSETEX" => (1, fields::hsetex),
         b"HPEXPIREAT" => (1, fields::hpexpireat),
         b"HPERSIST" => (1, fields::hpersist),
         b"HGETDEL" => (1, fields::hgetdel),
-        b"GEOSEARCHSTORE" | b"GEORADIUS" | b"GEORADIUSBYMEMBER" => (1, geo::store),
-        b"PFADD" => (1, hyperloglog::pfadd),
-        b"PFMERGE" => (1, hyperloglog::pfmerge),
-        b"PFCOUNT" => (1, hyperloglog::pfcount),
-        b"PFDEBUG" => (2, hyperloglog::pfdebug),
+        b"PFCOUNT" => (1, newer::pfcount),
         _ => return None,
     };
     Some(found)
@@ -412,7 +402,7 @@ fn counts_from_now(spec: &Spec, args: Args<'_>) -> bool {
     let has = |from, word| (from..args.len()).any(|at| args.is(at, word));
     match spec.name {
         "expire" | "pexpire" | "setex" | "psetex" => true,
-        "set" => has(3, "EX") || has(3, "PX"),
+        "set" | "msetex" => has(3, "EX") || has(3, "PX"),
         "getex" => has(2, "EX") || has(2, "PX"),
         "restore" | "restore-asking" => !has(4, "ABSTTL"),
         // Consumers that these create or use count as seen now.

@@ -29,6 +29,10 @@ impl KeyUse {
     pub const READS: Self = Self(Self::RO | Self::ACCESS);
     /// Adds to the value: RPUSH.
     pub const ADDS: Self = Self(Self::RW | Self::INSERT);
+    /// Adds to the value what it and others hold: PFMERGE.
+    pub const MERGES: Self = Self(Self::RW | Self::ACCESS | Self::INSERT);
+    /// Hands out what is stored, and may change how it is stored: PFDEBUG.
+    pub const CONVERTS: Self = Self(Self::RW | Self::ACCESS);
     /// Changes the value or its expiry, whatever it was: HSET, EXPIRE.
     pub const CHANGES: Self = Self(Self::RW | Self::UPDATE);
     /// Changes the value and tells something of it: INCR.
@@ -82,6 +86,11 @@ pub enum Place {
         /// That argument.
         count: u16,
     },
+    /// The same, each followed by its value.
+    Pairs {
+        /// The argument that says how many pairs there are.
+        count: u16,
+    },
     /// Behind a word that can stand anywhere.
     Searched(fn(Args<'_>) -> Option<u32>),
     /// Here or there, or not at all, as other arguments have it.
@@ -98,6 +107,8 @@ pub enum Place {
 /// Where clients that do not ask look for keys.
 #[derive(Debug, Clone, Copy)]
 pub enum Shown {
+    /// The argument behind this word, which is looked for from this argument on.
+    After(&'static str, u16),
     /// One argument.
     At(u16),
     /// All behind this word, which is looked for from the end. It can be something else: they may find too much.
@@ -163,13 +174,14 @@ impl KeySpec {
                 let last = if last < 0 { len + i64::from(last) } else { i64::from(last).min(len - 1) };
                 found.extend((i64::from(first)..=last).step_by(usize::from(step)).map(|at| at as u32));
             }
-            Place::Counted { count } => {
+            Place::Counted { count } | Place::Pairs { count } => {
+                let step = if matches!(self.place, Place::Pairs { .. }) { 2 } else { 1 };
                 let first = i64::from(count) + 1;
                 let keys = args.get(usize::from(count)).and_then(parse_int)?;
-                if keys <= 0 || keys > len - first {
+                if keys <= 0 || keys > (len - first) / step {
                     return None;
                 }
-                found.extend((first..first + keys).map(|at| at as u32));
+                found.extend((0..keys).map(|n| (first + n * step) as u32));
             }
             Place::Searched(search) => found.extend(search(args)),
             Place::Chosen { find, .. } => found.extend(find(args).map(|at| at as u32)),
@@ -291,7 +303,11 @@ impl Keys {
         let runs = self.specs.iter().map_while(|spec| match spec.place {
             Place::Run { first, last, step } => Some((first, last, step)),
             Place::Chosen { shown: Shown::At(at), .. } => Some((at, at as i16, 1)),
-            Place::Counted { .. } | Place::Searched(_) | Place::Chosen { .. } | Place::Hidden => None,
+            Place::Counted { .. }
+            | Place::Pairs { .. }
+            | Place::Searched(_)
+            | Place::Chosen { .. }
+            | Place::Hidden => None,
         });
         runs.reduce(|all, next| (all.0, next.1, all.2)).unwrap_or_default()
     }

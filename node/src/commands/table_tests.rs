@@ -32,6 +32,8 @@ const BEFORE: &[&str] = &[
     "XADD stream 2-1 f w",
     "XGROUP CREATE stream group 0",
     "XREADGROUP GROUP group ann COUNT 1 STREAMS stream >",
+    "PFADD {t}hll a b c",
+    "GEOADD {t}geo 13.4 38.1 a 15.1 37.5 b",
 ];
 
 /// Payloads without blanks in them, as version 8 has them: a string, and a list of two elements.
@@ -56,10 +58,15 @@ const EXAMPLES: &[(&str, &[&str])] = &[
             "COPY {t}z {t}y REPLACE",
         ],
     ),
+    ("cluster|flushslot", &["CLUSTER FLUSHSLOT 15891"]),
+    ("clusterscan", &["CLUSTERSCAN 0-{t}-0"]),
     ("dbsize", &["DBSIZE"]),
     ("decr", &["DECR number", "DECR new"]),
     ("decrby", &["DECRBY number 7"]),
     ("del", &["DEL text nokey", "DEL list hash"]),
+    ("delex", &["DELEX text IFEQ hello", "DELEX list"]),
+    ("delifeq", &["DELIFEQ text hello"]),
+    ("digest", &["DIGEST text"]),
     ("dump", &["DUMP text", "DUMP list", "DUMP nokey"]),
     ("eval_ro", &["EVAL_RO return(redis.call('GET',KEYS[1])) 1 text"]),
     ("evalsha_ro", &["EVALSHA_RO 0000000000000000000000000000000000000000 1 text"]),
@@ -70,6 +77,16 @@ const EXAMPLES: &[(&str, &[&str])] = &[
     ("expiretime", &["EXPIRETIME brief"]),
     ("flushall", &["FLUSHALL"]),
     ("flushdb", &["FLUSHDB"]),
+    ("geoadd", &["GEOADD {t}geo 1 2 a 3 4 c", "GEOADD fresh NX 1 2 a"]),
+    ("geodist", &["GEODIST {t}geo a b km"]),
+    ("geohash", &["GEOHASH {t}geo a x"]),
+    ("geopos", &["GEOPOS {t}geo a x"]),
+    ("georadius", &["GEORADIUS {t}geo 15 37 99 km STORE {t}to", "GEORADIUS {t}geo 0 0 1 m STOREDIST {t}to"]),
+    ("georadius_ro", &["GEORADIUS_RO {t}geo 15 37 99 km"]),
+    ("georadiusbymember", &["GEORADIUSBYMEMBER {t}geo a 1 km STORE {t}geo"]),
+    ("georadiusbymember_ro", &["GEORADIUSBYMEMBER_RO {t}geo a 1 km"]),
+    ("geosearch", &["GEOSEARCH {t}geo FROMMEMBER a BYBOX 9 9 km"]),
+    ("geosearchstore", &["GEOSEARCHSTORE {t}to {t}geo BYPOLYGON 3 10 30 20 30 13 45 STOREDIST"]),
     ("get", &["GET text", "GET nokey"]),
     ("getbit", &["GETBIT bits 3"]),
     ("getdel", &["GETDEL text"]),
@@ -79,6 +96,7 @@ const EXAMPLES: &[(&str, &[&str])] = &[
     ("incr", &["INCR number", "INCR new"]),
     ("incrby", &["INCRBY number 7"]),
     ("incrbyfloat", &["INCRBYFLOAT float 0.1"]),
+    ("increx", &["INCREX number UBOUND 7 SATURATE EX 5", "INCREX float BYFLOAT 2", "INCREX number PXAT 1"]),
     ("keys", &["KEYS *"]),
     ("lcs", &["LCS {t}from {t}to"]),
     ("lolwut", &["LOLWUT"]),
@@ -86,6 +104,7 @@ const EXAMPLES: &[(&str, &[&str])] = &[
     ("mget", &["MGET text nokey number"]),
     ("move", &["MOVE text 2", "MOVE hash 2"]),
     ("mset", &["MSET text a new b"]),
+    ("msetex", &["MSETEX 2 text a new b EX 5", "MSETEX 1 brief a XX KEEPTTL"]),
     ("msetnx", &["MSETNX new1 a new2 b"]),
     ("object|encoding", &["OBJECT ENCODING text"]),
     ("object|freq", &["OBJECT FREQ text"]),
@@ -95,6 +114,11 @@ const EXAMPLES: &[(&str, &[&str])] = &[
     ("pexpire", &["PEXPIRE text 100000", "PEXPIRE brief -1"]),
     ("pexpireat", &["PEXPIREAT text 4000000000000"]),
     ("pexpiretime", &["PEXPIRETIME brief"]),
+    ("pfadd", &["PFADD {t}hll d", "PFADD fresh"]),
+    // With one key it caches the count: `hyperloglog/tests.rs` replays that.
+    ("pfcount", &["PFCOUNT {t}hll {t}nokey"]),
+    ("pfdebug", &["PFDEBUG TODENSE {t}hll"]),
+    ("pfmerge", &["PFMERGE {t}fresh {t}hll"]),
     ("psetex", &["PSETEX text 5000 v"]),
     ("pttl", &["PTTL brief"]),
     ("randomkey", &["RANDOMKEY"]),
@@ -335,7 +359,7 @@ fn commands_on_a_value_of_another_type_are_refused_and_change_nothing() {
         let family = row.spec.group;
         let any = !row.spec.keys.any()
             || matches!(family, Group::Generic | Group::Server | Group::Scripting)
-            || ["mset", "msetnx", "mget", "set", "setnx", "setex", "psetex"].contains(&&*name);
+            || ["mset", "msetex", "msetnx", "mget", "set", "setnx", "setex", "psetex"].contains(&&*name);
         if any || !flags.has(Flags::WRITE.and(Flags::READONLY)) {
             continue;
         }
@@ -361,8 +385,9 @@ fn commands_on_a_value_of_another_type_are_refused_and_change_nothing() {
         desk.take_effects();
         let before = desk.content();
         let reply = desk.say(example);
-        let refused =
-            reply.starts_with("-WRONGTYPE") || reply.starts_with("-ERR The specified keys must contain");
+        let refused = reply.starts_with("-WRONGTYPE")
+            || reply.starts_with("-ERR The specified keys must contain")
+            || reply.starts_with("-ERR Key should be of string type");
         assert!(refused, "{example}: {reply}");
         assert_eq!((desk.take_effects().len(), desk.content()), (0, before), "{example}");
     }

@@ -205,6 +205,7 @@ rows! {
         SetMaxListpackValue "set-max-listpack-value": SIZE, "64" in "bytes", Node, Running, "Bytes of a member up to which OBJECT ENCODING reports a set as a listpack; storage is not affected";
         ZsetMaxListpackEntries "zset-max-listpack-entries" | "zset-max-ziplist-entries": SIZE, "128", Node, Running, "Members up to which OBJECT ENCODING reports a sorted set as a listpack; storage is not affected";
         ZsetMaxListpackValue "zset-max-listpack-value" | "zset-max-ziplist-value": Kind::Memory { min: 0, max: i64::MAX }, "64", Node, Running, "Bytes of a member up to which OBJECT ENCODING reports a sorted set as a listpack; storage is not affected";
+        HllSparseMaxBytes "hll-sparse-max-bytes": Kind::Memory { min: 0, max: i64::MAX }, "3000", Node, Running, "Bytes up to which a HyperLogLog keeps the sparse encoding";
         ListMaxListpackSize "list-max-listpack-size" | "list-max-ziplist-size": Kind::Int { min: i32::MIN as i64, max: INT_MAX }, "-2", Node, Running, "Elements, or as -1 to -5 a size from 4 to 64 KiB, up to which OBJECT ENCODING reports a list as a listpack; storage is not affected";
         ListCompressDepth "list-compress-depth": Kind::Fixed("lists are not compressed"), "0", Node, Running, "Lists are not compressed";
     }

@@ -62,30 +62,54 @@ pub(crate) enum Combine {
     Xor,
     /// Not set in the only one.
     Not,
+    /// Set in the first and in no other.
+    Diff,
+    /// Set in another and not in the first.
+    Diff1,
+    /// Set in the first and in another.
+    AndOr,
+    /// Set in exactly one.
+    One,
 }
 
 /// The combination of strings, as long as the longest.
 #[must_use]
 pub(crate) fn combine(how: Combine, strings: &[&[u8]]) -> Vec<u8> {
     let longest = strings.iter().map(|s| s.len()).max().unwrap_or(0);
-    let mut result = strings.first().map(|s| s.to_vec()).unwrap_or_default();
-    result.resize(longest, 0);
-    if how == Combine::Not {
-        result.iter_mut().for_each(|byte| *byte = !*byte);
-        return result;
+    let Some((first, others)) = strings.split_first() else { return Vec::new() };
+    let mut result = vec![0; longest];
+    if matches!(how, Combine::Diff1 | Combine::AndOr) {
+        others.iter().for_each(|other| blend(&mut result, other, |any, other| any | other));
+    } else {
+        result[..first.len()].copy_from_slice(first);
     }
-    for other in strings.iter().skip(1) {
-        let padded = other.iter().copied().chain(std::iter::repeat(0));
-        for (byte, other) in result.iter_mut().zip(padded) {
-            match how {
-                Combine::And => *byte &= other,
-                Combine::Or => *byte |= other,
-                Combine::Xor => *byte ^= other,
-                Combine::Not => {}
+    match how {
+        Combine::And => others.iter().for_each(|other| blend(&mut result, other, |a, b| a & b)),
+        Combine::Or => others.iter().for_each(|other| blend(&mut result, other, |a, b| a | b)),
+        Combine::Xor => others.iter().for_each(|other| blend(&mut result, other, |a, b| a ^ b)),
+        Combine::Not => blend(&mut result, &[], |a, _| !a),
+        Combine::Diff => others.iter().for_each(|other| blend(&mut result, other, |a, b| a & !b)),
+        Combine::Diff1 => blend(&mut result, first, |any, first| any & !first),
+        Combine::AndOr => blend(&mut result, first, |any, first| any & first),
+        Combine::One => {
+            let mut several = vec![0; longest];
+            for other in others {
+                for ((any, several), byte) in result.iter_mut().zip(&mut several).zip(*other) {
+                    *several |= *any & byte;
+                    *any |= byte;
+                }
             }
+            blend(&mut result, &several, |any, several| any & !several);
         }
     }
     result
+}
+
+/// Combines each byte with that of a string that is not longer, and is padded with zeros.
+fn blend(result: &mut [u8], other: &[u8], operation: impl Fn(u8, u8) -> u8) {
+    let (both, rest) = result.split_at_mut(other.len());
+    both.iter_mut().zip(other).for_each(|(byte, other)| *byte = operation(*byte, *other));
+    rest.iter_mut().for_each(|byte| *byte = operation(*byte, 0));
 }
 
 /// An integer type of BITFIELD.

@@ -6,19 +6,23 @@ use crate::resp::Error;
 use crate::store::events::Class;
 use crate::store::{Change, SHORT_MAX};
 
-/// `BITOP AND | OR | XOR | NOT destkey key [key ...]`
+const OPERATIONS: [(&str, Combine); 8] = [
+    ("AND", Combine::And),
+    ("OR", Combine::Or),
+    ("XOR", Combine::Xor),
+    ("NOT", Combine::Not),
+    ("DIFF", Combine::Diff),
+    ("DIFF1", Combine::Diff1),
+    ("ANDOR", Combine::AndOr),
+    ("ONE", Combine::One),
+];
+
+/// `BITOP AND | OR | XOR | NOT | DIFF | DIFF1 | ANDOR | ONE destkey key [key ...]`
 pub(super) fn bitop(ctx: &mut Ctx<'_>, args: Args<'_>) -> Outcome {
-    let how = if args.is(1, "AND") {
-        Combine::And
-    } else if args.is(1, "OR") {
-        Combine::Or
-    } else if args.is(1, "XOR") {
-        Combine::Xor
-    } else if args.is(1, "NOT") {
-        Combine::Not
-    } else {
-        return Err(Error::Syntax);
-    };
+    let (name, how) = OPERATIONS.into_iter().find(|(name, _)| args.is(1, name)).ok_or(Error::Syntax)?;
+    if matches!(how, Combine::Diff | Combine::Diff1 | Combine::AndOr) && args.len() < 5 {
+        return Err(Error::err(format!("BITOP {name} must be called with at least two source keys.")));
+    }
     if how == Combine::Not && args.len() != 4 {
         return Err(Error::err("BITOP NOT must be called with a single source key."));
     }

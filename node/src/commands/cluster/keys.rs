@@ -1,11 +1,12 @@
-//! What is in a slot on this node: COUNTKEYSINSLOT, GETKEYSINSLOT, SLOT-STATS.
+//! What is in a slot on this node: COUNTKEYSINSLOT, GETKEYSINSLOT, FLUSHSLOT, SLOT-STATS.
 //!
 //! A key that has expired is not there: whoever moves a slot by hand asks until nothing is left.
 
 use super::super::{Args, Ctx, Outcome};
 use crate::numbers::text::parse_int;
 use crate::resp::Error;
-use crate::store::{Entry, Lane, SlotTable};
+use crate::store::events::Class;
+use crate::store::{Change, Effect, Entry, Lane, SlotTable};
 use capstan_proto::env::UnixMs;
 use capstan_proto::slot::Slot;
 use std::cmp::Reverse;
@@ -44,6 +45,27 @@ pub(super) fn get(ctx: &mut Ctx<'_>, args: Args<'_>) -> Outcome {
     let keys: Vec<&[u8]> = there(lane.slot(slot), db, now).take(most).map(Entry::key).collect();
     ctx.out.array(keys.len());
     keys.into_iter().for_each(|key| ctx.out.bulk(key));
+    Ok(())
+}
+
+/// `CLUSTER FLUSHSLOT slot [ASYNC | SYNC]`: deletes key by key, so that watchers, caches and subscribers hear of each.
+pub(super) fn flush(ctx: &mut Ctx<'_>, args: Args<'_>) -> Outcome {
+    let slot =
+        slot_argument(args.at(2)).ok().flatten().ok_or_else(|| Error::err("Invalid or out of range slot"))?;
+    if args.len() > 4 || (args.len() == 4 && !args.is(3, "ASYNC") && !args.is(3, "SYNC")) {
+        return Err(Error::Syntax);
+    }
+    let lane = ctx.data.lane(slot);
+    let table = lane.slot(slot);
+    if !table.is_empty() && !table.access().is_served() {
+        return Err(Error::err(format!("I'm not the owner of hash slot {slot}")));
+    }
+    let keys: Vec<(u8, Box<[u8]>)> = table.entries().map(|entry| (entry.db(), entry.key().into())).collect();
+    for (db, key) in &keys {
+        lane.apply(&Effect { slot, db: *db, key, change: Change::DELETE });
+        lane.notify(*db, Class::GENERIC, "del", key);
+    }
+    ctx.out.ok();
     Ok(())
 }
 

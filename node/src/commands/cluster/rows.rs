@@ -149,6 +149,21 @@ static SUBCOMMANDS: &[Spec] = &[
         ..CHANGE
     },
     Spec {
+        name: "flushslot",
+        arity: -3,
+        flags: Flags::WRITE.and(Flags::ADMIN).and(Flags::WHOLE_NODE).and(Flags::LONG),
+        categories: Some(Categories::KEYSPACE),
+        since: "9.0.0",
+        complexity: "O(n), n = keys of the slot",
+        summary: "Deletes all keys of a slot on this node",
+        args: &[
+            Arg::integer("slot"),
+            Arg::one_of("flush-type", &[Arg::word("async", "ASYNC"), Arg::word("sync", "SYNC")]).optional(),
+        ],
+        run: super::keys::flush,
+        ..BASE
+    },
+    Spec {
         name: "flushslots",
         summary: "Leaves all slots of a node without data without an owner",
         ..CHANGE

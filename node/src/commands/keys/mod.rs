@@ -18,4 +18,5 @@ mod whole;
 
 pub(crate) use expiry_rows::ROWS as EXPIRY_ROWS;
 pub(crate) use rows::ROWS;
+pub(crate) use scan::slots::ROWS as CLUSTERSCAN_ROWS;
 pub(crate) use sort_rows::ROWS as SORT_ROWS;

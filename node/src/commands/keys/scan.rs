@@ -4,6 +4,8 @@
 //! RANDOMKEY do not wait for a lane that a long command holds: SCAN may end a call before it, and any other key is as
 //! random. Keys that have expired are not shown; removing them is left to those who ask for them and to the sweep.
 
+pub(super) mod slots;
+
 use super::cursor::{Cursor, RESTARTS_MAX};
 use crate::commands::{Args, Ctx, Outcome};
 use crate::resp::glob::{self, Case};
@@ -46,7 +48,7 @@ impl<'a> Filter<'a> {
             } else if args.is(i, "TYPE") {
                 let named = Kind::ALL.into_iter().find(|kind| args.is(i + 1, kind.name()));
                 filter.kind = named.map_or(Wanted::None, Wanted::Only);
-            } else {
+            } else if !(args.is(i, "SLOT") && args.is(0, "CLUSTERSCAN")) {
                 return Err(Error::Syntax);
             }
         }

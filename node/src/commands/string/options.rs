@@ -1,6 +1,7 @@
-//! The options of SET and GETEX, read as Redis reads them: any order, the last expiry of a kind wins, two kinds do
+//! The options of SET, MSETEX and GETEX, read as Redis reads them: any order, the last expiry of a kind wins, two kinds do
 //! not go together. Pure.
 
+use super::compare::Comparison;
 use crate::commands::Args;
 use crate::commands::deadline::{From, Stated, Unit};
 use crate::resp::Error;
@@ -9,8 +10,10 @@ use capstan_proto::env::UnixMs;
 /// Which command's options are read.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) enum Of {
-    /// NX, XX, GET, KEEPTTL, expiries.
+    /// NX, XX, comparisons, GET, KEEPTTL, expiries.
     Set,
+    /// NX, XX, KEEPTTL, expiries.
+    MsetEx,
     /// PERSIST, expiries.
     GetEx,
 }
@@ -25,6 +28,8 @@ pub(super) enum Condition {
     Missing,
     /// If the key is there.
     Present,
+    /// If the old value compares like this with the argument that has this number.
+    Compares(Comparison, usize),
 }
 
 /// What becomes of the expiry.
@@ -44,7 +49,7 @@ pub(super) enum Expiry {
 /// All options.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
 pub(super) struct Options {
-    /// NX or XX.
+    /// NX, XX or a comparison.
     pub(super) condition: Condition,
     /// GET: answer the old value.
     pub(super) get: bool,
@@ -65,12 +70,13 @@ impl Options {
 
     /// Reads one option and returns how many arguments it took.
     fn read_one(&mut self, args: Args<'_>, i: usize, of: Of) -> Result<usize, Error> {
-        let set = of == Of::Set;
-        if set && args.is(i, "NX") && self.condition != Condition::Present {
+        let set = of != Of::GetEx;
+        if set && args.is(i, "NX") && matches!(self.condition, Condition::Always | Condition::Missing) {
             self.condition = Condition::Missing;
-        } else if set && args.is(i, "XX") && self.condition != Condition::Missing {
+        } else if set && args.is(i, "XX") && matches!(self.condition, Condition::Always | Condition::Present)
+        {
             self.condition = Condition::Present;
-        } else if set && args.is(i, "GET") {
+        } else if of == Of::Set && args.is(i, "GET") {
             self.get = true;
         } else if set && args.is(i, "KEEPTTL") && matches!(self.expiry, Expiry::Unsaid | Expiry::Keep) {
             self.expiry = Expiry::Keep;
@@ -82,10 +88,25 @@ impl Options {
         {
             self.expiry = Expiry::At(i + 1, unit, from);
             return Ok(2);
+        } else if let Some(comparison) = Comparison::named(args, i)
+            && of == Of::Set
+            && i + 1 < args.len()
+            && self.can_compare(comparison)
+        {
+            self.condition = Condition::Compares(comparison, i + 1);
+            return Ok(2);
         } else {
             return Err(Error::Syntax);
         }
         Ok(1)
+    }
+
+    fn can_compare(&self, comparison: Comparison) -> bool {
+        match self.condition {
+            Condition::Always => true,
+            Condition::Missing | Condition::Present => false,
+            Condition::Compares(said, _) => said == comparison,
+        }
     }
 
     /// The same word can be said again, another one cannot.
@@ -111,7 +132,7 @@ impl Options {
     }
 }
 
-fn expiry_word(args: Args<'_>, i: usize) -> Option<(Unit, From)> {
+pub(super) fn expiry_word(args: Args<'_>, i: usize) -> Option<(Unit, From)> {
     [
         ("EX", Unit::Seconds, From::Now),
         ("PX", Unit::Milliseconds, From::Now),

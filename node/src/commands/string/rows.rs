@@ -1,5 +1,7 @@
 //! The rows of the string family.
 
+use super::compare::Comparison;
+use super::conditional_rows::{IFDEQ, IFDNE, IFEQ, IFNE};
 use super::{counter, longest, range, read, write};
 use crate::commands::Args;
 use crate::commands::table::{Arg, ArgKind, Flags, Group, KeySpec, KeyUse, Keys, Spec};
@@ -235,9 +237,19 @@ pub(crate) static ROWS: &[Spec] = &[
         args: &[
             Arg::key("key"),
             Arg::string("value"),
-            Arg::one_of("condition", &[Arg::word("nx", "NX"), Arg::word("xx", "XX")])
-                .since("2.6.12")
-                .optional(),
+            Arg::one_of(
+                "condition",
+                &[
+                    Arg::word("nx", "NX"),
+                    Arg::word("xx", "XX"),
+                    IFEQ.since("8.4.0"),
+                    IFNE.since("8.4.0"),
+                    IFDEQ.since("8.4.0"),
+                    IFDNE.since("8.4.0"),
+                ],
+            )
+            .since("2.6.12")
+            .optional(),
             Arg::word("get", "GET").since("6.2.0").optional(),
             Arg::one_of(
                 "expiration",
@@ -330,6 +342,8 @@ pub(crate) static ROWS: &[Spec] = &[
 fn use_by_set(args: Args<'_>) -> KeyUse {
     if args.from(3).any(|word| word.eq_ignore_ascii_case(b"GET")) {
         KeyUse::TELLS_AND_CHANGES
+    } else if (3..args.len()).any(|at| Comparison::named(args, at).is_some()) {
+        KeyUse::CHANGES
     } else {
         KeyUse::REPLACES
     }

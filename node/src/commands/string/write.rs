@@ -1,4 +1,4 @@
-//! Whole values: SET in all its forms, GETSET, GETDEL, GETEX, MSET, MSETNX.
+//! Whole values: SET in all its forms, GETSET, GETDEL, GETEX, MSET, MSETNX, MSETEX.
 
 use super::options::{Condition, Expiry, Of, Options};
 use crate::commands::deadline::{From, Stated, Unit};
@@ -9,7 +9,7 @@ use crate::store::events::Class;
 use crate::store::{Change, Data};
 use capstan_proto::env::UnixMs;
 
-/// `SET key value [NX | XX] [GET] [EX s | PX ms | EXAT s | PXAT ms | KEEPTTL]`
+/// `SET key value [NX | XX | IFEQ v | IFNE v | IFDEQ d | IFDNE d] [GET] [EX s | PX ms | EXAT s | PXAT ms | KEEPTTL]`
 pub(super) fn set(ctx: &mut Ctx<'_>, args: Args<'_>) -> Outcome {
     let key = args.key(0);
     let value = args.at(2);
@@ -33,6 +33,7 @@ pub(super) fn set(ctx: &mut Ctx<'_>, args: Args<'_>) -> Outcome {
         Condition::Always => true,
         Condition::Missing => !found,
         Condition::Present => found,
+        Condition::Compares(comparison, at) => comparison.holds(typed::text(entry)?, args.at(at))?,
     };
     if writes {
         place.set(value, if options.expiry == Expiry::Keep { old_expiry } else { deadline });
@@ -163,6 +164,30 @@ pub(super) fn msetnx(ctx: &mut Ctx<'_>, args: Args<'_>) -> Outcome {
         set_pairs(ctx, args, "msetnx")?;
     }
     ctx.out.int(i64::from(missing));
+    Ok(())
+}
+
+/// `MSETEX numkeys key value [key value ...] [NX | XX] [EX s | PX ms | EXAT s | PXAT ms | KEEPTTL]`
+pub(super) fn msetex(ctx: &mut Ctx<'_>, args: Args<'_>) -> Outcome {
+    let pairs = args.int_between(1, 1, i32::MAX.into()).map_err(|_| Error::err("invalid numkeys value"))?;
+    if args.key_count() as i64 != pairs {
+        return Err(Error::err("wrong number of key-value pairs"));
+    }
+    let options = Options::read(args, 2 + 2 * args.key_count(), Of::MsetEx)?;
+    let deadline = options.deadline(args, "msetex", ctx.now)?;
+    let writes = options.condition == Condition::Always
+        || args.keys().all(|key| ctx.data.peek(key).is_some() == (options.condition == Condition::Present));
+    for (n, key) in args.keys().enumerate().take_while(|_| writes) {
+        let mut place = ctx.data.look_up(key);
+        let old_expiry = place.entry().and_then(|entry| entry.expires());
+        place.set(args.at(3 + 2 * n), if options.expiry == Expiry::Keep { old_expiry } else { deadline });
+        // Redis raises the two in the opposite order to SET.
+        if deadline.is_some() {
+            ctx.data.notify(Class::GENERIC, "expire", key);
+        }
+        ctx.data.notify(Class::STRING, "set", key);
+    }
+    ctx.out.int(i64::from(writes));
     Ok(())
 }
 
