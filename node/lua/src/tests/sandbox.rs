@@ -90,6 +90,15 @@ fn unpack_is_bounded() {
     ]);
 }
 
+#[test]
+fn a_protected_call_returns_many_values() {
+    let many = "function() return string.byte(string.rep('a', 50), 1, 50) end";
+    Bench::new().check(&[
+        (&format!("return select('#', pcall({many}))"), ":51"),
+        (&format!("return select('#', xpcall({many}, tostring))"), ":51"),
+    ]);
+}
+
 /// CVE-2025-46819 needs a source of 2 GiB.
 #[test]
 fn source_length_is_limited() {
