@@ -1,4 +1,5 @@
-//! Changing fields: HSET, HMSET, HSETNX, HDEL, HINCRBY, HINCRBYFLOAT. The effect of an increment is the new value.
+//! Changing fields: HSET, HMSET, HSETNX, HDEL, HINCRBY, HINCRBYFLOAT. The effect of an increment is the new value,
+//! with the deadline that the field had.
 
 use crate::commands::{Args, Ctx, Outcome};
 use crate::numbers::extended::{self, Read};
@@ -6,8 +7,8 @@ use crate::numbers::text::parse_int;
 use crate::resp::Error;
 use crate::store::events::Class;
 use crate::store::object::Done;
-use crate::store::object::Hash;
 use crate::store::object::hash::Change;
+use std::iter::once;
 
 /// `HSET key field value [field value ...]`
 pub(super) fn hset(ctx: &mut Ctx<'_>, args: Args<'_>) -> Outcome {
@@ -28,7 +29,7 @@ fn set_pairs(ctx: &mut Ctx<'_>, args: Args<'_>, command: &str) -> Result<usize, 
     if args.len() % 2 == 1 {
         return Err(Error::WrongArity(command.into()));
     }
-    let (mut hash, mut added) = (ctx.data.edit::<Hash>(args.key(0))?, 0);
+    let (mut hash, mut added) = (ctx.data.edit_hash(args.key(0), args.from(2).step_by(2))?, 0);
     for i in (2..args.len()).step_by(2) {
         let done = hash.apply(Change::Set { field: args.at(i), value: args.at(i + 1) });
         added += usize::from(done == Done::Added);
@@ -40,7 +41,7 @@ fn set_pairs(ctx: &mut Ctx<'_>, args: Args<'_>, command: &str) -> Result<usize, 
 
 /// `HSETNX key field value`
 pub(super) fn hsetnx(ctx: &mut Ctx<'_>, args: Args<'_>) -> Outcome {
-    let (mut hash, field) = (ctx.data.edit::<Hash>(args.key(0))?, args.at(2));
+    let (mut hash, field) = (ctx.data.edit_hash(args.key(0), once(args.at(2)))?, args.at(2));
     let missing = hash.view().is_none_or(|hash| hash.get(field).is_none());
     if missing {
         hash.apply(Change::Set { field, value: args.at(3) });
@@ -53,7 +54,7 @@ pub(super) fn hsetnx(ctx: &mut Ctx<'_>, args: Args<'_>) -> Outcome {
 
 /// `HDEL key field [field ...]`
 pub(super) fn hdel(ctx: &mut Ctx<'_>, args: Args<'_>) -> Outcome {
-    let mut hash = ctx.data.edit::<Hash>(args.key(0))?;
+    let mut hash = ctx.data.edit_hash(args.key(0), args.from(2))?;
     let deleted = args.from(2).filter(|field| hash.apply(Change::Delete { field }) == Done::Removed).count();
     drop(hash);
     if deleted > 0 {
@@ -66,14 +67,16 @@ pub(super) fn hdel(ctx: &mut Ctx<'_>, args: Args<'_>) -> Outcome {
 /// `HINCRBY key field increment`
 pub(super) fn hincrby(ctx: &mut Ctx<'_>, args: Args<'_>) -> Outcome {
     let (field, increment) = (args.at(2), args.int(3)?);
-    let mut hash = ctx.data.edit::<Hash>(args.key(0))?;
-    let old = match hash.view().and_then(|hash| hash.get(field)) {
-        Some(value) => parse_int(value).ok_or_else(|| Error::err("hash value is not an integer"))?,
+    let mut hash = ctx.data.edit_hash(args.key(0), once(field))?;
+    let found = hash.view().and_then(|hash| hash.field(field));
+    let deadline = found.and_then(|found| found.deadline);
+    let old = match found {
+        Some(found) => parse_int(found.value).ok_or_else(|| Error::err("hash value is not an integer"))?,
         None => 0,
     };
     let new = old.checked_add(increment).ok_or(Error::Overflow)?;
     let mut digits = itoa::Buffer::new();
-    hash.apply(Change::Set { field, value: digits.format(new).as_bytes() });
+    hash.apply(Change::set(field, digits.format(new).as_bytes(), deadline));
     drop(hash);
     ctx.data.notify(Class::HASH, "hincrby", args.key(0));
     ctx.out.int(new);
@@ -88,15 +91,16 @@ pub(super) fn hincrbyfloat(ctx: &mut Ctx<'_>, args: Args<'_>) -> Outcome {
         Read::Infinite => return Err(Error::err("value is NaN or Infinity")),
         Read::Invalid => return Err(Error::NotFloat),
     };
-    let mut hash = ctx.data.edit::<Hash>(args.key(0))?;
-    let old = hash.view().and_then(|hash| hash.get(field)).unwrap_or(b"0");
+    let mut hash = ctx.data.edit_hash(args.key(0), once(field))?;
+    let found = hash.view().and_then(|hash| hash.field(field));
+    let (old, deadline) = found.map_or((&b"0"[..], None), |found| (found.value, found.deadline));
     let sum = match extended::read(old) {
         Read::Finite(old) => extended::add(old, increment),
         Read::Infinite => None,
         Read::Invalid => return Err(Error::err("hash value is not a float")),
     };
     let text = sum.ok_or(Error::NanOrInfinity)?.text();
-    hash.apply(Change::Set { field, value: &text });
+    hash.apply(Change::set(field, &text, deadline));
     drop(hash);
     ctx.data.notify(Class::HASH, "hincrbyfloat", args.key(0));
     ctx.out.bulk(&text);

@@ -1,12 +1,21 @@
 //! Hashes: fields and values in turn inside their entry while small, a table from then on. A hash that has become large
-//! stays so, as in Redis.
+//! stays so, as in Redis. Only the table form holds deadlines of fields.
+
+mod large;
+mod live;
+
+pub use large::{Large, Pair};
+pub use live::{Field, Live};
 
 use super::packed::{Head, Packed};
-use super::table::{Keyed, Table};
 use super::{Collection, Done, Kind, Object, PACKED_ELEMENTS_MAX, PACKED_TEXT_MAX, Places, Value};
 use crate::effect;
 use crate::hash::Hasher;
-use crate::raw::{Entry, class};
+use crate::raw::Entry;
+use capstan_proto::env::UnixMs;
+
+/// The latest deadline that the files of Redis can hold.
+pub const DEADLINE_MAX: UnixMs = UnixMs((1 << 48) - 1);
 
 /// The type.
 #[derive(Debug)]
@@ -15,12 +24,28 @@ pub enum Hash {}
 /// How a hash changes.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Change<'a> {
-    /// The field has this value.
+    /// The field has this value, and no deadline.
     Set {
         /// The field.
         field: &'a [u8],
         /// Its value.
         value: &'a [u8],
+    },
+    /// The field has this value and this deadline.
+    SetExpiring {
+        /// The field.
+        field: &'a [u8],
+        /// Its value.
+        value: &'a [u8],
+        /// When it expires.
+        at: UnixMs,
+    },
+    /// The field, if it exists, has this deadline or none.
+    Expire {
+        /// The field.
+        field: &'a [u8],
+        /// When it expires, if ever.
+        at: Option<UnixMs>,
     },
     /// The hash has this field no more.
     Delete {
@@ -29,40 +54,25 @@ pub enum Change<'a> {
     },
 }
 
-/// Fields with values.
+impl<'a> Change<'a> {
+    /// The field has this value, and this deadline or none.
+    #[inline]
+    #[must_use]
+    pub const fn set(field: &'a [u8], value: &'a [u8], deadline: Option<UnixMs>) -> Self {
+        match deadline {
+            Some(at) => Self::SetExpiring { field, value, at },
+            None => Self::Set { field, value },
+        }
+    }
+}
+
+/// Fields with values, including those that have expired and are not removed yet: see [`Live`].
 #[derive(Debug, Clone, Copy)]
 pub enum View<'a> {
     /// Fields and values in turn.
     Small(Packed<'a>),
     /// Any size.
-    Large(&'a Table<Pair>),
-}
-
-/// A field and its value in one allocation.
-#[derive(Debug, Clone, Default)]
-pub struct Pair {
-    bytes: Box<[u8]>,
-    field: u32,
-}
-
-impl Pair {
-    fn new(field: &[u8], value: &[u8]) -> Self {
-        Self { bytes: [field, value].concat().into(), field: field.len() as u32 }
-    }
-
-    fn parts(&self) -> (&[u8], &[u8]) {
-        self.bytes.split_at(self.field as usize)
-    }
-}
-
-impl Keyed for Pair {
-    fn key(&self) -> &[u8] {
-        self.parts().0
-    }
-
-    fn heap(&self) -> usize {
-        class(self.bytes.len())
-    }
+    Large(&'a Large),
 }
 
 impl Collection for Hash {
@@ -78,8 +88,8 @@ impl Collection for Hash {
     #[inline]
     fn makes(change: Change<'_>) -> bool {
         match change {
-            Change::Set { .. } => true,
-            Change::Delete { .. } => false,
+            Change::Set { .. } | Change::SetExpiring { .. } => true,
+            Change::Expire { .. } | Change::Delete { .. } => false,
         }
     }
 
@@ -87,6 +97,10 @@ impl Collection for Hash {
     fn change(entry: &mut Entry, hasher: &Hasher, change: Change<'_>) -> Done {
         match change {
             Change::Set { field, value } => set(entry, hasher, field, value),
+            Change::SetExpiring { field, value, at } => {
+                enlarged(entry, hasher).map_or(Done::Nothing, |large| large.set(field, value, Some(at)))
+            }
+            Change::Expire { field, at } => expire(entry, hasher, field, at),
             Change::Delete { field } => delete(entry, field),
         }
     }
@@ -113,14 +127,8 @@ fn find(packed: Packed<'_>, field: &[u8]) -> Result<(usize, usize), usize> {
 }
 
 fn set(entry: &mut Entry, hasher: &Hasher, field: &[u8], value: &[u8]) -> Done {
-    if let Some(Object::Hash(table)) = entry.object_mut() {
-        if let Some(pair) = table.get_mut(field)
-            && pair.parts().1.len() == value.len()
-        {
-            pair.bytes[field.len()..].copy_from_slice(value);
-            return Done::Changed;
-        }
-        return if table.put(Pair::new(field, value)).is_none() { Done::Added } else { Done::Changed };
+    if let Some(Object::Hash(large)) = entry.object_mut() {
+        return large.set(field, value, None);
     }
     let packed = Packed::new(entry.inside().unwrap_or_default());
     let fits = field.len() <= PACKED_TEXT_MAX && value.len() <= PACKED_TEXT_MAX;
@@ -135,19 +143,33 @@ fn set(entry: &mut Entry, hasher: &Hasher, field: &[u8], value: &[u8]) -> Done {
             Done::Added
         }
         Ok(_) | Err(_) => {
-            let mut table = Table::new(hasher.clone());
-            for (field, value) in View::Small(packed).iter() {
-                table.put(Pair::new(field, value));
-            }
-            entry.enlarge(Object::Hash(table));
-            set(entry, hasher, field, value)
+            enlarged(entry, hasher).map_or(Done::Nothing, |large| large.set(field, value, None))
         }
     }
 }
 
+/// The table form of a hash, to which a packed one is converted first.
+fn enlarged<'e>(entry: &'e mut Entry, hasher: &Hasher) -> Option<&'e mut Large> {
+    if let Some(bytes) = entry.inside() {
+        let mut large = Large::new(hasher);
+        for (field, value) in View::Small(Packed::new(bytes)).iter() {
+            large.set(field, value, None);
+        }
+        entry.enlarge(Object::Hash(large));
+    }
+    if let Some(Object::Hash(large)) = entry.object_mut() { Some(large) } else { None }
+}
+
+fn expire(entry: &mut Entry, hasher: &Hasher, field: &[u8], at: Option<UnixMs>) -> Done {
+    if entry.inside().is_some_and(|bytes| at.is_none() || find(Packed::new(bytes), field).is_err()) {
+        return Done::Nothing;
+    }
+    enlarged(entry, hasher).map_or(Done::Nothing, |large| large.expire(field, at))
+}
+
 fn delete(entry: &mut Entry, field: &[u8]) -> Done {
-    let was_there = if let Some(Object::Hash(table)) = entry.object_mut() {
-        table.take(field).is_some()
+    let was_there = if let Some(Object::Hash(large)) = entry.object_mut() {
+        large.delete(field)
     } else {
         let packed = Packed::new(entry.inside().unwrap_or_default());
         let found = find(packed, field).ok();
@@ -166,7 +188,7 @@ impl<'a> View<'a> {
     pub fn len(self) -> usize {
         match self {
             Self::Small(packed) => packed.len() / 2,
-            Self::Large(table) => table.len(),
+            Self::Large(large) => large.table.len(),
         }
     }
 
@@ -175,7 +197,7 @@ impl<'a> View<'a> {
     pub fn is_empty(self) -> bool {
         match self {
             Self::Small(packed) => packed.is_empty(),
-            Self::Large(table) => table.is_empty(),
+            Self::Large(large) => large.table.is_empty(),
         }
     }
 
@@ -196,7 +218,46 @@ impl<'a> View<'a> {
                 let (value_at, _) = find(packed, field).ok()?;
                 packed.read(value_at).map(|(value, _)| value)
             }
-            Self::Large(table) => table.get(field).map(|pair| pair.parts().1),
+            Self::Large(large) => large.table.get(field).map(|pair| pair.parts().1),
+        }
+    }
+
+    /// A field with its value and deadline.
+    #[inline]
+    #[must_use]
+    pub fn field(self, name: &'a [u8]) -> Option<Field<'a>> {
+        match self {
+            Self::Small(_) => self.get(name).map(|value| Field { name, value, deadline: None }),
+            Self::Large(large) => large.table.get(name).map(|pair| large.field(pair)),
+        }
+    }
+
+    /// The field at one of the [`Places`].
+    #[must_use]
+    pub fn field_at(self, place: usize) -> Option<Field<'a>> {
+        match self {
+            Self::Small(_) => self.at_place(place).map(|(name, value)| Field { name, value, deadline: None }),
+            Self::Large(large) => large.at_place(place),
+        }
+    }
+
+    /// All fields with their values and deadlines, in no order.
+    pub fn fields(self) -> impl Iterator<Item = Field<'a>> {
+        let (small, large) = match self {
+            Self::Small(_) => (Some(self.iter()), None),
+            Self::Large(large) => (None, Some(large.table.iter().map(move |pair| large.field(pair)))),
+        };
+        let small = small.into_iter().flatten().map(|(name, value)| Field { name, value, deadline: None });
+        small.chain(large.into_iter().flatten())
+    }
+
+    /// The earliest deadline of a field, if any has one.
+    #[inline]
+    #[must_use]
+    pub fn earliest(self) -> Option<UnixMs> {
+        match self {
+            Self::Small(_) => None,
+            Self::Large(large) => large.earliest(),
         }
     }
 
@@ -204,7 +265,7 @@ impl<'a> View<'a> {
     pub fn iter(self) -> impl Iterator<Item = (&'a [u8], &'a [u8])> {
         let (small, large) = match self {
             Self::Small(packed) => (Some(packed.iter()), None),
-            Self::Large(table) => (None, Some(table.iter().map(Pair::parts))),
+            Self::Large(large) => (None, Some(large.table.iter().map(Pair::parts))),
         };
         let small = small
             .into_iter()
@@ -223,7 +284,7 @@ impl<'a> Places for View<'a> {
     fn places(self) -> usize {
         match self {
             Self::Small(_) => self.len(),
-            Self::Large(table) => table.places(),
+            Self::Large(large) => large.table.places(),
         }
     }
 
@@ -233,7 +294,7 @@ impl<'a> Places for View<'a> {
                 let (field, next) = packed.read(packed.offset(2 * place))?;
                 Some((field, packed.read(next)?.0))
             }
-            Self::Large(table) => table.at_place(place).map(Pair::parts),
+            Self::Large(large) => large.table.at_place(place).map(Pair::parts),
         }
     }
 
@@ -244,8 +305,36 @@ impl<'a> Places for View<'a> {
     fn layout_tag(self) -> Option<u16> {
         match self {
             Self::Small(_) => None,
-            Self::Large(table) => table.layout_tag(),
+            Self::Large(large) => large.table.layout_tag(),
         }
+    }
+}
+
+/// The same places, with the deadline of each field.
+#[derive(Debug, Clone, Copy)]
+pub(crate) struct WithDeadlines<'a>(pub(crate) View<'a>);
+
+impl<'a> Places for WithDeadlines<'a> {
+    type Item = Field<'a>;
+
+    fn count(self) -> usize {
+        self.0.len()
+    }
+
+    fn places(self) -> usize {
+        self.0.places()
+    }
+
+    fn at_place(self, place: usize) -> Option<Field<'a>> {
+        self.0.field_at(place)
+    }
+
+    fn each(self, show: impl FnMut(Self::Item)) {
+        self.0.fields().for_each(show);
+    }
+
+    fn layout_tag(self) -> Option<u16> {
+        self.0.layout_tag()
     }
 }
 

@@ -1,0 +1,193 @@
+//! The arguments of the commands that take `FIELDS numfields ...`, with the error texts of Redis 8.8.
+
+use crate::commands::{Args, Ctx};
+use crate::resp::Error;
+use crate::store::object::hash::DEADLINE_MAX;
+use capstan_proto::env::UnixMs;
+use std::ops::Range;
+
+/// The latest deadline that a command may set, as in Redis.
+const SETTABLE_MAX: u64 = DEADLINE_MAX.0 >> 2;
+/// An error shows so many bytes of an argument.
+const SHOWN_MAX: usize = 128;
+
+/// How a time is given or answered.
+#[derive(Debug, Clone, Copy)]
+pub(super) struct Unit {
+    pub(super) ms: u64,
+    pub(super) is_relative: bool,
+}
+
+impl Unit {
+    pub(super) const EX: Self = Self { ms: 1000, is_relative: true };
+    pub(super) const PX: Self = Self { ms: 1, is_relative: true };
+    pub(super) const EXAT: Self = Self { ms: 1000, is_relative: false };
+    pub(super) const PXAT: Self = Self { ms: 1, is_relative: false };
+
+    /// Reads argument `at` as a deadline.
+    pub(super) fn deadline(self, ctx: &Ctx<'_>, args: Args<'_>, at: usize) -> Result<UnixMs, Error> {
+        let time =
+            u64::try_from(args.int(at)?).map_err(|_| Error::err("invalid expire time, must be >= 0"))?;
+        let ms = time.saturating_mul(self.ms).saturating_add(if self.is_relative { ctx.now.0 } else { 0 });
+        // The files of Valkey may have later ones.
+        if ms > SETTABLE_MAX && !ctx.is_import() {
+            let name = args.at(0).to_ascii_lowercase();
+            return Err(Error::err(format!("invalid expire time in '{}' command", name.escape_ascii())));
+        }
+        Ok(UnixMs(ms).min(DEADLINE_MAX))
+    }
+}
+
+/// The arguments in a range.
+pub(super) fn within<'a>(args: Args<'a>, range: &Range<usize>) -> impl Iterator<Item = &'a [u8]> + use<'a> {
+    args.from(range.start).take(range.len())
+}
+
+/// `key FIELDS numfields field [field ...]` and nothing else.
+pub(super) fn only_fields(args: Args<'_>) -> Result<Range<usize>, Error> {
+    if !args.is(2, "FIELDS") {
+        return Err(Error::err("Mandatory argument FIELDS is missing or not at the right position"));
+    }
+    if positive(args, 3, "Number of fields must be a positive integer")? != args.len() - 4 {
+        return Err(Error::err("The `numfields` parameter must match the number of arguments"));
+    }
+    Ok(4..args.len())
+}
+
+fn positive(args: Args<'_>, at: usize, otherwise: &'static str) -> Result<usize, Error> {
+    let count = args.get(at).and_then(|_| args.count(at).ok());
+    count.filter(|count| *count > 0).ok_or_else(|| Error::err(otherwise))
+}
+
+/// Finds the fields among options, which may stand on both sides of them.
+struct Block {
+    /// Arguments for each field.
+    width: usize,
+    bad_count: &'static str,
+    found: Option<Range<usize>>,
+}
+
+impl Block {
+    /// Reads the block that must begin at `at`; returns the position behind it.
+    fn read(&mut self, args: Args<'_>, at: usize) -> Result<usize, Error> {
+        if !args.is(at, "FIELDS") {
+            let word = args.at(at);
+            return Err(Error::err(format!(
+                "unknown argument: {}",
+                word[..word.len().min(SHOWN_MAX)].escape_ascii()
+            )));
+        }
+        if self.found.is_some() {
+            return Err(Error::err("FIELDS keyword specified multiple times"));
+        }
+        let end = positive(args, at + 1, self.bad_count)?.saturating_mul(self.width).saturating_add(at + 2);
+        if end > args.len() {
+            return Err(Error::err("wrong number of arguments"));
+        }
+        self.found = Some(at + 2..end);
+        Ok(end)
+    }
+
+    fn finish(self) -> Result<Range<usize>, Error> {
+        self.found.ok_or_else(|| Error::err("missing FIELDS argument"))
+    }
+}
+
+/// When HEXPIRE replaces a deadline. A field without one counts as expiring last.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(super) enum Condition {
+    Nx,
+    Xx,
+    Gt,
+    Lt,
+}
+
+impl Condition {
+    pub(super) fn holds(self, old: Option<UnixMs>, new: UnixMs) -> bool {
+        match self {
+            Self::Nx => old.is_none(),
+            Self::Xx => old.is_some(),
+            Self::Gt => old.is_some_and(|old| new > old),
+            Self::Lt => old.is_none_or(|old| new < old),
+        }
+    }
+}
+
+/// What follows the time of HEXPIRE and its relatives.
+pub(super) fn conditional(args: Args<'_>) -> Result<(Option<Condition>, Range<usize>), Error> {
+    const WORDS: [(&str, Condition); 4] =
+        [("NX", Condition::Nx), ("XX", Condition::Xx), ("GT", Condition::Gt), ("LT", Condition::Lt)];
+    let mut block =
+        Block { width: 1, bad_count: "Parameter `numFields` should be greater than 0", found: None };
+    let (mut at, mut condition, mut conflicts) = (3, None, false);
+    while at < args.len() {
+        if let Some((_, new)) = WORDS.into_iter().find(|(word, _)| args.is(at, word)) {
+            conflicts |= condition.replace(new).is_some_and(|old| old != new);
+            at += 1;
+        } else if at + 2 >= args.len() && block.found.is_none() && args.is(at, "FIELDS") {
+            return Err(Error::err("FIELDS requires at least numfields and one field argument"));
+        } else {
+            at = block.read(args, at)?;
+        }
+    }
+    let fields = block.finish()?;
+    if conflicts {
+        return Err(Error::err("Multiple condition flags specified"));
+    }
+    Ok((condition, fields))
+}
+
+/// What HGETEX or HSETEX does to deadlines.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(super) enum Expiry {
+    Keep,
+    Clear,
+    At(UnixMs),
+}
+
+/// The arguments of HGETEX or HSETEX.
+pub(super) struct Options {
+    pub(super) expiry: Expiry,
+    /// Whether all fields must exist (FXX), or none (FNX).
+    pub(super) must_exist: Option<bool>,
+    pub(super) fields: Range<usize>,
+}
+
+impl Options {
+    pub(super) fn read(ctx: &Ctx<'_>, args: Args<'_>, sets: bool) -> Result<Self, Error> {
+        const UNITS: [(&str, Unit); 4] =
+            [("EX", Unit::EX), ("PX", Unit::PX), ("EXAT", Unit::EXAT), ("PXAT", Unit::PXAT)];
+        let (word, of_word, default) = if sets {
+            ("KEEPTTL", Expiry::Keep, Expiry::Clear)
+        } else {
+            ("PERSIST", Expiry::Clear, Expiry::Keep)
+        };
+        let mut block =
+            Block { width: 1 + usize::from(sets), bad_count: "invalid number of fields", found: None };
+        let (mut at, mut expiry, mut must_exist) = (2, None, None);
+        while at < args.len() {
+            let unit = UNITS.into_iter().find(|(name, _)| args.is(at, name));
+            if expiry.is_some() && (unit.is_some() || args.is(at, word)) {
+                return Err(Error::err(format!(
+                    "Only one of EX, PX, EXAT, PXAT or {word} arguments can be specified"
+                )));
+            }
+            if let Some((_, unit)) = unit {
+                args.get(at + 1).ok_or_else(|| Error::err("missing expire time"))?;
+                expiry = Some(Expiry::At(unit.deadline(ctx, args, at + 1)?));
+                at += 2;
+            } else if args.is(at, word) {
+                expiry = Some(of_word);
+                at += 1;
+            } else if sets && (args.is(at, "FXX") || args.is(at, "FNX")) {
+                if must_exist.replace(args.is(at, "FXX")).is_some() {
+                    return Err(Error::err("Only one of FXX or FNX arguments can be specified"));
+                }
+                at += 1;
+            } else {
+                at = block.read(args, at)?;
+            }
+        }
+        Ok(Self { expiry: expiry.unwrap_or(default), must_exist, fields: block.finish()? })
+    }
+}

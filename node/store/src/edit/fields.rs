@@ -1,0 +1,60 @@
+//! Lazy expiry of hash fields: a command removes the expired fields among those that it names.
+
+use super::{Edit, WrongType};
+use crate::effect::places::Share;
+use crate::events::Class;
+use crate::field_expiry::earliest;
+use crate::key::Key;
+use crate::object::hash::Live;
+use crate::object::{Collection, Hash, Value};
+use crate::{Data, keep_expired};
+
+impl<'l> Data<'l> {
+    /// Begins to change a hash, after the expired fields among `named` are removed.
+    #[inline(always)]
+    pub fn edit_hash<'d, 'f>(
+        &'d mut self,
+        key: Key<'d>,
+        named: impl Iterator<Item = &'f [u8]>,
+    ) -> Result<Edit<'d, 'l, Hash>, WrongType> {
+        let (db, now) = (self.db, self.now);
+        let mut edit = self.edit::<Hash>(key)?;
+        if let Some((at, share)) = edit.there
+            && share.field_deadline.is_some_and(|at| at <= now)
+        {
+            let lane = edit.data.lane(key.slot);
+            let is_left = lane.expire_named(db, key, at, now, named);
+            let entry = lane.slot(key.slot).table().get_bucket(at).filter(|_| is_left);
+            edit.there = entry.map(|entry| (at, Share::of(entry)));
+        }
+        Ok(edit)
+    }
+
+    /// Reads a hash, and counts a hit or a miss. A primary removes the expired fields among `named` (►18), unless its
+    /// writes are paused.
+    #[inline]
+    pub fn read_hash<'f>(
+        &mut self,
+        key: Key<'_>,
+        named: impl Iterator<Item = &'f [u8]>,
+    ) -> Result<Option<Live<'_>>, WrongType> {
+        let (db, now, touches) = (self.db, self.now, self.touches);
+        let lane = self.lane(key.slot);
+        let Some(at) = lane.live(db, key, now) else {
+            lane.counters().miss();
+            lane.notify(db, Class::MISS, "keymiss", key.bytes);
+            return Ok(None);
+        };
+        lane.counters().hit();
+        let deadline = lane.use_entry(key.slot, at, touches).and_then(|entry| earliest(entry));
+        if deadline.is_some_and(|at| at <= now)
+            && lane.slot(key.slot).access().is_served()
+            && !keep_expired::is_on()
+            && !lane.expire_named(db, key, at, now, named)
+        {
+            return Ok(None);
+        }
+        let Some(entry) = lane.slot(key.slot).table().get_bucket(at) else { return Ok(None) };
+        Hash::of(Value::of(entry)).map(|stored| Some(Live { stored, now })).ok_or(WrongType)
+    }
+}
