@@ -72,9 +72,6 @@ fn read_file(path: &Path, keys: &mut Map<String, Value>) -> Result<usize, Troubl
             keys.insert(text(entry.key()), shown(&entry));
         }
         Found::Foreign { key, what, .. } => println!("{}: {} is {what}", path.display(), text(key)),
-        Found::ExpiringFields(entry, _) => {
-            println!("{}: fields of {} expire", path.display(), text(entry.key()))
-        }
         Found::Import { slots, .. } => println!("{}: slots {slots:?} are being imported", path.display()),
         Found::Functions(source) => println!("{}: functions of {} bytes", path.display(), source.len()),
     })

@@ -16,6 +16,7 @@ mod device;
 mod disks;
 mod eviction;
 mod faults;
+mod hash_fields;
 mod holders;
 mod load;
 mod marks;

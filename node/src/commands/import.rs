@@ -54,7 +54,6 @@ type Replay = fn(&mut Filling<'_>, Args<'_>) -> Outcome;
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 enum Remedy {
     Rewrite,
-    Persist,
     Databases,
 }
 
@@ -77,7 +76,6 @@ impl Unknown {
             Remedy::Rewrite => {
                 "First run BGREWRITEAOF on the server that wrote the files and take the new ones, in which some of these keys may be readable or gone. "
             }
-            Remedy::Persist => "To keep a hash, run HPERSIST on its expiring fields there and save again. ",
             Remedy::Databases => {
                 "To keep the keys of another database, start a standalone node with enough --databases, or MOVE them to database 0 there. "
             }
@@ -114,8 +112,6 @@ struct Filling<'a> {
     db: i64,
     /// What stand-ins begin with, and no value does.
     sign: [u8; 16],
-    /// Some hash has had a field that expires.
-    has_deadlines: bool,
     /// Some stand-in has been [`MAYBE_GONE`].
     has_emptied: bool,
     /// The slots of each import that has begun and not ended.
@@ -136,7 +132,6 @@ pub(super) fn fill<T, E>(
         ctx,
         db: 0,
         sign: [0; 16],
-        has_deadlines: false,
         has_emptied: false,
         imports: BTreeMap::new(),
         filled: Filled::default(),
@@ -166,8 +161,7 @@ impl Filling<'_> {
     /// Takes in what a dump holds.
     fn put(&mut self, found: Found<'_>) {
         match found {
-            Found::Key(entry) => self.put_entry(entry, &[]),
-            Found::ExpiringFields(entry, deadlines) => self.put_entry(entry, &deadlines),
+            Found::Key(entry) => self.put_entry(entry),
             Found::Foreign { db, expires, .. } if self.is_idle(db, expires) => self.filled.expired += 1,
             Found::Foreign { db, key, what, expires } => self.stand_in(db.into(), key, what, expires),
             Found::Import { name, slots } => _ = self.imports.insert(name.to_vec(), slots),
@@ -175,13 +169,12 @@ impl Filling<'_> {
         }
     }
 
-    fn put_entry(&mut self, entry: Entry, deadlines: &[(Box<[u8]>, UnixMs)]) {
+    fn put_entry(&mut self, entry: Entry) {
         if self.is_idle(entry.db(), entry.expires()) {
             self.filled.expired += 1;
         } else if self.enter(entry.db().into(), entry.key()) {
             let name = entry.key().to_vec();
             self.ctx.data.put(self.key(&name), entry);
-            deadlines.iter().for_each(|(field, at)| self.set_deadline(&name, field, Some(*at)));
         }
     }
 
@@ -276,7 +269,6 @@ impl Filling<'_> {
             _ if spec.group == Group::Generic => {}
             _ => args.keys().for_each(|key| self.drop_if_emptied(key.bytes)),
         }
-        self.clear_deadlines(spec.name, args);
         self.ctx.now = if counts_from_now(spec, args) { self.ctx.core.env.clock.wall() } else { UnixMs(0) };
         self.ctx.out.truncate(0);
         match ((spec.run)(&mut self.ctx, args), first) {
@@ -287,10 +279,10 @@ impl Filling<'_> {
                 self.ctx.data.apply(self.key(key), Change::DELETE);
                 let hasher = self.ctx.data.lane(Slot::of_key(key)).hasher().clone();
                 let place = Place { db: self.ctx.data.db(), key, hasher: &hasher };
-                match payload::read_with_deadlines(args.at(3), place) {
-                    Ok((mut entry, deadlines)) => {
+                match payload::read(args.at(3), place) {
+                    Ok(mut entry) => {
                         entry.set_expires(expires);
-                        self.put_entry(entry, &deadlines);
+                        self.put_entry(entry);
                     }
                     Err(Refusal::Value(Fault::Foreign(what))) => self.stand_in(self.db, key, what, expires),
                     Err(Refusal::Frame | Refusal::Value(_)) => {
@@ -374,9 +366,6 @@ fn replay_of(args: Args<'_>) -> Option<(usize, Replay)> {
     let found: (usize, Replay) = match &*name {
         b"ZUNIONSTORE" | b"ZINTERSTORE" if newer::counts_members(args) => (1, newer::store_counts),
         b"HSETEX" => (1, fields::hsetex),
-        b"HPEXPIREAT" => (1, fields::hpexpireat),
-        b"HPERSIST" => (1, fields::hpersist),
-        b"HGETDEL" => (1, fields::hgetdel),
         b"PFCOUNT" => (1, newer::pfcount),
         _ => return None,
     };
@@ -401,9 +390,9 @@ fn foreign(args: Args<'_>) -> Option<(&[u8], String)> {
 fn counts_from_now(spec: &Spec, args: Args<'_>) -> bool {
     let has = |from, word| (from..args.len()).any(|at| args.is(at, word));
     match spec.name {
-        "expire" | "pexpire" | "setex" | "psetex" => true,
+        "expire" | "pexpire" | "setex" | "psetex" | "hexpire" | "hpexpire" => true,
         "set" | "msetex" => has(3, "EX") || has(3, "PX"),
-        "getex" => has(2, "EX") || has(2, "PX"),
+        "getex" | "hgetex" => has(2, "EX") || has(2, "PX"),
         "restore" | "restore-asking" => !has(4, "ABSTTL"),
         // Consumers that these create or use count as seen now.
         _ => spec.group == Group::Stream,

@@ -22,6 +22,7 @@ pub(crate) static FAMILIES: &[&[Spec]] = &[
     super::debug::ROWS,
     super::function::ROWS,
     super::geo::ROWS,
+    super::hash::EXPIRY_ROWS,
     super::hash::ROWS,
     super::hyperloglog::ROWS,
     super::keys::CLUSTERSCAN_ROWS,

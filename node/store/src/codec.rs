@@ -19,6 +19,7 @@
 //! bytes, and is written from [`capstan_proto::level::Level::FOURTH`] on. Version has no key, and two numbers of four bytes as its
 //! value; it is written from [`capstan_proto::level::Level::SIXTH`] on. So are the effects on streams, whose values
 //! `store/object/stream/change.rs` describes, and Room with type 5, a stream.
+//! So are HashSetExpiring, which is HashSet with the field's deadline as its expiry, and HashExpire, whose value is the field.
 //!
 //! Refuses what it does not know: an op or a flag from a newer version is an error, never skipped. Lengths are
 //! checked against what is there before anything is allocated (I12).
@@ -53,6 +54,8 @@ const OP_SET_ADD: u8 = 25;
 const OP_SET_REMOVE: u8 = 26;
 const OP_ZSET_SET: u8 = 27;
 const OP_ZSET_REMOVE: u8 = 28;
+const OP_HASH_SET_EXPIRING: u8 = 29;
+const OP_HASH_EXPIRE: u8 = 30;
 const FLAG_DB: u8 = 1;
 const FLAG_EXPIRES: u8 = 2;
 const HEAD: usize = 12;
@@ -111,6 +114,14 @@ impl<'a> Parts<'a> {
             Change::Hash(hash::Change::Set { field, value }) => {
                 let parts = Self { value: [field, value], ..Self::new(OP_HASH_SET, b"") };
                 parts.with_number(field.len() as u32)
+            }
+            Change::Hash(hash::Change::SetExpiring { field, value, at }) => {
+                let parts =
+                    Self { value: [field, value], expires: Some(at), ..Self::new(OP_HASH_SET_EXPIRING, b"") };
+                parts.with_number(field.len() as u32)
+            }
+            Change::Hash(hash::Change::Expire { field, at }) => {
+                Self { expires: at, ..Self::new(OP_HASH_EXPIRE, field) }
             }
             Change::Hash(hash::Change::Delete { field }) => Self::new(OP_HASH_DELETE, field),
             Change::List(change) => Self::of_list(change),
@@ -176,6 +187,7 @@ const fn has_number(op: u8) -> bool {
             | OP_PUT
             | OP_ROOM
             | OP_HASH_SET
+            | OP_HASH_SET_EXPIRING
             | OP_LIST_POP_LEFT
             | OP_LIST_POP_RIGHT
             | OP_LIST_SET
@@ -237,7 +249,8 @@ pub fn decode(bytes: &[u8]) -> Result<(Effect<'_>, &[u8]), DecodeError> {
     let slot = Slot::new(number).ok_or(DecodeError::Slot(number))?;
     let key_len = u32::from_le_bytes([head[4], head[5], head[6], head[7]]) as usize;
     let value_len = u32::from_le_bytes([head[8], head[9], head[10], head[11]]) as usize;
-    let may_expire = matches!(op, OP_SET | OP_EXPIRE | OP_PUT | OP_ROOM);
+    let may_expire =
+        matches!(op, OP_SET | OP_EXPIRE | OP_PUT | OP_ROOM | OP_HASH_SET_EXPIRING | OP_HASH_EXPIRE);
     if flags & !(FLAG_DB | FLAG_EXPIRES) != 0 || (flags & FLAG_EXPIRES != 0 && !may_expire) {
         return Err(DecodeError::Flags(op, flags));
     }
@@ -298,6 +311,11 @@ fn change<'a>(op: u8, between: &Between, value: &'a [u8]) -> Result<Change<'a>, 
             let (field, value) = value.split_at_checked(number as usize).ok_or(refused)?;
             Change::Hash(hash::Change::Set { field, value })
         }
+        OP_HASH_SET_EXPIRING => {
+            let (field, value) = value.split_at_checked(number as usize).ok_or(refused)?;
+            Change::Hash(hash::Change::SetExpiring { field, value, at: expires.ok_or(refused)? })
+        }
+        OP_HASH_EXPIRE => Change::Hash(hash::Change::Expire { field: value, at: expires }),
         OP_HASH_DELETE => Change::Hash(hash::Change::Delete { field: value }),
         OP_LIST_PUSH_LEFT => Change::List(list::Change::Push { end: End::Left, value }),
         OP_LIST_PUSH_RIGHT => Change::List(list::Change::Push { end: End::Right, value }),

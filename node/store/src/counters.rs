@@ -24,6 +24,8 @@ pub struct LaneStats {
     pub misses: u64,
     /// Keys removed because they had expired.
     pub expired: u64,
+    /// Hash fields removed because they had expired.
+    pub expired_fields: u64,
     /// Keys removed to free memory.
     pub evicted: u64,
 }
@@ -45,6 +47,7 @@ impl LaneStats {
             hits: later.hits - self.hits,
             misses: later.misses - self.misses,
             expired: later.expired - self.expired,
+            expired_fields: later.expired_fields - self.expired_fields,
             evicted: later.evicted - self.evicted,
         }
     }
@@ -56,6 +59,7 @@ impl Sum for LaneStats {
             hits: sum.hits + one.hits,
             misses: sum.misses + one.misses,
             expired: sum.expired + one.expired,
+            expired_fields: sum.expired_fields + one.expired_fields,
             evicted: sum.evicted + one.evicted,
         })
     }
@@ -67,6 +71,7 @@ pub struct Counters {
     hits: Count,
     misses: Count,
     expired: Count,
+    expired_fields: Count,
     evicted: Count,
     /// Keys, and those with an expiry, of each database.
     databases: Box<[(Count, Count)]>,
@@ -95,8 +100,8 @@ impl Count {
 impl Counters {
     pub(super) fn new(databases: usize) -> Self {
         let databases = (0..databases).map(|_| Default::default()).collect();
-        let (hits, misses, expired, evicted) = Default::default();
-        Self { hits, misses, expired, evicted, databases }
+        let (hits, misses, expired, expired_fields, evicted) = Default::default();
+        Self { hits, misses, expired, expired_fields, evicted, databases }
     }
 
     /// A read has found a key.
@@ -114,6 +119,11 @@ impl Counters {
     /// A key was removed because its time had come.
     pub(super) fn expire(&self) {
         self.expired.raise();
+    }
+
+    /// A hash field was removed because its time had come.
+    pub(super) fn expire_field(&self) {
+        self.expired_fields.raise();
     }
 
     /// A key was removed to free memory.
@@ -137,6 +147,7 @@ impl Counters {
             hits: self.hits.get(),
             misses: self.misses.get(),
             expired: self.expired.get(),
+            expired_fields: self.expired_fields.get(),
             evicted: self.evicted.get(),
         }
     }

@@ -5,6 +5,8 @@
 //! goes with its key, and the counters, those who watch the key and those who wait for it learn of everything at once.
 //! Whole values are put, and renamed, in one step.
 
+mod fields;
+
 use super::effect::places::{self, Share, Spot};
 use super::effect::{Change, Effect, KeyChange};
 use super::object::{Collection, Done, Value};

@@ -134,7 +134,9 @@ impl<'a> Change<'a> {
     #[must_use]
     pub const fn level(&self) -> Level {
         match self {
-            Self::Stream(_) | Self::Key(KeyChange::Room(Room { kind: Kind::Stream, .. })) => Level::SIXTH,
+            Self::Hash(hash::Change::SetExpiring { .. } | hash::Change::Expire { .. })
+            | Self::Stream(_)
+            | Self::Key(KeyChange::Room(Room { kind: Kind::Stream, .. })) => Level::SIXTH,
             Self::Key(_) | Self::Text(_) | Self::Hash(_) | Self::List(_) | Self::Set(_) | Self::Zset(_) => {
                 Level::FIRST
             }
@@ -278,6 +280,7 @@ fn flush_all(lane: &mut Lane) {
         }
         let SlotTable { bytes, expiring, .. } = slot;
         (*bytes, *expiring) = (0, 0);
+        slot.fields_due = None;
     }
     lane.databases.iter_mut().for_each(|database| *database = Default::default());
     lane.staged = Default::default();
@@ -295,6 +298,7 @@ pub(super) fn clear_slot(lane: &mut Lane, slot: Slot) {
     lane.waiting.nudge_all();
     let table = lane.slot_mut(slot);
     table.is_freed = table.access == Access::Replica;
+    table.fields_due = None;
     let entries = std::mem::take(&mut table.entries);
     let SlotTable { bytes, expiring, moves, .. } = table;
     let gone = std::mem::take(bytes) + entries.allocation_size();

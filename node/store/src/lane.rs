@@ -15,6 +15,7 @@
 use super::counters::Counters;
 use super::effect::{Change, Effect, KeyChange, NodeWide};
 use super::entries::Entries;
+use super::field_expiry::FieldSweep;
 use super::hash::Hasher;
 use super::lanes::memory::{LaneMemory, MemorySum};
 use super::log::Gathered;
@@ -28,6 +29,7 @@ use crate::key::Key;
 use capstan_proto::env::UnixMs;
 use capstan_proto::slot::Slot;
 use capstan_proto::topology::SlotVersion;
+use std::num::NonZeroU64;
 use std::sync::Arc;
 
 pub use super::counters::{DatabaseCount, LaneStats};
@@ -87,6 +89,8 @@ pub struct SlotTable {
     pub(super) entries: Entries,
     pub(super) bytes: usize,
     pub(super) expiring: u32,
+    /// No hash field in the slot expires before this Unix time in milliseconds; see [`super::field_expiry`].
+    pub(super) fields_due: Option<NonZeroU64>,
     /// How often entries have changed their buckets: the table grew, shrank or was cleaned up.
     pub(super) moves: u32,
     /// How often a value has moved to another key of the slot.
@@ -168,6 +172,7 @@ pub struct Lane {
     pub(super) reclaimer: Arc<Reclaimer>,
     memory: LaneMemory,
     pub(super) stamper: Stamper,
+    pub(super) field_sweep: FieldSweep,
 }
 
 impl Lane {
@@ -187,6 +192,7 @@ impl Lane {
             databases: vec![DatabaseCount::default(); databases],
             staged: DatabaseCount::default(),
             swept: 0,
+            field_sweep: FieldSweep::default(),
             stamper: Stamper::new(usage, hasher.hash(&number.to_le_bytes())),
             watchers: Watchers::new(Arc::default(), hasher.clone()),
             hasher,
@@ -379,11 +385,13 @@ impl Lane {
             std::mem::swap(&mut here.entries, &mut there.entries);
             std::mem::swap(&mut here.bytes, &mut there.bytes);
             std::mem::swap(&mut here.expiring, &mut there.expiring);
+            std::mem::swap(&mut here.fields_due, &mut there.fields_due);
             std::mem::swap(&mut here.version, &mut there.version);
             // Different from both numbers that a scan may remember.
             here.moves = here.moves.max(there.moves).wrapping_add(1);
         }
         std::mem::swap(&mut self.databases, &mut other.databases);
+        self.wake_field_sweep();
         self.swept = self.swept.wrapping_add(1);
         staged.iter().for_each(|slot| self.set_access(*slot, Access::Staged));
         self.tell_counts();

@@ -13,6 +13,7 @@ pub mod entries;
 pub mod events;
 pub mod eviction;
 mod fairness;
+pub mod field_expiry;
 pub mod frame;
 pub mod hash;
 pub mod keep_expired;

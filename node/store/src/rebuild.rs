@@ -6,6 +6,7 @@
 //! the entry has not changed, or begin again.
 
 use super::effect::{Change, KeyChange};
+use super::field_expiry;
 use super::object::{End, Kind, Places, Room, Value, Whole, hash, list, set, whole, zset};
 use super::raw::Entry;
 use capstan_proto::level::Level;
@@ -39,9 +40,9 @@ pub(super) fn part(
             }
             return None;
         }
-        Value::Hash(hash) => by_place(hash, from, most, |(field, value)| {
-            each(Change::Hash(hash::Change::Set { field, value }));
-            field.len() + value.len()
+        Value::Hash(hash) => by_place(hash::WithDeadlines(hash), from, most, |field| {
+            each(Change::Hash(hash::Change::set(field.name, field.value, field.deadline)));
+            field.name.len() + field.value.len()
         }),
         Value::List(list) => {
             let (mut index, mut bytes) = (from.0, 0);
@@ -103,6 +104,13 @@ pub fn instead(entry: &Entry, level: Level, mut each: impl FnMut(Change<'_>)) {
     if let Some(value) = Whole::new(entry.kind(), &bytes) {
         each(Change::Key(KeyChange::Put { value, expires: entry.expires() }));
     }
+    if field_expiry::earliest(entry).is_some() {
+        piece(entry, Place::default(), |change| {
+            if let Change::Hash(hash::Change::SetExpiring { field, at, .. }) = change {
+                each(Change::Hash(hash::Change::Expire { field, at: Some(at) }));
+            }
+        });
+    }
     while let Some(place) = next {
         next = piece(entry, place, &mut each);
     }
@@ -111,7 +119,11 @@ pub fn instead(entry: &Entry, level: Level, mut each: impl FnMut(Change<'_>)) {
 /// The feature level from which a value may exist.
 #[must_use]
 pub fn level(entry: &Entry) -> Level {
-    if entry.kind() == Kind::Stream { Level::SIXTH } else { Level::FIRST }
+    if entry.kind() == Kind::Stream || field_expiry::earliest(entry).is_some() {
+        Level::SIXTH
+    } else {
+        Level::FIRST
+    }
 }
 
 /// What an element costs beside its own bytes.

@@ -93,7 +93,10 @@ fn of_entry(entry: &Entry) -> u64 {
         Value::Text(text) => in_order([text]),
         Value::List(list) => in_order(list.iter_from(0)),
         Value::Set(set) => in_any_order(set.iter().map(|member| in_order([&member[..]]))),
-        Value::Hash(hash) => in_any_order(hash.iter().map(|(field, value)| in_order([field, value]))),
+        Value::Hash(hash) => in_any_order(hash.fields().map(|field| match field.deadline {
+            None => in_order([field.name, field.value]),
+            Some(at) => in_order([field.name, field.value, &at.0.to_le_bytes()]),
+        })),
         Value::Stream(stream) => {
             let (mut sum, mut bytes) = (0u64, Vec::new());
             stream.describe(|change| {

@@ -13,6 +13,7 @@ use capstan_proto::slot::Slot;
 
 /// What an expiry comes to, whenever that is.
 const EXPIRES: &[u8] = b"!!expire!!";
+const FIELD_EXPIRES: &[u8] = b"!!hexpire!!";
 
 /// `DEBUG DIGEST-VALUE key ...`: forty zeros for a key that is not there. Looks at what is here, whoever serves the slot.
 pub(super) fn of_values(ctx: &mut Ctx<'_>, args: Args<'_>) -> Outcome {
@@ -72,7 +73,13 @@ fn of_entry(entry: &Entry) -> Digest {
         }
         Value::Hash(hash) => {
             begin(4);
-            hash.iter().for_each(|(field, value)| add(&mut digest, &pair(field, value)));
+            for field in hash.fields() {
+                let mut part = pair(field.name, field.value);
+                if field.deadline.is_some() {
+                    add(&mut part, FIELD_EXPIRES);
+                }
+                add(&mut digest, &part);
+            }
         }
         // As in Redis, groups do not count.
         Value::Stream(stream) => {

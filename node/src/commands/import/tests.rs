@@ -37,7 +37,7 @@ fn the_same_opcode_of_redis_is_the_metadata_of_a_key() {
 }
 
 #[test]
-fn a_hash_is_refused_only_while_a_field_is_still_to_expire() {
+fn fields_keep_their_deadlines_and_expired_ones_are_dropped() {
     let begin = "HSET h f 1 g 2; HPEXPIREAT h 99999999999999 FIELDS 2 f missing; RENAME h k";
     for (end, fields) in [
         ("HPERSIST k FIELDS 1 f", 2),
@@ -53,9 +53,9 @@ fn a_hash_is_refused_only_while_a_field_is_still_to_expire() {
         assert_eq!(desk.say("HLEN k"), format!(":{fields}\\r\\n"), "{end}");
     }
     for end in ["HINCRBY k f 1", "HSETEX k KEEPTTL FIELDS 1 f 1", "HPEXPIREAT k 5 NX FIELDS 2 f g"] {
-        let unknown = load(b"", &format!("{begin}; {end}")).unwrap().1.unknown;
-        assert_eq!(unknown.to_string(), "'k' (a hash whose fields expire by themselves)", "{end}");
-        assert!(unknown.advice().starts_with("To keep a hash, run HPERSIST"));
+        let (mut desk, filled) = load(b"", &format!("{begin}; {end}")).unwrap();
+        assert!(filled.unknown.is_empty(), "{end}");
+        assert_eq!(desk.say("HPEXPIRETIME k FIELDS 1 f"), "*1\\r\\n:99999999999999\\r\\n", "{end}");
     }
 }
 

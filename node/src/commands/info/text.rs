@@ -147,6 +147,7 @@ fn stats(text: &mut Text, facts: &Facts) {
         ("sync_full", facts.replication.resumptions.0),
         ("sync_partial_ok", facts.replication.resumptions.1),
         ("sync_partial_err", facts.replication.resumptions.2),
+        ("expired_subkeys", facts.lanes.expired_fields),
         ("expired_keys", facts.lanes.expired),
         ("evicted_keys", facts.lanes.evicted),
         ("evicted_clients", totals.evicted_clients),

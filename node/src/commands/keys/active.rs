@@ -1,4 +1,4 @@
-//! The sweep: removes keys that have expired though nobody asks for them.
+//! The sweep: removes keys and hash fields that have expired though nobody asks for them.
 //!
 //! Ten times a second every lane is looked at for a moment, a few buckets further each time. Where more than a tenth
 //! of the keys with an expiry had expired, the sweep goes on at once, up to a quarter of the time. A lane is held for
@@ -41,13 +41,15 @@ pub(crate) struct Swept {
     pub expiring: usize,
     /// Keys that had expired and were removed.
     pub removed: usize,
+    /// Hash fields that had expired and were removed.
+    pub fields: usize,
 }
 
 impl Swept {
     /// Whether it pays to go on at once.
     #[must_use]
     pub(crate) const fn is_rich(self) -> bool {
-        self.removed * TOLERATED > self.expiring
+        self.removed * TOLERATED > self.expiring || self.fields > 0
     }
 }
 
@@ -83,7 +85,9 @@ fn sweep_lane(core: &NodeCore, number: usize, place: &mut Place) -> Swept {
     if core.disk.is_loading() || !core.serving.covers(now) || core.pause.is_on(core.env.clock.boot()) {
         return Swept::default();
     }
-    sweep(&core.lanes, &mut lane, place, core.env.clock.wall())
+    let wall = core.env.clock.wall();
+    let fields = lane.sweep_fields(wall);
+    Swept { fields, ..sweep(&core.lanes, &mut lane, place, wall) }
 }
 
 /// Looks at some buckets of a lane from `place` on, and removes what has expired.

@@ -17,8 +17,9 @@ fn built<'a>(kind: u8, value: &'a [u8], at: Option<u64>, offset: u32) -> Change<
         3 => Change::DELETE,
         4 => {
             let (field, value) = value.split_at(offset as usize % (value.len() + 1));
-            Change::Hash(hash::Change::Set { field, value })
+            Change::Hash(hash::Change::set(field, value, at))
         }
+        5 if offset.is_multiple_of(2) => Change::Hash(hash::Change::Expire { field: value, at }),
         5 => Change::Hash(hash::Change::Delete { field: value }),
         6 => Change::List(list::Change::Push { end: End::Left, value }),
         7 => Change::List(list::Change::Push { end: End::Right, value }),

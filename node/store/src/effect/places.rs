@@ -2,6 +2,7 @@
 //!
 //! What is replaced keeps its bucket, so that whoever iterates over the keys meanwhile does not lose it.
 
+use crate::field_expiry;
 use crate::lane::Lane;
 use crate::object::{Collection, Kind, Object, list::ChangeCounters};
 use crate::raw::Entry;
@@ -27,15 +28,18 @@ pub(crate) struct Spot<'a> {
 pub(crate) struct Share {
     bytes: usize,
     expiring: u32,
+    /// The earliest deadline of a hash's fields.
+    pub(crate) field_deadline: Option<UnixMs>,
 }
 
 impl Share {
-    const NONE: Self = Self { bytes: 0, expiring: 0 };
+    const NONE: Self = Self { bytes: 0, expiring: 0, field_deadline: None };
 
     /// What an entry counts for at present.
     #[inline]
     pub(crate) fn of(entry: &Entry) -> Self {
-        Self { bytes: entry.allocated(), expiring: u32::from(entry.expires().is_some()) }
+        let (bytes, field_deadline) = (entry.allocated(), field_expiry::earliest(entry));
+        Self { bytes, expiring: u32::from(entry.expires().is_some()), field_deadline }
     }
 }
 
@@ -49,6 +53,9 @@ pub(crate) fn recount(lane: &mut Lane, spot: Spot<'_>, old: Share, new: Share) {
         && let Some(database) = lane.count_mut(spot.slot, spot.db)
     {
         database.expiring = database.expiring + u64::from(new.expiring) - u64::from(old.expiring);
+    }
+    if let Some(at) = new.field_deadline {
+        lane.note_field_deadline(spot.slot, at);
     }
     if old.bytes != new.bytes {
         lane.account(new.bytes as i64 - old.bytes as i64);

@@ -178,7 +178,7 @@ impl<'a> Value<'a> {
 #[derive(Debug, Clone)]
 pub enum Object {
     /// Fields with values.
-    Hash(Table<hash::Pair>),
+    Hash(hash::Large),
     /// A list.
     List(list::Chunks),
     /// A set.

@@ -54,7 +54,7 @@ impl Room {
         let size = self.size as usize;
         let object = match self.kind {
             Kind::Text => return Entry::zeros(db, key, size, self.expires),
-            Kind::Hash => Object::Hash(Table::expecting(size, hasher, hash::Pair::default)),
+            Kind::Hash => Object::Hash(hash::Large::expecting(size, hasher)),
             Kind::List => Object::List(list::Chunks::default()),
             Kind::Stream => Object::Stream(Box::default()),
             Kind::Set => Object::Set(Table::expecting(size, hasher, Text::default)),

@@ -92,6 +92,21 @@ impl<T: Keyed> Table<T> {
         self.entries.find_mut(self.hasher.hash(key), |there| there.key() == key)
     }
 
+    /// The hash of a key in this table.
+    pub(super) fn hash(&self, key: &[u8]) -> u64 {
+        self.hasher.hash(key)
+    }
+
+    /// The element with this hash that `is` accepts.
+    pub(super) fn find(&self, hash: u64, is: impl FnMut(&T) -> bool) -> Option<&T> {
+        self.entries.find(hash, is)
+    }
+
+    /// The same, to be changed: neither its key nor what it owns.
+    pub(super) fn find_mut(&mut self, hash: u64, is: impl FnMut(&T) -> bool) -> Option<&mut T> {
+        self.entries.find_mut(hash, is)
+    }
+
     /// How often elements have changed their places.
     pub(super) const fn moves(&self) -> u32 {
         self.moves

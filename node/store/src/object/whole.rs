@@ -122,10 +122,11 @@ fn scored(element: &[u8]) -> Option<zset::Element<'_>> {
     Some((member, Score::new(f64::from_le_bytes(*score))?))
 }
 
-/// Adds what a change brings to the bytes of a whole collection; says whether it brings an element.
+/// Adds what a change brings to the bytes of a whole collection; says whether it brings an element. The bytes hold
+/// no deadlines of fields.
 pub(crate) fn add(bytes: &mut Vec<u8>, change: Change<'_>) -> bool {
     match change {
-        Change::Hash(hash::Change::Set { field, value }) => {
+        Change::Hash(hash::Change::Set { field, value } | hash::Change::SetExpiring { field, value, .. }) => {
             packed::push(bytes, &[field]);
             packed::push(bytes, &[value]);
         }
@@ -136,7 +137,7 @@ pub(crate) fn add(bytes: &mut Vec<u8>, change: Change<'_>) -> bool {
         }
         Change::Key(_)
         | Change::Text(_)
-        | Change::Hash(hash::Change::Delete { .. })
+        | Change::Hash(hash::Change::Expire { .. } | hash::Change::Delete { .. })
         | Change::List(_)
         | Change::Stream(_)
         | Change::Set(set::Change::Remove { .. })

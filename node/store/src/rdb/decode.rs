@@ -27,18 +27,14 @@ pub struct Place<'a> {
     pub hasher: &'a Hasher,
 }
 
-/// The fields of a hash that expire, and when.
-pub type Deadlines = Vec<(Box<[u8]>, UnixMs)>;
-
-/// Reads a value of a form ([`form`]), with the deadlines of its fields, which no entry can hold. What stands behind it
-/// is left in the input, also if the value is [`Fault::Foreign`].
+/// Reads a value of a form ([`form`]). What stands behind it is left in the input, also if the value is [`Fault::Foreign`].
 pub(crate) fn value(
     form: u8,
     origin: Origin,
     input: &mut Input<'_>,
     place: Place<'_>,
-) -> Result<(Entry, Deadlines), Fault> {
-    let entry = match form {
+) -> Result<Entry, Fault> {
+    match form {
         _ if origin == Origin::Valkey && form > form::HASH_OF_TWO => Err(Fault::Unknown(form)),
         form::TEXT => Ok(Entry::new(place.db, place.key, &input.text()?, None)),
         form::LIST | form::LIST_ZIPLIST | form::LIST_ZIPLISTS | form::LIST_LISTPACKS => {
@@ -51,7 +47,7 @@ pub(crate) fn value(
         form::HASH_OF_TWO
         | form::HASH_EXPIRING_LISTPACK_EARLY
         | form::HASH_EXPIRING
-        | form::HASH_EXPIRING_LISTPACK => return Making::new(place).expiring_hash(form, origin, input),
+        | form::HASH_EXPIRING_LISTPACK => Making::new(place).expiring_hash(form, origin, input),
         form::ZSET_DIGITS | form::ZSET | form::ZSET_ZIPLIST | form::ZSET_LISTPACK => {
             Making::new(place).zset(form, input)
         }
@@ -68,8 +64,7 @@ pub(crate) fn value(
             Err(Fault::Foreign(Foreign::Array))
         }
         unknown => Err(Fault::Unknown(unknown)),
-    };
-    Ok((entry?, Deadlines::new()))
+    }
 }
 
 /// A collection that is being built.
@@ -185,18 +180,16 @@ impl Making<'_, Hash> {
     }
 
     /// One whose fields may expire.
-    fn expiring_hash(
-        mut self,
-        form: u8,
-        origin: Origin,
-        input: &mut Input<'_>,
-    ) -> Result<(Entry, Deadlines), Fault> {
+    fn expiring_hash(mut self, form: u8, origin: Origin, input: &mut Input<'_>) -> Result<Entry, Fault> {
         let has_earliest = matches!(form, form::HASH_EXPIRING | form::HASH_EXPIRING_LISTPACK);
         let earliest = if has_earliest { u64::from_le_bytes(input.array()?) } else { 1 };
-        let mut deadlines = Deadlines::new();
         let mut set = |field: &[u8], value: &[u8], at: Option<u64>| {
-            deadlines.extend(at.map(|at| (field.into(), UnixMs(at))));
-            self.set(field, value)
+            // Valkey has no limit of its own.
+            if origin == Origin::Redis && at.is_some_and(|at| at > hash::DEADLINE_MAX.0) {
+                return Err(NO_TIME);
+            }
+            // Time stands at 0 during an import, when nothing may count as expired.
+            self.add(hash::Change::set(field, value, at.map(|at| UnixMs(at.clamp(1, hash::DEADLINE_MAX.0)))))
         };
         if matches!(form, form::HASH_EXPIRING_LISTPACK | form::HASH_EXPIRING_LISTPACK_EARLY) {
             let bytes = input.text()?;
@@ -204,7 +197,7 @@ impl Making<'_, Hash> {
             while let Some(field) = items.next() {
                 let (Some(value), Some(at)) = (items.next(), items.next()) else { return Err(ODD) };
                 let Item::Integer(at @ 0..) = at? else {
-                    return Err(Fault::Corrupt("the expiry of a field is no time"));
+                    return Err(NO_TIME);
                 };
                 let at = Some(at.unsigned_abs()).filter(|at| *at != 0);
                 set(field?.text(&mut itoa::Buffer::new()), value?.text(&mut itoa::Buffer::new()), at)?;
@@ -212,7 +205,7 @@ impl Making<'_, Hash> {
         } else if origin == Origin::Valkey {
             for _ in 0..input.count()? {
                 let (field, value, at) = (input.text()?, input.text()?, i64::from_le_bytes(input.array()?));
-                set(&field, &value, (at != -1).then(|| at.try_into().unwrap_or(0)))?;
+                set(&field, &value, (at != -1).then(|| u64::try_from(at).map_err(|_| NO_TIME)).transpose()?)?;
             }
         } else {
             for _ in 0..input.count()? {
@@ -221,7 +214,7 @@ impl Making<'_, Hash> {
                 set(&input.text()?, &input.text()?, at)?;
             }
         }
-        Ok((self.finish()?, deadlines))
+        self.finish()
     }
 }
 
@@ -256,6 +249,7 @@ impl Making<'_, Zset> {
     }
 }
 
+const NO_TIME: Fault = Fault::Corrupt("the expiry of a field is no time");
 const NO_SCORE: Fault = Fault::Corrupt("a score is no number");
 const ODD: Fault = Fault::Corrupt("elements that belong together are not complete");
 

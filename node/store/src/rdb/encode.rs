@@ -1,5 +1,5 @@
-//! Writes a value in the form that Redis 7.0 gives it, which every later server reads too. Only a stream may need a
-//! newer form.
+//! Writes a value in the form that Redis 7.0 gives it, which every later server reads too. Only a stream, and a hash whose
+//! fields expire, may need a newer form.
 //!
 //! Which form that is depends on what the value holds, not on how it lies in memory here.
 
@@ -50,6 +50,10 @@ pub(crate) fn entry(entry: &Entry, key: Option<&[u8]>, out: &mut Vec<u8>) {
                 set.iter().for_each(|member| output::text(out, &member));
             }
         },
+        Value::Hash(hash) if hash.earliest().is_some() => {
+            begin(form::HASH_EXPIRING, out);
+            write_expiring_hash(hash, out);
+        }
         Value::Hash(hash) => {
             let small = is_small(hash.len(), || hash.iter().flat_map(|(field, value)| [field, value]));
             begin(if small { form::HASH_LISTPACK } else { form::HASH }, out);
@@ -116,6 +120,17 @@ fn write_hash(hash: hash::View<'_>, small: bool, out: &mut Vec<u8>) {
     }
     output::number(out, hash.len() as u64);
     hash.iter().flat_map(|(field, value)| [field, value]).for_each(|text| output::text(out, text));
+}
+
+fn write_expiring_hash(hash: hash::View<'_>, out: &mut Vec<u8>) {
+    let earliest = hash.earliest().map_or(0, |at| at.0);
+    out.extend_from_slice(&earliest.to_le_bytes());
+    output::number(out, hash.len() as u64);
+    for field in hash.fields() {
+        output::number(out, field.deadline.map_or(0, |at| (at.0 - earliest).saturating_add(1)));
+        output::text(out, field.name);
+        output::text(out, field.value);
+    }
 }
 
 fn write_zset(zset: zset::View<'_>, small: bool, out: &mut Vec<u8>) {

@@ -60,6 +60,7 @@ pub(crate) const KEY_METADATA: u8 = 243;
 /// The version of a payload that begins with this form: the oldest that has it, and none below [`super::VERSION`].
 pub(crate) const fn version(form: u8) -> u16 {
     match form {
+        HASH_EXPIRING => 12,
         STREAM_4 => 13,
         STREAM_5 => 14,
         _ => super::VERSION,

@@ -11,6 +11,8 @@
 pub mod crc64;
 pub mod decode;
 pub(crate) mod encode;
+#[cfg(test)]
+mod field_tests;
 pub mod file;
 pub mod form;
 pub mod functions;
@@ -51,8 +53,6 @@ pub enum Fault {
 pub enum Foreign {
     /// The value of a module.
     Module,
-    /// A hash whose fields expire by themselves.
-    FieldExpiry,
     /// An array of Redis 8.8.
     Array,
 }
@@ -62,7 +62,6 @@ impl std::fmt::Display for Foreign {
         f.write_str(match self {
             Self::Array => "an array",
             Self::Module => "the value of a module",
-            Self::FieldExpiry => "a hash whose fields expire by themselves",
         })
     }
 }

@@ -1,9 +1,9 @@
 //! One value by itself, as DUMP gives it and RESTORE takes it: form and value, then the version of the format and a
 //! checksum of everything before it, both with the low end first.
 
-use super::decode::{self, Deadlines, Place};
+use super::decode::{self, Place};
 use super::input::Input;
-use super::{Fault, Foreign, Origin, VERSION, crc64, encode, form, output, skip, stream};
+use super::{Fault, Origin, VERSION, crc64, encode, form, output, skip, stream};
 use crate::Entry;
 
 /// Why a payload is refused.
@@ -56,12 +56,6 @@ pub fn seal(out: &mut Vec<u8>) {
 
 /// An entry with the value of a payload.
 pub fn read(payload: &[u8], place: Place<'_>) -> Result<Entry, Refusal> {
-    let (entry, deadlines) = read_with_deadlines(payload, place)?;
-    if deadlines.is_empty() { Ok(entry) } else { Err(Fault::Foreign(Foreign::FieldExpiry).into()) }
-}
-
-/// The same for a caller that can deal with a hash whose fields expire.
-pub fn read_with_deadlines(payload: &[u8], place: Place<'_>) -> Result<(Entry, Deadlines), Refusal> {
     let (summed, sum) = payload.split_last_chunk().ok_or(Refusal::Frame)?;
     let (value, version) = summed.split_last_chunk().ok_or(Refusal::Frame)?;
     let origin = Origin::of(u16::from_le_bytes(*version)).ok_or(Refusal::Frame)?;
@@ -77,7 +71,7 @@ pub fn read_with_deadlines(payload: &[u8], place: Place<'_>) -> Result<(Entry, D
     let mut decoded = decode::value(input.byte()?, origin, &mut input, place)?;
     let mut behind = input;
     if behind.text().is_ok_and(|name| *name == *stream::activity::FIELD) {
-        stream::activity::restore(&mut decoded.0, &behind.text()?)?;
+        stream::activity::restore(&mut decoded, &behind.text()?)?;
         input = behind;
     }
     if !input.rest().is_empty() {

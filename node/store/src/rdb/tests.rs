@@ -287,16 +287,10 @@ fn what_cannot_be_kept_is_named() {
         |form, value: &[u8], version| read(&framed(form, value, version)).map(|entry| content(&entry));
     let says = |what| Err(Refusal::Value(Fault::Foreign(what)));
     let hash = Ok(content(&made(Kind::Hash, &[b"f".into()])));
-    // Fields that expire, or could: of Redis, then of Valkey.
+    // Fields that could expire: of Redis, then of Valkey.
     let head = [0u8; 8];
     assert_eq!(foreign(form::HASH_EXPIRING, &[&head[..], b"\x01\x00\x01f\x01f"].concat(), 12), hash);
-    let expires = foreign(form::HASH_EXPIRING, &[&head[..], b"\x01\x05\x01f\x01f"].concat(), 12);
-    assert_eq!(expires, says(Foreign::FieldExpiry));
     assert_eq!(foreign(form::HASH_OF_TWO, b"\x01\x01f\x01f\xff\xff\xff\xff\xff\xff\xff\xff", 80), hash);
-    assert_eq!(
-        foreign(form::HASH_OF_TWO, b"\x01\x01f\x01f\x01\0\0\0\0\0\0\0", 80),
-        says(Foreign::FieldExpiry)
-    );
     assert_eq!(foreign(form::HASH_OF_TWO, b"\x01\x00\x01f\x01f", 12), hash);
     // A module's value: a number, a text, the end.
     assert_eq!(foreign(form::MODULE, b"\x05\x02\x07\x05\x01x\x00", 10), says(Foreign::Module));
@@ -346,7 +340,7 @@ fn a_file_holds_every_key_with_its_database_and_expiry() {
     let log_behind = [&bytes[..], b"*1\r\n"].concat();
     let read = file::read(&log_behind, &hasher(), |there| match there {
         Found::Key(entry) => found.push(facts(&entry)),
-        Found::Foreign { .. } | Found::ExpiringFields(..) | Found::Import { .. } | Found::Functions(_) => {
+        Found::Foreign { .. } | Found::Import { .. } | Found::Functions(_) => {
             panic!("{there:?}")
         }
     });

@@ -307,7 +307,13 @@ fn change_large(lanes: &Lanes, kind: Kind, n: u64, adds: bool) {
         }
         (Kind::Stream, false) => Change::Stream(crate::object::stream::Change::Delete(id)),
         (Kind::Text, _) => Change::write(n as u32 * 11 + u32::from(adds), text),
-        (Kind::Hash, true) => Change::Hash(hash::Change::Set { field: text, value: text }),
+        (Kind::Hash, true) => {
+            Change::Hash(hash::Change::set(text, text, n.is_multiple_of(3).then_some(UnixMs(n + 1))))
+        }
+        (Kind::Hash, false) if n % 5 < 2 => Change::Hash(hash::Change::Expire {
+            field: text,
+            at: n.is_multiple_of(5).then_some(UnixMs(n + 9)),
+        }),
         (Kind::Hash, false) => Change::Hash(hash::Change::Delete { field: text }),
         (Kind::List, true) => Change::List(list::Change::Push { end, value: text }),
         (Kind::List, false) => Change::List(list::Change::Pop { end, count: 1 }),

@@ -153,7 +153,7 @@ pub(crate) fn check(path: PathBuf) -> Result<Checked, Refusal> {
     let torn = Source::Appended(path).read(&Hasher::seeded(0), &mut |item| {
         match item {
             Item::Found(Found::Key(_)) => checked.keys += 1,
-            Item::Found(Found::Foreign { .. } | Found::ExpiringFields(..)) => checked.unknown += 1,
+            Item::Found(Found::Foreign { .. }) => checked.unknown += 1,
             Item::Command(_) => checked.commands += 1,
             Item::Found(Found::Functions(_) | Found::Import { .. }) | Item::Commands | Item::Bytes(_) => {}
         }

@@ -6,7 +6,7 @@ use super::{
 };
 use crate::Entry;
 use crate::hash::Hasher;
-use crate::rdb::decode::{self, Deadlines, Place};
+use crate::rdb::decode::{self, Place};
 use crate::rdb::input::Input;
 use crate::rdb::{Fault, Foreign, Origin, crc64, form, skip, stream};
 use capstan_proto::env::UnixMs;
@@ -31,8 +31,6 @@ pub enum Found<'a> {
         /// When it expires.
         expires: Option<UnixMs>,
     },
-    /// A hash, and the fields of it that expire. It can be kept once none of them does.
-    ExpiringFields(Entry, Deadlines),
     /// The server was importing slots, and had only a part of their keys.
     Import {
         /// What it calls the import.
@@ -202,7 +200,7 @@ impl<'h> Reading<'h> {
         let expires = self.expires;
         let place = Place { db: self.db, key: &key, hasher: self.hasher };
         match decode::value(form, self.origin, input, place) {
-            Ok((mut entry, deadlines)) => {
+            Ok(mut entry) => {
                 if let Some(times) = self.active_times.take() {
                     // Another tool may have removed the key that they belong to, and left the field.
                     let _ = stream::activity::restore(&mut entry, &times);
@@ -210,11 +208,7 @@ impl<'h> Reading<'h> {
                 if expires.is_some() {
                     entry.set_expires(expires);
                 }
-                show(if deadlines.is_empty() {
-                    Found::Key(entry)
-                } else {
-                    Found::ExpiringFields(entry, deadlines)
-                });
+                show(Found::Key(entry));
             }
             Err(Fault::Foreign(what)) => show(Found::Foreign { db: self.db, key: &key, what, expires }),
             Err(fault @ (Fault::Short | Fault::Corrupt(_) | Fault::Unknown(_))) => {
