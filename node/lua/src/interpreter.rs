@@ -117,7 +117,7 @@ impl Interpreter {
             .load(body, "@user_function")
             .map_err(|error| Error::err(format!("Error compiling function: {}", message(&error))))?;
         run.registered.replace(Some(Registered::default()));
-        let failure = run.with_host(lua, host, || {
+        let failure = run.with_host(host, || {
             let (returned, value) = self.enter(&self.entries.library, (&body,))?;
             if returned { Ok(None) } else { errors::reply_text(lua, run, value).map(Some) }
         });
@@ -125,7 +125,6 @@ impl Interpreter {
         let failure = match (run.halt.get(), failure) {
             (None, Ok(None)) => return Ok(registered),
             (Some(Halt::Killed), _) => "ERR FUNCTION LOAD timeout".into(),
-            (Some(Halt::TooDeep), _) => String::from_utf8_lossy(TOO_DEEP).into_owned(),
             (None, Ok(Some(text))) => String::from_utf8_lossy(&text).into_owned(),
             (None, Err(error)) => format!("ERR {}", message(&error)),
         };
@@ -145,7 +144,7 @@ impl Interpreter {
         reply: &mut Reply,
     ) -> Outcome {
         let (lua, run, start) = (&self.lua, &*self.run, reply.len());
-        let failure = run.with_host(lua, host, || {
+        let failure = run.with_host(host, || {
             let (keys, arguments) = self.tables(input)?;
             match self.enter(target.entry, (target.function, keys, arguments))? {
                 (true, value) => to_resp::convert(run, &value, reply).map(|()| None),
@@ -156,7 +155,6 @@ impl Interpreter {
             (None, Ok(None)) if reply.bytes().get(start) == Some(&b'-') => return Outcome::Failed,
             (None, Ok(None)) => return Outcome::Returned,
             (Some(Halt::Killed), _) => (Outcome::Killed, KILLED.to_vec()),
-            (Some(Halt::TooDeep), _) => (Outcome::Failed, TOO_DEEP.to_vec()),
             (None, Ok(Some(text))) => (Outcome::Failed, text),
             (None, Err(error)) => (Outcome::Failed, format!("ERR {}", message(&error)).into_bytes()),
         };
@@ -204,7 +202,6 @@ impl Interpreter {
 }
 
 const KILLED: &[u8] = b"ERR Script killed by user with SCRIPT KILL...";
-const TOO_DEEP: &[u8] = b"ERR stack overflow";
 
 /// The callbacks in the order of the library's functions. A body cannot read a clock or a random number, so it registers the
 /// same functions each time.

@@ -1,7 +1,7 @@
 //! The state of the script that an interpreter is running, and its way to the host.
 //!
-//! Native functions live as long as the interpreter, and a host only for one run. So each run lends its host to one scoped
-//! function, the bridge, and the native functions call that.
+//! Native functions live as long as the interpreter, and a host only for one run. So each run lends its host to a scoped
+//! thread-local, where the native functions find it.
 
 use crate::errors::{self, Position};
 use crate::host::{Command, Host, LogLevel, Tick};
@@ -14,22 +14,23 @@ use std::cell::{Cell, RefCell};
 pub(crate) const TICK_EVERY: u32 = 1000;
 /// How much of the thread's stack the recursion of native functions may take.
 const STACK_MAX: usize = 1 << 20;
-/// How many ticks in a row may fail to reach the host, for lack of stack, before the script is stopped.
-const MISSED_TICKS_MAX: u8 = 3;
 /// Values can take many times the bytes that they are read from, so a larger input has each allocation checked.
 const UNMETERED_MAX: usize = 256 << 10;
 /// A buffer that has grown beyond this is freed after the run.
 const BUFFER_KEPT: usize = 64 << 10;
 
+scoped_tls_hkt::scoped_thread_local! {
+    /// The host of the innermost run on this thread.
+    static mut HOST: for<'a> &'a mut (dyn Host + 'a)
+}
+
 /// Why a script must end, whatever it catches.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum Halt {
     Killed,
-    /// The script stays so deep in its calls that the host cannot be asked.
-    TooDeep,
 }
 
-/// What the bridge is asked to do with [`Run::command`].
+/// What the host is asked to do with [`Run::command`].
 #[derive(Debug, Clone, Copy)]
 pub(crate) enum Request {
     Call,
@@ -87,10 +88,7 @@ pub(crate) struct Run {
     pub(crate) registered: RefCell<Option<Registered>>,
     /// The bytes in the buffers of native functions that wait for a callback.
     pub(crate) held: Cell<usize>,
-    bridge: RefCell<Option<Function>>,
-    request: Cell<Request>,
     work: Cell<usize>,
-    missed_ticks: Cell<u8>,
     stack_base: Cell<usize>,
 }
 
@@ -120,39 +118,21 @@ impl Run {
             seed: Cell::new(None),
             registered: RefCell::new(None),
             held: Cell::new(0),
-            bridge: RefCell::new(None),
-            request: Cell::new(Request::Tick),
             work: Cell::new(0),
-            missed_ticks: Cell::new(0),
             stack_base: Cell::new(0),
         })
     }
 
     /// Does `work` as a new run whose requests go to `host`.
-    pub(crate) fn with_host<R>(
-        &self,
-        lua: &Lua,
-        host: &mut dyn Host,
-        work: impl FnOnce() -> Result<R>,
-    ) -> Result<R> {
+    pub(crate) fn with_host<R>(&self, host: &mut dyn Host, work: impl FnOnce() -> Result<R>) -> Result<R> {
         self.serial.set(self.serial.get() + 1);
         self.resp.set(Resp::Two);
         self.halt.set(None);
         self.position.set(None);
         self.seed.set(None);
         self.work.set(0);
-        self.missed_ticks.set(0);
         self.stack_base.set(stack_address());
-        let result = lua.scope(|scope| {
-            let serve = |_: &Lua, ()| {
-                self.serve(host);
-                Ok(())
-            };
-            let bridge = self.unmetered(lua, 0, || scope.create_function_mut(serve))?;
-            self.bridge.replace(Some(bridge));
-            work()
-        });
-        self.bridge.replace(None);
+        let result = HOST.set(host, work);
         self.thrown.set(Value::Nil);
         if self.command.borrow().capacity() > BUFFER_KEPT {
             self.command.take();
@@ -160,8 +140,8 @@ impl Run {
         result
     }
 
-    fn serve(&self, host: &mut dyn Host) {
-        match self.request.get() {
+    fn serve(&self, host: &mut dyn Host, request: Request) {
+        match request {
             Request::Call => host.call(&self.command.borrow(), &mut self.reply.borrow_mut()),
             Request::Tick => match host.tick() {
                 Tick::Continue => {}
@@ -175,8 +155,10 @@ impl Run {
     /// Passes a request to the host, unless the script must end.
     pub(crate) fn ask(&self, request: Request) -> Result<()> {
         self.check_halt()?;
-        self.request.set(request);
-        self.bridge.borrow().as_ref().map_or(Ok(()), |bridge| bridge.call(()))
+        if HOST.is_set() {
+            HOST.with(|host| self.serve(host, request));
+        }
+        Ok(())
     }
 
     /// Keeps the buffer of a command's reply for the next command, unless it is large.
@@ -192,12 +174,7 @@ impl Run {
     /// Lua runs the handler of an `xpcall` without hooks if the error came from a hook. The sandbox skips that handler only
     /// for a halted script, so no other error may leave here.
     pub(crate) fn tick(&self) -> Result<()> {
-        let missed =
-            if self.ask(Request::Tick).is_ok() { 0 } else { self.missed_ticks.get().saturating_add(1) };
-        self.missed_ticks.set(missed);
-        if missed > MISSED_TICKS_MAX && self.halt.get().is_none() {
-            self.halt.set(Some(Halt::TooDeep));
-        }
+        self.ask(Request::Tick)?;
         self.check_halt()
     }
 
@@ -216,7 +193,7 @@ impl Run {
     fn check_halt(&self) -> Result<()> {
         match self.halt.get() {
             None => Ok(()),
-            Some(Halt::Killed | Halt::TooDeep) => Err(errors::refusal("Script stopped")),
+            Some(Halt::Killed) => Err(errors::refusal("Script stopped")),
         }
     }
 
