@@ -2,9 +2,10 @@
 //!
 //! Scripts in here have no spaces, since `Talk` splits at them.
 
-use capstan_tests::process::{Server, capstan_node};
+use capstan_tests::process::{Server, capstan_node, signal};
 use capstan_tests::talk::{Talk, key_in};
 use capstan_tests::wait::until;
+use rustix::process::Signal;
 
 const FOR_EVER: &str = "repeat--[[]]until(false)";
 /// Takes long enough for the script to hand its worker over.
@@ -113,6 +114,28 @@ fn a_script_that_has_written_cannot_be_killed_and_a_shutdown_keeps_none_of_its_w
     let mut client = Talk::to(node.address().port());
     until("the data is loaded", || !client.ask("GET a").starts_with("-LOADING"));
     assert_eq!(client.ask("MGET a b"), "*2 whole whole");
+}
+
+#[test]
+fn a_stuck_script_makes_shutdown_busy_and_a_stop_that_must_save_ends_with_its_name() {
+    for (command, can_be_killed) in [("GET", true), ("INCR", false)] {
+        let dir = tempfile::tempdir().expect("a directory");
+        let settings = ["--save", "3600 1", "--busy-reply-threshold", "20"];
+        let mut node = capstan_tests::process::capstan_node_in(dir.path(), &settings).expect("a node starts");
+        let [mut runner, mut other] = [(); 2].map(|()| Talk::to(node.address().port()));
+        until("the node is loaded", || other.ask("SET kept 1") == "+OK");
+        let sha =
+            runner.ask(&format!("SCRIPT LOAD redis.call('{command}','a')redis.call('GET','b'){FOR_EVER}"));
+        runner.say(&format!("EVALSHA {sha} 0"));
+        until("it is busy", || other.ask("GET b").starts_with("-BUSY"));
+        for line in ["SHUTDOWN", "SHUTDOWN SAVE", "SHUTDOWN FORCE"] {
+            assert!(other.ask(line).starts_with("-BUSY"), "{line}");
+        }
+        signal(node.pid(), Signal::TERM);
+        assert_eq!(node.ends_well(), can_be_killed, "{}", node.output());
+        assert_eq!(dir.path().join("dump.rdb").exists(), can_be_killed);
+        assert_eq!(node.output().contains(&format!("script {sha} has written")), !can_be_killed);
+    }
 }
 
 #[test]

@@ -1,15 +1,36 @@
 //! Scripts in a cluster: which undeclared keys they may touch, on primaries, replicas and moving slots, and a long one.
 
-use crate::cluster::{Asked, Cluster};
+use crate::cluster::{Asked, Cluster, signal};
 use crate::talk::{Talk, ask, key_in};
 use capstan_proto::env::{Clock, RealClock};
 use capstan_proto::timing::LEASE_TTL_DEFAULT_MS;
 use capstan_tests::dev::Shape;
 use capstan_tests::wait::LIMIT;
+use capstan_tests::wire::encode;
+use rustix::process::Signal;
 use std::time::Duration;
 
 const SET: &str = "'SET', key, 1";
 const NOT_LOCAL: &str = "-ERR Script attempted to access a non local key in a cluster node";
+
+/// Writes its undeclared keys only once somebody has subscribed to `go`, which needs no lane.
+const WRITE_WAIT_WRITE: &str = "#!lua flags=allow-cross-slot-keys
+    redis.call('INCR', KEYS[1])
+    redis.call('PUBLISH', 'begun', '')
+    repeat until redis.call('PUBSUB', 'NUMSUB', 'go')[2] > 0
+    for _, key in ipairs(ARGV) do redis.call('INCR', key) end
+    return #ARGV";
+
+/// Starts a script that increments its declared key, and the others after `meanwhile`. Returns its reply.
+fn around(port: u16, keys: &[&str], meanwhile: impl FnOnce()) -> String {
+    let (mut runner, mut listener) = (Talk::to(port), Talk::to(port));
+    listener.ask("SUBSCRIBE begun");
+    runner.0.send(&encode(&[&["EVAL", WRITE_WAIT_WRITE, "1"], keys].concat())).expect("sent");
+    assert!(listener.hear().contains("message begun"));
+    meanwhile();
+    listener.say("SUBSCRIBE go");
+    runner.hear()
+}
 
 /// Runs a command in a script, once for each undeclared `key`.
 fn on_each(client: &mut Talk, header: &str, command: &str, declared: &[&str], undeclared: &[&str]) -> String {
@@ -118,4 +139,65 @@ fn while_a_script_runs_for_longer_than_a_lease_other_lanes_are_served() {
     // The connection would have been closed instead, had the lease lapsed meanwhile.
     assert!(runner.hear().starts_with("-ERR Script killed by user"));
     assert_eq!(cluster.shard(1).epoch, before.epoch);
+}
+
+#[test]
+fn a_cross_slot_script_runs_whole_through_an_unrelated_change_and_a_planned_failover() {
+    let cluster = Cluster::with_long_lease(Shape { shards: 2, replicas: 1, meta: 1 });
+    cluster.long_hold_limit();
+    let (before, other) = (cluster.shard(1), cluster.shard(2));
+    let port = before.primary;
+    // Slots 1024 apart share a lane, however many lanes there are.
+    let [first, same_lane, other_lane, fresh] = [7, 1031, 8, 9].map(key_in);
+    let reply = around(port, &[&first, &same_lane, &other_lane], || {
+        cluster.done(&["failover", "2"]);
+        let moved = format!(":{}", other.replicas[0]);
+        cluster.wait("the node knows", || ask(port, &format!("GET {}", key_in(16383))).ends_with(&moved));
+    });
+    assert_eq!(reply, ":2");
+    cluster.wait("the subscriber has left", || ask(port, "PUBSUB NUMSUB go").ends_with(":0"));
+
+    std::thread::scope(|scope| {
+        let reply = around(port, &[&first, &same_lane, &other_lane, &fresh], || {
+            scope.spawn(|| cluster.done(&["failover", "1"]));
+            let candidate = format!(":{}", before.replicas[0]);
+            let says_so =
+                |line: &str| line.contains("paused for a planned failover") && line.contains(&candidate);
+            cluster.wait("clients are paused", || cluster.logs().lines().any(says_so));
+        });
+        assert_eq!(reply, ":3");
+    });
+    let after = cluster.wait_for_another_primary(&before);
+    let values = [first, same_lane, other_lane, fresh].map(|key| ask(after.primary, &format!("GET {key}")));
+    assert_eq!(values, ["2", "2", "2", "1"]);
+}
+
+#[test]
+fn an_endless_script_on_a_replica_blocks_neither_replication_nor_a_promotion() {
+    let cluster = Cluster::with_long_lease(Shape { shards: 1, replicas: 1, meta: 1 });
+    let before = cluster.shard(1);
+    let key = key_in(7);
+    let [mut writer, mut runner, mut other] =
+        [before.primary, before.replicas[0], before.replicas[0]].map(Talk::to);
+    assert_eq!([runner.ask("READONLY"), other.ask("READONLY")], ["+OK"; 2]);
+    let mut start = |runner: &mut Talk, threshold: u32| {
+        assert_eq!(other.ask("CONFIG SET busy-reply-threshold 20"), "+OK");
+        runner.say(&format!("EVAL_RO repeat--[[]]until(false) 1 {key}"));
+        cluster.wait("the script is busy", || other.ask(&format!("GET {key}")).starts_with("-BUSY"));
+        let keyless = other.ask(&format!("EVAL_RO return(redis.call('GET',ARGV[1])) 0 {key}"));
+        assert!(keyless.starts_with("-BUSY"), "{keyless}");
+        assert_eq!(other.ask(&format!("CONFIG SET busy-reply-threshold {threshold}")), "+OK");
+    };
+    start(&mut runner, 20);
+    assert_eq!(writer.ask(&format!("SET {key} 1")), "+OK");
+    let reply = runner.hear();
+    assert!(reply.starts_with("-ERR Script killed because it blocked replication"), "{reply}");
+    assert_eq!(writer.ask("WAIT 1 0"), ":1");
+
+    start(&mut runner, 0);
+    signal(cluster.worker(before.primary), Signal::KILL);
+    let reply = runner.hear();
+    assert!(reply.starts_with("-ERR Script killed because this node is being promoted"), "{reply}");
+    let after = cluster.wait_for_another_primary(&before);
+    assert_eq!(ask(after.primary, &format!("GET {key}")), "1");
 }

@@ -30,6 +30,8 @@ pub(crate) enum Kind {
 #[derive(Debug)]
 pub(crate) struct LongScript {
     pub(crate) kind: Kind,
+    /// The script's SHA-1 or the function's name, for messages.
+    pub(crate) name: String,
     pub(crate) began: Boot,
     /// The FCALL, for FUNCTION STATS.
     pub(crate) call: Option<OwnedArgs>,
@@ -43,9 +45,9 @@ impl LongScript {
     const WROTE: u8 = 1;
     const KILLED: u8 = 2;
 
-    pub(crate) fn new(kind: Kind, began: Boot, call: Option<OwnedArgs>, wrote: bool) -> Self {
+    pub(crate) fn new(kind: Kind, name: String, began: Boot, call: Option<OwnedArgs>, wrote: bool) -> Self {
         let state = AtomicU8::new(if wrote { Self::WROTE } else { Self::CLEAN });
-        Self { kind, began, call, holds: Mutex::default(), state }
+        Self { kind, name, began, call, holds: Mutex::default(), state }
     }
 
     /// The first of writing and being killed excludes the other.
@@ -201,7 +203,7 @@ mod tests {
 
     #[test]
     fn a_script_either_writes_or_is_killed() {
-        let script = || LongScript::new(Kind::Eval, Boot(0), None, false);
+        let script = || LongScript::new(Kind::Eval, String::new(), Boot(0), None, false);
         let (writer, victim) = (script(), script());
         assert!(writer.begin_writing() && !writer.kill() && writer.begin_writing() && !writer.is_killed());
         assert!(victim.kill() && !victim.begin_writing() && victim.kill() && victim.is_killed());

@@ -2,9 +2,10 @@
 
 use super::info::facts::Facts;
 use super::info::{self, text};
+use super::script::long;
 use super::table::Categories;
 use super::{Arg, Args, Ctx, Flags, Group, Outcome, Spec};
-use crate::clients::answer::{IfLeft, Later};
+use crate::clients::answer::{Answer, IfLeft, Later};
 use crate::engine::stopping::Hurry;
 use crate::persistence::saving::AtTheEnd;
 use crate::replication::facts::ReplicationFacts;
@@ -119,7 +120,7 @@ o=====[_____]=====o
 }
 
 fn time(ctx: &mut Ctx<'_>, _: Args<'_>) -> Outcome {
-    let micros = super::script::long::wall_time(ctx).0 * 1000;
+    let micros = long::wall_time(ctx).0 * 1000;
     ctx.out.array(2);
     ctx.out.bulk((micros / 1_000_000).to_string().as_bytes());
     ctx.out.bulk((micros % 1_000_000).to_string().as_bytes());
@@ -172,6 +173,9 @@ fn shutdown(ctx: &mut Ctx<'_>, args: Args<'_>) -> Outcome {
     if abort {
         return Err(Error::err("No shutdown in progress."));
     }
+    if let Some(busy) = long::any_overdue(ctx.core).filter(|_| !nosave) {
+        return Err(busy);
+    }
     tracing::info!(client = ctx.session.client.as_ref().map(|client| client.id), "SHUTDOWN");
     let dump = match (save, nosave) {
         (true, _) => AtTheEnd::Save,
@@ -180,7 +184,15 @@ fn shutdown(ctx: &mut Ctx<'_>, args: Args<'_>) -> Outcome {
     };
     let hurry = if now { Hurry::Yes } else { Hurry::No };
     if let Some(core) = ctx.core.me.upgrade().filter(|core| dump.saves(&core.disk) && !force) {
-        ctx.session.later = Some(Later::new(IfLeft::GoesOn, super::save::then_shut_down(core, hurry)));
+        // The dump waits for the lanes of a script, which may become overdue meanwhile.
+        let answer = async move {
+            tokio::select! {
+                biased;
+                answer = super::save::then_shut_down(core.clone(), hurry) => answer,
+                busy = long::until_overdue(&core) => Answer::without_data(Err(busy)),
+            }
+        };
+        ctx.session.later = Some(Later::new(IfLeft::GoesOn, answer));
         return Ok(());
     }
     dump.choose(&ctx.core.disk);

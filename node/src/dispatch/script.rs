@@ -8,7 +8,6 @@ use crate::commands::session::Session;
 use crate::commands::{Ctx, Flags, Spec};
 use crate::config::Mode;
 use crate::core::NodeCore;
-use crate::resp::Error;
 use crate::store::{Busy, Patience};
 use capstan_node_lua as lua;
 use std::time::Duration;
@@ -69,16 +68,11 @@ pub(super) fn after(ctx: &mut Ctx<'_>, now: Now) -> bool {
 pub(super) fn unless_overdue(core: &NodeCore, call: &Call<'_>, stop: Stop) -> Refused {
     let needs_all = || call.command.is_some_and(|command| command.spec.flags.has(Flags::WHOLE_NODE));
     let error = match &stop {
-        Stop::Busy(busy) => overdue(core, |lane| lane == busy.lane),
-        Stop::Long if needs_all() => overdue(core, |lane| lane != GATE),
+        Stop::Busy(busy) => long::overdue_holder(core, |lane| lane == busy.lane),
+        Stop::Long if needs_all() => long::overdue_holder(core, |lane| lane != GATE),
         Stop::Long | Stop::Held | Stop::Moving(_) => None,
     };
     error.map_or(Refused::Stop(stop), Refused::Error)
-}
-
-fn overdue(core: &NodeCore, is_wanted: impl Fn(usize) -> bool) -> Option<Error> {
-    let script = core.running_scripts.holder(is_wanted)?;
-    long::is_overdue(core, &script).then(|| long::busy(script.kind))
 }
 
 /// Waits for the turn of a lane or of the gate, or until the script that holds it is past `busy-reply-threshold`.

@@ -11,6 +11,7 @@ mod readiness;
 
 pub use readiness::ServiceState;
 
+use crate::commands::script::long;
 use crate::config::{Config, Key, Mode};
 use crate::connection::accept;
 use crate::control::supervised::{Supervised, Word};
@@ -210,11 +211,34 @@ impl Server {
             // A call of the disk may still change the folder: it stays locked until the process has ended.
             std::mem::forget((self.folder.clone(), of_cluster.clone()));
         }
-        let saved = crate::persistence::saving::at_the_end(&core.disk).await;
+        let saved = save_at_the_end(&core).await;
+        if let Some(script) = long::kill_all(&core) {
+            tracing::warn!(script, "a script is still running: none of its writes are kept");
+            std::mem::forget((self.folder.clone(), of_cluster.clone()));
+        }
         // Last: its lock proves that nothing is executed here any more (►13).
         drop((self.folder, of_cluster));
         tracing::info!("stopped");
-        ended.and(saved.map_err(|why| NodeError::Ended(why.to_string())))
+        ended.and(saved.map_err(NodeError::Ended))
+    }
+}
+
+/// Writes the last dump, if one is wanted. A script that has written cannot be killed, and the dump needs its lanes.
+async fn save_at_the_end(core: &NodeCore) -> Result<(), String> {
+    let stuck = async {
+        loop {
+            tokio::time::sleep(GRACE).await;
+            if let Some(script) = long::kill_all(core) {
+                return script;
+            }
+        }
+    };
+    tokio::select! {
+        biased;
+        saved = crate::persistence::saving::at_the_end(&core.disk) => saved.map_err(|why| why.to_string()),
+        script = stuck => Err(format!(
+            "the dump was not saved, because script {script} has written and does not end. The previous dump is unchanged"
+        )),
     }
 }
 
@@ -267,8 +291,14 @@ async fn control(core: Arc<NodeCore>, config: ControlConfig) -> Result<(), Contr
 /// Returns when the node is to end: at once, or after a hand-over, for which a node that is alone has nobody.
 async fn to_end(core: &NodeCore) {
     core.stopping.wanted().await;
+    let handed_over = async {
+        tokio::select! {
+            () = core.stopping.begun() => {}
+            () = long::kill_overdue(core) => {}
+        }
+    };
     if core.mode == Mode::Cluster
-        && tokio::time::timeout(graceful_shutdown::LONGEST, core.stopping.begun()).await.is_err()
+        && tokio::time::timeout(graceful_shutdown::LONGEST, handed_over).await.is_err()
     {
         tracing::error!("the handover did not finish in time: the node stops without it");
     }
@@ -312,7 +342,7 @@ async fn finish_clients(core: &NodeCore) {
     let gone = async {
         tokio::select! {
             () = core.clients.all_gone() => {}
-            () = crate::commands::script::long::until_only_stuck_clients(core) => {}
+            () = long::until_only_stuck_clients(core) => {}
         }
     };
     if tokio::time::timeout(GRACE, gone).await.is_ok() {
@@ -321,6 +351,7 @@ async fn finish_clients(core: &NodeCore) {
     let late = core.clients.list();
     tracing::warn!(clients = late.len(), "clients did not finish in time: their connections are closed");
     late.iter().for_each(|client| client.kill());
+    long::kill_all(core);
     if tokio::time::timeout(GRACE, core.clients.all_gone()).await.is_err() {
         tracing::warn!(clients = core.clients.count(), "connections are still busy");
     }

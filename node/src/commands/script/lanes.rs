@@ -2,18 +2,19 @@
 //!
 //! A lane is taken when a command first needs it, and is held until the script ends. Owner, role and lease are checked once
 //! for each slot, under its lane's lock (►8). While a slot is paused or its keys are being moved, the script waits without
-//! that lane.
+//! that lane. A planned failover is the exception: it waits for a script that has a slot already, so that script goes on.
 
 use super::long;
 use super::run::Run;
-use crate::clients::scripts::GateGuard;
+use crate::clients::scripts::{GATE, GateGuard};
 use crate::commands::invoke::locks::{self, Now, Refused, Stop};
 use crate::commands::invoke::open;
 use crate::commands::{Args, Ctx, Flags, Spec, pubsub};
 use crate::config::Mode;
-use crate::key::KeyAt;
+use crate::core::NodeCore;
+use crate::key::{Key, KeyAt};
 use crate::resp::Error;
-use crate::store::{Access, Held};
+use crate::store::{Access, Held, Lane};
 use capstan_proto::slot::Slot;
 use std::collections::BTreeSet;
 use std::time::Duration;
@@ -29,6 +30,8 @@ pub(super) struct Slots<'c> {
     first: Option<Slot>,
     /// Further ones, for a script with `allow-cross-slot-keys`.
     others: Option<BTreeSet<Slot>>,
+    /// Those among them that a planned failover has paused. Their lanes show them as served until the script ends.
+    paused: Vec<Slot>,
     /// The gate, if the script itself took it.
     gate: Option<GateGuard<'c>>,
 }
@@ -38,6 +41,7 @@ impl Slots<'_> {
         Self {
             first: args.keys().next().map(|key| key.slot),
             others: may_cross.then(BTreeSet::new),
+            paused: Vec::new(),
             gate: None,
         }
     }
@@ -54,7 +58,44 @@ fn access(ctx: &Ctx<'_>, slot: Slot) -> Option<Access> {
     ctx.data.locked().lane(ctx.core.lanes.of(slot)).map(|lane| lane.slot(slot).access())
 }
 
+/// Whether a script may touch a slot although its lane is stale or shows it as paused.
+///
+/// The lane is held, so a change that came after it was taken waits for the script: a slot that it shows as served can go to
+/// nobody else meanwhile. If the script `has_slot`, it was admitted before any planned failover sealed the log, which takes
+/// every lane at once; so the successor gets all its writes. A migration needs only the lanes of its own slots, and may
+/// have handed a paused slot over already.
+#[cold]
+fn is_still_ours(core: &NodeCore, lane: &Held<'_>, slot: Slot, has_slot: bool, now: Now) -> bool {
+    // The lease first: the view is at least as new as the state that the lease was granted for.
+    if !core.serving.covers(now.boot) {
+        return false;
+    }
+    let view = core.view.load();
+    if !matches!(view.access(slot), Access::Mine | Access::Migrating | Access::Held) {
+        return false;
+    }
+    let (table, topology) = (lane.slot(slot), view.topology());
+    match (table.access(), view.shard()) {
+        (Access::Mine | Access::Migrating, _) => true,
+        (Access::Held, Some(shard)) if has_slot => {
+            let mut moving = topology.migrations.values().flat_map(|migration| &migration.slots);
+            !moving.any(|range| range.has(slot))
+                && !topology.open.contains_key(&(slot, shard.id))
+                && !table.version.is_released_by(topology.slot_versions.of(shard.id).of(slot))
+        }
+        _ => false,
+    }
+}
+
 impl<'c> Run<'_, 'c> {
+    /// The script has ended: the slots that were paused for everybody else are so again.
+    #[inline]
+    pub(super) fn restore_paused_slots(&mut self) {
+        while let Some(slot) = self.slots.paused.pop() {
+            self.ctx.data.lane(slot).set_access(slot, Access::Held);
+        }
+    }
+
     /// Makes sure that a command's lanes are held, and that it may touch its keys.
     #[inline]
     pub(super) fn take_lanes(
@@ -114,6 +155,11 @@ impl<'c> Run<'_, 'c> {
             (_, Some(others)) if others.contains(&key.slot) => return Ok(()),
             _ => self.take_slot(spec, key)?,
         }
+        if access(self.ctx, key.slot) == Some(Access::Held) {
+            // In a paused slot expired keys are not removed, and a write would build on them.
+            self.ctx.data.lane(key.slot).set_access(key.slot, Access::Mine);
+            self.slots.paused.push(key.slot);
+        }
         match (self.slots.first, &mut self.slots.others) {
             (Some(_), Some(others)) => _ = others.insert(key.slot),
             _ => self.slots.first = Some(key.slot),
@@ -127,9 +173,18 @@ impl<'c> Run<'_, 'c> {
     fn may_touch_open(&self, spec: &Spec, args: Args<'_>) -> Result<(), Error> {
         let ctx = &*self.ctx;
         let undeclared =
-            args.keys().filter(|key| !self.args.keys().any(|declared| declared.bytes == key.bytes));
+            || args.keys().filter(|key| !self.args.keys().any(|declared| declared.bytes == key.bytes));
+        // A key that has not left cannot leave while its lane is held, whatever else has changed in the cluster.
+        let has_not_left = |key: Key<'_>| {
+            let Some(lane) = ctx.data.locked().lane(ctx.core.lanes.of(key.slot)) else { return false };
+            lane.slot(key.slot).access() == Access::Migrating
+                && lane.find(ctx.session.db, key).is_some_and(|entry| !Lane::has_expired(entry, ctx.now))
+        };
+        if undeclared().all(has_not_left) {
+            return Ok(());
+        }
         let now = Now { wall: ctx.now, boot: ctx.core.env.clock.boot() };
-        open::may_run(ctx.core, ctx.session, Some(spec), ctx.data.locked(), undeclared, now)
+        open::may_run(ctx.core, ctx.session, Some(spec), ctx.data.locked(), undeclared(), now)
             .map_err(in_script)
     }
 
@@ -137,12 +192,17 @@ impl<'c> Run<'_, 'c> {
     fn take_slot(&mut self, spec: &'static Spec, key: &KeyAt) -> Result<(), Error> {
         let core = self.ctx.core;
         let number = core.lanes.of(key.slot);
+        let has_slot = self.slots.is_primary_for(self.ctx);
         let check = |ctx: &Ctx<'_>, lane: &Held<'_>| {
             if core.mode == Mode::Emulated && lane.moving.is_empty() {
                 return Ok(());
             }
             let now = Now::read(core);
-            locks::may_touch(core, ctx.session, spec, lane, key, now)?;
+            if let Err(refused) = locks::may_touch(core, ctx.session, spec, lane, key, now)
+                && !(core.mode == Mode::Cluster && is_still_ours(core, lane, key.slot, has_slot, now))
+            {
+                return Err(refused);
+            }
             locks::has_no_moving_keys(lane, now)
         };
         if let Some(lane) = self.ctx.data.locked().lane(number) {
@@ -213,10 +273,10 @@ impl<'c> Run<'_, 'c> {
         let announce = |lane| gate.is_mine().then(|| gate.set_awaited(lane));
         announce(Some(number));
         let lane = loop {
-            match self.wait().map(|()| core.lanes.lock_within(number, POLL)) {
+            match self.wait_for(number).map(|()| core.lanes.lock_within(number, POLL)) {
                 Ok(None) => {}
                 Ok(Some(lane)) => break Ok(lane),
-                Err(killed) => break Err(killed),
+                Err(error) => break Err(error),
             }
         };
         announce(None);
@@ -237,7 +297,7 @@ impl<'c> Run<'_, 'c> {
                     "Script attempted to access slots that another script holds, which waits for this one";
                 return Err(Error::err(text));
             } else {
-                self.wait()?;
+                self.wait_for(GATE)?;
                 limit = POLL;
             }
         }

@@ -12,6 +12,8 @@ use crate::core::NodeCore;
 use crate::engine::flush;
 use crate::metrics::busy::Running;
 use crate::resp::Error;
+use crate::store::Access;
+use capstan_node_lua::Sha;
 use capstan_proto::env::{Boot, UnixMs};
 use std::sync::atomic::Ordering;
 use std::sync::{Arc, mpsc};
@@ -24,10 +26,16 @@ pub(crate) const INLINE_MAX: Duration = Duration::from_millis(1);
 const HANDOFF_MAX: Duration = Duration::from_millis(10);
 /// The hand-off is repeated at least so often: see [`leave_worker`].
 const REPEAT_MAX: Duration = Duration::from_millis(100);
+/// Replication or a promotion waits so long for a script before it counts as blocked.
+const BLOCKED_AFTER: Duration = Duration::from_millis(200);
 
 /// How far a script has come.
 pub(super) struct Progress<'c> {
     kind: Kind,
+    /// That of the source; a function has none.
+    pub(super) sha: Option<Sha>,
+    /// The error text, if the node itself has killed the script.
+    pub(super) killed_because: Option<&'static str>,
     began: Boot,
     /// The last reading of the clock.
     now: Boot,
@@ -54,7 +62,17 @@ impl Drop for Listed<'_> {
 
 impl Progress<'_> {
     pub(super) const fn new(kind: Kind, now: Boot) -> Self {
-        Self { kind, began: now, now, due: now.after(INLINE_MAX), wrote: false, commands: 0, long: None }
+        Self {
+            kind,
+            sha: None,
+            killed_because: None,
+            began: now,
+            now,
+            due: now.after(INLINE_MAX),
+            wrote: false,
+            commands: 0,
+            long: None,
+        }
     }
 
     pub(super) const fn has_written(&self) -> bool {
@@ -69,10 +87,15 @@ impl Progress<'_> {
     #[inline]
     pub(super) fn begin_writing(&mut self) -> Result<(), Error> {
         if self.long.as_ref().is_some_and(|long| !long.script.begin_writing()) {
-            return Err(killed(self.kind));
+            return Err(self.killed());
         }
         self.wrote = true;
         Ok(())
+    }
+
+    fn killed(&self) -> Error {
+        let by_user = || Error::err(format!("Script killed by user with {} KILL...", container(self.kind)));
+        self.killed_because.map_or_else(by_user, Error::err)
     }
 
     /// The script has ended.
@@ -85,10 +108,6 @@ impl Progress<'_> {
             ctx.core.stats.processed.fetch_add(self.commands, Ordering::Relaxed);
         }
     }
-}
-
-fn killed(kind: Kind) -> Error {
-    Error::err(format!("Script killed by user with {} KILL...", container(kind)))
 }
 
 const fn container(kind: Kind) -> &'static str {
@@ -112,6 +131,44 @@ pub(crate) fn threshold(core: &NodeCore) -> Option<Duration> {
 /// Whether a script has run for longer than `busy-reply-threshold`.
 pub(crate) fn is_overdue(core: &NodeCore, script: &LongScript) -> bool {
     threshold(core).is_some_and(|limit| core.env.clock.boot().since(script.began) >= limit)
+}
+
+/// BUSY, if an overdue script holds a lane of which this is true.
+pub(crate) fn overdue_holder(core: &NodeCore, is_wanted: impl Fn(usize) -> bool) -> Option<Error> {
+    let script = core.running_scripts.holder(is_wanted)?;
+    is_overdue(core, &script).then(|| busy(script.kind))
+}
+
+/// BUSY, if any script is overdue.
+pub(crate) fn any_overdue(core: &NodeCore) -> Option<Error> {
+    let oldest = core.running_scripts.list().into_iter().next()?;
+    is_overdue(core, &oldest).then(|| busy(oldest.kind))
+}
+
+/// Returns BUSY once a script is overdue.
+pub(crate) async fn until_overdue(core: &NodeCore) -> Error {
+    loop {
+        if let Some(busy) = any_overdue(core) {
+            return busy;
+        }
+        tokio::time::sleep(REPEAT_MAX).await;
+    }
+}
+
+/// For a node that hands its shard over before it stops: kills overdue scripts that have not written. Never returns.
+pub(crate) async fn kill_overdue(core: &NodeCore) {
+    loop {
+        let all = core.running_scripts.list();
+        all.iter().filter(|script| is_overdue(core, script)).for_each(|script| _ = script.kill());
+        tokio::time::sleep(REPEAT_MAX).await;
+    }
+}
+
+/// Kills every script that has not written. Returns the name of the oldest one that has.
+pub(crate) fn kill_all(core: &NodeCore) -> Option<String> {
+    let mut left = core.running_scripts.list();
+    left.retain(|script| !script.kill());
+    left.first().map(|script| script.name.clone())
 }
 
 /// For a node that stops: returns once every client that is left runs an overdue script that has written. Such a script cannot
@@ -156,7 +213,16 @@ impl Run<'_, '_> {
     pub(super) fn wait(&mut self) -> Result<(), Error> {
         self.go_long();
         self.look_at_clock(self.ctx.core.env.clock.boot());
-        if self.progress.is_killed() { Err(killed(self.progress.kind)) } else { Ok(()) }
+        if self.progress.is_killed() { Err(self.progress.killed()) } else { Ok(()) }
+    }
+
+    /// The same before a wait for a lane or the gate. BUSY if its holder is overdue, unless this script has written.
+    pub(super) fn wait_for(&mut self, wanted: usize) -> Result<(), Error> {
+        self.wait()?;
+        if self.progress.wrote {
+            return Ok(());
+        }
+        overdue_holder(self.ctx.core, |lane| lane == wanted).map_or(Ok(()), Err)
     }
 
     #[cold]
@@ -165,7 +231,9 @@ impl Run<'_, '_> {
         if progress.long.is_none() {
             let Progress { kind, began, wrote, .. } = *progress;
             let call = (kind == Kind::Function).then(|| self.args.to_owned());
-            let script = Arc::new(LongScript::new(kind, began, call, wrote));
+            let function = || self.args.at(1).escape_ascii().to_string();
+            let name = progress.sha.map_or_else(function, |sha| sha.to_string());
+            let script = Arc::new(LongScript::new(kind, name, began, call, wrote));
             core.running_scripts.add(script.clone());
             let name = if kind == Kind::Eval { "eval" } else { "fcall" };
             progress.long =
@@ -175,6 +243,28 @@ impl Run<'_, '_> {
         leave_worker(self.ctx);
         let now = core.env.clock.boot();
         self.progress.due = now.after(now.since(self.progress.began).clamp(INLINE_MAX, REPEAT_MAX));
+        self.give_way_to_replication(now);
+    }
+
+    /// Kills a script whose lanes a replica needs: to apply its primary's writes, or to be promoted.
+    fn give_way_to_replication(&mut self, now: Boot) {
+        let core = self.ctx.core;
+        let Some(Listed { script, .. }) = &self.progress.long else { return };
+        if script.is_killed() || self.ctx.data.locked().all().next().is_none() {
+            return;
+        }
+        let is_long_ago = |then| now.since(then) >= BLOCKED_AFTER;
+        let why = if is_long_ago(script.began) && is_promoted(self.ctx) {
+            "Script killed because this node is being promoted to primary. Run it again"
+        } else if core.replication.applying_since().is_some_and(is_long_ago) && is_overdue(core, script) {
+            "Script killed because it blocked replication and ran past busy-reply-threshold. Shorten it, or raise the threshold"
+        } else {
+            return;
+        };
+        if script.kill() {
+            tracing::warn!(script = script.name, "{why}");
+            self.progress.killed_because = Some(why);
+        }
     }
 
     /// If the script is long, lets everybody know what it holds now.
@@ -187,6 +277,14 @@ impl Run<'_, '_> {
             keep_locks(self.ctx);
         }
     }
+}
+
+/// Whether a promotion is being installed, or has been since the command took its lanes as a replica's.
+fn is_promoted(ctx: &Ctx<'_>) -> bool {
+    let mut slots = ctx.data.locked().all().flat_map(|lane| lane.slots());
+    let copied = slots.find(|(_, table)| table.access() == Access::Replica);
+    ctx.core.control.promoting.load(Ordering::Relaxed)
+        || copied.is_some_and(|(slot, _)| ctx.core.view.load().access(slot).is_served())
 }
 
 /// No worker waits for the lanes or the gate that this command holds.

@@ -61,7 +61,8 @@ fn evalsha(ctx: &mut Ctx<'_>, args: Args<'_>, form: Form) -> Outcome {
 }
 
 fn run_script(ctx: &mut Ctx<'_>, args: Args<'_>, form: Form, script: &lua::Script, keys: usize) -> Outcome {
-    let run = Run::begin(ctx, args, Kind::Eval, form, script.flags())?;
+    let mut run = Run::begin(ctx, args, Kind::Eval, form, script.flags())?;
+    run.progress.sha = Some(script.sha());
     run.execute(|run, out| Ok(lua::eval(script, args, keys, run, out)))
 }
 

@@ -105,7 +105,12 @@ impl<'r, 'c> Run<'r, 'c> {
         self.ctx.within = Within::Script;
         let mut out = std::mem::take(self.ctx.out);
         let before = out.len();
-        let outcome = interpret(&mut self, &mut out);
+        let mut outcome = interpret(&mut self, &mut out);
+        self.restore_paused_slots();
+        if let (Some(why), Ok(lua::Outcome::Killed)) = (self.progress.killed_because, &outcome) {
+            out.truncate(before);
+            outcome = Err(Error::err(why));
+        }
         if matches!(outcome, Ok(lua::Outcome::Failed | lua::Outcome::Killed)) {
             self.count_failure(&out.bytes()[before..]);
         }
