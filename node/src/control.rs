@@ -54,6 +54,7 @@ use life::Life;
 use propose::Proposer;
 use register::{Applicant, RegisterError};
 use std::io;
+use std::sync::atomic::AtomicBool;
 use std::sync::{Arc, OnceLock};
 use supervised::{Supervised, Word};
 
@@ -367,6 +368,8 @@ pub struct Control {
     pub(crate) notices: tokio::sync::watch::Sender<Board>,
     /// Long commands that run now.
     pub busy: Busy,
+    /// A promotion is being installed, which needs every lane.
+    pub(crate) promoting: AtomicBool,
     pub(crate) clients: Arc<Clients>,
     pub(crate) blocking: Arc<Blocking>,
 }

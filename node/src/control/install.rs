@@ -74,7 +74,10 @@ pub(crate) async fn run(life: Arc<Life>, mut states: watch::Receiver<Arc<Topolog
             });
         }
         slot_handoff::begin(&life.core, &topology, life.node);
-        if !installer.take_all(&topology, &role::steps(&before, &duty)).await {
+        life.core.promoting.store(is_new_lead && lead.is_some(), SeqCst);
+        let is_installed = installer.take_all(&topology, &role::steps(&before, &duty)).await;
+        life.core.promoting.store(false, SeqCst);
+        if !is_installed {
             // Not all of it is in force, so nothing is: the lease runs out by itself.
             tracing::error!(%version, "cannot install the cluster state");
             continue;

@@ -32,8 +32,8 @@ impl NodeCore {
         Arc::new_cyclic(|me: &Weak<Self>| {
             engine.lanes.observers().listen(me.clone());
             let services = Services::new(engine.clone(), me.clone());
-            let (admin, notices, busy, clients, blocking) = Default::default();
-            let control = Arc::new(Control { services, admin, notices, busy, clients, blocking });
+            let (admin, notices, busy, promoting, clients, blocking) = Default::default();
+            let control = Arc::new(Control { services, admin, notices, busy, promoting, clients, blocking });
             Self {
                 me: me.clone(),
                 pubsub: crate::pubsub::PubSub::new(control.services.clone()),

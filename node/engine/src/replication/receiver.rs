@@ -25,6 +25,7 @@ use capstan_proto::topology::Topology;
 use std::future::poll_fn;
 use std::io;
 use std::sync::Arc;
+use std::sync::atomic::Ordering::Relaxed;
 use std::time::Duration;
 use tokio::io::{AsyncReadExt, AsyncWriteExt, ReadHalf, WriteHalf};
 use tokio::sync::watch;
@@ -336,7 +337,10 @@ impl<'a> Link<'a> {
         let clock = &self.core.env.clock;
         let mut now = clock.boot();
         while let Some(received) = self.inbox.pop()? {
-            self.intake.take(received).await?;
+            self.core.applying_since.store(now.0, Relaxed);
+            let taken = self.intake.take(received).await;
+            self.core.applying_since.store(0, Relaxed);
+            taken?;
             now = clock.boot();
             if now.since(self.works_since) >= WORK_MAX {
                 tokio::task::yield_now().await;

@@ -59,6 +59,8 @@ pub struct Replication {
     pub(super) tried_rewind: Mutex<Position>,
     /// Where its log ended when it last handed its shard over, and the epoch of the successor, who had all of it.
     pub(super) handed_over: Mutex<Option<(Position, ShardEpoch)>>,
+    /// When the receiver began to apply what it is applying now, on the boot clock; 0 if it applies nothing.
+    pub(super) applying_since: AtomicU64,
     /// Whole copies begun as a primary.
     pub copies: AtomicU64,
     /// Replicas that went on from their position.
@@ -86,6 +88,7 @@ impl Replication {
             served: Default::default(),
             tried_rewind: Default::default(),
             handed_over: Default::default(),
+            applying_since: Default::default(),
             copies: Default::default(),
             continued: Default::default(),
             refused_positions: Default::default(),
@@ -100,6 +103,12 @@ impl Replication {
         if let Ok(handle) = tokio::runtime::Handle::try_current() {
             let _ = self.runtime.set(handle);
         }
+    }
+
+    /// Since when a replica has been applying one frame or message of its primary. That takes long if a lane is held.
+    #[must_use]
+    pub fn applying_since(&self) -> Option<Boot> {
+        Some(Boot(self.applying_since.load(Relaxed))).filter(|since| since.0 != 0)
     }
 
     /// The cluster's secret.
