@@ -369,7 +369,10 @@ mod tests {
             let only_reads = row.spec.keys.specs().iter().all(reads);
             // Redis says that XREADGROUP only reads its keys.
             let only_reads = only_reads && row.spec.name != "xreadgroup";
-            assert_eq!(only_reads, !row.spec.flags.has(Flags::WRITE), "{}", row.spec.full_name());
+            // A script is no write itself: the commands that it calls are.
+            let flags = row.spec.flags;
+            let writes = flags.has(Flags::WRITE) || (flags.has(Flags::SCRIPT) && !flags.has(Flags::READONLY));
+            assert_eq!(only_reads, !writes, "{}", row.spec.full_name());
         }
     }
 

@@ -25,7 +25,7 @@ pub(crate) static ROWS: &[Spec] = &[Spec {
     categories: Some(Categories::KEYSPACE),
     since: "9.1.0",
     complexity: "O(n), n = keys looked at",
-    summary: "Goes through the keys of the whole cluster, with a cursor that clients route like a key",
+    summary: "Goes through the keys of the whole cluster, with a cursor that clients route",
     args: &[
         Arg::string("cursor"),
         Arg::new("pattern", ArgKind::Pattern).with_token("MATCH").optional(),
