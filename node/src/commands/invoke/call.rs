@@ -2,7 +2,8 @@
 //!
 //! [`admit`] judges what needs no lane. [`call`] runs a command whose lanes are held: it is the only place that calls a command's
 //! function, and so the one where calls, failures and times are counted. In between `locks` says which lanes a command needs
-//! and whether it may touch them. Everybody goes these three steps; EXEC goes the first two once, for all that it runs.
+//! and whether it may touch them. A client's command takes these three steps; EXEC takes the first two once, for all that it runs.
+//! A script's commands are judged by its own `admit`, in `script/run.rs`, in place of [`admit`].
 
 use super::account::Account;
 use crate::commands::lookup::Command;
