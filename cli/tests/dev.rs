@@ -91,6 +91,13 @@ fn a_change_is_done_once_refused_or_unknown_and_says_which() {
 }
 
 #[test]
+fn a_new_cluster_accepts_a_stream_as_soon_as_it_is_ready() {
+    let dev = DevCluster::start(Shape { shards: 1, replicas: 0, meta: 1 }, &[]).expect("a cluster");
+    let reply = capstan_testkit::talk::ask(dev.nodes()[0].port(), "XADD s 1-1 a b");
+    assert!(reply.contains("1-1"), "{reply}");
+}
+
+#[test]
 fn a_second_start_on_the_same_folder_is_the_same_cluster() {
     let mut dev = start();
     let pick = |list: Value, fields: &[&str]| -> Vec<Vec<Value>> {

@@ -39,3 +39,19 @@ impl FeatureLevel {
         }
     }
 }
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_new_cluster_is_told_from_one_that_is_being_upgraded() {
+        let heard = |level| {
+            let last = Some(v1::HeartbeatRequest { level, ..Default::default() });
+            Levels { reports: vec![v1::NodeReport { last, ..Default::default() }], ..Levels::default() }
+        };
+        let (new, old) = (heard(Level::NEWEST.0), heard(0));
+        assert!(!new.is_upgrading(Level::FIRST) && !new.is_upgrading(Level::NEWEST));
+        assert!(old.is_upgrading(Level::FIRST) && new.is_upgrading(Level::FIFTH));
+    }
+}

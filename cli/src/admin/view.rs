@@ -4,6 +4,7 @@ use super::client::{AskError, Client};
 
 use crate::output;
 use capstan_proto::ids::{Incarnation, NodeId, ShardEpoch, ShardId, Version};
+use capstan_proto::level::Level;
 use capstan_proto::rpc::convert::BadMessage;
 use capstan_proto::rpc::v1;
 use capstan_proto::slot::Slot;
@@ -233,6 +234,13 @@ pub(crate) struct Levels {
 impl Levels {
     pub(crate) fn heard(reply: &v1::StateReply) -> Self {
         Self { reports: reply.reports.clone(), listening: Duration::from_millis(reply.leader_since_ms) }
+    }
+
+    /// Whether a cluster at this level is part way through an upgrade. A new one goes from the first level straight to the newest.
+    pub(crate) fn is_upgrading(&self, level: Level) -> bool {
+        let mut heard = self.reports.iter().filter_map(|report| report.last.as_ref());
+        level != Level::FIRST && level != Level::NEWEST
+            || heard.any(|last| Level::announced(last.level) < Level::NEWEST)
     }
 }
 

@@ -111,12 +111,19 @@ impl Cluster {
             self.keeper.dir.display(),
         ));
         let view = self.until_formed(&mut client, begin).await?;
+        let mut serving = Vec::new();
         for port in self.layout.node_ports() {
             let mut here = view.topology.nodes.values().filter(|row| row.addresses.port == port);
             match here.find_map(|row| view.unreadable(row.id)) {
                 Some(why) => output::line(format!("  without data node {port}: {why}")),
-                None => ready::cluster_ok((HOST, port).into()).await,
+                None => serving.push((HOST, port).into()),
             }
+        }
+        for at in &serving {
+            ready::cluster_ok(*at).await;
+        }
+        if !view.levels.is_upgrading(view.topology.level) {
+            ready::newest_level(&serving).await;
         }
         let clock = &self.keeper.env.clock;
         let began_ms = clock.wall().0.saturating_sub(clock.boot().since(begin).as_millis() as u64 + 1);

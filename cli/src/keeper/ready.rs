@@ -1,14 +1,18 @@
-//! Asks a data node, as a client would, whether it serves the whole cluster.
+//! Asks a data node, as a client would, whether it serves the whole cluster and all commands.
 
 use crate::output;
+use capstan_proto::level::Level;
 use std::io;
 use std::net::SocketAddr;
 use std::time::Duration;
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::net::TcpStream;
 
-const QUESTION: &[u8] = b"*2\r\n$7\r\nCLUSTER\r\n$4\r\nINFO\r\n";
-/// The reply is a few hundred bytes.
+const CLUSTER_INFO: &[u8] = b"*2\r\n$7\r\nCLUSTER\r\n$4\r\nINFO\r\n";
+const INFO_SERVER: &[u8] = b"*2\r\n$4\r\nINFO\r\n$6\r\nSERVER\r\n";
+/// A new cluster raises its feature level about a second after its start.
+const LEVEL_LIMIT: Duration = Duration::from_secs(10);
+/// A reply is a few hundred bytes.
 const ANSWER_MAX: usize = 16 << 10;
 const ANSWER_LIMIT: Duration = Duration::from_secs(2);
 const PAUSE: Duration = Duration::from_millis(20);
@@ -16,9 +20,28 @@ const PAUSE: Duration = Duration::from_millis(20);
 /// Returns when the node says `cluster_state:ok`, or answers with an error of its own: then it was given a password,
 /// and serves whoever knows it.
 pub(crate) async fn cluster_ok(at: SocketAddr) {
+    until_told(at, CLUSTER_INFO, b"cluster_state:ok").await;
+}
+
+/// Waits until these nodes of a new cluster are at the newest feature level, for at most [`LEVEL_LIMIT`].
+/// Not for a cluster that is being upgraded: its other processes may be upgraded much later.
+pub(crate) async fn newest_level(nodes: &[SocketAddr]) {
+    let wanted = format!("capstan_feature_level:{}\r\n", Level::NEWEST);
+    let all = async {
+        for at in nodes {
+            until_told(*at, INFO_SERVER, wanted.as_bytes()).await;
+        }
+    };
+    if tokio::time::timeout(LEVEL_LIMIT, all).await.is_err() {
+        output::line(format!("  feature level {} is not reached yet: see `capstan status`", Level::NEWEST));
+    }
+}
+
+/// Asks until the answer contains `wanted`, or demands a password.
+async fn until_told(at: SocketAddr, question: &[u8], wanted: &[u8]) {
     loop {
-        if let Ok(Ok(answer)) = tokio::time::timeout(ANSWER_LIMIT, ask(at)).await
-            && (contains(&answer, b"cluster_state:ok") || answer.starts_with(b"-NOAUTH"))
+        if let Ok(Ok(answer)) = tokio::time::timeout(ANSWER_LIMIT, ask(at, question)).await
+            && (contains(&answer, wanted) || answer.starts_with(b"-NOAUTH"))
         {
             return;
         }
@@ -32,9 +55,9 @@ pub(crate) fn say(took: Duration) {
     output::line(format!("ready after {}", output::duration(took)));
 }
 
-async fn ask(at: SocketAddr) -> io::Result<Vec<u8>> {
+async fn ask(at: SocketAddr, question: &[u8]) -> io::Result<Vec<u8>> {
     let mut stream = TcpStream::connect(at).await?;
-    stream.write_all(QUESTION).await?;
+    stream.write_all(question).await?;
     let mut answer = Vec::new();
     let mut part = [0; 1024];
     while answer.len() < ANSWER_MAX && !whole(&answer) {
@@ -51,7 +74,7 @@ async fn ask(at: SocketAddr) -> io::Result<Vec<u8>> {
 fn whole(answer: &[u8]) -> bool {
     let error = answer.starts_with(b"-") && answer.ends_with(b"\r\n");
     error
-        || contains(answer, b"cluster_state:") && answer.ends_with(b"\r\n\r\n")
+        || answer.ends_with(b"\r\n\r\n")
         || contains(answer, b"cluster_state:ok\r\n")
         || contains(answer, b"cluster_state:fail\r\n")
 }

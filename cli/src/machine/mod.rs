@@ -210,11 +210,15 @@ impl Machine {
             return Err(NO_SHARD.to_owned());
         }
         let ip = if self.listen.is_unspecified() { Ipv4Addr::LOCALHOST.into() } else { self.listen };
-        for port in members {
-            let at = self.layout.own.at(port);
-            let serves = tokio::time::timeout(ASK_LIMIT, ready::cluster_ok(SocketAddr::new(ip, port))).await;
+        let nodes: Vec<_> = members.into_iter().map(|port| SocketAddr::new(ip, port)).collect();
+        for node in &nodes {
+            let at = self.layout.own.at(node.port());
+            let serves = tokio::time::timeout(ASK_LIMIT, ready::cluster_ok(*node)).await;
             serves
                 .map_err(|_| format!("data node {at} says that the cluster is down: see `capstan check`"))?;
+        }
+        if !view.levels.is_upgrading(view.topology.level) {
+            ready::newest_level(&nodes).await;
         }
         Ok(())
     }

@@ -1,6 +1,8 @@
 //! Keeps values that an older release cannot read out of a cluster whose feature level is too low for them.
 
+use super::invoke::call::Within;
 use super::{Ctx, Outcome};
+use crate::CAPSTAN_VERSION;
 use crate::core::NodeCore;
 use crate::persistence::import::Refusal;
 use crate::persistence::import::sources::Source;
@@ -22,9 +24,21 @@ impl Ctx<'_> {
         if level >= needed || self.is_import() {
             return Ok(());
         }
-        Err(Error::err(format!(
-            "{what} need feature level {needed}, but the cluster is at level {level}: finish its upgrade first"
-        )))
+        Err(self.level_too_low(level, needed, what))
+    }
+
+    /// Cluster clients retry TRYAGAIN. A script or a transaction may have written already, and must not be retried.
+    #[cold]
+    fn level_too_low(&self, level: Level, needed: Level, what: &str) -> Error {
+        let fact = format!("{what} need feature level {needed}, but the cluster is at level {level}");
+        let topology = self.core.topology.load();
+        let is_new =
+            level == Level::FIRST && topology.nodes.values().all(|row| row.software == CAPSTAN_VERSION);
+        if !is_new {
+            return Error::err(format!("{fact}: finish its upgrade first"));
+        }
+        let code = if self.within == Within::Connection { "TRYAGAIN" } else { "ERR" };
+        Error::Custom(format!("{code} {fact}: a new cluster raises it within seconds").into())
     }
 }
 

@@ -72,6 +72,7 @@ fn server(text: &mut Text, facts: &Facts) {
     );
     text.field("config_file", &facts.config_file);
     text.field("io_threads_active", u8::from(facts.worker_threads > 1));
+    text.field("capstan_feature_level", facts.feature_level);
     text.field("capstan_worker_threads", facts.worker_threads);
 }
 

@@ -196,8 +196,12 @@ fn no_stream_is_created_below_feature_level_6() {
         let restored = desk.run(&[b"RESTORE", b"r", b"0", payload]).escape_ascii().to_string();
         [desk.say("XADD s 1-1 a b"), desk.say("XGROUP CREATE t g $ MKSTREAM"), restored]
     };
+    for reply in tries(&mut desk) {
+        assert!(reply.starts_with("-TRYAGAIN "), "a new cluster: {reply}");
+    }
     desk.core.lanes.tagging().raise_level(capstan_proto::level::Level::FIFTH);
     for reply in tries(&mut desk) {
+        assert!(reply.starts_with("-ERR "), "{reply}");
         assert!(reply.contains("need feature level 6, but the cluster is at level 5"), "{reply}");
     }
     assert!(desk.content().is_empty());
