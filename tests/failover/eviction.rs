@@ -66,7 +66,7 @@ fn a_full_cache_makes_room_for_a_slot_and_evicts_none_of_it_before_it_is_the_own
         let oldest = keys(target).into_iter().filter(|key| key.starts_with("{a}"));
         oldest.map(|key| ask(target, &format!("OBJECT IDLETIME {key}"))).all(|idle| idle != ":0")
     });
-    cluster.wait_for_level(2);
+    cluster.wait_for_level(6);
     cluster.done(&["move-slots", "1", "2", "0"]);
     cluster.wait("the target owns it", || ask(target, "EXISTS {afps}0") == ":1");
     cluster.wait("the target keeps its limit", || fits(target));

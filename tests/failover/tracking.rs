@@ -61,7 +61,7 @@ fn a_replica_invalidates_and_raises_events_and_a_failover_empties_the_caches() {
 fn the_keys_of_a_slot_that_moves_are_invalidated_on_its_primary_and_replica() {
     let cluster = Cluster::with_long_lease(Shape { shards: 2, replicas: 1, meta: 1 });
     cluster.long_hold_limit();
-    cluster.wait_for_level(2);
+    cluster.wait_for_level(6);
     cluster.wait_until_whole();
     let shard = cluster.shard(1);
     let (moving, staying) = (key_in(0), key_in(64));
