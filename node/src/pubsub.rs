@@ -231,7 +231,7 @@ impl PubSub {
         }
         let counts = registry.counts_of(client.id);
         confirm(kind.count(counts));
-        client.note_subscriptions(counts);
+        client.note_subscriptions(counts, registry.size_of(client.id));
         self.note(&registry);
     }
 
@@ -247,7 +247,7 @@ impl PubSub {
             self.incoming[kind.scope() as usize].remove(kind.interest(name));
         }
         let counts = registry.counts_of(client.id);
-        client.note_subscriptions(counts);
+        client.note_subscriptions(counts, registry.size_of(client.id));
         self.note(registry);
         kind.count(counts)
     }

@@ -8,6 +8,8 @@ mod eviction;
 mod latency;
 #[path = "service/monitor.rs"]
 mod monitor;
+#[path = "service/patterns.rs"]
+mod patterns;
 #[path = "service/pause.rs"]
 mod pause;
 mod wire;

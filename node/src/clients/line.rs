@@ -48,7 +48,7 @@ pub(crate) fn of(client: &Client, now: Boot, command: impl Fn(usize) -> Option<S
         seconds(client.since),
         seconds(client.last_used()),
         client.db.load(Relaxed),
-        query + free + queued + waiting + size_of::<Client>(),
+        query + free + queued + waiting + client.subscription_bytes() + size_of::<Client>(),
         if waiting > 0 { "rw" } else { "r" },
         command(client.command.load(Relaxed)).unwrap_or_else(|| "NULL".into()),
         names.user,

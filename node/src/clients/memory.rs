@@ -5,10 +5,10 @@ use std::sync::Arc;
 use std::sync::atomic::Ordering::Relaxed;
 
 impl Client {
-    /// Bytes of its unfinished request, its queued transaction and its unsent replies.
+    /// Bytes of its unfinished request, its queued transaction, its unsent replies and its subscriptions.
     #[must_use]
     pub fn buffer_bytes(&self) -> usize {
-        self.query_size() + self.queued.load(Relaxed) + self.waiting()
+        self.query_size() + self.queued.load(Relaxed) + self.waiting() + self.subscription_bytes()
     }
 }
 

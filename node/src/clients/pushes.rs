@@ -14,11 +14,16 @@ pub(super) struct Pushes {
     outbox: Option<Arc<Outbox>>,
     /// Channels, patterns and shard channels.
     subscriptions: [AtomicUsize; 3],
+    subscription_bytes: AtomicUsize,
 }
 
 impl Pushes {
     pub(super) fn new(socket: Option<Arc<TcpStream>>) -> Self {
-        Self { outbox: socket.map(|socket| Arc::new(Outbox::new(socket))), subscriptions: Default::default() }
+        Self {
+            outbox: socket.map(|socket| Arc::new(Outbox::new(socket))),
+            subscriptions: Default::default(),
+            subscription_bytes: AtomicUsize::new(0),
+        }
     }
 }
 
@@ -59,8 +64,15 @@ impl Client {
         self.pushes.subscriptions.each_ref().map(|count| count.load(Relaxed))
     }
 
-    /// Records these numbers.
-    pub(crate) fn note_subscriptions(&self, counts: [usize; 3]) {
+    /// About how many bytes its subscriptions occupy.
+    #[must_use]
+    pub fn subscription_bytes(&self) -> usize {
+        self.pushes.subscription_bytes.load(Relaxed)
+    }
+
+    /// Records the numbers and the size of its subscriptions.
+    pub(crate) fn note_subscriptions(&self, counts: [usize; 3], bytes: usize) {
+        self.pushes.subscription_bytes.store(bytes, Relaxed);
         let was_subscriber = self.is_subscriber();
         self.pushes.subscriptions.iter().zip(counts).for_each(|(cell, count)| cell.store(count, Relaxed));
         if let Some(outbox) = self.outbox().filter(|_| was_subscriber != self.is_subscriber()) {

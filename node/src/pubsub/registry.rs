@@ -97,6 +97,10 @@ impl Registry {
         self.subscribers.get(&client).map_or([0; 3], |it| it.names.each_ref().map(BTreeSet::len))
     }
 
+    pub(super) fn size_of(&self, client: u64) -> usize {
+        self.subscribers.get(&client).map_or(0, |it| it.size)
+    }
+
     pub(super) fn names_of(&self, client: u64, kind: Kind) -> Vec<Arc<[u8]>> {
         self.subscribers.get(&client).iter().flat_map(|it| &it.names[kind as usize]).cloned().collect()
     }

@@ -80,6 +80,8 @@ fn a_lower_limit_evicts_without_a_write_but_not_during_a_pause_and_aborts_watche
     watcher.ok("WATCH key7");
     client.ok("CLIENT PAUSE 600000 WRITE");
     client.ok("CONFIG SET maxmemory 1");
+    // The background task looks every 100 ms, and starts this clock after its first chance to evict.
+    wait_until("eviction has had its turns", || number(&mut client, "current_eviction_exceeded_time") > 250);
     assert_eq!(int(&mut client, "DBSIZE"), 300);
     client.ok("CLIENT UNPAUSE");
     wait_until("everything is evicted", || int(&mut client, "DBSIZE") == 0);
@@ -211,6 +213,22 @@ fn clients_over_maxmemory_clients_are_disconnected_unless_they_are_protected() {
     wait_until("a client is evicted", || number(&mut admin, "evicted_clients") == 1);
     assert!(greedy.is_closed());
     assert_eq!(protected.ask("EXEC").texts(), ["OK"]);
+}
+
+#[test]
+fn subscriptions_count_towards_maxmemory_clients_until_they_end() {
+    let node = Node::start(&[]);
+    let [mut admin, mut former, mut greedy] = [(); 3].map(|()| node.client());
+    admin.ok("CLIENT NO-EVICT ON");
+    for client in [&mut former, &mut greedy] {
+        // Each request is small, so that no buffer grows.
+        (0..500).for_each(|n| _ = client.ask(&format!("SUBSCRIBE {n:04000}")));
+    }
+    former.ask("RESET");
+    admin.ok("CONFIG SET maxmemory-clients 1mb");
+    wait_until("a client is evicted", || number(&mut admin, "evicted_clients") == 1);
+    assert!(greedy.is_closed());
+    assert_eq!(former.ask("PING").string(), "PONG");
 }
 
 #[test]

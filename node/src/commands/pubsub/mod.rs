@@ -28,6 +28,21 @@ const IN_SUBSCRIBER_MODE: [&str; 9] = [
     "reset",
 ];
 
+/// The most bytes that may follow the first `*` of a pattern. A match may compare each of them with each byte of a channel name,
+/// and runs on a worker: for PUBLISH, for a keyspace event, and for a message from another node.
+const AFTER_STAR_MAX: usize = 256;
+
+/// Refuses a pattern that could take too long to match.
+fn check_pattern(pattern: &[u8]) -> Outcome {
+    let after_star = pattern.splitn(2, |byte| *byte == b'*').nth(1).unwrap_or_default();
+    if after_star.len() > AFTER_STAR_MAX {
+        return Err(Error::err(format!(
+            "pattern is too long: at most {AFTER_STAR_MAX} bytes may follow its first '*'"
+        )));
+    }
+    Ok(())
+}
+
 /// Judges a pub/sub command, or any command of a client that receives pushes, before it runs or is queued.
 #[inline(never)]
 pub(crate) fn admit(core: &NodeCore, session: &Session, spec: &Spec, args: Args<'_>) -> Outcome {
@@ -74,6 +89,7 @@ fn channels(ctx: &mut Ctx<'_>, args: Args<'_>, kind: Kind) -> Outcome {
             "unknown subcommand or wrong number of arguments for '{name}'. Try PUBSUB HELP."
         )));
     }
+    args.get(2).map_or(Ok(()), check_pattern)?;
     let mut names = ctx.core.pubsub.names(kind);
     names.retain(|name| args.get(2).is_none_or(|pattern| glob::matches(pattern, name, Case::Exact)));
     ctx.out.array(names.len());

@@ -33,6 +33,9 @@ pub(super) fn subscribe(ctx: &mut Ctx<'_>, args: Args<'_>, kind: Kind) -> Outcom
     if kind == Kind::Shard && ctx.within != Within::Connection {
         return Err(Error::err("SSUBSCRIBE isn't allowed for a DENY BLOCKING client"));
     }
+    if kind == Kind::Pattern {
+        args.from(1).try_for_each(super::check_pattern)?;
+    }
     let (core, client) = (ctx.core, own_client(ctx)?);
     let size = core.pubsub.size_with(&client, kind, args.from(1));
     if size as u64 > core.config.size(Key::ClientQueryBufferLimit) {
