@@ -13,6 +13,10 @@ use std::collections::BTreeMap;
 /// The entries of a node may be so many times as long as the node once each has its names again. A node of Redis' default
 /// size has 100 entries, so it stays below this whatever its names are.
 const EXPANSION_MAX: usize = 256;
+/// No node of that size shares longer names than these between entries.
+const SHARED_NAMES_MAX: usize = 4096;
+/// A node whose names are not shared grows only by the digits of its integers.
+const EXPANSION_UNSHARED_MAX: usize = 4;
 
 const BAD_NODE: Fault = Fault::Corrupt("a node of a stream does not hold what it says");
 
@@ -74,8 +78,10 @@ fn node(stream: &mut Stream, first: Id, bytes: &[u8], highest: &mut Id) -> Resul
     if integer(items)? != 0 {
         return Err(BAD_NODE);
     }
-    let (before, mut allowed) = (stream.entries.len(), bytes.len().saturating_mul(EXPANSION_MAX));
     let (mut buffer, mut digits) = (Vec::new(), itoa::Buffer::new());
+    let names_len: usize = names.iter().map(|name| name.text(&mut digits).len()).sum();
+    let expansion = if names_len > SHARED_NAMES_MAX { EXPANSION_UNSHARED_MAX } else { EXPANSION_MAX };
+    let (before, mut allowed) = (stream.entries.len(), bytes.len().saturating_mul(expansion));
     for _ in 0..live + deleted {
         let flags = integer(items)?;
         let ms = first.ms.wrapping_add_signed(integer(items)?);

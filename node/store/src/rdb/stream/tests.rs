@@ -104,6 +104,18 @@ fn with_node(items: &str, len: u8, last_ms: u8, groups: &[u8]) -> Result<usize, 
 }
 
 #[test]
+fn a_payload_whose_names_would_flood_the_log_is_refused() {
+    for (len, is_taken) in [(1000, true), (300_000, false)] {
+        let (mut stream, hasher, group) = (Stream::default(), Hasher::seeded(1), &vec![0; len][..]);
+        let ids: Vec<_> = (0..300).map(|seq| Id { ms: 1, seq }.raw()).collect();
+        stream.apply(Change::Group { group, progress: Progress::default() });
+        stream.apply(Change::Deliver { group, owner: Some(b"c"), delivery: Delivery::default(), ids: &ids });
+        let bytes = payload::write(&Entry::large(0, b"key", Object::Stream(Box::new(stream)), None));
+        assert_eq!(payload::read(&bytes, Place { db: 0, key: b"key", hasher: &hasher }).is_ok(), is_taken);
+    }
+}
+
+#[test]
 fn a_stream_that_contradicts_itself_is_refused() {
     let sound = "2 1 1 f 0 2 0 0 v 4 3 1 0 v 4 0 2 0 1 g w 6";
     assert_eq!(with_node(sound, 2, 3, &[0]), Ok(2));
@@ -140,6 +152,16 @@ fn a_stream_that_contradicts_itself_is_refused() {
     for (entries, names) in [(1, &b""[..]), (0, b"a"), (1, b"ab"), (1, b"aa"), (2, b"a")] {
         assert!(is_corrupt(group(entries, names)), "{entries} pending, consumers {names:?}");
     }
+}
+
+#[test]
+fn long_names_are_not_shared_by_many_entries() {
+    let node = |count: u8| {
+        let entries: String = (0..count).map(|seq| format!(" 2 0 {seq} v 4")).collect();
+        with_node(&format!("{count} 0 1 {} 0{entries}", "n".repeat(50_000)), count, 2, &[0])
+    };
+    assert_eq!(node(1), Ok(1));
+    assert!(matches!(node(60), Err(Fault::Corrupt(_))));
 }
 
 #[test]
