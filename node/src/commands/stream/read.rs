@@ -92,7 +92,11 @@ impl<'a> Options<'a> {
                 .manner
                 .idle_min
                 .map(|idle| Duration::from_millis(idle.clamp(LOOK_EVERY_MIN, LOOK_EVERY_MAX))),
-            is_paused: Box::new(move |now| core.upgrade().is_none_or(|core| core.pause.is_on(now))),
+            is_paused: Box::new(move |now| {
+                core.upgrade().is_none_or(|core| {
+                    core.pause.is_on(now) || core.disk.is_troubled() || core.log.lacks_replicas()
+                })
+            }),
             timeout: (block > 0).then(|| Duration::from_millis(block)),
         };
         let id = ctx.session.client.as_ref().map_or(0, |client| client.id);
