@@ -106,7 +106,7 @@ impl Target {
         };
         // Whether small packets wait is a matter of speed alone.
         let _ = stream.set_nodelay(true);
-        let own = stream.local_addr().ok();
+        let ends = stream.local_addr().ok().zip(stream.peer_addr().ok());
         let mut target = Self { stream: BufReader::new(stream), patience, doubtful: false };
         let db = to.db.to_string();
         let login =
@@ -118,7 +118,7 @@ impl Target {
             }
         }
         // Whoever has answered has this connection among its clients.
-        if own.is_some_and(|own| is_here(clients, own)) {
+        if ends.is_some_and(|ends| is_here(clients, ends)) {
             return Err(step(Step::Reading).into());
         }
         Ok(target)
@@ -199,10 +199,11 @@ impl Target {
     }
 }
 
-/// Whether one of this node's own clients has that address.
-fn is_here(clients: &Clients, own: SocketAddr) -> bool {
+/// Whether this connection is one of the node's own clients. Both ends count: the kernel gives one source port to several
+/// connections if their destinations differ.
+fn is_here(clients: &Clients, (from, to): (SocketAddr, SocketAddr)) -> bool {
     let place = |address: SocketAddr| (address.ip().to_canonical(), address.port());
-    clients.list().iter().any(|client| place(client.from) == place(own))
+    clients.list().iter().any(|client| place(client.from) == place(from) && place(client.to) == place(to))
 }
 
 struct Kept {
@@ -253,6 +254,15 @@ impl Targets {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn a_client_with_the_same_source_port_is_another_connection() {
+        let clients = Arc::new(Clients::default());
+        let place = crate::clients::tests::enter(&clients, 1, Boot(0)).expect("room");
+        let (from, to) = (place.client().from, place.client().to);
+        assert!(is_here(&clients, (from, to)));
+        assert!(!is_here(&clients, (from, SocketAddr::new(to.ip(), to.port() + 1))));
+    }
 
     #[test]
     fn a_server_that_speaks_something_else_has_taken_nothing() {
