@@ -44,7 +44,7 @@ fn get_takes_patterns_and_shows_old_names_beside_new_ones() {
     let config = Config::default();
     let get = |patterns: &[&str]| config.matching(patterns.iter().map(|p| p.as_bytes()));
     let both = vec![("maxmemory", "0".into()), ("maxmemory-policy", "noeviction".into())];
-    assert_eq!(get(&["MAXMEM*y", "maxmemory"]), both);
+    assert_eq!(get(&["MAXMEM*cy", "maxmemory"]), both);
     assert_eq!(get(&["*-read-only"]).len(), 2);
     assert!(get(&["nothing-like-it"]).is_empty());
     assert!(get(&["*"]).len() > ROWS.len());
