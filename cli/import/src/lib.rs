@@ -1,0 +1,1 @@
+//! Copies a running Redis or Valkey into Capstan, and compares two servers or clusters.
