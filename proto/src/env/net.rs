@@ -1,9 +1,11 @@
 //! Connections between servers: meta, peers. Client connections of a node do not pass here (hot path).
 
 use super::BoxFuture;
+use crate::tls::Tls;
 use rustix::process::{Resource, Rlimit, getrlimit, setrlimit};
 use std::io;
 use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr, UdpSocket};
+use std::sync::Arc;
 use tokio::io::{AsyncRead, AsyncWrite};
 
 /// Connections that may wait to be accepted. All nodes come at once to a new leader, and whom the kernel turns away tries again
@@ -29,6 +31,14 @@ pub trait Net: Send + Sync + 'static {
     }
     /// The local address that a connection to this one has, if there is a route. Nothing is sent.
     fn source_for(&self, _to: SocketAddr) -> Option<IpAddr> {
+        None
+    }
+    /// Runs the TLS handshake on a connection that a [`Listener`] has accepted, if servers use TLS. The caller bounds the wait.
+    fn secure(&self, accepted: Stream) -> BoxFuture<'_, io::Result<Stream>> {
+        Box::pin(async move { Ok(accepted) })
+    }
+    /// The TLS credentials of this process, if it has any.
+    fn tls(&self) -> Option<&Arc<Tls>> {
         None
     }
 }

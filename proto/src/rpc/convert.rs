@@ -82,6 +82,7 @@ both_ways!(
         ip: d.ip.clone(),
         port: d.port.into(),
         peer_port: d.peer_port.into(),
+        tls_port: d.tls_port.into(),
         hostname: d.hostname.clone(),
         preferred: match d.preferred {
             EndpointType::Ip => 0,
@@ -93,6 +94,7 @@ both_ways!(
         ip: w.ip,
         port: narrow("port", w.port)?,
         peer_port: narrow("peer port", w.peer_port)?,
+        tls_port: narrow("TLS port", w.tls_port)?,
         hostname: w.hostname,
         preferred: match w.preferred {
             1 => EndpointType::Hostname,
@@ -373,6 +375,7 @@ mod tests {
                 ip: "127.0.0.1".into(),
                 port: 7000,
                 peer_port: 17000,
+                tls_port: 7443,
                 hostname: "a.example".into(),
                 preferred: EndpointType::Hostname,
             },

@@ -6,7 +6,7 @@
 //! Nor may strangers use up the descriptors: only so many stand at the door, and for one more the first of them has to go.
 //! Whoever knows the secret is through within two round trips, so silent sockets keep nobody out.
 
-use crate::auth::{AuthError, Secret, Service, Side, handshake};
+use crate::auth::{AuthError, HANDSHAKE_LIMIT, Secret, Service, Side, handshake};
 use crate::env::{Boot, Env, RealNet, Stream};
 use parking_lot::Mutex;
 use std::collections::BTreeMap;
@@ -23,9 +23,15 @@ const DESCRIPTORS_SHARE: usize = 4;
 /// The way in at one kind of port.
 #[allow(missing_debug_implementations)]
 pub struct Door {
-    env: Env,
     secret: Secret,
     service: Service,
+    handshakes: Handshakes,
+}
+
+/// The handshakes under way at one port: their number and their time are limited.
+#[allow(missing_debug_implementations)]
+pub struct Handshakes {
+    env: Env,
     refusals: Mutex<Refusals>,
     line: Mutex<Line>,
 }
@@ -74,21 +80,47 @@ impl Door {
     /// For connections to this service.
     #[must_use]
     pub fn new(env: &Env, secret: &Secret, service: Service) -> Self {
-        let places = HANDSHAKES_MAX.min(RealNet::descriptors() / DESCRIPTORS_SHARE);
-        let line = Mutex::new(Line { places, came: 0, standing: BTreeMap::new() });
-        Self { env: env.clone(), secret: secret.clone(), service, refusals: Mutex::default(), line }
+        Self { secret: secret.clone(), service, handshakes: Handshakes::new(env) }
     }
 
-    /// Whether the other end of a fresh connection may come in.
-    pub async fn admits(&self, stream: &mut Stream, from: SocketAddr) -> bool {
+    /// The stream to speak over, if the other end of a fresh connection may come in.
+    pub async fn admit(&self, stream: Stream, from: SocketAddr) -> Option<Stream> {
+        let env = &self.handshakes.env;
+        let shaking = async {
+            let mut stream = env.net.secure(stream).await.map_err(AuthError::of_tls)?;
+            handshake(&mut stream, Side::Listener, self.service, &self.secret, &*env.random).await?;
+            Ok(stream)
+        };
+        self.handshakes.run(from, shaking).await
+    }
+}
+
+impl Handshakes {
+    /// For one port.
+    #[must_use]
+    pub fn new(env: &Env) -> Self {
+        let places = HANDSHAKES_MAX.min(RealNet::descriptors() / DESCRIPTORS_SHARE);
+        let line = Mutex::new(Line { places, came: 0, standing: BTreeMap::new() });
+        Self { env: env.clone(), refusals: Mutex::default(), line }
+    }
+
+    /// Runs a handshake until it ends, [`HANDSHAKE_LIMIT`] is over, or its place is needed. Logs a failure.
+    pub async fn run<T>(
+        &self,
+        from: SocketAddr,
+        shaking: impl Future<Output = Result<T, AuthError>>,
+    ) -> Option<T> {
         let (number, pushed_out) = self.line.lock().join();
         let shaken = tokio::select! {
             biased;
-            shaken = handshake(stream, Side::Listener, self.service, &self.secret, &*self.env.random) => shaken,
+            shaken = tokio::time::timeout(HANDSHAKE_LIMIT, shaking) => shaken.unwrap_or(Err(AuthError::Slow)),
             _ = pushed_out => Err(AuthError::Crowded),
         };
         self.line.lock().standing.remove(&number);
-        let Err(error) = shaken else { return true };
+        let error = match shaken {
+            Ok(done) => return Some(done),
+            Err(error) => error,
+        };
         // Who hangs up has asked for nothing: a load balancer's look, a node that has tried another server.
         let asked = !matches!(error, AuthError::Io(_));
         let told = if asked { self.refusals.lock().add(self.env.clock.boot()) } else { None };
@@ -96,7 +128,7 @@ impl Door {
             Some(others) => tracing::warn!(%from, %error, others, "refused a connection"),
             None => tracing::debug!(%from, %error, "refused a connection"),
         }
-        false
+        None
     }
 }
 

@@ -163,14 +163,12 @@ pub fn incoming(
 
 async fn welcome(
     door: Arc<Door>,
-    mut stream: Stream,
+    stream: Stream,
     from: SocketAddr,
     place: OwnedSemaphorePermit,
     taken: mpsc::Sender<io::Result<Accepted>>,
 ) {
-    if !door.admits(&mut stream, from).await {
-        return;
-    }
+    let Some(stream) = door.admit(stream, from).await else { return };
     let silent_until = Some(Box::pin(tokio::time::sleep(FIRST_BYTE_LIMIT)));
     // If the server has ended meanwhile nobody misses this connection.
     let _ = taken.send(Ok(Accepted { stream, from, silent_until, _place: place })).await;

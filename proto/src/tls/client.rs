@@ -1,0 +1,125 @@
+//! Opens TLS connections.
+
+use super::errors::{TlsError, explained};
+use super::stream::Encrypted;
+use super::trust::{Authorities, Name, Verifier};
+use super::{files, protocols};
+use crate::env::{Io, Net, RealNet, Stream};
+use rustls::client::Resumption;
+use rustls::crypto::CryptoProvider;
+use rustls::pki_types::ServerName;
+use rustls::sign::{CertifiedKey, SingleCertAndKey};
+use rustls::{ClientConfig, SupportedProtocolVersion};
+use std::io;
+use std::net::{IpAddr, Ipv4Addr};
+use std::path::PathBuf;
+use std::sync::Arc;
+use tokio_rustls::TlsConnector;
+
+/// Where Linux distributions keep their trusted CAs.
+const SYSTEM_BUNDLES: [&str; 4] = [
+    "/etc/ssl/certs/ca-certificates.crt",
+    "/etc/pki/tls/certs/ca-bundle.crt",
+    "/etc/ssl/ca-bundle.pem",
+    "/etc/ssl/cert.pem",
+];
+
+/// What a client trusts, and what it presents.
+#[derive(Debug, Clone, Default)]
+pub struct ClientOptions {
+    /// A PEM file with the trusted CAs, or a directory of such files. `None` means the system's.
+    pub ca: Option<PathBuf>,
+    /// The client's certificate chain.
+    pub cert: Option<PathBuf>,
+    /// The key of that certificate.
+    pub key: Option<PathBuf>,
+    /// The name to send and to verify. `None` means the host of the address.
+    pub server_name: Option<String>,
+    /// Accept any certificate.
+    pub insecure: bool,
+}
+
+/// Opens TLS connections. Cheap to clone.
+#[derive(Debug, Clone)]
+pub struct Connector {
+    config: Arc<ClientConfig>,
+    server_name: Option<ServerName<'static>>,
+}
+
+impl Connector {
+    /// Reads the files, which blocks.
+    pub fn new(options: &ClientOptions) -> Result<Self, TlsError> {
+        let provider = Arc::new(protocols::provider("", "")?);
+        let identity = match (&options.cert, &options.key) {
+            (Some(cert), Some(key)) => Some(files::identity(cert, key, &provider)?),
+            (None, None) => None,
+            _ => return Err(TlsError::settings("a client certificate and its key must be given together")),
+        };
+        let (authorities, name) = if options.insecure {
+            (None, Name::Any)
+        } else {
+            let system = || SYSTEM_BUNDLES.into_iter().map(PathBuf::from).find(|path| path.exists());
+            let ca = options.ca.clone().or_else(system);
+            let ca =
+                ca.ok_or_else(|| TlsError::settings("this system has no trusted CAs: name a CA file"))?;
+            (Some(Authorities::new(files::authorities(&ca)?, &provider)?), Name::Dialled)
+        };
+        let algorithms = provider.signature_verification_algorithms;
+        let verifier = Verifier { authorities, name, is_mandatory: true, algorithms };
+        let connector = Self::of(provider, &protocols::versions("")?, Arc::new(verifier), identity)?;
+        Ok(Self { server_name: options.server_name.as_deref().map(server_name).transpose()?, ..connector })
+    }
+
+    pub(super) fn of(
+        provider: Arc<CryptoProvider>,
+        versions: &[&'static SupportedProtocolVersion],
+        verifier: Arc<Verifier>,
+        identity: Option<CertifiedKey>,
+    ) -> Result<Self, TlsError> {
+        let builder = ClientConfig::builder_with_provider(provider).with_protocol_versions(versions);
+        let builder =
+            builder.map_err(TlsError::settings)?.dangerous().with_custom_certificate_verifier(verifier);
+        let mut config = match identity {
+            Some(identity) => builder.with_client_cert_resolver(Arc::new(SingleCertAndKey::from(identity))),
+            None => builder.with_no_client_auth(),
+        };
+        // Sessions are kept by host, and several servers share one.
+        config.resumption = Resumption::disabled();
+        Ok(Self { config: Arc::new(config), server_name: None })
+    }
+
+    /// Connects to `host:port`. The caller bounds the wait.
+    pub async fn connect(&self, address: &str) -> io::Result<Stream> {
+        self.secure(address, RealNet.connect(address).await?).await
+    }
+
+    /// Runs the handshake on a connection to `host:port`. The caller bounds the wait.
+    ///
+    /// With TLS 1.3, a server's refusal of the client's certificate is the error of the first read.
+    pub async fn secure(&self, address: &str, stream: impl Io) -> io::Result<Stream> {
+        Ok(Box::new(self.handshake(address, Box::new(stream)).await?))
+    }
+
+    pub(super) async fn handshake(&self, address: &str, stream: Stream) -> io::Result<Encrypted> {
+        let host = address.rsplit_once(':').map_or(address, |(host, _)| host).trim_matches(['[', ']']);
+        // A host that no certificate can name still works where names are not checked.
+        let unnamed = || ServerName::from(IpAddr::from(Ipv4Addr::UNSPECIFIED));
+        let name = self.server_name.clone().or_else(|| server_name(host).ok()).unwrap_or_else(unnamed);
+        let connecting = TlsConnector::from(self.config.clone()).connect(name, Encrypted::buffered(stream));
+        match connecting.await {
+            Ok(stream) => Ok(Encrypted::new(stream.into())),
+            Err(error)
+                if matches!(error.kind(), io::ErrorKind::UnexpectedEof | io::ErrorKind::ConnectionReset) =>
+            {
+                let why = "TLS: the other side closed the connection during the handshake: does this port speak TLS?";
+                Err(io::Error::new(error.kind(), why))
+            }
+            Err(error) => Err(explained(error)),
+        }
+    }
+}
+
+pub(super) fn server_name(name: &str) -> Result<ServerName<'static>, TlsError> {
+    ServerName::try_from(name.to_owned())
+        .map_err(|_| TlsError::settings(format!("'{name}' is not a host name or an IP address")))
+}

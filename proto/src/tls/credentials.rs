@@ -1,0 +1,259 @@
+//! A server's certificates in force. They are replaced as a whole, and only by a set that is valid.
+
+use super::client::{Connector, server_name};
+use super::errors::{TlsError, explained};
+use super::files::{self, Stamp};
+use super::protocols;
+use super::resumption::Sessions;
+use super::stream::Encrypted;
+use super::trust::{Authorities, Name, Verifier};
+use crate::env::{Clock, RealClock, Stream, UnixMs};
+use parking_lot::Mutex;
+use rustls::ServerConfig;
+use rustls::server::NoServerSessionStorage;
+use rustls::sign::SingleCertAndKey;
+use std::io;
+use std::os::unix::fs::MetadataExt;
+use std::path::PathBuf;
+use std::sync::{Arc, Weak};
+use std::time::Duration;
+use tokio::io::BufReader;
+use tokio_rustls::TlsAcceptor;
+
+/// How often the files are checked for changes.
+const CHECK_EVERY: Duration = Duration::from_secs(1);
+
+/// Whether a client must present a certificate.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
+pub enum ClientAuth {
+    /// It must.
+    #[default]
+    Required,
+    /// If it presents one, that must be valid.
+    Optional,
+    /// None is asked for.
+    No,
+}
+
+/// The `tls-*` settings of a server.
+#[derive(Debug, Clone, Default)]
+pub struct Settings {
+    /// `tls-cert-file`.
+    pub cert: Option<PathBuf>,
+    /// `tls-key-file`.
+    pub key: Option<PathBuf>,
+    /// `tls-client-cert-file`: presented to other servers instead of `cert`.
+    pub client_cert: Option<PathBuf>,
+    /// `tls-client-key-file`.
+    pub client_key: Option<PathBuf>,
+    /// `tls-ca-cert-file` and `tls-ca-cert-dir`.
+    pub authorities: Vec<PathBuf>,
+    /// `tls-auth-clients`.
+    pub client_auth: ClientAuth,
+    /// The credentials are also used between servers, so a CA is needed.
+    pub for_cluster: bool,
+    /// `tls-peer-name`: what the certificates of other servers must be valid for. Empty accepts any name.
+    pub peer_name: String,
+    /// `tls-protocols`.
+    pub protocols: String,
+    /// `tls-ciphers`.
+    pub ciphers: String,
+    /// `tls-ciphersuites`.
+    pub ciphersuites: String,
+    /// `tls-prefer-server-ciphers`.
+    pub prefer_server_ciphers: bool,
+    /// How many sessions of clients are kept for resumption, and for how long.
+    pub sessions: Option<(usize, Duration)>,
+}
+
+impl Settings {
+    fn stamp(&self) -> Stamp {
+        let own = [&self.cert, &self.key, &self.client_cert, &self.client_key];
+        Stamp::of(own.into_iter().flatten().chain(&self.authorities))
+    }
+}
+
+/// What the files contained at one time.
+#[derive(Debug)]
+struct Loaded {
+    for_clients: Arc<ServerConfig>,
+    for_peers: Arc<ServerConfig>,
+    connector: Connector,
+    expires: Option<UnixMs>,
+}
+
+impl Loaded {
+    fn read(settings: &Settings) -> Result<Self, TlsError> {
+        let provider = Arc::new(protocols::provider(&settings.ciphers, &settings.ciphersuites)?);
+        let versions = protocols::versions(&settings.protocols)?;
+        let (Some(cert), Some(key)) = (&settings.cert, &settings.key) else {
+            return Err(TlsError::settings("TLS needs both tls-cert-file and tls-key-file"));
+        };
+        let own = files::identity(cert, key, &provider)?;
+        let as_client = match (&settings.client_cert, &settings.client_key) {
+            (Some(cert), Some(key)) => files::identity(cert, key, &provider)?,
+            (None, None) => own.clone(),
+            _ => {
+                return Err(TlsError::settings(
+                    "set both tls-client-cert-file and tls-client-key-file, or neither",
+                ));
+            }
+        };
+        let listed: Result<Vec<_>, _> =
+            settings.authorities.iter().map(|it| files::authorities(it)).collect();
+        let listed = listed?.concat();
+        if listed.is_empty() && (settings.for_cluster || settings.client_auth != ClientAuth::No) {
+            let why =
+                "tls-ca-cert-file or tls-ca-cert-dir is needed while tls-cluster or tls-auth-clients is on";
+            return Err(TlsError::settings(why));
+        }
+        let expires = [&own, &as_client].iter().filter_map(|it| files::expiry(&it.cert, &listed)).min();
+        // Without a CA only this server's own certificate is trusted.
+        let authorities =
+            Authorities::new(if listed.is_empty() { own.cert[..1].to_vec() } else { listed }, &provider)?;
+        let verifier = |name, is_mandatory| {
+            let algorithms = provider.signature_verification_algorithms;
+            Arc::new(Verifier { authorities: Some(authorities.clone()), name, is_mandatory, algorithms })
+        };
+        let server = |verifier: Option<Arc<Verifier>>| -> Result<ServerConfig, TlsError> {
+            let builder =
+                ServerConfig::builder_with_provider(provider.clone()).with_protocol_versions(&versions);
+            let builder = builder.map_err(TlsError::settings)?;
+            let builder = match verifier {
+                Some(verifier) => builder.with_client_cert_verifier(verifier),
+                None => builder.with_no_client_auth(),
+            };
+            let mut config = builder.with_cert_resolver(Arc::new(SingleCertAndKey::from(own.clone())));
+            config.ignore_client_order = settings.prefer_server_ciphers;
+            config.session_storage = Arc::new(NoServerSessionStorage {});
+            config.send_tls13_tickets = 0;
+            Ok(config)
+        };
+        let mut for_clients = server(match settings.client_auth {
+            ClientAuth::Required => Some(verifier(Name::Any, true)),
+            ClientAuth::Optional => Some(verifier(Name::Any, false)),
+            ClientAuth::No => None,
+        })?;
+        if let Some((size, lifetime)) = settings.sessions {
+            for_clients.session_storage = Arc::new(Sessions::new(size, lifetime));
+            for_clients.send_tls13_tickets = 1;
+        }
+        let of_peers = match settings.peer_name.as_str() {
+            "" => verifier(Name::Any, true),
+            name => verifier(Name::Fixed(server_name(name)?), true),
+        };
+        Ok(Self {
+            for_clients: Arc::new(for_clients),
+            for_peers: Arc::new(server(Some(of_peers.clone()))?),
+            connector: Connector::of(provider.clone(), &versions, of_peers, Some(as_client))?,
+            expires: expires.map(UnixMs),
+        })
+    }
+
+    /// Reads the files, and warns of what works but should not be.
+    fn read_and_check(settings: &Settings) -> Result<Self, TlsError> {
+        let loaded = Self::read(settings)?;
+        if loaded.expires.is_some_and(|at| at.0 < RealClock.wall().0) {
+            tracing::error!("the TLS certificate or its CA has expired, and others will refuse it: renew it");
+        }
+        for key in [&settings.key, &settings.client_key].into_iter().flatten() {
+            if std::fs::metadata(key).is_ok_and(|about| about.mode() & 0o007 != 0) {
+                tracing::warn!(path = %key.display(), "the TLS key can be read by every user: chmod 600 it");
+            }
+        }
+        Ok(loaded)
+    }
+}
+
+/// A server's credentials. New connections use the newest; open ones are not affected by a reload.
+#[derive(Debug)]
+pub struct Tls {
+    /// Locked only to clone or to replace the pointer.
+    loaded: Mutex<Arc<Loaded>>,
+    /// The settings in force, and the files as they were last tried. Locked while files are read.
+    source: Mutex<(Settings, Stamp)>,
+}
+
+impl Tls {
+    /// Reads the files, which blocks, and starts a thread that reloads them whenever they change.
+    pub fn load(settings: Settings) -> Result<Arc<Self>, TlsError> {
+        let stamp = settings.stamp();
+        let loaded = Mutex::new(Arc::new(Loaded::read_and_check(&settings)?));
+        let tls = Arc::new(Self { loaded, source: Mutex::new((settings, stamp)) });
+        let weak = Arc::downgrade(&tls);
+        let started =
+            std::thread::Builder::new().name("capstan-tls".into()).spawn(move || follow_files(&weak));
+        started.map_err(|why| {
+            TlsError::settings(format!("the thread that reloads certificates cannot start: {why}"))
+        })?;
+        Ok(tls)
+    }
+
+    /// Puts other settings in force and reads their files, which blocks. An error changes nothing.
+    pub fn replace(&self, settings: Settings) -> Result<(), TlsError> {
+        let mut source = self.source.lock();
+        let stamp = settings.stamp();
+        let loaded = Arc::new(Loaded::read_and_check(&settings)?);
+        *self.loaded.lock() = loaded;
+        *source = (settings, stamp);
+        Ok(())
+    }
+
+    fn reload_if_changed(&self) {
+        let mut source = self.source.lock();
+        let stamp = source.0.stamp();
+        if stamp == source.1 {
+            return;
+        }
+        source.1 = stamp;
+        match Loaded::read_and_check(&source.0) {
+            Ok(loaded) => {
+                *self.loaded.lock() = Arc::new(loaded);
+                tracing::info!("reloaded the TLS certificates");
+            }
+            Err(error) => {
+                tracing::warn!(%error, "the changed TLS files are invalid: keeping the previous ones")
+            }
+        }
+    }
+
+    /// When the first of this server's certificates expires, or the CA that signed it.
+    #[must_use]
+    pub fn expires(&self) -> Option<UnixMs> {
+        self.loaded.lock().expires
+    }
+
+    /// Connects to other servers of the cluster, with the credentials that are in force now.
+    #[must_use]
+    pub fn connector(&self) -> Connector {
+        self.loaded.lock().connector.clone()
+    }
+
+    pub(super) fn for_clients(&self) -> Arc<ServerConfig> {
+        self.loaded.lock().for_clients.clone()
+    }
+
+    /// Runs the handshake with a client, as `tls-auth-clients` says. The caller bounds the wait.
+    pub async fn accept_client(&self, stream: Stream) -> io::Result<Stream> {
+        accept(self.for_clients(), Encrypted::buffered(stream)).await
+    }
+
+    pub(super) async fn accept_peer(&self, stream: BufReader<Stream>) -> io::Result<Stream> {
+        let config = self.loaded.lock().for_peers.clone();
+        accept(config, stream).await
+    }
+}
+
+async fn accept(config: Arc<ServerConfig>, stream: BufReader<Stream>) -> io::Result<Stream> {
+    let stream = TlsAcceptor::from(config).accept(stream).await.map_err(explained)?;
+    Ok(Box::new(Encrypted::new(stream.into())))
+}
+
+/// Returns when the credentials are dropped.
+fn follow_files(tls: &Weak<Tls>) {
+    loop {
+        std::thread::park_timeout(CHECK_EVERY);
+        let Some(tls) = tls.upgrade() else { return };
+        tls.reload_if_changed();
+    }
+}

@@ -1,0 +1,109 @@
+//! Why credentials cannot be used, and why a handshake failed, with what to do about it.
+
+use rustls::{AlertDescription, CertificateError, Error, InvalidMessage};
+use std::io;
+use std::path::{Path, PathBuf};
+
+/// Why credentials cannot be loaded. It never shows the content of a file.
+#[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
+pub enum TlsError {
+    /// A file is missing, unreadable or has the wrong content.
+    #[error("{}: {why}", path.display())]
+    File {
+        /// The file.
+        path: PathBuf,
+        /// What is wrong with it.
+        why: String,
+    },
+    /// The key is that of another certificate.
+    #[error("the key in {} does not match the certificate in {}", key.display(), cert.display())]
+    KeyMismatch {
+        /// The certificate's file.
+        cert: PathBuf,
+        /// The key's file.
+        key: PathBuf,
+    },
+    /// The settings are incomplete or contradict each other.
+    #[error("{0}")]
+    Settings(String),
+}
+
+impl TlsError {
+    pub(super) fn file(path: &Path, why: impl ToString) -> Self {
+        Self::File { path: path.to_owned(), why: why.to_string() }
+    }
+
+    pub(super) fn settings(why: impl ToString) -> Self {
+        Self::Settings(why.to_string())
+    }
+}
+
+/// Replaces an error of rustls by its explanation. Errors of the socket stay as they are.
+pub(super) fn explained(error: io::Error) -> io::Error {
+    match error.get_ref().and_then(|inner| inner.downcast_ref::<Error>()) {
+        Some(inner) => failure(inner),
+        None => error,
+    }
+}
+
+/// The kind is `InvalidData` if the other side does not speak TLS, and otherwise `PermissionDenied`.
+pub(super) fn failure(error: &Error) -> io::Error {
+    let why = match error {
+        Error::InvalidMessage(
+            InvalidMessage::InvalidContentType | InvalidMessage::UnknownProtocolVersion,
+        ) => {
+            let why =
+                "TLS: the other side answered in plain text: check the port, and that it has TLS turned on";
+            return io::Error::new(io::ErrorKind::InvalidData, why);
+        }
+        Error::InvalidCertificate(error) => format!("the other side's certificate {}", flaw(error)),
+        Error::NoCertificatesPresented => "the other side sent no certificate, and one is required".into(),
+        Error::AlertReceived(alert) => complaint(*alert),
+        Error::PeerIncompatible(why) => {
+            format!("the two sides share no protocol version or cipher suite ({why:?})")
+        }
+        other => other.to_string(),
+    };
+    io::Error::new(io::ErrorKind::PermissionDenied, format!("TLS: {why}"))
+}
+
+fn flaw(error: &CertificateError) -> String {
+    match error {
+        CertificateError::UnknownIssuer | CertificateError::BadSignature => {
+            "is not signed by a trusted CA: check the CA file here, and that the other side sends its whole chain"
+                .into()
+        }
+        CertificateError::Expired | CertificateError::ExpiredContext { .. } => "has expired: renew it".into(),
+        CertificateError::NotValidYet | CertificateError::NotValidYetContext { .. } => {
+            "is not valid yet: check the clocks of both sides".into()
+        }
+        CertificateError::NotValidForNameContext { expected, presented } => {
+            let presented = if presented.is_empty() { "none".to_owned() } else { presented.join(", ") };
+            format!("is not valid for the name {} (its alternative names: {presented})", expected.to_str())
+        }
+        CertificateError::InvalidPurpose | CertificateError::InvalidPurposeContext { .. } => {
+            "has the wrong extended key usage: accepting connections needs serverAuth, opening them clientAuth"
+                .into()
+        }
+        other => format!("is invalid: {other}"),
+    }
+}
+
+fn complaint(alert: AlertDescription) -> String {
+    match alert {
+        AlertDescription::UnknownCA | AlertDescription::DecryptError => {
+            "the other side does not trust the CA that signed this side's certificate: check its CA file"
+                .into()
+        }
+        AlertDescription::CertificateExpired => {
+            "the other side says that this side's certificate has expired or is not valid yet".into()
+        }
+        AlertDescription::CertificateRequired => "the other side requires a client certificate".into(),
+        AlertDescription::BadCertificate
+        | AlertDescription::CertificateUnknown
+        | AlertDescription::UnsupportedCertificate => {
+            "the other side rejected this side's certificate: check its names, CA and key usage".into()
+        }
+        other => format!("the other side ended the handshake with the alert {other:?}"),
+    }
+}

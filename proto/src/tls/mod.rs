@@ -1,0 +1,25 @@
+//! TLS for every port: certificates and their reloading, the rules for accepting a peer, and errors in plain words.
+//!
+//! [`Tls`] holds a server's credentials. [`TlsNet`] puts them under the connections between servers, [`Session`] under a
+//! client's socket, and [`Connector`] is for programs that connect to some server.
+
+mod client;
+mod credentials;
+mod errors;
+mod files;
+mod net;
+mod protocols;
+mod resumption;
+mod session;
+mod stream;
+mod trust;
+
+pub use client::{ClientOptions, Connector};
+pub use credentials::{ClientAuth, Settings, Tls};
+pub use errors::TlsError;
+pub use files::common_name;
+pub use net::{ClusterMode, TlsNet};
+pub use session::Session;
+
+/// The first byte of every TLS connection: the type of a handshake record.
+pub(crate) const FIRST_BYTE: u8 = 0x16;

@@ -1,0 +1,118 @@
+//! Mutual TLS under the connections between servers. The handshake of the cluster secret then runs inside it.
+
+use super::stream::Encrypted;
+use super::{FIRST_BYTE, Tls};
+use crate::auth;
+use crate::env::{BoxFuture, Env, Listener, Net, Stream};
+use std::io;
+use std::net::{IpAddr, SocketAddr};
+use std::sync::Arc;
+use tokio::io::{AsyncBufReadExt, AsyncWriteExt};
+
+/// `tls-cluster`.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
+pub enum ClusterMode {
+    /// Plain text only.
+    #[default]
+    No,
+    /// The stage between the other two: accepts both, and dials in plain text where TLS fails.
+    Optional,
+    /// TLS only.
+    Yes,
+}
+
+impl ClusterMode {
+    /// The words of the setting.
+    pub const WORDS: &[&str] = &["no", "optional", "yes"];
+
+    /// The mode that one of [`Self::WORDS`] names.
+    #[must_use]
+    pub fn named(word: &str) -> Self {
+        match word {
+            "yes" => Self::Yes,
+            "optional" => Self::Optional,
+            _ => Self::No,
+        }
+    }
+}
+
+/// A network whose connections are encrypted as `tls-cluster` says.
+#[allow(missing_debug_implementations)]
+pub struct TlsNet {
+    plain: Arc<dyn Net>,
+    tls: Arc<Tls>,
+    mode: ClusterMode,
+}
+
+impl TlsNet {
+    /// The same `Env` with these credentials, which [`Net::tls`] then returns in every mode.
+    #[must_use]
+    pub fn around(env: Env, tls: Arc<Tls>, mode: ClusterMode) -> Env {
+        Env { net: Arc::new(Self { plain: env.net.clone(), tls, mode }), ..env }
+    }
+
+    async fn dial(&self, to: &str) -> io::Result<Stream> {
+        let stream = self.plain.connect(to).await?;
+        let secured = async {
+            let mut stream = self.tls.connector().handshake(to, stream).await?;
+            stream.until_greeted().await?;
+            io::Result::Ok(stream)
+        };
+        match secured.await {
+            Ok(stream) => Ok(Box::new(stream)),
+            Err(error) if self.mode == ClusterMode::Optional => {
+                if error.kind() == io::ErrorKind::PermissionDenied {
+                    tracing::warn!(to, %error, "connecting in plain text instead: mend this before tls-cluster yes");
+                }
+                self.plain.connect(to).await
+            }
+            Err(error) => Err(error),
+        }
+    }
+
+    async fn take(&self, stream: Stream) -> io::Result<Stream> {
+        let mut stream = Encrypted::buffered(stream);
+        let first = stream.fill_buf().await?.first().copied().ok_or(io::ErrorKind::UnexpectedEof)?;
+        if first == FIRST_BYTE {
+            return self.tls.accept_peer(stream).await;
+        }
+        if self.mode == ClusterMode::Optional {
+            return Ok(Box::new(stream));
+        }
+        stream.write_all(&auth::tls_required()).await?;
+        let why = "the other side connected in plain text, and tls-cluster is yes: give it TLS too";
+        Err(io::Error::new(io::ErrorKind::PermissionDenied, why))
+    }
+}
+
+impl Net for TlsNet {
+    fn connect<'a>(&'a self, to: &'a str) -> BoxFuture<'a, io::Result<Stream>> {
+        match self.mode {
+            ClusterMode::No => self.plain.connect(to),
+            ClusterMode::Optional | ClusterMode::Yes => Box::pin(self.dial(to)),
+        }
+    }
+
+    fn listen<'a>(&'a self, at: &'a str) -> BoxFuture<'a, io::Result<Box<dyn Listener>>> {
+        self.plain.listen(at)
+    }
+
+    fn resolve<'a>(&'a self, address: &'a str) -> BoxFuture<'a, Vec<SocketAddr>> {
+        self.plain.resolve(address)
+    }
+
+    fn source_for(&self, to: SocketAddr) -> Option<IpAddr> {
+        self.plain.source_for(to)
+    }
+
+    fn secure(&self, accepted: Stream) -> BoxFuture<'_, io::Result<Stream>> {
+        match self.mode {
+            ClusterMode::No => self.plain.secure(accepted),
+            ClusterMode::Optional | ClusterMode::Yes => Box::pin(self.take(accepted)),
+        }
+    }
+
+    fn tls(&self) -> Option<&Arc<Tls>> {
+        Some(&self.tls)
+    }
+}

@@ -1,0 +1,48 @@
+//! The sessions that clients may resume. A resumed session skips the check of the client's certificate, so each has a lifetime.
+
+use crate::env::{Clock, RealClock};
+use rustls::server::{ServerSessionMemoryCache, StoresServerSessions};
+use std::sync::Arc;
+use std::time::Duration;
+
+/// The cache allocates its table at once, so a larger size is reduced to this.
+const SESSIONS_MAX: usize = 1 << 18;
+
+#[derive(Debug)]
+pub(super) struct Sessions {
+    /// Each value ends with its deadline.
+    cache: Arc<ServerSessionMemoryCache>,
+    lifetime: Duration,
+}
+
+impl Sessions {
+    /// A size of 0 means the largest.
+    pub(super) fn new(size: usize, lifetime: Duration) -> Self {
+        let size = if size == 0 { SESSIONS_MAX } else { size.min(SESSIONS_MAX) };
+        Self { cache: ServerSessionMemoryCache::new(size), lifetime }
+    }
+}
+
+fn unless_expired(stored: Vec<u8>) -> Option<Vec<u8>> {
+    let (value, deadline) = stored.split_last_chunk()?;
+    (RealClock.boot().0 < u64::from_le_bytes(*deadline)).then(|| value.to_vec())
+}
+
+impl StoresServerSessions for Sessions {
+    fn put(&self, key: Vec<u8>, mut value: Vec<u8>) -> bool {
+        value.extend(RealClock.boot().after(self.lifetime).0.to_le_bytes());
+        self.cache.put(key, value)
+    }
+
+    fn get(&self, key: &[u8]) -> Option<Vec<u8>> {
+        self.cache.get(key).and_then(unless_expired)
+    }
+
+    fn take(&self, key: &[u8]) -> Option<Vec<u8>> {
+        self.cache.take(key).and_then(unless_expired)
+    }
+
+    fn can_cache(&self) -> bool {
+        true
+    }
+}

@@ -1,0 +1,210 @@
+//! TLS on a client's socket. Its task reads, any thread writes, and neither call waits.
+//!
+//! A batch of requests costs one `recv`, and a batch of replies of up to 16 KB one record and one `send`.
+
+use super::errors::failure;
+use super::{FIRST_BYTE, Tls};
+use parking_lot::Mutex;
+use rustix::net::RecvFlags;
+use rustls::ServerConnection;
+use std::cell::RefCell;
+use std::io::{self, IoSlice, Read, Write};
+use std::sync::{Arc, LazyLock};
+use tokio::io::Interest;
+use tokio::net::TcpStream;
+use tokio::sync::Semaphore;
+
+/// The most that one system call reads or writes: four records.
+const STEP_BYTES: usize = 64 << 10;
+/// What a client is told that does not speak TLS. It is an error reply in RESP.
+const NOT_TLS: &[u8] =
+    b"-ERR this port requires TLS, and the client sent plain text: connect with TLS (redis-cli --tls)\r\n";
+
+/// Signatures take up to milliseconds, so handshakes compute off the I/O workers, on at most half of the cores.
+static COMPUTING: LazyLock<Semaphore> = LazyLock::new(|| {
+    Semaphore::new(std::thread::available_parallelism().map_or(1, |cores| cores.get().div_ceil(2)))
+});
+
+thread_local! {
+    static RECEIVED: RefCell<Vec<u8>> = RefCell::new(vec![0; STEP_BYTES]);
+}
+
+/// The TLS state of one client connection.
+#[derive(Debug)]
+pub struct Session(Mutex<State>);
+
+struct State {
+    connection: ServerConnection,
+    /// Decrypted bytes for which the reader had no room: at most a step and a record.
+    surplus: Vec<u8>,
+    /// Bytes that are encrypted, but not yet reported as written.
+    unreported: usize,
+    /// The client has closed its side.
+    has_ended: bool,
+}
+
+/// The buffers hold what clients send.
+impl std::fmt::Debug for State {
+    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+        f.debug_struct("State").finish_non_exhaustive()
+    }
+}
+
+impl Session {
+    /// Runs the handshake on an accepted socket. The caller bounds the wait.
+    pub async fn accept(tls: &Tls, socket: &Arc<TcpStream>) -> io::Result<Self> {
+        let mut first = [0];
+        if socket.peek(&mut first).await? == 0 {
+            return Err(io::ErrorKind::UnexpectedEof.into());
+        }
+        if first != [FIRST_BYTE] {
+            // Closing a socket with unread bytes resets it, and the client might miss the reply.
+            RECEIVED.with_borrow_mut(|received| socket.try_read(received))?;
+            socket.writable().await?;
+            socket.try_write(NOT_TLS)?;
+            return Err(io::Error::new(io::ErrorKind::PermissionDenied, "plain text on the TLS port"));
+        }
+        let mut connection = ServerConnection::new(tls.for_clients()).map_err(|error| failure(&error))?;
+        // `write` bounds what is buffered.
+        connection.set_buffer_limit(None);
+        let mut state = Box::new(State { connection, surplus: Vec::new(), unreported: 0, has_ended: false });
+        // So that an alert can be sent at once.
+        socket.writable().await?;
+        while state.connection.is_handshaking() {
+            if state.has_ended {
+                return Err(io::ErrorKind::UnexpectedEof.into());
+            }
+            socket.readable().await?;
+            let (permit, shared) = (COMPUTING.acquire().await, socket.clone());
+            let step = tokio::task::spawn_blocking(move || {
+                let received = state.receive(&shared, &mut []);
+                drop(permit);
+                received.map(|_| state)
+            });
+            state = step.await.map_err(io::Error::other)??;
+            while let Err(error) = state.send(socket) {
+                if error.kind() != io::ErrorKind::WouldBlock {
+                    return Err(error);
+                }
+                socket.writable().await?;
+            }
+        }
+        Ok(Self(Mutex::new(*state)))
+    }
+
+    /// Reads as from a socket: 0 at the end, `WouldBlock` if no record is complete.
+    ///
+    /// The socket stays readable for tokio as long as this has more to return.
+    pub fn read(&self, socket: &TcpStream, room: &mut [u8]) -> io::Result<usize> {
+        let mut state = self.0.lock();
+        if !state.surplus.is_empty() {
+            let len = room.len().min(state.surplus.len());
+            room[..len].copy_from_slice(&state.surplus[..len]);
+            state.surplus = state.surplus[len..].to_vec();
+            return Ok(len);
+        }
+        match if state.has_ended { 0 } else { state.receive(socket, room)? } {
+            0 if !state.has_ended => Err(io::ErrorKind::WouldBlock.into()),
+            len => Ok(len),
+        }
+    }
+
+    /// Writes as to a socket: bytes count as written once the kernel has their records.
+    ///
+    /// After `WouldBlock`, the next call must begin with the same bytes.
+    pub fn write(&self, socket: &TcpStream, bytes: &[u8]) -> io::Result<usize> {
+        let mut state = self.0.lock();
+        if state.unreported == 0 {
+            state.unreported = state.connection.writer().write(&bytes[..bytes.len().min(STEP_BYTES)])?;
+            if state.unreported == 0 && !bytes.is_empty() {
+                return Err(io::ErrorKind::WriteZero.into());
+            }
+        }
+        state.send(socket)?;
+        Ok(std::mem::take(&mut state.unreported))
+    }
+
+    /// Tells the client that the connection ends, unless replies are stuck in front of that.
+    pub fn close(&self, socket: &TcpStream) {
+        let mut state = self.0.lock();
+        if state.unreported == 0 {
+            state.connection.send_close_notify();
+            // The socket is closed next, whether it takes this or not.
+            let _ = state.send(socket);
+        }
+    }
+}
+
+impl State {
+    /// One `recv`. Returns how much was decrypted into `room`, which may be nothing.
+    fn receive(&mut self, socket: &TcpStream, room: &mut [u8]) -> io::Result<usize> {
+        let mut filled = 0;
+        let outcome = socket.try_io(Interest::READABLE, || {
+            RECEIVED.with_borrow_mut(|received| {
+                let (len, _) = rustix::io::retry_on_intr(|| {
+                    rustix::net::recv(socket, &mut received[..], RecvFlags::empty())
+                })?;
+                self.has_ended = len == 0;
+                filled = self.decrypt(&received[..len], room)?;
+                // A short read has emptied the socket. Telling tokio so saves the read that would find that out.
+                let is_drained = len < received.len() && self.surplus.is_empty() && !self.has_ended;
+                if is_drained { Err(io::ErrorKind::WouldBlock.into()) } else { Ok(()) }
+            })
+        });
+        match outcome {
+            Err(error) if error.kind() != io::ErrorKind::WouldBlock => {
+                // The alert that says why.
+                let _ = self.send(socket);
+                Err(error)
+            }
+            Ok(()) | Err(_) => Ok(filled),
+        }
+    }
+
+    fn decrypt(&mut self, mut received: &[u8], room: &mut [u8]) -> io::Result<usize> {
+        let mut filled = 0;
+        while !received.is_empty() && !self.has_ended {
+            self.connection.read_tls(&mut received)?;
+            let progress = self.connection.process_new_packets().map_err(|error| failure(&error))?;
+            self.has_ended = progress.peer_has_closed();
+            let ready = progress.plaintext_bytes_to_read();
+            let fits = ready.min(room.len() - filled);
+            self.connection.reader().read_exact(&mut room[filled..filled + fits])?;
+            filled += fits;
+            if fits < ready {
+                let before = self.surplus.len();
+                self.surplus.resize(before + ready - fits, 0);
+                self.connection.reader().read_exact(&mut self.surplus[before..])?;
+            }
+        }
+        Ok(filled)
+    }
+
+    fn send(&mut self, socket: &TcpStream) -> io::Result<()> {
+        while self.connection.wants_write() {
+            self.connection.write_tls(&mut Unwaiting(socket))?;
+        }
+        Ok(())
+    }
+}
+
+/// A socket as rustls writes to it.
+struct Unwaiting<'a>(&'a TcpStream);
+
+impl Write for Unwaiting<'_> {
+    fn write(&mut self, bytes: &[u8]) -> io::Result<usize> {
+        self.0.try_write(bytes)
+    }
+
+    fn write_vectored(&mut self, records: &[IoSlice<'_>]) -> io::Result<usize> {
+        match records {
+            // `send` is cheaper than `writev`.
+            [one] => self.0.try_write(one),
+            _ => self.0.try_write_vectored(records),
+        }
+    }
+
+    fn flush(&mut self) -> io::Result<()> {
+        Ok(())
+    }
+}

@@ -1,0 +1,70 @@
+//! An encrypted stream that behaves as a socket does: a write is complete once the kernel has its bytes.
+//!
+//! Replication relies on that: a reply leaves when its batch has reached the replica's socket, and nobody flushes.
+
+use super::errors::explained;
+use crate::env::Stream;
+use std::io;
+use std::pin::Pin;
+use std::task::{Context, Poll, ready};
+use tokio::io::{AsyncBufReadExt, AsyncRead, AsyncWrite, BufReader, ReadBuf};
+use tokio_rustls::TlsStream;
+
+/// rustls reads 4 KB at a time. With this buffer below it, one system call brings two whole records.
+const READ_BYTES: usize = 33 << 10;
+
+/// After a write that is pending, the next write must begin with the same bytes, as `write_all` and queues do.
+pub(super) struct Encrypted {
+    inner: TlsStream<BufReader<Stream>>,
+    /// Bytes that are encrypted, but not yet reported as written.
+    unreported: usize,
+}
+
+impl Encrypted {
+    pub(super) fn buffered(stream: Stream) -> BufReader<Stream> {
+        BufReader::with_capacity(READ_BYTES, stream)
+    }
+
+    pub(super) const fn new(inner: TlsStream<BufReader<Stream>>) -> Self {
+        Self { inner, unreported: 0 }
+    }
+
+    /// Waits until the other side has sent something, which proves that it has accepted this side's certificate.
+    pub(super) async fn until_greeted(&mut self) -> io::Result<()> {
+        self.inner.fill_buf().await.map(|_| ()).map_err(explained)
+    }
+}
+
+impl AsyncRead for Encrypted {
+    fn poll_read(
+        mut self: Pin<&mut Self>,
+        cx: &mut Context<'_>,
+        buf: &mut ReadBuf<'_>,
+    ) -> Poll<io::Result<()>> {
+        Poll::Ready(match ready!(Pin::new(&mut self.inner).poll_read(cx, buf)) {
+            // An end without close_notify. Every protocol above has its own framing, and notices a cut.
+            Err(error) if error.kind() == io::ErrorKind::UnexpectedEof => Ok(()),
+            read => read.map_err(explained),
+        })
+    }
+}
+
+impl AsyncWrite for Encrypted {
+    fn poll_write(mut self: Pin<&mut Self>, cx: &mut Context<'_>, buf: &[u8]) -> Poll<io::Result<usize>> {
+        if self.unreported == 0 {
+            self.unreported = ready!(Pin::new(&mut self.inner).poll_write(cx, buf))?;
+        }
+        ready!(Pin::new(&mut self.inner).poll_flush(cx))?;
+        let written = self.unreported.min(buf.len());
+        self.unreported -= written;
+        Poll::Ready(Ok(written))
+    }
+
+    fn poll_flush(mut self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<io::Result<()>> {
+        Pin::new(&mut self.inner).poll_flush(cx)
+    }
+
+    fn poll_shutdown(mut self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<io::Result<()>> {
+        Pin::new(&mut self.inner).poll_shutdown(cx)
+    }
+}

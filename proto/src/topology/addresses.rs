@@ -1,0 +1,47 @@
+//! The addresses that a node announces.
+
+use serde::{Deserialize, Serialize};
+
+/// Where a node can be reached, as it announces itself.
+#[derive(Debug, Clone, PartialEq, Eq, Hash, Default, Serialize, Deserialize)]
+pub struct Addresses {
+    /// The numeric address that clients dial; empty while unknown.
+    pub ip: String,
+    /// The client port: the plain one, or the TLS port of a node that has no other.
+    pub port: u16,
+    /// The peer port, shown to clients as the cluster bus.
+    pub peer_port: u16,
+    /// `cluster-announce-hostname`; empty if unset.
+    pub hostname: String,
+    /// `cluster-preferred-endpoint-type`.
+    pub preferred: EndpointType,
+    /// The client port for TLS, from feature level 6 on; 0 if there is none.
+    #[serde(skip)]
+    pub tls_port: u16,
+}
+
+impl Addresses {
+    /// The port that a client is sent to: one of its own kind, if the node has one.
+    #[must_use]
+    pub const fn port_for(&self, is_tls: bool) -> u16 {
+        if is_tls && self.tls_port != 0 { self.tls_port } else { self.port }
+    }
+
+    /// Whether this is one of its client ports.
+    #[must_use]
+    pub const fn has_port(&self, port: u16) -> bool {
+        port == self.port || port == self.port_for(true)
+    }
+}
+
+/// Which form of its address a node wants clients to use.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Hash, Default, Serialize, Deserialize)]
+pub enum EndpointType {
+    /// The numeric address.
+    #[default]
+    Ip,
+    /// The announced host name.
+    Hostname,
+    /// None: the client keeps the host it used.
+    UnknownEndpoint,
+}
