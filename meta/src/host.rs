@@ -173,6 +173,7 @@ impl Host {
             software: SOFTWARE.to_owned(),
             level: Level::NEWEST.0,
             lives_ms: self.env.clock.boot().since(self.began).as_millis().max(1) as u64,
+            certificate_expires_ms: self.env.net.tls().and_then(|tls| tls.expires()).map_or(0, |at| at.0),
             ..v1::ServerStatus::default()
         };
         if let Some(Seated { raft, .. }) = self.seated.get() {

@@ -384,6 +384,7 @@ pub(crate) async fn show(raft: &MetaRaft) -> v1::MembersReply {
             disk_hangs_ms: status.disk_hangs_ms,
             level: status.level,
             lives_ms: status.lives_ms,
+            certificate_expires_ms: status.certificate_expires_ms,
         }
     };
     v1::MembersReply {

@@ -4,7 +4,7 @@
 //! answer can be reflected. Who opened the connection proves first: a stranger who knocks learns nothing that he could
 //! guess the secret from. And the label names the service: a server that dials a stranger proves itself to one kind of
 //! port only, so he cannot pass that on to another. Without a secret both sides say so, and servers listen on loopback
-//! only. The stream itself is not encrypted; mutual TLS takes that place later (docs/operations/security.md).
+//! only. This encrypts nothing: with `tls-cluster` it runs inside mutual TLS (docs/operations/tls.md).
 
 use crate::env::{Random, Stream};
 use hmac::{Hmac, Mac};
@@ -17,6 +17,8 @@ use tokio::io::{AsyncReadExt, AsyncWriteExt};
 
 /// The first bytes of every connection between servers: a name and the version of this handshake.
 const MAGIC: [u8; 8] = *b"capstan\x01";
+/// What a server that requires TLS sends in place of [`MAGIC`] to a peer that speaks plain text.
+const NEEDS_TLS: [u8; 8] = *b"use tls\x01";
 const NONCE: usize = 32;
 const PROOF: usize = 32;
 /// The beginning of a nonce of whoever names the service in his proof. The first release does not, and neither does who
@@ -83,6 +85,17 @@ pub enum AuthError {
     /// The other end is no Capstan server, or speaks another version of the handshake.
     #[error("the other side does not speak this version's Capstan handshake")]
     Foreign,
+    /// The other end accepts only TLS.
+    #[error(
+        "the other side requires TLS: set --tls-cluster, --tls-cert-file, --tls-key-file and --tls-ca-cert-file"
+    )]
+    NeedsTls,
+    /// The other end has tried TLS.
+    #[error("the other side tried TLS, but tls-cluster is off here")]
+    TriedTls,
+    /// The TLS handshake failed, for this reason.
+    #[error("{0}")]
+    Tls(io::Error),
     /// One side has a secret, the other has none.
     #[error("one side has a cluster secret and the other has none: give both the same --secret-file")]
     OneSided,
@@ -98,6 +111,22 @@ pub enum AuthError {
     /// The connection broke.
     #[error("connection broken during the handshake: {0}")]
     Io(#[from] io::Error),
+}
+
+impl AuthError {
+    /// Tells a refusal in a TLS handshake from a connection that broke.
+    #[must_use]
+    pub fn of_tls(error: io::Error) -> Self {
+        match error.kind() {
+            io::ErrorKind::PermissionDenied | io::ErrorKind::InvalidData => Self::Tls(error),
+            _ => Self::Io(error),
+        }
+    }
+}
+
+/// The greeting that makes the other side's handshake fail with [`AuthError::NeedsTls`].
+pub(crate) fn tls_required() -> Vec<u8> {
+    [&NEEDS_TLS[..], &[0; 1 + NONCE]].concat()
 }
 
 impl From<AuthError> for io::Error {
@@ -184,7 +213,11 @@ async fn exchange(
     let mut theirs = [0; MAGIC.len() + 1 + NONCE];
     stream.read_exact(&mut theirs).await?;
     if theirs[..8] != MAGIC {
-        return Err(AuthError::Foreign);
+        return Err(match theirs {
+            [crate::tls::FIRST_BYTE, ..] => AuthError::TriedTls,
+            _ if theirs[..8] == NEEDS_TLS => AuthError::NeedsTls,
+            _ => AuthError::Foreign,
+        });
     }
     if theirs[8] != hello[8] {
         return Err(AuthError::OneSided);

@@ -20,4 +20,5 @@ pub mod rules;
 pub mod settings;
 pub mod slot;
 pub mod timing;
+pub mod tls;
 pub mod topology;

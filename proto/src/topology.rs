@@ -7,10 +7,12 @@
 //! a new kind of row is `#[serde(skip)]` and travels in the messages of `rpc/convert.rs`, which are all that is written
 //! from [`Level::SECOND`] on.
 
+mod addresses;
 mod owners;
 mod table;
 mod versions;
 
+pub use addresses::{Addresses, EndpointType};
 pub use owners::SlotRun;
 pub use table::{Key, Table};
 pub use versions::{ShardVersions, SlotVersion, SlotVersions};
@@ -28,33 +30,6 @@ use owners::Owners;
 use serde::{Deserialize, Serialize};
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
-
-/// Where a node can be reached, as it announces itself.
-#[derive(Debug, Clone, PartialEq, Eq, Hash, Default, Serialize, Deserialize)]
-pub struct Addresses {
-    /// The numeric address that clients dial; empty while unknown.
-    pub ip: String,
-    /// The client port.
-    pub port: u16,
-    /// The peer port, shown to clients as the cluster bus.
-    pub peer_port: u16,
-    /// `cluster-announce-hostname`; empty if unset.
-    pub hostname: String,
-    /// `cluster-preferred-endpoint-type`.
-    pub preferred: EndpointType,
-}
-
-/// Which form of its address a node wants clients to use.
-#[derive(Debug, Clone, Copy, PartialEq, Eq, Hash, Default, Serialize, Deserialize)]
-pub enum EndpointType {
-    /// The numeric address.
-    #[default]
-    Ip,
-    /// The announced host name.
-    Hostname,
-    /// None: the client keeps the host it used.
-    UnknownEndpoint,
-}
 
 /// What tells two lives of a process on one machine apart from two machines (►13).
 #[derive(Debug, Clone, PartialEq, Eq, Hash, Default, Serialize, Deserialize)]

@@ -193,6 +193,7 @@ impl<'a> Stream<'a> {
             lives_ms: core.env.clock.boot().since(life.program_began).as_millis().max(1) as u64,
             disk_ms: life.writing.lasts(&*core.env.clock).as_millis() as u64,
             settings: super::settings::differing(&core.config, &self.seen.borrow()),
+            certificate_expires_ms: core.env.net.tls().and_then(|tls| tls.expires()).map_or(0, |at| at.0),
             ..v1::Health::default()
         };
         place.send(v1::HeartbeatRequest {

@@ -55,6 +55,7 @@ pub fn announced(core: &Engine) -> Addresses {
         },
         port,
         peer_port,
+        tls_port: 0,
         hostname: config.text(Key::ClusterAnnounceHostname).as_ref().clone(),
         preferred,
     }

@@ -114,16 +114,8 @@ pub async fn run(core: Arc<Services>, mut listener: Box<dyn Listener>, secret: S
     }
 }
 
-async fn welcome(
-    core: &Arc<Services>,
-    door: &Door,
-    mut stream: Stream,
-    from: SocketAddr,
-    sessions: &Semaphore,
-) {
-    if !door.admits(&mut stream, from).await {
-        return;
-    }
+async fn welcome(core: &Arc<Services>, door: &Door, stream: Stream, from: SocketAddr, sessions: &Semaphore) {
+    let Some(stream) = door.admit(stream, from).await else { return };
     let ended = serve(core, stream, from, sessions).await;
     tracing::debug!(%from, %ended, "a peer's connection has ended");
 }

@@ -39,6 +39,7 @@ pub fn node_row(byte: u8, of: Option<ShardId>) -> NodeRow {
             peer_port: 17000 + u16::from(byte),
             hostname: String::new(),
             preferred: EndpointType::Ip,
+            tls_port: 0,
         },
         shard: of,
         dead: false,

@@ -135,6 +135,7 @@ impl Shards {
             peer_port: core.peer_port.get().copied().expect("bound"),
             hostname: String::new(),
             preferred: EndpointType::Ip,
+            tls_port: 0,
         };
         self.topology.set(Row::Node(NodeRow {
             id: node(byte),

@@ -99,6 +99,7 @@ pub(super) fn row(byte: u8, peer_port: u16) -> Row {
         peer_port,
         hostname: String::new(),
         preferred: EndpointType::Ip,
+        tls_port: 0,
     };
     Row::Node(NodeRow {
         id: node(byte),
