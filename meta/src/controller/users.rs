@@ -1,0 +1,150 @@
+//! Waits until no node can execute a command by outdated ACL users (docs/internals/decisions/0053-users-are-leased.md).
+//!
+//! The answer to a heartbeat carries the version that the leader read after the heartbeat arrived. A node trusts the users of
+//! that version for one TTL from the moment it sent the heartbeat. So a node that does not report a change has stopped
+//! trusting older users one TTL after its last heartbeat before that change.
+
+use super::Controller;
+use super::leader_state::LeaderState;
+use crate::state::Rejection;
+use capstan_proto::env::Boot;
+use capstan_proto::ids::{Incarnation, NodeId, Version};
+use capstan_proto::timing::counted_by_leader;
+use capstan_proto::topology::Topology;
+use std::collections::{BTreeMap, BTreeSet};
+use std::time::Duration;
+use tonic::Status;
+
+/// The first change of the default user waits this long for every node.
+const ALL_WITHIN: Duration = Duration::from_secs(5);
+/// The pause between two looks doubles from the first to the second.
+const PAUSE_MIN: Duration = Duration::from_millis(1);
+const PAUSE_MAX: Duration = Duration::from_millis(100);
+
+/// The last heartbeat of each incarnation, registered or not: when it arrived, and the version of its users.
+#[derive(Debug, Default)]
+pub(super) struct UserLeases {
+    heard: BTreeMap<(NodeId, Incarnation), (Boot, Version)>,
+    pruned: Boot,
+}
+
+impl UserLeases {
+    /// Notes a heartbeat. `ttl_max` is the longest TTL that may be out.
+    pub(super) fn heard(
+        &mut self,
+        life: (NodeId, Incarnation),
+        version: Version,
+        ttl_max: Duration,
+        now: Boot,
+    ) {
+        self.heard.insert(life, (now, version));
+        let lasts = counted_by_leader(ttl_max);
+        if now.since(self.pruned) >= lasts {
+            self.pruned = now;
+            self.heard.retain(|_, (at, _)| now.since(*at) < lasts);
+        }
+    }
+
+    /// The registered nodes that have not reported a version.
+    fn behind(&self, topology: &Topology, version: Version) -> BTreeSet<NodeId> {
+        let has = |life| self.heard.get(&life).is_some_and(|(_, reported)| *reported >= version);
+        topology.nodes.values().filter(|node| !has((node.id, node.incarnation))).map(|node| node.id).collect()
+    }
+
+    /// The nodes that may still trust users from before a version, which this leader had applied at `applied`.
+    fn trusting(
+        &self,
+        topology: &Topology,
+        (version, applied): (Version, Boot),
+        ttl_max: Duration,
+        now: Boot,
+    ) -> BTreeSet<NodeId> {
+        let has_exited = |(node, incarnation): &(NodeId, Incarnation)| {
+            topology.nodes.get(node).is_some_and(|row| row.dead && row.incarnation == *incarnation)
+        };
+        let trusting = self.heard.iter().filter(|(life, (at, reported))| {
+            *reported < version
+                && now.since(applied.min(*at)) < counted_by_leader(ttl_max)
+                && !has_exited(life)
+        });
+        trusting.map(|((node, _), _)| *node).collect()
+    }
+}
+
+impl Controller {
+    /// Returns when every node has the users of this version, or refuses commands. Fails if this server stops leading: the
+    /// sender then asks the next leader, under the same request id.
+    pub(crate) async fn until_users_apply(&self, version: Version) -> Result<(), Status> {
+        let mut applied = None;
+        let awaited = |book: &LeaderState, now: Boot| {
+            let state = self.raft.state();
+            if state.version() < version {
+                return state.topology().nodes.values().map(|node| node.id).collect();
+            }
+            let (topology, ttl_max) = (state.topology(), self.ttl_max(&state));
+            let change = (version, *applied.get_or_insert(now));
+            let mut nodes = book.users.trusting(topology, change, ttl_max, now);
+            if !book.table.grace_left(ttl_max, now).is_zero() {
+                // An earlier leader may have answered them.
+                let behind = book.users.behind(topology, version).into_iter();
+                nodes.extend(behind.filter(|node| topology.nodes.get(node).is_some_and(|row| !row.dead)));
+            }
+            nodes
+        };
+        self.until_none(Duration::MAX, awaited).await.map(drop)
+    }
+
+    /// Waits until every registered node has stored this version of the users. A node that has never heard of users does not
+    /// refuse commands when it is cut off, so its default user cannot be restricted by waiting.
+    pub(crate) async fn until_all_know_of_users(
+        &self,
+        version: Version,
+    ) -> Result<Result<(), Rejection>, Status> {
+        let behind = |book: &LeaderState, _| book.users.behind(self.raft.state().topology(), version);
+        let Some(node) = self.until_none(ALL_WITHIN, behind).await? else { return Ok(Ok(())) };
+        let text = format!(
+            "the default user is unchanged: its first change needs every node, and {} does not confirm. Start that node \
+             or remove it from the cluster, and try again",
+            self.raft.state().topology().node_name(node)
+        );
+        Ok(Err(Rejection::InWords { code: "NODESILENT".to_owned(), redis: Some(text.clone()), text }))
+    }
+
+    /// Asks the awaited nodes for heartbeats until there are none. Names one that is still awaited at the limit.
+    async fn until_none(
+        &self,
+        limit: Duration,
+        mut awaited: impl FnMut(&LeaderState, Boot) -> BTreeSet<NodeId>,
+    ) -> Result<Option<NodeId>, Status> {
+        let (began, mut pause) = (self.env.clock.boot(), PAUSE_MIN);
+        loop {
+            let lost = || Status::unknown("the meta leader has changed: ask for the outcome again");
+            let mine = self.raft.leads().ok_or_else(lost)?;
+            let nodes = self.with_book(mine, |book, now| awaited(book, now)).ok_or_else(lost)?;
+            if nodes.is_empty() || self.env.clock.boot().since(began) >= limit {
+                return Ok(nodes.first().copied());
+            }
+            self.ask(mine, &nodes);
+            tokio::time::sleep(pause).await;
+            pause = PAUSE_MAX.min(pause * 2);
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use capstan_proto::ids::SpawnToken;
+
+    #[test]
+    fn a_node_is_awaited_until_it_reports_or_one_ttl_after_its_last_heartbeat_before_the_change() {
+        let life = |n| (NodeId([n; 20]), Incarnation { counter: 1, token: SpawnToken([n; 16]) });
+        let (at, version) = (|s: u64| Boot(s * 1_000_000_000), |index| Version { generation: 0, index });
+        let (mut leases, ttl) = (UserLeases::default(), Duration::from_secs(5));
+        leases.heard(life(1), version(1), ttl, at(8));
+        leases.heard(life(2), version(1), ttl, at(11));
+        leases.heard(life(3), version(2), ttl, at(11));
+        let awaited = |now| leases.trusting(&Topology::default(), (version(2), at(10)), ttl, at(now)).len();
+        assert_eq!([13, 14, 15, 16].map(awaited), [2, 1, 1, 0]);
+    }
+}

@@ -1,0 +1,60 @@
+//! What the Admin service does before it proposes a change of the ACL users, and how long it waits afterwards.
+
+use super::admin::Judged;
+use super::refused;
+use crate::controller::Begun;
+use crate::host::Seated;
+use crate::state::{Body, Command, Outcome};
+use capstan_proto::users::{DEFAULT_USER, UserChange};
+use tonic::Status;
+
+/// Before the first change of the default user, tells every node that the cluster uses ACL users.
+pub(super) async fn prepare(
+    seated: &Seated,
+    judged: Judged,
+    command: impl FnOnce(Body) -> Command,
+) -> Result<Judged, Status> {
+    let Ok((_, Begun { body: Body::Users(change), .. })) = &judged else { return Ok(judged) };
+    let users = seated.raft.state().topology().users.clone();
+    let changes_default = change.edits.iter().any(|edit| edit.name == DEFAULT_USER);
+    if !changes_default || users.get(DEFAULT_USER).is_some() || users.judge(change, 1).is_err() {
+        return Ok(judged);
+    }
+    let announced = seated.raft.submit(command(Body::Users(UserChange::default()))).await;
+    match announced.map_err(|error| refused(&error))?.outcome {
+        Outcome::Done { version, .. } => {
+            Ok(seated.controller.until_all_know_of_users(version).await?.and(judged))
+        }
+        Outcome::Rejected(rejection) => Ok(Err(rejection)),
+    }
+}
+
+/// Whom a committed change must reach before it is answered.
+#[derive(Debug, Clone, Copy)]
+pub(super) enum Spread {
+    Nobody,
+    LiveMembers,
+    /// Every node, unless it refuses commands.
+    AllNodes,
+}
+
+impl Spread {
+    pub(super) const fn of(body: &Body) -> Self {
+        if matches!(body, Body::Users(_)) {
+            Self::AllNodes
+        } else if matches!(body, Body::Libraries(_)) {
+            Self::LiveMembers
+        } else {
+            Self::Nobody
+        }
+    }
+
+    pub(super) async fn wait(self, seated: &Seated, outcome: &Outcome) -> Result<(), Status> {
+        let Outcome::Done { version, .. } = outcome else { return Ok(()) };
+        match self {
+            Self::Nobody => Ok(()),
+            Self::LiveMembers => seated.controller.until_spread(*version).await,
+            Self::AllNodes => seated.controller.until_users_apply(*version).await,
+        }
+    }
+}

@@ -1,0 +1,46 @@
+//! ACL users in the cluster state: `capstan_proto::users` judges a change. The history names users, never their rules.
+
+use super::State;
+use super::change::{Change, EventText};
+use super::history::Subject;
+use super::outcome::Done;
+use super::rejection::Rejection;
+use capstan_proto::topology::Row;
+use capstan_proto::users::{Conflict, OUTDATED, UserChange, UserRow};
+
+pub(super) fn judge(state: &State, change: &UserChange) -> Result<Change, Rejection> {
+    let before = &state.topology.users;
+    // A deletion raises the version, so a user that is created again gets another serial.
+    let version = state.version();
+    let serial = (version.generation << 48).wrapping_add(version.index).max(1);
+    let rows = before.judge(change, serial).map_err(|conflict| rejection(&conflict))?;
+    if rows.is_empty() {
+        return Ok(Change::nothing(Done::Updated));
+    }
+    let told = rows.iter().filter_map(|row| {
+        let UserRow::User(name, user) = row else { return None };
+        let verb = match (before.get(name), user) {
+            (_, None) => "deleted",
+            (None, Some(_)) if name != capstan_proto::users::DEFAULT_USER => "created",
+            (_, Some(_)) => "changed",
+        };
+        Some(format!("{verb} ACL user {}", name.escape_debug()))
+    });
+    let told = Some(Vec::from_iter(told).join(", ")).filter(|told| !told.is_empty());
+    let told = told.unwrap_or_else(|| "prepared the nodes for ACL users".to_owned());
+    let rows = rows.into_iter().map(Row::User).collect();
+    Ok(Change::told(Done::Updated, rows, EventText::plain(told, Subject::default())))
+}
+
+fn rejection(conflict: &Conflict) -> Rejection {
+    let code = match conflict {
+        Conflict::Outdated => OUTDATED,
+        Conflict::DefaultUser => "DEFAULTUSER",
+        Conflict::TooLarge(_) => "FULL",
+    };
+    Rejection::InWords {
+        code: code.to_owned(),
+        text: conflict.to_string(),
+        redis: Some(conflict.to_string()),
+    }
+}

@@ -1,0 +1,275 @@
+//! ACL users as the cluster state holds them: a name and rule text each. Only data nodes interpret the text.
+//!
+//! The text has passwords as SHA-256 hashes. It is never logged, and `Debug` does not show it.
+
+mod message;
+
+pub use message::{decode, encode};
+
+use sha2::{Digest, Sha256};
+use std::collections::BTreeMap;
+use std::sync::Arc;
+
+/// The user that a connection starts as.
+pub const DEFAULT_USER: &str = "default";
+/// What all users may take together, by [`Users::bytes`].
+pub const BYTES_MAX: usize = 1 << 20;
+/// The longest user name.
+pub const NAME_MAX: usize = 256;
+/// The code of a refusal whose sender worked from an outdated user. It computes the change again.
+pub const OUTDATED: &str = "USERCHANGED";
+/// Counted for each user: no less than its framing in a change.
+const OVERHEAD: usize = 64;
+
+/// The rules of one user, separated by line feeds.
+#[derive(Clone, PartialEq, Eq)]
+pub struct RuleText(pub Arc<[u8]>);
+
+impl std::fmt::Debug for RuleText {
+    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+        write!(f, "({} bytes of rules)", self.0.len())
+    }
+}
+
+/// One user.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct StoredUser {
+    /// What it may do.
+    pub rules: RuleText,
+    /// Tells it from a deleted user of the same name. Never 0.
+    pub serial: u64,
+}
+
+/// How far a cluster has come in using ACL users. It never goes back.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Default)]
+pub enum Stage {
+    /// Each node uses the users of its own configuration.
+    #[default]
+    Unused,
+    /// The same, but a node executes commands only while the meta leader confirms its users.
+    Announced,
+    /// The users of the cluster state apply, and no node's configuration does.
+    InUse,
+}
+
+/// A row of the cluster state about users.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub enum UserRow {
+    /// A user as it is now; `None` if it was deleted.
+    User(String, Option<StoredUser>),
+    /// The stage.
+    Stage(Stage),
+}
+
+impl UserRow {
+    /// The user that it is about.
+    #[must_use]
+    pub fn name(&self) -> Option<&str> {
+        match self {
+            Self::User(name, _) => Some(name),
+            Self::Stage(_) => None,
+        }
+    }
+
+    /// What it counts against a limit.
+    #[must_use]
+    pub fn bytes(&self) -> usize {
+        match self {
+            Self::User(name, user) => size(name, user.as_ref().map(|user| &user.rules)),
+            Self::Stage(_) => 0,
+        }
+    }
+}
+
+/// What a user counts against [`BYTES_MAX`].
+#[must_use]
+pub fn size(name: &str, rules: Option<&RuleText>) -> usize {
+    OVERHEAD + name.len() + rules.map_or(0, |rules| rules.0.len())
+}
+
+/// Sets or deletes one user, provided that it is still what the sender saw.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct UserEdit {
+    /// The user.
+    pub name: String,
+    /// The SHA-256 of its rules before; `None` if it did not exist.
+    pub expected: Option<[u8; 32]>,
+    /// Its rules afterwards; `None` deletes it.
+    pub rules: Option<RuleText>,
+}
+
+/// One atomic change. Without an edit it only reaches [`Stage::Announced`].
+#[derive(Debug, Clone, PartialEq, Eq, Default)]
+pub struct UserChange {
+    /// At most one for each user.
+    pub edits: Vec<UserEdit>,
+    /// The sender worked from the users of its own configuration, so the change is refused at [`Stage::InUse`].
+    pub is_first: bool,
+}
+
+/// Why a change is refused.
+#[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
+pub enum Conflict {
+    /// Another change came first.
+    #[error("the ACL users have changed meanwhile: try again")]
+    Outdated,
+    /// It would delete the default user.
+    #[error("The 'default' user cannot be removed")]
+    DefaultUser,
+    /// The users would exceed [`BYTES_MAX`].
+    #[error(
+        "the ACL users would take {0} bytes, but the limit is {BYTES_MAX}: delete a user or shorten its rules"
+    )]
+    TooLarge(usize),
+}
+
+/// All users of a cluster. Copies share their content.
+#[derive(Debug, Clone, Default)]
+pub struct Users {
+    stage: Stage,
+    by_name: Arc<BTreeMap<String, StoredUser>>,
+}
+
+impl PartialEq for Users {
+    fn eq(&self, other: &Self) -> bool {
+        self.stage == other.stage
+            && (Arc::ptr_eq(&self.by_name, &other.by_name) || self.by_name == other.by_name)
+    }
+}
+
+impl Eq for Users {}
+
+impl Users {
+    /// How far the cluster has come in using them.
+    #[must_use]
+    pub const fn stage(&self) -> Stage {
+        self.stage
+    }
+
+    /// The user of this name. The default user is here only once it has been changed.
+    #[must_use]
+    pub fn get(&self, name: &str) -> Option<&StoredUser> {
+        self.by_name.get(name)
+    }
+
+    /// All users, by name.
+    pub fn iter(&self) -> impl Iterator<Item = (&String, &StoredUser)> {
+        self.by_name.iter()
+    }
+
+    /// What they count against [`BYTES_MAX`].
+    #[must_use]
+    pub fn bytes(&self) -> usize {
+        self.iter().map(|(name, user)| size(name, Some(&user.rules))).sum()
+    }
+
+    /// Takes over a row, and says whether anything differs.
+    pub fn change(&mut self, row: UserRow) -> bool {
+        match row {
+            UserRow::Stage(stage) => std::mem::replace(&mut self.stage, stage) != stage,
+            UserRow::User(name, user) if self.get(&name) == user.as_ref() => false,
+            UserRow::User(name, user) => {
+                let all = Arc::make_mut(&mut self.by_name);
+                match user {
+                    Some(user) => all.insert(name, user),
+                    None => all.remove(&name),
+                };
+                true
+            }
+        }
+    }
+
+    /// All of it as rows.
+    pub fn rows(&self) -> impl Iterator<Item = UserRow> {
+        let stage = (self.stage != Stage::Unused).then_some(UserRow::Stage(self.stage));
+        stage
+            .into_iter()
+            .chain(self.iter().map(|(name, user)| UserRow::User(name.clone(), Some(user.clone()))))
+    }
+
+    /// The edit that gives a user these rules, starting from its present ones.
+    #[must_use]
+    pub fn edit(&self, name: &str, rules: Option<RuleText>) -> UserEdit {
+        UserEdit { name: name.to_owned(), expected: self.digest(name), rules }
+    }
+
+    fn digest(&self, name: &str) -> Option<[u8; 32]> {
+        self.get(name).map(|user| Sha256::digest(&user.rules.0).into())
+    }
+
+    /// The rows that carry out a change. `serial` is for the users that it creates.
+    pub fn judge(&self, change: &UserChange, serial: u64) -> Result<Vec<UserRow>, Conflict> {
+        if change.is_first && self.stage == Stage::InUse {
+            return Err(Conflict::Outdated);
+        }
+        let stage = if change.edits.is_empty() { Stage::Announced } else { Stage::InUse };
+        let mut rows = Vec::from_iter((stage > self.stage).then_some(UserRow::Stage(stage)));
+        let mut next = self.clone();
+        for UserEdit { name, expected, rules } in &change.edits {
+            if name == DEFAULT_USER && rules.is_none() {
+                return Err(Conflict::DefaultUser);
+            }
+            if next.digest(name) != *expected {
+                return Err(Conflict::Outdated);
+            }
+            let serial = next.get(name).map_or(serial, |user| user.serial);
+            let row = UserRow::User(name.clone(), rules.clone().map(|rules| StoredUser { rules, serial }));
+            if next.change(row.clone()) {
+                rows.push(row);
+            }
+        }
+        match next.bytes() {
+            bytes if bytes > BYTES_MAX => Err(Conflict::TooLarge(bytes)),
+            _ => Ok(rows),
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::ids::Version;
+
+    fn set(users: &Users, name: &str, rules: Option<&str>) -> UserChange {
+        let rules = rules.map(|rules| RuleText(rules.as_bytes().into()));
+        UserChange { edits: vec![users.edit(name, rules)], is_first: false }
+    }
+
+    fn after(users: &Users, change: &UserChange, serial: u64) -> Users {
+        let mut next = users.clone();
+        users.judge(change, serial).expect("allowed").into_iter().for_each(|row| _ = next.change(row));
+        next
+    }
+
+    #[test]
+    fn a_change_from_an_outdated_user_or_a_configuration_file_is_refused() {
+        let none = Users::default();
+        let create = UserChange { is_first: true, ..set(&none, "a", Some("on")) };
+        let one = after(&none, &create, 1);
+        assert_eq!(one.judge(&set(&none, "a", Some("off")), 2), Err(Conflict::Outdated));
+        let changed = after(&one, &set(&one, "a", Some("off")), 2);
+        assert_eq!(changed.get("a").map(|user| user.serial), Some(1));
+        let deleted = after(&changed, &set(&changed, "a", None), 3);
+        assert_eq!(deleted.judge(&create, 4), Err(Conflict::Outdated));
+        assert_eq!(after(&deleted, &UserChange::default(), 4).stage(), Stage::InUse);
+    }
+
+    #[test]
+    fn the_default_user_stays_and_the_size_is_limited() {
+        let users = Users::default();
+        assert_eq!(users.judge(&set(&users, DEFAULT_USER, None), 1), Err(Conflict::DefaultUser));
+        let large = set(&users, "a", Some(&"x".repeat(BYTES_MAX)));
+        assert!(matches!(users.judge(&large, 1), Err(Conflict::TooLarge(_))));
+    }
+
+    #[test]
+    fn the_file_is_read_back_and_damage_is_noticed() {
+        let users = after(&Users::default(), &set(&Users::default(), "a", Some("#hash")), 7);
+        assert!(!format!("{users:?}").contains("hash"));
+        let version = Version { generation: 1, index: 9 };
+        let mut bytes = encode(&users, version);
+        assert_eq!(decode(&bytes), Ok((users, version)));
+        bytes[3] ^= 1;
+        assert!(decode(&bytes).is_err());
+    }
+}
