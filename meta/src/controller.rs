@@ -9,7 +9,8 @@
 //! `asking` what people ask for, `ends` lives that are to be replaced or declared dead, `book` what is known and owed,
 //! `drains` how often a drained primary is asked to hand over, `lowered` when a TTL that was lowered counts no more,
 //! `orphans` primaries without a replica, `pauses` shards that are left alone for a moment,
-//! `restarts` which rolling restart has the floor, `spread` the wait until every member has a version.
+//! `restarts` which rolling restart has the floor, `spread` the wait until every member has a version,
+//! `users` the wait until no node trusts outdated ACL users.
 
 mod drains;
 mod fencing;
@@ -26,6 +27,7 @@ mod restarts;
 pub mod rounds;
 mod spread;
 pub mod streams;
+mod users;
 
 pub(crate) use fencing::EndOfLife;
 pub(crate) use manual_failover::{Begun, FailoverKind, FailoverWish};

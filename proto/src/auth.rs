@@ -59,6 +59,13 @@ impl Secret {
         self.0.as_ref().is_some_and(|secret| secret.len() < SHORT)
     }
 
+    /// A tag by which holders of the secret compare a password. Without the secret it tells nothing. Never 0.
+    #[must_use]
+    pub fn tag_of(&self, password: &[u8]) -> u32 {
+        let mac = self.prove([b"password tag ", password], [&[0; NONCE]; 2]).finalize().into_bytes();
+        u32::from_le_bytes([mac[0], mac[1], mac[2], mac[3]]).max(1)
+    }
+
     fn prove(&self, label: [&[u8]; 2], nonces: [&[u8; NONCE]; 2]) -> Hmac<Sha256> {
         let key: &[u8] = self.0.as_deref().unwrap_or_default();
         // HMAC takes keys of any length; the error type exists for other MACs.

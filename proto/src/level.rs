@@ -35,7 +35,7 @@ impl Level {
     /// Data on disk: a restarted member is promoted with what it has recovered, a replica is rewound by keys.
     pub const FIFTH: Self = Self(5);
     /// Whose data is kept: the state says which members hold a copy on disk, and which slots a shard has released.
-    /// Also libraries of functions in the state, and the script cache on the peer port.
+    /// Also libraries of functions and ACL users in the state, and the script cache on the peer port.
     pub const SIXTH: Self = Self(6);
     /// What this program reads.
     pub const NEWEST: Self = Self::SIXTH;

@@ -22,3 +22,4 @@ pub mod slot;
 pub mod timing;
 pub mod tls;
 pub mod topology;
+pub mod users;

@@ -9,11 +9,13 @@
 
 mod addresses;
 mod owners;
+mod row_key;
 mod table;
 mod versions;
 
 pub use addresses::{Addresses, EndpointType};
 pub use owners::SlotRun;
+pub use row_key::RowKey;
 pub use table::{Key, Table};
 pub use versions::{ShardVersions, SlotVersion, SlotVersions};
 
@@ -26,6 +28,7 @@ use crate::library::{Libraries, Library};
 use crate::migration::{Mark, Migration, MigrationId, Staged};
 use crate::reach::Reach;
 use crate::slot::{Slot, SlotRange};
+use crate::users::{UserRow, Users};
 use owners::Owners;
 use serde::{Deserialize, Serialize};
 use std::collections::{BTreeMap, BTreeSet};
@@ -233,55 +236,9 @@ pub enum Row {
     /// A library that was deleted.
     #[serde(skip)]
     LibraryGone(String),
-}
-
-/// What a row is about: a later row with the same key replaces it.
-#[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord)]
-pub enum RowKey {
-    /// A node, there or gone.
-    Node(NodeId),
-    /// A shard, there or gone.
-    Shard(ShardId),
-    /// A setting.
-    Setting(String),
-    /// The cluster as a whole.
-    Cluster,
-    /// Whether this node is drained.
-    Drain(NodeId),
-    /// The feature level.
-    Level,
-    /// A migration, under way or over.
-    Migration(MigrationId),
-    /// How a slot is open at a shard.
-    Open(Slot, ShardId),
-    /// What a node brings along.
-    Staged(NodeId),
-    /// A library, there or gone.
-    Library(String),
-}
-
-impl Row {
-    /// What it is about. Runs of slots have no key: they overlap in part.
-    #[must_use]
-    pub fn key(&self) -> Option<RowKey> {
-        Some(match self {
-            Self::Node(node) => RowKey::Node(node.id),
-            Self::NodeGone(id) => RowKey::Node(*id),
-            Self::Shard(shard) => RowKey::Shard(shard.id),
-            Self::ShardGone(id) => RowKey::Shard(*id),
-            Self::Slots(_) | Self::SlotVersion { .. } => return None,
-            Self::Setting { name, .. } => RowKey::Setting(name.clone()),
-            Self::Cluster { .. } => RowKey::Cluster,
-            Self::Drain { node, .. } => RowKey::Drain(*node),
-            Self::Level(_) => RowKey::Level,
-            Self::Migration(migration) => RowKey::Migration(migration.id),
-            Self::MigrationGone(id) => RowKey::Migration(*id),
-            Self::Open { slot, shard, .. } => RowKey::Open(*slot, *shard),
-            Self::Staged { node, .. } => RowKey::Staged(*node),
-            Self::Library(library) => RowKey::Library(library.name.clone()),
-            Self::LibraryGone(name) => RowKey::Library(name.clone()),
-        })
-    }
+    /// An ACL user, or how far the cluster has come in using them.
+    #[serde(skip)]
+    User(UserRow),
 }
 
 /// The cluster as data nodes, clients and tools see it, at one version. Copies share nodes, shards and owners.
@@ -313,6 +270,8 @@ pub struct Topology {
     pub slot_versions: SlotVersions,
     /// The libraries of functions.
     pub libraries: Libraries,
+    /// The ACL users.
+    pub users: Users,
     owners: Owners,
 }
 
@@ -332,6 +291,7 @@ impl Default for Topology {
             staged: BTreeMap::new(),
             slot_versions: SlotVersions::default(),
             libraries: Libraries::default(),
+            users: Users::default(),
             owners: Owners::default(),
         }
     }
@@ -378,6 +338,7 @@ impl Topology {
             Row::SlotVersion { shard, slots, version } => self.slot_versions.set(shard, slots, version),
             Row::Library(library) => self.libraries.put(library),
             Row::LibraryGone(name) => self.libraries.remove(&name),
+            Row::User(row) => self.users.change(row),
         }
     }
 
@@ -409,6 +370,7 @@ impl Topology {
         let settings = self.settings.iter();
         rows.extend(settings.map(|(name, value)| Row::Setting { name: name.clone(), value: value.clone() }));
         rows.extend(self.libraries.iter().cloned().map(Row::Library));
+        rows.extend(self.users.rows().map(Row::User));
         rows
     }
 

@@ -92,6 +92,7 @@ pub(super) struct LeaderState {
     pub(super) drains: Drains,
     pub(super) restarts: Restarts,
     pub(super) pauses: Pauses,
+    pub(super) users: super::users::UserLeases,
     /// What nodes said and the state refused, or knows already: not proposed again.
     pub(super) refused: BTreeMap<NodeId, Vec<Body>>,
 }
@@ -117,6 +118,7 @@ impl LeaderState {
             drains: Drains::default(),
             restarts: Restarts::default(),
             pauses: Pauses::default(),
+            users: Default::default(),
             refused: BTreeMap::new(),
         }
     }

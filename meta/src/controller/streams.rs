@@ -212,6 +212,8 @@ impl Controller {
             return Ok(());
         }
         let taken = self.with_book(mine, |book, now| {
+            let users = beat.last.users.and_then(|version| version.try_into().ok()).unwrap_or_default();
+            book.users.heard(life, users, self.ttl_max(&self.raft.state()), now);
             let known = self.raft.state().topology().nodes.get(&life.0).map(|row| (row.shard, row.reach));
             let mut stirs = false;
             if let Some((shard, reach)) = known {

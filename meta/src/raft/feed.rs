@@ -14,7 +14,7 @@ use tokio::sync::broadcast;
 const WINDOW_CHANGES: usize = 4096;
 /// Rows in all of them together.
 const WINDOW_ROWS: usize = 64 * 1024;
-/// A library counts as one row for each so many bytes.
+/// A library or a user counts as one row for each so many bytes.
 const ROW_BYTES: usize = 256;
 /// Changes that a live watcher may lag behind.
 const LIVE_CHANGES: usize = 1024;
@@ -37,7 +37,8 @@ impl Change {
     /// What it counts against [`WINDOW_ROWS`].
     fn weight(&self) -> usize {
         let code = |row: &Row| if let Row::Library(library) = row { library.bytes() } else { 0 };
-        self.rows.len() + self.rows.iter().map(code).sum::<usize>() / ROW_BYTES
+        let rules = |row: &Row| if let Row::User(user) = row { user.bytes() } else { 0 };
+        self.rows.len() + self.rows.iter().map(|row| code(row) + rules(row)).sum::<usize>() / ROW_BYTES
     }
 
     /// The rows as they travel: the first watcher encodes them for all.

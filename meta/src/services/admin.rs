@@ -5,7 +5,7 @@
 //! asks again. Reads that must not be stale are confirmed by a quorum first.
 
 use super::settled::settled;
-use super::{lost, past, read_status, refused, restart};
+use super::{lost, past, read_status, refused, restart, users};
 use crate::controller::{Begun, FailoverKind, FailoverWish};
 use crate::group_fencing::{self, Interregnum};
 use crate::host::{Host, Seated};
@@ -118,6 +118,7 @@ fn body(verb: v1::Verb, who: &str) -> Result<Body, Status> {
             end: End::Undone { why: format!("requested by {who}") },
         },
         v1::verb::Verb::Libraries(change) => Body::Libraries(change.try_into().map_err(bad)?),
+        v1::verb::Verb::Users(change) => Body::Users(change.try_into().map_err(bad)?),
         v1::verb::Verb::Failover(_) | v1::verb::Verb::Lost(_) | v1::verb::Verb::Restore(_) => {
             return Err(bad("only the meta leader can decide this request"));
         }
@@ -139,7 +140,7 @@ fn wish(failover: &v1::FailoverVerb, who: &str) -> Result<FailoverWish, Status> 
 }
 
 /// What is to be proposed for a verb, or why nothing is.
-type Judged = Result<(Option<LeaderId>, Begun), Rejection>;
+pub(super) type Judged = Result<(Option<LeaderId>, Begun), Rejection>;
 
 /// A failover is begun by the leader on what it knows of the replicas; it must have seen all that is committed.
 async fn judge(seated: &Seated, verb: v1::Verb, who: &str) -> Result<Judged, Status> {
@@ -150,7 +151,7 @@ async fn judge(seated: &Seated, verb: v1::Verb, who: &str) -> Result<Judged, Sta
         {
             return Ok(Err(rejection));
         }
-        if let Body::Libraries(_) = &body
+        if let Body::Libraries(_) | Body::Users(_) = &body
             && let Err(rejection) = crate::maintenance::await_level(&seated.raft, Level::SIXTH).await
         {
             return Ok(Err(rejection));
@@ -331,6 +332,7 @@ impl v1::admin_server::Admin for AdminService {
             Some(v1::verb::Verb::Restore(asked)) => self.restore(raft, asked)?,
             Some(_) | None => judge(seated, verb, &author).await?,
         };
+        let judged = users::prepare(seated, judged, |body| command(fresh(), None, body)).await?;
         let (leader, Begun { first, body }) = match judged {
             Ok(begun) => begun,
             Err(rejection) => {
@@ -338,7 +340,7 @@ impl v1::admin_server::Admin for AdminService {
                 return Ok(Response::new(reply(&refused, false, raft.state().version())));
             }
         };
-        let spreads = matches!(body, Body::Libraries(_));
+        let spread = users::Spread::of(&body);
         let command = match leader {
             None => command(id, None, body),
             // One entry, which another leader's log refuses as a whole: nothing of it is remembered under the request id.
@@ -353,9 +355,7 @@ impl v1::admin_server::Admin for AdminService {
         if let Some(ask) = asked {
             proposed.outcome = settled(seated, &ask, proposed.outcome).await?;
         }
-        if let (true, Outcome::Done { version, .. }) = (spreads, &proposed.outcome) {
-            seated.controller.until_spread(*version).await?;
-        }
+        spread.wait(seated, &proposed.outcome).await?;
         Ok(Response::new(reply(&proposed.outcome, proposed.repeated, raft.state().version())))
     }
 

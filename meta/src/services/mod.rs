@@ -8,6 +8,7 @@ mod past;
 mod raft;
 mod restart;
 mod settled;
+mod users;
 mod watch;
 
 pub(crate) use admin::AdminService;

@@ -169,6 +169,7 @@ fn reply(raft: &MetaRaft, node: NodeId, outcome: Outcome) -> Result<v1::Register
             incarnation: Some((&incarnation).into()),
             group,
             version: Some((&version).into()),
+            has_users: state.topology().users.stage() != capstan_proto::users::Stage::Unused,
             ..v1::RegisterReply::default()
         }),
         Outcome::Done { .. } => Err(Status::internal("a registration had the outcome of another command")),

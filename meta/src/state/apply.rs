@@ -12,7 +12,7 @@ use super::rejection::Rejection;
 use super::requests::{Digest, Finished};
 use super::{
     State, asked, failover, levels, libraries, members, migrations, notes, past, planned, replicas, restore,
-    settings, slots, touched,
+    settings, slots, touched, users,
 };
 use capstan_proto::codec;
 use capstan_proto::env::UnixMs;
@@ -149,6 +149,7 @@ impl State {
             }
             Body::Restore(what) => restore::judge(self, what, entry.switches.rules),
             Body::Libraries(change) => libraries::judge(self, change),
+            Body::Users(change) => users::judge(self, change),
             // A message holds neither.
             Body::Batch(_) | Body::Message(_) => Err(Rejection::BadBatch { most: BATCH_MAX as u32 }),
         }

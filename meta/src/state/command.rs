@@ -225,6 +225,9 @@ pub enum Body {
     /// Libraries of functions are loaded or deleted.
     #[serde(skip)]
     Libraries(LibraryChange),
+    /// ACL users are set or deleted.
+    #[serde(skip)]
+    Users(capstan_proto::users::UserChange),
 }
 
 /// Whether a node is drained from now on.

@@ -94,6 +94,7 @@ impl Message {
             Deed::MoveReplica(what) => Body::MoveReplica(what.try_into()?),
             Deed::Restore(what) => Body::Restore(Box::new(what.try_into()?)),
             Deed::Libraries(change) => Body::Libraries(change.try_into()?),
+            Deed::Users(change) => Body::Users(change.try_into()?),
             Deed::Asked(asked) => {
                 let (node, ask) = asked::read(asked)?;
                 Body::Asked { node, ask }
@@ -156,6 +157,7 @@ fn deed(body: &Body) -> Option<(Level, Deed)> {
         Body::MoveReplica(what) => (Level::FOURTH, Deed::MoveReplica(what.into())),
         Body::Restore(what) => (Level::FIFTH, Deed::Restore(what.as_ref().into())),
         Body::Libraries(change) => (Level::SIXTH, Deed::Libraries(change.into())),
+        Body::Users(change) => (Level::SIXTH, Deed::Users(change.into())),
         Body::Asked { node, ask } => (ask.level(), Deed::Asked(asked::write(*node, ask))),
         Body::BeginMigration { request, why } => {
             let what = Some(request.into());

@@ -162,6 +162,8 @@ pub(super) fn replaced_by(before: &Topology, row: &Row) -> Vec<Row> {
         Row::Level(_) => vec![Row::Level(before.level)],
         Row::Library(library) => vec![super::libraries::outline(before, &library.name)],
         Row::LibraryGone(name) => vec![super::libraries::outline(before, name)],
+        // The past keeps no password hashes: it shows the present users.
+        Row::User(_) => vec![Row::User(capstan_proto::users::UserRow::Stage(before.users.stage()))],
         Row::Migration(row) => vec![migration(row.id)],
         Row::MigrationGone(id) => vec![migration(*id)],
         Row::Open { slot, shard, .. } => vec![open((*slot, *shard))],

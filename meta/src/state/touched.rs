@@ -85,6 +85,7 @@ pub(super) fn concerned(before: &Topology, row: &Row) -> Vec<ShardId> {
         | Row::Level(_)
         | Row::Library(_)
         | Row::LibraryGone(_)
+        | Row::User(_)
         // Its slots are the owner's until they leave, which it has to confirm.
         | Row::Migration(_)
         | Row::MigrationGone(_)

@@ -172,6 +172,10 @@ impl Disk for AilingDisk {
         RealDisk.replace(path, bytes)
     }
 
+    fn restrict(&self, path: &Path) -> io::Result<()> {
+        RealDisk.restrict(path)
+    }
+
     fn exchange(&self, path: &Path, bytes: &[u8]) -> io::Result<()> {
         RealDisk.exchange(path, bytes)
     }

@@ -5,6 +5,7 @@
 use super::files::{Files, RealFiles};
 use std::fs::{File, OpenOptions};
 use std::io::{self, Read, Write};
+use std::os::unix::fs::{OpenOptionsExt, PermissionsExt};
 use std::path::Path;
 use std::sync::Arc;
 use std::time::Duration;
@@ -74,6 +75,10 @@ pub trait Disk: Send + Sync + 'static {
     fn rewrite(&self, path: &Path, bytes: &[u8]) -> io::Result<()> {
         self.replace(path, bytes)
     }
+    /// Gives a file mode 600 before it gets a password or its hash. A file that does not exist is created with that mode later.
+    fn restrict(&self, _path: &Path) -> io::Result<()> {
+        Ok(())
+    }
     /// Makes a folder if need be and takes its lock; `WouldBlock` if another process holds it.
     fn lock_folder(&self, dir: &Path) -> io::Result<Arc<dyn FolderLock>>;
     /// Its large files; on a disk without them a data node keeps no data.
@@ -111,7 +116,19 @@ impl Disk for RealDisk {
 
     fn open_store(&self, dir: &Path) -> io::Result<Arc<dyn Store>> {
         std::fs::create_dir_all(dir)?;
-        Ok(Arc::new(super::sled_store::SledStore::open(dir)?))
+        let store = super::sled_store::SledStore::open(dir)?;
+        // The log holds password hashes. A file of another owner keeps its mode.
+        for file in std::fs::read_dir(dir)?.flatten().filter(|entry| entry.path().is_file()) {
+            let _ = self.restrict(&file.path());
+        }
+        Ok(Arc::new(store))
+    }
+
+    fn restrict(&self, path: &Path) -> io::Result<()> {
+        match std::fs::set_permissions(path, PermissionsExt::from_mode(0o600)) {
+            Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(()),
+            done => done,
+        }
     }
 
     fn read(&self, path: &Path) -> io::Result<Option<Vec<u8>>> {
@@ -127,7 +144,7 @@ impl Disk for RealDisk {
         let dir = directory_of(path);
         let mut fresh = path.as_os_str().to_owned();
         fresh.push(".new");
-        let mut file = OpenOptions::new().write(true).create(true).truncate(true).open(&fresh)?;
+        let mut file = OpenOptions::new().write(true).create(true).truncate(true).mode(0o600).open(&fresh)?;
         // Before the content, which may hold a password.
         if let Ok(old) = std::fs::metadata(path) {
             file.set_permissions(old.permissions())?;

@@ -61,6 +61,7 @@ const KINDS: [&str; 24] = [
     "EndMigration",
     "Restore",
     "Libraries",
+    "Users",
 ];
 
 /// A new kind of command has no name here until it has a case below.
@@ -90,6 +91,7 @@ fn kind(body: &Body) -> &'static str {
         Body::EndMigration { .. } => "EndMigration",
         Body::Restore(_) => "Restore",
         Body::Libraries(_) => "Libraries",
+        Body::Users(_) => "Users",
         // One of the others in another form.
         Body::Message(_) => "Message",
     }

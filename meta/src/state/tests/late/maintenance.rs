@@ -7,6 +7,7 @@ use crate::state::tests::restores::loses_its_group;
 use crate::state::{Body, Done};
 use capstan_proto::level::Level;
 use capstan_proto::library::{Library, LibraryChange, Policy};
+use capstan_proto::users::{RuleText, UserChange};
 
 pub(super) fn cases() -> Vec<Case> {
     let case = |what, command, moves_on, then| Case { what, command, moves_on, then };
@@ -44,6 +45,19 @@ pub(super) fn cases() -> Vec<Case> {
             },
             |bench| drop(bench.done(Body::Libraries(LibraryChange::Delete { name: "a".into() }))),
             Then::Wish,
+        ),
+        case(
+            "a user from a node's configuration, after it was deleted",
+            |bench| {
+                bench.done(Body::Raise { level: Level::SIXTH, evidence: String::new() });
+                let edit = bench.state.topology().users.edit("a", Some(RuleText(b"on"[..].into())));
+                Body::Users(UserChange { edits: vec![edit], is_first: true })
+            },
+            |bench| {
+                let edits = vec![bench.state.topology().users.edit("a", None)];
+                bench.done(Body::Users(UserChange { edits, is_first: false }));
+            },
+            Then::Refused("USERCHANGED"),
         ),
         case(
             "a migration of a replica, after it has its new copy",
