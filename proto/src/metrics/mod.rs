@@ -1,0 +1,164 @@
+//! The metrics port of a data node or a meta server: `/metrics`, `/healthz` and `/readyz`.
+//!
+//! A server implements [`Source`], and starts an [`Endpoint`]. The endpoint has a thread of its own, so a scrape takes no time
+//! from the server's workers, and is answered even if they hang.
+
+mod http;
+mod page;
+mod process;
+
+pub use page::{Buckets, Page, Value};
+
+use crate::env::{Boot, Env, UnixMs};
+use std::io;
+use std::sync::Arc;
+use std::sync::atomic::{AtomicU64, Ordering::Relaxed};
+use std::time::Duration;
+use tokio::sync::oneshot;
+use tokio::task::AbortHandle;
+
+/// How often [`Source::tick`] is called.
+pub const TICK: Duration = Duration::from_millis(100);
+/// A server whose workers have run nothing for this long is not healthy.
+const STALL_MAX: Duration = Duration::from_secs(30);
+
+/// Why a server is not ready, or not healthy.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct Reason {
+    /// A stable word, for programs.
+    pub kind: &'static str,
+    /// The explanation, for people.
+    pub text: String,
+}
+
+impl Reason {
+    /// A reason of this kind.
+    pub fn new(kind: &'static str, text: impl Into<String>) -> Self {
+        Self { kind, text: text.into() }
+    }
+}
+
+/// What a server reports about itself. No method may wait for a lane, the disk or the network.
+pub trait Source: Send + Sync + 'static {
+    /// Adds its metrics to a page.
+    fn collect(&self, page: &mut Page);
+    /// Why it is not ready; empty if it is.
+    fn unready(&self) -> Vec<Reason>;
+    /// Called on a worker every [`TICK`].
+    fn tick(&self) {}
+}
+
+/// Why the metrics port cannot be opened.
+#[derive(Debug, thiserror::Error)]
+pub enum EndpointError {
+    /// The system refused an address.
+    #[error("cannot listen for metrics on {at}: {error}. Choose another --metrics-port or --metrics-bind")]
+    Listen {
+        /// `HOST:PORT`.
+        at: String,
+        /// What the system said.
+        error: io::Error,
+    },
+    /// The endpoint's thread or runtime did not start.
+    #[error("the thread of the metrics port cannot be started: {0}")]
+    Thread(#[from] io::Error),
+}
+
+/// An open metrics port. It closes when this is dropped.
+#[derive(Debug)]
+pub struct Endpoint {
+    ticker: AbortHandle,
+    _open: oneshot::Sender<()>,
+}
+
+impl Endpoint {
+    /// Listens on `port` at each address of `bind`, which has the form of the setting `bind`. To be called on the runtime
+    /// whose health `/healthz` reports.
+    pub async fn start(
+        env: &Env,
+        bind: &str,
+        port: u16,
+        source: Arc<dyn Source>,
+    ) -> Result<Self, EndpointError> {
+        let (ticked, started) = (AtomicU64::new(env.clock.boot().0), env.clock.wall());
+        let reporter = Arc::new(Reporter { env: env.clone(), source, started, ticked });
+        let (open, closed) = oneshot::channel();
+        http::spawn(Arc::clone(&reporter), bind.to_owned(), port, closed).await?;
+        Ok(Self { ticker: tokio::spawn(tick(reporter)).abort_handle(), _open: open })
+    }
+}
+
+impl Drop for Endpoint {
+    fn drop(&mut self) {
+        self.ticker.abort();
+    }
+}
+
+async fn tick(reporter: Arc<Reporter>) {
+    loop {
+        reporter.ticked.store(reporter.env.clock.boot().0, Relaxed);
+        reporter.source.tick();
+        tokio::time::sleep(TICK).await;
+    }
+}
+
+/// Makes the three answers.
+struct Reporter {
+    env: Env,
+    source: Arc<dyn Source>,
+    started: UnixMs,
+    /// When a worker last ran the ticker, on the boot clock.
+    ticked: AtomicU64,
+}
+
+impl Reporter {
+    /// For how long the ticker has been overdue.
+    fn stall(&self) -> Duration {
+        self.env.clock.boot().since(Boot(self.ticked.load(Relaxed))).saturating_sub(TICK)
+    }
+
+    fn unhealthy(&self) -> Vec<Reason> {
+        Vec::from_iter(stalled(self.stall()))
+    }
+
+    fn unready(&self) -> Vec<Reason> {
+        [self.unhealthy(), self.source.unready()].concat()
+    }
+
+    fn metrics(&self) -> prometheus::Result<String> {
+        let mut page = Page::default();
+        let reasons = self.unready();
+        page.gauge("capstan_ready", "1 if /readyz answers 200", reasons.is_empty());
+        page.gauges(
+            "capstan_unready",
+            "1 for each reason that /readyz gives",
+            ["reason"],
+            reasons.iter().map(|reason| ([reason.kind.to_owned()], true)),
+        );
+        page.gauge(
+            "capstan_workers_stall_seconds",
+            "How long a timer on the worker threads has been overdue",
+            self.stall(),
+        );
+        self.source.collect(&mut page);
+        process::collect(&mut page, self.started);
+        page.text()
+    }
+}
+
+fn stalled(stall: Duration) -> Option<Reason> {
+    let text = || format!("the worker threads have not run for {} s: restart this server", stall.as_secs());
+    (stall >= STALL_MAX).then(|| Reason::new("stalled", text()))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn only_a_long_stall_of_the_workers_is_unhealthy() {
+        assert_eq!(stalled(Duration::from_secs(29)), None);
+        let reason = stalled(Duration::from_secs(31)).expect("unhealthy");
+        assert!(reason.kind == "stalled" && reason.text.contains("31 s"), "{reason:?}");
+    }
+}
