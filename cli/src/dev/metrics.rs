@@ -1,0 +1,50 @@
+//! The metrics ports of a dev cluster, which has them unless it is told otherwise.
+
+use super::layout::Layout;
+use super::{HOST, ports};
+use crate::keeper::MetricsPorts;
+use crate::output::{self, Ended};
+
+/// The default distance from a server's port to its metrics port.
+const OFFSET: u16 = 20_000;
+
+/// The ports that `--metrics-port` asks for, or the default ones. Default ports that are taken do not stop the cluster.
+pub(super) fn choose(layout: &Layout, asked: Option<u16>) -> Result<MetricsPorts, Ended> {
+    let base = layout.port;
+    let servers: Vec<u16> = layout.node_ports().chain(layout.meta_servers().map(|(_, port)| port)).collect();
+    let (first, bind) = match asked {
+        Some(first) => (first, HOST.to_string()),
+        None => (base.checked_add(OFFSET).unwrap_or(0), format!("-{HOST}")),
+    };
+    let wanted = MetricsPorts { base, first, bind };
+    let taken = |port: u16| {
+        let why = std::net::TcpListener::bind((HOST, port)).err()?;
+        Some(format!(
+            "port {port} (metrics): {why}. Stop what listens there, or choose another --metrics-port"
+        ))
+    };
+    let usable = wanted.check(&servers).map_err(Ended::usage).and_then(|()| {
+        servers
+            .iter()
+            .map(|port| wanted.of(*port))
+            .find_map(taken)
+            .map_or(Ok(()), |why| Err(Ended::refused(why)))
+    });
+    match usable {
+        Ok(()) => Ok(wanted),
+        Err(_) if asked.is_none() => Ok(MetricsPorts { first: 0, ..wanted }),
+        Err(ended) => Err(ended),
+    }
+}
+
+/// Prints where the metrics are.
+pub(super) fn say(layout: &Layout, metrics: &MetricsPorts) {
+    output::verbatim(match metrics.first {
+        0 => "  metrics: off; choose free ports with --metrics-port".to_owned(),
+        first => format!(
+            "  metrics: http://{HOST}:{first}/metrics (data nodes {}, meta servers {})",
+            ports(layout.node_ports().map(|port| metrics.of(port))),
+            ports(layout.meta_servers().map(|(_, port)| metrics.of(port))),
+        ),
+    });
+}

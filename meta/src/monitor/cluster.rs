@@ -1,0 +1,167 @@
+//! A meta server's metrics of the cluster, from the cluster state and the nodes' heartbeats. Pure.
+//!
+//! Failovers are counted by shard epochs and dated by the history, so every server reports the same, also after a restart.
+
+use crate::state::{Event, State};
+use capstan_proto::ids::NodeId;
+use capstan_proto::metrics::Page;
+use capstan_proto::rpc::v1;
+use capstan_proto::topology::{NodeRow, ShardRow, SlotRun, Topology};
+use std::collections::BTreeMap;
+use std::time::Duration;
+
+/// A node whose last heartbeat is older is down, as in `capstan check`.
+const SILENT_MS: u64 = 3000;
+
+/// What every server knows.
+pub(super) fn history(page: &mut Page, state: &State) {
+    page.counters(
+        "capstan_failovers_total",
+        "Promotions in a shard since it was founded, including those of a restarted primary",
+        ["shard"],
+        state.topology().shards.values().map(|shard| (label(shard), shard.epoch.0.saturating_sub(1))),
+    );
+    let last = |wanted: fn(&Event) -> bool| {
+        let event = state.history().iter().rev().find(|event| wanted(event));
+        Duration::from_millis(event.map_or(0, |event| event.time.0))
+    };
+    page.gauges(
+        "capstan_last_failover_timestamp_seconds",
+        "Unix time of the last planned, unplanned and lossy failover in the history; 0 if it has none",
+        ["kind"],
+        [
+            (["planned".to_owned()], last(|event| is_promotion(event) && is_handover(event))),
+            (["unplanned".to_owned()], last(|event| is_promotion(event) && !is_handover(event))),
+            (["lossy".to_owned()], last(is_lossy)),
+        ],
+    );
+    page.gauge(
+        "capstan_last_undone_migration_timestamp_seconds",
+        "Unix time of the last cancelled or failed slot migration in the history; 0 if it has none",
+        last(|event| event.what.starts_with("undid migration")),
+    );
+}
+
+fn is_promotion(event: &Event) -> bool {
+    event.what.starts_with("promoted node")
+}
+
+fn is_handover(event: &Event) -> bool {
+    event.evidence.contains("): it handed over;")
+}
+
+fn is_lossy(event: &Event) -> bool {
+    is_promotion(event) && (event.what.ends_with("data lost") || event.what.ends_with("possible loss"))
+}
+
+fn label(shard: &ShardRow) -> [String; 1] {
+    [shard.number.to_string()]
+}
+
+fn slots(runs: &[SlotRun]) -> u32 {
+    runs.iter().map(|run| u32::from(run.last.number() - run.first.number()) + 1).sum()
+}
+
+/// What only the leader knows, and what is reported once for the group.
+pub(super) fn collect(page: &mut Page, topology: &Topology, reports: &[v1::NodeReport]) {
+    let by_node = reports.iter().filter_map(|report| Some((NodeId::from_slice(&report.node).ok()?, report)));
+    let cluster = Cluster { topology, reports: by_node.collect() };
+    cluster.shards(page);
+    cluster.nodes(page);
+    cluster.migrations(page);
+}
+
+struct Cluster<'a> {
+    topology: &'a Topology,
+    reports: BTreeMap<NodeId, &'a v1::NodeReport>,
+}
+
+impl Cluster<'_> {
+    /// The last heartbeat of a node that is up.
+    fn heartbeat(&self, node: &NodeRow) -> Option<&v1::HeartbeatRequest> {
+        let report = self.reports.get(&node.id).filter(|it| !node.dead && it.heartbeat_age_ms < SILENT_MS);
+        report?.last.as_ref()
+    }
+
+    fn is_served(&self, shard: &ShardRow) -> bool {
+        let is_alive = self.topology.nodes.get(&shard.primary).is_some_and(|primary| !primary.dead);
+        is_alive && self.reports.get(&shard.primary).is_some_and(|report| report.lease_left_ms > 0)
+    }
+
+    fn replicas_in_sync(&self, shard: &ShardRow) -> usize {
+        let follows = |beat: &v1::HeartbeatRequest| {
+            beat.whole_of == shard.id.0[..] && beat.whole_epoch == shard.epoch.0
+        };
+        let replicas = shard.replicas.iter().filter_map(|id| self.topology.nodes.get(id));
+        let complete = replicas.filter(|node| node.whole && !node.holding.missed_writes);
+        complete.filter(|node| self.heartbeat(node).is_some_and(follows)).count()
+    }
+
+    fn shards(&self, page: &mut Page) {
+        let shards = || self.topology.shards.values();
+        let owned: Vec<_> = shards().map(|shard| (shard, slots(&self.topology.runs_of(shard.id)))).collect();
+        let served: u32 =
+            owned.iter().filter(|(shard, _)| self.is_served(shard)).map(|(_, slots)| slots).sum();
+        page.gauge("capstan_meta_slots_served", "Slots whose primary holds a lease; leader only", served);
+        page.gauges(
+            "capstan_meta_shard_slots",
+            "Slots that a shard owns; leader only",
+            ["shard"],
+            owned.iter().map(|(shard, slots)| (label(shard), *slots)),
+        );
+        page.gauges(
+            "capstan_meta_shard_served",
+            "1 if a shard's primary holds a lease; leader only",
+            ["shard"],
+            shards().map(|shard| (label(shard), self.is_served(shard))),
+        );
+        page.gauges(
+            "capstan_meta_shard_replicas",
+            "Replicas that a shard has; leader only",
+            ["shard"],
+            shards().map(|shard| (label(shard), shard.replicas.len())),
+        );
+        page.gauges(
+            "capstan_meta_shard_replicas_in_sync",
+            "Replicas that are up and have a complete copy from the present primary; leader only",
+            ["shard"],
+            shards().map(|shard| (label(shard), self.replicas_in_sync(shard))),
+        );
+    }
+
+    fn nodes(&self, page: &mut Page) {
+        let labels = |node: &NodeRow| {
+            let (host, port) = (node.machine(), node.addresses.port);
+            let address =
+                if host.contains(':') { format!("[{host}]:{port}") } else { format!("{host}:{port}") };
+            [address, node.id.to_string()]
+        };
+        page.gauges(
+            "capstan_meta_node_up",
+            "1 if a data node has sent a heartbeat in the last 3 s; leader only",
+            ["address", "id"],
+            self.topology.nodes.values().map(|node| (labels(node), self.heartbeat(node).is_some())),
+        );
+        let beats = || self.topology.nodes.values().filter_map(|node| self.heartbeat(node));
+        let aside: u64 = beats().filter_map(|beat| beat.set_aside.as_ref()).map(|aside| aside.bytes).sum();
+        page.gauge("capstan_meta_set_aside_bytes", "Data that the nodes have set aside; leader only", aside);
+        let keys: u64 = beats().filter_map(|beat| beat.unexplained.as_ref()).map(|found| found.keys).sum();
+        page.gauge("capstan_meta_unexplained_keys", "Keys in slots of another shard; leader only", keys);
+    }
+
+    fn migrations(&self, page: &mut Page) {
+        let migrations = &self.topology.migrations;
+        page.gauge("capstan_migrations", "Slot migrations that run or wait; leader only", migrations.len());
+        let moving: u32 = migrations.values().flat_map(|it| &it.slots).map(|range| range.count()).sum();
+        page.gauge("capstan_migration_slots", "Slots in those migrations; leader only", moving);
+        let beats = self.topology.nodes.values().filter_map(|node| self.heartbeat(node));
+        let copies: Vec<&v1::TakenIn> = beats.flat_map(|beat| &beat.taken_in).collect();
+        let sum = |of: fn(&v1::TakenIn) -> u64| copies.iter().map(|copy| of(copy)).sum::<u64>();
+        let help = "Keys that those migrations have copied; leader only";
+        page.gauge("capstan_migration_copied_keys", help, sum(|copy| copy.keys));
+        let help = "Estimate of all keys that the running migrations copy; leader only";
+        page.gauge("capstan_migration_expected_keys", help, sum(|copy| copy.keys_expected));
+        let help = "Marks of slots that are open for a key-by-key migration; leader only";
+        page.gauge("capstan_meta_open_slots", help, self.topology.open.len());
+    }
+}

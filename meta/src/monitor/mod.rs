@@ -1,0 +1,103 @@
+//! What a meta server reports on its metrics port: Raft from every server, the cluster from the leader.
+
+mod cluster;
+
+use crate::host::{Host, SOFTWARE, Seated};
+use crate::raft::MetaRaft;
+use capstan_proto::metrics::{Page, Reason, Source};
+use std::sync::{Arc, OnceLock, Weak};
+use std::time::Duration;
+
+/// A disk that lets a write wait this long makes the server unready.
+const DISK_STALL: Duration = Duration::from_secs(1);
+
+/// The source of a meta server's metrics. It exists before the server, so that the port answers while the store loads.
+#[derive(Debug, Clone, Default)]
+pub struct Monitor(Arc<OnceLock<Weak<Host>>>);
+
+impl Monitor {
+    /// The server has loaded its store.
+    pub(crate) fn attach(&self, host: &Arc<Host>) {
+        let _ = self.0.set(Arc::downgrade(host));
+    }
+}
+
+impl Source for Monitor {
+    fn collect(&self, page: &mut Page) {
+        let host = self.0.get().and_then(Weak::upgrade);
+        let seated = host.as_ref().and_then(|host| host.seated().ok());
+        let id = seated.map(|seated| seated.raft.me().0.to_string()).unwrap_or_default();
+        let help = "Always 1. The id is empty until the server is a member of a group";
+        page.gauges("capstan_meta_info", help, ["id", "version"], [([id, SOFTWARE.to_owned()], true)]);
+        let leader = seated.and_then(|seated| seated.raft.leader_now().0);
+        let leads = seated.and_then(|seated| seated.raft.leads());
+        page.gauge(
+            "capstan_raft_has_leader",
+            "1 if this server knows a leader with a quorum",
+            leader.is_some(),
+        );
+        page.gauge("capstan_raft_is_leader", "1 if this server is that leader", leads.is_some());
+        let (Some(host), Some(Seated { raft, controller })) = (&host, seated) else { return };
+        raft_log(page, raft);
+        page.gauge("capstan_raft_log_bytes", "Size of the Raft log that is kept", host.log.bytes());
+        let state = raft.state();
+        cluster::history(page, &state);
+        if let Some(reports) = leads.and_then(|mine| controller.reports_under(mine)) {
+            followers(page, raft);
+            cluster::collect(page, state.topology(), &reports);
+        }
+    }
+
+    fn unready(&self) -> Vec<Reason> {
+        let Some(host) = self.0.get() else {
+            return vec![Reason::new("loading", "the server is loading its store")];
+        };
+        let Some(host) = host.upgrade().filter(|host| !*host.stopping().borrow()) else {
+            return vec![Reason::new("stopping", "the server is shutting down")];
+        };
+        let Ok(Seated { raft, .. }) = host.seated() else {
+            let text = "the server waits for the other founders, or for `capstan meta members add`";
+            return vec![Reason::new("no-group", text)];
+        };
+        let mut reasons = Vec::new();
+        if raft.leader_now().0.is_none() {
+            let text =
+                "the server knows no leader: a majority of the meta servers must run and reach each other";
+            reasons.push(Reason::new("no-leader", text));
+        } else if raft.state().group().is_none() {
+            reasons.push(Reason::new("no-group", "the server has not received the cluster state yet"));
+        }
+        let stall = Duration::from_millis(raft.disk_hangs_ms());
+        if stall >= DISK_STALL {
+            let text = format!("the disk has been stalled for {} s", stall.as_secs());
+            reasons.push(Reason::new("disk-stalled", text));
+        }
+        reasons
+    }
+}
+
+fn raft_log(page: &mut Page, raft: &MetaRaft) {
+    let metrics = raft.metrics();
+    let voters = metrics.membership_config.membership().voter_ids().count();
+    page.gauge("capstan_raft_voters", "Voting members of the meta group", voters);
+    page.gauge("capstan_raft_term", "The current term; each election raises it", metrics.current_term);
+    let last = metrics.last_log_index.unwrap_or(0);
+    page.gauge("capstan_raft_last_index", "Index of the last entry in this server's log", last);
+    let applied = metrics.last_applied.map_or(0, |id| id.index);
+    page.gauge("capstan_raft_applied_index", "Index of the last entry that is applied", applied);
+    let snapshot = metrics.snapshot.map_or(0, |id| id.index);
+    page.gauge("capstan_raft_snapshot_index", "Index of the last entry in the snapshot", snapshot);
+    let stall = Duration::from_millis(raft.disk_hangs_ms());
+    page.gauge("capstan_raft_disk_stall_seconds", "How long the disk has let a write wait", stall);
+}
+
+fn followers(page: &mut Page, raft: &MetaRaft) {
+    let last = raft.metrics().last_log_index.unwrap_or(0);
+    let others = raft.members().into_iter().filter(|member| member.id != raft.me());
+    page.gauges(
+        "capstan_raft_follower_lag_entries",
+        "Entries that another member has not confirmed; leader only",
+        ["member"],
+        others.map(|member| ([member.id.0.to_string()], last.saturating_sub(member.matched.unwrap_or(0)))),
+    );
+}

@@ -1,0 +1,119 @@
+//! The histograms of command times on the metrics port. They are sampled, because timing every command costs too much.
+//!
+//! Up to [`TIMED_PER_SECOND`] commands a second, every command is timed. Above that, one chunk of a pipeline in N is, and each
+//! of its commands counts N times. Commands that are timed anyway (long ones, those of EXEC and of scripts) count once.
+
+use capstan_proto::env::Boot;
+use capstan_proto::metrics::Buckets;
+use std::sync::OnceLock;
+use std::sync::atomic::{AtomicU64, Ordering::Relaxed};
+use std::time::Duration;
+
+/// About this many commands a second are timed for the histograms alone.
+const TIMED_PER_SECOND: u64 = 4000;
+/// N is at most this.
+const EVERY_MAX: u64 = 1024;
+/// Upper bounds of the buckets.
+const BOUNDS_MICROS: [u64; 16] =
+    [1, 2, 5, 10, 25, 50, 100, 250, 500, 1000, 2500, 10_000, 25_000, 100_000, 1_000_000, 10_000_000];
+
+#[derive(Debug, Default)]
+struct Counts {
+    /// The last one has no bound.
+    buckets: [AtomicU64; BOUNDS_MICROS.len() + 1],
+    nanos: AtomicU64,
+}
+
+/// The histograms of all commands, by command id.
+#[derive(Debug)]
+pub struct SampledTimes {
+    /// N, a power of two; 0 without a metrics port.
+    every: AtomicU64,
+    commands: Box<[OnceLock<Box<Counts>>]>,
+}
+
+impl SampledTimes {
+    /// For so many commands. Nothing is recorded before [`Self::adapt`].
+    pub(crate) fn new(commands: usize) -> Self {
+        Self { every: AtomicU64::new(0), commands: (0..commands).map(|_| OnceLock::new()).collect() }
+    }
+
+    /// Chooses N for this load.
+    pub(crate) fn adapt(&self, commands_per_second: u64) {
+        let every = commands_per_second.div_ceil(TIMED_PER_SECOND).min(EVERY_MAX).next_power_of_two();
+        if self.every.load(Relaxed) != every {
+            self.every.store(every, Relaxed);
+        }
+    }
+
+    /// How often each command of the chunk that begins now counts; 0 if it is not sampled. `is_timed`: they are timed anyway.
+    #[inline]
+    pub(crate) fn weight(&self, now: Boot, is_timed: bool) -> u64 {
+        match self.every.load(Relaxed) {
+            0 => 0,
+            _ if is_timed => 1,
+            // A hash of the time, not a counter: a client that alternates two commands would have only one sampled.
+            every if (now.0.wrapping_mul(0x9e37_79b9_7f4a_7c15) >> 48) & (every - 1) == 0 => every,
+            _ => 0,
+        }
+    }
+
+    /// Counts a call `weight` times.
+    pub(crate) fn record(&self, command: usize, nanos: u64, weight: u64) {
+        let counts = self.commands[command].get_or_init(Box::default);
+        counts.buckets[BOUNDS_MICROS.partition_point(|bound| bound * 1000 < nanos)]
+            .fetch_add(weight, Relaxed);
+        counts.nanos.fetch_add(nanos.saturating_mul(weight), Relaxed);
+    }
+
+    /// A command's histogram, if a call was recorded.
+    pub(crate) fn of(&self, command: usize) -> Option<Buckets> {
+        let counts = self.commands[command].get()?;
+        let mut all = Buckets { sum: Duration::from_nanos(counts.nanos.load(Relaxed)), ..Buckets::default() };
+        for (at, bucket) in counts.buckets.iter().enumerate() {
+            all.count += bucket.load(Relaxed);
+            all.up_to.extend(BOUNDS_MICROS.get(at).map(|bound| (Duration::from_micros(*bound), all.count)));
+        }
+        Some(all)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn nothing_is_timed_without_a_port_and_everything_under_a_light_load() {
+        let times = SampledTimes::new(1);
+        assert_eq!((times.weight(Boot(7), false), times.weight(Boot(7), true)), (0, 0));
+        for load in [0, TIMED_PER_SECOND] {
+            times.adapt(load);
+            assert!((0..1000).all(|now| times.weight(Boot(now), false) == 1));
+        }
+    }
+
+    #[test]
+    fn under_load_few_chunks_are_timed_and_their_weights_add_up_to_all() {
+        let times = SampledTimes::new(1);
+        times.adapt(1_000_000);
+        for step in [1, 1000, 4096, 15_999] {
+            let weights = (0..1_000_000).map(|chunk| times.weight(Boot(chunk * step), false));
+            let (timed, sum) =
+                weights.filter(|weight| *weight > 0).fold((0, 0), |(n, sum), w| (n + 1, sum + w));
+            assert!(timed < 5000 && (900_000..1_100_000).contains(&sum), "step {step}: {timed}, {sum}");
+        }
+        assert_eq!(times.weight(Boot(1), true), 1);
+    }
+
+    #[test]
+    fn buckets_include_their_bound_and_are_cumulative() {
+        let times = SampledTimes::new(2);
+        for (nanos, weight) in [(1000, 1), (1001, 4), (11_000_000_000, 1)] {
+            times.record(1, nanos, weight);
+        }
+        assert_eq!(times.of(0), None);
+        let all = times.of(1).expect("recorded");
+        assert_eq!((all.up_to[0].1, all.up_to[1].1, all.up_to[15].1, all.count), (1, 5, 5, 6));
+        assert_eq!(all.sum, Duration::from_nanos(11_000_005_004));
+    }
+}

@@ -1,0 +1,119 @@
+//! The node's metrics of its cluster: slots, its shard, the lease, migrations and replication.
+
+use crate::config::Mode;
+use crate::core::NodeCore;
+use crate::replication::facts::{FollowerFacts, ReplicationFacts};
+use crate::view::moves::{Fate, Side};
+use crate::view::render::info::{self, Lease};
+use crate::view::role::Role;
+use capstan_proto::metrics::Page;
+use std::time::Duration;
+
+/// Fields of CLUSTER INFO, with the name and the help of their metrics.
+const CLUSTER_INFO: [(&str, &str, &str); 5] = [
+    ("cluster_slots_assigned", "capstan_cluster_slots_assigned", "Slots that have an owner"),
+    ("cluster_slots_ok", "capstan_cluster_slots_ok", "Slots whose shard has a node that can serve them"),
+    ("cluster_slots_fail", "capstan_cluster_slots_fail", "Slots whose shard has no node that can serve them"),
+    ("cluster_known_nodes", "capstan_cluster_known_nodes", "Nodes in shards, and this node"),
+    ("cluster_size", "capstan_cluster_size", "Shards that own slots"),
+];
+
+pub(super) fn identity(page: &mut Page, core: &NodeCore) {
+    let id = core.id.get().map(ToString::to_string).unwrap_or_default();
+    let mode = if core.mode == Mode::Cluster { "cluster" } else { "standalone" };
+    let view = core.view.load();
+    let shard = view.shard().filter(|_| core.mode == Mode::Cluster).map(|shard| shard.number.to_string());
+    page.gauges(
+        "capstan_node_info",
+        "Always 1. The shard is empty for a node that is in none",
+        ["id", "mode", "shard", "version"],
+        [([id, mode.to_owned(), shard.unwrap_or_default(), crate::CAPSTAN_VERSION.to_owned()], true)],
+    );
+    page.gauge("capstan_feature_level", "The feature level in force", core.lanes.tagging().level().0);
+}
+
+/// Takes the figures from the text of CLUSTER INFO, so that the two cannot differ.
+pub(super) fn state(page: &mut Page, core: &NodeCore) {
+    let lease = if core.serving.covers(core.env.clock.boot()) { Lease::Covers } else { Lease::Over };
+    let text = info::text(&core.view.load(), lease);
+    let field = |name: &str| text.lines().find_map(|line| line.strip_prefix(name)?.strip_prefix(':'));
+    let help = "1 if CLUSTER INFO says cluster_state:ok";
+    page.gauge("capstan_cluster_state", help, field("cluster_state") == Some("ok"));
+    for (source, name, help) in CLUSTER_INFO {
+        if let Some(value) = field(source).and_then(|value| value.parse::<u64>().ok()) {
+            page.gauge(name, help, value);
+        }
+    }
+}
+
+/// Nothing for a standalone node, or one without a shard.
+pub(super) fn shard(page: &mut Page, core: &NodeCore) {
+    let view = core.view.load();
+    let Some(shard) = view.shard().filter(|_| core.mode == Mode::Cluster) else { return };
+    let is_primary = shard.primary == view.me();
+    page.gauge("capstan_primary", "1 for the primary of a shard, 0 for a replica", is_primary);
+    page.gauge("capstan_shard_epoch", "The epoch of this node's shard; each failover adds 1", shard.epoch.0);
+    page.gauge("capstan_shard_replicas", "Replicas that this node's shard has", shard.replicas.len());
+    if is_primary {
+        let left = core.serving.until().since(core.env.clock.boot());
+        page.gauge("capstan_lease_remaining_seconds", "Time left of this primary's lease", left);
+    }
+    let ttl = Duration::from_millis(view.topology().lease_ttl_ms());
+    page.gauge("capstan_lease_ttl_seconds", "The length of a new lease", ttl);
+    let moves = core.moves.lock().such(|it| it.fate == Fate::UnderWay);
+    let count = |side| moves.iter().filter(|it| it.side == side).count();
+    page.gauges(
+        "capstan_shard_migrations",
+        "Running slot migrations into and out of this node's shard",
+        ["direction"],
+        [(["in".to_owned()], count(Side::Takes)), (["out".to_owned()], count(Side::Gives))],
+    );
+}
+
+/// What a primary knows of its replicas. `lag` gives the age of the batch after an acknowledged one.
+pub(super) fn replicas(page: &mut Page, facts: &ReplicationFacts, lag: impl Fn(u64) -> Duration) {
+    let followers = &facts.followers;
+    let label = |it: &FollowerFacts| match it.ip.contains(':') {
+        true => [format!("[{}]:{}", it.ip, it.port)],
+        false => [format!("{}:{}", it.ip, it.port)],
+    };
+    page.counter(
+        "capstan_log_batches_total",
+        "The number of the newest batch in this node's log",
+        facts.offset,
+    );
+    page.gauge("capstan_connected_replicas", "Replicas that are connected to this node", followers.len());
+    let following = || followers.iter().filter(|it| !it.copying);
+    page.gauges(
+        "capstan_replication_lag_batches",
+        "Batches that a connected replica has not acknowledged; absent during its full sync",
+        ["replica"],
+        following().map(|it| (label(it), facts.offset.saturating_sub(it.offset))),
+    );
+    page.gauges(
+        "capstan_replication_lag_seconds",
+        "Age of the oldest of those batches, to within 0.1 s",
+        ["replica"],
+        following().map(|it| (label(it), lag(it.offset))),
+    );
+    let (full, partial, _) = facts.resumptions;
+    page.counters(
+        "capstan_replication_syncs_total",
+        "Full and partial syncs that this node has served",
+        ["kind"],
+        [(["full".to_owned()], full), (["partial".to_owned()], partial)],
+    );
+}
+
+/// What a replica knows of its primary.
+pub(super) fn link(page: &mut Page, facts: &ReplicationFacts) {
+    if matches!(facts.role, Role::Replica { .. }) {
+        let help = "1 if this replica follows its primary with a complete copy";
+        page.gauge("capstan_replication_link_up", help, facts.link_up);
+        page.gauge(
+            "capstan_replication_syncing",
+            "1 during this replica's full sync",
+            facts.copying.is_some(),
+        );
+    }
+}

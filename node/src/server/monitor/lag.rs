@@ -1,0 +1,52 @@
+//! Turns a replica's position into a lag in seconds, by remembering when the log had which length. Pure.
+
+use capstan_proto::env::Boot;
+use std::collections::VecDeque;
+use std::time::Duration;
+
+/// Ten minutes of ticks during which the log grew. A longer lag is reported as the age of the oldest.
+const MARKS_MAX: usize = 6000;
+
+/// Batch numbers in ascending order, each with the time at which it was first seen as the newest.
+#[derive(Debug, Default)]
+pub(super) struct Timeline(VecDeque<(u64, Boot)>);
+
+impl Timeline {
+    /// The log ends with this batch now.
+    pub(super) fn note(&mut self, newest: u64, now: Boot) {
+        // A rewind or a full sync can shorten the log.
+        self.0.truncate(self.0.partition_point(|(batch, _)| *batch <= newest));
+        if self.0.back().is_some_and(|(batch, _)| *batch == newest) {
+            return;
+        }
+        if self.0.len() == MARKS_MAX {
+            self.0.pop_front();
+        }
+        self.0.push_back((newest, now));
+    }
+
+    /// The age of the oldest batch that a replica has not acknowledged.
+    pub(super) fn lag(&self, acked: u64, now: Boot) -> Duration {
+        let missing = self.0.get(self.0.partition_point(|(batch, _)| *batch <= acked));
+        missing.map_or(Duration::ZERO, |(_, seen)| now.since(*seen))
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn the_lag_is_the_age_of_the_oldest_missing_batch() {
+        let mut timeline = Timeline::default();
+        for (newest, now) in [(0, 0), (5, 10), (5, 20), (9, 30)] {
+            timeline.note(newest, Boot(now));
+        }
+        let lags = |timeline: &Timeline| [0, 4, 5, 9].map(|acked| timeline.lag(acked, Boot(100)).as_nanos());
+        assert_eq!(lags(&timeline), [90, 90, 70, 0]);
+        timeline.note(3, Boot(40));
+        assert_eq!(lags(&timeline), [60, 0, 0, 0]);
+        (4..10_000).for_each(|newest| timeline.note(newest, Boot(50)));
+        assert_eq!(timeline.0.len(), MARKS_MAX);
+    }
+}

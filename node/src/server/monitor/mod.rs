@@ -1,0 +1,58 @@
+//! What a data node reports on its metrics port. Everything is read at scrape time, and no lane is waited for.
+
+mod cluster;
+mod lag;
+mod ready;
+mod usage;
+
+use crate::commands::info::facts::Facts;
+use crate::config::Key;
+use crate::core::NodeCore;
+use capstan_proto::metrics::{Endpoint, EndpointError, Page, Reason, Source};
+use lag::Timeline;
+use parking_lot::Mutex;
+use std::sync::Arc;
+
+/// Opens the metrics port, if one is configured.
+pub(super) async fn start(core: &Arc<NodeCore>) -> Result<Option<Endpoint>, EndpointError> {
+    let Ok(port @ 1..) = u16::try_from(core.config.number(Key::MetricsPort)) else { return Ok(None) };
+    let own = core.config.text(Key::MetricsBind);
+    let bind = if own.trim().is_empty() { core.config.text(Key::Bind) } else { own };
+    core.sampled_times.adapt(0);
+    let monitor = Monitor { core: Arc::clone(core), timeline: Mutex::default() };
+    Endpoint::start(&core.env, &bind, port, Arc::new(monitor)).await.map(Some)
+}
+
+struct Monitor {
+    core: Arc<NodeCore>,
+    timeline: Mutex<Timeline>,
+}
+
+impl Source for Monitor {
+    fn collect(&self, page: &mut Page) {
+        let core = &*self.core;
+        let facts = Facts::collect(core, core.lanes.stats(), core.lanes.by_database());
+        cluster::identity(page, core);
+        cluster::state(page, core);
+        cluster::shard(page, core);
+        let now = core.env.clock.boot();
+        cluster::replicas(page, &facts.replication, |acked| self.timeline.lock().lag(acked, now));
+        cluster::link(page, &facts.replication);
+        usage::commands(page, core, &facts);
+        usage::clients(page, &facts);
+        usage::memory(page, &facts);
+        usage::keys(page, &facts);
+        usage::disk(page, &facts);
+    }
+
+    fn unready(&self) -> Vec<Reason> {
+        ready::reasons(&self.core)
+    }
+
+    fn tick(&self) {
+        let core = &self.core;
+        core.sampled_times.adapt(core.gauges.rates().commands);
+        let newest = core.log.last().batch.0;
+        self.timeline.lock().note(newest, core.env.clock.boot());
+    }
+}

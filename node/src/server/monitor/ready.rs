@@ -1,0 +1,57 @@
+//! The reasons of `/readyz`. A node is ready while it does its job: a primary serves, and a replica follows with a complete copy.
+
+use crate::config::Mode;
+use crate::core::NodeCore;
+use crate::replication::facts::ReplicationFacts;
+use capstan_proto::metrics::Reason;
+
+pub(super) fn reasons(core: &NodeCore) -> Vec<Reason> {
+    let stopping = core.stopping.is_wanted().then(|| Reason::new("stopping", "the node is shutting down"));
+    let failed = |why| Reason::new("disk-failed", format!("the WAL cannot be written: {why}"));
+    let disk = core.log.journal().sickness().map(failed);
+    [stopping, disk, loading(core).or_else(|| in_cluster(core))].into_iter().flatten().collect()
+}
+
+fn loading(core: &NodeCore) -> Option<Reason> {
+    if let Some(why) = core.disk.unreadable.get() {
+        return Some(Reason::new("unreadable", format!("the data cannot be loaded: {why}")));
+    }
+    if core.disk.is_open() {
+        return None;
+    }
+    let facts = crate::persistence::facts(&core.disk);
+    let percent = facts.iter().find(|(name, _)| *name == "loading_loaded_perc");
+    let progress = percent.map(|(_, percent)| format!(" ({percent}%)")).unwrap_or_default();
+    Some(Reason::new("loading", format!("the node is loading its data{progress}")))
+}
+
+fn in_cluster(core: &NodeCore) -> Option<Reason> {
+    if core.mode == Mode::Emulated {
+        return None;
+    }
+    let because = |kind, text: &str| Some(Reason::new(kind, text));
+    if core.control.admin.get().is_none() {
+        return because(
+            "registering",
+            "the node has not reached the meta group: check --meta and the secret",
+        );
+    }
+    let view = core.view.load();
+    let Some(shard) = view.shard() else {
+        return because("no-shard", "the node is in no shard: run `capstan create` or `capstan add-node`");
+    };
+    if !view.is_up() {
+        return because("cluster-down", "some slots are not served: see `capstan check`");
+    }
+    if shard.primary == view.me() {
+        let serves = view.leads(shard) && core.serving.covers(core.env.clock.boot());
+        return (!serves)
+            .then(|| Reason::new("no-lease", "this primary holds no lease: see `capstan check`"));
+    }
+    let link = ReplicationFacts::collect(&core.replication);
+    match (link.link_up, link.copying.is_some() || !view.is_whole_replica()) {
+        (true, _) => None,
+        (false, true) => because("syncing", "this replica has no complete copy of its shard yet"),
+        (false, false) => because("link-down", "this replica has no link to its primary"),
+    }
+}
