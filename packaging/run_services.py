@@ -69,6 +69,10 @@ class Host:
     def run(self, words: list[str], env: dict[str, str]) -> "subprocess.CompletedProcess[str]":
         return subprocess.run(self.command(words, env), capture_output=True, text=True, timeout=LIMIT_S, cwd=self.root)
 
+    def fetches(self, url: str) -> bool:
+        script = "import sys, urllib.request; urllib.request.urlopen(sys.argv[1])"
+        return self.run([sys.executable, "-c", script, url], {"no_proxy": "*"}).returncode == 0
+
     def takes_a_key(self, server: str, port: int, password: str = PASSWORD) -> bool:
         words = ["redis-cli", "-c", "-h", server, "-p", str(port), "set", "hello", "world"]
         return self.run(words, {"REDISCLI_AUTH": password} if password else {}).stdout.strip() == "OK"
@@ -161,7 +165,7 @@ def image(work: Path) -> None:
     stop([process])
 
 
-def run_containers(hosts: list[Host], args: list[str], env: dict[str, str], probe: list[str]) -> None:
+def run_containers(hosts: list[Host], args: list[str], env: dict[str, str], probe: list[str], urls: tuple[str, ...] = ()) -> None:
     """Starts them, replaces one as an update does, and stops them all at once."""
     def start(host: Host) -> "subprocess.Popen[bytes]":
         return host.start(instruction("ENTRYPOINT") + args, env)
@@ -173,6 +177,7 @@ def run_containers(hosts: list[Host], args: list[str], env: dict[str, str], prob
     # The probe alone can pass while a new cluster has its primaries and no replica yet.
     wait_for("the replicas", lambda: all("ready after" in (host.root / "output.log").read_text() for host in hosts))
     wait_for("the probes", lambda: all(map(passes_probe, hosts)))
+    wait_for("the HTTP probes", lambda: all(hosts[0].fetches(f"http://{host.name}:{url}") for host in hosts for url in urls))
     wait_for("a SET", lambda: hosts[0].takes_a_key(hosts[1].name, 7000))
     stop([processes.pop()])
     assert not passes_probe(hosts[0]), "the probe passes while a host is down"
@@ -206,7 +211,10 @@ def statefulset(work: Path) -> None:
         host.write(f"{mounts[secret['name']]}/{secret['secret']['items'][0]['path']}", SECRET)
         Path(host.moved(mounts["data"]), "lost+found").mkdir(parents=True)
     env = {variable["name"]: variable.get("value", PASSWORD) for variable in container["env"]}
-    run_containers(hosts, container["args"], env, container["startupProbe"]["exec"]["command"])
+    ports = {port["name"]: port["containerPort"] for port in container["ports"]}
+    requests = [container[probe]["httpGet"] for probe in ("readinessProbe", "livenessProbe")]
+    urls = tuple(f"{ports[request['port']]}{request['path']}" for request in requests)
+    run_containers(hosts, container["args"], env, container["startupProbe"]["exec"]["command"], urls)
 
 
 def main(binary: str, example: str) -> None:

@@ -5,6 +5,7 @@ use crate::args::{self, MetaServer, NodeArgs, Settings};
 use crate::output::Ended;
 use crate::supervisor::{Announce, Respawn, Supervisor};
 use crate::{logging, notify, output, secret, stops};
+use capstan_meta::monitor::Monitor;
 use capstan_meta::server::{MetaConfig, MetaError};
 use capstan_node::config::load::{self, LoadError};
 use capstan_node::config::{Config, Key};
@@ -14,6 +15,7 @@ use capstan_node::engine::flush;
 use capstan_node::metrics::trace::ServingTrace;
 use capstan_node::server::{NodeConfig, Server};
 use capstan_proto::env::Env;
+use capstan_proto::metrics::Endpoint;
 use rustix::io::Errno;
 use rustix::process::{getpid, getppid, getsid, set_parent_process_death_signal, setsid};
 use std::ffi::OsString;
@@ -200,11 +202,13 @@ pub(crate) fn meta(args: MetaServer, announce: Announce) -> Ended {
         Ok(peers) => peers,
         Err(ended) => return ended,
     };
+    let metrics_bind = args.metrics_bind.filter(|it| !it.trim().is_empty()).unwrap_or(args.bind.clone());
     let bind = if args.bind.contains(':') { format!("[{}]", args.bind) } else { args.bind };
     let config = MetaConfig {
         id: args.id,
         listen: format!("{bind}:{}", args.port),
         announce: args.announce,
+        monitor: Monitor::default(),
         dir: args.dir,
         peers,
         joins: args.join,
@@ -214,6 +218,11 @@ pub(crate) fn meta(args: MetaServer, announce: Announce) -> Ended {
         output::line(notify::BEGUN);
     }
     run("capstan-meta", META_THREADS, |env, mut signals| async move {
+        let monitor = Arc::new(config.monitor.clone());
+        let _metrics = match args.metrics_port {
+            0 => None,
+            port => Some(Endpoint::start(&env, &metrics_bind, port, monitor).await.map_err(Ended::refused)?),
+        };
         let loading = tokio::spawn(report_loading());
         // The server first polls this when its store is loaded and its port is open. Readiness does not wait for a quorum, so
         // that the servers of a group can be started one after the other.

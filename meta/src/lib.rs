@@ -8,6 +8,7 @@ mod host;
 pub mod lease;
 pub mod maintenance;
 mod members;
+pub mod monitor;
 pub mod planner;
 pub mod raft;
 pub mod server;

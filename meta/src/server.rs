@@ -9,6 +9,7 @@ use crate::controller::Controller;
 use crate::host::{Host, Seated};
 use crate::maintenance;
 use crate::members;
+use crate::monitor::Monitor;
 use crate::raft::wire::End;
 use crate::raft::{Found, Identity, Links, LogStore, Machine, MetaRaft, StoreToken};
 use crate::services::{AdminService, NodesService, RaftService, WatchService};
@@ -47,6 +48,8 @@ pub struct MetaConfig {
     pub listen: String,
     /// How the others reach it; none: where it listens.
     pub announce: Option<String>,
+    /// What a metrics port reads this server through.
+    pub monitor: Monitor,
     /// Its folder.
     pub dir: PathBuf,
     /// The founders of a new group, this one among them; none: a group of one.
@@ -209,6 +212,7 @@ async fn serve(
     let address = config.announce.clone().unwrap_or_else(|| config.listen.clone());
     let peers = config.peers.iter().map(ToString::to_string).collect();
     let host = Arc::new(Host::new(env.clone(), (address, peers), (log, machine, links), identity));
+    config.monitor.attach(&host);
     let (end_port, port_ends) = tokio::sync::oneshot::channel::<()>();
     let door = Door::new(env, &config.secret, Service::Meta);
     let port = tokio::spawn(answer(door, Arc::clone(&host), listener, async {

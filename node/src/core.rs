@@ -13,6 +13,7 @@ use crate::control::Control;
 use crate::engine::Engine;
 use crate::metrics::gauges::Gauges;
 use crate::metrics::histogram::Histograms;
+use crate::metrics::sampled::SampledTimes;
 use crate::metrics::slow::SlowCommands;
 use crate::metrics::trace::ServingTrace;
 use crate::migration::Migrations;
@@ -67,6 +68,8 @@ pub struct NodeCore {
     pub slow: SlowCommands,
     /// How long commands took, while `latency-tracking` is on.
     pub latencies: Histograms,
+    /// The same by samples, while there is a metrics port.
+    pub sampled_times: SampledTimes,
     /// Where it is written down what was served when, if anybody wants to know.
     pub trace: OnceLock<ServingTrace>,
 }

@@ -4,5 +4,6 @@ pub(crate) mod busy;
 pub(crate) mod gauges;
 pub(crate) mod graph;
 pub(crate) mod histogram;
+pub(crate) mod sampled;
 pub(crate) mod slow;
 pub mod trace;

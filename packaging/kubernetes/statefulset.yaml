@@ -81,6 +81,9 @@ spec:
             # For each of the two data nodes. Leave room below the memory limit for buffers and full syncs.
             - name: CAPSTAN_MAXMEMORY
               value: 1gb
+            # /metrics, /healthz and /readyz of the data nodes on 9300 and 9301, and of the meta server on 9350.
+            - name: CAPSTAN_METRICS_PORT
+              value: "9300"
             # For the subcommands that are run in the pod.
             - name: CAPSTAN_META
               value: capstan-0.capstan:7050,capstan-1.capstan:7050,capstan-2.capstan:7050
@@ -89,6 +92,12 @@ spec:
               containerPort: 7000
             - name: meta
               containerPort: 7050
+            - name: metrics-1
+              containerPort: 9300
+            - name: metrics-2
+              containerPort: 9301
+            - name: metrics-meta
+              containerPort: 9350
           # A rolling update goes on to the next pod only when the whole cluster is healthy. As a readiness probe this would
           # make every pod unready whenever one is down.
           startupProbe:
@@ -99,8 +108,17 @@ spec:
             # A day: restarting a pod that waits for the others does not help.
             failureThreshold: 17280
           readinessProbe:
-            tcpSocket:
-              port: client
+            httpGet:
+              path: /readyz
+              port: metrics-1
+            periodSeconds: 5
+            timeoutSeconds: 5
+          livenessProbe:
+            httpGet:
+              path: /healthz
+              port: metrics-1
+            timeoutSeconds: 5
+            failureThreshold: 6
           resources:
             requests:
               cpu: "2"

@@ -11,6 +11,7 @@ pub mod holding;
 pub mod ids;
 pub mod level;
 pub mod library;
+pub mod metrics;
 pub mod migration;
 mod names;
 pub mod panics;

@@ -80,6 +80,7 @@ impl Metas {
                 id,
                 listen: address,
                 announce: None,
+                monitor: Default::default(),
                 dir: self.dirs.path().join(id.to_string()),
                 peers: self.peers.clone(),
                 joins: false,

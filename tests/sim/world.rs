@@ -138,6 +138,7 @@ pub(crate) fn add_meta(
             id: meta as u64 + 1,
             listen: meta_address(meta),
             announce: None,
+            monitor: Default::default(),
             dir: PathBuf::from(format!("/meta-{meta}")),
             peers: peers.clone(),
             joins: false,

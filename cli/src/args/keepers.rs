@@ -32,6 +32,9 @@ pub(crate) struct DevArgs {
     /// Number of meta servers (1-9) [default: 3]
     #[arg(long, value_parser = clap::value_parser!(u16).range(1..=9))]
     pub(crate) meta: Option<u16>,
+    /// First metrics port, laid out like --port; 0 disables metrics [default: 20000 above --port]
+    #[arg(long, env = "CAPSTAN_METRICS_PORT", value_name = "PORT", value_parser = super::servers::metrics_port)]
+    pub(crate) metrics_port: Option<u16>,
     /// For checkers: each data node writes logs/NAME.serving, see `capstan node --trace-serving`
     #[arg(long, hide = true)]
     pub(crate) trace_serving: bool,

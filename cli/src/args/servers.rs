@@ -23,6 +23,11 @@ pub(crate) struct NodeArgs {
     pub(crate) supervised: bool,
 }
 
+/// Kubernetes sets `CAPSTAN_METRICS_PORT=tcp://...` in every pod beside a service named capstan-metrics.
+pub(super) fn metrics_port(text: &str) -> Result<u16, std::num::ParseIntError> {
+    if text.starts_with("tcp://") { Ok(0) } else { text.parse() }
+}
+
 #[derive(Args)]
 pub(crate) struct MetaArgs {
     #[command(subcommand)]
@@ -42,6 +47,12 @@ pub(crate) struct MetaServer {
     /// Address at which others reach this server [default: BIND:PORT]
     #[arg(long, value_name = "HOST:PORT")]
     pub(crate) announce: Option<String>,
+    /// HTTP port of /metrics, /healthz and /readyz; 0 disables them
+    #[arg(long, env = "CAPSTAN_METRICS_PORT", default_value = "0", value_name = "PORT", value_parser = metrics_port)]
+    pub(crate) metrics_port: u16,
+    /// Addresses of the metrics port, which asks for no password [default: BIND]
+    #[arg(long, env = "CAPSTAN_METRICS_BIND", value_name = "ADDRESSES", allow_hyphen_values = true)]
+    pub(crate) metrics_bind: Option<String>,
     /// Data directory
     #[arg(long, default_value = "./capstan-meta", value_name = "DIR")]
     pub(crate) dir: PathBuf,

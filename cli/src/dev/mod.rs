@@ -6,12 +6,13 @@
 
 mod form;
 mod layout;
+mod metrics;
 
 use crate::admin::client::Client;
 use crate::admin::names;
 use crate::admin::view::View;
 use crate::args::DevArgs;
-use crate::keeper::{self, Extent, Keeper, Kind, Server, ready};
+use crate::keeper::{self, Extent, Keeper, Kind, MetricsPorts, Server, ready};
 use crate::output::{self, Ended};
 use crate::secret;
 use capstan_proto::env::{Boot, Env};
@@ -44,6 +45,7 @@ pub(crate) fn run(args: DevArgs) -> Ended {
 struct Cluster {
     keeper: Keeper,
     layout: Layout,
+    metrics: MetricsPorts,
     trace_serving: bool,
 }
 
@@ -61,7 +63,8 @@ impl Cluster {
         let known = Layout::load(&keeper.dir).map_err(failed)?;
         let layout = known.clone().map_or_else(|| Layout::found(&env, wish), Ok).map_err(Ended::usage)?;
         layout.matches(wish).map_err(Ended::refused)?;
-        let cluster = Self { keeper, layout, trace_serving: args.trace_serving };
+        let metrics = metrics::choose(&layout, args.metrics_port)?;
+        let cluster = Self { keeper, layout, metrics, trace_serving: args.trace_serving };
         if known.is_none() {
             // A folder is not tied to ports that it never had.
             keeper::free_ports(HOST, &cluster.servers())?;
@@ -91,7 +94,7 @@ impl Cluster {
             let count = if self.trace_serving { more.len() } else { 4 };
             server(Kind::Node, name, port, &more[..count])
         });
-        metas.chain(nodes).collect()
+        metas.chain(nodes).map(|server| self.metrics.assign(server)).collect()
     }
 
     /// Brings the cluster to where its layout wants it, and says so.
@@ -110,6 +113,7 @@ impl Cluster {
             ports(self.layout.meta_servers().map(|(_, port)| port)),
             self.keeper.dir.display(),
         ));
+        metrics::say(&self.layout, &self.metrics);
         let view = self.until_formed(&mut client, begin).await?;
         let mut serving = Vec::new();
         for port in self.layout.node_ports() {

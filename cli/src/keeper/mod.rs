@@ -4,10 +4,12 @@
 //! them in order: data nodes first, then meta servers. A second signal kills.
 
 mod children;
+mod metrics;
 mod process;
 pub(crate) mod ready;
 
 pub(crate) use children::{Kind, Server};
+pub(crate) use metrics::MetricsPorts;
 
 use crate::notify;
 use crate::output::{self, Ended};

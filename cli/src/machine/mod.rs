@@ -12,7 +12,7 @@ use crate::admin::client::Client;
 use crate::admin::plan::Step;
 use crate::admin::view::View;
 use crate::args::{Host, MachineArgs, Settings};
-use crate::keeper::{Extent, Keeper, Kind, Server, ready};
+use crate::keeper::{Extent, Keeper, Kind, MetricsPorts, Server, ready};
 use crate::output::{self, Ended};
 use crate::secret;
 use capstan_node::config::{Key, load};
@@ -72,6 +72,7 @@ struct Machine {
     args: MachineArgs,
     /// Of both data nodes.
     settings: Settings,
+    metrics: MetricsPorts,
     secret: Secret,
 }
 
@@ -92,9 +93,16 @@ impl Machine {
         settings.push(("meta".to_owned(), layout.meta_addresses().join(",")));
         let with_folder =
             settings.iter().cloned().chain([("dir".to_owned(), args.dir.display().to_string())]);
-        load::load(None, |name| std::env::var(name).ok(), with_folder).map_err(Ended::usage)?;
+        let config = load::load(None, |name| std::env::var(name).ok(), with_folder).map_err(Ended::usage)?;
+        let first = u16::try_from(config.number(Key::MetricsPort)).unwrap_or(0);
+        let metrics =
+            MetricsPorts { base: args.port, first, bind: config.text(Key::MetricsBind).to_string() };
+        metrics
+            .check(&Vec::from_iter(layout.node_ports().chain([layout.meta_port()])))
+            .map_err(Ended::usage)?;
+        settings.retain(|(name, _)| name != Key::MetricsPort.row().name);
         let keeper = Keeper::take(Env::real(), &args.dir, Extent::Machine)?;
-        let machine = Self { keeper, layout, listen, args, settings, secret };
+        let machine = Self { keeper, layout, listen, args, settings, metrics, secret };
         machine.record_address().map_err(Ended::refused)?;
         Ok(machine)
     }
@@ -145,7 +153,7 @@ impl Machine {
             let variables = hidden.iter().map(|(_, value)| (password.variable(), value.clone())).collect();
             Server { variables, ..keeper.server(Kind::Node, format!("node-{number}"), port, flags) }
         });
-        [meta].into_iter().chain(nodes).collect()
+        [meta].into_iter().chain(nodes).map(|server| self.metrics.assign(server)).collect()
     }
 
     fn secret_flag(&self) -> Option<String> {
@@ -166,6 +174,10 @@ impl Machine {
             layout.meta_port(),
             dir.display(),
         ));
+        if self.metrics.first != 0 {
+            let (first, meta) = (self.metrics.first, self.metrics.of(layout.meta_port()));
+            output::line(format!("  metrics: ports {first} and {}, the meta server's on {meta}", first + 1));
+        }
         let mut client = Client::new(env.clone(), self.secret.clone(), meta.clone(), ASK_LIMIT);
         let (mut said, mut is_idle) = (begin, false);
         while let Err(missing) = self.step(&mut client, begin).await {

@@ -44,6 +44,7 @@ impl Server {
             id,
             listen: address.to_owned(),
             announce: None,
+            monitor: Default::default(),
             dir,
             peers: peers.to_vec(),
             joins: false,

@@ -7,6 +7,7 @@ use crate::core::NodeCore;
 use crate::engine::Engine;
 use crate::engine::stats::Stats;
 use crate::metrics::histogram::Histograms;
+use crate::metrics::sampled::SampledTimes;
 use crate::persistence::Frontend;
 use crate::persistence::import::Refusal;
 use crate::persistence::import::sources::Source;
@@ -55,6 +56,7 @@ impl NodeCore {
                 gauges: Default::default(),
                 slow: Default::default(),
                 latencies: Histograms::new(lookup::all().len()),
+                sampled_times: SampledTimes::new(lookup::all().len()),
                 trace: OnceLock::new(),
             }
         })

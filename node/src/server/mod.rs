@@ -7,6 +7,7 @@
 mod build;
 mod housekeeping;
 mod listen;
+mod monitor;
 mod readiness;
 
 pub use readiness::ServiceState;
@@ -25,6 +26,7 @@ use crate::services::peer_port;
 use capstan_proto::auth::Secret;
 use capstan_proto::env::{Env, Listener, RealNet};
 use capstan_proto::ids::NodeId;
+use capstan_proto::metrics::{Endpoint, EndpointError};
 use std::net::SocketAddr;
 use std::sync::Arc;
 use tokio::net::TcpListener;
@@ -49,6 +51,9 @@ pub enum NodeError {
     /// The peer port cannot be listened on.
     #[error(transparent)]
     Peers(#[from] peer_port::BindError),
+    /// The metrics port cannot be listened on.
+    #[error(transparent)]
+    Metrics(#[from] EndpointError),
     /// Its background tasks failed.
     #[error("the node stopped after an error: {0}")]
     Ended(String),
@@ -77,6 +82,8 @@ pub struct Server {
     /// The folder of a node that is alone, locked until it has ended. In a cluster the control path opens it.
     folder: Option<Folder>,
     observer: fn(ServiceState),
+    /// Open until the node has stopped.
+    _metrics: Option<Endpoint>,
 }
 
 type Boxed<'a, T> = std::pin::Pin<Box<dyn Future<Output = T> + Send + 'a>>;
@@ -125,7 +132,8 @@ impl Server {
         };
         let supervisor = config.supervisor.map(Arc::new);
         let control = ControlConfig { secret, supervisor, folder: Arc::default() };
-        Ok(Self { core, listeners, peers, control, folder, observer: |_| {} })
+        let _metrics = monitor::start(&core).await?;
+        Ok(Self { core, listeners, peers, control, folder, observer: |_| {}, _metrics })
     }
 
     /// Has each change of the node's state passed to this function, which must not block. A supervisor hears of them anyway.

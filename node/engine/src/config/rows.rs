@@ -196,6 +196,8 @@ rows! {
         CommandlogReplyLargerThan "commandlog-reply-larger-than": Kind::Int { min: -1, max: i64::MAX }, "1048576" in "bytes", Node, Running, "Size of its reply from which a command enters the log of large replies; -1 disables it";
         CommandlogLargeReplyMaxLen "commandlog-large-reply-max-len": SIZE, "128", Node, Running, "Number of entries in the log of large replies";
         LatencyMonitorThreshold "latency-monitor-threshold": SIZE, "0" in "ms", Node, Running, "Duration from which LATENCY records an event; 0 disables it";
+        MetricsPort "metrics-port": PORT, "0", Node, Start, "HTTP port of /metrics, /healthz and /readyz; 0 disables them";
+        MetricsBind "metrics-bind": Kind::Text, "", Node, Start, "Addresses of the metrics port, which asks for no password; empty means those of bind";
         LatencyTracking "latency-tracking": Kind::YesNo, "no", Node, Running, "Whether every command is timed for `INFO latencystats` and LATENCY HISTOGRAM";
         LatencyTrackingInfoPercentiles "latency-tracking-info-percentiles": Kind::Checked(super::percentiles::check), "50 99 99.9", Node, Running, "Percentiles that `INFO latencystats` shows";
         HashMaxListpackEntries "hash-max-listpack-entries" | "hash-max-ziplist-entries": SIZE, "512", Node, Running, "Fields up to which OBJECT ENCODING reports a hash as a listpack; storage is not affected";

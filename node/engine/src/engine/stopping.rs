@@ -108,6 +108,12 @@ impl Stopping {
         });
     }
 
+    /// Whether it is to end, at once or after a handover.
+    #[must_use]
+    pub fn is_wanted(&self) -> bool {
+        *self.stage.borrow() >= Stage::HandingOver
+    }
+
     /// Whether it is ending.
     #[must_use]
     pub fn has_begun(&self) -> bool {

@@ -19,6 +19,8 @@ pub(crate) struct Account<'c> {
     watch: Stopwatch,
     /// When the chunk began, if its time stands for those that are not timed.
     sampled: Option<Boot>,
+    /// How often each command counts in the histograms of the metrics port.
+    weight: u64,
     /// The last command, and how often it has run in a row.
     id: usize,
     calls: u64,
@@ -28,16 +30,18 @@ impl<'c> Account<'c> {
     /// For commands that are timed together.
     #[inline]
     pub(crate) fn of_chunk(core: &'c NodeCore, now: Boot) -> Self {
-        let watch = Stopwatch::start(core, now);
+        let mut watch = Stopwatch::start(core, now);
+        let weight = core.sampled_times.weight(now, watch.each);
+        watch.each |= weight != 0;
         let sampled = (core.stats.samples_now() && !watch.each).then_some(now);
-        Self { core, watch, sampled, id: 0, calls: 0 }
+        Self { core, watch, sampled, weight, id: 0, calls: 0 }
     }
 
     /// For commands that are timed one by one.
     pub(crate) fn of_each(core: &'c NodeCore, now: Boot) -> Self {
         let mut watch = Stopwatch::start(core, now);
         watch.each = true;
-        Self { core, watch, sampled: None, id: 0, calls: 0 }
+        Self { core, watch, sampled: None, weight: core.sampled_times.weight(now, true), id: 0, calls: 0 }
     }
 
     /// The next command begins only now: what it has waited for its lanes is not its own time.
@@ -63,6 +67,9 @@ impl<'c> Account<'c> {
             let spent = self.watch.lap(self.core, session, command.spec, args);
             let nanos = spent.as_nanos() as u64;
             self.core.stats.command(command.id).nanos.fetch_add(nanos, Ordering::Relaxed);
+            if self.weight != 0 {
+                self.core.sampled_times.record(command.id, nanos, self.weight);
+            }
             if self.watch.thresholds.want_histograms() {
                 self.core.latencies.record(command.id, nanos);
             }
