@@ -1,0 +1,216 @@
+//! The leader admits a declared layout, and proposes the steps that `planner/layout.rs` finds until the cluster has it.
+//!
+//! A step passes the same checks as an operator's command. One that fails has changed nothing, and is tried again after a pause
+//! that doubles. What keeps a plan waiting for long is written into it, where clients and the history show it.
+
+use super::Controller;
+use super::leader_state::LeaderState;
+use crate::planner::layout::{self as planner, Facts, Next, Step};
+use crate::state::{Body, LayoutChange, Outcome, Rejection, State, layout};
+use capstan_proto::env::Boot;
+use capstan_proto::ids::{LeaderId, NodeId, Version};
+use capstan_proto::layout::{Layout, LayoutPlan, Progress};
+use capstan_proto::topology::NodeRow;
+use std::collections::{BTreeMap, BTreeSet};
+use std::sync::Arc;
+use std::time::Duration;
+use tokio::sync::broadcast::error::RecvError;
+
+const LOOK_EVERY: Duration = Duration::from_millis(50);
+/// Nodes that were just started have this long to register and to report that they are empty.
+const ADMIT_WITHIN: Duration = Duration::from_secs(2);
+/// The pause after the first try of a step, and the longest.
+const PAUSE_FIRST: Duration = Duration::from_millis(250);
+const PAUSE_MAX: Duration = Duration::from_secs(30);
+/// A plan is reported as stalled when its trouble has lasted this long.
+const STALLED_AFTER: Duration = Duration::from_secs(5);
+/// The role in the heartbeat of a node without a shard.
+const UNASSIGNED: u32 = 0;
+
+/// What this leader has tried for one plan.
+#[derive(Default)]
+struct Tries {
+    plan: u64,
+    /// By [`Step::what`]: how often, and when next.
+    steps: BTreeMap<String, (u32, Boot)>,
+    /// The steps whose last try was refused, and why.
+    refused: BTreeMap<String, String>,
+    troubled_since: Option<Boot>,
+}
+
+impl Tries {
+    fn may_try(&self, step: &Step, now: Boot) -> bool {
+        self.steps.get(&step.what).is_none_or(|(_, not_before)| *not_before <= now)
+    }
+
+    fn note(&mut self, what: String, refused: Option<String>, now: Boot) {
+        let (count, not_before) = self.steps.entry(what.clone()).or_default();
+        *not_before = now.after(PAUSE_FIRST.saturating_mul(1 << (*count).min(16)).min(PAUSE_MAX));
+        *count = count.saturating_add(1);
+        match refused {
+            Some(why) => self.refused.insert(what, why),
+            None => self.refused.remove(&what),
+        };
+    }
+
+    fn progress(&mut self, next: &Next, now: Boot) -> Progress {
+        // A refusal counts until its step is due again, and so ends with a step that is no longer needed.
+        let steps = &self.steps;
+        self.refused.retain(|what, _| {
+            steps.get(what).is_some_and(|(_, not_before)| now < not_before.after(STALLED_AFTER))
+        });
+        let refused = self.refused.iter().next().map(|(what, why)| format!("{what} was refused: {why}"));
+        let trouble = next.trouble.clone().or(refused);
+        self.troubled_since = trouble.as_ref().map(|_| self.troubled_since.unwrap_or(now));
+        match trouble.zip(self.troubled_since) {
+            _ if !next.is_unfinished => Progress::Done,
+            Some((why, since)) if now.since(since) >= STALLED_AFTER => Progress::Stalled(why),
+            Some(_) | None => Progress::Running,
+        }
+    }
+}
+
+impl Controller {
+    /// Why a layout must not be proposed. Only heartbeats tell whether a node has keys that it would stop serving.
+    pub(crate) async fn judge_layout(&self, wanted: &Layout) -> Result<(), Rejection> {
+        let until = self.env.clock.boot().after(ADMIT_WITHIN);
+        // A server that does not lead proposes nothing.
+        while let Some(mine) = self.raft.leads() {
+            let (state, mut unsure) = (self.raft.state(), BTreeSet::new());
+            // The same layout may have come through another node meanwhile.
+            if state.has_layout(wanted) {
+                break;
+            }
+            let judged = layout::check_nodes(state.topology(), wanted).and_then(|()| {
+                let nodes = layout::must_be_empty(state.topology(), wanted);
+                let judged = self.with_book(mine, |book, _| all_empty(&state, book, &nodes, &mut unsure));
+                judged.unwrap_or_else(|| {
+                    Err(layout::refusal("the meta leader has just changed: send it again"))
+                })
+            });
+            if judged.is_ok() || self.env.clock.boot() >= until {
+                return judged;
+            }
+            self.ask(mine, &unsure);
+            tokio::time::sleep(LOOK_EVERY).await;
+        }
+        Ok(())
+    }
+
+    /// Works on the cluster's plan for as long as this server leads under `mine`.
+    pub(super) async fn follow_layout(&self, mine: LeaderId) {
+        let (mut tries, mut changes) = (Tries::default(), self.raft.watch());
+        loop {
+            let Some(plan) = self.active_plan() else {
+                if let Err(RecvError::Closed) = changes.recv().await {
+                    return;
+                }
+                continue;
+            };
+            if tries.plan != plan.number {
+                tries = Tries { plan: plan.number, ..Tries::default() };
+            }
+            if let Some(next) =
+                self.with_book(mine, |book, now| self.look(book, &plan, &tries, now)).flatten()
+            {
+                self.take_steps(mine, &plan, next, &mut tries).await;
+            }
+            tokio::time::sleep(LOOK_EVERY).await;
+        }
+    }
+
+    pub(super) fn active_plan(&self) -> Option<Arc<LayoutPlan>> {
+        self.raft.state().topology().layout.clone().filter(|plan| plan.is_active())
+    }
+
+    fn look(&self, book: &LeaderState, plan: &LayoutPlan, tries: &Tries, now: Boot) -> Option<Next> {
+        // Whom a rolling restart has taken away is expected back.
+        if !book.ready || book.restarts.is_under_way(now) {
+            return None;
+        }
+        let state = self.raft.state();
+        let moment = book.moment(&state, self.ttl_max(&state), now);
+        let is_empty = |row: &NodeRow| own_keys(&state, book, row) == Ok(0);
+        let may_try =
+            |step: &Step| tries.may_try(step, now) && !book.begins_later(state.topology(), &step.body, now);
+        Some(planner::next(&book.view(&moment), plan, &Facts { is_empty: &is_empty, may_try: &may_try }))
+    }
+
+    async fn take_steps(&self, mine: LeaderId, plan: &LayoutPlan, next: Next, tries: &mut Tries) {
+        let progress = match tries.progress(&next, self.env.clock.boot()) {
+            Progress::Stalled(why) => Progress::Stalled(self.named(why)),
+            progress @ (Progress::Running | Progress::Done | Progress::Stopped) => progress,
+        };
+        if progress != plan.progress {
+            if let Progress::Stalled(why) = &progress {
+                tracing::warn!(why, "cluster configuration {} is waiting", plan.number);
+            }
+            let report = Body::Layout(LayoutChange::Report { number: plan.number, progress });
+            // If it is not committed, the next look finds the same difference.
+            let _ = self.raft.propose(self.command(mine, report)).await;
+        }
+        for Step { what, body } in next.steps {
+            let judged = self.judge_import(&body).await.and_then(|()| self.judge_leaving(&body));
+            if self.active_plan().is_none_or(|active| active.number != plan.number) {
+                return;
+            }
+            let refused = match judged {
+                Err(why) => Some(why.to_string()),
+                Ok(()) => match self.raft.propose(self.command(mine, body)).await {
+                    Ok(Outcome::Done { .. }) => None,
+                    Ok(Outcome::Rejected(why)) => Some(why.to_string()),
+                    Err(error) => Some(error.to_string()),
+                },
+            };
+            let said = self.named(format!("cluster configuration {}: {what}", plan.number));
+            match &refused {
+                None => tracing::info!("{said}"),
+                Some(why) => tracing::warn!(why = self.named(why), "{said} was refused"),
+            }
+            tries.note(what, refused, self.env.clock.boot());
+        }
+    }
+}
+
+/// Refuses the first of these nodes that is not known to be empty, and collects all such in `unsure`.
+fn all_empty(
+    state: &State,
+    book: &LeaderState,
+    nodes: &[&NodeRow],
+    unsure: &mut BTreeSet<NodeId>,
+) -> Result<(), Rejection> {
+    let mut first = None;
+    for row in nodes {
+        let why = match own_keys(state, book, row) {
+            _ if row.is_failed() => "is down: start it first",
+            Ok(0) => continue,
+            Ok(_) => {
+                "is not empty, and its keys would not be served: flush it, or add it with `capstan add-node --with-keys`"
+            }
+            Err(why) => why,
+        };
+        unsure.insert(row.id);
+        first = first.or_else(|| Some(format!("node {} {why}", state.topology().node_name(row.id))));
+    }
+    first.map_or(Ok(()), |why| Err(layout::refusal(&why)))
+}
+
+/// How many keys a node holds that has no shard, or leads one without slots. An error says why that is not known.
+fn own_keys(state: &State, book: &LeaderState, row: &NodeRow) -> Result<u64, &'static str> {
+    let last = book.reports.get(&row.id).map(|report| &report.last);
+    let last = last.filter(|last| last.incarnation == Some((&row.incarnation).into()));
+    let last = last.ok_or("has sent no heartbeat yet: send the configuration again")?;
+    let version = last.version.and_then(|it| Version::try_from(it).ok()).unwrap_or_default();
+    // A node installs its first cluster state after loading.
+    if version == Version::default() {
+        return Err("is still loading its data: send the configuration again");
+    }
+    let is_current = match row.shard {
+        Some(shard) => version >= state.touched(shard),
+        None => last.role == UNASSIGNED && last.whole_of.is_empty(),
+    };
+    match is_current {
+        true => Ok(last.health.as_ref().map_or(0, |health| health.keys)),
+        false => Err("has not caught up with the cluster state: send the configuration again"),
+    }
+}

@@ -1,0 +1,258 @@
+//! The next steps towards a declared layout. Pure and level-triggered, so a new leader continues where the last one stopped.
+//!
+//! Every step is a command that an operator could give, and none can lose a key: slots are copied, primaries hand over in a
+//! planned failover, a replica leaves only a shard that is served, and a shard ends only after its slots have left. A shard takes
+//! part in one step at a time.
+
+use super::{View, candidates, failover};
+use crate::state::{Ask, Body, JoinRole, Request, replicas};
+use capstan_proto::ids::{NodeId, ShardId};
+use capstan_proto::layout::{LayoutPlan, LayoutShard, PlannedShard};
+use capstan_proto::migration::Way;
+use capstan_proto::slot::{Slot, SlotRange};
+use capstan_proto::topology::{NodeRow, ShardRow};
+use std::collections::{BTreeMap, BTreeSet};
+
+/// A command to propose.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub(crate) struct Step {
+    /// What it does, in words that are the same for each try.
+    pub(crate) what: String,
+    pub(crate) body: Body,
+}
+
+/// What a plan needs now.
+#[derive(Debug, Default)]
+pub(crate) struct Next {
+    /// Independent of each other.
+    pub(crate) steps: Vec<Step>,
+    /// The cluster differs from the layout.
+    pub(crate) is_unfinished: bool,
+    /// Something that it waits for, and that may need an operator.
+    pub(crate) trouble: Option<String>,
+}
+
+/// What the leader knows beside its view.
+pub(crate) struct Facts<'a> {
+    /// Whether a node is known to hold no key.
+    pub(crate) is_empty: &'a dyn Fn(&NodeRow) -> bool,
+    /// Whether a step may be tried now.
+    pub(crate) may_try: &'a dyn Fn(&Step) -> bool,
+}
+
+/// Why a step is not due.
+enum Wait {
+    /// Another step, or a copy, comes first.
+    Turn,
+    Trouble(String),
+}
+
+/// A step and the shards that it concerns; nothing if there is no difference.
+type Due = Result<Option<(Step, Vec<ShardId>)>, Wait>;
+
+struct Look<'a> {
+    view: &'a View<'a>,
+    plan: &'a LayoutPlan,
+    facts: &'a Facts<'a>,
+    staying: BTreeSet<ShardId>,
+}
+
+pub(crate) fn next(view: &View<'_>, plan: &LayoutPlan, facts: &Facts<'_>) -> Next {
+    let look = Look { view, plan, facts, staying: plan.shards.iter().map(|shard| shard.id).collect() };
+    let mut all: Vec<Due> = Vec::new();
+    for (wanted, shard) in plan.layout.shards().iter().zip(&plan.shards) {
+        match view.topology.shards.get(&shard.id) {
+            None => all.push(look.found(wanted.primary, shard.id)),
+            Some(row) => {
+                all.extend(wanted.nodes().map(|node| look.join(node, row)));
+                all.push(look.lead(wanted, *shard, row));
+            }
+        }
+    }
+    all.extend(look.misplaced_slots().into_iter().map(|((from, to), slots)| look.give(from, to, &slots)));
+    all.extend(look.leaving().into_iter().map(|node| look.leave(node)));
+    let (mut next, mut used) = (Next::default(), BTreeSet::<ShardId>::new());
+    for due in all {
+        match due {
+            Ok(None) => continue,
+            Ok(Some((step, shards))) => {
+                if shards.iter().all(|shard| !used.contains(shard)) && (facts.may_try)(&step) {
+                    used.extend(shards);
+                    next.steps.push(step);
+                }
+            }
+            Err(Wait::Turn) => {}
+            Err(Wait::Trouble(why)) => next.trouble = next.trouble.or(Some(why)),
+        }
+        next.is_unfinished = true;
+    }
+    next
+}
+
+impl Look<'_> {
+    fn why(&self) -> String {
+        format!("cluster configuration {}", self.plan.number)
+    }
+
+    fn trouble(&self, node: NodeId, what: &str) -> Wait {
+        Wait::Trouble(format!("node {} {what}", self.view.topology.node_name(node)))
+    }
+
+    /// A shard is served, and neither fails over nor moves slots.
+    fn until_at_rest(&self, shard: &ShardRow) -> Result<(), Wait> {
+        if failover::fence(self.view, shard).is_some() || !failover::is_heard(self.view, shard) {
+            return Err(Wait::Trouble(format!("shard {} is not being served", shard.number)));
+        }
+        replicas::is_at_rest(self.view.topology, shard).then_some(()).ok_or(Wait::Turn)
+    }
+
+    fn until_empty(&self, node: &NodeRow) -> Result<(), Wait> {
+        let why = "holds keys that no shard serves, or does not report: see `capstan check`";
+        (node.dead || (self.facts.is_empty)(node)).then_some(()).ok_or_else(|| self.trouble(node.id, why))
+    }
+
+    /// A node may give up what it holds.
+    fn until_spare(&self, node: &NodeRow) -> Result<(), Wait> {
+        let topology = self.view.topology;
+        let Some(shard) = node.shard.and_then(|id| topology.shards.get(&id)) else {
+            return self.until_empty(node);
+        };
+        let is_primary = shard.primary == node.id;
+        if !self.staying.contains(&shard.id) {
+            let is_needed = !topology.runs_of(shard.id).is_empty()
+                || topology.migrations.values().any(|it| it.target == Some(shard.id))
+                || is_primary && !shard.replicas.is_empty();
+            return match (is_needed, is_primary) {
+                (true, _) => Err(Wait::Turn),
+                (false, true) => self.until_empty(node),
+                (false, false) => Ok(()),
+            };
+        }
+        if is_primary {
+            return Err(Wait::Turn);
+        }
+        self.until_at_rest(shard)?;
+        // The only complete replica waits for one that is syncing.
+        let others = replicas::of(topology, shard).filter(|row| row.id != node.id && !row.is_failed());
+        match others.map(|row| row.whole).max() {
+            Some(false) if node.whole && !node.is_failed() => Err(Wait::Turn),
+            Some(_) | None => Ok(()),
+        }
+    }
+
+    fn found(&self, node: NodeId, shard: ShardId) -> Due {
+        let row = self.view.topology.nodes.get(&node).filter(|row| !row.is_failed());
+        let row = row.ok_or_else(|| self.trouble(node, "is down"))?;
+        if row.shard.is_some() {
+            return self.leave(node);
+        }
+        self.until_empty(row)?;
+        let body = Body::Join { node, role: JoinRole::Primary { new_shard: shard } };
+        Ok(Some((Step { what: format!("founding a shard on {node}"), body }, vec![shard])))
+    }
+
+    fn join(&self, node: NodeId, shard: &ShardRow) -> Due {
+        let Some(row) = self.view.topology.nodes.get(&node).filter(|row| row.shard != Some(shard.id)) else {
+            return Ok(None);
+        };
+        if row.is_failed() {
+            return Err(self.trouble(node, "is down"));
+        }
+        self.until_spare(row)?;
+        let what = format!("adding {node} to shard {}", shard.number);
+        let shards = row.shard.into_iter().chain([shard.id]).collect();
+        Ok(Some((Step { what, body: Body::Replicate { node, shard: shard.id } }, shards)))
+    }
+
+    /// The declared primary takes over, unless it is down, drained, or another failover has come since. A primary that is
+    /// to leave the shard then hands over to any node that stays.
+    fn lead(&self, wanted: &LayoutShard, planned: PlannedShard, shard: &ShardRow) -> Due {
+        let topology = self.view.topology;
+        if shard.phase.planned().is_some() {
+            return Err(Wait::Turn);
+        }
+        let is_able = topology.nodes.get(&wanted.primary).is_some_and(|row| !row.is_failed())
+            && !topology.drained.contains(&wanted.primary);
+        let heirs: Vec<NodeId> = match is_able && shard.epoch <= planned.epoch {
+            true => vec![wanted.primary],
+            false => wanted.nodes().collect(),
+        };
+        if heirs.contains(&shard.primary) {
+            return Ok(None);
+        }
+        self.until_at_rest(shard)?;
+        let is_fit =
+            |row: &&NodeRow| heirs.contains(&row.id) && candidates::why_not(self.view, shard, row).is_none();
+        let Some(heir) =
+            replicas::of(topology, shard).filter(is_fit).min_by_key(|row| row.id != wanted.primary)
+        else {
+            return Err(Wait::Trouble(format!(
+                "the next primary of shard {} is not in sync yet",
+                shard.number
+            )));
+        };
+        let body = Body::BeginPlanned {
+            shard: shard.id,
+            candidate: heir.id,
+            expected_epoch: shard.epoch,
+            last_attempt: shard.last_attempt,
+            why: self.why(),
+        };
+        Ok(Some((Step { what: format!("the failover of shard {}", shard.number), body }, vec![shard.id])))
+    }
+
+    /// By their present and their declared owner.
+    fn misplaced_slots(&self) -> BTreeMap<(Option<ShardId>, ShardId), BTreeSet<Slot>> {
+        let mut slots: BTreeMap<_, BTreeSet<Slot>> = BTreeMap::new();
+        for (slot, to) in self.plan.owners() {
+            let from = self.view.topology.owner(slot);
+            if from != Some(to) {
+                slots.entry((from, to)).or_default().insert(slot);
+            }
+        }
+        slots
+    }
+
+    fn give(&self, from: Option<ShardId>, to: ShardId, slots: &BTreeSet<Slot>) -> Due {
+        let (shards, slots) = (&self.view.topology.shards, SlotRange::of(slots));
+        let target = shards.get(&to).ok_or(Wait::Turn)?;
+        let Some(source) = from.and_then(|id| shards.get(&id)) else {
+            let what = format!("giving slots to shard {}", target.number);
+            return Ok(Some((Step { what, body: Body::AddSlots { shard: to, ranges: slots } }, vec![to])));
+        };
+        self.until_at_rest(source)?;
+        self.until_at_rest(target)?;
+        let what = format!("moving slots from shard {} to shard {}", source.number, target.number);
+        let request = Request { source: source.id, target: Some(to), slots, way: Way::Copied };
+        Ok(Some((
+            Step { what, body: Body::BeginMigration { request, why: self.why() } },
+            vec![source.id, to],
+        )))
+    }
+
+    /// The nodes that the plan removes, and those that have since become replicas of a shard that ends.
+    fn leaving(&self) -> BTreeSet<NodeId> {
+        let listed: BTreeSet<NodeId> =
+            self.plan.layout.shards().iter().flat_map(LayoutShard::nodes).collect();
+        let planned: BTreeSet<NodeId> = self.plan.leaving.iter().copied().collect();
+        let ends = |row: &&ShardRow| {
+            !self.staying.contains(&row.id)
+                && (listed.contains(&row.primary) || planned.contains(&row.primary))
+        };
+        let ending = self.view.topology.shards.values().filter(ends);
+        let replicas = ending.flat_map(|row| &row.replicas).filter(|node| !listed.contains(*node));
+        replicas.chain(&planned).copied().collect()
+    }
+
+    fn leave(&self, node: NodeId) -> Due {
+        let nodes = &self.view.topology.nodes;
+        let Some((row, shard)) = nodes.get(&node).and_then(|row| Some((row, row.shard?))) else {
+            return Ok(None);
+        };
+        self.until_spare(row)?;
+        // As CLUSTER FORGET, which is sent to a node that runs.
+        let asked = nodes.values().find(|row| !row.dead).ok_or(Wait::Turn)?;
+        let body = Body::Asked { node: asked.id, ask: Ask::Forget { node } };
+        Ok(Some((Step { what: format!("removing {node} from its shard"), body }, vec![shard])))
+    }
+}

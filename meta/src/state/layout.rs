@@ -1,0 +1,365 @@
+//! A declared layout (`DFLYCLUSTER CONFIG`) becomes the cluster's plan, in one commit.
+//!
+//! Judges only. That commit does what needs no waiting: unassigned nodes join, slots without an owner are given out, and
+//! migrations that lead elsewhere are cancelled. It takes nothing from a shard. Moves, failovers and departures are ordinary
+//! commands that `planner/layout.rs` proposes later. The layout that the plan has already changes nothing.
+
+use super::change::{Change, EventText};
+use super::command::JoinRole;
+use super::history::{Subject, WHY_MAX, clip};
+use super::members::joining;
+use super::migrations::{self, End};
+use super::outcome::Done;
+use super::rejection::Rejection;
+use super::{REPLICAS_MAX, SHARDS_MAX, State};
+use capstan_proto::ids::{NodeId, RequestId, ShardEpoch, ShardId};
+use capstan_proto::layout::{Layout, LayoutPlan, LayoutShard, PlannedMove, PlannedShard, Progress, json};
+use capstan_proto::migration::{Migration, Staged, Way};
+use capstan_proto::rpc::convert::BadMessage;
+use capstan_proto::rpc::v1::{self, layout_change::Change as Wire};
+use capstan_proto::rules::Rules;
+use capstan_proto::slot::{Slot, SlotRange};
+use capstan_proto::topology::{NodeRow, Row, SlotRun, Topology};
+use sha2::{Digest as _, Sha256};
+use std::cmp::Reverse;
+use std::collections::{BTreeMap, BTreeSet};
+use std::sync::Arc;
+
+/// A change of the cluster's plan.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub enum LayoutChange {
+    /// The cluster is to have this layout.
+    Declare(Layout),
+    /// The leader reports on a plan. It changes nothing once that plan has ended or was replaced.
+    Report {
+        /// Which plan.
+        number: u64,
+        /// How far it has come.
+        progress: Progress,
+    },
+}
+
+impl State {
+    /// Whether this layout was the last to be declared, so that declaring it changes nothing. A stopped plan is begun again.
+    #[must_use]
+    pub fn has_layout(&self, layout: &Layout) -> bool {
+        let plan = self.topology.layout.as_deref();
+        plan.is_some_and(|plan| plan.layout == *layout && plan.progress != Progress::Stopped)
+    }
+}
+
+/// The refusal of a layout. Clients get it in these words.
+pub(crate) fn refusal(why: &str) -> Rejection {
+    let text = format!("Invalid cluster configuration: {why}");
+    Rejection::InWords { code: "BADLAYOUT".to_owned(), redis: Some(text.clone()), text }
+}
+
+pub(super) fn judge(
+    state: &State,
+    change: &LayoutChange,
+    request: RequestId,
+    rules: Rules,
+) -> Result<Change, Rejection> {
+    match change {
+        LayoutChange::Declare(layout) if state.has_layout(layout) => Ok(Change::nothing(Done::Updated)),
+        LayoutChange::Declare(layout) => declare(state, layout, request, rules),
+        LayoutChange::Report { number, progress } => Ok(report(state, *number, progress)),
+    }
+}
+
+fn report(state: &State, number: u64, progress: &Progress) -> Change {
+    let plan = state.topology.layout.as_deref().filter(|plan| plan.number == number && plan.is_active());
+    let Some(plan) = plan.filter(|plan| plan.progress != *progress) else {
+        return Change::nothing(Done::Updated);
+    };
+    let (what, progress) = match progress {
+        Progress::Running => ("is being applied again".to_owned(), Progress::Running),
+        Progress::Stalled(why) => (format!("is waiting: {why}"), Progress::Stalled(clip(why, WHY_MAX))),
+        Progress::Done => ("is in force".to_owned(), Progress::Done),
+        Progress::Stopped => ("was stopped".to_owned(), Progress::Stopped),
+    };
+    let told = EventText::plain(format!("cluster configuration {number} {what}"), Subject::default());
+    let row = Row::Layout(Some(Arc::new(LayoutPlan { progress, ..plan.clone() })));
+    Change::told(Done::Updated, vec![row], told)
+}
+
+/// A migration that an operator begins or cancels stops the plan, which would undo what the operator wants.
+pub(super) fn stopped_by(state: &State, is_operator: bool, mut change: Change) -> Change {
+    if let Some(plan) = state.topology.layout.as_deref().filter(|plan| is_operator && plan.is_active()) {
+        change.rows.extend(report(state, plan.number, &Progress::Stopped).rows);
+        if let Some(told) = &mut change.told {
+            told.why = format!("{}; this stops cluster configuration {}", told.why, plan.number);
+        }
+    }
+    change
+}
+
+/// Which shard of the cluster each shard of a layout is; none: a new one. They have a node in common. The shard that the
+/// declared primary leads comes first, then the one with most slots in common, then the one with most nodes in common.
+fn matched(topology: &Topology, layout: &Layout) -> Vec<Option<ShardId>> {
+    let mut common_slots: BTreeMap<(usize, ShardId), u32> = BTreeMap::new();
+    for (slot, at) in Slot::all().zip(layout.owners()) {
+        if let Some(owner) = topology.owner(slot) {
+            *common_slots.entry((at, owner)).or_default() += 1;
+        }
+    }
+    let mut pairs = BTreeSet::new();
+    for (at, wanted) in layout.shards().iter().enumerate() {
+        let shard_of = |node: NodeId| topology.shards.get(&topology.nodes.get(&node)?.shard?);
+        for row in wanted.nodes().filter_map(shard_of) {
+            let slots = common_slots.get(&(at, row.id)).copied().unwrap_or_default();
+            let nodes = wanted.nodes().filter_map(shard_of).filter(|other| other.id == row.id).count();
+            pairs.insert((Reverse((row.primary == wanted.primary, slots, nodes)), row.number, at, row.id));
+        }
+    }
+    let (mut ids, mut taken) = (vec![None; layout.shards().len()], BTreeSet::new());
+    for (_, _, at, id) in pairs {
+        if ids[at].is_none() && taken.insert(id) {
+            ids[at] = Some(id);
+        }
+    }
+    ids
+}
+
+/// Refuses a layout that names unknown nodes or exceeds a limit.
+pub(crate) fn check_nodes(topology: &Topology, layout: &Layout) -> Result<(), Rejection> {
+    let mut nodes = layout.shards().iter().flat_map(LayoutShard::nodes);
+    if let Some(node) = nodes.find(|node| !topology.nodes.contains_key(node)) {
+        return Err(refusal(&json::unknown_id(&node.to_string()).0));
+    }
+    if layout.shards().len() > SHARDS_MAX || layout.shards().iter().any(|it| it.replicas.len() > REPLICAS_MAX)
+    {
+        return Err(refusal(&format!(
+            "the limits are {SHARDS_MAX} shards, and {REPLICAS_MAX} replicas each"
+        )));
+    }
+    Ok(())
+}
+
+/// The nodes whose own keys would not be served under a layout. Only the masters of a new cluster may bring keys.
+pub(crate) fn must_be_empty<'t>(topology: &'t Topology, layout: &Layout) -> Vec<&'t NodeRow> {
+    let (ids, mut nodes) = (matched(topology, layout), Vec::new());
+    for (wanted, id) in layout.shards().iter().zip(&ids) {
+        let founder = (id.is_none() && topology.owned().is_empty()).then_some(wanted.primary);
+        let rows = wanted.nodes().filter_map(|node| topology.nodes.get(&node));
+        nodes.extend(rows.filter(|row| row.shard.is_none() && Some(row.id) != founder));
+    }
+    let is_target = |id| topology.migrations.values().any(|it| it.target == Some(id));
+    let ending = topology.shards.values().filter(|row| !ids.contains(&Some(row.id)));
+    let idle = ending.filter(|row| topology.runs_of(row.id).is_empty() && !is_target(row.id));
+    nodes.extend(idle.filter_map(|row| topology.nodes.get(&row.primary)).filter(|row| !row.is_failed()));
+    nodes
+}
+
+/// The state after the rows so far, which the next part of the commit is judged by.
+struct Draft {
+    state: State,
+    rows: Vec<Row>,
+}
+
+impl Draft {
+    fn put(&mut self, row: Row) {
+        self.state.topology.set(row.clone());
+        self.rows.push(row);
+    }
+
+    fn take(&mut self, change: Change) {
+        self.state.shards_founded = self.state.shards_founded.saturating_add(change.founds);
+        change.rows.into_iter().for_each(|row| self.put(row));
+    }
+
+    /// Unassigned nodes found their shard or join it. A shard whose declared primary is another's replica is founded later.
+    fn join(&mut self, wanted: &LayoutShard, shard: ShardId) -> Result<(), Rejection> {
+        for node in wanted.nodes() {
+            let (topology, row) = (&self.state.topology, self.state.node(node)?);
+            if row.shard != Some(shard) && row.is_failed() {
+                return Err(refusal(&format!("node {} is down: start it first", topology.node_name(node))));
+            }
+            let role = match topology.shards.contains_key(&shard) {
+                _ if row.shard.is_some() => continue,
+                true => JoinRole::Replica { shard },
+                false if node == wanted.primary => JoinRole::Primary { new_shard: shard },
+                false => continue,
+            };
+            self.put(Row::Staged { node, staged: Staged::default() });
+            self.take(joining::join(&self.state, node, role)?);
+        }
+        Ok(())
+    }
+
+    fn give_unowned_slots(&mut self, owners: &[ShardId]) {
+        let (topology, mut given) = (&self.state.topology, BTreeMap::<ShardId, BTreeSet<Slot>>::new());
+        for (slot, owner) in Slot::all().zip(owners) {
+            if topology.owner(slot).is_none() && topology.shards.contains_key(owner) {
+                given.entry(*owner).or_default().insert(slot);
+            }
+        }
+        for (owner, slots) in given {
+            for SlotRange { first, last } in SlotRange::of(&slots) {
+                self.put(Row::Slots(SlotRun { first, last, owner: Some(owner) }));
+            }
+        }
+    }
+}
+
+fn declare(state: &State, layout: &Layout, request: RequestId, rules: Rules) -> Result<Change, Rejection> {
+    let before = &state.topology;
+    check_nodes(before, layout)?;
+    let number = before.layout.as_ref().map_or(1, |plan| plan.number.saturating_add(1));
+    let shards = planned_shards(before, layout, request);
+    let owners: Vec<ShardId> = layout.owners().into_iter().map(|at| shards[at].id).collect();
+    let after = State { topology: before.clone(), shards_founded: state.shards_founded, ..State::default() };
+    let mut draft = Draft { state: after, rows: Vec::new() };
+    for (wanted, shard) in layout.shards().iter().zip(&shards) {
+        draft.join(wanted, shard.id)?;
+    }
+    draft.give_unowned_slots(&owners);
+    let leads_elsewhere = |it: &&Migration| {
+        it.way == Way::Copied
+            && it.slots.iter().flat_map(SlotRange::slots).any(|slot| it.target != Some(owners[slot.index()]))
+    };
+    let mut cancelled = Vec::new();
+    for migration in before.migrations.values().filter(leads_elsewhere) {
+        let end = End::Undone { why: String::new() };
+        draft.take(migrations::end(&draft.state, migration.id, &end, None, rules)?);
+        cancelled.push(format!("cancelled migration {}", before.migration_name(migration.id)));
+    }
+    let moves = moves(&draft.state.topology, layout, &shards, &owners)?;
+    let leaving = leaving(before, layout);
+    let moved: u32 = moves.iter().flat_map(|it| &it.slots).map(SlotRange::count).sum();
+    let what = format!(
+        "accepted cluster configuration {number} (shards: {}, slots to move: {moved}, nodes to remove: {})",
+        shards.len(),
+        leaving.len()
+    );
+    let mut plan =
+        LayoutPlan { number, layout: layout.clone(), shards, leaving, moves, progress: Progress::Running };
+    // A step of the plan that this one replaces may still be on its way into the log: then the leader has to look.
+    if is_reached(&draft.state.topology, &plan) && !before.layout.as_ref().is_some_and(|it| it.is_active()) {
+        plan.progress = Progress::Done;
+    }
+    draft.put(Row::Layout(Some(Arc::new(plan))));
+    let why = "a client ran DFLYCLUSTER CONFIG".to_owned();
+    let told = EventText { what, why, evidence: cancelled.join(", "), subject: Subject::default() };
+    let founds = draft.state.shards_founded - state.shards_founded;
+    Ok(Change { founds, ..Change::told(Done::Updated, draft.rows, told) })
+}
+
+/// The ids of new shards derive from the request's, which is random.
+fn planned_shards(topology: &Topology, layout: &Layout, request: RequestId) -> Vec<PlannedShard> {
+    let planned = |(id, at): (Option<ShardId>, u32)| match id.and_then(|id| topology.shards.get(&id)) {
+        // A failover that has begun is older than the layout.
+        Some(row) if row.phase.planned().is_some() => PlannedShard { id: row.id, epoch: row.epoch.next() },
+        Some(row) => PlannedShard { id: row.id, epoch: row.epoch },
+        None => {
+            let mut id = [0; 20];
+            id.copy_from_slice(&Sha256::digest([&request.0[..], &at.to_be_bytes()[..]].concat())[..20]);
+            PlannedShard { id: ShardId(id), epoch: ShardEpoch(1) }
+        }
+    };
+    matched(topology, layout).into_iter().zip(0..).map(planned).collect()
+}
+
+/// The members that a layout does not list, and the nodes that the unfinished plan before it was about to bring in.
+fn leaving(topology: &Topology, layout: &Layout) -> Vec<NodeId> {
+    let members = topology.nodes.values().filter(|row| row.shard.is_some()).map(|row| row.id);
+    let unfinished = topology.layout.iter().filter(|plan| plan.is_active());
+    let expected = unfinished.flat_map(|plan| plan.layout.shards()).flat_map(LayoutShard::nodes);
+    let mut nodes: BTreeSet<NodeId> = members.chain(expected).collect();
+    for node in layout.shards().iter().flat_map(LayoutShard::nodes) {
+        nodes.remove(&node);
+    }
+    nodes.into_iter().collect()
+}
+
+/// The slots that change their shard, if nothing stands in their way. A declared migration is listed even if its slots have
+/// arrived already, because its sender waits to see it finished.
+fn moves(
+    topology: &Topology,
+    layout: &Layout,
+    shards: &[PlannedShard],
+    owners: &[ShardId],
+) -> Result<Vec<PlannedMove>, Rejection> {
+    let open: BTreeSet<Slot> = topology.open.keys().map(|(slot, _)| *slot).collect();
+    let mut pairs: BTreeMap<[ShardId; 2], BTreeSet<Slot>> = BTreeMap::new();
+    let mut declared = BTreeMap::new();
+    for (wanted, shard) in layout.shards().iter().zip(shards) {
+        declared.insert(shard.id, wanted.primary);
+        for slot in wanted.slots.iter().flat_map(SlotRange::slots) {
+            let to = owners[slot.index()];
+            let owner = topology.owner(slot).filter(|owner| *owner != to);
+            if let Some(from) = owner {
+                may_move(topology, (slot, open.contains(&slot)), [from, to])?;
+            }
+            if let Some(from) = owner.or((shard.id != to).then_some(shard.id)) {
+                pairs.entry([from, to]).or_default().insert(slot);
+            }
+        }
+    }
+    let primary =
+        |id: ShardId| declared.get(&id).copied().or_else(|| Some(topology.shards.get(&id)?.primary));
+    let planned = |(shards, slots): ([ShardId; 2], BTreeSet<Slot>)| {
+        Some(PlannedMove {
+            shards,
+            primaries: [primary(shards[0])?, primary(shards[1])?],
+            slots: SlotRange::of(&slots),
+        })
+    };
+    Ok(pairs.into_iter().filter_map(planned).collect())
+}
+
+fn may_move(
+    topology: &Topology,
+    (slot, is_open): (Slot, bool),
+    shards: [ShardId; 2],
+) -> Result<(), Rejection> {
+    if is_open {
+        return Err(refusal(&format!(
+            "slot {slot} is open: wait for the tool that is moving its keys, or run `capstan repair`"
+        )));
+    }
+    let mut primaries = shards.iter().filter_map(|id| topology.nodes.get(&topology.shards.get(id)?.primary));
+    match primaries.find(|row| row.is_failed()) {
+        Some(row) => Err(refusal(&format!(
+            "slot {slot} cannot move while the primary {} is down: wait for the failover, or start it",
+            topology.node_name(row.id)
+        ))),
+        None => Ok(()),
+    }
+}
+
+/// Whether a plan has no step.
+fn is_reached(topology: &Topology, plan: &LayoutPlan) -> bool {
+    let is_as_declared = |(wanted, shard): (&LayoutShard, &PlannedShard)| {
+        topology.shards.get(&shard.id).is_some_and(|row| {
+            row.primary == wanted.primary && row.replicas == wanted.replicas && row.phase.planned().is_none()
+        })
+    };
+    plan.leaving.is_empty()
+        && plan.layout.shards().iter().zip(&plan.shards).all(is_as_declared)
+        && plan.owners().all(|(slot, owner)| topology.owner(slot) == Some(owner))
+}
+
+impl From<&LayoutChange> for v1::LayoutChange {
+    fn from(change: &LayoutChange) -> Self {
+        let change = match change {
+            LayoutChange::Declare(layout) => Wire::Declare(layout.into()),
+            LayoutChange::Report { number, progress } => Wire::Report(progress.to_message(*number)),
+        };
+        Self { change: Some(change) }
+    }
+}
+
+impl TryFrom<v1::LayoutChange> for LayoutChange {
+    type Error = BadMessage;
+
+    fn try_from(read: v1::LayoutChange) -> Result<Self, BadMessage> {
+        Ok(match read.change.ok_or(BadMessage::Missing("a change that this version knows"))? {
+            Wire::Declare(layout) => Self::Declare(layout.try_into()?),
+            Wire::Report(report) => {
+                let (number, progress) = Progress::from_message(report)?;
+                Self::Report { number, progress }
+            }
+        })
+    }
+}

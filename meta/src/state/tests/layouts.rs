@@ -1,0 +1,104 @@
+//! Declared layouts: what the first commit does, and that nothing else is taken from a shard by it.
+
+use super::builders::{Bench, node, promotion, range, shard};
+use crate::state::{Body, End, LayoutChange, Request, invariants};
+use capstan_proto::layout::{Layout, LayoutPlan, LayoutShard, Progress};
+use capstan_proto::migration::Way;
+use std::sync::Arc;
+
+/// Each shard by its nodes, the primary first, and the last of its slots, which follow those of the shard before.
+fn declare(shards: &[(&[u8], u16)]) -> Body {
+    let mut first = 0;
+    let shard = |&(nodes, last): &(&[u8], u16)| LayoutShard {
+        primary: node(nodes[0]),
+        replicas: nodes[1..].iter().copied().map(node).collect(),
+        slots: vec![range(std::mem::replace(&mut first, last + 1), last)],
+        migrations: Vec::new(),
+    };
+    Body::Layout(LayoutChange::Declare(Layout::new(shards.iter().map(shard).collect()).expect("valid")))
+}
+
+/// Slots 4096 to 8191 are to go from shard 1 to shard 2.
+pub(super) fn moves_a_range(bench: &mut Bench) -> Body {
+    bench.raised();
+    declare(&[(&[1, 2, 3], 4095), (&[4], 16383)])
+}
+
+fn accept(bench: &mut Bench, body: Body) -> Arc<LayoutPlan> {
+    let before = bench.state.clone();
+    bench.done(body);
+    invariants::check(&before, &bench.state).expect("a valid step");
+    plan(bench)
+}
+
+fn plan(bench: &Bench) -> Arc<LayoutPlan> {
+    bench.state.topology().layout.clone().expect("a plan")
+}
+
+fn begin_move() -> Body {
+    let request = Request {
+        source: shard(1),
+        target: Some(shard(2)),
+        slots: vec![range(4096, 8191)],
+        way: Way::Copied,
+    };
+    Body::BeginMigration { request, why: String::new() }
+}
+
+#[test]
+fn unassigned_nodes_and_slots_are_placed_in_one_commit_and_the_same_layout_changes_nothing_after_a_failover()
+{
+    let mut bench = Bench::cluster();
+    bench.raised();
+    let layout = declare(&[(&[1, 2, 3], 8191), (&[4], 12000), (&[5], 16383)]);
+    assert_eq!(accept(&mut bench, layout.clone()).progress, Progress::Done);
+    assert_eq!(bench.state.topology().led_by(node(5)).map(|row| row.number), Some(3));
+    bench.done(Body::Promote(promotion(&bench.state, shard(1), node(2))));
+    let before = bench.state.clone();
+    bench.done(layout);
+    assert_eq!((bench.state.topology(), bench.state.history()), (before.topology(), before.history()));
+}
+
+#[test]
+fn a_layout_takes_nothing_from_a_shard_and_the_next_one_cancels_a_move_that_it_does_not_want() {
+    let mut bench = Bench::cluster();
+    let layout = moves_a_range(&mut bench);
+    let first = accept(&mut bench, layout);
+    assert_eq!(
+        (first.moves[0].shards, &first.moves[0].slots[..]),
+        ([shard(1), shard(2)], &[range(4096, 8191)][..])
+    );
+    assert_eq!(bench.state.topology().owner(range(8191, 8191).first), Some(shard(1)));
+    bench.done(begin_move());
+    let wider = accept(&mut bench, declare(&[(&[1, 2], 99), (&[4], 16383)]));
+    assert_eq!((bench.state.topology().migrations.len(), &wider.leaving[..]), (1, &[node(3)][..]));
+    let back = accept(&mut bench, declare(&[(&[1, 2, 3], 8191), (&[4], 16383)]));
+    assert!(back.moves.is_empty() && bench.state.topology().migrations.is_empty());
+    bench.done(Body::Layout(LayoutChange::Report { number: wider.number, progress: Progress::Done }));
+    assert_eq!(plan(&bench).progress, Progress::Running, "the report was about an earlier plan");
+}
+
+#[test]
+fn an_operator_who_cancels_a_move_stops_the_plan_until_the_layout_is_sent_again() {
+    let mut bench = Bench::cluster();
+    let layout = moves_a_range(&mut bench);
+    accept(&mut bench, layout.clone());
+    bench.done(begin_move());
+    let migration = *bench.state.topology().migrations.keys().next().expect("one");
+    let cancel =
+        bench.command(None, Body::EndMigration { migration, end: End::Undone { why: String::new() } });
+    bench.apply(&cancel);
+    assert_eq!(plan(&bench).progress, Progress::Stopped);
+    assert_eq!(accept(&mut bench, layout).progress, Progress::Running);
+}
+
+#[test]
+fn a_layout_with_an_unknown_node_or_a_move_from_a_dead_primary_is_refused_whole() {
+    let mut bench = Bench::cluster();
+    let layout = moves_a_range(&mut bench);
+    let unknown = bench.refused(declare(&[(&[1, 2, 3, 5], 8191), (&[9], 16383)])).to_string();
+    assert!(unknown.contains("unknown node id"), "{unknown}");
+    bench.done(Body::Dead { node: node(1), token: bench.life(1).token });
+    let dead = bench.refused(layout).to_string();
+    assert!(dead.contains("slot 4096 cannot move"), "{dead}");
+}

@@ -1,0 +1,35 @@
+//! The admin port: a second RESP port, which alone takes Dragonfly's cluster commands. The rules of the client port hold for it too.
+
+use super::{Config, Key, Needed, PEER_PORT_OFFSET};
+
+impl Config {
+    /// The admin port, if there is one.
+    #[must_use]
+    pub fn admin_port(&self) -> Option<u16> {
+        u16::try_from(self.number(Key::AdminPort)).ok().filter(|port| *port != 0)
+    }
+
+    /// The addresses that the admin port listens on: those of `admin-bind`, or else those of `bind`.
+    #[must_use]
+    pub fn admin_addresses(&self) -> Vec<(String, Needed)> {
+        match self.admin_port().map(|_| self.addresses_of(Key::AdminBind)) {
+            None => Vec::new(),
+            Some(own) if own.is_empty() => self.bind_addresses(),
+            Some(own) => own,
+        }
+    }
+
+    /// Connections are told apart by their port, so the admin port is none of the node's other ports.
+    pub(super) fn check_admin_port(&self) -> Result<(), String> {
+        let (admin, port) = (self.number(Key::AdminPort), self.number(Key::Port));
+        let is_peer_port = self.in_cluster() && port != 0 && admin == port + i64::from(PEER_PORT_OFFSET);
+        match admin {
+            0 => Ok(()),
+            _ if admin == port => Err(format!("{admin} is the client port: choose another")),
+            _ if is_peer_port => {
+                Err(format!("{admin} is the peer port (port + {PEER_PORT_OFFSET}): choose another"))
+            }
+            _ => Ok(()),
+        }
+    }
+}

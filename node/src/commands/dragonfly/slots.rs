@@ -1,0 +1,161 @@
+//! DFLYCLUSTER's commands about the slots of this node: GETSLOTINFO, FLUSHSLOTS and SLOT-MIGRATION-STATUS.
+
+use super::require_admin_port;
+use crate::commands::{Args, Ctx, Outcome};
+use crate::numbers::text::parse_int;
+use crate::resp::Error;
+use crate::store::events::Class;
+use crate::store::{Change, Effect};
+use capstan_proto::ids::NodeId;
+use capstan_proto::layout::{LayoutPlan, PlannedMove, Progress};
+use capstan_proto::slot::{SLOTS, Slot, SlotRange};
+use capstan_proto::topology::Topology;
+
+fn slot(text: &[u8]) -> Result<Slot, Error> {
+    let number = parse_int(text).ok_or(Error::NotInteger)?;
+    u16::try_from(number).ok().and_then(Slot::new).ok_or_else(|| Error::err("Invalid slot id"))
+}
+
+fn range(first: &[u8], last: &[u8]) -> Result<SlotRange, Error> {
+    let range = SlotRange { first: slot(first)?, last: slot(last)? };
+    if range.first > range.last {
+        return Err(Error::err(format!("Invalid slot range: {range} starts after its end")));
+    }
+    Ok(range)
+}
+
+/// The keys and the bytes of every slot, by its number. Nothing if a lane is taken: the command is then run again.
+fn sizes(ctx: &mut Ctx<'_>) -> Option<Vec<(usize, usize)>> {
+    let mut sizes = vec![(0, 0); SLOTS.into()];
+    for number in 0..ctx.core.lanes.count() {
+        for (slot, table) in ctx.data.visit(number)?.slots().filter(|(_, table)| !table.is_empty()) {
+            sizes[slot.index()] = (table.len(), table.bytes());
+        }
+    }
+    Some(sizes)
+}
+
+/// `DFLYCLUSTER GETSLOTINFO SLOTS slot|first-last [...]`. Reads and writes are not counted by slot; their fields are there
+/// because clients read the reply by position.
+pub(super) fn info(ctx: &mut Ctx<'_>, args: Args<'_>) -> Outcome {
+    require_admin_port(ctx)?;
+    if !args.is(2, "SLOTS") {
+        return Err(Error::Syntax);
+    }
+    let mut slots = Vec::new();
+    for word in args.from(3) {
+        let (first, last) = match word.iter().rposition(|byte| *byte == b'-') {
+            Some(dash @ 1..) => (&word[..dash], &word[dash + 1..]),
+            Some(0) | None => (word, word),
+        };
+        slots.extend(range(first, last)?.slots());
+        if slots.len() > SLOTS.into() {
+            return Err(Error::err(format!("GETSLOTINFO takes at most {SLOTS} slots")));
+        }
+    }
+    let Some(sizes) = sizes(ctx) else { return Ok(()) };
+    ctx.out.array(slots.len());
+    for slot in slots {
+        let (keys, bytes) = sizes[slot.index()];
+        ctx.out.array(9);
+        ctx.out.int(slot.number().into());
+        for (name, value) in
+            [("key_count", keys), ("total_reads", 0), ("total_writes", 0), ("memory_bytes", bytes)]
+        {
+            ctx.out.bulk(name.as_bytes());
+            ctx.out.count(value);
+        }
+    }
+    Ok(())
+}
+
+/// `DFLYCLUSTER FLUSHSLOTS start end [...]`: deletes key by key, so that replicas, watchers and subscribers hear of each. Slots
+/// that this node does not serve are left alone: their keys may be on their way here.
+pub(super) fn flush(ctx: &mut Ctx<'_>, args: Args<'_>) -> Outcome {
+    require_admin_port(ctx)?;
+    if !args.len().is_multiple_of(2) {
+        return Err(Error::Syntax);
+    }
+    let ranges = (2..args.len()).step_by(2).map(|at| range(args.at(at), args.at(at + 1)));
+    let mut ranges = ranges.collect::<Result<Vec<_>, _>>()?;
+    ranges.sort_unstable();
+    // Ranges may overlap: each slot is visited once.
+    let mut next = 0;
+    for range in ranges {
+        for slot in (range.first.number().max(next)..=range.last.number()).filter_map(Slot::new) {
+            let lane = ctx.data.lane(slot);
+            let table = lane.slot(slot);
+            if !table.access().is_served() {
+                continue;
+            }
+            let keys: Vec<(u8, Box<[u8]>)> =
+                table.entries().map(|entry| (entry.db(), entry.key().into())).collect();
+            for (db, key) in &keys {
+                lane.apply(&Effect { slot, db: *db, key, change: Change::DELETE });
+                lane.notify(*db, Class::GENERIC, "del", key);
+            }
+        }
+        next = next.max(range.last.number() + 1);
+    }
+    ctx.out.ok();
+    Ok(())
+}
+
+/// `DFLYCLUSTER SLOT-MIGRATION-STATUS [node-id]`: the moves of the last configuration, finished ones included. A script waits
+/// for FINISHED, and relies on the next configuration to clear the list.
+pub(super) fn migrations(ctx: &mut Ctx<'_>, args: Args<'_>) -> Outcome {
+    require_admin_port(ctx)?;
+    if args.len() > 3 {
+        return Err(Error::Syntax);
+    }
+    let Some(sizes) = sizes(ctx) else { return Ok(()) };
+    let view = ctx.core.view_now();
+    let (topology, own) = (view.topology(), view.shard().map(|shard| shard.id));
+    let Some(plan) = topology.layout.as_deref() else {
+        ctx.out.array(0);
+        return Ok(());
+    };
+    let is_wanted = |peer: NodeId| args.len() == 2 || args.is(2, &peer.to_string());
+    let mut shown = Vec::new();
+    for planned in &plan.moves {
+        for (side, direction) in [(0, "out"), (1, "in")] {
+            // The shard of a source may have ended since.
+            let is_own =
+                Some(planned.shards[side]) == own || own.is_none() && planned.primaries[side] == view.me();
+            if is_own && is_wanted(planned.primaries[1 - side]) {
+                shown.push((direction, planned.primaries[1 - side], planned));
+            }
+        }
+    }
+    ctx.out.array(shown.len());
+    for (direction, peer, planned) in shown {
+        let (state, error) = state(topology, plan, planned);
+        ctx.out.array(6);
+        for text in [direction, &peer.to_string(), state] {
+            ctx.out.bulk(text.as_bytes());
+        }
+        ctx.out
+            .count(planned.slots.iter().flat_map(SlotRange::slots).map(|slot| sizes[slot.index()].0).sum());
+        ctx.out.bulk(error.as_bytes());
+        let ranges: Vec<String> =
+            planned.slots.iter().map(|run| format!("[{}, {}]", run.first, run.last)).collect();
+        ctx.out.bulk(ranges.join(", ").as_bytes());
+    }
+    Ok(())
+}
+
+/// A move's state in Dragonfly's words, and its error: `0` if there is none.
+fn state<'p>(topology: &Topology, plan: &'p LayoutPlan, planned: &PlannedMove) -> (&'static str, &'p str) {
+    let mut slots = planned.slots.iter().flat_map(SlotRange::slots);
+    let has_arrived = slots.all(|slot| topology.owner(slot) == Some(planned.shards[1]));
+    let runs =
+        topology.migrations.values().any(|it| [Some(it.id.source), it.target] == planned.shards.map(Some));
+    match &plan.progress {
+        _ if has_arrived => ("FINISHED", "0"),
+        Progress::Done => ("FINISHED", "0"),
+        Progress::Stopped => ("FATAL", "an operator has stopped this configuration: send it again to resume"),
+        Progress::Running | Progress::Stalled(_) if runs => ("SYNC", "0"),
+        Progress::Running => ("CONNECTING", "0"),
+        Progress::Stalled(why) => ("ERROR", why),
+    }
+}

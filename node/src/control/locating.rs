@@ -1,0 +1,86 @@
+//! `REPLICAOF` names a node by a host and its client port or admin port: which node that is.
+//!
+//! Nothing is dialled. Client ports are in the cluster state, and the meta leader knows admin ports from heartbeats.
+
+use super::admin::AdminError;
+use super::client::MetaGroup;
+use super::life::Life;
+use super::meeting::{is_also_at, node_at};
+use capstan_proto::ids::NodeId;
+use capstan_proto::rpc::v1::{self, admin_client::AdminClient};
+use std::net::{IpAddr, SocketAddr};
+use std::time::Duration;
+
+/// A node that was just started has registered within this.
+const LIMIT: Duration = Duration::from_secs(3);
+const PAUSE: Duration = Duration::from_millis(100);
+
+/// The running node that has this client port, or else this admin port, on a host.
+pub(super) async fn find(
+    life: &Life,
+    group: &MetaGroup,
+    host: &str,
+    port: u16,
+) -> Result<NodeId, AdminError> {
+    let looking = async {
+        let ips: Vec<IpAddr> = match host.trim_matches(['[', ']']).parse() {
+            Ok(ip) => vec![ip],
+            Err(_) => life
+                .core
+                .env
+                .net
+                .resolve(&format!("{host}:{port}"))
+                .await
+                .iter()
+                .map(SocketAddr::ip)
+                .collect(),
+        };
+        while !ips.is_empty() {
+            if let Some(node) = by_client_port(life, &ips, port).await {
+                return Some(node);
+            }
+            for node in with_admin_port(group, port).await.unwrap_or_default() {
+                let client_port = life.core.topology.load().nodes.get(&node).map(|row| row.addresses.port);
+                if let Some(client_port) = client_port
+                    && by_client_port(life, &ips, client_port).await == Some(node)
+                {
+                    return Some(node);
+                }
+            }
+            tokio::time::sleep(PAUSE).await;
+        }
+        None
+    };
+    tokio::time::timeout(LIMIT, looking).await.ok().flatten().ok_or_else(|| AdminError::Rejected {
+        why: format!(
+            "no running node of this meta group is at {host} port {port}: start it with the same --meta, and see `capstan nodes`"
+        ),
+        redis: None,
+    })
+}
+
+async fn by_client_port(life: &Life, ips: &[IpAddr], port: u16) -> Option<NodeId> {
+    let topology = life.core.topology.load_full();
+    if let Some(node) = ips.iter().find_map(|ip| node_at(&topology, life.node, *ip, port)) {
+        return Some(node);
+    }
+    for row in topology.nodes.values().filter(|row| row.addresses.port == port && !row.dead) {
+        for ip in ips {
+            if is_also_at(life, row, SocketAddr::new(*ip, port)).await {
+                return Some(row.id);
+            }
+        }
+    }
+    None
+}
+
+async fn with_admin_port(group: &MetaGroup, port: u16) -> Option<Vec<NodeId>> {
+    let (address, channel) = group.pick().ok()?;
+    let reply = AdminClient::new(channel).state(v1::StateRequest { linearizable: true }).await;
+    let reports = reply.inspect_err(|status| group.failed(&address, status)).ok()?.into_inner().reports;
+    let node = |report: v1::NodeReport| {
+        let has_port = report.last?.health?.admin_port == u32::from(port);
+        NodeId::from_slice(&report.node).ok().filter(|_| has_port)
+    };
+    Some(reports.into_iter().filter_map(node).collect())
+}
