@@ -186,10 +186,16 @@ impl Look<'_> {
         let Some(heir) =
             replicas::of(topology, shard).filter(is_fit).min_by_key(|row| row.id != wanted.primary)
         else {
-            return Err(Wait::Trouble(format!(
-                "the next primary of shard {} is not in sync yet",
-                shard.number
-            )));
+            let is_coming = |id: &NodeId| {
+                topology.nodes.get(id).is_some_and(|row| !row.is_failed()) && !topology.drained.contains(id)
+            };
+            return Err(match heirs.iter().any(is_coming) {
+                true => Wait::Turn,
+                false => Wait::Trouble(format!(
+                    "every node that may lead shard {} is down or drained",
+                    shard.number
+                )),
+            });
         };
         let body = Body::BeginPlanned {
             shard: shard.id,
@@ -222,6 +228,10 @@ impl Look<'_> {
         };
         self.until_at_rest(source)?;
         self.until_at_rest(target)?;
+        // The source frees the keys at the end: by then they are to have all their copies.
+        if replicas::of(self.view.topology, target).any(|row| !row.whole && !row.is_failed()) {
+            return Err(Wait::Turn);
+        }
         let what = format!("moving slots from shard {} to shard {}", source.number, target.number);
         let request = Request { source: source.id, target: Some(to), slots, way: Way::Copied };
         Ok(Some((

@@ -94,6 +94,15 @@ pub(super) fn stopped_by(state: &State, is_operator: bool, mut change: Change) -
     change
 }
 
+/// The leader removes a node with the command behind CLUSTER FORGET. The history names the plan as the reason then.
+pub(super) fn explained(state: &State, is_leader: bool, mut change: Change) -> Change {
+    let plan = state.topology.layout.as_deref().filter(|plan| is_leader && plan.is_active());
+    if let Some((plan, told)) = plan.zip(change.told.as_mut()) {
+        told.why = format!("cluster configuration {}", plan.number);
+    }
+    change
+}
+
 /// Which shard of the cluster each shard of a layout is; none: a new one. They have a node in common. The shard that the
 /// declared primary leads comes first, then the one with most slots in common, then the one with most nodes in common.
 fn matched(topology: &Topology, layout: &Layout) -> Vec<Option<ShardId>> {
