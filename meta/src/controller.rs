@@ -8,6 +8,7 @@
 //! [`streams`] are the heartbeats' connections, [`rounds`] the quorum-confirmed answers, [`reconcile`] the proposals,
 //! `asking` what people ask for, `ends` lives that are to be replaced or declared dead, `book` what is known and owed,
 //! `drains` how often a drained primary is asked to hand over, `lowered` when a TTL that was lowered counts no more,
+//! `layout` the steps towards a declared layout,
 //! `orphans` primaries without a replica, `pauses` shards that are left alone for a moment,
 //! `restarts` which rolling restart has the floor, `spread` the wait until every member has a version,
 //! `users` the wait until no node trusts outdated ACL users.
@@ -15,6 +16,7 @@
 mod drains;
 mod fencing;
 mod importing;
+mod layout;
 mod leader_state;
 mod leaving;
 mod lowered;
@@ -100,6 +102,7 @@ impl Controller {
                     () = self.answer_rounds(mine) => {}
                     () = self.act(mine) => {}
                     () = self.look_after_orphans(mine) => {}
+                    () = self.follow_layout(mine) => {}
                     () = lost(&self.raft, &mut leader, mine) => {}
                 }
                 tracing::info!(term = mine.term, "this server is no longer the meta leader");

@@ -22,6 +22,7 @@ pub(crate) mod install;
 pub(crate) mod lag;
 mod libraries;
 pub(crate) mod life;
+mod locating;
 mod meeting;
 mod on_disk;
 mod outage;

@@ -9,6 +9,7 @@ pub mod codec;
 pub mod env;
 pub mod holding;
 pub mod ids;
+pub mod layout;
 pub mod level;
 pub mod library;
 pub mod metrics;

@@ -23,6 +23,7 @@ use crate::holding::Holding;
 use crate::ids::{
     AttemptId, ConfigEpoch, GroupId, Incarnation, NodeId, Position, ShardEpoch, ShardId, Version,
 };
+use crate::layout::LayoutPlan;
 use crate::level::Level;
 use crate::library::{Libraries, Library};
 use crate::migration::{Mark, Migration, MigrationId, Staged};
@@ -220,6 +221,9 @@ pub enum Row {
         /// Nothing, if this is empty.
         staged: Staged,
     },
+    /// The last layout that was declared, if any.
+    #[serde(skip)]
+    Layout(Option<Arc<LayoutPlan>>),
     /// When a shard last released and acquired some slots (►25).
     #[serde(skip)]
     SlotVersion {
@@ -266,6 +270,8 @@ pub struct Topology {
     pub open: BTreeMap<(Slot, ShardId), Mark>,
     /// What nodes without a shard bring along when they join.
     pub staged: BTreeMap<NodeId, Staged>,
+    /// The last layout that was declared.
+    pub layout: Option<Arc<LayoutPlan>>,
     /// When each shard last released and acquired each slot.
     pub slot_versions: SlotVersions,
     /// The libraries of functions.
@@ -289,6 +295,7 @@ impl Default for Topology {
             migrations: BTreeMap::new(),
             open: BTreeMap::new(),
             staged: BTreeMap::new(),
+            layout: None,
             slot_versions: SlotVersions::default(),
             libraries: Libraries::default(),
             users: Users::default(),
@@ -335,6 +342,7 @@ impl Topology {
             Row::Open { slot, shard, mark: None } => self.open.remove(&(slot, shard)).is_some(),
             Row::Staged { node, staged } if staged.is_empty() => self.staged.remove(&node).is_some(),
             Row::Staged { node, staged } => put(&mut self.staged, node, staged),
+            Row::Layout(plan) => std::mem::replace(&mut self.layout, plan) != self.layout,
             Row::SlotVersion { shard, slots, version } => self.slot_versions.set(shard, slots, version),
             Row::Library(library) => self.libraries.put(library),
             Row::LibraryGone(name) => self.libraries.remove(&name),
@@ -359,6 +367,7 @@ impl Topology {
         rows.extend(self.owned().iter().copied().map(Row::Slots));
         rows.extend(self.migrations.values().cloned().map(Row::Migration));
         rows.extend(self.slot_versions.rows());
+        rows.extend(self.layout.iter().map(|plan| Row::Layout(Some(Arc::clone(plan)))));
         let open = self.open.iter();
         rows.extend(open.map(|((slot, shard), mark)| Row::Open {
             slot: *slot,

@@ -223,14 +223,27 @@ pub(crate) struct RepairArgs {
 
 #[derive(Args)]
 pub(crate) struct ApplyArgs {
-    /// TOML file with the desired shards and settings; `-` reads standard input
+    /// TOML file with the desired shards and settings, or Dragonfly's cluster configuration in JSON; `-` reads standard input
     #[arg(long, short, required_unless_present = "export")]
     pub(crate) file: Option<PathBuf>,
     /// Print such a file for the current cluster
     #[arg(long, conflicts_with_all = ["file", "json"])]
     export: bool,
+    /// Format of the export [default: toml]
+    #[arg(long, value_enum, conflicts_with = "file")]
+    pub(crate) format: Option<Format>,
     #[command(flatten)]
     pub(crate) reshape: Reshape,
+}
+
+/// What `apply --export` prints.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, ValueEnum)]
+pub(crate) enum Format {
+    /// Shards and settings
+    Toml,
+    /// The JSON of DFLYCLUSTER CONFIG
+    #[value(alias = "json")]
+    Dragonfly,
 }
 
 /// In thousandths.

@@ -16,8 +16,8 @@ impl Controller {
             let due = self.with_book(mine, |book, now| {
                 let due =
                     orphans.look(Sight { topology: self.raft.state().topology(), said: &book.said, now });
-                // Whom a rolling restart has taken away is expected back.
-                due.filter(|_| !book.restarts.is_under_way(now))
+                // Whom a rolling restart has taken away is expected back, and a declared layout places replicas itself.
+                due.filter(|_| !book.restarts.is_under_way(now) && self.active_plan().is_none())
             });
             let Some(what) = due.flatten() else { continue };
             let (node, shard) = (what.node, what.to);

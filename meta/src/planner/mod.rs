@@ -9,6 +9,7 @@
 pub mod candidates;
 pub mod disks;
 pub mod failover;
+pub(crate) mod layout;
 pub mod migrations;
 pub(crate) mod orphans;
 pub mod planned;

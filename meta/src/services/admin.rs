@@ -5,14 +5,15 @@
 //! asks again. Reads that must not be stale are confirmed by a quorum first.
 
 use super::settled::settled;
-use super::{lost, past, read_status, refused, restart, users};
+use super::{layout, lost, past, read_status, refused, restart, users};
 use crate::controller::{Begun, FailoverKind, FailoverWish};
 use crate::group_fencing::{self, Interregnum};
 use crate::host::{Host, Seated};
 use crate::members::{self, Change};
 use crate::raft::MetaRaft;
 use crate::state::{
-    Body, Command, Done, Draining, End, Event, JoinRole, Outcome, Rejection, Restore, read_asked,
+    Body, Command, Done, Draining, End, Event, JoinRole, LayoutChange, Outcome, Rejection, Restore,
+    read_asked,
 };
 use capstan_proto::ids::{AttemptId, LeaderId, NodeId, RequestId, ShardId, Version};
 use capstan_proto::level::Level;
@@ -109,6 +110,9 @@ fn body(verb: v1::Verb, who: &str) -> Result<Body, Status> {
             let (node, ask) = read_asked(asked).map_err(bad)?;
             Body::Asked { node, ask }
         }
+        v1::verb::Verb::Layout(layout) => {
+            Body::Layout(LayoutChange::Declare(layout.try_into().map_err(bad)?))
+        }
         v1::verb::Verb::BeginMigration(what) => Body::BeginMigration {
             request: what.try_into().map_err(bad)?,
             why: format!("requested by {who}"),
@@ -156,6 +160,11 @@ async fn judge(seated: &Seated, verb: v1::Verb, who: &str) -> Result<Judged, Sta
         {
             return Ok(Err(rejection));
         }
+        if let Body::Layout(LayoutChange::Declare(wanted)) = &body
+            && let Err(rejection) = layout::admit(seated, wanted).await
+        {
+            return Ok(Err(rejection));
+        }
         let judged = seated.controller.judge_leaving(&body).and(seated.controller.judge_import(&body).await);
         return Ok(judged.map(|()| (None, Begun { first: None, body })));
     };
@@ -166,6 +175,20 @@ async fn judge(seated: &Seated, verb: v1::Verb, who: &str) -> Result<Judged, Sta
         Some(judged) => Ok(judged.map(|(leader, begun)| (Some(leader), begun))),
         None => Err(redirect::not_leader(seated.raft.leader_address().as_deref())),
     }
+}
+
+/// The answer to a request that needs no proposal.
+async fn known(seated: &Seated, verb: &v1::Verb, id: &RequestId) -> Result<Option<v1::ProposeReply>, Status> {
+    let raft = &seated.raft;
+    // What these need is decided anew each time, so their bodies differ: a request that is known is only answered. Any
+    // other goes the whole way, where the same id with another body is refused.
+    let decided_anew = matches!(verb.verb, Some(v1::verb::Verb::Failover(_) | v1::verb::Verb::Lost(_)));
+    if let Some(known) = raft.state().outcome_of(id).filter(|_| decided_anew) {
+        let ours = raft.leads().ok_or_else(|| redirect::not_leader(raft.leader_address().as_deref()));
+        ours?;
+        return Ok(Some(reply(known, true, raft.state().version())));
+    }
+    layout::known(seated, verb).await
 }
 
 /// What became of the command that the sender's request id stands for: the last one of its entry.
@@ -302,13 +325,8 @@ impl v1::admin_server::Admin for AdminService {
         group_fencing::answers(&raft.state(), obeys.as_ref(), self.host.env.rules)
             .map_err(Status::unavailable)?;
         let verb = verb.unwrap_or_default();
-        // What these need is decided anew each time, so their bodies differ: a request that is known is only answered. Any
-        // other goes the whole way, where the same id with another body is refused.
-        let decided_anew = matches!(verb.verb, Some(v1::verb::Verb::Failover(_) | v1::verb::Verb::Lost(_)));
-        if let Some(known) = raft.state().outcome_of(&id).filter(|_| decided_anew) {
-            let ours = raft.leads().ok_or_else(|| redirect::not_leader(raft.leader_address().as_deref()));
-            ours?;
-            return Ok(Response::new(reply(known, true, raft.state().version())));
+        if let Some(known) = known(seated, &verb, &id).await? {
+            return Ok(Response::new(known));
         }
         // What a node's clients ask for is answered as they know it: when it is done.
         let asked = match &verb.verb {

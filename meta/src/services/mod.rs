@@ -2,6 +2,7 @@
 //! controller, and answer. They decide nothing.
 
 mod admin;
+mod layout;
 mod lost;
 mod nodes;
 mod past;

@@ -11,8 +11,8 @@ use super::planted::{Bug, Switches};
 use super::rejection::Rejection;
 use super::requests::{Digest, Finished};
 use super::{
-    State, asked, failover, levels, libraries, members, migrations, notes, past, planned, replicas, restore,
-    settings, slots, touched, users,
+    State, asked, failover, layout, levels, libraries, members, migrations, notes, past, planned, replicas,
+    restore, settings, slots, touched, users,
 };
 use capstan_proto::codec;
 use capstan_proto::env::UnixMs;
@@ -142,11 +142,15 @@ impl State {
             Body::Raise { level, evidence } => levels::raise(self, *level, evidence),
             Body::Evict { node, incarnation, why } => members::evict(self, *node, *incarnation, why),
             Body::MoveReplica(what) => replicas::judge(self, what, command.leader),
-            Body::Asked { node, ask } => asked::judge(self, *node, ask, entry.switches.planted),
-            Body::BeginMigration { request, why } => migrations::begin(self, request, why),
+            Body::Asked { node, ask } => asked::judge(self, *node, ask, entry.switches.planted)
+                .map(|change| layout::explained(self, command.leader.is_some(), change)),
+            Body::BeginMigration { request, why } => migrations::begin(self, request, why)
+                .map(|change| layout::stopped_by(self, command.leader.is_none(), change)),
             Body::EndMigration { migration, end } => {
                 migrations::end(self, *migration, end, command.leader, entry.switches.rules)
+                    .map(|change| layout::stopped_by(self, command.leader.is_none(), change))
             }
+            Body::Layout(change) => layout::judge(self, change, command.request, entry.switches.rules),
             Body::Restore(what) => restore::judge(self, what, entry.switches.rules),
             Body::Libraries(change) => libraries::judge(self, change),
             Body::Users(change) => users::judge(self, change),

@@ -7,6 +7,7 @@
 //! message (`message.rs`), once the level allows it (`levels.rs`).
 
 use super::asked::Ask;
+use super::layout::LayoutChange;
 use super::message::Message;
 use super::migrations::{End, Request};
 use super::replicas::ReplicaMove;
@@ -219,6 +220,9 @@ pub enum Body {
         /// How it ended.
         end: End,
     },
+    /// A layout is declared, or the leader reports on the way there.
+    #[serde(skip)]
+    Layout(LayoutChange),
     /// A fresh group goes on from the last state of a lost one (►20).
     #[serde(skip)]
     Restore(Box<Restore>),

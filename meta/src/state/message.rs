@@ -91,6 +91,7 @@ impl Message {
             Deed::InitSetting(v1::InitialSetting { node, name, value }) => {
                 Body::InitSetting { node: NodeId::from_slice(&node)?, name, value }
             }
+            Deed::Layout(change) => Body::Layout(change.try_into()?),
             Deed::MoveReplica(what) => Body::MoveReplica(what.try_into()?),
             Deed::Restore(what) => Body::Restore(Box::new(what.try_into()?)),
             Deed::Libraries(change) => Body::Libraries(change.try_into()?),
@@ -154,6 +155,7 @@ fn deed(body: &Body) -> Option<(Level, Deed)> {
             let setting = v1::InitialSetting { node: id(node), name: name.clone(), value: value.clone() };
             (Level::SIXTH, Deed::InitSetting(setting))
         }
+        Body::Layout(change) => (Level::SIXTH, Deed::Layout(change.into())),
         Body::MoveReplica(what) => (Level::FOURTH, Deed::MoveReplica(what.into())),
         Body::Restore(what) => (Level::FIFTH, Deed::Restore(what.as_ref().into())),
         Body::Libraries(change) => (Level::SIXTH, Deed::Libraries(change.into())),

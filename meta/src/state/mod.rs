@@ -3,7 +3,7 @@
 //! `apply(state, entry, command) -> (state, outcome, changed rows)`. No clock, no chance, no I/O (I1): time and random
 //! ids travel inside commands. Every command is judged before anything is touched, so a rejection changes nothing but
 //! the table of finished requests. A command is judged in one file of its own kind: [`members`], [`slots`],
-//! [`failover`], [`holders`], [`planned`], [`migrations`], [`replicas`], [`asked`], [`notes`], [`settings`], [`libraries`], [`users`], [`levels`], [`restore`]; [`apply`] orders the steps; [`invariants`] says what must hold
+//! [`failover`], [`holders`], [`planned`], [`migrations`], [`replicas`], [`asked`], [`layout`], [`notes`], [`settings`], [`libraries`], [`users`], [`levels`], [`restore`]; [`apply`] orders the steps; [`invariants`] says what must hold
 //! after each. What two releases that read one log must agree on is in [`levels`].
 
 mod apply;
@@ -15,6 +15,7 @@ mod failover;
 mod history;
 pub mod holders;
 pub mod invariants;
+pub(crate) mod layout;
 mod levels;
 mod libraries;
 mod members;
@@ -47,6 +48,7 @@ pub use command::{
     Body, Command, Consent, Draining, Fence, JoinRole, LeaseOver, NodeUpdate, Noted, Promote, Register,
 };
 pub use history::{Event, History, Subject};
+pub use layout::LayoutChange;
 pub use message::Message;
 pub use migrations::{End, MIGRATIONS_MAX, Request};
 pub use outcome::{Applied, Done, Outcome};

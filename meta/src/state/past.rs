@@ -168,6 +168,7 @@ pub(super) fn replaced_by(before: &Topology, row: &Row) -> Vec<Row> {
         Row::MigrationGone(id) => vec![migration(*id)],
         Row::Open { slot, shard, .. } => vec![open((*slot, *shard))],
         Row::Staged { node, .. } => vec![staged(*node)],
+        Row::Layout(_) => vec![Row::Layout(before.layout.clone())],
         Row::SlotVersion { shard, slots, .. } => {
             before.slot_versions.of(*shard).within(*slots).into_iter().map(versioned(*shard)).collect()
         }

@@ -81,6 +81,7 @@ pub(super) fn concerned(before: &Topology, row: &Row) -> Vec<ShardId> {
         | Row::ShardGone(_)
         | Row::Setting { .. }
         | Row::Cluster { .. }
+        | Row::Layout(_)
         | Row::Drain { .. }
         | Row::Level(_)
         | Row::Library(_)

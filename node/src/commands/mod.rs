@@ -19,6 +19,7 @@ pub(crate) mod deadline;
 pub(crate) mod debug;
 mod decimal;
 pub(crate) mod describe;
+mod dragonfly;
 pub(crate) mod function;
 pub(crate) mod geo;
 pub(crate) mod hash;

@@ -2,6 +2,7 @@
 //! replicas follow by a protocol of their own. Each of these words is known, and answered by what does it here; SYNC gives the
 //! file that Redis' protocol begins with, for backups.
 
+use super::dragonfly::replicaof;
 use super::{Arg, Args, Ctx, Flags, Group, Outcome, Spec, sync};
 use crate::resp::Error;
 
@@ -23,7 +24,7 @@ const FOLLOW: Spec = Spec {
             Arg::block("nobody", &[Arg::word("no", "NO"), Arg::word("one", "ONE")]),
         ],
     )],
-    run: not_in_a_cluster,
+    run: follow,
     ..BASE
 };
 
@@ -68,7 +69,7 @@ pub(crate) static ROWS: &[Spec] = &[
     Spec {
         name: "replicaof",
         since: "5.0.0",
-        summary: "Follows another server: CLUSTER REPLICATE does it here",
+        summary: "Follows another node of the cluster; on the admin port only",
         ..FOLLOW
     },
     Spec {
@@ -88,6 +89,10 @@ pub(crate) static ROWS: &[Spec] = &[
         ..STREAM
     },
 ];
+
+fn follow(ctx: &mut Ctx<'_>, args: Args<'_>) -> Outcome {
+    if replicaof::is_allowed(ctx) { replicaof::run(ctx, args) } else { not_in_a_cluster(ctx, args) }
+}
 
 /// As Redis in cluster mode says it.
 fn not_in_a_cluster(_: &mut Ctx<'_>, args: Args<'_>) -> Outcome {

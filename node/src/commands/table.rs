@@ -20,6 +20,7 @@ pub(crate) static FAMILIES: &[&[Spec]] = &[
     super::config::ROWS,
     super::connection::ROWS,
     super::debug::ROWS,
+    super::dragonfly::ROWS,
     super::function::ROWS,
     super::geo::ROWS,
     super::hash::EXPIRY_ROWS,

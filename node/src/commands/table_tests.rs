@@ -60,6 +60,7 @@ const EXAMPLES: &[(&str, &[&str])] = &[
         ],
     ),
     ("cluster|flushslot", &["CLUSTER FLUSHSLOT 15891"]),
+    ("dflycluster|flushslots", &["DFLYCLUSTER FLUSHSLOTS 15000 16383 15891 15891"]),
     ("clusterscan", &["CLUSTERSCAN 0-{t}-0"]),
     ("dbsize", &["DBSIZE"]),
     ("decr", &["DECR number", "DECR new"]),

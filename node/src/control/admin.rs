@@ -63,6 +63,8 @@ pub enum Verb {
         /// Who is to.
         to: ShardId,
     },
+    /// A request in the form that the meta group reads.
+    Direct(capstan_proto::rpc::v1::verb::Verb),
     /// Undoes a migration.
     Cancel(MigrationId),
     /// Slots are nobody's, unless a key is in them once they are held.

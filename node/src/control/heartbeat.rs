@@ -190,6 +190,7 @@ impl<'a> Stream<'a> {
             operations: core.stats.processed.load(Ordering::Relaxed),
             keys: core.lanes.by_database().iter().map(|held| held.keys).sum(),
             clients: core.clients.count().into(),
+            admin_port: core.config.admin_port().map_or(0, u32::from),
             lives_ms: core.env.clock.boot().since(life.program_began).as_millis().max(1) as u64,
             disk_ms: life.writing.lasts(&*core.env.clock).as_millis() as u64,
             settings: super::settings::differing(&core.config, &self.seen.borrow()),

@@ -95,7 +95,7 @@ async fn last_heartbeat(group: &MetaGroup, row: &NodeRow) -> Option<v1::Heartbea
 
 /// Whether a node that announces another address is reached at this one: it announces a name that stands for it, or one of the
 /// two addresses is loopback and the other one belongs to this host.
-async fn is_also_at(life: &Life, row: &NodeRow, at: SocketAddr) -> bool {
+pub(super) async fn is_also_at(life: &Life, row: &NodeRow, at: SocketAddr) -> bool {
     let net = &life.core.env.net;
     let is_here = |ip: IpAddr| ip.is_loopback() || net.source_for(SocketAddr::new(ip, at.port())) == Some(ip);
     let is_same_host =
@@ -109,7 +109,7 @@ async fn is_also_at(life: &Life, row: &NodeRow, at: SocketAddr) -> bool {
 
 /// The loopback address is the machine of the node that is asked. The machine id alone does not identify it: containers of one
 /// image share theirs. Of several nodes that were there one that lives counts, and one that is still to join first.
-fn node_at(topology: &Topology, me: NodeId, ip: IpAddr, port: u16) -> Option<NodeId> {
+pub(super) fn node_at(topology: &Topology, me: NodeId, ip: IpAddr, port: u16) -> Option<NodeId> {
     let own = topology.nodes.get(&me);
     let is_there = |row: &&NodeRow| {
         let known = row.addresses.ip.parse::<IpAddr>().ok();

@@ -84,6 +84,12 @@ impl Proposer {
         }
     }
 
+    /// The running node that has this client port or admin port on a host.
+    pub(crate) async fn locate(&self, host: &str, port: u16) -> Result<NodeId, AdminError> {
+        let life = self.life()?;
+        super::locating::find(&life, &self.group, host, port).await
+    }
+
     /// What was decided about a shard. Asks until a leader answers.
     pub(crate) async fn history(&self, shard: ShardId) -> Vec<v1::HistoryEvent> {
         let asked = v1::HistoryRequest { shard: shard.to_string(), linearizable: true, ..Default::default() };
@@ -161,6 +167,7 @@ impl Proposer {
             Verb::Take { slots, from, to } => migration(slots, from, Some(to), Way::Left),
             Verb::Move { slots, from, to } => migration(slots, from, Some(to), Way::Copied),
             Verb::Vacate { slots, from, refusal: _ } => migration(slots, from, None, Way::Emptied),
+            Verb::Direct(verb) => verb,
             Verb::Cancel(id) => Wire::CancelMigration((&id).into()),
         })
     }
@@ -233,6 +240,7 @@ async fn begun(life: &Life, id: MigrationId, verb: &Verb) -> Result<Done, AdminE
         | Verb::Replicate { .. }
         | Verb::Ask { .. }
         | Verb::Meet { .. }
+        | Verb::Direct(_)
         | Verb::Cancel(_)
         | Verb::Failover { .. } => (&[][..], None, None),
     };

@@ -29,6 +29,11 @@ pub enum ListenError {
     /// Nothing of what could have been there was.
     #[error("bind: this host has none of the addresses '{0}'")]
     Nothing(String),
+    /// One of these, for the admin port.
+    #[error(
+        "the admin port cannot be opened (read --admin-port for --port, and --admin-bind for --bind): {0}"
+    )]
+    Admin(Box<ListenError>),
     /// Anything else.
     #[error("{address}: {error}")]
     Other {
@@ -39,12 +44,30 @@ pub enum ListenError {
     },
 }
 
+/// The listeners of the admin port, if there is one.
+pub(super) async fn admin(config: &Config) -> Result<Vec<TcpListener>, ListenError> {
+    let Some(port) = config.admin_port() else { return Ok(Vec::new()) };
+    let listeners = on(config, port, config.admin_addresses()).await;
+    let listeners = listeners.map_err(|error| ListenError::Admin(Box::new(error)))?;
+    for address in listeners.iter().filter_map(|listener| listener.local_addr().ok()) {
+        tracing::info!(%address, "listening on the admin port");
+    }
+    Ok(listeners)
+}
+
 /// Listens on all addresses. With port 0 the first address picks the port and the others follow.
 pub(super) async fn all(config: &Config) -> Result<Vec<TcpListener>, ListenError> {
-    let wanted_port = u16::try_from(config.number(Key::Port)).unwrap_or(0);
+    on(config, u16::try_from(config.number(Key::Port)).unwrap_or(0), config.bind_addresses()).await
+}
+
+async fn on(
+    config: &Config,
+    wanted_port: u16,
+    addresses: Vec<(String, Needed)>,
+) -> Result<Vec<TcpListener>, ListenError> {
     let backlog = i32::try_from(config.number(Key::TcpBacklog)).unwrap_or(i32::MAX);
     let mut listeners: Vec<TcpListener> = Vec::new();
-    for (name, needed) in config.bind_addresses() {
+    for (name, needed) in addresses {
         for ip in resolve(&name).await? {
             let port = listeners
                 .first()

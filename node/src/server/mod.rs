@@ -77,6 +77,7 @@ pub struct NodeConfig {
 pub struct Server {
     core: Arc<NodeCore>,
     listeners: Vec<TcpListener>,
+    admin: Vec<TcpListener>,
     peers: Vec<Box<dyn Listener>>,
     control: ControlConfig,
     /// The folder of a node that is alone, locked until it has ended. In a cluster the control path opens it.
@@ -105,6 +106,7 @@ impl Server {
         settings.fit_maxclients(RealNet::descriptors());
         let core = NodeCore::new(env, settings);
         // After everything that takes time: who connects waits for an answer from then on.
+        let admin = listen::admin(&core.config).await?;
         let listeners = listen::all(&core.config).await?;
         if let Some(trace) = config.trace {
             let _ = core.trace.set(trace);
@@ -133,7 +135,7 @@ impl Server {
         let supervisor = config.supervisor.map(Arc::new);
         let control = ControlConfig { secret, supervisor, folder: Arc::default() };
         let _metrics = monitor::start(&core).await?;
-        Ok(Self { core, listeners, peers, control, folder, observer: |_| {}, _metrics })
+        Ok(Self { core, listeners, admin, peers, control, folder, observer: |_| {}, _metrics })
     }
 
     /// Has each change of the node's state passed to this function, which must not block. A supervisor hears of them anyway.
@@ -169,7 +171,7 @@ impl Server {
         let core = self.core;
         crate::store::prefault::start();
         let mut tasks = tokio::task::JoinSet::new();
-        for listener in self.listeners {
+        for listener in self.listeners.into_iter().chain(self.admin) {
             let core = core.clone();
             tasks.spawn(async move {
                 core.disk.until_presentable(core.mode).await;

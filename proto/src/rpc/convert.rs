@@ -6,6 +6,7 @@ use crate::ids::{
     AttemptId, BadId, BatchNumber, ConfigEpoch, GroupId, Incarnation, NodeId, Position, ShardEpoch, ShardId,
     SpawnToken, Version,
 };
+use crate::layout::LayoutPlan;
 use crate::level::Level;
 use crate::migration::{Mark, Migration, MigrationId, Staged, Way};
 use crate::reach::Reach;
@@ -312,6 +313,7 @@ both_ways!(
                 Row::User(row) => W::User(row.into()),
                 Row::Migration(migration) => W::Migration(migration.into()),
                 Row::MigrationGone(id) => W::MigrationGone(id.into()),
+                Row::Layout(plan) => W::Layout(LayoutPlan::to_row(plan.as_deref())),
                 Row::Open { slot, shard, mark } => W::Open(open_out(*slot, *shard, *mark)),
                 Row::Staged { node, staged } => W::Staged(v1::StagedNode {
                     node: out(&node.0),
@@ -348,6 +350,7 @@ both_ways!(
             W::Migration(migration) => Self::Migration(migration.try_into()?),
             W::MigrationGone(id) => Self::MigrationGone(id.try_into()?),
             W::Open(open) => open_row(open)?,
+            W::Layout(plan) => Self::Layout(LayoutPlan::from_row(plan)?),
             W::SlotVersion(v1::SlotVersionRow { shard, slots, released, acquired }) => Self::SlotVersion {
                 shard: ShardId::from_slice(&shard)?,
                 slots: slots.ok_or(BadMessage::Missing("slots"))?.try_into()?,

@@ -26,6 +26,8 @@ pub enum RowKey {
     Open(Slot, ShardId),
     /// What a node brings along.
     Staged(NodeId),
+    /// The declared layout.
+    Layout,
     /// A library, there or gone.
     Library(String),
     /// An ACL user, there or gone; without a name, their stage.
@@ -50,6 +52,7 @@ impl Row {
             Self::MigrationGone(id) => RowKey::Migration(*id),
             Self::Open { slot, shard, .. } => RowKey::Open(*slot, *shard),
             Self::Staged { node, .. } => RowKey::Staged(*node),
+            Self::Layout(_) => RowKey::Layout,
             Self::Library(library) => RowKey::Library(library.name.clone()),
             Self::LibraryGone(name) => RowKey::Library(name.clone()),
             Self::User(row) => RowKey::User(row.name().map(str::to_owned)),

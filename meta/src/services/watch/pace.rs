@@ -62,7 +62,7 @@ impl Interest {
             Row::Setting { .. } | Row::Level(_) | Row::Library(_) | Row::LibraryGone(_) | Row::User(_) => {
                 true
             }
-            Row::Cluster { .. } => false,
+            Row::Cluster { .. } | Row::Layout(_) => false,
         }
     }
 }

@@ -36,7 +36,7 @@ struct Case {
     then: Then<'static>,
 }
 
-const KINDS: [&str; 24] = [
+const KINDS: [&str; 26] = [
     "Found",
     "Register",
     "Dead",
@@ -59,6 +59,7 @@ const KINDS: [&str; 24] = [
     "Asked",
     "BeginMigration",
     "EndMigration",
+    "Layout",
     "Restore",
     "Libraries",
     "Users",
@@ -89,6 +90,7 @@ fn kind(body: &Body) -> &'static str {
         Body::Asked { .. } => "Asked",
         Body::BeginMigration { .. } => "BeginMigration",
         Body::EndMigration { .. } => "EndMigration",
+        Body::Layout(_) => "Layout",
         Body::Restore(_) => "Restore",
         Body::Libraries(_) => "Libraries",
         Body::Users(_) => "Users",

@@ -54,7 +54,7 @@ pub enum LoadError {
     },
     /// Open to others without a password.
     #[error(
-        "bind: without a password the node listens on loopback addresses only, and '{0}' is not one: set requirepass, or bind 127.0.0.1"
+        "bind: without a password the node listens on loopback addresses only, and '{0}' is not one: set requirepass, or bind 127.0.0.1 (in admin-bind too)"
     )]
     Exposed(String),
 }
@@ -118,13 +118,17 @@ fn check(config: &Config) -> Result<(), LoadError> {
         );
         return Err(LoadError::Value { place: "port".into(), why });
     }
+    config.check_admin_port().map_err(|why| LoadError::Value { place: "admin-port".into(), why })?;
     let addresses = config.bind_addresses();
     if addresses.is_empty() {
         let why = "at least one address to listen on is needed".into();
         return Err(LoadError::Value { place: "bind".into(), why });
     }
     if config.text(Key::Requirepass).is_empty()
-        && let Some((open, _)) = addresses.into_iter().find(|(address, _)| !super::is_loopback(address))
+        && let Some((open, _)) = addresses
+            .into_iter()
+            .chain(config.admin_addresses())
+            .find(|(address, _)| !super::is_loopback(address))
     {
         return Err(LoadError::Exposed(open));
     }

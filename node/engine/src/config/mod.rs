@@ -4,6 +4,7 @@
 //! so the hot path may ask at every command. Refuses to touch files and sockets: [`mod@file`] says what a file should
 //! contain, the shells read and write it.
 
+mod admin_port;
 mod configured;
 mod descriptors;
 pub(crate) mod dumps;
@@ -270,13 +271,17 @@ impl Config {
     /// Whether every address to listen on is a loopback address.
     #[must_use]
     pub fn listens_on_loopback_only(&self) -> bool {
-        self.bind_addresses().iter().all(|(address, _)| is_loopback(address))
+        self.bind_addresses().iter().chain(&self.admin_addresses()).all(|(address, _)| is_loopback(address))
     }
 
     /// The addresses to listen on, and whether each must be there.
     #[must_use]
     pub fn bind_addresses(&self) -> Vec<(String, Needed)> {
-        let text = self.text(Key::Bind);
+        self.addresses_of(Key::Bind)
+    }
+
+    fn addresses_of(&self, key: Key) -> Vec<(String, Needed)> {
+        let text = self.text(key);
         let one = |word: &str| match word.strip_prefix('-') {
             Some(address) => (address.to_owned(), Needed::IfThere),
             None => (word.to_owned(), Needed::Always),

@@ -137,6 +137,8 @@ rows! {
         Port "port": PORT, "6379", Node, Start, "Client port; 0 picks a free one. In a cluster at most 55535, because the peer port is port + 10000";
         Bind "bind": Kind::Text, "127.0.0.1 -::1", Node, Start, "Addresses to listen on, separated by spaces; one with a leading '-' is skipped if the host does not have it";
         ProtectedMode "protected-mode": Kind::Fixed("without a password a node listens on loopback addresses only"), "yes", Node, Running, "Without requirepass the node listens on loopback only";
+        AdminPort "admin-port": PORT, "0", Node, Start, "Second RESP port, which alone takes DFLYCLUSTER and REPLICAOF; 0 means none";
+        AdminBind "admin-bind": Kind::Text, "", Node, Start, "Addresses that the admin port listens on; empty means those of bind";
         TcpBacklog "tcp-backlog": Kind::Int { min: 1, max: INT_MAX }, "511", Node, Start, "Length of the queue of connections that wait to be accepted";
         Dir "dir": Kind::Text, "", Node, Start, "Data directory; without one the node stores nothing, not even its id";
         Meta "meta": Kind::Text, "", Node, Start, "Meta servers as HOST:PORT,...; without them the node is standalone and owns all slots";

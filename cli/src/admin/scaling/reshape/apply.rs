@@ -8,14 +8,15 @@ use super::declared::{self, Declared, Shard};
 use super::keys::Primaries;
 use super::plan::{Plan, members};
 use super::step::{Step, lives};
-use super::{execute, remove};
+use super::{dragonfly, execute, remove};
 use crate::admin::client::connect;
 use crate::admin::plan::machine;
 use crate::admin::view::View;
 use crate::admin::{admission, change};
-use crate::args::scaling::ApplyArgs;
+use crate::args::scaling::{ApplyArgs, Format};
 use crate::output::{self, Ended};
 use capstan_proto::ids::{NodeId, ShardId};
+use capstan_proto::layout::json;
 use capstan_proto::slot::Slot;
 use std::cmp::Reverse;
 use std::collections::{BTreeMap, BTreeSet};
@@ -24,7 +25,10 @@ pub(crate) async fn run(args: ApplyArgs) -> Result<Ended, Ended> {
     let mut client = connect(&args.reshape.ask)?;
     let view = View::now(&mut client).await?;
     let Some(file) = args.file else {
-        output::verbatim(declared::write(&view));
+        output::verbatim(match args.format.unwrap_or(Format::Toml) {
+            Format::Toml => declared::write(&view),
+            Format::Dragonfly => json::write(&view.topology),
+        });
         return Ok(Ended::Well);
     };
     let (file, text) = if file.as_os_str() == "-" {
@@ -33,7 +37,10 @@ pub(crate) async fn run(args: ApplyArgs) -> Result<Ended, Ended> {
     } else {
         (file.display().to_string(), tokio::fs::read_to_string(&file).await)
     };
-    let declared = text.map_err(|why| why.to_string()).and_then(|text| declared::read(&text, &view));
+    let declared = text.map_err(|why| why.to_string()).and_then(|text| match dragonfly::is_json(&text) {
+        true => dragonfly::read(&text, &view),
+        false => declared::read(&text, &view),
+    });
     let declared = declared.map_err(|why| Ended::usage(format!("{file}: {why}")))?;
     let free = admission::free(&view, declared.shards.iter().flat_map(|shard| shard.nodes.iter().copied()));
     let view = admission::known(&mut client, view, &free, &args.reshape.ask).await?;

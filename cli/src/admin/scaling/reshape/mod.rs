@@ -7,6 +7,7 @@
 pub(super) mod apply;
 mod balance;
 mod declared;
+mod dragonfly;
 mod execute;
 mod keys;
 mod plan;

@@ -2,6 +2,7 @@
 
 use super::{Case, Then, next_life};
 use crate::state::tests::builders::{node, register};
+use crate::state::tests::layouts::moves_a_range;
 use crate::state::tests::replicas::migrates;
 use crate::state::tests::restores::loses_its_group;
 use crate::state::{Body, Done};
@@ -64,6 +65,12 @@ pub(super) fn cases() -> Vec<Case> {
             migrates,
             |bench| bench.whole(3),
             Then::Refused("REPLICASTAYS"),
+        ),
+        case(
+            "a layout, after more changes",
+            moves_a_range,
+            |bench| next_life(bench, 2),
+            Then::Nothing(Done::Updated),
         ),
         case(
             "a restore, after more changes",
