@@ -7,6 +7,8 @@ use capstan_proto::settings::ClusterSetting;
 /// A value from the file, the environment or a flag.
 pub(super) struct Configured {
     pub(super) source: Source,
+    /// Where it stands, for messages.
+    pub(super) place: String,
     /// In canonical form.
     pub(super) value: String,
     /// What was given, if it was below the minimum.
@@ -90,6 +92,9 @@ impl Config {
 
     /// Warns of the configured values that are not used as given. Called once, by the process that serves.
     pub fn log_warnings(&self) {
+        for warning in super::origin::warnings(self) {
+            tracing::warn!("{warning}");
+        }
         for (name, why) in self.unused() {
             tracing::warn!("{name} has no effect: {why}");
         }

@@ -1,97 +1,151 @@
-//! The TOML file: `name = value` at the top level, a value being a string, a number or a truth value.
+//! A configuration file in any of its formats: what it says, and its text with some settings changed.
 //!
-//! Reading gives the pairs in the order of the file; [`rewritten`] gives the text of the file with some settings
-//! changed and everything else, comments and unknown names included, left as it is. Pure: the shells do the I/O.
+//! Pure. The caller reads the file, follows its `include` lines, and writes it back.
 
-use toml_edit::{DocumentMut, Formatted, Item, Value};
+use super::{Config, Row, lists, redis_conf, toml};
+use std::fmt;
+use std::path::Path;
 
-/// A file that cannot be used.
+/// The byte order mark of UTF-8.
+pub(super) const BOM: &[u8] = b"\xEF\xBB\xBF";
+
+/// The syntax and the vocabulary of a file.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
+pub enum Format {
+    /// TOML with `name = value` at the top level.
+    #[default]
+    Toml,
+    /// TOML with Ferrite's tables, such as `[server]` and `[cluster]`.
+    Ferrite,
+    /// The directives of a redis.conf.
+    Redis,
+}
+
+/// A line of a file.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct Place {
+    /// The file, as messages name it.
+    pub file: String,
+    /// Counted from 1.
+    pub line: usize,
+}
+
+impl fmt::Display for Place {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        write!(f, "{}, line {}", self.file, self.line)
+    }
+}
+
+impl Place {
+    /// An error at this line.
+    #[must_use]
+    pub fn error(&self, why: impl ToString) -> FileError {
+        FileError { place: self.clone(), why: why.to_string() }
+    }
+}
+
+/// A file that cannot be used. The text never quotes a value, which may be a password.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
-pub enum FileError {
-    /// It is no TOML.
-    #[error("it is not valid TOML (write `name = value`; redis.conf syntax is not supported): {0}")]
-    Syntax(String),
-    /// A value is neither text nor number nor truth value.
-    #[error("'{0}' must be a string, an integer or a boolean")]
-    NotPlain(String),
+#[error("{place}: {why}")]
+pub struct FileError {
+    /// Where.
+    pub place: Place,
+    /// What is wrong there.
+    pub why: String,
 }
 
-/// The settings that a file names, as text.
-pub(crate) fn read(text: &str) -> Result<Vec<(String, String)>, FileError> {
-    let document = parse(text)?;
-    let plain = |(name, item): (&str, &Item)| {
-        let value = item.as_value().and_then(plain_text);
-        value.map(|value| (name.to_owned(), value)).ok_or_else(|| FileError::NotPlain(name.to_owned()))
+/// One directive or key. It has no `Debug`, because the value may be a password.
+#[derive(Clone)]
+pub struct Entry {
+    /// The name of the setting, in lower case.
+    pub name: String,
+    /// What the file calls it.
+    pub written: String,
+    /// Its value, unquoted.
+    pub value: String,
+    /// Where it stands.
+    pub place: Place,
+}
+
+impl Entry {
+    /// An error in this entry.
+    #[must_use]
+    pub fn error(&self, why: impl fmt::Display) -> FileError {
+        self.place.error(format!("'{}': {why}", self.written))
+    }
+}
+
+/// What a file says.
+#[derive(Clone, Default)]
+pub struct Contents {
+    /// The file, as messages name it.
+    pub name: String,
+    /// Its format.
+    pub format: Format,
+    /// Its entries in order, `include` lines too.
+    pub entries: Vec<Entry>,
+    /// Ferrite's keys that no setting corresponds to, each with the reason, if there is a particular one.
+    pub ignored: Vec<(String, &'static str)>,
+}
+
+/// Reads a file. Its first line that is not a comment decides the format, because a TOML file may have any name.
+pub fn parse(path: &Path, bytes: &[u8]) -> Result<Contents, FileError> {
+    let file = path.display().to_string();
+    let is_named = |extension: &str| path.extension().is_some_and(|own| own.eq_ignore_ascii_case(extension));
+    let is_toml = match redis_conf::first_statement(bytes) {
+        _ if is_named("toml") => true,
+        Some(line) => looks_like_toml(line),
+        None => !is_named("conf"),
     };
-    document.iter().map(plain).collect()
+    if is_toml { parse_toml(&file, bytes) } else { parse_directives(&file, bytes) }
 }
 
-/// The text of the file with these settings changed; a name that it lacks is added at its end.
-pub fn rewritten<'a>(
-    text: &str,
-    settings: impl Iterator<Item = (&'a str, &'a str)>,
-) -> Result<String, FileError> {
-    let mut document = parse(text)?;
-    for (name, value) in settings {
-        let fresh = match value.parse::<i64>() {
-            Ok(number) if number.to_string() == value => Value::Integer(Formatted::new(number)),
-            _ => Value::String(Formatted::new(value.to_owned())),
-        };
-        // The file may have it under its alias or in another case; of several the last one counts.
-        let key = |name: &str| super::rows::find(name).map(|row| row.key);
-        let same =
-            document.iter().filter(|(other, _)| key(other).is_some_and(|other| Some(other) == key(name)));
-        let name = &same.last().map_or(name, |(other, _)| other).to_owned();
-        match document.get_mut(name).and_then(Item::as_value_mut) {
-            Some(old) => {
-                // The spaces and the comment around a value belong to it.
-                let decor = old.decor().clone();
-                *old = fresh;
-                *old.decor_mut() = decor;
-            }
-            None => drop(document.insert(name, Item::Value(fresh))),
+/// Reads a TOML file.
+pub(super) fn parse_toml(file: &str, bytes: &[u8]) -> Result<Contents, FileError> {
+    check_encoding(file, bytes)?;
+    toml::parse(file, bytes)
+}
+
+/// Reads a redis.conf, or a file that one includes.
+pub fn parse_directives(file: &str, bytes: &[u8]) -> Result<Contents, FileError> {
+    check_encoding(file, bytes)?;
+    let entries = redis_conf::parse(file, bytes)?;
+    Ok(Contents { name: file.to_owned(), format: Format::Redis, entries, ignored: Vec::new() })
+}
+
+/// `[table]`, or one word and `=`.
+fn looks_like_toml(line: &[u8]) -> bool {
+    let is_key = |key: &[u8]| !key.trim_ascii().iter().any(u8::is_ascii_whitespace);
+    line.starts_with(b"[") || line.iter().position(|byte| *byte == b'=').is_some_and(|at| is_key(&line[..at]))
+}
+
+fn check_encoding(file: &str, bytes: &[u8]) -> Result<(), FileError> {
+    let Some(at) = memchr::memchr(0, bytes) else { return Ok(()) };
+    let place = Place { file: file.to_owned(), line: line_of(bytes, at) };
+    Err(place.error("the file has a zero byte, as UTF-16 text does: save it as UTF-8"))
+}
+
+/// The number of the line that has this offset.
+pub(super) fn line_of(bytes: &[u8], offset: usize) -> usize {
+    1 + bytes.iter().take(offset).filter(|byte| **byte == b'\n').count()
+}
+
+impl Config {
+    /// The bytes of the node's file with these settings changed. Its format, comments and line endings stay.
+    pub fn rewritten(&self, old: &[u8], settings: &[(&'static Row, String)]) -> Result<Vec<u8>, String> {
+        let origin = self.book.lock().origin.clone();
+        let changes_list = settings.iter().any(|(row, _)| lists::is_list(row.name));
+        if let Some(place) = origin.included_list.filter(|_| changes_list) {
+            return Err(format!(
+                "{place} defines a user, and an included file is not rewritten: move the users to the main file \
+                 or to an aclfile"
+            ));
         }
-    }
-    Ok(document.to_string())
-}
-
-fn parse(text: &str) -> Result<DocumentMut, FileError> {
-    text.parse().map_err(|error: toml_edit::TomlError| FileError::Syntax(error.to_string().trim_end().into()))
-}
-
-fn plain_text(value: &Value) -> Option<String> {
-    match value {
-        Value::String(text) => Some(text.value().clone()),
-        Value::Integer(number) => Some(number.value().to_string()),
-        Value::Boolean(yes) => Some(if *yes.value() { "yes" } else { "no" }.into()),
-        Value::Float(_) | Value::Datetime(_) | Value::Array(_) | Value::InlineTable(_) => None,
-    }
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    const FILE: &str = "# my node\nmaxmemory = \"1gb\" # enough\nport = 7000\n\nmine = true\n";
-
-    #[test]
-    fn plain_values_are_read_and_others_named() {
-        let pair = |name: &str, value: &str| (name.to_owned(), value.to_owned());
-        assert_eq!(read(FILE), Ok(vec![pair("maxmemory", "1gb"), pair("port", "7000"), pair("mine", "yes")]));
-        assert_eq!(read("a = [1]"), Err(FileError::NotPlain("a".into())));
-        assert!(matches!(read("a = = 1"), Err(FileError::Syntax(_))));
-    }
-
-    #[test]
-    fn rewriting_keeps_comments_order_and_unknown_names() {
-        let text = rewritten(FILE, [("maxmemory", "5"), ("requirepass", "a\"b")].into_iter()).expect("valid");
-        assert_eq!(
-            text,
-            "# my node\nmaxmemory = 5 # enough\nport = 7000\n\nmine = true\nrequirepass = 'a\"b'\n"
-        );
-        assert!(read(&text).expect("valid").contains(&("requirepass".into(), "a\"b".into())));
-        let renamed = rewritten("disk-patience = 1\n", [("disk-failover-timeout", "2")].into_iter());
-        assert_eq!(renamed.as_deref(), Ok("disk-patience = 2\n"));
-        assert_eq!(rewritten("", std::iter::empty()), Ok(String::new()));
+        let file = self.file().map(|path| path.display().to_string()).unwrap_or_default();
+        let new = check_encoding(&file, old).and_then(|()| match origin.format {
+            Format::Redis => Ok(redis_conf::rewritten(old, settings)),
+            Format::Toml | Format::Ferrite => toml::rewritten(&file, old, settings),
+        });
+        new.map_err(|error| error.to_string())
     }
 }

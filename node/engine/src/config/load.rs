@@ -1,18 +1,20 @@
 //! Puts the settings of a starting node together: file, then environment, then flags; the later wins.
 //!
 //! Pure: whoever starts the node hands in what was read. Every wrong value is an error that names where it stands; a
-//! name in the file that no setting has is refused too, since a mistyped limit must not pass in silence.
+//! name that neither Capstan nor Redis has is refused too, since a mistyped limit must not pass in silence.
 
 use super::configured::Configured;
+use super::file::{self, Contents, Format};
+use super::foreign::{self, Omission};
 use super::rows::{self, Key, ROWS, Row};
-use super::{Config, Kind, PEER_PORT_OFFSET, file};
+use super::{Config, Kind, PEER_PORT_OFFSET, origin};
 use capstan_proto::settings::closest;
 use std::path::Path;
 
 /// Where a setting came from.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Source {
-    /// The TOML file.
+    /// The configuration file.
     File,
     /// A variable `CAPSTAN_…`.
     Environment,
@@ -20,21 +22,11 @@ pub enum Source {
     Flag,
 }
 
-impl Source {
-    fn name_of(self, name: &str) -> String {
-        match self {
-            Self::File => format!("'{name}' in the configuration file"),
-            Self::Environment => rows::variable(name),
-            Self::Flag => format!("--{name}"),
-        }
-    }
-}
-
 /// Why a node does not start with these settings.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 pub enum LoadError {
     /// The file cannot be used.
-    #[error("configuration file: {0}")]
+    #[error(transparent)]
     File(#[from] file::FileError),
     /// A name that no setting has.
     #[error("{place}: there is no such setting{}", .closest.map(|name| format!(" (did you mean '{name}'?)")).unwrap_or_default())]
@@ -59,51 +51,93 @@ pub enum LoadError {
     Exposed(String),
 }
 
-/// The settings of the three sources over the defaults. `variable` asks the environment; `flags` are names and values.
+/// As [`load_from`], with the text of a TOML file.
 pub fn load(
     file: Option<&str>,
     variable: impl Fn(&str) -> Option<String>,
     flags: impl IntoIterator<Item = (String, String)>,
 ) -> Result<Config, LoadError> {
+    let contents =
+        file.map(|text| file::parse_toml("the configuration file", text.as_bytes())).transpose()?;
+    load_from(&contents.unwrap_or_default(), Path::new("."), variable, flags)
+}
+
+/// The settings of the three sources over the defaults. `variable` asks the environment; `flags` are names and values.
+pub fn load_from(
+    file: &Contents,
+    working_dir: &Path,
+    variable: impl Fn(&str) -> Option<String>,
+    flags: impl IntoIterator<Item = (String, String)>,
+) -> Result<Config, LoadError> {
     let config = Config::default();
-    for (name, value) in file.map(file::read).transpose()?.unwrap_or_default() {
-        set(&config, Source::File, &name, &value)?;
+    config.book.lock().origin = origin::Origin::of(file);
+    for entry in &file.entries {
+        let place = format!("{}: '{}'", entry.place, entry.written);
+        set(&config, (Source::File, place), &entry.name, &entry.value)?;
     }
     let flags: Vec<(String, String)> = flags.into_iter().collect();
     let is_flag = |key| flags.iter().any(|(name, _)| rows::find(name).is_some_and(|row| row.key == key));
     for row in ROWS.iter().filter(|row| !is_flag(row.key)) {
-        // Kubernetes sets CAPSTAN_PORT=tcp://... in every pod beside a service named capstan.
-        let is_ours = |value: &String| row.key != Key::Port || !value.starts_with("tcp://");
+        // Kubernetes sets CAPSTAN_PORT=tcp://... in every pod beside a service named capstan, and likewise for capstan-metrics.
+        let is_ours = |value: &String| !row.name.ends_with("port") || !value.starts_with("tcp://");
         if let Some((name, value)) = row
             .names()
             .find_map(|name| Some((name, variable(&rows::variable(name))?)))
             .filter(|(_, value)| is_ours(value))
         {
-            set(&config, Source::Environment, name, &value)?;
+            set(&config, (Source::Environment, rows::variable(name)), name, &value)?;
         }
     }
     for (name, value) in flags {
-        set(&config, Source::Flag, &name, &value)?;
+        set(&config, (Source::Flag, format!("--{name}")), &name, &value)?;
+    }
+    if file.format != Format::Toml {
+        origin::take_defaults(&config, file.format, working_dir);
     }
     // A node of a cluster keeps its data unless it is told not to; one that is alone does as Redis does.
     if config.in_cluster() && !config.text(Key::Dir).is_empty() {
         config.preset(Key::Appendonly, "yes");
     }
+    origin::check(&config)?;
     check(&config)?;
     Ok(config)
 }
 
-fn set(config: &Config, source: Source, name: &str, text: &str) -> Result<(), LoadError> {
-    let row = rows::find(name).ok_or_else(|| LoadError::Unknown {
-        place: source.name_of(name),
-        closest: closest(name, ROWS.iter().flat_map(Row::names)),
-    })?;
-    let value = config.read(row, text);
-    let value = value.map_err(|why| LoadError::Value { place: source.name_of(name), why })?;
+fn set(config: &Config, (source, place): (Source, String), name: &str, text: &str) -> Result<(), LoadError> {
+    let Some(row) = rows::find(name) else { return leave_out(config, place, name, text) };
+    if let Kind::Fixed(why) = row.kind {
+        let mut book = config.book.lock();
+        book.origin.ignored.remove(row.name);
+        if !text.eq_ignore_ascii_case(row.default) {
+            // Every fixed setting is a number or a truth value in Redis.
+            let kind = if row.default == "0" { Kind::Int { min: 0, max: i64::MAX } } else { Kind::YesNo };
+            kind.read(text).map_err(|why| LoadError::Value { place, why })?;
+            book.origin.ignored.insert(row.name.to_owned(), why);
+        }
+        return Ok(());
+    }
+    let earlier = config.book.lock().configured.remove(&row.key).filter(|it| it.source == source);
+    let value = config.read_after(row, earlier.as_ref().map(|it| it.value.as_str()), text);
+    let value = value.map_err(|why| LoadError::Value { place: place.clone(), why })?;
     let shown = row.kind.show(&value);
     let raised_from = (matches!(row.kind, Kind::Floored { .. }) && shown != text).then(|| text.to_owned());
-    config.book.lock().configured.insert(row.key, Configured { source, value: shown, raised_from });
+    config.book.lock().configured.insert(row.key, Configured { source, place, value: shown, raised_from });
     config.store(row.key, value);
+    Ok(())
+}
+
+/// Deals with a name that has no row.
+fn leave_out(config: &Config, place: String, name: &str, text: &str) -> Result<(), LoadError> {
+    let Some(directive) = foreign::find(name) else {
+        let known = ROWS.iter().flat_map(Row::names).chain(foreign::all().map(|directive| directive.name));
+        return Err(LoadError::Unknown { place, closest: closest(name, known) });
+    };
+    match directive.omission(text) {
+        Omission::Harmless(why) => _ = config.book.lock().origin.ignored.insert(name.to_owned(), why),
+        Omission::Unsafe(why) => {
+            return Err(LoadError::Value { place, why: format!("it is not supported: {why}") });
+        }
+    }
     Ok(())
 }
 
@@ -189,7 +223,8 @@ mod tests {
             load(file, ask, flags(flag)).expect_err("refused").to_string()
         };
         assert!(
-            error(Some("port = 'x'"), None, &[]).starts_with("'port' in the configuration file: argument")
+            error(Some("port = 'x'"), None, &[])
+                .starts_with("the configuration file, line 1: 'port': argument")
         );
         assert!(error(None, Some("x"), &[]).starts_with("CAPSTAN_PORT: argument"));
         assert!(error(None, None, &[("port", "x")]).starts_with("--port: argument"));

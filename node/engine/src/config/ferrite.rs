@@ -1,0 +1,183 @@
+//! Ferrite's TOML: which setting each key of its tables stands for.
+//!
+//! Pure. A key without a setting is ignored with a warning, unless a node without it would protect less than the file asks for.
+
+use super::file::{Contents, Entry, FileError};
+use super::toml::Pair;
+use super::{foreign, rows};
+use std::net::IpAddr;
+
+/// The keys that have a setting of another name. Any other key of `[server]` and `[cluster]` is looked up by its own.
+const KEYS: [(&str, &str); 20] = [
+    ("server.max_connections", "maxclients"),
+    ("server.acl_file", "aclfile"),
+    ("server.password", "requirepass"),
+    ("storage.data_dir", "dir"),
+    ("storage.databases", "databases"),
+    ("storage.max_memory", "maxmemory"),
+    ("persistence.aof_enabled", "appendonly"),
+    ("persistence.aof_sync", "appendfsync"),
+    ("replication.backlog_size", "repl-backlog-size"),
+    ("replication.replica_read_only", "replica-read-only"),
+    ("replication.replicaof", "replicaof"),
+    ("logging.level", "loglevel"),
+    ("logging.format", "log-format"),
+    ("metrics.port", "metrics-port"),
+    ("metrics.bind", "metrics-bind"),
+    ("tls.port", "tls-port"),
+    ("tls.cert_file", "tls-cert-file"),
+    ("tls.key_file", "tls-key-file"),
+    ("tls.ca_file", "tls-ca-cert-file"),
+    ("tls.require_client_cert", "tls-auth-clients"),
+];
+
+/// Ferrite's words for values: the setting, its word, and ours.
+const WORDS: [(&str, &str, &str); 5] = [
+    ("loglevel", "trace", "debug"),
+    ("loglevel", "info", "notice"),
+    ("loglevel", "warn", "warning"),
+    ("loglevel", "error", "warning"),
+    ("log-format", "pretty", "text"),
+];
+
+/// Why a key has no effect, where an operator would want to know.
+const REASONS: [(&str, &str); 7] = [
+    ("cluster.bus_port_offset", foreign::PEER_PORT),
+    ("cluster.config_file", foreign::CLUSTER_STATE),
+    ("cluster.failover_enabled", foreign::PROMOTION),
+    ("cluster.known_nodes", "a node finds the others through its meta group"),
+    ("logging.file", foreign::LOG),
+    ("persistence.aof_path", "Ferrite's files are not loaded, and the WAL is in the data directory"),
+    ("storage.backend", "all data is kept in memory"),
+];
+
+/// The tables that are always read.
+const TABLES: [&str; 7] =
+    ["server", "cluster", "storage", "persistence", "replication", "logging", "metrics"];
+/// The tables that are read only with `enabled = true`, and why the node does not start then.
+const OPTIONAL: [(&str, Option<&str>); 5] = [
+    ("tls", None),
+    ("cloud", None),
+    ("otel", None),
+    ("audit", Some("there is no audit log")),
+    ("encryption", Some("files are not encrypted: use an encrypted file system")),
+];
+
+const NODE_ADDR: &str = "cluster.node_addr";
+const TLS_ENABLED: &str = "tls.enabled";
+
+/// One table of the file.
+pub(super) struct Table {
+    pub(super) header: Pair,
+    pub(super) pairs: Vec<Pair>,
+}
+
+/// Whether the value of this key is that of its setting, so that a rewrite can replace it.
+pub(super) fn is_verbatim(written: &str) -> bool {
+    ![NODE_ADDR, TLS_ENABLED].contains(&written)
+}
+
+/// Adds what the tables say. Values that are only implied come first, so that any key overrides them.
+pub(super) fn translate(tables: &[Table], contents: &mut Contents) -> Result<(), FileError> {
+    let find = |written: &str| tables.iter().flat_map(|it| &it.pairs).find(|pair| pair.written == written);
+    let mut implied = match find(NODE_ADDR) {
+        Some(address) => announced(address, find("server.port"))?,
+        None => Vec::new(),
+    };
+    let has_address = !implied.is_empty();
+    for table in tables {
+        if !is_on(table)? {
+            continue;
+        }
+        for pair in &table.pairs {
+            let is_unset = pair.key.starts_with("announce_") && matches!(pair.text(), Some("" | "0"));
+            match (pair.written.as_str(), setting(&table.header.key, pair)) {
+                (NODE_ADDR | "metrics.enabled", _) => {}
+                ("cluster.bus_port_offset", _) if pair.text() == Some("10000") => {}
+                // Ferrite's defaults.
+                (TLS_ENABLED, _) => {
+                    implied.extend([pair.entry("tls-port", "6380"), pair.entry("tls-auth-clients", "no")]);
+                }
+                _ if is_unset && has_address => {}
+                (_, Some(name)) => contents.entries.extend(pair.entries(name)?.into_iter().map(in_our_words)),
+                (written, None) => {
+                    let why = REASONS.iter().find(|(key, _)| *key == written).map_or("", |(_, why)| *why);
+                    contents.ignored.push((written.to_owned(), why));
+                }
+            }
+        }
+    }
+    implied.append(&mut contents.entries);
+    contents.entries = implied;
+    Ok(())
+}
+
+/// Whether a table's keys count.
+fn is_on(Table { header, pairs }: &Table) -> Result<bool, FileError> {
+    let name = header.key.as_str();
+    let enabled = match pairs.iter().find(|pair| pair.key == "enabled").map(|pair| (pair, pair.text())) {
+        None => None,
+        Some((_, Some("yes"))) => Some(true),
+        Some((_, Some("no"))) => Some(false),
+        Some((pair, _)) => return Err(pair.place.error(format!("'{}' must be true or false", pair.written))),
+    };
+    match OPTIONAL.iter().find(|(table, _)| *table == name) {
+        Some((_, Some(why))) if enabled == Some(true) => {
+            Err(header.place.error(format!("[{name}] is not supported: {why}. Set `enabled = false` there")))
+        }
+        Some(_) => Ok(enabled == Some(true)),
+        None if TABLES.contains(&name) => Ok(name != "metrics" || enabled != Some(false)),
+        None if enabled == Some(false) => Ok(false),
+        None => {
+            let known = TABLES.join("], [");
+            Err(header.place.error(format!("[{name}] is not a known table, such as [{known}]")))
+        }
+    }
+}
+
+fn setting(table: &str, pair: &Pair) -> Option<&'static str> {
+    if let Some((_, name)) = KEYS.iter().find(|(key, _)| *key == pair.written) {
+        return (rows::find(name).is_some() || foreign::find(name).is_some()).then_some(*name);
+    }
+    let name = pair.key.replace('_', "-");
+    let row = match table {
+        "cluster" => rows::find(&format!("cluster-{name}")).or_else(|| rows::find(&name)),
+        "server" => rows::find(&name),
+        // A line that is added to the end of the file is in whichever table comes last.
+        _ => rows::find(&name).filter(|row| ["meta", "secret-file", "requirepass"].contains(&row.name)),
+    };
+    row.map(|row| row.name)
+}
+
+fn in_our_words(entry: Entry) -> Entry {
+    let word =
+        WORDS.iter().find(|(name, word, _)| *name == entry.name && entry.value.eq_ignore_ascii_case(word));
+    match word {
+        Some((_, _, ours)) => Entry { value: (*ours).to_owned(), ..entry },
+        None => entry,
+    }
+}
+
+/// `node_addr` is where others reach the node. Its port is also the one to listen on, unless `[server]` has one.
+fn announced(address: &Pair, port: Option<&Pair>) -> Result<Vec<Entry>, FileError> {
+    if address.text() == Some("") {
+        return Ok(Vec::new());
+    }
+    let parts = address.text().and_then(|text| text.rsplit_once(':'));
+    let Some((host, own)) = parts.filter(|(host, port)| !host.is_empty() && port.parse::<u16>().is_ok())
+    else {
+        return Err(address.place.error(format!("'{NODE_ADDR}' must be HOST:PORT")));
+    };
+    let host = host.trim_start_matches('[').trim_end_matches(']');
+    let mut entries = match host.parse::<IpAddr>() {
+        Ok(ip) if ip.is_unspecified() => Vec::new(),
+        Ok(_) => vec![address.entry("cluster-announce-ip", host)],
+        Err(_) => vec![address.entry("cluster-announce-hostname", host)],
+    };
+    match port {
+        None => entries.push(address.entry("port", own)),
+        Some(port) if port.text() != Some(own) => entries.push(address.entry("cluster-announce-port", own)),
+        Some(_) => {}
+    }
+    Ok(entries)
+}

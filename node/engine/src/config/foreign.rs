@@ -1,0 +1,175 @@
+//! The directives of Redis and Valkey that are not settings here, and what a node does when it is given one.
+//!
+//! A row of the table of settings wins over these lists, so a directive that becomes a setting needs no change here.
+
+use super::rows;
+
+pub(super) const LOG: &str = "the log goes to standard error";
+pub(super) const PEER_PORT: &str = "the peer port is always the client port + 10000";
+pub(super) const CLUSTER_STATE: &str = "the meta group keeps the cluster state";
+pub(super) const PROMOTION: &str = "any replica may be promoted, unless `capstan drain` has excluded it";
+
+/// What leaving a directive out means.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum Omission {
+    /// The node starts and warns. The reason is empty if the directive only tunes Redis' internals.
+    Harmless(&'static str),
+    /// The node would protect less than the file asks for, or serve other data: it does not start.
+    Unsafe(&'static str),
+}
+
+use Omission::{Harmless, Unsafe};
+
+/// Each list has `name=value` for a name that CONFIG GET shows, with Redis 7.2's default, and `name` for any other.
+const GROUPS: &[(Omission, &str)] = &[
+    (
+        Unsafe("the command would stay available. Remove the line, and deny the command with an ACL rule"),
+        "rename-command",
+    ),
+    (Unsafe("modules cannot be loaded, and their commands and keys would be missing"), "loadmodule"),
+    (
+        Unsafe(
+            "the node would start as an empty primary. Remove the line: `capstan import` copies from Redis, and \
+             CLUSTER REPLICATE makes a replica in a cluster",
+        ),
+        "replicaof=, slaveof=",
+    ),
+    (Unsafe("Capstan has no Sentinel: its meta group fails shards over"), "sentinel"),
+    (
+        Unsafe("this version has no ACL users, and clients would get more rights than it grants"),
+        "user, aclfile=, acl-pubsub-default=resetchannels",
+    ),
+    (
+        Unsafe(
+            "this version lacks the TLS setting, and connections would be less protected than it asks for",
+        ),
+        "tls-port=0, tls-auth-clients=yes, tls-auth-clients-user, tls-auto-reload-interval, tls-ca-cert-dir=, \
+         tls-ca-cert-file=, tls-cert-file=, tls-ciphers=, tls-ciphersuites=, tls-client-cert-file=, \
+         tls-client-key-file=, tls-client-key-file-pass=, tls-cluster=no, tls-dh-params-file=, tls-key-file=, \
+         tls-key-file-pass=, tls-prefer-server-ciphers=no, tls-protocols=, tls-replication=no, \
+         tls-session-cache-size=20480, tls-session-cache-timeout=300, tls-session-caching=yes",
+    ),
+    (Harmless(LOG), "logfile=, syslog-enabled=no"),
+    (Harmless("no pid file is written"), "pidfile="),
+    (Harmless("systemd is notified whenever it sets NOTIFY_SOCKET"), "supervised=no"),
+    (Harmless("the node listens on TCP only"), "unixsocket=, rdma-port"),
+    (Harmless(PEER_PORT), "cluster-port=0"),
+    (Harmless(CLUSTER_STATE), "cluster-config-file=nodes.conf"),
+    (
+        Harmless("nodes authenticate each other with the cluster secret (secret-file)"),
+        "masterauth=, masteruser=, primaryauth, primaryuser",
+    ),
+    (
+        Harmless(PROMOTION),
+        "cluster-replica-no-failover=no, cluster-slave-no-failover=no, replica-priority=100, slave-priority=100",
+    ),
+    (
+        Harmless("a node announces cluster-announce-ip and cluster-announce-port"),
+        "replica-announce-ip=, replica-announce-port=0, slave-announce-ip=, slave-announce-port=0, \
+         replica-announced=yes, cluster-announce-tls-port=0, cluster-announce-client-ipv4, \
+         cluster-announce-client-ipv6, cluster-announce-client-port, cluster-announce-client-tls-port",
+    ),
+    (Harmless("worker-threads sets the number of threads"), "io-threads=1"),
+    (
+        Harmless("the WAL is in data/ in the data directory"),
+        "appenddirname=appendonlydir, appendfilename=appendonly.aof",
+    ),
+    (Harmless("`recover` decides what happens to a damaged WAL"), "aof-load-truncated=yes"),
+    (Harmless(""), INTERNALS),
+    (Harmless(""), OTHER_VERSIONS),
+];
+
+const INTERNALS: &str = "\
+    acllog-max-len=128, active-defrag-cycle-max=25, active-defrag-cycle-min=1, active-defrag-ignore-bytes=104857600, \
+    active-defrag-max-scan-fields=1000, active-defrag-threshold-lower=10, active-defrag-threshold-upper=100, \
+    active-expire-effort=1, activedefrag=no, activerehashing=yes, always-show-logo=no, aof-disable-auto-gc=no, \
+    aof-rewrite-incremental-fsync=yes, aof-timestamp-enabled=no, aof-use-rdb-preamble=yes, aof_rewrite_cpulist=, \
+    bgsave_cpulist=, bind-source-addr=, bio_cpulist=, cluster-allow-pubsubshard-when-down=yes, \
+    cluster-announce-human-nodename=, cluster-link-sendbuf-limit=0, crash-log-enabled=yes, crash-memcheck-enabled=yes, \
+    disable-thp=yes, dynamic-hz=yes, enable-module-command=no, enable-protected-configs=no, hz=10, ignore-warnings=, \
+    io-threads-do-reads=no, jemalloc-bg-thread=yes, lazyfree-lazy-expire=no, lazyfree-lazy-server-del=no, \
+    lazyfree-lazy-user-del=no, lazyfree-lazy-user-flush=no, locale-collate=, no-appendfsync-on-rewrite=no, \
+    oom-score-adj=no, oom-score-adj-values=0 200 800, proc-title-template={title} {listen-addr} {server-mode}, \
+    propagation-error-behavior=ignore, rdb-del-sync-files=no, rdb-save-incremental-fsync=yes, rdbchecksum=yes, \
+    rdbcompression=yes, repl-backlog-ttl=3600, repl-disable-tcp-nodelay=no, repl-diskless-load=disabled, \
+    repl-diskless-sync=yes, repl-diskless-sync-delay=5, repl-diskless-sync-max-replicas=0, repl-ping-replica-period=10, \
+    repl-ping-slave-period=10, repl-timeout=60, replica-ignore-disk-write-errors=no, replica-ignore-maxmemory=yes, \
+    replica-lazy-flush=no, replica-serve-stale-data=yes, sanitize-dump-payload=no, server_cpulist=, set-proc-title=yes, \
+    shutdown-on-sigint=default, shutdown-on-sigterm=default, shutdown-timeout=10, slave-ignore-maxmemory=yes, \
+    slave-lazy-flush=no, slave-serve-stale-data=yes, socket-mark-id=0, stop-writes-on-bgsave-error=yes, \
+    stream-node-max-bytes=4096, stream-node-max-entries=100, syslog-facility=local0, syslog-ident=redis, unixsocketperm=0";
+
+/// Of older releases of Redis, of Redis up to 8.8 and of Valkey up to 9.1, and those that CONFIG GET * hides.
+const OTHER_VERSIONS: &str = "\
+    active-defrag-cycle-us, aof-load-corrupt-tail-max-size, aof-rewrite-cpulist, array-slice-size, array-sparse-kmax, \
+    array-sparse-kmin, availability-zone, bgsave-cpulist, bio-cpulist, cluster-blacklist-ttl, \
+    cluster-compatibility-sample-ratio, cluster-config-save-behavior, cluster-manual-failover-timeout, \
+    cluster-ping-interval, cluster-slot-migration-handoff-max-lag-bytes, cluster-slot-migration-log-max-len, \
+    cluster-slot-migration-write-pause-timeout, cluster-slot-stats-enabled, dual-channel-replication-enabled, \
+    events-per-io-thread, extended-redis-compatibility, gopher-enabled, hash-seed, hide-user-data-from-log, import-mode, \
+    key-load-delay, key-memory-histograms, list-max-ziplist-entries, list-max-ziplist-value, \
+    loading-process-events-interval-bytes, log-timestamp-format, lookahead, lua-replicate-commands, \
+    max-new-connections-per-cycle, max-new-tls-connections-per-cycle, mptcp, prefetch-batch-max-size, rdb-key-save-delay, \
+    rdb-version-check, rdma-bind, rdma-completion-vector, rdma-rx-size, repl-mptcp, repl-rdb-channel, \
+    replica-full-sync-buffer-limit, server-cpulist, slot-migration-max-failover-repl-bytes, slowlog-entry-max-argc, \
+    slowlog-entry-max-string-len, stream-idmp-duration, stream-idmp-maxsize, unixsocketgroup, use-exit-on-panic, \
+    vset-force-single-threaded-execution, watchdog-period";
+
+/// A directive that is not a setting here.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub struct Directive {
+    /// Its name.
+    pub name: &'static str,
+    /// What CONFIG GET shows, if it knows the name.
+    pub shown: Option<&'static str>,
+    omission: Omission,
+}
+
+impl Directive {
+    /// What it means to leave the directive out if it has this value. Redis' default asks for nothing.
+    #[must_use]
+    pub fn omission(&self, value: &str) -> Omission {
+        let is_off = match self.name {
+            "replicaof" | "slaveof" => value.eq_ignore_ascii_case("no one"),
+            "tls-auth-clients-user" | "tls-auto-reload-interval" => ["off", "0"].contains(&value),
+            _ => false,
+        };
+        if is_off || self.is_default(value) { Harmless("") } else { self.omission }
+    }
+
+    fn is_default(&self, value: &str) -> bool {
+        self.shown.is_some_and(|shown| shown.eq_ignore_ascii_case(value))
+    }
+
+    /// Why CONFIG SET refuses this value. It takes the one that CONFIG GET shows.
+    pub(super) fn refusal(&self, value: &str) -> Option<String> {
+        match self.omission {
+            _ if self.is_default(value) => None,
+            Harmless("") => Some("this setting of Redis has no effect in Capstan".to_owned()),
+            Harmless(why) => Some(format!("this setting of Redis has no effect in Capstan: {why}")),
+            Unsafe(_) => Some("this setting of Redis is not supported".to_owned()),
+        }
+    }
+}
+
+fn listed() -> impl Iterator<Item = Directive> {
+    GROUPS.iter().flat_map(|&(omission, names)| {
+        names.split(", ").map(move |item| match item.split_once('=') {
+            Some((name, value)) => Directive { name, shown: Some(value), omission },
+            None => Directive { name: item, shown: None, omission },
+        })
+    })
+}
+
+/// All that have no row.
+pub fn all() -> impl Iterator<Item = Directive> {
+    static ALL: std::sync::LazyLock<Vec<Directive>> =
+        std::sync::LazyLock::new(|| listed().filter(|it| rows::find(it.name).is_none()).collect());
+    ALL.iter().copied()
+}
+
+/// The one with this name, in any case of letters.
+#[must_use]
+pub fn find(name: &str) -> Option<Directive> {
+    all().find(|directive| directive.name.eq_ignore_ascii_case(name))
+}

@@ -1,0 +1,115 @@
+//! What follows from a configuration that was written for another server: its defaults, its mode, and what is left out.
+
+use super::file::{Contents, Format, Place};
+use super::load::{LoadError, Source};
+use super::{Config, Key, ROWS, Value, lists};
+use std::collections::BTreeMap;
+use std::path::{Path, PathBuf};
+
+/// When Redis writes a dump if its file has no `save` line. Such a file relies on that to keep its data.
+const REDIS_SAVE: &str = "3600 1 300 100 60 10000";
+
+const NO_META_GROUP: &str = "the configuration enables a cluster but names no meta group, so this node runs alone and owns \
+    all slots: start one with `capstan meta`, then restart this node with `--meta 127.0.0.1:7050` or CAPSTAN_META";
+
+/// Where a node's configuration came from.
+#[derive(Debug, Clone, Default)]
+pub(super) struct Origin {
+    pub(super) format: Format,
+    /// The names that have no effect, each with the reason if there is a particular one.
+    pub(super) ignored: BTreeMap<String, &'static str>,
+    /// A line of a list that stands in an included file, which a rewrite cannot change.
+    pub(super) included_list: Option<Place>,
+}
+
+impl Origin {
+    pub(super) fn of(file: &Contents) -> Self {
+        let is_included = |place: &Place| place.file != file.name;
+        let included =
+            file.entries.iter().find(|entry| lists::is_list(&entry.name) && is_included(&entry.place));
+        Self {
+            format: file.format,
+            ignored: file.ignored.iter().cloned().collect(),
+            included_list: included.map(|entry| entry.place.clone()),
+        }
+    }
+}
+
+/// Applies the defaults that the file's own server has, where they differ from Capstan's.
+pub(super) fn take_defaults(config: &Config, format: Format, working_dir: &Path) {
+    let absolute = |base: &Path, key: Key| {
+        let path: PathBuf = base.join(&*config.text(key)).components().collect();
+        config.store(key, Value::Text(path.display().to_string()));
+        path
+    };
+    let dir = absolute(working_dir, Key::Dir);
+    if !config.in_cluster() && config.shown(Key::ClusterMode) == "auto" {
+        config.preset(Key::ClusterEnabled, "no");
+    }
+    if format != Format::Redis {
+        return;
+    }
+    config.preset(Key::Save, REDIS_SAVE);
+    // Redis changes into `dir`, so the paths in its file start there.
+    let is_path = |name: &str| {
+        name == "aclfile" || name.starts_with("tls-") && (name.ends_with("-file") || name.ends_with("-dir"))
+    };
+    for row in ROWS.iter().filter(|row| is_path(row.name) && !config.text(row.key).is_empty()) {
+        if config.book.lock().configured.get(&row.key).is_some_and(|it| it.source == Source::File) {
+            absolute(&dir, row.key);
+        }
+    }
+}
+
+/// Refuses settings that contradict each other about the kind of node.
+pub(super) fn check(config: &Config) -> Result<(), LoadError> {
+    let refuse = |key: Key, why: &str| {
+        let place = config.book.lock().configured.get(&key).map(|it| it.place.clone());
+        Err(LoadError::Value {
+            place: place.unwrap_or_else(|| key.row().name.to_owned()),
+            why: why.to_owned(),
+        })
+    };
+    let mode = config.shown(Key::ClusterMode);
+    let standalone =
+        "it asks for a standalone node, but --meta, CAPSTAN_META or the file names a meta group: remove one";
+    let has_socket = config.book.lock().origin.ignored.get("unixsocket").is_some_and(|why| !why.is_empty());
+    let has_tls = super::rows::find("tls-port").is_some_and(|row| config.number(row.key) != 0);
+    if config.in_cluster() && config.is_plain() {
+        refuse(Key::ClusterEnabled, standalone)
+    } else if config.in_cluster() && mode == "emulated" {
+        refuse(Key::ClusterMode, standalone)
+    } else if config.is_plain() && mode != "auto" {
+        refuse(Key::ClusterEnabled, &format!("it contradicts cluster-mode {mode}: remove one"))
+    } else if has_socket && !has_tls && config.number(Key::Port) == 0 {
+        refuse(Key::Port, "0 asks for a Unix socket alone, but a node listens on TCP only: set a port")
+    } else {
+        Ok(())
+    }
+}
+
+/// What an operator should know at the start. Each ignored name is in one line.
+pub(super) fn warnings(config: &Config) -> Vec<String> {
+    let origin = config.book.lock().origin.clone();
+    let (others, explained): (Vec<_>, Vec<_>) = origin.ignored.iter().partition(|(_, why)| why.is_empty());
+    let mut warnings =
+        Vec::from_iter(explained.iter().map(|(name, why)| format!("{name} has no effect: {why}")));
+    if !others.is_empty() {
+        let names = Vec::from_iter(others.iter().map(|(name, _)| name.as_str())).join(", ");
+        warnings.push(format!("these settings have no effect in Capstan and are ignored: {names}"));
+    }
+    // Without `bind`, Redis listens on all addresses, and serves other hosts in these two cases.
+    let was_open = !config.text(Key::Requirepass).is_empty() || origin.ignored.contains_key("protected-mode");
+    if origin.format == Format::Redis && was_open && !config.is_configured(Key::Bind) {
+        warnings
+            .push("the node listens on loopback addresses only: set `bind` to serve other hosts".to_owned());
+    }
+    let expects_cluster = match config.shown(Key::ClusterMode).as_str() {
+        "auto" => config.is_configured(Key::ClusterEnabled) && !config.is_plain(),
+        mode => mode == "yes",
+    };
+    if expects_cluster && !config.in_cluster() {
+        warnings.push(NO_META_GROUP.to_owned());
+    }
+    warnings
+}

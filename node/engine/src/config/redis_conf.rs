@@ -1,0 +1,174 @@
+//! The syntax of a redis.conf: one directive a line, its words quoted as in Redis' inline commands.
+//!
+//! Pure. It works on bytes, so a comment may have any encoding and survives a rewrite unchanged.
+
+use super::file::{BOM, Entry, FileError, Place};
+use super::{Key, Row, lists, rows};
+use crate::resp::inline;
+use std::fmt::Write;
+
+/// The directive that reads other files at its place.
+pub const INCLUDE: &str = "include";
+
+/// The lines with their endings: LF, CRLF or CR.
+fn lines(mut rest: &[u8]) -> impl Iterator<Item = &[u8]> {
+    std::iter::from_fn(move || {
+        let end = match memchr::memchr2(b'\r', b'\n', rest) {
+            Some(at) if rest[at..].starts_with(b"\r\n") => at + 2,
+            Some(at) => at + 1,
+            None => rest.len(),
+        };
+        rest.split_off(..end).filter(|line| !line.is_empty())
+    })
+}
+
+/// A line without the blanks around it, unless it is empty or a comment. Concatenated files have a BOM in the middle.
+fn statement(line: &[u8]) -> Option<&[u8]> {
+    let line = line.strip_prefix(BOM).unwrap_or(line).trim_ascii();
+    line.first().is_some_and(|first| *first != b'#').then_some(line)
+}
+
+/// The first line that is neither empty nor a comment.
+pub(super) fn first_statement(bytes: &[u8]) -> Option<&[u8]> {
+    lines(bytes).find_map(statement)
+}
+
+fn words(statement: &[u8]) -> Result<Vec<String>, &'static str> {
+    let (mut spans, mut bytes) = (Vec::new(), Vec::new());
+    inline::split(statement, &mut spans, &mut bytes)
+        .map_err(|_| "Unbalanced quotes in configuration line")?;
+    let words = spans.iter().map(|span| bytes[span.at as usize..][..span.len as usize].to_vec());
+    let words: Result<_, _> = words.map(String::from_utf8).collect();
+    words.map_err(|_| "the line is not UTF-8 text: save the file as UTF-8")
+}
+
+/// The directives of a file, in order.
+pub(super) fn parse(file: &str, bytes: &[u8]) -> Result<Vec<Entry>, FileError> {
+    let mut entries = Vec::new();
+    for (line, text) in (1..).zip(lines(bytes)) {
+        let Some(text) = statement(text) else { continue };
+        let place = Place { file: file.to_owned(), line };
+        if let [name, arguments @ ..] = &words(text).map_err(|why| place.error(why))?[..] {
+            entries.push(entry(place, name, arguments)?);
+        }
+    }
+    Ok(entries)
+}
+
+fn entry(place: Place, name: &str, arguments: &[String]) -> Result<Entry, FileError> {
+    let name = name.to_ascii_lowercase();
+    // Only the part before the odd character is shown: `requirepass=secret` is one word.
+    let is_odd = |letter: char| !letter.is_ascii_alphanumeric() && !"-_.".contains(letter);
+    if let Some((at, odd)) = name.char_indices().find(|(_, letter)| is_odd(*letter)) {
+        let (before, odd) = (&name[..at], odd.escape_default());
+        return Err(place.error(format!("'{before}{odd}' is not a directive: write `name value`")));
+    }
+    let value = match lists::is_list(&name) {
+        true => Vec::from_iter(arguments.iter().map(|word| quoted(word))).join(" "),
+        false => arguments.join(" "),
+    };
+    // Valkey has more names for its plain log.
+    let is_plain_log = name == "log-format" && ["legacy", "logfmt"].contains(&&*value.to_ascii_lowercase());
+    let value = if is_plain_log { "text".to_owned() } else { value };
+    let entry = Entry { written: name.clone(), name, value, place };
+    // A rule of a user may begin with '#'.
+    let has_comment = !lists::is_list(&entry.name) && arguments.iter().skip(1).any(|it| it.starts_with('#'));
+    let takes_one = entry.name == INCLUDE
+        || rows::find(&entry.name).is_some_and(|row| !lists::takes_several_words(row.name));
+    match arguments {
+        _ if has_comment => Err(entry.error("a comment must have a line of its own")),
+        [] => Err(entry.error("wrong number of arguments: write \"\" for an empty value")),
+        [equals, _, ..] if equals == "=" => Err(entry.error("a redis.conf has no '=': write `name value`")),
+        [_, _, ..] if takes_one => Err(entry.error("wrong number of arguments: quote a value with spaces")),
+        _ => Ok(entry),
+    }
+}
+
+/// A word as a directive's argument: in double quotes if it needs them.
+fn quoted(word: &str) -> String {
+    let is_plain = |letter: char| letter.is_ascii_graphic() && !"\"'\\".contains(letter);
+    if !word.is_empty() && word.chars().all(is_plain) {
+        return word.to_owned();
+    }
+    let mut text = String::from('"');
+    for letter in word.chars() {
+        // Writing to a string cannot fail.
+        let _ = match letter {
+            '"' | '\\' => write!(text, "\\{letter}"),
+            _ if letter.is_ascii_control() => write!(text, "\\x{:02x}", u32::from(letter)),
+            _ => text.write_char(letter),
+        };
+    }
+    text + "\""
+}
+
+/// The arguments of the directives that give a setting this value, one text a line.
+fn directives(row: &Row, value: &str) -> Vec<String> {
+    if lists::is_list(row.name) {
+        return value.lines().map(str::to_owned).collect();
+    }
+    let words: Vec<String> = value.split_ascii_whitespace().map(quoted).collect();
+    if words.is_empty() || !lists::takes_several_words(row.name) {
+        return vec![quoted(value)];
+    }
+    let groups = [(Key::Save, 2), (Key::ClientOutputBufferLimit, 4)];
+    let per_line = groups.iter().find(|(key, _)| *key == row.key).map_or(words.len(), |(_, count)| *count);
+    words.chunks(per_line).map(|words| words.join(" ")).collect()
+}
+
+/// A line of a file that is being rewritten.
+struct Line {
+    /// Of its directive, in lower case; empty if it has none.
+    name: String,
+    /// With its ending.
+    bytes: Vec<u8>,
+}
+
+impl Line {
+    fn new(bytes: &[u8]) -> Self {
+        let name = statement(bytes).and_then(|text| words(text).ok()?.into_iter().next());
+        Self { name: name.unwrap_or_default().to_ascii_lowercase(), bytes: bytes.to_vec() }
+    }
+
+    /// The indentation, the name as it is spelled, and the blanks after it.
+    fn head(&self) -> Option<&[u8]> {
+        let text = self.bytes.trim_ascii_end();
+        let statement = text.trim_ascii_start();
+        let arguments = statement[statement.iter().position(u8::is_ascii_whitespace)?..].trim_ascii_start();
+        Some(&text[..text.len() - arguments.len()])
+    }
+}
+
+/// The file with these settings changed. A setting takes the place of its last line. It goes to the end if it has no line,
+/// or if an `include` follows that could override it.
+pub(super) fn rewritten(old: &[u8], settings: &[(&'static Row, String)]) -> Vec<u8> {
+    let (bom, body) = old.split_at(if old.starts_with(BOM) { BOM.len() } else { 0 });
+    let ending: &[u8] = match lines(body).next().unwrap_or_default() {
+        [.., b'\r', b'\n'] => b"\r\n",
+        [.., b'\r'] => b"\r",
+        _ => b"\n",
+    };
+    let mut all: Vec<Line> = lines(body).map(Line::new).collect();
+    if let Some(last) = all.last_mut().filter(|_| !settings.is_empty())
+        && !matches!(last.bytes.last(), Some(b'\n' | b'\r'))
+    {
+        last.bytes.extend_from_slice(ending);
+    }
+    for (row, value) in settings {
+        let is_own = |line: &Line| row.names().any(|name| name == line.name);
+        let include = all.iter().rposition(|line| line.name == INCLUDE);
+        let last = all.iter().rposition(is_own).filter(|last| Some(*last) > include);
+        let head = last.and_then(|last| all[last].head());
+        let head = head.map_or_else(|| format!("{} ", row.name).into_bytes(), <[u8]>::to_vec);
+        let mut arguments = directives(row, value);
+        if row.key == Key::Save && include.is_some() && !value.is_empty() {
+            // The pairs of an included file would add to these.
+            arguments.insert(0, quoted(""));
+        }
+        let after = all.split_off(last.unwrap_or(all.len()));
+        all.retain(|line| !is_own(line));
+        all.extend(arguments.iter().map(|text| Line::new(&[&head[..], text.as_bytes(), ending].concat())));
+        all.extend(after.into_iter().filter(|line| !is_own(line)));
+    }
+    bom.iter().copied().chain(all.into_iter().flat_map(|line| line.bytes)).collect()
+}
