@@ -1,0 +1,99 @@
+//! `cluster-replica-validity-factor`: a replica that was disconnected from its primary for too long is not promoted
+//! automatically.
+//!
+//! The time counts until the primary was last heard, because no write was missed after that: a slow failover does not make a
+//! replica stale. A leader that has never heard the primary cannot tell, and leaves the decision to [`super::disks`].
+
+use super::candidates::CandidatePosition;
+use super::{View, disks};
+use capstan_proto::settings::VALIDITY_FACTOR;
+use capstan_proto::topology::{ShardRow, Topology};
+use std::time::Duration;
+
+/// Redis adds its `repl-ping-replica-period`, whose default this is.
+const PING_PERIOD: Duration = Duration::from_secs(10);
+
+/// For how long a replica may have been disconnected; `None` if the factor is 0.
+#[must_use]
+pub fn limit(topology: &Topology) -> Option<Duration> {
+    let factor = Some(topology.setting_number(VALIDITY_FACTOR)).filter(|factor| *factor != 0)?;
+    Some(Duration::from_millis(topology.lease_ttl_ms().saturating_mul(factor)) + PING_PERIOD)
+}
+
+/// Whether the best candidate must wait for the primary or an operator. Once the primary is back without more data, or is
+/// given up, a stale copy is the best that is left.
+pub(super) fn is_too_stale(view: &View<'_>, shard: &ShardRow, best: CandidatePosition) -> bool {
+    let (Some(limit), Some(primary), Some(last), Some(replica)) = (
+        limit(view.topology),
+        view.topology.nodes.get(&shard.primary),
+        view.said.get(&shard.primary).filter(|said| said.incarnation == shard.incarnation),
+        view.present(best.node),
+    ) else {
+        return false;
+    };
+    let disconnected = replica.link_down.saturating_sub(replica.received.since(last.received));
+    disconnected > limit && last.position > Some(best.position) && !disks::is_given_up(view.topology, primary)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::super::disks::{Disk, Reached};
+    use super::super::scene::{PRIMARY, REPLICA, SHARD, Scene, at, life};
+    use super::*;
+    use capstan_proto::level::Level;
+
+    /// The primary was last heard at batch 100 and died. Its replica answers an hour later.
+    fn failed(factor: u64, disconnected_ms: u64, batch: u64) -> Scene {
+        const HOUR_MS: u64 = 3_600_000;
+        let mut scene = Scene::new(&[REPLICA]);
+        scene.topology.level = Level::FIFTH;
+        scene.topology.settings.insert(VALIDITY_FACTOR.to_owned(), factor.to_string());
+        scene.hear(PRIMARY).position = Some(at(4, 100));
+        scene.node(PRIMARY).dead = true;
+        scene.pass(HOUR_MS);
+        scene.ask();
+        let said = scene.hear(REPLICA);
+        said.position = Some(at(4, batch));
+        said.link_down = Duration::from_millis(HOUR_MS + disconnected_ms);
+        scene
+    }
+
+    #[test]
+    fn a_replica_is_promoted_up_to_the_limit_and_if_it_lacks_nothing() {
+        for (factor, disconnected_ms, batch, is_promoted) in [
+            (10, 0, 99, true),
+            (10, 60_000, 99, true),
+            (10, 60_001, 99, false),
+            (1, 15_001, 99, false),
+            (1, 15_001, 100, true),
+            (0, 86_400_000, 1, true),
+        ] {
+            let decisions = failed(factor, disconnected_ms, batch).plan();
+            assert_eq!(decisions.len(), usize::from(is_promoted), "{factor} {disconnected_ms} {batch}");
+        }
+    }
+
+    #[test]
+    fn a_stale_replica_takes_over_from_a_primary_that_is_back_empty() {
+        let mut scene = failed(1, 20_000, 50);
+        assert_eq!(scene.plan(), []);
+        let primary = scene.node(PRIMARY);
+        (primary.incarnation, primary.whole, primary.dead) = (life(2), false, false);
+        scene.hear(PRIMARY);
+        assert_eq!(scene.promotion().candidate, REPLICA);
+    }
+
+    #[test]
+    fn with_factor_0_the_disk_of_the_primary_is_waited_for_only_until_restart_wait() {
+        for (factor, decisions) in [(0, 1), (10, 0)] {
+            let mut scene = failed(factor, 8000, 50);
+            scene.node(REPLICA).holding.missed_writes = true;
+            let said = scene.said.get_mut(&PRIMARY).expect("heard");
+            said.disk = Some(Disk { of: Some(SHARD), ..Disk::default() });
+            said.reached = Some(Reached { last: at(4, 100), near: at(4, 80) });
+            assert_eq!(scene.plan(), []);
+            scene.pass(10_000);
+            assert_eq!(scene.plan().len(), decisions, "factor {factor}");
+        }
+    }
+}
