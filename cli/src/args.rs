@@ -3,6 +3,7 @@
 //! There is one file for each group of `capstan --help`. A node's settings are flags too. They come from the table of
 //! settings, so a setting has the same name as a flag, in the environment, in TOML and in CONFIG.
 
+mod from_file;
 mod help;
 mod host;
 mod keepers;
@@ -11,6 +12,7 @@ pub(crate) mod monitoring;
 pub(crate) mod node_settings;
 pub(crate) mod options;
 pub(crate) mod recovery;
+mod redis_style;
 pub(crate) mod scaling;
 mod servers;
 
@@ -59,7 +61,7 @@ pub(crate) enum Command {
     Machine(MachineArgs),
     /// Run one data node: in a cluster with --meta, else standalone
     #[command(
-        after_help = "Each setting is also available as CAPSTAN_NAME in the environment, in the TOML file and in CONFIG."
+        after_help = "Each setting is also available as CAPSTAN_NAME in the environment, in the configuration file and in CONFIG."
     )]
     Node(NodeArgs),
     /// Run one meta server, or manage the meta group
@@ -128,10 +130,18 @@ fn without_die_with(args: impl IntoIterator<Item = OsString>) -> Vec<OsString> {
 
 /// Parses the command line. A usage error exits here with 2, `--help` with 0.
 pub(crate) fn read() -> (Cli, Settings) {
-    let matches = command().try_get_matches().unwrap_or_else(|error| help::with_hint(error).exit());
+    let (command, mut args) = (command(), redis_style::normalized(std::env::args_os()));
+    match from_file::arguments(&command, &args) {
+        Ok(added) => args.extend(added),
+        Err(why) => clap::Error::raw(clap::error::ErrorKind::InvalidValue, why + "\n").exit(),
+    }
+    let matches = command.try_get_matches_from(args).unwrap_or_else(|error| help::with_hint(error).exit());
     let cli = Cli::from_arg_matches(&matches).unwrap_or_else(|error| error.exit());
     let settings = match matches.subcommand() {
-        Some(("node", flags)) => [settings_of(flags, &[]), node_settings::shared_of(flags)].concat(),
+        Some(("node", flags)) => {
+            [settings_of(flags, &[]), node_settings::shared_of(flags), node_settings::foreign_of(flags)]
+                .concat()
+        }
         Some(("machine", flags)) => settings_of(flags, keepers::LAID_OUT),
         _ => Settings::new(),
     };
@@ -141,9 +151,9 @@ pub(crate) fn read() -> (Cli, Settings) {
 /// The whole command line, with the settings of a node as flags.
 pub(crate) fn command() -> clap::Command {
     let command = Cli::command()
-        .mut_subcommand("node", |command| with_settings(command, &[]))
+        .mut_subcommand("node", |command| node_settings::with_foreign(with_settings(command, &[])))
         .mut_subcommand("machine", |command| with_settings(command, keepers::LAID_OUT));
-    help::complete(command)
+    help::complete(from_file::with_flag(command))
 }
 
 #[cfg(test)]

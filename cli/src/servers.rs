@@ -4,11 +4,11 @@
 use crate::args::{self, MetaServer, NodeArgs, Settings};
 use crate::output::Ended;
 use crate::supervisor::{Announce, Respawn, Supervisor};
-use crate::{logging, notify, output, secret, stops};
+use crate::{config_file, logging, notify, output, secret, stops};
 use capstan_meta::monitor::Monitor;
 use capstan_meta::server::{MetaConfig, MetaError};
-use capstan_node::config::load::{self, LoadError};
-use capstan_node::config::{Config, Key};
+use capstan_node::config::file::Contents;
+use capstan_node::config::{Config, Key, load};
 use capstan_node::control::supervised::Supervised;
 use capstan_node::core::NodeCore;
 use capstan_node::engine::flush;
@@ -167,17 +167,24 @@ fn settings(args: &NodeArgs, flags: Settings) -> Result<Config, Ended> {
     let variable = |name: &str| std::env::var(name).ok();
     let flag = flags.iter().rev().find(|(name, _)| name == "dir").map(|(_, value)| value.clone());
     let dir = flag.or_else(|| variable(&Key::Dir.row().variable())).filter(|dir| !dir.is_empty());
-    let file = load::file_of(args.config.as_deref(), dir.as_deref().map(Path::new));
-    let text = match file.as_deref().map(|file| (file, std::fs::read_to_string(file))) {
-        None => None,
-        Some((_, Ok(text))) => Some(text),
+    let named = args.file.as_deref().or(args.config.as_deref());
+    let file = load::file_of(named, dir.as_deref().map(Path::new));
+    let contents = match file.as_deref().map(|file| (file, config_file::bytes(file))) {
+        None => Contents::default(),
+        Some((file, Ok(bytes))) => config_file::contents(file, &bytes).map_err(Ended::usage)?,
         // A file that was not named need not be there.
-        Some((_, Err(why))) if why.kind() == io::ErrorKind::NotFound && args.config.is_none() => None,
+        Some((_, Err(why))) if why.kind() == io::ErrorKind::NotFound && named.is_none() => {
+            Contents::default()
+        }
         Some((file, Err(why))) => return Err(Ended::usage(format!("{}: {why}", file.display()))),
     };
-    let config = load::load(text.as_deref(), variable, flags).map_err(|why: LoadError| Ended::usage(why))?;
+    let working_dir = std::env::current_dir().unwrap_or_else(|_| ".".into());
+    let config = load::load_from(&contents, &working_dir, variable, flags.clone()).map_err(Ended::usage)?;
+    let in_file = contents.entries.iter().map(|entry| (entry.name.as_str(), entry.value.as_str()));
+    let given = in_file.chain(flags.iter().map(|(name, value)| (name.as_str(), value.as_str())));
+    config_file::check_aof_names(&config, given).map_err(Ended::usage)?;
     if let Some(file) = file {
-        config.set_file(&file);
+        config.set_file(&working_dir.join(file));
     }
     Ok(config)
 }

@@ -1,5 +1,7 @@
 //! Settings and logs of real servers: what is accepted is obeyed, and the log tells an operator what happened.
 
+mod config_files;
+
 use capstan_testkit::admin::Admin;
 use capstan_testkit::fleet::Fleet;
 use capstan_testkit::ports::{free_port, local};

@@ -72,6 +72,8 @@ pub const READS_WHEN_DOWN: &str = "cluster-allow-reads-when-down";
 pub const REPLICA_MIGRATION: &str = "cluster-allow-replica-migration";
 /// How many replicas that other shard keeps.
 pub const MIGRATION_BARRIER: &str = "cluster-migration-barrier";
+/// For how many node timeouts a replica may have been disconnected and still be promoted automatically.
+pub const VALIDITY_FACTOR: &str = "cluster-replica-validity-factor";
 /// How many replicas a primary must have to take writes.
 pub const MIN_REPLICAS_TO_WRITE: &str = "min-replicas-to-write";
 /// After how many seconds of silence a replica does not count for that.
@@ -130,6 +132,13 @@ pub static CLUSTER_SETTINGS: &[ClusterSetting] = &[
         form: Form::Clamped { floor: LEASE_TTL_FLOOR_MS, max: LEASE_TTL_CEILING_MS },
         unit: "ms",
         about: "Length of a primary's lease: how long it serves without an answer from the meta group",
+    },
+    ClusterSetting {
+        name: VALIDITY_FACTOR,
+        default: "10",
+        form: Form::Number { min: 0, max: i32::MAX as u64 },
+        unit: "",
+        about: "A replica that was disconnected for longer than this many node timeouts plus 10 s is not promoted automatically; with 0 any replica is",
     },
     ClusterSetting {
         name: FULL_COVERAGE,
@@ -284,7 +293,7 @@ impl ClusterSetting {
     #[must_use]
     pub fn since(&self) -> Level {
         match self.name {
-            UNFINISHED_CREATE | UNFINISHED_RESTORE => Level::SIXTH,
+            UNFINISHED_CREATE | UNFINISHED_RESTORE | VALIDITY_FACTOR => Level::SIXTH,
             LOG_RETENTION | LOG_RETENTION_SIZE => Level::FIFTH,
             MIGRATION_RATE | MIGRATIONS_PER_NODE => Level::FOURTH,
             _ => Level::FIRST,

@@ -96,6 +96,22 @@ fn a_replica_that_was_disconnected_waits_for_its_primary_under_a_new_meta_leader
 }
 
 #[test]
+fn a_replica_beyond_the_validity_factor_is_promoted_only_once_the_factor_is_0() {
+    let (mut cluster, shard) = filled(Links::Relayed);
+    assert_eq!(ask(shard.primary, "CONFIG SET cluster-slave-validity-factor 1"), "+OK");
+    cluster.cuts.cut(crate::proxy::Link::Peers(shard.primary));
+    replace_keys(&shard);
+    let check = |cluster: &Wired| cluster.printed(&["check", "--json"]);
+    cluster.wait("it is stale", || check(&cluster).contains("than cluster-replica-validity-factor allows"));
+    cluster.kill_at_once(&[shard.primary], &[]);
+    waits_for(&cluster, &shard, shard.primary);
+    cluster.done(&["settings", "set", "cluster-replica-validity-factor", "0"]);
+    let served = cluster.wait_for_another_primary(&shard);
+    assert_eq!(ask(served.primary, "DBSIZE"), format!(":{OLD_KEYS}"));
+    assert!(cluster.history().iter().any(|event| event.evidence.contains("possible loss")));
+}
+
+#[test]
 fn writes_that_an_operator_gave_up_are_set_aside_for_good() {
     let (mut cluster, shard) = filled(Links::Direct);
     let primary = cluster.node(shard.primary).id;

@@ -4,10 +4,10 @@
 
 use super::view::{self, DISK_HANGS_MS, View};
 use crate::output;
-use capstan_meta::planner::disks;
+use capstan_meta::planner::{disks, validity};
 use capstan_proto::rpc::v1;
 use capstan_proto::rules::Rules;
-use capstan_proto::settings::UNFINISHED_RESTORE;
+use capstan_proto::settings::{UNFINISHED_RESTORE, VALIDITY_FACTOR};
 use capstan_proto::topology::{NodeRow, ShardRow};
 use serde::Serialize;
 
@@ -227,6 +227,18 @@ fn of_replica(view: &View, row: &NodeRow) -> Option<Finding> {
             "no-copy",
             format!("replica {replica} has not finished its full sync: it cannot be promoted yet"),
         ),
+        None if is_stale(view, row) => found(
+            "disconnected",
+            format!(
+                "replica {replica} has been disconnected from its primary for longer than {VALIDITY_FACTOR} allows: it will not be promoted automatically"
+            ),
+        ),
+        None if row.holding.missed_writes && validity::limit(&view.topology).is_none() => found(
+            "disconnected",
+            format!(
+                "replica {replica} is disconnected from its primary: a failover now would lose the writes that it misses"
+            ),
+        ),
         None if row.holding.missed_writes => found(
             "disconnected",
             format!(
@@ -241,6 +253,15 @@ fn of_replica(view: &View, row: &NodeRow) -> Option<Finding> {
         ),
         None => None,
     }
+}
+
+/// Whether a replica's link had been down for too long when its primary was last heard.
+fn is_stale(view: &View, row: &NodeRow) -> bool {
+    let shard = row.shard.and_then(|id| view.topology.shards.get(&id));
+    let reports = shard.and_then(|shard| view.reports.get(&shard.primary)).zip(view.reports.get(&row.id));
+    reports.zip(validity::limit(&view.topology)).is_some_and(|((primary, replica), limit)| {
+        u128::from(replica.health.link_down_ms.saturating_sub(primary.heartbeat_age_ms)) > limit.as_millis()
+    })
 }
 
 /// Why nobody serves a shard, as far as the meta leader knows.

@@ -1,13 +1,16 @@
 //! The settings of a data node as flags of `node` and `machine`, from the table of settings.
 
 use super::Settings;
-use capstan_node::config::{ROWS, Row, rows};
+use capstan_node::config::{ROWS, Row, foreign, lists, rows};
 use capstan_proto::settings::closest;
 use clap::parser::ValueSource;
-use clap::{Arg, ArgMatches};
+use clap::{Arg, ArgAction, ArgMatches};
 
 /// Settings whose flags are declared with the subcommands, since other subcommands have them too: names and clap's ids.
 const SHARED_FLAGS: [(&str, &str); 2] = [("secret-file", "secret_file"), ("log-format", "log_format")];
+
+/// Of the flags that are settings, in `--help`.
+pub(super) const HEADING: &str = "Settings";
 
 fn flags(but: &[&str]) -> impl Iterator<Item = &'static Row> {
     ROWS.iter()
@@ -19,15 +22,52 @@ pub(super) fn with_settings(command: clap::Command, but: &[&str]) -> clap::Comma
     flags(but).fold(command, |command, row| {
         // clap wants texts that live as long as the process.
         let value_name: &'static str = row.value_name().leak();
-        let flag = Arg::new(row.name).long(row.name).aliases(row.names().skip(1)).value_name(value_name);
-        command.arg(flag.help(row.help()).allow_hyphen_values(true).help_heading("Settings"))
+        // Dragonfly spells its flags with underscores.
+        let underscored: &'static str = row.name.replace('-', "_").leak();
+        let aliases = Some(underscored).filter(|alias| row.names().all(|name| name != *alias));
+        let flag = flag(row.name).aliases(row.names().skip(1).chain(aliases)).value_name(value_name);
+        command.arg(flag.help(row.help()).help_heading(HEADING))
     })
+}
+
+/// It may be repeated, like a line of a redis.conf.
+fn flag(name: &'static str) -> Arg {
+    Arg::new(name).long(name).action(ArgAction::Append).allow_hyphen_values(true)
+}
+
+fn values<'m>(matches: &'m ArgMatches, name: &str) -> impl Iterator<Item = &'m str> + use<'m> {
+    matches.get_many::<String>(name).into_iter().flatten().map(String::as_str)
+}
+
+/// Redis' directives that are no settings here. `--supervised` is the supervisor's flag.
+fn foreign_names() -> impl Iterator<Item = &'static str> {
+    foreign::all().map(|directive| directive.name).filter(|name| *name != "supervised")
+}
+
+/// Adds a hidden flag for each of them, so that they are treated as in a file.
+pub(super) fn with_foreign(command: clap::Command) -> clap::Command {
+    command.args(foreign_names().map(|name| flag(name).hide(true)))
+}
+
+/// What those flags give.
+pub(super) fn foreign_of(matches: &ArgMatches) -> Settings {
+    let given =
+        |name: &'static str| values(matches, name).map(move |value| (name.to_owned(), value.to_owned()));
+    foreign_names().flat_map(given).collect()
 }
 
 /// The settings given by those flags.
 pub(super) fn settings_of(matches: &ArgMatches, but: &[&str]) -> Settings {
-    let given = |row: &Row| Some((row.name.to_owned(), matches.get_one::<String>(row.name)?.clone()));
-    flags(but).filter_map(given).collect()
+    let mut settings = Settings::new();
+    for row in flags(but) {
+        let mut given: Vec<String> = values(matches, row.name).map(str::to_owned).collect();
+        if lists::is_list(row.name) && !given.is_empty() {
+            // `machine` passes a secret on in one variable.
+            given = vec![given.join("\n")];
+        }
+        settings.extend(given.into_iter().map(|value| (row.name.to_owned(), value)));
+    }
+    settings
 }
 
 /// The settings given by the shared flags.

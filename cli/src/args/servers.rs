@@ -6,7 +6,10 @@ use std::path::PathBuf;
 
 #[derive(Args)]
 pub(crate) struct NodeArgs {
-    /// TOML file with settings [default: DIR/capstan.toml, if it exists]
+    /// Configuration file: Capstan's TOML, a redis.conf or Ferrite's TOML
+    #[arg(value_name = "FILE", conflicts_with = "config")]
+    pub(crate) file: Option<PathBuf>,
+    /// The same as FILE [default: DIR/capstan.toml, if it exists]
     #[arg(long, value_name = "FILE")]
     pub(crate) config: Option<PathBuf>,
     /// File with the cluster secret

@@ -15,7 +15,7 @@ use crate::args::{Host, MachineArgs, Settings};
 use crate::keeper::{Extent, Keeper, Kind, MetricsPorts, Server, ready};
 use crate::output::{self, Ended};
 use crate::secret;
-use capstan_node::config::{Key, load};
+use capstan_node::config::{self, Key, load, rows};
 use capstan_proto::auth::Secret;
 use capstan_proto::env::{Boot, Env};
 use layout::Layout;
@@ -145,12 +145,14 @@ impl Machine {
         flags.push(format!("--announce={}", layout.own.at(layout.meta_port())));
         flags.extend(self.secret_flag());
         let meta = keeper.server(Kind::Meta, "meta".to_owned(), layout.meta_port(), flags);
-        let password = Key::Requirepass.row();
-        let (hidden, shown): (Vec<_>, Vec<_>) = self.settings.iter().partition(|it| it.0 == password.name);
+        let is_secret =
+            |name: &str| rows::find(name).is_some_and(|row| matches!(row.kind, config::Kind::Secret));
+        let (hidden, shown): (Vec<_>, Vec<_>) = self.settings.iter().partition(|it| is_secret(&it.0));
         let nodes = (1..).zip(layout.node_ports()).map(|(number, port)| {
             let flags = shown.iter().map(|(name, value)| format!("--{name}={value}"));
             let flags = flags.chain(self.secret_flag()).collect();
-            let variables = hidden.iter().map(|(_, value)| (password.variable(), value.clone())).collect();
+            let variables =
+                hidden.iter().map(|(name, value)| (rows::variable(name), value.clone())).collect();
             Server { variables, ..keeper.server(Kind::Node, format!("node-{number}"), port, flags) }
         });
         [meta].into_iter().chain(nodes).map(|server| self.metrics.assign(server)).collect()

@@ -330,6 +330,7 @@ fn said(
         whole_of,
         wants_handover: last.wants_handover,
         busy: Duration::from_millis(last.health.as_ref().map_or(0, |health| health.busy_ms)),
+        link_down: Duration::from_millis(last.health.as_ref().map_or(0, |health| health.link_down_ms)),
         first_served: last.first_served.map(served),
         held: last.held.as_ref().map(held).transpose()?,
         let_go: last.let_go.iter().map(let_go).collect::<Result<_, _>>()?,

@@ -6,7 +6,7 @@
 //! with `lost` or by force.
 
 use super::candidates::{self, CandidatePosition};
-use super::{Said, View};
+use super::{Said, View, validity};
 pub use crate::state::holders::{has_no_copy, holders, holds, is_given_up};
 use crate::state::{Consent, Fence, LEAP};
 use capstan_proto::holding::DiskLog;
@@ -144,6 +144,7 @@ pub(super) fn wait<'a>(
     members.retain(|member| !row.whole || keeps_log(view, shard, member));
     let is_timed = was_connected
         || was_connected_before_adoption(view, shard, row)
+        || validity::limit(view.topology).is_none() && row.whole && candidates::follows(view, shard, row.id)
         || !view.rules.on(Rule::HoldersAreAwaited) && fence == Fence::ProvenDead && is_near;
     let limit = if of_primary(view, shard, best).is_some_and(|disk| disk.intact) {
         // No disk has more that was acknowledged. A replica that has lived on gets the time of a lease to find this leader.

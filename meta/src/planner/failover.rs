@@ -9,7 +9,7 @@
 //! of the meta group. What disks add to all this is in [`super::disks`].
 
 use super::candidates::{self, CandidatePosition};
-use super::{Asked, Decision, Promotion, View, disks, holder, last_heartbeat};
+use super::{Asked, Decision, Promotion, View, disks, holder, last_heartbeat, validity};
 use crate::lease::Holder;
 use crate::state::{Consent, Fence};
 use capstan_proto::env::Boot;
@@ -47,6 +47,7 @@ pub fn plan(view: &View<'_>, shard: &ShardRow) -> Option<Decision> {
     let wait = disks::wait(view, shard, fence, best);
     if waited < patience(view, (fence, stake), answers.len() == candidates.len())
         || wait.as_ref().is_some_and(|wait| waited < wait.limit)
+        || validity::is_too_stale(view, shard, best)
     {
         return None;
     }

@@ -18,6 +18,7 @@ pub mod reports;
 pub mod restart;
 #[cfg(test)]
 pub(crate) mod scene;
+pub mod validity;
 
 use crate::lease::Holder;
 use crate::state::{Body, Consent, End, Fence, Rejection};
@@ -53,6 +54,8 @@ pub struct Said {
     pub wants_handover: bool,
     /// For how long the longest command has run that it is in.
     pub busy: Duration,
+    /// For how long its link to its primary has been down.
+    pub link_down: Duration,
     /// It executed the first command of this epoch so long before the heartbeat.
     pub first_served: Option<(ShardEpoch, Duration)>,
     /// Its clients were held under this attempt for so many microseconds.

@@ -112,6 +112,7 @@ impl Scene {
             whole_of: follows.then_some((shard.id, shard.epoch)),
             wants_handover: false,
             busy: Duration::ZERO,
+            link_down: Duration::ZERO,
             first_served: None,
             held: None,
             let_go: Vec::new(),

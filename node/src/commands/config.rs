@@ -6,7 +6,7 @@
 
 use super::{Arg, Args, Ctx, Flags, Group, Outcome, Spec, help};
 use crate::clients::answer::{Answer, IfLeft, Later};
-use crate::config::{Change, Key, Mode, Scope, Value, file};
+use crate::config::{Change, Key, Mode, Scope, Value};
 use crate::control::admin::Verb;
 use crate::resp::Error;
 
@@ -162,11 +162,9 @@ fn rewrite(ctx: &mut Ctx<'_>, _: Args<'_>) -> Outcome {
     };
     let disk = &ctx.core.env.disk;
     let old = disk.read(&path).map_err(|error| failed(&error))?.unwrap_or_default();
-    let old = String::from_utf8(old).map_err(|error| failed(&error))?;
-    let pairs = unsaved.iter().map(|(row, value)| (row.name, value.as_str()));
-    let new = file::rewritten(&old, pairs).map_err(|error| failed(&error))?;
+    let new = config.rewritten(&old, &unsaved).map_err(|error| failed(&error))?;
     if new != old {
-        disk.rewrite(&path, new.as_bytes()).map_err(|error| failed(&error))?;
+        disk.rewrite(&path, &new).map_err(|error| failed(&error))?;
     }
     config.saved(&unsaved);
     tracing::info!(file = %path.display(), settings = unsaved.len(), "settings written");

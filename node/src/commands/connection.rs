@@ -252,7 +252,7 @@ fn hello(ctx: &mut Ctx<'_>, args: Args<'_>) -> Outcome {
     ctx.out.bulk(b"id");
     ctx.out.int(client.map_or(0, |client| client.id as i64));
     ctx.out.bulk(b"mode");
-    ctx.out.bulk(b"cluster");
+    ctx.out.bulk(if ctx.core.config.is_plain() { b"standalone" } else { b"cluster" });
     ctx.out.bulk(b"role");
     ctx.out.bulk(ctx.core.role().text().as_bytes());
     ctx.out.bulk(b"modules");

@@ -192,6 +192,7 @@ impl<'a> Stream<'a> {
             clients: core.clients.count().into(),
             admin_port: core.config.admin_port().map_or(0, u32::from),
             lives_ms: core.env.clock.boot().since(life.program_began).as_millis().max(1) as u64,
+            link_down_ms: link_down(life, claim).as_millis() as u64,
             disk_ms: life.writing.lasts(&*core.env.clock).as_millis() as u64,
             settings: super::settings::differing(&core.config, &self.seen.borrow()),
             certificate_expires_ms: core.env.net.tls().and_then(|tls| tls.expires()).map_or(0, |at| at.0),
@@ -309,6 +310,15 @@ fn taken_in((id, taken): (MigrationId, TakenIn)) -> v1::TakenIn {
         // The source knows, and tells it when clients are released.
         hold_us: 0,
     }
+}
+
+/// For how long a replica has had no link. A primary forgets its last one, which says nothing about it once it is demoted.
+fn link_down(life: &Life, claim: Option<Lead>) -> Duration {
+    let now = life.core.env.clock.boot();
+    life.core.replication.with_link(|link| {
+        link.down_since = link.down_since.filter(|_| claim.is_none());
+        link.down_since.filter(|_| !link.up).map_or(Duration::ZERO, |since| now.since(since))
+    })
 }
 
 fn role(life: &Life, claim: Option<Lead>) -> u32 {

@@ -367,6 +367,7 @@ pub(super) fn nothing_new(incarnation: Incarnation, received: Boot) -> Said {
         whole_of: None,
         wants_handover: false,
         busy: Duration::ZERO,
+        link_down: Duration::ZERO,
         first_served: None,
         held: None,
         let_go: Vec::new(),

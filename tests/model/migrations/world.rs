@@ -115,6 +115,7 @@ impl Process {
             whole_of: None,
             wants_handover: false,
             busy: Duration::ZERO,
+            link_down: Duration::ZERO,
             first_served: None,
             held: None,
             let_go: self.let_go.map(|id| (id, 0)).into_iter().collect(),

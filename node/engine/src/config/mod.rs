@@ -8,15 +8,21 @@ mod admin_port;
 mod configured;
 mod descriptors;
 pub(crate) mod dumps;
+mod ferrite;
 pub mod file;
+pub mod foreign;
 mod help;
 pub(crate) mod kind;
+pub mod lists;
 pub mod load;
 pub mod memory;
 mod mode;
+mod origin;
 pub(crate) mod output_limits;
 mod percentiles;
+pub mod redis_conf;
 pub mod rows;
+mod toml;
 
 pub use kind::{Kind, Value};
 pub use output_limits::{Limit, OutputLimits, Verdict};
@@ -71,6 +77,8 @@ struct Cell {
 struct Book {
     /// Where CONFIG REWRITE writes.
     file: Option<PathBuf>,
+    /// The format of the file, and what was left out of the configuration.
+    origin: origin::Origin,
     /// Changed while running and not in the file.
     unsaved: BTreeSet<Key>,
     /// The cluster's settings have been taken over once.
@@ -198,18 +206,29 @@ impl Config {
     ) -> Vec<(&'static str, String)> {
         let wanted = |name: &str| patterns.clone().any(|p| glob::matches(p, name.as_bytes(), Case::Ignored));
         let names = ROWS.iter().flat_map(|row| row.names().map(|name| (name, row.key)));
-        names.filter(|(name, _)| wanted(name)).map(|(name, key)| (name, self.shown(key))).collect()
+        let own = names.filter(|(name, _)| wanted(name) && !lists::is_list(name));
+        let foreign = foreign::all().filter(|it| wanted(it.name));
+        let foreign = foreign.filter_map(|it| Some((it.name, it.shown?.to_owned())));
+        own.map(|(name, key)| (name, self.shown(key))).chain(foreign).collect()
     }
 
     /// Checks all changes of one CONFIG SET: either all are allowed, or the first reason why not.
     pub fn plan(&self, pairs: &[(&[u8], &[u8])]) -> Result<Vec<Change>, SetError> {
         let mut rows = Vec::with_capacity(pairs.len());
-        for (name, _) in pairs {
-            let name = String::from_utf8_lossy(name);
-            rows.push(rows::find(&name).ok_or_else(|| SetError::Unknown(name.into_owned()))?);
+        for pair @ (name, text) in pairs {
+            let name = String::from_utf8_lossy(name).into_owned();
+            if let Some(row) = rows::find(&name) {
+                rows.push((row, pair));
+                continue;
+            }
+            let directive = foreign::find(&name).filter(|directive| directive.shown.is_some());
+            let directive = directive.ok_or_else(|| SetError::Unknown(name.clone()))?;
+            if let Some(why) = directive.refusal(&String::from_utf8_lossy(text)) {
+                return Err(SetError::Refused { name, why });
+            }
         }
         let mut changes: Vec<Change> = Vec::with_capacity(pairs.len());
-        for (row, (name, text)) in rows.iter().zip(pairs) {
+        for (row, (name, text)) in rows {
             let refused = |why: String| SetError::Refused { name: String::from_utf8_lossy(name).into(), why };
             if row.when == When::Start {
                 return Err(refused("can't set immutable config".into()));

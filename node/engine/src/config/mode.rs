@@ -9,5 +9,14 @@ pub enum Mode {
     Cluster,
 }
 
+impl super::Config {
+    /// Whether the node presents itself as a Redis without cluster support: `cluster-enabled no`.
+    #[inline]
+    #[must_use]
+    pub fn is_plain(&self) -> bool {
+        self.number(super::Key::ClusterEnabled) == 0
+    }
+}
+
 /// Peers connect to the client port plus this.
 pub const PEER_PORT_OFFSET: u16 = 10_000;

@@ -1,9 +1,9 @@
-//! The settings: one row each. Flags, environment variables, the TOML file, CONFIG and the documentation derive from
+//! The settings: one row each. Flags, environment variables, the configuration file, CONFIG and the documentation derive from
 //! these rows; nothing about a setting stands anywhere else. What the cluster decides has its row in
 //! `capstan_proto::settings`, where the meta group reads it too, and is only named here.
 //!
 //! A name that Redis has is here only if its value is true of Capstan: `daemonize` says `no` and cannot be switched
-//! on, because the process stays in the foreground.
+//! on, because the process stays in the foreground. Redis' other names are in [`super::foreign`].
 
 use super::dumps;
 use super::dumps::dump_name;
@@ -161,7 +161,8 @@ rows! {
         ReplBacklogSize "repl-backlog-size": Kind::Memory { min: 16384, max: i64::MAX }, "67108864", Node, Running, "Recent writes kept in memory for the partial sync of replicas";
         Requirepass "requirepass": Kind::Secret, "", Node, Running, "Password of the default user on this node; empty means none";
         Databases "databases" | "cluster-databases": Kind::Int { min: 1, max: 16 }, "16", Cluster, Start, "Number of databases of a standalone node; a cluster always has one";
-        ClusterEnabled "cluster-enabled": Kind::Fixed("Capstan always speaks to cluster clients"), "yes", Node, Start, "The node always answers CLUSTER commands";
+        ClusterEnabled "cluster-enabled": Kind::YesNo, "yes", Node, Start, "Whether the node answers CLUSTER commands; with no, a standalone node presents itself as a plain Redis. With a redis.conf or Ferrite's TOML and no meta group the default is no";
+        ClusterMode "cluster-mode": one_of(&["auto", "emulated", "yes"]), "auto", Node, Start, "Dragonfly's flag: emulated is a standalone node that answers CLUSTER commands, yes expects a meta group, and auto follows meta";
         ClusterAnnounceIp "cluster-announce-ip": Kind::Text, "", Node, Running, "Address announced to clients and peers, if it differs from the node's own";
         ClusterAnnouncePort "cluster-announce-port": PORT, "0", Node, Running, "Client port announced to others; 0 means the real one";
         ClusterAnnounceBusPort "cluster-announce-bus-port": PORT, "0", Node, Running, "Peer port announced to others; 0 means the real one";
@@ -219,6 +220,7 @@ rows! {
         ClusterAllowReadsWhenDown "cluster-allow-reads-when-down";
         ClusterAllowReplicaMigration "cluster-allow-replica-migration";
         ClusterMigrationBarrier "cluster-migration-barrier";
+        ClusterReplicaValidityFactor "cluster-replica-validity-factor" | "cluster-slave-validity-factor";
         MinReplicasToWrite "min-replicas-to-write" | "min-slaves-to-write";
         MinReplicasMaxLag "min-replicas-max-lag" | "min-slaves-max-lag";
         FailoverMaxLoss "failover-max-loss";

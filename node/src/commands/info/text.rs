@@ -29,7 +29,7 @@ pub(crate) fn print(facts: &Facts, sections: &[Section]) -> String {
             Section::Latencystats => facts.latencies.iter().for_each(|(name, value)| text.field(name, value)),
             Section::Commandstats => commandstats(&mut text, facts),
             Section::Errorstats => errorstats(&mut text, facts),
-            Section::Cluster => text.field("cluster_enabled", 1),
+            Section::Cluster => text.field("cluster_enabled", u8::from(!facts.is_plain)),
             Section::Keyspace => keyspace(&mut text, facts),
         }
     }
@@ -55,7 +55,7 @@ fn server(text: &mut Text, facts: &Facts) {
     text.field("capstan_version", CAPSTAN_VERSION);
     text.field("redis_git_sha1", "00000000");
     text.field("redis_git_dirty", 0);
-    text.field("redis_mode", "cluster");
+    text.field("redis_mode", if facts.is_plain { "standalone" } else { "cluster" });
     text.field("capstan_mode", if facts.clustered { "cluster" } else { "emulated" });
     text.field("os", std::env::consts::OS);
     text.field("arch_bits", usize::BITS);

@@ -79,6 +79,9 @@ fn judge(core: &NodeCore, session: &Session, spec: &'static Spec, call: &Call<'_
     {
         return Err(Error::CrossSlot);
     }
+    if spec.group == crate::commands::Group::Cluster && core.config.is_plain() {
+        return Err(Error::err("This instance has cluster support disabled"));
+    }
     if session.receives_pushes || spec.flags.has(Flags::PUBSUB) {
         crate::commands::pubsub::admit(core, session, spec, call.args)?;
     }
