@@ -1,0 +1,60 @@
+//! Examples for the walk through the table, and what cannot be compared with Redis. `tests/compat/arrays.rs` has the rest.
+
+use super::regex;
+use crate::commands::test_harness::Desk;
+use crate::resp::glob::Case;
+use proptest::prelude::proptest;
+
+/// The key `array` is a ring of four that has wrapped.
+pub(in crate::commands) const EXAMPLES: &[(&str, &[&str])] = &[
+    ("arcount", &["ARCOUNT array"]),
+    ("ardel", &["ARDEL array 1 9", "ARDEL array 0 1 2 3"]),
+    ("ardelrange", &["ARDELRANGE array 2 1", "ARDELRANGE array 0 1 2 99"]),
+    ("arget", &["ARGET array 1"]),
+    ("argetrange", &["ARGETRANGE array 5 0"]),
+    ("argrep", &["ARGREP array - + RE x|2"]),
+    ("arinfo", &["ARINFO array FULL"]),
+    ("arinsert", &["ARINSERT array a b", "ARINSERT new a"]),
+    ("arlastitems", &["ARLASTITEMS array 3"]),
+    ("arlen", &["ARLEN array"]),
+    ("armget", &["ARMGET array 1 9"]),
+    ("armset", &["ARMSET array 1 a 99999999999 b"]),
+    ("arnext", &["ARNEXT array"]),
+    ("arop", &["AROP array 0 9 SUM"]),
+    ("arring", &["ARRING array 4 a", "ARRING array 2 a", "ARRING array 9 a", "ARRING new 2 a b c"]),
+    ("arscan", &["ARSCAN array 0 9"]),
+    ("arseek", &["ARSEEK array 0", "ARSEEK array 18446744073709551615"]),
+    ("arset", &["ARSET array 3 a b", "ARSET new 5 a"]),
+];
+
+#[test]
+fn the_digest_of_an_array_with_a_huge_gap_takes_no_time_and_depends_on_the_index() {
+    let mut desk = Desk::new();
+    desk.allow_debug();
+    let [a, b] = ["18446744073709551614", "18446744073709551613"].map(|index| {
+        desk.say(&format!("ARSET {index} {index} x"));
+        desk.say(&format!("DEBUG DIGEST-VALUE {index}"))
+    });
+    assert_ne!(a, b);
+}
+
+#[test]
+fn an_expression_that_expands_too_far_is_refused() {
+    let reply = Desk::new().say("ARGREP a - + RE (((a{255}){255}){255}){255}");
+    assert!(reply.starts_with("-ERR invalid regular expression: it repeats too much"), "{reply}");
+}
+
+proptest! {
+    #[test]
+    fn any_expression_is_compiled_or_refused(text in r"[]\[\\(){}|*+?^$.:,=<>aixQE012é-]{1,12}") {
+        if let Ok(regex) = regex::compile(text.as_bytes(), Case::Ignored, 1 << 20) {
+            let _ = regex.is_match(text.as_bytes());
+        }
+    }
+
+    #[test]
+    fn a_quoted_text_matches_itself_only(text in r"[ -\[\]-~é]{1,12}") {
+        let regex = regex::compile(format!("^\\Q{text}\\E$").as_bytes(), Case::Exact, 1 << 20).expect("valid");
+        assert!(regex.is_match(text.as_bytes()) && !regex.is_match(&text.as_bytes()[1..]));
+    }
+}

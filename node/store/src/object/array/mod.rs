@@ -1,0 +1,229 @@
+//! The sparse array of Redis 8.8: strings at 64-bit indexes, and a cursor for insertions.
+//!
+//! Neighbouring elements are packed into [`Slice`]s, and a B-tree finds the slice of an index. Gaps cost neither memory nor time.
+
+mod change;
+mod slice;
+#[cfg(test)]
+mod tests;
+
+pub use change::Change;
+pub(crate) use change::OPS;
+pub use slice::SLICE_ELEMENTS_MAX;
+
+use super::{Collection, Done, Kind, Object, Value};
+use crate::effect;
+use crate::hash::Hasher;
+use crate::numbers::double;
+use crate::raw::Entry;
+use slice::Slice;
+use std::collections::BTreeMap;
+use std::ops::Bound::{Excluded, Included};
+
+/// The highest index. One more is the highest length, and the cursor that is exhausted.
+pub const INDEX_MAX: u64 = u64::MAX - 1;
+/// A slice's share of the B-tree, whose nodes are about half full after insertions in order.
+const TREE_BYTES: usize = 2 * size_of::<(u64, Slice)>();
+/// What an effect costs beside its value.
+const EFFECT_BYTES: usize = 32;
+
+pub(super) static EMPTY: Array = Array::new();
+
+/// An array. A slice is responsible for all indexes from its key in the tree up to the next key.
+#[derive(Debug, Default)]
+pub struct Array {
+    /// The slice for the indexes below all keys, so that a small array needs no tree. Only this one may be empty.
+    first: Slice,
+    rest: BTreeMap<u64, Slice>,
+    count: usize,
+    /// The memory of all slices.
+    bytes: usize,
+    cursor: u64,
+}
+
+impl Clone for Array {
+    /// A copy has no spare capacity, so its memory is counted anew.
+    fn clone(&self) -> Self {
+        let mut copy = Self { first: self.first.clone(), rest: self.rest.clone(), ..*self };
+        copy.bytes = copy.slices().map(Slice::memory).sum();
+        copy
+    }
+}
+
+impl Array {
+    const fn new() -> Self {
+        Self { first: Slice::new(), rest: BTreeMap::new(), count: 0, bytes: 0, cursor: 0 }
+    }
+
+    /// How many indexes have a value.
+    #[must_use]
+    pub const fn count(&self) -> usize {
+        self.count
+    }
+
+    /// The highest index that has a value, plus one.
+    #[must_use]
+    pub fn length(&self) -> u64 {
+        let slice = self.rest.last_key_value().map_or(&self.first, |(_, slice)| slice);
+        slice.last().map_or(0, |last| last + 1)
+    }
+
+    /// The index at which the next insertion goes.
+    #[must_use]
+    pub const fn cursor(&self) -> u64 {
+        self.cursor
+    }
+
+    /// The value at an index.
+    #[inline]
+    #[must_use]
+    pub fn get(&self, index: u64) -> Option<&[u8]> {
+        self.slice_of(index).get(index)
+    }
+
+    /// The elements from one index to another, both included; none if `from` is higher.
+    pub fn range(&self, from: u64, to: u64) -> impl DoubleEndedIterator<Item = (u64, &[u8])> {
+        let later = self.rest.range((Excluded(from), Included(to.max(from)))).map(|(_, slice)| slice);
+        std::iter::once(self.slice_of(from)).chain(later).flat_map(move |slice| slice.range(from, to))
+    }
+
+    /// All elements, by index.
+    pub fn iter(&self) -> impl DoubleEndedIterator<Item = (u64, &[u8])> {
+        self.range(0, INDEX_MAX)
+    }
+
+    /// How many slices have elements.
+    #[must_use]
+    pub fn slice_count(&self) -> usize {
+        self.rest.len() + usize::from(self.first.len() > 0)
+    }
+
+    /// For each of those slices, how many elements it has, and whether their indexes are consecutive.
+    pub fn slice_shapes(&self) -> impl Iterator<Item = (usize, bool)> {
+        self.slices().filter(|slice| slice.len() > 0).map(|slice| (slice.len(), slice.is_dense()))
+    }
+
+    fn slices(&self) -> impl Iterator<Item = &Slice> {
+        std::iter::once(&self.first).chain(self.rest.values())
+    }
+
+    #[inline]
+    fn slice_of(&self, index: u64) -> &Slice {
+        self.rest.range(..=index).next_back().map_or(&self.first, |(_, slice)| slice)
+    }
+
+    pub(super) fn memory(&self) -> usize {
+        size_of::<Self>() + self.bytes + self.rest.len() * TREE_BYTES
+    }
+
+    /// Shows about so many bytes of the effects that rebuild the elements from one index to another, and at least one.
+    /// Returns the index at which to go on, or ends with the cursor.
+    pub fn describe(
+        &self,
+        (from, to): (u64, u64),
+        bytes: usize,
+        mut each: impl FnMut(Change<'_>),
+    ) -> Option<u64> {
+        let mut left = bytes.max(1);
+        for (index, value) in self.range(from, to) {
+            if left == 0 {
+                return Some(index);
+            }
+            left = left.saturating_sub(EFFECT_BYTES + value.len());
+            each(Change::Set { index, value });
+        }
+        if self.cursor != 0 {
+            each(Change::Seek(self.cursor));
+        }
+        None
+    }
+
+    /// Applies a change.
+    pub(crate) fn apply(&mut self, change: Change<'_>) -> Done {
+        match change {
+            Change::Set { index, value } | Change::Insert { index, value } if index <= INDEX_MAX => {
+                if matches!(change, Change::Insert { .. }) {
+                    self.cursor = index + 1;
+                }
+                self.set(index, value)
+            }
+            Change::Delete { from, to } if from <= to => self.delete(from, to),
+            Change::Set { .. } | Change::Insert { .. } | Change::Delete { .. } => Done::Nothing,
+            Change::Seek(cursor) => {
+                self.cursor = cursor;
+                Done::Changed
+            }
+        }
+    }
+
+    /// Each turn without room leaves the index with a smaller slice, and an empty one takes any value.
+    fn set(&mut self, index: u64, value: &[u8]) -> Done {
+        loop {
+            let slice = self.rest.range_mut(..=index).next_back().map_or(&mut self.first, |(_, slice)| slice);
+            let before = slice.memory();
+            if let Some(done) = slice.set(index, value) {
+                self.bytes = self.bytes + slice.memory() - before;
+                self.count += usize::from(done == Done::Added);
+                return done;
+            }
+            let (key, upper) = slice.split_for(index);
+            self.bytes = self.bytes + slice.memory() + upper.memory() - before;
+            self.rest.insert(key, upper);
+        }
+    }
+
+    fn delete(&mut self, from: u64, to: u64) -> Done {
+        let start = self.rest.range(..=from).next_back().map(|(key, _)| *key);
+        let (before, mut emptied) = (self.count, Vec::new());
+        let first = start.is_none().then_some((None, &mut self.first));
+        let rest = self.rest.range_mut(start.unwrap_or(0)..=to).map(|(key, slice)| (Some(*key), slice));
+        for (key, slice) in first.into_iter().chain(rest) {
+            self.bytes -= slice.memory();
+            self.count -= slice.delete(from, to);
+            self.bytes += slice.memory();
+            emptied.extend(key.filter(|_| slice.len() == 0));
+        }
+        for key in emptied {
+            self.rest.remove(&key);
+        }
+        if self.count < before { Done::Removed } else { Done::Nothing }
+    }
+}
+
+/// Redis keeps a short decimal fraction as a double whose two lowest bits are zero. This is the text that it shows for one.
+#[must_use]
+pub fn text_of_double(bits: u64) -> Vec<u8> {
+    let mut text = double::grisu_text(f64::from_bits(bits & !3));
+    if text.iter().all(|byte| byte.is_ascii_digit() || *byte == b'-') {
+        text.extend_from_slice(b".0");
+    }
+    text
+}
+
+impl Collection for Array {
+    const KIND: Kind = Kind::Array;
+    type View<'a> = &'a Self;
+    type Change<'a> = Change<'a>;
+
+    #[inline]
+    fn of(value: Value<'_>) -> Option<&Self> {
+        if let Value::Array(array) = value { Some(array) } else { None }
+    }
+
+    fn makes(change: Change<'_>) -> bool {
+        matches!(change, Change::Set { .. } | Change::Insert { .. })
+    }
+
+    #[inline]
+    fn change(entry: &mut Entry, _: &Hasher, change: Change<'_>) -> Done {
+        if entry.object().is_none() {
+            entry.enlarge(Object::Array(Box::default()));
+        }
+        let Some(Object::Array(array)) = entry.object_mut() else { return Done::Nothing };
+        array.apply(change)
+    }
+
+    fn named<'a>(change: Self::Change<'a>) -> effect::Change<'a> {
+        effect::Change::Array(change)
+    }
+}

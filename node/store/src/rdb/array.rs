@@ -1,0 +1,66 @@
+//! The array of Redis 8.8: the number of elements, a flag and with it the index before the cursor, and then each element's
+//! index, kind and value.
+
+use super::input::Input;
+use super::{Fault, output};
+use crate::numbers::text::parse_int;
+use crate::object::Done;
+use crate::object::array::{Array, Change, INDEX_MAX, text_of_double};
+
+const TEXT: u64 = 0;
+const INTEGER: u64 = 1;
+/// Never written: a text keeps its digits whoever reads it.
+const DOUBLE: u64 = 2;
+const SHORT_TEXT: u64 = 3;
+const SHORT_TEXT_MAX: usize = 7;
+/// Redis keeps an integer in 62 bits.
+const INTEGERS: std::ops::Range<i64> = -(1 << 61)..1 << 61;
+
+fn index(input: &mut Input<'_>) -> Result<u64, Fault> {
+    let index = input.number()?;
+    if index > INDEX_MAX { Err(Fault::Corrupt("an index of an array is too high")) } else { Ok(index) }
+}
+
+pub(crate) fn read(input: &mut Input<'_>) -> Result<Array, Fault> {
+    let (count, mut array) = (input.count()?, Array::default());
+    if count == 0 {
+        return Err(Fault::Corrupt("a collection has no element"));
+    }
+    match input.number()? {
+        0 => {}
+        1 => _ = array.apply(Change::Seek(index(input)? + 1)),
+        _ => return Err(Fault::Corrupt("the cursor of an array has an unknown flag")),
+    }
+    for _ in 0..count {
+        let index = index(input)?;
+        let mut set = |value: &[u8]| array.apply(Change::Set { index, value });
+        let done = match input.number()? {
+            TEXT | SHORT_TEXT => set(&input.text()?),
+            INTEGER => set(itoa::Buffer::new().format(i64::from_le_bytes(input.array()?)).as_bytes()),
+            DOUBLE => set(&text_of_double(u64::from_le_bytes(input.array()?))),
+            _ => return Err(Fault::Corrupt("an element of an array is of an unknown kind")),
+        };
+        if done != Done::Added {
+            return Err(Fault::Corrupt("an element is there twice"));
+        }
+    }
+    Ok(array)
+}
+
+pub(crate) fn write(array: &Array, out: &mut Vec<u8>) {
+    output::number(out, array.count() as u64);
+    output::number(out, u64::from(array.cursor() > 0));
+    if let Some(last) = array.cursor().checked_sub(1) {
+        output::number(out, last);
+    }
+    for (index, value) in array.iter() {
+        output::number(out, index);
+        if let Some(integer) = parse_int(value).filter(|integer| INTEGERS.contains(integer)) {
+            output::number(out, INTEGER);
+            out.extend_from_slice(&integer.to_le_bytes());
+        } else {
+            output::number(out, if value.len() <= SHORT_TEXT_MAX { SHORT_TEXT } else { TEXT });
+            output::text(out, value);
+        }
+    }
+}
