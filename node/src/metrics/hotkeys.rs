@@ -1,0 +1,208 @@
+//! The state of HOTKEYS: which keys take the most CPU time and network bytes, in bounded memory.
+//!
+//! Keys are spread over shards, each with a lock of its own. A shard ranks them by the Space-Saving algorithm: a key without a
+//! counter takes over the lowest one. What it inherits decides only whom to replace next, so a figure is never too high.
+
+use crate::key::Key;
+use crate::store::slot_set::SlotSet;
+use arc_swap::ArcSwapOption;
+use capstan_proto::env::{Boot, UnixMs};
+use parking_lot::Mutex;
+use std::cmp::Reverse;
+use std::sync::atomic::{AtomicBool, Ordering::Relaxed};
+use std::sync::{Arc, OnceLock};
+use std::time::Duration;
+
+/// The longest list that can be asked for, and the number of counters in a shard.
+pub(crate) const COUNT_MAX: usize = 64;
+const SHARDS: usize = 16;
+/// So many bytes of a key's name are kept.
+const NAME_MAX: usize = 1024;
+
+/// The current or the last session of a node.
+#[derive(Default)]
+pub(crate) struct HotKeys {
+    /// All that a command reads while nothing is tracked.
+    active: AtomicBool,
+    session: ArcSwapOption<Session>,
+    /// Orders starts, stops and resets.
+    changing: Mutex<()>,
+}
+
+/// What HOTKEYS START has asked for.
+pub(crate) struct Options {
+    pub(crate) by_cpu: bool,
+    pub(crate) by_net: bool,
+    pub(crate) count: usize,
+    pub(crate) duration: Option<Duration>,
+    /// One command in so many is sampled.
+    pub(crate) ratio: u64,
+    /// Nothing: all slots.
+    pub(crate) slots: Option<SlotSet>,
+}
+
+/// The clock, and the CPU time that the process has used so far.
+#[derive(Debug, Clone, Copy)]
+pub(crate) struct Reading {
+    pub(crate) at: Boot,
+    pub(crate) user: Duration,
+    pub(crate) system: Duration,
+}
+
+/// What commands have cost.
+#[derive(Debug, Clone, Copy, Default)]
+pub(crate) struct Cost {
+    pub(crate) nanos: u64,
+    pub(crate) bytes: u64,
+}
+
+/// How far a command is of interest. Each scope is a part of the one before it.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
+pub(crate) enum Scope {
+    All,
+    Selected,
+    Sampled,
+}
+
+/// One run of the tracking.
+pub(crate) struct Session {
+    pub(crate) options: Options,
+    pub(crate) started: UnixMs,
+    pub(crate) start: Reading,
+    pub(crate) end: OnceLock<Reading>,
+    shards: [Mutex<Shard>; SHARDS],
+}
+
+#[derive(Default)]
+#[repr(align(64))]
+struct Shard {
+    /// By [`Scope`].
+    totals: [Cost; 3],
+    cpu: Ranking,
+    net: Ranking,
+}
+
+#[derive(Default)]
+struct Ranking(Vec<Counter>);
+
+#[derive(Default)]
+struct Counter {
+    hash: u64,
+    own: u64,
+    inherited: u64,
+    name: Vec<u8>,
+}
+
+impl Ranking {
+    fn add(&mut self, key: Key<'_>, amount: u64) {
+        if let Some(counter) = self.0.iter_mut().find(|counter| counter.hash == key.hash) {
+            counter.own += amount;
+            return;
+        }
+        if self.0.len() < COUNT_MAX {
+            self.0.push(Counter::default());
+        }
+        // Of equal ones the last, which is the new one if there is one.
+        if let Some(lowest) = self.0.iter_mut().rev().min_by_key(|counter| counter.own + counter.inherited) {
+            (lowest.hash, lowest.inherited, lowest.own) = (key.hash, lowest.inherited + lowest.own, amount);
+            lowest.name.clear();
+            lowest.name.extend_from_slice(&key.bytes[..key.bytes.len().min(NAME_MAX)]);
+        }
+    }
+}
+
+impl Session {
+    fn shard(&self, hash: u64) -> &Mutex<Shard> {
+        &self.shards[hash as usize % SHARDS]
+    }
+
+    /// Counts a command, whose keys share its cost evenly. `hash` picks the shard for the totals.
+    pub(crate) fn add<'k>(
+        &self,
+        scope: Scope,
+        cost: Cost,
+        hash: u64,
+        keys: impl ExactSizeIterator<Item = Key<'k>>,
+    ) {
+        for total in &mut self.shard(hash).lock().totals[..=scope as usize] {
+            *total = Cost { nanos: total.nanos + cost.nanos, bytes: total.bytes + cost.bytes };
+        }
+        let shares = keys.len() as u64;
+        for key in keys.take_while(|_| scope == Scope::Sampled) {
+            let mut shard = self.shard(key.hash).lock();
+            if self.options.by_cpu {
+                shard.cpu.add(key, cost.nanos / shares);
+            }
+            if self.options.by_net {
+                shard.net.add(key, cost.bytes / shares);
+            }
+        }
+    }
+
+    /// What the commands of a scope have cost.
+    pub(crate) fn total(&self, scope: Scope) -> Cost {
+        let parts = self.shards.iter().map(|shard| shard.lock().totals[scope as usize]);
+        parts.fold(Cost::default(), |sum, part| Cost {
+            nanos: sum.nanos + part.nanos,
+            bytes: sum.bytes + part.bytes,
+        })
+    }
+
+    /// The keys with the most nanoseconds, and those with the most bytes, in descending order.
+    pub(crate) fn hottest(&self) -> [Vec<(Vec<u8>, u64)>; 2] {
+        let mut lists = [Vec::new(), Vec::new()];
+        for shard in &self.shards {
+            let shard = shard.lock();
+            for (list, ranking) in lists.iter_mut().zip([&shard.cpu, &shard.net]) {
+                list.extend(ranking.0.iter().map(|counter| (counter.name.clone(), counter.own)));
+            }
+        }
+        for list in &mut lists {
+            list.sort_unstable_by_key(|(_, amount)| Reverse(*amount));
+            list.truncate(self.options.count);
+        }
+        lists
+    }
+}
+
+impl HotKeys {
+    /// Whether commands are tracked.
+    #[inline]
+    pub(crate) fn is_active(&self) -> bool {
+        self.active.load(Relaxed)
+    }
+
+    /// The current session, or the last one unless it was reset.
+    pub(crate) fn session(&self) -> arc_swap::Guard<Option<Arc<Session>>> {
+        self.session.load()
+    }
+
+    /// Starts a session, unless one is active.
+    pub(crate) fn start(&self, options: Options, started: UnixMs, start: Reading) -> bool {
+        let _changing = self.changing.lock();
+        if self.is_active() {
+            return false;
+        }
+        let session = Session { options, started, start, end: OnceLock::new(), shards: Default::default() };
+        self.session.store(Some(Arc::new(session)));
+        self.active.store(true, Relaxed);
+        true
+    }
+
+    /// Ends a session, unless it has ended.
+    pub(crate) fn stop(&self, session: &Session, end: Reading) -> bool {
+        let _changing = self.changing.lock();
+        let was_active = session.end.set(end).is_ok();
+        self.active.fetch_and(!was_active, Relaxed);
+        was_active
+    }
+
+    /// Forgets the last session, unless it is active.
+    pub(crate) fn reset(&self) -> bool {
+        let _changing = self.changing.lock();
+        if !self.is_active() {
+            self.session.store(None);
+        }
+        !self.is_active()
+    }
+}
