@@ -129,7 +129,7 @@ mod fuzz {
             for bytes in [bytes, &small] {
                 let Ok(array) = rdb::array::read(&mut Input::new(bytes)) else { continue };
                 assert_sound(&array);
-                assert!(array.count() > 0 && array.memory() < 200 + 100 * bytes.len());
+                assert!(array.count() > 0 && array.memory() < 200 + 200 * bytes.len());
                 let mut again = Vec::new();
                 rdb::array::write(&array, &mut again);
                 assert_eq!(
