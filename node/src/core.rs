@@ -64,6 +64,8 @@ pub struct NodeCore {
     pub(crate) eviction: eviction::Eviction,
     /// Rates, peaks, errors.
     pub gauges: Gauges,
+    /// The keys that cost most, while HOTKEYS tracks them.
+    pub(crate) hotkeys: crate::metrics::hotkeys::HotKeys,
     /// Commands that took long.
     pub slow: SlowCommands,
     /// How long commands took, while `latency-tracking` is on.

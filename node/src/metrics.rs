@@ -4,6 +4,7 @@ pub(crate) mod busy;
 pub(crate) mod gauges;
 pub(crate) mod graph;
 pub(crate) mod histogram;
+pub(crate) mod hotkeys;
 pub(crate) mod sampled;
 pub(crate) mod slow;
 pub mod trace;

@@ -24,6 +24,7 @@ const DIFFERENCES: &[(&str, &str, &str, &str)] = &[
     ("client|kill", "arguments", KILL, "7.2 takes YES and NO for tokens"),
     ("geosearch", "arguments", GEOSEARCH, POLYGONS),
     ("geosearchstore", "arguments", GEOSEARCHSTORE, POLYGONS),
+    ("hscan", "arguments", HSCAN, SINCE_8),
     ("set", "arguments", SET, SINCE_8),
     ("pfcount", "keys", PFCOUNT, "it caches its count only where it may write, so it is a read"),
     ("migrate", "arguments", MIGRATE, "the empty string is shown as one types it"),
@@ -62,6 +63,8 @@ const XREADGROUP: &str = "block GROUP(string;string);integer COUNT optional;inte
 const XTRIM: &str = "key [0];block(oneof(pure-token MAXLEN;pure-token MINID since 6.2.0);\
                      oneof optional(pure-token =;pure-token ~);string;integer LIMIT since 6.2.0 optional);\
                      oneof since 8.2.0 optional(pure-token KEEPREF;pure-token DELREF;pure-token ACKED)";
+const HSCAN: &str = "key [0];integer;pattern MATCH optional;integer COUNT optional;\
+                     pure-token NOVALUES since 7.4.0 optional";
 const SINCE_8: &str = "the options of Redis 8 are taken too";
 const GEOSEARCH: &str = "key [0];\
                          oneof(string FROMMEMBER;block FROMLONLAT(double;double));\

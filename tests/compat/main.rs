@@ -6,14 +6,17 @@
 
 #![allow(clippy::print_stdout)] // a skipped test and the seed of a random run are said aloud
 
+mod arrays;
 mod commands;
 mod compare;
+mod coverage;
 mod damage;
 mod events;
 mod exceptions;
 mod files;
 mod functions;
 mod generated;
+mod hotkeys;
 mod import;
 mod lua;
 mod lua_node;

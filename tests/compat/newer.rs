@@ -27,7 +27,7 @@ const REDIS: &str = "SET t 1; SET t 2 IFNE 9; SET t 3 IFDNE 0123456789abcdef; SE
     INCREX count BYFLOAT 1.5 EXAT 4000000000; INCREX count BYFLOAT 1; SET x abc; SET y defgh; SET z 7; BITOP DIFF b1 x y z; \
     BITOP DIFF1 b2 x y z; BITOP ANDOR b3 x y z; BITOP ONE b4 x y z missing; SET b5 1; BITOP ONE b5 missing; ZADD za 1 a 2 b; \
     SADD sa a c; ZUNIONSTORE zu 2 za sa WEIGHTS 2 0.5 AGGREGATE COUNT; ZINTERSTORE zi 2 za sa AGGREGATE COUNT; \
-    HSETEX h FIELDS 1 k 1 KEEPTTL; ARSET emptied 0 x; ARDEL emptied 0; APPEND emptied text";
+    HSETEX h FIELDS 1 k 1 KEEPTTL; VADD emptied VALUES 1 1 x; VREM emptied x; APPEND emptied text";
 const VALKEY: &str = "SET u 1; DELIFEQ u 1; HSETEX fresh NX FIELDS 1 f 1; \
     GEOSEARCHSTORE polygon places BYPOLYGON 4 -20 -10 30 -15 25 40 0 10; \
     GEOSEARCHSTORE polygon-any places BYPOLYGON 3 -20 -10 30 -15 25 40 COUNT 3 ANY";
@@ -136,17 +136,14 @@ fn a_node_holds_what_a_newer_server_has_logged_or_saved() {
 }
 
 #[test]
-fn an_array_is_named_and_can_be_left_out() {
+fn a_vector_set_is_named_and_can_be_left_out() {
     let Some(program) = Newer::Redis.program("server") else { return };
     let server = redis_server(&program, &LOGGING).expect("it starts");
-    tell(
-        &server,
-        "SET plain 1; ARSET items 0 x 5 1.5 LONG; ARINSERT items y; ARSET items 5000000000 far; SAVE",
-    );
-    for name in ["appendonlydir", "dump.rdb"] {
+    tell(&server, "SET plain 1; VADD items VALUES 2 1 0 x; VADD items VALUES 2 0 1 y; SAVE");
+    for (name, what) in [("appendonlydir", "a vector set"), ("dump.rdb", "the value of a module")] {
         let dir = tempfile::tempdir().expect("a directory");
         let why = node_with(&server, name, dir.path(), &[]).err().expect("refused").to_string();
-        assert!(why.contains("'items' (an array)") && !why.contains("another copy"), "{why}");
+        assert!(why.contains(&format!("'items' ({what})")) && !why.contains("another copy"), "{why}");
         let node = capstan_node_in(dir.path(), &["--leave-out-unknown", "yes"]).expect("it starts");
         assert_eq!(ask(node.address(), "DBSIZE; INCR plain"), ":1;:2");
     }

@@ -6,6 +6,7 @@
 #![allow(clippy::print_stdout, clippy::print_stderr)] // figures, and the logs of a failed run, are said aloud
 
 mod ailing;
+mod arrays;
 mod aside;
 mod client_pause;
 mod cluster;

@@ -37,9 +37,10 @@ impl Categories {
     pub const CONNECTION: Self = Self(1 << 18);
     const TRANSACTION: Self = Self(1 << 19);
     const SCRIPTING: Self = Self(1 << 20);
+    const ARRAY: Self = Self(1 << 21);
 
     /// All, in the order and the spelling of Redis.
-    pub const ALL: [(Self, &'static str); 21] = [
+    pub const ALL: [(Self, &'static str); 22] = [
         (Self::KEYSPACE, "@keyspace"),
         (Self::READ, "@read"),
         (Self::WRITE, "@write"),
@@ -48,6 +49,7 @@ impl Categories {
         (Self::LIST, "@list"),
         (Self::HASH, "@hash"),
         (Self::STRING, "@string"),
+        (Self::ARRAY, "@array"),
         (Self::BITMAP, "@bitmap"),
         (Self::HYPERLOGLOG, "@hyperloglog"),
         (Self::GEO, "@geo"),
@@ -116,6 +118,7 @@ impl Categories {
             Group::Hyperloglog => Self::HYPERLOGLOG,
             Group::Geo => Self::GEO,
             Group::Stream => Self::STREAM,
+            Group::Array => Self::ARRAY,
             Group::Bitmap => Self::BITMAP,
             Group::Server | Group::Cluster => Self::NONE,
         }

@@ -375,8 +375,6 @@ fn replay_of(args: Args<'_>) -> Option<(usize, Replay)> {
 /// The one key that a command of another type changes, and what that is.
 fn foreign(args: Args<'_>) -> Option<(&[u8], String)> {
     let (at, what) = match &args.at(0).to_ascii_uppercase()[..] {
-        b"ARSET" | b"ARMSET" | b"ARINSERT" | b"ARRING" | b"ARSEEK" => (1, Foreign::Array.to_string()),
-        b"ARDEL" | b"ARDELRANGE" => (1, format!("{}{MAYBE_GONE}", Foreign::Array)),
         b"VADD" | b"VSETATTR" => (1, "a vector set".to_owned()),
         b"VREM" => (1, format!("a vector set{MAYBE_GONE}")),
         b"JSON.DEL" | b"JSON.FORGET" => (1, format!("{}{MAYBE_GONE}", Foreign::Module)),

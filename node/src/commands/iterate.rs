@@ -22,13 +22,20 @@ pub(super) struct Options<'a> {
     cursor: Cursor,
     pattern: Option<&'a [u8]>,
     count: u64,
+    /// A hash shows its values beside its fields.
+    pub(super) with_values: bool,
 }
 
 impl<'a> Options<'a> {
-    /// Reads MATCH and COUNT from the third argument on.
+    /// Reads MATCH, COUNT and NOVALUES from the third argument on.
     pub(super) fn read(args: Args<'a>, cursor: Cursor) -> Result<Self, Error> {
-        let mut options = Self { cursor, pattern: None, count: COUNT_DEFAULT };
-        for i in (3..args.len()).step_by(2) {
+        let mut options = Self { cursor, pattern: None, count: COUNT_DEFAULT, with_values: true };
+        let mut i = 3;
+        while i < args.len() {
+            if args.is(i, "NOVALUES") && args.is(0, "HSCAN") {
+                (options.with_values, i) = (false, i + 1);
+                continue;
+            }
             if i + 1 < args.len() && args.is(i, "COUNT") {
                 options.count = match args.int(i + 1)? {
                     count @ 1.. => (count as u64).min(COUNT_MAX),
@@ -39,6 +46,7 @@ impl<'a> Options<'a> {
             } else {
                 return Err(Error::Syntax);
             }
+            i += 2;
         }
         Ok(options)
     }

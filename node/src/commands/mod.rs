@@ -5,6 +5,7 @@
 //! is done by `dispatch` before the function runs.
 
 pub(crate) mod acks;
+mod array;
 pub(crate) mod auth;
 pub(crate) mod bitmap;
 pub(crate) mod categories;
@@ -24,6 +25,7 @@ pub(crate) mod function;
 pub(crate) mod geo;
 pub(crate) mod hash;
 pub(crate) mod help;
+mod hotkeys;
 pub(crate) mod hyperloglog;
 pub(crate) mod import;
 pub mod info;
@@ -37,6 +39,7 @@ pub(crate) mod list;
 pub mod listening;
 pub(crate) mod lookup;
 pub(crate) mod memory;
+mod missing;
 mod module;
 pub(crate) mod monitor;
 pub(crate) mod pause;

@@ -1,5 +1,6 @@
 //! Generates docs/reference/commands.md from the command table.
 
+mod coverage;
 mod settings;
 
 use super::{Spec, lookup};
@@ -26,12 +27,13 @@ fn the_reference_of_commands_is_current() {
     for spec in lookup::all().iter().map(|command| command.spec) {
         groups.entry(spec.group.text()).or_default().insert(spec.full_name().replace('|', " "), line(spec));
     }
-    let mut page = HEAD.to_owned();
+    let mut page = HEAD.to_owned() + &coverage::summary();
     for (group, lines) in groups {
         page.push_str(&format!(
             "\n## {group}\n\n| Command | Description | Complexity | Since |\n| --- | --- | --- | --- |\n"
         ));
         page.extend(lines.into_values());
     }
+    page.push_str(&coverage::sections());
     assert_current("commands.md", &page);
 }

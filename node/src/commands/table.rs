@@ -12,6 +12,7 @@ pub(crate) use super::key_specs::{KeySpec, KeyUse, Keys, Place, Shown};
 /// All families. A new family is one line here.
 pub(crate) static FAMILIES: &[&[Spec]] = &[
     super::acks::ROWS,
+    super::array::ROWS,
     super::bitmap::ROWS,
     super::client::ROWS,
     super::cluster::ROWS,
@@ -25,6 +26,7 @@ pub(crate) static FAMILIES: &[&[Spec]] = &[
     super::geo::ROWS,
     super::hash::EXPIRY_ROWS,
     super::hash::ROWS,
+    super::hotkeys::ROWS,
     super::hyperloglog::ROWS,
     super::keys::CLUSTERSCAN_ROWS,
     super::keys::EXPIRY_ROWS,
@@ -250,6 +252,7 @@ pub enum Group {
     Cluster,
     Geo,
     Stream,
+    Array,
     Bitmap,
 }
 
@@ -273,6 +276,7 @@ impl Group {
             Self::Cluster => "cluster",
             Self::Geo => "geo",
             Self::Stream => "stream",
+            Self::Array => "array",
             Self::Bitmap => "bitmap",
         }
     }

@@ -33,6 +33,7 @@ const BEFORE: &[&str] = &[
     "XADD stream 2-1 f w",
     "XGROUP CREATE stream group 0",
     "XREADGROUP GROUP group ann COUNT 1 STREAMS stream >",
+    "ARRING array 4 1 2 3 4 x",
     "PFADD {t}hll a b c",
     "GEOADD {t}geo 13.4 38.1 a 15.1 37.5 b",
 ];
@@ -308,6 +309,7 @@ fn the_effects_of_every_write_rebuild_its_data_and_no_read_records_any() {
             .iter()
             .chain(COLLECTIONS)
             .chain(super::stream::tests::EXAMPLES)
+            .chain(super::array::tests::EXAMPLES)
             .find(|(there, _)| *there == name)
             .map(|(_, examples)| *examples);
         if !flags.has(Flags::WRITE.and(Flags::READONLY)) {
@@ -381,6 +383,7 @@ fn commands_on_a_value_of_another_type_are_refused_and_change_nothing() {
             .iter()
             .chain(COLLECTIONS)
             .chain(super::stream::tests::EXAMPLES)
+            .chain(super::array::tests::EXAMPLES)
             .find(|(there, _)| *there == name);
         let example = examples.map(|(_, examples)| examples[0]).expect("every row has an example");
         let mut desk = prepared();

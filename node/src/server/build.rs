@@ -48,6 +48,7 @@ impl NodeCore {
                 trackers: Arc::default(),
                 pause: Default::default(),
                 monitors: Default::default(),
+                hotkeys: Default::default(),
                 targets: Default::default(),
                 running_scripts: Default::default(),
                 long_room: Semaphore::new(LONG_AT_ONCE),

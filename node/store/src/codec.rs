@@ -19,13 +19,14 @@
 //! bytes, and is written from [`capstan_proto::level::Level::FOURTH`] on. Version has no key, and two numbers of four bytes as its
 //! value; it is written from [`capstan_proto::level::Level::SIXTH`] on. So are the effects on streams, whose values
 //! `store/object/stream/change.rs` describes, and Room with type 5, a stream.
+//! So are those on arrays (`store/object/array/change.rs`), and Room with type 6.
 //! So are HashSetExpiring, which is HashSet with the field's deadline as its expiry, and HashExpire, whose value is the field.
 //!
 //! Refuses what it does not know: an op or a flag from a newer version is an error, never skipped. Lengths are
 //! checked against what is there before anything is allocated (I12).
 
 use super::effect::{Change, Effect, Indices, KeyChange, TextChange};
-use super::object::{End, Kind, Room, Score, Whole, hash, list, set, stream, zset};
+use super::object::{End, Kind, Room, Score, Whole, array, hash, list, set, stream, zset};
 use capstan_proto::env::UnixMs;
 use capstan_proto::slot::Slot;
 use capstan_proto::topology::SlotVersion;
@@ -132,7 +133,7 @@ impl<'a> Parts<'a> {
             }
             Change::Zset(zset::Change::Remove { member }) => Self::new(OP_ZSET_REMOVE, member),
             // `encode` fills in op and value.
-            Change::Stream(_) => Self::new(0, b""),
+            Change::Stream(_) | Change::Array(_) => Self::new(0, b""),
         }
     }
 
@@ -227,15 +228,17 @@ pub fn encode(effect: &Effect<'_>, out: &mut Vec<u8>) {
     out.extend_from_slice(first);
     out.extend_from_slice(second);
     if let Change::Stream(change) = &effect.change {
-        finish_stream(change, start, out);
+        finish(start, out, |out| change.encode(out));
+    } else if let Change::Array(change) = &effect.change {
+        finish(start, out, |out| change.encode(out));
     }
 }
 
-/// Appends the value of a stream's effect, and completes the head that begins at `start`.
+/// Appends the value of an effect that encodes itself, and completes the head that begins at `start`.
 #[inline(never)]
-fn finish_stream(change: &stream::Change<'_>, start: usize, out: &mut Vec<u8>) {
+fn finish(start: usize, out: &mut Vec<u8>, encode: impl FnOnce(&mut Vec<u8>) -> u8) {
     let value_at = out.len();
-    let op = change.encode(out);
+    let op = encode(out);
     let value_len = (out.len() - value_at) as u32;
     out[start] = op;
     out[start + 8..start + HEAD].copy_from_slice(&value_len.to_le_bytes());
@@ -332,6 +335,7 @@ fn change<'a>(op: u8, between: &Between, value: &'a [u8]) -> Result<Change<'a>, 
         }
         OP_ZSET_REMOVE => Change::Zset(zset::Change::Remove { member: value }),
         _ if stream::OPS.contains(&op) => Change::Stream(stream::Change::decode(op, value).ok_or(refused)?),
+        _ if array::OPS.contains(&op) => Change::Array(array::Change::decode(op, value).ok_or(refused)?),
         unknown => return Err(DecodeError::Op(unknown)),
     })
 }

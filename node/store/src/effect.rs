@@ -4,7 +4,9 @@
 //! come through here. It has no clock and no chance in it, so the same effects give the same data everywhere.
 
 use super::lane::{Access, Lane, SlotTable};
-use super::object::{Hash, Kind, List, Room, Set, Stream, Whole, Zset, hash, list, set, stream, zset};
+use super::object::{
+    Array, Hash, Kind, List, Room, Set, Stream, Whole, Zset, array, hash, list, set, stream, zset,
+};
 use super::raw::Entry;
 use super::reclaim::Garbage;
 use capstan_proto::env::UnixMs;
@@ -46,6 +48,8 @@ pub enum Change<'a> {
     Zset(zset::Change<'a>),
     /// To a stream.
     Stream(stream::Change<'a>),
+    /// To an array.
+    Array(array::Change<'a>),
 }
 
 /// A change of a key with any value.
@@ -136,7 +140,8 @@ impl<'a> Change<'a> {
         match self {
             Self::Hash(hash::Change::SetExpiring { .. } | hash::Change::Expire { .. })
             | Self::Stream(_)
-            | Self::Key(KeyChange::Room(Room { kind: Kind::Stream, .. })) => Level::SIXTH,
+            | Self::Array(_)
+            | Self::Key(KeyChange::Room(Room { kind: Kind::Stream | Kind::Array, .. })) => Level::SIXTH,
             Self::Key(_) | Self::Text(_) | Self::Hash(_) | Self::List(_) | Self::Set(_) | Self::Zset(_) => {
                 Level::FIRST
             }
@@ -164,6 +169,7 @@ impl<'a> Change<'a> {
             | Self::Hash(_)
             | Self::List(list::Change::Pop { .. } | list::Change::Set { .. } | list::Change::Remove { .. })
             | Self::Set(_)
+            | Self::Array(_)
             | Self::Zset(zset::Change::Remove { .. }) => false,
         }
     }
@@ -233,6 +239,7 @@ pub fn apply(lane: &mut Lane, hash: u64, effect: &Effect<'_>) {
         Change::List(change) => places::change::<List>(lane, spot, change),
         Change::Set(change) => places::change::<Set>(lane, spot, change),
         Change::Zset(change) => places::change::<Zset>(lane, spot, change),
+        Change::Array(change) => places::change::<Array>(lane, spot, change),
         Change::Stream(change) => {
             places::change::<Stream>(lane, spot, change);
             // On a replica no command follows that would serve those who wait in XREAD.

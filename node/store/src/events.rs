@@ -15,7 +15,7 @@ use std::fmt::{self, Write as _};
 pub struct Class(pub(crate) u16);
 
 /// The classes that `A` stands for, in the order in which Redis shows them.
-const IN_ALL: [(char, Class); 10] = [
+const IN_ALL: [(char, Class); 11] = [
     ('g', Class::GENERIC),
     ('$', Class::STRING),
     ('l', Class::LIST),
@@ -26,6 +26,7 @@ const IN_ALL: [(char, Class); 10] = [
     ('e', Class::EVICTED),
     ('t', Class::STREAM),
     ('d', Class::MODULE),
+    ('a', Class::ARRAY),
 ];
 const OTHERS: [(char, Class); 4] =
     [('n', Class::NEW), ('K', Class::KEYSPACE), ('E', Class::KEYEVENT), ('m', Class::MISS)];
@@ -64,7 +65,9 @@ impl Class {
     pub const KEYSPACE: Self = Self(1 << 12);
     /// `E`: publish on `__keyevent@<db>__:<event>`.
     pub const KEYEVENT: Self = Self(1 << 13);
-    const ALL: Self = Self((1 << 10) - 1);
+    /// `a`: array commands.
+    pub const ARRAY: Self = Self(1 << 14);
+    const ALL: Self = Self(((1 << 10) - 1) | Self::ARRAY.0);
 
     /// Reads the value of the setting.
     pub fn parse(letters: &str) -> Result<Self, UnknownClass> {
@@ -187,13 +190,13 @@ mod tests {
             ("", ""),
             ("KEA", "AKE"),
             ("Ex", "xE"),
-            ("mndtexzhsl$gEK", "AnKEm"),
+            ("mnadtexzhsl$gEK", "AnKEm"),
             ("mntexzhsl$gEK", "g$lshzxetnKEm"),
         ] {
             let classes = Class::parse(given).expect("valid");
             assert_eq!(classes.to_string(), shown);
             assert_eq!(Class::parse(shown), Ok(classes));
         }
-        assert_eq!(Class::parse("KEa"), Err(UnknownClass));
+        assert_eq!(Class::parse("KEq"), Err(UnknownClass));
     }
 }

@@ -7,7 +7,7 @@
 
 use super::effect::{Change, KeyChange};
 use super::field_expiry;
-use super::object::{End, Kind, Places, Room, Value, Whole, hash, list, set, whole, zset};
+use super::object::{End, Kind, Places, Room, Value, Whole, array, hash, list, set, whole, zset};
 use super::raw::Entry;
 use capstan_proto::level::Level;
 
@@ -17,6 +17,8 @@ pub const PIECE_BYTES: usize = 256 * 1024;
 /// How far an entry has been walked: 0 at the beginning.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
 pub struct Place(pub(super) usize);
+
+const _: () = assert!(usize::BITS >= u64::BITS, "a place holds an index of an array");
 
 /// Shows the changes of the next piece to `each`, for a copy that does not have the key. Says where the next one begins,
 /// unless this was the last.
@@ -63,6 +65,9 @@ pub(super) fn part(
             each(Change::Zset(zset::Change::Set { member, score }));
             member.len()
         }),
+        Value::Array(it) => it
+            .describe((from.0 as u64, array::INDEX_MAX), most, |change| each(Change::Array(change)))
+            .map(|index| Place(index as usize)),
         // One piece, of small effects. Whoever lets go of the lane in between uses the stream's own walk.
         Value::Stream(stream) => {
             stream.describe(|change| each(Change::Stream(change)));
@@ -89,7 +94,7 @@ pub fn instead(entry: &Entry, level: Level, mut each: impl FnMut(Change<'_>)) {
     if matches!(Value::of(entry), Value::Text(_)) {
         return all(entry, each);
     }
-    if entry.kind() == Kind::Stream {
+    if matches!(entry.kind(), Kind::Stream | Kind::Array) {
         each(Change::Key(KeyChange::Room(Room::like(entry))));
         return all(entry, each);
     }
@@ -119,7 +124,7 @@ pub fn instead(entry: &Entry, level: Level, mut each: impl FnMut(Change<'_>)) {
 /// The feature level from which a value may exist.
 #[must_use]
 pub fn level(entry: &Entry) -> Level {
-    if entry.kind() == Kind::Stream || field_expiry::earliest(entry).is_some() {
+    if matches!(entry.kind(), Kind::Stream | Kind::Array) || field_expiry::earliest(entry).is_some() {
         Level::SIXTH
     } else {
         Level::FIRST

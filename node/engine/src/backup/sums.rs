@@ -106,6 +106,11 @@ fn of_entry(entry: &Entry) -> u64 {
             });
             sum
         }
+        Value::Array(array) => {
+            let elements =
+                in_any_order(array.iter().map(|(index, value)| in_order([&index.to_le_bytes()[..], value])));
+            in_order([&elements.to_le_bytes()[..], &array.cursor().to_le_bytes()])
+        }
         // There are two zeros, whose sum is one of them.
         Value::Zset(zset) => in_any_order(
             zset.iter().map(|(member, score)| in_order([member, &(score.value() + 0.0).to_le_bytes()])),

@@ -54,6 +54,7 @@ impl Rewinding {
                     | Change::List(_)
                     | Change::Set(_)
                     | Change::Stream(_)
+                    | Change::Array(_)
                     | Change::Zset(_) => None,
                 };
                 for key in other.into_iter().chain([effect.key]) {

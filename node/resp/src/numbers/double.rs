@@ -2,6 +2,8 @@
 //!
 //! Reading refuses what Redis refuses: blanks around the number, not-a-number, and anything left over.
 
+mod grisu;
+
 /// Whole numbers below this are written in full, as Redis does with what fits into half of a 64-bit integer's range.
 const PLAIN_MAX: f64 = (i64::MAX / 2) as f64;
 
@@ -31,6 +33,21 @@ pub(crate) fn write(out: &mut Vec<u8>, value: f64) {
 pub fn text(value: f64) -> Vec<u8> {
     let mut out = Vec::with_capacity(24);
     write(&mut out, value);
+    out
+}
+
+/// A double with exactly the digits that Redis 8 gives it, for a text that Redis has stored as a double.
+#[must_use]
+pub fn grisu_text(value: f64) -> Vec<u8> {
+    if value == 0.0 || !value.is_finite() {
+        return text(value);
+    }
+    if value.fract() == 0.0 && value.abs() <= PLAIN_MAX {
+        return (value as i64).to_string().into_bytes();
+    }
+    let (mut out, (digits, scale)) =
+        (Vec::from_iter((value < 0.0).then_some(b'-')), grisu::digits(value.abs()));
+    lay_out(&mut out, &digits, scale);
     out
 }
 

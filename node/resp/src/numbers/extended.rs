@@ -5,6 +5,10 @@
 //! the nearest, ties to even. Text is read and written exactly. Pure arithmetic; never loops longer than the longest
 //! accepted text (5 KiB) and the exponent's range ask for.
 
+mod aggregate;
+
+pub(super) use aggregate::power_of_ten;
+
 /// Texts from this length on are refused, as Redis refuses them.
 const TEXT_MAX: usize = 5 * 1024;
 /// The largest exponent of the last mantissa bit that is still finite: 2^16384 is the first infinite power.

@@ -1,19 +1,21 @@
 //! DEBUG DIGEST-VALUE: what a value comes to in 20 bytes, the same for equal values and the same as in Redis.
 //!
-//! Order counts in a list and a stream only: what the elements of another collection come to is added up by XOR.
+//! Order counts in a list, a stream and an array only: what the elements of another collection come to is added up by XOR.
 
 use super::sha1::{Digest, sha1};
 use crate::commands::{Args, Ctx, Outcome};
 use crate::key::Key;
 use crate::numbers::double;
-use crate::store::object::Value;
 use crate::store::object::stream::Id;
+use crate::store::object::{Array, Value};
 use crate::store::{Entry, Lane};
 use capstan_proto::slot::Slot;
 
 /// What an expiry comes to, whenever that is.
 const EXPIRES: &[u8] = b"!!expire!!";
 const FIELD_EXPIRES: &[u8] = b"!!hexpire!!";
+/// So many indexes without a value take about a fifth of a second.
+const GAPS_MAX: u64 = 1_000_000;
 
 /// `DEBUG DIGEST-VALUE key ...`: forty zeros for a key that is not there. Looks at what is here, whoever serves the slot.
 pub(super) fn of_values(ctx: &mut Ctx<'_>, args: Args<'_>) -> Outcome {
@@ -49,6 +51,21 @@ fn pair(first: &[u8], second: &[u8]) -> Digest {
     digest
 }
 
+/// Redis adds every index without a value too, which may take for ever. An array with more than [`GAPS_MAX`] gets a digest of
+/// its own here, from indexes and values.
+fn append_array(digest: &mut Digest, array: &Array) {
+    let (is_like_redis, mut next) = (array.length() - array.count() as u64 <= GAPS_MAX, 0);
+    for (index, value) in array.iter() {
+        if is_like_redis {
+            (next..index).for_each(|_| append(digest, b"(null)"));
+        } else {
+            append(digest, &index.to_be_bytes());
+        }
+        append(digest, value);
+        next = index + 1;
+    }
+}
+
 fn of_entry(entry: &Entry) -> Digest {
     let mut digest = [0; 20];
     // The types by their numbers in Redis.
@@ -80,6 +97,10 @@ fn of_entry(entry: &Entry) -> Digest {
                 }
                 add(&mut digest, &part);
             }
+        }
+        Value::Array(array) => {
+            begin(7);
+            append_array(&mut digest, array);
         }
         // As in Redis, groups do not count.
         Value::Stream(stream) => {

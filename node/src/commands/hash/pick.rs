@@ -108,8 +108,10 @@ pub(super) fn hscan(ctx: &mut Ctx<'_>, args: Args<'_>) -> Outcome {
         |pair, name| name(pair.0),
         |(field, value), out| {
             out.bulk(field);
-            out.bulk(value);
-            2
+            if options.with_values {
+                out.bulk(value);
+            }
+            1 + usize::from(options.with_values)
         },
     );
     Ok(())

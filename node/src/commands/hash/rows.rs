@@ -173,6 +173,7 @@ pub(crate) static ROWS: &[Spec] = &[
             Arg::integer("cursor"),
             Arg::new("pattern", ArgKind::Pattern).with_token("MATCH").optional(),
             Arg::integer("count").with_token("COUNT").optional(),
+            Arg::word("novalues", "NOVALUES").since("7.4.0").optional(),
         ],
         tips: &["nondeterministic_output"],
         run: pick::hscan,

@@ -81,7 +81,7 @@ pub(super) fn store_counts(filling: &mut Filling<'_>, args: Args<'_>) -> Outcome
         match filling.source(args.at(at))?.map(Value::of) {
             Some(Value::Zset(zset)) => zset.iter().for_each(|(member, _)| count(member)),
             Some(Value::Set(set)) => set.iter().for_each(|member| count(&member)),
-            Some(Value::Text(_) | Value::Hash(_) | Value::List(_) | Value::Stream(_)) => {
+            Some(Value::Text(_) | Value::Hash(_) | Value::List(_) | Value::Stream(_) | Value::Array(_)) => {
                 return Err(Error::WrongType);
             }
             None => {}

@@ -63,9 +63,9 @@ fn fields_keep_their_deadlines_and_expired_ones_are_dropped() {
 fn what_keeps_keys_is_advised_before_what_loses_them() {
     for (lines, first) in [
         ("RESTORE r 0 unreadable", "First run BGREWRITEAOF"),
-        ("ARSET a 0 x; ARDEL a 0", "First run BGREWRITEAOF"),
+        ("VADD a VALUES 1 1 x; VREM a x", "First run BGREWRITEAOF"),
         ("SELECT 99; SET far 1", "To keep the keys of another database"),
-        ("ARSET a 0 x", "With --leave-out-unknown yes"),
+        ("VADD a VALUES 1 1 x", "With --leave-out-unknown yes"),
     ] {
         assert!(load(b"", lines).unwrap().1.unknown.advice().starts_with(first), "{lines}");
     }

@@ -131,6 +131,7 @@ fn unknown(args: Args<'_>) -> Error {
         listed += arg.len() + 3;
         text.push_str(&format!("'{arg}' "));
     }
+    text.extend(crate::commands::missing::reason(args.at(0)));
     Error::UnknownCommand(text.into())
 }
 
@@ -180,6 +181,7 @@ pub(crate) fn call(
     if is_monitored {
         crate::commands::monitor::before(ctx, command.spec, args);
     }
+    let measured = ctx.core.hotkeys.is_active().then(|| ctx.core.env.clock.boot());
     let mut outcome = match ctx.session.tracking {
         None => (command.spec.run)(ctx, args),
         Some(_) => crate::commands::tracking::run(ctx, command.spec, args),
@@ -201,6 +203,9 @@ pub(crate) fn call(
         crate::commands::monitor::after(ctx, command.spec, args);
     }
     let reply = ctx.out.len() - before;
+    if let Some(began) = measured {
+        crate::commands::hotkeys::note(ctx, command.spec, args, began, reply);
+    }
     if args.extent().max(reply) as u64 >= account.large_from() {
         crate::commands::commandlog::note_sizes(ctx, command.spec, args, reply);
     }

@@ -125,7 +125,9 @@ fn run(ctx: &mut Ctx<'_>, args: Args<'_>, variant: Variant) -> Outcome {
     let turns = !options.sorts && options.descending;
     let mut elements: Vec<Box<[u8]>> = match ctx.data.read(args.key(0)).map(Value::of) {
         None => Vec::new(),
-        Some(Value::Text(_) | Value::Hash(_) | Value::Stream(_)) => return Err(Error::WrongType),
+        Some(Value::Text(_) | Value::Hash(_) | Value::Stream(_) | Value::Array(_)) => {
+            return Err(Error::WrongType);
+        }
         Some(Value::List(list)) if turns => list.iter_from(0).rev().map(Into::into).collect(),
         Some(Value::List(list)) => list.iter_from(0).map(Into::into).collect(),
         Some(Value::Set(set)) => {

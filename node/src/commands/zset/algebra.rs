@@ -105,7 +105,9 @@ fn run(ctx: &mut Ctx<'_>, args: Args<'_>, shape: Shape) -> Outcome {
     for key in keys() {
         match ctx.data.read(key).map(Entry::kind) {
             None | Some(Kind::Set | Kind::Zset) => {}
-            Some(Kind::Text | Kind::Hash | Kind::List | Kind::Stream) => return Err(Error::WrongType),
+            Some(Kind::Text | Kind::Hash | Kind::List | Kind::Stream | Kind::Array) => {
+                return Err(Error::WrongType);
+            }
         }
     }
     let options = Options::read(args, count_at + 1 + count, count, shape)?;
@@ -179,7 +181,8 @@ fn each(data: &mut Data<'_>, key: Key<'_>, mut show: impl FnMut(&[u8], Score)) {
     match data.peek(key).map(Value::of) {
         Some(Value::Zset(zset)) => zset.iter().for_each(|(member, score)| show(member, score)),
         Some(Value::Set(set)) => set.iter().for_each(|member| show(&member, Score::ONE)),
-        Some(Value::Text(_) | Value::Hash(_) | Value::List(_) | Value::Stream(_)) | None => {}
+        Some(Value::Text(_) | Value::Hash(_) | Value::List(_) | Value::Stream(_) | Value::Array(_))
+        | None => {}
     }
 }
 
@@ -187,7 +190,8 @@ fn score_in(value: Option<Value<'_>>, member: &[u8]) -> Option<Score> {
     match value {
         Some(Value::Zset(zset)) => zset.score(member),
         Some(Value::Set(set)) => set.contains(member).then_some(Score::ONE),
-        Some(Value::Text(_) | Value::Hash(_) | Value::List(_) | Value::Stream(_)) | None => None,
+        Some(Value::Text(_) | Value::Hash(_) | Value::List(_) | Value::Stream(_) | Value::Array(_))
+        | None => None,
     }
 }
 
@@ -195,7 +199,7 @@ fn len(value: Value<'_>) -> usize {
     match value {
         Value::Zset(zset) => zset.len(),
         Value::Set(set) => set.len(),
-        Value::Text(_) | Value::Hash(_) | Value::List(_) | Value::Stream(_) => 0,
+        Value::Text(_) | Value::Hash(_) | Value::List(_) | Value::Stream(_) | Value::Array(_) => 0,
     }
 }
 

@@ -6,6 +6,7 @@
 //! The names that OBJECT ENCODING shows for the forms, and the sizes at which one becomes the other, are those of
 //! Redis 7.2. Pure data: who changes one is `store::effect` or `store::edit`, under the lane lock.
 
+pub mod array;
 pub mod hash;
 pub mod list;
 pub(crate) mod packed;
@@ -18,6 +19,7 @@ pub(crate) mod table;
 pub(crate) mod whole;
 pub mod zset;
 
+pub use array::Array;
 pub use hash::Hash;
 pub use list::{End, List};
 pub use reserve::Room;
@@ -54,11 +56,14 @@ pub enum Kind {
     Zset = 4,
     /// A stream.
     Stream = 5,
+    /// A sparse array.
+    Array = 6,
 }
 
 impl Kind {
     /// Every type there is, by its number.
-    pub const ALL: [Self; 6] = [Self::Text, Self::Hash, Self::List, Self::Set, Self::Zset, Self::Stream];
+    pub const ALL: [Self; 7] =
+        [Self::Text, Self::Hash, Self::List, Self::Set, Self::Zset, Self::Stream, Self::Array];
 
     /// As TYPE and SCAN call it.
     #[must_use]
@@ -70,6 +75,7 @@ impl Kind {
             Self::Set => "set",
             Self::Zset => "zset",
             Self::Stream => "stream",
+            Self::Array => "array",
         }
     }
 }
@@ -130,6 +136,8 @@ pub enum Value<'a> {
     Zset(zset::View<'a>),
     /// A stream.
     Stream(&'a Stream),
+    /// A sparse array.
+    Array(&'a Array),
 }
 
 impl<'a> Value<'a> {
@@ -143,6 +151,7 @@ impl<'a> Value<'a> {
             Some(Object::Set(table)) => Self::Set(set::View::Large(table)),
             Some(Object::Zset(large)) => Self::Zset(zset::View::Large(large)),
             Some(Object::Stream(stream)) => Self::Stream(stream),
+            Some(Object::Array(array)) => Self::Array(array),
             None => Self::inside(entry.kind(), entry.inside().unwrap_or_default()),
         }
     }
@@ -157,6 +166,7 @@ impl<'a> Value<'a> {
             Kind::Set => Self::Set(set::View::small(bytes)),
             Kind::Zset => Self::Zset(zset::View::Small(Packed::new(bytes))),
             Kind::Stream => Self::Stream(&stream::EMPTY),
+            Kind::Array => Self::Array(&array::EMPTY),
         }
     }
 
@@ -170,6 +180,7 @@ impl<'a> Value<'a> {
             Self::List(list) => list.is_empty(),
             Self::Set(set) => set.is_empty(),
             Self::Zset(zset) => zset.is_empty(),
+            Self::Array(array) => array.count() == 0,
         }
     }
 }
@@ -187,6 +198,8 @@ pub enum Object {
     Zset(zset::Indexed),
     /// A stream, of any size.
     Stream(Box<Stream>),
+    /// A sparse array, of any size.
+    Array(Box<Array>),
 }
 
 impl Object {
@@ -199,6 +212,7 @@ impl Object {
             Self::Set(_) => Kind::Set,
             Self::Zset(_) => Kind::Zset,
             Self::Stream(_) => Kind::Stream,
+            Self::Array(_) => Kind::Array,
         }
     }
 
@@ -211,6 +225,7 @@ impl Object {
             Self::Set(table) => table.len(),
             Self::Zset(large) => large.len(),
             Self::Stream(stream) => stream.elements(),
+            Self::Array(array) => array.count(),
         }
     }
 
@@ -229,16 +244,17 @@ impl Object {
             Self::Set(table) => table.memory(),
             Self::Zset(large) => large.memory(),
             Self::Stream(stream) => stream.memory(),
+            Self::Array(array) => array.memory(),
         };
         size_of::<Self>() + inside
     }
 
-    /// How often elements have changed their places; nothing for a list or a stream, whose elements have none.
+    /// How often elements have changed their places; nothing for a list, a stream or an array, whose elements have none.
     #[must_use]
     pub const fn moves(&self) -> Option<u32> {
         match self {
             Self::Hash(table) => Some(table.moves()),
-            Self::List(_) | Self::Stream(_) => None,
+            Self::List(_) | Self::Stream(_) | Self::Array(_) => None,
             Self::Set(table) => Some(table.moves()),
             Self::Zset(large) => Some(large.moves()),
         }
@@ -249,7 +265,7 @@ impl Object {
         let Some(moves) = old.moves() else { return };
         match self {
             Self::Hash(table) => table.follow(moves),
-            Self::List(_) | Self::Stream(_) => {}
+            Self::List(_) | Self::Stream(_) | Self::Array(_) => {}
             Self::Set(table) => table.follow(moves),
             Self::Zset(large) => large.follow(moves),
         }

@@ -45,7 +45,7 @@ impl Room {
         match self.kind {
             Kind::Text => self.size as usize >= Self::LONG_BYTES,
             Kind::Hash | Kind::Set | Kind::Zset => self.size as usize >= Self::LONG_BYTES / PLACE_BYTES,
-            Kind::List | Kind::Stream => false,
+            Kind::List | Kind::Stream | Kind::Array => false,
         }
     }
 
@@ -57,6 +57,7 @@ impl Room {
             Kind::Hash => Object::Hash(hash::Large::expecting(size, hasher)),
             Kind::List => Object::List(list::Chunks::default()),
             Kind::Stream => Object::Stream(Box::default()),
+            Kind::Array => Object::Array(Box::default()),
             Kind::Set => Object::Set(Table::expecting(size, hasher, Text::default)),
             Kind::Zset => Object::Zset(zset::Indexed::expecting(size, hasher)),
         };

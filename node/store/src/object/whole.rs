@@ -29,7 +29,7 @@ impl<'a> Whole<'a> {
         let fits = !elements.is_empty()
             && elements.is_whole()
             && match kind {
-                Kind::Text | Kind::Stream => false,
+                Kind::Text | Kind::Stream | Kind::Array => false,
                 Kind::Hash => elements.len().is_multiple_of(2),
                 Kind::List | Kind::Set => true,
                 Kind::Zset => elements.iter().all(|element| scored(element).is_some()),
@@ -62,7 +62,7 @@ impl<'a> Whole<'a> {
     fn inside(self, hasher: &Hasher) -> Option<Cow<'a, [u8]>> {
         let all = || self.elements.iter();
         match self.kind {
-            Kind::Text | Kind::Stream => None,
+            Kind::Text | Kind::Stream | Kind::Array => None,
             Kind::Hash => (can_be_packed(|| all().step_by(2), hasher)
                 && all().all(|text| text.len() <= PACKED_TEXT_MAX))
             .then(|| self.bytes().into()),
@@ -82,7 +82,7 @@ impl<'a> Whole<'a> {
         let mut all = self.elements.iter();
         while let Some(element) = all.next() {
             match self.kind {
-                Kind::Text | Kind::Stream => {}
+                Kind::Text | Kind::Stream | Kind::Array => {}
                 Kind::Hash => {
                     let value = all.next().unwrap_or_default();
                     Hash::change(&mut entry, hasher, hash::Change::Set { field: element, value });
@@ -140,6 +140,7 @@ pub(crate) fn add(bytes: &mut Vec<u8>, change: Change<'_>) -> bool {
         | Change::Hash(hash::Change::Expire { .. } | hash::Change::Delete { .. })
         | Change::List(_)
         | Change::Stream(_)
+        | Change::Array(_)
         | Change::Set(set::Change::Remove { .. })
         | Change::Zset(zset::Change::Remove { .. }) => return false,
     }

@@ -6,7 +6,7 @@
 
 use super::input::Input;
 use super::listpack::Item;
-use super::{Fault, Foreign, Origin, form, integers, listpack, skip, stream, ziplist};
+use super::{Fault, Foreign, Origin, array, form, integers, listpack, skip, stream, ziplist};
 use crate::Entry;
 use crate::hash::Hasher;
 use crate::numbers::double;
@@ -60,8 +60,8 @@ pub(crate) fn value(
             Err(Fault::Foreign(Foreign::Module))
         }
         form::ARRAY => {
-            skip::array(input)?;
-            Err(Fault::Foreign(Foreign::Array))
+            let array = Object::Array(Box::new(array::read(input)?));
+            Ok(Entry::large(place.db, place.key, array, None))
         }
         unknown => Err(Fault::Unknown(unknown)),
     }

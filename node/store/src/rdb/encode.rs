@@ -1,11 +1,11 @@
-//! Writes a value in the form that Redis 7.0 gives it, which every later server reads too. Only a stream, and a hash whose
-//! fields expire, may need a newer form.
+//! Writes a value in the form that Redis 7.0 gives it, which every later server reads too. Only a stream, an array, and a hash
+//! whose fields expire may need a newer form.
 //!
 //! Which form that is depends on what the value holds, not on how it lies in memory here.
 
 use super::decode::{ONE_ELEMENT, PACKED};
 use super::listpack::Packing;
-use super::{form, integers, output, stream};
+use super::{array, form, integers, output, stream};
 use crate::Entry;
 use crate::numbers::double;
 use crate::numbers::text::parse_int;
@@ -63,6 +63,10 @@ pub(crate) fn entry(entry: &Entry, key: Option<&[u8]>, out: &mut Vec<u8>) {
             let small = is_small(zset.len(), || zset.iter().map(|(member, _)| member));
             begin(if small { form::ZSET_LISTPACK } else { form::ZSET }, out);
             write_zset(zset, small, out);
+        }
+        Value::Array(it) => {
+            begin(form::ARRAY, out);
+            array::write(it, out);
         }
         Value::Stream(it) => {
             let form = stream::oldest_form(it);

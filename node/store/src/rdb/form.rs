@@ -62,7 +62,7 @@ pub(crate) const fn version(form: u8) -> u16 {
     match form {
         HASH_EXPIRING => 12,
         STREAM_4 => 13,
-        STREAM_5 => 14,
+        STREAM_5 | ARRAY => 14,
         _ => super::VERSION,
     }
 }

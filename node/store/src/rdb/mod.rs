@@ -8,6 +8,7 @@
 //! believed that the bytes do not show, no length is allocated that they cannot fill, and what contradicts itself is a
 //! [`Fault`].
 
+pub(crate) mod array;
 pub mod crc64;
 pub mod decode;
 pub(crate) mod encode;
@@ -53,14 +54,11 @@ pub enum Fault {
 pub enum Foreign {
     /// The value of a module.
     Module,
-    /// An array of Redis 8.8.
-    Array,
 }
 
 impl std::fmt::Display for Foreign {
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
         f.write_str(match self {
-            Self::Array => "an array",
             Self::Module => "the value of a module",
         })
     }

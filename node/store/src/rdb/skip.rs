@@ -1,27 +1,9 @@
-//! Steps over what cannot be kept here but says where it ends: arrays and the data of modules.
+//! Steps over what cannot be kept here but says where it ends: the data of modules.
 //!
 //! Nothing of it is judged beyond its length: every count is of things that take bytes, so a walk ends with the input.
 
 use super::Fault;
 use super::input::Input;
-
-/// Steps over an array: its length, where the next insertion goes if that is set, then elements with index and kind.
-pub(crate) fn array(input: &mut Input<'_>) -> Result<(), Fault> {
-    let count = input.count()?;
-    if input.number()? != 0 {
-        numbers(input, 1)?;
-    }
-    for _ in 0..count {
-        numbers(input, 1)?;
-        match input.number()? {
-            0 | 3 => texts(input, 1)?,
-            // An integer or a double.
-            1 | 2 => input.take(size_of::<u64>()).map(drop)?,
-            _ => return Err(Fault::Corrupt("an element of an array is of no kind")),
-        }
-    }
-    Ok(())
-}
 
 /// Steps over what modules have attached to a key: for each, four bytes that name it, and parts as in a module's value.
 pub(crate) fn key_metadata(input: &mut Input<'_>) -> Result<(), Fault> {

@@ -30,13 +30,21 @@ fn made(kind: Kind, texts: &[Vec<u8>]) -> Entry {
     let (hasher, first) = (hasher(), texts.first().cloned().unwrap_or_default());
     let mut entry = match kind {
         Kind::Text => return Entry::new(0, b"key", &first, None),
-        Kind::Hash | Kind::List | Kind::Set | Kind::Zset | Kind::Stream => {
+        Kind::Hash | Kind::List | Kind::Set | Kind::Zset | Kind::Stream | Kind::Array => {
             Entry::packed(0, b"key", kind, b"", None)
         }
     };
     for (number, text) in texts.iter().enumerate() {
         match kind {
             Kind::Text => {}
+            Kind::Array => {
+                use crate::object::array::{Array, Change};
+                Array::change(
+                    &mut entry,
+                    &hasher,
+                    Change::Insert { index: (number as u64).pow(3), value: text },
+                );
+            }
             Kind::Stream => {
                 use crate::object::stream::{Change, Fields, Id, Stream};
                 let (added, mut buffer) = (number as u64 + 1, Vec::new());
@@ -296,7 +304,9 @@ fn what_cannot_be_kept_is_named() {
     assert_eq!(foreign(form::MODULE, b"\x05\x02\x07\x05\x01x\x00", 10), says(Foreign::Module));
     // An array with a place for the next insertion, a text and an integer.
     let array = b"\x02\x01\x00\x00\x03\x01q\x01\x01\x05\0\0\0\0\0\0\0";
-    assert_eq!(foreign(form::ARRAY, array, 14), says(Foreign::Array));
+    let changes =
+        ["Array(Seek(1))", "Array(Set { index: 0, value: [113] })", "Array(Set { index: 1, value: [53] })"];
+    assert_eq!(foreign(form::ARRAY, array, 14), Ok((Kind::Array, changes.map(String::from).into())));
     assert_eq!(foreign(form::ARRAY, array, 80), Err(Refusal::Value(Fault::Unknown(28))));
     assert_eq!(foreign(99, b"", 14), Err(Refusal::Value(Fault::Unknown(99))));
     // What a module has attached to a hash.

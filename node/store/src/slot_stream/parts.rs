@@ -4,12 +4,12 @@
 //! and elements of a table say what is so, however often: it is enough that each one which nobody changes is in some part. A
 //! value that has taken the key's place meanwhile is in the log whole, so a part of it does no harm. A list's changes count
 //! from its ends, and each part first mends what they did to the copy ([`ChangeCounters`]). A stream is walked by IDs and
-//! names ([`Walk`]).
+//! names ([`Walk`]), and an array by index.
 
 use crate::effect::{Change, Indices, KeyChange};
 use crate::object::list::{self, ChangeCounters, Spoilt};
 use crate::object::stream::Walk;
-use crate::object::{End, Kind, Object, Room};
+use crate::object::{Array, End, Kind, Object, Room};
 use crate::raw::Entry;
 use crate::rebuild::{self, Place};
 use capstan_proto::level::Level;
@@ -35,6 +35,8 @@ pub(super) struct Parts {
     length: Option<usize>,
     /// How far a stream is.
     walk: Option<Walk>,
+    /// The indexes of an array that are still to come. What is stored behind them is in the log.
+    indexes: Option<(u64, u64)>,
 }
 
 #[derive(Debug, Clone, Copy)]
@@ -56,7 +58,7 @@ pub(super) enum Went {
 /// What a large value begins with, for readers of a level.
 pub(super) fn blank(entry: &Entry, level: Level) -> Change<'static> {
     match (entry.kind(), level >= Level::FOURTH) {
-        (Kind::Text | Kind::Hash | Kind::Set | Kind::Zset, true) | (Kind::Stream, _) => {
+        (Kind::Text | Kind::Hash | Kind::Set | Kind::Zset, true) | (Kind::Stream | Kind::Array, _) => {
             Change::Key(KeyChange::Room(Room::like(entry)))
         }
         (Kind::Text, false) => Change::set(b"", entry.expires()),
@@ -83,9 +85,15 @@ impl Parts {
             let goes_on = walk.part(stream, most, |change| put(Change::Stream(change)));
             return if goes_on { Went::On } else { Went::ToTheEnd };
         }
+        if let Some(Object::Array(array)) = entry.object() {
+            if self.indexes.is_none() {
+                put(blank(entry, level));
+            }
+            return self.of_array(array, bytes / (1 + entry.key().len() / 32), put);
+        }
         let seen = entry.object().map(|object| match object {
             Object::List(list) => Seen::List(list.wear),
-            Object::Hash(_) | Object::Set(_) | Object::Zset(_) | Object::Stream(_) => {
+            Object::Hash(_) | Object::Set(_) | Object::Zset(_) | Object::Stream(_) | Object::Array(_) => {
                 Seen::Moves(object.moves())
             }
         });
@@ -124,6 +132,15 @@ impl Parts {
         let from = Place(from.map_or(0, |(at, _)| at));
         let Some(Place(at)) = rebuild::part(entry, from, most.max(1), put) else { return Went::ToTheEnd };
         (self.at, self.seen) = (at, seen);
+        Went::On
+    }
+
+    fn of_array(&mut self, array: &Array, bytes: usize, mut put: impl FnMut(Change<'_>)) -> Went {
+        let indexes = self.indexes.get_or_insert((0, array.length()));
+        let Some(next) = array.describe(*indexes, bytes, |change| put(Change::Array(change))) else {
+            return Went::ToTheEnd;
+        };
+        indexes.0 = next;
         Went::On
     }
 
