@@ -7,12 +7,17 @@ use crate::clients::{Full, Place};
 use crate::config::Key;
 use crate::connection;
 use crate::core::NodeCore;
+use capstan_proto::auth::AuthError;
+use capstan_proto::rpc::door::Handshakes;
+use capstan_proto::tls::{Session, Tls};
 use std::io;
+use std::net::SocketAddr;
 use std::os::fd::AsRawFd;
 use std::sync::Arc;
 use std::sync::atomic::Ordering::Relaxed;
 use std::time::Duration;
 use tokio::net::{TcpListener, TcpStream};
+use tokio::task::JoinSet;
 
 /// The first pause after the system had no descriptor or no memory for another connection; doubled each time.
 const BACK_OFF_FIRST: Duration = Duration::from_millis(10);
@@ -21,12 +26,38 @@ const BACK_OFF_MAX: Duration = Duration::from_secs(1);
 
 /// Accepts clients until it is dropped.
 pub async fn clients(core: Arc<NodeCore>, listener: TcpListener) {
+    accept(listener, |stream, _| admit(&core, stream)).await;
+}
+
+/// Accepts clients of the TLS port until it is dropped. Each handshake has a task of its own.
+pub(crate) async fn tls_clients(core: Arc<NodeCore>, listener: TcpListener, tls: Arc<Tls>) {
+    let handshakes = Arc::new(Handshakes::new(&core.env));
+    // Dropped with this future, so that no client is admitted after the node has begun to stop.
+    let mut tasks = JoinSet::new();
+    let each = |stream: TcpStream, from| {
+        while tasks.try_join_next().is_some() {}
+        let (core, handshakes, tls) = (core.clone(), handshakes.clone(), tls.clone());
+        tasks.spawn(async move {
+            let stream = Arc::new(stream);
+            let shaking = async {
+                prepare(&core, &stream)?;
+                Session::accept(&tls, &stream).await.map_err(AuthError::of_tls)
+            };
+            if let Some(session) = handshakes.run(from, shaking).await {
+                admit_tls(&core, stream, session);
+            }
+        });
+    };
+    accept(listener, each).await;
+}
+
+async fn accept(listener: TcpListener, mut each: impl FnMut(TcpStream, SocketAddr)) {
     let mut pause = BACK_OFF_FIRST;
     loop {
         match listener.accept().await {
-            Ok((stream, _)) => {
+            Ok((stream, from)) => {
                 pause = BACK_OFF_FIRST;
-                admit(&core, stream);
+                each(stream, from);
             }
             Err(error) if is_about_one_connection(&error) => {}
             Err(error) => {
@@ -64,6 +95,22 @@ fn admit(core: &Arc<NodeCore>, stream: TcpStream) {
             // A fresh socket has room for one line; if not, the client learns it by the close.
             let _ = stream.try_write(format!("-{full}\r\n").as_bytes());
         }
+    }
+}
+
+/// The same after a TLS handshake.
+fn admit_tls(core: &Arc<NodeCore>, stream: Arc<TcpStream>, session: Session) {
+    let most = core.config.size(Key::Maxclients);
+    if u64::from(core.clients.count()) >= most {
+        core.stats.connections_rejected.fetch_add(1, Relaxed);
+        let _ = session.write(&stream, format!("-{Full}\r\n").as_bytes());
+        return session.close(&stream);
+    }
+    let socket = (stream.clone(), Some(Box::new(session)));
+    match core.clients.enter_with_tls(socket, stream.as_raw_fd(), most, core.env.clock.boot()) {
+        Ok(place) => start(core, stream, place),
+        // Another client has just taken the last place. This one learns it by the close.
+        Err(Full) => _ = core.stats.connections_rejected.fetch_add(1, Relaxed),
     }
 }
 

@@ -20,6 +20,7 @@ use crate::engine::outbox::{Outbox, Stamp, Trouble, WAITING_MAX};
 use crate::engine::{flush, output};
 use crate::resp::{Reply, Resp};
 use capstan_proto::env::Boot;
+use capstan_proto::tls;
 use rustix::net::RecvFlags;
 use std::future::poll_fn;
 use std::io;
@@ -97,6 +98,7 @@ impl Drop for Connection {
     fn drop(&mut self) {
         self.core.lanes.unwatch(&mut self.session.watched);
         self.end_pushes();
+        self.outbox.close_tls();
         if self.outbox.has_overflowed() {
             let client = self.place.client();
             tracing::warn!(
@@ -172,7 +174,7 @@ impl Connection {
                         return outbox.poll_trouble(context).map(|_| Ok(None));
                     }
                     Poll::Ready(Err(error)) => return Poll::Ready(Err(error)),
-                    Poll::Ready(Ok(())) => match read_once(stream, input.room()) {
+                    Poll::Ready(Ok(())) => match read_once(stream, outbox.tls(), input.room()) {
                         Err(error) if error.kind() == io::ErrorKind::WouldBlock => {}
                         done => return Poll::Ready(done.map(Some)),
                     },
@@ -428,7 +430,10 @@ async fn wait_for_socket(
 }
 
 /// One recv(2), which is cheaper than a read(2) of a socket. A short one tells tokio that the socket is empty, which saves the read that would find that out.
-fn read_once(stream: &TcpStream, room: &mut [u8]) -> io::Result<usize> {
+fn read_once(stream: &TcpStream, tls: Option<&tls::Session>, room: &mut [u8]) -> io::Result<usize> {
+    if let Some(tls) = tls {
+        return tls.read(stream, room);
+    }
     let whole = room.len();
     let mut read = None;
     let outcome = stream.try_io(Interest::READABLE, || {

@@ -1,0 +1,41 @@
+//! TLS certificates that have expired, or will soon.
+
+use crate::admin::health::Finding;
+use crate::admin::view::View;
+use crate::output;
+use capstan_proto::env::UnixMs;
+use capstan_proto::rpc::v1;
+use std::collections::BTreeMap;
+
+/// How long before its expiry a certificate is reported.
+const WARN_WITHIN_MS: u64 = 30 * 86_400_000;
+/// So many servers are named in one finding.
+const NAMED_MAX: usize = 5;
+
+/// Errors and warnings, one for each date of expiry.
+pub(super) fn findings(view: &View, members: &v1::MembersReply, now: UnixMs) -> (Vec<Finding>, Vec<Finding>) {
+    let metas =
+        members.members.iter().map(|it| (it.certificate_expires_ms, format!("meta server {}", it.id)));
+    let nodes = view.topology.nodes.values().filter(|node| !node.dead).filter_map(|node| {
+        Some((view.reports.get(&node.id)?.health.certificate_expires_ms, view.address(node.id)))
+    });
+    let mut by_date: BTreeMap<u64, Vec<String>> = BTreeMap::new();
+    for (at, server) in metas.chain(nodes).filter(|(at, _)| (1..now.0 + WARN_WITHIN_MS).contains(at)) {
+        by_date.entry(at).or_default().push(server);
+    }
+    let (mut errors, mut warnings) = (Vec::new(), Vec::new());
+    for (at, servers) in by_date {
+        let mut named = servers[..servers.len().min(NAMED_MAX)].join(", ");
+        if servers.len() > NAMED_MAX {
+            named.push_str(&format!(" and {} more", servers.len() - NAMED_MAX));
+        }
+        let (list, kind, verb) = match at < now.0 {
+            true => (&mut errors, "certificate-expired", "expired"),
+            false => (&mut warnings, "certificate-expires", "expires"),
+        };
+        let what = format!("the TLS certificate of {named}, or its CA, {verb} at {}", output::time(at));
+        let advice = "replace the files; the servers reload them without a restart";
+        list.push(Finding::new(kind, &servers[0], what).advise(advice));
+    }
+    (errors, warnings)
+}

@@ -1,0 +1,60 @@
+//! Arguments for TLS: those of meta servers and admin subcommands, and of `certs`. A node's are settings.
+
+use super::host::Host;
+use capstan_proto::tls::ClusterMode;
+use clap::Args;
+use clap::builder::PossibleValuesParser;
+use std::path::PathBuf;
+
+/// The names are those of a data node's settings.
+#[derive(Args, Clone, Debug, Default)]
+pub(crate) struct TlsArgs {
+    /// Mutual TLS on meta and peer ports; optional also speaks plain text [default: yes, if a certificate is given]
+    #[arg(long, global = true, env = "CAPSTAN_TLS_CLUSTER", value_name = "MODE", help_heading = "TLS", value_parser = PossibleValuesParser::new(ClusterMode::WORDS.iter().copied()))]
+    pub(crate) tls_cluster: Option<String>,
+    /// Certificate chain to present, in PEM format
+    #[arg(long, global = true, env = "CAPSTAN_TLS_CERT_FILE", value_name = "FILE", help_heading = "TLS")]
+    pub(crate) tls_cert_file: Option<PathBuf>,
+    /// Private key of that certificate
+    #[arg(long, global = true, env = "CAPSTAN_TLS_KEY_FILE", value_name = "FILE", help_heading = "TLS")]
+    pub(crate) tls_key_file: Option<PathBuf>,
+    /// Another certificate chain for outgoing connections
+    #[arg(
+        long,
+        global = true,
+        env = "CAPSTAN_TLS_CLIENT_CERT_FILE",
+        value_name = "FILE",
+        help_heading = "TLS"
+    )]
+    pub(crate) tls_client_cert_file: Option<PathBuf>,
+    /// Private key of that certificate
+    #[arg(
+        long,
+        global = true,
+        env = "CAPSTAN_TLS_CLIENT_KEY_FILE",
+        value_name = "FILE",
+        help_heading = "TLS"
+    )]
+    pub(crate) tls_client_key_file: Option<PathBuf>,
+    /// The trusted CAs: a PEM file, or a directory of them
+    #[arg(long, global = true, env = "CAPSTAN_TLS_CA_CERT_FILE", value_name = "FILE", help_heading = "TLS")]
+    pub(crate) tls_ca_cert_file: Option<PathBuf>,
+    /// Name that the other side's certificate must be valid for [default: any]
+    #[arg(long, global = true, env = "CAPSTAN_TLS_PEER_NAME", value_name = "NAME", help_heading = "TLS")]
+    pub(crate) tls_peer_name: Option<String>,
+}
+
+#[derive(Args)]
+pub(crate) struct CertsArgs {
+    /// Directory for the files; created if it does not exist
+    pub(crate) dir: PathBuf,
+    /// Host names and IP addresses that the server certificate is valid for, besides loopback
+    #[arg(long, value_name = "HOST,...", value_delimiter = ',')]
+    pub(crate) host: Vec<Host>,
+    /// Days until the server and client certificates expire; a new CA lasts ten years, or as long as they do
+    #[arg(long, default_value = "365", value_parser = clap::value_parser!(u16).range(1..=36_500))]
+    pub(crate) days: u16,
+    /// Sign with the CA that `capstan certs` has made in this directory, instead of a new one
+    #[arg(long, value_name = "DIR")]
+    pub(crate) ca: Option<PathBuf>,
+}

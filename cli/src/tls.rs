@@ -1,0 +1,104 @@
+//! Loads the TLS credentials of a meta server, a supervisor or an admin subcommand.
+
+use crate::args::TlsArgs;
+use crate::certs;
+use crate::output::Ended;
+use capstan_node::config::{Config, Key};
+use capstan_proto::env::Env;
+use capstan_proto::tls::{ClusterMode, Settings, Tls, TlsNet};
+use std::path::Path;
+
+/// Where `capstan dev --tls` keeps its certificates, in its directory.
+pub(crate) const DEV_DIRECTORY: &str = "tls";
+
+/// The same `Env` with the credentials that these flags name, if they name any.
+pub(crate) fn with_flags(env: Env, args: &TlsArgs) -> Result<Env, Ended> {
+    let given = |path: &Option<std::path::PathBuf>| path.clone().filter(|path| !path.as_os_str().is_empty());
+    let settings = Settings {
+        cert: given(&args.tls_cert_file),
+        key: given(&args.tls_key_file),
+        client_cert: given(&args.tls_client_cert_file),
+        client_key: given(&args.tls_client_key_file),
+        authorities: given(&args.tls_ca_cert_file).into_iter().collect(),
+        for_cluster: true,
+        peer_name: args.tls_peer_name.clone().unwrap_or_default(),
+        ..Settings::default()
+    };
+    let has_files = settings.cert.is_some() || settings.key.is_some() || !settings.authorities.is_empty();
+    let mode = match args.tls_cluster.as_deref() {
+        Some(word) => ClusterMode::named(word),
+        None if has_files => ClusterMode::Yes,
+        None => ClusterMode::No,
+    };
+    if mode == ClusterMode::No && (settings.cert.is_none() || settings.authorities.is_empty()) {
+        return Ok(env);
+    }
+    Ok(TlsNet::around(env, Tls::load(settings).map_err(Ended::usage)?, mode))
+}
+
+/// The same with the credentials of a data node, if it uses TLS.
+pub(crate) fn with_settings(env: Env, config: &Config) -> Result<Env, Ended> {
+    capstan_node::server::with_tls(env, config).map_err(Ended::usage)
+}
+
+impl TlsArgs {
+    /// For the server certificate that `capstan certs` has made in a directory.
+    pub(crate) fn in_directory(dir: &Path, mode: &str) -> Self {
+        Self {
+            tls_cluster: Some(mode.to_owned()),
+            tls_cert_file: Some(dir.join(certs::SERVER_CERT)),
+            tls_key_file: Some(dir.join(certs::SERVER_KEY)),
+            tls_ca_cert_file: Some(dir.join(certs::CA_CERT)),
+            ..Self::default()
+        }
+    }
+
+    /// For the meta server and the admin subcommands that belong to data nodes with these settings.
+    pub(crate) fn of_node(config: &Config) -> Self {
+        if config.tls_settings(&[]).is_none() {
+            // Certificates that only the environment names must not turn TLS on.
+            let mode = (!config.text(Key::TlsCertFile).is_empty()).then(|| "no".to_owned());
+            return Self { tls_cluster: mode, ..Self::default() };
+        }
+        let text = |key| Some(config.shown(key)).filter(|text| !text.is_empty());
+        Self {
+            tls_cluster: text(Key::TlsCluster),
+            tls_cert_file: text(Key::TlsCertFile).map(Into::into),
+            tls_key_file: text(Key::TlsKeyFile).map(Into::into),
+            tls_client_cert_file: text(Key::TlsClientCertFile).map(Into::into),
+            tls_client_key_file: text(Key::TlsClientKeyFile).map(Into::into),
+            tls_ca_cert_file: text(Key::TlsCaCertFile).or_else(|| text(Key::TlsCaCertDir)).map(Into::into),
+            tls_peer_name: text(Key::TlsPeerName),
+        }
+    }
+
+    /// As flags, for a child process or a hint.
+    pub(crate) fn flags(&self) -> Vec<String> {
+        let shown = |path: &Option<std::path::PathBuf>| path.as_ref().map(|path| path.display().to_string());
+        let all = [
+            ("tls-cluster", self.tls_cluster.clone()),
+            ("tls-cert-file", shown(&self.tls_cert_file)),
+            ("tls-key-file", shown(&self.tls_key_file)),
+            ("tls-client-cert-file", shown(&self.tls_client_cert_file)),
+            ("tls-client-key-file", shown(&self.tls_client_key_file)),
+            ("tls-ca-cert-file", shown(&self.tls_ca_cert_file)),
+            ("tls-peer-name", self.tls_peer_name.clone()),
+        ];
+        all.into_iter().filter_map(|(name, value)| Some(format!("--{name}={}", value?))).collect()
+    }
+
+    /// The flags, each after a space.
+    pub(crate) fn hint(&self) -> String {
+        self.flags().iter().flat_map(|flag| [" ", flag.as_str()]).collect()
+    }
+}
+
+/// The `Env` of an admin subcommand. Without flags it uses the certificates of the dev cluster in the current directory,
+/// which may have been started without `--tls` since.
+pub(crate) fn for_admin(ask: &crate::args::options::Ask) -> Result<Env, Ended> {
+    let dev = Path::new("./capstan-dev").join(DEV_DIRECTORY);
+    if ask.secret_file.is_none() && ask.tls.flags().is_empty() && dev.join(certs::SERVER_KEY).exists() {
+        return with_flags(Env::real(), &TlsArgs::in_directory(&dev, "optional"));
+    }
+    with_flags(Env::real(), &ask.tls)
+}
