@@ -1,0 +1,109 @@
+//! The TLS port of a standalone node: traffic of every size, pushes, limits, and clients that do it wrong.
+
+use super::{Certs, Secure, assert_says, standalone};
+use capstan_proto::tls::ClientOptions;
+use capstan_tests::fleet::Fleet;
+use capstan_tests::ports::local;
+use capstan_tests::wait::{LIMIT, until};
+use capstan_tests::wire::{Value, encode, tell};
+use std::io::{Read, Write};
+use std::net::TcpStream;
+
+fn node(flags: &[&str]) -> (Fleet, Certs, u16) {
+    let mut fleet = Fleet::default();
+    let certs = Certs::make(fleet.path("tls"), &[]);
+    let port = standalone(&mut fleet, &certs, flags);
+    (fleet, certs, port)
+}
+
+fn pattern(len: usize) -> Vec<u8> {
+    (0..len).map(|at| (at % 251) as u8).collect()
+}
+
+#[test]
+fn values_of_every_size_and_a_long_pipeline_arrive_whole_and_in_order() {
+    let (_fleet, certs, port) = node(&[]);
+    let mut client = Secure::connect(port, &certs.options()).expect("a connection");
+    for len in [0, 1, 16_383, 16_384, 16_385, 65_536, 65_537, 1 << 20] {
+        let value = pattern(len);
+        assert_eq!(client.call(&[&b"SET"[..], b"k", &value]), Value::Simple("OK".into()));
+        assert!(client.call(&["GET", "k"]) == Value::Bulk(value.into()), "{len} bytes");
+    }
+    // More replies than the socket holds, and nobody reads until the node has to wait.
+    client.send(&[encode(&["GET", "k"]), encode(&["INCR", "n"])].concat().repeat(24));
+    until("the socket is full", || {
+        let list = certs.ask(port, "CLIENT LIST");
+        list.split_whitespace().any(|field| field.starts_with("omem=") && field != "omem=0")
+    });
+    let large = Value::Bulk(pattern(1 << 20).into());
+    for count in 1..=24 {
+        assert!(client.value().expect("a value") == large);
+        assert_eq!(client.value().expect("a count"), Value::Integer(count));
+    }
+    client.send(&encode(&["INCR", "m"]).repeat(5000));
+    (1..=5000).for_each(|count| assert_eq!(client.value().expect("a count"), Value::Integer(count)));
+}
+
+#[test]
+fn pushes_and_late_replies_reach_a_tls_client_and_client_kill_ends_it() {
+    let (_fleet, certs, port) = node(&[]);
+    let [mut reader, mut writer] =
+        [(); 2].map(|()| Secure::connect(port, &certs.options()).expect("connected"));
+    reader.send(&encode(&["BLPOP", "list", "0"]));
+    until("it blocks", || certs.ask(port, "INFO clients").contains("blocked_clients:1"));
+    writer.call(&["RPUSH", "list", "x"]);
+    assert_eq!(
+        reader.value().expect("a reply"),
+        Value::Array(["list", "x"].map(|it| Value::Bulk(it.into())).into())
+    );
+    reader.call(&["SUBSCRIBE", "news"]);
+    let sizes = [10, 300_000, 20, 4 << 20, 30];
+    for len in sizes {
+        assert_eq!(writer.call(&[&b"PUBLISH"[..], b"news", &pattern(len)]), Value::Integer(1));
+    }
+    for len in sizes {
+        let Value::Array(message) = reader.value().expect("a message") else { panic!("not an array") };
+        assert!(message[2] == Value::Bulk(pattern(len).into()), "{len} bytes");
+    }
+    assert_eq!(writer.call(&["CLIENT", "KILL", "TYPE", "pubsub"]), Value::Integer(1));
+    assert_eq!(reader.value().expect_err("closed").kind(), std::io::ErrorKind::UnexpectedEof);
+}
+
+#[test]
+fn each_mistake_of_a_client_gets_a_clear_error() {
+    let (fleet, certs, port) = node(&[]);
+    assert_says(&tell(local(port), "PING").expect("a reply"), "-ERR this port requires TLS");
+    until("it is logged", || fleet.log("node").contains("plain text on the TLS port"));
+    let (other, good) = (Certs::make(fleet.path("other"), &[]).options(), certs.options());
+    let refusal = |options| Secure::refusal(port, &options);
+    assert_says(
+        &refusal(ClientOptions { ca: other.ca.clone(), ..good.clone() }),
+        "not signed by a trusted CA",
+    );
+    assert_says(&refusal(ClientOptions { ca: good.ca.clone(), ..other }), "does not trust the CA");
+    assert_says(
+        &refusal(ClientOptions { cert: None, key: None, ..good.clone() }),
+        "requires a client certificate",
+    );
+    let elsewhere = ClientOptions { server_name: Some("db.example".into()), ..good.clone() };
+    assert_says(&refusal(elsewhere), "not valid for the name db.example");
+    assert_eq!(certs.ask(port, "CONFIG SET tls-auth-clients optional"), "OK");
+    let mut anonymous =
+        Secure::connect(port, &ClientOptions { cert: None, key: None, ..good }).expect("admitted");
+    assert_eq!(anonymous.call(&["PING"]), Value::Simple("PONG".into()));
+}
+
+#[test]
+fn unfinished_handshakes_delay_nobody_take_no_place_and_are_cut_off() {
+    let (_fleet, certs, port) = node(&["--maxclients=1"]);
+    let mut stalled: Vec<_> = (0..20).map(|_| TcpStream::connect(local(port)).expect("connected")).collect();
+    stalled[0].write_all(&[0x16, 3, 1, 2]).expect("half a header");
+    let mut client = Secure::connect(port, &certs.options()).expect("a connection");
+    assert_eq!(client.call(&["PING"]), Value::Simple("PONG".into()));
+    let second = Secure::connect(port, &certs.options()).and_then(|mut it| it.value());
+    assert_eq!(second.expect("a reply"), Value::Error("ERR max number of clients reached".into()));
+    for socket in &mut stalled {
+        socket.set_read_timeout(Some(LIMIT)).expect("a timeout");
+        assert_eq!(socket.read(&mut [0]).expect("an orderly end"), 0);
+    }
+}
