@@ -5,7 +5,7 @@ use crate::certs;
 use crate::output::Ended;
 use capstan_node::config::{Config, Key};
 use capstan_proto::env::Env;
-use capstan_proto::tls::{ClusterMode, Settings, Tls, TlsNet};
+use capstan_proto::tls::{ClientAuth, ClusterMode, Settings, Tls, TlsNet};
 use std::path::Path;
 
 /// Where `capstan dev --tls` keeps its certificates, in its directory.
@@ -13,6 +13,11 @@ pub(crate) const DEV_DIRECTORY: &str = "tls";
 
 /// The same `Env` with the credentials that these flags name, if they name any.
 pub(crate) fn with_flags(env: Env, args: &TlsArgs) -> Result<Env, Ended> {
+    for_meta(env, args, "no")
+}
+
+/// The same for a server that has a metrics port, with the value of `metrics-tls`.
+pub(crate) fn for_meta(env: Env, args: &TlsArgs, metrics_tls: &str) -> Result<Env, Ended> {
     let given = |path: &Option<std::path::PathBuf>| path.clone().filter(|path| !path.as_os_str().is_empty());
     let settings = Settings {
         cert: given(&args.tls_cert_file),
@@ -20,7 +25,8 @@ pub(crate) fn with_flags(env: Env, args: &TlsArgs) -> Result<Env, Ended> {
         client_cert: given(&args.tls_client_cert_file),
         client_key: given(&args.tls_client_key_file),
         authorities: given(&args.tls_ca_cert_file).into_iter().collect(),
-        for_cluster: true,
+        client_auth: ClientAuth::No,
+        metrics: ClientAuth::of_metrics(metrics_tls),
         peer_name: args.tls_peer_name.clone().unwrap_or_default(),
         ..Settings::default()
     };
@@ -30,9 +36,11 @@ pub(crate) fn with_flags(env: Env, args: &TlsArgs) -> Result<Env, Ended> {
         None if has_files => ClusterMode::Yes,
         None => ClusterMode::No,
     };
-    if mode == ClusterMode::No && (settings.cert.is_none() || settings.authorities.is_empty()) {
+    let is_incomplete = settings.cert.is_none() || settings.authorities.is_empty();
+    if mode == ClusterMode::No && settings.metrics.is_none() && is_incomplete {
         return Ok(env);
     }
+    let settings = Settings { for_cluster: mode != ClusterMode::No, ..settings };
     Ok(TlsNet::around(env, Tls::load(settings).map_err(Ended::usage)?, mode))
 }
 

@@ -10,8 +10,10 @@ use super::trust::{Authorities, Name, Verifier};
 use crate::env::{Clock, RealClock, Stream, UnixMs};
 use parking_lot::Mutex;
 use rustls::ServerConfig;
+use rustls::crypto::CryptoProvider;
+use rustls::pki_types::CertificateDer;
 use rustls::server::NoServerSessionStorage;
-use rustls::sign::SingleCertAndKey;
+use rustls::sign::{CertifiedKey, SingleCertAndKey};
 use std::io;
 use std::os::unix::fs::MetadataExt;
 use std::path::PathBuf;
@@ -35,6 +37,18 @@ pub enum ClientAuth {
     No,
 }
 
+impl ClientAuth {
+    /// What a value of `metrics-tls` asks of clients; `None` for plain text.
+    #[must_use]
+    pub fn of_metrics(word: &str) -> Option<Self> {
+        match word {
+            "yes" => Some(Self::No),
+            "mutual" => Some(Self::Required),
+            _ => None,
+        }
+    }
+}
+
 /// The `tls-*` settings of a server.
 #[derive(Debug, Clone, Default)]
 pub struct Settings {
@@ -50,6 +64,8 @@ pub struct Settings {
     pub authorities: Vec<PathBuf>,
     /// `tls-auth-clients`.
     pub client_auth: ClientAuth,
+    /// `metrics-tls`.
+    pub metrics: Option<ClientAuth>,
     /// The credentials are also used between servers, so a CA is needed.
     pub for_cluster: bool,
     /// `tls-peer-name`: what the certificates of other servers must be valid for. Empty accepts any name.
@@ -67,6 +83,31 @@ pub struct Settings {
 }
 
 impl Settings {
+    /// The certificates that are presented to those who connect, and to other servers.
+    fn identities(&self, provider: &CryptoProvider) -> Result<(CertifiedKey, CertifiedKey), TlsError> {
+        let (Some(cert), Some(key)) = (&self.cert, &self.key) else {
+            return Err(TlsError::settings("TLS needs both tls-cert-file and tls-key-file"));
+        };
+        let own = files::identity(cert, key, provider)?;
+        match (&self.client_cert, &self.client_key) {
+            (Some(cert), Some(key)) => Ok((own, files::identity(cert, key, provider)?)),
+            (None, None) => Ok((own.clone(), own)),
+            _ => Err(TlsError::settings("set both tls-client-cert-file and tls-client-key-file, or neither")),
+        }
+    }
+
+    fn trusted(&self) -> Result<Vec<CertificateDer<'static>>, TlsError> {
+        let listed: Result<Vec<_>, _> = self.authorities.iter().map(|it| files::authorities(it)).collect();
+        let listed = listed?.concat();
+        let checks_clients = self.client_auth != ClientAuth::No || self.metrics == Some(ClientAuth::Required);
+        if listed.is_empty() && (self.for_cluster || checks_clients) {
+            let why = "tls-ca-cert-file or tls-ca-cert-dir is needed to check the other side's certificate \
+                       (for tls-cluster, tls-auth-clients and metrics-tls mutual)";
+            return Err(TlsError::settings(why));
+        }
+        Ok(listed)
+    }
+
     fn stamp(&self) -> Stamp {
         let own = [&self.cert, &self.key, &self.client_cert, &self.client_key];
         Stamp::of(own.into_iter().flatten().chain(&self.authorities))
@@ -78,6 +119,7 @@ impl Settings {
 struct Loaded {
     for_clients: Arc<ServerConfig>,
     for_peers: Arc<ServerConfig>,
+    for_metrics: Option<Arc<ServerConfig>>,
     connector: Connector,
     expires: Option<UnixMs>,
 }
@@ -86,27 +128,8 @@ impl Loaded {
     fn read(settings: &Settings) -> Result<Self, TlsError> {
         let provider = Arc::new(protocols::provider(&settings.ciphers, &settings.ciphersuites)?);
         let versions = protocols::versions(&settings.protocols)?;
-        let (Some(cert), Some(key)) = (&settings.cert, &settings.key) else {
-            return Err(TlsError::settings("TLS needs both tls-cert-file and tls-key-file"));
-        };
-        let own = files::identity(cert, key, &provider)?;
-        let as_client = match (&settings.client_cert, &settings.client_key) {
-            (Some(cert), Some(key)) => files::identity(cert, key, &provider)?,
-            (None, None) => own.clone(),
-            _ => {
-                return Err(TlsError::settings(
-                    "set both tls-client-cert-file and tls-client-key-file, or neither",
-                ));
-            }
-        };
-        let listed: Result<Vec<_>, _> =
-            settings.authorities.iter().map(|it| files::authorities(it)).collect();
-        let listed = listed?.concat();
-        if listed.is_empty() && (settings.for_cluster || settings.client_auth != ClientAuth::No) {
-            let why =
-                "tls-ca-cert-file or tls-ca-cert-dir is needed while tls-cluster or tls-auth-clients is on";
-            return Err(TlsError::settings(why));
-        }
+        let (own, as_client) = settings.identities(&provider)?;
+        let listed = settings.trusted()?;
         let expires = [&own, &as_client].iter().filter_map(|it| files::expiry(&it.cert, &listed)).min();
         // Without a CA only this server's own certificate is trusted.
         let authorities =
@@ -129,11 +152,14 @@ impl Loaded {
             config.send_tls13_tickets = 0;
             Ok(config)
         };
-        let mut for_clients = server(match settings.client_auth {
-            ClientAuth::Required => Some(verifier(Name::Any, true)),
-            ClientAuth::Optional => Some(verifier(Name::Any, false)),
-            ClientAuth::No => None,
-        })?;
+        let for_auth = |auth| {
+            server(match auth {
+                ClientAuth::Required => Some(verifier(Name::Any, true)),
+                ClientAuth::Optional => Some(verifier(Name::Any, false)),
+                ClientAuth::No => None,
+            })
+        };
+        let mut for_clients = for_auth(settings.client_auth)?;
         if let Some((size, lifetime)) = settings.sessions {
             for_clients.session_storage = Arc::new(Sessions::new(size, lifetime));
             for_clients.send_tls13_tickets = 1;
@@ -144,6 +170,7 @@ impl Loaded {
         };
         Ok(Self {
             for_clients: Arc::new(for_clients),
+            for_metrics: settings.metrics.map(for_auth).transpose()?.map(Arc::new),
             for_peers: Arc::new(server(Some(of_peers.clone()))?),
             connector: Connector::of(provider.clone(), &versions, of_peers, Some(as_client))?,
             expires: expires.map(UnixMs),
@@ -233,9 +260,13 @@ impl Tls {
         self.loaded.lock().for_clients.clone()
     }
 
-    /// Runs the handshake with a client, as `tls-auth-clients` says. The caller bounds the wait.
-    pub async fn accept_client(&self, stream: Stream) -> io::Result<Stream> {
-        accept(self.for_clients(), Encrypted::buffered(stream)).await
+    /// Runs the handshake on a connection to the metrics port, if `metrics-tls` is on. The caller bounds the wait.
+    pub(crate) async fn accept_scraper(&self, stream: Stream) -> io::Result<Stream> {
+        let config = self.loaded.lock().for_metrics.clone();
+        match config {
+            Some(config) => accept(config, Encrypted::buffered(stream)).await,
+            None => Ok(stream),
+        }
     }
 
     pub(super) async fn accept_peer(&self, stream: BufReader<Stream>) -> io::Result<Stream> {

@@ -1,6 +1,6 @@
 //! The TLS port of a standalone node: traffic of every size, pushes, limits, and clients that do it wrong.
 
-use super::{Certs, Secure, assert_says, standalone};
+use super::{Certs, Secure, assert_says, standalone, within};
 use capstan_proto::tls::ClientOptions;
 use capstan_tests::fleet::Fleet;
 use capstan_tests::ports::local;
@@ -8,6 +8,7 @@ use capstan_tests::wait::{LIMIT, until};
 use capstan_tests::wire::{Value, encode, tell};
 use std::io::{Read, Write};
 use std::net::TcpStream;
+use tokio::io::{AsyncReadExt, AsyncWriteExt};
 
 fn node(flags: &[&str]) -> (Fleet, Certs, u16) {
     let mut fleet = Fleet::default();
@@ -105,5 +106,27 @@ fn unfinished_handshakes_delay_nobody_take_no_place_and_are_cut_off() {
     for socket in &mut stalled {
         socket.set_read_timeout(Some(LIMIT)).expect("a timeout");
         assert_eq!(socket.read(&mut [0]).expect("an orderly end"), 0);
+    }
+}
+
+#[test]
+fn the_metrics_port_speaks_tls_and_may_require_a_certificate() {
+    for (mode, admits_anybody) in [("yes", true), ("mutual", false)] {
+        let port = capstan_tests::ports::free_port().expect("a port");
+        let (_fleet, certs, _) = node(&[&format!("--metrics-port={port}"), &format!("--metrics-tls={mode}")]);
+        until("it listens", || TcpStream::connect(local(port)).is_ok());
+        let is_served = |options: &ClientOptions| {
+            let page = Secure::connect(port, options).and_then(|mut it| {
+                let mut page = String::new();
+                within(&it.runtime, async {
+                    it.stream.write_all(b"GET /metrics HTTP/1.1\r\nHost: node\r\n\r\n").await?;
+                    it.stream.read_to_string(&mut page).await
+                })?;
+                Ok(page)
+            });
+            page.is_ok_and(|page| page.starts_with("HTTP/1.1 200"))
+        };
+        assert!(is_served(&certs.options()));
+        assert_eq!(is_served(&ClientOptions { cert: None, key: None, ..certs.options() }), admits_anybody);
     }
 }

@@ -34,7 +34,8 @@ impl Config {
         let path = |key| Some(text(key)).filter(|path| !path.is_empty()).map(PathBuf::from);
         let is_on = |key| text(key) == "yes";
         let for_cluster = self.tls_cluster() != ClusterMode::No || is_on(Key::TlsReplication);
-        if self.tls_port().is_none() && !for_cluster {
+        let metrics = ClientAuth::of_metrics(&text(Key::MetricsTls));
+        if self.tls_port().is_none() && !for_cluster && metrics.is_none() {
             return None;
         }
         let size = text(Key::TlsSessionCacheSize).parse().unwrap_or_default();
@@ -46,10 +47,12 @@ impl Config {
             client_key: path(Key::TlsClientKeyFile),
             authorities: [Key::TlsCaCertFile, Key::TlsCaCertDir].into_iter().filter_map(path).collect(),
             client_auth: match text(Key::TlsAuthClients).as_str() {
+                _ if self.tls_port().is_none() => ClientAuth::No,
                 "no" => ClientAuth::No,
                 "optional" => ClientAuth::Optional,
                 _ => ClientAuth::Required,
             },
+            metrics,
             for_cluster,
             peer_name: text(Key::TlsPeerName),
             protocols: text(Key::TlsProtocols),
