@@ -15,10 +15,12 @@ pub(crate) mod recovery;
 mod redis_style;
 pub(crate) mod scaling;
 mod servers;
+mod tls;
 
 pub(crate) use host::Host;
 pub(crate) use keepers::{DevArgs, MachineArgs};
 pub(crate) use servers::{MetaArgs, MetaServer, NodeArgs};
+pub(crate) use tls::{CertsArgs, TlsArgs};
 
 use clap::{CommandFactory, FromArgMatches, Parser, Subcommand, ValueEnum};
 use node_settings::{settings_of, with_settings};
@@ -67,6 +69,8 @@ pub(crate) enum Command {
     /// Run one meta server, or manage the meta group
     #[command(args_conflicts_with_subcommands = true)]
     Meta(MetaArgs),
+    /// Make a CA and certificates for TLS
+    Certs(CertsArgs),
     #[command(flatten)]
     Admin(AdminCommand),
     /// Print a completion script for a shell
@@ -100,7 +104,7 @@ impl Command {
         match self {
             Self::Dev(_) | Self::Machine(_) | Self::Node(_) => true,
             Self::Meta(meta) => meta.command.is_none(),
-            Self::Admin(_) | Self::Completion { .. } | Self::Man { .. } => false,
+            Self::Admin(_) | Self::Certs(_) | Self::Completion { .. } | Self::Man { .. } => false,
         }
     }
 }
@@ -195,7 +199,7 @@ mod tests {
 
     #[test]
     fn every_subcommand_that_changes_something_takes_json_dry_run_and_yes() {
-        let others = "dev machine node meta completion man status nodes shards slots history outcome check why topology diff \
+        let others = "dev machine node meta certs completion man status nodes shards slots history outcome check why topology diff \
                       inspect verify backup aside list export help";
         let mut all = command();
         // Hands global flags down.

@@ -6,6 +6,7 @@
 
 mod admin;
 mod args;
+mod certs;
 mod config_file;
 mod dev;
 mod keeper;
@@ -20,6 +21,7 @@ mod servers;
 mod stops;
 mod supervisor;
 mod time;
+mod tls;
 
 use args::maintenance::MaintenanceCommand;
 use args::{AdminCommand, Command};
@@ -64,6 +66,7 @@ fn run(command: Command, settings: args::Settings, announce: Announce) -> Ended 
         Command::Dev(args) => dev::run(args),
         Command::Machine(args) => machine::run(args, settings),
         Command::Admin(command) => admin::run(command),
+        Command::Certs(args) => certs::run(&args),
         Command::Completion { shell } => manual::completion(shell),
         Command::Man { dir } => manual::pages(&dir),
     }

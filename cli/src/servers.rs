@@ -107,7 +107,10 @@ pub(crate) fn node(args: NodeArgs, flags: Settings, announce: Announce) -> Ended
     if config.in_cluster() && !args.supervised {
         let meta = config.text(Key::Meta).as_ref().clone();
         let respawn = if args.no_respawn { Respawn::Never } else { Respawn::Yes };
-        let (env, args) = (Env::real(), args::for_worker());
+        let (env, args) = match crate::tls::with_settings(Env::real(), &config) {
+            Ok(env) => (env, args::for_worker()),
+            Err(ended) => return ended,
+        };
         let dir = config.text(Key::Dir).as_str().into();
         return Supervisor { env, secret, meta, dir, args, respawn, announce }.run();
     }
@@ -225,6 +228,7 @@ pub(crate) fn meta(args: MetaServer, announce: Announce) -> Ended {
         output::line(notify::BEGUN);
     }
     run("capstan-meta", META_THREADS, |env, mut signals| async move {
+        let env = crate::tls::for_meta(env, &args.tls, &args.metrics_tls)?;
         let monitor = Arc::new(config.monitor.clone());
         let _metrics = match args.metrics_port {
             0 => None,

@@ -67,6 +67,9 @@ pub struct Activity {
     pub waiting: usize,
 }
 
+/// A client's socket, and its TLS state if it has one.
+type Socket = (Arc<TcpStream>, Option<Box<capstan_proto::tls::Session>>);
+
 /// One connected client.
 #[derive(Debug)]
 pub struct Client {
@@ -162,6 +165,7 @@ impl Client {
     pub fn kill(&self) {
         self.killed.store(true, Relaxed);
         if let Some(socket) = &self.socket {
+            self.outbox().into_iter().for_each(|outbox| outbox.close_tls());
             // It may be closed already: then there is nothing left to do.
             let _ = socket2::SockRef::from(&**socket).shutdown(std::net::Shutdown::Both);
         }
@@ -260,15 +264,26 @@ impl Clients {
         most: u64,
         now: Boot,
     ) -> Result<Place, Full> {
+        self.enter_with_tls((socket, None), descriptor, most, now)
+    }
+
+    /// The same for a connection that may have finished a TLS handshake.
+    pub(crate) fn enter_with_tls(
+        self: &Arc<Self>,
+        (socket, tls): Socket,
+        descriptor: i32,
+        most: u64,
+        now: Boot,
+    ) -> Result<Place, Full> {
         let nowhere = SocketAddr::from(([0, 0, 0, 0], 0));
         let from = socket.peer_addr().unwrap_or(nowhere);
         let to = socket.local_addr().unwrap_or(nowhere);
-        self.add(Some(socket), (from, to), descriptor, most, now)
+        self.add(Some((socket, tls)), (from, to), descriptor, most, now)
     }
 
     fn add(
         self: &Arc<Self>,
-        socket: Option<Arc<TcpStream>>,
+        socket: Option<Socket>,
         (from, to): (SocketAddr, SocketAddr),
         descriptor: i32,
         most: u64,
@@ -286,8 +301,8 @@ impl Clients {
             since: now,
             tracking: tracking::Shown::default(),
             names: Mutex::new(Names { user: "default".into(), ..Names::default() }),
-            pushes: pushes::Pushes::new(socket.clone()),
-            socket,
+            socket: socket.as_ref().map(|(stream, _)| stream.clone()),
+            pushes: pushes::Pushes::new(socket),
             killed: AtomicBool::new(false),
             no_evict: AtomicBool::new(false),
             no_touch: AtomicBool::new(false),

@@ -9,5 +9,6 @@ mod meeting;
 mod meta_faults;
 mod nodes;
 mod redis_cli;
+mod tls;
 mod traffic;
 mod writers;

@@ -288,12 +288,17 @@ impl Client {
         }
     }
 
+    /// Its TLS credentials, for the client ports of data nodes.
+    pub(crate) fn connector(&self) -> Option<capstan_proto::tls::Connector> {
+        self.env.net.tls().map(|tls| tls.connector())
+    }
+
     /// Says what to do about a connection that failed for this reason.
     fn with_advice(&self, why: String) -> String {
         match (why.contains(&AuthError::OneSided.to_string()), self.secret.is_set()) {
             (true, false) => "the server requires the cluster secret: pass --secret-file".to_owned(),
             (true, true) => "the server runs without a cluster secret, but this command has read one (see --secret-file in --help)".to_owned(),
-            (false, _) if why.contains(&AuthError::Mismatch.to_string()) => why,
+            (false, _) if why.contains(&AuthError::Mismatch.to_string()) || why.contains("TLS") => why,
             (false, _) => format!("{why}. Check that --meta names running meta servers (default port 7050), not data nodes"),
         }
     }
@@ -335,7 +340,8 @@ pub(super) fn connect(ask: &Ask) -> Result<Client, Ended> {
     let given = Vec::from_iter(ask.meta.iter().filter(|address| !address.is_empty()).cloned());
     let addresses = if given.is_empty() { dev_addresses() } else { given };
     addresses.iter().try_for_each(|address| host_and_port(address)).map_err(Ended::usage)?;
-    let client = Client::new(Env::real(), secret, addresses, Duration::from_secs(ask.timeout));
+    let client =
+        Client::new(crate::tls::for_admin(ask)?, secret, addresses, Duration::from_secs(ask.timeout));
     Ok(Client { warns: true, ..client })
 }
 

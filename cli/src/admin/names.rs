@@ -73,8 +73,11 @@ pub(crate) fn is_at(node: &NodeRow, text: &str) -> bool {
     let Some((host, port)) = text.rsplit_once(':') else { return false };
     let addresses = &node.addresses;
     let here = host == "localhost" && ["127.0.0.1", "::1"].contains(&&*addresses.ip);
+    let is_ip = host.trim_matches(['[', ']']) == addresses.ip;
     address(addresses) == text
-        || port == addresses.port.to_string() && !host.is_empty() && (here || host == addresses.hostname)
+        || port.parse().is_ok_and(|port| addresses.has_port(port))
+            && !host.is_empty()
+            && (here || is_ip || host == addresses.hostname)
 }
 
 /// What tells a node from others at its address.

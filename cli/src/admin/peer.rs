@@ -8,7 +8,7 @@ use crate::args::options::Ask;
 use crate::output::Ended;
 use crate::secret;
 use capstan_node::backup::wire::{Greeting, Link};
-use capstan_proto::env::{Clock, Env, RealClock};
+use capstan_proto::env::{Clock, RealClock};
 use capstan_proto::ids::{NodeId, ShardId};
 use capstan_proto::level::Level;
 use capstan_proto::slot::SlotRange;
@@ -44,8 +44,12 @@ impl Peer {
     pub(super) async fn at(ask: &Ask, addresses: &Addresses) -> Result<Self, Ended> {
         let secret = secret::read_or_dev(ask.secret_file.as_deref())?;
         let (name, port) = (address(addresses), addresses.peer_port);
-        let opened =
-            Link::open(&Env::real(), &secret, &address(&Addresses { port, ..addresses.clone() })).await;
+        let opened = Link::open(
+            &crate::tls::for_admin(ask)?,
+            &secret,
+            &address(&Addresses { port, ..addresses.clone() }),
+        )
+        .await;
         let (link, greeting) = opened.map_err(failed(&format!("{name} (peer port {port})")))?;
         Ok(Self { name, greeting, link })
     }

@@ -33,7 +33,7 @@ pub(super) fn complete(root: Command) -> Command {
 
 fn group(name: &str) -> &'static str {
     match name {
-        "dev" | "machine" | "node" | "meta" => "Servers",
+        "dev" | "machine" | "node" | "meta" | "certs" => "Servers",
         _ if MonitoringCommand::has_subcommand(name) => "Monitoring",
         _ if ScalingCommand::has_subcommand(name) => "Setup and scaling",
         _ if MaintenanceCommand::has_subcommand(name) => "Maintenance",

@@ -12,6 +12,7 @@ pub(super) const LAID_OUT: &[&str] = &[
     "meta",
     "cluster-announce-ip",
     "cluster-announce-port",
+    "cluster-announce-tls-port",
     "cluster-announce-bus-port",
 ];
 
@@ -35,6 +36,9 @@ pub(crate) struct DevArgs {
     /// First metrics port, laid out like --port; 0 disables metrics [default: 20000 above --port]
     #[arg(long, env = "CAPSTAN_METRICS_PORT", value_name = "PORT", value_parser = super::servers::metrics_port)]
     pub(crate) metrics_port: Option<u16>,
+    /// Use TLS on client, peer and meta ports, with certificates in DIR/tls
+    #[arg(long)]
+    pub(crate) tls: bool,
     /// For checkers: each data node writes logs/NAME.serving, see `capstan node --trace-serving`
     #[arg(long, hide = true)]
     pub(crate) trace_serving: bool,

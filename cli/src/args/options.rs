@@ -19,6 +19,8 @@ pub(crate) struct Ask {
     /// How long to wait for the meta group or a node to answer
     #[arg(long, alias = "patience", global = true, value_name = "SECONDS", default_value = "10", value_parser = clap::value_parser!(u64).range(1..=3600))]
     pub(crate) timeout: u64,
+    #[command(flatten)]
+    pub(crate) tls: super::TlsArgs,
 }
 
 /// Options of a subcommand that sends one change.

@@ -56,6 +56,9 @@ pub(crate) struct MetaServer {
     /// Addresses of the metrics port, which asks for no password [default: BIND]
     #[arg(long, env = "CAPSTAN_METRICS_BIND", value_name = "ADDRESSES", allow_hyphen_values = true)]
     pub(crate) metrics_bind: Option<String>,
+    /// TLS on the metrics port; mutual also requires a client certificate
+    #[arg(long, env = "CAPSTAN_METRICS_TLS", value_name = "MODE", default_value = "no", value_parser = ["no", "yes", "mutual"])]
+    pub(crate) metrics_tls: String,
     /// Data directory
     #[arg(long, default_value = "./capstan-meta", value_name = "DIR")]
     pub(crate) dir: PathBuf,
@@ -71,4 +74,6 @@ pub(crate) struct MetaServer {
     /// File with the cluster secret
     #[arg(long, env = "CAPSTAN_SECRET_FILE", value_name = "FILE")]
     pub(crate) secret_file: Option<PathBuf>,
+    #[command(flatten)]
+    pub(crate) tls: super::TlsArgs,
 }

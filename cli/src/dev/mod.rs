@@ -11,10 +11,10 @@ mod metrics;
 use crate::admin::client::Client;
 use crate::admin::names;
 use crate::admin::view::View;
-use crate::args::DevArgs;
+use crate::args::{DevArgs, TlsArgs};
 use crate::keeper::{self, Extent, Keeper, Kind, MetricsPorts, Server, ready};
 use crate::output::{self, Ended};
-use crate::secret;
+use crate::{certs, secret};
 use capstan_proto::env::{Boot, Env};
 use capstan_proto::rpc::v1;
 use form::Step;
@@ -47,6 +47,8 @@ struct Cluster {
     layout: Layout,
     metrics: MetricsPorts,
     trace_serving: bool,
+    /// Of every server; empty without `--tls`.
+    tls: TlsArgs,
 }
 
 impl Cluster {
@@ -59,12 +61,19 @@ impl Cluster {
             // Refused before a folder is made.
             Layout::found(&env, wish).map_err(Ended::usage)?;
         }
-        let keeper = Keeper::take(env.clone(), &args.dir, Extent::Cluster)?;
+        let mut keeper = Keeper::take(env.clone(), &args.dir, Extent::Cluster)?;
         let known = Layout::load(&keeper.dir).map_err(failed)?;
         let layout = known.clone().map_or_else(|| Layout::found(&env, wish), Ok).map_err(Ended::usage)?;
         layout.matches(wish).map_err(Ended::refused)?;
         let metrics = metrics::choose(&layout, args.metrics_port)?;
-        let cluster = Self { keeper, layout, metrics, trace_serving: args.trace_serving };
+        let mut tls = TlsArgs::default();
+        if args.tls {
+            let dir = keeper.dir.join(crate::tls::DEV_DIRECTORY);
+            certs::make_for_dev(&dir, env.clock.wall()).map_err(Ended::refused)?;
+            tls = TlsArgs::in_directory(&dir, "yes");
+            keeper.env = crate::tls::with_flags(env.clone(), &tls)?;
+        }
+        let cluster = Self { keeper, layout, metrics, tls, trace_serving: args.trace_serving };
         if known.is_none() {
             // A folder is not tied to ports that it never had.
             keeper::free_ports(HOST, &cluster.servers())?;
@@ -80,8 +89,13 @@ impl Cluster {
         let peers = peers.collect::<Vec<_>>().join(",");
         let secret = self.keeper.dir.join("secret").display().to_string();
         let server = |kind, name: String, port: u16, more: &[&str]| {
-            let flags = ["--secret-file", &secret].iter().chain(more).map(|arg| (*arg).to_owned()).collect();
-            self.keeper.server(kind, name, port, flags)
+            let flags = ["--secret-file", &secret].into_iter().chain(more.iter().copied()).map(str::to_owned);
+            let mut server = self.keeper.server(kind, name, port, flags.chain(self.tls.flags()).collect());
+            if kind == Kind::Node && self.tls.tls_cluster.is_some() {
+                server.args.push("--tls-auth-clients=optional".to_owned());
+                return server.tls_only();
+            }
+            server
         };
         let metas = self.layout.meta_servers().map(|(id, port)| {
             let id = id.to_string();
@@ -124,10 +138,10 @@ impl Cluster {
             }
         }
         for at in &serving {
-            ready::cluster_ok(*at).await;
+            ready::cluster_ok(*at, client.connector().as_ref()).await;
         }
         if !view.levels.is_upgrading(view.topology.level) {
-            ready::newest_level(&serving).await;
+            ready::newest_level(&serving, client.connector().as_ref()).await;
         }
         let clock = &self.keeper.env.clock;
         let began_ms = clock.wall().0.saturating_sub(clock.boot().since(begin).as_millis() as u64 + 1);
@@ -183,11 +197,17 @@ impl Cluster {
             true => String::new(),
             false => {
                 let meta = self.layout.meta_addresses().join(",");
-                format!(" --meta {meta} --secret-file {}", self.keeper.dir.join("secret").display())
+                format!(
+                    " --meta {meta} --secret-file {}{}",
+                    self.keeper.dir.join("secret").display(),
+                    self.tls.hint()
+                )
             }
         };
         ready::say(self.keeper.env.clock.boot().since(begin));
-        output::line(format!("  try:   redis-cli -c -p {} set hello world", self.layout.port));
+        let tls = self.tls.tls_ca_cert_file.as_ref().map(|ca| format!(" --tls --cacert {}", ca.display()));
+        let tls = tls.unwrap_or_default();
+        output::verbatim(format!("  try:   redis-cli{tls} -c -p {} set hello world", self.layout.port));
         output::verbatim(format!("  look:  capstan status{flags}"));
         output::line("  stop:  Ctrl-C");
     }

@@ -55,6 +55,15 @@ pub(crate) struct Keeper {
     _lock: Arc<dyn FolderLock>,
 }
 
+impl Server {
+    /// The same data node with its port for TLS instead of plain text.
+    pub(crate) fn tls_only(mut self) -> Self {
+        self.args.iter_mut().filter(|arg| *arg == "--port").for_each(|arg| *arg = "--tls-port".to_owned());
+        self.args.push("--port=0".to_owned());
+        self
+    }
+}
+
 impl Keeper {
     /// Makes the folder if it is not there, and takes it.
     pub(crate) fn take(env: Env, dir: &Path, extent: Extent) -> Result<Self, Ended> {

@@ -1,7 +1,9 @@
 //! Asks a data node, as a client would, whether it serves the whole cluster and all commands.
 
 use crate::output;
+use capstan_proto::env::Stream;
 use capstan_proto::level::Level;
+use capstan_proto::tls::Connector;
 use std::io;
 use std::net::SocketAddr;
 use std::time::Duration;
@@ -19,17 +21,17 @@ const PAUSE: Duration = Duration::from_millis(20);
 
 /// Returns when the node says `cluster_state:ok`, or answers with an error of its own: then it was given a password,
 /// and serves whoever knows it.
-pub(crate) async fn cluster_ok(at: SocketAddr) {
-    until_told(at, CLUSTER_INFO, b"cluster_state:ok").await;
+pub(crate) async fn cluster_ok(at: SocketAddr, tls: Option<&Connector>) {
+    until_told((at, tls), CLUSTER_INFO, b"cluster_state:ok").await;
 }
 
 /// Waits until these nodes of a new cluster are at the newest feature level, for at most [`LEVEL_LIMIT`].
 /// Not for a cluster that is being upgraded: its other processes may be upgraded much later.
-pub(crate) async fn newest_level(nodes: &[SocketAddr]) {
+pub(crate) async fn newest_level(nodes: &[SocketAddr], tls: Option<&Connector>) {
     let wanted = format!("capstan_feature_level:{}\r\n", Level::NEWEST);
     let all = async {
         for at in nodes {
-            until_told(*at, INFO_SERVER, wanted.as_bytes()).await;
+            until_told((*at, tls), INFO_SERVER, wanted.as_bytes()).await;
         }
     };
     if tokio::time::timeout(LEVEL_LIMIT, all).await.is_err() {
@@ -37,13 +39,14 @@ pub(crate) async fn newest_level(nodes: &[SocketAddr]) {
     }
 }
 
-/// Asks until the answer contains `wanted`, or demands a password.
-async fn until_told(at: SocketAddr, question: &[u8], wanted: &[u8]) {
+/// Asks until the answer contains `wanted`, or the node demands a password or another certificate.
+async fn until_told((at, tls): (SocketAddr, Option<&Connector>), question: &[u8], wanted: &[u8]) {
     loop {
-        if let Ok(Ok(answer)) = tokio::time::timeout(ANSWER_LIMIT, ask(at, question)).await
-            && (contains(&answer, wanted) || answer.starts_with(b"-NOAUTH"))
-        {
-            return;
+        match tokio::time::timeout(ANSWER_LIMIT, ask(at, tls, question)).await {
+            Ok(Ok(answer)) if contains(&answer, wanted) || answer.starts_with(b"-NOAUTH") => return,
+            // Clients may have another CA than servers.
+            Ok(Err(error)) if tls.is_some() && error.kind() == io::ErrorKind::PermissionDenied => return,
+            Ok(_) | Err(_) => {}
         }
         tokio::time::sleep(PAUSE).await;
     }
@@ -55,8 +58,11 @@ pub(crate) fn say(took: Duration) {
     output::line(format!("ready after {}", output::duration(took)));
 }
 
-async fn ask(at: SocketAddr, question: &[u8]) -> io::Result<Vec<u8>> {
-    let mut stream = TcpStream::connect(at).await?;
+async fn ask(at: SocketAddr, tls: Option<&Connector>, question: &[u8]) -> io::Result<Vec<u8>> {
+    let mut stream: Stream = match tls {
+        Some(tls) => tls.connect(&at.to_string()).await?,
+        None => Box::new(TcpStream::connect(at).await?),
+    };
     stream.write_all(question).await?;
     let mut answer = Vec::new();
     let mut part = [0; 1024];

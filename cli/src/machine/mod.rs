@@ -11,7 +11,7 @@ use crate::admin::change;
 use crate::admin::client::Client;
 use crate::admin::plan::Step;
 use crate::admin::view::View;
-use crate::args::{Host, MachineArgs, Settings};
+use crate::args::{Host, MachineArgs, Settings, TlsArgs};
 use crate::keeper::{Extent, Keeper, Kind, MetricsPorts, Server, ready};
 use crate::output::{self, Ended};
 use crate::secret;
@@ -74,6 +74,10 @@ struct Machine {
     settings: Settings,
     metrics: MetricsPorts,
     secret: Secret,
+    /// Of the meta server, taken from the data nodes' settings.
+    tls: TlsArgs,
+    /// That of the first data node. If it is `--port`, the nodes have no plain port.
+    tls_port: Option<u16>,
 }
 
 impl Machine {
@@ -93,6 +97,7 @@ impl Machine {
         settings.push(("meta".to_owned(), layout.meta_addresses().join(",")));
         let with_folder =
             settings.iter().cloned().chain([("dir".to_owned(), args.dir.display().to_string())]);
+        let with_folder = with_folder.chain([("port".to_owned(), "0".to_owned())]);
         let config = load::load(None, |name| std::env::var(name).ok(), with_folder).map_err(Ended::usage)?;
         let first = u16::try_from(config.number(Key::MetricsPort)).unwrap_or(0);
         let metrics =
@@ -101,8 +106,16 @@ impl Machine {
             .check(&Vec::from_iter(layout.node_ports().chain([layout.meta_port()])))
             .map_err(Ended::usage)?;
         settings.retain(|(name, _)| name != Key::MetricsPort.row().name);
-        let keeper = Keeper::take(Env::real(), &args.dir, Extent::Machine)?;
-        let machine = Self { keeper, layout, listen, args, settings, metrics, secret };
+        let (tls, tls_port) = (TlsArgs::of_node(&config), config.tls_port());
+        if tls_port.is_some_and(|port| port.abs_diff(args.port) == 1) {
+            return Err(Ended::usage(
+                "the data nodes use --port and the next, and so with --tls-port: they overlap",
+            ));
+        }
+        settings.retain(|(name, _)| name != Key::TlsPort.row().name);
+        let env = crate::tls::with_settings(Env::real(), &config)?;
+        let keeper = Keeper::take(env, &args.dir, Extent::Machine)?;
+        let machine = Self { keeper, layout, listen, args, settings, metrics, secret, tls, tls_port };
         machine.record_address().map_err(Ended::refused)?;
         Ok(machine)
     }
@@ -144,6 +157,9 @@ impl Machine {
         flags.push(format!("--bind={}", self.listen));
         flags.push(format!("--announce={}", layout.own.at(layout.meta_port())));
         flags.extend(self.secret_flag());
+        flags.extend(self.tls.flags());
+        let metrics_tls = self.settings.iter().filter(|(name, _)| name == Key::MetricsTls.row().name);
+        flags.extend(metrics_tls.map(|(name, value)| format!("--{name}={}", value.to_ascii_lowercase())));
         let meta = keeper.server(Kind::Meta, "meta".to_owned(), layout.meta_port(), flags);
         let is_secret =
             |name: &str| rows::find(name).is_some_and(|row| matches!(row.kind, config::Kind::Secret));
@@ -155,7 +171,17 @@ impl Machine {
                 hidden.iter().map(|(name, value)| (rows::variable(name), value.clone())).collect();
             Server { variables, ..keeper.server(Kind::Node, format!("node-{number}"), port, flags) }
         });
+        let nodes = nodes.map(|node| self.with_tls_port(node));
         [meta].into_iter().chain(nodes).map(|server| self.metrics.assign(server)).collect()
+    }
+
+    fn with_tls_port(&self, mut node: Server) -> Server {
+        match self.tls_port {
+            Some(first) if first == self.layout.port => return node.tls_only(),
+            Some(first) => node.args.push(format!("--tls-port={}", first + (node.port - self.layout.port))),
+            None => {}
+        }
+        node
     }
 
     fn secret_flag(&self) -> Option<String> {
@@ -191,7 +217,7 @@ impl Machine {
             }
             tokio::time::sleep(if is_idle { LOOK_IDLE_EVERY } else { LOOK_EVERY }).await;
         }
-        let secret = self.secret_flag().map(|flag| format!(" {flag}")).unwrap_or_default();
+        let secret = self.secret_flag().map(|flag| format!(" {flag}")).unwrap_or_default() + &self.tls.hint();
         ready::say(env.clock.boot().since(begin));
         output::verbatim(format!("  look:  capstan status --meta={}{secret}", meta.join(",")));
         output::line(format!("  stop:  kill {} hands over first, Ctrl-C does not", std::process::id()));
@@ -225,14 +251,15 @@ impl Machine {
         }
         let ip = if self.listen.is_unspecified() { Ipv4Addr::LOCALHOST.into() } else { self.listen };
         let nodes: Vec<_> = members.into_iter().map(|port| SocketAddr::new(ip, port)).collect();
+        let tls = client.connector().filter(|_| self.tls_port == Some(self.layout.port));
         for node in &nodes {
             let at = self.layout.own.at(node.port());
-            let serves = tokio::time::timeout(ASK_LIMIT, ready::cluster_ok(*node)).await;
+            let serves = tokio::time::timeout(ASK_LIMIT, ready::cluster_ok(*node, tls.as_ref())).await;
             serves
                 .map_err(|_| format!("data node {at} says that the cluster is down: see `capstan check`"))?;
         }
         if !view.levels.is_upgrading(view.topology.level) {
-            ready::newest_level(&nodes).await;
+            ready::newest_level(&nodes, tls.as_ref()).await;
         }
         Ok(())
     }

@@ -12,6 +12,7 @@ pub mod local_view;
 pub mod moves;
 pub mod notices;
 mod offsets;
+mod reached;
 pub mod render;
 pub mod report;
 pub mod role;
@@ -22,6 +23,7 @@ pub mod saved;
 pub mod serving;
 
 pub use coverage::Coverage;
+pub use reached::Reached;
 
 use crate::resp::{Reply, Resp};
 use crate::store::Access;
@@ -68,8 +70,9 @@ pub struct View {
 struct Cached {
     /// Of a node that has left its cluster.
     guide: Option<Box<View>>,
-    slots: [OnceLock<Box<[u8]>>; 2],
-    nodes: OnceLock<Box<str>>,
+    /// For plain and for TLS connections, each in RESP2 and RESP3.
+    slots: [[OnceLock<Box<[u8]>>; 2]; 2],
+    nodes: [OnceLock<Box<str>>; 2],
     runs: OnceLock<BTreeMap<Option<ShardId>, Vec<SlotRun>>>,
 }
 
@@ -388,18 +391,19 @@ impl View {
     }
 
     /// The reply of `CLUSTER SLOTS`.
-    pub fn slots_reply(&self, own_ip: &str, out: &mut Reply) {
+    pub fn slots_reply<'a>(&self, reached: impl Into<Reached<'a>>, out: &mut Reply) {
+        let reached = &reached.into();
         if self.is_told_by_connection() {
-            return render::topology::slots(self, own_ip, out);
+            return render::topology::slots(self, reached, out);
         }
         let resp = out.resp();
         let cached = match resp {
-            Resp::Two => &self.cached.slots[0],
-            Resp::Three => &self.cached.slots[1],
+            Resp::Two => &self.cached.slots[usize::from(reached.is_tls)][0],
+            Resp::Three => &self.cached.slots[usize::from(reached.is_tls)][1],
         };
         out.raw(cached.get_or_init(|| {
             let mut reply = Reply::over(Vec::new(), resp);
-            render::topology::slots(self, own_ip, &mut reply);
+            render::topology::slots(self, reached, &mut reply);
             reply.into_bytes().into()
         }));
     }
@@ -411,11 +415,13 @@ impl View {
 
     /// The text of `CLUSTER NODES`.
     #[must_use]
-    pub fn nodes_text(&self, own_ip: &str) -> std::borrow::Cow<'_, str> {
+    pub fn nodes_text<'a>(&self, reached: impl Into<Reached<'a>>) -> std::borrow::Cow<'_, str> {
+        let reached = &reached.into();
         if self.is_told_by_connection() {
-            return render::nodes::text(self, own_ip).into();
+            return render::nodes::text(self, reached).into();
         }
-        let text = self.cached.nodes.get_or_init(|| render::nodes::text(self, own_ip).into());
+        let text = self.cached.nodes[usize::from(reached.is_tls)]
+            .get_or_init(|| render::nodes::text(self, reached).into());
         (&**text).into()
     }
 }

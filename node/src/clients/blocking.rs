@@ -21,6 +21,7 @@ use crate::store::log::{logged, take_logged};
 use crate::store::object::Kind;
 use crate::store::waiting::{self, Ready};
 use crate::store::{Access, Data, Entry, Lanes, Locked};
+use crate::view::Reached;
 use crate::view::route::{self, Intent, Wish};
 use crate::view::serving::Tenure;
 use capstan_proto::env::UnixMs;
@@ -57,7 +58,7 @@ pub struct Waiter {
     client: u64,
     db: u8,
     resp: Resp,
-    own_ip: String,
+    own_ip: Reached<'static>,
     keys: Vec<OwnKey>,
     wanted: Wanted,
     right: Mutex<Right>,
@@ -206,7 +207,7 @@ pub fn release_all(core: &Engine, blocking: &Blocking, why: Why) {
 }
 
 /// Where a client has to go with a slot that this node does not serve any more.
-fn redirect(core: &Engine, slot: Slot, own_ip: &str) -> Option<Error> {
+fn redirect(core: &Engine, slot: Slot, own_ip: &Reached<'_>) -> Option<Error> {
     let access = core.lanes.lock(core.lanes.of(slot)).slot(slot).access();
     // A slot whose clients are held for a hand-over is still ours, and may stay so; one that is open serves those who wait.
     if access.is_served() || access == Access::Held {
@@ -220,7 +221,7 @@ fn redirect(core: &Engine, slot: Slot, own_ip: &str) -> Option<Error> {
 /// Lets a client's command wait for one of these keys, whose lanes are held. Not inside a transaction.
 pub fn wait<'k>(
     node: (&Arc<Lanes>, &Arc<Blocking>),
-    client: (u64, Resp, String),
+    client: (u64, Resp, Reached<'static>),
     data: &mut Data<'_>,
     keys: impl Iterator<Item = Key<'k>>,
     wanted: Wanted,
@@ -232,7 +233,7 @@ pub fn wait<'k>(
 
 fn enqueue<'k>(
     (lanes, blocking): (&Arc<Lanes>, &Arc<Blocking>),
-    (client, resp, own_ip): (u64, Resp, String),
+    (client, resp, own_ip): (u64, Resp, Reached<'static>),
     data: &mut Data<'_>,
     keys: impl Iterator<Item = Key<'k>>,
     wanted: Wanted,
@@ -386,7 +387,7 @@ mod tests {
             client: 1,
             db: 0,
             resp: Resp::Two,
-            own_ip: String::new(),
+            own_ip: Reached::default(),
             keys: Vec::new(),
             wanted: Wanted { kind: Kind::List, target: None, attempt: Box::new(|_, _, _| Ok(false)) },
             right: Mutex::new(Right { sender: Some(sender), end: None }),

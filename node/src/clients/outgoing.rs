@@ -6,13 +6,18 @@
 mod names;
 
 use super::Clients;
+use crate::engine::Engine;
 use crate::resp::{Error, Reply, Resp};
-use capstan_proto::env::Boot;
+use capstan_proto::env::{Boot, Stream};
+use capstan_proto::level::Level;
+use capstan_proto::tls::{ClusterMode, Connector};
+use capstan_proto::topology::Addresses;
 use names::Names;
 use parking_lot::Mutex;
 use std::io;
 use std::net::SocketAddr;
 use std::sync::Arc;
+use std::task::{Context, Waker};
 use std::time::Duration;
 use tokio::io::{AsyncBufReadExt, AsyncReadExt, AsyncWriteExt, BufReader};
 use tokio::net::TcpStream;
@@ -77,7 +82,7 @@ pub(crate) fn refusal(line: &[u8]) -> Option<Error> {
 
 /// A connection that has been greeted.
 pub(crate) struct Target {
-    stream: BufReader<TcpStream>,
+    stream: BufReader<Stream>,
     patience: Duration,
     /// It was kept, and nothing has been heard since: it may have been closed meanwhile.
     doubtful: bool,
@@ -86,7 +91,7 @@ pub(crate) struct Target {
 impl Target {
     /// Connects, and says who asks and for which database.
     pub(crate) async fn connect(
-        (targets, clients): (&Targets, &Clients),
+        (engine, targets, clients): (&Engine, &Targets, &Clients),
         to: &Address,
         patience: Duration,
     ) -> Result<Self, Error> {
@@ -107,6 +112,20 @@ impl Target {
         // Whether small packets wait is a matter of speed alone.
         let _ = stream.set_nodelay(true);
         let ends = stream.local_addr().ok().zip(stream.peer_addr().ok());
+        let stream: Stream = match connector_for(engine, to) {
+            None => Box::new(stream),
+            Some(tls) => {
+                match timeout(patience, tls.secure(&format!("{}:{}", to.host, to.port), stream)).await {
+                    Ok(Ok(stream)) => stream,
+                    Ok(Err(why)) => {
+                        return Err(Error::Custom(
+                            format!("IOERR error or timeout connecting to the client: {why}").into(),
+                        ));
+                    }
+                    Err(_) => return Err(step(Step::Connecting).into()),
+                }
+            }
+        };
         let mut target = Self { stream: BufReader::new(stream), patience, doubtful: false };
         let db = to.db.to_string();
         let login =
@@ -188,15 +207,31 @@ impl Target {
     }
 
     /// Whether nothing has come since the last reply. What nobody asked for would pass for the next one.
-    fn is_quiet(&self) -> bool {
-        let read = self.stream.get_ref().try_read(&mut [0]);
-        self.stream.buffer().is_empty() && read.is_err_and(|why| why.kind() == io::ErrorKind::WouldBlock)
+    fn is_quiet(&mut self) -> bool {
+        // Without tokio's budget, whose end would look like silence.
+        let reading = std::pin::pin!(tokio::task::unconstrained(self.stream.fill_buf()));
+        reading.poll(&mut Context::from_waker(Waker::noop())).is_pending()
     }
 
     /// Whether this came about only because the connection was kept for too long.
     pub(crate) const fn was_closed_before(&self, trouble: Trouble) -> bool {
         self.doubtful && !trouble.timed_out
     }
+}
+
+/// TLS is used with `tls-cluster yes`, as in Redis, and for the TLS port of a node of this cluster. A node of this cluster
+/// that has no TLS port is reached in plain text.
+fn connector_for(engine: &Engine, to: &Address) -> Option<Connector> {
+    let tls = engine.env.net.tls()?;
+    let topology = engine.topology.load();
+    let is_there = |at: &&Addresses| at.has_port(to.port) && (at.ip == to.host || at.hostname == to.host);
+    let known = topology.nodes.values().filter(|row| !row.dead).map(|row| &row.addresses).find(is_there);
+    let is_tls = match known.filter(|_| topology.level >= Level::SIXTH).map(|at| at.tls_port) {
+        Some(0) => false,
+        Some(port) if port == to.port => true,
+        Some(_) | None => engine.config.tls_cluster() == ClusterMode::Yes,
+    };
+    is_tls.then(|| tls.connector())
 }
 
 /// Whether this connection is one of the node's own clients. Both ends count: the kernel gives one source port to several
@@ -225,7 +260,7 @@ impl Targets {
         let mut kept = self.kept.lock();
         loop {
             let at = kept.iter().rposition(|kept| *kept.to == *to)?;
-            let target = kept.swap_remove(at).target;
+            let mut target = kept.swap_remove(at).target;
             if target.is_quiet() {
                 return Some(Target { patience, doubtful: true, ..target });
             }

@@ -1,12 +1,11 @@
 //! Sends a client what it has not asked for, and keeps the numbers of its subscriptions for those who list it.
 
-use super::Client;
+use super::{Client, Socket};
 use crate::engine::Engine;
 use crate::engine::outbox::Outbox;
 use crate::resp::Resp;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicUsize, Ordering::Relaxed};
-use tokio::net::TcpStream;
 
 /// The part of a client's record that pushes need.
 #[derive(Debug)]
@@ -18,9 +17,9 @@ pub(super) struct Pushes {
 }
 
 impl Pushes {
-    pub(super) fn new(socket: Option<Arc<TcpStream>>) -> Self {
+    pub(super) fn new(socket: Option<Socket>) -> Self {
         Self {
-            outbox: socket.map(|socket| Arc::new(Outbox::new(socket))),
+            outbox: socket.map(|(socket, tls)| Arc::new(Outbox::with_tls(socket, tls))),
             subscriptions: Default::default(),
             subscription_bytes: AtomicUsize::new(0),
         }
@@ -33,6 +32,12 @@ impl Client {
     #[must_use]
     pub const fn outbox(&self) -> Option<&Arc<Outbox>> {
         self.pushes.outbox.as_ref()
+    }
+
+    /// Whether it speaks TLS.
+    #[must_use]
+    pub fn is_tls(&self) -> bool {
+        self.outbox().is_some_and(|outbox| outbox.tls().is_some())
     }
 
     /// Sends one whole RESP value from any thread, without waiting. A leading `>` becomes `*` in RESP2. False if the client

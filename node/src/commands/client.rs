@@ -419,7 +419,11 @@ fn maint_notifications(ctx: &mut Ctx<'_>, args: Args<'_>) -> Outcome {
         return Err(Error::err("maintenance notifications are pushes of RESP3: say HELLO 3 first"));
     } else {
         let library = own(ctx)?.names().library;
-        ctx.session.listening.get_or_insert_with(|| Box::new(Listening::new(ctx.core))).library_is(&library);
+        let is_tls = ctx.session.client.as_ref().is_some_and(|client| client.is_tls());
+        ctx.session
+            .listening
+            .get_or_insert_with(|| Box::new(Listening::new(ctx.core, is_tls)))
+            .library_is(&library);
     }
     ctx.out.ok();
     Ok(())

@@ -79,6 +79,7 @@ static SUBCOMMANDS: &[Spec] = &[
         tips: &["request_policy:all_nodes", "response_policy:all_succeeded"],
         history: &[("7.0.0", "several settings")],
         run: set,
+        work: Some(super::work::all),
         ..BASE
     },
 ];
@@ -111,6 +112,7 @@ fn set(ctx: &mut Ctx<'_>, args: Args<'_>) -> Outcome {
     match changes.as_slice() {
         [one] if ctx.core.mode == Mode::Cluster && one.key.row().scope == Scope::Cluster => propose(ctx, one),
         _ => {
+            reload_tls(ctx, &changes)?;
             ctx.core.config.apply(changes);
             crate::notifications::follow_settings(ctx.core);
             crate::eviction::follow_settings(ctx.core);
@@ -120,6 +122,23 @@ fn set(ctx: &mut Ctx<'_>, args: Args<'_>) -> Outcome {
             Ok(())
         }
     }
+}
+
+/// Whether this is a CONFIG SET that reads certificates, and so must not run on an I/O worker.
+pub(super) fn reads_files(spec: &Spec, args: Args<'_>) -> bool {
+    let is_of_tls = |name: &[u8]| name.get(..4).is_some_and(|start| start.eq_ignore_ascii_case(b"tls-"));
+    spec.flags.has(Flags::ADMIN) && spec.container == "config" && args.from(2).step_by(2).any(is_of_tls)
+}
+
+/// Loads the certificates as they are after these changes, also if no value differs. A failure changes nothing.
+fn reload_tls(ctx: &Ctx<'_>, changes: &[Change]) -> Outcome {
+    let name = changes.iter().map(|change| change.key.row().name).find(|name| name.starts_with("tls-"));
+    let (Some(name), Some(tls)) = (name, ctx.core.env.net.tls()) else { return Ok(()) };
+    let Some(settings) = ctx.core.config.tls_settings(changes) else { return Ok(()) };
+    tls.replace(settings).map_err(|why| {
+        let why = format!("Unable to update TLS configuration: {why}");
+        Error::Custom(crate::config::SetError::Refused { name: name.into(), why }.to_string().into())
+    })
 }
 
 /// Has the meta group set a setting of the cluster. This node's own copy follows with the cluster state.

@@ -56,10 +56,11 @@ impl std::fmt::Debug for Listening {
 
 impl Listening {
     /// From now on; what is under way is news to it.
-    pub(crate) fn new(core: &NodeCore) -> Self {
+    pub(crate) fn new(core: &NodeCore, is_tls: bool) -> Self {
         let mut board = core.control.notices.subscribe();
         board.mark_changed();
-        let heard = board.borrow().newcomer();
+        let mut heard = board.borrow().newcomer();
+        heard.is_tls = is_tls;
         let reads = Reads::Always { from: core.env.clock.boot().after(NAMED_WITHIN) };
         Self { clock: Arc::clone(&core.env.clock), board, heard, reads, unanswered: 0, is_new: true }
     }
@@ -123,7 +124,7 @@ mod tests {
 
     fn listening(library: &str) -> (Arc<NodeCore>, Listening) {
         let core = Arc::clone(&Desk::new().core);
-        let mut listening = Listening::new(&core);
+        let mut listening = Listening::new(&core, false);
         listening.library_is(library);
         assert_eq!(ahead(&mut listening, b"client", false), "");
         (core, listening)

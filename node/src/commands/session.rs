@@ -10,6 +10,7 @@ use crate::engine::gathering::Gathering;
 use crate::resp::args::OwnedArgs;
 use crate::resp::{Reply, Resp};
 use crate::store::watch::Watched;
+use crate::view::Reached;
 use capstan_proto::ids::{BatchNumber, Position, ShardEpoch};
 use std::sync::Arc;
 
@@ -141,9 +142,11 @@ pub enum ReplyMode {
     SkipNext,
 }
 
-/// The address that a client reached, for a node that knows no other of its own.
+/// The address that a client reached, for a node that knows no other of its own, and whether it speaks TLS.
 #[must_use]
-pub(crate) fn own_ip(session: &Session) -> String {
+pub(crate) fn own_ip(session: &Session) -> Reached<'static> {
     let reached = session.client.as_ref().map(|client| client.to.ip());
-    reached.filter(|ip| !ip.is_unspecified()).map(|ip| ip.to_canonical().to_string()).unwrap_or_default()
+    let ip = reached.filter(|ip| !ip.is_unspecified()).map(|ip| ip.to_canonical().to_string());
+    let is_tls = session.client.as_ref().is_some_and(|client| client.is_tls());
+    Reached { ip: ip.unwrap_or_default().into(), is_tls }
 }

@@ -57,7 +57,7 @@ pub(crate) const fn may_be_long(spec: &Spec, args: Args<'_>) -> bool {
 /// How much a command has to do, whose lanes are held; more than [`LARGE`] is long.
 #[must_use]
 pub(crate) fn of<'l>(spec: &Spec, args: Args<'_>, db: u8, lane: impl Fn(Slot) -> Option<&'l Lane>) -> usize {
-    if spec.flags.has(Flags::LONG) {
+    if spec.flags.has(Flags::LONG) || super::config::reads_files(spec, args) {
         return usize::MAX;
     }
     let Some(work) = spec.work else { return args.len() };

@@ -27,7 +27,7 @@ pub(super) async fn found(life: &Life, ip: IpAddr, port: u16) -> Result<NodeId, 
             if let Some(peer) = node_at(&topology, life.node, ip, port) {
                 return peer;
             }
-            for row in topology.nodes.values().filter(|row| row.addresses.port == port && !row.dead) {
+            for row in topology.nodes.values().filter(|row| row.addresses.has_port(port) && !row.dead) {
                 if is_also_at(life, row, SocketAddr::new(ip, port)).await {
                     return row.id;
                 }
@@ -117,7 +117,7 @@ pub(super) fn node_at(topology: &Topology, me: NodeId, ip: IpAddr, port: u16) ->
         let is_beside = own.is_some_and(|own| {
             row.place.machine == own.place.machine && (is_local || row.addresses.ip == own.addresses.ip)
         });
-        row.addresses.port == port && !row.dead && (known == Some(ip) || ip.is_loopback() && is_beside)
+        row.addresses.has_port(port) && !row.dead && (known == Some(ip) || ip.is_loopback() && is_beside)
     };
     let there = topology.nodes.values().filter(is_there);
     there.min_by_key(|row| row.shard.is_some()).map(|row| row.id)

@@ -55,9 +55,14 @@ pub(super) async fn admin(config: &Config) -> Result<Vec<TcpListener>, ListenErr
     Ok(listeners)
 }
 
-/// Listens on all addresses. With port 0 the first address picks the port and the others follow.
+/// Listens on all addresses, first for plain text and then for TLS. With port 0 the first address picks the port and the others follow.
 pub(super) async fn all(config: &Config) -> Result<Vec<TcpListener>, ListenError> {
-    on(config, u16::try_from(config.number(Key::Port)).unwrap_or(0), config.bind_addresses()).await
+    let plain = config.has_plain_port().then(|| u16::try_from(config.number(Key::Port)).unwrap_or(0));
+    let mut listeners = Vec::new();
+    for port in plain.into_iter().chain(config.tls_port()) {
+        listeners.extend(on(config, port, config.bind_addresses()).await?);
+    }
+    Ok(listeners)
 }
 
 async fn on(

@@ -27,6 +27,7 @@ use capstan_proto::auth::Secret;
 use capstan_proto::env::{Env, Listener, RealNet};
 use capstan_proto::ids::NodeId;
 use capstan_proto::metrics::{Endpoint, EndpointError};
+use capstan_proto::tls::{Tls, TlsError, TlsNet};
 use std::net::SocketAddr;
 use std::sync::Arc;
 use tokio::net::TcpListener;
@@ -54,6 +55,9 @@ pub enum NodeError {
     /// The metrics port cannot be listened on.
     #[error(transparent)]
     Metrics(#[from] EndpointError),
+    /// The certificates cannot be used.
+    #[error(transparent)]
+    Tls(#[from] TlsError),
     /// Its background tasks failed.
     #[error("the node stopped after an error: {0}")]
     Ended(String),
@@ -102,6 +106,7 @@ impl Server {
     /// Takes the data folder, the client port and the peer port.
     pub async fn bind(env: Env, config: NodeConfig) -> Result<Self, NodeError> {
         let settings = config.settings;
+        let env = with_tls(env, &settings)?;
         let alone = if settings.in_cluster() { None } else { Some(open_alone(&env, &settings).await?) };
         settings.fit_maxclients(RealNet::descriptors());
         let core = NodeCore::new(env, settings);
@@ -127,7 +132,10 @@ impl Server {
         let peers = match core.mode {
             Mode::Cluster => {
                 let bound = listeners.iter().filter_map(|listener| listener.local_addr().ok());
-                core.local.bound.get_or_init(|| bound.map(|address| address.ip()).collect());
+                let is_first_port = |address: &SocketAddr| core.port.get() == Some(&address.port());
+                core.local
+                    .bound
+                    .get_or_init(|| bound.filter(is_first_port).map(|address| address.ip()).collect());
                 peer_port::bind(&core.control.services, &secret).await?
             }
             Mode::Emulated => Vec::new(),
@@ -175,7 +183,7 @@ impl Server {
             let core = core.clone();
             tasks.spawn(async move {
                 core.disk.until_presentable(core.mode).await;
-                accept::clients(core, listener).await;
+                accept_clients(core, listener).await;
             });
         }
         // Replicas are served until the last client is done: what it is told was written, they have.
@@ -230,6 +238,20 @@ impl Server {
         drop((self.folder, of_cluster));
         tracing::info!("stopped");
         ended.and(saved.map_err(NodeError::Ended))
+    }
+}
+
+/// The same `Env` with the node's certificates, if it uses TLS.
+pub fn with_tls(env: Env, settings: &Config) -> Result<Env, TlsError> {
+    let Some(files) = settings.tls_settings(&[]) else { return Ok(env) };
+    Ok(TlsNet::around(env, Tls::load(files)?, settings.tls_cluster()))
+}
+
+async fn accept_clients(core: Arc<NodeCore>, listener: TcpListener) {
+    let is_tls = listener.local_addr().is_ok_and(|at| Some(at.port()) == core.config.tls_port());
+    match core.env.net.tls().filter(|_| is_tls).cloned() {
+        Some(tls) => accept::tls_clients(core, listener, tls).await,
+        None => accept::clients(core, listener).await,
     }
 }
 

@@ -151,6 +151,10 @@ async fn accept(mut listener: Box<dyn Listener>, routes: Arc<Routes>) {
 
 /// Answers the one request of an accepted stream.
 async fn connection(stream: Stream, routes: Arc<Routes>) -> io::Result<()> {
+    let stream = match routes.reporter.env.net.tls() {
+        Some(tls) => tls.accept_scraper(stream).await?,
+        None => stream,
+    };
     let service = service_fn(move |request: Request<hyper::body::Incoming>| {
         let (routes, method, uri) = (Arc::clone(&routes), request.method().clone(), request.uri().clone());
         async move { Ok::<_, Infallible>(routes.answer(&method, uri.path()).await) }

@@ -3,6 +3,7 @@
 //! Errors come from [`health`], which `status` shows too. Warnings are found here. In JSON they are `wrong` and `soon`.
 
 mod aside;
+mod certificates;
 mod settings;
 
 use crate::admin::client::connect;
@@ -13,6 +14,7 @@ use crate::admin::view::{self, Role, View, address};
 use crate::admin::{admission, levels};
 use crate::args::monitoring::CheckArgs;
 use crate::output::{self, Ended, counted};
+use capstan_proto::env::Env;
 use capstan_proto::rpc::v1;
 use capstan_proto::slot::SlotRange;
 use capstan_proto::topology::{NodeRow, ShardRow};
@@ -35,6 +37,9 @@ pub(super) async fn run(args: CheckArgs) -> Result<Ended, Ended> {
     let mut report = CheckReport { wrong, soon: soon(&view, &members) };
     report.wrong.extend(aside::wrong(&view));
     report.soon.extend(aside::soon(&view));
+    let (expired, expiring) = certificates::findings(&view, &members, Env::real().clock.wall());
+    report.wrong.extend(expired);
+    report.soon.extend(expiring);
     if args.ask.json {
         output::json(&report);
     } else {

@@ -153,6 +153,7 @@ fn check(config: &Config) -> Result<(), LoadError> {
         return Err(LoadError::Value { place: "port".into(), why });
     }
     config.check_admin_port().map_err(|why| LoadError::Value { place: "admin-port".into(), why })?;
+    config.check_tls().map_err(|(place, why)| LoadError::Value { place: place.into(), why })?;
     let addresses = config.bind_addresses();
     if addresses.is_empty() {
         let why = "at least one address to listen on is needed".into();

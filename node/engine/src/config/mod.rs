@@ -22,6 +22,7 @@ pub(crate) mod output_limits;
 mod percentiles;
 pub mod redis_conf;
 pub mod rows;
+mod tls;
 mod toml;
 
 pub use kind::{Kind, Value};

@@ -134,7 +134,7 @@ const fn one_of(words: &'static [&'static str]) -> Kind {
 
 rows! {
     of the node {
-        Port "port": PORT, "6379", Node, Start, "Client port; 0 picks a free one. In a cluster at most 55535, because the peer port is port + 10000";
+        Port "port": PORT, "6379", Node, Start, "Client port; 0 picks a free one, or with tls-port turns plain text off. In a cluster at most 55535, because the peer port is port + 10000";
         Bind "bind": Kind::Text, "127.0.0.1 -::1", Node, Start, "Addresses to listen on, separated by spaces; one with a leading '-' is skipped if the host does not have it";
         ProtectedMode "protected-mode": Kind::Fixed("without a password a node listens on loopback addresses only"), "yes", Node, Running, "Without requirepass the node listens on loopback only";
         AdminPort "admin-port": PORT, "0", Node, Start, "Second RESP port, which alone takes DFLYCLUSTER and REPLICAOF; 0 means none";
@@ -165,6 +165,7 @@ rows! {
         ClusterMode "cluster-mode": one_of(&["auto", "emulated", "yes"]), "auto", Node, Start, "Dragonfly's flag: emulated is a standalone node that answers CLUSTER commands, yes expects a meta group, and auto follows meta";
         ClusterAnnounceIp "cluster-announce-ip": Kind::Text, "", Node, Running, "Address announced to clients and peers, if it differs from the node's own";
         ClusterAnnouncePort "cluster-announce-port": PORT, "0", Node, Running, "Client port announced to others; 0 means the real one";
+        ClusterAnnounceTlsPort "cluster-announce-tls-port": PORT, "0", Node, Running, "TLS port announced to others; 0 means the real one";
         ClusterAnnounceBusPort "cluster-announce-bus-port": PORT, "0", Node, Running, "Peer port announced to others; 0 means the real one";
         ClusterAnnounceHostname "cluster-announce-hostname": Kind::Checked(hostname), "", Node, Running, "Host name announced to clients";
         ClusterPreferredEndpointType "cluster-preferred-endpoint-type": ENDPOINTS, "ip", Node, Running, "Form of a node's address in redirects and CLUSTER SLOTS";
@@ -186,6 +187,27 @@ rows! {
         Loglevel "loglevel": one_of(&["debug", "verbose", "notice", "warning", "nothing"]), "notice", Node, Running, "How much the server log shows";
         LogFormat "log-format": one_of(&["text", "json"]), "text", Node, Start, "Format of the server log, which goes to standard error";
         SecretFile "secret-file": Kind::Text, "", Node, Start, "File with the cluster secret";
+        TlsPort "tls-port": PORT, "0", Node, Start, "Client port for TLS; 0 means none";
+        TlsCluster "tls-cluster": one_of(capstan_proto::tls::ClusterMode::WORDS), "no", Node, Start, "Mutual TLS on the peer port, to the meta group and for MIGRATE; optional also speaks plain text, for a rolling switch";
+        TlsReplication "tls-replication": Kind::YesNo, "no", Node, Start, "Replication must be encrypted; in a cluster this needs tls-cluster, which encrypts it anyway";
+        TlsCertFile "tls-cert-file": Kind::Text, "", Node, Running, "Certificate chain of this node, in PEM format";
+        TlsKeyFile "tls-key-file": Kind::Text, "", Node, Running, "Private key of that certificate, in PEM format and not encrypted";
+        TlsKeyFilePass "tls-key-file-pass": Kind::Secret, "", Node, Running, "Has no effect, since encrypted keys are not supported";
+        TlsClientCertFile "tls-client-cert-file": Kind::Text, "", Node, Running, "Certificate chain for connections to other servers; empty means tls-cert-file";
+        TlsClientKeyFile "tls-client-key-file": Kind::Text, "", Node, Running, "Private key of tls-client-cert-file";
+        TlsClientKeyFilePass "tls-client-key-file-pass": Kind::Secret, "", Node, Running, "Has no effect, since encrypted keys are not supported";
+        TlsCaCertFile "tls-ca-cert-file": Kind::Text, "", Node, Running, "The CAs that are trusted to sign certificates of clients and servers, in PEM format";
+        TlsCaCertDir "tls-ca-cert-dir": Kind::Text, "", Node, Running, "Directory with further trusted CAs";
+        TlsAuthClients "tls-auth-clients": one_of(&["no", "yes", "optional"]), "yes", Node, Running, "Whether clients of the TLS port must present a certificate";
+        TlsPeerName "tls-peer-name": Kind::Text, "", Node, Running, "Name that the certificates of other servers and of admin subcommands must be valid for; empty accepts any";
+        TlsProtocols "tls-protocols": Kind::Text, "", Node, Running, "Allowed versions out of TLSv1.2 and TLSv1.3; empty means both";
+        TlsCiphers "tls-ciphers": Kind::Text, "", Node, Running, "Allowed cipher suites of TLS 1.2, by OpenSSL's names; empty means all with ECDHE and AES-GCM or ChaCha20";
+        TlsCiphersuites "tls-ciphersuites": Kind::Text, "", Node, Running, "Allowed cipher suites of TLS 1.3; empty means all three";
+        TlsPreferServerCiphers "tls-prefer-server-ciphers": Kind::YesNo, "no", Node, Running, "The node's order of cipher suites counts, not the client's";
+        TlsDhParamsFile "tls-dh-params-file": Kind::Text, "", Node, Running, "Has no effect, since key exchange always uses elliptic curves";
+        TlsSessionCaching "tls-session-caching": Kind::YesNo, "yes", Node, Running, "Clients may resume TLS sessions";
+        TlsSessionCacheSize "tls-session-cache-size": Kind::Int { min: 0, max: INT_MAX }, "20480", Node, Running, "TLS sessions that are kept, 262144 at most; 0 means that many";
+        TlsSessionCacheTimeout "tls-session-cache-timeout": SECONDS, "300" in "s", Node, Running, "How long a TLS session can be resumed";
         Daemonize "daemonize": Kind::Fixed("the process stays in the foreground"), "no", Node, Start, "The process stays in the foreground";
         AnnouncedRedisVersion "announced-redis-version": one_of(&[crate::REDIS_VERSION, "7.4.0"]), "7.2.4", Node, Running, "Redis version that HELLO and INFO report; it changes no command. Client-side caching in redis-py needs 7.4.0";
         EnableDebugCommand "enable-debug-command": DEBUG, "no", Node, Start, "Which clients may run DEBUG: none, local ones, or all";
@@ -200,6 +222,7 @@ rows! {
         CommandlogLargeReplyMaxLen "commandlog-large-reply-max-len": SIZE, "128", Node, Running, "Number of entries in the log of large replies";
         LatencyMonitorThreshold "latency-monitor-threshold": SIZE, "0" in "ms", Node, Running, "Duration from which LATENCY records an event; 0 disables it";
         MetricsPort "metrics-port": PORT, "0", Node, Start, "HTTP port of /metrics, /healthz and /readyz; 0 disables them";
+        MetricsTls "metrics-tls": one_of(&["no", "yes", "mutual"]), "no", Node, Start, "TLS on the metrics port; mutual also requires a client certificate";
         MetricsBind "metrics-bind": Kind::Text, "", Node, Start, "Addresses of the metrics port, which asks for no password; empty means those of bind";
         LatencyTracking "latency-tracking": Kind::YesNo, "no", Node, Running, "Whether every command is timed for `INFO latencystats` and LATENCY HISTOGRAM";
         LatencyTrackingInfoPercentiles "latency-tracking-info-percentiles": Kind::Checked(super::percentiles::check), "50 99 99.9", Node, Running, "Percentiles that `INFO latencystats` shows";

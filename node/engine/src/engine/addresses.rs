@@ -6,6 +6,7 @@
 use crate::config::Key;
 use crate::config::PEER_PORT_OFFSET;
 use crate::engine::Engine;
+use capstan_proto::level::Level;
 use capstan_proto::topology::{Addresses, EndpointType};
 use parking_lot::Mutex;
 use std::net::{IpAddr, Ipv4Addr, Ipv6Addr};
@@ -32,10 +33,17 @@ pub fn announced(core: &Engine) -> Addresses {
     let config = &core.config;
     let number = |key| u16::try_from(config.number(key)).unwrap_or_default();
     let bound_port = core.port.get().copied().unwrap_or_else(|| number(Key::Port));
-    let port = match number(Key::ClusterAnnouncePort) {
-        0 => bound_port,
+    let tls_port = config.tls_port().map(|bound| match number(Key::ClusterAnnounceTlsPort) {
+        0 => bound,
         announced => announced,
+    });
+    let port = match (tls_port.filter(|_| !config.has_plain_port()), number(Key::ClusterAnnouncePort)) {
+        (Some(only), _) => only,
+        (None, 0) => bound_port,
+        (None, announced) => announced,
     };
+    // An older meta group would drop the field, and then record a change of address with every heartbeat.
+    let can_be_stored = !config.in_cluster() || core.topology.load().level >= Level::SIXTH;
     let peer_bound = core.peer_port.get().copied();
     let peer_port = match number(Key::ClusterAnnounceBusPort) {
         0 => peer_bound.unwrap_or_else(|| bound_port.saturating_add(PEER_PORT_OFFSET)),
@@ -55,7 +63,7 @@ pub fn announced(core: &Engine) -> Addresses {
         },
         port,
         peer_port,
-        tls_port: 0,
+        tls_port: tls_port.filter(|_| can_be_stored).unwrap_or(0),
         hostname: config.text(Key::ClusterAnnounceHostname).as_ref().clone(),
         preferred,
     }

@@ -17,6 +17,7 @@ use super::{flush, output};
 use crate::engine::Engine;
 use crate::view::serving::Tenure;
 use capstan_proto::rules::Rule;
+use capstan_proto::tls::Session;
 use parking_lot::{Mutex, MutexGuard};
 use pushes::Pushes;
 use std::collections::VecDeque;
@@ -90,6 +91,8 @@ struct Inner {
 /// The replies of one connection that have not left yet.
 pub struct Outbox {
     stream: Arc<TcpStream>,
+    /// Encrypts what leaves, if the client speaks TLS.
+    tls: Option<Box<Session>>,
     inner: Mutex<Inner>,
     /// The client's commands run, and their replies are not in here yet.
     is_in_turn: AtomicBool,
@@ -107,7 +110,36 @@ impl Outbox {
     /// For a connection.
     #[must_use]
     pub fn new(stream: Arc<TcpStream>) -> Self {
-        Self { stream, inner: Mutex::default(), is_in_turn: false.into(), has_set_aside: false.into() }
+        Self::with_tls(stream, None)
+    }
+
+    /// For a connection that may have finished a TLS handshake.
+    #[must_use]
+    pub fn with_tls(stream: Arc<TcpStream>, tls: Option<Box<Session>>) -> Self {
+        Self { stream, tls, inner: Mutex::default(), is_in_turn: false.into(), has_set_aside: false.into() }
+    }
+
+    /// The TLS state of the connection, which also reads through it.
+    #[inline]
+    #[must_use]
+    pub fn tls(&self) -> Option<&Session> {
+        self.tls.as_deref()
+    }
+
+    /// Tells a TLS client that nothing follows.
+    pub fn close_tls(&self) {
+        if let Some(tls) = &self.tls {
+            tls.close(&self.stream);
+        }
+    }
+
+    /// After `WouldBlock`, the next call must begin with the same bytes: TLS has encrypted them already.
+    #[inline]
+    fn try_write(&self, bytes: &[u8]) -> io::Result<usize> {
+        match &self.tls {
+            None => self.stream.try_write(bytes),
+            Some(tls) => tls.write(&self.stream, bytes),
+        }
     }
 
     /// Bytes that have not left.
@@ -140,7 +172,7 @@ impl Outbox {
             drop(inner);
             flush::enlist(core, self);
         } else {
-            inner.release(core, &self.stream, core.log.leaves_up_to());
+            inner.release(core, self, core.log.leaves_up_to());
             return inner.trouble.is_none();
         }
         is_well
@@ -148,7 +180,7 @@ impl Outbox {
 
     /// Lets the replies go whose batch is not above `batch`.
     pub(super) fn release(&self, core: &Engine, batch: u64) {
-        self.inner.lock().release(core, &self.stream, batch);
+        self.inner.lock().release(core, self, batch);
     }
 
     /// What waits was executed under an epoch that is over: closes the connection if anything does.
@@ -165,7 +197,7 @@ impl Outbox {
     /// What cannot leave now never will.
     pub(super) fn abandon(&self, core: &Engine) {
         let mut inner = self.inner.lock();
-        inner.release(core, &self.stream, core.log.leaves_up_to());
+        inner.release(core, self, core.log.leaves_up_to());
         if !inner.marks.is_empty() {
             inner.end(Trouble::Failed(io::ErrorKind::ConnectionAborted));
         }
@@ -178,7 +210,7 @@ impl Outbox {
             inner.trouble = None;
         }
         if inner.trouble.is_none() {
-            inner.write(core, &self.stream);
+            inner.write(core, self);
         }
         inner.trouble != Some(Trouble::Blocked)
     }
@@ -222,7 +254,7 @@ impl Inner {
         is_new
     }
 
-    fn release(&mut self, core: &Engine, stream: &TcpStream, batch: u64) {
+    fn release(&mut self, core: &Engine, outbox: &Outbox, batch: u64) {
         while let Some(mark) = self.marks.front().filter(|mark| mark.stamp.batch <= batch) {
             if !mark.stamp.may_leave(core) {
                 return self.end(Trouble::LeaseLost);
@@ -235,7 +267,7 @@ impl Inner {
             self.queued_for = 0;
         }
         if self.trouble.is_none() {
-            self.write(core, stream);
+            self.write(core, outbox);
         }
     }
 
@@ -261,9 +293,9 @@ impl Inner {
         }
     }
 
-    fn write(&mut self, core: &Engine, stream: &TcpStream) {
+    fn write(&mut self, core: &Engine, outbox: &Outbox) {
         while self.gone < self.ready {
-            match stream.try_write(self.buffer.get(self.gone..self.ready).unwrap_or_default()) {
+            match outbox.try_write(self.buffer.get(self.gone..self.ready).unwrap_or_default()) {
                 Ok(taken) => self.gone += taken,
                 Err(error) if error.kind() == io::ErrorKind::WouldBlock => {
                     self.trouble = Some(Trouble::Blocked);

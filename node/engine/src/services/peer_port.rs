@@ -46,7 +46,7 @@ pub struct BindError {
 pub async fn bind(core: &Services, secret: &Secret) -> Result<Vec<Box<dyn Listener>>, BindError> {
     let client = core.port.get().copied().unwrap_or_default();
     let wanted = client.checked_add(PEER_PORT_OFFSET).unwrap_or(0);
-    let picked = core.config.number(Key::Port) == 0;
+    let picked = core.config.number(Key::Port) == 0 && core.config.has_plain_port();
     let mut listeners: Vec<Box<dyn Listener>> = Vec::new();
     let all = addresses(core, secret);
     let has_any_v6 = all.contains(&Ipv6Addr::UNSPECIFIED.into());

@@ -16,7 +16,9 @@ use std::collections::{BTreeMap, VecDeque};
 const KEPT: usize = 32;
 
 /// Slots, by the addresses that clients had and have for them.
-type Moved = BTreeMap<[String; 2], Vec<SlotRange>>;
+type Moved = BTreeMap<[Address; 2], Vec<SlotRange>>;
+/// `host:port` for plain and for TLS connections.
+type Address = [String; 2];
 
 /// All that there is to tell.
 #[derive(Debug, Default)]
@@ -38,6 +40,8 @@ pub struct Board {
 /// What one client knows of the board.
 #[derive(Debug)]
 pub struct Heard {
+    /// It is told the TLS ports.
+    pub is_tls: bool,
     posted: usize,
     migrating: bool,
     failing_over: bool,
@@ -69,7 +73,7 @@ impl Board {
 
     /// For a client that listens from now on.
     pub const fn newcomer(&self) -> Heard {
-        Heard { posted: self.posted, migrating: false, failing_over: false }
+        Heard { is_tls: false, posted: self.posted, migrating: false, failing_over: false }
     }
 
     /// FAILED_OVER, and one SMIGRATED for all that has moved.
@@ -86,7 +90,8 @@ impl Board {
         out.array(unheard.clone().map(|(_, moved)| moved.len()).sum());
         for ([from, to], slots) in unheard.flat_map(|(_, moved)| moved) {
             out.array(3);
-            [from, to, &listed(slots)].iter().for_each(|text| out.bulk(text.as_bytes()));
+            let kind = usize::from(heard.is_tls);
+            [&from[kind], &to[kind], &listed(slots)].iter().for_each(|text| out.bulk(text.as_bytes()));
         }
     }
 
@@ -127,9 +132,10 @@ fn exports(view: &View) -> impl Iterator<Item = &Migration> {
 }
 
 /// Where MOVED would send a client.
-fn address(view: &View, shard: &ShardRow) -> String {
-    let Some(node) = view.topology().nodes.get(&shard.primary) else { return ":0".to_owned() };
-    format!("{}:{}", view.endpoint(node, "").unwrap_or_default(), node.addresses.port)
+fn address(view: &View, shard: &ShardRow) -> Address {
+    let Some(node) = view.topology().nodes.get(&shard.primary) else { return [":0"; 2].map(str::to_owned) };
+    let host = view.endpoint(node, "").unwrap_or_default();
+    [false, true].map(|is_tls| format!("{host}:{}", node.addresses.port_for(is_tls)))
 }
 
 /// Clients answer each of these by asking some node for all owners. So neither a slot that has moved key by key is among

@@ -3,7 +3,7 @@
 //! The fast path asks one byte under the lane lock; only what is not plainly served comes here. Keys in different slots
 //! were refused before (CROSSSLOT). [`decide`] is pure: view, command, connection in, error out.
 
-use super::View;
+use super::{Reached, View};
 use crate::resp::Error;
 use crate::store::Access;
 use capstan_proto::migration::Mark;
@@ -47,7 +47,8 @@ pub enum Refusal {
 impl Refusal {
     /// In Redis' words.
     #[must_use]
-    pub fn error(self, view: &View, slot: Slot, own_ip: &str) -> Error {
+    pub fn error<'a>(self, view: &View, slot: Slot, reached: impl Into<Reached<'a>>) -> Error {
+        let Reached { ip, is_tls } = reached.into();
         match self {
             Self::Unowned => Error::SlotNotServed,
             Self::Down => Error::ClusterDown,
@@ -56,8 +57,10 @@ impl Refusal {
             Self::Moved(to) | Self::Ask(to) => match view.topology().nodes.get(&to) {
                 Some(node) => {
                     // An empty host: the client keeps the one that it used.
-                    let (host, port) =
-                        (view.endpoint(node, own_ip).unwrap_or_default().into(), node.addresses.port);
+                    let (host, port) = (
+                        view.endpoint(node, &ip).unwrap_or_default().into(),
+                        node.addresses.port_for(is_tls),
+                    );
                     match matches!(self, Self::Ask(_)) {
                         true => Error::Ask { slot, host, port },
                         false => Error::Moved { slot, host, port },

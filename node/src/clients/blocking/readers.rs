@@ -15,6 +15,7 @@ use crate::store::log::{logged, take_logged};
 use crate::store::object::Kind;
 use crate::store::waiting::{self, Ready};
 use crate::store::{Access, Data, Locked};
+use crate::view::Reached;
 use capstan_proto::env::Boot;
 use std::convert::Infallible;
 use std::sync::Arc;
@@ -41,7 +42,7 @@ pub struct Reader {
 /// Lets a client wait for one of these streams, whose lanes are held. Not inside a transaction.
 pub fn wait<'k>(
     (engine, blocking): (&Arc<Engine>, &Arc<Blocking>),
-    client: (u64, Resp, String),
+    client: (u64, Resp, Reached<'static>),
     data: &mut Data<'_>,
     keys: impl Iterator<Item = Key<'k>>,
     Reader { wanted, writes, every, is_paused, timeout }: Reader,

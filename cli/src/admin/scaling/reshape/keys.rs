@@ -3,11 +3,13 @@
 use super::plan::Loads;
 use super::step::Duplicates;
 use crate::admin::plan::machine;
-use crate::admin::view::View;
+use crate::admin::view::{View, address};
 use crate::args::scaling::Measure;
 use capstan_proto::env::{Env, Stream};
 use capstan_proto::ids::{NodeId, ShardId};
 use capstan_proto::slot::Slot;
+use capstan_proto::tls::Connector;
+use capstan_proto::topology::Addresses;
 use std::collections::BTreeMap;
 use std::io;
 use std::time::Duration;
@@ -48,6 +50,8 @@ type RespReply = Result<Vec<Vec<u8>>, String>;
 #[derive(Default)]
 pub(super) struct Primaries {
     pub(super) password: Option<String>,
+    /// For nodes that have a TLS port.
+    pub(super) tls: Option<Connector>,
 }
 
 impl Primaries {
@@ -90,7 +94,8 @@ impl Primaries {
     ) -> Result<(), Trouble> {
         let mut line = self.dial(view, from).await?;
         let to = view.topology.nodes.get(&to).ok_or_else(|| line.failed("the other node is gone"))?;
-        let (port, limit) = (to.addresses.port.to_string(), SEND_LIMIT_MS.to_string());
+        let is_tls = view.topology.nodes.get(&from).is_some_and(|from| from.addresses.tls_port != 0);
+        let (port, limit) = (to.addresses.port_for(is_tls).to_string(), SEND_LIMIT_MS.to_string());
         let mut migrate = vec!["MIGRATE", machine(to), &port, "", "0", &limit];
         migrate.extend((duplicates == Duplicates::Replaces).then_some("REPLACE"));
         migrate.extend(self.password.iter().flat_map(|password| ["AUTH", password]));
@@ -120,7 +125,15 @@ impl Primaries {
 
     async fn dial(&self, view: &View, node: NodeId) -> Result<Line, Trouble> {
         let (at, net) = (view.address(node), Env::real().net);
-        let stream = within(DIAL_LIMIT, net.connect(&at)).await;
+        let addresses =
+            view.topology.nodes.get(&node).map(|row| &row.addresses).filter(|it| it.tls_port != 0);
+        let stream = match (addresses, &self.tls) {
+            (Some(of), Some(tls)) => {
+                within(DIAL_LIMIT, tls.connect(&address(&Addresses { port: of.tls_port, ..of.clone() })))
+                    .await
+            }
+            _ => within(DIAL_LIMIT, net.connect(&at)).await,
+        };
         let stream = stream.map_err(|why| Trouble::Failed { at: at.clone(), why: why.to_string() })?;
         let mut line = Line { at, stream: BufReader::new(stream), unsent: Vec::new() };
         if let Some(password) = &self.password {

@@ -15,7 +15,7 @@ use std::collections::BTreeMap;
 pub(crate) async fn run(args: RebalanceArgs) -> Result<Ended, Ended> {
     let mut client = connect(&args.reshape.ask)?;
     let view = View::now(&mut client).await?;
-    let primaries = Primaries { password: args.password.requirepass };
+    let primaries = Primaries { password: args.password.requirepass, tls: client.connector() };
     let loads = primaries.loads(&view, args.by).await.map_err(Ended::refused)?;
     let plan = plan(&view, &args.weight, loads, args.threshold).map_err(Ended::refused)?;
     let idle =

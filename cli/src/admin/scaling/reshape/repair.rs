@@ -36,7 +36,7 @@ pub(crate) async fn run(args: RepairArgs) -> Result<Ended, Ended> {
     if view.topology.shards.is_empty() {
         return Err(Ended::refused("the cluster has no shard yet: `capstan create` forms one"));
     }
-    let primaries = Primaries { password: args.password.requirepass };
+    let primaries = Primaries { password: args.password.requirepass, tls: client.connector() };
     let unknown = |why| Ended::refused(format!("nothing was done, since not all keys can be found: {why}"));
     let found = search(&view, &primaries).await.map_err(unknown)?;
     if !found.is_empty() {

@@ -95,7 +95,10 @@ impl Outbox {
             self.has_set_aside.store(true, Relaxed);
             return true;
         }
-        let is_direct = bytes.len() >= WRITE_AT && inner.buffer.is_empty() && inner.trouble.is_none();
+        let is_direct = bytes.len() >= WRITE_AT
+            && inner.buffer.is_empty()
+            && inner.trouble.is_none()
+            && self.tls.is_none();
         let written = if is_direct { self.write_directly(core, bytes, resp) } else { 0 };
         if written == bytes.len() {
             return true;
@@ -118,7 +121,7 @@ impl Outbox {
         if inner.trouble.is_some() {
             // The connection waits for the socket, and writes.
         } else if backlog >= WRITE_AT {
-            inner.write(core, &self.stream);
+            inner.write(core, self);
         } else if !std::mem::replace(&mut inner.pushes.is_scheduled, true) {
             drop(guard);
             if !flush::enlist_pushes(core, self) {
@@ -146,7 +149,7 @@ impl Outbox {
         inner.pushes.is_scheduled = false;
         if inner.trouble.is_none() {
             inner.pushes.last_round = inner.pushes.unsent.min(WRITE_AT);
-            inner.write(core, &self.stream);
+            inner.write(core, self);
         }
     }
 

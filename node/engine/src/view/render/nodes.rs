@@ -2,30 +2,37 @@
 //!
 //! `id ip:port@peer-port[,hostname] flags primary ping pong config-epoch link slots...`
 
-use crate::view::View;
+use crate::view::{Reached, View};
 use capstan_proto::migration::Mark;
 use capstan_proto::topology::{NodeRow, ShardRow};
 use std::fmt::Write;
 
 /// The whole text.
 #[must_use]
-pub(crate) fn text(view: &View, own_ip: &str) -> String {
+pub(crate) fn text(view: &View, reached: &Reached<'_>) -> String {
     let mut text = String::new();
     for node in view.nodes() {
-        line(view, node, own_ip, &mut text);
+        line(view, node, reached, &mut text);
         text.push('\n');
     }
     text
 }
 
 /// One node, without the line feed: `CLUSTER REPLICAS` shows these too.
-pub fn line(view: &View, node: &NodeRow, own_ip: &str, out: &mut String) {
+pub fn line(view: &View, node: &NodeRow, reached: &Reached<'_>, out: &mut String) {
     let shard = view.shard_of(node);
     let primary = view.shown_primary_of(node);
     let is_me = node.id == view.me();
     let at = &node.addresses;
     // Writing to a String cannot fail.
-    let _ = write!(out, "{} {}:{}@{}", node.id, view.ip(node, own_ip), at.port, at.peer_port);
+    let _ = write!(
+        out,
+        "{} {}:{}@{}",
+        node.id,
+        view.ip(node, &reached.ip),
+        at.port_for(reached.is_tls),
+        at.peer_port
+    );
     if !at.hostname.is_empty() {
         let _ = write!(out, ",{}", at.hostname);
     }

@@ -1,12 +1,12 @@
 //! `CLUSTER SLOTS` and `CLUSTER SHARDS`: arrays and maps, RESP2 and RESP3.
 
 use crate::resp::Reply;
-use crate::view::View;
+use crate::view::{Reached, View};
 use capstan_proto::topology::{EndpointType, NodeRow, SlotRun};
 
 /// `CLUSTER SLOTS`: one entry a run of slots, sorted by start: first, last, the primary, then the replicas that hold
 /// the data.
-pub(crate) fn slots(view: &View, own_ip: &str, out: &mut Reply) {
+pub(crate) fn slots(view: &View, reached: &Reached<'_>, out: &mut Reply) {
     let entry = |run: &SlotRun| {
         let shard = view.topology().shards.get(&run.owner?)?;
         Some((*run, view.node(shard.primary)?, shard))
@@ -19,16 +19,17 @@ pub(crate) fn slots(view: &View, own_ip: &str, out: &mut Reply) {
         out.array(3 + replicas.len());
         out.int(run.first.number().into());
         out.int(run.last.number().into());
-        slots_node(view, primary, own_ip, out);
-        replicas.into_iter().for_each(|node| slots_node(view, node, own_ip, out));
+        slots_node(view, primary, reached, out);
+        replicas.into_iter().for_each(|node| slots_node(view, node, reached, out));
     }
 }
 
 /// `[endpoint, port, id, {the other forms of the address}]`
-fn slots_node(view: &View, node: &NodeRow, own_ip: &str, out: &mut Reply) {
+fn slots_node(view: &View, node: &NodeRow, reached: &Reached<'_>, out: &mut Reply) {
+    let own_ip = &*reached.ip;
     out.array(4);
     out.bulk_or_null(view.endpoint(node, own_ip).map(str::as_bytes));
-    out.int(node.addresses.port.into());
+    out.int(node.addresses.port_for(reached.is_tls).into());
     out.bulk(node.id.to_string().as_bytes());
     let hostname = &node.addresses.hostname;
     let ip = (view.preferred() != EndpointType::Ip).then(|| ("ip", view.ip(node, own_ip)));
@@ -92,14 +93,19 @@ fn shards_node(view: &View, node: &NodeRow, (own_ip, own_offset): (&str, u64), o
         (false, true) => "loading",
         (false, false) => "online",
     };
-    out.map(7 + usize::from(!hostname.is_empty()));
+    let (port, tls_port) = (node.addresses.port, node.addresses.tls_port);
+    let plain = (tls_port == 0 || port != tls_port).then_some(("port", port));
+    let ports = [plain, (tls_port != 0).then_some(("tls-port", tls_port))];
+    out.map(6 + ports.iter().flatten().count() + usize::from(!hostname.is_empty()));
     let mut text = |name: &str, value: &str| {
         out.bulk(name.as_bytes());
         out.bulk(value.as_bytes());
     };
     text("id", &node.id.to_string());
-    out.bulk(b"port");
-    out.int(node.addresses.port.into());
+    for (name, port) in ports.into_iter().flatten() {
+        out.bulk(name.as_bytes());
+        out.int(port.into());
+    }
     let mut text = |name: &str, value: &str| {
         out.bulk(name.as_bytes());
         out.bulk(value.as_bytes());
