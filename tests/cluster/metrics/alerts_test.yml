@@ -1,0 +1,79 @@
+# Cases for `promtool test rules`.
+rule_files: [../../../packaging/monitoring/alerts.yml]
+evaluation_interval: 15s
+
+tests:
+  - name: a failover between two scrapes does not page, and an outage does
+    interval: 15s
+    input_series:
+      - { series: 'capstan_meta_slots_served{job="capstan", instance="m1"}', values: 16384 10923 16384 16384 10923x5 }
+    promql_expr_test:
+      - { expr: 'ALERTS{alertstate="firing"}', eval_time: 45s, exp_samples: [] }
+    alert_rule_test:
+      - alertname: CapstanSlotsNotServed
+        eval_time: 2m
+        exp_alerts:
+          - exp_labels: { severity: critical, job: capstan, instance: m1 }
+            exp_annotations: { summary: Only 10923 of 16384 slots are served, description: Run `capstan check`. }
+
+  - name: a change of the leader is no alert, and a group without one is, once for each cluster
+    interval: 15s
+    input_series:
+      - { series: 'capstan_raft_is_leader{job="capstan", instance="m1"}', values: 1 1 0x10 }
+      - { series: 'capstan_raft_is_leader{job="capstan", instance="m2"}', values: 0 0 0 1x3 0x5 }
+      - { series: 'capstan_raft_is_leader{job="capstan-b", instance="m3"}', values: 1x12 }
+    alert_rule_test:
+      - { alertname: CapstanMetaNoLeader, eval_time: 75s, exp_alerts: [] }
+      - alertname: CapstanMetaNoLeader
+        eval_time: 3m
+        exp_alerts:
+          - exp_labels: { severity: critical, job: capstan }
+            exp_annotations:
+              summary: The meta group has no leader, so primaries stop serving
+              description: Start a majority of the meta servers.
+
+  - name: only a full node that cannot evict pages, not a cache or a node without a limit
+    interval: 1m
+    input_series:
+      - { series: 'capstan_memory_dataset_bytes{instance="store"}', values: 95x5 }
+      - { series: 'capstan_memory_max_bytes{instance="store"}', values: 100x5 }
+      - { series: 'capstan_memory_policy_info{instance="store", policy="noeviction"}', values: 1x5 }
+      - { series: 'capstan_memory_dataset_bytes{instance="cache"}', values: 99x5 }
+      - { series: 'capstan_memory_max_bytes{instance="cache"}', values: 100x5 }
+      - { series: 'capstan_memory_policy_info{instance="cache", policy="allkeys-lru"}', values: 1x5 }
+      - { series: 'capstan_memory_dataset_bytes{instance="unlimited"}', values: 99x5 }
+      - { series: 'capstan_memory_max_bytes{instance="unlimited"}', values: 0x5 }
+      - { series: 'capstan_memory_policy_info{instance="unlimited", policy="noeviction"}', values: 1x5 }
+    alert_rule_test:
+      - alertname: CapstanMemoryNearLimit
+        eval_time: 4m
+        exp_alerts:
+          - exp_labels: { severity: critical, instance: store }
+            exp_annotations: { summary: store will soon refuse writes, description: "Raise maxmemory, delete keys or add shards." }
+
+  - name: a node that is down stays one alert when the meta leader changes
+    interval: 1m
+    input_series:
+      - { series: 'capstan_meta_node_up{instance="m1", address="a:7000"}', values: 0 0 stale }
+      - { series: 'capstan_meta_node_up{instance="m2", address="a:7000"}', values: _ _ 0 0 }
+    alert_rule_test:
+      - alertname: CapstanNodeDown
+        eval_time: 150s
+        exp_alerts:
+          - exp_labels: { severity: warning, address: "a:7000" }
+            exp_annotations:
+              summary: Data node a:7000 sends no heartbeats
+              description: Start it, or remove it with `capstan remove-node`.
+
+  - name: nodes without a shard do not make a cluster count as down
+    interval: 1m
+    input_series:
+      - { series: 'capstan_cluster_state{job="capstan-new", instance="a"}', values: 0x3 }
+      - { series: 'capstan_cluster_state{job="capstan", instance="b"}', values: 0x3 }
+      - { series: 'capstan_shard_epoch{job="capstan", instance="b"}', values: 1x3 }
+    alert_rule_test:
+      - alertname: CapstanClusterDown
+        eval_time: 2m
+        exp_alerts:
+          - exp_labels: { severity: critical, job: capstan }
+            exp_annotations: { summary: "No node reports cluster_state:ok", description: Run `capstan check`. }
