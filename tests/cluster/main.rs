@@ -7,6 +7,7 @@ mod group;
 mod machines;
 mod meeting;
 mod meta_faults;
+mod metrics;
 mod nodes;
 mod redis_cli;
 mod tls;

@@ -82,6 +82,8 @@ pub(crate) struct Server {
     /// For people and for the name of its log.
     pub(crate) name: String,
     pub(crate) port: u16,
+    /// Its metrics port, if that is on the same address.
+    pub(crate) metrics_port: Option<u16>,
     pub(crate) args: Vec<String>,
     /// Added to its environment, which other users cannot read as they can its arguments.
     pub(crate) variables: Vec<(String, String)>,

@@ -39,7 +39,9 @@ impl MetricsPorts {
 
     /// Tells a server its metrics port.
     pub(crate) fn assign(&self, mut server: Server) -> Server {
-        server.variables.push((Key::MetricsPort.row().variable(), self.of(server.port).to_string()));
+        let port = self.of(server.port);
+        server.metrics_port = (port != 0 && self.bind.is_empty()).then_some(port);
+        server.variables.push((Key::MetricsPort.row().variable(), port.to_string()));
         if !self.bind.is_empty() {
             server.variables.push((Key::MetricsBind.row().variable(), self.bind.clone()));
         }

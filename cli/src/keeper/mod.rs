@@ -87,7 +87,7 @@ impl Keeper {
         let args = fixed.into_iter().chain(flags).collect();
         let has_data = kind == Kind::Node && Path::new(&dir).join("data").exists();
         let log = self.dir.join("logs").join(format!("{name}.log"));
-        Server { kind, name, port, args, variables: Vec::new(), log, has_data }
+        Server { kind, name, port, metrics_port: None, args, variables: Vec::new(), log, has_data }
     }
 
     /// Runs the servers, which listen on `host`, until it is told to stop; or until `form` fails.
@@ -169,9 +169,10 @@ impl Keeper {
 
 /// Says which port is taken before anything starts; a server that finds out later can only end.
 pub(crate) fn free_ports(host: IpAddr, servers: &[Server]) -> Result<(), Ended> {
-    let ports = servers.iter().flat_map(|Server { kind, name, port, .. }| {
+    let ports = servers.iter().flat_map(|Server { kind, name, port, metrics_port, .. }| {
         let peers = (*kind == Kind::Node).then(|| (port + PEER_OFFSET, format!("the peers of {name}")));
-        [(*port, name.clone())].into_iter().chain(peers)
+        let metrics = metrics_port.map(|port| (port, format!("the metrics of {name}, see --metrics-port")));
+        [(*port, name.clone())].into_iter().chain(peers).chain(metrics)
     });
     let taken = |(port, what): (u16, String)| {
         let why = std::net::TcpListener::bind((host, port)).err()?;

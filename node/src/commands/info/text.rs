@@ -204,6 +204,8 @@ fn commandstats(text: &mut Text, facts: &Facts) {
 
 fn errorstats(text: &mut Text, facts: &Facts) {
     for (code, count) in &facts.errors {
+        // A script chooses its error codes. As in Redis, they cannot end the field's name or its line.
+        let code = code.replace(['#', ':', '\r', '\n'], "_");
         text.field(&format!("errorstat_{code}"), format_args!("count={count}"));
     }
 }
