@@ -4,7 +4,7 @@ use super::*;
 use crate::effect::{Indices, KeyChange, NodeWide};
 use crate::key::Key;
 use crate::lanes::Lanes;
-use crate::object::{End, Score, hash, list, set, zset};
+use crate::object::{End, Score, array, hash, list, set, zset};
 use crate::shadow::Shadow;
 use crate::{Data, Locked};
 use capstan_proto::env::UnixMs;
@@ -306,6 +306,8 @@ fn change_large(lanes: &Lanes, kind: Kind, n: u64, adds: bool) {
             Change::Stream(crate::object::stream::Change::Add { id, added: n + 1, fields })
         }
         (Kind::Stream, false) => Change::Stream(crate::object::stream::Change::Delete(id)),
+        (Kind::Array, true) => Change::Array(array::Change::Insert { index: n * n, value: text }),
+        (Kind::Array, false) => Change::Array(array::Change::Delete { from: n * n, to: n * n + 99 }),
         (Kind::Text, _) => Change::write(n as u32 * 11 + u32::from(adds), text),
         (Kind::Hash, true) => {
             Change::Hash(hash::Change::set(text, text, n.is_multiple_of(3).then_some(UnixMs(n + 1))))
