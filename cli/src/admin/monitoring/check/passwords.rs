@@ -1,0 +1,43 @@
+//! Nodes whose `requirepass` differs. They report a tag of it, never the password.
+
+use crate::admin::health::Finding;
+use crate::admin::view::View;
+use std::collections::BTreeMap;
+
+/// So many nodes are named for each password, and so many passwords.
+const NAMED_MAX: usize = 5;
+
+/// A finding if the nodes do not all have the same password, or all none.
+pub(super) fn differing(view: &View) -> Option<Finding> {
+    let mut groups: BTreeMap<u32, Vec<String>> = BTreeMap::new();
+    for node in view.topology.nodes.values().filter(|node| !node.dead) {
+        if let Some(tag) = view.reports.get(&node.id).and_then(|report| report.health.password_tag) {
+            groups.entry(tag).or_default().push(view.address(node.id));
+        }
+    }
+    if groups.len() < 2 {
+        return None;
+    }
+    let has_none = groups.contains_key(&0);
+    let group = |(at, (tag, nodes)): (usize, (&u32, &Vec<String>))| {
+        let which = match *tag {
+            0 => "none",
+            _ if at == usize::from(has_none) => "one",
+            _ => "another",
+        };
+        let more = nodes.len().saturating_sub(NAMED_MAX);
+        let more = if more > 0 { format!(" and {more} more") } else { String::new() };
+        format!("{which} on {}{more}", nodes[..nodes.len().min(NAMED_MAX)].join(", "))
+    };
+    let groups = Vec::from_iter(groups.iter().take(NAMED_MAX).enumerate().map(group)).join("; ");
+    let finding = Finding::new(
+        "password-differs",
+        "requirepass",
+        format!("requirepass differs between nodes: {groups}"),
+    );
+    Some(
+        finding.advise(
+            "set the same password on every node, or use ACL users, which apply to the whole cluster",
+        ),
+    )
+}

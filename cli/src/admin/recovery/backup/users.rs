@@ -1,0 +1,36 @@
+//! The ACL users in a backup, which are part of its cluster state. Pure.
+//!
+//! A cluster that has users of its own keeps them unless `--replace` is given: a restore must not bring back a revoked
+//! password unasked. It deletes no user.
+
+use super::manifest::Manifest;
+use crate::admin::view::View;
+use crate::args::recovery::RestoreArgs;
+use capstan_proto::rpc::v1::verb::Verb;
+use capstan_proto::users::{Stage, UserChange};
+
+/// Adds the request for the users that differ from the cluster's, and the same in words.
+pub(super) fn plan(
+    manifest: &Manifest,
+    view: &View,
+    args: &RestoreArgs,
+    (requests, said): (&mut Vec<Verb>, &mut Vec<String>),
+) {
+    let (stored, present) = (manifest.state().unwrap_or_default().users, &view.topology.users);
+    let differing =
+        stored.iter().filter(|(name, user)| present.get(name).is_none_or(|it| it.rules != user.rules));
+    let edits = Vec::from_iter(differing.map(|(name, user)| present.edit(name, Some(user.rules.clone()))));
+    if edits.is_empty() {
+        return;
+    }
+    let names = Vec::from_iter(edits.iter().map(|edit| edit.name.escape_debug().to_string())).join(", ");
+    let is_first = present.stage() != Stage::InUse;
+    if args.keep_settings {
+        said.push(format!("the backup's ACL users {names} are not restored, because of --keep-settings"));
+    } else if is_first || args.replace {
+        requests.push(Verb::Users((&UserChange { edits, is_first }).into()));
+        said.push(format!("the cluster gets the ACL users {names}"));
+    } else {
+        said.push(format!("the cluster keeps its ACL users: --replace would restore {names}"));
+    }
+}

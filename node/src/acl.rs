@@ -1,0 +1,283 @@
+//! ACL users: who may log in, and what each may do. `commands/acl/` checks commands against them.
+//!
+//! A standalone node changes its users itself. In a cluster they follow the cluster state (`control/users.rs`), and are
+//! trusted only under a lease (`lease.rs`, docs/internals/decisions/0053-users-are-leased.md). A connection keeps its user,
+//! and asks once for each chunk of commands whether anything has changed.
+
+pub mod catalog;
+mod disk;
+pub mod file;
+mod lease;
+pub mod log;
+pub mod selector;
+pub mod table;
+#[cfg(test)]
+mod tests;
+pub mod throttle;
+pub mod user;
+
+use crate::clients::{Client, Clients};
+use crate::config::{Key, Mode};
+use crate::engine::Engine;
+use crate::pubsub::{Kind, PubSub};
+use arc_swap::ArcSwap;
+use capstan_proto::env::Boot;
+use capstan_proto::ids::Version;
+use capstan_proto::users::{Stage, Users};
+use catalog::Catalog;
+use lease::Lease;
+use parking_lot::Mutex;
+use std::convert::Infallible;
+use std::sync::atomic::Ordering::{Acquire, Relaxed, Release};
+use std::sync::atomic::{AtomicU32, AtomicU64};
+use std::sync::{Arc, OnceLock};
+use std::time::Duration;
+use table::{Table, UserMap};
+use user::{Reader, User};
+
+/// A node that has run for so many ticks of 100 ms without a confirmation is cut off from the meta group. Ticks are counted,
+/// not time, so that a node that wakes from a pause asks the meta leader first.
+const CUT_OFF_TICKS: u32 = 25;
+
+/// How far a node may rely on its users.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
+pub enum Trust {
+    /// They are current.
+    #[default]
+    Confirmed,
+    /// As far as the node knows, the cluster has no users. The meta leader has not confirmed that lately.
+    Assumed,
+    /// They may be outdated, and the meta leader is about to say.
+    Lapsed,
+    /// They may be outdated, and the meta leader does not answer. Only commands that look at the node are allowed.
+    CutOff,
+    /// The cluster has users that the node has not received.
+    Unknown,
+}
+
+/// The users of a node.
+#[allow(missing_debug_implementations)]
+pub struct Acl {
+    /// Grows with every change of the table.
+    generation: AtomicU64,
+    /// Commands are refused from this instant on; [`u64::MAX`]: never.
+    fence: AtomicU64,
+    /// The end of the lease, also while the cluster has no users.
+    confirmed_until: AtomicU64,
+    unconfirmed_ticks: AtomicU32,
+    table: ArcSwap<Table>,
+    changing: Mutex<()>,
+    saving: Mutex<()>,
+    lease: Mutex<Lease>,
+    /// The users of the node's own configuration, if it has any.
+    pub(crate) configured: OnceLock<UserMap>,
+    /// The commands that rules can name.
+    pub catalog: Catalog,
+    /// ACL LOG.
+    pub log: Mutex<log::Log>,
+    /// Failed logins.
+    pub throttle: Mutex<throttle::Throttle>,
+    engine: Arc<Engine>,
+    clients: Arc<Clients>,
+    pubsub: Arc<PubSub>,
+}
+
+impl Acl {
+    /// Only the default user, until [`Self::start`].
+    #[must_use]
+    pub fn new(engine: Arc<Engine>, clients: Arc<Clients>, pubsub: Arc<PubSub>, catalog: Catalog) -> Self {
+        let table = Table::new(engine.mode, engine.config.text(Key::Requirepass), &catalog);
+        Self {
+            generation: AtomicU64::new(0),
+            fence: AtomicU64::new(u64::MAX),
+            confirmed_until: AtomicU64::new(if engine.mode == Mode::Cluster { 0 } else { u64::MAX }),
+            unconfirmed_ticks: AtomicU32::new(0),
+            table: ArcSwap::from_pointee(table),
+            changing: Mutex::default(),
+            saving: Mutex::default(),
+            lease: Mutex::default(),
+            configured: OnceLock::new(),
+            catalog,
+            log: Mutex::default(),
+            throttle: Mutex::default(),
+            engine,
+            clients,
+            pubsub,
+        }
+    }
+
+    /// Whether the users of this generation are still in force, and commands may run by them. The lease is read first: an
+    /// extension comes after the users that it is for.
+    #[inline]
+    #[must_use]
+    pub fn is_current(&self, generation: u64, now: Boot) -> bool {
+        now.0 < self.fence.load(Acquire) && self.generation.load(Acquire) == generation
+    }
+
+    /// Grows with every change. A [`Self::table`] after this call is of this generation or a later one.
+    #[must_use]
+    pub fn generation(&self) -> u64 {
+        self.generation.load(Acquire)
+    }
+
+    /// How far the [`Self::table`] that is read after this call can be relied on.
+    #[must_use]
+    pub fn trust(&self, now: Boot) -> Trust {
+        let is_confirmed = now.0 < self.confirmed_until.load(Acquire);
+        let table = self.table.load();
+        match table.cluster.stage() {
+            _ if table.is_unknown => Trust::Unknown,
+            _ if is_confirmed => Trust::Confirmed,
+            Stage::Unused => Trust::Assumed,
+            _ if self.unconfirmed_ticks.load(Relaxed) >= CUT_OFF_TICKS => Trust::CutOff,
+            Stage::Announced | Stage::InUse => Trust::Lapsed,
+        }
+    }
+
+    /// The users in force.
+    #[must_use]
+    pub fn table(&self) -> Arc<Table> {
+        let table = self.table.load_full();
+        if Arc::ptr_eq(&table.requirepass, &self.engine.config.text(Key::Requirepass)) {
+            return table;
+        }
+        self.change(Table::clone);
+        self.table.load_full()
+    }
+
+    /// What the rules of clients and files are read with.
+    #[must_use]
+    pub fn reader(&self) -> Reader<'_> {
+        let all_channels = self.engine.config.shown(Key::AclPubsubDefault) == "allchannels";
+        Reader { catalog: &self.catalog, all_channels, is_stored: false }
+    }
+
+    /// Whether a client may log in as this user. Whatever the rules say, the default user needs a password beyond loopback.
+    #[must_use]
+    pub fn admits(&self, user: &User, password: Option<user::PasswordHash>, client: Option<&Client>) -> bool {
+        let is_remote = |client: &Client| {
+            !client.from.ip().to_canonical().is_loopback() && !self.engine.config.listens_on_loopback_only()
+        };
+        let is_exposed = user.is_nopass() && user.name == capstan_proto::users::DEFAULT_USER;
+        user.accepts(password) && !(is_exposed && client.is_some_and(is_remote))
+    }
+
+    fn change(&self, next: impl FnOnce(&Table) -> Table) {
+        let Ok(()) = self.try_change(|table| Ok::<_, Infallible>((next(table), ())));
+    }
+
+    /// Replaces the table, and disconnects the clients that the new one does not allow.
+    pub fn try_change<T, E>(&self, next: impl FnOnce(&Table) -> Result<(Table, T), E>) -> Result<T, E> {
+        let _alone = self.changing.lock();
+        let (mut old, requirepass) = (self.table.load_full(), self.engine.config.text(Key::Requirepass));
+        if !Arc::ptr_eq(&old.requirepass, &requirepass) {
+            old = Arc::new(old.with_requirepass(requirepass));
+        }
+        let (new, result) = next(&old)?;
+        let new = Arc::new(new);
+        self.table.store(Arc::clone(&new));
+        self.generation.fetch_add(1, Release);
+        let is_kept =
+            |(name, user): (&String, &Arc<User>)| new.users.get(name).is_some_and(|it| Arc::ptr_eq(it, user));
+        if !old.users.iter().all(is_kept) {
+            self.clients.list().iter().for_each(|client| self.review(client, &old, &new));
+        }
+        Ok(result)
+    }
+
+    /// Disconnects a client whose user is gone, or may no longer have one of its subscriptions.
+    pub(crate) fn review(&self, client: &Client, old: &Table, new: &Table) {
+        let name = client.names().user;
+        let is_same = |user: &&Arc<User>| old.get(name.as_bytes()).is_none_or(|old| old.is_same(user));
+        let user = new.get(name.as_bytes()).filter(is_same);
+        let may_keep = |user: &Arc<User>, kind| {
+            self.pubsub.names_of(client, kind).iter().all(|name| user.may_subscribe(kind, name))
+        };
+        match user {
+            // It may have deleted its own user, and gets the answer first.
+            None if !client.is_listening() => client.finish(),
+            Some(_) if !client.is_subscriber() => {}
+            Some(user)
+                if [Kind::Channel, Kind::Pattern, Kind::Shard].iter().all(|it| may_keep(user, *it)) => {}
+            Some(_) | None => client.kill(),
+        }
+    }
+
+    /// Disconnects subscribers and monitors: they would go on receiving without another command, and so without a check.
+    fn disconnect_listeners(&self) {
+        self.clients.list().iter().filter(|client| client.is_listening()).for_each(|client| client.kill());
+    }
+
+    /// Whether [`Self::follow`] would have to compile users.
+    pub(crate) fn differs_from(&self, users: &Users) -> bool {
+        self.table.load().cluster != *users
+    }
+
+    /// Puts the users of a cluster state in force, unless newer ones are. One caller at a time.
+    pub(crate) fn follow(&self, users: &Users, version: Version) {
+        if version < self.lease.lock().in_force {
+            return;
+        }
+        if self.differs_from(users) {
+            let was_confirmed = self.trust(self.engine.env.clock.boot()) == Trust::Confirmed;
+            self.change(|table| table.with_cluster(users, &self.catalog));
+            if !was_confirmed {
+                self.disconnect_listeners();
+            }
+        }
+        self.with_lease(|lease| lease.reach(version));
+    }
+
+    /// The meta leader has said that the users of this version may be trusted until then.
+    pub(crate) fn confirm(&self, version: Version, until: Boot) {
+        self.with_lease(|lease| lease.confirm(version, until));
+    }
+
+    /// Says whether the cluster has users, to a node that may have received none so far.
+    pub(crate) fn expect_users(&self, has_users: bool) {
+        let table = self.table.load_full();
+        if table.cluster.stage() == Stage::Unused && table.is_unknown != has_users {
+            self.change(|table| table.with_unknown(has_users));
+        }
+    }
+
+    fn with_lease(&self, change: impl FnOnce(&mut Lease)) {
+        let mut lease = self.lease.lock();
+        change(&mut lease);
+        if self.confirmed_until.swap(lease.until.0, Release) < lease.until.0 {
+            self.unconfirmed_ticks.store(0, Relaxed);
+        }
+        let is_fenced = self.table.load().cluster.stage() != Stage::Unused;
+        self.fence.store(if is_fenced { lease.until.0 } else { u64::MAX }, Release);
+    }
+
+    /// To be called every 100 ms.
+    pub(crate) fn tick(&self, now: Boot) {
+        if self.unconfirmed_ticks.load(Relaxed) < CUT_OFF_TICKS {
+            self.unconfirmed_ticks.fetch_add(1, Relaxed);
+        } else if self.trust(now) == Trust::CutOff {
+            self.disconnect_listeners();
+        }
+    }
+
+    /// Disconnects the clients that have not logged in within `auth-timeout`, and sums up failed logins. Once a second.
+    pub(crate) fn sweep(&self, now: Boot) {
+        let unlogged = {
+            let mut throttle = self.throttle.lock();
+            throttle.forget(now);
+            throttle.take_unlogged(now)
+        };
+        if let Some(failures) = unlogged {
+            tracing::warn!(failures, "more logins have failed: see ACL LOG");
+        }
+        let limit = Duration::from_secs(self.engine.config.size(Key::AuthTimeout));
+        if limit.is_zero()
+            || self.table().default.accepts(None) && self.engine.config.listens_on_loopback_only()
+        {
+            return;
+        }
+        let is_late =
+            |client: &&Arc<Client>| client.anonymous_since().is_some_and(|at| now.since(at) > limit);
+        self.clients.list().iter().filter(is_late).for_each(|client| client.kill());
+    }
+}

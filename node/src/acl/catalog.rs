@@ -1,0 +1,57 @@
+//! The commands and categories that rules can name. The command table fills it, so rules cover every row.
+
+use std::collections::BTreeMap;
+
+/// One row of the command table.
+#[derive(Debug, Clone)]
+pub struct Entry {
+    /// `get`, or `client|kill`.
+    pub name: String,
+    /// Its categories, each with a leading `@`.
+    pub categories: Vec<&'static str>,
+    /// The number of its subcommands, which follow it.
+    pub subcommands: usize,
+}
+
+/// All rows, by the number under which the table knows them.
+#[derive(Debug, Default)]
+pub struct Catalog {
+    entries: Vec<Entry>,
+    by_name: BTreeMap<Vec<u8>, usize>,
+    by_category: BTreeMap<&'static [u8], Vec<usize>>,
+}
+
+impl Catalog {
+    /// Indexes the rows.
+    #[must_use]
+    pub fn new(entries: Vec<Entry>) -> Self {
+        let mut catalog = Self::default();
+        for (id, entry) in entries.iter().enumerate() {
+            catalog.by_name.insert(entry.name.clone().into_bytes(), id);
+            for category in entry.categories.iter().copied() {
+                catalog.by_category.entry(category.as_bytes()).or_default().push(id);
+            }
+        }
+        Self { entries, ..catalog }
+    }
+
+    /// How many rows there are.
+    pub(super) const fn size(&self) -> usize {
+        self.entries.len()
+    }
+
+    /// The row of a name in lower case.
+    pub(super) fn command(&self, name: &[u8]) -> Option<usize> {
+        self.by_name.get(name).copied()
+    }
+
+    /// The rows of a category in lower case, with its `@`.
+    pub(crate) fn category(&self, name: &[u8]) -> Option<&[usize]> {
+        self.by_category.get(name).map(Vec::as_slice)
+    }
+
+    /// A row and its subcommands.
+    pub(super) fn family(&self, id: usize) -> std::ops::Range<usize> {
+        id..id + 1 + self.entries[id].subcommands
+    }
+}

@@ -1,0 +1,98 @@
+//! Users on disk: the operator's `aclfile`, and the file `users`, in which a node of a cluster keeps the cluster's.
+//!
+//! A node reports a change to the meta leader only when it is in `users`, so a restart does not bring older users back.
+//! Every function here blocks.
+
+use super::table::UserMap;
+use super::{Acl, file};
+use crate::config::{Key, Mode};
+use capstan_proto::ids::Version;
+use capstan_proto::users::{self, Users};
+use std::io;
+use std::path::{Path, PathBuf};
+
+/// The name of the file with the cluster's users.
+const NAME: &str = "users";
+
+impl Acl {
+    /// The `aclfile`, if one is configured. As in Redis, a relative path starts at the data directory.
+    #[must_use]
+    pub fn file(&self) -> Option<PathBuf> {
+        let name = self.engine.config.text(Key::Aclfile);
+        (!name.is_empty()).then(|| Path::new(&*self.engine.config.text(Key::Dir)).join(&*name))
+    }
+
+    /// The users in an ACL file.
+    pub fn read_file(&self, path: &Path) -> Result<UserMap, String> {
+        let name = path.display().to_string();
+        let text =
+            self.engine.env.disk.read(path).and_then(|text| text.ok_or(io::ErrorKind::NotFound.into()));
+        let text = text.map_err(|error| format!("Error loading ACLs, opening file '{name}': {error}."))?;
+        file::read(&name, &text, &self.reader())
+    }
+
+    /// Writes the users in force into an ACL file.
+    pub fn write_file(&self, path: &Path) -> io::Result<()> {
+        let _alone = self.saving.lock();
+        self.restrict(path);
+        self.engine.env.disk.rewrite(path, &file::write(&self.table().users))
+    }
+
+    /// Gives an operator's file mode 600 before it gets password hashes.
+    pub fn restrict(&self, path: &Path) {
+        if let Err(error) = self.engine.env.disk.restrict(path) {
+            tracing::warn!(file = %path.display(), %error, "cannot give mode 600 to a file with password hashes");
+        }
+    }
+
+    /// Puts the configured users in force, and over them the cluster's that this node knew before. Runs before the first
+    /// client is accepted. An error says why the node cannot start.
+    pub fn start(&self) -> Result<(), String> {
+        let (config, lines) = (&self.engine.config, self.engine.config.text(Key::User));
+        let configured = match self.file() {
+            Some(_) if !lines.is_empty() => {
+                return Err("both aclfile and user lines are configured: use only one of them".to_owned());
+            }
+            Some(path) => self.read_file(&path)?,
+            None => file::read_setting(&lines, &self.reader())?,
+        };
+        if !configured.is_empty() {
+            self.change(|table| table.with_users(table.completed(configured.clone(), &self.catalog)));
+            // Nobody was before.
+            let _ = self.configured.set(configured);
+        }
+        if !config.listens_on_loopback_only() && self.table().default.accepts(None) {
+            let why = "bind: beyond loopback the default user needs a password: set requirepass, or give it one in its rules";
+            return Err(why.to_owned());
+        }
+        self.read_kept();
+        Ok(())
+    }
+
+    /// A simulated node has no directory on this machine.
+    fn kept_at(&self) -> Option<PathBuf> {
+        let (engine, dir) = (&self.engine, self.engine.config.text(Key::Dir));
+        let has_file = engine.mode == Mode::Cluster && !dir.is_empty() && !engine.env.disk.inline();
+        has_file.then(|| Path::new(&*dir).join(NAME))
+    }
+
+    fn read_kept(&self) {
+        let Some(path) = self.kept_at() else { return };
+        let read = self.engine.env.disk.read(&path).map_err(|error| error.to_string());
+        let decode = |bytes: Vec<u8>| users::decode(&bytes).map_err(|why| why.to_string());
+        match read.and_then(|bytes| bytes.map(decode).transpose()) {
+            Ok(None) => {}
+            Ok(Some((users, version))) => self.follow(&users, version),
+            Err(why) => {
+                tracing::warn!(file = %path.display(), why, "cannot read the ACL users: clients are refused until the meta group sends them");
+                self.expect_users(true);
+            }
+        }
+    }
+
+    /// Writes the cluster's users into the data directory.
+    pub(crate) fn keep(&self, users: &Users, version: Version) -> io::Result<()> {
+        let Some(path) = self.kept_at() else { return Ok(()) };
+        self.engine.env.disk.replace(&path, &users::encode(users, version))
+    }
+}

@@ -1,0 +1,91 @@
+//! Users as lines of text: the `aclfile`, and the `user` lines of the configuration. Pure.
+//!
+//! An error names the line, and quotes a rule only if that cannot be a password: it may end up in the log.
+
+use super::selector::Spelling;
+use super::table::UserMap;
+use super::user::{Reader, RuleError, User, UserError, check_name};
+use crate::resp::inline;
+use std::sync::Arc;
+
+/// An error lists this many lines at most.
+const ERRORS_MAX: usize = 16;
+
+/// Reads an ACL file. `name` is for errors.
+pub fn read(name: &str, text: &[u8], reader: &Reader<'_>) -> Result<UserMap, String> {
+    let (mut users, mut errors) = (UserMap::new(), Vec::new());
+    for (number, line) in (1..).zip(text.split(|byte| *byte == b'\n')) {
+        let words = Vec::from_iter(line.trim_ascii().split(|byte| *byte == b' ').filter(|it| !it.is_empty()));
+        let added = match &words[..] {
+            [] | [[b'#', ..], ..] => Ok(()),
+            [b"user", words @ ..] => add(&mut users, words, reader),
+            _ => Err("should start with user keyword followed by the username".to_owned()),
+        };
+        if let Err(why) = added
+            && errors.len() < ERRORS_MAX
+        {
+            errors.push(format!("{name}:{number}: {why}."));
+        }
+    }
+    if errors.is_empty() { Ok(users) } else { Err(errors.join(" ")) }
+}
+
+/// The content of an ACL file.
+#[must_use]
+pub fn write(users: &UserMap) -> Vec<u8> {
+    users.values().flat_map(|user| user.line(Spelling::Stored).into_iter().chain([b'\n'])).collect()
+}
+
+/// Reads the setting `user`: a line for each user, with Redis' quoting.
+pub(super) fn read_setting(text: &str, reader: &Reader<'_>) -> Result<UserMap, String> {
+    let mut users = UserMap::new();
+    for (number, line) in (1..).zip(text.lines()).filter(|(_, line)| !line.trim().is_empty()) {
+        let (mut spans, mut bytes) = (Vec::new(), Vec::new());
+        let split = inline::split(line.as_bytes(), &mut spans, &mut bytes);
+        let words = Vec::from_iter(spans.iter().map(|it| &bytes[it.at as usize..][..it.len as usize]));
+        let added =
+            split.map_err(|_| "unbalanced quotes".to_owned()).and_then(|()| add(&mut users, &words, reader));
+        added.map_err(|why| format!("user line {number} of the configuration: {why}"))?;
+    }
+    Ok(users)
+}
+
+/// The value of the setting `user`.
+#[must_use]
+pub fn write_setting(users: &UserMap) -> String {
+    let word = |word: &[u8]| {
+        let is_plain = |byte: &u8| byte.is_ascii_graphic() && !b"\"'\\".contains(byte);
+        let escaped =
+            |byte: &u8| if is_plain(byte) { char::from(*byte).into() } else { format!("\\x{byte:02x}") };
+        let text: String = word.iter().map(escaped).collect();
+        if !word.is_empty() && word.iter().all(is_plain) { text } else { format!("\"{text}\"") }
+    };
+    let line = |user: &Arc<User>| {
+        let line = user.line(Spelling::Stored);
+        Vec::from_iter(line.split(|byte| *byte == b' ').skip(1).map(word)).join(" ")
+    };
+    Vec::from_iter(users.values().map(line)).join("\n")
+}
+
+/// Adds the user that a name and its rules describe.
+fn add(users: &mut UserMap, words: &[&[u8]], reader: &Reader<'_>) -> Result<(), String> {
+    let (name, rules) = words.split_first().ok_or("the user name is missing")?;
+    let name = check_name(name).map_err(without_passwords)?;
+    if users.contains_key(name) {
+        return Err(format!("Duplicate user '{name}' found"));
+    }
+    let user = User::new(name, reader).changed(reader, rules.iter().copied()).map_err(without_passwords)?;
+    users.insert(name.to_owned(), Arc::new(user));
+    Ok(())
+}
+
+fn without_passwords(error: UserError) -> String {
+    match error {
+        UserError::Rule(rule, why @ RuleError::UnknownName) if !rule.starts_with('(') => {
+            format!("Error in applying operation '{rule}': {why}")
+        }
+        UserError::Rule(_, why) => why.to_string(),
+        UserError::OpenSelector(_) => "Unmatched parenthesis in selector definition".to_owned(),
+        UserError::SpaceInName | UserError::BadName | UserError::TooLarge => error.to_string(),
+    }
+}

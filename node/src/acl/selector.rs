@@ -1,0 +1,288 @@
+//! A selector: the commands, keys and channels that go together. A user has one or more. Pure.
+
+use super::catalog::Catalog;
+use super::user::{RuleError, check_room};
+use crate::resp::glob::{self, Case};
+
+/// What a command needs of a key, or what a pattern grants.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
+pub struct Access {
+    /// The value is returned, or copied.
+    pub read: bool,
+    /// The key is changed.
+    pub write: bool,
+}
+
+impl Access {
+    /// Both.
+    pub const FULL: Self = Self { read: true, write: true };
+}
+
+#[derive(Debug, Clone)]
+struct KeyPattern {
+    pattern: Vec<u8>,
+    grants: Access,
+    /// The pattern is this many literal bytes and a `*`.
+    prefix: Option<usize>,
+}
+
+impl KeyPattern {
+    #[inline]
+    fn allows(&self, key: &[u8], needs: Access) -> bool {
+        let is_granted = (self.grants.read || !needs.read) && (self.grants.write || !needs.write);
+        is_granted
+            && match self.prefix {
+                Some(len) => key.starts_with(&self.pattern[..len]),
+                None => glob::matches(&self.pattern, key, Case::Exact),
+            }
+    }
+}
+
+/// For whom rules are written out.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum Spelling {
+    /// ACL LIST and GETUSER: as Redis shows them.
+    Shown,
+    /// A file or the cluster state: reading them back gives the same user.
+    Stored,
+}
+
+/// One set of permissions.
+#[derive(Debug, Clone)]
+pub struct Selector {
+    /// By the number of the row.
+    allowed: Vec<bool>,
+    /// Rows that are allowed with a certain first argument only.
+    first_args: Vec<(usize, Vec<u8>)>,
+    /// Whether `command_rules` start from `+@all`.
+    starts_from_all: bool,
+    /// Each with its sign, in lower case.
+    command_rules: Vec<Vec<u8>>,
+    all_keys: bool,
+    keys: Vec<KeyPattern>,
+    all_channels: bool,
+    channels: Vec<Vec<u8>>,
+}
+
+/// Whether a name or a pattern has a byte that would break a line of rules.
+pub(super) fn has_space(text: &[u8]) -> bool {
+    text.iter().any(|byte| matches!(byte, 0 | b' ' | b'\t'..=b'\r'))
+}
+
+impl Selector {
+    /// It allows no command and no key.
+    pub(super) fn new(catalog: &Catalog, all_channels: bool) -> Self {
+        Self {
+            allowed: vec![false; catalog.size()],
+            first_args: Vec::new(),
+            starts_from_all: false,
+            command_rules: Vec::new(),
+            all_keys: false,
+            keys: Vec::new(),
+            all_channels,
+            channels: Vec::new(),
+        }
+    }
+
+    /// Applies one rule.
+    pub(super) fn apply(&mut self, catalog: &Catalog, rule: &[u8]) -> Result<(), RuleError> {
+        let lower = rule.to_ascii_lowercase();
+        match &lower[..] {
+            b"allkeys" | b"~*" | b"resetkeys" => {
+                self.all_keys = lower != b"resetkeys";
+                self.keys.clear();
+            }
+            b"allchannels" | b"&*" | b"resetchannels" => {
+                self.all_channels = lower != b"resetchannels";
+                self.channels.clear();
+            }
+            b"allcommands" | b"+@all" => self.reset_commands(true),
+            b"nocommands" | b"-@all" => self.reset_commands(false),
+            [b'~' | b'%', ..] => self.add_keys(rule)?,
+            [b'&', ..] => self.add_channels(&rule[1..])?,
+            [b'+' | b'-', ..] => self.change_commands(catalog, &lower)?,
+            _ => return Err(RuleError::Syntax),
+        }
+        Ok(())
+    }
+
+    fn reset_commands(&mut self, all: bool) {
+        self.allowed.fill(all);
+        self.starts_from_all = all;
+        self.first_args.clear();
+        self.command_rules.clear();
+    }
+
+    fn add_keys(&mut self, rule: &[u8]) -> Result<(), RuleError> {
+        if self.all_keys {
+            return Err(RuleError::AfterAllKeys);
+        }
+        let tilde = rule.iter().position(|byte| *byte == b'~').unwrap_or(rule.len());
+        let (letters, pattern) = (rule.get(1..tilde), rule.get(tilde + 1..).unwrap_or_default());
+        let grants = match letters.map(<[u8]>::to_ascii_uppercase) {
+            None => Access::FULL,
+            Some(letters) if letters.is_empty() || letters.iter().any(|it| !b"RW".contains(it)) => {
+                return Err(RuleError::Syntax);
+            }
+            Some(letters) => Access { read: letters.contains(&b'R'), write: letters.contains(&b'W') },
+        };
+        if has_space(pattern) {
+            return Err(RuleError::Syntax);
+        }
+        if let Some(known) = self.keys.iter_mut().find(|known| known.pattern == pattern) {
+            known.grants.read |= grants.read;
+            known.grants.write |= grants.write;
+            return Ok(());
+        }
+        check_room(self.keys.len())?;
+        let literal =
+            pattern.strip_suffix(b"*").filter(|start| !start.iter().any(|it| b"*?[\\".contains(it)));
+        self.keys.push(KeyPattern { pattern: pattern.to_vec(), grants, prefix: literal.map(<[u8]>::len) });
+        Ok(())
+    }
+
+    fn add_channels(&mut self, pattern: &[u8]) -> Result<(), RuleError> {
+        if self.all_channels {
+            return Err(RuleError::AfterAllChannels);
+        }
+        if has_space(pattern) {
+            return Err(RuleError::Syntax);
+        }
+        if !self.channels.iter().any(|known| known == pattern) {
+            check_room(self.channels.len())?;
+            self.channels.push(pattern.to_vec());
+        }
+        Ok(())
+    }
+
+    /// `rule` is in lower case, and starts with its sign.
+    fn change_commands(&mut self, catalog: &Catalog, rule: &[u8]) -> Result<(), RuleError> {
+        let (allow, name) = (rule[0] == b'+', &rule[1..]);
+        if let Some(ids) = catalog.category(name) {
+            ids.iter().for_each(|id| self.set(catalog, *id, allow));
+        } else if let Some(id) = catalog.command(name) {
+            self.set(catalog, id, allow);
+        } else if allow {
+            self.allow_first_arg(catalog, name)?;
+        } else {
+            return Err(RuleError::UnknownName);
+        }
+        self.note_rule(rule)
+    }
+
+    /// `+select|0`
+    fn allow_first_arg(&mut self, catalog: &Catalog, name: &[u8]) -> Result<(), RuleError> {
+        let bar = name.iter().rposition(|byte| *byte == b'|').ok_or(RuleError::UnknownName)?;
+        let (command, arg) = (&name[..bar], &name[bar + 1..]);
+        let id = catalog.command(command).ok_or(RuleError::UnknownName)?;
+        if command.contains(&b'|') {
+            return Err(RuleError::FirstArgOfSubcommand);
+        }
+        if arg.is_empty() || has_space(arg) {
+            return Err(RuleError::Syntax);
+        }
+        if catalog.family(id).len() > 1 {
+            return Err(RuleError::UnknownName);
+        }
+        if !self.first_args.iter().any(|(of, known)| *of == id && known == arg) {
+            self.first_args.push((id, arg.to_vec()));
+        }
+        Ok(())
+    }
+
+    fn set(&mut self, catalog: &Catalog, id: usize, allow: bool) {
+        self.allowed[catalog.family(id)].fill(allow);
+        self.first_args.retain(|(of, _)| *of != id);
+    }
+
+    /// Adds a command rule to those that are shown, in place of the earlier ones that it overrides by name.
+    pub(super) fn note_rule(&mut self, rule: &[u8]) -> Result<(), RuleError> {
+        let is_overridden = |old: &[u8]| matches!(old[1..].strip_prefix(&rule[1..]), Some([] | [b'|', ..]));
+        self.command_rules.retain(|old| !is_overridden(old));
+        check_room(self.command_rules.len())?;
+        self.command_rules.push(rule.to_vec());
+        Ok(())
+    }
+
+    /// Whether it allows a row whatever its first argument is.
+    #[inline]
+    #[must_use]
+    pub fn allows_row(&self, id: usize) -> bool {
+        self.allowed.get(id) == Some(&true)
+    }
+
+    /// Whether it allows a row with this first argument.
+    #[must_use]
+    pub fn allows_command(&self, id: usize, first_arg: Option<&[u8]>) -> bool {
+        let is_listed =
+            |arg: &[u8]| self.first_args.iter().any(|(of, it)| *of == id && it.eq_ignore_ascii_case(arg));
+        self.allows_row(id) || first_arg.is_some_and(is_listed)
+    }
+
+    /// Whether it allows every key.
+    #[inline]
+    #[must_use]
+    pub const fn allows_all_keys(&self) -> bool {
+        self.all_keys
+    }
+
+    /// Whether one pattern grants all that is needed of a key.
+    #[inline]
+    #[must_use]
+    pub fn allows_key(&self, key: &[u8], needs: Access) -> bool {
+        self.all_keys || self.keys.iter().any(|pattern| pattern.allows(key, needs))
+    }
+
+    /// Whether it allows a channel.
+    #[must_use]
+    pub fn allows_channel(&self, channel: &[u8]) -> bool {
+        self.all_channels || self.channels.iter().any(|pattern| glob::matches(pattern, channel, Case::Exact))
+    }
+
+    /// Whether it allows a subscription to a pattern, which must be one of its own letter by letter.
+    #[must_use]
+    pub fn allows_pattern(&self, pattern: &[u8]) -> bool {
+        self.all_channels || self.channels.iter().any(|own| own == pattern)
+    }
+
+    /// Whether it allows everything.
+    pub(super) fn is_unrestricted(&self) -> bool {
+        self.all_keys && self.all_channels && !self.allowed.contains(&false)
+    }
+
+    /// Its rules for commands.
+    #[must_use]
+    pub fn command_rules(&self) -> Vec<Vec<u8>> {
+        let first = if self.starts_from_all { b"+@all" } else { b"-@all" };
+        [first.to_vec()].into_iter().chain(self.command_rules.iter().cloned()).collect()
+    }
+
+    /// Its rules for keys.
+    #[must_use]
+    pub fn key_rules(&self, spelling: Spelling) -> Vec<Vec<u8>> {
+        let rule = |key: &KeyPattern| {
+            let start: &[u8] = match (key.grants.read, key.grants.write) {
+                // `~*` would forbid the patterns that follow it.
+                (true, true) if spelling == Spelling::Stored && key.pattern == b"*" => b"%RW~",
+                (true, true) => b"~",
+                (true, false) => b"%R~",
+                (false, _) => b"%W~",
+            };
+            [start, &key.pattern[..]].concat()
+        };
+        if self.all_keys { vec![b"~*".to_vec()] } else { self.keys.iter().map(rule).collect() }
+    }
+
+    /// Its rules for channels, without `resetchannels`.
+    #[must_use]
+    pub fn channel_rules(&self) -> Vec<Vec<u8>> {
+        let rule = |pattern: &Vec<u8>| [&b"&"[..], &pattern[..]].concat();
+        if self.all_channels { vec![b"&*".to_vec()] } else { self.channels.iter().map(rule).collect() }
+    }
+
+    /// All its rules.
+    pub(super) fn rules(&self, spelling: Spelling) -> Vec<Vec<u8>> {
+        let reset = Vec::from_iter((!self.all_channels).then(|| b"resetchannels".to_vec()));
+        [self.key_rules(spelling), reset, self.channel_rules(), self.command_rules()].concat()
+    }
+}

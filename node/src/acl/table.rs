@@ -1,0 +1,152 @@
+//! The users in force on a node, as one value. Pure.
+//!
+//! On a standalone node `requirepass` replaces the default user's passwords whenever it is set, as in Redis. In a cluster it
+//! is one more password of the default user, on this node only, and never enters the cluster state.
+
+use super::catalog::Catalog;
+use super::user::{PasswordHash, Reader, User};
+use crate::config::Mode;
+use capstan_proto::users::{self, BYTES_MAX, Conflict, DEFAULT_USER, Stage, UserChange, Users};
+use std::collections::BTreeMap;
+use std::sync::Arc;
+
+/// Users by name.
+pub type UserMap = BTreeMap<String, Arc<User>>;
+
+/// The users in force.
+#[derive(Clone)]
+pub struct Table {
+    /// All of them, the default user included. In a cluster, without `requirepass`.
+    pub users: UserMap,
+    /// What the cluster state has.
+    pub cluster: Users,
+    /// The cluster has users that this node has not received.
+    pub is_unknown: bool,
+    /// The default user as clients meet it.
+    pub default: Arc<User>,
+    /// The setting that `default` was made with.
+    pub(super) requirepass: Arc<String>,
+    mode: Mode,
+}
+
+impl std::fmt::Debug for Table {
+    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+        f.debug_list().entries(self.users.keys()).finish()
+    }
+}
+
+const fn plain(catalog: &Catalog) -> Reader<'_> {
+    Reader { catalog, all_channels: false, is_stored: false }
+}
+
+impl Table {
+    /// Only the default user.
+    pub(super) fn new(mode: Mode, requirepass: Arc<String>, catalog: &Catalog) -> Self {
+        let default = Arc::new(User::initial_default(&plain(catalog)));
+        let table = Self {
+            users: UserMap::new(),
+            cluster: Users::default(),
+            is_unknown: false,
+            default,
+            requirepass,
+            mode,
+        };
+        table.with_users(table.completed(UserMap::new(), catalog))
+    }
+
+    /// The user of this name, as clients meet it.
+    #[must_use]
+    pub fn get(&self, name: &[u8]) -> Option<&Arc<User>> {
+        match std::str::from_utf8(name).ok()? {
+            DEFAULT_USER => Some(&self.default),
+            name => self.users.get(name),
+        }
+    }
+
+    /// These users, and the default user as it is at the start if they have none.
+    #[must_use]
+    pub fn completed(&self, mut users: UserMap, catalog: &Catalog) -> UserMap {
+        users.entry(DEFAULT_USER.to_owned()).or_insert_with(|| {
+            let mut default = User::initial_default(&plain(catalog));
+            if self.mode == Mode::Emulated {
+                default.set_password(self.requirepass.as_bytes());
+            }
+            Arc::new(default)
+        });
+        users
+    }
+
+    /// The table with other users, among which is the default user.
+    #[must_use]
+    pub fn with_users(&self, users: UserMap) -> Self {
+        let mut default = Arc::clone(users.get(DEFAULT_USER).unwrap_or(&self.default));
+        if self.mode == Mode::Cluster && !self.requirepass.is_empty() {
+            Arc::make_mut(&mut default).add_password(PasswordHash::of(self.requirepass.as_bytes()));
+        }
+        Self { users, default, cluster: self.cluster.clone(), requirepass: self.requirepass.clone(), ..*self }
+    }
+
+    /// The table of a node that has learned whether the cluster has users.
+    pub(super) fn with_unknown(&self, is_unknown: bool) -> Self {
+        Self { is_unknown, ..self.clone() }
+    }
+
+    /// The table after `requirepass` was set.
+    pub(super) fn with_requirepass(&self, requirepass: Arc<String>) -> Self {
+        let mut users = self.users.clone();
+        if let Some(default) = users.get_mut(DEFAULT_USER).filter(|_| self.mode == Mode::Emulated) {
+            Arc::make_mut(default).set_password(requirepass.as_bytes());
+        }
+        Self { requirepass, ..self.clone() }.with_users(users)
+    }
+
+    /// The table with the users of a cluster state. Only those that have changed are compiled.
+    pub(super) fn with_cluster(&self, cluster: &Users, catalog: &Catalog) -> Self {
+        let compile = |(name, stored): (&String, &users::StoredUser)| {
+            let known = self.users.get(name).filter(|_| self.cluster.get(name) == Some(stored)).cloned();
+            let user = known.unwrap_or_else(|| {
+                Arc::new(User::from_stored(name, stored, catalog).unwrap_or_else(|why| {
+                    tracing::error!(user = name, %why, "cannot read the rules of an ACL user: it may do nothing on this node");
+                    User::new(name, &plain(catalog))
+                }))
+            });
+            (name.clone(), user)
+        };
+        let users = match cluster.stage() {
+            Stage::InUse => self.completed(cluster.iter().map(compile).collect(), catalog),
+            Stage::Unused | Stage::Announced => self.users.clone(),
+        };
+        let is_unknown = self.is_unknown && cluster.stage() == Stage::Unused;
+        Self { cluster: cluster.clone(), is_unknown, ..self.with_users(users) }
+    }
+
+    /// The change that gives the cluster these users.
+    pub fn change_to(&self, wanted: &UserMap, catalog: &Catalog) -> Result<UserChange, Conflict> {
+        let (cluster, is_first) = (&self.cluster, self.cluster.stage() != Stage::InUse);
+        let initial = User::initial_default(&plain(catalog)).stored();
+        let mut edits = Vec::new();
+        for (name, user) in wanted {
+            if !is_first && self.users.get(name).is_some_and(|old| Arc::ptr_eq(old, user)) {
+                continue;
+            }
+            let old = cluster.get(name).map(|old| &old.rules).or((name == DEFAULT_USER).then_some(&initial));
+            let rules = user.stored();
+            if old != Some(&rules) {
+                edits.push(cluster.edit(name, Some(rules)));
+            }
+        }
+        let gone = cluster.iter().filter(|(name, _)| !wanted.contains_key(*name));
+        edits.extend(gone.map(|(name, _)| cluster.edit(name, None)));
+        let is_configured =
+            || self.users.values().any(|user| user.name != DEFAULT_USER || user.stored() != initial);
+        if is_first && edits.is_empty() && is_configured() {
+            // Without an edit the configured users would stay in force.
+            edits.push(cluster.edit(DEFAULT_USER, Some(initial)));
+        }
+        // It must fit into one Raft entry.
+        match edits.iter().map(|edit| users::size(&edit.name, edit.rules.as_ref())).sum::<usize>() {
+            bytes if bytes > BYTES_MAX => Err(Conflict::TooLarge(bytes)),
+            _ => Ok(UserChange { edits, is_first }),
+        }
+    }
+}

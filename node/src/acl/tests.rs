@@ -1,0 +1,99 @@
+//! Rules as text: whatever is accepted can be stored and read back, and nothing makes the parser panic.
+
+use super::catalog::Catalog;
+use super::file;
+use super::selector::Spelling;
+use super::table::Table;
+use super::user::{PasswordHash, Reader, User};
+use crate::config::Mode;
+use capstan_proto::users::{RuleText, StoredUser, UserChange, Users};
+use std::sync::{Arc, LazyLock};
+
+static CATALOG: LazyLock<Catalog> = LazyLock::new(crate::commands::acl::catalog);
+
+fn reader() -> Reader<'static> {
+    Reader { catalog: &CATALOG, all_channels: false, is_stored: false }
+}
+
+fn user(rules: &str) -> User {
+    User::new("a", &reader()).changed(&reader(), rules.split(' ').map(str::as_bytes)).expect("valid rules")
+}
+
+fn assert_reads_back(user: &User) {
+    let stored = StoredUser { rules: user.stored(), serial: 1 };
+    let back = User::from_stored("a", &stored, &CATALOG).expect("what was stored can be read");
+    assert_eq!(back.line(Spelling::Shown), user.line(Spelling::Shown));
+    for (ours, theirs) in user.all_selectors().zip(back.all_selectors()) {
+        let is_same = |id| ours.allows_command(id, Some(b"0")) == theirs.allows_command(id, Some(b"0"));
+        assert!((0..CATALOG.size()).all(is_same), "{}", user.line(Spelling::Shown).escape_ascii());
+    }
+}
+
+/// A byte from 128 on stands for a piece of a rule, so that random input gets past the first check.
+#[test]
+fn any_rules_are_refused_or_read_back() {
+    const PIECES: &str = "\n+ \n- \n~ \n%R~ \n%W~ \n& \n( ) \n> \n< \n# * |0 |get get config select @all @read @admin @slow \
+                          \nreset \nresetkeys \nallkeys \nallchannels \nresetchannels \non \nnopass \nclearselectors \n(+get";
+    let pieces = Vec::from_iter(PIECES.split(' ').map(str::as_bytes));
+    bolero::check!().for_each(|bytes: &[u8]| {
+        let piece = |byte: &u8| match byte.checked_sub(128) {
+            Some(number) => pieces[usize::from(number) % pieces.len()].to_vec(),
+            None => vec![*byte],
+        };
+        let text = Vec::from_iter(bytes.iter().flat_map(piece));
+        let words = || text.split(|byte| *byte == b'\n');
+        let mut user = User::new("a", &reader());
+        user.clone().changed(&reader(), words()).iter().for_each(assert_reads_back);
+        for word in words() {
+            user = user.clone().changed(&reader(), [word].into_iter()).unwrap_or(user);
+        }
+        assert_reads_back(&user);
+        let _ = file::read("file", &[b"user ", &text[..]].concat(), &reader());
+        let _ = file::read_setting(&String::from_utf8_lossy(&text), &reader());
+        let _ = User::from_stored("a", &StoredUser { rules: RuleText(text[..].into()), serial: 1 }, &CATALOG);
+    });
+}
+
+#[test]
+fn files_and_settings_give_back_the_same_users() {
+    let user = user("on >secret %R~* %W~* ~é\"' &c +@all -config +config|get (+select|0 ~k)");
+    assert_reads_back(&user);
+    let users = [("a".to_owned(), Arc::new(user.clone()))].into();
+    let from_file = file::read("file", &file::write(&users), &reader()).expect("readable");
+    let from_setting = file::read_setting(&file::write_setting(&users), &reader()).expect("readable");
+    assert_eq!([from_file["a"].stored(), from_setting["a"].stored()], [user.stored(), user.stored()]);
+}
+
+#[test]
+fn an_error_in_a_file_names_the_line_and_no_password() {
+    let text = b"user a on\nuser b hunter2\nuser c <hunter2\nuser d (+get >hunter2\nuser a\nuser e +nope";
+    let error = file::read("file", text, &reader()).expect_err("invalid");
+    assert!(
+        (2..=6).all(|line| error.contains(&format!("file:{line}:"))) && !error.contains("hunter2"),
+        "{error}"
+    );
+}
+
+#[test]
+fn a_stored_rule_for_a_command_of_a_newer_release_is_kept() {
+    let stored = StoredUser { rules: RuleText(b"on\n-@all\n+future\n+get"[..].into()), serial: 1 };
+    let user = User::from_stored("a", &stored, &CATALOG).expect("readable");
+    assert!(user.line(Spelling::Shown).ends_with(b"-@all +future +get"));
+}
+
+#[test]
+fn requirepass_stays_on_its_node_and_configured_users_yield_to_the_cluster() {
+    let table = Table::new(Mode::Cluster, Arc::new("local".to_owned()), &CATALOG);
+    let table = table.with_users(table.completed([("a".to_owned(), Arc::new(user("on")))].into(), &CATALOG));
+    let offered = table.change_to(&table.users, &CATALOG).expect("small");
+    assert_eq!(
+        (offered.is_first, Vec::from_iter(offered.edits.iter().map(|it| &*it.name))),
+        (true, vec!["a"])
+    );
+    let mut cluster = Users::default();
+    let change = UserChange { edits: vec![cluster.edit("b", Some(user("on").stored()))], is_first: true };
+    cluster.judge(&change, 1).expect("allowed").into_iter().for_each(|row| _ = cluster.change(row));
+    let table = table.with_cluster(&cluster, &CATALOG);
+    assert_eq!(Vec::from_iter(table.users.keys()), ["b", "default"]);
+    assert!(!table.default.accepts(None) && table.default.accepts(Some(PasswordHash::of(b"local"))));
+}

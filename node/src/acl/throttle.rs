@@ -1,0 +1,84 @@
+//! Failed logins: how long the answer to each waits, and when the server log mentions them. Pure.
+//!
+//! A correct password is never delayed, so failures cannot lock anybody out.
+
+use capstan_proto::env::Boot;
+use std::collections::BTreeMap;
+use std::net::IpAddr;
+use std::time::Duration;
+
+/// So many failures from one address are answered at once.
+const FREE: u32 = 5;
+/// Each further one waits this much longer than the last, up to [`DELAY_MAX`].
+const STEP: Duration = Duration::from_millis(20);
+const DELAY_MAX: Duration = Duration::from_millis(200);
+/// An address is forgotten after so long without a failure.
+const FORGET_AFTER: Duration = Duration::from_secs(60);
+/// So many addresses are remembered. All others get the longest delay.
+const ADDRESSES_MAX: usize = 4096;
+/// The server log gets at most one line in this time.
+const LOG_EVERY: Duration = Duration::from_secs(10);
+
+/// The recent failures.
+#[derive(Debug, Default)]
+pub struct Throttle {
+    /// How many, and the last one.
+    by_address: BTreeMap<IpAddr, (u32, Boot)>,
+    unlogged: u64,
+    logged: Option<Boot>,
+}
+
+impl Throttle {
+    /// Notes a failure, and says how long its answer waits.
+    pub fn fail(&mut self, from: IpAddr, now: Boot) -> Duration {
+        self.unlogged += 1;
+        if self.by_address.len() >= ADDRESSES_MAX && !self.by_address.contains_key(&from) {
+            return DELAY_MAX;
+        }
+        let (count, last) = self.by_address.entry(from).or_default();
+        (*count, *last) = (count.saturating_add(1), now);
+        STEP.saturating_mul(count.saturating_sub(FREE)).min(DELAY_MAX)
+    }
+
+    /// Whether the next failure from this address would have to wait.
+    #[must_use]
+    pub fn is_slowed(&self, from: IpAddr) -> bool {
+        self.by_address.get(&from).map_or(self.by_address.len() >= ADDRESSES_MAX, |(count, _)| *count >= FREE)
+    }
+
+    /// The number of failures since the last line, if another line is due.
+    pub fn take_unlogged(&mut self, now: Boot) -> Option<u64> {
+        let is_due = self.unlogged > 0 && self.logged.is_none_or(|at| now.since(at) >= LOG_EVERY);
+        is_due.then(|| {
+            self.logged = Some(now);
+            std::mem::take(&mut self.unlogged)
+        })
+    }
+
+    /// Forgets the addresses that have been quiet.
+    pub(super) fn forget(&mut self, now: Boot) {
+        self.by_address.retain(|_, (_, last)| now.since(*last) < FORGET_AFTER);
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn failures_wait_longer_by_address_are_logged_in_sums_and_are_forgotten() {
+        let (mut throttle, address) = (Throttle::default(), |n: u32| IpAddr::from(n.to_be_bytes()));
+        let delays = Vec::from_iter((0..20).map(|_| throttle.fail(address(1), Boot(0)).as_millis()));
+        assert_eq!((delays[4], delays[5], delays[6], delays[19]), (0, 20, 40, 200));
+        assert_eq!(throttle.take_unlogged(Boot(0)), Some(20));
+        assert_eq!(throttle.fail(address(2), Boot(1)), Duration::ZERO);
+        assert_eq!(throttle.take_unlogged(Boot(1)), None);
+        (3..5000).for_each(|n| _ = throttle.fail(address(n), Boot(1)));
+        assert_eq!(
+            (throttle.by_address.len(), throttle.fail(address(0), Boot(1))),
+            (ADDRESSES_MAX, DELAY_MAX)
+        );
+        throttle.forget(Boot(1).after(FORGET_AFTER));
+        assert!(!throttle.is_slowed(address(1)));
+    }
+}

@@ -1,0 +1,346 @@
+//! An ACL user, and the rules that change it, as Redis 7.2 reads and shows them. Pure.
+
+use super::catalog::Catalog;
+use super::selector::{Selector, Spelling, has_space};
+use crate::pubsub::Kind;
+use capstan_proto::users::{BYTES_MAX, DEFAULT_USER, NAME_MAX, RuleText, StoredUser};
+use sha2::{Digest, Sha256};
+use std::hint::black_box;
+
+/// The most passwords or selectors of a user, and the most key, channel or command rules of a selector.
+const LIST_MAX: usize = 4096;
+
+/// The SHA-256 of a password.
+#[derive(Clone, Copy)]
+pub struct PasswordHash([u8; 32]);
+
+impl PasswordHash {
+    /// Hashes a password.
+    #[must_use]
+    pub fn of(password: &[u8]) -> Self {
+        Self(Sha256::digest(password).into())
+    }
+
+    fn parse(hex: &[u8]) -> Result<Self, RuleError> {
+        let digit = |byte: &u8| b"0123456789abcdef".iter().position(|it| it == byte).map(|at| at as u8);
+        let digits: Option<Vec<u8>> = hex.iter().map(digit).collect();
+        let digits = digits.filter(|digits| digits.len() == 64).ok_or(RuleError::BadHash)?;
+        Ok(Self(std::array::from_fn(|at| digits[2 * at] << 4 | digits[2 * at + 1])))
+    }
+
+    /// In hexadecimal.
+    #[must_use]
+    pub fn hex(&self) -> String {
+        self.0.iter().map(|byte| format!("{byte:02x}")).collect()
+    }
+}
+
+/// Takes the same time wherever two hashes differ.
+impl PartialEq for PasswordHash {
+    fn eq(&self, other: &Self) -> bool {
+        self.0.iter().zip(other.0).fold(0, |difference, (a, b)| difference | black_box(a ^ b)) == 0
+    }
+}
+
+impl std::fmt::Debug for PasswordHash {
+    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+        f.write_str("(hidden)")
+    }
+}
+
+/// Why a rule is refused. All but the last have Redis' words.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, thiserror::Error)]
+#[allow(missing_docs)]
+pub enum RuleError {
+    #[error("Syntax error")]
+    Syntax,
+    #[error("Unknown command or category name in ACL")]
+    UnknownName,
+    #[error(
+        "Adding a pattern after the * pattern (or the 'allkeys' flag) is not valid and does not have any effect. Try 'resetkeys' to start with an empty list of patterns"
+    )]
+    AfterAllKeys,
+    #[error(
+        "Adding a pattern after the * pattern (or the 'allchannels' flag) is not valid and does not have any effect. Try 'resetchannels' to start with an empty list of channels"
+    )]
+    AfterAllChannels,
+    #[error("The password you are trying to remove from the user does not exist")]
+    NoSuchPassword,
+    #[error(
+        "The password hash must be exactly 64 characters and contain only lowercase hexadecimal characters"
+    )]
+    BadHash,
+    #[error("Allowing first-arg of a subcommand is not supported")]
+    FirstArgOfSubcommand,
+    #[error("A user can have at most {LIST_MAX} rules of each kind")]
+    TooMany,
+}
+
+pub(super) const fn check_room(len: usize) -> Result<(), RuleError> {
+    if len < LIST_MAX { Ok(()) } else { Err(RuleError::TooMany) }
+}
+
+/// Why a user is not changed. The text may quote a password, so it is only for the client that sent it.
+#[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
+#[allow(missing_docs)]
+pub enum UserError {
+    #[error("Error in ACL SETUSER modifier '{0}': {1}")]
+    Rule(String, RuleError),
+    #[error("Unmatched parenthesis in acl selector starting at '{0}'.")]
+    OpenSelector(String),
+    #[error("Usernames can't contain spaces or null characters")]
+    SpaceInName,
+    #[error("A user name must be UTF-8 text of at most {NAME_MAX} bytes")]
+    BadName,
+    #[error("The rules of a user can take at most {BYTES_MAX} bytes")]
+    TooLarge,
+}
+
+/// Checks the name of a new user.
+pub fn check_name(name: &[u8]) -> Result<&str, UserError> {
+    if has_space(name) {
+        return Err(UserError::SpaceInName);
+    }
+    std::str::from_utf8(name).ok().filter(|name| name.len() <= NAME_MAX).ok_or(UserError::BadName)
+}
+
+/// What rules are read with.
+#[derive(Debug, Clone, Copy)]
+pub struct Reader<'a> {
+    /// The commands.
+    pub catalog: &'a Catalog,
+    /// `acl-pubsub-default` is `allchannels`.
+    pub all_channels: bool,
+    /// The rules are the cluster's, and may name commands of a newer release. Those are kept, and have no effect here.
+    pub is_stored: bool,
+}
+
+impl Reader<'_> {
+    fn apply(&self, selector: &mut Selector, rule: &[u8]) -> Result<(), RuleError> {
+        match selector.apply(self.catalog, rule) {
+            Err(RuleError::UnknownName) if self.is_stored => selector.note_rule(rule),
+            applied => applied,
+        }
+    }
+}
+
+/// A user.
+#[derive(Debug, Clone)]
+pub struct User {
+    /// Its name.
+    pub name: String,
+    /// As in the cluster state; 0 for a user that is not from there.
+    pub serial: u64,
+    is_on: bool,
+    nopass: bool,
+    sanitizes: bool,
+    passwords: Vec<PasswordHash>,
+    /// The rules outside of parentheses.
+    pub root: Selector,
+    /// Those in parentheses.
+    pub selectors: Vec<Selector>,
+}
+
+impl User {
+    /// A user that is off and may do nothing.
+    #[must_use]
+    pub fn new(name: &str, reader: &Reader<'_>) -> Self {
+        Self {
+            name: name.to_owned(),
+            serial: 0,
+            is_on: false,
+            nopass: false,
+            sanitizes: true,
+            passwords: Vec::new(),
+            root: Selector::new(reader.catalog, reader.all_channels),
+            selectors: Vec::new(),
+        }
+    }
+
+    /// The default user before anybody has changed it.
+    #[must_use]
+    pub fn initial_default(reader: &Reader<'_>) -> Self {
+        let mut user = Self::new(DEFAULT_USER, reader);
+        for rule in ["on", "nopass", "~*", "&*", "+@all"] {
+            let applied = user.apply(reader, rule.as_bytes());
+            debug_assert!(applied.is_ok(), "{rule}");
+        }
+        user
+    }
+
+    /// A user of the cluster state.
+    pub fn from_stored(name: &str, stored: &StoredUser, catalog: &Catalog) -> Result<Self, RuleError> {
+        let reader = Reader { catalog, all_channels: false, is_stored: true };
+        let mut user = Self { serial: stored.serial, ..Self::new(name, &reader) };
+        stored.rules.0.split(|byte| *byte == b'\n').try_for_each(|rule| user.apply(&reader, rule))?;
+        Ok(user)
+    }
+
+    /// The user after these words. A selector may be spread over several of them.
+    pub fn changed<'w>(
+        mut self,
+        reader: &Reader<'_>,
+        words: impl Iterator<Item = &'w [u8]>,
+    ) -> Result<Self, UserError> {
+        for rule in join_selectors(words)? {
+            self.apply(reader, &rule).map_err(|why| UserError::Rule(quoted(&rule), why))?;
+        }
+        if self.stored().0.len() > BYTES_MAX { Err(UserError::TooLarge) } else { Ok(self) }
+    }
+
+    fn apply(&mut self, reader: &Reader<'_>, rule: &[u8]) -> Result<(), RuleError> {
+        match &rule.to_ascii_lowercase()[..] {
+            [] => {}
+            b"on" => self.is_on = true,
+            b"off" => self.is_on = false,
+            b"sanitize-payload" => self.sanitizes = true,
+            b"skip-sanitize-payload" => self.sanitizes = false,
+            b"nopass" => self.set_password(b""),
+            b"resetpass" => (self.nopass, self.passwords) = (false, Vec::new()),
+            b"clearselectors" => self.selectors.clear(),
+            b"reset" => *self = Self { serial: self.serial, ..Self::new(&self.name, reader) },
+            [b'>' | b'#', ..] => {
+                let hash = hash_in(rule)?;
+                check_room(self.passwords.len())?;
+                self.add_password(hash);
+            }
+            [b'<' | b'!', ..] => {
+                let hash = hash_in(rule)?;
+                let at = self.passwords.iter().position(|known| *known == hash);
+                self.passwords.remove(at.ok_or(RuleError::NoSuchPassword)?);
+            }
+            [b'(', .., b')'] => {
+                check_room(self.selectors.len())?;
+                let mut selector = Selector::new(reader.catalog, reader.all_channels);
+                let inner = rule[1..rule.len() - 1].split(u8::is_ascii_whitespace);
+                inner.filter(|it| !it.is_empty()).try_for_each(|it| reader.apply(&mut selector, it))?;
+                self.selectors.push(selector);
+            }
+            _ => reader.apply(&mut self.root, rule)?,
+        }
+        Ok(())
+    }
+
+    /// Adds a password. From then on one is needed.
+    pub(super) fn add_password(&mut self, hash: PasswordHash) {
+        if !self.passwords.contains(&hash) {
+            self.passwords.push(hash);
+        }
+        self.nopass = false;
+    }
+
+    /// Makes this the only password; an empty one means `nopass`.
+    pub(super) fn set_password(&mut self, password: &[u8]) {
+        self.nopass = password.is_empty();
+        self.passwords = Vec::from_iter((!self.nopass).then(|| PasswordHash::of(password)));
+    }
+
+    /// Whether it has the flag `nopass`.
+    #[must_use]
+    pub const fn is_nopass(&self) -> bool {
+        self.nopass
+    }
+
+    /// Whether a client may log in with this password, or without one.
+    #[must_use]
+    pub fn accepts(&self, password: Option<PasswordHash>) -> bool {
+        self.is_on && (self.nopass || password.is_some_and(|hash| self.passwords.contains(&hash)))
+    }
+
+    /// Whether it may do everything, so that no command needs a check.
+    #[must_use]
+    pub fn is_unrestricted(&self) -> bool {
+        self.root.is_unrestricted()
+    }
+
+    /// Whether the other is this user, perhaps with other rules, and not one that was created after it was deleted.
+    #[must_use]
+    pub fn is_same(&self, other: &Self) -> bool {
+        self.serial == other.serial || self.serial == 0 || other.serial == 0
+    }
+
+    /// The root and the other selectors.
+    pub fn all_selectors(&self) -> impl Iterator<Item = &Selector> {
+        std::iter::once(&self.root).chain(&self.selectors)
+    }
+
+    /// Whether it may keep a subscription.
+    pub(super) fn may_subscribe(&self, kind: Kind, name: &[u8]) -> bool {
+        self.all_selectors().any(|selector| match kind {
+            Kind::Pattern => selector.allows_pattern(name),
+            Kind::Channel | Kind::Shard => selector.allows_channel(name),
+        })
+    }
+
+    /// Its flags, in Redis' order.
+    #[must_use]
+    pub fn flags(&self) -> Vec<&'static str> {
+        let sanitizes = if self.sanitizes { "sanitize-payload" } else { "skip-sanitize-payload" };
+        let flags =
+            [Some(if self.is_on { "on" } else { "off" }), self.nopass.then_some("nopass"), Some(sanitizes)];
+        flags.into_iter().flatten().collect()
+    }
+
+    /// The hashes of its passwords.
+    #[must_use]
+    pub fn passwords(&self) -> &[PasswordHash] {
+        &self.passwords
+    }
+
+    /// The rules that make a new user this one. A selector is one rule.
+    #[must_use]
+    pub fn rules(&self, spelling: Spelling) -> Vec<Vec<u8>> {
+        let flags = self.flags().into_iter().map(|flag| flag.as_bytes().to_vec());
+        let passwords = self.passwords.iter().map(|hash| format!("#{}", hash.hex()).into_bytes());
+        let selector =
+            |it: &Selector| [b"(".to_vec(), it.rules(spelling).join(&b' '), b")".to_vec()].concat();
+        flags
+            .chain(passwords)
+            .chain(self.root.rules(spelling))
+            .chain(self.selectors.iter().map(selector))
+            .collect()
+    }
+
+    /// Its line in ACL LIST or in a file.
+    #[must_use]
+    pub fn line(&self, spelling: Spelling) -> Vec<u8> {
+        [format!("user {} ", self.name).into_bytes(), self.rules(spelling).join(&b' ')].concat()
+    }
+
+    /// Its rules for the cluster state.
+    #[must_use]
+    pub fn stored(&self) -> RuleText {
+        RuleText(self.rules(Spelling::Stored).join(&b'\n').into())
+    }
+}
+
+/// The hash that `>password`, `<password`, `#hash` or `!hash` means.
+fn hash_in(rule: &[u8]) -> Result<PasswordHash, RuleError> {
+    match rule {
+        [b'>' | b'<', password @ ..] => Ok(PasswordHash::of(password)),
+        _ => PasswordHash::parse(rule.get(1..).unwrap_or_default()),
+    }
+}
+
+fn quoted(rule: &[u8]) -> String {
+    String::from_utf8_lossy(&rule[..rule.len().min(1024)]).into_owned()
+}
+
+/// Joins the words from one that opens a parenthesis to the next one that closes it.
+fn join_selectors<'w>(mut words: impl Iterator<Item = &'w [u8]>) -> Result<Vec<Vec<u8>>, UserError> {
+    let (mut rules, mut bytes) = (Vec::new(), 0);
+    while let Some(word) = words.next() {
+        let mut rule = word.to_vec();
+        while rule.starts_with(b"(") && !rule.ends_with(b")") {
+            let next = words.next().ok_or_else(|| UserError::OpenSelector(quoted(word)))?;
+            rule.push(b' ');
+            rule.extend_from_slice(next);
+        }
+        bytes += rule.len() + 1;
+        if bytes > BYTES_MAX {
+            return Err(UserError::TooLarge);
+        }
+        rules.push(rule);
+    }
+    Ok(rules)
+}

@@ -1,0 +1,139 @@
+//! Keeps this node's ACL users equal to the cluster's, and offers those of its configuration to a cluster that never had any.
+//!
+//! It does not wait for `install.rs`: users are in force while the data loads, and while a change of roles waits for a lane.
+
+use super::admin::{AdminError, Verb};
+use super::life::Life;
+use crate::acl::user::User;
+use capstan_proto::env::Boot;
+use capstan_proto::ids::Version;
+use capstan_proto::level::Level;
+use capstan_proto::topology::Topology;
+use capstan_proto::users::{Stage, Users};
+use std::collections::VecDeque;
+use std::sync::Arc;
+use std::time::Duration;
+use tokio::sync::watch;
+
+/// The pause before the disk or the meta group is tried again.
+const PAUSE: Duration = Duration::from_secs(1);
+/// How many unanswered heartbeats are remembered.
+const SENT_MAX: usize = 32;
+
+/// When the unanswered heartbeats of one stream were sent.
+#[derive(Debug, Default)]
+pub(super) struct Sent(VecDeque<(u64, Boot)>);
+
+impl Sent {
+    /// Notes a heartbeat before its bytes leave (►4).
+    pub(super) fn note(&mut self, sequence: u64, now: Boot) {
+        if self.0.len() == SENT_MAX {
+            self.0.pop_front();
+        }
+        self.0.push_back((sequence, now));
+    }
+
+    /// An answer confirms the users of its version for one TTL from when its heartbeat was sent.
+    pub(super) fn answered(&self, life: &Life, sequence: u64, version: Option<Version>) {
+        if let Some(((_, sent), version)) = self.0.iter().find(|(number, _)| *number == sequence).zip(version)
+        {
+            life.core.acl.confirm(version, sent.after(life.ttl()));
+        }
+    }
+}
+
+/// Runs until the watch ends.
+pub(super) async fn run(life: Arc<Life>, states: watch::Receiver<Arc<Topology>>) {
+    let (in_force, followed) = watch::channel(Arc::default());
+    tokio::select! {
+        biased;
+        () = follow(&life, states, in_force) => {}
+        () = keep(&life, followed.clone()) => {}
+        () = offer(&life, followed) => {}
+    }
+}
+
+async fn follow(
+    life: &Life,
+    mut states: watch::Receiver<Arc<Topology>>,
+    in_force: watch::Sender<Arc<Topology>>,
+) {
+    while states.changed().await.is_ok() {
+        let state = Arc::clone(&states.borrow_and_update());
+        let (acl, next) = (Arc::clone(&life.core.acl), Arc::clone(&state));
+        if acl.differs_from(&state.users) {
+            life.offload.run(move || acl.follow(&next.users, next.version)).await;
+        } else {
+            acl.follow(&state.users, state.version);
+        }
+        // The cached state may be older than the users on disk.
+        if !life.core.acl.differs_from(&state.users) {
+            in_force.send_replace(state);
+        }
+    }
+}
+
+/// Writes the users in force to disk, and only then lets heartbeats report them. A disk that hangs delays no change here.
+async fn keep(life: &Life, mut followed: watch::Receiver<Arc<Topology>>) {
+    let (mut kept, mut has_failed) = (Users::default(), false);
+    while followed.changed().await.is_ok() {
+        let state = Arc::clone(&followed.borrow_and_update());
+        if state.users != kept {
+            let (acl, next) = (Arc::clone(&life.core.acl), Arc::clone(&state));
+            let Some(written) = life.offload.run(move || acl.keep(&next.users, next.version)).await else {
+                continue;
+            };
+            if let Err(error) = written {
+                if !std::mem::replace(&mut has_failed, true) {
+                    tracing::error!(%error, "cannot write the ACL users to disk: retrying. Changes of users are slow meanwhile");
+                }
+                tokio::time::sleep(PAUSE).await;
+                followed.mark_changed();
+                continue;
+            }
+            (kept, has_failed) = (state.users.clone(), false);
+            life.urge.notify_one();
+        }
+        *life.users_kept.lock() = state.version;
+    }
+}
+
+/// Gives the cluster the configured users, once this node is a member: a spare node does not alter a live cluster. Never ends.
+async fn offer(life: &Life, mut followed: watch::Receiver<Arc<Topology>>) {
+    let acl = &life.core.acl;
+    let Some(configured) = acl.configured.get() else { return std::future::pending().await };
+    let is_due = |state: &Arc<Topology>| {
+        let is_member = state.nodes.get(&life.node).is_some_and(|row| row.shard.is_some());
+        state.users.stage() == Stage::InUse || is_member && state.level >= Level::SIXTH
+    };
+    let mut has_warned = false;
+    while followed.wait_for(is_due).await.is_ok() {
+        let table = acl.table();
+        if table.cluster.stage() == Stage::InUse {
+            let differs =
+                |own: &&Arc<User>| table.users.get(&own.name).is_none_or(|it| it.stored() != own.stored());
+            if let Some(user) = configured.values().find(differs).map(|own| own.name.as_str()) {
+                tracing::warn!(
+                    user,
+                    "an ACL user in this node's configuration is not the cluster's, which applies: change users with ACL SETUSER or ACL LOAD"
+                );
+            }
+            break;
+        }
+        let offered = match (table.change_to(&table.users, &acl.catalog), life.core.admin.get()) {
+            (Ok(change), Some(admin)) if !change.edits.is_empty() => {
+                admin.change(Verb::Users(change)).await.map(drop)
+            }
+            (Ok(_), _) => break,
+            (Err(why), _) => Err(AdminError::Rejected { why: why.to_string(), redis: None }),
+        };
+        if let Err(error) = offered
+            && error != AdminError::Outdated
+            && !std::mem::replace(&mut has_warned, true)
+        {
+            tracing::warn!(%error, "cannot give the cluster the configured ACL users yet: they apply on this node only");
+        }
+        tokio::time::sleep(PAUSE).await;
+    }
+    std::future::pending().await
+}

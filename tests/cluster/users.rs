@@ -1,0 +1,191 @@
+//! ACL users in a cluster: in force everywhere when a change answers, through pauses, restarts and backups, and never leaked.
+//!
+//! `CAPSTAN_ACL_ROUNDS` sets the number of changes under load. Every 25th is made while a node is paused, and takes a TTL.
+
+use capstan_tests::dev::{DevCluster, Shape};
+use capstan_tests::fleet::Fleet;
+use capstan_tests::ports::{free_port, local};
+use capstan_tests::process::{capstan, pause, signal};
+use capstan_tests::talk::{Routed, Talk, ask};
+use capstan_tests::wait::until;
+use capstan_tests::wire::tell;
+use rustix::process::Signal;
+use std::os::unix::fs::PermissionsExt;
+use std::path::{Path, PathBuf};
+use std::sync::atomic::{AtomicBool, Ordering::Relaxed};
+
+/// Asks until the node has a lease on its users, which a busy machine may interrupt.
+fn settled(talk: &mut Talk, line: &str) -> String {
+    let mut reply = String::new();
+    until(line, || {
+        reply = talk.ask(line);
+        !reply.starts_with("-CLUSTERDOWN") && !reply.starts_with("-LOADING")
+    });
+    reply
+}
+
+fn logged_in(port: u16, login: &str) -> Talk {
+    let mut talk = Talk::to(port);
+    assert_eq!(settled(&mut talk, &format!("AUTH {login}")), "+OK", "{login} at {port}");
+    talk
+}
+
+#[track_caller]
+fn admin(cluster: &DevCluster, args: &[&str]) -> String {
+    let (code, out, errors) = cluster.admin.run(args);
+    assert_eq!(code, 0, "{args:?}: {out}{errors}");
+    out + &errors
+}
+
+/// Ends the load, also when an assertion fails.
+struct Stop<'a>(&'a AtomicBool);
+
+impl Drop for Stop<'_> {
+    fn drop(&mut self) {
+        self.0.store(true, Relaxed);
+    }
+}
+
+#[test]
+fn no_node_executes_a_forbidden_command_after_setuser_has_answered() {
+    const FORBIDDEN: [&str; 4] = ["GET {a}", "SET {b} 1", "PUBLISH c m", "ECHO keyless"];
+    let rounds = std::env::var("CAPSTAN_ACL_ROUNDS").map_or(20, |text| text.parse().expect("a number"));
+    let cluster = DevCluster::start(Shape { shards: 3, replicas: 1, meta: 3 }, &[]).expect("a cluster");
+    let ports = Vec::from_iter(cluster.nodes().iter().map(|at| at.port()));
+    admin(&cluster, &["settings", "set", "cluster-node-timeout", "3000"]);
+    let change = |at: usize, rules: &str| {
+        assert_eq!(settled(&mut Talk::to(ports[at % ports.len()]), &format!("ACL SETUSER u {rules}")), "+OK");
+    };
+    change(0, "on >p ~* &* +@all");
+    let mut clients = Vec::from_iter(ports.iter().map(|port| logged_in(*port, "u p")));
+    clients.iter_mut().for_each(|client| assert_eq!(settled(client, "READONLY"), "+OK"));
+    let (stopped, seed) = (AtomicBool::new(false), cluster.nodes()[0].to_string());
+    std::thread::scope(|scope| {
+        let _stop = Stop(&stopped);
+        scope.spawn(|| {
+            let mut load = Routed::of(&seed);
+            (0_u64..)
+                .take_while(|_| !stopped.load(Relaxed))
+                .for_each(|n| _ = load.ask(&format!("INCR k{}", n % 64)));
+        });
+        for round in 0..rounds {
+            change(round, "+@all");
+            clients.iter_mut().for_each(|client| assert_eq!(settled(client, "ECHO allowed"), "allowed"));
+            let victim = ports[(round + 3) % ports.len()];
+            let paused = (round % 25 == 0).then(|| cluster.pid_at(victim).expect("a process"));
+            paused.into_iter().for_each(pause);
+            change(round + 1, "-get -set -publish -echo");
+            // They wait in the paused node's socket, and are the first thing that it sees.
+            clients.iter_mut().for_each(|client| FORBIDDEN.iter().for_each(|line| client.say(line)));
+            paused.into_iter().for_each(|pid| signal(pid, Signal::CONT));
+            for (client, port) in clients.iter_mut().zip(&ports) {
+                for line in FORBIDDEN {
+                    let reply = client.hear();
+                    let is_refused =
+                        reply.starts_with("-NOPERM") || reply.contains("not confirmed this node's ACL");
+                    assert!(is_refused, "round {round}, {line} at {port}: {reply}");
+                }
+            }
+        }
+    });
+}
+
+fn files_below(dir: &Path) -> Vec<PathBuf> {
+    let entries = std::fs::read_dir(dir).into_iter().flatten().flatten().map(|entry| entry.path());
+    entries.flat_map(|path| if path.is_dir() { files_below(&path) } else { vec![path] }).collect()
+}
+
+#[test]
+fn planted_passwords_are_found_nowhere_and_a_backup_carries_the_users() {
+    let cluster = DevCluster::start(Shape { shards: 1, replicas: 1, meta: 1 }, &[]).expect("a cluster");
+    let [port, other] = [0, 1].map(|at| cluster.nodes()[at].port());
+    let mut client = Talk::to(port);
+    assert_eq!(client.ask("CONFIG SET slowlog-log-slower-than 0 commandlog-request-larger-than 0"), "+OK");
+    assert_eq!(settled(&mut client, "ACL SETUSER u on >planted-1 ~* +@all"), "+OK");
+    let mut monitor = Talk::to(port);
+    assert_eq!(settled(&mut monitor, "MONITOR"), "+OK");
+    let lines = "ACL SETUSER u >planted-2 nonsense;ACL SETUSR u >planted-3;ACL DRYRUN u AUTH planted-4;AUTH u planted-5;\
+                 HELLO 2 AUTH u planted-1;AUTH u planted-1;MIGRATE 127.0.0.1 1 none 0 1 AUTH2 u planted-6;\
+                 CONFIG SET requirepass planted-7;ECHO end";
+    lines.split(';').for_each(|line| _ = settled(&mut client, line));
+    let mut seen = String::new();
+    while !seen.contains("\"end\"") {
+        seen += &monitor.hear();
+    }
+    for line in [
+        "SLOWLOG GET -1",
+        "COMMANDLOG GET -1 large-request",
+        "ACL LOG",
+        "ACL LIST",
+        "INFO ALL",
+        "CLIENT LIST",
+    ] {
+        seen += &settled(&mut client, line);
+    }
+    until("check sees the nodes differ", || cluster.admin.run(&["check"]).1.contains("requirepass differs"));
+    let history = admin(&cluster, &["history"]);
+    assert!(history.contains("created ACL user u"), "{history}");
+    seen += &(history + &cluster.admin.run(&["check", "--json"]).1 + &cluster.output());
+    let command_line = |pid| std::fs::read_to_string(format!("/proc/{pid}/cmdline")).unwrap_or_default();
+    seen.extend(cluster.serving().into_values().map(command_line));
+    assert!(!seen.contains("planted"), "{seen}");
+
+    let backup = cluster.folder().join("backup").display().to_string();
+    admin(&cluster, &["backup", "create", &backup]);
+    let user = settled(&mut client, "ACL GETUSER u");
+    let hash = user.split(' ').find(|word| word.len() == 64).expect("a hash");
+    let mut with_hash = 0;
+    for path in files_below(&cluster.folder()) {
+        let (Ok(bytes), Ok(facts)) = (std::fs::read(&path), path.metadata()) else { continue };
+        let text = String::from_utf8_lossy(&bytes);
+        assert!(!text.contains("planted"), "{}", path.display());
+        with_hash += usize::from(text.contains(hash));
+        assert!(!text.contains(hash) || facts.permissions().mode() & 0o777 == 0o600, "{}", path.display());
+    }
+    assert!(with_hash >= 3, "the meta server and both nodes keep it");
+
+    assert_eq!(settled(&mut Talk::to(other), "ACL DELUSER u"), ":1");
+    assert!(client.0.reply().is_err(), "its client on another node is disconnected");
+    assert!(admin(&cluster, &["backup", "restore", &backup, "--yes"]).contains("keeps its ACL users"));
+    assert_eq!(settled(&mut Talk::to(other), "ACL USERS"), "*1 default");
+    admin(&cluster, &["backup", "restore", &backup, "--yes", "--replace"]);
+    logged_in(other, "u planted-1");
+}
+
+#[test]
+fn a_stale_file_undoes_nothing_and_a_restart_without_the_meta_group_opens_nothing() {
+    let mut fleet = Fleet::with_secret();
+    let [meta, port, new] = [(); 3].map(|()| free_port().expect("a free port"));
+    let address = local(meta).to_string();
+    let peers = format!("--peers=1@{address}");
+    fleet.start("meta", &mut capstan(&["meta", "--port", &meta.to_string(), "--id=1", &peers]));
+    let start = |fleet: &mut Fleet, port: u16| {
+        let mut command = capstan(&["node", "--port", &port.to_string(), "--meta", &address]);
+        command.args(["--user", "old on >p +@all"]);
+        fleet.start(&format!("node-{port}"), &mut command).stop_with = Signal::INT;
+        until("the node listens", || tell(local(port), "PING").is_ok());
+    };
+    start(&mut fleet, port);
+    let operator = fleet.admin(address.clone());
+    until("a cluster", || operator.run(&["create", &local(port).to_string(), "--yes"]).0 == 0);
+    until("it takes the configured user", || operator.run(&["history"]).1.contains("created ACL user old"));
+    let mut client = Talk::to(port);
+    assert_eq!(settled(&mut client, "ACL DELUSER old"), ":1");
+    assert_eq!(settled(&mut client, "ACL SETUSER default >root"), "+OK");
+
+    start(&mut fleet, new);
+    until("a new node has the users", || ask(new, "PING").starts_with("-NOAUTH"));
+    assert_eq!(settled(&mut logged_in(new, "root"), "ACL USERS"), "*1 default");
+
+    let meta_pid = fleet.running["meta"].pid();
+    pause(meta_pid);
+    fleet.take(&format!("node-{port}")).stop(Signal::INT);
+    start(&mut fleet, port);
+    assert!(ask(port, "PING").starts_with("-NOAUTH"));
+    assert_eq!(settled(&mut Talk::to(port), "AUTH old p").split(' ').next(), Some("-WRONGPASS"));
+    let mut client = logged_in(port, "root");
+    assert!(settled(&mut client, "INFO server").contains("redis_version"));
+    assert!(client.ask("CONFIG SET timeout 1").starts_with("-CLUSTERDOWN"));
+    signal(meta_pid, Signal::CONT);
+    assert_eq!(settled(&mut client, "ACL USERS"), "*1 default");
+}
