@@ -74,6 +74,10 @@ fn run_seeded(pair: &Pair, is_exact: bool) {
     let steps = number("COMPAT_STEPS").unwrap_or(STEPS);
     for _ in 0..steps {
         let rules = Vec::from_iter((0..rng.gen_range(1..4)).map(|_| rule(&mut rng)));
+        // Redis 7.0 forgets an open selector when another word opens one.
+        if !is_exact && rules.iter().rev().skip(1).any(|rule| rule.starts_with('(') && !rule.ends_with(')')) {
+            continue;
+        }
         let rules = rules.iter().map(String::as_str);
         same(&mut admin, &Vec::from_iter(["ACL", "SETUSER", "u"].into_iter().chain(rules)));
         if is_exact {
