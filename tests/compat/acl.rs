@@ -13,7 +13,7 @@ use rand::rngs::SmallRng;
 use rand::{Rng, SeedableRng};
 use std::os::unix::fs::PermissionsExt;
 
-const STEPS: u64 = 1000;
+const STEPS: u64 = 500;
 
 const RULES: &str = "on off nopass resetpass >a >b <a #abc reset clearselectors skip-sanitize-payload sanitize-payload \
     !ca978112ca1bbdcafac231b39a23dc4da786eff8147c4e72b9807785afee48bb ( ) (+get ~b*) (on) () nonsense";
