@@ -202,6 +202,8 @@ fn workers(setting: i64, cpus: usize) -> usize {
 
 /// Runs a meta server until it is told to stop.
 pub(crate) fn meta(args: MetaServer, announce: Announce) -> Ended {
+    // The store holds password hashes, and creates its files itself.
+    rustix::process::umask(rustix::fs::Mode::from_raw_mode(0o077));
     let secret = match secret::read(args.secret_file.as_deref()) {
         Ok(secret) => secret,
         Err(ended) => return ended,

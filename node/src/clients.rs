@@ -40,6 +40,8 @@ pub struct Names {
     pub library_version: String,
     /// The user that it acts as.
     pub user: String,
+    /// Since when it has been expected to log in.
+    pub anonymous_since: Option<Boot>,
 }
 
 /// What a connection tells about itself after a batch of commands.
@@ -200,6 +202,18 @@ impl Client {
     #[must_use]
     pub fn names(&self) -> Names {
         self.names.lock().clone()
+    }
+
+    /// Since when it has been expected to log in.
+    #[must_use]
+    pub fn anonymous_since(&self) -> Option<Boot> {
+        self.names.lock().anonymous_since
+    }
+
+    /// Whether it receives messages or MONITOR's lines.
+    #[must_use]
+    pub fn is_listening(&self) -> bool {
+        self.is_subscriber() || self.monitor.load(Relaxed)
     }
 
     /// Changes what it calls itself.

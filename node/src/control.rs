@@ -34,6 +34,7 @@ pub(crate) mod stall;
 pub mod supervised;
 pub(crate) mod topology_cache;
 pub(crate) mod unexplained;
+mod users;
 pub mod watch;
 
 use super::view::{View, ViewSource};
@@ -208,12 +209,14 @@ async fn live(
 
     let mut life = Life::new(Arc::clone(&core), (node, incarnation), (leader, any), folder);
     life.program_began = supervisor.and_then(Supervised::began).unwrap_or(core.started);
+    life.secret = config.secret.clone();
     let life = Arc::new(life);
     // A node that runs twice in one process keeps its first way to the group; both lead to the same one.
     let _ = core.admin.set(Arc::new(Proposer::new(&life, admin)));
     let (states, installed) = tokio::sync::watch::channel(Arc::new(Topology::default()));
     let (seen, kept) = (states.subscribe(), states.subscribe());
     let mut tasks = Tasks::default();
+    tasks.start("users", users::run(Arc::clone(&life), states.subscribe()));
     tasks.start("watch or heartbeats", adoption::attend(Arc::clone(&life), obeyed, known, states));
     core.disk.until_open().await;
     // Only now: a start that is refused for what is on its disk would be refused again.
@@ -373,6 +376,7 @@ pub struct Control {
     pub(crate) promoting: AtomicBool,
     pub(crate) clients: Arc<Clients>,
     pub(crate) blocking: Arc<Blocking>,
+    pub(crate) acl: Arc<crate::acl::Acl>,
 }
 
 impl std::ops::Deref for Control {

@@ -8,7 +8,6 @@ use crate::clients::monitors::Monitors;
 use crate::clients::outgoing::Targets;
 use crate::clients::pause::Pause;
 use crate::clients::scripts::RunningScripts;
-use crate::config::Key;
 use crate::control::Control;
 use crate::engine::Engine;
 use crate::metrics::gauges::Gauges;
@@ -41,6 +40,8 @@ pub struct NodeCore {
     pub control: Arc<Control>,
     /// Who is connected.
     pub clients: Arc<Clients>,
+    /// Who may do what.
+    pub acl: Arc<crate::acl::Acl>,
     /// Who caches keys.
     pub trackers: Arc<crate::clients::tracking::Trackers>,
     /// Who waits for elements.
@@ -95,6 +96,6 @@ impl NodeCore {
     /// Whether clients must say a password.
     #[must_use]
     pub fn needs_password(&self) -> bool {
-        !self.config.text(Key::Requirepass).is_empty()
+        !self.acl.table().default.accepts(None)
     }
 }

@@ -3,6 +3,7 @@
 //! This crate has the upper layers, and re-exports the lower ones. `docs/internals/architecture.md` has their order.
 #![forbid(unsafe_code)]
 
+pub mod acl;
 pub mod clients;
 pub mod commands;
 pub mod connection;

@@ -190,7 +190,8 @@ impl Server {
         let mut command = Command::new(program);
         command.args(args(address.port(), dir.path())).current_dir(&dir).envs(PATIENT);
         let mut process = Process::logged(&mut command, dir.path().join("stdout.log"))?;
-        process.await_ready(LIMIT, |_| match Wire::connect(address)?.ask(&["PING"])? == b"+PONG\r\n" {
+        let is_ready = |reply: Vec<u8>| reply == b"+PONG\r\n" || reply.starts_with(b"-NOAUTH");
+        process.await_ready(LIMIT, |_| match is_ready(Wire::connect(address)?.ask(&["PING"])?) {
             true => Ok(()),
             false => Err(io::Error::other(format!("no PONG from {address}"))),
         })?;

@@ -12,4 +12,5 @@ mod nodes;
 mod redis_cli;
 mod tls;
 mod traffic;
+mod users;
 mod writers;

@@ -6,6 +6,7 @@
 
 #![allow(clippy::print_stdout)] // a skipped test and the seed of a random run are said aloud
 
+mod acl;
 mod arrays;
 mod commands;
 mod compare;

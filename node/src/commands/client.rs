@@ -324,7 +324,8 @@ fn list(ctx: &mut Ctx<'_>, args: Args<'_>) -> Outcome {
 fn kill(ctx: &mut Ctx<'_>, args: Args<'_>) -> Outcome {
     let me = ctx.session.client.as_ref().map(|client| client.id);
     let old_form = args.len() == 3;
-    let filter = if old_form { Filter::from_address(args.at(2)) } else { Filter::read(args)? };
+    let filter =
+        if old_form { Filter::from_address(args.at(2)) } else { Filter::read(args, &ctx.core.acl.table())? };
     let mut killed = 0;
     let here = ctx.core.clients.list();
     // One that was cut off a moment ago is gone for whoever asks, though its connection may still be ending.

@@ -43,7 +43,7 @@ impl Filter {
     }
 
     /// The options of `CLIENT KILL`, from argument 2 on.
-    pub(crate) fn read(args: Args<'_>) -> Result<Self, Error> {
+    pub(crate) fn read(args: Args<'_>, users: &crate::acl::table::Table) -> Result<Self, Error> {
         let mut filter = Self::default();
         let mut at = 2;
         while at < args.len() {
@@ -61,7 +61,7 @@ impl Filter {
             } else if args.is(at, "laddr") {
                 filter.to = text();
             } else if args.is(at, "user") {
-                if value != b"default" {
+                if users.get(value).is_none() {
                     return Err(Error::err(format!("No such user '{}'", String::from_utf8_lossy(value))));
                 }
                 filter.user = text();

@@ -165,6 +165,7 @@ fn propose(ctx: &mut Ctx<'_>, change: &Change) -> Outcome {
 }
 
 fn rewrite(ctx: &mut Ctx<'_>, _: Args<'_>) -> Outcome {
+    super::acl::before_rewrite(ctx.core);
     let config = &ctx.core.config;
     let unsaved = config.unsaved();
     let Some(path) = config.file() else {

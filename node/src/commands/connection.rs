@@ -1,11 +1,10 @@
 //! The connection itself: who it is, which protocol and database it speaks to, and its end.
 
 use super::session::ReplyMode;
-use super::{Arg, Args, Ctx, Flags, Group, Outcome, Spec, auth};
+use super::{Arg, Args, Ctx, Flags, Group, Outcome, Spec, acl};
 use crate::clients::line;
 use crate::config::{Key, Mode};
 use crate::resp::{Error, Resp};
-use std::sync::atomic::Ordering::Relaxed;
 
 const ANYTIME: Flags = Flags::NOSCRIPT.and(Flags::LOADING).and(Flags::STALE).and(Flags::FAST);
 
@@ -136,16 +135,12 @@ fn reset(ctx: &mut Ctx<'_>, _: Args<'_>) -> Outcome {
     ctx.session.asking = false;
     ctx.session.no_touch = false;
     ctx.session.reply = ReplyMode::On;
-    ctx.session.user = "default".into();
-    ctx.session.authenticated = ctx.core.config.text(Key::Requirepass).is_empty();
+    acl::greet(ctx.core, ctx.session);
     ctx.set_resp(Resp::Two);
     if let Some(client) = &ctx.session.client {
         client.set_no_evict(false);
         client.set_no_touch(false);
-        client.rename(|names| {
-            names.name.clear();
-            names.user = "default".into();
-        });
+        client.rename(|names| names.name.clear());
     }
     ctx.out.simple("RESET");
     Ok(())
@@ -153,7 +148,7 @@ fn reset(ctx: &mut Ctx<'_>, _: Args<'_>) -> Outcome {
 
 fn authenticate(ctx: &mut Ctx<'_>, args: Args<'_>) -> Outcome {
     let (user, password) = match args.len() {
-        2 if ctx.core.config.text(Key::Requirepass).is_empty() => {
+        2 if ctx.core.acl.table().default.is_nopass() => {
             return Err(Error::err(
                 "AUTH <password> called without any password configured for the default user. Are you sure your configuration is correct?",
             ));
@@ -162,20 +157,9 @@ fn authenticate(ctx: &mut Ctx<'_>, args: Args<'_>) -> Outcome {
         3 => (args.at(1), args.at(2)),
         _ => return Err(Error::Syntax),
     };
-    log_in(ctx, user, password)?;
-    ctx.out.ok();
-    Ok(())
-}
-
-/// Takes a user on if the password is right. A wrong one leaves the connection as it was.
-fn log_in(ctx: &mut Ctx<'_>, user: &[u8], password: &[u8]) -> Result<(), Error> {
-    let wanted = ctx.core.config.text(Key::Requirepass);
-    if user != b"default" || !(wanted.is_empty() || auth::same(password, wanted.as_bytes())) {
-        ctx.core.gauges.logins_refused.fetch_add(1, Relaxed);
-        return Err(Error::WrongPass);
+    if acl::log_in(ctx, args, user, password)? {
+        ctx.out.ok();
     }
-    ctx.session.authenticated = true;
-    ctx.session.user = "default".into();
     Ok(())
 }
 
@@ -223,10 +207,12 @@ impl<'a> Hello<'a> {
 
 fn hello(ctx: &mut Ctx<'_>, args: Args<'_>) -> Outcome {
     let hello = Hello::read(args)?;
-    if let Some((user, password)) = hello.login {
-        log_in(ctx, user, password)?;
+    if let Some((user, password)) = hello.login
+        && !acl::log_in(ctx, args, user, password)?
+    {
+        return Ok(());
     }
-    if !ctx.session.authenticated && !ctx.core.config.text(Key::Requirepass).is_empty() {
+    if acl::needs_login(ctx.core, ctx.session) {
         return Err(Error::Custom(
             "NOAUTH HELLO must be called with the client already authenticated, otherwise the HELLO <proto> AUTH <user> <pass> option can be used to authenticate the client and select the RESP protocol version at the same time".into(),
         ));

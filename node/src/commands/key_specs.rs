@@ -52,6 +52,18 @@ impl KeyUse {
     /// It is a shard channel, which has a slot as a key does: SPUBLISH.
     pub const CHANNEL: Self = Self(Self::NOT_KEY);
 
+    /// Whether the user needs the permission to read the key.
+    #[must_use]
+    pub const fn reads(self) -> bool {
+        self.0 & Self::ACCESS != 0
+    }
+
+    /// Whether the user needs the permission to write the key.
+    #[must_use]
+    pub const fn writes(self) -> bool {
+        self.0 & (Self::UPDATE | Self::INSERT | Self::DELETE) != 0
+    }
+
     /// As COMMAND INFO spells it.
     pub fn words(self) -> impl Iterator<Item = &'static str> + Clone {
         const WORDS: [(u16, &str); 9] = [
@@ -295,6 +307,21 @@ impl Keys {
             uses.extend(found.iter().map(|at| (*at, usage)));
         }
         uses
+    }
+
+    /// The index of the first key for which `allows` says no.
+    #[must_use]
+    pub fn first_refused(self, args: Args<'_>, allows: impl Fn(usize, KeyUse) -> bool) -> Option<usize> {
+        match (self.shape, self.specs) {
+            (Shape::None, _) => None,
+            (Shape::First, [only]) if args.len() > 1 => {
+                (!allows(1, only.exact.map_or(only.usage, |exact| exact(args)))).then_some(1)
+            }
+            (Shape::First | Shape::Other, _) => {
+                let mut uses = self.uses(args).into_iter().map(|(at, usage)| (at as usize, usage));
+                uses.find(|(at, usage)| !allows(*at, *usage)).map(|(at, _)| at)
+            }
+        }
     }
 
     /// The first and the last key and the step, for clients that know one run of keys: the runs at the beginning.

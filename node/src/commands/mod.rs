@@ -5,8 +5,8 @@
 //! is done by `dispatch` before the function runs.
 
 pub(crate) mod acks;
+pub mod acl;
 mod array;
-pub(crate) mod auth;
 pub(crate) mod bitmap;
 pub(crate) mod categories;
 pub(crate) mod client;
@@ -50,6 +50,7 @@ pub(crate) mod replication;
 mod sample;
 mod save;
 pub(crate) mod script;
+mod secrets;
 pub(crate) mod server;
 pub mod session;
 pub(crate) mod set;
@@ -109,10 +110,12 @@ impl Ctx<'_> {
     /// Lets the command wait for one of these keys, whose lanes are held. Not inside a transaction.
     fn block_on<'k>(
         &mut self,
+        args: Args<'_>,
         keys: impl Iterator<Item = Key<'k>>,
         wanted: Wanted,
         timeout: Option<Duration>,
     ) {
+        let wanted = Wanted { attempt: acl::guarded(self, args, wanted.attempt), ..wanted };
         let id = self.session.client.as_ref().map_or(0, |client| client.id);
         let (node, client) =
             ((&self.core.lanes, &self.core.blocking), (id, self.session.resp, own_ip(self.session)));

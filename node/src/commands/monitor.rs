@@ -3,7 +3,7 @@
 //! A line is pushed while the command's lanes are held, so commands on one key appear in the order in which they ran.
 
 use super::invoke::call::Within;
-use super::{Args, Ctx, Flags, Group, Outcome, Spec, transfer};
+use super::{Args, Ctx, Flags, Group, Outcome, Spec, secrets};
 use crate::resp::Error;
 use std::io::Write;
 
@@ -52,22 +52,11 @@ fn show(ctx: &Ctx<'_>, spec: &Spec, args: Args<'_>) {
         Within::Script => write!(line, "lua]"),
         Within::Connection | Within::Exec => write!(line, "{}]", client.from),
     };
-    let secrets = secrets(spec, args);
+    let secrets = secrets::positions(spec, args);
     let shown = |(at, arg)| if secrets.binary_search(&at).is_ok() { b"(redacted)".as_slice() } else { arg };
     append_arguments(&mut line, args.from(0).enumerate().map(shown), SHOWN_MAX);
     line.extend_from_slice(b"\r\n");
     ctx.core.monitors.each(|monitor| _ = monitor.push(ctx.core, &line));
-}
-
-/// The positions of user names and passwords, ascending. CONFIG SET needs none: it is never shown.
-fn secrets(spec: &Spec, args: Args<'_>) -> Vec<usize> {
-    match spec.name {
-        "auth" => (1..args.len()).collect(),
-        // Also in a HELLO that is malformed.
-        "hello" => (2..args.len()).filter(|at| args.is(at - 1, "auth") || args.is(at - 2, "auth")).collect(),
-        "migrate" => transfer::secrets(args),
-        _ => Vec::new(),
-    }
 }
 
 /// Appends quoted arguments until `room` bytes are used. An argument takes one byte more than it has, so that empty ones count.

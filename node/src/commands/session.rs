@@ -26,7 +26,7 @@ pub struct Session {
     /// It may do more than HELLO and AUTH.
     pub authenticated: bool,
     /// The user it acts as.
-    pub user: Box<str>,
+    pub login: super::acl::Login,
     /// READONLY was said: reads may be served from a replica.
     pub readonly: bool,
     /// ASKING was said: holds for the next command.

@@ -12,6 +12,7 @@ pub(crate) use super::key_specs::{KeySpec, KeyUse, Keys, Place, Shown};
 /// All families. A new family is one line here.
 pub(crate) static FAMILIES: &[&[Spec]] = &[
     super::acks::ROWS,
+    super::acl::ROWS,
     super::array::ROWS,
     super::bitmap::ROWS,
     super::client::ROWS,

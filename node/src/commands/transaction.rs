@@ -7,9 +7,10 @@
 use super::invoke::account::Account;
 use super::invoke::call::{Within, call};
 pub(crate) use super::transaction_rows::ROWS;
-use super::{Args, Ctx, Outcome, cluster};
+use super::{Args, Ctx, Outcome, acl, cluster};
 use crate::config::Key as Setting;
 use crate::resp::Error;
+use crate::resp::args::OwnedArgs;
 use crate::store::watch::WatchedKey;
 
 /// `MULTI`
@@ -46,7 +47,10 @@ pub(super) fn exec(ctx: &mut Ctx<'_>, _: Args<'_>) -> Outcome {
         ctx.out.null_array();
         return Ok(());
     }
-    if let Some(later) = cluster::all_queued(ctx.core, ctx.session.resp, &multi.queue) {
+    let is_permitted = |(command, args): &(_, OwnedArgs)| acl::may_run(ctx.session, *command, args.args());
+    if multi.queue.iter().all(is_permitted)
+        && let Some(later) = cluster::all_queued(ctx.core, ctx.session.resp, &multi.queue)
+    {
         if let Some((_, first)) = multi.queue.first() {
             cluster::may_gather(ctx, first.args());
         }
@@ -58,6 +62,11 @@ pub(super) fn exec(ctx: &mut Ctx<'_>, _: Args<'_>) -> Outcome {
     ctx.within = Within::Exec;
     let mut account = Account::of_each(ctx.core, ctx.core.env.clock.boot());
     for (command, args) in &multi.queue {
+        if let Err(error) = acl::permit_queued(ctx, *command, args.args()) {
+            ctx.core.note_error(&error);
+            ctx.out.error(&error);
+            continue;
+        }
         // SELECT may have been one of them.
         ctx.data.set_db(ctx.session.db);
         let done = call(ctx, &mut account, *command, args.args());

@@ -115,8 +115,7 @@ fn admit_tls(core: &Arc<NodeCore>, stream: Arc<TcpStream>, session: Session) {
 }
 
 fn start(core: &Arc<NodeCore>, stream: Arc<TcpStream>, place: Place) {
-    let authenticated = core.config.text(Key::Requirepass).is_empty();
-    tokio::spawn(connection::serve(core.clone(), stream, place, authenticated));
+    tokio::spawn(connection::serve(core.clone(), stream, place));
 }
 
 /// Small replies leave at once; a client whose machine is gone is noticed.

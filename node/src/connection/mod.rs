@@ -75,14 +75,10 @@ struct Connection {
 }
 
 /// Serves a client until it leaves or is cut off.
-pub async fn serve(core: Arc<NodeCore>, stream: Arc<TcpStream>, place: Place, authenticated: bool) {
+pub async fn serve(core: Arc<NodeCore>, stream: Arc<TcpStream>, place: Place) {
     core.stats.connections.fetch_add(1, Ordering::Relaxed);
-    let session = Session {
-        client: Some(place.client().clone()),
-        authenticated,
-        user: "default".into(),
-        ..Session::default()
-    };
+    let mut session = Session { client: Some(place.client().clone()), ..Session::default() };
+    crate::commands::acl::greet(&core, &mut session);
     let outbox = place.client().outbox().cloned().unwrap_or_else(|| Arc::new(Outbox::new(stream.clone())));
     let mut connection = Connection { core, stream, place, session, input: Input::default(), outbox };
     match connection.run().await {

@@ -24,6 +24,8 @@ pub enum Verb {
     },
     /// Loads or deletes libraries of functions.
     Libraries(LibraryChange),
+    /// Sets or deletes ACL users.
+    Users(capstan_proto::users::UserChange),
     /// Makes a node a replica of a shard.
     Replicate {
         /// Which node.
@@ -133,6 +135,9 @@ pub enum AdminError {
         /// In Redis' words, without `ERR `, if Redis has a case like it.
         redis: Option<String>,
     },
+    /// The change was computed from ACL users that have changed since: nothing changed.
+    #[error("the ACL users have changed meanwhile: try again")]
+    Outdated,
     /// It cannot be reached, or has no leader: nothing was proposed.
     #[error("the meta group is unreachable: {0}")]
     Unreachable(String),
@@ -147,7 +152,7 @@ impl AdminError {
     pub fn reply(&self, command: &str) -> Error {
         match self {
             Self::Rejected { redis: Some(words), .. } => Error::err(words),
-            Self::Rejected { redis: None, .. } | Self::Unreachable(_) | Self::Unknown(_) => {
+            Self::Rejected { redis: None, .. } | Self::Outdated | Self::Unreachable(_) | Self::Unknown(_) => {
                 Error::err(format!("{command} failed: {self}"))
             }
         }

@@ -98,6 +98,7 @@ struct Stream<'a> {
     lag: Lag,
     /// How many whole copies have come, and the first heartbeat since.
     copies: (u64, u64),
+    sent: super::users::Sent,
 }
 
 impl<'a> Stream<'a> {
@@ -109,7 +110,19 @@ impl<'a> Stream<'a> {
     ) -> Self {
         let Opened { address, up, down } = opened;
         let lag = Lag::default();
-        Self { life, seen, group, number, address, up, down, unanswered: 0, lag, copies: (0, 0) }
+        Self {
+            life,
+            seen,
+            group,
+            number,
+            address,
+            up,
+            down,
+            unanswered: 0,
+            lag,
+            copies: (0, 0),
+            sent: Default::default(),
+        }
     }
 
     /// Sends and listens until the stream is of no use any more, and says why.
@@ -176,6 +189,7 @@ impl<'a> Stream<'a> {
             let sequence = lease.send(self.number, now);
             (sequence, lease.reached(), lease.confirmed(), lease.claim())
         });
+        self.sent.note(sequence, life.core.env.clock.boot());
         let copies = life.report.copies();
         if copies != self.copies.0 {
             self.copies = (copies, sequence);
@@ -195,6 +209,7 @@ impl<'a> Stream<'a> {
             link_down_ms: link_down(life, claim).as_millis() as u64,
             disk_ms: life.writing.lasts(&*core.env.clock).as_millis() as u64,
             settings: super::settings::differing(&core.config, &self.seen.borrow()),
+            password_tag: Some(password_tag(life)),
             certificate_expires_ms: core.env.net.tls().and_then(|tls| tls.expires()).map_or(0, |at| at.0),
             ..v1::Health::default()
         };
@@ -227,6 +242,7 @@ impl<'a> Stream<'a> {
             why => format!("the meta leader refuses a lease: {why}"),
         };
         let newest = reply.version.and_then(|version| Version::try_from(version).ok());
+        self.sent.answered(self.life, reply.sequence, newest);
         let grant = match reply.grant.map(grant).transpose() {
             Ok(grant) => grant,
             Err(error) => {
@@ -256,6 +272,12 @@ impl<'a> Stream<'a> {
             self.life.rewatch.send_replace(());
         }
     }
+}
+
+/// What lets `capstan check` compare `requirepass` between nodes without learning it.
+fn password_tag(life: &Life) -> u32 {
+    let password = life.core.config.text(crate::config::Key::Requirepass);
+    if password.is_empty() { 0 } else { life.secret.tag_of(password.as_bytes()) }
 }
 
 /// What there is to say beside the lease. The first command is told of the epoch that is claimed, and no other.
@@ -290,6 +312,7 @@ fn told(life: &Life, claim: Option<Lead>) -> v1::HeartbeatRequest {
             .collect(),
         taken_in: report.taken_in(claim).into_iter().map(taken_in).collect(),
         unexplained: report.unexplained(claim),
+        users: Some((&*life.users_kept.lock()).into()),
         ..v1::HeartbeatRequest::default()
     }
 }

@@ -74,6 +74,10 @@ pub struct Life {
     pub(super) registered: Boot,
     /// Why heartbeats fail or get no lease, for the log; empty while they succeed.
     pub(super) trouble: Mutex<String>,
+    /// The ACL users of this version are in force, and on disk.
+    pub(super) users_kept: Mutex<Version>,
+    /// The cluster secret.
+    pub(super) secret: capstan_proto::auth::Secret,
     lease: Mutex<NodeLease>,
     stall: Mutex<Stall>,
     heard: AtomicU64,
@@ -118,6 +122,8 @@ impl Life {
             unrecorded: Mutex::default(),
             registered: core.env.clock.boot(),
             trouble: Mutex::default(),
+            users_kept: Mutex::default(),
+            secret: Default::default(),
             stall: Mutex::default(),
             lease: Mutex::new(NodeLease::new(node, incarnation, core.env.rules)),
             ttl_ms: AtomicU64::new(LEASE_TTL_DEFAULT_MS),

@@ -74,12 +74,14 @@ impl Proposer {
                 }
             }
         };
-        let asked = tokio::time::timeout(LIMIT, asking).await;
+        // The meta leader waits one TTL for a node that misses a change of the users.
+        let limit = if matches!(verb, Verb::Users(_)) { LIMIT + 2 * life.ttl() } else { LIMIT };
+        let asked = tokio::time::timeout(limit, asking).await;
         match asked {
             Ok(done) => done,
             Err(_) => Err(match sent {
                 Sent::Never => AdminError::Unreachable("no leader answered in time".to_owned()),
-                Sent::Perhaps => AdminError::Unknown(format!("no answer within {} s", LIMIT.as_secs())),
+                Sent::Perhaps => AdminError::Unknown(format!("no answer within {} s", limit.as_secs())),
             }),
         }
     }
@@ -146,6 +148,7 @@ impl Proposer {
                 Wire::SetSetting(v1::Setting { name: name.to_owned(), value })
             }
             Verb::Libraries(change) => Wire::Libraries((&change).into()),
+            Verb::Users(change) => Wire::Users((&change).into()),
             Verb::Replicate { node, shard } => {
                 Wire::Replicate(v1::ReplicateVerb { node: bytes(&node.0), shard: bytes(&shard.0) })
             }
@@ -237,6 +240,7 @@ async fn begun(life: &Life, id: MigrationId, verb: &Verb) -> Result<Done, AdminE
         Verb::Vacate { slots, refusal, from: _ } => (&slots[..], None, Some(*refusal)),
         Verb::SetSetting { .. }
         | Verb::Libraries(_)
+        | Verb::Users(_)
         | Verb::Replicate { .. }
         | Verb::Ask { .. }
         | Verb::Meet { .. }
@@ -266,6 +270,9 @@ async fn ended(life: &Life, id: MigrationId) -> Arc<Topology> {
 }
 
 fn rejected(reply: v1::ProposeReply) -> AdminError {
+    if reply.rejected_code == capstan_proto::users::OUTDATED {
+        return AdminError::Outdated;
+    }
     let mut redis = None;
     // A meta server of the first release says it in its own words only.
     if let Some(Reported::Refused(refusal)) = reply.finished.and_then(|finished| finished.outcome) {

@@ -221,6 +221,7 @@ impl Applicant<'_> {
             return Ok(Err(refused(reply)));
         }
         let incarnation = reply.incarnation.ok_or(BadMessage::Missing("incarnation"))?.try_into()?;
+        self.core.acl.expect_users(reply.has_users);
         Ok(Ok(Next::Registered(GroupId::from_slice(&reply.group)?, incarnation)))
     }
 

@@ -61,6 +61,7 @@ impl LongCall {
         take_logged();
         let call = Call { command: self.command, args: self.args.args(), keys: self.args.key_places() };
         let now = Now::read(core);
+        crate::commands::acl::refresh(core, session, now.boot);
         let mut ran = Ran { tenure: core.serving.tenure(now.boot), ..Ran::default() };
         let _running = self.command.map(|command| core.control.busy.begin(command.spec.name, now.boot));
         let touched = Touched::begin(core, core.trace.get(), now.boot);

@@ -204,6 +204,7 @@ fn chunk(
         return (0, None);
     }
     let now = Now::read(core);
+    crate::commands::acl::refresh(core, session, now.boot);
     if ran.at == Boot::default() {
         ran.tenure = core.serving.tenure(now.boot);
     }

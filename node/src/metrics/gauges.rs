@@ -52,6 +52,8 @@ pub struct Gauges {
     http_silent_until: AtomicU64,
     /// Wrong passwords.
     pub logins_refused: AtomicU64,
+    /// Commands that ACL rules have refused: as such, for a key, and for a channel.
+    pub denied: [AtomicU64; 3],
     /// Clients cut off because their request outgrew `client-query-buffer-limit`.
     pub cut_for_query: AtomicU64,
     /// Clients cut off because their replies outgrew `client-output-buffer-limit`.
@@ -139,6 +141,7 @@ impl Gauges {
         self.samples.lock().clear();
         self.errors.lock().clear();
         self.memory_peak.store(memory, Relaxed);
+        self.denied.iter().for_each(|counter| counter.store(0, Relaxed));
         for counter in
             [&self.logins_refused, &self.cut_for_query, &self.cut_for_output, &self.cut_for_silence]
         {

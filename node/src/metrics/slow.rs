@@ -242,8 +242,10 @@ impl Event {
 /// The arguments of an entry. What may be a password is not among them.
 fn shown(slow: &Slow<'_>) -> Vec<Vec<u8>> {
     let Slow { name, secrets, args, others, .. } = slow;
-    let secret = ["auth", "hello", "config|set"].contains(&name.as_str());
-    let open = if secret { 1 + usize::from(name.contains('|')) } else { args.len() };
+    let named = 1 + usize::from(name.contains('|'));
+    // If all arguments are hidden, one placeholder stands for them.
+    let secret = !secrets.is_empty() && secrets.len() + named == args.len();
+    let open = if secret { named } else { args.len() };
     let kept = if open > ARGS_MAX { ARGS_MAX - 1 } else { open };
     let arg = |(at, arg)| if secrets.contains(&at) { NOT_SHOWN.to_vec() } else { shortened(arg) };
     let mut shown: Vec<Vec<u8>> = args.from(0).take(kept).enumerate().map(arg).collect();

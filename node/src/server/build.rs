@@ -34,10 +34,16 @@ impl NodeCore {
             engine.lanes.observers().listen(me.clone());
             let services = Services::new(engine.clone(), me.clone());
             let (admin, notices, busy, promoting, clients, blocking) = Default::default();
-            let control = Arc::new(Control { services, admin, notices, busy, promoting, clients, blocking });
+            let (pubsub, catalog) =
+                (crate::pubsub::PubSub::new(services.clone()), crate::commands::acl::catalog());
+            let acl =
+                Arc::new(crate::acl::Acl::new(engine.clone(), Arc::clone(&clients), pubsub.clone(), catalog));
+            let control =
+                Arc::new(Control { services, admin, notices, busy, promoting, clients, blocking, acl });
             Self {
                 me: me.clone(),
-                pubsub: crate::pubsub::PubSub::new(control.services.clone()),
+                pubsub,
+                acl: control.acl.clone(),
                 engine,
                 disk: control.disk.clone(),
                 replication: control.replication.clone(),

@@ -39,10 +39,12 @@ pub(super) async fn run(core: Arc<NodeCore>) {
         let is_limited = core.config.size(Key::Maxmemory) != 0;
         core.log.set_budgets(backlog, if is_limited { UNREAD_LOG_BYTES } else { backlog });
         evict_clients(&core);
+        core.acl.tick(core.env.clock.boot());
         core.log.set_required(required(&core));
         count = count.wrapping_add(1);
         if count.is_multiple_of(SWEEP_TICKS) {
             sweep_clients(&core);
+            core.acl.sweep(core.env.clock.boot());
             crate::persistence::saving::when_due(&core.disk);
             core.targets.sweep(core.env.clock.boot());
         }

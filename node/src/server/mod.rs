@@ -58,6 +58,9 @@ pub enum NodeError {
     /// The certificates cannot be used.
     #[error(transparent)]
     Tls(#[from] TlsError),
+    /// The configured ACL users cannot be used.
+    #[error("{0}")]
+    Users(String),
     /// Its background tasks failed.
     #[error("the node stopped after an error: {0}")]
     Ended(String),
@@ -110,6 +113,9 @@ impl Server {
         let alone = if settings.in_cluster() { None } else { Some(open_alone(&env, &settings).await?) };
         settings.fit_maxclients(RealNet::descriptors());
         let core = NodeCore::new(env, settings);
+        let acl = core.acl.clone();
+        let started = tokio::task::spawn_blocking(move || acl.start()).await;
+        started.unwrap_or_else(|error| Err(error.to_string())).map_err(NodeError::Users)?;
         // After everything that takes time: who connects waits for an answer from then on.
         let admin = listen::admin(&core.config).await?;
         let listeners = listen::all(&core.config).await?;

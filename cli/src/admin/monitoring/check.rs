@@ -4,6 +4,7 @@
 
 mod aside;
 mod certificates;
+mod passwords;
 mod settings;
 
 use crate::admin::client::connect;
@@ -91,6 +92,7 @@ fn soon(view: &View, members: &v1::MembersReply) -> Vec<Finding> {
     findings.extend(view.topology.nodes.values().filter_map(|node| of_node(view, node)));
     findings.extend(of_versions(view, members));
     findings.extend(settings::conflicts(view));
+    findings.extend(passwords::differing(view));
     findings
 }
 

@@ -36,10 +36,6 @@ const GROUPS: &[(Omission, &str)] = &[
     ),
     (Unsafe("Capstan has no Sentinel: its meta group fails shards over"), "sentinel"),
     (
-        Unsafe("this version has no ACL users, and clients would get more rights than it grants"),
-        "user, aclfile=, acl-pubsub-default=resetchannels",
-    ),
-    (
         Unsafe(
             "this version lacks the TLS setting, and connections would be less protected than it asks for",
         ),
@@ -80,7 +76,7 @@ const GROUPS: &[(Omission, &str)] = &[
 ];
 
 const INTERNALS: &str = "\
-    acllog-max-len=128, active-defrag-cycle-max=25, active-defrag-cycle-min=1, active-defrag-ignore-bytes=104857600, \
+    active-defrag-cycle-max=25, active-defrag-cycle-min=1, active-defrag-ignore-bytes=104857600, \
     active-defrag-max-scan-fields=1000, active-defrag-threshold-lower=10, active-defrag-threshold-upper=100, \
     active-expire-effort=1, activedefrag=no, activerehashing=yes, always-show-logo=no, aof-disable-auto-gc=no, \
     aof-rewrite-incremental-fsync=yes, aof-timestamp-enabled=no, aof-use-rdb-preamble=yes, aof_rewrite_cpulist=, \

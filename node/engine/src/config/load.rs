@@ -159,7 +159,8 @@ fn check(config: &Config) -> Result<(), LoadError> {
         let why = "at least one address to listen on is needed".into();
         return Err(LoadError::Value { place: "bind".into(), why });
     }
-    if config.text(Key::Requirepass).is_empty()
+    // With configured users, the node checks the default user when it has read them.
+    if [Key::Requirepass, Key::Aclfile, Key::User].iter().all(|key| config.text(*key).is_empty())
         && let Some((open, _)) = addresses
             .into_iter()
             .chain(config.admin_addresses())

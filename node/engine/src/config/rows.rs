@@ -160,6 +160,11 @@ rows! {
         ProtoMaxBulkLen "proto-max-bulk-len": Kind::Memory { min: MIB, max: i64::MAX }, "536870912", Node, Running, "Largest argument and largest string value";
         ReplBacklogSize "repl-backlog-size": Kind::Memory { min: 16384, max: i64::MAX }, "67108864", Node, Running, "Recent writes kept in memory for the partial sync of replicas";
         Requirepass "requirepass": Kind::Secret, "", Node, Running, "Password of the default user on this node; empty means none";
+        Aclfile "aclfile": Kind::Text, "", Node, Start, "File with ACL users, read at startup and by ACL LOAD; a relative path starts at the data directory";
+        User "user": Kind::Secret, "", Node, Start, "An ACL user: its name and its rules; one entry for each user. A cluster takes them only if it has never had users";
+        AclPubsubDefault "acl-pubsub-default": one_of(&["resetchannels", "allchannels"]), "resetchannels", Node, Running, "Channels of an ACL user or selector that is created through this node";
+        AcllogMaxLen "acllog-max-len": SIZE, "128", Node, Running, "Entries that ACL LOG keeps";
+        AuthTimeout "auth-timeout": SECONDS, "30" in "s", Node, Running, "Time after which a client that must log in and has not is disconnected; 0 disables it";
         Databases "databases" | "cluster-databases": Kind::Int { min: 1, max: 16 }, "16", Cluster, Start, "Number of databases of a standalone node; a cluster always has one";
         ClusterEnabled "cluster-enabled": Kind::YesNo, "yes", Node, Start, "Whether the node answers CLUSTER commands; with no, a standalone node presents itself as a plain Redis. With a redis.conf or Ferrite's TOML and no meta group the default is no";
         ClusterMode "cluster-mode": one_of(&["auto", "emulated", "yes"]), "auto", Node, Start, "Dragonfly's flag: emulated is a standalone node that answers CLUSTER commands, yes expects a meta group, and auto follows meta";

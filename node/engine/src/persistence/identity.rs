@@ -185,6 +185,11 @@ impl Folder {
 
     /// Replaces the last cluster state. Blocks.
     pub fn keep_cluster_state(&self, topology: &Topology) -> Result<(), FolderError> {
+        if let Some(dir) = self.dir.as_ref().filter(|_| topology.users.iter().next().is_some()) {
+            // An earlier release has created it with a wider mode, and it gets password hashes now.
+            let path = dir.join(CLUSTER_STATE);
+            self.env.disk.restrict(&path).map_err(|error| FolderError::Io { path, error })?;
+        }
         self.write(CLUSTER_STATE, || saved::write(topology))
     }
 

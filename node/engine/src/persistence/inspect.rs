@@ -91,7 +91,7 @@ pub fn any(env: &Env, path: &Path) -> io::Result<(PathBuf, Vec<Finding>)> {
         _ if is_folder && !within.iter().any(|name| name.ends_with(".manifest")) => {
             Ok((path.clone(), folder(env, &path)?))
         }
-        "identity" | "adoption" | "cluster-state" | libraries::NAME => part(above, &name),
+        "identity" | "adoption" | "cluster-state" | "users" | libraries::NAME => part(above, &name),
         "reached" => part(above, "data"),
         _ if above.ends_with("data") && name.starts_with("kept-") && name.contains("-log-") => {
             Err(io::Error::other(

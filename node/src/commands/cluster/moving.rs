@@ -145,7 +145,9 @@ async fn cancel(admin: &Proposer, moves: &[MigrationId]) -> Result<usize, AdminE
         match admin.change(Verb::Cancel(*id)).await {
             Ok(_) => cancelled += 1,
             Err(AdminError::Rejected { .. }) => {}
-            Err(error @ (AdminError::Unreachable(_) | AdminError::Unknown(_))) => return Err(error),
+            Err(error @ (AdminError::Outdated | AdminError::Unreachable(_) | AdminError::Unknown(_))) => {
+                return Err(error);
+            }
         }
     }
     Ok(cancelled)

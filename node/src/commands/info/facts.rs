@@ -83,6 +83,8 @@ pub(crate) struct TotalFacts {
     pub bytes_out: u64,
     pub errors: u64,
     pub logins_refused: u64,
+    /// Commands that ACL rules have refused: as such, for a key, and for a channel.
+    pub denied: [u64; 3],
     pub cut_for_query: u64,
     pub cut_for_output: u64,
     pub evicted_clients: u64,
@@ -202,6 +204,7 @@ fn totals(core: &NodeCore) -> TotalFacts {
         bytes_out: stats.bytes_out.load(Relaxed),
         errors: stats.errors.load(Relaxed),
         logins_refused: gauges.logins_refused.load(Relaxed),
+        denied: gauges.denied.each_ref().map(|count| count.load(Relaxed)),
         cut_for_query: gauges.cut_for_query.load(Relaxed),
         evicted_clients: core.eviction.clients.load(Relaxed),
         exceeded: core.eviction.time_exceeded(core.env.clock.boot()),

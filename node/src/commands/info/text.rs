@@ -171,6 +171,9 @@ fn stats(text: &mut Text, facts: &Facts) {
         ("tracking_total_prefixes", facts.tracking.prefixes),
         ("total_error_replies", totals.errors),
         ("acl_access_denied_auth", totals.logins_refused),
+        ("acl_access_denied_cmd", totals.denied[0]),
+        ("acl_access_denied_key", totals.denied[1]),
+        ("acl_access_denied_channel", totals.denied[2]),
         ("client_query_buffer_limit_disconnections", totals.cut_for_query),
         ("client_output_buffer_limit_disconnections", totals.cut_for_output),
     ]);

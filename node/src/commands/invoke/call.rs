@@ -3,7 +3,8 @@
 //! [`admit`] judges what needs no lane. [`call`] runs a command whose lanes are held: it is the only place that calls a command's
 //! function, and so the one where calls, failures and times are counted. In between `locks` says which lanes a command needs
 //! and whether it may touch them. A client's command takes these three steps; EXEC takes the first two once, for all that it runs.
-//! A script's commands are judged by its own `admit`, in `script/run.rs`, in place of [`admit`].
+//! A script's commands are judged by its own `admit`, in `script/run.rs`, in place of [`admit`]. Both ask
+//! `acl/permit.rs` what the user may do.
 
 use super::account::Account;
 use crate::commands::lookup::Command;
@@ -51,11 +52,11 @@ impl Within {
     }
 }
 
-/// What can be judged without a lane: known, arity, authentication, allowed in MULTI, same slot, memory, disk, replicas.
+/// What can be judged without a lane: known, arity, login and permissions, allowed in MULTI, same slot, memory, disk, replicas.
 #[inline]
 pub(crate) fn admit(core: &NodeCore, session: &Session, call: &Call<'_>) -> Result<Command, Error> {
     let Some(command) = call.command else { return Err(unknown(call.args)) };
-    match judge(core, session, command.spec, call) {
+    match judge(core, session, command, call) {
         Ok(()) => Ok(command),
         Err(error) if command.spec.flags.has(Flags::EXEC) => Err(discarded(&error)),
         Err(error) => Err(error),
@@ -63,12 +64,13 @@ pub(crate) fn admit(core: &NodeCore, session: &Session, call: &Call<'_>) -> Resu
 }
 
 #[inline]
-fn judge(core: &NodeCore, session: &Session, spec: &'static Spec, call: &Call<'_>) -> Result<(), Error> {
+fn judge(core: &NodeCore, session: &Session, command: Command, call: &Call<'_>) -> Result<(), Error> {
+    let spec = command.spec;
     if !spec.fits(call.args.len()) || (!spec.subcommands.is_empty() && !spec.runs_alone(call.args.len())) {
         return Err(misfit(spec, call));
     }
-    if !session.authenticated && !spec.flags.has(Flags::NO_AUTH) && core.needs_password() {
-        return Err(Error::NoAuth);
+    if !session.authenticated | session.login.is_checked {
+        crate::commands::acl::admit(core, session, command, call.args)?;
     }
     if spec.flags.has(Flags::NO_MULTI) && session.multi.is_some() {
         return Err(Error::NotInMulti);

@@ -1,7 +1,7 @@
 //! Times commands for SLOWLOG and LATENCY: see `metrics/slow.rs` for what that costs and what it measures.
 
 use crate::commands::session::Session;
-use crate::commands::{Args, Flags, Spec, transfer};
+use crate::commands::{Args, Flags, Spec, secrets};
 use crate::core::NodeCore;
 use crate::metrics::slow::{Slow, Thresholds};
 use capstan_proto::env::{Boot, UnixMs};
@@ -99,6 +99,6 @@ pub(crate) fn client_of(session: &Session) -> (String, String) {
 /// What SLOWLOG and LATENCY need to know of a command.
 pub(crate) fn slow<'a>((spec, args): (&Spec, Args<'a>), others: usize, spent: Duration, at: u64) -> Slow<'a> {
     let (is_fast, is_skipped) = (spec.flags.has(Flags::FAST), spec.flags.has(Flags::SKIP_SLOWLOG));
-    let secrets = if spec.name == "migrate" { transfer::secrets(args) } else { Vec::new() };
+    let secrets = secrets::positions(spec, args);
     Slow { name: spec.full_name(), is_fast, is_skipped, secrets, args, others, spent, at }
 }

@@ -35,7 +35,7 @@ fn pop(ctx: &mut Ctx<'_>, args: Args<'_>, end: End) -> Outcome {
     let attempt =
         Box::new(move |data: &mut Data<'_>, out: &mut Reply, key: Key<'_>| pop_one(data, out, key, end));
     let wanted = Wanted { kind: Kind::List, target: None, attempt };
-    ctx.block_on(args.keys(), wanted, timeout);
+    ctx.block_on(args, args.keys(), wanted, timeout);
     Ok(())
 }
 
@@ -79,7 +79,7 @@ fn moved(ctx: &mut Ctx<'_>, args: Args<'_>, from: End, to: End, timeout: Option<
         move_one(data, out, (key, from), (Key { bytes: &bytes, slot, hash }, to))
     });
     let wanted = Wanted { kind: Kind::List, target: Some(slot), attempt };
-    ctx.block_on([source].into_iter(), wanted, timeout);
+    ctx.block_on(args, [source].into_iter(), wanted, timeout);
     Ok(())
 }
 
@@ -98,6 +98,6 @@ pub(super) fn blmpop(ctx: &mut Ctx<'_>, args: Args<'_>) -> Outcome {
         pop_first(data, out, [key].into_iter(), end, count)
     });
     let wanted = Wanted { kind: Kind::List, target: None, attempt };
-    ctx.block_on(args.keys(), wanted, timeout);
+    ctx.block_on(args, args.keys(), wanted, timeout);
     Ok(())
 }

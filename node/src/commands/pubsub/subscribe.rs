@@ -46,6 +46,7 @@ pub(super) fn subscribe(ctx: &mut Ctx<'_>, args: Args<'_>, kind: Kind) -> Outcom
             confirm(ctx, &client, kind.subscribed(), Some(name), count);
         });
     }
+    crate::commands::acl::after_subscribing(ctx, &client);
     ctx.session.has_subscribed = core.mode == Mode::Cluster;
     if kind == Kind::Shard && super::route::check(core, ctx.session, args.from(1)).is_err() {
         // The slot has left since the command was admitted.

@@ -10,7 +10,7 @@ use crate::clients::scripts::Kind;
 use crate::commands::invoke::account::Account;
 use crate::commands::invoke::call::{self, Within};
 use crate::commands::lookup::{self, Command};
-use crate::commands::{Args, Ctx, Flags, Outcome, Spec, work};
+use crate::commands::{Args, Ctx, Flags, Outcome, Spec, acl, work};
 use crate::config::Mode;
 use crate::key::KeyAt;
 use crate::resp::{Error, Reply};
@@ -142,7 +142,7 @@ impl<'r, 'c> Run<'r, 'c> {
     /// Checks a command, takes its lanes and runs it. Its reply is in `ctx.out` then.
     fn attempt(&mut self, command: Command, args: Args<'_>, keys: &[KeyAt]) -> Result<(), Error> {
         let (core, spec) = (self.ctx.core, command.spec);
-        self.admit(spec, args, keys)?;
+        self.admit(command, args, keys)?;
         self.take_lanes(spec, args, keys)?;
         if work::may_be_long(spec, args) {
             let locked = self.ctx.data.locked();
@@ -173,14 +173,15 @@ impl<'r, 'c> Run<'r, 'c> {
     }
 
     /// The checks that need no lane.
-    fn admit(&self, spec: &Spec, args: Args<'_>, keys: &[KeyAt]) -> Result<(), Error> {
-        let flags = spec.flags;
+    fn admit(&self, command: Command, args: Args<'_>, keys: &[KeyAt]) -> Result<(), Error> {
+        let (spec, flags) = (command.spec, command.spec.flags);
         if !is_complete(spec, args) {
             return Err(Error::err("Wrong number of args calling Redis command from script"));
         }
         if flags.has(Flags::NOSCRIPT) {
             return Err(Error::err("This Redis command is not allowed from script"));
         }
+        acl::permit_scripted(self.ctx, command, args)?;
         if self.is_read_only && (flags.has(Flags::WRITE) || REPLICATED.contains(&spec.name)) {
             return Err(Error::err("Write commands are not allowed from read-only scripts."));
         }
@@ -229,8 +230,7 @@ impl Host for Run<'_, '_> {
     }
 
     fn acl_check(&mut self, command: &lua::Command) -> Option<bool> {
-        // The default user is the only one, and may run everything.
-        row_of(command.args()).map(|_| true)
+        row_of(command.args()).map(|row| acl::may_run(self.ctx.session, row, command.args()))
     }
 }
 

@@ -86,7 +86,11 @@ impl<'a> Options<'a> {
         let Some(block) = self.block.filter(|_| ctx.within.may_wait()) else { return ctx.out.null_array() };
         let core = ctx.core.me.clone();
         let reader = Reader {
-            wanted: Wanted { kind: Kind::Stream, target: None, attempt: attempt() },
+            wanted: Wanted {
+                kind: Kind::Stream,
+                target: None,
+                attempt: crate::commands::acl::guarded(ctx, args, attempt()),
+            },
             writes: self.member.is_some(),
             every: self
                 .manner

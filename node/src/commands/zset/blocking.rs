@@ -33,7 +33,7 @@ fn pop(ctx: &mut Ctx<'_>, args: Args<'_>, side: Side) -> Outcome {
     let attempt =
         Box::new(move |data: &mut Data<'_>, out: &mut Reply, key: Key<'_>| pop_one(data, out, key, side));
     let wanted = Wanted { kind: Kind::Zset, target: None, attempt };
-    ctx.block_on(args.keys(), wanted, timeout);
+    ctx.block_on(args, args.keys(), wanted, timeout);
     Ok(())
 }
 
@@ -68,6 +68,6 @@ pub(super) fn bzmpop(ctx: &mut Ctx<'_>, args: Args<'_>) -> Outcome {
         pop_first(data, out, [key].into_iter(), side, count)
     });
     let wanted = Wanted { kind: Kind::Zset, target: None, attempt };
-    ctx.block_on(args.keys(), wanted, timeout);
+    ctx.block_on(args, args.keys(), wanted, timeout);
     Ok(())
 }

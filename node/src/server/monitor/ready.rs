@@ -1,5 +1,6 @@
 //! The reasons of `/readyz`. A node is ready while it does its job: a primary serves, and a replica follows with a complete copy.
 
+use crate::acl::Trust;
 use crate::config::Mode;
 use crate::core::NodeCore;
 use crate::replication::facts::ReplicationFacts;
@@ -9,7 +10,16 @@ pub(super) fn reasons(core: &NodeCore) -> Vec<Reason> {
     let stopping = core.stopping.is_wanted().then(|| Reason::new("stopping", "the node is shutting down"));
     let failed = |why| Reason::new("disk-failed", format!("the WAL cannot be written: {why}"));
     let disk = core.log.journal().sickness().map(failed);
-    [stopping, disk, loading(core).or_else(|| in_cluster(core))].into_iter().flatten().collect()
+    let users = || {
+        let refuses = !matches!(core.acl.trust(core.env.clock.boot()), Trust::Confirmed | Trust::Assumed);
+        refuses.then(|| {
+            Reason::new("users-unconfirmed", "the meta group has not confirmed the node's ACL users")
+        })
+    };
+    [stopping, disk, loading(core).or_else(|| in_cluster(core)).or_else(users)]
+        .into_iter()
+        .flatten()
+        .collect()
 }
 
 fn loading(core: &NodeCore) -> Option<Reason> {

@@ -13,6 +13,7 @@ mod shape;
 mod summary;
 mod unfinished;
 mod until;
+mod users;
 
 use crate::args::recovery::{BackupArgs, BackupCommand};
 use crate::output::{self, Ended};

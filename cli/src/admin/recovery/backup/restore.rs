@@ -5,7 +5,7 @@
 use super::directory::{self, Reader};
 use super::manifest::Manifest;
 use super::summary::{check, tell};
-use super::{libraries, replicas, shape, unfinished, until};
+use super::{libraries, replicas, shape, unfinished, until, users};
 use crate::admin::client::{Client, connect};
 use crate::admin::peer::{self, Peer, Present, Request, owners, round, slots_of};
 use crate::admin::view::{Role, View};
@@ -141,6 +141,7 @@ fn plan(manifest: &Manifest, view: &View, args: &RestoreArgs) -> Result<(Vec<Ver
         requests.push(request);
         said.push(words);
     }
+    users::plan(manifest, view, args, (&mut requests, &mut said));
     if shape::is_formed(manifest, view) {
         said.push(format!(
             "the cluster keeps its {}, and each slot stays where it is",

@@ -47,19 +47,7 @@ pub(super) fn cases() -> Vec<Case> {
             |bench| drop(bench.done(Body::Libraries(LibraryChange::Delete { name: "a".into() }))),
             Then::Wish,
         ),
-        case(
-            "a user from a node's configuration, after it was deleted",
-            |bench| {
-                bench.done(Body::Raise { level: Level::SIXTH, evidence: String::new() });
-                let edit = bench.state.topology().users.edit("a", Some(RuleText(b"on"[..].into())));
-                Body::Users(UserChange { edits: vec![edit], is_first: true })
-            },
-            |bench| {
-                let edits = vec![bench.state.topology().users.edit("a", None)];
-                bench.done(Body::Users(UserChange { edits, is_first: false }));
-            },
-            Then::Refused("USERCHANGED"),
-        ),
+        configured_user(),
         case(
             "a migration of a replica, after it has its new copy",
             migrates,
@@ -79,4 +67,20 @@ pub(super) fn cases() -> Vec<Case> {
             Then::Refused("NOTRESTORED"),
         ),
     ]
+}
+
+fn configured_user() -> Case {
+    Case {
+        what: "a user from a node's configuration, after it was deleted",
+        command: |bench| {
+            bench.done(Body::Raise { level: Level::SIXTH, evidence: String::new() });
+            let edit = bench.state.topology().users.edit("a", Some(RuleText(b"on"[..].into())));
+            Body::Users(UserChange { edits: vec![edit], is_first: true })
+        },
+        moves_on: |bench| {
+            let edits = vec![bench.state.topology().users.edit("a", None)];
+            bench.done(Body::Users(UserChange { edits, is_first: false }));
+        },
+        then: Then::Refused("USERCHANGED"),
+    }
 }
