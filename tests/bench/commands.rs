@@ -183,7 +183,7 @@ impl Keys {
 
 struct Template {
     bytes: Vec<u8>,
-    digits_at: usize,
+    digits_at: Vec<usize>,
 }
 
 /// Digits of a key after its four letters: keys are 16 bytes, `key:000000123456`.
@@ -202,6 +202,18 @@ impl Template {
         bytes.push_str("\r\n");
         for word in rest {
             bytes.push_str(&format!("${}\r\n{word}\r\n", word.len()));
+        }
+        Self { bytes: bytes.into_bytes(), digits_at: vec![digits_at] }
+    }
+
+    /// See [`Commands::like`].
+    fn like(line: &str) -> Self {
+        let (mut bytes, mut digits_at) = (format!("*{}\r\n", line.split(' ').count()), Vec::new());
+        for word in line.replace("<key>", "key:<number>").split(' ') {
+            let filled = word.replace("<number>", &"0".repeat(DIGITS));
+            bytes.push_str(&format!("${}\r\n", filled.len()));
+            digits_at.extend(word.find("<number>").map(|at| bytes.len() + at));
+            bytes.push_str(&format!("{filled}\r\n"));
         }
         Self { bytes: bytes.into_bytes(), digits_at }
     }
@@ -226,19 +238,29 @@ impl Commands {
         Self { templates, turn: 0, keys }
     }
 
+    /// Commands from a pattern: `<key>` is the next key and `<number>` its digits, `<value>` a value, and `<n>` counts from 0 to 60.
+    pub(crate) fn like(pattern: &str, keys: Keys, value_bytes: usize) -> Self {
+        let line = pattern.replace("<value>", &value(value_bytes));
+        let variants = if line.contains("<n>") { 61 } else { 1 };
+        let templates = (0..variants).map(|n| Template::like(&line.replace("<n>", &n.to_string()))).collect();
+        Self { templates, turn: 0, keys }
+    }
+
     /// Appends the next command.
     pub(crate) fn append(&mut self, out: &mut Vec<u8>) {
         let template = &self.templates[self.turn];
         self.turn = if self.turn + 1 == self.templates.len() { 0 } else { self.turn + 1 };
-        let begin = out.len() + template.digits_at;
+        let (start, number) = (out.len(), self.keys.next());
         out.extend_from_slice(&template.bytes);
-        let mut key = self.keys.next();
-        for at in (begin..begin + DIGITS).rev() {
-            if key == 0 {
-                break;
+        for begin in &template.digits_at {
+            let mut key = number;
+            for digit in out[start + begin..][..DIGITS].iter_mut().rev() {
+                if key == 0 {
+                    break;
+                }
+                *digit = b'0' + (key % 10) as u8;
+                key /= 10;
             }
-            out[at] = b'0' + (key % 10) as u8;
-            key /= 10;
         }
     }
 }

@@ -21,13 +21,14 @@ mod servers;
 mod stats;
 
 use capstan_proto::env::{Random, RealRandom};
+use capstan_tests::newer::Newer;
 use clap::{Parser, Subcommand};
 use pairs::Pair;
 use report::{Report, Row};
 use scenarios::tails::Phase;
 use scenarios::{
     applications, collections, disk, failovers, held, kills, memory, moves, ratios, replica, resync, tails,
-    thousand,
+    thousand, types,
 };
 use servers::{Configuration, Kind};
 use std::io;
@@ -48,10 +49,10 @@ struct Args {
     /// Capstan's binary (default: CAPSTAN_BIN, else beside this program).
     #[arg(long, global = true)]
     capstan: Option<PathBuf>,
-    /// Redis' binary (default: redis-server on the PATH).
+    /// Redis' binary (default: Redis 8.8 as `.ci/setup` installs it, else redis-server on the PATH).
     #[arg(long, global = true)]
     redis: Option<PathBuf>,
-    /// For `applications`: Valkey's binary. Each figure is then compared with the better of Redis and Valkey.
+    /// For `types` and `applications`: Valkey's binary (default: Valkey 9.1 as `.ci/setup` installs it). Each figure is then compared with the better of Redis and Valkey.
     #[arg(long, global = true)]
     valkey: Option<PathBuf>,
     /// A node alone instead of a node of a cluster: no lease is checked.
@@ -72,7 +73,7 @@ struct Args {
     /// Operations of each run, as a part of the usual number.
     #[arg(long, global = true, default_value_t = 1.0)]
     scale: f64,
-    /// For `failovers` and `applications`: only the figures with this in their name.
+    /// For `failovers`, `types` and `applications`: only the figures with this in their name.
     #[arg(long, global = true, default_value = "")]
     only: String,
     /// Where NAME.json and NAME.svg go.
@@ -108,6 +109,12 @@ enum Scenario {
         /// Server CPU at this pipeline only, and no memory.
         #[arg(long)]
         pipeline: Option<usize>,
+    },
+    /// Every data type: server CPU of 20 commands, resident bytes per key, and growth with the size of a value.
+    Types {
+        /// All servers write a log, with one fsync a second.
+        #[arg(long)]
+        everysec: bool,
     },
     /// Server CPU per EVALSHA, per PUBLISH and per SET while evicting; hit rates and resident memory of a cache.
     Applications,
@@ -218,6 +225,8 @@ fn run(args: &Args) -> io::Result<bool> {
             Scenario::Ratios { keys: 1_000_000, pipeline: None },
             Scenario::Large { replica: false },
             Scenario::Memory,
+            Scenario::Types { everysec: false },
+            Scenario::Types { everysec: true },
             Scenario::Applications,
             Scenario::Collections { keys: 200_000, memory: false, pipeline: None },
             Scenario::Tails,
@@ -272,6 +281,7 @@ fn measure(args: &Args, kinds: [&Kind; 2], scenario: Scenario) -> io::Result<boo
             }
             finish(args, "collections", vec![servers[0].configuration()?, servers[1].configuration()?], rows)
         }
+        Scenario::Types { everysec } => every_type(args, kinds, everysec),
         Scenario::Applications => for_applications(args, kinds),
         Scenario::Growth => tails(args, "growth", kinds, vec![Phase::Growth]),
         Scenario::Flushall => tails(args, "flushall", kinds, vec![Phase::Flush]),
@@ -335,8 +345,23 @@ fn on_disk(args: &Args, kinds: [&Kind; 2], plan: disk::Plan) -> io::Result<bool>
     finish(args, &format!("disk-{:?}", plan.part).to_lowercase(), run.servers, rows)
 }
 
+/// Valkey, unless two builds or two Redis are compared.
+fn valkey(args: &Args) -> Option<Kind> {
+    let installed =
+        || (args.beside.is_none() && !args.null).then(|| Newer::Valkey.program("server")).flatten();
+    args.valkey.clone().or_else(installed).map(|binary| Kind::Redis { binary })
+}
+
+fn every_type(args: &Args, kinds: [&Kind; 2], everysec: bool) -> io::Result<bool> {
+    let valkey = valkey(args);
+    let kinds: Vec<&Kind> = kinds.into_iter().chain(&valkey).collect();
+    let (rounds, scale, only) = (args.rounds, args.scale, args.only.as_str());
+    let (servers, rows) = types::Plan { kinds: &kinds, everysec, rounds, scale, only, say }.run()?;
+    finish(args, if everysec { "types-everysec" } else { "types" }, servers, rows)
+}
+
 fn for_applications(args: &Args, kinds: [&Kind; 2]) -> io::Result<bool> {
-    let valkey = args.valkey.clone().map(|binary| Kind::Redis { binary });
+    let valkey = valkey(args);
     let kinds: Vec<&Kind> = kinds.into_iter().chain(&valkey).collect();
     let plan = applications::Plan { kinds: &kinds, rounds: args.rounds, scale: args.scale, say };
     let (servers, rows) = plan.run(&args.only)?;

@@ -1,6 +1,6 @@
 //! Counts replies without keeping them: where each ends, of which kind it is. Pure.
 //!
-//! Only what the load generator asks for can come back (statuses, integers, bulk strings, errors); anything else is
+//! Only what the load generator asks for can come back (statuses, integers, bulk strings, arrays of them, errors); anything else is
 //! counted as an error, so a run cannot pass on replies that it did not understand.
 
 /// What came back so far.
@@ -14,7 +14,7 @@ pub(crate) struct Tally {
     pub(crate) bulks: u64,
     /// Their bytes.
     pub(crate) bulk_bytes: u64,
-    /// Missing keys.
+    /// Missing keys, and empty arrays.
     pub(crate) nils: u64,
     /// `-` lines and whatever was not understood.
     pub(crate) errors: u64,
@@ -36,6 +36,8 @@ pub(crate) struct Scanner {
     missing: usize,
     /// A line that began in earlier bytes.
     line: Vec<u8>,
+    /// Elements still to come of the arrays that are open.
+    elements: usize,
 }
 
 impl Scanner {
@@ -48,10 +50,10 @@ impl Scanner {
                 let taken = self.missing.min(bytes.len() - at);
                 self.missing -= taken;
                 at += taken;
-                ended += usize::from(self.missing == 0);
+                ended += usize::from(self.missing == 0 && self.elements == 0);
                 continue;
             }
-            if self.line.is_empty() && bytes[at..].starts_with(b"+OK\r\n") {
+            if self.line.is_empty() && self.elements == 0 && bytes[at..].starts_with(b"+OK\r\n") {
                 tally.statuses += 1;
                 ended += 1;
                 at += 5;
@@ -64,15 +66,27 @@ impl Scanner {
             let line = &bytes[at..at + end];
             at += end + 1;
             if self.line.is_empty() {
-                self.missing = on_line(line, tally);
+                self.take_line(line, tally);
             } else {
                 self.line.extend_from_slice(line);
                 let line = std::mem::take(&mut self.line);
-                self.missing = on_line(&line, tally);
+                self.take_line(&line, tally);
             }
-            ended += usize::from(self.missing == 0);
+            ended += usize::from(self.missing == 0 && self.elements == 0);
         }
         ended
+    }
+
+    fn take_line(&mut self, line: &[u8], tally: &mut Tally) {
+        self.elements = self.elements.saturating_sub(1);
+        let Some(count) = line.strip_prefix(b"*") else {
+            self.missing = on_line(line, tally);
+            return;
+        };
+        match String::from_utf8_lossy(count).trim_end().parse::<usize>() {
+            Ok(0) | Err(_) => tally.nils += 1,
+            Ok(count) => self.elements = self.elements.saturating_add(count),
+        }
     }
 }
 
@@ -124,7 +138,14 @@ mod tests {
     #[test]
     fn what_was_not_asked_for_counts_as_an_error() {
         let mut tally = Tally::default();
-        Scanner::default().feed(b"*1\r\n$x\r\n", &mut tally);
+        Scanner::default().feed(b"%1\r\n$x\r\n", &mut tally);
         assert_eq!(tally.errors, 2);
+    }
+
+    #[test]
+    fn nested_arrays_are_one_reply() {
+        let mut tally = Tally::default();
+        assert_eq!(Scanner::default().feed(b"*2\r\n*1\r\n+OK\r\n$1\r\na\r\n*0\r\n", &mut tally), 2);
+        assert_eq!((tally.statuses, tally.bulks, tally.nils), (1, 1, 1));
     }
 }

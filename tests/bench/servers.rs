@@ -4,6 +4,7 @@ use crate::admin::Admin;
 use crate::engine::now;
 use crate::process::{Process, kill_9};
 use capstan_tests::dev::Shape;
+use capstan_tests::newer::Newer;
 use capstan_tests::process::{free_port, on_path};
 use capstan_tests::wire::{Value, info_field};
 use serde::Serialize;
@@ -100,9 +101,9 @@ impl Kind {
         }
     }
 
-    /// Debian's redis-server, or the one named.
+    /// The one named, else Redis 8.8, else the redis-server on the PATH.
     pub(crate) fn redis(binary: Option<PathBuf>) -> io::Result<Self> {
-        let binary = binary.or_else(|| on_path("redis-server"));
+        let binary = binary.or_else(|| Newer::Redis.program("server")).or_else(|| on_path("redis-server"));
         binary.map(|binary| Self::Redis { binary }).ok_or_else(|| {
             io::Error::new(io::ErrorKind::NotFound, "no redis-server on the PATH: apt install redis-server")
         })

@@ -13,6 +13,7 @@ pub(crate) mod replica;
 pub(crate) mod resync;
 pub(crate) mod tails;
 pub(crate) mod thousand;
+pub(crate) mod types;
 
 use crate::admin::Admin;
 use crate::commands::{Commands, Keys, Verb};

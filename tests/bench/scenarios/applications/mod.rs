@@ -77,7 +77,7 @@ fn scripts(plan: &Plan<'_>, servers: &[&Server]) -> io::Result<Vec<Row>> {
 }
 
 /// Compares the first server's figures with those of the cheapest other one.
-fn cpu_row(name: String, servers: &[&Server], figures: &[Vec<f64>], bound: Option<f64>) -> Row {
+pub(super) fn cpu_row(name: String, servers: &[&Server], figures: &[Vec<f64>], bound: Option<f64>) -> Row {
     let best =
         figures[1..].iter().min_by(|a, b| median(a).total_cmp(&median(b))).cloned().unwrap_or_default();
     let note =

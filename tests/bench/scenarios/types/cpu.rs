@@ -1,0 +1,164 @@
+//! Server CPU of 20 commands, with three sizes of values and at two pipeline depths; and of SET and GET on a million keys.
+
+use super::{Plan, answered, send};
+use crate::commands::{Commands, Keys};
+use crate::engine::Engine;
+use crate::proc::Cpu;
+use crate::report::Row;
+use crate::scenarios::CONNECTIONS;
+use crate::scenarios::applications::cpu_row;
+use crate::servers::Server;
+use crate::stats::median;
+use std::io;
+
+/// The servers take turns so often within a run.
+const SLICES: u64 = 4;
+
+/// A command of the table. Patterns are those of [`Commands::like`].
+struct Case {
+    /// Run on every key first.
+    setup: &'static [&'static str],
+    /// Adds what the command takes away.
+    refill: Option<&'static str>,
+    command: &'static str,
+}
+
+const fn case(setup: &'static [&'static str], command: &'static str) -> Case {
+    Case { setup, refill: None, command }
+}
+
+const SET: &str = "SET <key> <value>";
+const HASH: &str = "HSET <key> f0 <value> f1 <value> f2 <value> f3 <value> f4 <value>";
+const LIST: &str = "RPUSH <key> <value> <value> <value> <value> <value>";
+const XADD: &str = "XADD <key> * f <value>";
+const MEMBERS: &str = "SADD <key> m0 m1 m2 m3 m4";
+const SCORES: &str = "ZADD <key> 0 m0 10 m1 20 m2 30 m3 40 m4";
+const PLACES: &str = "GEOADD <key> 13.40 52.50 m0 13.41 52.51 m1 13.45 52.48 m2 13.9 52.9 m3 2.35 48.85 m4";
+
+const TABLE: [Case; 20] = [
+    case(&[SET], SET),
+    case(&[SET], "GET <key>"),
+    case(&[], "INCR <key>"),
+    case(&["SET <key> v"], "EXPIRE <key> 10000<n>"),
+    case(&[HASH], "HSET <key> f2 <value>"),
+    case(&[HASH], "HGET <key> f2"),
+    case(&["HSET <key> f0 v f1 v f2 v f3 v f4 v"], "HEXPIRE <key> 10000<n> FIELDS 1 f2"),
+    case(&[LIST], "LPUSH <key> <value>"),
+    Case { setup: &[LIST], refill: Some("RPUSH <key> <value>"), command: "LPOP <key>" },
+    case(&[LIST], "LRANGE <key> 0 4"),
+    case(&[MEMBERS], "SADD <key> m<n>"),
+    case(&[MEMBERS], "SISMEMBER <key> m<n>"),
+    case(&[SCORES], "ZADD <key> <n> m2"),
+    case(&[SCORES], "ZRANGE <key> 0 4 WITHSCORES"),
+    case(&[XADD], XADD),
+    case(&[XADD; 5], "XRANGE <key> - + COUNT 5"),
+    Case {
+        setup: &["XGROUP CREATE <key> g 0 MKSTREAM"],
+        refill: Some(XADD),
+        command: "XREADGROUP GROUP g c COUNT 1 STREAMS <key> >",
+    },
+    case(&["PFADD <key> a b c d e"], "PFADD <key> e<n>"),
+    case(&[PLACES], "GEOADD <key> 13.4<n> 52.5 m2"),
+    case(&[PLACES], "GEOSEARCH <key> FROMLONLAT 13.4 52.5 BYRADIUS 10 km ASC"),
+];
+
+/// One figure of the table.
+#[derive(Clone, Copy)]
+struct Cell {
+    keys: u64,
+    value_bytes: usize,
+    pipeline: usize,
+    ops: u64,
+    bound: f64,
+}
+
+pub(super) fn run(plan: &Plan<'_>, servers: &[&Server]) -> io::Result<Vec<Row>> {
+    let mut rows = Vec::new();
+    for case in &TABLE {
+        let has_value = case.command.contains("<value>") || case.refill.is_some();
+        let has_value = has_value || case.setup.iter().any(|line| line.contains("<value>"));
+        let sizes = [(32, 50_000, 1), (512, 20_000, 1), (16 << 10, 1000, 8)];
+        for (value_bytes, keys, fewer) in sizes.into_iter().take(if has_value { 3 } else { 1 }) {
+            let cells = [(1, 60_000), (16, 200_000)].map(|(pipeline, ops)| Cell {
+                keys,
+                value_bytes,
+                pipeline,
+                ops: plan.scaled(ops / fewer),
+                bound: 1.0,
+            });
+            rows.extend(measure(plan, servers, case, "table", &cells)?);
+        }
+    }
+    if !rows.is_empty() {
+        let results: Vec<f64> = rows.iter().map(|row| row.result).collect();
+        let (name, result) = (format!("median of {} cells", results.len()), median(&results));
+        rows.push(Row {
+            name,
+            unit: "",
+            capstan: vec![],
+            redis: vec![],
+            result,
+            bound: Some(0.6),
+            notes: vec![],
+        });
+    }
+    let cells =
+        [(1, 200_000, 0.85), (16, 1_000_000, 0.45), (64, 2_000_000, 0.3)].map(|(pipeline, ops, bound)| {
+            Cell { keys: 1_000_000, value_bytes: 32, pipeline, ops: plan.scaled(ops), bound }
+        });
+    for case in &TABLE[..2] {
+        rows.extend(measure(plan, servers, case, "million", &cells)?);
+    }
+    Ok(rows)
+}
+
+/// Cells of one command on the same keys.
+fn measure(
+    plan: &Plan<'_>,
+    servers: &[&Server],
+    case: &Case,
+    part: &str,
+    cells: &[Cell],
+) -> io::Result<Vec<Row>> {
+    let Cell { keys, value_bytes, .. } = cells[0];
+    let name = format!("{part} {} {value_bytes} B", case.command.split(' ').next().unwrap_or_default());
+    if !name.contains(plan.only) {
+        return Ok(Vec::new());
+    }
+    for server in servers {
+        server.admin()?.ok(&["FLUSHALL", "SYNC"])?;
+        case.setup.iter().try_for_each(|line| send(server, line, Keys::Sequence(0), value_bytes, keys))?;
+    }
+    let mut rows = Vec::new();
+    for cell in cells {
+        let mut figures = vec![Vec::new(); servers.len()];
+        for round in 0..plan.rounds {
+            let cpu = one_round(servers, case, cell, round as u64)?;
+            figures.iter_mut().zip(cpu).for_each(|(figures, cpu)| figures.push(cpu));
+        }
+        let row = cpu_row(format!("{name} pipeline {}", cell.pipeline), servers, &figures, Some(cell.bound));
+        plan.tell(&row);
+        rows.push(row);
+    }
+    Ok(rows)
+}
+
+/// Microseconds of CPU a command, for each server.
+fn one_round(servers: &[&Server], case: &Case, cell: &Cell, seed: u64) -> io::Result<Vec<f64>> {
+    let (keys, slice) = (Keys::random(cell.keys, seed), cell.ops / SLICES);
+    let mut runs = Vec::new();
+    for server in servers {
+        if let Some(refill) = case.refill {
+            send(server, refill, keys.clone(), cell.value_bytes, cell.ops)?;
+        }
+        let commands = Commands::like(case.command, keys.clone(), cell.value_bytes);
+        runs.push((server, Engine::connect(server.address, CONNECTIONS)?, commands, Cpu::of(server.pid)?));
+    }
+    for _ in 0..SLICES {
+        for (server, engine, commands, _) in &mut runs {
+            answered(server, case.command, &engine.closed(commands, cell.pipeline, slice)?.tally)?;
+        }
+    }
+    let per_command = |nanoseconds: u64| nanoseconds as f64 / 1e3 / (slice * SLICES) as f64;
+    runs.iter().map(|(server, .., before)| Ok(per_command(Cpu::of(server.pid)?.since(before)))).collect()
+}
