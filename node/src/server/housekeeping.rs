@@ -17,7 +17,7 @@ const SWEEP_TICKS: u32 = (sweep::EVERY.as_millis() / TICK.as_millis()) as u32;
 /// The reclaimer's ticks are so many of ours.
 const RECLAIM_TICKS: u32 = (Reclaimer::TICK.as_millis() / TICK.as_millis()) as u32;
 
-/// A node with a memory limit keeps this much of a log that nobody reads from memory.
+/// A node keeps this much of a log that nobody reads from memory.
 const UNREAD_LOG_BYTES: usize = 1 << 20;
 
 /// Runs until it is dropped.
@@ -36,8 +36,7 @@ pub(super) async fn run(core: Arc<NodeCore>) {
         core.gauges.tick(core.env.clock.boot(), totals);
         core.gauges.memory_peak((core.lanes.memory() + core.lanes.memory_pending()) as u64);
         let backlog = usize::try_from(core.config.size(Key::ReplBacklogSize)).unwrap_or(usize::MAX);
-        let is_limited = core.config.size(Key::Maxmemory) != 0;
-        core.log.set_budgets(backlog, if is_limited { UNREAD_LOG_BYTES } else { backlog });
+        core.log.set_budgets(backlog, UNREAD_LOG_BYTES);
         evict_clients(&core);
         core.acl.tick(core.env.clock.boot());
         core.log.set_required(required(&core));
