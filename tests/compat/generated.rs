@@ -15,7 +15,7 @@ const PIPELINE: usize = 50;
 const STEPS: u64 = 1000;
 
 /// `[a|b|]` is a choice, and `<name>` is filled in by [`parameter`].
-const HYPERLOGLOG: &[&str] = &[
+pub(crate) const HYPERLOGLOG: &[&str] = &[
     "PFADD <key> <elements>",
     "PFADD <key> <elements>",
     "PFADD <key> [<int>|<int> <int>|]",
@@ -28,7 +28,7 @@ const HYPERLOGLOG: &[&str] = &[
     "CONFIG SET hll-sparse-max-bytes [30|500|3000|3000|9000]",
 ];
 
-const GEO: &[&str] = &[
+pub(crate) const GEO: &[&str] = &[
     "GEOADD g [NX|XX|] [CH|] <point> <member> <point> <member> <point> <member>",
     "GEOADD g <point> <member> <point> <member> <point> <member>",
     "GEOPOS g <member> <member>",
@@ -41,7 +41,7 @@ const GEO: &[&str] = &[
     "ZRANGE to 0 -1",
 ];
 
-const POLYGONS: &[&str] = &[
+pub(crate) const POLYGONS: &[&str] = &[
     "GEOADD g <point> <member> <point> <member> <point> <member>",
     "GEOSEARCH g BYPOLYGON [3|4 <corner>|5 <corner> <corner>|2|9|x] <corner> <corner> <corner> <order> [WITHHASH|]",
     "GEOSEARCHSTORE to g BYPOLYGON 3 <corner> <corner> <corner> <order> [FROMMEMBER m1|BYRADIUS 1 m|||]",
@@ -50,7 +50,7 @@ const POLYGONS: &[&str] = &[
     "DELIFEQ [<key>|<key>|g] <int>",
 ];
 
-const STRINGS: &[&str] = &[
+pub(crate) const STRINGS: &[&str] = &[
     "SET <key> <int> [IFEQ <int>|IFNE <int>|IFDEQ <digest>|IFDNE <digest>|] [GET|] [KEEPTTL|<expiry>|]",
     "DELEX <key> [IFEQ <int>|IFNE <int>|IFDEQ <digest>|IFDNE <digest>|IFDEQ 1|IFEQ|IF 1|]",
     "DIGEST <key>",
@@ -63,7 +63,7 @@ const STRINGS: &[&str] = &[
 ];
 
 /// The text for a word of a pattern, which may be a pattern again.
-fn parameter(word: &str, rng: &mut SmallRng) -> Option<String> {
+pub(crate) fn parameter(word: &str, rng: &mut SmallRng) -> Option<String> {
     Some(match word {
         "<key>" => format!("k{}", rng.gen_range(0..6)),
         "<member>" => format!("m{}", rng.gen_range(0..150)),
@@ -97,7 +97,8 @@ fn parameter(word: &str, rng: &mut SmallRng) -> Option<String> {
     })
 }
 
-fn fill(pattern: &str, rng: &mut SmallRng, words: &mut Vec<Vec<u8>>) {
+/// Makes the choices of a pattern.
+pub(crate) fn choose(pattern: &str, rng: &mut SmallRng) -> String {
     let (mut text, mut rest) = (String::new(), pattern);
     while let Some((before, after)) = rest.split_once('[') {
         let (inside, after) = after.split_once(']').expect("a closing bracket");
@@ -105,7 +106,11 @@ fn fill(pattern: &str, rng: &mut SmallRng, words: &mut Vec<Vec<u8>>) {
         text += inside.split('|').collect::<Vec<_>>().choose(rng).expect("a choice");
         rest = after;
     }
-    for word in (text + rest).split_whitespace() {
+    text + rest
+}
+
+fn fill(pattern: &str, rng: &mut SmallRng, words: &mut Vec<Vec<u8>>) {
+    for word in choose(pattern, rng).split_whitespace() {
         match parameter(word, rng) {
             Some(pattern) => fill(&pattern, rng, words),
             None => words.push(word.into()),

@@ -13,6 +13,7 @@ mod compare;
 mod coverage;
 mod damage;
 mod events;
+mod every_type;
 mod exceptions;
 mod files;
 mod functions;

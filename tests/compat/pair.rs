@@ -51,6 +51,13 @@ impl Pair {
         Self { redis, capstan }
     }
 
+    /// The same with DEBUG allowed on both.
+    pub(crate) fn with_debug(program: &std::path::Path) -> Self {
+        let settings = ["--enable-debug-command", "yes"];
+        let redis = redis_server(program, &settings).expect("redis-server starts");
+        Self { redis, capstan: capstan_node(&settings).expect("a Capstan node starts") }
+    }
+
     /// A connection to each, to say different things to them: Redis first.
     pub(crate) fn apart(&self) -> (Wire, Wire) {
         (self.redis.connect().expect("redis accepts"), self.capstan.connect().expect("capstan accepts"))

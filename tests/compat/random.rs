@@ -17,7 +17,7 @@ const PIPELINE: usize = 64;
 const STEPS: usize = 40_000;
 
 /// A parameter of a pattern, filled in at random.
-fn argument(word: &str, rng: &mut SmallRng) -> Vec<u8> {
+pub(crate) fn argument(word: &str, rng: &mut SmallRng) -> Vec<u8> {
     match word {
         "<key>" => format!("key:{}", rng.gen_range(0..12)).into_bytes(),
         // A BITFIELD that fails makes the string longer and tells no watcher, in Redis (see `exceptions.rs`).
@@ -131,7 +131,7 @@ fn at(rng: &mut SmallRng, unit: i64) -> String {
 /// Not DBSIZE: it counts expired keys that nobody has removed yet, and when that happens is each server's own affair.
 ///
 /// What is generated: each word of a pattern is a literal or a parameter; `[...|...]` is one of, possibly none.
-const PATTERNS: &[&str] = &[
+pub(crate) const PATTERNS: &[&str] = &[
     "SET <key> <value>",
     "SET <key> <value> [NX|XX] [GET|]",
     "SET <key> <value> [EX <ttl>|PX <ttlms>|EXAT <at>|PXAT <atms>|KEEPTTL] [NX|XX|] [GET|]",
@@ -202,16 +202,7 @@ pub(crate) fn command(rng: &mut SmallRng) -> Vec<Vec<u8>> {
         3..300 => PATTERNS.choose(rng).copied().unwrap_or_default(),
         _ => collections::PATTERNS.choose(rng).copied().unwrap_or_default(),
     };
-    let mut text = String::new();
-    let mut rest = pattern;
-    while let Some((before, after)) = rest.split_once('[') {
-        let (inside, after) = after.split_once(']').unwrap_or((after, ""));
-        let choices: Vec<&str> = inside.split('|').collect();
-        text += before;
-        text += choices.choose(rng).copied().unwrap_or_default();
-        rest = after;
-    }
-    text += rest;
+    let text = crate::generated::choose(pattern, rng);
     let mut words: Vec<Vec<u8>> = text.split_whitespace().map(|word| argument(word, rng)).collect();
     match rng.gen_range(0..60) {
         0 => drop(words.pop()),
@@ -223,7 +214,7 @@ pub(crate) fn command(rng: &mut SmallRng) -> Vec<Vec<u8>> {
 }
 
 /// Replies that count down are near, the rest is exact.
-fn check(command: &[Vec<u8>]) -> Check {
+pub(crate) fn check(command: &[Vec<u8>]) -> Check {
     match command[0].to_ascii_uppercase().as_slice() {
         b"TTL" | b"EXPIRETIME" => Check::Near(10),
         b"PTTL" | b"PEXPIRETIME" => Check::Near(10_000),
@@ -257,7 +248,7 @@ fn compare_data(both: &mut Both, db: u8) {
     }
 }
 
-fn number(name: &str) -> Option<u64> {
+pub(crate) fn number(name: &str) -> Option<u64> {
     std::env::var(name).ok()?.parse().ok()
 }
 

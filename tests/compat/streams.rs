@@ -80,7 +80,7 @@ fn run(pair: &Pair, protocol: Protocol, steps: usize) {
 }
 
 /// A reply of XPENDING with its idle times, the first integer of each two, in whole hours.
-fn in_hours(reply: &[u8]) -> Vec<u8> {
+pub(crate) fn in_hours(reply: &[u8]) -> Vec<u8> {
     let (text, mut is_idle) = (String::from_utf8_lossy(reply), false);
     let lines = text.lines().map(|line| {
         let number = line.strip_prefix(':').and_then(|number| number.parse::<u64>().ok());

@@ -120,3 +120,24 @@ fn a_stream_and_its_groups_survive_a_slot_move_and_a_restore() {
         ask(target, &format!("XREADGROUP GROUP g d CLAIM 200 BLOCK 0 STREAMS {EMPTY} >")).contains("8-1")
     );
 }
+
+#[test]
+fn a_blocked_consumer_claims_nothing_while_writes_are_refused() {
+    let cluster = started(Shape { shards: 1, replicas: 0, meta: 1 });
+    let node = cluster.shard(1).primary;
+    assert_eq!(ask(node, &format!("XADD {EMPTY} 8-1 f v")), "8-1");
+    assert!(ask(node, &format!("XREADGROUP GROUP g first STREAMS {EMPTY} >")).contains("8-1"));
+    let mut consumer = Talk::to(node);
+    consumer.say(&format!("XREADGROUP GROUP g second CLAIM 1000 BLOCK 0 STREAMS {EMPTY} >"));
+    assert_eq!(ask(node, "CONFIG SET min-replicas-to-write 1"), "+OK");
+    cluster.wait("writes are refused", || ask(node, "SET {afps}probe 1").starts_with("-NOREPLICAS"));
+    let owners = || ask(node, &format!("XPENDING {EMPTY} g"));
+    let before = owners();
+    cluster.wait("the entry could long have been claimed", || {
+        ask(node, &format!("XPENDING {EMPTY} g IDLE 1500 - + 1")).contains("8-1")
+    });
+    assert_eq!(owners(), before);
+    assert_eq!(ask(node, "CONFIG SET min-replicas-to-write 0"), "+OK");
+    let told = consumer.hear();
+    assert!(told.contains("8-1") || told.starts_with("-NOREPLICAS"), "{told}");
+}

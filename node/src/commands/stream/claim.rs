@@ -1,7 +1,9 @@
 //! Taking over pending entries: XCLAIM, XAUTOCLAIM.
 
 use super::group::Member;
-use super::{Edit, ids, int_or, no_key_or_group, one_more, typed, with_group, write_id, write_record};
+use super::{
+    Edit, ids, int_or, name_at, no_key_or_group, one_more, typed, with_group, write_id, write_record,
+};
 use crate::commands::work::Value;
 use crate::commands::{Args, Ctx, Outcome};
 use crate::resp::{Error, Reply};
@@ -33,7 +35,7 @@ struct Claim<'a> {
 impl<'a> Claim<'a> {
     fn new(args: Args<'a>, now: u64, not_a_time: &str) -> Result<Self, Error> {
         Ok(Self {
-            member: Member { group: args.at(2), name: args.at(3) },
+            member: Member { group: args.at(2), name: name_at(args, 3)? },
             now,
             idle_min: u64::try_from(int_or(args, 4, not_a_time)?).unwrap_or(0),
             time: now,

@@ -1,6 +1,6 @@
 //! XGROUP.
 
-use super::{Edit, ids, no_group, subcommand_syntax, typed, with_group};
+use super::{Edit, ids, name_at, no_group, subcommand_syntax, typed, with_group};
 use crate::commands::work::Value;
 use crate::commands::{Args, Ctx, Outcome};
 use crate::resp::Error;
@@ -22,7 +22,7 @@ fn named<'e>(edit: &'e mut Edit<'_, '_>, args: Args<'_>) -> Result<(&'e Stream, 
     with_group(Some(stream), args.at(3)).ok_or_else(|| no_group(args.at(2), args.at(3)))
 }
 
-/// The options of CREATE and SETID: whether MKSTREAM is among them, and ENTRIESREAD.
+/// The options of CREATE and SETID: whether MKSTREAM is among them, and ENTRIESREAD, which they cap at the entries ever added.
 fn options(args: Args<'_>) -> Result<(bool, Option<u64>), Error> {
     let (mut may_create, mut read, mut at) = (false, None, 5);
     while at < args.len() {
@@ -43,7 +43,7 @@ fn options(args: Args<'_>) -> Result<(bool, Option<u64>), Error> {
 
 /// `XGROUP CREATE key group id | $ [MKSTREAM] [ENTRIESREAD entries-read]`
 pub(super) fn create(ctx: &mut Ctx<'_>, args: Args<'_>) -> Outcome {
-    let (group, (may_create, read)) = (args.at(3), options(args)?);
+    let (group, (may_create, read)) = (name_at(args, 3)?, options(args)?);
     ctx.require_level(Level::SIXTH, "streams")?;
     let mut edit = ctx.data.edit::<Stream>(args.key(0))?;
     let counters = edit.view().map(|stream| stream.counters);
@@ -57,6 +57,7 @@ pub(super) fn create(ctx: &mut Ctx<'_>, args: Args<'_>) -> Outcome {
     if counters.is_none() {
         edit.apply(Change::Counters(Counters::default()));
     }
+    let read = read.map(|read| read.min(counters.unwrap_or_default().added));
     edit.apply(Change::Group { group, progress: Progress { last, read } });
     drop(edit);
     ctx.data.notify(Class::STREAM, "xgroup-create", args.key(0));
@@ -70,6 +71,7 @@ pub(super) fn set_id(ctx: &mut Ctx<'_>, args: Args<'_>) -> Outcome {
     let mut edit = ctx.data.edit::<Stream>(args.key(0))?;
     let (stream, _) = named(&mut edit, args)?;
     let last = if args.at(4) == b"$" { stream.counters.last } else { ids::bound(args.at(4), 0)? };
+    let read = read.map(|read| read.min(stream.counters.added));
     edit.apply(Change::Group { group: args.at(3), progress: Progress { last, read } });
     drop(edit);
     ctx.data.notify(Class::STREAM, "xgroup-setid", args.key(0));
@@ -92,7 +94,7 @@ pub(super) fn destroy(ctx: &mut Ctx<'_>, args: Args<'_>) -> Outcome {
 
 /// `XGROUP CREATECONSUMER key group consumer`
 pub(super) fn create_consumer(ctx: &mut Ctx<'_>, args: Args<'_>) -> Outcome {
-    let (group, name, activity) = (args.at(3), args.at(4), Activity { seen: ctx.now.0, active: None });
+    let (group, name, activity) = (args.at(3), name_at(args, 4)?, Activity { seen: ctx.now.0, active: None });
     let mut edit = ctx.data.edit::<Stream>(args.key(0))?;
     let is_new = named(&mut edit, args)?.1.consumer(name).is_none();
     if is_new {

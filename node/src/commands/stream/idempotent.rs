@@ -2,7 +2,7 @@
 //!
 //! A token that has expired counts for nothing at once, and a later XADD to the stream removes it.
 
-use super::{Edit, ids};
+use super::{Edit, ids, name_at};
 use crate::commands::{Args, Ctx, Outcome};
 use crate::resp::Error;
 use crate::store::object::Stream;
@@ -28,7 +28,7 @@ impl<'a> Token<'a> {
         else {
             return Ok(None);
         };
-        let this = Self { producer: args.at(at + 1), token: (len == 3).then(|| args.at(at + 2)) };
+        let this = Self { producer: name_at(args, at + 1)?, token: (len == 3).then(|| args.at(at + 2)) };
         let problem = match into.replace(this) {
             Some(_) => "IDMP/IDMPAUTO specified multiple times".to_owned(),
             None if this.producer.is_empty() => format!("{name} requires a non-empty producer ID"),
@@ -128,7 +128,7 @@ pub(super) fn xcfgset(ctx: &mut Ctx<'_>, args: Args<'_>) -> Outcome {
 
 /// `XIDMPRECORD key pid iid stream-id`
 pub(super) fn xidmprecord(ctx: &mut Ctx<'_>, args: Args<'_>) -> Outcome {
-    let (producer, token, is_import) = (args.at(2), args.at(3), ctx.is_import());
+    let (producer, token, is_import) = (name_at(args, 2)?, args.at(3), ctx.is_import());
     let id = ids::exact(args.at(4))?;
     for (text, name) in [(producer, "producer"), (token, "idempotent")] {
         if text.is_empty() {

@@ -26,7 +26,7 @@ use super::{Args, Group as Family, Spec};
 use crate::resp::{Error, Reply};
 use crate::store::Entry;
 use crate::store::edit;
-use crate::store::object::stream::{Group, Id, Record};
+use crate::store::object::stream::{Group, Id, NAME_MAX, Record};
 use crate::store::object::{Collection, Stream, Value};
 
 /// What every row of this family has in common.
@@ -69,6 +69,13 @@ fn subcommand_syntax(args: Args<'_>, container: &str) -> Error {
 /// An argument as an integer, or this error text.
 fn int_or(args: Args<'_>, at: usize, otherwise: &str) -> Result<i64, Error> {
     args.int_from(at, i64::MIN, otherwise)
+}
+
+/// The name of a group, a consumer or a producer that the command may create.
+fn name_at(args: Args<'_>, at: usize) -> Result<&[u8], Error> {
+    let too_long =
+        || Error::err(format!("the name of a group, a consumer or a producer has at most {NAME_MAX} bytes"));
+    Some(args.at(at)).filter(|name| name.len() <= NAME_MAX).ok_or_else(too_long)
 }
 
 /// A COUNT for which 0 and less mean no limit.

@@ -1,7 +1,7 @@
 //! XREAD, and what XREADGROUP shares with it: options, keys, the reply's frame, and waiting.
 
 use super::group::Member;
-use super::{ids, int_or, limit, typed, with_group, write_records};
+use super::{ids, int_or, limit, name_at, typed, with_group, write_records};
 use crate::clients::blocking::readers::{self, Reader};
 use crate::clients::blocking::{Attempt, Wanted};
 use crate::commands::session::own_ip;
@@ -59,7 +59,8 @@ impl<'a> Options<'a> {
             } else if has("BLOCK", 1) {
                 (it.block, at) = (Some(timeout(args, at + 1, now)?), at + 2);
             } else if has("GROUP", 2) {
-                (it.member, at) = (Some(Member { group: args.at(at + 1), name: args.at(at + 2) }), at + 3);
+                (it.member, at) =
+                    (Some(Member { group: args.at(at + 1), name: name_at(args, at + 2)? }), at + 3);
             } else if has("NOACK", 0) {
                 (it.manner.no_ack, at) = (true, at + 1);
             } else if has("CLAIM", 1) {

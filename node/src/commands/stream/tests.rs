@@ -73,6 +73,22 @@ fn prepared() -> Desk {
 }
 
 #[test]
+fn no_command_creates_a_name_beyond_the_limit() {
+    for line in [
+        "XGROUP CREATE s NAME 0",
+        "XGROUP CREATECONSUMER s g NAME",
+        "XREADGROUP GROUP g NAME STREAMS s >",
+        "XCLAIM s g NAME 0 1-1",
+        "XAUTOCLAIM s g NAME 0 -",
+        "XADD s IDMP NAME token * a 1",
+        "XIDMPRECORD s NAME token 1-1",
+    ] {
+        let reply = |len| ask(&mut prepared(), &line.replace("NAME", &"n".repeat(len)));
+        assert!(!reply(1024).starts_with('-') && reply(1025).ends_with("at most 1024 bytes"), "{line}");
+    }
+}
+
+#[test]
 fn released_stream_entries_are_claimed_first_and_in_the_order_of_their_release() {
     check(
         &mut prepared(),

@@ -5,10 +5,6 @@ use super::decode::{self, Place};
 use super::input::Input;
 use super::{Fault, Origin, VERSION, crc64, encode, form, output, skip, stream};
 use crate::Entry;
-use crate::object::Object;
-
-/// The names that a stream's pending entries repeat in the log may be so many times as long as its payload.
-const LOGGED_NAMES_MAX: usize = 256;
 
 /// Why a payload is refused.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, thiserror::Error)]
@@ -80,17 +76,6 @@ pub fn read(payload: &[u8], place: Place<'_>) -> Result<Entry, Refusal> {
     }
     if !input.rest().is_empty() {
         return Err(Fault::Corrupt("something stands behind the value").into());
-    }
-    if let Some(Object::Stream(it)) = decoded.object() {
-        let names = it.groups().flat_map(|(name, group)| {
-            let consumers = group.consumers().map(move |(owner, it)| {
-                name.len().saturating_add(owner.len().saturating_mul(it.pending.len()))
-            });
-            consumers.chain([name.len().saturating_mul(group.pending().len())])
-        });
-        if names.fold(0, usize::saturating_add) > payload.len().saturating_mul(LOGGED_NAMES_MAX) {
-            return Err(Fault::Corrupt("the names in a stream's groups expand too far").into());
-        }
     }
     Ok(decoded)
 }

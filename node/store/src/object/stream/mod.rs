@@ -27,6 +27,9 @@ use crate::hash::Hasher;
 use crate::raw::Entry;
 use std::collections::BTreeMap;
 
+/// Bytes in the name of a group, a consumer or a producer. The log repeats a name for each pending entry and each token.
+pub const NAME_MAX: usize = 1024;
+
 /// In estimates of work, so many bytes of groups and tokens count as one element.
 const ELEMENT_BYTES: usize = 128;
 

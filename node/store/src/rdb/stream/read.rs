@@ -3,11 +3,12 @@
 use super::{DELETED, NONE, SAME_NAMES};
 use crate::object::packed;
 use crate::object::stream::{
-    Activity, Change, Counters, Delivery, Fields, Id, Idempotency, Progress, RawId, Stream,
+    Activity, Change, Counters, Delivery, Fields, Id, Idempotency, NAME_MAX, Progress, RawId, Stream,
 };
 use crate::rdb::input::Input;
 use crate::rdb::listpack::{self, Item, Items};
 use crate::rdb::{Fault, form};
+use std::borrow::Cow;
 use std::collections::BTreeMap;
 
 /// The entries of a node may be so many times as long as the node once each has its names again. A node of Redis' default
@@ -110,10 +111,16 @@ fn node(stream: &mut Stream, first: Id, bytes: &[u8], highest: &mut Id) -> Resul
     if items.next().is_some() || stream.entries.len() - before != live { Err(BAD_NODE) } else { Ok(()) }
 }
 
+fn name<'a>(input: &mut Input<'a>) -> Result<Cow<'a, [u8]>, Fault> {
+    const LONG: Fault =
+        Fault::Corrupt("a group, a consumer or a producer of a stream has a name of over 1024 bytes");
+    Some(input.text()?).filter(|name| name.len() <= NAME_MAX).ok_or(LONG)
+}
+
 fn group(stream: &mut Stream, form: u8, input: &mut Input<'_>) -> Result<(), Fault> {
     const TWICE: Fault = Fault::Corrupt("a group, a consumer or a pending entry of a stream is there twice");
     const NO_OWNER: Fault = Fault::Corrupt("the pending entries of a group are not those of its consumers");
-    let (group, last) = (&*input.text()?, id(input)?);
+    let (group, last) = (&*name(input)?, id(input)?);
     let read = match form {
         form::STREAM_1 => stream.added_up_to(last),
         _ => Some(input.number()?).filter(|read| *read != NONE),
@@ -130,7 +137,7 @@ fn group(stream: &mut Stream, form: u8, input: &mut Input<'_>) -> Result<(), Fau
         }
     }
     for _ in 0..input.count()? {
-        let (name, seen) = (&*input.text()?, time(input)?);
+        let (name, seen) = (&*name(input)?, time(input)?);
         let active =
             if form >= form::STREAM_3 { Some(time(input)?).filter(|at| *at != NONE) } else { Some(seen) };
         if stream.group(group).is_some_and(|group| group.consumer(name).is_some()) {
@@ -159,7 +166,7 @@ fn producers(stream: &mut Stream, input: &mut Input<'_>) -> Result<(), Fault> {
         return Err(Fault::Corrupt("the idempotency settings of a stream are out of range"));
     }
     for _ in 0..input.count()? {
-        let producer = &*input.text()?;
+        let producer = &*name(input)?;
         for _ in 0..input.count()? {
             let (token, id) = (&*input.text()?, id(input)?);
             if stream.producers().get(producer).is_some_and(|producer| producer.get(token).is_some()) {

@@ -105,7 +105,7 @@ fn with_node(items: &str, len: u8, last_ms: u8, groups: &[u8]) -> Result<usize, 
 
 #[test]
 fn a_payload_whose_names_would_flood_the_log_is_refused() {
-    for (len, is_taken) in [(1000, true), (300_000, false)] {
+    for (len, is_taken) in [(1024, true), (1025, false)] {
         let (mut stream, hasher, group) = (Stream::default(), Hasher::seeded(1), &vec![0; len][..]);
         let ids: Vec<_> = (0..300).map(|seq| Id { ms: 1, seq }.raw()).collect();
         stream.apply(Change::Group { group, progress: Progress::default() });
