@@ -193,10 +193,13 @@ impl Reply {
 
     /// A floating point number; in RESP2 a bulk string of the same digits.
     pub fn double(&mut self, value: f64) {
-        let text = double::text(value);
-        match self.resp {
-            Resp::Two => self.bulk(&text),
-            Resp::Three => self.line(b',', &text),
+        let mut write = |text: &[u8]| match self.resp {
+            Resp::Two => self.bulk(text),
+            Resp::Three => self.line(b',', text),
+        };
+        match double::whole(value) {
+            Some(number) => write(itoa::Buffer::new().format(number).as_bytes()),
+            None => write(&double::text(value)),
         }
     }
 

@@ -7,14 +7,20 @@ mod grisu;
 /// Whole numbers below this are written in full, as Redis does with what fits into half of a 64-bit integer's range.
 const PLAIN_MAX: f64 = (i64::MAX / 2) as f64;
 
+/// The integer whose digits are the text of this double, if there is one. Negative zero has none.
+pub(crate) fn whole(value: f64) -> Option<i64> {
+    let number = value as i64;
+    ((number as f64).to_bits() == value.to_bits() && value.abs() < PLAIN_MAX).then_some(number)
+}
+
 /// Appends a double as replies show it (`fpconv_dtoa` of Redis 7.2): `3`, `0.1`, `1e+25`, `inf`, `-inf`, `nan`.
 pub(crate) fn write(out: &mut Vec<u8>, value: f64) {
     if value.is_nan() {
         out.extend_from_slice(b"nan");
         return;
     }
-    if value != 0.0 && value.fract() == 0.0 && value.abs() < PLAIN_MAX {
-        out.extend_from_slice(itoa::Buffer::new().format(value as i64).as_bytes());
+    if let Some(number) = whole(value) {
+        out.extend_from_slice(itoa::Buffer::new().format(number).as_bytes());
         return;
     }
     if value.is_sign_negative() {
