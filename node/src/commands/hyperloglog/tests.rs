@@ -55,6 +55,32 @@ proptest! {
 }
 
 #[test]
+fn fuzzing_hyperloglogs_finds_no_panic() {
+    let sound = [0, 3000].map(|limit| {
+        let mut sketch = Sketch::new(None, limit).unwrap();
+        (0..20u8).for_each(|n| sketch.raise(Register::of(&[n])));
+        sketch.mark_stale();
+        sketch.view().bytes().to_vec()
+    });
+    bolero::check!().for_each(|bytes: &[u8]| {
+        for sound in &sound {
+            let mut edited = sound.clone();
+            for [at, byte] in bytes.as_chunks().0.iter().take(3) {
+                edited[usize::from(*at) % sound.len()] = *byte;
+            }
+            for value in [edited, [&sound[..16], bytes].concat()] {
+                let _ = View::new(&value).and_then(View::count);
+                let _ = View::new(&value).and_then(|view| view.merge_into(&mut [0; REGISTERS]));
+                if let Ok(mut sketch) = View::new(&value).and_then(|view| Sketch::new(Some(view), 3000)) {
+                    sketch.raise(Register::of(bytes));
+                    assert_eq!(sketch.view().is_below(Register::of(bytes)), Ok(false));
+                }
+            }
+        }
+    });
+}
+
+#[test]
 fn a_dense_value_logs_a_few_bytes_for_an_element_and_none_for_a_known_one() {
     let mut desk = Desk::new();
     desk.say("PFADD k a");

@@ -45,6 +45,23 @@ fn the_forms_of_redis_and_valkey_are_read_with_their_deadlines() {
     assert!(read(b"\x16\x01\x01a\x011\xfe\xff\xff\xff\xff\xff\xff\xff", 80).is_none(), "a negative deadline");
 }
 
+#[test]
+fn fuzzing_payloads_with_deadlines_finds_no_panic() {
+    bolero::check!().for_each(|bytes: &[u8]| {
+        for (sample, version, _) in SAMPLES {
+            // Random bytes rarely make a value, so they also serve as edits of a sound one.
+            let mut edited = sample.to_vec();
+            for [at, byte] in bytes.as_chunks().0.iter().take(3) {
+                edited[1 + usize::from(*at) % (sample.len() - 1)] = *byte;
+            }
+            for entry in [edited, [&sample[..1], bytes].concat()].iter().filter_map(|it| read(it, version)) {
+                let again = payload::write(&entry);
+                assert_eq!(read(&again[..again.len() - 10], 12).map(|it| fields(&it)), Some(fields(&entry)));
+            }
+        }
+    });
+}
+
 proptest! {
     #![proptest_config(ProptestConfig { cases: if cfg!(miri) { 2 } else { 256 }, ..Default::default() })]
     #[test]
