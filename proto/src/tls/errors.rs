@@ -59,8 +59,8 @@ pub(super) fn failure(error: &Error) -> io::Error {
         Error::InvalidCertificate(error) => format!("the other side's certificate {}", flaw(error)),
         Error::NoCertificatesPresented => "the other side sent no certificate, and one is required".into(),
         Error::AlertReceived(alert) => complaint(*alert),
-        Error::PeerIncompatible(why) => {
-            format!("the two sides share no protocol version or cipher suite ({why:?})")
+        Error::PeerIncompatible(_) => {
+            "the two sides share no protocol version, cipher suite or algorithm".into()
         }
         other => other.to_string(),
     };
@@ -104,6 +104,11 @@ fn complaint(alert: AlertDescription) -> String {
         | AlertDescription::UnsupportedCertificate => {
             "the other side rejected this side's certificate: check its names, CA and key usage".into()
         }
-        other => format!("the other side ended the handshake with the alert {other:?}"),
+        AlertDescription::ProtocolVersion | AlertDescription::HandshakeFailure => {
+            "the other side ended the handshake: check protocol versions and cipher suites, and whether it \
+             requires a client certificate"
+                .into()
+        }
+        other => format!("the other side ended the handshake with alert number {}", u8::from(other)),
     }
 }
