@@ -1,5 +1,7 @@
 //! `capstan-jepsen`: workloads against a cluster, under faults, and what became of what was acknowledged.
 //!
+//! `run`, `soak` and `check` record histories of many workloads under many faults (`trial/`), and judge them (`check/`, `verdict.rs`).
+//!
 //! `increments` counts up keys; `kills` does so while it kills the primaries in turn; both say per shard how long nothing
 //! was acknowledged and per key what was lost. The same program runs against Capstan and against Redis: only addresses and
 //! the list of processes differ. `redis-cluster` starts the latter. `count` is for watching: it says each second what it has seen.
@@ -7,8 +9,13 @@
 #![forbid(unsafe_code)]
 #![allow(clippy::print_stdout, clippy::print_stderr)] // a program whose product is its output
 
+mod check;
+mod commands;
 mod count;
+mod edn;
 mod facts;
+mod history;
+mod html;
 mod kill;
 mod ledger;
 mod load;
@@ -18,7 +25,10 @@ mod redis_cluster;
 mod report;
 mod run;
 mod shards;
+mod synthetic;
 mod timeline;
+mod trial;
+mod verdict;
 
 use clap::{Parser, Subcommand};
 use std::path::PathBuf;
@@ -34,6 +44,14 @@ struct Args {
 
 #[derive(Subcommand)]
 enum Command {
+    #[command(flatten)]
+    Checker(Box<commands::Command>),
+    #[command(flatten)]
+    Counting(Box<Counting>),
+}
+
+#[derive(Subcommand)]
+enum Counting {
     /// Increment keys and check every value until Ctrl-C; exit code 1 if a value was incorrect
     Count(count::Flags),
     /// Increment random keys, then read them all and report lost writes
@@ -100,23 +118,29 @@ struct Kills {
 }
 
 fn main() -> ExitCode {
-    let command = Args::parse().command;
+    match Args::parse().command {
+        Command::Checker(command) => commands::execute(*command),
+        Command::Counting(command) => counting(*command),
+    }
+}
+
+fn counting(command: Counting) -> ExitCode {
     let runtime = match &command {
-        Command::Increments(_) | Command::Kills(_) | Command::Mark { .. } => {
+        Counting::Increments(_) | Counting::Kills(_) | Counting::Mark { .. } => {
             tokio::runtime::Builder::new_multi_thread().worker_threads(2).enable_all().build()
         }
-        Command::Count(_) | Command::RedisCluster(_) => {
+        Counting::Count(_) | Counting::RedisCluster(_) => {
             tokio::runtime::Builder::new_current_thread().enable_all().build()
         }
     };
     let ended = runtime.map_err(|why| why.to_string()).and_then(|runtime| {
         runtime.block_on(async {
             match command {
-                Command::Count(flags) => count::run(flags).await,
-                Command::Increments(args) => run::increments(args).await,
-                Command::Kills(args) => run::kills(args).await,
-                Command::Mark { file, label } => marks::add(&file, &label).map_err(|why| why.to_string()),
-                Command::RedisCluster(flags) => {
+                Counting::Count(flags) => count::run(flags).await,
+                Counting::Increments(args) => run::increments(args).await,
+                Counting::Kills(args) => run::kills(args).await,
+                Counting::Mark { file, label } => marks::add(&file, &label).map_err(|why| why.to_string()),
+                Counting::RedisCluster(flags) => {
                     redis_cluster::run(flags).await.map_err(|why| why.to_string())
                 }
             }

@@ -1,0 +1,278 @@
+//! The subcommands that record and judge histories, and the files that they write.
+
+use crate::check::STEPS_DEFAULT;
+use crate::history::{History, Outcome, Promise};
+use crate::synthetic::{self, Shape};
+use crate::trial::faults::Kind;
+use crate::trial::flags::{self, Flags, Hosts};
+use crate::trial::{self, Interrupt};
+use crate::verdict::{Judgement, Verdict, judge};
+use crate::{edn, html};
+use capstan_jepsen::hosts;
+use capstan_proto::env::{Clock, Random, RealClock, RealRandom};
+use clap::ValueEnum;
+use std::fs::{self, File};
+use std::io::{self, BufReader, BufWriter};
+use std::os::unix::process::CommandExt;
+use std::path::{Path, PathBuf};
+use std::process::{ExitCode, Stdio};
+use std::time::Duration;
+use tokio::signal::unix::{SignalKind, signal};
+
+const HISTORY_FILE: &str = "history.jsonl";
+/// Set for the process that records a run. It writes the history and nothing else, and stops when its input ends.
+const RECORDER: &str = "CAPSTAN_JEPSEN_RECORDER";
+/// The exit code when no verdict was reached.
+const ERROR: u8 = 2;
+
+#[derive(clap::Subcommand)]
+pub(crate) enum Command {
+    /// Run workloads under faults, check the history and write a report
+    ///
+    /// Exit codes: 0 the promise was kept, 1 it was broken, 2 an error, 3 gave up.
+    Run(Flags),
+    /// Repeat `run` with one seed after another, until one does not pass
+    Soak {
+        /// Number of runs that must count; with faults, a run counts if it had a failover and half of its operations were ok
+        #[arg(long, default_value_t = 20, value_parser = clap::value_parser!(u64).range(1..=100_000))]
+        runs: u64,
+        #[command(flatten)]
+        flags: Flags,
+    },
+    /// Check recorded histories
+    Check(Check),
+    /// List the faults and planned changes
+    Faults,
+    /// Print the history of a simulated store, for testing checkers
+    Simulate {
+        #[command(flatten)]
+        shape: Shape,
+        /// Decides the history
+        #[arg(long, default_value_t = 0)]
+        seed: u64,
+    },
+}
+
+#[derive(clap::Args)]
+pub(crate) struct Check {
+    /// Histories in JSON lines
+    #[arg(required = true, value_name = "FILE")]
+    files: Vec<PathBuf>,
+    /// Judge by this promise instead of the recorded one
+    #[arg(long, value_enum)]
+    promise: Option<Promise>,
+    /// Most choices in the search on one register, before it gives up
+    #[arg(long, default_value_t = STEPS_DEFAULT)]
+    steps: u64,
+    /// Write the report and the EDN files of one history into this directory
+    #[arg(long, value_name = "DIR")]
+    out: Option<PathBuf>,
+    /// Print one JSON object for each history
+    #[arg(long)]
+    json: bool,
+}
+
+pub(crate) fn execute(command: Command) -> ExitCode {
+    let ended = match command {
+        Command::Run(flags) => on_runtime(async |interrupt| run(&flags, &interrupt).await),
+        Command::Soak { runs, flags } => on_runtime(async |interrupt| soak(&flags, runs, &interrupt).await),
+        Command::Check(flags) => check(&flags),
+        Command::Faults => {
+            for kind in Kind::value_variants().iter().filter_map(Kind::to_possible_value) {
+                println!(
+                    "{:<16} {}",
+                    kind.get_name(),
+                    kind.get_help().map(ToString::to_string).unwrap_or_default()
+                );
+            }
+            Ok(Verdict::Ok)
+        }
+        Command::Simulate { shape, seed } => {
+            let written = synthetic::history(&shape, seed).write(BufWriter::new(io::stdout()));
+            written.map(|()| Verdict::Ok).map_err(|why| why.to_string())
+        }
+    };
+    ExitCode::from(ended.map(Verdict::exit_code).unwrap_or_else(|why| {
+        eprintln!("capstan-jepsen: {why}");
+        ERROR
+    }))
+}
+
+/// The first signal interrupts the work. The second ends this process, and the recording process then ends too.
+fn on_runtime(work: impl AsyncFnOnce(Interrupt) -> Result<Verdict, String>) -> Result<Verdict, String> {
+    let runtime = tokio::runtime::Builder::new_multi_thread().worker_threads(2).enable_all().build();
+    runtime.map_err(|why| why.to_string())?.block_on(async {
+        let (sender, receiver) = tokio::sync::watch::channel(false);
+        for kind in [SignalKind::interrupt(), SignalKind::terminate()] {
+            let (mut signals, sender) = (signal(kind).map_err(|why| why.to_string())?, sender.clone());
+            tokio::spawn(async move {
+                while signals.recv().await.is_some() {
+                    if sender.send_replace(true) {
+                        std::process::exit(ERROR.into());
+                    }
+                    eprintln!("stopping; a second Ctrl-C does not wait for the report");
+                    // `timeout` sends its signal twice, to the process and to its group.
+                    tokio::time::sleep(Duration::from_millis(500)).await;
+                    let _ = tokio::time::timeout(Duration::ZERO, signals.recv()).await;
+                }
+            });
+        }
+        if std::env::var_os(RECORDER).is_some() {
+            std::thread::spawn(move || {
+                let _ = io::copy(&mut io::stdin(), &mut io::sink());
+                sender.send_replace(true);
+            });
+        }
+        work(Interrupt(receiver)).await
+    })
+}
+
+fn about(path: &Path) -> impl Fn(io::Error) -> String {
+    move |why| format!("{}: {why}", path.display())
+}
+
+fn seed_and_dir(flags: &Flags) -> Result<(u64, PathBuf), String> {
+    flags.validate()?;
+    let seed = flags.seed.unwrap_or_else(|| RealRandom.u64() >> 32);
+    let dir = flags.out.clone().unwrap_or_else(|| format!("jepsen-{seed}").into());
+    if fs::read_dir(&dir).is_ok_and(|mut files| files.next().is_some()) {
+        return Err(format!(
+            "{} is not empty; remove it, or name another directory with --out",
+            dir.display()
+        ));
+    }
+    fs::create_dir_all(&dir).map_err(about(&dir))?;
+    Ok((seed, fs::canonicalize(&dir).map_err(about(&dir))?))
+}
+
+async fn run(flags: &Flags, interrupt: &Interrupt) -> Result<Verdict, String> {
+    let (seed, dir) = seed_and_dir(flags)?;
+    if std::env::var_os(RECORDER).is_some() {
+        let mut history = trial::record(flags, seed, &dir.join("hosts"), interrupt).await?;
+        history.run.command =
+            format!("capstan-jepsen {}", flags::quoted(&flags::with_seed(std::env::args().skip(2), seed)));
+        let file = dir.join(HISTORY_FILE);
+        File::create(&file).and_then(|to| history.write(BufWriter::new(to))).map_err(about(&file))?;
+        return Ok(Verdict::Ok);
+    }
+    let history = record(flags, seed, &dir, interrupt).await?;
+    let judgement = judge(&history, STEPS_DEFAULT);
+    print!("{judgement}");
+    println!("{:<11}{}", "report", write_report(&judgement, &dir)?.display());
+    Ok(judgement.verdict)
+}
+
+/// Has another process of this program record a run, in namespaces of its own if it is to have them.
+async fn record(flags: &Flags, seed: u64, dir: &Path, interrupt: &Interrupt) -> Result<History, String> {
+    let own = std::env::current_exe().map_err(|why| why.to_string())?;
+    let wants_namespaces = match flags.hosts {
+        Hosts::Auto => flags.nodes.is_empty() && rustix::process::geteuid().is_root(),
+        Hosts::Namespaces => true,
+        Hosts::Loopback => false,
+    };
+    // On loopback it must outlive this process for a moment, to kill a server that is paused.
+    let mut command = std::process::Command::new(&own);
+    match wants_namespaces.then(hosts::unavailable) {
+        Some(None) => command = hosts::isolated(&own),
+        Some(Some(why)) if flags.hosts == Hosts::Namespaces => return Err(why),
+        Some(Some(why)) => eprintln!("the servers run on loopback, because {why}"),
+        None => {}
+    }
+    // In a process group of its own, Ctrl-C does not reach it or the servers; closing its input stops it in order.
+    command.args(flags::with_seed(std::env::args().skip(2), seed)).arg("--out").arg(dir);
+    command.env(RECORDER, "1").stdin(Stdio::piped()).process_group(0);
+    let mut child = tokio::process::Command::from(command)
+        .spawn()
+        .map_err(|why| format!("the recording process cannot be started: {why}"))?;
+    let input = child.stdin.take();
+    tokio::select! {
+        biased;
+        _ = child.wait() => {}
+        () = interrupt.wait() => {}
+    }
+    drop(input);
+    match child.wait().await.map_err(|why| why.to_string())?.success() {
+        true => read(&dir.join(HISTORY_FILE)),
+        false => Err(format!("the run with seed {seed} has no history; its files are in {}", dir.display())),
+    }
+}
+
+/// Keeps the report of every run, and all files of the one that did not pass.
+async fn soak(flags: &Flags, runs: u64, interrupt: &Interrupt) -> Result<Verdict, String> {
+    let (first, top) = seed_and_dir(flags)?;
+    let (mut counted, mut worst) = (0, Verdict::Ok);
+    for seed in (0..3 * runs).map(|number| first.wrapping_add(number)) {
+        let dir = top.join(seed.to_string());
+        let history = record(flags, seed, &dir, interrupt).await?;
+        let judgement = judge(&history, STEPS_DEFAULT);
+        let report = write_report(&judgement, &dir)?;
+        if judgement.verdict > Verdict::Allowed {
+            println!("{judgement}{:<11}{}", "report", report.display());
+            return Ok(judgement.verdict);
+        }
+        let (ok, all, failovers) = (history.count(Outcome::Ok), history.ops.len(), history.run.failovers);
+        let counts = 2 * ok >= all && (failovers > 0 || history.faults.is_empty());
+        (counted, worst) = (counted + u64::from(counts), worst.max(judgement.verdict));
+        let note = if counts { "" } else { " (does not count)" };
+        println!(
+            "seed {seed}: {ok} of {all} operations ok, {failovers} failovers{note}; {}",
+            judgement.verdict.words()
+        );
+        // They are large, and a failure to remove them is harmless.
+        let _ = (fs::remove_dir_all(dir.join("hosts")), fs::remove_dir_all(dir.join("edn")));
+        if counted == runs || interrupt.is_set() {
+            break;
+        }
+    }
+    let verdict = if counted == runs { worst } else { Verdict::GaveUp };
+    println!("{counted} of {runs} runs counted; {}", verdict.words());
+    Ok(verdict)
+}
+
+fn read(file: &Path) -> Result<History, String> {
+    History::read(BufReader::new(File::open(file).map_err(about(file))?))
+        .map_err(|why| format!("{}: {why}", file.display()))
+}
+
+fn write_report(judgement: &Judgement<'_>, dir: &Path) -> Result<PathBuf, String> {
+    let (report, edn_dir) = (dir.join("report.html"), dir.join("edn"));
+    fs::create_dir_all(&edn_dir).map_err(about(&edn_dir))?;
+    for (name, text) in edn::files(judgement.history) {
+        fs::write(edn_dir.join(name), text).map_err(about(&edn_dir))?;
+    }
+    fs::write(&report, html::render(judgement)).map_err(about(&report))?;
+    Ok(report)
+}
+
+/// Returns the worst verdict.
+fn check(flags: &Check) -> Result<Verdict, String> {
+    if flags.out.is_some() && flags.files.len() > 1 {
+        return Err("--out takes the report of one history; name only one file".to_owned());
+    }
+    let mut worst = Verdict::Ok;
+    for file in &flags.files {
+        let mut history = read(file)?;
+        history.run.promise = flags.promise.unwrap_or(history.run.promise);
+        let start = RealClock.boot();
+        let judgement = judge(&history, flags.steps);
+        let took = RealClock.boot().since(start);
+        if flags.json {
+            let groups = judgement.groups.iter().map(|group| {
+                serde_json::json!({ "name": group.smallest.name, "count": group.count, "allowed": group.excuse.is_some() })
+            });
+            let line = serde_json::json!({
+                "file": file.display().to_string(),
+                "verdict": judgement.verdict,
+                "anomalies": groups.collect::<Vec<_>>(),
+                "gave_up": judgement.undecided,
+                "check_seconds": took.as_secs_f64(),
+            });
+            println!("{line}");
+        } else {
+            println!("{judgement}{:<11}{}", "history", file.display());
+        }
+        flags.out.as_deref().map(|dir| write_report(&judgement, dir)).transpose()?;
+        worst = worst.max(judgement.verdict);
+    }
+    Ok(worst)
+}

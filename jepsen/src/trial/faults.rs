@@ -1,0 +1,204 @@
+//! The faults and planned changes: their names, what each needs, and the order that a seed gives them. Pure.
+
+use crate::history::name_of;
+use clap::ValueEnum;
+use rand::rngs::SmallRng;
+use rand::seq::SliceRandom;
+use rand::{Rng, SeedableRng};
+
+#[derive(Debug, Clone, Copy, PartialEq, Eq, ValueEnum)]
+pub(crate) enum Kind {
+    /// SIGKILL to the process that serves a primary's clients; it restarts at once
+    KillWorker,
+    /// A primary's host dies, and boots after the fault
+    KillHost,
+    /// SIGKILL to every server at once
+    KillAll,
+    /// The meta leader's host dies, and boots after the fault
+    KillMeta,
+    /// SIGSTOP to all processes of a primary
+    Pause,
+    /// A primary is cut off from all other servers
+    Isolate,
+    /// A primary is cut off from the meta servers
+    CutMeta,
+    /// A primary is cut off from its replicas
+    CutReplicas,
+    /// The servers are split in two, with a primary in the smaller part
+    Halves,
+    /// A primary can only send, or only receive
+    OneWay,
+    /// A primary is cut off and reconnected again and again
+    Flap,
+    /// What a primary sends is delayed
+    Delay,
+    /// One in eight packets that a primary sends is dropped
+    Loss,
+    /// A primary's wall clock steps by up to an hour, and back
+    Clock,
+    /// A primary's disk is full
+    DiskFull,
+    /// Each write and fsync of a primary takes 50 ms
+    DiskSlow,
+    /// Every server dies, and the data nodes lose what they had not synced
+    PowerLoss,
+    /// Planned: a slot in use moves to another shard
+    MoveSlot,
+    /// Planned: a replica takes over
+    Failover,
+    /// Planned: a replica leaves the cluster and joins it again
+    Membership,
+    /// Planned: all servers restart in turn
+    RollingRestart,
+}
+
+/// What a target and its hosts can do.
+#[derive(Debug, Clone, Copy, Default)]
+pub(crate) struct Means {
+    pub(crate) is_capstan: bool,
+    pub(crate) has_namespaces: bool,
+    /// The program is a debug build of Capstan, whose disk can be told to fail.
+    pub(crate) has_disk_faults: bool,
+    pub(crate) has_faketime: bool,
+    pub(crate) shards: u8,
+}
+
+impl Kind {
+    pub(crate) fn is_planned(self) -> bool {
+        matches!(self, Self::MoveSlot | Self::Failover | Self::Membership | Self::RollingRestart)
+    }
+
+    /// Whether Capstan promises to lose nothing by it, even if a replica is promoted.
+    pub(crate) fn loses_nothing(self) -> bool {
+        matches!(self, Self::KillAll | Self::DiskFull | Self::DiskSlow)
+    }
+
+    /// Why it cannot be made real, if it cannot.
+    fn obstacle(self, means: Means) -> Option<&'static str> {
+        let (needs_disk_faults, is_clock) =
+            (matches!(self, Self::DiskSlow | Self::PowerLoss), self == Self::Clock);
+        let obstacles = [
+            (
+                matches!(self, Self::KillMeta | Self::CutMeta) && !means.is_capstan,
+                "the target has no meta servers",
+            ),
+            (
+                self == Self::Loss && !means.has_namespaces,
+                "a TCP proxy cannot drop packets; it needs namespaces",
+            ),
+            (
+                is_clock && means.is_capstan,
+                "Capstan reads the clock without libc, and Linux has no wall clock per namespace",
+            ),
+            (
+                is_clock && !means.has_faketime,
+                "it needs namespaces, a server that runs under libfaketime, and --out outside /dev/shm",
+            ),
+            (needs_disk_faults && !means.has_disk_faults, "it needs a debug build of Capstan"),
+            (
+                self == Self::DiskFull && !means.has_disk_faults && !means.has_namespaces,
+                "it needs namespaces or a debug build of Capstan",
+            ),
+            (self == Self::MoveSlot && means.shards < 2, "it needs two shards"),
+        ];
+        obstacles.into_iter().find_map(|(applies, why)| applies.then_some(why))
+    }
+}
+
+/// One word of `--faults`.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(crate) enum Choice {
+    All,
+    Planned,
+    None,
+    One(Kind),
+}
+
+impl Choice {
+    pub(crate) fn parse(word: &str) -> Result<Self, String> {
+        match word {
+            "all" => Ok(Self::All),
+            "planned" => Ok(Self::Planned),
+            "none" => Ok(Self::None),
+            _ => Kind::from_str(word, false)
+                .map(Self::One)
+                .map_err(|_| "no such fault; `capstan-jepsen faults` lists them".to_owned()),
+        }
+    }
+}
+
+/// The chosen kinds that are available, and a line for each that is not. One that was asked for by name is an error.
+pub(crate) fn select(choices: &[Choice], means: Means) -> Result<(Vec<Kind>, Vec<String>), String> {
+    let (mut kinds, mut unavailable) = (Vec::new(), Vec::new());
+    for kind in Kind::value_variants() {
+        let is_named = choices.contains(&Choice::One(*kind));
+        if is_named
+            || choices.contains(&Choice::All)
+            || kind.is_planned() && choices.contains(&Choice::Planned)
+        {
+            match kind.obstacle(means) {
+                None => kinds.push(*kind),
+                Some(why) if is_named => {
+                    return Err(format!("the fault {} is not available: {why}", name_of(kind)));
+                }
+                Some(why) => unavailable.push(format!("{}: {why}", name_of(kind))),
+            }
+        }
+    }
+    Ok((kinds, unavailable))
+}
+
+/// One fault or change.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(crate) struct Round {
+    pub(crate) kind: Kind,
+    /// A planned change that is made while the fault lasts.
+    pub(crate) beside: Option<Kind>,
+    /// Decides the victim and all else.
+    pub(crate) seed: u64,
+}
+
+/// All kinds in a random order, again and again.
+pub(crate) fn schedule(kinds: &[Kind], is_capstan: bool, seed: u64) -> impl Iterator<Item = Round> {
+    let mut rng = SmallRng::seed_from_u64(seed);
+    // Redis cannot resume a slot move that a fault has interrupted.
+    let overlaps = |kind: &Kind| *kind == Kind::Failover || *kind == Kind::MoveSlot && is_capstan;
+    let changes: Vec<Kind> = kinds.iter().copied().filter(overlaps).collect();
+    let mut deck = Vec::new();
+    std::iter::from_fn(move || {
+        if deck.is_empty() {
+            deck = kinds.to_vec();
+            deck.shuffle(&mut rng);
+        }
+        let kind = deck.pop()?;
+        let beside = changes.choose(&mut rng).copied().filter(|_| rng.gen_bool(0.4) && !kind.is_planned());
+        Some(Round { kind, beside, seed: rng.r#gen() })
+    })
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_seed_decides_the_schedule_and_each_kind_has_its_turn() {
+        let kinds = Kind::value_variants();
+        let rounds = |seed| schedule(kinds, true, seed).take(kinds.len()).collect::<Vec<_>>();
+        assert_eq!(rounds(1), rounds(1));
+        assert_ne!(rounds(1), rounds(2));
+        assert!(kinds.iter().all(|kind| rounds(1).iter().any(|round| round.kind == *kind)));
+        assert_eq!(schedule(&[], true, 1).next(), None);
+    }
+
+    #[test]
+    fn an_unavailable_fault_is_named_and_is_an_error_if_it_was_asked_for() {
+        let (kinds, unavailable) = select(&[Choice::All], Means::default()).unwrap();
+        assert_eq!(kinds.len() + unavailable.len(), Kind::value_variants().len());
+        assert!(unavailable.contains(&"cut-meta: the target has no meta servers".to_owned()));
+        assert!(
+            select(&[Choice::One(Kind::Loss)], Means::default())
+                .unwrap_err()
+                .contains("loss is not available")
+        );
+    }
+}

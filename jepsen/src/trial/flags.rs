@@ -1,0 +1,189 @@
+//! The options of `run` and `soak`.
+
+use super::faults::Choice;
+use super::workload::Workload;
+use crate::history::Promise;
+use clap::value_parser;
+use std::path::PathBuf;
+use std::time::Duration;
+
+/// A history is kept in memory, so the rate times the duration may not exceed this.
+const OPERATIONS_MAX: u64 = 5_000_000;
+
+#[derive(Debug, Clone, Copy, PartialEq, Eq, clap::ValueEnum)]
+pub(crate) enum Product {
+    Capstan,
+    Redis,
+    Valkey,
+}
+
+#[derive(Debug, Clone, Copy, PartialEq, Eq, clap::ValueEnum)]
+pub(crate) enum Hosts {
+    /// Namespaces for root, else loopback
+    Auto,
+    /// Each server has network, mount and process namespaces of its own
+    Namespaces,
+    /// All servers are on 127.0.0.1, each behind a proxy
+    Loopback,
+}
+
+#[derive(Debug, Clone, Copy, PartialEq, Eq, clap::ValueEnum)]
+pub(crate) enum Clients {
+    /// One third cluster clients, two thirds naive ones
+    Both,
+    /// The cluster client of the `redis` crate
+    Cluster,
+    /// A client that stays with one node and follows no redirect
+    Naive,
+}
+
+#[derive(Debug, Clone, clap::Args)]
+pub(crate) struct Flags {
+    /// The kind of cluster to start
+    #[arg(long, value_enum, default_value_t = Product::Capstan)]
+    pub(crate) target: Product,
+    /// The server program [default: capstan beside this program, else capstan, redis-server or valkey-server on the PATH]
+    #[arg(long, value_name = "FILE")]
+    pub(crate) program: Option<PathBuf>,
+    /// Test a running cluster instead, without faults; its password comes from CAPSTAN_JEPSEN_PASSWORD
+    #[arg(long, value_name = "HOST:PORT,...", value_delimiter = ',')]
+    #[arg(conflicts_with_all = ["target", "program", "hosts", "faults", "setting", "node_setting", "env", "shards", "replicas"])]
+    pub(crate) nodes: Vec<String>,
+    /// The user name for --nodes
+    #[arg(long, default_value = "default")]
+    pub(crate) user: String,
+    /// The start of every key's name; a random part follows it
+    #[arg(long, default_value = "capstan-jepsen", value_parser = prefix)]
+    pub(crate) prefix: String,
+    /// Where the servers run
+    #[arg(long, value_enum, default_value_t = Hosts::Auto)]
+    pub(crate) hosts: Hosts,
+    /// On loopback, the first of two ports per server; ports 10000 higher are used too [default: free ones]
+    #[arg(long, value_parser = value_parser!(u16).range(1024..55_000))]
+    pub(crate) port: Option<u16>,
+    /// Number of shards
+    #[arg(long, default_value_t = 3, value_parser = value_parser!(u8).range(1..=16))]
+    pub(crate) shards: u8,
+    /// Replicas per shard
+    #[arg(long, default_value_t = 1, value_parser = value_parser!(u8).range(1..=4))]
+    pub(crate) replicas: u8,
+    /// cluster-node-timeout of the cluster
+    #[arg(long, value_name = "MILLISECONDS", default_value_t = 2000, value_parser = value_parser!(u64).range(500..=60_000))]
+    pub(crate) node_timeout: u64,
+    /// A cluster-wide setting; may be repeated
+    #[arg(long, value_name = "NAME=VALUE", value_parser = pair)]
+    pub(crate) setting: Vec<(String, String)>,
+    /// A setting of each data node; may be repeated
+    #[arg(long, value_name = "NAME=VALUE", value_parser = pair)]
+    pub(crate) node_setting: Vec<(String, String)>,
+    /// An environment variable of each server; may be repeated
+    #[arg(long, value_name = "NAME=VALUE", value_parser = pair)]
+    pub(crate) env: Vec<(String, String)>,
+    /// The workloads, which run side by side [default: all]
+    #[arg(long, value_enum, value_delimiter = ',')]
+    pub(crate) workloads: Vec<Workload>,
+    /// Faults and planned changes by name, or all, planned or none; `capstan-jepsen faults` lists them
+    #[arg(long, value_delimiter = ',', default_value = "all", value_parser = Choice::parse)]
+    pub(crate) faults: Vec<Choice>,
+    /// How long a fault lasts [default: two node timeouts and 3 s]
+    #[arg(long, value_name = "SECONDS", value_parser = value_parser!(u64).range(1..=600))]
+    pub(crate) fault_seconds: Option<u64>,
+    /// The kind of client
+    #[arg(long, value_enum, default_value_t = Clients::Both)]
+    pub(crate) client: Clients,
+    /// Number of clients
+    #[arg(long, default_value_t = 24, value_parser = value_parser!(u32).range(1..=500))]
+    pub(crate) clients: u32,
+    /// Most operations per second, of all clients together
+    #[arg(long, default_value_t = 1000, value_parser = value_parser!(u64).range(1..=20_000))]
+    pub(crate) rate: u64,
+    /// Time after which an operation without a reply is unknown
+    #[arg(long, value_name = "MILLISECONDS", default_value_t = 1000, value_parser = value_parser!(u64).range(10..=60_000))]
+    pub(crate) reply_timeout: u64,
+    /// Time in which faults begin; the last one is healed and all keys are read after it
+    #[arg(long, default_value_t = 60, value_parser = value_parser!(u64).range(1..=86_400))]
+    pub(crate) seconds: u64,
+    /// What the target is held to [default: linearizable with write-safety=strict, async for Capstan, else best-effort]
+    #[arg(long, value_enum)]
+    pub(crate) promise: Option<Promise>,
+    /// Decides the order of faults, their victims and the clients' choices [default: random]
+    #[arg(long)]
+    pub(crate) seed: Option<u64>,
+    /// A new or empty directory for the history, the report and the servers' files [default: jepsen-SEED]
+    #[arg(long, value_name = "DIR")]
+    pub(crate) out: Option<PathBuf>,
+}
+
+fn pair(text: &str) -> Result<(String, String), String> {
+    let (name, value) =
+        text.split_once('=').filter(|(name, _)| !name.is_empty()).ok_or("write it as NAME=VALUE")?;
+    Ok((name.to_owned(), value.to_owned()))
+}
+
+fn prefix(text: &str) -> Result<String, String> {
+    match text.contains(['{', '}']) {
+        true => Err("braces would put all keys into one slot; leave them out".to_owned()),
+        false => Ok(text.to_owned()),
+    }
+}
+
+impl Flags {
+    pub(crate) fn validate(&self) -> Result<(), String> {
+        if self.rate * self.seconds > OPERATIONS_MAX {
+            return Err(format!(
+                "--rate times --seconds exceeds {OPERATIONS_MAX} operations; lower one, or use `soak`"
+            ));
+        }
+        if self.target != Product::Capstan && self.shards < 3 {
+            return Err("a Redis Cluster needs three shards to fail over; raise --shards".to_owned());
+        }
+        Ok(())
+    }
+
+    pub(crate) fn fault_time(&self) -> Duration {
+        self.fault_seconds.map_or(Duration::from_millis(2 * self.node_timeout + 3000), Duration::from_secs)
+    }
+
+    /// Whether the cluster or its nodes are given a setting.
+    pub(crate) fn sets(&self, name: &str, value: &str) -> bool {
+        self.setting.iter().chain(&self.node_setting).any(|pair| pair.0 == name && pair.1 == value)
+    }
+}
+
+/// The arguments of the `run` that has a seed, from those of this `run` or `soak`.
+pub(crate) fn with_seed(mut arguments: impl Iterator<Item = String>, seed: u64) -> Vec<String> {
+    let mut kept = vec!["run".to_owned()];
+    while let Some(argument) = arguments.next() {
+        let name = argument.split('=').next().unwrap_or_default();
+        if !["--seed", "--out", "--runs"].contains(&name) {
+            kept.push(argument);
+        } else if name == argument {
+            arguments.next();
+        }
+    }
+    kept.extend(["--seed".to_owned(), seed.to_string()]);
+    kept
+}
+
+/// Words as a shell needs them.
+pub(crate) fn quoted(words: &[String]) -> String {
+    let is_plain = |word: &str| {
+        !word.is_empty() && word.chars().all(|c| c.is_ascii_alphanumeric() || "-_=,./:".contains(c))
+    };
+    let quote = |word: &String| {
+        if is_plain(word) { word.clone() } else { format!("'{}'", word.replace('\'', r"'\''")) }
+    };
+    words.iter().map(quote).collect::<Vec<_>>().join(" ")
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn the_command_that_repeats_a_run_has_its_seed_and_no_directory() {
+        let given =
+            ["--runs", "3", "--seed=1", "--env", "A=it's", "--out", "x", "--rate", "5"].map(String::from);
+        assert_eq!(quoted(&with_seed(given.into_iter(), 9)), r"run --env 'A=it'\''s' --rate 5 --seed 9");
+    }
+}

@@ -1,0 +1,172 @@
+//! One run: a cluster, clients that record what they see, and faults. It yields a history, and judges nothing.
+
+mod client;
+mod cluster;
+mod evidence;
+pub(crate) mod faults;
+pub(crate) mod flags;
+mod load;
+mod nemesis;
+mod proxy;
+mod site;
+mod target;
+mod workload;
+
+use crate::history::{History, Promise};
+use capstan_proto::env::{Clock, RealClock};
+use flags::Flags;
+use load::Load;
+use nemesis::{Nemesis, UNFINISHED};
+use std::path::Path;
+use std::time::Duration;
+use tokio::sync::watch;
+
+/// The clock of a history: nanoseconds since the clients started.
+#[derive(Debug, Clone, Copy)]
+struct Stopwatch {
+    boot: u64,
+    wall_ms: u64,
+}
+
+impl Stopwatch {
+    fn start() -> Self {
+        Self { wall_ms: RealClock.wall().0, boot: RealClock.boot().0 }
+    }
+
+    fn now(self) -> u64 {
+        self.at_boot(RealClock.boot().0)
+    }
+
+    fn at_boot(self, boot: u64) -> u64 {
+        boot.saturating_sub(self.boot)
+    }
+
+    fn at_wall(self, wall_ms: u64) -> u64 {
+        wall_ms.saturating_sub(self.wall_ms) * 1_000_000
+    }
+}
+
+/// Becomes true when the user wants the run to end.
+#[derive(Debug, Clone)]
+pub(crate) struct Interrupt(pub(crate) watch::Receiver<bool>);
+
+impl Interrupt {
+    pub(crate) fn is_set(&self) -> bool {
+        *self.0.borrow()
+    }
+
+    pub(crate) async fn wait(&self) {
+        let _ = self.0.clone().wait_for(|is_set| *is_set).await;
+    }
+
+    /// Does some work, unless or until the run is interrupted.
+    async fn or<T>(&self, work: impl Future<Output = Result<T, String>>) -> Result<T, String> {
+        tokio::select! {
+            biased;
+            () = self.wait() => Err("the run was interrupted".to_owned()),
+            done = work => done,
+        }
+    }
+}
+
+/// Runs on the thread that lives longest, because the servers die with it. `dir` is for their files.
+pub(crate) async fn record(
+    flags: &Flags,
+    seed: u64,
+    dir: &Path,
+    interrupt: &Interrupt,
+) -> Result<History, String> {
+    let mut history = match flags.nodes.is_empty() {
+        true => with_own_cluster(flags, seed, dir, interrupt).await?,
+        false => with_running_cluster(flags, seed, interrupt).await?,
+    };
+    let usual = match history.run.target.starts_with("Capstan") {
+        true if flags.sets("write-safety", "strict") => Promise::Linearizable,
+        true => Promise::Async,
+        false => Promise::BestEffort,
+    };
+    (history.run.seed, history.run.promise) = (seed, flags.promise.unwrap_or(usual));
+    Ok(history)
+}
+
+async fn with_running_cluster(flags: &Flags, seed: u64, interrupt: &Interrupt) -> Result<History, String> {
+    let mut history = History::default();
+    let cluster = interrupt.or(target::find(flags)).await?;
+    history.run.target = target::version(&cluster).await?;
+    history.run.hosts = format!("a running cluster of {} nodes, without faults", cluster.nodes.len());
+    let load = Load::start(flags, &cluster, seed, Stopwatch::start());
+    let _ = tokio::time::timeout(Duration::from_secs(flags.seconds), interrupt.wait()).await;
+    let mut recorded = load.stop().await?;
+    history.run.incomplete.extend(interrupt.or(recorded.read_all(&cluster, flags.clients)).await.err());
+    if let Err(why) = recorded.delete_keys(&cluster).await {
+        eprintln!("some keys that begin with {}: are left in the cluster: {why}", flags.prefix);
+    }
+    history.ops = recorded.ops;
+    Ok(history)
+}
+
+async fn with_own_cluster(
+    flags: &Flags,
+    seed: u64,
+    dir: &Path,
+    interrupt: &Interrupt,
+) -> Result<History, String> {
+    let mut history = History::default();
+    let means = target::means(flags, &target::program(flags)?, dir);
+    let (kinds, unavailable) = faults::select(&flags.faults, means)?;
+    let (mut site, cluster) = target::start(flags, means, &kinds, dir)
+        .await
+        .map_err(|why| format!("the servers cannot be started: {why}"))?;
+    interrupt
+        .or(target::form(flags, &mut site, &cluster))
+        .await
+        .map_err(|why| format!("the cluster did not form: {why}"))?;
+    let place = if means.has_namespaces { "in namespaces" } else { "on loopback behind a proxy" };
+    history.run.target = target::version(&cluster).await?;
+    history.run.hosts = format!("{} shards on {} data nodes, {place}", cluster.shards, cluster.nodes.len());
+    history.run.unavailable = unavailable;
+    let first_event = match &cluster.admin {
+        Some(admin) => evidence::newest_event(admin).await?,
+        None => 0,
+    };
+    eprintln!("seed {seed}: {} is ready; {}", history.run.target, history.run.hosts);
+
+    let stopwatch = Stopwatch::start();
+    let load = Load::start(flags, &cluster, seed, stopwatch);
+    let mut nemesis =
+        Nemesis { flags, means, site: &mut site, cluster: &cluster, stopwatch, log: &mut history.faults };
+    let played = interrupt.or(nemesis.run(faults::schedule(&kinds, means.is_capstan, seed))).await;
+    history
+        .faults
+        .iter_mut()
+        .filter(|fault| fault.end == UNFINISHED)
+        .for_each(|fault| fault.end = stopwatch.now());
+    let healed = site.heal().map_err(|why| format!("the last fault cannot be healed: {why}"));
+    let mut recorded = load.stop().await?;
+    let read = interrupt.or(recorded.read_all(&cluster, flags.clients)).await;
+    history.ops = recorded.ops;
+    history.run.incomplete.extend([played, healed, read].into_iter().filter_map(Result::err));
+    history.run.incomplete.dedup();
+
+    let Some(admin) = &cluster.admin else {
+        evidence::of_redis(flags, &site.hosts, &mut history);
+        return Ok(history);
+    };
+    if let Err(why) = evidence::of_capstan(flags, admin, first_event, stopwatch, &mut history).await {
+        history
+            .run
+            .incomplete
+            .push(format!("the failovers are not known, so losses cannot be judged: {why}"));
+        history.windows.push(evidence::all_slots(
+            0,
+            stopwatch.now(),
+            "failovers that are not known".to_owned(),
+        ));
+    }
+    site.kill(&Vec::from_iter(0..site.hosts.len()));
+    match evidence::tenures(&site.hosts[..cluster.nodes.len()], stopwatch) {
+        Ok(tenures) => history.tenures = tenures,
+        Err(why) => history.run.incomplete.push(why),
+    }
+    Ok(history)
+}

@@ -1,0 +1,329 @@
+//! The hosts of a cluster that is started for a run, one server on each, and what can be done to them and their network.
+//!
+//! Every command that changes a network or a mount runs inside the run's own namespaces. Signals go only to its own
+//! processes, and dropping the site kills them all.
+
+use super::proxy::Proxy;
+use capstan_jepsen::hosts::{self, Bed};
+use capstan_proto::env::{Random, RealRandom};
+use rustix::process::{Pid, Signal, kill_process};
+use std::fs::{self, File};
+use std::io;
+use std::net::{Ipv4Addr, TcpListener};
+use std::os::unix::process::CommandExt;
+use std::path::{Path, PathBuf};
+use std::process::{Child, Command, Stdio};
+use std::time::Duration;
+
+/// A node's peer port is so much above its client port.
+pub(super) const BUS_OFFSET: u16 = 10_000;
+
+pub(super) struct Host {
+    pub(super) name: String,
+    pub(super) ip: Ipv4Addr,
+    /// The port on which the server listens, and the one that others use.
+    pub(super) listens: u16,
+    pub(super) port: u16,
+    /// Holds its log, its serving trace and the directory `data`.
+    pub(super) dir: PathBuf,
+    pub(super) arguments: Vec<String>,
+    pub(super) env: Vec<(String, String)>,
+    child: Option<Child>,
+    is_booted: bool,
+}
+
+impl Host {
+    pub(super) fn address(&self) -> String {
+        format!("{}:{}", self.ip, self.port)
+    }
+
+    pub(super) fn data(&self) -> PathBuf {
+        self.dir.join("data")
+    }
+}
+
+enum Network {
+    Namespaces(Bed),
+    Loopback(Proxy),
+}
+
+pub(super) struct Site {
+    pub(super) hosts: Vec<Host>,
+    program: PathBuf,
+    network: Network,
+    cuts: Vec<(usize, usize)>,
+    /// The host whose link has a queueing discipline.
+    shaped: Option<usize>,
+}
+
+/// A process and its descendants, parents first.
+pub(super) fn process_tree(pid: u32) -> Vec<u32> {
+    let threads = fs::read_dir(format!("/proc/{pid}/task")).into_iter().flatten().flatten();
+    let children: String =
+        threads.filter_map(|thread| fs::read_to_string(thread.path().join("children")).ok()).collect();
+    let children = children.split_ascii_whitespace().filter_map(|child| child.parse().ok());
+    std::iter::once(pid).chain(children.flat_map(process_tree)).collect()
+}
+
+fn send(pids: &[u32], signal: Signal) {
+    for pid in pids.iter().filter_map(|pid| Pid::from_raw(i32::try_from(*pid).ok()?)) {
+        // It may have ended already.
+        let _ = kill_process(pid, signal);
+    }
+}
+
+/// Runs a command to its end. A failure carries what it printed.
+pub(super) fn run(command: &mut Command) -> io::Result<()> {
+    let output = command.stdin(Stdio::null()).output()?;
+    let said = String::from_utf8_lossy(&output.stderr);
+    if output.status.success() {
+        Ok(())
+    } else {
+        Err(io::Error::other(format!("a command failed: {}", said.trim())))
+    }
+}
+
+/// The first of `count` ports that are free, like those [`BUS_OFFSET`] above them.
+fn free_ports(wanted: Option<u16>, count: u16) -> io::Result<u16> {
+    let is_free = |port| TcpListener::bind((Ipv4Addr::LOCALHOST, port)).is_ok();
+    // Below the ports that Linux gives to outgoing connections.
+    let mut tries = (0..100).map(|_| wanted.unwrap_or_else(|| 10_000 + (RealRandom.u64() % 9000) as u16));
+    let found =
+        tries.find(|first| (*first..first + count).all(|port| is_free(port) && is_free(port + BUS_OFFSET)));
+    found.ok_or_else(|| {
+        io::Error::other(format!("{count} ports in a row are not free; choose others with --port"))
+    })
+}
+
+impl Site {
+    /// Hosts with these names, none of them running. They are namespaces if this process is inside a bed.
+    pub(super) async fn new(
+        names: Vec<String>,
+        program: PathBuf,
+        dir: &Path,
+        port: Option<u16>,
+    ) -> io::Result<Self> {
+        if !Path::new("/proc/thread-self/children").exists() {
+            return Err(io::Error::other(
+                "this kernel does not list a process's children (CONFIG_PROC_CHILDREN)",
+            ));
+        }
+        let network = if hosts::is_isolated() {
+            Network::Namespaces(Bed::new()?)
+        } else {
+            Network::Loopback(Proxy::default())
+        };
+        let first = if hosts::is_isolated() { 7000 } else { free_ports(port, 2 * names.len() as u16)? };
+        let mut all = Vec::new();
+        for (at, name) in names.into_iter().enumerate() {
+            let (ip, listens, port) = match &network {
+                Network::Namespaces(_) => (hosts::address(11 + at as u8), first, first),
+                Network::Loopback(proxy) => {
+                    let port = first + 2 * at as u16;
+                    proxy.forward(at, port, port + 1).await?;
+                    proxy.forward(at, port + BUS_OFFSET, port + 1 + BUS_OFFSET).await?;
+                    (Ipv4Addr::LOCALHOST, port + 1, port)
+                }
+            };
+            let (dir, arguments, env) = (dir.join(&name), Vec::new(), Vec::new());
+            fs::create_dir_all(dir.join("data"))?;
+            all.push(Host { name, ip, listens, port, dir, arguments, env, child: None, is_booted: false });
+        }
+        Ok(Self { hosts: all, program, network, cuts: Vec::new(), shaped: None })
+    }
+
+    /// Starts a host's server, unless it runs.
+    pub(super) fn start(&mut self, at: usize) -> io::Result<()> {
+        let host = &mut self.hosts[at];
+        if host.child.is_some() {
+            return Ok(());
+        }
+        let mut command = match &mut self.network {
+            Network::Namespaces(bed) => {
+                if !std::mem::replace(&mut host.is_booted, true) {
+                    bed.boot(&host.name, host.ip)?;
+                    if host.env.iter().any(|(name, _)| name == "FAKETIME_TIMESTAMP_FILE") {
+                        run(bed.command(&host.name, "mount")?.args(["-t", "tmpfs", "tmpfs", "/dev/shm"]))?;
+                    }
+                }
+                bed.command(&host.name, "env")?
+            }
+            Network::Loopback(_) => {
+                let mut command = Command::new("setpriv");
+                command.args(["--pdeathsig", "KILL", "env"]).process_group(0);
+                command
+            }
+        };
+        // Through `env`, so that a preloaded library affects only the server.
+        let (inherited, preload): (Vec<_>, Vec<_>) =
+            host.env.iter().cloned().partition(|(name, _)| name != "LD_PRELOAD");
+        command.envs(inherited).args(preload.iter().map(|(name, value)| format!("{name}={value}")));
+        let log = File::options().create(true).append(true).open(host.dir.join("log"))?;
+        command
+            .arg(&self.program)
+            .args(&host.arguments)
+            .stdin(Stdio::null())
+            .stdout(log.try_clone()?)
+            .stderr(log);
+        let child = host
+            .child
+            .insert(command.spawn().map_err(|why| io::Error::other(format!("util-linux is needed: {why}")))?);
+        if let Network::Loopback(proxy) = &self.network {
+            proxy.rules().processes.push((at, child.id()));
+        }
+        Ok(())
+    }
+
+    /// The hosts whose servers have exited without being told to. They count as stopped from now on.
+    pub(super) fn exited(&mut self) -> Vec<usize> {
+        let has_exited = |host: &mut Host| {
+            host.child.take_if(|child| child.try_wait().is_ok_and(|ended| ended.is_some())).is_some()
+        };
+        let exited: Vec<usize> =
+            (0..self.hosts.len()).filter(|at| has_exited(&mut self.hosts[*at])).collect();
+        self.forget(&exited);
+        exited
+    }
+
+    fn forget(&self, hosts: &[usize]) {
+        if let Network::Loopback(proxy) = &self.network {
+            proxy.rules().processes.retain(|(at, _)| !hosts.contains(at));
+        }
+    }
+
+    fn processes(&self, at: usize) -> Vec<u32> {
+        self.hosts[at].child.iter().flat_map(|child| process_tree(child.id())).collect()
+    }
+
+    pub(super) fn signal(&self, at: usize, signal: Signal) {
+        // Children first: `nsenter` stops itself again if it wakes up and finds its child stopped.
+        let mut pids = self.processes(at);
+        pids.reverse();
+        send(&pids, signal);
+    }
+
+    /// Signals the process that serves clients, which is the last descendant.
+    pub(super) fn signal_worker(&self, at: usize, signal: Signal) {
+        send(self.processes(at).pop().as_slice(), signal);
+    }
+
+    /// Kills all processes of these hosts, and returns when they have ended. All are stopped first, so that none sees another die.
+    pub(super) fn kill(&mut self, hosts: &[usize]) {
+        let pids: Vec<u32> = hosts.iter().flat_map(|at| self.processes(*at)).collect();
+        send(&pids, Signal::STOP);
+        send(&pids, Signal::KILL);
+        for mut child in hosts.iter().filter_map(|at| self.hosts[*at].child.take()) {
+            let _ = child.wait();
+        }
+        // A worker is no child of ours. It has let go of its files when only a zombie without threads is left.
+        let is_alive = |pid: &u32| {
+            let status = fs::read_to_string(format!("/proc/{pid}/status"));
+            status.is_ok_and(|status| !(status.contains("State:\tZ") && status.contains("Threads:\t1\n")))
+        };
+        for _ in (0..1000).take_while(|_| pids.iter().any(is_alive)) {
+            std::thread::park_timeout(Duration::from_millis(10));
+        }
+        self.forget(hosts);
+    }
+
+    /// Kills a host silently: its peers see no connection end until it is back.
+    pub(super) fn power_off(&mut self, at: usize) -> io::Result<()> {
+        match &self.network {
+            Network::Namespaces(bed) => bed.disconnect(&self.hosts[at].name)?,
+            Network::Loopback(_) => {
+                self.cut((0..self.hosts.len()).flat_map(|other| [(at, other), (other, at)]).collect())?
+            }
+        }
+        self.kill(&[at]);
+        if let Network::Namespaces(bed) = &mut self.network {
+            self.hosts[at].is_booted = false;
+            bed.kill(&self.hosts[at].name)?;
+        }
+        Ok(())
+    }
+
+    fn shell(&self, bed: &Bed, at: usize, script: &str) -> io::Result<()> {
+        run(bed.command(&self.hosts[at].name, "sh")?.args(["-ec", script]))
+    }
+
+    /// Drops all that goes from the first host of each pair to the second, and ends all other cuts. Clients reach every host.
+    pub(super) fn cut(&mut self, pairs: Vec<(usize, usize)>) -> io::Result<()> {
+        match &self.network {
+            Network::Loopback(proxy) => proxy.rules().cuts = pairs.iter().copied().collect(),
+            // Frames go to an Ethernet address that nobody has, so the sender gets no error.
+            Network::Namespaces(bed) => {
+                for at in 0..self.hosts.len() {
+                    let entry = |to: usize, prefix: &str| {
+                        let ip = self.hosts[to].ip;
+                        format!(
+                            "ip neigh replace {ip} lladdr 02:00:00:00:{prefix}:{:02x} dev eth0 nud permanent\n",
+                            ip.octets()[3]
+                        )
+                    };
+                    let healed = self.cuts.iter().filter(|pair| pair.0 == at).map(|pair| entry(pair.1, "00"));
+                    let script: String = healed
+                        .chain(pairs.iter().filter(|pair| pair.0 == at).map(|pair| entry(pair.1, "ff")))
+                        .collect();
+                    if !script.is_empty() {
+                        self.shell(bed, at, &script)?;
+                    }
+                }
+            }
+        }
+        self.cuts = pairs;
+        Ok(())
+    }
+
+    /// Delays what a host sends, and says how.
+    pub(super) fn delay(&mut self, at: usize, delay: Duration) -> io::Result<String> {
+        let milliseconds = delay.as_millis();
+        match &self.network {
+            Network::Loopback(proxy) => proxy.rules().delay = Some((at, delay)),
+            Network::Namespaces(bed) => {
+                let netem =
+                    self.shell(bed, at, &format!("tc qdisc add dev eth0 root netem delay {milliseconds}ms"));
+                if netem.is_err() {
+                    self.shell(bed, at, "tc qdisc add dev eth0 root tbf rate 64kbit burst 2k latency 2s")?;
+                    self.shaped = Some(at);
+                    return Ok("its packets queue for a link of 64 kbit/s, since this kernel has no netem"
+                        .to_owned());
+                }
+                self.shaped = Some(at);
+            }
+        }
+        Ok(format!("what it sends is delayed by {milliseconds} ms"))
+    }
+
+    /// Drops the packets of a host that have three bits of their IP checksum clear.
+    pub(super) fn lose_packets(&mut self, at: usize) -> io::Result<()> {
+        let Network::Namespaces(bed) = &self.network else {
+            return Err(io::Error::other("it needs namespaces"));
+        };
+        self.shell(bed, at, "tc qdisc add dev eth0 root handle 1: htb")?;
+        self.shaped = Some(at);
+        let script = "tc class add dev eth0 parent 1: classid 1:1 htb rate 1gbit quantum 1514
+            tc qdisc add dev eth0 parent 1:1 pfifo limit 0
+            tc filter add dev eth0 parent 1: protocol ip u32 match u16 0 0x0007 at 10 flowid 1:1";
+        self.shell(bed, at, script)
+    }
+
+    /// Ends all faults of the network, and starts or continues every server.
+    pub(super) fn heal(&mut self) -> io::Result<()> {
+        self.cut(Vec::new())?;
+        match (self.shaped.take(), &self.network) {
+            (Some(at), Network::Namespaces(bed)) => self.shell(bed, at, "tc qdisc del dev eth0 root")?,
+            (None, Network::Namespaces(_)) => {}
+            (_, Network::Loopback(proxy)) => proxy.rules().delay = None,
+        }
+        (0..self.hosts.len()).try_for_each(|at| {
+            self.signal(at, Signal::CONT);
+            self.start(at)
+        })
+    }
+}
+
+impl Drop for Site {
+    fn drop(&mut self) {
+        self.kill(&Vec::from_iter(0..self.hosts.len()));
+    }
+}

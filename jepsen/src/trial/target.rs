@@ -1,0 +1,317 @@
+//! Starts and forms the cluster of a run, or finds a running one.
+
+use super::cluster::{Admin, Cluster, eventually, parse_nodes};
+use super::faults::{Choice, Kind, Means};
+use super::flags::{Flags, Product};
+use super::site::{self, BUS_OFFSET, Host, Site};
+use super::workload::{tags, words};
+use capstan_jepsen::connection::Options;
+use capstan_jepsen::hosts;
+use capstan_jepsen::resp::info_field;
+use capstan_proto::env::{Random, RealRandom};
+use capstan_proto::slot::SLOTS;
+use std::fs;
+use std::io::{self, Write};
+use std::os::unix::fs::OpenOptionsExt;
+use std::path::{Path, PathBuf};
+
+const META_SERVERS: usize = 3;
+/// The variable that gives a debug build of Capstan a disk with faults, and the file in its data directory that names the fault.
+const DISK_FAULTS: &str = "CAPSTAN_DISK_AILS";
+pub(super) const DISK_FAULT_FILE: &str = "ails";
+/// The file in a host's directory that holds the offset of its wall clock.
+pub(super) const CLOCK_FILE: &str = "clock";
+/// The size of a data directory that is a tmpfs.
+pub(super) const DISK_SIZE: &str = "1g";
+pub(super) const TRACE_FILE: &str = "serving";
+
+/// The server program, as an absolute path.
+pub(super) fn program(flags: &Flags) -> Result<PathBuf, String> {
+    let name = flags.program.clone().unwrap_or_else(|| match flags.target {
+        Product::Capstan => "capstan".into(),
+        Product::Redis => "redis-server".into(),
+        Product::Valkey => "valkey-server".into(),
+    });
+    let path = std::env::var_os("PATH").unwrap_or_default();
+    let beside = std::env::current_exe().ok().and_then(|own| Some(own.parent()?.to_owned()));
+    let dirs: Vec<PathBuf> = match name.components().count() {
+        1 => beside.into_iter().chain(std::env::split_paths(&path)).collect(),
+        _ => vec![PathBuf::new()],
+    };
+    let found = dirs.into_iter().map(|dir| dir.join(&name)).find(|file| file.is_file());
+    found
+        .and_then(|file| std::path::absolute(file).ok())
+        .ok_or(format!("{} was not found; name the server with --program", name.display()))
+}
+
+fn faketime() -> Option<String> {
+    let dirs =
+        [format!("/usr/lib/{}-linux-gnu", std::env::consts::ARCH), "/usr/lib64".into(), "/usr/lib".into()];
+    dirs.into_iter().map(|dir| dir + "/faketime/libfaketimeMT.so.1").find(|file| Path::new(file).exists())
+}
+
+/// Whether a server starts under libfaketime; with some allocators it hangs.
+fn runs_under_faketime(program: &Path) -> bool {
+    let Some(library) = faketime() else { return false };
+    let script = r#"mount -t tmpfs tmpfs /dev/shm && exec timeout -s KILL 5 env LD_PRELOAD="$0" FAKETIME=+0 "$1" --version"#;
+    site::run(
+        std::process::Command::new("unshare").args(["--mount", "sh", "-c", script, &library]).arg(program),
+    )
+    .is_ok()
+}
+
+pub(super) fn means(flags: &Flags, program: &Path, dir: &Path) -> Means {
+    let may_step_clock =
+        flags.faults.iter().any(|choice| [Choice::All, Choice::One(Kind::Clock)].contains(choice));
+    // libfaketime leaves files in /dev/shm, so each host needs its own, which would hide a directory there.
+    let can_hide_files = hosts::is_isolated() && !dir.starts_with("/dev/shm");
+    let is_capstan = flags.target == Product::Capstan;
+    let knows_disk_faults =
+        || site::run(std::process::Command::new("grep").args(["-qF", DISK_FAULTS]).arg(program)).is_ok();
+    Means {
+        is_capstan,
+        has_namespaces: hosts::is_isolated(),
+        has_disk_faults: is_capstan && knows_disk_faults(),
+        has_faketime: may_step_clock && !is_capstan && can_hide_files && runs_under_faketime(program),
+        shards: flags.shards,
+    }
+}
+
+/// A cluster that somebody else runs.
+pub(super) async fn find(flags: &Flags) -> Result<Cluster, String> {
+    let auth = std::env::var("CAPSTAN_JEPSEN_PASSWORD").ok().map(|password| (flags.user.clone(), password));
+    let mut cluster = Cluster {
+        nodes: Vec::new(),
+        options: Options { auth, ..Options::default() },
+        admin: None,
+        shards: 0,
+        tags: Vec::new(),
+    };
+    let mut last = String::new();
+    for seed in &flags.nodes {
+        match cluster.text(seed, &["CLUSTER", "NODES"]).await {
+            Err(why) => last = why,
+            Ok(text) => {
+                let nodes: Vec<_> =
+                    parse_nodes(&text).into_iter().filter(|node| !node.is_suspected).collect();
+                cluster.tags =
+                    tags(2 * nodes.iter().filter(|node| node.follows.is_none()).count().clamp(1, 16));
+                // A node that has met no other does not know its own address.
+                cluster.nodes = nodes
+                    .into_iter()
+                    .map(|node| if node.address.starts_with(':') { seed.clone() } else { node.address })
+                    .collect();
+                if !cluster.nodes.is_empty() {
+                    return Ok(cluster);
+                }
+                last = format!("{seed} knows no working node");
+            }
+        }
+    }
+    Err(format!("no cluster was found at --nodes: {last}"))
+}
+
+/// The product and its version, by its own word.
+pub(super) async fn version(cluster: &Cluster) -> Result<String, String> {
+    let info = cluster.text(cluster.nodes.first().ok_or("there is no node")?, &["INFO", "server"]).await?;
+    let fields = [("Capstan", "capstan_version"), ("Valkey", "valkey_version"), ("Redis", "redis_version")];
+    let named = fields.iter().find_map(|(name, field)| Some(format!("{name} {}", info_field(&info, field)?)));
+    Ok(named.unwrap_or_else(|| "an unknown server".to_owned()))
+}
+
+fn token() -> String {
+    (0..4).fold(String::new(), |text, _| text + &format!("{:016x}", RealRandom.u64()))
+}
+
+/// Starts all servers. The data nodes are the first hosts.
+pub(super) async fn start(
+    flags: &Flags,
+    means: Means,
+    kinds: &[Kind],
+    dir: &Path,
+) -> io::Result<(Site, Cluster)> {
+    let program = program(flags).map_err(io::Error::other)?;
+    let count = usize::from(flags.shards * (flags.replicas + 1));
+    let metas = (1..=META_SERVERS).filter(|_| means.is_capstan).map(|number| format!("meta-{number}"));
+    let names = (1..=count).map(|number| format!("node-{number}")).chain(metas).collect();
+    let mut site = Site::new(names, program.clone(), dir, flags.port).await?;
+    let (nodes, metas) = site.hosts.split_at_mut(count);
+    let shards = usize::from(flags.shards);
+    let addresses = nodes.iter().map(Host::address).collect();
+    let mut cluster = Cluster {
+        nodes: addresses,
+        options: Options::default(),
+        admin: None,
+        shards,
+        tags: tags(2 * shards),
+    };
+    let mut shared = Vec::new();
+    if means.is_capstan {
+        let secret = dir.join("secret");
+        fs::File::options()
+            .write(true)
+            .create_new(true)
+            .mode(0o600)
+            .open(&secret)?
+            .write_all(token().as_bytes())?;
+        let secret = secret.display().to_string();
+        let peers: Vec<String> =
+            (1..).zip(&*metas).map(|(id, meta)| format!("{id}@{}", meta.address())).collect();
+        for (id, meta) in (1..).zip(&mut *metas) {
+            let place = format!(
+                "meta --id {id} --bind {} --port {} --announce {} --peers {}",
+                meta.ip,
+                meta.listens,
+                meta.address(),
+                peers.join(",")
+            );
+            meta.arguments = place.split(' ').map(String::from).collect();
+            meta.arguments.extend(words(&[
+                "--secret-file",
+                &secret,
+                "--dir",
+                &meta.data().display().to_string(),
+            ]));
+        }
+        shared = words(&[
+            "--secret-file",
+            &secret,
+            "--meta",
+            &metas.iter().map(Host::address).collect::<Vec<_>>().join(","),
+        ]);
+        cluster.admin = Some(Admin { program, options: shared.clone() });
+        // Beyond loopback a node needs a password.
+        cluster.options.auth = means.has_namespaces.then(|| ("default".to_owned(), token()));
+    }
+    for node in nodes {
+        node.arguments = node_arguments(flags, node, &shared);
+        node.env.extend(
+            cluster
+                .options
+                .auth
+                .iter()
+                .map(|(_, password)| ("CAPSTAN_REQUIREPASS".to_owned(), password.clone())),
+        );
+        prepare_faults(node, means, kinds)?;
+    }
+    for at in (0..site.hosts.len()).rev() {
+        site.hosts[at].env.extend(flags.env.iter().cloned());
+        site.start(at)?;
+    }
+    Ok((site, cluster))
+}
+
+fn node_arguments(flags: &Flags, node: &Host, shared: &[String]) -> Vec<String> {
+    let mut settings = vec![
+        ("bind", node.ip.to_string()),
+        ("port", node.listens.to_string()),
+        ("dir", node.data().display().to_string()),
+        ("cluster-announce-ip", node.ip.to_string()),
+        ("cluster-announce-port", node.port.to_string()),
+        ("cluster-announce-bus-port", (node.port + BUS_OFFSET).to_string()),
+        ("appendonly", "yes".to_owned()),
+    ];
+    let mut given = flags.node_setting.clone();
+    let mut arguments = Vec::new();
+    if flags.target == Product::Capstan {
+        arguments = [&["node".to_owned()], shared].concat();
+        settings.push(("trace-serving", node.dir.join(TRACE_FILE).display().to_string()));
+    } else {
+        let fixed = [
+            ("cluster-enabled", "yes"),
+            ("protected-mode", "no"),
+            ("save", ""),
+            ("repl-diskless-sync-delay", "0"),
+        ];
+        settings.extend(fixed.map(|(name, value)| (name, value.to_owned())));
+        settings.push(("cluster-node-timeout", flags.node_timeout.to_string()));
+        // The default of 10 s exceeds the short node timeout, and replicas would think their data too old.
+        settings.push(("repl-ping-replica-period", "1".to_owned()));
+        given.extend(flags.setting.iter().cloned());
+    }
+    settings.retain(|(name, _)| !given.iter().any(|(other, _)| other == name));
+    let all = settings.into_iter().map(|(name, value)| (name.to_owned(), value)).chain(given);
+    arguments.extend(all.flat_map(|(name, value)| [format!("--{name}"), value]));
+    arguments
+}
+
+/// Gives a node the disk and the clock that the chosen faults need.
+fn prepare_faults(node: &mut Host, means: Means, kinds: &[Kind]) -> io::Result<()> {
+    let needs_disk =
+        [Kind::DiskFull, Kind::DiskSlow, Kind::PowerLoss].iter().any(|kind| kinds.contains(kind));
+    if needs_disk && means.has_disk_faults {
+        node.env.push((DISK_FAULTS.to_owned(), DISK_FAULT_FILE.to_owned()));
+    } else if needs_disk && means.has_namespaces {
+        site::run(
+            std::process::Command::new("mount")
+                .args(["-t", "tmpfs", "-o", &format!("size={DISK_SIZE}"), "tmpfs"])
+                .arg(node.data()),
+        )?;
+    }
+    if let Some(library) = faketime().filter(|_| kinds.contains(&Kind::Clock)) {
+        let file = node.dir.join(CLOCK_FILE);
+        fs::write(&file, "+0\n")?;
+        let file = file.display().to_string();
+        let env = [
+            ("LD_PRELOAD", &*library),
+            ("FAKETIME_TIMESTAMP_FILE", &file),
+            ("FAKETIME_CACHE_DURATION", "1"),
+            ("FAKETIME_DONT_FAKE_MONOTONIC", "1"),
+        ];
+        node.env.extend(env.map(|(name, value)| (name.to_owned(), value.to_owned())));
+    }
+    Ok(())
+}
+
+/// Makes one cluster of the servers.
+pub(super) async fn form(flags: &Flags, site: &mut Site, cluster: &Cluster) -> Result<(), String> {
+    for node in &cluster.nodes {
+        let answers = async || match site.exited().first().map(|at| &site.hosts[*at]) {
+            Some(host) => {
+                Ok(Err(format!("{} has exited; see {}", host.name, host.dir.join("log").display())))
+            }
+            None => cluster.call(node, &["PING"]).await.map(Ok),
+        };
+        eventually(answers).await??;
+    }
+    if let Some(admin) = &cluster.admin {
+        let (timeout, replicas) = (flags.node_timeout.to_string(), flags.replicas.to_string());
+        eventually(async || admin.run(&["settings", "set", "cluster-node-timeout", &timeout]).await).await?;
+        let create: Vec<&str> = ["create", "--yes", "--replicas", &replicas]
+            .into_iter()
+            .chain(cluster.nodes.iter().map(String::as_str))
+            .collect();
+        eventually(async || admin.run(&create).await).await?;
+        // New settings need the newest feature level, which the group reaches by itself.
+        let is_raised = async || {
+            let status: serde_json::Value = admin.json(&["status"]).await?;
+            status["feature_level"]["level"]
+                .as_u64()
+                .filter(|level| *level > 1)
+                .ok_or("the feature level is still 1".to_owned())
+        };
+        eventually(is_raised).await?;
+        for (name, value) in &flags.setting {
+            admin.run(&["settings", "set", name, value]).await?;
+        }
+    } else {
+        let (primaries, replicas) = cluster.nodes.split_at(cluster.shards);
+        for (at, node) in cluster.nodes.iter().enumerate() {
+            cluster.call(node, &["CLUSTER", "SET-CONFIG-EPOCH", &(at + 1).to_string()]).await?;
+        }
+        for (at, node) in primaries.iter().enumerate() {
+            let [first, next] = [at, at + 1].map(|at| usize::from(SLOTS) * at / cluster.shards);
+            cluster
+                .call(node, &["CLUSTER", "ADDSLOTSRANGE", &first.to_string(), &(next - 1).to_string()])
+                .await?;
+        }
+        for node in &cluster.nodes[1..] {
+            cluster.meet(node, &cluster.nodes[0]).await?;
+        }
+        for (replica, primary) in replicas.iter().zip(primaries.iter().cycle()) {
+            let id = cluster.text(primary, &["CLUSTER", "MYID"]).await?;
+            eventually(async || cluster.call(replica, &["CLUSTER", "REPLICATE", &id]).await).await?;
+        }
+    }
+    eventually(async || cluster.health().await).await.map(drop)
+}
