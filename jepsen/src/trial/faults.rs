@@ -34,7 +34,7 @@ pub(crate) enum Kind {
     Delay,
     /// One in eight packets that a primary sends is dropped
     Loss,
-    /// A primary's wall clock steps by up to an hour, and back
+    /// A primary's wall clock steps by 8 to 24 s, and back
     Clock,
     /// A primary's disk is full
     DiskFull,
@@ -68,9 +68,9 @@ impl Kind {
         matches!(self, Self::MoveSlot | Self::Failover | Self::Membership | Self::RollingRestart)
     }
 
-    /// Whether Capstan promises to lose nothing by it, even if a replica is promoted.
+    /// Whether Capstan promises that a promotion after it loses nothing. What a power loss itself loses is another matter.
     pub(crate) fn loses_nothing(self) -> bool {
-        matches!(self, Self::KillAll | Self::DiskFull | Self::DiskSlow)
+        matches!(self, Self::KillAll | Self::DiskFull | Self::DiskSlow | Self::PowerLoss)
     }
 
     /// Why it cannot be made real, if it cannot.

@@ -257,7 +257,8 @@ impl Nemesis<'_> {
 
     /// Steps a node's clock, and asks the node whether it has.
     async fn step_clock(&self, victim: usize, rng: &mut SmallRng) -> io::Result<String> {
-        let step: i64 = rng.gen_range(60..3600) * if rng.r#gen() { 1 } else { -1 };
+        // After a step back, a Redis node sends no pings for as long as the step, so larger steps would stall the run.
+        let step: i64 = rng.gen_range(8..25) * if rng.r#gen() { 1 } else { -1 };
         let (host, time) = (&self.site.hosts[victim], self.flags.fault_time());
         let set = |offset: i64| {
             let draft = host.dir.join("clock.new");
@@ -268,7 +269,7 @@ impl Nemesis<'_> {
         let has_stepped = eventually(async || {
             let reply = self.cluster.call(&host.address(), &["TIME"]).await?;
             let theirs = reply.items().and_then(|items| items.first()?.integer()).unwrap_or(0);
-            ((theirs - step - (RealClock.wall().0 / 1000) as i64).abs() < 20)
+            ((theirs - step - (RealClock.wall().0 / 1000) as i64).abs() < 4)
                 .then_some(())
                 .ok_or_else(String::new)
         });

@@ -9,6 +9,9 @@ use std::collections::HashMap;
 const GROUP: &str = "group";
 const LISTS: u32 = 3;
 const COMPARE_AND_SET: &str = "local held = redis.call('GET', KEYS[1]) if (held or '') == ARGV[1] then redis.call('SET', KEYS[1], ARGV[2]) end return held";
+/// The id of a lost entry can be given to another one, which must not be acknowledged in its place.
+const ACKNOWLEDGE: &str = "local entry = redis.call('XRANGE', KEYS[1], ARGV[2], ARGV[2])[1] \
+    return entry and entry[2][2] == ARGV[3] and redis.call('XACK', KEYS[1], ARGV[1], ARGV[2]) or 0";
 const TRANSACTION: &str = "local out = {} for i, key in ipairs(KEYS) do \
     out[i] = ARGV[i] == '' and redis.call('LRANGE', key, 0, -1) or redis.call('RPUSH', key, ARGV[i]) end return out";
 
@@ -103,7 +106,7 @@ pub(super) fn request(workload: Workload, key: &str, action: &Action, entry: &st
         Action::Deliver { .. } => {
             words(&["XREADGROUP", "GROUP", GROUP, "consumer", "COUNT", "1", "STREAMS", key, ">"])
         }
-        Action::Ack { .. } => words(&["XACK", key, GROUP, entry]),
+        Action::Ack { value } => words(&["EVAL", ACKNOWLEDGE, "1", key, GROUP, entry, &value.to_string()]),
         Action::Audit { .. } => {
             let pending = words(&["XPENDING", key, GROUP, "-", "+", "100000000"]);
             return Request::Transaction(vec![
