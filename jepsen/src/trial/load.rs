@@ -78,7 +78,7 @@ impl Load {
             (JoinSet::new(), cluster.nodes.iter().cycle(), SmallRng::seed_from_u64(!seed));
         for process in 0..flags.clients {
             let is_naive =
-                flags.client == Clients::Naive || flags.client == Clients::Both && process % 3 != 0;
+                flags.client == Clients::Naive || flags.client == Clients::Both && !process.is_multiple_of(3);
             let client = match is_naive.then(|| nodes.next()).flatten() {
                 Some(node) => Client::naive(node.clone(), options.clone()),
                 None => Client::cluster(cluster.nodes.clone(), options.clone()),

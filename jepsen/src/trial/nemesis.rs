@@ -39,6 +39,22 @@ fn both_ways(these: &[usize], those: &[usize]) -> Vec<(usize, usize)> {
     these.iter().flat_map(|a| those.iter().flat_map(move |b| [(*a, *b), (*b, *a)])).collect()
 }
 
+/// Splits the hosts at random, with the victim in the smaller part.
+fn halve(site: &mut Site, victim: usize, mut far: Vec<usize>, rng: &mut SmallRng) -> io::Result<String> {
+    far.shuffle(rng);
+    let mut near = far.split_off(far.len().min(site.hosts.len() / 2 + 1));
+    let names: Vec<&str> = near.iter().map(|host| site.hosts[*host].name.as_str()).collect();
+    let text = format!("cut off from all servers but {}", names.join(", "));
+    near.push(victim);
+    site.cut(both_ways(&near, &far)).map(|()| text)
+}
+
+fn cut_one_way(site: &mut Site, victim: usize, others: &[usize], rng: &mut SmallRng) -> io::Result<String> {
+    let is_mute: bool = rng.r#gen();
+    site.cut(others.iter().map(|other| if is_mute { (victim, *other) } else { (*other, victim) }).collect())?;
+    Ok(if is_mute { "it cannot send to any server" } else { "it hears from no server" }.to_owned())
+}
+
 /// A planned change that can overlap a fault.
 async fn change(cluster: &Cluster, kind: Kind, owner: &Owner, dice: usize) -> Result<String, String> {
     if kind == Kind::MoveSlot { cluster.move_slot(owner, dice).await } else { cluster.failover(owner).await }
@@ -178,29 +194,8 @@ impl Nemesis<'_> {
             Kind::CutReplicas => {
                 (time, done(site.cut(both_ways(&[victim], &replicas)), "cut off from its replicas"))
             }
-            Kind::Halves => {
-                let mut far = others;
-                far.shuffle(rng);
-                let mut near = far.split_off(all.len() / 2 + 1);
-                let names: Vec<&str> = near.iter().map(|host| site.hosts[*host].name.as_str()).collect();
-                let text = format!("cut off from all servers but {}", names.join(", "));
-                near.push(victim);
-                (time, done(site.cut(both_ways(&near, &far)), &text))
-            }
-            Kind::OneWay if rng.r#gen() => (
-                time,
-                done(
-                    site.cut(others.iter().map(|to| (victim, *to)).collect()),
-                    "it cannot send to any server",
-                ),
-            ),
-            Kind::OneWay => (
-                time,
-                done(
-                    site.cut(others.iter().map(|from| (*from, victim)).collect()),
-                    "it hears from no server",
-                ),
-            ),
+            Kind::Halves => (time, halve(site, victim, others, rng)),
+            Kind::OneWay => (time, cut_one_way(site, victim, &others, rng)),
             Kind::Flap => (Duration::ZERO, self.flap(both_ways(&[victim], &others), rng).await),
             Kind::Delay => (time, site.delay(victim, Duration::from_millis(rng.gen_range(20..300)))),
             Kind::Loss => (time, done(site.lose_packets(victim), "one in eight of its packets is dropped")),

@@ -147,38 +147,7 @@ pub(super) async fn start(
     };
     let mut shared = Vec::new();
     if means.is_capstan {
-        let secret = dir.join("secret");
-        fs::File::options()
-            .write(true)
-            .create_new(true)
-            .mode(0o600)
-            .open(&secret)?
-            .write_all(token().as_bytes())?;
-        let secret = secret.display().to_string();
-        let peers: Vec<String> =
-            (1..).zip(&*metas).map(|(id, meta)| format!("{id}@{}", meta.address())).collect();
-        for (id, meta) in (1..).zip(&mut *metas) {
-            let place = format!(
-                "meta --id {id} --bind {} --port {} --announce {} --peers {}",
-                meta.ip,
-                meta.listens,
-                meta.address(),
-                peers.join(",")
-            );
-            meta.arguments = place.split(' ').map(String::from).collect();
-            meta.arguments.extend(words(&[
-                "--secret-file",
-                &secret,
-                "--dir",
-                &meta.data().display().to_string(),
-            ]));
-        }
-        shared = words(&[
-            "--secret-file",
-            &secret,
-            "--meta",
-            &metas.iter().map(Host::address).collect::<Vec<_>>().join(","),
-        ]);
+        shared = prepare_meta_group(metas, dir)?;
         cluster.admin = Some(Admin { program, options: shared.clone() });
         // Beyond loopback a node needs a password.
         cluster.options.auth = means.has_namespaces.then(|| ("default".to_owned(), token()));
@@ -199,6 +168,42 @@ pub(super) async fn start(
         site.start(at)?;
     }
     Ok((site, cluster))
+}
+
+/// Writes the cluster secret and gives the meta servers their arguments. Returns the options that lead others to them.
+fn prepare_meta_group(metas: &mut [Host], dir: &Path) -> io::Result<Vec<String>> {
+    let secret = dir.join("secret");
+    fs::File::options()
+        .write(true)
+        .create_new(true)
+        .mode(0o600)
+        .open(&secret)?
+        .write_all(token().as_bytes())?;
+    let secret = secret.display().to_string();
+    let peers: Vec<String> =
+        (1..).zip(&*metas).map(|(id, meta)| format!("{id}@{}", meta.address())).collect();
+    for (id, meta) in (1..).zip(&mut *metas) {
+        let place = format!(
+            "meta --id {id} --bind {} --port {} --announce {} --peers {}",
+            meta.ip,
+            meta.listens,
+            meta.address(),
+            peers.join(",")
+        );
+        meta.arguments = place.split(' ').map(String::from).collect();
+        meta.arguments.extend(words(&[
+            "--secret-file",
+            &secret,
+            "--dir",
+            &meta.data().display().to_string(),
+        ]));
+    }
+    Ok(words(&[
+        "--secret-file",
+        &secret,
+        "--meta",
+        &metas.iter().map(Host::address).collect::<Vec<_>>().join(","),
+    ]))
 }
 
 fn node_arguments(flags: &Flags, node: &Host, shared: &[String]) -> Vec<String> {
