@@ -25,8 +25,8 @@ fn refuses(reply: &str, why: &str) {
 fn two_primaries_with_a_replica_each_are_set_up_and_a_second_config_moves_a_range_with_its_keys() {
     let cluster = Cluster::start(4);
     let nodes = &cluster.nodes;
-    assert_eq!(cluster.admin(1, &format!("REPLICAOF localhost {}", nodes[0].port)), "+OK");
-    assert_eq!(cluster.admin(3, &format!("SLAVEOF 127.0.0.1 {}", nodes[2].admin)), "+OK");
+    cluster.does(1, &format!("REPLICAOF localhost {}", nodes[0].port));
+    cluster.does(3, &format!("SLAVEOF 127.0.0.1 {}", nodes[2].admin));
     assert!(cluster.admin(3, "INFO replication").contains(&format!("master_port:{}", nodes[2].port)));
     refuses(&ask(nodes[0].port, "SET key value"), "CLUSTERDOWN");
     refuses(&ask(nodes[0].port, "DFLYCLUSTER MYID"), "require the admin port");
@@ -77,12 +77,9 @@ fn an_old_config_after_a_failover_and_a_restart_changes_nothing_and_roles_change
     cluster.push(&first);
     cluster.fill(0, "old");
     cluster.in_sync(1);
-    until("the replica can take over", || cluster.admin(1, "DBSIZE") == ":300");
-    assert_eq!(cluster.admin(1, "REPLICAOF NO ONE"), "+OK");
+    cluster.does(1, "REPLICAOF NO ONE");
     cluster.reaches(&swapped);
-    until("the primary follows its replica", || {
-        cluster.admin(1, &format!("REPLICAOF 127.0.0.1 {}", cluster.nodes[0].port)) == "+OK"
-    });
+    cluster.does(1, &format!("REPLICAOF 127.0.0.1 {}", cluster.nodes[0].port));
     cluster.reaches(&first);
     cluster.in_sync(1);
 
@@ -132,10 +129,7 @@ fn a_declared_migration_outlives_the_meta_leader_and_apply_reads_the_same_json()
     let first = cluster.config(&[(&[0], ALL), (&[1], &[])]);
     cluster.push(&first);
     cluster.fill(0, &"v".repeat(2000));
-    let rate = |cluster: &Cluster, rate: &str| {
-        until("the rate is set", || cluster.admin(0, &format!("CONFIG SET migration-rate {rate}")) == "+OK");
-    };
-    rate(&cluster, "1");
+    cluster.does(0, "CONFIG SET migration-rate 1");
     let mut moving = first.clone();
     let target = &cluster.nodes[1];
     moving[0]["migrations"] =
@@ -146,7 +140,7 @@ fn a_declared_migration_outlives_the_meta_leader_and_apply_reads_the_same_json()
     cluster.kill_meta_leader();
     cluster.push(&moving);
     assert_eq!(cluster.export(), first);
-    rate(&cluster, "0");
+    cluster.does(0, "CONFIG SET migration-rate 0");
     until("the target has finished", || cluster.admin(1, STATUS).contains("FINISHED"));
     let closing = cluster.config(&[(&[0], LOW), (&[1], HIGH)]);
     cluster.push(&closing);
@@ -182,7 +176,7 @@ fn a_node_that_brings_keys_becomes_no_replica_and_keeps_them_as_a_master_of_a_ne
         reply.contains("is not empty")
     });
     refuses(&cluster.admin(1, &format!("REPLICAOF 127.0.0.1 {}", cluster.nodes[0].port)), "not empty");
-    assert_eq!(cluster.admin(0, &format!("REPLICAOF 127.0.0.1 {port}")), "+OK");
+    cluster.does(0, &format!("REPLICAOF 127.0.0.1 {port}"));
     cluster.in_sync(0);
     cluster.push(&cluster.config(&[(&[1, 0], ALL)]));
     assert_eq!(cluster.client(1).ask(&format!("GET {key}")), "mine");

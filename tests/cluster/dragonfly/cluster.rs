@@ -1,6 +1,7 @@
 //! Nodes with admin ports, and what Dragonfly's users send to them.
 
 use crate::group::Group;
+use capstan_proto::level::Level;
 use capstan_proto::slot::Slot;
 use capstan_tests::fleet::Fleet;
 use capstan_tests::ports::{free_port, local};
@@ -35,7 +36,7 @@ pub(super) fn ranges(all: &[(u16, u16)]) -> Value {
 }
 
 impl Cluster {
-    /// Nodes that belong to no shard. Each has just answered MYID, and may not have registered yet.
+    /// Nodes that belong to no shard. Each has registered, and is at the feature level that a configuration needs.
     pub(super) fn start(count: usize) -> Self {
         let port = || free_port().expect("a free port");
         let nodes = (0..count).map(|_| Node { port: port(), admin: port(), id: String::new() }).collect();
@@ -43,6 +44,8 @@ impl Cluster {
         (0..count).for_each(|n| cluster.spawn(n));
         for n in 0..count {
             cluster.nodes[n].id = cluster.id_of(n);
+            let level = format!("capstan_feature_level:{}", Level::NEWEST);
+            until("a node has the feature level", || cluster.admin(n, "INFO").contains(&level));
         }
         cluster
     }
@@ -75,6 +78,12 @@ impl Cluster {
         ask(self.nodes[n].admin, line)
     }
 
+    /// Sends a command to an admin port until it succeeds: on a busy machine a heartbeat or a handover may be late.
+    #[track_caller]
+    pub(super) fn does(&self, n: usize, line: &str) {
+        until(line, || self.admin(n, line) == "+OK");
+    }
+
     pub(super) fn config(&self, shards: &[Shard<'_>]) -> Value {
         let node =
             |n: &usize| json!({"id": self.nodes[*n].id, "ip": "127.0.0.1", "port": self.nodes[*n].port});
@@ -96,7 +105,9 @@ impl Cluster {
         let running = (0..self.nodes.len()).filter(|n| self.fleet.running.contains_key(&format!("node-{n}")));
         let ports: Vec<u16> = running.map(|n| self.nodes[n].admin).collect();
         // An election, or a node whose heartbeat is late, is a reason to send it again.
-        let is_passing = |reply: &str| reply.contains("again") || reply.contains("CONFIG failed: the ");
+        let is_passing = |reply: &str| {
+            reply.contains("again") || reply.contains("is down") || reply.contains("CONFIG failed: the ")
+        };
         let sent = |port| {
             eventually("a node answers", || Some(send(port, config)).filter(|reply| !is_passing(reply)))
         };
