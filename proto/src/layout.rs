@@ -2,6 +2,7 @@
 //!
 //! A [`Layout`] is valid and canonical by construction, so two texts that mean the same compare equal. The cluster state keeps
 //! the last one in a [`LayoutPlan`]: that is how a repeated text is recognised, and how a new meta leader continues the work.
+//! Meta servers check and compare layouts between two heartbeats, so that work goes by ranges and not slot by slot.
 
 pub mod json;
 mod message;
@@ -10,6 +11,7 @@ mod tests;
 
 use crate::ids::{NodeId, ShardEpoch, ShardId};
 use crate::slot::{SLOTS, Slot, SlotRange};
+use crate::topology::Topology;
 use std::collections::{BTreeMap, BTreeSet};
 
 /// Why a layout is refused.
@@ -51,16 +53,14 @@ impl Layout {
             return Err(BadLayout(format!("node {node} is listed twice")));
         }
         let primaries: BTreeSet<NodeId> = shards.iter().map(|shard| shard.primary).collect();
-        let mut covered = BTreeSet::new();
-        for shard in &mut shards {
-            let own = claim(&shard.slots, &mut covered, "slot ranges")?;
-            shard.slots = SlotRange::of(&own);
-            shard.replicas.sort_unstable();
-            check_migrations(shard, &own, &primaries)?;
-        }
-        let missing: BTreeSet<Slot> = Slot::all().filter(|slot| !covered.contains(slot)).collect();
-        if let Some(gap) = SlotRange::of(&missing).first() {
+        let all = shards.iter().flat_map(|shard| shard.slots.iter().copied()).collect();
+        if let Some(gap) = first_gap(&checked(all, "slot ranges")?) {
             return Err(BadLayout(format!("there is a gap in the slot ranges: no shard has {gap}")));
+        }
+        for shard in &mut shards {
+            shard.slots = merged(std::mem::take(&mut shard.slots));
+            shard.replicas.sort_unstable();
+            check_migrations(shard, &primaries)?;
         }
         shards.sort_by_key(|shard| {
             (shard.slots.first().map_or(SLOTS, |run| run.first.number()), shard.primary)
@@ -79,43 +79,99 @@ impl Layout {
     pub fn owners(&self) -> Vec<usize> {
         let positions: BTreeMap<NodeId, usize> =
             self.shards.iter().map(|shard| shard.primary).zip(0..).collect();
-        let mut owners = vec![0; SLOTS.into()];
-        let mut give = |runs: &[SlotRange], to: usize| {
-            runs.iter().flat_map(SlotRange::slots).for_each(|slot| owners[slot.index()] = to);
-        };
-        for (at, shard) in self.shards.iter().enumerate() {
-            give(&shard.slots, at);
-            for (target, runs) in &shard.migrations {
-                give(runs, positions.get(target).copied().unwrap_or(at));
-            }
+        let mut owners = self.declared_owners();
+        for (target, runs) in self.shards.iter().flat_map(|shard| &shard.migrations) {
+            give(&mut owners, runs, positions.get(target).copied().unwrap_or_default());
         }
         owners
     }
-}
 
-/// The slots of some ranges, none of which may be taken yet. The first overlap ends the loop, so it runs once a slot at most.
-fn claim(runs: &[SlotRange], taken: &mut BTreeSet<Slot>, what: &str) -> Result<BTreeSet<Slot>, BadLayout> {
-    let mut slots = BTreeSet::new();
-    for run in runs {
-        if run.first > run.last {
-            return Err(BadLayout(format!("slot range {run} starts after its end")));
-        }
-        for slot in run.slots() {
-            if !taken.insert(slot) {
-                return Err(BadLayout(format!("two {what} overlap at slot {slot}")));
-            }
-            slots.insert(slot);
-        }
+    fn declared_owners(&self) -> Vec<usize> {
+        let mut owners: Vec<usize> = [0].repeat(SLOTS.into());
+        self.shards.iter().enumerate().for_each(|(at, shard)| give(&mut owners, &shard.slots, at));
+        owners
     }
-    Ok(slots)
+
+    /// All slots in order, cut wherever the layout or a cluster has the start of a range.
+    #[must_use]
+    pub fn pieces(&self, topology: &Topology) -> Vec<Piece> {
+        let (declared, wanted) = (self.declared_owners(), self.owners());
+        let mut cuts: BTreeSet<u16> = topology.runs().iter().map(|run| run.first.number()).collect();
+        for shard in &self.shards {
+            for run in shard.slots.iter().chain(shard.migrations.iter().flat_map(|(_, runs)| runs)) {
+                cuts.extend([run.first.number(), run.last.number() + 1]);
+            }
+        }
+        let piece = |(first, end): (&u16, &u16)| {
+            let slots = between(*first, *end)?;
+            let (owner, at) = (topology.owner(slots.first), slots.first.index());
+            Some(Piece { slots, owner, declared: declared[at], wanted: wanted[at] })
+        };
+        cuts.iter().zip(cuts.iter().skip(1)).filter_map(piece).collect()
+    }
 }
 
-fn check_migrations(
-    shard: &mut LayoutShard,
-    own: &BTreeSet<Slot>,
-    primaries: &BTreeSet<NodeId>,
-) -> Result<(), BadLayout> {
-    let (source, mut targets, mut moving) = (shard.primary, BTreeSet::new(), BTreeSet::new());
+/// Slots that have one owner in a cluster, and one in a layout.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub struct Piece {
+    /// The slots.
+    pub slots: SlotRange,
+    /// Their owner in the cluster.
+    pub owner: Option<ShardId>,
+    /// The position of the layout's shard that lists them.
+    pub declared: usize,
+    /// The position of the one that has them once the layout's migrations have finished.
+    pub wanted: usize,
+}
+
+fn give(owners: &mut [usize], runs: &[SlotRange], to: usize) {
+    runs.iter().for_each(|run| owners[run.first.index()..=run.last.index()].fill(to));
+}
+
+/// The slots from `first` to just before `end`, if there are any.
+fn between(first: u16, end: u16) -> Option<SlotRange> {
+    let range = SlotRange { first: Slot::new(first)?, last: Slot::new(end.checked_sub(1)?)? };
+    (first < end).then_some(range)
+}
+
+/// Ranges that do not overlap, as the fewest ranges in order.
+#[must_use]
+pub fn merged(mut runs: Vec<SlotRange>) -> Vec<SlotRange> {
+    runs.sort_unstable();
+    runs.dedup_by(|next, before| {
+        let is_adjacent = before.last.number() + 1 == next.first.number();
+        if is_adjacent {
+            before.last = next.last;
+        }
+        is_adjacent
+    });
+    runs
+}
+
+/// The same for ranges that may be faulty.
+fn checked(mut runs: Vec<SlotRange>, what: &str) -> Result<Vec<SlotRange>, BadLayout> {
+    if let Some(run) = runs.iter().find(|run| run.first > run.last) {
+        return Err(BadLayout(format!("slot range {run} starts after its end")));
+    }
+    runs.sort_unstable();
+    if let Some(pair) = runs.windows(2).find(|pair| pair[1].first <= pair[0].last) {
+        return Err(BadLayout(format!("two {what} overlap at slot {}", pair[1].first)));
+    }
+    Ok(merged(runs))
+}
+
+/// The first slots that merged ranges leave out.
+fn first_gap(runs: &[SlotRange]) -> Option<SlotRange> {
+    let start = |at: usize| runs.get(at).map_or(SLOTS, |run| run.first.number());
+    between(0, start(0)).or_else(|| between(runs.first()?.last.number() + 1, start(1)))
+}
+
+fn check_migrations(shard: &mut LayoutShard, primaries: &BTreeSet<NodeId>) -> Result<(), BadLayout> {
+    let (source, mut targets, own) = (shard.primary, BTreeSet::new(), &shard.slots);
+    let is_own = |run: &SlotRange| {
+        let within = own.get(own.partition_point(|it| it.last < run.first));
+        within.is_some_and(|it| it.has(run.first) && it.has(run.last))
+    };
     for (target, runs) in &mut shard.migrations {
         let refused = |why: &str| Err(BadLayout(format!("the migration from {source} to {target} {why}")));
         if *target == source || !primaries.contains(target) {
@@ -124,14 +180,14 @@ fn check_migrations(
         if !targets.insert(*target) {
             return refused("is listed twice");
         }
-        let slots = claim(runs, &mut moving, "migrations")?;
-        if slots.is_empty() || !slots.is_subset(own) {
+        *runs = checked(std::mem::take(runs), "migrations")?;
+        if runs.is_empty() || !runs.iter().all(is_own) {
             return refused("must name slots from the slot ranges of its source");
         }
-        *runs = SlotRange::of(&slots);
     }
     shard.migrations.sort_unstable();
-    Ok(())
+    let all = shard.migrations.iter().flat_map(|(_, runs)| runs.iter().copied()).collect();
+    checked(all, "migrations").map(drop)
 }
 
 /// The last layout that was declared, and what the meta group has made of it.
@@ -158,10 +214,16 @@ impl LayoutPlan {
         matches!(self.progress, Progress::Running | Progress::Stalled(_))
     }
 
-    /// Each slot with the shard that is to own it.
-    pub fn owners(&self) -> impl Iterator<Item = (Slot, ShardId)> {
-        let owners = Slot::all().zip(self.layout.owners());
-        owners.filter_map(|(slot, at)| Some((slot, self.shards.get(at)?.id)))
+    /// The slots that a cluster does not have where the plan wants them, by their present and their next owner.
+    #[must_use]
+    pub fn misplaced(&self, topology: &Topology) -> BTreeMap<(Option<ShardId>, ShardId), Vec<SlotRange>> {
+        let mut slots: BTreeMap<(Option<ShardId>, ShardId), Vec<SlotRange>> = BTreeMap::new();
+        for piece in self.layout.pieces(topology) {
+            if let Some(to) = self.shards.get(piece.wanted).filter(|to| piece.owner != Some(to.id)) {
+                slots.entry((piece.owner, to.id)).or_default().push(piece.slots);
+            }
+        }
+        slots.into_iter().map(|(shards, runs)| (shards, merged(runs))).collect()
     }
 }
 

@@ -9,9 +9,9 @@ use crate::state::{Ask, Body, JoinRole, Request, replicas};
 use capstan_proto::ids::{NodeId, ShardId};
 use capstan_proto::layout::{LayoutPlan, LayoutShard, PlannedShard};
 use capstan_proto::migration::Way;
-use capstan_proto::slot::{Slot, SlotRange};
+use capstan_proto::slot::SlotRange;
 use capstan_proto::topology::{NodeRow, ShardRow};
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeSet;
 
 /// A command to propose.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -69,7 +69,9 @@ pub(crate) fn next(view: &View<'_>, plan: &LayoutPlan, facts: &Facts<'_>) -> Nex
             }
         }
     }
-    all.extend(look.misplaced_slots().into_iter().map(|((from, to), slots)| look.give(from, to, &slots)));
+    all.extend(
+        plan.misplaced(view.topology).into_iter().map(|((from, to), slots)| look.give(from, to, slots)),
+    );
     all.extend(look.leaving().into_iter().map(|node| look.leave(node)));
     let (mut next, mut used) = (Next::default(), BTreeSet::<ShardId>::new());
     for due in all {
@@ -173,7 +175,11 @@ impl Look<'_> {
         }
         let is_able = topology.nodes.get(&wanted.primary).is_some_and(|row| !row.is_failed())
             && !topology.drained.contains(&wanted.primary);
-        let heirs: Vec<NodeId> = match is_able && shard.epoch <= planned.epoch {
+        // Two shards would wait for each other if each were led by the other's declared primary.
+        let is_blocked =
+            topology.led_by(wanted.primary).is_some_and(|other| self.staying.contains(&other.id))
+                && wanted.nodes().all(|node| node != shard.primary);
+        let heirs: Vec<NodeId> = match is_able && !is_blocked && shard.epoch <= planned.epoch {
             true => vec![wanted.primary],
             false => wanted.nodes().collect(),
         };
@@ -207,20 +213,8 @@ impl Look<'_> {
         Ok(Some((Step { what: format!("the failover of shard {}", shard.number), body }, vec![shard.id])))
     }
 
-    /// By their present and their declared owner.
-    fn misplaced_slots(&self) -> BTreeMap<(Option<ShardId>, ShardId), BTreeSet<Slot>> {
-        let mut slots: BTreeMap<_, BTreeSet<Slot>> = BTreeMap::new();
-        for (slot, to) in self.plan.owners() {
-            let from = self.view.topology.owner(slot);
-            if from != Some(to) {
-                slots.entry((from, to)).or_default().insert(slot);
-            }
-        }
-        slots
-    }
-
-    fn give(&self, from: Option<ShardId>, to: ShardId, slots: &BTreeSet<Slot>) -> Due {
-        let (shards, slots) = (&self.view.topology.shards, SlotRange::of(slots));
+    fn give(&self, from: Option<ShardId>, to: ShardId, slots: Vec<SlotRange>) -> Due {
+        let shards = &self.view.topology.shards;
         let target = shards.get(&to).ok_or(Wait::Turn)?;
         let Some(source) = from.and_then(|id| shards.get(&id)) else {
             let what = format!("giving slots to shard {}", target.number);

@@ -13,12 +13,14 @@ use super::outcome::Done;
 use super::rejection::Rejection;
 use super::{REPLICAS_MAX, SHARDS_MAX, State};
 use capstan_proto::ids::{NodeId, RequestId, ShardEpoch, ShardId};
-use capstan_proto::layout::{Layout, LayoutPlan, LayoutShard, PlannedMove, PlannedShard, Progress, json};
+use capstan_proto::layout::{
+    Layout, LayoutPlan, LayoutShard, PlannedMove, PlannedShard, Progress, json, merged,
+};
 use capstan_proto::migration::{Migration, Staged, Way};
 use capstan_proto::rpc::convert::BadMessage;
 use capstan_proto::rpc::v1::{self, layout_change::Change as Wire};
 use capstan_proto::rules::Rules;
-use capstan_proto::slot::{Slot, SlotRange};
+use capstan_proto::slot::SlotRange;
 use capstan_proto::topology::{NodeRow, Row, SlotRun, Topology};
 use sha2::{Digest as _, Sha256};
 use std::cmp::Reverse;
@@ -107,9 +109,9 @@ pub(super) fn explained(state: &State, is_leader: bool, mut change: Change) -> C
 /// declared primary leads comes first, then the one with most slots in common, then the one with most nodes in common.
 fn matched(topology: &Topology, layout: &Layout) -> Vec<Option<ShardId>> {
     let mut common_slots: BTreeMap<(usize, ShardId), u32> = BTreeMap::new();
-    for (slot, at) in Slot::all().zip(layout.owners()) {
-        if let Some(owner) = topology.owner(slot) {
-            *common_slots.entry((at, owner)).or_default() += 1;
+    for piece in layout.pieces(topology) {
+        if let Some(owner) = piece.owner {
+            *common_slots.entry((piece.wanted, owner)).or_default() += piece.slots.count();
         }
     }
     let mut pairs = BTreeSet::new();
@@ -118,7 +120,8 @@ fn matched(topology: &Topology, layout: &Layout) -> Vec<Option<ShardId>> {
         for row in wanted.nodes().filter_map(shard_of) {
             let slots = common_slots.get(&(at, row.id)).copied().unwrap_or_default();
             let nodes = wanted.nodes().filter_map(shard_of).filter(|other| other.id == row.id).count();
-            pairs.insert((Reverse((row.primary == wanted.primary, slots, nodes)), row.number, at, row.id));
+            let next_primary = row.phase.planned().map_or(row.primary, |(_, candidate)| candidate);
+            pairs.insert((Reverse((next_primary == wanted.primary, slots, nodes)), row.number, at, row.id));
         }
     }
     let (mut ids, mut taken) = (vec![None; layout.shards().len()], BTreeSet::new());
@@ -196,15 +199,10 @@ impl Draft {
         Ok(())
     }
 
-    fn give_unowned_slots(&mut self, owners: &[ShardId]) {
-        let (topology, mut given) = (&self.state.topology, BTreeMap::<ShardId, BTreeSet<Slot>>::new());
-        for (slot, owner) in Slot::all().zip(owners) {
-            if topology.owner(slot).is_none() && topology.shards.contains_key(owner) {
-                given.entry(*owner).or_default().insert(slot);
-            }
-        }
-        for (owner, slots) in given {
-            for SlotRange { first, last } in SlotRange::of(&slots) {
+    fn give_unowned_slots(&mut self, layout: &Layout, shards: &[PlannedShard]) {
+        for piece in layout.pieces(&self.state.topology) {
+            let (SlotRange { first, last }, owner) = (piece.slots, shards[piece.wanted].id);
+            if piece.owner.is_none() && self.state.topology.shards.contains_key(&owner) {
                 self.put(Row::Slots(SlotRun { first, last, owner: Some(owner) }));
             }
         }
@@ -216,16 +214,20 @@ fn declare(state: &State, layout: &Layout, request: RequestId, rules: Rules) -> 
     check_nodes(before, layout)?;
     let number = before.layout.as_ref().map_or(1, |plan| plan.number.saturating_add(1));
     let shards = planned_shards(before, layout, request);
-    let owners: Vec<ShardId> = layout.owners().into_iter().map(|at| shards[at].id).collect();
+    let owners = layout.owners();
     let after = State { topology: before.clone(), shards_founded: state.shards_founded, ..State::default() };
     let mut draft = Draft { state: after, rows: Vec::new() };
     for (wanted, shard) in layout.shards().iter().zip(&shards) {
         draft.join(wanted, shard.id)?;
     }
-    draft.give_unowned_slots(&owners);
+    draft.give_unowned_slots(layout, &shards);
     let leads_elsewhere = |it: &&Migration| {
         it.way == Way::Copied
-            && it.slots.iter().flat_map(SlotRange::slots).any(|slot| it.target != Some(owners[slot.index()]))
+            && it
+                .slots
+                .iter()
+                .flat_map(SlotRange::slots)
+                .any(|slot| it.target != Some(shards[owners[slot.index()]].id))
     };
     let mut cancelled = Vec::new();
     for migration in before.migrations.values().filter(leads_elsewhere) {
@@ -233,7 +235,7 @@ fn declare(state: &State, layout: &Layout, request: RequestId, rules: Rules) -> 
         draft.take(migrations::end(&draft.state, migration.id, &end, None, rules)?);
         cancelled.push(format!("cancelled migration {}", before.migration_name(migration.id)));
     }
-    let moves = moves(&draft.state.topology, layout, &shards, &owners)?;
+    let moves = moves(&draft.state.topology, layout, &shards)?;
     let leaving = leaving(before, layout);
     let moved: u32 = moves.iter().flat_map(|it| &it.slots).map(SlotRange::count).sum();
     let what = format!(
@@ -287,46 +289,41 @@ fn moves(
     topology: &Topology,
     layout: &Layout,
     shards: &[PlannedShard],
-    owners: &[ShardId],
 ) -> Result<Vec<PlannedMove>, Rejection> {
-    let open: BTreeSet<Slot> = topology.open.keys().map(|(slot, _)| *slot).collect();
-    let mut pairs: BTreeMap<[ShardId; 2], BTreeSet<Slot>> = BTreeMap::new();
-    let mut declared = BTreeMap::new();
-    for (wanted, shard) in layout.shards().iter().zip(shards) {
-        declared.insert(shard.id, wanted.primary);
-        for slot in wanted.slots.iter().flat_map(SlotRange::slots) {
-            let to = owners[slot.index()];
-            let owner = topology.owner(slot).filter(|owner| *owner != to);
-            if let Some(from) = owner {
-                may_move(topology, (slot, open.contains(&slot)), [from, to])?;
-            }
-            if let Some(from) = owner.or((shard.id != to).then_some(shard.id)) {
-                pairs.entry([from, to]).or_default().insert(slot);
-            }
+    let mut pairs: BTreeMap<[ShardId; 2], Vec<SlotRange>> = BTreeMap::new();
+    for piece in layout.pieces(topology) {
+        let (listed, to) = (shards[piece.declared].id, shards[piece.wanted].id);
+        let owner = piece.owner.filter(|owner| *owner != to);
+        if let Some(from) = owner {
+            may_move(topology, piece.slots, [from, to])?;
+        }
+        if let Some(from) = owner.or((listed != to).then_some(listed)) {
+            pairs.entry([from, to]).or_default().push(piece.slots);
         }
     }
+    let declared: BTreeMap<ShardId, NodeId> =
+        shards.iter().zip(layout.shards()).map(|(shard, wanted)| (shard.id, wanted.primary)).collect();
     let primary =
         |id: ShardId| declared.get(&id).copied().or_else(|| Some(topology.shards.get(&id)?.primary));
-    let planned = |(shards, slots): ([ShardId; 2], BTreeSet<Slot>)| {
+    let planned = |(shards, slots): ([ShardId; 2], Vec<SlotRange>)| {
         Some(PlannedMove {
             shards,
             primaries: [primary(shards[0])?, primary(shards[1])?],
-            slots: SlotRange::of(&slots),
+            slots: merged(slots),
         })
     };
     Ok(pairs.into_iter().filter_map(planned).collect())
 }
 
-fn may_move(
-    topology: &Topology,
-    (slot, is_open): (Slot, bool),
-    shards: [ShardId; 2],
-) -> Result<(), Rejection> {
-    if is_open {
+fn may_move(topology: &Topology, slots: SlotRange, shards: [ShardId; 2]) -> Result<(), Rejection> {
+    let mut open =
+        topology.open.range((slots.first, ShardId([0; 20]))..=(slots.last, ShardId([u8::MAX; 20])));
+    if let Some(((slot, _), _)) = open.next() {
         return Err(refusal(&format!(
             "slot {slot} is open: wait for the tool that is moving its keys, or run `capstan repair`"
         )));
     }
+    let slot = slots.first;
     let mut primaries = shards.iter().filter_map(|id| topology.nodes.get(&topology.shards.get(id)?.primary));
     match primaries.find(|row| row.is_failed()) {
         Some(row) => Err(refusal(&format!(
@@ -346,7 +343,7 @@ fn is_reached(topology: &Topology, plan: &LayoutPlan) -> bool {
     };
     plan.leaving.is_empty()
         && plan.layout.shards().iter().zip(&plan.shards).all(is_as_declared)
-        && plan.owners().all(|(slot, owner)| topology.owner(slot) == Some(owner))
+        && plan.misplaced(topology).is_empty()
 }
 
 impl From<&LayoutChange> for v1::LayoutChange {

@@ -200,5 +200,5 @@ fn config(ctx: &mut Ctx<'_>, args: Args<'_>) -> Outcome {
 /// Whether slots were moved by other means after the last configuration had come into force.
 fn has_drifted(topology: &Topology) -> bool {
     let finished = topology.layout.as_deref().filter(|plan| !plan.is_active());
-    finished.is_some_and(|plan| plan.owners().any(|(slot, owner)| topology.owner(slot) != Some(owner)))
+    finished.is_some_and(|plan| !plan.misplaced(topology).is_empty())
 }

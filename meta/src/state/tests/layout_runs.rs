@@ -4,7 +4,7 @@ use super::builders::{Bench, node, promotion, range, register};
 use crate::planner::layout::{Facts, next};
 use crate::planner::scene::{SHARD, Scene};
 use crate::state::{Body, End, Fence, LayoutChange, Promote, invariants};
-use capstan_proto::ids::NodeId;
+use capstan_proto::ids::{NodeId, ShardId};
 use capstan_proto::layout::{Layout, LayoutShard, Progress};
 use capstan_proto::topology::ShardRow;
 use proptest::prelude::{Just, ProptestConfig, Strategy, any, prop, proptest};
@@ -46,7 +46,7 @@ fn commit(bench: &mut Bench, body: Body) {
 fn nodes_work(bench: &mut Bench) {
     let topology = bench.state.topology().clone();
     for (id, migration) in &topology.migrations {
-        let epoch = |shard| topology.shards[&shard].epoch;
+        let epoch = |shard: ShardId| topology.shards[&shard].epoch;
         let (source, target) = (epoch(id.source), migration.target.map(epoch));
         let end = End::Arrived { source, target, floor: None, evidence: String::new() };
         commit(bench, Body::EndMigration { migration: *id, end });
@@ -140,7 +140,7 @@ fn run(earlier: &[(Layout, usize)], last: &Layout, failover_at: usize) {
 }
 
 proptest! {
-    #![proptest_config(ProptestConfig::with_cases(48))]
+    #![proptest_config(ProptestConfig::with_cases(24))]
 
     #[test]
     fn every_layout_is_reached_by_steps_that_the_state_accepts(

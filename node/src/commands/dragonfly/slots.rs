@@ -150,6 +150,9 @@ fn state<'p>(topology: &Topology, plan: &'p LayoutPlan, planned: &PlannedMove) -
     let has_arrived = slots.all(|slot| topology.owner(slot) == Some(planned.shards[1]));
     let runs =
         topology.migrations.values().any(|it| [Some(it.id.source), it.target] == planned.shards.map(Some));
+    let mut primaries =
+        planned.shards.iter().filter_map(|id| topology.nodes.get(&topology.shards.get(id)?.primary));
+    let runs = runs && !primaries.any(|row| row.is_failed());
     match &plan.progress {
         _ if has_arrived => ("FINISHED", "0"),
         Progress::Done => ("FINISHED", "0"),
