@@ -60,8 +60,9 @@ fn two_primaries_with_a_replica_each_are_set_up_and_a_second_config_moves_a_rang
     assert!(info.starts_with("*3 *9 :1 key_count :0 ") && info.contains(":9000 key_count :3 "), "{info}");
     drop(counting);
 
-    assert_eq!(cluster.admin(2, "DFLYCLUSTER FLUSHSLOTS 0 8000 9001 16383 12000 13000"), "+OK");
-    let left = format!(":{}", keys_in(8001, 9000) + 6);
+    // The slots of the counter are spared: it may write once more.
+    assert_eq!(cluster.admin(2, "DFLYCLUSTER FLUSHSLOTS 4097 8000 9001 16383 12000 13000"), "+OK");
+    let left = format!(":{}", keys_in(4096, 4096) + keys_in(8001, 9000) + 9);
     until("the primary and its replica have flushed", || {
         [2, 3].map(|n| cluster.admin(n, "DBSIZE")) == [&*left; 2]
     });
