@@ -51,7 +51,7 @@ static SUBCOMMANDS: &[Spec] = &[
     Spec {
         name: "config",
         arity: 3,
-        flags: BASE.flags.and(Flags::NO_MULTI),
+        flags: BASE.flags.and(Flags::NO_MULTI).and(Flags::LOADING),
         complexity: "O(n), n = length of the text",
         summary: "Declares the shards of the cluster; changed slot ranges move with their keys",
         args: &[Arg::string("json")],
@@ -143,13 +143,13 @@ async fn wait_until(limit: Duration, holds: impl Fn() -> bool) -> bool {
     tokio::time::timeout(limit, waiting).await.is_ok()
 }
 
-/// The way to the meta group, once the node has heard from it.
+/// The way to the meta group, once the node has loaded its data and has heard from it.
 async fn registered(core: &NodeCore) -> Result<Arc<Proposer>, Error> {
     let has_heard = || core.control.admin.get().is_some() && core.view_now().standing() != ViewSource::Saved;
-    wait_until(REGISTERED_WITHIN, has_heard).await;
-    let admin = core.control.admin.get().cloned();
+    let is_ready = wait_until(REGISTERED_WITHIN, has_heard).await;
+    let admin = core.control.admin.get().filter(|_| is_ready).cloned();
     admin.ok_or_else(|| {
-        Error::err("this node has not reached its meta group yet: check --meta, and try again")
+        Error::err("this node is still loading its data, or has not reached its meta group: try again")
     })
 }
 

@@ -64,7 +64,7 @@ async fn by_client_port(life: &Life, ips: &[IpAddr], port: u16) -> Option<NodeId
     if let Some(node) = ips.iter().find_map(|ip| node_at(&topology, life.node, *ip, port)) {
         return Some(node);
     }
-    for row in topology.nodes.values().filter(|row| row.addresses.port == port && !row.dead) {
+    for row in topology.nodes.values().filter(|row| row.addresses.has_port(port) && !row.dead) {
         for ip in ips {
             if is_also_at(life, row, SocketAddr::new(*ip, port)).await {
                 return Some(row.id);

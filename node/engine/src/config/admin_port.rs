@@ -19,13 +19,21 @@ impl Config {
         }
     }
 
+    /// Whether a RESP port speaks TLS. The admin port does on a node without a plain port, or it would be a way around TLS.
+    #[must_use]
+    pub fn speaks_tls_on(&self, port: u16) -> bool {
+        Some(port) == self.tls_port() || Some(port) == self.admin_port() && !self.has_plain_port()
+    }
+
     /// Connections are told apart by their port, so the admin port is none of the node's other ports.
     pub(super) fn check_admin_port(&self) -> Result<(), String> {
         let (admin, port) = (self.number(Key::AdminPort), self.number(Key::Port));
         let is_peer_port = self.in_cluster() && port != 0 && admin == port + i64::from(PEER_PORT_OFFSET);
         match admin {
             0 => Ok(()),
-            _ if admin == port => Err(format!("{admin} is the client port: choose another")),
+            _ if admin == port || admin == self.number(Key::TlsPort) => {
+                Err(format!("{admin} is a client port: choose another"))
+            }
             _ if is_peer_port => {
                 Err(format!("{admin} is the peer port (port + {PEER_PORT_OFFSET}): choose another"))
             }
