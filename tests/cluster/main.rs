@@ -2,6 +2,7 @@
 #![allow(clippy::print_stdout, clippy::print_stderr)] // figures, and the logs of a failed run, are said aloud
 
 mod counting;
+mod dragonfly;
 mod functions;
 mod group;
 mod machines;

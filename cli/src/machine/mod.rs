@@ -73,6 +73,8 @@ struct Machine {
     /// Of both data nodes.
     settings: Settings,
     metrics: MetricsPorts,
+    /// Of the first data node. The second has the next one.
+    admin_port: Option<u16>,
     secret: Secret,
     /// Of the meta server, taken from the data nodes' settings.
     tls: TlsArgs,
@@ -113,9 +115,19 @@ impl Machine {
             ));
         }
         settings.retain(|(name, _)| name != Key::TlsPort.row().name);
+        let admin_port = config.admin_port();
+        let is_beside =
+            |first: u16| [args.port].into_iter().chain(tls_port).any(|port| first.abs_diff(port) < 2);
+        if admin_port.is_some_and(|first| first == u16::MAX || is_beside(first)) {
+            return Err(Ended::usage(
+                "the data nodes use --admin-port and the next port: choose two that are free",
+            ));
+        }
+        settings.retain(|(name, _)| name != Key::AdminPort.row().name);
         let env = crate::tls::with_settings(Env::real(), &config)?;
         let keeper = Keeper::take(env, &args.dir, Extent::Machine)?;
-        let machine = Self { keeper, layout, listen, args, settings, metrics, secret, tls, tls_port };
+        let machine =
+            Self { keeper, layout, listen, args, settings, metrics, admin_port, secret, tls, tls_port };
         machine.record_address().map_err(Ended::refused)?;
         Ok(machine)
     }
@@ -166,7 +178,8 @@ impl Machine {
         let (hidden, shown): (Vec<_>, Vec<_>) = self.settings.iter().partition(|it| is_secret(&it.0));
         let nodes = (1..).zip(layout.node_ports()).map(|(number, port)| {
             let flags = shown.iter().map(|(name, value)| format!("--{name}={value}"));
-            let flags = flags.chain(self.secret_flag()).collect();
+            let admin = self.admin_port.map(|first| format!("--admin-port={}", first + (port - layout.port)));
+            let flags = flags.chain(admin).chain(self.secret_flag()).collect();
             let variables =
                 hidden.iter().map(|(name, value)| (rows::variable(name), value.clone())).collect();
             Server { variables, ..keeper.server(Kind::Node, format!("node-{number}"), port, flags) }

@@ -254,7 +254,7 @@ pub fn with_tls(env: Env, settings: &Config) -> Result<Env, TlsError> {
 }
 
 async fn accept_clients(core: Arc<NodeCore>, listener: TcpListener) {
-    let is_tls = listener.local_addr().is_ok_and(|at| Some(at.port()) == core.config.tls_port());
+    let is_tls = listener.local_addr().is_ok_and(|at| core.config.speaks_tls_on(at.port()));
     match core.env.net.tls().filter(|_| is_tls).cloned() {
         Some(tls) => accept::tls_clients(core, listener, tls).await,
         None => accept::clients(core, listener).await,

@@ -6,6 +6,7 @@ mod golden;
 mod interleavings;
 mod judgements;
 mod late;
+mod layout_runs;
 mod layouts;
 mod levels;
 mod libraries;
