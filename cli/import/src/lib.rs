@@ -1,1 +1,42 @@
 //! Copies a running Redis or Valkey into Capstan, and compares two servers or clusters.
+//!
+//! [`import`] and [`compare`] are the two jobs. The other modules are the client that both use: it speaks RESP2 to a single
+//! server or a cluster, and knows nothing of Capstan's meta group.
+#![forbid(unsafe_code)]
+
+mod client;
+pub mod compare;
+mod connection;
+mod endpoint;
+pub mod import;
+mod layout;
+mod resp;
+mod selection;
+mod values;
+mod walk;
+
+pub use endpoint::{Address, Endpoint};
+pub use selection::Selection;
+
+use capstan_proto::env::{Boot, Clock, RealClock};
+
+/// Why a job or one of its steps failed. No message contains a password.
+#[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
+pub enum Error {
+    /// A server did not answer, or cannot serve now. Another attempt may succeed.
+    #[error("{0}")]
+    Unavailable(String),
+    /// Another attempt would fail in the same way.
+    #[error("{0}")]
+    Refused(String),
+}
+
+type Result<T> = std::result::Result<T, Error>;
+
+fn now() -> Boot {
+    RealClock.boot()
+}
+
+fn unix_ms() -> u64 {
+    RealClock.wall().0
+}

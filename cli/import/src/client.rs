@@ -1,0 +1,332 @@
+//! A client for a server or a cluster. It sends one pipeline to each node at once, follows redirects and retries.
+
+use crate::connection::Connection;
+use crate::layout::{self, Layout};
+use crate::resp::{self, Reply};
+use crate::{Endpoint, Error, Result, now};
+use capstan_proto::env::Boot;
+use capstan_proto::slot::Slot;
+use std::collections::HashMap;
+use std::sync::Arc;
+use std::time::Duration;
+use tokio::task::JoinSet;
+
+const BACKOFF_MAX: Duration = Duration::from_millis(200);
+const ASKING: &[u8] = b"*1\r\n$6\r\nASKING\r\n";
+
+/// A command about one key.
+pub(crate) struct Request {
+    db: u8,
+    slot: Slot,
+    command: Vec<u8>,
+    /// The node that an ASK has named.
+    asked: Option<String>,
+}
+
+impl Request {
+    pub(crate) fn new(db: u8, key: &[u8], command: Vec<u8>) -> Self {
+        Self { db, slot: Slot::of_key(key), command, asked: None }
+    }
+}
+
+/// Commands for one node.
+pub(crate) struct Pipeline {
+    pub(crate) address: String,
+    pub(crate) db: u8,
+    pub(crate) commands: Vec<u8>,
+    pub(crate) count: usize,
+}
+
+/// The pauses between attempts, and their end.
+#[derive(Default)]
+pub(crate) struct Retries {
+    first_failure: Option<Boot>,
+}
+
+impl Retries {
+    /// Waits for the next attempt, or returns the error if there is none.
+    pub(crate) async fn after(&mut self, error: Error, timeout: Duration) -> Result<()> {
+        let Some(first) = self.first_failure else {
+            self.first_failure = Some(now());
+            return if let Error::Refused(_) = error { Err(error) } else { Ok(()) };
+        };
+        let waited = now().since(first);
+        if matches!(error, Error::Refused(_)) || waited > timeout {
+            return Err(error);
+        }
+        tokio::time::sleep(waited.min(BACKOFF_MAX)).await;
+        Ok(())
+    }
+}
+
+/// A connection as its server knows it: the server's run id, and the client id.
+type Identity = (String, i64);
+
+/// Each database has its own connection, so that no command can follow a SELECT that failed.
+#[derive(Default)]
+struct Line {
+    connection: Option<Connection>,
+    identity: Option<Identity>,
+}
+
+impl Line {
+    async fn send(&mut self, endpoint: &Endpoint, pipeline: &Pipeline) -> Result<Vec<Reply>> {
+        let mut connection = match self.connection.take() {
+            Some(connection) => connection,
+            None => self.open(endpoint, pipeline).await?,
+        };
+        let replies = connection.pipeline(&pipeline.commands, pipeline.count).await?;
+        self.connection = Some(connection);
+        Ok(replies)
+    }
+
+    async fn open(&mut self, endpoint: &Endpoint, pipeline: &Pipeline) -> Result<Connection> {
+        let Pipeline { address, db, .. } = pipeline;
+        let mut connection = endpoint.connect(address).await?;
+        let info = connection.call(&["INFO", "server"]).await?;
+        let info = accepted(info, "INFO", &connection.reader.label)?.text();
+        let run_id = resp::field(&info, "run_id").unwrap_or_default().to_owned();
+        // Commands of the previous connection may still be on their way. They must not overtake newer ones.
+        if let Some((_, id)) = self.identity.as_ref().filter(|(old, _)| *old == run_id && !old.is_empty()) {
+            connection.call(&["CLIENT", "KILL", "ID", &id.to_string()]).await?;
+        }
+        if *db != 0 {
+            let reply = connection.call(&["SELECT", &db.to_string()]).await?;
+            if let (Reply::Error(why), false) = (&reply, reply.is_transient()) {
+                return Err(Error::Refused(format!(
+                    "the {} {address} has no database {db} ({why}); choose one database with --db and --target-db",
+                    endpoint.name
+                )));
+            }
+            accepted(reply, "SELECT", &connection.reader.label)?;
+        }
+        self.identity = match connection.call(&["CLIENT", "ID"]).await? {
+            Reply::Integer(id) => Some((run_id, id)),
+            Reply::Text(_) | Reply::Error(_) | Reply::Array(_) | Reply::Nil => None,
+        };
+        Ok(connection)
+    }
+}
+
+/// Turns an error reply into an error.
+pub(crate) fn accepted(reply: Reply, command: &str, server: &str) -> Result<Reply> {
+    let Reply::Error(why) = &reply else { return Ok(reply) };
+    let advice =
+        if why.starts_with("NOAUTH") { " Give its password in a file or in the environment." } else { "" };
+    let message = format!("{server} refuses {command}: {why}{advice}");
+    Err(if reply.is_transient() { Error::Unavailable(message) } else { Error::Refused(message) })
+}
+
+pub(crate) struct Client {
+    pub(crate) endpoint: Arc<Endpoint>,
+    pub(crate) layout: Layout,
+    is_cluster: bool,
+    /// The node that told the layout.
+    informant: String,
+    lines: HashMap<(String, u8), Line>,
+}
+
+impl Client {
+    /// Connects, and learns the layout. It does not retry: a wrong address should fail at once.
+    pub(crate) async fn connect(endpoint: &Endpoint) -> Result<Self> {
+        let (seed, lines) = (endpoint.address.clone(), HashMap::new());
+        let (endpoint, layout) = (Arc::new(endpoint.clone()), Layout::single(&seed));
+        let mut client = Self { endpoint, layout, is_cluster: false, informant: seed.clone(), lines };
+        let info = client.ask(&seed, 0, &["INFO", "cluster"]).await?.text();
+        client.is_cluster = resp::field(&info, "cluster_enabled") == Some("1");
+        client.refresh().await?;
+        if client.layout.serving().is_empty() {
+            return Err(Error::Refused(format!("{} is in a cluster without slots", client.label(&seed))));
+        }
+        Ok(client)
+    }
+
+    pub(crate) fn label(&self, address: &str) -> String {
+        format!("the {} {address}", self.endpoint.name)
+    }
+
+    /// Learns the layout again, from the first node that answers.
+    pub(crate) async fn refresh(&mut self) -> Result<()> {
+        if !self.is_cluster {
+            return Ok(());
+        }
+        let mut candidates = vec![self.informant.clone()];
+        candidates.extend(self.layout.nodes.iter().filter(|node| **node != self.informant).cloned());
+        let mut outcome = Ok(());
+        for node in candidates {
+            match self.ask(&node, 0, &["CLUSTER", "NODES"]).await {
+                Ok(reply) => {
+                    let layout = Layout::parse(&reply.text(), &node, self.endpoint.tls.is_some());
+                    // A node that was removed from its cluster knows no slots.
+                    if !layout.serving().is_empty() || self.layout.nodes.len() == 1 {
+                        (self.layout, self.informant) = (layout, node);
+                        return Ok(());
+                    }
+                    outcome = Err(Error::Unavailable(format!("{} knows no slots", self.label(&node))));
+                }
+                Err(error) => outcome = Err(error),
+            }
+        }
+        outcome
+    }
+
+    /// Sends pipelines at once, each to another node or database. The results are in the same order.
+    pub(crate) async fn exchange(&mut self, pipelines: Vec<Pipeline>) -> Vec<Result<Vec<Reply>>> {
+        let mut results = vec![Err(Error::Refused("a connection's task has failed".into())); pipelines.len()];
+        let mut tasks = JoinSet::new();
+        for (index, pipeline) in pipelines.into_iter().enumerate() {
+            let place = (pipeline.address.clone(), pipeline.db);
+            let (mut line, endpoint) = (self.lines.remove(&place).unwrap_or_default(), self.endpoint.clone());
+            tasks.spawn(async move {
+                let result = line.send(&endpoint, &pipeline).await;
+                (index, result, place, line)
+            });
+        }
+        while let Some(joined) = tasks.join_next().await {
+            if let Ok((index, result, place, line)) = joined {
+                results[index] = result;
+                self.lines.insert(place, line);
+            }
+        }
+        results
+    }
+
+    /// Sends one command to each of these nodes, once. Error replies are returned as replies.
+    pub(crate) async fn call_each(&mut self, nodes: &[String], db: u8, command: &[u8]) -> Vec<Result<Reply>> {
+        let to = |address: &String| Pipeline {
+            address: address.clone(),
+            db,
+            commands: command.to_vec(),
+            count: 1,
+        };
+        let results = self.exchange(nodes.iter().map(to).collect()).await;
+        results.into_iter().map(|result| Ok(result?.pop().unwrap_or(Reply::Nil))).collect()
+    }
+
+    /// The same for one node.
+    pub(crate) async fn call(&mut self, node: &str, db: u8, command: &[u8]) -> Result<Reply> {
+        self.call_each(&[node.to_owned()], db, command).await.pop().unwrap_or(Ok(Reply::Nil))
+    }
+
+    /// Sends one command to one node, once. An error reply is an error.
+    pub(crate) async fn ask(&mut self, node: &str, db: u8, words: &[&str]) -> Result<Reply> {
+        accepted(self.call(node, db, &resp::encode(words)).await?, words[0], &self.label(node))
+    }
+
+    /// The same for every primary.
+    pub(crate) async fn ask_primaries(&mut self, words: &[&str]) -> Result<Vec<Reply>> {
+        let nodes = self.layout.primaries.clone();
+        let replies = self.call_each(&nodes, 0, &resp::encode(words)).await;
+        replies
+            .into_iter()
+            .zip(&nodes)
+            .map(|(reply, node)| accepted(reply?, words[0], &self.label(node)))
+            .collect()
+    }
+
+    /// Prepares another attempt after an error, or returns the error.
+    pub(crate) async fn recover(&mut self, retries: &mut Retries, error: Error) -> Result<()> {
+        retries.after(error, self.endpoint.timeout).await?;
+        match self.refresh().await {
+            Ok(()) | Err(Error::Unavailable(_)) => Ok(()),
+            Err(error @ Error::Refused(_)) => Err(error),
+        }
+    }
+
+    pub(crate) fn node_for(&self, slot: Slot) -> &str {
+        self.layout.owner(slot).unwrap_or(&self.informant)
+    }
+
+    /// Sends each request once. Requests about one key keep their order.
+    pub(crate) async fn run_once(&mut self, requests: &[Request]) -> Vec<Result<Reply>> {
+        let mut groups: HashMap<(&str, u8), Vec<usize>> = HashMap::new();
+        for (index, request) in requests.iter().enumerate() {
+            let node = request.asked.as_deref().unwrap_or_else(|| self.node_for(request.slot));
+            groups.entry((node, request.db)).or_default().push(index);
+        }
+        let (mut pipelines, mut members) = (Vec::new(), Vec::new());
+        for ((address, db), indexes) in groups {
+            let commands =
+                Vec::with_capacity(indexes.iter().map(|index| requests[*index].command.len()).sum());
+            let mut pipeline = Pipeline { address: address.to_owned(), db, commands, count: indexes.len() };
+            for request in indexes.iter().map(|index| &requests[*index]) {
+                if request.asked.is_some() {
+                    pipeline.commands.extend_from_slice(ASKING);
+                    pipeline.count += 1;
+                }
+                pipeline.commands.extend_from_slice(&request.command);
+            }
+            pipelines.push(pipeline);
+            members.push(indexes);
+        }
+        let mut results = vec![Ok(Reply::Nil); requests.len()];
+        for (result, indexes) in self.exchange(pipelines).await.into_iter().zip(members) {
+            let mut replies = result.map(Vec::into_iter);
+            for index in indexes {
+                let skipped = usize::from(requests[index].asked.is_some());
+                results[index] = match &mut replies {
+                    Ok(replies) => Ok(replies.nth(skipped).unwrap_or(Reply::Nil)),
+                    Err(error) => Err(error.clone()),
+                };
+            }
+        }
+        results
+    }
+
+    /// Repeats each request until it has a final reply, which may be an error. The requests must be idempotent.
+    pub(crate) async fn run(&mut self, mut requests: Vec<Request>) -> Result<Vec<Reply>> {
+        let mut replies = vec![Reply::Nil; requests.len()];
+        let (mut places, mut retries) = (Vec::from_iter(0..requests.len()), Retries::default());
+        while !requests.is_empty() {
+            let results = self.run_once(&requests).await;
+            let attempted = std::mem::take(&mut requests).into_iter().zip(std::mem::take(&mut places));
+            let mut failure = None;
+            for ((mut request, place), result) in attempted.zip(results) {
+                let asked = request.asked.take();
+                match result {
+                    Ok(reply) if !reply.is_transient() => {
+                        replies[place] = reply;
+                        continue;
+                    }
+                    Ok(reply) => {
+                        let node = asked.as_deref().unwrap_or_else(|| self.node_for(request.slot)).to_owned();
+                        request.asked = self.redirect(&reply, &node);
+                        failure = failure.or_else(|| accepted(reply, "a command", &self.label(&node)).err());
+                    }
+                    Err(error @ Error::Refused(_)) => return Err(error),
+                    Err(error) => failure = Some(error),
+                }
+                requests.push(request);
+                places.push(place);
+            }
+            if let Some(error) = failure {
+                self.recover(&mut retries, error).await?;
+            }
+        }
+        Ok(replies)
+    }
+
+    /// The node that a redirect names. After MOVED, the node that sent it tells the next layout: it knows better than ours.
+    fn redirect(&mut self, reply: &Reply, node: &str) -> Option<String> {
+        let Reply::Error(text) = reply else { return None };
+        match text.split(' ').collect::<Vec<_>>()[..] {
+            ["ASK", _, address] => Some(layout::complete(address, node)),
+            ["MOVED", ..] => {
+                node.clone_into(&mut self.informant);
+                None
+            }
+            _ => None,
+        }
+    }
+
+    /// Which of these keys exist.
+    pub(crate) async fn exist<'k>(
+        &mut self,
+        keys: impl Iterator<Item = (u8, &'k [u8])>,
+    ) -> Result<Vec<bool>> {
+        let requests = keys.map(|(db, key)| Request::new(db, key, resp::encode(&[&b"EXISTS"[..], key])));
+        let replies = self.run(requests.collect()).await?;
+        let label = format!("the {}", self.endpoint.name);
+        replies.into_iter().map(|reply| Ok(accepted(reply, "EXISTS", &label)? != Reply::Integer(0))).collect()
+    }
+}

@@ -1,0 +1,166 @@
+//! Whether two DUMP payloads hold the same value, whatever their encodings and the versions that wrote them.
+
+use crate::values::Dump;
+use capstan_node_store::hash::Hasher;
+use capstan_node_store::object::stream::{Id, Stream};
+use capstan_node_store::object::{Value, hash};
+use capstan_node_store::rdb::decode::Place;
+use capstan_node_store::rdb::payload;
+use serde::Serialize;
+use xxhash_rust::xxh3::xxh3_64;
+
+/// The version and the checksum that end a payload.
+const FOOTER: usize = 10;
+const HLL_HEADER: usize = 16;
+const HLL_REGISTERS: usize = 16_384;
+
+/// How a key differs.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize)]
+#[serde(rename_all = "snake_case")]
+pub enum Kind {
+    /// Only the source has it.
+    Missing,
+    /// Only the target has it.
+    Extra,
+    /// The types differ.
+    Type,
+    /// The values differ.
+    Value,
+    /// The expiry times differ.
+    Ttl,
+    /// The expiry times of hash fields differ.
+    FieldTtl,
+    /// The consumer groups of a stream, or their pending entries, differ.
+    Groups,
+    /// The payloads differ, and their type cannot be decoded.
+    Opaque,
+    /// It was written during every recheck.
+    Changing,
+}
+
+impl std::fmt::Display for Kind {
+    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+        f.write_str(match self {
+            Self::Missing => "missing at the target",
+            Self::Extra => "only at the target",
+            Self::Type => "the types differ",
+            Self::Value => "the values differ",
+            Self::Ttl => "the expiry times differ",
+            Self::FieldTtl => "the expiry times of fields differ",
+            Self::Groups => "the consumer groups differ",
+            Self::Opaque => "the DUMP payloads differ, and their type cannot be decoded",
+            Self::Changing => "kept changing, and was never equal",
+        })
+    }
+}
+
+fn body(dump: &Dump) -> &[u8] {
+    &dump.payload[..dump.payload.len().saturating_sub(FOOTER)]
+}
+
+/// Changes when the value does. The expiry time counts only by its presence: one computed from PTTL jitters.
+pub(super) fn hash(dump: &Dump) -> u64 {
+    xxh3_64(body(dump)) ^ u64::from(dump.expires.is_some())
+}
+
+fn are_close(a: Option<u64>, b: Option<u64>, tolerance: u64) -> bool {
+    a.zip(b).map_or(a == b, |(a, b)| a.abs_diff(b) <= tolerance)
+}
+
+/// How a key differs between the source and the target at the time `now`.
+pub(super) fn difference(
+    source: Option<&Dump>,
+    target: Option<&Dump>,
+    now: u64,
+    tolerance: u64,
+) -> Option<Kind> {
+    let expires_now = |dump: &Dump| dump.expires.is_some_and(|at| at <= now.saturating_add(tolerance));
+    let (source, target) = match (source, target) {
+        (None, None) => return None,
+        (Some(only), None) => return (!expires_now(only)).then_some(Kind::Missing),
+        (None, Some(only)) => return (!expires_now(only)).then_some(Kind::Extra),
+        (Some(source), Some(target)) => (source, target),
+    };
+    let of_ttl = (!are_close(source.expires, target.expires, tolerance)).then_some(Kind::Ttl);
+    if body(source) == body(target) {
+        return of_ttl;
+    }
+    let hasher = Hasher::seeded(now);
+    let decode = |dump: &Dump| payload::read(&dump.payload, Place { db: 0, key: b"", hasher: &hasher });
+    let (Ok(a), Ok(b)) = (decode(source), decode(target)) else { return Some(Kind::Opaque) };
+    if a.kind() != b.kind() {
+        return Some(Kind::Type);
+    }
+    let is_equal = match (Value::of(&a), Value::of(&b)) {
+        (Value::Text(a), Value::Text(b)) => a == b || registers(a).is_some_and(|a| Some(a) == registers(b)),
+        (Value::List(a), Value::List(b)) => a.iter_from(0).eq(b.iter_from(0)),
+        (Value::Set(a), Value::Set(b)) => a.len() == b.len() && a.iter().all(|member| b.contains(&member)),
+        (Value::Zset(a), Value::Zset(b)) => a.iter().eq(b.iter()),
+        (Value::Hash(a), Value::Hash(b)) => {
+            return of_fields(a, b, now, tolerance).or_else(|| of_fields(b, a, now, tolerance)).or(of_ttl);
+        }
+        (Value::Stream(a), Value::Stream(b)) => return of_streams(a, b).or(of_ttl),
+        // The encoder's output depends only on the content of the remaining types.
+        _ => payload::write(&a) == payload::write(&b),
+    };
+    if is_equal { of_ttl } else { Some(Kind::Value) }
+}
+
+/// Looks for each field of `a` in `b`. A payload may still contain fields that have expired.
+fn of_fields<'a>(a: hash::View<'a>, b: hash::View<'a>, now: u64, tolerance: u64) -> Option<Kind> {
+    a.fields().find_map(|field| {
+        let deadline = field.deadline.map(|at| at.0);
+        match b.field(field.name) {
+            None if deadline.is_some_and(|at| at <= now.saturating_add(tolerance)) => None,
+            Some(other) if other.value == field.value => {
+                (!are_close(deadline, other.deadline.map(|at| at.0), tolerance)).then_some(Kind::FieldTtl)
+            }
+            Some(_) | None => Some(Kind::Value),
+        }
+    })
+}
+
+/// Idle times, read counters and consumers without pending entries do not count: Redis does not replicate them reliably.
+fn of_streams(a: &Stream, b: &Stream) -> Option<Kind> {
+    let mut entries = a.entries.from(Id::MIN).zip(b.entries.from(Id::MIN));
+    if (a.counters.last, a.entries.len()) != (b.counters.last, b.entries.len())
+        || !entries.all(|(a, b)| a.id == b.id && a.texts().eq(b.texts()))
+    {
+        return Some(Kind::Value);
+    }
+    let are_equal = a.groups().len() == b.groups().len()
+        && a.groups().zip(b.groups()).all(|((name, a), (other_name, b))| {
+            let [ours, theirs] = [a, b]
+                .map(|group| group.pending().iter().map(|(id, it)| (id, it.owner(), it.delivery.count)));
+            name == other_name && a.progress.last == b.progress.last && ours.eq(theirs)
+        });
+    (!are_equal).then_some(Kind::Groups)
+}
+
+/// The registers of a HyperLogLog, dense or sparse. Its header caches a count, which PFCOUNT changes.
+fn registers(text: &[u8]) -> Option<Vec<u8>> {
+    let (header, data) = text.split_at_checked(HLL_HEADER)?;
+    let mut registers = Vec::new();
+    match header.strip_prefix(b"HYLL")?[0] {
+        0 if data.len() == HLL_REGISTERS / 4 * 3 => {
+            for [low, middle, high] in data.as_chunks::<3>().0 {
+                let bits = u32::from_le_bytes([*low, *middle, *high, 0]);
+                registers.extend([0, 6, 12, 18].map(|shift| (bits >> shift) as u8 & 63));
+            }
+        }
+        1 => {
+            let mut bytes = data.iter().map(|byte| usize::from(*byte));
+            while let Some(code) = bytes.next() {
+                let (value, run) = match code >> 6 {
+                    0 => (0, code),
+                    1 => (0, (code & 63) << 8 | bytes.next()?),
+                    _ => ((code >> 2 & 31) + 1, code & 3),
+                };
+                let end = Some(registers.len() + run + 1).filter(|end| *end <= HLL_REGISTERS)?;
+                registers.resize(end, value as u8);
+            }
+        }
+        _ => return None,
+    }
+    (registers.len() == HLL_REGISTERS).then_some(registers)
+}

@@ -1,0 +1,189 @@
+//! `capstan compare`: checks that two servers or clusters have the same keys, values and expiry times.
+//!
+//! It walks the source and reads each key from both sides, then walks the target for keys that the source lacks. A key that
+//! differs is read again for a while, because a write may be on its way from one side to the other.
+
+mod content;
+
+pub use content::Kind;
+
+use crate::client::Client;
+use crate::selection::Key;
+use crate::values::{Dump, Fetcher};
+use crate::walk::{self, Page, Walk};
+use crate::{Endpoint, Result, Selection, now, unix_ms};
+use serde::Serialize;
+use std::collections::HashSet;
+use std::time::Duration;
+use xxhash_rust::xxh3::xxh3_64_with_seed;
+
+/// When this many keys differ, they are rechecked before the walk goes on.
+const SUSPECTS_MAX: usize = 200_000;
+const RECHECKS: u32 = 8;
+
+/// What to compare.
+pub struct Options {
+    /// One side.
+    pub source: Endpoint,
+    /// The other side.
+    pub target: Endpoint,
+    /// Which keys.
+    pub selection: Selection,
+    /// Expiry times of keys and hash fields may be this far apart.
+    pub tolerance: Duration,
+    /// How long a key that differs is given to become equal.
+    pub recheck: Duration,
+    /// How many differences the report lists.
+    pub listed: usize,
+}
+
+/// One key that differs.
+#[derive(Debug, Clone, Serialize)]
+pub struct Difference {
+    /// Its database at the source.
+    pub db: u8,
+    /// The key. Bytes that are not printable ASCII are escaped.
+    pub key: String,
+    /// What differs.
+    pub kind: Kind,
+}
+
+/// The result, or the state so far.
+#[derive(Debug, Clone, Default, Serialize)]
+pub struct Report {
+    /// Keys that SCAN returned at the source.
+    pub source_keys: u64,
+    /// Keys that SCAN returned at the target.
+    pub target_keys: u64,
+    /// Keys that differ and no longer change.
+    pub different: u64,
+    /// Keys that were written during every recheck, and were never equal.
+    pub changing: u64,
+    /// The first of both.
+    pub differences: Vec<Difference>,
+}
+
+/// A key that differed when it was last read.
+struct Suspect {
+    key: Key,
+    kind: Kind,
+    /// Hashes of the values at the source and at the target.
+    seen: [u64; 2],
+    /// For how many rechecks both have stayed the same.
+    stable_for: u32,
+}
+
+struct Comparison<'a> {
+    options: &'a Options,
+    source: Client,
+    target: Client,
+    fetchers: [Fetcher; 2],
+    suspects: Vec<Suspect>,
+    /// Hashes of the keys that were counted as differences: SCAN may return a key twice.
+    counted: HashSet<u64>,
+    report: Report,
+}
+
+/// Compares. `progress` is told how many keys were looked at, and how many both sides had at the start.
+pub async fn run(options: &Options, mut progress: impl FnMut(u64, u64)) -> Result<Report> {
+    let (mut source, mut target) =
+        (Client::connect(&options.source).await?, Client::connect(&options.target).await?);
+    let (forward, backward) = (options.selection.clone(), options.selection.reversed());
+    let counts = [walk::census(&mut source, &forward).await?, walk::census(&mut target, &backward).await?];
+    let total = counts.iter().flatten().map(|(_, _, keys)| keys).sum();
+    let fetchers = [Fetcher::new(&mut source).await?, Fetcher::new(&mut target).await?];
+    let (suspects, counted, report) = Default::default();
+    let mut job = Comparison { options, source, target, fetchers, suspects, counted, report };
+
+    let mut walk = Walk::new(forward);
+    loop {
+        match walk.next(&mut job.source).await? {
+            Page::Keys(keys) => {
+                job.report.source_keys += keys.len() as u64;
+                job.check(keys).await?;
+            }
+            Page::Restart => job.report.source_keys = 0,
+            Page::End => break,
+        }
+        progress(job.report.source_keys, total);
+    }
+    let mut walk = Walk::new(backward.clone());
+    loop {
+        match walk.next(&mut job.target).await? {
+            Page::Keys(mut keys) => {
+                job.report.target_keys += keys.len() as u64;
+                keys.iter_mut().for_each(|key| key.db = backward.target_db(key.db));
+                let exist = job.source.exist(keys.iter().map(|key| (key.db, &*key.name))).await?;
+                job.check(keys.into_iter().zip(exist).filter(|(_, exists)| !exists).map(|it| it.0).collect())
+                    .await?;
+            }
+            Page::Restart => job.report.target_keys = 0,
+            Page::End => break,
+        }
+        progress(job.report.source_keys + job.report.target_keys, total);
+    }
+    job.recheck().await?;
+    Ok(job.report)
+}
+
+impl Comparison<'_> {
+    async fn check(&mut self, keys: Vec<Key>) -> Result<()> {
+        let unread = |key| Suspect { key, kind: Kind::Changing, seen: [0; 2], stable_for: 0 };
+        let differing = self.read(keys.into_iter().map(unread).collect()).await?;
+        self.suspects.extend(differing);
+        if self.suspects.len() >= SUSPECTS_MAX { self.recheck().await } else { Ok(()) }
+    }
+
+    /// Reads keys from both sides, and returns those that differ.
+    async fn read(&mut self, suspects: Vec<Suspect>) -> Result<Vec<Suspect>> {
+        let (mut left, mut differing) = (suspects.into_iter(), Vec::new());
+        let ([here, there], selection) = (&mut self.fetchers, &self.options.selection);
+        let tolerance = u64::try_from(self.options.tolerance.as_millis()).unwrap_or(u64::MAX);
+        while left.len() > 0 {
+            let batch: Vec<Suspect> = left.by_ref().take(here.batch.min(there.batch)).collect();
+            let keys = || batch.iter().map(|it| (it.key.db, &*it.key.name));
+            let (ours, theirs) = tokio::try_join!(
+                here.fetch(&mut self.source, keys()),
+                there.fetch(&mut self.target, keys().map(|(db, name)| (selection.target_db(db), name)))
+            )?;
+            let time = unix_ms();
+            for ((suspect, ours), theirs) in batch.into_iter().zip(ours).zip(theirs) {
+                if let Some(kind) = content::difference(ours.as_ref(), theirs.as_ref(), time, tolerance) {
+                    let seen =
+                        [ours, theirs].map(|dump: Option<Dump>| dump.as_ref().map_or(1, content::hash));
+                    let stable_for = if seen == suspect.seen { suspect.stable_for + 1 } else { 0 };
+                    differing.push(Suspect { key: suspect.key, kind, seen, stable_for });
+                }
+            }
+        }
+        Ok(differing)
+    }
+
+    async fn recheck(&mut self) -> Result<()> {
+        let (mut suspects, began) = (std::mem::take(&mut self.suspects), now());
+        for round in 1..=RECHECKS {
+            if suspects.is_empty() {
+                break;
+            }
+            tokio::time::sleep((self.options.recheck * round / RECHECKS).saturating_sub(now().since(began)))
+                .await;
+            suspects = self.read(suspects).await?;
+        }
+        for Suspect { key, kind, stable_for, .. } in suspects {
+            if !self.counted.insert(xxh3_64_with_seed(&key.name, key.db.into())) {
+                continue;
+            }
+            let is_stable = stable_for >= RECHECKS / 2;
+            *if is_stable { &mut self.report.different } else { &mut self.report.changing } += 1;
+            if self.report.differences.len() < self.options.listed {
+                let kind = if is_stable { kind } else { Kind::Changing };
+                self.report.differences.push(Difference {
+                    db: key.db,
+                    key: key.name.escape_ascii().to_string(),
+                    kind,
+                });
+            }
+        }
+        Ok(())
+    }
+}

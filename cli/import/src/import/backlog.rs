@@ -1,0 +1,218 @@
+//! What the links have received and the target does not have yet. The links add to it, and each round takes all of it.
+
+use super::changes::{self, Change};
+use crate::resp;
+use crate::selection::{Key, Selection};
+use crate::{Error, Result};
+use capstan_proto::slot::Slot;
+use serde::{Deserialize, Serialize};
+use std::collections::{BTreeMap, BTreeSet, HashSet};
+use std::ops::Range;
+use std::path::PathBuf;
+use std::sync::Arc;
+
+/// The links stop reading when the backlog takes this much memory.
+const BYTES_MAX: usize = 512 << 20;
+/// What an item takes beside its key or command.
+const ITEM_BYTES: usize = 64;
+
+/// A place in a replication stream.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
+pub(super) struct Position {
+    pub(super) offset: u64,
+    /// The database that the stream has selected there.
+    pub(super) db: Option<u8>,
+}
+
+/// By replication id.
+pub(super) type Positions = BTreeMap<String, Position>;
+
+/// A command on a large key.
+pub(super) struct Replay {
+    pub(super) key: Key,
+    pub(super) stream: Arc<str>,
+    /// Where the command ends.
+    pub(super) offset: u64,
+    pub(super) command: Vec<u8>,
+}
+
+/// What one round does, in the order of the fields.
+#[derive(Default)]
+pub(super) struct Work {
+    /// Each with the address of the primary that sent it.
+    pub(super) snapshots: Vec<(String, PathBuf)>,
+    /// Slots to copy again with SCAN.
+    pub(super) rescan: BTreeSet<Slot>,
+    /// Imported keys may have been deleted at the source without a command that names them.
+    pub(super) sweep: bool,
+    pub(super) functions: bool,
+    pub(super) replays: Vec<Replay>,
+    pub(super) changed: HashSet<Key>,
+    /// A replica has taken over at the source, and may lack writes that were read from its predecessor.
+    pub(super) has_failed_over: bool,
+    bytes: usize,
+}
+
+impl Work {
+    /// Copies all keys and libraries with SCAN.
+    pub(super) fn whole_copy() -> Self {
+        Self { rescan: Slot::all().collect(), functions: true, ..Self::default() }
+    }
+
+    pub(super) fn rescan_all(&mut self) {
+        self.rescan.extend(Slot::all());
+    }
+
+    /// Whether it reads or writes keys that it does not name.
+    pub(super) fn is_bulk(&self) -> bool {
+        self.sweep || !self.snapshots.is_empty() || !self.rescan.is_empty()
+    }
+}
+
+#[derive(Default)]
+pub(super) struct Backlog {
+    pub(super) work: Work,
+    /// How far each stream has been added to `work`.
+    pub(super) positions: Positions,
+    /// The streams whose position is from an earlier run, and has not been confirmed by a primary.
+    pub(super) inherited: BTreeSet<String>,
+    /// The stream of each primary that a link is reading, by address.
+    pub(super) linked: BTreeMap<String, Arc<str>>,
+    /// Keys whose commands are kept for replay.
+    pub(super) large: HashSet<Key>,
+}
+
+impl Backlog {
+    pub(super) fn is_full(&self) -> bool {
+        self.work.bytes >= BYTES_MAX
+    }
+
+    /// Adds a command that takes these bytes of its stream.
+    pub(super) fn add(
+        &mut self,
+        stream: &Arc<str>,
+        words: &[&[u8]],
+        span: Range<u64>,
+        selection: &Selection,
+    ) -> Result<()> {
+        // During a failover two links may offer the same stream.
+        let Some(position) = self.positions.get_mut(&**stream).filter(|it| it.offset == span.start) else {
+            return Err(Error::Unavailable("another primary continues this replication stream".into()));
+        };
+        let (offset, db) = (span.end, position.db);
+        let change = changes::of(words, db.unwrap_or_default());
+        if db.is_none()
+            && selection.database.is_none()
+            && matches!(change, Change::Keys(_) | Change::Replayable(_))
+        {
+            return Err(Error::Refused(
+                "the source writes to a database beyond 255; choose one with --db".into(),
+            ));
+        }
+        position.offset = offset;
+        match (change, db) {
+            (Change::Select(selected), _) => position.db = selected,
+            (Change::Replayable(name), Some(db)) if selection.has(db, name) => {
+                let key = Key::new(db, name);
+                if self.large.contains(&key) {
+                    let command = resp::encode(words);
+                    self.work.bytes += command.len() + name.len() + ITEM_BYTES;
+                    self.work.replays.push(Replay { key, stream: stream.clone(), offset, command });
+                } else {
+                    self.mark(key);
+                }
+            }
+            (Change::Keys(keys), _) => {
+                let selected = keys.into_iter().filter(|(db, name)| selection.has(*db, name));
+                selected.for_each(|(db, name)| self.mark(Key::new(db, name)));
+            }
+            (Change::Flush, _) => self.work.sweep = true,
+            (Change::Slots(ranges), _) => {
+                self.work.rescan.extend(ranges.into_iter().flatten().filter_map(Slot::new));
+            }
+            (Change::Functions, _) => self.work.functions = true,
+            (Change::Replayable(_) | Change::Nothing, _) => {}
+        }
+        Ok(())
+    }
+
+    fn mark(&mut self, key: Key) {
+        let bytes = key.name.len() + ITEM_BYTES;
+        if self.work.changed.insert(key) {
+            self.work.bytes += bytes;
+        }
+    }
+
+    /// Records that a primary continues the stream `old` under the id `new`.
+    pub(super) fn continued(&mut self, old: &str, new: &str) {
+        let was_inherited = self.inherited.remove(old);
+        self.work.functions = true;
+        if old == new {
+            return;
+        }
+        if let Some(position) = self.positions.remove(old) {
+            self.positions.insert(new.to_owned(), position);
+        }
+        self.work.has_failed_over = true;
+        if was_inherited {
+            // The earlier run may have copied writes that the failover lost, and nothing says which keys.
+            self.work.rescan_all();
+        }
+    }
+
+    /// Forgets the streams that no primary has any more. Their last deletions may never arrive.
+    pub(super) fn drop_abandoned(&mut self, heads: &[(String, u64)]) {
+        let (before, linked) = (self.positions.len(), &self.linked);
+        let is_read = |id: &str| linked.values().any(|stream| **stream == *id);
+        self.positions.retain(|id, _| heads.iter().any(|(head, _)| head == id) || is_read(id));
+        self.work.sweep |= self.positions.len() < before;
+    }
+}
+
+/// How many bytes `positions` are behind `heads`; nothing if a stream is missing.
+pub(super) fn lag(positions: &Positions, heads: &[(String, u64)]) -> Option<u64> {
+    heads.iter().map(|(id, head)| Some(head.saturating_sub(positions.get(id)?.offset))).sum()
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn backlog() -> Backlog {
+        Backlog {
+            positions: [("a".into(), Position { offset: 10, db: Some(0) })].into(),
+            ..Backlog::default()
+        }
+    }
+
+    #[test]
+    fn only_replayable_commands_on_large_keys_are_kept() {
+        let mut backlog = backlog();
+        backlog.large.insert(Key::new(2, b"big"));
+        let lines = ["RPUSH big x", "SELECT 2", "RPUSH big y", "RPUSH small y", "PERSIST big"];
+        for (at, line) in (10..).step_by(5).zip(lines) {
+            let words: Vec<&[u8]> = line.split(' ').map(str::as_bytes).collect();
+            backlog.add(&"a".into(), &words, at..at + 5, &Selection::default()).unwrap();
+        }
+        assert_eq!(
+            backlog.work.changed,
+            [Key::new(0, b"big"), Key::new(2, b"small"), Key::new(2, b"big")].into()
+        );
+        assert_eq!(Vec::from_iter(backlog.work.replays.iter().map(|replay| replay.offset)), [25]);
+        assert_eq!(lag(&backlog.positions, &[("a".into(), 40)]), Some(5));
+        assert_eq!(lag(&backlog.positions, &[("a".into(), 0), ("b".into(), 0)]), None);
+    }
+
+    #[test]
+    fn a_failover_between_two_runs_needs_a_new_copy_and_one_within_a_run_does_not() {
+        let (mut within, mut between) = (backlog(), backlog());
+        between.inherited.insert("a".into());
+        within.continued("a", "b");
+        between.continued("a", "b");
+        assert_eq!(
+            (within.work.has_failed_over, within.work.is_bulk(), between.work.is_bulk()),
+            (true, false, true)
+        );
+        assert_eq!(Vec::from_iter(within.positions.keys()), ["b"]);
+    }
+}

@@ -1,0 +1,105 @@
+//! What a command of a replication stream may have changed.
+//!
+//! Naming too many keys is harmless, since each is then read from the source. So every argument of an unknown command counts as a key.
+
+use crate::resp::number;
+use capstan_proto::slot::SLOTS;
+use std::ops::RangeInclusive;
+
+/// The effect of a command.
+#[derive(Debug, PartialEq, Eq)]
+pub(super) enum Change<'a> {
+    /// These keys, each with its database.
+    Keys(Vec<(u8, &'a [u8])>),
+    /// One key, by a command that has the same result on any server with the same value.
+    Replayable(&'a [u8]),
+    /// Later commands are about this database; nothing if it is beyond 255.
+    Select(Option<u8>),
+    /// Keys were deleted without being named.
+    Flush,
+    /// Any key of these slots.
+    Slots(Vec<RangeInclusive<u16>>),
+    Functions,
+    Nothing,
+}
+
+/// Reads a command that was executed in database `db`.
+pub(super) fn of<'a>(words: &[&'a [u8]], db: u8) -> Change<'a> {
+    let Some((name, args)) = words.split_first() else { return Change::Nothing };
+    let keys = |skip: usize, step: usize, count: usize| {
+        Change::Keys(args.iter().skip(skip).step_by(step).take(count).map(|key| (db, *key)).collect())
+    };
+    let is = |at: usize, word: &str| args.get(at).is_some_and(|it| it.eq_ignore_ascii_case(word.as_bytes()));
+    let replayable = |at: usize| args.get(at).map_or(Change::Nothing, |key| Change::Replayable(key));
+    match &name.to_ascii_uppercase()[..] {
+        b"APPEND" | b"SETRANGE" | b"SETBIT" | b"BITFIELD" | b"HSET" | b"HMSET" | b"HSETNX" | b"HDEL"
+        | b"HINCRBY" | b"LPUSH" | b"RPUSH" | b"LPUSHX" | b"RPUSHX" | b"LPOP" | b"RPOP" | b"LSET"
+        | b"LREM" | b"LTRIM" | b"LINSERT" | b"SADD" | b"SREM" | b"ZADD" | b"ZINCRBY" | b"ZREM"
+        | b"ZPOPMIN" | b"ZPOPMAX" | b"ZREMRANGEBYRANK" | b"ZREMRANGEBYSCORE" | b"XADD" | b"XDEL"
+        | b"XTRIM" | b"XACK" | b"XCLAIM" => replayable(0),
+        b"XGROUP" => replayable(1),
+        b"SET" | b"SETNX" | b"SETEX" | b"PSETEX" | b"GETSET" | b"INCR" | b"DECR" | b"INCRBY" | b"DECRBY"
+        | b"EXPIRE" | b"PEXPIRE" | b"EXPIREAT" | b"PEXPIREAT" | b"PERSIST" | b"RESTORE"
+        | b"RESTORE-ASKING" | b"PFADD" | b"GEOADD" | b"HSETEX" | b"HPEXPIREAT" | b"HPERSIST" | b"XSETID"
+        | b"ZREMRANGEBYLEX" => keys(0, 1, 1),
+        b"MSET" | b"MSETNX" => keys(0, 2, usize::MAX),
+        b"RENAME" | b"RENAMENX" | b"SMOVE" | b"LMOVE" | b"RPOPLPUSH" => keys(0, 1, 2),
+        b"MOVE" => {
+            let dbs = [Some(db), args.get(1).and_then(|text| number(text))];
+            Change::Keys(dbs.into_iter().filter_map(|db| db.zip(args.first().copied())).collect())
+        }
+        b"COPY" => {
+            let named = (2..args.len()).rfind(|at| is(*at, "DB"));
+            let to = named.map_or(Some(db), |at| number(args.get(at + 1)?));
+            Change::Keys(to.zip(args.get(1).copied()).into_iter().collect())
+        }
+        b"SELECT" => Change::Select(args.first().and_then(|text| number(text))),
+        b"FLUSHALL" | b"FLUSHDB" => Change::Flush,
+        b"SWAPDB" => Change::Slots(vec![0..=SLOTS - 1]),
+        // An atomic slot migration ends so at the slots' former owner.
+        b"TRIMSLOTS" => slots(args.get(2..).unwrap_or_default()),
+        b"SFLUSH" => slots(args),
+        b"CLUSTER" if is(0, "FLUSHSLOT") => slots(&[args.get(1).copied().unwrap_or_default(); 2]),
+        b"FUNCTION" => Change::Functions,
+        b"PING" | b"MULTI" | b"EXEC" | b"REPLCONF" | b"PUBLISH" | b"SPUBLISH" | b"SCRIPT" | b"CLUSTER" => {
+            Change::Nothing
+        }
+        _ => keys(0, 1, usize::MAX),
+    }
+}
+
+/// Pairs of a first and a last slot.
+fn slots(args: &[&[u8]]) -> Change<'static> {
+    let pairs = args.as_chunks::<2>().0.iter();
+    Change::Slots(pairs.filter_map(|[first, last]| Some(number(first)?..=number(last)?)).collect())
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn change(line: &str) -> Change<'_> {
+        of(&line.split(' ').map(str::as_bytes).collect::<Vec<_>>(), 1)
+    }
+
+    #[test]
+    fn every_key_that_a_command_may_change_is_named() {
+        for (line, keys) in [
+            ("set a b", &[(1, "a")][..]),
+            ("MSET a 1 b 2", &[(1, "a"), (1, "b")]),
+            ("LMOVE a b LEFT RIGHT", &[(1, "a"), (1, "b")]),
+            ("MOVE a 3", &[(1, "a"), (3, "a")]),
+            ("COPY a db", &[(1, "db")]),
+            ("COPY a b REPLACE db 4", &[(4, "b")]),
+            ("SORT a STORE b", &[(1, "a"), (1, "STORE"), (1, "b")]),
+            ("MOVE", &[]),
+        ] {
+            let keys = keys.iter().map(|(db, key)| (*db, key.as_bytes())).collect();
+            assert_eq!(change(line), Change::Keys(keys), "{line}");
+        }
+        assert_eq!(change("XGROUP CREATE s g 0"), Change::Replayable(b"s"));
+        assert_eq!(change("TRIMSLOTS RANGES 2 0 1 7 9"), Change::Slots(vec![0..=1, 7..=9]));
+        assert_eq!(change("CLUSTER FLUSHSLOT 5 ASYNC"), Change::Slots(vec![5..=5]));
+        assert_eq!(change("SELECT 256"), Change::Select(None));
+    }
+}

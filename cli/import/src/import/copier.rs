@@ -1,0 +1,142 @@
+//! Does the work of one round: loads snapshots, and copies changed keys as they are now.
+//!
+//! One task does all of it in turn, so an older value never overwrites a newer one, not even of a key that moves between the
+//! source's shards. Large keys take the path in `large.rs`.
+
+use super::backlog::Work;
+use super::large::Anchor;
+use super::target::Target;
+use super::{Phase, Shared, functions, snapshot, state};
+use crate::client::{Client, Retries};
+use crate::selection::Key;
+use crate::values::Fetcher;
+use crate::walk::{Page, Walk};
+use crate::{Error, Result};
+use capstan_proto::slot::Slot;
+use std::collections::{BTreeSet, HashMap, HashSet};
+use std::path::Path;
+use std::sync::Arc;
+use std::time::Duration;
+
+/// Batches of a snapshot that are decoded ahead of the one being written.
+const BATCHES_AHEAD: usize = 2;
+
+pub(super) struct Copier {
+    pub(super) shared: Arc<Shared>,
+    pub(super) source: Client,
+    pub(super) fetcher: Fetcher,
+    pub(super) target: Target,
+    pub(super) anchors: HashMap<Key, Anchor>,
+    /// How long the source took to dump large keys in the last round.
+    pub(super) large_dumps_took: Duration,
+}
+
+impl Copier {
+    /// Returns the keys that it read from the source one by one.
+    pub(super) async fn apply(&mut self, mut work: Work) -> Result<Vec<Key>> {
+        if work.is_bulk() {
+            self.anchors.clear();
+        }
+        for (primary, path) in &work.snapshots {
+            self.load(primary, path).await?;
+            state::discard(path);
+        }
+        if !work.rescan.is_empty() {
+            self.rescan(&work.rescan).await?;
+        }
+        if (work.sweep || !work.rescan.is_empty()) && !self.target.state.owns_nothing() {
+            self.sweep().await?;
+        }
+        if work.functions && self.shared.options.copies_functions {
+            let mut retries = Retries::default();
+            while let Err(error) = functions::copy(&self.shared, &mut self.source, &mut self.target).await {
+                self.source.recover(&mut retries, error.clone()).await?;
+                self.target.client.recover(&mut retries, error).await?;
+            }
+        }
+        let replayable: HashSet<Key> = work.replays.iter().map(|replay| replay.key.clone()).collect();
+        self.replay(std::mem::take(&mut work.replays), &mut work.changed).await;
+        self.anchors.retain(|key, _| !work.changed.contains(key));
+        let (large, mut keys): (Vec<Key>, Vec<Key>) =
+            work.changed.into_iter().partition(|key| replayable.contains(key));
+        self.copy(&keys, true).await?;
+        self.large_dumps_took = Duration::ZERO;
+        for key in &large {
+            self.copy_large(key).await?;
+        }
+        keys.extend(large);
+        Ok(keys)
+    }
+
+    async fn load(&mut self, primary: &str, path: &Path) -> Result<()> {
+        self.shared.progress.lock().phase = Phase::Copying;
+        let (sender, mut batches) = tokio::sync::mpsc::channel(BATCHES_AHEAD);
+        let (file, shared) = (path.to_owned(), self.shared.clone());
+        let reader = tokio::task::spawn_blocking(move || {
+            snapshot::split(&file, &shared.options.selection, |batch| sender.blocking_send(batch).is_ok())
+        });
+        while let Some(mut batch) = batches.recv().await {
+            // A deposed primary has outdated values, and no stream would correct them. Its keys are read from their owner.
+            let layout = &self.source.layout;
+            let foreign =
+                batch.items.extract_if(.., |(key, _)| layout.owner(Slot::of_key(&key.name)) != Some(primary));
+            let foreign: Vec<Key> = foreign.map(|(key, _)| key).collect();
+            self.target.write(batch.items).await?;
+            self.copy(&foreign, false).await?;
+            self.shared.progress.lock().read += batch.read;
+        }
+        reader.await.map_err(|why| Error::Refused(format!("cannot read the source's snapshot: {why}")))?
+    }
+
+    /// Copies keys as they are now, and deletes those that the source no longer has. Keys that `have_changed` may do so again.
+    pub(super) async fn copy(&mut self, mut keys: &[Key], have_changed: bool) -> Result<()> {
+        while !keys.is_empty() {
+            let (batch, rest) = keys.split_at(keys.len().min(self.fetcher.batch));
+            let dumps =
+                self.fetcher.fetch(&mut self.source, batch.iter().map(|key| (key.db, &*key.name))).await?;
+            let items: Vec<_> = batch.iter().cloned().zip(dumps).collect();
+            if have_changed {
+                self.note_large(&items);
+            }
+            self.target.write(items).await?;
+            keys = rest;
+        }
+        Ok(())
+    }
+
+    async fn rescan(&mut self, slots: &BTreeSet<Slot>) -> Result<()> {
+        self.shared.progress.lock().phase = Phase::Copying;
+        let mut walk = Walk::new(self.shared.options.selection.clone());
+        self.shared.progress.lock().read = 0;
+        loop {
+            match walk.next(&mut self.source).await? {
+                Page::Keys(mut keys) => {
+                    self.shared.progress.lock().read += keys.len() as u64;
+                    keys.retain(|key| slots.contains(&Slot::of_key(&key.name)));
+                    self.copy(&keys, false).await?;
+                }
+                Page::Restart => self.shared.progress.lock().read = 0,
+                Page::End => return Ok(()),
+            }
+        }
+    }
+
+    /// Deletes the imported keys that the source no longer has.
+    async fn sweep(&mut self) -> Result<()> {
+        self.shared.progress.lock().phase = Phase::Sweeping;
+        let backward = self.shared.options.selection.reversed();
+        let mut walk = Walk::new(backward.clone());
+        loop {
+            let mut keys = match walk.next(&mut self.target.client).await? {
+                Page::Keys(keys) => keys,
+                Page::Restart => continue,
+                Page::End => return Ok(()),
+            };
+            keys.iter_mut().for_each(|key| key.db = backward.target_db(key.db));
+            keys.retain(|key| self.target.owns(key));
+            let exist = self.source.exist(keys.iter().map(|key| (key.db, &*key.name))).await?;
+            let gone = keys.into_iter().zip(exist).filter(|(_, exists)| !exists);
+            self.target.write(gone.map(|(key, _)| (key, None)).collect()).await?;
+        }
+    }
+}

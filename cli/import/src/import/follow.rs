@@ -1,0 +1,247 @@
+//! The rounds of a live import, and the cutover.
+//!
+//! A round asks every primary of the source for its replication offset, waits until the links have received that much, and applies
+//! the backlog. After it the target has every write that the source had when the round began.
+
+use super::backlog::{self, Work};
+use super::copier::Copier;
+use super::state::Checkpoint;
+use super::{Cutover, Event, Phase, head};
+use crate::client::Retries;
+use crate::selection::Key;
+use crate::{Error, Result, now, resp};
+use capstan_proto::env::Boot;
+use std::collections::HashSet;
+use std::time::Duration;
+
+const PAUSE_BETWEEN_ROUNDS: Duration = Duration::from_millis(20);
+/// The pause is longer after large keys were dumped, so that this takes a fifth of the source's time at most.
+const PAUSE_PER_DUMP_TIME: u32 = 4;
+const PAUSE_MAX: Duration = Duration::from_secs(5);
+/// A round waits this long for the links, and then applies what is there.
+const RECEIVE_WITHIN: Duration = Duration::from_millis(100);
+const CHECKPOINT_EVERY: Duration = Duration::from_secs(1);
+/// Beyond this many keys, a failover of the source is followed by a whole new copy.
+const UNCONFIRMED_MAX: usize = 1_000_000;
+/// Rounds before a cutover, in each of which less is left. They end early when one is quick.
+const APPROACH_ROUNDS: usize = 20;
+const QUICK_ROUND: Duration = Duration::from_millis(20);
+
+pub(super) struct Follower {
+    pub(super) copier: Copier,
+    /// What has been applied. Its positions are stored with some delay.
+    checkpoint: Checkpoint,
+    saved: (Boot, Checkpoint),
+    /// Keys whose copies may be ahead of what the links have received. If a failover loses those writes, no stream says so.
+    unconfirmed: HashSet<Key>,
+    is_all_unconfirmed: bool,
+    has_caught_up: bool,
+}
+
+impl Follower {
+    pub(super) fn new(copier: Copier, checkpoint: Checkpoint) -> Self {
+        let (saved, unconfirmed) = ((now(), checkpoint.clone()), HashSet::new());
+        Self { copier, checkpoint, saved, unconfirmed, is_all_unconfirmed: false, has_caught_up: false }
+    }
+
+    /// The id and offset of each primary's stream.
+    async fn heads(&mut self) -> Result<Vec<(String, u64)>> {
+        let source = &mut self.copier.source;
+        source.refresh().await?;
+        let infos = source.ask_primaries(&["INFO", "replication"]).await?;
+        let is_cluster = source.layout.nodes.len() > 1;
+        let heads = infos.iter().map(|info| {
+            let info = info.text();
+            head(&info).filter(|_| !is_cluster || resp::field(&info, "role") == Some("master"))
+        });
+        heads.collect::<Option<_>>().ok_or_else(|| Error::Unavailable("the source is failing over".into()))
+    }
+
+    /// Waits until the links have received this much, and returns whether they have.
+    async fn await_links(&self, heads: &[(String, u64)], limit: Duration) -> bool {
+        let shared = &self.copier.shared;
+        let received = async {
+            while backlog::lag(&shared.backlog.lock().positions, heads) != Some(0) {
+                shared.received.notified().await;
+            }
+        };
+        tokio::time::timeout(limit, received).await.is_ok()
+    }
+
+    /// Returns whether the target now has everything that the source had at the start.
+    async fn round(&mut self, limit: Duration) -> Result<bool> {
+        let heads = match self.heads().await {
+            Ok(heads) => Some(heads),
+            // The links decide when to give up.
+            Err(Error::Unavailable(_)) => None,
+            Err(error) => return Err(error),
+        };
+        let is_complete = match &heads {
+            Some(heads) => self.await_links(heads, limit).await,
+            None => false,
+        };
+        let shared = self.copier.shared.clone();
+        let (mut work, positions) = {
+            let mut backlog = shared.backlog.lock();
+            if let Some(heads) = heads.as_ref().filter(|_| is_complete) {
+                backlog.drop_abandoned(heads);
+            }
+            (std::mem::take(&mut backlog.work), backlog.positions.clone())
+        };
+        self.confirm(&mut work, is_complete);
+        {
+            let mut progress = shared.progress.lock();
+            progress.lag_bytes = heads.and_then(|heads| backlog::lag(&self.checkpoint.positions, &heads));
+            progress.pending = (work.changed.len() + work.replays.len()) as u64;
+        }
+        self.is_all_unconfirmed |= !work.rescan.is_empty() || work.sweep;
+        let keys = self.copier.apply(work).await?;
+        if self.unconfirmed.len() + keys.len() > UNCONFIRMED_MAX {
+            self.is_all_unconfirmed = true;
+        } else {
+            self.unconfirmed.extend(keys);
+        }
+        self.checkpoint.positions = positions;
+        shared.progress.lock().phase = if self.has_caught_up { Phase::Following } else { Phase::Receiving };
+        Ok(is_complete)
+    }
+
+    fn confirm(&mut self, work: &mut Work, is_complete: bool) {
+        if work.has_failed_over {
+            work.changed.extend(self.unconfirmed.drain());
+            if self.is_all_unconfirmed {
+                work.rescan_all();
+            }
+        } else if is_complete {
+            (self.unconfirmed, self.is_all_unconfirmed) = (HashSet::new(), false);
+        }
+    }
+
+    /// Returns whether the target's primaries are still the processes that were written to. If not, everything is copied again.
+    async fn check_target(&mut self) -> Result<bool> {
+        let (target, mut retries) = (&mut self.copier.target, Retries::default());
+        let (runs, has_lost) = loop {
+            match target.runs(&self.checkpoint.target_runs).await {
+                Ok(found) => break found,
+                Err(error) => target.client.recover(&mut retries, error).await?,
+            }
+        };
+        if has_lost {
+            let notice = "a primary of the target has restarted or failed, and may have lost writes; copying all keys again";
+            self.copier.shared.notice(notice.into());
+            self.is_all_unconfirmed = true;
+            self.copier.apply(Work::whole_copy()).await?;
+        }
+        self.checkpoint.target_runs = runs;
+        Ok(!has_lost)
+    }
+
+    pub(super) async fn save(&mut self) -> Result<()> {
+        if self.checkpoint != self.saved.1 {
+            self.copier.target.state.save(&self.checkpoint).await?;
+        }
+        self.saved = (now(), self.checkpoint.clone());
+        Ok(())
+    }
+
+    /// One round and its upkeep. Returns how long the round took, if it was complete.
+    async fn step(&mut self) -> Result<Option<Duration>> {
+        let began = now();
+        let mut is_complete = self.round(RECEIVE_WITHIN).await?;
+        let took = now().since(began);
+        let is_first = is_complete && !self.has_caught_up;
+        if is_first || now().since(self.saved.0) >= CHECKPOINT_EVERY {
+            is_complete &= self.check_target().await?;
+            self.save().await?;
+        }
+        if is_complete {
+            let shared = &self.copier.shared;
+            {
+                let mut progress = shared.progress.lock();
+                (progress.phase, progress.synced_at) = (Phase::Following, Some(began));
+            }
+            if !std::mem::replace(&mut self.has_caught_up, true) {
+                (shared.on_event)(Event::InSync);
+            }
+        }
+        Ok(is_complete.then_some(took))
+    }
+
+    /// Runs rounds until one is complete.
+    pub(super) async fn catch_up(&mut self) -> Result<Duration> {
+        loop {
+            let pause =
+                (self.copier.large_dumps_took * PAUSE_PER_DUMP_TIME).clamp(PAUSE_BETWEEN_ROUNDS, PAUSE_MAX);
+            tokio::time::sleep(pause).await;
+            if let Some(took) = self.step().await? {
+                return Ok(took);
+            }
+        }
+    }
+
+    /// Catches up, on a target that has lost nothing.
+    pub(super) async fn complete(&mut self) -> Result<()> {
+        self.catch_up().await?;
+        while !self.check_target().await? {
+            self.catch_up().await?;
+        }
+        self.save().await
+    }
+
+    /// Runs rounds until the next one is likely to be short.
+    pub(super) async fn approach(&mut self) -> Result<()> {
+        self.complete().await?;
+        for _ in 0..APPROACH_ROUNDS {
+            let began = now();
+            if self.round(RECEIVE_WITHIN).await? && now().since(began) < QUICK_ROUND {
+                break;
+            }
+        }
+        Ok(())
+    }
+
+    /// Pauses the source's writers and drains. Returns how long that took, or nothing if it took too long and they go on.
+    ///
+    /// The first pause ends by itself, so a kill of this process cannot leave the source paused before the target is complete.
+    pub(super) async fn cut_over(&mut self, cutover: Cutover) -> Result<Option<Duration>> {
+        let (began, layout) = (now(), self.copier.source.layout.clone());
+        let is_in_time = || now().since(began) < cutover.max_pause;
+        match self.pause(cutover.max_pause).await {
+            Err(Error::Unavailable(_)) => return Ok(None),
+            other => other?,
+        }
+        let is_drained = self.round(cutover.max_pause).await? && self.check_target().await?;
+        let same_primaries = self.copier.source.layout.primaries == layout.primaries;
+        if !(is_drained && same_primaries && is_in_time()) {
+            return Ok(None);
+        }
+        let held = match self.pause(cutover.hold).await {
+            // Had the first pause ended before the second began, a write could have slipped through.
+            Ok(()) if is_in_time() => self.copier.target.state.finish().await.map(|()| true),
+            Ok(()) | Err(Error::Unavailable(_)) => Ok(false),
+            Err(error) => Err(error),
+        };
+        if held != Ok(true) {
+            self.unpause().await?;
+        }
+        Ok(held?.then(|| now().since(began)))
+    }
+
+    async fn pause(&mut self, time: Duration) -> Result<()> {
+        // Redis counts whole milliseconds from a cached clock, so its pause must be a little longer than ours.
+        let ms = (time.as_millis() + 2).to_string();
+        self.copier.source.ask_primaries(&["CLIENT", "PAUSE", &ms, "WRITE"]).await.map(drop)
+    }
+
+    async fn unpause(&mut self) -> Result<()> {
+        let (source, mut retries) = (&mut self.copier.source, Retries::default());
+        while let Err(error) = source.ask_primaries(&["CLIENT", "UNPAUSE"]).await {
+            source.recover(&mut retries, error).await.map_err(|error| {
+                Error::Refused(format!(
+                    "the source may still be paused: {error}; run CLIENT UNPAUSE on each of its primaries"
+                ))
+            })?;
+        }
+        Ok(())
+    }
+}

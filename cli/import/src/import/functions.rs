@@ -1,0 +1,67 @@
+//! Copies function libraries. They follow the same rules of ownership and conflict as keys.
+
+use super::state::Id;
+use super::target::Target;
+use super::{Conflict, Shared};
+use crate::client::{Client, accepted};
+use crate::resp::{self, Reply};
+use crate::{Error, Result};
+use std::collections::{BTreeMap, BTreeSet};
+
+/// The code of each library on a node, by name.
+async fn libraries(client: &mut Client, node: &str) -> Result<BTreeMap<Vec<u8>, Vec<u8>>> {
+    let reply = client.call(node, 0, &resp::encode(&["FUNCTION", "LIST", "WITHCODE"])).await?;
+    // Redis 6 has no functions.
+    if matches!(&reply, Reply::Error(why) if why.starts_with("ERR unknown command")) {
+        return Ok(BTreeMap::new());
+    }
+    let reply = accepted(reply, "FUNCTION LIST", &client.label(node)).map_err(|error| match error {
+        Error::Refused(why) => Error::Refused(format!("{why}; --no-functions imports only the keys")),
+        Error::Unavailable(_) => error,
+    })?;
+    let field = |library: &Reply, name: &str| {
+        let pairs = library.items().as_chunks::<2>().0;
+        pairs.iter().find(|[key, _]| key.bytes() == name.as_bytes()).map(|[_, value]| value.bytes().to_vec())
+    };
+    Ok(reply
+        .items()
+        .iter()
+        .filter_map(|it| field(it, "library_name").zip(field(it, "library_code")))
+        .collect())
+}
+
+/// Gives every primary of the target the libraries that any primary of the source has.
+pub(super) async fn copy(shared: &Shared, source: &mut Client, target: &mut Target) -> Result<()> {
+    let (mut wanted, mut deleted) = (BTreeMap::new(), BTreeSet::new());
+    for node in source.layout.serving() {
+        wanted.append(&mut libraries(source, &node).await?);
+    }
+    if wanted.is_empty() && !shared.has_resumed && shared.progress.lock().libraries == 0 {
+        return Ok(());
+    }
+    for node in target.client.layout.serving() {
+        let (present, label) = (libraries(&mut target.client, &node).await?, target.client.label(&node));
+        for (name, code) in wanted.iter().filter(|(name, code)| present.get(*name) != Some(code)) {
+            let (id, what) = (Id::of_library(name), format!("the function library {}", name.escape_ascii()));
+            if present.contains_key(name)
+                && !target.state.owns(id)
+                && shared.options.conflict != Conflict::Replace
+            {
+                target.conflict(id, &what)?;
+                continue;
+            }
+            target.state.claim(&[id]).await?;
+            let command = resp::encode::<&[u8]>(&[b"FUNCTION", b"LOAD", b"REPLACE", code]);
+            accepted(target.client.call(&node, 0, &command).await?, &what, &label)?;
+        }
+        for name in present.keys().filter(|name| !wanted.contains_key(*name)) {
+            if target.state.owns(Id::of_library(name)) {
+                let command = resp::encode::<&[u8]>(&[b"FUNCTION", b"DELETE", name]);
+                accepted(target.client.call(&node, 0, &command).await?, "FUNCTION DELETE", &label)?;
+                deleted.insert(name.clone());
+            }
+        }
+    }
+    shared.progress.lock().libraries = wanted.len() as u64;
+    target.state.release(&Vec::from_iter(deleted.iter().map(|name| Id::of_library(name)))).await
+}

@@ -1,0 +1,184 @@
+//! A replication link to one primary of the source. It reads as fast as the primary sends, whatever the target does: the snapshot
+//! goes to a file and the stream into the backlog. So the primary's output buffer does not grow while the snapshot is loaded.
+
+use super::backlog::Position;
+use super::{Shared, state};
+use crate::client::accepted;
+use crate::connection::{Connection, Reader, Writer};
+use crate::resp::{self, Reply};
+use crate::{Error, Result, now};
+use capstan_node_store::rdb::file::stated;
+use std::convert::Infallible;
+use std::path::Path;
+use std::sync::Arc;
+use std::time::Duration;
+use tokio::io::{AsyncWriteExt, BufWriter};
+
+/// A diskless transfer ends with a random mark of this length.
+const MARK_BYTES: usize = 40;
+/// The facts that a snapshot states about itself lie within this many bytes.
+const HEAD_BYTES: usize = 1024;
+const FILE_BUFFER: usize = 1 << 20;
+/// After a diskless transfer the stream starts with the first acknowledgement that finds the primary ready.
+const ACK_EVERY: Duration = Duration::from_millis(100);
+/// An idle primary pings every 10 s by default.
+const SILENCE_MIN: Duration = Duration::from_secs(60);
+const HANDOVER_MAX: Duration = Duration::from_secs(5);
+const POLL_EVERY: Duration = Duration::from_millis(10);
+
+/// Why a link ended.
+pub(super) enum Ended {
+    /// The primary does not allow PSYNC. The text says so in its words.
+    Forbidden(String),
+    Failed(Error),
+}
+
+impl From<Error> for Ended {
+    fn from(error: Error) -> Self {
+        Self::Failed(error)
+    }
+}
+
+/// Follows a primary until something fails.
+pub(super) async fn run(shared: &Shared, address: &str) -> std::result::Result<Infallible, Ended> {
+    let mut connection = shared.options.source.connect(address).await?;
+    connection.reader.timeout = connection.reader.timeout.max(SILENCE_MIN);
+    let (stream, offset) = synchronize(shared, address, &mut connection).await?;
+    shared.backlog.lock().linked.insert(address.to_owned(), stream.clone());
+    shared.received.notify_one();
+    let Connection { reader, writer } = &mut connection;
+    tokio::select! {
+        ended = receive(shared, reader, &stream, offset) => Ok(ended?),
+        ended = acknowledge(writer) => Ok(ended?),
+    }
+}
+
+/// The id and offset of a stream that the primary with this INFO may be able to continue.
+async fn position_for(shared: &Shared, info: &str) -> Option<(String, u64)> {
+    let ids = ["master_replid", "master_replid2"].map(|name| resp::field(info, name).unwrap_or_default());
+    let is_linked = |id: &str| shared.backlog.lock().linked.values().any(|stream| **stream == *id);
+    // After a failover, the link to the former primary may not have ended yet.
+    let began = now();
+    while ids.into_iter().any(is_linked) && now().since(began) < HANDOVER_MAX {
+        tokio::time::sleep(POLL_EVERY).await;
+    }
+    let mut free = ids.into_iter().filter(|id| !is_linked(id));
+    free.find_map(|id| Some((id.to_owned(), shared.backlog.lock().positions.get(id)?.offset)))
+}
+
+/// Continues a stream that this primary knows, or takes a snapshot. Returns the stream's id, and the offset of its next byte.
+async fn synchronize(
+    shared: &Shared,
+    address: &str,
+    connection: &mut Connection,
+) -> std::result::Result<(Arc<str>, u64), Ended> {
+    let label = connection.reader.label.clone();
+    let info = accepted(connection.call(&["INFO", "replication"]).await?, "INFO", &label)?.text();
+    let known = position_for(shared, &info).await;
+    // No listening port is announced, so Sentinel cannot promote this replica.
+    let mut reply = connection.call(&["REPLCONF", "capa", "eof", "capa", "psync2"]).await?;
+    if !matches!(reply, Reply::Error(_)) {
+        // Valkey refuses replicas that do not say that they read its newer format. Redis does not know this option.
+        connection.call(&["REPLCONF", "version", "9.1.0"]).await?;
+        let (id, next) = known.as_ref().map_or(("?", "-1".into()), |(id, at)| (&**id, (at + 1).to_string()));
+        reply = connection.call(&["PSYNC", id, &next]).await?;
+    }
+    let answer = match accepted(reply, "replication", &label) {
+        Err(Error::Refused(why)) => return Err(Ended::Forbidden(why)),
+        other => other?.text(),
+    };
+    match (&answer.split(' ').collect::<Vec<_>>()[..], known) {
+        (["CONTINUE", new @ ..], Some((old, offset))) => {
+            let new = new.first().copied().unwrap_or(&old);
+            shared.backlog.lock().continued(&old, new);
+            shared.progress.lock().partial_syncs += 1;
+            shared.notice(format!("{label} continues its replication stream at offset {offset}"));
+            Ok((new.into(), offset))
+        }
+        (["FULLRESYNC", id, offset], known) => {
+            let offset = offset.parse::<u64>().ok().filter(|offset| i64::try_from(*offset).is_ok());
+            let offset = offset.ok_or_else(|| connection.reader.malformed())?;
+            shared.notice(match known {
+                Some(_) => {
+                    format!("{label} cannot continue its replication stream, and sends a new snapshot")
+                }
+                None => format!("{label} sends a snapshot"),
+            });
+            let path = state::snapshot_path(&shared.options.state, address);
+            let db = download(shared, &mut connection.reader, &path).await;
+            let db = db.inspect_err(|_| state::discard(&path))?;
+            shared.progress.lock().full_syncs += 1;
+            let mut backlog = shared.backlog.lock();
+            backlog.work.snapshots.push((address.to_owned(), path));
+            backlog.work.functions = true;
+            backlog.work.sweep |= known.is_some() || shared.has_resumed;
+            if let Some((old, _)) = known {
+                backlog.positions.remove(&old);
+                backlog.inherited.remove(&old);
+            }
+            backlog.positions.insert((*id).to_owned(), Position { offset, db });
+            Ok(((*id).into(), offset))
+        }
+        _ => Err(connection.reader.malformed().into()),
+    }
+}
+
+/// Writes a snapshot to a file, and returns the database that the stream has selected after it. The mark of a diskless transfer
+/// stays in the file, behind the end of the snapshot.
+async fn download(shared: &Shared, reader: &mut Reader, path: &Path) -> Result<Option<u8>> {
+    let line = reader.line().await?;
+    let mark = line.strip_prefix(b"$EOF:").filter(|mark| mark.len() == MARK_BYTES);
+    let mut left = match (mark, line.split_first()) {
+        (Some(_), _) => usize::MAX,
+        (None, Some((b'$', size))) => resp::number(size).ok_or_else(|| reader.malformed())?,
+        (None, _) => {
+            let (label, why) = (&reader.label, line.escape_ascii());
+            return Err(Error::Unavailable(format!("{label} sends no snapshot: {why}")));
+        }
+    };
+    let failed = |why| state::failed("write", path, &why);
+    let file = tokio::fs::File::options().write(true).create_new(true).mode(0o600).open(path).await;
+    let mut file = BufWriter::with_capacity(FILE_BUFFER, file.map_err(failed)?);
+    let (mut head, mut tail) = (Vec::new(), Vec::new());
+    // Nothing follows the mark until the first acknowledgement, so it is the last thing that arrives.
+    while left > 0 && mark != Some(&tail[..]) {
+        let bytes = reader.some(left).await?;
+        file.write_all(&bytes).await.map_err(failed)?;
+        left -= bytes.len();
+        head.extend(bytes.iter().take(HEAD_BYTES - head.len()));
+        tail.extend_from_slice(&bytes[bytes.len().saturating_sub(MARK_BYTES)..]);
+        tail.drain(..tail.len().saturating_sub(MARK_BYTES));
+        shared.progress.lock().snapshot_bytes += bytes.len() as u64;
+    }
+    file.flush().await.map_err(failed)?;
+    Ok(stated(&head, "repl-stream-db").map_or(Some(0), |db| resp::number(&db)))
+}
+
+async fn receive(
+    shared: &Shared,
+    reader: &mut Reader,
+    stream: &Arc<str>,
+    mut offset: u64,
+) -> Result<Infallible> {
+    loop {
+        let start = reader.consumed();
+        let Reply::Array(command) = reader.reply().await? else { return Err(reader.malformed()) };
+        let words: Vec<&[u8]> = command.iter().map(Reply::bytes).collect();
+        let end = offset + (reader.consumed() - start);
+        shared.backlog.lock().add(stream, &words, offset..end, &shared.options.selection)?;
+        offset = end;
+        shared.received.notify_one();
+        while shared.backlog.lock().is_full() {
+            tokio::time::sleep(POLL_EVERY).await;
+        }
+    }
+}
+
+/// Keeps the link alive. The offset is always 0, so WAIT never counts this replica, and FAILOVER never chooses it.
+async fn acknowledge(writer: &mut Writer) -> Result<Infallible> {
+    let ack = resp::encode(&["REPLCONF", "ACK", "0"]);
+    loop {
+        writer.send(&ack).await?;
+        tokio::time::sleep(ACK_EVERY).await;
+    }
+}

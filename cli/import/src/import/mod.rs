@@ -1,0 +1,400 @@
+//! `capstan import`: copies a running server or cluster into another one, and keeps the copy current.
+//!
+//! `link` is a replica of one primary of the source, and `watch` keeps one link to each. They fill the `backlog` with snapshots and the
+//! names of changed keys. `follow` empties it in rounds, which `copier` carries out. The replication stream only says which keys to
+//! read again, so any step can be repeated after a failure (docs/internals/decisions/0051-an-import-copies-changed-keys.md).
+
+mod backlog;
+mod changes;
+mod copier;
+mod follow;
+mod functions;
+mod large;
+mod link;
+mod snapshot;
+mod state;
+mod target;
+mod watch;
+
+use crate::client::Client;
+use crate::values::Fetcher;
+use crate::{Endpoint, Error, Result, Selection, resp, walk};
+use backlog::{Backlog, Work};
+use capstan_proto::env::Boot;
+use copier::Copier;
+use follow::Follower;
+use link::Ended;
+use parking_lot::Mutex;
+use serde::Serialize;
+use state::{Checkpoint, State};
+use std::collections::{BTreeMap, HashMap};
+use std::path::PathBuf;
+use std::sync::Arc;
+use std::time::Duration;
+use target::Target;
+use tokio::sync::Notify;
+
+const CUTOVER_ATTEMPTS: usize = 10;
+/// Between two attempts, writers run for this long.
+const CUTOVER_RETRY: Duration = Duration::from_secs(1);
+const SCAN_MISSES: &str = "copying with SCAN and DUMP, in one pass: a key that is written, deleted or moved to another shard \
+                           meanwhile may be missed; stop the writers, run the import again, and check with `capstan compare`";
+
+/// How keys are read from the source.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum Method {
+    /// As a replica, or with SCAN if the source forbids that.
+    Auto,
+    /// As a replica.
+    Psync,
+    /// With SCAN and DUMP, in one pass.
+    Scan,
+}
+
+/// What happens to a key that the target has, and that the import did not write.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum Conflict {
+    /// The import fails.
+    Stop,
+    /// The target's key stays.
+    Keep,
+    /// The source's key replaces it.
+    Replace,
+}
+
+/// How a cutover pauses the source's writers.
+#[derive(Debug, Clone, Copy)]
+pub struct Cutover {
+    /// An attempt that takes longer lets them go on.
+    pub max_pause: Duration,
+    /// How long they stay paused after the cutover.
+    pub hold: Duration,
+}
+
+/// When a live import ends.
+#[derive(Debug, Clone, Copy)]
+pub enum Until {
+    /// When it is interrupted.
+    Interrupted,
+    /// When it has caught up once.
+    CaughtUp,
+    /// When the source's writers are paused, and the target has all their writes.
+    Cutover(Cutover),
+}
+
+/// What to import.
+#[derive(Clone)]
+pub struct Options {
+    /// Where keys come from.
+    pub source: Endpoint,
+    /// Where they go.
+    pub target: Endpoint,
+    /// Which keys.
+    pub selection: Selection,
+    /// The directory for checkpoints and snapshots.
+    pub state: PathBuf,
+    /// How keys are read.
+    pub method: Method,
+    /// The rule for conflicts.
+    pub conflict: Conflict,
+    /// When to end.
+    pub until: Until,
+    /// Whether a value that the target cannot store is left out instead of ending the import.
+    pub skips_unsupported: bool,
+    /// Whether function libraries are copied.
+    pub copies_functions: bool,
+}
+
+/// What an import is doing.
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Serialize)]
+#[serde(rename_all = "snake_case")]
+pub enum Phase {
+    /// It waits for snapshots, or receives them.
+    #[default]
+    Receiving,
+    /// It copies all keys.
+    Copying,
+    /// It looks for keys that were deleted at the source.
+    Sweeping,
+    /// It copies changes.
+    Following,
+}
+
+/// Counters of this run.
+#[derive(Debug, Clone, Default, Serialize)]
+pub struct Progress {
+    /// What it is doing.
+    pub phase: Phase,
+    /// Keys read from snapshots or by SCAN.
+    pub read: u64,
+    /// Writes of a whole key.
+    pub written: u64,
+    /// Deletions of a key.
+    pub deleted: u64,
+    /// Commands replayed on large keys.
+    pub replayed: u64,
+    /// Keys and libraries that the target already had, and kept.
+    pub kept: u64,
+    /// Keys that the target cannot store.
+    pub skipped: u64,
+    /// Function libraries of the source.
+    pub libraries: u64,
+    /// Changes in the latest round.
+    pub pending: u64,
+    /// Bytes of the replication streams that were not applied when the latest round began.
+    pub lag_bytes: Option<u64>,
+    /// Bytes of snapshots received.
+    pub snapshot_bytes: u64,
+    /// Snapshots received.
+    pub full_syncs: u64,
+    /// Replication streams that were continued without a snapshot.
+    pub partial_syncs: u64,
+    /// The target has every write that the source had at this time.
+    #[serde(skip)]
+    pub synced_at: Option<Boot>,
+}
+
+/// Something to tell the user at once.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub enum Event {
+    /// A sentence about a link, a conflict or a retry.
+    Notice(String),
+    /// The target has caught up for the first time.
+    InSync,
+}
+
+/// How an import ended.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum Outcome {
+    /// The target has caught up with the replication streams.
+    CaughtUp,
+    /// One pass of SCAN is complete.
+    Scanned,
+    /// The source's writers are paused, and the target has all their writes. They have waited this long.
+    CutOver(Duration),
+    /// It was told to stop.
+    Interrupted,
+}
+
+/// What the two sides have before the import.
+#[derive(Debug, Clone, Serialize)]
+pub struct Survey {
+    /// Addresses.
+    pub source_primaries: Vec<String>,
+    /// Keys in the selected databases, whether they match a pattern or not.
+    pub source_keys: u64,
+    /// Addresses.
+    pub target_primaries: Vec<String>,
+    /// Keys in the selected databases.
+    pub target_keys: u64,
+}
+
+/// What the links and the rounds share.
+struct Shared {
+    options: Options,
+    /// Whether an earlier run has written keys.
+    has_resumed: bool,
+    backlog: Mutex<Backlog>,
+    /// Signals that the backlog's positions have advanced.
+    received: Notify,
+    progress: Arc<Mutex<Progress>>,
+    on_event: Box<dyn Fn(Event) + Send + Sync>,
+}
+
+impl Shared {
+    fn notice(&self, text: String) {
+        (self.on_event)(Event::Notice(text));
+    }
+}
+
+/// The id and offset of a server's replication stream, from its INFO.
+fn head(info: &str) -> Option<(String, u64)> {
+    Some((
+        resp::field(info, "master_replid")?.to_owned(),
+        resp::field(info, "master_repl_offset")?.parse().ok()?,
+    ))
+}
+
+/// An import that has reached both sides, and has changed nothing yet.
+pub struct Import {
+    options: Options,
+    source: Client,
+    target: Client,
+    /// What it found.
+    pub survey: Survey,
+    /// Its counters, once it runs.
+    pub progress: Arc<Mutex<Progress>>,
+}
+
+impl Import {
+    /// Connects to both sides, and checks that the import can work.
+    pub async fn prepare(options: Options) -> Result<Self> {
+        let (mut source, mut target) =
+            (Client::connect(&options.source).await?, Client::connect(&options.target).await?);
+        let databases = walk::census(&mut source, &options.selection).await?;
+        let present = walk::census(&mut target, &options.selection.reversed()).await?;
+        let survey = Survey {
+            source_primaries: source.layout.serving(),
+            source_keys: databases.iter().map(|(_, _, keys)| keys).sum(),
+            target_primaries: target.layout.serving(),
+            target_keys: present.iter().map(|(_, _, keys)| keys).sum(),
+        };
+        let (ours, theirs) = (&survey.source_primaries[0], &survey.target_primaries[0]);
+        for (_, db, _) in &databases {
+            target.ask(theirs, options.selection.target_db(*db), &["INFO", "server"]).await?;
+        }
+        let info = source.ask(ours, 0, &["INFO"]).await?.text();
+        for node in &survey.target_primaries {
+            let other = target.ask(node, 0, &["INFO", "server"]).await?.text();
+            if resp::field(&info, "run_id").is_some_and(|id| resp::field(&other, "run_id") == Some(id)) {
+                return Err(Error::Refused(
+                    "the source and the target are the same server or cluster".into(),
+                ));
+            }
+        }
+        if matches!(options.until, Until::Cutover(_)) && resp::field(&info, "role") == Some("slave") {
+            return Err(Error::Refused(format!(
+                "the source {ours} is a replica; a cutover needs its primary"
+            )));
+        }
+        Ok(Self { options, source, target, survey, progress: Arc::default() })
+    }
+
+    /// Refuses a checkpoint of another import: its keys would count as deleted at this source.
+    async fn check(&mut self, saved: &Checkpoint) -> Result<()> {
+        let Options { source, target, selection, state, .. } = &self.options;
+        let mut is_same_source = saved.source == source.address;
+        if !is_same_source {
+            let infos = self.source.ask_primaries(&["INFO", "replication"]).await?;
+            is_same_source =
+                infos.iter().any(|info| saved.positions.keys().any(|id| info.text().contains(id)));
+        }
+        let is_same_target = saved.target == target.address
+            || saved.target_runs.keys().any(|node| self.target.layout.nodes.contains(node));
+        if is_same_source && is_same_target && saved.selection == *selection {
+            return Ok(());
+        }
+        Err(Error::Refused(format!(
+            "{} belongs to an import from {} to {} with other servers, patterns or databases; name another directory with --state",
+            state.display(),
+            saved.source,
+            saved.target
+        )))
+    }
+
+    /// Imports until the options say so, or `stop` completes. A cutover that has paused the source is finished or undone first.
+    pub async fn run(
+        mut self,
+        on_event: impl Fn(Event) + Send + Sync + 'static,
+        stop: impl Future<Output = ()>,
+    ) -> Result<Outcome> {
+        let (state, saved) = State::open(&self.options.state).await?;
+        if let Some(saved) = &saved {
+            self.check(saved).await?;
+        }
+        let Self { options, mut source, target, progress, .. } = self;
+        let mut checkpoint = saved.unwrap_or_default();
+        (checkpoint.source, checkpoint.target) =
+            (options.source.address.clone(), options.target.address.clone());
+        checkpoint.selection = options.selection.clone();
+        let leaves_out = [options.conflict == Conflict::Keep, options.skips_unsupported];
+        if checkpoint.leaves_out.iter().zip(leaves_out).any(|(before, now)| *before && !now) {
+            // Only a new snapshot brings the keys that were left out.
+            checkpoint.positions.clear();
+        }
+        checkpoint.leaves_out = leaves_out;
+        let (positions, inherited) =
+            (checkpoint.positions.clone(), checkpoint.positions.keys().cloned().collect());
+        let backlog = Mutex::new(Backlog { positions, inherited, ..Backlog::default() });
+        let (has_resumed, received, on_event) = (!state.owns_nothing(), Notify::new(), Box::new(on_event));
+        let shared = Arc::new(Shared { options, has_resumed, backlog, received, progress, on_event });
+        let mut target = Target::new(target, state, shared.clone());
+        if checkpoint.target_runs.is_empty() {
+            checkpoint.target_runs = target.runs(&BTreeMap::new()).await?.0;
+        }
+        target.state.save(&checkpoint).await?;
+        let (fetcher, anchors) = (Fetcher::new(&mut source).await?, HashMap::new());
+        let copier = Copier {
+            shared: shared.clone(),
+            source,
+            fetcher,
+            target,
+            anchors,
+            large_dumps_took: Duration::ZERO,
+        };
+        let (mut follower, mut stop) = (Follower::new(copier, checkpoint), std::pin::pin!(stop));
+
+        transfer(&shared, &mut follower, &mut stop).await
+    }
+}
+
+/// Imports by the method that the options and the source allow.
+async fn transfer(
+    shared: &Arc<Shared>,
+    follower: &mut Follower,
+    stop: &mut (impl Future<Output = ()> + Unpin),
+) -> Result<Outcome> {
+    if shared.options.method != Method::Scan {
+        match replicate(shared, follower, stop).await {
+            Ok(Outcome::Interrupted) => return follower.save().await.map(|()| Outcome::Interrupted),
+            Ok(outcome) => return Ok(outcome),
+            Err(Ended::Failed(error)) => return Err(error),
+            Err(Ended::Forbidden(why)) => match (shared.options.method, shared.options.until) {
+                (_, Until::Cutover(_)) => {
+                    return Err(Error::Refused(format!("{why}; a cutover needs PSYNC and REPLCONF")));
+                }
+                (Method::Psync, _) => {
+                    return Err(Error::Refused(format!("{why}; allow PSYNC and REPLCONF")));
+                }
+                (Method::Auto | Method::Scan, _) => shared.notice(why),
+            },
+        }
+    }
+    shared.notice(SCAN_MISSES.into());
+    tokio::select! {
+    done = follower.copier.apply(Work::whole_copy()) => done.map(|_| Outcome::Scanned),
+    () = stop => Ok(Outcome::Interrupted),
+    }
+}
+
+/// Imports as a replica.
+async fn replicate(
+    shared: &Arc<Shared>,
+    follower: &mut Follower,
+    stop: &mut (impl Future<Output = ()> + Unpin),
+) -> std::result::Result<Outcome, Ended> {
+    let source = Client::connect(&shared.options.source).await?;
+    let mut links = watch::Task(tokio::spawn(watch::run(shared.clone(), source)));
+    for attempt in 0..CUTOVER_ATTEMPTS {
+        let rounds = async {
+            match shared.options.until {
+                Until::Interrupted => loop {
+                    follower.catch_up().await?;
+                },
+                Until::CaughtUp => follower.complete().await,
+                Until::Cutover(_) => {
+                    tokio::time::sleep(if attempt == 0 { Duration::ZERO } else { CUTOVER_RETRY }).await;
+                    follower.approach().await
+                }
+            }
+        };
+        tokio::select! {
+            done = rounds => done?,
+            ended = &mut links.0 => {
+                return Err(ended.unwrap_or_else(|why| Error::Refused(format!("the links have failed: {why}")).into()));
+            }
+            () = &mut *stop => return Ok(Outcome::Interrupted),
+        }
+        let Until::Cutover(cutover) = shared.options.until else { return Ok(Outcome::CaughtUp) };
+        if let Some(paused) = follower.cut_over(cutover).await? {
+            return Ok(Outcome::CutOver(paused));
+        }
+        shared.notice(format!(
+            "the cutover did not finish within {} ms; writers go on",
+            cutover.max_pause.as_millis()
+        ));
+    }
+    let message =
+        format!("none of {CUTOVER_ATTEMPTS} cutovers finished in time, and writers go on; raise --max-pause");
+    Err(Error::Refused(message).into())
+}

@@ -1,0 +1,231 @@
+//! The state directory, from which an interrupted import resumes.
+//!
+//! `state.json` says how far each replication stream has been applied. `owned` lists the keys that the import has written to the
+//! target, so that it never overwrites or deletes another key by accident. `finished` marks a cutover.
+
+use super::backlog::Positions;
+use crate::{Error, Result, Selection};
+use capstan_proto::env::{Random, RealRandom};
+use serde::{Deserialize, Serialize};
+use std::collections::{BTreeMap, HashSet};
+use std::os::unix::fs::DirBuilderExt;
+use std::path::{Path, PathBuf};
+use tokio::io::AsyncWriteExt;
+use xxhash_rust::xxh3::xxh3_64_with_seed;
+
+const FORMAT: u32 = 1;
+const SNAPSHOT_PREFIX: &str = "snapshot-";
+/// A record of `owned` is one of these two bytes, and an [`Id`].
+const CLAIM: u8 = b'+';
+const RELEASE: u8 = b'-';
+const RECORD: usize = 9;
+/// `owned` is rewritten when it has this many records more than twice its keys.
+const SLACK_RECORDS: usize = 1 << 20;
+
+/// A hash of a key and its database at the source, or of a function library's name.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Hash)]
+pub(super) struct Id(u64);
+
+impl Id {
+    pub(super) fn of_key(db: u8, name: &[u8]) -> Self {
+        Self(xxh3_64_with_seed(name, db.into()))
+    }
+
+    pub(super) fn of_library(name: &[u8]) -> Self {
+        Self(xxh3_64_with_seed(name, u64::MAX))
+    }
+}
+
+/// The content of `state.json`.
+#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub(super) struct Checkpoint {
+    format: u32,
+    pub(super) source: String,
+    pub(super) target: String,
+    pub(super) selection: Selection,
+    /// Whether conflicts, and values that the target cannot store, were left out.
+    pub(super) leaves_out: [bool; 2],
+    pub(super) positions: Positions,
+    /// The run id of each primary of the target, by address.
+    pub(super) target_runs: BTreeMap<String, String>,
+}
+
+pub(super) struct State {
+    dir: PathBuf,
+    owned: HashSet<Id>,
+    journal: tokio::fs::File,
+    records: usize,
+    _lock: std::fs::File,
+}
+
+pub(super) fn failed(verb: &str, path: &Path, why: &dyn std::fmt::Display) -> Error {
+    Error::Refused(format!("cannot {verb} {}: {why}", path.display()))
+}
+
+pub(super) fn snapshot_path(dir: &Path, address: &str) -> PathBuf {
+    let name = address.replace(|c: char| !c.is_ascii_alphanumeric(), "-");
+    dir.join(format!("{SNAPSHOT_PREFIX}{name}-{:x}.rdb", RealRandom.u64()))
+}
+
+/// Deletes a snapshot in the background. One that stays is deleted by the next run.
+pub(super) fn discard(path: &Path) {
+    tokio::spawn(tokio::fs::remove_file(path.to_owned()));
+}
+
+async fn read(path: &Path) -> Result<Option<Vec<u8>>> {
+    match tokio::fs::read(path).await {
+        Err(why) if why.kind() == std::io::ErrorKind::NotFound => Ok(None),
+        other => other.map(Some).map_err(|why| failed("read", path, &why)),
+    }
+}
+
+/// Replaces a file in one step, and returns it open at its end.
+async fn replace(path: &Path, content: &[u8]) -> Result<tokio::fs::File> {
+    let draft = path.with_extension("new");
+    let write = async {
+        let mut file = tokio::fs::File::create(&draft).await?;
+        file.write_all(content).await?;
+        file.flush().await?;
+        file.sync_data().await?;
+        tokio::fs::rename(&draft, path).await.map(|()| file)
+    };
+    write.await.map_err(|why| failed("write", path, &why))
+}
+
+fn records<'a>(kind: u8, ids: impl IntoIterator<Item = &'a Id>) -> Vec<u8> {
+    ids.into_iter().flat_map(|id| std::iter::once(kind).chain(id.0.to_le_bytes())).collect()
+}
+
+/// Creates and locks the directory, and deletes the snapshots of an earlier run. It blocks.
+fn prepare(dir: &Path) -> Result<std::fs::File> {
+    let unusable = |why| failed("use the state directory", dir, &why);
+    std::fs::DirBuilder::new().recursive(true).mode(0o700).create(dir).map_err(unusable)?;
+    let lock = std::fs::File::create(dir.join("lock")).map_err(unusable)?;
+    lock.try_lock().map_err(|why| match why {
+        std::fs::TryLockError::WouldBlock => {
+            failed("use", dir, &"another import is running there; stop it first")
+        }
+        std::fs::TryLockError::Error(why) => unusable(why),
+    })?;
+    let is_ours = dir.join("owned").exists();
+    for entry in std::fs::read_dir(dir).map_err(unusable)?.flatten() {
+        let name = entry.file_name().to_string_lossy().into_owned();
+        if is_ours && name.starts_with(SNAPSHOT_PREFIX) && name.ends_with(".rdb") {
+            std::fs::remove_file(entry.path()).map_err(unusable)?;
+        }
+        if !is_ours && !["lock", "owned.new", "lost+found"].contains(&&*name) {
+            return Err(failed("use", dir, &"it has other files; name an empty directory with --state"));
+        }
+    }
+    Ok(lock)
+}
+
+impl State {
+    /// Opens the directory, and returns the checkpoint of an earlier run.
+    pub(super) async fn open(dir: &Path) -> Result<(Self, Option<Checkpoint>)> {
+        let own = dir.to_owned();
+        let lock = tokio::task::spawn_blocking(move || prepare(&own))
+            .await
+            .map_err(|why| failed("use", dir, &why))??;
+        if read(&dir.join("finished")).await?.is_some() {
+            return Err(Error::Refused(format!(
+                "this import has been cut over, and running it again would overwrite newer data at the target; \
+                 to import anyway, delete {}",
+                dir.join("finished").display()
+            )));
+        }
+        let damaged =
+            |path: &Path| failed("read", path, &"it is damaged or from a newer release; use another --state");
+        let path = dir.join("state.json");
+        let parse = |bytes: Vec<u8>| {
+            serde_json::from_slice(&bytes).ok().filter(|it: &Checkpoint| it.format == FORMAT)
+        };
+        let checkpoint =
+            read(&path).await?.map(|bytes| parse(bytes).ok_or_else(|| damaged(&path))).transpose()?;
+        let (path, mut owned) = (dir.join("owned"), HashSet::new());
+        // A kill can cut the last record short, and a power failure can leave zeros. Either way no key is claimed wrongly.
+        for [kind, id @ ..] in read(&path).await?.unwrap_or_default().as_chunks::<RECORD>().0 {
+            match *kind {
+                CLAIM => owned.insert(Id(u64::from_le_bytes(*id))),
+                RELEASE => owned.remove(&Id(u64::from_le_bytes(*id))),
+                0 => break,
+                _ => return Err(damaged(&path)),
+            };
+        }
+        let journal = replace(&path, &records(CLAIM, &owned)).await?;
+        Ok((Self { dir: dir.to_owned(), records: owned.len(), owned, journal, _lock: lock }, checkpoint))
+    }
+
+    pub(super) fn owns(&self, id: Id) -> bool {
+        self.owned.contains(&id)
+    }
+
+    pub(super) fn owns_nothing(&self) -> bool {
+        self.owned.is_empty()
+    }
+
+    /// Call this before the keys are written.
+    pub(super) async fn claim(&mut self, ids: &[Id]) -> Result<()> {
+        self.owned.extend(ids);
+        self.append(CLAIM, ids).await
+    }
+
+    /// Call this after the keys are deleted.
+    pub(super) async fn release(&mut self, ids: &[Id]) -> Result<()> {
+        ids.iter().for_each(|id| _ = self.owned.remove(id));
+        self.append(RELEASE, ids).await
+    }
+
+    async fn append(&mut self, kind: u8, ids: &[Id]) -> Result<()> {
+        if ids.is_empty() {
+            return Ok(());
+        }
+        self.records += ids.len();
+        let written = self.journal.write_all(&records(kind, ids)).await;
+        written.and(self.journal.flush().await).map_err(|why| failed("write", &self.dir.join("owned"), &why))
+    }
+
+    /// Stores a checkpoint, after the claims that it depends on.
+    pub(super) async fn save(&mut self, checkpoint: &Checkpoint) -> Result<()> {
+        let path = self.dir.join("owned");
+        if self.records > 2 * self.owned.len() + SLACK_RECORDS {
+            self.journal = replace(&path, &records(CLAIM, &self.owned)).await?;
+            self.records = self.owned.len();
+        }
+        self.journal.sync_data().await.map_err(|why| failed("write", &path, &why))?;
+        let path = self.dir.join("state.json");
+        let text = serde_json::to_vec_pretty(&Checkpoint { format: FORMAT, ..checkpoint.clone() });
+        replace(&path, &text.map_err(|why| failed("write", &path, &why))?).await.map(drop)
+    }
+
+    /// Marks the cutover. Writers are waiting, so there is no fsync.
+    pub(super) async fn finish(&self) -> Result<()> {
+        let path = self.dir.join("finished");
+        tokio::fs::write(&path, "").await.map_err(|why| failed("write", &path, &why))
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[tokio::test]
+    async fn claims_survive_a_kill_in_the_middle_of_a_record() {
+        let dir = tempfile::tempdir().unwrap();
+        let ids = [Id::of_key(0, b"a"), Id::of_key(1, b"a"), Id::of_library(b"a")];
+        let (mut state, checkpoint) = State::open(dir.path()).await.unwrap();
+        assert_eq!(checkpoint, None);
+        assert!(State::open(dir.path()).await.is_err(), "it is locked");
+        state.claim(&ids[..2]).await.unwrap();
+        state.release(&ids[..1]).await.unwrap();
+        state.journal.write_all(&records(CLAIM, &ids[2..])[..5]).await.unwrap();
+        state.journal.flush().await.unwrap();
+        drop(state);
+        let (mut state, _) = State::open(dir.path()).await.unwrap();
+        assert_eq!(ids.map(|id| state.owns(id)), [false, true, false]);
+        state.claim(&ids[2..]).await.unwrap();
+        drop(state);
+        let (state, _) = State::open(dir.path()).await.unwrap();
+        assert_eq!(ids.map(|id| state.owns(id)), [false, true, true]);
+    }
+}

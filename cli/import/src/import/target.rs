@@ -1,0 +1,171 @@
+//! Writes whole keys to the target, by the rule for conflicts. Every write is idempotent.
+
+use super::state::{Id, State};
+use super::{Conflict, Shared};
+use crate::client::{Client, Request, accepted};
+use crate::resp::{self, Reply};
+use crate::selection::Key;
+use crate::values::Dump;
+use crate::{Error, Result};
+use std::collections::{BTreeMap, HashSet};
+use std::sync::Arc;
+
+/// So many kept or skipped keys are named, each in a notice.
+const NAMED_MAX: u64 = 10;
+
+pub(super) struct Target {
+    pub(super) client: Client,
+    pub(super) state: State,
+    shared: Arc<Shared>,
+    /// Keys that were left out, so that each is counted once.
+    left_out: HashSet<Id>,
+}
+
+fn id(key: &Key) -> Id {
+    Id::of_key(key.db, &key.name)
+}
+
+impl Target {
+    pub(super) fn new(client: Client, state: State, shared: Arc<Shared>) -> Self {
+        Self { client, state, shared, left_out: HashSet::new() }
+    }
+
+    pub(super) fn owns(&self, key: &Key) -> bool {
+        self.state.owns(id(key))
+    }
+
+    /// Gives each key its value, or deletes it if it has none. A key must not appear twice with different values.
+    pub(super) async fn write(&mut self, mut items: Vec<(Key, Option<Dump>)>) -> Result<()> {
+        items.retain(|(key, dump)| dump.is_some() || self.owns(key));
+        self.resolve_conflicts(&mut items).await?;
+        let new: Vec<Id> = items.iter().map(|(key, _)| id(key)).filter(|id| !self.state.owns(*id)).collect();
+        self.state.claim(&new).await?;
+        let requests = items.iter().map(|(key, dump)| self.request(key, dump.as_ref())).collect();
+        let replies = self.client.run(requests).await?;
+        let (mut released, mut stale, mut failure) = (Vec::new(), Vec::new(), None);
+        let (mut written, mut deleted) = (0, 0);
+        for ((key, dump), reply) in items.iter().zip(replies) {
+            match (reply, dump) {
+                (Reply::Error(why), _) => {
+                    let outcome = self.refused(key, &why);
+                    if new.contains(&id(key)) {
+                        released.push(id(key));
+                    } else if outcome.is_ok() {
+                        stale.push(self.request(key, None));
+                        released.push(id(key));
+                    }
+                    failure = failure.or(outcome.err());
+                }
+                (_, Some(_)) => written += 1,
+                (_, None) => {
+                    deleted += 1;
+                    released.push(id(key));
+                }
+            }
+        }
+        for reply in self.client.run(stale).await? {
+            accepted(reply, "UNLINK", "the target")?;
+        }
+        self.state.release(&released).await?;
+        let mut progress = self.shared.progress.lock();
+        progress.written += written;
+        progress.deleted += deleted;
+        failure.map_or(Ok(()), Err)
+    }
+
+    fn request(&self, key: &Key, dump: Option<&Dump>) -> Request {
+        let command = match dump {
+            // To RESTORE, 0 means no expiry. It deletes a key whose time has passed.
+            Some(Dump { payload, expires }) => {
+                let expires = expires.map_or(0, |at| at.max(1)).to_string();
+                resp::encode::<&[u8]>(&[
+                    b"RESTORE",
+                    &key.name,
+                    expires.as_bytes(),
+                    payload,
+                    b"REPLACE",
+                    b"ABSTTL",
+                ])
+            }
+            None => resp::encode::<&[u8]>(&[b"UNLINK", &key.name]),
+        };
+        Request::new(self.shared.options.selection.target_db(key.db), &key.name, command)
+    }
+
+    /// Looks before it claims. RESTORE without REPLACE would not do: after a lost reply, BUSYKEY does not say whose key it is.
+    async fn resolve_conflicts(&mut self, items: &mut Vec<(Key, Option<Dump>)>) -> Result<()> {
+        let options = &self.shared.options;
+        if options.conflict == Conflict::Replace {
+            return Ok(());
+        }
+        let new: Vec<&Key> = items.iter().map(|(key, _)| key).filter(|key| !self.owns(key)).collect();
+        let exist = self
+            .client
+            .exist(new.iter().map(|key| (options.selection.target_db(key.db), &*key.name)))
+            .await?;
+        let mut kept = HashSet::new();
+        for (key, _) in new.into_iter().zip(exist).filter(|(_, exists)| *exists) {
+            self.conflict(id(key), &format!("the key {key}"))?;
+            kept.insert(id(key));
+        }
+        if !kept.is_empty() {
+            items.retain(|(key, _)| !kept.contains(&id(key)));
+        }
+        Ok(())
+    }
+
+    /// Stops the import, or records that the target keeps its own key or library.
+    pub(super) fn conflict(&mut self, id: Id, what: &str) -> Result<()> {
+        if self.shared.options.conflict == Conflict::Stop {
+            return Err(Error::Refused(format!(
+                "the target already has {what}, which this import did not write; \
+                 run it again with --on-conflict keep or --on-conflict replace"
+            )));
+        }
+        if self.left_out.insert(id) {
+            self.shared.progress.lock().kept += 1;
+            if self.shared.progress.lock().kept <= NAMED_MAX {
+                self.shared.notice(format!("the target already has {what}, and keeps it"));
+            }
+        }
+        Ok(())
+    }
+
+    /// Stops the import, or records that a value of an unknown type is left out.
+    fn refused(&mut self, key: &Key, why: &str) -> Result<()> {
+        let is_unsupported = why.contains("Bad data format") || why.contains("DUMP payload version");
+        if !(is_unsupported && self.shared.options.skips_unsupported) {
+            let advice = if is_unsupported { "; --skip-unsupported leaves such keys out" } else { "" };
+            return Err(Error::Refused(format!("the target refuses the key {key}: {why}{advice}")));
+        }
+        if self.left_out.insert(id(key)) {
+            self.shared.progress.lock().skipped += 1;
+            if self.shared.progress.lock().skipped <= NAMED_MAX {
+                self.shared.notice(format!("the key {key} is left out: {why}"));
+            }
+        }
+        Ok(())
+    }
+
+    /// The run id of each primary, and whether one of `known` has restarted or vanished. Writes may have been lost with it.
+    pub(super) async fn runs(
+        &mut self,
+        known: &BTreeMap<String, String>,
+    ) -> Result<(BTreeMap<String, String>, bool)> {
+        self.client.refresh().await?;
+        let serving = self.client.layout.serving();
+        let mut nodes = serving.clone();
+        nodes.extend(known.keys().filter(|node| !serving.contains(node)).cloned());
+        let replies = self.client.call_each(&nodes, 0, &resp::encode(&["INFO", "server"])).await;
+        let (mut runs, mut has_lost) = (BTreeMap::new(), false);
+        for (node, reply) in nodes.into_iter().zip(replies) {
+            let info = reply.and_then(|reply| accepted(reply, "INFO", &self.client.label(&node)));
+            let run = info.map(|info| resp::field(&info.text(), "run_id").unwrap_or_default().to_owned());
+            has_lost |= known.get(&node).is_some_and(|old| run.as_ref() != Ok(old));
+            if serving.contains(&node) {
+                runs.insert(node, run?);
+            }
+        }
+        Ok((runs, has_lost))
+    }
+}

@@ -1,0 +1,117 @@
+//! Which primary serves which slot, as `CLUSTER NODES` tells it. A server without a cluster serves all slots.
+
+use capstan_proto::slot::{SLOTS, Slot};
+
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub(crate) struct Layout {
+    /// Sorted. It includes healthy primaries without slots, which have keys while a slot moves to them.
+    pub(crate) primaries: Vec<String>,
+    /// For each slot, an index into `primaries`.
+    owners: Vec<Option<u16>>,
+    /// Replicas too: any of them can tell the next layout.
+    pub(crate) nodes: Vec<String>,
+}
+
+impl Layout {
+    pub(crate) fn single(address: &str) -> Self {
+        let nodes = vec![address.to_owned()];
+        Self { primaries: nodes.clone(), owners: vec![Some(0); SLOTS.into()], nodes }
+    }
+
+    /// Reads the answer of the node at `asked`. Certificates name hosts, so TLS prefers announced host names.
+    pub(crate) fn parse(text: &str, asked: &str, prefers_names: bool) -> Self {
+        let rows: Vec<Vec<&str>> = text.lines().map(|line| line.split(' ').collect()).collect();
+        let (mut primaries, mut nodes) = (Vec::new(), Vec::new());
+        for row in &rows {
+            let [_, address, flags, _, _, _, _, link, slots @ ..] = &row[..] else { continue };
+            let has = |flag| flags.split(',').any(|it| it == flag);
+            if has("noaddr") || has("handshake") {
+                continue;
+            }
+            // A lone node may not know its own address.
+            let address =
+                if rows.len() == 1 { asked.to_owned() } else { announced(address, asked, prefers_names) };
+            let ranges: Vec<(usize, usize)> = slots.iter().filter_map(|text| range(text)).collect();
+            let is_down = has("fail") || has("fail?") || *link == "disconnected";
+            if has("master") && !(ranges.is_empty() && is_down) {
+                primaries.push((address.clone(), ranges));
+            }
+            nodes.push(address);
+        }
+        primaries.sort();
+        nodes.sort();
+        let mut owners = vec![None; SLOTS.into()];
+        for (index, (_, ranges)) in (0..=u16::MAX).zip(&primaries) {
+            for (first, last) in ranges {
+                owners.get_mut(*first..=*last).unwrap_or_default().fill(Some(index));
+            }
+        }
+        Self { primaries: primaries.into_iter().map(|(address, _)| address).collect(), owners, nodes }
+    }
+
+    pub(crate) fn owner(&self, slot: Slot) -> Option<&str> {
+        self.owners[slot.index()].map(|index| &*self.primaries[usize::from(index)])
+    }
+
+    /// The primaries that have slots.
+    pub(crate) fn serving(&self) -> Vec<String> {
+        let mut serves = vec![false; self.primaries.len()];
+        self.owners.iter().flatten().for_each(|index| serves[usize::from(*index)] = true);
+        self.primaries.iter().zip(serves).filter(|(_, serves)| *serves).map(|(it, _)| it.clone()).collect()
+    }
+
+    pub(crate) fn has_same_owners(&self, other: &Self) -> bool {
+        Slot::all().all(|slot| self.owner(slot) == other.owner(slot))
+    }
+}
+
+/// `FIRST-LAST` or `SLOT`. The markers of a moving slot are neither.
+fn range(text: &str) -> Option<(usize, usize)> {
+    let (first, last) = text.split_once('-').unwrap_or((text, text));
+    Some((first.parse().ok()?, last.parse().ok()?))
+}
+
+/// The address in `IP:PORT@BUS[,HOSTNAME[,...]]`.
+fn announced(text: &str, asked: &str, prefers_names: bool) -> String {
+    let address = text.split(['@', ',']).next().unwrap_or_default();
+    let name = text.split(',').nth(1).filter(|name| prefers_names && !name.is_empty());
+    match name.zip(address.rsplit_once(':')) {
+        Some((name, (_, port))) => format!("{name}:{port}"),
+        None => complete(address, asked),
+    }
+}
+
+/// Makes an address from a server connectable. An unknown host is that of the server, and IPv6 needs brackets.
+pub(crate) fn complete(address: &str, asked: &str) -> String {
+    match address.rsplit_once(':') {
+        Some(("" | "?", port)) => {
+            format!("{}:{port}", asked.rsplit_once(':').map_or(asked, |(host, _)| host))
+        }
+        Some((host, port)) if host.contains(':') && !host.starts_with('[') => format!("[{host}]:{port}"),
+        Some(_) | None => address.to_owned(),
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn failed_primaries_count_only_while_they_own_slots() {
+        let text = "a :1@11 myself,master - 0 0 1 connected 0-9 12 [10->-b]\n\
+                    b ::1:2@12,two master - 0 0 2 connected\n\
+                    c h:3@13 master,fail - 0 0 3 disconnected 16383 5-2 70000\n\
+                    d h:4@14 master - 0 0 4 disconnected\n\
+                    e h:5@15 slave a 0 0 1 connected\n\
+                    f :0@0 master,noaddr - 0 0 1 disconnected\n";
+        let layout = Layout::parse(text, "h:1", false);
+        assert_eq!(layout.primaries, ["[::1]:2", "h:1", "h:3"]);
+        assert_eq!((layout.serving(), layout.nodes.len()), (vec!["h:1".into(), "h:3".into()], 5));
+        let owner = |slot| layout.owner(Slot::new(slot).unwrap());
+        assert_eq!(
+            [owner(9), owner(10), owner(12), owner(16383)],
+            [Some("h:1"), None, Some("h:1"), Some("h:3")]
+        );
+        assert!(Layout::parse(text, "h:1", true).primaries.contains(&"two:2".into()));
+    }
+}

@@ -1,0 +1,78 @@
+//! RESP2 as a client needs it: commands out, replies in.
+
+use bytes::Bytes;
+use std::io::Write;
+
+/// Errors after which the same command may succeed on the same or another node.
+const TRANSIENT: [&str; 9] = [
+    "MOVED",
+    "ASK",
+    "TRYAGAIN",
+    "CLUSTERDOWN",
+    "LOADING",
+    "MASTERDOWN",
+    "NOMASTERLINK",
+    "BUSY",
+    "NOREPLICAS",
+];
+
+/// A reply, or a command of a replication stream.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub(crate) enum Reply {
+    /// A status or a bulk string.
+    Text(Bytes),
+    Error(String),
+    Integer(i64),
+    Array(Vec<Reply>),
+    Nil,
+}
+
+impl Reply {
+    /// The content of a status or bulk string; empty for any other reply.
+    pub(crate) fn bytes(&self) -> &[u8] {
+        if let Self::Text(bytes) = self { bytes } else { &[] }
+    }
+
+    pub(crate) fn text(&self) -> String {
+        String::from_utf8_lossy(self.bytes()).into_owned()
+    }
+
+    /// The elements of an array; none for any other reply.
+    pub(crate) fn items(&self) -> &[Self] {
+        if let Self::Array(items) = self { items } else { &[] }
+    }
+
+    pub(crate) fn is_transient(&self) -> bool {
+        matches!(self, Self::Error(text) if TRANSIENT.contains(&text.split(' ').next().unwrap_or_default()))
+    }
+}
+
+/// A command as an array of bulk strings.
+pub(crate) fn encode<W: AsRef<[u8]>>(words: &[W]) -> Vec<u8> {
+    let mut out = Vec::with_capacity(words.iter().map(|word| word.as_ref().len() + 16).sum());
+    // Writing to a vector cannot fail.
+    let _ = write!(out, "*{}\r\n", words.len());
+    for word in words.iter().map(AsRef::as_ref) {
+        let _ = write!(out, "${}\r\n", word.len());
+        out.extend_from_slice(word);
+        out.extend_from_slice(b"\r\n");
+    }
+    out
+}
+
+pub(crate) fn number<T: std::str::FromStr>(bytes: &[u8]) -> Option<T> {
+    std::str::from_utf8(bytes).ok()?.parse().ok()
+}
+
+/// A field of INFO.
+pub(crate) fn field<'a>(info: &'a str, name: &str) -> Option<&'a str> {
+    info.lines().find_map(|line| line.strip_prefix(name)?.strip_prefix(':'))
+}
+
+/// The databases that `INFO keyspace` lists, each with its number of keys.
+pub(crate) fn databases(info: &str) -> impl Iterator<Item = (u32, u64)> {
+    info.lines().filter_map(|line| {
+        let (db, rest) = line.strip_prefix("db")?.split_once(":keys=")?;
+        Some((db.parse().ok()?, rest.split(',').next()?.parse().ok()?))
+    })
+}

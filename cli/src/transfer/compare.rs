@@ -1,0 +1,52 @@
+//! `capstan compare`.
+
+use crate::args::transfer::CompareArgs;
+use crate::output::{self, Code, Ended, counted};
+use crate::progress::Meter;
+use capstan_import::compare::{self, Options, Report};
+use std::time::Duration;
+
+pub(super) async fn run(args: CompareArgs) -> Result<Ended, Ended> {
+    let (source, target, selection) = super::read(&args.sides)?;
+    let (tolerance, recheck) =
+        (Duration::from_millis(args.ttl_tolerance), Duration::from_millis(args.recheck));
+    let options = Options { source, target, selection, tolerance, recheck, listed: args.show };
+    let (mut meter, json) = (None, args.sides.json);
+    let show = |done, all| meter.get_or_insert_with(|| Meter::new("comparing", all, json)).at(done);
+    let interruption = super::interruption()?;
+    let report = tokio::select! {
+        report = compare::run(&options, show) => report,
+        () = interruption => return Ok(Ended::Said { code: Code::Interrupted as u8 }),
+    };
+    drop(meter);
+    let report = report.map_err(|why| Ended::Badly { code: Code::Unknown, message: why.to_string() })?;
+    if json {
+        output::json(&report);
+    } else {
+        print(&report);
+    }
+    Ok(match (report.different, report.changing) {
+        (0, 0) => Ended::Well,
+        (0, _) => Ended::Said { code: Code::Unknown as u8 },
+        _ => Ended::Said { code: Code::Refused as u8 },
+    })
+}
+
+fn print(report: &Report) {
+    if !report.differences.is_empty() {
+        let rows =
+            report.differences.iter().map(|it| vec![it.db.to_string(), it.key.clone(), it.kind.to_string()]);
+        output::table(&["DB", "KEY", "DIFFERENCE"], rows);
+    }
+    let verdict = match (report.different, report.changing) {
+        (0, 0) => "no difference".to_owned(),
+        (different, 0) => counted(different, "difference"),
+        (different, changing) => format!(
+            "{}, and {} kept changing; compare again when the writers are paused",
+            counted(different, "difference"),
+            counted(changing, "key")
+        ),
+    };
+    let keys = counted(report.source_keys, "key");
+    output::line(format!("{keys} at the source, {} at the target: {verdict}", report.target_keys));
+}

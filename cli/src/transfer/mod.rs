@@ -1,0 +1,107 @@
+//! `import` and `compare`: their options, output and exit codes. The work is done by `capstan-import`.
+
+mod compare;
+mod import;
+
+use crate::args::transfer::{Sides, TransferCommand};
+use crate::output::Ended;
+use capstan_import::{Address, Endpoint, Selection};
+use capstan_proto::tls::{ClientOptions, Connector};
+use std::io::Read;
+use std::os::unix::ffi::OsStringExt;
+use std::path::Path;
+use std::time::Duration;
+use tokio::signal::unix::{SignalKind, signal};
+
+/// A longer password file is a wrong file.
+const PASSWORD_MAX: u64 = 64 << 10;
+/// The links and the connections to the nodes work beside the main task.
+const WORKERS: usize = 2;
+
+/// Runs a subcommand to its end.
+pub(crate) fn run(command: TransferCommand) -> Ended {
+    let runtime =
+        match tokio::runtime::Builder::new_multi_thread().worker_threads(WORKERS).enable_all().build() {
+            Ok(runtime) => runtime,
+            Err(why) => return Ended::refused(format!("cannot start the async runtime: {why}")),
+        };
+    let ended = match command {
+        TransferCommand::Import(args) => runtime.block_on(import::run(args)),
+        TransferCommand::Compare(args) => runtime.block_on(compare::run(args)),
+    };
+    runtime.shutdown_background();
+    ended.unwrap_or_else(|ended| ended)
+}
+
+/// Completes at SIGINT or SIGTERM. From this call on, neither ends the process by itself.
+fn interruption() -> Result<impl Future<Output = ()>, Ended> {
+    let listen = |kind| signal(kind).map_err(|why| Ended::refused(format!("cannot handle signals: {why}")));
+    let (mut interrupt, mut terminate) = (listen(SignalKind::interrupt())?, listen(SignalKind::terminate())?);
+    Ok(async move {
+        tokio::select! {
+            _ = interrupt.recv() => {}
+            _ = terminate.recv() => {}
+        }
+    })
+}
+
+/// The source, the target and the keys.
+fn read(sides: &Sides) -> Result<(Endpoint, Endpoint, Selection), Ended> {
+    let source = endpoint(sides, "source", &sides.source, &sides.source_user, &sides.source_password_file)?;
+    let target = endpoint(sides, "target", &sides.target, &sides.target_user, &sides.target_password_file)?;
+    let has_tls_flags =
+        sides.cacert.is_some() || sides.cert.is_some() || sides.sni.is_some() || sides.insecure;
+    if has_tls_flags && source.tls.is_none() && target.tls.is_none() {
+        return Err(Ended::usage("TLS options are given, but no address starts with rediss://"));
+    }
+    let database = sides.db.map(|db| (db, sides.target_db.unwrap_or(db)));
+    Ok((source, target, Selection { patterns: sides.patterns.clone(), database }))
+}
+
+fn endpoint(
+    sides: &Sides,
+    name: &'static str,
+    address: &str,
+    user: &Option<String>,
+    password_file: &Option<std::path::PathBuf>,
+) -> Result<Endpoint, Ended> {
+    let address: Address =
+        address.parse().map_err(|why| Ended::usage(format!("the address of the {name} {why}")))?;
+    let password = match password_file {
+        Some(path) => Some(password_in(path)?),
+        None => {
+            std::env::var_os(format!("CAPSTAN_{}_PASSWORD", name.to_uppercase())).map(OsStringExt::into_vec)
+        }
+    };
+    let options = ClientOptions {
+        ca: sides.cacert.clone(),
+        cert: sides.cert.clone(),
+        key: sides.key.clone(),
+        server_name: sides.sni.clone(),
+        insecure: sides.insecure,
+    };
+    Ok(Endpoint {
+        name,
+        address: address.server,
+        user: user.clone().or(address.user),
+        password: password.filter(|password| !password.is_empty()),
+        tls: address.is_tls.then(|| Connector::new(&options)).transpose().map_err(Ended::usage)?,
+        timeout: Duration::from_secs(sides.timeout),
+    })
+}
+
+/// The content of a file, without a byte order mark and a final line break.
+fn password_in(path: &Path) -> Result<Vec<u8>, Ended> {
+    let bad = |why: String| Ended::usage(format!("cannot read the password file {}: {why}", path.display()));
+    let mut bytes = Vec::new();
+    let file = std::fs::File::open(path);
+    file.and_then(|file| file.take(PASSWORD_MAX + 1).read_to_end(&mut bytes))
+        .map_err(|why| bad(why.to_string()))?;
+    if bytes.len() as u64 > PASSWORD_MAX {
+        return Err(bad(format!("it has more than {PASSWORD_MAX} bytes")));
+    }
+    let password = bytes.strip_prefix("\u{feff}".as_bytes()).unwrap_or(&bytes);
+    let password =
+        password.strip_suffix(b"\n").map_or(password, |line| line.strip_suffix(b"\r").unwrap_or(line));
+    if password.is_empty() { Err(bad("it is empty".into())) } else { Ok(password.to_vec()) }
+}
