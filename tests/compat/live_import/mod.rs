@@ -1,0 +1,127 @@
+//! `capstan import` and `capstan compare` with real servers.
+
+mod cluster;
+mod comparison;
+mod single;
+
+use capstan_tests::process::{Process, Server, capstan, on_path, redis_server};
+use capstan_tests::wait::{LIMIT, wait_for};
+use capstan_tests::wire::tell;
+use serde_json::Value;
+use std::cell::Cell;
+use std::net::SocketAddr;
+use std::process::Command;
+use std::time::Duration;
+
+/// A busy machine must not make a cutover give up.
+const CUTOVER: [&str; 3] = ["--cutover", "--max-pause", "30000"];
+
+/// Debian's Redis, which sends its snapshot without delay.
+fn redis(settings: &[&str]) -> Option<Server> {
+    let Some(program) = on_path("redis-server") else {
+        println!("SKIPPED: redis-server is not installed");
+        return None;
+    };
+    Some(
+        redis_server(&program, &[&["--repl-diskless-sync-delay", "0"], settings].concat())
+            .expect("it starts"),
+    )
+}
+
+/// Runs inline commands, separated by `; `, on one connection. Returns the last reply.
+#[track_caller]
+fn run(server: &Server, script: &str) -> String {
+    let (mut wire, mut last) = (server.connect().expect("it accepts"), String::new());
+    for line in script.split("; ") {
+        last = wire.tell(line).expect("it answers");
+        assert!(!last.starts_with('-'), "{line}: {last}");
+    }
+    last
+}
+
+fn ask(address: SocketAddr, line: &str) -> String {
+    tell(address, line).expect("it answers")
+}
+
+/// A source, a target, and the working directory of the commands.
+struct Job {
+    sides: [String; 2],
+    folder: tempfile::TempDir,
+    runs: Cell<usize>,
+    /// How long one command may take.
+    limit: Duration,
+}
+
+/// A running command.
+struct Running(Process, Duration);
+
+impl Job {
+    fn new(source: SocketAddr, target: SocketAddr) -> Self {
+        let (sides, folder) =
+            ([source, target].map(|it| it.to_string()), tempfile::tempdir().expect("a folder"));
+        Self { sides, folder, runs: Cell::new(0), limit: LIMIT }
+    }
+
+    fn command(&self, verb: &str, args: &[&str]) -> Command {
+        let mut command = capstan(&[verb, &self.sides[0], &self.sides[1], "--json"]);
+        command.args(args).current_dir(&self.folder);
+        command
+    }
+
+    fn spawn(&self, command: &mut Command) -> Running {
+        let log = self.folder.path().join(format!("{}.log", self.runs.replace(self.runs.get() + 1)));
+        Running(Process::logged(command, log).expect("it starts"), self.limit)
+    }
+
+    fn start(&self, args: &[&str]) -> Running {
+        self.spawn(&mut self.command("import", args))
+    }
+
+    /// Runs an import that succeeds, and returns its last counters.
+    #[track_caller]
+    fn import(&self, args: &[&str]) -> Value {
+        let mut running = self.start(args);
+        running.exits_with(0);
+        running.event("done", "")["progress"].clone()
+    }
+
+    /// Runs an import that fails with this text.
+    #[track_caller]
+    fn refused(&self, args: &[&str], text: &str) {
+        let output = self.start(args).exits_with(1);
+        assert!(output.contains(text), "{output}");
+    }
+
+    #[track_caller]
+    fn compare(&self, args: &[&str], code: i32) -> Value {
+        serde_json::from_str(&self.spawn(&mut self.command("compare", args)).exits_with(code)).expect("JSON")
+    }
+}
+
+impl Running {
+    /// Waits for an event whose line contains a text.
+    #[track_caller]
+    fn event(&mut self, name: &str, text: &str) -> Value {
+        let found = wait_for(self.1, || {
+            let (has_ended, output) = (self.0.has_ended(), self.0.output());
+            let mut events =
+                output.lines().filter(|line| line.contains(text)).flat_map(serde_json::from_str::<Value>);
+            let event = events.find(|event| event["event"] == name);
+            (has_ended || event.is_some()).then_some(event)
+        });
+        let Some(event) = found.flatten() else { panic!("no {name} with {text:?}:\n{}", self.0.output()) };
+        event
+    }
+
+    /// Waits until it exits, and returns its output.
+    #[track_caller]
+    fn exits_with(&mut self, code: i32) -> String {
+        assert!(
+            wait_for(self.1, || self.0.has_ended().then_some(())).is_some(),
+            "it goes on:\n{}",
+            self.0.output()
+        );
+        assert_eq!(self.0.wait().code(), Some(code), "{}", self.0.output());
+        self.0.output()
+    }
+}
