@@ -1,9 +1,10 @@
 //! Imports from one server: ownership of keys, interruptions, permissions, and the cutover.
 
 use super::{CUTOVER, Job, ask, redis, run};
+use capstan_tests::admin;
 use capstan_tests::dev::{DevCluster, Shape};
 use capstan_tests::newer::Newer;
-use capstan_tests::process::{Server, capstan_node, on_path, redis_server};
+use capstan_tests::process::{Server, capstan, capstan_node, free_port, on_path, redis_server};
 use capstan_tests::source::{Writers, await_reply, fill};
 use capstan_tests::wait::until;
 use rustix::process::Signal;
@@ -218,6 +219,27 @@ fn a_user_without_psync_gets_one_pass_of_scan_and_no_password_is_printed() {
         Job { sides: [format!("redis://:hunter3@{}", source.address()), job.sides[1].clone()], ..job };
     assert!(!with_password.start(&[]).exits_with(2).contains("hunter"));
     Job::new(target.address(), target.address()).refused(&[], "the same server");
+}
+
+#[test]
+fn a_source_with_tls_is_verified() {
+    let (folder, port) = (tempfile::tempdir().expect("a folder"), free_port().expect("a port").to_string());
+    let file = |name: &str| folder.path().join("certs").join(name).display().to_string();
+    let (code, _, errors) = admin::run(&mut capstan(&["certs", &file("")]));
+    assert_eq!(code, 0, "{errors}");
+    let [ca, cert, key] = ["ca.crt", "server.crt", "server.key"].map(file);
+    let tls =
+        ["--tls-port", &port, "--tls-ca-cert-file", &ca, "--tls-cert-file", &cert, "--tls-key-file", &key];
+    let Some(source) = redis(&tls) else { return };
+    let target = node();
+    fill(&[source.address()], 20).expect("keys");
+    let mut job = Job::new(source.address(), target.address());
+    job.sides[0] = format!("rediss://127.0.0.1:{port}");
+    let [cert, key] = ["client.crt", "client.key"].map(file);
+    let args = ["--cacert", &ca, "--cert", &cert, "--key", &key];
+    job.refused(&[&args[..], &["--sni", "another.invalid"]].concat(), "TLS");
+    job.import(&[&args[..], &["--once"]].concat());
+    assert_eq!(job.compare(&args, 0)["target_keys"], 23);
 }
 
 #[test]
