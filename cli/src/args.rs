@@ -16,6 +16,7 @@ mod redis_style;
 pub(crate) mod scaling;
 mod servers;
 mod tls;
+pub(crate) mod transfer;
 
 pub(crate) use host::Host;
 pub(crate) use keepers::{DevArgs, MachineArgs};
@@ -73,6 +74,8 @@ pub(crate) enum Command {
     Certs(CertsArgs),
     #[command(flatten)]
     Admin(AdminCommand),
+    #[command(flatten)]
+    Transfer(transfer::TransferCommand),
     /// Print a completion script for a shell
     Completion {
         /// The shell
@@ -104,7 +107,11 @@ impl Command {
         match self {
             Self::Dev(_) | Self::Machine(_) | Self::Node(_) => true,
             Self::Meta(meta) => meta.command.is_none(),
-            Self::Admin(_) | Self::Certs(_) | Self::Completion { .. } | Self::Man { .. } => false,
+            Self::Admin(_)
+            | Self::Transfer(_)
+            | Self::Certs(_)
+            | Self::Completion { .. }
+            | Self::Man { .. } => false,
         }
     }
 }
@@ -200,7 +207,7 @@ mod tests {
     #[test]
     fn every_subcommand_that_changes_something_takes_json_dry_run_and_yes() {
         let others = "dev machine node meta certs completion man status nodes shards slots history outcome check why topology diff \
-                      inspect verify backup aside list export help";
+                      inspect verify backup aside list export compare help";
         let mut all = command();
         // Hands global flags down.
         all.build();

@@ -22,6 +22,7 @@ mod stops;
 mod supervisor;
 mod time;
 mod tls;
+mod transfer;
 
 use args::maintenance::MaintenanceCommand;
 use args::{AdminCommand, Command};
@@ -67,6 +68,7 @@ fn run(command: Command, settings: args::Settings, announce: Announce) -> Ended 
         Command::Machine(args) => machine::run(args, settings),
         Command::Admin(command) => admin::run(command),
         Command::Certs(args) => certs::run(&args),
+        Command::Transfer(command) => transfer::run(command),
         Command::Completion { shell } => manual::completion(shell),
         Command::Man { dir } => manual::pages(&dir),
     }

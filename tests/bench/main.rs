@@ -27,8 +27,8 @@ use pairs::Pair;
 use report::{Report, Row};
 use scenarios::tails::Phase;
 use scenarios::{
-    applications, collections, disk, failovers, held, kills, memory, moves, ratios, replica, resync, tails,
-    thousand, types,
+    applications, collections, disk, failovers, held, import, kills, memory, moves, ratios, replica, resync,
+    tails, thousand, types,
 };
 use servers::{Configuration, Kind};
 use std::io;
@@ -165,6 +165,8 @@ enum Scenario {
     Disk(disk::Plan),
     /// 1,000 slots move to and fro under writes: what is lost, holds, other clients' p99, keys a second.
     Moves(moves::Plan),
+    /// `capstan import` beside `redis-cli --cluster import`, and the pause of its cutover.
+    Import(import::Plan),
     /// Burns so many seconds of processor time: what `held` compares with.
     #[command(hide = true)]
     Burn {
@@ -203,6 +205,9 @@ fn run(args: &Args) -> io::Result<bool> {
         let (servers, rows) =
             moves::run(&capstan(args, args.capstan.as_ref())?, redis.as_ref(), plan, &mut say)?;
         return finish(args, "moves", servers, rows);
+    }
+    if let Scenario::Import(plan) = args.scenario {
+        return live_import(args, plan);
     }
     if let Scenario::Crowd(members) = args.scenario {
         return thousand::crowd::live(members).map(|()| true);
@@ -301,12 +306,8 @@ fn measure(args: &Args, kinds: [&Kind; 2], scenario: Scenario) -> io::Result<boo
             let rows = resync::run([&mut ours, &mut redis], plan, &mut say)?;
             finish(args, "resync", of_pairs(&[ours, redis])?, rows)
         }
-        Scenario::Held { seconds, rate } => {
-            let plan = held::Plan { held: Duration::from_secs_f64(seconds), rate, rounds: args.rounds };
-            let pair = Pair::start(&kinds[0].with_meta(args.meta.unwrap_or(1)))?;
-            let rows = held::run(&pair, plan, &mut say)?;
-            finish(args, "held", pair.configurations()?.into(), rows)
-        }
+        Scenario::Held { seconds, rate } => held_lane(args, kinds[0], seconds, rate),
+        Scenario::Import(plan) => live_import(args, plan),
         Scenario::Failovers => failover_times(args),
         Scenario::Disk(plan) => on_disk(args, kinds, plan),
         Scenario::Thousand(plan) => many_nodes(args, plan),
@@ -331,6 +332,28 @@ fn capstan(args: &Args, named: Option<&PathBuf>) -> io::Result<Kind> {
 fn many_nodes(args: &Args, plan: thousand::Plan) -> io::Result<bool> {
     let binary = args.capstan.clone().map_or_else(capstan_tests::process::capstan_binary, Ok)?;
     finish(args, "thousand", Vec::new(), thousand::run(&std::fs::canonicalize(binary)?, plan, &mut say)?)
+}
+
+fn held_lane(args: &Args, kind: &Kind, seconds: f64, rate: f64) -> io::Result<bool> {
+    let plan = held::Plan { held: Duration::from_secs_f64(seconds), rate, rounds: args.rounds };
+    let pair = Pair::start(&kind.with_meta(args.meta.unwrap_or(1)))?;
+    let rows = held::run(&pair, plan, &mut say)?;
+    finish(args, "held", pair.configurations()?.into(), rows)
+}
+
+fn live_import(args: &Args, plan: import::Plan) -> io::Result<bool> {
+    let binary = args.capstan.clone().map_or_else(capstan_tests::process::capstan_binary, Ok)?;
+    let redis = args.redis.clone().or_else(|| capstan_tests::process::on_path("redis-server"));
+    let redis =
+        redis.ok_or_else(|| io::Error::other("no redis-server on the PATH: name one with --redis"))?;
+    let rows = import::run(
+        &std::fs::canonicalize(binary)?,
+        &std::path::absolute(redis)?,
+        plan,
+        args.rounds,
+        &mut say,
+    )?;
+    finish(args, "import", Vec::new(), rows)
 }
 
 fn failover_times(args: &Args) -> io::Result<bool> {

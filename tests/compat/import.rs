@@ -2,9 +2,12 @@
 
 use crate::files::fill;
 use crate::pair::Pair;
+use capstan_tests::admin::run;
 use capstan_tests::deadline::OutputInTime;
 use capstan_tests::dev::{DevCluster, Shape};
-use capstan_tests::process::{on_path, redis_server};
+use capstan_tests::newer::Newer;
+use capstan_tests::process::{capstan, on_path, redis_server};
+use capstan_tests::talk::Routed;
 use capstan_tests::wire::{Wire, number};
 use std::path::Path;
 use std::process::Command;
@@ -63,4 +66,22 @@ fn redis_cli_imports_a_redis_into_a_cluster_and_backs_the_cluster_up() {
         files += 1;
     }
     assert_eq!((files, found), (3, wanted));
+}
+
+#[test]
+fn redis_cli_imports_every_type_with_consumer_groups_and_pending_entries() {
+    let Some((program, cli)) = Newer::Redis.program("server").zip(Newer::Redis.program("cli")) else {
+        return;
+    };
+    let source = redis_server(&program, &[]).expect("Redis 8");
+    capstan_tests::source::fill(&[source.address()], 100).expect("keys");
+    let target = DevCluster::start(Shape { shards: 2, replicas: 0, meta: 1 }, &[]).expect("a cluster");
+    let (node, from) = (target.nodes()[0].to_string(), source.address().to_string());
+    cluster(&cli, &["import", &node, "--cluster-from", &from, "--cluster-copy"]);
+    // MIGRATE sends the time that is left, so the time that it takes is added.
+    let (code, output, errors) = run(&mut capstan(&["compare", &from, &node, "--ttl-tolerance", "60000"]));
+    assert_eq!((code, output.contains("103 at the target: no difference")), (0, true), "{output}{errors}");
+    let pending = source.connect().and_then(|mut wire| wire.tell("XPENDING k:6 g")).expect("a reply");
+    assert!(pending.contains("1-1"), "{pending}");
+    assert_eq!(Routed::of(&node).ask("XPENDING k:6 g"), pending);
 }

@@ -20,6 +20,7 @@ mod functions;
 mod generated;
 mod hotkeys;
 mod import;
+mod live_import;
 mod lua;
 mod lua_node;
 mod migrate;

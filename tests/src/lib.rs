@@ -5,4 +5,5 @@ pub use capstan_testkit::{admin, deadline, dev, fleet, ports, process, talk, wai
 
 pub mod matrix;
 pub mod newer;
+pub mod source;
 pub mod timing;

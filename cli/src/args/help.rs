@@ -38,6 +38,7 @@ fn group(name: &str) -> &'static str {
         _ if ScalingCommand::has_subcommand(name) => "Setup and scaling",
         _ if MaintenanceCommand::has_subcommand(name) => "Maintenance",
         _ if RecoveryCommand::has_subcommand(name) => "Backup and recovery",
+        "import" | "compare" => "Migration from Redis",
         _ => "Shell",
     }
 }

@@ -5,6 +5,7 @@ pub(crate) mod collections;
 pub(crate) mod disk;
 pub(crate) mod failovers;
 pub(crate) mod held;
+pub(crate) mod import;
 pub(crate) mod kills;
 pub(crate) mod memory;
 pub(crate) mod moves;
