@@ -57,6 +57,7 @@ pub(crate) enum LogFormat {
 }
 
 #[derive(Subcommand)]
+#[allow(clippy::large_enum_variant)] // a process has one value of it
 pub(crate) enum Command {
     /// Run a whole cluster on this machine, for development
     Dev(DevArgs),

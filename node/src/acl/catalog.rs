@@ -28,7 +28,7 @@ impl Catalog {
         let mut catalog = Self::default();
         for (id, entry) in entries.iter().enumerate() {
             catalog.by_name.insert(entry.name.clone().into_bytes(), id);
-            for category in entry.categories.iter().copied() {
+            for category in &entry.categories {
                 catalog.by_category.entry(category.as_bytes()).or_default().push(id);
             }
         }

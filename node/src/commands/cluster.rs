@@ -47,18 +47,18 @@ fn myshardid(ctx: &mut Ctx<'_>, _: Args<'_>) -> Outcome {
 
 fn nodes(ctx: &mut Ctx<'_>, _: Args<'_>) -> Outcome {
     let view = ctx.core.view_now();
-    let text = view.nodes_text(&own_ip(ctx.session));
+    let text = view.nodes_text(own_ip(ctx.session));
     ctx.out.verbatim(*b"txt", text.as_bytes());
     Ok(())
 }
 
 fn owners(ctx: &mut Ctx<'_>, _: Args<'_>) -> Outcome {
-    ctx.core.view_now().guide().slots_reply(&own_ip(ctx.session), ctx.out);
+    ctx.core.view_now().guide().slots_reply(own_ip(ctx.session), ctx.out);
     Ok(())
 }
 
 fn shards(ctx: &mut Ctx<'_>, _: Args<'_>) -> Outcome {
-    ctx.core.view_now().guide().shards_reply(&own_ip(ctx.session).ip, ctx.core.log.last().batch.0, ctx.out);
+    ctx.core.view_now().guide().shards_reply(own_ip(ctx.session).ip, ctx.core.log.last().batch.0, ctx.out);
     Ok(())
 }
 

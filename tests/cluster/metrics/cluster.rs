@@ -22,8 +22,9 @@ struct Watched {
 
 impl Watched {
     fn start() -> Self {
-        let first = SHAPE.free_base().unwrap();
-        let dev = DevCluster::start(SHAPE, &["--metrics-port", &first.to_string()]).unwrap();
+        let first = SHAPE.free_base().expect("free ports");
+        let dev =
+            DevCluster::start(SHAPE, &["--metrics-port", &first.to_string()]).expect("the cluster starts");
         assert!(dev.output().contains(&format!("http://127.0.0.1:{first}/metrics")), "{}", dev.output());
         NODES.iter().chain(&METAS).for_each(|server| await_readiness(first + server, "ok"));
         Self { dev, first }
@@ -34,7 +35,7 @@ impl Watched {
     }
 
     fn pid(&self, server: u16) -> u32 {
-        self.dev.pid_at(self.port(server)).unwrap()
+        self.dev.pid_at(self.port(server)).expect("a process")
     }
 
     /// The first of these servers whose page is as wanted, and that page.

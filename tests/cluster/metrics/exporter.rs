@@ -9,13 +9,13 @@ use std::process::Command;
 /// What an exporter with these flags reports of the node on a port. It must have met no error.
 pub(super) fn scrape(node: u16, flags: &[&str]) -> Option<Scrape> {
     let mut command = Command::new(program("prometheus-redis-exporter", "prometheus-redis-exporter")?);
-    let (dir, port) = (tempfile::tempdir().unwrap(), free_port().unwrap());
+    let (dir, port) = (tempfile::tempdir().expect("a directory"), free_port().expect("a free port"));
     command
         .arg(format!("-redis.addr=redis://{}", local(node)))
         .arg(format!("-web.listen-address={}", local(port)));
     command.args(["-redis-only-metrics", "-include-system-metrics", "-include-config-metrics"]);
     command.args(["-export-client-list", "-ping-on-connect"]).args(flags);
-    let exporter = Process::logged(&mut command, dir.path().join("log")).unwrap();
+    let exporter = Process::logged(&mut command, dir.path().join("log")).expect("the exporter starts");
     let page = Scrape::of(port);
     page.expect(&[("redis_up", 1), ("redis_exporter_last_scrape_error{err=\"\"}", 0)]);
     let log = exporter.output();

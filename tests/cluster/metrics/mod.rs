@@ -37,7 +37,7 @@ fn await_readiness(port: u16, wanted: &str) {
         (code, body) if code == status && body.lines().any(|line| line.starts_with(wanted)) => Ok(()),
         (code, body) => Err(io::Error::other(format!("{code} {body}"))),
     };
-    try_until(LIMIT, &format!("{wanted} on port {port}"), look).unwrap();
+    try_until(LIMIT, &format!("{wanted} on port {port}"), look).expect("the answer comes");
 }
 
 /// One page of metrics.
@@ -57,7 +57,7 @@ impl Scrape {
             let page = Self(body);
             if status == 200 && holds(&page) { Ok(page) } else { Err(io::Error::other(page.0)) }
         };
-        try_until(LIMIT, what, look).unwrap()
+        try_until(LIMIT, what, look).expect("the metrics show it")
     }
 
     /// The value of a series, written as on the page.

@@ -14,8 +14,8 @@ use std::net::{TcpListener, TcpStream};
 
 /// A node, and its metrics port.
 fn start() -> (Server, u16) {
-    let port = free_port().unwrap();
-    (capstan_node(&["--metrics-port", &port.to_string()]).unwrap(), port)
+    let port = free_port().expect("a free port");
+    (capstan_node(&["--metrics-port", &port.to_string()]).expect("the node starts"), port)
 }
 
 #[test]

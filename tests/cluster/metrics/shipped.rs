@@ -27,14 +27,19 @@ fn read(path: &str) -> String {
 /// Runs promtool, which must succeed.
 fn promtool(args: &[&str], input: Stdio) {
     let Some(promtool) = program("promtool", "prometheus") else { return };
-    let output = Command::new(promtool).args(args).current_dir(file(".")).stdin(input).output().unwrap();
+    let output = Command::new(promtool)
+        .args(args)
+        .current_dir(file("."))
+        .stdin(input)
+        .output()
+        .expect("promtool runs");
     let said = [output.stdout, output.stderr].concat();
     assert!(output.status.success(), "promtool {args:?}: {}", String::from_utf8_lossy(&said));
 }
 
 pub(super) fn check_with_promtool(page: &Scrape) {
-    let mut input = tempfile::tempfile().unwrap();
-    input.write_all(page.0.as_bytes()).and_then(|()| input.rewind()).unwrap();
+    let mut input = tempfile::tempfile().expect("a file");
+    input.write_all(page.0.as_bytes()).and_then(|()| input.rewind()).expect("it is written");
     promtool(&["check", "metrics"], input.into());
 }
 
@@ -68,7 +73,7 @@ pub(super) fn check_reference(nodes: &[Scrape], metas: &[Scrape]) {
     }
     let path = "docs/reference/metrics.md";
     if std::env::var_os("CAPSTAN_UPDATE_DOCS").is_some() {
-        std::fs::write(file(path), &page).unwrap();
+        std::fs::write(file(path), &page).expect("it is written");
     }
     assert!(read(path) == page, "{path} is out of date: its first lines say how to generate it\n{page}");
 }

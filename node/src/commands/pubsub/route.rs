@@ -50,5 +50,5 @@ pub(super) fn check<'n>(
         return Ok(());
     }
     let refusal = view.guide().owner(slot).map_or(Refusal::Unowned, |shard| Refusal::Moved(shard.primary));
-    Err(refusal.error(&view, slot, &own_ip(session)))
+    Err(refusal.error(&view, slot, own_ip(session)))
 }

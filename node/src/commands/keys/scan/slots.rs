@@ -119,7 +119,7 @@ fn advance(
             let view = ctx.core.view.load();
             let refusal =
                 view.guide().owner(slot).map_or(Refusal::Unowned, |shard| Refusal::Moved(shard.primary));
-            return Err(refusal.error(&view, slot, &own_ip(ctx.session)));
+            return Err(refusal.error(&view, slot, own_ip(ctx.session)));
         }
         if !is_here {
             break;
