@@ -58,7 +58,7 @@ fn owners(ctx: &mut Ctx<'_>, _: Args<'_>) -> Outcome {
 }
 
 fn shards(ctx: &mut Ctx<'_>, _: Args<'_>) -> Outcome {
-    ctx.core.view_now().guide().shards_reply(own_ip(ctx.session).ip, ctx.core.log.last().batch.0, ctx.out);
+    ctx.core.view_now().guide().shards_reply(&own_ip(ctx.session).ip, ctx.core.log.last().batch.0, ctx.out);
     Ok(())
 }
 

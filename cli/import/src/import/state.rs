@@ -69,7 +69,7 @@ pub(super) fn snapshot_path(dir: &Path, address: &str) -> PathBuf {
 
 /// Deletes a snapshot in the background. One that stays is deleted by the next run.
 pub(super) fn discard(path: &Path) {
-    tokio::spawn(tokio::fs::remove_file(path.to_owned()));
+    tokio::spawn(tokio::fs::remove_file(path));
 }
 
 async fn read(path: &Path) -> Result<Option<Vec<u8>>> {
