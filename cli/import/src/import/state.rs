@@ -69,7 +69,8 @@ pub(super) fn snapshot_path(dir: &Path, address: &str) -> PathBuf {
 
 /// Deletes a snapshot in the background. One that stays is deleted by the next run.
 pub(super) fn discard(path: &Path) {
-    tokio::spawn(tokio::fs::remove_file(path));
+    let path = path.to_owned();
+    tokio::spawn(async move { tokio::fs::remove_file(&path).await });
 }
 
 async fn read(path: &Path) -> Result<Option<Vec<u8>>> {
