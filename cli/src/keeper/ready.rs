@@ -39,17 +39,22 @@ pub(crate) async fn newest_level(nodes: &[SocketAddr], tls: Option<&Connector>) 
     }
 }
 
-/// Asks until the answer contains `wanted`, or the node demands a password or another certificate.
+/// Asks until the answer contains `wanted`, or the node demands a login or another certificate.
 async fn until_told((at, tls): (SocketAddr, Option<&Connector>), question: &[u8], wanted: &[u8]) {
     loop {
         match tokio::time::timeout(ANSWER_LIMIT, ask(at, tls, question)).await {
-            Ok(Ok(answer)) if contains(&answer, wanted) || answer.starts_with(b"-NOAUTH") => return,
+            Ok(Ok(answer)) if contains(&answer, wanted) || needs_login(&answer) => return,
             // Clients may have another CA than servers.
             Ok(Err(error)) if tls.is_some() && error.kind() == io::ErrorKind::PermissionDenied => return,
             Ok(_) | Err(_) => {}
         }
         tokio::time::sleep(PAUSE).await;
     }
+}
+
+/// The default user has a password, is off, or may not ask.
+fn needs_login(answer: &[u8]) -> bool {
+    answer.starts_with(b"-NOAUTH") || answer.starts_with(b"-NOPERM")
 }
 
 /// The line that people and scripts wait for.
