@@ -270,6 +270,8 @@ async fn open(core: &Arc<Control>) -> Result<(Opened, Option<Adoption>), Control
         });
         let saved = saved.filter(|saved| saved.topology.group == identity.group || adopted.is_some());
         let (known, complete) = saved.map(|saved| (saved.topology, saved.complete)).unwrap_or_default();
+        let checked = of_disk.acl.check_kept(&known.users, identity.group.is_none() && adopted.is_none());
+        checked.map_err(|error| FolderError::Io { path: dir.as_str().into(), error })?;
         let place = folder.place();
         let now = of_disk.env.clock.wall();
         let shown = with_own_row(known.clone(), &of_disk, identity.node);

@@ -12,6 +12,7 @@ use capstan_tests::wire::tell;
 use rustix::process::Signal;
 use std::os::unix::fs::PermissionsExt;
 use std::path::{Path, PathBuf};
+use std::process::Command;
 use std::sync::atomic::{AtomicBool, Ordering::Relaxed};
 
 /// Asks until the node has a lease on its users, which a busy machine may interrupt.
@@ -188,4 +189,75 @@ fn a_stale_file_undoes_nothing_and_a_restart_without_the_meta_group_opens_nothin
     assert!(client.ask("CONFIG SET timeout 1").starts_with("-CLUSTERDOWN"));
     signal(meta_pid, Signal::CONT);
     assert_eq!(settled(&mut client, "ACL USERS"), "*1 default");
+}
+
+#[test]
+fn a_cluster_whose_default_user_may_do_nothing_is_ready_after_a_restart() {
+    let mut cluster = DevCluster::start(Shape { shards: 1, replicas: 0, meta: 1 }, &[]).expect("a cluster");
+    let port = cluster.nodes()[0].port();
+    assert_eq!(settled(&mut Talk::to(port), "ACL SETUSER default -@all"), "+OK");
+    cluster.stop().expect("it stops");
+    cluster.restart().expect("it is ready");
+    assert!(settled(&mut Talk::to(port), "PING").starts_with("-NOPERM"));
+}
+
+/// Starts a meta server and one data node in the directory `node`. Returns the node's command and its port.
+fn one_node(fleet: &mut Fleet, meta_name: &str) -> (Command, u16) {
+    let [meta, port] = [(); 2].map(|()| free_port().expect("a free port"));
+    let address = local(meta).to_string();
+    let peers = format!("--peers=1@{address}");
+    fleet.start(meta_name, &mut capstan(&["meta", "--port", &meta.to_string(), "--id=1", &peers]));
+    let node = || capstan(&["node", "--port", &port.to_string(), "--meta", &address]);
+    fleet.start("node", &mut node()).stop_with = Signal::INT;
+    let operator = fleet.admin(address.clone());
+    until("a cluster", || operator.run(&["create", &local(port).to_string(), "--yes"]).0 == 0);
+    (node(), port)
+}
+
+/// Asks until the cluster has reached the feature level, and the node has confirmed.
+fn set_user(talk: &mut Talk, rules: &str) {
+    until(rules, || talk.ask(&format!("ACL SETUSER {rules}")) == "+OK");
+}
+
+#[test]
+fn a_node_whose_file_of_users_is_missing_refuses_clients_until_it_reaches_the_meta_group() {
+    let mut fleet = Fleet::with_secret();
+    let (mut node, port) = one_node(&mut fleet, "meta");
+    set_user(&mut Talk::to(port), "named-in-the-cache on");
+    set_user(&mut Talk::to(port), "default >root");
+    let dir = fleet.path("node");
+    until("the cached state has users", || {
+        let cached = std::fs::read(dir.join("cluster-state")).unwrap_or_default();
+        String::from_utf8_lossy(&cached).contains("named-in-the-cache")
+    });
+    let meta_pid = fleet.running["meta"].pid();
+    pause(meta_pid);
+    fleet.take("node").stop(Signal::INT);
+    std::fs::remove_file(dir.join("users")).expect("a file");
+    fleet.start("node", &mut node).stop_with = Signal::INT;
+    until("the node notices", || fleet.log("node").contains("the ACL users are missing"));
+    until("it refuses", || {
+        ask(port, "CONFIG SET timeout 1").starts_with("-LOADING This node has not received")
+    });
+    signal(meta_pid, Signal::CONT);
+    until("it has the users", || ask(port, "PING").starts_with("-NOAUTH"));
+}
+
+#[test]
+fn a_new_node_drops_the_users_that_another_cluster_left_in_its_directory() {
+    let mut fleet = Fleet::with_secret();
+    let mut client = Talk::to(one_node(&mut fleet, "old-meta").1);
+    // The old cluster's version must stay above the new one's.
+    (0..40).for_each(|n| set_user(&mut client, &format!("old on >p +@all ~{n}")));
+    fleet.take("node").stop(Signal::INT);
+    let dir = fleet.path("node");
+    std::fs::remove_file(dir.join("identity")).expect("a file");
+    // There is none without a WAL.
+    let _ = std::fs::remove_dir_all(dir.join("data"));
+
+    let port = one_node(&mut fleet, "new-meta").1;
+    let mut client = Talk::to(port);
+    assert_eq!(settled(&mut client, "ACL USERS"), "*1 default");
+    set_user(&mut client, "default >root");
+    assert!(ask(port, "PING").starts_with("-NOAUTH"));
 }

@@ -3,11 +3,12 @@
 //! A node reports a change to the meta leader only when it is in `users`, so a restart does not bring older users back.
 //! Every function here blocks.
 
+use super::lease::Lease;
 use super::table::UserMap;
 use super::{Acl, file};
 use crate::config::{Key, Mode};
 use capstan_proto::ids::Version;
-use capstan_proto::users::{self, Users};
+use capstan_proto::users::{self, Stage, Users};
 use std::io;
 use std::path::{Path, PathBuf};
 
@@ -88,6 +89,30 @@ impl Acl {
                 self.expect_users(true);
             }
         }
+    }
+
+    /// Compares the kept users with the rest of the data directory, before the data is loaded. `cached` are those of the cached
+    /// cluster state, and `is_new` says that the node has never belonged to a cluster.
+    pub(crate) fn check_kept(&self, cached: &Users, is_new: bool) -> io::Result<()> {
+        let table = self.table();
+        let has_kept = table.is_unknown || table.cluster.stage() != Stage::Unused;
+        if is_new && has_kept {
+            // They may be another cluster's, and their version would hide every change of this one.
+            tracing::warn!(
+                "this is a new node: dropping the ACL users that an earlier one left in its directory"
+            );
+            self.keep(&Users::default(), Version::default())?;
+            let configured = self.configured.get().cloned().unwrap_or_default();
+            self.change(|table| table.without_cluster(configured, &self.catalog));
+            self.with_lease(|lease| *lease = Lease::default());
+        } else if !has_kept && cached.stage() != Stage::Unused {
+            tracing::warn!(
+                file = NAME,
+                "the ACL users are missing: clients are refused until the meta group sends them"
+            );
+            self.expect_users(true);
+        }
+        Ok(())
     }
 
     /// Writes the cluster's users into the data directory.

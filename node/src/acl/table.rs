@@ -91,6 +91,12 @@ impl Table {
         Self { is_unknown, ..self.clone() }
     }
 
+    /// The table of a node that drops a cluster's users for its configured ones, until it learns what its own cluster has.
+    pub(super) fn without_cluster(&self, configured: UserMap, catalog: &Catalog) -> Self {
+        let table = self.with_users(self.completed(configured, catalog));
+        Self { cluster: Users::default(), is_unknown: true, ..table }
+    }
+
     /// The table after `requirepass` was set.
     pub(super) fn with_requirepass(&self, requirepass: Arc<String>) -> Self {
         let mut users = self.users.clone();
