@@ -357,6 +357,10 @@ impl Connection {
             drop(room);
             let Some((piece, rest)) = next else { return Err(End::Closed) };
             self.wait_until_at_most(0).await?;
+            if self.place.client().is_killed() {
+                // Its user was deleted, which closes only the reading side of the socket.
+                return Err(End::Cut);
+            }
             self.send(piece, Stamp::default()).await?;
             pouring = rest;
         }
