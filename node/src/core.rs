@@ -42,6 +42,8 @@ pub struct NodeCore {
     pub clients: Arc<Clients>,
     /// Who may do what.
     pub acl: Arc<crate::acl::Acl>,
+    /// Held by a CONFIG SET from loading certificates until its settings are in force.
+    pub(crate) changing_tls: parking_lot::Mutex<()>,
     /// Who caches keys.
     pub trackers: Arc<crate::clients::tracking::Trackers>,
     /// Who waits for elements.

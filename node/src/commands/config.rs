@@ -112,8 +112,7 @@ fn set(ctx: &mut Ctx<'_>, args: Args<'_>) -> Outcome {
     match changes.as_slice() {
         [one] if ctx.core.mode == Mode::Cluster && one.key.row().scope == Scope::Cluster => propose(ctx, one),
         _ => {
-            reload_tls(ctx, &changes)?;
-            ctx.core.config.apply(changes);
+            apply(ctx, changes)?;
             crate::notifications::follow_settings(ctx.core);
             crate::eviction::follow_settings(ctx.core);
             ctx.core.eviction.wake.notify_one();
@@ -130,15 +129,21 @@ pub(super) fn reads_files(spec: &Spec, args: Args<'_>) -> bool {
     spec.flags.has(Flags::ADMIN) && spec.container == "config" && args.from(2).step_by(2).any(is_of_tls)
 }
 
-/// Loads the certificates as they are after these changes, also if no value differs. A failure changes nothing.
-fn reload_tls(ctx: &Ctx<'_>, changes: &[Change]) -> Outcome {
+/// Puts changes in force. One of TLS loads the certificates first, also if no value differs. A failure changes nothing.
+fn apply(ctx: &Ctx<'_>, changes: Vec<Change>) -> Outcome {
     let name = changes.iter().map(|change| change.key.row().name).find(|name| name.starts_with("tls-"));
-    let (Some(name), Some(tls)) = (name, ctx.core.env.net.tls()) else { return Ok(()) };
-    let Some(settings) = ctx.core.config.tls_settings(changes) else { return Ok(()) };
-    tls.replace(settings).map_err(|why| {
-        let why = format!("Unable to update TLS configuration: {why}");
-        Error::Custom(crate::config::SetError::Refused { name: name.into(), why }.to_string().into())
-    })
+    // Two at once would each load without the other's settings, and the port would not obey what CONFIG GET shows.
+    let _alone = name.map(|_| ctx.core.changing_tls.lock());
+    if let (Some(name), Some(tls)) = (name, ctx.core.env.net.tls())
+        && let Some(settings) = ctx.core.config.tls_settings(&changes)
+    {
+        tls.replace(settings).map_err(|why| {
+            let why = format!("Unable to update TLS configuration: {why}");
+            Error::Custom(crate::config::SetError::Refused { name: name.into(), why }.to_string().into())
+        })?;
+    }
+    ctx.core.config.apply(changes);
+    Ok(())
 }
 
 /// Has the meta group set a setting of the cluster. This node's own copy follows with the cluster state.

@@ -51,6 +51,7 @@ impl NodeCore {
                 clients: control.clients.clone(),
                 blocking: control.blocking.clone(),
                 control,
+                changing_tls: Default::default(),
                 trackers: Arc::default(),
                 pause: Default::default(),
                 monitors: Default::default(),

@@ -69,6 +69,24 @@ fn certificates_are_replaced_by_config_set_and_on_disk_but_never_by_invalid_ones
     assert_eq!(open.call(&["PING"]), Value::Simple("PONG".into()));
 }
 
+#[test]
+fn a_reload_beside_another_config_set_does_not_undo_it() {
+    let mut fleet = Fleet::default();
+    let certs = Certs::make(fleet.path("tls"), &[]);
+    let port = standalone(&mut fleet, &certs, &[]);
+    let [mut one, mut other] =
+        [(); 2].map(|()| Secure::connect(port, &certs.options()).expect("a connection"));
+    let anonymous = ClientOptions { cert: None, key: None, ..certs.options() };
+    let ok = Value::Simple("OK".into());
+    for _ in 0..50 {
+        assert_eq!(one.call(&["CONFIG", "SET", "tls-auth-clients", "no"]), ok);
+        one.send(b"CONFIG SET tls-auth-clients yes\r\n");
+        assert_eq!(other.call(&["CONFIG", "SET", "tls-session-caching", "yes"]), ok);
+        assert_eq!(one.value().expect("a reply"), ok);
+        assert_says(&Secure::refusal(port, &anonymous), "requires a client certificate");
+    }
+}
+
 /// A set in which the server's or the client's certificate has expired.
 fn with_expired(dir: PathBuf, expired: &str) -> Certs {
     std::fs::create_dir(&dir).expect("a directory");
