@@ -157,6 +157,28 @@ fn a_declared_migration_outlives_the_meta_leader_and_apply_reads_the_same_json()
 }
 
 #[test]
+fn a_move_to_a_full_target_shows_its_error_and_a_cluster_that_was_reset_is_formed_again() {
+    let cluster = Cluster::start(2);
+    cluster.push(&cluster.config(&[(&[0], ALL), (&[1], &[])]));
+    cluster.fill(0, "v");
+    cluster.does(1, "CONFIG SET maxmemory 1");
+    let halves = cluster.config(&[(&[0], LOW), (&[1], HIGH)]);
+    cluster.push(&halves);
+    until("the source shows why", || {
+        let status = cluster.admin(0, STATUS);
+        status.contains("ERROR") && status.contains("maxmemory")
+    });
+    cluster.does(1, "CONFIG SET maxmemory 0");
+    cluster.settles();
+    cluster.holds(0, "v");
+
+    (0..2).for_each(|n| cluster.does(n, "FLUSHALL"));
+    (0..2).for_each(|n| cluster.does(n, "CLUSTER RESET"));
+    cluster.push(&halves);
+    cluster.reaches(&halves);
+}
+
+#[test]
 fn a_node_that_brings_keys_becomes_no_replica_and_keeps_them_as_a_master_of_a_new_cluster() {
     let mut cluster = Cluster::start(2);
     cluster.stop(1);

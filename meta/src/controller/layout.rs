@@ -10,7 +10,8 @@ use crate::state::{Body, LayoutChange, Outcome, Rejection, State, layout};
 use capstan_proto::env::Boot;
 use capstan_proto::ids::{LeaderId, NodeId, Version};
 use capstan_proto::layout::{Layout, LayoutPlan, Progress};
-use capstan_proto::topology::NodeRow;
+use capstan_proto::rpc::v1;
+use capstan_proto::topology::{NodeRow, Topology};
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use std::time::Duration;
@@ -133,12 +134,15 @@ impl Controller {
         let is_empty = |row: &NodeRow| own_keys(&state, book, row) == Ok(0);
         let may_try =
             |step: &Step| tries.may_try(step, now) && !book.begins_later(state.topology(), &step.body, now);
-        Some(planner::next(&book.view(&moment), plan, &Facts { is_empty: &is_empty, may_try: &may_try }))
+        let mut next =
+            planner::next(&book.view(&moment), plan, &Facts { is_empty: &is_empty, may_try: &may_try });
+        next.trouble = next.trouble.or_else(|| stalled_migration(state.topology(), book, plan));
+        Some(next)
     }
 
     async fn take_steps(&self, mine: LeaderId, plan: &LayoutPlan, next: Next, tries: &mut Tries) {
         let progress = match tries.progress(&next, self.env.clock.boot()) {
-            Progress::Stalled(why) => Progress::Stalled(self.named(why)),
+            Progress::Stalled(why) => layout::stalled(&self.named(why)),
             progress @ (Progress::Running | Progress::Done | Progress::Stopped) => progress,
         };
         if progress != plan.progress {
@@ -170,6 +174,23 @@ impl Controller {
             tries.note(what, refused, self.env.clock.boot());
         }
     }
+}
+
+/// A migration whose target reports that it does not get on. Nodes recognise it by the beginning of the text.
+fn stalled_migration(topology: &Topology, book: &LeaderState, plan: &LayoutPlan) -> Option<String> {
+    topology.migrations.values().find_map(|migration| {
+        let report = book.reports.get(&topology.shards.get(&migration.target?)?.primary)?;
+        let id = Some(v1::MigrationId::from(&migration.id));
+        let taken = report.last.taken_in.iter().find(|taken| taken.id == id && !taken.trouble.is_empty())?;
+        let subject = format!("migration {} is stalled", topology.migration_name(migration.id));
+        // The target's figures change with every try, and each new text would be a commit.
+        if let Progress::Stalled(why) = &plan.progress
+            && why.starts_with(&subject)
+        {
+            return Some(why.clone());
+        }
+        Some(format!("{subject} at its target: {}", taken.trouble))
+    })
 }
 
 /// Refuses the first of these nodes that is not known to be empty, and collects all such in `unsure`.

@@ -42,12 +42,22 @@ pub enum LayoutChange {
 }
 
 impl State {
-    /// Whether this layout was the last to be declared, so that declaring it changes nothing. A stopped plan is begun again.
+    /// Whether this layout was the last to be declared, so that declaring it changes nothing. A stopped plan is begun again,
+    /// and so is a finished one in a cluster that has been reset since.
     #[must_use]
     pub fn has_layout(&self, layout: &Layout) -> bool {
         let plan = self.topology.layout.as_deref();
-        plan.is_some_and(|plan| plan.layout == *layout && plan.progress != Progress::Stopped)
+        plan.filter(|plan| plan.layout == *layout).is_some_and(|plan| match plan.progress {
+            Progress::Running | Progress::Stalled(_) => true,
+            Progress::Done => !self.topology.owned().is_empty(),
+            Progress::Stopped => false,
+        })
     }
+}
+
+/// The progress of a plan that waits, as the state keeps it.
+pub(crate) fn stalled(why: &str) -> Progress {
+    Progress::Stalled(clip(why, WHY_MAX))
 }
 
 /// The refusal of a layout. Clients get it in these words.
@@ -76,7 +86,7 @@ fn report(state: &State, number: u64, progress: &Progress) -> Change {
     };
     let (what, progress) = match progress {
         Progress::Running => ("is being applied again".to_owned(), Progress::Running),
-        Progress::Stalled(why) => (format!("is waiting: {why}"), Progress::Stalled(clip(why, WHY_MAX))),
+        Progress::Stalled(why) => (format!("is waiting: {why}"), stalled(why)),
         Progress::Done => ("is in force".to_owned(), Progress::Done),
         Progress::Stopped => ("was stopped".to_owned(), Progress::Stopped),
     };

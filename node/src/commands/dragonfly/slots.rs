@@ -148,15 +148,21 @@ pub(super) fn migrations(ctx: &mut Ctx<'_>, args: Args<'_>) -> Outcome {
 fn state<'p>(topology: &Topology, plan: &'p LayoutPlan, planned: &PlannedMove) -> (&'static str, &'p str) {
     let mut slots = planned.slots.iter().flat_map(SlotRange::slots);
     let has_arrived = slots.all(|slot| topology.owner(slot) == Some(planned.shards[1]));
-    let runs =
-        topology.migrations.values().any(|it| [Some(it.id.source), it.target] == planned.shards.map(Some));
+    let migration =
+        topology.migrations.values().find(|it| [Some(it.id.source), it.target] == planned.shards.map(Some));
+    let is_named = |why: &str| {
+        migration.is_some_and(|it| {
+            why.starts_with(&format!("migration {} is stalled", topology.migration_name(it.id)))
+        })
+    };
     let mut primaries =
         planned.shards.iter().filter_map(|id| topology.nodes.get(&topology.shards.get(id)?.primary));
-    let runs = runs && !primaries.any(|row| row.is_failed());
+    let runs = migration.is_some() && !primaries.any(|row| row.is_failed());
     match &plan.progress {
         _ if has_arrived => ("FINISHED", "0"),
         Progress::Done => ("FINISHED", "0"),
         Progress::Stopped => ("FATAL", "an operator has stopped this configuration: send it again to resume"),
+        Progress::Stalled(why) if is_named(why) => ("ERROR", why),
         Progress::Running | Progress::Stalled(_) if runs => ("SYNC", "0"),
         Progress::Running => ("CONNECTING", "0"),
         Progress::Stalled(why) => ("ERROR", why),
