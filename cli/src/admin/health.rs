@@ -232,7 +232,10 @@ fn of_replica(view: &View, row: &NodeRow) -> Option<Finding> {
             format!(
                 "replica {replica} has been disconnected from its primary for longer than {VALIDITY_FACTOR} allows: it will not be promoted automatically"
             ),
-        ),
+        )
+        .map(|found| {
+            found.advise("restore its link, or start the primary; `capstan failover SHARD --force` gives up the writes that it lacks")
+        }),
         None if row.holding.missed_writes && validity::limit(&view.topology).is_none() => found(
             "disconnected",
             format!(

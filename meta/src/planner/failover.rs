@@ -51,7 +51,7 @@ pub fn plan(view: &View<'_>, shard: &ShardRow) -> Option<Decision> {
     {
         return None;
     }
-    let loss = disks::loss(view, shard, best, wait.as_ref());
+    let loss = disks::loss(view, shard, best, wait.as_ref()).or_else(|| validity::loss(view, shard, best));
     let reached =
         disks::reached(view, shard).map(|reached| format!("; the primary had reached {}", reached.last));
     Some(Decision::Promote(Box::new(Promotion {

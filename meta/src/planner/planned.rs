@@ -8,7 +8,7 @@
 //! waits for the primary's word, its lease's end or the proof of its death like any other (I4), and says how long.
 
 use super::candidates;
-use super::failover::ended;
+use super::failover::{self, ended};
 use super::{Decision, Promotion, Said, View, holder, last_heartbeat};
 use crate::state::{Body, Consent, Fence};
 use capstan_proto::env::Boot;
@@ -47,6 +47,10 @@ pub fn plan(view: &View<'_>, shard: &ShardRow) -> Option<Decision> {
 fn begin(view: &View<'_>, shard: &ShardRow) -> Option<Decision> {
     let primary = view.topology.nodes.get(&shard.primary)?;
     if primary.dead || primary.incarnation != shard.incarnation {
+        return None;
+    }
+    // A primary that is silent beyond its lease hands nothing over, whatever its last heartbeat asked for.
+    if failover::fence(view, shard).is_some() && !failover::is_heard(view, shard) {
         return None;
     }
     let wants = view.present(shard.primary).is_some_and(|said| said.wants_handover);

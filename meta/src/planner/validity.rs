@@ -23,16 +23,31 @@ pub fn limit(topology: &Topology) -> Option<Duration> {
 /// Whether the best candidate must wait for the primary or an operator. Once the primary is back without more data, or is
 /// given up, a stale copy is the best that is left.
 pub(super) fn is_too_stale(view: &View<'_>, shard: &ShardRow, best: CandidatePosition) -> bool {
-    let (Some(limit), Some(primary), Some(last), Some(replica)) = (
-        limit(view.topology),
-        view.topology.nodes.get(&shard.primary),
-        view.said.get(&shard.primary).filter(|said| said.incarnation == shard.incarnation),
-        view.present(best.node),
-    ) else {
-        return false;
-    };
-    let disconnected = replica.link_down.saturating_sub(replica.received.since(last.received));
-    disconnected > limit && last.position > Some(best.position) && !disks::is_given_up(view.topology, primary)
+    let primary = view.topology.nodes.get(&shard.primary);
+    limit(view.topology).is_some_and(|limit| missed_writes_for(view, shard, best) > limit)
+        && primary.is_some_and(|row| !disks::is_given_up(view.topology, row))
+}
+
+/// What the promotion of a replica that was disconnected for longer than a lease may cost, for the history.
+pub(super) fn loss(view: &View<'_>, shard: &ShardRow, best: CandidatePosition) -> Option<String> {
+    let missed = missed_writes_for(view, shard, best);
+    (missed > Duration::from_millis(view.topology.lease_ttl_ms())).then(|| {
+        format!(
+            "; possible loss of writes after {}: the replica had been disconnected for {} ms",
+            best.position,
+            missed.as_millis()
+        )
+    })
+}
+
+/// For how long a candidate had been disconnected when its primary was last heard; zero unless it is known to lack writes.
+fn missed_writes_for(view: &View<'_>, shard: &ShardRow, best: CandidatePosition) -> Duration {
+    let last = view.said.get(&shard.primary);
+    let last =
+        last.filter(|said| said.incarnation == shard.incarnation && said.position > Some(best.position));
+    last.zip(view.present(best.node)).map_or(Duration::ZERO, |(last, replica)| {
+        replica.link_down.saturating_sub(replica.received.since(last.received))
+    })
 }
 
 #[cfg(test)]
@@ -71,6 +86,23 @@ mod tests {
             let decisions = failed(factor, disconnected_ms, batch).plan();
             assert_eq!(decisions.len(), usize::from(is_promoted), "{factor} {disconnected_ms} {batch}");
         }
+    }
+
+    #[test]
+    fn the_history_says_that_a_disconnected_replica_lacks_writes() {
+        for (disconnected_ms, batch, is_loss) in [(0, 99, false), (20_000, 100, false), (20_000, 99, true)] {
+            let why = failed(10, disconnected_ms, batch).promotion().why;
+            assert_eq!(why.contains("possible loss"), is_loss, "{why}");
+        }
+    }
+
+    #[test]
+    fn a_silent_primary_that_wanted_to_hand_over_begins_no_planned_failover() {
+        let mut scene = failed(1, 20_000, 50);
+        scene.node(PRIMARY).dead = false;
+        scene.over.insert(SHARD);
+        scene.said.get_mut(&PRIMARY).expect("heard").wants_handover = true;
+        assert_eq!(scene.plan(), []);
     }
 
     #[test]
