@@ -51,7 +51,10 @@ fn is_handover(event: &Event) -> bool {
 }
 
 fn is_lossy(event: &Event) -> bool {
-    is_promotion(event) && (event.what.ends_with("data lost") || event.what.ends_with("possible loss"))
+    is_promotion(event)
+        && (event.what.ends_with("data lost")
+            || event.what.ends_with("possible loss")
+            || event.evidence.contains("possible loss"))
 }
 
 fn label(shard: &ShardRow) -> [String; 1] {
