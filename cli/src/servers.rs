@@ -7,7 +7,8 @@ use crate::supervisor::{Announce, Respawn, Supervisor};
 use crate::{config_file, logging, notify, output, secret, stops};
 use capstan_meta::monitor::Monitor;
 use capstan_meta::server::{MetaConfig, MetaError};
-use capstan_node::config::file::Contents;
+use capstan_node::config::file::{Contents, Format};
+use capstan_node::config::redis_conf::INCLUDE;
 use capstan_node::config::{Config, Key, load};
 use capstan_node::control::supervised::Supervised;
 use capstan_node::core::NodeCore;
@@ -166,13 +167,13 @@ async fn told_to_stop(mut signals: Signals, core: Arc<NodeCore>) {
 }
 
 /// The settings of a node: its file, then the environment, then the flags.
-fn settings(args: &NodeArgs, flags: Settings) -> Result<Config, Ended> {
+fn settings(args: &NodeArgs, mut flags: Settings) -> Result<Config, Ended> {
     let variable = |name: &str| std::env::var(name).ok();
     let flag = flags.iter().rev().find(|(name, _)| name == "dir").map(|(_, value)| value.clone());
     let dir = flag.or_else(|| variable(&Key::Dir.row().variable())).filter(|dir| !dir.is_empty());
     let named = args.file.as_deref().or(args.config.as_deref());
-    let file = load::file_of(named, dir.as_deref().map(Path::new));
-    let contents = match file.as_deref().map(|file| (file, config_file::bytes(file))) {
+    let mut file = load::file_of(named, dir.as_deref().map(Path::new));
+    let mut contents = match file.as_deref().map(|file| (file, config_file::bytes(file))) {
         None => Contents::default(),
         Some((file, Ok(bytes))) => config_file::contents(file, &bytes).map_err(Ended::usage)?,
         // A file that was not named need not be there.
@@ -181,6 +182,16 @@ fn settings(args: &NodeArgs, flags: Settings) -> Result<Config, Ended> {
         }
         Some((file, Err(why))) => return Err(Ended::usage(format!("{}: {why}", file.display()))),
     };
+    // Beside a TOML file the flag stays, and is refused below.
+    if flags.iter().any(|(name, _)| name == INCLUDE)
+        && (contents.format == Format::Redis || contents.name.is_empty())
+    {
+        let patterns =
+            Vec::from_iter(flags.extract_if(.., |(name, _)| name == INCLUDE).map(|(_, pattern)| pattern));
+        contents = config_file::with_included(contents, &patterns).map_err(Ended::usage)?;
+        // CONFIG REWRITE must not write directives into capstan.toml.
+        file = file.filter(|_| named.is_some());
+    }
     let working_dir = std::env::current_dir().unwrap_or_else(|_| ".".into());
     let config = load::load_from(&contents, &working_dir, variable, flags.clone()).map_err(Ended::usage)?;
     let in_file = contents.entries.iter().map(|entry| (entry.name.as_str(), entry.value.as_str()));

@@ -134,7 +134,7 @@ fn a_packaged_file_starts_a_plain_redis_that_keeps_its_data_and_its_changed_sett
     }
     assert!(!log.contains("hunter2"));
     assert_eq!(ask(port, "CONFIG GET save"), "*2 save 900 1");
-    assert_eq!(ask(port, "CONFIG SET hz 10 maxmemory 1gb"), "+OK");
+    assert_eq!(ask(port, "CONFIG SET hz 10 maxmemory 1gb stop-writes-on-bgsave-error no"), "+OK");
     assert!(ask(port, "CONFIG SET hz 50").ends_with("has no effect in Capstan"));
     assert_eq!([ask(port, "MSET a 1 b 2"), ask(port, "CONFIG REWRITE")], ["+OK", "+OK"]);
     assert!(node.stop(Signal::TERM).success());
@@ -144,6 +144,104 @@ fn a_packaged_file_starts_a_plain_redis_that_keeps_its_data_and_its_changed_sett
     let _node = dir.ready(&line);
     until("the dump is loaded", || ask(port, "MGET a b") == "*2 1 2");
     assert_eq!(ask(port, "CONFIG GET maxmemory"), "*2 maxmemory 1073741824");
+}
+
+/// The main file of a Helm chart's ConfigMap. A template leaves no final newline.
+const HELM: &str = "# User-supplied common configuration:\nappendonly yes\nsave \"\"\nmaxmemory 0\n\
+    maxmemory-policy volatile-lru\nmin-replicas-max-lag 5\nrdbchecksum yes\nrepl-diskless-sync yes\n\
+    slave-read-only yes\nprotected-mode no\nrequirepass \"hunter2#x\"\nmasterauth \"hunter2#x\"";
+
+#[test]
+fn a_helm_charts_files_start_a_node_that_asks_for_the_password_and_keeps_its_data() {
+    let (dir, port) = (Dir::with("redis.conf", HELM), port());
+    std::fs::write(dir.path("master.conf"), "dir \"volume\"\nappendfsync always").expect("a file");
+    std::fs::create_dir(dir.path("volume")).expect("a directory");
+    let as_user = |line: &str| {
+        let mut client = Talk::to(port);
+        assert_eq!(client.ask("AUTH hunter2#x"), "+OK");
+        client.ask(line)
+    };
+    let mut node = dir.ready(&format!("node redis.conf --port {port} --include master.conf"));
+    assert!(ask(port, "GET a").starts_with("-NOAUTH"));
+    until("a write is accepted", || as_user("SET a 1") == "+OK");
+    assert!(!node.output().contains("hunter2"), "{}", node.output());
+    node.stop(Signal::KILL);
+
+    // A chart's start script names no main file.
+    let _node = dir.ready(&format!("node --port {port} --include redis.conf --include master.conf"));
+    until("the WAL is loaded", || as_user("MGET a") == "*1 1");
+    assert!(dir.path("volume/data").exists());
+    assert!(as_user("CONFIG REWRITE").ends_with("running without a config file"));
+    let toml = Dir::with("own.toml", "port = 0");
+    assert!(toml.refusal("node own.toml --include a.conf").contains("only a redis.conf can include"));
+}
+
+#[test]
+fn a_standalone_node_with_ferrites_toml_keeps_its_data_as_ferrite_does() {
+    for (persistence, name, value) in [
+        ("", "appendonly", "yes"),
+        ("aof_sync = 'everysecond'", "appendfsync", "everysec"),
+        ("aof_enabled = false", "save", "300 1"),
+    ] {
+        let port = port();
+        let text = format!(
+            "[server]\nport = {port}\nacl_file = 'users.acl'\nproto_max_bulk_len = 0\n\
+             [storage]\ndata_dir = 'd'\neviction_policy = 'no-eviction'\n[persistence]\n{persistence}"
+        );
+        let dir = Dir::with("ferrite.toml", &text);
+        std::fs::write(dir.path("users.acl"), "").expect("a file");
+        let mut node = dir.ready("node ferrite.toml");
+        assert_eq!(ask(port, &format!("CONFIG GET {name}")), format!("*2 {name} {value}"));
+        until("a write is accepted", || ask(port, "SET a 1") == "+OK");
+        assert!(node.stop(Signal::TERM).success());
+        let _node = dir.ready("node ferrite.toml");
+        until("the data is loaded", || ask(port, "MGET a") == "*1 1");
+    }
+}
+
+#[test]
+fn a_node_does_not_start_if_only_a_dump_at_shutdown_would_keep_its_data() {
+    let dir = Dir::with("redis.conf", "save \"\"\nshutdown-on-sigterm save");
+    let refusal = dir.refusal("node redis.conf --port 0");
+    assert!(refusal.contains("line 2") && refusal.contains("would be lost at shutdown"), "{refusal}");
+    let _node = dir.ready("node redis.conf --port 0 --save 86400 1");
+}
+
+#[test]
+fn a_rewritten_redis_conf_is_not_mistaken_for_toml() {
+    let (dir, port) = (Dir::with("redis.conf", "# empty\n"), port());
+    let line = format!("node redis.conf --port {port}");
+    let mut node = dir.ready(&line);
+    let mut client = Talk::to(port);
+    for line in ["CONFIG SET requirepass =x", "AUTH =x", "CONFIG REWRITE"] {
+        assert_eq!(client.ask(line), "+OK", "{line}");
+    }
+    node.stop(Signal::KILL);
+    let _node = dir.ready(&line);
+    assert_eq!(ask(port, "AUTH =x"), "+OK");
+}
+
+#[test]
+fn a_rewrite_leaves_unchanged_users_alone_and_does_not_pin_the_password() {
+    let (dir, port) = (Dir::with("redis.conf", "include users.conf\n"), port());
+    let main = || std::fs::read_to_string(dir.path("redis.conf")).expect("the file");
+    let start = |password: &str, lines: &[&str]| {
+        let node = dir.ready(&format!("node redis.conf --port {port} --requirepass {password}"));
+        let mut client = Talk::to(port);
+        assert_eq!(client.ask(&format!("AUTH {password}")), "+OK");
+        lines.iter().for_each(|line| assert_eq!(client.ask(line), "+OK", "{line}"));
+        node
+    };
+    // As Valkey 9.1 writes it.
+    std::fs::write(dir.path("users.conf"), "user app on >x ~* resetchannels alldbs -@all +get")
+        .expect("a file");
+    drop(start("one", &["CONFIG SET timeout 50", "CONFIG REWRITE", "AUTH app x"]));
+    assert_eq!(main(), "include users.conf\ntimeout 50\n");
+
+    std::fs::write(dir.path("users.conf"), "").expect("a file");
+    drop(start("one", &["ACL SETUSER other on >y", "CONFIG REWRITE"]));
+    let _node = start("two", &["AUTH other y"]);
+    assert!(ask(port, "AUTH one").starts_with("-WRONGPASS"), "{}", main());
 }
 
 #[test]
@@ -168,6 +266,7 @@ fn a_node_without_cluster_support_answers_as_redis_does_and_knows_its_settings()
         "CLUSTER KEYSLOT a",
         "ASKING",
         "READONLY",
+        "REPLICAOF NO ONE",
         "INFO cluster",
         "SELECT 15",
     ] {

@@ -8,13 +8,14 @@ use super::{foreign, rows};
 use std::net::IpAddr;
 
 /// The keys that have a setting of another name. Any other key of `[server]` and `[cluster]` is looked up by its own.
-const KEYS: [(&str, &str); 20] = [
+const KEYS: [(&str, &str); 21] = [
     ("server.max_connections", "maxclients"),
     ("server.acl_file", "aclfile"),
     ("server.password", "requirepass"),
     ("storage.data_dir", "dir"),
     ("storage.databases", "databases"),
     ("storage.max_memory", "maxmemory"),
+    ("storage.eviction_policy", "maxmemory-policy"),
     ("persistence.aof_enabled", "appendonly"),
     ("persistence.aof_sync", "appendfsync"),
     ("replication.backlog_size", "repl-backlog-size"),
@@ -32,7 +33,10 @@ const KEYS: [(&str, &str); 20] = [
 ];
 
 /// Ferrite's words for values: the setting, its word, and ours.
-const WORDS: [(&str, &str, &str); 5] = [
+const WORDS: [(&str, &str, &str); 8] = [
+    ("appendfsync", "everysecond", "everysec"),
+    ("maxmemory-policy", "no-eviction", "noeviction"),
+    ("proto-max-bulk-len", "0", "536870912"),
     ("loglevel", "trace", "debug"),
     ("loglevel", "info", "notice"),
     ("loglevel", "warn", "warning"),
@@ -65,6 +69,7 @@ const OPTIONAL: [(&str, Option<&str>); 5] = [
 
 const NODE_ADDR: &str = "cluster.node_addr";
 const TLS_ENABLED: &str = "tls.enabled";
+const CHECKPOINTS: &str = "persistence.checkpoint_enabled";
 
 /// One table of the file.
 pub(super) struct Table {
@@ -74,7 +79,7 @@ pub(super) struct Table {
 
 /// Whether the value of this key is that of its setting, so that a rewrite can replace it.
 pub(super) fn is_verbatim(written: &str) -> bool {
-    ![NODE_ADDR, TLS_ENABLED].contains(&written)
+    ![NODE_ADDR, TLS_ENABLED, CHECKPOINTS].contains(&written)
 }
 
 /// Adds what the tables say. Values that are only implied come first, so that any key overrides them.
@@ -94,6 +99,8 @@ pub(super) fn translate(tables: &[Table], contents: &mut Contents) -> Result<(),
             match (pair.written.as_str(), setting(&table.header.key, pair)) {
                 (NODE_ADDR | "metrics.enabled", _) => {}
                 ("cluster.bus_port_offset", _) if pair.text() == Some("10000") => {}
+                (CHECKPOINTS, _) if pair.text() == Some("yes") => {}
+                (CHECKPOINTS, _) if pair.text() == Some("no") => implied.push(pair.entry("save", "")),
                 // Ferrite's defaults.
                 (TLS_ENABLED, _) => {
                     implied.extend([pair.entry("tls-port", "6380"), pair.entry("tls-auth-clients", "no")]);

@@ -20,7 +20,8 @@ pub enum Omission {
 
 use Omission::{Harmless, Unsafe};
 
-/// Each list has `name=value` for a name that CONFIG GET shows, with Redis 7.2's default, and `name` for any other.
+/// Each list has `name=value` for a name that CONFIG GET shows, and `name` for any other. The value is Redis 7.2's default,
+/// unless that would promise a protection that a node does not give.
 const GROUPS: &[(Omission, &str)] = &[
     (
         Unsafe("the command would stay available. Remove the line, and deny the command with an ACL rule"),
@@ -34,6 +35,7 @@ const GROUPS: &[(Omission, &str)] = &[
         ),
         "replicaof=, slaveof=",
     ),
+    (Unsafe("only a redis.conf can include files"), "include"),
     (Unsafe("Capstan has no Sentinel: its meta group fails shards over"), "sentinel"),
     (
         Unsafe(
@@ -71,6 +73,14 @@ const GROUPS: &[(Omission, &str)] = &[
         "appenddirname=appendonlydir, appendfilename=appendonly.aof",
     ),
     (Harmless("`recover` decides what happens to a damaged WAL"), "aof-load-truncated=yes"),
+    (
+        Harmless("a dump is written at shutdown if `save` is not empty"),
+        "shutdown-on-sigint=default, shutdown-on-sigterm=default",
+    ),
+    (
+        Harmless("writes go on after a failed dump: watch rdb_last_bgsave_status, or set appendonly yes"),
+        "stop-writes-on-bgsave-error=no",
+    ),
     (Harmless(""), INTERNALS),
     (Harmless(""), OTHER_VERSIONS),
 ];
@@ -91,8 +101,8 @@ const INTERNALS: &str = "\
     repl-diskless-sync=yes, repl-diskless-sync-delay=5, repl-diskless-sync-max-replicas=0, repl-ping-replica-period=10, \
     repl-ping-slave-period=10, repl-timeout=60, replica-ignore-disk-write-errors=no, replica-ignore-maxmemory=yes, \
     replica-lazy-flush=no, replica-serve-stale-data=yes, sanitize-dump-payload=no, server_cpulist=, set-proc-title=yes, \
-    shutdown-on-sigint=default, shutdown-on-sigterm=default, shutdown-timeout=10, slave-ignore-maxmemory=yes, \
-    slave-lazy-flush=no, slave-serve-stale-data=yes, socket-mark-id=0, stop-writes-on-bgsave-error=yes, \
+    shutdown-timeout=10, slave-ignore-maxmemory=yes, \
+    slave-lazy-flush=no, slave-serve-stale-data=yes, socket-mark-id=0, \
     stream-node-max-bytes=4096, stream-node-max-entries=100, syslog-facility=local0, syslog-ident=redis, unixsocketperm=0";
 
 /// Of older releases of Redis, of Redis up to 8.8 and of Valkey up to 9.1, and those that CONFIG GET * hides.

@@ -132,6 +132,12 @@ fn leave_out(config: &Config, place: String, name: &str, text: &str) -> Result<(
         let known = ROWS.iter().flat_map(Row::names).chain(foreign::all().map(|directive| directive.name));
         return Err(LoadError::Unknown { place, closest: closest(name, known) });
     };
+    if directive.name.starts_with("shutdown-on-") {
+        let asks_for_dump = text.split_ascii_whitespace().any(|word| word.eq_ignore_ascii_case("save"));
+        let wishes = &mut config.book.lock().origin.dumps_at_exit;
+        wishes.remove(directive.name);
+        wishes.extend(asks_for_dump.then(|| (directive.name, place.clone())));
+    }
     match directive.omission(text) {
         Omission::Harmless(why) => _ = config.book.lock().origin.ignored.insert(name.to_owned(), why),
         Omission::Unsafe(why) => {

@@ -9,6 +9,9 @@ use std::path::{Path, PathBuf};
 /// When Redis writes a dump if its file has no `save` line. Such a file relies on that to keep its data.
 const REDIS_SAVE: &str = "3600 1 300 100 60 10000";
 
+/// When Ferrite writes a checkpoint by default. Without its AOF, a file relies on that to keep its data.
+const FERRITE_SAVE: &str = "300 1";
+
 const NO_META_GROUP: &str = "the configuration enables a cluster but names no meta group, so this node runs alone and owns \
     all slots: start one with `capstan meta`, then restart this node with `--meta 127.0.0.1:7050` or CAPSTAN_META";
 
@@ -20,6 +23,8 @@ pub(super) struct Origin {
     pub(super) ignored: BTreeMap<String, &'static str>,
     /// A line of a list that stands in an included file, which a rewrite cannot change.
     pub(super) included_list: Option<Place>,
+    /// The `shutdown-on-*` directives that ask for a dump, and where they stand.
+    pub(super) dumps_at_exit: BTreeMap<&'static str, String>,
 }
 
 impl Origin {
@@ -31,6 +36,7 @@ impl Origin {
             format: file.format,
             ignored: file.ignored.iter().cloned().collect(),
             included_list: included.map(|entry| entry.place.clone()),
+            dumps_at_exit: BTreeMap::new(),
         }
     }
 }
@@ -46,17 +52,22 @@ pub(super) fn take_defaults(config: &Config, format: Format, working_dir: &Path)
     if !config.in_cluster() && config.shown(Key::ClusterMode) == "auto" {
         config.preset(Key::ClusterEnabled, "no");
     }
-    if format != Format::Redis {
-        return;
+    // Redis changes into `dir`, so the paths in its file start there. Ferrite does not.
+    let base = if format == Format::Redis { dir.as_path() } else { working_dir };
+    if format == Format::Redis {
+        config.preset(Key::Save, REDIS_SAVE);
+    } else {
+        config.preset(Key::Appendonly, "yes");
+        if config.number(Key::Appendonly) == 0 {
+            config.preset(Key::Save, FERRITE_SAVE);
+        }
     }
-    config.preset(Key::Save, REDIS_SAVE);
-    // Redis changes into `dir`, so the paths in its file start there.
     let is_path = |name: &str| {
         name == "aclfile" || name.starts_with("tls-") && (name.ends_with("-file") || name.ends_with("-dir"))
     };
     for row in ROWS.iter().filter(|row| is_path(row.name) && !config.text(row.key).is_empty()) {
         if config.book.lock().configured.get(&row.key).is_some_and(|it| it.source == Source::File) {
-            absolute(&dir, row.key);
+            absolute(base, row.key);
         }
     }
 }
@@ -75,7 +86,13 @@ pub(super) fn check(config: &Config) -> Result<(), LoadError> {
         "it asks for a standalone node, but --meta, CAPSTAN_META or the file names a meta group: remove one";
     let has_socket = config.book.lock().origin.ignored.get("unixsocket").is_some_and(|why| !why.is_empty());
     let has_tls = super::rows::find("tls-port").is_some_and(|row| config.number(row.key) != 0);
-    if config.in_cluster() && config.is_plain() {
+    let keeps_nothing = config.number(Key::Appendonly) == 0 && config.text(Key::Save).is_empty();
+    let dump_at_exit = config.book.lock().origin.dumps_at_exit.values().next().cloned();
+    if let Some(place) = dump_at_exit.filter(|_| keeps_nothing) {
+        let why = "it is not supported, and the data would be lost at shutdown: add a rule such as \
+            `save 86400 1`, which also writes a dump then";
+        Err(LoadError::Value { place, why: why.to_owned() })
+    } else if config.in_cluster() && config.is_plain() {
         refuse(Key::ClusterEnabled, standalone)
     } else if config.in_cluster() && mode == "emulated" {
         refuse(Key::ClusterMode, standalone)
@@ -98,8 +115,10 @@ pub(super) fn warnings(config: &Config) -> Vec<String> {
         let names = Vec::from_iter(others.iter().map(|(name, _)| name.as_str())).join(", ");
         warnings.push(format!("these settings have no effect in Capstan and are ignored: {names}"));
     }
-    // Without `bind`, Redis listens on all addresses, and serves other hosts in these two cases.
-    let was_open = !config.text(Key::Requirepass).is_empty() || origin.ignored.contains_key("protected-mode");
+    // Without `bind`, Redis listens on all addresses, and serves other hosts if it has a password or is not protected.
+    let has_login =
+        [Key::Requirepass, Key::Aclfile, Key::User].iter().any(|key| !config.text(*key).is_empty());
+    let was_open = has_login || origin.ignored.contains_key("protected-mode");
     if origin.format == Format::Redis && was_open && !config.is_configured(Key::Bind) {
         warnings
             .push("the node listens on loopback addresses only: set `bind` to serve other hosts".to_owned());

@@ -87,7 +87,8 @@ fn entry(place: Place, name: &str, arguments: &[String]) -> Result<Entry, FileEr
 /// A word as a directive's argument: in double quotes if it needs them.
 fn quoted(word: &str) -> String {
     let is_plain = |letter: char| letter.is_ascii_graphic() && !"\"'\\".contains(letter);
-    if !word.is_empty() && word.chars().all(is_plain) {
+    // A file that begins with `name =value` would be read as TOML.
+    if !word.is_empty() && !word.starts_with('=') && word.chars().all(is_plain) {
         return word.to_owned();
     }
     let mut text = String::from('"');
