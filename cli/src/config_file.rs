@@ -1,6 +1,6 @@
 //! Reads a configuration file from disk, with the files that it includes. `capstan_node::config::file` has the syntax.
 
-use capstan_node::config::file::{self, Contents, Entry, FileError, Format};
+use capstan_node::config::file::{self, Contents, Entry, FileError, Format, Place};
 use capstan_node::config::redis_conf::INCLUDE;
 use capstan_node::config::{Config, Key, foreign};
 use capstan_node::resp::glob::{self, Case};
@@ -38,6 +38,21 @@ pub(crate) fn contents(path: &Path, bytes: &[u8]) -> Result<Contents, FileError>
         contents.entries = includes.entries;
     }
     Ok(contents)
+}
+
+/// Adds the files that `--include` names, as if their `include` lines ended the redis.conf.
+pub(crate) fn with_included(contents: Contents, patterns: &[String]) -> Result<Contents, FileError> {
+    let dir = contents.entries.iter().rfind(|entry| entry.name == Key::Dir.row().name);
+    let base = dir.map(|entry| PathBuf::from(&entry.value)).unwrap_or_default();
+    let mut includes = Includes { entries: contents.entries, base, ..Includes::default() };
+    let lines = patterns.iter().map(|pattern| Entry {
+        name: INCLUDE.to_owned(),
+        written: format!("--{INCLUDE}"),
+        value: pattern.clone(),
+        place: Place { file: "the command line".to_owned(), line: 1 },
+    });
+    includes.expand(lines.collect())?;
+    Ok(Contents { format: Format::Redis, entries: includes.entries, ..contents })
 }
 
 #[derive(Default)]

@@ -37,7 +37,7 @@ pub fn write(users: &UserMap) -> Vec<u8> {
 }
 
 /// Reads the setting `user`: a line for each user, with Redis' quoting.
-pub(super) fn read_setting(text: &str, reader: &Reader<'_>) -> Result<UserMap, String> {
+pub fn read_setting(text: &str, reader: &Reader<'_>) -> Result<UserMap, String> {
     let mut users = UserMap::new();
     for (number, line) in (1..).zip(text.lines()).filter(|(_, line)| !line.trim().is_empty()) {
         let (mut spans, mut bytes) = (Vec::new(), Vec::new());
@@ -74,7 +74,9 @@ fn add(users: &mut UserMap, words: &[&[u8]], reader: &Reader<'_>) -> Result<(), 
     if users.contains_key(name) {
         return Err(format!("Duplicate user '{name}' found"));
     }
-    let user = User::new(name, reader).changed(reader, rules.iter().copied()).map_err(without_passwords)?;
+    // Valkey 9.1 writes this for every user. It asks for nothing: no user here is limited to some databases.
+    let rules = rules.iter().copied().filter(|rule| !rule.eq_ignore_ascii_case(b"alldbs"));
+    let user = User::new(name, reader).changed(reader, rules).map_err(without_passwords)?;
     users.insert(name.to_owned(), Arc::new(user));
     Ok(())
 }

@@ -156,10 +156,14 @@ async fn commit(core: Arc<NodeCore>, wish: Arc<Wish>) -> Result<Vec<u8>, Error> 
 pub(crate) fn before_rewrite(core: &NodeCore) {
     let (acl, config, table) = (&core.acl, &core.config, core.acl.table());
     if core.mode == Mode::Emulated && acl.file().is_none() {
-        let lines = file::write_setting(&table.users);
-        let is_initial = lines == file::write_setting(&table.completed(UserMap::new(), &acl.catalog));
-        let lines = if is_initial { String::new() } else { lines };
-        if lines != *config.text(Key::User) {
+        let written = |users| file::write_setting(&table.completed(users, &acl.catalog));
+        let all = file::write_setting(&table.users);
+        if !file::read_setting(&config.text(Key::User), &acl.reader())
+            .is_ok_and(|users| written(users) == all)
+        {
+            // A line that only repeats `requirepass` would keep today's password in force after that setting is edited.
+            let implied = written(UserMap::new());
+            let lines = Vec::from_iter(all.lines().filter(|line| *line != implied)).join("\n");
             config.apply(vec![Change { key: Key::User, value: Value::Text(lines), raised_from: None }]);
         }
     }
