@@ -67,6 +67,8 @@ type Identity = (String, i64);
 struct Line {
     connection: Option<Connection>,
     identity: Option<Identity>,
+    /// Of the server that the latest connection reached.
+    run_id: String,
 }
 
 impl Line {
@@ -100,6 +102,7 @@ impl Line {
             }
             accepted(reply, "SELECT", &connection.reader.label)?;
         }
+        self.run_id.clone_from(&run_id);
         self.identity = match connection.call(&["CLIENT", "ID"]).await? {
             Reply::Integer(id) => Some((run_id, id)),
             Reply::Text(_) | Reply::Error(_) | Reply::Array(_) | Reply::Nil => None,
@@ -111,8 +114,11 @@ impl Line {
 /// Turns an error reply into an error.
 pub(crate) fn accepted(reply: Reply, command: &str, server: &str) -> Result<Reply> {
     let Reply::Error(why) = &reply else { return Ok(reply) };
-    let advice =
-        if why.starts_with("NOAUTH") { " Give its password in a file or in the environment." } else { "" };
+    let advice = if why.starts_with("NOAUTH") {
+        " Give its password with --source-password-file or --target-password-file."
+    } else {
+        ""
+    };
     let message = format!("{server} refuses {command}: {why}{advice}");
     Err(if reply.is_transient() { Error::Unavailable(message) } else { Error::Refused(message) })
 }
@@ -143,6 +149,11 @@ impl Client {
 
     pub(crate) fn label(&self, address: &str) -> String {
         format!("the {} {address}", self.endpoint.name)
+    }
+
+    /// The run id of the process that last answered for this node and database; empty if unknown.
+    pub(crate) fn run_id(&self, node: &str, db: u8) -> &str {
+        self.lines.get(&(node.to_owned(), db)).map_or("", |line| line.run_id.as_str())
     }
 
     /// Learns the layout again, from the first node that answers.

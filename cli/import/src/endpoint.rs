@@ -36,7 +36,7 @@ impl std::str::FromStr for Address {
         let (user, rest) = rest.rsplit_once('@').unwrap_or(("", rest));
         if user.contains(':') {
             return Err(
-                "contains a password, which other users of this machine could read; put it into a file",
+                "contains a password, which other users of this machine could read; use --source-password-file or --target-password-file",
             );
         }
         let (server, path) = rest.split_once('/').unwrap_or((rest, ""));
@@ -83,10 +83,11 @@ impl Endpoint {
                 None => RealNet.connect(address).await,
             }
         };
+        let with_tls = if self.tls.is_some() { " with TLS" } else { "" };
         let stream = tokio::time::timeout(self.timeout.min(CONNECT_MAX), open)
             .await
             .unwrap_or_else(|_| Err(std::io::ErrorKind::TimedOut.into()))
-            .map_err(|why| Error::Unavailable(format!("cannot connect to {label}: {why}")))?;
+            .map_err(|why| Error::Unavailable(format!("cannot connect to {label}{with_tls}: {why}")))?;
         let mut connection = Connection::new(stream, label, self.timeout);
         if self.password.is_some() || self.user.is_some() {
             let mut words: Vec<&[u8]> = vec![b"AUTH"];

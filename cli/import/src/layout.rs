@@ -6,6 +6,8 @@ use capstan_proto::slot::{SLOTS, Slot};
 pub(crate) struct Layout {
     /// Sorted. It includes healthy primaries without slots, which have keys while a slot moves to them.
     pub(crate) primaries: Vec<String>,
+    /// The config epoch of each of `primaries`.
+    epochs: Vec<u64>,
     /// For each slot, an index into `primaries`.
     owners: Vec<Option<u16>>,
     /// Replicas too: any of them can tell the next layout.
@@ -15,7 +17,7 @@ pub(crate) struct Layout {
 impl Layout {
     pub(crate) fn single(address: &str) -> Self {
         let nodes = vec![address.to_owned()];
-        Self { primaries: nodes.clone(), owners: vec![Some(0); SLOTS.into()], nodes }
+        Self { primaries: nodes.clone(), epochs: vec![0], owners: vec![Some(0); SLOTS.into()], nodes }
     }
 
     /// Reads the answer of the node at `asked`. Certificates name hosts, so TLS prefers announced host names.
@@ -23,9 +25,10 @@ impl Layout {
         let rows: Vec<Vec<&str>> = text.lines().map(|line| line.split(' ').collect()).collect();
         let (mut primaries, mut nodes) = (Vec::new(), Vec::new());
         for row in &rows {
-            let [_, address, flags, _, _, _, _, link, slots @ ..] = &row[..] else { continue };
+            let [_, address, flags, _, _, _, epoch, link, slots @ ..] = &row[..] else { continue };
             let has = |flag| flags.split(',').any(|it| it == flag);
-            if has("noaddr") || has("handshake") {
+            // A primary that has slots and no address must cause an error, or its keys would be left out.
+            if has("handshake") || (has("noaddr") && slots.is_empty()) {
                 continue;
             }
             // A lone node may not know its own address.
@@ -34,19 +37,20 @@ impl Layout {
             let ranges: Vec<(usize, usize)> = slots.iter().filter_map(|text| range(text)).collect();
             let is_down = has("fail") || has("fail?") || *link == "disconnected";
             if has("master") && !(ranges.is_empty() && is_down) {
-                primaries.push((address.clone(), ranges));
+                primaries.push((address.clone(), ranges, epoch.parse::<u64>().unwrap_or_default()));
             }
             nodes.push(address);
         }
         primaries.sort();
         nodes.sort();
         let mut owners = vec![None; SLOTS.into()];
-        for (index, (_, ranges)) in (0..=u16::MAX).zip(&primaries) {
+        for (index, (_, ranges, _)) in (0..=u16::MAX).zip(&primaries) {
             for (first, last) in ranges {
                 owners.get_mut(*first..=*last).unwrap_or_default().fill(Some(index));
             }
         }
-        Self { primaries: primaries.into_iter().map(|(address, _)| address).collect(), owners, nodes }
+        let (primaries, epochs) = primaries.into_iter().map(|(address, _, epoch)| (address, epoch)).unzip();
+        Self { primaries, epochs, owners, nodes }
     }
 
     pub(crate) fn owner(&self, slot: Slot) -> Option<&str> {
@@ -58,6 +62,12 @@ impl Layout {
         let mut serves = vec![false; self.primaries.len()];
         self.owners.iter().flatten().for_each(|index| serves[usize::from(*index)] = true);
         self.primaries.iter().zip(serves).filter(|(_, serves)| *serves).map(|(it, _)| it.clone()).collect()
+    }
+
+    /// A primary's config epoch, and how many slots it has.
+    pub(crate) fn share(&self, node: &str) -> (u64, usize) {
+        let Some(index) = self.primaries.iter().position(|it| it == node) else { return (0, 0) };
+        (self.epochs[index], self.owners.iter().flatten().filter(|it| usize::from(**it) == index).count())
     }
 
     pub(crate) fn has_same_owners(&self, other: &Self) -> bool {

@@ -24,6 +24,8 @@ pub(crate) struct Walk {
     /// Nodes and databases to scan. The cursor belongs to the last.
     left: Vec<(String, u8)>,
     cursor: String,
+    /// The process that gave the cursor. To any other it means something else.
+    run_id: String,
     restarts: usize,
 }
 
@@ -56,7 +58,8 @@ pub(crate) async fn census(client: &mut Client, selection: &Selection) -> Result
 
 impl Walk {
     pub(crate) fn new(selection: Selection) -> Self {
-        Self { selection, layout: None, left: Vec::new(), cursor: String::new(), restarts: 0 }
+        let (cursor, run_id) = Default::default();
+        Self { selection, layout: None, left: Vec::new(), cursor, run_id, restarts: 0 }
     }
 
     pub(crate) async fn next(&mut self, client: &mut Client) -> Result<Page> {
@@ -77,6 +80,10 @@ impl Walk {
 
     async fn start(&mut self, client: &mut Client) -> Result<()> {
         client.refresh().await?;
+        // A server that is loading refuses SCAN, but its INFO only leaves databases out.
+        for node in client.layout.serving() {
+            client.ask(&node, 0, &["SCAN", "0", "COUNT", "1"]).await?;
+        }
         self.left =
             census(client, &self.selection).await?.into_iter().map(|(node, db, _)| (node, db)).collect();
         (self.layout, self.cursor) = (Some(client.layout.clone()), "0".into());
@@ -102,6 +109,11 @@ impl Walk {
         let [cursor, names] = reply.items() else {
             return Err(Error::Refused(format!("{} gave a malformed reply to SCAN", client.label(&node))));
         };
+        let run_id = client.run_id(&node, db);
+        if self.cursor != "0" && self.run_id != run_id {
+            return Err(Error::Unavailable(format!("{} has restarted", client.label(&node))));
+        }
+        run_id.clone_into(&mut self.run_id);
         self.cursor = cursor.text();
         if self.cursor == "0" {
             self.left.pop();

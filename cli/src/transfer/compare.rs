@@ -38,6 +38,9 @@ fn print(report: &Report) {
             report.differences.iter().map(|it| vec![it.db.to_string(), it.key.clone(), it.kind.to_string()]);
         output::table(&["DB", "KEY", "DIFFERENCE"], rows);
     }
+    if report.same_server {
+        output::line("warning: both addresses lead to the same server or cluster");
+    }
     let verdict = match (report.different, report.changing) {
         (0, 0) => "no difference".to_owned(),
         (different, 0) => counted(different, "difference"),

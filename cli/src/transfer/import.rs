@@ -110,6 +110,9 @@ impl Status {
     fn text(&self) -> String {
         let Self { progress, total, rate, .. } = self;
         match progress.phase {
+            Phase::Receiving if progress.snapshot_bytes == 0 => {
+                "waiting for the source to start sending".into()
+            }
             Phase::Receiving => format!("receiving snapshots: {}", output::bytes(progress.snapshot_bytes)),
             Phase::Copying => {
                 let left = self

@@ -2,6 +2,7 @@
 
 mod cluster;
 mod comparison;
+mod losses;
 mod single;
 
 use capstan_tests::process::{Process, Server, capstan, on_path, redis_server};

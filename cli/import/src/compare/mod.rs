@@ -61,6 +61,8 @@ pub struct Report {
     pub changing: u64,
     /// The first of both.
     pub differences: Vec<Difference>,
+    /// Whether both addresses lead to the same keys, so that the verdict proves nothing.
+    pub same_server: bool,
 }
 
 /// A key that differed when it was last read.
@@ -92,7 +94,9 @@ pub async fn run(options: &Options, mut progress: impl FnMut(u64, u64)) -> Resul
     let counts = [walk::census(&mut source, &forward).await?, walk::census(&mut target, &backward).await?];
     let total = counts.iter().flatten().map(|(_, _, keys)| keys).sum();
     let fetchers = [Fetcher::new(&mut source).await?, Fetcher::new(&mut target).await?];
-    let (suspects, counted, report) = Default::default();
+    let same_server = forward == backward && share_a_primary(&source, &target);
+    let report = Report { same_server, ..Report::default() };
+    let (suspects, counted) = Default::default();
     let mut job = Comparison { options, source, target, fetchers, suspects, counted, report };
 
     let mut walk = Walk::new(forward);
@@ -124,6 +128,11 @@ pub async fn run(options: &Options, mut progress: impl FnMut(u64, u64)) -> Resul
     }
     job.recheck().await?;
     Ok(job.report)
+}
+
+fn share_a_primary(a: &Client, b: &Client) -> bool {
+    let mut ids = a.layout.primaries.iter().map(|node| a.run_id(node, 0)).filter(|id| !id.is_empty());
+    ids.any(|id| b.layout.primaries.iter().any(|node| b.run_id(node, 0) == id))
 }
 
 impl Comparison<'_> {

@@ -24,6 +24,8 @@ const BATCHES_AHEAD: usize = 2;
 pub(super) struct Copier {
     pub(super) shared: Arc<Shared>,
     pub(super) source: Client,
+    /// The run ids and replication ids of the source's primaries when they were last checked.
+    pub(super) source_ids: BTreeSet<String>,
     pub(super) fetcher: Fetcher,
     pub(super) target: Target,
     pub(super) anchors: HashMap<Key, Anchor>,
@@ -37,6 +39,9 @@ impl Copier {
         if work.is_bulk() {
             self.anchors.clear();
         }
+        if work.is_bulk() || work.has_failed_over {
+            self.check_source().await?;
+        }
         for (primary, path) in &work.snapshots {
             self.load(primary, path).await?;
             state::discard(path);
@@ -46,6 +51,10 @@ impl Copier {
         }
         if (work.sweep || !work.rescan.is_empty()) && !self.target.state.owns_nothing() {
             self.sweep().await?;
+        }
+        if work.is_bulk() {
+            // That may have taken long, and the source may have restarted.
+            self.check_source().await?;
         }
         if work.functions && self.shared.options.copies_functions {
             let mut retries = Retries::default();
@@ -118,25 +127,6 @@ impl Copier {
                 Page::Restart => self.shared.progress.lock().read = 0,
                 Page::End => return Ok(()),
             }
-        }
-    }
-
-    /// Deletes the imported keys that the source no longer has.
-    async fn sweep(&mut self) -> Result<()> {
-        self.shared.progress.lock().phase = Phase::Sweeping;
-        let backward = self.shared.options.selection.reversed();
-        let mut walk = Walk::new(backward.clone());
-        loop {
-            let mut keys = match walk.next(&mut self.target.client).await? {
-                Page::Keys(keys) => keys,
-                Page::Restart => continue,
-                Page::End => return Ok(()),
-            };
-            keys.iter_mut().for_each(|key| key.db = backward.target_db(key.db));
-            keys.retain(|key| self.target.owns(key));
-            let exist = self.source.exist(keys.iter().map(|key| (key.db, &*key.name))).await?;
-            let gone = keys.into_iter().zip(exist).filter(|(_, exists)| !exists);
-            self.target.write(gone.map(|(key, _)| (key, None)).collect()).await?;
         }
     }
 }

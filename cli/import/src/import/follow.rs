@@ -5,8 +5,8 @@
 
 use super::backlog::{self, Work};
 use super::copier::Copier;
-use super::state::Checkpoint;
-use super::{Cutover, Event, Phase, head};
+use super::state::{Checkpoint, Runs};
+use super::{Cutover, Event, Phase, Until, head};
 use crate::client::Retries;
 use crate::selection::Key;
 use crate::{Error, Result, now, resp};
@@ -50,6 +50,14 @@ impl Follower {
         source.refresh().await?;
         let infos = source.ask_primaries(&["INFO", "replication"]).await?;
         let is_cluster = source.layout.nodes.len() > 1;
+        let is_replica = |info: &resp::Reply| resp::field(&info.text(), "role") == Some("slave");
+        let cuts_over = matches!(self.copier.shared.options.until, Until::Cutover(_));
+        if cuts_over && !is_cluster && infos.iter().any(is_replica) {
+            return Err(Error::Refused(format!(
+                "the source {} has become a replica; a cutover needs its primary, and the same --state",
+                source.endpoint.address
+            )));
+        }
         let heads = infos.iter().map(|info| {
             let info = info.text();
             head(&info).filter(|_| !is_cluster || resp::field(&info, "role") == Some("master"))
@@ -117,17 +125,22 @@ impl Follower {
         }
     }
 
-    /// Returns whether the target's primaries are still the processes that were written to. If not, everything is copied again.
-    async fn check_target(&mut self) -> Result<bool> {
+    /// The runs of the target's primaries, and whether writes may have been lost since the last check.
+    async fn target_runs(&mut self) -> Result<(Runs, bool)> {
         let (target, mut retries) = (&mut self.copier.target, Retries::default());
-        let (runs, has_lost) = loop {
+        loop {
             match target.runs(&self.checkpoint.target_runs).await {
-                Ok(found) => break found,
+                Ok(found) => return Ok(found),
                 Err(error) => target.client.recover(&mut retries, error).await?,
             }
-        };
+        }
+    }
+
+    /// Returns whether the target still has what was written to it. If not, everything is copied again.
+    async fn check_target(&mut self) -> Result<bool> {
+        let (runs, has_lost) = self.target_runs().await?;
         if has_lost {
-            let notice = "a primary of the target has restarted or failed, and may have lost writes; copying all keys again";
+            let notice = "a primary of the target was restarted, replaced or flushed, and may have lost writes; copying all keys again";
             self.copier.shared.notice(notice.into());
             self.is_all_unconfirmed = true;
             self.copier.apply(Work::whole_copy()).await?;
@@ -136,7 +149,17 @@ impl Follower {
         Ok(!has_lost)
     }
 
+    /// Copies everything with SCAN, and again for as long as the target may have lost writes.
+    pub(super) async fn scan(&mut self) -> Result<()> {
+        if self.check_target().await? {
+            self.copier.apply(Work::whole_copy()).await?;
+        }
+        while !self.check_target().await? {}
+        self.save().await
+    }
+
     pub(super) async fn save(&mut self) -> Result<()> {
+        self.checkpoint.source_ids.clone_from(&self.copier.source_ids);
         if self.checkpoint != self.saved.1 {
             self.copier.target.state.save(&self.checkpoint).await?;
         }
@@ -210,7 +233,7 @@ impl Follower {
             Err(Error::Unavailable(_)) => return Ok(None),
             other => other?,
         }
-        let is_drained = self.round(cutover.max_pause).await? && self.check_target().await?;
+        let is_drained = self.round(cutover.max_pause).await? && !self.target_runs().await?.1;
         let same_primaries = self.copier.source.layout.primaries == layout.primaries;
         if !(is_drained && same_primaries && is_in_time()) {
             return Ok(None);

@@ -13,13 +13,14 @@ mod large;
 mod link;
 mod snapshot;
 mod state;
+mod sweep;
 mod target;
 mod watch;
 
 use crate::client::Client;
 use crate::values::Fetcher;
 use crate::{Endpoint, Error, Result, Selection, resp, walk};
-use backlog::{Backlog, Work};
+use backlog::Backlog;
 use capstan_proto::env::Boot;
 use copier::Copier;
 use follow::Follower;
@@ -39,6 +40,8 @@ const CUTOVER_ATTEMPTS: usize = 10;
 const CUTOVER_RETRY: Duration = Duration::from_secs(1);
 const SCAN_MISSES: &str = "copying with SCAN and DUMP, in one pass: a key that is written, deleted or moved to another shard \
                            meanwhile may be missed; stop the writers, run the import again, and check with `capstan compare`";
+const SENTINEL_WARNING: &str = "warning: Sentinel watches the source. After a cutover it takes the paused primary for dead, and \
+                                promotes a replica that accepts writes; first run SENTINEL SET NAME quorum 1000 on every Sentinel";
 
 /// How keys are read from the source.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -317,14 +320,16 @@ impl Import {
         let copier = Copier {
             shared: shared.clone(),
             source,
+            source_ids: checkpoint.source_ids.clone(),
             fetcher,
             target,
             anchors,
             large_dumps_took: Duration::ZERO,
         };
         let (mut follower, mut stop) = (Follower::new(copier, checkpoint), std::pin::pin!(stop));
-
-        transfer(&shared, &mut follower, &mut stop).await
+        let outcome = transfer(&shared, &mut follower, &mut stop).await;
+        state::discard_all(&shared.options.state).await;
+        outcome
     }
 }
 
@@ -352,8 +357,8 @@ async fn transfer(
     }
     shared.notice(SCAN_MISSES.into());
     tokio::select! {
-    done = follower.copier.apply(Work::whole_copy()) => done.map(|_| Outcome::Scanned),
-    () = stop => Ok(Outcome::Interrupted),
+        done = follower.scan() => done.map(|()| Outcome::Scanned),
+        () = stop => Ok(Outcome::Interrupted),
     }
 }
 
@@ -363,7 +368,12 @@ async fn replicate(
     follower: &mut Follower,
     stop: &mut (impl Future<Output = ()> + Unpin),
 ) -> std::result::Result<Outcome, Ended> {
-    let source = Client::connect(&shared.options.source).await?;
+    let mut source = Client::connect(&shared.options.source).await?;
+    let numsub =
+        source.ask(&shared.options.source.address, 0, &["PUBSUB", "NUMSUB", "__sentinel__:hello"]).await;
+    if numsub.is_ok_and(|reply| matches!(reply.items(), [_, resp::Reply::Integer(1..)])) {
+        shared.notice(SENTINEL_WARNING.into());
+    }
     let mut links = watch::Task(tokio::spawn(watch::run(shared.clone(), source)));
     for attempt in 0..CUTOVER_ATTEMPTS {
         let rounds = async {

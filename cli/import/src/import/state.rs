@@ -7,7 +7,7 @@ use super::backlog::Positions;
 use crate::{Error, Result, Selection};
 use capstan_proto::env::{Random, RealRandom};
 use serde::{Deserialize, Serialize};
-use std::collections::{BTreeMap, HashSet};
+use std::collections::{BTreeMap, BTreeSet, HashSet};
 use std::os::unix::fs::DirBuilderExt;
 use std::path::{Path, PathBuf};
 use tokio::io::AsyncWriteExt;
@@ -46,9 +46,32 @@ pub(super) struct Checkpoint {
     /// Whether conflicts, and values that the target cannot store, were left out.
     pub(super) leaves_out: [bool; 2],
     pub(super) positions: Positions,
-    /// The run id of each primary of the target, by address.
-    pub(super) target_runs: BTreeMap<String, String>,
+    /// The run ids and replication ids of the source's primaries.
+    pub(super) source_ids: BTreeSet<String>,
+    pub(super) target_runs: Runs,
 }
+
+/// What shows whether a primary of the target still has the writes that it acknowledged.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub(super) struct Run {
+    pub(super) id: String,
+    /// How often it has executed each command that flushes.
+    pub(super) flushes: Vec<u64>,
+    pub(super) epoch: u64,
+    pub(super) slots: usize,
+}
+
+impl Run {
+    /// A slot migration raises the epoch too. If the number of slots is the same, the cause was a failover and another one back.
+    pub(super) fn continues(&self, old: &Self) -> bool {
+        self.id == old.id
+            && self.flushes == old.flushes
+            && (self.epoch == old.epoch || self.slots != old.slots)
+    }
+}
+
+/// By address.
+pub(super) type Runs = BTreeMap<String, Run>;
 
 pub(super) struct State {
     dir: PathBuf,
@@ -71,6 +94,20 @@ pub(super) fn snapshot_path(dir: &Path, address: &str) -> PathBuf {
 pub(super) fn discard(path: &Path) {
     let path = path.to_owned();
     tokio::spawn(async move { tokio::fs::remove_file(&path).await });
+}
+
+/// Deletes the snapshots that were not loaded. They hold all the source's data, and no later run uses them.
+pub(super) async fn discard_all(dir: &Path) {
+    let Ok(mut entries) = tokio::fs::read_dir(dir).await else { return };
+    while let Ok(Some(entry)) = entries.next_entry().await {
+        if is_snapshot(&entry.file_name().to_string_lossy()) {
+            let _ = tokio::fs::remove_file(entry.path()).await;
+        }
+    }
+}
+
+fn is_snapshot(name: &str) -> bool {
+    name.starts_with(SNAPSHOT_PREFIX) && name.ends_with(".rdb")
 }
 
 async fn read(path: &Path) -> Result<Option<Vec<u8>>> {
@@ -111,7 +148,7 @@ fn prepare(dir: &Path) -> Result<std::fs::File> {
     let is_ours = dir.join("owned").exists();
     for entry in std::fs::read_dir(dir).map_err(unusable)?.flatten() {
         let name = entry.file_name().to_string_lossy().into_owned();
-        if is_ours && name.starts_with(SNAPSHOT_PREFIX) && name.ends_with(".rdb") {
+        if is_ours && is_snapshot(&name) {
             std::fs::remove_file(entry.path()).map_err(unusable)?;
         }
         if !is_ours && !["lock", "owned.new", "lost+found"].contains(&&*name) {

@@ -1,17 +1,19 @@
 //! Writes whole keys to the target, by the rule for conflicts. Every write is idempotent.
 
-use super::state::{Id, State};
+use super::state::{Id, Run, Runs, State};
 use super::{Conflict, Shared};
-use crate::client::{Client, Request, accepted};
+use crate::client::{Client, Pipeline, Request, accepted};
 use crate::resp::{self, Reply};
 use crate::selection::Key;
 use crate::values::Dump;
 use crate::{Error, Result};
-use std::collections::{BTreeMap, HashSet};
+use std::collections::HashSet;
 use std::sync::Arc;
 
 /// So many kept or skipped keys are named, each in a notice.
 const NAMED_MAX: u64 = 10;
+/// Commands that remove imported keys or libraries at the target without naming them.
+const FLUSHES: [&str; 5] = ["flushall", "flushdb", "sflush", "swapdb", "function|flush"];
 
 pub(super) struct Target {
     pub(super) client: Client,
@@ -23,6 +25,12 @@ pub(super) struct Target {
 
 fn id(key: &Key) -> Id {
     Id::of_key(key.db, &key.name)
+}
+
+/// How often a server has executed a command, by its INFO.
+fn calls(info: &str, command: &str) -> u64 {
+    let stats = resp::field(info, &format!("cmdstat_{command}"));
+    stats.and_then(|it| it.strip_prefix("calls=")?.split(',').next()?.parse().ok()).unwrap_or_default()
 }
 
 impl Target {
@@ -118,8 +126,9 @@ impl Target {
     pub(super) fn conflict(&mut self, id: Id, what: &str) -> Result<()> {
         if self.shared.options.conflict == Conflict::Stop {
             return Err(Error::Refused(format!(
-                "the target already has {what}, which this import did not write; \
-                 run it again with --on-conflict keep or --on-conflict replace"
+                "the target already has {what}, which this import did not write. If an earlier import did, \
+                 resume that one with --state DIR. Otherwise use --on-conflict keep, or --on-conflict replace; \
+                 once clients have switched to the target, either one brings back old data"
             )));
         }
         if self.left_out.insert(id) {
@@ -147,25 +156,26 @@ impl Target {
         Ok(())
     }
 
-    /// The run id of each primary, and whether one of `known` has restarted or vanished. Writes may have been lost with it.
-    pub(super) async fn runs(
-        &mut self,
-        known: &BTreeMap<String, String>,
-    ) -> Result<(BTreeMap<String, String>, bool)> {
+    /// The run of each primary, and whether one of `known` has restarted, was flushed or no longer serves. Writes may have been lost.
+    pub(super) async fn runs(&mut self, known: &Runs) -> Result<(Runs, bool)> {
         self.client.refresh().await?;
-        let serving = self.client.layout.serving();
-        let mut nodes = serving.clone();
-        nodes.extend(known.keys().filter(|node| !serving.contains(node)).cloned());
-        let replies = self.client.call_each(&nodes, 0, &resp::encode(&["INFO", "server"])).await;
-        let (mut runs, mut has_lost) = (BTreeMap::new(), false);
-        for (node, reply) in nodes.into_iter().zip(replies) {
-            let info = reply.and_then(|reply| accepted(reply, "INFO", &self.client.label(&node)));
-            let run = info.map(|info| resp::field(&info.text(), "run_id").unwrap_or_default().to_owned());
-            has_lost |= known.get(&node).is_some_and(|old| run.as_ref() != Ok(old));
-            if serving.contains(&node) {
-                runs.insert(node, run?);
+        let nodes = self.client.layout.serving();
+        let commands = [resp::encode(&["INFO", "server"]), resp::encode(&["INFO", "commandstats"])].concat();
+        let to =
+            |node: &String| Pipeline { address: node.clone(), db: 0, commands: commands.clone(), count: 2 };
+        let results = self.client.exchange(nodes.iter().map(to).collect()).await;
+        let mut runs = Runs::new();
+        for (node, replies) in nodes.into_iter().zip(results) {
+            let mut info = String::new();
+            for reply in replies? {
+                info += &accepted(reply, "INFO", &self.client.label(&node))?.text();
             }
+            let id = resp::field(&info, "run_id").unwrap_or_default().to_owned();
+            let flushes = FLUSHES.iter().map(|command| calls(&info, command)).collect();
+            let (epoch, slots) = self.client.layout.share(&node);
+            runs.insert(node, Run { id, flushes, epoch, slots });
         }
+        let has_lost = known.iter().any(|(node, old)| !runs.get(node).is_some_and(|run| run.continues(old)));
         Ok((runs, has_lost))
     }
 }

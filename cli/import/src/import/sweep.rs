@@ -1,0 +1,93 @@
+//! Deletes the imported keys that the source no longer has, unless the source has lost them or is another server.
+
+use super::Phase;
+use super::copier::Copier;
+use crate::client::Retries;
+use crate::selection::Key;
+use crate::walk::{Page, Walk};
+use crate::{Error, Result, resp};
+use capstan_proto::slot::Slot;
+use std::collections::BTreeMap;
+
+/// The ids that a server shares with its predecessors and successors. A restart without a snapshot changes all of them.
+fn lineage(address: &str, info: &str) -> Vec<String> {
+    // A replica keeps its run id when its primary restarts empty.
+    let run_id = (resp::field(info, "role") != Some("slave")).then_some("run_id");
+    let names = ["master_replid", "master_replid2"].into_iter().chain(run_id);
+    let ids = names.filter_map(|name| resp::field(info, name)).filter(|id| !id.trim_matches('0').is_empty());
+    let ids: Vec<String> = ids.map(str::to_owned).collect();
+    if ids.is_empty() { vec![address.to_owned()] } else { ids }
+}
+
+impl Copier {
+    pub(super) async fn sweep(&mut self) -> Result<()> {
+        self.shared.progress.lock().phase = Phase::Sweeping;
+        let mut walk = Walk::new(self.shared.options.selection.reversed());
+        while let Some(keys) = self.next_imported(&mut walk).await? {
+            let gone: Vec<_> =
+                keys.into_iter().filter(|(_, exists)| !exists).map(|(key, _)| (key, None)).collect();
+            if !gone.is_empty() {
+                self.check_source().await?;
+                self.target.write(gone).await?;
+            }
+        }
+        Ok(())
+    }
+
+    /// The next imported keys of a walk over the target, each with whether the source has it.
+    async fn next_imported(&mut self, walk: &mut Walk) -> Result<Option<Vec<(Key, bool)>>> {
+        let mut keys = match walk.next(&mut self.target.client).await? {
+            Page::Keys(keys) => keys,
+            Page::Restart => Vec::new(),
+            Page::End => return Ok(None),
+        };
+        let backward = self.shared.options.selection.reversed();
+        keys.iter_mut().for_each(|key| key.db = backward.target_db(key.db));
+        keys.retain(|key| self.target.owns(key));
+        let exist = self.source.exist(keys.iter().map(|key| (key.db, &*key.name))).await?;
+        Ok(Some(keys.into_iter().zip(exist).collect()))
+    }
+
+    /// Fails if a primary of the source is new to the import, and lacks most of its imported keys. The target may have their last copy.
+    pub(super) async fn check_source(&mut self) -> Result<()> {
+        let mut retries = Retries::default();
+        let lineages = loop {
+            match self.lineages().await {
+                Ok(found) => break found,
+                Err(error) => self.source.recover(&mut retries, error).await?,
+            }
+        };
+        let unknown = lineages.iter().filter(|(_, ids)| !ids.iter().any(|id| self.source_ids.contains(id)));
+        let mut counts: BTreeMap<&str, (u64, u64)> =
+            unknown.map(|(node, _)| (node.as_str(), (0, 0))).collect();
+        if !counts.is_empty() && !self.target.state.owns_nothing() {
+            let mut walk = Walk::new(self.shared.options.selection.reversed());
+            while let Some(keys) = self.next_imported(&mut walk).await? {
+                for (key, exists) in keys {
+                    if let Some((all, gone)) = counts.get_mut(self.source.node_for(Slot::of_key(&key.name))) {
+                        *all += 1;
+                        *gone += u64::from(!exists);
+                    }
+                }
+            }
+        }
+        if let Some((node, (all, gone))) = counts.into_iter().find(|(_, (all, gone))| gone * 2 > *all) {
+            return Err(Error::Refused(format!(
+                "the source {node} has restarted or is another server, and lacks {gone} of {all} imported keys; \
+                 the target keeps them. To import beside them, name another directory with --state. \
+                 To give them up, delete them at the target and run the import again"
+            )));
+        }
+        self.source_ids = lineages.into_iter().flat_map(|(_, ids)| ids).collect();
+        Ok(())
+    }
+
+    async fn lineages(&mut self) -> Result<Vec<(String, Vec<String>)>> {
+        let mut found = Vec::new();
+        for node in self.source.layout.serving() {
+            let ids = lineage(&node, &self.source.ask(&node, 0, &["INFO"]).await?.text());
+            found.push((node, ids));
+        }
+        Ok(found)
+    }
+}

@@ -1,0 +1,92 @@
+//! An import notices when either side has lost data or its role, and does not report a complete copy then.
+
+use super::{CUTOVER, Job, ask, redis, run};
+use capstan_tests::dev::{DevCluster, Shape};
+use capstan_tests::process::capstan_node;
+use capstan_tests::source::await_reply;
+use capstan_tests::wait::until;
+
+#[test]
+fn a_target_that_is_flushed_after_a_rehearsal_is_filled_again() {
+    let Some(source) = redis(&[]) else { return };
+    let target = capstan_node(&[]).expect("a node");
+    run(&source, "MSET a 1 b 2");
+    let job = Job::new(source.address(), target.address());
+    job.import(&["--once"]);
+    run(&target, "FLUSHALL");
+    job.import(&CUTOVER);
+    assert_eq!(job.compare(&[], 0)["target_keys"], 2);
+}
+
+#[test]
+fn a_failover_of_the_target_is_noticed_although_no_process_restarts() {
+    let Some(source) = redis(&[]) else { return };
+    let target = DevCluster::start(Shape { shards: 1, replicas: 1, meta: 1 }, &[]).expect("a cluster");
+    run(&source, "MSET a 1 b 2");
+    let job = Job::new(source.address(), target.nodes()[0]);
+    job.import(&["--once"]);
+    for failovers in [1, 2] {
+        for _ in 0..failovers {
+            let mut nodes = target.nodes();
+            nodes.sort_by_key(|node| ask(*node, "INFO replication").contains("role:master"));
+            let [replica, primary] = nodes[..] else { panic!("two nodes") };
+            await_reply(replica, "INFO replication", "master_link_status:up").expect("a replica");
+            // This stands for a write that the replica never received.
+            await_reply(primary, "DEL a", ":").expect("a primary");
+            // A busy machine may make one attempt time out.
+            until("a failover", || {
+                ask(replica, "CLUSTER FAILOVER");
+                ask(replica, "INFO replication").contains("role:master")
+            });
+            await_reply(primary, "INFO replication", "role:slave").expect("a demotion");
+        }
+        job.import(&["--once"]);
+        assert_eq!(job.compare(&[], 0)["target_keys"], 2);
+    }
+}
+
+#[test]
+fn the_target_keeps_the_keys_that_a_new_source_lacks() {
+    let (Some(first), Some(second)) = (redis(&[]), redis(&[])) else { return };
+    let target = capstan_node(&[]).expect("a node");
+    run(&first, "MSET a 1 b 1 c 1");
+    run(&second, "SET a 2");
+    let mut job = Job::new(first.address(), target.address());
+    job.import(&["--once", "--state", "state"]);
+    // The state now looks as if the second server had taken the first one's address.
+    let (path, address) = (job.folder.path().join("state/state.json"), second.address().to_string());
+    let state = std::fs::read_to_string(&path).expect("a checkpoint");
+    let state = state.replace(&format!("{:?}", job.sides[0]), &format!("{address:?}"));
+    std::fs::write(&path, state).expect("it is written");
+    job.sides[0] = address;
+    for method in ["psync", "scan"] {
+        job.refused(&["--once", "--state", "state", "--method", method], "lacks 2 of 3 imported keys");
+        assert_eq!([run(&target, "DBSIZE"), run(&target, "GET a")], [":3", "1"]);
+    }
+    run(&target, "FLUSHALL");
+    job.import(&["--once", "--state", "state"]);
+    assert_eq!(job.compare(&[], 0)["target_keys"], 1);
+}
+
+#[test]
+fn a_source_that_becomes_a_replica_is_not_cut_over() {
+    // The import waits for its snapshot while the source is demoted.
+    let Some(source) = redis(&["--repl-diskless-sync-delay", "1000"]) else { return };
+    let Some(successor) = redis(&[]) else { return };
+    let target = capstan_node(&[]).expect("a node");
+    let mut sentinel = source.connect().expect("it accepts");
+    sentinel.tell("SUBSCRIBE __sentinel__:hello").expect("it answers");
+    let job = Job::new(source.address(), target.address());
+    let mut import = job.start(&CUTOVER);
+    import.event("notice", "Sentinel watches the source");
+    run(&source, &format!("REPLICAOF 127.0.0.1 {}", successor.address().port()));
+    assert!(import.exits_with(1).contains("a cutover needs its primary"));
+}
+
+#[test]
+fn compare_says_when_both_sides_are_one_server() {
+    let Some(server) = redis(&[]) else { return };
+    let job = Job::new(server.address(), server.address());
+    assert_eq!(job.compare(&[], 0)["same_server"], true);
+    assert_eq!(job.compare(&["--db", "0", "--target-db", "1"], 0)["same_server"], false);
+}
