@@ -60,7 +60,9 @@ fn large_requests_and_replies_are_logged_from_their_thresholds_on() {
     }
     assert_eq!(newest(&mut client, "large-reply"), ["108 GET b"]);
     client.ask(&format!("HELLO 2 AUTH default {}", "s".repeat(100)));
-    assert_eq!(newest(&mut client, "LARGE-REQUEST"), ["117 HELLO (not shown)", "104 SET b"]);
+    assert_eq!(newest(&mut client, "LARGE-REQUEST"), ["117 HELLO 2", "104 SET b"]);
+    let logged = client.ask("COMMANDLOG GET 1 large-request").list()[0].list()[3].texts();
+    assert!(!logged.concat().contains("sss"), "the password is hidden: {logged:?}");
 
     client.ok("COMMANDLOG RESET large-request");
     client.ok("CONFIG SET commandlog-request-larger-than -1 commandlog-execution-slower-than 0");

@@ -8,7 +8,9 @@ pub(super) fn explain(both: &mut Both, command: &Command, replies: &Replies) -> 
     let has = |reply: &[u8], text: &str| String::from_utf8_lossy(reply).contains(text);
     let (peer, ours) = (&replies.redis[..], &replies.capstan[..]);
     match command[0].as_slice() {
-        b"OBJECT" if has(peer, "listpackex") => Some("no listpackex encoding"),
+        b"OBJECT" if has(peer, "listpackex") || has(ours, "listpackex") => {
+            Some("the encoding of a hash with deadlines")
+        }
         b"XREAD" if has(peer, "-ERR Unbalanced") && has(ours, "-ERR Unbalanced") => {
             Some("an error text of 7.2")
         }

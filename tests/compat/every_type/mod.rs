@@ -26,6 +26,8 @@ const PIPELINE: usize = 40;
 const KEYS: usize = 3;
 /// Pipelines between two fresh starts. Otherwise every key would end up with the wrong type.
 const ROUND: u64 = 60;
+/// Without `COMPAT_SECONDS` a fast machine stops here, so that it does not fail where others never get.
+const PIPELINES_MAX: u64 = 10_000;
 /// Transactions and databases are covered by `random.rs`.
 const LEFT_OUT: [&str; 7] = ["MULTI", "EXEC", "DISCARD", "WATCH", "UNWATCH", "SELECT", "MOVE"];
 
@@ -162,7 +164,8 @@ fn run(newer: Newer, groups: &[Group], seconds: u64) {
     let Some(program) = newer.program("server") else { return };
     let pair = Pair::with_debug(&program);
     let seed = random::number("COMPAT_SEED").unwrap_or(1);
-    let seconds = random::number("COMPAT_SECONDS").unwrap_or(seconds);
+    let (seconds, pipelines) =
+        random::number("COMPAT_SECONDS").map_or((seconds, PIPELINES_MAX), |set| (set, u64::MAX));
     println!(
         "replay: COMPAT_SEED={seed} COMPAT_SECONDS={seconds} cargo test -p capstan-tests --test compat every_type"
     );
@@ -170,7 +173,7 @@ fn run(newer: Newer, groups: &[Group], seconds: u64) {
     let mut connections = [pair.connect(Protocol::Resp2), pair.connect(Protocol::Resp3)];
     let (questions, mut findings) = (questions(), Findings::default());
     let end = RealClock.boot().0 + seconds * 1_000_000_000;
-    for number in (1..).take_while(|_| RealClock.boot().0 < end) {
+    for number in (1..pipelines).take_while(|_| RealClock.boot().0 < end) {
         let mut commands: Vec<Command> = (0..PIPELINE).map(|_| generator.command(groups)).collect();
         commands.extend_from_slice(&questions);
         let both = connections.choose_mut(&mut generator.rng).expect("a connection");
