@@ -14,7 +14,7 @@ fn work(port: u16, count: usize) {
     let mut node = Talk::to(port);
     for line in [
         format!("ARINSERT {KEY}{values}"),
-        format!("ARMSET {KEY} {count} changed 9000000000000000{count} far"),
+        format!("ARMSET {KEY} {count} changed 90000000000000{count} far"),
         format!("ARDELRANGE {KEY} {} {}", count / 2, count / 2 + 3),
     ] {
         assert!(!node.ask(&line).starts_with('-'));
