@@ -50,6 +50,7 @@ fn an_array_survives_a_slot_move_a_full_sync_a_failover_a_restart_and_a_restore(
     cluster.wait("the replica has all of it", || content(replica) == content(primary));
     cluster.wait_for_checkpoint(replica);
 
+    let before = cluster.shard(2);
     cluster.done(&["failover", "2"]);
     cluster.wait_for_another_primary(&before);
     cluster.wait("the new primary takes writes", || ask(replica, &format!("ARSEEK {KEY} 5000")) == ":1");
