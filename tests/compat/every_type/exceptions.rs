@@ -11,6 +11,17 @@ pub(super) fn explain(both: &mut Both, command: &Command, replies: &Replies) -> 
         b"OBJECT" if has(peer, "listpackex") || has(ours, "listpackex") => {
             Some("the encoding of a hash with deadlines")
         }
+        b"OBJECT" if peer == b"$3\r\nraw\r\n" && ours == b"$6\r\nembstr\r\n" => {
+            Some("the encoding of a short string")
+        }
+        b"PFADD" if peer.starts_with(b":") && has(ours, "-INVALIDOBJ") => {
+            Some("PFADD checks all of a damaged value")
+        }
+        b"GEOSEARCH" | b"GEOSEARCHSTORE"
+            if matches!(peer, b"*0\r\n" | b":0\r\n") && is_polar_polygon(command) =>
+        {
+            Some("a polygon near the pole")
+        }
         b"XREAD" if has(peer, "-ERR Unbalanced") && has(ours, "-ERR Unbalanced") => {
             Some("an error text of 7.2")
         }
@@ -23,6 +34,13 @@ pub(super) fn explain(both: &mut Both, command: &Command, replies: &Replies) -> 
         b"DEBUG" => has_equal_scores(both, &command[2]).then_some("the digits of a score"),
         _ => None,
     }
+}
+
+/// Whether all corners are so far north that the centroid can be beyond 85 degrees, where Valkey finds nothing.
+fn is_polar_polygon(command: &Command) -> bool {
+    let corners = command.iter().skip_while(|word| *word != b"BYPOLYGON").skip(2);
+    let numbers: Vec<f64> = corners.map_while(|word| String::from_utf8_lossy(word).parse().ok()).collect();
+    !numbers.is_empty() && numbers.iter().skip(1).step_by(2).all(|latitude| *latitude > 70.0)
 }
 
 /// Whether a sorted set is the same on both servers, although a score is printed differently. Redis prints about one
