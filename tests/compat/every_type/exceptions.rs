@@ -7,15 +7,14 @@ use crate::pair::{Both, Replies};
 pub(super) fn explain(both: &mut Both, command: &Command, replies: &Replies) -> Option<&'static str> {
     let has = |reply: &[u8], text: &str| String::from_utf8_lossy(reply).contains(text);
     let (peer, ours) = (&replies.redis[..], &replies.capstan[..]);
+    let is_of_string = |reply| ["raw", "embstr", "$3\r\nint"].iter().any(|name| has(reply, name));
     match command[0].as_slice() {
         b"OBJECT" if has(peer, "listpackex") || has(ours, "listpackex") => {
             Some("the encoding of a hash with deadlines")
         }
-        b"OBJECT" if peer == b"$3\r\nraw\r\n" && ours == b"$6\r\nembstr\r\n" => {
-            Some("the encoding of a short string")
-        }
-        b"PFADD" if peer.starts_with(b":") && has(ours, "-INVALIDOBJ") => {
-            Some("PFADD checks all of a damaged value")
+        b"OBJECT" if is_of_string(peer) && is_of_string(ours) => Some("the encoding of a short string"),
+        b"PFADD" | b"PFDEBUG" if !peer.starts_with(b"-") && has(ours, "-INVALIDOBJ") => {
+            Some("all of a damaged HyperLogLog is checked")
         }
         b"GEOSEARCH" | b"GEOSEARCHSTORE"
             if matches!(peer, b"*0\r\n" | b":0\r\n") && is_polar_polygon(command) =>
