@@ -18,6 +18,7 @@ mod disconnected;
 pub(crate) mod graceful_shutdown;
 pub mod handover;
 pub(crate) mod heartbeat;
+mod in_sync;
 pub(crate) mod install;
 pub(crate) mod lag;
 mod libraries;
@@ -229,14 +230,11 @@ async fn live(
     tasks.start("imports", install::import_slots(Arc::clone(&life)));
     tasks.start("imported libraries", libraries::run(Arc::clone(&life)));
     tasks.start("unexplained keys", unexplained::run(Arc::clone(&life)));
-    tasks.start(
-        "stamps",
-        crate::backup::stamps::run(core.engine.clone(), life.in_force.subscribe(), life.duty.subscribe()),
-    );
-    tasks.start(
-        "kept log",
-        crate::persistence::retention::run(core.disk.clone(), life.in_force.subscribe(), (node, incarnation)),
-    );
+    let in_force = || life.in_force.subscribe();
+    tasks.start("stamps", crate::backup::stamps::run(core.engine.clone(), in_force(), life.duty.subscribe()));
+    let retention = crate::persistence::retention::run(core.disk.clone(), in_force(), (node, incarnation));
+    tasks.start("kept log", retention);
+    tasks.start("in-sync set", in_sync::run(Arc::clone(&life)));
     tasks.start("silence", silence::run(Arc::clone(&life)));
     let result = tokio::select! {
         biased;

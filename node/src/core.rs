@@ -54,6 +54,8 @@ pub struct NodeCore {
     pub monitors: Arc<Monitors>,
     /// Who subscribes to what.
     pub pubsub: Arc<crate::pubsub::PubSub>,
+    /// Keyspace events that wait for the in-sync set.
+    pub(crate) held_events: crate::pubsub::held::HeldEvents,
     /// Connections to servers that keys were moved to.
     pub(crate) targets: Targets,
     /// Scripts that run for long.

@@ -4,6 +4,7 @@
 use crate::config::Key;
 use crate::core::NodeCore;
 use crate::engine::{Engine, flush, output};
+use crate::pubsub::held::{self, Event};
 use crate::store::events::Class;
 use crate::store::observe::{Audience, Listener, TrackerId};
 use crate::store::tracked::Sweep;
@@ -30,25 +31,28 @@ pub(crate) fn follow_settings(engine: &Engine) {
     }
 }
 
+fn publish(core: &NodeCore, channels: Class, db: u8, name: &'static str, key: &[u8]) {
+    let (mut channel, mut digits) = (output::borrow(), itoa::Buffer::new());
+    let (db, name) = (digits.format(db).as_bytes(), name.as_bytes());
+    for (class, start, subject, message) in
+        [(Class::KEYSPACE, b"__keyspace@", key, name), (Class::KEYEVENT, b"__keyevent@", name, key)]
+    {
+        if channels.has(class) {
+            channel.clear();
+            for part in [start.as_slice(), db, b"__:".as_slice(), subject] {
+                channel.extend_from_slice(part);
+            }
+            core.pubsub.publish_local(&channel, message);
+        }
+    }
+    output::give_back(channel);
+}
+
 impl Listener for NodeCore {
     fn event(&self, channels: Class, db: u8, name: &'static str, key: &[u8]) {
-        if !self.pubsub.has_subscribers() {
-            return;
+        if self.pubsub.has_subscribers() && !self.held_events.take(self, channels, db, name, key) {
+            publish(self, channels, db, name, key);
         }
-        let (mut channel, mut digits) = (output::borrow(), itoa::Buffer::new());
-        let (db, name) = (digits.format(db).as_bytes(), name.as_bytes());
-        for (class, start, subject, message) in
-            [(Class::KEYSPACE, b"__keyspace@", key, name), (Class::KEYEVENT, b"__keyevent@", name, key)]
-        {
-            if channels.has(class) {
-                channel.clear();
-                for part in [start.as_slice(), db, b"__:".as_slice(), subject] {
-                    channel.extend_from_slice(part);
-                }
-                self.pubsub.publish_local(&channel, message);
-            }
-        }
-        output::give_back(channel);
     }
 
     fn invalidate(&self, key: &[u8], readers: &[TrackerId], writer: Option<TrackerId>) {
@@ -66,7 +70,8 @@ impl Listener for NodeCore {
 
 /// Runs until it is dropped.
 pub(crate) async fn run(core: Arc<NodeCore>) {
-    tokio::join!(follow_lease(&core), tidy(&core));
+    let publish = |event: &Event| publish(&core, event.channels, event.db, event.name, &event.key);
+    tokio::join!(follow_lease(&core), tidy(&core), held::run(&core, &core.held_events, publish));
 }
 
 /// Empties the clients' caches when the lease ends. Another node may take over then, and this one may never hear of it.

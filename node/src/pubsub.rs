@@ -3,6 +3,7 @@
 //! Publishers share a read lock on the registry, and a change of subscriptions takes the write lock. Locks are taken in the
 //! order lane, registry, link or outbox. Nothing in here takes a lane, and no publisher waits for a client or a node.
 
+pub(crate) mod held;
 mod incoming;
 mod outgoing;
 mod registry;

@@ -48,6 +48,13 @@ groups:
         annotations:
           summary: "Shard {{ $labels.shard }} has replicas that are not in sync"
           description: "Run `capstan nodes`."
+      - alert: CapstanWritesRefused
+        expr: max without (instance) (capstan_meta_shard_replicas_required - capstan_meta_shard_replicas_in_sync) > 0
+        for: 30s
+        labels: { severity: critical }
+        annotations:
+          summary: "Strict shard {{ $labels.shard }} has too few replicas in sync, and refuses writes"
+          description: "Run `capstan check`."
       - alert: CapstanMigrationStalled
         expr: capstan_migrations > 0 and changes(capstan_migration_copied_keys[10m]) == 0
         for: 10m

@@ -9,6 +9,7 @@ pub mod codec;
 pub mod env;
 pub mod holding;
 pub mod ids;
+pub mod in_sync;
 pub mod layout;
 pub mod level;
 pub mod library;

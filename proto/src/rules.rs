@@ -1,4 +1,4 @@
-//! The switches of the numbered rules ►1..►26 of docs/internals/invariants.md, for tests that show what breaks without one.
+//! The switches of the numbered rules ►1..►28 of docs/internals/invariants.md, for tests that show what breaks without one.
 //!
 //! In a release build there is one value only, with every rule on: the switches do not exist there.
 
@@ -34,6 +34,15 @@ pub enum Rule {
     AttemptEndsByCommit = 14,
     /// ►15 a replica with a tail that its primary's log does not have is not continued: what the tail touched is fetched anew.
     TailIsNotContinued = 15,
+    /// ►16 a replica is waited for before it is proposed for the in-sync set, and until that proposal is void.
+    JoinerIsAwaited = 16,
+    /// ►17 what a node had in an earlier epoch does not count: a failed primary leaves the in-sync set, and each member
+    /// acknowledges anew.
+    AcknowledgementsNameTheirEpoch = 17,
+    /// ►18 in strict mode the reply to a read waits for all that it may have seen, an expired key's deletion included.
+    ReadsWaitForInSync = 18,
+    /// ►19 a shard that changes its `write-safety` starts with an empty in-sync set, in a new revision.
+    SwitchEmptiesTheSet = 19,
     /// ►20 a group answers only nodes that obey it; one that follows a lost group outwaits its leases and leaps over its epochs.
     LostGroupIsFenced = 20,
     /// ►21 a marker in the log says where a slot's copy began, and each key is copied at one point.
@@ -48,6 +57,10 @@ pub enum Rule {
     KeysGoByRelease = 25,
     /// ►26 data that is not known to be contained in what replaces it is set aside.
     OnlyCopyIsSetAside = 26,
+    /// ►27 in strict mode a reply leaves only when the in-sync set has acknowledged its batch.
+    RepliesWaitForInSync = 27,
+    /// ►28 in strict mode only a member of the in-sync set is promoted without an operator's consent.
+    OnlyMembersArePromoted = 28,
 }
 
 /// Which rules are in force. [`Rules::ALL`] is the only value that a release build can make.

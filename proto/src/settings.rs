@@ -78,6 +78,12 @@ pub const VALIDITY_FACTOR: &str = "cluster-replica-validity-factor";
 pub const MIN_REPLICAS_TO_WRITE: &str = "min-replicas-to-write";
 /// After how many seconds of silence a replica does not count for that.
 pub const MIN_REPLICAS_MAX_LAG: &str = "min-replicas-max-lag";
+/// Whether replies wait for the in-sync set.
+pub const WRITE_SAFETY: &str = "write-safety";
+/// How many replicas a strict shard needs in that set to take writes.
+pub const MIN_IN_SYNC: &str = "min-in-sync";
+/// How long a member of that set may owe an acknowledgement.
+pub const STALLED_MEMBER_TIMEOUT: &str = "stalled-member-timeout";
 /// How long a planned change may hold commands back.
 pub const HOLD_LIMIT: &str = "hold-limit";
 /// How many bytes of log a replica may lack and still be promoted at once.
@@ -204,11 +210,11 @@ pub static CLUSTER_SETTINGS: &[ClusterSetting] = &[
         about: "Concurrent slot migrations that a node sends, and that it receives",
     },
     ClusterSetting {
-        name: "min-in-sync",
+        name: MIN_IN_SYNC,
         default: "1",
         form: Form::Number { min: 0, max: 32 },
         unit: "",
-        about: "No effect in this version: replication is asynchronous (see min-replicas-to-write)",
+        about: "With write-safety strict, a primary refuses writes while fewer replicas are in sync",
     },
     ClusterSetting {
         name: MIN_REPLICAS_MAX_LAG,
@@ -232,11 +238,11 @@ pub static CLUSTER_SETTINGS: &[ClusterSetting] = &[
         about: "How long a failover waits for the primary to restart when all replicas lag by more than failover-max-loss",
     },
     ClusterSetting {
-        name: "stalled-member-timeout",
+        name: STALLED_MEMBER_TIMEOUT,
         default: "1000",
         form: Form::Number { min: 10, max: DAY_MS },
         unit: "ms",
-        about: "No effect in this version: replication is asynchronous",
+        about: "With write-safety strict, a replica that does not acknowledge a write for this long leaves the in-sync set",
     },
     ClusterSetting {
         name: "strict-reads",
@@ -246,11 +252,11 @@ pub static CLUSTER_SETTINGS: &[ClusterSetting] = &[
         about: "No effect in this version: reads on a primary always rely on its lease",
     },
     ClusterSetting {
-        name: "write-safety",
+        name: WRITE_SAFETY,
         default: "async",
-        form: Form::Word(&["async"]),
+        form: Form::Word(&["async", "strict"]),
         unit: "",
-        about: "When a write is acknowledged; this version has only asynchronous replication",
+        about: "With strict, replies wait for the in-sync replicas and a failover loses no acknowledged write",
     },
 ];
 

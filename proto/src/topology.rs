@@ -23,6 +23,7 @@ use crate::holding::Holding;
 use crate::ids::{
     AttemptId, ConfigEpoch, GroupId, Incarnation, NodeId, Position, ShardEpoch, ShardId, Version,
 };
+use crate::in_sync::Safety;
 use crate::layout::LayoutPlan;
 use crate::level::Level;
 use crate::library::{Libraries, Library};
@@ -158,6 +159,9 @@ pub struct ShardRow {
     pub last_attempt: AttemptId,
     /// A candidate below this position is refused.
     pub floor: Option<Position>,
+    /// Its `write-safety` and its in-sync set.
+    #[serde(skip)]
+    pub safety: Safety,
 }
 
 /// One changed row.

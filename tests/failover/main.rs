@@ -36,6 +36,7 @@ mod returns;
 mod scripts;
 mod silence;
 mod streams;
+mod strict;
 mod tracking;
 mod under_way;
 mod wired;

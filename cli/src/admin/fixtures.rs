@@ -49,6 +49,7 @@ pub(super) fn well() -> View {
         phase: ShardPhase::Steady,
         last_attempt: AttemptId(0),
         floor: None,
+        safety: Default::default(),
     }));
     let at = |slot| Slot::new(slot).expect("a slot");
     view.topology.set(Row::Slots(SlotRun { first: at(0), last: at(SLOTS - 1), owner: Some(SHARD) }));

@@ -2,6 +2,7 @@
 //!
 //! A finding has a kind and a subject that stay while its words change, so that whoever watches is told of it once.
 
+use super::in_sync;
 use super::view::{self, DISK_HANGS_MS, View};
 use crate::output;
 use capstan_meta::planner::{disks, validity};
@@ -139,7 +140,7 @@ fn awaited(view: &View, shard: &ShardRow) -> Option<String> {
     let away: Vec<String> = holders.into_iter().filter(is_away).map(|row| view.address(row.id)).collect();
     let (names, number) = (away.join(", "), shard.number);
     let mut advice = match away[..] {
-        [] => return None,
+        [] => return in_sync::awaited(view, shard),
         [_] => format!(
             "it waits for {names}, whose disk may have newer data: start that node, or run `capstan lost {names}` if it \
              is gone for good"
@@ -206,6 +207,7 @@ fn of_shard(
     // Without a quorum nobody hears of anybody.
     let known = replicas.into_iter().filter(|row| quorum && !view.is_lost(row));
     findings.extend(known.filter_map(|row| of_replica(view, row)));
+    findings.extend(in_sync::wrong(view, shard));
 }
 
 fn of_replica(view: &View, row: &NodeRow) -> Option<Finding> {

@@ -10,6 +10,7 @@ pub(crate) mod client;
 mod fixtures;
 pub(crate) mod formation;
 mod health;
+mod in_sync;
 mod interrupt;
 mod levels;
 mod maintenance;

@@ -206,6 +206,7 @@ mod tests {
                 phase: ShardPhase::Steady,
                 last_attempt: Default::default(),
                 floor: None,
+                safety: Default::default(),
             }));
         }
         view

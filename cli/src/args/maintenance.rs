@@ -100,6 +100,9 @@ pub(crate) enum SettingsCommand {
         /// New value, in the unit that `capstan settings` shows; an empty one restores the default
         #[arg(allow_hyphen_values = true)]
         value: String,
+        /// Set write-safety for this shard only; an empty value returns it to the cluster's
+        #[arg(long, value_name = "SHARD")]
+        shard: Option<String>,
         /// Retry the request with this id; it is applied at most once
         #[arg(long, value_name = "ID")]
         request_id: Option<RequestId>,

@@ -181,6 +181,7 @@ mod tests {
                     phase: ShardPhase::Steady,
                     last_attempt: Default::default(),
                     floor: None,
+                    safety: Default::default(),
                 }));
             }
             Verb::AddSlots(add) => {

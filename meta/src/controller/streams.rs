@@ -339,6 +339,7 @@ fn said(
         disk: last.disk.as_ref().map(disk),
         outrun_by: nodes(last.disk.iter().flat_map(|disk| &disk.outrun_by))?,
         disconnected: nodes(last.disk.iter().flat_map(|disk| &disk.disconnected))?,
+        in_sync: last.in_sync.as_ref().map(in_sync).transpose()?,
         reached: led
             .map(|(last, disk)| Reached { last, near: Position { batch: BatchNumber(disk.near), ..last } }),
     })
@@ -346,6 +347,11 @@ fn said(
 
 fn nodes<'a>(ids: impl Iterator<Item = &'a bytes::Bytes>) -> Result<Vec<NodeId>, BadMessage> {
     Ok(ids.map(|id| NodeId::from_slice(id)).collect::<Result<_, _>>()?)
+}
+
+fn in_sync(said: &v1::InSyncProposal) -> Result<(ShardEpoch, capstan_proto::in_sync::InSyncSet), BadMessage> {
+    let set = said.set.as_ref().filter(|set| set.members.len() <= crate::state::REPLICAS_MAX);
+    Ok((ShardEpoch(said.epoch), set.ok_or(BadMessage::Missing("in-sync set"))?.clone().try_into()?))
 }
 
 fn disk(said: &v1::DiskLog) -> Disk {
@@ -381,6 +387,7 @@ fn differs(old: &Said, new: &Said) -> bool {
         || old.disk != new.disk
         || old.outrun_by != new.outrun_by
         || old.disconnected != new.disconnected
+        || old.in_sync != new.in_sync
         || old.held != new.held
         || old.let_go != new.let_go
         || old.broken != new.broken

@@ -97,7 +97,11 @@ impl Cluster<'_> {
         };
         let replicas = shard.replicas.iter().filter_map(|id| self.topology.nodes.get(id));
         let complete = replicas.filter(|node| node.whole && !node.holding.missed_writes);
-        complete.filter(|node| self.heartbeat(node).is_some_and(follows)).count()
+        let is_member = |node: &&NodeRow| {
+            !self.topology.is_strict(shard)
+                || shard.safety.in_sync.incarnation_of(node.id) == Some(node.incarnation)
+        };
+        complete.filter(is_member).filter(|node| self.heartbeat(node).is_some_and(follows)).count()
     }
 
     fn shards(&self, page: &mut Page) {
@@ -126,9 +130,15 @@ impl Cluster<'_> {
         );
         page.gauges(
             "capstan_meta_shard_replicas_in_sync",
-            "Replicas that are up and have a complete copy from the present primary; leader only",
+            "Replicas that are up and have a complete copy from the present primary; in strict mode, members of the in-sync set; leader only",
             ["shard"],
             shards().map(|shard| (label(shard), self.replicas_in_sync(shard))),
+        );
+        page.gauges(
+            "capstan_meta_shard_replicas_required",
+            "In-sync replicas that a shard needs to take writes: min-in-sync in strict mode, else 0; leader only",
+            ["shard"],
+            shards().map(|shard| (label(shard), self.topology.min_in_sync(shard))),
         );
     }
 

@@ -113,7 +113,7 @@ pub(super) fn reached(view: &View<'_>, shard: &ShardRow) -> Option<Reached> {
 
 /// The primary's disk, if that is back with a log of the epoch that it led, and of all slots that came in it (►22), and the best
 /// one has all of that.
-fn of_primary(view: &View<'_>, shard: &ShardRow, best: CandidatePosition) -> Option<Disk> {
+pub(super) fn of_primary(view: &View<'_>, shard: &ShardRow, best: CandidatePosition) -> Option<Disk> {
     let row = view.topology.nodes.get(&shard.primary)?;
     let position = recovered(view, shard, row)?;
     let mut disk = view.present(shard.primary)?.disk.filter(|disk| !disk.stale)?;

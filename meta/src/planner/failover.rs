@@ -6,10 +6,11 @@
 //! the primary has. Where none has, or the silent one was heard of further on, acknowledged writes are at stake: it, or a
 //! primary that is only cut off, has the time of another lease to come back. Then what is left takes over, and the history
 //! says what that may cost. It refuses to act while the primary is heard claiming its shard: it lacks no more than a quorum
-//! of the meta group. What disks add to all this is in [`super::disks`].
+//! of the meta group. What disks add to all this is in [`super::disks`], and what strict mode changes
+//! in [`super::in_sync`].
 
 use super::candidates::{self, CandidatePosition};
-use super::{Asked, Decision, Promotion, View, disks, holder, last_heartbeat, validity};
+use super::{Asked, Decision, Promotion, View, disks, holder, in_sync, last_heartbeat, validity};
 use crate::lease::Holder;
 use crate::state::{Consent, Fence};
 use capstan_proto::env::Boot;
@@ -39,19 +40,30 @@ pub fn plan(view: &View<'_>, shard: &ShardRow) -> Option<Decision> {
     };
     let answers = answers(view, shard, &candidates, asked);
     let waited = view.now.since(asked.at);
-    let Some(best) = candidates::highest_free(view, shard, &answers) else {
+    let member = in_sync::successor(view, shard, &answers);
+    let Some(best) = member.or_else(|| candidates::highest_free(view, shard, &answers)) else {
         return (waited >= ASK_LIMIT || candidates.is_empty()).then_some(Decision::GiveUp(old));
     };
     let row = view.topology.nodes.get(&best.node)?;
-    let stake = if row.whole { stake(view, shard, (&candidates, &answers), best) } else { Stake::Little };
-    let wait = disks::wait(view, shard, fence, best);
-    if waited < patience(view, (fence, stake), answers.len() == candidates.len())
-        || wait.as_ref().is_some_and(|wait| waited < wait.limit)
-        || validity::is_too_stale(view, shard, best)
-    {
-        return None;
-    }
-    let loss = disks::loss(view, shard, best, wait.as_ref()).or_else(|| validity::loss(view, shard, best));
+    let all_answered = answers.len() == candidates.len();
+    let loss = if member.is_some() {
+        (waited >= patience(view, (fence, Stake::Little), all_answered))
+            .then_some(in_sync::NOTHING_LOST)?
+            .to_owned()
+    } else {
+        let stake = if row.whole { stake(view, shard, (&candidates, &answers), best) } else { Stake::Little };
+        let wait = disks::wait(view, shard, fence, best);
+        if waited < patience(view, (fence, stake), all_answered)
+            || wait.as_ref().is_some_and(|wait| waited < wait.limit)
+            || validity::is_too_stale(view, shard, best)
+            || in_sync::must_wait(view, shard, best)
+        {
+            return None;
+        }
+        let loss =
+            disks::loss(view, shard, best, wait.as_ref()).or_else(|| validity::loss(view, shard, best));
+        loss.unwrap_or_else(|| stake.in_words().to_owned())
+    };
     let reached =
         disks::reached(view, shard).map(|reached| format!("; the primary had reached {}", reached.last));
     Some(Decision::Promote(Box::new(Promotion {
@@ -62,7 +74,7 @@ pub fn plan(view: &View<'_>, shard: &ShardRow) -> Option<Decision> {
         fence,
         attempt: None,
         consent: if row.whole { Consent::None } else { disks::consent(view, shard)? },
-        why: format!("{}{}", why(fence), loss.as_deref().unwrap_or(stake.in_words())),
+        why: format!("{}{loss}", why(fence)),
         evidence: evidence(view, old, (fence, &candidates), (&answers, waited))
             + &reached.unwrap_or_default(),
     })))

@@ -4,11 +4,12 @@
 //! everything, so that nothing depends on an event having been seen. One file a kind of decision: [`failover`] puts a
 //! replica in the place of a primary that has ended, [`restart`] a new life in the place of one of which no copy is
 //! left, [`planned`] begins and ends attempts, [`migrations`] ends migrations, [`reports`] is what nodes say of themselves, [`candidates`] who could take
-//! over, [`disks`] who is waited for. It refuses to decide anything twice: what is proposed and not settled is the caller's `busy`.
+//! over, [`disks`] who is waited for, [`in_sync`] what strict mode adds. It refuses to decide anything twice: what is proposed and not settled is the caller's `busy`.
 
 pub mod candidates;
 pub mod disks;
 pub mod failover;
+pub mod in_sync;
 pub(crate) mod layout;
 pub mod migrations;
 pub(crate) mod orphans;
@@ -72,6 +73,8 @@ pub struct Said {
     pub outrun_by: Vec<NodeId>,
     /// Its replicas that it has gone on without (►24).
     pub disconnected: Vec<NodeId>,
+    /// The in-sync set that it proposes as the primary of this epoch (►16).
+    pub in_sync: Option<(ShardEpoch, capstan_proto::in_sync::InSyncSet)>,
     /// How far it had come when it last led: the one word that outlives a heartbeat, and a life.
     pub reached: Option<disks::Reached>,
 }

@@ -21,6 +21,7 @@ pub(super) fn plan(view: &View<'_>) -> Vec<Decision> {
             moved(row, said),
             log(view, row, said),
             whole(view, row, said),
+            super::in_sync::proposal(view, row, said),
             served(view, row, said),
             held(view, *node, said),
         ];

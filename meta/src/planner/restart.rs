@@ -7,7 +7,7 @@
 
 use super::candidates::{self, CandidatePosition};
 use super::{Decision, Promotion, View, disks, holder, last_heartbeat};
-use crate::state::{Consent, Fence};
+use crate::state::{Consent, Fence, in_sync};
 use capstan_proto::topology::{NodeRow, ShardRow, Topology};
 
 /// The promotion of what is left of a shard whose primary is in a new life, or lost, if that is due.
@@ -22,7 +22,8 @@ pub fn plan(view: &View<'_>, shard: &ShardRow) -> Option<Decision> {
     let best = disks::members(view, shard).into_iter().max_by_key(|row| (has(row), row.id == node.id))?;
     let position = has(best).unwrap_or_default();
     let missing = disks::missing(view, shard, CandidatePosition { node: best.id, position });
-    if best.dead || !missing.is_empty() || !candidates::of(view, shard).is_empty() {
+    let may_succeed = in_sync::may_succeed(view.topology, shard, best.id, view.rules);
+    if best.dead || !may_succeed || !missing.is_empty() || !candidates::of(view, shard).is_empty() {
         return None;
     }
     let old = holder(shard);

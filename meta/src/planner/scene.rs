@@ -69,6 +69,7 @@ impl Scene {
             phase: ShardPhase::Steady,
             last_attempt: AttemptId(7),
             floor: None,
+            safety: Default::default(),
         }));
         Self {
             topology,
@@ -121,6 +122,7 @@ impl Scene {
             disk: None,
             outrun_by: Vec::new(),
             disconnected: Vec::new(),
+            in_sync: None,
             reached: self.said.get(&id).and_then(|said| said.reached),
         };
         self.said.insert(id, said);

@@ -103,16 +103,13 @@ impl State {
             }
             body => body,
         };
+        let (rules, now) = (entry.switches.rules, self.latest.max(command.at));
         match body {
             Body::Found { group } => members::found(self, *group),
-            Body::Register(register) => {
-                members::register(self, register, command.leader, entry.switches.rules)
-            }
-            Body::Dead { node, token } => {
-                members::dead(self, (*node, *token), None, command.leader, entry.switches.rules)
-            }
+            Body::Register(register) => members::register(self, register, command.leader, rules),
+            Body::Dead { node, token } => members::dead(self, (*node, *token), None, command.leader, rules),
             Body::Exited { node, token, exit } => {
-                members::dead(self, (*node, *token), Some(*exit), command.leader, entry.switches.rules)
+                members::dead(self, (*node, *token), Some(*exit), command.leader, rules)
             }
             Body::Update { node, incarnation, what } => members::update(self, *node, *incarnation, what),
             Body::Join { node, role } => members::joining::join(self, *node, *role),
@@ -133,11 +130,9 @@ impl State {
             Body::EndAttempt { shard, attempt, why } => planned::end(self, *shard, *attempt, why),
             Body::Drain { node, what } => planned::drain(self, *node, *what),
             Body::Note { shard, node, what, evidence } => notes::note(self, *shard, *node, *what, evidence),
-            Body::SetSetting { name, value } => {
-                settings::set_setting(self, name, value, self.latest.max(command.at))
-            }
+            Body::SetSetting { name, value } => settings::set_setting(self, (name, value), now, rules),
             Body::InitSetting { node, name, value } => {
-                settings::init_setting(self, *node, (name, value), self.latest.max(command.at))
+                settings::init_setting(self, *node, (name, value), now, rules)
             }
             Body::Raise { level, evidence } => levels::raise(self, *level, evidence),
             Body::Evict { node, incarnation, why } => members::evict(self, *node, *incarnation, why),
@@ -147,11 +142,11 @@ impl State {
             Body::BeginMigration { request, why } => migrations::begin(self, request, why)
                 .map(|change| layout::stopped_by(self, command.leader.is_none(), change)),
             Body::EndMigration { migration, end } => {
-                migrations::end(self, *migration, end, command.leader, entry.switches.rules)
+                migrations::end(self, *migration, end, command.leader, rules)
                     .map(|change| layout::stopped_by(self, command.leader.is_none(), change))
             }
-            Body::Layout(change) => layout::judge(self, change, command.request, entry.switches.rules),
-            Body::Restore(what) => restore::judge(self, what, entry.switches.rules),
+            Body::Layout(change) => layout::judge(self, change, command.request, rules),
+            Body::Restore(what) => restore::judge(self, what, rules),
             Body::Libraries(change) => libraries::judge(self, change),
             Body::Users(change) => users::judge(self, change),
             // A message holds neither.

@@ -324,6 +324,16 @@ pub enum NodeUpdate {
     /// The meta leader hears it again, or has not heard it for a node timeout.
     #[serde(skip)]
     Reachable(bool),
+    /// As a primary it proposes another in-sync set (►16).
+    #[serde(skip)]
+    InSync {
+        /// The shard.
+        shard: ShardId,
+        /// The epoch that it leads.
+        epoch: ShardEpoch,
+        /// The new members, and the revision that they replace.
+        set: capstan_proto::in_sync::InSyncSet,
+    },
 }
 
 /// As what a node joins.

@@ -9,7 +9,7 @@ use super::history::Subject;
 use super::outcome::Done;
 use super::planted::{Bug, Switches};
 use super::rejection::Rejection;
-use super::{State, holders};
+use super::{State, holders, in_sync};
 use capstan_proto::holding::Holding;
 use capstan_proto::ids::{LeaderId, NodeId, Position, ShardEpoch};
 use capstan_proto::level::Level;
@@ -41,6 +41,7 @@ pub(super) fn promote(
     if judged {
         judge_copy(state, shard, candidate, promote)?;
     }
+    in_sync::judge_promotion(&state.topology, shard, promote, switches.rules)?;
     let Some(group) = state.topology.group else { return Err(Rejection::NotFounded) };
 
     let config_epoch = state.topology.config_epoch.next();
@@ -59,6 +60,7 @@ pub(super) fn promote(
         replicas,
         // Whatever attempt was under way is over: its holder is no primary under this epoch any more (►14).
         phase: ShardPhase::Steady,
+        safety: in_sync::after_promotion(&state.topology, shard, promote, switches.rules),
         ..shard.clone()
     };
     let mut rows = vec![

@@ -66,7 +66,11 @@ pub(crate) fn may_leave_unserved(
     is_in_touch: impl Fn(&NodeRow) -> bool,
 ) -> Result<(), Rejection> {
     let is_current = |row: &NodeRow| {
-        ![node.id, shard.primary].contains(&row.id) && row.whole && !row.dead && !row.holding.missed_writes
+        ![node.id, shard.primary].contains(&row.id)
+            && row.whole
+            && !row.dead
+            && !row.holding.missed_writes
+            && super::in_sync::may_succeed(topology, shard, row.id, Rules::ALL)
     };
     if !holds(topology, node)
         || holders(topology, shard).into_iter().any(|row| is_current(row) && is_in_touch(row))

@@ -29,6 +29,9 @@ pub enum Broken {
     /// Replicas stand in id order.
     #[error("the replicas of shard {0} are out of order, or too many")]
     ReplicasUnordered(ShardId),
+    /// I7: a member of an in-sync set that is no replica of the shard.
+    #[error("the in-sync set of shard {0} names a node that is not its replica")]
+    InSyncUnfit(ShardId),
     /// ►14: an attempt that has no number of its own, or a candidate that is no replica.
     #[error("shard {0} is in an attempt that does not fit it")]
     AttemptUnfit(ShardId),
@@ -221,6 +224,9 @@ fn members(topology: &Topology) -> Result<(), Broken> {
         }
         if !shard.replicas.is_sorted() || shard.replicas.len() > REPLICAS_MAX {
             return Err(Broken::ReplicasUnordered(*id));
+        }
+        if shard.safety.in_sync.members.iter().any(|member| !shard.replicas.contains(&member.node)) {
+            return Err(Broken::InSyncUnfit(*id));
         }
         if let Some((attempt, candidate)) = shard.phase.planned()
             && (attempt > shard.last_attempt || !shard.replicas.contains(&candidate))

@@ -11,8 +11,10 @@ use super::history::{BYTES_MAX, Subject};
 use super::message::Message;
 use super::outcome::{Done, Outcome};
 use super::rejection::Rejection;
+use capstan_proto::in_sync::WriteSafety;
 use capstan_proto::level::Level;
 use capstan_proto::rpc::convert::BadMessage;
+use capstan_proto::settings::WRITE_SAFETY;
 use capstan_proto::topology::Row;
 
 /// Everybody who takes part reads this level, as the leader has heard from each.
@@ -62,6 +64,12 @@ impl Command {
     }
 }
 
+fn needs_strict_mode(name: &str, value: &str) -> bool {
+    WriteSafety::shard_of(name).is_some()
+        || name.eq_ignore_ascii_case(WRITE_SAFETY)
+            && value.trim().eq_ignore_ascii_case(WriteSafety::Strict.name())
+}
+
 impl Body {
     fn for_log(self, level: Level) -> Result<Self, Rejection> {
         match self {
@@ -71,6 +79,9 @@ impl Body {
             }
             Self::Promote(Promote { consent: Consent::Recovered, .. }) if level < Level::FIFTH => {
                 Err(Rejection::LevelTooLow { needs: Level::FIFTH, level })
+            }
+            Self::SetSetting { name, value } if level < Level::SIXTH && needs_strict_mode(&name, &value) => {
+                Err(Rejection::LevelTooLow { needs: Level::SIXTH, level })
             }
             // They have an older form, which the first release reads.
             Self::Register(_) | Self::Update { .. } if level < Level::SECOND => Ok(self),

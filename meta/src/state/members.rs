@@ -286,6 +286,9 @@ pub(super) fn update(
             let told = format!("node {node} is unreachable: no heartbeat for a node timeout");
             (NodeRow { reach: Reach { unreachable: true, ..row.reach }, ..row.clone() }, told)
         }
+        NodeUpdate::InSync { shard, epoch, set } => {
+            return super::in_sync::propose(state, row, (*shard, *epoch), set);
+        }
         NodeUpdate::KeptLog { shard, kept } => return holders::log_is(row, *shard, *kept),
         NodeUpdate::MissedWrites { shard, epoch, missed } => {
             return holders::missed_writes(state, row, (*shard, *epoch), *missed);

@@ -70,6 +70,7 @@ impl Message {
                 let what = NodeUpdate::MissedWrites { shard, epoch, missed };
                 Body::Update { node: NodeId::from_slice(&node)?, incarnation: life(incarnation)?, what }
             }
+            Deed::InSync(change) => in_sync(change)?,
             Deed::Reachable(v1::Reachable { node, incarnation, reachable }) => Body::Update {
                 node: NodeId::from_slice(&node)?,
                 incarnation: life(incarnation)?,
@@ -112,6 +113,12 @@ impl Message {
     }
 }
 
+fn in_sync(change: v1::InSyncChange) -> Result<Body, BadMessage> {
+    let (shard, epoch) = (ShardId::from_slice(&change.shard)?, ShardEpoch(change.epoch));
+    let what = NodeUpdate::InSync { shard, epoch, set: change.set.unwrap_or_default().try_into()? };
+    Ok(Body::Update { node: NodeId::from_slice(&change.node)?, incarnation: life(change.incarnation)?, what })
+}
+
 fn life(life: Option<v1::Incarnation>) -> Result<Incarnation, BadMessage> {
     life.ok_or(BadMessage::Missing("incarnation"))?.try_into()
 }
@@ -121,24 +128,7 @@ fn deed(body: &Body) -> Option<(Level, Deed)> {
     let id = |node: &NodeId| node.0.to_vec().into();
     Some(match body {
         Body::Register(register) => (Level::SECOND, Deed::Register(register.into())),
-        Body::Update { node, incarnation, what: NodeUpdate::Addresses(addresses) } => {
-            let (node, incarnation) = (id(node), Some(incarnation.into()));
-            let new = v1::NewAddresses { node, incarnation, addresses: Some(addresses.into()) };
-            (Level::SECOND, Deed::Addresses(new))
-        }
-        Body::Update { node, incarnation, what: NodeUpdate::KeptLog { shard, kept } } => {
-            let (node, incarnation, shard) = (id(node), Some(incarnation.into()), shard.0.to_vec().into());
-            (Level::SIXTH, Deed::KeptLog(v1::KeptLog { node, incarnation, shard, kept: *kept }))
-        }
-        Body::Update { node, incarnation, what: NodeUpdate::MissedWrites { shard, epoch, missed } } => {
-            let (node, incarnation, shard) = (id(node), Some(incarnation.into()), shard.0.to_vec().into());
-            let said = v1::MissedWrites { node, incarnation, shard, epoch: epoch.0, missed: *missed };
-            (Level::SIXTH, Deed::MissedWrites(said))
-        }
-        Body::Update { node, incarnation, what: NodeUpdate::Reachable(reachable) } => {
-            let (node, incarnation) = (id(node), Some(incarnation.into()));
-            (Level::SIXTH, Deed::Reachable(v1::Reachable { node, incarnation, reachable: *reachable }))
-        }
+        Body::Update { node, incarnation, what } => return update(node, incarnation, what),
         Body::Raise { level, evidence } => {
             (*level, Deed::Raise(v1::Raise { level: level.0, evidence: evidence.clone() }))
         }
@@ -171,7 +161,6 @@ fn deed(body: &Body) -> Option<(Level, Deed)> {
         // They have a form of their own, of the first release.
         Body::Found { .. }
         | Body::Dead { .. }
-        | Body::Update { what: NodeUpdate::Whole { .. }, .. }
         | Body::Join { .. }
         | Body::AddSlots { .. }
         | Body::Replicate { .. }
@@ -184,6 +173,40 @@ fn deed(body: &Body) -> Option<(Level, Deed)> {
         | Body::Drain { .. }
         | Body::Note { .. }
         | Body::Message(_) => return None,
+    })
+}
+
+fn update(node: &NodeId, incarnation: &Incarnation, what: &NodeUpdate) -> Option<(Level, Deed)> {
+    let (node, incarnation) = (node.0.to_vec().into(), Some(incarnation.into()));
+    let id = |shard: &ShardId| shard.0.to_vec().into();
+    Some(match what {
+        NodeUpdate::Addresses(addresses) => {
+            let new = v1::NewAddresses { node, incarnation, addresses: Some(addresses.into()) };
+            (Level::SECOND, Deed::Addresses(new))
+        }
+        NodeUpdate::KeptLog { shard, kept } => {
+            (Level::SIXTH, Deed::KeptLog(v1::KeptLog { node, incarnation, shard: id(shard), kept: *kept }))
+        }
+        NodeUpdate::MissedWrites { shard, epoch, missed } => {
+            let said =
+                v1::MissedWrites { node, incarnation, shard: id(shard), epoch: epoch.0, missed: *missed };
+            (Level::SIXTH, Deed::MissedWrites(said))
+        }
+        NodeUpdate::Reachable(reachable) => {
+            (Level::SIXTH, Deed::Reachable(v1::Reachable { node, incarnation, reachable: *reachable }))
+        }
+        NodeUpdate::InSync { shard, epoch, set } => {
+            let change = v1::InSyncChange {
+                node,
+                incarnation,
+                shard: id(shard),
+                epoch: epoch.0,
+                set: Some(set.into()),
+            };
+            (Level::SIXTH, Deed::InSync(change))
+        }
+        // It has a form of its own, of the first release.
+        NodeUpdate::Whole { .. } => return None,
     })
 }
 

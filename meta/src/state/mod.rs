@@ -3,7 +3,7 @@
 //! `apply(state, entry, command) -> (state, outcome, changed rows)`. No clock, no chance, no I/O (I1): time and random
 //! ids travel inside commands. Every command is judged before anything is touched, so a rejection changes nothing but
 //! the table of finished requests. A command is judged in one file of its own kind: [`members`], [`slots`],
-//! [`failover`], [`holders`], [`planned`], [`migrations`], [`replicas`], [`asked`], [`layout`], [`notes`], [`settings`], [`libraries`], [`users`], [`levels`], [`restore`]; [`apply`] orders the steps; [`invariants`] says what must hold
+//! [`failover`], [`holders`], [`in_sync`], [`planned`], [`migrations`], [`replicas`], [`asked`], [`layout`], [`notes`], [`settings`], [`libraries`], [`users`], [`levels`], [`restore`]; [`apply`] orders the steps; [`invariants`] says what must hold
 //! after each. What two releases that read one log must agree on is in [`levels`].
 
 mod apply;
@@ -14,6 +14,7 @@ mod command;
 mod failover;
 mod history;
 pub mod holders;
+pub mod in_sync;
 pub mod invariants;
 pub(crate) mod layout;
 mod levels;

@@ -73,7 +73,7 @@ pub(super) fn judge(
             "none was heard for {} ms; shard {} must keep {} and keeps {}",
             what.alone_ms,
             from.number,
-            kept_min(topology),
+            kept_min(topology, from),
             staying.collect::<Vec<_>>().join(", ")
         ),
         subject: Subject::shard(to.id, &[node, to.primary, from.primary]),
@@ -106,14 +106,15 @@ pub(crate) fn can_spare(topology: &Topology, shard: &ShardRow, heirs: &[&NodeRow
     let home = topology.nodes.get(&shard.primary).map(NodeRow::machine);
     let elsewhere = heirs.iter().filter(|row| Some(row.machine()) != home).map(|row| row.id);
     heirs.iter().any(|row| row.id == node)
-        && heirs.len() as u64 > kept_min(topology)
+        && heirs.len() as u64 > kept_min(topology, shard)
         && !elsewhere.eq([node])
         && !topology.drained.contains(&shard.primary)
 }
 
 /// The barrier, and what writes need. Never less than one: who gave his last replica would be the next to ask for it.
-fn kept_min(topology: &Topology) -> u64 {
-    topology.setting_number(MIGRATION_BARRIER).max(topology.setting_number(MIN_REPLICAS_TO_WRITE)).max(1)
+fn kept_min(topology: &Topology, shard: &ShardRow) -> u64 {
+    let for_writes = topology.setting_number(MIN_REPLICAS_TO_WRITE).max(topology.min_in_sync(shard));
+    topology.setting_number(MIGRATION_BARRIER).max(for_writes).max(1)
 }
 
 impl From<&ReplicaMove> for v1::ReplicaMove {

@@ -10,6 +10,7 @@ use super::outcome::Done;
 use super::rejection::Rejection;
 use super::{State, invariants};
 use capstan_proto::ids::{AttemptId, ConfigEpoch, GroupId, ShardEpoch};
+use capstan_proto::in_sync::{InSyncSet, Safety};
 use capstan_proto::rpc::convert::BadMessage;
 use capstan_proto::rpc::v1;
 use capstan_proto::rules::{Rule, Rules};
@@ -74,6 +75,8 @@ fn rows(last: &Topology, group: GroupId, leap: u64) -> Vec<Row> {
             config_epoch: ConfigEpoch(beyond(shard.config_epoch.0)),
             last_attempt: AttemptId(beyond(shard.last_attempt.0)),
             phase: ShardPhase::Steady,
+            // A member may have been removed unseen. The primary proposes them again.
+            safety: Safety { in_sync: InSyncSet::default(), ..shard.safety },
             ..shard.clone()
         }));
     }

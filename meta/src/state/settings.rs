@@ -1,14 +1,16 @@
 //! Settings of the cluster: judged by their rows in `capstan_proto::settings`; a lowered TTL stays in force (►10).
 
-use super::State;
 use super::change::{Change, EventText, LoweredTtl, within};
 use super::history::Subject;
 use super::outcome::Done;
 use super::rejection::Rejection;
+use super::{State, in_sync};
 use capstan_proto::env::UnixMs;
 use capstan_proto::ids::NodeId;
+use capstan_proto::in_sync::WriteSafety;
 use capstan_proto::level::Level;
-use capstan_proto::settings::{ClusterSetting, NODE_TIMEOUT, VALUE_MAX, is_mark};
+use capstan_proto::rules::Rules;
+use capstan_proto::settings::{ClusterSetting, Form, NODE_TIMEOUT, VALUE_MAX, WRITE_SAFETY, is_mark};
 use capstan_proto::timing::counted_by_leader;
 use capstan_proto::topology::Row;
 use std::time::Duration;
@@ -16,13 +18,26 @@ use std::time::Duration;
 const NAME_MAX: usize = 64;
 
 /// `now` is the latest time that any command carried, this one included.
-pub(super) fn set_setting(state: &State, name: &str, value: &str, now: UnixMs) -> Result<Change, Rejection> {
+pub(super) fn set_setting(
+    state: &State,
+    (name, value): (&str, &str),
+    now: UnixMs,
+    rules: Rules,
+) -> Result<Change, Rejection> {
     within("the name of a setting", name, NAME_MAX)?;
     within("the value of a setting", value, VALUE_MAX)?;
     // As long as an older release may read the log, it is judged as that would (I1).
+    let has_strict_mode = state.topology.level >= Level::SIXTH;
+    if let Some(shard) = WriteSafety::shard_of(name).filter(|_| has_strict_mode) {
+        return in_sync::set_own(state, shard, value, rules);
+    }
     let setting = ClusterSetting::find(name)
         .filter(|setting| setting.since() <= state.topology.level)
         .ok_or_else(|| Rejection::UnknownSetting { name: name.escape_debug().to_string() })?;
+    let setting = match setting.name {
+        WRITE_SAFETY if !has_strict_mode => &ClusterSetting { form: Form::Word(&["async"]), ..*setting },
+        _ => setting,
+    };
     let accepted = setting.check(value).map_err(|want| Rejection::BadSetting {
         name: setting.name.to_owned(),
         value: value.escape_debug().to_string(),
@@ -45,13 +60,16 @@ pub(super) fn set_setting(state: &State, name: &str, value: &str, now: UnixMs) -
     let keeps_default = state.topology.level >= Level::SIXTH && !is_mark(setting.name);
     let is_kept = accepted.value != setting.default || keeps_default;
     let kept = if is_kept { accepted.value.clone() } else { String::new() };
-    let row = Row::Setting { name: setting.name.to_owned(), value: kept };
+    let mut rows = vec![Row::Setting { name: setting.name.to_owned(), value: kept }];
+    if setting.name == WRITE_SAFETY {
+        rows.extend(in_sync::follow_cluster(&state.topology, &accepted.value, rules));
+    }
     let lowered = match setting.name {
         NODE_TIMEOUT => lowered_ttl(state, &accepted.value, now),
         _ => None,
     };
     let done = Done::SettingStored { value: accepted.value, clamped_from };
-    Ok(Change { lowered, ..Change::told(done, vec![row], told) })
+    Ok(Change { lowered, ..Change::told(done, rows, told) })
 }
 
 /// A value from a node's configuration counts only while the setting has never been set: the first one wins.
@@ -60,11 +78,12 @@ pub(super) fn init_setting(
     node: NodeId,
     (name, value): (&str, &str),
     now: UnixMs,
+    rules: Rules,
 ) -> Result<Change, Rejection> {
     if ClusterSetting::find(name).is_some_and(|row| state.topology.settings.contains_key(row.name)) {
         return Ok(Change::nothing(Done::Updated));
     }
-    let mut change = set_setting(state, name, value, now)?;
+    let mut change = set_setting(state, (name, value), now, rules)?;
     if let Some(told) = &mut change.told {
         told.why = match value.is_empty() {
             true => format!("an earlier reset overrides the configuration of node {node}"),

@@ -135,6 +135,7 @@ impl View {
             phase: ShardPhase::Steady,
             last_attempt: capstan_proto::ids::AttemptId(0),
             floor: None,
+            safety: Default::default(),
         }));
         if let (Some(first), Some(last)) = (Slot::new(0), Slot::new(SLOTS - 1)) {
             topology.set(Row::Slots(SlotRun { first, last, owner: Some(shard) }));
@@ -313,7 +314,9 @@ impl View {
     /// Whether reads go on while the cluster is down (opt-in).
     #[must_use]
     pub fn reads_when_down(&self) -> bool {
-        self.standing == ViewSource::Live && self.topology.setting_on(READS_WHEN_DOWN)
+        self.standing == ViewSource::Live
+            && self.topology.setting_on(READS_WHEN_DOWN)
+            && !self.shard().is_some_and(|shard| self.topology.is_strict(shard))
     }
 
     /// What this node may do with a slot, for [`crate::store::Lanes::set_access`]. A slot of its own while the cluster

@@ -1,5 +1,6 @@
 //! A reply that comes later than its command has returned.
 
+use crate::engine::Engine;
 use crate::engine::outbox::Stamp;
 use crate::resp::Error;
 use capstan_proto::env::BoxFuture;
@@ -18,6 +19,15 @@ impl Answer {
     #[must_use]
     pub fn without_data(reply: Result<Option<Vec<u8>>, Error>) -> Self {
         Self { reply, stamp: Stamp::default() }
+    }
+
+    /// What it depends on now. In strict mode a timeout is a read: it says that there was nothing to take (I8).
+    #[must_use]
+    pub fn stamp_on(&self, engine: &Engine) -> Stamp {
+        if !(matches!(self.reply, Ok(None)) && engine.log.in_sync().is_strict()) {
+            return self.stamp;
+        }
+        Stamp { batch: 0, under_lease: true, tenure: engine.serving.tenure(engine.env.clock.boot()) }
     }
 }
 

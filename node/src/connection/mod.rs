@@ -332,6 +332,7 @@ impl Connection {
             }
         };
         self.place.client().note_blocked(false);
+        let stamp = answer.stamp_on(&self.core);
         let mut out = Reply::over(output::borrow(), self.session.resp);
         match answer.reply {
             Ok(Some(bytes)) => out.raw(&bytes),
@@ -345,7 +346,7 @@ impl Connection {
             out.truncate(0);
         }
         self.session.note_written(answer.stamp.tenure.epoch, answer.stamp.batch);
-        self.send(out.into_bytes(), answer.stamp).await
+        self.send(out.into_bytes(), stamp).await
     }
 
     /// Sends a file as fast as the client takes it. The connection ends behind it.

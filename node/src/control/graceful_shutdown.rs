@@ -188,6 +188,7 @@ mod tests {
             phase: ShardPhase::Steady,
             last_attempt: AttemptId(0),
             floor: None,
+            safety: Default::default(),
         }));
         topology
     }

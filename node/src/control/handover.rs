@@ -95,6 +95,9 @@ async fn give_up(life: &Arc<Life>, attempt: Attempt) -> Option<Position> {
     let position = sealed.await?;
     let log = &life.core.log;
     log.until_acked(position.batch.0, |log| may_give_up(log, attempt, position).then_some(())).await;
+    if attempt.catch_up == CatchUp::Whole {
+        log.until(|log| (log.in_sync().gate() >= position.batch.0).then_some(())).await;
+    }
     log.journal().until_passed(position.batch.0).await;
     // Everything that waits was sent: it leaves under the lease that is still held.
     life.core.releases.release(&life.core, log.sent());

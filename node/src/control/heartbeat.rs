@@ -311,6 +311,7 @@ fn told(life: &Life, claim: Option<Lead>) -> v1::HeartbeatRequest {
             .map(|(id, keys)| v1::LetGo { id: Some((&id).into()), keys, broken: report.is_broken(id, claim) })
             .collect(),
         taken_in: report.taken_in(claim).into_iter().map(taken_in).collect(),
+        in_sync: super::in_sync::told(life),
         unexplained: report.unexplained(claim),
         users: Some((&*life.users_kept.lock()).into()),
         ..v1::HeartbeatRequest::default()

@@ -11,6 +11,7 @@ use crate::clients::blocking::{self, Why};
 use crate::control::Control;
 use crate::engine::slot_handoff;
 use crate::log::Required;
+use crate::log::in_sync::Orders;
 use crate::migration::Imports;
 use crate::replication::{Receiver, replaced};
 use crate::store::NodeWide;
@@ -242,6 +243,8 @@ impl Installer {
         let shown = core.view.load_full();
         let view = shown.next(Arc::clone(topology), life.node, incarnation, ViewSource::Live, now);
         core.log.set_heirs(role::heirs(topology, life.node));
+        core.log.in_sync().set_of_strict_shard(view.shard().is_some_and(|shard| topology.is_strict(shard)));
+        core.log.follow_in_sync(Orders::of(topology, life.node, life.incarnation));
         let (before, terms) = (self.terms.take(), LocalView::of(&view));
         if terms.is_some() && terms == before {
             if shown.topology().settings != topology.settings {

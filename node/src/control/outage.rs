@@ -95,7 +95,7 @@ fn log(event: Event, shard: &str, why: &str) {
              clients get CLUSTERDOWN"
         ),
         Event::Began(Cause::TooFewReplicas) => tracing::warn!(
-            "primary of shard {shard} refuses writes: it has fewer replicas than min-replicas-to-write, clients get NOREPLICAS"
+            "primary of shard {shard} refuses writes: it has fewer replicas than min-replicas-to-write or min-in-sync, clients get NOREPLICAS"
         ),
         Event::Began(Cause::NoMetaGroup) => tracing::warn!(why, "the meta group is unreachable"),
         Event::Ended(cause, lasted) => {

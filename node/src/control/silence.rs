@@ -34,7 +34,7 @@ pub(crate) async fn run(life: Arc<Life>) {
             beaten = now;
             life.urge.notify_one();
         }
-        if contact.is_lost() && !core.serving.covers(now) {
+        if (contact.is_lost() || core.log.in_sync().is_strict()) && !core.serving.covers(now) {
             core.releases.sweep(core);
         }
         outages.look(&life, now);

@@ -15,8 +15,8 @@ use crate::commands::session::{ReplyMode, Session};
 use crate::commands::{Ctx, Flags, Spec, pause, work};
 use crate::core::NodeCore;
 use crate::metrics::trace::Touched;
-use crate::resp::Reply;
 use crate::resp::args::OwnedArgs;
+use crate::resp::{Error, Reply};
 use crate::store::log::take_logged;
 use crate::store::moving::Way;
 use crate::store::{Access, Data, Locked, Patience};
@@ -79,7 +79,7 @@ impl LongCall {
             touched.add(&core.lanes, call.keys);
             touched.end();
         }
-        if core.log.journal().is_on() {
+        if core.log.journal().is_on() || core.log.in_sync().is_strict() {
             super::mind_disk(core, session, [call].into_iter(), &mut ran);
         }
         ran.note_logged(session);
@@ -125,7 +125,8 @@ pub(super) fn one(
         }
         Err(Refused::Error(error)) => {
             call::refuse(core, session, out, call.command, &error);
-            false
+            // These two say that a key is missing (I8).
+            matches!(error, Error::Ask { .. } | Error::TryAgain) && core.log.in_sync().is_strict()
         }
     };
     // It holds for a whole transaction, too.
@@ -189,7 +190,9 @@ fn attempt(
         Patience::Blocks => account.begins(now.boot),
     }
     // A replica's reads, and INFO of a node without a lease, rest on none: their replies need none to leave.
-    let touches = !matches!(locked, Locked::Visiting(_)) || spec.flags.has(Flags::WHOLE_NODE);
+    let touches = !matches!(locked, Locked::Visiting(_))
+        || spec.flags.has(Flags::WHOLE_NODE)
+        || spec.flags.has(Flags::READONLY) && core.log.in_sync().is_strict();
     // One that is given up at this very moment counts too.
     let mut under_lease = touches && (leased || core.serving.covers(now.boot));
     let data = Data::new(&core.lanes, locked, session.db, now.wall);

@@ -255,7 +255,7 @@ fn chunk(
         batch.calls().take(taken).filter(|call| call.command.is_some_and(|it| may_write(it.spec.flags)));
     ran.pause =
         ran.pause.max(core.migrations.pressure.on(writes.map(|call| (call.keys, call.args)), now.boot));
-    if core.log.journal().is_on() {
+    if core.log.journal().is_on() || core.log.in_sync().is_strict() {
         mind_disk(core, session, batch.calls().take(taken), ran);
     }
     core.stats.processed.fetch_add(taken as u64, Ordering::Relaxed);
@@ -263,7 +263,8 @@ fn chunk(
 }
 
 /// Who waits for the disk: a writer does, also one who found his change made by another; a reader does not, though he has found a
-/// key expired. While it is far behind writers rest, and while it is sick they were refused.
+/// key expired. While it is far behind writers rest, and while it is sick they were refused. In strict mode this
+/// also tells writers, whom `min-in-sync` concerns, from readers.
 fn mind_disk<'a>(
     core: &NodeCore,
     session: &mut Session,
@@ -277,7 +278,7 @@ fn mind_disk<'a>(
         .inspect(|flags| admin |= flags.has(Flags::ADMIN));
     if flags.any(|flags| flags.has(Flags::WRITE)) {
         ran.pause = ran.pause.max(core.disk.pause());
-        if ran.under_lease && !core.disk.is_sick() {
+        if ran.under_lease && !core.disk.is_sick() && !core.log.in_sync().refuses_writes() {
             ran.batch = ran.batch.max(core.lanes.tagging().newest());
         }
     } else if !admin {

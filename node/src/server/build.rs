@@ -53,6 +53,7 @@ impl NodeCore {
                 control,
                 changing_tls: Default::default(),
                 trackers: Arc::default(),
+                held_events: Default::default(),
                 pause: Default::default(),
                 monitors: Default::default(),
                 hotkeys: Default::default(),

@@ -172,6 +172,7 @@ both_ways!(
             last_attempt: d.last_attempt.0,
             floor: d.floor.as_ref().map(Into::into),
             forced_by,
+            safety: d.safety.to_wire(),
         }
     },
     |w| Ok(Self {
@@ -194,6 +195,7 @@ both_ways!(
         },
         last_attempt: AttemptId(w.last_attempt),
         floor: w.floor.map(TryInto::try_into).transpose()?,
+        safety: crate::in_sync::Safety::from_wire(w.safety)?,
     })
 );
 both_ways!(
@@ -412,6 +414,11 @@ mod tests {
             phase: ShardPhase::Planned { attempt: AttemptId(2), candidate: NodeId([3; 20]) },
             last_attempt: AttemptId(2),
             floor: Some(Position { epoch: ShardEpoch(8), batch: BatchNumber(100) }),
+            safety: crate::in_sync::Safety {
+                own: Some(crate::in_sync::WriteSafety::Strict),
+                in_sync: crate::in_sync::InSyncSet::default()
+                    .replaced_by([crate::in_sync::Member { node: NodeId([3; 20]), incarnation }]),
+            },
         };
         let forced = ShardPhase::Forced {
             attempt: AttemptId(2),

@@ -376,6 +376,7 @@ pub(super) fn nothing_new(incarnation: Incarnation, received: Boot) -> Said {
         disk: None,
         outrun_by: Vec::new(),
         disconnected: Vec::new(),
+        in_sync: None,
         reached: None,
     }
 }

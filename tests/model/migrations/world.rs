@@ -104,6 +104,7 @@ impl Process {
             disk: None,
             outrun_by: Vec::new(),
             disconnected: Vec::new(),
+            in_sync: None,
             reached: None,
             incarnation: life(self.node),
             received: Boot(0),

@@ -239,6 +239,7 @@ mod tests {
             phase,
             last_attempt: AttemptId(2),
             floor: None,
+            safety: Default::default(),
         };
         let mut view = View::default();
         assert_eq!(look(&view, wanted), AttemptState::Ended);

@@ -2,11 +2,13 @@
 
 use crate::admin::change::{self, Change};
 use crate::admin::client::connect;
+use crate::admin::names;
 use crate::admin::view::View;
 use crate::args::maintenance::{SettingsArgs, SettingsCommand};
 use crate::output::{self, Ended};
+use capstan_proto::in_sync::WriteSafety;
 use capstan_proto::rpc::v1;
-use capstan_proto::settings::{CLUSTER_SETTINGS, ClusterSetting, is_mark, suggestion};
+use capstan_proto::settings::{CLUSTER_SETTINGS, ClusterSetting, WRITE_SAFETY, is_mark, suggestion};
 use serde::Serialize;
 
 #[derive(Serialize)]
@@ -48,18 +50,42 @@ pub(super) async fn run(args: SettingsArgs) -> Result<Ended, Ended> {
             }
             Ok(Ended::Well)
         }
+        Some(SettingsCommand::Set { name, value, shard: Some(shard), request_id }) => {
+            let (setting, said) =
+                of_shard(&View::now(&mut client).await?, &shard, (&name, value)).map_err(Ended::refused)?;
+            if args.step.dry_run {
+                return Ok(change::would(&said, args.ask.json));
+            }
+            let verb = v1::verb::Verb::SetSetting(setting);
+            change::propose(&mut client, Change { verb, request_id, said, json: args.ask.json }).await
+        }
         Some(SettingsCommand::Set { name, value, .. }) if args.step.dry_run || is_mark(&name) => {
             let (name, value, note) = checked(&name, &value).map_err(Ended::refused)?;
             let note = note.map(|note| format!("; {note}")).unwrap_or_default();
             Ok(change::would(&format!("{name} = {value}{note}"), args.ask.json))
         }
-        Some(SettingsCommand::Set { name, value, request_id }) => {
+        Some(SettingsCommand::Set { name, value, request_id, shard: None }) => {
             let verb = v1::verb::Verb::SetSetting(v1::Setting { name: name.clone(), value: value.clone() });
             let note = no_effect(&name).map(|note| format!("; {note}")).unwrap_or_default();
             let said = format!("{name} = {value}{note}");
             change::propose(&mut client, Change { verb, request_id, said, json: args.ask.json }).await
         }
     }
+}
+
+/// What sets `write-safety` for one shard, and the same in words.
+fn of_shard(
+    view: &View,
+    shard: &str,
+    (name, value): (&str, String),
+) -> Result<(v1::Setting, String), String> {
+    let (name, kept, _) = checked(name, &value)?;
+    if name != WRITE_SAFETY {
+        return Err(format!("{name} cannot be set for one shard: only {WRITE_SAFETY} can"));
+    }
+    let shown = if value.trim().is_empty() { "the cluster's value" } else { &kept };
+    let said = format!("{name} of shard {shard} = {shown}");
+    Ok((v1::Setting { name: WriteSafety::setting_of(names::shard(view, shard)?), value }, said))
 }
 
 /// A setting and its value as the meta group would keep them, and a note if that is not what was asked for.

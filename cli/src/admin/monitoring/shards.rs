@@ -4,6 +4,7 @@ use crate::admin::client::connect;
 use crate::admin::view::{self, View};
 use crate::args::options::Ask;
 use crate::output::{self, Ended};
+use capstan_proto::in_sync::WriteSafety;
 use capstan_proto::topology::{ShardPhase, ShardRow};
 use serde::Serialize;
 
@@ -21,6 +22,9 @@ struct ShardEntry {
     slot_count: usize,
     slots: Vec<[u16; 2]>,
     phase: &'static str,
+    write_safety: &'static str,
+    /// The replicas in the in-sync set of a strict shard.
+    in_sync: Vec<String>,
     #[serde(skip)]
     shown_slots: String,
 }
@@ -56,6 +60,8 @@ fn row(view: &View, shard: &ShardRow) -> ShardEntry {
             ShardPhase::Planned { .. } => "planned failover",
             ShardPhase::Forced { .. } => "forced failover",
         },
+        write_safety: view.topology.write_safety(shard).name(),
+        in_sync: shard.safety.in_sync.members.iter().map(|member| member.node.to_string()).collect(),
         shown_slots: view::runs(&runs),
     }
 }
@@ -65,7 +71,10 @@ fn cells(row: ShardEntry) -> Vec<String> {
         row.number.to_string(),
         row.primary_address,
         if row.serving { "yes" } else { "no" }.to_owned(),
-        row.replicas.len().to_string(),
+        match row.write_safety == WriteSafety::Strict.name() {
+            true => format!("{} (strict, {} in sync)", row.replicas.len(), row.in_sync.len()),
+            false => row.replicas.len().to_string(),
+        },
         row.epoch.to_string(),
         row.config_epoch.to_string(),
         row.slot_count.to_string(),

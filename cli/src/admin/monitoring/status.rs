@@ -6,7 +6,7 @@ use crate::admin::client::{Client, connect};
 use crate::admin::health::{self, Finding};
 use crate::admin::migration::MigrationProgress;
 use crate::admin::view::{Role, View};
-use crate::admin::{levels, names};
+use crate::admin::{in_sync, levels, names};
 use crate::args::monitoring::StatusArgs;
 use crate::output::{self, Ended};
 use capstan_proto::rpc::v1;
@@ -83,6 +83,9 @@ pub(super) struct StatusReport {
     slots: Slots,
     migrations: Vec<MigrationProgress>,
     feature_level: levels::FeatureLevel,
+    /// `shards --json` has the facts for programs.
+    #[serde(skip)]
+    safety: Option<String>,
     #[serde(serialize_with = "as_lines")]
     pub(super) problems: Vec<Finding>,
 }
@@ -149,6 +152,7 @@ fn judge(view: &View, members: &v1::MembersReply) -> StatusReport {
         slots: Slots { owned: all - unassigned_slots, served: served.now, unassigned: unassigned_slots },
         migrations: view.topology.migrations.values().map(|it| MigrationProgress::of(view, it)).collect(),
         feature_level: levels::FeatureLevel::of(view, members),
+        safety: in_sync::summary(view),
         problems,
     }
 }
@@ -178,6 +182,7 @@ impl StatusReport {
             ("slots", format!("{} of {SLOTS} served, {} owned", slots.served, slots.owned)),
             ("level", self.feature_level.line()),
         ];
+        rows.extend(self.safety.clone().map(|line| ("writes", line)));
         rows.extend(self.migrations.iter().map(|migration| ("moving", migration.sentence())));
         rows.extend(self.problems.iter().map(|problem| ("problem", problem.line())));
         output::lay_out_here(rows)

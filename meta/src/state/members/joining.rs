@@ -59,6 +59,7 @@ pub(in crate::state) fn found_shard(state: &State, node: &NodeRow, id: ShardId) 
         phase: ShardPhase::Steady,
         last_attempt: AttemptId(0),
         floor: None,
+        safety: Default::default(),
     };
     let mut told = format!("node {} founded shard {number} ({id})", node.id);
     let subject = Subject::shard(id, &[node.id]);

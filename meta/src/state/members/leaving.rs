@@ -8,7 +8,7 @@ use super::super::change::{Change, EventText};
 use super::super::history::Subject;
 use super::super::outcome::Done;
 use super::super::rejection::Rejection;
-use super::super::{holders, migrations};
+use super::super::{holders, in_sync, migrations};
 use capstan_proto::holding::Holding;
 use capstan_proto::ids::NodeId;
 use capstan_proto::level::Level;
@@ -61,7 +61,8 @@ pub(super) fn rows(state: &State, node: &NodeRow, old: &ShardRow) -> Result<Vec<
         }
     }
     let replicas: Vec<NodeId> = old.replicas.iter().copied().filter(|replica| *replica != id).collect();
-    Ok(vec![Row::Shard(ShardRow { replicas, ..old.clone() })])
+    let safety = in_sync::without(&state.topology, old, id);
+    Ok(vec![Row::Shard(ShardRow { replicas, safety, ..old.clone() })])
 }
 
 /// How the releases of the fourth and fifth level judge who has the last copy; at those levels all must judge alike (I1).

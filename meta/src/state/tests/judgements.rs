@@ -184,7 +184,7 @@ fn a_setting_back_at_its_default_leaves_no_row_and_unknown_ones_are_refused() {
     bench.done(set("cluster-require-full-coverage", ""));
     assert!(bench.state.topology().settings.is_empty());
     assert!(matches!(bench.refused(set("maxmemory", "1")), Rejection::UnknownSetting { .. }));
-    assert!(matches!(bench.refused(set("write-safety", "strict")), Rejection::BadSetting { .. }));
+    assert!(matches!(bench.refused(set("write-safety", "sloppy")), Rejection::BadSetting { .. }));
     assert!(matches!(bench.refused(set(&"x".repeat(999), "")), Rejection::TooLong { .. }));
 }
 

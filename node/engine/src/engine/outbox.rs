@@ -42,6 +42,19 @@ pub struct Stamp {
 }
 
 impl Stamp {
+    /// In strict mode a reply also waits for every write that its commands may have seen (I8, ►18).
+    #[inline]
+    fn with_reads(self, core: &Engine) -> Self {
+        if !(self.under_lease
+            && core.log.in_sync().is_strict()
+            && core.env.rules.on(Rule::ReadsWaitForInSync))
+        {
+            return self;
+        }
+        let seen = core.lanes.tagging().newest();
+        if seen > core.log.leaves_up_to() { Self { batch: self.batch.max(seen), ..self } } else { self }
+    }
+
     /// Whether these replies may leave now, as far as lease and epoch go (►9).
     #[must_use]
     pub fn may_leave(&self, core: &Engine) -> bool {
@@ -67,6 +80,8 @@ pub enum Trouble {
 
 struct Mark {
     stamp: Stamp,
+    /// The newest batch that holds a write of these commands. The stamp's batch also covers what they have read.
+    wrote: u64,
     /// Behind the last of its bytes, counted from the beginning of the buffer.
     end: usize,
 }
@@ -163,7 +178,9 @@ impl Outbox {
         stamp: Stamp,
     ) -> bool {
         let (is_first, len) = (inner.buffer.is_empty(), bytes.len());
-        let is_new = inner.add(bytes, stamp);
+        let wrote = stamp.batch;
+        let stamp = stamp.with_reads(core);
+        let is_new = inner.add(bytes, stamp, wrote);
         let is_well = inner.trouble.is_none();
         if stamp.batch > 0 {
             drop(inner);
@@ -241,14 +258,14 @@ impl Outbox {
 
 impl Inner {
     /// Says whether the outbox has to be put into the node's queue for the batch, if that was not sent yet.
-    fn add(&mut self, bytes: Vec<u8>, stamp: Stamp) -> bool {
+    fn add(&mut self, bytes: Vec<u8>, stamp: Stamp, wrote: u64) -> bool {
         if self.buffer.is_empty() {
             output::give_back(std::mem::replace(&mut self.buffer, bytes));
         } else {
             self.buffer.extend_from_slice(&bytes);
             output::give_back(bytes);
         }
-        self.marks.push_back(Mark { stamp, end: self.buffer.len() });
+        self.marks.push_back(Mark { stamp, wrote, end: self.buffer.len() });
         let is_new = stamp.batch > self.queued_for;
         self.queued_for = self.queued_for.max(stamp.batch);
         is_new
@@ -258,6 +275,10 @@ impl Inner {
         while let Some(mark) = self.marks.front().filter(|mark| mark.stamp.batch <= batch) {
             if !mark.stamp.may_leave(core) {
                 return self.end(Trouble::LeaseLost);
+            }
+            if !core.log.in_sync().has_enough_copies(mark.wrote) {
+                // The write has run and is on too few replicas: its outcome stays unknown.
+                return self.end(Trouble::Failed(io::ErrorKind::ConnectionAborted));
             }
             self.ready = mark.end;
             self.marks.pop_front();

@@ -3,6 +3,7 @@
 //! A connection whose commands were logged goes on reading while its replies wait in its [`Outbox`], which stands in the node's one
 //! queue. Whoever advances the gate (the batcher) takes out those whose batch has passed and has them write to their
 //! sockets: that is cheaper than waking the connections. While nobody hears this primary (`log/contact.rs`) the gate is shut (►23).
+//! In strict mode it also waits for the in-sync set (`log/in_sync.rs`), and a replica's acknowledgement opens it.
 
 use super::flush;
 use super::outbox::Outbox;

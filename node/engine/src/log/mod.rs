@@ -13,13 +13,14 @@ pub(crate) mod arena;
 pub mod batcher;
 pub mod contact;
 pub(crate) mod follower;
+pub mod in_sync;
 mod required;
 pub mod ring;
 pub mod wal;
 
 pub use crate::store::frame::{self, Frame, FrameError, Kind};
 pub use contact::Heirs;
-pub use follower::{Follower, FollowerOut};
+pub use follower::{Follower, FollowerOut, FollowerStatus};
 pub use required::Required;
 pub use ring::{EpochStart, Gone, NotNext};
 
@@ -83,6 +84,7 @@ pub struct Log {
     progress: Notify,
     required: required::Cells,
     contact: Contact,
+    in_sync: in_sync::InSync,
     /// Reported of each change of the ring, under its lock.
     journal: Journal,
 }
@@ -108,6 +110,7 @@ impl Log {
             progress: Notify::new(),
             required: required::Cells::default(),
             contact: Contact::new(rules),
+            in_sync: in_sync::InSync::new(rules),
         }
     }
 
@@ -305,11 +308,11 @@ impl Log {
         batch <= self.sent.load(SeqCst)
     }
 
-    /// Up to which batch replies may leave now: what was sent and is on disk, or only those of no batch while nobody hears this primary.
+    /// Up to which batch replies may leave now: what was sent, is on disk and, in strict mode, at the in-sync set; or only those of no batch while nobody hears this primary.
     #[inline]
     #[must_use]
     pub fn leaves_up_to(&self) -> u64 {
-        if self.contact.is_lost() { 0 } else { self.sent().min(self.journal.gate()) }
+        if self.contact.is_lost() { 0 } else { self.sent().min(self.journal.gate()).min(self.in_sync.gate()) }
     }
 
     /// Registers a replica for direct sends. It gets nothing from the batcher before [`Follower::level_from`]. Dropped,

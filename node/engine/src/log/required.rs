@@ -45,12 +45,12 @@ impl Log {
         self.required.replicas.store(replicas, Relaxed);
     }
 
-    /// Whether fewer replicas are there than writes need.
+    /// Whether fewer replicas are there than writes need, by these settings or by `min-in-sync`.
     #[inline]
     #[must_use]
     pub fn lacks_replicas(&self) -> bool {
         let replicas = self.required.replicas.load(Relaxed);
-        replicas != 0 && self.lacks(replicas)
+        replicas != 0 && self.lacks(replicas) || self.in_sync.refuses_writes()
     }
 
     #[cold]

@@ -51,7 +51,10 @@ fn all_have(log: &Log, topology: &Topology, shard: ShardId, batch: u64) -> Optio
         }
     };
     let replicas = topology.shards.get(&shard).map(|shard| &shard.replicas[..]).unwrap_or_default();
-    (log.is_sent(batch) && replicas.iter().all(has)).then_some(())
+    // A strict shard takes slots as it takes writes.
+    let in_sync = log.in_sync();
+    let is_safe = !in_sync.is_strict() || !in_sync.refuses_writes() && in_sync.gate() >= batch;
+    (log.is_sent(batch) && is_safe && replicas.iter().all(has)).then_some(())
 }
 
 #[cfg(test)]

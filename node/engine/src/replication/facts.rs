@@ -31,6 +31,10 @@ pub struct ReplicationFacts {
     pub id: String,
     /// The newest batch of this node's own log.
     pub offset: u64,
+    /// Its shard is strict.
+    pub is_strict: bool,
+    /// As a strict primary: the replicas in the in-sync set, and the newest batch that all of them have acknowledged.
+    pub in_sync: Option<(usize, u64)>,
     /// The oldest batch that is held in memory, and what is held occupies.
     pub held: (u64, u64),
     /// What may be held.
@@ -58,6 +62,7 @@ impl ReplicationFacts {
         let (link, repl) = (core.link(), core);
         let role = core.role();
         let (first, bytes) = core.log.held();
+        let in_sync = core.log.in_sync();
         let is_replica = matches!(role, Role::Replica { .. });
         Self {
             id: match view.shard() {
@@ -65,6 +70,11 @@ impl ReplicationFacts {
                 Some(_) | None => core.run_id.clone(),
             },
             offset: core.log.last().batch.0,
+            is_strict: in_sync.is_of_strict_shard(),
+            in_sync: in_sync.is_strict().then(|| {
+                let members = view.shard().map_or(0, |shard| shard.safety.in_sync.members.len());
+                (members, in_sync.gate().min(core.log.sent()))
+            }),
             held: (first, bytes as u64),
             backlog_size: core.config.size(Key::ReplBacklogSize),
             followers: followers(core),

@@ -2,7 +2,7 @@
 //!
 //! It lives for one (shard, primary, epoch): a newer state of the cluster means another receiver. [`Receiver::stop_and_join`]
 //! returns when everything that had come is in the log and applied, and nothing more will be: what a killed primary has
-//! left in the socket is read to its end. It acknowledges what it has applied now and then, and at once when asked. Whatever breaks the link is said once and tried again after a pause.
+//! left in the socket is read to its end. It acknowledges what it has applied now and then, and at once when asked or in a strict shard. Whatever breaks the link is said once and tried again after a pause.
 
 use super::apply::Unfinished;
 use super::intake::Intake;
@@ -301,7 +301,8 @@ impl<'a> Link<'a> {
                 Ok(Ok(read)) => {
                     self.take_in().await?;
                     self.owes = true;
-                    let (now, asked) = (self.core.env.clock.boot(), self.intake.take_ask());
+                    let asked = self.intake.take_ask() || self.core.log.in_sync().is_of_strict_shard();
+                    let now = self.core.env.clock.boot();
                     let pauses = self.moderation.pauses_after(now, read, asked);
                     if asked || now.since(self.last_ack) >= ACK_PAUSE {
                         self.acknowledge().await?;

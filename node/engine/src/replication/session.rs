@@ -16,6 +16,7 @@ use crate::view::View;
 use crate::view::lease::Lead;
 use capstan_proto::env::Stream;
 use capstan_proto::ids::Position;
+use capstan_proto::in_sync::Member;
 use std::convert::Infallible;
 use std::io;
 use std::net::SocketAddr;
@@ -176,7 +177,14 @@ impl Session<'_> {
     }
 
     fn count(&self, ack: Ack) {
+        let (log, member) =
+            (&self.core.log, Member { node: self.hello.node, incarnation: self.hello.incarnation });
+        // First, so that whoever the follower wakes finds the gate moved.
+        let has_opened = log.count_in_sync(self.lead.epoch, member, ack.number);
         self.follower.acked(ack.number, ack.clock_ms);
+        if has_opened {
+            self.core.releases.release(self.core, log.sent());
+        }
         self.copied.store(ack.copied, Relaxed);
         self.heard.notify_one();
     }

@@ -62,6 +62,7 @@ pub fn shard_row(byte: u8, primary: u8, replicas: &[u8]) -> ShardRow {
         phase: ShardPhase::Steady,
         last_attempt: AttemptId(0),
         floor: None,
+        safety: Default::default(),
     }
 }
 

@@ -35,6 +35,11 @@ pub(super) fn print(text: &mut Text, facts: &ReplicationFacts) {
     text.field("repl_backlog_size", facts.backlog_size);
     text.field("repl_backlog_first_byte_offset", facts.held.0);
     text.field("repl_backlog_histlen", facts.held.1);
+    text.field("write_safety", if facts.is_strict { "strict" } else { "async" });
+    if let Some((replicas, offset)) = facts.in_sync {
+        text.field("in_sync_replicas", replicas);
+        text.field("in_sync_offset", offset);
+    }
 }
 
 fn link(text: &mut Text, facts: &ReplicationFacts, host: &str, port: u16) {

@@ -314,7 +314,7 @@ async fn gathered_replies_do_not_leave_after_the_lease() {
 #[tokio::test]
 async fn a_connection_that_has_written_before_a_failover_is_answered_though_batch_numbers_begin_lower() {
     let mut scene = Scene::new(Rules::ALL).await;
-    let is_new = scene.outbox.inner.lock().add(b"1".to_vec(), Stamp { batch: 100, ..Stamp::default() });
+    let is_new = scene.outbox.inner.lock().add(b"1".to_vec(), Stamp { batch: 100, ..Stamp::default() }, 100);
     assert!(is_new, "it waits");
     scene.outbox.release(&scene.core, 100);
     scene.reads(b"1").await;

@@ -113,6 +113,7 @@ impl Shards {
                 phase: ShardPhase::Steady,
                 last_attempt: AttemptId(0),
                 floor: None,
+                safety: Default::default(),
             }));
         }
         shards.tell_all().await;

@@ -128,6 +128,7 @@ pub(super) fn led_by(byte: u8, epoch: u64, all: u8) -> Row {
         phase: ShardPhase::Steady,
         last_attempt: AttemptId(0),
         floor: None,
+        safety: Default::default(),
     })
 }
 

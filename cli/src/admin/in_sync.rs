@@ -1,0 +1,93 @@
+//! What `status` and `check` say of strict shards. Pure.
+
+use super::health::Finding;
+use super::view::{self, View};
+use capstan_meta::state::in_sync;
+use capstan_proto::topology::{NodeRow, ShardRow};
+
+/// The replicas of the in-sync set that still run in the incarnation that it names.
+fn running<'a>(view: &'a View, shard: &'a ShardRow) -> impl Iterator<Item = &'a NodeRow> {
+    let row = |id| view.topology.nodes.get(id).filter(|row| !row.dead);
+    let is_member = |row: &&NodeRow| shard.safety.in_sync.incarnation_of(row.id) == Some(row.incarnation);
+    shard.replicas.iter().filter_map(row).filter(is_member)
+}
+
+/// The line of `status`; none if every shard is asynchronous.
+pub(super) fn summary(view: &View) -> Option<String> {
+    let strict: Vec<&ShardRow> =
+        view.shards().into_iter().filter(|shard| view.topology.is_strict(shard)).collect();
+    let min = view.topology.min_in_sync(strict.first()?);
+    let members: usize = strict.iter().map(|shard| running(view, shard).count()).sum();
+    let replicas: usize = strict.iter().map(|shard| shard.replicas.len()).sum();
+    let (count, all) = (strict.len(), view.topology.shards.len());
+    Some(format!(
+        "strict in {count} of {all} shards, {members} of {replicas} replicas in sync, min-in-sync {min}"
+    ))
+}
+
+/// What is wrong with a strict shard that is served.
+pub(super) fn wrong(view: &View, shard: &ShardRow) -> Option<Finding> {
+    let (topology, number) = (&view.topology, shard.number);
+    if !topology.is_strict(shard) || !view.holds_lease(shard.primary) {
+        return None;
+    }
+    let (members, min) = (running(view, shard).count() as u64, topology.min_in_sync(shard));
+    if members < min && view::count(&topology.runs_of(shard.id)) > 0 {
+        let what = format!(
+            "shard {number} refuses writes: {members} of its replicas are in sync, and min-in-sync is {min}"
+        );
+        let advice = format!(
+            "bring a replica back, add one with `capstan add-node HOST:PORT --shard {number}`, or accept fewer copies with \
+             `capstan settings set min-in-sync {members}`"
+        );
+        return Some(Finding::new("too-few-in-sync", number, what).advise(advice));
+    }
+    let is_outside =
+        |row: &&NodeRow| !view.is_lost(row) && running(view, shard).all(|member| member.id != row.id);
+    let outside = shard.replicas.iter().filter_map(|id| topology.nodes.get(id)).filter(is_outside);
+    let names: Vec<String> = outside.map(|row| view.address(row.id)).collect();
+    let what =
+        format!("shard {number}: {} cannot take over until it is in the in-sync set again", names.join(", "));
+    (!names.is_empty()).then(|| Finding::new("not-in-sync", number, what))
+}
+
+/// What a strict shard without a primary waits for once all its nodes are back.
+pub(super) fn awaited(view: &View, shard: &ShardRow) -> Option<String> {
+    let members: Vec<String> =
+        in_sync::members(&view.topology, shard).map(|row| view.address(row.id)).collect();
+    (view.topology.is_strict(shard) && members.len() <= shard.replicas.len()).then(|| {
+        format!(
+            "only a member of the in-sync set takes over by itself ({}); if none has the data, `capstan failover {} --force` \
+             promotes the best running copy",
+            members.join(", "),
+            shard.number
+        )
+    })
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::admin::fixtures::{REPLICA, SHARD, life, node, well};
+    use capstan_proto::in_sync::{Member, WriteSafety};
+    use capstan_proto::topology::Row;
+
+    #[test]
+    fn a_strict_shard_says_when_it_refuses_writes_and_when_a_replica_cannot_take_over() {
+        let mut view = well();
+        let kind = |view: &View| wrong(view, &view.topology.shards[&SHARD]).map(|found| found.kind);
+        assert_eq!((kind(&view), summary(&view)), (None, None));
+        let safety = &mut view.topology.shards.get_mut(&SHARD).expect("there").safety;
+        safety.own = Some(WriteSafety::Strict);
+        safety.in_sync.members.push(Member { node: REPLICA, incarnation: life(1) });
+        assert_eq!(kind(&view), None);
+        assert_eq!(
+            summary(&view).expect("a line"),
+            "strict in 1 of 1 shards, 1 of 1 replicas in sync, min-in-sync 1"
+        );
+        node(&mut view, REPLICA).incarnation = life(2);
+        assert_eq!(kind(&view), Some("too-few-in-sync"));
+        view.topology.set(Row::Setting { name: "min-in-sync".into(), value: "0".into() });
+        assert_eq!(kind(&view), Some("not-in-sync"));
+    }
+}

@@ -1,0 +1,180 @@
+//! Strict mode in the cluster state: who changes an in-sync set, and who may be promoted (I7, ►16, ►17, ►19).
+//!
+//! Judges only. Only a shard's primary knows who holds what it has acknowledged, so only it adds members. It waits for every
+//! replica that a proposal of its own has named until the revision has moved on, so every other change of the set raises that too.
+
+use super::change::{Change, EventText};
+use super::command::{Consent, Fence, Promote};
+use super::history::Subject;
+use super::outcome::Done;
+use super::rejection::Rejection;
+use super::{State, holders};
+use capstan_proto::ids::{NodeId, ShardEpoch, ShardId};
+use capstan_proto::in_sync::{InSyncSet, Member, Safety, WriteSafety};
+use capstan_proto::rules::{Rule, Rules};
+use capstan_proto::settings::WRITE_SAFETY;
+use capstan_proto::topology::{NodeRow, Row, ShardRow, Topology};
+
+/// The primary and the members of the in-sync set, in whatever incarnation they are now.
+pub fn members<'a>(topology: &'a Topology, shard: &'a ShardRow) -> impl Iterator<Item = &'a NodeRow> {
+    let replicas = shard.safety.in_sync.members.iter().map(|member| &member.node);
+    [&shard.primary].into_iter().chain(replicas).filter_map(|id| topology.nodes.get(id))
+}
+
+/// Whether a node may follow a failed primary without further consent: any node of an asynchronous shard, a member of a strict
+/// shard's in-sync set, or any node once an operator has declared all members lost.
+#[must_use]
+pub fn may_succeed(topology: &Topology, shard: &ShardRow, node: NodeId, rules: Rules) -> bool {
+    !topology.is_strict(shard)
+        || !rules.on(Rule::OnlyMembersArePromoted)
+        || members(topology, shard).any(|row| row.id == node)
+        || members(topology, shard).all(|row| holders::is_given_up(topology, row))
+}
+
+/// I7. The candidate of a hand-over has acknowledged the primary's whole log, which is all that a member has.
+pub(super) fn judge_promotion(
+    topology: &Topology,
+    shard: &ShardRow,
+    promote: &Promote,
+    rules: Rules,
+) -> Result<(), Rejection> {
+    let node = promote.candidate;
+    let is_lifted = matches!(promote.consent, Consent::Operator { .. }) || promote.fence == Fence::HandedOver;
+    if is_lifted || may_succeed(topology, shard, node, rules) {
+        return Ok(());
+    }
+    let text = format!(
+        "node {node} is not in the in-sync set of shard {}, and may lack acknowledged writes: wait for a member, or accept \
+         the loss with `capstan failover --force`",
+        shard.number
+    );
+    Err(Rejection::InWords { code: "NOTINSYNC".to_owned(), text, redis: None })
+}
+
+/// ►17: the set after a promotion. An old primary stays in it only if it has handed over, for then it has all that its
+/// successor has. After a forced promotion nobody is known to hold what the new primary has.
+pub(super) fn after_promotion(
+    topology: &Topology,
+    shard: &ShardRow,
+    promote: &Promote,
+    rules: Rules,
+) -> Safety {
+    if !topology.is_strict(shard) {
+        return shard.safety.clone();
+    }
+    let old = Member { node: shard.primary, incarnation: shard.incarnation };
+    let old_stays = promote.fence == Fence::HandedOver || !rules.on(Rule::AcknowledgementsNameTheirEpoch);
+    let is_forced = matches!(promote.consent, Consent::Operator { .. });
+    let members = shard.safety.in_sync.members.iter().copied().chain(old_stays.then_some(old));
+    let members = members.filter(|member| member.node != promote.candidate && !is_forced);
+    Safety { in_sync: shard.safety.in_sync.replaced_by(members), ..shard.safety }
+}
+
+/// The set without a replica that leaves the shard.
+pub(super) fn without(topology: &Topology, shard: &ShardRow, node: NodeId) -> Safety {
+    if !topology.is_strict(shard) {
+        return shard.safety.clone();
+    }
+    let staying = shard.safety.in_sync.members.iter().copied().filter(|member| member.node != node);
+    Safety { in_sync: shard.safety.in_sync.replaced_by(staying), ..shard.safety }
+}
+
+/// ►16: the primary of an epoch replaces the revision of the set that it names.
+pub(super) fn propose(
+    state: &State,
+    primary: &NodeRow,
+    (id, epoch): (ShardId, ShardEpoch),
+    proposed: &InSyncSet,
+) -> Result<Change, Rejection> {
+    let (topology, shard) = (&state.topology, state.shard(id)?);
+    if shard.epoch != epoch || (shard.primary, shard.incarnation) != (primary.id, primary.incarnation) {
+        return Err(Rejection::StaleEpoch { shard: id, expected: epoch, current: shard.epoch });
+    }
+    let (before, number) = (&shard.safety.in_sync, shard.number);
+    let in_sync = before.replaced_by(proposed.members.iter().copied());
+    let has_twice = in_sync.members.windows(2).any(|pair| pair[0].node == pair[1].node);
+    if !topology.is_strict(shard) || proposed.revision != before.revision || has_twice {
+        let text = format!(
+            "the proposal does not fit revision {} of the in-sync set of shard {number}",
+            before.revision
+        );
+        return Err(Rejection::InWords { code: "STALESET".to_owned(), text, redis: None });
+    }
+    let joining = || in_sync.members.iter().filter(|member| !before.members.contains(member));
+    for member in joining() {
+        let (node, row) = (member.node, state.living(member.node)?);
+        if !shard.replicas.contains(&node) {
+            return Err(Rejection::NotMember { node, shard: id });
+        }
+        if row.incarnation != member.incarnation || !row.whole {
+            return Err(Rejection::NotWhole { node, shard: id });
+        }
+    }
+    let leaving = || before.members.iter().filter(|member| !in_sync.members.contains(member));
+    let left = leaving().map(|member| format!("node {} left", member.node));
+    let moves: Vec<String> =
+        left.chain(joining().map(|member| format!("node {} joined", member.node))).collect();
+    let nodes: Vec<NodeId> = leaving().chain(joining()).map(|member| member.node).collect();
+    let told = (!moves.is_empty()).then(|| EventText {
+        what: format!("{} the in-sync set of shard {number}", moves.join(" and ")),
+        why: leaving().map(|member| why_left(topology, member)).collect::<Vec<_>>().join("; "),
+        evidence: format!(
+            "replicas in the set: {}; min-in-sync: {}",
+            in_sync.members.len(),
+            topology.min_in_sync(shard)
+        ),
+        subject: Subject::shard(id, &nodes),
+    });
+    let row = ShardRow { safety: Safety { in_sync, ..shard.safety }, ..shard.clone() };
+    Ok(Change { rows: vec![Row::Shard(row)], told, ..Change::nothing(Done::Updated) })
+}
+
+fn why_left(topology: &Topology, member: &Member) -> &'static str {
+    match topology.nodes.get(&member.node) {
+        Some(row) if !row.dead && row.incarnation == member.incarnation => {
+            "it did not acknowledge a write within stalled-member-timeout"
+        }
+        Some(_) | None => "its process has ended",
+    }
+}
+
+/// ►19: a shard that changes its mode starts with an empty set, and proposals from before are void. So a shard that has just
+/// become strict promotes no replica until its primary has named one.
+fn switched(shard: &ShardRow, rules: Rules) -> ShardRow {
+    let in_sync = match rules.on(Rule::SwitchEmptiesTheSet) {
+        true => shard.safety.in_sync.replaced_by([]),
+        false => shard.safety.in_sync.clone(),
+    };
+    ShardRow { safety: Safety { in_sync, ..shard.safety }, ..shard.clone() }
+}
+
+/// The shards that change their mode when the cluster's `write-safety` gets this value.
+pub(super) fn follow_cluster(topology: &Topology, value: &str, rules: Rules) -> Vec<Row> {
+    let switches =
+        |shard: &&ShardRow| shard.safety.own.is_none() && topology.write_safety(shard).name() != value;
+    topology.shards.values().filter(switches).map(|shard| Row::Shard(switched(shard, rules))).collect()
+}
+
+/// Sets `write-safety` for one shard. An empty value returns it to the cluster's.
+pub(super) fn set_own(state: &State, id: ShardId, value: &str, rules: Rules) -> Result<Change, Rejection> {
+    let (topology, shard) = (&state.topology, state.shard(id)?);
+    let own = WriteSafety::named(&value.trim().to_ascii_lowercase());
+    if own.is_none() && !value.trim().is_empty() {
+        let (name, value) = (WRITE_SAFETY.to_owned(), value.escape_debug().to_string());
+        return Err(Rejection::BadSetting { name, value, want: "one of async, strict".to_owned() });
+    }
+    let mut row = ShardRow { safety: Safety { own, ..shard.safety.clone() }, ..shard.clone() };
+    let (before, after) = (topology.write_safety(shard), topology.write_safety(&row));
+    if before != after {
+        row = switched(&row, rules);
+    }
+    let whose = if own.is_none() { "the cluster's value " } else { "" };
+    let what = format!(
+        "set {WRITE_SAFETY} of shard {} to {whose}{} (it was {})",
+        shard.number,
+        after.name(),
+        before.name()
+    );
+    let done = Done::SettingStored { value: after.name().to_owned(), clamped_from: None };
+    Ok(Change::told(done, vec![Row::Shard(row)], EventText::plain(what, Subject::shard(id, &[]))))
+}

@@ -1,0 +1,142 @@
+//! The gate of strict mode: replies leave when the in-sync set has acknowledged their batch (I7, I8).
+//!
+//! The [`Tracker`] decides; this file keeps what it has decided where a reply can read it with one load.
+
+mod tracker;
+
+pub use tracker::{Orders, Tracker};
+
+use super::Log;
+use capstan_proto::ids::ShardEpoch;
+use capstan_proto::in_sync::{InSyncSet, Member};
+use capstan_proto::rules::Rules;
+use parking_lot::Mutex;
+use std::sync::atomic::{AtomicBool, AtomicU64, Ordering::Relaxed, Ordering::SeqCst};
+
+/// Strict mode on this node.
+#[derive(Debug)]
+pub struct InSync {
+    tracker: Mutex<Tracker>,
+    is_strict: AtomicBool,
+    gate: AtomicU64,
+    /// Writes after this batch are on fewer replicas than `min-in-sync`.
+    short_after: AtomicU64,
+    refuses_writes: AtomicBool,
+    /// This node's shard is strict, whatever its role.
+    is_of_strict_shard: AtomicBool,
+}
+
+impl InSync {
+    pub(super) fn new(rules: Rules) -> Self {
+        Self {
+            tracker: Mutex::new(Tracker::new(rules)),
+            is_strict: false.into(),
+            gate: u64::MAX.into(),
+            short_after: u64::MAX.into(),
+            refuses_writes: false.into(),
+            is_of_strict_shard: false.into(),
+        }
+    }
+
+    /// Whether this node leads a strict shard.
+    #[inline]
+    #[must_use]
+    pub fn is_strict(&self) -> bool {
+        self.is_strict.load(SeqCst)
+    }
+
+    /// The newest batch that the in-sync set has acknowledged; [`u64::MAX`] if nobody is waited for.
+    #[inline]
+    #[must_use]
+    pub fn gate(&self) -> u64 {
+        self.gate.load(SeqCst)
+    }
+
+    /// Whether a write in this batch, which has passed the gate, is on as many replicas as `min-in-sync` asks for.
+    #[inline]
+    #[must_use]
+    pub fn has_enough_copies(&self, batch: u64) -> bool {
+        batch <= self.short_after.load(SeqCst)
+    }
+
+    /// Whether fewer replicas than `min-in-sync` keep up.
+    #[inline]
+    #[must_use]
+    pub fn refuses_writes(&self) -> bool {
+        self.refuses_writes.load(Relaxed)
+    }
+
+    /// Whether clients of this replica's primary wait for its acknowledgements.
+    #[must_use]
+    pub fn is_of_strict_shard(&self) -> bool {
+        self.is_of_strict_shard.load(Relaxed)
+    }
+
+    /// Records that.
+    pub fn set_of_strict_shard(&self, is_strict: bool) {
+        self.is_of_strict_shard.store(is_strict, Relaxed);
+    }
+
+    /// What the next heartbeat proposes.
+    #[must_use]
+    pub fn proposal(&self) -> Option<(ShardEpoch, InSyncSet)> {
+        self.tracker.lock().proposal()
+    }
+}
+
+impl Log {
+    /// Strict mode on this node.
+    #[inline]
+    #[must_use]
+    pub const fn in_sync(&self) -> &InSync {
+        &self.in_sync
+    }
+
+    /// Takes over what a newer cluster state says, before any command goes by that state.
+    pub fn follow_in_sync(&self, orders: Option<Orders>) {
+        if orders.is_some() || self.in_sync.is_strict() {
+            self.look_at_in_sync(|tracker| tracker.follow(orders));
+        }
+    }
+
+    /// Looks for replicas that have stalled or caught up.
+    pub fn review_in_sync(&self) {
+        self.look_at_in_sync(|_| ());
+    }
+
+    fn look_at_in_sync(&self, first: impl FnOnce(&mut Tracker)) {
+        let cells = &self.in_sync;
+        let mut tracker = cells.tracker.lock();
+        first(&mut tracker);
+        tracker.look(&self.followers(), self.lanes.tagging().newest().max(self.sent()), self.clock.boot());
+        let (before, gate) = (cells.gate(), tracker.gate());
+        // Each of the two limits tightens before the other loosens.
+        if tracker.is_short() {
+            cells.short_after.fetch_min(before.min(self.sent()), SeqCst);
+        }
+        cells.gate.store(gate, SeqCst);
+        if !tracker.is_short() {
+            cells.short_after.store(u64::MAX, SeqCst);
+        }
+        cells.refuses_writes.store(tracker.refuses_writes(), Relaxed);
+        cells.is_strict.store(tracker.is_strict(), SeqCst);
+        drop(tracker);
+        if gate > before {
+            // The batcher writes what has waited.
+            self.lanes.tagging().schedule();
+            self.progress.notify_waiters();
+        }
+    }
+
+    /// A replica has acknowledged a batch on a link of this epoch. Says whether more replies may leave now.
+    pub(crate) fn count_in_sync(&self, epoch: ShardEpoch, member: Member, batch: u64) -> bool {
+        let cells = &self.in_sync;
+        if !cells.is_strict() {
+            return false;
+        }
+        let mut tracker = cells.tracker.lock();
+        tracker.acked(epoch, member, batch.min(self.sent()));
+        let gate = tracker.gate();
+        cells.gate.swap(gate, SeqCst) < gate
+    }
+}

@@ -1,0 +1,216 @@
+//! Whom a strict primary waits for, and which in-sync set it proposes (I7, ►16, ►17). Pure.
+//!
+//! The primary waits for every replica that is in the set, or may come to be. A replica that has nearly caught up is waited
+//! for first, and proposed once it has everything that was acknowledged before. A stalled one is waited for until its removal
+//! is committed.
+
+use crate::log::follower::FollowerStatus;
+use capstan_proto::env::Boot;
+use capstan_proto::ids::{Incarnation, NodeId, ShardEpoch};
+use capstan_proto::in_sync::{InSyncSet, Member};
+use capstan_proto::rules::{Rule, Rules};
+use capstan_proto::settings::STALLED_MEMBER_TIMEOUT;
+use capstan_proto::topology::Topology;
+use std::time::Duration;
+
+/// Looks that are further apart than this mean that this process was paused.
+const PAUSE_MIN: Duration = Duration::from_millis(250);
+
+/// What the cluster state says to the primary of a strict shard.
+#[derive(Debug, Clone, PartialEq, Eq, Hash)]
+pub struct Orders {
+    epoch: ShardEpoch,
+    set: InSyncSet,
+    /// The running replicas, each with whether the state knows of its complete copy.
+    replicas: Vec<(Member, bool)>,
+    min: usize,
+    stall_limit: Duration,
+}
+
+impl Orders {
+    /// Nothing unless this incarnation leads a strict shard.
+    #[must_use]
+    pub fn of(topology: &Topology, node: NodeId, incarnation: Incarnation) -> Option<Self> {
+        let shard = topology.led_by(node)?;
+        let running = shard.replicas.iter().filter_map(|id| topology.nodes.get(id)).filter(|row| !row.dead);
+        (shard.incarnation == incarnation && topology.is_strict(shard)).then(|| Self {
+            epoch: shard.epoch,
+            set: shard.safety.in_sync.clone(),
+            replicas: running
+                .map(|row| (Member { node: row.id, incarnation: row.incarnation }, row.whole))
+                .collect(),
+            min: usize::try_from(topology.min_in_sync(shard)).unwrap_or(usize::MAX),
+            stall_limit: Duration::from_millis(topology.setting_number(STALLED_MEMBER_TIMEOUT)),
+        })
+    }
+
+    fn is_running(&self, member: Member) -> bool {
+        self.replicas.iter().any(|(replica, _)| *replica == member)
+    }
+}
+
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Hash)]
+enum Stage {
+    /// Replies that are on their way out may not have seen yet that it is waited for.
+    Noticed,
+    /// No reply for a batch after this one has left without it.
+    Joining(u64),
+    /// It is in the set, or in a proposal that may still be committed.
+    Bound,
+}
+
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Hash)]
+struct Awaited {
+    member: Member,
+    stage: Stage,
+    /// The newest batch that it has acknowledged in this epoch; 0 before its first acknowledgement.
+    acked: u64,
+    /// A batch that it lacks, and since when.
+    owes: Option<(u64, Boot)>,
+    is_stalled: bool,
+}
+
+impl Awaited {
+    const fn new(member: Member, stage: Stage, acked: u64) -> Self {
+        Self { member, stage, acked, owes: None, is_stalled: false }
+    }
+}
+
+/// The in-sync set as a primary keeps it.
+#[derive(Debug, Clone, PartialEq, Eq, Hash)]
+pub struct Tracker {
+    rules: Rules,
+    orders: Option<Orders>,
+    awaited: Vec<Awaited>,
+    proposal: Option<InSyncSet>,
+    /// The newest batch at the last look, and when that was.
+    last_look: (u64, Boot),
+}
+
+impl Tracker {
+    /// Of a node that leads no strict shard.
+    #[must_use]
+    pub fn new(rules: Rules) -> Self {
+        Self { rules, orders: None, awaited: Vec::new(), proposal: None, last_look: (0, Boot::default()) }
+    }
+
+    /// A newer cluster state has come. [`Self::look`] follows before anything is read.
+    pub fn follow(&mut self, orders: Option<Orders>) {
+        let before = self.orders.take();
+        if before.as_ref().map(|it| it.epoch) != orders.as_ref().map(|it| it.epoch) {
+            *self = Self::new(self.rules);
+        }
+        let Some(orders) = orders else { return };
+        if before.is_none_or(|before| before.set.revision != orders.set.revision) {
+            // No earlier proposal can be committed any more. Whoever was bound has been waited for all along.
+            self.proposal = None;
+            let unbound = self.awaited.iter_mut().filter(|it| it.stage == Stage::Bound);
+            unbound.for_each(|it| it.stage = Stage::Joining(0));
+        }
+        for member in &orders.set.members {
+            match self.awaited.iter_mut().find(|it| it.member == *member) {
+                Some(known) => known.stage = Stage::Bound,
+                None => self.awaited.push(Awaited::new(*member, Stage::Bound, 0)),
+            }
+        }
+        self.orders = Some(orders);
+    }
+
+    /// A replica has acknowledged a batch on a link of this epoch (I5).
+    pub fn acked(&mut self, epoch: ShardEpoch, member: Member, batch: u64) {
+        if self.orders.as_ref().is_some_and(|orders| orders.epoch == epoch)
+            && let Some(known) = self.awaited.iter_mut().find(|it| it.member == member)
+        {
+            known.acked = known.acked.max(batch);
+        }
+    }
+
+    /// Decides who joins and who leaves. `newest` is the newest batch that a reply may depend on, read after the outcome of the
+    /// previous look was put in force.
+    pub fn look(&mut self, followers: &[FollowerStatus], newest: u64, now: Boot) {
+        let Some(orders) = self.orders.take() else { return };
+        let (near, looked) = std::mem::replace(&mut self.last_look, (newest, now));
+        // A primary that was paused has not read what its replicas said meanwhile.
+        let was_paused = now.since(looked) > PAUSE_MIN;
+        for it in &mut self.awaited {
+            let owed = it.owes.filter(|(batch, _)| it.acked < *batch && !was_paused);
+            it.owes = owed.or((it.acked < newest).then_some((newest, now)));
+            it.is_stalled = owed.is_some_and(|(_, since)| now.since(since) >= orders.stall_limit)
+                || !orders.is_running(it.member);
+            if it.stage == Stage::Noticed {
+                it.stage = Stage::Joining(newest);
+            }
+        }
+        self.awaited.retain(|it| it.stage == Stage::Bound || !it.is_stalled);
+        for follower in followers.iter().filter(|it| it.is_level && it.acked >= near.max(1)) {
+            let member = Member { node: follower.who, incarnation: follower.incarnation };
+            match self.awaited.iter_mut().find(|it| it.member == member) {
+                // Its acknowledgement may have been counted just before it was noticed.
+                Some(known) => known.acked = known.acked.max(follower.acked),
+                None if orders.is_running(member) => {
+                    self.awaited.push(Awaited::new(member, Stage::Noticed, follower.acked));
+                }
+                None => {}
+            }
+        }
+        self.propose(&orders);
+        self.orders = Some(orders);
+    }
+
+    fn propose(&mut self, orders: &Orders) {
+        for it in &mut self.awaited {
+            if matches!(it.stage, Stage::Joining(batch) if it.acked >= batch)
+                && orders.replicas.contains(&(it.member, true))
+            {
+                it.stage = Stage::Bound;
+            }
+        }
+        let bound = || self.awaited.iter().filter(|it| it.stage == Stage::Bound);
+        let mut members: Vec<Member> = bound().filter(|it| !it.is_stalled).map(|it| it.member).collect();
+        members.sort_unstable();
+        // A replica that was proposed and has stalled is let go only by a new revision, even one with the same members.
+        let is_settled = members == orders.set.members && bound().count() == members.len();
+        self.proposal = (!is_settled).then_some(InSyncSet { revision: orders.set.revision, members });
+    }
+
+    /// Whether this node leads a strict shard.
+    #[must_use]
+    pub const fn is_strict(&self) -> bool {
+        self.orders.is_some()
+    }
+
+    /// The newest batch that everybody who is waited for has acknowledged: replies leave up to there.
+    #[must_use]
+    pub fn gate(&self) -> u64 {
+        let Some(orders) = self.orders.as_ref().filter(|_| self.rules.on(Rule::RepliesWaitForInSync)) else {
+            return u64::MAX;
+        };
+        let counts = |it: &&Awaited| {
+            (self.rules.on(Rule::JoinerIsAwaited) || orders.set.members.contains(&it.member))
+                && (self.rules.on(Rule::AcknowledgementsNameTheirEpoch) || it.acked > 0)
+        };
+        self.awaited.iter().filter(counts).map(|it| it.acked).min().unwrap_or(u64::MAX)
+    }
+
+    /// Whether a write that passes the gate is on fewer replicas than `min-in-sync`.
+    #[must_use]
+    pub fn is_short(&self) -> bool {
+        self.orders.as_ref().is_some_and(|orders| self.awaited.len() < orders.min)
+    }
+
+    /// Whether that is so, or will be once the stalled members are removed: then new writes are refused.
+    #[must_use]
+    pub fn refuses_writes(&self) -> bool {
+        let healthy = self.awaited.iter().filter(|it| !it.is_stalled).count();
+        self.orders.as_ref().is_some_and(|orders| healthy < orders.min)
+    }
+
+    /// The set that should replace the revision that it names, and the epoch in which this node says so.
+    #[must_use]
+    pub fn proposal(&self) -> Option<(ShardEpoch, InSyncSet)> {
+        Some((self.orders.as_ref()?.epoch, self.proposal.clone()?))
+    }
+}
+
+#[cfg(test)]
+mod tests;

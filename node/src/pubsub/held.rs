@@ -1,0 +1,121 @@
+//! Keyspace events of a strict primary, which wait like replies until the in-sync set has the change (I8).
+//!
+//! An event is raised under its lane's lock, before its batch has a number. So a task takes the events that have gathered,
+//! passes through each of their lanes, and then waits for the newest batch. Events of a lease that has ended are dropped.
+
+use crate::engine::{Engine, flush};
+use crate::replication::snapshot::hold;
+use crate::store::events::Class;
+use crate::view::serving::Tenure;
+use capstan_proto::slot::Slot;
+use parking_lot::Mutex;
+use std::collections::BTreeSet;
+use std::sync::atomic::{AtomicUsize, Ordering::SeqCst};
+use std::time::Duration;
+use tokio::sync::Notify;
+
+/// Events that would take more memory than this are dropped.
+const BYTES_MAX: usize = 64 << 20;
+/// Only acknowledgements wake the task; it looks at the disk and the lease this often.
+const LOOK_EVERY: Duration = Duration::from_millis(2);
+/// So many events are published before other tasks run.
+const IN_A_ROW: usize = 256;
+
+/// A keyspace event.
+#[derive(Debug)]
+pub(crate) struct Event {
+    pub(crate) channels: Class,
+    pub(crate) db: u8,
+    pub(crate) name: &'static str,
+    pub(crate) key: Box<[u8]>,
+    tenure: Tenure,
+}
+
+impl Event {
+    fn bytes(&self) -> usize {
+        size_of::<Self>() + self.key.len()
+    }
+}
+
+/// The events that wait.
+#[derive(Debug, Default)]
+pub(crate) struct HeldEvents {
+    queue: Mutex<Vec<Event>>,
+    /// Of the queue, and of what the task has taken from it.
+    bytes: AtomicUsize,
+    dropped: AtomicUsize,
+    added: Notify,
+}
+
+impl HeldEvents {
+    /// Keeps an event if it has to wait, or others do that came before it. Says whether it was taken.
+    pub(crate) fn take(
+        &self,
+        core: &Engine,
+        channels: Class,
+        db: u8,
+        name: &'static str,
+        key: &[u8],
+    ) -> bool {
+        let waiting = self.bytes.load(SeqCst);
+        if waiting == 0 && !core.log.in_sync().is_strict() {
+            return false;
+        }
+        if waiting + key.len() > BYTES_MAX {
+            self.dropped.fetch_add(1, SeqCst);
+            return true;
+        }
+        let tenure = core.serving.tenure(core.env.clock.boot());
+        let event = Event { channels, db, name, key: key.into(), tenure };
+        self.bytes.fetch_add(event.bytes(), SeqCst);
+        self.queue.lock().push(event);
+        self.added.notify_one();
+        true
+    }
+}
+
+/// Publishes what has waited. Runs until it is dropped.
+pub(crate) async fn run(core: &Engine, held: &HeldEvents, publish: impl Fn(&Event)) {
+    loop {
+        held.added.notified().await;
+        let events = std::mem::take(&mut *held.queue.lock());
+        let lanes: BTreeSet<usize> =
+            events.iter().map(|event| core.lanes.of(Slot::of_key(&event.key))).collect();
+        for lane in lanes {
+            hold(&core.lanes, lane, |_| ()).await;
+        }
+        let batch = core.lanes.tagging().newest();
+        for events in events.chunks(IN_A_ROW) {
+            for event in events {
+                if may_leave(core, batch, event.tenure).await {
+                    publish(event);
+                }
+                held.bytes.fetch_sub(event.bytes(), SeqCst);
+            }
+            tokio::task::yield_now().await;
+            flush::depart();
+        }
+        let dropped = held.dropped.swap(0, SeqCst);
+        if dropped > 0 {
+            tracing::warn!(
+                dropped,
+                "keyspace events were dropped: 64 MiB of them waited for the in-sync set"
+            );
+        }
+    }
+}
+
+/// Waits until the in-sync set has a batch; false if the lease ends first.
+async fn may_leave(core: &Engine, batch: u64, tenure: Tenure) -> bool {
+    loop {
+        let has_passed = core.log.leaves_up_to() >= batch;
+        if !core.serving.still_covers(tenure, core.env.clock.boot()) {
+            return false;
+        }
+        if has_passed {
+            return true;
+        }
+        let passing = core.log.until(|log| (log.leaves_up_to() >= batch).then_some(()));
+        let _ = tokio::time::timeout(LOOK_EVERY, passing).await;
+    }
+}

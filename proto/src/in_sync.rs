@@ -1,0 +1,146 @@
+//! What the cluster state records for strict mode (`write-safety strict`), from feature level 6 on: each shard's in-sync set.
+
+use crate::ids::{Incarnation, NodeId, ShardId};
+use crate::rpc::convert::BadMessage;
+use crate::rpc::v1;
+use crate::settings::{MIN_IN_SYNC, WRITE_SAFETY};
+use crate::topology::{ShardRow, Topology};
+
+/// When a primary replies.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Hash)]
+pub enum WriteSafety {
+    /// When it has sent a write to its replicas.
+    Async,
+    /// When the in-sync set has acknowledged everything that the reply depends on (I7, I8).
+    Strict,
+}
+
+impl WriteSafety {
+    /// The value of the setting.
+    #[must_use]
+    pub const fn name(self) -> &'static str {
+        match self {
+            Self::Async => "async",
+            Self::Strict => "strict",
+        }
+    }
+
+    /// Reads a value of the setting, in its canonical form.
+    #[must_use]
+    pub fn named(name: &str) -> Option<Self> {
+        [Self::Async, Self::Strict].into_iter().find(|safety| safety.name() == name)
+    }
+
+    /// The name under which the setting is set for one shard. An empty value returns the shard to the cluster's.
+    #[must_use]
+    pub fn setting_of(shard: ShardId) -> String {
+        format!("{WRITE_SAFETY}@{shard}")
+    }
+
+    /// The shard that such a name is for.
+    #[must_use]
+    pub fn shard_of(setting: &str) -> Option<ShardId> {
+        setting.strip_prefix(WRITE_SAFETY)?.strip_prefix('@')?.parse().ok()
+    }
+}
+
+/// One incarnation of a replica.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash)]
+pub struct Member {
+    /// The node.
+    pub node: NodeId,
+    /// The incarnation that has acknowledged.
+    pub incarnation: Incarnation,
+}
+
+/// The replicas that hold every write which a strict shard has acknowledged. The primary holds them too, and is not listed.
+#[derive(Debug, Clone, PartialEq, Eq, Hash, Default)]
+pub struct InSyncSet {
+    /// Grows with every change. A proposal names the revision that it replaces, so a late one is rejected (►16).
+    pub revision: u64,
+    /// In order; empty in an asynchronous shard.
+    pub members: Vec<Member>,
+}
+
+impl InSyncSet {
+    /// The next revision.
+    #[must_use]
+    pub fn replaced_by(&self, members: impl IntoIterator<Item = Member>) -> Self {
+        let mut members: Vec<Member> = members.into_iter().collect();
+        members.sort_unstable();
+        Self { revision: self.revision.saturating_add(1), members }
+    }
+
+    /// The incarnation in which a node is a member.
+    #[must_use]
+    pub fn incarnation_of(&self, node: NodeId) -> Option<Incarnation> {
+        self.members.iter().find(|member| member.node == node).map(|member| member.incarnation)
+    }
+}
+
+/// A shard's part of strict mode.
+#[derive(Debug, Clone, PartialEq, Eq, Hash, Default)]
+pub struct Safety {
+    /// Its own `write-safety`; without one the cluster's applies.
+    pub own: Option<WriteSafety>,
+    /// Its in-sync set.
+    pub in_sync: InSyncSet,
+}
+
+impl Safety {
+    /// Nothing for the default, so that a row below level 6 has the bytes that older releases write.
+    pub(crate) fn to_wire(&self) -> Option<v1::ShardSafety> {
+        let strict = self.own.map(|own| own == WriteSafety::Strict);
+        (*self != Self::default()).then(|| v1::ShardSafety { strict, in_sync: Some((&self.in_sync).into()) })
+    }
+
+    pub(crate) fn from_wire(wire: Option<v1::ShardSafety>) -> Result<Self, BadMessage> {
+        let v1::ShardSafety { strict, in_sync } = wire.unwrap_or_default();
+        let own = strict.map(|strict| if strict { WriteSafety::Strict } else { WriteSafety::Async });
+        Ok(Self { own, in_sync: in_sync.unwrap_or_default().try_into()? })
+    }
+}
+
+impl From<&InSyncSet> for v1::InSyncSet {
+    fn from(set: &InSyncSet) -> Self {
+        let member = |member: &Member| v1::InSyncMember {
+            node: member.node.0.to_vec().into(),
+            incarnation: Some((&member.incarnation).into()),
+        };
+        Self { revision: set.revision, members: set.members.iter().map(member).collect() }
+    }
+}
+
+impl TryFrom<v1::InSyncSet> for InSyncSet {
+    type Error = BadMessage;
+
+    fn try_from(set: v1::InSyncSet) -> Result<Self, BadMessage> {
+        let member = |member: v1::InSyncMember| {
+            let incarnation = member.incarnation.ok_or(BadMessage::Missing("incarnation"))?.try_into()?;
+            Ok::<_, BadMessage>(Member { node: NodeId::from_slice(&member.node)?, incarnation })
+        };
+        let members = set.members.into_iter().map(member).collect::<Result<_, _>>()?;
+        Ok(Self { revision: set.revision, members })
+    }
+}
+
+impl Topology {
+    /// The `write-safety` of a shard.
+    #[must_use]
+    pub fn write_safety(&self, shard: &ShardRow) -> WriteSafety {
+        let of_cluster = || self.settings.get(WRITE_SAFETY).and_then(|name| WriteSafety::named(name));
+        shard.safety.own.or_else(of_cluster).unwrap_or(WriteSafety::Async)
+    }
+
+    /// Whether it is `strict`.
+    #[must_use]
+    pub fn is_strict(&self, shard: &ShardRow) -> bool {
+        self.write_safety(shard) == WriteSafety::Strict
+    }
+
+    /// How many replicas a shard needs in its in-sync set to take writes.
+    #[must_use]
+    pub fn min_in_sync(&self, shard: &ShardRow) -> u64 {
+        if self.is_strict(shard) { self.setting_number(MIN_IN_SYNC) } else { 0 }
+    }
+}
