@@ -8,7 +8,7 @@
 //! [`streams`] are the heartbeats' connections, [`rounds`] the quorum-confirmed answers, [`reconcile`] the proposals,
 //! `asking` what people ask for, `ends` lives that are to be replaced or declared dead, `book` what is known and owed,
 //! `drains` how often a drained primary is asked to hand over, `lowered` when a TTL that was lowered counts no more,
-//! `layout` the steps towards a declared layout,
+//! `layout` the steps towards a declared layout, `loss` what a promotion may cost,
 //! `orphans` primaries without a replica, `pauses` shards that are left alone for a moment,
 //! `restarts` which rolling restart has the floor, `spread` the wait until every member has a version,
 //! `users` the wait until no node trusts outdated ACL users.
@@ -19,6 +19,7 @@ mod importing;
 mod layout;
 mod leader_state;
 mod leaving;
+mod loss;
 mod lowered;
 mod manual_failover;
 mod offsets;

@@ -35,6 +35,7 @@ mod restarts;
 mod returns;
 mod scripts;
 mod silence;
+mod staleness;
 mod streams;
 mod strict;
 mod tracking;

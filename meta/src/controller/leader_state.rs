@@ -90,6 +90,7 @@ pub(super) struct LeaderState {
     pub(super) courses: BTreeMap<ShardId, PromotionTimes>,
     pub(super) detector: Detector,
     pub(super) drains: Drains,
+    pub(super) marks: super::loss::Marks,
     pub(super) restarts: Restarts,
     pub(super) pauses: Pauses,
     pub(super) users: super::users::UserLeases,
@@ -116,6 +117,7 @@ impl LeaderState {
             courses: BTreeMap::new(),
             detector: Detector::default(),
             drains: Drains::default(),
+            marks: Default::default(),
             restarts: Restarts::default(),
             pauses: Pauses::default(),
             users: Default::default(),
@@ -210,6 +212,7 @@ impl LeaderState {
         self.refused.retain(|node, _| topology.nodes.contains_key(node));
         self.pauses.tidy(topology, now);
         self.drains.tidy(topology);
+        self.marks.tidy(topology);
         self.doubt_old_copies(state);
         let holds = |holder: &Holder| {
             let shard = topology.shards.get(&holder.shard);

@@ -150,7 +150,7 @@ impl Controller {
             Decision::Promote(promotion) => {
                 if stop(book, promotion.old, promotion.fence) {
                     let old = promotion.old;
-                    let command = self.command(mine, promote(*promotion));
+                    let command = self.command(mine, self.with_loss(book, moment, promote(*promotion)));
                     book.pending.insert(old.shard, Pending { command, old, situation: situation(old.shard) });
                     book.proposed.insert(old.shard, now);
                 }

@@ -224,6 +224,7 @@ impl Controller {
                 let reached = said.reached.or_else(|| book.said.get(&life.0)?.reached);
                 let said = Said { received: now, number: book.beats, reached, ..said };
                 stirs = reach.unreachable || is_awaited(book, (life.0, shard), &said);
+                book.marks.heard(&said, &last);
                 book.said.insert(life.0, said);
                 book.reports.insert(life.0, Report { last, refused });
             }

@@ -11,6 +11,7 @@ pub mod disks;
 pub mod failover;
 pub mod in_sync;
 pub(crate) mod layout;
+pub mod loss;
 pub mod migrations;
 pub(crate) mod orphans;
 pub mod planned;

@@ -209,6 +209,8 @@ impl<'a> Stream<'a> {
             link_down_ms: link_down(life, claim).as_millis() as u64,
             disk_ms: life.writing.lasts(&*core.env.clock).as_millis() as u64,
             settings: super::settings::differing(&core.config, &self.seen.borrow()),
+            wall_ms: core.env.clock.wall().0,
+            lag_ms: core.replication.log_lag_ms(core.env.clock.boot()),
             password_tag: Some(password_tag(life)),
             certificate_expires_ms: core.env.net.tls().and_then(|tls| tls.expires()).map_or(0, |at| at.0),
             ..v1::Health::default()

@@ -2,6 +2,7 @@
 //!
 //! People see names where the meta group keeps ids; programs get both as they are kept.
 
+use super::loss::LossEntry;
 use crate::admin::client::{Client, connect};
 use crate::admin::names;
 use crate::admin::view::View;
@@ -27,6 +28,9 @@ struct EventEntry {
     subject: String,
     why: String,
     evidence: String,
+    /// Of a promotion.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    loss: Option<LossEntry>,
 }
 
 pub(super) async fn run(args: HistoryArgs) -> Result<Ended, Ended> {
@@ -102,6 +106,7 @@ async fn follow(
 fn row(event: v1::HistoryEvent) -> EventEntry {
     let version = event.version.unwrap_or_default();
     EventEntry {
+        loss: LossEntry::of(&event),
         index: version.index,
         version: format!("{}.{}", version.generation, version.index),
         time: output::time(event.time_ms),
@@ -119,6 +124,9 @@ fn cells(view: &View, event: &v1::HistoryEvent, evidence: bool) -> Vec<String> {
     let mut what = text(&event.what);
     if !event.why.is_empty() {
         what.push_str(&format!(" ({})", text(&event.why)));
+    }
+    if let Some(loss) = LossEntry::of(event).filter(|_| evidence) {
+        what.push_str(&format!("\n- {}", loss.summary));
     }
     if evidence && !event.evidence.is_empty() {
         what.push_str(&format!("\n- {}", text(&event.evidence)));

@@ -2,6 +2,7 @@
 
 mod check;
 mod history;
+mod loss;
 mod nodes;
 mod past;
 mod shards;

@@ -4,6 +4,7 @@
 //! The history tells in sentences. [`Decision`] holds the beginnings of those that it looks for, and nobody else reads them.
 
 use super::history::who;
+use super::loss::LossEntry;
 use crate::admin::client::connect;
 use crate::admin::view::{self, Role, View};
 use crate::admin::{health, names};
@@ -107,7 +108,10 @@ struct Because {
     evidence: String,
     /// Of a promotion: whether acknowledged writes may have been lost.
     #[serde(skip_serializing_if = "Option::is_none")]
-    writes: Option<&'static str>,
+    writes: Option<String>,
+    /// The same for programs.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    loss: Option<LossEntry>,
 }
 
 #[derive(Serialize)]
@@ -267,6 +271,7 @@ fn answer(view: &View, now: String, decisions: &[Decision], events: &[v1::Histor
     found.dedup();
     let because = found.into_iter().map(|event| {
         let version = event.version.unwrap_or_default();
+        let loss = LossEntry::of(event);
         Because {
             version: format!("{}.{}", version.generation, version.index),
             time: output::time(event.time_ms),
@@ -274,35 +279,22 @@ fn answer(view: &View, now: String, decisions: &[Decision], events: &[v1::Histor
             what: names::in_words(view, &event.what),
             why: names::in_words(view, &event.why),
             evidence: names::in_words(view, &event.evidence),
-            writes: event.what.starts_with("promoted ").then(|| lost_writes(event)),
+            writes: loss.as_ref().map(|loss| loss.summary.clone()),
+            loss,
         }
     });
     Explanation { now, because: because.collect(), forgotten }
 }
 
-/// What a promotion means for acknowledged writes. It rules a loss out only if the history proves that.
-fn lost_writes(event: &v1::HistoryEvent) -> &'static str {
-    let says = |words: &str| event.what.contains(words) || event.why.contains(words);
-    if says("data lost") {
-        "acknowledged writes were lost: the new primary started empty"
-    } else if says("loss") {
-        "acknowledged writes may have been lost: the new primary may not have had the newest data"
-    } else if event.why.starts_with("planned failover") || says("its disk had all that was acknowledged") {
-        "no acknowledged write was lost"
-    } else {
-        "the last acknowledged writes may have been lost, since replication is asynchronous"
-    }
-}
-
 fn print(answer: &Explanation) {
     output::line(&answer.now);
-    for Because { version, time, who, what, why, evidence, writes } in &answer.because {
+    for Because { version, time, who, what, why, evidence, writes, .. } in &answer.because {
         let rows = [
             ("since", format!("{time}, version {version}")),
             ("what", what.clone()),
             ("who", who.clone()),
             ("why", why.clone()),
-            ("writes", writes.unwrap_or_default().to_owned()),
+            ("writes", writes.clone().unwrap_or_default()),
             ("evidence", evidence.clone()),
         ];
         output::line("");
@@ -365,25 +357,6 @@ mod tests {
         let (now, because, forgotten) = told(&view, ":7002", &events);
         assert!(now.ends_with("dead") && because.len() == 3 && forgotten == 0, "{now}: {because:?}");
         assert!(because[0].contains("died in incarnation 1"), "{because:?}");
-    }
-
-    #[test]
-    fn a_loss_of_writes_is_ruled_out_only_after_a_planned_failover_or_by_an_intact_disk() {
-        for (mark, why, verdict) in [
-            ("", "planned failover 3", "no acknowledged"),
-            (
-                ", with what it had on disk",
-                "ended; its disk had all that was acknowledged",
-                "no acknowledged",
-            ),
-            ("", "the primary's process has ended", "the last acknowledged writes may"),
-            (", possible loss", "forced failover 3", "acknowledged writes may"),
-            ("", "ended; possible loss: a replica that had more does not answer", "acknowledged writes may"),
-            (", empty: data lost", "no complete copy is left", "acknowledged writes were"),
-        ] {
-            let promotion = v1::HistoryEvent { why: why.into(), ..event(1, format!("promoted node{mark}")) };
-            assert!(lost_writes(&promotion).starts_with(verdict), "{promotion:?}");
-        }
     }
 
     #[test]

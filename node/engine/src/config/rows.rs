@@ -174,6 +174,7 @@ rows! {
         ClusterAnnounceBusPort "cluster-announce-bus-port": PORT, "0", Node, Running, "Peer port announced to others; 0 means the real one";
         ClusterAnnounceHostname "cluster-announce-hostname": Kind::Checked(hostname), "", Node, Running, "Host name announced to clients";
         ClusterPreferredEndpointType "cluster-preferred-endpoint-type": ENDPOINTS, "ip", Node, Running, "Form of a node's address in redirects and CLUSTER SLOTS";
+        ReplicaMaxLag "replica-max-lag": Kind::Int { min: 0, max: INT_MAX }, "0" in "ms", Node, Running, "Lag above which a replica redirects reads to its primary; 0 means no limit";
         ReplicaReadOnly "replica-read-only" | "slave-read-only": Kind::Fixed("replicas never take writes"), "yes", Node, Running, "Replicas never accept writes";
         Save "save": Kind::Checked(dumps::read), "", Node, Running, "Pairs of seconds and changes after which an RDB dump is written; if set, also at shutdown. Empty means only on request";
         Dbfilename "dbfilename": Kind::Checked(dump_name), "dump.rdb", Node, Start, "RDB dump in the data directory: SAVE writes it, and a node without a WAL loads it at startup";

@@ -49,6 +49,10 @@ pub struct ReplicationFacts {
     pub silent: Option<Duration>,
     /// As a replica: since the link broke.
     pub down: Option<Duration>,
+    /// As a replica: it has every write that was acknowledged longer ago than this.
+    pub lag: Option<Duration>,
+    /// As a replica: `replica-max-lag` forbids reads.
+    pub is_too_stale: bool,
     /// Whole copies made, replicas that went on, and those that could not.
     pub resumptions: (u64, u64, u64),
 }
@@ -82,6 +86,8 @@ impl ReplicationFacts {
             copying: link.copying,
             silent: link.last_io.map(|at| now.since(at)),
             down: link.down_since.filter(|_| is_replica && !link.up).map(|at| now.since(at)),
+            lag: core.lag(now),
+            is_too_stale: core.is_too_stale(now),
             resumptions: (
                 repl.copies.load(Relaxed),
                 repl.continued.load(Relaxed),

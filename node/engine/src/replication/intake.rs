@@ -87,7 +87,9 @@ impl<'a> Intake<'a> {
                 self.complete().await
             }
             Received::Message(Message::Echo { clock_ms }) => {
-                self.core.with_link(|link| link.echoed_ms = link.echoed_ms.max(clock_ms));
+                if matches!(self.state, State::Following { .. }) {
+                    self.core.echoed(clock_ms);
+                }
                 Ok(())
             }
             Received::Message(Message::Urge) => {
@@ -107,6 +109,7 @@ impl<'a> Intake<'a> {
                 | Message::Ack(_)
                 | Message::Synced(_)
                 | Message::Holds(_)
+                | Message::EchoEvery(_)
                 | Message::Touched(_)
                 | Message::WantsCopy
                 | Message::Verb
@@ -227,6 +230,7 @@ impl<'a> Intake<'a> {
         self.core.disk.aside.remember(aside::origin(&self.core.disk));
         self.core.log.start_over(Position::default(), Vec::new());
         self.core.report.set_whole_of(None);
+        self.core.forget_echoes();
         error
     }
 

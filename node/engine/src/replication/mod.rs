@@ -16,6 +16,7 @@ mod copying;
 pub mod facts;
 mod fork;
 mod intake;
+mod lag;
 mod moderation;
 pub(crate) mod receiver;
 pub mod replaced;

@@ -125,6 +125,7 @@ impl Receiver {
             core.disk.aside.remember(aside::origin(&core.disk));
             core.log.start_over(Position::default(), Vec::new());
             core.report.set_whole_of(None);
+            core.forget_echoes();
         }
         core.log.journal().belongs_to(shard);
         let handed_over = core.report.told().handed_over.map(|over| (over.position, epoch));
@@ -253,6 +254,8 @@ pub(super) struct Link<'a> {
     /// How far the disk was then, and what the primary was told is synced.
     on_disk: (u64, Option<u64>),
     told_synced: u64,
+    /// The pause between echoes that the primary was asked for.
+    told_pause_ms: u64,
     /// Since when it works without a rest.
     works_since: Boot,
 }
@@ -275,6 +278,7 @@ impl<'a> Link<'a> {
             last_ack: Boot::default(),
             on_disk: on_disk(core.log.journal()),
             told_synced: 0,
+            told_pause_ms: super::lag::PAUSE_USUAL_MS,
             works_since: core.env.clock.boot(),
         }
     }
@@ -372,6 +376,12 @@ impl<'a> Link<'a> {
         }
         if self.core.disk.is_sick() && self.core.lanes.tagging().level() > Level::FOURTH {
             ack = [ack, Message::Holds(self.intake.applied()).to_bytes()?].concat().into();
+        }
+        let pause_ms = self.core.wanted_pause_ms();
+        // Not before an answer has settled: a primary that offers a rewind expects nothing but its keys.
+        if pause_ms != self.told_pause_ms && self.intake.applied() != 0 {
+            self.told_pause_ms = pause_ms;
+            ack = [ack, Message::EchoEvery(pause_ms).to_bytes()?].concat().into();
         }
         let reply = self.intake.take_reply().map(|reply| reply.to_bytes()).transpose()?;
         let sending = async {

@@ -6,10 +6,11 @@
 //! log, and one that falls out of the log is copied anew.
 
 use super::fork::{self, Rewind};
+use super::lag::{Echoes, Pace};
 use super::scripts::{self, Recipient};
 use super::status::Serving;
 use super::wire::{Ack, Answer, Hello, Inbox, Message, Received, Refusal, WireError};
-use super::{ECHO_EVERY, LINK_TIMEOUT, admission};
+use super::{LINK_TIMEOUT, admission};
 use crate::log::{Follower, FollowerOut, Gone};
 use crate::replication::Replication;
 use crate::view::View;
@@ -78,8 +79,16 @@ pub(crate) async fn serve(
         Ok(rewind) => rewind,
         Err(error) => return error,
     };
-    let session =
-        Session { core, hello, lead, out, follower, copied: AtomicU64::new(0), heard: Notify::new() };
+    let session = Session {
+        core,
+        hello,
+        lead,
+        out,
+        follower,
+        copied: AtomicU64::new(0),
+        heard: Notify::new(),
+        pace: Pace::default(),
+    };
     let (who, position) = (session.hello.node, session.hello.position);
     tracing::info!(replica = %session.name(), %from, position = position.map(tracing::field::display), "a replica has connected");
     let ended = tokio::select! {
@@ -132,6 +141,7 @@ pub(super) struct Session<'a> {
     pub(super) copied: AtomicU64,
     /// It has acknowledged something.
     pub(super) heard: Notify,
+    pace: Pace,
 }
 
 impl Session<'_> {
@@ -149,6 +159,7 @@ impl Session<'_> {
                     Received::Message(Message::Ack(ack)) => newest = Some(ack),
                     Received::Message(Message::Synced(number)) => self.follower.synced(number),
                     Received::Message(Message::Holds(number)) => self.follower.holds(number),
+                    Received::Message(Message::EchoEvery(pause_ms)) => self.pace.set(pause_ms),
                     Received::Message(_) | Received::Frame(_) => return Err(SessionError::SecondHello),
                 }
             }
@@ -265,10 +276,10 @@ impl Session<'_> {
 
     /// Gives the replica its clock back under a valid lease, and shows it that the link lives.
     async fn show_life(&self) -> Endless {
+        let mut echoes = Echoes::default();
         loop {
-            tokio::time::sleep(ECHO_EVERY).await;
-            let leased = self.core.serving.covers(self.core.env.clock.boot());
-            let clock_ms = if leased { self.follower.clock_ms() } else { 0 };
+            self.pace.due().await;
+            let clock_ms = echoes.next(self.core, &self.follower);
             self.out.send(Message::Echo { clock_ms }.to_bytes()?).await?;
         }
     }

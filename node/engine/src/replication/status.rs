@@ -22,8 +22,6 @@ pub struct Link {
     pub last_io: Option<Boot>,
     /// Since when it has been down.
     pub down_since: Option<Boot>,
-    /// The newest of this node's own clocks that the primary sent back under its lease, milliseconds.
-    pub echoed_ms: u64,
 }
 
 /// How far a copy has come.
@@ -61,6 +59,8 @@ pub struct Replication {
     pub(super) handed_over: Mutex<Option<(Position, ShardEpoch)>>,
     /// When the receiver began to apply what it is applying now, on the boot clock; 0 if it applies nothing.
     pub(super) applying_since: AtomicU64,
+    /// The newest of this node's own clocks that a primary has echoed, in milliseconds; 0 if none has (`lag.rs`).
+    pub(super) echoed_ms: AtomicU64,
     /// Whole copies begun as a primary.
     pub copies: AtomicU64,
     /// Replicas that went on from their position.
@@ -89,6 +89,7 @@ impl Replication {
             tried_rewind: Default::default(),
             handed_over: Default::default(),
             applying_since: Default::default(),
+            echoed_ms: Default::default(),
             copies: Default::default(),
             continued: Default::default(),
             refused_positions: Default::default(),
@@ -131,8 +132,7 @@ impl Replication {
     pub(super) fn link_is_down(&self, now: Boot) {
         let mut link = self.link.lock();
         let since = if link.up { Some(now) } else { link.down_since.or(Some(now)) };
-        *link =
-            Link { down_since: since, last_io: link.last_io, echoed_ms: link.echoed_ms, ..Link::default() };
+        *link = Link { down_since: since, last_io: link.last_io, ..Link::default() };
     }
 
     /// The replicas that are served.

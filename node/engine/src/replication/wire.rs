@@ -167,6 +167,8 @@ pub(crate) enum Message {
         /// 0 if it has heard none, or has no lease.
         clock_ms: u64,
     },
+    /// The pause between echoes that the replica wants, in milliseconds. From level 6 on.
+    EchoEvery(u64),
     /// Somebody waits for the replica's acknowledgement: it comes at once, and not with the next that is due.
     Ask,
     /// The keys that a replica's tail has touched, as effects that delete them.
@@ -194,6 +196,7 @@ const KIND_WANTS_COPY: u16 = 34;
 const KIND_URGE: u16 = 38;
 const KIND_HOLDS: u16 = 39;
 const KIND_VERB: u16 = 48;
+const KIND_ECHO_EVERY: u16 = 70;
 
 /// Why bytes are no message.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
@@ -241,6 +244,7 @@ impl Message {
             Self::Urge => KIND_URGE,
             Self::Holds(_) => KIND_HOLDS,
             Self::Echo { .. } => KIND_ECHO,
+            Self::EchoEvery(_) => KIND_ECHO_EVERY,
             Self::Ask => KIND_ASK,
             Self::Touched(_) => KIND_TOUCHED,
             Self::WantsCopy => KIND_WANTS_COPY,
@@ -270,7 +274,7 @@ impl Message {
                 out.put_u64_le(ack.clock_ms);
                 out.put_u64_le(ack.copied);
             }
-            Self::Synced(number) | Self::Holds(number) => out.put_u64_le(*number),
+            Self::Synced(number) | Self::Holds(number) | Self::EchoEvery(number) => out.put_u64_le(*number),
             Self::Echo { clock_ms } => out.put_u64_le(*clock_ms),
             Self::Touched(keys) => out.extend_from_slice(keys),
             Self::Ask | Self::Urge | Self::WantsCopy | Self::Verb => {}
@@ -301,6 +305,7 @@ impl Message {
             KIND_URGE => exactly(0).map(|()| Self::Urge),
             KIND_HOLDS => exactly(8).map(|()| Self::Holds(body.get_u64_le())),
             KIND_ECHO => exactly(8).map(|()| Self::Echo { clock_ms: body.get_u64_le() }),
+            KIND_ECHO_EVERY => exactly(8).map(|()| Self::EchoEvery(body.get_u64_le())),
             KIND_ASK => exactly(0).map(|()| Self::Ask),
             KIND_TOUCHED => Ok(Self::Touched(body)),
             KIND_WANTS_COPY => exactly(0).map(|()| Self::WantsCopy),
@@ -379,6 +384,7 @@ impl Side {
                         | KIND_ACK
                         | KIND_SYNCED
                         | KIND_HOLDS
+                        | KIND_ECHO_EVERY
                         | KIND_TOUCHED
                         | KIND_WANTS_COPY
                         | KIND_VERB

@@ -64,6 +64,8 @@ fn link(text: &mut Text, facts: &ReplicationFacts, host: &str, port: u16) {
         text.field("master_link_down_since_seconds", down.as_secs());
     }
     text.fields(&[("slave_priority", 100), ("slave_read_only", 1), ("replica_announced", 1)]);
+    text.field("replica_lag_ms", facts.lag.map_or(-1, |lag| lag.as_millis() as i64));
+    text.field("replica_too_stale", u8::from(facts.is_too_stale));
 }
 
 #[cfg(test)]

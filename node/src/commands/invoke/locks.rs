@@ -133,7 +133,9 @@ pub(crate) fn may_touch(
             let table = lane.slot(key.slot);
             let may_have_left =
                 || table.is_freed || access == Access::Replica && core.report.copy_may_be_ahead();
-            let access = if table.is_empty() && may_have_left() { Access::Elsewhere } else { access };
+            let is_too_stale = access == Access::Replica && core.replication.is_too_stale(now.boot);
+            let access =
+                if is_too_stale || table.is_empty() && may_have_left() { Access::Elsewhere } else { access };
             check_route(core, session, spec, key.slot, access)?;
             Ok(access)
         }

@@ -115,5 +115,11 @@ pub(super) fn link(page: &mut Page, facts: &ReplicationFacts) {
             "1 during this replica's full sync",
             facts.copying.is_some(),
         );
+        let help =
+            "This replica has every write that was acknowledged longer ago than this; infinite if unknown";
+        let lag = facts.lag.map_or(f64::INFINITY, |lag| lag.as_secs_f64());
+        page.gauge("capstan_replica_staleness_seconds", help, lag);
+        let help = "1 while this replica redirects reads because of replica-max-lag";
+        page.gauge("capstan_replica_too_stale", help, facts.is_too_stale);
     }
 }

@@ -238,7 +238,9 @@ async fn acknowledgements_reach_the_newest_batch_and_the_clock_comes_back() {
     shard.level(1, 2).await;
     let last = shard.core(1).log.last().batch.0;
     until("everything is acknowledged", || shard.core(1).log.count_acked(last) == 1).await;
-    until("the clock came back", || shard.core(2).replication.link().echoed_ms > 0).await;
+    shard.core(2).lanes.tagging().raise_level(capstan_proto::level::Level::SIXTH);
+    until("the clock came back", || shard.core(2).replication.lag(shard.core(2).env.clock.boot()).is_some())
+        .await;
     let info = crate::replication::facts::ReplicationFacts::collect(&shard.core(2).replication);
     assert_eq!((info.link_state(), info.offset), ("connected", last));
     let info = crate::replication::facts::ReplicationFacts::collect(&shard.core(1).replication);

@@ -36,6 +36,7 @@ fn all() -> Vec<Message> {
         Message::CopyEnd { copy: 1, pieces: 2 },
         Message::Ack(Ack { number: 1, clock_ms: 2, copied: 3 }),
         Message::Echo { clock_ms: 4 },
+        Message::EchoEvery(25),
         Message::Ask,
         Message::Urge,
     ]

@@ -114,7 +114,8 @@ fn advance(
         let access = lane.slot(slot).access();
         let is_here = readable(lane.slot(slot))
             && access != Access::Importing
-            && (access != Access::Replica || ctx.session.readonly);
+            && (access != Access::Replica
+                || ctx.session.readonly && !ctx.core.replication.is_too_stale(ctx.core.env.clock.boot()));
         if !is_here && slot == began.0 {
             let view = ctx.core.view.load();
             let refusal =

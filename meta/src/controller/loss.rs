@@ -1,0 +1,108 @@
+//! What the leader remembers of when each shard's log stood where, so that a promotion can say what it may cost
+//! (`planner/loss.rs`). It decides nothing but what is forgotten.
+
+use super::Controller;
+use super::leader_state::{LeaderState, Moment};
+use crate::planner::Said;
+use crate::planner::loss::{self, Mark, Times};
+use crate::state::{Body, State};
+use capstan_proto::env::{Boot, UnixMs};
+use capstan_proto::ids::{ShardEpoch, ShardId};
+use capstan_proto::rpc::v1;
+use capstan_proto::topology::Topology;
+use std::collections::BTreeMap;
+
+/// Marks that are kept of a shard. The older half is thinned out, so they lie further apart the older they are.
+const MARKS_MAX: usize = 64;
+
+/// The marks of each shard's primaries, oldest first.
+#[derive(Debug, Default)]
+pub(super) struct Marks(BTreeMap<ShardId, Vec<Mark>>);
+
+impl Marks {
+    /// A heartbeat has come.
+    pub(super) fn heard(&mut self, said: &Said, beat: &v1::HeartbeatRequest) {
+        if let Some(((shard, _), mark)) = said.claim.zip(mark(said, beat)) {
+            add(self.0.entry(shard).or_default(), mark);
+        }
+    }
+
+    pub(super) fn tidy(&mut self, topology: &Topology) {
+        self.0.retain(|shard, _| topology.shards.contains_key(shard));
+    }
+}
+
+fn add(marks: &mut Vec<Mark>, mark: Mark) {
+    marks.pop_if(|last| last.position == mark.position);
+    if marks.len() >= MARKS_MAX {
+        let mut keeps = (0..).map(|n| n >= MARKS_MAX / 2 || n % 2 == 0);
+        marks.retain(|_| keeps.next() == Some(true));
+    }
+    marks.push(mark);
+}
+
+fn mark(said: &Said, beat: &v1::HeartbeatRequest) -> Option<Mark> {
+    let health = beat.health.as_ref()?;
+    let lag_ms = health.lag_ms?;
+    Some(Mark {
+        position: said.position?,
+        wall: UnixMs(health.wall_ms.saturating_sub(lag_ms)),
+        at: Boot(said.received.0.saturating_sub(lag_ms.saturating_mul(1_000_000))),
+    })
+}
+
+/// When the promotion was proposed that began this epoch, if the history still has it.
+fn began(state: &State, shard: ShardId, epoch: ShardEpoch) -> Option<UnixMs> {
+    let epoch = format!(" in epoch {epoch}");
+    let mut events = state.history().iter().rev().filter(|event| event.subject.shard == Some(shard));
+    let found = events.find(|event| {
+        event.what.starts_with("promoted ")
+            && event.what.split(',').next().is_some_and(|it| it.ends_with(&epoch))
+    });
+    found.map(|event| event.time)
+}
+
+impl Controller {
+    /// A promotion whose evidence begins with what it may cost.
+    pub(super) fn with_loss(&self, book: &LeaderState, moment: &Moment<'_>, mut body: Body) -> Body {
+        let (view, now) = (book.view(moment), self.env.clock.wall());
+        if let Body::Promote(promote) = &mut body
+            && let Some(shard) = view.topology.shards.get(&promote.shard)
+        {
+            let beat = book.reports.get(&promote.candidate).map(|report| &report.last);
+            let last = view.present(promote.candidate).zip(beat);
+            let mut marks = book.marks.0.get(&shard.id).cloned().unwrap_or_default();
+            marks.extend(last.and_then(|(said, beat)| mark(said, beat)));
+            let candidate_now = last.and_then(|(said, beat)| {
+                let since = view.now.since(said.received).as_millis() as u64;
+                Some(UnixMs(beat.health.as_ref()?.wall_ms.saturating_add(since)))
+            });
+            let began = |epoch| began(moment.state, shard.id, epoch);
+            let loss = loss::judge(
+                &view,
+                shard,
+                promote,
+                &Times { now, candidate_now, marks: &marks, began: &began },
+            );
+            promote.evidence = format!("{loss}; {}", promote.evidence);
+        }
+        body
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::planner::scene::at;
+
+    #[test]
+    fn marks_are_bounded_and_the_newest_and_the_oldest_stay() {
+        let mut marks = Vec::new();
+        for (batch, wall) in (1..=1000).map(|n| (n, n)).chain([(1000, 2000)]) {
+            add(&mut marks, Mark { position: at(4, batch), wall: UnixMs(wall), at: Boot(0) });
+            assert!(marks.len() <= MARKS_MAX);
+        }
+        let walls: Vec<u64> = marks.iter().map(|mark| mark.wall.0).collect();
+        assert!(walls.starts_with(&[1]) && walls.ends_with(&[997, 998, 999, 2000]), "{walls:?}");
+    }
+}

@@ -1,0 +1,126 @@
+//! What is said of each kind of promotion, and that it reads back from the history.
+
+use super::super::disks::Disk;
+use super::super::scene::{PRIMARY, REPLICA, SHARD, Scene, at, life};
+use super::*;
+
+/// The leader's wall clock.
+const NOW: u64 = 1_000_000;
+/// When epoch 4 began.
+const BEGAN: u64 = 5000;
+
+/// The replica has come to batch 80.
+fn scene() -> (Scene, Promote) {
+    let mut scene = Scene::new(&[REPLICA]);
+    scene.hear(REPLICA).position = Some(at(4, 80));
+    let promote = Promote {
+        shard: SHARD,
+        candidate: REPLICA,
+        incarnation: life(1),
+        expected_epoch: ShardEpoch(4),
+        position: at(4, 80),
+        fence: Fence::ProvenDead,
+        attempt: None,
+        consent: Consent::None,
+        why: String::new(),
+        evidence: String::new(),
+    };
+    (scene, promote)
+}
+
+/// With marks of batches, each so many milliseconds old, by nodes whose clocks are so far ahead of the leader's.
+fn judged(scene: &Scene, promote: &Promote, marks: &[(u64, u64)], ahead: i64) -> Loss {
+    let theirs = NOW.saturating_add_signed(ahead);
+    let mark = |&(batch, age): &(u64, u64)| Mark {
+        position: at(4, batch),
+        wall: UnixMs(theirs - age),
+        at: Boot(scene.now.0 - age * 1_000_000),
+    };
+    let times = Times {
+        now: UnixMs(NOW),
+        candidate_now: Some(UnixMs(theirs)),
+        marks: &marks.iter().map(mark).collect::<Vec<_>>(),
+        began: &|epoch| (epoch == ShardEpoch(4)).then_some(UnixMs(BEGAN)),
+    };
+    judge(&scene.view(), &scene.topology.shards[&SHARD], promote, &times)
+}
+
+fn between(from: Option<u64>, until: u64) -> Loss {
+    Loss::Possible { from: from.map(UnixMs), until: UnixMs(until), after: Some(at(4, 80)) }
+}
+
+#[test]
+fn the_range_begins_at_the_newest_mark_that_the_candidate_has_reached_or_with_its_epoch() {
+    let (scene, promote) = scene();
+    let marks = [(70, 900), (80, 400), (81, 100)];
+    assert_eq!(judged(&scene, &promote, &marks, 0), between(Some(NOW - 401), NOW));
+    assert_eq!(judged(&scene, &promote, &marks[2..], 0), between(Some(BEGAN), NOW));
+}
+
+#[test]
+fn clocks_that_disagree_widen_the_range() {
+    let (scene, promote) = scene();
+    assert_eq!(judged(&scene, &promote, &[(80, 400)], 9000), between(Some(NOW - 401), NOW + 9000));
+    assert_eq!(judged(&scene, &promote, &[(80, 400)], -9000), between(Some(NOW - 9400), NOW));
+}
+
+#[test]
+fn a_candidate_that_lacks_migrated_slots_or_a_copy_may_lack_writes_of_any_age() {
+    let (mut scene, promote) = scene();
+    scene.shard().floor = Some(at(4, 81));
+    assert_eq!(judged(&scene, &promote, &[(80, 400)], 0), between(None, NOW));
+    scene.shard().floor = None;
+    scene.node(REPLICA).whole = false;
+    let unknown = Loss::Possible { from: None, until: UnixMs(NOW), after: None };
+    assert_eq!(judged(&scene, &promote, &[(80, 400)], 0), unknown);
+    let empty = Promote { consent: Consent::NoCopyLeft, position: Position::default(), ..promote };
+    assert_eq!(judged(&scene, &empty, &[], 0), Loss::All { until: UnixMs(NOW) });
+}
+
+#[test]
+fn a_loss_is_ruled_out_only_by_a_planned_hand_over_or_an_intact_disk() {
+    let (mut scene, promote) = scene();
+    let planned = Promote { fence: Fence::HandedOver, position: at(4, 90), ..promote.clone() };
+    assert_eq!(judged(&scene, &planned, &[], 0), Loss::None);
+    let forced = Promote { consent: Consent::Operator { who: "ada".into() }, ..planned };
+    assert_eq!(judged(&scene, &forced, &[(90, 1)], 0), between(Some(BEGAN), NOW));
+
+    (scene.node(PRIMARY).incarnation, scene.node(PRIMARY).whole) = (life(2), false);
+    let restarted = Promote { candidate: PRIMARY, consent: Consent::Recovered, ..promote };
+    for (intact, loss) in [(true, Loss::None), (false, between(Some(BEGAN), NOW))] {
+        let said = scene.hear(PRIMARY);
+        said.position = Some(at(4, 80));
+        said.disk = Some(Disk { of: Some(SHARD), intact, ..Disk::default() });
+        assert_eq!(judged(&scene, &restarted, &[], 0), loss);
+    }
+}
+
+fn event(mark: &str, why: &str, evidence: &str) -> v1::HistoryEvent {
+    let (what, why, evidence) = (format!("promoted node{mark}"), why.to_owned(), evidence.to_owned());
+    v1::HistoryEvent { time_ms: 7, what, why, evidence, ..v1::HistoryEvent::default() }
+}
+
+#[test]
+fn every_statement_reads_back_whatever_the_operator_is_called() {
+    let unknown = Loss::Possible { from: None, until: UnixMs(2), after: None };
+    for loss in [Loss::None, Loss::All { until: UnixMs(2) }, between(Some(1), 2), between(None, 2), unknown] {
+        let evidence = format!("candidate at 4:80; {CLAUSE}none; x consented to the loss; {loss}; from 9");
+        assert_eq!(Loss::of(&event("", "", &evidence)), Some(loss));
+    }
+    assert_eq!(Loss::of(&v1::HistoryEvent::default()), None);
+}
+
+#[test]
+fn a_promotion_by_an_older_release_has_no_lower_bound() {
+    let (exited, handed) = ("a: exited; candidate at 4:80; b", "a: it handed over; candidate at 4:80; b");
+    let unknown = Loss::Possible { from: None, until: UnixMs(7), after: None };
+    for (mark, why, evidence, loss) in [
+        ("", "planned failover 3", handed, Loss::None),
+        ("", "the primary's process has ended; its disk had all that was acknowledged", exited, Loss::None),
+        ("", "the primary's process has ended", exited, between(None, 7)),
+        (", possible loss", "forced failover 3", handed, unknown),
+        (", empty: data lost", "no complete copy is left", exited, Loss::All { until: UnixMs(7) }),
+    ] {
+        assert_eq!(Loss::of(&event(mark, why, evidence)), Some(loss), "{why}");
+    }
+}
