@@ -126,7 +126,7 @@ pub(crate) fn accepted(reply: Reply, command: &str, server: &str) -> Result<Repl
 pub(crate) struct Client {
     pub(crate) endpoint: Arc<Endpoint>,
     pub(crate) layout: Layout,
-    is_cluster: bool,
+    pub(crate) is_cluster: bool,
     /// The node that told the layout.
     informant: String,
     lines: HashMap<(String, u8), Line>,

@@ -93,6 +93,9 @@ pub(crate) struct ImportArgs {
     /// Do not copy function libraries
     #[arg(long)]
     pub(crate) no_functions: bool,
+    /// Do not copy ACL users
+    #[arg(long)]
+    pub(crate) no_users: bool,
     /// Directory for checkpoints and snapshots [default: ./capstan-import/SOURCE-to-TARGET]
     #[arg(long, value_name = "DIR")]
     pub(crate) state: Option<PathBuf>,

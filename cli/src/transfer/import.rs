@@ -47,6 +47,7 @@ fn options(args: &ImportArgs) -> Result<Options, Ended> {
         },
         skips_unsupported: args.skip_unsupported,
         copies_functions: !args.no_functions,
+        copies_users: !args.no_users,
     })
 }
 

@@ -4,6 +4,7 @@ mod cluster;
 mod comparison;
 mod losses;
 mod single;
+mod users;
 
 use capstan_tests::process::{Process, Server, capstan, on_path, redis_server};
 use capstan_tests::wait::{LIMIT, wait_for};

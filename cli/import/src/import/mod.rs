@@ -15,6 +15,7 @@ mod snapshot;
 mod state;
 mod sweep;
 mod target;
+mod users;
 mod watch;
 
 use crate::client::Client;
@@ -106,6 +107,8 @@ pub struct Options {
     pub skips_unsupported: bool,
     /// Whether function libraries are copied.
     pub copies_functions: bool,
+    /// Whether ACL users are copied.
+    pub copies_users: bool,
 }
 
 /// What an import is doing.
@@ -142,6 +145,8 @@ pub struct Progress {
     pub skipped: u64,
     /// Function libraries of the source.
     pub libraries: u64,
+    /// ACL users that were copied.
+    pub users: u64,
     /// Changes in the latest round.
     pub pending: u64,
     /// Bytes of the replication streams that were not applied when the latest round began.
@@ -339,6 +344,13 @@ async fn transfer(
     follower: &mut Follower,
     stop: &mut (impl Future<Output = ()> + Unpin),
 ) -> Result<Outcome> {
+    if shared.options.copies_users {
+        let Copier { source, target, .. } = &mut follower.copier;
+        tokio::select! {
+            copied = users::copy(shared, source, target) => copied?,
+            () = &mut *stop => return Ok(Outcome::Interrupted),
+        }
+    }
     if shared.options.method != Method::Scan {
         match replicate(shared, follower, stop).await {
             Ok(Outcome::Interrupted) => return follower.save().await.map(|()| Outcome::Interrupted),

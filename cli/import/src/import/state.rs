@@ -22,7 +22,7 @@ const RECORD: usize = 9;
 /// `owned` is rewritten when it has this many records more than twice its keys.
 const SLACK_RECORDS: usize = 1 << 20;
 
-/// A hash of a key and its database at the source, or of a function library's name.
+/// A hash of a key and its database at the source, or of the name of a function library or an ACL user.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Hash)]
 pub(super) struct Id(u64);
 
@@ -33,6 +33,10 @@ impl Id {
 
     pub(super) fn of_library(name: &[u8]) -> Self {
         Self(xxh3_64_with_seed(name, u64::MAX))
+    }
+
+    pub(super) fn of_user(name: &[u8]) -> Self {
+        Self(xxh3_64_with_seed(name, u64::MAX - 1))
     }
 }
 

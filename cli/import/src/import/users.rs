@@ -1,0 +1,280 @@
+//! Copies ACL users with their password hashes, once at the start of each run: no replication stream tells of them.
+//!
+//! Nobody can be locked out of the target, because only users that the import has created there are ever changed. Nobody gains a
+//! permission, because a user that cannot be copied faithfully is left out. Neither ends the import: a notice says what to do.
+
+use super::Shared;
+use super::state::Id;
+use super::target::Target;
+use crate::client::{Client, Retries, accepted};
+use crate::resp::{self, Reply};
+use crate::{Error, Result};
+use std::collections::{BTreeMap, HashMap};
+
+const DEFAULT: &[u8] = b"default";
+/// What a server says of a rule for a command or category that it lacks.
+const UNKNOWN: &str = "Unknown command or category";
+/// So many hexadecimal digits in a row may be a part of a password hash.
+const HASH_DIGITS_MIN: usize = 16;
+
+/// A rule outside of parentheses, or the rules of one selector.
+#[derive(Debug, Clone, PartialEq, Eq)]
+enum Rule {
+    Plain(Vec<u8>),
+    Selector(Vec<Vec<u8>>),
+}
+
+/// The rules of each user, by name.
+type Users = BTreeMap<Vec<u8>, Vec<Rule>>;
+
+impl Rule {
+    fn words(&self) -> &[Vec<u8>] {
+        match self {
+            Self::Plain(word) => std::slice::from_ref(word),
+            Self::Selector(words) => words,
+        }
+    }
+
+    /// As an argument of ACL SETUSER, without some words.
+    fn argument(&self, without: &[Vec<u8>]) -> Vec<u8> {
+        let words: Vec<_> = self.words().iter().filter(|word| !without.contains(word)).cloned().collect();
+        match self {
+            Self::Plain(_) => words.concat(),
+            Self::Selector(_) => [&b"("[..], &words.join(&b' '), b")"].concat(),
+        }
+    }
+}
+
+/// Reads a line of ACL LIST. Hashes come first and sorted, so that equal users are equal whatever their history.
+fn parse(line: &[u8]) -> Option<(Vec<u8>, Vec<Rule>)> {
+    let mut words = line.strip_prefix(b"user ")?.split(|byte| *byte == b' ');
+    let (name, mut hashes, mut rules) = (words.next()?.to_vec(), Vec::new(), Vec::new());
+    let mut open: Option<Vec<Vec<u8>>> = None;
+    for mut word in words {
+        if let (None, [b'(', rest @ ..]) = (&open, word) {
+            (open, word) = (Some(Vec::new()), rest);
+        }
+        // A pattern may end in a parenthesis, but is never a selector's last rule.
+        let closes = open.is_some() && matches!(word, [b'+' | b'-', .., b')']);
+        let word = word[..word.len() - usize::from(closes)].to_vec();
+        match (&mut open, &word[..]) {
+            // Valkey's word for what holds here anyway.
+            (_, b"alldbs") => {}
+            (Some(selector), _) => selector.push(word),
+            (None, [b'#', ..]) => hashes.push(word),
+            (None, _) => rules.push(Rule::Plain(word)),
+        }
+        rules.extend(open.take_if(|_| closes).map(Rule::Selector));
+    }
+    hashes.sort();
+    open.is_none().then(|| (name, hashes.into_iter().map(Rule::Plain).chain(rules).collect()))
+}
+
+fn has(rules: &[Rule], word: &str) -> bool {
+    rules.contains(&Rule::Plain(word.into()))
+}
+
+/// Whether these are the rules of a default user that nobody has changed.
+fn is_open(rules: &[Rule]) -> bool {
+    ["on", "nopass", "~*", "+@all"].iter().all(|word| has(rules, word))
+        && !rules.iter().any(|rule| matches!(rule, Rule::Plain(word) if word.starts_with(b"-")))
+}
+
+/// An error reply may quote the arguments.
+fn without_hashes(text: &str) -> String {
+    let pieces = text.split_inclusive(|letter: char| !letter.is_ascii_hexdigit());
+    let hidden = pieces.map(|piece| {
+        let rest = piece.trim_start_matches(|letter: char| letter.is_ascii_hexdigit());
+        if piece.len() - rest.len() < HASH_DIGITS_MIN { piece.to_owned() } else { format!("(hidden){rest}") }
+    });
+    hidden.collect()
+}
+
+/// The users of one node.
+async fn list(client: &mut Client, node: &str) -> Result<Users> {
+    let label = client.label(node);
+    let reply = accepted(client.call(node, 0, &resp::encode(&["ACL", "LIST"])).await?, "ACL LIST", &label)?;
+    let users: Option<Users> = reply.items().iter().map(|line| parse(line.bytes())).collect();
+    users.ok_or_else(|| Error::Refused(format!("{label} lists its users in an unknown form")))
+}
+
+/// The users of each primary.
+async fn lists(source: &mut Client) -> Result<Vec<Users>> {
+    let mut all = Vec::new();
+    for node in source.layout.serving() {
+        all.push(list(source, &node).await?);
+    }
+    Ok(all)
+}
+
+/// Gives the target the users on which the source's primaries agree. Fails only if a side stays unavailable.
+pub(super) async fn copy(shared: &Shared, source: &mut Client, target: &mut Target) -> Result<()> {
+    let mut retries = Retries::default();
+    loop {
+        let copied = match lists(source).await {
+            Ok(lists) => Writer { shared, target, lacks: HashMap::new() }.write_all(&lists).await,
+            Err(error) => Err(error),
+        };
+        match copied {
+            Ok(()) => return Ok(()),
+            Err(Error::Refused(why)) => {
+                let why = without_hashes(&why);
+                shared.notice(format!(
+                    "warning: ACL users are not copied: {why}; allow that, or create them at the target and pass --no-users"
+                ));
+                return Ok(());
+            }
+            Err(Error::Unavailable(why)) => {
+                source.recover(&mut retries, Error::Unavailable(without_hashes(&why))).await?;
+                // If it fails, the next attempt says why.
+                let _ = target.client.refresh().await;
+            }
+        }
+    }
+}
+
+struct Writer<'a> {
+    shared: &'a Shared,
+    target: &'a mut Target,
+    /// Whether the target lacks what a rule names.
+    lacks: HashMap<Vec<u8>, bool>,
+}
+
+impl Writer<'_> {
+    /// A cluster's users are the same on all its nodes, so one is enough.
+    fn node(&self) -> String {
+        self.target.client.layout.serving().into_iter().next().unwrap_or_default()
+    }
+
+    fn warn(&self, name: &[u8], text: &str) {
+        self.shared.notice(format!("warning: the ACL user {} {text}", name.escape_ascii()));
+    }
+
+    async fn write_all(&mut self, lists: &[Users]) -> Result<()> {
+        let mut wanted: BTreeMap<&[u8], &Vec<Rule>> =
+            lists.iter().flatten().map(|(name, rules)| (&name[..], rules)).collect();
+        wanted.remove(DEFAULT);
+        if lists.iter().filter_map(|users| users.get(DEFAULT)).any(|rules| !is_open(rules)) {
+            let text = "the source's default user has a password or restrictions, which are not copied; set the target's \
+                        yourself, with requirepass or ACL SETUSER default";
+            self.shared.notice(text.to_owned());
+        }
+        if wanted.is_empty() && !self.shared.has_resumed {
+            return Ok(());
+        }
+        let node = self.node();
+        let present = list(&mut self.target.client, &node).await?;
+        let login = self.shared.options.target.user.as_deref().map(str::as_bytes);
+        let mut copied = 0;
+        for (&name, &rules) in &wanted {
+            let is_ours = self.target.state.owns(Id::of_user(name)) && login != Some(name);
+            if lists.iter().any(|users| users.get(name) != Some(rules)) {
+                self.warn(name, "is not copied: the source's primaries disagree about it; make them agree");
+            } else if present.contains_key(name) && !is_ours {
+                self.warn(name, "is not copied: the target has its own; ACL DELUSER there makes room for it");
+            } else {
+                copied += u64::from(self.write(name, rules, present.contains_key(name)).await?);
+            }
+        }
+        // It is not deleted: a source that has restarted empty must not take the users of its successor with it.
+        for name in present.keys().filter(|name| !wanted.contains_key(&name[..])) {
+            if self.target.state.owns(Id::of_user(name)) {
+                self.warn(
+                    name,
+                    "is gone from the source, and stays at the target until ACL DELUSER removes it",
+                );
+            }
+        }
+        self.shared.progress.lock().users = copied;
+        if copied > 0 {
+            let keep =
+                "; a standalone server keeps them over a restart only after ACL SAVE or CONFIG REWRITE";
+            let keep = if self.target.client.is_cluster { "" } else { keep };
+            self.shared.notice(format!("ACL users copied: {copied}{keep}"));
+        }
+        Ok(())
+    }
+
+    /// Returns whether the target has taken the user.
+    async fn write(&mut self, name: &[u8], rules: &[Rule], is_present: bool) -> Result<bool> {
+        let id = Id::of_user(name);
+        if !self.target.state.owns(id) {
+            self.target.state.claim(&[id]).await?;
+        }
+        let mut without = Vec::new();
+        let mut reply = self.set(name, rules.iter().map(|rule| rule.argument(&[])).collect()).await?;
+        if matches!(&reply, Reply::Error(why) if why.contains(UNKNOWN)) {
+            without = self.unknown(name, rules).await?;
+            reply = self.set(name, rules.iter().map(|rule| rule.argument(&without)).collect()).await?;
+        }
+        if let Reply::Error(why) = &reply {
+            if !is_present {
+                self.target.state.release(&[id]).await?;
+            }
+            if !why.contains("ACL SETUSER modifier") && !why.to_ascii_lowercase().contains("user name") {
+                return accepted(reply, "ACL SETUSER", "the target").map(|_| false);
+            }
+            self.warn(name, &format!("is not copied: the target refuses it: {}", without_hashes(why)));
+            return Ok(false);
+        }
+        if !without.is_empty() {
+            let listed = without.join(&b' ');
+            self.warn(
+                name,
+                &format!("is copied without rules for what the target lacks: {}", listed.escape_ascii()),
+            );
+        }
+        if has(rules, "on") && has(rules, "nopass") {
+            self.warn(name, "needs no password, now at the target too");
+        }
+        Ok(true)
+    }
+
+    /// Replaces a user in one step. An error reply is returned unless it is transient.
+    async fn set(&mut self, name: &[u8], arguments: Vec<Vec<u8>>) -> Result<Reply> {
+        let mut words: Vec<&[u8]> = vec![b"ACL", b"SETUSER", name, b"reset"];
+        words.extend(arguments.iter().map(Vec::as_slice).filter(|word| !word.is_empty()));
+        let node = self.node();
+        let reply = self.target.client.call(&node, 0, &resp::encode(&words)).await?;
+        if reply.is_transient() { accepted(reply, "ACL SETUSER", "the target") } else { Ok(reply) }
+    }
+
+    /// The rules that name a command or category which the target lacks, by its own word: to drop any other could widen the user.
+    async fn unknown(&mut self, name: &[u8], rules: &[Rule]) -> Result<Vec<Vec<u8>>> {
+        let mut unknown = Vec::new();
+        for word in
+            rules.iter().flat_map(Rule::words).filter(|word| matches!(word.first(), Some(b'+' | b'-')))
+        {
+            if !self.lacks.contains_key(word) {
+                // An empty hash is invalid, so this changes nothing. The error is about the first rule that is wrong.
+                let reply = self.set(name, vec![word.clone(), b"#".to_vec()]).await?;
+                self.lacks.insert(word.clone(), matches!(reply, Reply::Error(why) if why.contains(UNKNOWN)));
+            }
+            if self.lacks.get(word) == Some(&true) && !unknown.contains(word) {
+                unknown.push(word.clone());
+            }
+        }
+        Ok(unknown)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_line_is_split_into_rules_and_selectors_whatever_its_patterns_end_in() {
+        let line = b"user a on #2 #1 ~a) alldbs -@all (~b) &c alldbs -@all +set +x.y) (resetchannels -@all)";
+        let (name, rules) = parse(line).unwrap();
+        let arguments: Vec<_> = rules.iter().map(|rule| rule.argument(&[b"+x.y".to_vec()])).collect();
+        assert_eq!(name, b"a");
+        assert_eq!(arguments.join(&b','), b"#1,#2,on,~a),-@all,(~b) &c -@all +set),(resetchannels -@all)");
+        assert_eq!((parse(b"user a (~b"), parse(b"OK")), (None, None));
+    }
+
+    #[test]
+    fn a_quoted_hash_is_hidden_even_if_it_is_cut_off() {
+        let text = format!("ERR bad '#{}' and é '#{}", "2d".repeat(32), "2d".repeat(10));
+        assert_eq!(without_hashes(&text), "ERR bad '#(hidden)' and é '#(hidden)");
+    }
+}
