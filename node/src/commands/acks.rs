@@ -30,6 +30,7 @@ pub(crate) static ROWS: &[Spec] = &[
     Spec {
         name: "wait",
         arity: 3,
+        flags: Flags::BLOCKING,
         since: "3.0.0",
         categories: Some(Categories::CONNECTION),
         summary: "Waits until enough replicas have this connection's writes, or the time is up",
@@ -41,6 +42,7 @@ pub(crate) static ROWS: &[Spec] = &[
     Spec {
         name: "waitaof",
         arity: 4,
+        flags: Flags::BLOCKING,
         since: "7.2.0",
         categories: Some(Categories::CONNECTION),
         summary: "Waits until this connection's writes are on disk, here and at replicas",
