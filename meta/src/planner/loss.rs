@@ -4,7 +4,7 @@
 //! the candidate is known to hold everything. It ends when the promotion is proposed, which is after the old primary has
 //! stopped (I4). It travels as a clause in the promotion's evidence, so every release stores it and `apply` knows nothing of it.
 
-use super::{View, candidates, disks};
+use super::{View, candidates, disks, in_sync};
 use crate::state::{Consent, Fence, Promote};
 use capstan_proto::env::{Boot, UnixMs};
 use capstan_proto::ids::{BatchNumber, Position, ShardEpoch};
@@ -84,7 +84,8 @@ fn is_lossless(view: &View<'_>, shard: &ShardRow, promote: &Promote) -> bool {
         (Consent::Operator { .. }, _) => false,
         (Consent::None, Fence::HandedOver) => true,
         (Consent::None | Consent::Recovered | Consent::NoCopyLeft, _) => {
-            disks::of_primary(view, shard, best).is_some_and(|disk| disk.intact)
+            promote.why.ends_with(in_sync::NOTHING_LOST)
+                || disks::of_primary(view, shard, best).is_some_and(|disk| disk.intact)
         }
     }
 }

@@ -78,8 +78,10 @@ fn a_candidate_that_lacks_migrated_slots_or_a_copy_may_lack_writes_of_any_age() 
 }
 
 #[test]
-fn a_loss_is_ruled_out_only_by_a_planned_hand_over_or_an_intact_disk() {
+fn a_loss_is_ruled_out_only_by_a_planned_hand_over_an_in_sync_member_or_an_intact_disk() {
     let (mut scene, promote) = scene();
+    let member = Promote { why: format!("ended{}", in_sync::NOTHING_LOST), ..promote.clone() };
+    assert_eq!(judged(&scene, &member, &[], 0), Loss::None);
     let planned = Promote { fence: Fence::HandedOver, position: at(4, 90), ..promote.clone() };
     assert_eq!(judged(&scene, &planned, &[], 0), Loss::None);
     let forced = Promote { consent: Consent::Operator { who: "ada".into() }, ..planned };
