@@ -109,9 +109,9 @@ fn a_primary_that_is_cut_off_or_killed_loses_nothing_and_why_says_so() {
     let (first, load) = (cluster.shard(1), paced(&cluster, 0));
     cut_off(&cluster, &first);
     let second = cluster.wait_for_another_primary(&first);
-    load.wait_for(100);
     cluster.cuts.mend();
     all_in_sync(&cluster);
+    load.wait_for(100);
     capstan_tests::process::signal(cluster.worker(second.primary), Signal::KILL);
     cluster.wait_for_another_epoch(&second);
     load.wait_for(100);
@@ -133,7 +133,7 @@ fn below_min_in_sync_writes_are_refused_and_reads_go_on() {
     assert!(reply.as_ref().map_or(true, |reply| reply.starts_with("-NOREPLICAS")), "{reply:?}");
     cluster.wait("the replica has left the set", || members(&cluster) == [0]);
     let mut client = Talk::to(port);
-    client.say("SET k 2\r\nGET other");
+    client.0.send(b"SET k 2\r\nGET other\r\n").expect("connected");
     assert!(client.hear().starts_with("-NOREPLICAS") && !client.hear().starts_with('-'));
     assert!(words(&cluster, &["check"]).contains("shard 1 refuses writes"));
     cluster.cuts.mend();

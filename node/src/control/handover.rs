@@ -100,7 +100,7 @@ async fn give_up(life: &Arc<Life>, attempt: Attempt) -> Option<Position> {
     }
     log.journal().until_passed(position.batch.0).await;
     // Everything that waits was sent: it leaves under the lease that is still held.
-    life.core.releases.release(&life.core, log.sent());
+    life.core.releases.release_all(&life.core).await;
     life.with_lease(|lease, _| lease.hand_over(attempt.id)).then_some(())?;
     life.core.report.set_handed_over(Some(HandedOver { attempt: attempt.id, position }));
     life.urge.notify_one();

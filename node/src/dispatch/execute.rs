@@ -190,9 +190,10 @@ fn attempt(
         Patience::Blocks => account.begins(now.boot),
     }
     // A replica's reads, and INFO of a node without a lease, rest on none: their replies need none to leave.
-    let touches = !matches!(locked, Locked::Visiting(_))
-        || spec.flags.has(Flags::WHOLE_NODE)
-        || spec.flags.has(Flags::READONLY) && core.log.in_sync().is_strict();
+    // In strict mode such a reply also waits for the in-sync set: DBSIZE has to, and INFO must not.
+    let is_of_data =
+        || if core.log.in_sync().is_strict() { Flags::READONLY.and(Flags::WRITE) } else { Flags::WHOLE_NODE };
+    let touches = !matches!(locked, Locked::Visiting(_)) || spec.flags.has(is_of_data());
     // One that is given up at this very moment counts too.
     let mut under_lease = touches && (leased || core.serving.covers(now.boot));
     let data = Data::new(&core.lanes, locked, session.db, now.wall);

@@ -11,6 +11,7 @@ use crate::engine::Engine;
 use parking_lot::Mutex;
 use std::collections::VecDeque;
 use std::sync::Arc;
+use std::sync::atomic::{AtomicUsize, Ordering::SeqCst};
 
 /// So many outboxes are taken from the queue at a time.
 const TAKEN: usize = 256;
@@ -19,6 +20,8 @@ const TAKEN: usize = 256;
 #[derive(Debug, Default)]
 pub struct Releases {
     waiting: Mutex<VecDeque<(u64, Arc<Outbox>)>>,
+    /// How many threads have taken outboxes from the queue, and are not done with them.
+    releasing: AtomicUsize,
 }
 
 impl Releases {
@@ -56,11 +59,21 @@ impl Releases {
                 while taken.len() < TAKEN && waiting.front().is_some_and(|(number, _)| *number <= batch) {
                     taken.extend(waiting.pop_front().map(|(_, outbox)| outbox));
                 }
-            }
-            if taken.is_empty() {
-                return;
+                if taken.is_empty() {
+                    return;
+                }
+                self.releasing.fetch_add(1, SeqCst);
             }
             taken.drain(..).for_each(|outbox: Arc<Outbox>| outbox.release(core, batch));
+            self.releasing.fetch_sub(1, SeqCst);
+        }
+    }
+
+    /// Lets every reply go that may leave, and returns when those that another thread has taken have left too.
+    pub async fn release_all(&self, core: &Engine) {
+        self.release(core, core.log.sent());
+        while self.releasing.load(SeqCst) > 0 {
+            tokio::time::sleep(std::time::Duration::from_millis(1)).await;
         }
     }
 

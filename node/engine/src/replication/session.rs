@@ -190,12 +190,11 @@ impl Session<'_> {
     fn count(&self, ack: Ack) {
         let (log, member) =
             (&self.core.log, Member { node: self.hello.node, incarnation: self.hello.incarnation });
-        // First, so that whoever the follower wakes finds the gate moved.
-        let has_opened = log.count_in_sync(self.lead.epoch, member, ack.number);
-        self.follower.acked(ack.number, ack.clock_ms);
-        if has_opened {
+        // First, so that a hand-over that the follower wakes finds the replies gone.
+        if log.count_in_sync(self.lead.epoch, member, ack.number) {
             self.core.releases.release(self.core, log.sent());
         }
+        self.follower.acked(ack.number, ack.clock_ms);
         self.copied.store(ack.copied, Relaxed);
         self.heard.notify_one();
     }
