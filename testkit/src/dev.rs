@@ -13,7 +13,7 @@ use std::path::{Path, PathBuf};
 use std::process::{Command, Output};
 
 /// The distance from the first data node's port to the first meta server's.
-const META_OFFSET: u16 = 50;
+pub const META_OFFSET: u16 = 50;
 
 /// What `capstan dev` is asked for.
 #[derive(Debug, Clone, Copy)]

@@ -246,6 +246,12 @@ impl Commands {
         Self { templates, turn: 0, keys }
     }
 
+    /// The same commands, with this one behind each.
+    pub(crate) fn each_followed_by(self, line: &str) -> Self {
+        let templates = self.templates.into_iter().flat_map(|first| [first, Template::like(line)]).collect();
+        Self { templates, ..self }
+    }
+
     /// Appends the next command.
     pub(crate) fn append(&mut self, out: &mut Vec<u8>) {
         let template = &self.templates[self.turn];

@@ -7,10 +7,12 @@ use crate::replies::{Scanner, Tally};
 use capstan_proto::env::{Clock, RealClock};
 use hdrhistogram::Histogram;
 use rustix::event::epoll::{self, EventData, EventFlags};
+use rustls::{ClientConfig, ClientConnection};
 use std::collections::VecDeque;
 use std::io::{self, Read, Write};
 use std::net::{SocketAddr, TcpStream};
 use std::os::fd::OwnedFd;
+use std::sync::Arc;
 use std::time::Duration;
 
 /// No reply for this long means that the server is stuck.
@@ -18,9 +20,51 @@ const SILENCE_MAX: Duration = Duration::from_secs(60);
 /// Bytes a read can take.
 const READ_BYTES: usize = 256 << 10;
 
+/// A socket, and its TLS session if it has one.
+struct Link {
+    socket: TcpStream,
+    tls: Option<ClientConnection>,
+}
+
+impl Link {
+    /// Connects and completes the handshake. From then on nothing blocks.
+    fn connect(to: SocketAddr, tls: Option<&Arc<ClientConfig>>) -> io::Result<Self> {
+        let mut socket = TcpStream::connect(to)?;
+        socket.set_nodelay(true)?;
+        socket.set_read_timeout(Some(SILENCE_MAX))?;
+        let tls = tls.map(|config| ClientConnection::new(config.clone(), to.ip().into()));
+        let mut tls = tls.transpose().map_err(io::Error::other)?;
+        if let Some(tls) = &mut tls {
+            tls.complete_io(&mut socket)?;
+        }
+        socket.set_nonblocking(true)?;
+        Ok(Self { socket, tls })
+    }
+
+    fn read(&mut self, room: &mut [u8]) -> io::Result<usize> {
+        match &mut self.tls {
+            None => self.socket.read(room),
+            Some(tls) => rustls::Stream::new(tls, &mut self.socket).read(room),
+        }
+    }
+
+    /// Writes from `written` on, and advances it. Succeeds once the socket has everything.
+    fn write(&mut self, bytes: &[u8], written: &mut usize) -> io::Result<()> {
+        loop {
+            let rest = &bytes[*written..];
+            match &mut self.tls {
+                Some(tls) if tls.wants_write() => _ = tls.write_tls(&mut self.socket)?,
+                Some(_) | None if rest.is_empty() => return Ok(()),
+                Some(tls) => *written += tls.writer().write(rest)?,
+                None => *written += self.socket.write(rest)?,
+            }
+        }
+    }
+}
+
 /// A connection, its unsent bytes, and the times for which replies are owed.
 pub(crate) struct Conn {
-    stream: TcpStream,
+    link: Link,
     pub(crate) out: Vec<u8>,
     written: usize,
     blocked: bool,
@@ -76,15 +120,22 @@ pub(crate) fn histogram() -> Histogram<u64> {
 impl Engine {
     /// Opens so many connections.
     pub(crate) fn connect(to: SocketAddr, connections: usize) -> io::Result<Self> {
+        Self::connect_with(to, connections, None)
+    }
+
+    /// The same, over TLS if there are settings for it.
+    pub(crate) fn connect_with(
+        to: SocketAddr,
+        connections: usize,
+        tls: Option<&Arc<ClientConfig>>,
+    ) -> io::Result<Self> {
         let epoll = epoll::create(epoll::CreateFlags::CLOEXEC)?;
         let mut conns = Vec::with_capacity(connections);
         for at in 0..connections {
-            let stream = TcpStream::connect(to)?;
-            stream.set_nodelay(true)?;
-            stream.set_nonblocking(true)?;
-            epoll::add(&epoll, &stream, EventData::new_u64(at as u64), EventFlags::IN)?;
+            let link = Link::connect(to, tls)?;
+            epoll::add(&epoll, &link.socket, EventData::new_u64(at as u64), EventFlags::IN)?;
             conns.push(Conn {
-                stream,
+                link,
                 out: Vec::new(),
                 written: 0,
                 blocked: false,
@@ -194,7 +245,7 @@ impl Engine {
         let conn = &mut self.conns[at];
         let (mut ended, mut closed) = (0, None);
         loop {
-            match conn.stream.read(&mut self.buffer) {
+            match conn.link.read(&mut self.buffer) {
                 Ok(0) => {
                     closed =
                         Some(io::Error::new(io::ErrorKind::UnexpectedEof, "the server closed a connection"));
@@ -222,20 +273,15 @@ impl Engine {
 
     /// Hears no more of a connection that was closed.
     pub(crate) fn forget(&mut self, at: usize) -> io::Result<()> {
-        Ok(epoll::delete(&self.epoll, &self.conns[at].stream)?)
+        Ok(epoll::delete(&self.epoll, &self.conns[at].link.socket)?)
     }
 
     /// Writes what can be written.
     pub(crate) fn flush(&mut self, at: usize) -> io::Result<()> {
         let conn = &mut self.conns[at];
-        while conn.written < conn.out.len() {
-            match conn.stream.write(&conn.out[conn.written..]) {
-                Ok(count) => conn.written += count,
-                Err(error) if error.kind() == io::ErrorKind::WouldBlock => {
-                    return self.watch_writable(at, true);
-                }
-                Err(error) => return Err(error),
-            }
+        match conn.link.write(&conn.out, &mut conn.written) {
+            Err(error) if error.kind() == io::ErrorKind::WouldBlock => return self.watch_writable(at, true),
+            done => done?,
         }
         conn.out.clear();
         conn.written = 0;
@@ -249,6 +295,6 @@ impl Engine {
         }
         conn.blocked = blocked;
         let flags = if blocked { EventFlags::IN | EventFlags::OUT } else { EventFlags::IN };
-        Ok(epoll::modify(&self.epoll, &conn.stream, EventData::new_u64(at as u64), flags)?)
+        Ok(epoll::modify(&self.epoll, &conn.link.socket, EventData::new_u64(at as u64), flags)?)
     }
 }

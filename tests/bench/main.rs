@@ -18,6 +18,7 @@ mod replies;
 mod report;
 mod scenarios;
 mod servers;
+mod smoke;
 mod stats;
 
 use capstan_proto::env::{Random, RealRandom};
@@ -28,7 +29,7 @@ use report::{Report, Row};
 use scenarios::tails::Phase;
 use scenarios::{
     applications, collections, disk, failovers, held, import, kills, memory, moves, ratios, replica, resync,
-    tails, thousand, types,
+    security, strict, tails, thousand, types,
 };
 use servers::{Configuration, Kind};
 use std::io;
@@ -52,7 +53,7 @@ struct Args {
     /// Redis' binary (default: Redis 8.8 as `.ci/setup` installs it, else redis-server on the PATH).
     #[arg(long, global = true)]
     redis: Option<PathBuf>,
-    /// For `types` and `applications`: Valkey's binary (default: Valkey 9.1 as `.ci/setup` installs it). Each figure is then compared with the better of Redis and Valkey.
+    /// For `types`, `applications`, `security` and `strict`: Valkey's binary (default: Valkey 9.1 as `.ci/setup` installs it). Each figure is then compared with the better of Redis and Valkey.
     #[arg(long, global = true)]
     valkey: Option<PathBuf>,
     /// A node alone instead of a node of a cluster: no lease is checked.
@@ -73,7 +74,7 @@ struct Args {
     /// Operations of each run, as a part of the usual number.
     #[arg(long, global = true, default_value_t = 1.0)]
     scale: f64,
-    /// For `failovers`, `types` and `applications`: only the figures with this in their name.
+    /// For `failovers`, `types`, `applications` and `security`: only the figures with this in their name.
     #[arg(long, global = true, default_value = "")]
     only: String,
     /// Where NAME.json and NAME.svg go.
@@ -118,6 +119,10 @@ enum Scenario {
     },
     /// Server CPU per EVALSHA, per PUBLISH and per SET while evicting; hit rates and resident memory of a cache.
     Applications,
+    /// Server CPU per SET and GET over TLS, and as a user with key patterns.
+    Security,
+    /// SET throughput with one replica in strict mode, beside async mode and beside `WAIT 1` after each write.
+    Strict,
     /// Resident bytes per key at 1 and at 5 million keys.
     Memory,
     /// Other clients' p99.9 while a table of 5 million keys grows.
@@ -225,7 +230,7 @@ fn run(args: &Args) -> io::Result<bool> {
     let ours = if args.null { redis.clone() } else { capstan(args, args.capstan.as_ref())? };
     let kinds = [&ours, &redis];
     let scenarios = match args.scenario {
-        Scenario::Smoke => return smoke(args, kinds).map(|()| true),
+        Scenario::Smoke => return smoke::run(args, kinds).map(|()| true),
         Scenario::All => vec![
             Scenario::Ratios { keys: 1_000_000, pipeline: None },
             Scenario::Large { replica: false },
@@ -233,6 +238,8 @@ fn run(args: &Args) -> io::Result<bool> {
             Scenario::Types { everysec: false },
             Scenario::Types { everysec: true },
             Scenario::Applications,
+            Scenario::Security,
+            Scenario::Strict,
             Scenario::Collections { keys: 200_000, memory: false, pipeline: None },
             Scenario::Tails,
             Scenario::Replica { keys: 1_000_000 },
@@ -288,6 +295,8 @@ fn measure(args: &Args, kinds: [&Kind; 2], scenario: Scenario) -> io::Result<boo
         }
         Scenario::Types { everysec } => every_type(args, kinds, everysec),
         Scenario::Applications => for_applications(args, kinds),
+        Scenario::Security => secured(args, kinds),
+        Scenario::Strict => strict_mode(args, kinds),
         Scenario::Growth => tails(args, "growth", kinds, vec![Phase::Growth]),
         Scenario::Flushall => tails(args, "flushall", kinds, vec![Phase::Flush]),
         Scenario::Tails => tails(args, "tails", kinds, vec![Phase::Growth, Phase::Flush]),
@@ -391,6 +400,22 @@ fn for_applications(args: &Args, kinds: [&Kind; 2]) -> io::Result<bool> {
     finish(args, "applications", servers, rows)
 }
 
+fn secured(args: &Args, kinds: [&Kind; 2]) -> io::Result<bool> {
+    let valkey = valkey(args);
+    let kinds: Vec<&Kind> = kinds.into_iter().chain(&valkey).collect();
+    let binary = args.capstan.clone().map_or_else(capstan_tests::process::capstan_binary, Ok)?;
+    let plan = security::Plan { kinds: &kinds, binary: &binary, rounds: args.rounds, scale: args.scale };
+    let (servers, rows) = plan.run(&args.only)?;
+    finish(args, "security", servers, rows)
+}
+
+fn strict_mode(args: &Args, kinds: [&Kind; 2]) -> io::Result<bool> {
+    let valkey = valkey(args);
+    let kinds: Vec<&Kind> = kinds.into_iter().chain(&valkey).collect();
+    let (servers, rows) = strict::run(&kinds, args.rounds, args.scale, say)?;
+    finish(args, "strict", servers, rows)
+}
+
 fn kills_plan(trials: usize, seed: Option<u64>) -> kills::Plan {
     let seed = seed.unwrap_or_else(|| RealRandom.u64());
     say(format!("the moments of the kills: --seed {seed}"));
@@ -439,41 +464,4 @@ fn finish(args: &Args, name: &str, servers: Vec<Configuration>, rows: Vec<Row>) 
     report.write(&args.out)?;
     println!("written: {}", args.out.join(format!("{name}.{{json,svg}}")).display());
     Ok(report.rows.iter().all(Row::holds))
-}
-
-/// Each scenario once, in small, within two minutes.
-fn smoke(args: &Args, kinds: [&Kind; 2]) -> io::Result<()> {
-    let running = [kinds[0].start()?, kinds[1].start()?];
-    let both = [&running[0].server, &running[1].server];
-    let mut servers = vec![both[0].configuration()?, both[1].configuration()?];
-    let mut rows = ratios::run(both, &ratios::Plan::small_values(1, 200_000, 0.05), &mut say)?;
-    rows.extend(ratios::run(both, &ratios::Plan::large_values(1, 0.05), &mut say)?);
-    rows.extend(memory::run(kinds, &[200_000], &mut say)?);
-    rows.extend(collections::memory(kinds, 20_000, &mut say)?);
-    rows.extend(collections::commands(both, (20_000, 1, 0.05), None, &mut say)?);
-    let (keys, growth_rate, quiet) = (200_000, 100_000.0, Duration::from_secs(1));
-    let plan = tails::Plan { phases: vec![Phase::Growth, Phase::Flush], keys, growth_rate, rounds: 1, quiet };
-    rows.extend(tails::run(both, &plan, &mut say)?);
-    drop(running);
-    if args.emulated {
-        say("SKIPPED: a node alone has no replica".into());
-    } else {
-        rows.extend(smoke_of_pairs(kinds, &mut servers)?);
-    }
-    many_nodes(args, thousand::Plan::SMALL)?;
-    finish(args, "smoke", servers, rows).map(|_| ())
-}
-
-fn smoke_of_pairs(kinds: [&Kind; 2], servers: &mut Vec<Configuration>) -> io::Result<Vec<Row>> {
-    let mut pairs = [Pair::start(kinds[0])?, Pair::start(kinds[1])?];
-    servers.extend(of_pairs(&pairs)?);
-    let mut rows = Vec::new();
-    for plan in [replica::Plan::small_values(1, 100_000, 0.05), replica::Plan::large_values(1, 0.05)] {
-        rows.extend(replica::run([&pairs[0], &pairs[1]], plan, &mut say)?);
-    }
-    let plan = resync::Plan { keys: 100_000, rate: 5_000.0, rounds: 1, quiet: Duration::from_secs(1) };
-    rows.extend(resync::run(pairs.each_mut(), plan, &mut say)?);
-    drop(pairs);
-    rows.extend(kills::run(kinds, kills_plan(1, None), &mut say)?);
-    Ok(rows)
 }

@@ -4,6 +4,7 @@
 use crate::admin::Admin;
 use crate::process::{Process, kill_9};
 use crate::servers::{Configuration, Kind, READY_MAX, SHORT, Server, serves};
+use capstan_tests::dev::META_OFFSET;
 use capstan_tests::ports::local;
 use capstan_tests::wait::try_until;
 use std::io;
@@ -29,7 +30,7 @@ pub(crate) struct Pair {
 /// Who starts a process again that was killed.
 enum Keeper {
     /// `capstan dev` itself.
-    Dev(Process),
+    Dev(Process, capstan_tests::admin::Admin),
     /// Nobody but us: the primary's and the replica's process.
     Us([Process; 2]),
 }
@@ -42,18 +43,22 @@ impl Pair {
             Kind::CapstanEmulated { .. } => {
                 return Err(io::Error::other("a node alone has no replica: leave --emulated away"));
             }
-            Kind::CapstanCluster { .. } => {
+            Kind::CapstanCluster { binary, meta } => {
                 let port = kind.free_base()?;
                 let process = Process::start(kind.command(port, folder.path(), 1), folder.path())?;
                 let line = process.line();
-                ([port, port + 1].map(local), [line.clone(), line], Keeper::Dev(process))
+                let meta =
+                    Vec::from_iter((0..*meta).map(|at| local(port + META_OFFSET + at).to_string())).join(",");
+                let secret = Some(folder.path().join("dev/secret"));
+                let admin = capstan_tests::admin::Admin { binary: binary.clone(), meta, secret };
+                ([port, port + 1].map(local), [line.clone(), line], Keeper::Dev(process, admin))
             }
             Kind::Redis { .. } => {
                 let (addresses, processes) = redis(kind, folder.path())?;
                 (addresses, [processes[0].line(), processes[1].line()], Keeper::Us(processes))
             }
         };
-        let (Keeper::Dev(process) | Keeper::Us([process, _])) = &mut keeper;
+        let (Keeper::Dev(process, _) | Keeper::Us([process, _])) = &mut keeper;
         let first_leads = process.await_ready(READY_MAX, || standing(addresses))?;
         let server = |at: usize| -> io::Result<Server> {
             let (address, command) = (addresses[at], lines[at].clone());
@@ -64,6 +69,17 @@ impl Pair {
         let pair = Self { primary, replica, keeper, _folder: folder };
         pair.level()?;
         Ok(pair)
+    }
+
+    /// Changes a setting of Capstan's cluster.
+    pub(crate) fn set(&self, name: &str, value: &str) -> io::Result<()> {
+        let Keeper::Dev(_, admin) = &self.keeper else {
+            return Err(io::Error::other(format!("{} has no setting {name}", self.primary.name)));
+        };
+        match admin.run(&["settings", "set", name, value]) {
+            (0, ..) => Ok(()),
+            (_, _, why) => Err(io::Error::other(format!("capstan settings set {name} {value}: {why}"))),
+        }
     }
 
     /// Waits until the replica has applied everything that the primary has now.

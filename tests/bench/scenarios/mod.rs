@@ -12,6 +12,8 @@ pub(crate) mod moves;
 pub(crate) mod ratios;
 pub(crate) mod replica;
 pub(crate) mod resync;
+pub(crate) mod security;
+pub(crate) mod strict;
 pub(crate) mod tails;
 pub(crate) mod thousand;
 pub(crate) mod types;

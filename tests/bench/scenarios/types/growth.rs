@@ -3,24 +3,30 @@
 use super::{Plan, send};
 use crate::commands::Keys;
 use crate::proc::Cpu;
-use crate::report::Row;
+use crate::report::{Row, short};
 use crate::scenarios::VALUE_BYTES;
 use crate::scenarios::applications::cpu_row;
 use crate::scenarios::memory::at_rest;
 use crate::servers::Server;
 use std::io;
 
-/// Elements of the smaller value.
-const ELEMENTS: u64 = 200_000;
+/// Elements of the smaller value, spread evenly over one doubling. Bytes per element rise and fall with a table's load,
+/// and each server's tables double at other sizes, so a single size would compare those and not the growth.
+const ELEMENTS: [u64; 4] = [120_000, 143_000, 170_000, 202_000];
+/// The two values and the servers take turns so often, since the speed of a shared machine changes by the second.
+const SLICES: u64 = 8;
 
-/// A name, the command that adds an element, and the command that is measured. `<key>` names the element here.
+/// A name, the command that adds an element, and the command that is measured. `<it>` is the value's key, and `<key>` names an element.
 const SHAPES: [(&str, &str, &str); 5] = [
-    ("hash", "HSET large <key> <value>", "HGET large <key>"),
-    ("list", "RPUSH large <key>", "LMOVE large large LEFT RIGHT"),
-    ("set", "SADD large <key>", "SISMEMBER large <key>"),
-    ("sorted set", "ZADD large <number> <key>", "ZRANK large <key>"),
-    ("stream", "XADD large 1-* f <value>", "XRANGE large 1-<number> + COUNT 1"),
+    ("hash", "HSET <it> <key> <value>", "HGET <it> <key>"),
+    ("list", "RPUSH <it> <key>", "LMOVE <it> <it> LEFT RIGHT"),
+    ("set", "SADD <it> <key>", "SISMEMBER <it> <key>"),
+    ("sorted set", "ZADD <it> <number> <key>", "ZRANK <it> <key>"),
+    ("stream", "XADD <it> 1-* f <value>", "XRANGE <it> 1-<number> + COUNT 1"),
 ];
+
+/// The keys of the two values, and their elements in the end.
+const VALUES: [(&str, u64); 2] = [("small", ELEMENTS[3]), ("large", 10 * ELEMENTS[3])];
 
 pub(super) fn run(plan: &Plan<'_>) -> io::Result<Vec<Row>> {
     let mut rows = Vec::new();
@@ -31,12 +37,17 @@ pub(super) fn run(plan: &Plan<'_>) -> io::Result<Vec<Row>> {
         }
         let running = plan.start_all()?;
         let servers: Vec<&Server> = running.iter().map(|running| &running.server).collect();
-        let factors = servers.iter().map(|server| factors(plan, server, adding, reading));
-        let factors = factors.collect::<io::Result<Vec<_>>>()?;
-        for (at, what) in ["CPU", "bytes"].into_iter().enumerate() {
-            let figures: Vec<Vec<f64>> = factors.iter().map(|pair| vec![pair[at]]).collect();
-            let row = cpu_row(format!("{name}: {what}"), &servers, &figures, Some(1.0));
-            let row = Row { unit: "times as much at ten times the elements", ..row };
+        let bytes = servers.iter().map(|server| fill(server, adding)).collect::<io::Result<Vec<_>>>()?;
+        for (what, pairs) in [("us of CPU", cpu(plan, &servers, reading)?), ("bytes", bytes)] {
+            let factors: Vec<Vec<f64>> = pairs.iter().map(|[small, large]| vec![large / small]).collect();
+            let note = |(server, [small, large]): (&&Server, &[f64; 2])| {
+                format!("{}: {} to {}", server.name, short(*small), short(*large))
+            };
+            let row = Row {
+                unit: "times as much at ten times the elements",
+                notes: servers.iter().zip(&pairs).map(note).collect(),
+                ..cpu_row(format!("{name}: {what}"), &servers, &factors, Some(1.0))
+            };
             plan.tell(&row);
             rows.push(row);
         }
@@ -44,16 +55,40 @@ pub(super) fn run(plan: &Plan<'_>) -> io::Result<Vec<Row>> {
     Ok(rows)
 }
 
-/// The growth of CPU per command, and of bytes per element.
-fn factors(plan: &Plan<'_>, server: &Server, adding: &str, reading: &str) -> io::Result<[f64; 2]> {
-    let empty = at_rest(server)?;
-    let grow = |from: u64, to: u64| -> io::Result<[f64; 2]> {
-        send(server, adding, Keys::Sequence(from), VALUE_BYTES, to - from)?;
-        let bytes = at_rest(server)?.saturating_sub(empty) as f64 / to as f64;
-        let before = Cpu::of(server.pid)?;
-        send(server, reading, Keys::random(to, 0), VALUE_BYTES, plan.scaled(500_000))?;
-        Ok([Cpu::of(server.pid)?.since(&before) as f64, bytes])
+/// Makes both values. Returns the mean bytes per element at the sizes of [`ELEMENTS`], and at ten times those.
+fn fill(server: &Server, adding: &str) -> io::Result<[f64; 2]> {
+    let add = |key, from, to: u64| {
+        send(server, &adding.replace("<it>", key), Keys::Sequence(from), VALUE_BYTES, to - from)
     };
-    let (small, large) = (grow(0, ELEMENTS)?, grow(ELEMENTS, 10 * ELEMENTS)?);
-    Ok([large[0] / small[0], large[1] / small[1]])
+    let (empty, mut from, mut means) = (at_rest(server)?, 0, [0.0; 2]);
+    for (mean, times) in means.iter_mut().zip([1, 10]) {
+        for to in ELEMENTS.map(|count| count * times) {
+            add(VALUES[1].0, from, to)?;
+            *mean += at_rest(server)?.saturating_sub(empty) as f64 / to as f64 / ELEMENTS.len() as f64;
+            from = to;
+        }
+    }
+    add(VALUES[0].0, 0, VALUES[0].1)?;
+    Ok(means)
+}
+
+/// For each server, the microseconds per command on the small and on the large value.
+fn cpu(plan: &Plan<'_>, servers: &[&Server], reading: &str) -> io::Result<Vec<[f64; 2]>> {
+    let (mut all, count) = (vec![[0.0; 2]; servers.len()], plan.scaled(1_000_000 / SLICES));
+    for slice in 0..SLICES {
+        for (server, figures) in servers.iter().zip(&mut all) {
+            for ((key, elements), figure) in VALUES.into_iter().zip(figures) {
+                let before = Cpu::of(server.pid)?;
+                send(
+                    server,
+                    &reading.replace("<it>", key),
+                    Keys::random(elements, slice),
+                    VALUE_BYTES,
+                    count,
+                )?;
+                *figure += Cpu::of(server.pid)?.since(&before) as f64 / 1e3 / (count * SLICES) as f64;
+            }
+        }
+    }
+    Ok(all)
 }

@@ -12,7 +12,7 @@ use std::io;
 const HASH: &str = "HSET <key> f0 <value> f1 <value> f2 <value> f3 <value> f4 <value>";
 
 /// A name, how many keys, and the commands that make one. Collections have five elements.
-const SHAPES: [(&str, u64, &[&str]); 9] = [
+const SHAPES: [(&str, u64, &[&str]); 10] = [
     ("strings", 1_000_000, &["SET <key> <value>"]),
     ("hashes", 200_000, &[HASH]),
     ("hashes with expiry", 200_000, &[HASH, "HEXPIRE <key> 100000 FIELDS 5 f0 f1 f2 f3 f4"]),
@@ -22,6 +22,7 @@ const SHAPES: [(&str, u64, &[&str]); 9] = [
     ("geo sets", 400_000, &["GEOADD <key> 13.4 52.5 m0 13.5 52.1 m1 11.6 48.1 m2 9.9 53.5 m3 2.3 48.8 m4"]),
     ("HyperLogLogs", 400_000, &["PFADD <key> a b c d e"]),
     ("streams", 50_000, &["XADD <key> * f <value>"; 5]),
+    ("arrays", 200_000, &["ARSET <key> 0 <value> <value> <value> <value> <value>"]),
 ];
 
 pub(super) fn run(plan: &Plan<'_>) -> io::Result<Vec<Row>> {
@@ -31,7 +32,9 @@ pub(super) fn run(plan: &Plan<'_>) -> io::Result<Vec<Row>> {
         if !name.contains(plan.only) {
             continue;
         }
-        let running = plan.start_all()?;
+        let mut running = plan.start_all()?;
+        // Valkey has no arrays.
+        running.retain(|running| shape != "arrays" || running.server.name != "valkey");
         let servers: Vec<&Server> = running.iter().map(|running| &running.server).collect();
         let mut figures = Vec::new();
         for server in &servers {

@@ -1,0 +1,134 @@
+//! What strict mode costs: the time per SET of a shard with one replica, beside the same shard in async mode, and beside
+//! peers whose clients send `WAIT 1` after each write.
+
+use super::{CONNECTIONS, VALUE_BYTES, load};
+use crate::commands::{Commands, Keys};
+use crate::engine::Engine;
+use crate::pairs::Pair;
+use crate::proc::Cpu;
+use crate::report::{Row, short};
+use crate::servers::{Configuration, Kind, READY_MAX};
+use crate::stats::{median, paired_ratio};
+use capstan_tests::wait::try_until;
+use capstan_tests::wire::info_field;
+use std::io;
+
+const KEYS: u64 = 200_000;
+/// Writes that a connection sends at once.
+const PIPELINE: usize = 16;
+/// Writes of a run of Capstan. The peers get a quarter.
+const WRITES: f64 = 2_000_000.0;
+/// The throughput that is asked, as a multiple of that of async mode, and of that of the faster peer.
+const OF_ASYNC: f64 = 0.85;
+const OF_PEER: f64 = 3.0;
+
+/// One way to write, and its runs.
+struct Side<'a> {
+    name: String,
+    pair: &'a Pair,
+    /// Capstan's `write-safety`. A peer has none, and gets WAIT.
+    mode: Option<&'static str>,
+    /// Microseconds per write: elapsed, and of the primary's CPU.
+    elapsed: Vec<f64>,
+    cpu: Vec<f64>,
+}
+
+/// Measures. `kinds` has Capstan first.
+pub(crate) fn run(
+    kinds: &[&Kind],
+    rounds: usize,
+    scale: f64,
+    say: fn(String),
+) -> io::Result<(Vec<Configuration>, Vec<Row>)> {
+    let pairs = kinds.iter().map(|kind| Pair::start(kind)).collect::<io::Result<Vec<_>>>()?;
+    for pair in &pairs {
+        load(&pair.primary, "key:", KEYS, VALUE_BYTES)?;
+    }
+    let ours = ["strict", "async"].map(|mode| Side::new(&pairs[0], Some(mode)));
+    let mut sides: Vec<Side<'_>> =
+        ours.into_iter().chain(pairs[1..].iter().map(|pair| Side::new(pair, None))).collect();
+    for round in 0..rounds {
+        for side in &mut sides {
+            side.measure(round as u64, scale)?;
+            say(format!("round {}: {}", round + 1, side.line(side.elapsed[round], side.cpu[round])));
+        }
+    }
+    let peer = sides[2..].iter().min_by(|a, b| median(&a.elapsed).total_cmp(&median(&b.elapsed)));
+    let others = [(&sides[1], OF_ASYNC)].into_iter().chain(peer.map(|peer| (peer, OF_PEER)));
+    let rows = others.map(|(other, least)| row(&sides[0], other, least)).collect();
+    Ok((pairs.iter().map(|pair| pair.primary.configuration()).collect::<io::Result<_>>()?, rows))
+}
+
+impl<'a> Side<'a> {
+    fn new(pair: &'a Pair, mode: Option<&'static str>) -> Self {
+        let name = mode.map_or_else(|| format!("{} with WAIT", pair.primary.name), str::to_owned);
+        Self { name, pair, mode, elapsed: Vec::new(), cpu: Vec::new() }
+    }
+
+    fn measure(&mut self, seed: u64, scale: f64) -> io::Result<()> {
+        let primary = &self.pair.primary;
+        let mut commands = Commands::like("SET <key> <value>", Keys::random(KEYS, seed), VALUE_BYTES);
+        let mut writes = ((WRITES * scale) as u64).max(20_000);
+        let waits = self.mode.is_none();
+        if waits {
+            (commands, writes) = (commands.each_followed_by("WAIT 1 0"), writes / 4);
+        }
+        self.enter_mode()?;
+        self.pair.level()?;
+        let per_write = 1 + usize::from(waits);
+        let mut engine = Engine::connect(primary.address, CONNECTIONS)?;
+        let mut send = |writes| engine.closed(&mut commands, PIPELINE * per_write, writes * per_write as u64);
+        send(writes / 10)?;
+        let before = Cpu::of(primary.pid)?;
+        let closed = send(writes)?;
+        self.cpu.push(Cpu::of(primary.pid)?.since(&before) as f64 / 1e3 / writes as f64);
+        self.elapsed.push(closed.took.as_secs_f64() * 1e6 / writes as f64);
+        let tally = closed.tally;
+        if (tally.statuses, tally.integers) != (writes, writes * u64::from(waits)) {
+            return Err(io::Error::other(format!("{} answered {writes} writes with {tally:?}", self.name)));
+        }
+        self.check_mode()?;
+        self.pair.level()
+    }
+
+    fn enter_mode(&self) -> io::Result<()> {
+        let Some(mode) = self.mode else { return Ok(()) };
+        self.pair.set("write-safety", mode)?;
+        try_until(READY_MAX, "write-safety is not in force", || self.check_mode())
+    }
+
+    fn check_mode(&self) -> io::Result<()> {
+        let Some(mode) = self.mode else { return Ok(()) };
+        let info = self.pair.primary.admin()?.text(&["INFO", "replication"])?;
+        match info_field(&info, "write_safety") {
+            Some(shown) if shown == mode => Ok(()),
+            shown => Err(io::Error::other(format!("INFO shows write_safety {shown:?} instead of {mode}"))),
+        }
+    }
+
+    fn line(&self, elapsed: f64, cpu: f64) -> String {
+        format!(
+            "{}: {} kops/s, {} us of the primary's CPU a write",
+            self.name,
+            short(1e3 / elapsed),
+            short(cpu)
+        )
+    }
+}
+
+/// Less is better in every row, so this compares times: the inverse of the throughput.
+fn row(strict: &Side<'_>, other: &Side<'_>, least: f64) -> Row {
+    let result = paired_ratio(&strict.elapsed, &other.elapsed);
+    let mut notes =
+        Vec::from([strict, other].map(|side| side.line(median(&side.elapsed), median(&side.cpu))));
+    notes.push(format!("{} times the throughput; at least {least} is asked", short(1.0 / result)));
+    Row {
+        name: format!("strict / {}", other.name),
+        unit: "us a write",
+        capstan: strict.elapsed.clone(),
+        redis: other.elapsed.clone(),
+        result,
+        bound: Some(1.0 / least),
+        notes,
+    }
+}

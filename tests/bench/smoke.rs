@@ -1,0 +1,47 @@
+//! `capstan-bench smoke`: shows that the scenarios run.
+
+use crate::pairs::Pair;
+use crate::report::Row;
+use crate::scenarios::tails::Phase;
+use crate::scenarios::{collections, kills, memory, ratios, replica, resync, tails, thousand};
+use crate::servers::{Configuration, Kind};
+use crate::{Args, finish, kills_plan, many_nodes, of_pairs, say};
+use std::io;
+use std::time::Duration;
+
+/// Each scenario once, in small, within two minutes.
+pub(crate) fn run(args: &Args, kinds: [&Kind; 2]) -> io::Result<()> {
+    let running = [kinds[0].start()?, kinds[1].start()?];
+    let both = [&running[0].server, &running[1].server];
+    let mut servers = vec![both[0].configuration()?, both[1].configuration()?];
+    let mut rows = ratios::run(both, &ratios::Plan::small_values(1, 200_000, 0.05), &mut say)?;
+    rows.extend(ratios::run(both, &ratios::Plan::large_values(1, 0.05), &mut say)?);
+    rows.extend(memory::run(kinds, &[200_000], &mut say)?);
+    rows.extend(collections::memory(kinds, 20_000, &mut say)?);
+    rows.extend(collections::commands(both, (20_000, 1, 0.05), None, &mut say)?);
+    let (keys, growth_rate, quiet) = (200_000, 100_000.0, Duration::from_secs(1));
+    let plan = tails::Plan { phases: vec![Phase::Growth, Phase::Flush], keys, growth_rate, rounds: 1, quiet };
+    rows.extend(tails::run(both, &plan, &mut say)?);
+    drop(running);
+    if args.emulated {
+        say("SKIPPED: a node alone has no replica".into());
+    } else {
+        rows.extend(smoke_of_pairs(kinds, &mut servers)?);
+    }
+    many_nodes(args, thousand::Plan::SMALL)?;
+    finish(args, "smoke", servers, rows).map(|_| ())
+}
+
+fn smoke_of_pairs(kinds: [&Kind; 2], servers: &mut Vec<Configuration>) -> io::Result<Vec<Row>> {
+    let mut pairs = [Pair::start(kinds[0])?, Pair::start(kinds[1])?];
+    servers.extend(of_pairs(&pairs)?);
+    let mut rows = Vec::new();
+    for plan in [replica::Plan::small_values(1, 100_000, 0.05), replica::Plan::large_values(1, 0.05)] {
+        rows.extend(replica::run([&pairs[0], &pairs[1]], plan, &mut say)?);
+    }
+    let plan = resync::Plan { keys: 100_000, rate: 5_000.0, rounds: 1, quiet: Duration::from_secs(1) };
+    rows.extend(resync::run(pairs.each_mut(), plan, &mut say)?);
+    drop(pairs);
+    rows.extend(kills::run(kinds, kills_plan(1, None), &mut say)?);
+    Ok(rows)
+}
