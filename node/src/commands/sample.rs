@@ -73,9 +73,9 @@ pub(super) fn places<P: Places>(places: P, count: Count, random: &dyn Random) ->
 }
 
 fn taken<P: Places>(places: P) -> impl Iterator<Item = usize> {
-    // All places of a small collection are.
-    let is_small = places.layout_tag().is_none();
-    (0..places.places()).filter(move |at| is_small || places.at_place(*at).is_some())
+    // Looking at a place of a small collection takes a walk. All of them are taken, unless fields have expired.
+    let is_full = places.count() == places.places();
+    (0..places.places()).filter(move |at| is_full || places.at_place(*at).is_some())
 }
 
 #[cfg(test)]

@@ -6,7 +6,7 @@
 use crate::effect::places::{self, Share, Spot};
 use crate::events::Class;
 use crate::key::Key;
-use crate::object::{Collection, Done, Hash, Object, Value, hash};
+use crate::object::{Collection, Done, Hash, Kind, Object, Value, hash};
 use crate::{Change, Effect, Entry, Lane, observe};
 use capstan_proto::env::UnixMs;
 use capstan_proto::slot::Slot;
@@ -21,7 +21,13 @@ pub const FIELDS_A_HOLD: usize = 128;
 #[inline]
 #[must_use]
 pub fn earliest(entry: &Entry) -> Option<UnixMs> {
-    if let Some(Object::Hash(large)) = entry.object() { large.earliest() } else { None }
+    if entry.kind() != Kind::Hash {
+        return None;
+    }
+    if let Some(Object::Hash(large)) = entry.object() {
+        return large.earliest();
+    }
+    hash::Timed::new(entry.inside()?)?.earliest()
 }
 
 /// Where the sweep of a lane stands.
@@ -92,13 +98,13 @@ impl Lane {
     /// Removes at most `most` expired fields of the entry in a bucket, and notes its next deadline.
     fn expire_bucket(&mut self, slot: Slot, bucket: usize, now: UnixMs, most: usize) -> usize {
         let Some(entry) = self.slot(slot).entries.get_bucket(bucket) else { return 0 };
-        let Some(Object::Hash(large)) = entry.object() else { return 0 };
-        let Some(at) = large.earliest() else { return 0 };
+        let Some(at) = earliest(entry) else { return 0 };
         if at > now {
             self.note_field_deadline(slot, at);
             return 0;
         }
-        let fields: Vec<Box<[u8]>> = large.expired(now).take(most).map(Box::from).collect();
+        let Some(hash) = Hash::of(Value::of(entry)) else { return 0 };
+        let fields: Vec<Box<[u8]>> = hash.expired(now).take(most).map(Box::from).collect();
         let (db, bytes, is_over) = (entry.db(), entry.key().to_vec(), Self::has_expired(entry, now));
         let key = Key { bytes: &bytes, slot, hash: self.hasher.hash(&bytes) };
         if is_over {

@@ -130,6 +130,16 @@ fn no_command_sees_an_expired_field_and_a_copy_follows_its_removal() {
 }
 
 #[test]
+fn random_fields_of_a_packed_hash_leave_out_the_expired_ones() {
+    let mut desk = with_expired();
+    check(&mut desk, &["HSET h c 3 => 1", "HRANDFIELD h 5 => b c"]);
+    assert!(desk.say("HRANDFIELD h 5").starts_with("*2"));
+    for _ in 0..30 {
+        assert!(desk.say("HRANDFIELD h 1").contains(['b', 'c']));
+    }
+}
+
+#[test]
 fn a_replica_and_a_paused_primary_hide_expired_fields_and_keep_them() {
     for is_paused in [false, true] {
         let mut desk = with_expired();

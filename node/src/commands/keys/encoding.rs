@@ -26,7 +26,7 @@ pub(super) fn name(entry: &Entry, config: &Config) -> &'static str {
         // Redis keeps it in an allocation of its own then, whatever is in it, until it is set anew.
         Value::Text(_) if entry.was_written() => "raw",
         Value::Text(text) => of_text(text),
-        Value::Hash(hash @ hash::View::Large(large)) if large.has_had_deadlines() => {
+        Value::Hash(hash) if hash.has_had_deadlines() => {
             let bounds = Bounds::of(config, Key::HashMaxListpackEntries, Key::HashMaxListpackValue);
             let texts = hash.iter().map(|(field, value)| field.len().max(value.len()));
             if bounds.admit(hash.len(), false, texts) { "listpackex" } else { "hashtable" }

@@ -1,11 +1,15 @@
 //! Hashes: fields and values in turn inside their entry while small, a table from then on. A hash that has become large
-//! stays so, as in Redis. Only the table form holds deadlines of fields.
+//! stays so, as in Redis. The first deadline of a field gives a small hash a second packed form, [`Timed`].
 
+#[cfg(test)]
+mod deadline_tests;
 mod large;
 mod live;
+mod timed;
 
 pub use large::{Large, Pair};
 pub use live::{Field, Live};
+pub use timed::Timed;
 
 use super::packed::{Head, Packed};
 use super::{Collection, Done, Kind, Object, PACKED_ELEMENTS_MAX, PACKED_TEXT_MAX, Places, Value};
@@ -71,6 +75,8 @@ impl<'a> Change<'a> {
 pub enum View<'a> {
     /// Fields and values in turn.
     Small(Packed<'a>),
+    /// Fields, values and deadlines in turn.
+    Timed(Timed<'a>),
     /// Any size.
     Large(&'a Large),
 }
@@ -98,9 +104,10 @@ impl Collection for Hash {
         match change {
             Change::Set { field, value } => set(entry, hasher, field, value),
             Change::SetExpiring { field, value, at } => {
-                enlarged(entry, hasher).map_or(Done::Nothing, |large| large.set(field, value, Some(at)))
+                timed::convert(entry);
+                set_timed(entry, hasher, field, value, Some(at))
             }
-            Change::Expire { field, at } => expire(entry, hasher, field, at),
+            Change::Expire { field, at } => expire(entry, field, at),
             Change::Delete { field } => delete(entry, field),
         }
     }
@@ -130,7 +137,9 @@ fn set(entry: &mut Entry, hasher: &Hasher, field: &[u8], value: &[u8]) -> Done {
     if let Some(Object::Hash(large)) = entry.object_mut() {
         return large.set(field, value, None);
     }
-    let packed = Packed::new(entry.inside().unwrap_or_default());
+    let View::Small(packed) = View::packed(entry.inside().unwrap_or_default()) else {
+        return set_timed(entry, hasher, field, value, None);
+    };
     let fits = field.len() <= PACKED_TEXT_MAX && value.len() <= PACKED_TEXT_MAX;
     match find(packed, field) {
         Ok((at, next)) if fits => {
@@ -148,46 +157,70 @@ fn set(entry: &mut Entry, hasher: &Hasher, field: &[u8], value: &[u8]) -> Done {
     }
 }
 
+/// For a hash that does not have the plain packed form.
+fn set_timed(entry: &mut Entry, hasher: &Hasher, field: &[u8], value: &[u8], at: Option<UnixMs>) -> Done {
+    timed::set(entry, field, value, at)
+        .or_else(|| Some(enlarged(entry, hasher)?.set(field, value, at)))
+        .unwrap_or(Done::Nothing)
+}
+
 /// The table form of a hash, to which a packed one is converted first.
 fn enlarged<'e>(entry: &'e mut Entry, hasher: &Hasher) -> Option<&'e mut Large> {
     if let Some(bytes) = entry.inside() {
-        let mut large = Large::new(hasher);
-        for (field, value) in View::Small(Packed::new(bytes)).iter() {
-            large.set(field, value, None);
+        let (small, mut large) = (View::packed(bytes), Large::new(hasher));
+        if small.has_had_deadlines() {
+            large.note_deadlines();
+        }
+        for field in small.fields() {
+            large.set(field.name, field.value, field.deadline);
         }
         entry.enlarge(Object::Hash(large));
     }
     if let Some(Object::Hash(large)) = entry.object_mut() { Some(large) } else { None }
 }
 
-fn expire(entry: &mut Entry, hasher: &Hasher, field: &[u8], at: Option<UnixMs>) -> Done {
-    if entry.inside().is_some_and(|bytes| at.is_none() || find(Packed::new(bytes), field).is_err()) {
-        return Done::Nothing;
+fn expire(entry: &mut Entry, field: &[u8], at: Option<UnixMs>) -> Done {
+    if let Some(Object::Hash(large)) = entry.object_mut() {
+        return large.expire(field, at);
     }
-    enlarged(entry, hasher).map_or(Done::Nothing, |large| large.expire(field, at))
+    if let View::Small(packed) = View::packed(entry.inside().unwrap_or_default()) {
+        if at.is_none() || find(packed, field).is_err() {
+            return Done::Nothing;
+        }
+        timed::convert(entry);
+    }
+    timed::expire(entry, field, at)
 }
 
 fn delete(entry: &mut Entry, field: &[u8]) -> Done {
     let was_there = if let Some(Object::Hash(large)) = entry.object_mut() {
         large.delete(field)
-    } else {
-        let packed = Packed::new(entry.inside().unwrap_or_default());
+    } else if let View::Small(packed) = View::packed(entry.inside().unwrap_or_default()) {
         let found = find(packed, field).ok();
         if let Some((value_at, next)) = found {
             let at = value_at - field.len() - Head::of(field.len()).bytes().len();
             entry.splice(at, next - at, &[]);
         }
         found.is_some()
+    } else {
+        timed::delete(entry, field)
     };
     if was_there { Done::Removed } else { Done::Nothing }
 }
 
 impl<'a> View<'a> {
+    /// The hash that lies in an entry, in either packed form.
+    #[inline]
+    pub(super) fn packed(bytes: &'a [u8]) -> Self {
+        Timed::new(bytes).map_or(Self::Small(Packed::new(bytes)), Self::Timed)
+    }
+
     /// How many fields there are.
     #[must_use]
     pub fn len(self) -> usize {
         match self {
             Self::Small(packed) => packed.len() / 2,
+            Self::Timed(timed) => timed.fields().count(),
             Self::Large(large) => large.table.len(),
         }
     }
@@ -197,6 +230,7 @@ impl<'a> View<'a> {
     pub fn is_empty(self) -> bool {
         match self {
             Self::Small(packed) => packed.is_empty(),
+            Self::Timed(timed) => timed.is_empty(),
             Self::Large(large) => large.table.is_empty(),
         }
     }
@@ -206,6 +240,7 @@ impl<'a> View<'a> {
     pub const fn encoding(self) -> &'static str {
         match self {
             Self::Small(_) => "listpack",
+            Self::Timed(_) => "listpackex",
             Self::Large(_) => "hashtable",
         }
     }
@@ -218,6 +253,7 @@ impl<'a> View<'a> {
                 let (value_at, _) = find(packed, field).ok()?;
                 packed.read(value_at).map(|(value, _)| value)
             }
+            Self::Timed(timed) => timed.field(field).map(|field| field.value),
             Self::Large(large) => large.table.get(field).map(|pair| pair.parts().1),
         }
     }
@@ -228,6 +264,7 @@ impl<'a> View<'a> {
     pub fn field(self, name: &'a [u8]) -> Option<Field<'a>> {
         match self {
             Self::Small(_) => self.get(name).map(|value| Field { name, value, deadline: None }),
+            Self::Timed(timed) => timed.field(name),
             Self::Large(large) => large.table.get(name).map(|pair| large.field(pair)),
         }
     }
@@ -237,18 +274,20 @@ impl<'a> View<'a> {
     pub fn field_at(self, place: usize) -> Option<Field<'a>> {
         match self {
             Self::Small(_) => self.at_place(place).map(|(name, value)| Field { name, value, deadline: None }),
+            Self::Timed(timed) => timed.fields().nth(place),
             Self::Large(large) => large.at_place(place),
         }
     }
 
     /// All fields with their values and deadlines, in no order.
     pub fn fields(self) -> impl Iterator<Item = Field<'a>> {
-        let (small, large) = match self {
-            Self::Small(_) => (Some(self.iter()), None),
-            Self::Large(large) => (None, Some(large.table.iter().map(move |pair| large.field(pair)))),
+        let (small, timed, large) = match self {
+            Self::Small(_) => (Some(self.iter()), None, None),
+            Self::Timed(timed) => (None, Some(timed.fields()), None),
+            Self::Large(large) => (None, None, Some(large.table.iter().map(move |pair| large.field(pair)))),
         };
         let small = small.into_iter().flatten().map(|(name, value)| Field { name, value, deadline: None });
-        small.chain(large.into_iter().flatten())
+        small.chain(timed.into_iter().flatten()).chain(large.into_iter().flatten())
     }
 
     /// The earliest deadline of a field, if any has one.
@@ -257,20 +296,42 @@ impl<'a> View<'a> {
     pub fn earliest(self) -> Option<UnixMs> {
         match self {
             Self::Small(_) => None,
+            Self::Timed(timed) => timed.earliest(),
             Self::Large(large) => large.earliest(),
         }
     }
 
+    /// Whether a field has ever had a deadline.
+    #[must_use]
+    pub const fn has_had_deadlines(self) -> bool {
+        match self {
+            Self::Small(_) => false,
+            Self::Timed(_) => true,
+            Self::Large(large) => large.has_had_deadlines(),
+        }
+    }
+
+    /// The names of the fields whose deadlines have passed.
+    pub(crate) fn expired(self, now: UnixMs) -> impl Iterator<Item = &'a [u8]> {
+        let (timed, large) = match self {
+            Self::Small(_) => (None, None),
+            Self::Timed(timed) => (Some(timed.fields().filter(move |field| field.has_expired(now))), None),
+            Self::Large(large) => (None, Some(large.expired(now))),
+        };
+        timed.into_iter().flatten().map(|field| field.name).chain(large.into_iter().flatten())
+    }
+
     /// All fields and values, in no order.
     pub fn iter(self) -> impl Iterator<Item = (&'a [u8], &'a [u8])> {
-        let (small, large) = match self {
-            Self::Small(packed) => (Some(packed.iter()), None),
-            Self::Large(large) => (None, Some(large.table.iter().map(Pair::parts))),
+        let (small, timed, large) = match self {
+            Self::Small(packed) => (Some(packed.iter()), None, None),
+            Self::Timed(timed) => (None, Some(timed.fields().map(|field| (field.name, field.value))), None),
+            Self::Large(large) => (None, None, Some(large.table.iter().map(Pair::parts))),
         };
         let small = small
             .into_iter()
             .flat_map(|mut all| std::iter::from_fn(move || Some((all.next()?, all.next()?))));
-        small.chain(large.into_iter().flatten())
+        small.chain(timed.into_iter().flatten()).chain(large.into_iter().flatten())
     }
 }
 
@@ -283,7 +344,7 @@ impl<'a> Places for View<'a> {
 
     fn places(self) -> usize {
         match self {
-            Self::Small(_) => self.len(),
+            Self::Small(_) | Self::Timed(_) => self.len(),
             Self::Large(large) => large.table.places(),
         }
     }
@@ -294,6 +355,7 @@ impl<'a> Places for View<'a> {
                 let (field, next) = packed.read(packed.offset(2 * place))?;
                 Some((field, packed.read(next)?.0))
             }
+            Self::Timed(_) => self.field_at(place).map(|field| (field.name, field.value)),
             Self::Large(large) => large.table.at_place(place).map(Pair::parts),
         }
     }
@@ -304,7 +366,7 @@ impl<'a> Places for View<'a> {
 
     fn layout_tag(self) -> Option<u16> {
         match self {
-            Self::Small(_) => None,
+            Self::Small(_) | Self::Timed(_) => None,
             Self::Large(large) => large.table.layout_tag(),
         }
     }

@@ -161,7 +161,7 @@ impl<'a> Value<'a> {
     fn inside(kind: Kind, bytes: &'a [u8]) -> Self {
         match kind {
             Kind::Text => Self::Text(bytes),
-            Kind::Hash => Self::Hash(hash::View::Small(Packed::new(bytes))),
+            Kind::Hash => Self::Hash(hash::View::packed(bytes)),
             Kind::List => Self::List(list::View::Small(Packed::new(bytes))),
             Kind::Set => Self::Set(set::View::small(bytes)),
             Kind::Zset => Self::Zset(zset::View::Small(Packed::new(bytes))),

@@ -96,7 +96,7 @@ impl Timers {
     }
 }
 
-/// A hash that has outgrown its entry, or has had a field with a deadline.
+/// A hash that has outgrown its entry.
 #[derive(Debug, Clone)]
 pub struct Large {
     pub(super) table: Table<Pair>,
@@ -137,9 +137,13 @@ impl Large {
     }
 
     /// Whether a field has ever had a deadline.
-    #[must_use]
-    pub const fn has_had_deadlines(&self) -> bool {
+    pub(super) const fn has_had_deadlines(&self) -> bool {
         self.timers.is_some()
+    }
+
+    /// A field had a deadline before the hash became a table.
+    pub(super) fn note_deadlines(&mut self) {
+        self.timers.get_or_insert_default();
     }
 
     #[inline]

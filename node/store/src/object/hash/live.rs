@@ -44,16 +44,20 @@ impl<'a> Live<'a> {
     #[inline]
     #[must_use]
     pub fn get(self, name: &[u8]) -> Option<&'a [u8]> {
-        let View::Large(large) = self.stored else { return self.stored.get(name) };
-        let field = large.field(large.table.get(name)?);
+        let field = match self.stored {
+            View::Small(_) => return self.stored.get(name),
+            View::Timed(timed) => timed.field(name)?,
+            View::Large(large) => large.field(large.table.get(name)?),
+        };
         (!field.has_expired(self.now)).then_some(field.value)
     }
 
-    /// The number of fields. Takes time in proportion to the number of expired ones.
+    /// The number of fields. For a table, takes time in proportion to the number of expired ones.
     #[must_use]
     pub fn count(self) -> usize {
         match self.stored {
             View::Small(_) => self.stored.len(),
+            View::Timed(timed) => timed.fields().filter(|field| !field.has_expired(self.now)).count(),
             View::Large(large) => large.len() - large.due(self.now).count(),
         }
     }

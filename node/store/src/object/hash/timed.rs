@@ -1,0 +1,180 @@
+//! The packed form of a hash that has had a field with a deadline. It exists in memory only.
+//!
+//! ```text
+//! mark | the earliest deadline, 8 bytes | field, value, deadline | field, value, deadline | ...
+//! ```
+//!
+//! Fields, values and deadlines are [`Packed`] texts. A deadline is little-endian without its high zero bytes, and empty
+//! if the field has none. The earliest one is stored, because every change of a hash and the sweep ask for it.
+
+use super::{Field, View};
+use crate::object::packed::{self, Head, Packed};
+use crate::object::{Done, PACKED_ELEMENTS_MAX, PACKED_TEXT_MAX};
+use crate::raw::Entry;
+use capstan_proto::env::UnixMs;
+
+/// The marks: some field has a deadline, or none has at present.
+const SOME: u8 = 0xff;
+const NONE: u8 = 0xfe;
+/// Where the fields begin.
+const FIELDS_AT: usize = 1 + size_of::<u64>();
+
+// The plain packed form begins with the length of a field, whose low seven bits are in its first byte.
+const _: () = assert!(PACKED_TEXT_MAX < (NONE & 0x7f) as usize);
+
+/// Fields with their values and deadlines, in the order in which they came.
+#[derive(Debug, Clone, Copy)]
+pub struct Timed<'a>(Packed<'a>);
+
+/// A field, and the offsets of its parts.
+struct Found<'a> {
+    field: Field<'a>,
+    begin: usize,
+    value_at: usize,
+    deadline_at: usize,
+    end: usize,
+}
+
+/// A deadline as a packed text, its length included.
+struct Deadline([u8; 9]);
+
+impl Deadline {
+    fn of(at: Option<UnixMs>) -> Self {
+        let mut bytes = [0; 9];
+        if let Some(UnixMs(at)) = at {
+            bytes[0] = (at | 1).ilog2() as u8 / 8 + 1;
+            bytes[1..].copy_from_slice(&at.to_le_bytes());
+        }
+        Self(bytes)
+    }
+
+    fn bytes(&self) -> &[u8] {
+        &self.0[..=usize::from(self.0[0])]
+    }
+
+    #[inline]
+    fn read(text: &[u8]) -> Option<UnixMs> {
+        (!text.is_empty()).then(|| UnixMs(text.iter().rfold(0, |at, byte| at << 8 | u64::from(*byte))))
+    }
+}
+
+impl<'a> Timed<'a> {
+    /// The value of a hash's entry, if it has this form.
+    #[inline]
+    pub(crate) fn new(bytes: &'a [u8]) -> Option<Self> {
+        matches!(bytes.first(), Some(&(SOME | NONE))).then_some(Self(Packed::new(bytes)))
+    }
+
+    #[inline]
+    pub(crate) fn earliest(self) -> Option<UnixMs> {
+        let [SOME, at @ ..] = *self.0.bytes().first_chunk::<FIELDS_AT>()? else { return None };
+        Some(UnixMs(u64::from_le_bytes(at)))
+    }
+
+    pub(super) const fn is_empty(self) -> bool {
+        self.0.size() <= FIELDS_AT
+    }
+
+    #[inline]
+    fn walk(self) -> impl Iterator<Item = Found<'a>> {
+        let mut begin = FIELDS_AT;
+        std::iter::from_fn(move || {
+            let (name, value_at) = self.0.read(begin)?;
+            let (value, deadline_at) = self.0.read(value_at)?;
+            let (deadline, end) = self.0.read(deadline_at)?;
+            let field = Field { name, value, deadline: Deadline::read(deadline) };
+            Some(Found { field, begin: std::mem::replace(&mut begin, end), value_at, deadline_at, end })
+        })
+    }
+
+    pub(super) fn fields(self) -> impl Iterator<Item = Field<'a>> {
+        self.walk().map(|found| found.field)
+    }
+
+    #[inline]
+    pub(super) fn field(self, name: &[u8]) -> Option<Field<'a>> {
+        self.find(name).map(|found| found.field)
+    }
+
+    #[inline]
+    fn find(self, name: &[u8]) -> Option<Found<'a>> {
+        self.walk().find(|found| found.field.name == name)
+    }
+}
+
+#[inline]
+fn of(entry: &Entry) -> Option<Timed<'_>> {
+    Timed::new(entry.inside()?)
+}
+
+/// Gives this form to a hash that has the plain packed one.
+pub(super) fn convert(entry: &mut Entry) {
+    let Some(plain) = entry.inside().filter(|bytes| Timed::new(bytes).is_none()) else { return };
+    let mut bytes = Vec::with_capacity(FIELDS_AT + plain.len() + PACKED_ELEMENTS_MAX);
+    bytes.extend_from_slice(&head(None));
+    for (field, value) in View::Small(Packed::new(plain)).iter() {
+        [field, value, b""].into_iter().for_each(|text| packed::push(&mut bytes, &[text]));
+    }
+    entry.splice(0, plain.len(), &[&bytes]);
+}
+
+/// Sets a field's value and its deadline. `None`: the hash has another form, or would outgrow this one.
+pub(super) fn set(entry: &mut Entry, field: &[u8], value: &[u8], at: Option<UnixMs>) -> Option<Done> {
+    let timed = of(entry).filter(|_| field.len().max(value.len()) <= PACKED_TEXT_MAX)?;
+    let (heads, deadline) = ([Head::of(field.len()), Head::of(value.len())], Deadline::of(at));
+    let parts = [heads[0].bytes(), field, heads[1].bytes(), value, deadline.bytes()];
+    if let Some(Found { field: Field { deadline: old, .. }, value_at, end, .. }) = timed.find(field) {
+        entry.splice(value_at, end - value_at, &parts[2..]);
+        renew_earliest(entry, old, at);
+        return Some(Done::Changed);
+    }
+    if timed.walk().count() >= PACKED_ELEMENTS_MAX {
+        return None;
+    }
+    entry.splice(timed.0.size(), 0, &parts);
+    renew_earliest(entry, None, at);
+    Some(Done::Added)
+}
+
+/// Sets or removes the deadline of a field, if the field exists.
+pub(super) fn expire(entry: &mut Entry, field: &[u8], at: Option<UnixMs>) -> Done {
+    let found = of(entry).and_then(|timed| timed.find(field)).filter(|found| found.field.deadline != at);
+    let Some(Found { field: Field { deadline: old, .. }, deadline_at, end, .. }) = found else {
+        return Done::Nothing;
+    };
+    entry.splice(deadline_at, end - deadline_at, &[Deadline::of(at).bytes()]);
+    renew_earliest(entry, old, at);
+    Done::Changed
+}
+
+/// Removes a field; returns whether it existed.
+pub(super) fn delete(entry: &mut Entry, field: &[u8]) -> bool {
+    let found = of(entry).and_then(|timed| timed.find(field));
+    let Some(Found { field: Field { deadline: old, .. }, begin, end, .. }) = found else { return false };
+    entry.splice(begin, end - begin, &[]);
+    renew_earliest(entry, old, None);
+    true
+}
+
+/// One field's deadline has changed from `old` to `new`. The fields are walked only if the earliest has gone.
+fn renew_earliest(entry: &mut Entry, old: Option<UnixMs>, new: Option<UnixMs>) {
+    let Some(timed) = of(entry).filter(|_| old != new) else { return };
+    let before = timed.earliest();
+    let earliest = if new.is_some_and(|new| before.is_none_or(|before| new <= before)) {
+        new
+    } else if old == before {
+        timed.fields().filter_map(|field| field.deadline).min()
+    } else {
+        return;
+    };
+    entry.splice(0, FIELDS_AT, &[&head(earliest)]);
+}
+
+fn head(earliest: Option<UnixMs>) -> [u8; FIELDS_AT] {
+    let mut head = [NONE; FIELDS_AT];
+    if let Some(UnixMs(at)) = earliest {
+        head[0] = SOME;
+        head[1..].copy_from_slice(&at.to_le_bytes());
+    }
+    head
+}
