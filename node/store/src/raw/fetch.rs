@@ -23,6 +23,12 @@ impl Lines {
         Self { first: thing.addr(), count: 1 }
     }
 
+    /// The lines of some bytes.
+    #[inline]
+    pub(crate) fn of(bytes: &[u8]) -> Self {
+        Self { first: bytes.as_ptr().addr(), count: bytes.len().div_ceil(LINE) }
+    }
+
     /// Tells the processor that they will be read soon.
     #[inline]
     pub fn fetch(self) {

@@ -73,8 +73,7 @@ impl Entries {
     /// The entries from an ID on.
     pub fn from(&self, id: Id) -> impl Iterator<Item = Record<'_>> + Clone {
         let mut nodes = self.nodes.range(self.locate(id)..);
-        let mut head = nodes.next().map_or_else(Records::default, Node::records);
-        head.skip_below(id);
+        let head = nodes.next().map_or_else(Records::default, |node| node.records_from(id));
         head.chain(nodes.flat_map(Node::records))
     }
 

@@ -10,7 +10,7 @@
 
 use super::Id;
 use crate::object::packed::{self, Head, Packed};
-use crate::raw::class;
+use crate::raw::{Lines, class};
 
 /// A node takes so many entries, deleted ones included (`stream-node-max-entries` of Redis).
 pub const NODE_ENTRIES_MAX: usize = 100;
@@ -198,10 +198,20 @@ impl Node {
         Records { names: self.names(), first_ms: self.first.ms, rest: &self.bytes[self.start as usize..] }
     }
 
+    /// The entries from an ID on. The walk to it would wait for one cache line after the other, so all are asked for first.
+    #[inline]
+    pub(super) fn records_from(&self, id: Id) -> Records<'_> {
+        let mut records = self.records();
+        if self.first < id {
+            Lines::of(&records.rest[..records.rest.len().min(NODE_BYTES_MAX)]).fetch();
+            records.skip_below(id);
+        }
+        records
+    }
+
     /// Removes an entry; says whether it was there.
     pub(super) fn remove(&mut self, id: Id) -> bool {
-        let mut records = self.records();
-        records.skip_below(id);
+        let mut records = self.records_from(id);
         let from = self.bytes.len() - records.rest.len();
         if records.next().is_none_or(|record| record.id != id) {
             return false;
