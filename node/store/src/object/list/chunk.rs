@@ -3,6 +3,9 @@
 //! The buffer begins with the number of elements, four bytes, unless it is empty. An element is `head | bytes | tail`: head is the length in LEB128, tail is the same
 //! backwards, so that the last element is found without walking the others. The buffer is at most a quarter larger than
 //! what it holds. Offsets are counted from the first element.
+//!
+//! A chunk that is made for one large element is bare: its buffer is that element and nothing else. Large values often have a
+//! round size, and ten more bytes would put them into the next size class, which is up to a quarter larger.
 
 use crate::raw::class;
 
@@ -10,6 +13,7 @@ use crate::raw::class;
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub(super) struct Chunk {
     bytes: Vec<u8>,
+    is_bare: bool,
 }
 
 /// What the number of elements takes.
@@ -33,9 +37,29 @@ pub(super) const fn span(len: usize) -> usize {
 }
 
 impl Chunk {
+    /// A bare chunk of one element, given in parts.
+    #[must_use]
+    pub(super) fn bare(parts: &[&[u8]]) -> Self {
+        let mut bytes = Vec::with_capacity(class(parts.iter().map(|part| part.len()).sum()));
+        parts.iter().for_each(|part| bytes.extend_from_slice(part));
+        Self { bytes, is_bare: true }
+    }
+
+    /// Gives a bare chunk the usual layout, before it changes. Offsets stay the same.
+    #[inline]
+    fn frame(&mut self) {
+        if self.is_bare {
+            let element = std::mem::take(self).bytes;
+            self.push_back(&element);
+        }
+    }
+
     /// How many elements there are.
     #[must_use]
     pub(super) fn len(&self) -> usize {
+        if self.is_bare {
+            return 1;
+        }
         self.bytes.first_chunk().map_or(0, |count| u32::from_le_bytes(*count) as usize)
     }
 
@@ -48,10 +72,10 @@ impl Chunk {
     /// What the elements take.
     #[must_use]
     pub(super) const fn size(&self) -> usize {
-        self.bytes.len().saturating_sub(COUNT)
+        if self.is_bare { span(self.bytes.len()) } else { self.bytes.len().saturating_sub(COUNT) }
     }
 
-    /// The elements' bytes.
+    /// The elements' bytes, in the usual layout.
     fn data(&self) -> &[u8] {
         self.bytes.get(COUNT..).unwrap_or_default()
     }
@@ -83,6 +107,9 @@ impl Chunk {
     /// The element that begins at `at`, and where the next one does.
     #[must_use]
     pub(super) fn read(&self, at: usize) -> Option<(&[u8], usize)> {
+        if self.is_bare {
+            return (at == 0).then(|| (&self.bytes[..], self.size()));
+        }
         let data = self.data();
         let (mut len, mut shift, mut from) = (0usize, 0, at);
         loop {
@@ -100,6 +127,9 @@ impl Chunk {
     /// The element that ends before `end`, and where it begins.
     #[must_use]
     pub(super) fn read_back(&self, end: usize) -> Option<(&[u8], usize)> {
+        if self.is_bare {
+            return (end > 0).then(|| (&self.bytes[..], 0));
+        }
         let data = self.data();
         let (mut len, mut shift, mut from) = (0usize, 0, end);
         loop {
@@ -153,6 +183,7 @@ impl Chunk {
 
     /// Adds one element, given in parts, before the one that begins at `at`.
     pub(super) fn insert(&mut self, at: usize, parts: &[&[u8]]) {
+        self.frame();
         let len = parts.iter().map(|part| part.len()).sum();
         self.open(at, span(len));
         self.write(at, len, parts);
@@ -162,6 +193,10 @@ impl Chunk {
     /// Replaces the element that begins at `at`.
     pub(super) fn replace(&mut self, at: usize, parts: &[&[u8]]) {
         let Some((old, next)) = self.read(at) else { return };
+        if self.is_bare {
+            *self = Self::bare(parts);
+            return;
+        }
         let len: usize = parts.iter().map(|part| part.len()).sum();
         if old.len() != len {
             self.bytes.drain(COUNT + at..COUNT + next);
@@ -173,6 +208,7 @@ impl Chunk {
 
     /// Removes so many elements from the one that begins at `at` on; returns how many there were.
     pub(super) fn remove(&mut self, at: usize, count: usize) -> usize {
+        self.frame();
         let (mut end, mut removed) = (at, 0);
         while removed < count
             && let Some((_, next)) = self.read(end)
@@ -191,6 +227,7 @@ impl Chunk {
     /// Cuts off what begins at `at`: it becomes a sequence of its own.
     #[must_use]
     pub(super) fn split_off(&mut self, at: usize) -> Self {
+        self.frame();
         let mut rest = Self::default();
         let (mut from, mut count) = (at, 0);
         while let Some((_, next)) = self.read(from) {
@@ -210,6 +247,10 @@ impl Chunk {
 
     /// Adds all elements of another sequence at the end.
     pub(super) fn append(&mut self, other: &Self) {
+        if other.is_bare {
+            return self.push_back(&other.bytes);
+        }
+        self.frame();
         self.grow(other.size());
         self.bytes.extend_from_slice(other.data());
         self.set_len(self.len() + other.len());
@@ -311,6 +352,8 @@ mod tests {
         Replace(usize, Vec<u8>),
         Remove(usize, usize),
         Split(usize),
+        Bare(Vec<u8>),
+        AppendBare(Vec<u8>),
     }
 
     fn step() -> impl Strategy<Value = Step> {
@@ -326,7 +369,14 @@ mod tests {
             2 => (any::<usize>(), text()).prop_map(|(at, text)| Step::Replace(at, text)),
             2 => (any::<usize>(), 0usize..4).prop_map(|(at, count)| Step::Remove(at, count)),
             1 => any::<usize>().prop_map(Step::Split),
+            1 => text().prop_map(Step::Bare),
+            1 => text().prop_map(Step::AppendBare),
         ]
+    }
+
+    #[test]
+    fn a_bare_element_of_a_round_size_takes_no_more() {
+        assert_eq!(Chunk::bare(&[&[7; 16 << 10]]).memory(), 16 << 10);
     }
 
     proptest! {
@@ -358,6 +408,11 @@ mod tests {
                         let rest = chunk.split_off(chunk.offset(at));
                         prop_assert_eq!((chunk.len(), rest.len()), (at, model.len() - at));
                         chunk.append(&rest);
+                    }
+                    Step::Bare(text) => (chunk, model) = (Chunk::bare(&[&text]), vec![text]),
+                    Step::AppendBare(text) => {
+                        chunk.append(&Chunk::bare(&[&text]));
+                        model.push(text);
                     }
                     Step::Replace(..) => {}
                 }

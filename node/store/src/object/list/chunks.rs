@@ -181,7 +181,11 @@ impl Chunks {
         if !fits {
             let at = if end == End::Left { 0 } else { self.chunks.len() };
             let mut chunk = Chunk::default();
-            chunk.push_back(value);
+            if span(value.len()) > CHUNK_BYTES {
+                chunk = Chunk::bare(&[value]);
+            } else {
+                chunk.push_back(value);
+            }
             self.place(at, chunk);
         } else {
             self.alter(number, |chunk| match end {
