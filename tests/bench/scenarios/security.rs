@@ -138,6 +138,8 @@ fn certificates(binary: &Path, dir: &Path) -> io::Result<Arc<ClientConfig>> {
     let mut roots = RootCertStore::empty();
     let ca = CertificateDer::from_pem_file(dir.join("ca.crt")).map_err(io::Error::other)?;
     roots.add(ca).map_err(io::Error::other)?;
+    // Deprecated for its lack of post-quantum key exchange, which Capstan does not have either.
+    #[allow(deprecated)]
     let builder = ClientConfig::builder_with_provider(Arc::new(rustls::crypto::ring::default_provider()));
     let builder = builder.with_safe_default_protocol_versions().map_err(io::Error::other)?;
     Ok(Arc::new(builder.with_root_certificates(roots).with_no_client_auth()))

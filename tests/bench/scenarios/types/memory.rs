@@ -12,17 +12,18 @@ use std::io;
 const HASH: &str = "HSET <key> f0 <value> f1 <value> f2 <value> f3 <value> f4 <value>";
 
 /// A name, how many keys, and the commands that make one. Collections have five elements.
+/// Resident memory moves in huge pages of 2 MiB, so every shape fills dozens of them.
 const SHAPES: [(&str, u64, &[&str]); 10] = [
     ("strings", 1_000_000, &["SET <key> <value>"]),
-    ("hashes", 200_000, &[HASH]),
-    ("hashes with expiry", 200_000, &[HASH, "HEXPIRE <key> 100000 FIELDS 5 f0 f1 f2 f3 f4"]),
-    ("lists", 200_000, &["RPUSH <key> <value> <value> <value> <value> <value>"]),
+    ("hashes", 600_000, &[HASH]),
+    ("hashes with expiry", 600_000, &[HASH, "HEXPIRE <key> 100000 FIELDS 5 f0 f1 f2 f3 f4"]),
+    ("lists", 600_000, &["RPUSH <key> <value> <value> <value> <value> <value>"]),
     ("sets", 400_000, &["SADD <key> member00 member01 member02 member03 member04"]),
     ("sorted sets", 400_000, &["ZADD <key> 0 member00 13 member01 52 member02 117 member03 208 member04"]),
     ("geo sets", 400_000, &["GEOADD <key> 13.4 52.5 m0 13.5 52.1 m1 11.6 48.1 m2 9.9 53.5 m3 2.3 48.8 m4"]),
     ("HyperLogLogs", 400_000, &["PFADD <key> a b c d e"]),
     ("streams", 50_000, &["XADD <key> * f <value>"; 5]),
-    ("arrays", 200_000, &["ARSET <key> 0 <value> <value> <value> <value> <value>"]),
+    ("arrays", 600_000, &["ARSET <key> 0 <value> <value> <value> <value> <value>"]),
 ];
 
 pub(super) fn run(plan: &Plan<'_>) -> io::Result<Vec<Row>> {
