@@ -295,6 +295,16 @@ fn world() -> Env {
     Env::real()
 }
 
+/// A debug build can be given a defect, to show that the consistency checker finds it.
+#[cfg(debug_assertions)]
+fn with_break(env: Env) -> Result<Env, Ended> {
+    let Some(name) = std::env::var_os("CAPSTAN_BREAK") else { return Ok(env) };
+    let rules = capstan_proto::rules::Rules::with_break(&name.to_string_lossy())
+        .map_err(|why| Ended::usage(format!("CAPSTAN_BREAK: {why}")))?;
+    tracing::warn!(name = %name.display(), "fault injection: this server is broken on purpose, and can lose data");
+    Ok(Env { rules, ..env })
+}
+
 /// Runs a server on a runtime of its own.
 fn run<F>(name: &str, threads: usize, serve: impl FnOnce(Env, Signals) -> F) -> Ended
 where
@@ -310,7 +320,10 @@ where
     let ended = runtime.block_on(async {
         let signals = Signals::new()
             .map_err(|why| Ended::refused(format!("signal handlers cannot be installed: {why}")))?;
-        serve(world(), signals).await
+        let env = world();
+        #[cfg(debug_assertions)]
+        let env = with_break(env)?;
+        serve(env, signals).await
     });
     // What still waits for a disk does not hold the process up.
     runtime.shutdown_background();

@@ -63,17 +63,47 @@ pub enum Rule {
     OnlyMembersArePromoted = 28,
 }
 
+/// A defect that a debug build of the servers can be given, to show that the consistency checker finds it.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Hash)]
+pub enum Break {
+    /// A primary executes and answers commands without looking at its lease.
+    NoLeaseCheck,
+    /// A new meta leader takes every lease that it has not granted itself for expired.
+    NoGracePeriod,
+    /// In strict mode, a reply does not wait for the in-sync set.
+    ReplyBeforeInSync,
+    /// In strict mode, a replica outside the in-sync set is promoted.
+    StaleReplicaPromoted,
+    /// The meta leader takes the first progress report of a migration's target for its last.
+    MigrationCommittedEarly,
+    /// In strict mode, what a node had in an earlier epoch counts.
+    OldEpochAcknowledgement,
+}
+
+/// Each break with its name and the rules that it switches off. A layer that covers for those asks [`Rules::is_broken`].
+#[cfg(debug_assertions)]
+const BREAKS: [(&str, Break, &[Rule]); 6] = [
+    ("no-lease-check", Break::NoLeaseCheck, &[Rule::CheckUnderLaneLock, Rule::CheckBeforeReply]),
+    ("no-grace-period", Break::NoGracePeriod, &[Rule::NewLeaderWaits]),
+    ("reply-before-in-sync", Break::ReplyBeforeInSync, &[Rule::RepliesWaitForInSync]),
+    ("stale-replica-promoted", Break::StaleReplicaPromoted, &[Rule::OnlyMembersArePromoted]),
+    ("migration-committed-early", Break::MigrationCommittedEarly, &[]),
+    ("old-epoch-acknowledgement", Break::OldEpochAcknowledgement, &[Rule::AcknowledgementsNameTheirEpoch]),
+];
+
 /// Which rules are in force. [`Rules::ALL`] is the only value that a release build can make.
 #[derive(Clone, Copy, PartialEq, Eq, Hash, Default)]
 pub struct Rules {
     #[cfg(debug_assertions)]
     off: u32,
+    #[cfg(debug_assertions)]
+    broken: Option<Break>,
 }
 
 impl Rules {
     /// Every rule is in force.
     #[cfg(debug_assertions)]
-    pub const ALL: Self = Self { off: 0 };
+    pub const ALL: Self = Self { off: 0, broken: None };
     /// Every rule is in force.
     #[cfg(not(debug_assertions))]
     pub const ALL: Self = Self {};
@@ -82,7 +112,31 @@ impl Rules {
     #[cfg(debug_assertions)]
     #[must_use]
     pub const fn without(self, rule: Rule) -> Self {
-        Self { off: self.off | (1 << rule as u32) }
+        Self { off: self.off | (1 << rule as u32), ..self }
+    }
+
+    /// The rules of a build with the break of this name: for tests only.
+    #[cfg(debug_assertions)]
+    pub fn with_break(name: &str) -> Result<Self, String> {
+        let Some((_, broken, off)) = BREAKS.iter().find(|row| row.0 == name) else {
+            return Err(format!(
+                "no break is called '{name}'; choose one of {}",
+                BREAKS.map(|row| row.0).join(", ")
+            ));
+        };
+        Ok(off.iter().fold(Self { broken: Some(*broken), ..Self::ALL }, |rules, rule| rules.without(*rule)))
+    }
+
+    /// Whether the servers have this defect; never in a release build.
+    #[must_use]
+    pub fn is_broken(self, defect: Break) -> bool {
+        #[cfg(debug_assertions)]
+        return self.broken == Some(defect);
+        #[cfg(not(debug_assertions))]
+        return {
+            let _ = defect;
+            false
+        };
     }
 
     /// Whether a rule is in force.
@@ -101,7 +155,9 @@ impl Rules {
 impl fmt::Debug for Rules {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         #[cfg(debug_assertions)]
-        if self.off != 0 {
+        if let Some((name, ..)) = BREAKS.iter().find(|row| self.is_broken(row.1)) {
+            return write!(f, "Rules({name})");
+        } else if self.off != 0 {
             return write!(f, "Rules(without {:#b})", self.off);
         }
         f.write_str("Rules(all)")
@@ -118,5 +174,17 @@ mod tests {
         let rules = Rules::ALL.without(Rule::NewLeaderWaits);
         assert!(!rules.on(Rule::NewLeaderWaits));
         assert!(rules.on(Rule::LeaderCountsLonger));
+    }
+
+    #[test]
+    #[cfg(debug_assertions)]
+    fn each_break_is_found_by_its_name_and_brings_no_other() {
+        for (name, defect, off) in BREAKS {
+            let rules = Rules::with_break(name).unwrap();
+            assert!(BREAKS.iter().all(|row| rules.is_broken(row.1) == (row.1 == defect)), "{name}");
+            assert!(off.iter().all(|rule| !rules.on(*rule)) && rules.on(Rule::LeaderCountsLonger), "{name}");
+            assert!(!Rules::ALL.is_broken(defect));
+        }
+        assert!(Rules::with_break("typo").unwrap_err().contains("no-lease-check"));
     }
 }

@@ -14,6 +14,7 @@ use capstan_proto::env::Boot;
 use capstan_proto::ids::{AttemptId, NodeId, ShardEpoch, ShardId, Version};
 use capstan_proto::migration::MigrationId;
 use capstan_proto::rpc::v1;
+use capstan_proto::rules::Break;
 use capstan_proto::topology::{ShardPhase, Topology};
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::time::Duration;
@@ -220,8 +221,11 @@ impl LeaderState {
         };
         self.asked.retain(|_, asked| holds(&asked.old));
         self.known.retain(|id, _| topology.shards.contains_key(id));
+        // A new leader cannot know how old an epoch is, so it takes each for young.
+        let is_rash = self.known.is_empty() && self.table.rules.is_broken(Break::NoGracePeriod);
         for shard in topology.shards.values() {
-            let known = self.known.entry(shard.id).or_insert((shard.epoch, now));
+            let known =
+                self.known.entry(shard.id).or_insert((shard.epoch, if is_rash { Boot(0) } else { now }));
             if known.0 != shard.epoch {
                 *known = (shard.epoch, now);
             }

@@ -12,6 +12,7 @@ use capstan_proto::env::Boot;
 use capstan_proto::ids::{Position, ShardEpoch};
 use capstan_proto::migration::{Migration, MigrationId, Way};
 use capstan_proto::rpc::v1;
+use capstan_proto::rules::Break;
 use capstan_proto::topology::ShardRow;
 use std::time::Duration;
 
@@ -65,6 +66,9 @@ fn end(view: &View<'_>, migration: &Migration) -> Option<(End, Option<Rejection>
     if migration.way == Way::Left && has_died_out(view, source) {
         return arrived(None, "every node of the source shard is dead: data lost".to_owned());
     }
+    if view.rules.is_broken(Break::MigrationCommittedEarly) && has_reported(view, target, migration.id) {
+        return arrived(None, "the target has reported its import".to_owned());
+    }
     let Some(keys) = let_go(view, migration.id) else { return overdue(view, migration) };
     match migration.way {
         Way::Emptied if keys > 0 => {
@@ -103,6 +107,12 @@ pub fn let_go(view: &View<'_>, id: MigrationId) -> Option<u64> {
         return None;
     }
     said.let_go.iter().find(|(let_go, _)| *let_go == id).map(|(_, keys)| *keys)
+}
+
+/// Whether the target has said anything of a migration.
+fn has_reported(view: &View<'_>, target: Option<&ShardRow>, id: MigrationId) -> bool {
+    let said = target.and_then(|target| view.said.get(&target.primary));
+    said.is_some_and(|said| said.taken_in.iter().any(|taken| taken.id == id))
 }
 
 fn whole_at(view: &View<'_>, source: &ShardRow, target: &ShardRow, id: MigrationId) -> Option<Position> {
