@@ -1,7 +1,8 @@
 //! The subcommands that record and judge histories, and the files that they write.
 
 use crate::check::STEPS_DEFAULT;
-use crate::history::{History, Outcome, Promise};
+use crate::history::{History, Promise};
+use crate::soak::{Series, soak};
 use crate::synthetic::{self, Shape};
 use crate::trial::faults::Kind;
 use crate::trial::flags::{self, Flags, Hosts};
@@ -33,9 +34,8 @@ pub(crate) enum Command {
     Run(Flags),
     /// Repeat `run` with one seed after another, until one does not pass
     Soak {
-        /// Number of runs that must count; with faults, a run counts if it had a failover and half of its operations were ok
-        #[arg(long, default_value_t = 20, value_parser = clap::value_parser!(u64).range(1..=100_000))]
-        runs: u64,
+        #[command(flatten)]
+        series: Series,
         #[command(flatten)]
         flags: Flags,
     },
@@ -75,7 +75,9 @@ pub(crate) struct Check {
 pub(crate) fn execute(command: Command) -> ExitCode {
     let ended = match command {
         Command::Run(flags) => on_runtime(async |interrupt| run(&flags, &interrupt).await),
-        Command::Soak { runs, flags } => on_runtime(async |interrupt| soak(&flags, runs, &interrupt).await),
+        Command::Soak { series, flags } => {
+            on_runtime(async |interrupt| soak(&flags, series, &interrupt).await)
+        }
         Command::Check(flags) => check(&flags),
         Command::Faults => {
             for kind in Kind::value_variants().iter().filter_map(Kind::to_possible_value) {
@@ -131,11 +133,13 @@ fn about(path: &Path) -> impl Fn(io::Error) -> String {
     move |why| format!("{}: {why}", path.display())
 }
 
-fn seed_and_dir(flags: &Flags) -> Result<(u64, PathBuf), String> {
+pub(crate) fn seed_and_dir(flags: &Flags) -> Result<(u64, PathBuf), String> {
     flags.validate()?;
     let seed = flags.seed.unwrap_or_else(|| RealRandom.u64() >> 32);
     let dir = flags.out.clone().unwrap_or_else(|| format!("jepsen-{seed}").into());
-    if fs::read_dir(&dir).is_ok_and(|mut files| files.next().is_some()) {
+    // The recording process finds its own log there.
+    let is_recorder = std::env::var_os(RECORDER).is_some();
+    if !is_recorder && fs::read_dir(&dir).is_ok_and(|mut files| files.next().is_some()) {
         return Err(format!(
             "{} is not empty; remove it, or name another directory with --out",
             dir.display()
@@ -155,15 +159,29 @@ async fn run(flags: &Flags, interrupt: &Interrupt) -> Result<Verdict, String> {
         File::create(&file).and_then(|to| history.write(BufWriter::new(to))).map_err(about(&file))?;
         return Ok(Verdict::Ok);
     }
-    let history = record(flags, seed, &dir, interrupt).await?;
+    let history = record(flags, seed, &dir, Progress::Terminal, interrupt).await?;
+    write_edn(&history, &dir)?;
     let judgement = judge(&history, STEPS_DEFAULT);
     print!("{judgement}");
     println!("{:<11}{}", "report", write_report(&judgement, &dir)?.display());
     Ok(judgement.verdict)
 }
 
+/// Where the recording process says what it does.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(crate) enum Progress {
+    Terminal,
+    File,
+}
+
 /// Has another process of this program record a run, in namespaces of its own if it is to have them.
-async fn record(flags: &Flags, seed: u64, dir: &Path, interrupt: &Interrupt) -> Result<History, String> {
+pub(crate) async fn record(
+    flags: &Flags,
+    seed: u64,
+    dir: &Path,
+    progress: Progress,
+    interrupt: &Interrupt,
+) -> Result<History, String> {
     let own = std::env::current_exe().map_err(|why| why.to_string())?;
     let wants_namespaces = match flags.hosts {
         Hosts::Auto => flags.nodes.is_empty() && rustix::process::geteuid().is_root(),
@@ -181,6 +199,10 @@ async fn record(flags: &Flags, seed: u64, dir: &Path, interrupt: &Interrupt) -> 
     // In a process group of its own, Ctrl-C does not reach it or the servers; closing its input stops it in order.
     command.args(flags::with_seed(std::env::args().skip(2), seed)).arg("--out").arg(dir);
     command.env(RECORDER, "1").stdin(Stdio::piped()).process_group(0);
+    if progress == Progress::File {
+        let log = fs::create_dir_all(dir).and_then(|()| File::create(dir.join("progress.log")));
+        command.stderr(log.map_err(about(dir))?);
+    }
     let mut child = tokio::process::Command::from(command)
         .spawn()
         .map_err(|why| format!("the recording process cannot be started: {why}"))?;
@@ -197,51 +219,24 @@ async fn record(flags: &Flags, seed: u64, dir: &Path, interrupt: &Interrupt) -> 
     }
 }
 
-/// Keeps the report of every run, and all files of the one that did not pass.
-async fn soak(flags: &Flags, runs: u64, interrupt: &Interrupt) -> Result<Verdict, String> {
-    let (first, top) = seed_and_dir(flags)?;
-    let (mut counted, mut worst) = (0, Verdict::Ok);
-    for seed in (0..3 * runs).map(|number| first.wrapping_add(number)) {
-        let dir = top.join(seed.to_string());
-        let history = record(flags, seed, &dir, interrupt).await?;
-        let judgement = judge(&history, STEPS_DEFAULT);
-        let report = write_report(&judgement, &dir)?;
-        if judgement.verdict > Verdict::Allowed {
-            println!("{judgement}{:<11}{}", "report", report.display());
-            return Ok(judgement.verdict);
-        }
-        let (ok, all, failovers) = (history.count(Outcome::Ok), history.ops.len(), history.run.failovers);
-        let counts = 2 * ok >= all && (failovers > 0 || history.faults.is_empty());
-        (counted, worst) = (counted + u64::from(counts), worst.max(judgement.verdict));
-        let note = if counts { "" } else { " (does not count)" };
-        println!(
-            "seed {seed}: {ok} of {all} operations ok, {failovers} failovers{note}; {}",
-            judgement.verdict.words()
-        );
-        // They are large, and a failure to remove them is harmless.
-        let _ = (fs::remove_dir_all(dir.join("hosts")), fs::remove_dir_all(dir.join("edn")));
-        if counted == runs || interrupt.is_set() {
-            break;
-        }
-    }
-    let verdict = if counted == runs { worst } else { Verdict::GaveUp };
-    println!("{counted} of {runs} runs counted; {}", verdict.words());
-    Ok(verdict)
-}
-
 fn read(file: &Path) -> Result<History, String> {
     History::read(BufReader::new(File::open(file).map_err(about(file))?))
         .map_err(|why| format!("{}: {why}", file.display()))
 }
 
-fn write_report(judgement: &Judgement<'_>, dir: &Path) -> Result<PathBuf, String> {
-    let (report, edn_dir) = (dir.join("report.html"), dir.join("edn"));
-    fs::create_dir_all(&edn_dir).map_err(about(&edn_dir))?;
-    for (name, text) in edn::files(judgement.history) {
-        fs::write(edn_dir.join(name), text).map_err(about(&edn_dir))?;
-    }
+pub(crate) fn write_report(judgement: &Judgement<'_>, dir: &Path) -> Result<PathBuf, String> {
+    let report = dir.join("report.html");
     fs::write(&report, html::render(judgement)).map_err(about(&report))?;
     Ok(report)
+}
+
+pub(crate) fn write_edn(history: &History, dir: &Path) -> Result<(), String> {
+    let dir = dir.join("edn");
+    fs::create_dir_all(&dir).map_err(about(&dir))?;
+    edn::files(history)
+        .into_iter()
+        .try_for_each(|(name, text)| fs::write(dir.join(name), text))
+        .map_err(about(&dir))
 }
 
 /// Returns the worst verdict.
@@ -271,7 +266,10 @@ fn check(flags: &Check) -> Result<Verdict, String> {
         } else {
             println!("{judgement}{:<11}{}", "history", file.display());
         }
-        flags.out.as_deref().map(|dir| write_report(&judgement, dir)).transpose()?;
+        if let Some(dir) = &flags.out {
+            write_edn(&history, dir)?;
+            write_report(&judgement, dir)?;
+        }
         worst = worst.max(judgement.verdict);
     }
     Ok(worst)

@@ -4,9 +4,13 @@
 //! thing than silence after it. It retries nothing.
 
 use crate::resp::{Decoder, Value, encode_command};
+use capstan_proto::env::Stream;
+use capstan_proto::tls::Connector;
 use std::io;
+use std::pin::Pin;
+use std::task::{Context, Poll, Waker};
 use std::time::Duration;
-use tokio::io::{AsyncReadExt, AsyncWriteExt};
+use tokio::io::{AsyncRead, AsyncReadExt, AsyncWriteExt, ReadBuf, ReadHalf, WriteHalf};
 use tokio::net::TcpStream;
 
 /// How a client behaves.
@@ -20,12 +24,26 @@ pub struct Options {
     pub pause: Duration,
     /// User and password, if the server wants them.
     pub auth: Option<(String, String)>,
+    /// What encrypts the connections, if anything.
+    pub tls: Option<Connector>,
+}
+
+impl Options {
+    /// Opens a stream to `host:port`. The caller bounds the wait.
+    pub async fn dial(&self, address: &str) -> io::Result<Stream> {
+        let stream = TcpStream::connect(address).await?;
+        stream.set_nodelay(true)?;
+        match &self.tls {
+            Some(connector) => connector.secure(address, stream).await,
+            None => Ok(Box::new(stream)),
+        }
+    }
 }
 
 impl Default for Options {
     fn default() -> Self {
         let second = Duration::from_secs(1);
-        Self { connect_timeout: second, reply_timeout: 5 * second, pause: second / 20, auth: None }
+        Self { connect_timeout: second, reply_timeout: 5 * second, pause: second / 20, auth: None, tls: None }
     }
 }
 
@@ -63,7 +81,8 @@ impl CallError {
 
 /// A connection. After an error it is of no use: drop it.
 pub struct Connection {
-    stream: TcpStream,
+    reader: ReadHalf<Stream>,
+    writer: WriteHalf<Stream>,
     decoder: Decoder,
     reply_timeout: Duration,
     address: String,
@@ -73,16 +92,16 @@ impl Connection {
     /// Connects and authenticates, if the options have a password.
     pub async fn open(address: &str, options: &Options) -> Result<Self, CallError> {
         let failed = |why: String| CallError::NotSent { to: address.to_owned(), why };
-        let connected = tokio::time::timeout(options.connect_timeout, TcpStream::connect(address)).await;
+        let connected = tokio::time::timeout(options.connect_timeout, options.dial(address)).await;
         let stream = match connected {
             Err(_late) => return Err(failed("the connection timed out".into())),
             Ok(Err(error)) => return Err(failed(error.to_string())),
             Ok(Ok(stream)) => stream,
         };
-        stream.set_nodelay(true).map_err(|error| failed(error.to_string()))?;
+        let (reader, writer) = tokio::io::split(stream);
         let Options { reply_timeout, .. } = *options;
         let mut connection =
-            Self { stream, decoder: Decoder::default(), reply_timeout, address: address.to_owned() };
+            Self { reader, writer, decoder: Decoder::default(), reply_timeout, address: address.to_owned() };
         if let Some((user, password)) = &options.auth
             && let Some(error) = connection.call(&["AUTH", user, password]).await?.error()
         {
@@ -94,13 +113,14 @@ impl Connection {
     /// Whether the server is known to have hung up: what would be sent now cannot be done, and need not be tried.
     pub fn has_ended(&mut self) -> bool {
         let mut byte = [0; 1];
-        match self.stream.try_read(&mut byte) {
-            Ok(0) => true,
-            Ok(_) => {
-                self.decoder.feed(&byte);
-                false
+        let mut read = ReadBuf::new(&mut byte);
+        match Pin::new(&mut self.reader).poll_read(&mut Context::from_waker(Waker::noop()), &mut read) {
+            Poll::Ready(Ok(())) => {
+                self.decoder.feed(read.filled());
+                read.filled().is_empty()
             }
-            Err(error) => error.kind() != io::ErrorKind::WouldBlock,
+            Poll::Ready(Err(_)) => true,
+            Poll::Pending => false,
         }
     }
 
@@ -154,14 +174,13 @@ impl Connection {
                 }
                 continue;
             }
-            let (mut reader, mut writer) = self.stream.split();
             tokio::select! {
-                read = reader.read_buf(self.decoder.buffer()) => {
+                read = self.reader.read_buf(self.decoder.buffer()) => {
                     if read? == 0 {
                         return Err(io::Error::new(io::ErrorKind::UnexpectedEof, "the server closed the connection"));
                     }
                 }
-                written = writer.write(bytes), if !bytes.is_empty() => bytes = &bytes[written?..],
+                written = self.writer.write(bytes), if !bytes.is_empty() => bytes = &bytes[written?..],
             }
         }
         Ok(())

@@ -170,6 +170,28 @@ impl Op {
         self.outcome == Outcome::Failed
     }
 
+    /// Whether its client was told that it has changed something.
+    pub(crate) fn is_acknowledged_write(&self) -> bool {
+        let writes = match &self.action {
+            Action::Read { .. }
+            | Action::Members { .. }
+            | Action::Count { .. }
+            | Action::Rest { .. }
+            | Action::Audit { .. } => false,
+            Action::Cas { from, found, .. } => from == found,
+            Action::Txn { steps } => steps.iter().any(|step| matches!(step, Step::Append(..))),
+            Action::Pop { value } | Action::Deliver { value } => value.is_some(),
+            Action::Write { .. }
+            | Action::Add { .. }
+            | Action::Remove { .. }
+            | Action::Incr { .. }
+            | Action::Push { .. }
+            | Action::Publish { .. }
+            | Action::Ack { .. } => true,
+        };
+        writes && self.is_ok()
+    }
+
     /// The latest time at which it can have taken effect.
     pub(crate) fn deadline(&self) -> u64 {
         if self.is_ok() { self.end } else { u64::MAX }
@@ -233,7 +255,7 @@ pub(crate) enum Promise {
     /// No anomaly at all
     #[default]
     Linearizable,
-    /// An unplanned failover or a power loss may lose the last writes; a primary's reads are never stale
+    /// Writes are lost only where the cluster reports it, or by a power loss; a primary's reads are never stale
     Async,
     /// Around a fault, writes may be lost and reads may be stale
     BestEffort,
@@ -278,6 +300,9 @@ pub(crate) struct Window {
     pub(crate) end: u64,
     pub(crate) slots: Vec<(u16, u16)>,
     pub(crate) why: String,
+    /// It allows only the loss of writes that got no reply, which a read may have seen.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub(crate) unacknowledged_only: bool,
 }
 
 /// A shard in one version of the cluster state.
@@ -384,6 +409,25 @@ impl History {
     pub(crate) fn count(&self, outcome: Outcome) -> usize {
         self.ops.iter().filter(|op| op.outcome == outcome).count()
     }
+}
+
+/// A text from outside with its control characters spelled out, also those that turn the direction of writing or have no width.
+pub(crate) fn printable(text: &str) -> String {
+    let mut shown = String::with_capacity(text.len());
+    for letter in text.chars() {
+        match letter {
+            '\u{61c}'
+            | '\u{200b}'..='\u{200f}'
+            | '\u{2028}'..='\u{202e}'
+            | '\u{2060}'..='\u{2069}'
+            | '\u{feff}' => {
+                shown.extend(letter.escape_unicode());
+            }
+            _ if letter.is_control() => shown.extend(letter.escape_default()),
+            _ => shown.push(letter),
+        }
+    }
+    shown
 }
 
 /// A time for people.

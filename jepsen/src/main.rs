@@ -25,6 +25,7 @@ mod redis_cluster;
 mod report;
 mod run;
 mod shards;
+mod soak;
 mod synthetic;
 mod timeline;
 mod trial;

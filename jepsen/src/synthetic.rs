@@ -190,6 +190,7 @@ fn simulate(shape: &Shape, key: u32, rng: &mut SmallRng, history: &mut History) 
         if defect == Some(Defect::Rollback) {
             object = copy.1.clone();
             history.windows.push(Window {
+                unacknowledged_only: false,
                 start: copy.0,
                 end: time,
                 slots: vec![(0, 16383)],

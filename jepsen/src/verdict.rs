@@ -1,7 +1,7 @@
 //! The verdict on a history: what was observed, and separately whether the target's promise allows it.
 
 use crate::check::{self, Anomaly, Cause};
-use crate::history::{History, NOT_COMPLETED, Op, Outcome, Promise, Window, name_of, seconds};
+use crate::history::{History, NOT_COMPLETED, Op, Outcome, Promise, Window, name_of, printable, seconds};
 use std::collections::BTreeMap;
 use std::fmt;
 
@@ -58,7 +58,7 @@ pub(crate) fn promised(promise: Promise) -> &'static str {
     match promise {
         Promise::Linearizable => "no anomaly at all",
         Promise::Async => {
-            "only an unplanned failover or a power loss loses writes, and only the last ones; no read is stale"
+            "an unplanned failover loses only writes in the range that the cluster reports, a power loss only the last ones; no read is stale"
         }
         Promise::BestEffort => "writes are lost and reads are stale only around a fault",
     }
@@ -161,7 +161,7 @@ impl Judgement<'_> {
 impl fmt::Display for Judgement<'_> {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         // Keys and errors come from outside, and must not control the terminal.
-        let mut line = |text: String| writeln!(f, "{}", text.replace(char::is_control, "\u{fffd}"));
+        let mut line = |text: String| writeln!(f, "{}", printable(&text));
         for group in &self.groups {
             let Anomaly { name, text, ops, edges, .. } = &group.smallest;
             let key = ops.first().map(|op| format!(" on {}", op.key)).unwrap_or_default();

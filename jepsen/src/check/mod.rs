@@ -110,7 +110,8 @@ pub(crate) fn window_of<'w>(op: &Op, windows: &'w [Window]) -> Option<&'w Window
     let slot = Slot::of_key(op.key.as_bytes()).number();
     let fitting = windows.iter().filter(|window| {
         let has_slot = window.slots.iter().any(|(first, last)| (*first..=*last).contains(&slot));
-        has_slot && op.start <= window.end && op.deadline() >= window.start
+        let has_kind = !(window.unacknowledged_only && op.is_acknowledged_write());
+        has_slot && has_kind && op.start <= window.end && op.deadline() >= window.start
     });
     fitting.min_by_key(|window| window.start.abs_diff(op.start))
 }

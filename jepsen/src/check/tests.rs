@@ -218,7 +218,13 @@ fn a_window_allows_only_its_own_slots_and_times_and_no_stale_read_of_an_asynchro
     let members = |values: &[i64]| Action::Members { values: values.to_vec() };
     let verdict = |last: &[i64], promise, start, slots| {
         let mut history = in_turn([Action::Add { value: 1 }, members(&[]), members(last)]);
-        history.windows.push(Window { start, end: 9, slots: vec![slots], why: String::new() });
+        history.windows.push(Window {
+            start,
+            end: 9,
+            slots: vec![slots],
+            why: String::new(),
+            unacknowledged_only: false,
+        });
         history.run.promise = promise;
         judge(&history, STEPS_DEFAULT).verdict
     };

@@ -2,7 +2,7 @@
 
 mod charts;
 
-use crate::history::seconds;
+use crate::history::{printable, seconds};
 use crate::verdict::{Group, Judgement, Verdict, client_of};
 
 const HEAD: &str = r#"<!doctype html>
@@ -16,14 +16,15 @@ h2 { margin-top: 1.8em; border-bottom: 1px solid #d5dae1 } h3 { margin: 1.6em 0 
 .bad { background: #fde7e5; border-color: #c22f21 } h3 span { font-size: .8em; font-weight: 400; padding: .15em .5em }
 table { border-collapse: collapse; width: 100% } td, th { text-align: left; vertical-align: top; padding: .2em 1em .2em 0 }
 th, .tight { white-space: nowrap; width: 1% } td, p { overflow-wrap: anywhere } tr + tr { border-top: 1px solid #edf0f3 }
-code { font-size: .9em } svg { width: 100%; font-size: 12px } svg text { fill: #1c2430 }
+.name { width: 17em } .name.short { min-width: 9em } th.wide { width: auto } code { font-size: .9em; white-space: pre-wrap; background: #f3f5f7 }
+svg { width: 100%; font-size: 12px } svg text { fill: #1c2430 }
 </style></head><body>
 "#;
 
 /// A text as HTML or SVG shows it, in an element or a quoted attribute.
 fn escape(text: &str) -> String {
-    let text = text.replace('&', "&amp;").replace('<', "&lt;").replace('>', "&gt;");
-    text.replace('"', "&quot;").replace('\'', "&#39;").replace(char::is_control, "\u{fffd}")
+    let text = printable(text).replace('&', "&amp;").replace('<', "&lt;").replace('>', "&gt;");
+    text.replace('"', "&quot;").replace('\'', "&#39;")
 }
 
 pub(crate) fn render(judgement: &Judgement<'_>) -> String {
@@ -39,12 +40,12 @@ pub(crate) fn render(judgement: &Judgement<'_>) -> String {
     }
     page += "</table>\n<h2>Over time</h2>\n<p>Faults are shaded red and planned changes blue, with their numbers from the table below.</p>\n";
     page += &charts::over_time(judgement.history);
-    page += "<h2>Faults and changes</h2>\n<table>\n<tr><th>No.</th><th>Name</th><th>From</th><th>To</th><th>What was done</th></tr>\n";
+    page += "<h2>Faults and changes</h2>\n<table>\n<tr><th>No.</th><th>Name</th><th>From</th><th>To</th><th class=\"wide\">What was done</th></tr>\n";
     for (number, fault) in (1..).zip(&judgement.history.faults) {
         let cells =
             [escape(&fault.name), seconds(fault.start), seconds(fault.end)].join("</td><td class=\"tight\">");
         page += &format!(
-            "<tr><td>{number}</td><td class=\"tight\">{cells}</td><td>{}</td></tr>\n",
+            "<tr><td class=\"tight\">{number}</td><td class=\"name short\">{cells}</td><td>{}</td></tr>\n",
             escape(&fault.detail)
         );
     }
@@ -74,7 +75,7 @@ fn counterexample(group: &Group<'_>) -> String {
         let next = (at + 1) % anomaly.ops.len() + 1;
         let edge = anomaly.edges.get(at).map(|edge| format!("; <b>{edge} {next}</b>")).unwrap_or_default();
         let cells = format!(
-            "{} to {}</td><td class=\"tight\">{}",
+            "{} to {}</td><td class=\"name\">{}",
             seconds(op.start),
             seconds(op.end),
             escape(&client_of(op))
@@ -94,7 +95,7 @@ mod tests {
 
     #[test]
     fn keys_errors_and_names_stay_text() {
-        let text = || "</svg><script>alert(\"&\")</script>".to_owned();
+        let text = || "</svg><script>alert(\"&\")</script>\u{202e}\n".to_owned();
         let read = Op::new(0, (1, 2), Outcome::Ok, &text(), Action::Read { value: Some(1) });
         let ops = vec![Op { node: Some(text()), error: Some(text()), malformed: true, ..read }];
         let faults = vec![Fault { name: text(), start: 0, end: 1, planned: false, detail: text() }];
@@ -102,6 +103,7 @@ mod tests {
         (history.run.target, history.run.command, history.run.incomplete) = (text(), text(), vec![text()]);
         let page = super::render(&crate::verdict::judge(&history, 10));
         assert!(!page.contains("<script") && !page.contains("alert(\""), "{page}");
+        assert!(!page.contains('\u{202e}') && page.contains(r"\u{202e}\n</code>"), "{page}");
         assert!(page.contains("Key <code>&lt;/svg&gt;&lt;script&gt;alert(&quot;&amp;&quot;)"), "{page}");
     }
 }

@@ -1,15 +1,17 @@
 //! The two clients. Neither sends a request twice, and both tell a request that had no effect from one that may have had one.
 
+use super::secure::{NodeConnection, TLS};
 use capstan_jepsen::cluster::is_refusal;
 use capstan_jepsen::connection::Options;
 use capstan_jepsen::resp::{Decoder, Value, encode_command};
+use capstan_proto::env::Stream;
 use redis::cluster::ClusterClient;
-use redis::cluster_async::ClusterConnection;
 use redis::cluster_routing::{Route, RoutingInfo, SingleNodeRoutingInfo, SlotAddr};
 use std::io;
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
-use tokio::net::TcpStream;
 use tokio::time::timeout;
+
+type ClusterConnection = redis::cluster_async::ClusterConnection<NodeConnection>;
 
 /// Requests in a row without a reply after which the naive client gives up its connection.
 const UNANSWERED_MAX: usize = 12;
@@ -64,7 +66,7 @@ enum Kind {
 /// A connection that outlives a timeout, as that of a multiplexing client does. A node that wakes up from a pause
 /// therefore finds new requests on an old connection.
 struct Link {
-    stream: TcpStream,
+    stream: Stream,
     decoder: Decoder,
     /// Replies that are still to come.
     owed: usize,
@@ -143,7 +145,10 @@ async fn connect_cluster(seeds: &[String], options: &Options) -> redis::RedisRes
     if let Some((user, password)) = &options.auth {
         builder = builder.username(user).password(password);
     }
-    builder.build()?.get_async_connection().await
+    if let Some(connector) = &options.tls {
+        TLS.get_or_init(|| (connector.clone(), options.connect_timeout));
+    }
+    builder.build()?.get_async_generic_connection().await
 }
 
 async fn route(connection: &mut ClusterConnection, key: &str, request: &Request) -> Result<Value, Failure> {
@@ -191,8 +196,7 @@ fn convert(value: redis::Value) -> Value {
 
 impl Link {
     async fn open(node: &str, options: &Options) -> io::Result<Self> {
-        let mut stream = TcpStream::connect(node).await?;
-        stream.set_nodelay(true)?;
+        let mut stream = options.dial(node).await?;
         // Nobody waits for the reply to AUTH. If it is refused, so are the requests.
         let mut bytes = Vec::new();
         if let Some((user, password)) = &options.auth {

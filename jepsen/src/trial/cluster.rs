@@ -3,7 +3,7 @@
 use super::site::BUS_OFFSET;
 use crate::facts;
 use crate::history::Shard;
-use capstan_jepsen::connection::Options;
+use capstan_jepsen::connection::{Connection, Options};
 use capstan_jepsen::resp::{Value, info_field};
 use std::path::PathBuf;
 use std::process::Stdio;
@@ -15,6 +15,7 @@ pub(super) const PATIENCE: Duration = Duration::from_secs(90);
 const LOOK_EVERY: Duration = Duration::from_millis(200);
 
 /// The `capstan` program, and the options that lead it to the meta group of a run.
+#[derive(Clone)]
 pub(super) struct Admin {
     pub(super) program: PathBuf,
     pub(super) options: Vec<String>,
@@ -133,17 +134,27 @@ impl Cluster {
         Ok(self.call(node, words).await?.text().unwrap_or_default())
     }
 
+    /// A node's CLUSTER NODES, INFO replication and CLUSTER INFO, in one round trip.
+    async fn condition(&self, node: &str) -> Result<[String; 3], String> {
+        let questions = [["CLUSTER", "NODES"], ["INFO", "replication"], ["CLUSTER", "INFO"]].map(Vec::from);
+        let asked = async { Connection::open(node, &self.options).await?.pipeline(&questions).await };
+        let replies = asked.await.map_err(|why| why.to_string())?;
+        match replies.iter().find_map(Value::error) {
+            Some(error) => Err(format!("{node}: {error}")),
+            None => Ok([0, 1, 2].map(|at| replies.get(at).and_then(Value::text).unwrap_or_default())),
+        }
+    }
+
     /// The nodes, if all agree on them, all serve, and every replica is in sync.
     pub(super) async fn health(&self) -> Result<Vec<Node>, String> {
         let (mut agreed, mut replicas) = (None, 0);
         for node in &self.nodes {
-            let view = parse_nodes(&self.text(node, &["CLUSTER", "NODES"]).await?);
+            let [view, info, state] = self.condition(node).await?;
+            let view = parse_nodes(&view);
             let is_complete = view.len() == self.nodes.len() && !view.iter().any(|node| node.is_suspected);
             if !is_complete || *agreed.get_or_insert_with(|| view.clone()) != view {
                 return Err(format!("{node} misses a node or disagrees with the others"));
             }
-            let info = self.text(node, &["INFO", "replication"]).await?;
-            let state = self.text(node, &["CLUSTER", "INFO"]).await?;
             if info_field(&state, "cluster_state") != Some("ok")
                 || info_field(&info, "master_link_status") == Some("down")
             {

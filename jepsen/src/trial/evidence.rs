@@ -7,7 +7,7 @@ use super::faults::Kind;
 use super::flags::Flags;
 use super::site::Host;
 use super::target::TRACE_FILE;
-use crate::history::{Fault, History, SECOND, Tenure, Topology, Window, name_of, seconds};
+use crate::history::{Fault, History, SECOND, Shard, Tenure, Topology, Window, name_of, seconds};
 use capstan_proto::slot::SLOTS;
 use clap::ValueEnum;
 use std::collections::BTreeMap;
@@ -22,6 +22,9 @@ const FSYNC_LAG: u64 = 2 * SECOND;
 /// A failover is still attributed to a fault so long after its end.
 const AFTERMATH: u64 = 5 * SECOND;
 
+/// Versions of the cluster state that are fetched side by side.
+const VERSIONS_AT_ONCE: usize = 3;
+
 /// An entry of `capstan history`.
 #[derive(serde::Deserialize)]
 struct Event {
@@ -29,10 +32,20 @@ struct Event {
     time_ms: u64,
     what: String,
     why: String,
+    /// Only in a promotion, and not in releases before feature level 6.
+    loss: Option<Loss>,
+}
+
+/// What the cluster says that a promotion may have lost.
+#[derive(serde::Deserialize)]
+struct Loss {
+    verdict: String,
+    from_ms: Option<u64>,
+    until_ms: Option<u64>,
 }
 
 pub(super) fn all_slots(start: u64, end: u64, why: String) -> Window {
-    Window { start, end, slots: vec![(0, SLOTS - 1)], why }
+    Window { start, end, slots: vec![(0, SLOTS - 1)], why, unacknowledged_only: false }
 }
 
 /// Redis promises nothing around any fault, and to lose nothing by a planned change.
@@ -55,36 +68,32 @@ pub(super) async fn newest_event(admin: &Admin) -> Result<u64, String> {
     Ok(events.last().map_or(0, |event| event.index))
 }
 
-/// Reads every version of the cluster state from event `first` on.
+/// Reads every version of the cluster state from event `first` on. `stop_nodes` is called once the data nodes are needed no more.
 pub(super) async fn of_capstan(
     flags: &Flags,
     admin: &Admin,
     first: u64,
     stopwatch: Stopwatch,
     history: &mut History,
+    stop_nodes: impl FnOnce(),
 ) -> Result<(), String> {
     let after = first.saturating_sub(1).to_string();
     let events: Vec<Event> = admin.json(&["history", "--limit", "10000", "--after", &after]).await?;
-    for same in events.chunk_by(|a, b| a.index == b.index) {
+    stop_nodes();
+    let versions: Vec<&[Event]> = events.chunk_by(|a, b| a.index == b.index).collect();
+    let states = shards_at(admin, &Vec::from_iter(versions.iter().map(|same| same[0].index))).await?;
+    for (same, shards) in versions.into_iter().zip(states) {
         let (index, time) = (same[0].index, stopwatch.at_wall(same[0].time_ms));
-        let shards = admin.shards(&["--at", &index.to_string()]).await?;
         let before = history.topologies.last().map(|version| &version.shards[..]).unwrap_or_default();
         for shard in
             shards.iter().filter(|new| before.iter().any(|old| old.id == new.id && old.epoch < new.epoch))
         {
             history.run.failovers += 1;
-            let promotion = same.iter().find(|event| event.what.contains(&shard.primary)).unwrap_or(&same[0]);
-            if let Some(start) =
-                loss_begins(promotion, time, flags.node_timeout * MILLISECOND, &history.faults)
-            {
-                let why = format!("the unplanned failover of shard {} at {}", shard.number, seconds(time));
-                // The event's time is rounded down to a millisecond, and so is the start of the run.
-                history.windows.push(Window {
-                    start,
-                    end: time + 2 * MILLISECOND,
-                    slots: shard.slots.clone(),
-                    why,
-                });
+            let promotions = same.iter().filter(|event| event.what.contains(&shard.primary));
+            let promotion = promotions.min_by_key(|event| event.loss.is_none()).unwrap_or(&same[0]);
+            let lease = flags.node_timeout * MILLISECOND;
+            if let Some(start) = loss_begins(promotion, time, lease, &history.faults) {
+                history.windows.extend(windows(shard, promotion.loss.as_ref(), (start, time), stopwatch));
             }
         }
         history.topologies.push(Topology { index, shards });
@@ -95,6 +104,59 @@ pub(super) async fn of_capstan(
         history.windows.push(all_slots(start, cut.end, format!("the power loss at {}", seconds(cut.start))));
     }
     Ok(())
+}
+
+async fn shards_at(admin: &Admin, indexes: &[u64]) -> Result<Vec<Vec<Shard>>, String> {
+    let mut states = Vec::new();
+    for some in indexes.chunks(VERSIONS_AT_ONCE) {
+        let ask = |index: &u64| {
+            let (admin, index) = (admin.clone(), index.to_string());
+            tokio::spawn(async move { admin.shards(&["--at", &index]).await })
+        };
+        for asked in Vec::from_iter(some.iter().map(ask)) {
+            states.push(asked.await.map_err(|why| why.to_string())??);
+        }
+    }
+    Ok(states)
+}
+
+/// What an unplanned promotion at `time` may have lost. `start` is the checker's own estimate, which counts for acknowledged
+/// writes only with a release that reports nothing.
+fn windows(
+    shard: &Shard,
+    loss: Option<&Loss>,
+    (start, time): (u64, u64),
+    stopwatch: Stopwatch,
+) -> Vec<Window> {
+    let failover = format!("the unplanned failover of shard {} at {}", shard.number, seconds(time));
+    // The cluster's times are rounded down to a millisecond, and so is the start of the run.
+    let window = |start: u64, end: u64, why: String, unacknowledged_only| Window {
+        start: start.saturating_sub(MILLISECOND).min(end),
+        end: end + 2 * MILLISECOND,
+        slots: shard.slots.clone(),
+        why,
+        unacknowledged_only,
+    };
+    let Some(loss) = loss else {
+        return vec![window(
+            start,
+            time,
+            format!("{failover}, for which the cluster reports no range"),
+            false,
+        )];
+    };
+    let mut windows = vec![window(start, time, format!("{failover}, since the write had no reply"), true)];
+    if loss.verdict != "none" {
+        let from = loss.from_ms.map_or(0, |from| stopwatch.at_wall(from));
+        let until = loss.until_ms.map_or(time, |until| stopwatch.at_wall(until));
+        let why = format!(
+            "{failover}, which reported a possible loss from {} to {}",
+            seconds(from),
+            seconds(until)
+        );
+        windows.insert(0, window(from, until, why, false));
+    }
+    windows
 }
 
 /// From when on a promotion may have lost writes, by docs/guarantees.md; nothing if it may have lost none.
@@ -143,11 +205,44 @@ pub(super) fn tenures(nodes: &[Host], stopwatch: Stopwatch) -> Result<Vec<Tenure
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::history::{Action, Op, Outcome, Promise};
+    use crate::verdict::{Verdict, judge};
+
+    #[test]
+    fn a_lost_write_must_lie_in_the_range_that_the_cluster_reported() {
+        let verdict = |loss: &str, outcome| {
+            let (id, primary, slots) = (String::new(), String::new(), vec![(0, SLOTS - 1)]);
+            let shard = Shard { id, number: 1, epoch: 2, primary, slots };
+            let loss: Option<Loss> = serde_json::from_str(loss).unwrap();
+            let stopwatch = Stopwatch { boot: 0, wall_ms: 100_000 };
+            let op = |at, outcome, action| Op::new(0, (at * SECOND, at * SECOND + 1), outcome, "k", action);
+            let ops = vec![
+                op(10, outcome, Action::Add { value: 1 }),
+                op(11, Outcome::Ok, Action::Members { values: vec![1] }),
+                op(13, Outcome::Ok, Action::Members { values: vec![] }),
+            ];
+            let windows = windows(&shard, loss.as_ref(), (9 * SECOND, 12 * SECOND), stopwatch);
+            let mut history = History { ops, windows, ..History::default() };
+            history.run.promise = Promise::Async;
+            judge(&history, 100).verdict
+        };
+        for (loss, expected) in [
+            (r#"{"verdict":"possible","from_ms":109500,"until_ms":112000}"#, Verdict::Allowed),
+            (r#"{"verdict":"possible","from_ms":110100,"until_ms":112000}"#, Verdict::Broken),
+            (r#"{"verdict":"possible","from_ms":null,"until_ms":109900}"#, Verdict::Broken),
+            (r#"{"verdict":"all","from_ms":null,"until_ms":112000}"#, Verdict::Allowed),
+            (r#"{"verdict":"none","from_ms":null,"until_ms":null}"#, Verdict::Broken),
+            ("null", Verdict::Allowed),
+        ] {
+            assert_eq!(verdict(loss, Outcome::Ok), expected, "{loss}");
+            assert_eq!(verdict(loss, Outcome::Unknown), Verdict::Allowed, "{loss}");
+        }
+    }
 
     #[test]
     fn only_an_unplanned_failover_may_lose_writes_and_not_after_every_fault() {
         let begins = |why: &str, name: &str| {
-            let event = Event { index: 1, time_ms: 0, what: String::new(), why: why.to_owned() };
+            let event = Event { index: 1, time_ms: 0, what: String::new(), why: why.to_owned(), loss: None };
             let fault = Fault {
                 name: name.to_owned(),
                 start: 10 * SECOND,

@@ -30,6 +30,14 @@ pub(crate) enum Kind {
     OneWay,
     /// A primary is cut off and reconnected again and again
     Flap,
+    /// A primary is cut off from the meta servers as their leader is killed
+    OrphanLease,
+    /// A replica is cut off from its primary; then the primary's host dies, and the other replicas are cut off
+    StaleReplica,
+    /// A primary is cut off until it is replaced; then it is reconnected, and the rest of its shard is cut off
+    Failback,
+    /// A slot is to move while its primary is cut off from the other shards
+    CutMove,
     /// What a primary sends is delayed
     Delay,
     /// One in eight packets that a primary sends is dropped
@@ -68,6 +76,11 @@ impl Kind {
         matches!(self, Self::MoveSlot | Self::Failover | Self::Membership | Self::RollingRestart)
     }
 
+    /// Whether it ends in an unplanned failover, if it lasts longer than a node timeout.
+    fn deposes(self) -> bool {
+        matches!(self, Self::KillHost | Self::Pause | Self::Isolate | Self::CutMeta)
+    }
+
     /// Whether Capstan promises that a promotion after it loses nothing. What a power loss itself loses is another matter.
     pub(crate) fn loses_nothing(self) -> bool {
         matches!(self, Self::KillAll | Self::DiskFull | Self::DiskSlow | Self::PowerLoss)
@@ -79,7 +92,7 @@ impl Kind {
             (matches!(self, Self::DiskSlow | Self::PowerLoss), self == Self::Clock);
         let obstacles = [
             (
-                matches!(self, Self::KillMeta | Self::CutMeta) && !means.is_capstan,
+                matches!(self, Self::KillMeta | Self::CutMeta | Self::OrphanLease) && !means.is_capstan,
                 "the target has no meta servers",
             ),
             (
@@ -99,7 +112,8 @@ impl Kind {
                 self == Self::DiskFull && !means.has_disk_faults && !means.has_namespaces,
                 "it needs namespaces or a debug build of Capstan",
             ),
-            (self == Self::MoveSlot && means.shards < 2, "it needs two shards"),
+            (self == Self::CutMove && !means.is_capstan, "the target cannot resume a slot move"),
+            (matches!(self, Self::MoveSlot | Self::CutMove) && means.shards < 2, "it needs two shards"),
         ];
         obstacles.into_iter().find_map(|(applies, why)| applies.then_some(why))
     }
@@ -158,13 +172,28 @@ pub(crate) struct Round {
     pub(crate) seed: u64,
 }
 
+/// How many of a run's first rounds are set by its place in a series.
+const IN_TURN: usize = 4;
+
 /// All kinds in a random order, again and again.
+///
+/// A short run sees only the first rounds. So the very first one causes a failover, and the next ones go round with the seed:
+/// consecutive seeds cover all kinds in a quarter as many runs as there are kinds.
 pub(crate) fn schedule(kinds: &[Kind], is_capstan: bool, seed: u64) -> impl Iterator<Item = Round> {
     let mut rng = SmallRng::seed_from_u64(seed);
     // Redis cannot resume a slot move that a fault has interrupted.
     let overlaps = |kind: &Kind| *kind == Kind::Failover || *kind == Kind::MoveSlot && is_capstan;
     let changes: Vec<Kind> = kinds.iter().copied().filter(overlaps).collect();
-    let mut deck = Vec::new();
+    let stride = kinds.len().div_ceil(IN_TURN).max(1);
+    let is_in_turn =
+        |kind: &Kind| kinds.iter().skip((seed % stride as u64) as usize).step_by(stride).any(|it| it == kind);
+    // Rounds are taken from the end.
+    let mut deck = kinds.to_vec();
+    deck.shuffle(&mut rng);
+    deck.sort_by_key(is_in_turn);
+    if let Some(at) = deck.iter().rposition(|kind| kind.deposes()) {
+        deck[at..].rotate_left(1);
+    }
     std::iter::from_fn(move || {
         if deck.is_empty() {
             deck = kinds.to_vec();
@@ -188,6 +217,20 @@ mod tests {
         assert_ne!(rounds(1), rounds(2));
         assert!(kinds.iter().all(|kind| rounds(1).iter().any(|round| round.kind == *kind)));
         assert_eq!(schedule(&[], true, 1).next(), None);
+    }
+
+    #[test]
+    fn short_runs_begin_with_a_failover_and_consecutive_seeds_cover_all_kinds() {
+        let kinds = Kind::value_variants();
+        for first in 0..50 {
+            let mut missing = kinds.to_vec();
+            for seed in first..first + kinds.len().div_ceil(IN_TURN) as u64 {
+                let rounds: Vec<_> = schedule(kinds, true, seed).take(1 + IN_TURN).collect();
+                assert!(rounds[0].kind.deposes(), "seed {seed}");
+                missing.retain(|kind| rounds.iter().all(|round| round.kind != *kind));
+            }
+            assert_eq!(missing, [], "from seed {first} on");
+        }
     }
 
     #[test]

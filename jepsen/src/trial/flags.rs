@@ -52,6 +52,21 @@ pub(crate) struct Flags {
     /// The user name for --nodes
     #[arg(long, default_value = "default")]
     pub(crate) user: String,
+    /// Connect to --nodes with TLS
+    #[arg(long, requires = "nodes")]
+    pub(crate) tls: bool,
+    /// The CAs to trust: a PEM file, or a directory of such files [default: the system's]
+    #[arg(long, value_name = "FILE", alias = "cacertdir", requires = "tls")]
+    pub(crate) cacert: Option<PathBuf>,
+    /// The client certificate
+    #[arg(long, value_name = "FILE", requires_all = ["tls", "key"])]
+    pub(crate) cert: Option<PathBuf>,
+    /// The key of the client certificate
+    #[arg(long, value_name = "FILE", requires = "cert")]
+    pub(crate) key: Option<PathBuf>,
+    /// The server name to send and to verify [default: the host of each node's address]
+    #[arg(long, value_name = "NAME", requires = "tls")]
+    pub(crate) sni: Option<String>,
     /// The start of every key's name; a random part follows it
     #[arg(long, default_value = "capstan-jepsen", value_parser = prefix)]
     pub(crate) prefix: String,
@@ -64,9 +79,9 @@ pub(crate) struct Flags {
     /// Number of shards
     #[arg(long, default_value_t = 3, value_parser = value_parser!(u8).range(1..=16))]
     pub(crate) shards: u8,
-    /// Replicas per shard
-    #[arg(long, default_value_t = 1, value_parser = value_parser!(u8).range(1..=4))]
-    pub(crate) replicas: u8,
+    /// Replicas per shard [default: 2 in the first shard, 1 in the others]
+    #[arg(long, value_parser = value_parser!(u8).range(1..=4))]
+    replicas: Option<u8>,
     /// cluster-node-timeout of the cluster
     #[arg(long, value_name = "MILLISECONDS", default_value_t = 2000, value_parser = value_parser!(u64).range(500..=60_000))]
     pub(crate) node_timeout: u64,
@@ -140,6 +155,15 @@ impl Flags {
         Ok(())
     }
 
+    /// The replicas that every shard has, and how many more the first one has.
+    pub(crate) fn replicas(&self) -> (usize, usize) {
+        self.replicas.map_or((1, 1), |replicas| (replicas.into(), 0))
+    }
+
+    pub(crate) fn is_strict(&self) -> bool {
+        self.sets("write-safety", "strict")
+    }
+
     pub(crate) fn fault_time(&self) -> Duration {
         self.fault_seconds.map_or(Duration::from_millis(2 * self.node_timeout + 3000), Duration::from_secs)
     }
@@ -155,9 +179,9 @@ pub(crate) fn with_seed(mut arguments: impl Iterator<Item = String>, seed: u64) 
     let mut kept = vec!["run".to_owned()];
     while let Some(argument) = arguments.next() {
         let name = argument.split('=').next().unwrap_or_default();
-        if !["--seed", "--out", "--runs"].contains(&name) {
+        if !["--seed", "--out", "--runs", "--jobs", "--keep-going"].contains(&name) {
             kept.push(argument);
-        } else if name == argument {
+        } else if name == argument && name != "--keep-going" {
             arguments.next();
         }
     }
@@ -182,8 +206,21 @@ mod tests {
 
     #[test]
     fn the_command_that_repeats_a_run_has_its_seed_and_no_directory() {
-        let given =
-            ["--runs", "3", "--seed=1", "--env", "A=it's", "--out", "x", "--rate", "5"].map(String::from);
+        let given = [
+            "--runs",
+            "3",
+            "--seed=1",
+            "--jobs",
+            "2",
+            "--keep-going",
+            "--env",
+            "A=it's",
+            "--out",
+            "x",
+            "--rate",
+            "5",
+        ]
+        .map(String::from);
         assert_eq!(quoted(&with_seed(given.into_iter(), 9)), r"run --env 'A=it'\''s' --rate 5 --seed 9");
     }
 }

@@ -20,8 +20,9 @@ use tokio::time::sleep;
 
 /// Keys are replaced after about this many operations, which bounds the size of reads and searches.
 const OPERATIONS_PER_KEY: u64 = 500;
-/// How long a naive client leaves a slot alone that its node does not serve.
-const MOVED_PAUSE: u64 = 2 * SECOND;
+/// After a redirect, a naive client asks for no slot that its node does not serve for so many of its intervals, so that at any
+/// rate few operations fail this way.
+const MOVED_PAUSE_INTERVALS: u64 = 8;
 const RETRY_PAUSE: Duration = Duration::from_millis(100);
 /// How long the final read of one key is tried.
 const FINAL_READ_WITHIN: u64 = 20 * SECOND;
@@ -104,7 +105,7 @@ impl Load {
 
 async fn work(mut client: Client, process: u32, mut rng: SmallRng, shared: Arc<Shared>) -> (Vec<Op>, Keys) {
     let (mut ops, mut keys, mut due) = (Vec::new(), Keys::new(), 0);
-    let mut avoid_until = vec![0; shared.tags.len()];
+    let (mut has_moved, mut avoid_until) = (vec![false; shared.tags.len()], 0);
     // By key, the value that this client saw or added last, and its entry id.
     let mut memory: HashMap<String, (i64, String)> = HashMap::new();
     while !shared.is_over.load(Relaxed) {
@@ -117,7 +118,9 @@ async fn work(mut client: Client, process: u32, mut rng: SmallRng, shared: Arc<S
         if client.connect().await.is_err() {
             sleep(RETRY_PAUSE).await;
         }
-        let Some(tag) = (0..shared.tags.len()).filter(|tag| avoid_until[*tag] <= now).choose(&mut rng) else {
+        let Some(tag) =
+            (0..shared.tags.len()).filter(|tag| !has_moved[*tag] || avoid_until <= now).choose(&mut rng)
+        else {
             continue;
         };
         let workload = shared.workloads[rng.gen_range(0..shared.workloads.len())];
@@ -139,8 +142,10 @@ async fn work(mut client: Client, process: u32, mut rng: SmallRng, shared: Arc<S
         let request = workload::request(workload, &key, &action, &entry.unwrap_or_default());
         let op = Op::new(process, (0, 0), Outcome::Ok, &key, action);
         let (op, entry) = perform(&mut client, op, &request, shared.stopwatch).await;
-        match op.error.as_deref().and_then(|error| error.split(' ').next()) {
-            Some("MOVED") if client.node().is_some() => avoid_until[tag] = op.end + MOVED_PAUSE,
+        let code = op.error.as_deref().and_then(|error| error.split(' ').next());
+        has_moved[tag] = code == Some("MOVED") && client.node().is_some();
+        match code {
+            Some("MOVED") => avoid_until = op.end + MOVED_PAUSE_INTERVALS * shared.interval,
             Some("NOGROUP") => drop(client.call(&key, &workload::create_group(&key)).await),
             _ => {}
         }

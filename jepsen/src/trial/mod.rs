@@ -8,6 +8,8 @@ pub(crate) mod flags;
 mod load;
 mod nemesis;
 mod proxy;
+mod secure;
+mod sequences;
 mod site;
 mod target;
 mod workload;
@@ -81,7 +83,7 @@ pub(crate) async fn record(
         false => with_running_cluster(flags, seed, interrupt).await?,
     };
     let usual = match history.run.target.starts_with("Capstan") {
-        true if flags.sets("write-safety", "strict") => Promise::Linearizable,
+        true if flags.is_strict() => Promise::Linearizable,
         true => Promise::Async,
         false => Promise::BestEffort,
     };
@@ -114,6 +116,7 @@ async fn with_own_cluster(
     let mut history = History::default();
     let means = target::means(flags, &target::program(flags)?, dir);
     let (kinds, unavailable) = faults::select(&flags.faults, means)?;
+    let flags = &target::with_needed_settings(flags, &kinds);
     let (mut site, cluster) = target::start(flags, means, &kinds, dir)
         .await
         .map_err(|why| format!("the servers cannot be started: {why}"))?;
@@ -152,7 +155,10 @@ async fn with_own_cluster(
         evidence::of_redis(flags, &site.hosts, &mut history);
         return Ok(history);
     };
-    if let Err(why) = evidence::of_capstan(flags, admin, first_event, stopwatch, &mut history).await {
+    let stop_nodes = || site.kill(&Vec::from_iter(0..cluster.nodes.len()));
+    if let Err(why) =
+        evidence::of_capstan(flags, admin, first_event, stopwatch, &mut history, stop_nodes).await
+    {
         history
             .run
             .incomplete

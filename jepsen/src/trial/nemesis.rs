@@ -35,7 +35,7 @@ pub(super) struct Nemesis<'r> {
 /// The end of a fault that is in progress.
 pub(super) const UNFINISHED: u64 = u64::MAX;
 
-fn both_ways(these: &[usize], those: &[usize]) -> Vec<(usize, usize)> {
+pub(super) fn both_ways(these: &[usize], those: &[usize]) -> Vec<(usize, usize)> {
     these.iter().flat_map(|a| those.iter().flat_map(move |b| [(*a, *b), (*b, *a)])).collect()
 }
 
@@ -116,7 +116,19 @@ impl Nemesis<'_> {
         let (mut rng, cluster, stopwatch) =
             (SmallRng::seed_from_u64(round.seed), self.cluster, self.stopwatch);
         let mut pick = || Cluster::owner(nodes, cluster.tags[rng.gen_range(0..cluster.tags.len())].1);
-        let (owner, other, dice) = (pick()?, pick()?, rng.gen_range(0..1000));
+        let (mut owner, mut other) = (pick()?, pick()?);
+        if round.kind == Kind::StaleReplica {
+            // Only a shard with a second replica goes on acknowledging writes in strict mode.
+            for (_, slot) in &cluster.tags {
+                let next = Cluster::owner(nodes, *slot)?;
+                owner = if next.replicas.len() > owner.replicas.len() { next } else { owner };
+            }
+        }
+        // Every other change concerns the very slot whose primary the fault hits.
+        if rng.r#gen() {
+            other = Cluster::owner(nodes, owner.slot)?;
+        }
+        let dice = rng.gen_range(0..1000);
         let begin = |kind: Kind| Fault {
             name: name_of(&kind),
             start: stopwatch.now(),
@@ -153,11 +165,12 @@ impl Nemesis<'_> {
     /// One fault from its beginning to its healing, or one planned change. Returns what was done.
     async fn inflict(&mut self, kind: Kind, owner: &Owner, rng: &mut SmallRng) -> Result<String, String> {
         let (victim, time) = (self.host_of(&owner.primary)?, self.flags.fault_time());
-        let all: Vec<usize> = (0..self.site.hosts.len()).collect();
-        let others: Vec<usize> = all.iter().copied().filter(|host| *host != victim).collect();
+        let others = self.others(victim);
+        let metas: Vec<usize> = (self.cluster.nodes.len()..self.site.hosts.len()).collect();
         let replicas = owner.replicas.iter().map(|node| self.host_of(node)).collect::<Result<Vec<_>, _>>()?;
         let site = &mut *self.site;
         let done = |result: io::Result<()>, text: &str| result.map(|()| text.to_owned());
+        let mut cut = |from: &[usize], text: &str| (time, done(site.cut(both_ways(&[victim], from)), text));
         let (lasts, detail) = match kind {
             Kind::MoveSlot | Kind::Failover => {
                 return change(self.cluster, kind, owner, rng.gen_range(0..1000)).await;
@@ -181,22 +194,16 @@ impl Nemesis<'_> {
                 site.signal(victim, Signal::STOP);
                 (time, Ok("paused".to_owned()))
             }
-            Kind::Isolate => {
-                (time, done(site.cut(both_ways(&[victim], &others)), "cut off from all servers"))
-            }
-            Kind::CutMeta => (
-                time,
-                done(
-                    site.cut(both_ways(&[victim], &all[self.cluster.nodes.len()..])),
-                    "cut off from the meta servers",
-                ),
-            ),
-            Kind::CutReplicas => {
-                (time, done(site.cut(both_ways(&[victim], &replicas)), "cut off from its replicas"))
-            }
+            Kind::Isolate => cut(&others, "cut off from all servers"),
+            Kind::CutMeta => cut(&metas, "cut off from the meta servers"),
+            Kind::CutReplicas => cut(&replicas, "cut off from its replicas"),
             Kind::Halves => (time, halve(site, victim, others, rng)),
             Kind::OneWay => (time, cut_one_way(site, victim, &others, rng)),
             Kind::Flap => (Duration::ZERO, self.flap(both_ways(&[victim], &others), rng).await),
+            Kind::OrphanLease => (time, self.orphan_lease(victim, &metas).await),
+            Kind::StaleReplica => (time, self.stale_replica(victim, replicas, rng).await),
+            Kind::Failback => (time, self.failback(victim, &replicas, rng).await),
+            Kind::CutMove => (Duration::ZERO, self.cut_move(victim, &replicas, owner, rng).await),
             Kind::Delay => (time, site.delay(victim, Duration::from_millis(rng.gen_range(20..300)))),
             Kind::Loss => (time, done(site.lose_packets(victim), "one in eight of its packets is dropped")),
             Kind::Clock => (Duration::ZERO, self.step_clock(victim, rng).await),
@@ -223,19 +230,27 @@ impl Nemesis<'_> {
         self.site.heal().map(|()| text)
     }
 
-    async fn kill_meta_leader(&mut self) -> Result<String, String> {
+    /// The host of the meta leader.
+    pub(super) async fn meta_leader(&self) -> Result<usize, String> {
         let admin = self.cluster.admin.as_ref().ok_or("there is no meta group")?;
         let leader = eventually(async || {
             let status: serde_json::Value = admin.json(&["status"]).await?;
             status["meta"]["leader"].as_u64().ok_or("the meta group has no leader".to_owned())
         });
         let name = format!("meta-{}", leader.await?);
-        let at =
-            self.site.hosts.iter().position(|host| host.name == name).ok_or("the meta leader is unknown")?;
+        self.site
+            .hosts
+            .iter()
+            .position(|host| host.name == name)
+            .ok_or("the meta leader is unknown".to_owned())
+    }
+
+    async fn kill_meta_leader(&mut self) -> Result<String, String> {
+        let at = self.meta_leader().await?;
         self.site.power_off(at).map_err(|why| why.to_string())?;
         sleep(self.flags.fault_time()).await;
         self.site.heal().map_err(|why| why.to_string())?;
-        Ok(format!("the host of {name}, the leader, died"))
+        Ok(format!("the host of {}, the leader, died", self.site.hosts[at].name))
     }
 
     async fn flap(&mut self, pairs: Vec<(usize, usize)>, rng: &mut SmallRng) -> io::Result<String> {

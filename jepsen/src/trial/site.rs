@@ -231,7 +231,8 @@ impl Site {
         match &self.network {
             Network::Namespaces(bed) => bed.disconnect(&self.hosts[at].name)?,
             Network::Loopback(_) => {
-                self.cut((0..self.hosts.len()).flat_map(|other| [(at, other), (other, at)]).collect())?
+                let pairs = (0..self.hosts.len()).flat_map(|other| [(at, other), (other, at)]);
+                self.cut(pairs.chain(self.cuts.iter().copied()).collect())?;
             }
         }
         self.kill(&[at]);
@@ -252,7 +253,8 @@ impl Site {
             Network::Loopback(proxy) => proxy.rules().cuts = pairs.iter().copied().collect(),
             // Frames go to an Ethernet address that nobody has, so the sender gets no error.
             Network::Namespaces(bed) => {
-                for at in 0..self.hosts.len() {
+                // A host that is off boots without any cut.
+                for at in (0..self.hosts.len()).filter(|at| self.hosts[*at].is_booted) {
                     let entry = |to: usize, prefix: &str| {
                         let ip = self.hosts[to].ip;
                         format!(

@@ -10,6 +10,7 @@ use capstan_jepsen::hosts;
 use capstan_jepsen::resp::info_field;
 use capstan_proto::env::{Random, RealRandom};
 use capstan_proto::slot::SLOTS;
+use capstan_proto::tls::{ClientOptions, Connector};
 use std::fs;
 use std::io::{self, Write};
 use std::os::unix::fs::OpenOptionsExt;
@@ -80,9 +81,15 @@ pub(super) fn means(flags: &Flags, program: &Path, dir: &Path) -> Means {
 /// A cluster that somebody else runs.
 pub(super) async fn find(flags: &Flags) -> Result<Cluster, String> {
     let auth = std::env::var("CAPSTAN_JEPSEN_PASSWORD").ok().map(|password| (flags.user.clone(), password));
+    if auth.is_none() && flags.user != "default" {
+        return Err("--user needs a password; put it into CAPSTAN_JEPSEN_PASSWORD".to_owned());
+    }
+    let (ca, cert, key) = (flags.cacert.clone(), flags.cert.clone(), flags.key.clone());
+    let trust = ClientOptions { ca, cert, key, server_name: flags.sni.clone(), insecure: false };
+    let tls = flags.tls.then(|| Connector::new(&trust)).transpose().map_err(|why| why.to_string())?;
     let mut cluster = Cluster {
         nodes: Vec::new(),
-        options: Options { auth, ..Options::default() },
+        options: Options { auth, tls, ..Options::default() },
         admin: None,
         shards: 0,
         tags: Vec::new(),
@@ -123,6 +130,16 @@ fn token() -> String {
     (0..4).fold(String::new(), |text, _| text + &format!("{:016x}", RealRandom.u64()))
 }
 
+/// Strict mode survives a power loss of every host only with `appendfsync always`, so such a run has it, unless it names another value.
+pub(super) fn with_needed_settings(flags: &Flags, kinds: &[Kind]) -> Flags {
+    let mut flags = flags.clone();
+    let is_given = flags.setting.iter().chain(&flags.node_setting).any(|(name, _)| name == "appendfsync");
+    if flags.is_strict() && kinds.contains(&Kind::PowerLoss) && !is_given {
+        flags.node_setting.push(("appendfsync".to_owned(), "always".to_owned()));
+    }
+    flags
+}
+
 /// Starts all servers. The data nodes are the first hosts.
 pub(super) async fn start(
     flags: &Flags,
@@ -131,7 +148,8 @@ pub(super) async fn start(
     dir: &Path,
 ) -> io::Result<(Site, Cluster)> {
     let program = program(flags).map_err(io::Error::other)?;
-    let count = usize::from(flags.shards * (flags.replicas + 1));
+    let (replicas, more) = flags.replicas();
+    let count = usize::from(flags.shards) * (replicas + 1) + more;
     let metas = (1..=META_SERVERS).filter(|_| means.is_capstan).map(|number| format!("meta-{number}"));
     let names = (1..=count).map(|number| format!("node-{number}")).chain(metas).collect();
     let mut site = Site::new(names, program.clone(), dir, flags.port).await?;
@@ -280,13 +298,17 @@ pub(super) async fn form(flags: &Flags, site: &mut Site, cluster: &Cluster) -> R
         eventually(answers).await??;
     }
     if let Some(admin) = &cluster.admin {
-        let (timeout, replicas) = (flags.node_timeout.to_string(), flags.replicas.to_string());
+        let (timeout, replicas) = (flags.node_timeout.to_string(), flags.replicas().0.to_string());
+        let (even, more) = cluster.nodes.split_at(cluster.nodes.len() - flags.replicas().1);
         eventually(async || admin.run(&["settings", "set", "cluster-node-timeout", &timeout]).await).await?;
         let create: Vec<&str> = ["create", "--yes", "--replicas", &replicas]
             .into_iter()
-            .chain(cluster.nodes.iter().map(String::as_str))
+            .chain(even.iter().map(String::as_str))
             .collect();
         eventually(async || admin.run(&create).await).await?;
+        for node in more {
+            eventually(async || admin.run(&["add-node", node, "--shard", "1"]).await).await?;
+        }
         // New settings need the newest feature level, which the group reaches by itself.
         let is_raised = async || {
             let status: serde_json::Value = admin.json(&["status"]).await?;

@@ -1,0 +1,105 @@
+//! Faults of several steps, each aimed at a rule that no single fault puts to the test. The caller lets the last step last, and heals it.
+
+use super::cluster::{Owner, eventually};
+use super::nemesis::{Nemesis, both_ways};
+use crate::facts;
+use rand::Rng;
+use rand::rngs::SmallRng;
+use rand::seq::SliceRandom;
+use std::io;
+use std::time::Duration;
+use tokio::time::{sleep, timeout};
+
+/// Beyond a node timeout, the time in which a cluster replaces a primary or stops waiting for a replica.
+const REACTION: Duration = Duration::from_millis(1500);
+
+impl Nemesis<'_> {
+    pub(super) fn others(&self, host: usize) -> Vec<usize> {
+        (0..self.site.hosts.len()).filter(|other| *other != host).collect()
+    }
+
+    /// The cuts that part each of these hosts from all others.
+    fn isolating(&self, hosts: &[usize]) -> Vec<(usize, usize)> {
+        hosts.iter().flat_map(|host| both_ways(&[*host], &self.others(*host))).collect()
+    }
+
+    fn reaction_time(&self) -> Duration {
+        Duration::from_millis(self.flags.node_timeout) + REACTION
+    }
+
+    /// The next meta leader has not granted the lease under which the primary still serves.
+    pub(super) async fn orphan_lease(&mut self, primary: usize, metas: &[usize]) -> io::Result<String> {
+        let leader = self.meta_leader().await.map_err(io::Error::other)?;
+        let voters: Vec<usize> = metas.iter().copied().filter(|meta| *meta != leader).collect();
+        // The old leader grants the lease until its very end.
+        self.site.cut(both_ways(&[primary], &voters))?;
+        self.site.kill(&[leader]);
+        Ok(format!(
+            "cut off from the meta servers as their leader {} was killed",
+            self.site.hosts[leader].name
+        ))
+    }
+
+    /// When the primary dies, the only replica that answers has missed its last writes.
+    pub(super) async fn stale_replica(
+        &mut self,
+        primary: usize,
+        mut current: Vec<usize>,
+        rng: &mut SmallRng,
+    ) -> io::Result<String> {
+        current.shuffle(rng);
+        let stale = current.pop().ok_or_else(|| io::Error::other("the shard has no replica"))?;
+        self.site.cut(both_ways(&[primary], &[stale]))?;
+        sleep(self.reaction_time()).await;
+        self.site.cut([both_ways(&[primary], &[stale]), self.isolating(&current)].concat())?;
+        self.site.power_off(primary)?;
+        let also = if current.is_empty() { "" } else { ", and the other replicas were cut off" };
+        Ok(format!("cut off from its replica {}; then its host died{also}", self.site.hosts[stale].name))
+    }
+
+    /// A migration is under way for long, and its target lacks the keys.
+    pub(super) async fn cut_move(
+        &mut self,
+        primary: usize,
+        replicas: &[usize],
+        owner: &Owner,
+        rng: &mut SmallRng,
+    ) -> io::Result<String> {
+        let is_foreign = |node: &usize| *node != primary && !replicas.contains(node);
+        let foreign: Vec<usize> = (0..self.cluster.nodes.len()).filter(is_foreign).collect();
+        self.site.cut(both_ways(&[primary], &foreign))?;
+        let healing = async {
+            sleep(self.flags.fault_time()).await;
+            self.site.heal()
+        };
+        let (moved, healed) = tokio::join!(self.cluster.move_slot(owner, rng.gen_range(0..1000)), healing);
+        healed.map(|()| format!("cut off from the other shards; {}", moved.unwrap_or_else(|why| why)))
+    }
+
+    /// The old primary comes back, and is the only candidate, when its successor has served for a moment.
+    pub(super) async fn failback(
+        &mut self,
+        primary: usize,
+        replicas: &[usize],
+        rng: &mut SmallRng,
+    ) -> io::Result<String> {
+        self.site.cut(self.isolating(&[primary]))?;
+        let cluster = self.cluster;
+        let replaced = eventually(async || {
+            for replica in replicas {
+                if facts::following(&cluster.text(&cluster.nodes[*replica], &["INFO", "replication"]).await?)
+                    .is_some()
+                {
+                    return Ok(());
+                }
+            }
+            Err(String::new())
+        });
+        if !matches!(timeout(2 * self.reaction_time(), replaced).await, Ok(Ok(()))) {
+            return Ok("cut off from all servers, and not replaced".to_owned());
+        }
+        sleep(Duration::from_millis(rng.gen_range(400..1000))).await;
+        self.site.cut(self.isolating(replicas))?;
+        Ok("cut off from all servers until it was replaced; then reconnected, as the rest of its shard was cut off".to_owned())
+    }
+}
