@@ -3,6 +3,7 @@
 //! There is one file for each group of `capstan --help`. A node's settings are flags too. They come from the table of
 //! settings, so a setting has the same name as a flag, in the environment, in TOML and in CONFIG.
 
+pub(crate) mod access;
 mod from_file;
 mod help;
 mod host;

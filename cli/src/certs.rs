@@ -1,6 +1,7 @@
 //! `capstan certs`: a CA, a server certificate and a client certificate that work together. It never overwrites a file.
 
 use crate::args::CertsArgs;
+use crate::args::access::{CLIENT_NAME, SERVER_NAME};
 use crate::output::{self, Ended};
 use capstan_proto::env::{Env, UnixMs};
 use capstan_proto::tls::common_name;
@@ -19,6 +20,8 @@ pub(crate) const SERVER_CERT: &str = "server.crt";
 pub(crate) const SERVER_KEY: &str = "server.key";
 const CLIENT_CERT: &str = "client.crt";
 const CLIENT_KEY: &str = "client.key";
+const ADMIN_CERT: &str = "admin.crt";
+const ADMIN_KEY: &str = "admin.key";
 
 /// The server certificate is always valid for these.
 const LOOPBACK: [&str; 3] = ["localhost", "127.0.0.1", "::1"];
@@ -39,6 +42,14 @@ pub(crate) fn run(args: &CertsArgs) -> Ended {
         args.dir.display(),
         args.days
     ));
+    if let Some(name) = &args.admin {
+        let (cert, key) = (at(ADMIN_CERT), at(ADMIN_KEY));
+        output::verbatim(format!("  an owner runs:  capstan access grant-cert '{name}' --role ROLE"));
+        output::verbatim(format!(
+            "  subcommands:    --tls-cert-file {cert} --tls-key-file {key} --tls-ca-cert-file {ca}"
+        ));
+        return Ended::Well;
+    }
     output::verbatim(format!(
         "  servers:  --tls-cert-file {cert} --tls-key-file {key} --tls-ca-cert-file {ca}"
     ));
@@ -64,7 +75,7 @@ pub(crate) fn make_for_dev(dir: &Path, now: UnixMs) -> Result<(), String> {
     // By rename, so that a crash never leaves half a set.
     let fresh = dir.with_extension("new");
     let _ = std::fs::remove_dir_all(&fresh);
-    make(&CertsArgs { dir: fresh.clone(), host: Vec::new(), days: CA_DAYS, ca: None }, now)?;
+    make(&CertsArgs { dir: fresh.clone(), host: Vec::new(), days: CA_DAYS, ca: None, admin: None }, now)?;
     std::fs::rename(&fresh, dir).map_err(|why| format!("{}: {why}", dir.display()))
 }
 
@@ -114,10 +125,14 @@ fn contents(args: &CertsArgs, now: UnixMs) -> Result<Vec<(&'static str, String)>
     let hosts = args.host.iter().map(ToString::to_string).filter(|host| !LOOPBACK.contains(&host.as_str()));
     let hosts = LOOPBACK.map(str::to_owned).into_iter().chain(hosts).collect();
     let both = vec![ExtendedKeyUsagePurpose::ServerAuth, ExtendedKeyUsagePurpose::ClientAuth];
-    let leaves = [
-        ("Capstan server", hosts, both, [SERVER_CERT, SERVER_KEY]),
-        ("Capstan client", Vec::new(), vec![ExtendedKeyUsagePurpose::ClientAuth], [CLIENT_CERT, CLIENT_KEY]),
-    ];
+    let client = |name, files| (name, Vec::new(), vec![ExtendedKeyUsagePurpose::ClientAuth], files);
+    let leaves = match args.admin.as_deref() {
+        Some(name) => vec![client(name, [ADMIN_CERT, ADMIN_KEY])],
+        None => vec![
+            (SERVER_NAME, hosts, both, [SERVER_CERT, SERVER_KEY]),
+            client(CLIENT_NAME, [CLIENT_CERT, CLIENT_KEY]),
+        ],
+    };
     for (name, hosts, purposes, [cert_file, key_file]) in leaves {
         let (mut leaf, key) = (params(name, hosts, now, args.days).map_err(failed)?, new_key()?);
         leaf.is_ca = IsCa::ExplicitNoCa;

@@ -5,7 +5,8 @@ use crate::certs;
 use crate::output::Ended;
 use capstan_node::config::{Config, Key};
 use capstan_proto::env::Env;
-use capstan_proto::tls::{ClientAuth, ClusterMode, Settings, Tls, TlsNet};
+use capstan_proto::rpc::login::TokenWay;
+use capstan_proto::tls::{ClientAuth, ClientOptions, ClusterMode, Connector, Settings, Tls, TlsNet};
 use std::path::Path;
 
 /// Where `capstan dev --tls` keeps its certificates, in its directory.
@@ -109,4 +110,26 @@ pub(crate) fn for_admin(ask: &crate::args::options::Ask) -> Result<Env, Ended> {
         return with_flags(Env::real(), &TlsArgs::in_directory(&dev, "optional"));
     }
     with_flags(Env::real(), &ask.tls)
+}
+
+/// The same for a subcommand with a token, which needs no certificate of its own, and how the token may travel.
+///
+/// Unlike between servers, the other side's name is always checked: whoever poses as a meta server would get the token.
+pub(crate) fn for_token(ask: &crate::args::options::Ask) -> Result<(Env, TokenWay), Ended> {
+    let given = |path: &Option<std::path::PathBuf>| path.clone().filter(|path| !path.as_os_str().is_empty());
+    let has_certificate = given(&ask.tls.tls_cert_file).is_some();
+    let env = if has_certificate { with_flags(Env::real(), &ask.tls)? } else { Env::real() };
+    let connector = |ca| {
+        let server_name = ask.tls.tls_peer_name.clone().filter(|name| !name.is_empty());
+        Connector::new(&ClientOptions { ca, server_name, ..ClientOptions::default() }).map_err(Ended::usage)
+    };
+    let dev = Path::new("./capstan-dev").join(DEV_DIRECTORY).join(certs::CA_CERT);
+    let way = match (ask.tls.tls_cluster.as_deref().map(ClusterMode::named), given(&ask.tls.tls_ca_cert_file))
+    {
+        (None, None) if dev.exists() => TokenWay::TlsOrLoopback(connector(Some(dev))?),
+        (None, None) | (Some(ClusterMode::No), _) => TokenWay::Loopback,
+        (Some(ClusterMode::Optional), ca) => TokenWay::TlsOrLoopback(connector(ca)?),
+        (None | Some(ClusterMode::Yes), ca) => TokenWay::Tls(connector(ca)?),
+    };
+    Ok((env, way))
 }

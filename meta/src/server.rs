@@ -12,23 +12,26 @@ use crate::members;
 use crate::monitor::Monitor;
 use crate::raft::wire::End;
 use crate::raft::{Found, Identity, Links, LogStore, Machine, MetaRaft, StoreToken};
-use crate::services::{AdminService, NodesService, RaftService, WatchService};
+use crate::services::{AdminService, Gate, HealthService, NodesService, RaftService, WatchService};
 use crate::state::{Body, Command};
 use capstan_proto::auth::{Secret, Service};
 use capstan_proto::env::{Env, FolderLock, Listener, Store};
 use capstan_proto::ids::{GroupId, RequestId};
 use capstan_proto::rpc::door::Door;
-use capstan_proto::rpc::transport::{MESSAGE_MAX, PING_EVERY, PING_TIMEOUT, incoming};
-use capstan_proto::rpc::v1;
+use capstan_proto::rpc::transport::{MESSAGE_MAX, PING_EVERY, PING_TIMEOUT, incoming, is_loopback};
+use capstan_proto::rpc::{DESCRIPTORS, v1};
 use std::io;
-use std::net::IpAddr;
 use std::path::PathBuf;
 use std::pin::Pin;
 use std::sync::{Arc, Weak};
 use std::time::Duration;
 use tokio::task::JoinSet;
+use tonic::service::Routes;
 use tonic::transport::Server;
+use tonic_health::pb::health_server::HealthServer;
 
+/// The largest request for health or reflection, which anybody may send.
+const OPEN_MESSAGE_MAX: usize = 4 << 10;
 /// After the stop open calls get so long to end.
 const DRAIN_LIMIT: Duration = Duration::from_millis(500);
 /// After the stop the store's writer gets so long to end, so that the folder can be opened again.
@@ -167,13 +170,6 @@ fn checked(mut config: MetaConfig) -> Result<MetaConfig, MetaError> {
     }
 }
 
-/// `localhost`, `127.x.y.z` or `[::1]`, with a port.
-fn is_loopback(listen: &str) -> bool {
-    let host = listen.rsplit_once(':').map_or(listen, |(host, _)| host);
-    let host = host.trim_start_matches('[').trim_end_matches(']');
-    host == "localhost" || host.parse::<IpAddr>().is_ok_and(|ip| ip.is_loopback())
-}
-
 async fn open(env: &Env, config: &MetaConfig) -> Result<(Arc<dyn FolderLock>, Opened), MetaError> {
     let folder = |error| MetaError::Folder { dir: config.dir.clone(), error };
     let dir = config.dir.clone();
@@ -235,16 +231,38 @@ async fn answer(door: Door, host: Arc<Host>, listener: Box<dyn Listener>, end: i
             $service.max_decoding_message_size(MESSAGE_MAX).max_encoding_message_size(MESSAGE_MAX)
         };
     }
+    let health =
+        HealthServer::new(HealthService(Arc::clone(&host))).max_decoding_message_size(OPEN_MESSAGE_MAX);
+    let routes = Routes::new(sized!(v1::raft_server::RaftServer::new(RaftService(Arc::clone(&host)))))
+        .add_service(sized!(v1::admin_server::AdminServer::new(AdminService::new(Arc::clone(&host)))))
+        .add_service(sized!(v1::nodes_server::NodesServer::new(NodesService(Arc::clone(&host)))))
+        .add_service(sized!(v1::watch_server::WatchServer::new(WatchService::new(Arc::clone(&host)))))
+        .add_service(health);
+    let gate = Gate::new(host, with_reflection(routes).prepare());
     let server = Server::builder()
         .http2_keepalive_interval(Some(PING_EVERY))
         .http2_keepalive_timeout(Some(PING_TIMEOUT))
-        .tcp_nodelay(true)
-        .add_service(sized!(v1::raft_server::RaftServer::new(RaftService(Arc::clone(&host)))))
-        .add_service(sized!(v1::admin_server::AdminServer::new(AdminService::new(Arc::clone(&host)))))
-        .add_service(sized!(v1::nodes_server::NodesServer::new(NodesService(Arc::clone(&host)))))
-        .add_service(sized!(v1::watch_server::WatchServer::new(WatchService::new(host))));
-    if let Err(error) = server.serve_with_incoming_shutdown(incoming(door, listener), end).await {
+        .tcp_nodelay(true);
+    if let Err(error) = server.serve_with_incoming_shutdown(gate, incoming(door, listener), end).await {
         tracing::error!(%error, "the listener has failed");
+    }
+}
+
+/// Adds both versions of gRPC reflection: older clients know only the first.
+fn with_reflection(routes: Routes) -> Routes {
+    let described = || {
+        tonic_reflection::server::Builder::configure()
+            .register_encoded_file_descriptor_set(DESCRIPTORS)
+            .register_encoded_file_descriptor_set(tonic_health::pb::FILE_DESCRIPTOR_SET)
+    };
+    match (described().build_v1alpha(), described().build_v1()) {
+        (Ok(alpha), Ok(stable)) => routes
+            .add_service(alpha.max_decoding_message_size(OPEN_MESSAGE_MAX))
+            .add_service(stable.max_decoding_message_size(OPEN_MESSAGE_MAX)),
+        (Err(error), _) | (_, Err(error)) => {
+            tracing::error!(%error, "gRPC reflection is not served");
+            routes
+        }
     }
 }
 

@@ -4,6 +4,7 @@
 //! Nothing here decides anything. `meta` decides, `node` serves; both speak in the words of this crate.
 #![forbid(unsafe_code)]
 
+pub mod access;
 pub mod auth;
 pub mod codec;
 pub mod env;

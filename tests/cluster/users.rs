@@ -2,6 +2,11 @@
 //!
 //! `CAPSTAN_ACL_ROUNDS` sets the number of changes under load. Every 25th is made while a node is paused, and takes a TTL.
 
+use capstan_proto::access::{Credential, Identity, Kind, Role, Token};
+use capstan_proto::env::{Env, RealRandom};
+use capstan_proto::rpc::login::{self, TokenWay};
+use capstan_proto::rpc::v1::{self, admin_client::AdminClient, watch_client::WatchClient};
+use capstan_tests::admin::{Admin, run};
 use capstan_tests::dev::{DevCluster, Shape};
 use capstan_tests::fleet::Fleet;
 use capstan_tests::ports::{free_port, local};
@@ -96,8 +101,63 @@ fn files_below(dir: &Path) -> Vec<PathBuf> {
     entries.flat_map(|path| if path.is_dir() { files_below(&path) } else { vec![path] }).collect()
 }
 
+/// All that the meta group tells the holder of a token, sent over loopback: State, Past, History and the start of Watch.
+fn told_to(cluster: &DevCluster, token: &str) -> String {
+    fn with<T>(token: &str, message: T) -> tonic::Request<T> {
+        let mut request = tonic::Request::new(message);
+        request.metadata_mut().insert("authorization", format!("Bearer {token}").parse().expect("ASCII"));
+        request
+    }
+    let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build().expect("a runtime");
+    let asking = async {
+        let channel =
+            login::for_token(&Env::real(), &TokenWay::Loopback, &cluster.admin.meta).expect("an address");
+        let (mut admin, mut watch) = (AdminClient::new(channel.clone()), WatchClient::new(channel));
+        let state = admin.state(with(token, Default::default())).await?.into_inner();
+        let past = admin.past(with(token, Default::default())).await?.into_inner();
+        let history = admin.history(with(token, Default::default())).await?.into_inner();
+        let request = with(token, v1::WatchRequest { level: u32::MAX, ..Default::default() });
+        let event = watch.watch(request).await?.into_inner().message().await?;
+        Ok::<_, tonic::Status>(format!("{state:?}{past:?}{history:?}{event:?}"))
+    };
+    runtime.block_on(asking).expect("the answers")
+}
+
+/// Creates and uses a token of each role, and an unknown one. Returns them all, and what the subcommands have printed.
+fn plant_tokens(cluster: &DevCluster, password_hash: &str) -> (Vec<String>, String) {
+    let stranger = Admin { secret: None, ..cluster.admin.clone() };
+    let (mut tokens, mut seen) = (Vec::new(), String::new());
+    for role in ["viewer", "operator", "owner"] {
+        let token = cluster.admin.run(&["access", "create-token", role, "--role", role]).1.trim().to_owned();
+        let told = told_to(cluster, &token);
+        assert_eq!(told.matches(password_hash).count(), if role == "owner" { 3 } else { 0 }, "{role}");
+        let stored = Credential::asked(
+            Identity::new(Kind::Token, role).expect("a name"),
+            Role::Viewer,
+            Token::from_text(&token).map(|token| token.hash()),
+        );
+        let token_hash = format!("{:?}", stored.stored().token_sha256);
+        assert!(!told.contains(&token_hash[2..token_hash.len() - 1]), "{role} is told a token's hash");
+        seen += &told;
+        tokens.push(token);
+    }
+    tokens.push(Token::draw(&RealRandom).reveal().to_owned());
+    for (token, code) in tokens.iter().zip([0, 0, 0, 1]) {
+        for line in ["history --json", "topology --json", "apply --export", "access whoami"] {
+            let mut command = stranger.command(&Vec::from_iter(line.split(' ')));
+            let (exit, out, errors) = run(command.env("CAPSTAN_TOKEN", token));
+            assert_eq!(exit, code, "{line}: {errors}");
+            assert!(!out.contains(password_hash), "{line}");
+            seen += &(out + &errors);
+        }
+    }
+    // A token in the place of its file is not repeated either.
+    seen += &run(stranger.command(&["status"]).env("CAPSTAN_TOKEN_FILE", &tokens[0])).2;
+    (tokens, seen + &admin(cluster, &["access", "list", "--json"]))
+}
+
 #[test]
-fn planted_passwords_are_found_nowhere_and_a_backup_carries_the_users() {
+fn planted_passwords_and_tokens_are_found_nowhere_and_a_backup_carries_the_users() {
     let cluster = DevCluster::start(Shape { shards: 1, replicas: 1, meta: 1 }, &[]).expect("a cluster");
     let [port, other] = [0, 1].map(|at| cluster.nodes()[at].port());
     let mut client = Talk::to(port);
@@ -128,18 +188,21 @@ fn planted_passwords_are_found_nowhere_and_a_backup_carries_the_users() {
     assert!(history.contains("created ACL user u"), "{history}");
     seen += &(history + &cluster.admin.run(&["check", "--json"]).1 + &cluster.output());
     let command_line = |pid| std::fs::read_to_string(format!("/proc/{pid}/cmdline")).unwrap_or_default();
+    let user = settled(&mut client, "ACL GETUSER u");
+    let hash = user.split(' ').find(|word| word.len() == 64).expect("a hash");
+    let (tokens, printed) = plant_tokens(&cluster, hash);
+    let has_secret = |text: &str| text.contains("planted") || tokens.iter().any(|token| text.contains(token));
+    seen += &printed;
     seen.extend(cluster.serving().into_values().map(command_line));
-    assert!(!seen.contains("planted"), "{seen}");
+    assert!(!has_secret(&seen), "{seen}");
 
     let backup = cluster.folder().join("backup").display().to_string();
     admin(&cluster, &["backup", "create", &backup]);
-    let user = settled(&mut client, "ACL GETUSER u");
-    let hash = user.split(' ').find(|word| word.len() == 64).expect("a hash");
     let mut with_hash = 0;
     for path in files_below(&cluster.folder()) {
         let (Ok(bytes), Ok(facts)) = (std::fs::read(&path), path.metadata()) else { continue };
         let text = String::from_utf8_lossy(&bytes);
-        assert!(!text.contains("planted"), "{}", path.display());
+        assert!(!has_secret(&text), "{}", path.display());
         with_hash += usize::from(text.contains(hash));
         assert!(!text.contains(hash) || facts.permissions().mode() & 0o777 == 0o600, "{}", path.display());
     }

@@ -3,19 +3,21 @@
 //! A request that changes something keeps its id through all tries, so that it is done once. It decides what an
 //! error says about the request: nothing was sent, it was refused, or its outcome is unknown.
 
+use super::login::{self, Bearer, Login};
 use crate::args::options::Ask;
 use crate::keeper::META_OFFSET;
+use crate::logging;
 use crate::output::{Code, Ended};
-use crate::{logging, secret};
 use capstan_proto::auth::{AuthError, Secret};
 use capstan_proto::env::{BoxFuture, Env};
 use capstan_proto::ids::RequestId;
 use capstan_proto::rpc::convert::BadMessage;
-use capstan_proto::rpc::transport::{self, BadAddress, DIAL_LIMIT, MESSAGE_MAX};
+use capstan_proto::rpc::transport::{BadAddress, DIAL_LIMIT, MESSAGE_MAX};
 use capstan_proto::rpc::v1::admin_client::AdminClient;
 use capstan_proto::rpc::{redirect, v1};
 use std::collections::BTreeMap;
 use std::time::Duration;
+use tonic::service::interceptor::InterceptedService;
 use tonic::transport::Channel;
 use tonic::{Response, Status};
 
@@ -27,6 +29,8 @@ const TRY_MIN: Duration = Duration::from_millis(2500);
 const ROUND_PAUSE: Duration = Duration::from_millis(100);
 /// The user is told after this long that no connection has succeeded.
 const WARN_AFTER: Duration = Duration::from_secs(1);
+const NEEDS_LOGIN: &str =
+    "the server requires the cluster secret: pass --secret-file, or an admin token with --token-file";
 
 /// Why the group gave no answer that could be used.
 #[derive(Debug, thiserror::Error)]
@@ -81,7 +85,7 @@ enum Answer<T> {
 /// Asks one meta group. Cheap to make: it connects when it asks.
 pub(crate) struct Client {
     env: Env,
-    secret: Secret,
+    login: Login,
     addresses: Vec<String>,
     channels: BTreeMap<String, Channel>,
     leader: Option<String>,
@@ -92,19 +96,24 @@ pub(crate) struct Client {
 
 const _: () = assert!(TRY_MIN.as_millis() > DIAL_LIMIT.as_millis());
 
+type Admin = AdminClient<InterceptedService<Channel, Bearer>>;
 /// One call, made anew for every try.
-type Call<T> = dyn Fn(AdminClient<Channel>) -> BoxFuture<'static, Result<Response<T>, Status>> + Send + Sync;
+type Call<T> = dyn Fn(Admin) -> BoxFuture<'static, Result<Response<T>, Status>> + Send + Sync;
 
 impl Client {
     /// A client of the group that has servers at these addresses.
     pub(crate) fn new(env: Env, secret: Secret, addresses: Vec<String>, timeout: Duration) -> Self {
-        Self { env, secret, addresses, channels: BTreeMap::new(), leader: None, timeout, warns: false }
+        Self::with_login((env, Login::Secret(secret)), addresses, timeout)
+    }
+
+    fn with_login((env, login): (Env, Login), addresses: Vec<String>, timeout: Duration) -> Self {
+        Self { env, login, addresses, channels: BTreeMap::new(), leader: None, timeout, warns: false }
     }
 
     /// The cluster state. Linearizable: not older than the question; else what any server has.
     pub(crate) async fn state(&mut self, linearizable: bool) -> Result<v1::StateReply, AskError> {
         let request = v1::StateRequest { linearizable };
-        let call = move |mut admin: AdminClient<Channel>| -> BoxFuture<'static, _> {
+        let call = move |mut admin: Admin| -> BoxFuture<'static, _> {
             Box::pin(async move { admin.state(request).await })
         };
         self.read(&call).await
@@ -115,7 +124,7 @@ impl Client {
         &mut self,
         request: v1::HistoryRequest,
     ) -> Result<v1::HistoryReply, AskError> {
-        let call = move |mut admin: AdminClient<Channel>| -> BoxFuture<'static, _> {
+        let call = move |mut admin: Admin| -> BoxFuture<'static, _> {
             let request = request.clone();
             Box::pin(async move { admin.history(request).await })
         };
@@ -124,7 +133,7 @@ impl Client {
 
     /// The cluster state as it was.
     pub(crate) async fn past(&mut self, request: v1::PastRequest) -> Result<v1::PastReply, AskError> {
-        let call = move |mut admin: AdminClient<Channel>| -> BoxFuture<'static, _> {
+        let call = move |mut admin: Admin| -> BoxFuture<'static, _> {
             Box::pin(async move { admin.past(request).await })
         };
         self.read(&call).await
@@ -132,15 +141,31 @@ impl Client {
 
     /// The meta servers.
     pub(crate) async fn members(&mut self) -> Result<v1::MembersReply, AskError> {
-        let call = |mut admin: AdminClient<Channel>| -> BoxFuture<'static, _> {
+        let call = |mut admin: Admin| -> BoxFuture<'static, _> {
             Box::pin(async move { admin.members(v1::MembersRequest {}).await })
+        };
+        self.read(&call).await
+    }
+
+    /// How this client has logged in.
+    pub(super) async fn who_am_i(&mut self) -> Result<v1::Credential, AskError> {
+        let call = |mut admin: Admin| -> BoxFuture<'static, _> {
+            Box::pin(async move { admin.who_am_i(v1::WhoAmIRequest {}).await })
+        };
+        self.read(&call).await
+    }
+
+    /// The admin tokens and certificate names.
+    pub(super) async fn credentials(&mut self) -> Result<v1::CredentialsReply, AskError> {
+        let call = |mut admin: Admin| -> BoxFuture<'static, _> {
+            Box::pin(async move { admin.credentials(v1::CredentialsRequest {}).await })
         };
         self.read(&call).await
     }
 
     /// What became of a request.
     pub(crate) async fn outcome(&mut self, request: RequestId) -> Result<v1::OutcomeReply, AskError> {
-        let call = move |mut admin: AdminClient<Channel>| -> BoxFuture<'static, _> {
+        let call = move |mut admin: Admin| -> BoxFuture<'static, _> {
             let request = v1::OutcomeRequest { request_id: request.0.to_vec().into() };
             Box::pin(async move { admin.outcome(request).await })
         };
@@ -160,7 +185,7 @@ impl Client {
             obeys: None,
             verb: Some(v1::Verb { verb: Some(verb) }),
         };
-        let call = move |mut admin: AdminClient<Channel>| -> BoxFuture<'static, _> {
+        let call = move |mut admin: Admin| -> BoxFuture<'static, _> {
             let message = message.clone();
             Box::pin(async move { admin.propose(message).await })
         };
@@ -186,7 +211,7 @@ impl Client {
             author: author.to_owned(),
             change: Some(change),
         };
-        let call = move |mut admin: AdminClient<Channel>| -> BoxFuture<'static, _> {
+        let call = move |mut admin: Admin| -> BoxFuture<'static, _> {
             let message = message.clone();
             Box::pin(async move { admin.change_members(message).await })
         };
@@ -195,7 +220,7 @@ impl Client {
 
     /// Asks for the floor for a rolling restart, or has a process go on as the program that now lies at its path.
     pub(crate) async fn renew(&mut self, message: v1::RenewRequest) -> Result<v1::RenewReply, AskError> {
-        let call = move |mut admin: AdminClient<Channel>| -> BoxFuture<'static, _> {
+        let call = move |mut admin: Admin| -> BoxFuture<'static, _> {
             let message = message.clone();
             Box::pin(async move { admin.renew(message).await })
         };
@@ -272,7 +297,7 @@ impl Client {
             Ok(channel) => channel,
             Err(bad) => return Answer::Refused(bad.to_string()),
         };
-        let admin = AdminClient::new(channel)
+        let admin = AdminClient::with_interceptor(channel, self.login.bearer())
             .max_decoding_message_size(MESSAGE_MAX)
             .max_encoding_message_size(MESSAGE_MAX);
         // Long enough for a connection to fail by itself: only then it is known that nothing was sent.
@@ -290,13 +315,13 @@ impl Client {
 
     /// Its TLS credentials, for the client ports of data nodes.
     pub(crate) fn connector(&self) -> Option<capstan_proto::tls::Connector> {
-        self.env.net.tls().map(|tls| tls.connector())
+        self.env.net.tls().map(|tls| tls.connector()).or_else(|| self.login.connector())
     }
 
     /// Says what to do about a connection that failed for this reason.
     fn with_advice(&self, why: String) -> String {
-        match (why.contains(&AuthError::OneSided.to_string()), self.secret.is_set()) {
-            (true, false) => "the server requires the cluster secret: pass --secret-file".to_owned(),
+        match (why.contains(&AuthError::OneSided.to_string()), self.login.has_secret()) {
+            (true, false) => NEEDS_LOGIN.to_owned(),
             (true, true) => "the server runs without a cluster secret, but this command has read one (see --secret-file in --help)".to_owned(),
             (false, _) if why.contains(&AuthError::Mismatch.to_string()) || why.contains("TLS") => why,
             (false, _) => format!("{why}. Check that --meta names running meta servers (default port 7050), not data nodes"),
@@ -307,7 +332,7 @@ impl Client {
         if let Some(channel) = self.channels.get(address) {
             return Ok(channel.clone());
         }
-        let channel = transport::channel(&self.env, &self.secret, address)?;
+        let channel = self.login.channel(&self.env, address)?;
         self.channels.insert(address.to_owned(), channel.clone());
         Ok(channel)
     }
@@ -336,12 +361,31 @@ fn judge<T>(status: &Status) -> Answer<T> {
 
 /// A client for the meta servers that the flags or the environment name, else for those of the dev cluster.
 pub(super) fn connect(ask: &Ask) -> Result<Client, Ended> {
-    let secret = secret::read_or_dev(ask.secret_file.as_deref())?;
+    connect_as(ask, Login::of(ask)?)
+}
+
+/// The same for a subcommand that goes on to the peer ports of data nodes, and so needs the cluster secret.
+pub(super) async fn connect_with_secret(ask: &Ask) -> Result<Client, Ended> {
+    let mut client = connect_as(ask, Login::for_peer_ports(ask)?)?;
+    // Only the servers know whether they have a secret. Any other error is left to the subcommand's own first request.
+    if !client.login.has_secret() {
+        let call = |mut admin: Admin| -> BoxFuture<'static, _> {
+            Box::pin(async move { admin.members(v1::MembersRequest {}).await })
+        };
+        let first = client.addresses.first().cloned().unwrap_or_default();
+        if matches!(client.try_one(&first, &call, Duration::ZERO).await, Answer::Nothing { why, .. } if why == NEEDS_LOGIN)
+        {
+            return Err(login::needs_secret());
+        }
+    }
+    Ok(client)
+}
+
+fn connect_as(ask: &Ask, login: (Env, Login)) -> Result<Client, Ended> {
     let given = Vec::from_iter(ask.meta.iter().filter(|address| !address.is_empty()).cloned());
     let addresses = if given.is_empty() { dev_addresses() } else { given };
     addresses.iter().try_for_each(|address| host_and_port(address)).map_err(Ended::usage)?;
-    let client =
-        Client::new(crate::tls::for_admin(ask)?, secret, addresses, Duration::from_secs(ask.timeout));
+    let client = Client::with_login(login, addresses, Duration::from_secs(ask.timeout));
     Ok(Client { warns: true, ..client })
 }
 

@@ -34,9 +34,9 @@ pub(super) fn left_behind(command: &AdminCommand, now: UnixMs) -> Ended {
             "steps in progress continue (`capstan migrations`), and no others start; run the same command again to resume"
         }
         AdminCommand::Scaling(Scaling::Join(_) | Scaling::AddSlots(_))
-        | AdminCommand::Maintenance(Maintenance::Settings(_) | Maintenance::Meta(_)) => {
-            "the change may have been applied: see `capstan history`"
-        }
+        | AdminCommand::Maintenance(
+            Maintenance::Settings(_) | Maintenance::Access(_) | Maintenance::Meta(_),
+        ) => "the change may have been applied: see `capstan history`",
         AdminCommand::Maintenance(Maintenance::Failover(_)) => {
             "a failover that has started continues; `capstan failover SHARD --end` cancels it"
         }

@@ -13,6 +13,7 @@ mod health;
 mod in_sync;
 mod interrupt;
 mod levels;
+mod login;
 mod maintenance;
 mod migration;
 mod monitoring;

@@ -16,6 +16,8 @@ pub(crate) enum MaintenanceCommand {
     RollingRestart(RestartArgs),
     /// Show or change cluster-wide settings
     Settings(SettingsArgs),
+    /// Manage admin tokens, and the roles of client certificates
+    Access(super::access::AccessArgs),
     /// Declare a node permanently lost, and give up the data that only it had
     Lost(LostArgs),
     /// Look up the result of a request that ended with exit code 3

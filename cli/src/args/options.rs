@@ -13,6 +13,9 @@ pub(crate) struct Ask {
     /// File with the cluster secret [default: ./capstan-dev/secret, if it exists]
     #[arg(long, global = true, env = "CAPSTAN_SECRET_FILE", value_name = "FILE")]
     pub(crate) secret_file: Option<PathBuf>,
+    /// File with an admin token, used instead of the secret; CAPSTAN_TOKEN may hold the token itself
+    #[arg(long, global = true, env = "CAPSTAN_TOKEN_FILE", hide_env_values = true, value_name = "FILE")]
+    pub(crate) token_file: Option<PathBuf>,
     /// Print JSON
     #[arg(long, global = true)]
     pub(crate) json: bool,

@@ -57,4 +57,7 @@ pub(crate) struct CertsArgs {
     /// Sign with the CA that `capstan certs` has made in this directory, instead of a new one
     #[arg(long, value_name = "DIR")]
     pub(crate) ca: Option<PathBuf>,
+    /// Make only admin.crt and admin.key: a client certificate with this name, for `capstan access grant-cert`
+    #[arg(long, value_name = "NAME", requires = "ca", conflicts_with = "host", value_parser = super::access::new_admin)]
+    pub(crate) admin: Option<String>,
 }

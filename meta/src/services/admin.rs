@@ -4,6 +4,7 @@
 //! names the one that does. An unknown outcome is said to be unknown ([`tonic::Code::Unknown`]); the same request id
 //! asks again. Reads that must not be stale are confirmed by a quorum first.
 
+use super::access::{self, Caller};
 use super::settled::settled;
 use super::{layout, lost, past, read_status, refused, restart, users};
 use crate::controller::{Begun, FailoverKind, FailoverWish};
@@ -121,6 +122,7 @@ fn body(verb: v1::Verb, who: &str) -> Result<Body, Status> {
             migration: id.try_into().map_err(bad)?,
             end: End::Undone { why: format!("requested by {who}") },
         },
+        v1::verb::Verb::Access(change) => Body::Access(change.try_into().map_err(bad)?),
         v1::verb::Verb::Libraries(change) => Body::Libraries(change.try_into().map_err(bad)?),
         v1::verb::Verb::Users(change) => Body::Users(change.try_into().map_err(bad)?),
         v1::verb::Verb::Failover(_) | v1::verb::Verb::Lost(_) | v1::verb::Verb::Restore(_) => {
@@ -155,7 +157,7 @@ async fn judge(seated: &Seated, verb: v1::Verb, who: &str) -> Result<Judged, Sta
         {
             return Ok(Err(rejection));
         }
-        if let Body::Libraries(_) | Body::Users(_) = &body
+        if let Body::Access(_) | Body::Libraries(_) | Body::Users(_) = &body
             && let Err(rejection) = crate::maintenance::await_level(&seated.raft, Level::SIXTH).await
         {
             return Ok(Err(rejection));
@@ -318,7 +320,7 @@ impl v1::admin_server::Admin for AdminService {
         &self,
         request: Request<v1::ProposeRequest>,
     ) -> Result<Response<v1::ProposeReply>, Status> {
-        let v1::ProposeRequest { request_id: id, author, verb, obeys } = request.into_inner();
+        let v1::ProposeRequest { request_id: id, author, verb, obeys } = access::admit(request).await?;
         let id = request_id(&id)?;
         let seated = self.host.in_group()?;
         let raft = &seated.raft;
@@ -381,6 +383,7 @@ impl v1::admin_server::Admin for AdminService {
         &self,
         request: Request<v1::OutcomeRequest>,
     ) -> Result<Response<v1::OutcomeReply>, Status> {
+        Caller::of(&request)?;
         let request = request_id(&request.into_inner().request_id)?;
         let raft = &self.host.in_group()?.raft;
         raft.read_index().await.map_err(read_status)?;
@@ -391,10 +394,12 @@ impl v1::admin_server::Admin for AdminService {
 
     async fn state(&self, request: Request<v1::StateRequest>) -> Result<Response<v1::StateReply>, Status> {
         let seated = self.host.in_group()?;
-        if request.into_inner().linearizable {
+        if request.get_ref().linearizable {
             seated.raft.read_index().await.map_err(read_status)?;
         }
-        Ok(Response::new(state(seated)))
+        let mut reply = state(seated);
+        Caller::of(&request)?.conceal(&mut reply.rows);
+        Ok(Response::new(reply))
     }
 
     async fn history(
@@ -405,22 +410,29 @@ impl v1::admin_server::Admin for AdminService {
         if request.get_ref().linearizable {
             seated.raft.read_index().await.map_err(read_status)?;
         }
+        Caller::of(&request)?;
         Ok(Response::new(history(seated, request.get_ref())))
     }
 
     async fn past(&self, request: Request<v1::PastRequest>) -> Result<Response<v1::PastReply>, Status> {
-        let (raft, request) = (&self.host.in_group()?.raft, request.into_inner());
-        if request.linearizable {
+        let (raft, asked) = (&self.host.in_group()?.raft, *request.get_ref());
+        if asked.linearizable {
             raft.read_index().await.map_err(read_status)?;
         }
         // The way back may be megabytes long, and no heartbeat is to wait behind it.
         let _alone = self.looking_back.lock().await;
         let state = raft.state();
-        let answer = tokio::task::spawn_blocking(move || past::answer(&state, request.at)).await;
-        answer.map_err(|why| Status::unavailable(why.to_string()))?.map(Response::new).map_err(bad)
+        let answer = tokio::task::spawn_blocking(move || past::answer(&state, asked.at)).await;
+        let mut reply = answer.map_err(|why| Status::unavailable(why.to_string()))?.map_err(bad)?;
+        Caller::of(&request)?.conceal(&mut reply.rows);
+        Ok(Response::new(reply))
     }
 
-    async fn members(&self, _: Request<v1::MembersRequest>) -> Result<Response<v1::MembersReply>, Status> {
+    async fn members(
+        &self,
+        request: Request<v1::MembersRequest>,
+    ) -> Result<Response<v1::MembersReply>, Status> {
+        Caller::of(&request)?;
         Ok(Response::new(members::show(&self.host.in_group()?.raft).await))
     }
 
@@ -428,7 +440,7 @@ impl v1::admin_server::Admin for AdminService {
         &self,
         request: Request<v1::ChangeMembersRequest>,
     ) -> Result<Response<v1::MembersReply>, Status> {
-        let request = request.into_inner();
+        let request = access::admit(request).await?;
         request_id(&request.request_id)?;
         let wanted = change(request.change)?;
         let raft = &self.host.in_group()?.raft;
@@ -442,34 +454,27 @@ impl v1::admin_server::Admin for AdminService {
     }
 
     async fn renew(&self, request: Request<v1::RenewRequest>) -> Result<Response<v1::RenewReply>, Status> {
-        restart::renew(&self.host, request.into_inner()).await.map(Response::new)
+        restart::renew(&self.host, access::admit(request).await?).await.map(Response::new)
+    }
+
+    async fn who_am_i(
+        &self,
+        request: Request<v1::WhoAmIRequest>,
+    ) -> Result<Response<v1::Credential>, Status> {
+        Ok(Response::new(Caller::of(&request)?.shown()))
+    }
+
+    async fn credentials(
+        &self,
+        request: Request<v1::CredentialsRequest>,
+    ) -> Result<Response<v1::CredentialsReply>, Status> {
+        let raft = &self.host.in_group()?.raft;
+        raft.read_index().await.map_err(read_status)?;
+        Caller::of(&request)?;
+        let credentials = raft.state().credentials().iter().map(|it| it.shown()).collect();
+        Ok(Response::new(v1::CredentialsReply { credentials }))
     }
 }
 
 #[cfg(test)]
-mod tests {
-    use super::*;
-    use capstan_proto::rpc::v1::finished_request::Outcome as Wire;
-
-    fn told(outcome: &Outcome) -> (v1::ProposeReply, Option<Wire>) {
-        let mut reply = reply(outcome, false, Version::default());
-        let all = reply.finished.take().and_then(|finished| finished.outcome);
-        (reply, all)
-    }
-
-    #[test]
-    fn a_sender_of_the_first_release_and_one_of_today_are_told_the_same() {
-        let done = |done| Outcome::Done { version: Version::default(), done };
-        let (first, all) = told(&done(Done::AttemptBegun { attempt: AttemptId(3) }));
-        assert_eq!((first.done, first.attempt, all), (true, 3, Some(Wire::AttemptBegun(3))));
-        let clamped_from = Some("10".to_owned());
-        let (first, all) = told(&done(Done::SettingStored { value: "3000".into(), clamped_from }));
-        assert_eq!(first.note, "10 is out of bounds: set to 3000");
-        assert!(matches!(all, Some(Wire::Setting(setting)) if setting.value == "3000"));
-        let node = NodeId([7; 20]);
-        let (first, all) = told(&Outcome::Rejected(Rejection::UnknownNode { node }));
-        let Some(Wire::Refused(refusal)) = all else { panic!("{all:?}") };
-        assert_eq!((first.rejected_code, first.rejected_why), (refusal.code, refusal.text));
-        assert_eq!(refusal.redis, format!("Unknown node {node}"));
-    }
-}
+mod tests;

@@ -1,7 +1,9 @@
 //! The RPC services of a meta server: thin shells that check what arrives, ask [`crate::raft::MetaRaft`] or the
 //! controller, and answer. They decide nothing.
 
+mod access;
 mod admin;
+mod health;
 mod layout;
 mod lost;
 mod nodes;
@@ -12,7 +14,9 @@ mod settled;
 mod users;
 mod watch;
 
+pub(crate) use access::Gate;
 pub(crate) use admin::AdminService;
+pub(crate) use health::HealthService;
 pub(crate) use nodes::NodesService;
 pub(crate) use raft::RaftService;
 pub(crate) use watch::WatchService;

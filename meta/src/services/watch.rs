@@ -6,6 +6,7 @@
 
 mod pace;
 
+use super::access::Caller;
 use crate::group_fencing;
 use crate::host::Host;
 use crate::raft::{Change, MetaRaft, Start};
@@ -24,6 +25,8 @@ use tonic::{Request, Response, Status};
 
 /// Watchers at a time: every data node has one, and some people do.
 const WATCHERS_MAX: usize = 8192;
+/// Watchers without the cluster secret have places of their own, so that they cannot keep a node from watching.
+const GUEST_WATCHERS_MAX: usize = 512;
 /// Events on their way to one watcher.
 const ON_THE_WAY: usize = 16;
 /// An event takes in no further change beyond so many rows.
@@ -37,11 +40,14 @@ const BEHIND_LOOK_EVERY: Duration = Duration::from_millis(50);
 pub(crate) struct WatchService {
     host: Arc<Host>,
     places: Arc<Semaphore>,
+    guest_places: Arc<Semaphore>,
 }
 
 impl WatchService {
     pub(crate) fn new(host: Arc<Host>) -> Self {
-        Self { host, places: Arc::new(Semaphore::new(WATCHERS_MAX)) }
+        let [places, guest_places] =
+            [WATCHERS_MAX, GUEST_WATCHERS_MAX].map(|it| Arc::new(Semaphore::new(it)));
+        Self { host, places, guest_places }
     }
 }
 
@@ -52,16 +58,20 @@ impl v1::watch_server::Watch for WatchService {
     type WatchStream = Pin<Box<dyn Stream<Item = Result<v1::WatchEvent, Status>> + Send>>;
 
     async fn watch(&self, request: Request<v1::WatchRequest>) -> Result<Response<Self::WatchStream>, Status> {
-        let request = request.into_inner();
+        let (caller, request) = (Caller::of(&request)?, request.into_inner());
         let from = request.from.map(|from| Version { generation: from.generation, index: from.index });
         let raft = self.host.in_group()?.raft.clone();
         group_fencing::answers(&raft.state(), request.obeys.as_ref(), self.host.env.rules)
             .map_err(Status::unavailable)?;
         let (node, places) = (NodeId::from_slice(&request.node).ok(), Arc::clone(&self.places));
-        let watcher = Watcher { raft, node, places, from, reads: Level::announced(request.level) };
+        let (own_places, most) = match caller {
+            Caller::Secret => (&self.places, WATCHERS_MAX),
+            Caller::Admin(_) => (&self.guest_places, GUEST_WATCHERS_MAX),
+        };
+        let watcher = Watcher { caller, raft, node, places, from, reads: Level::announced(request.level) };
         watcher.level()?;
-        let full = |_| Status::resource_exhausted(format!("the limit of {WATCHERS_MAX} watchers is reached"));
-        let place = Arc::clone(&self.places).try_acquire_owned().map_err(full)?;
+        let full = |_| Status::resource_exhausted(format!("the limit of {most} watchers is reached"));
+        let place = Arc::clone(own_places).try_acquire_owned().map_err(full)?;
         let (events, stream) = mpsc::channel(ON_THE_WAY);
         let mut stopping = self.host.stopping();
         tokio::spawn(async move {
@@ -84,6 +94,7 @@ impl v1::watch_server::Watch for WatchService {
 
 /// Who watches, from where on, and what it can read.
 struct Watcher {
+    caller: Caller,
     raft: MetaRaft,
     /// None for a tool: it gets every change on its own.
     node: Option<NodeId>,
@@ -106,12 +117,15 @@ impl Watcher {
 
     /// Changes that follow each other, as one event.
     async fn send(&self, events: &Events, changes: &[Change], whole: bool) -> Result<(), Status> {
+        // Asked after the changes were applied, so nothing that follows a revocation is sent.
+        self.caller.is_valid()?;
+        let rows = changes.iter().flat_map(|change| change.rows.iter().zip(change.encoded()));
         let event = v1::WatchEvent {
             // Asked after the changes were applied, so it is their own level or a later one.
             needs: self.level()?.0,
             version: changes.last().map(|last| (&last.version).into()),
             whole,
-            rows: changes.iter().flat_map(Change::encoded).cloned().collect(),
+            rows: rows.filter(|(row, _)| self.caller.may_see(row)).map(|(_, bytes)| bytes.clone()).collect(),
         };
         send(events, event).await
     }
@@ -171,7 +185,11 @@ async fn send(events: &Events, event: v1::WatchEvent) -> Result<(), Status> {
 
 /// Serves one watcher until it ends; the status says why.
 async fn serve(watcher: &Watcher, events: &Events, _place: OwnedSemaphorePermit) -> Option<Status> {
-    follow(watcher, events).await.err()
+    tokio::select! {
+        biased;
+        ended = follow(watcher, events) => ended.err(),
+        why = watcher.caller.revoked() => Some(why),
+    }
 }
 
 async fn follow(watcher: &Watcher, events: &Events) -> Result<(), Status> {

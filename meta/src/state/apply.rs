@@ -11,8 +11,8 @@ use super::planted::{Bug, Switches};
 use super::rejection::Rejection;
 use super::requests::{Digest, Finished};
 use super::{
-    State, asked, failover, layout, levels, libraries, members, migrations, notes, past, planned, replicas,
-    restore, settings, slots, touched, users,
+    State, access, asked, failover, layout, levels, libraries, members, migrations, notes, past, planned,
+    replicas, restore, settings, slots, touched, users,
 };
 use capstan_proto::codec;
 use capstan_proto::env::UnixMs;
@@ -147,6 +147,7 @@ impl State {
             }
             Body::Layout(change) => layout::judge(self, change, command.request, rules),
             Body::Restore(what) => restore::judge(self, what, rules),
+            Body::Access(change) => access::judge(self, change, command),
             Body::Libraries(change) => libraries::judge(self, change),
             Body::Users(change) => users::judge(self, change),
             // A message holds neither.
@@ -177,6 +178,9 @@ impl State {
             self.requests.reword();
         }
         self.latest = self.latest.max(command.at);
+        if let Some(credentials) = change.credentials {
+            self.credentials = credentials;
+        }
         self.lowered = change.lowered.or(self.lowered);
         self.shards_founded = self.shards_founded.saturating_add(change.founds);
         if let Some((shard, what)) = change.noted {

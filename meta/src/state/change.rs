@@ -2,6 +2,7 @@
 //!
 //! It decides nothing but how long a text may be.
 
+use super::access::Credentials;
 use super::command::Noted;
 use super::history::Subject;
 use super::outcome::Done;
@@ -28,6 +29,8 @@ pub(super) struct Change {
     pub(super) noted: Option<(ShardId, Noted)>,
     /// The generation that begins with it (►20).
     pub(super) generation: Option<u64>,
+    /// The admin credentials from now on.
+    pub(super) credentials: Option<Credentials>,
 }
 
 /// The part of an event that the command's own kind knows. For people: two releases may word it differently, so no
@@ -60,7 +63,16 @@ impl EventText {
 impl Change {
     /// What was asked for is so already.
     pub(super) fn nothing(done: Done) -> Self {
-        Self { done, rows: Vec::new(), told: None, lowered: None, founds: 0, noted: None, generation: None }
+        Self {
+            done,
+            rows: Vec::new(),
+            told: None,
+            lowered: None,
+            founds: 0,
+            noted: None,
+            generation: None,
+            credentials: None,
+        }
     }
 
     /// Changed rows and an event.

@@ -226,6 +226,9 @@ pub enum Body {
     /// A fresh group goes on from the last state of a lost one (►20).
     #[serde(skip)]
     Restore(Box<Restore>),
+    /// A token or a certificate name gets a role, or loses it.
+    #[serde(skip)]
+    Access(capstan_proto::access::AccessChange),
     /// Libraries of functions are loaded or deleted.
     #[serde(skip)]
     Libraries(LibraryChange),

@@ -95,6 +95,7 @@ impl Message {
             Deed::Layout(change) => Body::Layout(change.try_into()?),
             Deed::MoveReplica(what) => Body::MoveReplica(what.try_into()?),
             Deed::Restore(what) => Body::Restore(Box::new(what.try_into()?)),
+            Deed::Access(change) => Body::Access(change.try_into()?),
             Deed::Libraries(change) => Body::Libraries(change.try_into()?),
             Deed::Users(change) => Body::Users(change.try_into()?),
             Deed::Asked(asked) => {
@@ -137,9 +138,8 @@ fn deed(body: &Body) -> Option<(Level, Deed)> {
             (Level::SECOND, Deed::Evict(v1::Eviction { node, incarnation, why: why.clone() }))
         }
         Body::Exited { node, token, exit } => {
-            let exited =
-                v1::DeadRequest { node: id(node), token: token.0.to_vec().into(), exit: Some(*exit) };
-            (Level::SIXTH, Deed::Exited(exited))
+            let (node, token) = (id(node), token.0.to_vec().into());
+            (Level::SIXTH, Deed::Exited(v1::DeadRequest { node, token, exit: Some(*exit) }))
         }
         Body::InitSetting { node, name, value } => {
             let setting = v1::InitialSetting { node: id(node), name: name.clone(), value: value.clone() };
@@ -148,6 +148,7 @@ fn deed(body: &Body) -> Option<(Level, Deed)> {
         Body::Layout(change) => (Level::SIXTH, Deed::Layout(change.into())),
         Body::MoveReplica(what) => (Level::FOURTH, Deed::MoveReplica(what.into())),
         Body::Restore(what) => (Level::FIFTH, Deed::Restore(what.as_ref().into())),
+        Body::Access(change) => (Level::SIXTH, Deed::Access(change.into())),
         Body::Libraries(change) => (Level::SIXTH, Deed::Libraries(change.into())),
         Body::Users(change) => (Level::SIXTH, Deed::Users(change.into())),
         Body::Asked { node, ask } => (ask.level(), Deed::Asked(asked::write(*node, ask))),

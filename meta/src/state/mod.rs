@@ -3,9 +3,10 @@
 //! `apply(state, entry, command) -> (state, outcome, changed rows)`. No clock, no chance, no I/O (I1): time and random
 //! ids travel inside commands. Every command is judged before anything is touched, so a rejection changes nothing but
 //! the table of finished requests. A command is judged in one file of its own kind: [`members`], [`slots`],
-//! [`failover`], [`holders`], [`in_sync`], [`planned`], [`migrations`], [`replicas`], [`asked`], [`layout`], [`notes`], [`settings`], [`libraries`], [`users`], [`levels`], [`restore`]; [`apply`] orders the steps; [`invariants`] says what must hold
+//! [`failover`], [`holders`], [`in_sync`], [`planned`], [`migrations`], [`replicas`], [`asked`], [`layout`], [`notes`], [`settings`], [`libraries`], [`users`], [`access`], [`levels`], [`restore`]; [`apply`] orders the steps; [`invariants`] says what must hold
 //! after each. What two releases that read one log must agree on is in [`levels`].
 
+mod access;
 mod apply;
 mod asked;
 mod change;
@@ -41,6 +42,7 @@ mod users;
 #[cfg(test)]
 mod tests;
 
+pub use access::Credentials;
 pub use apply::BATCH_MAX;
 pub(crate) use asked::read as read_asked;
 pub use asked::{Ask, Side};
@@ -89,6 +91,7 @@ pub struct State {
     requests: Requests,
     history: History,
     past: Past,
+    credentials: Credentials,
     lowered: Option<LoweredTtl>,
     /// The latest time that a command carried: the wall clocks of leaders differ, and this one never runs back.
     latest: UnixMs,
@@ -113,6 +116,7 @@ impl State {
             requests: Requests::new(requests),
             history: History::default(),
             past: Past::default(),
+            credentials: Credentials::default(),
             lowered: None,
             latest: UnixMs::default(),
             shards_founded: 0,

@@ -13,7 +13,7 @@ use super::past::Past;
 use super::planted::{Bug, Switches};
 use super::requests::Requests;
 use super::touched::Touched;
-use super::{State, stored};
+use super::{Credentials, State, stored};
 use capstan_proto::codec::{self, CodecError};
 use capstan_proto::env::UnixMs;
 use capstan_proto::ids::Version;
@@ -104,6 +104,7 @@ impl State {
             requests: stored.requests,
             history: stored.history,
             past: Past::default(),
+            credentials: Credentials::default(),
             lowered: stored.lowered,
             latest: stored.latest,
             shards_founded: stored.shards_founded,

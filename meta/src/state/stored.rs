@@ -4,6 +4,7 @@
 //! and a state of a level above ours is refused. It judges nothing else.
 
 use super::State;
+use super::access::Credentials;
 use super::change::LoweredTtl;
 use super::history::{Event, History, Subject};
 use super::notes::Notes;
@@ -36,6 +37,7 @@ pub(super) fn write(format: u8, state: &State, requests: &Requests) -> Vec<u8> {
         requests: requests.iter().map(finished).collect(),
         events: state.history.iter().map(event).collect(),
         past: state.past.write(),
+        credentials: state.credentials.write(),
         lowered: state
             .lowered
             .map(|lowered| v1::LoweredTtl { ttl_ms: lowered.ttl_ms, until_ms: lowered.until.0 }),
@@ -73,6 +75,7 @@ pub(super) fn read(message: &[u8]) -> Result<State, BadSnapshot> {
         requests,
         history: History::from(events),
         past: Past::read(stored.past)?,
+        credentials: Credentials::read(stored.credentials)?,
         lowered: stored
             .lowered
             .map(|lowered| LoweredTtl { ttl_ms: lowered.ttl_ms, until: UnixMs(lowered.until_ms) }),

@@ -28,7 +28,7 @@ pub use faulty_store::{Answers, Fault, FaultyStore, HangingDisk};
 pub use files::{File, Files, RealFiles};
 pub use mem_files::MemFiles;
 pub use mem_store::{MemDisk, MemStore};
-pub use net::{Io, Listener, Net, RealNet, Stream};
+pub use net::{Io, Listener, Net, RealNet, Secured, Stream};
 pub use random::{Random, RealRandom};
 
 use crate::rules::Rules;

@@ -1,6 +1,7 @@
 //! Connections between servers: meta, peers. Client connections of a node do not pass here (hot path).
 
 use super::BoxFuture;
+use crate::auth::Secret;
 use crate::tls::Tls;
 use rustix::process::{Resource, Rlimit, getrlimit, setrlimit};
 use std::io;
@@ -19,6 +20,17 @@ impl<T: AsyncRead + AsyncWrite + Send + Unpin + 'static> Io for T {}
 /// A connected byte stream behind the seam.
 pub type Stream = Box<dyn Io>;
 
+/// A connection to a meta port, after the TLS handshake if there was one.
+#[allow(missing_debug_implementations)]
+pub enum Secured {
+    /// Plain text.
+    Plain(Stream),
+    /// Mutual TLS. The handshake of the cluster secret follows.
+    Peer(Stream),
+    /// TLS with a standard gRPC client, and the common name of its certificate, if it presented one.
+    Guest(Stream, Option<String>),
+}
+
 /// Connects and listens. Addresses are `host:port`; a name is resolved by the side that implements this.
 pub trait Net: Send + Sync + 'static {
     /// Opens a connection. The caller bounds the wait.
@@ -36,6 +48,18 @@ pub trait Net: Send + Sync + 'static {
     /// Runs the TLS handshake on a connection that a [`Listener`] has accepted, if servers use TLS. The caller bounds the wait.
     fn secure(&self, accepted: Stream) -> BoxFuture<'_, io::Result<Stream>> {
         Box::pin(async move { Ok(accepted) })
+    }
+    /// The same for a meta port, which also takes standard gRPC clients.
+    fn secure_meta<'a>(
+        &'a self,
+        accepted: Stream,
+        _secret: &'a Secret,
+    ) -> BoxFuture<'a, io::Result<Secured>> {
+        Box::pin(async move { self.secure(accepted).await.map(Secured::Plain) })
+    }
+    /// Opens a connection without the TLS that servers use between themselves.
+    fn connect_plain<'a>(&'a self, to: &'a str) -> BoxFuture<'a, io::Result<Stream>> {
+        self.connect(to)
     }
     /// The TLS credentials of this process, if it has any.
     fn tls(&self) -> Option<&Arc<Tls>> {

@@ -6,12 +6,14 @@
 //! Nor may strangers use up the descriptors: only so many stand at the door, and for one more the first of them has to go.
 //! Whoever knows the secret is through within two round trips, so silent sockets keep nobody out.
 
+use super::login::HTTP2_FIRST_BYTE;
 use crate::auth::{AuthError, HANDSHAKE_LIMIT, Secret, Service, Side, handshake};
-use crate::env::{Boot, Env, RealNet, Stream};
+use crate::env::{Boot, Env, RealNet, Secured, Stream};
 use parking_lot::Mutex;
 use std::collections::BTreeMap;
 use std::net::SocketAddr;
 use std::time::Duration;
+use tokio::io::{AsyncBufReadExt, BufReader};
 use tokio::sync::oneshot;
 
 const TELL_EVERY: Duration = Duration::from_secs(10);
@@ -28,6 +30,14 @@ pub struct Door {
     handshakes: Handshakes,
 }
 
+/// Who has come in at a meta port.
+pub(super) enum Entered {
+    /// A holder of the secret.
+    Trusted(Stream),
+    /// A standard gRPC client, and the common name of its certificate.
+    Guest(Stream, Option<String>),
+}
+
 /// The handshakes under way at one port: their number and their time are limited.
 #[allow(missing_debug_implementations)]
 pub struct Handshakes {
@@ -36,8 +46,8 @@ pub struct Handshakes {
     line: Mutex<Line>,
 }
 
-/// Those who are in their handshake, in the order in which they came.
-struct Line {
+/// Connections in the order in which they came. When it is full, the oldest has to go.
+pub(super) struct Line {
     places: usize,
     came: u64,
     /// Each stays for as long as its sender is here.
@@ -45,8 +55,16 @@ struct Line {
 }
 
 impl Line {
+    pub(super) const fn new(places: usize) -> Self {
+        Self { places, came: 0, standing: BTreeMap::new() }
+    }
+
+    pub(super) fn leave(&mut self, number: u64) {
+        self.standing.remove(&number);
+    }
+
     /// One more: its number, and what tells it to go.
-    fn join(&mut self) -> (u64, oneshot::Receiver<()>) {
+    pub(super) fn join(&mut self) -> (u64, oneshot::Receiver<()>) {
         if self.standing.len() >= self.places {
             self.standing.pop_first();
         }
@@ -59,14 +77,14 @@ impl Line {
 
 /// Refusals, as far as the log has not heard of them.
 #[derive(Debug, Default)]
-struct Refusals {
+pub struct Refusals {
     told: Option<Boot>,
     untold: u32,
 }
 
 impl Refusals {
     /// One more. Whether it is told, and how many were not since the last one that was.
-    fn add(&mut self, now: Boot) -> Option<u32> {
+    pub fn add(&mut self, now: Boot) -> Option<u32> {
         if self.told.is_some_and(|told| now.since(told) < TELL_EVERY) {
             self.untold = self.untold.saturating_add(1);
             return None;
@@ -93,6 +111,29 @@ impl Door {
         };
         self.handshakes.run(from, shaking).await
     }
+
+    /// The same at a meta port. It also takes standard gRPC clients: over TLS, or in plain text from loopback.
+    pub(super) async fn admit_to_meta(&self, stream: Stream, from: SocketAddr) -> Option<Entered> {
+        let env = &self.handshakes.env;
+        let shaking = async {
+            let mut stream: Stream =
+                match env.net.secure_meta(stream, &self.secret).await.map_err(AuthError::of_tls)? {
+                    Secured::Guest(stream, name) => return Ok(Entered::Guest(stream, name)),
+                    Secured::Plain(stream) if from.ip().to_canonical().is_loopback() => {
+                        // Longer reads pass this buffer by.
+                        let mut stream = BufReader::with_capacity(1, stream);
+                        if stream.fill_buf().await?.first() == Some(&HTTP2_FIRST_BYTE) {
+                            return Ok(Entered::Guest(Box::new(stream), None));
+                        }
+                        Box::new(stream)
+                    }
+                    Secured::Plain(stream) | Secured::Peer(stream) => stream,
+                };
+            handshake(&mut stream, Side::Listener, self.service, &self.secret, &*env.random).await?;
+            Ok(Entered::Trusted(stream))
+        };
+        self.handshakes.run(from, shaking).await
+    }
 }
 
 impl Handshakes {
@@ -100,7 +141,7 @@ impl Handshakes {
     #[must_use]
     pub fn new(env: &Env) -> Self {
         let places = HANDSHAKES_MAX.min(RealNet::descriptors() / DESCRIPTORS_SHARE);
-        let line = Mutex::new(Line { places, came: 0, standing: BTreeMap::new() });
+        let line = Mutex::new(Line::new(places));
         Self { env: env.clone(), refusals: Mutex::default(), line }
     }
 
@@ -116,7 +157,7 @@ impl Handshakes {
             shaken = tokio::time::timeout(HANDSHAKE_LIMIT, shaking) => shaken.unwrap_or(Err(AuthError::Slow)),
             _ = pushed_out => Err(AuthError::Crowded),
         };
-        self.line.lock().standing.remove(&number);
+        self.line.lock().leave(number);
         let error = match shaken {
             Ok(done) => return Some(done),
             Err(error) => error,

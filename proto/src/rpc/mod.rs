@@ -6,8 +6,13 @@
 pub mod convert;
 pub mod door;
 mod encoded;
+pub mod guests;
+pub mod login;
 pub mod redirect;
 pub mod transport;
+
+/// The .proto files as an encoded `FileDescriptorSet`, for gRPC reflection.
+pub const DESCRIPTORS: &[u8] = include_bytes!(concat!(env!("OUT_DIR"), "/descriptors.bin"));
 
 /// Generated from `capstan/v1/*.proto`.
 #[allow(missing_docs, unreachable_pub, clippy::all, clippy::disallowed_methods, clippy::unwrap_used)]

@@ -10,10 +10,11 @@ const LEADER_KEY: &str = "x-leader";
 /// "Ask this server": the request was not done here. Without a known leader the asker tries the next server.
 #[must_use]
 pub fn not_leader(leader: Option<&str>) -> Status {
-    let Some(value) = leader.and_then(|address| address.parse().ok()) else {
+    let Some((address, value)) = leader.and_then(|address| Some((address, address.parse().ok()?))) else {
         return Status::unavailable("this meta server is not the leader and knows of none");
     };
-    let mut status = Status::failed_precondition("this meta server is not the leader");
+    let mut status =
+        Status::failed_precondition(format!("this meta server is not the leader: ask {address}"));
     status.metadata_mut().insert(LEADER_KEY, value);
     status
 }

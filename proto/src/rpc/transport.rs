@@ -1,15 +1,16 @@
 //! gRPC over the net seam: how a channel to a meta server is made, and what a meta server accepts connections with.
 //!
-//! Every connection begins with [`crate::auth::handshake`], on both sides, before the first byte of HTTP/2. Nothing
+//! A connection begins with [`crate::auth::handshake`] before the first byte of HTTP/2, or is one of [`super::guests`]. Nothing
 //! here waits without a bound: dialling, the handshake and the first byte of a peer have limits, silent peers are
 //! found by HTTP/2 pings.
 
-use super::door::Door;
+use super::door::{Door, Entered};
+use super::guests::{Guest, Guests};
 use crate::auth::{Secret, Service, Side, handshake};
-use crate::env::{Env, Listener, Stream};
+use crate::env::{BoxFuture, Env, Listener, Stream};
 use hyper_util::rt::TokioIo;
 use std::io;
-use std::net::SocketAddr;
+use std::net::{IpAddr, SocketAddr};
 use std::pin::Pin;
 use std::sync::Arc;
 use std::task::{Context, Poll};
@@ -44,6 +45,18 @@ pub struct BadAddress(pub String);
 /// A channel to one meta server. It dials when it is first used and again after every break; the caller bounds each
 /// call by a timeout of its own. Unknown, Unavailable, Cancelled and DeadlineExceeded all mean: try another server.
 pub fn channel(env: &Env, secret: &Secret, address: &str) -> Result<Channel, BadAddress> {
+    let (env, secret) = (env.clone(), secret.clone());
+    channel_over(address, move |address| {
+        let (env, secret) = (env.clone(), secret.clone());
+        Box::pin(async move { dial(&env, Service::Meta, &secret, &address).await })
+    })
+}
+
+/// The same over connections that `open` makes, each within [`DIAL_LIMIT`].
+pub(super) fn channel_over(
+    address: &str,
+    open: impl Fn(Arc<str>) -> BoxFuture<'static, io::Result<Stream>> + Send + 'static,
+) -> Result<Channel, BadAddress> {
     let bad = || BadAddress(address.to_owned());
     let (host, port) = address.rsplit_once(':').ok_or_else(bad)?;
     if host.is_empty() || port.parse::<u16>().is_err() {
@@ -56,12 +69,22 @@ pub fn channel(env: &Env, secret: &Secret, address: &str) -> Result<Channel, Bad
         .keep_alive_while_idle(true)
         .initial_stream_window_size(1 << 20)
         .initial_connection_window_size(4 << 20);
-    let (env, secret, address) = (env.clone(), secret.clone(), Arc::<str>::from(address));
+    let address = Arc::<str>::from(address);
+    // One type for all callers, so that the connector is compiled once.
+    let open: Box<dyn Fn(Arc<str>) -> BoxFuture<'static, io::Result<Stream>> + Send> = Box::new(open);
     let connector = tower::service_fn(move |_: tonic::transport::Uri| {
-        let (env, secret, address) = (env.clone(), secret.clone(), Arc::clone(&address));
-        async move { dial(&env, Service::Meta, &secret, &address).await.map(TokioIo::new) }
+        let opening = open(Arc::clone(&address));
+        async move { in_time(opening).await.map(TokioIo::new) }
     });
     Ok(endpoint.connect_with_connector_lazy(connector))
+}
+
+/// `localhost`, `127.x.y.z` or `[::1]`, with a port.
+#[must_use]
+pub fn is_loopback(address: &str) -> bool {
+    let host = address.rsplit_once(':').map_or(address, |(host, _)| host);
+    let host = host.trim_start_matches('[').trim_end_matches(']');
+    host == "localhost" || host.parse::<IpAddr>().is_ok_and(|ip| ip.is_loopback())
 }
 
 /// Opens an authenticated connection, within [`DIAL_LIMIT`].
@@ -71,26 +94,57 @@ pub async fn dial(env: &Env, service: Service, secret: &Secret, address: &str) -
         handshake(&mut stream, Side::Dialer, service, secret, &*env.random).await?;
         Ok(stream)
     };
+    in_time(opening).await
+}
+
+async fn in_time(opening: impl Future<Output = io::Result<Stream>>) -> io::Result<Stream> {
     match tokio::time::timeout(DIAL_LIMIT, opening).await {
         Ok(result) => result,
         Err(_) => Err(io::Error::new(io::ErrorKind::TimedOut, "connection timed out")),
     }
 }
 
-/// An authenticated connection, as a gRPC server takes it.
+/// Where a call comes from. It is in the extensions of every request.
+#[derive(Debug, Clone)]
+pub struct Origin {
+    /// The other end of its connection.
+    pub from: SocketAddr,
+    /// `None` if the connection has proved the cluster secret.
+    pub guest: Option<Arc<Guest>>,
+}
+
+/// A connection that was let in, as a gRPC server takes it.
 pub struct Accepted {
     stream: Stream,
-    from: SocketAddr,
+    origin: Origin,
+    /// Ready when a guest has to go.
+    stay: Option<BoxFuture<'static, ()>>,
     /// Until the first byte came.
     silent_until: Option<Pin<Box<tokio::time::Sleep>>>,
     _place: OwnedSemaphorePermit,
 }
 
-impl Connected for Accepted {
-    type ConnectInfo = SocketAddr;
+impl Accepted {
+    /// Checked for reads and for writes: a guest that takes no answer must go too.
+    fn may_stay(&mut self, cx: &mut Context<'_>) -> io::Result<()> {
+        if self.stay.as_mut().is_some_and(|stay| stay.as_mut().poll(cx).is_ready()) {
+            self.stay = None;
+        }
+        match self.origin.guest.is_some() && self.stay.is_none() {
+            true => Err(io::Error::new(
+                io::ErrorKind::TimedOut,
+                "the client has not logged in, or its place is needed",
+            )),
+            false => Ok(()),
+        }
+    }
+}
 
-    fn connect_info(&self) -> SocketAddr {
-        self.from
+impl Connected for Accepted {
+    type ConnectInfo = Origin;
+
+    fn connect_info(&self) -> Origin {
+        self.origin.clone()
     }
 }
 
@@ -100,6 +154,7 @@ impl AsyncRead for Accepted {
         cx: &mut Context<'_>,
         buf: &mut ReadBuf<'_>,
     ) -> Poll<io::Result<()>> {
+        self.may_stay(cx)?;
         let before = buf.filled().len();
         let polled = Pin::new(&mut self.stream).poll_read(cx, buf);
         if let Some(limit) = &mut self.silent_until {
@@ -115,19 +170,22 @@ impl AsyncRead for Accepted {
 
 impl AsyncWrite for Accepted {
     fn poll_write(mut self: Pin<&mut Self>, cx: &mut Context<'_>, buf: &[u8]) -> Poll<io::Result<usize>> {
+        self.may_stay(cx)?;
         Pin::new(&mut self.stream).poll_write(cx, buf)
     }
 
     fn poll_flush(mut self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<io::Result<()>> {
+        self.may_stay(cx)?;
         Pin::new(&mut self.stream).poll_flush(cx)
     }
 
     fn poll_shutdown(mut self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<io::Result<()>> {
+        self.may_stay(cx)?;
         Pin::new(&mut self.stream).poll_shutdown(cx)
     }
 }
 
-/// Accepts and authenticates connections until the returned stream is dropped: give it to
+/// Accepts connections, with the [`Origin`] of each, until the returned stream is dropped: give it to
 /// `tonic::transport::Server::serve_with_incoming`.
 pub fn incoming(
     door: Door,
@@ -135,7 +193,7 @@ pub fn incoming(
 ) -> tokio_stream::wrappers::ReceiverStream<io::Result<Accepted>> {
     let (taken, ready) = mpsc::channel(ACCEPT_QUEUE);
     let places = Arc::new(Semaphore::new(CONNECTIONS_MAX));
-    let door = Arc::new(door);
+    let door = Arc::new((door, Guests::new()));
     tokio::spawn(async move {
         loop {
             let accepted = tokio::select! {
@@ -162,14 +220,20 @@ pub fn incoming(
 }
 
 async fn welcome(
-    door: Arc<Door>,
+    door: Arc<(Door, Guests)>,
     stream: Stream,
     from: SocketAddr,
     place: OwnedSemaphorePermit,
     taken: mpsc::Sender<io::Result<Accepted>>,
 ) {
-    let Some(stream) = door.admit(stream, from).await else { return };
+    let (door, guests) = &*door;
+    let (stream, (guest, stay)) = match door.admit_to_meta(stream, from).await {
+        Some(Entered::Trusted(stream)) => (stream, (None, None)),
+        Some(Entered::Guest(stream, certificate)) => (stream, Some(guests.add(certificate)).unzip()),
+        None => return,
+    };
+    let origin = Origin { from, guest };
     let silent_until = Some(Box::pin(tokio::time::sleep(FIRST_BYTE_LIMIT)));
     // If the server has ended meanwhile nobody misses this connection.
-    let _ = taken.send(Ok(Accepted { stream, from, silent_until, _place: place })).await;
+    let _ = taken.send(Ok(Accepted { stream, origin, stay, silent_until, _place: place })).await;
 }

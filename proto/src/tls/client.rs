@@ -39,6 +39,25 @@ pub struct ClientOptions {
     pub insecure: bool,
 }
 
+/// What follows the TLS handshake on a meta port.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum Spoken {
+    /// The handshake of the cluster secret. It is offered by name only by a client that has no secret.
+    Handshake,
+    /// Standard gRPC.
+    Grpc,
+}
+
+impl Spoken {
+    /// Its name in ALPN.
+    pub(super) const fn alpn(self) -> &'static [u8] {
+        match self {
+            Self::Handshake => b"capstan",
+            Self::Grpc => b"h2",
+        }
+    }
+}
+
 /// Opens TLS connections. Cheap to clone.
 #[derive(Debug, Clone)]
 pub struct Connector {
@@ -98,6 +117,23 @@ impl Connector {
     /// With TLS 1.3, a server's refusal of the client's certificate is the error of the first read.
     pub async fn secure(&self, address: &str, stream: impl Io) -> io::Result<Stream> {
         Ok(Box::new(self.handshake(address, Box::new(stream)).await?))
+    }
+
+    /// Runs the handshake with a meta server, which chooses one of the protocols.
+    pub(crate) async fn negotiate(
+        &self,
+        address: &str,
+        stream: Stream,
+        offered: &[Spoken],
+    ) -> io::Result<(Stream, Spoken)> {
+        let mut config = ClientConfig::clone(&self.config);
+        config.alpn_protocols = offered.iter().map(|it| it.alpn().to_vec()).collect();
+        let offering = Self { config: Arc::new(config), server_name: self.server_name.clone() };
+        let mut stream = offering.handshake(address, stream).await?;
+        stream.until_greeted().await?;
+        let spoken =
+            if stream.protocol() == Some(Spoken::Grpc.alpn()) { Spoken::Grpc } else { Spoken::Handshake };
+        Ok((Box::new(stream), spoken))
     }
 
     pub(super) async fn handshake(&self, address: &str, stream: Stream) -> io::Result<Encrypted> {

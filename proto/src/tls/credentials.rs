@@ -1,18 +1,19 @@
 //! A server's certificates in force. They are replaced as a whole, and only by a set that is valid.
 
-use super::client::{Connector, server_name};
+use super::client::{Connector, Spoken, server_name};
 use super::errors::{TlsError, explained};
 use super::files::{self, Stamp};
 use super::protocols;
 use super::resumption::Sessions;
 use super::stream::Encrypted;
 use super::trust::{Authorities, Name, Verifier};
-use crate::env::{Clock, RealClock, Stream, UnixMs};
+use crate::auth::Secret;
+use crate::env::{Clock, RealClock, Secured, Stream, UnixMs};
 use parking_lot::Mutex;
 use rustls::ServerConfig;
 use rustls::crypto::CryptoProvider;
 use rustls::pki_types::CertificateDer;
-use rustls::server::NoServerSessionStorage;
+use rustls::server::{Acceptor, NoServerSessionStorage};
 use rustls::sign::{CertifiedKey, SingleCertAndKey};
 use std::io;
 use std::os::unix::fs::MetadataExt;
@@ -20,7 +21,7 @@ use std::path::PathBuf;
 use std::sync::{Arc, Weak};
 use std::time::Duration;
 use tokio::io::BufReader;
-use tokio_rustls::TlsAcceptor;
+use tokio_rustls::{LazyConfigAcceptor, TlsAcceptor};
 
 /// How often the files are checked for changes.
 const CHECK_EVERY: Duration = Duration::from_secs(1);
@@ -119,6 +120,7 @@ impl Settings {
 struct Loaded {
     for_clients: Arc<ServerConfig>,
     for_peers: Arc<ServerConfig>,
+    for_guests: Arc<ServerConfig>,
     for_metrics: Option<Arc<ServerConfig>>,
     connector: Connector,
     expires: Option<UnixMs>,
@@ -164,12 +166,15 @@ impl Loaded {
             for_clients.session_storage = Arc::new(Sessions::new(size, lifetime));
             for_clients.send_tls13_tickets = 1;
         }
+        let mut for_guests = for_auth(ClientAuth::Optional)?;
+        for_guests.alpn_protocols = vec![Spoken::Grpc.alpn().to_vec()];
         let of_peers = match settings.peer_name.as_str() {
             "" => verifier(Name::Any, true),
             name => verifier(Name::Fixed(server_name(name)?), true),
         };
         Ok(Self {
             for_clients: Arc::new(for_clients),
+            for_guests: Arc::new(for_guests),
             for_metrics: settings.metrics.map(for_auth).transpose()?.map(Arc::new),
             for_peers: Arc::new(server(Some(of_peers.clone()))?),
             connector: Connector::of(provider.clone(), &versions, of_peers, Some(as_client))?,
@@ -272,6 +277,25 @@ impl Tls {
     pub(super) async fn accept_peer(&self, stream: BufReader<Stream>) -> io::Result<Stream> {
         let config = self.loaded.lock().for_peers.clone();
         accept(config, stream).await
+    }
+
+    /// A client that offers HTTP/2 is a guest, unless it and this server both have no secret.
+    pub(super) async fn accept_at_meta(
+        &self,
+        stream: BufReader<Stream>,
+        secret: &Secret,
+    ) -> io::Result<Secured> {
+        let begun = LazyConfigAcceptor::new(Acceptor::default(), stream).await.map_err(explained)?;
+        let [grpc, handshake] = [Spoken::Grpc, Spoken::Handshake]
+            .map(|spoken| begun.client_hello().alpn().into_iter().flatten().any(|it| it == spoken.alpn()));
+        let is_guest = grpc && (secret.is_set() || !handshake);
+        let loaded = self.loaded.lock().clone();
+        let config = if is_guest { &loaded.for_guests } else { &loaded.for_peers };
+        let stream = begun.into_stream(config.clone()).await.map_err(explained)?;
+        let leaf = stream.get_ref().1.peer_certificates().and_then(|chain| chain.first());
+        let name = leaf.filter(|_| is_guest).and_then(|leaf| files::name_of(leaf));
+        let stream = Box::new(Encrypted::new(stream.into()));
+        Ok(if is_guest { Secured::Guest(stream, name) } else { Secured::Peer(stream) })
     }
 }
 

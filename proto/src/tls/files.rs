@@ -7,11 +7,13 @@ use rustls::pki_types::{CertificateDer, PrivateKeyDer};
 use rustls::sign::CertifiedKey;
 use std::os::unix::fs::MetadataExt;
 use std::path::{Path, PathBuf};
-use x509_cert::der::{Decode, Encode};
+use x509_cert::der::oid::ObjectIdentifier;
+use x509_cert::der::{Decode, Encode, Tag, Tagged};
 use x509_cert::{Certificate, Version};
 
 /// A larger file is not a PEM file. A system's bundle of CAs has about 200 KB.
 const FILE_MAX: u64 = 4 << 20;
+const COMMON_NAME: ObjectIdentifier = ObjectIdentifier::new_unwrap("2.5.4.3");
 
 fn read(path: &Path) -> Result<Vec<u8>, TlsError> {
     let about = std::fs::metadata(path).map_err(|why| TlsError::file(path, why))?;
@@ -107,9 +109,17 @@ pub(super) fn expiry(chain: &[CertificateDer<'_>], authorities: &[CertificateDer
 /// The common name in the subject of the first certificate of a PEM text.
 #[must_use]
 pub fn common_name(pem: &str) -> Option<String> {
-    let der = CertificateDer::from_pem_slice(pem.as_bytes()).ok()?;
-    let subject = Certificate::from_der(&der).ok()?.tbs_certificate.subject.to_string();
-    subject.split(',').find_map(|part| part.strip_prefix("CN=")).map(str::to_owned)
+    name_of(&CertificateDer::from_pem_slice(pem.as_bytes()).ok()?)
+}
+
+/// The common name in the subject of a certificate, if it has exactly one.
+pub(super) fn name_of(der: &[u8]) -> Option<String> {
+    let subject = Certificate::from_der(der).ok()?.tbs_certificate.subject;
+    let attributes = subject.0.iter().flat_map(|part| part.0.iter());
+    let names = Vec::from_iter(attributes.filter(|attribute| attribute.oid == COMMON_NAME));
+    let [name] = &names[..] else { return None };
+    let is_text = matches!(name.value.tag(), Tag::Utf8String | Tag::PrintableString | Tag::Ia5String);
+    String::from_utf8(name.value.value().to_vec()).ok().filter(|_| is_text)
 }
 
 /// What differs once a file has been written or replaced, also behind a symbolic link.

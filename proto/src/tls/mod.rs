@@ -14,7 +14,7 @@ mod session;
 mod stream;
 mod trust;
 
-pub use client::{ClientOptions, Connector};
+pub use client::{ClientOptions, Connector, Spoken};
 pub use credentials::{ClientAuth, Settings, Tls};
 pub use errors::TlsError;
 pub use files::common_name;

@@ -2,8 +2,8 @@
 
 use super::stream::Encrypted;
 use super::{FIRST_BYTE, Tls};
-use crate::auth;
-use crate::env::{BoxFuture, Env, Listener, Net, Stream};
+use crate::auth::{self, Secret};
+use crate::env::{BoxFuture, Env, Listener, Net, Secured, Stream};
 use std::io;
 use std::net::{IpAddr, SocketAddr};
 use std::sync::Arc;
@@ -70,14 +70,18 @@ impl TlsNet {
         }
     }
 
-    async fn take(&self, stream: Stream) -> io::Result<Stream> {
+    /// `meta` is the secret of a meta port, which also takes standard gRPC clients.
+    async fn take(&self, stream: Stream, meta: Option<&Secret>) -> io::Result<Secured> {
         let mut stream = Encrypted::buffered(stream);
         let first = stream.fill_buf().await?.first().copied().ok_or(io::ErrorKind::UnexpectedEof)?;
         if first == FIRST_BYTE {
-            return self.tls.accept_peer(stream).await;
+            return match meta {
+                Some(secret) => self.tls.accept_at_meta(stream, secret).await,
+                None => self.tls.accept_peer(stream).await.map(Secured::Peer),
+            };
         }
         if self.mode == ClusterMode::Optional {
-            return Ok(Box::new(stream));
+            return Ok(Secured::Plain(Box::new(stream)));
         }
         stream.write_all(&auth::tls_required()).await?;
         let why = "the other side connected in plain text, and tls-cluster is yes: give it TLS too";
@@ -108,8 +112,23 @@ impl Net for TlsNet {
     fn secure(&self, accepted: Stream) -> BoxFuture<'_, io::Result<Stream>> {
         match self.mode {
             ClusterMode::No => self.plain.secure(accepted),
-            ClusterMode::Optional | ClusterMode::Yes => Box::pin(self.take(accepted)),
+            ClusterMode::Optional | ClusterMode::Yes => Box::pin(async move {
+                let (Secured::Plain(stream) | Secured::Peer(stream) | Secured::Guest(stream, _)) =
+                    self.take(accepted, None).await?;
+                Ok(stream)
+            }),
         }
+    }
+
+    fn secure_meta<'a>(&'a self, accepted: Stream, secret: &'a Secret) -> BoxFuture<'a, io::Result<Secured>> {
+        match self.mode {
+            ClusterMode::No => self.plain.secure_meta(accepted, secret),
+            ClusterMode::Optional | ClusterMode::Yes => Box::pin(self.take(accepted, Some(secret))),
+        }
+    }
+
+    fn connect_plain<'a>(&'a self, to: &'a str) -> BoxFuture<'a, io::Result<Stream>> {
+        self.plain.connect(to)
     }
 
     fn tls(&self) -> Option<&Arc<Tls>> {

@@ -29,6 +29,11 @@ impl Encrypted {
         Self { inner, unreported: 0 }
     }
 
+    /// The protocol that ALPN has agreed on.
+    pub(super) fn protocol(&self) -> Option<&[u8]> {
+        self.inner.get_ref().1.alpn_protocol()
+    }
+
     /// Waits until the other side has sent something, which proves that it has accepted this side's certificate.
     pub(super) async fn until_greeted(&mut self) -> io::Result<()> {
         self.inner.fill_buf().await.map(|_| ()).map_err(explained)

@@ -116,7 +116,7 @@ fn redis_cli_creates_and_reshards_over_tls_and_each_client_is_told_its_kind_of_p
     assert_says(&refusal(&named), "not valid for the name db.example");
     let without_secret = Admin { secret: None, ..servers.admin.clone() };
     let (_, _, said) = run(without_secret.command(&["status", "--timeout=1"]).args(certs.flags()));
-    assert_says(&said, "requires the cluster secret");
+    assert_says(&said, "'Capstan server' has no role: pass --secret-file");
 }
 
 #[test]

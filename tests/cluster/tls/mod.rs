@@ -3,6 +3,7 @@
 mod certificates;
 mod clients;
 mod clusters;
+mod roles;
 
 use capstan_jepsen::resp::Decoder;
 use capstan_proto::env::Stream;

@@ -1,5 +1,6 @@
 //! Subcommands for failovers, restarts, settings and the meta group's members.
 
+mod access;
 mod drain;
 mod failover;
 mod lost;
@@ -17,6 +18,7 @@ pub(super) async fn run(command: MaintenanceCommand) -> Result<Ended, Ended> {
         MaintenanceCommand::Drain(args) => drain::run(args).await,
         MaintenanceCommand::RollingRestart(args) => restart::run(args).await,
         MaintenanceCommand::Settings(args) => settings::run(args).await,
+        MaintenanceCommand::Access(args) => access::run(args).await,
         MaintenanceCommand::Lost(args) => lost::run(args).await,
         MaintenanceCommand::Outcome(args) => outcome::run(args).await,
         MaintenanceCommand::Meta(MetaCommand::Members(args)) => members::run(args).await,

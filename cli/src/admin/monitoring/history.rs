@@ -3,11 +3,12 @@
 //! People see names where the meta group keeps ids; programs get both as they are kept.
 
 use super::loss::LossEntry;
-use crate::admin::client::{Client, connect};
+use crate::admin::client::{AskError, Client, connect};
 use crate::admin::names;
 use crate::admin::view::View;
 use crate::args::monitoring::HistoryArgs;
 use crate::output::{self, Ended};
+use capstan_proto::access::Kind;
 use capstan_proto::rpc::v1;
 use serde::Serialize;
 use std::time::Duration;
@@ -16,6 +17,8 @@ use std::time::Duration;
 const LOOK_EVERY: Duration = Duration::from_millis(500);
 /// The columns; the last but one is as wide as most authors, so that later events stand below earlier ones.
 const HEADER: [&str; 4] = ["INDEX", "TIME", "WHO           ", "WHAT"];
+/// The kind of an author who is a person with the cluster secret.
+const SECRET: &str = "secret";
 
 #[derive(Serialize)]
 struct EventEntry {
@@ -24,6 +27,9 @@ struct EventEntry {
     time: String,
     time_ms: u64,
     who: String,
+    /// `token`, `certificate`, `secret` or `server`.
+    author_kind: &'static str,
+    author: String,
     what: String,
     subject: String,
     why: String,
@@ -93,6 +99,8 @@ async fn follow(
                 silent = false;
                 reply.events
             }
+            // As after a revocation: waiting would not help.
+            Err(why @ AskError::Refused(_)) => return Err(why.into()),
             Err(why) => {
                 if !std::mem::replace(&mut silent, true) {
                     crate::logging::error(&format!("{why}; waiting"));
@@ -105,8 +113,11 @@ async fn follow(
 
 fn row(event: v1::HistoryEvent) -> EventEntry {
     let version = event.version.unwrap_or_default();
+    let (author_kind, author) = author(&event.who);
     EventEntry {
         loss: LossEntry::of(&event),
+        author_kind,
+        author: author.to_owned(),
         index: version.index,
         version: format!("{}.{}", version.generation, version.index),
         time: output::time(event.time_ms),
@@ -116,6 +127,17 @@ fn row(event: v1::HistoryEvent) -> EventEntry {
         subject: event.subject,
         why: event.why,
         evidence: event.evidence,
+    }
+}
+
+/// How the author of an event had logged in, and its name. Servers have the secret too, and are told by their names.
+fn author(who: &str) -> (&'static str, &str) {
+    let is_server =
+        who == "planner" || ["node ", "supervisor of ", "meta "].iter().any(|it| who.starts_with(it));
+    match Kind::of_author(who) {
+        Some((kind, name)) => (kind.word(), name),
+        None if is_server => ("server", who),
+        None => (SECRET, who.strip_prefix("secret:").unwrap_or(who)),
     }
 }
 
@@ -132,7 +154,11 @@ fn cells(view: &View, event: &v1::HistoryEvent, evidence: bool) -> Vec<String> {
         what.push_str(&format!("\n- {}", text(&event.evidence)));
     }
     let index = event.version.unwrap_or_default().index.to_string();
-    vec![index, output::time(event.time_ms), who(view, event), what]
+    let who = match author(&event.who) {
+        (SECRET, name) if name != SECRET => format!("{SECRET}:{}", text(name)),
+        _ => who(view, event),
+    };
+    vec![index, output::time(event.time_ms), who, what]
 }
 
 /// Who decided it: a process that spoke of itself, or of its own worker, needs no name beside what is said of it.

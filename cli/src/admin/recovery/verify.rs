@@ -1,7 +1,7 @@
 //! `capstan verify`: each replica beside its primary, a few slots at a time, both at the same position of the log
 //! (`node/engine/src/backup/sums.rs`). A slot that could not be compared is never counted as the same.
 
-use crate::admin::client::connect;
+use crate::admin::client::connect_with_secret;
 use crate::admin::peer::{self, Peer, Request, Sum, owners, slots_of};
 use crate::admin::view::View;
 use crate::args::options::Ask;
@@ -50,7 +50,7 @@ impl Compared {
 }
 
 pub(crate) async fn run(ask: Ask) -> Result<Ended, Ended> {
-    let view = peer::at_rest(&mut connect(&ask)?, &ask).await?;
+    let view = peer::at_rest(&mut connect_with_secret(&ask).await?, &ask).await?;
     let mut all = Vec::new();
     for shard in owners(&view) {
         for &node in &shard.replicas {

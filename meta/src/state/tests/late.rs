@@ -36,7 +36,7 @@ struct Case {
     then: Then<'static>,
 }
 
-const KINDS: [&str; 26] = [
+const KINDS: [&str; 27] = [
     "Found",
     "Register",
     "Dead",
@@ -61,6 +61,7 @@ const KINDS: [&str; 26] = [
     "EndMigration",
     "Layout",
     "Restore",
+    "Access",
     "Libraries",
     "Users",
 ];
@@ -92,6 +93,7 @@ fn kind(body: &Body) -> &'static str {
         Body::EndMigration { .. } => "EndMigration",
         Body::Layout(_) => "Layout",
         Body::Restore(_) => "Restore",
+        Body::Access(_) => "Access",
         Body::Libraries(_) => "Libraries",
         Body::Users(_) => "Users",
         // One of the others in another form.

@@ -1,5 +1,6 @@
 //! Tests of the whole state machine: random interleavings, replays, planted bugs, the rules one by one, golden bytes.
 
+mod access;
 mod builders;
 mod generator;
 mod golden;

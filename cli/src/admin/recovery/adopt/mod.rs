@@ -9,7 +9,7 @@ mod survey;
 
 use super::backup::directory;
 use crate::admin::change::{author, request_id};
-use crate::admin::client::{Client, connect};
+use crate::admin::client::{Client, connect_with_secret};
 use crate::admin::prompt::confirm;
 use crate::admin::view::View;
 use crate::args::options::Ask;
@@ -30,7 +30,7 @@ use survey::Survey;
 const LOOK_EVERY: Duration = Duration::from_millis(250);
 
 pub(crate) async fn run(args: AdoptArgs) -> Result<Ended, Ended> {
-    let (ask, mut client) = (&args.ask, connect(&args.ask)?);
+    let (ask, mut client) = (&args.ask, connect_with_secret(&args.ask).await?);
     let present = look(&mut client, ask, |view| view.topology.level >= Level::FIFTH).await?.topology;
     let group = present.group.filter(|_| present.level >= Level::FIFTH).ok_or_else(|| {
         Ended::refused("some servers of this meta group are unreachable, or run an earlier release: see `capstan status`")

@@ -4,7 +4,7 @@
 use super::directory::Draft;
 use super::manifest::{Data, Manifest};
 use super::summary::tell;
-use crate::admin::client::connect;
+use crate::admin::client::connect_with_secret;
 use crate::admin::health::unfinished_restore;
 use crate::admin::peer::{self, Peer, Reply, Request, round};
 use crate::admin::view::View;
@@ -45,7 +45,7 @@ pub(super) async fn run(args: &TakeArgs, ask: &Ask) -> Result<(), Ended> {
 type Taken = (Manifest, Option<Duration>);
 
 async fn take(args: &TakeArgs, ask: &Ask, draft: &mut Draft) -> Result<Taken, Ended> {
-    let (mut client, mut tries) = (connect(ask)?, 1);
+    let (mut client, mut tries) = (connect_with_secret(ask).await?, 1);
     if args.topology_only {
         return Ok((Manifest::of(&View::now(&mut client).await?, RealClock.wall()), None));
     }

@@ -6,7 +6,7 @@ use super::directory::{self, Reader};
 use super::manifest::Manifest;
 use super::summary::{check, tell};
 use super::{libraries, replicas, shape, unfinished, until, users};
-use crate::admin::client::{Client, connect};
+use crate::admin::client::{Client, connect_with_secret};
 use crate::admin::peer::{self, Peer, Present, Request, owners, round, slots_of};
 use crate::admin::view::{Role, View};
 use crate::admin::{admission, change, prompt};
@@ -28,12 +28,12 @@ const ROUND_BYTES: u64 = 16 << 20;
 
 pub(super) async fn run(args: &RestoreArgs, ask: &Ask) -> Result<(), Ended> {
     let Some(time) = args.until else { return restore(args, ask).await };
-    let dir = until::backup(args, time, &View::now(&mut connect(ask)?).await?, ask).await?;
+    let dir = until::backup(args, time, &View::now(&mut connect_with_secret(ask).await?).await?, ask).await?;
     restore(&RestoreArgs { dir, keep_settings: true, ..args.clone() }, ask).await
 }
 
 async fn restore(args: &RestoreArgs, ask: &Ask) -> Result<(), Ended> {
-    let (manifest, mut client) = (directory::manifest(&args.dir)?, connect(ask)?);
+    let (manifest, mut client) = (directory::manifest(&args.dir)?, connect_with_secret(ask).await?);
     let view = View::now(&mut client).await?;
     let joining = shape::joining(&manifest, &view);
     let view = admission::known(&mut client, view, &joining, ask).await?;

@@ -6,6 +6,7 @@ use crate::state::tests::layouts::moves_a_range;
 use crate::state::tests::replicas::migrates;
 use crate::state::tests::restores::loses_its_group;
 use crate::state::{Body, Done};
+use capstan_proto::access::{AccessChange, Credential, Identity, Kind, Role};
 use capstan_proto::level::Level;
 use capstan_proto::library::{Library, LibraryChange, Policy};
 use capstan_proto::users::{RuleText, UserChange};
@@ -48,6 +49,7 @@ pub(super) fn cases() -> Vec<Case> {
             Then::Wish,
         ),
         configured_user(),
+        revocation(),
         case(
             "a migration of a replica, after it has its new copy",
             migrates,
@@ -82,5 +84,19 @@ fn configured_user() -> Case {
             bench.done(Body::Users(UserChange { edits, is_first: false }));
         },
         then: Then::Refused("USERCHANGED"),
+    }
+}
+
+fn revocation() -> Case {
+    Case {
+        what: "a revocation, after more changes",
+        command: |bench| {
+            bench.done(Body::Raise { level: Level::SIXTH, evidence: String::new() });
+            let ada = Identity::new(Kind::Certificate, "ada").expect("a name");
+            bench.done(Body::Access(AccessChange::Grant(Credential::asked(ada.clone(), Role::Owner, None))));
+            Body::Access(AccessChange::Revoke(ada))
+        },
+        moves_on: |bench| next_life(bench, 2),
+        then: Then::Refused("NOCREDENTIAL"),
     }
 }

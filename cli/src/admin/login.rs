@@ -1,0 +1,128 @@
+//! How an admin subcommand logs in to the meta group: with a token, else with the cluster secret, else with its certificate.
+
+use crate::args::options::Ask;
+use crate::output::Ended;
+use crate::{secret, tls};
+use capstan_proto::access::Token;
+use capstan_proto::auth::Secret;
+use capstan_proto::env::Env;
+use capstan_proto::rpc::login::{self, TokenWay};
+use capstan_proto::rpc::transport::{self, BadAddress};
+use capstan_proto::tls::Connector;
+use std::io::Read;
+use std::os::unix::fs::PermissionsExt;
+use std::path::Path;
+use tonic::metadata::AsciiMetadataValue;
+use tonic::service::Interceptor;
+use tonic::transport::Channel;
+use tonic::{Request, Status};
+
+/// The token itself. It has no flag, because a flag is visible in the process list.
+const TOKEN_VARIABLE: &str = "CAPSTAN_TOKEN";
+/// No more is read of a token file.
+const TOKEN_FILE_MAX: u64 = 4096;
+
+/// What is shown to a meta server.
+pub(super) enum Login {
+    /// Also no secret, for servers that have none.
+    Secret(Secret),
+    Token(Token, TokenWay),
+    Certificate(Connector),
+}
+
+/// Adds the token, if there is one, to each request.
+#[derive(Clone)]
+pub(super) struct Bearer(Option<AsciiMetadataValue>);
+
+impl Interceptor for Bearer {
+    fn call(&mut self, mut request: Request<()>) -> Result<Request<()>, Status> {
+        if let Some(value) = &self.0 {
+            request.metadata_mut().insert("authorization", value.clone());
+        }
+        Ok(request)
+    }
+}
+
+impl Login {
+    /// The login that flags and environment name, and the `Env` with its TLS credentials.
+    pub(super) fn of(ask: &Ask) -> Result<(Env, Self), Ended> {
+        if let Some(token) = token(ask)? {
+            let (env, way) = tls::for_token(ask)?;
+            return Ok((env, Self::Token(token, way)));
+        }
+        let (secret, env) = (secret::read_or_dev(ask.secret_file.as_deref())?, tls::for_admin(ask)?);
+        let is_wanted = !secret.is_set() && ask.tls.tls_cluster.as_deref() != Some("no");
+        let certificate = env.net.tls().filter(|_| is_wanted).map(|tls| tls.connector());
+        Ok((env, certificate.map_or(Self::Secret(secret), Self::Certificate)))
+    }
+
+    /// For a subcommand that uses peer ports, which know only the secret. It ignores a token: that could hide ACL users from a backup.
+    pub(super) fn for_peer_ports(ask: &Ask) -> Result<(Env, Self), Ended> {
+        let secret = secret::read_or_dev(ask.secret_file.as_deref())?;
+        if !secret.is_set() && token(ask)?.is_some() {
+            return Err(needs_secret());
+        }
+        Ok((tls::for_admin(ask)?, Self::Secret(secret)))
+    }
+
+    pub(super) fn channel(&self, env: &Env, address: &str) -> Result<Channel, BadAddress> {
+        match self {
+            Self::Secret(secret) => transport::channel(env, secret, address),
+            Self::Token(_, way) => login::for_token(env, way, address),
+            Self::Certificate(tls) => login::for_certificate(env, tls, address),
+        }
+    }
+
+    pub(super) fn bearer(&self) -> Bearer {
+        let Self::Token(token, _) = self else { return Bearer(None) };
+        let mut value: Option<AsciiMetadataValue> = format!("Bearer {}", token.reveal()).parse().ok();
+        value.iter_mut().for_each(|value| value.set_sensitive(true));
+        Bearer(value)
+    }
+
+    pub(super) const fn has_secret(&self) -> bool {
+        matches!(self, Self::Secret(secret) if secret.is_set())
+    }
+
+    /// What a token's TLS trusts, for the client ports of data nodes.
+    pub(super) fn connector(&self) -> Option<Connector> {
+        let Self::Token(_, TokenWay::Tls(tls) | TokenWay::TlsOrLoopback(tls)) = self else { return None };
+        Some(tls.clone())
+    }
+}
+
+pub(super) fn needs_secret() -> Ended {
+    Ended::refused(
+        "this subcommand uses the peer ports of data nodes, which need the cluster secret: pass --secret-file. \
+         No token or certificate opens them",
+    )
+}
+
+/// An error never shows what was read: it may be another secret.
+fn token(ask: &Ask) -> Result<Option<Token>, Ended> {
+    let (text, source) = match ask.token_file.as_deref().filter(|path| !path.as_os_str().is_empty()) {
+        Some(path) if path.to_str().and_then(Token::from_text).is_some() => {
+            return Err(Ended::usage("--token-file takes the name of a file, not the token"));
+        }
+        Some(path) => {
+            let source = format!("token file {}", path.display());
+            (read(path).map_err(|why| Ended::refused(format!("{source}: {why}")))?, source)
+        }
+        None => match std::env::var_os(TOKEN_VARIABLE).filter(|text| !text.is_empty()) {
+            Some(text) => (text.to_string_lossy().into_owned(), TOKEN_VARIABLE.to_owned()),
+            None => return Ok(None),
+        },
+    };
+    let bad = || Ended::refused(format!("{source} holds no token: `capstan access create-token` makes one"));
+    Token::from_text(&text).map(Some).ok_or_else(bad)
+}
+
+fn read(path: &Path) -> std::io::Result<String> {
+    let (file, mut text) = (std::fs::File::open(path)?, String::new());
+    let about = file.metadata()?;
+    if about.is_file() && about.permissions().mode() & 0o077 != 0 {
+        tracing::warn!(path = %path.display(), "the token file can be read by others: chmod 600 it");
+    }
+    file.take(TOKEN_FILE_MAX).read_to_string(&mut text)?;
+    Ok(text)
+}

@@ -1,0 +1,124 @@
+//! `capstan access`: who may use admin subcommands without the cluster secret.
+//!
+//! A token is drawn here, and only its hash is sent. So a request can be repeated, and no server ever has to return a secret.
+
+use crate::admin::change;
+use crate::admin::client::{Client, connect};
+use crate::args::access::{AccessArgs, AccessCommand};
+use crate::logging;
+use crate::output::{self, Code, Ended};
+use capstan_proto::access::{AccessChange, Credential, Identity, Role, Token};
+use capstan_proto::env::RealRandom;
+use capstan_proto::rpc::v1::{self, verb::Verb};
+use serde_json::json;
+use std::io::{self, Write};
+use std::os::unix::fs::OpenOptionsExt;
+use std::path::Path;
+
+pub(super) async fn run(AccessArgs { command, step, ask }: AccessArgs) -> Result<Ended, Ended> {
+    let mut client = connect(&ask)?;
+    let (change, said) = match command {
+        AccessCommand::List => return list(&mut client, ask.json).await,
+        AccessCommand::Whoami => return whoami(&mut client, ask.json).await,
+        AccessCommand::CreateToken { name, role, .. } if step.dry_run => {
+            client.credentials().await?;
+            return Ok(change::would(&format!("{name} has the role {role}"), ask.json));
+        }
+        AccessCommand::CreateToken { name, role, output } => {
+            return create(&mut client, (name, role), output.as_deref(), ask.json).await;
+        }
+        AccessCommand::GrantCert { name, role } => {
+            let said = format!("{name} has the role {role}");
+            (AccessChange::Grant(Credential::asked(name, role, None)), said)
+        }
+        AccessCommand::RevokeToken { name } | AccessCommand::RevokeCert { name } => {
+            let said = format!("{name} is revoked");
+            (AccessChange::Revoke(name), said)
+        }
+    };
+    if step.dry_run {
+        client.credentials().await?;
+        return Ok(change::would(&said, ask.json));
+    }
+    let verb = Verb::Access((&change).into());
+    change::propose(&mut client, change::Change { verb, request_id: None, said, json: ask.json }).await
+}
+
+async fn create(
+    client: &mut Client,
+    (identity, role): (Identity, Role),
+    file: Option<&Path>,
+    json: bool,
+) -> Result<Ended, Ended> {
+    let token = Token::draw(&RealRandom);
+    // The file comes first: a token that is in force must not be lost to a full disk or a lost answer.
+    if let Some(path) = file {
+        write_new(path, &token).map_err(|why| Ended::refused(format!("{}: {why}", path.display())))?;
+    }
+    let name = v1::Credential::from(&identity).name;
+    let grant = AccessChange::Grant(Credential::asked(identity, role, Some(token.hash())));
+    match (change::ask(client, None, Verb::Access((&grant).into())).await, file) {
+        (Ok(_), _) => {}
+        (Err(Ended::Badly { code: Code::Unknown, message }), _) => {
+            let then =
+                if file.is_some() { "the file holds the token" } else { "revoke it and create another" };
+            return Err(Ended::Badly {
+                code: Code::Unknown,
+                message: format!("{message}. If it was created, {then}"),
+            });
+        }
+        (Err(refused), _) => {
+            file.into_iter().for_each(|path| _ = std::fs::remove_file(path));
+            return Err(refused);
+        }
+    }
+    let created = format!("created the token {name} with the role {role}");
+    match (json, file.map(|path| path.display().to_string())) {
+        (true, None) => {
+            output::json(&json!({ "done": true, "name": name, "role": role.word(), "token": token.reveal() }))
+        }
+        (true, Some(file)) => {
+            output::json(&json!({ "done": true, "name": name, "role": role.word(), "file": file }))
+        }
+        (false, Some(file)) => output::line(format!("{created}, and wrote it to {file}")),
+        (false, None) => {
+            logging::error(&format!("{created}; keep it now, because it cannot be shown again"));
+            output::verbatim(token.reveal());
+        }
+    }
+    Ok(Ended::Well)
+}
+
+fn write_new(path: &Path, token: &Token) -> io::Result<()> {
+    let mut file = std::fs::OpenOptions::new().write(true).create_new(true).mode(0o600).open(path)?;
+    writeln!(file, "{}", token.reveal())?;
+    file.sync_all()
+}
+
+async fn list(client: &mut Client, json: bool) -> Result<Ended, Ended> {
+    let all = client.credentials().await?.credentials.into_iter();
+    if json {
+        output::json(&Vec::from_iter(all.map(|it| {
+            json!({
+                "kind": it.kind, "name": it.name, "role": it.role,
+                "granted": output::time(it.granted_ms), "granted_ms": it.granted_ms, "granted_by": it.granted_by,
+            })
+        })));
+    } else {
+        let cells =
+            |it: v1::Credential| [it.kind, it.name, it.role, output::time(it.granted_ms), it.granted_by];
+        let rows = all.map(|it| Vec::from_iter(cells(it).iter().map(|cell| output::printable(cell))));
+        output::table(&["KIND", "NAME", "ROLE", "GRANTED", "BY"], rows);
+    }
+    Ok(Ended::Well)
+}
+
+async fn whoami(client: &mut Client, json: bool) -> Result<Ended, Ended> {
+    let v1::Credential { kind, name, role, .. } = client.who_am_i().await?;
+    match json {
+        true => output::json(&json!({ "kind": kind, "name": name, "role": role })),
+        false if name.is_empty() => output::line(format!("{role}, by the cluster secret")),
+        false => output::line(format!("{role}, by the {kind} {name}")),
+    }
+    Ok(Ended::Well)
+}

@@ -1,0 +1,83 @@
+//! Arguments of `capstan access`: admin tokens and certificate names.
+
+use super::options::{Ask, Step};
+use capstan_proto::access::{Identity, Kind, Role};
+use clap::{Args, Subcommand};
+use std::path::PathBuf;
+
+/// The common names of the certificates that all servers, and all clients, share.
+pub(crate) const SERVER_NAME: &str = "Capstan server";
+pub(crate) const CLIENT_NAME: &str = "Capstan client";
+
+#[derive(Args)]
+pub(crate) struct AccessArgs {
+    #[command(subcommand)]
+    pub(crate) command: AccessCommand,
+    #[command(flatten)]
+    pub(crate) step: Step,
+    #[command(flatten)]
+    pub(crate) ask: Ask,
+}
+
+#[derive(Subcommand)]
+pub(crate) enum AccessCommand {
+    /// List tokens and certificate names with their roles
+    List,
+    /// Show how this command logs in, and its role
+    Whoami,
+    /// Create a named token. It is shown once: the cluster keeps only its hash
+    CreateToken {
+        /// Name under which the history shows its changes
+        #[arg(value_parser = token_name)]
+        name: Identity,
+        /// viewer, operator or owner
+        #[arg(long)]
+        role: Role,
+        /// Write the token to this new file, with mode 600, instead of printing it
+        #[arg(long, short, value_name = "FILE")]
+        output: Option<PathBuf>,
+    },
+    /// Revoke a token, and end its open streams
+    RevokeToken {
+        /// The token's name
+        #[arg(value_parser = token_name)]
+        name: Identity,
+    },
+    /// Give a role to every client certificate with this name, or change its role
+    GrantCert {
+        /// Common name (CN) of the certificate's subject
+        #[arg(value_parser = admin_name)]
+        name: Identity,
+        /// viewer, operator or owner
+        #[arg(long)]
+        role: Role,
+    },
+    /// Take the role from a certificate name, and end its open streams
+    RevokeCert {
+        /// Common name (CN) of the certificate's subject
+        #[arg(value_parser = certificate_name)]
+        name: Identity,
+    },
+}
+
+fn token_name(name: &str) -> Result<Identity, &'static str> {
+    Identity::new(Kind::Token, name)
+}
+
+fn certificate_name(name: &str) -> Result<Identity, &'static str> {
+    Identity::new(Kind::Certificate, name)
+}
+
+fn admin_name(name: &str) -> Result<Identity, &'static str> {
+    if [SERVER_NAME, CLIENT_NAME].contains(&name) {
+        return Err(
+            "all servers or all clients share that certificate: make a personal one with `capstan certs --admin`",
+        );
+    }
+    certificate_name(name)
+}
+
+/// The value of `capstan certs --admin`.
+pub(super) fn new_admin(name: &str) -> Result<String, &'static str> {
+    admin_name(name).map(|_| name.to_owned())
+}

@@ -1,0 +1,48 @@
+//! How long the answer to a failed login waits, by the rules of the client port. Pure.
+
+use capstan_proto::env::Boot;
+use std::collections::BTreeMap;
+use std::net::IpAddr;
+use std::time::Duration;
+
+/// So many failures of one address are answered at once.
+const FREE: u32 = 5;
+/// Each further one waits this much longer, up to [`DELAY_MAX`].
+const DELAY_STEP: Duration = Duration::from_millis(20);
+const DELAY_MAX: Duration = Duration::from_millis(200);
+/// An address without a failure for this long starts anew.
+const FORGET_AFTER: Duration = Duration::from_secs(60);
+/// Addresses that are remembered. Any further one waits [`DELAY_MAX`].
+const ADDRESSES_MAX: usize = 1024;
+
+/// The number of failures of each address, and the time of its last.
+#[derive(Debug, Default)]
+pub(super) struct Failures(BTreeMap<IpAddr, (u32, Boot)>);
+
+impl Failures {
+    /// One more, and how long its answer waits.
+    pub(super) fn add(&mut self, from: IpAddr, now: Boot) -> Duration {
+        self.0.retain(|_, (_, last)| now.since(*last) < FORGET_AFTER);
+        if self.0.len() >= ADDRESSES_MAX && !self.0.contains_key(&from) {
+            return DELAY_MAX;
+        }
+        let (count, last) = self.0.entry(from).or_insert((0, now));
+        (*count, *last) = (count.saturating_add(1), now);
+        DELAY_STEP.saturating_mul(count.saturating_sub(FREE)).min(DELAY_MAX)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn an_address_waits_longer_with_each_failure_until_it_has_rested() {
+        let (mut failures, address) = (Failures::default(), |n: u32| IpAddr::from(n.to_be_bytes()));
+        let waits = Vec::from_iter((0..20).map(|_| failures.add(address(0), Boot(0)).as_millis()));
+        assert_eq!((&waits[3..8], waits[19]), (&[0, 0, 20, 40, 60][..], 200));
+        let others = (1..2 * ADDRESSES_MAX as u32).filter(|n| failures.add(address(*n), Boot(0)).is_zero());
+        assert_eq!(others.count(), ADDRESSES_MAX - 1);
+        assert!(failures.add(address(0), Boot(0).after(FORGET_AFTER)).is_zero());
+    }
+}

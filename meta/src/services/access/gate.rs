@@ -1,0 +1,208 @@
+//! The gate before all services: it finds out who calls, and lets a call through only if the table allows it.
+//!
+//! It decides on the headers alone, so no byte of a stranger's request is decoded except for health and reflection.
+
+use super::failures::Failures;
+use super::table::{self, Need};
+use super::{Admin, Caller};
+use crate::host::Host;
+use crate::raft::ReadError;
+use capstan_proto::access::{Credential, Identity, Kind, Role, Token, TokenHash};
+use capstan_proto::rpc::door::Refusals;
+use capstan_proto::rpc::guests::{CALLS_MAX, Guest};
+use capstan_proto::rpc::redirect;
+use capstan_proto::rpc::transport::Origin;
+use http_body_util::{BodyExt, Limited};
+use parking_lot::Mutex;
+use std::convert::Infallible;
+use std::net::SocketAddr;
+use std::sync::Arc;
+use std::task::{Context, Poll};
+use tonic::body::Body;
+use tonic::codegen::http::{HeaderMap, Request, Response, header};
+use tonic::codegen::{BoxFuture, Service};
+use tonic::service::Routes;
+use tonic::{Code, Status};
+
+/// The most that anybody but an owner may send in one call. A move of every second slot takes a third of it.
+const REQUEST_MAX: usize = 1 << 20;
+
+/// All services of a meta server, behind the check.
+#[derive(Clone)]
+pub(crate) struct Gate {
+    routes: Routes,
+    guard: Arc<Guard>,
+}
+
+/// What the checks of all calls share.
+pub(super) struct Guard {
+    pub(super) host: Arc<Host>,
+    failures: Mutex<(Failures, Refusals)>,
+    denials: Mutex<Refusals>,
+}
+
+/// What a guest has shown. A token decides alone, also beside a certificate.
+enum Shown<'a> {
+    /// `None` if the header holds no token.
+    Token(Option<TokenHash>),
+    Certificate(&'a str),
+    Nothing,
+}
+
+impl<'a> Shown<'a> {
+    fn of(headers: &HeaderMap, guest: &'a Guest) -> Self {
+        let Some(value) = headers.get(header::AUTHORIZATION) else {
+            return guest.certificate.as_deref().map_or(Self::Nothing, Self::Certificate);
+        };
+        let words = value.to_str().ok().and_then(|text| text.split_once(' '));
+        let token = words.filter(|(scheme, _)| scheme.eq_ignore_ascii_case("bearer"));
+        Self::Token(token.and_then(|(_, text)| Token::from_text(text)).map(|token| token.hash()))
+    }
+
+    fn find(&self, host: &Host) -> Option<Credential> {
+        let state = host.machine.state();
+        match self {
+            Self::Token(hash) => state.credentials().with_hash((*hash)?).cloned(),
+            Self::Certificate(name) => {
+                state.credentials().get(&Identity::new(Kind::Certificate, name).ok()?).cloned()
+            }
+            Self::Nothing => None,
+        }
+    }
+
+    fn why_unknown(&self) -> String {
+        match self {
+            Self::Token(_) => "the token is not known, or was revoked: ask an owner for a new one".to_owned(),
+            Self::Certificate(name) => format!(
+                "the certificate name '{}' has no role: pass --secret-file or --token-file, or have an owner run `capstan access grant-cert`",
+                String::from_iter(name.escape_debug().take(128))
+            ),
+            Self::Nothing => {
+                "log in with the header `authorization: Bearer TOKEN`, or with a client certificate that has one common name".to_owned()
+            }
+        }
+    }
+}
+
+impl Guard {
+    /// Who calls, if they may.
+    async fn check(
+        self: &Arc<Self>,
+        (need, what): (Need, &str),
+        shown: &Shown<'_>,
+        from: SocketAddr,
+    ) -> Result<Admin, Status> {
+        let admin = |credential| Admin { credential, from, guard: Arc::clone(self) };
+        let is_enough =
+            |credential: &Credential| matches!(need, Need::Role(least) if credential.role >= least);
+        if let Some(credential) = shown.find(&self.host).filter(is_enough) {
+            return Ok(admin(credential));
+        }
+        // This server may not have applied a new grant yet. The leader finds out, and a follower names it.
+        let leader = match shown {
+            Shown::Token(None) | Shown::Nothing => None,
+            Shown::Token(Some(_)) | Shown::Certificate(_) => {
+                match self.host.in_group()?.raft.read_index().await {
+                    Ok(_) => None,
+                    Err(ReadError::NotLeader { leader: Some(leader) }) => Some(leader),
+                    Err(why) => {
+                        let why = Status::unavailable(format!("{why}, so it cannot check this login"));
+                        return Err(self.failed(from, why).await);
+                    }
+                }
+            }
+        };
+        let mut status = match shown.find(&self.host) {
+            Some(credential) if is_enough(&credential) => return Ok(admin(credential)),
+            Some(credential) => self.deny(&admin(credential), need, what),
+            None => self.failed(from, Status::unauthenticated(shown.why_unknown())).await,
+        };
+        if let Some(leader) = leader {
+            *status.metadata_mut() = redirect::not_leader(Some(&leader)).metadata().clone();
+        }
+        Err(status)
+    }
+
+    /// Logs a failed login now and then, and delays its answer.
+    async fn failed(&self, from: SocketAddr, why: Status) -> Status {
+        let now = self.host.env.clock.boot();
+        let (delay, told) = {
+            let (failures, refusals) = &mut *self.failures.lock();
+            (failures.add(from.ip().to_canonical(), now), refusals.add(now))
+        };
+        if let Some(others) = told {
+            tracing::warn!(%from, why = why.message(), others, "an admin login failed");
+        }
+        tokio::time::sleep(delay).await;
+        why
+    }
+
+    /// Logs now and then that a role was not enough, and says what is.
+    pub(super) fn deny(&self, admin: &Admin, need: Need, what: &str) -> Status {
+        let Credential { identity, role, .. } = &admin.credential;
+        let needed = match need {
+            Need::Role(least) => format!("the role {least}"),
+            Need::Nothing | Need::Secret => "the cluster secret".to_owned(),
+        };
+        let why = format!("{what} needs {needed}, but {identity} has the role {role}");
+        if let Some(others) = self.denials.lock().add(self.host.env.clock.boot()) {
+            tracing::warn!(from = %admin.from, why, others, "an admin request was denied");
+        }
+        Status::new(Code::PermissionDenied, why)
+    }
+}
+
+impl Gate {
+    pub(crate) fn new(host: Arc<Host>, routes: Routes) -> Self {
+        Self {
+            routes,
+            guard: Arc::new(Guard { host, failures: Mutex::default(), denials: Mutex::default() }),
+        }
+    }
+
+    async fn answer(mut self, mut request: Request<Body>) -> Result<Response<Body>, Status> {
+        let origin = request.extensions().get::<Origin>().cloned();
+        let Origin { from, guest } = origin.ok_or_else(|| Status::internal("a call without a connection"))?;
+        let Some(guest) = guest else {
+            request.extensions_mut().insert(Caller::Secret);
+            let Ok(response) = self.routes.call(request).await;
+            return Ok(response);
+        };
+        let full = || Status::resource_exhausted(format!("a connection may have {CALLS_MAX} calls at once"));
+        let place = guest.place_for_call().ok_or_else(full)?;
+        let (route, mut most) = (table::route(request.uri().path()), REQUEST_MAX);
+        if route.0 != Need::Nothing {
+            let shown = Shown::of(request.headers(), &guest);
+            let admin = self.guard.check(route, &shown, from).await?;
+            guest.has_logged_in();
+            if admin.credential.role == Role::Owner {
+                most = usize::MAX;
+            }
+            request.extensions_mut().insert(Caller::Admin(Arc::new(admin)));
+        }
+        let Ok(response) = self.routes.call(request.map(|body| Body::new(Limited::new(body, most)))).await;
+        // The answer holds the place for as long as it streams.
+        Ok(response.map(|body| {
+            Body::new(body.map_frame(move |frame| {
+                let _held = &place;
+                frame
+            }))
+        }))
+    }
+}
+
+impl Service<Request<Body>> for Gate {
+    type Response = Response<Body>;
+    type Error = Infallible;
+    type Future = BoxFuture<Response<Body>, Infallible>;
+
+    /// Routes are always ready.
+    fn poll_ready(&mut self, _: &mut Context<'_>) -> Poll<Result<(), Infallible>> {
+        Poll::Ready(Ok(()))
+    }
+
+    fn call(&mut self, request: Request<Body>) -> Self::Future {
+        let answer = self.clone().answer(request);
+        Box::pin(async move { Ok(answer.await.unwrap_or_else(Status::into_http)) })
+    }
+}

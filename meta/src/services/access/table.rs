@@ -1,0 +1,178 @@
+//! Who may call what: the one table of routes, and of the verbs inside them. Pure. What it does not name needs the cluster secret.
+
+use capstan_proto::access::Role::{self, Operator, Owner, Viewer};
+use capstan_proto::migration::{Migration, Way};
+use capstan_proto::rpc::v1::{self, asked::Ask, change_members_request::Change, verb::Verb};
+use capstan_proto::settings;
+
+/// The least that a caller must have.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(super) enum Need {
+    Nothing,
+    Role(Role),
+    /// What servers say to each other. Whoever could say it could forge any state, so no token or certificate is enough.
+    Secret,
+}
+
+const ROUTES: &[(&str, Need)] = &[
+    ("/grpc.health.v1.Health/Check", Need::Nothing),
+    ("/grpc.health.v1.Health/Watch", Need::Nothing),
+    ("/grpc.reflection.v1.ServerReflection/ServerReflectionInfo", Need::Nothing),
+    ("/grpc.reflection.v1alpha.ServerReflection/ServerReflectionInfo", Need::Nothing),
+    ("/capstan.v1.Admin/WhoAmI", Need::Role(Viewer)),
+    ("/capstan.v1.Admin/State", Need::Role(Viewer)),
+    ("/capstan.v1.Admin/History", Need::Role(Viewer)),
+    ("/capstan.v1.Admin/Past", Need::Role(Viewer)),
+    ("/capstan.v1.Admin/Members", Need::Role(Viewer)),
+    ("/capstan.v1.Admin/Outcome", Need::Role(Viewer)),
+    ("/capstan.v1.Watch/Watch", Need::Role(Viewer)),
+    // Their requests may need more: see `Asking`.
+    ("/capstan.v1.Admin/Propose", Need::Role(Operator)),
+    ("/capstan.v1.Admin/ChangeMembers", Need::Role(Operator)),
+    ("/capstan.v1.Admin/Renew", Need::Role(Operator)),
+    ("/capstan.v1.Admin/Credentials", Need::Role(Owner)),
+    ("/capstan.v1.Nodes/Register", Need::Secret),
+    ("/capstan.v1.Nodes/Heartbeat", Need::Secret),
+    ("/capstan.v1.Nodes/Dead", Need::Secret),
+    ("/capstan.v1.Raft/Call", Need::Secret),
+];
+
+/// The settings that an operator may change. The others decide how much a failure loses, or how long history and logs are kept.
+const OPERATOR_SETTINGS: [&str; 6] = [
+    settings::HOLD_LIMIT,
+    settings::MIGRATION_BARRIER,
+    settings::MIGRATION_RATE,
+    settings::MIGRATIONS_PER_NODE,
+    settings::REPLICA_MIGRATION,
+    settings::UNFINISHED_CREATE,
+];
+
+/// What a route needs, and its name for messages. A path that is not in the table is never repeated.
+pub(super) fn route(path: &str) -> (Need, &'static str) {
+    let found = ROUTES.iter().find(|(route, _)| *route == path);
+    found.map_or((Need::Secret, "an unknown route"), |(route, need)| (*need, route.trim_start_matches('/')))
+}
+
+/// A request that changes something.
+pub(in crate::services) trait Asking {
+    /// Its least role, and what it asks for in words.
+    fn needs(&self) -> (Role, &'static str);
+    /// Whom it names as its author.
+    fn author(&mut self) -> &mut String;
+}
+
+impl Asking for v1::ProposeRequest {
+    fn needs(&self) -> (Role, &'static str) {
+        self.verb.as_ref().and_then(|verb| verb.verb.as_ref()).map_or((Owner, "an unknown operation"), verb)
+    }
+
+    fn author(&mut self) -> &mut String {
+        &mut self.author
+    }
+}
+
+fn verb(verb: &Verb) -> (Role, &'static str) {
+    let keeps_keys = |asked: &v1::Migration| {
+        Migration::try_from(asked.clone()).is_ok_and(|it| it.way == Way::Copied && it.target.is_some())
+    };
+    match verb {
+        Verb::Failover(v1::FailoverVerb { kind: 0, .. }) | Verb::EndAttempt(_) => {
+            (Operator, "a planned failover")
+        }
+        Verb::Failover(_) => (Owner, "a forced failover"),
+        Verb::Drain(_) => (Operator, "a drain"),
+        Verb::Join(_) | Verb::Replicate(_) | Verb::AddSlots(_) => (Operator, "adding a node or slots"),
+        Verb::Evict(_) | Verb::Asked(v1::Asked { ask: Some(Ask::Forget(_)), .. }) => {
+            (Operator, "removing a node")
+        }
+        Verb::Asked(_) => (Owner, "opening a slot or changing its owner directly"),
+        Verb::BeginMigration(asked) if keeps_keys(asked) => (Operator, "moving slots"),
+        Verb::BeginMigration(_) => (Owner, "moving slots without their keys"),
+        Verb::CancelMigration(_) => (Operator, "cancelling a migration"),
+        Verb::SetSetting(setting) if OPERATOR_SETTINGS.contains(&&*setting.name) => {
+            (Operator, "changing this setting")
+        }
+        Verb::SetSetting(_) => (Owner, "changing this setting"),
+        Verb::Lost(_) => (Owner, "declaring a node lost"),
+        Verb::Layout(_) => (Owner, "declaring a layout"),
+        Verb::Restore(_) => (Owner, "restoring a cluster state"),
+        Verb::Libraries(_) => (Owner, "changing function libraries"),
+        Verb::Users(_) => (Owner, "changing ACL users"),
+        Verb::Access(_) => (Owner, "granting or revoking access"),
+    }
+}
+
+impl Asking for v1::ChangeMembersRequest {
+    fn needs(&self) -> (Role, &'static str) {
+        match self.change {
+            Some(Change::Lead(_)) => (Operator, "transferring the meta leadership"),
+            Some(Change::Add(_) | Change::Remove(_) | Change::Replace(_) | Change::Moved(_)) | None => {
+                (Owner, "changing the meta servers")
+            }
+        }
+    }
+
+    fn author(&mut self) -> &mut String {
+        &mut self.author
+    }
+}
+
+impl Asking for v1::RenewRequest {
+    fn needs(&self) -> (Role, &'static str) {
+        (Operator, "a rolling restart")
+    }
+
+    fn author(&mut self) -> &mut String {
+        &mut self.author
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use prost::Message;
+    use std::collections::BTreeSet;
+
+    #[test]
+    fn the_table_names_exactly_the_routes_of_the_proto_file() {
+        let (mut service, mut declared) = ("", BTreeSet::new());
+        for line in include_str!("../../../../proto/capstan/v1/meta.proto").lines() {
+            match Vec::from_iter(line.trim().split([' ', '(']))[..] {
+                ["service", name, ..] => service = name,
+                ["rpc", name, ..] => _ = declared.insert(format!("/capstan.v1.{service}/{name}")),
+                _ => {}
+            }
+        }
+        let named = ROUTES.iter().map(|(route, _)| route.to_string()).filter(|it| it.starts_with("/capstan"));
+        assert_eq!(BTreeSet::from_iter(named), declared);
+        assert!(declared.iter().all(|path| route(path).0 != Need::Nothing));
+        assert_eq!(route("/capstan.v1.Admin/State/").0, Need::Secret);
+    }
+
+    #[test]
+    fn of_all_verbs_an_operator_has_only_those_that_lose_no_data() {
+        // An empty message under each field number is each kind of verb, and one that is not known.
+        let empty = |field: u32| {
+            let mut bytes = Vec::new();
+            prost::encoding::bytes::encode(field, &Vec::<u8>::new(), &mut bytes);
+            v1::ProposeRequest { verb: v1::Verb::decode(&bytes[..]).ok(), ..Default::default() }
+        };
+        let allowed = Vec::from_iter((1..100).filter(|field| empty(*field).needs().0 < Owner));
+        assert_eq!(allowed, [1, 2, 3, 5, 6, 8, 11, 12]);
+        assert_eq!(verb(&Verb::Failover(v1::FailoverVerb { kind: 1, ..Default::default() })).0, Owner);
+        let asked = |ask| verb(&Verb::Asked(v1::Asked { ask: Some(ask), ..Default::default() })).0;
+        assert_eq!(
+            [Ask::Forget(Default::default()), Ask::DelSlots(Default::default())].map(asked),
+            [Operator, Owner]
+        );
+        let moved = |(way, has_target): (u32, bool)| {
+            let id = Some(v1::MigrationId { source: vec![1; 20].into(), attempt: 0 });
+            let (target, slots) = (has_target.then(|| vec![2; 20].into()), vec![v1::SlotRun::default()]);
+            verb(&Verb::BeginMigration(v1::Migration { id, target, slots, way })).0
+        };
+        assert_eq!([(0, true), (0, false), (1, true), (2, true)].map(moved), [Operator, Owner, Owner, Owner]);
+        let set =
+            |name: &str| verb(&Verb::SetSetting(v1::Setting { name: name.into(), value: String::new() })).0;
+        assert_eq!(["migration-rate", "history-length", "write-safety"].map(set), [Operator, Owner, Owner]);
+    }
+}

@@ -1,0 +1,96 @@
+//! Admin credentials in the cluster state: named tokens and certificate names, each with a role (decision 0056).
+//!
+//! They are no rows of the topology, so no watcher, data node, backup or answer about the past can contain a token's hash.
+
+use super::State;
+use super::change::{Change, EventText};
+use super::command::Command;
+use super::history::Subject;
+use super::outcome::Done;
+use super::rejection::Rejection;
+use capstan_proto::access::{AccessChange, Credential, Identity, Kind, TokenHash};
+use capstan_proto::rpc::convert::BadMessage;
+use capstan_proto::rpc::v1;
+use std::collections::BTreeMap;
+use std::sync::Arc;
+
+/// The most tokens and certificate names of a cluster.
+pub(super) const CREDENTIALS_MAX: usize = 1000;
+
+/// All credentials of a cluster. Copies share their content.
+#[derive(Debug, Clone, PartialEq, Eq, Default)]
+pub struct Credentials(Arc<BTreeMap<Identity, Credential>>);
+
+impl Credentials {
+    /// Tokens first, each kind by name.
+    pub fn iter(&self) -> impl Iterator<Item = &Credential> {
+        self.0.values()
+    }
+
+    /// The one of this name.
+    #[must_use]
+    pub fn get(&self, identity: &Identity) -> Option<&Credential> {
+        self.0.get(identity)
+    }
+
+    /// The token with this hash. The time of a comparison tells only of hashes, from which no token follows.
+    #[must_use]
+    pub fn with_hash(&self, hash: TokenHash) -> Option<&Credential> {
+        self.iter().find(|credential| credential.hash == Some(hash))
+    }
+
+    pub(super) fn write(&self) -> Vec<v1::Credential> {
+        self.iter().map(Credential::stored).collect()
+    }
+
+    pub(super) fn read(stored: Vec<v1::Credential>) -> Result<Self, BadMessage> {
+        let keyed = |stored| Credential::try_from(stored).map(|read| (read.identity.clone(), read));
+        Ok(Self(Arc::new(stored.into_iter().map(keyed).collect::<Result<_, _>>()?)))
+    }
+}
+
+impl State {
+    /// Who may use the admin service without the cluster secret.
+    #[must_use]
+    pub const fn credentials(&self) -> &Credentials {
+        &self.credentials
+    }
+}
+
+fn refusal(code: &str, text: String) -> Rejection {
+    Rejection::InWords { code: code.to_owned(), text, redis: None }
+}
+
+pub(super) fn judge(state: &State, change: &AccessChange, command: &Command) -> Result<Change, Rejection> {
+    let mut after = BTreeMap::clone(&state.credentials.0);
+    let told = match change {
+        AccessChange::Grant(asked) => {
+            let Credential { identity, role, hash, .. } = asked;
+            let before = after.get(identity);
+            let twin = hash.and_then(|hash| state.credentials.with_hash(hash));
+            if let Some(taken) = before.filter(|_| identity.kind() == Kind::Token).or(twin) {
+                return Err(refusal("TOKENEXISTS", format!("{} exists: revoke it first", taken.identity)));
+            }
+            if before.is_some_and(|before| before.role == *role) {
+                return Ok(Change::nothing(Done::Updated));
+            }
+            if before.is_none() && after.len() >= CREDENTIALS_MAX {
+                return Err(Rejection::Full {
+                    what: "admin credentials".to_owned(),
+                    most: CREDENTIALS_MAX as u32,
+                });
+            }
+            let granted =
+                Credential { granted: command.at, granted_by: command.author.clone(), ..asked.clone() };
+            after.insert(identity.clone(), granted);
+            format!("gave {identity} the role {role}")
+        }
+        AccessChange::Revoke(identity) => {
+            let unknown =
+                || refusal("NOCREDENTIAL", format!("{identity} has no role: see `capstan access list`"));
+            format!("revoked the role {} of {identity}", after.remove(identity).ok_or_else(unknown)?.role)
+        }
+    };
+    let told = Change::told(Done::Updated, Vec::new(), EventText::plain(told, Subject::default()));
+    Ok(Change { credentials: Some(Credentials(Arc::new(after))), ..told })
+}

@@ -1,0 +1,39 @@
+//! Admin credentials: what is granted and refused, and that snapshots keep them.
+
+use super::builders::Bench;
+use crate::state::access::CREDENTIALS_MAX;
+use crate::state::{Body, Rejection, State};
+use capstan_proto::access::{AccessChange, Credential, Identity, Kind, Role, Token};
+use capstan_proto::env::RealRandom;
+use capstan_proto::level::Level;
+
+fn grant(name: &str, role: Role, token: Option<&Token>) -> Body {
+    let kind = if token.is_some() { Kind::Token } else { Kind::Certificate };
+    let identity = Identity::new(kind, name).expect("a name");
+    Body::Access(AccessChange::Grant(Credential::asked(identity, role, token.map(Token::hash))))
+}
+
+#[test]
+fn credentials_need_level_6_survive_a_snapshot_and_are_limited() {
+    let (mut bench, [token, other]) = (Bench::cluster(), [(); 2].map(|()| Token::draw(&RealRandom)));
+    let early = bench.command(None, grant("ci", Role::Viewer, Some(&token)));
+    assert!(matches!(early.clone().for_log(Level::FIFTH), Err(Rejection::LevelTooLow { .. })));
+    bench.done(Body::Raise { level: Level::SIXTH, evidence: String::new() });
+    let topology = bench.state.topology().clone();
+    bench.done(early.for_log(Level::SIXTH).expect("it has a form").body);
+    assert_eq!(bench.refused(grant("ci", Role::Owner, Some(&other))).code(), "TOKENEXISTS");
+    assert_eq!(bench.refused(grant("twin", Role::Owner, Some(&token))).code(), "TOKENEXISTS");
+    [Role::Owner, Role::Operator].into_iter().for_each(|role| _ = bench.done(grant("ci", role, None)));
+    assert_eq!(bench.state.topology(), &topology, "no row tells of them");
+
+    let read = State::decode(&bench.state.encode().expect("bytes")).expect("a state");
+    assert_eq!(read.credentials(), bench.state.credentials());
+    let found = read.credentials().iter().map(|it| format!("{} {} {}", it.identity, it.role, it.granted_by));
+    assert_eq!(Vec::from_iter(found), ["token:ci viewer test", "cert:ci operator test"]);
+    assert!(read.credentials().with_hash(token.hash()).is_some());
+    assert!(read.credentials().with_hash(other.hash()).is_none());
+
+    (2..CREDENTIALS_MAX).for_each(|n| _ = bench.done(grant(&n.to_string(), Role::Viewer, None)));
+    assert!(matches!(bench.refused(grant("more", Role::Viewer, None)), Rejection::Full { .. }));
+    bench.done(grant("ci", Role::Viewer, None));
+}

@@ -1,0 +1,94 @@
+//! Channels to a meta server for an administrator who has a token or a certificate instead of the cluster secret.
+//!
+//! Whoever reads a token can use it. So it travels only inside TLS, to a server whose name was checked, or over loopback.
+
+use super::transport::{self, BadAddress};
+use crate::auth::{self, Secret, Service, Side};
+use crate::env::{Env, Stream};
+use crate::tls::{Connector, Spoken};
+use std::io;
+use tokio::io::{AsyncReadExt, AsyncWriteExt};
+use tonic::transport::Channel;
+
+/// The first byte of HTTP/2 in plain text.
+pub(super) const HTTP2_FIRST_BYTE: u8 = b'P';
+
+/// How a token may travel.
+#[derive(Debug, Clone)]
+pub enum TokenWay {
+    /// Inside TLS.
+    Tls(Connector),
+    /// Inside TLS if the server speaks it, else as [`TokenWay::Loopback`].
+    TlsOrLoopback(Connector),
+    /// In plain text, to a loopback address only.
+    Loopback,
+}
+
+/// A channel on which a token may be sent.
+pub fn for_token(env: &Env, way: &TokenWay, address: &str) -> Result<Channel, BadAddress> {
+    let (env, way) = (env.clone(), way.clone());
+    transport::channel_over(address, move |address| {
+        let (env, way) = (env.clone(), way.clone());
+        Box::pin(async move {
+            match &way {
+                TokenWay::Tls(tls) => encrypted(&env, tls, &address).await,
+                TokenWay::TlsOrLoopback(tls) => match encrypted(&env, tls, &address).await {
+                    Err(_) if transport::is_loopback(&address) => plain(&env, &address).await,
+                    opened => opened,
+                },
+                TokenWay::Loopback => plain(&env, &address).await,
+            }
+        })
+    })
+}
+
+/// A channel that logs in with the certificate of `tls`. A server that has no secret lets everybody in as it does otherwise.
+pub fn for_certificate(env: &Env, tls: &Connector, address: &str) -> Result<Channel, BadAddress> {
+    let (env, tls) = (env.clone(), tls.clone());
+    transport::channel_over(address, move |address| {
+        let (env, tls) = (env.clone(), tls.clone());
+        Box::pin(async move {
+            let offered = [Spoken::Handshake, Spoken::Grpc];
+            match tls.negotiate(&address, env.net.connect_plain(&address).await?, &offered).await {
+                Ok((stream, Spoken::Grpc)) => Ok(stream),
+                Ok((mut stream, Spoken::Handshake)) => {
+                    auth::handshake(&mut stream, Side::Dialer, Service::Meta, &Secret::NONE, &*env.random)
+                        .await?;
+                    Ok(stream)
+                }
+                // With `tls-cluster optional` this goes on in plain text.
+                Err(error) => {
+                    transport::dial(&env, Service::Meta, &Secret::NONE, &address).await.or(Err(error))
+                }
+            }
+        })
+    })
+}
+
+fn refused(why: &str) -> io::Error {
+    io::Error::new(io::ErrorKind::PermissionDenied, why.to_owned())
+}
+
+async fn encrypted(env: &Env, tls: &Connector, address: &str) -> io::Result<Stream> {
+    match tls.negotiate(address, env.net.connect_plain(address).await?, &[Spoken::Grpc]).await? {
+        (stream, Spoken::Grpc) => Ok(stream),
+        (_, Spoken::Handshake) => Err(refused("this port takes no tokens")),
+    }
+}
+
+async fn plain(env: &Env, address: &str) -> io::Result<Stream> {
+    if !transport::is_loopback(address) {
+        return Err(refused(
+            "a token is sent beyond loopback only over TLS: pass --tls-ca-cert-file, and turn on tls-cluster on the meta servers",
+        ));
+    }
+    // The first bytes of a trial connection show a server that wants something else. HTTP/2 would only report a broken frame.
+    let (mut trial, mut first) = (env.net.connect_plain(address).await?, [0; 8]);
+    trial.write_all(&[HTTP2_FIRST_BYTE]).await?;
+    trial.read_exact(&mut first).await?;
+    match first {
+        auth::NEEDS_TLS => Err(refused("the other side requires TLS: pass --tls-ca-cert-file")),
+        auth::MAGIC => Err(refused("this port takes no tokens, or runs an earlier release")),
+        _ => env.net.connect_plain(address).await,
+    }
+}
