@@ -29,13 +29,29 @@ pub fn give_back(mut buffer: Vec<u8>) {
         return;
     }
     buffer.clear();
+    let is_large = |buffer: &Vec<u8>| buffer.capacity() > SMALL;
     // The thread may be ending: then there is nothing left to give back to.
-    let kept = if buffer.capacity() > SMALL { KEPT_LARGE } else { KEPT };
     let _ = IDLE.try_with(|idle| {
         if let Ok(mut idle) = idle.try_borrow_mut()
-            && idle.len() < kept
+            && idle.len() < KEPT
+            && (idle.len() < KEPT_LARGE
+                || !is_large(&buffer)
+                || idle.iter().filter(|it| is_large(it)).count() < KEPT_LARGE)
         {
             idle.push(buffer);
         }
     });
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_few_large_buffers_are_kept_however_many_small_ones_are_idle() {
+        (0..KEPT / 2).for_each(|_| give_back(Vec::with_capacity(SMALL)));
+        (0..KEPT).for_each(|_| give_back(Vec::with_capacity(FLUSH_BYTES)));
+        let large = std::iter::repeat_with(borrow).take_while(|buffer| buffer.capacity() > SMALL);
+        assert_eq!(large.count(), KEPT_LARGE);
+    }
 }
