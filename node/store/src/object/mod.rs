@@ -199,7 +199,7 @@ pub enum Object {
     /// A stream, of any size.
     Stream(Box<Stream>),
     /// A sparse array, of any size.
-    Array(Box<Array>),
+    Array(Array),
 }
 
 impl Object {
@@ -294,3 +294,6 @@ pub trait Places: Copy {
     /// iterated in one go.
     fn layout_tag(self) -> Option<u16>;
 }
+
+// An array needs no allocation of its own, and makes no other object larger.
+const _: () = assert!(size_of::<Array>() < size_of::<zset::Indexed>());

@@ -4,7 +4,7 @@
 //! beforehand the value is made once, by a thread that holds no lane, and the parts only fill it.
 
 use super::table::{Table, Text};
-use super::{Kind, Object, hash, list, zset};
+use super::{Array, Kind, Object, hash, list, zset};
 use crate::hash::Hasher;
 use crate::raw::{Entry, LENGTH_MAX};
 use capstan_proto::env::UnixMs;
@@ -57,7 +57,7 @@ impl Room {
             Kind::Hash => Object::Hash(hash::Large::expecting(size, hasher)),
             Kind::List => Object::List(list::Chunks::default()),
             Kind::Stream => Object::Stream(Box::default()),
-            Kind::Array => Object::Array(Box::default()),
+            Kind::Array => Object::Array(Array::default()),
             Kind::Set => Object::Set(Table::expecting(size, hasher, Text::default)),
             Kind::Zset => Object::Zset(zset::Indexed::expecting(size, hasher)),
         };

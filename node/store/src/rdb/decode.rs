@@ -60,7 +60,7 @@ pub(crate) fn value(
             Err(Fault::Foreign(Foreign::Module))
         }
         form::ARRAY => {
-            let array = Object::Array(Box::new(array::read(input)?));
+            let array = Object::Array(array::read(input)?);
             Ok(Entry::large(place.db, place.key, array, None))
         }
         unknown => Err(Fault::Unknown(unknown)),

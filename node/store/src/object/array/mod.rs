@@ -113,7 +113,7 @@ impl Array {
     }
 
     pub(super) fn memory(&self) -> usize {
-        size_of::<Self>() + self.bytes + self.rest.len() * TREE_BYTES
+        self.bytes + self.rest.len() * TREE_BYTES
     }
 
     /// Shows about so many bytes of the effects that rebuild the elements from one index to another, and at least one.
@@ -217,7 +217,7 @@ impl Collection for Array {
     #[inline]
     fn change(entry: &mut Entry, _: &Hasher, change: Change<'_>) -> Done {
         if entry.object().is_none() {
-            entry.enlarge(Object::Array(Box::default()));
+            entry.enlarge(Object::Array(Array::default()));
         }
         let Some(Object::Array(array)) = entry.object_mut() else { return Done::Nothing };
         array.apply(change)
