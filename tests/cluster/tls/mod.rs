@@ -3,6 +3,7 @@
 mod certificates;
 mod clients;
 mod clusters;
+mod redis_rs;
 mod roles;
 
 use capstan_jepsen::resp::Decoder;
