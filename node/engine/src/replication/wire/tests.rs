@@ -74,7 +74,7 @@ fn every_kind_reads_back_on_its_side_and_is_out_of_place_on_the_other() {
         assert_eq!(read_all(other, &bytes, 8), Err(WireError::OutOfPlace(message.kind())));
     }
     let kinds: std::collections::BTreeSet<u16> = all().iter().map(Message::kind).collect();
-    assert_eq!(kinds.len(), 8, "a kind has no example");
+    assert_eq!(kinds.len(), 9, "a kind has no example");
 }
 
 #[test]
