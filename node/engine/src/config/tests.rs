@@ -103,8 +103,9 @@ fn loaded(file: &str) -> Config {
 fn a_setting_that_nothing_obeys_on_this_node_is_named() {
     let unused = |file| Vec::from_iter(loaded(file).unused().into_iter().map(|(name, _)| name));
     assert_eq!(unused("hold-limit = 5\nmin-replicas-to-write = 1\ndatabases = 2"), ["hold-limit"]);
-    let file = "meta = 'a:1'\nhold-limit = 5\ndatabases = 2\nmin-in-sync = 2\nstalled-member-timeout = 1000";
-    assert_eq!(unused(file), ["databases", "min-in-sync"], "a default asks for nothing");
+    let file = "meta = 'a:1'\nhold-limit = 5\ndatabases = 2\nmin-in-sync = 2\nstrict-reads = 'lease'";
+    assert_eq!(unused(file), ["databases"], "a default asks for nothing");
+    assert_eq!(unused("write-safety = 'strict'"), ["write-safety"], "a standalone node has no strict mode");
 }
 
 #[test]
