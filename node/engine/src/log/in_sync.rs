@@ -135,8 +135,34 @@ impl Log {
             return false;
         }
         let mut tracker = cells.tracker.lock();
-        tracker.acked(epoch, member, batch.min(self.sent()));
+        // It can come before the batcher has noted that the batch was sent, and an idle replica does not repeat it soon.
+        tracker.acked(epoch, member, batch.min(self.lanes.tagging().newest()));
         let gate = tracker.gate();
         cells.gate.swap(gate, SeqCst) < gate
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::config::Config;
+    use crate::view::samples::{cluster, life, node, set, shard};
+    use capstan_proto::env::Env;
+
+    #[tokio::test]
+    async fn an_acknowledgement_that_overtakes_the_batcher_counts_and_one_of_no_batch_does_not() {
+        let (core, mut topology) =
+            (crate::services::Services::bare(Env::real(), Config::default()), cluster());
+        let member = Member { node: node(4), incarnation: life(4) };
+        set(&mut topology, "write-safety", "strict");
+        let row = topology.shards.get_mut(&shard(1)).expect("it is there");
+        row.safety.in_sync.members.push(member);
+        let (log, epoch) = (&core.log, row.epoch);
+        log.open_epoch(epoch);
+        log.follow_in_sync(Orders::of(&topology, node(1), life(1)));
+        let closed = log.sent() + 1;
+        core.lanes.tagging().set_open(closed + 1);
+        assert!(log.count_in_sync(epoch, member, closed + 7));
+        assert_eq!((log.in_sync().gate(), log.leaves_up_to()), (closed, closed - 1));
     }
 }

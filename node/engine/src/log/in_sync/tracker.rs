@@ -15,6 +15,8 @@ use std::time::Duration;
 
 /// Looks that are further apart than this mean that this process was paused.
 const PAUSE_MIN: Duration = Duration::from_millis(250);
+/// A replica has nearly caught up if it has what was newest one or two such periods ago. Clients may wait as long when it joins.
+const NEAR_MAX: Duration = Duration::from_millis(250);
 
 /// What the cluster state says to the primary of a strict shard.
 #[derive(Debug, Clone, PartialEq, Eq, Hash)]
@@ -83,15 +85,26 @@ pub struct Tracker {
     orders: Option<Orders>,
     awaited: Vec<Awaited>,
     proposal: Option<InSyncSet>,
-    /// The newest batch at the last look, and when that was.
-    last_look: (u64, Boot),
+    last_look: Boot,
+    /// Whoever has acknowledged this batch has nearly caught up.
+    near: u64,
+    /// The batch that will be that next, and when it was the newest.
+    next_near: Option<(u64, Boot)>,
 }
 
 impl Tracker {
     /// Of a node that leads no strict shard.
     #[must_use]
     pub fn new(rules: Rules) -> Self {
-        Self { rules, orders: None, awaited: Vec::new(), proposal: None, last_look: (0, Boot::default()) }
+        Self {
+            rules,
+            orders: None,
+            awaited: Vec::new(),
+            proposal: None,
+            last_look: Boot::default(),
+            near: 0,
+            next_near: None,
+        }
     }
 
     /// A newer cluster state has come. [`Self::look`] follows before anything is read.
@@ -129,7 +142,7 @@ impl Tracker {
     /// previous look was put in force.
     pub fn look(&mut self, followers: &[FollowerStatus], newest: u64, now: Boot) {
         let Some(orders) = self.orders.take() else { return };
-        let (near, looked) = std::mem::replace(&mut self.last_look, (newest, now));
+        let looked = std::mem::replace(&mut self.last_look, now);
         // A primary that was paused has not read what its replicas said meanwhile.
         let was_paused = now.since(looked) > PAUSE_MIN;
         for it in &mut self.awaited {
@@ -137,17 +150,23 @@ impl Tracker {
             it.owes = owed.or((it.acked < newest).then_some((newest, now)));
             it.is_stalled = owed.is_some_and(|(_, since)| now.since(since) >= orders.stall_limit)
                 || !orders.is_running(it.member);
+            if let Some((batch, _)) = owed.filter(|_| it.is_stalled) {
+                // It does not join again before it has made up for that.
+                self.near = self.near.max(batch);
+            }
             if it.stage == Stage::Noticed {
                 it.stage = Stage::Joining(newest);
             }
         }
         self.awaited.retain(|it| it.stage == Stage::Bound || !it.is_stalled);
-        for follower in followers.iter().filter(|it| it.is_level && it.acked >= near.max(1)) {
+        let near = self.near(newest, now, (orders.stall_limit / 4).min(NEAR_MAX));
+        for follower in followers {
             let member = Member { node: follower.who, incarnation: follower.incarnation };
+            let is_near = follower.is_level && follower.acked >= near.max(1);
             match self.awaited.iter_mut().find(|it| it.member == member) {
                 // Its acknowledgement may have been counted just before it was noticed.
                 Some(known) => known.acked = known.acked.max(follower.acked),
-                None if orders.is_running(member) => {
+                None if is_near && orders.is_running(member) => {
                     self.awaited.push(Awaited::new(member, Stage::Noticed, follower.acked));
                 }
                 None => {}
@@ -155,6 +174,20 @@ impl Tracker {
         }
         self.propose(&orders);
         self.orders = Some(orders);
+    }
+
+    /// The batch that a replica must have to be waited for. Under steady writes a distant one, or one that syncs a slow disk, never
+    /// has the newest.
+    fn near(&mut self, newest: u64, now: Boot, period: Duration) -> u64 {
+        let Some((batch, since)) = self.next_near else {
+            // Whoever follows a shard that becomes strict counts at once, so that no write is refused.
+            (self.near, self.next_near) = (newest, Some((newest, now)));
+            return 0;
+        };
+        if now.since(since) >= period {
+            (self.near, self.next_near) = (self.near.max(batch), Some((newest, now)));
+        }
+        self.near
     }
 
     fn propose(&mut self, orders: &Orders) {

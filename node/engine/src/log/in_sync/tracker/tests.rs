@@ -146,3 +146,15 @@ fn a_primary_that_was_paused_gives_its_members_their_time_again() {
     let mut primary = Primary::new(Rules::ALL, &[A]);
     assert_eq!([primary.after(5000), primary.after(99), primary.after(1)], [None, None, Some(Vec::new())]);
 }
+
+#[test]
+fn a_replica_that_is_always_some_looks_behind_joins_and_one_that_stands_still_does_not() {
+    let mut primary = Primary::new(Rules::ALL, &[]);
+    primary.hears(B, 9);
+    let proposed = (0..20).find_map(|_| {
+        primary.newest += 1;
+        primary.hears(A, primary.newest - 3);
+        primary.after(10)
+    });
+    assert_eq!((proposed, primary.tracker.gate()), (Some(vec![A]), primary.newest - 3));
+}
