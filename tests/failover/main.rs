@@ -38,6 +38,7 @@ mod silence;
 mod staleness;
 mod streams;
 mod strict;
+mod strict_replies;
 mod tracking;
 mod under_way;
 mod wired;

@@ -22,9 +22,10 @@ impl Answer {
     }
 
     /// What it depends on now. In strict mode a timeout is a read: it says that there was nothing to take (I8).
+    /// `was_strict`: the wait began on a strict primary, which may have been demoted a moment ago.
     #[must_use]
-    pub fn stamp_on(&self, engine: &Engine) -> Stamp {
-        if !(matches!(self.reply, Ok(None)) && engine.log.in_sync().is_strict()) {
+    pub fn stamp_on(&self, engine: &Engine, was_strict: bool) -> Stamp {
+        if !(matches!(self.reply, Ok(None)) && (was_strict || engine.log.in_sync().is_strict())) {
             return self.stamp;
         }
         Stamp { batch: 0, under_lease: true, tenure: engine.serving.tenure(engine.env.clock.boot()) }

@@ -315,6 +315,7 @@ impl Connection {
         }
         let Some(Later { mut answer, if_left }) = self.session.later.take() else { return Ok(()) };
         self.place.client().note_blocked(true);
+        let was_strict = self.core.log.in_sync().is_strict();
         let most = self.core.config.size(Key::ClientQueryBufferLimit);
         let answer = loop {
             if self.input.pending().len() as u64 > most {
@@ -332,7 +333,7 @@ impl Connection {
             }
         };
         self.place.client().note_blocked(false);
-        let stamp = answer.stamp_on(&self.core);
+        let stamp = answer.stamp_on(&self.core, was_strict);
         let mut out = Reply::over(output::borrow(), self.session.resp);
         match answer.reply {
             Ok(Some(bytes)) => out.raw(&bytes),

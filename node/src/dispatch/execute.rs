@@ -20,6 +20,7 @@ use crate::resp::{Error, Reply};
 use crate::store::log::take_logged;
 use crate::store::moving::Way;
 use crate::store::{Access, Data, Locked, Patience};
+use crate::view::hold::{self, Until};
 use std::sync::Arc;
 use tokio::sync::Semaphore;
 
@@ -125,8 +126,7 @@ pub(super) fn one(
         }
         Err(Refused::Error(error)) => {
             call::refuse(core, session, out, call.command, &error);
-            // These two say that a key is missing (I8).
-            matches!(error, Error::Ask { .. } | Error::TryAgain) && core.log.in_sync().is_strict()
+            core.log.in_sync().is_strict() && tells_of_a_key(core, &error, runner.now)
         }
     };
     // It holds for a whole transaction, too.
@@ -141,6 +141,39 @@ pub(super) fn one(
         session.reply = reply;
     }
     Ok(under_lease)
+}
+
+/// Whether a refusal says that a key is missing (I8). The TRYAGAIN of a hand-over that lasts too long does not, and has no lease.
+#[cold]
+fn tells_of_a_key(core: &NodeCore, error: &Error, now: Now) -> bool {
+    matches!(error, Error::Ask { .. })
+        || matches!(error, Error::TryAgain)
+            && !matches!(core.hold.patience(now.boot), hold::Patience::Over(Until::HandedOver(_)))
+}
+
+/// Whether a command's reply rests on the lease. A replica's reads, and INFO of a node without a lease, rest on none.
+///
+/// A strict primary tells of data only under its lease, also to a command without keys (I8). What may run while a node loads tells of
+/// none, so INFO answers while the in-sync set is waited for.
+#[inline]
+fn rests_on_lease(
+    core: &NodeCore,
+    (spec, call): (&Spec, &Call<'_>),
+    locked: &Locked<'_>,
+    (now, leased): (Now, bool),
+) -> Result<bool, Refused> {
+    let (flags, holds_lanes) = (spec.flags, !matches!(locked, Locked::Visiting(_)));
+    // One that is given up at this very moment counts too.
+    let is_covered = || leased || core.serving.covers(now.boot);
+    if !core.log.in_sync().is_strict() {
+        return Ok((holds_lanes || flags.has(Flags::WHOLE_NODE)) && is_covered());
+    }
+    let tells =
+        holds_lanes || flags.has(Flags::WHOLE_NODE.and(Flags::READONLY)) && !flags.has(Flags::LOADING);
+    match tells && is_covered() {
+        false if tells && call.keys.is_empty() => Err(locks::not_now(core, now, None)),
+        under_lease => Ok(under_lease),
+    }
 }
 
 #[inline]
@@ -179,6 +212,7 @@ fn attempt(
     if access.is_open() {
         open::may_run(core, session, Some(spec), &locked, call.args.keys(), *now)?;
     }
+    let mut under_lease = rests_on_lease(core, (spec, call), &locked, (*now, leased))?;
     match patience {
         Patience::Worker => {
             let lane = |slot| Some(&**locked.lane(core.lanes.of(slot))?);
@@ -189,13 +223,6 @@ fn attempt(
         }
         Patience::Blocks => account.begins(now.boot),
     }
-    // A replica's reads, and INFO of a node without a lease, rest on none: their replies need none to leave.
-    // In strict mode such a reply also waits for the in-sync set: DBSIZE has to, and INFO must not.
-    let is_of_data =
-        || if core.log.in_sync().is_strict() { Flags::READONLY.and(Flags::WRITE) } else { Flags::WHOLE_NODE };
-    let touches = !matches!(locked, Locked::Visiting(_)) || spec.flags.has(is_of_data());
-    // One that is given up at this very moment counts too.
-    let mut under_lease = touches && (leased || core.serving.covers(now.boot));
     let data = Data::new(&core.lanes, locked, session.db, now.wall);
     let mut ctx = Ctx { core, session, out, data, now: now.wall, within: Within::Connection };
     call::call(&mut ctx, account, command, call.args)?;

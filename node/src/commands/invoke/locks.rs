@@ -175,7 +175,7 @@ pub(super) fn may_go_on(
 
 /// A slot of this node's own that it may not serve at this moment: its clients are held, or there is no lease.
 #[cold]
-fn not_now(core: &NodeCore, now: Now, slot: Option<Slot>) -> Refused {
+pub(crate) fn not_now(core: &NodeCore, now: Now, slot: Option<Slot>) -> Refused {
     match core.hold.patience_at(now.boot, slot) {
         hold::Patience::Wait => Refused::Stop(Stop::Held),
         hold::Patience::Over(

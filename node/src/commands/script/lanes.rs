@@ -247,8 +247,10 @@ impl<'c> Run<'_, 'c> {
         if spec.flags.has(Flags::WRITE) {
             locks::may_write_whole(core, self.ctx.data.locked(), Now::read(core)).map_err(in_script)?;
         }
-        self.ctx.session.scripts.under_lease |= core.serving.covers(core.env.clock.boot());
-        Ok(())
+        let is_leased = core.serving.covers(core.env.clock.boot());
+        self.ctx.session.scripts.under_lease |= is_leased;
+        // It may hold writes that its in-sync set lacks (I8).
+        if !is_leased && core.log.in_sync().is_strict() { Err(Error::ClusterDown) } else { Ok(()) }
     }
 
     fn add_lane(&mut self, lane: Held<'c>) {

@@ -193,6 +193,11 @@ impl Journey {
         if let Some(target) = target {
             self.core.targets.keep(self.order.to.clone(), target, self.core.env.clock.boot());
         }
+        if !removes && self.core.log.in_sync().is_of_strict_shard() {
+            // Any answer but NOKEY says that a key was there, which is a read (I8).
+            let (journey, looked) = self.go_on(|_, _| ()).await?;
+            return Some((journey, looked.map(|((), stamp)| stamp).unwrap_or_default()));
+        }
         if !removes {
             return Some((self, Stamp::default()));
         }
