@@ -41,7 +41,7 @@ pub fn plan(view: &View<'_>, shard: &ShardRow) -> Option<Decision> {
     let answers = answers(view, shard, &candidates, asked);
     let waited = view.now.since(asked.at);
     let member = in_sync::successor(view, shard, &answers);
-    let Some(best) = member.or_else(|| candidates::highest_free(view, shard, &answers)) else {
+    let Some(best) = member.or_else(|| in_sync::highest(view, shard, &answers)) else {
         return (waited >= ASK_LIMIT || candidates.is_empty()).then_some(Decision::GiveUp(old));
     };
     let row = view.topology.nodes.get(&best.node)?;

@@ -51,6 +51,21 @@ fn holds_all(view: &View<'_>, shard: &ShardRow, answer: CandidatePosition) -> bo
         && disk.is_some_and(|disk| disk.intact && !disk.stale)
 }
 
+/// The candidate that has most. Of equals in a strict shard a member of the set, since another would wait for an operator.
+pub(super) fn highest(
+    view: &View<'_>,
+    shard: &ShardRow,
+    answers: &[CandidatePosition],
+) -> Option<CandidatePosition> {
+    let best = candidates::highest_free(view, shard, answers)?;
+    let may_stand_in = |answer: &CandidatePosition| {
+        answer.position == best.position
+            && in_sync::may_succeed(view.topology, shard, answer.node, view.rules)
+    };
+    let equals: Vec<CandidatePosition> = answers.iter().copied().filter(may_stand_in).collect();
+    candidates::highest_free(view, shard, &equals).or(Some(best))
+}
+
 /// Whether a candidate that may lack acknowledged writes has to wait for a member, or for an operator.
 pub(super) fn must_wait(view: &View<'_>, shard: &ShardRow, best: CandidatePosition) -> bool {
     applies(view, shard)
@@ -66,3 +81,6 @@ pub(super) fn proposal(view: &View<'_>, row: &NodeRow, said: &Said) -> Option<Bo
     let what = NodeUpdate::InSync { shard: shard.id, epoch, set };
     fits.then_some(Body::Update { node: row.id, incarnation: row.incarnation, what })
 }
+
+#[cfg(test)]
+mod tests;

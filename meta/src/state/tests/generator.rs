@@ -9,8 +9,10 @@ use capstan_proto::env::UnixMs;
 use capstan_proto::ids::{
     AttemptId, BatchNumber, ConfigEpoch, GroupId, NodeId, Position, ShardEpoch, ShardId,
 };
+use capstan_proto::in_sync::{InSyncSet, Member, WriteSafety};
 use capstan_proto::level::Level;
 use capstan_proto::migration::{Migration, Way};
+use capstan_proto::settings::WRITE_SAFETY;
 use capstan_proto::slot::{SLOTS, Slot, SlotRange};
 use capstan_proto::topology::ShardPhase;
 use rand::rngs::SmallRng;
@@ -46,6 +48,10 @@ impl Generator {
     }
 
     fn single(&mut self, seen: &State) -> Command {
+        if seen.topology().level >= Level::SIXTH && self.rng.gen_ratio(1, 6) {
+            let body = self.strict(seen);
+            return self.wrap(body).for_log(Level::NEWEST).expect("a form");
+        }
         let moves = seen.topology().level >= Level::THIRD && self.rng.gen_ratio(1, 4);
         let body = if moves { self.moving(seen) } else { self.body(seen) };
         let command = self.wrap(body);
@@ -178,6 +184,31 @@ impl Generator {
         let node = self.node();
         let known = seen.topology().nodes.get(&node).map(|row| row.incarnation.token);
         Body::Dead { node, token: known.unwrap_or(token(self.tokens)) }
+    }
+
+    /// A strict primary proposes some of its replicas, or now and then any nodes.
+    fn in_sync(&mut self, seen: &State) -> Option<Body> {
+        let topology = seen.topology();
+        let strict: Vec<_> = topology.shards.values().filter(|row| topology.is_strict(row)).collect();
+        let row = *strict.choose(&mut self.rng)?;
+        let is_wild = self.rng.gen_ratio(1, 5);
+        let fit =
+            topology.nodes.values().filter(|node| is_wild || node.whole && row.replicas.contains(&node.id));
+        let drawn = fit.filter(|_| self.rng.gen_ratio(3, 4));
+        let members = drawn.map(|node| Member { node: node.id, incarnation: node.incarnation }).collect();
+        let set = InSyncSet { revision: row.safety.in_sync.revision, members };
+        let what = NodeUpdate::InSync { shard: row.id, epoch: row.epoch, set };
+        Some(Body::Update { node: row.primary, incarnation: row.incarnation, what })
+    }
+
+    /// What strict mode adds: a proposal, or a change of mode for one shard or for all.
+    fn strict(&mut self, seen: &State) -> Body {
+        self.in_sync(seen).filter(|_| self.rng.gen_ratio(3, 4)).unwrap_or_else(|| {
+            let of_shard = WriteSafety::setting_of(self.shard());
+            let name = if self.rng.gen_ratio(1, 2) { of_shard } else { WRITE_SAFETY.to_owned() };
+            let value = ["strict", "strict", "async", ""][self.rng.gen_range(0..4_usize)].to_owned();
+            Body::SetSetting { name, value }
+        })
     }
 
     fn update(&mut self, seen: &State) -> Body {

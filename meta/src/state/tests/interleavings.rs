@@ -306,7 +306,8 @@ fn after_every_command_of_a_random_interleaving_the_invariants_hold_and_replays_
     println!("{} commands, {share} % accepted, refused: {:?}", tally.judged, tally.by_code);
     if seeds.len() > 1 {
         assert!((30..=70).contains(&share), "{share} % accepted: the generator tests one side only");
-        let rare = ["REQUESTIDREUSED", "FOREIGNLEADER", "STALEEPOCH", "STALEINCARNATION", "MUSTWAIT"];
+        let rare =
+            ["REQUESTIDREUSED", "FOREIGNLEADER", "STALEEPOCH", "STALEINCARNATION", "MUSTWAIT", "STALESET"];
         for code in rare.into_iter().chain(["SLOTBUSY", "ATTEMPTOVER", "NOTFENCED", "NOTWHOLE", "COPYLEFT"]) {
             assert!(tally.by_code.contains_key(code), "no interleaving met {code}");
         }

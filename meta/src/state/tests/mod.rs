@@ -4,6 +4,7 @@ mod access;
 mod builders;
 mod generator;
 mod golden;
+mod in_sync;
 mod interleavings;
 mod judgements;
 mod late;

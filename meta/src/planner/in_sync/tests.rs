@@ -1,0 +1,94 @@
+//! Who takes over a strict shard, as a table.
+
+use super::super::Decision;
+use super::super::disks::Disk;
+use super::super::scene::{OTHER, PRIMARY, REPLICA, SHARD, Scene, at, life};
+use crate::state::FOLDER_LOST;
+use Fate::{Crashed, CrashedTwice, Down, Lost, LostPower, Running};
+use capstan_proto::holding::DiskLog;
+use capstan_proto::ids::NodeId;
+use capstan_proto::in_sync::{Member, WriteSafety};
+use capstan_proto::level::Level;
+
+const DAY_MS: u64 = 86_400_000;
+
+/// What has become of a node, and how far its log goes.
+#[derive(Debug, Clone, Copy)]
+enum Fate {
+    Running(u64),
+    Crashed(u64),
+    CrashedTwice(u64),
+    LostPower(u64),
+    Down,
+    /// An operator has declared it lost.
+    Lost,
+}
+
+fn meets(scene: &mut Scene, node: NodeId, fate: Fate) {
+    let (counter, intact, batch) = match fate {
+        Running(batch) => (1, false, batch),
+        Crashed(batch) => (2, true, batch),
+        CrashedTwice(batch) => (3, true, batch),
+        LostPower(batch) => (2, false, batch),
+        Down | Lost => {
+            scene.node(node).dead = true;
+            if matches!(fate, Lost) {
+                scene.topology.drained.insert(node);
+                scene.node(node).place.folder = FOLDER_LOST;
+            }
+            return;
+        }
+    };
+    let row = scene.node(node);
+    (row.incarnation, row.whole) = (life(counter), counter == 1);
+    let said = scene.hear(node);
+    (said.disk, said.position) =
+        (Some(Disk { of: Some(SHARD), intact, ..Disk::default() }), Some(at(4, batch)));
+}
+
+/// Who is promoted within a day, of the primary, the member [`REPLICA`] and the replica [`OTHER`] outside the set.
+fn successor(fates: [Fate; 3]) -> Option<NodeId> {
+    let mut scene = Scene::new(&[REPLICA, OTHER]);
+    scene.topology.level = Level::SIXTH;
+    let safety = &mut scene.shard().safety;
+    safety.own = Some(WriteSafety::Strict);
+    safety.in_sync.members.push(Member { node: REPLICA, incarnation: life(1) });
+    let all = |scene: &mut Scene| {
+        [PRIMARY, REPLICA, OTHER].into_iter().zip(fates).for_each(|(node, fate)| meets(scene, node, fate));
+        // Their reports that they keep logs are committed.
+        [PRIMARY, REPLICA, OTHER].into_iter().for_each(|node| scene.node(node).holding.log = DiskLog::Kept);
+    };
+    all(&mut scene);
+    scene.ask();
+    scene.pass(DAY_MS);
+    all(&mut scene);
+    let decision = scene.plan().pop()?;
+    let Decision::Promote(promotion) = decision else { panic!("{fates:?}: {decision:?}") };
+    Some(promotion.candidate)
+}
+
+#[test]
+fn a_strict_shard_promotes_a_member_that_has_everything_and_else_waits_for_every_disk() {
+    let table = [
+        ([Down, Running(7), Running(9)], Some(REPLICA)),
+        ([Down, Crashed(7), Down], Some(REPLICA)),
+        ([Crashed(9), Down, Down], Some(PRIMARY)),
+        ([Crashed(9), Running(7), Running(7)], Some(PRIMARY)),
+        ([LostPower(5), Running(7), Down], Some(REPLICA)),
+        // Its disk vouches only for its second life.
+        ([Down, CrashedTwice(7), Down], None),
+        ([Down, LostPower(7), Running(5)], None),
+        ([LostPower(7), Down, Running(5)], None),
+        ([LostPower(7), LostPower(8), Down], None),
+        ([LostPower(7), LostPower(8), LostPower(5)], Some(REPLICA)),
+        ([LostPower(7), LostPower(8), Running(8)], Some(REPLICA)),
+        // Promoting a member would erase what only the other has.
+        ([LostPower(7), LostPower(8), Running(9)], None),
+        ([Down, Down, Running(9)], None),
+        ([Lost, Down, Running(9)], None),
+        ([Lost, Lost, Running(9)], Some(OTHER)),
+    ];
+    for (fates, promoted) in table {
+        assert_eq!(successor(fates), promoted, "{fates:?}");
+    }
+}

@@ -1,0 +1,89 @@
+//! Strict mode in `apply`: its feature level, proposals of the in-sync set, and who may be promoted.
+
+use super::builders::{Bench, node, promotion, shard};
+use crate::state::{Body, Consent, NodeUpdate, Promote, Rejection};
+use capstan_proto::in_sync::{InSyncSet, Member, WriteSafety};
+use capstan_proto::level::Level;
+use capstan_proto::settings::WRITE_SAFETY;
+
+fn set(name: &str, value: &str) -> Body {
+    Body::SetSetting { name: name.into(), value: value.into() }
+}
+
+fn strict() -> Bench {
+    let mut bench = Bench::cluster();
+    bench.raised();
+    bench.done(set(WRITE_SAFETY, "strict"));
+    bench
+}
+
+fn in_sync(bench: &Bench) -> &InSyncSet {
+    &bench.state.topology().shards[&shard(1)].safety.in_sync
+}
+
+/// What a node proposes now for shard 1.
+fn proposal(bench: &Bench, by: u8, members: &[u8]) -> Body {
+    let members = members.iter().map(|n| Member { node: node(*n), incarnation: bench.life(*n) }).collect();
+    let set = InSyncSet { revision: in_sync(bench).revision, members };
+    let what = NodeUpdate::InSync { shard: shard(1), epoch: bench.epoch(1), set };
+    Body::Update { node: node(by), incarnation: bench.life(by), what }
+}
+
+#[test]
+fn below_the_sixth_level_strict_mode_is_refused_at_the_door_and_by_apply() {
+    let mut bench = Bench::cluster();
+    bench.done(Body::Raise { level: Level::FIFTH, evidence: "all".into() });
+    let of_shard = WriteSafety::setting_of(shard(1));
+    for body in [set(WRITE_SAFETY, "strict"), set("WRITE-SAFETY", " Strict"), set(&of_shard, "strict")] {
+        let at_the_door = bench.command(None, body.clone()).for_log(Level::FIFTH);
+        assert!(matches!(at_the_door, Err(Rejection::LevelTooLow { .. })), "{body:?}");
+        let by_apply = bench.refused(body);
+        assert!(matches!(by_apply, Rejection::BadSetting { .. } | Rejection::UnknownSetting { .. }));
+    }
+    bench.done(set(WRITE_SAFETY, "async"));
+}
+
+#[test]
+fn only_the_primary_proposes_and_only_whole_replicas_join() {
+    let mut bench = strict();
+    let table: [(u8, &[u8], &str); 5] = [
+        (2, &[2], "STALEEPOCH"),
+        (1, &[2, 2], "STALESET"),
+        (1, &[2, 3], "NOTWHOLE"),
+        (1, &[1], "NOTMEMBER"),
+        (1, &[4], "NOTMEMBER"),
+    ];
+    for (by, members, code) in table {
+        assert_eq!(bench.refused(proposal(&bench, by, members)).code(), code, "{by} proposes {members:?}");
+    }
+    bench.done(proposal(&bench, 1, &[2]));
+    assert_eq!(in_sync(&bench).incarnation_of(node(2)), Some(bench.life(2)));
+}
+
+#[test]
+fn a_proposal_is_void_after_any_other_change_of_the_set_or_of_the_mode() {
+    let changes: [fn(&Bench) -> Vec<Body>; 3] = [
+        |bench| vec![proposal(bench, 1, &[])],
+        |_| vec![Body::Replicate { node: node(3), shard: shard(2) }],
+        |_| vec![set(WRITE_SAFETY, "async"), set(&WriteSafety::setting_of(shard(1)), "strict")],
+    ];
+    for change in changes {
+        let mut bench = strict();
+        let late = proposal(&bench, 1, &[2]);
+        for body in change(&bench) {
+            bench.done(body);
+        }
+        assert_eq!(bench.refused(late).code(), "STALESET");
+    }
+}
+
+#[test]
+fn a_replica_outside_the_set_is_promoted_only_with_consent_which_empties_the_set() {
+    let mut bench = strict();
+    bench.whole(3);
+    bench.done(proposal(&bench, 1, &[2]));
+    let outside = promotion(&bench.state, shard(1), node(3));
+    assert_eq!(bench.refused(Body::Promote(outside.clone())).code(), "NOTINSYNC");
+    bench.done(Body::Promote(Promote { consent: Consent::Operator { who: "ada".into() }, ..outside }));
+    assert_eq!(in_sync(&bench).members, []);
+}
