@@ -9,5 +9,6 @@
 mod epochs;
 mod explore;
 mod failover;
+mod in_sync;
 mod leases;
 mod migrations;

@@ -355,7 +355,7 @@ impl Failover {
 }
 
 /// A heartbeat that only shows a life.
-pub(super) fn nothing_new(incarnation: Incarnation, received: Boot) -> Said {
+pub(crate) fn nothing_new(incarnation: Incarnation, received: Boot) -> Said {
     Said {
         incarnation,
         received,

@@ -11,3 +11,5 @@ mod restarts;
 mod runs;
 mod step;
 mod world;
+
+pub(crate) use deeds::nothing_new;
