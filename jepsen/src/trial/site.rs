@@ -8,11 +8,11 @@ use capstan_jepsen::hosts::{self, Bed};
 use capstan_proto::env::{Random, RealRandom};
 use rustix::process::{Pid, Signal, kill_process};
 use std::fs::{self, File};
-use std::io;
+use std::io::{self, Write};
 use std::net::{Ipv4Addr, TcpListener};
 use std::os::unix::process::CommandExt;
 use std::path::{Path, PathBuf};
-use std::process::{Child, Command, Stdio};
+use std::process::{Child, Command, Output, Stdio};
 use std::time::Duration;
 
 /// A node's peer port is so much above its client port.
@@ -74,7 +74,17 @@ fn send(pids: &[u32], signal: Signal) {
 
 /// Runs a command to its end. A failure carries what it printed.
 pub(super) fn run(command: &mut Command) -> io::Result<()> {
-    let output = command.stdin(Stdio::null()).output()?;
+    succeeded(&command.stdin(Stdio::null()).output()?)
+}
+
+/// The input must fit into a pipe.
+fn start_with_input(command: &mut Command, input: &str) -> io::Result<Child> {
+    let mut child = command.stdin(Stdio::piped()).stdout(Stdio::null()).stderr(Stdio::piped()).spawn()?;
+    child.stdin.take().map_or(Ok(()), |mut pipe| pipe.write_all(input.as_bytes()))?;
+    Ok(child)
+}
+
+fn succeeded(output: &Output) -> io::Result<()> {
     let said = String::from_utf8_lossy(&output.stderr);
     if output.status.success() {
         Ok(())
@@ -253,23 +263,27 @@ impl Site {
             Network::Loopback(proxy) => proxy.rules().cuts = pairs.iter().copied().collect(),
             // Frames go to an Ethernet address that nobody has, so the sender gets no error.
             Network::Namespaces(bed) => {
+                let mut changing = Vec::new();
                 // A host that is off boots without any cut.
-                for at in (0..self.hosts.len()).filter(|at| self.hosts[*at].is_booted) {
-                    let entry = |to: usize, prefix: &str| {
-                        let ip = self.hosts[to].ip;
-                        format!(
-                            "ip neigh replace {ip} lladdr 02:00:00:00:{prefix}:{:02x} dev eth0 nud permanent\n",
-                            ip.octets()[3]
-                        )
+                for (at, host) in self.hosts.iter().enumerate().filter(|(_, host)| host.is_booted) {
+                    let entry = |(to, peer): (usize, &Host)| {
+                        let is_cut = pairs.contains(&(at, to));
+                        let (ip, prefix) = (peer.ip, if is_cut { "ff" } else { "00" });
+                        (is_cut != self.cuts.contains(&(at, to))).then(|| {
+                            let last = ip.octets()[3];
+                            format!("neigh replace {ip} lladdr 02:00:00:00:{prefix}:{last:02x} dev eth0 nud permanent\n")
+                        })
                     };
-                    let healed = self.cuts.iter().filter(|pair| pair.0 == at).map(|pair| entry(pair.1, "00"));
-                    let script: String = healed
-                        .chain(pairs.iter().filter(|pair| pair.0 == at).map(|pair| entry(pair.1, "ff")))
-                        .collect();
-                    if !script.is_empty() {
-                        self.shell(bed, at, &script)?;
+                    let batch: String = self.hosts.iter().enumerate().filter_map(entry).collect();
+                    if !batch.is_empty() {
+                        changing.push(start_with_input(
+                            bed.command(&host.name, "ip")?.args(["-batch", "-"]),
+                            &batch,
+                        )?);
                     }
                 }
+                // All hosts at once, so that the steps of a fault keep their timing on a busy machine.
+                changing.into_iter().try_for_each(|child| succeeded(&child.wait_with_output()?))?;
             }
         }
         self.cuts = pairs;

@@ -8,7 +8,7 @@ use super::candidates::{self, CandidatePosition};
 use super::{Said, View, disks};
 use crate::state::{Body, NodeUpdate, in_sync};
 use capstan_proto::ids::Position;
-use capstan_proto::rules::Rule;
+use capstan_proto::rules::{Break, Rule};
 use capstan_proto::topology::{NodeRow, ShardRow};
 
 /// Part of the reason that the history gives for the promotion of such a member.
@@ -25,7 +25,11 @@ pub(super) fn successor(
     shard: &ShardRow,
     answers: &[CandidatePosition],
 ) -> Option<CandidatePosition> {
-    let is_complete = |answer: &CandidatePosition| applies(view, shard) && holds_all(view, shard, *answer);
+    let trusts_any_copy = view.rules.is_broken(Break::StaleReplicaPromoted) && view.topology.is_strict(shard);
+    let is_complete = |answer: &CandidatePosition| match trusts_any_copy {
+        true => view.topology.nodes.get(&answer.node).is_some_and(|row| row.whole),
+        false => applies(view, shard) && holds_all(view, shard, *answer),
+    };
     let complete: Vec<CandidatePosition> = answers.iter().copied().filter(is_complete).collect();
     candidates::highest_free(view, shard, &complete)
 }
