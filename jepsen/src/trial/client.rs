@@ -4,10 +4,11 @@ use super::secure::{NodeConnection, TLS};
 use capstan_jepsen::cluster::is_refusal;
 use capstan_jepsen::connection::Options;
 use capstan_jepsen::resp::{Decoder, Value, encode_command};
-use capstan_proto::env::Stream;
+use capstan_proto::env::{Boot, Clock, RealClock, Stream};
 use redis::cluster::ClusterClient;
 use redis::cluster_routing::{Route, RoutingInfo, SingleNodeRoutingInfo, SlotAddr};
 use std::io;
+use std::time::Duration;
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::time::timeout;
 
@@ -15,6 +16,9 @@ type ClusterConnection = redis::cluster_async::ClusterConnection<NodeConnection>
 
 /// Requests in a row without a reply after which the naive client gives up its connection.
 const UNANSWERED_MAX: usize = 12;
+
+/// The cluster client gives up a connection for CLUSTERDOWN only when it is so old.
+const RECONNECT_AFTER: Duration = Duration::from_millis(400);
 
 /// What is sent for one operation.
 #[derive(Debug, Clone)]
@@ -59,7 +63,7 @@ pub(super) struct Client {
 }
 
 enum Kind {
-    Cluster { seeds: Vec<String>, connection: Option<ClusterConnection> },
+    Cluster { seeds: Vec<String>, connection: Option<ClusterConnection>, opened: Boot },
     Naive { node: String, link: Option<Box<Link>> },
 }
 
@@ -75,7 +79,7 @@ struct Link {
 
 impl Client {
     pub(super) fn cluster(seeds: Vec<String>, options: Options) -> Self {
-        Self { options, kind: Kind::Cluster { seeds, connection: None } }
+        Self { options, kind: Kind::Cluster { seeds, connection: None, opened: Boot(0) } }
     }
 
     pub(super) fn naive(node: String, options: Options) -> Self {
@@ -94,10 +98,11 @@ impl Client {
         let options = &self.options;
         let connected = async {
             match &mut self.kind {
-                Kind::Cluster { seeds, connection } if connection.is_none() => {
+                Kind::Cluster { seeds, connection, opened } if connection.is_none() => {
                     let first = 1.min(seeds.len());
                     seeds.rotate_left(first);
                     *connection = Some(connect_cluster(seeds, options).await.map_err(|why| why.to_string())?);
+                    *opened = RealClock.boot();
                 }
                 Kind::Naive { node, link } if link.is_none() => {
                     *link = Some(Box::new(Link::open(node, options).await.map_err(|why| why.to_string())?));
@@ -116,11 +121,17 @@ impl Client {
         let (wait, closed) = (self.options.reply_timeout, || Failure::NoEffect("no connection".to_owned()));
         let late = || Err(Failure::Unknown("no reply in time".to_owned()));
         let reply = match &mut self.kind {
-            Kind::Cluster { connection, .. } => {
+            Kind::Cluster { connection, opened, .. } => {
                 let routed = route(connection.as_mut().ok_or_else(closed)?, key, request);
                 let reply = timeout(wait, routed).await.unwrap_or_else(|_| late());
-                // The crate does not look for a new primary after a timeout; a new connection does.
-                connection.take_if(|_| matches!(reply, Err(Failure::Unknown(_))));
+                // The crate does not look for a new primary after a timeout or CLUSTERDOWN; a new connection does.
+                connection.take_if(|_| match &reply {
+                    Ok(_) => false,
+                    Err(Failure::Unknown(_)) => true,
+                    Err(Failure::NoEffect(error)) => {
+                        error.starts_with("CLUSTERDOWN") && RealClock.boot().since(*opened) > RECONNECT_AFTER
+                    }
+                });
                 reply
             }
             Kind::Naive { link, .. } => {
@@ -262,14 +273,14 @@ mod tests {
     #[tokio::test]
     async fn the_naive_client_does_not_take_a_late_reply_for_that_of_its_next_request() {
         let listener = tokio::net::TcpListener::bind("127.0.0.1:0").await.unwrap();
-        let options = Options { reply_timeout: std::time::Duration::from_millis(20), ..Options::default() };
+        let options = Options { reply_timeout: Duration::from_millis(20), ..Options::default() };
         let mut client = Client::naive(listener.local_addr().unwrap().to_string(), options);
         let request = Request::One(vec!["INCR".into(), "k".into()]);
         while client.connect().await.is_err() {}
         assert!(matches!(client.call("k", &request).await, Err(Failure::Unknown(_))));
         let (mut server, _) = listener.accept().await.unwrap();
         server.write_all(b":1\r\n:2\r\n").await.unwrap();
-        client.options.reply_timeout = std::time::Duration::from_secs(60);
+        client.options.reply_timeout = Duration::from_secs(60);
         assert_eq!(client.call("k", &request).await, Ok(Value::Integer(2)));
     }
 }

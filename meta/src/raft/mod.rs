@@ -164,6 +164,7 @@ impl MetaRaft {
     ) -> Result<Self, Fatal<u64>> {
         log.stand_down(me.id);
         let factory = Factory { links: links.clone(), me };
+        machine.take_break(env.rules);
         let state_machine = StateMachine::new(Arc::clone(&machine), &log);
         // openraft draws its election timeout in the first poll of `new`, on this thread.
         types::seed_chance(env.random.u64());

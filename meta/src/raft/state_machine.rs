@@ -7,11 +7,12 @@ use super::feed::{Change, Feed, Follow};
 use super::journal::{Journal, Until};
 use super::log_store::{SNAPSHOT, snapshot_failed};
 use super::types::{Entry, LogId, Reply, SnapshotMeta, StorageError, StoredMembership, TypeConfig};
-use crate::state::{Body, Command, State};
+use crate::state::{Body, Command, State, Switches};
 use capstan_proto::codec;
 use capstan_proto::env::Op;
 use capstan_proto::ids::{LeaderId, MetaId, Version};
 use capstan_proto::level::Level;
+use capstan_proto::rules::{Break, Rules};
 use openraft::storage::RaftStateMachine;
 use openraft::{EntryPayload, ErrorVerb, OptionalSend, RaftSnapshotBuilder, Snapshot};
 use parking_lot::Mutex;
@@ -56,6 +57,7 @@ struct Inner {
     ever: BTreeSet<u64>,
     feed: Feed,
     snapshot: Option<Kept>,
+    switches: Switches,
 }
 
 /// The applied state of this server, shared between openraft and everyone who reads.
@@ -75,6 +77,7 @@ impl Machine {
             ever: BTreeSet::new(),
             feed: Feed::starting_at(Version::default()),
             snapshot: None,
+            switches: Switches::default(),
         };
         if let Some(bytes) = record {
             let bad = |why: &dyn std::fmt::Display| {
@@ -89,6 +92,13 @@ impl Machine {
             inner.restore(image, state, Kept { meta: record.meta, image: Arc::new(record.image) });
         }
         Ok(Arc::new(Self { inner: Mutex::new(inner), saving: tokio::sync::Mutex::default() }))
+    }
+
+    /// Gives `apply` its part of a build that is broken on purpose. Rules that a simulation switches off do not reach it.
+    pub(super) fn take_break(&self, rules: Rules) {
+        if rules.is_broken(Break::StaleReplicaPromoted) || rules.is_broken(Break::OldEpochAcknowledgement) {
+            self.inner.lock().switches.rules = rules;
+        }
     }
 
     /// The applied state. Cheap; hold it briefly.
@@ -155,7 +165,8 @@ impl Inner {
                     if let Body::Batch(members) = &command.body { members } else { &[] };
                 let known = |member: &Command| self.state.outcome_of(&member.request).is_some();
                 let members_repeated = members.iter().map(known).collect();
-                let applied = Arc::make_mut(&mut self.state).apply(index, leader, &command);
+                let applied =
+                    Arc::make_mut(&mut self.state).apply_with(self.switches, index, leader, &command);
                 let version = self.state.version();
                 // A version without rows is published too: a grant waits until the node has reached it (►7).
                 if version != before || !applied.rows.is_empty() {
