@@ -222,7 +222,9 @@ impl Controller {
                 book.beats += 1;
                 book.drains.heard(life.0, said.position.unwrap_or_default(), now);
                 let reached = said.reached.or_else(|| book.said.get(&life.0)?.reached);
-                let said = Said { received: now, number: book.beats, reached, ..said };
+                let seen = last.version.and_then(|version| version.try_into().ok()).unwrap_or_default();
+                let whole_of = said.whole_of.filter(|_| self.raft.state().believes_copy(life.0, seen));
+                let said = Said { received: now, number: book.beats, reached, whole_of, ..said };
                 stirs = reach.unreachable || is_awaited(book, (life.0, shard), &said);
                 book.marks.heard(&said, &last);
                 book.said.insert(life.0, said);

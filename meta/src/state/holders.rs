@@ -10,7 +10,7 @@ use super::outcome::Done;
 use super::rejection::Rejection;
 use super::{FOLDER_LOST, State};
 use capstan_proto::holding::{DiskLog, Holding};
-use capstan_proto::ids::{ShardEpoch, ShardId};
+use capstan_proto::ids::{NodeId, ShardEpoch, ShardId, Version};
 use capstan_proto::level::Level;
 use capstan_proto::rules::{Rule, Rules};
 use capstan_proto::topology::{NodeRow, Row, ShardRow, Topology};
@@ -84,6 +84,16 @@ pub(crate) fn may_leave_unserved(
         node.id, shard.number
     );
     Err(Rejection::InWords { code: "COPYLEFT".to_owned(), text, redis: None })
+}
+
+impl State {
+    /// Whether a node that has seen this version is believed when it says that its copy is complete. One that has left its shard and
+    /// returned, and has heard of neither, will still drop that copy when it hears that it had left.
+    #[must_use]
+    pub fn believes_copy(&self, node: NodeId, seen: Version) -> bool {
+        let joined = self.topology.nodes.get(&node).filter(|row| !row.whole).and_then(|row| row.shard);
+        joined.is_none_or(|shard| seen >= self.touched(shard))
+    }
 }
 
 /// A member says whether it keeps a log on disk. One that has kept a log stays a holder: its files are still there.

@@ -68,3 +68,15 @@ fn a_replica_stays_whatever_has_overtaken_the_decision() {
     }
     bench.done(late);
 }
+
+#[test]
+fn a_replica_that_has_left_and_returned_is_believed_only_once_it_has_heard_of_that() {
+    let mut bench = Bench::cluster();
+    let before = bench.state.version();
+    assert!(bench.state.believes_copy(node(3), before));
+    for to in [2, 1] {
+        bench.done(Body::Replicate { node: node(2), shard: shard(to) });
+    }
+    assert!(!bench.state.believes_copy(node(2), before));
+    assert!(bench.state.believes_copy(node(2), bench.state.version()));
+}
