@@ -69,7 +69,7 @@ impl Caller {
         std::future::pending().await
     }
 
-    fn is_owner(&self) -> bool {
+    pub(super) fn is_owner(&self) -> bool {
         match self {
             Self::Secret => true,
             Self::Admin(admin) => admin.credential.role == Role::Owner,

@@ -454,7 +454,8 @@ impl v1::admin_server::Admin for AdminService {
     }
 
     async fn renew(&self, request: Request<v1::RenewRequest>) -> Result<Response<v1::RenewReply>, Status> {
-        restart::renew(&self.host, access::admit(request).await?).await.map(Response::new)
+        let is_owner = Caller::of(&request)?.is_owner();
+        restart::renew(&self.host, access::admit(request).await?, is_owner).await.map(Response::new)
     }
 
     async fn who_am_i(

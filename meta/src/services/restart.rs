@@ -5,11 +5,34 @@ use crate::host::{Host, Seated};
 use crate::members;
 use capstan_proto::ids::SpawnToken;
 use capstan_proto::rpc::v1::{self, renew_request::Process};
+use capstan_proto::topology::{NodeRow, Topology};
 use tonic::Status;
 
-pub(super) async fn renew(host: &Host, request: v1::RenewRequest) -> Result<v1::RenewReply, Status> {
+/// Why an operator may not restart this life now: without a WAL, the last copy of a shard would end with it. The CLI fails a
+/// primary over before it asks, but any gRPC client can ask.
+fn why_needed(topology: &Topology, life: &[u8]) -> Option<String> {
+    let node = topology.nodes.values().find(|node| node.incarnation.token.0[..] == *life)?;
+    let shard = topology.shards.get(&node.shard?).filter(|shard| !topology.runs_of(shard.id).is_empty())?;
+    let number = shard.number;
+    if shard.primary == node.id {
+        return Some(format!("the node is the primary of shard {number}: fail it over first"));
+    }
+    let is_unserved = topology.nodes.get(&shard.primary).is_none_or(NodeRow::is_failed);
+    is_unserved.then(|| format!("the primary of shard {number} has failed, so its replicas are needed"))
+}
+
+pub(super) async fn renew(
+    host: &Host,
+    request: v1::RenewRequest,
+    is_owner: bool,
+) -> Result<v1::RenewReply, Status> {
     let Seated { raft, controller } = host.in_group()?;
     raft.read_index().await.map_err(super::read_status)?;
+    if let (Some(Process::Life(life)), false) = (&request.process, is_owner)
+        && let Some(not_now) = why_needed(raft.state().topology(), life)
+    {
+        return Ok(v1::RenewReply { not_now });
+    }
     let run = Run { number: request.run, author: request.author };
     // The verb of an earlier release has no number, and does not ask beforehand.
     if (request.process.is_none() || run.number == 0)
