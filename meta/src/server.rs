@@ -226,19 +226,7 @@ async fn serve(
 
 /// Answers on the port until told to end.
 async fn answer(door: Door, host: Arc<Host>, listener: Box<dyn Listener>, end: impl Future<Output = ()>) {
-    macro_rules! sized {
-        ($service:expr) => {
-            $service.max_decoding_message_size(MESSAGE_MAX).max_encoding_message_size(MESSAGE_MAX)
-        };
-    }
-    let health =
-        HealthServer::new(HealthService(Arc::clone(&host))).max_decoding_message_size(OPEN_MESSAGE_MAX);
-    let routes = Routes::new(sized!(v1::raft_server::RaftServer::new(RaftService(Arc::clone(&host)))))
-        .add_service(sized!(v1::admin_server::AdminServer::new(AdminService::new(Arc::clone(&host)))))
-        .add_service(sized!(v1::nodes_server::NodesServer::new(NodesService(Arc::clone(&host)))))
-        .add_service(sized!(v1::watch_server::WatchServer::new(WatchService::new(Arc::clone(&host)))))
-        .add_service(health);
-    let gate = Gate::new(host, with_reflection(routes).prepare());
+    let gate = services(&host);
     let server = Server::builder()
         .http2_keepalive_interval(Some(PING_EVERY))
         .http2_keepalive_timeout(Some(PING_TIMEOUT))
@@ -246,6 +234,28 @@ async fn answer(door: Door, host: Arc<Host>, listener: Box<dyn Listener>, end: i
     if let Err(error) = server.serve_with_incoming_shutdown(gate, incoming(door, listener), end).await {
         tracing::error!(%error, "the listener has failed");
     }
+}
+
+/// All services, behind the check of who may call them.
+fn services(host: &Arc<Host>) -> Gate {
+    macro_rules! sized {
+        ($service:expr, $most:expr) => {
+            $service.max_decoding_message_size($most).max_encoding_message_size(MESSAGE_MAX)
+        };
+    }
+    let health =
+        HealthServer::new(HealthService(Arc::clone(host))).max_decoding_message_size(OPEN_MESSAGE_MAX);
+    let open = with_reflection(Routes::new(health));
+    let admin = v1::admin_server::AdminServer::new(AdminService::new(Arc::clone(host)));
+    let watch = v1::watch_server::WatchServer::new(WatchService::new(Arc::clone(host)));
+    Gate::new(Arc::clone(host), |most| {
+        open.clone()
+            .add_service(sized!(v1::raft_server::RaftServer::new(RaftService(Arc::clone(host))), most))
+            .add_service(sized!(v1::nodes_server::NodesServer::new(NodesService(Arc::clone(host))), most))
+            .add_service(sized!(admin.clone(), most))
+            .add_service(sized!(watch.clone(), most))
+            .prepare()
+    })
 }
 
 /// Adds both versions of gRPC reflection: older clients know only the first.

@@ -174,6 +174,43 @@ async fn forge_an_author(site: &Site) {
     }
 }
 
+/// Asks for what the CLI never does. Without a WAL and a replica it would empty the shard.
+async fn restart_a_primary(site: &Site) {
+    use v1::row::Row;
+    let token = site.token("operator");
+    for server in (0..3).cycle() {
+        let mut admin = AdminClient::new(site.channel(server));
+        let asked = v1::StateRequest { linearizable: true };
+        let Ok(state) = admin.state(with_token(&token, asked)).await else { continue };
+        let life = state.into_inner().rows.into_iter().find_map(|row| match row.row {
+            Some(Row::Shard(shard)) => shard.incarnation,
+            _ => None,
+        });
+        let process = Some(v1::renew_request::Process::Life(life.expect("a primary").token));
+        let asked = v1::RenewRequest { process, ..Default::default() };
+        if let Ok(reply) = admin.renew(with_token(&token, asked)).await {
+            return assert_says(&reply.get_ref().not_now, "fail it over first");
+        }
+    }
+}
+
+async fn send_large_requests(site: &Site) {
+    for (role, bytes, expected) in [
+        ("viewer", 4 << 10, Code::OutOfRange),
+        ("operator", 4 << 10, Code::Ok),
+        ("operator", 1 << 20, Code::OutOfRange),
+        ("owner", 1 << 20, Code::Ok),
+    ] {
+        let large = v1::HistoryRequest { shard: "1".repeat(bytes), ..Default::default() };
+        let answer = AdminClient::new(site.channel(0)).history(with_token(&site.token(role), large)).await;
+        assert_eq!(
+            answer.map_or_else(|status| status.code(), |_| Code::Ok),
+            expected,
+            "{role}, {bytes} bytes"
+        );
+    }
+}
+
 async fn revoke_under_open_streams(site: &Site) {
     let mut streams = Vec::new();
     for server in 0..3 {
@@ -231,6 +268,8 @@ fn each_role_may_do_its_part_and_no_more_and_the_history_names_it() {
     site.is_refused("ada", "meta members remove 3 --yes", "needs the role owner");
     let backup = format!("backup create {}", site.cluster.folder().join("backup").display());
     ["owner", "ada"].iter().for_each(|who| site.is_refused(who, &backup, "need the cluster secret"));
+    in_time(restart_a_primary(&site));
+    in_time(send_large_requests(&site));
     site.does("operator", "move-slots 1 2 0-9");
     until("a failover", || run(&mut site.command("ada", "failover 1")).0 == 0);
     in_time(forge_an_author(&site));

@@ -11,8 +11,8 @@ use capstan_proto::access::{Credential, Identity, Kind, Role, Token, TokenHash};
 use capstan_proto::rpc::door::Refusals;
 use capstan_proto::rpc::guests::{CALLS_MAX, Guest};
 use capstan_proto::rpc::redirect;
-use capstan_proto::rpc::transport::Origin;
-use http_body_util::{BodyExt, Limited};
+use capstan_proto::rpc::transport::{MESSAGE_MAX, Origin};
+use http_body_util::BodyExt;
 use parking_lot::Mutex;
 use std::convert::Infallible;
 use std::net::SocketAddr;
@@ -24,13 +24,19 @@ use tonic::codegen::{BoxFuture, Service};
 use tonic::service::Routes;
 use tonic::{Code, Status};
 
-/// The most that anybody but an owner may send in one call. A move of every second slot takes a third of it.
-const REQUEST_MAX: usize = 1 << 20;
+/// The largest message of a viewer, whose requests are a few numbers and ids.
+const VIEWER_MESSAGE_MAX: usize = 4 << 10;
+/// The largest message of an operator. A move of every second slot takes a third of it.
+const OPERATOR_MESSAGE_MAX: usize = 1 << 20;
 
 /// All services of a meta server, behind the check.
 #[derive(Clone)]
 pub(crate) struct Gate {
-    routes: Routes,
+    /// The same services with three limits. The decoder must know the limit: it reserves the length that a message declares
+    /// before the bytes come.
+    for_viewers: Routes,
+    for_operators: Routes,
+    for_owners: Routes,
     guard: Arc<Guard>,
 }
 
@@ -153,9 +159,12 @@ impl Guard {
 }
 
 impl Gate {
-    pub(crate) fn new(host: Arc<Host>, routes: Routes) -> Self {
+    /// `routes` gives the services for messages of up to so many bytes.
+    pub(crate) fn new(host: Arc<Host>, routes: impl Fn(usize) -> Routes) -> Self {
         Self {
-            routes,
+            for_viewers: routes(VIEWER_MESSAGE_MAX),
+            for_operators: routes(OPERATOR_MESSAGE_MAX),
+            for_owners: routes(MESSAGE_MAX),
             guard: Arc::new(Guard { host, failures: Mutex::default(), denials: Mutex::default() }),
         }
     }
@@ -165,22 +174,24 @@ impl Gate {
         let Origin { from, guest } = origin.ok_or_else(|| Status::internal("a call without a connection"))?;
         let Some(guest) = guest else {
             request.extensions_mut().insert(Caller::Secret);
-            let Ok(response) = self.routes.call(request).await;
+            let Ok(response) = self.for_owners.call(request).await;
             return Ok(response);
         };
         let full = || Status::resource_exhausted(format!("a connection may have {CALLS_MAX} calls at once"));
         let place = guest.place_for_call().ok_or_else(full)?;
-        let (route, mut most) = (table::route(request.uri().path()), REQUEST_MAX);
+        let (route, mut routes) = (table::route(request.uri().path()), self.for_viewers);
         if route.0 != Need::Nothing {
             let shown = Shown::of(request.headers(), &guest);
             let admin = self.guard.check(route, &shown, from).await?;
             guest.has_logged_in();
-            if admin.credential.role == Role::Owner {
-                most = usize::MAX;
+            match admin.credential.role {
+                Role::Viewer => {}
+                Role::Operator => routes = self.for_operators,
+                Role::Owner => routes = self.for_owners,
             }
             request.extensions_mut().insert(Caller::Admin(Arc::new(admin)));
         }
-        let Ok(response) = self.routes.call(request.map(|body| Body::new(Limited::new(body, most)))).await;
+        let Ok(response) = routes.call(request).await;
         // The answer holds the place for as long as it streams.
         Ok(response.map(|body| {
             Body::new(body.map_frame(move |frame| {
