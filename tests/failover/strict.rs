@@ -188,3 +188,41 @@ fn switching_both_ways_planned_failovers_and_slot_moves_go_unnoticed_under_load(
     load.wait_for(50);
     load.finish().nobody_noticed();
 }
+
+#[test]
+fn plans_keep_a_shards_own_mode_and_a_restore_that_would_stall_does_not_begin() {
+    let cluster = Wired::start(2, 1, Links::Direct);
+    cluster.wait_for_level(6);
+    cluster.long_lease();
+    cluster.done(&["settings", "set", "write-safety", "strict", "--shard", "1"]);
+    let (port, replica) = (cluster.shard(1).primary, cluster.shard(1).replicas[0]);
+    let path = |name: &str| cluster.dir(port).with_file_name(name).display().to_string();
+    let (file, backup) = (path("cluster.toml"), path("backup"));
+    std::fs::write(&file, cluster.printed(&["apply", "--export"])).unwrap();
+    cluster.done(&["settings", "set", "write-safety", "", "--shard", "1"]);
+    cluster.done(&["apply", "--file", &file, "--yes"]);
+    assert_eq!(cluster.rows("shards")[0]["write_safety"], "strict");
+    all_in_sync(&cluster);
+
+    let replica = format!("127.0.0.1:{replica}");
+    for (args, note) in [
+        (&["rebalance", "--weight", "1=0", "--dry-run"][..], "strict mode ends for 8192 slots of shard 1"),
+        (&["remove-node", replica.as_str(), "--dry-run"][..], "shard 1 refuses writes"),
+        (&["rolling-restart", "--dry-run"][..], "shard 1 refuses writes"),
+    ] {
+        let said = words(&cluster, args);
+        assert!(said.contains(note) && !said.contains("shard 2 refuses"), "{said}");
+    }
+
+    cluster.wait("a write is taken", || ask(port, "SET b old") == "+OK");
+    cluster.wait("a backup is made", || cluster.succeeds(&["backup", "create", &backup]));
+    cluster.wait("a write is taken", || ask(port, "SET b new") == "+OK");
+    cluster.done(&["settings", "set", "min-in-sync", "2"]);
+    let refused = cluster.verb(&["backup", "restore", &backup, "--replace", "--yes"]).stderr;
+    let refused = String::from_utf8_lossy(&refused);
+    assert!(refused.contains("shard 1 would refuse the keys"), "{refused}");
+    assert_eq!(ask(port, "GET b"), "new");
+    cluster.done(&["settings", "set", "min-in-sync", "1"]);
+    cluster.done(&["backup", "restore", &backup, "--replace", "--yes"]);
+    assert_eq!(ask(port, "GET b"), "old");
+}

@@ -1,9 +1,45 @@
-//! What `status` and `check` say of strict shards. Pure.
+//! What the subcommands say of strict shards. Pure.
 
 use super::health::Finding;
 use super::view::{self, View};
+use crate::output::counted;
 use capstan_meta::state::in_sync;
-use capstan_proto::topology::{NodeRow, ShardRow};
+use capstan_proto::ids::ShardId;
+use capstan_proto::in_sync::WriteSafety;
+use capstan_proto::rpc::v1;
+use capstan_proto::rpc::v1::verb::Verb;
+use capstan_proto::settings::{MIN_IN_SYNC, WRITE_SAFETY};
+use capstan_proto::topology::{NodeRow, ShardRow, Topology};
+
+/// Whether a shard with this `write-safety` of its own is strict. It need not exist yet.
+pub(super) fn is_strict(topology: &Topology, own: Option<WriteSafety>) -> bool {
+    own.or_else(|| WriteSafety::named(topology.setting(WRITE_SAFETY)?)) == Some(WriteSafety::Strict)
+}
+
+/// Why such a shard refuses writes while it has so many replicas; none if it takes them.
+pub(super) fn refusal(topology: &Topology, own: Option<WriteSafety>, replicas: usize) -> Option<String> {
+    let (min, has) = (topology.setting_number(MIN_IN_SYNC), counted(replicas as u64, "replica"));
+    (is_strict(topology, own) && (replicas as u64) < min)
+        .then(|| format!("it is strict, and would have {has} in sync where min-in-sync is {min}"))
+}
+
+/// The request that gives a shard this `write-safety` of its own.
+pub(super) fn set_own(shard: ShardId, own: Option<WriteSafety>) -> Verb {
+    let value = own.map(WriteSafety::name).unwrap_or_default().to_owned();
+    Verb::SetSetting(v1::Setting { name: WriteSafety::setting_of(shard), value })
+}
+
+/// How many of a shard's replicas are running.
+pub(super) fn living_replicas(view: &View, shard: &ShardRow) -> usize {
+    let rows = shard.replicas.iter().filter_map(|id| view.topology.nodes.get(id));
+    rows.filter(|row| !row.dead && view.silent_for(row.id).is_none()).count()
+}
+
+/// Why a shard that has slots refuses writes while one of its replicas is away.
+pub(super) fn refusal_without_one(view: &View, shard: &ShardRow) -> Option<String> {
+    let left = living_replicas(view, shard).saturating_sub(1);
+    refusal(&view.topology, shard.safety.own, left).filter(|_| !view.topology.runs_of(shard.id).is_empty())
+}
 
 /// The replicas of the in-sync set that still run in the incarnation that it names.
 fn running<'a>(view: &'a View, shard: &'a ShardRow) -> impl Iterator<Item = &'a NodeRow> {
@@ -69,7 +105,7 @@ pub(super) fn awaited(view: &View, shard: &ShardRow) -> Option<String> {
 mod tests {
     use super::*;
     use crate::admin::fixtures::{REPLICA, SHARD, life, node, well};
-    use capstan_proto::in_sync::{Member, WriteSafety};
+    use capstan_proto::in_sync::Member;
     use capstan_proto::topology::Row;
 
     #[test]

@@ -5,7 +5,7 @@ use crate::admin::client::{Client, connect};
 use crate::admin::formation::{Formation, Refusal};
 use crate::admin::plan::{self, Part, Step};
 use crate::admin::view::{View, address};
-use crate::admin::{admission, change, migration, names, prompt};
+use crate::admin::{admission, change, in_sync, migration, names, prompt};
 use crate::args::scaling::CreateArgs;
 use crate::output::{self, Code, Ended};
 use crate::progress::StatusLines;
@@ -184,6 +184,7 @@ fn show(view: &View, plan: &[Part]) {
     let all: BTreeSet<&str> = view.topology.nodes.values().map(plan::machine).collect();
     let alone = shards.iter().all(|shard| shard.replicas.is_empty());
     let crowded = shards.iter().any(|shard| shard.same_machine) && all.len() > 1;
+    let fewest = shards.iter().map(|shard| shard.replicas.len()).min().unwrap_or(0);
     let cells = |shard: Shard| {
         let [first, last] = shard.slots;
         let mark = if shard.same_machine && all.len() > 1 { " (*)" } else { "" };
@@ -196,6 +197,9 @@ fn show(view: &View, plan: &[Part]) {
     }
     if alone {
         output::line("no replicas: a node's data is lost if it fails (`--replicas 1` gives each shard one)");
+    }
+    if let Some(why) = in_sync::refusal(&view.topology, None, fewest) {
+        output::line(format!("a shard refuses writes until it gets another replica: {why}"));
     }
 }
 

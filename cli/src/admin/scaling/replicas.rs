@@ -3,7 +3,7 @@
 use crate::admin::client::{Client, connect};
 use crate::admin::plan::machine;
 use crate::admin::view::{Role, View};
-use crate::admin::{admission, change, health, names, prompt};
+use crate::admin::{admission, change, health, in_sync, names, prompt};
 use crate::args::scaling::{AddNodeArgs, ReplicateArgs};
 use crate::output::{self, Code, Ended};
 use crate::progress::StatusLines;
@@ -104,9 +104,15 @@ pub(super) async fn replicate(args: ReplicateArgs) -> Result<Ended, Ended> {
     if args.steps.dry_run {
         return Ok(part.answer(false, json));
     }
-    let left = view.shards().into_iter().find(|row| row.replicas == [node] && row.id != shard);
-    if let Some(left) = left {
-        let question = format!("{} is the only replica of shard {}. Move it?", part.address, left.number);
+    let left = view.shards().into_iter().find(|row| row.replicas.contains(&node) && row.id != shard);
+    let question = left.and_then(|left| match in_sync::refusal_without_one(&view, left) {
+        Some(why) => {
+            Some(format!("Without {}, shard {} refuses writes: {why}. Move it?", part.address, left.number))
+        }
+        None => (left.replicas.len() == 1)
+            .then(|| format!("{} is the only replica of shard {}. Move it?", part.address, left.number)),
+    });
+    if let Some(question) = question {
         prompt::confirm_on(&mut client, &view, args.steps, &question).await?;
     }
     let verb = v1::ReplicateVerb { node: node.0.to_vec().into(), shard: shard.0.to_vec().into() };

@@ -105,7 +105,11 @@ pub(super) async fn run(core: Arc<Migrations>, migration: Migration, lead: Lead)
 async fn until_followed(core: &Migrations, migration: &Migration, lead: Lead) {
     let batch = core.log.last().batch.0;
     while tokio::time::timeout(ECHO_EVERY, replica_acks::have(core, lead.shard, batch)).await.is_err() {
-        let trouble = "a replica of the target does not follow: see `capstan status`".to_owned();
+        let trouble = match core.log.in_sync().refuses_writes() {
+            true => "the target has fewer in-sync replicas than min-in-sync: see `capstan shards`",
+            false => "a replica of the target does not follow: see `capstan status`",
+        };
+        let trouble = trouble.to_owned();
         core.report.set_taken_in(lead, migration.id, TakenIn { trouble, ..TakenIn::default() });
     }
 }

@@ -5,8 +5,8 @@ mod order;
 
 use crate::admin::change::{self, author};
 use crate::admin::client::{AskError, Client, connect};
-use crate::admin::prompt;
 use crate::admin::view::View;
+use crate::admin::{in_sync, prompt};
 use crate::args::maintenance::RestartArgs;
 use crate::output::{self, Ended};
 use crate::progress::StatusLines;
@@ -62,6 +62,13 @@ pub(super) async fn run(args: RestartArgs) -> Result<Ended, Ended> {
     let elapsed = env.clock.boot().since(begun) + before;
     order::next(&view, &members, elapsed).map_err(Ended::refused)?;
     let planned = planned(&view, &members, elapsed);
+    for shard in view.shards() {
+        if let Some(why) = in_sync::refusal_without_one(&view, shard) {
+            let note =
+                format!("shard {} refuses writes while one of its nodes restarts: {why}", shard.number);
+            StatusLines::new(args.ask.json).say(&note);
+        }
+    }
     if args.steps.dry_run {
         match args.ask.json {
             true => output::json(&planned),

@@ -9,6 +9,7 @@ mod libraries;
 mod manifest;
 mod replicas;
 mod restore;
+mod safety;
 mod shape;
 mod summary;
 mod unfinished;

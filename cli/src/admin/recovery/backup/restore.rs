@@ -4,6 +4,7 @@
 
 use super::directory::{self, Reader};
 use super::manifest::Manifest;
+use super::safety::Safety;
 use super::summary::{check, tell};
 use super::{libraries, replicas, shape, unfinished, until, users};
 use crate::admin::client::{Client, connect_with_secret};
@@ -142,7 +143,9 @@ fn plan(manifest: &Manifest, view: &View, args: &RestoreArgs) -> Result<(Vec<Ver
         said.push(words);
     }
     users::plan(manifest, view, args, (&mut requests, &mut said));
+    let safety = Safety::of(manifest, view, args);
     if shape::is_formed(manifest, view) {
+        said.extend(safety.of_formed(manifest, view)?);
         said.push(format!(
             "the cluster keeps its {}, and each slot stays where it is",
             output::counted(owners(view).len() as u64, "shard")
@@ -150,7 +153,9 @@ fn plan(manifest: &Manifest, view: &View, args: &RestoreArgs) -> Result<(Vec<Ver
         return Ok((requests, said));
     }
     let members = shape::members(manifest, view).map_err(Ended::refused)?;
-    requests.extend(shape::requests(manifest, view, &members, change::new_shard_id).map_err(Ended::refused)?);
+    said.extend(safety.of_new(manifest, &members)?);
+    let forming = shape::requests(manifest, view, (&members[..], &safety.owns), change::new_shard_id);
+    requests.extend(forming.map_err(Ended::refused)?);
     let flag = WithKeys { with_keys: args.keys.with_keys || args.replace };
     for (shard, nodes) in manifest.shards.iter().zip(members) {
         for node in admission::free(view, nodes.iter().copied()) {

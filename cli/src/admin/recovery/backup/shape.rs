@@ -5,8 +5,9 @@
 
 use super::manifest::Manifest;
 use crate::admin::view::{View, address};
-use crate::admin::{admission, plan};
+use crate::admin::{admission, in_sync, plan};
 use capstan_proto::ids::{NodeId, ShardId};
+use capstan_proto::in_sync::WriteSafety;
 use capstan_proto::rpc::v1;
 use capstan_proto::rpc::v1::verb::Verb;
 use capstan_proto::slot::SlotRange;
@@ -52,7 +53,7 @@ pub(super) fn joining(manifest: &Manifest, view: &View) -> Vec<NodeId> {
 pub(super) fn requests(
     manifest: &Manifest,
     view: &View,
-    members: &[Vec<NodeId>],
+    (members, owns): (&[Vec<NodeId>], &BTreeMap<u32, WriteSafety>),
     fresh: impl Fn() -> ShardId,
 ) -> Result<Vec<Verb>, &'static str> {
     let shard_of = |node: &NodeId| view.topology.nodes.get(node).and_then(|row| row.shard);
@@ -74,6 +75,7 @@ pub(super) fn requests(
                 _ => v1::JoinVerb { node, shard: Some(id), new_shard: Default::default() },
             }));
         }
+        joins.extend(owns.get(&shard.number).map(|own| in_sync::set_own(id, Some(*own))));
         let free = SlotRange::of(&wanted().filter(|slot| view.topology.owner(*slot).is_none()).collect());
         let runs = free.iter().map(|run| (&SlotRun { first: run.first, last: run.last, owner: None }).into());
         if !free.is_empty() {

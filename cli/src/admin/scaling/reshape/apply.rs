@@ -4,7 +4,7 @@
 //! are given up, and a shard ends only when its slots have left, so no file loses data. A node that changes shards may leave one
 //! without a replica, which a note says.
 
-use super::declared::{self, Declared, Shard};
+use super::declared::{self, Declared, Safety, Shard};
 use super::keys::Primaries;
 use super::plan::{Plan, members};
 use super::step::{Step, lives};
@@ -75,6 +75,7 @@ pub(super) fn plan<'v>(
     shaping.hand_over()?;
     shaping.found()?;
     shaping.follow(|from, _| from.is_none_or(stays))?;
+    shaping.set_safety();
     shaping.share()?;
     for shard in view.shards().into_iter().filter(|shard| !stays(shard.id)) {
         if !view.topology.runs_of(shard.id).is_empty() {
@@ -192,6 +193,18 @@ impl Shaping<'_, '_> {
             self.leaders.insert(node);
         }
         Ok(())
+    }
+
+    /// Before slots move, so that those of a strict shard are never in an asynchronous one on their way.
+    fn set_safety(&mut self) {
+        for &(shard, declared) in self.shards {
+            let now = self.plan.view.topology.shards.get(&shard).and_then(|row| row.safety.own);
+            if let Safety::Own(own) = declared.safety
+                && own != now
+            {
+                self.plan.then(Step::Safety { shard, own });
+            }
+        }
     }
 
     fn share(&mut self) -> Result<(), String> {

@@ -8,7 +8,8 @@ use crate::admin::names;
 use crate::admin::view::{self, View};
 use crate::args::scaling::{WEIGHT_ONE, weight};
 use capstan_proto::ids::NodeId;
-use capstan_proto::settings::CLUSTER_SETTINGS;
+use capstan_proto::in_sync::WriteSafety;
+use capstan_proto::settings::{CLUSTER_SETTINGS, WRITE_SAFETY};
 use capstan_proto::slot::{SLOTS, Slot, SlotRange};
 use std::collections::{BTreeMap, BTreeSet};
 use toml_edit::{Array, DocumentMut, Item, Table, Value};
@@ -34,6 +35,18 @@ pub(super) struct Shard {
     pub(super) slots: BTreeSet<Slot>,
     /// Its share of those that nobody has by name.
     pub(super) weight: u32,
+    /// Its own `write-safety`.
+    pub(super) safety: Safety,
+}
+
+/// What a file says of a shard's own `write-safety`.
+#[derive(Debug, Default, Clone, Copy)]
+pub(super) enum Safety {
+    /// Nothing: an older file must not end strict mode.
+    #[default]
+    Unchanged,
+    /// This; none: the cluster's.
+    Own(Option<WriteSafety>),
 }
 
 pub(super) fn read(text: &str, view: &View) -> Result<Declared, String> {
@@ -108,13 +121,23 @@ fn shard(table: &Table, view: &View) -> Result<Shard, String> {
             }
             "primary" => shard.primary = Some(names::node(view, &plain(key, item)?)?),
             "weight" => shard.weight = weight(&plain(key, item)?)?,
+            WRITE_SAFETY => {
+                let value = plain(key, item)?;
+                let own = WriteSafety::named(&value);
+                if own.is_none() && !value.is_empty() {
+                    return Err(format!(
+                        "`{key}` must be \"async\", \"strict\", or \"\" for the cluster's value"
+                    ));
+                }
+                shard.safety = Safety::Own(own);
+            }
             "slots" => {
                 for run in plain(key, item)?.split([' ', ',', '\n']).filter(|run| !run.is_empty()) {
                     let run = names::slots(run)?;
                     shard.slots.extend(SlotRange { first: run.first, last: run.last }.slots());
                 }
             }
-            _ => return Err(format!("'{key}' is not one of nodes, primary, weight, slots")),
+            _ => return Err(format!("'{key}' is not one of nodes, primary, weight, slots, {WRITE_SAFETY}")),
         }
     }
     match shard.primary {
@@ -146,6 +169,7 @@ pub(super) fn write(view: &View) -> String {
     for shard in view.shards() {
         let nodes: BTreeSet<String> = members(shard).map(name).collect();
         lines.push(format!("\n[[shard]] # {}\nnodes = {}", shard.number, Array::from_iter(nodes)));
+        lines.extend(shard.safety.own.map(|own| format!("{WRITE_SAFETY} = \"{}\"", own.name())));
         if !evened.steps.is_empty() {
             lines.push(format!("slots = \"{}\"", view::runs(&view.topology.runs_of(shard.id))));
         }

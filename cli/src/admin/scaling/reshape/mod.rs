@@ -14,6 +14,7 @@ mod plan;
 pub(super) mod rebalance;
 pub(super) mod remove;
 pub(super) mod repair;
+mod safety;
 mod show;
 mod step;
 #[cfg(test)]

@@ -1,10 +1,12 @@
 //! A plan as people and programs read it: what each shard has before and after, and a line for each step.
 
 use super::plan::{Plan, members};
+use super::safety;
 use super::step::{Duplicates, Step};
 use crate::args::scaling::Measure;
 use crate::output::{self, counted};
 use capstan_proto::ids::{NodeId, ShardId};
+use capstan_proto::in_sync::WriteSafety;
 use capstan_proto::slot::{Slot, SlotRange};
 use serde::Serialize;
 use std::collections::{BTreeMap, BTreeSet};
@@ -56,7 +58,8 @@ struct Moved {
 impl PlanReport {
     pub(super) fn of(plan: &Plan<'_>) -> Self {
         let steps = plan.steps.iter().map(|step| entry(plan, step)).collect();
-        Self { done: false, by: plan.loads.by, shards: shards(plan), steps, notes: plan.notes.clone() }
+        let notes = [safety::notes(plan, |shard| shard_name(plan, shard)), plan.notes.clone()].concat();
+        Self { done: false, by: plan.loads.by, shards: shards(plan), steps, notes }
     }
 
     pub(super) fn print(&self) {
@@ -116,6 +119,13 @@ fn number(plan: &Plan<'_>, shard: ShardId) -> Option<u32> {
     plan.view.topology.shards.get(&shard).map(|row| row.number)
 }
 
+fn shard_name(plan: &Plan<'_>, shard: &ShardId) -> String {
+    match founded(plan).find(|(id, _)| id == shard) {
+        Some((_, founder)) => format!("the shard of {}", plan.view.address(founder)),
+        None => format!("shard {}", number(plan, *shard).unwrap_or_default()),
+    }
+}
+
 fn shards(plan: &Plan<'_>) -> Vec<Shard> {
     let mut sums: BTreeMap<Option<ShardId>, Shard> = BTreeMap::new();
     for slot in Slot::all() {
@@ -137,14 +147,15 @@ fn shards(plan: &Plan<'_>) -> Vec<Shard> {
 fn entry(plan: &Plan<'_>, step: &Step) -> StepEntry {
     let (view, mut moved) = (plan.view, None);
     let at = |node: &NodeId| view.address(*node);
-    let name = |shard: &ShardId| match founded(plan).find(|(id, _)| id == shard) {
-        Some((_, founder)) => format!("the shard of {}", at(&founder)),
-        None => format!("shard {}", number(plan, *shard).unwrap_or_default()),
-    };
+    let name = |shard: &ShardId| shard_name(plan, shard);
     let its = |node: &NodeId| view.topology.nodes.get(node).and_then(|row| row.shard).as_ref().map(name);
     let (sign, kind, said) = match step {
         Step::Set { name, value } => {
             ('~', "set", format!("{name}: {} -> {value}", view.topology.setting(name).unwrap_or_default()))
+        }
+        Step::Safety { shard, own } => {
+            let value = own.map_or("the cluster's value", WriteSafety::name);
+            ('~', "set", format!("write-safety of {} = {value}", name(shard)))
         }
         Step::Found { node, .. } => ('+', "found", format!("{} is the primary of a new shard", at(node))),
         Step::Follow { node, shard } => {

@@ -3,11 +3,12 @@
 //! A step names what is to be true, and is held against the cluster as it is each time: whoever leads a shard by then is the
 //! one that is meant, and what has become unsafe since the plan was shown waits, or stops it.
 
-use crate::admin::health;
 use crate::admin::migration::MigrationProgress;
 use crate::admin::view::View;
+use crate::admin::{health, in_sync};
 use capstan_meta::planner::disks;
 use capstan_proto::ids::{AttemptId, NodeId, ShardId};
+use capstan_proto::in_sync::WriteSafety;
 use capstan_proto::migration::{Mark, Migration, MigrationId, Way};
 use capstan_proto::rpc::v1;
 use capstan_proto::rpc::v1::asked::Ask;
@@ -21,6 +22,8 @@ use std::collections::BTreeSet;
 pub(super) enum Step {
     /// A setting has this value, in its canonical form.
     Set { name: &'static str, value: String },
+    /// A shard has this `write-safety` of its own; none: the cluster's.
+    Safety { shard: ShardId, own: Option<WriteSafety> },
     /// A node without a shard leads a new one.
     Found { node: NodeId, shard: ShardId },
     /// A node holds a complete copy of a shard; or is a member, while the shard's primary is lost.
@@ -91,6 +94,9 @@ impl Step {
             Self::Set { name, value } => {
                 let setting = v1::Setting { name: (*name).to_owned(), value: value.clone() };
                 unless(topology.setting(name) == Some(value), Verb::SetSetting(setting))
+            }
+            Self::Safety { shard, own } => {
+                unless(shard_row(view, *shard)?.safety.own == *own, in_sync::set_own(*shard, *own))
             }
             Self::Found { node, shard } => {
                 let join = v1::JoinVerb { node: wire(node.0), shard: None, new_shard: wire(shard.0) };
@@ -313,5 +319,11 @@ fn moved(view: &View, from: Option<ShardId>, to: &ShardRow, slots: &BTreeSet<Slo
     let id = MigrationId { source, attempt: AttemptId(0) };
     let wanted = Migration { id, target: Some(to.id), slots, way: Way::Copied };
     let unserved = until_served(view, shard_row(view, source)?).or(until_served(view, to));
-    Ok(unserved.unwrap_or(Next::Ask(Verb::BeginMigration((&wanted).into()))))
+    let refusing = in_sync::refusal(topology, to.safety.own, in_sync::living_replicas(view, to)).map(|why| {
+        let number = to.number;
+        Next::Await(format!(
+            "shard {number} needs a replica first (`capstan add-node HOST:PORT --shard {number}`): {why}"
+        ))
+    });
+    Ok(unserved.or(refusing).unwrap_or(Next::Ask(Verb::BeginMigration((&wanted).into()))))
 }

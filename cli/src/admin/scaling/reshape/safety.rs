@@ -1,0 +1,51 @@
+//! What a plan means for strict shards: which of them refuse writes afterwards, and which slots leave strict mode. Pure.
+
+use super::plan::Plan;
+use super::step::{Step, lives};
+use crate::admin::in_sync;
+use crate::output::counted;
+use capstan_proto::ids::{NodeId, ShardId};
+use capstan_proto::in_sync::WriteSafety;
+use capstan_proto::slot::Slot;
+use capstan_proto::topology::Row;
+use std::collections::{BTreeMap, BTreeSet};
+
+/// The notes below the plan. `name` says what the plan calls a shard.
+pub(super) fn notes(plan: &Plan<'_>, name: impl Fn(&ShardId) -> String) -> Vec<String> {
+    let (view, before) = (plan.view, &plan.view.topology);
+    let living = before.nodes.values().filter(|row| lives(view, row.id));
+    let mut places: BTreeMap<NodeId, ShardId> = living.filter_map(|row| Some((row.id, row.shard?))).collect();
+    let mut owns: BTreeMap<ShardId, Option<WriteSafety>> =
+        before.shards.values().map(|row| (row.id, row.safety.own)).collect();
+    let mut settings = before.clone();
+    for step in &plan.steps {
+        if let Step::Set { name, value } = step {
+            settings.set(Row::Setting { name: (*name).to_owned(), value: value.clone() });
+        } else if let Step::Safety { shard, own } = step {
+            owns.insert(*shard, *own);
+        } else if let Step::Found { node, shard }
+        | Step::Follow { node, shard }
+        | Step::Inherit { node, shard } = step
+        {
+            places.insert(*node, *shard);
+        } else if let Step::Leave { node } = step {
+            places.remove(node);
+        }
+    }
+    let own = |shard: &ShardId| owns.get(shard).copied().flatten();
+    let owners: BTreeSet<ShardId> = Slot::all().filter_map(|slot| plan.owner(slot)).collect();
+    let refusing = owners.iter().filter(|_| !plan.steps.is_empty()).filter_map(|shard| {
+        let replicas = places.values().filter(|place| *place == shard).count().saturating_sub(1);
+        let why = in_sync::refusal(&settings, own(shard), replicas)?;
+        Some(format!("{} refuses writes and new slots until it gets another replica: {why}", name(shard)))
+    });
+    let is_strict = |shard: &ShardId| in_sync::is_strict(&settings, own(shard));
+    let weakened = plan.steps.iter().filter_map(|step| {
+        let Step::Move { from: Some(from), to, slots } = step else { return None };
+        (is_strict(from) && !is_strict(to)).then(|| {
+            let slots = counted(slots.len() as u64, "slot");
+            format!("strict mode ends for {slots} of {}: {} is asynchronous", name(from), name(to))
+        })
+    });
+    refusing.chain(weakened).collect()
+}
