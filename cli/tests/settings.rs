@@ -97,8 +97,10 @@ fn a_new_cluster_takes_every_setting_and_names_typos_and_settings_without_effect
     servers.start_meta();
     until("a meta group", || servers.admin.run(&["settings"]).0 == 0);
     servers.admin.json(&["settings", "set", "migration-rate", "1mb"]);
-    let (code, out, _) = servers.admin.run(&["settings", "set", "min-in-sync", "2"]);
+    let (code, out, _) = servers.admin.run(&["settings", "set", "strict-reads", "lease"]);
     assert!(code == 0 && out.contains("no effect"), "{out}");
+    let (code, out, _) = servers.admin.run(&["settings", "set", "min-in-sync", "2"]);
+    assert!(code == 0 && !out.contains("no effect"), "{out}");
     for args in [&["settings", "set", "hold-limt", "5"][..], &["settings", "get", "hold-limt"]] {
         let (code, _, error) = servers.admin.run(args);
         assert!(code == 1 && error.contains("did you mean 'hold-limit'"), "{error}");

@@ -13,7 +13,7 @@ use std::io;
 use std::process::Stdio;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU32, Ordering::SeqCst};
-use tokio::io::AsyncReadExt;
+use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::net::TcpStream;
 use tokio::process::{Child, Command};
 
@@ -44,7 +44,10 @@ async fn a_thousand_silent_sockets_keep_nobody_out() {
     assert!(limits.lines().any(|line| line.contains("open files") && !line.contains("256")), "{limits}");
     let mut silent = Vec::new();
     for count in 0..1000 {
+        silent.push(TcpStream::connect(&address).await.expect("it listens"));
+        // The first byte tells a server from a gRPC client. The greeting shows that both sockets were accepted.
         let mut socket = TcpStream::connect(&address).await.expect("it listens");
+        socket.write_u8(b'c').await.expect("it is open");
         socket.read_u8().await.expect("each is greeted");
         silent.push(socket);
         if count % 100 == 99 {
