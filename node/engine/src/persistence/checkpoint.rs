@@ -69,11 +69,18 @@ async fn attempt(core: &Arc<Persistence>, folder: &Folder) -> Result<Manifest, U
     let (files, path) = (Arc::clone(&folder.files), folder.path(Name::Checkpoint(checkpoint)));
     let of = Arc::clone(core);
     let file = call(core, move || super::libraries::sync(&of).and_then(|()| files.write(&path))).await?;
-    let (stream, shard, from, needless) = journal.change(|state| {
-        state.ledger.end_segment();
-        let history = &state.ledger.history;
-        (history.stream, state.ledger.shard, history.last, history.grown)
+    let start = journal.change(|State { ledger, .. }| {
+        ledger.end_segment();
+        let history = &ledger.history;
+        (ledger.footing != Footing::Off).then_some((
+            history.stream,
+            ledger.shard,
+            history.last,
+            history.grown,
+        ))
     });
+    // The log may have been switched off while the file was made.
+    let (stream, shard, from, needless) = start.ok_or(Unfinished::Overtaken)?;
     let epochs = core.log.epochs().iter().map(|start| (start.epoch.0, start.first.0)).collect();
     let (to, began) = (from.batch.0, core.env.clock.wall());
     let manifest = Manifest { stream, shard, from, to, epochs, checkpoint, began, ..Manifest::default() };

@@ -298,23 +298,38 @@ async fn checkpoints(core: &Arc<Persistence>, folder: &Folder) {
         }
     }
     call_roll().await;
-    let grown = journal.state.lock().ledger.history.grown;
-    if journal.is_on()
-        && (journal.durable().is_none() || grown > WORTH_AT_THE_END.max(core.checkpoints.lock().bytes))
-    {
-        one(core, folder).await;
-    }
+    last_checkpoint(core, folder).await;
     journal.until(|journal| journal.state.lock().ledger.is_settled().then_some(())).await;
     // What it said before is true as well.
     let _ = high_water_mark::attest(core, folder).await;
 }
 
-async fn one(core: &Arc<Persistence>, folder: &Folder) {
+/// Writes the checkpoint of a node that stops, if the disk lacks its data or the log is long.
+pub(super) async fn last_checkpoint(core: &Arc<Persistence>, folder: &Folder) {
+    let journal = core.log.journal();
+    loop {
+        let (stream, grown) = {
+            let history = &journal.state.lock().ledger.history;
+            (history.stream, history.grown)
+        };
+        let is_long = grown > WORTH_AT_THE_END.max(core.checkpoints.lock().bytes);
+        if !journal.is_on() || (journal.durable().is_some() && !is_long) {
+            return;
+        }
+        // Another history may begin meanwhile, as when the log has just been switched on. Then memory has the only copy.
+        if !one(core, folder).await || journal.state.lock().ledger.history.stream == stream {
+            return;
+        }
+    }
+}
+
+/// Writes a checkpoint, and records how that went. False: the disk has failed.
+async fn one(core: &Arc<Persistence>, folder: &Folder) -> bool {
     let (began, keys) = (core.env.clock.boot(), core.lanes.by_database().iter().map(|it| it.keys).sum());
     core.checkpoints.lock().under_way = Some(Progress::new(keys, began));
     let written = checkpoint::write(core, folder).await;
     let (ended, mut last) = (core.env.clock.boot(), *core.checkpoints.lock());
-    let took = ended.since(began);
+    let (took, has_failed) = (ended.since(began), matches!(written, Err(Unfinished::Io(_))));
     match written {
         Ok(manifest) => {
             (last.count, last.failures, last.bytes) = (last.count + 1, 0, manifest.tally.bytes);
@@ -334,4 +349,5 @@ async fn one(core: &Arc<Persistence>, folder: &Folder) {
     *core.checkpoints.lock() =
         Checkpoints { is_asked_for: false, under_way: None, took: Some(took), ended, ..last };
     core.log.journal().alarm.send_replace(());
+    !has_failed
 }

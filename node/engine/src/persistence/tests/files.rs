@@ -1,12 +1,13 @@
 //! The files as such: those of each release are opened for ever, damage is told, and old ones go or are used again.
 
 use super::super::recovery::{Consent, Found};
-use super::super::{log_end, log_ends, verify};
+use super::super::{log_end, log_ends, maintenance, verify};
 use super::{Machine, poll};
 use crate::log::Wanted;
 use crate::log::wal::error::DiskError;
 use crate::log::wal::file_check;
 use crate::log::wal::format::{END, Name};
+use crate::log::wal::watermarks::Footing;
 use crate::persistence::high_water_mark;
 use crate::replication::tests::pair::{SHARD, contents, set};
 use crate::services::Services;
@@ -293,4 +294,33 @@ fn a_dump_knows_a_log_that_never_got_the_last_writes() {
         machine.write(&core, 1);
         assert!(!is_known());
     }
+}
+
+#[test]
+fn a_stop_writes_its_checkpoint_again_if_another_history_begins_meanwhile() {
+    let machine = Machine::new(1);
+    let (core, folder) = (machine.start(&[]).expect("started"), machine.folder());
+    machine.write(&core, 1);
+    let mut stop = Box::pin(maintenance::last_checkpoint(&core.disk, &folder));
+    assert!(poll(stop.as_mut()).is_pending());
+    core.log.journal().break_off(core.log.last());
+    while poll(stop.as_mut()).is_pending() {
+        machine.work(&core);
+    }
+    let again = machine.start(&[]).expect("started");
+    assert!(again.has_keys());
+    assert_eq!(contents(&again), contents(&core));
+}
+
+#[test]
+fn a_checkpoint_of_a_log_that_was_switched_off_changes_nothing() {
+    let machine = Machine::new(1);
+    let core = machine.start(&[]).expect("started");
+    machine.checkpoint(&core);
+    maintenance::switch(&core.disk, |ledger, last| ledger.begin(Footing::Off, last));
+    machine.work(&core);
+    let before = machine.all_files();
+    machine.checkpoint(&core);
+    assert_eq!((core.log.journal().durable(), core.log.journal().gate()), (None, u64::MAX));
+    assert_eq!(machine.all_files(), before);
 }
