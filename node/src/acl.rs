@@ -7,6 +7,7 @@
 pub mod catalog;
 mod disk;
 pub mod file;
+mod key_pattern;
 mod lease;
 pub mod log;
 pub mod selector;

@@ -1,6 +1,7 @@
 //! A selector: the commands, keys and channels that go together. A user has one or more. Pure.
 
 use super::catalog::Catalog;
+use super::key_pattern::{Head, KeyPattern};
 use super::user::{RuleError, check_room};
 use crate::resp::glob::{self, Case};
 
@@ -16,26 +17,17 @@ pub struct Access {
 impl Access {
     /// Both.
     pub const FULL: Self = Self { read: true, write: true };
+
+    #[inline]
+    const fn covers(self, needs: Self) -> bool {
+        (self.read || !needs.read) && (self.write || !needs.write)
+    }
 }
 
 #[derive(Debug, Clone)]
-struct KeyPattern {
-    pattern: Vec<u8>,
+struct KeyRule {
+    pattern: KeyPattern,
     grants: Access,
-    /// The pattern is this many literal bytes and a `*`.
-    prefix: Option<usize>,
-}
-
-impl KeyPattern {
-    #[inline]
-    fn allows(&self, key: &[u8], needs: Access) -> bool {
-        let is_granted = (self.grants.read || !needs.read) && (self.grants.write || !needs.write);
-        is_granted
-            && match self.prefix {
-                Some(len) => key.starts_with(&self.pattern[..len]),
-                None => glob::matches(&self.pattern, key, Case::Exact),
-            }
-    }
 }
 
 /// For whom rules are written out.
@@ -59,7 +51,7 @@ pub struct Selector {
     /// Each with its sign, in lower case.
     command_rules: Vec<Vec<u8>>,
     all_keys: bool,
-    keys: Vec<KeyPattern>,
+    keys: Vec<KeyRule>,
     all_channels: bool,
     channels: Vec<Vec<u8>>,
 }
@@ -129,15 +121,13 @@ impl Selector {
         if has_space(pattern) {
             return Err(RuleError::Syntax);
         }
-        if let Some(known) = self.keys.iter_mut().find(|known| known.pattern == pattern) {
+        if let Some(known) = self.keys.iter_mut().find(|known| known.pattern.text() == pattern) {
             known.grants.read |= grants.read;
             known.grants.write |= grants.write;
             return Ok(());
         }
         check_room(self.keys.len())?;
-        let literal =
-            pattern.strip_suffix(b"*").filter(|start| !start.iter().any(|it| b"*?[\\".contains(it)));
-        self.keys.push(KeyPattern { pattern: pattern.to_vec(), grants, prefix: literal.map(<[u8]>::len) });
+        self.keys.push(KeyRule { pattern: KeyPattern::new(pattern), grants });
         Ok(())
     }
 
@@ -230,7 +220,9 @@ impl Selector {
     #[inline]
     #[must_use]
     pub fn allows_key(&self, key: &[u8], needs: Access) -> bool {
-        self.all_keys || self.keys.iter().any(|pattern| pattern.allows(key, needs))
+        let head = Head::of(key);
+        self.all_keys
+            || self.keys.iter().any(|rule| rule.pattern.matches(key, head) && rule.grants.covers(needs))
     }
 
     /// Whether it allows a channel.
@@ -260,15 +252,15 @@ impl Selector {
     /// Its rules for keys.
     #[must_use]
     pub fn key_rules(&self, spelling: Spelling) -> Vec<Vec<u8>> {
-        let rule = |key: &KeyPattern| {
+        let rule = |key: &KeyRule| {
             let start: &[u8] = match (key.grants.read, key.grants.write) {
                 // `~*` would forbid the patterns that follow it.
-                (true, true) if spelling == Spelling::Stored && key.pattern == b"*" => b"%RW~",
+                (true, true) if spelling == Spelling::Stored && key.pattern.text() == b"*" => b"%RW~",
                 (true, true) => b"~",
                 (true, false) => b"%R~",
                 (false, _) => b"%W~",
             };
-            [start, &key.pattern[..]].concat()
+            [start, key.pattern.text()].concat()
         };
         if self.all_keys { vec![b"~*".to_vec()] } else { self.keys.iter().map(rule).collect() }
     }

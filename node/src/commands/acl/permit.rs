@@ -84,25 +84,37 @@ fn check_selector(selector: &Selector, Command { spec, id }: Command, args: Args
     refused.map_or(Ok(()), |at| Err(Denial { reason: Reason::Channel, at }))
 }
 
-/// [`check`] for a command whose keys have been found. Most pass without a look at what they do to each key.
+/// Whether [`check`] is sure to allow a command whose keys have been found, without a look at what it does to each key.
 #[inline]
-fn check_found(user: &User, command: Command, args: Args<'_>) -> Result<(), Denial> {
-    let is_plain = user.root.allows_row(command.id)
+fn is_plainly_allowed(user: &User, command: Command, args: Args<'_>) -> bool {
+    user.root.allows_row(command.id)
         && !command.spec.flags.has(Flags::PUBSUB)
-        && args.keys().all(|key| user.root.allows_key(key.bytes, Access::FULL));
-    if is_plain { Ok(()) } else { check(user, command, args) }
+        && args.keys().all(|key| user.root.allows_key(key.bytes, Access::FULL))
 }
 
 /// The user of a connection and why it may not run a command, if that is so.
 #[inline]
 fn denied<'s>(session: &'s Session, command: Command, args: Args<'_>) -> Option<(&'s User, Denial)> {
     let user = session.login.user.as_deref().filter(|_| session.login.is_checked)?;
-    check_found(user, command, args).err().map(|denial| (user, denial))
+    if is_plainly_allowed(user, command, args) {
+        return None;
+    }
+    check(user, command, args).err().map(|denial| (user, denial))
 }
 
-/// Judges the command of a client that has not logged in or whose login `is_checked`, in Redis' order.
-#[inline(never)]
+/// Judges the command of a client that has not logged in or whose login `is_checked`.
+#[inline]
 pub(crate) fn admit(core: &NodeCore, session: &Session, command: Command, args: Args<'_>) -> Outcome {
+    let login = &session.login;
+    let is_admitted = session.authenticated
+        && matches!(login.trust, Trust::Confirmed | Trust::Assumed)
+        && login.user.as_deref().is_some_and(|user| is_plainly_allowed(user, command, args));
+    if is_admitted { Ok(()) } else { admit_or_refuse(core, session, command, args) }
+}
+
+/// Looks for every reason to refuse, in Redis' order.
+#[inline(never)]
+fn admit_or_refuse(core: &NodeCore, session: &Session, command: Command, args: Args<'_>) -> Outcome {
     let (flags, trust) = (command.spec.flags, session.login.trust);
     if !session.authenticated && !flags.has(Flags::NO_AUTH) && needs_login(core, session) {
         return Err(Error::NoAuth);
