@@ -33,6 +33,9 @@ pub enum Error {
 
 type Result<T> = std::result::Result<T, Error>;
 
+/// A long job. As a plain `async fn` it would be compiled in the caller's crate, with that crate's optimisation level.
+pub type Work<'a, T> = std::pin::Pin<Box<dyn Future<Output = T> + 'a>>;
+
 fn now() -> Boot {
     RealClock.boot()
 }

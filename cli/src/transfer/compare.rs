@@ -12,10 +12,10 @@ pub(super) async fn run(args: CompareArgs) -> Result<Ended, Ended> {
         (Duration::from_millis(args.ttl_tolerance), Duration::from_millis(args.recheck));
     let options = Options { source, target, selection, tolerance, recheck, listed: args.show };
     let (mut meter, json) = (None, args.sides.json);
-    let show = |done, all| meter.get_or_insert_with(|| Meter::new("comparing", all, json)).at(done);
+    let mut show = |done, all| meter.get_or_insert_with(|| Meter::new("comparing", all, json)).at(done);
     let interruption = super::interruption()?;
     let report = tokio::select! {
-        report = compare::run(&options, show) => report,
+        report = compare::run(&options, &mut show) => report,
         () = interruption => return Ok(Ended::Said { code: Code::Interrupted as u8 }),
     };
     drop(meter);

@@ -166,7 +166,7 @@ pub(super) async fn run(args: ImportArgs) -> Result<Ended, Ended> {
         Event::InSync => printer.say("in_sync", "in sync", json!({})),
     }
     };
-    let mut running = std::pin::pin!(import.run(on_event, super::interruption()?));
+    let mut running = import.run(Box::new(on_event), Box::pin(super::interruption()?));
     let every = if screen.status.is_hidden() { SHOW_EVERY } else { SHOW_ON_A_TERMINAL_EVERY };
     let mut before = (began, Progress::default());
     let outcome = loop {

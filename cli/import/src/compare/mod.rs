@@ -11,7 +11,7 @@ use crate::client::Client;
 use crate::selection::Key;
 use crate::values::{Dump, Fetcher};
 use crate::walk::{self, Page, Walk};
-use crate::{Endpoint, Result, Selection, now, unix_ms};
+use crate::{Endpoint, Result, Selection, Work, now, unix_ms};
 use serde::Serialize;
 use std::collections::HashSet;
 use std::time::Duration;
@@ -87,7 +87,11 @@ struct Comparison<'a> {
 }
 
 /// Compares. `progress` is told how many keys were looked at, and how many both sides had at the start.
-pub async fn run(options: &Options, mut progress: impl FnMut(u64, u64)) -> Result<Report> {
+pub fn run<'a>(options: &'a Options, progress: &'a mut dyn FnMut(u64, u64)) -> Work<'a, Result<Report>> {
+    Box::pin(compare(options, progress))
+}
+
+async fn compare(options: &Options, progress: &mut dyn FnMut(u64, u64)) -> Result<Report> {
     let (mut source, mut target) =
         (Client::connect(&options.source).await?, Client::connect(&options.target).await?);
     let (forward, backward) = (options.selection.clone(), options.selection.reversed());

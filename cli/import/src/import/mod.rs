@@ -20,7 +20,7 @@ mod watch;
 
 use crate::client::Client;
 use crate::values::Fetcher;
-use crate::{Endpoint, Error, Result, Selection, resp, walk};
+use crate::{Endpoint, Error, Result, Selection, Work, resp, walk};
 use backlog::Backlog;
 use capstan_proto::env::Boot;
 use copier::Copier;
@@ -197,6 +197,9 @@ pub struct Survey {
     pub target_keys: u64,
 }
 
+/// Is told what an import does.
+pub type OnEvent = Box<dyn Fn(Event) + Send + Sync>;
+
 /// What the links and the rounds share.
 struct Shared {
     options: Options,
@@ -206,7 +209,7 @@ struct Shared {
     /// Signals that the backlog's positions have advanced.
     received: Notify,
     progress: Arc<Mutex<Progress>>,
-    on_event: Box<dyn Fn(Event) + Send + Sync>,
+    on_event: OnEvent,
 }
 
 impl Shared {
@@ -291,11 +294,11 @@ impl Import {
     }
 
     /// Imports until the options say so, or `stop` completes. A cutover that has paused the source is finished or undone first.
-    pub async fn run(
-        mut self,
-        on_event: impl Fn(Event) + Send + Sync + 'static,
-        stop: impl Future<Output = ()>,
-    ) -> Result<Outcome> {
+    pub fn run(self, on_event: OnEvent, stop: Work<'_, ()>) -> Work<'_, Result<Outcome>> {
+        Box::pin(self.import(on_event, stop))
+    }
+
+    async fn import(mut self, on_event: OnEvent, mut stop: Work<'_, ()>) -> Result<Outcome> {
         let (state, saved) = State::open(&self.options.state).await?;
         if let Some(saved) = &saved {
             self.check(saved).await?;
@@ -314,7 +317,7 @@ impl Import {
         let (positions, inherited) =
             (checkpoint.positions.clone(), checkpoint.positions.keys().cloned().collect());
         let backlog = Mutex::new(Backlog { positions, inherited, ..Backlog::default() });
-        let (has_resumed, received, on_event) = (!state.owns_nothing(), Notify::new(), Box::new(on_event));
+        let (has_resumed, received) = (!state.owns_nothing(), Notify::new());
         let shared = Arc::new(Shared { options, has_resumed, backlog, received, progress, on_event });
         let mut target = Target::new(target, state, shared.clone());
         if checkpoint.target_runs.is_empty() {
@@ -331,7 +334,7 @@ impl Import {
             anchors,
             large_dumps_took: Duration::ZERO,
         };
-        let (mut follower, mut stop) = (Follower::new(copier, checkpoint), std::pin::pin!(stop));
+        let mut follower = Follower::new(copier, checkpoint);
         let outcome = transfer(&shared, &mut follower, &mut stop).await;
         state::discard_all(&shared.options.state).await;
         outcome
