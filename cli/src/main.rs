@@ -1,75 +1,8 @@
-//! `capstan`: the one product binary. `node` and `meta` serve, `dev` runs a whole cluster on this machine and
-//! `machine` its part of one; every other subcommand asks or tells a meta group something and ends.
-//!
-//! Only reading the command line, starting a runtime and the exit code are decided here.
+//! The `capstan` binary. Its code is a library, because cargo compiles a library while its dependencies are still optimised.
 #![forbid(unsafe_code)]
 
-mod admin;
-mod args;
-mod certs;
-mod config_file;
-mod dev;
-mod keeper;
-mod logging;
-mod machine;
-mod manual;
-mod notify;
-mod output;
-mod progress;
-mod secret;
-mod servers;
-mod stops;
-mod supervisor;
-mod time;
-mod tls;
-mod transfer;
+use capstan_allocator as _;
 
-use args::maintenance::MaintenanceCommand;
-use args::{AdminCommand, Command};
-use output::Ended;
-use std::process::ExitCode;
-use supervisor::Announce;
-
-#[global_allocator]
-static ALLOCATOR: capstan_node::store::raw::Heap = capstan_node::store::raw::Heap;
-
-fn main() -> ExitCode {
-    let (cli, settings) = args::read();
-    logging::start(&cli);
-    let ended = match cli.die_with.map(servers::die_with) {
-        None => run(cli.command, settings, Announce::Nothing),
-        Some(Ok(())) => run(cli.command, settings, Announce::Workers),
-        Some(Err(ended)) => ended,
-    };
-    let ended = match ended {
-        Ended::Anew => servers::start_anew(),
-        ended => ended,
-    };
-    let code = match ended {
-        Ended::Well | Ended::Anew => ExitCode::SUCCESS,
-        Ended::Said { code } => ExitCode::from(code),
-        Ended::Badly { code, message } => {
-            logging::error(&message);
-            ExitCode::from(code as u8)
-        }
-    };
-    logging::end();
-    code
-}
-
-fn run(command: Command, settings: args::Settings, announce: Announce) -> Ended {
-    match command {
-        Command::Node(args) => servers::node(args, settings, announce),
-        Command::Meta(args) => match args.command {
-            Some(command) => admin::run(AdminCommand::Maintenance(MaintenanceCommand::Meta(command))),
-            None => servers::meta(args.server, announce),
-        },
-        Command::Dev(args) => dev::run(args),
-        Command::Machine(args) => machine::run(args, settings),
-        Command::Admin(command) => admin::run(command),
-        Command::Certs(args) => certs::run(&args),
-        Command::Transfer(command) => transfer::run(command),
-        Command::Completion { shell } => manual::completion(shell),
-        Command::Man { dir } => manual::pages(&dir),
-    }
+fn main() -> std::process::ExitCode {
+    capstan::main()
 }

@@ -342,6 +342,11 @@ struct Tasks {
 
 impl Tasks {
     fn start(&mut self, name: &'static str, task: impl Future<Output = ()> + Send + 'static) {
+        // Boxed, so that tokio's task code is compiled once.
+        self.start_boxed(name, Box::pin(task));
+    }
+
+    fn start_boxed(&mut self, name: &'static str, task: std::pin::Pin<Box<dyn Future<Output = ()> + Send>>) {
         self.set.spawn(async move {
             task.await;
             name

@@ -197,6 +197,8 @@ impl Engine {
         &self,
         task: impl Future<Output = T> + Send + 'static,
     ) -> tokio::task::JoinHandle<T> {
+        // Boxed, so that tokio's task code is compiled once for each `T`.
+        let task: std::pin::Pin<Box<dyn Future<Output = T> + Send>> = Box::pin(task);
         match self.runtime.get() {
             Some(runtime) => runtime.spawn(task),
             None => tokio::spawn(task),
