@@ -35,6 +35,8 @@ const REST_MAX: Duration = Duration::from_secs(60);
 const LEISURE_BYTES: u64 = 128 << 20;
 /// A node that stops writes a checkpoint if its log is longer than this, and than the last one.
 const WORTH_AT_THE_END: u64 = 16 << 20;
+/// It tries so often to get its data to the disk. Switching the log off and on again ends three histories.
+const TRIES_AT_THE_END: usize = 8;
 
 /// `appendonly`.
 pub(super) fn is_wanted(core: &Persistence) -> bool {
@@ -89,8 +91,7 @@ pub(super) fn start(core: &Arc<Persistence>, folder: Folder) {
 pub async fn close(core: &Persistence) -> bool {
     let Some(mut task) = core.tending.lock().take() else { return true };
     let journal = core.log.journal();
-    let obeyed = journal.until(|journal| (journal.is_on() || !is_wanted(core)).then_some(()));
-    let _ = tokio::time::timeout(GRACE, obeyed).await;
+    let _ = tokio::time::timeout(GRACE, until_switched_on(core)).await;
     core.log.drain();
     core.is_to_close.store(true, Relaxed);
     journal.change(|state| state.ledger.policy = Policy::Always);
@@ -107,7 +108,7 @@ pub async fn close(core: &Persistence) -> bool {
     }
     let is_done = task.is_finished();
     task.abort();
-    if journal.is_on() && journal.durable() < Some(core.log.last().batch.0) {
+    if (journal.is_on() || is_wanted(core)) && journal.durable() < Some(core.log.last().batch.0) {
         tracing::warn!(synced = journal.durable(), last = %core.log.last(), "the disk does not hold everything");
     }
     is_done
@@ -298,29 +299,32 @@ async fn checkpoints(core: &Arc<Persistence>, folder: &Folder) {
         }
     }
     call_roll().await;
-    last_checkpoint(core, folder).await;
-    journal.until(|journal| journal.state.lock().ledger.is_settled().then_some(())).await;
+    make_durable(core, folder).await;
     // What it said before is true as well.
     let _ = high_water_mark::attest(core, folder).await;
 }
 
-/// Writes the checkpoint of a node that stops, if the disk lacks its data or the log is long.
-pub(super) async fn last_checkpoint(core: &Arc<Persistence>, folder: &Folder) {
+/// Gets all data of a node that stops to the disk: by a sync, and by a checkpoint if there is none or the log is long.
+///
+/// The history may end at any step, because a switch of the log is still under way or a sync fails. Then memory has the only copy.
+pub(super) async fn make_durable(core: &Arc<Persistence>, folder: &Folder) {
     let journal = core.log.journal();
-    loop {
-        let (stream, grown) = {
-            let history = &journal.state.lock().ledger.history;
-            (history.stream, history.grown)
-        };
+    for _ in 0..TRIES_AT_THE_END {
+        until_switched_on(core).await;
+        let grown = journal.state.lock().ledger.history.grown;
         let is_long = grown > WORTH_AT_THE_END.max(core.checkpoints.lock().bytes);
-        if !journal.is_on() || (journal.durable().is_some() && !is_long) {
-            return;
-        }
-        // Another history may begin meanwhile, as when the log has just been switched on. Then memory has the only copy.
-        if !one(core, folder).await || journal.state.lock().ledger.history.stream == stream {
+        let is_due = journal.is_on() && (journal.durable().is_none() || is_long);
+        let has_failed = is_due && !one(core, folder).await;
+        journal.until(|journal| journal.state.lock().ledger.is_settled().then_some(())).await;
+        if has_failed || !is_wanted(core) || journal.durable().is_some() {
             return;
         }
     }
+}
+
+/// Returns at once if the log is not wanted.
+async fn until_switched_on(core: &Persistence) {
+    core.log.journal().until(|journal| (journal.is_on() || !is_wanted(core)).then_some(())).await;
 }
 
 /// Writes a checkpoint, and records how that went. False: the disk has failed.

@@ -296,20 +296,49 @@ fn a_dump_knows_a_log_that_never_got_the_last_writes() {
     }
 }
 
-#[test]
-fn a_stop_writes_its_checkpoint_again_if_another_history_begins_meanwhile() {
+/// Stops a node that has a write which is not on disk. Each event comes while the stop waits.
+fn assert_a_stop_keeps_everything(has_checkpoint: bool, events: &[fn(&Services)]) {
     let machine = Machine::new(1);
-    let (core, folder) = (machine.start(&[]).expect("started"), machine.folder());
-    machine.write(&core, 1);
-    let mut stop = Box::pin(maintenance::last_checkpoint(&core.disk, &folder));
-    assert!(poll(stop.as_mut()).is_pending());
-    core.log.journal().break_off(core.log.last());
+    let (core, folder) = (machine.start(&[ALWAYS]).expect("started"), machine.folder());
+    if has_checkpoint {
+        machine.checkpoint(&core);
+    }
+    set(&core, "key", b"value");
+    core.log.drain();
+    let mut stop = Box::pin(maintenance::make_durable(&core.disk, &folder));
+    for event in events {
+        assert!(poll(stop.as_mut()).is_pending());
+        event(&core);
+        machine.work(&core);
+    }
     while poll(stop.as_mut()).is_pending() {
         machine.work(&core);
     }
     let again = machine.start(&[]).expect("started");
     assert!(again.has_keys());
     assert_eq!(contents(&again), contents(&core));
+}
+
+#[test]
+fn a_stop_keeps_everything_if_another_history_begins_meanwhile() {
+    for has_checkpoint in [false, true] {
+        assert_a_stop_keeps_everything(
+            has_checkpoint,
+            &[|core| core.log.journal().break_off(core.log.last())],
+        );
+    }
+}
+
+#[test]
+fn a_stop_waits_for_a_log_that_is_switched_off_and_on_again() {
+    let off =
+        |core: &Services| maintenance::switch(&core.disk, |ledger, last| ledger.begin(Footing::Off, last));
+    let on = |core: &Services| {
+        maintenance::switch(&core.disk, |ledger, last| ledger.begin(Footing::Joining, last))
+    };
+    for has_checkpoint in [false, true] {
+        assert_a_stop_keeps_everything(has_checkpoint, &[off, |_| (), on]);
+    }
 }
 
 #[test]
