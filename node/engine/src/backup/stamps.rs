@@ -58,7 +58,7 @@ pub enum LogRecord<'a> {
 }
 
 /// Shows all that a frame tells.
-pub fn each_record(frame: &Frame, mut each: impl FnMut(LogRecord<'_>)) -> Result<(), FrameError> {
+pub fn each_record(frame: &Frame, each: &mut dyn FnMut(LogRecord<'_>)) -> Result<(), FrameError> {
     let (clear, mut flushed, mut rest) = (Change::Key(KeyChange::Clear), Vec::new(), frame.body());
     if frame.kind() == Kind::NodeWide {
         if !matches!(frame.whole_node_change()?, crate::store::NodeWide::SwapDb(..)) {

@@ -136,7 +136,7 @@ pub async fn read_block(from: &mut (impl AsyncRead + Unpin), most: u64) -> io::R
 }
 
 /// Shows each effect of a load with its slot.
-pub fn each_effect(mut load: &[u8], mut each: impl FnMut(Slot, &[u8])) -> io::Result<()> {
+pub fn each_effect(mut load: &[u8], each: &mut dyn FnMut(Slot, &[u8])) -> io::Result<()> {
     while !load.is_empty() {
         let (effect, rest) = effects::decode(load).map_err(io::Error::other)?;
         each(effect.slot, &load[..load.len() - rest.len()]);

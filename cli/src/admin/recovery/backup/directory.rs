@@ -150,7 +150,7 @@ impl Reader {
     }
 
     /// Shows the effects of the next block. False: there is none, and the file is what the manifest says.
-    pub(super) async fn next(&mut self, each: impl FnMut(Slot, &[u8])) -> Result<bool, Ended> {
+    pub(super) async fn next(&mut self, mut each: impl FnMut(Slot, &[u8])) -> Result<bool, Ended> {
         let offset = self.read.bytes;
         if offset >= self.whole.bytes {
             let foreign = "it is damaged, or belongs to another backup";
@@ -159,6 +159,6 @@ impl Reader {
         let damaged = |why| at(&self.path)(format!("it is damaged in the block at offset {offset}: {why}"));
         let (block, sum) = wire::read_block(&mut self.file, self.whole.longest).await.map_err(damaged)?;
         self.read.add(&block, sum);
-        wire::each_effect(&block, each).map(|()| true).map_err(damaged)
+        wire::each_effect(&block, &mut each).map(|()| true).map_err(damaged)
     }
 }

@@ -155,7 +155,8 @@ impl<'a> Making<'a> {
                 Ok(frames) => {
                     for frame in frames {
                         batch = frame.number();
-                        each_record(&frame, |told| log.timeline.note(batch, told)).map_err(Ended::refused)?;
+                        each_record(&frame, &mut |told| log.timeline.note(batch, told))
+                            .map_err(Ended::refused)?;
                     }
                 }
                 Err(_) if log.timeline.reaches() => break,
@@ -250,7 +251,7 @@ impl<'a> Making<'a> {
             let frames = fetch.behind(batch).await.map_err(|_| missing(&fetch, batch))?;
             for frame in frames.iter().take_while(|frame| frame.number() <= last) {
                 batch = frame.number();
-                let read = each_record(frame, |told| match told {
+                let read = each_record(frame, &mut |told| match told {
                     LogRecord::Emptied(slot, effect) | LogRecord::Changed(slot, effect) => {
                         add(&mut block, slot, effect)
                     }
