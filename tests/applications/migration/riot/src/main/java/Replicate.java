@@ -23,6 +23,7 @@ import org.springframework.batch.core.BatchStatus;
 import org.springframework.batch.core.JobExecution;
 import org.springframework.batch.core.Step;
 import org.springframework.batch.item.ExecutionContext;
+import org.springframework.batch.item.ItemReader;
 import org.springframework.batch.item.ItemWriter;
 
 /**
@@ -61,7 +62,14 @@ public final class Replicate {
   private <T extends KeyValue<String>> void runJob(String name, RedisItemReader<String, T> reader, ItemWriter<T> writer)
       throws Exception {
     reader.setName(name + "-reader");
-    Step step = runner.step(name).<T, T>chunk(CHUNK).reader(reader).writer(writer).build();
+    // The reader of engine 3.0.4 looks at its queue and then at its scan, so it reports the end too early if the scan queues its
+    // last chunk and ends in between. A second read finds that chunk.
+    ItemReader<T> whole =
+        () -> {
+          T item = reader.read();
+          return item == null ? reader.read() : item;
+        };
+    Step step = runner.step(name).<T, T>chunk(CHUNK).reader(whole).writer(writer).stream(reader).build();
     JobExecution execution = runner.run(runner.job(name).start(step).build());
     if (execution.getStatus() != BatchStatus.COMPLETED) {
       throw new IllegalStateException(name + " failed: " + execution.getAllFailureExceptions());
