@@ -10,7 +10,9 @@ import com.redis.spring.batch.reader.LiveRedisItemReader;
 import io.lettuce.core.AbstractRedisClient;
 import io.lettuce.core.XAddArgs;
 import io.lettuce.core.api.StatefulConnection;
+import io.lettuce.core.cluster.api.StatefulRedisClusterConnection;
 import io.lettuce.core.pubsub.StatefulRedisPubSubConnection;
+import io.lettuce.core.support.ConnectionPoolSupport;
 import java.nio.file.Files;
 import java.nio.file.Path;
 import java.time.Duration;
@@ -19,6 +21,7 @@ import java.util.Map;
 import java.util.TreeMap;
 import java.util.concurrent.TimeUnit;
 import org.apache.commons.pool2.impl.GenericObjectPool;
+import org.apache.commons.pool2.impl.GenericObjectPoolConfig;
 import org.springframework.batch.core.BatchStatus;
 import org.springframework.batch.core.JobExecution;
 import org.springframework.batch.core.Step;
@@ -44,13 +47,30 @@ public final class Replicate {
     runner.setRunningTimeout(PATIENCE);
     runner.setTerminationTimeout(PATIENCE);
     sourceClient = client(args.get(0), args.contains("--cluster"));
-    source = ConnectionPoolBuilder.create(sourceClient).build();
-    target = ConnectionPoolBuilder.create(client(args.get(1), args.contains("--target-cluster"))).build();
+    source = pool(sourceClient);
+    target = pool(client(args.get(1), args.contains("--target-cluster")));
   }
 
   private static AbstractRedisClient client(String address, boolean isCluster) {
     String uri = "redis://" + address;
     return isCluster ? RedisModulesClusterClient.create(uri) : RedisModulesClient.create(uri);
+  }
+
+  /**
+   * Each connection is open to all nodes before the engine gets it. Lettuce does not keep the order of commands that wait for a
+   * node's connection, so the engine's DEL could follow the HSET of the same key, or a command could miss the flush of its batch.
+   */
+  private static GenericObjectPool<StatefulConnection<String, String>> pool(AbstractRedisClient client) {
+    if (!(client instanceof RedisModulesClusterClient cluster)) {
+      return ConnectionPoolBuilder.create(client).build();
+    }
+    return ConnectionPoolSupport.createGenericObjectPool(
+        () -> {
+          StatefulRedisClusterConnection<String, String> connection = cluster.connect();
+          connection.getPartitions().forEach(node -> connection.getConnection(node.getUri().getHost(), node.getUri().getPort()));
+          return connection;
+        },
+        new GenericObjectPoolConfig<>());
   }
 
   private StatefulRedisPubSubConnection<String, String> subscriber() {
