@@ -175,6 +175,30 @@ fn dev_extends_the_timeout_while_its_nodes_load_and_is_ready_when_the_cluster_se
     dev.stops_on(Signal::TERM);
 }
 
+/// Only a debug build can be told that its disk fails.
+#[cfg(debug_assertions)]
+#[test]
+fn a_stop_that_cannot_get_the_last_writes_to_the_disk_exits_with_1() {
+    for (how, appendonly, why) in [("full", "yes", "No space left"), ("failing", "no", "Input/output")] {
+        let [port] = ports();
+        let line = format!("node --bind 127.0.0.1 --port {port} --dir home --appendonly {appendonly}");
+        let mut node = Service::with(&line, false, Command::new(BINARY).env("CAPSTAN_DISK_AILS", "ails"));
+        node.notifies("READY=1");
+        assert_eq!(ask(port, "SET first 1")[0], "+OK");
+        std::fs::write(node.dir.path().join("home/ails"), how).expect("written");
+        // In the second case memory has the only copy, and the first checkpoint fails.
+        ask(port, "SET last 2");
+        ask(port, "CONFIG SET appendonly yes");
+        kill_process(Pid::from_child(&node.child), Signal::TERM).expect("our child");
+        let (code, log) = (node.child.wait_in_time().expect("it exits").code(), node.log());
+        let last = log.lines().last().unwrap_or_default();
+        assert!(
+            code == Some(1) && last.contains("may lack the last writes") && last.contains(why),
+            "{code:?}\n{log}"
+        );
+    }
+}
+
 #[test]
 fn a_replica_that_sigint_stops_is_recorded_as_stopped_and_a_primary_is_not() {
     let [meta_port, first, second] = ports();

@@ -231,7 +231,8 @@ impl Server {
         // Replies wait for it: it ends after the last client.
         batcher.abort();
         peers.shutdown().await;
-        if !crate::persistence::close(&core.disk).await {
+        let closed = crate::persistence::close(&core.disk).await;
+        if closed.is_busy {
             // A call of the disk may still change the folder: it stays locked until the process has ended.
             std::mem::forget((self.folder.clone(), of_cluster.clone()));
         }
@@ -243,7 +244,12 @@ impl Server {
         // Last: its lock proves that nothing is executed here any more (►13).
         drop((self.folder, of_cluster));
         tracing::info!("stopped");
-        ended.and(saved.map_err(NodeError::Ended))
+        let synced = closed.failure.map_or(Ok(()), |why| {
+            Err(format!(
+                "its disk may lack the last writes ({why}). Repair the disk before you start the node again"
+            ))
+        });
+        ended.and(saved.and(synced).map_err(NodeError::Ended))
     }
 }
 

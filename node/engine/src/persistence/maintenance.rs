@@ -87,9 +87,18 @@ pub(super) fn start(core: &Arc<Persistence>, folder: Folder) {
     }));
 }
 
-/// The node has served its last client: everything is synced, if the disk does that in time. False: it may still be at work.
-pub async fn close(core: &Persistence) -> bool {
-    let Some(mut task) = core.tending.lock().take() else { return true };
+/// The state of the disk after [`close`].
+#[derive(Debug, Default)]
+pub struct Closed {
+    /// A call may still change the directory.
+    pub is_busy: bool,
+    /// Why the disk lacks some of the data.
+    pub failure: Option<String>,
+}
+
+/// The node has served its last client: everything is synced, if the disk does that in time.
+pub async fn close(core: &Persistence) -> Closed {
+    let Some(mut task) = core.tending.lock().take() else { return Closed::default() };
     let journal = core.log.journal();
     let _ = tokio::time::timeout(GRACE, until_switched_on(core)).await;
     core.log.drain();
@@ -106,12 +115,15 @@ pub async fn close(core: &Persistence) -> bool {
             }
         }
     }
-    let is_done = task.is_finished();
+    let mut closed = Closed { is_busy: !task.is_finished(), failure: None };
     task.abort();
     if (journal.is_on() || is_wanted(core)) && journal.durable() < Some(core.log.last().batch.0) {
         tracing::warn!(synced = journal.durable(), last = %core.log.last(), "the disk does not hold everything");
+        let failure = journal.sickness().or_else(|| journal.state.lock().basing.failure.clone());
+        closed.failure =
+            failure.or_else(|| closed.is_busy.then(|| "the last sync or checkpoint made no progress".into()));
     }
-    is_done
+    closed
 }
 
 fn perform(core: &Persistence, job: Job) {

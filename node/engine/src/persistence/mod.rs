@@ -37,8 +37,7 @@ pub mod versions;
 pub mod watchdog;
 
 use crate::log::wal::format;
-pub use maintenance::close;
-pub use maintenance::obey;
+pub use maintenance::{Closed, close, obey};
 pub use owner::until_owned;
 pub use recovery::{Recovered, verify};
 pub(crate) use stamp::{log_end, log_ends};
