@@ -57,7 +57,7 @@ macro_rules! hex_id {
                 bytes.try_into().map(Self).map_err(|_| BadId {
                     text: format!("{} bytes", bytes.len()),
                     what: $what,
-                    want: $want,
+                    want: concat!($bytes, " bytes (in JSON as base64)"),
                 })
             }
         }
@@ -213,6 +213,8 @@ mod tests {
             let error = text.parse::<NodeId>().expect_err("must be refused");
             assert!(error.to_string().contains("40 hex digits"), "{error}");
         }
+        let error = RequestId::from_slice(&[0; 24]).expect_err("32 hex digits, read as base64");
+        assert!(error.to_string().contains("expected 16 bytes"), "{error}");
     }
 
     #[test]

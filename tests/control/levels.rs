@@ -40,6 +40,7 @@ async fn once_all_read_the_newest_level_it_is_used_and_who_reads_less_is_turned_
     assert!(refused.message().contains("start a newer capstan"), "{refused}");
     let watched = WatchClient::new(channel).watch(v1::WatchRequest::default()).await.expect_err("too old");
     assert_eq!(watched.code(), Code::FailedPrecondition);
+    assert!(watched.message().contains("field `level`"), "{watched}");
     node.stop().await;
 }
 

@@ -106,6 +106,11 @@ impl Client {
         Self::with_login((env, Login::Secret(secret)), addresses, timeout)
     }
 
+    /// Whether it logs in with a cluster secret.
+    pub(super) const fn has_secret(&self) -> bool {
+        self.login.has_secret()
+    }
+
     fn with_login((env, login): (Env, Login), addresses: Vec<String>, timeout: Duration) -> Self {
         Self { env, login, addresses, channels: BTreeMap::new(), leader: None, timeout, warns: false }
     }

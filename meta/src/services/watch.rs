@@ -110,7 +110,9 @@ impl Watcher {
     fn level(&self) -> Result<Level, Status> {
         let level = self.raft.level();
         match level.refuses(self.reads) {
-            Some(why) => Err(Status::failed_precondition(why)),
+            Some(why) => Err(Status::failed_precondition(format!(
+                "{why}. A client of your own states the level that it reads in the request's field `level`"
+            ))),
             None => Ok(level),
         }
     }

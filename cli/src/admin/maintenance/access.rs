@@ -117,6 +117,9 @@ async fn whoami(client: &mut Client, json: bool) -> Result<Ended, Ended> {
     let v1::Credential { kind, name, role, .. } = client.who_am_i().await?;
     match json {
         true => output::json(&json!({ "kind": kind, "name": name, "role": role })),
+        false if name.is_empty() && !client.has_secret() => {
+            output::line(format!("{role}, as is everybody: the cluster has no secret"));
+        }
         false if name.is_empty() => output::line(format!("{role}, by the cluster secret")),
         false => output::line(format!("{role}, by the {kind} {name}")),
     }

@@ -136,7 +136,9 @@ pub(super) fn judge(state: &State, node: NodeId, ask: &Ask, planted: Planted) ->
         Ask::SetConfigEpoch { epoch } => set_config_epoch(state, asked, *epoch),
         Ask::BumpEpoch => bump_epoch(state, asked),
         Ask::Meet { peer, new_shards } => joining::meet(state, asked, state.living(*peer)?, *new_shards),
-        Ask::Forget { node } => leaving::judge(state, state.node(*node)?, "a client ran CLUSTER FORGET"),
+        Ask::Forget { node } => {
+            leaving::judge(state, state.node(*node)?, "CLUSTER FORGET or `capstan remove-node` named it")
+        }
         Ask::Reset => leaving::judge(state, asked, "it was reset"),
         Ask::Open { slot, side } => open(state, asked, *slot, *side),
         Ask::Keep { ranges } => keep(state, asked, ranges),
