@@ -4,7 +4,7 @@
 //!
 //! A seed decides everything. Each runs in a process of its own (this test binary, executed again), because what one
 //! run leaves behind in a process changes the next. A failure prints its seed and how to replay it:
-//! `CAPSTAN_SIM_SEED=N cargo test -p capstan-tests --test sim -- --exact one_seed --nocapture`.
+//! `CAPSTAN_SIM_SEED=N cargo test --workspace --test sim -- --exact one_seed --nocapture`.
 
 #![forbid(unsafe_code)]
 #![allow(clippy::print_stdout)] // counts, and the story of a failed seed
@@ -144,8 +144,10 @@ fn a_copy_whose_marker_comes_too_late_is_found_and_replays_from_its_seed() {
 /// tokio's `select!` draws from chance that no seed reaches, unless it is `biased`.
 #[test]
 fn every_choice_on_the_control_path_is_biased() {
-    let top =
-        std::path::Path::new(env!("CARGO_MANIFEST_DIR")).parent().expect("tests/ lies in the workspace");
+    let top = std::path::Path::new(env!("CARGO_MANIFEST_DIR"))
+        .ancestors()
+        .nth(2)
+        .expect("tests/sim lies in the workspace");
     let folders = [
         "proto/src",
         "meta/src",
