@@ -179,7 +179,7 @@ fn dev_extends_the_timeout_while_its_nodes_load_and_is_ready_when_the_cluster_se
 #[cfg(debug_assertions)]
 #[test]
 fn a_stop_that_cannot_get_the_last_writes_to_the_disk_exits_with_1() {
-    for (how, appendonly, why) in [("full", "yes", "No space left"), ("failing", "no", "Input/output")] {
+    for (how, appendonly, why) in [("full", "yes", "No space left"), ("failing", "no", "no checkpoint")] {
         let [port] = ports();
         let line = format!("node --bind 127.0.0.1 --port {port} --dir home --appendonly {appendonly}");
         let mut node = Service::with(&line, false, Command::new(BINARY).env("CAPSTAN_DISK_AILS", "ails"));
@@ -197,6 +197,22 @@ fn a_stop_that_cannot_get_the_last_writes_to_the_disk_exits_with_1() {
             "{code:?}\n{log}"
         );
     }
+}
+
+#[cfg(debug_assertions)]
+#[test]
+fn dev_exits_with_1_if_a_node_could_not_get_the_last_writes_to_the_disk() {
+    let port = free_ports(&[0, 50, 10_000]).expect("ports");
+    let ails = tempfile::NamedTempFile::new().expect("a file");
+    let line = format!("dev --port {port} --shards 1 --replicas 0 --meta 1");
+    let mut dev = Service::with(&line, false, Command::new(BINARY).env("CAPSTAN_DISK_AILS", ails.path()));
+    dev.notifies("READY=1");
+    assert_eq!(ask(port, "SET first 1")[0], "+OK");
+    std::fs::write(ails.path(), "full").expect("written");
+    ask(port, "SET last 2");
+    kill_process(Pid::from_child(&dev.child), Signal::INT).expect("our child");
+    let (code, log) = (dev.child.wait_in_time().expect("it exits").code(), dev.log());
+    assert!(code == Some(1) && log.contains("may lack the last writes"), "{code:?}\n{log}");
 }
 
 #[test]

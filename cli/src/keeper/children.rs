@@ -101,6 +101,8 @@ pub(super) struct Family {
     pub(super) renewed: Notify,
     /// A data node has reported that it loads its data.
     pub(super) loading: Notify,
+    /// One report for each data node that did not stop cleanly.
+    pub(super) failed_stops: RefCell<Vec<String>>,
 }
 
 impl Family {
@@ -112,6 +114,7 @@ impl Family {
             supervisors,
             renewed: Notify::new(),
             loading: Notify::new(),
+            failed_stops: RefCell::default(),
         })
     }
 
@@ -221,7 +224,7 @@ async fn live(
     family.of(server.kind).set(server.port, Some(process.pid));
     let listening = listen(process.said.take(), server.port, programs, family);
     // Only the child has the other end of its pipe.
-    let (ended, ()) = tokio::join!(until_end(server, &process, phase), listening);
+    let (ended, ()) = tokio::join!(until_end(server, &process, family, phase), listening);
     family.serving.set(server.port, None);
     family.supervisors.set(server.port, None);
     ended
@@ -261,6 +264,7 @@ fn spawn(server: &Server) -> io::Result<Process> {
 async fn until_end(
     server: &Server,
     process: &Process,
+    family: &Family,
     phase: &mut watch::Receiver<Phase>,
 ) -> io::Result<Option<ExitStatus>> {
     tokio::select! {
@@ -273,10 +277,17 @@ async fn until_end(
         Kind::Meta => (Signal::TERM, STOP_LIMIT),
     };
     process.signal(signal);
-    let gone = tokio::select! {
-        gone = tokio::time::timeout(limit, process.ended()) => gone.is_ok(),
-        _ = phase.wait_for(|phase| *phase == Phase::KillAll) => false,
+    let (gone, has_failed) = tokio::select! {
+        ended = tokio::time::timeout(limit, process.ended()) => match ended {
+            Ok(ended) => (true, ended.is_ok_and(|status| status.code().is_some_and(|code| code != 0))),
+            Err(_) => (false, true),
+        },
+        _ = phase.wait_for(|phase| *phase == Phase::KillAll) => (false, false),
     };
+    if has_failed && server.kind == Kind::Node {
+        let report = format!("{} did not stop cleanly:\n{}", server.name, tail(&server.log));
+        family.failed_stops.borrow_mut().push(report);
+    }
     if !gone {
         tracing::warn!(server = server.name, "the server did not stop in time: killing it");
         if let Some(worker) = process.child() {

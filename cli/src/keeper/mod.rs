@@ -163,7 +163,12 @@ impl Keeper {
         raise(&phase, Phase::StopAll);
         while metas.join_next().await.is_some() {}
         output::line("stopped");
-        Ok(ended)
+        let failed_stops = family.failed_stops.take();
+        // A node that is still starting may end by the signal itself.
+        match ended == Ended::Well && !forming && !failed_stops.is_empty() {
+            true => Err(Ended::refused(failed_stops.concat())),
+            false => Ok(ended),
+        }
     }
 }
 

@@ -246,7 +246,7 @@ impl Server {
         tracing::info!("stopped");
         let synced = closed.failure.map_or(Ok(()), |why| {
             Err(format!(
-                "its disk may lack the last writes ({why}). Repair the disk before you start the node again"
+                "its disk may lack the last writes ({why}). Check the disk, and the warnings in the log"
             ))
         });
         ended.and(saved.and(synced).map_err(NodeError::Ended))
