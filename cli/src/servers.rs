@@ -155,10 +155,10 @@ const SAID_TWICE: Duration = Duration::from_secs(1);
 /// SIGTERM: a primary hands over first. SIGINT, or a second signal: returns, and the node stops at once.
 async fn told_to_stop(mut signals: Signals, core: Arc<NodeCore>) {
     match signals.next().await {
-        Told::Interrupt => {}
-        Told::Terminate => {
+        StopSignal::Interrupt => {}
+        StopSignal::Terminate => {
             core.stopping.hand_over_first();
-            let once_more = async { while signals.next().await == Told::Terminate {} };
+            let once_more = async { while signals.next().await == StopSignal::Terminate {} };
             if tokio::time::timeout(SAID_TWICE, once_more).await.is_err() {
                 signals.next().await;
             }
@@ -351,7 +351,7 @@ struct Signals {
 }
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-enum Told {
+enum StopSignal {
     Interrupt,
     Terminate,
 }
@@ -364,16 +364,16 @@ impl Signals {
         })
     }
 
-    async fn next(&mut self) -> Told {
+    async fn next(&mut self) -> StopSignal {
         tokio::select! {
             biased;
             _ = self.interrupt.recv() => {
                 tracing::info!("told to stop (SIGINT)");
-                Told::Interrupt
+                StopSignal::Interrupt
             }
             _ = self.terminate.recv() => {
                 tracing::info!("told to stop (SIGTERM)");
-                Told::Terminate
+                StopSignal::Terminate
             }
         }
     }

@@ -105,7 +105,7 @@ fn set(ctx: &mut Ctx<'_>, args: Args<'_>) -> Outcome {
     let begins_a_log = changes.iter().any(|it| it.key == Key::Appendonly && it.value == Value::Number(1));
     if begins_a_log && ctx.core.disk.would_replace_unread() {
         return Err(Error::err(
-            "data/ in this node's folder was not read at its start, and would be replaced: restart with --appendonly yes \
+            "data/ in this node's directory was not read at its start, and would be replaced: restart with --appendonly yes \
              to have it, or SAVE, move data/ away and restart to keep what is in memory",
         ));
     }

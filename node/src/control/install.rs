@@ -46,7 +46,7 @@ fn follow_settings(core: &Control, topology: &Topology) {
 
 /// Installs what the watch brings, one state after the other, the newest only. Ends when the watch does.
 pub(crate) async fn run(life: Arc<Life>, mut states: watch::Receiver<Arc<Topology>>) {
-    let mut installer = Installer { life: Arc::clone(&life), receiver: None, log: None, terms: None };
+    let mut installer = Installer { life: Arc::clone(&life), receiver: None, log: None, local_view: None };
     let mut loaded_of = life.core.disk.recovered().and_then(|recovered| recovered.shard);
     while states.changed().await.is_ok() {
         let topology = super::settings::next_state(&life, &mut states).await;
@@ -161,7 +161,7 @@ struct Installer {
     /// The log begins or ends while this node goes on serving.
     log: Option<tokio::task::JoinHandle<()>>,
     /// What the lanes go by.
-    terms: Option<LocalView>,
+    local_view: Option<LocalView>,
 }
 
 impl Installer {
@@ -245,8 +245,8 @@ impl Installer {
         core.log.set_heirs(role::heirs(topology, life.node));
         core.log.in_sync().set_of_strict_shard(view.shard().is_some_and(|shard| topology.is_strict(shard)));
         core.log.follow_in_sync(Orders::of(topology, life.node, life.incarnation));
-        let (before, terms) = (self.terms.take(), LocalView::of(&view));
-        if terms.is_some() && terms == before {
+        let (before, local_view) = (self.local_view.take(), LocalView::of(&view));
+        if local_view.is_some() && local_view == before {
             if shown.topology().settings != topology.settings {
                 follow_settings(&core, topology);
             }
@@ -256,7 +256,7 @@ impl Installer {
             life.offload.run(move || show(&core, view)).await?;
         }
         life.core.notices.send_if_modified(|board| board.follow(&shown, &life.core.view.load()));
-        self.terms = terms;
+        self.local_view = local_view;
         Some(())
     }
 

@@ -53,7 +53,7 @@ enum Refusal {
     Outrun(#[from] Gone),
     #[error("its log cannot be read: {0}")]
     Log(#[from] FrameError),
-    #[error("its folder cannot be read: {0}")]
+    #[error("its directory cannot be read: {0}")]
     Folder(#[from] std::io::Error),
     #[error("it cannot read what it is sent: {0}")]
     Effect(#[from] DecodeError),

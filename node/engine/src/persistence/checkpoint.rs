@@ -106,7 +106,7 @@ async fn attempt(core: &Arc<Persistence>, folder: &Folder) -> Result<Manifest, U
     let (manifest, confirmed) =
         call(core, move || folder.commit(&manifest).map(|()| (manifest, folder.confirm()))).await?;
     journal.change(|State { ledger, .. }| {
-        (ledger.history.stream == stream).then(|| ledger.history.roll.base(&manifest))
+        (ledger.history.stream == stream).then(|| ledger.history.needed.base(&manifest))
     });
     confirmed?;
     journal.change(|state| {

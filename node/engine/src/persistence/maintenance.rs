@@ -1,7 +1,7 @@
 //! What goes on beside the log while a node runs: settings are obeyed, checkpoints begun, the disk's health judged; and its end.
 
 use super::checkpoint::{self, Unfinished};
-use super::stall_detector::{Race, Verdict, Wait};
+use super::stall_detector::{StallDetector, Verdict, Wait};
 use super::status::{Checkpoints, Progress, Trouble};
 use super::{Persistence, aside, high_water_mark, watchdog};
 use crate::config::Key;
@@ -119,9 +119,12 @@ pub async fn close(core: &Persistence) -> Closed {
     task.abort();
     if (journal.is_on() || is_wanted(core)) && journal.durable() < Some(core.log.last().batch.0) {
         tracing::warn!(synced = journal.durable(), last = %core.log.last(), "the disk does not hold everything");
-        let failure = journal.sickness().or_else(|| journal.state.lock().basing.failure.clone());
-        closed.failure =
-            failure.or_else(|| closed.is_busy.then(|| "the last sync or checkpoint made no progress".into()));
+        // A replica in a full sync has nothing on its disk either, but that is no failure.
+        closed.failure = match journal.sickness() {
+            None if core.checkpoints.lock().failures > 0 => Some("no checkpoint could be written".into()),
+            None if closed.is_busy => Some("the last sync or checkpoint did not end in time".into()),
+            sickness => sickness,
+        };
     }
     closed
 }
@@ -182,7 +185,7 @@ fn sickness(state: &State, limit: Duration, awake: Boot, now: Boot) -> Option<St
 }
 
 /// Compares a primary's disk with those of its replicas.
-fn compare(core: &Persistence, race: &mut Race, now: Boot) {
+fn compare(core: &Persistence, detector: &mut StallDetector, now: Boot) {
     let (journal, sent) = (core.log.journal(), core.log.sent());
     let wait = {
         let state = journal.state.lock();
@@ -192,7 +195,8 @@ fn compare(core: &Persistence, race: &mut Race, now: Boot) {
         call.filter(|_| waits).map(|since| Wait { batch: gate + 1, since })
     };
     let ahead = wait.map(|wait| core.log.have_synced(wait.batch)).unwrap_or_default();
-    let by = match race.look(wait, ahead, Duration::from_millis(core.config.size(Key::DiskPatience)), now) {
+    let by = match detector.look(wait, ahead, Duration::from_millis(core.config.size(Key::DiskPatience)), now)
+    {
         Verdict::Open => Vec::new(),
         Verdict::Urge => {
             (core.urge_replicas)(core);
@@ -212,7 +216,8 @@ fn compare(core: &Persistence, race: &mut Race, now: Boot) {
 /// Obeys `appendonly`, and tells everybody how the disk is.
 async fn look_after(core: &Arc<Persistence>) -> Infallible {
     let (journal, mut alarm) = (core.log.journal(), core.log.journal().alarm.subscribe());
-    let (mut awake, mut looked, mut race, mut was_shut) = (Boot(0), Boot(0), Race::default(), false);
+    let (mut awake, mut looked, mut detector, mut was_shut) =
+        (Boot(0), Boot(0), StallDetector::default(), false);
     loop {
         if is_wanted(core) != journal.is_on() {
             let (of, footing) =
@@ -240,7 +245,7 @@ async fn look_after(core: &Arc<Persistence>) -> Infallible {
                 state.ledger.history.queued,
             )
         };
-        compare(core, &mut race, now);
+        compare(core, &mut detector, now);
         let is_shut = journal.gate() == 0;
         journal.health.send_if_modified(|_| std::mem::replace(&mut was_shut, is_shut) != is_shut);
         let is_stuck = fails || sick.is_some();
@@ -291,14 +296,14 @@ fn is_due(ledger: &Ledger, last: &Checkpoints, (percentage, size_min): (u64, u64
 /// Writes checkpoints when they are due, until the node ends.
 async fn checkpoints(core: &Arc<Persistence>, folder: &Folder) {
     let (journal, mut alarm) = (core.log.journal(), core.log.journal().alarm.subscribe());
-    let call_roll = || {
+    let check_files = || {
         let (of, folder) = (Arc::clone(core), folder.clone());
         Offload::of(&core.env).run(move || file_check::call(of.log.journal(), &folder))
     };
     let mut called = core.env.clock.boot();
     while !core.is_to_close.swap(false, Relaxed) {
         if core.env.clock.boot().since(called) >= CALL_EVERY {
-            call_roll().await;
+            check_files().await;
             called = core.env.clock.boot();
         }
         let limits =
@@ -310,7 +315,7 @@ async fn checkpoints(core: &Arc<Persistence>, folder: &Folder) {
             next_look(core, &mut alarm).await;
         }
     }
-    call_roll().await;
+    check_files().await;
     make_durable(core, folder).await;
     // What it said before is true as well.
     let _ = high_water_mark::attest(core, folder).await;

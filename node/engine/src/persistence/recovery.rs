@@ -8,7 +8,7 @@ use super::reading::Reader;
 use crate::log::Frame;
 use crate::log::ring::Ring;
 use crate::log::wal::error::{Care, Damage, DiskError, LAST_RESORT};
-use crate::log::wal::file_check::Roll;
+use crate::log::wal::file_check::NeededFiles;
 use crate::log::wal::folder::{Folder, Listing};
 use crate::log::wal::format::{Manifest, Mark, Name, Promise, Tally};
 use crate::store::replay;
@@ -75,7 +75,7 @@ pub(super) struct Found {
     /// What was read, and is not known to be synced.
     unsure: RefCell<BTreeMap<Name, Range<u64>>>,
     /// The segments that were read.
-    pub(crate) roll: RefCell<Roll>,
+    pub(crate) needed: RefCell<NeededFiles>,
 }
 
 impl Found {
@@ -99,7 +99,7 @@ impl Found {
             manifest,
             mark,
             unsure: RefCell::default(),
-            roll: RefCell::default(),
+            needed: RefCell::default(),
         }))
     }
 
@@ -217,7 +217,7 @@ impl Found {
             && let Some(batch) = reader.next()?
         {
             ring.append(batch.clone()).map_err(|error| reader.damage(error))?;
-            self.roll.borrow_mut().add(begins.then_some(name), std::slice::from_ref(&batch));
+            self.needed.borrow_mut().add(begins.then_some(name), std::slice::from_ref(&batch));
             if last >= self.synced() {
                 let (name, part) = reader.place();
                 self.unsure.borrow_mut().entry(name).or_insert(part.clone()).end = part.end;

@@ -31,13 +31,13 @@ pub(super) enum Verdict {
 
 /// What the last looks have seen.
 #[derive(Debug, Default)]
-pub(super) struct Race {
+pub(super) struct StallDetector {
     wait: Option<Wait>,
     /// Since when a replica is ahead, and at how many looks.
     ahead: Option<(Boot, u32)>,
 }
 
-impl Race {
+impl StallDetector {
     /// `ahead`: the replicas that have synced the batch.
     pub(super) fn look(
         &mut self,
@@ -70,12 +70,12 @@ mod tests {
 
     /// At which look, one in 100 ms, a disk is outrun whose calls each last for so many, if a replica is ahead from that one on.
     fn outrun_at(call: u64, ahead_from: u64, patience_ms: u64) -> Option<u64> {
-        let (mut race, at) = (Race::default(), |look| Boot(look * 100_000_000));
+        let (mut detector, at) = (StallDetector::default(), |look| Boot(look * 100_000_000));
         (0..40).find(|look| {
             let wait = Wait { batch: look / call, since: at(look - look % call) };
             let ahead = Vec::from_iter((look % call >= ahead_from).then_some(NodeId([2; 20])));
             matches!(
-                race.look(Some(wait), ahead, Duration::from_millis(patience_ms), at(*look)),
+                detector.look(Some(wait), ahead, Duration::from_millis(patience_ms), at(*look)),
                 Verdict::OutrunBy(_)
             )
         })

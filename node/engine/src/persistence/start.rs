@@ -164,8 +164,8 @@ pub(super) fn open(core: &Persistence, folder: &Folder) -> Result<Brought, DiskE
     maintenance::switch(core, |ledger, last| {
         ledger.shard = recovered.shard;
         ledger.resume(found.manifest.stream, last, recovered.bytes - found.manifest.tally.bytes);
-        ledger.history.roll = found.roll.take();
-        ledger.history.roll.base(&found.manifest);
+        ledger.history.needed = found.needed.take();
+        ledger.history.needed.base(&found.manifest);
     });
     if let Err(error) = &ended {
         tracing::warn!(%error, "the log cannot go on where it ends: a checkpoint comes first");

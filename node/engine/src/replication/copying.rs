@@ -49,7 +49,7 @@ impl Copying {
         now: Boot,
     ) -> Self {
         let start = |(epoch, first)| EpochStart { epoch: ShardEpoch(epoch), first: BatchNumber(first) };
-        tracing::info!(from = %from, keys, "taking in a whole copy from the primary");
+        tracing::info!(from = %from, keys, "a full sync from the primary has begun");
         Self {
             copy,
             shadow: Shadow::of(lanes),
@@ -173,7 +173,7 @@ impl Copying {
         appended.map_err(LinkError::NotNext)?;
         let seconds = now.since(began).as_secs_f64();
         let (keys, bytes) = (progress.keys, progress.bytes);
-        tracing::info!(%position, keys, bytes, seconds, "the whole copy is complete and in force");
+        tracing::info!(%position, keys, bytes, seconds, "the full sync is complete");
         Ok(position)
     }
 
@@ -190,7 +190,7 @@ impl Copying {
             of = keys_expected,
             mib_per_second = format!("{:.1}", bytes as f64 / seconds / f64::from(1 << 20)),
             seconds_left = format!("{:.0}", seconds_left(keys, keys_expected, seconds)),
-            "whole copy"
+            "the full sync is under way"
         );
     }
 }

@@ -226,7 +226,7 @@ impl<'a> Intake<'a> {
 
     /// A batch that is in the log could not be applied as a whole: the data is no longer what the log says.
     fn distrust(&self, error: LinkError) -> LinkError {
-        tracing::error!(%error, "a batch that cannot be applied: this replica needs a whole copy");
+        tracing::error!(%error, "a batch cannot be applied: this replica needs a full sync");
         self.core.disk.aside.remember(aside::origin(&self.core.disk));
         self.core.log.start_over(Position::default(), Vec::new());
         self.core.report.set_whole_of(None);

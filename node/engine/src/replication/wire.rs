@@ -71,7 +71,7 @@ pub(crate) enum Refusal {
     #[error("the two nodes know different epochs of this shard")]
     OtherEpoch,
     /// No replica of this shard, or in another life.
-    #[error("the asking node is no replica of this shard in this life")]
+    #[error("this incarnation of the asking node is not a replica of this shard")]
     NoReplica,
     /// As many as there may be are served already.
     #[error("too many replicas are served already")]

@@ -1,4 +1,4 @@
-//! The roll of the files that a start would need, and its call: the system lets a node write and sync on into a file that somebody
+//! Checks the files that a start would need: the system lets a node write and sync on into a file that somebody
 //! has removed or replaced.
 //!
 //! A file is known by a few bytes that it must have at some place, read by its name. If one does not answer, memory has the only
@@ -47,12 +47,12 @@ impl Entry {
 
 /// The files of one history.
 #[derive(Debug, Clone, Default)]
-pub(crate) struct Roll {
+pub(crate) struct NeededFiles {
     manifest: Option<Manifest>,
     segments: Vec<Entry>,
 }
 
-impl Roll {
+impl NeededFiles {
     /// The folder shows this manifest, synced or not.
     pub(crate) fn base(&mut self, manifest: &Manifest) {
         self.segments.retain(|segment| manifest.first_of(segment.name) > Some(manifest.from.batch.0));
@@ -90,13 +90,13 @@ impl Roll {
 
 /// Says whether all are there. No checkpoint is under way. Blocks.
 pub(crate) fn call(journal: &Journal, folder: &Folder) -> bool {
-    let (stream, roll, is_marked) = {
+    let (stream, needed, is_marked) = {
         let ledger = &mut journal.state.lock().ledger;
-        let roll = ledger.history.roll.clone();
-        ledger.history.roll.segments.iter_mut().for_each(|segment| segment.earlier = segment.newest);
-        (ledger.history.stream, roll, ledger.is_marked())
+        let needed = ledger.history.needed.clone();
+        ledger.history.needed.segments.iter_mut().for_each(|segment| segment.earlier = segment.newest);
+        (ledger.history.stream, needed, ledger.is_marked())
     };
-    let Some(name) = roll.missing(folder, is_marked) else { return true };
+    let Some(name) = needed.missing(folder, is_marked) else { return true };
     tracing::error!(path = %folder.path(name).display(), "removed or replaced under this node: writes wait until all data is on disk again");
     journal.change(|state| {
         (state.ledger.history.stream == stream).then(|| state.ledger.break_off(state.ledger.history.last))

@@ -3,7 +3,7 @@
 //! The intuition: what is synced can always be acknowledged. What is only written can be once the mark on disk says that this
 //! is done here, so that the next life knows what a reboot may have cost. Nothing can while no manifest names this history.
 
-use super::file_check::Roll;
+use super::file_check::NeededFiles;
 use super::format::{Name, Promise};
 use crate::log::{Frame, Kind};
 use capstan_proto::env::Boot;
@@ -91,7 +91,7 @@ pub(crate) struct History {
     /// Bytes of log behind the checkpoint.
     pub(crate) grown: u64,
     pub(crate) spares: Vec<Name>,
-    pub(crate) roll: Roll,
+    pub(crate) needed: NeededFiles,
 }
 
 impl History {
@@ -255,7 +255,7 @@ impl Ledger {
     pub(super) fn wrote(&mut self, run: &Run, began: Boot) {
         let history = &mut self.history;
         if run.stream == history.stream {
-            history.roll.add(run.begins, &run.frames);
+            history.needed.add(run.begins, &run.frames);
             history.written += run.frames.len() as u64;
             history.queued -= run.frames.iter().map(|frame| frame.bytes().len()).sum::<usize>();
             history.unsynced_since.get_or_insert(began);

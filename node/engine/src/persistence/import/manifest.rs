@@ -18,7 +18,7 @@ pub(super) fn read(text: &[u8], mut there: BTreeSet<String>) -> Result<Vec<Strin
             Some((name, b'i')) if !later.contains(&name) => later.push(name),
             // History: it waits to be removed.
             Some((_, b'h')) => {}
-            Some(_) | None => return Err(format!("line {number} names no further file of this folder")),
+            Some(_) | None => return Err(format!("line {number} names no further file of this directory")),
         }
     }
     if let Some(name) = there.iter().find(|name| name.ends_with(".incr.aof")) {

@@ -37,7 +37,7 @@ pub enum Unreadable {
     #[error("byte {0}: {1}. After BGREWRITEAOF the Redis that wrote it has files that need no such command")]
     Refused(u64, String),
     /// It should say which files there are.
-    #[error("{0}. Copy the whole folder again")]
+    #[error("{0}. Copy the whole directory again")]
     Manifest(String),
 }
 
