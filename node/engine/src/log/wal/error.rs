@@ -40,8 +40,8 @@ pub enum DiskError {
 }
 
 /// What is left to do where the files at hand give no state that ever was.
-pub(crate) const LAST_RESORT: &str = "put the file back from a backup, or move the `data` folder away: the node then starts empty or from its dump, and \
-                           a replica is copied to by its primary";
+pub(crate) const LAST_RESORT: &str = "put the file back from a backup, or move the `data` directory away: the node then starts empty or from its dump, and \
+                           a replica gets a full sync from its primary";
 
 impl From<Damage> for DiskError {
     fn from(damage: Damage) -> Self {
