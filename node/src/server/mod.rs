@@ -244,12 +244,7 @@ impl Server {
         // Last: its lock proves that nothing is executed here any more (►13).
         drop((self.folder, of_cluster));
         tracing::info!("stopped");
-        let synced = closed.failure.map_or(Ok(()), |why| {
-            Err(format!(
-                "its disk may lack the last writes ({why}). Check the disk, and the warnings in the log"
-            ))
-        });
-        ended.and(saved.and(synced).map_err(NodeError::Ended))
+        ended.and(saved.and(closed.result()).map_err(NodeError::Ended))
     }
 }
 

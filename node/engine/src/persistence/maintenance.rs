@@ -93,7 +93,15 @@ pub struct Closed {
     /// A call may still change the directory.
     pub is_busy: bool,
     /// Why the disk lacks some of the data.
-    pub failure: Option<String>,
+    failure: Option<String>,
+}
+
+impl Closed {
+    /// An error if the disk failed to take all data.
+    pub fn result(self) -> Result<(), String> {
+        let Some(why) = self.failure else { return Ok(()) };
+        Err(format!("its disk may lack the last writes ({why}). Check the disk, and the warnings in the log"))
+    }
 }
 
 /// The node has served its last client: everything is synced, if the disk does that in time.
