@@ -176,7 +176,7 @@ fn rests_on_lease(
     }
 }
 
-#[inline]
+#[inline(always)]
 fn attempt(
     core: &NodeCore,
     session: &mut Session,
