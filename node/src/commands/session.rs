@@ -83,7 +83,7 @@ impl Session {
     }
 
     /// Writes the pushes that have come during this turn behind its replies so far, which must be whole.
-    #[inline(always)]
+    #[inline]
     pub(crate) fn take_pushes(&self, out: &mut Reply) {
         if self.receives_pushes
             && !self.closing

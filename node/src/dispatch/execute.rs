@@ -176,7 +176,7 @@ fn rests_on_lease(
     }
 }
 
-#[inline(always)]
+#[inline]
 fn attempt(
     core: &NodeCore,
     session: &mut Session,

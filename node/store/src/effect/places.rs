@@ -36,7 +36,7 @@ impl Share {
     const NONE: Self = Self { bytes: 0, expiring: 0, field_deadline: None };
 
     /// What an entry counts for at present.
-    #[inline(always)]
+    #[inline]
     pub(crate) fn of(entry: &Entry) -> Self {
         let (bytes, field_deadline) = (entry.allocated(), field_expiry::earliest(entry));
         Self { bytes, expiring: u32::from(entry.expires().is_some()), field_deadline }
