@@ -22,24 +22,20 @@ const _: () = assert!(usize::BITS >= u64::BITS, "a place holds an index of an ar
 
 /// Shows the changes of the next piece to `each`, for a copy that does not have the key. Says where the next one begins,
 /// unless this was the last.
-pub fn piece(entry: &Entry, from: Place, each: impl FnMut(Change<'_>)) -> Option<Place> {
-    part(entry, from, PIECE_BYTES, each)
+pub fn piece(entry: &Entry, from: Place, mut each: impl FnMut(Change<'_>)) -> Option<Place> {
+    part(entry, from, PIECE_BYTES, &mut each)
 }
 
-/// A piece that ends after so many bytes.
+/// A piece that ends after so many bytes. Not generic: the walks of all types are much code to compile for each caller.
 pub(super) fn part(
     entry: &Entry,
     from: Place,
     most: usize,
-    mut each: impl FnMut(Change<'_>),
+    each: &mut dyn FnMut(Change<'_>),
 ) -> Option<Place> {
     let next = match Value::of(entry) {
         Value::Text(value) => {
-            each(Change::set(value, entry.expires()));
-            if entry.was_written() {
-                // Nothing, at its end: that it was written into is all that this says.
-                each(Change::write(value.len() as u32, b""));
-            }
+            text(entry, value, each);
             return None;
         }
         Value::Hash(hash) => by_place(hash::WithDeadlines(hash), from, most, |field| {
@@ -80,8 +76,20 @@ pub(super) fn part(
     next
 }
 
+fn text(entry: &Entry, value: &[u8], mut each: impl FnMut(Change<'_>)) {
+    each(Change::set(value, entry.expires()));
+    if entry.was_written() {
+        // Nothing, at its end: that it was written into is all that this says.
+        each(Change::write(value.len() as u32, b""));
+    }
+}
+
 /// Shows all changes, for who holds the entry anyway.
 pub fn all(entry: &Entry, mut each: impl FnMut(Change<'_>)) {
+    // Most keys of a full sync are strings, so these get by without an indirect call.
+    if let Value::Text(value) = Value::of(entry) {
+        return text(entry, value, each);
+    }
     let mut from = Some(Place::default());
     while let Some(place) = from {
         from = piece(entry, place, &mut each);

@@ -82,7 +82,7 @@ impl Parts {
             });
             // Each effect names the key.
             let most = bytes / (1 + entry.key().len() / 32);
-            let goes_on = walk.part(stream, most, |change| put(Change::Stream(change)));
+            let goes_on = walk.part(stream, most, &mut |change| put(Change::Stream(change)));
             return if goes_on { Went::On } else { Went::ToTheEnd };
         }
         if let Some(Object::Array(array)) = entry.object() {
@@ -130,7 +130,9 @@ impl Parts {
         // Each effect names the key.
         let most = bytes * (1 + self.haste) / (ELEMENTS_COST + entry.key().len() / 32);
         let from = Place(from.map_or(0, |(at, _)| at));
-        let Some(Place(at)) = rebuild::part(entry, from, most.max(1), put) else { return Went::ToTheEnd };
+        let Some(Place(at)) = rebuild::part(entry, from, most.max(1), &mut put) else {
+            return Went::ToTheEnd;
+        };
         (self.at, self.seen) = (at, seen);
         Went::On
     }

@@ -93,8 +93,8 @@ impl Stream {
     }
 
     /// Shows the changes that rebuild it. They depend on its content only, not on how that lies in memory.
-    pub fn describe(&self, each: impl FnMut(Change<'_>)) {
-        Walk::default().part(self, usize::MAX, each);
+    pub fn describe(&self, mut each: impl FnMut(Change<'_>)) {
+        Walk::default().part(self, usize::MAX, &mut each);
     }
 
     /// How many entries were ever added up to an ID, where the counters tell that.

@@ -107,7 +107,7 @@ fn a_stream_that_changes_between_the_parts_of_its_copy_is_copied_exactly() {
     for round in 0..60 {
         let (mut source, mut copy) = (random_stream(&mut dice, 600), Stream::default());
         let mut walk = Walk::default();
-        while walk.part(&source, 1 + round * 20, |change| _ = copy.apply(change)) {
+        while walk.part(&source, 1 + round * 20, &mut |change| _ = copy.apply(change)) {
             for _ in 0..round % 7 {
                 random_change(&mut dice, source.counters, |change| {
                     let mut bytes = Vec::new();

@@ -33,7 +33,7 @@ enum Stage {
 
 impl Walk {
     /// Shows about so many bytes of effects, at least one; says whether there may be more.
-    pub(crate) fn part(&mut self, stream: &Stream, bytes: usize, each: impl FnMut(Change<'_>)) -> bool {
+    pub(crate) fn part(&mut self, stream: &Stream, bytes: usize, each: &mut dyn FnMut(Change<'_>)) -> bool {
         let mut part = Part { stream, left: bytes.max(1), each };
         while part.left > 0 {
             self.0 = match std::mem::take(&mut self.0) {
@@ -59,13 +59,13 @@ impl Walk {
     }
 }
 
-struct Part<'s, F> {
+struct Part<'s> {
     stream: &'s Stream,
     left: usize,
-    each: F,
+    each: &'s mut dyn FnMut(Change<'_>),
 }
 
-impl<F: FnMut(Change<'_>)> Part<'_, F> {
+impl Part<'_> {
     fn put(&mut self, bytes: usize, change: Change<'_>) {
         self.left = self.left.saturating_sub(OVERHEAD + bytes);
         (self.each)(change);
