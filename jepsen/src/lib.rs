@@ -12,3 +12,4 @@ pub mod hosts;
 pub mod resp;
 pub mod serving;
 pub mod slots;
+pub mod sockets;

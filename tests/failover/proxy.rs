@@ -4,6 +4,7 @@
 //! silent, and after the cut all of it arrives. A relay knows whose connection it carries by asking the kernel which process has
 //! the other end; a connection of a process that nobody has named is never held back.
 
+use capstan_jepsen::sockets::{inode, is_open_in};
 use std::collections::{BTreeMap, BTreeSet};
 use std::io::{Read, Write};
 use std::net::{Shutdown, SocketAddr, TcpListener, TcpStream};
@@ -117,7 +118,7 @@ impl Cuts {
 struct Carried {
     front: Front,
     /// The kernel's number of the dialler's socket.
-    socket: Option<u64>,
+    socket: Option<u32>,
     /// The data node whose process that is, once it is known. A process may be named after it has dialled.
     dialler: OnceLock<u16>,
 }
@@ -126,7 +127,7 @@ impl Carried {
     fn links(&self, rules: &Rules) -> Vec<Link> {
         if self.dialler.get().is_none()
             && let Some(socket) = self.socket
-            && let Some((_, node)) = rules.processes.iter().find(|(pid, _)| has_socket(**pid, socket))
+            && let Some((_, node)) = rules.processes.iter().find(|(pid, _)| is_open_in(**pid, socket))
         {
             let _ = self.dialler.set(*node);
         }
@@ -161,12 +162,13 @@ impl Front {
 /// Relays connections to `relay` on to `target`, for as long as the process lives.
 pub(crate) fn relay(cuts: &Arc<Cuts>, front: Front, relay: SocketAddr, target: SocketAddr) {
     let listener = TcpListener::bind(relay).expect("a port that was free a moment ago");
+    inode((relay.port(), 0)).expect("the kernel's socket diagnostics, without which no cut takes effect");
     let cuts = Arc::clone(cuts);
     std::thread::spawn(move || {
         while let Ok((near, from)) = listener.accept() {
             let cuts = Arc::clone(&cuts);
             std::thread::spawn(move || {
-                let socket = socket_inode(from, relay);
+                let socket = inode((from.port(), relay.port())).ok();
                 let carried = Arc::new(Carried { front, socket, dialler: OnceLock::new() });
                 carry(&cuts, &carried, near, target);
             });
@@ -195,28 +197,6 @@ fn pump(cuts: &Cuts, carried: &Carried, mut from: TcpStream, mut to: TcpStream) 
             return;
         }
     }
-}
-
-/// The kernel's number of the socket that is bound to `local` and connected to `remote`, both of loopback.
-fn socket_inode(local: SocketAddr, remote: SocketAddr) -> Option<u64> {
-    let hex = |at: SocketAddr| match at {
-        SocketAddr::V4(at) => Some(format!("{:08X}:{:04X}", u32::from_le_bytes(at.ip().octets()), at.port())),
-        SocketAddr::V6(_) => None,
-    };
-    let (local, remote) = (hex(local)?, hex(remote)?);
-    let table = std::fs::read_to_string("/proc/net/tcp").ok()?;
-    table.lines().find_map(|line| {
-        let mut words = line.split_ascii_whitespace().skip(1);
-        let ours = words.next() == Some(&local) && words.next() == Some(&remote);
-        if ours { words.nth(6)?.parse().ok() } else { None }
-    })
-}
-
-fn has_socket(pid: u32, inode: u64) -> bool {
-    let wanted = format!("socket:[{inode}]");
-    let Ok(open) = std::fs::read_dir(format!("/proc/{pid}/fd")) else { return false };
-    open.filter_map(Result::ok)
-        .any(|fd| std::fs::read_link(fd.path()).is_ok_and(|to| to.as_os_str() == wanted.as_str()))
 }
 
 #[test]
