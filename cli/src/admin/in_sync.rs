@@ -61,17 +61,23 @@ pub(super) fn summary(view: &View) -> Option<String> {
     ))
 }
 
+/// Why a shard that is served refuses writes now; none if it takes them.
+pub(super) fn refusal_now(view: &View, shard: &ShardRow) -> Option<String> {
+    let topology = &view.topology;
+    let (members, min) = (running(view, shard).count() as u64, topology.min_in_sync(shard));
+    let is_served = view.holds_lease(shard.primary) && view::count(&topology.runs_of(shard.id)) > 0;
+    (topology.is_strict(shard) && is_served && members < min)
+        .then(|| format!("refuses writes: {members} of its replicas are in sync, and min-in-sync is {min}"))
+}
+
 /// What is wrong with a strict shard that is served.
 pub(super) fn wrong(view: &View, shard: &ShardRow) -> Option<Finding> {
     let (topology, number) = (&view.topology, shard.number);
     if !topology.is_strict(shard) || !view.holds_lease(shard.primary) {
         return None;
     }
-    let (members, min) = (running(view, shard).count() as u64, topology.min_in_sync(shard));
-    if members < min && view::count(&topology.runs_of(shard.id)) > 0 {
-        let what = format!(
-            "shard {number} refuses writes: {members} of its replicas are in sync, and min-in-sync is {min}"
-        );
+    if let Some(refusal) = refusal_now(view, shard) {
+        let (what, members) = (format!("shard {number} {refusal}"), running(view, shard).count());
         let advice = format!(
             "bring a replica back, add one with `capstan add-node HOST:PORT --shard {number}`, or accept fewer copies with \
              `capstan settings set min-in-sync {members}`"

@@ -94,6 +94,9 @@ pub(crate) enum SettingsCommand {
     Get {
         /// Setting name, as in CONFIG GET
         name: String,
+        /// Show the value that holds for this shard; only write-safety can differ from the cluster's
+        #[arg(long, value_name = "SHARD")]
+        shard: Option<String>,
     },
     /// Change a setting on every node
     Set {

@@ -38,11 +38,8 @@ pub(super) async fn run(args: SettingsArgs) -> Result<Ended, Ended> {
             }
             Ok(Ended::Well)
         }
-        Some(SettingsCommand::Get { name }) => {
-            let found = rows(&View::now(&mut client).await?).into_iter().find(|row| row.name == name);
-            let row = found.ok_or_else(|| {
-                Ended::refused(format!("the cluster has no setting '{name}'{}", suggestion(&name)))
-            })?;
+        Some(SettingsCommand::Get { name, shard }) => {
+            let row = row(&View::now(&mut client).await?, &name, shard.as_deref()).map_err(Ended::refused)?;
             if args.ask.json {
                 output::json(&row);
             } else {
@@ -71,6 +68,18 @@ pub(super) async fn run(args: SettingsArgs) -> Result<Ended, Ended> {
             change::propose(&mut client, Change { verb, request_id, said, json: args.ask.json }).await
         }
     }
+}
+
+/// One setting, of the cluster or as it holds for a shard.
+fn row(view: &View, name: &str, shard: Option<&str>) -> Result<SettingEntry, String> {
+    let found = rows(view).into_iter().find(|row| row.name == name);
+    let row = found.ok_or_else(|| format!("the cluster has no setting '{name}'{}", suggestion(name)))?;
+    let shard = shard.map(|shard| names::shard(view, shard)).transpose()?;
+    let own = shard.and_then(|id| view.topology.shards.get(&id)?.safety.own).filter(|_| name == WRITE_SAFETY);
+    Ok(match own {
+        Some(own) => SettingEntry { value: own.name().to_owned(), set: true, ..row },
+        None => row,
+    })
 }
 
 /// What sets `write-safety` for one shard, and the same in words.
@@ -138,4 +147,22 @@ fn rows(view: &View) -> Vec<SettingEntry> {
 fn cells(row: SettingEntry) -> Vec<String> {
     let unit = if row.unit.is_empty() { "-" } else { row.unit };
     vec![row.name, row.value, row.default, unit.to_owned(), row.about]
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::admin::fixtures::{SHARD, well};
+
+    #[test]
+    fn a_shard_shows_its_own_write_safety_and_else_the_values_of_the_cluster() {
+        let mut view = well();
+        let value = |view: &View, name, shard| row(view, name, shard).map(|row| row.value);
+        assert_eq!(value(&view, WRITE_SAFETY, Some("1")).as_deref(), Ok("async"));
+        view.topology.shards.get_mut(&SHARD).expect("there").safety.own = Some(WriteSafety::Strict);
+        assert_eq!(value(&view, WRITE_SAFETY, Some("1")).as_deref(), Ok("strict"));
+        assert_eq!(value(&view, WRITE_SAFETY, None).as_deref(), Ok("async"));
+        assert_eq!(value(&view, "min-in-sync", Some("1")).as_deref(), Ok("1"));
+        assert!(value(&view, WRITE_SAFETY, Some("9")).is_err());
+    }
 }

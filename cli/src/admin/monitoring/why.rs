@@ -7,7 +7,7 @@ use super::history::who;
 use super::loss::LossEntry;
 use crate::admin::client::connect;
 use crate::admin::view::{self, Role, View};
-use crate::admin::{health, names};
+use crate::admin::{health, in_sync, names};
 use crate::args::monitoring::WhyArgs;
 use crate::output::{self, Ended};
 use capstan_proto::ids::{NodeId, ShardId};
@@ -220,7 +220,9 @@ fn of_shard(view: &View, shard: &ShardRow) -> (String, Decision) {
     let slots = view::runs(&view.topology.runs_of(shard.id));
     let slots = if slots.is_empty() { "no slots".to_owned() } else { format!("slots {slots}") };
     let serves = if view.holds_lease(shard.primary) { "" } else { ", but is not serving" };
-    let now = format!("shard {number} with {slots}: {primary} is primary in epoch {epoch}{serves}");
+    let refuses =
+        in_sync::refusal_now(view, shard).map(|why| format!("; the shard {why}")).unwrap_or_default();
+    let now = format!("shard {number} with {slots}: {primary} is primary in epoch {epoch}{serves}{refuses}");
     (
         now + &disks(view, [&shard.primary].into_iter().chain(&shard.replicas)),
         Decision::Leads { shard: number, epoch },
@@ -315,6 +317,7 @@ mod tests {
     use super::*;
     use crate::admin::fixtures::{PRIMARY, REPLICA, SHARD, node, well};
     use capstan_proto::ids::ShardEpoch;
+    use capstan_proto::in_sync::WriteSafety;
 
     fn event(time_ms: u64, what: String) -> v1::HistoryEvent {
         v1::HistoryEvent { time_ms, what, who: "planner".into(), ..v1::HistoryEvent::default() }
@@ -357,6 +360,20 @@ mod tests {
         let (now, because, forgotten) = told(&view, ":7002", &events);
         assert!(now.ends_with("dead") && because.len() == 3 && forgotten == 0, "{now}: {because:?}");
         assert!(because[0].contains("died in incarnation 1"), "{because:?}");
+    }
+
+    #[test]
+    fn a_strict_shard_and_its_slots_say_that_writes_are_refused() {
+        let mut view = well();
+        assert!(!told(&view, "1", &[]).0.contains("refuses"));
+        view.topology.shards.get_mut(&SHARD).expect("there").safety.own = Some(WriteSafety::Strict);
+        for name in ["1", "866"] {
+            let now = told(&view, name, &[]).0;
+            assert!(
+                now.ends_with("refuses writes: 0 of its replicas are in sync, and min-in-sync is 1"),
+                "{now}"
+            );
+        }
     }
 
     #[test]
