@@ -30,6 +30,7 @@ pub(crate) fn came_before_leaving() -> bool {
 #[cfg(test)]
 mod tests {
     use super::*;
+    use capstan_testkit::deadline::OutputInTime;
     use std::process::Command;
 
     /// Set for the process of its own that each case needs.
@@ -41,7 +42,7 @@ mod tests {
         let Ok(when) = std::env::var(WHEN) else {
             let ends = |when| {
                 let mut itself = Command::new(std::env::current_exe().expect("this program"));
-                itself.arg(TEST).env(WHEN, when).output().expect("it runs").status.code()
+                itself.arg(TEST).env(WHEN, when).output_in_time().expect("it runs").status.code()
             };
             return assert_eq!(["before", "after", "never"].map(ends), [Some(0), Some(0), Some(7)]);
         };

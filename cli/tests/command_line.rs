@@ -1,6 +1,6 @@
 //! The command line without a cluster: exit codes, and errors that say what to do.
 
-use capstan_tests::deadline::OutputInTime;
+use capstan_testkit::deadline::OutputInTime;
 use std::process::{Command, Output};
 
 fn capstan(args: &[&str]) -> Output {

@@ -1,13 +1,13 @@
 //! Servers as a service manager or a container runtime sees them: readiness, clean stops, and the CPU limit.
 
-use capstan_tests::deadline::{OutputInTime, WaitInTime};
-use capstan_tests::process::{PATIENT, free_port, free_ports, wait_until};
-use rustix::process::{Pid, Signal, kill_process};
-use std::io::{BufRead, BufReader, Write};
+use capstan_testkit::deadline::OutputInTime;
+use capstan_testkit::process::{PATIENT, Process, free_port, free_ports, wait_until};
+use capstan_testkit::talk::{Talk, ask};
+use rustix::process::Signal;
 use std::net::TcpStream;
 use std::os::linux::net::SocketAddrExt;
 use std::os::unix::net::{SocketAddr, UnixDatagram};
-use std::process::{Child, Command, Stdio};
+use std::process::Command;
 use std::time::Duration;
 use tempfile::TempDir;
 
@@ -16,7 +16,7 @@ const LIMIT: Duration = Duration::from_secs(90);
 
 /// A process in a directory of its own, and the socket on which its manager listens.
 struct Service {
-    child: Child,
+    process: Process,
     socket: UnixDatagram,
     heard: String,
     dir: TempDir,
@@ -36,10 +36,9 @@ impl Service {
         };
         let socket = UnixDatagram::bind_addr(&address.expect("an address")).expect("a socket");
         socket.set_read_timeout(Some(LIMIT)).expect("a timeout");
-        let log = std::fs::File::create(dir.path().join("log")).expect("a file");
         command.args(line.split(' ')).current_dir(dir.path()).envs(PATIENT).env("NOTIFY_SOCKET", name);
-        command.stdin(Stdio::null()).stdout(log.try_clone().expect("a file")).stderr(log);
-        Self { child: command.spawn().expect("it runs"), socket, heard: String::new(), dir }
+        let process = Process::logged(command, dir.path().join("log")).expect("it runs");
+        Self { process, socket, heard: String::new(), dir }
     }
 
     /// Reads on to the next notification with this text.
@@ -57,7 +56,7 @@ impl Service {
     }
 
     fn log(&self) -> String {
-        std::fs::read_to_string(self.dir.path().join("log")).unwrap_or_default()
+        self.process.output()
     }
 
     fn logs(&self, text: &str) {
@@ -65,26 +64,10 @@ impl Service {
     }
 
     fn stops_on(&mut self, signal: Signal) {
-        kill_process(Pid::from_child(&self.child), signal).expect("our child");
+        self.process.signal(signal);
         self.notifies("STOPPING=1");
-        assert!(self.child.wait_in_time().expect("it exits").success(), "{}", self.log());
+        assert!(self.process.wait().success(), "{}", self.log());
     }
-}
-
-impl Drop for Service {
-    fn drop(&mut self) {
-        // Its children exit with it.
-        let _ = self.child.kill();
-        let _ = self.child.wait();
-    }
-}
-
-/// The lines of the reply to one command.
-fn ask(port: u16, command: &str) -> Vec<String> {
-    let mut stream = TcpStream::connect(("127.0.0.1", port)).expect("it listens");
-    stream.set_read_timeout(Some(LIMIT)).expect("a timeout");
-    stream.write_all(format!("{command}\r\nQUIT\r\n").as_bytes()).expect("it reads");
-    BufReader::new(stream).lines().map_while(Result::ok).collect()
 }
 
 fn admin(meta: u16, line: &str) -> String {
@@ -113,11 +96,11 @@ fn a_standalone_node_serves_once_it_is_ready_and_announces_a_stop_by_signal_or_b
         let line = format!("node --bind 127.0.0.1 --port {port} --dir data --appendonly yes");
         let mut node = Service::with(&line, is_abstract, &mut Command::new(BINARY));
         node.notifies("READY=1");
-        assert_eq!(ask(port, "SET key value")[0], "+OK");
+        assert_eq!(ask(port, "SET key value"), "+OK");
         if is_abstract {
             node.stops_on(Signal::TERM);
         } else {
-            ask(port, "SHUTDOWN");
+            Talk::to(port).say("SHUTDOWN");
             node.notifies("STOPPING=1");
         }
     }
@@ -138,8 +121,8 @@ fn a_node_of_a_cluster_is_ready_only_when_it_has_registered() {
     node.logs(" ready");
     assert!(admin(meta_port, "nodes").contains(&format!(":{port}")));
     let info = ask(port, "INFO server");
-    let worker = info.iter().find_map(|line| line.strip_prefix("process_id:")).expect("its process id");
-    assert!(has_notify_socket(&node.child.id().to_string()) && !has_notify_socket(worker));
+    let worker = info.split(' ').find_map(|field| field.strip_prefix("process_id:")).expect("its process id");
+    assert!(has_notify_socket(&node.process.pid().to_string()) && !has_notify_socket(worker));
     node.stops_on(Signal::TERM);
     meta.stops_on(Signal::TERM);
 }
@@ -167,7 +150,7 @@ fn dev_extends_the_timeout_while_its_nodes_load_and_is_ready_when_the_cluster_se
     assert!(!dev.heard.contains("READY"), "{}", dev.heard);
     drop(hang);
     dev.notifies("READY=1");
-    assert_eq!(ask(port, "SET key value")[0], "+OK");
+    assert_eq!(ask(port, "SET key value"), "+OK");
     let read = |name| std::fs::read_to_string(dev.dir.path().join("capstan-dev").join(name)).expect("a list");
     let children = read("pids") + &read("supervisors");
     let pids: Vec<&str> = children.lines().filter_map(|line| line.split(' ').nth(1)).collect();
@@ -184,13 +167,12 @@ fn a_stop_that_cannot_get_the_last_writes_to_the_disk_exits_with_1() {
         let line = format!("node --bind 127.0.0.1 --port {port} --dir home --appendonly {appendonly}");
         let mut node = Service::with(&line, false, Command::new(BINARY).env("CAPSTAN_DISK_AILS", "ails"));
         node.notifies("READY=1");
-        assert_eq!(ask(port, "SET first 1")[0], "+OK");
+        assert_eq!(ask(port, "SET first 1"), "+OK");
         std::fs::write(node.dir.path().join("home/ails"), how).expect("written");
         // In the second case memory has the only copy, and the first checkpoint fails.
         ask(port, "SET last 2");
         ask(port, "CONFIG SET appendonly yes");
-        kill_process(Pid::from_child(&node.child), Signal::TERM).expect("our child");
-        let (code, log) = (node.child.wait_in_time().expect("it exits").code(), node.log());
+        let (code, log) = (node.process.stop(Signal::TERM).code(), node.log());
         let last = log.lines().last().unwrap_or_default();
         assert!(
             code == Some(1) && last.contains("may lack the last writes") && last.contains(why),
@@ -207,11 +189,10 @@ fn dev_exits_with_1_if_a_node_could_not_get_the_last_writes_to_the_disk() {
     let line = format!("dev --port {port} --shards 1 --replicas 0 --meta 1");
     let mut dev = Service::with(&line, false, Command::new(BINARY).env("CAPSTAN_DISK_AILS", ails.path()));
     dev.notifies("READY=1");
-    assert_eq!(ask(port, "SET first 1")[0], "+OK");
+    assert_eq!(ask(port, "SET first 1"), "+OK");
     std::fs::write(ails.path(), "full").expect("written");
     ask(port, "SET last 2");
-    kill_process(Pid::from_child(&dev.child), Signal::INT).expect("our child");
-    let (code, log) = (dev.child.wait_in_time().expect("it exits").code(), dev.log());
+    let (code, log) = (dev.process.stop(Signal::INT).code(), dev.log());
     assert!(code == Some(1) && log.contains("may lack the last writes"), "{code:?}\n{log}");
 }
 
@@ -223,11 +204,11 @@ fn a_replica_that_sigint_stops_is_recorded_as_stopped_and_a_primary_is_not() {
     primary.notifies("READY=1");
     replica.notifies("READY=1");
     admin(meta_port, &format!("create 127.0.0.1:{first} 127.0.0.1:{second} --replicas 1 --yes"));
-    let is_listed = |port: u16| ask(first, "CLUSTER SLOTS").contains(&format!(":{port}"));
+    let is_listed = |port: u16| ask(first, "CLUSTER SLOTS").contains(&format!(" :{port} "));
     let history = || admin(meta_port, "history --json");
     let is_formed = || is_listed(second) && history().contains("raised the feature level");
     assert!(wait_until(LIMIT, is_formed), "{}", history());
-    if ask(second, "ROLE").contains(&"master".to_owned()) {
+    if ask(second, "ROLE").contains("master") {
         std::mem::swap(&mut primary, &mut replica);
     }
 

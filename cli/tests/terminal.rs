@@ -1,14 +1,15 @@
 //! What becomes of a node of a cluster when its terminal goes away.
 
-use capstan_tests::deadline::Deadline;
+use capstan_testkit::deadline::Deadline;
+use capstan_testkit::process::Process;
 use rustix::process::{Pid, Signal, kill_process_group};
 use std::io::{BufRead, BufReader, Read};
 use std::os::unix::process::CommandExt;
-use std::process::{Child, ChildStderr, Command, Stdio};
+use std::process::{ChildStderr, Command, Stdio};
 
 /// A supervisor and its worker, in a group of processes as a shell starts them. No meta server ever answers them.
 struct Node {
-    supervisor: Child,
+    supervisor: Process,
     log: BufReader<ChildStderr>,
     /// Ends every read of the log, and the wait for the process: the worker ends with its supervisor.
     _deadline: Deadline,
@@ -25,9 +26,9 @@ impl Node {
         command.args(["-c", &format!("{first} exec \"$0\" \"$@\""), env!("CARGO_BIN_EXE_capstan")]);
         command.args(["node", "--port", "0", "--bind", "127.0.0.1", "--meta", "127.0.0.1:1", "--dir"]);
         command.arg(folder.path()).env_remove("CAPSTAN_SECRET_FILE").process_group(0);
-        let mut supervisor = command.stderr(Stdio::piped()).spawn().expect("the binary runs");
-        let log = BufReader::new(supervisor.stderr.take().expect("a pipe"));
-        let mut node = Self { _deadline: Deadline::of(&supervisor), supervisor, log, _folder: folder };
+        let mut supervisor = Process::spawn(command.stderr(Stdio::piped())).expect("the binary runs");
+        let log = BufReader::new(supervisor.child.stderr.take().expect("a pipe"));
+        let mut node = Self { _deadline: Deadline::of(&supervisor.child), supervisor, log, _folder: folder };
         node.says("listening for peers");
         node
     }
@@ -39,16 +40,8 @@ impl Node {
     }
 
     fn terminal_is_closed(&self) {
-        let group = Pid::from_child(&self.supervisor);
+        let group = Pid::from_child(&self.supervisor.child);
         kill_process_group(group, Signal::HUP).expect("a group of ours");
-    }
-}
-
-impl Drop for Node {
-    fn drop(&mut self) {
-        // The worker notices, and ends.
-        let _ = self.supervisor.kill();
-        let _ = self.supervisor.wait();
     }
 }
 
@@ -58,13 +51,13 @@ fn a_worker_whose_terminal_is_closed_hears_of_it_from_its_supervisor_and_ends_in
     node.terminal_is_closed();
     node.says("told to stop (SIGTERM)");
     node.says("worker stopped");
-    assert!(node.supervisor.wait().expect("a child").success());
+    assert!(node.supervisor.wait().success());
 }
 
 #[test]
 fn a_node_that_was_started_with_nohup_outlives_its_terminal() {
     let node = Node::start("trap '' HUP;");
-    let status = std::fs::read_to_string(format!("/proc/{}/status", node.supervisor.id())).expect("it runs");
+    let status = std::fs::read_to_string(format!("/proc/{}/status", node.supervisor.pid())).expect("it runs");
     let ignored = status.lines().find_map(|line| line.strip_prefix("SigIgn:")).expect("a mask");
     let ignored = u64::from_str_radix(ignored.trim(), 16).expect("a mask");
     assert_eq!(ignored & 1, 1, "SIGHUP has a handler again: {status}");

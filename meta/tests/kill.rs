@@ -4,6 +4,7 @@
 //! Longer: `CAPSTAN_KILLS=250 cargo test -p capstan-meta --test kill`.
 
 use capstan_proto::env::{Clock, Disk, Op, RealClock, RealDisk, Store};
+use capstan_testkit::deadline::Deadline;
 use std::io::{BufRead, BufReader, Write};
 use std::path::Path;
 use std::process::{Command, Stdio};
@@ -72,6 +73,8 @@ fn what_was_durable_survives_kill_9() {
             .stdout(Stdio::piped())
             .spawn()
             .expect("a child");
+        // Ends a read that the child never answers.
+        let _deadline = Deadline::of(&child);
         let mut lines = BufReader::new(child.stdout.take().expect("piped")).lines();
         let mut durable = 0;
         // At a moment that differs from time to time: after some steps, in the middle of the next.

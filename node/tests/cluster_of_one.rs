@@ -2,6 +2,7 @@
 
 mod wire;
 
+use capstan_testkit::deadline::OutputInTime;
 use std::process::Command;
 use wire::{Node, Parts};
 
@@ -9,7 +10,7 @@ use wire::{Node, Parts};
 fn manager(node: &Node, verb: &str, more: &[&str]) -> (bool, String) {
     let mut command = Command::new("redis-cli");
     command.args(["--cluster", verb, &node.address.to_string()]).args(more);
-    let output = command.output().expect("redis-cli is installed");
+    let output = command.output_in_time().expect("redis-cli is installed");
     let text = String::from_utf8_lossy(&output.stdout).into_owned();
     (output.status.success(), text + &String::from_utf8_lossy(&output.stderr))
 }

@@ -383,7 +383,7 @@ fn who_goes_from_lane_to_lane_has_let_go_of_one_before_it_waits_for_the_next() {
             let _ = visits.send(());
             assert!(data.visit(1).is_some());
         });
-        assert_eq!(visited.recv(), Ok(()));
+        assert_eq!(visited.recv_timeout(capstan_testkit::wait::LIMIT), Ok(()));
         wait_until("the first lane is free again", || lanes.try_lock(0).is_some());
         drop(next);
     });

@@ -3,6 +3,7 @@
 //! A power cut leaves what the kernel had handed to the device, and drops the page cache and the open transaction of ext4's
 //! journal. A drive's own cache is not imitated: what was handed over and not flushed stays.
 
+use capstan_tests::deadline::WaitInTime;
 use std::path::{Path, PathBuf};
 use std::process::Command;
 
@@ -18,13 +19,18 @@ pub(crate) fn apart(story: impl FnOnce()) {
             let mut again = Command::new("unshare");
             again.arg("--mount").arg(std::env::current_exe().expect("this program")).env(ASKED, WITHIN);
             again.args(["--exact", "--nocapture", std::thread::current().name().expect("a test")]);
-            assert!(again.status().expect("unshare").success());
+            assert!(again.spawn().expect("unshare").wait_in_time().expect("it ends").success());
         }
     }
 }
 
 fn run(script: &str, path: &Path) {
-    let ended = Command::new("sh").args(["-ec", script]).arg(path).status().expect("a shell");
+    let ended = Command::new("sh")
+        .args(["-ec", script])
+        .arg(path)
+        .spawn()
+        .and_then(|mut it| it.wait_in_time())
+        .expect("a shell");
     assert!(ended.success() || std::thread::panicking(), "{script}");
 }
 

@@ -2,7 +2,8 @@
 
 use crate::stage::Outcome;
 use capstan_proto::rules::{Rule, Rules};
-use std::process::{Command, Stdio};
+use capstan_tests::deadline::OutputInTime;
+use std::process::Command;
 use std::sync::Mutex;
 use std::sync::atomic::{AtomicBool, Ordering};
 
@@ -47,12 +48,12 @@ impl Scenario {
     /// Runs one seed.
     pub(crate) fn one(self, seed: u64, without: Option<u8>) -> Outcome {
         let mut command = Command::new(std::env::current_exe().expect("this binary"));
-        command.args(["--exact", self.0, "--nocapture", "--test-threads", "1"]).stdin(Stdio::null());
+        command.args(["--exact", self.0, "--nocapture", "--test-threads", "1"]);
         command.env(SEED, seed.to_string()).env(CHILD, "1").env_remove(WITHOUT);
         if let Some(rule) = without {
             command.env(WITHOUT, rule.to_string());
         }
-        let output = command.output().expect("this binary runs again");
+        let output = command.output_in_time().expect("this binary runs again");
         let text = String::from_utf8_lossy(&output.stdout);
         let line = text.lines().find_map(|line| line.strip_prefix(MARK));
         let line = line.unwrap_or_else(|| {

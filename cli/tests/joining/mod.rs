@@ -2,9 +2,8 @@
 
 use crate::servers::Servers;
 use crate::{addresses, list, node, text};
+use capstan_testkit::wire::Wire;
 use serde_json::Value;
-use std::io::{BufRead, BufReader, Write};
-use std::net::TcpStream;
 
 const KEYS: usize = 300;
 
@@ -23,10 +22,11 @@ fn is_refused(servers: &Servers, line: &str, why: &str) {
 
 /// Sends commands on one connection; none may fail.
 fn send(address: &str, commands: &[&str]) {
-    let mut stream = TcpStream::connect(address).expect("it listens");
-    stream.write_all(format!("{}\r\nQUIT\r\n", commands.join("\r\n")).as_bytes()).expect("it reads");
-    let replies = Vec::from_iter(BufReader::new(stream).lines().map_while(Result::ok));
-    assert!(replies.len() > commands.len() && !replies.iter().any(|it| it.starts_with('-')), "{replies:?}");
+    let mut wire = Wire::connect(address.parse().expect("an address")).expect("it listens");
+    for command in commands {
+        let reply = wire.tell(command).expect("it answers");
+        assert!(!reply.starts_with('-'), "{command}: {reply}");
+    }
 }
 
 /// A server runs alone, gets keys and these commands, and stops.
