@@ -70,6 +70,11 @@ impl Service {
     }
 }
 
+/// Returns when the node has answered, or has closed the connection instead.
+fn send(port: u16, line: &str) {
+    let _ = Talk::to(port).0.tell(line);
+}
+
 fn admin(meta: u16, line: &str) -> String {
     let mut command = Command::new(BINARY);
     command.args(line.split(' ')).arg(format!("--meta=127.0.0.1:{meta}"));
@@ -100,7 +105,7 @@ fn a_standalone_node_serves_once_it_is_ready_and_announces_a_stop_by_signal_or_b
         if is_abstract {
             node.stops_on(Signal::TERM);
         } else {
-            Talk::to(port).say("SHUTDOWN");
+            send(port, "SHUTDOWN");
             node.notifies("STOPPING=1");
         }
     }
@@ -170,8 +175,8 @@ fn a_stop_that_cannot_get_the_last_writes_to_the_disk_exits_with_1() {
         assert_eq!(ask(port, "SET first 1"), "+OK");
         std::fs::write(node.dir.path().join("home/ails"), how).expect("written");
         // In the second case memory has the only copy, and the first checkpoint fails.
-        ask(port, "SET last 2");
-        ask(port, "CONFIG SET appendonly yes");
+        send(port, "SET last 2");
+        send(port, "CONFIG SET appendonly yes");
         let (code, log) = (node.process.stop(Signal::TERM).code(), node.log());
         let last = log.lines().last().unwrap_or_default();
         assert!(
@@ -191,7 +196,7 @@ fn dev_exits_with_1_if_a_node_could_not_get_the_last_writes_to_the_disk() {
     dev.notifies("READY=1");
     assert_eq!(ask(port, "SET first 1"), "+OK");
     std::fs::write(ails.path(), "full").expect("written");
-    ask(port, "SET last 2");
+    send(port, "SET last 2");
     let (code, log) = (dev.process.stop(Signal::INT).code(), dev.log());
     assert!(code == Some(1) && log.contains("may lack the last writes"), "{code:?}\n{log}");
 }
