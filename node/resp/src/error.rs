@@ -86,8 +86,10 @@ pub enum Error {
         /// And at which port.
         port: u16,
     },
-    /// Try the same again in a moment.
+    /// Only some of the keys are here: try the same again in a moment.
     TryAgain,
+    /// The slot has been held for too long. It reads as [`Self::TryAgain`], but says nothing of any key.
+    StillHeld,
     /// The cluster as a whole does not serve.
     ClusterDown,
     /// The cluster serves reads only.
@@ -174,7 +176,7 @@ impl Error {
             Self::NoReplicas => "NOREPLICAS Not enough good replicas to write.",
             Self::OutOfMemory => "OOM command not allowed when used memory > 'maxmemory'.",
             Self::CrossSlot => "CROSSSLOT Keys in request don't hash to the same slot",
-            Self::TryAgain => "TRYAGAIN Multiple keys request during rehashing of slot",
+            Self::TryAgain | Self::StillHeld => "TRYAGAIN Multiple keys request during rehashing of slot",
             Self::ClusterDown => "CLUSTERDOWN The cluster is down",
             Self::ClusterDownReadsOnly => "CLUSTERDOWN The cluster is down and only accepts read commands",
             Self::SlotNotServed => "CLUSTERDOWN Hash slot not served",

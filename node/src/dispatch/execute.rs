@@ -20,7 +20,6 @@ use crate::resp::{Error, Reply};
 use crate::store::log::take_logged;
 use crate::store::moving::Way;
 use crate::store::{Access, Data, Locked, Patience};
-use crate::view::hold::{self, Until};
 use std::sync::Arc;
 use tokio::sync::Semaphore;
 
@@ -126,7 +125,8 @@ pub(super) fn one(
         }
         Err(Refused::Error(error)) => {
             call::refuse(core, session, out, call.command, &error);
-            core.log.in_sync().is_strict() && tells_of_a_key(core, &error, runner.now)
+            // These two say that a key is missing (I8).
+            core.log.in_sync().is_strict() && matches!(error, Error::Ask { .. } | Error::TryAgain)
         }
     };
     // It holds for a whole transaction, too.
@@ -141,14 +141,6 @@ pub(super) fn one(
         session.reply = reply;
     }
     Ok(under_lease)
-}
-
-/// Whether a refusal says that a key is missing (I8). The TRYAGAIN of a hand-over that lasts too long does not, and has no lease.
-#[cold]
-fn tells_of_a_key(core: &NodeCore, error: &Error, now: Now) -> bool {
-    matches!(error, Error::Ask { .. })
-        || matches!(error, Error::TryAgain)
-            && !matches!(core.hold.patience(now.boot), hold::Patience::Over(Until::HandedOver(_)))
 }
 
 /// Whether a command's reply rests on the lease. A replica's reads, and INFO of a node without a lease, rest on none.

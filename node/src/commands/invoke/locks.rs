@@ -180,7 +180,7 @@ pub(crate) fn not_now(core: &NodeCore, now: Now, slot: Option<Slot>) -> Refused 
         hold::Patience::Wait => Refused::Stop(Stop::Held),
         hold::Patience::Over(
             hold::Until::HandedOver(_) | hold::Until::Migrated(_) | hold::Until::Gathered(_),
-        ) => Error::TryAgain.into(),
+        ) => Error::StillHeld.into(),
         hold::Patience::Over(hold::Until::FirstLease) | hold::Patience::NoHold => Error::ClusterDown.into(),
     }
 }

@@ -320,7 +320,7 @@ fn in_script(refused: Refused) -> Error {
             Error::err("Script attempted to execute a command while the cluster is down")
         }
         Refused::Error(Error::SlotNotServed) => Error::err("Script attempted to access a slot not served"),
-        Refused::Error(Error::TryAgain) | Refused::Stop(_) => {
+        Refused::Error(Error::TryAgain | Error::StillHeld) | Refused::Stop(_) => {
             Error::err("Script attempted to access undeclared keys during rehashing of the slot")
         }
         Refused::Error(error) => error,

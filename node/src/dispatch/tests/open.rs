@@ -1,8 +1,10 @@
 //! Slots whose keys are on their way one by one: Redis' decision order, seen by a client.
 
 use super::*;
-use crate::view::samples::{cluster, node, seen_by};
-use capstan_proto::migration::Mark;
+use crate::log::in_sync::Orders;
+use crate::view::samples::{cluster, life, node, seen_by, set, shard};
+use capstan_proto::migration::{Mark, MigrationId};
+use capstan_proto::slot::SlotRange;
 use capstan_proto::topology::Row;
 
 /// Node 1 of a cluster, which gives the slot of `{bar}` to node 2 and gets that of `{foo}` from there. `{bar}1` is still here,
@@ -32,6 +34,36 @@ fn the_owner_serves_what_it_has_and_sends_on_for_what_it_has_not() {
     assert_eq!(bench.say("GET {bar}2\nSET {bar}2 x\nMGET {bar}2 {bar}3\n"), ASK.repeat(3));
     assert_eq!(bench.say("MGET {bar}1 {bar}2\n"), SPLIT);
     assert_eq!(bench.say("DEL {bar}1\nGET {bar}1\n"), format!(":1\r\n{ASK}"));
+}
+
+#[tokio::test]
+async fn a_strict_refusal_rests_on_the_lease_only_if_it_tells_of_a_key() {
+    let (mut bench, mut topology) = (open(), cluster());
+    set(&mut topology, "write-safety", "strict");
+    bench.core.log.follow_in_sync(Orders::of(&topology, node(1), life(1)));
+    let ask = |bench: &mut Bench, line: &str| {
+        bench.arrive(line.as_bytes());
+        let (reply, _, ran) = bench.run();
+        (reply, ran.under_lease)
+    };
+    assert_eq!(ask(&mut bench, "GET {bar}2\n"), (ASK.into(), true));
+    assert_eq!(ask(&mut bench, "MGET {bar}1 {bar}2\n"), (SPLIT.into(), true));
+
+    // Cut off in the middle of a hold, the node has lost its lease, and must not count as serving.
+    bench.core.lanes.set_access(|_| Access::Held);
+    bench.core.serving.set_until(Boot(0));
+    let (slot, attempt) = (Slot::of_key(b"bar"), AttemptId(1));
+    let migration = MigrationId { source: shard(1), attempt };
+    for until in [Until::Migrated(migration), Until::Gathered(1), Until::HandedOver(attempt)] {
+        bench.core.hold.begin_slots(
+            Boot(0),
+            Duration::ZERO,
+            until,
+            [SlotRange { first: slot, last: slot }].into(),
+        );
+        assert_eq!(ask(&mut bench, "GET {bar}1\n"), (SPLIT.into(), false), "{until:?}");
+        bench.core.hold.end(until);
+    }
 }
 
 #[test]
