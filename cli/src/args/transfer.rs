@@ -84,6 +84,9 @@ pub(crate) struct ImportArgs {
     /// What to do with a key that the target already has
     #[arg(long, value_enum, value_name = "RULE", default_value = "stop")]
     pub(crate) on_conflict: Conflict,
+    /// Go on although other clients write to the target; what they write to imported keys may be overwritten
+    #[arg(long)]
+    pub(crate) allow_target_writes: bool,
     /// How to read the source
     #[arg(long, value_enum, default_value = "auto")]
     pub(crate) method: Method,

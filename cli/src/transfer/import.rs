@@ -45,6 +45,7 @@ fn options(args: &ImportArgs) -> Result<Options, Ended> {
             (false, true) => Until::CaughtUp,
             (false, false) => Until::Interrupted,
         },
+        allows_target_writes: args.allow_target_writes,
         skips_unsupported: args.skip_unsupported,
         copies_functions: !args.no_functions,
         copies_users: !args.no_users,

@@ -1,6 +1,6 @@
 //! An import notices when either side has lost data or its role, and does not report a complete copy then.
 
-use super::{CUTOVER, Job, ask, redis, run};
+use super::{ALLOW, CUTOVER, Job, ask, redis, run};
 use capstan_tests::dev::{DevCluster, Shape};
 use capstan_tests::process::capstan_node;
 use capstan_tests::source::await_reply;
@@ -40,9 +40,48 @@ fn a_failover_of_the_target_is_noticed_although_no_process_restarts() {
             });
             await_reply(primary, "INFO replication", "role:slave").expect("a demotion");
         }
-        job.import(&["--once"]);
+        job.refused(&["--once"], ALLOW);
+        assert_eq!(job.compare(&[], 1)["target_keys"], 1, "a client may have deleted the key");
+        job.import(&["--once", ALLOW]);
         assert_eq!(job.compare(&[], 0)["target_keys"], 2);
     }
+}
+
+#[test]
+fn an_import_that_outlives_the_switch_undoes_no_write_of_the_clients() {
+    for (method, at_source) in [("psync", "PING"), ("psync", "FLUSHALL"), ("scan", "PING")] {
+        let Some(source) = redis(&[]) else { return };
+        let target = capstan_node(&[]).expect("a node");
+        run(&source, "MSET changed old deleted old same old");
+        let (job, args) = (Job::new(source.address(), target.address()), ["--method", method]);
+        let mut import = job.start(&args);
+        import.event(if method == "scan" { "done" } else { "in_sync" }, "");
+        run(&target, "SET changed new; DEL deleted");
+        run(&source, at_source);
+        assert_eq!(import.exits_with((method == "psync").into()).contains(ALLOW), method == "psync");
+        run(&source, "PEXPIRE changed 1");
+        job.refused(&args, "clients may have written to the target");
+        job.refused(&CUTOVER, "clients may have written to the target");
+        let found = ["GET changed", "EXISTS deleted", "GET same"].map(|line| run(&target, line));
+        assert_eq!(found, ["new", ":0", "old"], "{method}, {at_source}");
+        job.import(&["--method", method, "--once", ALLOW]);
+        assert_eq!(run(&target, "EXISTS changed"), ":0");
+    }
+}
+
+#[test]
+fn a_target_that_no_client_has_written_to_is_filled_again_after_a_restart() {
+    let Some(source) = redis(&[]) else { return };
+    let mut target = DevCluster::start(Shape { shards: 1, replicas: 0, meta: 1 }, &[]).expect("a cluster");
+    run(&source, "MSET a 1 b 2");
+    let job = Job::new(source.address(), target.nodes()[0]);
+    let mut import = job.start(&[]);
+    import.event("in_sync", "");
+    await_reply(target.nodes()[0], "GET a", "1").expect("a reader is no writer");
+    target.stop().and_then(|()| target.restart()).expect("it restarts");
+    import.event("notice", "copying all keys again");
+    run(&source, "SET c 3");
+    await_reply(target.nodes()[0], "GET c", "3").expect("the import goes on");
 }
 
 #[test]

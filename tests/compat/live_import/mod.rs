@@ -17,6 +17,7 @@ use std::time::Duration;
 
 /// A busy machine must not make a cutover give up.
 const CUTOVER: [&str; 3] = ["--cutover", "--max-pause", "30000"];
+const ALLOW: &str = "--allow-target-writes";
 
 /// Debian's Redis, which sends its snapshot without delay.
 fn redis(settings: &[&str]) -> Option<Server> {

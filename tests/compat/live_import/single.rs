@@ -1,6 +1,6 @@
 //! Imports from one server: ownership of keys, interruptions, permissions, and the cutover.
 
-use super::{CUTOVER, Job, ask, redis, run};
+use super::{ALLOW, CUTOVER, Job, ask, redis, run};
 use capstan_tests::admin;
 use capstan_tests::dev::{DevCluster, Shape};
 use capstan_tests::newer::Newer;
@@ -106,7 +106,8 @@ fn a_second_snapshot_deletes_what_the_source_lost_meanwhile() {
     run(&target, "SET own 1");
     run(&source, "DEL gone");
     (0..300).for_each(|_| _ = run(&source, &format!("SET stays {}", "x".repeat(1000))));
-    let counters = job.import(&["--once"]);
+    job.refused(&["--once"], ALLOW);
+    let counters = job.import(&["--once", ALLOW]);
     assert_eq!((&counters["full_syncs"], &counters["deleted"]), (&1.into(), &1.into()));
     assert_eq!(run(&target, "DEL own"), ":1");
     job.compare(&[], 0);

@@ -6,6 +6,7 @@
 use super::backlog::Work;
 use super::large::Anchor;
 use super::target::Target;
+use super::usage::Usage;
 use super::{Phase, Shared, functions, snapshot, state};
 use crate::client::{Client, Retries};
 use crate::selection::Key;
@@ -26,6 +27,7 @@ pub(super) struct Copier {
     pub(super) source: Client,
     /// The run ids and replication ids of the source's primaries when they were last checked.
     pub(super) source_ids: BTreeSet<String>,
+    pub(super) usage: Usage,
     pub(super) fetcher: Fetcher,
     pub(super) target: Target,
     pub(super) anchors: HashMap<Key, Anchor>,

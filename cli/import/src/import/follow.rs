@@ -103,7 +103,7 @@ impl Follower {
             progress.pending = (work.changed.len() + work.replays.len()) as u64;
         }
         self.is_all_unconfirmed |= !work.rescan.is_empty() || work.sweep;
-        let keys = self.copier.apply(work).await?;
+        let keys = self.apply(work).await?;
         if self.unconfirmed.len() + keys.len() > UNCONFIRMED_MAX {
             self.is_all_unconfirmed = true;
         } else {
@@ -112,6 +112,32 @@ impl Follower {
         self.checkpoint.positions = positions;
         shared.progress.lock().phase = if self.has_caught_up { Phase::Following } else { Phase::Receiving };
         Ok(is_complete)
+    }
+
+    async fn apply(&mut self, work: Work) -> Result<Vec<Key>> {
+        // This may overwrite every key, so the last check is not recent enough.
+        if work.is_bulk() && self.copier.usage.was_complete {
+            let (runs, _) = self.target_runs().await?;
+            self.check_usage(&runs).await?;
+        }
+        if !self.copier.anchors.is_empty() && !self.saved.1.usage.may_replay {
+            self.save().await?;
+        }
+        self.copier.apply(work).await
+    }
+
+    /// Fails if clients have begun to write to the target.
+    async fn check_usage(&mut self, runs: &Runs) -> Result<()> {
+        let known = &mut self.checkpoint.target_runs;
+        self.copier.usage.observe(known, runs);
+        // The rest of each run stays, since the next check must still find a loss.
+        for (node, old) in known {
+            old.writes = runs.get(node).filter(|run| run.id == old.id).map_or(old.writes, |run| run.writes);
+        }
+        match self.copier.usage.check(&self.copier.shared.options) {
+            Ok(()) => Ok(()),
+            refusal => self.end().await.and(refusal),
+        }
     }
 
     fn confirm(&mut self, work: &mut Work, is_complete: bool) {
@@ -139,11 +165,14 @@ impl Follower {
     /// Returns whether the target still has what was written to it. If not, everything is copied again.
     async fn check_target(&mut self) -> Result<bool> {
         let (runs, has_lost) = self.target_runs().await?;
+        self.check_usage(&runs).await?;
         if has_lost {
             let notice = "a primary of the target was restarted, replaced or flushed, and may have lost writes; copying all keys again";
             self.copier.shared.notice(notice.into());
             self.is_all_unconfirmed = true;
             self.copier.apply(Work::whole_copy()).await?;
+            // What the lost primary has executed is never counted.
+            self.copier.usage.replays = 0;
         }
         self.checkpoint.target_runs = runs;
         Ok(!has_lost)
@@ -152,14 +181,23 @@ impl Follower {
     /// Copies everything with SCAN, and again for as long as the target may have lost writes.
     pub(super) async fn scan(&mut self) -> Result<()> {
         if self.check_target().await? {
-            self.copier.apply(Work::whole_copy()).await?;
+            self.apply(Work::whole_copy()).await?;
         }
         while !self.check_target().await? {}
+        self.copier.usage.was_complete = true;
         self.save().await
     }
 
-    pub(super) async fn save(&mut self) -> Result<()> {
+    /// Stores the checkpoint of a run that sends nothing more.
+    pub(super) async fn end(&mut self) -> Result<()> {
+        self.copier.anchors.clear();
+        self.save().await
+    }
+
+    async fn save(&mut self) -> Result<()> {
         self.checkpoint.source_ids.clone_from(&self.copier.source_ids);
+        self.checkpoint.usage = self.copier.usage;
+        self.checkpoint.usage.may_replay = !self.copier.anchors.is_empty();
         if self.checkpoint != self.saved.1 {
             self.copier.target.state.save(&self.checkpoint).await?;
         }
@@ -175,6 +213,7 @@ impl Follower {
         let is_first = is_complete && !self.has_caught_up;
         if is_first || now().since(self.saved.0) >= CHECKPOINT_EVERY {
             is_complete &= self.check_target().await?;
+            self.copier.usage.was_complete |= is_complete;
             self.save().await?;
         }
         if is_complete {

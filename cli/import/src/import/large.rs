@@ -66,6 +66,7 @@ impl Copier {
                 (Request::new(selection.target_db(key.db), &key.name, command), key)
             })
             .unzip();
+        self.usage.replays += requests.len() as u64;
         let mut replayed = 0;
         for (result, key) in self.target.client.run_once(&requests).await.into_iter().zip(keys) {
             match result {

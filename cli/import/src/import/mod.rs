@@ -15,6 +15,7 @@ mod snapshot;
 mod state;
 mod sweep;
 mod target;
+mod usage;
 mod users;
 mod watch;
 
@@ -29,7 +30,7 @@ use link::Ended;
 use parking_lot::Mutex;
 use serde::Serialize;
 use state::{Checkpoint, State};
-use std::collections::{BTreeMap, HashMap};
+use std::collections::HashMap;
 use std::path::PathBuf;
 use std::sync::Arc;
 use std::time::Duration;
@@ -103,6 +104,8 @@ pub struct Options {
     pub conflict: Conflict,
     /// When to end.
     pub until: Until,
+    /// Whether it goes on although clients write to the target.
+    pub allows_target_writes: bool,
     /// Whether a value that the target cannot store is left out instead of ending the import.
     pub skips_unsupported: bool,
     /// Whether function libraries are copied.
@@ -303,7 +306,7 @@ impl Import {
         if let Some(saved) = &saved {
             self.check(saved).await?;
         }
-        let Self { options, mut source, target, progress, .. } = self;
+        let Self { options, mut source, target, progress, survey } = self;
         let mut checkpoint = saved.unwrap_or_default();
         (checkpoint.source, checkpoint.target) =
             (options.source.address.clone(), options.target.address.clone());
@@ -319,16 +322,20 @@ impl Import {
         let backlog = Mutex::new(Backlog { positions, inherited, ..Backlog::default() });
         let (has_resumed, received) = (!state.owns_nothing(), Notify::new());
         let shared = Arc::new(Shared { options, has_resumed, backlog, received, progress, on_event });
-        let mut target = Target::new(target, state, shared.clone());
-        if checkpoint.target_runs.is_empty() {
-            checkpoint.target_runs = target.runs(&BTreeMap::new()).await?.0;
+        let mut target = Target::new(target, state, shared.clone()).await?;
+        let (runs, has_lost) = target.runs(&checkpoint.target_runs).await?;
+        checkpoint.usage.resume([&checkpoint.target_runs, &runs], survey.target_keys, has_lost);
+        if !has_lost {
+            checkpoint.target_runs = runs;
         }
         target.state.save(&checkpoint).await?;
+        checkpoint.usage.check(&shared.options)?;
         let (fetcher, anchors) = (Fetcher::new(&mut source).await?, HashMap::new());
         let copier = Copier {
             shared: shared.clone(),
             source,
             source_ids: checkpoint.source_ids.clone(),
+            usage: checkpoint.usage,
             fetcher,
             target,
             anchors,
@@ -356,7 +363,7 @@ async fn transfer(
     }
     if shared.options.method != Method::Scan {
         match replicate(shared, follower, stop).await {
-            Ok(Outcome::Interrupted) => return follower.save().await.map(|()| Outcome::Interrupted),
+            Ok(Outcome::Interrupted) => return follower.end().await.map(|()| Outcome::Interrupted),
             Ok(outcome) => return Ok(outcome),
             Err(Ended::Failed(error)) => return Err(error),
             Err(Ended::Forbidden(why)) => match (shared.options.method, shared.options.until) {
@@ -396,7 +403,10 @@ async fn replicate(
                 Until::Interrupted => loop {
                     follower.catch_up().await?;
                 },
-                Until::CaughtUp => follower.complete().await,
+                Until::CaughtUp => {
+                    follower.complete().await?;
+                    follower.end().await
+                }
                 Until::Cutover(_) => {
                     tokio::time::sleep(if attempt == 0 { Duration::ZERO } else { CUTOVER_RETRY }).await;
                     follower.approach().await

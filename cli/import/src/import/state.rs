@@ -4,6 +4,7 @@
 //! target, so that it never overwrites or deletes another key by accident. `finished` marks a cutover.
 
 use super::backlog::Positions;
+use super::usage::Usage;
 use crate::{Error, Result, Selection};
 use capstan_proto::env::{Random, RealRandom};
 use serde::{Deserialize, Serialize};
@@ -53,6 +54,8 @@ pub(super) struct Checkpoint {
     /// The run ids and replication ids of the source's primaries.
     pub(super) source_ids: BTreeSet<String>,
     pub(super) target_runs: Runs,
+    #[serde(default)]
+    pub(super) usage: Usage,
 }
 
 /// What shows whether a primary of the target still has the writes that it acknowledged.
@@ -63,6 +66,9 @@ pub(super) struct Run {
     pub(super) flushes: Vec<u64>,
     pub(super) epoch: u64,
     pub(super) slots: usize,
+    /// How many write commands it has executed, other than those that copy keys.
+    #[serde(default)]
+    pub(super) writes: u64,
 }
 
 impl Run {

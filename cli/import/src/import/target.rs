@@ -1,6 +1,7 @@
 //! Writes whole keys to the target, by the rule for conflicts. Every write is idempotent.
 
 use super::state::{Id, Run, Runs, State};
+use super::usage::WriteCommands;
 use super::{Conflict, Shared};
 use crate::client::{Client, Pipeline, Request, accepted};
 use crate::resp::{self, Reply};
@@ -21,6 +22,7 @@ pub(super) struct Target {
     shared: Arc<Shared>,
     /// Keys that were left out, so that each is counted once.
     left_out: HashSet<Id>,
+    write_commands: WriteCommands,
 }
 
 fn id(key: &Key) -> Id {
@@ -34,8 +36,12 @@ fn calls(info: &str, command: &str) -> u64 {
 }
 
 impl Target {
-    pub(super) fn new(client: Client, state: State, shared: Arc<Shared>) -> Self {
-        Self { client, state, shared, left_out: HashSet::new() }
+    pub(super) async fn new(mut client: Client, state: State, shared: Arc<Shared>) -> Result<Self> {
+        let write_commands = WriteCommands::of(&mut client).await?;
+        if !write_commands.are_known() {
+            shared.notice("the target refuses ACL CAT, so the import cannot notice that clients switch to it; end it when they do".into());
+        }
+        Ok(Self { client, state, shared, left_out: HashSet::new(), write_commands })
     }
 
     pub(super) fn owns(&self, key: &Key) -> bool {
@@ -173,7 +179,7 @@ impl Target {
             let id = resp::field(&info, "run_id").unwrap_or_default().to_owned();
             let flushes = FLUSHES.iter().map(|command| calls(&info, command)).collect();
             let (epoch, slots) = self.client.layout.share(&node);
-            runs.insert(node, Run { id, flushes, epoch, slots });
+            runs.insert(node, Run { id, flushes, epoch, slots, writes: self.write_commands.calls(&info) });
         }
         let has_lost = known.iter().any(|(node, old)| !runs.get(node).is_some_and(|run| run.continues(old)));
         Ok((runs, has_lost))

@@ -1,0 +1,136 @@
+//! Notices that clients write to the target, so that an import which outlives their switch does not copy old data over theirs.
+//!
+//! Only a cutover marks the switch. Without one, the sign is a write command in the target's INFO that the import did not send.
+
+use super::Options;
+use super::state::Runs;
+use crate::client::Client;
+use crate::{Error, Result, resp};
+use serde::{Deserialize, Serialize};
+use std::collections::BTreeSet;
+
+/// The writes of an import, and of a slot migration at the target.
+const NOT_OF_CLIENTS: [&str; 4] = ["restore", "unlink", "migrate", "restore-asking"];
+
+/// The commands by which clients change keys at a server.
+pub(super) struct WriteCommands(BTreeSet<String>);
+
+impl WriteCommands {
+    /// There are none if the server refuses to tell.
+    pub(super) async fn of(client: &mut Client) -> Result<Self> {
+        let (node, command) =
+            (client.layout.serving().into_iter().next(), resp::encode(&["ACL", "CAT", "write"]));
+        let reply = client.call(&node.unwrap_or_default(), 0, &command).await?;
+        let is_of_clients =
+            |name: &String| !NOT_OF_CLIENTS.contains(&&**name) && !name.starts_with("function");
+        Ok(Self(reply.items().iter().map(resp::Reply::text).filter(is_of_clients).collect()))
+    }
+
+    pub(super) fn are_known(&self) -> bool {
+        !self.0.is_empty()
+    }
+
+    /// How often a server has executed them, by its INFO.
+    pub(super) fn calls(&self, info: &str) -> u64 {
+        let calls = info.lines().filter_map(|line| {
+            let (name, stats) = line.strip_prefix("cmdstat_")?.split_once(":calls=")?;
+            stats.split(',').next().filter(|_| self.0.contains(name))?.parse().ok()
+        });
+        calls.fold(0, u64::saturating_add)
+    }
+}
+
+/// What is known of the target's clients. It is part of the checkpoint.
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub(super) struct Usage {
+    /// The target has been complete once. No client has switched before that.
+    pub(super) was_complete: bool,
+    /// Commands that were replayed on large keys, and that no look has counted yet. INFO does not tell them from those of clients.
+    pub(super) replays: u64,
+    /// The run that stored this may have replayed more.
+    pub(super) may_replay: bool,
+    /// Clients may have written since the target was complete.
+    is_in_use: bool,
+}
+
+impl Usage {
+    /// Compares two looks at the target's primaries.
+    pub(super) fn observe(&mut self, before: &Runs, now: &Runs) {
+        let grown = now.iter().filter_map(|(node, run)| {
+            before.get(node).filter(|old| old.id == run.id).map(|old| run.writes.saturating_sub(old.writes))
+        });
+        let writes = grown.fold(0, u64::saturating_add);
+        self.is_in_use |= self.was_complete && writes > self.replays;
+        self.replays = self.replays.saturating_sub(writes);
+    }
+
+    /// Begins a run. A primary that `has_lost` writes since the last run has lost their count too.
+    pub(super) fn resume(&mut self, [before, now]: [&Runs; 2], target_keys: u64, has_lost: bool) {
+        if !self.may_replay {
+            self.observe(before, now);
+        }
+        let is_in_use = self.is_in_use || self.was_complete && has_lost;
+        *self = match target_keys {
+            0 => Self::default(),
+            _ => Self { was_complete: self.was_complete, is_in_use, ..Self::default() },
+        };
+    }
+
+    /// Fails if the import might destroy what clients have written.
+    pub(super) fn check(self, options: &Options) -> Result<()> {
+        if !self.is_in_use || options.allows_target_writes {
+            return Ok(());
+        }
+        Err(Error::Refused(
+            "clients may have written to the target since it was in sync, and the import has stopped so that their writes stay. \
+             If they have switched to the target, the import is over. Otherwise run it again with --allow-target-writes"
+                .into(),
+        ))
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::super::state::Run;
+    use super::*;
+
+    const COMPLETE: Usage = Usage { was_complete: true, replays: 0, may_replay: false, is_in_use: false };
+
+    fn runs(id: &str, writes: u64) -> Runs {
+        Runs::from([("node".into(), Run { id: id.into(), flushes: Vec::new(), epoch: 1, slots: 1, writes })])
+    }
+
+    #[test]
+    fn only_writes_of_others_to_a_complete_target_count() {
+        let finds = |mut usage: Usage, now| {
+            usage.observe(&runs("a", 5), &now);
+            usage.is_in_use
+        };
+        assert!(finds(COMPLETE, runs("a", 6)));
+        assert!(!finds(COMPLETE, runs("a", 5)) && !finds(COMPLETE, runs("b", 6)));
+        assert!(!finds(Usage::default(), runs("a", 6)));
+        let replaying = Usage { replays: 2, ..COMPLETE };
+        assert!(!finds(replaying, runs("a", 7)) && finds(replaying, runs("a", 8)));
+    }
+
+    #[test]
+    fn a_run_begins_with_what_has_happened_since_the_last_one() {
+        let finds = |mut usage: Usage, writes, keys, has_lost| {
+            usage.resume([&runs("a", 5), &runs("a", writes)], keys, has_lost);
+            usage.is_in_use
+        };
+        assert!(finds(COMPLETE, 6, 1, false) && finds(COMPLETE, 5, 1, true));
+        assert!(!finds(COMPLETE, 5, 1, false));
+        assert!(!finds(COMPLETE, 6, 0, true), "an empty target has nothing to lose");
+        assert!(
+            !finds(Usage { may_replay: true, ..COMPLETE }, 6, 1, false),
+            "it was killed between two replays"
+        );
+    }
+
+    #[test]
+    fn calls_are_added_up_for_write_commands() {
+        let info = "cmdstat_set:calls=3,usec=1\r\ncmdstat_get:calls=9,usec=1\r\ncmdstat_xgroup|create:calls=1,usec=2\r\n";
+        assert_eq!(WriteCommands(["set", "xgroup|create"].map(String::from).into()).calls(info), 4);
+    }
+}
