@@ -4,6 +4,7 @@ use super::{client, is_refused, run, started};
 use crate::servers::Servers;
 use crate::{addresses, list, text};
 use capstan_testkit::talk::key_in;
+use capstan_testkit::wire::encode;
 use std::path::PathBuf;
 
 const HOST: &str = "127.0.0.1";
@@ -229,6 +230,26 @@ fn imported_keys_outlast_moves_and_closed_slots_and_repair_brings_them_home() {
     assert_eq!(shards.held(3), keys().len());
     run(&shards.servers, "repair --yes");
     assert_eq!((shards.wrong(), shards.held(3), shards.each("EXISTS KEY")), (Vec::new(), 0, keys().len()));
+}
+
+#[test]
+fn a_backup_warns_of_unexplained_keys_and_a_restore_leaves_none_behind() {
+    let (mut shards, folder) = (Shards::of(&[0, 1]), tempfile::tempdir().expect("a folder"));
+    let (dir, backup) = (shards.dir(2), folder.path().display().to_string());
+    shards.stop(2);
+    let sets = keys().iter().flat_map(|key| encode(&["SET", key, "1"])).collect::<Vec<u8>>();
+    std::fs::write(dir.join("appendonly.aof"), sets).expect("a file");
+    shards.start(2);
+    shards.servers.wait("their slots are open", |_| shards.wrong() == ["open-slots"]);
+    (0..SLOTS).for_each(|slot| assert_eq!(shards.tell(2, &format!("CLUSTER SETSLOT {slot} STABLE")), "+OK"));
+    shards.servers.wait("check reports them", |_| shards.wrong() == ["unexplained-keys"]);
+    let (code, out, errors) = shards.servers.verb(&["backup", "create", &backup]);
+    assert!(code == 0 && (out + &errors).contains("this backup will lack them"), "{errors}");
+    let restore = format!("backup restore {backup} --replace --yes");
+    is_refused(&shards.servers, &restore, "run `capstan repair` first");
+    run(&shards.servers, "repair --yes");
+    run(&shards.servers, &restore);
+    assert_eq!((shards.wrong(), shards.held(1), shards.held(2)), (Vec::new(), 0, 0));
 }
 
 fn adopt(shards: &mut Shards) {

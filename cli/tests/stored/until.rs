@@ -43,6 +43,15 @@ fn now(servers: &Servers, dir: &str) -> String {
     time
 }
 
+/// Loads or replaces a library, which has a function of this name.
+fn load_library(servers: &Servers, function: &str) {
+    let line = format!(
+        r##"FUNCTION LOAD REPLACE "#!lua name=lib\nredis.register_function('{function}', function() end)""##
+    );
+    servers
+        .wait("a primary takes it", |all| addresses(all).iter().any(|node| all.tell(node, &line) == "lib"));
+}
+
 fn kept(servers: &Servers, node: &str) -> Vec<PathBuf> {
     servers.files(node, "kept-")
 }
@@ -93,6 +102,7 @@ fn a_time_is_restored_across_failovers_restarts_and_slots_that_move_and_then_ano
     write(&servers);
     let flushed = now(&servers, dir);
 
+    load_library(&servers, "before");
     for (time, length) in [(&late, ":4"), (&early, ":2"), (&flushed, ":1")] {
         run(&servers, &restore(time));
         assert_eq!(lengths(&servers), [length; 3], "at {time}");
@@ -103,6 +113,8 @@ fn a_time_is_restored_across_failovers_restarts_and_slots_that_move_and_then_ano
 
     run(&servers, "settings set log-retention 0");
     servers.wait("nothing is kept", |all| nodes.iter().all(|node| kept(all, node).is_empty()));
+    load_library(&servers, "since");
     run(&servers, &restore(&late));
     assert_eq!(lengths(&servers), [":4"; 3], "what was fetched once needs no log");
+    assert!(servers.tell(&nodes[0], "FUNCTION LIST").contains("since"), "the present libraries stay");
 }

@@ -7,6 +7,7 @@ use super::summary::tell;
 use crate::admin::client::connect_with_secret;
 use crate::admin::health::unfinished_restore;
 use crate::admin::peer::{self, Peer, Reply, Request, round};
+use crate::admin::unexplained::Unexplained;
 use crate::admin::view::View;
 use crate::args::options::Ask;
 use crate::args::recovery::TakeArgs;
@@ -54,6 +55,12 @@ async fn take(args: &TakeArgs, ask: &Ask, draft: &mut Draft) -> Result<Taken, En
         if let Some(found) = unfinished_restore(&view).filter(|_| tries == 1) {
             StatusLines::new(ask.json)
                 .say(&format!("warning: this backup will hold a mixture, as {}", found.what));
+        }
+        for keys in Unexplained::all(&view).filter(|_| tries == 1) {
+            StatusLines::new(ask.json).say(&format!(
+                "warning: {}, and this backup will lack them. Run `capstan repair`, and take another one",
+                keys.finding().what
+            ));
         }
         let ended = match copy(ask, &view, draft).await {
             Err(ended) if tries < TRIES_MAX => ended,

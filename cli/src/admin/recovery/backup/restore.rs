@@ -9,6 +9,7 @@ use super::summary::{check, tell};
 use super::{libraries, replicas, shape, unfinished, until, users};
 use crate::admin::client::{Client, connect_with_secret};
 use crate::admin::peer::{self, Peer, Present, Request, owners, round, slots_of};
+use crate::admin::unexplained::{self, Unexplained};
 use crate::admin::view::{Role, View};
 use crate::admin::{admission, change, prompt};
 use crate::args::options::{Ask, WithKeys};
@@ -42,6 +43,7 @@ async fn restore(args: &RestoreArgs, ask: &Ask) -> Result<(), Ended> {
     let keys = manifest.keys().filter(|_| !args.topology_only);
     if let Some(keys) = keys {
         let there = consent(&peer::primaries(ask, &view).await?, args)?;
+        all_keys_are_explained(&mut client, &view).await?;
         said.extend(
             args.replace.then(|| format!("all existing keys are deleted: {}", output::counted(there, "key"))),
         );
@@ -138,7 +140,10 @@ fn plan(manifest: &Manifest, view: &View, args: &RestoreArgs) -> Result<(Vec<Ver
         }
     }
     let policy = if args.replace { Policy::Replace } else { Policy::Append };
-    if let Some((request, words)) = libraries::request(manifest, view, policy)? {
+    // The backup of `--until` has the libraries of the moment at which it was first made, perhaps by a dry run.
+    if args.until.is_none()
+        && let Some((request, words)) = libraries::request(manifest, view, policy)?
+    {
         requests.push(request);
         said.push(words);
     }
@@ -179,6 +184,13 @@ fn consent(primaries: &[Peer], args: &RestoreArgs) -> Result<u64, Ended> {
     }
 }
 
+/// A restore replaces only the slots that a shard owns. Keys in others would stay, and `repair` would add them to the backup's.
+async fn all_keys_are_explained(client: &mut Client, view: &View) -> Result<(), Ended> {
+    let view = unexplained::counted_in(client, view.clone()).await?;
+    let found = Unexplained::all(&view).next().map(|keys| keys.finding().what);
+    found.map_or(Ok(()), |what| Err(Ended::refused(format!("{what}: run `capstan repair` first"))))
+}
+
 /// The primaries, once each has all of its slots beside its data.
 async fn send(
     client: &mut Client,
@@ -189,6 +201,7 @@ async fn send(
     let view = peer::at_rest(client, ask).await?;
     let mut peers = peer::primaries(ask, &view).await?;
     consent(&peers, args)?;
+    all_keys_are_explained(client, &view).await?;
     replicas::are_there(ask, &view).await?;
     // A slot that has lost its owner a moment ago goes to the first, who refuses it.
     let mut places = vec![0; usize::from(SLOTS)];
