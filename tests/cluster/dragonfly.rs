@@ -168,6 +168,7 @@ fn a_move_to_a_full_target_shows_its_error_and_a_cluster_that_was_reset_is_forme
         let status = cluster.admin(0, STATUS);
         status.contains("ERROR") && status.contains("maxmemory")
     });
+    refuses(&cluster.admin(0, "DFLYCLUSTER FLUSHSLOTS 8000 16383"), "still moving");
     cluster.does(1, "CONFIG SET maxmemory 0");
     cluster.settles();
     cluster.holds(0, "v");

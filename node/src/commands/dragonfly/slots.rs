@@ -6,7 +6,7 @@ use crate::numbers::text::parse_int;
 use crate::resp::Error;
 use crate::store::events::Class;
 use crate::store::{Change, Effect};
-use capstan_proto::ids::NodeId;
+use capstan_proto::ids::{NodeId, ShardId};
 use capstan_proto::layout::{LayoutPlan, PlannedMove, Progress};
 use capstan_proto::slot::{SLOTS, Slot, SlotRange};
 use capstan_proto::topology::Topology;
@@ -69,6 +69,17 @@ pub(super) fn info(ctx: &mut Ctx<'_>, args: Args<'_>) -> Outcome {
     Ok(())
 }
 
+/// The slots that a shard is giving away, or is about to. A script for Dragonfly takes their keys for leftovers.
+fn leaving(topology: &Topology, shard: ShardId) -> Vec<SlotRange> {
+    let plan =
+        topology.layout.iter().filter(|plan| plan.is_active()).flat_map(|plan| plan.misplaced(topology));
+    let planned = plan.filter(|((from, _), _)| *from == Some(shard)).flat_map(|(_, runs)| runs);
+    let migrations = topology.migrations.values().filter(|migration| migration.id.source == shard);
+    let migrating = migrations.flat_map(|migration| migration.slots.iter().copied());
+    let open = topology.open.keys().map(|(slot, _)| SlotRange { first: *slot, last: *slot });
+    planned.chain(migrating).chain(open).filter(|run| topology.owner(run.first) == Some(shard)).collect()
+}
+
 /// `DFLYCLUSTER FLUSHSLOTS start end [...]`: deletes key by key, so that replicas, watchers and subscribers hear of each. Slots
 /// that this node does not serve are left alone: their keys may be on their way here.
 pub(super) fn flush(ctx: &mut Ctx<'_>, args: Args<'_>) -> Outcome {
@@ -79,6 +90,16 @@ pub(super) fn flush(ctx: &mut Ctx<'_>, args: Args<'_>) -> Outcome {
     let ranges = (2..args.len()).step_by(2).map(|at| range(args.at(at), args.at(at + 1)));
     let mut ranges = ranges.collect::<Result<Vec<_>, _>>()?;
     ranges.sort_unstable();
+    let view = ctx.core.view_now();
+    let leaving = view.shard().map(|shard| leaving(view.topology(), shard.id)).unwrap_or_default();
+    if let Some(run) =
+        leaving.iter().find(|run| ranges.iter().any(|it| it.first <= run.last && run.first <= it.last))
+    {
+        return Err(Error::err(format!(
+            "Nothing was deleted: this shard is still moving {run} to another one, which would lose the keys too. They are freed \
+             here when the move has finished"
+        )));
+    }
     // Ranges may overlap: each slot is visited once.
     let mut next = 0;
     for range in ranges {
