@@ -2,8 +2,11 @@
 
 use crate::group::Group;
 use crate::nodes::{Nodes, RedisCli, ask};
+use capstan_proto::library;
 use capstan_tests::dev::{DevCluster, Shape};
-use capstan_tests::process::signal;
+use capstan_tests::fleet::Fleet;
+use capstan_tests::ports::{free_port, local};
+use capstan_tests::process::{capstan, capstan_node_in, signal};
 use capstan_tests::talk::key_in;
 use capstan_tests::wait::until;
 use capstan_tests::wire::{Wire, encode, tell};
@@ -135,6 +138,37 @@ fn imported_libraries_join_those_of_the_cluster_and_replace_none() {
     let restore = [&b"FUNCTION"[..], b"RESTORE", &refused, b"REPLACE"];
     assert!(Wire::connect(at).and_then(|mut wire| wire.call(&restore)).expect("a reply").is_ok());
     assert!(returns(at, "a", 2));
+}
+
+#[test]
+fn a_member_without_a_log_offers_the_libraries_of_another_servers_dump_once() {
+    let (group, mut fleet) = (Group::start(), Fleet::with_secret());
+    let other = capstan_node_in(&fleet.path("other"), &[]).expect("a node");
+    assert_eq!(call(other.address(), &["FUNCTION", "LOAD", &source("a", 1)]), "a");
+    assert_eq!(ask(other.address(), "SAVE"), "+OK");
+    let (at, dir) = (local(free_port().expect("a port")), fleet.path("member"));
+    let mut live = |appendonly: &str, life: &dyn Fn()| {
+        let mut node = capstan(&["node", "--port", &at.port().to_string(), "--meta", &group.admin().meta]);
+        fleet.start("member", node.args(["--appendonly", appendonly, "--save", ""]));
+        life();
+        assert!(fleet.take("member").stop(Signal::INT).success());
+    };
+    let answers =
+        |line: &str, wanted: &str| until(line, || tell(at, line).is_ok_and(|reply| reply == wanted));
+    live("no", &|| answers("CLUSTER ADDSLOTSRANGE 0 16383", "+OK"));
+    std::fs::copy(dir.with_file_name("other").join("dump.rdb"), dir.join("dump.rdb")).expect("a dump");
+    let is_offered =
+        || library::decode(&std::fs::read(dir.join("functions")).unwrap()).unwrap().get("a").is_some();
+    live("no", &|| {
+        until("the cluster has the library", || returns(at, "a", 1) && !is_offered());
+        answers("FUNCTION DELETE a", "+OK");
+    });
+    for appendonly in ["no", "yes"] {
+        live(appendonly, &|| {
+            answers("SET k v", "+OK");
+            assert!(!is_offered() && !returns(at, "a", 1), "appendonly {appendonly}");
+        });
+    }
 }
 
 #[test]

@@ -99,6 +99,32 @@ fn libraries_of_a_standalone_node_are_as_durable_as_its_keys() {
 }
 
 #[test]
+fn libraries_that_an_older_dump_replaces_are_kept_in_a_file() {
+    for appendonly in ["yes", "no"] {
+        let dir = tempfile::tempdir().expect("a directory");
+        let [old, new, other] = [source("a", "f", 1), source("a", "f", 2), source("b", "g", 3)];
+        let first = node(dir.path(), "yes");
+        run(&mut wire(&first), &["FUNCTION", "LOAD", &old]);
+        run(&mut wire(&first), &["SAVE"]);
+        run(&mut wire(&first), &["FUNCTION", "LOAD", "REPLACE", &new]);
+        run(&mut wire(&first), &["FUNCTION", "LOAD", &other]);
+        drop(first);
+        std::fs::rename(dir.path().join("data"), dir.path().join("away")).expect("it is moved");
+
+        let second = node(dir.path(), appendonly);
+        assert_eq!(sources(&mut wire(&second)), [old]);
+        run(&mut wire(&second), &["CONFIG", "SET", "appendonly", "yes"]);
+        until("the first checkpoint is written", || dir.path().join("data/manifest").exists());
+        let kept = std::fs::read(dir.path().join("functions.replaced-1")).expect("a payload");
+        let restored = wire(&second).call(&[&b"FUNCTION"[..], b"RESTORE", &kept, b"REPLACE"]);
+        assert!(restored.expect("a reply").is_ok());
+        assert_eq!(sources(&mut wire(&second)), [new, other]);
+        run(&mut wire(&second), &["FUNCTION", "FLUSH"]);
+        assert!(!dir.path().join("functions.replaced-2").exists(), "a client has deleted them");
+    }
+}
+
+#[test]
 fn libraries_come_from_the_files_of_redis_and_go_back_in_a_dump() {
     let Some(program) = on_path("redis-server") else {
         println!("SKIPPED: redis-server is not installed (Debian package redis-server)");

@@ -176,6 +176,18 @@ fn no_file_takes_the_place_of_what_the_log_has() {
 }
 
 #[test]
+fn a_file_of_redis_brings_nothing_back_once_the_log_was_switched_on() {
+    let dir = tempfile::tempdir().expect("a folder");
+    std::fs::write(dir.path().join("appendonly.aof"), encode(&["SET", "n", "9"])).expect("written");
+    let mut node = capstan_node_in(dir.path(), &["--save", ""]).expect("it starts");
+    assert_eq!(ask(node.address(), "INCR n; CONFIG SET appendonly yes; FLUSHALL"), ":10;+OK;+OK");
+    assert_eq!(ask(node.address(), "SHUTDOWN"), "");
+    assert!(node.ends_well());
+    assert_eq!(ask(capstan_node_in(dir.path(), &LOGGED).expect("it starts").address(), "DBSIZE"), ":0");
+    assert!(dir.path().join("appendonly.aof.read-1").exists());
+}
+
+#[test]
 fn a_dump_is_older_than_the_log_by_what_it_says_whatever_the_times_of_the_files() {
     let dir = tempfile::tempdir().expect("a folder");
     let live =

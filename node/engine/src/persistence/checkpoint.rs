@@ -109,6 +109,10 @@ async fn attempt(core: &Arc<Persistence>, folder: &Folder) -> Result<Manifest, U
         (ledger.history.stream == stream).then(|| ledger.history.needed.base(&manifest))
     });
     confirmed?;
+    if !core.unrenamed.lock().is_empty() {
+        let of = Arc::clone(core);
+        Offload::of(&core.env).run(move || super::import::rename_postponed(&of)).await;
+    }
     journal.change(|state| {
         state.ledger.commit(stream, manifest.to, needless);
         state.basing.failure.take_if(|_| state.ledger.footing == Footing::Based);

@@ -91,9 +91,11 @@ pub(crate) struct Brought {
     pub(crate) was_read: bool,
     /// They are a dump of our own, which says this of itself.
     pub(crate) stamp: Option<Stamp>,
-    /// What gets another ending, and which.
-    aside: Vec<(PathBuf, &'static str)>,
+    aside: Renames,
 }
+
+/// Which files get another ending, and which.
+pub(super) type Renames = Vec<(PathBuf, &'static str)>;
 
 /// Reads what is to be read, behind the node's own log, which lies in `log`. Blocks.
 pub(crate) fn read(core: &Persistence, own: Own, log: &Path, end: LogEnd) -> Result<Brought, Refusal> {
@@ -139,7 +141,9 @@ pub(crate) fn read(core: &Persistence, own: Own, log: &Path, end: LogEnd) -> Res
         aside.extend(source.is_brought().then(|| (source.path().to_owned(), "read")));
     }
     protect_dump(all.last(), chosen, (own, age), log);
-    aside.retain(|_| own != Own::Off);
+    if own == Own::Off {
+        *core.unrenamed.lock() = std::mem::take(&mut aside);
+    }
     let has_log = chosen.is_some() && matches!(age, Some(Age::Newer | Age::Same));
     core.ignores_log.store(core.would_replace_unread() && !has_log, Relaxed);
     Ok(Brought { was_read: chosen.is_some(), stamp: stamp.filter(|_| chosen == ours), aside })
@@ -172,15 +176,18 @@ fn protect_dump(dump: Option<&Source>, chosen: Option<&Source>, (own, age): (Own
 }
 
 impl Brought {
+    /// No log has what was read: the files keep their names until a checkpoint has it.
+    pub(crate) fn postpone(&mut self, core: &Persistence) {
+        core.unrenamed.lock().append(&mut self.aside);
+    }
+
     /// The log has all that was read. Blocks.
     pub(crate) fn finish(self, core: &Persistence) -> Result<(), Refusal> {
         for (path, ending) in self.aside {
-            match free_name(&path, ending).and_then(|to| dump::rename(&path, &to).map(|()| to)) {
-                Ok(to) => tracing::info!("{} is {} now, which no start reads", path.display(), to.display()),
+            match rename(&path, ending) {
+                Ok(()) => {}
                 Err(error) if self.was_read => return Err(at(&path)(error)),
-                Err(error) => {
-                    tracing::warn!(%error, "take {} away: a start without keys would read it", path.display())
-                }
+                Err(error) => warn_of(&path, &error),
             }
         }
         saving::allow(core);
@@ -188,7 +195,31 @@ impl Brought {
     }
 }
 
-fn free_name(path: &Path, ending: &str) -> io::Result<PathBuf> {
+/// A checkpoint has what became of the files that a start without a log has left under their names. Blocks.
+pub(super) fn rename_postponed(core: &Persistence) {
+    let mut aside = std::mem::take(&mut *core.unrenamed.lock());
+    // SAVE may have replaced one of them.
+    let all = saving::path(core).map(Source::all).unwrap_or_default();
+    aside.retain(|(path, _)| all.iter().any(|source| source.is_brought() && source.path() == path));
+    for (path, ending) in aside {
+        if let Err(error) = rename(&path, ending) {
+            warn_of(&path, &error);
+        }
+    }
+}
+
+fn rename(path: &Path, ending: &str) -> io::Result<()> {
+    let to = free_name(path, ending)?;
+    dump::rename(path, &to)?;
+    tracing::info!("{} is {} now, which no start reads", path.display(), to.display());
+    Ok(())
+}
+
+fn warn_of(path: &Path, error: &io::Error) {
+    tracing::warn!(%error, "take {} away: a start without keys would read it", path.display());
+}
+
+pub(super) fn free_name(path: &Path, ending: &str) -> io::Result<PathBuf> {
     let mut names = (1..=ASIDE_MAX).map(|number| path.with_added_extension(format!("{ending}-{number}")));
     names.find(|name| !name.exists()).ok_or_else(|| io::ErrorKind::AlreadyExists.into())
 }

@@ -3,8 +3,8 @@
 //! On a standalone node with a WAL it holds the libraries in force, and a change is synced to it before it takes effect. On a
 //! node of a cluster it holds imported libraries until the cluster state has them.
 
-use super::import::Refusal;
 use super::import::sources::Source;
+use super::import::{Refusal, free_name};
 use super::{Persistence, maintenance};
 use crate::config::{Key, Mode};
 use crate::log::wal::error::DiskError;
@@ -13,19 +13,27 @@ use capstan_proto::library::{self, Conflict, Libraries, LibraryChange, Policy, S
 use parking_lot::Mutex;
 use std::io;
 use std::path::{Path, PathBuf};
+use std::sync::atomic::AtomicBool;
+use std::sync::atomic::Ordering::Relaxed;
 
 /// The name of the file.
 pub(super) const NAME: &str = "functions";
 /// Imported libraries that the cluster has refused, as a payload for FUNCTION RESTORE.
 const REFUSED: &str = "functions.refused";
+/// The libraries that a node of a cluster has imported from files which it reads at every start.
+const IMPORTED: &str = "functions.imported";
 
-/// What the file holds; nothing if that is not known. The lock is held during a change.
 #[derive(Debug)]
-pub(super) struct LibraryFile(Mutex<Option<Libraries>>);
+pub(super) struct LibraryFile {
+    /// What the file holds; nothing if that is not known. The lock is held during a change.
+    holds: Mutex<Option<Libraries>>,
+    /// The next write may drop libraries that no client has deleted.
+    is_displaced: AtomicBool,
+}
 
 impl Default for LibraryFile {
     fn default() -> Self {
-        Self(Mutex::new(Some(Libraries::default())))
+        Self { holds: Mutex::new(Some(Libraries::default())), is_displaced: AtomicBool::new(false) }
     }
 }
 
@@ -62,7 +70,8 @@ pub(super) fn open(core: &Persistence) -> Result<(), DiskError> {
     let Some(path) = path(core) else { return Ok(()) };
     let read = core.env.disk.read(&path).map_err(|error| error.to_string());
     let read = read.and_then(|bytes| bytes.map_or_else(|| Ok(Libraries::default()), |bytes| parse(&bytes)));
-    *core.library_file.0.lock() = read.as_ref().ok().cloned();
+    *core.library_file.holds.lock() = read.as_ref().ok().cloned();
+    core.library_file.is_displaced.store(!is_used(core), Relaxed);
     if is_used(core) {
         let libraries = read.map_err(|why| DiskError::Refused(format!("{}: {why}", path.display())))?;
         if core.mode == Mode::Emulated {
@@ -73,9 +82,14 @@ pub(super) fn open(core: &Persistence) -> Result<(), DiskError> {
 }
 
 fn write(core: &Persistence, kept: &mut Option<Libraries>, libraries: &Libraries) -> io::Result<()> {
-    let Some(path) = path(core).filter(|_| is_used(core) && kept.as_ref() != Some(libraries)) else {
+    let Some(path) = path(core).filter(|_| is_used(core)) else { return Ok(()) };
+    if let Some(old) = kept.as_ref().filter(|_| core.library_file.is_displaced.load(Relaxed)) {
+        set_aside(core, &path, old, libraries)?;
+    }
+    core.library_file.is_displaced.store(false, Relaxed);
+    if kept.as_ref() == Some(libraries) {
         return Ok(());
-    };
+    }
     // A failure may come after the rename.
     *kept = None;
     core.env.disk.replace(&path, &library::encode(libraries))?;
@@ -83,9 +97,24 @@ fn write(core: &Persistence, kept: &mut Option<Libraries>, libraries: &Libraries
     Ok(())
 }
 
+/// Keeps the old libraries that are not among the new ones, as a payload for FUNCTION RESTORE.
+fn set_aside(core: &Persistence, path: &Path, old: &Libraries, new: &Libraries) -> io::Result<()> {
+    let dropped = Vec::from_iter(old.iter().filter(|library| new.get(&library.name) != Some(*library)));
+    if !dropped.is_empty() {
+        let aside = free_name(path, "replaced")?;
+        core.env.disk.replace(&aside, &functions::write(dropped.iter().map(|library| &library.code[..])))?;
+        tracing::warn!(
+            libraries = dropped.len(),
+            file = %aside.display(),
+            "function libraries that the loaded data lacks are kept as a payload for FUNCTION RESTORE"
+        );
+    }
+    Ok(())
+}
+
 /// Changes the libraries of a standalone node. Blocks.
 pub fn change(core: &Persistence, change: &LibraryChange) -> Result<(), ChangeError> {
-    let mut kept = core.library_file.0.lock();
+    let mut kept = core.library_file.holds.lock();
     let next = core.libraries.load().after(change, Scope::Standalone)?;
     write(core, &mut kept, &next)?;
     core.libraries.set(next);
@@ -94,7 +123,7 @@ pub fn change(core: &Persistence, change: &LibraryChange) -> Result<(), ChangeEr
 
 /// Brings the file of a standalone node up to date: the WAL may have been off during a change. Blocks.
 pub(super) fn sync(core: &Persistence) -> io::Result<()> {
-    let mut kept = core.library_file.0.lock();
+    let mut kept = core.library_file.holds.lock();
     match core.mode {
         Mode::Emulated => write(core, &mut kept, &core.libraries.load()),
         Mode::Cluster => Ok(()),
@@ -103,28 +132,56 @@ pub(super) fn sync(core: &Persistence) -> io::Result<()> {
 
 /// Takes the libraries of the files that have filled the node. Blocks.
 pub fn imported(core: &Persistence, found: &Libraries, source: &Source) -> Result<(), Refusal> {
-    let topology = core.topology.load();
-    let is_member =
-        core.id.get().and_then(|me| topology.nodes.get(me)).is_some_and(|row| row.shard.is_some());
-    let policy = if source.is_brought() { Policy::Replace } else { Policy::Flush };
     let load = |policy| LibraryChange::Load { libraries: found.iter().cloned().collect(), policy };
     let taken = match core.mode {
-        Mode::Emulated => change(core, &load(policy)),
-        // Its own dump has what the cluster had then: a library that was deleted since must not come back.
-        Mode::Cluster if is_member && !source.is_brought() => Ok(()),
-        Mode::Cluster => {
-            let mut kept = core.library_file.0.lock();
-            let next = kept.clone().unwrap_or_default().after(&load(Policy::Replace), Scope::Standalone);
-            next.map_err(ChangeError::from).and_then(|next| Ok(write(core, &mut kept, &next)?))
+        Mode::Emulated => {
+            core.library_file.is_displaced.store(true, Relaxed);
+            change(core, &load(if source.is_brought() { Policy::Replace } else { Policy::Flush }))
         }
+        Mode::Cluster if found.is_empty() || were_offered(core, found, source) => Ok(()),
+        Mode::Cluster => offer(core, found, &load(Policy::Replace)),
     };
     taken.map_err(|why| Refusal::Libraries(source.path().to_owned(), why))
+}
+
+/// Where a node without a WAL, which reads the same files at every start, notes their libraries.
+fn imported_path(core: &Persistence) -> Option<PathBuf> {
+    path(core).map(|path| path.with_file_name(IMPORTED))
+}
+
+/// Whether this member's cluster has seen these libraries before. One that was deleted since must not come back.
+fn were_offered(core: &Persistence, found: &Libraries, source: &Source) -> bool {
+    let topology = core.topology.load();
+    let is_member = |me: &&_| topology.nodes.get(*me).is_some_and(|row| row.shard.is_some());
+    let noted = || core.env.disk.read(&imported_path(core)?).ok()?;
+    let Some(me) = core.id.get().filter(is_member) else { return false };
+    if source.is_written_by(*me) {
+        return true;
+    }
+    let is_noted = noted() == Some(library::encode(found));
+    if is_noted {
+        tracing::info!(
+            "the function libraries of these files were imported before: remove `{IMPORTED}` to import them again"
+        );
+    }
+    is_noted
+}
+
+/// Adds libraries to those that wait for the cluster.
+fn offer(core: &Persistence, found: &Libraries, load: &LibraryChange) -> Result<(), ChangeError> {
+    let mut kept = core.library_file.holds.lock();
+    let next = kept.clone().unwrap_or_default().after(load, Scope::Standalone)?;
+    write(core, &mut kept, &next)?;
+    if let Some(path) = imported_path(core).filter(|_| !maintenance::is_wanted(core)) {
+        core.env.disk.replace(&path, &library::encode(found))?;
+    }
+    Ok(())
 }
 
 /// The imported libraries that the cluster state does not have yet. Blocks.
 #[must_use]
 pub fn pending(core: &Persistence) -> Libraries {
-    core.library_file.0.lock().clone().unwrap_or_default()
+    core.library_file.holds.lock().clone().unwrap_or_default()
 }
 
 /// The cluster has judged all pending libraries. Keeps those that it has refused, and says where. Blocks.
@@ -133,6 +190,6 @@ pub fn handed_over(core: &Persistence, refused: &Libraries) -> io::Result<Option
     if let Some(aside) = &aside {
         core.env.disk.replace(aside, &functions::write(refused.iter().map(|library| &library.code[..])))?;
     }
-    write(core, &mut core.library_file.0.lock(), &Libraries::default())?;
+    write(core, &mut core.library_file.holds.lock(), &Libraries::default())?;
     Ok(aside)
 }

@@ -14,7 +14,7 @@ use super::Persistence;
 use super::aside::{self, Origin};
 use super::recovery::Found;
 use crate::log::wal::folder::Folder;
-use capstan_proto::ids::{BatchNumber, Position, ShardEpoch};
+use capstan_proto::ids::{BatchNumber, NodeId, Position, ShardEpoch};
 use std::sync::atomic::Ordering::Relaxed;
 
 /// A stream, and its last batch.
@@ -88,6 +88,10 @@ impl Stamp {
         self.0.split(' ').any(|own| own == word)
     }
 
+    pub(crate) fn is_of(&self, node: NodeId) -> bool {
+        self.has(&format!("node={node}"))
+    }
+
     /// Whose log the dump has, and how far.
     pub(crate) fn origin(&self) -> Option<Origin> {
         let mut parts = self.0.split(' ').find_map(|word| word.strip_prefix("at="))?.split(':');
@@ -98,7 +102,7 @@ impl Stamp {
 
     /// Compares the dump with the WAL in this node's directory.
     pub(crate) fn age(&self, core: &Persistence) -> Age {
-        let is_own = core.id.get().is_some_and(|node| self.has(&format!("node={node}")));
+        let is_own = core.id.get().is_some_and(|node| self.is_of(*node));
         end_on_disk(core).map_or(Age::Unrelated, |end| self.age_beside(end, is_own))
     }
 

@@ -38,8 +38,7 @@ pub async fn start(core: &Arc<Persistence>) -> Result<(), DiskError> {
         let (mut brought, of) = (opened.ok_or_else(failed)??, Arc::clone(core));
         maintenance::start(core, folder);
         if brought.was_read && !core.log.journal().until_durable(0).await {
-            // No log has what they hold: they keep their names.
-            brought = Brought::default();
+            brought.postpone(core);
         }
         Offload::of(&core.env).run(move || brought.finish(&of)).await.ok_or_else(failed)??;
     }

@@ -104,6 +104,8 @@ pub struct Persistence {
     /// Its RDB dumps.
     pub saves: Saves,
     pub(super) library_file: super::libraries::LibraryFile,
+    /// Files of Redis that get another name once a checkpoint is in force.
+    pub(super) unrenamed: Mutex<super::import::Renames>,
     clock: Arc<dyn Clock>,
     troubles: AtomicU8,
     phase: watch::Sender<Phase>,
@@ -151,6 +153,7 @@ impl Persistence {
             urge_replicas,
             saves: Saves::default(),
             library_file: Default::default(),
+            unrenamed: Mutex::default(),
             troubles: AtomicU8::new(0),
             phase: watch::Sender::new(Phase::Unopened),
             loading: Mutex::default(),

@@ -3,8 +3,10 @@
 use super::reading::{Item, Show, Unreadable, Window};
 use super::{Refusal, manifest};
 use crate::persistence::dump;
+use crate::persistence::stamp::Stamp;
 use crate::rdb::file::{Found, stated};
 use crate::store::hash::Hasher;
+use capstan_proto::ids::NodeId;
 use std::collections::BTreeSet;
 use std::fs::File;
 use std::io::{self, Read};
@@ -55,6 +57,11 @@ impl Source {
 
     pub(crate) const fn is_brought(&self) -> bool {
         !matches!(self, Self::OurDump(_))
+    }
+
+    /// Whether it is a dump that this node wrote.
+    pub(crate) fn is_written_by(&self, node: NodeId) -> bool {
+        !self.is_brought() && Stamp::new(&fact(self.path(), dump::BEHIND).unwrap_or_default()).is_of(node)
     }
 
     fn files(&self) -> Result<Vec<PathBuf>, Refusal> {
