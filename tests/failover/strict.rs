@@ -136,6 +136,7 @@ fn below_min_in_sync_writes_are_refused_and_reads_go_on() {
     client.0.send(b"SET k 2\r\nGET other\r\n").expect("connected");
     assert!(client.hear().starts_with("-NOREPLICAS") && !client.hear().starts_with('-'));
     assert!(words(&cluster, &["check"]).contains("shard 1 refuses writes"));
+    assert!(words(&cluster, &["why", "1"]).contains("the shard refuses writes"));
     cluster.cuts.mend();
     cluster.done(&["settings", "set", "stalled-member-timeout", NEVER_STALLED]);
     all_in_sync(&cluster);
@@ -195,6 +196,8 @@ fn plans_keep_a_shards_own_mode_and_a_restore_that_would_stall_does_not_begin() 
     cluster.wait_for_level(6);
     cluster.long_lease();
     cluster.done(&["settings", "set", "write-safety", "strict", "--shard", "1"]);
+    let mode = |shard| words(&cluster, &["settings", "get", "write-safety", "--shard", shard]);
+    assert_eq!([mode("1"), mode("2")], ["strict", "async"]);
     let (port, replica) = (cluster.shard(1).primary, cluster.shard(1).replicas[0]);
     let path = |name: &str| cluster.dir(port).with_file_name(name).display().to_string();
     let (file, backup) = (path("cluster.toml"), path("backup"));

@@ -66,8 +66,9 @@ pub(super) fn refusal_now(view: &View, shard: &ShardRow) -> Option<String> {
     let topology = &view.topology;
     let (members, min) = (running(view, shard).count() as u64, topology.min_in_sync(shard));
     let is_served = view.holds_lease(shard.primary) && view::count(&topology.runs_of(shard.id)) > 0;
-    (topology.is_strict(shard) && is_served && members < min)
-        .then(|| format!("refuses writes: {members} of its replicas are in sync, and min-in-sync is {min}"))
+    (topology.is_strict(shard) && is_served && members < min).then(|| {
+        format!("refuses writes: it has {} in sync, and min-in-sync is {min}", counted(members, "replica"))
+    })
 }
 
 /// What is wrong with a strict shard that is served.

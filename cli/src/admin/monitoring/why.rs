@@ -370,7 +370,7 @@ mod tests {
         for name in ["1", "866"] {
             let now = told(&view, name, &[]).0;
             assert!(
-                now.ends_with("refuses writes: 0 of its replicas are in sync, and min-in-sync is 1"),
+                now.ends_with("refuses writes: it has 0 replicas in sync, and min-in-sync is 1"),
                 "{now}"
             );
         }
