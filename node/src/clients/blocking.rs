@@ -165,6 +165,11 @@ impl Blocking {
         self.waiting.lock().contains_key(&client)
     }
 
+    /// Whether a client was served, and its connection has not taken the answer yet.
+    pub(crate) fn owes_an_answer(&self) -> bool {
+        self.waiting.lock().values().any(|waiter| waiter.right.lock().sender.is_none())
+    }
+
     /// Ends a client's wait; whether it waited.
     pub fn unblock(&self, client: u64, how: Unblock) -> bool {
         let waiter = self.waiting.lock().get(&client).cloned();

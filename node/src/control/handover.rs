@@ -16,6 +16,7 @@ use crate::view::hold::{Patience, Until};
 use crate::view::report::{HandedOver, Held};
 use crate::view::role::{Attempt, CatchUp, Duty};
 use capstan_proto::ids::Position;
+use capstan_proto::settings::HOLD_LIMIT;
 use outcome::AttemptOutcome;
 use std::sync::Arc;
 use std::sync::atomic::Ordering::SeqCst;
@@ -26,6 +27,8 @@ use tokio::sync::watch;
 const LOOK_EVERY: Duration = Duration::from_millis(1);
 /// A new primary that has not answered its replica within this may be gone: clients find out for themselves.
 const ANSWER_LIMIT: Duration = Duration::from_millis(500);
+/// Replies get this fraction of `hold-limit` to reach their outboxes.
+const REPLIES_SHARE: u32 = 4;
 
 /// Hands over whenever an attempt is in force. Runs until the life ends.
 pub async fn run(life: Arc<Life>) {
@@ -100,11 +103,34 @@ async fn give_up(life: &Arc<Life>, attempt: Attempt) -> Option<Position> {
     }
     log.journal().until_passed(position.batch.0).await;
     // Everything that waits was sent: it leaves under the lease that is still held.
-    life.core.releases.release_all(&life.core).await;
+    release_replies(life).await;
     life.with_lease(|lease, _| lease.hand_over(attempt.id)).then_some(())?;
     life.core.report.set_handed_over(Some(HandedOver { attempt: attempt.id, position }));
     life.urge.notify_one();
     Some(position)
+}
+
+/// Lets the replies of all executed commands go. One that is late closes its connection (►9), and most clients then send the
+/// command again. A worker may not have got to it yet, or may keep it until it parks.
+async fn release_replies(life: &Life) {
+    let core = &life.core;
+    let clients = core.clients.list();
+    let outboxes = || clients.iter().filter_map(|client| client.outbox());
+    let arrived = async {
+        while core.blocking.owes_an_answer() {
+            tokio::time::sleep(LOOK_EVERY).await;
+        }
+        // A later turn is held, so it is enough to see each client between two.
+        for outbox in outboxes() {
+            while outbox.is_in_turn() {
+                tokio::time::sleep(LOOK_EVERY).await;
+            }
+        }
+    };
+    let limit = Duration::from_millis(core.topology.load().setting_number(HOLD_LIMIT)) / REPLIES_SHARE;
+    let _ = tokio::time::timeout(limit, arrived).await;
+    outboxes().for_each(|outbox| outbox.release(core, core.log.leaves_up_to()));
+    core.releases.release_all(core).await;
 }
 
 /// Whether the candidate has what it must have of the whole log.

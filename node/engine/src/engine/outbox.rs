@@ -196,7 +196,7 @@ impl Outbox {
     }
 
     /// Lets the replies go whose batch is not above `batch`.
-    pub(super) fn release(&self, core: &Engine, batch: u64) {
+    pub fn release(&self, core: &Engine, batch: u64) {
         self.inner.lock().release(core, self, batch);
     }
 

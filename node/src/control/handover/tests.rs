@@ -1,6 +1,7 @@
 //! One planned failover as the primary lives it: installed states in, held clients, lease and report out.
 
 mod leftovers;
+mod replies;
 
 use super::*;
 use crate::commands::session::Session;
@@ -18,7 +19,6 @@ use crate::view::samples::{cluster, node};
 use capstan_proto::auth::Secret;
 use capstan_proto::env::Env;
 use capstan_proto::ids::{AttemptId, Incarnation, ShardEpoch, SpawnToken, Version};
-use capstan_proto::settings::HOLD_LIMIT;
 use capstan_proto::topology::{Row, ShardPhase, ShardRow, Topology};
 
 const ATTEMPT: AttemptId = AttemptId(6);

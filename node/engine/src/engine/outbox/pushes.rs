@@ -161,6 +161,12 @@ impl Outbox {
         self.is_in_turn.store(true, Relaxed);
     }
 
+    /// Whether commands of the client run, or have run and their replies are not in here yet.
+    #[must_use]
+    pub fn is_in_turn(&self) -> bool {
+        self.is_in_turn.load(Relaxed)
+    }
+
     /// As [`Self::put`], for the replies of a turn. The pushes that were set aside follow them.
     pub fn end_turn(self: &Arc<Self>, core: &Arc<Engine>, mut bytes: Vec<u8>, stamp: Stamp) -> bool {
         let mut inner = self.inner.lock();
