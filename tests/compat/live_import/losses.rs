@@ -2,9 +2,10 @@
 
 use super::{ALLOW, CUTOVER, Job, ask, redis, run};
 use capstan_tests::dev::{DevCluster, Shape};
-use capstan_tests::process::capstan_node;
+use capstan_tests::process::{capstan_node, pause};
 use capstan_tests::source::await_reply;
 use capstan_tests::wait::until;
+use rustix::process::Signal;
 
 #[test]
 fn a_target_that_is_flushed_after_a_rehearsal_is_filled_again() {
@@ -67,6 +68,38 @@ fn an_import_that_outlives_the_switch_undoes_no_write_of_the_clients() {
         job.import(&["--method", method, "--once", ALLOW]);
         assert_eq!(run(&target, "EXISTS changed"), ":0");
     }
+}
+
+#[test]
+fn an_import_stops_when_clients_switch_in_the_middle_of_a_second_copy() {
+    const KEYS: usize = 5000;
+    const BATCH_MAX: usize = 1024;
+    let Some(source) = redis(&[]) else { return };
+    let target = capstan_node(&[]).expect("a node");
+    let set_all = |value| format!("EVAL \"for i=1,{KEYS} do redis.call('SET',i,'{value}') end\" 0");
+    run(&source, &set_all("old"));
+    let job = Job::new(source.address(), target.address());
+    let mut import = job.start(&[]);
+    import.event("in_sync", "");
+    // The flush makes it copy all keys again, and the pause holds its first batch.
+    pause(import.0.pid());
+    run(&target, "FUNCTION FLUSH; CLIENT PAUSE 600000 WRITE");
+    import.0.signal(Signal::CONT);
+    import.event("notice", "copying all keys again");
+    pause(import.0.pid());
+    run(&target, &format!("CLIENT UNPAUSE; {}", set_all("new")));
+    until("its last check of the target is over a second old", || {
+        let is_active = |line: &&str| line.contains(" idle=0 ") || line.contains(" idle=1 ");
+        run(&target, "CLIENT LIST").lines().filter(is_active).count() == 1
+    });
+    import.0.signal(Signal::CONT);
+    assert!(import.exits_with(1).contains(ALLOW));
+    job.refused(&[], ALLOW);
+    let count = format!(
+        "EVAL \"local n=0 for i=1,{KEYS} do if redis.call('GET',i)=='old' then n=n+1 end end return n\" 0"
+    );
+    let overwritten: usize = run(&target, &count)[1..].parse().expect("a number");
+    assert!(overwritten <= BATCH_MAX, "{overwritten} keys were overwritten");
 }
 
 #[test]

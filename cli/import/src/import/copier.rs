@@ -5,14 +5,16 @@
 
 use super::backlog::Work;
 use super::large::Anchor;
+use super::state::Runs;
 use super::target::Target;
 use super::usage::Usage;
 use super::{Phase, Shared, functions, snapshot, state};
 use crate::client::{Client, Retries};
 use crate::selection::Key;
-use crate::values::Fetcher;
+use crate::values::{Dump, Fetcher};
 use crate::walk::{Page, Walk};
-use crate::{Error, Result};
+use crate::{Error, Result, now};
+use capstan_proto::env::Boot;
 use capstan_proto::slot::Slot;
 use std::collections::{BTreeSet, HashMap, HashSet};
 use std::path::Path;
@@ -21,6 +23,8 @@ use std::time::Duration;
 
 /// Batches of a snapshot that are decoded ahead of the one being written.
 const BATCHES_AHEAD: usize = 2;
+/// No batch is written on an older check for the target's clients.
+const USAGE_CHECK_EVERY: Duration = Duration::from_secs(1);
 
 pub(super) struct Copier {
     pub(super) shared: Arc<Shared>,
@@ -28,6 +32,8 @@ pub(super) struct Copier {
     /// The run ids and replication ids of the source's primaries when they were last checked.
     pub(super) source_ids: BTreeSet<String>,
     pub(super) usage: Usage,
+    /// When `usage` was last checked, and the target's runs then.
+    pub(super) checked: (Boot, Runs),
     pub(super) fetcher: Fetcher,
     pub(super) target: Target,
     pub(super) anchors: HashMap<Key, Anchor>,
@@ -79,6 +85,23 @@ impl Copier {
         Ok(keys)
     }
 
+    /// Writes one batch. Clients may switch to the target in the middle of a long copy.
+    pub(super) async fn write(&mut self, items: Vec<(Key, Option<Dump>)>) -> Result<()> {
+        if self.usage.was_complete && now().since(self.checked.0) >= USAGE_CHECK_EVERY {
+            self.check_usage(&Runs::new()).await?;
+        }
+        self.target.write(items).await
+    }
+
+    /// Fails if clients have begun to write to the target. Otherwise returns whether one of `known` may have lost writes.
+    pub(super) async fn check_usage(&mut self, known: &Runs) -> Result<bool> {
+        let began = now();
+        let (runs, has_lost) = self.target.runs_patiently(known).await?;
+        self.usage.observe(&self.checked.1, &runs);
+        self.checked = (began, runs);
+        self.usage.check(&self.shared.options).map(|()| has_lost)
+    }
+
     async fn load(&mut self, primary: &str, path: &Path) -> Result<()> {
         self.shared.progress.lock().phase = Phase::Copying;
         let (sender, mut batches) = tokio::sync::mpsc::channel(BATCHES_AHEAD);
@@ -92,7 +115,7 @@ impl Copier {
             let foreign =
                 batch.items.extract_if(.., |(key, _)| layout.owner(Slot::of_key(&key.name)) != Some(primary));
             let foreign: Vec<Key> = foreign.map(|(key, _)| key).collect();
-            self.target.write(batch.items).await?;
+            self.write(batch.items).await?;
             self.copy(&foreign, false).await?;
             self.shared.progress.lock().read += batch.read;
         }
@@ -109,7 +132,7 @@ impl Copier {
             if have_changed {
                 self.note_large(&items);
             }
-            self.target.write(items).await?;
+            self.write(items).await?;
             keys = rest;
         }
         Ok(())

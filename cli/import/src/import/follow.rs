@@ -5,7 +5,7 @@
 
 use super::backlog::{self, Work};
 use super::copier::Copier;
-use super::state::{Checkpoint, Runs};
+use super::state::Checkpoint;
 use super::{Cutover, Event, Phase, Until, head};
 use crate::client::Retries;
 use crate::selection::Key;
@@ -117,27 +117,27 @@ impl Follower {
     async fn apply(&mut self, work: Work) -> Result<Vec<Key>> {
         // This may overwrite every key, so the last check is not recent enough.
         if work.is_bulk() && self.copier.usage.was_complete {
-            let (runs, _) = self.target_runs().await?;
-            self.check_usage(&runs).await?;
+            self.check_usage().await?;
         }
         if !self.copier.anchors.is_empty() && !self.saved.1.usage.may_replay {
             self.save().await?;
         }
-        self.copier.apply(work).await
+        let applied = self.copier.apply(work).await;
+        self.end_if_in_use(applied).await
     }
 
-    /// Fails if clients have begun to write to the target.
-    async fn check_usage(&mut self, runs: &Runs) -> Result<()> {
-        let known = &mut self.checkpoint.target_runs;
-        self.copier.usage.observe(known, runs);
-        // The rest of each run stays, since the next check must still find a loss.
-        for (node, old) in known {
-            old.writes = runs.get(node).filter(|run| run.id == old.id).map_or(old.writes, |run| run.writes);
+    /// Fails if clients have begun to write to the target. Otherwise returns whether it may have lost writes.
+    async fn check_usage(&mut self) -> Result<bool> {
+        let checked = self.copier.check_usage(&self.checkpoint.target_runs).await;
+        self.end_if_in_use(checked).await
+    }
+
+    /// Stores that clients use the target, so that the next run is refused too.
+    async fn end_if_in_use<T>(&mut self, outcome: Result<T>) -> Result<T> {
+        if self.copier.usage.check(&self.copier.shared.options).is_err() {
+            self.end().await?;
         }
-        match self.copier.usage.check(&self.copier.shared.options) {
-            Ok(()) => Ok(()),
-            refusal => self.end().await.and(refusal),
-        }
+        outcome
     }
 
     fn confirm(&mut self, work: &mut Work, is_complete: bool) {
@@ -151,28 +151,18 @@ impl Follower {
         }
     }
 
-    /// The runs of the target's primaries, and whether writes may have been lost since the last check.
-    async fn target_runs(&mut self) -> Result<(Runs, bool)> {
-        let (target, mut retries) = (&mut self.copier.target, Retries::default());
-        loop {
-            match target.runs(&self.checkpoint.target_runs).await {
-                Ok(found) => return Ok(found),
-                Err(error) => target.client.recover(&mut retries, error).await?,
-            }
-        }
-    }
-
     /// Returns whether the target still has what was written to it. If not, everything is copied again.
     async fn check_target(&mut self) -> Result<bool> {
-        let (runs, has_lost) = self.target_runs().await?;
-        self.check_usage(&runs).await?;
+        let has_lost = self.check_usage().await?;
+        let runs = self.copier.checked.1.clone();
         if has_lost {
             let notice = "a primary of the target was restarted, replaced or flushed, and may have lost writes; copying all keys again";
             self.copier.shared.notice(notice.into());
             self.is_all_unconfirmed = true;
-            self.copier.apply(Work::whole_copy()).await?;
             // What the lost primary has executed is never counted.
             self.copier.usage.replays = 0;
+            let copied = self.copier.apply(Work::whole_copy()).await;
+            self.end_if_in_use(copied).await?;
         }
         self.checkpoint.target_runs = runs;
         Ok(!has_lost)
@@ -197,6 +187,11 @@ impl Follower {
     async fn save(&mut self) -> Result<()> {
         self.checkpoint.source_ids.clone_from(&self.copier.source_ids);
         self.checkpoint.usage = self.copier.usage;
+        // The rest of each run stays, since the next check must still find a loss.
+        for (node, old) in &mut self.checkpoint.target_runs {
+            let counted = self.copier.checked.1.get(node).filter(|run| run.id == old.id);
+            old.writes = counted.map_or(old.writes, |run| run.writes);
+        }
         self.checkpoint.usage.may_replay = !self.copier.anchors.is_empty();
         if self.checkpoint != self.saved.1 {
             self.copier.target.state.save(&self.checkpoint).await?;
@@ -272,7 +267,8 @@ impl Follower {
             Err(Error::Unavailable(_)) => return Ok(None),
             other => other?,
         }
-        let is_drained = self.round(cutover.max_pause).await? && !self.target_runs().await?.1;
+        let is_drained = self.round(cutover.max_pause).await?
+            && !self.copier.target.runs_patiently(&self.checkpoint.target_runs).await?.1;
         let same_primaries = self.copier.source.layout.primaries == layout.primaries;
         if !(is_drained && same_primaries && is_in_time()) {
             return Ok(None);

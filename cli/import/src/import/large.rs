@@ -87,7 +87,7 @@ impl Copier {
             return self.copy(std::slice::from_ref(key), true).await;
         };
         let stays_large = is_worth_replaying(&dump);
-        self.target.write(vec![(key.clone(), Some(dump))]).await?;
+        self.write(vec![(key.clone(), Some(dump))]).await?;
         if stays_large && self.target.owns(key) {
             self.anchors.insert(key.clone(), anchor);
         } else {

@@ -326,7 +326,7 @@ impl Import {
         let (runs, has_lost) = target.runs(&checkpoint.target_runs).await?;
         checkpoint.usage.resume([&checkpoint.target_runs, &runs], survey.target_keys, has_lost);
         if !has_lost {
-            checkpoint.target_runs = runs;
+            checkpoint.target_runs.clone_from(&runs);
         }
         target.state.save(&checkpoint).await?;
         checkpoint.usage.check(&shared.options)?;
@@ -336,6 +336,7 @@ impl Import {
             source,
             source_ids: checkpoint.source_ids.clone(),
             usage: checkpoint.usage,
+            checked: (crate::now(), runs),
             fetcher,
             target,
             anchors,

@@ -28,7 +28,7 @@ impl Copier {
                 keys.into_iter().filter(|(_, exists)| !exists).map(|(key, _)| (key, None)).collect();
             if !gone.is_empty() {
                 self.check_source().await?;
-                self.target.write(gone).await?;
+                self.write(gone).await?;
             }
         }
         Ok(())

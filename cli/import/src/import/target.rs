@@ -3,7 +3,7 @@
 use super::state::{Id, Run, Runs, State};
 use super::usage::WriteCommands;
 use super::{Conflict, Shared};
-use crate::client::{Client, Pipeline, Request, accepted};
+use crate::client::{Client, Pipeline, Request, Retries, accepted};
 use crate::resp::{self, Reply};
 use crate::selection::Key;
 use crate::values::Dump;
@@ -160,6 +160,17 @@ impl Target {
             }
         }
         Ok(())
+    }
+
+    /// As [`Self::runs`], and waits for a target that is unavailable.
+    pub(super) async fn runs_patiently(&mut self, known: &Runs) -> Result<(Runs, bool)> {
+        let mut retries = Retries::default();
+        loop {
+            match self.runs(known).await {
+                Ok(found) => return Ok(found),
+                Err(error) => self.client.recover(&mut retries, error).await?,
+            }
+        }
     }
 
     /// The run of each primary, and whether one of `known` has restarted, was flushed or no longer serves. Writes may have been lost.
