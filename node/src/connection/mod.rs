@@ -317,6 +317,8 @@ impl Connection {
         self.place.client().note_blocked(true);
         let was_strict = self.core.log.in_sync().is_strict();
         let most = self.core.config.size(Key::ClientQueryBufferLimit);
+        let outbox = self.outbox.clone();
+        let mut answer = poll_fn(|context| outbox.poll_answer(answer.as_mut(), context));
         let answer = loop {
             if self.input.pending().len() as u64 > most {
                 self.core.gauges.cut_for_query.fetch_add(1, Ordering::Relaxed);
@@ -347,7 +349,10 @@ impl Connection {
             out.truncate(0);
         }
         self.session.note_written(answer.stamp.tenure.epoch, answer.stamp.batch);
-        self.send(out.into_bytes(), stamp).await
+        if outbox.answered(&self.core, out.into_bytes(), stamp) {
+            return Ok(());
+        }
+        self.wait_until_at_most(WAITING_MAX).await
     }
 
     /// Sends a file as fast as the client takes it. The connection ends behind it.

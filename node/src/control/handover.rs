@@ -122,7 +122,7 @@ async fn release_replies(life: &Life) {
         }
         // A later turn is held, so it is enough to see each client between two.
         for outbox in outboxes() {
-            while outbox.is_in_turn() {
+            while outbox.awaits_replies() {
                 tokio::time::sleep(LOOK_EVERY).await;
             }
         }

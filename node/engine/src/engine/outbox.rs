@@ -111,6 +111,8 @@ pub struct Outbox {
     inner: Mutex<Inner>,
     /// The client's commands run, and their replies are not in here yet.
     is_in_turn: AtomicBool,
+    /// The connection may have taken the answer of a command that answers later.
+    is_answering: AtomicBool,
     /// Pushes have come meanwhile.
     has_set_aside: AtomicBool,
 }
@@ -131,7 +133,14 @@ impl Outbox {
     /// For a connection that may have finished a TLS handshake.
     #[must_use]
     pub fn with_tls(stream: Arc<TcpStream>, tls: Option<Box<Session>>) -> Self {
-        Self { stream, tls, inner: Mutex::default(), is_in_turn: false.into(), has_set_aside: false.into() }
+        Self {
+            stream,
+            tls,
+            inner: Mutex::default(),
+            is_in_turn: false.into(),
+            is_answering: false.into(),
+            has_set_aside: false.into(),
+        }
     }
 
     /// The TLS state of the connection, which also reads through it.

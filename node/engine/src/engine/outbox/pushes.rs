@@ -9,8 +9,9 @@ use crate::engine::{Engine, flush, output};
 use crate::resp::{Reply, Resp};
 use parking_lot::Mutex;
 use std::io::IoSlice;
+use std::pin::Pin;
 use std::sync::Arc;
-use std::sync::atomic::Ordering::Relaxed;
+use std::sync::atomic::Ordering::{Acquire, Relaxed, Release};
 use std::task::{Context, Poll};
 use std::time::Duration;
 
@@ -163,8 +164,32 @@ impl Outbox {
 
     /// Whether commands of the client run, or have run and their replies are not in here yet.
     #[must_use]
-    pub fn is_in_turn(&self) -> bool {
-        self.is_in_turn.load(Relaxed)
+    pub fn awaits_replies(&self) -> bool {
+        self.is_in_turn.load(Relaxed) || self.is_answering.load(Acquire)
+    }
+
+    /// Waits for the answer of a command that answers later. Its reply is owed from the poll that ends the wait, until [`Self::answered`].
+    pub fn poll_answer<T>(
+        &self,
+        answer: Pin<&mut (impl Future<Output = T> + ?Sized)>,
+        context: &mut Context<'_>,
+    ) -> Poll<T> {
+        self.is_answering.store(true, Release);
+        let polled = answer.poll(context);
+        self.is_answering.store(polled.is_ready(), Release);
+        polled
+    }
+
+    /// As [`Self::put`], for the reply that [`Self::poll_answer`] has left owed.
+    pub fn answered(self: &Arc<Self>, core: &Arc<Engine>, bytes: Vec<u8>, stamp: Stamp) -> bool {
+        let has_room = if bytes.is_empty() {
+            output::give_back(bytes);
+            true
+        } else {
+            self.put(core, bytes, stamp)
+        };
+        self.is_answering.store(false, Release);
+        has_room
     }
 
     /// As [`Self::put`], for the replies of a turn. The pushes that were set aside follow them.

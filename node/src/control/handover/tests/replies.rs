@@ -3,11 +3,21 @@
 use super::*;
 use crate::engine::flush;
 use crate::engine::outbox::Stamp;
+use std::future::{poll_fn, ready};
+use std::pin::pin;
 use tokio::io::AsyncReadExt;
 use tokio::net::{TcpListener, TcpStream};
 
-/// What a client reads whose worker stalls after its command: before it has put the reply into the outbox, or before it has parked.
-async fn reply_of_a_slow_worker(is_gathered: bool) -> String {
+/// Where a worker stalls after a command.
+#[derive(Clone, Copy, PartialEq)]
+enum Stall {
+    InItsTurn,
+    AfterAWait,
+    BeforeItParks,
+}
+
+/// What its client reads.
+async fn reply_of_a_slow_worker(stall: Stall) -> String {
     let mut scene = Scene::new().await;
     let (core, follower) = (scene.core.clone(), scene.follow());
     let listener = TcpListener::bind("127.0.0.1:0").await.expect("a free port");
@@ -18,10 +28,14 @@ async fn reply_of_a_slow_worker(is_gathered: bool) -> String {
     let place = core.clients.enter(socket, 0, 1, now).expect("room");
     let outbox = place.client().outbox().expect("it has a socket").clone();
 
-    outbox.begin_turn();
+    if stall == Stall::AfterAWait {
+        poll_fn(|context| outbox.poll_answer(pin!(ready(())), context)).await;
+    } else {
+        outbox.begin_turn();
+    }
     let stamp = Stamp { batch: 0, under_lease: true, tenure: core.serving.tenure(now) };
     let reply = say(&core, &format!("INCR {KEY}\n")).expect("served").into_bytes();
-    if is_gathered {
+    if stall == Stall::BeforeItParks {
         // The runtime of this test never has the thread write what it has gathered.
         flush::gather_on_this_thread();
         outbox.end_turn(&core, reply.clone(), stamp);
@@ -29,13 +43,16 @@ async fn reply_of_a_slow_worker(is_gathered: bool) -> String {
     scene.set_phase(ShardPhase::Planned { attempt: ATTEMPT, candidate: node(4) }).await;
     until("what was executed is sealed", || core.log.is_sent(2)).await;
     follower.acked(core.log.last().batch.0, 0);
-    if !is_gathered {
+    if stall != Stall::BeforeItParks {
         let handed_over = until("handed over", || !scene.serves());
         assert!(
             tokio::time::timeout(Duration::from_millis(100), handed_over).await.is_err(),
             "a reply is owed"
         );
-        outbox.end_turn(&core, reply, stamp);
+        match stall {
+            Stall::AfterAWait => outbox.answered(&core, reply, stamp),
+            _ => outbox.end_turn(&core, reply, stamp),
+        };
     }
     until("handed over", || core.report.told().handed_over.is_some()).await;
     drop((place, outbox));
@@ -47,10 +64,11 @@ async fn reply_of_a_slow_worker(is_gathered: bool) -> String {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn the_lease_is_kept_until_a_command_that_has_run_is_answered() {
-    assert_eq!(reply_of_a_slow_worker(false).await, ":1\r\n");
+    assert_eq!(reply_of_a_slow_worker(Stall::InItsTurn).await, ":1\r\n");
+    assert_eq!(reply_of_a_slow_worker(Stall::AfterAWait).await, ":1\r\n");
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_reply_that_waits_for_its_worker_to_park_leaves_before_the_lease_ends() {
-    assert_eq!(reply_of_a_slow_worker(true).await, ":1\r\n");
+    assert_eq!(reply_of_a_slow_worker(Stall::BeforeItParks).await, ":1\r\n");
 }
