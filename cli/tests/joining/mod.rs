@@ -185,3 +185,21 @@ fn a_shard_without_any_copy_gets_no_replica_and_the_advice_serves_it_again() {
     run(&servers, "repair --yes");
     assert_eq!(servers.set("key", "1"), "+OK");
 }
+
+#[test]
+fn an_address_means_the_node_that_runs_there_and_not_one_whose_host_was_lost() {
+    let mut servers = Servers::start(1, &[]);
+    let [reused, other] = [0, 1].map(|number| servers.address(number));
+    start(&mut servers, &[&reused, &other]);
+    let lost = node(&run(&servers, "nodes"), &reused)["id"].clone();
+    servers.lose_host(&reused);
+    servers.node_at(&reused, &[]);
+    servers.wait("the new node has registered", |all| addresses(all).len() == 3);
+    let new = servers.tell(&reused, "CLUSTER MYID");
+    run(&servers, &format!("create {new} --yes"));
+    send(&other, &[&format!("CLUSTER MEET {}", reused.replace(':', " "))]);
+    let rows = run(&servers, "nodes");
+    for row in list(&rows) {
+        assert_eq!(row["role"] == "unassigned", row["id"] == lost, "{rows}");
+    }
+}

@@ -128,6 +128,18 @@ impl Servers {
         signal(worker.expect("INFO has process_id"), Signal::KILL);
     }
 
+    /// Ends the data node at this address as the loss of its host does: nobody reports it, and its directory is gone.
+    pub(crate) fn lose_host(&mut self, address: &str) {
+        let mut supervisor = self.fleet.take(&format!("node-{}", port_of(address)));
+        capstan_testkit::process::pause(supervisor.pid());
+        self.kill_worker(address);
+        supervisor.stop(Signal::KILL);
+        self.nodes.retain(|port| *port != port_of(address));
+        self.wait("its directory and port are free", |all| {
+            std::net::TcpListener::bind(address).is_ok() && std::fs::remove_dir_all(all.dir(address)).is_ok()
+        });
+    }
+
     /// The port of the meta server with this number, as it was first started.
     pub(crate) fn meta_port(&self, id: u16) -> u16 {
         self.first + id - 1

@@ -5,9 +5,9 @@
 use super::admin::AdminError;
 use super::client::MetaGroup;
 use super::life::Life;
-use super::meeting::{is_also_at, node_at};
+use super::meeting::{reports, running_at};
 use capstan_proto::ids::NodeId;
-use capstan_proto::rpc::v1::{self, admin_client::AdminClient};
+use capstan_proto::rpc::v1;
 use std::net::{IpAddr, SocketAddr};
 use std::time::Duration;
 
@@ -36,13 +36,13 @@ pub(super) async fn find(
                 .collect(),
         };
         while !ips.is_empty() {
-            if let Some(node) = by_client_port(life, &ips, port).await {
+            if let Some(node) = running_at(life, group, &ips, port).await {
                 return Some(node);
             }
             for node in with_admin_port(group, port).await.unwrap_or_default() {
                 let client_port = life.core.topology.load().nodes.get(&node).map(|row| row.addresses.port);
                 if let Some(client_port) = client_port
-                    && by_client_port(life, &ips, client_port).await == Some(node)
+                    && running_at(life, group, &ips, client_port).await == Some(node)
                 {
                     return Some(node);
                 }
@@ -59,25 +59,8 @@ pub(super) async fn find(
     })
 }
 
-async fn by_client_port(life: &Life, ips: &[IpAddr], port: u16) -> Option<NodeId> {
-    let topology = life.core.topology.load_full();
-    if let Some(node) = ips.iter().find_map(|ip| node_at(&topology, life.node, *ip, port)) {
-        return Some(node);
-    }
-    for row in topology.nodes.values().filter(|row| row.addresses.has_port(port) && !row.dead) {
-        for ip in ips {
-            if is_also_at(life, row, SocketAddr::new(*ip, port)).await {
-                return Some(row.id);
-            }
-        }
-    }
-    None
-}
-
 async fn with_admin_port(group: &MetaGroup, port: u16) -> Option<Vec<NodeId>> {
-    let (address, channel) = group.pick().ok()?;
-    let reply = AdminClient::new(channel).state(v1::StateRequest { linearizable: true }).await;
-    let reports = reply.inspect_err(|status| group.failed(&address, status)).ok()?.into_inner().reports;
+    let reports = reports(group).await?;
     let node = |report: v1::NodeReport| {
         let has_port = report.last?.health?.admin_port == u32::from(port);
         NodeId::from_slice(&report.node).ok().filter(|_| has_port)

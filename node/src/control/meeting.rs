@@ -19,18 +19,17 @@ const LIMIT: Duration = Duration::from_secs(2);
 const PAUSE: Duration = Duration::from_millis(50);
 
 /// The node that clients reach at an address.
-pub(super) async fn found(life: &Life, ip: IpAddr, port: u16) -> Result<NodeId, AdminError> {
+pub(super) async fn found(
+    life: &Life,
+    group: &MetaGroup,
+    ip: IpAddr,
+    port: u16,
+) -> Result<NodeId, AdminError> {
     let mut in_force = life.in_force.subscribe();
     let looking = async {
         loop {
-            let topology = life.core.topology.load_full();
-            if let Some(peer) = node_at(&topology, life.node, ip, port) {
+            if let Some(peer) = running_at(life, group, &[ip], port).await {
                 return peer;
-            }
-            for row in topology.nodes.values().filter(|row| row.addresses.has_port(port) && !row.dead) {
-                if is_also_at(life, row, SocketAddr::new(ip, port)).await {
-                    return row.id;
-                }
             }
             // The sender lives in `life`: an error cannot happen while this is awaited.
             let _ = in_force.changed().await;
@@ -86,16 +85,51 @@ pub(super) async fn refuse_keys(life: &Life, group: &MetaGroup, peer: NodeId) ->
 
 /// What the meta leader has last heard from this incarnation of a node.
 async fn last_heartbeat(group: &MetaGroup, row: &NodeRow) -> Option<v1::HeartbeatRequest> {
-    let (address, channel) = group.pick().ok()?;
-    let reply = AdminClient::new(channel).state(v1::StateRequest { linearizable: true }).await;
-    let reports = reply.inspect_err(|status| group.failed(&address, status)).ok()?.into_inner().reports;
+    let reports = reports(group).await?;
     let last = reports.into_iter().find(|report| report.node == row.id.0[..])?.last?;
     (last.incarnation == Some((&row.incarnation).into())).then_some(last)
 }
 
+/// What the meta leader knows of the nodes' heartbeats.
+pub(super) async fn reports(group: &MetaGroup) -> Option<Vec<v1::NodeReport>> {
+    let (address, channel) = group.pick().ok()?;
+    let reply = AdminClient::new(channel).state(v1::StateRequest { linearizable: true }).await;
+    Some(reply.inspect_err(|status| group.failed(&address, status)).ok()?.into_inner().reports)
+}
+
+/// The node with this client port at one of these addresses. After a power loss nobody reports a node dead, and a new one may
+/// announce its address. Of several, the one that the meta leader has heard from last is meant.
+pub(super) async fn running_at(life: &Life, group: &MetaGroup, ips: &[IpAddr], port: u16) -> Option<NodeId> {
+    let topology = life.core.topology.load_full();
+    let mut there: Vec<&NodeRow> =
+        ips.iter().flat_map(|ip| announcing(&topology, life.node, *ip, port)).collect();
+    if there.is_empty() {
+        for row in topology.nodes.values().filter(|row| row.addresses.has_port(port) && !row.dead) {
+            for ip in ips {
+                if is_also_at(life, row, SocketAddr::new(*ip, port)).await {
+                    there.push(row);
+                }
+            }
+        }
+    }
+    let is_one = there.iter().all(|row| row.id == there[0].id);
+    let reports = if is_one { Vec::new() } else { reports(group).await.unwrap_or_default() };
+    heard_last(&there, &reports)
+}
+
+/// Without heartbeats to go by, a node that is still to join is the newer one.
+fn heard_last(rows: &[&NodeRow], reports: &[v1::NodeReport]) -> Option<NodeId> {
+    let silence = |row: &NodeRow| {
+        let report =
+            reports.iter().find(|report| report.node == row.id.0[..] && report.refused_why.is_empty());
+        report.map_or(u64::MAX, |report| report.heartbeat_age_ms)
+    };
+    rows.iter().min_by_key(|row| (silence(row), row.shard.is_some())).map(|row| row.id)
+}
+
 /// Whether a node that announces another address is reached at this one: it announces a name that stands for it, or one of the
 /// two addresses is loopback and the other one belongs to this host.
-pub(super) async fn is_also_at(life: &Life, row: &NodeRow, at: SocketAddr) -> bool {
+async fn is_also_at(life: &Life, row: &NodeRow, at: SocketAddr) -> bool {
     let net = &life.core.env.net;
     let is_here = |ip: IpAddr| ip.is_loopback() || net.source_for(SocketAddr::new(ip, at.port())) == Some(ip);
     let is_same_host =
@@ -108,8 +142,8 @@ pub(super) async fn is_also_at(life: &Life, row: &NodeRow, at: SocketAddr) -> bo
 }
 
 /// The loopback address is the machine of the node that is asked. The machine id alone does not identify it: containers of one
-/// image share theirs. Of several nodes that were there one that lives counts, and one that is still to join first.
-pub(super) fn node_at(topology: &Topology, me: NodeId, ip: IpAddr, port: u16) -> Option<NodeId> {
+/// image share theirs.
+fn announcing(topology: &Topology, me: NodeId, ip: IpAddr, port: u16) -> Vec<&NodeRow> {
     let own = topology.nodes.get(&me);
     let is_there = |row: &&NodeRow| {
         let known = row.addresses.ip.parse::<IpAddr>().ok();
@@ -119,8 +153,7 @@ pub(super) fn node_at(topology: &Topology, me: NodeId, ip: IpAddr, port: u16) ->
         });
         row.addresses.has_port(port) && !row.dead && (known == Some(ip) || ip.is_loopback() && is_beside)
     };
-    let there = topology.nodes.values().filter(is_there);
-    there.min_by_key(|row| row.shard.is_some()).map(|row| row.id)
+    topology.nodes.values().filter(is_there).collect()
 }
 
 #[cfg(test)]
@@ -129,7 +162,7 @@ mod tests {
     use crate::view::samples::{change, cluster, node};
 
     fn found(topology: &Topology, ip: &str, port: u16) -> Option<NodeId> {
-        node_at(topology, node(1), ip.parse().expect("an address"), port)
+        heard_last(&announcing(topology, node(1), ip.parse().expect("an address"), port), &[])
     }
 
     #[test]

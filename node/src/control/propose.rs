@@ -161,7 +161,7 @@ impl Proposer {
             }
             Verb::Ask { node, ask } => Wire::Asked(v1::Asked { node: bytes(&node.0), ask: Some(ask) }),
             Verb::Meet { ip, port } => {
-                let peer = meeting::found(life, ip, port).await?;
+                let peer = meeting::found(life, &self.group, ip, port).await?;
                 meeting::refuse_keys(life, &self.group, peer).await?;
                 let [new_shard, peers_new_shard] = [(); 2].map(|()| bytes(&fresh_shard(&life.core).0));
                 let met = v1::Met { peer: bytes(&peer.0), new_shard, peers_new_shard };
