@@ -10,6 +10,8 @@ export CARGO_TERM_COLOR=never CI=true
 export CARGO_INCREMENTAL=0 CARGO_PROFILE_DEV_DEBUG=0
 # Several codegen units only help with cores to spare: each compiles its own copy of inlined code.
 (($(nproc) <= 4)) && export CARGO_PROFILE_DEV_CODEGEN_UNITS=1
+# The clients and their tools run for seconds, so optimising them costs more than it saves.
+export MAVEN_OPTS=${MAVEN_OPTS:--XX:TieredStopAtLevel=1 -XX:+UseSerialGC} GOFLAGS="${GOFLAGS:+$GOFLAGS }-gcflags=all=-l"
 # A stall of this machine's disk is no reason for a failover. The Rust harnesses set this themselves; the scripts do not.
 export CAPSTAN_DISK_PATIENCE=0
 target=${CARGO_TARGET_DIR:-$PWD/target}
