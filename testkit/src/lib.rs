@@ -9,6 +9,7 @@ pub mod dev;
 pub mod fleet;
 pub mod ports;
 pub mod process;
+pub mod skip;
 pub mod talk;
 pub mod wait;
 pub mod wire;

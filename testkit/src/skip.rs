@@ -1,0 +1,43 @@
+//! Skips a test that needs something this machine lacks, so that the skip can be seen and counted.
+//!
+//! Rust's test harness has no skip at run time, and hides what a passing test prints. These functions write
+//! `SKIPPED: TEST: REASON` past the harness's capture. With `CI` set they fail the test instead.
+
+use std::io::Write;
+use std::os::unix::fs::PermissionsExt;
+use std::path::Path;
+
+/// Reports that the current test is skipped. The caller then returns.
+///
+/// # Panics
+/// If the variable `CI` is set, because CI must have everything that the tests need.
+#[track_caller]
+pub fn skip(reason: &str) {
+    let thread = std::thread::current();
+    let test = thread.name().unwrap_or("a test");
+    let in_ci = std::env::var_os("CI").is_some_and(|value| !value.is_empty() && value != "false");
+    assert!(!in_ci, "{test} would be skipped, which is a failure while CI is set: {reason}");
+    // One write, on a line of its own, because the harness may be in the middle of a line.
+    let line = format!("\nSKIPPED: {test}: {reason}\n");
+    let _ = std::io::stderr().write_all(line.as_bytes());
+}
+
+/// Returns whether all `programs` are on the PATH. If one is missing, calls [`skip`].
+#[must_use]
+#[track_caller]
+pub fn require(programs: &[&str]) -> bool {
+    let missing: Vec<&str> = programs.iter().copied().filter(|program| !is_installed(program)).collect();
+    if !missing.is_empty() {
+        skip(&format!("needs {} on the PATH (see .ci/setup)", missing.join(" and ")));
+    }
+    missing.is_empty()
+}
+
+/// Returns whether a directory of the PATH has an executable file named `program`.
+#[must_use]
+pub fn is_installed(program: &str) -> bool {
+    let is_executable =
+        |path: &Path| path.metadata().is_ok_and(|it| it.is_file() && it.permissions().mode() & 0o111 != 0);
+    let path = std::env::var_os("PATH").unwrap_or_default();
+    std::env::split_paths(&path).any(|directory| is_executable(&directory.join(program)))
+}
