@@ -3,7 +3,7 @@
 #
 # A cargo test counts as itself. A script that ends with `N passed, N failed, N skipped` counts as it says. A line
 # `SKIPPED: reason` counts as one skipped, and so does exit code 77. Any other step counts as one; a step that fails without
-# naming a failure counts as one failure. Logs: target/ci/STEP.log.
+# naming a failure counts as one failure. A step that skips anything fails too, unless `may_skip` names it. Logs: target/ci/STEP.log.
 exec </dev/null
 export CARGO_TERM_COLOR=never CI=true
 # Everything is built once, and no debugger looks at it: a panic names its line all the same.
@@ -20,7 +20,7 @@ mkdir -p "$logs"
 # STEP.pid while a step runs, STEP.result when it has ended.
 state=$(mktemp -d)
 scratch=
-steps=() lanes=()
+steps=() lanes=() may_skip=()
 declare -A limit_of needs_of command_of
 
 stop_steps() {
@@ -61,7 +61,7 @@ failures() {
     /^thread .* panicked/ { print; reason = 6; next }
     /^(stack backtrace:|note: )/ { reason = 0 }
     reason > 0 { print; reason--; next }
-    /^(test .* FAILED|FAIL|error|warning: |---- )/' "$1"
+    /^(test .* FAILED|FAIL|SKIP|skipped|error|warning: |---- )/' "$1"
 }
 
 # step NAME [NICENESS]: runs a step with its time limit, prints its result and records it.
@@ -79,6 +79,10 @@ step() {
     77) ((s == 0)) && s=1 ;;
     *) ((f == 0)) && f=1 ;;
   esac
+  if ((s > 0 && f == 0)) && [[ " ${may_skip[*]} " != *" $name "* ]]; then
+    f=1
+    echo "FAIL: step $name skipped $s, and CI must skip nothing" >>"$log"
+  fi
   # Printed in one piece: another step may end at the same moment.
   report=$(
     printf '== %-16s %4d s, done at %2d:%02d  %d passed, %d failed, %d skipped' \

@@ -161,6 +161,16 @@ fn nothing_is_left_for_later_in_the_code() {
 }
 
 #[test]
+fn tests_skip_only_through_the_testkit() {
+    let is_exempt = |path: &str| path == "testkit/src/skip.rs" || path.starts_with("tests/bench/");
+    let marker = concat!("\"skip", "ped:");
+    let printing = sources()
+        .into_iter()
+        .filter(|source| !is_exempt(&source.path) && source.text.to_lowercase().contains(marker));
+    none("the harness hides what a passing test prints: call `skip::skip`", printing.map(|s| s.path));
+}
+
+#[test]
 fn only_the_env_reads_clocks_and_draws_random_numbers() {
     let reads =
         ["Instant::now", "SystemTime::now", "thread_rng(", "rand::random", "thread::sleep", "::from_entropy"];

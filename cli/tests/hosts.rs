@@ -1,6 +1,7 @@
 //! Servers as containers have them: wildcard binds, no IPv6, no machine id, process 1. Each test is a shell script in
 //! namespaces of its own, so its ports are free, nobody else can reach them, and all its processes end with it.
 
+use capstan_testkit::skip::{require, skip};
 use std::process::Command;
 
 /// `eventually COMMAND` tries for a minute. The host has the address 192.0.2.7 beside loopback.
@@ -37,9 +38,11 @@ fn in_a_container(script: &str) {
         let said = [output.stdout, output.stderr, logs.expect("sh runs").stdout].concat();
         (output.status.success(), String::from_utf8_lossy(&said).into_owned())
     };
-    if !unshare("ip link set lo up && redis-cli --version").0 {
-        #[allow(clippy::print_stdout)]
-        return println!("SKIPPED: this needs `unshare -r`, `ip` and redis-cli");
+    if !require(&["timeout", "unshare", "sh", "ip", "redis-cli"]) {
+        return;
+    }
+    if !unshare("ip link set lo up").0 {
+        return skip("needs user namespaces (`unshare -r`)");
     }
     let (passed, said) = unshare(&format!("{PRELUDE}{script}"));
     assert!(passed, "{said}");

@@ -244,8 +244,7 @@ fn threads_follow_the_cpu_limit_of_cgroup_v1_and_v2() {
     let trial = in_a_cgroup("true", "", "").current_dir(dir.path()).output_in_time();
     let has_cpus = std::thread::available_parallelism().is_ok_and(|cpus| cpus.get() > 1);
     if !has_cpus || !trial.is_ok_and(|output| output.status.success()) {
-        #[allow(clippy::print_stdout)]
-        return println!("SKIPPED: this needs `unshare -rm` and two CPUs");
+        return capstan_testkit::skip::skip("needs `unshare -rm` and two CPUs");
     }
     for membership in ["0::/pod/app", "1:cpu,cpuacct:/app"] {
         for (quota, cpus) in [("50000", 1), ("150000", 1), ("200000", 2)] {

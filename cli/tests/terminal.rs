@@ -2,6 +2,7 @@
 
 use capstan_testkit::deadline::Deadline;
 use capstan_testkit::process::Process;
+use capstan_testkit::process::utility;
 use rustix::process::{Pid, Signal, kill_process_group};
 use std::io::{BufRead, BufReader, Read};
 use std::os::unix::process::CommandExt;
@@ -21,7 +22,7 @@ impl Node {
     fn start(first: &str) -> Self {
         let folder = tempfile::tempdir().expect("a folder");
         // Under `nohup` this test inherits an ignored SIGHUP, which a shell cannot undo.
-        let mut command = Command::new("env");
+        let mut command = utility("env");
         command.args(["--default-signal=HUP", "sh"]);
         command.args(["-c", &format!("{first} exec \"$0\" \"$@\""), env!("CARGO_BIN_EXE_capstan")]);
         command.args(["node", "--port", "0", "--bind", "127.0.0.1", "--meta", "127.0.0.1:1", "--dir"]);

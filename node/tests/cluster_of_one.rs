@@ -17,6 +17,9 @@ fn manager(node: &Node, verb: &str, more: &[&str]) -> (bool, String) {
 
 #[test]
 fn redis_clis_cluster_manager_finds_a_healthy_cluster() {
+    if !capstan_testkit::skip::require(&["redis-cli"]) {
+        return;
+    }
     let node = Node::start(&[]);
     let mut client = node.client();
     for n in 0..100 {

@@ -74,17 +74,18 @@ impl WaitInTime for Child {
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::process::utility;
 
     #[test]
     fn a_child_that_never_ends_is_killed_and_the_wait_fails() {
-        let mut child = Command::new("sleep").arg("600").spawn().expect("sleep starts");
+        let mut child = utility("sleep").arg("600").spawn().expect("sleep starts");
         let waited = Deadline::after(Duration::from_millis(10), &child).check(child.wait());
         assert_eq!(waited.expect_err("it was killed").kind(), io::ErrorKind::TimedOut);
     }
 
     #[test]
     fn a_child_that_ends_gives_its_output_and_exit_code() {
-        let output = Command::new("sh").args(["-c", "echo out; echo err >&2; exit 3"]).output_in_time();
+        let output = utility("sh").args(["-c", "echo out; echo err >&2; exit 3"]).output_in_time();
         let output = output.expect("sh starts");
         assert_eq!(output.status.code(), Some(3));
         assert_eq!([output.stdout, output.stderr], [b"out\n", b"err\n"]);

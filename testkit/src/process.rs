@@ -176,6 +176,17 @@ pub fn on_path(program: impl AsRef<OsStr>) -> Option<PathBuf> {
     std::env::split_paths(&path).map(|dir| dir.join(program.as_ref())).find(|file| file.is_file())
 }
 
+/// Returns a command for a utility that every Linux has, such as `sh` or `tar`. The system's directories are appended to
+/// its PATH, so that it and the utilities that it starts are found even if the test's PATH has only a compiler.
+#[must_use]
+pub fn utility(name: &str) -> Command {
+    let mut path = std::env::var_os("PATH").unwrap_or_default();
+    path.push(":/usr/bin:/bin");
+    let mut command = Command::new(name);
+    command.env("PATH", path);
+    command
+}
+
 /// A standalone server on loopback, in a temporary directory.
 pub struct Server {
     process: Process,

@@ -3,9 +3,9 @@
 //! Rust's test harness has no skip at run time, and hides what a passing test prints. These functions write
 //! `SKIPPED: TEST: REASON` past the harness's capture. With `CI` set they fail the test instead.
 
+use crate::process::on_path;
 use std::io::Write;
-use std::os::unix::fs::PermissionsExt;
-use std::path::Path;
+use std::path::PathBuf;
 
 /// Reports that the current test is skipped. The caller then returns.
 ///
@@ -33,11 +33,15 @@ pub fn require(programs: &[&str]) -> bool {
     missing.is_empty()
 }
 
-/// Returns whether a directory of the PATH has an executable file named `program`.
+/// Returns the path of a program on the PATH. If it is missing, calls [`skip`].
+#[must_use]
+#[track_caller]
+pub fn program(name: &str) -> Option<PathBuf> {
+    require(&[name]).then(|| on_path(name)).flatten()
+}
+
+/// Returns whether a directory of the PATH has a file named `program`.
 #[must_use]
 pub fn is_installed(program: &str) -> bool {
-    let is_executable =
-        |path: &Path| path.metadata().is_ok_and(|it| it.is_file() && it.permissions().mode() & 0o111 != 0);
-    let path = std::env::var_os("PATH").unwrap_or_default();
-    std::env::split_paths(&path).any(|directory| is_executable(&directory.join(program)))
+    on_path(program).is_some()
 }

@@ -380,7 +380,7 @@ fn on_disk(args: &Args, kinds: [&Kind; 2], plan: disk::Plan) -> io::Result<bool>
 /// Valkey, unless two builds or two Redis are compared.
 fn valkey(args: &Args) -> Option<Kind> {
     let installed =
-        || (args.beside.is_none() && !args.null).then(|| Newer::Valkey.program("server")).flatten();
+        || (args.beside.is_none() && !args.null).then(|| Newer::Valkey.installed("server")).flatten();
     args.valkey.clone().or_else(installed).map(|binary| Kind::Redis { binary })
 }
 

@@ -103,7 +103,7 @@ impl Kind {
 
     /// The one named, else Redis 8.8, else the redis-server on the PATH.
     pub(crate) fn redis(binary: Option<PathBuf>) -> io::Result<Self> {
-        let binary = binary.or_else(|| Newer::Redis.program("server")).or_else(|| on_path("redis-server"));
+        let binary = binary.or_else(|| Newer::Redis.installed("server")).or_else(|| on_path("redis-server"));
         binary.map(|binary| Self::Redis { binary }).ok_or_else(|| {
             io::Error::new(io::ErrorKind::NotFound, "no redis-server on the PATH: apt install redis-server")
         })

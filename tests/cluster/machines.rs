@@ -5,6 +5,7 @@ use crate::group::{Ended, LIMIT, Operator};
 use crate::nodes::ask;
 use capstan_tests::admin::{Admin, run};
 use capstan_tests::fleet::Fleet;
+use capstan_tests::process::utility;
 use capstan_tests::process::{PATIENT, Process, capstan_binary, free_ports, signal, try_signal, wait_until};
 use rustix::process::Signal;
 use serde_json::Value;
@@ -178,7 +179,7 @@ fn a_rolling_restart_upgrades_every_process_of_a_machine_and_its_keeper_goes_on_
     // By another process: a file that this one has open for writing while it starts others may not be executed.
     let upgrade = "cp -L capstan newer && ln -s newer link && mv link capstan";
     assert!(
-        Command::new("sh")
+        utility("sh")
             .args(["-c", upgrade])
             .current_dir(machines.fleet.root())
             .status()

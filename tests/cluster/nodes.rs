@@ -4,7 +4,8 @@ use crate::group::Group;
 use capstan_tests::deadline::WaitInTime;
 use capstan_tests::fleet::Fleet;
 use capstan_tests::ports::{free_port, local};
-use capstan_tests::process::{capstan, on_path};
+use capstan_tests::process::capstan;
+use capstan_tests::skip;
 use capstan_tests::wait::until;
 use capstan_tests::wire::tell;
 use rustix::process::Signal;
@@ -64,12 +65,9 @@ pub(crate) struct RedisCli {
 }
 
 impl RedisCli {
-    /// `None`, said aloud, where it is not installed.
+    /// Returns `None`, and reports the skip, if redis-cli is not installed.
     pub(crate) fn found() -> Option<Self> {
-        let Some(program) = on_path("redis-cli") else {
-            println!("SKIPPED: redis-cli is not installed (Debian package redis-tools)");
-            return None;
-        };
+        let program = skip::program("redis-cli")?;
         Some(Self::at(program))
     }
 

@@ -3,6 +3,7 @@
 use crate::starts::{LIMIT, LOGGED, ask, copy, until_shown};
 use capstan_tests::deadline::OutputInTime;
 use capstan_tests::dev::{DevCluster, Shape};
+use capstan_tests::process::utility;
 use capstan_tests::process::{Server, capstan_binary, capstan_node_in, wait_until};
 use capstan_tests::wire::encode;
 use std::collections::BTreeSet;
@@ -146,7 +147,7 @@ fn outcome(top: &Path, row: &str, damage: Damage) -> String {
         assert!(said.contains(name) || said.contains("needs one manifest"), "{row}, {damage:?}: {said}");
     }
     let compared =
-        Command::new("diff").args(["-r", "-x", "lock", "-x", "identity"]).args([&dir, &before]).status();
+        utility("diff").args(["-r", "-x", "lock", "-x", "identity"]).args([&dir, &before]).status();
     assert!(
         compared.expect("diff runs").success(),
         "{row}, {damage:?}: a start that is refused changes nothing"

@@ -2,7 +2,8 @@
 
 use crate::pair::{Pair, Protocol};
 use capstan_tests::deadline::OutputInTime;
-use capstan_tests::process::{on_path, redis_server};
+use capstan_tests::process::redis_server;
+use capstan_tests::skip;
 use std::process::Command;
 
 /// Data of every type, small and large, with and without expiry.
@@ -80,8 +81,7 @@ fn each_server_restores_what_the_other_has_dumped() {
 #[test]
 fn redis_starts_with_the_file_that_redis_cli_has_fetched_from_us() {
     let Some(pair) = Pair::start(&["--enable-debug-command", "yes"]) else { return };
-    let (Some(cli), Some(program)) = (on_path("redis-cli"), on_path("redis-server")) else {
-        println!("SKIPPED: redis-cli is not installed (Debian package redis-tools)");
+    let (Some(cli), Some(program)) = (skip::program("redis-cli"), skip::program("redis-server")) else {
         return;
     };
     let keys = fill(&pair);

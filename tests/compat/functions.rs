@@ -1,7 +1,8 @@
 //! Libraries of functions move between Redis and Capstan in payloads and files, and survive a restart.
 
 use crate::pair::{Pair, Protocol};
-use capstan_tests::process::{Server, capstan_node_in, on_path, redis_server, signal};
+use capstan_tests::process::{Server, capstan_node_in, redis_server, signal};
+use capstan_tests::skip;
 use capstan_tests::wait::until;
 use capstan_tests::wire::Wire;
 use rustix::process::Signal;
@@ -126,8 +127,7 @@ fn libraries_that_an_older_dump_replaces_are_kept_in_a_file() {
 
 #[test]
 fn libraries_come_from_the_files_of_redis_and_go_back_in_a_dump() {
-    let Some(program) = on_path("redis-server") else {
-        println!("SKIPPED: redis-server is not installed (Debian package redis-server)");
+    let Some(program) = skip::program("redis-server") else {
         return;
     };
     for appendonly in ["no", "yes"] {

@@ -6,7 +6,8 @@ use capstan_tests::admin::run;
 use capstan_tests::deadline::OutputInTime;
 use capstan_tests::dev::{DevCluster, Shape};
 use capstan_tests::newer::Newer;
-use capstan_tests::process::{capstan, on_path, redis_server};
+use capstan_tests::process::{capstan, redis_server};
+use capstan_tests::skip;
 use capstan_tests::talk::Routed;
 use capstan_tests::wire::{Wire, number};
 use std::path::Path;
@@ -34,8 +35,7 @@ fn digests(wire: &mut Wire, keys: &[String]) -> Vec<String> {
 #[test]
 fn redis_cli_imports_a_redis_into_a_cluster_and_backs_the_cluster_up() {
     let Some(pair) = Pair::start(&["--enable-debug-command", "yes"]) else { return };
-    let (Some(cli), Some(program)) = (on_path("redis-cli"), on_path("redis-server")) else {
-        println!("SKIPPED: redis-cli is not installed (Debian package redis-tools)");
+    let (Some(cli), Some(program)) = (skip::program("redis-cli"), skip::program("redis-server")) else {
         return;
     };
     let keys = fill(&pair);

@@ -2,9 +2,9 @@
 //!
 //! `scripts/*.txt` are commands in redis-cli's notation (see `script.rs`), `random.rs` makes seeded sequences,
 //! `exceptions.rs` lists every difference that is meant, with its reason. Without redis-server on the PATH the tests
-//! print `SKIPPED` and count as skipped.
+//! are skipped.
 
-#![allow(clippy::print_stdout)] // a skipped test and the seed of a random run are said aloud
+#![allow(clippy::print_stdout)] // a random run prints its seed
 
 mod acl;
 mod arrays;

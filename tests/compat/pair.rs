@@ -1,6 +1,7 @@
 //! The two servers side by side, and connections that always talk to both.
 
-use capstan_tests::process::{Server, capstan_node, on_path, redis_server};
+use capstan_tests::process::{Server, capstan_node, redis_server};
+use capstan_tests::skip;
 use capstan_tests::wire::{Wire, encode};
 use std::net::SocketAddr;
 
@@ -35,12 +36,9 @@ pub(crate) struct Both {
 }
 
 impl Pair {
-    /// Starts both; `None`, said aloud, where there is no redis-server to compare with.
+    /// Starts both. Returns `None`, and reports the skip, if there is no redis-server to compare with.
     pub(crate) fn start(redis_settings: &[&str]) -> Option<Self> {
-        let Some(program) = on_path("redis-server") else {
-            println!("SKIPPED: redis-server is not installed (Debian package redis-server)");
-            return None;
-        };
+        let program = skip::program("redis-server")?;
         Some(Self::beside(&program, redis_settings))
     }
 

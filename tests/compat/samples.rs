@@ -1,4 +1,4 @@
-//! Files that other people's servers have written, read where a folder of them lies: `RDB_SAMPLES=FOLDER`.
+//! Files that other people's servers have written: those of Redis 6.2 in this repository, and any in the directory `RDB_SAMPLES`.
 //!
 //! `NAME_data.json`, or `NAME.json`, says what is in `NAME.rdb`. Files whose names begin with one of [`REFUSED`] must not
 //! be read to their end.
@@ -16,15 +16,25 @@ const REFUSED: [&str; 3] = ["future", "invalid", "corrupt"];
 
 #[test]
 fn files_of_other_servers_are_read_as_they_were_meant() {
-    let Some(folder) = std::env::var_os("RDB_SAMPLES") else {
-        println!("SKIPPED: RDB_SAMPLES names no folder with files of other servers");
-        return;
-    };
+    check_directory(Path::new(concat!(
+        env!("CARGO_MANIFEST_DIR"),
+        "/../node/src/commands/import/tests/redis-6.2.6"
+    )));
+    if let Some(more) = std::env::var_os("RDB_SAMPLES") {
+        check_directory(Path::new(&more));
+    }
+}
+
+fn check_directory(folder: &Path) {
     let (mut read, mut compared) = (0, 0);
     for file in std::fs::read_dir(folder).expect("a folder") {
         let path = file.expect("a file").path();
         let name = path.file_stem().expect("a name").to_string_lossy().into_owned();
         if path.extension().is_none_or(|extension| extension == "json" || extension == "md") {
+            continue;
+        }
+        if path.extension().is_some_and(|extension| extension == "aof") {
+            starts_with(&path, !REFUSED.iter().any(|word| name.starts_with(word)));
             continue;
         }
         let mut keys = Map::new();

@@ -5,7 +5,9 @@ use crate::import::cluster;
 use crate::pair::Pair;
 use capstan_tests::deadline::OutputInTime;
 use capstan_tests::dev::{DevCluster, Shape};
-use capstan_tests::process::{capstan_node_in, on_path, redis_server, wait_until};
+use capstan_tests::process::utility;
+use capstan_tests::process::{capstan_node_in, redis_server, wait_until};
+use capstan_tests::skip;
 use capstan_tests::wire::{Wire, encode};
 use std::collections::BTreeMap;
 use std::net::SocketAddr;
@@ -36,7 +38,7 @@ pub(crate) fn until_shown(at: SocketAddr, lines: &[&str]) {
 
 /// Copies a file or a folder.
 pub(crate) fn copy(from: &Path, to: &Path) {
-    assert!(Command::new("cp").arg("-rT").args([from, to]).status().expect("cp runs").success());
+    assert!(utility("cp").arg("-rT").args([from, to]).status().expect("cp runs").success());
 }
 
 /// Every key of a database with its elements and its expiry.
@@ -83,7 +85,9 @@ fn a_node_starts_with_each_kind_of_file_that_redis_writes_and_redis_with_its_dum
     for (preamble, base) in [("yes", "appendonly.aof.2.base.rdb"), ("no", "appendonly.aof.2.base.aof")] {
         let theirs = tempfile::tempdir().expect("a folder");
         let settings = [&appending(theirs.path())[..], &["--aof-use-rdb-preamble", preamble]].concat();
-        let (Some(pair), Some(program)) = (Pair::start(&settings), on_path("redis-server")) else { return };
+        let (Some(pair), Some(program)) = (Pair::start(&settings), skip::program("redis-server")) else {
+            return;
+        };
         let (redis, all) = (pair.redis_address(), |at| [content(at, 0), content(at, 3)]);
         fill(&pair);
         rewrite(redis);
@@ -210,7 +214,7 @@ fn a_dump_is_older_than_the_log_by_what_it_says_whatever_the_times_of_the_files(
 fn a_pipe_in_the_place_of_a_file_is_refused() {
     for name in ["dump.rdb", "appendonly.aof"] {
         let dir = tempfile::tempdir().expect("a folder");
-        assert!(Command::new("mkfifo").arg(dir.path().join(name)).status().expect("it runs").success());
+        assert!(utility("mkfifo").arg(dir.path().join(name)).status().expect("it runs").success());
         let why = capstan_node_in(dir.path(), &[]).err().expect("refused").to_string();
         assert!(why.contains(&format!("{name}: it is no regular file")), "{why}");
     }
@@ -219,8 +223,7 @@ fn a_pipe_in_the_place_of_a_file_is_refused() {
 /// `CAPSTAN_BROUGHT_KEYS=200` is the long form.
 #[test]
 fn the_tutorials_migration_by_append_only_files_ends_with_fix_and_a_clean_check() {
-    let (Some(cli), Some(program)) = (on_path("redis-cli"), on_path("redis-server")) else {
-        println!("SKIPPED: redis-server and redis-cli are not both installed");
+    let (Some(cli), Some(program)) = (skip::program("redis-cli"), skip::program("redis-server")) else {
         return;
     };
     let keys = std::env::var("CAPSTAN_BROUGHT_KEYS").map_or(10, |text| text.parse().expect("a number"));
@@ -264,7 +267,7 @@ fn the_tutorials_migration_by_append_only_files_ends_with_fix_and_a_clean_check(
 
 #[test]
 fn a_node_with_a_log_migrates_to_a_redis_that_never_syncs() {
-    let Some(program) = on_path("redis-server") else { return };
+    let Some(program) = skip::program("redis-server") else { return };
     let dir = tempfile::tempdir().expect("a folder");
     let redis = redis_server(&program, &[LOGGED, ["--appendfsync", "no"]].concat()).expect("a Redis");
     let node = capstan_node_in(dir.path(), &LOGGED).expect("it starts");

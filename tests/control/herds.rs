@@ -20,7 +20,7 @@ use tokio::process::{Child, Command};
 /// A meta server that waits to be taken into a group, so that it knows no leader. It may open 256 files, and 1,000 if it asks.
 async fn leaderless(dir: &tempfile::TempDir) -> (Child, String) {
     let port = free_port();
-    let child = Command::new("sh")
+    let child = Command::new("/bin/sh")
         .args(["-c", "ulimit -Sn 256 && ulimit -Hn 1000 && exec \"$@\"", "-"])
         .arg(capstan_binary().expect("CAPSTAN_BIN, or a binary beside this test"))
         .args(["meta", "--join", "--id", "4", "--port", &port.to_string(), "--dir", "meta"])

@@ -1,27 +1,35 @@
-//! A real file system under a server: ext4 on a loop device over an image file. For root, and only with `CAPSTAN_DEVICES=1`.
+//! A real file system under a server: ext4 on a loop device over an image file. It needs root.
 //!
 //! A power cut leaves what the kernel had handed to the device, and drops the page cache and the open transaction of ext4's
 //! journal. A drive's own cache is not imitated: what was handed over and not flushed stays.
 
 use capstan_tests::deadline::WaitInTime;
+use capstan_tests::skip::{require, skip};
+use std::fs::File;
 use std::path::{Path, PathBuf};
 use std::process::Command;
 
-const ASKED: &str = "CAPSTAN_DEVICES";
-const WITHIN: &str = "within the namespace";
+/// Set for the copy of the test that runs in the mount namespace.
+const IN_NAMESPACE: &str = "CAPSTAN_TEST_IN_MOUNT_NAMESPACE";
 
-/// Has the calling test run once more, in a mount namespace of its own. Its mounts end with that, and their loop devices with them.
-pub(crate) fn apart(story: impl FnOnce()) {
-    match std::env::var(ASKED).as_deref() {
-        Err(_) => println!("SKIPPED: file systems are mounted only with {ASKED}=1, by root"),
-        Ok(WITHIN) => story(),
-        Ok(_) => {
-            let mut again = Command::new("unshare");
-            again.arg("--mount").arg(std::env::current_exe().expect("this program")).env(ASKED, WITHIN);
-            again.args(["--exact", "--nocapture", std::thread::current().name().expect("a test")]);
-            assert!(again.spawn().expect("unshare").wait_in_time().expect("it ends").success());
-        }
+/// Runs the calling test again in a mount namespace of its own. Its mounts and their loop devices end with the namespace.
+pub(crate) fn apart(test: impl FnOnce()) {
+    if std::env::var_os(IN_NAMESPACE).is_some() {
+        return test();
     }
+    if !require(&["sh", "unshare", "mount", "mkfs.ext4", "fsfreeze"]) {
+        return;
+    }
+    if File::options().write(true).open("/dev/loop-control").is_err() || !rustix::process::geteuid().is_root()
+    {
+        return skip("needs root and loop devices to mount file systems");
+    }
+    let mut again = Command::new("unshare");
+    again.arg("--mount").arg(std::env::current_exe().expect("this program")).env(IN_NAMESPACE, "1");
+    again.args(["--exact", "--nocapture", std::thread::current().name().expect("a test")]);
+    // Captured, so that the inner harness's result line is not counted as another test's.
+    let (code, out, err) = capstan_tests::admin::run(&mut again);
+    assert!(code == 0 && out.contains("1 passed"), "{out}{err}");
 }
 
 fn run(script: &str, path: &Path) {

@@ -61,8 +61,7 @@ fn no_client_waits_for_a_disk_that_hangs_and_status_names_whose_it_is() {
     let (shards, leader) = (cluster.shards(), cluster.meta_leader());
     let primary = cluster.shard(1).primary;
     if !cluster.log(primary).contains("hangs while this file is there") {
-        println!("SKIPPED: only the disk under a debug build can be told to hang");
-        return;
+        return capstan_tests::skip::skip("needs a debug build, whose disk can be made to hang");
     }
     // What the machine does to everybody, it does to the same clients of a server that is alone.
     let alone = capstan_node(&[]).expect("a server");

@@ -4,8 +4,8 @@ use crate::cluster::{Asked, Shard, now};
 use crate::returns::fill;
 use crate::talk::ask;
 use crate::wired::{Disks, Links, METAS, Wired};
+use capstan_tests::process::utility;
 use std::path::Path;
-use std::process::Command;
 
 const OLD_KEYS: usize = 200;
 const NEW_KEYS: usize = 400;
@@ -58,7 +58,7 @@ fn ends_with(cluster: &Wired, shard: &Shard, keys: usize) {
 }
 
 fn copy(from: &Path, to: &Path) {
-    assert!(Command::new("cp").arg("-a").args([from, to]).status().expect("cp runs").success());
+    assert!(utility("cp").arg("-a").args([from, to]).status().expect("cp runs").success());
 }
 
 fn put_back(copy: &Path, dir: &Path) {

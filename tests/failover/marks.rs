@@ -5,7 +5,8 @@
 use crate::cluster::{Asked, Cluster, LIMIT, TTL_FLOOR_MS, pause, signal};
 use crate::talk::{ask, key_in};
 use capstan_tests::dev::Shape;
-use capstan_tests::process::{on_path, redis_server, wait_until};
+use capstan_tests::process::{redis_server, wait_until};
+use capstan_tests::skip;
 use rustix::process::Signal;
 use std::process::Command;
 
@@ -118,8 +119,7 @@ fn capstan_shows_a_dead_replica_primary_and_shard_as_redis_does() {
 
 #[test]
 fn redis_shows_a_dead_replica_primary_and_shard_as_capstan_does() {
-    let (Some(program), Some(tool)) = (on_path("redis-server"), on_path("redis-cli")) else {
-        println!("SKIPPED: no redis-server and redis-cli to compare with");
+    let (Some(program), Some(tool)) = (skip::program("redis-server"), skip::program("redis-cli")) else {
         return;
     };
     let timeout = TTL_FLOOR_MS.to_string();

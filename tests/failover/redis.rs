@@ -6,7 +6,8 @@ use crate::pauses::address;
 use crate::proxy::{CLIENTS, Cuts, Front, Link, relay};
 use crate::silence::{RATE, paced, say_lost};
 use capstan_tests::ports::PEER_OFFSET;
-use capstan_tests::process::{Server, free_port, on_path, redis_server, wait_until};
+use capstan_tests::process::{Server, free_port, redis_server, wait_until};
+use capstan_tests::skip;
 use capstan_tests::wait::eventually;
 use std::net::SocketAddr;
 use std::path::Path;
@@ -107,8 +108,7 @@ fn wanted() -> (u32, u64) {
 
 #[test]
 fn a_redis_primary_without_contact_acknowledges_until_its_node_timeout_and_all_of_that_is_lost() {
-    let Some(program) = on_path("redis-server") else {
-        println!("SKIPPED: no redis-server to compare with");
+    let Some(program) = skip::program("redis-server") else {
         return;
     };
     let (count, timeout_ms) = wanted();

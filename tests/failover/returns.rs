@@ -68,6 +68,14 @@ fn a_replica_fetches_only_what_it_missed_and_drops_everything_once_it_was_forgot
 
 #[test]
 fn a_primary_whose_replica_lags_is_waited_for_and_one_that_stays_away_is_rewound() {
+    assert!(
+        (0..5).any(|_| lagging_replica_without_election()),
+        "a meta election disturbed all five attempts"
+    );
+}
+
+/// Returns false if a meta election has made the outcome open, so that the scenario must be repeated.
+fn lagging_replica_without_election() -> bool {
     let (mut cluster, shard) = filled();
     cluster.done(&["settings", "set", "restart-wait", "60000"]);
     assert_eq!(ask(shard.primary, "CONFIG SET failover-max-loss 0"), "+OK");
@@ -88,7 +96,7 @@ fn a_primary_whose_replica_lags_is_waited_for_and_one_that_stays_away_is_rewound
     cluster.start_again(shard.primary);
     let again = cluster.wait_for_another_epoch(&shard);
     if term(&cluster) != first {
-        return println!("SKIPPED: the meta group has elected meanwhile");
+        return false;
     }
     assert_eq!(again.primary, shard.primary, "{:#?}", cluster.history());
     cluster.cuts.mend();
@@ -105,6 +113,7 @@ fn a_primary_whose_replica_lags_is_waited_for_and_one_that_stays_away_is_rewound
     );
     cluster.cuts.mend();
     returns(&mut cluster, shard.primary, OLD_KEYS + MISSED_KEYS);
+    true
 }
 
 #[test]

@@ -297,12 +297,12 @@ impl Wired {
         self.fleet.path(&format!("node-{port}"))
     }
 
-    /// Whether its disks can be told to ail, if they are meant to; said aloud if not.
+    /// Returns whether the disk faults that the test needs can be injected. If not, reports the skip.
     pub(crate) fn can_ail(&self) -> bool {
         let can = !matches!(self.disks, Disks::Ailing(_))
             || self.ports().all(|port| self.log(port).contains("ails as this file says"));
         if !can {
-            println!("SKIPPED: only the disk under a debug build can be told to ail, or to lose power");
+            capstan_tests::skip::skip("needs a debug build, whose disk can be made to fail or lose power");
         }
         can
     }

@@ -34,8 +34,7 @@ fn a_host_dies_silently_and_comes_back_as_the_same_machine_in_a_new_boot() {
 #[test]
 fn killing_the_program_of_a_bed_ends_all_its_processes() {
     if let Some(why) = hosts::unavailable() {
-        #[allow(clippy::print_stdout)]
-        return println!("SKIPPED: {why}");
+        return capstan_tests::skip::skip(&why);
     }
     let mut command = hosts::isolated("sh");
     command

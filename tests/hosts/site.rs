@@ -2,7 +2,8 @@
 
 use capstan_jepsen::hosts::{self, Bed};
 use capstan_tests::deadline::OutputInTime;
-use capstan_tests::process::{capstan_binary, on_path, wait_until};
+use capstan_tests::process::{capstan_binary, wait_until};
+use capstan_tests::skip;
 use std::ops::Range;
 use std::os::unix::fs::PermissionsExt;
 use std::process::Command;
@@ -23,10 +24,11 @@ pub(crate) fn on_the_bed(test: &str, body: impl FnOnce(&mut Site)) {
         std::fs::set_permissions(SECRET_FILE, PermissionsExt::from_mode(0o600)).expect("its mode");
         return body(&mut Site { bed: Bed::new().expect("a bed") });
     }
-    let no_tool = || on_path("redis-cli").is_none().then(|| "redis-cli is missing".to_owned());
-    if let Some(why) = hosts::unavailable().or_else(no_tool) {
-        #[allow(clippy::print_stdout)]
-        return println!("SKIPPED: {why}");
+    if let Some(why) = hosts::unavailable() {
+        return skip::skip(&why);
+    }
+    if !skip::require(&["redis-cli"]) {
+        return;
     }
     let mut itself = hosts::isolated(std::env::current_exe().expect("this program"));
     itself.args(["--exact", test, "--nocapture"]).envs(capstan_tests::process::PATIENT);

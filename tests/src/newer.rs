@@ -1,5 +1,6 @@
 //! Where the programs of Redis 8.8 and Valkey 9.1 are: `.ci/setup` installs them below `target/newer`.
 
+use crate::skip::skip;
 use std::path::{Path, PathBuf};
 
 /// A server that is newer than Debian's, with its tools.
@@ -12,25 +13,33 @@ pub enum Newer {
 }
 
 impl Newer {
-    /// Its `server` or `cli`. If that is missing, prints why the test is skipped.
+    /// Returns the path of its `server` or `cli`. If that is missing, reports that the test is skipped.
     #[must_use]
-    #[allow(clippy::print_stdout)] // the test runner counts these lines
+    #[track_caller]
     pub fn program(self, kind: &str) -> Option<PathBuf> {
-        let (name, variable) = match self {
-            Self::Redis => ("redis", "REDIS8_BIN"),
-            Self::Valkey => ("valkey", "VALKEY_BIN"),
-        };
+        let program = self.installed(kind);
+        if program.is_none() {
+            let (name, variable) = self.name_and_variable();
+            skip(&format!("needs a recent {name}-{kind}: run .ci/setup with micromamba, or set {variable}"));
+        }
+        program
+    }
+
+    /// Returns the path of its `server` or `cli`, if that is installed.
+    #[must_use]
+    pub fn installed(self, kind: &str) -> Option<PathBuf> {
+        let (name, variable) = self.name_and_variable();
         let set = |variable| std::env::var_os(variable).filter(|path| !path.is_empty()).map(PathBuf::from);
         let target = set("CARGO_TARGET_DIR")
             .unwrap_or_else(|| Path::new(env!("CARGO_MANIFEST_DIR")).join("../target"));
         let directory = set(variable).unwrap_or_else(|| target.join("newer").join(name).join("bin"));
-        let program = directory.join(format!("{name}-{kind}"));
-        if !program.is_file() {
-            println!(
-                "SKIPPED: {} is missing: run .ci/setup with micromamba, or set {variable}",
-                program.display()
-            );
+        Some(directory.join(format!("{name}-{kind}"))).filter(|program| program.is_file())
+    }
+
+    const fn name_and_variable(self) -> (&'static str, &'static str) {
+        match self {
+            Self::Redis => ("redis", "REDIS8_BIN"),
+            Self::Valkey => ("valkey", "VALKEY_BIN"),
         }
-        program.is_file().then_some(program)
     }
 }

@@ -96,7 +96,9 @@ mod tests {
 
     #[tokio::test]
     async fn only_a_child_is_inherited_and_its_end_is_learnt() {
-        let pid = Process::start(Command::new("sleep").arg("60")).expect("it starts").pid;
+        let pid = Process::start(Command::new("sleep").arg("60").env("PATH", "/usr/bin:/bin"))
+            .expect("it starts")
+            .pid;
         assert!(Process::inherit(getpid()).is_none());
         let inherited = Process::inherit(pid).expect("a child");
         inherited.signal(Signal::KILL);

@@ -1,7 +1,8 @@
 //! Real servers that start from a redis.conf, from Ferrite's TOML, and from the files of `meta` and `machine`.
 
 use capstan_testkit::ports::{free_port, free_ports, local};
-use capstan_testkit::process::{Process, capstan, on_path, redis_server};
+use capstan_testkit::process::{Process, capstan, redis_server};
+use capstan_testkit::skip;
 use capstan_testkit::talk::{Routed, Talk, ask};
 use capstan_testkit::wait::until;
 use rustix::process::Signal;
@@ -49,7 +50,7 @@ impl Dir {
 
 /// Three nodes start from their files, each in its own directory, and redis-cli makes them a cluster.
 fn three_nodes_form_a_cluster(name: &str, file: impl Fn(u16) -> String, node_timeout: &str) {
-    let Some(redis_cli) = on_path("redis-cli") else { return };
+    let Some(redis_cli) = skip::program("redis-cli") else { return };
     let (meta_port, ports) = (port(), [port(), port(), port()]);
     let meta_dir = Dir::with("meta.toml", &format!("port = {meta_port}\ndir = 'state'"));
     let _meta = meta_dir.run("meta --config meta.toml", &[]);
@@ -246,8 +247,9 @@ fn a_rewrite_leaves_unchanged_users_alone_and_does_not_pin_the_password() {
 
 #[test]
 fn debians_file_starts_a_node() {
-    // Only root and the group redis may read it.
-    let Ok(text) = std::fs::read_to_string(Path::new("/etc/redis/redis.conf")) else { return };
+    let Ok(text) = std::fs::read_to_string(Path::new("/etc/redis/redis.conf")) else {
+        return skip::skip("needs /etc/redis/redis.conf, which only root and the group redis may read");
+    };
     let (dir, port) = (Dir::with("redis.conf", &text), port());
     let _node = dir.ready(&format!("node redis.conf --port {port} --dir ."));
     assert_eq!(ask(port, "PING"), "+PONG");
@@ -255,7 +257,7 @@ fn debians_file_starts_a_node() {
 
 #[test]
 fn a_node_without_cluster_support_answers_as_redis_does_and_knows_its_settings() {
-    let Some(program) = on_path("redis-server") else { return };
+    let Some(program) = skip::program("redis-server") else { return };
     let redis = redis_server(&program, &[]).expect("Redis starts");
     let (dir, port) = (Dir::with("empty", ""), port());
     let _node = dir.ready(&format!("node --port {port} --cluster-enabled no"));

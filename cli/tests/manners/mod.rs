@@ -33,7 +33,7 @@ fn nothing_is_done_by_a_dry_run_nor_after_ctrl_c_nor_by_a_plan_that_has_gone_sta
     let since_ever = servers.json(&["diff", "1"]);
     assert!(list(&since_ever["changes"]).iter().any(|change| change["name"] == free), "{since_ever}");
     if at_a_terminal(&servers).is_none() {
-        println!("skipped: `script` is not installed (Debian package bsdutils)");
+        capstan_testkit::skip::skip("the prompts need `script` on the PATH (Debian package bsdutils)");
     }
     assert_eq!(shape().0, before.0);
 }

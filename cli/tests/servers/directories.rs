@@ -2,15 +2,15 @@
 
 use super::Servers;
 use capstan_testkit::ports::port_of;
+use capstan_testkit::process::utility;
 use std::net::TcpStream;
 use std::path::PathBuf;
-use std::process::Command;
 
 impl Servers {
     /// Nothing runs yet, and this archive is unpacked where the servers' directories are.
     pub(crate) fn unpacked(archive: &str) -> Self {
         let servers = Self::empty();
-        let tar = Command::new("tar").args(["-xzf", archive, "-C"]).arg(servers.fleet.root()).status();
+        let tar = utility("tar").args(["-xzf", archive, "-C"]).arg(servers.fleet.root()).status();
         assert!(tar.expect("tar runs").success(), "{archive}");
         servers
     }

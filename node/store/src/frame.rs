@@ -350,10 +350,10 @@ mod tests {
         }
 
         #[test]
-        fn made_up_bytes_never_panic_and_reserve_nothing(
+        fn made_up_bytes_are_refused_without_a_panic(
             bytes in proptest::collection::vec(any::<u8>(), 0..120)
         ) {
-            let _ = Frame::parse(Bytes::from(bytes));
+            prop_assert!(Frame::parse(Bytes::from(bytes)).is_err());
         }
     }
 

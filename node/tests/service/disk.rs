@@ -2,6 +2,7 @@
 
 use super::wire::{Client, Node, Parts, Value, settings, wait_until};
 use capstan_proto::env::{AilingDisk, Env};
+use capstan_testkit::process::utility;
 use std::io::Read;
 use std::sync::Arc;
 use tempfile::TempDir;
@@ -222,7 +223,7 @@ fn bgsave_has_each_key_once_that_is_renamed_or_moved_by_a_transaction_meanwhile(
     client.ok(&format!("MSET{}", (0..50).map(|n| format!(" r{n}:0 {n} t{n}:0 {n}")).collect::<String>()));
     // The dump stands still once a pipe is full, and is read from there.
     let (part, mut dump) = (home.0.path().join("dump.rdb.part"), vec![0]);
-    assert!(std::process::Command::new("mkfifo").arg(&part).status().expect("it runs").success());
+    assert!(utility("mkfifo").arg(&part).status().expect("it runs").success());
     let noise: String = (1..3000_u64)
         .map(|n| format!("{:x}", n.wrapping_pow(23) ^ n.wrapping_mul(0x9e37_79b9_7f4a_7c15)))
         .collect();

@@ -8,7 +8,7 @@ use std::process::Command;
 
 /// What an exporter with these flags reports of the node on a port. It must have met no error.
 pub(super) fn scrape(node: u16, flags: &[&str]) -> Option<Scrape> {
-    let mut command = Command::new(program("prometheus-redis-exporter", "prometheus-redis-exporter")?);
+    let mut command = Command::new(program("prometheus-redis-exporter")?);
     let (dir, port) = (tempfile::tempdir().expect("a directory"), free_port().expect("a free port"));
     command
         .arg(format!("-redis.addr=redis://{}", local(node)))

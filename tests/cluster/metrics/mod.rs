@@ -6,7 +6,7 @@ mod node;
 mod shipped;
 
 use capstan_tests::ports::local;
-use capstan_tests::process::on_path;
+use capstan_tests::skip::program;
 use capstan_tests::wait::{LIMIT, try_until};
 use std::io::{self, Read, Write};
 use std::net::TcpStream;
@@ -75,13 +75,4 @@ impl Scrape {
             assert!(self.has(series, *value), "{series} is not {value} in\n{}", self.0);
         }
     }
-}
-
-/// A program of a Debian package. If it is missing, prints why the check is skipped.
-fn program(name: &str, package: &str) -> Option<PathBuf> {
-    let found = on_path(name);
-    if found.is_none() {
-        println!("SKIPPED: {name} is not installed (Debian package {package})");
-    }
-    found
 }

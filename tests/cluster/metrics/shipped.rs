@@ -26,7 +26,7 @@ fn read(path: &str) -> String {
 
 /// Runs promtool, which must succeed.
 fn promtool(args: &[&str], input: Stdio) {
-    let Some(promtool) = program("promtool", "prometheus") else { return };
+    let Some(promtool) = program("promtool") else { return };
     let output = Command::new(promtool)
         .args(args)
         .current_dir(file("."))
@@ -118,7 +118,7 @@ fn every_query_of_the_dashboard_is_valid() {
     };
     let rules: Vec<Value> = queries.enumerate().map(rule).collect();
     assert!(rules.len() > 20, "{rules:?}");
-    let Some(promtool) = program("promtool", "prometheus") else { return };
+    let Some(promtool) = program("promtool") else { return };
     let file = tempfile::NamedTempFile::new().unwrap();
     std::fs::write(&file, json!({"groups": [{"name": "dashboard", "rules": rules}]}).to_string()).unwrap();
     let (code, out, err) = run(Command::new(promtool).args(["check", "rules"]).arg(file.path()));

@@ -3,7 +3,8 @@
 use super::{COVERED, id, on, own_line, slots, tell, value, well, words};
 use crate::group::LIMIT;
 use crate::nodes::ask;
-use capstan_tests::process::{on_path, redis_server, wait_until};
+use capstan_tests::process::{redis_server, wait_until};
+use capstan_tests::skip;
 use std::net::SocketAddr;
 use std::path::PathBuf;
 
@@ -134,11 +135,7 @@ fn del_node_lets_go_whoever_has_no_slots_and_he_can_come_back_at_once() {
 }
 
 fn redis() -> Option<PathBuf> {
-    let program = on_path("redis-server");
-    if program.is_none() {
-        println!("SKIPPED: redis-server is not installed (Debian package redis-server)");
-    }
-    program
+    skip::program("redis-server")
 }
 
 #[test]

@@ -6,7 +6,8 @@ mod losses;
 mod single;
 mod users;
 
-use capstan_tests::process::{Process, Server, capstan, on_path, redis_server};
+use capstan_tests::process::{Process, Server, capstan, redis_server};
+use capstan_tests::skip;
 use capstan_tests::wait::{LIMIT, wait_for};
 use capstan_tests::wire::tell;
 use serde_json::Value;
@@ -21,10 +22,7 @@ const ALLOW: &str = "--allow-target-writes";
 
 /// Debian's Redis, which sends its snapshot without delay.
 fn redis(settings: &[&str]) -> Option<Server> {
-    let Some(program) = on_path("redis-server") else {
-        println!("SKIPPED: redis-server is not installed");
-        return None;
-    };
+    let program = skip::program("redis-server")?;
     Some(
         redis_server(&program, &[&["--repl-diskless-sync-delay", "0"], settings].concat())
             .expect("it starts"),

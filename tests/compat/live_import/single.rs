@@ -4,7 +4,8 @@ use super::{ALLOW, CUTOVER, Job, ask, redis, run};
 use capstan_tests::admin;
 use capstan_tests::dev::{DevCluster, Shape};
 use capstan_tests::newer::Newer;
-use capstan_tests::process::{Server, capstan, capstan_node, free_port, on_path, redis_server};
+use capstan_tests::process::{Server, capstan, capstan_node, free_port, redis_server};
+use capstan_tests::skip;
 use capstan_tests::source::{Writers, await_reply, fill};
 use capstan_tests::wait::until;
 use rustix::process::Signal;
@@ -20,7 +21,8 @@ fn arrives(target: &Server, script: &str, wanted: &str) {
 
 #[test]
 fn every_type_arrives_from_each_server_by_either_kind_of_transfer() {
-    let servers = [on_path("redis-server"), Newer::Redis.program("server"), Newer::Valkey.program("server")];
+    let servers =
+        [skip::program("redis-server"), Newer::Redis.program("server"), Newer::Valkey.program("server")];
     for program in servers.into_iter().flatten() {
         let source = redis_server(&program, &["--repl-diskless-sync-delay", "0"]).expect("it starts");
         fill(&[source.address()], 200).expect("keys");

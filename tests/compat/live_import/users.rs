@@ -3,7 +3,8 @@
 use super::{Job, ask, redis, run};
 use capstan_tests::dev::{DevCluster, Shape};
 use capstan_tests::newer::Newer;
-use capstan_tests::process::{capstan_node, on_path, redis_server};
+use capstan_tests::process::{capstan_node, redis_server};
+use capstan_tests::skip;
 use capstan_tests::talk::Talk;
 use capstan_tests::wait::until;
 
@@ -19,7 +20,8 @@ fn has_hash(output: &str) -> bool {
 
 #[test]
 fn users_of_each_kind_of_source_log_in_with_their_passwords_and_keep_their_limits() {
-    let servers = [on_path("redis-server"), Newer::Redis.program("server"), Newer::Valkey.program("server")];
+    let servers =
+        [skip::program("redis-server"), Newer::Redis.program("server"), Newer::Valkey.program("server")];
     for program in servers.into_iter().flatten() {
         let source = redis_server(&program, &["--repl-diskless-sync-delay", "0"]).expect("it starts");
         let target = capstan_node(&[]).expect("a node");

@@ -3,9 +3,11 @@ binary of its release. A restart puts another release in its place.
 
 The plan is an upgrade that is tried, taken back, and done: all processes but the last data node get the newer release, get the
 older one again, and then every process the newer. As long as one process of the older release is there, the cluster must write
-only what that one reads, or the way back would be closed; afterwards it must have moved on, and must turn the older one away.
+only what that one reads, or the way back would be closed; afterwards it must be at the newer release's level, and must turn the older one
+away if that level is higher.
 """
 
+import re
 import secrets
 import signal
 import subprocess
@@ -25,6 +27,8 @@ class ByHand(Capstan):
     def __init__(self, binary, folder, shape):
         super().__init__(binary, folder, shape)
         self.older, self.processes = shape.older, {}
+        version = subprocess.run([binary, "--version"], capture_output=True, text=True, check=True).stdout
+        self.newer_level = int(re.search(r"feature level (\d+)", version)[1])
         self.logs = self.folder / "logs"
         last, most = self.data[-1], [*self.meta, *self.data[:-1]]
         self.plan = [(port, binary) for port in most] + [(port, self.older) for port in reversed(most)]
@@ -105,9 +109,9 @@ class ByHand(Capstan):
         if self.plan:
             self.hold_level(self.shape.older_level, f"{self.data[-1]} is of the older release")
         else:
-            older = self.shape.older_level
-            servers.wait_for("the newer formats are used", RAISED_LIMIT_S, lambda: self.level() > older, self.alive)
-            self.turn_away()
+            servers.wait_for("the newer formats are used", RAISED_LIMIT_S, lambda: self.level() == self.newer_level, self.alive)
+            if self.newer_level > self.shape.older_level:
+                self.turn_away()
 
     def level(self):
         status = self.verb("status")

@@ -131,7 +131,13 @@ mod tests {
         let test = "raw::heap::tests::the_options_are_where_they_are_looked_for";
         let program = std::env::current_exe().expect("this program");
         let mut limited = std::process::Command::new("timeout");
-        let asked = limited.arg("120").arg(program).args(["--exact", test]).envs(NAMED).output();
+        let asked = limited
+            .env("PATH", "/usr/bin:/bin")
+            .arg("120")
+            .arg(program)
+            .args(["--exact", test])
+            .envs(NAMED)
+            .output();
         let told = asked.expect("it can be started again");
         let text = String::from_utf8_lossy(&told.stdout).into_owned();
         assert!(told.status.success() && text.contains("1 passed"), "mimalloc's options have moved: {text}");
