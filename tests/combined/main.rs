@@ -1,0 +1,81 @@
+//! Combines features at random on nearly full nodes, and compares the nodes with a model after every step.
+//!
+//! A seed draws the eviction policy, the write mode, the data and the order of the steps. The model's data always fits below
+//! `maxmemory`, so no step has a reason to evict a key or to refuse a write: every key must be exactly as the model says.
+//! `CAPSTAN_SEED=N` replays one seed, and `CAPSTAN_COMBINED_SEEDS=N` runs the first N.
+
+#![allow(clippy::print_stdout)] // the seed and the steps are shown when a run fails
+
+mod model;
+mod site;
+mod steps;
+
+use capstan_tests::skip;
+use rand::SeedableRng;
+use rand::rngs::SmallRng;
+use rand::seq::SliceRandom;
+use site::Site;
+use std::ops::RangeInclusive;
+use steps::{Run, Step};
+
+/// Consecutive seeds take consecutive policies, so that a few seeds cover each family.
+const POLICIES: [&str; 8] = [
+    "noeviction",
+    "volatile-lru",
+    "allkeys-lru",
+    "volatile-ttl",
+    "allkeys-lfu",
+    "volatile-random",
+    "allkeys-random",
+    "volatile-lfu",
+];
+
+fn seeds() -> RangeInclusive<u64> {
+    let number = |name| std::env::var(name).ok().map(|text| text.parse::<u64>().expect("a number"));
+    match number("CAPSTAN_SEED") {
+        Some(seed) => seed..=seed,
+        None => 1..=number("CAPSTAN_COMBINED_SEEDS").unwrap_or(2),
+    }
+}
+
+/// Runs each of `steps` once for every seed, in a random order and with random writes between them.
+fn run_seeds(steps: &[Step], start: impl Fn(&str, u64) -> Site) {
+    let Some(redis) = skip::program("redis-server") else { return };
+    for seed in seeds() {
+        let policy = POLICIES[seed as usize % POLICIES.len()];
+        println!("seed {seed} ({policy}); replay with CAPSTAN_SEED={seed}");
+        let mut random = SmallRng::seed_from_u64(seed);
+        let mut steps = steps.to_vec();
+        steps.shuffle(&mut random);
+        let mut run = Run::filled(start(policy, seed), random, redis.clone());
+        for step in steps {
+            println!("{step:?}");
+            run.take(step);
+            run.assert_equals_model();
+            run.take(Step::Write);
+        }
+        run.assert_equals_model();
+    }
+}
+
+#[test]
+fn a_nearly_full_cluster_keeps_every_key_through_restores_imports_syncs_and_migrations() {
+    let steps = [
+        Step::RestoreOverData,
+        Step::RestoreAfterFlush,
+        Step::Import,
+        Step::FullSyncAndFailover,
+        Step::MigrateSlots,
+        Step::MigrateSlots,
+    ];
+    // Seeds 1 and 2 differ in the mode, and so do two seeds with the same policy in turn.
+    let mode = |seed: u64| if (seed + seed / 8).is_multiple_of(2) { "strict" } else { "async" };
+    run_seeds(&steps, |policy, seed| Site::cluster(policy, mode(seed)));
+}
+
+#[test]
+fn a_nearly_full_standalone_node_keeps_every_database_through_imports_and_restarts() {
+    let steps = [Step::Import, Step::Import, Step::Import, Step::Restart, Step::SwapDatabases];
+    let appendonly = |seed: u64| if (seed + seed / 8).is_multiple_of(2) { "yes" } else { "no" };
+    run_seeds(&steps, |policy, seed| Site::standalone(policy, appendonly(seed)));
+}
