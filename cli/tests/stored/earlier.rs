@@ -1,10 +1,21 @@
-//! What release 54bd699 has stored opens whole: the directories of a cluster, and a backup. `write-fixture` made the archive.
+//! What each release has stored opens whole: the directories of a cluster, and a backup. `write-fixture` made the archives.
 
-use super::{Client, client, formed, run};
+use super::{Client, formed, run};
 use crate::servers::Servers;
-use crate::{list, node};
+use crate::{list, node, text};
+use serde_json::json;
 
-const ARCHIVE: &str = "tests/stored/release-54bd699.tar.gz";
+/// A release that stored keys.
+struct Release {
+    archive: &'static str,
+    level: u32,
+    keys_per_prefix: u32,
+}
+
+const RELEASE_54BD699: Release =
+    Release { archive: "tests/stored/release-54bd699.tar.gz", level: 5, keys_per_prefix: 12 };
+const RELEASE_0_2_0: Release =
+    Release { archive: "tests/stored/release-eb6574ec.tar.gz", level: 6, keys_per_prefix: 17 };
 
 /// What the script leaves under each of its six prefixes: command, key, arguments, answer.
 const STORED: [(&str, &str, &str, &str); 24] = [
@@ -34,19 +45,42 @@ const STORED: [(&str, &str, &str, &str); 24] = [
     ("ZRANK", "zset200", " e77", ":76"),
 ];
 
-/// Keys written before the checkpoints and the slot move, and after them.
-fn has_everything(client: &mut Client) {
+/// The same for the types of feature level 6.
+const STORED_AT_LEVEL_6: [(&str, &str, &str, &str); 8] = [
+    ("XLEN", "stream", "", ":200"),
+    (
+        "XPENDING",
+        "stream",
+        " group",
+        "*4\r\n:2\r\n$3\r\n2-1\r\n$3\r\n3-1\r\n*1\r\n*2\r\n$8\r\nconsumer\r\n$1\r\n2",
+    ),
+    ("HPEXPIRETIME", "fields", " FIELDS 2 kept timed", "*2\r\n:-1\r\n:9000000000002"),
+    ("ARGET", "array", " 1000001", "second"),
+    ("ARCOUNT", "array", "", ":2"),
+    ("PFCOUNT", "counted", "", ":3"),
+    ("ZSCORE", "places", " Palermo", "3479099956230698"),
+    ("HGET", "fields", " timed", "b"),
+];
+
+/// Checks the keys that were written before the checkpoints and the slot move, and after them.
+fn has_everything(release: &Release, servers: &Servers, address: &str) {
+    let mut client = Client::of(address);
+    let newer = if release.level >= 6 { &STORED_AT_LEVEL_6[..] } else { &[] };
     for prefix in ["{a}early", "{b}early", "{c}early", "{a}late", "{b}late", "{c}late"] {
-        for (command, key, arguments, answer) in STORED {
+        for (command, key, arguments, answer) in STORED.iter().chain(newer) {
             let line = format!("{command} {prefix}:{key}{arguments}");
-            assert_eq!(client.ask(&line), answer, "{line}");
+            assert_eq!(client.ask(&line), *answer, "{line}");
         }
+    }
+    if release.level >= 6 {
+        assert_eq!(servers.tell(address, "FCALL echo_key 1 {b}"), "{b}");
+        assert_eq!(servers.tell(address, "AUTH reader \"a password\""), "+OK");
     }
 }
 
-#[test]
-fn the_directories_of_a_cluster_of_release_54bd699_open_whole_on_other_ports() {
-    let mut servers = Servers::unpacked(ARCHIVE);
+/// Starts the servers of an archive on other ports than they had, and returns the addresses of the data nodes.
+fn opened(archive: &str) -> (Servers, [String; 3]) {
+    let mut servers = Servers::unpacked(archive);
     servers.meta(1, servers.meta_port(1), &[]);
     let move_meta = ["meta", "move", "1", &format!("127.0.0.1:{}", servers.meta_port(1))];
     servers.wait("the meta server has its new address", |all| all.verb(&move_meta).0 == 0);
@@ -59,25 +93,62 @@ fn the_directories_of_a_cluster_of_release_54bd699_open_whole_on_other_ports() {
     servers.wait("all is well, at the newest level", |all| {
         all.verb(&["check"]).0 == 0 && all.json(&["topology"])["level"].as_u64() >= Some(6)
     });
-    has_everything(&mut Client::of(&nodes[0]));
     let rows = run(&servers, "nodes");
     assert_eq!(list(&rows).len(), 3, "{rows}");
     assert_eq!(nodes.each_ref().map(|at| node(&rows, at)["shard"].as_u64()), [1, 1, 2].map(Some));
+    (servers, nodes)
+}
+
+fn directories_open_whole(release: &Release) {
+    let (servers, nodes) = opened(release.archive);
+    let primary = || text(&run(&servers, "shards")[0]["primary_address"]).to_owned();
+    has_everything(release, &servers, &primary());
     // No key of the slots that have moved is back at their old shard.
-    assert_eq!(nodes.each_ref().map(|at| servers.tell(at, "DBSIZE")), [":24", ":24", ":48"]);
+    let sizes = [2, 2, 4].map(|prefixes| format!(":{}", prefixes * release.keys_per_prefix));
+    assert_eq!(nodes.each_ref().map(|at| servers.tell(at, "DBSIZE")), sizes);
     assert_eq!(run(&servers, "settings get hold-limit")["value"], "5000");
-    assert!(servers.verb(&["history"]).1.contains("migration"), "the history is kept");
+    assert!(servers.verb(&["history", "--json"]).1.contains("migration"), "the history is kept");
     assert_eq!(servers.set("{c}new", "1"), "+OK");
     run(&servers, "move-slots 2 1 4000-8191");
-    has_everything(&mut Client::of(&nodes[0]));
+    has_everything(release, &servers, &primary());
     run(&servers, "verify");
+}
+
+fn backup_is_restored_whole(release: &Release) {
+    let (unpacked, servers) = (Servers::unpacked(release.archive), formed(1, 0));
+    let backup = unpacked.path("backup");
+    let restored = run(&servers, &format!("backup restore {} --yes", backup.display()));
+    assert_eq!(restored["keys"], 6 * release.keys_per_prefix);
+    has_everything(release, &servers, &servers.address(0));
+    assert_eq!(run(&servers, "settings get hold-limit")["value"], "5000");
+}
+
+#[test]
+fn the_cluster_state_of_release_028a142_opens_whole_on_other_ports() {
+    let (servers, _) = opened("tests/stored/release-028a142.tar.gz");
+    let shards = run(&servers, "shards");
+    assert_eq!([&shards[0]["slots"], &shards[1]["slots"]], [&json!([[0, 8191]]), &json!([[8192, 16383]])]);
+    assert_eq!(run(&servers, "settings get cluster-node-timeout")["value"], "4000");
+    assert!(servers.verb(&["history", "--json"]).1.contains("cluster-node-timeout"), "the history is kept");
+    assert_eq!(servers.set("{c}new", "1"), "+OK");
+}
+
+#[test]
+fn the_directories_of_a_cluster_of_release_54bd699_open_whole_on_other_ports() {
+    directories_open_whole(&RELEASE_54BD699);
+}
+
+#[test]
+fn the_directories_of_a_cluster_of_release_0_2_0_open_whole_on_other_ports() {
+    directories_open_whole(&RELEASE_0_2_0);
 }
 
 #[test]
 fn a_backup_of_release_54bd699_is_restored_whole() {
-    let (unpacked, servers) = (Servers::unpacked(ARCHIVE), formed(1, 0));
-    let backup = unpacked.path("backup");
-    assert_eq!(run(&servers, &format!("backup restore {} --yes", backup.display()))["keys"], 72);
-    has_everything(&mut client(&servers));
-    assert_eq!(run(&servers, "settings get hold-limit")["value"], "5000");
+    backup_is_restored_whole(&RELEASE_54BD699);
+}
+
+#[test]
+fn a_backup_of_release_0_2_0_is_restored_whole() {
+    backup_is_restored_whole(&RELEASE_0_2_0);
 }
