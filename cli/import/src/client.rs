@@ -1,7 +1,7 @@
 //! A client for a server or a cluster. It sends one pipeline to each node at once, follows redirects and retries.
 
 use crate::connection::Connection;
-use crate::layout::{self, Layout};
+use crate::layout::{self, Layout, Route};
 use crate::resp::{self, Reply};
 use crate::{Endpoint, Error, Result, now};
 use capstan_proto::env::Boot;
@@ -72,25 +72,25 @@ struct Line {
 }
 
 impl Line {
-    async fn send(&mut self, endpoint: &Endpoint, pipeline: &Pipeline) -> Result<Vec<Reply>> {
+    async fn send(&mut self, endpoint: &Endpoint, route: &Route, pipeline: &Pipeline) -> Result<Vec<Reply>> {
         let mut connection = match self.connection.take() {
             Some(connection) => connection,
-            None => self.open(endpoint, pipeline).await?,
+            None => self.open(endpoint, route, pipeline).await?,
         };
         let replies = connection.pipeline(&pipeline.commands, pipeline.count).await?;
         self.connection = Some(connection);
         Ok(replies)
     }
 
-    async fn open(&mut self, endpoint: &Endpoint, pipeline: &Pipeline) -> Result<Connection> {
+    async fn open(&mut self, endpoint: &Endpoint, route: &Route, pipeline: &Pipeline) -> Result<Connection> {
         let Pipeline { address, db, .. } = pipeline;
-        let mut connection = endpoint.connect(address).await?;
+        let mut connection = endpoint.connect(route).await?;
         let info = connection.call(&["INFO", "server"]).await?;
         let info = accepted(info, "INFO", &connection.reader.label)?.text();
         let run_id = resp::field(&info, "run_id").unwrap_or_default().to_owned();
         // Commands of the previous connection may still be on their way. They must not overtake newer ones.
         if let Some((_, id)) = self.identity.as_ref().filter(|(old, _)| *old == run_id && !old.is_empty()) {
-            connection.call(&["CLIENT", "KILL", "ID", &id.to_string()]).await?;
+            optional(&mut connection, &["CLIENT", "KILL", "ID", &id.to_string()]).await?;
         }
         if *db != 0 {
             let reply = connection.call(&["SELECT", &db.to_string()]).await?;
@@ -102,13 +102,26 @@ impl Line {
             }
             accepted(reply, "SELECT", &connection.reader.label)?;
         }
+        // Without this, which Redis has from 7.2, DUMP makes every key look recently used.
+        optional(&mut connection, &["CLIENT", "NO-TOUCH", "ON"]).await?;
         self.run_id.clone_from(&run_id);
-        self.identity = match connection.call(&["CLIENT", "ID"]).await? {
+        self.identity = match optional(&mut connection, &["CLIENT", "ID"]).await? {
             Reply::Integer(id) => Some((run_id, id)),
             Reply::Text(_) | Reply::Error(_) | Reply::Array(_) | Reply::Nil => None,
         };
         Ok(connection)
     }
+}
+
+/// Sends a command that the server may lack or forbid. Such a refusal is returned as a reply.
+pub(crate) async fn optional(connection: &mut Connection, words: &[&str]) -> Result<Reply> {
+    let reply = connection.call(words).await?;
+    unless_transient(reply, words[0], &connection.reader.label)
+}
+
+/// Turns a transient error reply into an error, and returns any other reply.
+pub(crate) fn unless_transient(reply: Reply, command: &str, server: &str) -> Result<Reply> {
+    if reply.is_transient() { accepted(reply, command, server) } else { Ok(reply) }
 }
 
 /// Turns an error reply into an error.
@@ -129,22 +142,71 @@ pub(crate) struct Client {
     pub(crate) is_cluster: bool,
     /// The node that told the layout.
     informant: String,
+    /// Whether the cluster sends its clients to host names (`cluster-preferred-endpoint-type`).
+    prefers_host_names: bool,
     lines: HashMap<(String, u8), Line>,
 }
 
 impl Client {
-    /// Connects, and learns the layout. It does not retry: a wrong address should fail at once.
+    /// Connects, and learns the layout. A wrong address fails at once, but a server that answers is given the timeout to serve.
     pub(crate) async fn connect(endpoint: &Endpoint) -> Result<Self> {
-        let (seed, lines) = (endpoint.address.clone(), HashMap::new());
-        let (endpoint, layout) = (Arc::new(endpoint.clone()), Layout::single(&seed));
-        let mut client = Self { endpoint, layout, is_cluster: false, informant: seed.clone(), lines };
-        let info = client.ask(&seed, 0, &["INFO", "cluster"]).await?.text();
-        client.is_cluster = resp::field(&info, "cluster_enabled") == Some("1");
-        client.refresh().await?;
+        let seed = &endpoint.address;
+        let mut client = Self {
+            endpoint: Arc::new(endpoint.clone()),
+            layout: Layout::single(seed),
+            is_cluster: false,
+            informant: seed.clone(),
+            prefers_host_names: false,
+            lines: HashMap::new(),
+        };
+        match client.discover().await {
+            Err(Error::Unavailable(_)) if endpoint.answers().await => client.retry(Self::discover).await?,
+            other => other?,
+        }
         if client.layout.serving().is_empty() {
-            return Err(Error::Refused(format!("{} is in a cluster without slots", client.label(&seed))));
+            return Err(Error::Refused(format!("{} is in a cluster without slots", client.label(seed))));
         }
         Ok(client)
+    }
+
+    /// Asks the endpoint's own address for the layout, and for the kind of address that clients should dial.
+    async fn discover(&mut self) -> Result<()> {
+        let seed = self.endpoint.address.clone();
+        let info = self.ask(&seed, 0, &["INFO", "cluster"]).await?.text();
+        self.is_cluster = resp::field(&info, "cluster_enabled") == Some("1");
+        self.refresh().await?;
+        if !self.layout.host_names.is_empty() {
+            let reply = self.call(&seed, 0, &resp::encode(&["CLUSTER", "SLOTS"])).await?;
+            let ranges = unless_transient(reply, "CLUSTER SLOTS", &self.label(&seed))?;
+            let mut hosts = ranges.items().iter().filter_map(|range| range.items().get(2)?.items().first());
+            self.prefers_host_names = hosts.any(|host| {
+                let prefix = format!("{}:", host.text());
+                self.layout.host_names.values().any(|name| name.starts_with(&prefix))
+            });
+        }
+        Ok(())
+    }
+
+    /// Returns where to dial `node`. A node keeps its address in the layout and in the state directory, whichever route reaches it.
+    pub(crate) fn route(&self, node: &str) -> Route {
+        match self.layout.host_names.get(node).cloned() {
+            Some(name) if self.prefers_host_names => Route { first: name, second: Some(node.to_owned()) },
+            second => Route { first: node.to_owned(), second },
+        }
+    }
+
+    /// Repeats `attempt` while it fails with [`Error::Unavailable`], for at most the endpoint's timeout.
+    pub(crate) async fn retry<T>(
+        &mut self,
+        mut attempt: impl AsyncFnMut(&mut Self) -> Result<T>,
+    ) -> Result<T> {
+        let mut retries = Retries::default();
+        loop {
+            match attempt(self).await {
+                Ok(value) => return Ok(value),
+                Err(error) => self.recover(&mut retries, error).await?,
+            }
+        }
     }
 
     pub(crate) fn label(&self, address: &str) -> String {
@@ -188,8 +250,9 @@ impl Client {
         for (index, pipeline) in pipelines.into_iter().enumerate() {
             let place = (pipeline.address.clone(), pipeline.db);
             let (mut line, endpoint) = (self.lines.remove(&place).unwrap_or_default(), self.endpoint.clone());
+            let route = self.route(&pipeline.address);
             tasks.spawn(async move {
-                let result = line.send(&endpoint, &pipeline).await;
+                let result = line.send(&endpoint, &route, &pipeline).await;
                 (index, result, place, line)
             });
         }

@@ -1,6 +1,8 @@
 //! How a server or cluster is reached. Every connection is opened by [`Endpoint::connect`].
 
+use crate::client::unless_transient;
 use crate::connection::Connection;
+use crate::layout::Route;
 use crate::resp::Reply;
 use crate::{Error, Result};
 use capstan_proto::env::{Net, RealNet};
@@ -74,8 +76,8 @@ pub struct Endpoint {
 }
 
 impl Endpoint {
-    /// Connects to one of its nodes, and authenticates.
-    pub(crate) async fn connect(&self, address: &str) -> Result<Connection> {
+    /// Opens a connection to `address`, without authenticating.
+    async fn dial(&self, address: &str) -> Result<Connection> {
         let label = format!("the {} {address}", self.name);
         let open = async {
             match &self.tls {
@@ -88,16 +90,33 @@ impl Endpoint {
             .await
             .unwrap_or_else(|_| Err(std::io::ErrorKind::TimedOut.into()))
             .map_err(|why| Error::Unavailable(format!("cannot connect to {label}{with_tls}: {why}")))?;
-        let mut connection = Connection::new(stream, label, self.timeout);
+        Ok(Connection::new(stream, label, self.timeout))
+    }
+
+    /// Returns whether a server answers at the endpoint's own address, even if only with an error.
+    pub(crate) async fn answers(&self) -> bool {
+        let ping = async { self.dial(&self.address).await?.call(&["PING"]).await };
+        matches!(tokio::time::timeout(self.timeout.min(CONNECT_MAX), ping).await, Ok(Ok(_)))
+    }
+
+    /// Connects to one of its nodes, and authenticates.
+    pub(crate) async fn connect(&self, route: &Route) -> Result<Connection> {
+        let mut connection = match (self.dial(&route.first).await, &route.second) {
+            (Err(first), Some(second)) => {
+                self.dial(second).await.map_err(|second| Error::Unavailable(format!("{first}; {second}")))?
+            }
+            (dialed, _) => dialed?,
+        };
         if self.password.is_some() || self.user.is_some() {
             let mut words: Vec<&[u8]> = vec![b"AUTH"];
             words.extend(self.user.as_deref().map(str::as_bytes));
             words.push(self.password.as_deref().unwrap_or_default());
             // The reply is not shown: a server that does not know AUTH repeats its arguments.
-            if let Reply::Error(_) = connection.call(&words).await? {
+            let reply = connection.call(&words).await?;
+            if let Reply::Error(_) = unless_transient(reply, "AUTH", &connection.reader.label)? {
                 return Err(Error::Refused(format!(
-                    "the {} {address} does not accept the user or password; check them, or give none if it needs none",
-                    self.name
+                    "{} does not accept the user or password; check them, or give none if it needs none",
+                    connection.reader.label
                 )));
             }
         }

@@ -1,6 +1,15 @@
 //! Which primary serves which slot, as `CLUSTER NODES` tells it. A server without a cluster serves all slots.
 
 use capstan_proto::slot::{SLOTS, Slot};
+use std::collections::BTreeMap;
+
+/// The addresses at which a node is dialed.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub(crate) struct Route {
+    pub(crate) first: String,
+    /// Tried if no connection to `first` can be opened.
+    pub(crate) second: Option<String>,
+}
 
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(crate) struct Layout {
@@ -12,18 +21,21 @@ pub(crate) struct Layout {
     owners: Vec<Option<u16>>,
     /// Replicas too: any of them can tell the next layout.
     pub(crate) nodes: Vec<String>,
+    /// `HOSTNAME:PORT` of the nodes that are known by an IP address and announce a host name, by that address.
+    pub(crate) host_names: BTreeMap<String, String>,
 }
 
 impl Layout {
     pub(crate) fn single(address: &str) -> Self {
         let nodes = vec![address.to_owned()];
-        Self { primaries: nodes.clone(), epochs: vec![0], owners: vec![Some(0); SLOTS.into()], nodes }
+        let owners = vec![Some(0); SLOTS.into()];
+        Self { primaries: nodes.clone(), epochs: vec![0], owners, nodes, host_names: BTreeMap::new() }
     }
 
     /// Reads the answer of the node at `asked`. Certificates name hosts, so TLS prefers announced host names.
     pub(crate) fn parse(text: &str, asked: &str, prefers_names: bool) -> Self {
         let rows: Vec<Vec<&str>> = text.lines().map(|line| line.split(' ').collect()).collect();
-        let (mut primaries, mut nodes) = (Vec::new(), Vec::new());
+        let (mut primaries, mut nodes, mut named) = (Vec::new(), Vec::new(), Vec::new());
         for row in &rows {
             let [_, address, flags, _, _, _, epoch, link, slots @ ..] = &row[..] else { continue };
             let has = |flag| flags.split(',').any(|it| it == flag);
@@ -31,6 +43,7 @@ impl Layout {
             if has("handshake") || (has("noaddr") && slots.is_empty()) {
                 continue;
             }
+            let by_name = announced(address, asked, true);
             // A lone node may not know its own address.
             let address =
                 if rows.len() == 1 { asked.to_owned() } else { announced(address, asked, prefers_names) };
@@ -39,8 +52,14 @@ impl Layout {
             if has("master") && !(ranges.is_empty() && is_down) {
                 primaries.push((address.clone(), ranges, epoch.parse::<u64>().unwrap_or_default()));
             }
+            if rows.len() > 1 && by_name != address {
+                named.push((address.clone(), by_name));
+            }
             nodes.push(address);
         }
+        // A name and port that several nodes share may lead to any of them.
+        let is_unique = |name: &String| named.iter().filter(|(_, other)| other == name).count() == 1;
+        let host_names = named.iter().filter(|(_, name)| is_unique(name)).cloned().collect();
         primaries.sort();
         nodes.sort();
         let mut owners = vec![None; SLOTS.into()];
@@ -50,7 +69,7 @@ impl Layout {
             }
         }
         let (primaries, epochs) = primaries.into_iter().map(|(address, _, epoch)| (address, epoch)).unzip();
-        Self { primaries, epochs, owners, nodes }
+        Self { primaries, epochs, owners, nodes, host_names }
     }
 
     pub(crate) fn owner(&self, slot: Slot) -> Option<&str> {
@@ -123,5 +142,18 @@ mod tests {
             [Some("h:1"), None, Some("h:1"), Some("h:3")]
         );
         assert!(Layout::parse(text, "h:1", true).primaries.contains(&"two:2".into()));
+    }
+
+    #[test]
+    fn a_host_name_counts_only_if_it_leads_to_one_node() {
+        let text = "a 10.0.0.1:1@11,one myself,master - 0 0 1 connected 0\n\
+                    b 10.0.0.2:1@11,,tls-port=0 master - 0 0 2 connected 1\n\
+                    c 10.0.0.3:1@11,pool master - 0 0 3 connected 2\n\
+                    d 10.0.0.4:1@11,pool slave c 0 0 3 connected\n";
+        assert_eq!(
+            Layout::parse(text, "h:1", false).host_names,
+            [("10.0.0.1:1".into(), "one:1".into())].into()
+        );
+        assert!(Layout::parse(text, "h:1", true).host_names.is_empty());
     }
 }

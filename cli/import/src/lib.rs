@@ -8,6 +8,7 @@ mod client;
 pub mod compare;
 mod connection;
 mod endpoint;
+mod id;
 pub mod import;
 mod layout;
 mod resp;

@@ -15,6 +15,8 @@ const TRANSIENT: [&str; 9] = [
     "BUSY",
     "NOREPLICAS",
 ];
+/// The beginnings of such errors that have no code of their own: `maxclients` is reached, or the fork for a snapshot has failed.
+const TRANSIENT_TEXTS: [&str; 2] = ["ERR max number of clients", "ERR BGSAVE failed"];
 
 /// A reply, or a command of a replication stream.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -43,7 +45,9 @@ impl Reply {
     }
 
     pub(crate) fn is_transient(&self) -> bool {
-        matches!(self, Self::Error(text) if TRANSIENT.contains(&text.split(' ').next().unwrap_or_default()))
+        let Self::Error(text) = self else { return false };
+        TRANSIENT.contains(&text.split(' ').next().unwrap_or_default())
+            || TRANSIENT_TEXTS.iter().any(|start| text.starts_with(start))
     }
 }
 

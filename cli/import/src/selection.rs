@@ -7,7 +7,7 @@ use serde::{Deserialize, Serialize};
 const SHOWN_MAX: usize = 200;
 
 /// A key, with its database at the source.
-#[derive(Debug, Clone, PartialEq, Eq, Hash)]
+#[derive(Debug, Clone, PartialEq, Eq, Hash, PartialOrd, Ord)]
 pub(crate) struct Key {
     pub(crate) db: u8,
     pub(crate) name: Box<[u8]>,
@@ -17,12 +17,17 @@ impl Key {
     pub(crate) fn new(db: u8, name: &[u8]) -> Self {
         Self { db, name: name.into() }
     }
+
+    /// Returns the name for a message: quoted, escaped and cut off if it is long.
+    pub(crate) fn shown_name(&self) -> String {
+        let more = if self.name.len() > SHOWN_MAX { "..." } else { "" };
+        format!("\"{}\"{more}", self.name[..self.name.len().min(SHOWN_MAX)].escape_ascii())
+    }
 }
 
 impl std::fmt::Display for Key {
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
-        let more = if self.name.len() > SHOWN_MAX { "..." } else { "" };
-        write!(f, "\"{}\"{more}", self.name[..self.name.len().min(SHOWN_MAX)].escape_ascii())?;
+        f.write_str(&self.shown_name())?;
         if self.db == 0 { Ok(()) } else { write!(f, " in database {}", self.db) }
     }
 }

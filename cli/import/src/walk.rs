@@ -19,6 +19,8 @@ pub(crate) enum Page {
 
 pub(crate) struct Walk {
     selection: Selection,
+    /// The TYPE option of SCAN.
+    only_type: Option<&'static str>,
     /// The layout at the start; nothing before the first page.
     layout: Option<Layout>,
     /// Nodes and databases to scan. The cursor belongs to the last.
@@ -59,7 +61,12 @@ pub(crate) async fn census(client: &mut Client, selection: &Selection) -> Result
 impl Walk {
     pub(crate) fn new(selection: Selection) -> Self {
         let (cursor, run_id) = Default::default();
-        Self { selection, layout: None, left: Vec::new(), cursor, run_id, restarts: 0 }
+        Self { selection, only_type: None, layout: None, left: Vec::new(), cursor, run_id, restarts: 0 }
+    }
+
+    /// Starts a walk over the keys of one type, by the name that TYPE gives it.
+    pub(crate) fn of_type(selection: Selection, type_name: &'static str) -> Self {
+        Self { only_type: Some(type_name), ..Self::new(selection) }
     }
 
     pub(crate) async fn next(&mut self, client: &mut Client) -> Result<Page> {
@@ -104,6 +111,9 @@ impl Walk {
         let mut words = vec!["SCAN", &self.cursor, "COUNT", PAGE_KEYS];
         if let [pattern] = &self.selection.patterns[..] {
             words.extend(["MATCH", pattern]);
+        }
+        if let Some(type_name) = self.only_type {
+            words.extend(["TYPE", type_name]);
         }
         let reply = client.ask(&node, db, &words).await?;
         let [cursor, names] = reply.items() else {

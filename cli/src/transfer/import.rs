@@ -197,8 +197,12 @@ fn conclude(
 ) -> Result<Ended, Ended> {
     let took_ms = took.as_millis() as u64;
     let mut text = format!("wrote {} in {}", counted(progress.written, "key"), output::duration(took_ms));
-    let others =
-        [(progress.deleted, "deleted"), (progress.kept, "kept as they were"), (progress.skipped, "left out")];
+    let others = [
+        (progress.deleted, "deleted"),
+        (progress.kept, "kept as they were"),
+        (progress.skipped, "left out"),
+        (progress.unconfirmed, "unconfirmed and not deleted"),
+    ];
     text.extend(
         others.iter().filter(|(count, _)| *count > 0).map(|(count, what)| format!(", {count} {what}")),
     );

@@ -2,7 +2,9 @@
 
 mod cluster;
 mod comparison;
+mod identity;
 mod losses;
+mod manners;
 mod single;
 mod users;
 

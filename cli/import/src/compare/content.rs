@@ -67,6 +67,11 @@ fn are_close(a: Option<u64>, b: Option<u64>, tolerance: u64) -> bool {
     a.zip(b).map_or(a == b, |(a, b)| a.abs_diff(b) <= tolerance)
 }
 
+/// Returns whether two payloads hold the same value, whatever their expiry times.
+pub(crate) fn is_same_value(source: &Dump, target: &Dump) -> bool {
+    matches!(difference(Some(source), Some(target), crate::unix_ms(), 0), None | Some(Kind::Ttl))
+}
+
 /// How a key differs between the source and the target at the time `now`.
 pub(super) fn difference(
     source: Option<&Dump>,

@@ -6,16 +6,17 @@
 mod content;
 
 pub use content::Kind;
+pub(crate) use content::is_same_value;
 
 use crate::client::Client;
+use crate::id::Id;
 use crate::selection::Key;
-use crate::values::{Dump, Fetcher};
+use crate::values::{Dump, Fetcher, fetch_pairs};
 use crate::walk::{self, Page, Walk};
 use crate::{Endpoint, Result, Selection, Work, now, unix_ms};
 use serde::Serialize;
 use std::collections::HashSet;
 use std::time::Duration;
-use xxhash_rust::xxh3::xxh3_64_with_seed;
 
 /// When this many keys differ, they are rechecked before the walk goes on.
 const SUSPECTS_MAX: usize = 200_000;
@@ -81,8 +82,8 @@ struct Comparison<'a> {
     target: Client,
     fetchers: [Fetcher; 2],
     suspects: Vec<Suspect>,
-    /// Hashes of the keys that were counted as differences: SCAN may return a key twice.
-    counted: HashSet<u64>,
+    /// The keys that were counted as differences: SCAN may return a key twice.
+    counted: HashSet<Id>,
     report: Report,
 }
 
@@ -95,7 +96,10 @@ async fn compare(options: &Options, progress: &mut dyn FnMut(u64, u64)) -> Resul
     let (mut source, mut target) =
         (Client::connect(&options.source).await?, Client::connect(&options.target).await?);
     let (forward, backward) = (options.selection.clone(), options.selection.reversed());
-    let counts = [walk::census(&mut source, &forward).await?, walk::census(&mut target, &backward).await?];
+    let counts = [
+        source.retry(async |source| walk::census(source, &forward).await).await?,
+        target.retry(async |target| walk::census(target, &backward).await).await?,
+    ];
     let total = counts.iter().flatten().map(|(_, _, keys)| keys).sum();
     let fetchers = [Fetcher::new(&mut source).await?, Fetcher::new(&mut target).await?];
     let same_server = forward == backward && share_a_primary(&source, &target);
@@ -153,14 +157,10 @@ impl Comparison<'_> {
         let ([here, there], selection) = (&mut self.fetchers, &self.options.selection);
         let tolerance = u64::try_from(self.options.tolerance.as_millis()).unwrap_or(u64::MAX);
         while left.len() > 0 {
-            let batch: Vec<Suspect> = left.by_ref().take(here.batch.min(there.batch)).collect();
-            let keys = || batch.iter().map(|it| (it.key.db, &*it.key.name));
-            let (ours, theirs) = tokio::try_join!(
-                here.fetch(&mut self.source, keys()),
-                there.fetch(&mut self.target, keys().map(|(db, name)| (selection.target_db(db), name)))
-            )?;
+            let sides = [(&mut *here, &mut self.source), (&mut *there, &mut self.target)];
+            let pairs = fetch_pairs(sides, left.as_slice().iter().map(|it| &it.key), selection).await?;
             let time = unix_ms();
-            for ((suspect, ours), theirs) in batch.into_iter().zip(ours).zip(theirs) {
+            for ([ours, theirs], suspect) in pairs.into_iter().zip(left.by_ref()) {
                 if let Some(kind) = content::difference(ours.as_ref(), theirs.as_ref(), time, tolerance) {
                     let seen =
                         [ours, theirs].map(|dump: Option<Dump>| dump.as_ref().map_or(1, content::hash));
@@ -183,7 +183,7 @@ impl Comparison<'_> {
             suspects = self.read(suspects).await?;
         }
         for Suspect { key, kind, stable_for, .. } in suspects {
-            if !self.counted.insert(xxh3_64_with_seed(&key.name, key.db.into())) {
+            if !self.counted.insert(Id::of_key(&key)) {
                 continue;
             }
             let is_stable = stable_for >= RECHECKS / 2;

@@ -1,6 +1,7 @@
 //! What a command of a replication stream may have changed.
 //!
 //! Naming too many keys is harmless, since each is then read from the source. So every argument of an unknown command counts as a key.
+//! The one change that no command of the stream names is the subject of `pending.rs`.
 
 use crate::resp::number;
 use capstan_proto::slot::SLOTS;
@@ -31,7 +32,10 @@ pub(super) fn of<'a>(words: &[&'a [u8]], db: u8) -> Change<'a> {
     };
     let is = |at: usize, word: &str| args.get(at).is_some_and(|it| it.eq_ignore_ascii_case(word.as_bytes()));
     let replayable = |at: usize| args.get(at).map_or(Change::Nothing, |key| Change::Replayable(key));
+    let has = |word: &str| (1..args.len()).any(|at| is(at, word));
     match &name.to_ascii_uppercase()[..] {
+        // Redis 8 replicates `MINID ~ ID` as `MINID = OTHER`, and with these options OTHER does not trim the same entries.
+        b"XADD" | b"XTRIM" if has("MINID") && has("=") && (has("ACKED") || has("DELREF")) => keys(0, 1, 1),
         b"APPEND" | b"SETRANGE" | b"SETBIT" | b"BITFIELD" | b"HSET" | b"HMSET" | b"HSETNX" | b"HDEL"
         | b"HINCRBY" | b"LPUSH" | b"RPUSH" | b"LPUSHX" | b"RPUSHX" | b"LPOP" | b"RPOP" | b"LSET"
         | b"LREM" | b"LTRIM" | b"LINSERT" | b"SADD" | b"SREM" | b"ZADD" | b"ZINCRBY" | b"ZREM"
@@ -93,11 +97,14 @@ mod tests {
             ("COPY a b REPLACE db 4", &[(4, "b")]),
             ("SORT a STORE b", &[(1, "a"), (1, "STORE"), (1, "b")]),
             ("MOVE", &[]),
+            ("XTRIM s MINID = 1-0 ACKED", &[(1, "s")]),
+            ("XADD s DELREF MINID = 1-0 9-0 f v", &[(1, "s")]),
         ] {
             let keys = keys.iter().map(|(db, key)| (*db, key.as_bytes())).collect();
             assert_eq!(change(line), Change::Keys(keys), "{line}");
         }
         assert_eq!(change("XGROUP CREATE s g 0"), Change::Replayable(b"s"));
+        assert_eq!(change("XTRIM s MAXLEN = 5 ACKED"), Change::Replayable(b"s"));
         assert_eq!(change("TRIMSLOTS RANGES 2 0 1 7 9"), Change::Slots(vec![0..=1, 7..=9]));
         assert_eq!(change("CLUSTER FLUSHSLOT 5 ASYNC"), Change::Slots(vec![5..=5]));
         assert_eq!(change("SELECT 256"), Change::Select(None));

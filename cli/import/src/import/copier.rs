@@ -125,9 +125,9 @@ impl Copier {
     /// Copies keys as they are now, and deletes those that the source no longer has. Keys that `have_changed` may do so again.
     pub(super) async fn copy(&mut self, mut keys: &[Key], have_changed: bool) -> Result<()> {
         while !keys.is_empty() {
-            let (batch, rest) = keys.split_at(keys.len().min(self.fetcher.batch));
-            let dumps =
-                self.fetcher.fetch(&mut self.source, batch.iter().map(|key| (key.db, &*key.name))).await?;
+            let names = Vec::from_iter(keys.iter().take(self.fetcher.batch).map(|key| (key.db, &*key.name)));
+            let dumps = self.fetcher.fetch(&mut self.source, &names).await?;
+            let (batch, rest) = keys.split_at(dumps.len());
             let items: Vec<_> = batch.iter().cloned().zip(dumps).collect();
             if have_changed {
                 self.note_large(&items);
@@ -136,6 +136,18 @@ impl Copier {
             keys = rest;
         }
         Ok(())
+    }
+
+    /// Returns the next keys of a walk over the target, with their databases at the source.
+    pub(super) async fn next_at_target(&mut self, walk: &mut Walk) -> Result<Option<Vec<Key>>> {
+        let mut keys = match walk.next(&mut self.target.client).await? {
+            Page::Keys(keys) => keys,
+            Page::Restart => Vec::new(),
+            Page::End => return Ok(None),
+        };
+        let backward = self.shared.options.selection.reversed();
+        keys.iter_mut().for_each(|key| key.db = backward.target_db(key.db));
+        Ok(Some(keys))
     }
 
     async fn rescan(&mut self, slots: &BTreeSet<Slot>) -> Result<()> {

@@ -36,12 +36,22 @@ pub(super) struct Follower {
     unconfirmed: HashSet<Key>,
     is_all_unconfirmed: bool,
     has_caught_up: bool,
+    /// Small streams with pending entries, which a cutover copies again in its pause. `None` until they have been searched for.
+    pending_streams: Option<Vec<Key>>,
 }
 
 impl Follower {
     pub(super) fn new(copier: Copier, checkpoint: Checkpoint) -> Self {
         let (saved, unconfirmed) = ((now(), checkpoint.clone()), HashSet::new());
-        Self { copier, checkpoint, saved, unconfirmed, is_all_unconfirmed: false, has_caught_up: false }
+        Self {
+            copier,
+            checkpoint,
+            saved,
+            unconfirmed,
+            is_all_unconfirmed: false,
+            has_caught_up: false,
+            pending_streams: None,
+        }
     }
 
     /// The id and offset of each primary's stream.
@@ -248,6 +258,10 @@ impl Follower {
     /// Runs rounds until the next one is likely to be short.
     pub(super) async fn approach(&mut self) -> Result<()> {
         self.complete().await?;
+        if self.pending_streams.is_none() {
+            self.pending_streams = Some(self.copier.mark_pending_streams().await?);
+            self.complete().await?;
+        }
         for _ in 0..APPROACH_ROUNDS {
             let began = now();
             if self.round(RECEIVE_WITHIN).await? && now().since(began) < QUICK_ROUND {
@@ -267,6 +281,7 @@ impl Follower {
             Err(Error::Unavailable(_)) => return Ok(None),
             other => other?,
         }
+        self.copier.shared.backlog.lock().work.changed.extend(self.pending_streams.iter().flatten().cloned());
         let is_drained = self.round(cutover.max_pause).await?
             && !self.copier.target.runs_patiently(&self.checkpoint.target_runs).await?.1;
         let same_primaries = self.copier.source.layout.primaries == layout.primaries;

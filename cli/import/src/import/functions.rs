@@ -1,15 +1,15 @@
 //! Copies function libraries. They follow the same rules of ownership and conflict as keys.
 
-use super::state::Id;
 use super::target::Target;
 use super::{Conflict, Shared};
 use crate::client::{Client, accepted};
+use crate::id::Id;
 use crate::resp::{self, Reply};
 use crate::{Error, Result};
 use std::collections::{BTreeMap, BTreeSet};
 
 /// The code of each library on a node, by name.
-async fn libraries(client: &mut Client, node: &str) -> Result<BTreeMap<Vec<u8>, Vec<u8>>> {
+pub(super) async fn libraries(client: &mut Client, node: &str) -> Result<BTreeMap<Vec<u8>, Vec<u8>>> {
     let reply = client.call(node, 0, &resp::encode(&["FUNCTION", "LIST", "WITHCODE"])).await?;
     // Redis 6 has no functions.
     if matches!(&reply, Reply::Error(why) if why.starts_with("ERR unknown command")) {

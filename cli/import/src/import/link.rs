@@ -3,8 +3,9 @@
 
 use super::backlog::Position;
 use super::{Shared, state};
-use crate::client::accepted;
+use crate::client::{accepted, optional};
 use crate::connection::{Connection, Reader, Writer};
+use crate::layout::Route;
 use crate::resp::{self, Reply};
 use crate::{Error, Result, now};
 use capstan_node_store::rdb::file::stated;
@@ -25,6 +26,11 @@ const ACK_EVERY: Duration = Duration::from_millis(100);
 const SILENCE_MIN: Duration = Duration::from_secs(60);
 const HANDOVER_MAX: Duration = Duration::from_secs(5);
 const POLL_EVERY: Duration = Duration::from_millis(10);
+/// Valkey sends a snapshot in its newer format only to a replica that states a new enough version. Redis does not know this option.
+const STATE_VERSION: [&str; 3] = ["REPLCONF", "version", "9.1.0"];
+/// Valkey's CLUSTER SETSLOT waits for every replica above version 7.2 to acknowledge it, which this link never does. So the link
+/// lowers its version once PSYNC is answered. A primary drops a replica whose command has a reply, and GETACK suppresses the reply.
+const LOWER_VERSION: [&str; 5] = ["REPLCONF", "version", "7.2.0", "GETACK", "*"];
 
 /// Why a link ended.
 pub(super) enum Ended {
@@ -40,8 +46,12 @@ impl From<Error> for Ended {
 }
 
 /// Follows a primary until something fails.
-pub(super) async fn run(shared: &Shared, address: &str) -> std::result::Result<Infallible, Ended> {
-    let mut connection = shared.options.source.connect(address).await?;
+pub(super) async fn run(
+    shared: &Shared,
+    address: &str,
+    route: &Route,
+) -> std::result::Result<Infallible, Ended> {
+    let mut connection = shared.options.source.connect(route).await?;
     connection.reader.timeout = connection.reader.timeout.max(SILENCE_MIN);
     let (stream, offset) = synchronize(shared, address, &mut connection).await?;
     shared.backlog.lock().linked.insert(address.to_owned(), stream.clone());
@@ -77,9 +87,9 @@ async fn synchronize(
     let known = position_for(shared, &info).await;
     // No listening port is announced, so Sentinel cannot promote this replica.
     let mut reply = connection.call(&["REPLCONF", "capa", "eof", "capa", "psync2"]).await?;
+    let mut has_stated_version = false;
     if !matches!(reply, Reply::Error(_)) {
-        // Valkey refuses replicas that do not say that they read its newer format. Redis does not know this option.
-        connection.call(&["REPLCONF", "version", "9.1.0"]).await?;
+        has_stated_version = !matches!(optional(connection, &STATE_VERSION).await?, Reply::Error(_));
         let (id, next) = known.as_ref().map_or(("?", "-1".into()), |(id, at)| (&**id, (at + 1).to_string()));
         reply = connection.call(&["PSYNC", id, &next]).await?;
     }
@@ -87,6 +97,9 @@ async fn synchronize(
         Err(Error::Refused(why)) => return Err(Ended::Forbidden(why)),
         other => other?.text(),
     };
+    if has_stated_version {
+        connection.writer.send(&resp::encode(&LOWER_VERSION)).await?;
+    }
     match (&answer.split(' ').collect::<Vec<_>>()[..], known) {
         (["CONTINUE", new @ ..], Some((old, offset))) => {
             let new = new.first().copied().unwrap_or(&old);

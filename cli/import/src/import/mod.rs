@@ -11,10 +11,13 @@ mod follow;
 mod functions;
 mod large;
 mod link;
+mod pending;
 mod snapshot;
 mod state;
 mod sweep;
 mod target;
+mod unconfirmed;
+mod upgrade;
 mod usage;
 mod users;
 mod watch;
@@ -146,6 +149,8 @@ pub struct Progress {
     pub kept: u64,
     /// Keys that the target cannot store.
     pub skipped: u64,
+    /// Keys of the target that release 0.2.0 may have imported, and that the import therefore reports instead of deleting.
+    pub unconfirmed: u64,
     /// Function libraries of the source.
     pub libraries: u64,
     /// ACL users that were copied.
@@ -245,8 +250,9 @@ impl Import {
     pub async fn prepare(options: Options) -> Result<Self> {
         let (mut source, mut target) =
             (Client::connect(&options.source).await?, Client::connect(&options.target).await?);
-        let databases = walk::census(&mut source, &options.selection).await?;
-        let present = walk::census(&mut target, &options.selection.reversed()).await?;
+        let databases = source.retry(async |source| walk::census(source, &options.selection).await).await?;
+        let backward = options.selection.reversed();
+        let present = target.retry(async |target| walk::census(target, &backward).await).await?;
         let survey = Survey {
             source_primaries: source.layout.serving(),
             source_keys: databases.iter().map(|(_, _, keys)| keys).sum(),
@@ -255,11 +261,13 @@ impl Import {
         };
         let (ours, theirs) = (&survey.source_primaries[0], &survey.target_primaries[0]);
         for (_, db, _) in &databases {
-            target.ask(theirs, options.selection.target_db(*db), &["INFO", "server"]).await?;
+            let db = options.selection.target_db(*db);
+            target.retry(async |target| target.ask(theirs, db, &["INFO", "server"]).await).await?;
         }
-        let info = source.ask(ours, 0, &["INFO"]).await?.text();
+        let info = source.retry(async |source| source.ask(ours, 0, &["INFO"]).await).await?.text();
         for node in &survey.target_primaries {
-            let other = target.ask(node, 0, &["INFO", "server"]).await?.text();
+            let other =
+                target.retry(async |target| target.ask(node, 0, &["INFO", "server"]).await).await?.text();
             if resp::field(&info, "run_id").is_some_and(|id| resp::field(&other, "run_id") == Some(id)) {
                 return Err(Error::Refused(
                     "the source and the target are the same server or cluster".into(),
@@ -279,7 +287,10 @@ impl Import {
         let Options { source, target, selection, state, .. } = &self.options;
         let mut is_same_source = saved.source == source.address;
         if !is_same_source {
-            let infos = self.source.ask_primaries(&["INFO", "replication"]).await?;
+            let infos = self
+                .source
+                .retry(async |source| source.ask_primaries(&["INFO", "replication"]).await)
+                .await?;
             is_same_source =
                 infos.iter().any(|info| saved.positions.keys().any(|id| info.text().contains(id)));
         }
@@ -323,7 +334,7 @@ impl Import {
         let (has_resumed, received) = (!state.owns_nothing(), Notify::new());
         let shared = Arc::new(Shared { options, has_resumed, backlog, received, progress, on_event });
         let mut target = Target::new(target, state, shared.clone()).await?;
-        let (runs, has_lost) = target.runs(&checkpoint.target_runs).await?;
+        let (runs, has_lost) = target.runs_patiently(&checkpoint.target_runs).await?;
         checkpoint.usage.resume([&checkpoint.target_runs, &runs], survey.target_keys, has_lost);
         if !has_lost {
             checkpoint.target_runs.clone_from(&runs);
@@ -355,12 +366,15 @@ async fn transfer(
     follower: &mut Follower,
     stop: &mut (impl Future<Output = ()> + Unpin),
 ) -> Result<Outcome> {
-    if shared.options.copies_users {
+    let begin = async {
+        follower.copier.upgrade_state().await?;
         let Copier { source, target, .. } = &mut follower.copier;
-        tokio::select! {
-            copied = users::copy(shared, source, target) => copied?,
-            () = &mut *stop => return Ok(Outcome::Interrupted),
-        }
+        unconfirmed::review(shared, target).await?;
+        if shared.options.copies_users { users::copy(shared, source, target).await } else { Ok(()) }
+    };
+    tokio::select! {
+        begun = begin => begun?,
+        () = &mut *stop => return Ok(Outcome::Interrupted),
     }
     if shared.options.method != Method::Scan {
         match replicate(shared, follower, stop).await {

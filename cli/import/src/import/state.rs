@@ -2,44 +2,31 @@
 //!
 //! `state.json` says how far each replication stream has been applied. `owned` lists the keys that the import has written to the
 //! target, so that it never overwrites or deletes another key by accident. `finished` marks a cutover.
+//! docs/reference/formats.md describes the files.
 
 use super::backlog::Positions;
+use super::unconfirmed::{self, Unconfirmed};
 use super::usage::Usage;
+use crate::id::Id;
 use crate::{Error, Result, Selection};
 use capstan_proto::env::{Random, RealRandom};
 use serde::{Deserialize, Serialize};
 use std::collections::{BTreeMap, BTreeSet, HashSet};
+use std::hash::Hash;
 use std::os::unix::fs::DirBuilderExt;
 use std::path::{Path, PathBuf};
+use std::sync::Arc;
 use tokio::io::AsyncWriteExt;
-use xxhash_rust::xxh3::xxh3_64_with_seed;
 
-const FORMAT: u32 = 1;
+const FORMAT: u32 = 2;
+/// The first bytes of `owned`. In format 1 the file has no header, and its ids have 8 bytes.
+const HEADER: &[u8] = b"capstan owned 2\n";
 const SNAPSHOT_PREFIX: &str = "snapshot-";
 /// A record of `owned` is one of these two bytes, and an [`Id`].
 const CLAIM: u8 = b'+';
 const RELEASE: u8 = b'-';
-const RECORD: usize = 9;
 /// `owned` is rewritten when it has this many records more than twice its keys.
 const SLACK_RECORDS: usize = 1 << 20;
-
-/// A hash of a key and its database at the source, or of the name of a function library or an ACL user.
-#[derive(Debug, Clone, Copy, PartialEq, Eq, Hash)]
-pub(super) struct Id(u64);
-
-impl Id {
-    pub(super) fn of_key(db: u8, name: &[u8]) -> Self {
-        Self(xxh3_64_with_seed(name, db.into()))
-    }
-
-    pub(super) fn of_library(name: &[u8]) -> Self {
-        Self(xxh3_64_with_seed(name, u64::MAX))
-    }
-
-    pub(super) fn of_user(name: &[u8]) -> Self {
-        Self(xxh3_64_with_seed(name, u64::MAX - 1))
-    }
-}
 
 /// The content of `state.json`.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
@@ -86,6 +73,8 @@ pub(super) type Runs = BTreeMap<String, Run>;
 pub(super) struct State {
     dir: PathBuf,
     owned: HashSet<Id>,
+    /// The content of an `owned` of format 1, until `upgrade.rs` has converted it. Nothing may be claimed before that.
+    old_hashes: Option<Arc<HashSet<u64>>>,
     journal: tokio::fs::File,
     records: usize,
     _lock: std::fs::File,
@@ -141,7 +130,30 @@ async fn replace(path: &Path, content: &[u8]) -> Result<tokio::fs::File> {
 }
 
 fn records<'a>(kind: u8, ids: impl IntoIterator<Item = &'a Id>) -> Vec<u8> {
-    ids.into_iter().flat_map(|id| std::iter::once(kind).chain(id.0.to_le_bytes())).collect()
+    ids.into_iter().flat_map(|id| std::iter::once(kind).chain(id.0)).collect()
+}
+
+/// Replaces the file `owned` with one claim for each of `ids`.
+async fn rewrite(path: &Path, ids: &HashSet<Id>) -> Result<tokio::fs::File> {
+    let mut content = records(CLAIM, ids);
+    content.splice(..0, HEADER.iter().copied());
+    replace(path, &content).await
+}
+
+/// Returns the ids that `records` leave claimed, or `None` if they are damaged. An id has `N` bytes.
+fn claimed<const N: usize, T: Eq + Hash>(records: &[u8], id: fn([u8; N]) -> T) -> Option<HashSet<T>> {
+    let mut ids = HashSet::new();
+    // A kill can cut the last record short, and a power failure can leave zeros. Either way no key is claimed wrongly.
+    for record in records.chunks_exact(N + 1) {
+        let id = id(*record.last_chunk()?);
+        match record[0] {
+            CLAIM => ids.insert(id),
+            RELEASE => ids.remove(&id),
+            0 => break,
+            _ => return None,
+        };
+    }
+    Some(ids)
 }
 
 /// Creates and locks the directory, and deletes the snapshots of an earlier run. It blocks.
@@ -186,22 +198,59 @@ impl State {
             |path: &Path| failed("read", path, &"it is damaged or from a newer release; use another --state");
         let path = dir.join("state.json");
         let parse = |bytes: Vec<u8>| {
-            serde_json::from_slice(&bytes).ok().filter(|it: &Checkpoint| it.format == FORMAT)
+            serde_json::from_slice(&bytes).ok().filter(|it: &Checkpoint| (1..=FORMAT).contains(&it.format))
         };
         let checkpoint =
             read(&path).await?.map(|bytes| parse(bytes).ok_or_else(|| damaged(&path))).transpose()?;
-        let (path, mut owned) = (dir.join("owned"), HashSet::new());
-        // A kill can cut the last record short, and a power failure can leave zeros. Either way no key is claimed wrongly.
-        for [kind, id @ ..] in read(&path).await?.unwrap_or_default().as_chunks::<RECORD>().0 {
-            match *kind {
-                CLAIM => owned.insert(Id(u64::from_le_bytes(*id))),
-                RELEASE => owned.remove(&Id(u64::from_le_bytes(*id))),
-                0 => break,
-                _ => return Err(damaged(&path)),
+        let path = dir.join("owned");
+        let bytes = read(&path).await?.unwrap_or_default();
+        let (owned, old_hashes) = match bytes.strip_prefix(HEADER) {
+            Some(records) => (claimed(records, Id), Some(HashSet::new())),
+            None => (Some(HashSet::new()), claimed(&bytes, u64::from_le_bytes)),
+        };
+        drop(bytes);
+        let (owned, old_hashes) = owned.zip(old_hashes).ok_or_else(|| damaged(&path))?;
+        let old_hashes = (!old_hashes.is_empty()).then(|| Arc::new(old_hashes));
+        let journal = match old_hashes {
+            // Opened for reading, so that no record of the new format can be appended.
+            Some(_) => tokio::fs::File::open(&path).await.map_err(|why| failed("read", &path, &why))?,
+            None => rewrite(&path, &owned).await?,
+        };
+        let (dir, records) = (dir.to_owned(), owned.len());
+        Ok((Self { dir, owned, old_hashes, journal, records, _lock: lock }, checkpoint))
+    }
+
+    /// Returns the hashes of a directory of format 1 that has not been converted.
+    pub(super) fn old_hashes(&self) -> Option<Arc<HashSet<u64>>> {
+        self.old_hashes.clone()
+    }
+
+    /// Completes the conversion from format 1.
+    pub(super) async fn replace_old_hashes(&mut self, owned: HashSet<Id>) -> Result<()> {
+        self.journal = rewrite(&self.dir.join("owned"), &owned).await?;
+        (self.records, self.owned, self.old_hashes) = (owned.len(), owned, None);
+        Ok(())
+    }
+
+    pub(super) async fn load_unconfirmed(&self, selection: &Selection) -> Result<Unconfirmed> {
+        let path = self.dir.join(unconfirmed::FILE);
+        let keys = unconfirmed::decode(&read(&path).await?.unwrap_or_default(), selection);
+        keys.ok_or_else(|| failed("read", &path, &"a line is malformed; correct it or remove it"))
+    }
+
+    /// Replaces the file of unconfirmed keys, or deletes it if there are none.
+    pub(super) async fn store_unconfirmed(&self, keys: &Unconfirmed, selection: &Selection) -> Result<()> {
+        let path = self.dir.join(unconfirmed::FILE);
+        if keys.is_empty() {
+            return match tokio::fs::remove_file(&path).await {
+                Err(why) if why.kind() != std::io::ErrorKind::NotFound => Err(failed("delete", &path, &why)),
+                Ok(()) | Err(_) => Ok(()),
             };
         }
-        let journal = replace(&path, &records(CLAIM, &owned)).await?;
-        Ok((Self { dir: dir.to_owned(), records: owned.len(), owned, journal, _lock: lock }, checkpoint))
+        replace(&path, unconfirmed::encode(keys, selection).as_bytes()).await?;
+        // The new name must be durable before the old hashes are replaced.
+        let synced = async { tokio::fs::File::open(&self.dir).await?.sync_all().await };
+        synced.await.map_err(|why| failed("write", &self.dir, &why))
     }
 
     pub(super) fn owns(&self, id: Id) -> bool {
@@ -209,7 +258,7 @@ impl State {
     }
 
     pub(super) fn owns_nothing(&self) -> bool {
-        self.owned.is_empty()
+        self.owned.is_empty() && self.old_hashes.is_none()
     }
 
     /// Call this before the keys are written.
@@ -237,7 +286,7 @@ impl State {
     pub(super) async fn save(&mut self, checkpoint: &Checkpoint) -> Result<()> {
         let path = self.dir.join("owned");
         if self.records > 2 * self.owned.len() + SLACK_RECORDS {
-            self.journal = replace(&path, &records(CLAIM, &self.owned)).await?;
+            self.journal = rewrite(&path, &self.owned).await?;
             self.records = self.owned.len();
         }
         self.journal.sync_data().await.map_err(|why| failed("write", &path, &why))?;
@@ -256,11 +305,12 @@ impl State {
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::selection::Key;
 
     #[tokio::test]
     async fn claims_survive_a_kill_in_the_middle_of_a_record() {
         let dir = tempfile::tempdir().unwrap();
-        let ids = [Id::of_key(0, b"a"), Id::of_key(1, b"a"), Id::of_library(b"a")];
+        let ids = [Id::of_key(&Key::new(0, b"a")), Id::of_key(&Key::new(1, b"a")), Id::of_library(b"a")];
         let (mut state, checkpoint) = State::open(dir.path()).await.unwrap();
         assert_eq!(checkpoint, None);
         assert!(State::open(dir.path()).await.is_err(), "it is locked");
@@ -275,5 +325,26 @@ mod tests {
         drop(state);
         let (state, _) = State::open(dir.path()).await.unwrap();
         assert_eq!(ids.map(|id| state.owns(id)), [false, true, true]);
+    }
+
+    #[tokio::test]
+    async fn old_hashes_stay_until_they_are_replaced_and_a_newer_format_is_refused() {
+        let dir = tempfile::tempdir().unwrap();
+        let path = dir.path().join("owned");
+        std::fs::write(&path, b"+\x01\0\0\0\0\0\0\0+\x02\0\0\0\0\0\0\0-\x01\0\0\0\0\0\0\0+\x03").unwrap();
+        let (mut state, _) = State::open(dir.path()).await.unwrap();
+        state.save(&Checkpoint::default()).await.unwrap();
+        drop(state);
+        let (mut state, _) = State::open(dir.path()).await.unwrap();
+        assert_eq!((state.old_hashes(), state.owns_nothing()), (Some(Arc::new([2].into())), false));
+        let ids = [Id::of_user(b"a"), Id::of_user(b"b")];
+        state.replace_old_hashes([ids[0]].into()).await.unwrap();
+        state.claim(&ids[1..]).await.unwrap();
+        drop(state);
+        let (state, _) = State::open(dir.path()).await.unwrap();
+        assert_eq!((state.old_hashes(), &state.owned), (None, &ids.into()));
+        drop(state);
+        std::fs::write(&path, b"capstan owned 3\n").unwrap();
+        assert!(State::open(dir.path()).await.is_err());
     }
 }

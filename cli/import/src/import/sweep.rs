@@ -4,7 +4,7 @@ use super::Phase;
 use super::copier::Copier;
 use crate::client::Retries;
 use crate::selection::Key;
-use crate::walk::{Page, Walk};
+use crate::walk::Walk;
 use crate::{Error, Result, resp};
 use capstan_proto::slot::Slot;
 use std::collections::BTreeMap;
@@ -36,13 +36,7 @@ impl Copier {
 
     /// The next imported keys of a walk over the target, each with whether the source has it.
     async fn next_imported(&mut self, walk: &mut Walk) -> Result<Option<Vec<(Key, bool)>>> {
-        let mut keys = match walk.next(&mut self.target.client).await? {
-            Page::Keys(keys) => keys,
-            Page::Restart => Vec::new(),
-            Page::End => return Ok(None),
-        };
-        let backward = self.shared.options.selection.reversed();
-        keys.iter_mut().for_each(|key| key.db = backward.target_db(key.db));
+        let Some(mut keys) = self.next_at_target(walk).await? else { return Ok(None) };
         keys.retain(|key| self.target.owns(key));
         let exist = self.source.exist(keys.iter().map(|key| (key.db, &*key.name))).await?;
         Ok(Some(keys.into_iter().zip(exist).collect()))

@@ -1,9 +1,11 @@
 //! Writes whole keys to the target, by the rule for conflicts. Every write is idempotent.
 
-use super::state::{Id, Run, Runs, State};
+use super::state::{Run, Runs, State};
+use super::unconfirmed::{Doubt, Unconfirmed};
 use super::usage::WriteCommands;
 use super::{Conflict, Shared};
 use crate::client::{Client, Pipeline, Request, Retries, accepted};
+use crate::id::Id;
 use crate::resp::{self, Reply};
 use crate::selection::Key;
 use crate::values::Dump;
@@ -19,14 +21,12 @@ const FLUSHES: [&str; 5] = ["flushall", "flushdb", "sflush", "swapdb", "function
 pub(super) struct Target {
     pub(super) client: Client,
     pub(super) state: State,
+    /// Keys that release 0.2.0 may have written. The import does not own them.
+    pub(super) unconfirmed: Unconfirmed,
     shared: Arc<Shared>,
     /// Keys that were left out, so that each is counted once.
     left_out: HashSet<Id>,
     write_commands: WriteCommands,
-}
-
-fn id(key: &Key) -> Id {
-    Id::of_key(key.db, &key.name)
 }
 
 /// How often a server has executed a command, by its INFO.
@@ -37,22 +37,30 @@ fn calls(info: &str, command: &str) -> u64 {
 
 impl Target {
     pub(super) async fn new(mut client: Client, state: State, shared: Arc<Shared>) -> Result<Self> {
-        let write_commands = WriteCommands::of(&mut client).await?;
+        let write_commands = client.retry(WriteCommands::of).await?;
         if !write_commands.are_known() {
             shared.notice("the target refuses ACL CAT, so the import cannot notice that clients switch to it; end it when they do".into());
         }
-        Ok(Self { client, state, shared, left_out: HashSet::new(), write_commands })
+        Ok(Self {
+            client,
+            state,
+            unconfirmed: Unconfirmed::new(),
+            shared,
+            left_out: HashSet::new(),
+            write_commands,
+        })
     }
 
     pub(super) fn owns(&self, key: &Key) -> bool {
-        self.state.owns(id(key))
+        self.state.owns(Id::of_key(key))
     }
 
     /// Gives each key its value, or deletes it if it has none. A key must not appear twice with different values.
     pub(super) async fn write(&mut self, mut items: Vec<(Key, Option<Dump>)>) -> Result<()> {
         items.retain(|(key, dump)| dump.is_some() || self.owns(key));
         self.resolve_conflicts(&mut items).await?;
-        let new: Vec<Id> = items.iter().map(|(key, _)| id(key)).filter(|id| !self.state.owns(*id)).collect();
+        let new: Vec<Id> =
+            items.iter().map(|(key, _)| Id::of_key(key)).filter(|id| !self.state.owns(*id)).collect();
         self.state.claim(&new).await?;
         let requests = items.iter().map(|(key, dump)| self.request(key, dump.as_ref())).collect();
         let replies = self.client.run(requests).await?;
@@ -62,18 +70,18 @@ impl Target {
             match (reply, dump) {
                 (Reply::Error(why), _) => {
                     let outcome = self.refused(key, &why);
-                    if new.contains(&id(key)) {
-                        released.push(id(key));
+                    if new.contains(&Id::of_key(key)) {
+                        released.push(Id::of_key(key));
                     } else if outcome.is_ok() {
                         stale.push(self.request(key, None));
-                        released.push(id(key));
+                        released.push(Id::of_key(key));
                     }
                     failure = failure.or(outcome.err());
                 }
                 (_, Some(_)) => written += 1,
                 (_, None) => {
                     deleted += 1;
-                    released.push(id(key));
+                    released.push(Id::of_key(key));
                 }
             }
         }
@@ -81,7 +89,13 @@ impl Target {
             accepted(reply, "UNLINK", "the target")?;
         }
         self.state.release(&released).await?;
+        if !self.unconfirmed.is_empty() {
+            for (key, _) in items.iter().filter(|(key, _)| self.state.owns(Id::of_key(key))) {
+                self.unconfirmed.remove(key);
+            }
+        }
         let mut progress = self.shared.progress.lock();
+        progress.unconfirmed = self.unconfirmed.len() as u64;
         progress.written += written;
         progress.deleted += deleted;
         failure.map_or(Ok(()), Err)
@@ -112,18 +126,26 @@ impl Target {
         if options.conflict == Conflict::Replace {
             return Ok(());
         }
-        let new: Vec<&Key> = items.iter().map(|(key, _)| key).filter(|key| !self.owns(key)).collect();
+        let may_write = |key: &Key| self.owns(key) || self.unconfirmed.get(key) == Some(&Doubt::Gone);
+        let new: Vec<&Key> = items.iter().map(|(key, _)| key).filter(|key| !may_write(key)).collect();
         let exist = self
             .client
             .exist(new.iter().map(|key| (options.selection.target_db(key.db), &*key.name)))
             .await?;
         let mut kept = HashSet::new();
         for (key, _) in new.into_iter().zip(exist).filter(|(_, exists)| *exists) {
-            self.conflict(id(key), &format!("the key {key}"))?;
-            kept.insert(id(key));
+            if self.shared.options.conflict == Conflict::Stop && self.unconfirmed.contains_key(key) {
+                return Err(Error::Refused(format!(
+                    "the target already has the key {key}, and the state directory of release 0.2.0 does not prove that this \
+                     import wrote it. If it did, delete the key at the target with UNLINK and run the import \
+                     again. Otherwise use --on-conflict keep. --on-conflict replace overwrites every such key"
+                )));
+            }
+            self.conflict(Id::of_key(key), &format!("the key {key}"))?;
+            kept.insert(Id::of_key(key));
         }
         if !kept.is_empty() {
-            items.retain(|(key, _)| !kept.contains(&id(key)));
+            items.retain(|(key, _)| !kept.contains(&Id::of_key(key)));
         }
         Ok(())
     }
@@ -153,7 +175,7 @@ impl Target {
             let advice = if is_unsupported { "; --skip-unsupported leaves such keys out" } else { "" };
             return Err(Error::Refused(format!("the target refuses the key {key}: {why}{advice}")));
         }
-        if self.left_out.insert(id(key)) {
+        if self.left_out.insert(Id::of_key(key)) {
             self.shared.progress.lock().skipped += 1;
             if self.shared.progress.lock().skipped <= NAMED_MAX {
                 self.shared.notice(format!("the key {key} is left out: {why}"));

@@ -4,7 +4,7 @@
 
 use super::Options;
 use super::state::Runs;
-use crate::client::Client;
+use crate::client::{Client, unless_transient};
 use crate::{Error, Result, resp};
 use serde::{Deserialize, Serialize};
 use std::collections::BTreeSet;
@@ -20,7 +20,9 @@ impl WriteCommands {
     pub(super) async fn of(client: &mut Client) -> Result<Self> {
         let (node, command) =
             (client.layout.serving().into_iter().next(), resp::encode(&["ACL", "CAT", "write"]));
-        let reply = client.call(&node.unwrap_or_default(), 0, &command).await?;
+        let node = node.unwrap_or_default();
+        let reply =
+            unless_transient(client.call(&node, 0, &command).await?, "ACL CAT", &client.label(&node))?;
         let is_of_clients =
             |name: &String| !NOT_OF_CLIENTS.contains(&&**name) && !name.starts_with("function");
         Ok(Self(reply.items().iter().map(resp::Reply::text).filter(is_of_clients).collect()))

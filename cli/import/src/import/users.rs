@@ -4,9 +4,9 @@
 //! permission, because a user that cannot be copied faithfully is left out. Neither ends the import: a notice says what to do.
 
 use super::Shared;
-use super::state::Id;
 use super::target::Target;
-use crate::client::{Client, Retries, accepted};
+use crate::client::{Client, Retries, accepted, unless_transient};
+use crate::id::Id;
 use crate::resp::{self, Reply};
 use crate::{Error, Result};
 use std::collections::{BTreeMap, HashMap};
@@ -19,7 +19,7 @@ const HASH_DIGITS_MIN: usize = 16;
 
 /// A rule outside of parentheses, or the rules of one selector.
 #[derive(Debug, Clone, PartialEq, Eq)]
-enum Rule {
+pub(super) enum Rule {
     Plain(Vec<u8>),
     Selector(Vec<Vec<u8>>),
 }
@@ -91,7 +91,7 @@ fn without_hashes(text: &str) -> String {
 }
 
 /// The users of one node.
-async fn list(client: &mut Client, node: &str) -> Result<Users> {
+pub(super) async fn list(client: &mut Client, node: &str) -> Result<Users> {
     let label = client.label(node);
     let reply = accepted(client.call(node, 0, &resp::encode(&["ACL", "LIST"])).await?, "ACL LIST", &label)?;
     let users: Option<Users> = reply.items().iter().map(|line| parse(line.bytes())).collect();
@@ -236,7 +236,7 @@ impl Writer<'_> {
         words.extend(arguments.iter().map(Vec::as_slice).filter(|word| !word.is_empty()));
         let node = self.node();
         let reply = self.target.client.call(&node, 0, &resp::encode(&words)).await?;
-        if reply.is_transient() { accepted(reply, "ACL SETUSER", "the target") } else { Ok(reply) }
+        unless_transient(reply, "ACL SETUSER", "the target")
     }
 
     /// The rules that name a command or category which the target lacks, by its own word: to drop any other could widen the user.

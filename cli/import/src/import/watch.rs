@@ -59,8 +59,8 @@ pub(super) async fn run(shared: Arc<Shared>, mut source: Client) -> Ended {
         failing.retain(|address, _| primaries.contains(address));
         for address in &primaries {
             links.entry(address.clone()).or_insert_with(|| {
-                let (shared, address) = (shared.clone(), address.clone());
-                Task(tokio::spawn(async move { link::run(&shared, &address).await }))
+                let (shared, address, route) = (shared.clone(), address.clone(), source.route(address));
+                Task(tokio::spawn(async move { link::run(&shared, &address, &route).await }))
             });
         }
         tokio::time::sleep(LOOK_EVERY).await;

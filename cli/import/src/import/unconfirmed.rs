@@ -1,0 +1,150 @@
+//! Keys of the target that match a hash of a format 1 state directory, and that the import cannot prove to be its own.
+//!
+//! The import never deletes them. They stay in the file `unconfirmed`, and each run reports them, until they are gone from the target
+//! or the import has written them.
+
+use super::Shared;
+use super::target::Target;
+use crate::Result;
+use crate::id::Id;
+use crate::selection::{Key, Selection};
+use std::collections::BTreeMap;
+use std::fmt::Write;
+
+pub(super) const FILE: &str = "unconfirmed";
+/// Maximum keys that one notice names. The file has all of them.
+const NAMED_MAX: usize = 1000;
+const EXISTS_BATCH_KEYS: usize = 1024;
+
+/// Why a key is unconfirmed.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
+pub(super) enum Doubt {
+    /// Nothing suggests another owner, but the source lacks the key. The import takes it over if the source gets it again.
+    Gone,
+    /// The hash may be that of a key in another database. The key counts as a conflict if the source has it.
+    Ambiguous,
+}
+
+/// The unconfirmed keys, each with its database at the source.
+pub(super) type Unconfirmed = BTreeMap<Key, Doubt>;
+
+/// Quotes a name as redis-cli reads it. Bytes other than printable ASCII become `\xNN`, as do quotes and backslashes.
+fn quoted(name: &[u8]) -> String {
+    let mut text = String::from('"');
+    for byte in name {
+        if matches!(byte, b' '..=b'~') && !matches!(byte, b'"' | b'\\') {
+            text.push(char::from(*byte));
+        } else {
+            // Writing to a string cannot fail.
+            let _ = write!(text, "\\x{byte:02x}");
+        }
+    }
+    text + "\""
+}
+
+fn unquoted(text: &str) -> Option<Vec<u8>> {
+    let mut pieces = text.strip_prefix('"')?.strip_suffix('"')?.split("\\x");
+    let mut name = pieces.next()?.as_bytes().to_vec();
+    for piece in pieces {
+        let (digits, rest) = piece.split_at_checked(2)?;
+        name.push(u8::from_str_radix(digits, 16).ok()?);
+        name.extend_from_slice(rest.as_bytes());
+    }
+    Some(name)
+}
+
+/// Returns the content of the file. It names the databases of the target, where the operator finds the keys.
+pub(super) fn encode(keys: &Unconfirmed, selection: &Selection) -> String {
+    let mut text = String::new();
+    for (key, doubt) in keys {
+        let word = match doubt {
+            Doubt::Gone => "gone",
+            Doubt::Ambiguous => "ambiguous",
+        };
+        let _ = writeln!(text, "{word} {} {}", selection.target_db(key.db), quoted(&key.name));
+    }
+    text
+}
+
+/// Parses the content of the file, or returns `None` if it is damaged.
+pub(super) fn decode(bytes: &[u8], selection: &Selection) -> Option<Unconfirmed> {
+    let backward = selection.reversed();
+    let entry = |line: &str| {
+        let (word, rest) = line.split_once(' ')?;
+        let (db, name) = rest.split_once(' ')?;
+        let doubt = match word {
+            "gone" => Doubt::Gone,
+            "ambiguous" => Doubt::Ambiguous,
+            _ => return None,
+        };
+        Some((Key::new(backward.target_db(db.parse().ok()?), &unquoted(name)?), doubt))
+    };
+    std::str::from_utf8(bytes).ok()?.lines().filter(|line| !line.is_empty()).map(entry).collect()
+}
+
+/// Drops the keys that are settled from the list, and reports the others.
+pub(super) async fn review(shared: &Shared, target: &mut Target) -> Result<()> {
+    let selection = &shared.options.selection;
+    let mut listed = Vec::from_iter(target.state.load_unconfirmed(selection).await?);
+    listed.retain(|(key, _)| !target.state.owns(Id::of_key(key)));
+    let mut left = Unconfirmed::new();
+    for batch in listed.chunks(EXISTS_BATCH_KEYS) {
+        let keys = batch.iter().map(|(key, _)| (selection.target_db(key.db), &*key.name));
+        let exist = target.client.exist(keys).await?;
+        left.extend(batch.iter().zip(exist).filter(|(_, exists)| *exists).map(|(entry, _)| entry.clone()));
+    }
+    target.state.store_unconfirmed(&left, selection).await?;
+    report(shared, &left);
+    shared.progress.lock().unconfirmed = left.len() as u64;
+    target.unconfirmed = left;
+    Ok(())
+}
+
+fn report(shared: &Shared, keys: &Unconfirmed) {
+    let mut groups: BTreeMap<(Doubt, u8), Vec<&Key>> = BTreeMap::new();
+    for (key, doubt) in keys {
+        groups.entry((*doubt, shared.options.selection.target_db(key.db))).or_default().push(key);
+    }
+    for ((doubt, db), keys) in &groups {
+        let names: Vec<String> = keys.iter().take(NAMED_MAX).map(|key| key.shown_name()).collect();
+        let more = match keys.len() - names.len() {
+            0 => String::new(),
+            count => format!(", and {count} more"),
+        };
+        let reason = match doubt {
+            Doubt::Gone => "were probably imported, and the source no longer has them",
+            Doubt::Ambiguous => "may be imported, or may belong to someone else",
+        };
+        shared.notice(format!(
+            "warning: these keys in database {db} of the target {reason}: {}{more}",
+            names.join(", ")
+        ));
+    }
+    if !groups.is_empty() {
+        shared.notice(format!(
+            "warning: release 0.2.0 began this import, and recorded its keys by hashes that can collide, so the import \
+             does not delete the keys above. Delete the imported ones at the target with UNLINK, before clients switch to it. \
+             {} lists all of them; remove the lines of the keys that should stay",
+            shared.options.state.join(FILE).display()
+        ));
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn any_name_survives_the_file_which_has_the_databases_of_the_target() {
+        let selection = Selection { database: Some((2, 5)), ..Selection::default() };
+        let mut keys = Unconfirmed::from([(Key::new(2, b"a \"b\\x41\n"), Doubt::Gone)]);
+        assert_eq!(encode(&keys, &selection), "gone 5 \"a \\x22b\\x5cx41\\x0a\"\n");
+        keys.extend([Vec::new(), (0..=255).collect()].map(|name| (Key::new(2, &name), Doubt::Ambiguous)));
+        assert_eq!(decode(encode(&keys, &selection).as_bytes(), &selection), Some(keys));
+        for line in
+            ["gone 5", "gone 256 \"a\"", "lost 5 \"a\"", "gone 5 \"\\x4\"", "gone 5 \"", "gone 5 \"\\xé\""]
+        {
+            assert_eq!(decode(line.as_bytes(), &selection), None, "{line}");
+        }
+    }
+}

@@ -1,0 +1,118 @@
+//! An import tells its own keys from those of others, also when it resumes a state directory of release 0.2.0.
+
+use super::{ALLOW, Job, redis, run};
+use capstan_tests::process::{Server, capstan_node};
+use capstan_tests::source::await_reply;
+use rustix::process::Signal;
+use serde_json::Value;
+use std::path::Path;
+
+const LIBRARY: &str =
+    r##"FUNCTION LOAD REPLACE "#!lua name=lib\nredis.register_function('f', function() return 7 end)""##;
+
+/// Sets the keys `100` to `199`. Release 0.2.0 gives most of them the hash of another one in the next database.
+fn set_all(server: &Server, db: u8, value: &str) {
+    let pairs: String = (100..200).map(|name| format!(" {name} {value}")).collect();
+    run(server, &format!("SELECT {db}; MSET{pairs}"));
+}
+
+fn count(server: &Server, db: u8, value: &str) -> usize {
+    let names: String = (100..200).map(|name| format!(" {name}")).collect();
+    run(server, &format!("SELECT {db}; MGET{names}")).matches(value).count()
+}
+
+#[test]
+fn similar_names_in_other_databases_are_other_keys() {
+    for method in ["scan", "psync"] {
+        let Some(source) = redis(&[]) else { return };
+        let target = capstan_node(&[]).expect("a node");
+        set_all(&source, 0, "imported");
+        set_all(&source, 2, "imported");
+        set_all(&target, 1, "own");
+        let (job, args) = (Job::new(source.address(), target.address()), ["--once", "--method", method]);
+        assert_eq!(job.compare(&["--recheck", "0"], 1)["different"], 300);
+        job.import(&args);
+        run(&source, "FLUSHDB");
+        assert_eq!(job.import(&args)["deleted"], 100);
+        set_all(&source, 2, "changed");
+        job.import(&args);
+        set_all(&source, 1, "imported");
+        job.refused(&args, "in database 1, which this import did not write");
+        assert_eq!([count(&target, 1, "own"), count(&target, 2, "changed")], [100, 100]);
+    }
+}
+
+/// Recreates the import that release 0.2.0 was interrupted in when it wrote `state-0.2.0`: the source has the keys of
+/// [`set_all`] in database 0, a library and a user, all of which are copied, and the target has its own keys in database 1.
+fn interrupted_import(source: &Server, target: &Server) -> Job {
+    for server in [source, target] {
+        set_all(server, 0, "imported");
+        run(server, &format!("{LIBRARY}; ACL SETUSER shop on >one ~* +get"));
+    }
+    set_all(target, 1, "own");
+    let job = Job::new(source.address(), target.address());
+    let stored = Path::new(env!("CARGO_MANIFEST_DIR")).join("compat/live_import/state-0.2.0");
+    let state = job.folder.path().join("state");
+    std::fs::create_dir(&state).expect("a directory");
+    std::fs::copy(stored.join("owned"), state.join("owned")).expect("a copy");
+    let checkpoint = std::fs::read_to_string(stored.join("state.json")).expect("a checkpoint");
+    let checkpoint = checkpoint.replace("127.0.0.1:7001\"", &format!("{}\"", job.sides[0]));
+    let checkpoint = checkpoint.replace("127.0.0.1:7002\"", &format!("{}\"", job.sides[1]));
+    std::fs::write(state.join("state.json"), checkpoint).expect("it is written");
+    job
+}
+
+/// The servers are not those of the stored checkpoint, so the import must be told that no client has switched.
+const RESUME: [&str; 4] = ["--once", "--state", "state", ALLOW];
+
+#[test]
+fn a_hash_of_release_0_2_0_alone_deletes_and_overwrites_nothing() {
+    let Some(source) = redis(&[]) else { return };
+    let target = capstan_node(&[]).expect("a node");
+    let job = interrupted_import(&source, &target);
+    run(
+        &source,
+        &format!("SET 100 changed; DEL 101 102; ACL SETUSER shop +set; {}", LIBRARY.replace('7', "8")),
+    );
+    let mut import = job.start(&RESUME[1..]);
+    import.event("in_sync", "");
+    run(&source, "DEL 103; SET last 1");
+    await_reply(target.address(), "EXISTS 103", ":0").expect("a key that equals the source's is imported");
+    import.0.stop(Signal::KILL);
+    for _ in 0..2 {
+        let mut import = job.start(&RESUME);
+        import.exits_with(0);
+        let message = |notice: Value| notice["message"].as_str().expect("a text").to_owned();
+        assert!(message(import.event("notice", "in database 0")).ends_with(r#": "101", "102""#));
+        assert!(message(import.event("notice", "in database 1")).contains("may belong to someone else"));
+        assert_eq!(
+            ["GET 100", "EXISTS 101 102", "FCALL f 0"].map(|it| run(&target, it)),
+            ["changed", ":2", ":8"]
+        );
+    }
+    assert!(run(&target, "ACL LIST").contains("+set"));
+
+    let listed = || std::fs::read_to_string(job.folder.path().join("state/unconfirmed")).expect("a list");
+    let line = listed().lines().find_map(|line| line.strip_prefix("ambiguous 1 ").map(str::to_owned));
+    let stranger = line.expect("a key whose hash collides");
+    run(&target, "DEL 101");
+    run(&source, &format!("SET 102 again; SELECT 1; SET {stranger} source"));
+    job.refused(&RESUME, "does not prove that this import wrote it");
+    let keep = [&RESUME[..], &["--on-conflict", "keep"]].concat();
+    job.import(&keep);
+    assert_eq!(run(&target, "GET 102"), "again");
+    run(&source, "FLUSHALL");
+    assert_eq!(job.import(&keep)["unconfirmed"], listed().lines().count());
+    assert!(!listed().contains("gone"), "{}", listed());
+    assert_eq!((run(&target, "DBSIZE"), count(&target, 1, "own")), (":0".into(), 100));
+}
+
+#[test]
+fn a_swap_at_the_source_does_not_make_other_keys_those_of_release_0_2_0() {
+    let Some(source) = redis(&[]) else { return };
+    let target = capstan_node(&[]).expect("a node");
+    let job = interrupted_import(&source, &target);
+    run(&source, "SWAPDB 0 1");
+    job.import(&[&RESUME[..], &["--on-conflict", "keep"]].concat());
+    assert_eq!([count(&target, 0, "imported"), count(&target, 1, "own")], [100, 100]);
+}
