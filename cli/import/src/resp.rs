@@ -80,3 +80,22 @@ pub(crate) fn databases(info: &str) -> impl Iterator<Item = (u32, u64)> {
         Some((db.parse().ok()?, rest.split(',').next()?.parse().ok()?))
     })
 }
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn maxclients_and_a_failed_fork_pass_and_a_refusal_does_not() {
+        for (text, is_transient) in [
+            ("ERR max number of clients reached", true),
+            ("ERR max number of clients + cluster connections reached", true),
+            ("ERR BGSAVE failed, replication can't continue", true),
+            ("LOADING Redis is loading the dataset in memory", true),
+            ("BUSYKEY Target key name already exists.", false),
+            ("ERR unknown command 'PSYNC'", false),
+        ] {
+            assert_eq!(Reply::Error(text.into()).is_transient(), is_transient, "{text}");
+        }
+    }
+}
