@@ -15,6 +15,8 @@ const TRANSIENT: [&str; 9] = [
     "BUSY",
     "NOREPLICAS",
 ];
+/// The beginnings of such errors that have no code of their own: `maxclients` is reached, or the fork for a snapshot has failed.
+const TRANSIENT_TEXTS: [&str; 2] = ["ERR max number of clients", "ERR BGSAVE failed"];
 
 /// A reply, or a command of a replication stream.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -43,7 +45,9 @@ impl Reply {
     }
 
     pub(crate) fn is_transient(&self) -> bool {
-        matches!(self, Self::Error(text) if TRANSIENT.contains(&text.split(' ').next().unwrap_or_default()))
+        let Self::Error(text) = self else { return false };
+        TRANSIENT.contains(&text.split(' ').next().unwrap_or_default())
+            || TRANSIENT_TEXTS.iter().any(|start| text.starts_with(start))
     }
 }
 
@@ -75,4 +79,23 @@ pub(crate) fn databases(info: &str) -> impl Iterator<Item = (u32, u64)> {
         let (db, rest) = line.strip_prefix("db")?.split_once(":keys=")?;
         Some((db.parse().ok()?, rest.split(',').next()?.parse().ok()?))
     })
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn maxclients_and_a_failed_fork_pass_and_a_refusal_does_not() {
+        for (text, is_transient) in [
+            ("ERR max number of clients reached", true),
+            ("ERR max number of clients + cluster connections reached", true),
+            ("ERR BGSAVE failed, replication can't continue", true),
+            ("LOADING Redis is loading the dataset in memory", true),
+            ("BUSYKEY Target key name already exists.", false),
+            ("ERR unknown command 'PSYNC'", false),
+        ] {
+            assert_eq!(Reply::Error(text.into()).is_transient(), is_transient, "{text}");
+        }
+    }
 }
