@@ -84,7 +84,7 @@ fn command(call: &Call<'_>, on_error: OnError) -> Result<Value> {
     let result = match (reply.bytes(), on_error) {
         ([b'-', text @ ..], OnError::Raise) => Err(Raised::Reply(errors::with_code(text)).into()),
         (bytes, OnError::Raise | OnError::Return) => {
-            run.unmetered(lua, bytes.len(), || from_resp::convert(lua, &run.fields, bytes))
+            run.unmetered(lua, bytes.len(), || from_resp::convert(lua, &run.fields, reply.resp(), bytes))
         }
     };
     let size = reply.len();
@@ -109,16 +109,27 @@ fn gather(call: &Call<'_>) -> std::result::Result<(), &'static str> {
                 }
                 command.push(&text);
             }
-            Value::Integer(value) if value.unsigned_abs() < 1 << 62 => {
+            Value::Integer(value) if value.unsigned_abs() <= 1 << 62 => {
                 command.push(itoa::Buffer::new().format(*value).as_bytes());
             }
             other => match number(other) {
-                Some(value) => command.push(&double::text(value)),
+                Some(value) => command.push(&argument_text(value)),
                 None => return Err("Lua redis lib command arguments must be strings or integers"),
             },
         }
     }
     Ok(())
+}
+
+/// Formats a number as Redis 8 does for the argument of a command. Negative zero is the integer 0, so INCRBY accepts it.
+fn argument_text(value: f64) -> Vec<u8> {
+    if value == 0.0 {
+        b"0".to_vec()
+    } else if value.is_nan() && value.is_sign_negative() {
+        b"-nan".to_vec()
+    } else {
+        double::grisu_text(value)
+    }
 }
 
 fn error_reply(call: &Call<'_>) -> Result<Value> {

@@ -5,8 +5,10 @@ use crate::run::Run;
 use mlua::{IntoLuaMulti, Lua, LuaString, MultiValue, Result, Table, Value};
 use std::rc::Rc;
 
-/// How many values a native function may return. Lua allows 8,000 on its stack, arguments included.
-pub(crate) const RESULTS_MAX: usize = 7900;
+/// Maximum number of arguments and results of a native function that returns many values, as in Redis.
+pub(crate) const STACK_VALUES_MAX: usize = 8000;
+/// Maximum number of arguments of a native function. It leaves mlua room below the stack limit that `build.rs` sets.
+const ARGUMENTS_MAX: usize = 9000;
 
 /// What a native function is given. Arguments are counted from 1, as in Lua's messages.
 pub(crate) struct Call<'a> {
@@ -38,8 +40,14 @@ impl<'a> Module<'a> {
 
     fn define_boxed<R: IntoLuaMulti + 'static>(&self, name: &str, function: Native<R>) -> Result<()> {
         let run = Rc::clone(self.run);
-        let function =
-            self.lua.create_function(move |lua, values| function(&Call { lua, run: &run, values }))?;
+        let function = self.lua.create_function(move |lua, values| {
+            let call = Call { lua, run: &run, values };
+            // From 10,000 arguments on, mlua reads Lua's pseudo-indices, such as the registry, in place of the first ones.
+            if call.count() > ARGUMENTS_MAX {
+                return Err(call.error(format!("too many arguments (the limit is {ARGUMENTS_MAX})")));
+            }
+            function(&call)
+        })?;
         self.table.raw_set(name, function)
     }
 }
@@ -140,6 +148,12 @@ pub(crate) fn number(value: &Value) -> Option<f64> {
 /// Cuts off the fraction. What does not fit becomes the least integer, as in Redis on x86-64.
 pub(crate) fn truncate(value: f64) -> i64 {
     if value.abs() < i64::MAX as f64 { value as i64 } else { i64::MIN }
+}
+
+/// Creates a table for `length` elements, none of them nil. Its capacity is what appending them would give, as Redis does,
+/// because `#` depends on the capacity once a script has set an element to nil.
+pub(crate) fn create_list(lua: &Lua, length: usize) -> Result<Table> {
+    lua.create_table_with_capacity(if length == 0 { 0 } else { length.next_power_of_two() }, 0)
 }
 
 /// The name that Lua's `type` gives.

@@ -1,21 +1,24 @@
 //! A command's reply as a Lua value.
 
+use crate::call::create_list;
 use crate::errors::{self, refusal};
 use crate::run::Fields;
+use capstan_node_resp::Resp;
 use capstan_node_resp::numbers::text::parse_int;
 use mlua::{Lua, Result, Value};
 
 /// No command nests its reply this deep.
 const DEPTH_MAX: usize = 64;
 
-/// Converts the one reply in `bytes`.
-pub(crate) fn convert(lua: &Lua, fields: &Fields, bytes: &[u8]) -> Result<Value> {
-    Reader { lua, fields, rest: bytes }.value(0)
+/// Converts the one reply in `bytes`, whose protocol is `resp`.
+pub(crate) fn convert(lua: &Lua, fields: &Fields, resp: Resp, bytes: &[u8]) -> Result<Value> {
+    Reader { lua, fields, resp, rest: bytes }.value(0)
 }
 
 struct Reader<'a> {
     lua: &'a Lua,
     fields: &'a Fields,
+    resp: Resp,
     rest: &'a [u8],
 }
 
@@ -44,7 +47,9 @@ impl<'a> Reader<'a> {
             b'=' => self.verbatim(length(line)?),
             b'*' | b'>' => {
                 let count = length(line)?;
-                let table = lua.create_table_with_capacity(count.min(self.rest.len()), 0)?;
+                // In RESP3 an element can be nil. `#` then equals that of Redis only if the table grows as it does there.
+                let reserved = if self.resp == Resp::Two { count.min(self.rest.len()) } else { 0 };
+                let table = create_list(lua, reserved)?;
                 for index in 1..=count {
                     table.raw_seti(index, self.value(depth + 1)?)?;
                 }

@@ -1,6 +1,7 @@
 //! One Lua state: it compiles scripts, loads libraries, runs them and turns their results and errors into replies.
 
 use crate::cache::Cache;
+use crate::call::create_list;
 use crate::errors::{self, message};
 use crate::library::Registered;
 use crate::run::{Halt, Run};
@@ -172,7 +173,7 @@ impl Interpreter {
         let others = args.len().saturating_sub(FIRST_KEY);
         let keys = keys.min(others);
         let table = |from: usize, count: usize| {
-            let table = self.lua.create_table_with_capacity(count, 0)?;
+            let table = create_list(&self.lua, count)?;
             for index in 0..count {
                 table.raw_seti(index + 1, self.lua.create_string(args.at(from + index))?)?;
             }

@@ -6,8 +6,8 @@
 
 local native = ...
 local caught, locate, compile, work = native.caught, native.locate, native.compile, native.work
-local error, next, pairs, select, tonumber, tostring, type = error, next, pairs, select, tonumber, tostring, type
-local collectgarbage, pcall, xpcall, unpack = collectgarbage, pcall, xpcall, unpack
+local error, next, pairs, select, tostring, type = error, next, pairs, select, tostring, type
+local collectgarbage, pcall, xpcall = collectgarbage, pcall, xpcall
 local rawget, rawset, setmetatable = rawget, rawset, setmetatable
 local concat, insert = table.concat, table.insert
 local create, resume, wrap = coroutine.create, coroutine.resume, coroutine.wrap
@@ -40,7 +40,7 @@ local environment, environment_metatable = freeze(globals, (freeze({})))
 
 for _, name in pairs({
   "_VERSION", "assert", "error", "gcinfo", "getmetatable", "ipairs", "next", "rawequal", "select", "tonumber",
-  "tostring", "type",
+  "tostring", "type", "unpack",
 }) do
   globals[name] = _G[name]
 end
@@ -129,22 +129,6 @@ end
 
 -- Functions that are unsafe as Lua ships them
 
-local INDEX_MAX = 2 ^ 31 - 1
-
--- Lua computes the number of results in an `int`, which can overflow (CVE-2025-46817).
-function globals.unpack(t, first, last)
-  if first ~= nil or last ~= nil then
-    local from, to = tonumber(first or 1), tonumber(last or type(t) == "table" and #t or 0)
-    if from and to then
-      if from - to >= 1 then return end
-      if not (to - from < 2 ^ 20 and from >= -INDEX_MAX - 1 and to <= INDEX_MAX) then
-        error("too many results to unpack")
-      end
-    end
-  end
-  return unpack(t, first, last)
-end
-
 local function check_text(value, n, name)
   local kind = type(value)
   if kind ~= "string" and kind ~= "number" then
@@ -229,7 +213,7 @@ local globals_for_loading = strict({ redis = redis_for_loading, server = redis_f
 -- `xpcall` passes no arguments, and these save a closure for each run.
 local callback, callback_keys, callback_arguments
 
--- Both keep only the first result. With 20 or more, Lua's `xpcall` fails an assertion of its debug build.
+-- Both keep only the first result.
 local function call_body()
   return (callback())
 end

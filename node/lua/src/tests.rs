@@ -109,5 +109,6 @@ fn shown(reply: &[u8]) -> String {
 mod functions;
 mod fuzz;
 mod libraries;
+mod limits;
 mod sandbox;
 mod scripts;

@@ -1,6 +1,6 @@
 //! `cmsgpack`: MessagePack, with the types that Redis knows. It has no binary and no extension types.
 
-use crate::call::{Call, Module, RESULTS_MAX, number};
+use crate::call::{Call, Module, STACK_VALUES_MAX, number};
 use crate::run::Run;
 use mlua::{MultiValue, Result, Table, Value};
 
@@ -124,7 +124,8 @@ fn unpack(call: &Call<'_>, limit: i64, offset: i64) -> Result<MultiValue> {
     let (mut unpacker, mut values) = (Unpacker { call, rest }, MultiValue::new());
     call.run.unmetered(call.lua, rest.len(), || {
         while !unpacker.rest.is_empty() && (wants_all || values.len() < limit as usize) {
-            if values.len() == RESULTS_MAX {
+            // Redis drops the arguments after the input, and counts the offset that it returns.
+            if 1 + usize::from(!wants_all) + values.len() >= STACK_VALUES_MAX {
                 return Err(call.error(
                     "stack overflow (too many return values at once; use unpack_one or unpack_limit instead.)",
                 ));
@@ -165,9 +166,9 @@ impl<'a> Unpacker<'a> {
         table.map(Value::Table)
     }
 
-    /// The count is only a claim, so it reserves little.
+    /// Reserves nothing: `#` of an array with a nil depends on how the table grew, and must be the same as in Redis.
     fn array(&mut self, count: u64, depth: usize) -> Result<Table> {
-        let table = self.call.lua.create_table_with_capacity(count.min(16) as usize, 0)?;
+        let table = self.call.lua.create_table()?;
         for index in 1..=count as usize {
             table.raw_seti(index, self.value(depth)?)?;
         }

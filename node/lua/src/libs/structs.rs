@@ -1,6 +1,6 @@
 //! `struct`: packs values into binary strings by a format, with the sizes of a little-endian 64-bit machine.
 
-use crate::call::{Call, Module, RESULTS_MAX, number, truncate};
+use crate::call::{Call, Module, STACK_VALUES_MAX, number, truncate};
 use crate::errors::until_nul;
 use mlua::{MultiValue, Result, Value};
 
@@ -181,7 +181,8 @@ fn unpack(call: &Call<'_>) -> Result<MultiValue> {
         }
         let bytes = rest.get(..size).ok_or_else(too_short)?;
         at += size;
-        if values.len() == RESULTS_MAX {
+        // The next value and the offset that follows the values.
+        if call.count() + values.len() + 2 > STACK_VALUES_MAX {
             return Err(call.error("stack overflow (too many results)"));
         }
         values.push_back(match kind {

@@ -76,9 +76,7 @@ fn the_collector_does_not_run_inside_the_parser() {
 #[test]
 fn unpack_is_bounded() {
     let mut bench = Bench::new();
-    for range in
-        ["0, 2147483647", "-2147483648, 2147483647", "-2147483648", "'-2', '2147483647'", "1, 1e5", "0/0, 5"]
-    {
+    for range in ["0, 2147483647", "-2147483648, 2147483647", "-2147483648", "'-2', '2147483647'", "1, 1e5"] {
         bench.check_errors(&[(
             &format!("return {{unpack({{1, 2, 3}}, {range})}}"),
             "too many results to unpack",
