@@ -12,7 +12,7 @@ mod tests;
 pub(crate) use rows::ROWS;
 
 use super::{Args, Ctx, Outcome};
-use crate::config::Mode;
+use crate::config::{Key, Mode};
 use crate::core::NodeCore;
 use crate::persistence::libraries;
 use crate::rdb::functions;
@@ -35,6 +35,9 @@ fn change(ctx: &mut Ctx<'_>, args: Args<'_>) -> Outcome {
     if matches!(ctx.core.role(), Role::Replica { .. }) {
         return Err(Error::ReadOnly);
     }
+    if (args.is(1, "LOAD") || args.is(1, "RESTORE")) && is_over_limit_without_keys(ctx.core) {
+        return Err(Error::OutOfMemory);
+    }
     let change = parse::change(args, &parse::Compiler::new(ctx.core, LOAD_TIME_MAX))?;
     let mut reply = Reply::over(Vec::new(), ctx.session.resp);
     match &change {
@@ -55,6 +58,11 @@ fn change(ctx: &mut Ctx<'_>, args: Args<'_>) -> Outcome {
             Ok(())
         }
     }
+}
+
+/// Whether `used_memory` exceeds `maxmemory` even without keys. The check of `dispatch` passes on a node that has no keys.
+fn is_over_limit_without_keys(core: &NodeCore) -> bool {
+    (1..crate::eviction::startup_bytes(&core.lanes) as u64).contains(&core.config.size(Key::Maxmemory))
 }
 
 /// Redis words this conflict of FUNCTION RESTORE without the quotes that FUNCTION LOAD has.

@@ -115,11 +115,18 @@ fn no_stream(_: &mut Ctx<'_>, _: Args<'_>) -> Outcome {
     ))
 }
 
-/// What `redis-cli --rdb` says before SYNC holds here anyway: it wants a file and no stream, and need not know its length.
+/// Accepts what `redis-cli --rdb` and `--functions-rdb` send before SYNC. `capa` and `rdb-only` need no action, because SYNC
+/// always sends a file of unknown length and no stream.
 fn replconf(ctx: &mut Ctx<'_>, args: Args<'_>) -> Outcome {
-    if args.len() < 3 || !(1..args.len()).step_by(2).all(|at| args.is(at, "capa") || args.is(at, "rdb-only"))
-    {
+    if args.len() < 3 {
         return no_stream(ctx, args);
+    }
+    for at in (1..args.len()).step_by(2) {
+        if args.is(at, "rdb-filter-only") {
+            ctx.session.sync_contents = super::sync::Contents::parse(args.get(at + 1).ok_or(Error::Syntax)?)?;
+        } else if !args.is(at, "capa") && !args.is(at, "rdb-only") {
+            return no_stream(ctx, args);
+        }
     }
     ctx.out.ok();
     Ok(())

@@ -59,6 +59,8 @@ pub struct Session {
     pub listening: Option<Box<Listening>>,
     /// The answer of the last command comes later: no command of this connection runs before it is there.
     pub later: Option<Later>,
+    /// What the file of SYNC will contain.
+    pub sync_contents: super::sync::Contents,
     /// A file follows the last answer, and then nothing any more.
     pub pouring: Option<Box<Pouring>>,
     /// How often in a row the next command has found a lane taken.

@@ -81,6 +81,13 @@ impl Dump {
         self
     }
 
+    /// Leaves all keys out, before the first piece is taken.
+    #[must_use]
+    pub const fn without_keys(mut self) -> Self {
+        self.lane = usize::MAX;
+        self
+    }
+
     fn with(now: UnixMs, facts: &[(&str, &str)], frozen: Arc<Frozen>) -> Self {
         let seconds = (now.0 / 1000).to_string();
         let about = [
