@@ -14,6 +14,8 @@ const CASES: &str = include_str!("lua_cases.txt");
 /// A command, the start of our reply, and why Redis 7.0 gives another.
 const DIFFERENCES: &[(&str, &str, &str)] = &[
     ("SCRIPT|DEBUG|YES", "-ERR SCRIPT DEBUG is not supported", "there is no debugger"),
+    ("EVAL|return 1|0", "-ERR The script was not run", "there is no debugger"),
+    ("SCRIPT|DEBUG|NO", "+OK", "it ends the refusal of scripts"),
     ("EVAL|return server.call('PING')|0", "+PONG", "Valkey's name for the table"),
     ("EVAL|return {redis.call('BLPOP','none',0),1}|0", "*2\r\n$-1\r\n:1", "allowed since Redis 7.2"),
     ("EVAL|return redis.call('ECHO',42.9)|0", "$4\r\n42.9\r\n", "the shortest digits since Redis 7.2"),

@@ -8,6 +8,7 @@ use capstan_tests::dev::Shape;
 use capstan_tests::wait::LIMIT;
 use capstan_tests::wire::encode;
 use rustix::process::Signal;
+use std::sync::Barrier;
 use std::time::Duration;
 
 const SET: &str = "'SET', key, 1";
@@ -50,9 +51,16 @@ fn undeclared_keys_follow_the_slot_the_role_and_a_migration() {
     let mut set =
         |header, declared: &[&str], keys: &[&str]| on_each(&mut client, header, SET, declared, keys);
     assert_eq!([set("", &[&a], &[&b]), set("", &[], &[&a, &b])], [":1", ":2"]);
-    for reply in [set("", &[&a], &[&near]), set("", &[], &[&a, &near])] {
+    for reply in [set("#!lua\n", &[&a], &[&near]), set("#!lua\n", &[], &[&a, &near])] {
         assert!(reply.starts_with("-ERR Script attempted to access keys that do not hash"), "{reply}");
     }
+    assert_eq!([set("", &[&a], &[&near]), set("", &[], &[&a, &near])], [":1", ":2"]);
+    let two_slots = "'MSET', KEYS[1], 1, key, 1";
+    let reply = on_each(&mut Talk::to(here.primary), "", two_slots, &[&a], &[&near]);
+    assert!(
+        reply.starts_with("-ERR Command 'mset' in script attempted to access keys that don't"),
+        "{reply}"
+    );
     let crossing = "#!lua flags=allow-cross-slot-keys\n";
     assert_eq!(set(crossing, &[&near], &[&a, &near]), ":2");
     for reply in [set("", &[], &[&far]), set("", &[&a], &[&far]), set(crossing, &[&a], &[&far])] {
@@ -82,6 +90,39 @@ fn undeclared_keys_follow_the_slot_the_role_and_a_migration() {
     assert_eq!(on_each(&mut client, "", SET, &[&a], &[&b]), ":1");
     assert!(on_each(&mut client, "", SET, &[&a], &[&missing]).starts_with(NOT_LOCAL));
     assert!(on_each(&mut client, "", SET, &[&missing], &[]).starts_with("-ASK 7"));
+}
+
+#[test]
+fn scripts_without_flags_that_need_each_others_slots_all_run_whole_from_their_first_run_on() {
+    const ROUNDS: usize = 20;
+    let cluster = Cluster::with_long_lease(Shape { shards: 1, replicas: 1, meta: 1 });
+    let shard = cluster.shard(1);
+    let keys = [7, 8, 9, 10].map(key_in);
+    let start = Barrier::new(keys.len());
+    std::thread::scope(|scope| {
+        for (index, own) in keys.iter().enumerate() {
+            let (start, other, port) = (&start, &keys[index ^ 1], shard.primary);
+            scope.spawn(move || {
+                // The loop keeps the first lane long enough for the other clients to take theirs.
+                let script =
+                    "redis.call('INCR', KEYS[1]) for i = 1, 2e5 do end redis.call('INCR', ARGV[1]) return 1";
+                let mut client = Talk::to(port);
+                start.wait();
+                for _ in 0..ROUNDS {
+                    let reply = client.0.ask(&["EVAL", script, "1", own, other]).expect("a reply");
+                    assert_eq!(String::from_utf8_lossy(&reply), ":1\r\n");
+                }
+                assert_eq!(client.ask("WAIT 1 0"), ":1");
+            });
+        }
+    });
+    let mut replica = Talk::to(shard.replicas[0]);
+    replica.ask("READONLY");
+    for key in &keys {
+        assert_eq!(replica.ask(&format!("GET {key}")), (2 * ROUNDS).to_string());
+    }
+    let measure = "local n = 0 for _, key in ipairs(redis.call('KEYS', '*')) do n = n + redis.call('STRLEN', key) end return n";
+    assert_eq!(Talk::to(shard.primary).0.ask(&["EVAL", measure, "0"]).expect("a reply"), b":8\r\n");
 }
 
 #[test]

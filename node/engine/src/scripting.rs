@@ -3,5 +3,5 @@
 mod cache;
 mod libraries;
 
-pub use cache::{CacheFull, CacheStats, Cursor, Origin, Script, ScriptCache, Sha, Update};
+pub use cache::{CacheFull, CacheStats, Cursor, Origin, Reach, Script, ScriptCache, Sha, Update};
 pub use libraries::LibraryStore;

@@ -135,6 +135,7 @@ impl Drop for GateGuard<'_> {
     #[inline]
     fn drop(&mut self) {
         if self.gate.long.load(Ordering::Relaxed) {
+            self.gate.set_awaited(None);
             self.gate.long.store(false, Ordering::Release);
             self.gate.turn.notify_waiters();
         }

@@ -3,12 +3,13 @@
 use crate::clients::scripts::{GATE, GateGuard};
 use crate::commands::invoke::call::Call;
 use crate::commands::invoke::locks::{Now, Refused, Stop};
-use crate::commands::script::{self, long};
+use crate::commands::script::{self, long, reach};
 use crate::commands::session::Session;
 use crate::commands::{Ctx, Flags, Spec};
 use crate::config::Mode;
 use crate::core::NodeCore;
 use crate::store::{Busy, Patience};
+use capstan_node_engine::scripting::Reach;
 use capstan_node_lua as lua;
 use std::time::Duration;
 
@@ -35,23 +36,47 @@ pub(super) fn before<'c>(
     call: &Call<'_>,
     patience: Patience,
 ) -> Result<(Option<GateGuard<'c>>, &'static Spec), Stop> {
-    let gate = || core.running_scripts.gate.claim(patience).map_err(Stop::Busy);
     if patience == Patience::Worker && core.running_scripts.count() >= LONG_AT_ONCE {
         return Err(Stop::Long);
     }
     session.scripts.is_out_of_memory = !spec.flags.has(Flags::READONLY) && !crate::eviction::make_room(core);
     if core.mode == Mode::Emulated {
-        return Ok((Some(gate()?), spec));
+        return Ok((Some(core.running_scripts.gate.claim(patience).map_err(Stop::Busy)?), spec));
     }
+    session.scripts.source_digest = None;
     if spec.flags.has(Flags::EXEC) {
-        return Ok((None, spec));
+        return Ok((gate_in_cluster(core, reach::of_transaction(core, session), None, patience)?, spec));
     }
     let flags = script::declared_flags(core, spec, call.args);
-    // A thread that may block takes the gate later: it must not wait for its first lane while it holds the gate.
-    let crosses = patience == Patience::Worker
-        && flags.is_some_and(|flags| flags.has(lua::Flags::ALLOW_CROSS_SLOT_KEYS));
+    let reach = reach::of_call(core, (spec, call.args), flags, &mut session.scripts.source_digest);
+    let lane = call.keys.first().map(|key| core.lanes.of(key.slot));
     let may_read = session.readonly && flags.is_none_or(|flags| flags.has(lua::Flags::NO_WRITES));
-    Ok((crosses.then(gate).transpose()?, if may_read { &ON_REPLICA } else { spec }))
+    Ok((gate_in_cluster(core, reach, lane, patience)?, if may_read { &ON_REPLICA } else { spec }))
+}
+
+/// Takes the gate for a script that may use several slots. `first_lane` is the only lane that the caller takes next, if known.
+fn gate_in_cluster(
+    core: &NodeCore,
+    reach: Reach,
+    first_lane: Option<usize>,
+    patience: Patience,
+) -> Result<Option<GateGuard<'_>>, Stop> {
+    let gate = &core.running_scripts.gate;
+    match (reach, patience) {
+        (Reach::OneSlot, _) | (Reach::Unknown, Patience::Blocks) => Ok(None),
+        (Reach::Unknown, Patience::Worker) if reach::first_run_skips_gate(core) => Ok(None),
+        (Reach::Unknown | Reach::SeveralSlots, Patience::Worker) => {
+            gate.claim(patience).map(Some).map_err(Stop::Busy)
+        }
+        // This thread will wait for its lane while it holds the gate. A script that holds the lane and wants the gate must be
+        // able to see that, so a caller that cannot name the lane takes the gate later.
+        (Reach::SeveralSlots, Patience::Blocks) if first_lane.is_none() => Ok(None),
+        (Reach::SeveralSlots, Patience::Blocks) => {
+            let guard = gate.claim(patience).map_err(Stop::Busy)?;
+            gate.set_awaited(first_lane);
+            Ok(Some(guard))
+        }
+    }
 }
 
 /// Finishes a script or an EXEC while its lanes are held. Says whether a script took a slot under the lease.
@@ -87,10 +112,13 @@ pub async fn turn(core: &NodeCore, busy: Busy) {
             }
         }
     };
+    let is_young_holder = || core.mode == Mode::Cluster && !reach::first_run_skips_gate(core);
     tokio::select! {
         biased;
         () = core.running_scripts.gate.turn(), if busy.lane == GATE => {}
         () = core.lanes.turn(busy), if busy.lane != GATE => {}
+        // A script's first run stops waiting for the gate by then. Other commands try again and keep waiting.
+        () = tokio::time::sleep(reach::FIRST_RUN_WAIT_MAX), if busy.lane == GATE && is_young_holder() => {}
         () = overdue => {}
     }
 }

@@ -7,7 +7,7 @@ use parking_lot::RwLock;
 use std::collections::{BTreeMap, HashMap};
 use std::sync::Arc;
 use std::sync::atomic::Ordering::{Acquire, Relaxed, Release};
-use std::sync::atomic::{AtomicBool, AtomicU64};
+use std::sync::atomic::{AtomicBool, AtomicU8, AtomicU64};
 use tokio::sync::watch;
 
 /// So many scripts of EVAL are kept, as in Redis 7.4.
@@ -59,9 +59,42 @@ pub struct Script {
     used: AtomicU64,
     /// Ticks at each addition to the cache, so that a busy script is rarely written to.
     clock: Arc<AtomicU64>,
+    /// A [`Reach`].
+    reach: AtomicU8,
+}
+
+/// How many slots a script has used in its runs on this node.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum Reach {
+    /// No run has ended yet.
+    Unknown,
+    /// Every run has stayed within one slot.
+    OneSlot,
+    /// A run has used several slots, or a command on the whole node.
+    SeveralSlots,
 }
 
 impl Script {
+    /// Returns the widest reach that has been recorded.
+    #[inline]
+    #[must_use]
+    pub fn reach(&self) -> Reach {
+        match self.reach.load(Relaxed) {
+            0 => Reach::Unknown,
+            1 => Reach::OneSlot,
+            _ => Reach::SeveralSlots,
+        }
+    }
+
+    /// Records the reach of a run, unless a wider one is recorded.
+    #[inline]
+    pub fn record_reach(&self, reach: Reach) {
+        // The load keeps the threads that run a busy script from writing to one cache line.
+        if self.reach.load(Relaxed) < reach as u8 {
+            self.reach.fetch_max(reach as u8, Relaxed);
+        }
+    }
+
     /// False once it is flushed or evicted.
     #[inline]
     #[must_use]
@@ -180,7 +213,8 @@ impl ScriptCache {
             return Ok(known);
         }
         let (is_cached, used, clock) = (AtomicBool::new(true), AtomicU64::new(0), Arc::clone(&self.clock));
-        let mut script = Arc::new(Script { sha, body: body.into(), is_cached, used, clock });
+        let reach = AtomicU8::new(Reach::Unknown as u8);
+        let mut script = Arc::new(Script { sha, body: body.into(), is_cached, used, clock, reach });
         let mut content = self.content.write();
         if let Some(known) = content.has(&sha, origin) {
             return Ok(known);

@@ -36,13 +36,16 @@ pub(super) fn flush(ctx: &mut Ctx<'_>, args: Args<'_>) -> Outcome {
 /// `SCRIPT DEBUG YES|SYNC|NO`
 pub(super) fn debug(ctx: &mut Ctx<'_>, args: Args<'_>) -> Outcome {
     if args.is(2, "YES") || args.is(2, "SYNC") {
+        ctx.session.scripts.expects_debugger = true;
         return Err(Error::err(
-            "SCRIPT DEBUG is not supported: there is no Lua debugger. Use redis.log instead",
+            "SCRIPT DEBUG is not supported: there is no Lua debugger. Use redis.log instead. This connection runs no \
+             script until SCRIPT DEBUG NO",
         ));
     }
     if !args.is(2, "NO") {
         return Err(Error::err("Use SCRIPT DEBUG YES/SYNC/NO"));
     }
+    ctx.session.scripts.expects_debugger = false;
     ctx.out.ok();
     Ok(())
 }

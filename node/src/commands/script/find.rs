@@ -16,15 +16,21 @@ use std::rc::Rc;
 use std::sync::{Arc, Weak};
 
 /// Hashing and compiling a longer source is too much work for an I/O worker.
-const LONG_SOURCE: usize = 64 * 1024;
+pub(super) const LONG_SOURCE: usize = 64 * 1024;
 /// A thread remembers so many scripts, and so many bytes of them; then it starts again.
 const REMEMBERED_MAX: (usize, usize) = (4096, 16 << 20);
+
+/// A script as the node's cache has it, and as the interpreter takes it.
+pub(super) struct Found {
+    pub(super) cached: Arc<Script>,
+    pub(super) code: lua::Script,
+}
 
 #[derive(Default)]
 struct Remembered {
     /// The node that they belong to: one process may run several.
     node: Weak<NodeCore>,
-    scripts: HashMap<Sha, (Arc<Script>, Rc<lua::Script>)>,
+    scripts: HashMap<Sha, Rc<Found>>,
     bytes: usize,
     libraries: Vec<(Arc<Library>, Rc<lua::Library>)>,
 }
@@ -33,26 +39,26 @@ thread_local! {
     static REMEMBERED: RefCell<Remembered> = RefCell::default();
 }
 
-fn remember(core: &NodeCore, cached: Arc<Script>, script: lua::Script) -> Rc<lua::Script> {
-    let script = Rc::new(script);
+fn remember(core: &NodeCore, cached: Arc<Script>, code: lua::Script) -> Rc<Found> {
+    let script = Rc::new(Found { cached, code });
     REMEMBERED.with_borrow_mut(|all| {
         let is_full = all.scripts.len() >= REMEMBERED_MAX.0 || all.bytes >= REMEMBERED_MAX.1;
         if is_full || !all.node.ptr_eq(&core.me) {
             all.scripts.clear();
             (all.node, all.bytes) = (core.me.clone(), 0);
         }
-        all.bytes += script.source().len();
-        all.scripts.insert(script.sha(), (cached, script.clone()));
+        all.bytes += script.code.source().len();
+        all.scripts.insert(script.code.sha(), script.clone());
     });
     script
 }
 
 #[inline]
-fn by_digest(core: &NodeCore, sha: Sha) -> Option<Rc<lua::Script>> {
+pub(super) fn by_digest(core: &NodeCore, sha: Sha) -> Option<Rc<Found>> {
     let remembered = REMEMBERED.with_borrow(|all| {
-        let (cached, script) = all.scripts.get(&sha)?;
-        (cached.is_cached() && all.node.ptr_eq(&core.me)).then(|| {
-            cached.touch();
+        let script = all.scripts.get(&sha)?;
+        (script.cached.is_cached() && all.node.ptr_eq(&core.me)).then(|| {
+            script.cached.touch();
             script.clone()
         })
     });
@@ -65,20 +71,21 @@ fn by_digest(core: &NodeCore, sha: Sha) -> Option<Rc<lua::Script>> {
 
 /// The script with this digest in hexadecimal.
 #[inline]
-pub(super) fn by_sha(core: &NodeCore, hex: &[u8]) -> Option<Rc<lua::Script>> {
+pub(super) fn by_sha(core: &NodeCore, hex: &[u8]) -> Option<Rc<Found>> {
     by_digest(core, Sha::parse(hex)?)
 }
 
 /// The script of an EVAL. A new one is compiled and cached.
-pub(super) fn by_source(ctx: &mut Ctx<'_>, source: &[u8]) -> Result<Rc<lua::Script>, Error> {
+pub(super) fn by_source(ctx: &mut Ctx<'_>, source: &[u8]) -> Result<Rc<Found>, Error> {
     leave_worker_for(ctx, source);
-    by_digest(ctx.core, Sha::of(source)).map_or_else(|| add(ctx.core, source, Origin::Evaluated), Ok)
+    let sha = ctx.session.scripts.source_digest.take().unwrap_or_else(|| Sha::of(source));
+    by_digest(ctx.core, sha).map_or_else(|| add(ctx.core, source, Origin::Evaluated), Ok)
 }
 
 /// Compiles and caches a script for SCRIPT LOAD.
 pub(super) fn load(ctx: &mut Ctx<'_>, source: &[u8]) -> Result<Sha, Error> {
     leave_worker_for(ctx, source);
-    add(ctx.core, source, Origin::Loaded).map(|script| script.sha())
+    add(ctx.core, source, Origin::Loaded).map(|script| script.code.sha())
 }
 
 fn leave_worker_for(ctx: &mut Ctx<'_>, source: &[u8]) {
@@ -88,7 +95,7 @@ fn leave_worker_for(ctx: &mut Ctx<'_>, source: &[u8]) {
     }
 }
 
-fn add(core: &NodeCore, source: &[u8], origin: Origin) -> Result<Rc<lua::Script>, Error> {
+fn add(core: &NodeCore, source: &[u8], origin: Origin) -> Result<Rc<Found>, Error> {
     let script = lua::Script::new(source)?;
     lua::compile(&script)?;
     let cached = core.scripts.insert(script.sha().0, source, origin);
@@ -132,7 +139,7 @@ pub(super) fn flags_of(function: &Function) -> Flags {
 pub(crate) fn declared_flags(core: &NodeCore, spec: &Spec, args: Args<'_>) -> Option<Flags> {
     let called = args.at(1);
     match spec.name {
-        "evalsha" | "evalsha_ro" => by_sha(core, called)?.flags(),
+        "evalsha" | "evalsha_ro" => by_sha(core, called)?.code.flags(),
         "fcall" | "fcall_ro" => {
             core.libraries.load().function(called).map(|(_, function)| flags_of(function))
         }

@@ -15,6 +15,7 @@ use crate::core::NodeCore;
 use crate::key::{Key, KeyAt};
 use crate::resp::Error;
 use crate::store::{Access, Held, Lane};
+use capstan_node_engine::scripting::{Reach, Script};
 use capstan_proto::slot::Slot;
 use std::collections::BTreeSet;
 use std::time::Duration;
@@ -25,10 +26,12 @@ const BRIEF_WAIT: Duration = Duration::from_micros(500);
 const POLL: Duration = Duration::from_millis(1);
 
 /// The slots that a script may touch on a node of a cluster.
-pub(super) struct Slots<'c> {
+pub(super) struct Slots<'r, 'c> {
+    /// The cached script, which records whether a run has left its slot. `None` for a function.
+    pub(super) script: Option<&'r Script>,
     /// That of the declared keys, else of the first key that it touched.
     first: Option<Slot>,
-    /// Further ones, for a script with `allow-cross-slot-keys`.
+    /// Further ones, for a script with `allow-cross-slot-keys` or without a `#!` line.
     others: Option<BTreeSet<Slot>>,
     /// Those among them that a planned failover has paused. Their lanes show them as served until the script ends.
     paused: Vec<Slot>,
@@ -36,13 +39,21 @@ pub(super) struct Slots<'c> {
     gate: Option<GateGuard<'c>>,
 }
 
-impl Slots<'_> {
+impl Slots<'_, '_> {
     pub(super) fn new(args: Args<'_>, may_cross: bool) -> Self {
         Self {
+            script: None,
             first: args.keys().next().map(|key| key.slot),
             others: may_cross.then(BTreeSet::new),
             paused: Vec::new(),
             gate: None,
+        }
+    }
+
+    /// Makes later runs of the script take the gate before their first lane.
+    fn record_several_slots(&self) {
+        if let Some(script) = self.script {
+            script.record_reach(Reach::SeveralSlots);
         }
     }
 
@@ -153,8 +164,10 @@ impl<'c> Run<'_, 'c> {
                 return Err(if is_local { Error::err(text) } else { not_local() });
             }
             (_, Some(others)) if others.contains(&key.slot) => return Ok(()),
-            _ => self.take_slot(spec, key)?,
+            (Some(_), Some(_)) => self.slots.record_several_slots(),
+            (None, _) => {}
         }
+        self.take_slot(spec, key)?;
         if access(self.ctx, key.slot) == Some(Access::Held) {
             // In a paused slot expired keys are not removed, and a write would build on them.
             self.ctx.data.lane(key.slot).set_access(key.slot, Access::Mine);
@@ -236,6 +249,7 @@ impl<'c> Run<'_, 'c> {
     #[cold]
     fn take_all_lanes(&mut self, spec: &Spec) -> Result<(), Error> {
         let core = self.ctx.core;
+        self.slots.record_several_slots();
         self.take_gate()?;
         self.ctx.data.spread();
         for number in 0..core.lanes.count() {

@@ -2,15 +2,18 @@
 //!
 //! `dispatch` has taken the lanes of the declared keys when these run. `find` looks the code up, `run` connects the
 //! interpreter to the commands, `lanes` takes further lanes on demand, and `long` moves a script that takes its time out of
-//! the way of other connections.
+//! the way of other connections. `reach` tells `dispatch` which scripts need the gate from their start.
 
 mod admin;
 mod find;
 pub(crate) mod info;
 mod lanes;
 pub(crate) mod long;
+pub(crate) mod reach;
 mod rows;
 mod run;
+#[cfg(test)]
+mod tests;
 
 pub(crate) use find::declared_flags;
 pub(crate) use rows::{FUNCTION_KILL, FUNCTION_STATS, ROWS};
@@ -18,6 +21,7 @@ pub(crate) use rows::{FUNCTION_KILL, FUNCTION_STATS, ROWS};
 use super::{Args, Ctx, Outcome};
 use crate::clients::scripts::Kind;
 use crate::resp::Error;
+use capstan_node_engine::scripting::Reach;
 use capstan_node_lua as lua;
 use capstan_proto::env::Boot;
 use run::Run;
@@ -33,6 +37,10 @@ pub struct ScriptState {
     pub(crate) under_lease: bool,
     /// When a script last read the clock.
     pub(crate) until: Boot,
+    /// The digest of the current EVAL's source, if `dispatch` has computed it.
+    pub(crate) source_digest: Option<lua::Sha>,
+    /// The client has sent SCRIPT DEBUG YES or SYNC, so it does not expect its scripts to simply run.
+    pub(crate) expects_debugger: bool,
 }
 
 /// Whether the command is one of the `_RO` forms.
@@ -60,10 +68,21 @@ fn evalsha(ctx: &mut Ctx<'_>, args: Args<'_>, form: Form) -> Outcome {
     run_script(ctx, args, form, &script, keys)
 }
 
-fn run_script(ctx: &mut Ctx<'_>, args: Args<'_>, form: Form, script: &lua::Script, keys: usize) -> Outcome {
-    let mut run = Run::begin(ctx, args, Kind::Eval, form, script.flags())?;
-    run.progress.sha = Some(script.sha());
-    run.execute(|run, out| Ok(lua::eval(script, args, keys, run, out)))
+fn run_script(ctx: &mut Ctx<'_>, args: Args<'_>, form: Form, script: &find::Found, keys: usize) -> Outcome {
+    // `redis-cli --ldb` hides the reply to SCRIPT DEBUG, and tells its user that the script's writes will be rolled back.
+    if ctx.session.scripts.expects_debugger {
+        return Err(Error::err(
+            "The script was not run: this connection asked for the Lua debugger, which Capstan does not have. To run the \
+             script and keep its writes, leave out --ldb or send SCRIPT DEBUG NO",
+        ));
+    }
+    let find::Found { cached, code } = script;
+    let mut run = Run::begin(ctx, args, Kind::Eval, form, code.flags())?;
+    run.progress.sha = Some(code.sha());
+    run.slots.script = Some(cached.as_ref());
+    let outcome = run.execute(|run, out| Ok(lua::eval(code, args, keys, run, out)));
+    cached.record_reach(Reach::OneSlot);
+    outcome
 }
 
 /// `FCALL function numkeys [key ...] [arg ...]`

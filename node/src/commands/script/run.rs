@@ -43,7 +43,7 @@ pub(super) struct Run<'r, 'c> {
     /// The EVAL or FCALL.
     pub(super) args: Args<'r>,
     pub(super) progress: Progress<'c>,
-    pub(super) slots: Slots<'c>,
+    pub(super) slots: Slots<'r, 'c>,
     account: Account<'c>,
     room: KeyRoom,
     is_read_only: bool,
@@ -82,9 +82,10 @@ impl<'r, 'c> Run<'r, 'c> {
             }
             may_write(ctx, &[])?;
         }
+        let may_cross = declared.is_none() || flags.has(lua::Flags::ALLOW_CROSS_SLOT_KEYS);
         let now = core.env.clock.boot();
         Ok(Self {
-            slots: Slots::new(args, flags.has(lua::Flags::ALLOW_CROSS_SLOT_KEYS)),
+            slots: Slots::new(args, may_cross),
             progress: Progress::new(kind, now),
             account: Account::of_each(core, now),
             room: KEY_ROOM.take(),
