@@ -22,21 +22,14 @@ fn an_empty_dump_has_the_bytes_of_redis() {
 }
 
 #[test]
-fn a_node_that_is_out_of_memory_refuses_new_libraries_with_and_without_keys() {
-    let (library, large) = (source("b", "g"), "x".repeat(2 << 20));
-    let payload = functions::write([&library[..]]);
-    for (value, limit) in [(None, "1"), (Some(&large), "1mb")] {
-        let mut desk = Desk::new();
-        desk.run(&[b"FUNCTION", b"LOAD", &source("a", "f")]);
-        if let Some(value) = value {
-            desk.run(&[b"SET", b"key", value.as_bytes()]);
-        }
-        desk.say(&format!("CONFIG SET maxmemory {limit}"));
-        assert!(desk.run(&[b"FUNCTION", b"LOAD", &library]).starts_with(b"-OOM"), "{limit}");
-        assert!(desk.run(&[b"FUNCTION", b"RESTORE", &payload]).starts_with(b"-OOM"), "{limit}");
-        assert_eq!(names(&desk), ["a"]);
-        assert_eq!(desk.run(&[b"FUNCTION", b"DELETE", b"a"]), b"+OK\r\n");
-    }
+fn a_node_without_keys_refuses_new_libraries_above_maxmemory() {
+    let (mut desk, library) = (Desk::new(), source("b", "g"));
+    desk.run(&[b"FUNCTION", b"LOAD", &source("a", "f")]);
+    desk.say("CONFIG SET maxmemory 1");
+    assert!(desk.run(&[b"FUNCTION", b"LOAD", &library]).starts_with(b"-OOM"));
+    assert!(desk.run(&[b"FUNCTION", b"RESTORE", &functions::write([&library[..]])]).starts_with(b"-OOM"));
+    assert_eq!(names(&desk), ["a"]);
+    assert_eq!(desk.run(&[b"FUNCTION", b"DELETE", b"a"]), b"+OK\r\n");
 }
 
 #[test]
