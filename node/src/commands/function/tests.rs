@@ -22,6 +22,17 @@ fn an_empty_dump_has_the_bytes_of_redis() {
 }
 
 #[test]
+fn a_node_without_keys_refuses_new_libraries_above_maxmemory() {
+    let (mut desk, library) = (Desk::new(), source("b", "g"));
+    desk.run(&[b"FUNCTION", b"LOAD", &source("a", "f")]);
+    desk.say("CONFIG SET maxmemory 1");
+    assert!(desk.run(&[b"FUNCTION", b"LOAD", &library]).starts_with(b"-OOM"));
+    assert!(desk.run(&[b"FUNCTION", b"RESTORE", &functions::write([&library[..]])]).starts_with(b"-OOM"));
+    assert_eq!(names(&desk), ["a"]);
+    assert_eq!(desk.run(&[b"FUNCTION", b"DELETE", b"a"]), b"+OK\r\n");
+}
+
+#[test]
 fn a_restore_that_fails_changes_nothing() {
     let (mut desk, good) = (Desk::new(), source("b", "g"));
     desk.run(&[b"FUNCTION", b"LOAD", &source("a", "f")]);
