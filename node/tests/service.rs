@@ -72,7 +72,9 @@ fn keyspace_and_commandstats_follow_what_happens() {
     client.ok("SET b 1 EX 1000");
     client.ask("GET a");
     client.ask("GET nothing");
-    assert_eq!(client.info_field("db0"), "keys=2,expires=1,avg_ttl=0");
+    let db0 = client.info_field("db0");
+    let average_ttl = db0.strip_prefix("keys=2,expires=1,avg_ttl=").and_then(|ms| ms.parse::<u64>().ok());
+    assert!(average_ttl.is_some_and(|ms| (900_000..=1_000_000).contains(&ms)), "{db0}");
     assert_eq!(
         (client.info_field("keyspace_hits"), client.info_field("keyspace_misses")),
         ("1".into(), "1".into())

@@ -39,7 +39,8 @@ pub(super) fn before<'c>(
     if patience == Patience::Worker && core.running_scripts.count() >= LONG_AT_ONCE {
         return Err(Stop::Long);
     }
-    session.scripts.is_out_of_memory = !spec.flags.has(Flags::READONLY) && !crate::eviction::make_room(core);
+    session.scripts.is_out_of_memory =
+        !spec.flags.has(Flags::READONLY) && !crate::commands::keys::active::make_room(core);
     if core.mode == Mode::Emulated {
         return Ok((Some(gate()?), spec));
     }

@@ -11,6 +11,7 @@ use capstan_proto::slot::Slot;
 use std::sync::Arc;
 use std::sync::atomic::AtomicU64;
 
+mod expiry;
 mod freed;
 mod open;
 mod stopped;

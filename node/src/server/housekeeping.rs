@@ -43,6 +43,7 @@ pub(super) async fn run(core: Arc<NodeCore>) {
         count = count.wrapping_add(1);
         if count.is_multiple_of(SWEEP_TICKS) {
             sweep_clients(&core);
+            super::resident::trim(&core);
             core.acl.sweep(core.env.clock.boot());
             crate::persistence::saving::when_due(&core.disk);
             core.targets.sweep(core.env.clock.boot());

@@ -9,6 +9,7 @@ mod housekeeping;
 mod listen;
 mod monitor;
 mod readiness;
+mod resident;
 
 pub use readiness::ServiceState;
 

@@ -3,7 +3,10 @@
 //! A number has one writer at a time, so raising it is a load and a store and no locked instruction. What is read over
 //! several lanes is no instant of the whole node; within a transaction that asks for it every lane is held, and it is.
 
+use crate::expiry::Deadline;
+use capstan_proto::env::UnixMs;
 use std::iter::Sum;
+use std::ops::{Add, Sub};
 use std::sync::atomic::{AtomicU64, Ordering::Relaxed};
 
 /// How many keys a database has in a lane.
@@ -13,6 +16,41 @@ pub struct DatabaseCount {
     pub keys: u64,
     /// With an expiry.
     pub expiring: u64,
+    /// The sum of the expiry times, in Unix milliseconds. Exact under the lane's lock, and within a millisecond per key in [`Counters`].
+    pub expiry_sum: u128,
+}
+
+impl DatabaseCount {
+    /// Returns the average time to live of the keys with an expiry, in milliseconds, or 0 if there are none.
+    #[must_use]
+    pub fn average_ttl_ms(&self, now: UnixMs) -> u64 {
+        let mean = self.expiry_sum.checked_div(self.expiring.into()).unwrap_or(0);
+        (mean as u64).saturating_sub(now.0)
+    }
+}
+
+impl Add for DatabaseCount {
+    type Output = Self;
+
+    fn add(self, other: Self) -> Self {
+        Self {
+            keys: self.keys + other.keys,
+            expiring: self.expiring + other.expiring,
+            expiry_sum: self.expiry_sum + other.expiry_sum,
+        }
+    }
+}
+
+impl Sub for DatabaseCount {
+    type Output = Self;
+
+    fn sub(self, other: Self) -> Self {
+        Self {
+            keys: self.keys - other.keys,
+            expiring: self.expiring - other.expiring,
+            expiry_sum: self.expiry_sum - other.expiry_sum,
+        }
+    }
 }
 
 /// What happened in lanes.
@@ -32,10 +70,7 @@ pub struct LaneStats {
 
 impl Sum for DatabaseCount {
     fn sum<I: Iterator<Item = Self>>(all: I) -> Self {
-        all.fold(Self::default(), |sum, one| Self {
-            keys: sum.keys + one.keys,
-            expiring: sum.expiring + one.expiring,
-        })
+        all.fold(Self::default(), Add::add)
     }
 }
 
@@ -73,8 +108,17 @@ pub struct Counters {
     expired: Count,
     expired_fields: Count,
     evicted: Count,
-    /// Keys, and those with an expiry, of each database.
-    databases: Box<[(Count, Count)]>,
+    /// A lower bound for the deadlines in the served slots.
+    earliest_deadline: Count,
+    databases: Box<[DatabaseCounters]>,
+}
+
+#[derive(Debug, Default)]
+struct DatabaseCounters {
+    keys: Count,
+    expiring: Count,
+    /// The mean expiry time, in Unix milliseconds. A sum would be far off when it is read with an `expiring` of another instant.
+    mean_expiry: Count,
 }
 
 #[derive(Debug, Default)]
@@ -101,7 +145,8 @@ impl Counters {
     pub(super) fn new(databases: usize) -> Self {
         let databases = (0..databases).map(|_| Default::default()).collect();
         let (hits, misses, expired, expired_fields, evicted) = Default::default();
-        Self { hits, misses, expired, expired_fields, evicted, databases }
+        let earliest_deadline = Count(Deadline::NEVER.0.into());
+        Self { hits, misses, expired, expired_fields, evicted, earliest_deadline, databases }
     }
 
     /// A read has found a key.
@@ -134,10 +179,26 @@ impl Counters {
     /// A database of the lane holds so much now.
     #[inline]
     pub(super) fn tell(&self, db: usize, count: DatabaseCount) {
-        if let Some((keys, expiring)) = self.databases.get(db) {
-            keys.set(count.keys);
-            expiring.set(count.expiring);
+        if let Some(database) = self.databases.get(db) {
+            database.keys.set(count.keys);
+            database.expiring.set(count.expiring);
         }
+    }
+
+    /// Publishes the mean expiry time of a database's keys in the lane.
+    pub(super) fn set_mean_expiry(&self, db: usize, count: DatabaseCount) {
+        if let Some(database) = self.databases.get(db) {
+            database.mean_expiry.set(count.expiry_sum.checked_div(count.expiring.into()).unwrap_or(0) as u64);
+        }
+    }
+
+    pub(super) fn set_earliest_deadline(&self, deadline: Deadline) {
+        self.earliest_deadline.set(deadline.0);
+    }
+
+    #[inline]
+    pub(super) fn earliest_deadline(&self) -> Deadline {
+        Deadline(self.earliest_deadline.get())
     }
 
     /// What has happened in the lane since it was made.
@@ -155,9 +216,10 @@ impl Counters {
     /// What a database holds in this lane.
     #[must_use]
     pub fn database(&self, db: usize) -> DatabaseCount {
-        self.databases.get(db).map_or_else(DatabaseCount::default, |(keys, expiring)| DatabaseCount {
-            keys: keys.get(),
-            expiring: expiring.get(),
+        self.databases.get(db).map_or_else(DatabaseCount::default, |database| {
+            let (keys, expiring) = (database.keys.get(), database.expiring.get());
+            let expiry_sum = u128::from(database.mean_expiry.get()) * u128::from(expiring);
+            DatabaseCount { keys, expiring, expiry_sum }
         })
     }
 }

@@ -9,7 +9,7 @@ mod fields;
 
 use super::effect::places::{self, Share, Spot};
 use super::effect::{Change, Effect, KeyChange};
-use super::object::{Collection, Done, Value};
+use super::object::{Collection, Done, Value, hash};
 use super::raw::Entry;
 use super::{Data, Lane, rebuild};
 use crate::key::Key;
@@ -151,6 +151,7 @@ impl<'l> Data<'l> {
             lane.log.record(&Effect { slot: from.slot, db: home, key: from.bytes, change });
         };
         let moves = entry.allocated() >= MOVED_MIN && level >= Level::SECOND;
+        self.lane(to.slot).is_renaming = true;
         if moves && (home, from.slot) == (there, to.slot) {
             note(lane, Change::Key(KeyChange::Rename { to: to.bytes }));
             places::note_rename(lane, from.slot);
@@ -161,6 +162,7 @@ impl<'l> Data<'l> {
             self.db = home;
             note(self.lane(from.slot), Change::DELETE);
         }
+        self.lane(to.slot).is_renaming = false;
         self.lane(from.slot).tell_count(home.into());
         self.tell(from, false);
     }
@@ -210,6 +212,9 @@ impl<T: Collection> Edit<'_, '_, T> {
             self.changed |= T::is_watched(change);
             let change = T::named(change);
             lane.log.record(&Effect { slot: key.slot, db, key: key.bytes, change });
+            if let Change::Hash(hash::Change::SetExpiring { .. } | hash::Change::Expire { .. }) = change {
+                lane.owe_deadlines(1);
+            }
             self.brings |= change.brings_an_element();
         }
         done

@@ -3,7 +3,7 @@
 //! [`apply`] is the one function that changes data: a primary's commands, a replica's stream, recovery and import all
 //! come through here. It has no clock and no chance in it, so the same effects give the same data everywhere.
 
-use super::lane::{Access, Lane, SlotTable};
+use super::lane::{Access, DatabaseCount, Lane, SlotTable};
 use super::object::{
     Array, Hash, Kind, List, Room, Set, Stream, Whole, Zset, array, hash, list, set, stream, zset,
 };
@@ -287,8 +287,8 @@ fn flush_all(lane: &mut Lane) {
         }
         let SlotTable { bytes, expiring, .. } = slot;
         (*bytes, *expiring) = (0, 0);
-        slot.fields_due = None;
     }
+    lane.clear_deadlines();
     lane.databases.iter_mut().for_each(|database| *database = Default::default());
     lane.staged = Default::default();
     lane.account(-(bytes as i64));
@@ -303,23 +303,28 @@ pub(super) fn clear_slot(lane: &mut Lane, slot: Slot) {
     lane.watchers.touch_where(|db, key| Slot::of_key(key) == slot && is_there(lane, db, key));
     lane.invalidate_cleared(slot);
     lane.waiting.nudge_all();
+    let whole_slot = lane.slot_count(slot);
     let table = lane.slot_mut(slot);
     table.is_freed = table.access == Access::Replica;
-    table.fields_due = None;
     let entries = std::mem::take(&mut table.entries);
-    let SlotTable { bytes, expiring, moves, .. } = table;
-    let gone = std::mem::take(bytes) + entries.allocation_size();
-    let had_expiry = std::mem::take(expiring);
-    *moves = moves.wrapping_add(1);
+    let gone = std::mem::take(&mut table.bytes) + entries.allocation_size();
+    table.expiring = 0;
+    table.moves = table.moves.wrapping_add(1);
+    lane.clear_slot_deadlines(slot);
     let one_database = lane.databases.len() == 1;
-    let mut count_out = |db, keys, expiring| {
+    let mut count_out = |db, removed| {
         if let Some(count) = lane.count_mut(slot, db) {
-            (count.keys, count.expiring) = (count.keys - keys, count.expiring - expiring);
+            *count = *count - removed;
         }
     };
+    let count_of = |entry: &Entry| DatabaseCount {
+        keys: 1,
+        expiring: entry.expires().is_some().into(),
+        expiry_sum: entry.expires().map_or(0, |at| at.0.into()),
+    };
     match one_database {
-        true => count_out(0, entries.len() as u64, u64::from(had_expiry)),
-        false => entries.iter().for_each(|e| count_out(e.db(), 1, u64::from(e.expires().is_some()))),
+        true => count_out(0, whole_slot),
+        false => entries.iter().for_each(|entry| count_out(entry.db(), count_of(entry))),
     }
     lane.tell_counts();
     lane.account(-(gone as i64));
@@ -336,10 +341,14 @@ fn flush_db(lane: &mut Lane, db: u8) {
     }
     lane.watchers.touch_where(|there, key| there == db && is_there(lane, db, key));
     let (mut gone, hasher) = (Vec::new(), lane.hasher.clone());
-    for slot in &mut lane.slots {
-        for entry in slot.entries.extract_if(|entry| hasher.hash(entry.key()), |entry| entry.db() == db) {
-            slot.bytes -= entry.allocated();
-            slot.expiring -= u32::from(entry.expires().is_some());
+    let slots: Vec<Slot> = lane.slots().map(|(slot, _)| slot).collect();
+    for slot in slots {
+        let table = &mut lane.slot_mut(slot).entries;
+        for entry in table.extract_if(|entry| hasher.hash(entry.key()), |entry| entry.db() == db) {
+            lane.slot_mut(slot).bytes -= entry.allocated();
+            if entry.expires().is_some() {
+                lane.recount_expiry(slot, db, entry.expires(), None);
+            }
             gone.push(entry);
         }
     }

@@ -15,7 +15,7 @@
 use super::counters::Counters;
 use super::effect::{Change, Effect, KeyChange, NodeWide};
 use super::entries::Entries;
-use super::field_expiry::FieldSweep;
+use super::expiry::{Deadline, DeadlineIndex};
 use super::hash::Hasher;
 use super::lanes::memory::{LaneMemory, MemorySum};
 use super::log::Gathered;
@@ -29,10 +29,12 @@ use crate::key::Key;
 use capstan_proto::env::UnixMs;
 use capstan_proto::slot::Slot;
 use capstan_proto::topology::SlotVersion;
-use std::num::NonZeroU64;
 use std::sync::Arc;
 
 pub use super::counters::{DatabaseCount, LaneStats};
+
+/// A lane helps to free garbage each time it has allocated this many bytes.
+const ALLOCATION_STEP_BYTES: usize = 16 * 1024;
 
 /// What this node may do with a slot. One byte, read under the lane lock (►8).
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
@@ -89,8 +91,8 @@ pub struct SlotTable {
     pub(super) entries: Entries,
     pub(super) bytes: usize,
     pub(super) expiring: u32,
-    /// No hash field in the slot expires before this Unix time in milliseconds; see [`super::field_expiry`].
-    pub(super) fields_due: Option<NonZeroU64>,
+    /// No key or hash field in the slot expires before this time.
+    pub(super) earliest: Deadline,
     /// How often entries have changed their buckets: the table grew, shrank or was cleaned up.
     pub(super) moves: u32,
     /// How often a value has moved to another key of the slot.
@@ -172,7 +174,13 @@ pub struct Lane {
     pub(super) reclaimer: Arc<Reclaimer>,
     memory: LaneMemory,
     pub(super) stamper: Stamper,
-    pub(super) field_sweep: FieldSweep,
+    pub(super) deadlines: DeadlineIndex,
+    /// Steps of expiry work that the present command owes; see [`super::expiry`].
+    pub(super) expiry_debt: usize,
+    /// Bytes allocated since the lane last helped to free garbage; see [`super::reclaim`].
+    allocated_bytes: usize,
+    /// Set while an existing value moves to another key. That creates nothing, so nothing is owed for it.
+    pub(super) is_renaming: bool,
 }
 
 impl Lane {
@@ -192,7 +200,10 @@ impl Lane {
             databases: vec![DatabaseCount::default(); databases],
             staged: DatabaseCount::default(),
             swept: 0,
-            field_sweep: FieldSweep::default(),
+            deadlines: DeadlineIndex::default(),
+            expiry_debt: 0,
+            allocated_bytes: 0,
+            is_renaming: false,
             stamper: Stamper::new(usage, hasher.hash(&number.to_le_bytes())),
             watchers: Watchers::new(Arc::default(), hasher.clone()),
             hasher,
@@ -284,12 +295,15 @@ impl Lane {
     /// Changes what this node may do with a slot (►8: under the lane lock).
     pub fn set_access(&mut self, slot: Slot, access: Access) {
         let table = self.slot_mut(slot);
-        let (keys, expiring) = (table.len() as u64, u64::from(table.expiring));
         let before = std::mem::replace(&mut table.access, access);
         table.is_freed &= access == Access::Replica;
-        if (before == Access::Staged) == (access == Access::Staged) || keys == 0 {
+        if before.is_served() != access.is_served() {
+            self.schedule_slot(slot);
+        }
+        if (before == Access::Staged) == (access == Access::Staged) || self.slot(slot).is_empty() {
             return;
         }
+        let count = self.slot_count(slot);
         let Some(shown) = self.databases.first_mut() else { return };
         let (from, to) = match access {
             Access::Staged => (shown, &mut self.staged),
@@ -301,9 +315,14 @@ impl Lane {
             | Access::Replica
             | Access::Elsewhere => (&mut self.staged, shown),
         };
-        (from.keys, from.expiring) = (from.keys - keys, from.expiring - expiring);
-        (to.keys, to.expiring) = (to.keys + keys, to.expiring + expiring);
-        self.tell_count(0);
+        (*from, *to) = (*from - count, *to + count);
+        self.tell_counts();
+    }
+
+    /// Returns what a slot holds in all databases together.
+    pub(super) fn slot_count(&self, slot: Slot) -> DatabaseCount {
+        let (table, expiry_sum) = (self.slot(slot), self.expiry_sum(slot));
+        DatabaseCount { keys: table.len() as u64, expiring: table.expiring.into(), expiry_sum }
     }
 
     /// Where the keys of a slot are counted.
@@ -349,6 +368,8 @@ impl Lane {
     pub fn apply(&mut self, effect: &Effect<'_>) {
         let hash = self.hasher.hash(effect.key);
         self.apply_hashed(hash, effect);
+        // The effect is not a command's, and the next command must not pay for a whole restore or replication stream.
+        self.expiry_debt = 0;
     }
 
     /// [`Self::apply`] for a caller that knows the key's hash.
@@ -385,13 +406,15 @@ impl Lane {
             std::mem::swap(&mut here.entries, &mut there.entries);
             std::mem::swap(&mut here.bytes, &mut there.bytes);
             std::mem::swap(&mut here.expiring, &mut there.expiring);
-            std::mem::swap(&mut here.fields_due, &mut there.fields_due);
+            std::mem::swap(&mut here.earliest, &mut there.earliest);
             std::mem::swap(&mut here.version, &mut there.version);
             // Different from both numbers that a scan may remember.
             here.moves = here.moves.max(there.moves).wrapping_add(1);
         }
         std::mem::swap(&mut self.databases, &mut other.databases);
-        self.wake_field_sweep();
+        std::mem::swap(&mut self.deadlines, &mut other.deadlines);
+        let slots: Vec<Slot> = self.slots().map(|(slot, _)| slot).collect();
+        slots.into_iter().for_each(|slot| self.schedule_slot(slot));
         self.swept = self.swept.wrapping_add(1);
         staged.iter().for_each(|slot| self.set_access(*slot, Access::Staged));
         self.tell_counts();
@@ -405,8 +428,18 @@ impl Lane {
         }
     }
 
+    /// Publishes the mean expiry time of a database.
+    pub(super) fn tell_mean_expiry(&self, db: usize) {
+        if let Some(count) = self.databases.get(db) {
+            self.counters.set_mean_expiry(db, *count);
+        }
+    }
+
     pub(super) fn tell_counts(&self) {
-        (0..self.databases.len()).for_each(|db| self.tell_count(db));
+        for db in 0..self.databases.len() {
+            self.tell_mean_expiry(db);
+            self.tell_count(db);
+        }
     }
 
     /// Tells the node's sum what it has not been told yet.
@@ -424,5 +457,18 @@ impl Lane {
     #[inline]
     pub(super) fn account(&mut self, bytes: i64) {
         self.memory.add(bytes);
+        self.note_allocated(usize::try_from(bytes).unwrap_or(0));
+    }
+
+    /// Records that the lane's holder has allocated `bytes`, for which it may have to free garbage.
+    #[inline]
+    pub(super) fn note_allocated(&mut self, bytes: usize) {
+        self.allocated_bytes += bytes;
+        if self.allocated_bytes >= ALLOCATION_STEP_BYTES {
+            let bytes = std::mem::take(&mut self.allocated_bytes);
+            if !self.is_renaming {
+                self.reclaimer.pay_for_allocation(bytes);
+            }
+        }
     }
 }

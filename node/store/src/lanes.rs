@@ -296,6 +296,7 @@ impl Lanes {
     /// The statistics begin anew.
     pub fn reset_stats(&self) {
         *self.counted_before.lock() = self.counted();
+        self.reclaimer.reset_stats();
     }
 
     fn counted(&self) -> LaneStats {

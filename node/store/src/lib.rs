@@ -12,6 +12,7 @@ pub mod effect;
 pub mod entries;
 pub mod events;
 pub mod eviction;
+pub mod expiry;
 mod fairness;
 pub mod field_expiry;
 pub mod frame;

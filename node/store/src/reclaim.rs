@@ -1,20 +1,23 @@
 //! Freeing what is large, and giving free memory back to the system, away from the I/O workers: one thread of low
 //! priority, which yields between steps.
 //!
-//! Handing something over costs a push; nothing here is on a command's path. The queue is bounded by the memory that
-//! the queued things themselves occupied, and `pending` says how much of it has not been given back yet.
+//! Handing garbage over costs a push. The thread may get too little processor time, so writers help it: while more than
+//! [`BEHIND_BYTES`] are queued, a writer frees twice as many bytes of garbage as it allocates. Data and garbage together then
+//! stop growing, and a deletion alone never waits.
 //!
 //! Left to itself the allocator gives pages back in the midst of some later allocation: a worker that grows a table
 //! after FLUSHALL of 5 million keys then unmaps hundreds of MiB first, and its clients wait 100 ms and more.
 
+mod backlog;
+
 use super::entries::Entries;
-use super::object::Object;
 use super::prefault;
 #[cfg(not(miri))]
 use super::raw;
 use super::raw::Entry;
+use backlog::Backlog;
 use std::sync::Arc;
-use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering};
+use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::mpsc::{Receiver, Sender, channel};
 use std::time::Duration;
 
@@ -42,17 +45,10 @@ pub enum Garbage {
 impl Garbage {
     /// An entry of this size or more is worth the trip: freeing it may return pages to the system (tens of us).
     pub(crate) const WORTH_BYTES: usize = 256 * 1024;
-
-    fn bytes(&self) -> usize {
-        match self {
-            Self::Entry(entry) => entry.allocated(),
-            Self::Entries { bytes, .. } | Self::Tables { bytes, .. } => *bytes,
-        }
-    }
 }
 
 enum Job {
-    Free(Garbage),
+    Free,
     Tick,
     GiveBack,
 }
@@ -63,11 +59,10 @@ const KEPT_TICKS: u32 = 6;
 /// It is not kept for longer than this, however much garbage comes.
 const KEPT_TICKS_MAX: u32 = 30;
 
-/// With more than this still to free, the thread is handed no more strings.
+/// With more than this many bytes still to free, writers help the thread.
 const BEHIND_BYTES: usize = 4 << 20;
-
-/// Frees at most this many entries before letting others run.
-const STEP: usize = 256;
+/// Bytes of garbage that a helping writer frees for each byte that it allocates. More than one, so that the backlog shrinks.
+const FREED_PER_ALLOCATED: usize = 2;
 
 /// The way to the freeing thread, which ends when the last reclaimer is dropped.
 #[derive(Debug)]
@@ -79,8 +74,9 @@ pub struct Reclaimer {
 /// What the thread has still to do.
 #[derive(Debug, Default)]
 struct Left {
-    /// Bytes to free.
-    bytes: AtomicUsize,
+    backlog: Backlog,
+    /// Garbage has been queued since the thread last looked.
+    free: AtomicBool,
     /// A tick to look at.
     tick: AtomicBool,
     /// Free memory to give back now.
@@ -106,17 +102,24 @@ impl Reclaimer {
 
     /// Frees something soon.
     pub fn free(&self, garbage: Garbage) {
-        let bytes = garbage.bytes();
         // A string is one block, so freeing it here is brief, and writers of large values cannot outrun the thread.
         if matches!(&garbage, Garbage::Entry(entry) if entry.object().is_none())
             && self.pending() > BEHIND_BYTES
         {
             return;
         }
-        self.left.bytes.fetch_add(bytes, Ordering::Relaxed);
-        if let Err(refused) = self.queue.send(Job::Free(garbage)) {
-            drop(refused);
-            self.left.bytes.fetch_sub(bytes, Ordering::Relaxed);
+        self.left.backlog.push(garbage);
+        if !self.once(&self.left.free, Job::Free) {
+            self.left.backlog.free_queued();
+        }
+    }
+
+    /// Frees garbage on the calling thread, in proportion to the `bytes` that it has allocated, if the thread is behind.
+    pub(crate) fn pay_for_allocation(&self, bytes: usize) {
+        if self.pending() > BEHIND_BYTES {
+            self.left.backlog.free_bytes(bytes.saturating_mul(FREED_PER_ALLOCATED));
+            // The thread may have looked at the queue while this one had taken a piece out.
+            self.once(&self.left.free, Job::Free);
         }
     }
 
@@ -131,17 +134,31 @@ impl Reclaimer {
         self.once(&self.left.give_back, Job::GiveBack);
     }
 
-    /// Queues a job unless it waits already.
-    fn once(&self, waits: &AtomicBool, job: Job) {
-        if !waits.swap(true, Ordering::Relaxed) && self.queue.send(job).is_err() {
+    /// Queues a job unless it waits already. Returns false if there is no thread.
+    fn once(&self, waits: &AtomicBool, job: Job) -> bool {
+        let is_queued = waits.swap(true, Ordering::Relaxed) || self.queue.send(job).is_ok();
+        if !is_queued {
             waits.store(false, Ordering::Relaxed);
         }
+        is_queued
     }
 
     /// What has been handed over and is not free yet.
     #[must_use]
     pub fn pending(&self) -> usize {
-        self.left.bytes.load(Ordering::Relaxed)
+        self.left.backlog.bytes.load(Ordering::Relaxed)
+    }
+
+    pub(crate) fn pending_objects(&self) -> u64 {
+        self.left.backlog.objects.load(Ordering::Relaxed)
+    }
+
+    pub(crate) fn freed_objects(&self) -> u64 {
+        self.left.backlog.freed_objects.load(Ordering::Relaxed)
+    }
+
+    pub(crate) fn reset_stats(&self) {
+        self.left.backlog.freed_objects.store(0, Ordering::Relaxed);
     }
 }
 
@@ -177,10 +194,9 @@ fn run(jobs: &Receiver<Job>, left: &Left) {
     let mut kept = Kept::default();
     while let Ok(job) = jobs.recv() {
         match job {
-            Job::Free(garbage) => {
-                let bytes = garbage.bytes();
-                free(garbage);
-                left.bytes.fetch_sub(bytes, Ordering::Relaxed);
+            Job::Free => {
+                left.free.store(false, Ordering::Relaxed);
+                left.backlog.free_queued();
                 kept.freed();
             }
             Job::Tick => {
@@ -203,32 +219,8 @@ fn give_back() {
     prefault::forget();
 }
 
-fn free(garbage: Garbage) {
-    match garbage {
-        Garbage::Entry(entry) => free_entry(entry),
-        Garbage::Entries { entries, .. } => in_steps(entries.into_iter(), free_entry),
-        Garbage::Tables { tables, .. } => {
-            in_steps(tables.into_iter().flat_map(Entries::into_entries), free_entry)
-        }
-    }
-}
-
-fn free_entry(mut entry: Entry) {
-    match entry.object_mut() {
-        Some(Object::Hash(table)) => in_steps(table.drain(), drop),
-        Some(Object::Set(table)) => in_steps(table.drain(), drop),
-        Some(Object::List(_) | Object::Zset(_) | Object::Stream(_) | Object::Array(_)) | None => {}
-    }
-}
-
-fn in_steps<T>(all: impl Iterator<Item = T>, free: impl Fn(T)) {
-    for (freed, one) in all.enumerate() {
-        free(one);
-        if (freed + 1) % STEP == 0 {
-            std::thread::yield_now();
-        }
-    }
-}
+#[cfg(test)]
+mod pressure_tests;
 
 #[cfg(test)]
 mod tests {

@@ -114,6 +114,10 @@ pub(crate) struct Facts {
     pub rates: Rates,
     pub replication: ReplicationFacts,
     pub lanes: LaneStats,
+    /// Deleted values that wait to be freed in the background.
+    pub objects_pending: u64,
+    /// Deleted values that have been freed that way.
+    pub objects_freed: u64,
     pub disk: Vec<(&'static str, String)>,
     pub dumps: Vec<(&'static str, String)>,
     pub pubsub: crate::pubsub::Counts,
@@ -152,6 +156,8 @@ impl Facts {
             rates: core.gauges.rates(),
             replication: ReplicationFacts::collect(&core.replication),
             lanes,
+            objects_pending: core.lanes.objects_pending(),
+            objects_freed: core.lanes.objects_freed(),
             disk: crate::persistence::facts(&core.disk),
             dumps: crate::persistence::saving::facts(&core.disk),
             pubsub: core.pubsub.counts(),

@@ -5,6 +5,7 @@ use super::facts::Facts;
 use super::replication;
 use crate::CAPSTAN_VERSION;
 use crate::config::memory::human;
+use capstan_proto::env::UnixMs;
 use std::fmt::{Display, Write};
 
 /// The sections, one after another.
@@ -125,6 +126,8 @@ fn memory(text: &mut Text, facts: &Facts) {
     text.field("mem_clients_slaves", 0);
     text.field("mem_allocator", "mimalloc");
     text.field("lazyfree_pending_bytes", memory.freeing);
+    text.field("lazyfree_pending_objects", facts.objects_pending);
+    text.field("lazyfreed_objects", facts.objects_freed);
 }
 
 fn persistence(text: &mut Text, facts: &Facts) {
@@ -216,9 +219,10 @@ fn errorstats(text: &mut Text, facts: &Facts) {
 /// A database without keys has no line: redis-cli --cluster takes `db0:` for "not empty".
 fn keyspace(text: &mut Text, facts: &Facts) {
     for (number, database) in facts.databases.iter().enumerate().filter(|(_, database)| database.keys > 0) {
+        let average_ttl = database.average_ttl_ms(UnixMs(facts.unix_micros / 1000));
         text.field(
             &format!("db{number}"),
-            format_args!("keys={},expires={},avg_ttl=0", database.keys, database.expiring),
+            format_args!("keys={},expires={},avg_ttl={average_ttl}", database.keys, database.expiring),
         );
     }
 }
@@ -231,10 +235,10 @@ mod tests {
     #[test]
     fn an_empty_database_has_no_line() {
         let empty = DatabaseCount::default();
-        let full = DatabaseCount { keys: 3, expiring: 1 };
+        let full = DatabaseCount { keys: 3, expiring: 1, expiry_sum: 500 };
         let facts = Facts { databases: vec![empty, full], ..Facts::default() };
         let text = print(&facts, &[Section::Keyspace]);
-        assert_eq!(text, "# Keyspace\r\ndb1:keys=3,expires=1,avg_ttl=0\r\n");
+        assert_eq!(text, "# Keyspace\r\ndb1:keys=3,expires=1,avg_ttl=500\r\n");
     }
 
     #[test]

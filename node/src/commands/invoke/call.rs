@@ -7,6 +7,7 @@
 //! `acl/permit.rs` what the user may do.
 
 use super::account::Account;
+use crate::commands::keys::active;
 use crate::commands::lookup::Command;
 use crate::commands::session::Session;
 use crate::commands::{Ctx, Flags, Spec};
@@ -90,7 +91,7 @@ fn judge(core: &NodeCore, session: &Session, command: Command, call: &Call<'_>) 
     // EXEC does what its queue does.
     let queued = session.multi.as_ref().filter(|_| spec.flags.has(Flags::EXEC));
     let does = queued.map_or(spec.flags, |multi| multi.flags);
-    if does.has(Flags::DENYOOM) && !crate::eviction::make_room(core) {
+    if does.has(Flags::DENYOOM) && !active::make_room(core) {
         return Err(Error::OutOfMemory);
     }
     if core.disk.is_troubled() {
@@ -210,6 +211,10 @@ pub(crate) fn call(
     }
     if args.extent().max(reply) as u64 >= account.large_from() {
         crate::commands::commandlog::note_sizes(ctx, command.spec, args, reply);
+    }
+    // A transaction or a script pays once, after its last command.
+    if ctx.within == Within::Connection && !command.spec.flags.has(Flags::READONLY) {
+        active::after_write(ctx.core, &mut ctx.data);
     }
     account.ran(ctx.session, command, args);
     Ok(())

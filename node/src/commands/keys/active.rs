@@ -1,191 +1,185 @@
-//! The sweep: removes keys and hash fields that have expired though nobody asks for them.
+//! Decides when expired keys and hash fields are removed though no command asks for them. `store/expiry.rs` removes them.
 //!
-//! Ten times a second every lane is looked at for a moment, a few buckets further each time. Where more than a tenth
-//! of the keys with an expiry had expired, the sweep goes on at once, up to a quarter of the time. A lane is held for
-//! at most [`BUCKETS_A_HOLD`] buckets, and one that is busy is left for the next round. Removals are effects like any
-//! other (►18); a slot of which this node is not the primary is left alone.
+//! * A write removes expired data from its lanes in proportion to the deadlines that it sets: [`after_write`].
+//! * A node at `maxmemory` removes expired data before it evicts a key or refuses a write: [`make_room`].
+//! * The sweep removes the rest, ten times a second, in up to a quarter of one worker's time: [`run`].
+//!
+//! Removals are effects like any other (►18); a slot of which this node is not the primary is left alone.
 
+use crate::config::Key;
 use crate::core::NodeCore;
 use crate::engine::flush;
-use crate::key::Key;
-use crate::store::{Lane, Lanes};
-use capstan_proto::env::UnixMs;
-use capstan_proto::slot::Slot;
+use crate::eviction;
+use crate::store::Data;
+use crate::store::expiry::Reclaimed;
+use capstan_proto::env::Boot;
 use std::sync::Arc;
 use std::time::Duration;
 
-/// How long a round and the pause after it take together.
+/// How often the sweep looks at every lane.
 const ROUND: Duration = Duration::from_millis(100);
-/// How much of a round may be spent sweeping.
-const ROUND_BUSY: Duration = Duration::from_millis(25);
-/// Buckets that are looked at while a lane is held: some 20 us.
-const BUCKETS_A_HOLD: usize = 128;
-/// Slots that are looked at while a lane is held: most have nothing that expires.
-const SLOTS_A_HOLD: usize = 256;
-/// A lane with more expired keys than one in so many is swept on at once.
-const TOLERATED: usize = 10;
-const _: () = assert!(ROUND_BUSY.as_millis() < ROUND.as_millis());
+/// The sweep leaves other tasks this many times as much time as it takes.
+const OTHERS_SHARE: u32 = 3;
+/// The sweep yields after this long, however long the other tasks have run.
+const SLICE_MAX: Duration = Duration::from_millis(1);
+/// Steps of the sweep while it holds a lane.
+const STEPS_PER_HOLD: usize = 128;
+/// A write removes expired data for this long before it evicts keys.
+const BEFORE_EVICTION: Duration = Duration::from_millis(1);
+/// A write that would be refused removes expired data for this long. If there is still more, the write runs.
+const BEFORE_REFUSAL: Duration = Duration::from_millis(20);
+/// While expired data lies in busy lanes, writes run until memory exceeds the limit by this fraction of it.
+const BUSY_EXCESS_DIVISOR: usize = 32;
 
-/// Where in a lane the sweep goes on.
-#[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
-pub(crate) struct Place {
-    /// Counted among the lane's slots.
-    slot: usize,
-    bucket: usize,
+/// Whether the node may delete expired data now. A primary whose lease is over changes nothing (►8).
+fn may_expire(core: &NodeCore) -> bool {
+    let clock = core.env.clock.as_ref();
+    !core.disk.is_loading() && core.serving.covers(core.serving.now(clock)) && !core.pause.is_on(clock.boot())
 }
 
-/// What one hold has found.
-#[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
-pub(crate) struct Swept {
-    /// Keys that expire some day, or have.
-    pub expiring: usize,
-    /// Keys that had expired and were removed.
-    pub removed: usize,
-    /// Hash fields that had expired and were removed.
-    pub fields: usize,
+/// Makes a command pay for the deadlines that it has set, while it still holds its lanes.
+#[inline]
+pub(crate) fn after_write(core: &NodeCore, data: &mut Data<'_>) {
+    data.pay_expiry_debt(|| may_expire(core));
 }
 
-impl Swept {
-    /// Whether it pays to go on at once.
-    #[must_use]
-    pub(crate) const fn is_rich(self) -> bool {
-        self.removed * TOLERATED > self.expiring || self.fields > 0
+/// Whether a command that may need more memory can run. Removes expired data for it, and then evicts. The caller should
+/// hold no lane.
+#[inline]
+pub(crate) fn make_room(core: &NodeCore) -> bool {
+    core.config.size(Key::Maxmemory) == 0 || make_room_within_limit(core)
+}
+
+#[inline(never)]
+fn make_room_within_limit(core: &NodeCore) -> bool {
+    let maxmemory = usize::try_from(core.config.size(Key::Maxmemory)).unwrap_or(usize::MAX);
+    let limit = maxmemory.saturating_sub(eviction::startup_bytes(&core.lanes));
+    if core.lanes.memory() > limit {
+        reclaim(core, limit, BEFORE_EVICTION);
+    }
+    eviction::make_room(core)
+        || match reclaim(core, limit, BEFORE_REFUSAL) {
+            Reclaimed::Enough | Reclaimed::More => true,
+            Reclaimed::Busy => core.lanes.memory().saturating_sub(limit) <= limit / BUSY_EXCESS_DIVISOR,
+            Reclaimed::All => false,
+        }
+}
+
+/// Removes expired data until the data fits into `limit` bytes, or for `time_max`.
+fn reclaim(core: &NodeCore, limit: usize, time_max: Duration) -> Reclaimed {
+    let (clock, mut began) = (&core.env.clock, None);
+    loop {
+        let reclaimed = core.lanes.reclaim_expired(clock.wall(), limit, || may_expire(core));
+        if reclaimed != Reclaimed::More {
+            return reclaimed;
+        }
+        let now = clock.boot();
+        if now.since(*began.get_or_insert(now)) >= time_max {
+            return reclaimed;
+        }
     }
 }
 
 /// Sweeps until the future is dropped.
 pub(crate) async fn run(core: Arc<NodeCore>) {
-    let mut places = vec![Place::default(); core.lanes.count()];
+    let clock = &core.env.clock;
     loop {
-        let started = core.env.clock.boot();
-        for (number, place) in places.iter_mut().enumerate() {
-            while sweep_lane(&core, number, place).is_rich() {
-                if core.env.clock.boot().since(started) > ROUND_BUSY {
-                    break;
+        let mut pace = Pace::new(clock.boot());
+        let mut lanes: Vec<usize> = (0..core.lanes.count()).collect();
+        while !lanes.is_empty() && pace.has_time() {
+            for number in std::mem::take(&mut lanes) {
+                if sweep_lane(&core, number) {
+                    lanes.push(number);
                 }
-                let_others_run().await;
-            }
-            let_others_run().await;
-        }
-        let spent = core.env.clock.boot().since(started);
-        tokio::time::sleep(ROUND.saturating_sub(spent).max(ROUND - ROUND_BUSY)).await;
-    }
-}
-
-/// And lets go what they are answered: this worker does not rest meanwhile.
-async fn let_others_run() {
-    tokio::task::yield_now().await;
-    flush::depart();
-}
-
-/// Holds a lane for a moment; a busy one is left alone. A primary whose lease is over changes nothing (►8).
-fn sweep_lane(core: &NodeCore, number: usize, place: &mut Place) -> Swept {
-    let Some(mut lane) = core.lanes.try_lock(number) else { return Swept::default() };
-    let now = core.serving.now(core.env.clock.as_ref());
-    if core.disk.is_loading() || !core.serving.covers(now) || core.pause.is_on(core.env.clock.boot()) {
-        return Swept::default();
-    }
-    let wall = core.env.clock.wall();
-    let fields = lane.sweep_fields(wall);
-    Swept { fields, ..sweep(&core.lanes, &mut lane, place, wall) }
-}
-
-/// Looks at some buckets of a lane from `place` on, and removes what has expired.
-pub(crate) fn sweep(lanes: &Lanes, lane: &mut Lane, place: &mut Place, now: UnixMs) -> Swept {
-    let mut swept = Swept::default();
-    if lane.databases().iter().all(|database| database.expiring == 0) {
-        return swept;
-    }
-    let mut expired: Vec<(Slot, u8, Box<[u8]>)> = Vec::new();
-    let (mut slots, mut buckets) = (0, 0);
-    while slots < SLOTS_A_HOLD && buckets < BUCKETS_A_HOLD {
-        let Some((slot, table)) = lane.slot_at(place.slot) else {
-            *place = Place::default();
-            slots += 1;
-            continue;
-        };
-        let end = table.table().num_buckets();
-        if table.expiring() == 0 || !table.access().is_served() || place.bucket >= end {
-            *place = Place { slot: place.slot + 1, bucket: 0 };
-            slots += 1;
-            continue;
-        }
-        if let Some(entry) = table.table().get_bucket(place.bucket)
-            && entry.expires().is_some()
-        {
-            swept.expiring += 1;
-            if Lane::has_expired(entry, now) {
-                expired.push((slot, entry.db(), entry.key().into()));
+                if pace.record_work(clock.boot()) {
+                    // Replies leave here too, because this worker does not go idle meanwhile.
+                    tokio::task::yield_now().await;
+                    flush::depart();
+                    pace.resume(clock.boot());
+                }
             }
         }
-        buckets += 1;
-        place.bucket += 1;
+        tokio::time::sleep(pace.rest(clock.boot())).await;
     }
-    swept.removed = expired.len();
-    for (slot, db, key) in &expired {
-        lane.expire(*db, Key { bytes: key, slot: *slot, hash: lanes.hash(key) });
+}
+
+/// Sweeps a lane for one hold, and returns whether there is more to do. A lane that a long command holds is left alone.
+fn sweep_lane(core: &NodeCore, number: usize) -> bool {
+    let now = core.env.clock.wall();
+    // A lane with nothing due is taken too: that brings its access up to date, as after a promotion.
+    let lane = match core.lanes.may_have_expired(number, now) {
+        true => core.lanes.enter(number).ok(),
+        false => core.lanes.try_lock(number),
+    };
+    let Some(mut lane) = lane else { return false };
+    let may_write = may_expire(core) && !lane.is_stale();
+    lane.remove_expired(now, if may_write { STEPS_PER_HOLD } else { 0 });
+    may_write && lane.may_have_expired(now)
+}
+
+/// Divides the time of one round between the sweep and the worker's other tasks.
+#[derive(Debug)]
+struct Pace {
+    round_began: Boot,
+    /// The end of the time that has been accounted for.
+    last: Boot,
+    /// The sweep's own time in this round.
+    worked: Duration,
+    /// How much longer the sweep may run before it yields.
+    slice: Duration,
+}
+
+impl Pace {
+    const fn new(now: Boot) -> Self {
+        Self { round_began: now, last: now, worked: Duration::ZERO, slice: Duration::ZERO }
     }
-    swept
+
+    fn has_time(&self) -> bool {
+        self.worked * (OTHERS_SHARE + 1) < ROUND
+    }
+
+    /// Counts the time up to `now` as the sweep's, and returns whether it must yield.
+    fn record_work(&mut self, now: Boot) -> bool {
+        let time = now.since(std::mem::replace(&mut self.last, now));
+        self.worked += time;
+        self.slice = self.slice.saturating_sub(time);
+        self.slice.is_zero()
+    }
+
+    /// Counts the time up to `now` as that of other tasks, which earns the sweep its next slice.
+    fn resume(&mut self, now: Boot) {
+        self.slice = (now.since(std::mem::replace(&mut self.last, now)) / OTHERS_SHARE).min(SLICE_MAX);
+    }
+
+    /// Returns how long to sleep before the next round.
+    fn rest(&self, now: Boot) -> Duration {
+        ROUND.max(self.worked * (OTHERS_SHARE + 1)).saturating_sub(now.since(self.round_began))
+    }
 }
 
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::store::{Access, Change, Effect};
 
-    fn set(lanes: &Lanes, key: &str, expires: Option<u64>) {
-        let slot = Slot::of_key(key.as_bytes());
-        let change = Change::set(b"v", expires.map(UnixMs));
-        lanes.lock(lanes.of(slot)).apply(&Effect { slot, db: 0, key: key.as_bytes(), change });
-    }
-
-    fn sweep_all(lanes: &Lanes, now: u64) -> usize {
-        let mut removed = 0;
-        for number in 0..lanes.count() {
-            let mut place = Place::default();
-            let mut lane = lanes.lock(number);
-            // Enough holds to come around the lane once.
-            for _ in 0..200 {
-                removed += sweep(lanes, &mut lane, &mut place, UnixMs(now)).removed;
+    /// Runs a round in holds of 50 us, with other tasks taking `others_us` at each yield. Returns the sweep's percentage.
+    fn share_of_a_round(others_us: u64) -> u128 {
+        let mut now = Boot(0);
+        let mut pace = Pace::new(now);
+        while pace.has_time() {
+            now.0 += 50_000;
+            if pace.record_work(now) {
+                now.0 += others_us * 1000;
+                pace.resume(now);
             }
         }
-        removed
+        100 * pace.worked.as_nanos() / (now.since(Boot(0)) + pace.rest(now)).as_nanos()
     }
 
     #[test]
-    fn the_sweep_removes_what_has_expired_and_nothing_else() {
-        let lanes = Lanes::new(4, 16, 1);
-        lanes.set_access(|_| Access::Mine);
-        for i in 0..1000 {
-            set(&lanes, &format!("late{i}"), Some(2000));
-            set(&lanes, &format!("soon{i}"), Some(1000));
-            set(&lanes, &format!("never{i}"), None);
+    fn a_sweep_with_a_backlog_gets_a_quarter_of_an_idle_or_busy_worker() {
+        for others_us in [0, 30, 600, 3000] {
+            let share = share_of_a_round(others_us);
+            assert!((24..=25).contains(&share), "{share}% beside tasks of {others_us} us");
         }
-        assert_eq!(sweep_all(&lanes, 999), 0);
-        assert_eq!(sweep_all(&lanes, 1000), 1000);
-        assert_eq!(sweep_all(&lanes, 1999), 0);
-        assert_eq!(sweep_all(&lanes, 2000), 1000);
-        let left: u64 = (0..4).map(|n| lanes.lock(n).databases()[0].keys).sum();
-        assert_eq!(left, 1000);
-    }
-
-    #[test]
-    fn a_replica_never_expires_by_itself() {
-        let lanes = Lanes::new(1, 16, 1);
-        lanes.set_access(|_| Access::Replica);
-        set(&lanes, "k", Some(1));
-        assert_eq!(sweep_all(&lanes, 5), 0, "►18: the primary's deletion comes through the log");
-    }
-
-    #[test]
-    fn a_hold_is_bounded_even_if_everything_has_expired() {
-        let lanes = Lanes::new(1, 16, 1);
-        lanes.set_access(|_| Access::Mine);
-        for i in 0..5000 {
-            set(&lanes, &format!("{{tag}}{i}"), Some(1));
-        }
-        let mut place = Place::default();
-        let swept = sweep(&lanes, &mut lanes.lock(0), &mut place, UnixMs(5));
-        assert!(swept.removed <= BUCKETS_A_HOLD);
     }
 }

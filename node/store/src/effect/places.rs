@@ -4,7 +4,7 @@
 
 use crate::field_expiry;
 use crate::lane::Lane;
-use crate::object::{Collection, Kind, Object, list::ChangeCounters};
+use crate::object::{Collection, Hash, Kind, Object, Value, list::ChangeCounters};
 use crate::raw::Entry;
 use crate::reclaim::Garbage;
 use capstan_proto::env::UnixMs;
@@ -26,20 +26,25 @@ pub(crate) struct Spot<'a> {
 /// An entry's share of its slot's counters.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) struct Share {
-    bytes: usize,
-    expiring: u32,
+    pub(crate) bytes: usize,
+    pub(crate) expires: Option<UnixMs>,
     /// The earliest deadline of a hash's fields.
     pub(crate) field_deadline: Option<UnixMs>,
 }
 
 impl Share {
-    const NONE: Self = Self { bytes: 0, expiring: 0, field_deadline: None };
+    const NONE: Self = Self { bytes: 0, expires: None, field_deadline: None };
 
     /// What an entry counts for at present.
     #[inline]
     pub(crate) fn of(entry: &Entry) -> Self {
         let (bytes, field_deadline) = (entry.allocated(), field_expiry::earliest(entry));
-        Self { bytes, expiring: u32::from(entry.expires().is_some()), field_deadline }
+        Self { bytes, expires: entry.expires(), field_deadline }
+    }
+
+    #[inline]
+    const fn has_deadline(self) -> bool {
+        self.expires.is_some() || self.field_deadline.is_some()
     }
 }
 
@@ -48,22 +53,17 @@ impl Share {
 pub(crate) fn recount(lane: &mut Lane, spot: Spot<'_>, old: Share, new: Share) {
     let slot = lane.slot_mut(spot.slot);
     slot.bytes = slot.bytes + new.bytes - old.bytes;
-    slot.expiring = slot.expiring + new.expiring - old.expiring;
-    if old.expiring != new.expiring
-        && let Some(database) = lane.count_mut(spot.slot, spot.db)
-    {
-        database.expiring = database.expiring + u64::from(new.expiring) - u64::from(old.expiring);
-    }
-    if let Some(at) = new.field_deadline {
-        lane.note_field_deadline(spot.slot, at);
+    if old.has_deadline() || new.has_deadline() {
+        lane.recount_deadlines(spot, old, new);
     }
     if old.bytes != new.bytes {
         lane.account(new.bytes as i64 - old.bytes as i64);
     }
 }
 
+/// Returns the bucket of a key's entry.
 #[inline]
-fn find(lane: &Lane, spot: Spot<'_>) -> Option<usize> {
+pub(crate) fn find(lane: &Lane, spot: Spot<'_>) -> Option<usize> {
     lane.slot(spot.slot).entries.find_bucket_index(spot.hash, |entry| entry.is(spot.db, spot.key))
 }
 
@@ -119,6 +119,7 @@ pub(crate) fn insert(lane: &mut Lane, spot: Spot<'_>, mut entry: Entry) -> usize
     let table = slot.entries.allocation_size() as i64 - before as i64;
     if table != 0 {
         lane.account(table);
+        lane.reindex_deadlines(spot.slot);
     }
     if let Some(database) = lane.count_mut(spot.slot, spot.db) {
         database.keys += 1;
@@ -132,6 +133,9 @@ pub(crate) fn insert(lane: &mut Lane, spot: Spot<'_>, mut entry: Entry) -> usize
 pub(crate) fn put(lane: &mut Lane, spot: Spot<'_>, mut entry: Entry) {
     if let Some(Object::List(list)) = entry.object_mut() {
         list.wear = ChangeCounters::default();
+    }
+    if field_expiry::earliest(&entry).is_some() && !lane.is_renaming {
+        lane.owe_deadlines(Hash::of(Value::of(&entry)).map_or(0, |hash| hash.len()));
     }
     let found = find(lane, spot).inspect(|at| lane.inherit_stamp(spot.slot, *at, &mut entry));
     let Some(there) = found.and_then(|at| entry_mut(lane, spot.slot, at)) else {
@@ -147,6 +151,8 @@ pub(crate) fn put(lane: &mut Lane, spot: Spot<'_>, mut entry: Entry) {
     nudge_readers(lane, spot, &gone);
     recount(lane, spot, old, new);
     if old.bytes >= Garbage::WORTH_BYTES {
+        // `recount` has seen only the growth, but the whole new value was allocated beside the old one.
+        lane.note_allocated(new.bytes.min(old.bytes));
         lane.reclaimer.free(Garbage::Entry(gone));
     }
 }
@@ -164,7 +170,9 @@ pub(super) fn rename(lane: &mut Lane, from: Spot<'_>, to: Spot<'_>) {
     let same = (from.db, from.key) == (to.db, to.key);
     if !same && let Some(entry) = take(lane, from) {
         nudge_readers(lane, to, &entry);
+        lane.is_renaming = true;
         put(lane, to, entry.renamed(to.db, to.key));
+        lane.is_renaming = false;
         note_rename(lane, to.slot);
     }
 }
@@ -252,8 +260,9 @@ fn shrink(lane: &mut Lane, slot: Slot) {
         let before = table.allocation_size();
         table.shrink_to(len * 2, |entry| hasher.hash(entry.key()));
         let after = table.allocation_size();
-        let slot = lane.slot_mut(slot);
-        slot.moves = slot.moves.wrapping_add(1);
+        let moves = &mut lane.slot_mut(slot).moves;
+        *moves = moves.wrapping_add(1);
         lane.account(after as i64 - before as i64);
+        lane.reindex_deadlines(slot);
     }
 }

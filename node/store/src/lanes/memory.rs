@@ -3,6 +3,7 @@
 use super::{Held, Lanes, PARKED_MAX};
 use crate::lane::DatabaseCount;
 use crate::usage::Usage;
+use capstan_proto::env::UnixMs;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicI64, Ordering::Acquire, Ordering::Relaxed};
 
@@ -70,6 +71,25 @@ impl Lanes {
     #[must_use]
     pub fn memory_pending(&self) -> usize {
         self.reclaimer.pending()
+    }
+
+    /// Returns how many deleted values wait to be freed in the background.
+    #[must_use]
+    pub fn objects_pending(&self) -> u64 {
+        self.reclaimer.pending_objects()
+    }
+
+    /// Returns how many deleted values have been queued and freed since the statistics were reset.
+    #[must_use]
+    pub fn objects_freed(&self) -> u64 {
+        self.reclaimer.freed_objects()
+    }
+
+    /// Whether a key or hash field in a served slot of `lane` may have expired. Does not lock the lane.
+    #[inline]
+    #[must_use]
+    pub fn may_have_expired(&self, lane: usize, now: UnixMs) -> bool {
+        self.lanes[lane].counters.earliest_deadline().has_passed(now)
     }
 
     /// Makes [`Self::memory`] exact for every lane that is free, and precise enough from now on for this limit (0: none).

@@ -1,0 +1,220 @@
+//! Removes expired keys and hash fields that no command asks for. Removals are logged as ordinary deletions (►18).
+//!
+//! Work is counted in steps: scanning one block of the deadline index, or removing one key or field. A deadline that is
+//! set causes at most two steps, and its writer owes [`STEPS_PER_DEADLINE`]. The writer pays before it releases the lane, as
+//! far as anything has expired there, so no load creates expired data faster than it removes it.
+
+mod index;
+mod min_tree;
+
+pub(crate) use index::DeadlineIndex;
+
+use crate::effect::places::{self, Share, Spot};
+use crate::key::Key;
+use crate::{Data, Entry, Held, Lane, Lanes, Locked, field_expiry};
+use capstan_proto::env::UnixMs;
+use capstan_proto::slot::Slot;
+
+/// Steps that a writer owes for each deadline: twice what the deadline can cause, so that a backlog shrinks.
+const STEPS_PER_DEADLINE: usize = 4;
+/// A writer owes one more step for this many bytes with a deadline, so that large values do not pile up behind small ones.
+const BYTES_PER_STEP: usize = 256;
+/// Expired fields that are removed from a hash even if fewer steps are left, because finding the hash has cost a scan.
+const FIELD_BATCH_MIN: usize = 16;
+/// Steps per lane in one call of [`Lanes::reclaim_expired`].
+const RECLAIM_STEPS: usize = 32;
+
+/// A Unix time in milliseconds at which a key or hash field expires, or a lower bound for several such times.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
+pub(crate) struct Deadline(pub(crate) u64);
+
+impl Deadline {
+    pub(crate) const NEVER: Self = Self(u64::MAX);
+
+    /// Returns the earlier of a key's expiry time and the earliest deadline of its fields.
+    #[inline]
+    fn earlier(key: Option<UnixMs>, field: Option<UnixMs>) -> Self {
+        let of = |time: Option<UnixMs>| time.map_or(Self::NEVER, |at| Self(at.0));
+        of(key).min(of(field))
+    }
+
+    #[inline]
+    fn of(entry: &Entry) -> Self {
+        Self::earlier(entry.expires(), field_expiry::earliest(entry))
+    }
+
+    #[inline]
+    pub(crate) fn has_passed(self, now: UnixMs) -> bool {
+        self.0 <= now.0 && self != Self::NEVER
+    }
+}
+
+impl Default for Deadline {
+    fn default() -> Self {
+        Self::NEVER
+    }
+}
+
+/// The result of [`Lanes::reclaim_expired`].
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum Reclaimed {
+    /// Memory is at or below the target.
+    Enough,
+    /// Another call can remove more.
+    More,
+    /// Expired data may be left, but only in lanes that are busy.
+    Busy,
+    /// No expired data is left that the node may remove now.
+    All,
+}
+
+impl Lane {
+    /// Removes expired keys and fields from the served slots, earliest first, and returns the steps taken. It stops after
+    /// the block in which it reaches `steps`, and settles the lane's debt.
+    pub fn remove_expired(&mut self, now: UnixMs, steps: usize) -> usize {
+        let mut taken = 0;
+        while taken < steps
+            && let Some((slot, block)) = self.due_block(now)
+        {
+            taken += 1 + self.expire_block(slot, block, now, steps - taken);
+        }
+        self.expiry_debt = 0;
+        taken
+    }
+
+    /// Scans a block, and returns how many keys and fields it has removed.
+    fn expire_block(&mut self, slot: Slot, block: usize, now: UnixMs, steps: usize) -> usize {
+        let table = self.slot(slot).table();
+        index::block_entries(table, block).for_each(|entry| entry.first_line().fetch());
+        let (mut due, mut bound) = (Vec::<(u8, Box<[u8]>)>::new(), Deadline::NEVER);
+        for entry in index::block_entries(table, block) {
+            match Deadline::of(entry) {
+                deadline if deadline.has_passed(now) => due.push((entry.db(), entry.key().into())),
+                deadline => bound = bound.min(deadline),
+            }
+        }
+        // The bound is set first, because a removal may shrink the table and renumber its blocks.
+        self.set_block_bound(slot, block, bound);
+        let mut removed = 0;
+        for (db, key) in &due {
+            let spot = Spot { slot, hash: self.hasher.hash(key), db: *db, key };
+            removed += self.expire_entry(spot, now, steps.saturating_sub(removed).max(FIELD_BATCH_MIN));
+        }
+        removed
+    }
+
+    /// Removes an expired key, or up to `fields_max` expired fields of a hash. Returns how many keys and fields it has removed.
+    fn expire_entry(&mut self, spot: Spot<'_>, now: UnixMs, fields_max: usize) -> usize {
+        let key = Key { bytes: spot.key, slot: spot.slot, hash: spot.hash };
+        let Some(bucket) = places::find(self, spot) else { return 0 };
+        if self.slot(spot.slot).table().get_bucket(bucket).is_some_and(|entry| Self::has_expired(entry, now))
+        {
+            self.expire(spot.db, key);
+            return 1;
+        }
+        let removed = self.expire_fields(spot.db, key, bucket, now, fields_max);
+        if let Some(deadline) = self.find(spot.db, key).map(Deadline::of) {
+            self.note_deadline(spot, deadline);
+        }
+        removed
+    }
+
+    /// Updates the counters, the index and the debt for a changed entry that has or had a deadline.
+    pub(crate) fn recount_deadlines(&mut self, spot: Spot<'_>, old: Share, new: Share) {
+        if old.expires != new.expires {
+            self.recount_expiry(spot.slot, spot.db, old.expires, new.expires);
+        }
+        let [before, after] = [old, new].map(|share| Deadline::earlier(share.expires, share.field_deadline));
+        if after < before {
+            self.note_deadline(spot, after);
+        }
+        if after != Deadline::NEVER && !self.is_renaming {
+            self.owe_deadlines(usize::from(after != before));
+            self.expiry_debt += new.bytes.saturating_sub(old.bytes) / BYTES_PER_STEP;
+        }
+    }
+
+    /// Replaces one key's expiry time in the counters of its slot and database.
+    pub(crate) fn recount_expiry(&mut self, slot: Slot, db: u8, old: Option<UnixMs>, new: Option<UnixMs>) {
+        let [(old_count, old_ms), (new_count, new_ms)] =
+            [old, new].map(|time| time.map_or((0u32, 0u128), |at| (1, at.0.into())));
+        let table = self.slot_mut(slot);
+        table.expiring = table.expiring + new_count - old_count;
+        let sum = self.expiry_sum_mut(slot);
+        *sum = *sum + new_ms - old_ms;
+        if let Some(database) = self.count_mut(slot, db) {
+            database.expiring = database.expiring + u64::from(new_count) - u64::from(old_count);
+            database.expiry_sum = database.expiry_sum + new_ms - old_ms;
+        }
+        self.tell_mean_expiry(db.into());
+    }
+
+    /// Charges the lane's holder for `count` deadlines that it has set.
+    #[inline]
+    pub(crate) const fn owe_deadlines(&mut self, count: usize) {
+        self.expiry_debt += count * STEPS_PER_DEADLINE;
+    }
+}
+
+impl Data<'_> {
+    /// Removes expired data from the held lanes, in proportion to the deadlines that the command has set there. `may_write`
+    /// is asked only if something may have expired (►8).
+    #[inline]
+    pub fn pay_expiry_debt(&mut self, may_write: impl Fn() -> bool) {
+        let now = self.now;
+        let pay_if_owed = |lane: &mut Held<'_>| {
+            if lane.expiry_debt > 0 {
+                pay(lane, now, &may_write);
+            }
+        };
+        match &mut self.locked {
+            Locked::One(lane) => pay_if_owed(lane),
+            Locked::Many(lanes) => lanes.iter_mut().flatten().for_each(pay_if_owed),
+            Locked::Visiting(_) => {}
+        }
+    }
+}
+
+#[inline(never)]
+fn pay(lane: &mut Held<'_>, now: UnixMs, may_write: &dyn Fn() -> bool) {
+    let steps = std::mem::take(&mut lane.expiry_debt);
+    // In this order: the lease may know of a change of owner that the lane does not.
+    if lane.may_have_expired(now) && may_write() && !lane.is_stale() {
+        lane.remove_expired(now, steps);
+    }
+}
+
+impl Lanes {
+    /// Removes some expired data from each lane while [`Self::memory`] is above `target`. It holds one lane at a time, and
+    /// asks `may_write` under that lane's lock (►8).
+    pub fn reclaim_expired(&self, now: UnixMs, target: usize, may_write: impl Fn() -> bool) -> Reclaimed {
+        let (mut has_more, mut is_busy) = (false, false);
+        for number in (0..self.count()).filter(|number| self.may_have_expired(*number, now)) {
+            if self.memory() <= target {
+                break;
+            }
+            let Some(mut lane) = self.enter_briefly(number) else {
+                is_busy = true;
+                continue;
+            };
+            if !may_write() || lane.is_stale() {
+                return Reclaimed::All;
+            }
+            lane.remove_expired(now, RECLAIM_STEPS);
+            lane.report_memory();
+            has_more |= lane.may_have_expired(now);
+        }
+        if self.memory() <= target {
+            Reclaimed::Enough
+        } else if has_more {
+            Reclaimed::More
+        } else if is_busy {
+            Reclaimed::Busy
+        } else {
+            Reclaimed::All
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests;

@@ -1,0 +1,159 @@
+//! The deadline index of a lane: finds the entries that may have expired without reading the others.
+//!
+//! A slot's table is divided into blocks of [`BLOCK_BUCKETS`] buckets. The index keeps a lower bound for the deadlines in
+//! each block, in each slot and in the lane, which takes about one byte per key. A write only ever lowers a bound. When a
+//! bound has passed, the block is scanned and its bound is computed anew.
+//!
+//! # Invariants
+//!
+//! * No entry has a deadline before the bound of its block, or before `SlotTable::earliest`.
+//! * A table of several blocks whose `earliest` is not `NEVER` has a tree with one leaf per block. A table of one block has none.
+//! * The lane's tree has `earliest` for each served slot, and `NEVER` for the others (►18).
+
+use super::Deadline;
+use super::min_tree::MinTree;
+use crate::effect::places::{self, Spot};
+use crate::entries::Entries;
+use crate::{Entry, Lane};
+use capstan_proto::env::UnixMs;
+use capstan_proto::slot::Slot;
+
+/// Buckets that share one bound. They hold about ten entries.
+const BLOCK_BUCKETS: usize = 16;
+
+/// The index of one lane. It allocates nothing until the lane has its first deadline.
+#[derive(Debug, Default)]
+pub(crate) struct DeadlineIndex {
+    /// In the order of `Lane::slots`.
+    slots: Box<[SlotIndex]>,
+    /// One leaf per slot.
+    served: MinTree,
+}
+
+#[derive(Debug, Default)]
+struct SlotIndex {
+    /// One leaf per block.
+    blocks: MinTree,
+    /// The sum of the expiry times of the slot's keys, in Unix milliseconds.
+    expiry_sum: u128,
+}
+
+/// Returns the entries in one block of a table.
+pub(super) fn block_entries(table: &Entries, block: usize) -> impl Iterator<Item = &Entry> {
+    (block * BLOCK_BUCKETS..(block + 1) * BLOCK_BUCKETS).filter_map(|bucket| table.get_bucket(bucket))
+}
+
+const fn block_count(table: &Entries) -> usize {
+    table.num_buckets().div_ceil(BLOCK_BUCKETS)
+}
+
+impl Lane {
+    /// Whether a key or hash field in a served slot may have expired. If not, none has.
+    #[inline]
+    #[must_use]
+    pub fn may_have_expired(&self, now: UnixMs) -> bool {
+        self.deadlines.served.earliest().has_passed(now)
+    }
+
+    /// Returns the block with the earliest bound in the served slots, if that bound has passed.
+    pub(super) fn due_block(&self, now: UnixMs) -> Option<(Slot, usize)> {
+        let position = self.may_have_expired(now).then(|| self.deadlines.served.earliest_leaf())?;
+        Some((self.slot_at(position)?.0, self.deadlines.slots.get(position)?.blocks.earliest_leaf()))
+    }
+
+    /// Lowers the bounds above the entry at `spot` to `deadline`.
+    pub(super) fn note_deadline(&mut self, spot: Spot<'_>, deadline: Deadline) {
+        let blocks = block_count(self.slot(spot.slot).table());
+        if blocks > 1
+            && let Some(bucket) = places::find(self, spot)
+        {
+            if self.slot_index(spot.slot).blocks.is_empty() {
+                self.replace_blocks(spot.slot, MinTree::new(std::iter::repeat_n(Deadline::NEVER, blocks)));
+            }
+            self.slot_index(spot.slot).blocks.lower(bucket / BLOCK_BUCKETS, deadline);
+        }
+        if deadline < self.slot(spot.slot).earliest {
+            self.set_slot_bound(spot.slot, deadline);
+        }
+    }
+
+    /// Sets the bound of a block that has been scanned.
+    pub(super) fn set_block_bound(&mut self, slot: Slot, block: usize, bound: Deadline) {
+        let blocks = &mut self.slot_index(slot).blocks;
+        blocks.set(block, bound);
+        let earliest = if blocks.is_empty() { bound } else { blocks.earliest() };
+        self.set_slot_bound(slot, earliest);
+    }
+
+    /// Rebuilds the bounds of a slot whose entries have changed their buckets.
+    pub(crate) fn reindex_deadlines(&mut self, slot: Slot) {
+        if self.deadlines.slots.is_empty() {
+            return;
+        }
+        let table = self.slot(slot).table();
+        if self.slot(slot).earliest == Deadline::NEVER || block_count(table) <= 1 {
+            return self.replace_blocks(slot, MinTree::default());
+        }
+        let bound = |block| block_entries(table, block).map(Deadline::of).min().unwrap_or(Deadline::NEVER);
+        let blocks = MinTree::new((0..block_count(table)).map(bound));
+        self.set_slot_bound(slot, blocks.earliest());
+        self.replace_blocks(slot, blocks);
+    }
+
+    /// Empties the index of a slot that has been emptied.
+    pub(crate) fn clear_slot_deadlines(&mut self, slot: Slot) {
+        if !self.deadlines.slots.is_empty() {
+            self.slot_index(slot).expiry_sum = 0;
+            self.replace_blocks(slot, MinTree::default());
+            self.set_slot_bound(slot, Deadline::NEVER);
+        }
+    }
+
+    /// Empties the index of a lane that has been emptied.
+    pub(crate) fn clear_deadlines(&mut self) {
+        self.deadlines = DeadlineIndex::default();
+        self.slots.iter_mut().for_each(|table| table.earliest = Deadline::NEVER);
+        self.counters().set_earliest_deadline(Deadline::NEVER);
+    }
+
+    /// Copies the bound of a slot into the lane's tree, after the bound or the slot's access has changed.
+    pub(crate) fn schedule_slot(&mut self, slot: Slot) {
+        let table = self.slot(slot);
+        let bound = if table.access.is_served() { table.earliest } else { Deadline::NEVER };
+        self.deadlines.served.set(slot.index() >> self.shift, bound);
+        self.counters().set_earliest_deadline(self.deadlines.served.earliest());
+    }
+
+    /// Returns the sum of the expiry times of a slot's keys, in Unix milliseconds.
+    pub(crate) fn expiry_sum(&self, slot: Slot) -> u128 {
+        self.deadlines.slots.get(slot.index() >> self.shift).map_or(0, |index| index.expiry_sum)
+    }
+
+    pub(super) fn expiry_sum_mut(&mut self, slot: Slot) -> &mut u128 {
+        &mut self.slot_index(slot).expiry_sum
+    }
+
+    fn set_slot_bound(&mut self, slot: Slot, bound: Deadline) {
+        self.allocate_index();
+        self.slot_mut(slot).earliest = bound;
+        self.schedule_slot(slot);
+    }
+
+    fn replace_blocks(&mut self, slot: Slot, blocks: MinTree) {
+        self.slot_index(slot).blocks = blocks;
+    }
+
+    fn slot_index(&mut self, slot: Slot) -> &mut SlotIndex {
+        self.allocate_index();
+        &mut self.deadlines.slots[slot.index() >> self.shift]
+    }
+
+    fn allocate_index(&mut self) {
+        if self.deadlines.slots.is_empty() {
+            self.deadlines = DeadlineIndex {
+                slots: self.slots.iter().map(|_| SlotIndex::default()).collect(),
+                served: MinTree::new(std::iter::repeat_n(Deadline::NEVER, self.slots.len())),
+            };
+        }
+    }
+}
