@@ -11,6 +11,8 @@ use std::sync::atomic::{AtomicU64, Ordering::Relaxed};
 
 /// How many keys a database has in a lane.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
+// With the alignment of `u128`, a lane's lock would leave the cache line of its flags.
+#[repr(C, packed(8))]
 pub struct DatabaseCount {
     /// All.
     pub keys: u64,

@@ -144,14 +144,14 @@ impl<'l> Data<'l> {
         // What has expired is removed as expired before it is replaced.
         self.peek(to);
         self.db = home;
+        let Some(entry) = places::take(self.lane(from.slot), spot(home, from)) else { return };
+        self.lane(to.slot).is_renaming = true;
         let lane = self.lane(from.slot);
-        let Some(entry) = places::take(lane, spot(home, from)) else { return };
         let entry = entry.renamed(there, to.bytes);
         let note = |lane: &mut Lane, change| {
             lane.log.record(&Effect { slot: from.slot, db: home, key: from.bytes, change });
         };
         let moves = entry.allocated() >= MOVED_MIN && level >= Level::SECOND;
-        self.lane(to.slot).is_renaming = true;
         if moves && (home, from.slot) == (there, to.slot) {
             note(lane, Change::Key(KeyChange::Rename { to: to.bytes }));
             places::note_rename(lane, from.slot);
