@@ -178,7 +178,8 @@ pub(crate) fn call(
     command: Command,
     args: Args<'_>,
 ) -> Result<(), Busy> {
-    let before = ctx.out.len();
+    // EXEC leaves `ctx.within` changed.
+    let (before, within) = (ctx.out.len(), ctx.within);
     ctx.data.set_touching(!ctx.session.no_touch);
     let is_monitored = ctx.core.monitors.any();
     if is_monitored {
@@ -213,7 +214,7 @@ pub(crate) fn call(
         crate::commands::commandlog::note_sizes(ctx, command.spec, args, reply);
     }
     // A transaction or a script pays once, after its last command.
-    if ctx.within == Within::Connection && !command.spec.flags.has(Flags::READONLY) {
+    if within == Within::Connection && !command.spec.flags.has(Flags::READONLY) {
         active::after_write(ctx.core, &mut ctx.data);
     }
     account.ran(ctx.session, command, args);
