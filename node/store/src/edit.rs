@@ -9,7 +9,7 @@ mod fields;
 
 use super::effect::places::{self, Share, Spot};
 use super::effect::{Change, Effect, KeyChange};
-use super::object::{Collection, Done, Value};
+use super::object::{Collection, Done, Value, hash};
 use super::raw::Entry;
 use super::{Data, Lane, rebuild};
 use crate::key::Key;
@@ -144,8 +144,9 @@ impl<'l> Data<'l> {
         // What has expired is removed as expired before it is replaced.
         self.peek(to);
         self.db = home;
+        let Some(entry) = places::take(self.lane(from.slot), spot(home, from)) else { return };
+        self.lane(to.slot).is_renaming = true;
         let lane = self.lane(from.slot);
-        let Some(entry) = places::take(lane, spot(home, from)) else { return };
         let entry = entry.renamed(there, to.bytes);
         let note = |lane: &mut Lane, change| {
             lane.log.record(&Effect { slot: from.slot, db: home, key: from.bytes, change });
@@ -161,6 +162,7 @@ impl<'l> Data<'l> {
             self.db = home;
             note(self.lane(from.slot), Change::DELETE);
         }
+        self.lane(to.slot).is_renaming = false;
         self.lane(from.slot).tell_count(home.into());
         self.tell(from, false);
     }
@@ -210,6 +212,9 @@ impl<T: Collection> Edit<'_, '_, T> {
             self.changed |= T::is_watched(change);
             let change = T::named(change);
             lane.log.record(&Effect { slot: key.slot, db, key: key.bytes, change });
+            if let Change::Hash(hash::Change::SetExpiring { .. } | hash::Change::Expire { .. }) = change {
+                lane.owe_deadlines(1);
+            }
             self.brings |= change.brings_an_element();
         }
         done
