@@ -4,7 +4,7 @@
 //! belongs to; when elements have changed their places since, the iteration begins again, and after
 //! [`RESTARTS_MAX`] such restarts the rest is shown at once, so every iteration ends.
 
-use super::keys::cursor::{Cursor, RESTARTS_MAX};
+use super::keys::cursor::{COLLECTION_STEPS, Cursor, RESTARTS_MAX, step_length};
 use crate::resp::args::Args;
 use crate::resp::glob::{self, Case};
 use crate::resp::{Error, Reply};
@@ -94,21 +94,22 @@ pub(super) fn portion<P: Places>(
 /// Visits a portion; says where the next one begins, unless this was the last.
 fn walk<P: Places>(places: P, cursor: Cursor, count: u64, mut visit: impl FnMut(P::Item)) -> Option<Cursor> {
     let tag = places.layout_tag();
-    let moved = cursor.bucket != 0 && tag.is_some_and(|tag| tag != cursor.tag);
+    let moved = cursor.position() != 0 && tag.is_some_and(|tag| tag != cursor.tag);
     let restarts = if moved { (cursor.restarts + 1).min(RESTARTS_MAX) } else { cursor.restarts };
-    let begin = if moved || tag.is_none() { 0 } else { cursor.bucket as usize };
+    let begin = if moved || tag.is_none() { 0 } else { cursor.position() };
     let whole = tag.is_none() || restarts == RESTARTS_MAX;
     if whole && begin == 0 {
         places.each(visit);
         return None;
     }
     let (mut seen, mut looks) = (0, 0);
-    for place in begin..places.places() {
+    let (end, length) = (places.places(), step_length(places.places(), COLLECTION_STEPS));
+    for step in begin..end.div_ceil(length) {
         if !whole && (seen >= count || looks >= count * LOOKS) {
-            return Some(Cursor { place: 0, restarts, tag: tag.unwrap_or(0), bucket: place as u32 });
+            return Some(Cursor::at_position(step, restarts, tag.unwrap_or(0)));
         }
-        looks += 1;
-        if let Some(item) = places.at_place(place) {
+        looks += length as u64;
+        for item in (step * length..end.min((step + 1) * length)).filter_map(|place| places.at_place(place)) {
             visit(item);
             seen += 1;
         }
@@ -174,7 +175,7 @@ mod tests {
         let (hasher, mut set) = (Hasher::seeded(5), empty());
         (0..100).for_each(|i| add(&mut set, &hasher, i.to_string().as_bytes()));
         let mut seen = 0;
-        assert_eq!(walk(view(&set), Cursor { bucket: 50, ..Cursor::default() }, 1, |_| seen += 1), None);
+        assert_eq!(walk(view(&set), Cursor { step: 50, ..Cursor::default() }, 1, |_| seen += 1), None);
         assert_eq!(seen, 100);
     }
 }

@@ -2,6 +2,8 @@
 
 pub(crate) mod active;
 pub(super) mod cursor;
+#[cfg(test)]
+mod cursor_tests;
 mod encoding;
 mod expire;
 mod expiry_rows;

@@ -6,7 +6,7 @@
 
 pub(super) mod slots;
 
-use super::cursor::{Cursor, RESTARTS_MAX};
+use super::cursor::{Cursor, RESTARTS_MAX, SLOT_STEPS, step_length};
 use crate::commands::{Args, Ctx, Outcome};
 use crate::resp::glob::{self, Case};
 use crate::resp::{Error, Reply};
@@ -138,20 +138,20 @@ impl Walk<'_> {
             return next;
         }
         let (table, tag) = (lane.slot(slot).table(), lane.layout_tag(slot));
-        let moved = cursor.bucket != 0 && cursor.tag != tag;
+        let moved = cursor.step != 0 && cursor.tag != tag;
         let restarts = if moved { (cursor.restarts + 1).min(RESTARTS_MAX) } else { cursor.restarts };
-        let mut bucket = if moved { 0 } else { cursor.bucket as usize };
+        let first_step = if moved { 0 } else { usize::from(cursor.step) };
         let buckets = table.num_buckets();
+        let length = step_length(buckets, SLOT_STEPS);
         let whole = buckets <= WHOLE_BUCKETS || restarts == RESTARTS_MAX;
-        while bucket < buckets {
+        for step in first_step..buckets.div_ceil(length) {
             if !whole && self.is_over() {
-                return Cursor { place: cursor.place, restarts, tag, bucket: bucket as u32 };
+                return Cursor { place: cursor.place, restarts, tag, step: step as u16 };
             }
-            if let Some(entry) = table.get_bucket(bucket) {
+            for entry in (step * length..(step + 1) * length).filter_map(|bucket| table.get_bucket(bucket)) {
                 self.consider(entry);
             }
-            self.looks += 1;
-            bucket += 1;
+            self.looks += length as u64;
         }
         next
     }

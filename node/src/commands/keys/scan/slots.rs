@@ -175,9 +175,10 @@ mod tests {
     fn the_position_of_another_process_begins_the_slot_again() {
         let mut desk = Desk::new();
         desk.say("SET b v");
-        let cursor = super::Cursor { bucket: 999, ..super::Cursor::default() };
-        assert_eq!(super::parse(b"mine-{b}-999", "mine").unwrap().1, cursor);
-        assert_eq!(super::parse(b"other-{b}-999", "mine").unwrap().1, super::Cursor::default());
+        let cursor = super::Cursor { step: 999, ..super::Cursor::default() };
+        let text = format!("first-{{b}}-{}", cursor.encode());
+        assert_eq!(super::parse(text.as_bytes(), "first").unwrap().1, cursor);
+        assert_eq!(super::parse(text.as_bytes(), "second").unwrap().1, super::Cursor::default());
         assert!(desk.say("CLUSTERSCAN other-{b}-999 SLOT 3300").ends_with("$1\\r\\nb\\r\\n"));
     }
 }
