@@ -1,4 +1,5 @@
-//! Keeps the node within `maxmemory`: decides when keys are evicted and for how long. `store/eviction.rs` chooses them.
+//! Keeps the node within `maxmemory`: decides when keys are evicted and for how long. `engine/memory.rs` says what counts
+//! and how much of it may stay, and `store/eviction.rs` chooses the keys.
 //!
 //! A command that may need memory evicts first, before it takes its lanes. If its time runs out, the command runs anyway and
 //! a background task evicts the rest. Until that has caught up, a command evicts only what was added since the last one, so
@@ -10,7 +11,6 @@ use crate::core::NodeCore;
 use crate::engine::{Engine, flush};
 use crate::store::eviction::{Evictor, Order, Policy, Progress, Request};
 use crate::store::usage::{Measure, Usage};
-use crate::store::{Lane, Lanes};
 use std::sync::Arc;
 use std::sync::atomic::{AtomicUsize, Ordering::Relaxed};
 use std::time::Duration;
@@ -21,8 +21,6 @@ const STRETCH_MAX: Duration = Duration::from_millis(20);
 const WAIT_MAX: Duration = STRETCH_MAX.saturating_mul(2);
 /// Memory is far above a limit when it exceeds it by this part.
 const FAR: usize = 32;
-/// While the evictable keys cannot be reached, writes are accepted until memory has grown by this part of the limit.
-const BLOCKED_EXCESS: usize = 8;
 /// Eviction goes below the limit by this part of it, so that the next few writes need none.
 const MARGIN: usize = 1024;
 /// And by at most so many bytes.
@@ -30,22 +28,16 @@ const MARGIN_MAX: usize = 8 * 1024;
 /// Memory goes back to the system after the background task has freed at least so much, and an eighth of the data.
 const GIVE_BACK_MIN: usize = 16 << 20;
 
-/// What the empty store occupies: `used_memory_startup`.
-#[must_use]
-pub(crate) fn startup_bytes(lanes: &Lanes) -> usize {
-    lanes.count() * size_of::<Lane>()
-}
-
 /// Whether a command that may need more memory can run; evicts for it. The caller should hold no lane.
 #[inline]
 pub(crate) fn make_room(core: &NodeCore) -> bool {
-    core.config.size(Key::Maxmemory) == 0 || make_room_within_limit(core)
+    core.memory.limit().is_none() || make_room_within_limit(core)
 }
 
 #[inline(never)]
 fn make_room_within_limit(core: &NodeCore) -> bool {
-    let Some(policy) = policy(&core.config) else { return !core.is_over_memory_limit() };
-    let (state, limit, used) = (&core.eviction, data_limit(core), core.lanes.memory());
+    let Some(policy) = policy(&core.config) else { return !core.memory.is_full() };
+    let (state, limit, used) = (&core.eviction, core.memory.eviction_threshold(), core.memory.counted());
     let goal = limit.max(state.level.load(Relaxed));
     if used <= goal {
         return true;
@@ -69,20 +61,11 @@ fn make_room_within_limit(core: &NodeCore) -> bool {
             true
         }
         Progress::Blocked => {
-            !may_evict(core) || used.saturating_sub(state.blocked_at.load(Relaxed)) <= limit / BLOCKED_EXCESS
+            !may_evict(core)
+                || used.saturating_sub(state.blocked_at.load(Relaxed)) <= core.memory.excess_max()
         }
-        Progress::Exhausted => core.lanes.memory() as u64 <= core.config.size(Key::Maxmemory),
+        Progress::Exhausted => !core.memory.is_full(),
     }
-}
-
-/// What the data may occupy so that `used_memory` stays within `maxmemory`.
-fn data_limit(core: &NodeCore) -> usize {
-    let limit = usize::try_from(core.config.size(Key::Maxmemory)).unwrap_or(usize::MAX);
-    limit.saturating_sub(startup_bytes(&core.lanes))
-}
-
-fn is_over(core: &NodeCore) -> bool {
-    core.config.size(Key::Maxmemory) != 0 && core.lanes.memory() > data_limit(core)
 }
 
 /// Whether the node may change data at this moment.
@@ -110,6 +93,7 @@ fn evict(
     goal: usize,
     stretch: Duration,
 ) -> Progress {
+    core.memory.begin_eviction();
     let evictor = evictor.get_or_insert_with(|| Evictor::new(&core.lanes));
     let (clock, began) = (&core.env.clock, core.env.clock.boot());
     let samples = core.config.size(Key::MaxmemorySamples) as usize;
@@ -128,14 +112,14 @@ fn evict(
             break progress;
         }
     };
-    let (state, used) = (&core.eviction, core.lanes.memory());
+    let (state, used) = (&core.eviction, core.memory.counted());
     // The lowest memory since it was first noted: it rises only after eviction has caught up.
     let lowest =
         |noted: &AtomicUsize| Some(noted.load(Relaxed)).filter(|it| *it != 0).map_or(used, |it| it.min(used));
     match progress {
         Progress::More => state.level.store(lowest(&state.level), Relaxed),
         Progress::Blocked => {}
-        Progress::Done if used > data_limit(core) => {}
+        Progress::Done if used > core.memory.eviction_threshold() => {}
         Progress::Done | Progress::Exhausted => state.level.store(0, Relaxed),
     }
     let blocked_at = if progress == Progress::Blocked { lowest(&state.blocked_at) } else { 0 };
@@ -168,7 +152,7 @@ pub(crate) fn counts_frequency(config: &Config) -> bool {
 pub(crate) async fn run(core: Arc<NodeCore>) {
     loop {
         follow_settings(&core);
-        let (mut ticked, before) = (core.env.clock.boot(), core.lanes.memory());
+        let (mut ticked, before) = (core.env.clock.boot(), core.memory.counted());
         while catch_up(&core) {
             core.eviction.note_exceeded(true, ticked);
             tokio::task::yield_now().await;
@@ -178,12 +162,12 @@ pub(crate) async fn run(core: Arc<NodeCore>) {
                 follow_settings(&core);
             }
         }
-        if before.saturating_sub(core.lanes.memory()) >= GIVE_BACK_MIN.max(before / 8)
-            && core.config.size(Key::Maxmemory) != 0
+        if before.saturating_sub(core.memory.counted()) >= GIVE_BACK_MIN.max(before / 8)
+            && core.memory.limit().is_some()
         {
             core.lanes.give_memory_back();
         }
-        core.eviction.note_exceeded(is_over(&core), core.env.clock.boot());
+        core.eviction.note_exceeded(core.memory.is_above_threshold(), core.env.clock.boot());
         // Either way it is time to look again.
         let _ = tokio::time::timeout(Usage::TICK, core.eviction.wake.notified()).await;
     }
@@ -191,12 +175,14 @@ pub(crate) async fn run(core: Arc<NodeCore>) {
 
 /// Evicts for one stretch if the node is above its limit. Says whether there is more to do.
 fn catch_up(core: &NodeCore) -> bool {
-    let Some(policy) = policy(&core.config).filter(|_| is_over(core) && may_evict(core)) else {
+    let is_due = core.memory.needs_background_eviction() && may_evict(core);
+    let Some(policy) = policy(&core.config).filter(|_| is_due) else {
         core.eviction.level.store(0, Relaxed);
         core.eviction.blocked_at.store(0, Relaxed);
         return false;
     };
     // If a command is evicting for longer than that, the next tick comes back here.
     let Some(mut evictor) = core.eviction.evictor.try_lock_for(stretch(&core.config)) else { return false };
-    evict(core, &mut evictor, policy, data_limit(core), stretch(&core.config)) == Progress::More
+    evict(core, &mut evictor, policy, core.memory.eviction_threshold(), stretch(&core.config))
+        == Progress::More
 }

@@ -6,6 +6,7 @@ pub mod addresses;
 pub mod allegiance;
 pub mod flush;
 pub mod gathering;
+pub mod memory;
 pub mod offload;
 pub mod outbox;
 pub mod output;
@@ -33,6 +34,7 @@ use capstan_proto::ids::{NodeId, ShardId};
 use capstan_proto::level::Level;
 use capstan_proto::topology::{Addresses, Topology};
 use gathering::Gatherings;
+use memory::MemoryBudget;
 use parking_lot::Mutex;
 use release::Releases;
 use slot_handoff::SlotHandoff;
@@ -51,6 +53,8 @@ pub struct Engine {
     pub config: Arc<Config>,
     /// The data.
     pub lanes: Arc<Lanes>,
+    /// What of the data counts against `maxmemory`, and what else is admitted.
+    pub memory: Arc<MemoryBudget>,
     /// The libraries of functions in force.
     pub libraries: LibraryStore,
     /// The scripts that EVALSHA finds.
@@ -125,9 +129,11 @@ impl Engine {
             Mode::Emulated => View::alone(NodeId(id), Addresses::default(), env.clock.wall()),
             Mode::Cluster => View::unknown(NodeId(id), env.clock.wall()),
         };
+        let config = Arc::new(config);
         Arc::new(Self {
             mode,
-            config: Arc::new(config),
+            memory: Arc::new(MemoryBudget::new(Arc::clone(&config), Arc::clone(&lanes))),
+            config,
             lanes,
             log,
             libraries: LibraryStore::default(),
@@ -173,23 +179,9 @@ impl Engine {
         }
     }
 
-    /// Bytes that the data occupies, what is still being freed included.
-    #[must_use]
-    pub fn data_bytes(&self) -> usize {
-        self.lanes.memory() + self.lanes.memory_pending()
-    }
-
     /// Whether there is any data here.
     pub fn has_keys(&self) -> bool {
         self.lanes.by_database().iter().any(|database| database.keys > 0)
-    }
-
-    /// Whether `maxmemory` is reached: then commands that may need more are refused.
-    #[inline]
-    #[must_use]
-    pub fn is_over_memory_limit(&self) -> bool {
-        let most = self.config.size(Key::Maxmemory);
-        most != 0 && self.data_bytes() as u64 > most
     }
 
     /// Starts a task on the workers: data is never applied on the control path's own thread.

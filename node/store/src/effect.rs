@@ -278,6 +278,7 @@ fn is_there(lane: &Lane, db: u8, key: &[u8]) -> bool {
 fn flush_all(lane: &mut Lane) {
     // As in Redis a watched key is changed only if it is there before the flush.
     lane.watchers.touch_where(|db, key| is_there(lane, db, key));
+    lane.leave_accounts();
     let mut gone = Vec::new();
     let mut bytes = 0;
     for slot in &mut lane.slots {
@@ -291,7 +292,6 @@ fn flush_all(lane: &mut Lane) {
     lane.clear_deadlines();
     lane.databases.iter_mut().for_each(|database| *database = Default::default());
     lane.staged = Default::default();
-    lane.account(-(bytes as i64));
     if !gone.is_empty() {
         lane.reclaimer.free(Garbage::Tables { tables: gone, bytes });
     }
@@ -327,7 +327,7 @@ pub(super) fn clear_slot(lane: &mut Lane, slot: Slot) {
         false => entries.iter().for_each(|entry| count_out(entry.db(), count_of(entry))),
     }
     lane.tell_counts();
-    lane.account(-(gone as i64));
+    lane.account(slot, -(gone as i64));
     if entries.num_buckets() > 0 {
         lane.reclaimer.free(Garbage::Tables { tables: vec![entries], bytes: gone });
     }
@@ -340,6 +340,7 @@ fn flush_db(lane: &mut Lane, db: u8) {
         return flush_all(lane);
     }
     lane.watchers.touch_where(|there, key| there == db && is_there(lane, db, key));
+    lane.leave_accounts();
     let (mut gone, hasher) = (Vec::new(), lane.hasher.clone());
     let slots: Vec<Slot> = lane.slots().map(|(slot, _)| slot).collect();
     for slot in slots {
@@ -356,7 +357,7 @@ fn flush_db(lane: &mut Lane, db: u8) {
         *database = Default::default();
     }
     let bytes: usize = gone.iter().map(Entry::allocated).sum();
-    lane.account(-(bytes as i64));
+    lane.enter_accounts();
     if !gone.is_empty() {
         lane.reclaimer.free(Garbage::Entries { entries: gone, bytes });
     }

@@ -8,6 +8,7 @@
 
 mod weights;
 
+use super::accounts::Account;
 use super::effect::{Change, Effect};
 use super::entries::Entries;
 use super::lane::{Lane, SlotTable};
@@ -71,7 +72,7 @@ pub struct Request {
     pub policy: Policy,
     /// `maxmemory-samples`: keys that are looked at for each one evicted.
     pub samples: usize,
-    /// Keys are evicted while [`Lanes::memory`] is above this.
+    /// Keys are evicted while [`Account::Counted`] is above this.
     pub target: usize,
     /// The time that expiry is judged by.
     pub wall: UnixMs,
@@ -125,7 +126,8 @@ impl Evictor {
 
     /// Evicts a few keys. `may_write` is asked under the lock of each key's lane (►8).
     pub fn step(&mut self, lanes: &Lanes, request: &Request, may_write: impl Fn() -> bool) -> Progress {
-        if lanes.memory() <= request.target {
+        let fits = || lanes.memory_in(Account::Counted) <= request.target;
+        if fits() {
             return Progress::Done;
         }
         let is_current =
@@ -138,11 +140,11 @@ impl Evictor {
         if self.pool.is_empty()
             && let Err(progress) = self.round(lanes, request, usage)
         {
-            return if lanes.memory() <= request.target { Progress::Done } else { progress };
+            return if fits() { Progress::Done } else { progress };
         }
         let (mut evicted, mut blocked) = (false, false);
         for _ in 0..ROUND_KEYS {
-            if lanes.memory() <= request.target {
+            if fits() {
                 return Progress::Done;
             }
             let Some(candidate) = self.pool.pop() else { break };
@@ -285,7 +287,7 @@ impl Lane {
         if entries.is_empty() && entries.num_buckets() > 0 {
             let bytes = std::mem::take(entries).allocation_size();
             *moves = moves.wrapping_add(1);
-            self.account(-(bytes as i64));
+            self.account(slot, -(bytes as i64));
         }
     }
 }

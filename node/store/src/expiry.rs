@@ -9,6 +9,7 @@ mod min_tree;
 
 pub(crate) use index::DeadlineIndex;
 
+use crate::accounts::Account;
 use crate::effect::places::{self, Share, Spot};
 use crate::key::Key;
 use crate::{Data, Entry, Held, Lane, Lanes, Locked, field_expiry};
@@ -185,12 +186,12 @@ fn pay(lane: &mut Held<'_>, now: UnixMs, may_write: &dyn Fn() -> bool) {
 }
 
 impl Lanes {
-    /// Removes some expired data from each lane while [`Self::memory`] is above `target`. It holds one lane at a time, and
+    /// Removes some expired data from each lane while [`Account::Counted`] is above `target`. It holds one lane at a time, and
     /// asks `may_write` under that lane's lock (►8).
     pub fn reclaim_expired(&self, now: UnixMs, target: usize, may_write: impl Fn() -> bool) -> Reclaimed {
         let (mut has_more, mut is_busy) = (false, false);
         for number in (0..self.count()).filter(|number| self.may_have_expired(*number, now)) {
-            if self.memory() <= target {
+            if self.memory_in(Account::Counted) <= target {
                 break;
             }
             let Some(mut lane) = self.enter_briefly(number) else {
@@ -204,7 +205,7 @@ impl Lanes {
             lane.report_memory();
             has_more |= lane.may_have_expired(now);
         }
-        if self.memory() <= target {
+        if self.memory_in(Account::Counted) <= target {
             Reclaimed::Enough
         } else if has_more {
             Reclaimed::More

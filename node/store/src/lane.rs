@@ -172,7 +172,7 @@ pub struct Lane {
     pub moving: Moving,
     pub(super) log: Gathered,
     pub(super) reclaimer: Arc<Reclaimer>,
-    memory: LaneMemory,
+    pub(super) memory: LaneMemory,
     pub(super) stamper: Stamper,
     pub(super) deadlines: DeadlineIndex,
     /// Steps of expiry work that the present command owes; see [`super::expiry`].
@@ -297,6 +297,7 @@ impl Lane {
         let table = self.slot_mut(slot);
         let before = std::mem::replace(&mut table.access, access);
         table.is_freed &= access == Access::Replica;
+        self.change_account(slot, before);
         if before.is_served() != access.is_served() {
             self.schedule_slot(slot);
         }
@@ -402,6 +403,8 @@ impl Lane {
         let staged = self.slots().filter(|(_, table)| table.access == Access::Staged);
         let staged: Vec<Slot> = staged.map(|(slot, _)| slot).collect();
         staged.iter().for_each(|slot| self.set_access(*slot, Access::Elsewhere));
+        self.leave_accounts();
+        other.leave_accounts();
         for (here, there) in self.slots.iter_mut().zip(&mut other.slots) {
             std::mem::swap(&mut here.entries, &mut there.entries);
             std::mem::swap(&mut here.bytes, &mut there.bytes);
@@ -411,6 +414,8 @@ impl Lane {
             // Different from both numbers that a scan may remember.
             here.moves = here.moves.max(there.moves).wrapping_add(1);
         }
+        self.enter_accounts();
+        other.enter_accounts();
         std::mem::swap(&mut self.databases, &mut other.databases);
         std::mem::swap(&mut self.deadlines, &mut other.deadlines);
         let slots: Vec<Slot> = self.slots().map(|(slot, _)| slot).collect();
@@ -452,12 +457,6 @@ impl Lane {
         super::effect::apply_node_wide(self, record);
         self.swept = self.swept.wrapping_add(1);
         self.tell_counts();
-    }
-
-    #[inline]
-    pub(super) fn account(&mut self, bytes: i64) {
-        self.memory.add(bytes);
-        self.note_allocated(usize::try_from(bytes).unwrap_or(0));
     }
 
     /// Records that the lane's holder has allocated `bytes`, for which it may have to free garbage.

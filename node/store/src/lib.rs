@@ -4,6 +4,7 @@
 #![deny(unsafe_code)]
 
 mod access_table;
+pub mod accounts;
 pub mod codec;
 pub(crate) mod counters;
 pub mod deferred_cleanup;

@@ -8,12 +8,14 @@
 //! # Invariants
 //!
 //! * Nobody but the receiver of the stream sees a shadow, so its lanes need no locks.
-//! * A shadow that is dropped frees its entries in the background and takes them out of the node's account.
+//! * A shadow's memory is in the node's transient account (`accounts.rs`) until the swap.
+//! * A shadow that is dropped frees its entries in the background and takes them out of that account.
 
 use super::codec::{self, DecodeError};
 use super::effect::{self, Change, Effect, KeyChange, NodeWide, TextChange};
 use super::lane::Lane;
 use super::lanes::Lanes;
+use super::raw::Entry;
 use super::replay::Share;
 use capstan_proto::slot::{SLOTS, Slot};
 
@@ -92,6 +94,23 @@ impl Shadow {
     pub fn lane(&mut self, slot: Slot) -> &mut Lane {
         let lane = slot.index() & (self.lanes.len() - 1);
         &mut self.lanes[lane]
+    }
+
+    /// Removes and returns the entry in `bucket` of `slot`. The table does not shrink, so all other entries keep their buckets.
+    pub fn remove(&mut self, slot: Slot, bucket: usize) -> Option<Entry> {
+        let lane = self.lane(slot);
+        let hash = lane.hasher().hash(lane.slot(slot).table().get_bucket(bucket)?.key());
+        let table = lane.slot_mut(slot);
+        let entry = table.entries.remove(hash, bucket)?;
+        table.bytes -= entry.allocated();
+        if let Some(count) = lane.count_mut(slot, entry.db()) {
+            count.keys -= 1;
+        }
+        if entry.expires().is_some() {
+            lane.recount_expiry(slot, entry.db(), entry.expires(), None);
+        }
+        lane.account(slot, -(entry.allocated() as i64));
+        Some(entry)
     }
 
     /// Puts the copy in the place of the data, behind a barrier of all lanes; what was there before is freed in the
@@ -191,6 +210,24 @@ mod tests {
         assert_eq!(lanes.lock(lanes.of(slot)).slot(slot).access(), Access::Replica);
         // At most 16 KiB a lane are not reported.
         assert!(lanes.memory() > 30_000 && lanes.memory() < 120_000, "{}", lanes.memory());
+    }
+
+    #[test]
+    fn each_entry_that_is_removed_leaves_the_account_at_once_and_moves_no_other() {
+        let (lanes, slot, value) = (Lanes::new(4, 1, 1), Slot::of_key(b"a"), vec![2; 20_000]);
+        let mut shadow = Shadow::of(&lanes);
+        (0..200).for_each(|n| shadow.lane(slot).apply(&set(format!("{{a}}{n}").as_bytes(), &value)));
+        let mut removed = 0;
+        for bucket in 0..shadow.lane(slot).slot(slot).table().num_buckets() {
+            let before = lanes.memory();
+            if shadow.remove(slot, bucket).is_some() {
+                assert!(lanes.memory() < before);
+                removed += 1;
+            }
+        }
+        assert_eq!((removed, shadow.lane(slot).databases()[0].keys), (200, 0));
+        drop(shadow);
+        assert_eq!(lanes.memory(), 0);
     }
 
     #[test]

@@ -57,10 +57,13 @@ enum Refusal {
     Folder(#[from] std::io::Error),
     #[error("it cannot read what it is sent: {0}")]
     Effect(#[from] DecodeError),
+    #[error("the backup does not fit into maxmemory ({limit} bytes): raise maxmemory, or add shards")]
+    Memory { limit: usize },
     #[error(
-        "the backup does not fit into maxmemory beside what is there: raise that, flush the node, or add shards"
+        "the backup does not fit into maxmemory ({limit} bytes) beside {kept_bytes} bytes of existing keys: raise \
+         maxmemory, add shards, or back up these keys and run FLUSHALL"
     )]
-    Memory,
+    MemoryBesideKeys { limit: usize, kept_bytes: usize },
     #[error("the backup has values that need feature level {0}: finish the upgrade of the cluster first")]
     Level(capstan_proto::level::Level),
     #[error("another restore is under way: wait for its end, or stop it")]

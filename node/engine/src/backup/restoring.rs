@@ -2,18 +2,22 @@
 //! over: so they are applied in a shadow, where nobody looks and nothing expires. Until all of it is there nothing has changed.
 //!
 //! Then its keys enter their slots, each one whole, as writes that replicas and the disk get like any other. The shadow is freed
-//! slot by slot.
+//! key by key.
+//!
+//! `engine/memory.rs` admits the backup while the shadow grows, and holds eviction back while the keys enter their slots.
 
 use super::sums::PAUSE_MAX;
 use super::wire::{Present, Reply};
 use super::{Refusal, STEP_BYTES, STEP_TIME, aside, serves};
 use crate::backup::Backups;
+use crate::engine::memory::{Incoming, Placing};
 use crate::migration::replica_acks;
-use crate::store::effect::KeyChange;
+use crate::store::effect::{KeyChange, TextChange};
 use crate::store::log::take_logged;
+use crate::store::object::{Kind, Room};
 use crate::store::shadow::Shadow;
 use crate::store::slot_set::SlotSet;
-use crate::store::{Change, Effect, codec, rebuild};
+use crate::store::{Change, Effect, SlotTable, codec, rebuild};
 use crate::view::lease::Lead;
 use capstan_proto::ids::Position;
 use capstan_proto::slot::Slot;
@@ -24,8 +28,6 @@ use tokio::sync::OwnedMutexGuard;
 const HOLD_BYTES: usize = 64 * 1024;
 
 pub(super) struct Restoring {
-    /// Two at once would leave some slots of each.
-    _alone: OwnedMutexGuard<()>,
     lead: Lead,
     slots: SlotSet,
     shadow: Shadow,
@@ -35,6 +37,12 @@ pub(super) struct Restoring {
     put: u64,
     /// From here on the log holds them.
     position: Position,
+    /// The size of the largest string or element that was taken.
+    largest_write_bytes: usize,
+    /// Set by the first put.
+    placing: Option<Placing>,
+    /// Two restores at once would leave some slots of each. Dropped last, when the shadow and `placing` are gone.
+    _alone: OwnedMutexGuard<()>,
 }
 
 impl Restoring {
@@ -47,7 +55,6 @@ impl Restoring {
         let (lead, left) = (Lead { shard: shard.id, epoch: shard.epoch }, slots.slots().collect());
         tracing::info!(slots = slots.count(), "a backup is being restored");
         Ok(Self {
-            _alone,
             lead,
             slots,
             shadow: Shadow::of(&core.lanes),
@@ -55,6 +62,9 @@ impl Restoring {
             bucket: 0,
             put: 0,
             position: Position::default(),
+            largest_write_bytes: 0,
+            placing: None,
+            _alone,
         })
     }
 
@@ -66,9 +76,32 @@ impl Restoring {
             let needed = effect.change.level();
             (needed <= core.lanes.tagging().level()).then_some(()).ok_or(Refusal::Level(needed))?;
             self.shadow.lane(effect.slot).apply(&effect);
+            let written = written_bytes(effect.change, load.len() - rest.len());
+            self.largest_write_bytes = self.largest_write_bytes.max(written);
             load = rest;
         }
-        if core.is_over_memory_limit() { Err(Refusal::Memory) } else { Ok(self) }
+        self.admit(core)?;
+        Ok(self)
+    }
+
+    /// Refuses a shadow that has outgrown the room for a backup.
+    fn admit(&mut self, core: &Backups) -> Result<(), Refusal> {
+        let incoming = Incoming::Backup { largest_write_bytes: self.largest_write_bytes };
+        let Some((limit, room)) = core.memory.limit().zip(core.memory.room_for(incoming)) else {
+            return Ok(());
+        };
+        if self.bytes() <= room.free_bytes {
+            Ok(())
+        } else if room.kept_bytes > 0 && core.has_keys() {
+            Err(Refusal::MemoryBesideKeys { limit, kept_bytes: room.kept_bytes })
+        } else {
+            Err(Refusal::Memory { limit })
+        }
+    }
+
+    /// Returns the bytes that the shadow's keys will occupy in their slots.
+    fn bytes(&mut self) -> usize {
+        self.left.iter().map(|slot| bytes_of_keys(self.shadow.lane(*slot).slot(*slot))).sum()
     }
 
     /// How many keys the shadow has.
@@ -76,13 +109,28 @@ impl Restoring {
         self.left.iter().map(|slot| self.shadow.lane(*slot).slot(*slot).len() as u64).sum()
     }
 
-    pub(super) fn progress(&self) -> Reply {
-        Reply { done: self.left.is_empty(), keys: self.put, position: self.position, ..Reply::default() }
+    pub(super) fn progress(&self, core: &Backups) -> Reply {
+        let done = self.left.is_empty();
+        let load = done.then(|| excess_warning(core)).flatten().unwrap_or_default().into_bytes();
+        Reply { done, keys: self.put, position: self.position, load, ..Reply::default() }
+    }
+
+    /// Puts the slots that shrink ahead of those that grow. The data is then never larger than both the old keys and the
+    /// backup, wherever the restore is interrupted. Blocks.
+    fn order_slots(&mut self, core: &Backups) {
+        self.left.sort_by_cached_key(|slot| {
+            let present = bytes_of_keys(core.lanes.lock(core.lanes.of(*slot)).slot(*slot));
+            present > bytes_of_keys(self.shadow.lane(*slot).slot(*slot))
+        });
     }
 
     /// Puts the next keys into their slots; returns when the disk has them, and every replica that may be promoted.
     pub(super) async fn put(mut self, core: &Arc<Backups>, present: Present) -> Result<Self, Refusal> {
         let putting = aside(core, move |core| {
+            if self.placing.is_none() {
+                self.order_slots(core);
+                self.placing = Some(core.memory.begin_placing(self.bytes()));
+            }
             let (mut bytes, until) = (0, core.env.clock.boot().after(STEP_TIME));
             take_logged();
             while let Some(&slot) =
@@ -106,6 +154,8 @@ impl Restoring {
     /// One hold's worth of a slot; says how many bytes that were.
     fn put_some(&mut self, core: &Backups, slot: Slot, present: Present) -> Result<usize, Refusal> {
         let clear = Effect { slot, db: 0, key: b"", change: Change::Key(KeyChange::Clear) };
+        // Declared before the lane, so that the shadow's entries are freed after the lane is released.
+        let mut copied = Vec::new();
         let mut lane = core.lanes.lock_long(core.lanes.of(slot));
         serves(core, &lane, slot)?;
         if lane.is_stale() {
@@ -116,31 +166,56 @@ impl Restoring {
             (present == Present::Replaced).then_some(()).ok_or(Refusal::Written(slot))?;
             lane.apply(&clear);
         }
-        let (from, level, mut bytes) = (self.shadow.lane(slot), core.lanes.tagging().level(), 0);
-        let table = from.slot(slot).table();
-        while self.bucket < table.num_buckets() && bytes < HOLD_BYTES {
-            if let Some(entry) = table.get_bucket(self.bucket) {
-                let is_there = || {
-                    lane.slot(slot)
-                        .table()
-                        .find(core.lanes.hash(entry.key()), |other| other.is(0, entry.key()))
-                        .is_some()
-                };
+        let (level, mut bytes) = (core.lanes.tagging().level(), 0);
+        let buckets = self.shadow.lane(slot).slot(slot).table().num_buckets();
+        while self.bucket < buckets && bytes < HOLD_BYTES {
+            if let Some(entry) = self.shadow.remove(slot, self.bucket) {
+                let key = entry.key();
+                let is_there =
+                    || lane.slot(slot).table().find(core.lanes.hash(key), |other| other.is(0, key)).is_some();
                 if present == Present::Kept && is_there() {
                     return Err(Refusal::Written(slot));
                 }
-                rebuild::instead(entry, level, |change| {
-                    lane.apply(&Effect { key: entry.key(), change, ..clear })
-                });
+                rebuild::instead(&entry, level, |change| lane.apply(&Effect { key, change, ..clear }));
                 (bytes, self.put) = (bytes + entry.allocated(), self.put + 1);
+                copied.push(entry);
             }
             self.bucket += 1;
         }
-        if self.bucket >= table.num_buckets() {
-            from.apply(&clear);
+        if self.bucket >= buckets {
+            self.shadow.lane(slot).apply(&clear);
             self.left.pop();
             self.bucket = 0;
         }
         Ok(bytes)
     }
+}
+
+/// Returns the bytes of a slot's keys and their table. The table that deleted keys have left behind is not restored.
+fn bytes_of_keys(table: &SlotTable) -> usize {
+    if table.is_empty() { 0 } else { table.occupied() }
+}
+
+/// Returns the bytes that one command can have written for `change`. A long string is copied in parts, behind its room.
+fn written_bytes(change: Change<'_>, encoded_bytes: usize) -> usize {
+    if let Change::Key(KeyChange::Room(Room { kind: Kind::Text, size, .. })) = change {
+        size as usize
+    } else if let Change::Text(TextChange::Write { offset, bytes }) = change {
+        offset as usize + bytes.len()
+    } else {
+        encoded_bytes
+    }
+}
+
+/// Says what will happen to a node that the restore has left above `maxmemory`.
+fn excess_warning(core: &Backups) -> Option<String> {
+    let limit = core.memory.limit().filter(|_| core.memory.is_full())?;
+    let consequence = match crate::config::memory::policy(&core.config) {
+        Some(_) => "the next write evicts keys",
+        None => "writes that need memory are refused",
+    };
+    let bytes = core.memory.counted();
+    Some(format!(
+        "its keys take {bytes} bytes and maxmemory is {limit}, so {consequence} unless you raise it"
+    ))
 }

@@ -117,7 +117,7 @@ impl Session<'_> {
             }
             Request::Put(present) => {
                 let restoring = begun(self.restoring.take())?.put(core, present).await?;
-                reply = self.restoring.insert(restoring).progress();
+                reply = self.restoring.insert(restoring).progress(core);
             }
             Request::Sync(position) => {
                 let synced =

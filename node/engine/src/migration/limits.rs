@@ -68,7 +68,7 @@ impl Turn<'_> {
         Ok(())
     }
 
-    /// So many of them have come, and are counted as data.
+    /// Records that `bytes` of the promise have arrived, and are staged.
     pub(super) fn came(&mut self, bytes: u64) {
         let bytes = bytes.min(self.promised);
         self.promised -= bytes;

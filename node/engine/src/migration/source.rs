@@ -217,9 +217,7 @@ impl Session<'_> {
         for lane in &self.lanes {
             let held = hold(&self.core.lanes, *lane, |lane| {
                 let moving = lane.slots().filter(|(slot, _)| self.slots.has(*slot));
-                moving.fold((0, 0), |sum, (_, table)| {
-                    (sum.0 + table.len(), sum.1 + table.bytes() + table.table().allocation_size())
-                })
+                moving.fold((0, 0), |sum, (_, table)| (sum.0 + table.len(), sum.1 + table.occupied()))
             });
             let held = held.await;
             (keys, bytes) = (keys + held.0 as u64, bytes + held.1 as u64);

@@ -8,14 +8,13 @@
 
 use super::limits::Turn;
 use super::{give_way, release, replica_acks};
-use crate::config::{Key, memory};
+use crate::engine::memory::Incoming;
 use crate::migration::Migrations;
 use crate::replication::snapshot::hold;
 use crate::replication::wire::migration::{Moving, Refusal, Wish};
 use crate::replication::wire::{Inbox, Message, Received, Side, WireError};
 use crate::replication::{ECHO_EVERY, LINK_TIMEOUT, apply, receiver};
 use crate::store::codec::DecodeError;
-use crate::store::eviction::Scope;
 use crate::store::slot_set::SlotSet;
 use crate::store::{Access, Lane};
 use crate::view::hold::Until;
@@ -237,7 +236,7 @@ impl Import<'_> {
                 match message {
                     Moving::Refused(refusal) => return Err(TargetError::Refused(refusal)),
                     Moving::Begin { keys, bytes } => {
-                        self.judge_memory(bytes, &mut turn).await?;
+                        self.admit(bytes, &mut turn).await?;
                         tracing::info!(
                             migration = self.core.topology.load().migration_name(self.migration.id),
                             keys,
@@ -268,22 +267,18 @@ impl Import<'_> {
         }
     }
 
-    /// Whether the slots have room here, beside the data and what other migrations will bring.
-    async fn judge_memory(&self, bytes: u64, turn: &mut Turn<'_>) -> Result<(), TargetError> {
-        let (lanes, most) = (&self.core.lanes, self.core.config.size(Key::Maxmemory));
-        if most == 0 {
+    /// Reserves `bytes` for the slots, if they fit beside what other migrations will still bring.
+    async fn admit(&self, bytes: u64, turn: &mut Turn<'_>) -> Result<(), TargetError> {
+        let (lanes, memory) = (&self.core.lanes, &self.core.memory);
+        if memory.limit().is_none() {
             return Ok(());
         }
-        // What an earlier try has brought will go.
-        let mut earlier = 0;
+        let mut staged_bytes = 0;
         for slot in self.slots.slots() {
-            earlier += hold(lanes, lanes.of(slot), |lane| lane.slot(slot).bytes()).await;
+            staged_bytes += hold(lanes, lanes.of(slot), |lane| lane.slot(slot).occupied()).await;
         }
-        // A cache is always full, and evicts its own keys for those that arrive.
-        let makes_room = memory::policy(&self.core.config).is_some_and(|it| it.scope == Scope::AllKeys);
-        let staying = if makes_room { 0 } else { self.core.data_bytes().saturating_sub(earlier) };
-        let free = most.saturating_sub(staying as u64);
-        turn.promise(bytes, free).map_err(|left| TargetError::Memory { bytes, left })
+        let Some(room) = memory.room_for(Incoming::Slots { staged_bytes }) else { return Ok(()) };
+        turn.promise(bytes, room.free_bytes as u64).map_err(|left| TargetError::Memory { bytes, left })
     }
 
     async fn apply(&self, effects: &[u8], begun: &mut SlotSet) -> Result<(), TargetError> {

@@ -45,6 +45,8 @@ pub(crate) struct ClientFacts {
 pub(crate) struct MemoryFacts {
     /// Entries and tables.
     pub data: u64,
+    /// The part of `data` that does not count against `maxmemory`.
+    pub transient: u64,
     /// Deleted, and still to be given back.
     pub freeing: u64,
     /// The fixed size of the empty store.
@@ -191,13 +193,11 @@ fn clients_and_memory(core: &NodeCore) -> (ClientFacts, MemoryFacts) {
     let limit = core.config.size(Key::Maxmemory);
     core.lanes.settle_memory(limit);
     let (data, freeing) = (core.lanes.memory() as u64, core.lanes.memory_pending() as u64);
-    let startup = crate::eviction::startup_bytes(&core.lanes) as u64;
+    let startup = core.memory.startup_bytes() as u64;
     let used = startup + data + freeing + buffers;
     let backlog = core.log.held().1 as u64;
-    (
-        clients,
-        MemoryFacts { data, freeing, startup, used, peak: core.gauges.memory_peak(used), limit, backlog },
-    )
+    let (transient, peak) = (data.min(core.memory.transient() as u64), core.gauges.memory_peak(used));
+    (clients, MemoryFacts { data, transient, freeing, startup, used, peak, limit, backlog })
 }
 
 fn totals(core: &NodeCore) -> TotalFacts {

@@ -120,7 +120,7 @@ fn memory(text: &mut Text, facts: &Facts) {
     let (ratio, wasted) = memory.fragmentation(process);
     text.field("mem_fragmentation_ratio", format_args!("{ratio:.2}"));
     text.field("mem_fragmentation_bytes", wasted);
-    text.field("mem_not_counted_for_evict", memory.used - memory.data - memory.startup);
+    text.field("mem_not_counted_for_evict", memory.used - memory.data - memory.startup + memory.transient);
     text.field("mem_replication_backlog", memory.backlog);
     text.field("mem_clients_normal", facts.clients.buffers);
     text.field("mem_clients_slaves", 0);

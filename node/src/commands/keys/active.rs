@@ -6,7 +6,6 @@
 //!
 //! Removals are effects like any other (►18); a slot of which this node is not the primary is left alone.
 
-use crate::config::Key;
 use crate::core::NodeCore;
 use crate::engine::flush;
 use crate::eviction;
@@ -47,20 +46,19 @@ pub(crate) fn after_write(core: &NodeCore, data: &mut Data<'_>) {
 /// hold no lane.
 #[inline]
 pub(crate) fn make_room(core: &NodeCore) -> bool {
-    core.config.size(Key::Maxmemory) == 0 || make_room_within_limit(core)
+    core.memory.limit().is_none() || make_room_within_limit(core)
 }
 
 #[inline(never)]
 fn make_room_within_limit(core: &NodeCore) -> bool {
-    let maxmemory = usize::try_from(core.config.size(Key::Maxmemory)).unwrap_or(usize::MAX);
-    let limit = maxmemory.saturating_sub(eviction::startup_bytes(&core.lanes));
-    if core.lanes.memory() > limit {
+    let limit = core.memory.eviction_threshold();
+    if core.memory.counted() > limit {
         reclaim(core, limit, BEFORE_EVICTION);
     }
     eviction::make_room(core)
         || match reclaim(core, limit, BEFORE_REFUSAL) {
             Reclaimed::Enough | Reclaimed::More => true,
-            Reclaimed::Busy => core.lanes.memory().saturating_sub(limit) <= limit / BUSY_EXCESS_DIVISOR,
+            Reclaimed::Busy => core.memory.counted().saturating_sub(limit) <= limit / BUSY_EXCESS_DIVISOR,
             Reclaimed::All => false,
         }
 }

@@ -57,7 +57,7 @@ pub(crate) fn recount(lane: &mut Lane, spot: Spot<'_>, old: Share, new: Share) {
         lane.recount_deadlines(spot, old, new);
     }
     if old.bytes != new.bytes {
-        lane.account(new.bytes as i64 - old.bytes as i64);
+        lane.account(spot.slot, new.bytes as i64 - old.bytes as i64);
     }
 }
 
@@ -118,7 +118,7 @@ pub(crate) fn insert(lane: &mut Lane, spot: Spot<'_>, mut entry: Entry) -> usize
     }
     let table = slot.entries.allocation_size() as i64 - before as i64;
     if table != 0 {
-        lane.account(table);
+        lane.account(spot.slot, table);
         lane.reindex_deadlines(spot.slot);
     }
     if let Some(database) = lane.count_mut(spot.slot, spot.db) {
@@ -262,7 +262,7 @@ fn shrink(lane: &mut Lane, slot: Slot) {
         let after = table.allocation_size();
         let moves = &mut lane.slot_mut(slot).moves;
         *moves = moves.wrapping_add(1);
-        lane.account(after as i64 - before as i64);
+        lane.account(slot, after as i64 - before as i64);
         lane.reindex_deadlines(slot);
     }
 }

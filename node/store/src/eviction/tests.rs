@@ -146,9 +146,15 @@ fn nothing_is_evicted_that_the_node_may_not_write() {
     let mut cache = Cache::new(4, LRU);
     cache.fill(0, "key", 100, None);
     assert_eq!(cache.step(0, false), Progress::Blocked, "no lease");
-    for access in [Access::Replica, Access::Elsewhere, Access::Staged, Access::Unassigned] {
+    for (access, progress) in [
+        (Access::Replica, Progress::Exhausted),
+        (Access::Staged, Progress::Exhausted),
+        (Access::Elsewhere, Progress::Done),
+        (Access::Unassigned, Progress::Done),
+    ] {
         cache.lanes.set_access(|_| access);
-        assert_eq!(cache.evict_to(0), Progress::Exhausted, "{access:?}");
+        cache.lanes.settle_memory(1);
+        assert_eq!(cache.evict_to(0), progress, "{access:?}");
     }
     cache.lanes.set_access(|_| Access::Held);
     assert_eq!(cache.evict_to(0), Progress::Blocked, "a paused slot");

@@ -1,6 +1,7 @@
 //! What the lanes occupy, and what eviction needs of them.
 
 use super::{Held, Lanes, PARKED_MAX};
+use crate::accounts::Account;
 use crate::lane::DatabaseCount;
 use crate::usage::Usage;
 use capstan_proto::env::UnixMs;
@@ -17,20 +18,21 @@ const PRECISION: u64 = 256;
 /// What the entries and tables of all lanes occupy.
 #[derive(Debug)]
 pub(crate) struct MemorySum {
-    bytes: AtomicI64,
+    /// Indexed by [`Account`].
+    bytes: [AtomicI64; 2],
     step: AtomicI64,
 }
 
 impl Default for MemorySum {
     fn default() -> Self {
-        Self { bytes: AtomicI64::new(0), step: AtomicI64::new(STEP_UNLIMITED) }
+        Self { bytes: Default::default(), step: AtomicI64::new(STEP_UNLIMITED) }
     }
 }
 
 /// One lane's changes of memory, which it adds to the node's sum now and then.
 #[derive(Debug)]
 pub(crate) struct LaneMemory {
-    unreported: i64,
+    unreported: [i64; 2],
     /// The sum's step at the last report.
     step: i64,
     sum: Arc<MemorySum>,
@@ -38,21 +40,21 @@ pub(crate) struct LaneMemory {
 
 impl LaneMemory {
     pub(crate) const fn new(sum: Arc<MemorySum>) -> Self {
-        Self { unreported: 0, step: STEP_UNLIMITED, sum }
+        Self { unreported: [0; 2], step: STEP_UNLIMITED, sum }
     }
 
     #[inline]
-    pub(crate) fn add(&mut self, bytes: i64) {
-        self.unreported += bytes;
-        if self.unreported.abs() >= self.step {
+    pub(crate) fn add(&mut self, account: Account, bytes: i64) {
+        self.unreported[account as usize] += bytes;
+        if self.unreported[account as usize].abs() >= self.step {
             self.report();
         }
     }
 
     #[inline(never)]
     pub(crate) fn report(&mut self) {
-        if self.unreported != 0 {
-            self.sum.bytes.fetch_add(std::mem::take(&mut self.unreported), Relaxed);
+        for (sum, unreported) in self.sum.bytes.iter().zip(&mut self.unreported).filter(|(_, it)| **it != 0) {
+            sum.fetch_add(std::mem::take(unreported), Relaxed);
         }
         self.step = self.sum.step.load(Relaxed);
     }
@@ -63,7 +65,14 @@ impl Lanes {
     #[inline]
     #[must_use]
     pub fn memory(&self) -> usize {
-        usize::try_from(self.memory.bytes.load(Relaxed)).unwrap_or(0)
+        self.memory_in(Account::Counted) + self.memory_in(Account::Transient)
+    }
+
+    /// Returns the part of [`Self::memory`] that is in `account`.
+    #[inline]
+    #[must_use]
+    pub fn memory_in(&self, account: Account) -> usize {
+        usize::try_from(self.memory.bytes[account as usize].load(Relaxed)).unwrap_or(0)
     }
 
     /// What was deleted and is still to be freed in the background.

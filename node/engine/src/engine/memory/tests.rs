@@ -1,0 +1,115 @@
+//! What counts against `maxmemory`, and what is admitted.
+
+use super::*;
+use crate::store::shadow::Shadow;
+use crate::store::{Access, Change, Effect};
+use capstan_proto::slot::Slot;
+
+const LIMIT: usize = 8 << 20;
+
+fn configure(budget: &MemoryBudget, name: &str, value: &str) {
+    budget.config.apply(budget.config.plan(&[(name.as_bytes(), value.as_bytes())]).expect("a valid setting"));
+}
+
+/// Returns the budget of a node that serves all slots but those of the tags `{staged}` and `{released}`.
+fn budget(policy: &str) -> Arc<MemoryBudget> {
+    let lanes = Arc::new(Lanes::new(4, 1, 1));
+    lanes.set_access(|slot| match slot {
+        _ if slot == Slot::of_key(b"staged") => Access::Staged,
+        _ if slot == Slot::of_key(b"released") => Access::Elsewhere,
+        _ => Access::Mine,
+    });
+    let budget = Arc::new(MemoryBudget::new(Arc::default(), lanes));
+    configure(&budget, "maxmemory", &LIMIT.to_string());
+    configure(&budget, "maxmemory-policy", policy);
+    budget
+}
+
+/// Adds keys to the slot of `tag` until it occupies `percent` of the limit.
+fn fill_lane(lane: &mut Lane, tag: &str, percent: usize) {
+    let (slot, value) = (Slot::of_key(tag.as_bytes()), [7; 20_000]);
+    while lane.slot(slot).occupied() < LIMIT * percent / 100 {
+        let key = format!("{{{tag}}}{}", lane.slot(slot).len());
+        lane.apply(&Effect { slot, db: 0, key: key.as_bytes(), change: Change::set(&value, None) });
+    }
+}
+
+fn fill(budget: &MemoryBudget, tag: &str, percent: usize) {
+    fill_lane(&mut budget.lanes.lock(budget.lanes.of(Slot::of_key(tag.as_bytes()))), tag, percent);
+    budget.lanes.settle_memory(LIMIT as u64);
+}
+
+fn free_percent(budget: &MemoryBudget, incoming: Incoming) -> usize {
+    (budget.room_for(incoming).expect("a limit").free_bytes * 100).div_ceil(LIMIT)
+}
+
+#[test]
+fn copies_and_garbage_neither_fill_the_node_nor_call_for_eviction() {
+    let budget = budget("volatile-lru");
+    let has_room = || !budget.is_full() && !budget.needs_background_eviction();
+    fill(&budget, "own", 90);
+    fill(&budget, "released", 90);
+    let mut shadow = Shadow::of(&budget.lanes);
+    fill_lane(shadow.lane(Slot::of_key(b"copy")), "copy", 90);
+    assert!(has_room() && budget.transient() > LIMIT);
+    drop(shadow);
+    assert!(has_room(), "the shadow waits to be freed");
+    budget.lanes.set_access(|_| Access::Mine);
+    assert!(budget.is_full() && budget.needs_background_eviction(), "the released slot is served again");
+}
+
+#[test]
+fn slots_must_fit_beside_the_keys_that_a_cache_cannot_evict() {
+    for (policy, first, again) in
+        [("noeviction", 35, 60), ("volatile-ttl", 35, 60), ("allkeys-lfu", 100, 100)]
+    {
+        let budget = budget(policy);
+        fill(&budget, "staged", 25);
+        let staged_bytes = budget.counted();
+        fill(&budget, "own", 40);
+        assert_eq!(free_percent(&budget, Incoming::Slots { staged_bytes: 0 }), first, "{policy}");
+        assert_eq!(free_percent(&budget, Incoming::Slots { staged_bytes }), again, "{policy}");
+    }
+}
+
+#[test]
+fn a_backup_must_fit_beside_the_existing_keys_under_every_policy() {
+    for policy in ["noeviction", "volatile-lru", "allkeys-lru"] {
+        let budget = budget(policy);
+        fill(&budget, "own", 70);
+        assert_eq!(free_percent(&budget, Incoming::Backup { largest_write_bytes: 0 }), 43, "{policy}");
+    }
+}
+
+#[test]
+fn a_backup_may_exceed_the_limit_as_far_as_a_running_node_can() {
+    let backup = |largest_write_bytes| Incoming::Backup { largest_write_bytes };
+    for policy in ["noeviction", "volatile-lru", "allkeys-lru"] {
+        let budget = budget(policy);
+        let free = |incoming| budget.room_for(incoming).map(|room| room.free_bytes);
+        assert_eq!(free(backup(1000)), Some(LIMIT + LIMIT / 8 + 1000), "{policy}");
+        assert_eq!(free(backup(5 * LIMIT)), Some(2 * LIMIT + LIMIT / 8), "{policy}");
+        configure(&budget, "maxmemory", "0");
+        assert_eq!(free(backup(0)), None);
+    }
+}
+
+#[test]
+fn restored_keys_stay_until_a_write_evicts_more_data_arrives_or_the_limit_changes() {
+    let endings: [fn(&MemoryBudget); 3] = [
+        MemoryBudget::begin_eviction,
+        |budget| fill(budget, "arrived", 5),
+        |budget| configure(budget, "maxmemory", "7mb"),
+    ];
+    for end in endings {
+        let budget = budget("allkeys-lru");
+        let placing = budget.begin_placing(LIMIT * 110 / 100);
+        fill(&budget, "restored", 110);
+        fill(&budget, "written", 10);
+        assert!(!budget.is_above_threshold(), "a write during the restore would evict");
+        drop(placing);
+        assert!(budget.is_above_threshold() && !budget.needs_background_eviction());
+        end(&budget);
+        assert!(budget.needs_background_eviction());
+    }
+}
