@@ -6,6 +6,7 @@
 
 #![allow(clippy::print_stdout)] // the seed and the steps are shown when a run fails
 
+mod full_cache;
 mod model;
 mod site;
 mod steps;

@@ -84,36 +84,38 @@ async fn restore(args: &RestoreArgs, ask: &Ask) -> Result<(), Ended> {
     for verb in requests {
         change::ask(&mut client, None, verb).await?;
     }
-    if let Some(keys) = keys {
-        restore_keys(&mut client, (&manifest, keys), args, ask, changed).await?;
-    }
+    let warnings = match keys {
+        Some(keys) => restore_keys(&mut client, (&manifest, keys), args, ask, changed).await?,
+        None => Vec::new(),
+    };
     let what = if keys.is_some() { "is restored" } else { "is restored, without keys" };
-    tell(&manifest, what, json!({ "done": true, "steps": said }), ask.json);
+    tell(&manifest, what, json!({ "done": true, "steps": said, "warnings": warnings }), ask.json);
     Ok(())
 }
 
-/// `changed` says what a failure leaves behind before the first key is replaced.
+/// Returns the warnings of the primaries. `changed` says what a failure leaves behind before the first key is replaced.
 async fn restore_keys(
     client: &mut Client,
     (manifest, keys): (&Manifest, u64),
     args: &RestoreArgs,
     ask: &Ask,
     changed: &str,
-) -> Result<(), Ended> {
+) -> Result<Vec<String>, Ended> {
     let began = RealClock.boot();
     let sent = send(client, manifest, args, ask).await;
     let unchanged = |ended: Ended| Ended::refused(format!("{changed}: {}", ended.why()));
     let mut peers = sent.map_err(unchanged)?;
     unfinished::begin(client, manifest).await.map_err(unchanged)?;
-    let ends = put(&mut peers, args, Meter::new("in place", keys, ask.json)).await.map_err(|ended| {
-        Ended::Badly {
+    let (ends, warnings) = put(&mut peers, args, Meter::new("in place", keys, ask.json)).await.map_err(
+        |ended| Ended::Badly {
             code: Code::Unknown,
             message: format!(
                 "{}. The backup may be partly restored; run the same command with --replace to complete it",
                 ended.why()
             ),
-        }
-    })?;
+        },
+    )?;
+    warnings.iter().for_each(|warning| StatusLines::new(ask.json).say(&format!("warning: {warning}")));
     // While the connections are open no other restore can begin, whose mark this would clear.
     unfinished::end(client).await.map_err(|ended| Ended::Badly {
             code: Code::Unknown,
@@ -127,7 +129,7 @@ async fn restore_keys(
     // A first copy is less work than all this was.
     let limit = 2 * RealClock.boot().since(began) + Duration::from_secs(ask.timeout);
     replicas::have(client, ask, &ends, RealClock.boot().after(limit)).await?;
-    Ok(())
+    Ok(warnings)
 }
 
 /// What the meta group is asked for, and the same in words.
@@ -244,21 +246,22 @@ async fn send(
     (Some(keys) == manifest.keys() || manifest.until.is_some()).then_some(peers).ok_or_else(differs)
 }
 
-/// Says where each log ends with it.
+/// Puts the keys into their slots. Returns the position at which each shard's log has them, and the warnings of the primaries.
 async fn put(
     peers: &mut [Peer],
     args: &RestoreArgs,
     mut meter: Meter,
-) -> Result<Vec<(ShardId, Position)>, Ended> {
+) -> Result<(Vec<(ShardId, Position)>, Vec<String>), Ended> {
     let request = Request::Put(if args.replace { Present::Replaced } else { Present::Kept });
     loop {
         let replies = round(peers, &request).await?;
         if replies.iter().all(|reply| reply.done) {
-            let ends = peers
-                .iter()
-                .zip(replies)
-                .filter_map(|(peer, reply)| Some((peer.greeting.shard?, reply.position)));
-            return Ok(ends.collect());
+            let answers = || peers.iter().zip(&replies);
+            let ends = answers().filter_map(|(peer, reply)| Some((peer.greeting.shard?, reply.position)));
+            let warnings = answers()
+                .filter(|(_, reply)| !reply.load.is_empty())
+                .map(|(peer, reply)| format!("{}: {}", peer.name, String::from_utf8_lossy(&reply.load)));
+            return Ok((ends.collect(), warnings.collect()));
         }
         meter.at(replies.iter().map(|reply| reply.keys).sum());
     }
