@@ -128,7 +128,7 @@ fn wait(ctx: &mut Ctx<'_>, args: Args<'_>) -> Outcome {
     Ok(())
 }
 
-/// `WAITAOF numlocal numreplicas timeout`: this node syncs at once for it, replicas by their policy.
+/// `WAITAOF numlocal numreplicas timeout`: the nodes that it waits for fsync at once, whatever their policy.
 fn waitaof(ctx: &mut Ctx<'_>, args: Args<'_>) -> Outcome {
     let local = args.int(1)?;
     if !(0..=1).contains(&local) {
@@ -155,16 +155,18 @@ fn waitaof(ctx: &mut Ctx<'_>, args: Args<'_>) -> Outcome {
         say_synced(ctx.out, counts);
         return Ok(());
     };
+    let request = crate::replication::fsync_request(&ctx.core.engine);
+    let replicas = usize::try_from(replicas).unwrap_or(usize::MAX);
     let mut out = Reply::over(Vec::new(), ctx.session.resp);
     ctx.session.later = Some(Later::new(IfLeft::GivenUp, async move {
-        let enough = async {
+        let here = async {
             if local > 0 {
                 // It may have been switched on a moment ago.
                 log.journal().until(|journal| journal.is_on().then_some(())).await;
                 log.journal().until_durable(batch).await;
             }
-            log.until(|log| (synced(log, batch)[1] >= replicas).then_some(())).await;
         };
+        let enough = async { tokio::join!(here, log.until_synced(batch, replicas, request.as_ref())) };
         tokio::select! {
             biased;
             () = log.until(|log| (log.leads() != epoch).then_some(())) => {}

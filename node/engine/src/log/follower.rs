@@ -5,6 +5,8 @@
 //! session finishes it; a follower whose queue is full is no longer level and reads the log again. A follower that blocks
 //! is not waited for by anybody but those who ask for acknowledgements.
 
+mod fsync;
+
 use super::{Gone, Log};
 use crate::store::frame::Frame;
 use bytes::{Buf, Bytes};
@@ -153,6 +155,8 @@ pub(crate) struct Slot {
     acked: AtomicU64,
     /// The newest batch that it has synced.
     synced: AtomicU64,
+    /// The newest batch that it was asked to fsync.
+    fsync_requested: AtomicU64,
     /// The newest that it has applied while its disk was sick.
     holds: AtomicU64,
     /// When it last acknowledged anything, on this node's clock; 0: never.
@@ -172,6 +176,7 @@ impl Slot {
             ended: AtomicBool::new(false),
             acked: AtomicU64::new(0),
             synced: AtomicU64::new(0),
+            fsync_requested: AtomicU64::new(0),
             holds: AtomicU64::new(0),
             heard: AtomicU64::new(0),
             clock_ms: AtomicU64::new(0),

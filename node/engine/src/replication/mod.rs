@@ -42,10 +42,17 @@ const _: () = assert!(LINK_TIMEOUT.as_millis() > 4 * ECHO_EVERY.as_millis());
 /// Bytes of pieces of a copy that are under way: sent, and not taken in yet.
 pub const WINDOW: u64 = 4 << 20;
 
+/// Returns the message that makes a replica fsync what it has applied, or `None` below the feature level that has it.
+#[must_use]
+pub fn fsync_request(core: &crate::engine::Engine) -> Option<bytes::Bytes> {
+    let is_known = core.lanes.tagging().level() >= capstan_proto::level::Level::FIFTH;
+    wire::Message::Urge.to_bytes().ok().filter(|_| is_known)
+}
+
 /// Has the replicas sync what they were sent, whatever their policy.
 pub(crate) fn urge_replicas(core: &crate::engine::Engine) {
-    if core.lanes.tagging().level() >= capstan_proto::level::Level::FIFTH {
-        wire::Message::Urge.to_bytes().iter().for_each(|words| core.log.ask_all(words));
+    if let Some(request) = fsync_request(core) {
+        core.log.ask_all(&request);
     }
 }
 

@@ -181,3 +181,33 @@ async fn whoever_waits_for_an_acknowledgement_has_the_replica_asked_once_the_bat
     follower.acked(tag, 0);
     waiting.await.expect("told");
 }
+
+#[tokio::test]
+async fn one_fsync_request_follows_the_batch_even_if_the_socket_is_full() {
+    for socket_bytes in [1 << 20, 8] {
+        let (lanes, log) = primary(4);
+        let (near, mut far) = tokio::io::duplex(socket_bytes);
+        let follower = follow(&log, near);
+        let from = log.last();
+        let batch = write(&lanes, b"a", b"1");
+        let request = Bytes::from_static(b"FSYNC");
+        let is_synced = || {
+            let waiting = std::pin::pin!(log.until_synced(batch, 1, Some(&request)));
+            waiting.poll(&mut Context::from_waker(Waker::noop())).is_ready()
+        };
+        assert!(!is_synced(), "the replica is catching up");
+        assert_eq!(follower.level_from(from), Ok(true));
+        assert!(!is_synced(), "the batch is not sent yet");
+        log.drain();
+        assert!(!is_synced() && !is_synced(), "two clients wait");
+
+        let mut want = log.read_after(from, usize::MAX).expect("held")[0].bytes().to_vec();
+        want.extend_from_slice(b"FSYNC.");
+        let (out, mut got) = (follower.out(), vec![0; want.len()]);
+        let (sent, read) = tokio::join!(out.send(Bytes::from_static(b".")), far.read_exact(&mut got));
+        assert!(sent.is_ok() && read.is_ok());
+        assert_eq!(got, want);
+        follower.synced(batch);
+        assert!(is_synced());
+    }
+}
