@@ -80,7 +80,8 @@ fn server(text: &mut Text, facts: &Facts) {
 fn clients(text: &mut Text, facts: &Facts) {
     let clients = &facts.clients;
     text.fields(&[
-        ("connected_clients", clients.count),
+        // As in Redis, a replica counts the link to its primary. Clients that pick the least busy node rely on that.
+        ("connected_clients", clients.count + u64::from(facts.replication.link_up)),
         ("cluster_connections", 0),
         ("maxclients", clients.most),
         ("client_recent_max_input_buffer", clients.largest.0),
