@@ -9,13 +9,15 @@ use crate::clients::answer::{Answer, IfLeft, Later};
 use crate::engine::Engine;
 use crate::engine::outbox::Stamp;
 use crate::key::Key;
-use crate::resp::{Reply, Resp};
+use crate::resp::{Error, Reply, Resp};
 use crate::store::keep_expired::KeepExpired;
 use crate::store::log::{logged, take_logged};
 use crate::store::object::Kind;
 use crate::store::waiting::{self, Ready};
 use crate::store::{Access, Data, Locked};
 use crate::view::Reached;
+use crate::view::hold::Patience;
+use crate::view::route::{self, Found, Refusal};
 use capstan_proto::env::Boot;
 use std::convert::Infallible;
 use std::sync::Arc;
@@ -131,7 +133,20 @@ impl Looking {
         let _keeps = (!self.writes).then(KeepExpired::begin);
         take_logged();
         let mut data = Data::new(lanes, Locked::One(lane), self.waiter.db, engine.env.clock.wall());
-        let due = offer(&mut data, &self.waiter, key);
+        let due = if access == Access::Migrating && data.peek(key).is_none() {
+            let redirection = self.redirection(&mut data, key);
+            // The slot is changing its owner or state, so the redirection may be outdated.
+            let is_stale = data.locked().all().any(|lane| lane.is_stale());
+            if is_stale || engine.hold.patience_at(now, Some(key.slot)) == Patience::Wait {
+                return None;
+            }
+            match redirection {
+                Some(error) => Some((self.waiter.claim()?, Err(error))),
+                None => None,
+            }
+        } else {
+            offer(&mut data, &self.waiter, key)
+        };
         drop(data);
         let stamp = Stamp { batch: logged(), under_lease, tenure: engine.serving.tenure(now) };
         if let Some((sender, reply)) = due {
@@ -139,5 +154,22 @@ impl Looking {
             let _ = sender.send(Answer { reply: reply.map(Some), stamp });
         }
         Some(())
+    }
+
+    /// Returns the error that a new command would get, given that `missing` is absent from a slot that migrates key by key.
+    /// The stream may be on the target, so its absence does not mean that the group is gone.
+    ///
+    /// Returns `None` for an XREAD that can go on waiting for its other streams.
+    fn redirection(&self, data: &mut Data<'_>, missing: Key<'_>) -> Option<Error> {
+        let (keys, slot) = (&self.waiter.keys, missing.slot);
+        let some_here = keys.iter().any(|own| {
+            data.peek(Key { bytes: &own.key, slot: own.slot, hash: self.engine.lanes.hash(&own.key) })
+                .is_some()
+        });
+        let found = Found { some_here, some_missing: true, are_several: keys.len() > 1 };
+        let view = self.engine.view.load();
+        let refusal = route::decide_open(&view, slot, Access::Migrating, found, false).err()?;
+        (self.writes || !matches!(refusal, Refusal::Split))
+            .then(|| refusal.error(&view, slot, &self.waiter.own_ip))
     }
 }
