@@ -138,11 +138,36 @@ impl Reading<'_> {
     /// What CLAIM takes over: entries with their idle times and delivery counts.
     fn claimable<'s>(&self, stream: &'s Stream, group: &Group) -> Vec<(Record<'s>, u64, u64)> {
         let Some(idle_min) = self.manner.idle_min else { return Vec::new() };
-        let all = group.longest_idle().map(|(time, id)| (self.now.saturating_sub(time), id));
-        let found = |(idle, id): (u64, Id)| {
-            Some((stream.entries.get(id)?, idle, group.pending().get(&id)?.delivery.count))
+        let idle = |time: u64| self.now.saturating_sub(time);
+        let is_due = |(time, _): &(u64, Id)| idle(*time) >= idle_min;
+        let found = |(time, id): (u64, Id)| {
+            Some((stream.entries.get(id)?, idle(time), group.pending().get(&id)?.delivery.count))
         };
-        all.take_while(|(idle, _)| *idle >= idle_min).filter_map(found).take(self.manner.count).collect()
+        let Some(first) = stream.entries.first().map(|record| record.id) else { return Vec::new() };
+        let untrimmed = group.pending().range(first..);
+        // Trimmed entries stay pending, and are the longest idle. Skip no more of them than there are other pending entries.
+        let mut skips_left = untrimmed.clone();
+        let mut claimed = Vec::new();
+        for candidate in group.longest_idle().take_while(is_due) {
+            if claimed.len() == self.manner.count {
+                break;
+            }
+            if candidate.1 < first && skips_left.next().is_none() {
+                // It is cheaper to put the other entries in order.
+                let owned = untrimmed.filter(|(_, pending)| pending.owner().is_some());
+                let mut owned: Vec<_> = owned.map(|(id, pending)| (pending.delivery.time, *id)).collect();
+                owned.sort_unstable();
+                let released = group.released().filter(|id| *id >= first).map(|id| (0, id));
+                return released
+                    .chain(owned)
+                    .take_while(is_due)
+                    .filter_map(found)
+                    .take(self.manner.count)
+                    .collect();
+            }
+            claimed.extend(found(candidate));
+        }
+        claimed
     }
 
     /// Claimed entries, then those that the group has not read yet.

@@ -225,3 +225,26 @@ fn no_stream_is_created_below_feature_level_6() {
     tries(&mut desk);
     assert_eq!(desk.content().len(), 3);
 }
+
+#[test]
+fn claim_keeps_its_order_behind_many_trimmed_pending_entries() {
+    let mut desk = Desk::new();
+    for ms in 1..=20 {
+        desk.say(&format!("XADD s {ms}-1 f v"));
+    }
+    desk.say("XGROUP CREATE s g 0");
+    desk.say("XREADGROUP GROUP g c STREAMS s >");
+    check(
+        &mut desk,
+        "XTRIM s MAXLEN 4 => :16
+         +10
+         XCLAIM s g c 0 17-1 JUSTID => 17-1
+         XNACK s g FAIL IDS 1 20-1 => :1
+         +10
+         XREADGROUP GROUP g d COUNT 1 CLAIM 15 STREAMS s > => s 20-1 f v :1700000000020 :1
+         XREADGROUP GROUP g d CLAIM 15 STREAMS s > => s 18-1 f v :20 :1 19-1 f v :20 :1
+         XREADGROUP GROUP g d CLAIM 15 STREAMS s > => *-1
+         +10
+         XREADGROUP GROUP g d COUNT 2 CLAIM 10 STREAMS s > => s 17-1 f v :20 :1 18-1 f v :10 :2",
+    );
+}
