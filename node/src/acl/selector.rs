@@ -216,6 +216,12 @@ impl Selector {
         self.all_keys
     }
 
+    /// Whether it allows reading every key, as `~*` and `%R~*` do.
+    #[must_use]
+    pub fn reads_all_keys(&self) -> bool {
+        self.all_keys || self.keys.iter().any(|rule| rule.grants.read && rule.pattern.text() == b"*")
+    }
+
     /// Whether one pattern grants all that is needed of a key.
     #[inline]
     #[must_use]

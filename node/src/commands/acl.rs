@@ -9,7 +9,9 @@ mod show;
 pub(crate) use change::before_rewrite;
 pub use login::Login;
 pub(crate) use login::{greet, log_in, needs_login, refresh};
-pub(crate) use permit::{admit, after_subscribing, guarded, may_run, permit_queued, permit_scripted};
+pub(crate) use permit::{
+    admit, after_subscribing, guarded, may_read_any_key, may_run, permit_queued, permit_scripted,
+};
 pub(crate) use rows::ROWS;
 
 use super::categories::Categories;

@@ -10,6 +10,7 @@ use crate::commands::invoke::account::Account;
 use crate::commands::invoke::call::{self, Call, Within};
 use crate::commands::invoke::locks::{self, LaneSet, Now, Refused, Stop};
 use crate::commands::invoke::open;
+use crate::commands::keys::sort_needs_all_lanes;
 use crate::commands::lookup::Command;
 use crate::commands::session::{ReplyMode, Session};
 use crate::commands::{Ctx, Flags, Spec, pause, work};
@@ -47,7 +48,9 @@ impl LongCall {
             true => super::queue::lanes(core, session),
             false => LaneSet::of(core, self.args.key_places()),
         };
-        if flags.has(Flags::WHOLE_NODE) || lanes.are_several() { &core.whole_room } else { &core.long_room }
+        let needs_all = flags.has(Flags::WHOLE_NODE)
+            || self.command.is_some_and(|command| sort_needs_all_lanes(core, command.spec, self.args.args()));
+        if needs_all || lanes.are_several() { &core.whole_room } else { &core.long_room }
     }
 
     /// Runs the command on a thread that may block. An error: nothing has happened, since a key of it is on this way, or its
@@ -189,7 +192,7 @@ fn attempt(
         if runs_scripts { script::before(core, session, spec, call, patience)? } else { (None, spec) };
     let (locked, access) = match call.keys {
         [] => (keyless(core, session, spec, now, patience)?, Access::Mine),
-        [key] => {
+        [key] if !takes_all_lanes(core, spec, call, patience) => {
             let held = core.lanes.claim(core.lanes.of(key.slot), patience)?;
             now.renew(core, patience);
             let access = locks::may_touch(core, session, routed, &held, key, *now)?;
@@ -227,6 +230,12 @@ fn attempt(
     Ok(under_lease)
 }
 
+/// Whether a command with keys takes every lane. An I/O worker never does: it hands SORT to a thread that may block.
+#[inline]
+fn takes_all_lanes(core: &NodeCore, spec: &Spec, call: &Call<'_>, patience: Patience) -> bool {
+    patience == Patience::Blocks && sort_needs_all_lanes(core, spec, call.args)
+}
+
 /// The lanes of a command with several keys, and what this node may do with their slots.
 #[inline]
 fn several<'c>(
@@ -237,7 +246,10 @@ fn several<'c>(
     now: &mut Now,
     patience: Patience,
 ) -> Result<(Locked<'c>, Access), Refused> {
-    let locked = locks::claim_keys(core, call.keys, patience)?;
+    let locked = match takes_all_lanes(core, spec, call, patience) {
+        true => locks::claim_whole(core, patience)?,
+        false => locks::claim_keys(core, call.keys, patience)?,
+    };
     now.renew(core, patience);
     let access = locks::may_touch_all(core, session, spec, &locked, call.keys, *now)?;
     if spec.flags.has(Flags::WRITE) {

@@ -6,6 +6,7 @@
 use crate::commands::invoke::call::Call;
 use crate::commands::invoke::locks::{self, LaneSet, Now, Refused, Stop};
 use crate::commands::invoke::open;
+use crate::commands::keys::sort_needs_all_lanes;
 use crate::commands::lookup::Command;
 use crate::commands::session::Session;
 use crate::commands::{Flags, work};
@@ -49,9 +50,11 @@ pub(super) fn push(
 
 /// The lanes that EXEC needs.
 pub(super) fn lanes(core: &NodeCore, session: &Session) -> LaneSet {
-    let queue = session.multi.iter().flat_map(|multi| &multi.queue);
-    let mut set = LaneSet::of(core, queue.flat_map(|(_, args)| args.key_places()));
-    if session.multi.as_ref().is_some_and(|multi| multi.flags.has(Flags::WHOLE_NODE)) {
+    let mut queue = session.multi.iter().flat_map(|multi| &multi.queue);
+    let mut set = LaneSet::of(core, queue.clone().flat_map(|(_, args)| args.key_places()));
+    if session.multi.as_ref().is_some_and(|multi| multi.flags.has(Flags::WHOLE_NODE))
+        || queue.any(|(command, args)| sort_needs_all_lanes(core, command.spec, args.args()))
+    {
         (0..core.lanes.count()).for_each(|lane| set.add(lane));
     }
     for key in session.watched.keys() {

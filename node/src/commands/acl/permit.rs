@@ -196,6 +196,15 @@ pub(crate) fn may_run(session: &Session, command: Command, args: Args<'_>) -> bo
     user.is_none_or(|user| check(user, command, args).is_ok())
 }
 
+/// Returns whether one selector of the connection's user allows both the command in `args` and reading every key.
+pub(crate) fn may_read_any_key(session: &Session, args: Args<'_>) -> bool {
+    let Some(user) = session.login.user.as_deref().filter(|_| session.login.is_checked) else { return true };
+    lookup::command(args.at(0)).is_some_and(|command| {
+        user.all_selectors()
+            .any(|selector| selector.reads_all_keys() && check_selector(selector, command, args).is_ok())
+    })
+}
+
 /// Has a blocked command judged again before it is served, if the users have changed while it waited.
 pub(crate) fn guarded(ctx: &Ctx<'_>, args: Args<'_>, attempt: Attempt) -> Attempt {
     let (core, client, args) = (ctx.core.me.clone(), ctx.session.client.clone(), args.to_owned());

@@ -19,4 +19,5 @@ mod whole;
 pub(crate) use expiry_rows::ROWS as EXPIRY_ROWS;
 pub(crate) use rows::ROWS;
 pub(crate) use scan::slots::ROWS as CLUSTERSCAN_ROWS;
+pub(crate) use sort::needs_all_lanes as sort_needs_all_lanes;
 pub(crate) use sort_rows::ROWS as SORT_ROWS;

@@ -1,14 +1,19 @@
 //! SORT and SORT_RO: the elements of a list, a set or a sorted set in another order.
 //!
-//! As in a cluster, an order or an answer that is looked up in other keys (BY and GET with a `*`) is refused: which keys
-//! those are is known only while the command runs, and they may be anywhere.
+//! BY and GET patterns read keys that the command does not declare. In a cluster these keys must be in the slot of the sorted
+//! key, whose lane is held. On a standalone node they may be anywhere, and the caller takes every lane ([`needs_all_lanes`]).
 
-use crate::commands::{Args, Ctx, Outcome};
+mod pattern;
+
+use crate::commands::{Args, Ctx, Flags, Outcome, Spec, acl};
+use crate::config::Mode;
+use crate::core::NodeCore;
 use crate::numbers::text::parse_float;
 use crate::resp::Error;
 use crate::store::events::Class;
 use crate::store::object::list::Change;
 use crate::store::object::{End, List, Value};
+use pattern::Pattern;
 use std::cmp::Ordering;
 
 /// Whether the command may store its result.
@@ -19,33 +24,47 @@ enum Variant {
 }
 
 /// What is shown of each element.
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
-enum Get {
+#[derive(Debug, Clone, Copy)]
+enum Get<'a> {
     /// The element.
     Itself,
     /// Nothing: a pattern without a place for the element names no key.
     Null,
+    /// The value that a pattern names.
+    Lookup(Pattern<'a>),
+}
+
+impl Get<'_> {
+    fn value(self, ctx: &mut Ctx<'_>, element: &[u8]) -> Result<Option<Box<[u8]>>, Error> {
+        match self {
+            Self::Itself => Ok(Some(element.into())),
+            Self::Null => Ok(None),
+            Self::Lookup(pattern) => pattern.look_up(ctx, element),
+        }
+    }
 }
 
 #[derive(Debug)]
-struct Options {
+struct Options<'a> {
     descending: bool,
     alpha: bool,
     sorts: bool,
     offset: i64,
     count: i64,
-    get: Vec<Get>,
+    by: Option<Pattern<'a>>,
+    get: Vec<Get<'a>>,
     stores: bool,
 }
 
-impl Options {
-    fn read(args: Args<'_>, variant: Variant) -> Result<Self, Error> {
+impl<'a> Options<'a> {
+    fn read(ctx: &Ctx<'_>, args: Args<'a>, variant: Variant) -> Result<Self, Error> {
         let mut options = Self {
             descending: false,
             alpha: false,
             sorts: true,
             offset: 0,
             count: -1,
+            by: None,
             get: Vec::new(),
             stores: false,
         };
@@ -66,16 +85,15 @@ impl Options {
                 i += 1;
             } else if args.is(i, "BY") && left >= 1 {
                 i += 1;
-                if args.at(i).contains(&b'*') {
-                    return Err(Error::err("BY option of SORT denied in cluster mode."));
-                }
-                options.sorts = false;
+                options.by = permitted_pattern(ctx, args, "BY", args.at(i))?;
+                options.sorts &= options.by.is_some();
             } else if args.is(i, "GET") && left >= 1 {
                 i += 1;
-                if args.at(i).contains(&b'*') {
-                    return Err(Error::err("GET option of SORT denied in cluster mode."));
-                }
-                options.get.push(if args.at(i) == b"#" { Get::Itself } else { Get::Null });
+                options.get.push(match permitted_pattern(ctx, args, "GET", args.at(i))? {
+                    Some(pattern) => Get::Lookup(pattern),
+                    None if args.at(i) == b"#" => Get::Itself,
+                    None => Get::Null,
+                });
             } else {
                 return Err(Error::Syntax);
             }
@@ -90,6 +108,37 @@ impl Options {
         let count = usize::try_from(self.count).unwrap_or(usize::MAX);
         (begin, begin.saturating_add(count).min(len))
     }
+}
+
+/// Parses the argument of `option`, and checks that the command may read every key that the pattern can name.
+fn permitted_pattern<'a>(
+    ctx: &Ctx<'_>,
+    args: Args<'_>,
+    option: &str,
+    text: &'a [u8],
+) -> Result<Option<Pattern<'a>>, Error> {
+    let Some(pattern) = Pattern::parse(text) else { return Ok(None) };
+    let reason = if ctx.core.mode == Mode::Cluster && pattern.slot() != Some(args.key(0).slot) {
+        "in Cluster mode when keys formed by the pattern may be in different slots"
+    } else if !acl::may_read_any_key(ctx.session, args) {
+        "due to insufficient ACL permissions"
+    } else {
+        return Ok(Some(pattern));
+    };
+    Err(Error::err(format!("{option} option of SORT denied {reason}.")))
+}
+
+/// Returns whether a command is a SORT on a standalone node with a pattern that can name keys in other slots.
+#[inline]
+pub(crate) fn needs_all_lanes(core: &NodeCore, spec: &Spec, args: Args<'_>) -> bool {
+    let leaves_slot = |at: usize| {
+        (args.is(at - 1, "BY") || args.is(at - 1, "GET"))
+            && Pattern::parse(args.at(at)).is_some_and(|pattern| pattern.slot() != Some(args.key(0).slot))
+    };
+    spec.flags.has(Flags::LONG)
+        && matches!(spec.name, "sort" | "sort_ro")
+        && core.mode == Mode::Emulated
+        && (3..args.len()).any(leaves_slot)
 }
 
 /// The key that follows the last STORE.
@@ -120,7 +169,7 @@ pub(super) fn sort_ro(ctx: &mut Ctx<'_>, args: Args<'_>) -> Outcome {
 }
 
 fn run(ctx: &mut Ctx<'_>, args: Args<'_>, variant: Variant) -> Outcome {
-    let mut options = Options::read(args, variant)?;
+    let mut options = Options::read(ctx, args, variant)?;
     // Lists and sorted sets have an order of their own, which has a direction.
     let turns = !options.sorts && options.descending;
     let mut elements: Vec<Box<[u8]>> = match ctx.data.read(args.key(0)).map(Value::of) {
@@ -133,7 +182,7 @@ fn run(ctx: &mut Ctx<'_>, args: Args<'_>, variant: Variant) -> Outcome {
         Some(Value::Set(set)) => {
             // What is stored has to have an order that anybody can foresee.
             if options.stores && !options.sorts {
-                (options.sorts, options.alpha) = (true, true);
+                (options.sorts, options.alpha, options.by) = (true, true, None);
             }
             set.iter().map(|member| (*member).into()).collect()
         }
@@ -141,25 +190,34 @@ fn run(ctx: &mut Ctx<'_>, args: Args<'_>, variant: Variant) -> Outcome {
         Some(Value::Zset(zset)) => zset.iter().map(|(member, _)| member.into()).collect(),
     };
     if options.sorts {
-        put_in_order(&mut elements, &options)?;
+        put_in_order(ctx, &mut elements, &options)?;
     }
     let (begin, end) = options.window(elements.len());
     let shown = &elements[begin..end];
-    let get: &[Get] = if options.get.is_empty() { &[Get::Itself] } else { &options.get };
+    let get: &[Get<'_>] = if options.get.is_empty() { &[Get::Itself] } else { &options.get };
     if options.stores {
         return store(ctx, args, shown, get);
     }
     ctx.out.array(shown.len() * get.len());
     for element in shown {
         for get in get {
-            ctx.out.bulk_or_null((*get == Get::Itself).then_some(&**element));
+            let value = get.value(ctx, element)?;
+            ctx.out.bulk_or_null(value.as_deref());
         }
     }
     Ok(())
 }
 
-fn put_in_order(elements: &mut Vec<Box<[u8]>>, options: &Options) -> Outcome {
+fn put_in_order(ctx: &mut Ctx<'_>, elements: &mut Vec<Box<[u8]>>, options: &Options<'_>) -> Outcome {
     let directed = |order: Ordering| if options.descending { order.reverse() } else { order };
+    if let Some(by) = options.by.filter(|_| options.alpha) {
+        let weigh = |element: Box<[u8]>| Ok((by.look_up(ctx, &element)?, element));
+        let mut weighed = elements.drain(..).map(weigh).collect::<Result<Vec<_>, Error>>()?;
+        // A missing weight is the lowest. Elements of equal weight keep their order.
+        weighed.sort_by(|a, b| directed(a.0.cmp(&b.0)));
+        elements.extend(weighed.into_iter().map(|(_, element)| element));
+        return Ok(());
+    }
     if options.alpha {
         elements.sort_unstable_by(|a, b| directed(a.cmp(b)));
         return Ok(());
@@ -171,9 +229,13 @@ fn put_in_order(elements: &mut Vec<Box<[u8]>>, options: &Options) -> Outcome {
     };
     let mut weighed = Vec::with_capacity(elements.len());
     for element in elements.drain(..) {
-        let weight = number(&element);
+        let weight = match options.by {
+            Some(by) => number(&by.look_up(ctx, &element)?.unwrap_or_default()),
+            None => number(&element),
+        };
         let weight = weight.ok_or_else(|| Error::err("One or more scores can't be converted into double"))?;
-        weighed.push((weight, element));
+        // Adding zero turns -0 into 0, which `total_cmp` would tell apart.
+        weighed.push((weight + 0.0, element));
     }
     weighed.sort_unstable_by(|a, b| directed(a.0.total_cmp(&b.0).then_with(|| a.1.cmp(&b.1))));
     elements.extend(weighed.into_iter().map(|(_, element)| element));
@@ -181,11 +243,14 @@ fn put_in_order(elements: &mut Vec<Box<[u8]>>, options: &Options) -> Outcome {
 }
 
 /// The destination is a list of what would have been shown, or is gone if that is nothing.
-fn store(ctx: &mut Ctx<'_>, args: Args<'_>, shown: &[Box<[u8]>], get: &[Get]) -> Outcome {
-    let values = shown
-        .iter()
-        .flat_map(|element| get.iter().map(move |get| if *get == Get::Itself { &**element } else { b"" }));
-    let (key, changes) = (args.key(1), values.map(|value| Change::Push { end: End::Right, value }));
+fn store(ctx: &mut Ctx<'_>, args: Args<'_>, shown: &[Box<[u8]>], get: &[Get<'_>]) -> Outcome {
+    let mut values = Vec::with_capacity(shown.len());
+    for element in shown {
+        for get in get {
+            values.push(get.value(ctx, element)?.unwrap_or_default());
+        }
+    }
+    let (key, changes) = (args.key(1), values.iter().map(|value| Change::Push { end: End::Right, value }));
     ctx.data.notify_store((Class::LIST, "sortstore"), key, |data| data.build::<List>(key, changes));
     ctx.out.count(shown.len() * get.len());
     Ok(())

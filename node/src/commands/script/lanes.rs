@@ -9,6 +9,7 @@ use super::run::Run;
 use crate::clients::scripts::{GATE, GateGuard};
 use crate::commands::invoke::locks::{self, Now, Refused, Stop};
 use crate::commands::invoke::open;
+use crate::commands::keys::sort_needs_all_lanes;
 use crate::commands::{Args, Ctx, Flags, Spec, pubsub};
 use crate::config::Mode;
 use crate::core::NodeCore;
@@ -116,7 +117,9 @@ impl<'c> Run<'_, 'c> {
         keys: &[KeyAt],
     ) -> Result<(), Error> {
         // INFO reads counters only.
-        if spec.flags.has(Flags::WHOLE_NODE) && spec.name != "info" {
+        if (spec.flags.has(Flags::WHOLE_NODE) && spec.name != "info")
+            || sort_needs_all_lanes(self.ctx.core, spec, args)
+        {
             self.take_all_lanes(spec)?;
         }
         let Some(first) = keys.first() else { return self.route_channel(spec, args) };

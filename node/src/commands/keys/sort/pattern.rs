@@ -1,0 +1,75 @@
+//! The BY and GET patterns of SORT, which name a string or a hash field for each element.
+
+use crate::commands::Ctx;
+use crate::key::Key;
+use crate::resp::Error;
+use capstan_proto::slot::Slot;
+
+/// `prefix*suffix` or `prefix*suffix->field`. The element replaces the first `*`.
+#[derive(Debug, Clone, Copy)]
+pub(super) struct Pattern<'a> {
+    prefix: &'a [u8],
+    suffix: &'a [u8],
+    field: Option<&'a [u8]>,
+}
+
+impl<'a> Pattern<'a> {
+    /// Returns `None` if `text` has no `*`, and so names no key.
+    pub(super) fn parse(text: &'a [u8]) -> Option<Self> {
+        let star = memchr::memchr(b'*', text)?;
+        let (prefix, rest) = (&text[..star], &text[star + 1..]);
+        Some(match memchr::memmem::find(rest, b"->").filter(|arrow| arrow + 2 < rest.len()) {
+            Some(arrow) => Self { prefix, suffix: &rest[..arrow], field: Some(&rest[arrow + 2..]) },
+            None => Self { prefix, suffix: rest, field: None },
+        })
+    }
+
+    /// Returns the slot of all keys that the pattern can name, if a hash tag before the `*` fixes it.
+    /// As in Redis, a glob character before the end of the tag leaves the slot open.
+    pub(super) fn slot(self) -> Option<Slot> {
+        let open = memchr::memchr(b'{', self.prefix)?;
+        let close = open + memchr::memchr(b'}', &self.prefix[open..])?;
+        let has_glob = memchr::memchr3(b'?', b'[', b'\\', &self.prefix[..close]).is_some();
+        (close > open + 1 && !has_glob).then(|| Slot::of_key(self.prefix))
+    }
+
+    /// Returns the value that the pattern names for `element`, or `None` if it is missing or its key has another type.
+    pub(super) fn look_up(self, ctx: &mut Ctx<'_>, element: &[u8]) -> Result<Option<Box<[u8]>>, Error> {
+        let name = [self.prefix, element, self.suffix].concat();
+        let key = Key { bytes: &name, slot: Slot::of_key(&name), hash: ctx.core.lanes.hash(&name) };
+        // In a slot that migrates key by key, a missing key may be on the other node.
+        if ctx.data.lane(key.slot).slot(key.slot).access().is_open() && ctx.data.peek(key).is_none() {
+            // A client repeats a command after TRYAGAIN, but a script or a transaction may have written already.
+            return Err(match ctx.within.may_wait() {
+                true => Error::TryAgain,
+                false => Error::err(
+                    "SORT pattern names a key that may have migrated. Retry when the slot has moved",
+                ),
+            });
+        }
+        let value = match self.field {
+            None => ctx.data.read(key).and_then(|entry| entry.text()),
+            Some(field) => {
+                let hash = ctx.data.read_hash(key, std::iter::once(field)).ok().flatten();
+                hash.and_then(|hash| hash.get(field))
+            }
+        };
+        Ok(value.map(Into::into))
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn only_a_complete_hash_tag_before_the_star_fixes_the_slot() {
+        let slot = |text: &str| Pattern::parse(text.as_bytes()).expect("a star").slot();
+        for text in ["{a}*", "w{a}:*->f", "{a}?[*", "}{a}{b}*"] {
+            assert_eq!(slot(text), Some(Slot::of_key(b"a")), "{text}");
+        }
+        for text in ["*", "w*{a}", "{a*}", "{}{a}*", "?{a}*", "\\{a}*", "{[a]}*"] {
+            assert_eq!(slot(text), None, "{text}");
+        }
+    }
+}
