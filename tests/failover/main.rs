@@ -41,6 +41,7 @@ mod strict;
 mod strict_replies;
 mod tracking;
 mod under_way;
+mod waiting;
 mod wired;
 
 use capstan_tests::talk;
