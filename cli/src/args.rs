@@ -4,6 +4,7 @@
 //! settings, so a setting has the same name as a flag, in the environment, in TOML and in CONFIG.
 
 pub(crate) mod access;
+mod amounts;
 mod from_file;
 mod help;
 mod host;

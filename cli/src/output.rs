@@ -89,6 +89,13 @@ pub(crate) fn on_a_terminal() -> bool {
     std::io::stdout().is_terminal()
 }
 
+/// Prints an explanation below a table, on a terminal only: a script gets the rows alone.
+pub(crate) fn legend(text: &str) {
+    if on_a_terminal() {
+        line(format!("\n{text}"));
+    }
+}
+
 /// Prints a value as JSON, over several lines.
 pub(crate) fn json(value: &impl Serialize) {
     match serde_json::to_string_pretty(value) {

@@ -17,6 +17,26 @@ pub(crate) fn time(ms: u64) -> String {
     format!("{:.3}Z", utc(ms))
 }
 
+/// Formats Unix milliseconds as `2026-11-22 20:07:44.123 UTC`.
+pub(crate) fn date_and_time(ms: u64) -> String {
+    format!("{} {:.3} UTC", utc(ms).date(), utc(ms).time())
+}
+
+/// Formats Unix milliseconds as `20:07:44 UTC`.
+pub(crate) fn time_of_day(ms: u64) -> String {
+    utc(ms).strftime("%H:%M:%S UTC").to_string()
+}
+
+/// Formats a range of Unix milliseconds as `between 20:07:44.123 and 20:07:44.200 UTC`, with dates if they differ.
+pub(crate) fn between(from_ms: u64, until_ms: u64) -> String {
+    let (from, until) = (utc(from_ms), utc(until_ms));
+    if from.date() == until.date() {
+        format!("between {:.3} and {:.3} UTC", from.time(), until.time())
+    } else {
+        format!("between {} and {}", date_and_time(from_ms), date_and_time(until_ms))
+    }
+}
+
 /// A duration as `850 ms`, `4.2 s` or `3 mins 5 secs`.
 pub(crate) fn duration(ms: u64) -> String {
     let printer = SpanPrinter::new().spacing(Spacing::BetweenUnitsAndDesignators);
@@ -65,6 +85,11 @@ mod tests {
             assert_eq!((time(ms).as_str(), parse(text)), (text, Some(UnixMs(ms))));
         }
         assert!(time(u64::MAX).starts_with("9999-"));
+        assert_eq!(time_of_day(61_999), "00:01:01 UTC");
+        assert_eq!(
+            between(0, 86_400_001),
+            "between 1970-01-01 00:00:00.000 UTC and 1970-01-02 00:00:00.001 UTC"
+        );
     }
 
     #[test]

@@ -169,7 +169,8 @@ fn dev_extends_the_timeout_while_its_nodes_load_and_is_ready_when_the_cluster_se
 fn a_stop_that_cannot_get_the_last_writes_to_the_disk_exits_with_1() {
     for (how, appendonly, why) in [("full", "yes", "No space left"), ("failing", "no", "no checkpoint")] {
         let [port] = ports();
-        let line = format!("node --bind 127.0.0.1 --port {port} --dir home --appendonly {appendonly}");
+        let line =
+            format!("node --bind 127.0.0.1 --port {port} --dir home --save= --appendonly {appendonly}");
         let mut node = Service::with(&line, false, Command::new(BINARY).env("CAPSTAN_DISK_AILS", "ails"));
         node.notifies("READY=1");
         assert_eq!(ask(port, "SET first 1"), "+OK");

@@ -244,12 +244,12 @@ impl Server {
     }
 }
 
-/// A standalone node with these additional flags.
+/// A standalone node without automatic dumps, with these additional flags.
 pub fn capstan_node(settings: &[&str]) -> io::Result<Server> {
-    capstan_node_in(Path::new("data"), settings)
+    capstan_node_in(Path::new("data"), &[&["--save", ""], settings].concat())
 }
 
-/// The same on a data directory that may outlive it. If it refuses to start, the error has its output.
+/// A standalone node with the default of `save`, on a data directory that may outlive it. If it refuses to start, the error has its output.
 pub fn capstan_node_in(dir: &Path, settings: &[&str]) -> io::Result<Server> {
     Server::start(&capstan_binary()?, |port, own| {
         let (port, dir) = (port.to_string(), own.join(dir).display().to_string());

@@ -137,7 +137,7 @@ impl Kind {
                 )
             }
             Self::CapstanEmulated { binary } => {
-                format!("{} node --port {port} --dir {dir}/node", binary.display())
+                format!("{} node --port {port} --dir {dir}/node --save=", binary.display())
             }
             // Redis would wait five seconds for more replicas before it copies to the first one.
             Self::Redis { binary } => format!(

@@ -24,6 +24,7 @@ mod prompt;
 mod recovery;
 mod resolve;
 mod scaling;
+pub(crate) mod sentences;
 mod unexplained;
 pub(crate) mod view;
 

@@ -98,7 +98,7 @@ fn word(command: &Command, arg: &Arg, entry: &Entry) -> Result<Option<String>, F
         return Ok((value != Value::Number(0)).then(|| format!("--{}", key(arg))));
     }
     if let Some(row) = setting(arg) {
-        row.kind.read(&entry.value).map_err(|why| entry.error(why))?;
+        row.read(&entry.value).map_err(|why| entry.error(why))?;
     }
     let word = match arg.get_long() {
         Some(long) => format!("--{long}={}", entry.value),

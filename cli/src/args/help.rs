@@ -64,6 +64,7 @@ pub(super) fn with_hint(mut error: clap::Error) -> clap::Error {
         "info" => &["capstan status"],
         "config" => &["capstan settings"],
         "upgrade" | "restart" => &["capstan rolling-restart"],
+        "version" => &["capstan --version"],
         "members" => &["capstan meta members"],
         _ => return error,
     };

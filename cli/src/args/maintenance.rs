@@ -1,7 +1,9 @@
 //! Arguments of the subcommands for failovers, restarts, settings and the meta group's members.
 
+use super::amounts::duration;
 use super::options::{Ask, Request, Step, Steps};
 use crate::time;
+use capstan_node::config::units::Unit;
 use capstan_proto::env::UnixMs;
 use capstan_proto::ids::RequestId;
 use clap::{Args, Subcommand};
@@ -58,7 +60,7 @@ pub(crate) struct DrainArgs {
     #[arg(long)]
     pub(crate) end: bool,
     /// How long to wait for the failovers
-    #[arg(long, value_name = "SECONDS", default_value = "60", value_parser = clap::value_parser!(u64).range(1..=86_400))]
+    #[arg(long, value_name = "SECONDS", default_value = "1m", value_parser = duration(Unit::Seconds, 1..=86_400))]
     pub(crate) wait: u64,
     #[command(flatten)]
     pub(crate) request: Request,
@@ -70,7 +72,7 @@ pub(crate) struct RestartArgs {
     #[arg(long, value_name = "TIME", value_parser = time::parse_flag)]
     pub(crate) since: Option<UnixMs>,
     /// How long to wait for each process to come back
-    #[arg(long, value_name = "SECONDS", default_value = "600", value_parser = clap::value_parser!(u64).range(1..=86_400))]
+    #[arg(long, value_name = "SECONDS", default_value = "10m", value_parser = duration(Unit::Seconds, 1..=86_400))]
     pub(crate) wait: u64,
     #[command(flatten)]
     pub(crate) steps: Steps,

@@ -86,7 +86,7 @@ pub(crate) struct HistoryArgs {
 
 #[derive(Args)]
 pub(crate) struct WhyArgs {
-    /// Shard number, node address, or an id prefix of either. Any other number is a slot
+    /// Shard number, node address, or an id prefix of either. Any other number is a node's port, or else a slot
     #[arg(value_name = "SHARD|NODE|SLOT", required_unless_present_any = ["slot", "key"], conflicts_with_all = ["slot", "key"])]
     pub(crate) name: Option<String>,
     /// Explain this slot (0-16383)
@@ -95,6 +95,9 @@ pub(crate) struct WhyArgs {
     /// Explain the slot of this key
     #[arg(long)]
     pub(crate) key: Option<String>,
+    /// Also show the evidence for each decision
+    #[arg(long, short = 'v', visible_alias = "verbose")]
+    pub(crate) evidence: bool,
     #[command(flatten)]
     pub(crate) ask: Ask,
 }

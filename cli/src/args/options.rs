@@ -1,5 +1,7 @@
 //! Options that several admin subcommands share.
 
+use super::amounts::duration;
+use capstan_node::config::units::Unit;
 use capstan_proto::ids::RequestId;
 use clap::Args;
 use std::path::PathBuf;
@@ -20,7 +22,7 @@ pub(crate) struct Ask {
     #[arg(long, global = true)]
     pub(crate) json: bool,
     /// How long to wait for the meta group or a node to answer
-    #[arg(long, alias = "patience", global = true, value_name = "SECONDS", default_value = "10", value_parser = clap::value_parser!(u64).range(1..=3600))]
+    #[arg(long, alias = "patience", global = true, value_name = "SECONDS", default_value = "10s", value_parser = duration(Unit::Seconds, 1..=3600))]
     pub(crate) timeout: u64,
     #[command(flatten)]
     pub(crate) tls: super::TlsArgs,
@@ -62,7 +64,7 @@ pub(crate) struct Step {
 #[derive(Args, Clone, Copy, Debug)]
 pub(crate) struct Wait {
     /// How long to wait until new replicas are in sync
-    #[arg(long = "wait", value_name = "SECONDS", default_value = "600", value_parser = clap::value_parser!(u64).range(0..=86_400))]
+    #[arg(long = "wait", value_name = "SECONDS", default_value = "10m", value_parser = duration(Unit::Seconds, 0..=86_400))]
     pub(crate) seconds: u64,
 }
 

@@ -1,6 +1,8 @@
 //! Arguments of the subcommands that form a cluster and change its shards, nodes and slots.
 
+use super::amounts::duration;
 use super::options::{Ask, Request, Step, Steps, Wait, WithKeys};
+use capstan_node::config::units::Unit;
 use clap::{Args, Subcommand, ValueEnum};
 use serde::Serialize;
 use std::path::PathBuf;
@@ -161,7 +163,7 @@ pub(crate) struct Reshape {
     #[command(flatten)]
     pub(crate) steps: Steps,
     /// Stop after this long without progress
-    #[arg(long, value_name = "SECONDS", default_value = "600", value_parser = clap::value_parser!(u64).range(1..=86_400))]
+    #[arg(long, value_name = "SECONDS", default_value = "10m", value_parser = duration(Unit::Seconds, 1..=86_400))]
     pub(crate) wait: u64,
     #[command(flatten)]
     pub(crate) ask: Ask,

@@ -52,7 +52,7 @@ pub(crate) struct CertsArgs {
     #[arg(long, value_name = "HOST,...", value_delimiter = ',')]
     pub(crate) host: Vec<Host>,
     /// Days until the server and client certificates expire; a new CA lasts ten years, or as long as they do
-    #[arg(long, default_value = "365", value_parser = clap::value_parser!(u16).range(1..=36_500))]
+    #[arg(long, default_value = "365", value_parser = super::amounts::days)]
     pub(crate) days: u16,
     /// Sign with the CA that `capstan certs` has made in this directory, instead of a new one
     #[arg(long, value_name = "DIR")]

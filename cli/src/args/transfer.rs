@@ -1,7 +1,9 @@
 //! The subcommands that work on two servers or clusters over their client ports: `import` and `compare`.
 
+use super::amounts::duration;
 use super::options::Step;
-use clap::{Args, Subcommand, ValueEnum, value_parser};
+use capstan_node::config::units::Unit;
+use clap::{Args, Subcommand, ValueEnum};
 use std::path::PathBuf;
 
 #[derive(Subcommand)]
@@ -36,7 +38,7 @@ pub(crate) struct Sides {
     #[arg(long)]
     pub(crate) json: bool,
     /// How long a server may be silent or unavailable
-    #[arg(long, value_name = "SECONDS", default_value = "60", value_parser = value_parser!(u64).range(1..=86_400))]
+    #[arg(long, value_name = "SECONDS", default_value = "1m", value_parser = duration(Unit::Seconds, 1..=86_400))]
     pub(crate) timeout: u64,
     /// ACL user at the source
     #[arg(long, value_name = "NAME")]
@@ -76,10 +78,10 @@ pub(crate) struct ImportArgs {
     #[arg(long)]
     pub(crate) cutover: bool,
     /// Let writers go on, and try again, if a cutover takes longer than this
-    #[arg(long, value_name = "MS", default_value = "200", requires = "cutover", value_parser = value_parser!(u64).range(1..=600_000))]
+    #[arg(long, value_name = "MS", default_value = "200ms", requires = "cutover", value_parser = duration(Unit::Milliseconds, 1..=600_000))]
     pub(crate) max_pause: u64,
     /// How long the source's writers stay paused after a cutover; CLIENT UNPAUSE ends that
-    #[arg(long, value_name = "SECONDS", default_value = "86400", requires = "cutover", value_parser = value_parser!(u64).range(1..=31_536_000))]
+    #[arg(long, value_name = "SECONDS", default_value = "1d", requires = "cutover", value_parser = duration(Unit::Seconds, 1..=31_536_000))]
     pub(crate) hold: u64,
     /// What to do with a key that the target already has
     #[arg(long, value_enum, value_name = "RULE", default_value = "stop")]
@@ -131,10 +133,10 @@ pub(crate) enum Method {
 #[derive(Args)]
 pub(crate) struct CompareArgs {
     /// Expiry times of keys and hash fields may be this far apart
-    #[arg(long, value_name = "MS", default_value = "1000")]
+    #[arg(long, value_name = "MS", default_value = "1s", value_parser = duration(Unit::Milliseconds, 0..=u64::MAX))]
     pub(crate) ttl_tolerance: u64,
     /// How long a key that differs is given to become equal
-    #[arg(long, value_name = "MS", default_value = "2000", value_parser = value_parser!(u64).range(0..=3_600_000))]
+    #[arg(long, value_name = "MS", default_value = "2s", value_parser = duration(Unit::Milliseconds, 0..=3_600_000))]
     pub(crate) recheck: u64,
     /// How many differences to list; all are counted
     #[arg(long, value_name = "N", default_value = "100")]

@@ -4,6 +4,7 @@
 //! folders of the servers. Ctrl-C and SIGTERM stop the data nodes first, then the meta servers; a second one kills.
 //! [`layout`] says what there is, [`form`] which request comes next, [`keeper`] keeps the processes.
 
+mod failovers;
 mod form;
 mod layout;
 mod metrics;
@@ -36,10 +37,14 @@ const REFUSALS_MAX: u32 = 20;
 
 /// Runs the cluster until it is told to stop.
 pub(crate) fn run(args: DevArgs) -> Ended {
-    match Cluster::prepare(&args) {
-        Ok(cluster) => cluster.keeper.run(HOST, cluster.servers(), cluster.form()),
-        Err(ended) => ended,
-    }
+    let start = || {
+        let cluster = Cluster::prepare(&args)?;
+        let client = cluster.client()?;
+        // The block starts when the cluster is ready, so the promotions of the start are not reported.
+        let report = async { failovers::report(client, cluster.keeper.env.clock.wall().0).await };
+        Ok(cluster.keeper.run(HOST, cluster.servers(), cluster.form(), report))
+    };
+    start().unwrap_or_else(|ended: Ended| ended)
 }
 
 struct Cluster {
@@ -111,19 +116,21 @@ impl Cluster {
         metas.chain(nodes).map(|server| self.metrics.assign(server)).collect()
     }
 
+    fn client(&self) -> Result<Client, Ended> {
+        let secret = secret::read(Some(&self.keeper.dir.join("secret")))?;
+        Ok(Client::new(self.keeper.env.clone(), secret, self.layout.meta_addresses(), ASK_LIMIT))
+    }
+
     /// Brings the cluster to where its layout wants it, and says so.
     async fn form(&self) -> Result<(), String> {
         let begin = self.keeper.env.clock.boot();
-        let secret =
-            secret::read(Some(&self.keeper.dir.join("secret"))).map_err(|ended| ended.why().to_owned())?;
-        let mut client =
-            Client::new(self.keeper.env.clone(), secret, self.layout.meta_addresses(), ASK_LIMIT);
+        let mut client = self.client().map_err(|ended| ended.why().to_owned())?;
         output::line(format!(
-            "{} shards with {} replicas each on ports {}, {} meta servers on {}, directory {}",
-            self.layout.shards.len(),
-            self.layout.replicas,
+            "{} with {} each on ports {}, {} on {}, directory {}",
+            output::counted(self.layout.shards.len() as u64, "shard"),
+            output::counted(self.layout.replicas.into(), "replica"),
             ports(self.layout.node_ports()),
-            self.layout.meta,
+            output::counted(self.layout.meta.into(), "meta server"),
             ports(self.layout.meta_servers().map(|(_, port)| port)),
             self.keeper.dir.display(),
         ));

@@ -16,6 +16,7 @@ use crate::output::{self, Ended};
 use crate::supervisor::{Signals, Told};
 use capstan_proto::env::{Env, FolderLock};
 use children::{Family, Phase};
+use std::convert::Infallible;
 use std::io;
 use std::net::IpAddr;
 use std::path::{Path, PathBuf};
@@ -90,19 +91,23 @@ impl Keeper {
         Server { kind, name, port, metrics_port: None, args, variables: Vec::new(), log, has_data }
     }
 
-    /// Runs the servers, which listen on `host`, until it is told to stop; or until `form` fails.
+    /// Runs the servers, which listen on `host`, until it is told to stop; or until `form` fails. `report` runs from the end of
+    /// `form` until the servers begin to stop.
     pub(crate) fn run(
         &self,
         host: IpAddr,
         servers: Vec<Server>,
         form: impl Future<Output = Result<(), String>>,
+        report: impl Future<Output = Infallible>,
     ) -> Ended {
         // One thread: the kernel ties "dies with its parent" to the thread that started the child.
         let runtime = match tokio::runtime::Builder::new_current_thread().enable_all().build() {
             Ok(runtime) => runtime,
             Err(why) => return Ended::refused(format!("the runtime cannot be started: {why}")),
         };
-        LocalSet::new().block_on(&runtime, self.keep(host, servers, form)).unwrap_or_else(|ended| ended)
+        LocalSet::new()
+            .block_on(&runtime, self.keep(host, servers, form, report))
+            .unwrap_or_else(|ended| ended)
     }
 
     async fn keep(
@@ -110,6 +115,7 @@ impl Keeper {
         host: IpAddr,
         servers: Vec<Server>,
         form: impl Future<Output = Result<(), String>>,
+        report: impl Future<Output = Infallible>,
     ) -> Result<Ended, Ended> {
         let mut signals = Signals::new()
             .map_err(|why| Ended::refused(format!("signal handlers cannot be installed: {why}")))?;
@@ -126,6 +132,7 @@ impl Keeper {
             set.spawn_local(children::keep(server, process, Rc::clone(&family), watching.clone()));
         }
         let (mut form, mut forming) = (std::pin::pin!(form), true);
+        let mut report = std::pin::pin!(report);
         notify::status("waiting for the cluster");
         let failed = |why| (Ended::refused(why), Told::HandOver);
         let (ended, told) = loop {
@@ -142,6 +149,7 @@ impl Keeper {
                 },
                 Some(result) = nodes.join_next() => if let Some(why) = gave_up(result) { break failed(why) },
                 Some(result) = metas.join_next() => if let Some(why) = gave_up(result) { break failed(why) },
+                never = &mut report, if !forming => match never {},
                 () = family.loading.notified(), if forming => notify::loading(),
                 // The children go on, and the program that follows inherits them (decision 0020).
                 () = family.renewed.notified(), if self.extent == Extent::Machine => return Ok(Ended::Anew),

@@ -40,7 +40,9 @@ const NO_SHARD: &str = "this machine's nodes are in no shard; `capstan add-node 
 /// Runs this machine's servers until it is told to stop.
 pub(crate) fn run(args: MachineArgs, settings: Settings) -> Ended {
     match Machine::prepare(args, settings) {
-        Ok(machine) => machine.keeper.run(machine.listen, machine.servers(), machine.come_up()),
+        Ok(machine) => {
+            machine.keeper.run(machine.listen, machine.servers(), machine.come_up(), std::future::pending())
+        }
         Err(ended) => ended,
     }
 }

@@ -19,7 +19,7 @@ impl Home {
     /// A node that has loaded its data, and a client of it.
     fn start(&self, workers: usize, flags: &[(&str, &str)]) -> (Node, Client) {
         let env = Env { disk: Arc::new(AilingDisk::told_by("ails".into())), ..Env::real() };
-        let own = [("dir", self.0.path().to_str().expect("text")), ("disk-timeout", "60000")];
+        let own = [("dir", self.0.path().to_str().expect("text")), ("disk-timeout", "60000"), ("save", "")];
         let node = Node::within(env, workers, settings(&[&own, flags].concat()));
         let mut client = node.client();
         wait_until("it has loaded", || client.info_field("loading") == "0");

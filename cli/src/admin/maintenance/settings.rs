@@ -6,6 +6,7 @@ use crate::admin::names;
 use crate::admin::view::View;
 use crate::args::maintenance::{SettingsArgs, SettingsCommand};
 use crate::output::{self, Ended};
+use capstan_node::config::units::with_unit;
 use capstan_proto::in_sync::WriteSafety;
 use capstan_proto::rpc::v1;
 use capstan_proto::settings::{CLUSTER_SETTINGS, ClusterSetting, WRITE_SAFETY, is_mark, suggestion};
@@ -31,10 +32,7 @@ pub(super) async fn run(args: SettingsArgs) -> Result<Ended, Ended> {
             if args.ask.json {
                 output::json(&rows);
             } else {
-                output::table(
-                    &["SETTING", "VALUE", "DEFAULT", "UNIT", "DESCRIPTION"],
-                    rows.into_iter().map(cells),
-                );
+                output::table(&["SETTING", "VALUE", "DEFAULT", "DESCRIPTION"], rows.into_iter().map(cells));
             }
             Ok(Ended::Well)
         }
@@ -42,7 +40,10 @@ pub(super) async fn run(args: SettingsArgs) -> Result<Ended, Ended> {
             let row = row(&View::now(&mut client).await?, &name, shard.as_deref()).map_err(Ended::refused)?;
             if args.ask.json {
                 output::json(&row);
+            } else if output::on_a_terminal() {
+                output::line(with_unit(&row.name, &row.value));
             } else {
+                // Scripts compute with this value.
                 output::line(&row.value);
             }
             Ok(Ended::Well)
@@ -59,10 +60,15 @@ pub(super) async fn run(args: SettingsArgs) -> Result<Ended, Ended> {
         Some(SettingsCommand::Set { name, value, .. }) if args.step.dry_run || is_mark(&name) => {
             let (name, value, note) = checked(&name, &value).map_err(Ended::refused)?;
             let note = note.map(|note| format!("; {note}")).unwrap_or_default();
-            Ok(change::would(&format!("{name} = {value}{note}"), args.ask.json))
+            Ok(change::would(
+                &format!("{name} = {}{note}", if args.ask.json { value } else { with_unit(name, &value) }),
+                args.ask.json,
+            ))
         }
         Some(SettingsCommand::Set { name, value, request_id, shard: None }) => {
-            let verb = v1::verb::Verb::SetSetting(v1::Setting { name: name.clone(), value: value.clone() });
+            let plain = without_unit(&name, &value).map_err(Ended::refused)?;
+            let value = if args.ask.json { plain.clone() } else { with_unit(&name, &plain) };
+            let verb = v1::verb::Verb::SetSetting(v1::Setting { name: name.clone(), value: plain });
             let note = no_effect(&name).map(|note| format!("; {note}")).unwrap_or_default();
             let said = format!("{name} = {value}{note}");
             change::propose(&mut client, Change { verb, request_id, said, json: args.ask.json }).await
@@ -102,11 +108,19 @@ pub(crate) fn checked(name: &str, value: &str) -> Result<(&'static str, String, 
     let unknown =
         || format!("the cluster has no setting '{name}'{}: `capstan settings` shows them", suggestion(name));
     let row = ClusterSetting::find(name).filter(|_| !is_mark(name)).ok_or_else(unknown)?;
-    let kept = row.check(value).map_err(|want| format!("{name} cannot be '{value}': {want}"))?;
+    let kept = row
+        .check(&without_unit(name, value)?)
+        .map_err(|want| format!("{name} cannot be '{value}': {want}"))?;
     let note = kept
         .clamped
         .then(|| format!("{value} is below the minimum of {name}: it is raised to {}", kept.value));
     Ok((row.name, kept.value, note.or_else(|| no_effect(name))))
+}
+
+/// Converts a value with a unit to the plain number, which meta servers of every release accept.
+fn without_unit(name: &str, value: &str) -> Result<String, String> {
+    let Some(row) = capstan_node::config::rows::find(name) else { return Ok(value.to_owned()) };
+    row.without_unit(value.trim()).map_err(|error| format!("{name} cannot be '{value}': it {error}"))
 }
 
 fn no_effect(name: &str) -> Option<String> {
@@ -145,8 +159,8 @@ fn rows(view: &View) -> Vec<SettingEntry> {
 }
 
 fn cells(row: SettingEntry) -> Vec<String> {
-    let unit = if row.unit.is_empty() { "-" } else { row.unit };
-    vec![row.name, row.value, row.default, unit.to_owned(), row.about]
+    let (value, default) = (with_unit(&row.name, &row.value), with_unit(&row.name, &row.default));
+    vec![row.name, value, default, row.about]
 }
 
 #[cfg(test)]

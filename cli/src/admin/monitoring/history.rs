@@ -4,8 +4,8 @@
 
 use super::loss::LossEntry;
 use crate::admin::client::{AskError, Client, connect};
-use crate::admin::names;
 use crate::admin::view::View;
+use crate::admin::{names, sentences};
 use crate::args::monitoring::HistoryArgs;
 use crate::output::{self, Ended};
 use capstan_proto::access::Kind;
@@ -68,6 +68,7 @@ pub(super) async fn run(args: HistoryArgs) -> Result<Ended, Ended> {
         return Ok(Ended::Well);
     }
     output::table(&HEADER, events.iter().map(|event| cells(&view, event, args.evidence)));
+    output::legend("INDEX is the position in the meta group's log. Not every entry there is an event.");
     Ok(Ended::Well)
 }
 
@@ -142,23 +143,22 @@ fn author(who: &str) -> (&'static str, &str) {
 }
 
 fn cells(view: &View, event: &v1::HistoryEvent, evidence: bool) -> Vec<String> {
-    let text = |stored: &str| output::printable(&names::in_words(view, stored));
-    let mut what = text(&event.what);
-    if !event.why.is_empty() {
-        what.push_str(&format!(" ({})", text(&event.why)));
-    }
-    if let Some(loss) = LossEntry::of(event).filter(|_| evidence) {
-        what.push_str(&format!("\n- {}", loss.summary));
-    }
-    if evidence && !event.evidence.is_empty() {
-        what.push_str(&format!("\n- {}", text(&event.evidence)));
+    let mut what = sentences::event(view, event);
+    if evidence {
+        for fact in sentences::loss(event).into_iter().chain(sentences::evidence(view, event)) {
+            what.push_str(&format!("\n- {fact}"));
+        }
     }
     let index = event.version.unwrap_or_default().index.to_string();
-    let who = match author(&event.who) {
-        (SECRET, name) if name != SECRET => format!("{SECRET}:{}", text(name)),
-        _ => who(view, event),
-    };
-    vec![index, output::time(event.time_ms), who, what]
+    vec![index, output::time(event.time_ms), who_in_text(view, event), what]
+}
+
+/// Returns the author for people. A holder of the secret is stored with a prefix if its name resembles another kind of author.
+pub(super) fn who_in_text(view: &View, event: &v1::HistoryEvent) -> String {
+    match event.who.strip_prefix("secret:") {
+        Some(name) => format!("\"{}\" (self-declared)", names::in_words(view, name)),
+        None => who(view, event),
+    }
 }
 
 /// Who decided it: a process that spoke of itself, or of its own worker, needs no name beside what is said of it.
@@ -190,7 +190,7 @@ mod tests {
         let said = cells(&well(), &event, false);
         assert_eq!(
             said[2..],
-            ["its supervisor", "node 127.0.0.1:7001 died in incarnation 3 (shard 1 moved)"]
+            ["its supervisor", "node 127.0.0.1:7001 died in incarnation 3, because shard 1 moved"]
         );
         let said = cells(&well(), &event, true);
         assert!(said[3].ends_with("\n- its supervisor saw the process end"), "{said:?}");

@@ -106,6 +106,12 @@ fn state(row: &NodeEntry) -> String {
     }
 }
 
+/// Formats a node's memory. The node counts it in steps, so a few small keys are reported as 0 bytes.
+fn memory(bytes: u64) -> String {
+    const SMALL_BYTES: u64 = 1 << 20;
+    if bytes < SMALL_BYTES { format!("<{}", output::bytes(SMALL_BYTES)) } else { output::bytes(bytes) }
+}
+
 fn cells(row: NodeEntry) -> Vec<String> {
     let state = state(&row);
     vec![
@@ -115,7 +121,7 @@ fn cells(row: NodeEntry) -> Vec<String> {
         row.shard.map_or_else(|| "-".to_owned(), |number| number.to_string()),
         row.heartbeat_age_ms.map_or_else(|| "never".to_owned(), output::duration),
         row.keys.to_string(),
-        output::bytes(row.memory_bytes),
+        memory(row.memory_bytes),
         row.clients.to_string(),
         state,
     ]

@@ -39,6 +39,10 @@ pub(super) async fn run(ask: Ask) -> Result<Ended, Ended> {
     }
     let header = ["SHARD", "PRIMARY", "SERVING", "REPLICAS", "EPOCH", "CONFIG-EPOCH", "SLOT-COUNT", "SLOTS"];
     output::table(&header, rows.into_iter().map(cells));
+    output::legend(
+        "EPOCH rises with each failover of the shard.\n\
+         CONFIG-EPOCH is the number that Redis' tools show; it also rises when the shard gains slots.",
+    );
     Ok(Ended::Well)
 }
 

@@ -173,9 +173,8 @@ impl StatusReport {
         };
         let (answer, members, term) = (meta.reachable, meta.members, meta.term);
         let mut rows = vec![
-            ("cluster", format!("{group} via {}", self.via)),
+            ("cluster", format!("{group} via {}, cluster state {}", self.via, self.version)),
             ("state", format!("{}{why}", self.state)),
-            ("version", format!("{} (of the cluster state)", self.version)),
             ("meta", format!("{answer} of {members} servers reachable, {leader}, term {term}")),
             ("nodes", nodes.line()),
             ("shards", self.shards.to_string()),

@@ -3,13 +3,15 @@
 //!
 //! The history tells in sentences. [`Decision`] holds the beginnings of those that it looks for, and nobody else reads them.
 
-use super::history::who;
+use super::history::{who, who_in_text};
 use super::loss::LossEntry;
 use crate::admin::client::connect;
 use crate::admin::view::{self, Role, View};
-use crate::admin::{health, in_sync, names};
+use crate::admin::{health, in_sync, names, sentences};
 use crate::args::monitoring::WhyArgs;
 use crate::output::{self, Ended};
+use crate::time;
+use capstan_proto::env::{Clock, RealClock};
 use capstan_proto::ids::{NodeId, ShardId};
 use capstan_proto::rpc::v1;
 use capstan_proto::slot::Slot;
@@ -112,6 +114,9 @@ struct Because {
     /// The same for programs.
     #[serde(skip_serializing_if = "Option::is_none")]
     loss: Option<LossEntry>,
+    /// The stored event, from which the text output is made.
+    #[serde(skip)]
+    event: v1::HistoryEvent,
 }
 
 #[derive(Serialize)]
@@ -150,14 +155,27 @@ pub(super) async fn run(args: WhyArgs) -> Result<Ended, Ended> {
     if args.ask.json {
         output::json(&answer);
     } else {
-        print(&answer);
+        print(&view, &answer, &args);
+        if let (Subject::Node(_), Some(slot)) = (subject, args.name.as_deref().and_then(slot_number)) {
+            output::line(format!(
+                "\n{slot} was taken as a port; for the slot, run `capstan why --slot {slot}`"
+            ));
+        }
     }
     Ok(Ended::Well)
 }
 
-/// A name that fits nothing else is a slot's number.
+fn slot_number(name: &str) -> Option<Slot> {
+    name.parse().ok().and_then(Slot::new)
+}
+
+/// Resolves a name. A number is a shard, else a node's port, else a slot.
 fn meant(view: &View, name: &str) -> Result<Subject, String> {
-    let slot = name.parse().ok().and_then(Slot::new);
+    let slot = slot_number(name);
+    let is_port = |port| view.topology.nodes.values().any(|node| node.addresses.has_port(port));
+    if name.parse().is_ok_and(|port| port != 0 && is_port(port)) && names::shard(view, name).is_err() {
+        return names::node(view, &format!(":{name}")).map(Subject::Node);
+    }
     match (names::shard(view, name), names::node(view, name), slot) {
         (Ok(shard), Err(_), _) => Ok(Subject::Shard(shard)),
         (Err(_), Ok(_), Some(slot)) => {
@@ -169,6 +187,9 @@ fn meant(view: &View, name: &str) -> Result<Subject, String> {
         (Err(_), Err(_), None) if name.parse::<u64>().is_ok() => {
             Err(format!("{name} is not a shard number, and slots range from 0 to 16383"))
         }
+        (Err(_), Err(why), None) if why.starts_with("no node ") => Err(format!(
+            "no shard or node '{name}' in the cluster; if it is a key, run `capstan why --key {name}`"
+        )),
         (Err(_), Err(why), None) => Err(why),
     }
 }
@@ -283,28 +304,29 @@ fn answer(view: &View, now: String, decisions: &[Decision], events: &[v1::Histor
             evidence: names::in_words(view, &event.evidence),
             writes: loss.as_ref().map(|loss| loss.summary.clone()),
             loss,
+            event: event.clone(),
         }
     });
     Explanation { now, because: because.collect(), forgotten }
 }
 
-fn print(answer: &Explanation) {
+fn print(view: &View, answer: &Explanation, args: &WhyArgs) {
     output::line(&answer.now);
-    for Because { version, time, who, what, why, evidence, writes, .. } in &answer.because {
+    for Because { event, .. } in &answer.because {
+        let age = output::duration(RealClock.wall().0.saturating_sub(event.time_ms));
+        let evidence = if args.evidence { sentences::evidence(view, event) } else { Vec::new() };
         let rows = [
-            ("since", format!("{time}, version {version}")),
-            ("what", what.clone()),
-            ("who", who.clone()),
-            ("why", why.clone()),
-            ("writes", writes.clone().unwrap_or_default()),
-            ("evidence", evidence.clone()),
+            ("since", format!("{} ({age} ago)", time::date_and_time(event.time_ms))),
+            ("what", sentences::readable(view, &event.what)),
+            ("who", output::printable(&who_in_text(view, event))),
+            ("why", sentences::readable(view, &event.why)),
+            ("writes", sentences::loss(event).unwrap_or_default()),
+            ("evidence", evidence.join("\n")),
         ];
         output::line("");
-        let told = rows
-            .into_iter()
-            .filter(|(_, text)| !text.is_empty())
-            .map(|(name, text)| (name, output::printable(&text)));
-        output::lay_out_here(told).iter().for_each(output::line);
+        output::lay_out_here(rows.into_iter().filter(|(_, text)| !text.is_empty()))
+            .iter()
+            .for_each(output::line);
     }
     if answer.forgotten > 0 {
         output::line("");
@@ -374,6 +396,13 @@ mod tests {
                 "{now}"
             );
         }
+    }
+
+    #[test]
+    fn a_number_is_a_shard_then_a_port_then_a_slot() {
+        let slot = Subject::Slot(Slot::new(7003).expect("a slot"));
+        let subjects = ["1", "7001", "7003"].map(|name| meant(&well(), name));
+        assert_eq!(subjects, [Subject::Shard(SHARD), Subject::Node(PRIMARY), slot].map(Ok));
     }
 
     #[test]

@@ -95,6 +95,9 @@ impl Config {
         for warning in super::origin::warnings(self) {
             tracing::warn!("{warning}");
         }
+        if let Some(warning) = self.persistence_warning() {
+            tracing::warn!("{warning}");
+        }
         for (name, why) in self.unused() {
             tracing::warn!("{name} has no effect: {why}");
         }

@@ -1,12 +1,55 @@
 //! The settings of dumps. `save` has pairs of seconds and changes. A dump is due when both of one pair are reached.
 
+use super::units::Unit;
+use super::{Config, Key, Value};
 use std::time::Duration;
 
+/// Redis' default of `save`.
+pub(super) const REDIS_SAVE: &str = "3600 1 300 100 60 10000";
+
 fn pairs(text: &str) -> Option<Vec<[u64; 2]>> {
-    let numbers: Vec<u64> =
-        text.split_ascii_whitespace().map(|word| word.parse().ok()).collect::<Option<_>>()?;
-    let (pairs, odd) = numbers.as_chunks();
-    (odd.is_empty() && pairs.iter().all(|[seconds, _]| *seconds > 0)).then(|| pairs.to_vec())
+    let words = Vec::from_iter(text.split_ascii_whitespace());
+    let (pairs, []) = words.as_chunks::<2>() else { return None };
+    let pair = |[time, changes]: &[&str; 2]| {
+        Some([Unit::Seconds.parse(time).ok().filter(|seconds| *seconds > 0)?, changes.parse().ok()?])
+    };
+    pairs.iter().map(pair).collect()
+}
+
+impl Config {
+    /// Gives `save` Redis' default on a standalone node that has a data directory and no WAL, unless an operator has set it.
+    /// Runs at the start and after each CONFIG SET, which may have turned the WAL off.
+    pub(super) fn apply_default_save(&self) {
+        let mut book = self.book.lock();
+        // CONFIG REWRITE empties `unsaved`, so the fact is recorded separately.
+        let is_set = book.configured.contains_key(&Key::Save) || book.unsaved.contains(&Key::Save);
+        book.origin.save_is_explicit |= is_set;
+        let has_directory = !self.text(Key::Dir).is_empty();
+        if !book.origin.save_is_explicit && !self.in_cluster() && has_directory && self.keeps_nothing() {
+            self.store(Key::Save, Value::Text(REDIS_SAVE.to_owned()));
+        }
+    }
+
+    /// Returns whether both the WAL and automatic dumps are off.
+    pub(super) fn keeps_nothing(&self) -> bool {
+        self.number(Key::Appendonly) == 0 && self.text(Key::Save).is_empty()
+    }
+
+    /// Returns the warning for a node that does not write its keys to disk by itself.
+    pub(super) fn persistence_warning(&self) -> Option<&'static str> {
+        if self.text(Key::Dir).is_empty() {
+            Some(
+                "this node has no data directory, so its keys are lost when it stops: start it with --dir to keep them",
+            )
+        } else if self.keeps_nothing() {
+            Some(
+                "appendonly is no and save is empty, so this node loses its keys when it stops, except for those that \
+                 SAVE has written: set appendonly yes to keep them",
+            )
+        } else {
+            None
+        }
+    }
 }
 
 /// Reads the setting.
@@ -43,4 +86,56 @@ fn a_dump_is_due_when_both_numbers_of_one_pair_are_reached() {
     let due = |(seconds, changes)| are_reached("60 1 5 100", Duration::from_secs(seconds), changes);
     assert_eq!([(60, 1), (5, 100), (59, 99), (600, 0)].map(due), [true, true, false, false]);
     assert!(!are_reached("", Duration::MAX, u64::MAX));
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn loaded(file: &str) -> Config {
+        crate::config::load::load(Some(file), |_| None, []).expect("valid")
+    }
+
+    fn set(config: &Config, name: &str, value: &str) {
+        config.apply(config.plan(&[(name.as_bytes(), value.as_bytes())]).expect("allowed"));
+    }
+
+    #[test]
+    fn only_a_standalone_node_with_a_directory_and_no_wal_saves_by_default() {
+        for (file, save, warns) in [
+            ("dir = 'd'", REDIS_SAVE, false),
+            ("dir = 'd'\nsave = '5 5'", "5 5", false),
+            ("dir = 'd'\nsave = ''", "", true),
+            ("dir = 'd'\nappendonly = true", "", false),
+            ("dir = 'd'\nmeta = 'a:1'", "", false),
+            ("dir = 'd'\nmeta = 'a:1'\nappendonly = false", "", true),
+            ("", "", true),
+            ("save = '5 5'", "5 5", true),
+        ] {
+            let config = loaded(file);
+            assert_eq!(
+                (&*config.shown(Key::Save), config.persistence_warning().is_some()),
+                (save, warns),
+                "{file}"
+            );
+            assert!(config.unsaved().is_empty(), "CONFIG REWRITE does not write a default");
+        }
+    }
+
+    #[test]
+    fn turning_the_wal_off_brings_the_default_unless_save_was_set() {
+        let config = loaded("dir = 'd'\nappendonly = true");
+        set(&config, "appendonly", "no");
+        assert_eq!(config.shown(Key::Save), REDIS_SAVE);
+        set(&config, "appendonly", "yes");
+        assert_eq!(
+            config.shown(Key::Save),
+            REDIS_SAVE,
+            "without CONFIG REWRITE the next start reads the dump"
+        );
+        set(&config, "save", "");
+        config.saved(&config.unsaved());
+        set(&config, "appendonly", "no");
+        assert_eq!(config.shown(Key::Save), "");
+    }
 }

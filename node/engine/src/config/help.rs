@@ -13,6 +13,7 @@ impl Row {
             "us" => "MICROSECONDS",
             "ms" => "MILLISECONDS",
             "s" => "SECONDS",
+            "min" => "MINUTES",
             "bytes" => "BYTES",
             "percent" => "PERCENT",
             _ => "NUMBER",
@@ -56,7 +57,7 @@ impl Row {
                 format!("{}; less is raised to {floor}", range(floor, max, self.unit))
             }
             Kind::PowerOfTwo { max } => format!("a power of two up to {max}"),
-            Kind::Memory { min, max } => format!("{}, also with kb, mb, gb", range(min, max, "bytes")),
+            Kind::Memory { min, max } => range(min, max, "bytes"),
             Kind::Text | Kind::Secret | Kind::Checked(_) | Kind::OutputLimits => "text".to_owned(),
         }
     }
@@ -71,7 +72,7 @@ impl Row {
         if self.key == Key::Appendonly {
             help.push_str(" [default if standalone: no]");
         } else if !self.default.is_empty() {
-            help.push_str(&format!(" [default: {}]", self.default));
+            help.push_str(&format!(" [default: {}]", super::units::with_unit(self.name, self.default)));
         }
         help
     }

@@ -98,6 +98,7 @@ pub fn load_from(
     if config.in_cluster() && !config.text(Key::Dir).is_empty() {
         config.preset(Key::Appendonly, "yes");
     }
+    config.apply_default_save();
     origin::check(&config)?;
     check(&config)?;
     Ok(config)
@@ -120,7 +121,7 @@ fn set(config: &Config, (source, place): (Source, String), name: &str, text: &st
     let value = config.read_after(row, earlier.as_ref().map(|it| it.value.as_str()), text);
     let value = value.map_err(|why| LoadError::Value { place: place.clone(), why })?;
     let shown = row.kind.show(&value);
-    let raised_from = (matches!(row.kind, Kind::Floored { .. }) && shown != text).then(|| text.to_owned());
+    let raised_from = row.was_raised(text, &value).then(|| text.to_owned());
     config.book.lock().configured.insert(row.key, Configured { source, place, value: shown, raised_from });
     config.store(row.key, value);
     Ok(())

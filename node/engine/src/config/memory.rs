@@ -1,6 +1,7 @@
 //! Amounts of memory as people write them: `512mb`, `1g`, `1048576`. Units are Redis': `k` is 1000, `kb` is 1024.
 //! Also the values of `maxmemory-policy` and `maxmemory-clients`.
 
+use super::units::Unit;
 use super::{Config, Key};
 use crate::store::eviction::{Order, Policy, Scope};
 
@@ -57,25 +58,10 @@ pub fn clients_limit(config: &Config) -> Option<usize> {
     usize::try_from(bytes.max(CLIENTS_LIMIT_MIN)).ok().filter(|_| bytes > 0)
 }
 
-/// The units, with what they stand for.
-const UNITS: [(&str, u64); 8] = [
-    ("", 1),
-    ("b", 1),
-    ("k", 1000),
-    ("kb", 1 << 10),
-    ("m", 1_000_000),
-    ("mb", 1 << 20),
-    ("g", 1_000_000_000),
-    ("gb", 1 << 30),
-];
-
 /// Bytes, or nothing if the text is no amount of memory or more than 2^63 - 1 bytes.
 #[must_use]
 pub(crate) fn read(text: &str) -> Option<i64> {
-    let digits = text.bytes().take_while(u8::is_ascii_digit).count();
-    let (number, unit) = text.split_at(digits);
-    let factor = UNITS.iter().find(|(name, _)| unit.eq_ignore_ascii_case(name))?.1;
-    i64::try_from(number.parse::<u64>().ok()?.checked_mul(factor)?).ok()
+    Unit::Bytes.parse(text).ok().filter(|_| !text.starts_with('+'))?.try_into().ok()
 }
 
 /// Bytes as INFO's `_human` fields show them (`1.50M`).
@@ -128,7 +114,8 @@ mod tests {
             ("-1", None),
             ("gb", None),
             ("1 gb", None),
-            ("1tb", None),
+            ("1tb", Some(1 << 40)),
+            ("+1", None),
             ("", None),
         ] {
             assert_eq!(read(text), want, "{text:?}");

@@ -24,6 +24,7 @@ pub mod redis_conf;
 pub mod rows;
 mod tls;
 mod toml;
+pub mod units;
 
 pub use kind::{Kind, Value};
 pub use output_limits::{Limit, OutputLimits, Verdict};
@@ -244,7 +245,7 @@ impl Config {
             if row.key == Key::Maxclients {
                 descriptors::check(&value, capstan_proto::env::RealNet::descriptors()).map_err(refused)?;
             }
-            let raised = matches!(row.kind, Kind::Floored { .. }) && row.kind.show(&value) != text;
+            let raised = row.was_raised(text, &value);
             changes.push(Change { key: row.key, value, raised_from: raised.then(|| text.into()) });
         }
         let clustered = changes.iter().filter(|change| change.key.row().scope == Scope::Cluster).count();
@@ -268,7 +269,7 @@ impl Config {
             | Kind::Choice { .. }
             | Kind::Text
             | Kind::Secret
-            | Kind::Checked(_) => row.kind.read(text),
+            | Kind::Checked(_) => row.read(text),
             Kind::Fixed(_) => row.kind.read(row.default),
         }
     }
@@ -327,6 +328,7 @@ impl Config {
             self.log(row);
         }
         drop(book);
+        self.apply_default_save();
         self.changes.send_modify(|count| *count += 1);
     }
 

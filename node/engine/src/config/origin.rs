@@ -1,13 +1,11 @@
 //! What follows from a configuration that was written for another server: its defaults, its mode, and what is left out.
 
+use super::dumps::REDIS_SAVE;
 use super::file::{Contents, Format, Place};
 use super::load::{LoadError, Source};
 use super::{Config, Key, ROWS, Value, lists};
 use std::collections::BTreeMap;
 use std::path::{Path, PathBuf};
-
-/// When Redis writes a dump if its file has no `save` line. Such a file relies on that to keep its data.
-const REDIS_SAVE: &str = "3600 1 300 100 60 10000";
 
 /// When Ferrite writes a checkpoint by default. Without its AOF, a file relies on that to keep its data.
 const FERRITE_SAVE: &str = "300 1";
@@ -25,6 +23,8 @@ pub(super) struct Origin {
     pub(super) included_list: Option<Place>,
     /// The `shutdown-on-*` directives that ask for a dump, and where they stand.
     pub(super) dumps_at_exit: BTreeMap<&'static str, String>,
+    /// The configuration or a CONFIG SET has given `save` a value, so no default applies.
+    pub(super) save_is_explicit: bool,
 }
 
 impl Origin {
@@ -37,6 +37,7 @@ impl Origin {
             ignored: file.ignored.iter().cloned().collect(),
             included_list: included.map(|entry| entry.place.clone()),
             dumps_at_exit: BTreeMap::new(),
+            save_is_explicit: false,
         }
     }
 }
@@ -86,9 +87,8 @@ pub(super) fn check(config: &Config) -> Result<(), LoadError> {
         "it asks for a standalone node, but --meta, CAPSTAN_META or the file names a meta group: remove one";
     let has_socket = config.book.lock().origin.ignored.get("unixsocket").is_some_and(|why| !why.is_empty());
     let has_tls = super::rows::find("tls-port").is_some_and(|row| config.number(row.key) != 0);
-    let keeps_nothing = config.number(Key::Appendonly) == 0 && config.text(Key::Save).is_empty();
     let dump_at_exit = config.book.lock().origin.dumps_at_exit.values().next().cloned();
-    if let Some(place) = dump_at_exit.filter(|_| keeps_nothing) {
+    if let Some(place) = dump_at_exit.filter(|_| config.keeps_nothing()) {
         let why = "it is not supported, and the data would be lost at shutdown: add a rule such as \
             `save 86400 1`, which also writes a dump then";
         Err(LoadError::Value { place, why: why.to_owned() })

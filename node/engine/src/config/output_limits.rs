@@ -4,6 +4,7 @@
 //! connection asks [`Limit::judge`] whenever bytes are left over after a write.
 
 use super::memory;
+use super::units::Unit;
 use capstan_proto::env::Boot;
 use std::time::Duration;
 
@@ -76,7 +77,8 @@ impl OutputLimits {
                 _ => return Err("Invalid client class specified in buffer limit configuration."),
             };
             let bytes = |text| memory::read(text).map(i64::unsigned_abs);
-            let limit = bytes(four[1]).zip(bytes(four[2])).zip(four[3].parse().ok());
+            let seconds = Unit::Seconds.parse(four[3]).ok().and_then(|seconds| u32::try_from(seconds).ok());
+            let limit = bytes(four[1]).zip(bytes(four[2])).zip(seconds);
             let Some(((hard, soft), soft_seconds)) = limit.filter(|(_, s)| *s <= i32::MAX as u32) else {
                 return Err("Error in hard, soft or soft_seconds setting in buffer limit configuration.");
             };

@@ -43,7 +43,7 @@ pub struct Row {
     pub kind: Kind,
     /// Its value if nobody sets it.
     pub default: &'static str,
-    /// What a number counts, unless it is an amount of memory: `us`, `ms`, `s`, `bytes`, `percent`, or nothing.
+    /// What a number counts, unless it is an amount of memory: `us`, `ms`, `s`, `min`, `bytes`, `percent`, or nothing.
     pub unit: &'static str,
     /// Who decides it.
     pub scope: Scope,
@@ -153,7 +153,7 @@ rows! {
         MaxmemoryEvictionTenacity "maxmemory-eviction-tenacity": Kind::Int { min: 0, max: 100 }, "10", Node, Running, "How long a worker evicts at a stretch: 10 means 0.5 ms, and 37 or more the maximum of 20 ms";
         MaxmemoryClients "maxmemory-clients": Kind::Checked(bytes_or_percent), "0", Node, Running, "Size of all clients' buffers, in bytes or as a percentage of maxmemory such as 10%, above which the largest are disconnected; 0 means no limit";
         LfuLogFactor "lfu-log-factor": Kind::Int { min: 0, max: INT_MAX }, "10", Node, Running, "How slowly a key's LFU counter rises; 0 counts every access";
-        LfuDecayTime "lfu-decay-time": Kind::Int { min: 0, max: INT_MAX }, "1", Node, Running, "Minutes in which a key's LFU counter falls by one; 0 means never";
+        LfuDecayTime "lfu-decay-time": Kind::Int { min: 0, max: INT_MAX }, "1" in "min", Node, Running, "Time in which a key's LFU counter falls by one; 0 means never";
         LazyfreeLazyEviction "lazyfree-lazy-eviction": Kind::Fixed("large evicted values are always freed in the background"), "yes", Node, Running, "Large evicted values are always freed in the background";
         ClientOutputBufferLimit "client-output-buffer-limit": Kind::OutputLimits, "normal 0 0 0 slave 268435456 67108864 60 pubsub 33554432 8388608 60", Node, Running, "Pending replies at which a client is disconnected: class, hard limit, soft limit, seconds over the soft limit";
         ClientQueryBufferLimit "client-query-buffer-limit": Kind::Memory { min: MIB, max: i64::MAX }, "1073741824", Node, Running, "Size of an incomplete request at which a client is disconnected";
@@ -176,7 +176,7 @@ rows! {
         ClusterPreferredEndpointType "cluster-preferred-endpoint-type": ENDPOINTS, "ip", Node, Running, "Form of a node's address in redirects and CLUSTER SLOTS";
         ReplicaMaxLag "replica-max-lag": Kind::Int { min: 0, max: INT_MAX }, "0" in "ms", Node, Running, "Lag above which a replica redirects reads to its primary; 0 means no limit";
         ReplicaReadOnly "replica-read-only" | "slave-read-only": Kind::Fixed("replicas never take writes"), "yes", Node, Running, "Replicas never accept writes";
-        Save "save": Kind::Checked(dumps::read), "", Node, Running, "Pairs of seconds and changes after which an RDB dump is written; if set, also at shutdown. Empty means only on request";
+        Save "save": Kind::Checked(dumps::read), "", Node, Running, "Pairs of seconds and changes after which an RDB dump is written; if set, also at shutdown. Empty means only on request. On a standalone node with a data directory and no WAL the default is 3600 1 300 100 60 10000";
         Dbfilename "dbfilename": Kind::Checked(dump_name), "dump.rdb", Node, Start, "RDB dump in the data directory: SAVE writes it, and a node without a WAL loads it at startup";
         LeaveOutUnknown "leave-out-unknown": Kind::YesNo, "no", Node, Start, "Load Redis files without their unsupported keys instead of refusing them";
         Appendonly "appendonly": Kind::YesNo, "no", Node, Running, "Persist the data as a write-ahead log (WAL) and checkpoints. In a cluster the default is yes";
@@ -404,8 +404,9 @@ mod tests {
                 assert_eq!(here(&text), there(&text), "{} '{text}'", row.name);
             }
             for text in others {
-                if let Some(shown) = here(text) {
-                    assert_eq!(Some(shown), there(text), "{} '{text}' would be refused there", row.name);
+                // A node sends the plain number, never the text with its unit.
+                if let Ok(sent) = row.read(text).map(|value| row.kind.show(&value)) {
+                    assert_eq!(there(&sent), Some(sent), "{} '{text}' would be refused there", row.name);
                 }
                 if let Some(kept) = there(text) {
                     assert_eq!(here(&kept), Some(kept.clone()), "{} '{text}' as it is kept", row.name);

@@ -1,0 +1,152 @@
+//! Events of the history as sentences for people. Pure.
+//!
+//! The meta group stores ids, raw numbers and log positions, and JSON keeps them. Only the text output is rewritten here.
+
+use super::names;
+use super::view::View;
+use crate::{output, time};
+use capstan_meta::planner::loss::Loss;
+use capstan_node::config::units;
+use capstan_proto::rpc::v1;
+
+/// Returns what happened and why, as one sentence.
+pub(crate) fn event(view: &View, event: &v1::HistoryEvent) -> String {
+    let (what, why) = (readable(view, &event.what), readable(view, &event.why));
+    let starts = |prefixes: &[&str]| prefixes.iter().any(|prefix| why.starts_with(prefix));
+    let joint = if why.is_empty() {
+        ""
+    } else if starts(&["signal "]) {
+        ", killed by "
+    } else if starts(&["exit code "]) {
+        " with "
+    } else if starts(&["planned failover ", "forced failover ", "cluster configuration "]) {
+        ", as part of "
+    } else if starts(&["to "]) || why.split(' ').nth(1) == Some("by") {
+        ", "
+    } else {
+        ", because "
+    };
+    format!("{what}{joint}{why}")
+}
+
+/// Returns the evidence of an event, one fact per item. The range of writes at risk is left to [`loss`].
+pub(super) fn evidence(view: &View, event: &v1::HistoryEvent) -> Vec<String> {
+    let facts =
+        event.evidence.split("; ").filter(|fact| !fact.is_empty() && !fact.starts_with("writes at risk: "));
+    facts.map(|fact| readable(view, fact)).collect()
+}
+
+/// Returns what a promotion means for acknowledged writes, or `None` for any other event.
+pub(crate) fn loss(event: &v1::HistoryEvent) -> Option<String> {
+    Some(match Loss::of(event)? {
+        Loss::None => "no acknowledged write was lost".to_owned(),
+        Loss::All { until } => {
+            let until = time::date_and_time(until.0);
+            format!("all writes acknowledged before {until} were lost: the new primary started empty")
+        }
+        Loss::Possible { from: Some(from), until, .. } => {
+            format!("writes acknowledged {}, if any, may be lost", time::between(from.0, until.0))
+        }
+        Loss::Possible { from: None, until, .. } => {
+            format!("writes acknowledged at any time before {} may be lost", time::date_and_time(until.0))
+        }
+    })
+}
+
+/// Rewrites a stored text with names for ids, units for numbers, and log positions in words.
+pub(super) fn readable(view: &View, stored: &str) -> String {
+    let text = output::printable(&names::in_words(view, stored));
+    if let Some(sentence) = changed_setting(&text) {
+        return sentence;
+    }
+    let (mut words, mut rewritten) = (text.split(' ').peekable(), Vec::new());
+    while let Some(word) = words.next() {
+        let amount = words.peek().and_then(|unit| quantity(word, unit));
+        if amount.is_some() {
+            words.next();
+        }
+        rewritten.push(amount.or_else(|| position(word)).unwrap_or_else(|| word.to_owned()));
+    }
+    rewritten.join(" ")
+}
+
+/// Rewrites `set NAME to VALUE (it was VALUE)`.
+fn changed_setting(text: &str) -> Option<String> {
+    let (name, values) = text.strip_prefix("set ")?.split_once(" to ")?;
+    let (new, old) = values.strip_suffix(')')?.split_once(" (it was ")?;
+    Some(format!("set {name} to {} (it was {})", units::with_unit(name, new), units::with_unit(name, old)))
+}
+
+/// Splits the punctuation off the end of a word.
+fn split_punctuation(word: &str) -> (&str, &str) {
+    word.split_at(word.trim_end_matches([',', ';', ':', ')']).len())
+}
+
+/// Rewrites `22797 us`, `7000 ms` and `1048576 bytes`.
+fn quantity(number: &str, unit: &str) -> Option<String> {
+    let number: u64 = number.parse().ok()?;
+    let (unit, punctuation) = split_punctuation(unit);
+    let amount = match unit {
+        "us" if number >= 1000 => output::duration(number.saturating_add(500) / 1000),
+        "ms" => output::duration(number),
+        "bytes" => output::bytes(number),
+        _ => return None,
+    };
+    Some(amount + punctuation)
+}
+
+/// Rewrites the log position `1:33`, which would read as a time.
+fn position(word: &str) -> Option<String> {
+    let (word, punctuation) = split_punctuation(word);
+    let (epoch, batch) = word.split_once(':')?;
+    let (epoch, batch): (u64, u64) = (epoch.parse().ok()?, batch.parse().ok()?);
+    Some(format!("batch {batch} of epoch {epoch}{punctuation}"))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::admin::fixtures::{PRIMARY, well};
+
+    #[test]
+    fn a_reason_continues_the_sentence() {
+        for (why, sentence) in [
+            ("", "it ended"),
+            ("signal 9", "it ended, killed by signal 9"),
+            ("exit code 1", "it ended with exit code 1"),
+            ("requested by ada", "it ended, requested by ada"),
+            ("planned failover 1", "it ended, as part of planned failover 1"),
+            ("its lease is over", "it ended, because its lease is over"),
+        ] {
+            let stored = v1::HistoryEvent { what: "it ended".into(), why: why.into(), ..Default::default() };
+            assert_eq!(event(&well(), &stored), sentence);
+        }
+    }
+
+    #[test]
+    fn numbers_get_units_and_addresses_and_slots_stay() {
+        for (stored, text) in [
+            ("set hold-limit to 4000 (it was 1500)", "set hold-limit to 4s (it was 1500ms)"),
+            ("set min-in-sync to 2 (it was 1)", "set min-in-sync to 2 (it was 1)"),
+            ("for 22797 us, 80 us or 7000 ms; 2048 bytes", "for 23 ms, 80 us or 7.0 s; 2 KiB"),
+            ("10.0.0.1:7000 at 1:33, shard 1: 0-5", "10.0.0.1:7000 at batch 33 of epoch 1, shard 1: 0-5"),
+        ] {
+            assert_eq!(readable(&well(), stored), text);
+        }
+    }
+
+    #[test]
+    fn a_promotion_has_no_unix_time_in_its_text() {
+        let promotion = v1::HistoryEvent {
+            what: format!("promoted node {PRIMARY} to primary of shard 1 in epoch 2"),
+            evidence: "candidate at 1:33; writes at risk: those after 1:33 from 1500 until 2000 (Unix ms)"
+                .into(),
+            ..Default::default()
+        };
+        assert_eq!(evidence(&well(), &promotion), ["candidate at batch 33 of epoch 1"]);
+        assert_eq!(
+            loss(&promotion).as_deref(),
+            Some("writes acknowledged between 00:00:01.500 and 00:00:02.000 UTC, if any, may be lost")
+        );
+    }
+}

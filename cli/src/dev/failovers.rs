@@ -1,0 +1,45 @@
+//! Reports crashes and failovers of the dev cluster in its terminal, from the history of the meta group.
+
+use crate::admin::client::Client;
+use crate::admin::sentences;
+use crate::admin::view::View;
+use crate::{output, time};
+use capstan_proto::rpc::v1;
+use std::convert::Infallible;
+use std::time::Duration;
+
+/// The pause between two requests for new events.
+const POLL_INTERVAL: Duration = Duration::from_millis(500);
+
+/// Prints each crash and each promotion that is recorded at `since_ms` (Unix time) or later.
+pub(super) async fn report(mut client: Client, since_ms: u64) -> Infallible {
+    let mut request = v1::HistoryRequest::default();
+    loop {
+        tokio::time::sleep(POLL_INTERVAL).await;
+        // While no meta server answers there is no failover either. The next request gets what this one missed.
+        let Ok(history) = client.history(request.clone()).await else { continue };
+        let last_index = history.events.iter().filter_map(|event| event.version).map(|at| at.index).max();
+        let is_news = |event: &&v1::HistoryEvent| event.time_ms >= since_ms && is_reported(event);
+        let news = Vec::from_iter(history.events.iter().filter(is_news));
+        if !news.is_empty() {
+            let Ok(view) = View::newest(&mut client, false).await else { continue };
+            news.into_iter().for_each(|event| print(&view, event));
+        }
+        request.after_index = last_index.unwrap_or(request.after_index);
+    }
+}
+
+fn is_reported(event: &v1::HistoryEvent) -> bool {
+    event.what.starts_with("promoted ") || event.what.starts_with("node ") && event.what.contains(" died in ")
+}
+
+fn print(view: &View, event: &v1::HistoryEvent) {
+    let (when, sentence) = (time::time_of_day(event.time_ms), sentences::event(view, event));
+    let Some(loss) = sentences::loss(event) else { return output::line(format!("{when}  {sentence}")) };
+    output::line(format!("{when}  failover: {sentence}"));
+    output::line(format!("  {loss}"));
+    if let Some(shard) = view.shards().into_iter().find(|shard| event.subject.contains(&shard.id.to_string()))
+    {
+        output::line(format!("  details: capstan why {} --evidence", shard.number));
+    }
+}
