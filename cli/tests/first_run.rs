@@ -46,7 +46,7 @@ fn dev_reports_a_failover_and_why_and_history_explain_it() {
     assert!(code == 1 && error.contains("capstan why --key hello"), "{error}");
 
     assert!(text(&["settings", "set", "hold-limit", "4s"]).contains("hold-limit = 4s"));
-    text(&["settings", "set", "set-aside-limit", "2GiB"]);
+    text(&["settings", "set", "log-retention-size", "2GiB"]);
     assert_eq!(dev.admin.json(&["settings", "get", "hold-limit"])["value"], "4000");
     assert!(text(&["settings"]).contains(" 2GiB "));
     let history = text(&["history"]);
