@@ -140,7 +140,7 @@ fn an_error_names_file_and_line_and_shows_no_password() {
         ("[cluster]\nenabled = ''", "must be true or false"),
         ("[cluster]\nrequire_full_coverage = ''", "'yes' or 'no'"),
         ("port = 1\ntimeout = [1, 2]", "must be a string"),
-        ("[cluster]\nnode_timeout = '15s'", "'cluster.node_timeout': argument"),
+        ("[cluster]\nnode_timeout = 'soon'", "'cluster.node_timeout': argument"),
         ("[cluster]\nnode_addr = 'db'", "HOST:PORT"),
         ("[server]\n[encryption]\nenabled = true", "not encrypted"),
         ("[server]\n[clutser]\nenabled = true", "not a known table"),
