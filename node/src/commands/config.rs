@@ -113,6 +113,7 @@ fn set(ctx: &mut Ctx<'_>, args: Args<'_>) -> Outcome {
         [one] if ctx.core.mode == Mode::Cluster && one.key.row().scope == Scope::Cluster => propose(ctx, one),
         _ => {
             apply(ctx, changes)?;
+            ctx.core.log.follow_required(&ctx.core.config);
             crate::notifications::follow_settings(ctx.core);
             crate::eviction::follow_settings(ctx.core);
             ctx.core.eviction.wake.notify_one();

@@ -4,7 +4,6 @@
 use crate::clients::sweep::{self, Reason};
 use crate::config::{Key, memory};
 use crate::core::NodeCore;
-use crate::log::Required;
 use crate::metrics::gauges::{TICK, Totals};
 use crate::store::reclaim::Reclaimer;
 use std::sync::Arc;
@@ -39,7 +38,7 @@ pub(super) async fn run(core: Arc<NodeCore>) {
         core.log.set_budgets(backlog, UNREAD_LOG_BYTES);
         evict_clients(&core);
         core.acl.tick(core.env.clock.boot());
-        core.log.set_required(required(&core));
+        core.log.follow_required(&core.config);
         count = count.wrapping_add(1);
         if count.is_multiple_of(SWEEP_TICKS) {
             sweep_clients(&core);
@@ -51,14 +50,6 @@ pub(super) async fn run(core: Arc<NodeCore>) {
         if count.is_multiple_of(RECLAIM_TICKS) {
             core.lanes.reclaim_tick();
         }
-    }
-}
-
-/// What the settings ask of the replicas: in a cluster they are the cluster's.
-fn required(core: &NodeCore) -> Required {
-    Required {
-        replicas: core.config.size(Key::MinReplicasToWrite),
-        lag_max: Duration::from_secs(core.config.size(Key::MinReplicasMaxLag)),
     }
 }
 

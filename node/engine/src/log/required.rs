@@ -5,7 +5,9 @@
 
 use super::Log;
 use super::follower::FollowerStatus;
+use crate::config::{Config, Key};
 use capstan_proto::env::Boot;
+use parking_lot::Mutex;
 use std::sync::atomic::{AtomicU64, Ordering::Relaxed};
 use std::time::Duration;
 
@@ -35,9 +37,20 @@ impl Required {
 pub(super) struct Cells {
     replicas: AtomicU64,
     lag_max_ms: AtomicU64,
+    /// Held while the settings are copied, so that older values never overwrite newer ones.
+    copying: Mutex<()>,
 }
 
 impl Log {
+    /// Puts the current `min-replicas-to-write` and `min-replicas-max-lag` in force.
+    pub fn follow_required(&self, config: &Config) {
+        let _copying = self.required.copying.lock();
+        self.set_required(Required {
+            replicas: config.size(Key::MinReplicasToWrite),
+            lag_max: Duration::from_secs(config.size(Key::MinReplicasMaxLag)),
+        });
+    }
+
     /// So many replicas must be there from now on.
     pub fn set_required(&self, required: Required) {
         let replicas = if required.is_off() { 0 } else { required.replicas };
