@@ -1,5 +1,6 @@
 //! Sends a client what it has not asked for, and keeps the numbers of its subscriptions for those who list it.
 
+use super::blocking::Attempt;
 use super::{Client, Socket};
 use crate::engine::Engine;
 use crate::engine::outbox::Outbox;
@@ -49,6 +50,20 @@ impl Client {
     /// As [`Self::push`]: the first value for a RESP3 client, the second for a RESP2 subscriber, nothing for any other.
     pub fn push_either(&self, core: &Arc<Engine>, resp3: &[u8], resp2_subscriber: &[u8]) -> bool {
         self.outbox().is_some_and(|outbox| outbox.push_either(core, resp3, resp2_subscriber))
+    }
+
+    /// Wraps the attempt of a blocked command so that its reply precedes the invalidations that it causes, as in Redis.
+    pub(crate) fn reply_before_pushes(&self, engine: &Arc<Engine>, attempt: Attempt) -> Attempt {
+        let Some(outbox) = self.outbox().cloned() else { return attempt };
+        let engine = Arc::downgrade(engine);
+        Box::new(move |data, out, key| {
+            outbox.hold_pushes();
+            let served = attempt(data, out, key);
+            if let (Ok(false), Some(engine)) = (&served, engine.upgrade()) {
+                outbox.release_pushes(&engine);
+            }
+            served
+        })
     }
 
     /// Bytes of pushes that have not left.

@@ -115,7 +115,11 @@ impl Ctx<'_> {
         wanted: Wanted,
         timeout: Option<Duration>,
     ) {
-        let wanted = Wanted { attempt: acl::guarded(self, args, wanted.attempt), ..wanted };
+        let mut attempt = acl::guarded(self, args, wanted.attempt);
+        if let (Some(client), Some(_)) = (&self.session.client, &self.session.tracking) {
+            attempt = client.reply_before_pushes(self.core, attempt);
+        }
+        let wanted = Wanted { attempt, ..wanted };
         let id = self.session.client.as_ref().map_or(0, |client| client.id);
         let (node, client) =
             ((&self.core.lanes, &self.core.blocking), (id, self.session.resp, own_ip(self.session)));

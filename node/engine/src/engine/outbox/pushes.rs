@@ -39,6 +39,8 @@ pub(super) struct Pushes {
     /// A worker or the fan-out task will write.
     is_scheduled: bool,
     is_closed: bool,
+    /// The client's blocked command has run, and pushes are set aside until its reply is in the outbox.
+    is_held: bool,
 }
 
 impl Pushes {
@@ -91,7 +93,7 @@ impl Outbox {
             inner.end(Trouble::Overflow);
             return false;
         }
-        if self.is_in_turn.load(Relaxed) {
+        if self.is_in_turn.load(Relaxed) || inner.pushes.is_held {
             append(&mut inner.pushes.set_aside, bytes, resp);
             self.has_set_aside.store(true, Relaxed);
             return true;
@@ -189,7 +191,24 @@ impl Outbox {
             self.put(core, bytes, stamp)
         };
         self.is_answering.store(false, Release);
-        has_room
+        self.release_pushes(core) && has_room
+    }
+
+    /// Sets pushes aside until [`Self::answered`] or [`Self::release_pushes`]. Called before a blocked command is served.
+    pub fn hold_pushes(&self) {
+        self.inner.lock().pushes.is_held = true;
+    }
+
+    /// Ends [`Self::hold_pushes`], and sends the pushes that were set aside. Returns what [`Self::put`] does.
+    pub fn release_pushes(self: &Arc<Self>, core: &Arc<Engine>) -> bool {
+        let mut inner = self.inner.lock();
+        let was_held = std::mem::take(&mut inner.pushes.is_held);
+        if !was_held || self.is_in_turn.load(Relaxed) || inner.pushes.set_aside.is_empty() {
+            return true;
+        }
+        let pushes = self.take(&mut inner);
+        inner.pushes.unsent += pushes.len();
+        self.put_locked(inner, core, pushes, Stamp::default())
     }
 
     /// As [`Self::put`], for the replies of a turn. The pushes that were set aside follow them.
@@ -209,6 +228,9 @@ impl Outbox {
     }
 
     fn take(&self, inner: &mut Inner) -> Vec<u8> {
+        if inner.pushes.is_held {
+            return Vec::new();
+        }
         self.has_set_aside.store(false, Relaxed);
         std::mem::take(&mut inner.pushes.set_aside)
     }
