@@ -28,7 +28,7 @@ fn users_of_each_kind_of_source_log_in_with_their_passwords_and_keep_their_limit
         let port = target.address().port();
         run(&source, "SET cart:1 a; SET price:1 b; ACL SETUSER admin on >theirs ~* +@all");
         run(&source, "ACL SETUSER shop on >one >two ~cart:* +@all -del");
-        run(&source, "ACL SETUSER shop (%R~price:* +get +debug|jmap); ACL SETUSER default -flushall");
+        run(&source, "ACL SETUSER shop (%R~price:* +get +cluster|flushslots); ACL SETUSER default -flushall");
         run(&target, "ACL SETUSER admin on >ours ~* +@all");
         let job = Job::new(source.address(), target.address());
         job.import(&["--once", "--no-users"]);
