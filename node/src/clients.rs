@@ -139,6 +139,17 @@ impl Client {
         }
     }
 
+    /// Records the size in bytes of the request with which the client asks about itself.
+    pub fn note_request(&self, bytes: usize) {
+        self.query.store(bytes, Relaxed);
+    }
+
+    /// Returns its last command, by the number in the table.
+    #[must_use]
+    pub fn last_command(&self) -> Option<usize> {
+        Some(self.command.load(Relaxed)).filter(|id| *id != usize::MAX)
+    }
+
     /// Whether it waits for an element.
     pub fn note_blocked(&self, blocked: bool) {
         self.blocked.store(blocked, Relaxed);

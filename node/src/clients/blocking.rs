@@ -9,8 +9,10 @@
 //!
 //! Nothing waits while lanes are held: inside a transaction these commands answer at once (`Within::may_wait`).
 
+pub mod counts;
 pub mod readers;
 
+use self::counts::Terms;
 use super::answer::{Answer, IfLeft, Later};
 use crate::engine::Engine;
 use crate::engine::outbox::Stamp;
@@ -61,6 +63,7 @@ pub struct Waiter {
     own_ip: Reached<'static>,
     keys: Vec<OwnKey>,
     wanted: Wanted,
+    terms: Terms,
     right: Mutex<Right>,
     /// Asks a reader of streams to look at its keys again.
     nudged: Notify,
@@ -232,7 +235,8 @@ pub fn wait<'k>(
     wanted: Wanted,
     timeout: Option<Duration>,
 ) -> Later {
-    let (place, receiver) = enqueue(node, client, data, keys, wanted);
+    let terms = Terms { has_timeout: timeout.is_some(), ends_without_key: false };
+    let (place, receiver) = enqueue(node, client, data, keys, wanted, terms);
     Later::new(IfLeft::GivenUp, until_served(place, receiver, timeout))
 }
 
@@ -242,6 +246,7 @@ fn enqueue<'k>(
     data: &mut Data<'_>,
     keys: impl Iterator<Item = Key<'k>>,
     wanted: Wanted,
+    terms: Terms,
 ) -> (Place, oneshot::Receiver<Answer>) {
     let (sender, receiver) = oneshot::channel();
     let mut seen = BTreeSet::new();
@@ -256,6 +261,7 @@ fn enqueue<'k>(
         own_ip,
         keys,
         wanted,
+        terms,
         right: Mutex::new(Right { sender: Some(sender), end: None }),
         nudged: Notify::new(),
     });
@@ -395,6 +401,7 @@ mod tests {
             own_ip: Reached::default(),
             keys: Vec::new(),
             wanted: Wanted { kind: Kind::List, target: None, attempt: Box::new(|_, _, _| Ok(false)) },
+            terms: Terms { has_timeout: false, ends_without_key: false },
             right: Mutex::new(Right { sender: Some(sender), end: None }),
             nudged: Notify::new(),
         };

@@ -277,18 +277,21 @@ fn getname(ctx: &mut Ctx<'_>, _: Args<'_>) -> Outcome {
     Ok(())
 }
 
-fn info(ctx: &mut Ctx<'_>, _: Args<'_>) -> Outcome {
+fn info(ctx: &mut Ctx<'_>, args: Args<'_>) -> Outcome {
     let client = own(ctx)?;
-    note_own(ctx, &client);
+    note_own(ctx, &client, args);
     let text = shown(ctx, &client) + "\n";
     ctx.out.verbatim(*b"txt", text.as_bytes());
     Ok(())
 }
 
 /// The record is written after a batch; the one who asks must be seen as it is now.
-fn note_own(ctx: &Ctx<'_>, client: &Client) {
+fn note_own(ctx: &Ctx<'_>, client: &Client, args: Args<'_>) {
+    let header = |count: usize| "*\r\n".len() + count.to_string().len();
+    let bulks = args.from(0).map(|arg| header(arg.len()) + arg.len() + "\r\n".len());
+    client.note_request(header(args.len()) + bulks.sum::<usize>());
     let name = lookup::command(b"client");
-    let command = name.and_then(|container| lookup::subcommand(container, b"list"));
+    let command = name.and_then(|container| lookup::subcommand(container, args.at(1)));
     client.note_session(
         (ctx.session.db, ctx.session.resp, ctx.session.readonly),
         ctx.core.env.clock.boot(),
@@ -308,7 +311,7 @@ fn list(ctx: &mut Ctx<'_>, args: Args<'_>) -> Outcome {
         _ => return Err(Error::Syntax),
     };
     if let Some(client) = ctx.session.client.clone() {
-        note_own(ctx, &client);
+        note_own(ctx, &client, args);
     }
     let mut text = String::new();
     let here = ctx.core.clients.list();

@@ -341,7 +341,7 @@ impl Connection {
             Ok(Some(bytes)) => out.raw(&bytes),
             Ok(None) => out.null_array(),
             Err(error) => {
-                self.core.note_error(&error);
+                dispatch::count_late_error(&self.core, self.place.client().last_command(), &error);
                 out.error(&error);
             }
         }

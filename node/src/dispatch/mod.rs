@@ -153,6 +153,17 @@ pub fn run(
     }
 }
 
+/// Counts the error with which a command ends after it has waited. `command` is its number in the table.
+#[cold]
+pub(crate) fn count_late_error(core: &NodeCore, command: Option<usize>, error: &Error) {
+    core.note_error(error);
+    let Some(stats) = command.map(|id| core.stats.command(id)) else { return };
+    // As in Redis, a command whose user has lost the permission meanwhile is rejected.
+    let is_rejected = matches!(error, Error::Custom(text) if text.starts_with("NOPERM "));
+    let counter = if is_rejected { &stats.rejected } else { &stats.failed };
+    counter.fetch_add(1, Ordering::Relaxed);
+}
+
 fn limits(core: &NodeCore, session: &Session) -> Limits {
     use crate::config::Key;
     // Offsets within a command are 32 bits wide, and so are the lengths in entries and effects.

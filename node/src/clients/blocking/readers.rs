@@ -47,7 +47,8 @@ pub fn wait<'k>(
     keys: impl Iterator<Item = Key<'k>>,
     Reader { wanted, writes, every, is_paused, timeout }: Reader,
 ) -> Later {
-    let (place, receiver) = enqueue((&engine.lanes, blocking), client, data, keys, wanted);
+    let terms = super::Terms { has_timeout: timeout.is_some(), ends_without_key: writes };
+    let (place, receiver) = enqueue((&engine.lanes, blocking), client, data, keys, wanted, terms);
     let looking =
         Looking { engine: Arc::clone(engine), waiter: Arc::clone(&place.waiter), writes, is_paused };
     Later::new(IfLeft::GivenUp, async move {

@@ -34,6 +34,8 @@ pub(crate) struct ClientFacts {
     pub most: u64,
     /// How many wait for elements, or for the end of CLIENT PAUSE.
     pub blocked: u64,
+    /// The timeouts and keys of those that wait for elements.
+    pub waits: crate::clients::blocking::counts::Counts,
     /// Bytes in all their buffers.
     pub buffers: u64,
     /// The largest request buffer and the largest reply buffer ever seen.
@@ -186,6 +188,7 @@ fn clients_and_memory(core: &NodeCore) -> (ClientFacts, MemoryFacts) {
         most: core.config.size(Key::Maxclients),
         blocked: core.blocking.count() as u64 + core.pause.waiting(),
         buffers,
+        waits: core.blocking.counts(),
         largest: core.gauges.client_buffers(largest.0, largest.1),
     };
     let limit = core.config.size(Key::Maxmemory);

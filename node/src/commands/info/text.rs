@@ -88,8 +88,9 @@ fn clients(text: &mut Text, facts: &Facts) {
         ("blocked_clients", clients.blocked),
         ("tracking_clients", facts.tracking.clients),
         ("pubsub_clients", facts.pubsub.clients),
-        ("clients_in_timeout_table", 0),
-        ("total_blocking_keys", 0),
+        ("clients_in_timeout_table", clients.waits.clients_with_timeout),
+        ("total_blocking_keys", clients.waits.keys),
+        ("total_blocking_keys_on_nokey", clients.waits.keys_on_nokey),
     ]);
     text.fields(&crate::commands::pause::info_fields(facts.pause));
 }
