@@ -20,7 +20,7 @@ const ARGS_MAX: usize = 32;
 /// … and so many bytes of each.
 const ARG_MAX: usize = 128;
 /// In the place of what may be a password.
-const NOT_SHOWN: &[u8] = b"(not shown)";
+const REDACTED: &[u8] = b"(redacted)";
 /// So many samples of an event are kept.
 const SAMPLES_MAX: usize = 160;
 
@@ -241,19 +241,12 @@ impl Event {
 
 /// The arguments of an entry. What may be a password is not among them.
 fn shown(slow: &Slow<'_>) -> Vec<Vec<u8>> {
-    let Slow { name, secrets, args, others, .. } = slow;
-    let named = 1 + usize::from(name.contains('|'));
-    // If all arguments are hidden, one placeholder stands for them.
-    let secret = !secrets.is_empty() && secrets.len() + named == args.len();
-    let open = if secret { named } else { args.len() };
-    let kept = if open > ARGS_MAX { ARGS_MAX - 1 } else { open };
-    let arg = |(at, arg)| if secrets.contains(&at) { NOT_SHOWN.to_vec() } else { shortened(arg) };
+    let Slow { secrets, args, others, .. } = slow;
+    let kept = if args.len() > ARGS_MAX { ARGS_MAX - 1 } else { args.len() };
+    let arg = |(at, arg)| if secrets.contains(&at) { REDACTED.to_vec() } else { shortened(arg) };
     let mut shown: Vec<Vec<u8>> = args.from(0).take(kept).enumerate().map(arg).collect();
-    if open > kept {
-        shown.push(format!("... ({} more arguments)", open - kept).into());
-    }
-    if secret {
-        shown.push(NOT_SHOWN.to_vec());
+    if args.len() > kept {
+        shown.push(format!("... ({} more arguments)", args.len() - kept).into());
     }
     if *others > 0 {
         shown.push(format!("(together with {others} other commands)").into());
@@ -305,13 +298,13 @@ mod tests {
         note(&slow, &config, &["config", "set", "requirepass", "secret"], (3, 10));
         let entries = slow.newest(LogKind::Slow, 10);
         assert_eq!(entries.iter().map(|entry| entry.id).collect::<Vec<_>>(), [4, 3, 2]);
-        assert_eq!(entries[0].args, [&b"config"[..], b"set", b"(not shown)"]);
+        assert_eq!(entries[0].args, [&b"config"[..], b"set", b"requirepass", b"(redacted)"]);
         let line = [
             "migrate", "there", "1", "", "0", "5", "auth2", "me", "secret", "auth", "secret", "keys", "auth",
         ];
         note(&slow, &config, &line, (3, 10));
         let shown = slow.newest(LogKind::Slow, 1)[0].args.join(&b' ');
-        let hidden = "auth2 (not shown) (not shown) auth (not shown) keys auth";
+        let hidden = "auth2 (redacted) (redacted) auth (redacted) keys auth";
         assert_eq!(shown, format!("migrate there 1  0 5 {hidden}").as_bytes());
         let many: Vec<String> = (0..40).map(|i| "x".repeat(100 + i)).collect();
         let words: Vec<&str> = ["del"].into_iter().chain(many.iter().map(String::as_str)).collect();
