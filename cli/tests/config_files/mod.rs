@@ -136,7 +136,7 @@ fn a_packaged_file_starts_a_plain_redis_that_keeps_its_data_and_its_changed_sett
     assert!(!log.contains("hunter2"));
     assert_eq!(ask(port, "CONFIG GET save"), "*2 save 900 1");
     assert_eq!(ask(port, "CONFIG SET hz 10 maxmemory 1gb stop-writes-on-bgsave-error no"), "+OK");
-    assert!(ask(port, "CONFIG SET hz 50").ends_with("has no effect in Capstan"));
+    assert_eq!([ask(port, "CONFIG SET hz 50"), ask(port, "CONFIG GET hz")], ["+OK", "*2 hz 50"]);
     assert_eq!([ask(port, "MSET a 1 b 2"), ask(port, "CONFIG REWRITE")], ["+OK", "+OK"]);
     assert!(node.stop(Signal::TERM).success());
     let rewritten = std::fs::read_to_string(dir.path("redis.conf")).expect("the file");

@@ -110,7 +110,7 @@ fn set(ctx: &mut Ctx<'_>, args: Args<'_>) -> Outcome {
         ));
     }
     match changes.as_slice() {
-        [one] if ctx.core.mode == Mode::Cluster && one.key.row().scope == Scope::Cluster => propose(ctx, one),
+        [one] if ctx.core.mode == Mode::Cluster && one.key.row().scope == Scope::Cluster => propose(ctx, one)?,
         _ => {
             apply(ctx, changes)?;
             ctx.core.log.follow_required(&ctx.core.config);
@@ -119,9 +119,10 @@ fn set(ctx: &mut Ctx<'_>, args: Args<'_>) -> Outcome {
             ctx.core.eviction.wake.notify_one();
             crate::persistence::obey(&ctx.core.disk);
             ctx.out.ok();
-            Ok(())
         }
     }
+    ctx.core.config.note_ignored(&pairs);
+    Ok(())
 }
 
 /// Whether this is a CONFIG SET that reads certificates, and so must not run on an I/O worker.

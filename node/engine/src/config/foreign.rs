@@ -7,6 +7,7 @@ use super::rows;
 pub(super) const LOG: &str = "the log goes to standard error";
 pub(super) const PEER_PORT: &str = "the peer port is always the client port + 10000";
 pub(super) const CLUSTER_STATE: &str = "the meta group keeps the cluster state";
+const CLUSTER_SECRET: &str = "nodes authenticate each other with the cluster secret (secret-file)";
 pub(super) const PROMOTION: &str = "any replica may be promoted, unless `capstan drain` has excluded it";
 
 /// What leaving a directive out means.
@@ -54,7 +55,7 @@ const GROUPS: &[(Omission, &str)] = &[
     (Harmless(PEER_PORT), "cluster-port=0"),
     (Harmless(CLUSTER_STATE), "cluster-config-file=nodes.conf"),
     (
-        Harmless("nodes authenticate each other with the cluster secret (secret-file)"),
+        Harmless(CLUSTER_SECRET),
         "masterauth=, masteruser=, primaryauth, primaryuser",
     ),
     (
@@ -147,11 +148,11 @@ impl Directive {
         self.shown.is_some_and(|shown| shown.eq_ignore_ascii_case(value))
     }
 
-    /// Why CONFIG SET refuses this value. It takes the one that CONFIG GET shows.
+    /// Why CONFIG SET refuses this value. It takes the default, and any value of a directive that only tunes Redis.
     pub(super) fn refusal(&self, value: &str) -> Option<String> {
         match self.omission {
             _ if self.is_default(value) => None,
-            Harmless("") => Some("this setting of Redis has no effect in Capstan".to_owned()),
+            Harmless("" | CLUSTER_SECRET) => super::ignored::check(self, value).err().map(str::to_owned),
             Harmless(why) => Some(format!("this setting of Redis has no effect in Capstan: {why}")),
             Unsafe(_) => Some("this setting of Redis is not supported".to_owned()),
         }

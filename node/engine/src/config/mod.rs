@@ -12,6 +12,7 @@ mod ferrite;
 pub mod file;
 pub mod foreign;
 mod help;
+mod ignored;
 pub(crate) mod kind;
 pub mod lists;
 pub mod load;
@@ -84,6 +85,8 @@ struct Book {
     unsaved: BTreeSet<Key>,
     /// The cluster's settings have been taken over once.
     follows_cluster: bool,
+    /// The values that CONFIG SET has given to directives without effect.
+    ignored_values: BTreeMap<String, String>,
     /// What the node was started with.
     configured: BTreeMap<Key, configured::Configured>,
 }
@@ -209,7 +212,7 @@ impl Config {
         let names = ROWS.iter().flat_map(|row| row.names().map(|name| (name, row.key)));
         let own = names.filter(|(name, _)| wanted(name) && !lists::is_list(name));
         let foreign = foreign::all().filter(|it| wanted(it.name));
-        let foreign = foreign.filter_map(|it| Some((it.name, it.shown?.to_owned())));
+        let foreign = foreign.filter_map(|it| Some((it.name, self.shown_ignored(it)?)));
         own.map(|(name, key)| (name, self.shown(key))).chain(foreign).collect()
     }
 
@@ -222,8 +225,7 @@ impl Config {
                 rows.push((row, pair));
                 continue;
             }
-            let directive = foreign::find(&name).filter(|directive| directive.shown.is_some());
-            let directive = directive.ok_or_else(|| SetError::Unknown(name.clone()))?;
+            let directive = foreign::find(&name).ok_or_else(|| SetError::Unknown(name.clone()))?;
             if let Some(why) = directive.refusal(&String::from_utf8_lossy(text)) {
                 return Err(SetError::Refused { name, why });
             }
