@@ -101,10 +101,12 @@ impl Entry {
     }
 
     fn dump(name: &str, bytes: u64) -> Option<Self> {
-        let (ending, number) = name.rsplit_once(".rdb.")?.1.split_once('-')?;
+        let (ending, number) = name.rsplit_once('.')?.1.split_once('-')?;
         let is_one =
             matches!(ending, "kept" | "unread") && number.parse::<u32>().is_ok() && !name.contains('/');
-        is_one.then(|| Self { name: name.to_owned(), bytes, reason: Reason::Dump, time_ms: 0 })
+        // Append-only files are renamed in the same way.
+        let is_dump = crate::config::dumps::dump_name(name.rsplit_once('.')?.0).is_ok();
+        (is_one && is_dump).then(|| Self { name: name.to_owned(), bytes, reason: Reason::Dump, time_ms: 0 })
     }
 
     pub(super) fn has_id(&self, id: u32) -> bool {
@@ -191,7 +193,7 @@ mod tests {
                 (reason, 7000, true, false)
             );
         }
-        assert_eq!(["dump.rdb.kept-1", "a.rdb.unread-12"].map(Reason::of), [Some(Reason::Dump); 2]);
+        assert_eq!(["dump.rdb.kept-1", "a.rdb.unread-12", "dump.db.kept-1"].map(Reason::of), [Some(Reason::Dump); 3]);
         for name in
             ["part", "dump.rdb", "dump.rdb.read-1", "7-tail-ab.rdb", "7-dump-000000ab.rdb", "../a.rdb.kept-1"]
         {

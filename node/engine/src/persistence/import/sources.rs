@@ -14,6 +14,8 @@ use std::path::{Path, PathBuf};
 
 /// What Redis 7 calls its folder, and the servers before it their file.
 const APPENDED: [&str; 2] = ["appendonlydir", "appendonly.aof"];
+/// How an RDB file begins.
+const MAGICS: [&[u8]; 2] = [b"REDIS0", b"VALKEY0"];
 /// The facts about a dump stand within so many bytes.
 const FACTS_BYTES: u64 = 512;
 /// But for the last one, which may have some 35 bytes for each slot.
@@ -81,7 +83,7 @@ impl Source {
                 return Err(Refusal::File(before, Unreadable::Commands(offset)));
             }
             let mut window = open(&path).and_then(|file| Window::open(file, show)).map_err(at(&path))?;
-            match path.extension().is_some_and(|ending| ending == "rdb") {
+            match !matches!(self, Self::Appended(_)) || path.extension().is_some_and(|ending| ending == "rdb") {
                 true => window.dump(hasher).map_err(at(&path))?,
                 false => {
                     torn = window.appended(hasher).map_err(at(&path))?.map(|offset| (path.clone(), offset))
@@ -171,8 +173,9 @@ pub(crate) fn check(path: PathBuf) -> Result<Checked, Refusal> {
 
 /// The names of all that a folder has, whatever `dbfilename` may be.
 pub(crate) fn within(dir: &Path) -> io::Result<Vec<String>> {
-    Ok(names(dir)?
-        .into_iter()
-        .filter(|name| APPENDED.contains(&&**name) || crate::config::dumps::dump_name(name).is_ok())
-        .collect())
+    let is_dump = |name: &str| {
+        let has_magic = || beginning(&dir.join(name), FACTS_BYTES).is_ok_and(|start| MAGICS.iter().any(|it| start.starts_with(it)));
+        crate::config::dumps::dump_name(name).is_ok() && (name.ends_with(".rdb") || has_magic())
+    };
+    Ok(names(dir)?.into_iter().filter(|name| APPENDED.contains(&&**name) || is_dump(name)).collect())
 }
