@@ -152,6 +152,7 @@ pub(crate) fn follow_settings(engine: &Engine) {
             log_factor: number(Key::LfuLogFactor),
             decay_minutes: number(Key::LfuDecayTime),
         },
+        false if policy(config).is_some_and(|policy| policy.order == Order::Lrm) => Measure::Modification,
         false => Measure::Recency,
     };
     engine.lanes.usage().set(engine.env.clock.boot().since(engine.started), measure);

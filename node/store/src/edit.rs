@@ -64,6 +64,7 @@ impl Place<'_, '_> {
         let (db, key) = (self.data.db, self.key);
         let lane = self.data.lane(key.slot);
         places::set_at(lane, spot(db, key), (self.there, false), value, expires);
+        lane.stamp_change(spot(db, key));
         if !counts_as_before {
             lane.tell_count(db.into());
         }
@@ -163,6 +164,7 @@ impl<'l> Data<'l> {
             note(self.lane(from.slot), Change::DELETE);
         }
         self.lane(to.slot).is_renaming = false;
+        self.lane(to.slot).stamp_change(spot(there, to));
         self.lane(from.slot).tell_count(home.into());
         self.tell(from, false);
     }
@@ -262,6 +264,7 @@ impl<T: Collection> Drop for Edit<'_, '_, T> {
             lane.tell_count(db.into());
         }
         if self.changed {
+            lane.stamp_change(spot(db, key));
             self.data.tell(key, self.brings);
         } else if self.brings && lane.waiting.is_wanted(db, key.bytes) {
             self.data.note_ready(key);

@@ -47,6 +47,8 @@ pub enum Scope {
 pub enum Order {
     /// The least recently used.
     Lru,
+    /// The least recently modified.
+    Lrm,
     /// The least frequently used.
     Lfu,
     /// Any.
@@ -241,7 +243,7 @@ fn rank(entry: &Entry, request: &Request, usage: Reading) -> Option<u64> {
     }
     let idle = u64::from(usage.idle_ticks(entry));
     Some(match request.policy.order {
-        Order::Lru => idle,
+        Order::Lru | Order::Lrm => idle,
         Order::Lfu => u64::from(u8::MAX - usage.frequency(entry)) << u32::BITS | idle,
         Order::Random => 0,
         Order::Ttl => expires.map_or(0, |at| (RANK_MAX - 1).saturating_sub(at.0)),

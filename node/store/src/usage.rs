@@ -16,7 +16,7 @@ use super::raw::{ACCESS_BITS, Entry};
 use crate::key::Key;
 use capstan_proto::slot::Slot;
 use std::sync::Arc;
-use std::sync::atomic::{AtomicU32, Ordering::Relaxed};
+use std::sync::atomic::{AtomicBool, AtomicU32, Ordering::Relaxed};
 use std::time::Duration;
 
 /// Set in a stamp that counts frequency.
@@ -35,6 +35,8 @@ const COUNTER_NEW: u8 = 5;
 pub enum Measure {
     /// The time of the last access.
     Recency,
+    /// The time of the last change.
+    Modification,
     /// A logarithmic count of accesses that decays.
     Frequency {
         /// `lfu-log-factor`: the higher, the more accesses it takes to raise the counter.
@@ -50,6 +52,8 @@ pub enum Measure {
 pub struct Usage {
     /// The stamp of a key that is created now.
     fresh: AtomicU32,
+    /// The measure is [`Measure::Modification`].
+    only_changes: AtomicBool,
     log_factor: AtomicU32,
     decay_minutes: AtomicU32,
 }
@@ -63,7 +67,7 @@ impl Usage {
         // A minute ahead, so that no stamp is 0 at the start.
         let clock = (ticks(uptime) as u32).wrapping_add(TICKS_A_MINUTE) & CLOCK;
         let fresh = match measure {
-            Measure::Recency => clock,
+            Measure::Recency | Measure::Modification => clock,
             Measure::Frequency { log_factor, decay_minutes } => {
                 self.log_factor.store(log_factor, Relaxed);
                 self.decay_minutes.store(decay_minutes, Relaxed);
@@ -71,6 +75,7 @@ impl Usage {
             }
         };
         self.fresh.store(fresh, Relaxed);
+        self.only_changes.store(measure == Measure::Modification, Relaxed);
     }
 
     /// The clock and the settings at this moment.
@@ -192,6 +197,12 @@ impl Stamper {
         }
     }
 
+    /// Whether stamps record changes only.
+    #[inline(always)]
+    fn only_changes(&self) -> bool {
+        self.usage.only_changes.load(Relaxed)
+    }
+
     /// Records one access.
     #[inline(always)]
     fn touch(&mut self, entry: &mut Entry) {
@@ -215,10 +226,18 @@ impl Lane {
     #[inline(always)]
     pub(crate) fn use_entry(&mut self, slot: Slot, at: usize, touches: bool) -> Option<&mut Entry> {
         let entry = self.slots[slot.index() >> self.shift].entries.get_bucket_mut(at)?;
-        if touches {
+        if touches && !self.stamper.only_changes() {
             self.stamper.touch(entry);
         }
         Some(entry)
+    }
+
+    /// Records the change of a key under [`Measure::Modification`]. Under other measures its lookup has recorded an access.
+    #[inline(always)]
+    pub(crate) fn stamp_change(&mut self, spot: Spot<'_>) {
+        if self.stamper.only_changes() {
+            self.use_key(spot);
+        }
     }
 
     /// The entry of a key that an effect changes, with an access recorded.
@@ -262,11 +281,12 @@ impl Data<'_> {
         lane.use_entry(key.slot, at, touches).map(|entry| &*entry)
     }
 
-    /// [`Self::apply`] under CLIENT NO-TOUCH: a key that was there keeps its stamp.
+    /// [`Self::apply`] under CLIENT NO-TOUCH: a key that was there keeps its stamp, unless stamps record changes.
     #[cold]
     pub(crate) fn apply_untouched(&mut self, key: Key<'_>, change: Change<'_>) {
         let db = self.db;
-        let stamp = self.lane(key.slot).find(db, key).map(Entry::access);
+        let lane = self.lane(key.slot);
+        let stamp = lane.find(db, key).map(Entry::access).filter(|_| !lane.stamper.only_changes());
         self.touches = true;
         self.apply(key, change);
         self.touches = false;

@@ -47,6 +47,8 @@ fn every_policy_keeps_the_limit_and_evicts_only_its_keys() {
         "volatile-lfu",
         "volatile-random",
         "volatile-ttl",
+        "allkeys-lrm",
+        "volatile-lrm",
     ] {
         for command in ["FLUSHALL", "CONFIG RESETSTAT", &format!("CONFIG SET maxmemory-policy {policy}")] {
             client.ok(command);

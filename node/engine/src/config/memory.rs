@@ -10,9 +10,11 @@ pub(super) const POLICY_NAMES: &[&str] = &[
     "volatile-lfu",
     "volatile-random",
     "volatile-ttl",
+    "volatile-lrm",
     "allkeys-lru",
     "allkeys-lfu",
     "allkeys-random",
+    "allkeys-lrm",
     "noeviction",
 ];
 const POLICIES: [(Scope, Order); POLICY_NAMES.len() - 1] = [
@@ -20,9 +22,11 @@ const POLICIES: [(Scope, Order); POLICY_NAMES.len() - 1] = [
     (Scope::Volatile, Order::Lfu),
     (Scope::Volatile, Order::Random),
     (Scope::Volatile, Order::Ttl),
+    (Scope::Volatile, Order::Lrm),
     (Scope::AllKeys, Order::Lru),
     (Scope::AllKeys, Order::Lfu),
     (Scope::AllKeys, Order::Random),
+    (Scope::AllKeys, Order::Lrm),
 ];
 
 /// As in Redis, a lower `maxmemory-clients` counts as this, so that the setting can still be corrected.

@@ -77,6 +77,7 @@ pub(crate) fn entry_mut(lane: &mut Lane, slot: Slot, at: usize) -> Option<&mut E
 pub(super) fn set(lane: &mut Lane, spot: Spot<'_>, value: &[u8], expires: Option<UnixMs>) {
     let found = find(lane, spot);
     set_at(lane, spot, (found, true), value, expires);
+    lane.stamp_change(spot);
 }
 
 /// The same for a caller that has looked the key up: its bucket, if it is there, and whether the access is still to be recorded.
@@ -173,6 +174,7 @@ pub(super) fn rename(lane: &mut Lane, from: Spot<'_>, to: Spot<'_>) {
         lane.is_renaming = true;
         put(lane, to, entry.renamed(to.db, to.key));
         lane.is_renaming = false;
+        lane.stamp_change(to);
         note_rename(lane, to.slot);
     }
 }

@@ -29,6 +29,7 @@ impl Cache {
     fn set_clock(&self, millis: u64) {
         let measure = match self.policy.order {
             Order::Lfu => Measure::Frequency { log_factor: 10, decay_minutes: 1 },
+            Order::Lrm => Measure::Modification,
             Order::Lru | Order::Random | Order::Ttl => Measure::Recency,
         };
         self.lanes.usage().set(Duration::from_millis(millis), measure);
