@@ -12,6 +12,7 @@ mod commands;
 mod compare;
 mod coverage;
 mod damage;
+mod details;
 mod events;
 mod every_type;
 mod exceptions;

@@ -110,7 +110,9 @@ fn set(ctx: &mut Ctx<'_>, args: Args<'_>) -> Outcome {
         ));
     }
     match changes.as_slice() {
-        [one] if ctx.core.mode == Mode::Cluster && one.key.row().scope == Scope::Cluster => propose(ctx, one)?,
+        [one] if ctx.core.mode == Mode::Cluster && one.key.row().scope == Scope::Cluster => {
+            propose(ctx, one)?
+        }
         _ => {
             apply(ctx, changes)?;
             ctx.core.log.follow_required(&ctx.core.config);

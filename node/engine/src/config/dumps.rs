@@ -24,19 +24,21 @@ pub(crate) fn are_reached(text: &str, since: Duration, changed: u64) -> bool {
 }
 
 /// The names of the other files in a data directory, up to the first dot.
-const RESERVED_STEMS: &str =
-    "adoption appendonly appendonlydir aside capstan cluster-state data functions identity lock reached secret users";
+const RESERVED_STEMS: &str = "adoption appendonly appendonlydir aside capstan cluster-state data functions identity lock reached secret users";
 
 /// Reads `dbfilename`. A dump must not overwrite another file of the data directory.
 pub(crate) fn dump_name(text: &str) -> Result<String, String> {
-    let (stem, ending) = (text.split('.').next().unwrap_or(text), text.rsplit_once('.').map_or("", |it| it.1));
+    let (stem, ending) =
+        (text.split('.').next().unwrap_or(text), text.rsplit_once('.').map_or("", |it| it.1));
     let is_reserved = RESERVED_STEMS.split(' ').any(|it| it == stem) && !matches!(ending, "rdb" | "db");
     // A dump has these endings while it is written, and after it was set aside.
-    let is_derived = ending == "part" || matches!(ending.split_once('-'), Some(("kept" | "read" | "unread", _)));
+    let is_derived =
+        ending == "part" || matches!(ending.split_once('-'), Some(("kept" | "read" | "unread", _)));
     if !is_name(text) {
         Err("argument must be a file name, not a path".into())
     } else if is_reserved || is_derived {
-        Err("the node uses this name for another file of its directory: choose a name that ends in .rdb".into())
+        Err("the node uses this name for another file of its directory: choose a name that ends in .rdb"
+            .into())
     } else {
         Ok(text.to_owned())
     }

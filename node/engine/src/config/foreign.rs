@@ -54,10 +54,7 @@ const GROUPS: &[(Omission, &str)] = &[
     (Harmless("the node listens on TCP only"), "unixsocket=, rdma-port"),
     (Harmless(PEER_PORT), "cluster-port=0"),
     (Harmless(CLUSTER_STATE), "cluster-config-file=nodes.conf"),
-    (
-        Harmless(CLUSTER_SECRET),
-        "masterauth=, masteruser=, primaryauth, primaryuser",
-    ),
+    (Harmless(CLUSTER_SECRET), "masterauth=, masteruser=, primaryauth, primaryuser"),
     (
         Harmless(PROMOTION),
         "cluster-replica-no-failover=no, cluster-slave-no-failover=no, replica-priority=100, slave-priority=100",

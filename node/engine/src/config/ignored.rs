@@ -26,7 +26,9 @@ const IMMUTABLE: [&str; 12] = [
 pub(super) fn check(directive: &Directive, value: &str) -> Result<(), &'static str> {
     let is_one_of = |words: &[&str]| words.iter().any(|word| word.eq_ignore_ascii_case(value));
     match (directive.name, directive.shown.unwrap_or_default()) {
-        (name, _) if IMMUTABLE.contains(&name) || name.ends_with("cpulist") => Err("can't set immutable config"),
+        (name, _) if IMMUTABLE.contains(&name) || name.ends_with("cpulist") => {
+            Err("can't set immutable config")
+        }
         _ if value.len() > VALUE_BYTES_MAX => Err("argument is too long"),
         ("sanitize-dump-payload", _) if is_one_of(&["clients"]) => Ok(()),
         ("oom-score-adj", _) if is_one_of(&["relative", "absolute"]) => Ok(()),

@@ -193,7 +193,10 @@ mod tests {
                 (reason, 7000, true, false)
             );
         }
-        assert_eq!(["dump.rdb.kept-1", "a.rdb.unread-12", "dump.db.kept-1"].map(Reason::of), [Some(Reason::Dump); 3]);
+        assert_eq!(
+            ["dump.rdb.kept-1", "a.rdb.unread-12", "dump.db.kept-1"].map(Reason::of),
+            [Some(Reason::Dump); 3]
+        );
         for name in
             ["part", "dump.rdb", "dump.rdb.read-1", "7-tail-ab.rdb", "7-dump-000000ab.rdb", "../a.rdb.kept-1"]
         {

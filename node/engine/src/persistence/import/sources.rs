@@ -83,7 +83,8 @@ impl Source {
                 return Err(Refusal::File(before, Unreadable::Commands(offset)));
             }
             let mut window = open(&path).and_then(|file| Window::open(file, show)).map_err(at(&path))?;
-            match !matches!(self, Self::Appended(_)) || path.extension().is_some_and(|ending| ending == "rdb") {
+            match !matches!(self, Self::Appended(_)) || path.extension().is_some_and(|ending| ending == "rdb")
+            {
                 true => window.dump(hasher).map_err(at(&path))?,
                 false => {
                     torn = window.appended(hasher).map_err(at(&path))?.map(|offset| (path.clone(), offset))
@@ -174,7 +175,10 @@ pub(crate) fn check(path: PathBuf) -> Result<Checked, Refusal> {
 /// The names of all that a folder has, whatever `dbfilename` may be.
 pub(crate) fn within(dir: &Path) -> io::Result<Vec<String>> {
     let is_dump = |name: &str| {
-        let has_magic = || beginning(&dir.join(name), FACTS_BYTES).is_ok_and(|start| MAGICS.iter().any(|it| start.starts_with(it)));
+        let has_magic = || {
+            beginning(&dir.join(name), FACTS_BYTES)
+                .is_ok_and(|start| MAGICS.iter().any(|it| start.starts_with(it)))
+        };
         crate::config::dumps::dump_name(name).is_ok() && (name.ends_with(".rdb") || has_magic())
     };
     Ok(names(dir)?.into_iter().filter(|name| APPENDED.contains(&&**name) || is_dump(name)).collect())
