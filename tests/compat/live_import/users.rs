@@ -28,7 +28,9 @@ fn users_of_each_kind_of_source_log_in_with_their_passwords_and_keep_their_limit
         let port = target.address().port();
         run(&source, "SET cart:1 a; SET price:1 b; ACL SETUSER admin on >theirs ~* +@all");
         run(&source, "ACL SETUSER shop on >one >two ~cart:* +@all -del");
-        run(&source, "ACL SETUSER shop (%R~price:* +get +cluster|flushslots); ACL SETUSER default -flushall");
+        run(&source, "ACL SETUSER shop (%R~price:* +get +debug|jmap); ACL SETUSER default -flushall");
+        // Only Redis 8 has this command.
+        let has_unknown_rule = ask(source.address(), "ACL SETUSER shop (+trimslots)") == "+OK";
         run(&target, "ACL SETUSER admin on >ours ~* +@all");
         let job = Job::new(source.address(), target.address());
         job.import(&["--once", "--no-users"]);
@@ -40,7 +42,8 @@ fn users_of_each_kind_of_source_log_in_with_their_passwords_and_keep_their_limit
         {
             assert!(output.contains(told) && !has_hash(&output), "{told}: {output}");
         }
-        assert!(output.contains("shop is copied without rules for what the target lacks"), "{output}");
+        let is_reduced = output.contains("shop is copied without rules for what the target lacks");
+        assert_eq!(is_reduced, has_unknown_rule, "{output}");
         assert_eq!(
             replies(port, "AUTH shop one; AUTH shop two; GET cart:1; GET price:1; SET price:1 c; DEL cart:1"),
             ["+OK", "+OK", "a", "b", "-NOPERM", "-NOPERM"],
