@@ -139,7 +139,7 @@ fn slowlog_redacts_each_secret_argument() {
         tell(admin, "CONFIG SET slowlog-log-slower-than 0");
         for (line, logged) in [
             ("CONFIG SET masterauth hunter2 maxmemory 0", "CONFIG SET masterauth (redacted) maxmemory 0"),
-            ("ACL SETUSER u on >hunter2", "ACL SETUSER (redacted) (redacted) (redacted)"),
+            ("ACL SETUSER u on >hunter2 +@all", "ACL SETUSER (redacted) (redacted) (redacted) (redacted)"),
             ("AUTH u hunter2", "AUTH (redacted) (redacted)"),
             ("CONFIG SET requirepass hunter2", "CONFIG SET requirepass (redacted)"),
         ] {
