@@ -16,6 +16,18 @@ groups:
         annotations:
           summary: "No node reports cluster_state:ok"
           description: "Run `capstan check`."
+      - alert: CapstanCertificateExpiresSoon
+        expr: (capstan_tls_certificate_expiry_timestamp_seconds > 0) - time() < 30 * 86400
+        labels: { severity: warning }
+        annotations:
+          summary: "The TLS certificate or CA of {{ $labels.instance }} has less than 30 days left"
+          description: "Replace the files. The server reloads them by itself."
+      - alert: CapstanCertificateExpiresNow
+        expr: (capstan_tls_certificate_expiry_timestamp_seconds > 0) - time() < 3 * 86400
+        labels: { severity: critical }
+        annotations:
+          summary: "The TLS certificate or CA of {{ $labels.instance }} has less than 3 days left"
+          description: "Replace the files. New connections fail once it has expired."
       - alert: CapstanLossyFailover
         expr: time() - max without (instance) (capstan_last_failover_timestamp_seconds{kind="lossy"}) < 3600
         labels: { severity: critical }

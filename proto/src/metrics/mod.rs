@@ -140,6 +140,12 @@ impl Reporter {
             "How long a timer on the worker threads has been overdue",
             self.stall(),
         );
+        let expires = self.env.net.tls().and_then(|tls| tls.expires());
+        page.gauge(
+            "capstan_tls_certificate_expiry_timestamp_seconds",
+            "When this server's TLS certificate or its CA expires, in Unix time; 0 without TLS",
+            Duration::from_millis(expires.map_or(0, |at| at.0)),
+        );
         self.source.collect(&mut page);
         process::collect(&mut page, self.started);
         page.text()

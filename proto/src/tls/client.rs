@@ -1,8 +1,9 @@
 //! Opens TLS connections.
 
+use super::authorities::Authorities;
 use super::errors::{TlsError, explained};
 use super::stream::Encrypted;
-use super::trust::{Authorities, Name, Verifier};
+use super::trust::{Name, Verifier};
 use super::{files, protocols};
 use crate::env::{Io, Net, RealNet, Stream};
 use rustls::client::Resumption;
@@ -69,11 +70,12 @@ impl Connector {
     /// Reads the files, which blocks.
     pub fn new(options: &ClientOptions) -> Result<Self, TlsError> {
         let provider = Arc::new(protocols::provider("", "")?);
-        let identity = match (&options.cert, &options.key) {
+        let mut identity = match (&options.cert, &options.key) {
             (Some(cert), Some(key)) => Some(files::identity(cert, key, &provider)?),
             (None, None) => None,
             _ => return Err(TlsError::settings("a client certificate and its key must be given together")),
         };
+        let host_name = options.server_name.as_deref().and_then(|name| server_name(name).ok());
         let (authorities, name) = if options.insecure {
             (None, Name::Any)
         } else {
@@ -81,12 +83,16 @@ impl Connector {
             let ca = options.ca.clone().or_else(system);
             let ca =
                 ca.ok_or_else(|| TlsError::settings("this system has no trusted CAs: name a CA file"))?;
-            (Some(Authorities::new(files::authorities(&ca)?, &provider)?), Name::Dialled)
+            let authorities = Authorities::new(files::authorities(&ca)?);
+            if let Some(identity) = &mut identity {
+                authorities.complete(&mut identity.cert);
+            }
+            let common_name = options.server_name.clone().filter(|_| host_name.is_none());
+            (Some(Arc::new(authorities)), common_name.map_or(Name::Dialled, Name::Common))
         };
-        let algorithms = provider.signature_verification_algorithms;
-        let verifier = Verifier { authorities, name, is_mandatory: true, algorithms };
+        let verifier = Verifier { authorities, name, is_mandatory: true };
         let connector = Self::of(provider, &protocols::versions("")?, Arc::new(verifier), identity)?;
-        Ok(Self { server_name: options.server_name.as_deref().map(server_name).transpose()?, ..connector })
+        Ok(Self { server_name: host_name, ..connector })
     }
 
     pub(super) fn of(

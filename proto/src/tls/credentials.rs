@@ -1,18 +1,19 @@
 //! A server's certificates in force. They are replaced as a whole, and only by a set that is valid.
 
+use super::authorities::Authorities;
+use super::certificate::Certificate;
 use super::client::{Connector, Spoken, server_name};
-use super::errors::{TlsError, explained};
+use super::errors::{TlsError, UNSUPPORTED_SIGNATURE, explained};
 use super::files::{self, Stamp};
 use super::protocols;
 use super::resumption::Sessions;
 use super::stream::Encrypted;
-use super::trust::{Authorities, Name, Verifier};
+use super::trust::{Name, Verifier};
 use crate::auth::Secret;
 use crate::env::{Clock, RealClock, Secured, Stream, UnixMs};
 use parking_lot::Mutex;
 use rustls::ServerConfig;
 use rustls::crypto::CryptoProvider;
-use rustls::pki_types::CertificateDer;
 use rustls::server::{Acceptor, NoServerSessionStorage};
 use rustls::sign::{CertifiedKey, SingleCertAndKey};
 use std::io;
@@ -97,16 +98,37 @@ impl Settings {
         }
     }
 
-    fn trusted(&self) -> Result<Vec<CertificateDer<'static>>, TlsError> {
+    fn trusted(&self) -> Result<Authorities, TlsError> {
         let listed: Result<Vec<_>, _> = self.authorities.iter().map(|it| files::authorities(it)).collect();
-        let listed = listed?.concat();
+        let mut listed = listed?.concat();
         let checks_clients = self.client_auth != ClientAuth::No || self.metrics == Some(ClientAuth::Required);
         if listed.is_empty() && (self.for_cluster || checks_clients) {
             let why = "tls-ca-cert-file or tls-ca-cert-dir is needed to check the other side's certificate \
                        (for tls-cluster, tls-auth-clients and metrics-tls mutual)";
             return Err(TlsError::settings(why));
         }
-        Ok(listed)
+        // Without a CA only this server's own certificate is trusted.
+        if let Some(own) = self.cert.as_ref().filter(|_| listed.is_empty()) {
+            listed.extend(files::authorities(own)?.into_iter().take(1));
+        }
+        Ok(Authorities::new(listed))
+    }
+
+    /// Refuses a chain that a trusted CA has signed in an unsupported way, if that would lock out other servers or clients.
+    /// The CA most likely signs their certificates in the same way.
+    fn check_signatures(
+        &self,
+        file: Option<&PathBuf>,
+        identity: &CertifiedKey,
+        authorities: &Authorities,
+    ) -> Result<(), TlsError> {
+        let Some(file) = file.filter(|_| authorities.cannot_verify(&identity.cert)) else { return Ok(()) };
+        let error = TlsError::file(file, format!("the certificate {UNSUPPORTED_SIGNATURE}"));
+        if self.for_cluster || self.client_auth == ClientAuth::Required {
+            return Err(error);
+        }
+        tracing::warn!(%error, "client certificates with the same kind of signature will be refused");
+        Ok(())
     }
 
     fn stamp(&self) -> Stamp {
@@ -130,15 +152,15 @@ impl Loaded {
     fn read(settings: &Settings) -> Result<Self, TlsError> {
         let provider = Arc::new(protocols::provider(&settings.ciphers, &settings.ciphersuites)?);
         let versions = protocols::versions(&settings.protocols)?;
-        let (own, as_client) = settings.identities(&provider)?;
-        let listed = settings.trusted()?;
-        let expires = [&own, &as_client].iter().filter_map(|it| files::expiry(&it.cert, &listed)).min();
-        // Without a CA only this server's own certificate is trusted.
-        let authorities =
-            Authorities::new(if listed.is_empty() { own.cert[..1].to_vec() } else { listed }, &provider)?;
+        let (mut own, mut as_client) = settings.identities(&provider)?;
+        let authorities = Arc::new(settings.trusted()?);
+        for (file, identity) in [(&settings.cert, &mut own), (&settings.client_cert, &mut as_client)] {
+            authorities.complete(&mut identity.cert);
+            settings.check_signatures(file.as_ref(), identity, &authorities)?;
+        }
+        let expires = [&own, &as_client].iter().filter_map(|it| authorities.expiry(&it.cert)).min();
         let verifier = |name, is_mandatory| {
-            let algorithms = provider.signature_verification_algorithms;
-            Arc::new(Verifier { authorities: Some(authorities.clone()), name, is_mandatory, algorithms })
+            Arc::new(Verifier { authorities: Some(authorities.clone()), name, is_mandatory })
         };
         let server = |verifier: Option<Arc<Verifier>>| -> Result<ServerConfig, TlsError> {
             let builder =
@@ -293,7 +315,7 @@ impl Tls {
         let config = if is_guest { &loaded.for_guests } else { &loaded.for_peers };
         let stream = begun.into_stream(config.clone()).await.map_err(explained)?;
         let leaf = stream.get_ref().1.peer_certificates().and_then(|chain| chain.first());
-        let name = leaf.filter(|_| is_guest).and_then(|leaf| files::name_of(leaf));
+        let name = leaf.filter(|_| is_guest).and_then(|leaf| Certificate::parse(leaf)?.common_name());
         let stream = Box::new(Encrypted::new(stream.into()));
         Ok(if is_guest { Secured::Guest(stream, name) } else { Secured::Peer(stream) })
     }

@@ -1,8 +1,14 @@
 //! Why credentials cannot be used, and why a handshake failed, with what to do about it.
 
-use rustls::{AlertDescription, CertificateError, Error, InvalidMessage};
+use rustls::{AlertDescription, CertificateError, Error, InvalidMessage, OtherError, PeerMisbehaved};
 use std::io;
 use std::path::{Path, PathBuf};
+use std::sync::Arc;
+
+/// Completes a sentence that starts with "the certificate".
+pub(super) const UNSUPPORTED_SIGNATURE: &str = "has a signature that cannot be verified: have it signed with SHA-256, SHA-384 or \
+    SHA-512 by a CA whose key is RSA of at least 2048 bits, ECDSA P-256, P-384 or P-521, or Ed25519 \
+    (RSA-PSS needs an ordinary RSA key and `-sigopt rsa_pss_saltlen:digest`)";
 
 /// Why credentials cannot be loaded. It never shows the content of a file.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
@@ -38,6 +44,15 @@ impl TlsError {
     }
 }
 
+#[derive(Debug, thiserror::Error)]
+#[error("{0}")]
+struct Refusal(String);
+
+/// Refuses a certificate. `why` completes a sentence that starts with "the other side's certificate".
+pub(super) fn refusal(why: impl Into<String>) -> CertificateError {
+    CertificateError::Other(OtherError(Arc::new(Refusal(why.into()))))
+}
+
 /// Replaces an error of rustls by its explanation. Errors of the socket stay as they are.
 pub(super) fn explained(error: io::Error) -> io::Error {
     match error.get_ref().and_then(|inner| inner.downcast_ref::<Error>()) {
@@ -59,6 +74,11 @@ pub(super) fn failure(error: &Error) -> io::Error {
         Error::InvalidCertificate(error) => format!("the other side's certificate {}", flaw(error)),
         Error::NoCertificatesPresented => "the other side sent no certificate, and one is required".into(),
         Error::AlertReceived(alert) => complaint(*alert),
+        Error::InvalidMessage(InvalidMessage::InvalidServerName)
+        | Error::PeerMisbehaved(PeerMisbehaved::ServerNameMustContainOneHostName) => {
+            "the other side sent a server name (SNI) that is not a host name: configure it without a port"
+                .into()
+        }
         Error::PeerIncompatible(_) => {
             "the two sides share no protocol version, cipher suite or algorithm".into()
         }
@@ -85,6 +105,8 @@ fn flaw(error: &CertificateError) -> String {
             "has the wrong extended key usage: accepting connections needs serverAuth, opening them clientAuth"
                 .into()
         }
+        CertificateError::Other(OtherError(why)) if why.is::<Refusal>() => why.to_string(),
+        CertificateError::BadEncoding => "is not well-formed X.509: issue it again".into(),
         other => format!("is invalid: {other}"),
     }
 }

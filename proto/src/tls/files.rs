@@ -1,6 +1,8 @@
 //! Reads certificates and keys from PEM files, and notices when the files change. These calls block.
 
+use super::certificate::{Certificate, Purpose};
 use super::errors::TlsError;
+use p256::pkcs8::DecodePrivateKey;
 use rustls::crypto::CryptoProvider;
 use rustls::pki_types::pem::PemObject;
 use rustls::pki_types::{CertificateDer, PrivateKeyDer};
@@ -8,46 +10,145 @@ use rustls::sign::CertifiedKey;
 use std::os::unix::fs::MetadataExt;
 use std::path::{Path, PathBuf};
 use x509_cert::der::oid::ObjectIdentifier;
-use x509_cert::der::{Decode, Encode, Tag, Tagged};
-use x509_cert::{Certificate, Version};
+use x509_cert::der::{self, AnyRef, Decode, Encode, Reader, SliceReader, Tag, TagNumber, Tagged};
 
 /// A larger file is not a PEM file. A system's bundle of CAs has about 200 KB.
 const FILE_MAX: u64 = 4 << 20;
-const COMMON_NAME: ObjectIdentifier = ObjectIdentifier::new_unwrap("2.5.4.3");
+/// The extensions of the files that are read in a CA directory without hashed names.
+const CA_EXTENSIONS: [&str; 4] = ["crt", "pem", "cer", "cert"];
 
-fn read(path: &Path) -> Result<Vec<u8>, TlsError> {
+/// A certificate of the CA file or directory.
+#[derive(Debug, Clone)]
+pub(super) struct CaEntry {
+    pub(super) certificate: Certificate,
+    pub(super) file: PathBuf,
+    trust: TrustSettings,
+}
+
+impl CaEntry {
+    pub(super) fn is_rejected_for(&self, purpose: Purpose) -> bool {
+        purpose.is_in(&self.trust.rejected)
+    }
+
+    pub(super) fn is_trusted_for(&self, purpose: Purpose) -> bool {
+        !self.is_rejected_for(purpose)
+            && self.trust.trusted.as_ref().is_none_or(|usages| purpose.is_in(usages))
+    }
+}
+
+/// The purposes that OpenSSL stores after the certificate in a `TRUSTED CERTIFICATE` block.
+#[derive(Debug, Clone, Default)]
+struct TrustSettings {
+    /// `None` means every purpose.
+    trusted: Option<Vec<ObjectIdentifier>>,
+    rejected: Vec<ObjectIdentifier>,
+}
+
+/// Splits the content of a PEM block into the certificate and its trust settings.
+fn split_block(block: &[u8]) -> der::Result<(CertificateDer<'static>, TrustSettings)> {
+    fn elements<'a, T: Decode<'a>>(sequence: AnyRef<'a>) -> der::Result<Vec<T>> {
+        let mut reader = SliceReader::new(sequence.value())?;
+        std::iter::from_fn(|| (!reader.is_finished()).then(|| reader.decode())).collect()
+    }
+    let mut reader = SliceReader::new(block)?;
+    let (certificate, mut settings) = (reader.tlv_bytes()?.to_vec(), TrustSettings::default());
+    if !reader.is_finished() {
+        for field in elements::<AnyRef<'_>>(reader.decode()?)? {
+            match field.tag() {
+                Tag::Sequence => settings.trusted = Some(elements(field)?),
+                Tag::ContextSpecific { number, .. } if number == TagNumber::N0 => {
+                    settings.rejected = elements(field)?
+                }
+                _ => {}
+            }
+        }
+    }
+    Ok((certificate.into(), settings))
+}
+
+/// Reads a text file. Byte order marks are dropped everywhere, because PEM files are often concatenated.
+fn read(path: &Path) -> Result<String, TlsError> {
     let about = std::fs::metadata(path).map_err(|why| TlsError::file(path, why))?;
     if !about.is_file() || about.len() > FILE_MAX {
         return Err(TlsError::file(path, format!("not a regular file of at most {FILE_MAX} bytes")));
     }
-    std::fs::read(path).map_err(|why| TlsError::file(path, why))
+    let bytes = std::fs::read(path).map_err(|why| TlsError::file(path, why))?;
+    Ok(String::from_utf8_lossy(&bytes).replace('\u{feff}', ""))
 }
 
-/// The certificates of a file; at least one.
-fn certificates(path: &Path) -> Result<Vec<CertificateDer<'static>>, TlsError> {
-    match CertificateDer::pem_slice_iter(&read(path)?).collect::<Result<Vec<_>, _>>() {
-        Ok(found) if found.is_empty() => {
+/// Returns the certificates of a file; at least one.
+fn certificates(path: &Path) -> Result<Vec<(CertificateDer<'static>, TrustSettings)>, TlsError> {
+    let text = read(path)?
+        .replace(" TRUSTED CERTIFICATE-", " CERTIFICATE-")
+        .replace(" X509 CERTIFICATE-", " CERTIFICATE-");
+    let blocks = CertificateDer::pem_slice_iter(text.as_bytes()).map(|block| split_block(&block.ok()?).ok());
+    match blocks.collect::<Option<Vec<_>>>() {
+        Some(found) if found.is_empty() => {
             Err(TlsError::file(path, "it contains no certificate in PEM format"))
         }
-        Ok(found) => Ok(found),
-        Err(_) => Err(TlsError::file(path, "its PEM format is damaged or incomplete")),
+        Some(found) => Ok(found),
+        None => Err(TlsError::file(path, "its PEM format is damaged or incomplete")),
     }
 }
 
-/// The certificates of a file, or of all files in a directory.
-pub(super) fn authorities(path: &Path) -> Result<Vec<CertificateDer<'static>>, TlsError> {
-    if !path.is_dir() {
-        return certificates(path);
-    }
-    let mut found: Vec<_> =
-        entries(path).iter().filter_map(|file| certificates(file).ok()).flatten().collect();
-    // OpenSSL's directories hold each certificate under two names.
-    found.sort_by(|a, b| a[..].cmp(&b[..]));
-    found.dedup();
+fn ca_file(path: &Path) -> Result<Vec<CaEntry>, TlsError> {
+    let found = Vec::from_iter(certificates(path)?.into_iter().filter_map(|(der, trust)| {
+        Some(CaEntry { certificate: Certificate::parse(&der)?, file: path.to_owned(), trust })
+    }));
     if found.is_empty() {
-        return Err(TlsError::file(path, "no file in this directory contains a certificate in PEM format"));
+        return Err(TlsError::file(path, "none of its certificates can be parsed"));
     }
     Ok(found)
+}
+
+/// Returns the certificates of a CA file or directory.
+///
+/// In a directory with the hashed names of `openssl rehash` only those count, as in OpenSSL. In another directory the names
+/// of certificate files count, so that a copy such as `ca.crt.old` is not trusted.
+pub(super) fn authorities(path: &Path) -> Result<Vec<CaEntry>, TlsError> {
+    if !path.is_dir() {
+        return ca_file(path);
+    }
+    let files = entries(path);
+    let (counts, remedy): (fn(&Path) -> bool, _) = if files.iter().any(|file| has_hashed_name(file)) {
+        (has_hashed_name, "name it NAME.crt and run `openssl rehash` on the directory")
+    } else {
+        (has_certificate_name, "name it NAME.crt")
+    };
+    let (mut found, mut ignored) = (Vec::new(), Vec::new());
+    for file in files {
+        if counts(&file) { &mut found } else { &mut ignored }.extend(ca_file(&file).unwrap_or_default());
+    }
+    ignored.retain(|it| {
+        it.certificate.is_ca() && found.iter().all(|used| used.certificate.der != it.certificate.der)
+    });
+    ignored.dedup_by(|a, b| a.file == b.file);
+    for entry in ignored {
+        tracing::warn!(path = %entry.file.display(), "this file in the CA directory is ignored: to trust it, {remedy}");
+    }
+    if found.is_empty() {
+        let why =
+            format!("no CA file in this directory contains a certificate in PEM format: add one, {remedy}");
+        return Err(TlsError::file(path, why));
+    }
+    Ok(found)
+}
+
+/// Returns whether the name is like `5ed36f99.0`.
+fn has_hashed_name(file: &Path) -> bool {
+    let parts = file.file_name().and_then(|name| name.to_str()?.split_once('.'));
+    parts.is_some_and(|(hash, number)| {
+        hash.len() == 8 && hash.bytes().all(|byte| byte.is_ascii_hexdigit()) && number.parse::<u32>().is_ok()
+    })
+}
+
+fn has_certificate_name(file: &Path) -> bool {
+    let name = file.file_name().unwrap_or_default().to_string_lossy();
+    !name.starts_with('.')
+        && !name.ends_with('~')
+        && file
+            .extension()
+            .is_none_or(|found| CA_EXTENSIONS.iter().any(|known| found.eq_ignore_ascii_case(known)))
 }
 
 fn entries(directory: &Path) -> Vec<PathBuf> {
@@ -59,67 +160,44 @@ fn entries(directory: &Path) -> Vec<PathBuf> {
 
 /// A chain of certificates with the key of its first one.
 pub(super) fn identity(cert: &Path, key: &Path, provider: &CryptoProvider) -> Result<CertifiedKey, TlsError> {
-    let (chain, text) = (certificates(cert)?, read(key)?);
-    if String::from_utf8_lossy(&text).lines().any(|line| line.contains("ENCRYPTED") && line.contains('-')) {
+    let chain = Vec::from_iter(certificates(cert)?.into_iter().map(|(der, _)| der));
+    let text = read(key)?;
+    if text.lines().any(|line| line.contains("ENCRYPTED") && line.contains('-')) {
         let why = "encrypted keys are not supported: decrypt it with `openssl pkey`, into a file of mode 600";
         return Err(TlsError::file(key, why));
     }
-    let private = PrivateKeyDer::from_pem_slice(&text)
+    let private = PrivateKeyDer::from_pem_slice(text.as_bytes())
         .map_err(|_| TlsError::file(key, "it contains no private key in PEM format"))?;
-    let private = provider.key_provider.load_private_key(private).map_err(|_| {
-        TlsError::file(key, "unsupported key: use RSA of 2048 to 4096 bits, ECDSA P-256 or P-384, or Ed25519")
-    })?;
-    let identity = CertifiedKey::new(chain, private);
-    let matches = match identity.cert.first().and_then(|leaf| version_1(leaf)) {
-        Some(leaf) => {
-            let named = leaf.tbs_certificate.subject_public_key_info.to_der().ok();
-            identity.key.public_key().map(|public| public.to_vec()) == named
-        }
-        None => match identity.keys_match() {
-            Ok(()) => true,
-            Err(rustls::Error::InconsistentKeys(_)) => false,
-            Err(why) => {
-                return Err(TlsError::file(cert, format!("the certificate cannot be parsed ({why})")));
-            }
-        },
-    };
-    if !matches {
+    let load = |private| provider.key_provider.load_private_key(private).ok();
+    let private =
+        load(private.clone_key()).or_else(|| load(with_public_point(&private)?)).ok_or_else(|| {
+            TlsError::file(
+                key,
+                "unsupported key: use RSA of 2048 to 4096 bits, ECDSA P-256 or P-384, or Ed25519",
+            )
+        })?;
+    let leaf = chain.first().and_then(|der| Certificate::parse(der));
+    let leaf = leaf.ok_or_else(|| TlsError::file(cert, "the certificate cannot be parsed"))?;
+    if private.public_key().map(|public| public.to_vec())
+        != leaf.fields().subject_public_key_info.to_der().ok()
+    {
         return Err(TlsError::KeyMismatch { cert: cert.to_owned(), key: key.to_owned() });
     }
-    Ok(identity)
+    Ok(CertifiedKey::new(chain, private))
 }
 
-/// The parsed certificate, if it is of X.509 version 1, which rustls does not read.
-pub(super) fn version_1(der: &[u8]) -> Option<Certificate> {
-    let parsed = Certificate::from_der(der).ok()?;
-    let content = &parsed.tbs_certificate;
-    (content.version == Version::V1 && content.extensions.is_none()).then_some(parsed)
-}
-
-/// When the first certificate of a chain expires, or the CA that signed the chain; in milliseconds since 1970.
-pub(super) fn expiry(chain: &[CertificateDer<'_>], authorities: &[CertificateDer<'_>]) -> Option<u64> {
-    let parse = |der: &CertificateDer<'_>| Certificate::from_der(der).ok().map(|it| it.tbs_certificate);
-    let end = |it: &x509_cert::TbsCertificate| it.validity.not_after.to_unix_duration().as_secs() * 1000;
-    let chain: Vec<_> = chain.iter().filter_map(parse).collect();
-    let issuer = &chain.last()?.issuer;
-    let signers = authorities.iter().filter_map(parse).filter(|ca| ca.subject == *issuer);
-    chain.iter().map(end).chain(signers.map(|ca| end(&ca)).max()).min()
-}
-
-/// The common name in the subject of the first certificate of a PEM text.
-#[must_use]
-pub fn common_name(pem: &str) -> Option<String> {
-    name_of(&CertificateDer::from_pem_slice(pem.as_bytes()).ok()?)
-}
-
-/// The common name in the subject of a certificate, if it has exactly one.
-pub(super) fn name_of(der: &[u8]) -> Option<String> {
-    let subject = Certificate::from_der(der).ok()?.tbs_certificate.subject;
-    let attributes = subject.0.iter().flat_map(|part| part.0.iter());
-    let names = Vec::from_iter(attributes.filter(|attribute| attribute.oid == COMMON_NAME));
-    let [name] = &names[..] else { return None };
-    let is_text = matches!(name.value.tag(), Tag::Utf8String | Tag::PrintableString | Tag::Ia5String);
-    String::from_utf8(name.value.value().to_vec()).ok().filter(|_| is_text)
+/// Encodes an ECDSA key again with its public point, which ring requires and Java's keytool leaves out.
+fn with_public_point(key: &PrivateKeyDer<'_>) -> Option<PrivateKeyDer<'static>> {
+    let der = key.secret_der();
+    let encoded = match p256::SecretKey::from_pkcs8_der(der).or_else(|_| p256::SecretKey::from_sec1_der(der))
+    {
+        Ok(key) => key.to_sec1_der(),
+        Err(_) => p384::SecretKey::from_pkcs8_der(der)
+            .or_else(|_| p384::SecretKey::from_sec1_der(der))
+            .ok()?
+            .to_sec1_der(),
+    };
+    Some(PrivateKeyDer::Sec1(encoded.ok()?.to_vec().into()))
 }
 
 /// What differs once a file has been written or replaced, also behind a symbolic link.

@@ -3,6 +3,9 @@
 //! [`Tls`] holds a server's credentials. [`TlsNet`] puts them under the connections between servers, [`Session`] under a
 //! client's socket, and [`Connector`] is for programs that connect to some server.
 
+mod adapter;
+mod authorities;
+mod certificate;
 mod client;
 mod credentials;
 mod errors;
@@ -11,13 +14,16 @@ mod net;
 mod protocols;
 mod resumption;
 mod session;
+mod signatures;
 mod stream;
+#[cfg(test)]
+mod tests;
 mod trust;
 
+pub use certificate::common_name;
 pub use client::{ClientOptions, Connector, Spoken};
 pub use credentials::{ClientAuth, Settings, Tls};
 pub use errors::TlsError;
-pub use files::common_name;
 pub use net::{ClusterMode, TlsNet};
 pub use session::Session;
 

@@ -77,3 +77,30 @@ tests:
         exp_alerts:
           - exp_labels: { severity: critical, job: capstan }
             exp_annotations: { summary: "No node reports cluster_state:ok", description: Run `capstan check`. }
+
+  - name: certificates are reported 30 and 3 days before they expire, and servers without TLS never
+    interval: 1m
+    input_series:
+      - { series: 'capstan_tls_certificate_expiry_timestamp_seconds{instance="plain"}', values: 0x3 }
+      - { series: 'capstan_tls_certificate_expiry_timestamp_seconds{instance="day"}', values: 86400x3 }
+      - { series: 'capstan_tls_certificate_expiry_timestamp_seconds{instance="week"}', values: 604800x3 }
+      - { series: 'capstan_tls_certificate_expiry_timestamp_seconds{instance="year"}', values: 31536000x3 }
+    alert_rule_test:
+      - alertname: CapstanCertificateExpiresSoon
+        eval_time: 2m
+        exp_alerts:
+          - exp_labels: { severity: warning, instance: day }
+            exp_annotations:
+              summary: The TLS certificate or CA of day has less than 30 days left
+              description: Replace the files. The server reloads them by itself.
+          - exp_labels: { severity: warning, instance: week }
+            exp_annotations:
+              summary: The TLS certificate or CA of week has less than 30 days left
+              description: Replace the files. The server reloads them by itself.
+      - alertname: CapstanCertificateExpiresNow
+        eval_time: 2m
+        exp_alerts:
+          - exp_labels: { severity: critical, instance: day }
+            exp_annotations:
+              summary: The TLS certificate or CA of day has less than 3 days left
+              description: Replace the files. New connections fail once it has expired.

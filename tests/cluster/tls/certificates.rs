@@ -1,6 +1,6 @@
 //! Certificates: made, refused, expired, of the kinds that OpenSSL makes, and replaced while the node runs.
 
-use super::{Certs, Secure, assert_says, standalone};
+use super::{Certs, Secure, assert_says, require_redis_cli, standalone};
 use capstan_proto::tls::ClientOptions;
 use capstan_tests::admin::run;
 use capstan_tests::fleet::Fleet;
@@ -14,6 +14,9 @@ use std::process::Command;
 
 #[test]
 fn certs_keeps_keys_private_overwrites_nothing_and_renews_under_the_same_ca() {
+    if !require_redis_cli() {
+        return;
+    }
     let mut fleet = Fleet::default();
     let certs = Certs::make(fleet.path("tls"), &[]);
     for key in ["ca.key", "server.key", "client.key"] {
@@ -49,6 +52,9 @@ fn a_node_with_unusable_files_does_not_start_and_says_why() {
 
 #[test]
 fn certificates_are_replaced_by_config_set_and_on_disk_but_never_by_invalid_ones() {
+    if !require_redis_cli() {
+        return;
+    }
     let mut fleet = Fleet::default();
     let [first, second, third] = ["a", "b", "c"].map(|name| Certs::make(fleet.path(name), &[]));
     let port = standalone(&mut fleet, &first, &[]);
@@ -140,6 +146,9 @@ fn openssl(dir: &Path, line: &str) {
 
 #[test]
 fn certificates_without_extensions_and_self_signed_ones_work_if_they_are_trusted() {
+    if !require_redis_cli() || !capstan_testkit::skip::require(&["openssl"]) {
+        return;
+    }
     let mut fleet = Fleet::default();
     // The two CAs have the same name, so only the signature tells them apart.
     let (certs, other) = (by_openssl(fleet.path("tls")), by_openssl(fleet.path("other")));

@@ -1,6 +1,6 @@
 //! The TLS port of a standalone node: traffic of every size, pushes, limits, and clients that do it wrong.
 
-use super::{Certs, Secure, assert_says, standalone, within};
+use super::{Certs, Secure, assert_says, require_redis_cli, standalone, within};
 use capstan_proto::tls::ClientOptions;
 use capstan_tests::fleet::Fleet;
 use capstan_tests::ports::local;
@@ -23,6 +23,9 @@ fn pattern(len: usize) -> Vec<u8> {
 
 #[test]
 fn values_of_every_size_and_a_long_pipeline_arrive_whole_and_in_order() {
+    if !require_redis_cli() {
+        return;
+    }
     let (_fleet, certs, port) = node(&[]);
     let mut client = Secure::connect(port, &certs.options()).expect("a connection");
     for len in [0, 1, 16_383, 16_384, 16_385, 65_536, 65_537, 1 << 20] {
@@ -47,6 +50,9 @@ fn values_of_every_size_and_a_long_pipeline_arrive_whole_and_in_order() {
 
 #[test]
 fn pushes_and_late_replies_reach_a_tls_client_and_client_kill_ends_it() {
+    if !require_redis_cli() {
+        return;
+    }
     let (_fleet, certs, port) = node(&[]);
     let [mut reader, mut writer] =
         [(); 2].map(|()| Secure::connect(port, &certs.options()).expect("connected"));
@@ -72,6 +78,9 @@ fn pushes_and_late_replies_reach_a_tls_client_and_client_kill_ends_it() {
 
 #[test]
 fn each_mistake_of_a_client_gets_a_clear_error() {
+    if !require_redis_cli() {
+        return;
+    }
     let (fleet, certs, port) = node(&[]);
     assert_says(&tell(local(port), "PING").expect("a reply"), "-ERR this port requires TLS");
     until("it is logged", || fleet.log("node").contains("plain text on the TLS port"));
@@ -124,7 +133,12 @@ fn the_metrics_port_speaks_tls_and_may_require_a_certificate() {
                 })?;
                 Ok(page)
             });
-            page.is_ok_and(|page| page.starts_with("HTTP/1.1 200"))
+            let expiry = |line: &str| {
+                line.strip_prefix("capstan_tls_certificate_expiry_timestamp_seconds ")?.parse::<f64>().ok()
+            };
+            page.is_ok_and(|page| {
+                page.starts_with("HTTP/1.1 200") && page.lines().find_map(expiry) > Some(0.0)
+            })
         };
         assert!(is_served(&certs.options()));
         assert_eq!(is_served(&ClientOptions { cert: None, key: None, ..certs.options() }), admits_anybody);

@@ -1,6 +1,6 @@
 //! Clusters with TLS: the ports that clients are told, redis-cli's verbs, failover, and the switch from plain text.
 
-use super::{Certs, Secure, assert_says};
+use super::{Certs, Secure, assert_says, require_redis_cli};
 use capstan_tests::admin::{Admin, run};
 use capstan_tests::dev::{DevCluster, Shape};
 use capstan_tests::fleet::Fleet;
@@ -72,6 +72,9 @@ impl Servers {
 
 #[test]
 fn redis_cli_creates_and_reshards_over_tls_and_each_client_is_told_its_kind_of_port() {
+    if !require_redis_cli() {
+        return;
+    }
     let mut servers = Servers::new(&["--days=5"]);
     let plain = [0, 1, 2].map(|at| servers.base + at);
     let secure = plain.map(|port| port + TLS_OFFSET);
@@ -155,6 +158,9 @@ fn a_running_cluster_switches_to_tls_by_two_rounds_of_restarts() {
 
 #[test]
 fn dev_with_tls_keeps_large_values_through_a_slot_move_and_a_crash() {
+    if !require_redis_cli() {
+        return;
+    }
     let cluster =
         DevCluster::start(Shape { shards: 2, replicas: 1, meta: 1 }, &["--tls"]).expect("it starts");
     let certs = Certs(cluster.folder().join("tls"));
@@ -187,6 +193,9 @@ fn dev_with_tls_keeps_large_values_through_a_slot_move_and_a_crash() {
 
 #[test]
 fn machines_pass_tls_on_to_their_servers() {
+    if !require_redis_cli() {
+        return;
+    }
     let mut fleet = Fleet::with_secret();
     let (certs, port) = (Certs::make(fleet.path("tls"), &[]), free_ports(&[0, 1, 50]).expect("free ports"));
     for machine in ["1", "2", "3"] {

@@ -9,6 +9,7 @@ mod roles;
 use capstan_jepsen::resp::Decoder;
 use capstan_proto::env::Stream;
 use capstan_proto::tls::{ClientOptions, Connector};
+use capstan_testkit::skip;
 use capstan_tests::admin::run;
 use capstan_tests::fleet::Fleet;
 use capstan_tests::ports::{free_ports, local};
@@ -21,6 +22,20 @@ use std::path::{Path, PathBuf};
 use std::process::Command;
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::runtime::Runtime;
+
+/// Returns whether a `redis-cli` with TLS is on the PATH. If not, reports the test as skipped.
+#[must_use]
+fn require_redis_cli() -> bool {
+    if !skip::require(&["redis-cli"]) {
+        return false;
+    }
+    let (_, out, err) = run(Command::new("redis-cli").arg("--help"));
+    let has_tls = (out + &err).contains("--tls");
+    if !has_tls {
+        skip::skip("needs a redis-cli that is built with TLS (see .ci/setup)");
+    }
+    has_tls
+}
 
 /// A directory with the files of `capstan certs`.
 struct Certs(PathBuf);

@@ -1,7 +1,7 @@
 //! The `redis` crate's cluster client over TLS, with a client certificate and an ACL user, through a failover and slot moves.
 //! `tests/real-clients/tls/run` does the same with the libraries of other languages.
 
-use super::Certs;
+use super::{Certs, require_redis_cli};
 use capstan_tests::admin::run;
 use capstan_tests::dev::{DevCluster, Shape};
 use capstan_tests::wait::until;
@@ -12,6 +12,9 @@ const KEYS: u32 = 200;
 
 #[test]
 fn redis_rs_works_as_a_restricted_user_through_a_failover_and_slot_moves() {
+    if !require_redis_cli() {
+        return;
+    }
     let cluster =
         DevCluster::start(Shape { shards: 2, replicas: 1, meta: 1 }, &["--tls"]).expect("a cluster");
     let (certs, nodes) = (Certs(cluster.folder().join("tls")), cluster.nodes());

@@ -310,7 +310,7 @@ fn grpcurl() -> Option<PathBuf> {
 #[test]
 fn grpcurl_calls_the_admin_service_with_a_token_and_with_a_certificate() {
     let Some(program) = grpcurl() else {
-        return println!("SKIPPED: grpcurl is missing: run .ci/setup with micromamba, or put it on the PATH");
+        return capstan_testkit::skip::skip("needs grpcurl on the PATH (see .ci/setup)");
     };
     let site = Site::start(1, 0);
     let servers = Vec::from_iter(site.cluster.meta().iter().map(ToString::to_string));
