@@ -18,6 +18,7 @@ pub enum Reason {
     Key,
     Auth,
     Channel,
+    Certificate,
 }
 
 impl Reason {
@@ -29,6 +30,7 @@ impl Reason {
             Self::Key => "key",
             Self::Auth => "auth",
             Self::Channel => "channel",
+            Self::Certificate => "tls-cert",
         }
     }
 }

@@ -241,6 +241,12 @@ impl User {
         self.nopass
     }
 
+    /// Whether the user is enabled.
+    #[must_use]
+    pub const fn is_on(&self) -> bool {
+        self.is_on
+    }
+
     /// Whether a client may log in with this password, or without one.
     #[must_use]
     pub fn accepts(&self, password: Option<PasswordHash>) -> bool {

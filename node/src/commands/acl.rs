@@ -8,7 +8,7 @@ mod show;
 
 pub(crate) use change::before_rewrite;
 pub use login::Login;
-pub(crate) use login::{greet, log_in, needs_login, refresh};
+pub(crate) use login::{greet, log_in, log_in_by_certificate, needs_login, refresh};
 pub(crate) use permit::{admit, after_subscribing, guarded, may_run, permit_queued, permit_scripted};
 pub(crate) use rows::ROWS;
 

@@ -80,6 +80,9 @@ pub async fn serve(core: Arc<NodeCore>, stream: Arc<TcpStream>, place: Place) {
     let mut session = Session { client: Some(place.client().clone()), ..Session::default() };
     crate::commands::acl::greet(&core, &mut session);
     let outbox = place.client().outbox().cloned().unwrap_or_else(|| Arc::new(Outbox::new(stream.clone())));
+    if let Some(tls) = outbox.tls() {
+        crate::commands::acl::log_in_by_certificate(&core, &mut session, tls);
+    }
     let mut connection = Connection { core, stream, place, session, input: Input::default(), outbox };
     match connection.run().await {
         Ok(()) | Err(End::Closed | End::Cut) => {}

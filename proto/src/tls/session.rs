@@ -2,6 +2,7 @@
 //!
 //! A batch of requests costs one `recv`, and a batch of replies of up to 16 KB one record and one `send`.
 
+use super::certificate::Certificate;
 use super::errors::failure;
 use super::{FIRST_BYTE, Tls};
 use parking_lot::Mutex;
@@ -90,6 +91,12 @@ impl Session {
             }
         }
         Ok(Self(Mutex::new(*state)))
+    }
+
+    /// Returns the common name in the client's verified certificate, if it has presented one.
+    #[must_use]
+    pub fn client_name(&self) -> Option<String> {
+        Certificate::parse(self.0.lock().connection.peer_certificates()?.first()?)?.common_name()
     }
 
     /// Reads as from a socket: 0 at the end, `WouldBlock` if no record is complete.

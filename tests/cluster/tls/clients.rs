@@ -144,3 +144,34 @@ fn the_metrics_port_speaks_tls_and_may_require_a_certificate() {
         assert_eq!(is_served(&ClientOptions { cert: None, key: None, ..certs.options() }), admits_anybody);
     }
 }
+
+#[test]
+fn a_certificate_logs_its_holder_in_as_the_enabled_user_that_it_names() {
+    let (fleet, certs, port) = node(&[]);
+    let name = "app";
+    let personal = Certs::make(fleet.path("personal"), &["--ca", &certs.file(""), "--admin", name]);
+    let [cert, key] = ["admin.crt", "admin.key"].map(|file| Some(personal.file(file).into()));
+    let options = ClientOptions { cert, key, ..certs.options() };
+    let connect = || Secure::connect(port, &options).expect("a connection");
+    let (mut admin, ok) = (connect(), Value::Simple("OK".into()));
+    let default = admin.call(&["ACL", "WHOAMI"]);
+    let named = admin.call(&["ECHO", name]);
+    assert_eq!(admin.call(&["ACL", "SETUSER", name, "on", ">password", "+acl|whoami"]), ok);
+    assert_eq!(connect().call(&["ACL", "WHOAMI"]), default);
+
+    assert_eq!(admin.call(&["CONFIG", "SET", "tls-auth-clients-user", "cn"]), ok);
+    let mut client = connect();
+    assert_eq!(client.call(&["ACL", "WHOAMI"]), named);
+    assert_says(&format!("{:?}", client.call(&["GET", "key"])), "NOPERM");
+    client.call(&["RESET"]);
+    assert_eq!(client.call(&["ACL", "WHOAMI"]), default);
+
+    assert_eq!(admin.call(&["CONFIG", "SET", "requirepass", "another password"]), ok);
+    assert_eq!(connect().call(&["ACL", "WHOAMI"]), named);
+    for change in [&["ACL", "SETUSER", name, "off"][..], &["ACL", "DELUSER", name][..]] {
+        admin.call(change);
+        assert_says(&format!("{:?}", connect().call(&["ACL", "WHOAMI"])), "NOAUTH");
+    }
+    let reason = admin.call(&["ECHO", "tls-cert"]);
+    assert_says(&format!("{:?}", admin.call(&["ACL", "LOG", "1"])), &format!("{reason:?}"));
+}

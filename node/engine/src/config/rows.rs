@@ -205,6 +205,7 @@ rows! {
         TlsCaCertFile "tls-ca-cert-file": Kind::Text, "", Node, Running, "The CAs that are trusted to sign certificates of clients and servers, in PEM format";
         TlsCaCertDir "tls-ca-cert-dir": Kind::Text, "", Node, Running, "Directory with further trusted CAs";
         TlsAuthClients "tls-auth-clients": one_of(&["no", "yes", "optional"]), "yes", Node, Running, "Whether clients of the TLS port must present a certificate";
+        TlsAuthClientsUser "tls-auth-clients-user": one_of(&["off", "CN"]), "off", Node, Running, "CN logs a TLS client in as the user that its certificate's common name names";
         TlsPeerName "tls-peer-name": Kind::Text, "", Node, Running, "Name that the certificates of other servers and of admin subcommands must be valid for; empty accepts any";
         TlsProtocols "tls-protocols": Kind::Text, "", Node, Running, "Allowed versions out of TLSv1.2 and TLSv1.3; empty means both";
         TlsCiphers "tls-ciphers": Kind::Text, "", Node, Running, "Allowed cipher suites of TLS 1.2, by OpenSSL's names; empty means all with ECDHE and AES-GCM or ChaCha20";

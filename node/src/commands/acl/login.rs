@@ -10,9 +10,11 @@ use crate::acl::user::{PasswordHash, User};
 use crate::clients::answer::{Answer, IfLeft, Later};
 use crate::commands::session::Session;
 use crate::commands::{Args, Ctx, lookup};
+use crate::config::Key;
 use crate::core::NodeCore;
 use crate::resp::Error;
 use capstan_proto::env::Boot;
+use capstan_proto::tls;
 use capstan_proto::users::{DEFAULT_USER, Stage};
 use std::sync::Arc;
 use std::sync::atomic::Ordering::Relaxed;
@@ -30,8 +32,26 @@ pub struct Login {
     pub(super) trust: Trust,
     /// The generation of the users that this was taken from.
     pub(super) seen: u64,
-    /// The login was not confirmed yet. It was made with this password, or without one.
-    unconfirmed: Option<Option<PasswordHash>>,
+    /// The credential of a login that was not confirmed yet.
+    unconfirmed: Option<Credential>,
+}
+
+/// What a client has logged in with.
+#[derive(Debug, Clone, Copy)]
+enum Credential {
+    /// This password, or none.
+    Password(Option<PasswordHash>),
+    /// A certificate that names the user.
+    Certificate,
+}
+
+impl Credential {
+    fn is_valid_for(self, user: &User) -> bool {
+        match self {
+            Self::Password(password) => user.accepts(password),
+            Self::Certificate => user.is_on(),
+        }
+    }
 }
 
 impl Login {
@@ -61,9 +81,9 @@ fn renew(core: &NodeCore, session: &mut Session, now: Boot) {
         Arc::new(User::new(login.name(), &core.acl.reader()))
     });
     if trust == Trust::Confirmed
-        && let Some(password) = login.unconfirmed.take()
+        && let Some(credential) = login.unconfirmed.take()
         && table.cluster.stage() == Stage::InUse
-        && !user.accepts(password)
+        && !credential.is_valid_for(&user)
     {
         return greet(core, session);
     }
@@ -78,16 +98,33 @@ pub(crate) fn greet(core: &NodeCore, session: &mut Session) {
     let now = core.env.clock.boot();
     let (trust, table) = (core.acl.trust(now), core.acl.table());
     session.authenticated = core.acl.admits(&table.default, None, session.client.as_deref());
-    take_on(core, session, &table.default, (trust, None), now);
+    take_on(core, session, &table.default, (trust, Credential::Password(None)), now);
 }
 
-fn take_on(
-    core: &NodeCore,
-    session: &mut Session,
-    user: &Arc<User>,
-    how: (Trust, Option<PasswordHash>),
-    now: Boot,
-) {
+/// Logs a new connection in as the user that its certificate names, if `tls-auth-clients-user` is `CN`.
+///
+/// If that user is missing or off, the connection stays the default user, as in Redis.
+pub(crate) fn log_in_by_certificate(core: &NodeCore, session: &mut Session, tls: &tls::Session) {
+    if core.config.shown(Key::TlsAuthClientsUser) != "CN" {
+        return;
+    }
+    let Some(name) = tls.client_name() else { return };
+    let now = core.env.clock.boot();
+    let (trust, table, client) = (core.acl.trust(now), core.acl.table(), session.client.clone());
+    // A default user without a password stays closed to clients beyond loopback.
+    let is_admitted = |user: &&Arc<User>| {
+        user.is_on() && (!user.is_nopass() || core.acl.admits(user, None, client.as_deref()))
+    };
+    if let Some(user) = table.get(name.as_bytes()).filter(is_admitted) {
+        session.authenticated = true;
+        take_on(core, session, user, (trust, Credential::Certificate), now);
+    } else {
+        let refusal = Refusal::new(Reason::Certificate, "toplevel", b"", name.as_bytes());
+        permit::record(core, client.as_deref(), None, refusal);
+    }
+}
+
+fn take_on(core: &NodeCore, session: &mut Session, user: &Arc<User>, how: (Trust, Credential), now: Boot) {
     let unconfirmed = (session.authenticated && how.0 != Trust::Confirmed).then_some(how.1);
     session.login = Login { user: Some(Arc::clone(user)), unconfirmed, ..Login::default() };
     if let Some(client) = &session.client {
@@ -120,7 +157,7 @@ pub(crate) fn log_in(ctx: &mut Ctx<'_>, args: Args<'_>, name: &[u8], password: &
     let (trust, table, hash) = (core.acl.trust(now), core.acl.table(), Some(PasswordHash::of(password)));
     if let Some(user) = table.get(name).filter(|user| core.acl.admits(user, hash, client.as_deref())) {
         ctx.session.authenticated = true;
-        take_on(core, ctx.session, user, (trust, hash), now);
+        take_on(core, ctx.session, user, (trust, Credential::Password(hash)), now);
         return Ok(true);
     }
     let error = match trust {

@@ -31,7 +31,7 @@ impl Denial {
         match self.reason {
             Reason::Key => "No permissions to access a key".to_owned(),
             Reason::Channel => "No permissions to access a channel".to_owned(),
-            Reason::Command | Reason::Auth => {
+            Reason::Command | Reason::Auth | Reason::Certificate => {
                 format!("User {} has no permissions to run the '{}' command", user.name, spec.full_name())
             }
         }
@@ -172,7 +172,7 @@ pub(crate) fn permit_queued(ctx: &Ctx<'_>, command: Command, args: Args<'_>) -> 
     let Some((user, denial)) = denied(ctx.session, command, args) else { return Ok(()) };
     note(ctx.core, ctx.session.client.as_deref(), (user, denial), (command, args), "multi");
     let why = match denial.reason {
-        Reason::Command | Reason::Auth => "execute the command or subcommand",
+        Reason::Command | Reason::Auth | Reason::Certificate => "execute the command or subcommand",
         Reason::Key => "touch the specified keys",
         Reason::Channel => "access one of the channels used as arguments",
     };
@@ -255,7 +255,7 @@ fn note(
 /// Counts a refusal, and adds it to ACL LOG.
 pub(super) fn record(core: &NodeCore, client: Option<&Client>, command: Option<Command>, refusal: Refusal) {
     let counter = match refusal.reason {
-        Reason::Auth => &core.gauges.logins_refused,
+        Reason::Auth | Reason::Certificate => &core.gauges.logins_refused,
         Reason::Command => &core.gauges.denied[0],
         Reason::Key => &core.gauges.denied[1],
         Reason::Channel => &core.gauges.denied[2],
