@@ -1,6 +1,6 @@
 //! The TLS port of a standalone node: traffic of every size, pushes, limits, and clients that do it wrong.
 
-use super::{Certs, Secure, assert_says, standalone, within};
+use super::{Certs, Secure, assert_says, require_redis_cli, standalone, within};
 use capstan_proto::tls::ClientOptions;
 use capstan_tests::fleet::Fleet;
 use capstan_tests::ports::local;
@@ -23,6 +23,9 @@ fn pattern(len: usize) -> Vec<u8> {
 
 #[test]
 fn values_of_every_size_and_a_long_pipeline_arrive_whole_and_in_order() {
+    if !require_redis_cli() {
+        return;
+    }
     let (_fleet, certs, port) = node(&[]);
     let mut client = Secure::connect(port, &certs.options()).expect("a connection");
     for len in [0, 1, 16_383, 16_384, 16_385, 65_536, 65_537, 1 << 20] {
@@ -47,6 +50,9 @@ fn values_of_every_size_and_a_long_pipeline_arrive_whole_and_in_order() {
 
 #[test]
 fn pushes_and_late_replies_reach_a_tls_client_and_client_kill_ends_it() {
+    if !require_redis_cli() {
+        return;
+    }
     let (_fleet, certs, port) = node(&[]);
     let [mut reader, mut writer] =
         [(); 2].map(|()| Secure::connect(port, &certs.options()).expect("connected"));
@@ -72,6 +78,9 @@ fn pushes_and_late_replies_reach_a_tls_client_and_client_kill_ends_it() {
 
 #[test]
 fn each_mistake_of_a_client_gets_a_clear_error() {
+    if !require_redis_cli() {
+        return;
+    }
     let (fleet, certs, port) = node(&[]);
     assert_says(&tell(local(port), "PING").expect("a reply"), "-ERR this port requires TLS");
     until("it is logged", || fleet.log("node").contains("plain text on the TLS port"));
@@ -124,9 +133,45 @@ fn the_metrics_port_speaks_tls_and_may_require_a_certificate() {
                 })?;
                 Ok(page)
             });
-            page.is_ok_and(|page| page.starts_with("HTTP/1.1 200"))
+            let expiry = |line: &str| {
+                line.strip_prefix("capstan_tls_certificate_expiry_timestamp_seconds ")?.parse::<f64>().ok()
+            };
+            page.is_ok_and(|page| {
+                page.starts_with("HTTP/1.1 200") && page.lines().find_map(expiry) > Some(0.0)
+            })
         };
         assert!(is_served(&certs.options()));
         assert_eq!(is_served(&ClientOptions { cert: None, key: None, ..certs.options() }), admits_anybody);
     }
+}
+
+#[test]
+fn a_certificate_logs_its_holder_in_as_the_enabled_user_that_it_names() {
+    let (fleet, certs, port) = node(&[]);
+    let name = "app";
+    let personal = Certs::make(fleet.path("personal"), &["--ca", &certs.file(""), "--admin", name]);
+    let [cert, key] = ["admin.crt", "admin.key"].map(|file| Some(personal.file(file).into()));
+    let options = ClientOptions { cert, key, ..certs.options() };
+    let connect = || Secure::connect(port, &options).expect("a connection");
+    let (mut admin, ok) = (connect(), Value::Simple("OK".into()));
+    let default = admin.call(&["ACL", "WHOAMI"]);
+    let named = admin.call(&["ECHO", name]);
+    assert_eq!(admin.call(&["ACL", "SETUSER", name, "on", ">password", "+acl|whoami"]), ok);
+    assert_eq!(connect().call(&["ACL", "WHOAMI"]), default);
+
+    assert_eq!(admin.call(&["CONFIG", "SET", "tls-auth-clients-user", "cn"]), ok);
+    let mut client = connect();
+    assert_eq!(client.call(&["ACL", "WHOAMI"]), named);
+    assert_says(&format!("{:?}", client.call(&["GET", "key"])), "NOPERM");
+    client.call(&["RESET"]);
+    assert_eq!(client.call(&["ACL", "WHOAMI"]), default);
+
+    assert_eq!(admin.call(&["CONFIG", "SET", "requirepass", "another password"]), ok);
+    assert_eq!(connect().call(&["ACL", "WHOAMI"]), named);
+    for change in [&["ACL", "SETUSER", name, "off"][..], &["ACL", "DELUSER", name][..]] {
+        admin.call(change);
+        assert_says(&format!("{:?}", connect().call(&["ACL", "WHOAMI"])), "NOAUTH");
+    }
+    let reason = admin.call(&["ECHO", "tls-cert"]);
+    assert_says(&format!("{:?}", admin.call(&["ACL", "LOG", "1"])), &format!("{reason:?}"));
 }
