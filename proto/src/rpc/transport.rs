@@ -45,30 +45,53 @@ pub struct BadAddress(pub String);
 /// A channel to one meta server. It dials when it is first used and again after every break; the caller bounds each
 /// call by a timeout of its own. Unknown, Unavailable, Cancelled and DeadlineExceeded all mean: try another server.
 pub fn channel(env: &Env, secret: &Secret, address: &str) -> Result<Channel, BadAddress> {
-    let (env, secret) = (env.clone(), secret.clone());
-    channel_over(address, move |address| {
-        let (env, secret) = (env.clone(), secret.clone());
-        Box::pin(async move { dial(&env, Service::Meta, &secret, &address).await })
-    })
+    channel_over(address, dialer(env, secret))
 }
 
-/// The same over connections that `open` makes, each within [`DIAL_LIMIT`].
+/// A channel to one meta server for large messages. It sends no pings, which on a slow link would time out behind the
+/// message, so the caller must detect a dead peer.
+pub fn bulk_channel(env: &Env, secret: &Secret, address: &str) -> Result<Channel, BadAddress> {
+    Ok(connect_lazily(&endpoint(address)?, address, dialer(env, secret)))
+}
+
+fn dialer(
+    env: &Env,
+    secret: &Secret,
+) -> impl Fn(Arc<str>) -> BoxFuture<'static, io::Result<Stream>> + Send + use<> {
+    let (env, secret) = (env.clone(), secret.clone());
+    move |address| {
+        let (env, secret) = (env.clone(), secret.clone());
+        Box::pin(async move { dial(&env, Service::Meta, &secret, &address).await })
+    }
+}
+
+/// A [`channel`] over connections that `open` makes, each within [`DIAL_LIMIT`].
 pub(super) fn channel_over(
     address: &str,
     open: impl Fn(Arc<str>) -> BoxFuture<'static, io::Result<Stream>> + Send + 'static,
 ) -> Result<Channel, BadAddress> {
+    let endpoint = endpoint(address)?
+        .http2_keep_alive_interval(PING_EVERY)
+        .keep_alive_timeout(PING_TIMEOUT)
+        .keep_alive_while_idle(true);
+    Ok(connect_lazily(&endpoint, address, open))
+}
+
+fn endpoint(address: &str) -> Result<Endpoint, BadAddress> {
     let bad = || BadAddress(address.to_owned());
     let (host, port) = address.rsplit_once(':').ok_or_else(bad)?;
     if host.is_empty() || port.parse::<u16>().is_err() {
         return Err(bad());
     }
-    let endpoint = Endpoint::from_shared(format!("http://{address}"))
-        .map_err(|_| bad())?
-        .http2_keep_alive_interval(PING_EVERY)
-        .keep_alive_timeout(PING_TIMEOUT)
-        .keep_alive_while_idle(true)
-        .initial_stream_window_size(1 << 20)
-        .initial_connection_window_size(4 << 20);
+    let endpoint = Endpoint::from_shared(format!("http://{address}")).map_err(|_| bad())?;
+    Ok(endpoint.initial_stream_window_size(1 << 20).initial_connection_window_size(4 << 20))
+}
+
+fn connect_lazily(
+    endpoint: &Endpoint,
+    address: &str,
+    open: impl Fn(Arc<str>) -> BoxFuture<'static, io::Result<Stream>> + Send + 'static,
+) -> Channel {
     let address = Arc::<str>::from(address);
     // One type for all callers, so that the connector is compiled once.
     let open: Box<dyn Fn(Arc<str>) -> BoxFuture<'static, io::Result<Stream>> + Send> = Box::new(open);
@@ -76,7 +99,7 @@ pub(super) fn channel_over(
         let opening = open(Arc::clone(&address));
         async move { in_time(opening).await.map(TokioIo::new) }
     });
-    Ok(endpoint.connect_with_connector_lazy(connector))
+    endpoint.connect_with_connector_lazy(connector)
 }
 
 /// `localhost`, `127.x.y.z` or `[::1]`, with a port.
