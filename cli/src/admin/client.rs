@@ -3,6 +3,8 @@
 //! A request that changes something keeps its id through all tries, so that it is done once. It decides what an
 //! error says about the request: nothing was sent, it was refused, or its outcome is unknown.
 
+mod lag;
+
 use super::login::{self, Bearer, Login};
 use crate::args::options::Ask;
 use crate::keeper::META_OFFSET;

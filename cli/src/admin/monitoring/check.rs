@@ -30,7 +30,8 @@ struct CheckReport {
 
 pub(super) async fn run(args: CheckArgs) -> Result<Ended, Ended> {
     let mut client = connect(&args.ask)?;
-    let members = client.members().await?;
+    let mut members = client.members().await?;
+    client.confirm_lag(&mut members).await;
     let view = View::newest(&mut client, members.quorum).await?;
     let view = if members.quorum { unexplained::counted_in(&mut client, view).await? } else { view };
     let of_keys = open_slots(&view).into_iter().chain(Unexplained::all(&view).map(|keys| keys.finding()));

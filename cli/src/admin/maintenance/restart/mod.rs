@@ -225,6 +225,7 @@ impl Restart {
 /// The cluster, with the age of each process as it is when this returns.
 async fn look(client: &mut Client, clock: &dyn Clock) -> Result<(View, v1::MembersReply), Ended> {
     let (mut members, answered) = (client.members().await?, clock.boot());
+    client.confirm_lag(&mut members).await;
     let view = View::newest(client, members.quorum).await?;
     let since_ms = clock.boot().since(answered).as_millis() as u64;
     for member in members.members.iter_mut().filter(|member| member.lives_ms > 0) {

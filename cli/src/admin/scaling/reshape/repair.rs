@@ -30,7 +30,8 @@ const START_ONE: &str = "start another node, and run `capstan repair` again";
 
 pub(crate) async fn run(args: RepairArgs) -> Result<Ended, Ended> {
     let mut client = connect(&args.reshape.ask)?;
-    let servers = client.members().await?;
+    let mut servers = client.members().await?;
+    client.confirm_lag(&mut servers).await;
     let view = admission::with_spares(&mut client).await?;
     let view = unexplained::counted_in(&mut client, view).await?;
     if view.topology.shards.is_empty() {
