@@ -372,13 +372,16 @@ pub(crate) async fn show(raft: &MetaRaft) -> v1::MembersReply {
     let member = |(row, status): (MemberRow, Option<v1::ServerStatus>)| {
         let reachable = status.is_some();
         let status = status.unwrap_or_default();
+        // An entry counts for a quorum only when the leader has the follower's acknowledgement.
+        let acknowledged =
+            if raft.leads().is_some() && row.id != raft.me() { row.matched.unwrap_or(0) } else { last };
         v1::Member {
             id: row.id.0,
             address: row.node.address,
             voter: row.voter,
             leader: row.id.0 == leader_id,
             applied: status.applied,
-            lag: if reachable { last.saturating_sub(status.applied) } else { 0 },
+            lag: if reachable { last.saturating_sub(status.applied.min(acknowledged)) } else { 0 },
             reachable,
             software: status.software,
             disk_hangs_ms: status.disk_hangs_ms,

@@ -97,6 +97,13 @@ groups:
         annotations:
           summary: "Only {{ $value }} meta servers follow the leader"
           description: "Run `capstan meta members`."
+      - alert: CapstanMetaServerBehind
+        expr: capstan_raft_follower_lag_entries > 0
+        for: 5m
+        labels: { severity: warning }
+        annotations:
+          summary: "Meta server {{ $labels.member }} is behind the leader"
+          description: "Run `capstan meta members`, and check that server's link and disk."
       - alert: CapstanMetaElectionsRepeat
         expr: max without (instance) (changes(capstan_raft_term[15m])) > 3
         labels: { severity: warning }

@@ -166,7 +166,7 @@ fn of_meta(members: &v1::MembersReply) -> Vec<Finding> {
             "start a majority of the meta servers; if their data is lost, see `capstan adopt --help`",
         ));
     }
-    for v1::Member { id, address, reachable, disk_hangs_ms, .. } in &members.members {
+    for v1::Member { id, address, reachable, disk_hangs_ms, lag, .. } in &members.members {
         if !reachable {
             let what = format!("meta server {id} at {address} is unreachable");
             findings.push(Finding::new("meta-silent", address, what));
@@ -174,6 +174,12 @@ fn of_meta(members: &v1::MembersReply) -> Vec<Finding> {
             let hangs = output::duration(*disk_hangs_ms);
             let what = format!("meta server {id} at {address}: its disk has been stalled for {hangs}");
             findings.push(Finding::new("disk-hangs", address, what));
+        } else if members.quorum && *lag > 0 {
+            let entries = if *lag == 1 { "entry" } else { "entries" };
+            let what = format!("meta server {id} at {address} is {lag} Raft log {entries} behind the leader");
+            let advice =
+                "stop no other meta server until it has caught up; if the lag stays, check its link and disk";
+            findings.push(Finding::new("meta-behind", address, what).advise(advice));
         }
     }
     findings

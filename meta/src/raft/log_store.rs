@@ -32,7 +32,7 @@ const ENTRIES_END: &[u8] = b"M";
 /// How many entries are read from the store at a time when it is opened.
 const LOAD_AT_ONCE: usize = 1024;
 /// A message to a follower carries entries up to this size, and always at least one.
-const SEND_BYTES_MAX: usize = 4 << 20;
+const SEND_BYTES_MAX: usize = 256 << 10;
 
 /// Who a folder is.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]

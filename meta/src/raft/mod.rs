@@ -65,8 +65,9 @@ const LOG_BYTES_MAX: usize = 64 << 20;
 const LOG_KEPT: u64 = 100;
 /// A follower that lags further gets a snapshot.
 const LAG_MAX: u64 = 2000;
-const SNAPSHOT_CHUNK: u64 = 1 << 20;
-const SNAPSHOT_CHUNK_LIMIT_MS: u64 = 5000;
+const SNAPSHOT_CHUNK: u64 = 256 << 10;
+/// Longer than the limit that `network::transfer` gives a chunk, which also detects a dead follower.
+const SNAPSHOT_CHUNK_LIMIT_MS: u64 = 60_000;
 /// The log's size, and whether the disk answers, is looked at so often.
 const LOG_LOOK_EVERY: Duration = Duration::from_secs(1);
 /// A planned stop waits so long for a successor: two election windows and the time to catch up.

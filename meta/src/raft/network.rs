@@ -3,6 +3,8 @@
 //! Decides nothing about Raft. A server that cannot be reached is logged once when it goes and once when it is back;
 //! openraft's own line for every failed heartbeat is switched off ([`super::LOG_DIRECTIVE`]).
 
+mod transfer;
+
 use super::types::{MetaNode, TypeConfig};
 use super::wire::{self, End, Ends, Kind};
 use capstan_proto::auth::Secret;
@@ -170,6 +172,7 @@ pub(super) struct Link {
     links: Links,
     ends: Ends,
     address: String,
+    transfers: transfer::Transfers,
 }
 
 impl RaftNetworkFactory<TypeConfig> for Factory {
@@ -177,7 +180,12 @@ impl RaftNetworkFactory<TypeConfig> for Factory {
 
     async fn new_client(&mut self, target: u64, node: &MetaNode) -> Link {
         let to = End { id: target, store: node.store };
-        Link { links: self.links.clone(), ends: Ends { from: self.me, to }, address: node.address.clone() }
+        Link {
+            links: self.links.clone(),
+            ends: Ends { from: self.me, to },
+            address: node.address.clone(),
+            transfers: transfer::Transfers::default(),
+        }
     }
 }
 
@@ -208,15 +216,15 @@ impl RaftNetwork<TypeConfig> for Link {
         rpc: AppendEntriesRequest<TypeConfig>,
         option: RPCOption,
     ) -> Result<AppendEntriesResponse<u64>, Failure<openraft::error::Infallible>> {
-        self.call(Kind::Append, &rpc, option.hard_ttl()).await
+        self.append(rpc, option.hard_ttl()).await
     }
 
     async fn install_snapshot(
         &mut self,
         rpc: InstallSnapshotRequest<TypeConfig>,
-        option: RPCOption,
+        _option: RPCOption,
     ) -> Result<InstallSnapshotResponse<u64>, Failure<InstallSnapshotError>> {
-        self.call(Kind::Snapshot, &rpc, option.hard_ttl()).await
+        self.send_chunk(rpc).await
     }
 
     async fn vote(

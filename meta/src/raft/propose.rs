@@ -25,8 +25,7 @@ const QUEUE: usize = 4096;
 const IN_FLIGHT: usize = 4;
 /// Commands in one entry.
 const GATHER_MAX: usize = if BATCH_MAX < 256 { BATCH_MAX } else { 256 };
-/// A larger command is refused: an entry must reach a follower, and its disk, within a heartbeat, or nothing behind it
-/// is ever committed.
+/// A larger command is refused: no later entry is committed until this one has reached the disks of a quorum.
 const COMMAND_BYTES_MAX: usize = 3 << 19;
 /// An entry takes in no further command beyond this.
 const GATHER_BYTES_MAX: usize = 1 << 20;

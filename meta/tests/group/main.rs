@@ -6,6 +6,7 @@ mod faults;
 mod membership;
 mod refusals;
 mod servers;
+mod slow;
 
 use asker::{Answer, Asker};
 use servers::{Server, founders, group};

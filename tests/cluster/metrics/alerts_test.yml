@@ -32,6 +32,20 @@ tests:
               summary: The meta group has no leader, so primaries stop serving
               description: Start a majority of the meta servers.
 
+  - name: a meta server that stays behind is an alert, and a passing lag is not
+    interval: 1m
+    input_series:
+      - { series: 'capstan_raft_follower_lag_entries{instance="m1", member="2"}', values: 0 300 2 0 1 0 1 }
+      - { series: 'capstan_raft_follower_lag_entries{instance="m1", member="3"}', values: 1x6 }
+    alert_rule_test:
+      - alertname: CapstanMetaServerBehind
+        eval_time: 6m
+        exp_alerts:
+          - exp_labels: { severity: warning, instance: m1, member: "3" }
+            exp_annotations:
+              summary: Meta server 3 is behind the leader
+              description: Run `capstan meta members`, and check that server's link and disk.
+
   - name: only a full node that cannot evict pages, not a cache or a node without a limit
     interval: 1m
     input_series:

@@ -44,7 +44,7 @@ struct Members {
 
 pub(super) async fn run(args: MembersArgs) -> Result<Ended, Ended> {
     let mut client = connect(&args.ask)?;
-    let reply = match args.change {
+    let mut reply = match args.change {
         None => client.members().await?,
         Some(change) if args.step.dry_run => {
             let said = foreseen(&change, &client.members().await?.members).map_err(Ended::refused)?;
@@ -55,6 +55,7 @@ pub(super) async fn run(args: MembersArgs) -> Result<Ended, Ended> {
             client.change_members(request_id(given), &author(), change).await?
         }
     };
+    client.confirm_lag(&mut reply).await;
     print(reply, args.ask.json);
     Ok(Ended::Well)
 }
@@ -85,6 +86,7 @@ pub(super) async fn transfer(args: TransferArgs) -> Result<Ended, Ended> {
         tokio::time::sleep(LOOK_EVERY).await;
         reply = client.members().await?;
     }
+    client.confirm_lag(&mut reply).await;
     print(reply, args.ask.json);
     Ok(Ended::Well)
 }
@@ -105,7 +107,9 @@ pub(super) async fn relocate(args: MoveArgs) -> Result<Ended, Ended> {
         return Ok(would(&said, args.ask.json));
     }
     let change = Change::Moved(v1::MovedMember { id: member.id, address: args.address });
-    print(client.change_members(request_id(None), &author(), change).await?, args.ask.json);
+    let mut reply = client.change_members(request_id(None), &author(), change).await?;
+    client.confirm_lag(&mut reply).await;
+    print(reply, args.ask.json);
     Ok(Ended::Well)
 }
 
@@ -171,6 +175,7 @@ fn print(reply: v1::MembersReply, json: bool) {
     let cells = |row: MemberEntry| {
         let part = if row.leader { "leader" } else { row.part };
         let answers = match (row.reachable, row.disk_hangs_ms >= DISK_HANGS_MS) {
+            (true, false) if members.quorum && row.lag > 0 => "yes, but it is behind",
             (true, false) => "yes",
             (true, true) => "yes, but its disk is stalled",
             (false, _) => "no",

@@ -118,7 +118,8 @@ pub(super) async fn run(args: StatusArgs) -> Result<Ended, Ended> {
 
 /// The cluster as it is now.
 pub(super) async fn look(client: &mut Client) -> Result<StatusReport, Ended> {
-    let members = client.members().await?;
+    let mut members = client.members().await?;
+    client.confirm_lag(&mut members).await;
     let view = View::newest(client, members.quorum).await?;
     Ok(judge(&view, &members))
 }

@@ -109,14 +109,11 @@ fn of_meta(members: &v1::MembersReply) -> Option<String> {
     if !members.quorum {
         return Some("the meta group has no quorum".to_owned());
     }
-    let behind = |member: &&v1::Member| !member.reachable || member.lag > LAG_MAX;
+    let behind = |member: &&v1::Member| !member.reachable || member.lag > 0;
     let member = members.members.iter().find(behind)?;
     let what = if member.reachable { "is catching up" } else { "is unreachable" };
     Some(format!("meta server {} {what}", member.id))
 }
-
-/// Entries that a server which follows may lack at any moment.
-const LAG_MAX: u64 = 100;
 
 /// A node speaks many times within this.
 const SILENT_MS: u64 = 1500;
@@ -176,6 +173,9 @@ mod tests {
         let mut silent = meta([60_000; 3]);
         silent.members[1].reachable = false;
         assert!(matches!(next(&old(), &silent, ELAPSED), Ok(Turn::Wait(_))));
+        let mut behind = meta([60_000; 3]);
+        behind.members[2].lag = 1;
+        assert_eq!(next(&old(), &behind, ELAPSED), Ok(Turn::Wait("meta server 3 is catching up".to_owned())));
         let unheard = View { leader_is_new: true, reports: Default::default(), ..old() };
         assert!(matches!(next(&unheard, &meta([1; 3]), ELAPSED), Ok(Turn::Wait(_))), "nobody is done yet");
     }
