@@ -6,7 +6,7 @@ use capstan_testkit::process::utility;
 use rustix::process::{Pid, Signal, kill_process_group};
 use std::io::{BufRead, BufReader, Read};
 use std::os::unix::process::CommandExt;
-use std::process::{ChildStderr, Command, Stdio};
+use std::process::{ChildStderr, Stdio};
 
 /// A supervisor and its worker, in a group of processes as a shell starts them. No meta server ever answers them.
 struct Node {

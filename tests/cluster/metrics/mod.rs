@@ -10,7 +10,6 @@ use capstan_tests::skip::program;
 use capstan_tests::wait::{LIMIT, try_until};
 use std::io::{self, Read, Write};
 use std::net::TcpStream;
-use std::path::PathBuf;
 
 /// Sends bytes, and returns the status and the body of the answer.
 fn exchange(port: u16, request: &[u8]) -> io::Result<(u16, String)> {
