@@ -71,8 +71,9 @@ fn check_common_name(leaf: &Certificate, wanted: &str) -> Result<(), Error> {
     let remedy = match leaf.common_name() {
         Some(name) if name.eq_ignore_ascii_case(wanted) => return Ok(()),
         Some(name) => format!(
-            "it has only the common name {name:?}. Expect that name with --sni {name:?} (admin subcommands: --tls-peer-name), \
-             or issue the certificate with a subjectAltName"
+            "it has only the common name \"{name}\". Expect that name with --sni \"{name}\" (admin subcommands: --tls-peer-name), \
+             or issue the certificate with a subjectAltName",
+            name = name.escape_debug()
         ),
         None => "it has no name. Issue the certificate with a subjectAltName".to_owned(),
     };

@@ -135,7 +135,7 @@ impl Directive {
     pub fn omission(&self, value: &str) -> Omission {
         let is_off = match self.name {
             "replicaof" | "slaveof" => value.eq_ignore_ascii_case("no one"),
-            "tls-auth-clients-user" | "tls-auto-reload-interval" => ["off", "0"].contains(&value),
+            "tls-auto-reload-interval" => ["off", "0"].contains(&value),
             _ => false,
         };
         if is_off || self.is_default(value) { Harmless("") } else { self.omission }
