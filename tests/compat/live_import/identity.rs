@@ -1,6 +1,6 @@
 //! An import tells its own keys from those of others, also when it resumes a state directory of release 0.2.0.
 
-use super::{ALLOW, Job, redis, run};
+use super::{ALLOW, CUTOVER, Job, redis, run};
 use capstan_tests::process::{Server, capstan_node};
 use capstan_tests::source::await_reply;
 use rustix::process::Signal;
@@ -115,4 +115,60 @@ fn a_swap_at_the_source_does_not_make_other_keys_those_of_release_0_2_0() {
     run(&source, "SWAPDB 0 1");
     job.import(&[&RESUME[..], &["--on-conflict", "keep"]].concat());
     assert_eq!([count(&target, 0, "imported"), count(&target, 1, "own")], [100, 100]);
+}
+
+#[test]
+fn a_source_that_has_restarted_empty_is_refused_before_the_conversion() {
+    let Some(source) = redis(&[]) else { return };
+    let target = capstan_node(&[]).expect("a node");
+    let job = interrupted_import(&source, &target);
+    run(&source, "FLUSHALL; SET 100 blank");
+    for _ in 0..2 {
+        job.refused(&RESUME, "lacks 99 of 100 imported keys");
+        assert_eq!(count(&target, 0, "imported"), 100);
+        assert!(!job.folder.path().join("state/unconfirmed").exists());
+    }
+    set_all(&source, 0, "restored");
+    job.import(&RESUME);
+    assert_eq!([count(&target, 0, "restored"), count(&target, 1, "own")], [100, 100]);
+}
+
+#[test]
+fn a_foreign_key_is_not_overwritten_after_the_imported_key_with_its_hash_has_expired() {
+    let Some(source) = redis(&[]) else { return };
+    let target = capstan_node(&[]).expect("a node");
+    let job = interrupted_import(&source, &target);
+    for server in [&source, &target] {
+        run(server, "FLUSHDB; SET 199 imported");
+    }
+    run(&target, "SELECT 1; SET other 1");
+    set_all(&source, 1, "source");
+    // Equal values make database 1 count as imported too.
+    run(&source, "SELECT 1; MSET 100 own 101 own 102 own 103 own; DEL 110 111 112 113");
+    let keep = [&RESUME[..], &["--on-conflict", "keep"]].concat();
+    job.import(&keep);
+    assert_eq!(count(&target, 1, "own"), 100);
+    job.refused(&[&keep[1..], &CUTOVER].concat(), "the cutover is refused");
+    run(&source, "SELECT 1; MSET 110 source 111 source 112 source 113 source");
+    job.import(&keep);
+    assert_eq!(count(&target, 1, "own"), 100);
+}
+
+#[test]
+fn a_cutover_is_refused_until_the_keys_that_the_source_has_deleted_are_settled() {
+    let Some(source) = redis(&[]) else { return };
+    let target = capstan_node(&[]).expect("a node");
+    let job = interrupted_import(&source, &target);
+    run(&source, "DEL 101 102");
+    let cutover = [&RESUME[1..], &CUTOVER].concat();
+    job.refused(&cutover, "no longer has (2 in all)");
+    assert!(!run(&source, "INFO commandstats").contains("client|pause"));
+    run(&target, "UNLINK 101");
+    job.refused(&cutover, "no longer has (1 in all)");
+    let path = job.folder.path().join("state/unconfirmed");
+    let rest = std::fs::read_to_string(&path).expect("a list").replace("gone 0 \"102\"\n", "");
+    assert!(rest.contains("ambiguous 1"), "{rest}");
+    std::fs::write(&path, rest).expect("it is written");
+    job.import(&cutover);
+    assert_eq!([count(&target, 0, "imported"), count(&target, 1, "own")], [99, 100]);
 }

@@ -120,3 +120,25 @@ fn a_cutover_copies_delivery_counts_that_the_source_does_not_replicate() {
     job.import(&CUTOVER);
     job.compare(&[], 0);
 }
+
+#[test]
+fn a_cutover_warns_if_the_target_refuses_to_have_pending_streams_copied_again() {
+    for (restriction, reason) in
+        [("ACL SETUSER default -scan", "NOPERM"), ("CONFIG SET maxmemory 900000", "OOM")]
+    {
+        let Some(source) = redis(&[]) else { return };
+        let target = capstan_node(&[]).expect("a node");
+        run(
+            &source,
+            "XADD s * f v; XGROUP CREATE s g 0; XREADGROUP GROUP g c STREAMS s >; SETRANGE big 1000000 x",
+        );
+        let job = Job::new(source.address(), target.address());
+        job.import(&["--once"]);
+        run(&target, restriction);
+        let mut import = job.start(&CUTOVER);
+        import.exits_with(0);
+        let warning = import.event("notice", "delivery counts").to_string();
+        assert!(warning.contains(reason), "{warning}");
+        assert_eq!(run(&target, "XLEN s"), ":1");
+    }
+}

@@ -6,7 +6,7 @@
 use super::backlog::{self, Work};
 use super::copier::Copier;
 use super::state::Checkpoint;
-use super::{Cutover, Event, Phase, Until, head};
+use super::{Cutover, Event, Phase, Until, head, unconfirmed};
 use crate::client::Retries;
 use crate::selection::Key;
 use crate::{Error, Result, now, resp};
@@ -114,14 +114,18 @@ impl Follower {
         }
         self.is_all_unconfirmed |= !work.rescan.is_empty() || work.sweep;
         let keys = self.apply(work).await?;
+        self.note_unconfirmed(keys);
+        self.checkpoint.positions = positions;
+        shared.progress.lock().phase = if self.has_caught_up { Phase::Following } else { Phase::Receiving };
+        Ok(is_complete)
+    }
+
+    fn note_unconfirmed(&mut self, keys: Vec<Key>) {
         if self.unconfirmed.len() + keys.len() > UNCONFIRMED_MAX {
             self.is_all_unconfirmed = true;
         } else {
             self.unconfirmed.extend(keys);
         }
-        self.checkpoint.positions = positions;
-        shared.progress.lock().phase = if self.has_caught_up { Phase::Following } else { Phase::Receiving };
-        Ok(is_complete)
     }
 
     async fn apply(&mut self, work: Work) -> Result<Vec<Key>> {
@@ -259,7 +263,15 @@ impl Follower {
     pub(super) async fn approach(&mut self) -> Result<()> {
         self.complete().await?;
         if self.pending_streams.is_none() {
-            self.pending_streams = Some(self.copier.mark_pending_streams().await?);
+            if let Err(error) = unconfirmed::check_cutover(&self.copier.shared, &mut self.copier.target).await
+            {
+                self.end().await?;
+                return Err(error);
+            }
+            let found = self.copier.find_pending_streams().await;
+            let (all, small) = self.warn_if_refused(found).await?.unwrap_or_default();
+            self.pending_streams = Some(small);
+            self.copy_pending_streams(all).await?;
             self.complete().await?;
         }
         for _ in 0..APPROACH_ROUNDS {
@@ -269,6 +281,32 @@ impl Follower {
             }
         }
         Ok(())
+    }
+
+    /// Copies streams for their delivery counts. It is no part of a round, in which a refused write ends the import.
+    async fn copy_pending_streams(&mut self, keys: Vec<Key>) -> Result<()> {
+        for key in &keys {
+            // The new copy includes the commands that would be replayed on the old one.
+            self.copier.anchors.remove(key);
+        }
+        let copied = self.copier.copy(&keys, false).await;
+        self.note_unconfirmed(keys);
+        self.warn_if_refused(copied).await.map(drop)
+    }
+
+    /// Turns a refusal that only affects delivery counts into a warning, and stops copying streams for them.
+    async fn warn_if_refused<T>(&mut self, outcome: Result<T>) -> Result<Option<T>> {
+        match outcome {
+            Err(Error::Refused(why)) if self.copier.usage.check(&self.copier.shared.options).is_ok() => {
+                self.copier.shared.notice(format!(
+                    "warning: the delivery counts of pending stream entries may be too low at the target, \
+                     because the cutover cannot copy the streams again: {why}"
+                ));
+                self.pending_streams = Some(Vec::new());
+                Ok(None)
+            }
+            other => self.end_if_in_use(other).await.map(Some),
+        }
     }
 
     /// Pauses the source's writers and drains. Returns how long that took, or nothing if it took too long and they go on.
@@ -281,9 +319,12 @@ impl Follower {
             Err(Error::Unavailable(_)) => return Ok(None),
             other => other?,
         }
-        self.copier.shared.backlog.lock().work.changed.extend(self.pending_streams.iter().flatten().cloned());
-        let is_drained = self.round(cutover.max_pause).await?
-            && !self.copier.target.runs_patiently(&self.checkpoint.target_runs).await?.1;
+        let is_complete = self.round(cutover.max_pause).await?;
+        if is_complete {
+            self.copy_pending_streams(self.pending_streams.clone().unwrap_or_default()).await?;
+        }
+        let is_drained =
+            is_complete && !self.copier.target.runs_patiently(&self.checkpoint.target_runs).await?.1;
         let same_primaries = self.copier.source.layout.primaries == layout.primaries;
         if !(is_drained && same_primaries && is_in_time()) {
             return Ok(None);

@@ -24,10 +24,10 @@ fn may_have_pending(reply: &Reply) -> bool {
 }
 
 impl Copier {
-    /// Has the next round copy every imported stream with pending entries. Returns the smallest of them, which fit into a pause.
+    /// Returns every imported stream with pending entries, and the smallest of them, which fit into a pause.
     ///
     /// It searches the target, which has the same pending entries as the source and no clients yet.
-    pub(super) async fn mark_pending_streams(&mut self) -> Result<Vec<Key>> {
+    pub(super) async fn find_pending_streams(&mut self) -> Result<(Vec<Key>, Vec<Key>)> {
         let selection = self.shared.options.selection.clone();
         let mut fetcher = Fetcher::new(&mut self.target.client).await?;
         let (mut walk, mut found) = (Walk::of_type(selection.reversed(), "stream"), HashSet::new());
@@ -46,13 +46,12 @@ impl Copier {
             let sizes = fetcher.measure(&mut self.target.client, &names).await?;
             sized.extend(sizes.into_iter().flatten().zip(keys));
         }
-        self.shared.backlog.lock().work.changed.extend(found);
         sized.sort_unstable();
         let mut total = 0_usize;
         let small = sized.into_iter().take(IN_PAUSE_KEYS_MAX).take_while(|(bytes, _)| {
             total = total.saturating_add(*bytes);
             total <= IN_PAUSE_BYTES_MAX
         });
-        Ok(small.map(|(_, key)| key).collect())
+        Ok((found.into_iter().collect(), small.map(|(_, key)| key).collect()))
     }
 }

@@ -19,6 +19,20 @@ fn lineage(address: &str, info: &str) -> Vec<String> {
     if ids.is_empty() { vec![address.to_owned()] } else { ids }
 }
 
+/// By primary of the source: the number of its imported keys, and how many of them it lacks.
+type Counts = BTreeMap<String, (u64, u64)>;
+
+fn refuse_loss(counts: &Counts) -> Result<()> {
+    match counts.iter().find(|(_, (all, gone))| gone * 2 > *all) {
+        None => Ok(()),
+        Some((node, (all, gone))) => Err(Error::Refused(format!(
+            "the source {node} has restarted or is another server, and lacks {gone} of {all} imported keys; \
+             the target keeps them. To import beside them, name another directory with --state. \
+             To give them up, delete them at the target and run the import again"
+        ))),
+    }
+}
+
 impl Copier {
     pub(super) async fn sweep(&mut self) -> Result<()> {
         self.shared.progress.lock().phase = Phase::Sweeping;
@@ -44,36 +58,51 @@ impl Copier {
 
     /// Fails if a primary of the source is new to the import, and lacks most of its imported keys. The target may have their last copy.
     pub(super) async fn check_source(&mut self) -> Result<()> {
-        let mut retries = Retries::default();
-        let lineages = loop {
-            match self.lineages().await {
-                Ok(found) => break found,
-                Err(error) => self.source.recover(&mut retries, error).await?,
-            }
-        };
-        let unknown = lineages.iter().filter(|(_, ids)| !ids.iter().any(|id| self.source_ids.contains(id)));
-        let mut counts: BTreeMap<&str, (u64, u64)> =
-            unknown.map(|(node, _)| (node.as_str(), (0, 0))).collect();
+        let lineages = self.lineages_patiently().await?;
+        let mut counts = self.new_primaries(&lineages);
         if !counts.is_empty() && !self.target.state.owns_nothing() {
             let mut walk = Walk::new(self.shared.options.selection.reversed());
             while let Some(keys) = self.next_imported(&mut walk).await? {
-                for (key, exists) in keys {
-                    if let Some((all, gone)) = counts.get_mut(self.source.node_for(Slot::of_key(&key.name))) {
-                        *all += 1;
-                        *gone += u64::from(!exists);
-                    }
-                }
+                self.count(&mut counts, keys.iter().map(|(key, exists)| (Slot::of_key(&key.name), *exists)));
             }
         }
-        if let Some((node, (all, gone))) = counts.into_iter().find(|(_, (all, gone))| gone * 2 > *all) {
-            return Err(Error::Refused(format!(
-                "the source {node} has restarted or is another server, and lacks {gone} of {all} imported keys; \
-                 the target keeps them. To import beside them, name another directory with --state. \
-                 To give them up, delete them at the target and run the import again"
-            )));
-        }
+        refuse_loss(&counts)?;
         self.source_ids = lineages.into_iter().flat_map(|(_, ids)| ids).collect();
         Ok(())
+    }
+
+    /// As [`Self::check_source`], for keys that were looked up before: the slot of each, and whether the source had it.
+    ///
+    /// The source may have restarted since that lookup, so a new primary stays new for the next check.
+    pub(super) async fn check_source_with(&mut self, keys: impl Iterator<Item = (Slot, bool)>) -> Result<()> {
+        let lineages = self.lineages_patiently().await?;
+        let mut counts = self.new_primaries(&lineages);
+        self.count(&mut counts, keys);
+        refuse_loss(&counts)
+    }
+
+    fn new_primaries(&self, lineages: &[(String, Vec<String>)]) -> Counts {
+        let unknown = lineages.iter().filter(|(_, ids)| !ids.iter().any(|id| self.source_ids.contains(id)));
+        unknown.map(|(node, _)| (node.clone(), (0, 0))).collect()
+    }
+
+    fn count(&self, counts: &mut Counts, keys: impl Iterator<Item = (Slot, bool)>) {
+        for (slot, exists) in keys {
+            if let Some((all, gone)) = counts.get_mut(self.source.node_for(slot)) {
+                *all += 1;
+                *gone += u64::from(!exists);
+            }
+        }
+    }
+
+    async fn lineages_patiently(&mut self) -> Result<Vec<(String, Vec<String>)>> {
+        let mut retries = Retries::default();
+        loop {
+            match self.lineages().await {
+                Ok(found) => return Ok(found),
+                Err(error) => self.source.recover(&mut retries, error).await?,
+            }
+        }
     }
 
     async fn lineages(&mut self) -> Result<Vec<(String, Vec<String>)>> {

@@ -1,13 +1,13 @@
 //! Keys of the target that match a hash of a format 1 state directory, and that the import cannot prove to be its own.
 //!
 //! The import never deletes them. They stay in the file `unconfirmed`, and each run reports them, until they are gone from the target
-//! or the import has written them.
+//! or the import has written them. A cutover is refused while the list has keys that the source has probably deleted.
 
 use super::Shared;
 use super::target::Target;
-use crate::Result;
 use crate::id::Id;
 use crate::selection::{Key, Selection};
+use crate::{Error, Result};
 use std::collections::BTreeMap;
 use std::fmt::Write;
 
@@ -21,6 +21,8 @@ const EXISTS_BATCH_KEYS: usize = 1024;
 pub(super) enum Doubt {
     /// Nothing suggests another owner, but the source lacks the key. The import takes it over if the source gets it again.
     Gone,
+    /// The source lacks the key, and someone else writes to its database too. It counts as a conflict if the source gets it again.
+    Missing,
     /// The hash may be that of a key in another database. The key counts as a conflict if the source has it.
     Ambiguous,
 }
@@ -59,6 +61,7 @@ pub(super) fn encode(keys: &Unconfirmed, selection: &Selection) -> String {
     for (key, doubt) in keys {
         let word = match doubt {
             Doubt::Gone => "gone",
+            Doubt::Missing => "missing",
             Doubt::Ambiguous => "ambiguous",
         };
         let _ = writeln!(text, "{word} {} {}", selection.target_db(key.db), quoted(&key.name));
@@ -74,6 +77,7 @@ pub(super) fn decode(bytes: &[u8], selection: &Selection) -> Option<Unconfirmed>
         let (db, name) = rest.split_once(' ')?;
         let doubt = match word {
             "gone" => Doubt::Gone,
+            "missing" => Doubt::Missing,
             "ambiguous" => Doubt::Ambiguous,
             _ => return None,
         };
@@ -100,6 +104,20 @@ pub(super) async fn review(shared: &Shared, target: &mut Target) -> Result<()> {
     Ok(())
 }
 
+/// Fails while the target has keys that were probably deleted at the source. A cutover would bring them back for the clients.
+pub(super) async fn check_cutover(shared: &Shared, target: &mut Target) -> Result<()> {
+    review(shared, target).await?;
+    match target.unconfirmed.values().filter(|doubt| **doubt != Doubt::Ambiguous).count() {
+        0 => Ok(()),
+        count => Err(Error::Refused(format!(
+            "the cutover is refused, and the source was not paused: the target has keys that release 0.2.0 probably \
+             imported and that the source no longer has ({count} in all). They are the `gone` and `missing` lines of {}. \
+             Delete them at the target with UNLINK, or remove the lines of those that should stay, and run the import again",
+            shared.options.state.join(FILE).display()
+        ))),
+    }
+}
+
 fn report(shared: &Shared, keys: &Unconfirmed) {
     let mut groups: BTreeMap<(Doubt, u8), Vec<&Key>> = BTreeMap::new();
     for (key, doubt) in keys {
@@ -113,6 +131,7 @@ fn report(shared: &Shared, keys: &Unconfirmed) {
         };
         let reason = match doubt {
             Doubt::Gone => "were probably imported, and the source no longer has them",
+            Doubt::Missing => "are not at the source, and were imported unless someone else wrote them",
             Doubt::Ambiguous => "may be imported, or may belong to someone else",
         };
         shared.notice(format!(

@@ -14,7 +14,8 @@ use crate::selection::Key;
 use crate::values::{Fetcher, fetch_pairs};
 use crate::walk::Walk;
 use crate::{Error, Result};
-use std::collections::{BTreeMap, BTreeSet, HashSet};
+use capstan_proto::slot::Slot;
+use std::collections::{BTreeMap, BTreeSet, HashMap, HashSet};
 use xxhash_rust::xxh3::xxh3_64_with_seed;
 
 const LIBRARY_SEED: u64 = u64::MAX;
@@ -63,8 +64,12 @@ impl Evidence {
             None => is_imported || !self.shared.contains(&key.db),
             Some(_) => is_imported && !self.rivals(key).any(|db| self.imported.contains(&db)),
         };
+        // The recorded key may have been in another imported database, and have expired there.
+        let may_be_foreign = self.shared.contains(&key.db) && self.imported.iter().any(|db| *db != key.db);
         match (explains_the_hash, at_source) {
             (false, _) => Some(Doubt::Ambiguous),
+            (true, AtSource::OtherValue) if may_be_foreign => Some(Doubt::Ambiguous),
+            (true, AtSource::Nothing) if may_be_foreign => Some(Doubt::Missing),
             (true, AtSource::Nothing) => Some(Doubt::Gone),
             (true, AtSource::SameValue | AtSource::OtherValue) => None,
         }
@@ -106,11 +111,19 @@ impl Copier {
             }
         }
         let (mut owned, mut undecided) = (HashSet::new(), BTreeMap::new());
+        // By hash, so that foreign keys do not count as lost: a hash is present if the source has any key that matches it.
+        let mut presence = HashMap::new();
         let (mut fetcher, mut walk) =
             (Fetcher::new(&mut self.target.client).await?, Walk::new(selection.reversed()));
         while let Some(mut keys) = self.next_at_target(&mut walk).await? {
             keys.retain(|key| evidence.matched.get(&key.db).is_some_and(|it| it.contains(&old_hash(key))));
             for (key, at_source) in self.look_up(&mut fetcher, &keys).await? {
+                let slot = Slot::of_key(&key.name);
+                if at_source == AtSource::Nothing {
+                    presence.entry(old_hash(key)).or_insert((slot, false));
+                } else {
+                    presence.insert(old_hash(key), (slot, true));
+                }
                 if evidence.is_copy(key, at_source) {
                     evidence.imported.insert(key.db);
                     owned.insert(Id::of_key(key));
@@ -119,6 +132,7 @@ impl Copier {
                 }
             }
         }
+        self.check_source_with(presence.into_values()).await?;
         let mut unconfirmed = Unconfirmed::new();
         for (key, at_source) in undecided {
             match evidence.doubt(&key, at_source) {
