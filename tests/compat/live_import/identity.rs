@@ -128,9 +128,9 @@ fn a_source_that_has_restarted_empty_is_refused_before_the_conversion() {
         assert_eq!(count(&target, 0, "imported"), 100);
         assert!(!job.folder.path().join("state/unconfirmed").exists());
     }
-    set_all(&source, 0, "restored");
+    set_all(&source, 0, "imported");
     job.import(&RESUME);
-    assert_eq!([count(&target, 0, "restored"), count(&target, 1, "own")], [100, 100]);
+    assert_eq!([count(&target, 0, "imported"), count(&target, 1, "own")], [100, 100]);
 }
 
 #[test]
