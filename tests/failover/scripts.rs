@@ -125,6 +125,76 @@ fn scripts_without_flags_that_need_each_others_slots_all_run_whole_from_their_fi
     assert_eq!(Talk::to(shard.primary).0.ask(&["EVAL", measure, "0"]).expect("a reply"), b":8\r\n");
 }
 
+/// Has twelve clients run a script that increments two keys of different slots, half of the clients in the opposite order.
+fn assert_opposing_scripts_run_whole(key_count: &str, padding_bytes: usize, in_transaction: bool) {
+    const CLIENTS: usize = 12;
+    const ROUNDS: usize = 15;
+    let cluster = Cluster::with_long_lease(Shape { shards: 1, replicas: 0, meta: 1 });
+    let port = cluster.shard(1).primary;
+    let keys = [7, 8].map(key_in);
+    // The loop makes the script long, so that waiting clients move off the I/O workers.
+    let script = format!(
+        "redis.call('INCR', KEYS[1] or ARGV[1]) for i = 1, 3e5 do end redis.call('INCR', ARGV[#ARGV]) return 1 --{}",
+        "x".repeat(padding_bytes)
+    );
+    let run = |client: &mut Talk, first: usize| {
+        if in_transaction {
+            assert_eq!(client.ask("MULTI"), "+OK");
+        }
+        let reply =
+            client.0.ask(&["EVAL", &script, key_count, &keys[first], &keys[first ^ 1]]).expect("a reply");
+        let reply = String::from_utf8_lossy(&reply);
+        if in_transaction {
+            assert_eq!([reply.trim_end(), &client.ask("EXEC")], ["+QUEUED", "*1 :1"]);
+        } else {
+            assert_eq!(reply, ":1\r\n");
+        }
+    };
+    // On a busy machine a first run could skip the gate, so it runs alone.
+    run(&mut Talk::to(port), 0);
+    std::thread::scope(|scope| {
+        for index in 0..CLIENTS {
+            scope.spawn(move || {
+                let mut client = Talk::to(port);
+                (0..ROUNDS).for_each(|_| run(&mut client, index % 2));
+            });
+        }
+    });
+    for key in &keys {
+        assert_eq!(ask(port, &format!("GET {key}")), (CLIENTS * ROUNDS + 1).to_string());
+    }
+}
+
+#[test]
+fn opposing_scripts_in_transactions_run_whole() {
+    assert_opposing_scripts_run_whole("1", 0, true);
+}
+
+#[test]
+fn opposing_scripts_without_declared_keys_run_whole() {
+    assert_opposing_scripts_run_whole("0", 0, false);
+}
+
+#[test]
+fn opposing_scripts_with_a_long_source_run_whole() {
+    assert_opposing_scripts_run_whole("1", 70_000, false);
+}
+
+#[test]
+fn a_connection_that_asked_for_the_debugger_is_refused_instead_of_redirected() {
+    let cluster = Cluster::with_long_lease(Shape { shards: 1, replicas: 1, meta: 1 });
+    let mut client = Talk::to(cluster.shard(1).replicas[0]);
+    let eval = format!("EVAL return(redis.call('INCR',KEYS[1])) 1 {}", key_in(7));
+    assert!(client.ask("SCRIPT DEBUG YES").starts_with("-ERR SCRIPT DEBUG is not supported"));
+    let reply = client.ask(&eval);
+    assert!(reply.starts_with("-ERR The script was not run"), "{reply}");
+    assert_eq!([client.ask("MULTI"), client.ask("EVAL return(1) 0")], ["+OK", "+QUEUED"]);
+    let reply = client.ask("EXEC");
+    assert!(reply.starts_with("*1 -ERR The script was not run"), "{reply}");
+    assert_eq!(client.ask("SCRIPT DEBUG NO"), "+OK");
+    assert!(client.ask(&eval).starts_with("-MOVED 7"));
+}
+
 #[test]
 fn a_script_that_declares_no_key_runs_whole_or_not_at_all_through_a_planned_failover() {
     let cluster = Cluster::with_long_lease(Shape { shards: 1, replicas: 1, meta: 1 });

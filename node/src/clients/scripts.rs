@@ -103,6 +103,11 @@ impl RunningScripts {
         all
     }
 
+    /// The oldest one that holds the gate, or a lane that the gate's holder waits for.
+    pub(crate) fn gate_blocker(&self) -> Option<Arc<LongScript>> {
+        self.holder(|lane| lane == GATE || self.gate.awaits(|awaited| awaited == lane))
+    }
+
     /// The oldest one that holds a lane of which this is true.
     pub(crate) fn holder(&self, is_wanted: impl Fn(usize) -> bool) -> Option<Arc<LongScript>> {
         if self.count() == 0 {
@@ -119,8 +124,8 @@ pub(crate) struct Gate {
     lock: ReentrantMutex<()>,
     /// The holder may keep it for long.
     long: AtomicBool,
-    /// The lane that the holder waits for, plus one; 0 if none.
-    awaited: AtomicUsize,
+    /// The lanes that the holder waits for. It may have taken them since.
+    awaited: Mutex<Vec<usize>>,
     turn: Notify,
 }
 
@@ -178,14 +183,14 @@ impl Gate {
         self.long.store(true, Ordering::Release);
     }
 
-    /// The holder says which lane it waits for.
-    pub(crate) fn set_awaited(&self, lane: Option<usize>) {
-        self.awaited.store(lane.map_or(0, |lane| lane + 1), Ordering::Release);
+    /// Publishes the lanes that the holder waits for.
+    pub(crate) fn set_awaited(&self, lanes: impl IntoIterator<Item = usize>) {
+        *self.awaited.lock() = lanes.into_iter().collect();
     }
 
-    /// The lane that the holder waits for.
-    pub(crate) fn awaited(&self) -> Option<usize> {
-        self.awaited.load(Ordering::Acquire).checked_sub(1)
+    /// Whether the holder waits for a lane for which `is_held` is true.
+    pub(crate) fn awaits(&self, is_held: impl Fn(usize) -> bool) -> bool {
+        self.awaited.lock().iter().copied().any(is_held)
     }
 
     /// Waits until a long hold ends.

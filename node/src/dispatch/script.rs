@@ -2,7 +2,7 @@
 
 use crate::clients::scripts::{GATE, GateGuard};
 use crate::commands::invoke::call::Call;
-use crate::commands::invoke::locks::{Now, Refused, Stop};
+use crate::commands::invoke::locks::{LaneSet, Now, Refused, Stop};
 use crate::commands::script::{self, long, reach};
 use crate::commands::session::Session;
 use crate::commands::{Ctx, Flags, Spec};
@@ -17,6 +17,8 @@ use std::time::Duration;
 const LONG_AT_ONCE: usize = 64;
 /// A waiting command notices a change of `busy-reply-threshold` within this time.
 const LOOK_EVERY: Duration = Duration::from_secs(1);
+/// How often a first run that waits for the gate off the I/O workers checks whether it may skip the gate.
+const FIRST_RUN_POLL: Duration = Duration::from_millis(10);
 
 /// Stands in for a script's row when a replica may serve it.
 static ON_REPLICA: Spec = Spec { flags: Flags::READONLY, ..Spec::DEFAULT };
@@ -35,49 +37,59 @@ pub(super) fn before<'c>(
     spec: &'static Spec,
     call: &Call<'_>,
     patience: Patience,
-) -> Result<(Option<GateGuard<'c>>, &'static Spec), Stop> {
+) -> Result<(Option<GateGuard<'c>>, &'static Spec), Refused> {
+    // This comes before routing: a client would follow MOVED on a new connection, which runs the script.
+    if spec.name.starts_with("eval") {
+        script::check_debugger(&session.scripts)?;
+    }
     if patience == Patience::Worker && core.running_scripts.count() >= LONG_AT_ONCE {
-        return Err(Stop::Long);
+        return Err(Stop::Long.into());
     }
     session.scripts.is_out_of_memory =
         !spec.flags.has(Flags::READONLY) && !crate::commands::keys::active::make_room(core);
     if core.mode == Mode::Emulated {
-        return Ok((Some(core.running_scripts.gate.claim(patience).map_err(Stop::Busy)?), spec));
+        return Ok((Some(core.running_scripts.gate.claim(patience)?), spec));
     }
     session.scripts.source_digest = None;
     if spec.flags.has(Flags::EXEC) {
-        return Ok((gate_in_cluster(core, reach::of_transaction(core, session), None, patience)?, spec));
+        let lanes = || super::queue::lanes(core, session);
+        return Ok((gate_in_cluster(core, reach::of_transaction(core, session), lanes, patience)?, spec));
     }
     let flags = script::declared_flags(core, spec, call.args);
     let reach = reach::of_call(core, (spec, call.args), flags, &mut session.scripts.source_digest);
-    let lane = call.keys.first().map(|key| core.lanes.of(key.slot));
+    let lanes = || LaneSet::of(core, call.keys);
     let may_read = session.readonly && flags.is_none_or(|flags| flags.has(lua::Flags::NO_WRITES));
-    Ok((gate_in_cluster(core, reach, lane, patience)?, if may_read { &ON_REPLICA } else { spec }))
+    Ok((gate_in_cluster(core, reach, lanes, patience)?, if may_read { &ON_REPLICA } else { spec }))
 }
 
-/// Takes the gate for a script that may use several slots. `first_lane` is the only lane that the caller takes next, if known.
+/// Takes the gate for a script that may use several slots. `next_lanes` returns the lanes that the caller takes next.
 fn gate_in_cluster(
     core: &NodeCore,
     reach: Reach,
-    first_lane: Option<usize>,
+    next_lanes: impl FnOnce() -> LaneSet,
     patience: Patience,
-) -> Result<Option<GateGuard<'_>>, Stop> {
+) -> Result<Option<GateGuard<'_>>, Busy> {
     let gate = &core.running_scripts.gate;
-    match (reach, patience) {
-        (Reach::OneSlot, _) | (Reach::Unknown, Patience::Blocks) => Ok(None),
-        (Reach::Unknown, Patience::Worker) if reach::first_run_skips_gate(core) => Ok(None),
-        (Reach::Unknown | Reach::SeveralSlots, Patience::Worker) => {
-            gate.claim(patience).map(Some).map_err(Stop::Busy)
+    let guard = loop {
+        match (reach, patience) {
+            (Reach::OneSlot, _) => return Ok(None),
+            (Reach::Unknown, _) if reach::first_run_skips_gate(core) => return Ok(None),
+            (Reach::Unknown, Patience::Blocks) => {
+                if let Some(guard) = gate.lock_within(FIRST_RUN_POLL) {
+                    break guard;
+                }
+            }
+            (Reach::Unknown | Reach::SeveralSlots, _) => break gate.claim(patience)?,
         }
-        // This thread will wait for its lane while it holds the gate. A script that holds the lane and wants the gate must be
-        // able to see that, so a caller that cannot name the lane takes the gate later.
-        (Reach::SeveralSlots, Patience::Blocks) if first_lane.is_none() => Ok(None),
-        (Reach::SeveralSlots, Patience::Blocks) => {
-            let guard = gate.claim(patience).map_err(Stop::Busy)?;
-            gate.set_awaited(first_lane);
-            Ok(Some(guard))
-        }
+    };
+    if patience == Patience::Blocks {
+        // This thread will wait for its lanes while it holds the gate. A script that holds one of the lanes and wants the
+        // gate must be able to see that.
+        let lanes = next_lanes();
+        gate.keep();
+        gate.set_awaited((0..core.lanes.count()).filter(|lane| lanes.has(*lane)));
     }
+    Ok(Some(guard))
 }
 
 /// Finishes a script or an EXEC while its lanes are held. Says whether a script took a slot under the lease.

@@ -25,6 +25,8 @@ use std::time::Duration;
 const BRIEF_WAIT: Duration = Duration::from_micros(500);
 /// How often a script that waits looks whether it may go on, or was killed.
 const POLL: Duration = Duration::from_millis(1);
+/// How long a script waits for the gate while the gate's holder waits for its first lanes and no script holds them.
+const STALL_MAX: Duration = Duration::from_secs(1);
 
 /// The slots that a script may touch on a node of a cluster.
 pub(super) struct Slots<'r, 'c> {
@@ -289,7 +291,7 @@ impl<'c> Run<'_, 'c> {
         if let Some(lane) = core.lanes.lock_within(number, BRIEF_WAIT) {
             return Ok(lane);
         }
-        let announce = |lane| gate.is_mine().then(|| gate.set_awaited(lane));
+        let announce = |lane: Option<usize>| gate.is_mine().then(|| gate.set_awaited(lane));
         announce(Some(number));
         let lane = loop {
             match self.wait_for(number).map(|()| core.lanes.lock_within(number, POLL)) {
@@ -304,21 +306,33 @@ impl<'c> Run<'_, 'c> {
 
     /// Takes the gate. On a standalone node `dispatch` has done so; in a cluster its holder may wait for a lane of this script.
     fn take_gate(&mut self) -> Result<(), Error> {
-        let gate = &self.ctx.core.running_scripts.gate;
+        let core = self.ctx.core;
+        let gate = &core.running_scripts.gate;
         let mut limit = BRIEF_WAIT;
+        let mut stalled_since = None;
         while !gate.is_mine() {
             self.ctx.data.keep_lanes();
             self.slots.gate = gate.lock_within(limit);
             if self.slots.gate.is_some() {
                 self.keep_new_locks();
-            } else if gate.awaited().is_some_and(|lane| self.ctx.data.locked().lane(lane).is_some()) {
+                break;
+            }
+            // The gate's holder can also wait for this script indirectly: in a lane's line, behind a command that needs
+            // several lanes. That cycle is not visible from here, so a time limit ends it.
+            let (now, locked) = (core.env.clock.boot(), self.ctx.data.locked());
+            let is_stalled = locked.all().next().is_some()
+                && gate.awaits(|_| true)
+                && core.running_scripts.gate_blocker().is_none();
+            stalled_since = is_stalled.then(|| stalled_since.unwrap_or(now));
+            if gate.awaits(|lane| locked.lane(lane).is_some())
+                || stalled_since.is_some_and(|since| now.since(since) >= STALL_MAX)
+            {
                 let text =
                     "Script attempted to access slots that another script holds, which waits for this one";
                 return Err(Error::err(text));
-            } else {
-                self.wait_for(GATE)?;
-                limit = POLL;
             }
+            self.wait_for(GATE)?;
+            limit = POLL;
         }
         Ok(())
     }

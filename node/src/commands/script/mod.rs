@@ -68,14 +68,22 @@ fn evalsha(ctx: &mut Ctx<'_>, args: Args<'_>, form: Form) -> Outcome {
     run_script(ctx, args, form, &script, keys)
 }
 
-fn run_script(ctx: &mut Ctx<'_>, args: Args<'_>, form: Form, script: &find::Found, keys: usize) -> Outcome {
-    // `redis-cli --ldb` hides the reply to SCRIPT DEBUG, and tells its user that the script's writes will be rolled back.
-    if ctx.session.scripts.expects_debugger {
+/// Refuses EVAL and EVALSHA on a connection that has asked for the debugger.
+///
+/// `redis-cli --ldb` hides the reply to SCRIPT DEBUG, and tells its user that the script's writes will be rolled back.
+pub(crate) fn check_debugger(state: &ScriptState) -> Result<(), Error> {
+    if state.expects_debugger {
         return Err(Error::err(
             "The script was not run: this connection asked for the Lua debugger, which Capstan does not have. To run the \
              script and keep its writes, leave out --ldb or send SCRIPT DEBUG NO",
         ));
     }
+    Ok(())
+}
+
+fn run_script(ctx: &mut Ctx<'_>, args: Args<'_>, form: Form, script: &find::Found, keys: usize) -> Outcome {
+    // `dispatch` has checked this already, except for a script in a transaction.
+    check_debugger(&ctx.session.scripts)?;
     let find::Found { cached, code } = script;
     let mut run = Run::begin(ctx, args, Kind::Eval, form, code.flags())?;
     run.progress.sha = Some(code.sha());

@@ -5,7 +5,6 @@
 //! one. So the node learns from each script's runs, and scripts that stay in one slot run in parallel.
 
 use super::{find, long};
-use crate::clients::scripts::GATE;
 use crate::commands::session::Session;
 use crate::commands::{Args, Flags, Spec};
 use crate::core::NodeCore;
@@ -13,7 +12,7 @@ use capstan_node_engine::scripting::Reach;
 use capstan_node_lua::{self as lua, Sha};
 use std::time::Duration;
 
-/// A script's first run waits for the gate only until the gate's holder has run for this long.
+/// A script's first run waits for the gate only until the script that blocks the gate has run for this long.
 pub(crate) const FIRST_RUN_WAIT_MAX: Duration = Duration::from_millis(100);
 
 /// Returns the reach of the script that a command calls. `flags` are the script's declared flags. The digest of an EVAL's
@@ -27,8 +26,8 @@ pub(crate) fn of_call(
     let sha = match (flags, spec.name) {
         (Some(flags), _) if flags.has(lua::Flags::ALLOW_CROSS_SLOT_KEYS) => return Reach::SeveralSlots,
         (None, "evalsha" | "evalsha_ro") => Sha::parse(args.at(1)),
-        // Hashing a long source is too much work for an I/O worker.
-        (None, "eval" | "eval_ro") if args.at(1).len() > find::LONG_SOURCE => None,
+        // Hashing a long source is too much work for an I/O worker, so its recorded reach cannot be looked up.
+        (None, "eval" | "eval_ro") if args.at(1).len() > find::LONG_SOURCE => return Reach::SeveralSlots,
         (None, "eval" | "eval_ro") => Some(*digest.insert(Sha::of(args.at(1)))),
         _ => return Reach::OneSlot,
     };
@@ -53,7 +52,7 @@ pub(crate) fn of_transaction(core: &NodeCore, session: &Session) -> Reach {
 
 /// Whether a script's first run goes ahead without the gate, so that a long script does not block new scripts on other lanes.
 pub(crate) fn first_run_skips_gate(core: &NodeCore) -> bool {
-    core.running_scripts.holder(|lane| lane == GATE).is_some_and(|holder| {
+    core.running_scripts.gate_blocker().is_some_and(|holder| {
         core.env.clock.boot().since(holder.began) >= FIRST_RUN_WAIT_MAX || long::is_overdue(core, &holder)
     })
 }
