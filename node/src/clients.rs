@@ -139,7 +139,7 @@ impl Client {
         }
     }
 
-    /// Records the size in bytes of the request with which the client asks about itself.
+    /// Records the size in bytes of the current CLIENT INFO or CLIENT LIST request, which is reported as the query buffer.
     pub fn note_request(&self, bytes: usize) {
         self.query.store(bytes, Relaxed);
     }

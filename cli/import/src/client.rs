@@ -148,7 +148,7 @@ pub(crate) struct Client {
 }
 
 impl Client {
-    /// Connects, and learns the layout. A wrong address fails at once, but a server that answers is given the timeout to serve.
+    /// Connects, and learns the layout. A wrong address fails at once; transient errors are retried until the timeout.
     pub(crate) async fn connect(endpoint: &Endpoint) -> Result<Self> {
         let seed = &endpoint.address;
         let mut client = Self {

@@ -40,7 +40,7 @@ pub(crate) fn run(args: DevArgs) -> Ended {
     let start = || {
         let cluster = Cluster::prepare(&args)?;
         let client = cluster.client()?;
-        // The block starts when the cluster is ready, so the promotions of the start are not reported.
+        // This future first runs, and reads the clock, once the cluster is ready, so the initial promotions are not reported.
         let report = async { failovers::report(client, cluster.keeper.env.clock.wall().0).await };
         Ok(cluster.keeper.run(HOST, cluster.servers(), cluster.form(), report))
     };

@@ -7,7 +7,7 @@ use crate::commands::info::process::Process;
 use crate::config::Key;
 use crate::core::NodeCore;
 
-/// The resident size may exceed what explains it by this fraction.
+/// The heap may exceed `maxmemory`, or the data size if that is larger, by `1 / SLACK_DIVISOR` of it.
 const SLACK_DIVISOR: u64 = 4;
 /// The slack is at least this many bytes, for stacks, buffers and partly used pages.
 const SLACK_BYTES_MIN: u64 = 32 << 20;

@@ -11,7 +11,7 @@ use std::sync::atomic::{AtomicU64, Ordering::Relaxed};
 
 /// How many keys a database has in a lane.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
-// With the alignment of `u128`, a lane's lock would leave the cache line of its flags.
+// Packed because the 16-byte alignment of `u128` would put a lane's lock and its flags in different cache lines.
 #[repr(C, packed(8))]
 pub struct DatabaseCount {
     /// All.

@@ -1,4 +1,4 @@
-//! Removes expired keys and hash fields that no command asks for. Removals are logged as ordinary deletions (►18).
+//! Removes expired keys and hash fields that no command accesses. Removals are logged as ordinary deletions (►18).
 //!
 //! Work is counted in steps: scanning one block of the deadline index, or removing one key or field. A deadline that is
 //! set causes at most two steps, and its writer owes [`STEPS_PER_DEADLINE`]. The writer pays before it releases the lane, as
@@ -65,7 +65,7 @@ pub enum Reclaimed {
     More,
     /// Expired data may be left, but only in lanes that are busy.
     Busy,
-    /// No expired data is left that the node may remove now.
+    /// Memory is still above the target, and no expired data is left that the node may remove now.
     All,
 }
 
@@ -179,7 +179,7 @@ impl Data<'_> {
 #[inline(never)]
 fn pay(lane: &mut Held<'_>, now: UnixMs, may_write: &dyn Fn() -> bool) {
     let steps = std::mem::take(&mut lane.expiry_debt);
-    // In this order: the lease may know of a change of owner that the lane does not.
+    // Check `is_stale` after the lease (`may_write`): the lease may reflect a change of owner that the lane has not applied.
     if lane.may_have_expired(now) && may_write() && !lane.is_stale() {
         lane.remove_expired(now, steps);
     }

@@ -191,7 +191,7 @@ impl Authorities {
         }
     }
 
-    /// Returns when the first certificate of a completed `chain`, or its root, expires; in milliseconds since 1970.
+    /// Returns the earliest expiry time among the certificates of a completed `chain` and its root, in Unix milliseconds.
     pub(super) fn expiry(&self, chain: &[CertificateDer<'_>]) -> Option<u64> {
         let chain = Vec::from_iter(chain.iter().filter_map(|der| Certificate::parse(der)));
         let root = self.signer(chain.last()?);

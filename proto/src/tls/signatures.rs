@@ -17,7 +17,7 @@ const P521_BYTES: usize = 66;
 /// The size of the modulus of the smallest RSA key that ring accepts.
 const RSA_BYTES_MIN: usize = 256;
 
-/// In TLS 1.3 the scheme means the first of these. In TLS 1.2 it means SHA-512 with any curve.
+/// In TLS 1.3 `ECDSA_NISTP521_SHA512` means the first of these. In TLS 1.2 it means SHA-512 with any curve.
 static WITH_SHA512: [Algorithm; 3] =
     [&Ecdsa(Curve::P521, Hash::Sha512), &Ecdsa(Curve::P384, Hash::Sha512), &Ecdsa(Curve::P256, Hash::Sha512)];
 static OTHERS_OF_P521: [Algorithm; 2] =

@@ -1,7 +1,7 @@
 //! What a command of a replication stream may have changed.
 //!
 //! Naming too many keys is harmless, since each is then read from the source. So every argument of an unknown command counts as a key.
-//! The one change that no command of the stream names is the subject of `pending.rs`.
+//! Delivery counts of pending stream entries can change without a replicated command; `pending.rs` handles them.
 
 use crate::resp::number;
 use capstan_proto::slot::SLOTS;

@@ -57,7 +57,8 @@ impl Evidence {
             && (!self.shared.contains(&key.db) || self.rivals(key).next().is_none())
     }
 
-    /// Judges a matching key that is no copy, once all copies are known. Returns `None` if the import may claim the key.
+    /// Classifies a matching key that failed [`Self::is_copy`]; `imported` must be complete.
+    /// Returns `None` if the import may claim the key.
     fn doubt(&self, key: &Key, at_source: AtSource) -> Option<Doubt> {
         let is_imported = self.imported.contains(&key.db);
         let explains_the_hash = match self.rivals(key).next() {
@@ -141,7 +142,7 @@ impl Copier {
             }
         }
         owned.extend(self.own_libraries_and_users(&hashes, &evidence).await?);
-        // The list comes first. Until `owned` is replaced, the next run converts again.
+        // Store the unconfirmed keys first: after a crash between these two writes, the next run repeats the conversion.
         self.target.state.store_unconfirmed(&unconfirmed, &selection).await?;
         self.target.state.replace_old_hashes(owned).await
     }

@@ -191,12 +191,13 @@ impl Restoring {
     }
 }
 
-/// Returns the bytes of a slot's keys and their table. The table that deleted keys have left behind is not restored.
+/// Returns the bytes of a slot's keys and their table. An empty slot counts as 0, even if its table is still allocated.
 fn bytes_of_keys(table: &SlotTable) -> usize {
     if table.is_empty() { 0 } else { table.occupied() }
 }
 
-/// Returns the bytes that one command can have written for `change`. A long string is copied in parts, behind its room.
+/// Estimates the size of the client write that produced `change`. A long string arrives as a `Room` (its full length) and then
+/// in parts, so its length counts instead of the encoded size.
 fn written_bytes(change: Change<'_>, encoded_bytes: usize) -> usize {
     if let Change::Key(KeyChange::Room(Room { kind: Kind::Text, size, .. })) = change {
         size as usize

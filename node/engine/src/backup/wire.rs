@@ -40,7 +40,7 @@ pub enum Request {
     Restore(Vec<SlotRange>),
     /// The load is the next effects of the backup.
     Take,
-    /// Puts the next part of what was taken into its slots. The load of the last reply is a warning for the operator, or empty.
+    /// Moves the next keys received by `Take` into their slots. The final reply's `load` is a warning for the operator, or empty.
     Put(Present),
     /// A member syncs its log up to this position, if it has come so far.
     Sync(Position),

@@ -54,7 +54,7 @@ impl Config {
             if !value.eq_ignore_ascii_case(default) {
                 tracing::warn!(setting = directive.name, "this setting of Redis has no effect in Capstan");
             }
-            // The others that CONFIG SET takes are credentials, which nothing here needs.
+            // `Harmless("")` marks a tuning directive. Other accepted values are defaults or credentials, and are not stored.
             if directive.omission(&value) != Omission::Harmless("") {
                 continue;
             }

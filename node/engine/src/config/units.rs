@@ -201,11 +201,11 @@ impl Row {
         }
     }
 
-    /// Reads a value of this setting, with or without a unit. The error is what CONFIG SET says after the dash.
+    /// Reads a value of this setting, with or without a unit. The error is the reason in CONFIG SET's error reply.
     pub fn read(&self, text: &str) -> Result<Value, String> {
         match self.without_unit(text) {
             Ok(plain) => self.kind.read(&plain),
-            // The kind refuses it in Redis' words.
+            // Let `Kind::read` reject it, so that the error text matches Redis.
             Err(UnitError::Malformed(_)) => self.kind.read(text),
             Err(error @ (UnitError::NotWhole(_) | UnitError::TooLarge(_))) => {
                 Err(format!("argument {error}"))

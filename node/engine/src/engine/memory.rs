@@ -58,7 +58,7 @@ pub struct MemoryBudget {
     lanes: Arc<Lanes>,
     /// The size of the backup whose keys are entering their slots, at least 1; 0 at all other times.
     placing_bytes: AtomicUsize,
-    /// The counted memory that the last restore has left; 0 after the next eviction.
+    /// The counted memory at the end of the last restore, plus the margin of [`SETTLING_DIVISOR`]; 0 after the next eviction.
     restored_bytes: AtomicUsize,
     /// `maxmemory` at the end of the last restore.
     restored_under: AtomicUsize,
@@ -132,7 +132,7 @@ impl MemoryBudget {
 
     /// Returns whether keys should be evicted although no command asks for memory.
     ///
-    /// What a restore has left stays whole until a write needs room, more data arrives or `maxmemory` changes.
+    /// After a restore, nothing is evicted until a write needs room, more data arrives or `maxmemory` changes.
     #[must_use]
     pub fn needs_background_eviction(&self) -> bool {
         // The threshold is read first: a restore records what it has left before it lowers the threshold.

@@ -68,7 +68,7 @@ impl Turn<'_> {
         Ok(())
     }
 
-    /// Records that `bytes` of the promise have arrived, and are staged.
+    /// Records that `bytes` of the memory reserved for this migration now hold staged data.
     pub(super) fn came(&mut self, bytes: u64) {
         let bytes = bytes.min(self.promised);
         self.promised -= bytes;

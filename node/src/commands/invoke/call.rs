@@ -213,7 +213,7 @@ pub(crate) fn call(
     if args.extent().max(reply) as u64 >= account.large_from() {
         crate::commands::commandlog::note_sizes(ctx, command.spec, args, reply);
     }
-    // A transaction or a script pays once, after its last command.
+    // A transaction or a script removes expired data once, after its last command.
     if within == Within::Connection && !command.spec.flags.has(Flags::READONLY) {
         active::after_write(ctx.core, &mut ctx.data);
     }

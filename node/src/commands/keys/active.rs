@@ -36,7 +36,7 @@ fn may_expire(core: &NodeCore) -> bool {
     !core.disk.is_loading() && core.serving.covers(core.serving.now(clock)) && !core.pause.is_on(clock.boot())
 }
 
-/// Makes a command pay for the deadlines that it has set, while it still holds its lanes.
+/// Removes expired data in proportion to the expiry times that a command has set, while it still holds its lanes.
 #[inline]
 pub(crate) fn after_write(core: &NodeCore, data: &mut Data<'_>) {
     data.pay_expiry_debt(|| may_expire(core));
@@ -90,7 +90,7 @@ pub(crate) async fn run(core: Arc<NodeCore>) {
                     lanes.push(number);
                 }
                 if pace.record_work(clock.boot()) {
-                    // Replies leave here too, because this worker does not go idle meanwhile.
+                    // Flush queued replies explicitly, because this worker does not go idle during the sweep.
                     tokio::task::yield_now().await;
                     flush::depart();
                     pace.resume(clock.boot());
@@ -101,7 +101,7 @@ pub(crate) async fn run(core: Arc<NodeCore>) {
     }
 }
 
-/// Sweeps a lane for one hold, and returns whether there is more to do. A lane that a long command holds is left alone.
+/// Sweeps a lane under one lock acquisition, and returns whether there is more to do. Skips a lane that a long command holds.
 fn sweep_lane(core: &NodeCore, number: usize) -> bool {
     let now = core.env.clock.wall();
     // A lane with nothing due is taken too: that brings its access up to date, as after a promotion.

@@ -11,7 +11,7 @@
 //!
 //! Release 0.2.0 used bit fields: `0..31 bucket | 31..47 tag | 47..49 restarts | 49..63 place`. The two formats meet during
 //! an upgrade. This one keeps the bits 0..31 at or above [`LOW_MIN`], where the old one has no bucket, and sets no bit
-//! above 46. Either release therefore goes back when it gets a cursor of the other, and skips nothing.
+//! above 46. Given a cursor of the other, either release restarts from an earlier point and skips nothing.
 
 use capstan_proto::slot::{SLOTS, Slot};
 
@@ -19,7 +19,7 @@ use capstan_proto::slot::{SLOTS, Slot};
 pub(in crate::commands) const RESTARTS_MAX: u8 = 3;
 /// The most steps in the table of a slot.
 pub(in crate::commands) const SLOT_STEPS: usize = 27_000;
-/// The most steps in the table of a collection. Its cursor names no slot, so the place counts steps too.
+/// The most steps in the table of a collection. Its cursor needs no slot, so `place` holds the high part of the step.
 pub(in crate::commands) const COLLECTION_STEPS: usize = SLOT_STEPS * SLOTS as usize;
 /// Every cursor is below this.
 const NUMBER_LIMIT: u64 = 100_000_000_000_000;

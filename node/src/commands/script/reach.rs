@@ -1,4 +1,5 @@
-//! Decides which scripts take the gate before their first lane on a node of a cluster.
+//! Decides which scripts take the gate before their first lane on a node of a cluster. The gate (`clients/scripts.rs`) is a
+//! node-wide lock that prevents deadlocks: only the script that holds it may wait for a lane while it holds another.
 //!
 //! A script that takes the gate only when it needs a second lane can meet a holder that waits for its first lane, and then
 //! fails after its earlier writes. A script without a `#!` line may use several slots but does not declare that, and most use

@@ -153,7 +153,7 @@ impl Reading<'_> {
                 break;
             }
             if candidate.1 < first && skips_left.next().is_none() {
-                // It is cheaper to put the other entries in order.
+                // Sorting the untrimmed entries by delivery time is now cheaper than skipping more trimmed ones.
                 let owned = untrimmed.filter(|(_, pending)| pending.owner().is_some());
                 let mut owned: Vec<_> = owned.map(|(id, pending)| (pending.delivery.time, *id)).collect();
                 owned.sort_unstable();

@@ -25,7 +25,7 @@ pub(super) struct Backlog {
 #[derive(Debug, Default)]
 struct Queue {
     pieces: VecDeque<Piece>,
-    /// Bytes that writers have paid towards the first piece, if that is a single value.
+    /// Unused budget of earlier writers. If the first piece is a single value, it is freed once the budgets cover its size.
     credit: usize,
 }
 

@@ -25,7 +25,7 @@ impl<'a> Pattern<'a> {
     }
 
     /// Returns the slot of all keys that the pattern can name, if a hash tag before the `*` fixes it.
-    /// As in Redis, a glob character before the end of the tag leaves the slot open.
+    /// As in Redis, a glob character before the end of the tag gives `None`.
     pub(super) fn slot(self) -> Option<Slot> {
         let open = memchr::memchr(b'{', self.prefix)?;
         let close = open + memchr::memchr(b'}', &self.prefix[open..])?;
