@@ -310,9 +310,7 @@ fn grpcurl() -> Option<PathBuf> {
 #[test]
 fn grpcurl_calls_the_admin_service_with_a_token_and_with_a_certificate() {
     let Some(program) = grpcurl() else {
-        return capstan_testkit::skip::skip(
-            "grpcurl is missing: run .ci/setup with micromamba, or put it on the PATH",
-        );
+        return capstan_testkit::skip::skip("grpcurl is missing: run .ci/setup, or put it on the PATH");
     };
     let site = Site::start(1, 0);
     let servers = Vec::from_iter(site.cluster.meta().iter().map(ToString::to_string));

@@ -42,7 +42,7 @@ const GROUPS: &[(Omission, &str)] = &[
         Unsafe(
             "this version lacks the TLS setting, and connections would be less protected than it asks for",
         ),
-        "tls-port=0, tls-auth-clients=yes, tls-auth-clients-user, tls-auto-reload-interval, tls-ca-cert-dir=, \
+        "tls-port=0, tls-auth-clients=yes, tls-auto-reload-interval, tls-ca-cert-dir=, \
          tls-ca-cert-file=, tls-cert-file=, tls-ciphers=, tls-ciphersuites=, tls-client-cert-file=, \
          tls-client-key-file=, tls-client-key-file-pass=, tls-cluster=no, tls-dh-params-file=, tls-key-file=, \
          tls-key-file-pass=, tls-prefer-server-ciphers=no, tls-protocols=, tls-replication=no, \
