@@ -87,7 +87,7 @@ fn commands_are_the_lines_of_sh_blocks_only() {
 #[test]
 fn a_dead_link_and_a_dead_path_are_found_with_their_line() {
     let top = super::top();
-    let text = "[a](README.md)\n[b](nowhere.md) `docs/nowhere.md` `tests/tidy.rs::name`\n";
+    let text = "[a](README.md)\n[b](nowhere.md) `docs/nowhere.md` `tests/tidy/main.rs::name`\n";
     let dead = dead_links(&top, "README.md", text);
     assert_eq!(dead.len(), 2, "{dead:?}");
     assert!(dead.iter().all(|d| d.starts_with("README.md:2:")), "{dead:?}");

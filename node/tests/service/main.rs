@@ -1,16 +1,10 @@
 //! What clients and tools see of a node besides its data: INFO, CONFIG, CLIENT, COMMAND, AUTH, limits, start and stop.
 
-#[path = "service/disk.rs"]
 mod disk;
-#[path = "service/eviction.rs"]
 mod eviction;
-#[path = "service/latency.rs"]
 mod latency;
-#[path = "service/monitor.rs"]
 mod monitor;
-#[path = "service/patterns.rs"]
 mod patterns;
-#[path = "service/pause.rs"]
 mod pause;
 mod wire;
 

@@ -4,13 +4,9 @@
 //! a row names today's length exactly, so it can only shrink, and a row that is no longer needed fails too.
 //! Nothing here judges what clippy and the compiler judge already.
 
-#[path = "tidy/docs.rs"]
 mod docs;
-#[path = "tidy/layers.rs"]
 mod layers;
-#[path = "tidy/lex.rs"]
 mod lex;
-#[path = "tidy/messages.rs"]
 mod messages;
 
 use lex::Source;
@@ -244,7 +240,8 @@ fn every_rule_with_a_switch_is_named_in_a_test() {
 
 #[test]
 fn every_invariant_in_force_is_named_in_a_test() {
-    let tests: String = sources().iter().filter(|s| s.path != "tests/tidy.rs").map(Source::tests).collect();
+    let tests: String =
+        sources().iter().filter(|s| s.path != "tests/tidy/main.rs").map(Source::tests).collect();
     // Those that the parts built so far can break.
     let untested =
         [1, 2, 3, 4, 12].into_iter().filter(|n: &u32| !lex::has_number(&tests, 'I', &n.to_string()));
