@@ -1,4 +1,4 @@
-//! Fencing between a lost meta group and the one that replaces it (►20). Pure.
+//! Fencing between a lost meta group and the one that replaces it (rule `one-meta-group`). Pure.
 //!
 //! The fresh group may listen where the lost one did, and the lost one may come back: so a node says whom it obeys, and nobody
 //! else answers it. Nodes that could not be told may still hold leases: the restore waits until those are over. Before it the
@@ -32,7 +32,7 @@ pub(crate) fn answers(state: &State, obeys: Option<&v1::Obeyed>, rules: Rules) -
 pub(crate) struct Interregnum(Option<((Option<GroupId>, Version), Boot)>);
 
 impl Interregnum {
-    /// How long a lease of the lost group may still last. Nodes may know of longer ones than its last TTL (►10).
+    /// How long a lease of the lost group may still last. Nodes may know of longer ones than its last TTL (rule `delay-shorter-lease`).
     pub(crate) fn left(&mut self, last: &Topology, leases_ms: u64, now: Boot, rules: Rules) -> Duration {
         if !rules.on(Rule::LostGroupIsFenced) {
             return Duration::ZERO;

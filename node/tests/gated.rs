@@ -17,7 +17,7 @@ fn logged() -> Node {
     node.core.log.open_epoch(ShardEpoch(1));
     node.core.serving.set_epoch(ShardEpoch(1));
     node.core.log.set_wanted(Wanted::Yes);
-    // Nobody answers it here. Without this its replies would wait once a test takes longer than that may last (►23).
+    // Nobody answers it here. Without this its replies would wait once a test takes longer than that may last (rule `isolation-withholds-replies`).
     node.core.log.is_granted(Boot(u64::MAX));
     node
 }

@@ -1,4 +1,4 @@
-//! What the cluster state records of a member's copy of its shard (►24), from feature level 6 on.
+//! What the cluster state records of a member's copy of its shard (rule `wait-for-holders`), from feature level 6 on.
 
 use crate::rpc::v1;
 
@@ -35,7 +35,7 @@ pub struct Holding {
     /// The node has started in another directory than before, which may be an older copy. Cleared by a promotion or a sync.
     pub directory_replaced: bool,
     /// It was the primary, and its successor was not a connected replica: what only it has is more than the tail of a failover,
-    /// and is never deleted by age (►26). Cleared by a promotion or a sync.
+    /// and is never deleted by age (rule `set-aside-only-copy`). Cleared by a promotion or a sync.
     pub passed_over: bool,
 }
 

@@ -73,7 +73,7 @@ hex_id!(
     ShardId, 20, "shard id", "40 hex digits"
 );
 hex_id!(
-    /// A meta group, drawn once when it is founded. A data node obeys one group only (►20).
+    /// A meta group, drawn once when it is founded. A data node obeys one group only (rule `one-meta-group`).
     GroupId, 16, "group id", "32 hex digits"
 );
 hex_id!(
@@ -81,7 +81,7 @@ hex_id!(
     RequestId, 16, "request id", "32 hex digits"
 );
 hex_id!(
-    /// Drawn for one life of a node's process by whoever starts it (►13).
+    /// Drawn for one life of a node's process by whoever starts it (rule `death-needs-proof`).
     SpawnToken, 16, "spawn token", "32 hex digits"
 );
 
@@ -115,15 +115,15 @@ macro_rules! counter {
 
 counter!(
     /// Grows by one at every change of a shard's primary, and when a primary is promoted again after a restart (I3).
-    /// Leases and positions know only this epoch, never the config epoch (►1).
+    /// Leases and positions know only this epoch, never the config epoch (rule `shard-epoch-only`).
     ShardEpoch
 );
 counter!(
-    /// What clients see as `configEpoch`. Decides nothing (►1).
+    /// What clients see as `configEpoch`. Decides nothing (rule `shard-epoch-only`).
     ConfigEpoch
 );
 counter!(
-    /// A try of a planned failover or of a migration's hand-over; ended only by a committed command (►14).
+    /// A try of a planned failover or of a migration's hand-over; ended only by a committed command (rule `commit-ends-attempt`).
     AttemptId
 );
 counter!(
@@ -138,7 +138,7 @@ counter!(
 /// The version of the cluster state: (generation, Raft log index) of its last change. A restore raises the generation.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Default, Serialize, Deserialize)]
 pub struct Version {
-    /// Raised by one when the state is restored into a fresh group (►20).
+    /// Raised by one when the state is restored into a fresh group (rule `one-meta-group`).
     pub generation: u64,
     /// The Raft log index of the last change.
     pub index: u64,
@@ -181,7 +181,7 @@ impl fmt::Display for Position {
 }
 
 /// Who led the meta group when a decision was taken: openraft's (term, node). `apply` rejects a decision taken under
-/// another leader id than that of the entry it stands in (►2).
+/// another leader id than that of the entry it stands in (rule `decision-names-leader`).
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Default, Serialize, Deserialize)]
 pub struct LeaderId {
     /// The Raft term.

@@ -56,7 +56,7 @@ pub struct Member {
 /// The replicas that hold every write which a strict shard has acknowledged. The primary holds them too, and is not listed.
 #[derive(Debug, Clone, PartialEq, Eq, Hash, Default)]
 pub struct InSyncSet {
-    /// Grows with every change. A proposal names the revision that it replaces, so a late one is rejected (►16).
+    /// Grows with every change. A proposal names the revision that it replaces, so a late one is rejected (rule `wait-before-proposing`).
     pub revision: u64,
     /// In order; empty in an asynchronous shard.
     pub members: Vec<Member>,

@@ -3,7 +3,7 @@
 //! Two ways lead from one owner to the next, and both end in the same record, a [`Migration`]. Tools that know Redis open a
 //! slot on both sides ([`Mark`]), move its keys one by one, and then name the new owner; that is a migration of slots that
 //! must be empty by then. An operator of this cluster names slots and a target, and the shards copy what is in them. Either
-//! way the source stops serving before anybody else may (►11), and only a commit says how it ended (►14).
+//! way the source stops serving before anybody else may (rule `owner-stops-first`), and only a commit says how it ended (rule `commit-ends-attempt`).
 
 use crate::ids::{AttemptId, ConfigEpoch, ShardId};
 use crate::slot::{Slot, SlotRange};

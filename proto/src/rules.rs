@@ -1,4 +1,4 @@
-//! The switches of the numbered rules ►1..►28 of docs/internals/invariants.md, for tests that show what breaks without one.
+//! The switches of the numbered rules rule `shard-epoch-only`..rule `promote-in-sync-only` of docs/internals/invariants.md, for tests that show what breaks without one.
 //!
 //! In a release build there is one value only, with every rule on: the switches do not exist there.
 
@@ -8,58 +8,58 @@ use std::fmt;
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Hash)]
 #[repr(u8)]
 pub enum Rule {
-    /// ►2 a decision names the leader id it was taken under, and `apply` checks it.
+    /// rule `decision-names-leader` a decision names the leader id it was taken under, and `apply` checks it.
     DecisionsNameTheirLeader = 2,
-    /// ►3 `apply` itself judges a promotion: member, life, whole, floor.
+    /// rule `validate-promotion` `apply` itself judges a promotion: member, life, whole, floor.
     PromotionIsJudged = 3,
-    /// ►4 the node counts from sending, the leader from receiving plus 1 %.
+    /// rule `leader-counts-longer` the node counts from sending, the leader from receiving plus 1 %.
     LeaderCountsLonger = 4,
-    /// ►5 a new leader promotes by expiry only after a full grace period.
+    /// rule `new-leader-waits` a new leader promotes by expiry only after a full grace period.
     NewLeaderWaits = 5,
-    /// ►6 granting stops before a lease is counted as over, and the table is checked again.
+    /// rule `stop-granting-first` granting stops before a lease is counted as over, and the table is checked again.
     StopGrantingFirst = 6,
-    /// ►7 a grant is used only by a node whose copy of the state has reached the grant's version.
+    /// rule `grant-waits-for-version` a grant is used only by a node whose copy of the state has reached the grant's version.
     GrantWaitsForVersion = 7,
-    /// ►8 owner, role and lease are checked under the lane lock, and a version is confirmed when every lane was locked.
+    /// rule `check-under-lane-lock` owner, role and lease are checked under the lane lock, and a version is confirmed when every lane was locked.
     CheckUnderLaneLock = 8,
-    /// ►9 the lease is checked again before replies leave.
+    /// rule `reply-under-lease` the lease is checked again before replies leave.
     CheckBeforeReply = 9,
-    /// ►11 slots get another owner only once the present one has stopped serving them, under the epoch in force.
+    /// rule `owner-stops-first` slots get another owner only once the present one has stopped serving them, under the epoch in force.
     OwnerLetsGoFirst = 11,
-    /// ►12 a new primary opens its epoch in the log with a batch, even an empty one, before it serves.
+    /// rule `batch-opens-epoch` a new primary opens its epoch in the log with a batch, even an empty one, before it serves.
     EpochOpensWithBatch = 12,
-    /// ►13 a death is believed only of a supervisor or of the holder of the same folder on the same machine.
+    /// rule `death-needs-proof` a death is believed only of a supervisor or of the holder of the same folder on the same machine.
     DeathNeedsProof = 13,
-    /// ►14 an attempt ends only by a committed command.
+    /// rule `commit-ends-attempt` an attempt ends only by a committed command.
     AttemptEndsByCommit = 14,
-    /// ►15 a replica with a tail that its primary's log does not have is not continued: what the tail touched is fetched anew.
+    /// rule `rewind-diverged-log` a replica with a tail that its primary's log does not have is not continued: what the tail touched is fetched anew.
     TailIsNotContinued = 15,
-    /// ►16 a replica is waited for before it is proposed for the in-sync set, and until that proposal is void.
+    /// rule `wait-before-proposing` a replica is waited for before it is proposed for the in-sync set, and until that proposal is void.
     JoinerIsAwaited = 16,
-    /// ►17 what a node had in an earlier epoch does not count: a failed primary leaves the in-sync set, and each member
+    /// rule `acks-per-epoch` what a node had in an earlier epoch does not count: a failed primary leaves the in-sync set, and each member
     /// acknowledges anew.
     AcknowledgementsNameTheirEpoch = 17,
-    /// ►18 in strict mode the reply to a read waits for all that it may have seen, an expired key's deletion included.
+    /// rule `primary-expires-keys` in strict mode the reply to a read waits for all that it may have seen, an expired key's deletion included.
     ReadsWaitForInSync = 18,
-    /// ►19 a shard that changes its `write-safety` starts with an empty in-sync set, in a new revision.
+    /// rule `mode-change-empties-set` a shard that changes its `write-safety` starts with an empty in-sync set, in a new revision.
     SwitchEmptiesTheSet = 19,
-    /// ►20 a group answers only nodes that obey it; one that follows a lost group outwaits its leases and leaps over its epochs.
+    /// rule `one-meta-group` a group answers only nodes that obey it; one that follows a lost group outwaits its leases and leaps over its epochs.
     LostGroupIsFenced = 20,
-    /// ►21 a marker in the log says where a slot's copy began, and each key is copied at one point.
+    /// rule `marker-begins-copy` a marker in the log says where a slot's copy began, and each key is copied at one point.
     MarkerBeginsCopy = 21,
-    /// ►22 slots move only to a target whose present primary, and whoever may follow it, holds all that is in them.
+    /// rule `target-has-all-data` slots move only to a target whose present primary, and whoever may follow it, holds all that is in them.
     TargetIsWhole = 22,
-    /// ►23 a primary that hears neither the meta group nor a replica holds back the replies of writes.
+    /// rule `isolation-withholds-replies` a primary that hears neither the meta group nor a replica holds back the replies of writes.
     SilenceHoldsReplies = 23,
-    /// ►24 a member that holds a copy on disk is waited for, until it has shown its position or an operator gives it up.
+    /// rule `wait-for-holders` a member that holds a copy on disk is waited for, until it has shown its position or an operator gives it up.
     HoldersAreAwaited = 24,
-    /// ►25 the keys of a slot are freed only on a committed release of that slot, and then they never come back.
+    /// rule `free-on-release` the keys of a slot are freed only on a committed release of that slot, and then they never come back.
     KeysGoByRelease = 25,
-    /// ►26 data that is not known to be contained in what replaces it is set aside.
+    /// rule `set-aside-only-copy` data that is not known to be contained in what replaces it is set aside.
     OnlyCopyIsSetAside = 26,
-    /// ►27 in strict mode a reply leaves only when the in-sync set has acknowledged its batch.
+    /// rule `reply-waits-for-in-sync` in strict mode a reply leaves only when the in-sync set has acknowledged its batch.
     RepliesWaitForInSync = 27,
-    /// ►28 in strict mode only a member of the in-sync set is promoted without an operator's consent.
+    /// rule `promote-in-sync-only` in strict mode only a member of the in-sync set is promoted without an operator's consent.
     OnlyMembersArePromoted = 28,
 }
 

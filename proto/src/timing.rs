@@ -33,7 +33,7 @@ pub const HEARTBEAT_MAX_MS: u64 = 500;
 pub const HEARTBEATS_PER_TTL: u64 = 10;
 /// The least pause between two quorum-confirmed rounds of the meta leader's grants.
 pub const GRANT_ROUND_MIN_MS: u64 = 5;
-/// How much faster the meta leader's clock may run than a node's: the leader counts a lease this many percent longer (►4).
+/// How much faster the meta leader's clock may run than a node's: the leader counts a lease this many percent longer (rule `leader-counts-longer`).
 pub const CLOCK_RATE_PERCENT: u64 = 1;
 
 /// The election window `(min, max)` of a meta server.
@@ -50,7 +50,7 @@ pub const fn heartbeat_every_ms(ttl_ms: u64) -> u64 {
     if tenth < HEARTBEAT_MAX_MS { tenth } else { HEARTBEAT_MAX_MS }
 }
 
-/// How long the meta leader counts a lease of `ttl`: rounded up, so never shorter than the rule says (►4).
+/// How long the meta leader counts a lease of `ttl`: rounded up, so never shorter than the rule says (rule `leader-counts-longer`).
 #[must_use]
 pub const fn counted_by_leader(ttl: Duration) -> Duration {
     let nanos = ttl.as_nanos();

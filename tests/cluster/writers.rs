@@ -19,7 +19,7 @@ pub(crate) struct Seen {
     pub(crate) acknowledged: Vec<Boot>,
     /// When writes were refused, and the error.
     pub(crate) refused: Vec<(Boot, String)>,
-    /// Connections that ended under a write: it may have been executed (►9).
+    /// Connections that ended under a write: it may have been executed (rule `reply-under-lease`).
     pub(crate) unknown: u64,
     /// The last count that was acknowledged.
     pub(crate) count: i64,

@@ -240,7 +240,7 @@ async fn both_machines_lose_power_only_the_primarys_comes_back_and_an_operator_f
     back.stop().await;
 }
 
-/// ►23 holds back what a successor would not have. Nobody can take over here until this very primary has copied to him.
+/// rule `isolation-withholds-replies` holds back what a successor would not have. Nobody can take over here until this very primary has copied to him.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_primary_whose_replicas_have_all_ended_goes_on_writing_while_the_meta_group_elects() {
     let mut pair = Pair::start().await;

@@ -23,7 +23,7 @@ fn registration(row: &NodeRow, token: SpawnToken, last: Option<&Incarnation>) ->
     }
 }
 
-/// ►13 Its process held the folder's lock when it sent this, and that proves nothing any more: another life holds it now.
+/// rule `death-needs-proof` Its process held the folder's lock when it sent this, and that proves nothing any more: another life holds it now.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_registration_that_arrives_after_the_next_life_has_registered_changes_nothing() {
     let (metas, dir) = (Metas::start(1), tempfile::tempdir().expect("a temporary folder"));

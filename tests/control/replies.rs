@@ -1,4 +1,4 @@
-//! ►9: the lease is looked at once more before replies leave.
+//! rule `reply-under-lease`: the lease is looked at once more before replies leave.
 //!
 //! Either the process is "paused" between execution and reply, by a clock that jumps between the two looks at it; or a
 //! transaction goes on for longer than the lease that it began under.
@@ -86,7 +86,7 @@ async fn a_write_that_executed_before_a_pause_is_not_answered_after_the_lease_an
 }
 
 #[tokio::test]
-async fn without_rule_9_the_same_write_is_answered_after_the_lease() {
+async fn without_reply_under_lease_the_same_write_is_answered_after_the_lease() {
     let (_core, clock, mut client) = node(Rules::ALL.without(Rule::CheckBeforeReply)).await;
     client.write_all(b"SET before 1\r\n").await.expect("connected");
     assert_eq!(all_that_comes(&mut client, b"\r\n").await, b"+OK\r\n");
@@ -177,7 +177,7 @@ async fn a_transaction_that_outlasts_its_lease_has_executed_and_its_connection_i
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn without_rule_9_a_transaction_that_outlasts_its_lease_is_answered() {
+async fn without_reply_under_lease_a_transaction_that_outlasts_its_lease_is_answered() {
     let rules = Rules::ALL.without(Rule::CheckBeforeReply);
     let (heard, long, executed) = heard_of_a_transaction_that_outlasts_the_lease(rules).await;
     assert!(heard.contains(&format!("*{}\r\n+OK\r\n", long + 1)), "the reply was expected");

@@ -1,4 +1,4 @@
-//! Data that may exist nowhere else: it wins where it is the newest, and is set aside where something else replaces it (►26).
+//! Data that may exist nowhere else: it wins where it is the newest, and is set aside where something else replaces it (rule `set-aside-only-copy`).
 
 use crate::cluster::{Asked, LIMIT, Shard, alive, signal};
 use crate::proxy::Link;

@@ -161,7 +161,7 @@ pub(crate) trait Asked: Sized {
     }
 
     /// Ends leases as soon as they can be, and waits until the old ones count no longer: one old TTL, and 1 % for the rate of
-    /// clocks (►10).
+    /// clocks (rule `delay-shorter-lease`).
     fn short_lease(&self) {
         self.done(&["settings", "set", "cluster-node-timeout", &TTL_FLOOR_MS.to_string()]);
         let set = now();

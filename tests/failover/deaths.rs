@@ -69,7 +69,7 @@ fn a_primary_killed_with_its_supervisor_is_proved_dead_by_the_next_life_in_its_f
     let outcome = load.finish();
     outcome.say_silence("both-killed", &before, killed);
     let proved = |event: &Event| event.evidence.contains("holds the directory lock");
-    assert!(cluster.history().iter().any(proved), "►13 by the folder's lock");
+    assert!(cluster.history().iter().any(proved), "death-needs-proof by the folder's lock");
     cluster.nobody_served_twice();
 }
 

@@ -1,4 +1,4 @@
-//! A shard's members go down and come back in awkward orders (►24): no acknowledged key is missing and no deleted key is back.
+//! A shard's members go down and come back in awkward orders (rule `wait-for-holders`): no acknowledged key is missing and no deleted key is back.
 
 use crate::cluster::{Asked, Shard, now};
 use crate::returns::fill;

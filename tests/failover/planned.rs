@@ -80,7 +80,7 @@ fn a_transaction_that_was_begun_before_a_failover_is_not_executed_after_it() {
     let reply = client.0.tell("EXEC").unwrap_or_default();
     assert!(!reply.starts_with('*'), "it was executed: {reply}");
     assert_eq!(ask(after.primary, &format!("GET {key}")), "first");
-    // Nor with its reply withheld (►9): the old primary follows the new one, and has what that has.
+    // Nor with its reply withheld (rule `reply-under-lease`): the old primary follows the new one, and has what that has.
     cluster.wait_until_whole();
     let mut old = Talk::to(before.primary);
     assert_eq!([old.ask("READONLY"), old.ask(&format!("GET {key}"))], ["+OK", "first"]);

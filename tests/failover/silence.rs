@@ -1,4 +1,4 @@
-//! A primary that nobody hears acknowledges nobody (►23): what is lost when it is cut from everybody while clients still reach
+//! A primary that nobody hears acknowledges nobody (rule `isolation-withholds-replies`): what is lost when it is cut from everybody while clients still reach
 //! it, and that a cut from its replicas alone, or from the meta group alone, costs nothing. `tests/cuts` does both again and
 //! again, beside Redis.
 

@@ -143,7 +143,7 @@ fn below_min_in_sync_writes_are_refused_and_reads_go_on() {
     cluster.wait("it takes writes", || ask(port, "SET k 3") == "+OK");
 }
 
-/// ►28
+/// rule `promote-in-sync-only`
 #[test]
 fn a_replica_outside_the_set_is_not_promoted_and_the_shard_waits_for_its_primary() {
     let settings = [("min-in-sync", "0"), ("stalled-member-timeout", "200"), ("restart-wait", "100")];
@@ -163,7 +163,7 @@ fn a_replica_outside_the_set_is_not_promoted_and_the_shard_waits_for_its_primary
     assert_eq!((served.primary, ask(served.primary, "GET k").as_str()), (shard.primary, "1"));
 }
 
-/// ►19
+/// rule `mode-change-empties-set`
 #[test]
 fn switching_both_ways_planned_failovers_and_slot_moves_go_unnoticed_under_load() {
     let cluster = Wired::start(2, 1, Links::Direct);

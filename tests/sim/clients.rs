@@ -1,7 +1,7 @@
 //! Clients that execute commands in a node's process, and what they make of the replies.
 //!
 //! There are no client sockets: commands go straight to `dispatch`, which is what connections do with them, and a reply
-//! leaves as a connection's would: once its batch was sent, and after one more look at lease and epoch (►9). Now and then
+//! leaves as a connection's would: once its batch was sent, and after one more look at lease and epoch (rule `reply-under-lease`). Now and then
 //! one is late, as if its thread had been stopped.
 
 use crate::checks::Served;
@@ -92,7 +92,7 @@ pub(crate) async fn run(stage: &Stage, machine: &str, node: usize, core: &NodeCo
     }
 }
 
-/// Lets the replies go whose batch was sent, unless lease or epoch have ended (►9).
+/// Lets the replies go whose batch was sent, unless lease or epoch have ended (rule `reply-under-lease`).
 fn answer(stage: &Stage, machine: &str, core: &NodeCore, waiting: &mut VecDeque<Waiting>) {
     let now = stage.now.millis();
     let may_go = |one: &Waiting| one.due <= now && core.log.is_sent(one.stamp.batch);

@@ -94,7 +94,9 @@ fn promotions(stage: &Stage) -> Vec<String> {
                 ));
             }
             Some(Kind::Planned | Kind::Dead | Kind::LeaseOver) if !one.whole => {
-                found.push(format!("►3: a replica that was never whole was promoted: {one:?}"));
+                found.push(format!(
+                    "validate-promotion: a replica that was never whole was promoted: {one:?}"
+                ));
             }
             Some(Kind::Planned | Kind::Forced | Kind::Dead | Kind::LeaseOver | Kind::NoCopyLeft) => {}
             None => found.push(format!("history: a promotion is not in it: {one:?}")),

@@ -133,7 +133,7 @@ fn a_death_that_nobody_has_proved_is_found_and_replays_from_its_seed() {
 
 #[test]
 fn a_reply_that_leaves_after_its_lease_is_found_and_replays_from_its_seed() {
-    is_found_and_replays(Rule::CheckBeforeReply, 1, &["►9"]);
+    is_found_and_replays(Rule::CheckBeforeReply, 1, &["reply-under-lease"]);
 }
 
 #[test]

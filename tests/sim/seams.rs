@@ -152,7 +152,7 @@ pub(crate) struct Machine {
     pub(crate) drift_ppm: i64,
     /// Of its chance.
     pub(crate) seed: u64,
-    /// How often it was switched on: a boot proves nothing about the lives before it (►13).
+    /// How often it was switched on: a boot proves nothing about the lives before it (rule `death-needs-proof`).
     pub(crate) boots: Arc<AtomicU64>,
 }
 

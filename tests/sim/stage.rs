@@ -217,7 +217,7 @@ impl Stage {
         if present > answered.epoch {
             let Answered { slot, epoch, key, .. } = answered;
             let why = format!(
-                "►9: {machine} answers {key} (slot {slot}) of epoch {epoch}, epoch {present} is served"
+                "reply-under-lease: {machine} answers {key} (slot {slot}) of epoch {epoch}, epoch {present} is served"
             );
             shared.checks.broken.push(why);
         }

@@ -216,5 +216,5 @@ fn a_function_is_as_long_as_from_its_name_to_its_last_brace() {
 fn a_number_counts_only_as_a_whole() {
     assert!(has_number("kept (I1).", 'I', "1"));
     assert!(!has_number("kept (I12), HI1", 'I', "1"));
-    assert!(has_number("►4 is", '►', "4"));
+    assert!(has_number("leader-counts-longer is", '►', "4"));
 }

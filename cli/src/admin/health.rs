@@ -123,7 +123,7 @@ fn has_shown(view: &View, row: &NodeRow) -> bool {
         && report.is_some_and(|report| report.disk.as_ref().is_none_or(|disk| !disk.loading))
 }
 
-/// Whether nothing is left of a shard: every copy was declared lost, or has been shown not to exist (►24).
+/// Whether nothing is left of a shard: every copy was declared lost, or has been shown not to exist (rule `wait-for-holders`).
 pub(super) fn has_no_copy(view: &View, shard: &ShardRow) -> bool {
     disks::has_no_copy(&view.topology, shard, Rules::ALL, |row| has_shown(view, row) && !has_log(view, row))
 }

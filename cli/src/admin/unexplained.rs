@@ -1,4 +1,4 @@
-//! Keys that a primary holds in slots of other shards, with no migration and no open slot to explain them (►25).
+//! Keys that a primary holds in slots of other shards, with no migration and no open slot to explain them (rule `free-on-release`).
 
 use super::client::{AskError, Client};
 use super::health::Finding;

@@ -1,4 +1,4 @@
-//! Has the meta group commit the deaths that this supervisor has seen (►13), in the background, for as long as it takes.
+//! Has the meta group commit the deaths that this supervisor has seen (rule `death-needs-proof`), in the background, for as long as it takes.
 //!
 //! Every meta server is asked at once, on a connection of its own: a promotion waits for this, and one of them leads. A death is
 //! idempotent by its token, so an answer that was lost costs a second question and nothing else.

@@ -1,4 +1,4 @@
-//! A fresh meta group adopts the nodes of a lost one (►20): the walk of docs/operations/disaster-recovery.md.
+//! A fresh meta group adopts the nodes of a lost one (rule `one-meta-group`): the walk of docs/operations/disaster-recovery.md.
 
 use super::load::{self, Client, Load};
 use super::{FILLED, backed_up, client, fill, is_refused, restores, run, started, until_all_write};

@@ -1,4 +1,4 @@
-//! Keys are freed only on a committed release of their slot, and then never come back (►25): the walks of docs/operations/slots-and-keys.md.
+//! Keys are freed only on a committed release of their slot, and then never come back (rule `free-on-release`): the walks of docs/operations/slots-and-keys.md.
 
 use super::{client, is_refused, run, started};
 use crate::servers::Servers;

@@ -1,8 +1,8 @@
-//! Fencing of incarnations whose exit is not confirmed, before they are replaced or declared dead (►13).
+//! Fencing of incarnations whose exit is not confirmed, before they are replaced or declared dead (rule `death-needs-proof`).
 //!
 //! It decides whether a life can still hold a lease. If not, it is stopped in every role, and stays so until the proposal
-//! that rests on it is settled (►6): whoever asked may be gone by then, and an outcome that is not known is asked for
-//! until it is, or until another leader id makes the proposal void (►2).
+//! that rests on it is settled (rule `stop-granting-first`): whoever asked may be gone by then, and an outcome that is not known is asked for
+//! until it is, or until another leader id makes the proposal void (rule `decision-names-leader`).
 
 use super::Controller;
 use super::leader_state::LeaderState;
@@ -18,12 +18,12 @@ const JUDGE_LATER: Duration = Duration::from_millis(200);
 /// Who waits for a lease asks again at least this often.
 const WAIT_MAX: Duration = Duration::from_secs(1);
 
-/// What the lease table says of a life that is to be replaced or declared dead (►6, ►13).
+/// What the lease table says of a life that is to be replaced or declared dead (rules `stop-granting-first`, `death-needs-proof`).
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(crate) enum EndOfLife {
     /// It holds no lease, and none is granted to it any more until [`Controller::propose_end`] has settled.
     Over {
-        /// The leader id that the table belongs to (►2).
+        /// The leader id that the table belongs to (rule `decision-names-leader`).
         leader: LeaderId,
         /// What it rests on, for the history.
         evidence: String,
@@ -107,7 +107,7 @@ impl Controller {
                 open = controller.raft.propose(command.clone()).await.is_err();
             }
             if let Some(controller) = me.upgrade() {
-                // The outcome is applied, so a state as it is now shows it (►6).
+                // The outcome is applied, so a state as it is now shows it (rule `stop-granting-first`).
                 let version = controller.raft.state().version();
                 controller.with_book(leader, |book, _| book.table.life_stays(node, life, version));
             }

@@ -1,4 +1,4 @@
-//! A copied move replaces what its target holds in the slots, so it is refused while that may include unexplained keys (►25).
+//! A copied move replaces what its target holds in the slots, so it is refused while that may include unexplained keys (rule `free-on-release`).
 //!
 //! Only the target's heartbeats tell of such keys. A count from before the last change of the target's slots says nothing, and
 //! neither does a target that is down or loading: the move then waits a moment for a new count, and is refused without one.

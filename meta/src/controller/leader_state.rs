@@ -1,7 +1,7 @@
 //! The state of one leader term: leases, reports, open questions, and proposals that are not settled.
 //!
 //! It decides when granting to a stopped holder may go on: only once nothing of this leader that rests on the stop is
-//! under way any more (►6). Everything in it is bounded by the nodes and shards of the state.
+//! under way any more (rule `stop-granting-first`). Everything in it is bounded by the nodes and shards of the state.
 
 use super::drains::Drains;
 use super::pauses::{Pauses, Situation};
@@ -54,7 +54,7 @@ pub(super) struct PromotionTimes {
 pub(super) struct Moment<'a> {
     pub(super) state: &'a State,
     pub(super) now: Boot,
-    /// The longest lease that an earlier leader can have granted (►10).
+    /// The longest lease that an earlier leader can have granted (rule `delay-shorter-lease`).
     pub(super) ttl_max: Duration,
     /// When time alone changes it next.
     pub(super) next: Option<Boot>,
@@ -83,7 +83,7 @@ pub(super) struct LeaderState {
     pub(super) undone: VecDeque<(MigrationId, Rejection)>,
     /// Since when this leader knows each shard in its present epoch.
     pub(super) known: BTreeMap<ShardId, (ShardEpoch, Boot)>,
-    /// Holders that a forced failover has stopped (►6).
+    /// Holders that a forced failover has stopped (rule `stop-granting-first`).
     pub(super) forced: BTreeMap<ShardId, Holder>,
     pub(super) pending: BTreeMap<ShardId, Pending>,
     /// When what is pending was proposed first.
@@ -126,7 +126,7 @@ impl LeaderState {
         }
     }
 
-    /// ►6, second half: something that `holder` was stopped for is settled. Granting goes on once nothing else is.
+    /// rule `stop-granting-first`, second half: something that `holder` was stopped for is settled. Granting goes on once nothing else is.
     pub(super) fn resume(&mut self, holder: Holder, after: Version) {
         let pending = self.pending.get(&holder.shard).is_some_and(|pending| pending.old == holder);
         let asked = self.asked.get(&holder.shard).is_some_and(|asked| asked.old == holder);
@@ -245,7 +245,7 @@ impl LeaderState {
     }
 
     /// A replica that has left its shard and joined it again drops its copy in between. So its word that it has a complete copy
-    /// makes it whole only if it has seen the shard as it is now (►3).
+    /// makes it whole only if it has seen the shard as it is now (rule `validate-promotion`).
     fn doubt_old_copies(&mut self, state: &State) {
         for (node, said) in &mut self.said {
             let is_unrecorded = || state.topology().nodes.get(node).is_some_and(|row| !row.whole);

@@ -1,4 +1,4 @@
-//! A replica is to leave its shard (FORGET, RESET, REPLICATE) while the primary's host is down (►24).
+//! A replica is to leave its shard (FORGET, RESET, REPLICATE) while the primary's host is down (rule `wait-for-holders`).
 //!
 //! `apply` refuses that where the primary's end is on record. A host that died leaves no record, so the leader, which sees
 //! that the primary is silent, asks the same question before it proposes.

@@ -1,4 +1,4 @@
-//! Since when this server has known that the TTL was lowered (►10). Pure.
+//! Since when this server has known that the TTL was lowered (rule `delay-shorter-lease`). Pure.
 //!
 //! The cluster state says until when the old TTL stays in force by the wall clock of whoever lowered it. One wrong clock,
 //! once, can put that end years away, and every new leader would wait the old TTL until then. But leases of the old length

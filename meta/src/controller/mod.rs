@@ -2,8 +2,8 @@
 //! what the planner decides.
 //!
 //! It decides when a table begins and ends: one belongs to one leader id, is kept while that leader only lacks its
-//! quorum for a moment (a proposal of it may still commit, ►6), and is dropped when the id changes (►5). Every proposal
-//! names the id (►2). It refuses to hold its lock across an await.
+//! quorum for a moment (a proposal of it may still commit, rule `stop-granting-first`), and is dropped when the id changes (rule `new-leader-waits`). Every proposal
+//! names the id (rule `decision-names-leader`). It refuses to hold its lock across an await.
 //!
 //! [`streams`] are the heartbeats' connections, [`rounds`] the quorum-confirmed answers, [`reconcile`] the proposals,
 //! `asking` what people ask for, `ends` lives that are to be replaced or declared dead, `book` what is known and owed,
@@ -52,7 +52,7 @@ use streams::{HeartbeatReplies, Heartbeats, Streams};
 use tokio::sync::Notify;
 use tonic::Status;
 
-/// What this server's wall clock may be ahead of the one that stamped a lowered TTL (►10). An hour costs nothing but a
+/// What this server's wall clock may be ahead of the one that stamped a lowered TTL (rule `delay-shorter-lease`). An hour costs nothing but a
 /// longer grace after an election within an hour of such a change.
 const WALL_CLOCK_ERROR_MS: u64 = 3_600_000;
 
@@ -115,7 +115,7 @@ impl Controller {
         }
     }
 
-    /// ►5: a new leader id begins with an empty table. The same one goes on with what it knows.
+    /// rule `new-leader-waits`: a new leader id begins with an empty table. The same one goes on with what it knows.
     fn begin(&self, mine: LeaderId) {
         let mut book = self.book.lock();
         match book.as_mut().filter(|book| book.table.leader() == mine) {
@@ -135,7 +135,7 @@ impl Controller {
         Some(work(book, self.env.clock.boot()))
     }
 
-    /// ►10: the longest TTL of any lease that an earlier leader can have granted.
+    /// rule `delay-shorter-lease`: the longest TTL of any lease that an earlier leader can have granted.
     fn ttl_max(&self, state: &State) -> Duration {
         if self.lowered.lock().is_over(state.lowered_ttl(), self.env.clock.boot()) {
             return Duration::from_millis(state.topology().lease_ttl_ms());
@@ -197,7 +197,7 @@ impl Controller {
         self.with_book(mine, why).flatten()
     }
 
-    /// What begins a failover that somebody asks for, and the leader id under which it was decided (►2); or why there can
+    /// What begins a failover that somebody asks for, and the leader id under which it was decided (rule `decision-names-leader`); or why there can
     /// be none. Nothing if this server does not lead.
     pub(crate) fn failover(&self, wish: &FailoverWish) -> Option<Result<(LeaderId, Begun), Rejection>> {
         let mine = self.raft.leads()?;

@@ -1,4 +1,4 @@
-//! The leader's reconcile loop: the planner's decisions are fenced, checked again, proposed and settled (►6).
+//! The leader's reconcile loop: the planner's decisions are fenced, checked again, proposed and settled (rule `stop-granting-first`).
 //!
 //! It decides what an outcome means: committed or rejected settles a proposal; unknown keeps its holder stopped, and the
 //! same command is proposed again under the same request id until its outcome is known or the leader id changes. It
@@ -120,7 +120,7 @@ impl Controller {
     ) {
         let Moment { state, now, ttl_max, .. } = *moment;
         let situation = |shard| Situation::of(state.topology(), shard);
-        // ►6: stopped first, then looked at again, both under one lock.
+        // rule `stop-granting-first`: stopped first, then looked at again, both under one lock.
         let stop = |book: &mut LeaderState, old, fence| match fence {
             Fence::ProvenDead | Fence::HandedOver => {
                 book.table.stop_ended(old);

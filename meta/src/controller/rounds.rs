@@ -32,7 +32,7 @@ impl Controller {
 
     fn finish_round(&self, mine: LeaderId, round: RoundId, confirmed: bool) {
         let answered = self.with_book(mine, |book, now| {
-            // Read after the confirmation, and under the lock: a stop or an outcome that is known is in it (►6).
+            // Read after the confirmation, and under the lock: a stop or an outcome that is known is in it (rule `stop-granting-first`).
             let state = self.raft.state();
             let topology = state.topology();
             let read = Read { version: state.version(), ttl: Duration::from_millis(topology.lease_ttl_ms()) };
@@ -44,7 +44,7 @@ impl Controller {
             };
             for answer in &mut answers {
                 if let Verdict::Granted(grant) = &mut answer.verdict {
-                    // ►7: the holder must know what concerns its shard, not what happened elsewhere since.
+                    // rule `grant-waits-for-version`: the holder must know what concerns its shard, not what happened elsewhere since.
                     grant.version = state.touched(grant.holder.shard);
                 }
                 note_first_grant(book, &answer.verdict, now);

@@ -2,7 +2,7 @@
 //!
 //! The intuition: a registration "by a lease's end" rests on a life that holds no lease *now*. Were that life promoted
 //! before the registration commits, and given a lease, the next life would be taken as proof that nobody serves. So it
-//! gets none from the look at its lease until the outcome is known (►6, ►13).
+//! gets none from the look at its lease until the outcome is known (rules `stop-granting-first`, `death-needs-proof`).
 
 use super::{Holder, LeaseTable};
 use capstan_proto::env::Boot;
@@ -22,7 +22,7 @@ impl LeaseTable {
         self.left(|holder| holder.node == node && holder.incarnation == incarnation, ttl_max, now)
     }
 
-    /// ►6 for a life in every role, those included that it does not have yet: if it holds no lease, it gets none until
+    /// rule `stop-granting-first` for a life in every role, those included that it does not have yet: if it holds no lease, it gets none until
     /// [`LeaseTable::life_stays`] was called as often as this was; otherwise says how long it has left.
     pub fn stop_life(
         &mut self,
@@ -57,7 +57,7 @@ impl LeaseTable {
         self.leaving.contains_key(&(node, incarnation))
     }
 
-    /// A life whose end is proved (►13) holds no lease.
+    /// A life whose end is proved (rule `death-needs-proof`) holds no lease.
     pub fn life_ended(&mut self, node: NodeId, incarnation: Incarnation) {
         let holders = self.leases_of(node).map(|(holder, _)| *holder);
         for ended in holders.filter(|holder| holder.incarnation == incarnation).collect::<Vec<_>>() {

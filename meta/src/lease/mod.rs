@@ -2,8 +2,8 @@
 //!
 //! It decides which heartbeat is answered with a grant, and when a lease counts as over. The intuition: a node counts
 //! from before the leader heard of it, the leader from after and a little longer, so the node has always stopped when
-//! the leader says "over". Rules kept here: ►4 (counted from receipt, plus 1 %), ►5 (a grace period after the
-//! election), ►6 (stop granting, look again, propose), ►7 (a grant carries the version it was computed from), ►10 (the
+//! the leader says "over". Rules kept here: rule `leader-counts-longer` (counted from receipt, plus 1 %), rule `new-leader-waits` (a grace period after the
+//! election), rule `stop-granting-first` (stop granting, look again, propose), rule `grant-waits-for-version` (a grant carries the version it was computed from), rule `delay-shorter-lease` (the
 //! grace is as long as any lease that may be out). It refuses to read clocks, to know how heartbeats travel, and to
 //! propose anything: `controller.rs` does, `planner` says what.
 
@@ -64,7 +64,7 @@ pub struct Heartbeat {
     pub incarnation: Incarnation,
     /// The shard and epoch that it believes to be the primary of.
     pub claim: Option<(ShardId, ShardEpoch)>,
-    /// The version that is in force in every lane of the node (►8).
+    /// The version that is in force in every lane of the node (rule `check-under-lane-lock`).
     pub confirmed: Version,
 }
 
@@ -73,7 +73,7 @@ pub struct Heartbeat {
 pub struct NodeStatus {
     /// Its present life.
     pub incarnation: Incarnation,
-    /// The end of this life is proved (►13).
+    /// The end of this life is proved (rule `death-needs-proof`).
     pub dead: bool,
     /// The shard that it is the primary of, with the promoted life and the epoch.
     pub leads: Option<(ShardId, Incarnation, ShardEpoch)>,
@@ -96,7 +96,7 @@ pub struct Grant {
     pub holder: Holder,
     /// How long.
     pub duration: Duration,
-    /// The version of the cluster state that it was computed from (►7).
+    /// The version of the cluster state that it was computed from (rule `grant-waits-for-version`).
     pub version: Version,
 }
 
@@ -109,7 +109,7 @@ pub enum Refusal {
     /// A newer life of the node has registered.
     #[error("a newer incarnation ({0}) of this node has registered")]
     OldIncarnation(u64),
-    /// The end of this life is proved (►13): a contradiction, so it must not serve.
+    /// The end of this life is proved (rule `death-needs-proof`): a contradiction, so it must not serve.
     #[error("this incarnation of the node is recorded as exited")]
     Dead,
     /// The cluster state has another primary for that shard.
@@ -121,7 +121,7 @@ pub enum Refusal {
     /// The node's copy of the cluster state is behind, or ahead of this leader's.
     #[error("the shard is in epoch {0}")]
     OtherEpoch(ShardEpoch),
-    /// A promotion of the shard is under way (►6).
+    /// A promotion of the shard is under way (rule `stop-granting-first`).
     #[error("a promotion of this shard is under way")]
     Stopped,
     /// The round took so long that the lease would be over.
@@ -184,7 +184,7 @@ struct Round {
 ///
 /// # Invariants
 /// - A grant that left is counted in `leases` from before it left: both happen in [`LeaseTable::round_confirmed`].
-/// - No grant leaves for a holder in `stopped`, also not from a round that began before it was stopped (►6).
+/// - No grant leaves for a holder in `stopped`, also not from a round that began before it was stopped (rule `stop-granting-first`).
 /// - No grant is computed from a state below `floor`: what was stopped stays stopped until a state shows it gone.
 #[derive(Debug, Clone, PartialEq, Eq, Hash)]
 pub struct LeaseTable {
@@ -221,7 +221,7 @@ impl LeaseTable {
         }
     }
 
-    /// Whose table this is: decisions from it carry this id (►2).
+    /// Whose table this is: decisions from it carry this id (rule `decision-names-leader`).
     #[must_use]
     pub const fn leader(&self) -> LeaderId {
         self.leader
@@ -341,7 +341,7 @@ impl LeaseTable {
         if epoch != holder.epoch {
             return Err(Refusal::OtherEpoch(epoch));
         }
-        // ►6, for a whole life as well: one that is about to be replaced gets nothing in a role that it takes meanwhile.
+        // rule `stop-granting-first`, for a whole life as well: one that is about to be replaced gets nothing in a role that it takes meanwhile.
         if self.stopped.contains(&holder) || self.is_leaving(holder.node, holder.incarnation) {
             return Err(Refusal::Stopped);
         }
@@ -370,13 +370,13 @@ impl LeaseTable {
         self.leaving.retain(|(node, life), _| standing(*node).is_some_and(|s| s.incarnation == *life));
     }
 
-    /// ►4: the leader's count, longer than the node's by what the clocks' rates may differ.
+    /// rule `leader-counts-longer`: the leader's count, longer than the node's by what the clocks' rates may differ.
     fn counted(&self, ttl: Duration) -> Duration {
         if self.rules.on(Rule::LeaderCountsLonger) { counted_by_leader(ttl) } else { ttl }
     }
 
-    /// ►5: how long this leader must still wait before it may count a lease as over that it has not granted itself.
-    /// `ttl_max` is the longest TTL that may be out (►10), as the applied state says now.
+    /// rule `new-leader-waits`: how long this leader must still wait before it may count a lease as over that it has not granted itself.
+    /// `ttl_max` is the longest TTL that may be out (rule `delay-shorter-lease`), as the applied state says now.
     #[must_use]
     pub fn grace_left(&self, ttl_max: Duration, now: Boot) -> Duration {
         if !self.rules.on(Rule::NewLeaderWaits) {
@@ -386,7 +386,7 @@ impl LeaseTable {
     }
 
     /// How long a shard's primary, whoever it is, may still be serving: zero means its lease is over, if granting to
-    /// it was stopped before (►6).
+    /// it was stopped before (rule `stop-granting-first`).
     #[must_use]
     pub fn left_of_shard(&self, shard: ShardId, ttl_max: Duration, now: Boot) -> Duration {
         self.left(|holder| holder.shard == shard, ttl_max, now)
@@ -416,7 +416,7 @@ impl LeaseTable {
         leases.map(|(_, until)| until.since(now)).max().unwrap_or_default()
     }
 
-    /// ►6, first half: if the holder's lease is over, stops granting to it and looks again; otherwise says how long it
+    /// rule `stop-granting-first`, first half: if the holder's lease is over, stops granting to it and looks again; otherwise says how long it
     /// has left and goes on granting, so that a mistaken request harms nobody who is alive.
     ///
     /// After `Ok` the caller proposes, and calls [`LeaseTable::resume`] only once it knows the proposal's outcome.
@@ -436,7 +436,7 @@ impl LeaseTable {
         self.stopped.insert(holder);
     }
 
-    /// ►6, second half: the proposal that `holder` was stopped for was rejected, or it was committed and the holder
+    /// rule `stop-granting-first`, second half: the proposal that `holder` was stopped for was rejected, or it was committed and the holder
     /// is still what it was (a slot was taken, not the shard). `after` is a version at which that outcome is applied:
     /// no older state is used for grants from now on.
     pub fn resume(&mut self, holder: Holder, after: Version) {
@@ -455,7 +455,7 @@ impl LeaseTable {
         self.stopped.contains(holder)
     }
 
-    /// The version that a life has confirmed: every lane affected by it was locked once since (►8).
+    /// The version that a life has confirmed: every lane affected by it was locked once since (rule `check-under-lane-lock`).
     #[must_use]
     pub fn confirmed(&self, node: NodeId, incarnation: Incarnation) -> Version {
         let known = self.confirmed.get(&node).filter(|(life, _)| *life == incarnation);

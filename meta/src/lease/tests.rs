@@ -94,7 +94,7 @@ fn a_new_leader_waits_out_the_longest_lease_that_an_earlier_one_can_have_granted
     let table = LeaseTable::new(leader(2), ms(1000), Rules::ALL);
     assert_eq!(table.left_of_shard(SHARD, TTL, ms(1000)), Duration::from_millis(5050));
     assert_eq!(table.left_of_shard(SHARD, TTL, ms(6050)), Duration::ZERO);
-    // ►10: the TTL was lowered, the old one may still be out.
+    // rule `delay-shorter-lease`: the TTL was lowered, the old one may still be out.
     let longest = Duration::from_secs(20);
     assert_eq!(table.left_of_shard(SHARD, longest, ms(6050)), Duration::from_millis(15_150));
 }
@@ -293,7 +293,11 @@ fn leases_and_stops_that_are_history_are_forgotten() {
 #[test]
 fn a_life_that_is_about_to_be_replaced_gets_no_lease_in_a_role_that_it_takes_meanwhile() {
     let mut table = table();
-    assert_eq!(table.stop_life(NODE, life(1), TTL, ms(1000)), Err(Duration::from_millis(4050)), "►5");
+    assert_eq!(
+        table.stop_life(NODE, life(1), TTL, ms(1000)),
+        Err(Duration::from_millis(4050)),
+        "new-leader-waits"
+    );
     assert_eq!(table.stop_life(NODE, life(1), TTL, ms(6000)), Ok(()));
     assert_eq!(ask(&mut table, 1, ms(6010)), Verdict::Refused(Refusal::Stopped), "it is promoted now");
     // The registration was rejected: the life goes on.

@@ -228,7 +228,7 @@ fn batch(raft: &MetaRaft, mine: LeaderId, bodies: Vec<Body>) -> Option<Body> {
     (!commands.is_empty()).then_some(Body::Batch(commands))
 }
 
-/// It rests on reports, so it names the leader that had them (►2), whoever leads by now.
+/// It rests on reports, so it names the leader that had them (rule `decision-names-leader`), whoever leads by now.
 fn command(raft: &MetaRaft, mine: LeaderId, body: Body) -> Command {
     let env = raft.env();
     let mut request = [0; 16];

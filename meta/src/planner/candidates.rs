@@ -1,6 +1,6 @@
 //! Who could take over a shard, and who is best.
 //!
-//! A candidate is a whole replica in its present life that is not proved dead (►3) and not below the floor. The state's
+//! A candidate is a whole replica in its present life that is not proved dead (rule `validate-promotion`) and not below the floor. The state's
 //! `whole` says only that a life has once held a complete copy: it stands while its node is cut off, falls behind or is
 //! copied anew. So whoever is to take over in good order must [follow](follows) the present primary by its own last word;
 //! an old copy is what is left where nobody else is. A drained node is chosen only for what no other copy has: to lose data

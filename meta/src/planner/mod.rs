@@ -1,6 +1,6 @@
 //! What the meta leader should propose next, given the applied state, its lease table and the nodes' reports.
 //!
-//! Pure: it returns decisions, `controller` stops, looks again and proposes (►6). Level-triggered: each call looks at
+//! Pure: it returns decisions, `controller` stops, looks again and proposes (rule `stop-granting-first`). Level-triggered: each call looks at
 //! everything, so that nothing depends on an event having been seen. One file a kind of decision: [`failover`] puts a
 //! replica in the place of a primary that has ended, [`restart`] a new life in the place of one of which no copy is
 //! left, [`planned`] begins and ends attempts, [`migrations`] ends migrations, [`reports`] is what nodes say of themselves, [`candidates`] who could take
@@ -48,9 +48,9 @@ pub struct Said {
     pub claim: Option<(ShardId, ShardEpoch)>,
     /// The newest batch in its log.
     pub position: Option<Position>,
-    /// It holds its clients under this attempt and executes nothing more; its log ends here (►14).
+    /// It holds its clients under this attempt and executes nothing more; its log ends here (rule `commit-ends-attempt`).
     pub handed_over: Option<(AttemptId, Position)>,
-    /// It holds a complete copy, taken from the primary of this epoch (►3).
+    /// It holds a complete copy, taken from the primary of this epoch (rule `validate-promotion`).
     pub whole_of: Option<(ShardId, ShardEpoch)>,
     /// It is about to stop and asks for a planned failover.
     pub wants_handover: bool,
@@ -62,7 +62,7 @@ pub struct Said {
     pub first_served: Option<(ShardEpoch, Duration)>,
     /// Its clients were held under this attempt for so many microseconds.
     pub held: Option<(ShardId, AttemptId, u64)>,
-    /// It serves the slots of these migrations no more, and so many keys are in them (►11).
+    /// It serves the slots of these migrations no more, and so many keys are in them (rule `owner-stops-first`).
     pub let_go: Vec<(MigrationId, u64)>,
     /// Those of them whose link to the target has ended since.
     pub broken: Vec<MigrationId>,
@@ -72,9 +72,9 @@ pub struct Said {
     pub disk: Option<disks::Disk>,
     /// Its writers wait for its disk, and these replicas have synced what they wait for.
     pub outrun_by: Vec<NodeId>,
-    /// Its replicas that it has gone on without (►24).
+    /// Its replicas that it has gone on without (rule `wait-for-holders`).
     pub disconnected: Vec<NodeId>,
-    /// The in-sync set that it proposes as the primary of this epoch (►16).
+    /// The in-sync set that it proposes as the primary of this epoch (rule `wait-before-proposing`).
     pub in_sync: Option<(ShardEpoch, capstan_proto::in_sync::InSyncSet)>,
     /// How far it had come when it last led: the one word that outlives a heartbeat, and a life.
     pub reached: Option<disks::Reached>,
@@ -87,7 +87,7 @@ impl Said {
     }
 }
 
-/// Candidates were asked where they stand, after granting to the old holder had stopped (►6).
+/// Candidates were asked where they stand, after granting to the old holder had stopped (rule `stop-granting-first`).
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Hash)]
 pub struct Asked {
     /// Whom granting was stopped for.
@@ -138,7 +138,7 @@ pub const fn holder(shard: &ShardRow) -> Holder {
     Holder { node: shard.primary, incarnation: shard.incarnation, shard: shard.id, epoch: shard.epoch }
 }
 
-/// A promotion to be proposed, once granting to `old` has stopped (►6).
+/// A promotion to be proposed, once granting to `old` has stopped (rule `stop-granting-first`).
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Promotion {
     /// The life that served, whose end the fence speaks of.
@@ -164,7 +164,7 @@ pub struct Promotion {
 /// Something to do.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum Decision {
-    /// Granting to a holder is to stop, and the candidates are to say where they stand (►6).
+    /// Granting to a holder is to stop, and the candidates are to say where they stand (rule `stop-granting-first`).
     Ask {
         /// The holder.
         old: Holder,

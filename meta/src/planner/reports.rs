@@ -1,7 +1,7 @@
 //! Nodes' reports that the state does not have yet: addresses, WALs, completed syncs, and notes for the history.
 //!
 //! Level-triggered: a heartbeat repeats it until the state shows it, or until the caller knows that it was refused. A
-//! complete copy counts only of the shard, the life and the epoch that are the present ones (►3).
+//! complete copy counts only of the shard, the life and the epoch that are the present ones (rule `validate-promotion`).
 
 use super::{Decision, Said, View};
 use crate::state::{Body, NodeUpdate, Noted, replicas};
@@ -39,7 +39,7 @@ fn moved(row: &NodeRow, said: &Said) -> Option<Body> {
     (row.addresses != said.addresses).then(|| update(row, NodeUpdate::Addresses(said.addresses.clone())))
 }
 
-/// Before [`whole`], so that no copy on a disk is complete in the state before its holder is on record (►24).
+/// Before [`whole`], so that no copy on a disk is complete in the state before its holder is on record (rule `wait-for-holders`).
 fn log(view: &View<'_>, row: &NodeRow, said: &Said) -> Option<Body> {
     let (shard, kept) = (row.shard.filter(|_| view.topology.level >= Level::SIXTH)?, said.disk.is_some());
     (row.holding.log.after(kept) != row.holding.log).then(|| update(row, NodeUpdate::KeptLog { shard, kept }))

@@ -1,9 +1,9 @@
 //! A primary's process ended, its next life has registered, and no copy is left: that life is promoted, empty.
 //!
-//! The intuition: a registration is committed only when the old life's end was proved or its lease was over (►13), so
+//! The intuition: a registration is committed only when the old life's end was proved or its lease was over (rule `death-needs-proof`), so
 //! a later life in the node's row *is* the proof; no lease is waited for here. A restarted primary never simply goes
 //! on. It is the last resort: as long as a member has a copy, or may have one on its disk, [`super::failover`] promotes that,
-//! or waits. A copy that lacks slots which came later (►22) is still better than none.
+//! or waits. A copy that lacks slots which came later (rule `target-has-all-data`) is still better than none.
 
 use super::candidates::{self, CandidatePosition};
 use super::{Decision, Promotion, View, disks, holder, last_heartbeat};

@@ -157,7 +157,7 @@ impl LogStore {
     ///
     /// openraft starts such a server as leader of its old term. Its lease table would be empty, and a decision of its
     /// former life, still uncommitted at the end of the log, would carry the very leader id under which it now grants
-    /// leases: ►2 could not tell the two lives apart, and a delayed promotion would commit beside a fresh lease (I4).
+    /// leases: rule `decision-names-leader` could not tell the two lives apart, and a delayed promotion would commit beside a fresh lease (I4).
     /// So it remembers its own vote as a candidate's: it is elected anew, under a new leader id, or somebody else is.
     pub(crate) fn stand_down(&self, me: u64) {
         if let Some(vote) = &mut self.mirror.lock().vote

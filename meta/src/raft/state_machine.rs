@@ -168,7 +168,7 @@ impl Inner {
                 let applied =
                     Arc::make_mut(&mut self.state).apply_with(self.switches, index, leader, &command);
                 let version = self.state.version();
-                // A version without rows is published too: a grant waits until the node has reached it (►7).
+                // A version without rows is published too: a grant waits until the node has reached it (rule `grant-waits-for-version`).
                 if version != before || !applied.rows.is_empty() {
                     self.feed.publish(Change::new(version, applied.rows));
                 }

@@ -1,6 +1,6 @@
 //! The Nodes service: lives of data nodes register here; their heartbeats go to the lease table.
 //!
-//! It decides one thing: what a registration must wait for (►13). A first life, a life that knows its predecessor dead,
+//! It decides one thing: what a registration must wait for (rule `death-needs-proof`). A first life, a life that knows its predecessor dead,
 //! and one that holds the predecessor's folder go straight to the state machine, which judges again; any other waits
 //! until the lease table says that the old life holds no lease any more.
 
@@ -130,7 +130,7 @@ impl NodesService {
 }
 
 impl NodesService {
-    /// ►13: the word of a supervisor that saw its child end.
+    /// rule `death-needs-proof`: the word of a supervisor that saw its child end.
     async fn dead_here(
         &self,
         seated: &Seated,

@@ -1,4 +1,4 @@
-//! The order of the steps: known request, leader id (►2), judgement, then the change as a whole.
+//! The order of the steps: known request, leader id (rule `decision-names-leader`), judgement, then the change as a whole.
 //!
 //! Judging takes `&State` and returns a [`Change`], a value; [`State::commit`] is the only place that writes. So a
 //! command that is refused half-way has changed nothing, by construction.
@@ -209,7 +209,7 @@ fn judge_envelope(entry: Entry, command: &Command, members: &[Command]) -> Resul
     }
 }
 
-/// ►2: a decision taken under one leader id does not count in an entry of another.
+/// rule `decision-names-leader`: a decision taken under one leader id does not count in an entry of another.
 fn judge_leader(entry: Entry, command: &Command) -> Result<(), Rejection> {
     match command.leader {
         Some(decided)

@@ -21,13 +21,13 @@ pub(super) struct Change {
     pub(super) rows: Vec<Row>,
     /// What the history will say; none if there is nothing to say.
     pub(super) told: Option<EventText>,
-    /// A TTL that stays in force beside the new one (►10).
+    /// A TTL that stays in force beside the new one (rule `delay-shorter-lease`).
     pub(super) lowered: Option<LoweredTtl>,
     /// How many shards are founded: the count goes on.
     pub(super) founds: u32,
     /// News of a shard that are in the history from now on.
     pub(super) noted: Option<(ShardId, Noted)>,
-    /// The generation that begins with it (►20).
+    /// The generation that begins with it (rule `one-meta-group`).
     pub(super) generation: Option<u64>,
     /// The admin credentials from now on.
     pub(super) credentials: Option<Credentials>,
@@ -43,7 +43,7 @@ pub(super) struct EventText {
     pub(super) subject: Subject,
 }
 
-/// A TTL that was lowered: leases of the old length may run until one old length later (►10).
+/// A TTL that was lowered: leases of the old length may run until one old length later (rule `delay-shorter-lease`).
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 pub struct LoweredTtl {
     /// The old TTL, milliseconds.

@@ -2,7 +2,7 @@
 //! was decided on.
 //!
 //! Plain values, no behaviour. Time and random ids travel in here, because `apply` has neither clock nor chance (I1).
-//! A command that learnt something from leases or reports names the leader that decided it (►2). What serde makes of
+//! A command that learnt something from leases or reports names the leader that decided it (rule `decision-names-leader`). What serde makes of
 //! these types is the form of the first release, and frozen: a new field or kind is `#[serde(skip)]` and travels in a
 //! message (`message.rs`), once the level allows it (`levels.rs`).
 
@@ -33,7 +33,7 @@ pub struct Command {
     pub author: String,
     /// The proposer's wall clock.
     pub at: UnixMs,
-    /// Set when the decision was taken from leases or reports: the leader id under which it was taken (►2).
+    /// Set when the decision was taken from leases or reports: the leader id under which it was taken (rule `decision-names-leader`).
     pub leader: Option<LeaderId>,
     /// What is asked.
     pub body: Body,
@@ -47,9 +47,9 @@ pub enum Body {
         /// Drawn at random by the founder.
         group: GroupId,
     },
-    /// A life of a node's process announces itself (►13).
+    /// A life of a node's process announces itself (rule `death-needs-proof`).
     Register(Register),
-    /// A supervisor saw the process with this spawn token end (►13).
+    /// A supervisor saw the process with this spawn token end (rule `death-needs-proof`).
     Dead {
         /// The node.
         node: NodeId,
@@ -88,7 +88,7 @@ pub enum Body {
     },
     /// Makes a member of a shard its primary under a new shard epoch: the only thing that changes a primary (I3).
     Promote(Promote),
-    /// Numbers a planned failover whose primary is about to hold its clients (►14).
+    /// Numbers a planned failover whose primary is about to hold its clients (rule `commit-ends-attempt`).
     BeginPlanned {
         /// The shard.
         shard: ShardId,
@@ -101,7 +101,7 @@ pub enum Body {
         /// Why, for the history.
         why: String,
     },
-    /// Ends an attempt: a `Promote` that names it is rejected from now on (►14).
+    /// Ends an attempt: a `Promote` that names it is rejected from now on (rule `commit-ends-attempt`).
     EndAttempt {
         /// The shard.
         shard: ShardId,
@@ -193,7 +193,7 @@ pub enum Body {
         /// Its value; empty records an earlier reset to the default.
         value: String,
     },
-    /// A replica goes to a primary that has none. Always names its leader (►2).
+    /// A replica goes to a primary that has none. Always names its leader (rule `decision-names-leader`).
     #[serde(skip)]
     MoveReplica(ReplicaMove),
     /// A client asked a node for a change, in the way that Redis knows.
@@ -212,7 +212,7 @@ pub enum Body {
         /// Why, for the history.
         why: String,
     },
-    /// They have left, or they stay (►14).
+    /// They have left, or they stay (rule `commit-ends-attempt`).
     #[serde(skip)]
     EndMigration {
         /// Which.
@@ -223,7 +223,7 @@ pub enum Body {
     /// A layout is declared, or the leader reports on the way there.
     #[serde(skip)]
     Layout(LayoutChange),
-    /// A fresh group goes on from the last state of a lost one (►20).
+    /// A fresh group goes on from the last state of a lost one (rule `one-meta-group`).
     #[serde(skip)]
     Restore(Box<Restore>),
     /// A token or a certificate name gets a role, or loses it.
@@ -263,7 +263,7 @@ pub enum Noted {
     },
 }
 
-/// A life of a node announces itself: compare-and-set on the last incarnation, idempotent by token (►13).
+/// A life of a node announces itself: compare-and-set on the last incarnation, idempotent by token (rule `death-needs-proof`).
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Register {
     /// The node.
@@ -281,11 +281,11 @@ pub struct Register {
     /// `capstan_version` of the process.
     pub software: String,
     /// The leader's statement that the lease of the life `last` is over and that none is granted to it any more.
-    /// Counts only in a command that names its leader (►2).
+    /// Counts only in a command that names its leader (rule `decision-names-leader`).
     pub lease_over: Option<LeaseOver>,
 }
 
-/// A leader's statement that a life of a node holds no lease any more, and will get none (►6).
+/// A leader's statement that a life of a node holds no lease any more, and will get none (rule `stop-granting-first`).
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct LeaseOver {
     /// The life it speaks of.
@@ -299,14 +299,14 @@ pub struct LeaseOver {
 pub enum NodeUpdate {
     /// It is reached under these addresses now.
     Addresses(Addresses),
-    /// It holds a complete copy of this shard, taken from the primary of this epoch (►3).
+    /// It holds a complete copy of this shard, taken from the primary of this epoch (rule `validate-promotion`).
     Whole {
         /// The shard.
         shard: ShardId,
         /// The epoch of the primary that it was copied from.
         epoch: ShardEpoch,
     },
-    /// It keeps its shard on disk, or does not (►24).
+    /// It keeps its shard on disk, or does not (rule `wait-for-holders`).
     #[serde(skip)]
     KeptLog {
         /// The shard.
@@ -314,7 +314,7 @@ pub enum NodeUpdate {
         /// Which of the two.
         kept: bool,
     },
-    /// Its primary has gone on without it, or says so no more (►24).
+    /// Its primary has gone on without it, or says so no more (rule `wait-for-holders`).
     #[serde(skip)]
     MissedWrites {
         /// The shard.
@@ -327,7 +327,7 @@ pub enum NodeUpdate {
     /// The meta leader hears it again, or has not heard it for a node timeout.
     #[serde(skip)]
     Reachable(bool),
-    /// As a primary it proposes another in-sync set (►16).
+    /// As a primary it proposes another in-sync set (rule `wait-before-proposing`).
     #[serde(skip)]
     InSync {
         /// The shard.
@@ -354,7 +354,7 @@ pub enum JoinRole {
     },
 }
 
-/// Makes a member of a shard its primary (►3). Always names its leader (►2): it rests on leases and reports.
+/// Makes a member of a shard its primary (rule `validate-promotion`). Always names its leader (rule `decision-names-leader`): it rests on leases and reports.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Promote {
     /// The shard.
@@ -369,7 +369,7 @@ pub struct Promote {
     pub position: Position,
     /// How it is known that the present primary does not serve any more (I4).
     pub fence: Fence,
-    /// The planned failover that this ends, if it is one (►14).
+    /// The planned failover that this ends, if it is one (rule `commit-ends-attempt`).
     pub attempt: Option<AttemptId>,
     /// What lifts the checks of wholeness, floor and in-sync set, if anything.
     pub consent: Consent,
@@ -382,15 +382,15 @@ pub struct Promote {
 /// How it is known that the life of the primary that serves now will execute nothing more (I4).
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 pub enum Fence {
-    /// Its end is proved: `Dead` is committed for it, or a later life of the node is registered (►13). Checked.
+    /// Its end is proved: `Dead` is committed for it, or a later life of the node is registered (rule `death-needs-proof`). Checked.
     ProvenDead,
-    /// The leader counted its lease as over and grants it none any more (►6).
+    /// The leader counted its lease as over and grants it none any more (rule `stop-granting-first`).
     LeaseOver,
-    /// It holds its clients under the attempt that this command names, and has confirmed it (►14). Checked.
+    /// It holds its clients under the attempt that this command names, and has confirmed it (rule `commit-ends-attempt`). Checked.
     HandedOver,
 }
 
-/// What lifts the checks of ►3. Nothing lifts the fence (I4).
+/// What lifts the checks of rule `validate-promotion`. Nothing lifts the fence (I4).
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub enum Consent {
     /// Nothing: the candidate must be whole and at or above the floor.

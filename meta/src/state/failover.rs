@@ -1,7 +1,7 @@
-//! Who is primary: promotions (►3), with or without the attempt of a planned failover (►14).
+//! Who is primary: promotions (rule `validate-promotion`), with or without the attempt of a planned failover (rule `commit-ends-attempt`).
 //!
 //! Judges only. A promotion is the only thing that changes a primary, and each raises the shard epoch by one (I3). It
-//! decides from the command and the state; leases and positions are the leader's to weigh, under its leader id (►2).
+//! decides from the command and the state; leases and positions are the leader's to weigh, under its leader id (rule `decision-names-leader`).
 
 use super::change::{Change, EventText};
 use super::command::{Consent, Fence, Promote};
@@ -17,7 +17,7 @@ use capstan_proto::reach::Reach;
 use capstan_proto::rules::Rule;
 use capstan_proto::topology::{NodeRow, Row, ShardPhase, ShardRow};
 
-/// ►3: the checks that no leader can skip.
+/// rule `validate-promotion`: the checks that no leader can skip.
 pub(super) fn promote(
     state: &State,
     promote: &Promote,
@@ -58,7 +58,7 @@ pub(super) fn promote(
         epoch,
         config_epoch,
         replicas,
-        // Whatever attempt was under way is over: its holder is no primary under this epoch any more (►14).
+        // Whatever attempt was under way is over: its holder is no primary under this epoch any more (rule `commit-ends-attempt`).
         phase: ShardPhase::Steady,
         safety: in_sync::after_promotion(&state.topology, shard, promote, switches.rules),
         ..shard.clone()
@@ -78,7 +78,7 @@ pub(super) fn promote(
 }
 
 /// The old primary's row, if it changes: it did not hand over, or its successor may lack more than the tail of an asynchronous
-/// failover (►26).
+/// failover (rule `set-aside-only-copy`).
 fn old_primary(state: &State, shard: &ShardRow, candidate: &NodeRow, promote: &Promote) -> Option<NodeRow> {
     let old = state.node(shard.primary).ok().filter(|old| old.id != candidate.id)?;
     let may_lack_more = promote.consent != Consent::None
@@ -112,7 +112,7 @@ fn candidate<'a>(
     state.living(node)
 }
 
-/// ►14: a promotion that names an attempt counts only while that very attempt is under way.
+/// rule `commit-ends-attempt`: a promotion that names an attempt counts only while that very attempt is under way.
 fn judge_attempt(shard: &ShardRow, promote: &Promote) -> Result<(), Rejection> {
     let Some(named) = promote.attempt else { return Ok(()) };
     match shard.phase.planned() == Some((named, promote.candidate)) {
@@ -135,7 +135,7 @@ fn judge_fence(state: &State, shard: &ShardRow, promote: &Promote) -> Result<(),
     }
 }
 
-/// ►3: whole, and at or above the floor, unless consent lifts it.
+/// rule `validate-promotion`: whole, and at or above the floor, unless consent lifts it.
 fn judge_copy(
     state: &State,
     shard: &ShardRow,

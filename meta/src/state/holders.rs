@@ -1,4 +1,4 @@
-//! Which members hold a copy of their shard (►24). The planner, `repair`, and every way of leaving a shard ask here.
+//! Which members hold a copy of their shard (rule `wait-for-holders`). The planner, `repair`, and every way of leaving a shard ask here.
 //!
 //! A member is taken to hold a copy on disk unless the state says that it keeps no log, so a fact that is not committed yet
 //! costs a wait and never data. A restart changes nothing of it: a member stops being a holder when it leaves its shard, or

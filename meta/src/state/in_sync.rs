@@ -1,4 +1,4 @@
-//! Strict mode in the cluster state: who changes an in-sync set, and who may be promoted (I7, ►16, ►17, ►19).
+//! Strict mode in the cluster state: who changes an in-sync set, and who may be promoted (I7, rules `wait-before-proposing`, `acks-per-epoch`, `mode-change-empties-set`).
 //!
 //! Judges only. Only a shard's primary knows who holds what it has acknowledged, so only it adds members. It waits for every
 //! replica that a proposal of its own has named until the revision has moved on, so every other change of the set raises that too.
@@ -51,7 +51,7 @@ pub(super) fn judge_promotion(
     Err(Rejection::InWords { code: "NOTINSYNC".to_owned(), text, redis: None })
 }
 
-/// ►17: the set after a promotion. An old primary stays in it only if it has handed over, for then it has all that its
+/// rule `acks-per-epoch`: the set after a promotion. An old primary stays in it only if it has handed over, for then it has all that its
 /// successor has. After a forced promotion nobody is known to hold what the new primary has.
 pub(super) fn after_promotion(
     topology: &Topology,
@@ -79,7 +79,7 @@ pub(super) fn without(topology: &Topology, shard: &ShardRow, node: NodeId) -> Sa
     Safety { in_sync: shard.safety.in_sync.replaced_by(staying), ..shard.safety }
 }
 
-/// ►16: the primary of an epoch replaces the revision of the set that it names.
+/// rule `wait-before-proposing`: the primary of an epoch replaces the revision of the set that it names.
 pub(super) fn propose(
     state: &State,
     primary: &NodeRow,
@@ -138,7 +138,7 @@ fn why_left(topology: &Topology, member: &Member) -> &'static str {
     }
 }
 
-/// ►19: a shard that changes its mode starts with an empty set, and proposals from before are void. So a shard that has just
+/// rule `mode-change-empties-set`: a shard that changes its mode starts with an empty set, and proposals from before are void. So a shard that has just
 /// become strict promotes no replica until its primary has named one.
 fn switched(shard: &ShardRow, rules: Rules) -> ShardRow {
     let in_sync = match rules.on(Rule::SwitchEmptiesTheSet) {

@@ -32,10 +32,10 @@ pub enum Broken {
     /// I7: a member of an in-sync set that is no replica of the shard.
     #[error("the in-sync set of shard {0} names a node that is not its replica")]
     InSyncUnfit(ShardId),
-    /// ►14: an attempt that has no number of its own, or a candidate that is no replica.
+    /// rule `commit-ends-attempt`: an attempt that has no number of its own, or a candidate that is no replica.
     #[error("shard {0} is in an attempt that does not fit it")]
     AttemptUnfit(ShardId),
-    /// ►1: two shards with one config epoch, or one beyond the highest handed out.
+    /// rule `shard-epoch-only`: two shards with one config epoch, or one beyond the highest handed out.
     #[error("the config epoch of shard {0} is not its own")]
     ConfigEpochShared(ShardId),
     /// A shard number beyond those founded, or twice.
@@ -74,7 +74,7 @@ pub enum Broken {
     /// Nothing removes these yet.
     #[error("{0} vanished")]
     Vanished(String),
-    /// ►13: a life that came back, or one that skipped a number.
+    /// rule `death-needs-proof`: a life that came back, or one that skipped a number.
     #[error("node {0} went back in its incarnations")]
     LifeNotGrown(NodeId),
     /// The version, the highest config epoch or the last attempt went back.
@@ -157,7 +157,7 @@ fn moving(topology: &Topology) -> Result<(), Broken> {
     }
 }
 
-/// I3, ►1, ►14 for one shard.
+/// I3, rules `shard-epoch-only`, `commit-ends-attempt` for one shard.
 fn check_shard(was: &ShardRow, now: &ShardRow) -> Result<(), Broken> {
     let same_primary = (was.primary, was.incarnation) == (now.primary, now.incarnation);
     if now.epoch < was.epoch || (now.epoch == was.epoch) != same_primary {
@@ -245,7 +245,7 @@ fn members(topology: &Topology) -> Result<(), Broken> {
     Ok(())
 }
 
-/// ►1: config epochs and shard numbers are handed out once.
+/// rule `shard-epoch-only`: config epochs and shard numbers are handed out once.
 fn numbers(state: &State) -> Result<(), Broken> {
     let topology = &state.topology;
     let (mut epochs, mut numbers) = (BTreeSet::new(), BTreeSet::new());

@@ -1,8 +1,8 @@
-//! Migrations: slots that are about to leave a shard, as records that begin and end by commits (►11, ►14, ►22).
+//! Migrations: slots that are about to leave a shard, as records that begin and end by commits (rules `owner-stops-first`, `commit-ends-attempt`, `target-has-all-data`).
 //!
 //! Judges only. From the first commit on the shard that owns the slots prepares to give them up; the second says that they
 //! are somebody else's, or that nothing has changed. What the second rests on (the owner has stopped serving them, the target
-//! holds everything) is reported to the leader, which names itself (►2) and the epochs under which that was true: a
+//! holds everything) is reported to the leader, which names itself (rule `decision-names-leader`) and the epochs under which that was true: a
 //! promotion in between makes it void.
 
 use super::State;
@@ -40,11 +40,11 @@ pub struct Request {
 pub enum End {
     /// The slots are the target's.
     Arrived {
-        /// The owner has stopped serving them under this epoch (►11).
+        /// The owner has stopped serving them under this epoch (rule `owner-stops-first`).
         source: ShardEpoch,
         /// The target holds what is in them under this epoch; nothing without a target.
         target: Option<ShardEpoch>,
-        /// From here on its log holds all of it: nobody below may lead it (►22).
+        /// From here on its log holds all of it: nobody below may lead it (rule `target-has-all-data`).
         floor: Option<Position>,
         /// For the history.
         evidence: String,
@@ -161,7 +161,7 @@ pub(super) fn end(
     Ok(Change::told(Done::MigrationEnded, rows, told))
 }
 
-/// The rows that say who releases the slots, and who acquires them (►25). Only a release lets a node free keys.
+/// The rows that say who releases the slots, and who acquires them (rule `free-on-release`). Only a release lets a node free keys.
 fn versions(versions: &SlotVersions, migration: &Migration, end: &End) -> Vec<Row> {
     let (slots, number) = (&migration.slots, versions.next(&migration.slots));
     match (end, migration.way, migration.target) {

@@ -144,7 +144,7 @@ impl State {
     }
 
     /// The version of the last change in what the primary of a shard may serve: a copy of the state that has reached it
-    /// knows all that a grant rests on (►7).
+    /// knows all that a grant rests on (rule `grant-waits-for-version`).
     #[must_use]
     pub fn touched(&self, shard: ShardId) -> Version {
         self.touched.at(shard)
@@ -174,13 +174,13 @@ impl State {
         self.requests.find(request).map(|finished| &finished.outcome)
     }
 
-    /// The TTL that was lowered last, and the version at which the TTL was last set (►10).
+    /// The TTL that was lowered last, and the version at which the TTL was last set (rule `delay-shorter-lease`).
     #[must_use]
     pub fn lowered_ttl(&self) -> Option<(LoweredTtl, Version)> {
         Some((self.lowered?, self.touched.ttl()))
     }
 
-    /// The longest lease that any node may still hold, milliseconds (►10). `now` is the asker's wall clock.
+    /// The longest lease that any node may still hold, milliseconds (rule `delay-shorter-lease`). `now` is the asker's wall clock.
     #[must_use]
     pub fn lease_ttl_max_ms(&self, now: UnixMs) -> u64 {
         let set = self.topology.lease_ttl_ms();

@@ -1,4 +1,4 @@
-//! Attempts of planned failovers (►14), and drained nodes.
+//! Attempts of planned failovers (rule `commit-ends-attempt`), and drained nodes.
 //!
 //! Judges only. An attempt is numbered, so that a promotion which was proposed under it and delayed is rejected once
 //! the attempt was ended; whoever holds clients for it waits for one of the two commits.
@@ -13,7 +13,7 @@ use capstan_proto::ids::{AttemptId, NodeId, ShardEpoch, ShardId};
 use capstan_proto::level::Level;
 use capstan_proto::topology::{NodeRow, Row, ShardPhase, ShardRow};
 
-/// ►14: numbers a planned failover.
+/// rule `commit-ends-attempt`: numbers a planned failover.
 pub(super) fn begin(
     state: &State,
     shard: ShardId,
@@ -34,7 +34,7 @@ pub(super) fn begin(
     Ok(begun(row, (attempt, candidate), phase, (what, why)))
 }
 
-/// ►14 by force: an operator consents to the loss of what the candidate lacks, and nothing more (I4).
+/// rule `commit-ends-attempt` by force: an operator consents to the loss of what the candidate lacks, and nothing more (I4).
 pub(super) fn begin_forced(
     state: &State,
     shard: ShardId,
@@ -89,7 +89,7 @@ fn begun(
     Change::told(Done::AttemptBegun { attempt }, vec![Row::Shard(fresh)], told)
 }
 
-/// ►14: from here on a promotion that names this attempt is rejected.
+/// rule `commit-ends-attempt`: from here on a promotion that names this attempt is rejected.
 pub(super) fn end(state: &State, shard: ShardId, attempt: AttemptId, why: &str) -> Result<Change, Rejection> {
     let row = state.shard(shard)?;
     match row.phase.planned() {

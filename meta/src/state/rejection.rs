@@ -13,7 +13,7 @@ use serde::{Deserialize, Serialize};
 /// Why a command was refused.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, thiserror::Error)]
 pub enum Rejection {
-    /// ►2: decided under another leader id than that of the entry it stands in.
+    /// rule `decision-names-leader`: decided under another leader id than that of the entry it stands in.
     #[error(
         "decided by leader {decided} but committed under {committed}: decide again from the present state"
     )]
@@ -23,7 +23,7 @@ pub enum Rejection {
         /// Under whom it was committed.
         committed: LeaderId,
     },
-    /// ►2: the command rests on leases or reports and names no leader.
+    /// rule `decision-names-leader`: the command rests on leases or reports and names no leader.
     #[error(
         "a {what} depends on leases or reports and must name the leader that decided it: set its leader id"
     )]
@@ -101,7 +101,7 @@ pub enum Rejection {
         /// The present one.
         current: Incarnation,
     },
-    /// ►13: the node is registered in another life whose end is not proved.
+    /// rule `death-needs-proof`: the node is registered in another life whose end is not proved.
     #[error(
         "node {node} may still be running as incarnation {current}: its exit is not confirmed, so wait until its lease has expired and register again"
     )]
@@ -121,7 +121,7 @@ pub enum Rejection {
         /// The life it names.
         given: Incarnation,
     },
-    /// ►13: its end is proved.
+    /// rule `death-needs-proof`: its end is proved.
     #[error("incarnation {incarnation} of node {node} has exited: wait for the node to register again")]
     NodeDead {
         /// The node.
@@ -210,7 +210,7 @@ pub enum Rejection {
         /// The shard.
         shard: ShardId,
     },
-    /// ►3: the candidate never held a complete copy in this life.
+    /// rule `validate-promotion`: the candidate never held a complete copy in this life.
     #[error(
         "node {node} is not in sync with shard {shard}: promote a replica that is, wait for it, or consent to the loss"
     )]
@@ -220,7 +220,7 @@ pub enum Rejection {
         /// The shard.
         shard: ShardId,
     },
-    /// ►3: the candidate's log ends before the shard's floor.
+    /// rule `validate-promotion`: the candidate's log ends before the shard's floor.
     #[error(
         "node {node} is at {position}, below the floor {floor} of shard {shard}: promote another, or consent to the loss"
     )]
@@ -262,7 +262,7 @@ pub enum Rejection {
         /// Its number.
         attempt: AttemptId,
     },
-    /// ►14: the attempt is not the one under way.
+    /// rule `commit-ends-attempt`: the attempt is not the one under way.
     #[error(
         "attempt {attempt} of shard {shard} is over (the last one was {last}): read the state and decide again"
     )]
@@ -421,7 +421,7 @@ pub enum Rejection {
         /// The slot.
         slot: Slot,
     },
-    /// ►14: it has ended.
+    /// rule `commit-ends-attempt`: it has ended.
     #[error("migration {migration} is over: see `capstan history`")]
     #[serde(skip)]
     MigrationOver {
@@ -468,7 +468,7 @@ pub enum Rejection {
         /// What there still is, and what to do about it.
         why: String,
     },
-    /// Why not (►20).
+    /// Why not (rule `one-meta-group`).
     #[error("the cluster state is not restored: {0}")]
     #[serde(skip)]
     NotRestored(String),

@@ -1,6 +1,6 @@
 //! Replica migration: a shard that has replicas to spare gives one to a primary that has none.
 //!
-//! Judges only. The leader says whom it hears and whom not (►2); all else is looked at again here, so that a decision which a
+//! Judges only. The leader says whom it hears and whom not (rule `decision-names-leader`); all else is looked at again here, so that a decision which a
 //! death, a failover or an operator has overtaken takes no copy that is needed by now.
 
 use super::State;
@@ -91,7 +91,7 @@ pub(crate) fn heirs<'a>(topology: &'a Topology, shard: &'a ShardRow) -> impl Ite
     of(topology, shard).filter(|row| row.whole && !row.dead && !topology.drained.contains(&row.id))
 }
 
-/// Whether a shard has its primary, and nothing is under way that counts on its replicas as they are (►14, ►22).
+/// Whether a shard has its primary, and nothing is under way that counts on its replicas as they are (rules `commit-ends-attempt`, `target-has-all-data`).
 pub(crate) fn is_at_rest(topology: &Topology, shard: &ShardRow) -> bool {
     let leads = |row: &NodeRow| !row.dead && row.incarnation == shard.incarnation;
     let concerns = |slots: &Migration| slots.id.source == shard.id || slots.target == Some(shard.id);

@@ -1,8 +1,8 @@
-//! A fresh group goes on from the last state of a lost one (►20, decision 0026).
+//! A fresh group goes on from the last state of a lost one (rule `one-meta-group`, decision 0026).
 //!
 //! Judges only. Nodes keep their lives and shards their primaries, in the next generation. The lost group may have committed
 //! more than anybody saw, so every number that it handed out leaps beyond its reach. What was under way is undone: whoever acts
-//! on the end of a failover or a migration has seen it, and then it would be in this state (►14).
+//! on the end of a failover or a migration has seen it, and then it would be in this state (rule `commit-ends-attempt`).
 
 use super::change::{Change, EventText};
 use super::history::Subject;

@@ -1,4 +1,4 @@
-//! Settings of the cluster: judged by their rows in `capstan_proto::settings`; a lowered TTL stays in force (►10).
+//! Settings of the cluster: judged by their rows in `capstan_proto::settings`; a lowered TTL stays in force (rule `delay-shorter-lease`).
 
 use super::change::{Change, EventText, LoweredTtl, within};
 use super::history::Subject;
@@ -94,7 +94,7 @@ pub(super) fn init_setting(
     Ok(change)
 }
 
-/// ►10: a TTL that is lowered while an earlier lowering is still in force keeps the longer of both, and the later end.
+/// rule `delay-shorter-lease`: a TTL that is lowered while an earlier lowering is still in force keeps the longer of both, and the later end.
 fn lowered_ttl(state: &State, fresh: &str, now: UnixMs) -> Option<LoweredTtl> {
     let ttl_ms = state.topology.lease_ttl_ms();
     if fresh.parse::<u64>().is_ok_and(|fresh| fresh >= ttl_ms) {

@@ -1,4 +1,4 @@
-//! At which version each shard last changed in what its primary may serve: the version that a grant names (►7).
+//! At which version each shard last changed in what its primary may serve: the version that a grant names (rule `grant-waits-for-version`).
 //!
 //! The intuition: a grant is computed from the newest state, and its holder may use it once the holder's own copy shows
 //! every commit that gave or took something of what it serves. That is
@@ -11,7 +11,7 @@
 //! learnt, and the rows of replicas and of other shards say nothing of what this one may execute. So a change elsewhere
 //! asks no primary to have seen it first.
 //!
-//! And at which version the lease's length was last set, so that two settings of the same are told apart (►10).
+//! And at which version the lease's length was last set, so that two settings of the same are told apart (rule `delay-shorter-lease`).
 //!
 //! Derived, and in no format: after a start from a snapshot the snapshot's version stands for every shard, which only
 //! asks for more than is needed.

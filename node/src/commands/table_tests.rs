@@ -362,7 +362,7 @@ fn an_expired_key_is_deleted_by_an_effect_before_a_write_and_on_a_read() {
         desk.now.0 += 2_000_000;
         desk.say(command);
         let recorded = desk.take_effects();
-        assert!(copy.replay(&recorded) > 0, "►18: {command} logs the deletion");
+        assert!(copy.replay(&recorded) > 0, "primary-expires-keys: {command} logs the deletion");
         assert_eq!(desk.content(), copy.content(), "{command}");
     }
 }

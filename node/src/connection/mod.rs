@@ -44,7 +44,7 @@ enum End {
     Closed,
     /// It was cut off.
     Cut,
-    /// The lease ended under commands that had executed: their outcome must stay unknown (►9).
+    /// The lease ended under commands that had executed: their outcome must stay unknown (rule `reply-under-lease`).
     LeaseLost,
     /// The socket failed.
     Failed(io::Error),

@@ -1,4 +1,4 @@
-//! How this node comes to obey another meta group: by an operator's `capstan adopt`, and in no other way (►20).
+//! How this node comes to obey another meta group: by an operator's `capstan adopt`, and in no other way (rule `one-meta-group`).
 //!
 //! The word is on disk before it counts. It is carried out on the control path's own thread, so once it is answered nothing more of
 //! the old group is taken over: the state that the node tells then is the last that it has acted on. Its life and its data go on.

@@ -1,4 +1,4 @@
-//! Which replicas a primary has gone on without (►24). Pure.
+//! Which replicas a primary has gone on without (rule `wait-for-holders`). Pure.
 //!
 //! The meta group records them, so that such a replica does not take over while the primary's disk has what it missed.
 

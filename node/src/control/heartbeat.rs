@@ -184,7 +184,7 @@ impl<'a> Stream<'a> {
         }
         let Ok(place) = self.up.try_reserve() else { return false };
         life.note_health();
-        // Numbered, and its instant noted, before the bytes leave (►4).
+        // Numbered, and its instant noted, before the bytes leave (rule `leader-counts-longer`).
         let (sequence, reached, confirmed, claim) = life.with_lease(|lease, now| {
             let sequence = lease.send(self.number, now);
             (sequence, lease.reached(), lease.confirmed(), lease.claim())

@@ -1,4 +1,4 @@
-//! A strict primary reviews its in-sync set, and has a heartbeat carry each new proposal at once (►16).
+//! A strict primary reviews its in-sync set, and has a heartbeat carry each new proposal at once (rule `wait-before-proposing`).
 
 use super::life::Life;
 use capstan_proto::rpc::v1;

@@ -1,7 +1,7 @@
-//! A new cluster state takes effect on this node, in the one order that is safe (►8).
+//! A new cluster state takes effect on this node, in the one order that is safe (rule `check-under-lane-lock`).
 //!
 //! First the lease learns of it, and ends if the role does; then what `view/role.rs` says. From then on it is in force: whoever
-//! takes a lane goes by it, and grants that waited for it are good (►7). Commands that have their lanes since before may go
+//! takes a lane goes by it, and grants that waited for it are good (rule `grant-waits-for-version`). Commands that have their lanes since before may go
 //! on for long, and neither the lease nor the next state waits for them: [`settle`] does, and then the version is confirmed
 //! to the meta group. What may block is done off the control path's own thread, so that no heartbeat waits for it.
 //! A state that leaves this node's [`LocalView`] as they were is shown to clients, and that is all.
@@ -118,7 +118,7 @@ fn log_role(topology: &Topology, before: &Duty, duty: &Duty) {
     }
 }
 
-/// Confirms versions to the meta group, once nothing runs any more that was let in before them (►8). Those who wait for
+/// Confirms versions to the meta group, once nothing runs any more that was let in before them (rule `check-under-lane-lock`). Those who wait for
 /// elements of slots that have left are told only then: nobody can join them any more.
 pub(crate) async fn settle(life: Arc<Life>) {
     let mut in_force = life.in_force.subscribe();

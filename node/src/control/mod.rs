@@ -3,9 +3,9 @@
 //! 1. `persistence/identity.rs` locks the folder and says who the node was.
 //! 2. `register.rs` makes this life known; until then nothing is served, whatever the folder remembers. Its data is loaded
 //!    meanwhile: the registration may be the proof of death that a failover waits for. It takes no role before that is done.
-//! 3. `watch.rs` keeps a copy of the cluster state; `install.rs` puts each version into effect (►8), `topology_cache.rs` on disk.
-//!    `view/role.rs` says in which order a change of roles is safe; `handover.rs` hands a shard over (►14).
-//! 4. `heartbeat.rs` asks for the lease, `view/lease.rs` says what an answer is worth (►4, ►7). `silence.rs` has it ask more often.
+//! 3. `watch.rs` keeps a copy of the cluster state; `install.rs` puts each version into effect (rule `check-under-lane-lock`), `topology_cache.rs` on disk.
+//!    `view/role.rs` says in which order a change of roles is safe; `handover.rs` hands a shard over (rule `commit-ends-attempt`).
+//! 4. `heartbeat.rs` asks for the lease, `view/lease.rs` says what an answer is worth (rules `leader-counts-longer`, `grant-waits-for-version`). `silence.rs` has it ask more often.
 //!
 //! It decides what ends the node: a folder or a group that cannot be used, or another life that has taken its place.
 //! Losing the meta group is none of these: the lease runs out, and comes back by itself, or from another group (`adoption.rs`).
@@ -69,7 +69,7 @@ pub struct ControlConfig {
     /// The supervisor that started this process, if one did: it has drawn the token of this life.
     pub supervisor: Option<Arc<Supervised>>,
     /// Where the control path leaves its folder, locked: whoever made this lets it go last, since the lock says that nothing
-    /// runs here any more (►13).
+    /// runs here any more (rule `death-needs-proof`).
     pub folder: Arc<OnceLock<Folder>>,
 }
 

@@ -2,7 +2,7 @@
 //!
 //! It decides whether an answer means wait, ask again, or never. The token of the life is on disk before it is first
 //! sent, so that a life whose answer was lost is recognised by the next one. A group that this folder does not obey is
-//! refused (►20), and so is a folder whose node lives on elsewhere (►13).
+//! refused (rule `one-meta-group`), and so is a folder whose node lives on elsewhere (rule `death-needs-proof`).
 
 use super::backoff::jittered;
 use super::client::MetaGroup;
@@ -36,7 +36,7 @@ pub enum RegisterError {
     /// The data folder cannot keep what must be kept.
     #[error(transparent)]
     Folder(#[from] FolderError),
-    /// Another meta group answers at these addresses (►20).
+    /// Another meta group answers at these addresses (rule `one-meta-group`).
     #[error(
         "the meta servers belong to group {theirs}, but this node belongs to group {ours}: give it its own group's --meta, or an empty --dir"
     )]
@@ -203,7 +203,7 @@ impl Applicant<'_> {
                 true if current.token != self.token => Ok(Next::Again(Duration::ZERO)),
                 _ if identity.last == Some(current) => Err(refused(reply)),
                 // A copy of the directory was put back. Its log is older than the shard's epoch, so it is promoted only
-                // if no other holder has more (►24).
+                // if no other holder has more (rule `wait-for-holders`).
                 _ if reply.current_ended
                     && identity.last.is_none_or(|last| last.counter <= current.counter) =>
                 {

@@ -1,5 +1,5 @@
 //! A primary whose replicas have fallen silent asks the meta group more often, so that it soon knows whether anybody hears
-//! it (►23). Once its lease is over, nobody will: connections whose replies have waited for that are closed (►9).
+//! it (rule `isolation-withholds-replies`). Once its lease is over, nobody will: connections whose replies have waited for that are closed (rule `reply-under-lease`).
 //!
 //! What silence is, and what waits for its end, `log/contact.rs` decides. The same tick logs outages and unused settings.
 

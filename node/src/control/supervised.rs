@@ -1,5 +1,5 @@
 //! The worker's end of its control pipe: what it tells the supervisor that started it, and how it learns that the
-//! supervisor has ended (►13).
+//! supervisor has ended (rule `death-needs-proof`).
 //!
 //! The pipe is a socket pair that the supervisor leaves as the worker's standard input. It carries lines of text: first the
 //! spawn token and when the supervisor began, down; then [`Word`]s, up. Its end is the message that matters most: the kernel closes a pipe however its
@@ -31,7 +31,7 @@ pub enum Word {
     Ending,
     /// It ends for the program that now lies at the supervisor's path: the supervisor goes on as that one.
     Anew,
-    /// Its folder names other meta servers than `--meta` may (►20).
+    /// Its folder names other meta servers than `--meta` may (rule `one-meta-group`).
     Adopted,
     /// It loads its data. Repeated every second.
     Loading,

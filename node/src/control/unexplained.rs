@@ -1,4 +1,4 @@
-//! Keys in slots of other shards that no migration and no open slot explains: they are kept, counted and reported (►25).
+//! Keys in slots of other shards that no migration and no open slot explains: they are kept, counted and reported (rule `free-on-release`).
 //!
 //! They come from a file of Redis, from a server that ran alone, or from DELSLOTS. Those that a node holds when it becomes a primary
 //! have their slots opened as importing, because `redis-cli --cluster fix` looks only there. Nothing depends on that mark.

@@ -25,7 +25,7 @@ const SENT_MAX: usize = 32;
 pub(super) struct Sent(VecDeque<(u64, Boot)>);
 
 impl Sent {
-    /// Notes a heartbeat before its bytes leave (►4).
+    /// Notes a heartbeat before its bytes leave (rule `leader-counts-longer`).
     pub(super) fn note(&mut self, sequence: u64, now: Boot) {
         if self.0.len() == SENT_MAX {
             self.0.pop_front();

@@ -2,7 +2,7 @@
 //!
 //! It decides which events make a newer copy: versions only grow, a gap or a row that cannot be read means reading
 //! everything again, rows of unknown kinds are skipped. An event that needs a higher feature level than this program
-//! reads ends the node: it would confirm what it has not understood (►8). It refuses another group's state (►20). It puts
+//! reads ends the node: it would confirm what it has not understood (rule `check-under-lane-lock`). It refuses another group's state (rule `one-meta-group`). It puts
 //! nothing into effect: `install.rs` does.
 
 use super::backoff::Backoff;
@@ -32,7 +32,7 @@ pub enum WatchError {
     /// It cannot be read: read everything again.
     #[error(transparent)]
     Bad(#[from] BadMessage),
-    /// Another group's state (►20).
+    /// Another group's state (rule `one-meta-group`).
     #[error("received the state of group {theirs}, but this node belongs to group {ours}")]
     OtherGroup {
         /// Whom the node obeys.
@@ -40,7 +40,7 @@ pub enum WatchError {
         /// Whose state it is.
         theirs: GroupId,
     },
-    /// The cluster has moved on to formats that this program does not read (►8).
+    /// The cluster has moved on to formats that this program does not read (rule `check-under-lane-lock`).
     #[error("{0}")]
     TooOld(String),
 }

@@ -1,7 +1,7 @@
 //! The second half of the hot path: a connection's commands, one at a time, checked in the order in which Redis checks, then
 //! run under the locks of their lanes.
 //!
-//! Order: what needs no lane (`call::admit`), queued if MULTI is open, owner and role and lease under the lane lock (►8), short
+//! Order: what needs no lane (`call::admit`), queued if MULTI is open, owner and role and lease under the lane lock (rule `check-under-lane-lock`), short
 //! enough for an I/O worker, run (`call::call`).
 
 use super::{Ran, script};

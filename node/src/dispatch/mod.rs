@@ -85,7 +85,7 @@ impl Step {
 pub struct Ran {
     /// When its last chunk began.
     pub at: Boot,
-    /// Some command touched data under the lease: replies may leave only while it holds (►9).
+    /// Some command touched data under the lease: replies may leave only while it holds (rule `reply-under-lease`).
     pub under_lease: bool,
     /// The last command, by its number in the table.
     pub last_command: Option<usize>,

@@ -3,7 +3,7 @@
 //!
 //! A line for each lane that a chunk of commands touched: `SHARD EPOCH LANE FROM TO served|late`, the instants in nanoseconds of
 //! `CLOCK_BOOTTIME`; before the first one of a life, `node ID lanes COUNT`. `FROM` is what the lease was judged by, `TO` is read
-//! after the last command. `late` says that the lease had ended by then: the replies do not leave (►9), so only the beginning was
+//! after the last command. `late` says that the lease had ended by then: the replies do not leave (rule `reply-under-lease`), so only the beginning was
 //! serving. Each line is in the kernel's hands before the replies are, however the process ends. That costs a system call a
 //! chunk; without the flag it costs one load.
 

@@ -242,7 +242,7 @@ impl Server {
             tracing::warn!(script, "a script is still running: none of its writes are kept");
             std::mem::forget((self.folder.clone(), of_cluster.clone()));
         }
-        // Last: its lock proves that nothing is executed here any more (►13).
+        // Last: its lock proves that nothing is executed here any more (rule `death-needs-proof`).
         drop((self.folder, of_cluster));
         tracing::info!("stopped");
         ended.and(saved.and(closed.result()).map_err(NodeError::Ended))

@@ -2,8 +2,8 @@
 //! that changed.
 //!
 //! The cluster state never waits for a lane: it is written here, and each lane is marked as stale. Whoever takes a lane next
-//! brings it up to date before anything else (►8). On a primary that includes freeing the slots that its shard has released, so no
-//! command ever sees their old keys (►25).
+//! brings it up to date before anything else (rule `check-under-lane-lock`). On a primary that includes freeing the slots that its shard has released, so no
+//! command ever sees their old keys (rule `free-on-release`).
 
 use super::effect::{Change, Effect, KeyChange};
 use super::lane::{Access, Lane};

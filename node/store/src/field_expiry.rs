@@ -1,4 +1,4 @@
-//! Removes hash fields whose deadlines have passed. Removals are logged as ordinary deletions (►18).
+//! Removes hash fields whose deadlines have passed. Removals are logged as ordinary deletions (rule `primary-expires-keys`).
 
 use crate::effect::places::{self, Share, Spot};
 use crate::events::Class;

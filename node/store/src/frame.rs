@@ -12,7 +12,7 @@
 //!
 //! A header is believed only when its own checksum fits, so a length is never trusted before that (I12). The body of an
 //! [`Kind::Effects`] frame is entries of `codec.rs`, of a [`Kind::NodeWide`] frame three bytes (op and two
-//! databases), of an [`Kind::EpochOpened`] frame nothing (►12). Pure: it neither reads nor sends.
+//! databases), of an [`Kind::EpochOpened`] frame nothing (rule `batch-opens-epoch`). Pure: it neither reads nor sends.
 
 use crate::codec::{self, DecodeError};
 use crate::{Effect, NodeWide};
@@ -36,7 +36,7 @@ pub enum Kind {
     Effects,
     /// One change of the whole node: a barrier.
     NodeWide,
-    /// Nothing: a new primary opens its epoch (►12).
+    /// Nothing: a new primary opens its epoch (rule `batch-opens-epoch`).
     EpochOpened,
 }
 
@@ -196,7 +196,7 @@ impl Frame {
         Self::seal(room, position, Kind::NodeWide, 1)
     }
 
-    /// The first batch of an epoch (►12).
+    /// The first batch of an epoch (rule `batch-opens-epoch`).
     #[must_use]
     pub fn epoch_opened(position: Position) -> Self {
         Self::seal(BytesMut::zeroed(HEAD), position, Kind::EpochOpened, 0)

@@ -36,7 +36,7 @@ pub use super::counters::{DatabaseCount, LaneStats};
 /// A lane helps to free garbage each time it has allocated this many bytes.
 const ALLOCATION_STEP_BYTES: usize = 16 * 1024;
 
-/// What this node may do with a slot. One byte, read under the lane lock (►8).
+/// What this node may do with a slot. One byte, read under the lane lock (rule `check-under-lane-lock`).
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
 #[repr(u8)]
 pub enum Access {
@@ -49,7 +49,7 @@ pub enum Access {
     Migrating,
     /// Its keys come one by one: this node serves those who were sent on.
     Importing,
-    /// This node is its primary, and a planned change holds its clients: nothing executes (►14).
+    /// This node is its primary, and a planned change holds its clients: nothing executes (rule `commit-ends-attempt`).
     Held,
     /// This node is a replica of its shard.
     Replica,
@@ -100,7 +100,7 @@ pub struct SlotTable {
     pub(super) access: Access,
     /// Its primary has freed it while this node follows: it has another owner, whom this node has not heard of yet.
     pub is_freed: bool,
-    /// Which ownership of the slot its keys belong to (►25).
+    /// Which ownership of the slot its keys belong to (rule `free-on-release`).
     pub version: SlotVersion,
 }
 
@@ -292,7 +292,7 @@ impl Lane {
         self.swept
     }
 
-    /// Changes what this node may do with a slot (►8: under the lane lock).
+    /// Changes what this node may do with a slot (rule `check-under-lane-lock`: under the lane lock).
     pub fn set_access(&mut self, slot: Slot, access: Access) {
         let table = self.slot_mut(slot);
         let before = std::mem::replace(&mut table.access, access);
@@ -349,7 +349,7 @@ impl Lane {
         entry.expires().is_some_and(|at| at <= now)
     }
 
-    /// Where in its slot's table a key's entry is, if it has not expired. A primary removes what has (►18); a replica
+    /// Where in its slot's table a key's entry is, if it has not expired. A primary removes what has (rule `primary-expires-keys`); a replica
     /// only answers that it is missing.
     #[inline]
     pub(super) fn live(&mut self, db: u8, key: Key<'_>, now: UnixMs) -> Option<usize> {
@@ -389,7 +389,7 @@ impl Lane {
         }
     }
 
-    /// Notes in the log that a piece of a copy was taken (►21): under the same hold of the lane in which it was.
+    /// Notes in the log that a piece of a copy was taken (rule `marker-begins-copy`): under the same hold of the lane in which it was.
     pub fn mark(&mut self, slot: Slot, copy: u64, piece: u64) {
         let change = Change::Key(KeyChange::Marker { copy, piece });
         self.log.record(&Effect { slot, db: 0, key: b"", change });

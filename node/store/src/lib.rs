@@ -267,7 +267,7 @@ impl<'a> Data<'a> {
             })
     }
 
-    /// Removes, in two databases that are about to change places, the watched keys whose time has come (►18). One that
+    /// Removes, in two databases that are about to change places, the watched keys whose time has come (rule `primary-expires-keys`). One that
     /// has expired on one side and is missing on the other is then missing before and after: that is no change.
     pub fn expire_watched(&mut self, dbs: [u8; 2]) {
         let now = self.now;

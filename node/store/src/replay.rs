@@ -1,7 +1,7 @@
 //! Frames become the data of a shadow, by several threads at once: each reads all of them, and applies what is for its lanes.
 //!
 //! Nobody waits for anybody, not even at a node-wide record: no effect concerns two lanes. No clock is asked, so nothing expires
-//! on the way (►18).
+//! on the way (rule `primary-expires-keys`).
 
 use super::entries::{Reach, Step};
 use super::frame::{Frame, FrameError, Kind};

@@ -1,5 +1,5 @@
 //! A copy of all slots in the making, beside the data that still answers: filled piece by piece, swapped in when it is
-//! complete (►21).
+//! complete (rule `marker-begins-copy`).
 //!
 //! A slot begins with the piece that says so. What the log says about a slot before its beginning is in that piece
 //! already and is ignored; what it says afterwards is applied. Keys that a later piece will bring may be built up from

@@ -50,7 +50,7 @@ pub trait Store: Send + Sync + 'static {
 
 /// Held for as long as a server owns its folder; given up when dropped or when the process ends.
 pub trait FolderLock: Send + Sync + 'static {
-    /// What is locked: device and inode of the lock's file, part of the proof of death (►13).
+    /// What is locked: device and inode of the lock's file, part of the proof of death (rule `death-needs-proof`).
     fn inode(&self) -> (u64, u64);
 }
 

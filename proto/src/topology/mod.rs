@@ -36,7 +36,7 @@ use serde::{Deserialize, Serialize};
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
-/// What tells two lives of a process on one machine apart from two machines (►13).
+/// What tells two lives of a process on one machine apart from two machines (rule `death-needs-proof`).
 #[derive(Debug, Clone, PartialEq, Eq, Hash, Default, Serialize, Deserialize)]
 pub struct ProcessPlace {
     /// `/etc/machine-id`, or the boot id where there is none. If it is empty, nothing is proved.
@@ -70,13 +70,13 @@ pub struct NodeRow {
     pub addresses: Addresses,
     /// Its shard, once it has joined one.
     pub shard: Option<ShardId>,
-    /// Set when the end of the present incarnation is proved (►13): no lease is granted to it any more.
+    /// Set when the end of the present incarnation is proved (rule `death-needs-proof`): no lease is granted to it any more.
     pub dead: bool,
-    /// It has once held a complete copy in this incarnation, or is the primary (►3).
+    /// It has once held a complete copy in this incarnation, or is the primary (rule `validate-promotion`).
     pub whole: bool,
     /// `capstan_version` of the process.
     pub software: String,
-    /// Its copy of its shard (►24).
+    /// Its copy of its shard (rule `wait-for-holders`).
     #[serde(skip)]
     pub holding: Holding,
     /// Its failure marks.
@@ -104,7 +104,7 @@ pub enum ShardPhase {
     /// Nothing.
     #[default]
     Steady,
-    /// A planned failover holds its clients (►14).
+    /// A planned failover holds its clients (rule `commit-ends-attempt`).
     Planned {
         /// The try that may end it.
         attempt: AttemptId,
@@ -186,7 +186,7 @@ pub enum Row {
     },
     /// Numbers of the cluster as a whole.
     Cluster {
-        /// Which meta group this is (►20).
+        /// Which meta group this is (rule `one-meta-group`).
         group: GroupId,
         /// The highest config epoch handed out.
         config_epoch: ConfigEpoch,
@@ -228,7 +228,7 @@ pub enum Row {
     /// The last layout that was declared, if any.
     #[serde(skip)]
     Layout(Option<Arc<LayoutPlan>>),
-    /// When a shard last released and acquired some slots (►25).
+    /// When a shard last released and acquired some slots (rule `free-on-release`).
     #[serde(skip)]
     SlotVersion {
         /// The shard.

@@ -1,4 +1,4 @@
-//! When each shard last released and acquired each slot (►25). Pure.
+//! When each shard last released and acquired each slot (rule `free-on-release`). Pure.
 //!
 //! The moves of a slot are numbered 1, 2, 3 and so on. A shard's data carries the same record for each slot, so a node can tell
 //! keys of an earlier ownership from current ones. Small numbers let neighbouring slots share one run, even when they were moved

@@ -1,4 +1,4 @@
-//! Three nodes of a shard and their logs, through several primaries (►12, I6).
+//! Three nodes of a shard and their logs, through several primaries (rule `batch-opens-epoch`, I6).
 //!
 //! Imports `node/engine/src/log/ring.rs`, which says what is a prefix, what may follow, and with which batch an epoch is opened, and
 //! `meta/src/planner/candidates.rs`, which says who takes over. Modelled are writes that reach some replicas and not others,

@@ -146,7 +146,7 @@ impl World {
         self.nodes.iter().all(|one| self.nodes.iter().all(|other| shared(one, other)))
     }
 
-    /// ►12: who serves stands above every log that lacks something of what it has.
+    /// rule `batch-opens-epoch`: who serves stands above every log that lacks something of what it has.
     pub(super) fn the_primary_is_highest(&self) -> bool {
         let Some(primary) = self.primary().map(|at| &self.nodes[at]) else { return true };
         self.nodes.iter().all(|node| node.log.starts_with(&primary.log) || node.last() < primary.last())

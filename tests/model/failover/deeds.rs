@@ -66,7 +66,7 @@ impl World {
         let lead = duty.lead();
         process.lease.in_force(topology.version);
         process.lease.settled(topology.version);
-        // And as `handover.rs` follows an attempt (►14).
+        // And as `handover.rs` follows an attempt (rule `commit-ends-attempt`).
         let begun = duty.attempt().map(|attempt| Hold { attempt, lead, since: time, handed_over: false });
         process.hold = match process.hold {
             None => begun,
@@ -277,7 +277,7 @@ impl Failover {
 
     fn commit(&self, world: &mut World, proposed: Proposed) {
         // A leader id that lost its office stands in the log before the next one's first entry, or nowhere (Raft); a
-        // proposal that was forwarded would stand in the next one's (►2).
+        // proposal that was forwarded would stand in the next one's (rule `decision-names-leader`).
         let under = world.leader().id;
         let body = promote(&proposed);
         let Some(next) = self.committed.apply(world.state, (proposed.by, under), &body) else { return };
@@ -292,7 +292,7 @@ impl Failover {
         world.processes.push(next);
     }
 
-    /// As `services/nodes.rs` asks for it: what proves nothing waits for the leader's word. Without ►13 nobody waits.
+    /// As `services/nodes.rs` asks for it: what proves nothing waits for the leader's word. Without rule `death-needs-proof` nobody waits.
     fn register(&self, world: &mut World, process: usize) -> Option<()> {
         let Process { node, incarnation, copied, .. } = world.processes[process];
         let state = self.committed.state(world.state);
@@ -345,7 +345,7 @@ impl Failover {
         let acked = world.processes.iter().filter(follows).map(|other| u64::from(other.writes)).max();
         let process = &mut world.processes[number];
         outcome::may_give_up(hold.attempt, acked, u64::from(process.writes)).then_some(())?;
-        // Without ►14 it keeps its lease, since its clients wait.
+        // Without rule `commit-ends-attempt` it keeps its lease, since its clients wait.
         if self.bounds.node.on(Rule::AttemptEndsByCommit) {
             process.lease.hand_over(hold.attempt.id).then_some(())?;
         }

@@ -59,31 +59,43 @@ fn a_planned_failover_loses_nothing_whenever_it_is_ended() {
 }
 
 #[test]
-fn without_rule_3_a_life_that_came_back_empty_is_promoted_on_its_predecessors_word() {
+fn without_validate_promotion_a_life_that_came_back_empty_is_promoted_on_its_predecessors_word() {
     breaks(
-        "►3 off",
+        "validate-promotion off",
         "whole",
         without(Rule::PromotionIsJudged, Bounds { beats: 1, deaths: 2, time: 0, ..deaths() }),
     );
 }
 
 #[test]
-fn without_rule_5_a_new_leader_fails_over_while_a_lease_of_the_old_one_lasts() {
-    breaks("►5 off", "I4", without(Rule::NewLeaderWaits, Bounds { time: 0, deaths: 0, ..elections() }));
+fn without_new_leader_waits_a_new_leader_fails_over_while_a_lease_of_the_old_one_lasts() {
+    breaks(
+        "new-leader-waits off",
+        "I4",
+        without(Rule::NewLeaderWaits, Bounds { time: 0, deaths: 0, ..elections() }),
+    );
 }
 
 #[test]
-fn without_rule_6_a_grant_slips_in_between_the_decision_and_the_commit() {
-    breaks("►6 off", "I4", without(Rule::StopGrantingFirst, Bounds { lives: 0, deaths: 0, ..deaths() }));
+fn without_stop_granting_first_a_grant_slips_in_between_the_decision_and_the_commit() {
+    breaks(
+        "stop-granting-first off",
+        "I4",
+        without(Rule::StopGrantingFirst, Bounds { lives: 0, deaths: 0, ..deaths() }),
+    );
 }
 
 #[test]
-fn without_rule_13_a_copied_folder_proves_a_primary_dead_that_goes_on_serving() {
-    breaks("►13 off", "I4", without(Rule::DeathNeedsProof, Bounds { time: 0, deaths: 0, ..deaths() }));
+fn without_death_needs_proof_a_copied_folder_proves_a_primary_dead_that_goes_on_serving() {
+    breaks(
+        "death-needs-proof off",
+        "I4",
+        without(Rule::DeathNeedsProof, Bounds { time: 0, deaths: 0, ..deaths() }),
+    );
 }
 
 #[test]
-fn without_rule_14_a_primary_that_lets_its_clients_go_by_time_serves_beside_its_successor() {
+fn without_commit_ends_attempt_a_primary_that_lets_its_clients_go_by_time_serves_beside_its_successor() {
     let node = Rules::ALL.without(Rule::AttemptEndsByCommit);
-    breaks("►14 off at the node", "I4", Bounds { node, time: 1, writes: 0, ..attempts() });
+    breaks("commit-ends-attempt off at the node", "I4", Bounds { node, time: 1, writes: 0, ..attempts() });
 }

@@ -63,7 +63,7 @@ pub(super) enum Step {
     HandOver {
         process: usize,
     },
-    /// Only without ►14 on the node: it lets its clients go because time has passed.
+    /// Only without rule `commit-ends-attempt` on the node: it lets its clients go because time has passed.
     LetGo {
         process: usize,
     },
@@ -181,7 +181,7 @@ impl Model for Failover {
             always("I4", |_: &Self, world: &World| world.one_server_at_a_time()),
             always("whole", |_: &Self, world: &World| world.copies_are_whole()),
             always("I10", |_: &Self, world: &World| world.nothing_is_lost()),
-            always("►14", |model: &Self, world: &World| {
+            always("commit-ends-attempt", |model: &Self, world: &World| {
                 world.nobody_gives_up_for_an_attempt_that_has_ended(&model.committed)
             }),
             Property::sometimes("the first primary serves", |_: &Self, world: &World| served_by(world, 0)),

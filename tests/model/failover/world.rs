@@ -104,7 +104,7 @@ pub(super) struct Leader {
     pub(super) pending: Option<Proposed>,
 }
 
-/// A primary that holds its clients (►14).
+/// A primary that holds its clients (rule `commit-ends-attempt`).
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Hash)]
 pub(super) struct Hold {
     pub(super) attempt: Attempt,
@@ -229,12 +229,12 @@ impl World {
         self.serving().count() <= 1
     }
 
-    /// ►3: who serves has a complete copy, unless the loss was said.
+    /// rule `validate-promotion`: who serves has a complete copy, unless the loss was said.
     pub(super) fn copies_are_whole(&self) -> bool {
         self.loss_said || self.serving().all(|process| process.has_copy)
     }
 
-    /// ►14: a lease is given up for an attempt that stands, by what the process knows, and for no other.
+    /// rule `commit-ends-attempt`: a lease is given up for an attempt that stands, by what the process knows, and for no other.
     pub(super) fn nobody_gives_up_for_an_attempt_that_has_ended(&self, committed: &Committed) -> bool {
         self.processes.iter().all(|process| match process.lease.handed_over() {
             None => true,

@@ -5,7 +5,7 @@
 //! cluster state late and skip versions of it, stalls, deaths, disks, hand-overs, a replica that leaves, and changes of mode.
 //!
 //! Every reply leaves at the first moment at which the gate allows it, which is the worst case. That a read waits for the newest
-//! batch (►18) is the outbox's decision, which the model repeats. Leases are another model's concern: here a primary reads only
+//! batch (rule `primary-expires-keys`) is the outbox's decision, which the model repeats. Leases are another model's concern: here a primary reads only
 //! until its successor is committed. It goes on acknowledging writes after that, unless the shard has ever been asynchronous.
 
 mod committed;

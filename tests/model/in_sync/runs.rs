@@ -109,31 +109,31 @@ fn breaks(rule: Rule, property: &'static str, faults: (u8, &'static [Fault])) {
 }
 
 #[test]
-fn without_rule_16_a_replica_joins_the_set_and_lacks_an_acknowledged_write() {
+fn without_wait_before_proposing_a_replica_joins_the_set_and_lacks_an_acknowledged_write() {
     breaks(Rule::JoinerIsAwaited, "I7", (0, &[]));
 }
 
 #[test]
-fn without_rule_17_a_failed_primary_stays_in_the_set_and_lacks_what_its_successor_acknowledges() {
+fn without_acks_per_epoch_a_failed_primary_stays_in_the_set_and_lacks_what_its_successor_acknowledges() {
     breaks(Rule::AcknowledgementsNameTheirEpoch, "I7", (0, &[]));
 }
 
 #[test]
-fn without_rule_18_a_read_shows_a_write_that_a_member_lacks() {
+fn without_primary_expires_keys_a_read_shows_a_write_that_a_member_lacks() {
     breaks(Rule::ReadsWaitForInSync, "I8", (0, &[]));
 }
 
 #[test]
-fn without_rule_19_a_member_from_an_earlier_strict_time_lacks_an_acknowledged_write() {
+fn without_mode_change_empties_set_a_member_from_an_earlier_strict_time_lacks_an_acknowledged_write() {
     breaks(Rule::SwitchEmptiesTheSet, "I7", (2, &[Fault::Switch]));
 }
 
 #[test]
-fn without_rule_27_a_write_is_acknowledged_that_a_member_lacks() {
+fn without_reply_waits_for_in_sync_a_write_is_acknowledged_that_a_member_lacks() {
     breaks(Rule::RepliesWaitForInSync, "I7", (0, &[]));
 }
 
 #[test]
-fn without_rule_28_a_replica_outside_the_set_takes_over_and_a_write_is_lost() {
+fn without_promote_in_sync_only_a_replica_outside_the_set_takes_over_and_a_write_is_lost() {
     breaks(Rule::OnlyMembersArePromoted, "I7", (0, &[]));
 }

@@ -76,34 +76,43 @@ fn one_server_at_a_time_while_a_slot_is_taken_from_a_living_primary() {
 }
 
 #[test]
-fn without_rule_4_on_the_node_a_lease_counted_from_its_answer_outlives_the_leaders_count() {
+fn without_leader_counts_longer_on_the_node_a_lease_counted_from_its_answer_outlives_the_leaders_count() {
     breaks(
-        "►4 off at the node",
+        "leader-counts-longer off at the node",
         Bounds { node: Rules::ALL.without(Rule::LeaderCountsLonger), ..one_leader() },
     );
 }
 
 #[test]
-fn without_rule_4_at_the_leader_a_slower_clock_makes_two_primaries() {
+fn without_leader_counts_longer_at_the_leader_a_slower_clock_makes_two_primaries() {
     breaks(
-        "►4 off at the leader",
+        "leader-counts-longer off at the leader",
         Bounds { meta: Rules::ALL.without(Rule::LeaderCountsLonger), ..one_leader() },
     );
 }
 
 #[test]
-fn without_rule_5_a_new_leader_promotes_while_a_lease_of_the_old_one_lasts() {
-    breaks("►5 off", Bounds { meta: Rules::ALL.without(Rule::NewLeaderWaits), ..at_once(promote()) });
+fn without_new_leader_waits_a_new_leader_promotes_while_a_lease_of_the_old_one_lasts() {
+    breaks(
+        "new-leader-waits off",
+        Bounds { meta: Rules::ALL.without(Rule::NewLeaderWaits), ..at_once(promote()) },
+    );
 }
 
 #[test]
-fn without_rule_6_a_grant_slips_in_between_the_check_and_the_commit() {
-    breaks("►6 off", Bounds { meta: Rules::ALL.without(Rule::StopGrantingFirst), ..one_leader() });
+fn without_stop_granting_first_a_grant_slips_in_between_the_check_and_the_commit() {
+    breaks(
+        "stop-granting-first off",
+        Bounds { meta: Rules::ALL.without(Rule::StopGrantingFirst), ..one_leader() },
+    );
 }
 
 #[test]
-fn without_rule_7_a_primary_with_an_old_copy_serves_a_slot_that_was_taken_from_it() {
-    breaks("►7 off", Bounds { node: Rules::ALL.without(Rule::GrantWaitsForVersion), ..take() });
+fn without_grant_waits_for_version_a_primary_with_an_old_copy_serves_a_slot_that_was_taken_from_it() {
+    breaks(
+        "grant-waits-for-version off",
+        Bounds { node: Rules::ALL.without(Rule::GrantWaitsForVersion), ..take() },
+    );
 }
 
 #[test]
@@ -117,14 +126,15 @@ fn a_lane_that_is_not_looked_at_again_behind_the_lease_serves_a_slot_that_was_ta
 }
 
 #[test]
-fn without_rule_8_at_confirming_a_lane_still_serves_what_the_node_has_confirmed_to_have_lost() {
+fn without_check_under_lane_lock_at_confirming_a_lane_still_serves_what_the_node_has_confirmed_to_have_lost()
+{
     breaks(
-        "►8 off at confirming",
+        "check-under-lane-lock off at confirming",
         Bounds { node: Rules::ALL.without(Rule::CheckUnderLaneLock), ..at_once(take()) },
     );
 }
 
 #[test]
-fn without_rule_8_in_the_lane_a_command_that_was_let_in_before_executes_after() {
-    breaks("►8 off in the lane", Bounds { checked_in_lane: false, ..at_once(take()) });
+fn without_check_under_lane_lock_in_the_lane_a_command_that_was_let_in_before_executes_after() {
+    breaks("check-under-lane-lock off in the lane", Bounds { checked_in_lane: false, ..at_once(take()) });
 }

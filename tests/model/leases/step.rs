@@ -111,11 +111,11 @@ impl Leases {
                 table.confirmed(rows.primary, rows.promoted) >= revoked
                     || table.stop(rows.holder(), TTL, now).is_ok()
             }
-            // Proved by the folder's lock (►13), or the old life's lease is over wherever it leads.
+            // Proved by the folder's lock (rule `death-needs-proof`), or the old life's lease is over wherever it leads.
             Command::Register(_) if first_life_ended => true,
             Command::Register(_) if rows.primary != A => true,
             Command::Register(_) => table.stop(rows.holder(), TTL, now).is_ok(),
-            // A life that is not the registered one is over: that is what its registration waited for (►13).
+            // A life that is not the registered one is over: that is what its registration waited for (rule `death-needs-proof`).
             Command::Promote { .. } if rows.registered(rows.primary) != rows.promoted => {
                 table.stop_ended(rows.holder());
                 true
@@ -150,7 +150,7 @@ impl Leases {
             world.history.push(rows);
         }
         let known = version(world.history.len() - 1);
-        // Rejected, or the holder is still what it was: the leader grants again (►6).
+        // Rejected, or the holder is still what it was: the leader grants again (rule `stop-granting-first`).
         world.leaders[leader].table.resume(old.holder(), known);
         Some(())
     }

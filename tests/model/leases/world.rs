@@ -60,7 +60,7 @@ pub(super) struct Bounds {
     pub(super) looks_again: bool,
     pub(super) meta: Rules,
     pub(super) node: Rules,
-    /// ►8 at the lane: owner and lease are checked at the instant of execution.
+    /// rule `check-under-lane-lock` at the lane: owner and lease are checked at the instant of execution.
     pub(super) checked_in_lane: bool,
 }
 
@@ -282,7 +282,7 @@ impl World {
         (lead.shard == shard).then_some(shard)
     }
 
-    /// A command that outlasts its lease is not answered (►9), so it does not count as running any more.
+    /// A command that outlasts its lease is not answered (rule `reply-under-lease`), so it does not count as running any more.
     pub(super) fn forget_what_outlasts_its_lease(&mut self) {
         let now = self.now();
         for process in &mut self.processes {

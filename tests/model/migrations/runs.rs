@@ -19,19 +19,19 @@ fn a_slot_that_moves_has_one_server_and_all_its_writes_whoever_dies_and_whatever
 }
 
 #[test]
-fn without_rule_11_a_slot_leaves_its_owner_on_the_word_of_an_earlier_one() {
+fn without_owner_stops_first_a_slot_leaves_its_owner_on_the_word_of_an_earlier_one() {
     let meta = Rules::ALL.without(Rule::OwnerLetsGoFirst);
-    breaks("►11 off", "I9", Bounds { meta, ..bounds() });
+    breaks("owner-stops-first off", "I9", Bounds { meta, ..bounds() });
 }
 
 #[test]
-fn without_rule_14_an_owner_that_goes_on_by_time_serves_beside_the_next_one() {
+fn without_commit_ends_attempt_an_owner_that_goes_on_by_time_serves_beside_the_next_one() {
     let nodes = Rules::ALL.without(Rule::AttemptEndsByCommit);
-    breaks("►14 off at the node", "I9", Bounds { nodes, ..bounds() });
+    breaks("commit-ends-attempt off at the node", "I9", Bounds { nodes, ..bounds() });
 }
 
 #[test]
-fn without_rule_22_a_slot_arrives_at_a_primary_that_has_nothing_of_it() {
+fn without_target_has_all_data_a_slot_arrives_at_a_primary_that_has_nothing_of_it() {
     let meta = Rules::ALL.without(Rule::TargetIsWhole);
-    breaks("►22 off", "nothing is lost", Bounds { meta, ..bounds() });
+    breaks("target-has-all-data off", "nothing is lost", Bounds { meta, ..bounds() });
 }

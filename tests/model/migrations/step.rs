@@ -47,7 +47,7 @@ pub(super) enum Step {
     Replace {
         shard: usize,
     },
-    /// Only without ►14 on the node: the source goes on because time has passed.
+    /// Only without rule `commit-ends-attempt` on the node: the source goes on because time has passed.
     GoOn {
         process: usize,
     },

@@ -125,7 +125,7 @@ impl Process {
         }
     }
 
-    /// It goes by this state from now on: what it had stopped for is over only if the state says so (►14), and what a
+    /// It goes by this state from now on: what it had stopped for is over only if the state says so (rule `commit-ends-attempt`), and what a
     /// predecessor had copied is copied anew.
     pub(super) fn learn(&mut self, committed: &Committed, state: Id) {
         let (before, now) = (committed.state(self.knows), committed.state(state));

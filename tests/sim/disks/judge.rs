@@ -102,7 +102,10 @@ impl Judge {
         self.history.writes[write].acknowledged = true;
         match self.history.writes[write].epoch == self.epoch {
             true => Ok(()),
-            false => Err(format!("►9: write {write} is acknowledged after epoch {} has begun", self.epoch)),
+            false => Err(format!(
+                "reply-under-lease: write {write} is acknowledged after epoch {} has begun",
+                self.epoch
+            )),
         }
     }
 

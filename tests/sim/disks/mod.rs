@@ -61,11 +61,11 @@ fn a_replica_that_is_forgotten_and_added_again_is_not_whole_by_its_old_word() {
 }
 
 #[test]
-fn without_rule_24_a_primary_that_returns_late_is_wiped_by_its_own_return() {
+fn without_wait_for_holders_a_primary_that_returns_late_is_wiped_by_its_own_return() {
     DISKS.finds(Rule::HoldersAreAwaited, once(10).chain(1..=BUDGET), &[judge::WIPED_ON_RETURN]);
 }
 
 #[test]
-fn without_rule_24_repair_gives_up_a_copy_that_nobody_declared_lost() {
+fn without_wait_for_holders_repair_gives_up_a_copy_that_nobody_declared_lost() {
     DISKS.finds(Rule::HoldersAreAwaited, once(65).chain(1..=BUDGET), &[judge::GIVEN_UP_BY_REPAIR]);
 }

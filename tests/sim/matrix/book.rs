@@ -73,8 +73,9 @@ impl Book {
     /// A client was told of a write.
     pub(super) fn acknowledge(&mut self, number: u64) -> Result<(), String> {
         let write = self.writes.get_mut(&number);
-        write.ok_or_else(|| format!("►9: write {number} is acknowledged when it is gone"))?.acknowledged =
-            true;
+        write
+            .ok_or_else(|| format!("reply-under-lease: write {number} is acknowledged when it is gone"))?
+            .acknowledged = true;
         self.acknowledged += 1;
         Ok(())
     }

@@ -33,7 +33,7 @@ const MOVING: u16 = 256;
 /// Messages take up to this long, so that a phase outlasts a step; and so long on the slow link.
 const LATENCY_MS: u64 = 12;
 const SLOW_MS: u64 = 60;
-/// A primary that is cut off acknowledges writes for so long at most (docs/guarantees.md, ►23).
+/// A primary that is cut off acknowledges writes for so long at most (docs/guarantees.md, rule `isolation-withholds-replies`).
 const UNNOTICED_MS: u64 = 500;
 /// What has not come about after so long is stuck: a lease, the grace of a new leader and a link's time limit are 5 s each.
 const STUCK_MS: u64 = 20_000;

@@ -108,7 +108,7 @@ impl Users {
                 return Err(format!("missing: {name} tells a READONLY client that there is no {key}"));
             }
         }
-        // As a connection's outbox lets them go (►9, ►23).
+        // As a connection's outbox lets them go (rules `reply-under-lease`, `isolation-withholds-replies`).
         let sent = waiting.extract_if(.., |(_, stamp)| stamp.batch <= core.log.leaves_up_to());
         let mut leaving = sent.filter(|(_, stamp)| stamp.may_leave(core));
         leaving.try_for_each(|(number, _)| self.book.lock().acknowledge(number))

@@ -1,4 +1,4 @@
-//! Members of a shard that keep a log on disk: what each has brought back from a restart, and who is waited for (►24).
+//! Members of a shard that keep a log on disk: what each has brought back from a restart, and who is waited for (rule `wait-for-holders`).
 //!
 //! Whoever is promoted replaces what the others have beyond it. A replica that has lived on, connected to its primary, lacks a
 //! short tail at most, and so does the last primary with an intact log: these two take over. Of any other member nobody knows
@@ -111,7 +111,7 @@ pub(super) fn reached(view: &View<'_>, shard: &ShardRow) -> Option<Reached> {
     view.said.get(&shard.primary)?.reached.filter(|reached| reached.last.epoch == shard.epoch)
 }
 
-/// The primary's disk, if that is back with a log of the epoch that it led, and of all slots that came in it (►22), and the best
+/// The primary's disk, if that is back with a log of the epoch that it led, and of all slots that came in it (rule `target-has-all-data`), and the best
 /// one has all of that.
 pub(super) fn of_primary(view: &View<'_>, shard: &ShardRow, best: CandidatePosition) -> Option<Disk> {
     let row = view.topology.nodes.get(&shard.primary)?;
@@ -158,7 +158,7 @@ pub(super) fn wait<'a>(
     (!members.is_empty()).then_some(Wait { members, limit })
 }
 
-/// An adoption gives the same primary a new epoch (►20). It is silent then only if the operator has left it out.
+/// An adoption gives the same primary a new epoch (rule `one-meta-group`). It is silent then only if the operator has left it out.
 fn was_connected_before_adoption(view: &View<'_>, shard: &ShardRow, row: &NodeRow) -> bool {
     let followed = view.present(row.id).and_then(|said| said.whole_of);
     row.whole

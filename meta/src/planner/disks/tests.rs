@@ -122,7 +122,7 @@ fn a_log_is_not_intact_in_another_directory_or_short_of_what_the_leader_has_hear
     assert_eq!(scene.plan(), []);
 }
 
-/// ►24: without the rule the wait for a primary's disk ends in the moment in which it is back.
+/// rule `wait-for-holders`: without the rule the wait for a primary's disk ends in the moment in which it is back.
 #[test]
 fn a_restarted_replica_is_not_promoted_by_the_return_of_its_primary() {
     let mut scene = killed(90);

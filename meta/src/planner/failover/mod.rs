@@ -1,7 +1,7 @@
 //! A primary has ended: the living whole replica with the highest position takes its place.
 //!
 //! The intuition: a lease that is over, or a proof of death, says that nobody serves; then granting is stopped, and only
-//! what the candidates report *after* that counts (►6), so that nobody is chosen for what it had before the old primary's
+//! what the candidates report *after* that counts (rule `stop-granting-first`), so that nobody is chosen for what it had before the old primary's
 //! last batches reached the others. The wait is bounded: who does not answer is left out a moment after one that followed
 //! the primary has. Where none has, or the silent one was heard of further on, acknowledged writes are at stake: it, or a
 //! primary that is only cut off, has the time of another lease to come back. Then what is left takes over, and the history
@@ -149,7 +149,7 @@ pub fn fence(view: &View<'_>, shard: &ShardRow) -> Option<Fence> {
     away.then_some(Fence::LeaseOver)
 }
 
-/// The promoted life's end is proved, or a later life is registered, which is as good (►13).
+/// The promoted life's end is proved, or a later life is registered, which is as good (rule `death-needs-proof`).
 pub(super) fn ended(view: &View<'_>, shard: &ShardRow) -> bool {
     let primary = view.topology.nodes.get(&shard.primary);
     primary.is_some_and(|row| row.dead || row.incarnation != shard.incarnation)

@@ -1,4 +1,4 @@
-//! Who takes over a strict shard (I7), and the changes of its in-sync set that its primary asks for (►16).
+//! Who takes over a strict shard (I7), and the changes of its in-sync set that its primary asks for (rule `wait-before-proposing`).
 //!
 //! Any member that is known to hold what it has acknowledged takes over at once, and nothing is lost. If there is none, as after
 //! a power loss without `appendfsync always`, every disk shows its position first, and the highest wins if it is a member's.

@@ -68,7 +68,7 @@ pub(crate) fn judge(view: &View<'_>, shard: &ShardRow, promote: &Promote, times:
         return Loss::All { until };
     }
     let after = held(view, shard, promote);
-    // Below the floor it lacks slots that moved here, whose keys were written at any time (►22).
+    // Below the floor it lacks slots that moved here, whose keys were written at any time (rule `target-has-all-data`).
     let from = after.filter(|after| Some(*after) >= shard.floor).and_then(|after| {
         let ours = |at| UnixMs(times.now.0.saturating_sub(view.now.since(at).as_millis() as u64 + 1));
         let reached = times.marks.iter().filter(|mark| mark.position <= after);

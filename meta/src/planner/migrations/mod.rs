@@ -1,9 +1,9 @@
-//! Migrations that can end: whoever serves the slots has let them go, and the target holds what was in them (►11, ►22).
+//! Migrations that can end: whoever serves the slots has let them go, and the target holds what was in them (rules `owner-stops-first`, `target-has-all-data`).
 //!
 //! Level-triggered: nodes repeat what they have done until the state shows the end. A word counts only of the life that leads
 //! the shard, in the epoch that is in force; the commit names both epochs, so a promotion in between makes it void. Clients
 //! wait from the moment in which the slots were let go, so from then on there is a limit: what does not get there is undone by
-//! a commit, never by forgetting it (►14).
+//! a commit, never by forgetting it (rule `commit-ends-attempt`).
 
 use super::planned::hold_limit;
 use super::{Decision, View};
@@ -26,7 +26,7 @@ pub struct TakenIn {
     pub id: MigrationId,
     /// From the source in this epoch.
     pub source: ShardEpoch,
-    /// From here on it holds everything, and so does whoever may follow it (►22).
+    /// From here on it holds everything, and so does whoever may follow it (rule `target-has-all-data`).
     pub whole_at: Option<Position>,
 }
 
@@ -91,7 +91,7 @@ fn end(view: &View<'_>, migration: &Migration) -> Option<(End, Option<Rejection>
     }
 }
 
-/// Nobody is left who could let slots go, and nobody serves them: the end of the life that leads is on record (►13).
+/// Nobody is left who could let slots go, and nobody serves them: the end of the life that leads is on record (rule `death-needs-proof`).
 fn has_died_out(view: &View<'_>, shard: &ShardRow) -> bool {
     let dead = |node| view.topology.nodes.get(node).filter(|row| row.dead);
     dead(&shard.primary).is_some_and(|row| row.incarnation == shard.incarnation)

@@ -1,4 +1,4 @@
-//! Planned failovers: begun where a node wants to lead no longer, ended by a hand-over or without one (►14).
+//! Planned failovers: begun where a node wants to lead no longer, ended by a hand-over or without one (rule `commit-ends-attempt`).
 //!
 //! None is begun that would come to nothing: every client of the shard is held for it. So the candidate follows its primary,
 //! and the primary is in no long command, whose lane could not be sealed.

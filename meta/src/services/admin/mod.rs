@@ -47,7 +47,7 @@ impl AdminService {
         }
     }
 
-    /// A restore is proposed once no lease of the lost group can be out (►20).
+    /// A restore is proposed once no lease of the lost group can be out (rule `one-meta-group`).
     fn restore(&self, raft: &MetaRaft, asked: v1::Restoration) -> Result<Judged, Status> {
         raft.leads().ok_or_else(|| redirect::not_leader(raft.leader_address().as_deref()))?;
         let (env, leases_ms) = (&self.host.env, asked.leases_ms);

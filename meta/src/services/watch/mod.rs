@@ -106,7 +106,7 @@ struct Watcher {
 
 impl Watcher {
     /// The level in force. A watcher that reads less gets nothing more: it would skip what it must obey, and confirm a
-    /// version that it has not understood (►8).
+    /// version that it has not understood (rule `check-under-lane-lock`).
     fn level(&self) -> Result<Level, Status> {
         let level = self.raft.level();
         match level.refuses(self.reads) {

@@ -2,7 +2,7 @@
 //!
 //! When hundreds of nodes die, each death is a change for every node that lives. So a server with many watchers lets each of
 //! them rest after an event, and sends what has happened meanwhile as one. No failover, hand-over or grant waits for that:
-//! what concerns a node's own shard ends its rest. Safety rests on none of it (►7).
+//! what concerns a node's own shard ends its rest. Safety rests on none of it (rule `grant-waits-for-version`).
 
 use capstan_proto::ids::{NodeId, ShardId};
 use capstan_proto::migration::{Migration, MigrationId};

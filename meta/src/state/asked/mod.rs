@@ -3,7 +3,7 @@
 //! Judges only. The node that was asked is part of the question, since these verbs speak of "me". What Redis keeps in each
 //! node and lets the others find out, is one record here: so a slot has one owner whatever is asked of whom (I2), and a node
 //! that no shard has taken in stages what it is told, and brings that along when it joins. Nothing is taken from a shard that
-//! serves it by one of these commands: they begin a migration, whose end waits for the owner (►11).
+//! serves it by one of these commands: they begin a migration, whose end waits for the owner (rule `owner-stops-first`).
 
 mod message;
 

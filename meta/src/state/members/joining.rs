@@ -1,7 +1,7 @@
 //! Which shard a node belongs to: it founds one, becomes a replica, or meets a cluster with all that it was told to bring
 //! along.
 //!
-//! Judges only. Config epochs are handed out once (►1).
+//! Judges only. Config epochs are handed out once (rule `shard-epoch-only`).
 
 use super::super::change::{Change, EventText};
 use super::super::command::JoinRole;
@@ -44,7 +44,7 @@ pub(in crate::state) fn found_shard(state: &State, node: &NodeRow, id: ShardId) 
     let Some(group) = topology.group else { return Err(Rejection::NotFounded) };
     let number = state.shards_founded.saturating_add(1);
     let staged = topology.staged.get(&node.id);
-    // ►1: an epoch that it was given before counts if nobody else has it.
+    // rule `shard-epoch-only`: an epoch that it was given before counts if nobody else has it.
     let given = staged.map(|staged| staged.config_epoch).filter(|epoch| *epoch != ConfigEpoch::default());
     let free = |epoch: &ConfigEpoch| topology.shards.values().all(|shard| shard.config_epoch != *epoch);
     let config_epoch = given.filter(free).unwrap_or_else(|| topology.config_epoch.next());
@@ -99,7 +99,7 @@ fn attach(state: &State, node: &NodeRow, id: ShardId) -> Result<(Vec<Row>, Shard
     Ok((rows, shard))
 }
 
-/// Makes a node a replica of a shard. The primary of one that somebody counts on would first have to be revoked (►11).
+/// Makes a node a replica of a shard. The primary of one that somebody counts on would first have to be revoked (rule `owner-stops-first`).
 pub(in crate::state) fn replicate(state: &State, node: NodeId, shard: ShardId) -> Result<Change, Rejection> {
     let row = state.living(node)?;
     state.shard(shard)?;

@@ -1,7 +1,7 @@
 //! A node leaves its shard: to be forgotten, to be reset, or for another shard.
 //!
 //! Judges only. A replica leaves unless it has the last copy; a primary only if nobody counts on it any more: a shard without slots and without
-//! replicas ends with its primary's leaving. It serves nothing, so nothing has to be revoked (►11).
+//! replicas ends with its primary's leaving. It serves nothing, so nothing has to be revoked (rule `owner-stops-first`).
 
 use super::super::State;
 use super::super::change::{Change, EventText};

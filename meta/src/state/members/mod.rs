@@ -1,4 +1,4 @@
-//! Who is there: founding, lives of nodes (►13), what they say of themselves. Shards are joined in [`joining`], and left in
+//! Who is there: founding, lives of nodes (rule `death-needs-proof`), what they say of themselves. Shards are joined in [`joining`], and left in
 //! [`leaving`].
 //!
 //! Judges only. It never makes a primary of a node that has a shard: that is [`super::failover`]'s, under a new epoch.
@@ -56,14 +56,14 @@ pub(super) fn found(state: &State, group: GroupId) -> Result<Change, Rejection> 
 }
 
 impl Register {
-    /// Whether it knows the life in this row; or, in a restored state, a later one that only the lost group knew (►20).
+    /// Whether it knows the life in this row; or, in a restored state, a later one that only the lost group knew (rule `one-meta-group`).
     pub(crate) fn follows(&self, row: &NodeRow, version: Version) -> bool {
         let is_unseen = |last: Incarnation| version.generation > 0 && last.counter > row.incarnation.counter;
         self.last.is_some_and(|last| last == row.incarnation || is_unseen(last))
     }
 }
 
-/// ►13: a compare-and-set on the last life, which must be shown to have ended; idempotent by token.
+/// rule `death-needs-proof`: a compare-and-set on the last life, which must be shown to have ended; idempotent by token.
 pub(super) fn register(
     state: &State,
     register: &Register,
@@ -107,7 +107,7 @@ pub(super) fn register(
         addresses: addresses.clone(),
         shard,
         dead: false,
-        // A new life holds nothing until it says so, or is promoted (►3).
+        // A new life holds nothing until it says so, or is promoted (rule `validate-promotion`).
         whole: false,
         software: software.clone(),
         holding: holding_after_restart(state, register),
@@ -116,7 +116,7 @@ pub(super) fn register(
     Ok(registered(state, row, evidence))
 }
 
-/// ►24: a restart leaves a holder a holder. Another lock file means another directory, whose log may be an older copy that
+/// rule `wait-for-holders`: a restart leaves a holder a holder. Another lock file means another directory, whose log may be an older copy that
 /// looks intact. Only inodes are compared, since a reboot can renumber devices.
 fn holding_after_restart(state: &State, register: &Register) -> Holding {
     let member = state.topology.nodes.get(&register.node).filter(|row| row.shard.is_some());
@@ -176,7 +176,7 @@ fn proof_of_end(
     }
 }
 
-/// ►13: a supervisor saw this very life end; or an operator says that it is lost, and the leader that this names has counted
+/// rule `death-needs-proof`: a supervisor saw this very life end; or an operator says that it is lost, and the leader that this names has counted
 /// its lease as over. Any other life of the node is left alone.
 pub(super) fn dead(
     state: &State,

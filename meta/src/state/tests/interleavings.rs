@@ -170,7 +170,7 @@ impl Run {
         let foreign = command.leader.is_some_and(|leader| leader != LEADER);
         match &applied.outcome {
             Outcome::Done { .. } if foreign && !applied.repeated => {
-                Err("►2: a decision of another leader was accepted".to_owned())
+                Err("decision-names-leader: a decision of another leader was accepted".to_owned())
             }
             Outcome::Done { .. } => Ok(()),
             Outcome::Rejected(_) if !applied.rows.is_empty() => Err("a refusal changed rows".to_owned()),
@@ -202,7 +202,7 @@ impl Run {
         }
     }
 
-    /// ►7: whatever a primary may serve differs from before has the new version, which its next grant will name.
+    /// rule `grant-waits-for-version`: whatever a primary may serve differs from before has the new version, which its next grant will name.
     fn check_touched(&self, before: &State, applied: &Applied) -> Result<(), String> {
         let (old, new) = (before.topology(), self.state.topology());
         if old.version == new.version {
@@ -219,9 +219,10 @@ impl Run {
             differs && self.state.touched(shard.id) != new.version
         };
         match new.shards.values().find(late) {
-            Some(shard) => {
-                Err(format!("►7: shard {} has changed, and a grant would not say so", shard.number))
-            }
+            Some(shard) => Err(format!(
+                "grant-waits-for-version: shard {} has changed, and a grant would not say so",
+                shard.number
+            )),
             None => Ok(()),
         }
     }
@@ -342,10 +343,10 @@ mod nets {
     }
 
     #[test]
-    fn without_rule_2_a_decision_of_another_leader_is_accepted_and_found() {
+    fn without_decision_names_leader_a_decision_of_another_leader_is_accepted_and_found() {
         let rules = Rules::ALL.without(Rule::DecisionsNameTheirLeader);
         let (_, why) = found_by(Switches { rules, ..Switches::default() }).expect("found");
-        assert!(why.contains("►2"), "{why}");
+        assert!(why.contains("decision-names-leader"), "{why}");
     }
 }
 

@@ -12,9 +12,9 @@ fn a_promotion_takes_a_whole_living_replica_in_its_present_life_and_raises_both_
     let mut bench = Bench::cluster();
     let whole = promotion(&bench.state, shard(1), node(2));
     let why = bench.refused(Body::Promote(promotion(&bench.state, shard(1), node(3))));
-    assert!(matches!(why, Rejection::NotWhole { .. }), "►3: {why}");
+    assert!(matches!(why, Rejection::NotWhole { .. }), "validate-promotion: {why}");
     let why = bench.refused(Body::Promote(promotion(&bench.state, shard(1), node(5))));
-    assert!(matches!(why, Rejection::NotMember { .. }), "►3: {why}");
+    assert!(matches!(why, Rejection::NotMember { .. }), "validate-promotion: {why}");
     let why = bench.refused(Body::Promote(promotion(&bench.state, shard(1), node(1))));
     assert!(matches!(why, Rejection::AlreadyPrimary { .. }), "{why}");
 
@@ -22,7 +22,7 @@ fn a_promotion_takes_a_whole_living_replica_in_its_present_life_and_raises_both_
     let Done::Promoted { epoch, config_epoch } = bench.done(Body::Promote(whole.clone())) else {
         panic!("promoted")
     };
-    assert_eq!((epoch.0, config_epoch), (2, before.next()), "►1: two epochs, each on its own");
+    assert_eq!((epoch.0, config_epoch), (2, before.next()), "shard-epoch-only: two epochs, each on its own");
     let row = &bench.state.topology().shards[&shard(1)];
     assert_eq!((row.primary, row.replicas.as_slice()), (node(2), &[node(1), node(3)][..]));
     let why = bench.refused(Body::Promote(whole));
@@ -41,7 +41,7 @@ fn a_promotion_without_a_leader_or_of_another_leader_is_refused() {
                 outcome,
                 Outcome::Rejected(Rejection::LeaderUnnamed { .. } | Rejection::ForeignLeader { .. })
             ),
-            "►2: {outcome:?}"
+            "decision-names-leader: {outcome:?}"
         );
     }
 }
@@ -90,7 +90,7 @@ fn an_attempt_is_over_once_a_promotion_or_its_end_is_committed() {
     let end = |attempt| Body::EndAttempt { shard: shard(1), attempt, why: "hold limit".into() };
     bench.done(end(AttemptId(1)));
     let why = bench.refused(Body::Promote(promote.clone()));
-    assert!(matches!(why, Rejection::AttemptOver { .. }), "►14: {why}");
+    assert!(matches!(why, Rejection::AttemptOver { .. }), "commit-ends-attempt: {why}");
     let why = bench.refused(end(AttemptId(1)));
     assert!(matches!(why, Rejection::AttemptOver { .. }), "{why}");
     let why = bench.refused(body);
@@ -103,7 +103,7 @@ fn an_attempt_is_over_once_a_promotion_or_its_end_is_committed() {
     let row = &bench.state.topology().shards[&shard(1)];
     assert_eq!((row.phase.clone(), row.primary), (ShardPhase::Steady, node(2)));
     let why = bench.refused(end(AttemptId(2)));
-    assert!(matches!(why, Rejection::AttemptOver { .. }), "►14: {why}");
+    assert!(matches!(why, Rejection::AttemptOver { .. }), "commit-ends-attempt: {why}");
 }
 
 #[test]
@@ -162,15 +162,19 @@ fn a_lowered_ttl_stays_in_force_for_one_old_ttl_whatever_the_clocks_say() {
     assert_eq!(done, clamped);
     assert_eq!(bench.state.topology().lease_ttl_ms(), 3000);
     let after = |ms: u64| UnixMs(at.0 + ms);
-    assert_eq!(bench.state.lease_ttl_max_ms(after(0)), 20_000, "►10");
-    assert_eq!(bench.state.lease_ttl_max_ms(after(20_199)), 20_000, "►10: counted with 1 % for clock rates");
+    assert_eq!(bench.state.lease_ttl_max_ms(after(0)), 20_000, "delay-shorter-lease");
+    assert_eq!(
+        bench.state.lease_ttl_max_ms(after(20_199)),
+        20_000,
+        "delay-shorter-lease: counted with 1 % for clock rates"
+    );
     assert_eq!(bench.state.lease_ttl_max_ms(after(20_200)), 3000);
 
     // A leader whose clock is behind lowers again: the earlier lowering is not forgotten.
     bench.done(set("4000"));
     let behind = Command { at: UnixMs(5), ..bench.command(None, set("3000")) };
     bench.apply(&behind);
-    assert_eq!(bench.state.lease_ttl_max_ms(after(20_199)), 20_000, "►10");
+    assert_eq!(bench.state.lease_ttl_max_ms(after(20_199)), 20_000, "delay-shorter-lease");
     let event = bench.state.history().iter().find(|event| event.why.contains("below the minimum"));
     assert!(event.is_some(), "clamping is an event");
 }

@@ -86,7 +86,7 @@ fn an_evicted_node_comes_back_as_a_newcomer_and_a_member_is_never_evicted() {
     assert_eq!(bench.life(5).counter, life.counter + 1);
 }
 
-/// ►7: a holder must have seen what concerns its shard, and nothing else.
+/// rule `grant-waits-for-version`: a holder must have seen what concerns its shard, and nothing else.
 #[test]
 fn a_change_concerns_the_shards_whose_primaries_may_serve_something_else_afterwards() {
     let mut bench = Bench::cluster();

@@ -1,4 +1,4 @@
-//! ►13: whose life ends whose, and how a node comes back.
+//! rule `death-needs-proof`: whose life ends whose, and how a node comes back.
 
 use super::builders::{Bench, LEADER, node, place, register, shard, token};
 use crate::state::{
@@ -39,7 +39,10 @@ fn a_life_elsewhere_must_wait_until_its_death_is_committed_or_its_leader_says_th
     let unnamed =
         bench.command(None, Body::Register(Register { lease_over: over.clone(), ..elsewhere(last) }));
     let outcome = bench.apply(&unnamed).outcome;
-    assert!(matches!(outcome, Outcome::Rejected(Rejection::LeaderUnnamed { .. })), "►2: {outcome:?}");
+    assert!(
+        matches!(outcome, Outcome::Rejected(Rejection::LeaderUnnamed { .. })),
+        "decision-names-leader: {outcome:?}"
+    );
     bench.done(Body::Register(Register { lease_over: over, ..elsewhere(last) }));
     assert_eq!(bench.life(1).counter, 2);
     let event = bench.state.history().iter().next_back().expect("an event");
@@ -140,7 +143,7 @@ fn a_restarted_primary_without_copies_serves_only_after_a_promotion_that_records
     let mut promote = super::builders::promotion(&bench.state, shard(2), node(4));
     promote.fence = Fence::ProvenDead;
     let why = bench.refused(Body::Promote(promote.clone()));
-    assert!(matches!(why, Rejection::NotWhole { .. }), "►3: {why}");
+    assert!(matches!(why, Rejection::NotWhole { .. }), "validate-promotion: {why}");
     promote.consent = Consent::NoCopyLeft;
     bench.done(Body::Promote(promote));
     let after = &bench.state.topology().shards[&shard(2)];

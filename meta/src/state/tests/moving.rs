@@ -64,12 +64,15 @@ fn slots_have_their_old_owner_until_a_migration_has_arrived_and_then_all_at_once
     let end = arrives(&bench, 1);
     bench.done(end);
     assert_eq!(owners(&bench), [Some(shard(2)), Some(shard(2)), Some(shard(1))]);
-    assert_eq!(bench.state.topology().shards[&shard(2)].floor, Some(floor(7)), "►22");
+    assert_eq!(bench.state.topology().shards[&shard(2)].floor, Some(floor(7)), "target-has-all-data");
     let end = arrives(&bench, 1);
-    assert!(matches!(bench.refused(end), Rejection::MigrationOver { .. }), "it is over (►14)");
+    assert!(
+        matches!(bench.refused(end), Rejection::MigrationOver { .. }),
+        "it is over (commit-ends-attempt)"
+    );
 }
 
-/// ►11, ►22: whoever has stopped, and whoever holds everything, did so in an epoch that is over.
+/// rules `owner-stops-first`, `target-has-all-data`: whoever has stopped, and whoever holds everything, did so in an epoch that is over.
 #[test]
 fn a_promotion_on_either_side_makes_the_end_of_a_migration_void() {
     for promoted in [1, 2] {

@@ -52,7 +52,10 @@ fn force_lifts_wholeness_and_never_the_fence() {
     let dead = Promote { fence: Fence::ProvenDead, ..promote.clone() };
     assert!(matches!(bench.refused(Body::Promote(dead)), Rejection::NotFenced { .. }), "I4");
     let without = Promote { consent: Consent::None, ..promote.clone() };
-    assert!(matches!(bench.refused(Body::Promote(without)), Rejection::NotWhole { .. }), "►3");
+    assert!(
+        matches!(bench.refused(Body::Promote(without)), Rejection::NotWhole { .. }),
+        "validate-promotion"
+    );
     let handed = Promote { fence: Fence::HandedOver, ..promote };
     assert!(matches!(bench.done(Body::Promote(handed.clone())), Done::Promoted { .. }));
     assert_eq!(bench.state.topology().shards[&shard(1)].phase, ShardPhase::Steady);
@@ -72,7 +75,10 @@ fn a_promotion_that_names_an_attempt_is_refused_once_that_was_ended() {
         };
         let end = Body::EndAttempt { shard: shard(1), attempt: AttemptId(1), why: "hold limit".into() };
         bench.done(end.clone());
-        assert!(matches!(bench.refused(Body::Promote(late)), Rejection::AttemptOver { .. }), "►14");
+        assert!(
+            matches!(bench.refused(Body::Promote(late)), Rejection::AttemptOver { .. }),
+            "commit-ends-attempt"
+        );
         assert!(matches!(bench.refused(end), Rejection::AttemptOver { .. }));
         assert!(matches!(bench.refused(begin), Rejection::AttemptOver { .. }), "decided on an old attempt");
     }

@@ -1,4 +1,4 @@
-//! A fresh group in the place of a lost one, with ►20 and without.
+//! A fresh group in the place of a lost one, with rule `one-meta-group` and without.
 
 use super::builders::{Bench, LEADER, node, promotion, range, register, shard, token};
 use crate::group_fencing::{Interregnum, answers};
@@ -70,7 +70,7 @@ fn a_life_that_only_the_lost_group_knew_is_followed_by_the_next() {
 }
 
 #[test]
-fn without_rule_20_two_primaries_write_under_one_epoch() {
+fn without_one_meta_group_two_primaries_write_under_one_epoch() {
     let promoted = |bench: &mut Bench, n| {
         bench.whole(n);
         bench.done(Body::Promote(promotion(&bench.state, shard(1), node(n))));
@@ -89,7 +89,7 @@ fn without_rule_20_two_primaries_write_under_one_epoch() {
 }
 
 #[test]
-fn without_rule_20_a_group_is_restored_while_a_lease_of_the_lost_one_lasts() {
+fn without_one_meta_group_a_group_is_restored_while_a_lease_of_the_lost_one_lasts() {
     let lost = Bench::cluster().state;
     let restored_at = |leases_ms, rules| {
         let (mut wait, at) = (Interregnum::default(), |ms| Boot(0).after(Duration::from_millis(ms)));
@@ -100,7 +100,7 @@ fn without_rule_20_a_group_is_restored_while_a_lease_of_the_lost_one_lasts() {
 }
 
 #[test]
-fn without_rule_20_a_node_is_answered_by_two_groups() {
+fn without_one_meta_group_a_node_is_answered_by_two_groups() {
     let mut bench = Bench::cluster();
     let lost = bench.state.clone();
     let restore = loses_its_group(&mut bench);

@@ -1,4 +1,4 @@
-//! What a node tells `capstan adopt` of itself: what it knows, and what it holds (►20).
+//! What a node tells `capstan adopt` of itself: what it knows, and what it holds (rule `one-meta-group`).
 
 use super::Refusal;
 use super::wire::Reply;
@@ -38,7 +38,7 @@ pub struct Account {
     pub position: Position,
     /// The slots in which it has keys.
     pub filled: Vec<SlotRange>,
-    /// The releases and acquisitions of slots that its data has recorded (►25).
+    /// The releases and acquisitions of slots that its data has recorded (rule `free-on-release`).
     #[serde(skip)]
     pub versions: Vec<(SlotRange, SlotVersion)>,
 }

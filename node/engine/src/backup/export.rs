@@ -1,4 +1,4 @@
-//! A primary's part of a backup: the effects that a migration of all its slots would send (►21), up to the cut.
+//! A primary's part of a backup: the effects that a migration of all its slots would send (rule `marker-begins-copy`), up to the cut.
 //!
 //! For the cut it holds all its lanes, notes where its log ends, and waits for the verb's word, which comes when all primaries have
 //! done so: there was an instant at which every shard held just that. A hold ends by itself when its time is over or the verb is

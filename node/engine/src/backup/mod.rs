@@ -85,7 +85,7 @@ fn has_lease(core: &Backups) -> bool {
     core.serving.covers(core.env.clock.boot())
 }
 
-/// All of a slot whose lane is held is here, and nobody else serves it (►8).
+/// All of a slot whose lane is held is here, and nobody else serves it (rule `check-under-lane-lock`).
 fn serves(core: &Backups, lane: &Lane, slot: Slot) -> Result<(), Refusal> {
     has_lease(core).then_some(()).ok_or(Refusal::NotPrimary)?;
     (lane.slot(slot).access() == Access::Mine).then_some(()).ok_or(Refusal::Slot(slot))

@@ -113,7 +113,7 @@ pub async fn run(core: Arc<Engine>, mut in_force: Receiver<Version>, duty: Recei
 /// Nothing if none is due, or none can be made at this moment.
 fn stamp(core: &Engine, last: Last) -> Option<Last> {
     let (clock, view) = (&core.env.clock, core.view.load_full());
-    // Under an attempt the log may have its last batch already (►14).
+    // Under an attempt the log may have its last batch already (rule `commit-ends-attempt`).
     let shard = view.shard().filter(|shard| view.leads(shard) && shard.phase.planned().is_none())?;
     let version = view.topology().version;
     let is_idle = (core.log.grown().1, version) == (last.grown, last.version);

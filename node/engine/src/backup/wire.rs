@@ -56,7 +56,7 @@ pub enum Request {
     SumAt(Position, Vec<Slot>),
     /// Its [account](super::account::Account), with its cluster state if that is newer than this.
     Account(Version),
-    /// Obeys this meta group from now on, at `HOST:PORT,...` (►20).
+    /// Obeys this meta group from now on, at `HOST:PORT,...` (rule `one-meta-group`).
     Obey(GroupId, String),
 }
 

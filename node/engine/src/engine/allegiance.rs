@@ -1,4 +1,4 @@
-//! Which meta group this node obeys, and the order to obey another (►20). The control path carries that order out.
+//! Which meta group this node obeys, and the order to obey another (rule `one-meta-group`). The control path carries that order out.
 
 use super::Engine;
 use crate::config::Key;
@@ -60,7 +60,7 @@ impl Allegiance {
         *self.adopter.borrow()
     }
 
-    /// Until when anybody's lease may last, by the TTLs that this life has heard of (►10).
+    /// Until when anybody's lease may last, by the TTLs that this life has heard of (rule `delay-shorter-lease`).
     pub(crate) fn leases_end(&self) -> Boot {
         Boot(self.leases_end.load(Relaxed))
     }

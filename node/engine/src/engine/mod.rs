@@ -211,7 +211,7 @@ impl Engine {
 
 impl Engine {
     /// Replaces what this node knows of its cluster, then what its lanes may serve. When this returns, whoever takes a lane
-    /// goes by it; a command that has its lane since before may still be running (►8: `Lanes::settle_access`).
+    /// goes by it; a command that has its lane since before may still be running (rule `check-under-lane-lock`: `Lanes::settle_access`).
     pub fn install(&self, view: View) {
         self.tell_clients(view);
         match self.mode {

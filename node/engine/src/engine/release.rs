@@ -2,7 +2,7 @@
 //!
 //! A connection whose commands were logged goes on reading while its replies wait in its [`Outbox`], which stands in the node's one
 //! queue. Whoever advances the gate (the batcher) takes out those whose batch has passed and has them write to their
-//! sockets: that is cheaper than waking the connections. While nobody hears this primary (`log/contact.rs`) the gate is shut (►23).
+//! sockets: that is cheaper than waking the connections. While nobody hears this primary (`log/contact.rs`) the gate is shut (rule `isolation-withholds-replies`).
 //! In strict mode it also waits for the in-sync set (`log/in_sync.rs`), and a replica's acknowledgement opens it.
 
 use super::flush;
@@ -77,14 +77,14 @@ impl Releases {
         }
     }
 
-    /// The disk is sick: whoever waits for it is closed, since his commands have run and may not last (►9).
+    /// The disk is sick: whoever waits for it is closed, since his commands have run and may not last (rule `reply-under-lease`).
     pub(crate) fn abandon(&self, core: &Engine) {
         self.release(core, core.log.sent());
         let gate = core.log.journal().gate();
         self.waiting.lock().retain(|(batch, outbox)| (*batch > gate).then(|| outbox.abandon(core)).is_none());
     }
 
-    /// The epoch or the lease has ended: whoever waits for replies of it is closed without them (►9).
+    /// The epoch or the lease has ended: whoever waits for replies of it is closed without them (rule `reply-under-lease`).
     pub fn sweep(&self, core: &Engine) {
         // Whoever is closed has no place here any more: it would keep the socket open.
         self.waiting.lock().retain(|(_, outbox)| !outbox.sweep(core));

@@ -1,5 +1,5 @@
 //! Slots that this primary is to give up: it stops serving them, tells the meta group so, and serves them again only when it
-//! has seen committed that they stay (►11, ►14).
+//! has seen committed that they stay (rules `owner-stops-first`, `commit-ends-attempt`).
 //!
 //! The intuition: whoever may serve the slots next waits for a word of this node, so that word must be true for ever. It is
 //! given once every lane was taken since the slots were held, and what it rests on ends by a newer cluster state alone. A
@@ -201,7 +201,7 @@ fn keys(core: &Engine, migration: &Migration) -> u64 {
 }
 
 /// The versions that this node brings its slots to. None unless it may write to its shard's log: during a planned failover that
-/// log may have its last batch already (►14).
+/// log may have its last batch already (rule `commit-ends-attempt`).
 fn wanted_versions(core: &Engine, view: &View) -> Option<ShardVersions> {
     let shard = view.shard().filter(|shard| view.leads(shard) && shard.phase == ShardPhase::Steady)?;
     let topology = view.topology();

@@ -1,4 +1,4 @@
-//! Whether anybody hears this primary (►23).
+//! Whether anybody hears this primary (rule `isolation-withholds-replies`).
 //!
 //! What a primary acknowledges while it is cut from its replicas and from the meta group is lost with its lease. So the
 //! replies of writes wait when neither has answered for [`SILENCE`], until one of them does or the lease is over; either of

@@ -6,7 +6,7 @@
 //!    (`engine/release.rs`).
 //!
 //! A replica's log comes from its primary ([`Log::append_received`]); when it is promoted it goes on where that ended,
-//! with a batch that opens its epoch (►12). Invariant: while a log is wanted, or a replica follows, [`Log::last`]
+//! with a batch that opens its epoch (rule `batch-opens-epoch`). Invariant: while a log is wanted, or a replica follows, [`Log::last`]
 //! names everything that this node's data holds; a node that has served without a log says so by beginning anew.
 
 pub(crate) mod arena;
@@ -169,7 +169,7 @@ impl Log {
         position.epoch == self.leads() || self.shared.lock().ring.agrees(position)
     }
 
-    /// Whether a replica whose log ends at `position` goes on from there ([`Ring::continues`], ►15).
+    /// Whether a replica whose log ends at `position` goes on from there ([`Ring::continues`], rule `rewind-diverged-log`).
     #[must_use]
     pub fn continues(&self, position: Position) -> bool {
         self.shared.lock().ring.continues(position, self.rules)
@@ -223,7 +223,7 @@ impl Log {
         shared.apply_budget();
     }
 
-    /// A new primary opens its epoch with a batch before it serves ([`ring::opening`], ►12). Waits for no lane: until now
+    /// A new primary opens its epoch with a batch before it serves ([`ring::opening`], rule `batch-opens-epoch`). Waits for no lane: until now
     /// this node was no primary, or it has stepped down, so nothing is recorded anywhere, and a long read may go on.
     pub fn open_epoch(&self, epoch: ShardEpoch) {
         let mut drain = self.drain.lock();

@@ -42,7 +42,7 @@ pub struct NotNext {
     pub got: Position,
 }
 
-/// The batch with which a new primary opens its epoch, even an empty one, before it serves (►12): from then on its position is
+/// The batch with which a new primary opens its epoch, even an empty one, before it serves (rule `batch-opens-epoch`): from then on its position is
 /// above everything that the epochs before it have made. `next` is the number that its log goes on with.
 #[must_use]
 pub const fn opening(epoch: ShardEpoch, next: BatchNumber, rules: Rules) -> Option<Position> {
@@ -127,7 +127,7 @@ impl Ring {
         begun && !ended
     }
 
-    /// Whether a replica whose log ends at `position` goes on from there: its log is a prefix of this one (►15). A log that has
+    /// Whether a replica whose log ends at `position` goes on from there: its log is a prefix of this one (rule `rewind-diverged-log`). A log that has
     /// not begun never is: the data that goes with it may be anything.
     #[must_use]
     pub fn continues(&self, position: Position, rules: Rules) -> bool {

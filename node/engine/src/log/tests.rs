@@ -285,7 +285,7 @@ fn a_value_of_many_megabytes_is_a_batch_like_any_other() {
     assert_eq!(content(&replay(&frames(&log))), content(&lanes));
 }
 
-/// ►12 Without the batch that opens an epoch, the longer tail of the primary before outranks the new primary's log.
+/// rule `batch-opens-epoch` Without the batch that opens an epoch, the longer tail of the primary before outranks the new primary's log.
 #[test]
 fn a_new_primary_stands_above_every_tail_of_the_epochs_before_it_because_it_opens_its_epoch_with_a_batch() {
     let above = |rules: Rules| {

@@ -5,7 +5,7 @@
 //! 2. The primary of the slots' owner judges who asks (`admission.rs`), copies the slots piece by piece and follows with what is
 //!    written to them (`source.rs`, `relay.rs`); writers that are faster than that are slowed down (`pressure.rs`).
 //! 3. Once little is missing it lets the slots go (`engine/slot_handoff.rs`), sends the rest and an end mark.
-//! 4. The target says that it holds everything, and so does whoever may follow it (`replica_acks.rs`, ►22).
+//! 4. The target says that it holds everything, and so does whoever may follow it (`replica_acks.rs`, rule `target-has-all-data`).
 //! 5. The meta group commits the end: the slots have another owner, all at once. The same commit releases them at the
 //!    source, which frees its keys (`release.rs`). Keys that no release covers are kept and reported (`control/unexplained.rs`).
 //!

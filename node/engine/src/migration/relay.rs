@@ -1,5 +1,5 @@
 //! What another shard is sent of this one's log: the effects of some slots, and each piece of their copy at the place of its
-//! marker (►21). Pure: frames in, bytes out.
+//! marker (rule `marker-begins-copy`). Pure: frames in, bytes out.
 //!
 //! Whoever applies the bytes in their order has, behind each of them, what the slots held at that point of the log. A slot
 //! begins by being emptied; what the log says of it before is in its pieces already, and is left out. So are the versions

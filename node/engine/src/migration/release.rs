@@ -1,4 +1,4 @@
-//! Keys are freed only on a committed release of their slot (►25).
+//! Keys are freed only on a committed release of their slot (rule `free-on-release`).
 //!
 //! The cluster state and the data each have a version for every slot. A primary compares them whenever it takes a lane under a new
 //! state (`store/access_table.rs`), before any command runs there, and logs the result for its replicas and its disk.

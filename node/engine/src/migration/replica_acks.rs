@@ -1,4 +1,4 @@
-//! Who may be promoted in the place of a primary that takes slots in, and whether they hold them (►22).
+//! Who may be promoted in the place of a primary that takes slots in, and whether they hold them (rule `target-has-all-data`).
 //!
 //! A replica that is whole may lead at any time, and one whose copy has ended may be on record as whole before this node hears of
 //! it. One that is still copied to will be whole only of a later position, and the floor that the migration leaves sees to the rest.

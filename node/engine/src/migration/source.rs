@@ -2,7 +2,7 @@
 //! the target is nearly level.
 //!
 //! Four things go on at once, and the end of one is the end of the session: listening, scripts, giving, signs of life. The memory that
-//! a target can cost is a window of effects. Once the slots were let go only the cluster state says who serves them (►14): no
+//! a target can cost is a window of effects. Once the slots were let go only the cluster state says who serves them (rule `commit-ends-attempt`): no
 //! error in here gives them back, and no other connection gets them for the same attempt.
 
 use super::pressure::{PRICE_MAX, Rounds, Verdict};

@@ -3,7 +3,7 @@
 //! What comes is applied to this shard's own tables, as effects like any other: so it is in the log and at the replicas, and
 //! nobody sees it while the slots are staged ([`Access::Staged`]). A connection that breaks, a promotion on either side, or a
 //! change of the whole node begins the import anew, and each slot begins by being emptied. The target is whole when
-//! everything up to the source's end mark is held by every replica that may be promoted (►22); then clients who know of the
+//! everything up to the source's end mark is held by every replica that may be promoted (rule `target-has-all-data`); then clients who know of the
 //! new owner before this node does already wait for it.
 
 use super::limits::Turn;
@@ -295,7 +295,7 @@ impl Import<'_> {
         Ok(())
     }
 
-    /// Whether this node still leads as it did, and the slot is still staged and not about to be freed (►25). Asked under the lane's lock (►8).
+    /// Whether this node still leads as it did, and the slot is still staged and not about to be freed (rule `free-on-release`). Asked under the lane's lock (rule `check-under-lane-lock`).
     fn may_change(&self, lane: &Lane, slot: Slot) -> bool {
         let serving = &self.core.serving;
         let now = serving.now(&*self.core.env.clock);

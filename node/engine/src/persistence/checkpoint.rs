@@ -1,6 +1,6 @@
 //! A checkpoint: the slot stream of all lanes in a file, taken between clients' commands with a megabyte of memory.
 //!
-//! A replica cannot put markers into its shard's log, so each piece bears its own (►21): it is taken while its lane holds exactly
+//! A replica cannot put markers into its shard's log, so each piece bears its own (rule `marker-begins-copy`): it is taken while its lane holds exactly
 //! the batches up to some number, and is a frame with that number. Recovery applies it right behind that batch. A slot begins
 //! with the effect that empties it.
 

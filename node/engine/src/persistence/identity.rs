@@ -29,7 +29,7 @@ const CLUSTER_STATE: &str = "cluster-state";
 pub struct Identity {
     /// The 40 digits that clients know it by.
     pub node: NodeId,
-    /// The meta group that has registered it last: the only one that it obeys, unless another adopts it (►20).
+    /// The meta group that has registered it last: the only one that it obeys, unless another adopts it (rule `one-meta-group`).
     pub group: Option<GroupId>,
     /// Its last life that it knows was registered.
     pub last: Option<Incarnation>,
@@ -193,7 +193,7 @@ impl Folder {
         self.write(CLUSTER_STATE, || saved::write(topology))
     }
 
-    /// Where this life runs, as far as the machine tells (►13). Blocks.
+    /// Where this life runs, as far as the machine tells (rule `death-needs-proof`). Blocks.
     #[must_use]
     pub fn place(&self) -> ProcessPlace {
         use std::os::unix::fs::MetadataExt;

@@ -1,4 +1,4 @@
-//! The versions of the slots in a dump (►25), as a field in its header that Redis ignores.
+//! The versions of the slots in a dump (rule `free-on-release`), as a field in its header that Redis ignores.
 //!
 //! The field is a shard's id followed by `FIRST-LAST:RELEASED:ACQUIRED` for each run of slots that has moved. It is `none` in a dump
 //! that is no shard's own. Only the same shard goes by the versions: for anybody else the keys are imported.

@@ -1,4 +1,4 @@
-//! A whole copy on its way into a shadow (►21), beside the old data, which goes on answering.
+//! A whole copy on its way into a shadow (rule `marker-begins-copy`), beside the old data, which goes on answering.
 //!
 //! A piece waits until its marker comes by in the log. The copy is complete when the primary has said how many pieces
 //! there are and every one of them is in. The frames that came meanwhile are kept, the newest within [`RECENT_MAX`]: they

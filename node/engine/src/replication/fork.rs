@@ -1,6 +1,6 @@
-//! A primary's side of a rewind (►15): where a replica's log parts from its own, and the keys that the replica's tail has touched.
+//! A primary's side of a rewind (rule `rewind-diverged-log`): where a replica's log parts from its own, and the keys that the replica's tail has touched.
 //!
-//! Keys are taken as the pieces of a copy are, each marked in the log under the hold of its lane (►21). All pieces leave first;
+//! Keys are taken as the pieces of a copy are, each marked in the log under the hold of its lane (rule `marker-begins-copy`). All pieces leave first;
 //! the log follows from the fork on. What is too large for a short hold ends the session, and the replica asks for everything.
 
 use super::LINK_TIMEOUT;

@@ -2,9 +2,9 @@
 //!
 //! 1. The replica dials the primary of the newest epoch it knows (`receiver.rs`, I5) and says how far its log goes.
 //! 2. The primary judges who asks (`admission.rs`), then goes on from that position or copies everything (`session.rs`,
-//!    `source.rs`, ►21). Where the two logs part, it sends the keys that the replica's tail has touched (`fork.rs`, `rewinding.rs`, ►15).
+//!    `source.rs`, rule `marker-begins-copy`). Where the two logs part, it sends the keys that the replica's tail has touched (`fork.rs`, `rewinding.rs`, rule `rewind-diverged-log`).
 //! 3. The replica keeps and applies what comes (`intake.rs`, `apply.rs`), a copy in a shadow (`copying.rs`).
-//!    What the primary may lack of the old data is set aside first (`replaced.rs`, ►26).
+//!    What the primary may lack of the old data is set aside first (`replaced.rs`, rule `set-aside-only-copy`).
 //! 4. It acknowledges at most once a millisecond, or at once when asked; the log of the primary counts (`log/follower.rs`).
 //!
 //! Nothing in here decides who is primary: roles come from the cluster state, and `view/role.rs` starts and stops the

@@ -1,4 +1,4 @@
-//! Decides what a node would lose when its data is replaced or dropped, and has that set aside first (►26).
+//! Decides what a node would lose when its data is replaced or dropped, and has that set aside first (rule `set-aside-only-copy`).
 //!
 //! Nothing is lost if the node's log is a prefix of the log of a primary that answers (I6). That is the case for a replica that
 //! lags, and for one that is taken out of a shard that lives on. In every other case keys may exist nowhere else.

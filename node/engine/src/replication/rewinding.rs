@@ -1,4 +1,4 @@
-//! A replica with a tail that its primary never had is rewound by keys (►15).
+//! A replica with a tail that its primary never had is rewound by keys (rule `rewind-diverged-log`).
 //!
 //! The intuition: all keys but those that the tail has touched are as they were at the fork, so the primary's log fits them.
 //! The others are wrong until the marker of their piece comes by, which states them whole. A wrong value that is renamed

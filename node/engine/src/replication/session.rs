@@ -240,7 +240,7 @@ impl Session<'_> {
         }
     }
 
-    /// From where the replica can go on: its log is a prefix of this one, which still holds what follows (I6, ►15).
+    /// From where the replica can go on: its log is a prefix of this one, which still holds what follows (I6, rule `rewind-diverged-log`).
     fn resumable(&self) -> Option<Position> {
         let (log, position) = (&self.core.log, self.hello.position?);
         if log.continues(position) && log.read_after(position, 0).is_ok() {

@@ -1,4 +1,4 @@
-//! Pieces of a copy, each taken and marked in the log under one hold of its lane (►21), at a pace that leaves clients the
+//! Pieces of a copy, each taken and marked in the log under one hold of its lane (rule `marker-begins-copy`), at a pace that leaves clients the
 //! processor: what a copy to a replica and one to another shard have in common.
 
 use crate::engine::Engine;

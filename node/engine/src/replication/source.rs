@@ -1,4 +1,4 @@
-//! A primary copies everything to a replica, piece by piece, under way (►21): between two pieces the lanes are free.
+//! A primary copies everything to a replica, piece by piece, under way (rule `marker-begins-copy`): between two pieces the lanes are free.
 //!
 //! Each piece is taken, and marked in the log, under one hold of its lane (`snapshot.rs`); it leaves before any
 //! frame that can hold its marker, because this session alone sends on the connection until the copy ends. What has been

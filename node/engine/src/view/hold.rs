@@ -1,4 +1,4 @@
-//! Clients that a change of roles or of owners holds: their commands wait, bounded, and nothing executes (►14).
+//! Clients that a change of roles or of owners holds: their commands wait, bounded, and nothing executes (rule `commit-ends-attempt`).
 //!
 //! A command that finds its slot [`Held`](crate::store::Access::Held) under its lane's lock is given back to its
 //! connection, which waits here and then runs it anew: it finds the slot as it is then. At its limit waiting ends with an

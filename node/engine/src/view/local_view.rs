@@ -1,6 +1,6 @@
 //! What commands on this node go by, of all that the cluster state says. Pure.
 //!
-//! Most versions of a large cluster are about other shards and leave it as it was. They affect no lane (►8): none is taken
+//! Most versions of a large cluster are about other shards and leave it as it was. They affect no lane (rule `check-under-lane-lock`): none is taken
 //! for them, and the meta leader need not hear at once that they have arrived.
 
 use super::View;

@@ -2,7 +2,7 @@
 //! the cluster as a whole serves, and the answers that clients ask for often.
 //!
 //! Pure: a [`View`] is built from a topology and an identity and never changes. The control path installs a new one with
-//! `Engine::install`. It knows nothing of the lease: that is asked when a command runs (►8).
+//! `Engine::install`. It knows nothing of the lease: that is asked when a command runs (rule `check-under-lane-lock`).
 
 mod coverage;
 mod guide;

@@ -14,7 +14,7 @@ use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::time::Duration;
 use tokio::sync::Notify;
 
-/// A primary has stopped serving under an attempt; the candidate has everything up to the position (►14).
+/// A primary has stopped serving under an attempt; the candidate has everything up to the position (rule `commit-ends-attempt`).
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct HandedOver {
     /// The attempt.
@@ -23,7 +23,7 @@ pub struct HandedOver {
     pub position: Position,
 }
 
-/// A complete copy of a shard is held, taken from the primary of this epoch (►3).
+/// A complete copy of a shard is held, taken from the primary of this epoch (rule `validate-promotion`).
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct WholeOf {
     /// The shard.
@@ -43,10 +43,10 @@ pub struct Held {
     pub hold: Duration,
 }
 
-/// Migrations whose slots this primary serves no more, and how many keys are left in each (►11).
+/// Migrations whose slots this primary serves no more, and how many keys are left in each (rule `owner-stops-first`).
 pub type LetGo = (Lead, Vec<(MigrationId, u64)>);
 
-/// How far this primary is with slots that it copies to own them (►22).
+/// How far this primary is with slots that it copies to own them (rule `target-has-all-data`).
 #[derive(Debug, Clone, PartialEq, Eq, Default)]
 pub struct TakenIn {
     /// Which epoch of the source they come from.

@@ -1,9 +1,9 @@
 //! What this life of the node is to its shard, and what has to be done when that changes. Pure.
 //!
 //! It decides the order of a change of roles; `control/install.rs` carries it out. The intuition: whoever becomes a primary first
-//! has everything that it was sent (the receiver is joined), then opens its epoch in the log (►12), then wants or does
+//! has everything that it was sent (the receiver is joined), then opens its epoch in the log (rule `batch-opens-epoch`), then wants or does
 //! not want a log, and only then do its lanes serve; whoever stops being one first stops serving, then closes its log,
-//! so that its position names everything it has executed, and its replies that still wait never leave (►9).
+//! so that its position names everything it has executed, and its replies that still wait never leave (rule `reply-under-lease`).
 
 use super::lease::Lead;
 use crate::log::{Heirs, Wanted};
@@ -11,7 +11,7 @@ use capstan_proto::ids::{AttemptId, Incarnation, NodeId, ShardEpoch, ShardId};
 use capstan_proto::migration::{Migration, Way};
 use capstan_proto::topology::{ShardPhase, ShardRow, Topology};
 
-/// A planned failover that is under way (►14).
+/// A planned failover that is under way (rule `commit-ends-attempt`).
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Hash)]
 pub struct Attempt {
     /// Its number.
@@ -157,19 +157,19 @@ pub fn heirs(topology: &Topology, node: NodeId) -> Heirs {
 pub enum Step {
     /// Stop following, with everything that came applied and in the log.
     StopReceiver,
-    /// Open the epoch in the log (►12).
+    /// Open the epoch in the log (rule `batch-opens-epoch`).
     OpenEpoch(ShardEpoch),
     /// Record effects from now on, or no more.
     Want(Wanted),
     /// The same for a primary that goes on serving: nothing waits for it, since it waits for every lane.
     WantMeanwhile(Wanted),
-    /// Commands on the shard wait for the end of this attempt (►14).
+    /// Commands on the shard wait for the end of this attempt (rule `commit-ends-attempt`).
     Hold(AttemptId),
     /// Commands wait for the first lease of a new epoch.
     AwaitLease,
-    /// Whoever takes a lane from now on goes by the new state (►8).
+    /// Whoever takes a lane from now on goes by the new state (rule `check-under-lane-lock`).
     Lanes,
-    /// Close the log behind what was executed; replies that wait for it are dropped with their connections (►9).
+    /// Close the log behind what was executed; replies that wait for it are dropped with their connections (rule `reply-under-lease`).
     StepDown,
     /// Follow a primary.
     Receive(Source),

@@ -71,7 +71,7 @@ impl Serving {
     }
 
     /// The lease under which whatever begins now is executed, if it is: the present one, or where there is none the next. Replies
-    /// that an earlier one has made never leave (►9).
+    /// that an earlier one has made never leave (rule `reply-under-lease`).
     #[inline]
     #[must_use]
     pub fn tenure(&self, now: Boot) -> Tenure {
@@ -99,7 +99,7 @@ impl Serving {
         Boot(self.lease_until.load(Ordering::Acquire))
     }
 
-    /// Whether the lease covers this instant. Asked under the lane lock for each command (►8).
+    /// Whether the lease covers this instant. Asked under the lane lock for each command (rule `check-under-lane-lock`).
     #[inline]
     #[must_use]
     pub fn covers(&self, now: Boot) -> bool {

@@ -118,7 +118,7 @@ impl Looking {
         }
     }
 
-    /// Looks at one key, under the conditions under which a command may (►8). Nothing if they do not hold at present.
+    /// Looks at one key, under the conditions under which a command may (rule `check-under-lane-lock`). Nothing if they do not hold at present.
     fn look(&self, key: Key<'_>) -> Option<()> {
         let (engine, lanes) = (&*self.engine, &*self.engine.lanes);
         waiting::Waiter::is_waiting(&*self.waiter).then_some(())?;

@@ -140,6 +140,6 @@ async fn the_files_of_version_1_are_opened_and_hold_what_they_were_told() {
     let opened =
         Desk { core: crate::core::NodeCore::new(told.core.env.clone(), config.unwrap()), ..Desk::new() };
     crate::persistence::start(&opened.core.disk).await.unwrap();
-    assert_eq!(opened.content(), told.content(), "nothing expires on the way (►18)");
+    assert_eq!(opened.content(), told.content(), "nothing expires on the way (primary-expires-keys)");
     crate::persistence::close(&opened.core.disk).await;
 }

@@ -1,5 +1,5 @@
 //! Which lanes a command needs, and whether it may touch what is in them: owner, role and lease, under the lane lock
-//! (►8).
+//! (rule `check-under-lane-lock`).
 
 use crate::commands::session::{Session, own_ip};
 use crate::commands::{Flags, Spec};
@@ -91,7 +91,7 @@ pub(crate) fn may_touch_all(
 }
 
 /// Whether this node may run a command on a key: it is the slot's primary and its lease holds, or the exact reason
-/// why not. The lane is held, so what is found here stays true while the command runs (►8). In an open slot it depends on
+/// why not. The lane is held, so what is found here stays true while the command runs (rule `check-under-lane-lock`). In an open slot it depends on
 /// what is there, too: see `open.rs`.
 #[inline(always)]
 pub(crate) fn may_touch(
@@ -252,7 +252,7 @@ impl Now {
         Self { wall: core.env.clock.wall(), boot: core.env.clock.boot() }
     }
 
-    /// The lanes are held. Who may have waited for them is judged by the time at which it begins (►8); a worker never has.
+    /// The lanes are held. Who may have waited for them is judged by the time at which it begins (rule `check-under-lane-lock`); a worker never has.
     #[inline]
     pub(crate) fn renew(&mut self, core: &NodeCore, patience: Patience) {
         if patience == Patience::Blocks {

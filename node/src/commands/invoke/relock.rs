@@ -1,7 +1,7 @@
 //! A command that has let go of its lanes, to wait for another server, takes them again.
 //!
 //! It may touch a slot only if this node may do with it what it could when the command began, under a lease that covers this
-//! very moment (►8). Blocks: not for I/O workers.
+//! very moment (rule `check-under-lane-lock`). Blocks: not for I/O workers.
 
 use super::locks::{self, LaneSet, Now, Refused};
 use crate::core::NodeCore;

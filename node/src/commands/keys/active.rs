@@ -4,7 +4,7 @@
 //! * A node at `maxmemory` removes expired data before it evicts a key or refuses a write: [`make_room`].
 //! * The sweep removes the rest, ten times a second, in up to a quarter of one worker's time: [`run`].
 //!
-//! Removals are effects like any other (►18); a slot of which this node is not the primary is left alone.
+//! Removals are effects like any other (rule `primary-expires-keys`); a slot of which this node is not the primary is left alone.
 
 use crate::core::NodeCore;
 use crate::engine::flush;
@@ -30,7 +30,7 @@ const BEFORE_REFUSAL: Duration = Duration::from_millis(20);
 /// While expired data lies in busy lanes, writes run until memory exceeds the limit by this fraction of it.
 const BUSY_EXCESS_DIVISOR: usize = 32;
 
-/// Whether the node may delete expired data now. A primary whose lease is over changes nothing (►8).
+/// Whether the node may delete expired data now. A primary whose lease is over changes nothing (rule `check-under-lane-lock`).
 fn may_expire(core: &NodeCore) -> bool {
     let clock = core.env.clock.as_ref();
     !core.disk.is_loading() && core.serving.covers(core.serving.now(clock)) && !core.pause.is_on(clock.boot())

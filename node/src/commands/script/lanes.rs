@@ -1,7 +1,7 @@
 //! The lanes and slots of keys that a script has not declared.
 //!
 //! A lane is taken when a command first needs it, and is held until the script ends. Owner, role and lease are checked once
-//! for each slot, under its lane's lock (►8). While a slot is paused or its keys are being moved, the script waits without
+//! for each slot, under its lane's lock (rule `check-under-lane-lock`). While a slot is paused or its keys are being moved, the script waits without
 //! that lane. A planned failover is the exception: it waits for a script that has a slot already, so that script goes on.
 
 use super::long;

@@ -1,5 +1,5 @@
 //! A primary hands its shard over under an attempt: holds its clients, lets the candidate catch up, gives its lease up,
-//! and waits for the committed end (►14).
+//! and waits for the committed end (rule `commit-ends-attempt`).
 //!
 //! `install.rs` has begun the hold: whoever takes a lane from now on waits. Then, each step once the one before is done: take
 //! every lane once, so that what was executed is all that there will be under this epoch; seal it; wait until the candidate has acknowledged it; let the
@@ -110,7 +110,7 @@ async fn give_up(life: &Arc<Life>, attempt: Attempt) -> Option<Position> {
     Some(position)
 }
 
-/// Lets the replies of all executed commands go. One that is late closes its connection (►9), and most clients then send the
+/// Lets the replies of all executed commands go. One that is late closes its connection (rule `reply-under-lease`), and most clients then send the
 /// command again. A worker may not have got to it yet, or may keep it until it parks.
 async fn release_replies(life: &Life) {
     let core = &life.core;

@@ -1,4 +1,4 @@
-//! What has become of an attempt, by the newest state that this node has taken over (►14). Pure.
+//! What has become of an attempt, by the newest state that this node has taken over (rule `commit-ends-attempt`). Pure.
 //!
 //! The one idea: an attempt is over when the committed state has no place for it any more, and by nothing else: no time, no
 //! answer, no error is an argument here. What the clients that were held may do follows from what the state has instead.

@@ -137,7 +137,7 @@ fn nothing_executes_when_the_lease_has_ended_and_every_keyed_command_says_so() {
     bench.core.serving.set_until(Boot(1000));
     assert_eq!(bench.say("SET a 1\n"), "+OK\r\n");
     bench.clock.0.store(1000, Ordering::Relaxed);
-    // ►9: CLUSTERDOWN, nothing executed. PING needs no lease.
+    // rule `reply-under-lease`: CLUSTERDOWN, nothing executed. PING needs no lease.
     bench.arrive(b"SET a 2\nGET a\nPING\nFLUSHALL\n");
     let (replies, _, ran) = bench.run();
     let down = "-CLUSTERDOWN The cluster is down\r\n";
@@ -270,7 +270,7 @@ fn a_command_that_is_held_beyond_the_limit_is_told_to_try_again_and_has_changed_
     bench.clock.0.store(1000, Ordering::Relaxed);
     let again = "-TRYAGAIN Multiple keys request during rehashing of slot\r\n";
     assert_eq!(bench.say("SET foo 2\nGET foo\nFLUSHALL\n"), again.repeat(3));
-    // ►14: the attempt has ended, and the lease is not back yet: clients go on waiting, up to the limit.
+    // rule `commit-ends-attempt`: the attempt has ended, and the lease is not back yet: clients go on waiting, up to the limit.
     bench.core.lanes.set_access(|_| Access::Mine);
     bench.core.serving.set_until(Boot(0));
     bench.core.hold.begin(Boot(1000), std::time::Duration::from_nanos(1000), Until::HandedOver(AttemptId(1)));
@@ -426,7 +426,7 @@ fn a_long_command_that_waited_for_its_lane_is_judged_by_the_time_at_which_it_beg
     while bench.clock.1.load(Ordering::SeqCst) == asked {
         std::thread::yield_now();
     }
-    // ►8: the lease ends while it waits.
+    // rule `check-under-lane-lock`: the lease ends while it waits.
     bench.clock.0.store(1000, Ordering::Relaxed);
     drop(held);
     assert_eq!(running.join().expect("no panic"), ("-CLUSTERDOWN The cluster is down\r\n".into(), false));

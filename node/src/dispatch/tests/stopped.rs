@@ -52,7 +52,7 @@ fn asking_holds_for_one_command_though_that_had_to_wait() {
 
 #[test]
 fn a_lane_that_was_taken_before_the_newest_state_came_is_taken_again() {
-    // ►8: the lease may be one that knows of the change, so the two are never looked at together.
+    // rule `check-under-lane-lock`: the lease may be one that knows of the change, so the two are never looked at together.
     let bench = Bench::new();
     let (core, slot) = (&bench.core, Slot::of_key(b"foo"));
     let get = lookup::command(b"GET").expect("a command").spec;

@@ -78,9 +78,9 @@ pub enum KeyChange<'a> {
     Delete,
     /// The slot is empty, whatever was in it. Has no key.
     Clear,
-    /// The slot's keys belong to this version of its ownership (►25). Has no key, and changes none.
+    /// The slot's keys belong to this version of its ownership (rule `free-on-release`). Has no key, and changes none.
     Version(SlotVersion),
-    /// Changes nothing, and has no key: a piece of a copy of some slots was taken here (►21). What the log says before
+    /// Changes nothing, and has no key: a piece of a copy of some slots was taken here (rule `marker-begins-copy`). What the log says before
     /// it about a slot whose copy begins with that piece is in the piece; what it says after it is not. One
     /// that belongs to no copy has a stamp as its key (`backup/stamps.rs`).
     Marker {

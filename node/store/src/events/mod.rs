@@ -95,7 +95,7 @@ impl fmt::Display for Class {
 }
 
 impl Lane {
-    /// Removes a key whose time has come (►18: logged like any deletion), and raises `expired`.
+    /// Removes a key whose time has come (rule `primary-expires-keys`: logged like any deletion), and raises `expired`.
     #[cold]
     pub fn expire(&mut self, db: u8, key: Key<'_>) {
         self.counters().expire();

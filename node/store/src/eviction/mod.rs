@@ -1,4 +1,4 @@
-//! Chooses the keys to evict, and deletes them as logged effects (►18).
+//! Chooses the keys to evict, and deletes them as logged effects (rule `primary-expires-keys`).
 //!
 //! A round samples groups of buckets at even distances over all tables of the node, so every evictable key is equally
 //! likely to be seen, whatever its lane, slot or database. The worst-ranked `1 / samples` of the sample wait in a pool until
@@ -126,7 +126,7 @@ impl Evictor {
         Self { dice, weights, probes: Vec::new(), pool: Vec::new(), last: None, key: Vec::new() }
     }
 
-    /// Evicts a few keys. `may_write` is asked under the lock of each key's lane (►8).
+    /// Evicts a few keys. `may_write` is asked under the lock of each key's lane (rule `check-under-lane-lock`).
     pub fn step(&mut self, lanes: &Lanes, request: &Request, may_write: impl Fn() -> bool) -> Progress {
         let fits = || lanes.memory_in(Account::Counted) <= request.target;
         if fits() {
@@ -276,7 +276,7 @@ fn prefetch(lanes: &Lanes, probes: &[Probe]) {
 }
 
 impl Lane {
-    /// Removes a key to free memory (►18: logged like any deletion).
+    /// Removes a key to free memory (rule `primary-expires-keys`: logged like any deletion).
     fn evict(&mut self, db: u8, key: Key<'_>) {
         self.counters().evict();
         self.apply_hashed(key.hash, &Effect { slot: key.slot, db, key: key.bytes, change: Change::DELETE });

@@ -8,7 +8,7 @@
 //!
 //! * No entry has a deadline before the bound of its block, or before `SlotTable::earliest`.
 //! * A table of several blocks whose `earliest` is not `NEVER` has a tree with one leaf per block. A table of one block has none.
-//! * The lane's tree has `earliest` for each served slot, and `NEVER` for the others (►18).
+//! * The lane's tree has `earliest` for each served slot, and `NEVER` for the others (rule `primary-expires-keys`).
 
 use super::Deadline;
 use super::min_tree::MinTree;

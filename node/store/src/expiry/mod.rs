@@ -1,4 +1,4 @@
-//! Removes expired keys and hash fields that no command accesses. Removals are logged as ordinary deletions (►18).
+//! Removes expired keys and hash fields that no command accesses. Removals are logged as ordinary deletions (rule `primary-expires-keys`).
 //!
 //! Work is counted in steps: scanning one block of the deadline index, or removing one key or field. A deadline that is
 //! set causes at most two steps, and its writer owes [`STEPS_PER_DEADLINE`]. The writer pays before it releases the lane, as
@@ -159,7 +159,7 @@ impl Lane {
 
 impl Data<'_> {
     /// Removes expired data from the held lanes, in proportion to the deadlines that the command has set there. `may_write`
-    /// is asked only if something may have expired (►8).
+    /// is asked only if something may have expired (rule `check-under-lane-lock`).
     #[inline]
     pub fn pay_expiry_debt(&mut self, may_write: impl Fn() -> bool) {
         let now = self.now;
@@ -187,7 +187,7 @@ fn pay(lane: &mut Held<'_>, now: UnixMs, may_write: &dyn Fn() -> bool) {
 
 impl Lanes {
     /// Removes some expired data from each lane while [`Account::Counted`] is above `target`. It holds one lane at a time, and
-    /// asks `may_write` under that lane's lock (►8).
+    /// asks `may_write` under that lane's lock (rule `check-under-lane-lock`).
     pub fn reclaim_expired(&self, now: UnixMs, target: usize, may_write: impl Fn() -> bool) -> Reclaimed {
         let (mut has_more, mut is_busy) = (false, false);
         for number in (0..self.count()).filter(|number| self.may_have_expired(*number, now)) {

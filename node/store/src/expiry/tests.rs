@@ -55,7 +55,11 @@ fn a_replica_never_expires_by_itself() {
     full_sync.lane(Slot::of_key(b"copied")).apply(&effect(0, "copied", Change::set(b"v", Some(UnixMs(1)))));
     full_sync.swap_into(&lanes, || ());
     set(&lanes, "streamed", Some(1));
-    assert_eq!(lanes.lock(0).remove_expired(UnixMs(5), 100), 0, "►18: the deletion comes through the log");
+    assert_eq!(
+        lanes.lock(0).remove_expired(UnixMs(5), 100),
+        0,
+        "primary-expires-keys: the deletion comes through the log"
+    );
     lanes.set_access(|_| Access::Mine);
     assert_eq!(sweep(&lanes, 5), 2, "after a promotion");
 }

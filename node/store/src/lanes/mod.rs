@@ -142,7 +142,7 @@ pub struct Held<'a> {
 
 impl Held<'_> {
     /// Whether what this node may do with the lane's slots has changed since the lane was taken. Asked behind the look at
-    /// the lease, which may be one that knows of the change while the lane does not (►8).
+    /// the lease, which may be one that knows of the change while the lane does not (rule `check-under-lane-lock`).
     #[inline]
     #[must_use]
     pub fn is_stale(&self) -> bool {
@@ -450,7 +450,7 @@ impl Lanes {
         self.put_standing_in_force(access, None);
     }
 
-    /// The same for a primary: whoever takes a lane from now on also brings its slots to these versions (►25).
+    /// The same for a primary: whoever takes a lane from now on also brings its slots to these versions (rule `free-on-release`).
     pub fn put_standing_in_force(&self, access: impl Fn(Slot) -> Access, versions: Option<ShardVersions>) {
         self.access_table.put(access, versions);
         self.make_stale();
@@ -467,7 +467,7 @@ impl Lanes {
     }
 
     /// Returns when every lane was taken once since access was last put in force: no command that was checked against what
-    /// was so before is still running (►8). May block: not for I/O workers.
+    /// was so before is still running (rule `check-under-lane-lock`). May block: not for I/O workers.
     pub fn settle_access(&self) {
         for (number, padded) in self.lanes.iter().enumerate() {
             // One that is not stale was taken since by somebody else.

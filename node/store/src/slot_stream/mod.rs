@@ -1,4 +1,4 @@
-//! A copy of all slots as a stream of pieces: one mechanism for full copies, checkpoints, migrations (►21).
+//! A copy of all slots as a stream of pieces: one mechanism for full copies, checkpoints, migrations (rule `marker-begins-copy`).
 //!
 //! A lane is held for one piece at a time, and under the same hold the caller marks in the log where the piece was
 //! taken. So every key is copied at one point of the log: what changes it later is in the log after the marker. A key
@@ -36,7 +36,7 @@ pub struct Budget {
     pub steps: usize,
     /// What begins again and again may be taken at once, however long that is.
     pub long: bool,
-    /// A slot begins with its version. That means something only within the same shard (►25).
+    /// A slot begins with its version. That means something only within the same shard (rule `free-on-release`).
     pub versions: bool,
 }
 

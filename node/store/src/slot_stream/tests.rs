@@ -78,7 +78,7 @@ fn write(lanes: &Lanes, key: u16, what: u8, len: usize) {
 #[derive(Clone, Copy, PartialEq)]
 enum Marking {
     UnderTheHold,
-    /// ►21 switched off.
+    /// rule `marker-begins-copy` switched off.
     Later,
 }
 
@@ -193,7 +193,7 @@ fn markers_that_come_after_the_copy_lose_writes() {
         copy(&source, &target, one_by_one(writes), Marking::Later);
         contents(&source) != contents(&target)
     });
-    assert!(differs, "without ►21 a copy is still right: the test above tests nothing");
+    assert!(differs, "without marker-begins-copy a copy is still right: the test above tests nothing");
 }
 
 /// What RENAME does.

@@ -1,4 +1,4 @@
-//! What `capstan check` says of data that nodes have set aside (►26). Pure.
+//! What `capstan check` says of data that nodes have set aside (rule `set-aside-only-copy`). Pure.
 
 use crate::admin::health::Finding;
 use crate::admin::view::View;

@@ -1,4 +1,4 @@
-//! `capstan adopt`: a fresh meta group takes the data nodes of a lost one over (►20, decision 0026).
+//! `capstan adopt`: a fresh meta group takes the data nodes of a lost one over (rule `one-meta-group`, decision 0026).
 //!
 //! First every node is bound to the fresh group, so that what it knows is final; then all are asked again ([`survey`]), and what
 //! follows from that ([`recovered_state`]) is restored by one command. Each step can be repeated. Once the group is restored only the

@@ -2,7 +2,7 @@
 //!
 //! A node that has lived on knows every state that it has acted on. One that has restarted knows only what had reached its disk,
 //! and its data may be further: of a later epoch, or with slots that have moved. To follow the state there would wipe that out.
-//! A log records each slot that its shard acquires or releases before it takes a write there (►25), so nothing has to be guessed.
+//! A log records each slot that its shard acquires or releases before it takes a write there (rule `free-on-release`), so nothing has to be guessed.
 
 use super::survey::Survey;
 use crate::admin::peer::Account;

@@ -15,7 +15,7 @@ fn living(view: &View, shard: ShardId) -> impl Iterator<Item = &NodeRow> {
     replicas.filter_map(|node| view.topology.nodes.get(node)).filter(|row| !row.dead)
 }
 
-/// Each step waits for whoever may be promoted (►22).
+/// Each step waits for whoever may be promoted (rule `target-has-all-data`).
 pub(super) async fn are_there(ask: &Ask, view: &View) -> Result<(), Ended> {
     for row in owners(view).iter().flat_map(|shard| living(view, shard.id)).filter(|row| row.whole) {
         let absent = |ended: Ended| {

@@ -478,7 +478,7 @@ fn a_late_duplicate_of_a_batch_gets_the_first_answer_of_each_of_its_members() {
 }
 
 #[test]
-fn without_rule_13_a_late_duplicate_of_a_death_ends_the_next_life() {
+fn without_death_needs_proof_a_late_duplicate_of_a_death_ends_the_next_life() {
     let switches = Switches { rules: Rules::ALL.without(Rule::DeathNeedsProof), ..Switches::default() };
     let mut bench = Bench::cluster();
     let dead = dies(&bench, 2);

@@ -4,7 +4,7 @@
 //! the outbox writes to the socket, and it ends what it has begun before it begins anything else: nothing can land inside a reply that
 //! is half written. When replies leave is a matter of what they depend on (their [`Stamp`]) and of who else is answered: at once,
 //! when the worker parks (`flush.rs`), or when their batch was sent to the replicas (`release.rs`). Each time the lease is
-//! looked at once more (►9): replies to commands that executed under a lease that has ended never leave, though the next one is
+//! looked at once more (rule `reply-under-lease`): replies to commands that executed under a lease that has ended never leave, though the next one is
 //! held, and their connection is closed, since their outcome must stay unknown. A socket that takes no more is left to its connection, which reads nothing
 //! meanwhile (I12). An outbox that is empty takes over the buffer of a reply as it is: that costs one lock that nobody else wants.
 
@@ -35,14 +35,14 @@ pub const WAITING_MAX: usize = 2 * FLUSH_BYTES;
 pub struct Stamp {
     /// The batch that must have been sent; 0: none.
     pub batch: u64,
-    /// Some command touched data under the lease (►9).
+    /// Some command touched data under the lease (rule `reply-under-lease`).
     pub under_lease: bool,
     /// The lease under which they executed, without a break since.
     pub tenure: Tenure,
 }
 
 impl Stamp {
-    /// In strict mode a reply also waits for every write that its commands may have seen (I8, ►18).
+    /// In strict mode a reply also waits for every write that its commands may have seen (I8, rule `primary-expires-keys`).
     #[inline]
     fn with_reads(self, core: &Engine) -> Self {
         if !(self.under_lease
@@ -55,7 +55,7 @@ impl Stamp {
         if seen > core.log.leaves_up_to() { Self { batch: self.batch.max(seen), ..self } } else { self }
     }
 
-    /// Whether these replies may leave now, as far as lease and epoch go (►9).
+    /// Whether these replies may leave now, as far as lease and epoch go (rule `reply-under-lease`).
     #[must_use]
     pub fn may_leave(&self, core: &Engine) -> bool {
         let serving = &core.serving;
@@ -70,7 +70,7 @@ impl Stamp {
 pub enum Trouble {
     /// The socket takes no more: wait for it, then [`Outbox::write`].
     Blocked,
-    /// Replies may not leave any more (►9): close.
+    /// Replies may not leave any more (rule `reply-under-lease`): close.
     LeaseLost,
     /// The client has left too many pushes unread: close.
     Overflow,

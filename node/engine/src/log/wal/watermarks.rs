@@ -76,7 +76,7 @@ pub(crate) struct History {
     pub(crate) synced: u64,
     /// Where this life took it up: segments before may hold frames of a future that was lost, and are never used again.
     pub(crate) inherited: u64,
-    /// The batch that opened the newest epoch (►12).
+    /// The batch that opened the newest epoch (rule `batch-opens-epoch`).
     opened: u64,
     /// Somebody waits for this one to be synced.
     pub(super) urged: u64,

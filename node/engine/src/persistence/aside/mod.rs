@@ -1,4 +1,4 @@
-//! Data that may exist nowhere else is set aside before the node replaces or drops it (►26, I13).
+//! Data that may exist nowhere else is set aside before the node replaces or drops it (rule `set-aside-only-copy`, I13).
 //!
 //! 1. `replication/replaced.rs` decides what would be lost, and calls [`begin`].
 //! 2. `content.rs` takes those keys from memory: memory has them whether or not the node keeps a WAL.

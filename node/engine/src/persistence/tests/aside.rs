@@ -1,4 +1,4 @@
-//! What is set aside under power cuts, at the limit of space, with the passing of time, and without ►26.
+//! What is set aside under power cuts, at the limit of space, with the passing of time, and without rule `set-aside-only-copy`.
 
 use super::Machine;
 use crate::config::load::load;
@@ -125,7 +125,7 @@ async fn only_the_tail_of_a_primary_goes_by_age() {
 
 #[tokio::test]
 #[cfg(debug_assertions)]
-async fn without_rule_26_the_only_copy_is_dropped_and_nothing_is_left() {
+async fn without_set_aside_only_copy_the_only_copy_is_dropped_and_nothing_is_left() {
     for (rules, left) in [(Rules::ALL, 1), (Rules::ALL.without(Rule::OnlyCopyIsSetAside), 0)] {
         let (core, _) = primary(&Machine::new(1), rules);
         let shard_is_gone = Topology::default();

@@ -260,7 +260,7 @@ impl Life<'_> {
         if self.policy == "always" {
             witness.safe = witness.safe.max(passed);
         } else if passed.epoch == self.core.log.leads() {
-            // ►12
+            // rule `batch-opens-epoch`
             witness.safe = witness.safe.max(Position { batch: BatchNumber(0), ..passed });
         }
     }

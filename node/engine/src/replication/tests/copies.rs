@@ -1,4 +1,4 @@
-//! Whole copies: under load, interrupted, beside other replicas, and without ►21.
+//! Whole copies: under load, interrupted, beside other replicas, and without rule `marker-begins-copy`.
 
 use super::pair::*;
 use crate::store::{Change, NodeWide};
@@ -95,7 +95,7 @@ async fn markers_under_the_hold_make_every_copy_right() {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 #[cfg(debug_assertions)]
 async fn without_markers_that_begin_the_copy_a_copy_is_wrong() {
-    // ►21 off: markers are written after what they mark.
+    // rule `marker-begins-copy` off: markers are written after what they mark.
     assert!(some_copy_differs(Rules::ALL.without(Rule::MarkerBeginsCopy), 20).await);
 }
 

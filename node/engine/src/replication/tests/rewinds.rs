@@ -1,4 +1,4 @@
-//! Tails that the next primary never had: rewound by keys, copied whole where that cannot be, and without ►15.
+//! Tails that the next primary never had: rewound by keys, copied whole where that cannot be, and without rule `rewind-diverged-log`.
 
 use super::pair::*;
 use crate::services::Services;
@@ -81,6 +81,6 @@ async fn what_keys_cannot_mend_is_copied_whole() {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 #[cfg(debug_assertions)]
-async fn without_rule_15_a_tail_lives_on_in_the_replica() {
+async fn without_rewind_diverged_log_a_tail_lives_on_in_the_replica() {
     assert!(after(Rules::ALL.without(Rule::TailIsNotContinued), rename, |_| ()).await.1.is_some());
 }

@@ -99,7 +99,7 @@ pub(crate) enum Answer {
     },
     /// Nothing.
     Refused(Refusal),
-    /// Your log has a tail that mine has not: say which keys it touched (►15). From the fifth level on.
+    /// Your log has a tail that mine has not: say which keys it touched (rule `rewind-diverged-log`). From the fifth level on.
     Forked(Fork),
 }
 
@@ -114,7 +114,7 @@ pub(crate) struct Fork {
     pub level: Position,
 }
 
-/// A part of a copy. It waits until its marker is reached in the log (►21).
+/// A part of a copy. It waits until its marker is reached in the log (rule `marker-begins-copy`).
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(crate) struct Piece {
     /// Which copy.

@@ -1,9 +1,9 @@
 //! Until when this node may serve, as the node itself counts it (docs/internals/leases.md).
 //!
-//! It decides what a grant is worth: it counts from the instant at which the heartbeat was *sent* (►4), is used only by
-//! the life, shard and epoch that it names, and only once the version that it was computed from is in force here (►7).
+//! It decides what a grant is worth: it counts from the instant at which the heartbeat was *sent* (rule `leader-counts-longer`), is used only by
+//! the life, shard and epoch that it names, and only once the version that it was computed from is in force here (rule `grant-waits-for-version`).
 //! A version is in force when whoever takes a lane from then on goes by it; it is settled, and may be confirmed, when every
-//! lane was taken once since, so that nothing that was let in before still runs (►8). No lease waits for that. The intuition: whatever is late, lost or repeated can only make a lease shorter than the meta leader believes. It
+//! lane was taken once since, so that nothing that was let in before still runs (rule `check-under-lane-lock`). No lease waits for that. The intuition: whatever is late, lost or repeated can only make a lease shorter than the meta leader believes. It
 //! refuses to read clocks, to send anything and to touch a lane: `control.rs` and `control/heartbeat.rs` do.
 
 use capstan_proto::env::Boot;
@@ -64,7 +64,7 @@ pub struct Grant {
 pub enum Worth {
     /// The lease lasts at least until then.
     Used(Boot),
-    /// It waits for its version to be in force here (►7).
+    /// It waits for its version to be in force here (rule `grant-waits-for-version`).
     Early,
     /// It answers no heartbeat that is open.
     Unasked,
@@ -72,7 +72,7 @@ pub enum Worth {
     NotOurs,
     /// It was over before it could be used.
     Over,
-    /// The node has given its lease up: it does not move, or has handed over (►14).
+    /// The node has given its lease up: it does not move, or has handed over (rule `commit-ends-attempt`).
     GivenUp,
 }
 
@@ -95,7 +95,7 @@ struct Early {
 /// - `until` comes from a grant for exactly `lead` in this life, computed from a version at or below `in_force`.
 /// - `settled <= in_force <= reached`; `lead` and `attempt` are what the copy at `reached` says.
 /// - While `handed_over` is set, it is `attempt`, and `until` is not set: only the committed end of the attempt brings a
-///   lease back (►14).
+///   lease back (rule `commit-ends-attempt`).
 /// - When `lead` changes, `until` and all early grants are void: a new epoch begins with a fresh lease.
 #[derive(Debug, Clone, PartialEq, Eq, Hash)]
 pub struct NodeLease {
@@ -139,7 +139,7 @@ impl NodeLease {
         }
     }
 
-    /// Notes that a heartbeat is about to be sent, and numbers it. Must be called *before* the bytes leave (►4).
+    /// Notes that a heartbeat is about to be sent, and numbers it. Must be called *before* the bytes leave (rule `leader-counts-longer`).
     pub fn send(&mut self, stream: StreamNumber, now: Boot) -> u64 {
         self.sequence += 1;
         if self.pending.len() == PENDING_MAX {
@@ -155,13 +155,13 @@ impl NodeLease {
         self.lead.filter(|_| !self.given_up)
     }
 
-    /// The version that this node confirms to the meta group: every affected lane was taken once since (►8).
+    /// The version that this node confirms to the meta group: every affected lane was taken once since (rule `check-under-lane-lock`).
     #[must_use]
     pub fn confirmed(&self) -> Version {
         if self.rules.on(Rule::CheckUnderLaneLock) { self.settled } else { self.reached }
     }
 
-    /// When the newest heartbeat was sent that a leader with a quorum has answered with a grant for this primary (►23).
+    /// When the newest heartbeat was sent that a leader with a quorum has answered with a grant for this primary (rule `isolation-withholds-replies`).
     #[must_use]
     pub const fn heard(&self) -> Option<Boot> {
         self.heard
@@ -241,7 +241,7 @@ impl NodeLease {
         self.until.take().is_some()
     }
 
-    /// Whoever takes a lane from now on goes by this version: grants that waited for it are used (►7).
+    /// Whoever takes a lane from now on goes by this version: grants that waited for it are used (rule `grant-waits-for-version`).
     pub fn in_force(&mut self, version: Version) {
         self.in_force = self.in_force.max(version.min(self.reached));
         let in_force = self.in_force;
@@ -252,7 +252,7 @@ impl NodeLease {
         }
     }
 
-    /// Every lane that this version affects was taken once since it came into force (►8).
+    /// Every lane that this version affects was taken once since it came into force (rule `check-under-lane-lock`).
     pub fn settled(&mut self, version: Version) {
         self.settled = self.settled.max(version.min(self.in_force));
     }
@@ -276,7 +276,7 @@ impl NodeLease {
     }
 
     /// This primary has handed over under an attempt: it serves nothing more, and takes no grant, until it sees that the
-    /// attempt has ended by a committed command (►14). `false`: it has seen that already, and keeps its lease.
+    /// attempt has ended by a committed command (rule `commit-ends-attempt`). `false`: it has seen that already, and keeps its lease.
     #[must_use]
     pub fn hand_over(&mut self, attempt: AttemptId) -> bool {
         if self.attempt != Some(attempt) {

@@ -221,7 +221,7 @@ fn a_primary_that_has_handed_over_takes_no_grant_until_the_attempt_has_ended_by_
     assert!(lease.holds(ms(1002)), "it serves what is left until it hands over");
     assert!(lease.hand_over(AttemptId(7)));
     assert!(!lease.holds(ms(1003)));
-    // ►14: neither time nor a grant that the leader gave before it knew ends the attempt.
+    // rule `commit-ends-attempt`: neither time nor a grant that the leader gave before it knew ends the attempt.
     let sequence = lease.send(STREAM, ms(1100));
     assert_eq!(lease.answered(STREAM, sequence, Some(grant(1, 1)), ms(1101)), Some(Worth::GivenUp));
     lease.attempt_is(Some(AttemptId(7)));

@@ -1,4 +1,4 @@
-//! A slot that has moved away, and comes back before this node has freed it (►25).
+//! A slot that has moved away, and comes back before this node has freed it (rule `free-on-release`).
 
 use super::*;
 use capstan_proto::level::Level;

@@ -162,7 +162,7 @@ async fn a_shard_is_handed_over_once_the_candidate_has_everything_and_held_clien
     follower.acked(last.batch.0, 0);
     until("handed over", || core.report.told().handed_over.is_some()).await;
     assert_eq!(core.report.told().handed_over, Some(HandedOver { attempt: ATTEMPT, position: last }));
-    // ►14 The lease is gone, and no grant that was under way brings it back.
+    // rule `commit-ends-attempt` The lease is gone, and no grant that was under way brings it back.
     assert!(!scene.serves());
     scene.grant();
     assert!(!scene.serves());
@@ -285,7 +285,7 @@ async fn an_attempt_whose_candidate_never_catches_up_keeps_the_lease_and_ends_wh
     let answer = say(&core, &format!("SET {KEY} 2\n")).expect("an answer");
     assert!(answer.starts_with("-TRYAGAIN"), "{answer}");
     assert!(scene.serves() && core.report.told().handed_over.is_none());
-    // ►14 Beyond the limit the hold is still on: only the committed state ends it.
+    // rule `commit-ends-attempt` Beyond the limit the hold is still on: only the committed state ends it.
     scene.set_phase(ShardPhase::Steady).await;
     until("released", || core.hold.patience(core.env.clock.boot()) == Patience::NoHold).await;
     assert_eq!(say(&core, &format!("GET {KEY}\n")).expect("served"), "$1\r\n1\r\n");

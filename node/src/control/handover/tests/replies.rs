@@ -1,4 +1,4 @@
-//! A command that ran just before a hand-over is answered, though its worker is slow (►9).
+//! A command that ran just before a hand-over is answered, though its worker is slow (rule `reply-under-lease`).
 
 use super::*;
 use crate::engine::flush;

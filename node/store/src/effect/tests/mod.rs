@@ -177,7 +177,7 @@ fn access_is_changed_only_while_the_lane_is_held_by_nobody_else() {
         let lanes = lanes.clone();
         std::thread::spawn(move || lanes.set_access(|_| Access::Mine))
     };
-    // ►8: as long as a command holds lane 1, the change of its slots is not complete.
+    // rule `check-under-lane-lock`: as long as a command holds lane 1, the change of its slots is not complete.
     let zero = Slot::new(0).expect("a slot");
     while lanes.lock(0).slot(zero).access() != Access::Mine {
         std::thread::yield_now();

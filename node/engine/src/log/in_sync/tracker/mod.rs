@@ -1,4 +1,4 @@
-//! Whom a strict primary waits for, and which in-sync set it proposes (I7, ►16, ►17). Pure.
+//! Whom a strict primary waits for, and which in-sync set it proposes (I7, rules `wait-before-proposing`, `acks-per-epoch`). Pure.
 //!
 //! The primary waits for every replica that is in the set, or may come to be. A replica that has nearly caught up is waited
 //! for first, and proposed once it has everything that was acknowledged before. A stalled one is waited for until its removal
