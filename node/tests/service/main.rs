@@ -6,6 +6,7 @@ mod latency;
 mod monitor;
 mod patterns;
 mod pause;
+#[path = "../wire/mod.rs"]
 mod wire;
 
 use wire::{Client, Node, Parts, Value, settings, wait_until};
