@@ -11,6 +11,7 @@ pub mod control;
 pub mod core;
 pub mod dispatch;
 mod eviction;
+mod expiry;
 pub mod metrics;
 mod notifications;
 pub mod pubsub;

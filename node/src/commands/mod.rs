@@ -1,142 +1,21 @@
-//! The commands: one row in [`table`] and one function each, one file a family.
+//! The commands. Each is one row ([`Spec`]) and one function, and related commands form a family.
 //!
 //! A command gets a [`Ctx`] and its arguments. Reads record no effects; writes change data only through
 //! [`crate::store::Data::apply`] and [`crate::store::edit`]. What needs more than the row (arity, keys, routing, queueing in MULTI, memory limit)
 //! is done by `dispatch` before the function runs.
 
-pub(crate) mod acks;
-pub mod acl;
-mod array;
-pub(crate) mod bitmap;
-pub(crate) mod categories;
-pub(crate) mod client;
-pub(crate) mod client_filter;
 pub(crate) mod cluster;
-pub(crate) mod command;
-pub(crate) mod commandlog;
-pub(crate) mod config;
-pub(crate) mod connection;
-pub(crate) mod deadline;
-pub(crate) mod debug;
-mod decimal;
-pub(crate) mod describe;
-mod dragonfly;
-pub(crate) mod function;
-pub(crate) mod geo;
-pub(crate) mod hash;
-pub(crate) mod help;
-mod hotkeys;
-pub(crate) mod hyperloglog;
+pub(crate) mod framework;
 pub(crate) mod import;
-pub mod info;
-pub(crate) mod invoke;
-mod iterate;
-pub(crate) mod key_specs;
 pub(crate) mod keys;
-mod level;
-pub(crate) mod limits;
-pub(crate) mod list;
-pub mod listening;
-pub(crate) mod lookup;
-pub(crate) mod memory;
-mod missing;
-mod module;
-pub(crate) mod monitor;
-pub(crate) mod pause;
-pub(crate) mod pubsub;
 #[cfg(test)]
 mod reference;
-pub(crate) mod replication;
-mod sample;
-mod save;
-pub(crate) mod script;
-mod secrets;
 pub(crate) mod server;
-pub mod session;
-pub(crate) mod set;
-pub(crate) mod slow;
-pub(crate) mod stream;
-pub(crate) mod string;
-pub(crate) mod sync;
-pub(crate) mod table;
 #[cfg(test)]
 mod table_tests;
 #[cfg(test)]
 pub(crate) mod test_harness;
-mod timeout;
-mod tracking;
-pub(crate) mod transaction;
-mod transaction_rows;
-pub(crate) mod transfer;
-mod typed;
-pub(crate) mod work;
-pub(crate) mod zset;
+mod types;
 
-use crate::clients::blocking::{self, Wanted};
-use crate::core::NodeCore;
-use crate::key::Key;
-use crate::resp::{Reply, Resp};
-use crate::store::Data;
-use capstan_proto::env::UnixMs;
-use invoke::call::Within;
-use session::Session;
-use session::own_ip;
-use std::time::Duration;
-
-pub(crate) use crate::resp::args::Args;
-pub(crate) use table::{Arg, Flags, Group, Keys, Spec};
-
-/// What a command function answers: the reply is in `ctx.out`, or the error is written for it.
-pub type Outcome = Result<(), crate::resp::Error>;
-
-/// What a command can see and do. The fields are apart so that a value borrowed from `data` can be written to `out`.
-#[allow(missing_debug_implementations)]
-pub struct Ctx<'a> {
-    /// The node.
-    pub core: &'a NodeCore,
-    /// The connection's state.
-    pub session: &'a mut Session,
-    /// The reply.
-    pub out: &'a mut Reply,
-    /// The keyspace: the lanes of the command's keys are locked already; others are visited in turn.
-    pub data: Data<'a>,
-    /// The wall clock, the same for a whole batch (and so for a whole transaction).
-    pub now: UnixMs,
-    /// Who asks for the command.
-    pub within: Within,
-}
-
-impl Ctx<'_> {
-    /// Lets the command wait for one of these keys, whose lanes are held. Not inside a transaction.
-    fn block_on<'k>(
-        &mut self,
-        args: Args<'_>,
-        keys: impl Iterator<Item = Key<'k>>,
-        wanted: Wanted,
-        timeout: Option<Duration>,
-    ) {
-        let mut attempt = acl::guarded(self, args, wanted.attempt);
-        if let (Some(client), Some(_)) = (&self.session.client, &self.session.tracking) {
-            attempt = client.reply_before_pushes(self.core, attempt);
-        }
-        let wanted = Wanted { attempt, ..wanted };
-        let id = self.session.client.as_ref().map_or(0, |client| client.id);
-        let (node, client) =
-            ((&self.core.lanes, &self.core.blocking), (id, self.session.resp, own_ip(self.session)));
-        self.session.later = Some(blocking::wait(node, client, &mut self.data, keys, wanted, timeout));
-    }
-
-    /// Changes the protocol version from the next byte on. RESP2 has no maintenance notifications.
-    pub fn set_resp(&mut self, resp: Resp) {
-        if let Some(client) = self.session.client.as_ref().filter(|_| resp != self.session.resp) {
-            let earlier = client.set_push_resp(resp);
-            // Inside EXEC's reply there is no place for pushes in the old version.
-            if self.within == Within::Connection {
-                self.out.raw(&earlier);
-            }
-        }
-        self.session.resp = resp;
-        self.session.listening.take_if(|_| resp == Resp::Two);
-        self.out.set_resp(resp);
-    }
-}
+pub use framework::session;
+pub(crate) use framework::{Arg, Args, Ctx, Flags, Group, Keys, Outcome, Spec};

@@ -2,7 +2,8 @@
 //! none. A new row without an example here fails.
 
 use super::test_harness::Desk;
-use super::{Flags, Group, lookup};
+use super::{Flags, Group};
+use crate::commands::framework::lookup;
 use crate::store::NodeWide;
 use capstan_proto::level::Level;
 
@@ -308,8 +309,8 @@ fn the_effects_of_every_write_rebuild_its_data_and_no_read_records_any() {
         let examples = EXAMPLES
             .iter()
             .chain(COLLECTIONS)
-            .chain(super::stream::tests::EXAMPLES)
-            .chain(super::array::tests::EXAMPLES)
+            .chain(crate::commands::types::stream::tests::EXAMPLES)
+            .chain(crate::commands::types::array::tests::EXAMPLES)
             .find(|(there, _)| *there == name)
             .map(|(_, examples)| *examples);
         if !flags.has(Flags::WRITE.and(Flags::READONLY)) {
@@ -382,8 +383,8 @@ fn commands_on_a_value_of_another_type_are_refused_and_change_nothing() {
         let examples = EXAMPLES
             .iter()
             .chain(COLLECTIONS)
-            .chain(super::stream::tests::EXAMPLES)
-            .chain(super::array::tests::EXAMPLES)
+            .chain(crate::commands::types::stream::tests::EXAMPLES)
+            .chain(crate::commands::types::array::tests::EXAMPLES)
             .find(|(there, _)| *there == name);
         let example = examples.map(|(_, examples)| examples[0]).expect("every row has an example");
         let mut desk = prepared();

@@ -1,10 +1,10 @@
 //! For tests: runs one command after the other against a node without connections, with a clock that stands still.
 
 use super::Ctx;
-use super::invoke::account::Account;
-use super::invoke::call::{Within, call};
-use super::lookup::{self, Command};
-use super::session::Session;
+use crate::commands::framework::invoke::account::Account;
+use crate::commands::framework::invoke::call::{Within, call};
+use crate::commands::framework::lookup::{self, Command};
+use crate::commands::framework::session::Session;
 use crate::config::{Change, Config, Key, Value};
 use crate::core::NodeCore;
 use crate::key::{KeyAt, Span};

@@ -10,8 +10,8 @@ mod paused;
 
 use crate::clients::answer::{IfLeft, Later};
 use crate::clients::{Activity, Client, Place};
-use crate::commands::session::Session;
-use crate::commands::sync::Pouring;
+use crate::commands::framework::session::Session;
+use crate::commands::framework::session::sync::Pouring;
 use crate::config::{Key, Verdict};
 use crate::core::NodeCore;
 use crate::dispatch::input::Input;
@@ -78,10 +78,10 @@ struct Connection {
 pub async fn serve(core: Arc<NodeCore>, stream: Arc<TcpStream>, place: Place) {
     core.stats.connections.fetch_add(1, Ordering::Relaxed);
     let mut session = Session { client: Some(place.client().clone()), ..Session::default() };
-    crate::commands::acl::greet(&core, &mut session);
+    crate::commands::framework::login::greet(&core, &mut session);
     let outbox = place.client().outbox().cloned().unwrap_or_else(|| Arc::new(Outbox::new(stream.clone())));
     if let Some(tls) = outbox.tls() {
-        crate::commands::acl::log_in_by_certificate(&core, &mut session, tls);
+        crate::commands::framework::login::log_in_by_certificate(&core, &mut session, tls);
     }
     let mut connection = Connection { core, stream, place, session, input: Input::default(), outbox };
     match connection.run().await {

@@ -6,9 +6,9 @@
 
 use super::input::Input;
 use crate::commands::Group;
-use crate::commands::invoke::call::Call;
-use crate::commands::key_specs::Shape;
-use crate::commands::lookup::{self, Command};
+use crate::commands::framework::invoke::call::Call;
+use crate::commands::framework::key_specs::Shape;
+use crate::commands::framework::lookup::{self, Command};
 use crate::core::NodeCore;
 use crate::key::{KeyAt, Span};
 use crate::resp::args::Args;

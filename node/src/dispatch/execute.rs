@@ -6,14 +6,16 @@
 
 use super::{Ran, script};
 use crate::clients::blocking;
-use crate::commands::invoke::account::Account;
-use crate::commands::invoke::call::{self, Call, Within};
-use crate::commands::invoke::locks::{self, LaneSet, Now, Refused, Stop};
-use crate::commands::invoke::open;
+use crate::commands::framework::invoke::account::Account;
+use crate::commands::framework::invoke::call::{self, Call, Within};
+use crate::commands::framework::invoke::locks::{self, LaneSet, Now, Refused, Stop};
+use crate::commands::framework::invoke::open;
+use crate::commands::framework::lookup::Command;
+use crate::commands::framework::session::{ReplyMode, Session};
+use crate::commands::framework::work;
 use crate::commands::keys::sort_needs_all_lanes;
-use crate::commands::lookup::Command;
-use crate::commands::session::{ReplyMode, Session};
-use crate::commands::{Ctx, Flags, Spec, pause, work};
+use crate::commands::server::client::pause;
+use crate::commands::{Ctx, Flags, Spec};
 use crate::core::NodeCore;
 use crate::metrics::trace::Touched;
 use crate::resp::args::OwnedArgs;
@@ -64,7 +66,7 @@ impl LongCall {
         take_logged();
         let call = Call { command: self.command, args: self.args.args(), keys: self.args.key_places() };
         let now = Now::read(core);
-        crate::commands::acl::refresh(core, session, now.boot);
+        crate::commands::framework::login::refresh(core, session, now.boot);
         let mut ran = Ran { tenure: core.serving.tenure(now.boot), ..Ran::default() };
         let _running = self.command.map(|command| core.control.busy.begin(command.spec.name, now.boot));
         let touched = Touched::begin(core, core.trace.get(), now.boot);

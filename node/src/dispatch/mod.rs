@@ -13,10 +13,10 @@ mod queue;
 mod script;
 
 use crate::commands::Flags;
-use crate::commands::invoke::account::Account;
-use crate::commands::invoke::call::Call;
-use crate::commands::invoke::locks::{Now, Stop};
-use crate::commands::session::Session;
+use crate::commands::framework::invoke::account::Account;
+use crate::commands::framework::invoke::call::Call;
+use crate::commands::framework::invoke::locks::{Now, Stop};
+use crate::commands::framework::session::Session;
 use crate::core::NodeCore;
 use crate::engine::outbox::Stamp;
 use crate::engine::output::FLUSH_BYTES;
@@ -215,7 +215,7 @@ fn chunk(
         return (0, None);
     }
     let now = Now::read(core);
-    crate::commands::acl::refresh(core, session, now.boot);
+    crate::commands::framework::login::refresh(core, session, now.boot);
     if ran.at == Boot::default() {
         ran.tenure = core.serving.tenure(now.boot);
     }

@@ -3,13 +3,14 @@
 //! The commands of the transaction family (`commands::transaction`) open, run and discard the queue; this file makes
 //! sure that EXEC runs with every lane that its commands, and its watched keys, live in.
 
-use crate::commands::invoke::call::Call;
-use crate::commands::invoke::locks::{self, LaneSet, Now, Refused, Stop};
-use crate::commands::invoke::open;
+use crate::commands::Flags;
+use crate::commands::framework::invoke::call::Call;
+use crate::commands::framework::invoke::locks::{self, LaneSet, Now, Refused, Stop};
+use crate::commands::framework::invoke::open;
+use crate::commands::framework::lookup::Command;
+use crate::commands::framework::session::Session;
+use crate::commands::framework::work;
 use crate::commands::keys::sort_needs_all_lanes;
-use crate::commands::lookup::Command;
-use crate::commands::session::Session;
-use crate::commands::{Flags, work};
 use crate::config::{Key, Mode};
 use crate::core::NodeCore;
 use crate::resp::{Error, Reply};

@@ -1,10 +1,10 @@
 //! What `dispatch` does around a command that runs scripts, and for those that wait behind a long script.
 
 use crate::clients::scripts::{GATE, GateGuard};
-use crate::commands::invoke::call::Call;
-use crate::commands::invoke::locks::{LaneSet, Now, Refused, Stop};
-use crate::commands::script::{self, long, reach};
-use crate::commands::session::Session;
+use crate::commands::framework::invoke::call::Call;
+use crate::commands::framework::invoke::locks::{LaneSet, Now, Refused, Stop};
+use crate::commands::framework::session::Session;
+use crate::commands::server::script::{self, long, reach};
 use crate::commands::{Ctx, Flags, Spec};
 use crate::config::Mode;
 use crate::core::NodeCore;
@@ -45,8 +45,7 @@ pub(super) fn before<'c>(
     if patience == Patience::Worker && core.running_scripts.count() >= LONG_AT_ONCE {
         return Err(Stop::Long.into());
     }
-    session.scripts.is_out_of_memory =
-        !spec.flags.has(Flags::READONLY) && !crate::commands::keys::active::make_room(core);
+    session.scripts.is_out_of_memory = !spec.flags.has(Flags::READONLY) && !crate::expiry::make_room(core);
     if core.mode == Mode::Emulated {
         return Ok((Some(core.running_scripts.gate.claim(patience)?), spec));
     }

@@ -5,6 +5,7 @@ pub(crate) mod gauges;
 pub(crate) mod graph;
 pub(crate) mod histogram;
 pub(crate) mod hotkeys;
+pub(crate) mod process;
 pub(crate) mod sampled;
 pub(crate) mod slow;
 pub mod trace;

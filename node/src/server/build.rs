@@ -1,6 +1,7 @@
 //! Builds the layers of a node from the bottom up, and wires them.
 
-use crate::commands::{Flags, lookup};
+use crate::commands::Flags;
+use crate::commands::framework::lookup;
 use crate::config::Config;
 use crate::control::Control;
 use crate::core::NodeCore;
@@ -35,7 +36,7 @@ impl NodeCore {
             let services = Services::new(engine.clone(), me.clone());
             let (admin, notices, busy, promoting, clients, blocking) = Default::default();
             let (pubsub, catalog) =
-                (crate::pubsub::PubSub::new(services.clone()), crate::commands::acl::catalog());
+                (crate::pubsub::PubSub::new(services.clone()), crate::commands::server::acl::catalog());
             let acl =
                 Arc::new(crate::acl::Acl::new(engine.clone(), Arc::clone(&clients), pubsub.clone(), catalog));
             let control =

@@ -13,7 +13,7 @@ mod resident;
 
 pub use readiness::ServiceState;
 
-use crate::commands::script::long;
+use crate::commands::server::script::long;
 use crate::config::{Config, Key, Mode};
 use crate::connection::accept;
 use crate::control::supervised::{Supervised, Word};
@@ -202,7 +202,7 @@ impl Server {
         tasks.spawn(housekeeping::run(core.clone()));
         tasks.spawn(crate::notifications::run(core.clone()));
         tasks.spawn(core.pubsub.clone().follow_cluster());
-        tasks.spawn(crate::commands::keys::active::run(core.clone()));
+        tasks.spawn(crate::expiry::run(core.clone()));
         // Without tokio's budget: a budget that is used up would look like a replica's socket that is full.
         let batcher = tokio::spawn(tokio::task::unconstrained(run_batcher(core.engine.clone())));
         let supervisor = self.control.supervisor.clone();

@@ -3,9 +3,9 @@
 //! The allocator normally keeps free pages for a minute. An operator who sets `maxmemory` has sized the machine by it, and
 //! when values change their sizes the free pages can be several times the limit.
 
-use crate::commands::info::process::Process;
 use crate::config::Key;
 use crate::core::NodeCore;
+use crate::metrics::process::Process;
 
 /// The heap may exceed `maxmemory`, or the data size if that is larger, by `1 / SLACK_DIVISOR` of it.
 const SLACK_DIVISOR: u64 = 4;

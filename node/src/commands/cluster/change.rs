@@ -8,7 +8,7 @@
 use super::super::{Args, Ctx, Outcome};
 use super::{epochs, members, slots};
 use crate::clients::answer::{Answer, IfLeft, Later};
-use crate::commands::lookup::Command;
+use crate::commands::framework::lookup::Command;
 use crate::config::Mode;
 use crate::control::admin::{Done, Verb};
 use crate::control::propose::Proposer;
@@ -224,7 +224,7 @@ fn swap(
 #[cfg(test)]
 pub(super) mod tests {
     use super::*;
-    use crate::commands::lookup;
+    use crate::commands::framework::lookup;
     use crate::config::Config;
     use crate::key::Span;
     use crate::view::samples::seen_by;

@@ -2,6 +2,7 @@
 //! cluster state; what changes the cluster is asked of the meta group (`change`).
 
 mod change;
+pub(crate) mod dragonfly;
 mod epochs;
 mod failover;
 mod keys;
@@ -13,8 +14,8 @@ mod slots;
 pub(crate) use change::{all_queued, may_gather};
 pub(crate) use rows::ROWS;
 
-use super::session::own_ip;
 use super::{Args, Ctx, Outcome};
+use crate::commands::framework::session::own_ip;
 use crate::resp::Error;
 use crate::view::View;
 use crate::view::render::info::{self, Lease};

@@ -1,8 +1,9 @@
 //! The rows of CLUSTER's subcommands and of READONLY, READWRITE and ASKING.
 
-use super::super::table::{ArgKind, Categories};
-use super::super::{Arg, Flags, Group, Spec, help};
+use super::super::{Arg, Flags, Group, Spec};
 use super::moving::{redis, valkey};
+use crate::commands::framework::help;
+use crate::commands::framework::table::{ArgKind, Categories};
 
 const STALE: Flags = Flags::STALE;
 const ADMIN: Flags = Flags::STALE.and(Flags::ADMIN);

@@ -2,7 +2,7 @@
 
 use super::Filling;
 use crate::commands::Args;
-use crate::commands::function::parse::{self, Compiler};
+use crate::commands::server::function::parse::{self, Compiler};
 use crate::resp::Error;
 use capstan_proto::library::{LibraryChange, Policy, Scope};
 use std::time::Duration;

@@ -17,9 +17,10 @@ mod slots;
 #[cfg(test)]
 mod tests;
 
-use super::invoke::call::Within;
-use super::session::Session;
-use crate::commands::{Args, Ctx, Flags, Group, Outcome, Spec, lookup};
+use crate::commands::framework::invoke::call::Within;
+use crate::commands::framework::lookup;
+use crate::commands::framework::session::Session;
+use crate::commands::{Args, Ctx, Flags, Group, Outcome, Spec};
 use crate::core::NodeCore;
 use crate::key::{Key, KeyAt};
 use crate::persistence::import::Refusal as StartError;
@@ -402,7 +403,7 @@ pub(crate) fn load(core: &NodeCore, source: &Source) -> Result<(), StartError> {
     let (from, began) = (source.path(), core.env.clock.boot());
     core.disk.begin_loading(source.bytes()?);
     let (filled, torn) = fill(core, |hasher, show| source.read(hasher, show))?;
-    super::level::check_imported(core, source)?;
+    crate::commands::framework::level::check_imported(core, source)?;
     versions::assign(core, source);
     torn.iter().for_each(|torn| tracing::warn!("{torn}"));
     match filled.unknown {

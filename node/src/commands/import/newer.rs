@@ -1,7 +1,8 @@
 //! Replays PFCOUNT, which is a read here, and options that are newer than Redis 7.2 and that clients cannot use.
 
 use super::Filling;
-use crate::commands::{Args, Outcome, hyperloglog};
+use crate::commands::types::hyperloglog;
+use crate::commands::{Args, Outcome};
 use crate::resp::Error;
 use crate::store::object::{Score, Value, Zset, zset};
 use capstan_proto::env::UnixMs;

@@ -1,7 +1,7 @@
 //! When keys expire: EXPIRE, TTL and their kin, PERSIST. The effect is the moment in milliseconds since 1970, or the
 //! deletion of a key whose moment has passed already.
 
-use crate::commands::deadline::{From, Stated, Unit};
+use crate::commands::types::deadline::{From, Stated, Unit};
 use crate::commands::{Args, Ctx, Outcome};
 use crate::resp::Error;
 use crate::store::Change;

@@ -1,7 +1,7 @@
 //! The rows of the commands about when keys expire.
 
 use super::expire;
-use crate::commands::table::{Arg, ArgKind, Flags, Keys, Spec};
+use crate::commands::framework::table::{Arg, ArgKind, Flags, Keys, Spec};
 
 /// The rows.
 pub(crate) static ROWS: &[Spec] = &[

@@ -1,7 +1,5 @@
 //! Keys of any type: whether they are there, when they expire, what they are called, and whole databases.
 
-pub(crate) mod active;
-pub(super) mod cursor;
 #[cfg(test)]
 mod cursor_tests;
 mod encoding;
@@ -16,6 +14,7 @@ mod scan_tests;
 mod single;
 mod sort;
 mod sort_rows;
+pub(crate) mod transfer;
 mod whole;
 
 pub(crate) use expiry_rows::ROWS as EXPIRY_ROWS;

@@ -1,9 +1,10 @@
 //! The rows of the commands about keys of any type and about whole databases.
 
 use super::{object, place, scan, single, whole};
-use crate::commands::help;
-use crate::commands::table::{Arg, ArgKind, Categories, Flags, Group, KeySpec, KeyUse, Keys, Spec};
-use crate::commands::work;
+use crate::commands::framework::table::{
+    Arg, ArgKind, Categories, Flags, Group, KeySpec, KeyUse, Keys, Spec,
+};
+use crate::commands::framework::{help, work};
 
 /// The rows.
 pub(crate) static ROWS: &[Spec] = &[

@@ -1,7 +1,9 @@
 //! The rows of SORT.
 
 use super::sort;
-use crate::commands::table::{Arg, ArgKind, Categories, Flags, Group, KeySpec, KeyUse, Keys, Place, Spec};
+use crate::commands::framework::table::{
+    Arg, ArgKind, Categories, Flags, Group, KeySpec, KeyUse, Keys, Place, Spec,
+};
 
 /// It can read any key of the database by its patterns.
 const LISTS_AND_SETS: Categories =

@@ -1,6 +1,6 @@
 //! The last sections of the command reference: what is missing of Redis 8.8 and Valkey 9.1, and what differs.
 
-use crate::commands::{lookup, missing};
+use crate::commands::framework::{lookup, missing};
 
 const LIST: &str = include_str!("missing.txt");
 

@@ -3,7 +3,8 @@
 mod coverage;
 mod settings;
 
-use super::{Spec, lookup};
+use super::Spec;
+use crate::commands::framework::lookup;
 use settings::assert_current;
 use std::collections::BTreeMap;
 

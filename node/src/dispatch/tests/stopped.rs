@@ -2,8 +2,8 @@
 //! not.
 
 use super::*;
-use crate::commands::invoke::locks::{self, Refused};
-use crate::commands::lookup;
+use crate::commands::framework::invoke::locks::{self, Refused};
+use crate::commands::framework::lookup;
 use crate::key::KeyAt;
 use crate::store::slot_set::SlotSet;
 use crate::store::{Held, Locked};

@@ -5,7 +5,7 @@ mod lag;
 mod ready;
 mod usage;
 
-use crate::commands::info::facts::Facts;
+use crate::commands::server::info::facts::Facts;
 use crate::config::Key;
 use crate::core::NodeCore;
 use capstan_proto::metrics::{Endpoint, EndpointError, Page, Reason, Source};

@@ -1,7 +1,7 @@
 //! The node's metrics of its work: commands, clients, memory, keys and the disk. They are the figures of INFO.
 
-use crate::commands::info::facts::Facts;
-use crate::commands::lookup;
+use crate::commands::framework::lookup;
+use crate::commands::server::info::facts::Facts;
 use crate::core::NodeCore;
 use capstan_proto::metrics::Page;
 

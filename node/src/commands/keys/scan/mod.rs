@@ -6,7 +6,7 @@
 
 pub(super) mod slots;
 
-use super::cursor::{Cursor, RESTARTS_MAX, SLOT_STEPS, step_length};
+use crate::commands::types::cursor::{Cursor, RESTARTS_MAX, SLOT_STEPS, step_length};
 use crate::commands::{Args, Ctx, Outcome};
 use crate::resp::glob::{self, Case};
 use crate::resp::{Error, Reply};

@@ -4,9 +4,11 @@
 //! a key. A position means something only to the process with that fingerprint: any other begins the slot again.
 
 use super::{Filter, Walk, readable};
-use crate::commands::keys::cursor::Cursor;
-use crate::commands::session::own_ip;
-use crate::commands::table::{Arg, ArgKind, Categories, Flags, Group, KeySpec, KeyUse, Keys, Spec};
+use crate::commands::framework::session::own_ip;
+use crate::commands::framework::table::{
+    Arg, ArgKind, Categories, Flags, Group, KeySpec, KeyUse, Keys, Spec,
+};
+use crate::commands::types::cursor::Cursor;
 use crate::commands::{Args, Ctx, Outcome};
 use crate::resp::{Error, Reply};
 use crate::store::Access;

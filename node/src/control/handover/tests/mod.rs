@@ -4,7 +4,7 @@ mod leftovers;
 mod replies;
 
 use super::*;
-use crate::commands::session::Session;
+use crate::commands::framework::session::Session;
 use crate::config::{Config, load};
 use crate::control::client::MetaGroup;
 use crate::control::install;

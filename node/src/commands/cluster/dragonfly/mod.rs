@@ -1,0 +1,205 @@
+//! Dragonfly's cluster commands, which only the admin port takes: DFLYCLUSTER, and REPLICAOF in a cluster.
+//!
+//! `DFLYCLUSTER CONFIG` checks its text here and passes it to the meta group, which keeps one plan for the whole cluster.
+
+pub(super) mod replicaof;
+mod slots;
+
+use crate::clients::answer::{Answer, IfLeft, Later};
+use crate::commands::framework::help;
+use crate::commands::framework::table::Categories;
+use crate::commands::{Arg, Args, Ctx, Flags, Group, Outcome, Spec};
+use crate::config::Mode;
+use crate::control::admin::Verb;
+use crate::control::propose::Proposer;
+use crate::core::NodeCore;
+use crate::resp::Error;
+use crate::view::ViewSource;
+use capstan_proto::layout::json;
+use capstan_proto::rpc::v1;
+use capstan_proto::topology::Topology;
+use std::sync::Arc;
+use std::time::Duration;
+
+/// A new node answers PING before it has registered. A command waits this long for that.
+const REGISTERED_WITHIN: Duration = Duration::from_secs(5);
+/// A new configuration is answered when it is in force, or after this long: less than the usual timeouts of clients.
+const IN_FORCE_WITHIN: Duration = Duration::from_secs(2);
+const LOOK_EVERY: Duration = Duration::from_millis(10);
+
+const ADMIN: Flags = Flags::ADMIN.and(Flags::NOSCRIPT);
+
+const BASE: Spec = Spec {
+    container: "dflycluster",
+    arity: 2,
+    flags: ADMIN.and(Flags::STALE),
+    group: Group::Cluster,
+    ..Spec::DEFAULT
+};
+
+/// The family.
+pub(crate) static ROWS: &[Spec] = &[Spec {
+    name: "dflycluster",
+    container: "",
+    arity: -2,
+    flags: Flags::NONE,
+    summary: "Dragonfly's cluster commands, on the admin port",
+    subcommands: SUBCOMMANDS,
+    ..BASE
+}];
+
+static SUBCOMMANDS: &[Spec] = &[
+    Spec {
+        name: "config",
+        arity: 3,
+        flags: BASE.flags.and(Flags::NO_MULTI).and(Flags::LOADING),
+        complexity: "O(n), n = length of the text",
+        summary: "Declares the shards of the cluster; changed slot ranges move with their keys",
+        args: &[Arg::string("json")],
+        run: config,
+        ..BASE
+    },
+    Spec {
+        name: "flushslots",
+        arity: -4,
+        flags: ADMIN.and(Flags::WRITE).and(Flags::WHOLE_NODE).and(Flags::LONG),
+        categories: Some(Categories::KEYSPACE),
+        complexity: "O(n), n = keys of the slots",
+        summary: "Deletes the keys of the slots that this node serves in some ranges",
+        args: &[Arg::block("range", &[Arg::integer("start-slot"), Arg::integer("end-slot")]).multiple()],
+        run: slots::flush,
+        ..BASE
+    },
+    Spec {
+        name: "getslotinfo",
+        arity: -4,
+        flags: BASE.flags.and(Flags::WHOLE_NODE),
+        complexity: "O(n), n = slots",
+        summary: "Returns the number of keys and the memory of slots on this node",
+        args: &[Arg::string("slot-or-range").with_token("SLOTS").multiple()],
+        run: slots::info,
+        ..BASE
+    },
+    Spec {
+        name: "help",
+        flags: Flags::LOADING.and(Flags::STALE),
+        summary: "Lists the subcommands",
+        run: help::show,
+        ..BASE
+    },
+    Spec {
+        name: "myid",
+        flags: BASE.flags.and(Flags::LOADING),
+        summary: "Returns the id of this node",
+        run: myid,
+        ..BASE
+    },
+    Spec {
+        name: "slot-migration-status",
+        arity: -2,
+        flags: BASE.flags.and(Flags::WHOLE_NODE),
+        complexity: "O(n), n = slots that move",
+        summary: "Returns the state of the last configuration's moves from and to this shard",
+        args: &[Arg::string("node-id").optional()],
+        tips: &["nondeterministic_output"],
+        run: slots::migrations,
+        ..BASE
+    },
+];
+
+/// Whether the command has come through the admin port. A session without a connection is the node's own.
+fn is_on_admin_port(ctx: &Ctx<'_>) -> bool {
+    ctx.session.client.as_ref().is_none_or(|client| Some(client.to.port()) == ctx.core.config.admin_port())
+}
+
+fn require_admin_port(ctx: &Ctx<'_>) -> Outcome {
+    if is_on_admin_port(ctx) {
+        return Ok(());
+    }
+    let remedy = match ctx.core.config.admin_port() {
+        Some(port) => format!("connect to port {port}"),
+        None => "start the node with --admin-port".to_owned(),
+    };
+    Err(Error::err(format!("DFLYCLUSTER commands require the admin port: {remedy}")))
+}
+
+/// Answers with the reply that `work` ends with. It goes on if the client leaves.
+fn later<F>(ctx: &mut Ctx<'_>, work: impl FnOnce(Arc<NodeCore>) -> F) -> Outcome
+where
+    F: Future<Output = Result<String, Error>> + Send + 'static,
+{
+    let work = work(ctx.core.me.upgrade().ok_or_else(|| Error::err("the node is stopping"))?);
+    let answer = async move { Answer::without_data(work.await.map(|reply| Some(reply.into_bytes()))) };
+    ctx.session.later = Some(Later::new(IfLeft::GoesOn, answer));
+    Ok(())
+}
+
+/// Polls until a condition holds, and returns whether it did in time.
+async fn wait_until(limit: Duration, holds: impl Fn() -> bool) -> bool {
+    let waiting = async move {
+        while !holds() {
+            tokio::time::sleep(LOOK_EVERY).await;
+        }
+    };
+    tokio::time::timeout(limit, waiting).await.is_ok()
+}
+
+/// The way to the meta group, once the node has loaded its data and has heard from it.
+async fn registered(core: &NodeCore) -> Result<Arc<Proposer>, Error> {
+    let has_heard = || core.control.admin.get().is_some() && core.view_now().standing() != ViewSource::Saved;
+    let is_ready = wait_until(REGISTERED_WITHIN, has_heard).await;
+    let admin = core.control.admin.get().filter(|_| is_ready).cloned();
+    admin.ok_or_else(|| {
+        Error::err("this node is still loading its data, or has not reached its meta group: try again")
+    })
+}
+
+/// `DFLYCLUSTER MYID`. A node of a cluster reads its id from its directory after it has begun to listen.
+fn myid(ctx: &mut Ctx<'_>, _: Args<'_>) -> Outcome {
+    require_admin_port(ctx)?;
+    if let Some(id) = ctx.core.id.get() {
+        ctx.out.bulk(id.to_string().as_bytes());
+        return Ok(());
+    }
+    later(ctx, |core| async move {
+        wait_until(REGISTERED_WITHIN, || core.id.get().is_some()).await;
+        let id = core.id.get().ok_or_else(|| Error::err("this node has no id yet: try again"))?.to_string();
+        Ok(format!("${}\r\n{id}\r\n", id.len()))
+    })
+}
+
+/// `DFLYCLUSTER CONFIG json`
+fn config(ctx: &mut Ctx<'_>, args: Args<'_>) -> Outcome {
+    require_admin_port(ctx)?;
+    if ctx.core.mode != Mode::Cluster {
+        return Err(Error::err("Cluster is disabled. Use --cluster_mode=yes and --meta to enable."));
+    }
+    // One byte more than the limit is enough to be refused.
+    let text = args.at(2)[..args.at(2).len().min(json::TEXT_MAX + 1)].to_vec();
+    later(ctx, |core| async move {
+        let read = tokio::task::spawn_blocking(move || json::read(&text)).await;
+        let layout = read.map_err(|why| Error::err(format!("DFLYCLUSTER CONFIG failed: {why}")))?;
+        let layout = layout.map_err(|why| Error::err(format!("Invalid cluster configuration: {why}")))?;
+        let admin = registered(&core).await?;
+        let number = || core.view_now().topology().layout.as_ref().map(|plan| plan.number);
+        let before = number();
+        let verb = Verb::Direct(v1::verb::Verb::Layout((&layout).into()));
+        admin.change(verb).await.map_err(|error| error.reply("DFLYCLUSTER CONFIG"))?;
+        if number() != before {
+            let is_over = || core.view_now().topology().layout.as_ref().is_none_or(|plan| !plan.is_active());
+            wait_until(IN_FORCE_WITHIN, is_over).await;
+        } else if has_drifted(core.view_now().topology()) {
+            tracing::warn!(
+                "DFLYCLUSTER CONFIG repeats the last configuration and changes nothing, although slots were moved since: \
+                 `capstan apply --export --format dragonfly` prints the present one"
+            );
+        }
+        Ok("+OK\r\n".to_owned())
+    })
+}
+
+/// Whether slots were moved by other means after the last configuration had come into force.
+fn has_drifted(topology: &Topology) -> bool {
+    let finished = topology.layout.as_deref().filter(|plan| !plan.is_active());
+    finished.is_some_and(|plan| !plan.misplaced(topology).is_empty())
+}

@@ -1,0 +1,231 @@
+//! One command, whoever asks for it: a client, EXEC for what its client has queued, or a script.
+//!
+//! [`admit`] judges what needs no lane. [`call`] runs a command whose lanes are held: it is the only place that calls a command's
+//! function, and so the one where calls, failures and times are counted. In between `locks` says which lanes a command needs
+//! and whether it may touch them. A client's command takes these three steps; EXEC takes the first two once, for all that it runs.
+//! A script's commands are judged by its own `admit`, in `script/run.rs`, in place of [`admit`]. Both ask
+//! `acl/permit.rs` what the user may do.
+
+use super::account::Account;
+use crate::commands::framework::lookup::Command;
+use crate::commands::framework::session::Session;
+use crate::commands::framework::{Ctx, Flags, Spec};
+use crate::config::Mode;
+use crate::core::NodeCore;
+use crate::expiry;
+use crate::key::KeyAt;
+use crate::resp::args::Args;
+use crate::resp::{Error, Reply};
+use crate::store::{Busy, Unanswered};
+use std::sync::atomic::Ordering;
+
+/// A command that was read.
+#[derive(Debug, Clone, Copy)]
+pub struct Call<'a> {
+    /// Its row; nothing if there is no such command.
+    pub command: Option<Command>,
+    /// Its arguments.
+    pub args: Args<'a>,
+    /// Its keys.
+    pub keys: &'a [KeyAt],
+}
+
+/// Who asks for a command.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum Within {
+    /// A client.
+    Connection,
+    /// EXEC, which holds the lanes of all that it runs.
+    Exec,
+    /// A script, which has taken the lanes of the command.
+    Script,
+}
+
+impl Within {
+    /// Whether the command may answer later. Nothing waits while the lanes of others are held.
+    #[inline]
+    #[must_use]
+    pub const fn may_wait(self) -> bool {
+        match self {
+            Self::Connection => true,
+            Self::Exec | Self::Script => false,
+        }
+    }
+}
+
+/// What can be judged without a lane: known, arity, login and permissions, allowed in MULTI, same slot, memory, disk, replicas.
+#[inline]
+pub(crate) fn admit(core: &NodeCore, session: &Session, call: &Call<'_>) -> Result<Command, Error> {
+    let Some(command) = call.command else { return Err(unknown(call.args)) };
+    match judge(core, session, command, call) {
+        Ok(()) => Ok(command),
+        Err(error) if command.spec.flags.has(Flags::EXEC) => Err(discarded(&error)),
+        Err(error) => Err(error),
+    }
+}
+
+#[inline]
+fn judge(core: &NodeCore, session: &Session, command: Command, call: &Call<'_>) -> Result<(), Error> {
+    let spec = command.spec;
+    if !spec.fits(call.args.len()) || (!spec.subcommands.is_empty() && !spec.runs_alone(call.args.len())) {
+        return Err(misfit(spec, call));
+    }
+    if !session.authenticated | session.login.is_checked {
+        crate::commands::framework::permit::admit(core, session, command, call.args)?;
+    }
+    if spec.flags.has(Flags::NO_MULTI) && session.multi.is_some() {
+        return Err(Error::NotInMulti);
+    }
+    if core.mode == Mode::Cluster
+        && let [first, rest @ ..] = call.keys
+        && rest.iter().any(|key| key.slot != first.slot)
+    {
+        return Err(Error::CrossSlot);
+    }
+    if spec.group == crate::commands::framework::Group::Cluster && core.config.is_plain() {
+        return Err(Error::err("This instance has cluster support disabled"));
+    }
+    if session.receives_pushes || spec.flags.has(Flags::PUBSUB) {
+        crate::commands::server::pubsub::admit(core, session, spec, call.args)?;
+    }
+    // EXEC does what its queue does.
+    let queued = session.multi.as_ref().filter(|_| spec.flags.has(Flags::EXEC));
+    let does = queued.map_or(spec.flags, |multi| multi.flags);
+    if does.has(Flags::DENYOOM) && !expiry::make_room(core) {
+        return Err(Error::OutOfMemory);
+    }
+    if core.disk.is_troubled() {
+        crate::persistence::refusal(
+            &core.disk,
+            (does.has(Flags::WRITE), does.has(Flags::LOADING)),
+            call.keys,
+        )?;
+    }
+    if does.has(Flags::WRITE) && core.log.lacks_replicas() {
+        return Err(Error::NoReplicas);
+    }
+    Ok(())
+}
+
+/// A wrong number of arguments, or a container without (such) a subcommand.
+#[cold]
+fn misfit(spec: &'static Spec, call: &Call<'_>) -> Error {
+    if !spec.subcommands.is_empty()
+        && let Some(name) = call.args.get(1)
+    {
+        let shown = String::from_utf8_lossy(&name[..name.len().min(128)]).into_owned();
+        return Error::UnknownSubcommand(shown.into(), spec.name);
+    }
+    Error::WrongArity(spec.full_name().into())
+}
+
+/// Redis shows the name and the first arguments, 128 bytes of each kind at most.
+#[cold]
+fn unknown(args: Args<'_>) -> Error {
+    let shown =
+        |bytes: &[u8], most: usize| String::from_utf8_lossy(&bytes[..bytes.len().min(most)]).into_owned();
+    let mut text = format!("'{}', with args beginning with: ", shown(args.at(0), 128));
+    let mut listed = 0;
+    for arg in args.from(1) {
+        if listed >= 128 {
+            break;
+        }
+        let arg = shown(arg, 128 - listed);
+        listed += arg.len() + 3;
+        text.push_str(&format!("'{arg}' "));
+    }
+    text.extend(crate::commands::framework::missing::reason(args.at(0)));
+    Error::UnknownCommand(text.into())
+}
+
+/// EXEC's answer when it is refused for what it would have done.
+#[cold]
+fn discarded(error: &Error) -> Error {
+    let text = error.to_string();
+    let text = text.strip_prefix("ERR ").unwrap_or(&text);
+    Error::Custom(format!("EXECABORT Transaction discarded because of: {text}").into())
+}
+
+/// Answers a command that does not run with an error. It aborts the transaction that is open; EXEC itself ends it.
+#[cold]
+pub(crate) fn refuse(
+    core: &NodeCore,
+    session: &mut Session,
+    out: &mut Reply,
+    command: Option<Command>,
+    error: &Error,
+) {
+    core.note_error(error);
+    if let Some(command) = command {
+        core.stats.command(command.id).rejected.fetch_add(1, Ordering::Relaxed);
+    }
+    if command.is_some_and(|command| command.spec.flags.has(Flags::EXEC)) {
+        session.multi = None;
+        core.lanes.unwatch(&mut session.watched);
+    } else if let Some(multi) = &mut session.multi {
+        multi.aborted = true;
+    }
+    crate::commands::server::client::tracking::end_caching(session);
+    out.error(error);
+}
+
+/// Runs a command whose lanes are held, and which may touch what is in them. Its reply, or its error, is in `ctx.out` then.
+/// `Err`, for a client's own command only: it looks at one lane after the other, and could not have this one. Nothing has happened.
+#[inline(always)]
+pub(crate) fn call(
+    ctx: &mut Ctx<'_>,
+    account: &mut Account<'_>,
+    command: Command,
+    args: Args<'_>,
+) -> Result<(), Busy> {
+    // EXEC leaves `ctx.within` changed.
+    let (before, within) = (ctx.out.len(), ctx.within);
+    ctx.data.set_touching(!ctx.session.no_touch);
+    let is_monitored = ctx.core.monitors.any();
+    if is_monitored {
+        super::monitor::before(ctx, command.spec, args);
+    }
+    let measured = ctx.core.hotkeys.is_active().then(|| ctx.core.env.clock.boot());
+    let mut outcome = match ctx.session.tracking {
+        None => (command.spec.run)(ctx, args),
+        Some(_) => crate::commands::server::client::tracking::run(ctx, command.spec, args),
+    };
+    match ctx.data.unanswered() {
+        None => {}
+        Some(Unanswered::Busy(busy)) if ctx.within.may_wait() => return Err(busy),
+        Some(Unanswered::Busy(_) | Unanswered::Astray) => {
+            outcome = Err(Error::err("the command touched a key that it does not declare"));
+        }
+    }
+    if !ctx.within.may_wait() && ctx.session.later.take().is_some() {
+        outcome = Err(Error::NotInMulti);
+    }
+    if let Err(error) = outcome {
+        fail(ctx, before, command, &error);
+    }
+    if is_monitored {
+        super::monitor::after(ctx, command.spec, args);
+    }
+    let reply = ctx.out.len() - before;
+    if let Some(began) = measured {
+        crate::commands::server::hotkeys::note(ctx, command.spec, args, began, reply);
+    }
+    if args.extent().max(reply) as u64 >= account.large_from() {
+        crate::commands::server::commandlog::note_sizes(ctx, command.spec, args, reply);
+    }
+    // A transaction or a script removes expired data once, after its last command.
+    if within == Within::Connection && !command.spec.flags.has(Flags::READONLY) {
+        expiry::after_write(ctx.core, &mut ctx.data);
+    }
+    account.ran(ctx.session, command, args);
+    Ok(())
+}
+
+/// The error takes the place of what the command has written.
+#[cold]
+fn fail(ctx: &mut Ctx<'_>, before: usize, command: Command, error: &Error) {
+    ctx.core.note_error(error);
+    ctx.core.stats.command(command.id).failed.fetch_add(1, Ordering::Relaxed);
+    ctx.out.truncate(before);
+    ctx.out.error(error);
+}

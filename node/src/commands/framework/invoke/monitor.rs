@@ -1,0 +1,103 @@
+//! MONITOR: sends each command that runs on this node to the clients that asked for it, in Redis' line format.
+//!
+//! A line is pushed while the command's lanes are held, so commands on one key appear in the order in which they ran.
+
+use super::call::Within;
+use crate::commands::framework::{Args, Ctx, Flags, Group, Outcome, Spec, secrets};
+use crate::resp::Error;
+use std::io::Write;
+
+/// A line shows this many bytes of arguments. Escaping can make them four times as long, and a longer line would
+/// disconnect every monitor at the default output limit.
+const SHOWN_MAX: usize = 4 << 20;
+
+/// `MONITOR`
+pub(crate) fn monitor(ctx: &mut Ctx<'_>, _: Args<'_>) -> Outcome {
+    if !ctx.within.may_wait() {
+        return Err(Error::err("MONITOR isn't allowed for DENY BLOCKING client"));
+    }
+    // As in Redis, a second MONITOR has no reply.
+    if ctx.session.monitoring.is_none() {
+        let client = crate::commands::server::client::own(ctx)?;
+        ctx.session.receives_pushes = true;
+        ctx.session.monitoring = Some(ctx.core.monitors.add(client));
+        ctx.out.ok();
+    }
+    Ok(())
+}
+
+/// Shows a script's command before it runs, so that it precedes the commands that it calls.
+#[cold]
+pub(crate) fn before(ctx: &Ctx<'_>, spec: &Spec, args: Args<'_>) {
+    if spec.flags.has(Flags::SKIP_MONITOR) && spec.group == Group::Scripting {
+        show(ctx, spec, args);
+    }
+}
+
+/// Shows any other command once it has run, unless it is administrative.
+#[cold]
+pub(crate) fn after(ctx: &Ctx<'_>, spec: &Spec, args: Args<'_>) {
+    if !spec.flags.has(Flags::ADMIN.and(Flags::SKIP_MONITOR)) {
+        show(ctx, spec, args);
+    }
+}
+
+fn show(ctx: &Ctx<'_>, spec: &Spec, args: Args<'_>) {
+    let Some(client) = &ctx.session.client else { return };
+    let (now, db) = (ctx.core.env.clock.wall().0, ctx.session.db);
+    let mut line = Vec::with_capacity(128);
+    // Writing to a vector cannot fail.
+    let _ = write!(line, "+{}.{:03}000 [{db} ", now / 1000, now % 1000);
+    let _ = match ctx.within {
+        Within::Script => write!(line, "lua]"),
+        Within::Connection | Within::Exec => write!(line, "{}]", client.from),
+    };
+    let secrets = secrets::positions(spec, args);
+    let shown = |(at, arg)| if secrets.binary_search(&at).is_ok() { b"(redacted)".as_slice() } else { arg };
+    append_arguments(&mut line, args.from(0).enumerate().map(shown), SHOWN_MAX);
+    line.extend_from_slice(b"\r\n");
+    ctx.core.monitors.each(|monitor| _ = monitor.push(ctx.core, &line));
+}
+
+/// Appends quoted arguments until `room` bytes are used. An argument takes one byte more than it has, so that empty ones count.
+fn append_arguments<'a>(
+    line: &mut Vec<u8>,
+    mut args: impl ExactSizeIterator<Item = &'a [u8]>,
+    mut room: usize,
+) {
+    while room > 0
+        && let Some(arg) = args.next()
+    {
+        let (kept, cut) = arg.split_at(arg.len().min(room));
+        room = room.saturating_sub(arg.len() + 1);
+        line.extend_from_slice(b" \"");
+        for &byte in kept {
+            match byte {
+                0x07 => line.extend_from_slice(b"\\a"),
+                0x08 => line.extend_from_slice(b"\\b"),
+                b'\'' => line.push(byte),
+                _ => line.extend(byte.escape_ascii()),
+            }
+        }
+        if !cut.is_empty() {
+            let _ = write!(line, "... ({} more bytes)", cut.len());
+        }
+        line.push(b'"');
+    }
+    if args.len() > 0 {
+        let _ = write!(line, " \"... ({} more arguments)\"", args.len());
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_line_says_what_it_leaves_out() {
+        let mut line = Vec::new();
+        append_arguments(&mut line, [&b"set"[..], b"", b"abcdef", b"x", b"y"].into_iter(), 7);
+        let wanted = r#" "set" "" "ab... (4 more bytes)" "... (2 more arguments)""#;
+        assert_eq!(String::from_utf8_lossy(&line), wanted);
+    }
+}

@@ -1,0 +1,54 @@
+//! Redirects commands on shard channels.
+//!
+//! Every member of the slot's shard serves them, a replica too. They touch no data, so they need neither a lane nor the
+//! lease, and go on while the shard fails over or the cluster is down.
+
+use crate::commands::framework::session::{Session, own_ip};
+use crate::commands::framework::{Args, Flags, Outcome, Spec};
+use crate::config::Mode;
+use crate::core::NodeCore;
+use crate::pubsub::shards::Relation;
+use crate::resp::Error;
+use crate::view::hold::Patience;
+use crate::view::route::Refusal;
+use capstan_proto::slot::Slot;
+
+/// Checks the shard channels of a command, if it has any.
+pub(crate) fn check_command(core: &NodeCore, session: &Session, spec: &Spec, args: Args<'_>) -> Outcome {
+    if !spec.flags.has(Flags::PUBSUB) || spec.keys.specs().is_empty() {
+        return Ok(());
+    }
+    let (_, last, _) = spec.keys.one_run();
+    check(core, session, args.from(1).take(usize::try_from(last).unwrap_or(usize::MAX)))
+}
+
+/// Checks that these channels have one slot, and that this node serves it.
+pub(crate) fn check<'n>(
+    core: &NodeCore,
+    session: &Session,
+    channels: impl Iterator<Item = &'n [u8]>,
+) -> Outcome {
+    let mut slots = channels.map(Slot::of_key);
+    if core.mode != Mode::Cluster {
+        return Ok(());
+    }
+    let Some(slot) = slots.next() else { return Ok(()) };
+    if slots.any(|other| other != slot) {
+        return Err(Error::CrossSlot);
+    }
+    let view = core.view.load();
+    let is_served = match Relation::of(&view, slot) {
+        Relation::Own => true,
+        // The move is being committed, and its source may have heard of that first: it would send the client back here.
+        Relation::Arriving => {
+            session.asking || core.hold.patience_at(core.env.clock.boot(), Some(slot)) == Patience::Wait
+        }
+        Relation::Importing => session.asking,
+        Relation::Foreign => false,
+    };
+    if is_served {
+        return Ok(());
+    }
+    let refusal = view.guide().owner(slot).map_or(Refusal::Unowned, |shard| Refusal::Moved(shard.primary));
+    Err(refusal.error(&view, slot, own_ip(session)))
+}

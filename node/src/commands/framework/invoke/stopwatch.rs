@@ -1,0 +1,104 @@
+//! Times commands for SLOWLOG and LATENCY: see `metrics/slow.rs` for what that costs and what it measures.
+
+use crate::commands::framework::session::Session;
+use crate::commands::framework::{Args, Flags, Spec, secrets};
+use crate::core::NodeCore;
+use crate::metrics::slow::{Slow, Thresholds};
+use capstan_proto::env::{Boot, UnixMs};
+use std::time::Duration;
+
+/// Runs while commands do.
+#[derive(Debug, Clone, Copy)]
+pub(crate) struct Stopwatch {
+    /// What the settings ask for.
+    pub thresholds: Thresholds,
+    /// When the command began that runs now, or the first of those that are timed together.
+    pub since: Boot,
+    /// Every command is timed for itself.
+    pub each: bool,
+}
+
+impl Stopwatch {
+    /// The first command begins.
+    #[inline]
+    #[must_use]
+    pub(crate) fn start(core: &NodeCore, now: Boot) -> Self {
+        let thresholds = Thresholds::of(&core.config);
+        Self { thresholds, since: now, each: thresholds.want_each() }
+    }
+
+    /// A command has ended, and the next one begins. Says how long it took.
+    pub(crate) fn lap(
+        &mut self,
+        core: &NodeCore,
+        session: &Session,
+        spec: &'static Spec,
+        args: Args<'_>,
+    ) -> Duration {
+        let now = core.env.clock.boot();
+        let spent = now.since(self.since);
+        self.note(core, session, spent, (spec, args), 0);
+        self.since = now;
+        spent
+    }
+
+    /// The last of the commands that began with the watch has ended. `began`: when, on the wall.
+    #[inline]
+    pub(crate) fn stop<'a>(
+        &self,
+        core: &NodeCore,
+        session: &Session,
+        began: UnixMs,
+        commands: impl Iterator<Item = (&'static Spec, Args<'a>)>,
+    ) {
+        if !self.each && core.env.clock.wall_lately() > began {
+            self.look_closely(core, session, commands);
+        }
+    }
+
+    #[cold]
+    fn look_closely<'a>(
+        &self,
+        core: &NodeCore,
+        session: &Session,
+        commands: impl Iterator<Item = (&'static Spec, Args<'a>)>,
+    ) {
+        let spent = core.env.clock.boot().since(self.since);
+        if !self.thresholds.are_met(spent) {
+            return;
+        }
+        // What MULTI has queued has not run yet.
+        let has_run = |spec: &Spec| session.multi.is_none() || spec.flags.has(Flags::UNQUEUED);
+        let commands: Vec<_> = commands.filter(|(spec, _)| has_run(spec)).collect();
+        let had_more_to_do = commands.iter().find(|(spec, _)| !spec.flags.has(Flags::FAST));
+        if let Some(command) = had_more_to_do.or(commands.first()) {
+            self.note(core, session, spent, *command, commands.len() - 1);
+        }
+    }
+
+    fn note(
+        &self,
+        core: &NodeCore,
+        session: &Session,
+        spent: Duration,
+        (spec, args): (&'static Spec, Args<'_>),
+        others: usize,
+    ) {
+        if self.thresholds.are_met(spent) {
+            let slow = slow((spec, args), others, spent, core.env.clock.wall().0 / 1000);
+            core.slow.note(&core.config, &slow, || client_of(session));
+        }
+    }
+}
+
+/// The address and the name of a session's client.
+pub(crate) fn client_of(session: &Session) -> (String, String) {
+    session.client.as_ref().map(|client| (client.from.to_string(), client.names().name)).unwrap_or_default()
+}
+
+/// What SLOWLOG and LATENCY need to know of a command.
+pub(crate) fn slow<'a>((spec, args): (&Spec, Args<'a>), others: usize, spent: Duration, at: u64) -> Slow<'a> {
+    let (is_fast, is_skipped) = (spec.flags.has(Flags::FAST), spec.flags.has(Flags::SKIP_SLOWLOG));
+    let secrets = secrets::positions(spec, args);
+    Slow { name: spec.full_name(), is_fast, is_skipped, secrets, args, others, spent, at }
+}

@@ -1,0 +1,201 @@
+//! The user that a connection acts as: from its start, after a login, and when the users change.
+//!
+//! A login that was judged by users which the meta leader had not confirmed is judged again once it has.
+
+use super::session::Session;
+use super::{Args, Ctx, lookup, permit};
+use crate::acl::Trust;
+use crate::acl::log::{Reason, Refusal};
+use crate::acl::table::Table;
+use crate::acl::user::{PasswordHash, User};
+use crate::clients::answer::{Answer, IfLeft, Later};
+use crate::config::Key;
+use crate::core::NodeCore;
+use crate::resp::Error;
+use capstan_proto::env::Boot;
+use capstan_proto::tls;
+use capstan_proto::users::{DEFAULT_USER, Stage};
+use std::sync::Arc;
+use std::sync::atomic::Ordering::Relaxed;
+
+/// No generation: the users are looked at again before the next chunk.
+const UNSEEN: u64 = u64::MAX;
+
+/// What a connection knows of its user. The default is that of a node whose users have never changed.
+#[derive(Debug, Default)]
+pub struct Login {
+    /// Its commands need a check: the user is restricted, or the users cannot be trusted.
+    pub is_checked: bool,
+    /// `None`: the default user, unrestricted.
+    pub(crate) user: Option<Arc<User>>,
+    pub(crate) trust: Trust,
+    /// The generation of the users that this was taken from.
+    pub(crate) seen: u64,
+    /// The credential of a login that was not confirmed yet.
+    unconfirmed: Option<Credential>,
+}
+
+/// What a client has logged in with.
+#[derive(Debug, Clone, Copy)]
+enum Credential {
+    /// This password, or none.
+    Password(Option<PasswordHash>),
+    /// A certificate that names the user.
+    Certificate,
+}
+
+impl Credential {
+    fn is_valid_for(self, user: &User) -> bool {
+        match self {
+            Self::Password(password) => user.accepts(password),
+            Self::Certificate => user.is_on(),
+        }
+    }
+}
+
+impl Login {
+    /// The name of the user.
+    #[must_use]
+    pub fn name(&self) -> &str {
+        self.user.as_ref().map_or(DEFAULT_USER, |user| &user.name)
+    }
+}
+
+/// Brings a connection's user up to date. It runs after the commands were read, so it sees every change that had been
+/// answered when they were sent.
+#[inline]
+pub(crate) fn refresh(core: &NodeCore, session: &mut Session, now: Boot) {
+    if !core.acl.is_current(session.login.seen, now) {
+        renew(core, session, now);
+    }
+}
+
+#[cold]
+fn renew(core: &NodeCore, session: &mut Session, now: Boot) {
+    let (trust, generation, table) = (core.acl.trust(now), core.acl.generation(), core.acl.table());
+    let login = &mut session.login;
+    let is_same = |user: &&Arc<User>| login.user.as_ref().is_none_or(|old| old.is_same(user));
+    let user = table.get(login.name().as_bytes()).filter(is_same).cloned().unwrap_or_else(|| {
+        session.closing = true;
+        Arc::new(User::new(login.name(), &core.acl.reader()))
+    });
+    if trust == Trust::Confirmed
+        && let Some(credential) = login.unconfirmed.take()
+        && table.cluster.stage() == Stage::InUse
+        && !credential.is_valid_for(&user)
+    {
+        return greet(core, session);
+    }
+    let may_run = matches!(trust, Trust::Confirmed | Trust::Assumed);
+    login.is_checked = !may_run || !user.is_unrestricted();
+    login.seen = if may_run && login.unconfirmed.is_none() { generation } else { UNSEEN };
+    (login.user, login.trust) = (Some(user), trust);
+}
+
+/// Makes a connection the default user, logged in if that needs no password: at its start, and for RESET.
+pub(crate) fn greet(core: &NodeCore, session: &mut Session) {
+    let now = core.env.clock.boot();
+    let (trust, table) = (core.acl.trust(now), core.acl.table());
+    session.authenticated = core.acl.admits(&table.default, None, session.client.as_deref());
+    take_on(core, session, &table.default, (trust, Credential::Password(None)), now);
+}
+
+/// Logs a new connection in as the user that its certificate names, if `tls-auth-clients-user` is `CN`.
+///
+/// If that user is missing or off, the connection stays the default user, as in Redis.
+pub(crate) fn log_in_by_certificate(core: &NodeCore, session: &mut Session, tls: &tls::Session) {
+    if core.config.shown(Key::TlsAuthClientsUser) != "CN" {
+        return;
+    }
+    let Some(name) = tls.client_name() else { return };
+    let now = core.env.clock.boot();
+    let (trust, table, client) = (core.acl.trust(now), core.acl.table(), session.client.clone());
+    // A default user without a password stays closed to clients beyond loopback.
+    let is_admitted = |user: &&Arc<User>| {
+        user.is_on() && (!user.is_nopass() || core.acl.admits(user, None, client.as_deref()))
+    };
+    if let Some(user) = table.get(name.as_bytes()).filter(is_admitted) {
+        session.authenticated = true;
+        take_on(core, session, user, (trust, Credential::Certificate), now);
+    } else {
+        let refusal = Refusal::new(Reason::Certificate, "toplevel", b"", name.as_bytes());
+        permit::record(core, client.as_deref(), None, refusal);
+    }
+}
+
+fn take_on(core: &NodeCore, session: &mut Session, user: &Arc<User>, how: (Trust, Credential), now: Boot) {
+    let unconfirmed = (session.authenticated && how.0 != Trust::Confirmed).then_some(how.1);
+    session.login = Login { user: Some(Arc::clone(user)), unconfirmed, ..Login::default() };
+    if let Some(client) = &session.client {
+        client.rename(|names| {
+            names.user.clone_from(&user.name);
+            // RESET does not extend the time for a login.
+            names.anonymous_since = (!session.authenticated).then(|| names.anonymous_since.unwrap_or(now));
+        });
+    }
+    // After the client's record has the name: a deletion of the user either finds the record, or is seen here.
+    renew(core, session, now);
+}
+
+/// Whether a connection must log in before anything else.
+pub(crate) fn needs_login(core: &NodeCore, session: &Session) -> bool {
+    !session.authenticated && !core.acl.admits(&core.acl.table().default, None, session.client.as_deref())
+}
+
+/// AUTH, and HELLO with AUTH. A failure leaves the connection as it was. `Ok(false)`: it has failed, and is answered later.
+pub(crate) fn log_in(ctx: &mut Ctx<'_>, args: Args<'_>, name: &[u8], password: &[u8]) -> Result<bool, Error> {
+    let (core, now) = (ctx.core, ctx.core.env.clock.boot());
+    let client = ctx.session.client.clone();
+    let is_slowed =
+        || client.as_ref().is_some_and(|client| core.acl.throttle.lock().is_slowed(client.from.ip()));
+    if !ctx.within.may_wait() && is_slowed() {
+        return Err(Error::err(
+            "too many logins from this address have failed: log in outside of a transaction",
+        ));
+    }
+    let (trust, table, hash) = (core.acl.trust(now), core.acl.table(), Some(PasswordHash::of(password)));
+    if let Some(user) = table.get(name).filter(|user| core.acl.admits(user, hash, client.as_deref())) {
+        ctx.session.authenticated = true;
+        take_on(core, ctx.session, user, (trust, Credential::Password(hash)), now);
+        return Ok(true);
+    }
+    let error = match trust {
+        // The password may be newer than this node's users.
+        Trust::Lapsed | Trust::Unknown => permit::untrusted(trust),
+        Trust::Confirmed | Trust::Assumed | Trust::CutOff => Error::WrongPass,
+    };
+    fail(ctx, args, (&table, name), error)
+}
+
+fn fail(
+    ctx: &mut Ctx<'_>,
+    args: Args<'_>,
+    (table, name): (&Table, &[u8]),
+    error: Error,
+) -> Result<bool, Error> {
+    let (core, now) = (ctx.core, ctx.core.env.clock.boot());
+    let command = lookup::command(args.at(0));
+    let refusal = Refusal::new(Reason::Auth, permit::context(ctx.session, ctx.within), args.at(0), name);
+    permit::record(core, ctx.session.client.as_deref(), command, refusal);
+    let Some(from) = ctx.session.client.as_ref().map(|client| client.from) else { return Err(error) };
+    let (delay, unlogged) = {
+        let mut throttle = core.acl.throttle.lock();
+        (throttle.fail(from.ip(), now), throttle.take_unlogged(now))
+    };
+    if let Some(failures) = unlogged {
+        // An unknown name may be a password in the wrong place.
+        let user = table.get(name).map_or("(unknown)", |user| user.name.as_str());
+        tracing::warn!(%from, user, failures, "a login has failed: see ACL LOG");
+    }
+    if delay.is_zero() || !ctx.within.may_wait() {
+        return Err(error);
+    }
+    if let Some(command) = command {
+        core.stats.command(command.id).failed.fetch_add(1, Relaxed);
+    }
+    ctx.session.later = Some(Later::new(IfLeft::GoesOn, async move {
+        tokio::time::sleep(delay).await;
+        Answer::without_data(Err(error))
+    }));
+    Ok(false)
+}

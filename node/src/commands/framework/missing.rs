@@ -1,0 +1,35 @@
+//! Says why a well-known command is unknown here. `reference/missing.txt` has the full list, for the command reference.
+
+const VECTOR_SETS: [&str; 13] = [
+    "VADD",
+    "VCARD",
+    "VDIM",
+    "VEMB",
+    "VGETATTR",
+    "VINFO",
+    "VISMEMBER",
+    "VLINKS",
+    "VRANDMEMBER",
+    "VRANGE",
+    "VREM",
+    "VSETATTR",
+    "VSIM",
+];
+/// What stands before the dot in the commands of the modules that come with Redis or Valkey.
+const MODULES: [&str; 9] = ["BF", "CF", "CMS", "FT", "GRAPH", "JSON", "TDIGEST", "TOPK", "TS"];
+
+/// What follows Redis' own text in the error for an unknown command.
+pub(crate) fn reason(name: &[u8]) -> Option<&'static str> {
+    let is_among =
+        |name: &[u8], all: &[&str]| all.iter().any(|one| name.eq_ignore_ascii_case(one.as_bytes()));
+    match name.iter().position(|byte| *byte == b'.') {
+        Some(dot) if is_among(&name[..dot], &MODULES) => {
+            Some("(this is a command of a Redis module, and Capstan does not support modules)")
+        }
+        None if is_among(name, &VECTOR_SETS) => Some("(Capstan does not support vector sets)"),
+        None if is_among(name, &["TRIMSLOTS"]) => {
+            Some("(Capstan frees a slot's keys when the slot has moved; `capstan repair` handles stray keys)")
+        }
+        Some(_) | None => None,
+    }
+}

@@ -1,0 +1,277 @@
+//! Whether a user may run a command. [`check`] is the one judgement: for clients, EXEC, scripts, blocked commands and DRYRUN.
+//!
+//! The command's row says which keys it has and what it does to them, so a new command needs no line here.
+
+use super::invoke::call::Within;
+use super::login::needs_login;
+use super::lookup::{self, Command};
+use super::session::Session;
+use super::{Args, Ctx, Flags, Outcome, Spec};
+use crate::acl::Trust;
+use crate::acl::log::{Reason, Refusal};
+use crate::acl::selector::{Access, Selector};
+use crate::acl::user::User;
+use crate::clients::blocking::Attempt;
+use crate::clients::{Client, line};
+use crate::config::Key;
+use crate::core::NodeCore;
+use crate::resp::Error;
+use std::sync::atomic::Ordering::Relaxed;
+
+/// Why a command is refused, and for a key or a channel at which argument.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
+pub(crate) struct Denial {
+    reason: Reason,
+    at: usize,
+}
+
+impl Denial {
+    /// For the client, which learns nothing that it has not sent.
+    fn text(self, user: &User, spec: &Spec) -> String {
+        match self.reason {
+            Reason::Key => "No permissions to access a key".to_owned(),
+            Reason::Channel => "No permissions to access a channel".to_owned(),
+            Reason::Command | Reason::Auth | Reason::Certificate => {
+                format!("User {} has no permissions to run the '{}' command", user.name, spec.full_name())
+            }
+        }
+    }
+
+    /// For ACL DRYRUN.
+    pub(crate) fn in_detail(self, user: &User, spec: &Spec, args: Args<'_>) -> Vec<u8> {
+        if self.reason == Reason::Command {
+            return self.text(user, spec).into_bytes();
+        }
+        let start = format!("User {} has no permissions to access the '", user.name);
+        [start.as_bytes(), args.at(self.at), b"' ", self.reason.text().as_bytes()].concat()
+    }
+}
+
+/// Whether any selector allows the command with all its keys and channels.
+pub(crate) fn check(user: &User, command: Command, args: Args<'_>) -> Result<(), Denial> {
+    let mut worst = Denial { reason: Reason::Command, at: 0 };
+    for selector in user.all_selectors() {
+        match check_selector(selector, command, args) {
+            Ok(()) => return Ok(()),
+            Err(denial) => worst = worst.max(denial),
+        }
+    }
+    Err(worst)
+}
+
+fn check_selector(selector: &Selector, Command { spec, id }: Command, args: Args<'_>) -> Result<(), Denial> {
+    if !spec.flags.has(Flags::NO_AUTH) && !selector.allows_command(id, args.get(1)) {
+        return Err(Denial { reason: Reason::Command, at: 0 });
+    }
+    if !selector.allows_all_keys() {
+        let refused = spec.keys.first_refused(args, |at, usage| {
+            selector.allows_key(args.at(at), Access { read: usage.reads(), write: usage.writes() })
+        });
+        if let Some(at) = refused {
+            return Err(Denial { reason: Reason::Key, at });
+        }
+    }
+    if !spec.flags.has(Flags::PUBSUB) {
+        return Ok(());
+    }
+    // Anybody may unsubscribe.
+    let refused = match spec.name {
+        "publish" | "spublish" => (!selector.allows_channel(args.at(1))).then_some(1),
+        "subscribe" | "ssubscribe" => (1..args.len()).find(|at| !selector.allows_channel(args.at(*at))),
+        "psubscribe" => (1..args.len()).find(|at| !selector.allows_pattern(args.at(*at))),
+        _ => None,
+    };
+    refused.map_or(Ok(()), |at| Err(Denial { reason: Reason::Channel, at }))
+}
+
+/// Whether [`check`] is sure to allow a command whose keys have been found, without a look at what it does to each key.
+#[inline]
+fn is_plainly_allowed(user: &User, command: Command, args: Args<'_>) -> bool {
+    user.root.allows_row(command.id)
+        && !command.spec.flags.has(Flags::PUBSUB)
+        && args.keys().all(|key| user.root.allows_key(key.bytes, Access::FULL))
+}
+
+/// The user of a connection and why it may not run a command, if that is so.
+#[inline]
+fn denied<'s>(session: &'s Session, command: Command, args: Args<'_>) -> Option<(&'s User, Denial)> {
+    let user = session.login.user.as_deref().filter(|_| session.login.is_checked)?;
+    if is_plainly_allowed(user, command, args) {
+        return None;
+    }
+    check(user, command, args).err().map(|denial| (user, denial))
+}
+
+/// Judges the command of a client that has not logged in or whose login `is_checked`.
+#[inline]
+pub(crate) fn admit(core: &NodeCore, session: &Session, command: Command, args: Args<'_>) -> Outcome {
+    let login = &session.login;
+    let is_admitted = session.authenticated
+        && matches!(login.trust, Trust::Confirmed | Trust::Assumed)
+        && login.user.as_deref().is_some_and(|user| is_plainly_allowed(user, command, args));
+    if is_admitted { Ok(()) } else { admit_or_refuse(core, session, command, args) }
+}
+
+/// Looks for every reason to refuse, in Redis' order.
+#[inline(never)]
+fn admit_or_refuse(core: &NodeCore, session: &Session, command: Command, args: Args<'_>) -> Outcome {
+    let (flags, trust) = (command.spec.flags, session.login.trust);
+    if !session.authenticated && !flags.has(Flags::NO_AUTH) && needs_login(core, session) {
+        return Err(Error::NoAuth);
+    }
+    match trust {
+        Trust::Confirmed | Trust::Assumed => {}
+        _ if flags.has(Flags::NO_AUTH) => {}
+        Trust::CutOff if only_looks(command.spec) => {}
+        Trust::Lapsed | Trust::CutOff | Trust::Unknown => return Err(untrusted(trust)),
+    }
+    match denied(session, command, args) {
+        None => Ok(()),
+        Some(_) if flags.has(Flags::NO_MULTI) && session.multi.is_some() => Err(Error::NotInMulti),
+        Some((user, denial)) => {
+            let context = context(session, Within::Connection);
+            note(core, session.client.as_deref(), (user, denial), (command, args), context);
+            Err(noperm(&denial.text(user, command.spec)))
+        }
+    }
+}
+
+/// Whether a command changes nothing outside of its connection, and shows no key, argument or password of anybody.
+fn only_looks(spec: &Spec) -> bool {
+    matches!(
+        (spec.container, spec.name),
+        ("", "ping" | "echo" | "info" | "role" | "time" | "lastsave" | "dbsize" | "command" | "select")
+            | ("", "readonly" | "readwrite" | "discard" | "unwatch")
+            | ("command", _)
+            | ("acl", "whoami")
+            | ("client", "id" | "info" | "list" | "getname" | "setname" | "setinfo")
+            | ("cluster", "info" | "nodes" | "slots" | "shards" | "myid" | "myshardid" | "links" | "keyslot")
+            | ("latency", "latest" | "history")
+            | ("memory", "stats")
+    )
+}
+
+/// The error of a node that cannot rely on its users. Clients retry after either code.
+#[cold]
+pub(crate) fn untrusted(trust: Trust) -> Error {
+    Error::Custom(match trust {
+        Trust::Unknown => "LOADING This node has not received the cluster's ACL users yet".into(),
+        Trust::Confirmed | Trust::Assumed | Trust::Lapsed | Trust::CutOff => {
+            "CLUSTERDOWN The meta group has not confirmed this node's ACL users lately".into()
+        }
+    })
+}
+
+fn noperm(text: &str) -> Error {
+    Error::Custom(format!("NOPERM {text}").into())
+}
+
+/// Judges a command again at EXEC: the rules may have changed since it was queued.
+#[inline]
+pub(crate) fn permit_queued(ctx: &Ctx<'_>, command: Command, args: Args<'_>) -> Outcome {
+    let Some((user, denial)) = denied(ctx.session, command, args) else { return Ok(()) };
+    note(ctx.core, ctx.session.client.as_deref(), (user, denial), (command, args), "multi");
+    let why = match denial.reason {
+        Reason::Command | Reason::Auth | Reason::Certificate => "execute the command or subcommand",
+        Reason::Key => "touch the specified keys",
+        Reason::Channel => "access one of the channels used as arguments",
+    };
+    Err(noperm(&format!(
+        "ACLs rules changed between the moment the transaction was accumulated and the EXEC call. This command is no \
+         longer allowed for the following reason: no permission to {why}"
+    )))
+}
+
+/// Judges a command of a script, by the rules that the script began under.
+#[inline]
+pub(crate) fn permit_scripted(ctx: &Ctx<'_>, command: Command, args: Args<'_>) -> Outcome {
+    let Some((user, denial)) = denied(ctx.session, command, args) else { return Ok(()) };
+    note(ctx.core, ctx.session.client.as_deref(), (user, denial), (command, args), "lua");
+    Err(Error::err(format!("ACL failure in script: {}", denial.text(user, command.spec))))
+}
+
+/// Whether the connection's user may run a command. Nothing is logged.
+pub(crate) fn may_run(session: &Session, command: Command, args: Args<'_>) -> bool {
+    let user = session.login.user.as_deref().filter(|_| session.login.is_checked);
+    user.is_none_or(|user| check(user, command, args).is_ok())
+}
+
+/// Returns whether one selector of the connection's user allows both the command in `args` and reading every key.
+pub(crate) fn may_read_any_key(session: &Session, args: Args<'_>) -> bool {
+    let Some(user) = session.login.user.as_deref().filter(|_| session.login.is_checked) else { return true };
+    lookup::command(args.at(0)).is_some_and(|command| {
+        user.all_selectors()
+            .any(|selector| selector.reads_all_keys() && check_selector(selector, command, args).is_ok())
+    })
+}
+
+/// Has a blocked command judged again before it is served, if the users have changed while it waited.
+pub(crate) fn guarded(ctx: &Ctx<'_>, args: Args<'_>, attempt: Attempt) -> Attempt {
+    let (core, client, args) = (ctx.core.me.clone(), ctx.session.client.clone(), args.to_owned());
+    let (user, seen) = (ctx.session.login.user.clone(), ctx.session.login.seen);
+    Box::new(move |data, out, key| {
+        if let Some(core) = core.upgrade().filter(|core| !core.acl.is_current(seen, core.env.clock.boot())) {
+            permit_blocked(&core, client.as_deref(), user.as_deref(), args.args())?;
+        }
+        attempt(data, out, key)
+    })
+}
+
+#[cold]
+fn permit_blocked(core: &NodeCore, client: Option<&Client>, old: Option<&User>, args: Args<'_>) -> Outcome {
+    let (trust, table) = (core.acl.trust(core.env.clock.boot()), core.acl.table());
+    if !matches!(trust, Trust::Confirmed | Trust::Assumed) {
+        return Err(untrusted(trust));
+    }
+    let user = match old {
+        Some(old) => table.get(old.name.as_bytes()).filter(|user| old.is_same(user)),
+        None => Some(&table.default),
+    };
+    let (user, command) =
+        user.zip(lookup::command(args.at(0))).ok_or_else(|| noperm("The user was deleted"))?;
+    check(user, command, args).map_err(|denial| {
+        note(core, client, (user, denial), (command, args), "toplevel");
+        noperm(&denial.text(user, command.spec))
+    })
+}
+
+/// A change of the users that came while a client subscribed may have missed the subscription.
+pub(crate) fn after_subscribing(ctx: &Ctx<'_>, client: &Client) {
+    if ctx.core.acl.generation() != ctx.session.login.seen {
+        let table = ctx.core.acl.table();
+        ctx.core.acl.review(client, &table, &table);
+    }
+}
+
+/// Where a client's command runs, as ACL LOG spells it.
+pub(crate) fn context(session: &Session, within: Within) -> &'static str {
+    if session.multi.is_some() || within == Within::Exec { "multi" } else { "toplevel" }
+}
+
+#[cold]
+fn note(
+    core: &NodeCore,
+    client: Option<&Client>,
+    (user, denial): (&User, Denial),
+    (command, args): (Command, Args<'_>),
+    context: &'static str,
+) {
+    let name = command.spec.full_name();
+    let object = if denial.reason == Reason::Command { name.as_bytes() } else { args.at(denial.at) };
+    record(core, client, Some(command), Refusal::new(denial.reason, context, object, user.name.as_bytes()));
+}
+
+/// Counts a refusal, and adds it to ACL LOG.
+pub(crate) fn record(core: &NodeCore, client: Option<&Client>, command: Option<Command>, refusal: Refusal) {
+    let counter = match refusal.reason {
+        Reason::Auth | Reason::Certificate => &core.gauges.logins_refused,
+        Reason::Command => &core.gauges.denied[0],
+        Reason::Key => &core.gauges.denied[1],
+        Reason::Channel => &core.gauges.denied[2],
+    };
+    counter.fetch_add(1, Relaxed);
+    let name = |_| command.map(|command| command.spec.full_name());
+    let shown = client.map(|client| line::of(client, core.env.clock.boot(), name)).unwrap_or_default();
+    let most = usize::try_from(core.config.size(Key::AcllogMaxLen)).unwrap_or(usize::MAX);
+    core.acl.log.lock().add(refusal, shown, core.env.clock.wall(), most);
+}

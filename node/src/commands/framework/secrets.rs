@@ -1,0 +1,38 @@
+//! Which arguments of a command may be passwords. SLOWLOG, COMMANDLOG and MONITOR hide them.
+
+use super::{Args, Spec};
+use crate::commands::keys::transfer;
+use crate::config::{Kind, foreign, rows};
+
+/// Their positions, ascending. User names are among them, since people mix the two up.
+pub(crate) fn positions(spec: &Spec, args: Args<'_>) -> Vec<usize> {
+    match (spec.container, spec.name) {
+        // A container stands for a mistyped subcommand.
+        ("", "auth" | "acl" | "config") => (1..args.len()).collect(),
+        ("config", "set") if args.len().is_multiple_of(2) => {
+            (2..args.len()).step_by(2).flat_map(|at| at + public_words(args.at(at))..at + 2).collect()
+        }
+        ("config", "set") | ("acl", "setuser" | "getuser" | "deluser" | "dryrun") => {
+            (2..args.len()).collect()
+        }
+        // Also in a HELLO that is malformed.
+        ("", "hello") => {
+            (2..args.len()).filter(|at| args.is(at - 1, "auth") || args.is(at - 2, "auth")).collect()
+        }
+        ("", "migrate") => transfer::secrets(args),
+        _ => Vec::new(),
+    }
+}
+
+/// Returns how many words of a pair of CONFIG SET may be shown: none for an unknown name, which may be a misplaced
+/// password, the name alone for a credential, and otherwise both.
+fn public_words(name: &[u8]) -> usize {
+    let name = String::from_utf8_lossy(name).to_ascii_lowercase();
+    let row = rows::find(&name);
+    if row.is_none() && foreign::find(&name).is_none() {
+        return 0;
+    }
+    let is_credential = row.is_some_and(|row| matches!(row.kind, Kind::Secret))
+        || ["auth", "user", "pass", "password", "secret", "seed"].iter().any(|end| name.ends_with(end));
+    if is_credential { 1 } else { 2 }
+}

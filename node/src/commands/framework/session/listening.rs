@@ -1,0 +1,178 @@
+//! When a connection is told what is on the node's board (`view/notices.rs`): at once, or in front of a reply.
+//!
+//! Libraries that keep idle connections in a pool read a push only with their next reply, and are harmed by one that lies
+//! in the socket until then: they take a closed connection for an open one, and threads of redis-py 8.1 can lock each other
+//! out when one finds it in front of CLUSTER SLOTS. They are told in front of replies about data only. Of a beginning they
+//! hear only while they are held, since the time limit that they take then would cut a long BLPOP short.
+//!
+//! node-redis is told nothing, and follows MOVED. At SMIGRATED its version 6.4 fails every command that still waits on the
+//! source five seconds later, whatever its slot, and raises an error if it knows the destination as a replica.
+
+use crate::commands::framework::{Flags, lookup};
+use crate::core::NodeCore;
+use crate::resp::{Reply, Resp};
+use crate::view::notices::{Board, Heard};
+use capstan_proto::env::{Boot, Clock};
+use std::sync::Arc;
+use std::time::Duration;
+use tokio::sync::watch;
+
+/// How the names of such libraries begin.
+const POOLING: [&str; 3] = ["redis-py", "go-redis", "jedis"];
+/// How the names of libraries begin that any notice would harm.
+const SPARED: [&str; 1] = ["node-redis"];
+/// A library asks for notices first, and says its name within so long.
+const NAMED_WITHIN: Duration = Duration::from_secs(1);
+/// A client that has said nothing while it was told so often may not be reading: it hears the rest when it speaks.
+const UNANSWERED_MAX: u32 = 128;
+
+/// When a client reads.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+enum Reads {
+    /// Whenever something comes, unless it turns out otherwise before this moment.
+    Always { from: Boot },
+    /// While it waits for a reply.
+    Replies,
+    /// It is better off without notices.
+    Never,
+}
+
+/// A connection that has asked for notices.
+pub struct Listening {
+    clock: Arc<dyn Clock>,
+    board: watch::Receiver<Board>,
+    heard: Heard,
+    reads: Reads,
+    unanswered: u32,
+    /// The turn in which it has asked is not over.
+    is_new: bool,
+}
+
+impl std::fmt::Debug for Listening {
+    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+        f.debug_struct("Listening").field("reads", &self.reads).finish_non_exhaustive()
+    }
+}
+
+impl Listening {
+    /// From now on; what is under way is news to it.
+    pub(crate) fn new(core: &NodeCore, is_tls: bool) -> Self {
+        let mut board = core.control.notices.subscribe();
+        board.mark_changed();
+        let mut heard = board.borrow().newcomer();
+        heard.is_tls = is_tls;
+        let reads = Reads::Always { from: core.env.clock.boot().after(NAMED_WITHIN) };
+        Self { clock: Arc::clone(&core.env.clock), board, heard, reads, unanswered: 0, is_new: true }
+    }
+
+    /// What the client calls its library; empty if it has not said.
+    pub(crate) fn library_is(&mut self, name: &str) {
+        if SPARED.iter().any(|spared| name.starts_with(spared)) {
+            self.reads = Reads::Never;
+        } else if POOLING.iter().any(|pooling| name.starts_with(pooling)) {
+            self.reads = Reads::Replies;
+        } else if !name.is_empty() {
+            self.reads = Reads::Always { from: Boot::default() };
+        }
+    }
+
+    /// Pushes for a client that waits for no reply, once there may be any. Nothing is lost if this is given up.
+    pub(crate) async fn unasked(&mut self) -> Vec<u8> {
+        let Reads::Always { from } = self.reads else { return std::future::pending().await };
+        if self.unanswered >= UNANSWERED_MAX || self.board.changed().await.is_err() {
+            return std::future::pending().await;
+        }
+        let now = self.clock.boot();
+        if now < from {
+            self.board.mark_changed();
+            tokio::time::sleep(from.since(now)).await;
+        }
+        self.unanswered += 1;
+        self.pushes(false)
+    }
+
+    /// Pushes that go in front of the replies of a turn.
+    pub(crate) fn ahead_of(&mut self, last_command: Option<usize>, is_held: bool) -> Option<Vec<u8>> {
+        self.unanswered = 0;
+        // HELLO 3 may be among the replies of the first.
+        if std::mem::take(&mut self.is_new) || self.reads == Reads::Never {
+            return None;
+        }
+        if !is_held && !self.board.has_changed().ok()? {
+            return None;
+        }
+        let last = lookup::all().get(last_command?)?;
+        last.spec.flags.has(Flags::READONLY.and(Flags::WRITE)).then(|| self.pushes(is_held))
+    }
+
+    fn pushes(&mut self, is_held: bool) -> Vec<u8> {
+        let (board, mut out) = (self.board.borrow_and_update(), Reply::over(Vec::new(), Resp::Three));
+        board.tell_ends(&mut self.heard, &mut out);
+        if self.reads != Reads::Replies || is_held {
+            board.tell_beginnings(&mut self.heard, &mut out);
+        }
+        out.into_bytes()
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::commands::test_harness::Desk;
+    use crate::view::samples::{arrived, moving};
+    use crate::view::samples::{cluster, seen_by};
+
+    fn listening(library: &str) -> (Arc<NodeCore>, Listening) {
+        let core = Arc::clone(&Desk::new().core);
+        let mut listening = Listening::new(&core, false);
+        listening.library_is(library);
+        assert_eq!(ahead(&mut listening, b"client", false), "");
+        (core, listening)
+    }
+
+    fn ahead(listening: &mut Listening, command: &[u8], is_held: bool) -> String {
+        let id = lookup::command(command).map(|command| command.id);
+        String::from_utf8_lossy(&listening.ahead_of(id, is_held).unwrap_or_default()).into_owned()
+    }
+
+    async fn is_told(listening: &mut Listening) -> bool {
+        let unasked = tokio::task::unconstrained(listening.unasked());
+        tokio::time::timeout(Duration::ZERO, unasked).await.is_ok()
+    }
+
+    #[tokio::test]
+    async fn a_pool_hears_of_a_beginning_while_it_is_held_and_of_the_end_with_a_reply_about_data() {
+        let (core, mut pool) = listening("go-redis(,go1.26)");
+        let [before, during, after] = [cluster(), moving(1), arrived()].map(|state| seen_by(1, state));
+        core.control.notices.send_if_modified(|board| board.follow(&before, &during));
+        assert_eq!(ahead(&mut pool, b"blpop", false), "");
+        assert!(ahead(&mut pool, b"get", true).contains("SMIGRATING"));
+        core.control.notices.send_if_modified(|board| board.follow(&during, &after));
+        assert!(!is_told(&mut pool).await);
+        assert_eq!(ahead(&mut pool, b"cluster", false), "");
+        assert!(ahead(&mut pool, b"get", false).contains("SMIGRATED"));
+    }
+
+    #[tokio::test]
+    async fn node_redis_is_told_nothing() {
+        let (core, mut spared) = listening("node-redis(tag)");
+        let [before, during, after] = [cluster(), moving(1), arrived()].map(|state| seen_by(1, state));
+        for (from, to) in [(&before, &during), (&during, &after)] {
+            core.control.notices.send_if_modified(|board| board.follow(from, to));
+            assert!(!is_told(&mut spared).await);
+            assert_eq!(ahead(&mut spared, b"get", true), "");
+        }
+    }
+
+    #[tokio::test]
+    async fn pushes_do_not_pile_up_for_a_client_that_is_silent() {
+        let (core, mut silent) = listening("Lettuce");
+        let [before, after] = [cluster(), arrived()].map(|state| seen_by(1, state));
+        for told in 0..=UNANSWERED_MAX {
+            core.control.notices.send_if_modified(|board| board.follow(&before, &after));
+            assert_eq!(is_told(&mut silent).await, told < UNANSWERED_MAX);
+        }
+        ahead(&mut silent, b"ping", false);
+        assert!(is_told(&mut silent).await);
+    }
+}

@@ -1,0 +1,147 @@
+//! SYNC: the node's data as a file that Redis reads, for `redis-cli --rdb` and backups.
+//!
+//! Nothing is held while the client takes what was copied, and no more than a piece waits for it.
+//! There is no stream of changes behind the file: the connection ends with it.
+
+use crate::commands::framework::{Args, Ctx, Outcome};
+use crate::core::NodeCore;
+use crate::persistence::dump::Dump;
+use crate::resp::Error;
+use std::sync::Arc;
+
+/// What stands around a file whose length is not known before: so many letters, which nobody can put into a value.
+const MARK: usize = 40;
+/// An error shows at most this many bytes of an unknown filter.
+const SHOWN_BYTES_MAX: usize = 128;
+
+/// A file on its way to a client.
+#[derive(Debug)]
+pub struct Pouring {
+    mark: String,
+    dump: Dump,
+}
+
+/// What the file contains, as chosen by `REPLCONF rdb-filter-only`.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
+pub enum Contents {
+    /// Keys and function libraries.
+    #[default]
+    All,
+    /// Only the function libraries, for `redis-cli --functions-rdb`.
+    Functions,
+    /// Neither keys nor libraries.
+    Nothing,
+}
+
+impl Contents {
+    /// Parses a list of filters that are separated by spaces.
+    pub(crate) fn parse(filters: &[u8]) -> Result<Self, Error> {
+        let mut contents = Self::Nothing;
+        for filter in filters.split(u8::is_ascii_whitespace).filter(|filter| !filter.is_empty()) {
+            if !filter.eq_ignore_ascii_case(b"functions") {
+                let shown = filter[..filter.len().min(SHOWN_BYTES_MAX)].escape_ascii();
+                return Err(Error::err(format!("Unsupported rdb-filter-only option: {shown}")));
+            }
+            contents = Self::Functions;
+        }
+        Ok(contents)
+    }
+}
+
+/// `SYNC`
+pub(crate) fn sync(ctx: &mut Ctx<'_>, _: Args<'_>) -> Outcome {
+    let mut chance = [0; MARK / 2];
+    ctx.core.env.random.fill(&mut chance);
+    let mark: String = chance.iter().map(|byte| format!("{byte:02x}")).collect();
+    ctx.out.raw(format!("$EOF:{mark}\r\n").as_bytes());
+    let (dump, libraries) = (Dump::new(ctx.now), ctx.core.libraries.load());
+    let dump = match ctx.session.sync_contents {
+        Contents::All => dump.with_libraries(&libraries),
+        Contents::Functions => dump.with_libraries(&libraries).without_keys(),
+        Contents::Nothing => dump.without_keys(),
+    };
+    ctx.session.pouring = Some(Box::new(Pouring { mark, dump }));
+    Ok(())
+}
+
+impl Pouring {
+    /// The next piece, and what comes behind it.
+    pub async fn next(mut self: Box<Self>, core: Arc<NodeCore>) -> Option<(Vec<u8>, Box<Self>)> {
+        if self.dump.has_ended() {
+            return None;
+        }
+        let copy = move || {
+            let mut bytes = self.dump.piece(&core.lanes, &[]);
+            if self.dump.has_ended() {
+                bytes.extend_from_slice(self.mark.as_bytes());
+            }
+            (bytes, self)
+        };
+        tokio::task::spawn_blocking(copy).await.ok()
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use crate::commands::test_harness::Desk;
+    use crate::rdb::file::{self, Found};
+    use crate::store::hash::Hasher;
+    use std::collections::BTreeMap;
+
+    /// Sends SYNC and returns the file.
+    async fn fetch(desk: &mut Desk) -> Vec<u8> {
+        let head = desk.say("SYNC");
+        let mark = head.strip_prefix("$EOF:").and_then(|rest| rest.strip_suffix("\\r\\n")).expect("a mark");
+        let (mut bytes, mut next) = (Vec::new(), desk.session.pouring.take());
+        while let Some(pouring) = next {
+            next = pouring.next(desk.core.clone()).await.map(|(mut piece, rest)| {
+                bytes.append(&mut piece);
+                rest
+            });
+        }
+        bytes.strip_suffix(mark.as_bytes()).expect("the mark again").to_vec()
+    }
+
+    #[tokio::test]
+    async fn a_filter_leaves_the_keys_out_and_an_empty_one_the_libraries_too() {
+        for (filter, wanted) in [("Functions", 1), ("", 0)] {
+            let mut desk = Desk::new();
+            desk.run(&[
+                b"FUNCTION",
+                b"LOAD",
+                b"#!lua name=mine\nredis.register_function('f', function() end)",
+            ]);
+            desk.say("SET key 1");
+            assert_eq!(desk.run(&[b"REPLCONF", b"rdb-filter-only", filter.as_bytes()]), b"+OK\r\n");
+            let refused = desk.run(&[b"REPLCONF", b"rdb-filter-only", b"functions keys"]);
+            assert_eq!(refused, b"-ERR Unsupported rdb-filter-only option: keys\r\n");
+            let file = fetch(&mut desk).await;
+            let read = file::read(&file, &Hasher::seeded(1), |found| {
+                assert!(!matches!(found, Found::Key(_)), "{found:?}");
+            });
+            assert_eq!(read, Ok(file.len()));
+            assert_eq!(memchr::memmem::find_iter(&file, b"name=mine").count(), wanted);
+        }
+    }
+
+    #[tokio::test]
+    async fn a_client_that_synchronizes_gets_every_key_in_a_file() {
+        let mut desk = Desk::new();
+        let long = "x".repeat(100_000);
+        for i in 0..20 {
+            desk.say(&format!("SET key{i} {i}{}", if i % 4 == 0 { &long } else { "" }));
+            desk.say(&format!("HSET hash{i} field {i}"));
+        }
+        desk.say("SELECT 3");
+        desk.say("SET brief x EX 100");
+        let file = &fetch(&mut desk).await[..];
+        let mut found = BTreeMap::new();
+        let read = file::read(file, &Hasher::seeded(1), |there| {
+            let Found::Key(entry) = there else { panic!("{there:?}") };
+            found.insert((entry.db(), entry.key().to_vec()), entry.expires());
+        });
+        assert_eq!(read, Ok(file.len()));
+        let wanted: BTreeMap<_, _> = desk.content().into_iter().map(|(key, value)| (key, value.1)).collect();
+        assert_eq!(found, wanted);
+    }
+}

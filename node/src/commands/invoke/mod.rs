@@ -1,8 +1,0 @@
-//! How one command is run, for a connection as for EXEC: its checks, its lanes, the call and what is counted.
-
-pub(crate) mod account;
-pub(crate) mod call;
-pub(crate) mod locks;
-pub(crate) mod open;
-pub(crate) mod relock;
-pub(crate) mod stopwatch;

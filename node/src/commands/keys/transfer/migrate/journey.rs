@@ -1,0 +1,290 @@
+//! The keys of one MIGRATE on their way: read, sent, and removed if they are as they were sent.
+
+use super::Order;
+use super::part::{Packed, Part};
+use crate::clients::answer::Answer;
+use crate::clients::outgoing::{Target, Trouble, refusal};
+use crate::commands::framework::invoke::relock::{self, Stopped};
+use crate::config::Mode;
+use crate::core::NodeCore;
+use crate::engine::outbox::Stamp;
+use crate::key::Key;
+use crate::rdb::payload;
+use crate::resp::Error;
+use crate::store::deferred_cleanup::{Interest, Left};
+use crate::store::events::Class;
+use crate::store::moving::Way;
+use crate::store::watch::Watched;
+use crate::store::{Access, Change, Data};
+use capstan_proto::env::UnixMs;
+use capstan_proto::slot::Slot;
+use std::collections::BTreeMap;
+use std::sync::Arc;
+use std::time::Duration;
+
+/// What the client hears when a key may not be removed.
+const CHANGED: &str = "a key was changed while it was sent: it stays here, and the target has its old value";
+const NOT_OURS: &str =
+    "this node serves the keys no more and has removed none: the target may have them, too";
+const CRASHED: &str = "the node could not go on: keys that were sent may be here, too";
+
+/// To forget more keys than this takes too long for an I/O worker.
+const MANY: usize = 1024;
+
+/// A key that has begun its way.
+struct Traveller {
+    key: Box<[u8]>,
+    slot: Slot,
+    hash: u64,
+    /// When it expires, if ever.
+    expires: Option<UnixMs>,
+    /// Tells whether anything has changed it since it was read.
+    watched: Watched,
+    /// The target has it.
+    arrived: bool,
+}
+
+impl Traveller {
+    fn key(&self) -> Key<'_> {
+        Key { bytes: &self.key, slot: self.slot, hash: self.hash }
+    }
+}
+
+/// All of them. When this is dropped nobody waits for them any more.
+pub(super) struct Journey {
+    core: Arc<NodeCore>,
+    order: Order,
+    db: u8,
+    way: Arc<Way>,
+    /// What this node could do with their slots when they began.
+    slots: Vec<(Slot, Access)>,
+    travellers: Vec<Traveller>,
+    /// So many were read.
+    read: usize,
+    /// The first thing that went wrong.
+    failure: Option<Error>,
+}
+
+/// Whoever writes to a key on its way waits no longer, whatever time the command names.
+const WAIT_MAX: Duration = Duration::from_secs(10);
+
+impl Drop for Journey {
+    fn drop(&mut self) {
+        self.way.end();
+        let lanes = &self.core.lanes;
+        for Traveller { key, slot, watched, .. } in &mut self.travellers {
+            lanes.unwatch(watched);
+            let (key, what) = (std::mem::take(key), Interest::Moved(self.way.clone()));
+            lanes.leave(lanes.of(*slot), Left { db: self.db, key, what });
+        }
+    }
+}
+
+impl Journey {
+    /// The keys are there, and their lanes are held.
+    pub(super) fn begin(
+        core: Arc<NodeCore>,
+        order: Order,
+        data: &mut Data<'_>,
+        keys: &[Key<'_>],
+    ) -> Box<Self> {
+        let way = Way::new(core.env.clock.boot().after(order.patience.min(WAIT_MAX)));
+        let mut slots = BTreeMap::new();
+        for key in keys {
+            let lane = data.lane(key.slot);
+            slots.insert(key.slot, lane.slot(key.slot).access());
+            if !order.copy {
+                lane.moving.add(key.hash, &way);
+            }
+        }
+        let traveller = |key: &Key<'_>| Traveller {
+            key: key.bytes.into(),
+            slot: key.slot,
+            hash: key.hash,
+            expires: None,
+            watched: Watched::default(),
+            arrived: false,
+        };
+        let (db, travellers) = (data.db(), keys.iter().map(traveller).collect());
+        let slots = slots.into_iter().collect();
+        Box::new(Self { core, order, db, way, slots, travellers, read: 0, failure: None })
+    }
+
+    /// Reads the next keys, whose lanes are held.
+    pub(super) fn next_part(&mut self, data: &mut Data<'_>) -> Part {
+        let (mut part, now) = (Part::default(), data.now());
+        while let Some(traveller) = self.travellers.get_mut(self.read).filter(|_| !part.is_full()) {
+            let number = self.read;
+            self.read += 1;
+            let Some(entry) = data.peek(traveller.key()) else { continue };
+            let (expires, value) = (entry.expires(), payload::draft(entry));
+            let ttl = expires.map_or(0, |at| at.0.saturating_sub(now.0).max(1));
+            part.add(number, &traveller.key, ttl, value);
+            traveller.expires = expires;
+            if !self.order.copy {
+                let key = Key { bytes: &traveller.key, slot: traveller.slot, hash: traveller.hash };
+                data.watch(key, &mut traveller.watched);
+            }
+        }
+        part
+    }
+
+    /// Removes what has arrived, if nothing has changed it; says whether that was so for all. The lanes are held.
+    fn remove(&mut self, data: &mut Data<'_>) -> bool {
+        let (now, mut unchanged, mut all) = (data.now(), Vec::new(), true);
+        for traveller in self.travellers.iter().filter(|traveller| traveller.arrived) {
+            let is_there = data.peek(traveller.key()).is_some();
+            if !traveller.watched.is_dirty() {
+                unchanged.push(traveller);
+            } else if is_there || traveller.expires.is_none_or(|at| at > now) {
+                all = false;
+            }
+        }
+        for traveller in unchanged {
+            // It may have been named twice.
+            if data.peek(traveller.key()).is_some() {
+                data.apply(traveller.key(), Change::DELETE);
+                data.notify(Class::GENERIC, "del", traveller.key());
+            }
+        }
+        all
+    }
+
+    /// From the first key that was read to the answer.
+    pub(super) async fn run(self: Box<Self>, first: Part) -> Answer {
+        match self.travel(first).await {
+            Some((mut journey, stamp)) => {
+                let reply = journey.failure.take().map_or(Ok(Some(b"+OK\r\n".to_vec())), Err);
+                if journey.travellers.len() > MANY {
+                    tokio::task::spawn_blocking(move || drop(journey));
+                }
+                Answer { reply, stamp }
+            }
+            None => Answer::without_data(Err(Error::err(CRASHED))),
+        }
+    }
+
+    /// `None`: a thread has panicked, and the keys have stayed.
+    async fn travel(mut self: Box<Self>, mut part: Part) -> Option<(Box<Self>, Stamp)> {
+        let mut target = None;
+        while !part.is_empty() {
+            if let Err(error) = self.send(&mut target, part).await {
+                self.fail(error);
+                break;
+            }
+            if self.read == self.travellers.len() {
+                break;
+            }
+            let next;
+            (self, next) = self.go_on(Self::next_part).await?;
+            part = next.map(|(part, _)| part).unwrap_or_default();
+        }
+        let mut removes = !self.order.copy && self.travellers.iter().any(|traveller| traveller.arrived);
+        // Else their removal could be on this disk before they are on that one.
+        if removes && self.core.log.journal().is_on() {
+            if let Some(to) = &mut target
+                && let Err(error) = to.sync().await
+            {
+                // Rather than BUSYKEY, which says that the others have gone.
+                (self.failure, target) = (Some(error), None);
+            }
+            removes = target.is_some();
+        }
+        if let Some(target) = target {
+            self.core.targets.keep(self.order.to.clone(), target, self.core.env.clock.boot());
+        }
+        if !removes && self.core.log.in_sync().is_of_strict_shard() {
+            // Any answer but NOKEY says that a key was there, which is a read (I8).
+            let (journey, looked) = self.go_on(|_, _| ()).await?;
+            return Some((journey, looked.map(|((), stamp)| stamp).unwrap_or_default()));
+        }
+        if !removes {
+            return Some((self, Stamp::default()));
+        }
+        let removed;
+        (self, removed) = self.go_on(Self::remove).await?;
+        let (all, stamp) = removed.unwrap_or((true, Stamp::default()));
+        if !all {
+            self.fail(Error::err(CHANGED));
+        }
+        Some((self, stamp))
+    }
+
+    /// The client hears of the first failure only.
+    fn fail(&mut self, error: Error) {
+        self.failure.get_or_insert(error);
+    }
+
+    /// Sends a part, and reads what the target says of each key.
+    async fn send(&mut self, to: &mut Option<Target>, part: Part) -> Result<(), Error> {
+        let command = match self.core.mode {
+            Mode::Cluster => "RESTORE-ASKING",
+            Mode::Emulated => "RESTORE",
+        };
+        let replace = self.order.replace;
+        let packed = if part.is_heavy() {
+            let packing = tokio::task::spawn_blocking(move || part.pack(command, replace));
+            packing.await.map_err(|_| Error::err(CRASHED))?
+        } else {
+            part.pack(command, replace)
+        };
+        let (core, order) = (self.core.clone(), (self.order.to.clone(), self.order.patience));
+        let connect = || Target::connect((&core.engine, &core.targets, &core.clients), &order.0, order.1);
+        let mut target = match to.take().or_else(|| core.targets.take(&order.0, order.1)) {
+            Some(target) => target,
+            None => connect().await?,
+        };
+        if let Err(trouble) = self.exchange(&mut target, &packed).await {
+            if !target.was_closed_before(trouble) {
+                return Err(trouble.into());
+            }
+            target = connect().await?;
+            self.exchange(&mut target, &packed).await?;
+        }
+        *to = Some(target);
+        Ok(())
+    }
+
+    async fn exchange(&mut self, target: &mut Target, packed: &Packed) -> Result<(), Trouble> {
+        for piece in &packed.pieces {
+            target.write(piece).await?;
+        }
+        for number in &packed.numbers {
+            let line = target.line().await?;
+            if let Some(refusal) = refusal(&line) {
+                self.fail(refusal);
+            } else if let Some(traveller) = self.travellers.get_mut(*number) {
+                traveller.arrived = true;
+            }
+        }
+        Ok(())
+    }
+
+    /// Does something with the keys, whose lanes are taken anew. Nothing, if this node serves them no more.
+    async fn go_on<T: Send + 'static>(
+        mut self: Box<Self>,
+        act: fn(&mut Self, &mut Data<'_>) -> T,
+    ) -> Option<(Box<Self>, Option<(T, Stamp)>)> {
+        loop {
+            let under_lanes = move || {
+                let (core, slots) = (self.core.clone(), std::mem::take(&mut self.slots));
+                let done = relock::go_on(&core, self.db, &slots, |data| act(&mut self, data));
+                self.slots = slots;
+                (self, done)
+            };
+            let done;
+            (self, done) = tokio::task::spawn_blocking(under_lanes).await.ok()?;
+            match done {
+                Ok(done) => return Some((self, Some(done))),
+                Err(Stopped::ForNow) => {
+                    let core = self.core.clone();
+                    core.hold.passed(&*core.env.clock).await;
+                }
+                Err(Stopped::ForGood) => {
+                    self.fail(Error::err(NOT_OURS));
+                    return Some((self, None));
+                }
+            }
+        }
+    }
+}

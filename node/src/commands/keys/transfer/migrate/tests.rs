@@ -1,0 +1,292 @@
+//! MIGRATE against servers that the test plays: one that does as it is told, and others that refuse, stop or fall silent.
+
+use crate::commands::framework::invoke::call::Within;
+use crate::commands::framework::session::Session;
+use crate::commands::test_harness::Desk;
+use crate::core::NodeCore;
+use crate::dispatch::input::Input;
+use crate::dispatch::{Ran, Scratch, Step, run};
+use crate::resp::{Reply, Resp};
+use crate::store::{Change, Effect};
+use capstan_proto::slot::Slot;
+use parking_lot::Mutex;
+use std::io;
+use std::sync::Arc;
+use tokio::io::{AsyncBufReadExt, AsyncReadExt, AsyncWriteExt, BufReader};
+use tokio::net::{TcpListener, TcpStream};
+
+/// What a server does with a command.
+enum Act {
+    Say(&'static str),
+    Silence,
+    Close,
+}
+
+const OK: Act = Act::Say("+OK");
+
+/// A server that the test plays.
+struct Peer {
+    port: u16,
+    /// Each command in one line, without payloads; `(new)` is a connection.
+    heard: Arc<Mutex<Vec<String>>>,
+}
+
+impl Peer {
+    async fn start(act: impl Fn(&str) -> Act + Send + Sync + 'static) -> Self {
+        let listener = TcpListener::bind("127.0.0.1:0").await.expect("a port");
+        let port = listener.local_addr().expect("bound").port();
+        let heard = Arc::new(Mutex::new(Vec::new()));
+        let (act, notes) = (Arc::new(act), heard.clone());
+        tokio::spawn(async move {
+            while let Ok((stream, _)) = listener.accept().await {
+                notes.lock().push("(new)".to_owned());
+                tokio::spawn(serve(stream, act.clone(), notes.clone()));
+            }
+        });
+        Self { port, heard }
+    }
+
+    /// What it has heard since it was last asked.
+    fn heard(&self) -> Vec<String> {
+        std::mem::take(&mut self.heard.lock())
+    }
+}
+
+async fn serve(
+    stream: TcpStream,
+    act: Arc<impl Fn(&str) -> Act + Send + Sync>,
+    notes: Arc<Mutex<Vec<String>>>,
+) {
+    let mut stream = BufReader::new(stream);
+    while let Ok(words) = command(&mut stream).await {
+        let line = words.join(" ");
+        notes.lock().push(line.clone());
+        match act(&line) {
+            Act::Say(text) => stream.write_all(format!("{text}\r\n").as_bytes()).await.expect("it reads"),
+            Act::Silence => std::future::pending().await,
+            Act::Close => return,
+        }
+    }
+}
+
+/// The next command; a payload is told by its length.
+async fn command(stream: &mut BufReader<TcpStream>) -> io::Result<Vec<String>> {
+    let mut words = Vec::new();
+    for _ in 0..number(stream).await? {
+        let mut word = vec![0; number(stream).await? + 2];
+        stream.read_exact(&mut word).await?;
+        word.truncate(word.len() - 2);
+        let len = word.len();
+        words.push(if words.len() == 3 {
+            format!("<{len}>")
+        } else {
+            String::from_utf8(word).expect("text")
+        });
+    }
+    Ok(words)
+}
+
+async fn number(stream: &mut BufReader<TcpStream>) -> io::Result<usize> {
+    let mut line = String::new();
+    stream.read_line(&mut line).await?;
+    line.get(1..).and_then(|text| text.trim_end().parse().ok()).ok_or(io::ErrorKind::UnexpectedEof.into())
+}
+
+/// Says it and waits for the answer.
+async fn answer(desk: &mut Desk, line: &str) -> String {
+    let said = desk.say(line);
+    let Some(later) = desk.session.later.take() else { return said.trim_end_matches("\\r\\n").to_owned() };
+    match later.answer.await.reply {
+        Ok(reply) => String::from_utf8(reply.expect("a reply")).expect("text").trim_end().to_owned(),
+        Err(error) => format!("-{error}"),
+    }
+}
+
+/// What becomes of a command that comes from another client.
+fn attempt(core: &NodeCore, line: &str) -> Result<String, Step> {
+    let mut session = Session { authenticated: true, ..Session::default() };
+    let (mut input, mut out) = (Input::default(), Reply::over(Vec::new(), Resp::Two));
+    input.room()[..line.len()].copy_from_slice(line.as_bytes());
+    input.filled(line.len());
+    let step =
+        Scratch::with(|scratch| run(core, &mut session, &mut input, &mut out, scratch, &mut Ran::default()));
+    match step {
+        Step::Drained => Ok(String::from_utf8_lossy(out.bytes()).trim_end().to_owned()),
+        step => Err(step),
+    }
+}
+
+#[tokio::test]
+async fn keys_are_restored_there_and_removed_here_over_one_connection() {
+    let peer = Peer::start(|_| OK).await;
+    let mut desk = Desk::new();
+    for line in ["SET a text", "SET b text EX 5", "SET c text", "SET d text"] {
+        desk.say(line);
+    }
+    let to = format!("MIGRATE 127.0.0.1 {}", peer.port);
+    assert_eq!(answer(&mut desk, &format!("{to} a 3 1000")).await, "+OK");
+    assert_eq!(answer(&mut desk, &format!("{to} '' 3 0 REPLACE KEYS none b c")).await, "+OK");
+    assert_eq!(answer(&mut desk, &format!("{to} d 3 1000 COPY")).await, "+OK");
+    assert_eq!(answer(&mut desk, &format!("{to} a 3 1000")).await, "+NOKEY");
+    let heard = [
+        "(new)",
+        "SELECT 3",
+        "RESTORE a 0 <16>",
+        "RESTORE b 5000 <16> REPLACE",
+        "RESTORE c 0 <16> REPLACE",
+        "RESTORE d 0 <16>",
+    ];
+    assert_eq!(peer.heard(), heard);
+    assert_eq!(desk.say("KEYS *"), "*1\\r\\n$1\\r\\nd\\r\\n");
+    // Who says a password has a connection of its own, and so has another database.
+    assert_eq!(answer(&mut desk, &format!("{to} d 3 1000 COPY AUTH x AUTH2 me secret")).await, "+OK");
+    assert_eq!(answer(&mut desk, &format!("{to} d 4 1000")).await, "+OK");
+    let heard =
+        ["(new)", "AUTH me secret", "SELECT 3", "RESTORE d 0 <16>", "(new)", "SELECT 4", "RESTORE d 0 <16>"];
+    assert_eq!(peer.heard(), heard);
+}
+
+#[tokio::test]
+async fn what_the_target_refuses_stays_and_the_rest_goes() {
+    let peer = Peer::start(|line| match line {
+        _ if line.starts_with("RESTORE b") => Act::Say("-BUSYKEY Target key name already exists."),
+        _ if line.starts_with("RESTORE c") => Act::Say("-ERR another"),
+        "SELECT 7" => Act::Say("-ERR DB index is out of range"),
+        _ => OK,
+    })
+    .await;
+    let mut desk = Desk::new();
+    desk.say("MSET a 1 b 2 c 3 d 4");
+    let to = format!("MIGRATE 127.0.0.1 {}", peer.port);
+    let busy = "-ERR Target instance replied with error: BUSYKEY Target key name already exists.";
+    assert_eq!(answer(&mut desk, &format!("{to} '' 0 1000 KEYS a b c d")).await, busy);
+    assert_eq!(desk.say("EXISTS a d"), ":0\\r\\n");
+    assert_eq!(desk.say("EXISTS b c"), ":2\\r\\n");
+    let refused = "-ERR Target instance replied with error: ERR DB index is out of range";
+    assert_eq!(answer(&mut desk, &format!("{to} b 7 1000")).await, refused);
+    assert_eq!(desk.say("EXISTS b"), ":1\\r\\n");
+}
+
+#[tokio::test]
+async fn what_was_acknowledged_goes_when_the_target_ends_or_falls_silent_in_the_middle() {
+    for (act, name) in [((|| Act::Close) as fn() -> Act, "closes"), (|| Act::Silence, "is silent")] {
+        let peer = Peer::start(move |line| if line.starts_with("RESTORE b") { act() } else { OK }).await;
+        let mut desk = Desk::new();
+        desk.say("MSET a 1 b 2 c 3");
+        let line = format!("MIGRATE 127.0.0.1 {} '' 0 2000 KEYS a b c", peer.port);
+        let reading = "-IOERR error or timeout reading to target instance";
+        assert_eq!(answer(&mut desk, &line).await, reading, "{name}");
+        assert_eq!(desk.say("EXISTS a"), ":0\\r\\n", "{name}");
+        assert_eq!(desk.say("EXISTS b c"), ":2\\r\\n", "{name}");
+        assert_eq!(desk.core.targets.count(), 0, "{name}");
+    }
+}
+
+#[tokio::test]
+async fn a_write_waits_for_a_key_under_way_and_a_read_does_not() {
+    let peer = Peer::start(|line| if line.starts_with("RESTORE b") { Act::Silence } else { OK }).await;
+    let mut desk = Desk::new();
+    desk.say("MSET a 1 b 2 c 3");
+    assert_eq!(desk.say(&format!("MIGRATE 127.0.0.1 {} a 0 60000", peer.port)), "");
+    let core = desk.core.clone();
+    assert_eq!(attempt(&core, "GET a\n").ok().as_deref(), Some("$1\r\n1"));
+    assert_eq!(attempt(&core, "SET c 4\n").ok().as_deref(), Some("+OK"));
+    let Err(Step::Moving(way)) = attempt(&core, "SET a 2\n") else { panic!("it waits") };
+    let later = desk.session.later.take().expect("under way");
+    let clock = core.env.clock.clone();
+    let waiting = tokio::spawn(async move { way.passed(&*clock).await });
+    later.answer.await.reply.expect("moved");
+    waiting.await.expect("told");
+    assert_eq!(attempt(&core, "SET a 2 XX\n").ok().as_deref(), Some("$-1"), "it is gone, and nobody waits");
+    // No longer than the command itself has time; then the key stays, whatever the target does.
+    assert_eq!(desk.say(&format!("MIGRATE 127.0.0.1 {} b 0 1", peer.port)), "");
+    if let Err(Step::Moving(way)) = attempt(&core, "SET b 3\n") {
+        way.passed(&*core.env.clock).await;
+        while attempt(&core, "SET b 3\n").is_err() {
+            tokio::task::yield_now().await;
+        }
+    }
+    drop(desk.session.later.take());
+    assert_eq!(attempt(&core, "SET b 4 GET\n").ok().as_deref(), Some("$1\r\n3"));
+}
+
+#[tokio::test]
+async fn a_key_that_was_changed_all_the_same_is_never_removed() {
+    let mut desk = Desk::new();
+    let core = desk.core.clone();
+    let changing = move |line: &str| {
+        if let Some(key) = line.strip_prefix("RESTORE ").and_then(|line| line.split(' ').next()) {
+            let slot = Slot::of_key(key.as_bytes());
+            let mut lane = core.lanes.lock(core.lanes.of(slot));
+            match key {
+                "changed" => {
+                    let change = Change::set(b"new", None);
+                    lane.apply(&Effect { slot, db: 0, key: key.as_bytes(), change });
+                }
+                "expired" => lane.apply(&Effect { slot, db: 0, key: key.as_bytes(), change: Change::DELETE }),
+                _ => {}
+            }
+        }
+        OK
+    };
+    let peer = Peer::start(changing).await;
+    desk.say("MSET changed old other old");
+    desk.say("SET expired old PX 1");
+    let to = format!("MIGRATE 127.0.0.1 {}", peer.port);
+    let said = answer(&mut desk, &format!("{to} '' 0 1000 KEYS changed other")).await;
+    assert!(said.starts_with("-ERR a key was changed while it was sent"), "{said}");
+    assert_eq!(desk.say("MGET changed other"), "*2\\r\\n$3\\r\\nnew\\r\\n$-1\\r\\n");
+    assert_eq!(answer(&mut desk, &format!("{to} expired 0 1000")).await, "+OK", "it is gone anyway");
+}
+
+#[tokio::test]
+async fn a_connection_that_was_closed_while_nobody_used_it_is_replaced() {
+    let restored = Arc::new(Mutex::new(0));
+    let peer = Peer::start(move |line| {
+        let mut restored = restored.lock();
+        *restored += usize::from(line.starts_with("RESTORE"));
+        // The second command of a connection comes too late.
+        if *restored == 2 && line.starts_with("RESTORE") { Act::Close } else { OK }
+    })
+    .await;
+    let mut desk = Desk::new();
+    desk.say("MSET a 1 b 2");
+    for key in ["a", "b"] {
+        let line = format!("MIGRATE 127.0.0.1 {} {key} 0 1000", peer.port);
+        assert_eq!(answer(&mut desk, &line).await, "+OK");
+    }
+    assert_eq!(peer.heard().iter().filter(|line| *line == "(new)").count(), 2);
+    assert_eq!(desk.say("DBSIZE"), ":0\\r\\n");
+}
+
+#[tokio::test]
+async fn many_keys_and_large_ones_go_in_parts() {
+    let peer = Peer::start(|_| OK).await;
+    let mut desk = Desk::new();
+    let large = vec![b'x'; 3 << 20];
+    desk.run(&[b"SET", b"large", &large]);
+    let keys: Vec<String> = (0..2500).map(|i| format!("key{i}")).collect();
+    for key in &keys {
+        desk.say(&format!("SET {key} v"));
+    }
+    let line = format!("MIGRATE 127.0.0.1 {} '' 0 5000 KEYS large {}", peer.port, keys.join(" "));
+    assert_eq!(answer(&mut desk, &line).await, "+OK");
+    assert_eq!(desk.say("DBSIZE"), ":0\\r\\n");
+    let heard = peer.heard();
+    assert_eq!(heard.len(), 2 + 1 + keys.len());
+    // Form, length, version and checksum stand around the text as it is.
+    assert_eq!(heard[2], format!("RESTORE large 0 <{}>", large.len() + 1 + 5 + 10));
+}
+
+#[tokio::test]
+async fn nothing_is_sent_within_exec_or_where_nobody_listens() {
+    let mut desk = Desk::new();
+    desk.say("SET a 1");
+    let writing = "-IOERR error or timeout writing to target instance";
+    assert_eq!(answer(&mut desk, "MIGRATE 127.0.0.1 1 a 0 1000").await, writing);
+    desk.within = Within::Exec;
+    let refused = "-ERR Command not allowed inside a transaction";
+    assert_eq!(answer(&mut desk, "MIGRATE 127.0.0.1 1 a 0 1000").await, refused);
+    assert_eq!(answer(&mut desk, "MIGRATE 127.0.0.1 1 b 0 1000").await, "+NOKEY");
+    assert_eq!(desk.say("EXISTS a"), ":1\\r\\n");
+}

@@ -1,0 +1,182 @@
+//! RESTORE: a key gets the value that a payload holds, whole and in one step.
+
+use crate::commands::framework::work::Value;
+use crate::commands::{Args, Ctx, Outcome};
+use crate::rdb::decode::Place;
+use crate::rdb::payload::{self, Refusal};
+use crate::rdb::{Fault, form};
+use crate::resp::Error;
+use crate::store::events::Class;
+use crate::store::{Change, rebuild};
+use capstan_proto::env::UnixMs;
+use std::time::Duration;
+
+/// So many bytes of a text are copied as fast as an element of usual size is found.
+const BYTES_AN_ELEMENT: usize = 32;
+
+/// What a command line asks for beside the value.
+struct Options {
+    replace: bool,
+    /// The time to live is a point in time.
+    absolute: bool,
+    idle: Option<Duration>,
+    frequency: Option<u8>,
+}
+
+impl Options {
+    fn read(args: Args<'_>) -> Result<Self, Error> {
+        let mut options = Self { replace: false, absolute: false, idle: None, frequency: None };
+        let mut at = 4;
+        while at < args.len() {
+            let has_more = at + 1 < args.len();
+            if args.is(at, "REPLACE") {
+                options.replace = true;
+            } else if args.is(at, "ABSTTL") {
+                options.absolute = true;
+            } else if args.is(at, "IDLETIME") && has_more && options.frequency.is_none() {
+                at += 1;
+                let seconds = u64::try_from(args.int(at)?)
+                    .map_err(|_| Error::err("Invalid IDLETIME value, must be >= 0"))?;
+                options.idle = Some(Duration::from_secs(seconds));
+            } else if args.is(at, "FREQ") && has_more && options.idle.is_none() {
+                at += 1;
+                let counter = u8::try_from(args.int(at)?)
+                    .map_err(|_| Error::err("Invalid FREQ value, must be >= 0 and <= 255"))?;
+                options.frequency = Some(counter);
+            } else {
+                return Err(Error::Syntax);
+            }
+            at += 1;
+        }
+        Ok(options)
+    }
+
+    /// When the key expires, if ever.
+    fn expiry(&self, args: Args<'_>, now: UnixMs) -> Result<Option<UnixMs>, Error> {
+        let ttl = u64::try_from(args.int(2)?).map_err(|_| Error::err("Invalid TTL value, must be >= 0"))?;
+        Ok(match ttl {
+            0 => None,
+            _ if self.absolute => Some(UnixMs(ttl)),
+            _ => Some(UnixMs(now.0.saturating_add(ttl))),
+        })
+    }
+}
+
+/// `RESTORE key ttl serialized-value [REPLACE] [ABSTTL] [IDLETIME seconds] [FREQ frequency]`
+pub(super) fn restore(ctx: &mut Ctx<'_>, args: Args<'_>) -> Outcome {
+    let options = Options::read(args)?;
+    let key = args.key(0);
+    let was_there = ctx.data.peek(key).is_some();
+    if was_there && !options.replace {
+        return Err(Error::Custom("BUSYKEY Target key name already exists.".into()));
+    }
+    let expires = options.expiry(args, ctx.now)?;
+    let hasher = ctx.data.lane(key.slot).hasher().clone();
+    let place = Place { db: ctx.data.db(), key: key.bytes, hasher: &hasher };
+    let mut entry = payload::read(args.at(3), place).map_err(refused)?;
+    ctx.require_level(rebuild::level(&entry), "values of this kind")?;
+    if expires.is_some_and(|at| at <= ctx.now) {
+        if was_there {
+            ctx.data.apply(key, Change::DELETE);
+            ctx.data.notify(Class::GENERIC, "del", key);
+        }
+    } else {
+        if expires.is_some() {
+            entry.set_expires(expires);
+        }
+        let usage = ctx.core.lanes.usage().now();
+        if let Some(idle) = options.idle {
+            usage.set_idle(&mut entry, idle);
+        } else if let Some(counter) = options.frequency {
+            usage.set_frequency(&mut entry, counter);
+        }
+        ctx.data.notify_replaced(key);
+        ctx.data.put(key, entry);
+        ctx.data.notify(Class::GENERIC, "restore", key);
+    }
+    ctx.out.ok();
+    Ok(())
+}
+
+/// As Redis says it; what Redis would have taken is named.
+fn refused(refusal: Refusal) -> Error {
+    match refusal {
+        Refusal::Frame => Error::err("DUMP payload version or checksum are wrong"),
+        Refusal::Value(Fault::Short | Fault::Corrupt(_)) => Error::err("Bad data format"),
+        Refusal::Value(fault @ (Fault::Unknown(_) | Fault::Foreign(_))) => {
+            Error::err(format!("Bad data format: {fault}"))
+        }
+    }
+}
+
+/// How much there is to read.
+pub(super) fn work(args: Args<'_>, _: &Value<'_>) -> usize {
+    let payload = args.at(3);
+    // An element of a collection may take two bytes, and fewer where elements repeat.
+    let is_text = payload.first() == Some(&form::TEXT);
+    if is_text { payload.len() / BYTES_AN_ELEMENT } else { payload.len() }
+}
+
+#[cfg(test)]
+mod tests {
+    use crate::commands::test_harness::Desk;
+    use crate::rdb::crc64;
+
+    /// What DUMP answers, without the reply around it.
+    fn dumped(desk: &mut Desk, key: &[u8]) -> Vec<u8> {
+        let reply = desk.run(&[b"DUMP", key]);
+        let from = reply.iter().position(|byte| *byte == b'\n').expect("a length") + 1;
+        reply[from..reply.len() - 2].to_vec()
+    }
+
+    fn restored(desk: &mut Desk, payload: &[u8], key: &str, ttl: &str, options: &str) -> String {
+        let mut words: Vec<&[u8]> = vec![b"RESTORE", key.as_bytes(), ttl.as_bytes(), payload];
+        words.extend(options.split_whitespace().map(str::as_bytes));
+        String::from_utf8(desk.run(&words)).expect("text").trim_end().to_owned()
+    }
+
+    #[test]
+    fn a_value_is_restored_under_another_key_with_another_expiry() {
+        let mut desk = Desk::new();
+        for line in ["SET s text EX 5", "RPUSH l a b 3", "HSET h f v", "SADD i 1 2 3", "ZADD z 1.5 a 2 b"] {
+            desk.say(line);
+            let key = line.split(' ').nth(1).expect("a key");
+            let payload = dumped(&mut desk, key.as_bytes());
+            assert_eq!(restored(&mut desk, &payload, "new", "0", "REPLACE"), "+OK");
+            assert_eq!(dumped(&mut desk, b"new"), payload, "{line}");
+            assert_eq!(desk.say("TTL new"), ":-1\\r\\n");
+        }
+        let payload = dumped(&mut desk, b"l");
+        assert_eq!(restored(&mut desk, &payload, "new", "0", ""), "-BUSYKEY Target key name already exists.");
+        assert_eq!(restored(&mut desk, &payload, "new", "7000", "REPLACE IDLETIME 5"), "+OK");
+        assert_eq!(desk.say("TTL new"), ":7\\r\\n");
+        assert_eq!(restored(&mut desk, &payload, "new", "1800000000000", "ABSTTL REPLACE FREQ 255"), "+OK");
+        assert_eq!(desk.say("PEXPIRETIME new"), ":1800000000000\\r\\n");
+        assert_eq!(restored(&mut desk, &payload, "new", "1", "ABSTTL REPLACE"), "+OK", "it has expired");
+        assert_eq!(desk.say("EXISTS new"), ":0\\r\\n");
+        assert_eq!(desk.say("DUMP new"), "$-1\\r\\n");
+    }
+
+    #[test]
+    fn what_is_wrong_is_said_in_redis_words_and_changes_nothing() {
+        let mut desk = Desk::new();
+        desk.say("SET s text");
+        let payload = dumped(&mut desk, b"s");
+        let mut of_a_module = vec![7, 5, 0, 10, 0];
+        of_a_module.extend_from_slice(&crc64::update(0, &of_a_module).to_le_bytes());
+        for (payload, ttl, options, want) in [
+            (&payload[..], "-1", "", "-ERR Invalid TTL value, must be >= 0"),
+            (&payload, "x", "", "-ERR value is not an integer or out of range"),
+            (&payload, "0", "IDLETIME -1", "-ERR Invalid IDLETIME value, must be >= 0"),
+            (&payload, "0", "FREQ 256", "-ERR Invalid FREQ value, must be >= 0 and <= 255"),
+            (&payload, "0", "FREQ 1 IDLETIME 1", "-ERR syntax error"),
+            (&payload, "0", "REPLACED", "-ERR syntax error"),
+            (&payload[2..], "0", "", "-ERR DUMP payload version or checksum are wrong"),
+            (b"", "0", "", "-ERR DUMP payload version or checksum are wrong"),
+            (&of_a_module, "0", "", "-ERR Bad data format: the value of a module cannot be kept here"),
+        ] {
+            assert_eq!(restored(&mut desk, payload, "new", ttl, options), want);
+        }
+        assert_eq!(desk.say("EXISTS new"), ":0\\r\\n");
+    }
+}

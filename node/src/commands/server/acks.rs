@@ -1,0 +1,317 @@
+//! Acknowledgements that a client asks for: WAIT and WAITAOF; and a checkpoint, BGREWRITEAOF.
+//!
+//! The first two wait for the newest batch that this connection has written (`Session::written`). Nothing is held meanwhile: the
+//! answer comes later, and within a transaction, where nothing may wait, it is what there is at that moment.
+
+use crate::clients::answer::{Answer, IfLeft, Later};
+use crate::clients::blocking::role_changed;
+use crate::commands::framework::table::Categories;
+use crate::commands::{Arg, Args, Ctx, Flags, Group, Outcome, Spec};
+use crate::config::Key;
+use crate::log::Log;
+use crate::resp::{Error, Reply};
+use crate::store::log::logged;
+use crate::view::role::Role;
+use capstan_proto::ids::ShardEpoch;
+use std::sync::Arc;
+use std::time::Duration;
+
+/// The family.
+pub(crate) static ROWS: &[Spec] = &[
+    Spec {
+        name: "bgrewriteaof",
+        arity: 1,
+        flags: Flags::ADMIN.and(Flags::NOSCRIPT),
+        group: Group::Server,
+        summary: "Has a checkpoint written, which makes the log before it needless",
+        run: bgrewriteaof,
+        ..Spec::DEFAULT
+    },
+    Spec {
+        name: "wait",
+        arity: 3,
+        flags: Flags::BLOCKING,
+        since: "3.0.0",
+        categories: Some(Categories::CONNECTION),
+        summary: "Waits until enough replicas have this connection's writes, or the time is up",
+        args: &[Arg::integer("numreplicas"), Arg::integer("timeout")],
+        tips: &["request_policy:all_shards", "response_policy:agg_min"],
+        run: wait,
+        ..Spec::DEFAULT
+    },
+    Spec {
+        name: "waitaof",
+        arity: 4,
+        flags: Flags::BLOCKING,
+        since: "7.2.0",
+        categories: Some(Categories::CONNECTION),
+        summary: "Waits until this connection's writes are on disk, here and at replicas",
+        args: &[Arg::integer("numlocal"), Arg::integer("numreplicas"), Arg::integer("timeout")],
+        tips: &["request_policy:all_shards", "response_policy:agg_min"],
+        run: waitaof,
+        ..Spec::DEFAULT
+    },
+];
+
+/// How long a client waits: `None` is for ever.
+fn timeout(args: Args<'_>, at: usize) -> Result<Option<Duration>, Error> {
+    let ms = args.int(at).map_err(|_| Error::err("timeout is not an integer or out of range"))?;
+    match u64::try_from(ms) {
+        Ok(0) => Ok(None),
+        Ok(ms) => Ok(Some(Duration::from_millis(ms))),
+        Err(_) => Err(Error::err("timeout is negative")),
+    }
+}
+
+/// Returns once so many replicas have acknowledged a batch, or the time is up; says how many have. An error if this node is
+/// no primary under that epoch any more: what replicas acknowledge from then on is another log.
+async fn acknowledged(
+    log: &Log,
+    (epoch, batch): (ShardEpoch, u64),
+    replicas: usize,
+    limit: Option<Duration>,
+) -> Result<usize, Error> {
+    let count = |log: &Log| {
+        let count = log.count_acked(batch);
+        // Looked at behind the count: whoever was counted has followed this epoch.
+        if log.leads() == epoch { Ok(count) } else { Err(role_changed()) }
+    };
+    let enough = log.until_acked(batch, |log| match count(log) {
+        Ok(count) if count < replicas => None,
+        ends => Some(ends),
+    });
+    match limit {
+        None => enough.await,
+        Some(limit) => tokio::time::timeout(limit, enough).await.unwrap_or_else(|_| count(log)),
+    }
+}
+
+/// The batch that holds the last write of this connection; nothing if that was lost with an earlier epoch, and no replica has it
+/// or ever will.
+fn last_written(ctx: &Ctx<'_>) -> Option<u64> {
+    let written = ctx.session.written;
+    match logged() {
+        0 => ctx.core.log.holds(written).then_some(written.batch.0),
+        now => Some(now),
+    }
+}
+
+/// `WAIT numreplicas timeout`
+fn wait(ctx: &mut Ctx<'_>, args: Args<'_>) -> Outcome {
+    if ctx.core.role() != Role::Primary {
+        return Err(Error::err(
+            "WAIT cannot be used with replica instances. Please also note that since Redis 4.0 if a replica is \
+             configured to be writable (which is not the default) writes to replicas are just local and are not \
+             propagated.",
+        ));
+    }
+    let replicas = args.int(1)?;
+    let limit = timeout(args, 2)?;
+    // A negative number is reached at once.
+    let replicas = usize::try_from(replicas.max(0)).unwrap_or(usize::MAX);
+    let epoch = ctx.core.log.leads();
+    let batch = last_written(ctx);
+    let count = batch.map_or(0, |batch| ctx.core.log.count_acked(batch));
+    let Some(batch) = batch.filter(|_| count < replicas && ctx.within.may_wait()) else {
+        ctx.out.int(count as i64);
+        return Ok(());
+    };
+    let log = Arc::clone(&ctx.core.log);
+    let mut out = Reply::over(Vec::new(), ctx.session.resp);
+    ctx.session.later = Some(Later::new(IfLeft::GivenUp, async move {
+        let count = acknowledged(&log, (epoch, batch), replicas, limit).await;
+        Answer::without_data(count.map(|count| {
+            out.int(count as i64);
+            Some(out.into_bytes())
+        }))
+    }));
+    Ok(())
+}
+
+/// `WAITAOF numlocal numreplicas timeout`: the nodes that it waits for fsync at once, whatever their policy.
+fn waitaof(ctx: &mut Ctx<'_>, args: Args<'_>) -> Outcome {
+    let local = args.int(1)?;
+    if !(0..=1).contains(&local) {
+        return Err(Error::err("value is out of range, value must between 0 and 1"));
+    }
+    let replicas = args.int(2)?;
+    if replicas < 0 {
+        return Err(Error::OutOfRangePositive);
+    }
+    let limit = timeout(args, 3)?;
+    if ctx.core.role() != Role::Primary {
+        return Err(Error::err(
+            "WAITAOF cannot be used with replica instances. Please also note that writes to replicas are just local \
+             and are not propagated.",
+        ));
+    }
+    if local > 0 && ctx.core.config.number(Key::Appendonly) == 0 {
+        return Err(Error::err("WAITAOF cannot be used when numlocal is set but appendonly is disabled."));
+    }
+    let (log, epoch, batch) = (Arc::clone(&ctx.core.log), ctx.core.log.leads(), last_written(ctx));
+    let counts = batch.map_or([0, 0], |batch| synced(&log, batch));
+    let Some(batch) = batch.filter(|_| (counts[0] < local || counts[1] < replicas) && ctx.within.may_wait())
+    else {
+        say_synced(ctx.out, counts);
+        return Ok(());
+    };
+    let request = crate::replication::fsync_request(&ctx.core.engine);
+    let replicas = usize::try_from(replicas).unwrap_or(usize::MAX);
+    let mut out = Reply::over(Vec::new(), ctx.session.resp);
+    ctx.session.later = Some(Later::new(IfLeft::GivenUp, async move {
+        let here = async {
+            if local > 0 {
+                // It may have been switched on a moment ago.
+                log.journal().until(|journal| journal.is_on().then_some(())).await;
+                log.journal().until_durable(batch).await;
+            }
+        };
+        let enough = async { tokio::join!(here, log.until_synced(batch, replicas, request.as_ref())) };
+        tokio::select! {
+            biased;
+            () = log.until(|log| (log.leads() != epoch).then_some(())) => {}
+            _ = tokio::time::timeout(limit.unwrap_or(Duration::MAX), enough) => {}
+        }
+        say_synced(&mut out, synced(&log, batch));
+        Answer::without_data(if log.leads() == epoch {
+            Ok(Some(out.into_bytes()))
+        } else {
+            Err(role_changed())
+        })
+    }));
+    Ok(())
+}
+
+/// Whether this node has synced a batch, and how many replicas have.
+fn synced(log: &Log, batch: u64) -> [i64; 2] {
+    [i64::from(log.journal().durable() >= Some(batch)), log.count_synced(batch) as i64]
+}
+
+fn say_synced(out: &mut Reply, counts: [i64; 2]) {
+    out.array(2);
+    counts.into_iter().for_each(|count| out.int(count));
+}
+
+/// `BGREWRITEAOF`
+fn bgrewriteaof(ctx: &mut Ctx<'_>, _: Args<'_>) -> Outcome {
+    crate::persistence::rewrite(&ctx.core.disk)?;
+    ctx.out.simple("Background append only file rewriting started");
+    Ok(())
+}
+
+#[cfg(test)]
+mod tests {
+    use crate::commands::framework::invoke::call::Within;
+    use crate::commands::test_harness::Desk;
+    use crate::log::{EpochStart, Follower, FollowerOut, Log, Wanted};
+    use crate::store::log::take_logged;
+    use capstan_proto::ids::{BatchNumber, Incarnation, NodeId, Position, ShardEpoch, SpawnToken};
+    use std::sync::Arc;
+
+    #[test]
+    fn what_is_wrong_is_said_in_redis_words() {
+        let mut desk = Desk::new();
+        for (text, want) in [
+            ("WAIT x 0", "-ERR value is not an integer or out of range"),
+            ("WAIT 0 x", "-ERR timeout is not an integer or out of range"),
+            ("WAIT 0 -1", "-ERR timeout is negative"),
+            ("WAITAOF 2 0 0", "-ERR value is out of range, value must between 0 and 1"),
+            ("WAITAOF 0 -1 0", "-ERR value is out of range, must be positive"),
+            ("WAITAOF 0 0 -1", "-ERR timeout is negative"),
+            ("WAITAOF 1 0 0", "-ERR WAITAOF cannot be used when numlocal is set but appendonly is disabled."),
+        ] {
+            assert_eq!(desk.say(text), format!("{want}\\r\\n"), "{text}");
+        }
+    }
+
+    #[test]
+    fn nobody_is_waited_for_when_nobody_is_asked_for_and_nothing_waits_in_a_transaction() {
+        let mut desk = Desk::new();
+        assert_eq!(desk.say("WAIT 0 0"), ":0\\r\\n");
+        assert_eq!(desk.say("WAIT -1 0"), ":0\\r\\n");
+        assert_eq!(desk.say("WAITAOF 0 0 0"), "*2\\r\\n:0\\r\\n:0\\r\\n");
+        desk.within = Within::Exec;
+        assert_eq!(desk.say("WAIT 5 0"), ":0\\r\\n");
+        assert_eq!(desk.say("WAITAOF 0 5 0"), "*2\\r\\n:0\\r\\n:0\\r\\n");
+    }
+
+    async fn answer(desk: &mut Desk) -> String {
+        let later = desk.session.later.take().expect("it waits");
+        let reply = later.answer.await.reply.expect("no error").expect("a reply");
+        reply.escape_ascii().to_string()
+    }
+
+    /// The node leads from now on, and somebody follows.
+    fn lead(log: &Arc<Log>, epoch: u64) -> Follower {
+        log.open_epoch(ShardEpoch(epoch));
+        log.set_wanted(Wanted::Yes);
+        take_logged();
+        let life = Incarnation { counter: 1, token: SpawnToken([0; 16]) };
+        log.follow(NodeId([1; 20]), life, FollowerOut::new(tokio::io::sink()))
+    }
+
+    #[tokio::test]
+    async fn wait_answers_when_enough_replicas_have_the_last_write_of_this_connection_or_the_time_is_up() {
+        let mut desk = Desk::new();
+        let log = desk.core.log.clone();
+        let follower = lead(&log, 1);
+        assert_eq!(desk.say("SET a 1"), "+OK\\r\\n");
+        log.drain();
+        assert_eq!(desk.say("WAIT 1 5"), "");
+        assert_eq!(answer(&mut desk).await, ":0\\r\\n", "the time is up");
+        assert_eq!(desk.say("WAIT 1 0"), "");
+        follower.acked(log.last().batch.0, 0);
+        assert_eq!(answer(&mut desk).await, ":1\\r\\n");
+        assert_eq!(desk.say("WAIT 1 0"), ":1\\r\\n", "at once");
+        assert_eq!(desk.say("WAITAOF 0 1 5"), "");
+        assert_eq!(answer(&mut desk).await, "*2\\r\\n:0\\r\\n:0\\r\\n");
+        assert_eq!(desk.say("WAITAOF 0 1 0"), "");
+        follower.synced(log.last().batch.0);
+        assert_eq!(answer(&mut desk).await, "*2\\r\\n:0\\r\\n:1\\r\\n");
+    }
+
+    /// Writes, and notes it as a connection does.
+    fn write(desk: &mut Desk, epoch: u64) -> Position {
+        assert_eq!(desk.say("SET a 1"), "+OK\\r\\n");
+        desk.core.log.drain();
+        desk.session.note_written(ShardEpoch(epoch), take_logged());
+        desk.session.written
+    }
+
+    #[test]
+    fn after_a_failover_and_back_nobody_has_acknowledged_what_was_lost_on_the_way() {
+        for (newest, says) in [(0, ":1\\r\\n"), (1, ":0\\r\\n")] {
+            let mut desk = Desk::new();
+            let log = desk.core.log.clone();
+            drop(lead(&log, 1));
+            let written = write(&mut desk, 1);
+            log.step_down();
+            // The next primary had everything up to the write, or all but that, and has gone on for long.
+            let first = BatchNumber(written.batch.0 + 1 - newest);
+            let (one, two) = (ShardEpoch(1), ShardEpoch(2));
+            let epochs =
+                vec![EpochStart { epoch: one, first: BatchNumber(1) }, EpochStart { epoch: two, first }];
+            log.start_over(Position { epoch: two, batch: BatchNumber(99) }, epochs);
+            let follower = lead(&log, 3);
+            follower.acked(log.last().batch.0, 0);
+            assert_eq!(desk.say("WAIT 1 0"), says);
+            let again = write(&mut desk, 3);
+            follower.acked(again.batch.0, 0);
+            assert_eq!(desk.say("WAIT 1 0"), ":1\\r\\n");
+        }
+    }
+
+    #[tokio::test]
+    async fn whoever_waits_for_acknowledgements_is_told_when_the_primary_is_none_any_more() {
+        let mut desk = Desk::new();
+        let log = desk.core.log.clone();
+        let _follower = lead(&log, 1);
+        write(&mut desk, 1);
+        assert_eq!(desk.say("WAIT 1 0"), "");
+        let later = desk.session.later.take().expect("it waits");
+        let waiting = tokio::spawn(later.answer);
+        log.step_down();
+        let error = waiting.await.expect("no panic").reply.expect_err("it cannot be known");
+        assert!(error.to_string().starts_with("UNBLOCKED"), "{error}");
+    }
+}

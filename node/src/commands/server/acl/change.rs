@@ -1,0 +1,176 @@
+//! ACL SETUSER, DELUSER, LOAD and SAVE.
+//!
+//! In a cluster this node computes the new users, and the meta group commits them if nobody has changed the same ones
+//! meanwhile. Otherwise they are computed again.
+
+use crate::acl::table::{Table, UserMap};
+use crate::acl::user::{User, check_name};
+use crate::acl::{Acl, file};
+use crate::clients::answer::{Answer, IfLeft, Later};
+use crate::commands::framework::login::refresh;
+use crate::commands::{Args, Ctx, Outcome};
+use crate::config::{Change, Key, Mode, Value};
+use crate::control::admin::{AdminError, Verb};
+use crate::core::NodeCore;
+use crate::resp::Error;
+use crate::resp::args::OwnedArgs;
+use capstan_proto::users::{Conflict, DEFAULT_USER};
+use std::path::PathBuf;
+use std::sync::Arc;
+use std::time::Duration;
+
+/// A change is tried again for this long, while the node registers or other changes come first.
+const RETRY_WITHIN: Duration = Duration::from_secs(10);
+const PAUSE: Duration = Duration::from_millis(10);
+
+/// What a client asks for.
+enum Wish {
+    Set(OwnedArgs),
+    Delete(OwnedArgs),
+    Load(UserMap),
+}
+
+impl Wish {
+    /// The users afterwards, and the reply.
+    fn apply(&self, acl: &Acl, table: &Table) -> Result<(UserMap, Vec<u8>), Error> {
+        let ok = b"+OK\r\n".to_vec();
+        match self {
+            Self::Load(users) => Ok((table.completed(users.clone(), &acl.catalog), ok)),
+            Self::Set(args) => {
+                let (args, reader, mut users) = (args.args(), acl.reader(), table.users.clone());
+                let name = check_name(args.at(2)).map_err(refused)?;
+                let old = users.get(name).map_or_else(|| User::new(name, &reader), |old| User::clone(old));
+                users.insert(name.to_owned(), Arc::new(old.changed(&reader, args.from(3)).map_err(refused)?));
+                Ok((users, ok))
+            }
+            Self::Delete(args) => {
+                let mut users = table.users.clone();
+                for name in args.args().from(2).filter_map(|name| std::str::from_utf8(name).ok()) {
+                    if name == DEFAULT_USER {
+                        return Err(refused(Conflict::DefaultUser));
+                    }
+                    users.remove(name);
+                }
+                let reply = format!(":{}\r\n", table.users.len() - users.len());
+                Ok((users, reply.into_bytes()))
+            }
+        }
+    }
+}
+
+fn refused(why: impl ToString) -> Error {
+    Error::err(why.to_string())
+}
+
+/// `ACL SETUSER username [rule ...]`
+pub(super) fn setuser(ctx: &mut Ctx<'_>, args: Args<'_>) -> Outcome {
+    change(ctx, Wish::Set(args.to_owned()))
+}
+
+/// `ACL DELUSER username [username ...]`
+pub(super) fn deluser(ctx: &mut Ctx<'_>, args: Args<'_>) -> Outcome {
+    change(ctx, Wish::Delete(args.to_owned()))
+}
+
+/// `ACL LOAD`
+pub(super) fn load(ctx: &mut Ctx<'_>, _: Args<'_>) -> Outcome {
+    let users = ctx.core.acl.read_file(&acl_file(ctx)?).map_err(|why| {
+        refused(format!(
+            "{why} WARNING: ACL errors detected, no change to the previously active ACL rules was performed"
+        ))
+    })?;
+    change(ctx, Wish::Load(users))
+}
+
+/// `ACL SAVE`
+pub(super) fn save(ctx: &mut Ctx<'_>, _: Args<'_>) -> Outcome {
+    let path = acl_file(ctx)?;
+    ctx.core.acl.write_file(&path).map_err(|error| {
+        tracing::warn!(file = %path.display(), %error, "ACL SAVE failed");
+        refused(
+            "There was an error trying to save the ACLs. Please check the server logs for more information",
+        )
+    })?;
+    ctx.out.ok();
+    Ok(())
+}
+
+fn acl_file(ctx: &Ctx<'_>) -> Result<PathBuf, Error> {
+    ctx.core.acl.file().ok_or_else(|| {
+        refused(
+            "This Redis instance is not configured to use an ACL file. You may want to specify users via the ACL SETUSER \
+             command and then issue a CONFIG REWRITE (assuming you have a Redis configuration file set) in order to store \
+             users in the Redis configuration.",
+        )
+    })
+}
+
+fn change(ctx: &mut Ctx<'_>, wish: Wish) -> Outcome {
+    let (core, acl) = (ctx.core, &*ctx.core.acl);
+    if core.mode == Mode::Emulated {
+        let reply = acl.try_change(|table| {
+            wish.apply(acl, table).map(|(users, reply)| (table.with_users(users), reply))
+        })?;
+        ctx.out.raw(&reply);
+        refresh(core, ctx.session, core.env.clock.boot());
+        return Ok(());
+    }
+    if !ctx.within.may_wait() {
+        return Err(refused("the ACL users of a cluster cannot be changed inside a transaction"));
+    }
+    let core = core.me.upgrade().ok_or_else(|| refused("this node is stopping"))?;
+    let answer = async move { Answer::without_data(commit(core, Arc::new(wish)).await.map(Some)) };
+    ctx.session.later = Some(Later::new(IfLeft::GoesOn, answer));
+    Ok(())
+}
+
+/// Returns the reply once no node executes commands by the old users.
+async fn commit(core: Arc<NodeCore>, wish: Arc<Wish>) -> Result<Vec<u8>, Error> {
+    let began = core.env.clock.boot();
+    loop {
+        let (acl, wish) = (Arc::clone(&core.acl), Arc::clone(&wish));
+        let computed = tokio::task::spawn_blocking(move || {
+            let table = acl.table();
+            let (users, reply) = wish.apply(&acl, &table)?;
+            table.change_to(&users, &acl.catalog).map(|change| (change, reply)).map_err(refused)
+        });
+        let (change, reply) = computed.await.map_err(refused)??;
+        let error = match core.control.admin.get() {
+            // A cluster does not start to use ACL users for a command that changes nothing.
+            Some(_) if change.is_first && change.edits.is_empty() => return Ok(reply),
+            Some(admin) => match admin.change(Verb::Users(change)).await {
+                Ok(_) => return Ok(reply),
+                Err(AdminError::Outdated) => AdminError::Outdated,
+                Err(error) => return Err(error.reply("ACL")),
+            },
+            None => AdminError::Unreachable("this node has not registered yet".to_owned()),
+        };
+        if core.env.clock.boot().since(began) >= RETRY_WITHIN {
+            return Err(error.reply("ACL"));
+        }
+        tokio::time::sleep(PAUSE).await;
+    }
+}
+
+/// Has CONFIG REWRITE write the users of a standalone node without an `aclfile`, and protects a file that gets a password.
+pub(crate) fn before_rewrite(core: &NodeCore) {
+    let (acl, config, table) = (&core.acl, &core.config, core.acl.table());
+    if core.mode == Mode::Emulated && acl.file().is_none() {
+        let written = |users| file::write_setting(&table.completed(users, &acl.catalog));
+        let all = file::write_setting(&table.users);
+        if !file::read_setting(&config.text(Key::User), &acl.reader())
+            .is_ok_and(|users| written(users) == all)
+        {
+            // A line that only repeats `requirepass` would keep today's password in force after that setting is edited.
+            let implied = written(UserMap::new());
+            let lines = Vec::from_iter(all.lines().filter(|line| *line != implied)).join("\n");
+            config.apply(vec![Change { key: Key::User, value: Value::Text(lines), raised_from: None }]);
+        }
+    }
+    let is_secret = |key| matches!(key, Key::User | Key::Requirepass);
+    if config.unsaved().iter().any(|(row, value)| is_secret(row.key) && !value.is_empty())
+        && let Some(path) = config.file()
+    {
+        acl.restrict(&path);
+    }
+}

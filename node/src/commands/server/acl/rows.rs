@@ -1,0 +1,143 @@
+//! The rows of ACL.
+
+use super::{change, show};
+use crate::commands::framework::help;
+use crate::commands::{Arg, Flags, Group, Spec};
+
+const ANYONE: Flags = Flags::NOSCRIPT.and(Flags::LOADING).and(Flags::STALE);
+const ADMIN: Flags = ANYONE.and(Flags::ADMIN);
+/// Clients send a change to every node. In a cluster the first one does it all, and the others find it done.
+const TO_ALL: &[&str] = &["request_policy:all_nodes", "response_policy:all_succeeded"];
+
+/// What the rows of this family have in common.
+const BASE: Spec =
+    Spec { container: "acl", arity: 2, flags: ADMIN, group: Group::Server, since: "6.0.0", ..Spec::DEFAULT };
+
+/// The family.
+pub(crate) static ROWS: &[Spec] = &[Spec {
+    name: "acl",
+    container: "",
+    arity: -2,
+    flags: Flags::NONE,
+    complexity: "That of the subcommand",
+    summary: "Manages users and their permissions",
+    subcommands: SUBCOMMANDS,
+    ..BASE
+}];
+
+static SUBCOMMANDS: &[Spec] = &[
+    Spec {
+        name: "cat",
+        arity: -2,
+        flags: ANYONE,
+        complexity: "O(n), n = commands",
+        summary: "Lists the categories, or the commands of one",
+        args: &[Arg::string("category").optional()],
+        run: show::cat,
+        ..BASE
+    },
+    Spec {
+        name: "deluser",
+        arity: -3,
+        flags: ADMIN.and(Flags::LONG),
+        complexity: "O(n), n = users and clients",
+        summary: "Deletes users, and disconnects their clients",
+        args: &[Arg::string("username").multiple()],
+        tips: TO_ALL,
+        run: change::deluser,
+        ..BASE
+    },
+    Spec {
+        name: "dryrun",
+        arity: -4,
+        since: "7.0.0",
+        summary: "Tells whether a user may run a command, without running it",
+        args: &[Arg::string("username"), Arg::string("command"), Arg::string("arg").optional().multiple()],
+        run: show::dryrun,
+        ..BASE
+    },
+    Spec {
+        name: "genpass",
+        arity: -2,
+        flags: ANYONE,
+        summary: "Returns a random password",
+        args: &[Arg::integer("bits").optional()],
+        run: show::genpass,
+        ..BASE
+    },
+    Spec {
+        name: "getuser",
+        arity: 3,
+        complexity: "O(n), n = rules of the user",
+        summary: "Shows the rules of a user",
+        args: &[Arg::string("username")],
+        run: show::getuser,
+        ..BASE
+    },
+    Spec {
+        name: "help",
+        flags: Flags::LOADING.and(Flags::STALE),
+        summary: "Lists these subcommands",
+        run: help::show,
+        ..BASE
+    },
+    Spec {
+        name: "list",
+        flags: ADMIN.and(Flags::LONG),
+        complexity: "O(n), n = users",
+        summary: "Shows all users as the lines of an ACL file",
+        run: show::list,
+        ..BASE
+    },
+    Spec {
+        name: "load",
+        flags: ADMIN.and(Flags::LONG),
+        complexity: "O(n), n = users and clients",
+        summary: "Replaces all users with those of the ACL file",
+        run: change::load,
+        ..BASE
+    },
+    Spec {
+        name: "log",
+        arity: -2,
+        complexity: "O(n), n = entries shown",
+        summary: "Shows the commands and logins that this node has refused",
+        args: &[Arg::one_of("operation", &[Arg::integer("count"), Arg::word("reset", "RESET")]).optional()],
+        run: show::log,
+        ..BASE
+    },
+    Spec {
+        name: "save",
+        flags: ADMIN.and(Flags::LONG),
+        complexity: "O(n), n = users",
+        summary: "Writes all users into the ACL file",
+        tips: TO_ALL,
+        run: change::save,
+        ..BASE
+    },
+    Spec {
+        name: "setuser",
+        arity: -3,
+        flags: ADMIN.and(Flags::LONG),
+        complexity: "O(n), n = rules, users and clients",
+        summary: "Creates a user, or changes its rules",
+        args: &[Arg::string("username"), Arg::string("rule").optional().multiple()],
+        tips: TO_ALL,
+        run: change::setuser,
+        ..BASE
+    },
+    Spec {
+        name: "users",
+        complexity: "O(n), n = users",
+        summary: "Lists the names of all users",
+        run: show::users,
+        ..BASE
+    },
+    Spec {
+        name: "whoami",
+        flags: ANYONE,
+        summary: "Returns the user of this connection",
+        run: show::whoami,
+        ..BASE
+    },
+];

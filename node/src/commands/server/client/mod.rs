@@ -1,0 +1,471 @@
+//! CLIENT: connections, as seen and managed from one of them.
+
+mod filter;
+pub(crate) mod pause;
+pub(crate) mod tracking;
+
+use crate::clients::blocking::Unblock;
+use crate::clients::{Client, line};
+use crate::commands::framework::session::ReplyMode;
+use crate::commands::framework::session::listening::Listening;
+use crate::commands::framework::table::ArgKind;
+use crate::commands::framework::{help, lookup};
+use crate::commands::{Arg, Args, Ctx, Flags, Group, Outcome, Spec};
+use crate::resp::{Error, Resp};
+use filter::Filter;
+use std::sync::Arc;
+
+const COMMON: Flags = Flags::NOSCRIPT.and(Flags::LOADING).and(Flags::STALE);
+const ADMIN: Flags = COMMON.and(Flags::ADMIN);
+const ON_OFF: &[Arg] = &[Arg::one_of("enabled", &[Arg::word("on", "ON"), Arg::word("off", "OFF")])];
+const TYPES: &[Arg] = &[
+    Arg::word("normal", "NORMAL"),
+    Arg::word("master", "MASTER").since("3.2.0"),
+    Arg::word("slave", "SLAVE"),
+    Arg::word("replica", "REPLICA").since("5.0.0"),
+    Arg::word("pubsub", "PUBSUB"),
+];
+
+/// CLIENT LIST was taught types when replicas had their name already.
+const LISTED_TYPES: &[Arg] = &[
+    Arg::word("normal", "NORMAL"),
+    Arg::word("master", "MASTER"),
+    Arg::word("replica", "REPLICA"),
+    Arg::word("pubsub", "PUBSUB"),
+];
+
+/// What every row of this family has in common.
+pub(super) const BASE: Spec = Spec {
+    container: "client",
+    arity: 2,
+    flags: COMMON,
+    group: Group::Connection,
+    since: "2.4.0",
+    ..Spec::DEFAULT
+};
+
+/// The family.
+pub(crate) static ROWS: &[Spec] = &[Spec {
+    name: "client",
+    container: "",
+    arity: -2,
+    flags: Flags::NONE,
+    complexity: "That of the subcommand",
+    summary: "Shows, names and ends connections",
+    subcommands: SUBCOMMANDS,
+    ..BASE
+}];
+
+static SUBCOMMANDS: &[Spec] = &[
+    tracking::CACHING,
+    Spec {
+        name: "capa",
+        arity: -3,
+        flags: COMMON.and(Flags::ALLOW_BUSY),
+        since: "8.0.0",
+        summary: "Accepts the capabilities that a client announces",
+        args: &[Arg::string("capability").multiple()],
+        run: capa,
+        ..BASE
+    },
+    Spec {
+        name: "getname",
+        since: "2.6.9",
+        summary: "Tells the name that SETNAME gave this connection",
+        run: getname,
+        ..BASE
+    },
+    tracking::GETREDIR,
+    Spec {
+        name: "help",
+        flags: Flags::LOADING.and(Flags::STALE),
+        since: "5.0.0",
+        summary: "Lists these subcommands",
+        run: help::show,
+        ..BASE
+    },
+    Spec { name: "id", since: "5.0.0", summary: "Tells this connection's number", run: id, ..BASE },
+    Spec {
+        name: "info",
+        since: "6.2.0",
+        summary: "Shows this connection as a line of CLIENT LIST",
+        tips: &["nondeterministic_output"],
+        run: info,
+        ..BASE
+    },
+    Spec {
+        name: "kill",
+        arity: -3,
+        flags: ADMIN,
+        complexity: "O(n), n = connections",
+        summary: "Ends connections by address, number, type or user",
+        args: &[Arg::one_of(
+            "filter",
+            &[
+                Arg::string("ip:port"),
+                Arg::one_of(
+                    "new-format",
+                    &[
+                        Arg::integer("client-id").with_token("ID").since("2.8.12").optional(),
+                        Arg::one_of("client-type", TYPES).with_token("TYPE").since("2.8.12").optional(),
+                        Arg::string("username").with_token("USER").optional(),
+                        Arg::string("ip:port").with_token("ADDR").optional(),
+                        Arg::string("ip:port").with_token("LADDR").since("6.2.0").optional(),
+                        Arg::one_of("skipme", &[Arg::word("yes", "YES"), Arg::word("no", "NO")])
+                            .with_token("SKIPME")
+                            .optional(),
+                    ],
+                )
+                .multiple(),
+            ],
+        )],
+        history: &[("2.8.12", "filters by number, type, user and address"), ("6.2.0", "LADDR")],
+        run: kill,
+        ..BASE
+    },
+    Spec {
+        name: "list",
+        arity: -2,
+        flags: ADMIN,
+        complexity: "O(n), n = connections",
+        summary: "Shows the connections, a line each",
+        args: &[
+            Arg::one_of("client-type", LISTED_TYPES).with_token("TYPE").since("5.0.0").optional(),
+            Arg::block("id", &[Arg::integer("client-id").multiple()])
+                .with_token("ID")
+                .since("6.2.0")
+                .optional(),
+        ],
+        tips: &["nondeterministic_output"],
+        run: list,
+        ..BASE
+    },
+    Spec {
+        name: "maint_notifications",
+        arity: -3,
+        since: "8.0.0",
+        summary: "Has this connection told when slots move and when its shard fails over",
+        args: &[
+            Arg::one_of("enabled", &[Arg::word("on", "ON"), Arg::word("off", "OFF")]),
+            Arg::string("type").with_token("MOVING-ENDPOINT-TYPE").optional(),
+        ],
+        run: maint_notifications,
+        ..BASE
+    },
+    Spec {
+        name: "no-evict",
+        arity: 3,
+        flags: ADMIN,
+        since: "7.0.0",
+        summary: "Spares this connection when memory for clients runs short",
+        args: ON_OFF,
+        run: no_evict,
+        ..BASE
+    },
+    Spec {
+        name: "no-touch",
+        arity: 3,
+        since: "7.2.0",
+        summary: "Lets this connection look at keys without making them seem used",
+        args: ON_OFF,
+        run: no_touch,
+        ..BASE
+    },
+    Spec {
+        name: "pause",
+        arity: -3,
+        flags: ADMIN,
+        since: "2.9.50",
+        summary: "Suspends all commands, or all writes, for some milliseconds",
+        args: &[
+            Arg::integer("timeout"),
+            Arg::one_of("mode", &[Arg::word("write", "WRITE"), Arg::word("all", "ALL")])
+                .since("6.2.0")
+                .optional(),
+        ],
+        history: &[("6.2.0", "WRITE and ALL")],
+        run: pause::pause,
+        ..BASE
+    },
+    Spec {
+        name: "reply",
+        arity: 3,
+        since: "3.2.0",
+        summary: "Turns answers off and on, or leaves out the next one",
+        args: &[Arg::one_of(
+            "action",
+            &[Arg::word("on", "ON"), Arg::word("off", "OFF"), Arg::word("skip", "SKIP")],
+        )],
+        run: reply,
+        ..BASE
+    },
+    Spec {
+        name: "setinfo",
+        arity: 4,
+        since: "7.2.0",
+        summary: "Tells the server which client library this is, for CLIENT LIST",
+        args: &[Arg::one_of(
+            "attr",
+            &[
+                Arg::new("libname", ArgKind::String).with_token("LIB-NAME"),
+                Arg::new("libver", ArgKind::String).with_token("LIB-VER"),
+            ],
+        )],
+        tips: &["request_policy:all_nodes", "response_policy:all_succeeded"],
+        run: setinfo,
+        ..BASE
+    },
+    Spec {
+        name: "setname",
+        arity: 3,
+        since: "2.6.9",
+        summary: "Names this connection, for CLIENT LIST",
+        args: &[Arg::string("connection-name")],
+        tips: &["request_policy:all_nodes", "response_policy:all_succeeded"],
+        run: setname,
+        ..BASE
+    },
+    tracking::TRACKING,
+    tracking::TRACKINGINFO,
+    Spec {
+        name: "unblock",
+        arity: -3,
+        flags: ADMIN,
+        since: "5.0.0",
+        summary: "Ends another connection's wait for an element",
+        args: &[
+            Arg::integer("client-id"),
+            Arg::one_of("unblock-type", &[Arg::word("timeout", "TIMEOUT"), Arg::word("error", "ERROR")])
+                .optional(),
+        ],
+        run: unblock,
+        ..BASE
+    },
+    Spec {
+        name: "unpause",
+        flags: ADMIN,
+        since: "6.2.0",
+        complexity: "O(n), n = paused connections",
+        summary: "Ends the pause that CLIENT PAUSE began",
+        run: pause::unpause,
+        ..BASE
+    },
+];
+
+/// The connection's own record. Every connection has one; only a session made by a test has not.
+pub(super) fn own(ctx: &Ctx<'_>) -> Result<Arc<Client>, Error> {
+    ctx.session.client.clone().ok_or_else(|| Error::err("this session has no connection"))
+}
+
+fn shown(ctx: &Ctx<'_>, client: &Client) -> String {
+    let name = |id: usize| lookup::all().get(id).map(|command| command.spec.full_name());
+    line::of(client, ctx.core.env.clock.boot(), name)
+}
+
+/// Unknown capabilities are ignored, as in Valkey. Its only one, `redirect`, asks for what a cluster node does anyway.
+fn capa(ctx: &mut Ctx<'_>, _: Args<'_>) -> Outcome {
+    ctx.out.ok();
+    Ok(())
+}
+
+fn id(ctx: &mut Ctx<'_>, _: Args<'_>) -> Outcome {
+    let client = own(ctx)?;
+    ctx.out.int(client.id as i64);
+    Ok(())
+}
+
+fn getname(ctx: &mut Ctx<'_>, _: Args<'_>) -> Outcome {
+    match own(ctx)?.names().name {
+        name if name.is_empty() => ctx.out.null(),
+        name => ctx.out.bulk(name.as_bytes()),
+    }
+    Ok(())
+}
+
+fn info(ctx: &mut Ctx<'_>, args: Args<'_>) -> Outcome {
+    let client = own(ctx)?;
+    note_own(ctx, &client, args);
+    let text = shown(ctx, &client) + "\n";
+    ctx.out.verbatim(*b"txt", text.as_bytes());
+    Ok(())
+}
+
+/// The record is written after a batch; the one who asks must be seen as it is now.
+fn note_own(ctx: &Ctx<'_>, client: &Client, args: Args<'_>) {
+    let header = |count: usize| "*\r\n".len() + count.to_string().len();
+    let bulks = args.from(0).map(|arg| header(arg.len()) + arg.len() + "\r\n".len());
+    client.note_request(header(args.len()) + bulks.sum::<usize>());
+    let name = lookup::command(b"client");
+    let command = name.and_then(|container| lookup::subcommand(container, args.at(1)));
+    client.note_session(
+        (ctx.session.db, ctx.session.resp, ctx.session.readonly),
+        ctx.core.env.clock.boot(),
+        command.map(|command| command.id),
+    );
+}
+
+fn list(ctx: &mut Ctx<'_>, args: Args<'_>) -> Outcome {
+    let filter = match args.len() {
+        2 => Filter::default(),
+        _ if args.is(2, "type") && args.len() == 4 => Filter::of_type(args.at(3))?,
+        _ if args.is(2, "id") && args.len() > 3 => {
+            let ids = args.from(3).map(|id| crate::numbers::text::parse_int(id).filter(|id| *id > 0));
+            let ids: Option<Vec<u64>> = ids.map(|id| id.map(i64::unsigned_abs)).collect();
+            Filter::of_ids(ids.ok_or_else(|| Error::err("Invalid client ID"))?)
+        }
+        _ => return Err(Error::Syntax),
+    };
+    if let Some(client) = ctx.session.client.clone() {
+        note_own(ctx, &client, args);
+    }
+    let mut text = String::new();
+    let here = ctx.core.clients.list();
+    // One that was cut off a moment ago is gone for whoever asks, though its connection may still be ending.
+    for client in here.iter().filter(|client| !client.is_killed() && filter.takes(client)) {
+        text.push_str(&shown(ctx, client));
+        text.push('\n');
+    }
+    ctx.out.verbatim(*b"txt", text.as_bytes());
+    Ok(())
+}
+
+fn kill(ctx: &mut Ctx<'_>, args: Args<'_>) -> Outcome {
+    let me = ctx.session.client.as_ref().map(|client| client.id);
+    let old_form = args.len() == 3;
+    let filter =
+        if old_form { Filter::from_address(args.at(2)) } else { Filter::read(args, &ctx.core.acl.table())? };
+    let mut killed = 0;
+    let here = ctx.core.clients.list();
+    // One that was cut off a moment ago is gone for whoever asks, though its connection may still be ending.
+    for client in here.iter().filter(|client| !client.is_killed() && filter.takes(client)) {
+        if Some(client.id) == me {
+            if filter.spares_caller() {
+                continue;
+            }
+            // The answer leaves first.
+            ctx.session.closing = true;
+        } else {
+            client.kill();
+        }
+        tracing::info!(client = client.id, from = %client.from, by = me, "client killed");
+        killed += 1;
+    }
+    match (old_form, killed) {
+        (true, 0) => return Err(Error::err("No such client")),
+        (true, _) => ctx.out.ok(),
+        (false, _) => ctx.out.int(killed),
+    }
+    Ok(())
+}
+
+fn unblock(ctx: &mut Ctx<'_>, args: Args<'_>) -> Outcome {
+    let how = match args.len() {
+        3 => Unblock::Timeout,
+        4 if args.is(3, "TIMEOUT") => Unblock::Timeout,
+        4 if args.is(3, "ERROR") => Unblock::Error,
+        4 => return Err(Error::err("CLIENT UNBLOCK reason should be TIMEOUT or ERROR")),
+        _ => return Err(Error::Syntax),
+    };
+    let id = args.int(2)?;
+    let waited = u64::try_from(id).is_ok_and(|id| ctx.core.blocking.unblock(id, how));
+    ctx.out.int(i64::from(waited));
+    Ok(())
+}
+
+fn setname(ctx: &mut Ctx<'_>, args: Args<'_>) -> Outcome {
+    if !line::is_valid_name(args.at(2)) {
+        return Err(Error::err("Client names cannot contain spaces, newlines or special characters."));
+    }
+    let name = String::from_utf8_lossy(args.at(2)).into_owned();
+    own(ctx)?.rename(|names| names.name = name);
+    ctx.out.ok();
+    Ok(())
+}
+
+fn setinfo(ctx: &mut Ctx<'_>, args: Args<'_>) -> Outcome {
+    let value = String::from_utf8_lossy(args.at(3)).into_owned();
+    let (version, attribute) = match (args.is(2, "lib-name"), args.is(2, "lib-ver")) {
+        (true, _) => (false, "lib-name"),
+        (_, true) => (true, "lib-ver"),
+        (false, false) => {
+            let option = String::from_utf8_lossy(args.at(2));
+            return Err(Error::err(format!("Unrecognized option '{option}'")));
+        }
+    };
+    if !line::is_valid_name(args.at(3)) {
+        return Err(Error::err(format!(
+            "{attribute} cannot contain spaces, newlines or special characters."
+        )));
+    }
+    if let Some(listening) = ctx.session.listening.as_mut().filter(|_| !version) {
+        listening.library_is(&value);
+    }
+    own(ctx)?.rename(|names| if version { names.library_version = value } else { names.library = value });
+    ctx.out.ok();
+    Ok(())
+}
+
+fn on_or_off(args: Args<'_>) -> Result<bool, Error> {
+    match (args.is(2, "on"), args.is(2, "off")) {
+        (true, _) => Ok(true),
+        (_, true) => Ok(false),
+        (false, false) => Err(Error::Syntax),
+    }
+}
+
+/// The type of endpoint is that of MOVING, which no node sends: addresses are told as in MOVED.
+fn maint_notifications(ctx: &mut Ctx<'_>, args: Args<'_>) -> Outcome {
+    const ENDPOINTS: [&str; 5] = ["internal-ip", "internal-fqdn", "external-ip", "external-fqdn", "none"];
+    let names_type = args.len() == 5
+        && args.is(3, "moving-endpoint-type")
+        && ENDPOINTS.iter().any(|word| args.is(4, word));
+    if args.len() > 3 && !names_type {
+        return Err(Error::Syntax);
+    }
+    if !on_or_off(args)? {
+        ctx.session.listening = None;
+    } else if ctx.session.resp == Resp::Two {
+        return Err(Error::err("maintenance notifications are pushes of RESP3: say HELLO 3 first"));
+    } else {
+        let library = own(ctx)?.names().library;
+        let is_tls = ctx.session.client.as_ref().is_some_and(|client| client.is_tls());
+        ctx.session
+            .listening
+            .get_or_insert_with(|| Box::new(Listening::new(ctx.core, is_tls)))
+            .library_is(&library);
+    }
+    ctx.out.ok();
+    Ok(())
+}
+
+fn no_evict(ctx: &mut Ctx<'_>, args: Args<'_>) -> Outcome {
+    let on = on_or_off(args)?;
+    own(ctx)?.set_no_evict(on);
+    ctx.out.ok();
+    Ok(())
+}
+
+fn no_touch(ctx: &mut Ctx<'_>, args: Args<'_>) -> Outcome {
+    let on = on_or_off(args)?;
+    own(ctx)?.set_no_touch(on);
+    ctx.session.no_touch = on;
+    ctx.out.ok();
+    Ok(())
+}
+
+fn reply(ctx: &mut Ctx<'_>, args: Args<'_>) -> Outcome {
+    if args.is(2, "on") {
+        ctx.session.reply = ReplyMode::On;
+        ctx.out.ok();
+    } else if args.is(2, "off") {
+        ctx.session.reply = ReplyMode::Off;
+    } else if args.is(2, "skip") {
+        // While replies are off, skipping one changes nothing.
+        if ctx.session.reply != ReplyMode::Off {
+            ctx.session.reply = ReplyMode::SkipNext;
+        }
+    } else {
+        return Err(Error::Syntax);
+    }
+    Ok(())
+}

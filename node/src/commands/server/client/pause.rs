@@ -1,0 +1,133 @@
+//! CLIENT PAUSE and CLIENT UNPAUSE, and which commands a pause stops.
+
+use crate::clients::answer::{Answer, IfLeft, Later};
+use crate::clients::pause::Mode;
+use crate::commands::framework::invoke::locks::Stop;
+use crate::commands::framework::session::Session;
+use crate::commands::{Args, Ctx, Flags, Outcome, Spec};
+use crate::core::NodeCore;
+use crate::resp::Error;
+use crate::store::keep_expired::KeepExpired;
+use crate::store::{Busy, Patience};
+use capstan_proto::env::Boot;
+use std::time::Duration;
+
+/// `CLIENT PAUSE timeout [WRITE | ALL]`
+pub(super) fn pause(ctx: &mut Ctx<'_>, args: Args<'_>) -> Outcome {
+    let mode = match args.len() {
+        3 => Mode::All,
+        4 if args.is(3, "all") => Mode::All,
+        4 if args.is(3, "write") => Mode::Write,
+        4 => return Err(Error::err("CLIENT PAUSE mode must be WRITE or ALL")),
+        _ => {
+            let name = String::from_utf8_lossy(args.at(1));
+            return Err(Error::err(format!(
+                "unknown subcommand or wrong number of arguments for '{name}'. Try CLIENT HELP."
+            )));
+        }
+    };
+    let timeout = args.int(2).map_err(|_| Error::err("timeout is not an integer or out of range"))?;
+    let milliseconds = u64::try_from(timeout).map_err(|_| Error::err("timeout is negative"))?;
+    if timeout.checked_add_unsigned(ctx.now.0).is_none() {
+        return Err(Error::err("timeout is out of range"));
+    }
+    ctx.core.pause.begin(mode, milliseconds, ctx.core.env.clock.boot());
+    tracing::info!(
+        client = ctx.session.client.as_ref().map(|client| client.id),
+        writes_only = mode == Mode::Write,
+        milliseconds,
+        "clients paused"
+    );
+    // A transaction holds lanes of its own, so it cannot wait for the others.
+    if ctx.within.may_wait()
+        && let Some(busy) = first_busy(ctx.core, 0)
+        && let Some(core) = ctx.core.me.upgrade()
+    {
+        ctx.session.later = Some(Later::new(IfLeft::GivenUp, async move {
+            let mut next = Some(busy);
+            while let Some(busy) = next {
+                core.lanes.turn(busy).await;
+                next = first_busy(&core, busy.lane);
+            }
+            Answer::without_data(Ok(Some(b"+OK\r\n".to_vec())))
+        }));
+        return Ok(());
+    }
+    ctx.out.ok();
+    Ok(())
+}
+
+/// Takes and releases each lane from `first` on, which waits out the commands that began before the pause. Stops at a lane
+/// that a long command holds.
+fn first_busy(core: &NodeCore, first: usize) -> Option<Busy> {
+    (first..core.lanes.count()).find_map(|lane| core.lanes.claim(lane, Patience::Worker).err())
+}
+
+/// `CLIENT UNPAUSE`
+pub(super) fn unpause(ctx: &mut Ctx<'_>, _: Args<'_>) -> Outcome {
+    if ctx.core.pause.is_on(ctx.core.env.clock.boot()) {
+        tracing::info!(client = ctx.session.client.as_ref().map(|client| client.id), "clients unpaused");
+    }
+    ctx.core.pause.lift();
+    ctx.out.ok();
+    Ok(())
+}
+
+/// Stops a command that the pause applies to. Any other runs during a pause with the returned guard, so that it deletes no
+/// expired key. The caller holds the command's lanes.
+#[inline(always)]
+pub(crate) fn check(
+    core: &NodeCore,
+    session: &mut Session,
+    (spec, args): (&Spec, Args<'_>),
+    now: Boot,
+) -> Result<Option<KeepExpired>, Stop> {
+    if core.pause.is_on(now) { check_paused(core, session, (spec, args), now) } else { Ok(None) }
+}
+
+#[cold]
+fn check_paused(
+    core: &NodeCore,
+    session: &mut Session,
+    (spec, args): (&Spec, Args<'_>),
+    now: Boot,
+) -> Result<Option<KeepExpired>, Stop> {
+    session.is_paused = match core.pause.current(now) {
+        None => return Ok(None),
+        Some((Mode::All, _)) => true,
+        Some((Mode::Write, _)) if spec.flags.has(Flags::EXEC) => {
+            let mut queue = session.multi.iter().flat_map(|multi| &multi.queue);
+            queue.any(|(command, args)| may_replicate(core, command.spec, args.args()))
+        }
+        Some((Mode::Write, _)) => may_replicate(core, spec, args),
+    };
+    if session.is_paused { Err(Stop::Held) } else { Ok(Some(KeepExpired::begin())) }
+}
+
+/// Whether Redis would count the command as one that may reach its replicas.
+pub(super) fn may_replicate(core: &NodeCore, spec: &Spec, args: Args<'_>) -> bool {
+    match (spec.container, spec.name) {
+        ("", "eval" | "evalsha" | "fcall") => {
+            crate::commands::server::script::declared_flags(core, spec, args)
+                .is_none_or(|flags| !flags.has(capstan_node_lua::Flags::NO_WRITES))
+        }
+        ("", "publish" | "spublish" | "pfcount") | ("function", "load" | "delete" | "flush" | "restore") => {
+            true
+        }
+        _ => spec.flags.has(Flags::WRITE),
+    }
+}
+
+/// The fields of `INFO clients`, as Valkey names them.
+pub(super) fn info_fields(pause: Option<(Mode, Duration)>) -> [(&'static str, String); 3] {
+    let (reason, actions, left) = match pause {
+        None => ("none", "none", Duration::ZERO),
+        Some((Mode::Write, left)) => ("client_pause", "write", left),
+        Some((Mode::All, left)) => ("client_pause", "all", left),
+    };
+    [
+        ("paused_reason", reason.into()),
+        ("paused_actions", actions.into()),
+        ("paused_timeout_milliseconds", left.as_millis().to_string()),
+    ]
+}

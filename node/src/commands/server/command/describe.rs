@@ -1,0 +1,232 @@
+//! How a command's row is shown: the ten elements of COMMAND INFO and the map of COMMAND DOCS.
+//!
+//! Everything here derives from the row; what the row does not say is not shown. go-redis refuses an entry with any
+//! other number of elements, redis-cli takes its hints from the arguments, redis-py takes key positions from both.
+
+use crate::commands::framework::table::{
+    Arg, ArgKind, Categories, Flags, KeySpec, KeyUse, Keys, Place, Shown, Spec,
+};
+use crate::resp::Reply;
+
+/// The entry of COMMAND and COMMAND INFO.
+pub(crate) fn entry(out: &mut Reply, spec: &Spec) {
+    out.array(10);
+    out.bulk(spec.full_name().as_bytes());
+    out.int(spec.arity.into());
+    let movable = if spec.keys.are_movable() { Flags::MOVABLEKEYS } else { Flags::NONE };
+    let flags = spec.flags.and(movable);
+    let flags = Flags::SHOWN.iter().filter(|(flag, _)| flags.has(*flag));
+    out.set(flags.clone().count());
+    flags.for_each(|(_, name)| out.simple(name));
+    let (first, last, step) = spec.keys.one_run();
+    [first.into(), last.into(), step.into()].into_iter().for_each(|number| out.int(number));
+    let categories = Categories::of(spec).names();
+    out.set(categories.clone().count());
+    categories.for_each(|name| out.simple(name));
+    out.array(spec.tips.len());
+    spec.tips.iter().for_each(|tip| out.bulk(tip.as_bytes()));
+    out.array(spec.keys.specs().len());
+    spec.keys.specs().iter().for_each(|keys| key_spec(out, keys));
+    out.array(spec.subcommands.len());
+    spec.subcommands.iter().for_each(|sub| entry(out, sub));
+}
+
+/// What is done to the keys, where they begin, and how to find them from there.
+fn key_spec(out: &mut Reply, spec: &KeySpec) {
+    out.map(3);
+    out.bulk(b"flags");
+    let at_most = spec.exact.map(|_| "variable_flags");
+    let may_be_none =
+        matches!(spec.place, Place::Chosen { shown: Shown::Behind(_), .. }).then_some("incomplete");
+    key_use(out, spec.usage, at_most.or(may_be_none));
+    out.bulk(b"begin_search");
+    match spec.place {
+        Place::Run { first: at, .. } | Place::Chosen { shown: Shown::At(at), .. } => {
+            kind_and_spec(out, "index", &[("index", at.into())]);
+        }
+        Place::Chosen { shown: Shown::Behind(word), .. } => behind_word(out, word, -2),
+        Place::Chosen { shown: Shown::FirstHalf(word, from), .. } => behind_word(out, word, from.into()),
+        Place::Counted { count } => kind_and_spec(out, "index", &[("index", count.into())]),
+        Place::Pairs { count } => kind_and_spec(out, "index", &[("index", count.into())]),
+        Place::Chosen { shown: Shown::After(word, from), .. } => behind_word(out, word, from.into()),
+        Place::Searched(_) | Place::Hidden => kind_and_spec(out, "unknown", &[]),
+    }
+    out.bulk(b"find_keys");
+    match spec.place {
+        Place::Run { first, last, step } => {
+            // Counted from the first key, unless counted from the end.
+            let last = if last < 0 { last.into() } else { i64::from(last) - i64::from(first) };
+            range(out, last, step.into());
+        }
+        Place::Chosen { shown: Shown::At(_) | Shown::After(..), .. } => range(out, 0, 1),
+        Place::Chosen { shown: Shown::Behind(_), .. } => range(out, -1, 1),
+        Place::Chosen { shown: Shown::FirstHalf(..), .. } => {
+            kind_and_spec(out, "range", &[("lastkey", -1), ("keystep", 1), ("limit", 2)]);
+        }
+        Place::Counted { .. } => {
+            kind_and_spec(out, "keynum", &[("keynumidx", 0), ("firstkey", 1), ("keystep", 1)]);
+        }
+        Place::Pairs { .. } => {
+            kind_and_spec(out, "keynum", &[("keynumidx", 0), ("firstkey", 1), ("keystep", 2)]);
+        }
+        Place::Searched(_) | Place::Hidden => kind_and_spec(out, "unknown", &[]),
+    }
+}
+
+fn range(out: &mut Reply, last: i64, step: i64) {
+    kind_and_spec(out, "range", &[("lastkey", last), ("keystep", step), ("limit", 0)]);
+}
+
+/// The word is looked for from an argument on; if that is counted from the end, towards the beginning.
+fn behind_word(out: &mut Reply, word: &str, from: i64) {
+    out.map(2);
+    out.bulk(b"type");
+    out.bulk(b"keyword");
+    out.bulk(b"spec");
+    out.map(2);
+    out.bulk(b"keyword");
+    out.bulk(word.as_bytes());
+    out.bulk(b"startfrom");
+    out.int(from);
+}
+
+/// What is done to a key, as a set of words. One more may say how sure that is.
+pub(crate) fn key_use(out: &mut Reply, usage: KeyUse, sure: Option<&'static str>) {
+    let words = usage.words().chain(sure);
+    out.set(words.clone().count());
+    words.for_each(|word| out.simple(word));
+}
+
+fn kind_and_spec(out: &mut Reply, kind: &str, numbers: &[(&str, i64)]) {
+    out.map(2);
+    out.bulk(b"type");
+    out.bulk(kind.as_bytes());
+    out.bulk(b"spec");
+    out.map(numbers.len());
+    for (name, number) in numbers {
+        out.bulk(name.as_bytes());
+        out.int(*number);
+    }
+}
+
+/// The name and the map of COMMAND DOCS.
+pub(crate) fn docs(out: &mut Reply, spec: &Spec) {
+    out.bulk(spec.full_name().as_bytes());
+    let (history, args, subs) = (spec.history, spec.args, spec.subcommands);
+    let doc_flags = [(spec.instead.is_some(), "deprecated"), (spec.flags.has(Flags::SYSTEM), "syscmd")];
+    let doc_flags = doc_flags.iter().filter(|(is, _)| *is);
+    let shown = [
+        doc_flags.clone().count() > 0,
+        spec.instead.is_some(),
+        spec.instead.is_some(),
+        !history.is_empty(),
+        !args.is_empty(),
+        !subs.is_empty(),
+    ];
+    out.map(4 + shown.iter().filter(|shown| **shown).count());
+    for (name, text) in [
+        ("summary", spec.summary),
+        ("since", spec.since),
+        ("group", spec.group.text()),
+        ("complexity", spec.complexity),
+    ] {
+        out.bulk(name.as_bytes());
+        out.bulk(text.as_bytes());
+    }
+    if shown[0] {
+        out.bulk(b"doc_flags");
+        out.set(doc_flags.clone().count());
+        doc_flags.for_each(|(_, flag)| out.simple(flag));
+    }
+    if let Some((since, instead)) = spec.instead {
+        [&b"deprecated_since"[..], since.as_bytes(), b"replaced_by", instead.as_bytes()]
+            .iter()
+            .for_each(|text| out.bulk(text));
+    }
+    if !history.is_empty() {
+        out.bulk(b"history");
+        out.set(history.len());
+        for (version, change) in history {
+            out.array(2);
+            out.bulk(version.as_bytes());
+            out.bulk(change.as_bytes());
+        }
+    }
+    if !args.is_empty() {
+        out.bulk(b"arguments");
+        arguments(out, args, spec.keys, &mut 0);
+    }
+    if !subs.is_empty() {
+        out.bulk(b"subcommands");
+        out.map(subs.len());
+        subs.iter().for_each(|sub| docs(out, sub));
+    }
+}
+
+/// Which of the command's key specifications an argument belongs to. The keys are told in their order; if there are
+/// more than specifications, the last one is about them all.
+fn key_spec_of(arg: &Arg, keys: Keys, keys_seen: &mut usize) -> Option<usize> {
+    let is_hidden = |spec: &KeySpec| matches!(spec.place, Place::Hidden);
+    let specs = keys.specs().iter();
+    if arg.kind == ArgKind::Pattern {
+        return specs.clone().position(is_hidden);
+    }
+    if arg.kind != ArgKind::Key {
+        return None;
+    }
+    let shown = specs.enumerate().filter(|(_, spec)| !is_hidden(spec)).map(|(n, _)| n);
+    *keys_seen += 1;
+    shown.take(*keys_seen).last()
+}
+
+fn arguments(out: &mut Reply, args: &[Arg], keys: Keys, keys_seen: &mut usize) {
+    out.array(args.len());
+    args.iter().for_each(|arg| argument(out, arg, keys, keys_seen));
+}
+
+fn argument(out: &mut Reply, arg: &Arg, keys: Keys, keys_seen: &mut usize) {
+    let flags: Vec<&str> =
+        [(arg.optional, "optional"), (arg.multiple, "multiple"), (arg.multiple_token, "multiple_token")]
+            .into_iter()
+            .filter_map(|(is, name)| is.then_some(name))
+            .collect();
+    let plain = !matches!(arg.kind, ArgKind::OneOf | ArgKind::Block);
+    let key_spec = key_spec_of(arg, keys, keys_seen);
+    let shown = [
+        plain,
+        key_spec.is_some(),
+        !arg.token.is_empty(),
+        !arg.since.is_empty(),
+        !flags.is_empty(),
+        !arg.args.is_empty(),
+    ];
+    out.map(2 + shown.iter().filter(|shown| **shown).count());
+    let mut text = |name: &str, value: &str| {
+        out.bulk(name.as_bytes());
+        out.bulk(value.as_bytes());
+    };
+    text("name", arg.name);
+    text("type", arg.kind.text());
+    if plain {
+        text("display_text", arg.name);
+    }
+    if !arg.token.is_empty() {
+        text("token", arg.token);
+    }
+    if !arg.since.is_empty() {
+        text("since", arg.since);
+    }
+    if let Some(number) = key_spec {
+        out.bulk(b"key_spec_index");
+        out.count(number);
+    }
+    if !flags.is_empty() {
+        out.bulk(b"flags");
+        out.set(flags.len());
+        flags.iter().for_each(|flag| out.simple(flag));
+    }
+    if !arg.args.is_empty() {
+        out.bulk(b"arguments");
+        arguments(out, arg.args, keys, keys_seen);
+    }
+}

@@ -1,0 +1,220 @@
+//! COMMAND: the table of commands, told to clients.
+
+mod describe;
+
+use crate::commands::framework::table::{Categories, KeyUse};
+use crate::commands::framework::{help, lookup};
+use crate::commands::{Arg, Args, Ctx, Flags, Group, Outcome, Spec};
+use crate::resp::Error;
+use crate::resp::glob::{self, Case};
+
+const FLAGS: Flags = Flags::LOADING.and(Flags::STALE);
+const NAMES: &[Arg] = &[Arg::string("command-name").optional().multiple()];
+const COMMAND_LINE: &[Arg] = &[Arg::string("command"), Arg::string("arg").optional().multiple()];
+const TIPS: &[&str] = &["nondeterministic_output_order"];
+
+/// What every row of this family has in common.
+const BASE: Spec = Spec {
+    container: "command",
+    arity: 2,
+    flags: FLAGS,
+    group: Group::Server,
+    categories: Some(Categories::CONNECTION),
+    since: "2.8.13",
+    ..Spec::DEFAULT
+};
+
+/// The family.
+pub(crate) static ROWS: &[Spec] = &[Spec {
+    name: "command",
+    container: "",
+    arity: -1,
+    complexity: "O(n), n = commands",
+    summary: "Describes all commands for client libraries",
+    tips: TIPS,
+    subcommands: SUBCOMMANDS,
+    run: command,
+    ..BASE
+}];
+
+static SUBCOMMANDS: &[Spec] = &[
+    Spec { name: "count", summary: "Tells how many commands there are", run: count, ..BASE },
+    Spec {
+        name: "docs",
+        arity: -2,
+        since: "7.0.0",
+        complexity: "O(n), n = commands asked for",
+        summary: "Explains commands: what they do, cost and take",
+        args: NAMES,
+        tips: TIPS,
+        run: docs,
+        ..BASE
+    },
+    Spec {
+        name: "getkeys",
+        arity: -3,
+        complexity: "O(n), n = arguments",
+        summary: "Picks the keys out of a command line",
+        args: COMMAND_LINE,
+        run: getkeys,
+        ..BASE
+    },
+    Spec {
+        name: "getkeysandflags",
+        arity: -3,
+        since: "7.0.0",
+        complexity: "O(n), n = arguments",
+        summary: "Picks the keys out of a command line and says what happens to each",
+        args: COMMAND_LINE,
+        run: getkeysandflags,
+        ..BASE
+    },
+    Spec { name: "help", since: "5.0.0", summary: "Lists these subcommands", run: help::show, ..BASE },
+    Spec {
+        name: "info",
+        arity: -2,
+        complexity: "O(n), n = commands asked for",
+        summary: "Describes the named commands for client libraries",
+        args: NAMES,
+        history: &[("7.0.0", "all commands if none is named")],
+        tips: TIPS,
+        run: info,
+        ..BASE
+    },
+    Spec {
+        name: "list",
+        arity: -2,
+        since: "7.0.0",
+        complexity: "O(n), n = commands",
+        summary: "Names the commands, all or those of a category or pattern",
+        args: &[Arg::one_of(
+            "filterby",
+            &[
+                Arg::string("module-name").with_token("MODULE"),
+                Arg::string("category").with_token("ACLCAT"),
+                Arg::new("pattern", crate::commands::framework::table::ArgKind::Pattern)
+                    .with_token("PATTERN"),
+            ],
+        )
+        .with_token("FILTERBY")
+        .optional()],
+        tips: TIPS,
+        run: list,
+        ..BASE
+    },
+];
+
+/// The rows that are no subcommands.
+fn top_level() -> impl Iterator<Item = &'static Spec> + Clone {
+    lookup::all().iter().map(|command| command.spec).filter(|spec| spec.container.is_empty())
+}
+
+/// The row of `get` or of `client|kill`.
+fn named(name: &[u8]) -> Option<&'static Spec> {
+    let mut parts = name.splitn(2, |&b| b == b'|');
+    let command = lookup::command(parts.next()?)?;
+    match parts.next() {
+        None => Some(command.spec),
+        Some(sub) => lookup::subcommand(command, sub).map(|command| command.spec),
+    }
+}
+
+fn command(ctx: &mut Ctx<'_>, _: Args<'_>) -> Outcome {
+    all_entries(ctx);
+    Ok(())
+}
+
+fn all_entries(ctx: &mut Ctx<'_>) {
+    ctx.out.array(top_level().count());
+    top_level().for_each(|spec| describe::entry(ctx.out, spec));
+}
+
+fn count(ctx: &mut Ctx<'_>, _: Args<'_>) -> Outcome {
+    ctx.out.count(top_level().count());
+    Ok(())
+}
+
+fn info(ctx: &mut Ctx<'_>, args: Args<'_>) -> Outcome {
+    if args.len() == 2 {
+        all_entries(ctx);
+        return Ok(());
+    }
+    ctx.out.array(args.len() - 2);
+    for name in args.from(2) {
+        match named(name) {
+            Some(spec) => describe::entry(ctx.out, spec),
+            None => ctx.out.null(),
+        }
+    }
+    Ok(())
+}
+
+fn docs(ctx: &mut Ctx<'_>, args: Args<'_>) -> Outcome {
+    let wanted: Vec<&Spec> = match args.len() {
+        2 => top_level().collect(),
+        _ => args.from(2).filter_map(named).collect(),
+    };
+    ctx.out.map(wanted.len());
+    wanted.iter().for_each(|spec| describe::docs(ctx.out, spec));
+    Ok(())
+}
+
+fn list(ctx: &mut Ctx<'_>, args: Args<'_>) -> Outcome {
+    let all = lookup::all().iter().map(|command| command.spec);
+    let matching: Vec<&Spec> = match args.len() {
+        2 => all.collect(),
+        5 if args.is(2, "filterby") && args.is(3, "module") => Vec::new(),
+        5 if args.is(2, "filterby") && args.is(3, "aclcat") => {
+            let wanted = |name: &str| name.as_bytes()[1..].eq_ignore_ascii_case(args.at(4));
+            all.filter(|spec| Categories::of(spec).names().any(wanted)).collect()
+        }
+        5 if args.is(2, "filterby") && args.is(3, "pattern") => {
+            let wanted = |name: String| glob::matches(args.at(4), name.as_bytes(), Case::Ignored);
+            all.filter(|spec| wanted(spec.full_name())).collect()
+        }
+        _ => return Err(Error::Syntax),
+    };
+    ctx.out.set(matching.len());
+    matching.iter().for_each(|spec| ctx.out.bulk(spec.full_name().as_bytes()));
+    Ok(())
+}
+
+/// The keys of the command line that begins at argument 2, and what it does to each.
+fn keys_of(args: Args<'_>) -> Result<Vec<(u32, KeyUse)>, Error> {
+    let line = args.tail(2);
+    let command = lookup::command(line.at(0)).ok_or_else(|| Error::err("Invalid command specified"))?;
+    let command = match command.spec.subcommands {
+        [] => command,
+        _ => lookup::subcommand(command, line.at(1)).unwrap_or(command),
+    };
+    let spec = command.spec;
+    if !spec.keys.any() {
+        return Err(Error::err("The command has no key arguments"));
+    }
+    if !spec.fits(line.len()) {
+        return Err(Error::err("Invalid number of arguments specified for command"));
+    }
+    let keys = spec.keys.uses(line);
+    if keys.is_empty() && !spec.flags.has(Flags::SCRIPT) {
+        return Err(Error::err("Invalid arguments specified for command"));
+    }
+    Ok(keys)
+}
+
+fn getkeys(ctx: &mut Ctx<'_>, args: Args<'_>) -> Outcome {
+    let keys = keys_of(args)?;
+    ctx.out.array(keys.len());
+    keys.iter().for_each(|&(at, _)| ctx.out.bulk(args.at(at as usize + 2)));
+    Ok(())
+}
+
+fn getkeysandflags(ctx: &mut Ctx<'_>, args: Args<'_>) -> Outcome {
+    let keys = keys_of(args)?;
+    ctx.out.array(keys.len());
+    for (at, usage) in keys {
+        ctx.out.array(2);
+        ctx.out.bulk(args.at(at as usize + 2));
+        describe::key_use(ctx.out, usage, None);
+    }
+    Ok(())
+}

@@ -1,0 +1,115 @@
+//! COMMANDLOG, as in Valkey: the slow log, and logs of large requests and large replies.
+
+use super::slow;
+use crate::commands::framework::help;
+use crate::commands::framework::invoke::stopwatch;
+use crate::commands::{Arg, Args, Ctx, Flags, Group, Outcome, Spec};
+use crate::metrics::slow::LogKind;
+use crate::resp::Error;
+use std::time::Duration;
+
+const TYPE: Arg = Arg::one_of(
+    "type",
+    &[
+        Arg::word("slow", "SLOW"),
+        Arg::word("large-request", "LARGE-REQUEST"),
+        Arg::word("large-reply", "LARGE-REPLY"),
+    ],
+);
+
+/// What the rows of this family have in common.
+const BASE: Spec = Spec {
+    container: "commandlog",
+    arity: 3,
+    flags: Flags::ADMIN.and(Flags::LOADING).and(Flags::STALE),
+    group: Group::Server,
+    since: "8.1.0",
+    ..Spec::DEFAULT
+};
+
+/// The family.
+pub(crate) static ROWS: &[Spec] = &[Spec {
+    name: "commandlog",
+    container: "",
+    arity: -2,
+    flags: Flags::NONE,
+    complexity: "That of the subcommand",
+    summary: "Shows commands that were slow, or had a large request or reply",
+    subcommands: SUBCOMMANDS,
+    ..BASE
+}];
+
+static SUBCOMMANDS: &[Spec] = &[
+    Spec {
+        name: "get",
+        arity: 4,
+        complexity: "O(n), n = entries shown",
+        summary: "Shows the newest entries of a log",
+        args: &[Arg::integer("count"), TYPE],
+        tips: &["request_policy:all_nodes", "nondeterministic_output"],
+        run: get,
+        ..BASE
+    },
+    Spec {
+        name: "help",
+        arity: 2,
+        flags: Flags::LOADING.and(Flags::STALE),
+        summary: "Lists the subcommands",
+        run: help::show,
+        ..BASE
+    },
+    Spec {
+        name: "len",
+        summary: "Counts the entries of a log",
+        args: &[TYPE],
+        tips: &["request_policy:all_nodes", "response_policy:agg_sum", "nondeterministic_output"],
+        run: len,
+        ..BASE
+    },
+    Spec {
+        name: "reset",
+        complexity: "O(n), n = entries there are",
+        summary: "Empties a log",
+        args: &[TYPE],
+        tips: &["request_policy:all_nodes", "response_policy:all_succeeded"],
+        run: reset,
+        ..BASE
+    },
+];
+
+fn kind(args: Args<'_>, at: usize) -> Result<LogKind, Error> {
+    [("slow", LogKind::Slow), ("large-request", LogKind::LargeRequest), ("large-reply", LogKind::LargeReply)]
+        .into_iter()
+        .find_map(|(name, kind)| args.is(at, name).then_some(kind))
+        .ok_or_else(|| Error::err("type should be one of the following: slow, large-request, large-reply"))
+}
+
+/// `COMMANDLOG GET count type`: -1 is all.
+fn get(ctx: &mut Ctx<'_>, args: Args<'_>) -> Outcome {
+    let count = args.int_from(2, -1, "count should be greater than or equal to -1")?;
+    slow::write_entries(ctx, kind(args, 3)?, count);
+    Ok(())
+}
+
+fn len(ctx: &mut Ctx<'_>, args: Args<'_>) -> Outcome {
+    ctx.out.count(ctx.core.slow.len(kind(args, 2)?));
+    Ok(())
+}
+
+fn reset(ctx: &mut Ctx<'_>, args: Args<'_>) -> Outcome {
+    ctx.core.slow.clear(kind(args, 2)?);
+    ctx.out.ok();
+    Ok(())
+}
+
+/// Logs a command that has run, if its arguments or its reply of `reply` bytes reach their thresholds.
+#[cold]
+pub(crate) fn note_sizes(ctx: &Ctx<'_>, spec: &Spec, args: Args<'_>, reply: usize) {
+    let command = stopwatch::slow((spec, args), 0, Duration::ZERO, ctx.now.0 / 1000);
+    let request: usize = args.from(0).map(<[u8]>::len).sum();
+    for (kind, bytes) in [(LogKind::LargeRequest, request), (LogKind::LargeReply, reply)] {
+        ctx.core
+            .slow
+            .log(&ctx.core.config, (kind, bytes as u64), &command, || stopwatch::client_of(ctx.session));
+    }
+}

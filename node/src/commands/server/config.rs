@@ -1,0 +1,214 @@
+//! CONFIG: the settings, read and changed by clients.
+//!
+//! A setting of the whole cluster becomes a proposal to the meta group and is acknowledged when it is committed: that answer
+//! comes later, and no lane is held meanwhile. In an emulated node it is the node's own. REWRITE may wait for the disk, so it
+//! runs off the I/O workers.
+
+use crate::clients::answer::{Answer, IfLeft, Later};
+use crate::commands::framework::help;
+use crate::commands::{Arg, Args, Ctx, Flags, Group, Outcome, Spec};
+use crate::config::{Change, Key, Mode, Scope, Value};
+use crate::control::admin::Verb;
+use crate::resp::Error;
+
+const FLAGS: Flags = Flags::ADMIN.and(Flags::NOSCRIPT).and(Flags::LOADING).and(Flags::STALE);
+
+/// What every row of this family has in common.
+const BASE: Spec = Spec {
+    container: "config",
+    arity: 2,
+    flags: FLAGS,
+    group: Group::Server,
+    since: "2.0.0",
+    ..Spec::DEFAULT
+};
+
+/// The family.
+pub(crate) static ROWS: &[Spec] = &[Spec {
+    name: "config",
+    container: "",
+    arity: -2,
+    flags: Flags::NONE,
+    complexity: "That of the subcommand",
+    summary: "Reads and changes the settings",
+    subcommands: SUBCOMMANDS,
+    ..BASE
+}];
+
+static SUBCOMMANDS: &[Spec] = &[
+    Spec {
+        name: "get",
+        arity: -3,
+        complexity: "O(n), n = patterns",
+        summary: "Shows the settings whose names fit a pattern",
+        args: &[Arg::block("patterns", &[Arg::string("pattern")]).multiple()],
+        history: &[("7.0.0", "several patterns")],
+        run: get,
+        ..BASE
+    },
+    Spec {
+        name: "help",
+        flags: Flags::LOADING.and(Flags::STALE),
+        since: "5.0.0",
+        summary: "Lists these subcommands",
+        run: help::show,
+        ..BASE
+    },
+    Spec {
+        name: "resetstat",
+        flags: FLAGS.and(Flags::WHOLE_NODE),
+        summary: "Sets the counters of INFO back to zero",
+        tips: &["request_policy:all_nodes", "response_policy:all_succeeded"],
+        run: resetstat,
+        ..BASE
+    },
+    Spec {
+        name: "rewrite",
+        flags: FLAGS.and(Flags::LONG),
+        since: "2.8.0",
+        summary: "Writes this node's settings into its configuration file",
+        tips: &["request_policy:all_nodes", "response_policy:all_succeeded"],
+        run: rewrite,
+        ..BASE
+    },
+    Spec {
+        name: "set",
+        arity: -4,
+        complexity: "O(n), n = settings given",
+        summary: "Changes settings while the server runs, all or none",
+        args: &[Arg::block("data", &[Arg::string("parameter"), Arg::string("value")]).multiple()],
+        tips: &["request_policy:all_nodes", "response_policy:all_succeeded"],
+        history: &[("7.0.0", "several settings")],
+        run: set,
+        work: Some(crate::commands::framework::work::all),
+        ..BASE
+    },
+];
+
+fn get(ctx: &mut Ctx<'_>, args: Args<'_>) -> Outcome {
+    let patterns: Vec<&[u8]> = args.from(2).collect();
+    let found = ctx.core.config.matching(patterns.into_iter());
+    ctx.out.map(found.len());
+    for (name, value) in found {
+        ctx.out.bulk(name.as_bytes());
+        ctx.out.bulk(value.as_bytes());
+    }
+    Ok(())
+}
+
+fn set(ctx: &mut Ctx<'_>, args: Args<'_>) -> Outcome {
+    if !args.len().is_multiple_of(2) {
+        return Err(Error::Syntax);
+    }
+    let pairs: Vec<(&[u8], &[u8])> =
+        (2..args.len()).step_by(2).map(|at| (args.at(at), args.at(at + 1))).collect();
+    let changes = ctx.core.config.plan(&pairs).map_err(|error| Error::Custom(error.to_string().into()))?;
+    let begins_a_log = changes.iter().any(|it| it.key == Key::Appendonly && it.value == Value::Number(1));
+    if begins_a_log && ctx.core.disk.would_replace_unread() {
+        return Err(Error::err(
+            "data/ in this node's directory was not read at its start, and would be replaced: restart with --appendonly yes \
+             to have it, or SAVE, move data/ away and restart to keep what is in memory",
+        ));
+    }
+    match changes.as_slice() {
+        [one] if ctx.core.mode == Mode::Cluster && one.key.row().scope == Scope::Cluster => {
+            propose(ctx, one)?
+        }
+        _ => {
+            apply(ctx, changes)?;
+            ctx.core.log.follow_required(&ctx.core.config);
+            crate::notifications::follow_settings(ctx.core);
+            crate::eviction::follow_settings(ctx.core);
+            ctx.core.eviction.wake.notify_one();
+            crate::persistence::obey(&ctx.core.disk);
+            ctx.out.ok();
+        }
+    }
+    ctx.core.config.note_ignored(&pairs);
+    Ok(())
+}
+
+/// Whether this is a CONFIG SET that reads certificates, and so must not run on an I/O worker.
+pub(super) fn reads_files(spec: &Spec, args: Args<'_>) -> bool {
+    let is_of_tls = |name: &[u8]| name.get(..4).is_some_and(|start| start.eq_ignore_ascii_case(b"tls-"));
+    spec.flags.has(Flags::ADMIN) && spec.container == "config" && args.from(2).step_by(2).any(is_of_tls)
+}
+
+/// Puts changes in force. One of TLS loads the certificates first, also if no value differs. A failure changes nothing.
+fn apply(ctx: &Ctx<'_>, changes: Vec<Change>) -> Outcome {
+    let name = changes.iter().map(|change| change.key.row().name).find(|name| name.starts_with("tls-"));
+    // Two at once would each load without the other's settings, and the port would not obey what CONFIG GET shows.
+    let _alone = name.map(|_| ctx.core.changing_tls.lock());
+    if let (Some(name), Some(tls)) = (name, ctx.core.env.net.tls())
+        && let Some(settings) = ctx.core.config.tls_settings(&changes)
+    {
+        tls.replace(settings).map_err(|why| {
+            let why = format!("Unable to update TLS configuration: {why}");
+            Error::Custom(crate::config::SetError::Refused { name: name.into(), why }.to_string().into())
+        })?;
+    }
+    ctx.core.config.apply(changes);
+    Ok(())
+}
+
+/// Has the meta group set a setting of the cluster. This node's own copy follows with the cluster state.
+fn propose(ctx: &mut Ctx<'_>, change: &Change) -> Outcome {
+    let row = change.key.row();
+    let refused = |why: &dyn std::fmt::Display| {
+        Error::err(format!("CONFIG SET failed (possibly related to argument '{}') - {why}", row.name))
+    };
+    if !ctx.within.may_wait() {
+        return Err(refused(&"the whole cluster is asked for it, and a transaction waits for nobody"));
+    }
+    let admin = ctx.core.control.admin.get().cloned();
+    let admin = admin.ok_or_else(|| refused(&"the node has not joined its cluster yet"))?;
+    if let Some(asked) = &change.raised_from {
+        tracing::warn!(setting = row.name, asked, "the value is below the minimum: using the minimum");
+    }
+    let value = row.kind.show(&change.value);
+    ctx.core.config.warn_if_unused(row, &value);
+    ctx.session.later = Some(Later::new(IfLeft::GoesOn, async move {
+        let answered = admin.change(Verb::SetSetting { name: row.name, value }).await;
+        Answer::without_data(answered.map(|_| Some(b"+OK\r\n".to_vec())).map_err(|error| refused(&error)))
+    }));
+    Ok(())
+}
+
+fn rewrite(ctx: &mut Ctx<'_>, _: Args<'_>) -> Outcome {
+    super::acl::before_rewrite(ctx.core);
+    let config = &ctx.core.config;
+    let unsaved = config.unsaved();
+    let Some(path) = config.file() else {
+        // What only the cluster decides is kept by the meta group: nothing is lost without a file.
+        if ctx.core.mode == Mode::Cluster && unsaved.is_empty() {
+            ctx.out.ok();
+            return Ok(());
+        }
+        return Err(Error::err("The server is running without a config file"));
+    };
+    let failed = |error: &dyn std::fmt::Display| {
+        tracing::warn!(file = %path.display(), %error, "CONFIG REWRITE failed");
+        Error::err(format!("Rewriting config file: {error}"))
+    };
+    let disk = &ctx.core.env.disk;
+    let old = disk.read(&path).map_err(|error| failed(&error))?.unwrap_or_default();
+    let new = config.rewritten(&old, &unsaved).map_err(|error| failed(&error))?;
+    if new != old {
+        disk.rewrite(&path, &new).map_err(|error| failed(&error))?;
+    }
+    config.saved(&unsaved);
+    tracing::info!(file = %path.display(), settings = unsaved.len(), "settings written");
+    ctx.out.ok();
+    Ok(())
+}
+
+fn resetstat(ctx: &mut Ctx<'_>, _: Args<'_>) -> Outcome {
+    ctx.core.scripts.reset_stats();
+    crate::persistence::saving::reset_stats(&ctx.core.disk);
+    ctx.core.gauges.reset(ctx.core.lanes.memory() as u64);
+    ctx.core.lanes.reset_stats();
+    ctx.core.eviction.reset_stats();
+    ctx.core.latencies.reset();
+    ctx.out.ok();
+    Ok(())
+}

@@ -1,0 +1,248 @@
+//! The connection itself: who it is, which protocol and database it speaks to, and its end.
+
+use crate::clients::line;
+use crate::commands::framework::login;
+use crate::commands::framework::session::ReplyMode;
+use crate::commands::{Arg, Args, Ctx, Flags, Group, Outcome, Spec};
+use crate::config::{Key, Mode};
+use crate::resp::{Error, Resp};
+
+const ANYTIME: Flags = Flags::NOSCRIPT.and(Flags::LOADING).and(Flags::STALE).and(Flags::FAST);
+
+/// What every row of this family has in common.
+const BASE: Spec = Spec { group: Group::Connection, ..Spec::DEFAULT };
+
+/// The family.
+pub(crate) static ROWS: &[Spec] = &[
+    Spec {
+        name: "auth",
+        arity: -2,
+        flags: ANYTIME.and(Flags::NO_AUTH).and(Flags::ALLOW_BUSY),
+        summary: "Proves who you are",
+        args: &[Arg::string("username").since("6.0.0").optional(), Arg::string("password")],
+        history: &[("6.0.0", "user names")],
+        run: authenticate,
+        ..BASE
+    },
+    Spec {
+        name: "echo",
+        arity: 2,
+        flags: Flags::LOADING.and(Flags::STALE).and(Flags::FAST),
+        summary: "Sends your message back",
+        args: &[Arg::string("message")],
+        run: echo,
+        ..BASE
+    },
+    Spec {
+        name: "hello",
+        arity: -1,
+        flags: ANYTIME.and(Flags::NO_AUTH).and(Flags::ALLOW_BUSY),
+        since: "6.0.0",
+        summary: "Chooses the protocol version, and can log in and name the connection",
+        args: &[Arg::block(
+            "arguments",
+            &[
+                Arg::integer("protover"),
+                Arg::block("auth", &[Arg::string("username"), Arg::string("password")])
+                    .with_token("AUTH")
+                    .optional(),
+                Arg::string("clientname").with_token("SETNAME").optional(),
+            ],
+        )
+        .optional()],
+        history: &[("6.2.0", "no version: tell about the connection only")],
+        run: hello,
+        ..BASE
+    },
+    Spec {
+        name: "ping",
+        arity: -1,
+        flags: Flags::FAST,
+        summary: "Answers PONG, or your message, to show that somebody is there",
+        args: &[Arg::string("message").optional()],
+        tips: &["request_policy:all_shards", "response_policy:all_succeeded"],
+        run: ping,
+        ..BASE
+    },
+    Spec {
+        name: "quit",
+        instead: Some(("7.2.0", "closing the connection")),
+        arity: -1,
+        flags: ANYTIME.and(Flags::NO_AUTH).and(Flags::ALLOW_BUSY).and(Flags::UNQUEUED),
+        summary: "Ends the connection once everything is answered",
+        run: quit,
+        ..BASE
+    },
+    Spec {
+        name: "reset",
+        arity: 1,
+        flags: ANYTIME.and(Flags::NO_AUTH).and(Flags::ALLOW_BUSY).and(Flags::UNQUEUED),
+        since: "6.2.0",
+        summary: "Puts the connection back to how it began",
+        run: reset,
+        ..BASE
+    },
+    Spec {
+        name: "select",
+        arity: 2,
+        flags: Flags::LOADING.and(Flags::STALE).and(Flags::FAST),
+        summary: "Picks the numbered database for what follows",
+        args: &[Arg::integer("index")],
+        run: select,
+        ..BASE
+    },
+];
+
+fn ping(ctx: &mut Ctx<'_>, args: Args<'_>) -> Outcome {
+    match args.len() {
+        1 | 2 if ctx.session.is_in_subscriber_mode() => super::pubsub::pong(ctx, args),
+        1 => ctx.out.simple("PONG"),
+        2 => ctx.out.bulk(args.at(1)),
+        _ => return Err(Error::WrongArity("ping".into())),
+    }
+    Ok(())
+}
+
+fn echo(ctx: &mut Ctx<'_>, args: Args<'_>) -> Outcome {
+    ctx.out.bulk(args.at(1));
+    Ok(())
+}
+
+fn quit(ctx: &mut Ctx<'_>, _: Args<'_>) -> Outcome {
+    ctx.session.closing = true;
+    ctx.out.ok();
+    Ok(())
+}
+
+fn select(ctx: &mut Ctx<'_>, args: Args<'_>) -> Outcome {
+    let index = args.int_between(1, i32::MIN.into(), i32::MAX.into())?;
+    if ctx.core.mode == Mode::Cluster && index != 0 {
+        return Err(Error::err("SELECT is not allowed in cluster mode"));
+    }
+    let known = u64::try_from(index).is_ok_and(|index| index < ctx.core.config.databases());
+    ctx.session.db = u8::try_from(index).ok().filter(|_| known).ok_or(Error::DbIndexOutOfRange)?;
+    ctx.out.ok();
+    Ok(())
+}
+
+fn reset(ctx: &mut Ctx<'_>, _: Args<'_>) -> Outcome {
+    ctx.session.multi = None;
+    ctx.data.unwatch(&mut ctx.session.watched);
+    super::pubsub::reset(ctx);
+    ctx.session.monitoring = None;
+    ctx.session.tracking = None;
+    ctx.session.db = 0;
+    ctx.session.readonly = false;
+    ctx.session.asking = false;
+    ctx.session.no_touch = false;
+    ctx.session.reply = ReplyMode::On;
+    login::greet(ctx.core, ctx.session);
+    ctx.set_resp(Resp::Two);
+    if let Some(client) = &ctx.session.client {
+        client.set_no_evict(false);
+        client.set_no_touch(false);
+        client.rename(|names| names.name.clear());
+    }
+    ctx.out.simple("RESET");
+    Ok(())
+}
+
+fn authenticate(ctx: &mut Ctx<'_>, args: Args<'_>) -> Outcome {
+    let (user, password) = match args.len() {
+        2 if ctx.core.acl.table().default.is_nopass() => {
+            return Err(Error::err(
+                "AUTH <password> called without any password configured for the default user. Are you sure your configuration is correct?",
+            ));
+        }
+        2 => (b"default".as_slice(), args.at(1)),
+        3 => (args.at(1), args.at(2)),
+        _ => return Err(Error::Syntax),
+    };
+    if login::log_in(ctx, args, user, password)? {
+        ctx.out.ok();
+    }
+    Ok(())
+}
+
+/// What HELLO asks for.
+#[derive(Debug, Default)]
+struct Hello<'a> {
+    resp: Option<Resp>,
+    login: Option<(&'a [u8], &'a [u8])>,
+    name: Option<&'a [u8]>,
+}
+
+impl<'a> Hello<'a> {
+    fn read(args: Args<'a>) -> Result<Self, Error> {
+        let mut hello = Self::default();
+        if args.len() == 1 {
+            return Ok(hello);
+        }
+        let version =
+            args.int(1).map_err(|_| Error::err("Protocol version is not an integer or out of range"))?;
+        hello.resp = Some(match version {
+            2 => Resp::Two,
+            3 => Resp::Three,
+            _ => return Err(Error::NoProto),
+        });
+        let mut at = 2;
+        while at < args.len() {
+            let left = args.len() - at - 1;
+            if args.is(at, "auth") && left >= 2 {
+                hello.login = Some((args.at(at + 1), args.at(at + 2)));
+                at += 3;
+            } else if args.is(at, "setname") && left >= 1 {
+                hello.name = Some(args.at(at + 1));
+                at += 2;
+            } else {
+                let option = String::from_utf8_lossy(args.at(at));
+                return Err(Error::err(format!("Syntax error in HELLO option '{option}'")));
+            }
+        }
+        if hello.name.is_some_and(|name| !line::is_valid_name(name)) {
+            return Err(Error::err("Client names cannot contain spaces, newlines or special characters."));
+        }
+        Ok(hello)
+    }
+}
+
+fn hello(ctx: &mut Ctx<'_>, args: Args<'_>) -> Outcome {
+    let hello = Hello::read(args)?;
+    if let Some((user, password)) = hello.login
+        && !login::log_in(ctx, args, user, password)?
+    {
+        return Ok(());
+    }
+    if login::needs_login(ctx.core, ctx.session) {
+        return Err(Error::Custom(
+            "NOAUTH HELLO must be called with the client already authenticated, otherwise the HELLO <proto> AUTH <user> <pass> option can be used to authenticate the client and select the RESP protocol version at the same time".into(),
+        ));
+    }
+    let client = ctx.session.client.clone();
+    if let (Some(name), Some(client)) = (hello.name, &client) {
+        client.rename(|names| names.name = String::from_utf8_lossy(name).into());
+    }
+    if let Some(resp) = hello.resp {
+        ctx.set_resp(resp);
+    }
+    let version = if ctx.session.resp == Resp::Three { 3 } else { 2 };
+    let announced = ctx.core.config.shown(Key::AnnouncedRedisVersion);
+    ctx.out.map(7);
+    let mut text = |name: &str, value: &str| {
+        ctx.out.bulk(name.as_bytes());
+        ctx.out.bulk(value.as_bytes());
+    };
+    text("server", "redis");
+    text("version", &announced);
+    ctx.out.bulk(b"proto");
+    ctx.out.int(version);
+    ctx.out.bulk(b"id");
+    ctx.out.int(client.map_or(0, |client| client.id as i64));
+    ctx.out.bulk(b"mode");
+    ctx.out.bulk(if ctx.core.config.is_plain() { b"standalone" } else { b"cluster" });
+    ctx.out.bulk(b"role");
+    ctx.out.bulk(ctx.core.role().text().as_bytes());
+    ctx.out.bulk(b"modules");
+    ctx.out.array(0);
+    Ok(())
+}

@@ -1,0 +1,176 @@
+//! HOTKEYS, as in Redis 8.6: its options, and the measurement of each command. `metrics/hotkeys.rs` ranks the keys.
+
+mod report;
+mod rows;
+
+pub(crate) use rows::ROWS;
+
+use crate::commands::framework::invoke::call::Within;
+use crate::commands::{Args, Ctx, Flags, Outcome, Spec};
+use crate::config::Mode;
+use crate::core::NodeCore;
+use crate::metrics::hotkeys::{COUNT_MAX, Cost, Options, Reading, Scope, Session};
+use crate::metrics::process::Process;
+use crate::resp::Error;
+use crate::store::slot_set::SlotSet;
+use capstan_proto::env::Boot;
+use capstan_proto::slot::{SLOTS, Slot};
+use std::time::Duration;
+
+const SECONDS_MAX: u64 = 1_000_000;
+
+fn reading(core: &NodeCore) -> Reading {
+    let process = Process::now();
+    Reading { at: core.env.clock.boot(), user: process.cpu_user, system: process.cpu_system }
+}
+
+/// Ends a session whose duration has passed, and says whether it is still active.
+fn goes_on(core: &NodeCore, session: &Session, now: Boot) -> bool {
+    let deadline = session.options.duration.map(|duration| session.start.at.after(duration));
+    if let Some(at) = deadline.filter(|at| *at <= now && session.end.get().is_none()) {
+        core.hotkeys.stop(session, Reading { at, ..reading(core) });
+    }
+    session.end.get().is_none()
+}
+
+/// Whether a session is active.
+fn is_active(core: &NodeCore) -> bool {
+    core.hotkeys.session().as_ref().is_some_and(|session| goes_on(core, session, core.env.clock.boot()))
+}
+
+/// Counts a command that has run. A script counts as one command, and a transaction as its commands.
+#[cold]
+pub(super) fn note(ctx: &Ctx<'_>, spec: &Spec, args: Args<'_>, began: Boot, reply: usize) {
+    if ctx.within == Within::Script || spec.flags.has(Flags::EXEC) {
+        return;
+    }
+    let (core, session) = (ctx.core, ctx.core.hotkeys.session());
+    let now = core.env.clock.boot();
+    let Some(session) = session.as_ref().filter(|session| goes_on(core, session, now)) else { return };
+    let (options, first) = (&session.options, args.keys().next());
+    let scope = match &options.slots {
+        Some(slots) if !first.is_some_and(|key| slots.has(key.slot)) => Scope::All,
+        _ if options.ratio > 1 && !core.env.random.u64().is_multiple_of(options.ratio) => Scope::Selected,
+        _ => Scope::Sampled,
+    };
+    // The request as RESP: a line with each length, and each argument with its line end.
+    let line = |len: usize| len.checked_ilog10().unwrap_or(0) as usize + 4;
+    let request = line(args.len()) + args.from(0).map(|arg| line(arg.len()) + arg.len() + 2).sum::<usize>();
+    let cost = Cost { nanos: now.since(began).as_nanos() as u64, bytes: (request + reply) as u64 };
+    // A shard channel is routed like a key, but is none.
+    let keys = args.keys().take(if spec.flags.has(Flags::PUBSUB) { 0 } else { usize::MAX });
+    session.add(scope, cost, first.map_or(0, |key| key.hash), keys);
+}
+
+/// An argument from 1 to `most`, or else this error.
+fn positive(args: Args<'_>, at: usize, most: u64, otherwise: &str) -> Result<u64, Error> {
+    let number = args.int_from(at, 1, otherwise)?.unsigned_abs();
+    if number <= most { Ok(number) } else { Err(Error::err(otherwise)) }
+}
+
+/// `METRICS count [CPU] [NET]`: the default options with these metrics, and where the next option begins.
+fn metrics(args: Args<'_>) -> Result<(Options, usize), Error> {
+    if args.len() < 4 || !args.is(2, "METRICS") {
+        return Err(Error::err("METRICS parameter is required"));
+    }
+    let end = 4 + positive(args, 3, 2, "METRICS count must be > 0 and <= 2")? as usize;
+    if end > args.len() {
+        return Err(Error::err("METRICS count does not match number of metric types provided"));
+    }
+    let is_named = |name: &str| match (4..end).filter(|at| args.is(*at, name)).count() {
+        2.. => Err(Error::err(format!("METRICS {name} defined more than once!"))),
+        times => Ok(times == 1),
+    };
+    let (by_cpu, by_net) = (is_named("CPU")?, is_named("NET")?);
+    if !by_cpu && !by_net {
+        return Err(Error::err("METRICS no valid metrics passed. Supported: CPU|NET"));
+    }
+    Ok((Options { by_cpu, by_net, count: 10, duration: None, ratio: 1, slots: None }, end))
+}
+
+/// The slots of this node's shard; all on a standalone node.
+fn own_slots(core: &NodeCore) -> SlotSet {
+    let (view, mut slots) = (core.view_now(), SlotSet::default());
+    let shard = view.shard().map(|shard| shard.id);
+    let is_own =
+        |slot: &Slot| core.mode != Mode::Cluster || shard.is_some() && view.topology().owner(*slot) == shard;
+    Slot::all().filter(is_own).for_each(|slot| slots.add(slot));
+    slots
+}
+
+/// `count slot ...` from an argument on.
+fn slots(core: &NodeCore, args: Args<'_>, at: usize) -> Result<SlotSet, Error> {
+    if core.mode != Mode::Cluster {
+        return Err(Error::err("SLOTS parameter cannot be used in non-cluster mode"));
+    }
+    let count = positive(args, at, SLOTS.into(), "SLOTS count must be between 1 and 16384")? as usize;
+    if at + count >= args.len() {
+        return Err(Error::err("not enough slot numbers provided"));
+    }
+    let (own, mut slots) = (own_slots(core), SlotSet::default());
+    for at in at + 1..=at + count {
+        let slot = args.int(at).ok().and_then(|number| Slot::new(number.try_into().ok()?));
+        let slot = slot.ok_or_else(|| Error::err("Invalid or out of range slot"))?;
+        if !own.has(slot) {
+            return Err(Error::err(format!("slot {slot} not handled by this node")));
+        }
+        if slots.has(slot) {
+            return Err(Error::err("duplicate slot number"));
+        }
+        slots.add(slot);
+    }
+    Ok(slots)
+}
+
+/// `HOTKEYS START METRICS count [CPU] [NET] [COUNT k] [DURATION seconds] [SAMPLE ratio] [SLOTS count slot ...]`
+fn start(ctx: &mut Ctx<'_>, args: Args<'_>) -> Outcome {
+    let in_progress = || Error::err("hotkey tracking session already in progress");
+    if is_active(ctx.core) {
+        return Err(in_progress());
+    }
+    let (mut options, mut at) = metrics(args)?;
+    while at < args.len() {
+        let is = |name| args.is(at, name) && at + 1 < args.len();
+        if is("COUNT") {
+            options.count =
+                positive(args, at + 1, COUNT_MAX as u64, "COUNT must be between 1 and 64")? as usize;
+        } else if is("DURATION") {
+            let seconds = positive(args, at + 1, SECONDS_MAX, "DURATION must be between 1 and 1000000")?;
+            options.duration = Some(Duration::from_secs(seconds));
+        } else if is("SAMPLE") {
+            options.ratio = positive(args, at + 1, i32::MAX as u64, "SAMPLE ratio must be positive")?;
+        } else if is("SLOTS") && options.slots.is_some() {
+            return Err(Error::err("SLOTS parameter already specified"));
+        } else if is("SLOTS") {
+            at += options.slots.insert(slots(ctx.core, args, at + 1)?).count() as usize;
+        } else {
+            return Err(Error::Syntax);
+        }
+        at += 2;
+    }
+    if !ctx.core.hotkeys.start(options, ctx.now, reading(ctx.core)) {
+        return Err(in_progress());
+    }
+    ctx.out.ok();
+    Ok(())
+}
+
+/// `HOTKEYS STOP`: null if no session is active.
+fn stop(ctx: &mut Ctx<'_>, _: Args<'_>) -> Outcome {
+    let (core, session) = (ctx.core, ctx.core.hotkeys.session());
+    match is_active(core) && session.as_ref().is_some_and(|session| core.hotkeys.stop(session, reading(core)))
+    {
+        true => ctx.out.ok(),
+        false => ctx.out.null(),
+    }
+    Ok(())
+}
+
+/// `HOTKEYS RESET`
+fn reset(ctx: &mut Ctx<'_>, _: Args<'_>) -> Outcome {
+    if is_active(ctx.core) || !ctx.core.hotkeys.reset() {
+        return Err(Error::err("hotkey tracking session in progress, stop tracking first"));
+    }
+    ctx.out.ok();
+    Ok(())
+}

@@ -1,0 +1,64 @@
+//! The rows of HOTKEYS.
+
+use crate::commands::framework::help;
+use crate::commands::framework::table::{Arg, Flags, Group, Spec};
+
+const BASE: Spec = Spec {
+    container: "hotkeys",
+    arity: 2,
+    flags: Flags::ADMIN.and(Flags::NOSCRIPT),
+    group: Group::Server,
+    since: "8.6.0",
+    tips: &["request_policy:special"],
+    ..Spec::DEFAULT
+};
+const METRICS: &[Arg] =
+    &[Arg::integer("count"), Arg::word("cpu", "CPU").optional(), Arg::word("net", "NET").optional()];
+const SLOTS: &[Arg] = &[Arg::integer("count"), Arg::integer("slot").multiple()];
+
+/// The family.
+pub(crate) static ROWS: &[Spec] = &[Spec {
+    name: "hotkeys",
+    container: "",
+    arity: -2,
+    flags: Flags::NONE,
+    complexity: "That of the subcommand",
+    summary: "Finds the keys that take the most CPU time or network bytes on this node",
+    tips: &[],
+    subcommands: SUBCOMMANDS,
+    ..BASE
+}];
+
+static SUBCOMMANDS: &[Spec] = &[
+    Spec {
+        name: "get",
+        summary: "Shows the hottest keys of the current or the last session",
+        tips: &["nondeterministic_output", "request_policy:special", "response_policy:special"],
+        run: super::report::get,
+        ..BASE
+    },
+    Spec {
+        name: "help",
+        flags: Flags::LOADING.and(Flags::STALE),
+        summary: "Lists the subcommands",
+        tips: &[],
+        run: help::show,
+        ..BASE
+    },
+    Spec { name: "reset", summary: "Forgets the results of the last session", run: super::reset, ..BASE },
+    Spec {
+        name: "start",
+        arity: -2,
+        summary: "Starts to track keys",
+        args: &[
+            Arg::block("metrics", METRICS).with_token("METRICS"),
+            Arg::integer("k").with_token("COUNT").optional(),
+            Arg::integer("seconds").with_token("DURATION").optional(),
+            Arg::integer("ratio").with_token("SAMPLE").optional(),
+            Arg::block("slots", SLOTS).with_token("SLOTS").optional(),
+        ],
+        run: super::start,
+        ..BASE
+    },
+    Spec { name: "stop", summary: "Stops tracking, and keeps the results", run: super::stop, ..BASE },
+];

@@ -1,0 +1,237 @@
+//! Everything that INFO prints, collected at one instant.
+
+use crate::commands::framework::lookup;
+use crate::config::{Key, Mode};
+use crate::core::NodeCore;
+use crate::metrics::gauges::Rates;
+use crate::metrics::process::Process;
+use crate::replication::facts::ReplicationFacts;
+use crate::store::lane::{DatabaseCount, LaneStats};
+use std::sync::atomic::Ordering::Relaxed;
+use std::time::Duration;
+
+/// One command's counters.
+#[derive(Debug, Clone, Default)]
+pub(crate) struct CommandFacts {
+    /// Its full name.
+    pub name: String,
+    /// How often it ran.
+    pub calls: u64,
+    /// Estimated time in it.
+    pub time: Duration,
+    /// Refused before it ran.
+    pub rejected: u64,
+    /// Ran and answered an error.
+    pub failed: u64,
+}
+
+/// The clients together.
+#[derive(Debug, Clone, Copy, Default)]
+pub(crate) struct ClientFacts {
+    /// How many.
+    pub count: u64,
+    /// How many there may be.
+    pub most: u64,
+    /// How many wait for elements, or for the end of CLIENT PAUSE.
+    pub blocked: u64,
+    /// The timeouts and keys of those that wait for elements.
+    pub waits: crate::clients::blocking::counts::Counts,
+    /// Bytes in all their buffers.
+    pub buffers: u64,
+    /// The largest request buffer and the largest reply buffer ever seen.
+    pub largest: (u64, u64),
+}
+
+/// Memory, in bytes.
+#[derive(Debug, Clone, Copy, Default)]
+pub(crate) struct MemoryFacts {
+    /// Entries and tables.
+    pub data: u64,
+    /// The part of `data` that does not count against `maxmemory`.
+    pub transient: u64,
+    /// Deleted, and still to be given back.
+    pub freeing: u64,
+    /// The fixed size of the empty store.
+    pub startup: u64,
+    /// That, data, clients' buffers and what is still to be given back.
+    pub used: u64,
+    /// The most that was seen in use.
+    pub peak: u64,
+    /// `maxmemory`.
+    pub limit: u64,
+    /// The in-memory log, which is not in `used`.
+    pub backlog: u64,
+}
+
+/// What an idle node may have allocated beside its data: stacks, buffers, the allocator's first pages.
+const IDLE_HEAP: u64 = 64 << 20;
+
+impl MemoryFacts {
+    /// The resident size compared with what explains it: as a ratio, and as a difference.
+    pub(crate) fn fragmentation(&self, process: &Process) -> (f64, i64) {
+        // The log, the program's code and what an idle process allocates are resident too, and are not fragmentation.
+        let other = self.backlog + process.code + IDLE_HEAP;
+        let expected = self.used + other.min(process.resident.saturating_sub(self.used));
+        (process.resident as f64 / expected.max(1) as f64, process.resident as i64 - expected as i64)
+    }
+}
+
+/// Totals since the start or since CONFIG RESETSTAT.
+#[derive(Debug, Clone, Copy, Default)]
+#[allow(missing_docs)]
+pub(crate) struct TotalFacts {
+    pub connections: u64,
+    pub connections_rejected: u64,
+    pub commands: u64,
+    pub bytes_in: u64,
+    pub bytes_out: u64,
+    pub errors: u64,
+    pub logins_refused: u64,
+    /// Commands that ACL rules have refused: as such, for a key, and for a channel.
+    pub denied: [u64; 3],
+    pub cut_for_query: u64,
+    pub cut_for_output: u64,
+    pub evicted_clients: u64,
+    /// Time above `maxmemory`: this time, and in all.
+    pub exceeded: (Duration, Duration),
+}
+
+/// Everything.
+#[derive(Debug, Clone, Default)]
+#[allow(missing_docs)]
+pub(crate) struct Facts {
+    pub unix_micros: u64,
+    pub uptime: Duration,
+    pub redis_version: String,
+    pub run_id: String,
+    pub port: u16,
+    pub config_file: String,
+    pub clustered: bool,
+    pub is_plain: bool,
+    pub feature_level: u32,
+    pub worker_threads: u64,
+    pub process: Process,
+    pub clients: ClientFacts,
+    pub memory: MemoryFacts,
+    pub policy: String,
+    pub totals: TotalFacts,
+    pub rates: Rates,
+    pub replication: ReplicationFacts,
+    pub lanes: LaneStats,
+    /// Deleted values that wait to be freed in the background.
+    pub objects_pending: u64,
+    /// Deleted values that have been freed that way.
+    pub objects_freed: u64,
+    pub disk: Vec<(&'static str, String)>,
+    pub dumps: Vec<(&'static str, String)>,
+    pub pubsub: crate::pubsub::Counts,
+    pub tracking: crate::commands::server::client::tracking::TrackingFacts,
+    pub targets_kept: u64,
+    pub databases: Vec<DatabaseCount>,
+    pub commands: Vec<CommandFacts>,
+    /// Left empty by [`Facts::collect`], because it reads every histogram.
+    pub latencies: Vec<(String, String)>,
+    pub errors: Vec<(String, u64)>,
+    pub scripts: crate::commands::server::script::info::ScriptFacts,
+    pub pause: Option<(crate::clients::pause::Mode, Duration)>,
+}
+
+impl Facts {
+    /// Collects them. `lanes` are the sums over all lanes, which only the caller may lock.
+    #[must_use]
+    pub(crate) fn collect(core: &NodeCore, lanes: LaneStats, databases: Vec<DatabaseCount>) -> Self {
+        let (clients, memory) = clients_and_memory(core);
+        Self {
+            unix_micros: core.env.clock.wall().0 * 1000,
+            uptime: core.env.clock.boot().since(core.started),
+            redis_version: core.config.shown(Key::AnnouncedRedisVersion),
+            run_id: core.run_id.clone(),
+            port: core.port.get().copied().unwrap_or(0),
+            config_file: core.config.file().map(|path| path.display().to_string()).unwrap_or_default(),
+            clustered: core.mode == Mode::Cluster,
+            is_plain: core.config.is_plain(),
+            feature_level: core.lanes.tagging().level().0,
+            worker_threads: crate::persistence::watchdog::workers() as u64,
+            process: Process::now(),
+            clients,
+            memory,
+            policy: core.config.shown(Key::MaxmemoryPolicy),
+            totals: totals(core),
+            rates: core.gauges.rates(),
+            replication: ReplicationFacts::collect(&core.replication),
+            lanes,
+            objects_pending: core.lanes.objects_pending(),
+            objects_freed: core.lanes.objects_freed(),
+            disk: crate::persistence::facts(&core.disk),
+            dumps: crate::persistence::saving::facts(&core.disk),
+            pubsub: core.pubsub.counts(),
+            tracking: crate::commands::server::client::tracking::TrackingFacts::collect(core),
+            targets_kept: core.targets.count() as u64,
+            databases,
+            commands: commands(core),
+            latencies: Vec::new(),
+            errors: core.gauges.errors(),
+            scripts: crate::commands::server::script::info::ScriptFacts::collect(core),
+            pause: core.pause.current(core.env.clock.boot()),
+        }
+    }
+}
+
+fn clients_and_memory(core: &NodeCore) -> (ClientFacts, MemoryFacts) {
+    let mut buffers = 0;
+    let mut largest = (0, 0);
+    for client in core.clients.list() {
+        let (input, output) = (client.query_size() as u64, client.waiting() as u64);
+        buffers += client.buffer_bytes() as u64;
+        largest = (input.max(largest.0), output.max(largest.1));
+    }
+    let clients = ClientFacts {
+        count: core.clients.count().into(),
+        most: core.config.size(Key::Maxclients),
+        blocked: core.blocking.count() as u64 + core.pause.waiting(),
+        buffers,
+        waits: core.blocking.counts(),
+        largest: core.gauges.client_buffers(largest.0, largest.1),
+    };
+    let limit = core.config.size(Key::Maxmemory);
+    core.lanes.settle_memory(limit);
+    let (data, freeing) = (core.lanes.memory() as u64, core.lanes.memory_pending() as u64);
+    let startup = core.memory.startup_bytes() as u64;
+    let used = startup + data + freeing + buffers;
+    let backlog = core.log.held().1 as u64;
+    let (transient, peak) = (data.min(core.memory.transient() as u64), core.gauges.memory_peak(used));
+    (clients, MemoryFacts { data, transient, freeing, startup, used, peak, limit, backlog })
+}
+
+fn totals(core: &NodeCore) -> TotalFacts {
+    let (stats, gauges) = (&core.stats, &core.gauges);
+    TotalFacts {
+        connections: stats.connections.load(Relaxed),
+        connections_rejected: stats.connections_rejected.load(Relaxed),
+        commands: stats.calls(),
+        bytes_in: stats.bytes_in.load(Relaxed),
+        bytes_out: stats.bytes_out.load(Relaxed),
+        errors: stats.errors.load(Relaxed),
+        logins_refused: gauges.logins_refused.load(Relaxed),
+        denied: gauges.denied.each_ref().map(|count| count.load(Relaxed)),
+        cut_for_query: gauges.cut_for_query.load(Relaxed),
+        evicted_clients: core.eviction.clients.load(Relaxed),
+        exceeded: core.eviction.time_exceeded(core.env.clock.boot()),
+        cut_for_output: gauges.cut_for_output.load(Relaxed),
+    }
+}
+
+fn commands(core: &NodeCore) -> Vec<CommandFacts> {
+    let of = |command: &lookup::Command| {
+        let stats = core.stats.command(command.id);
+        CommandFacts {
+            name: command.spec.full_name(),
+            calls: stats.calls.load(Relaxed),
+            time: Duration::from_nanos(stats.nanos.load(Relaxed)),
+            rejected: stats.rejected.load(Relaxed),
+            failed: stats.failed.load(Relaxed),
+        }
+    };
+    let all = lookup::all().iter().map(of);
+    all.filter(|facts| facts.calls + facts.rejected + facts.failed > 0).collect()
+}

@@ -1,0 +1,128 @@
+//! The replication section of INFO.
+
+use super::text::Text;
+use crate::replication::facts::ReplicationFacts;
+use crate::replication::status::CopyProgress;
+use crate::view::role::Role;
+use std::time::Duration;
+
+/// The section.
+pub(super) fn print(text: &mut Text, facts: &ReplicationFacts) {
+    text.field("role", facts.role.word_of_old());
+    if let Role::Replica { host, port } = &facts.role {
+        link(text, facts, host, *port);
+    }
+    text.field("connected_slaves", facts.followers.len());
+    for (n, follower) in facts.followers.iter().enumerate() {
+        let state = if follower.copying { "send_bulk" } else { "online" };
+        text.field(
+            &format!("slave{n}"),
+            format_args!(
+                "ip={},port={},state={state},offset={},lag={}",
+                follower.ip,
+                follower.port,
+                follower.offset,
+                follower.silent.as_secs()
+            ),
+        );
+    }
+    text.field("master_failover_state", "no-failover");
+    text.field("master_replid", &facts.id);
+    text.field("master_replid2", "0".repeat(40));
+    text.field("master_repl_offset", facts.offset);
+    text.field("second_repl_offset", -1);
+    text.field("repl_backlog_active", u8::from(facts.held.1 > 0));
+    text.field("repl_backlog_size", facts.backlog_size);
+    text.field("repl_backlog_first_byte_offset", facts.held.0);
+    text.field("repl_backlog_histlen", facts.held.1);
+    text.field("write_safety", if facts.is_strict { "strict" } else { "async" });
+    if let Some((replicas, offset)) = facts.in_sync {
+        text.field("in_sync_replicas", replicas);
+        text.field("in_sync_offset", offset);
+    }
+}
+
+fn link(text: &mut Text, facts: &ReplicationFacts, host: &str, port: u16) {
+    text.field("master_host", host);
+    text.field("master_port", port);
+    text.field("master_link_status", if facts.link_up { "up" } else { "down" });
+    let seconds = |since: Option<Duration>| since.map_or(-1, |since| since.as_secs() as i64);
+    text.field("master_last_io_seconds_ago", seconds(facts.silent));
+    text.field("master_sync_in_progress", u8::from(facts.copying.is_some()));
+    text.field("slave_read_repl_offset", facts.offset);
+    text.field("slave_repl_offset", facts.offset);
+    if let Some(CopyProgress { keys, keys_expected, bytes }) = facts.copying {
+        // How many bytes there will be is not known: the share of the keys is.
+        text.field("master_sync_total_bytes", -1);
+        text.field("master_sync_read_bytes", bytes);
+        text.field("master_sync_left_bytes", -1);
+        let share = keys.min(keys_expected) as f64 * 100.0 / keys_expected.max(1) as f64;
+        text.field("master_sync_perc", format_args!("{share:.2}"));
+        text.field("master_sync_last_io_seconds_ago", seconds(facts.silent));
+    }
+    if let Some(down) = facts.down {
+        text.field("master_link_down_since_seconds", down.as_secs());
+    }
+    text.fields(&[("slave_priority", 100), ("slave_read_only", 1), ("replica_announced", 1)]);
+    text.field("replica_lag_ms", facts.lag.map_or(-1, |lag| lag.as_millis() as i64));
+    text.field("replica_too_stale", u8::from(facts.is_too_stale));
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::commands::server::info::facts::Facts;
+    use crate::commands::server::info::{Section, text};
+    use crate::replication::facts::FollowerFacts;
+
+    fn printed(replication: ReplicationFacts) -> String {
+        text::print(&Facts { replication, ..Facts::default() }, &[Section::Replication])
+    }
+
+    #[test]
+    fn a_primary_lists_its_replicas_as_exporters_read_them() {
+        let follower = FollowerFacts {
+            ip: "10.0.0.2".into(),
+            port: 7001,
+            copying: false,
+            offset: 41,
+            silent: Duration::from_millis(1900),
+        };
+        let text = printed(ReplicationFacts {
+            offset: 42,
+            followers: vec![follower.clone(), FollowerFacts { copying: true, ..follower }],
+            ..ReplicationFacts::default()
+        });
+        assert!(text.contains("role:master\r\nconnected_slaves:2\r\n"), "{text}");
+        assert!(text.contains("slave0:ip=10.0.0.2,port=7001,state=online,offset=41,lag=1\r\n"), "{text}");
+        assert!(text.contains("slave1:ip=10.0.0.2,port=7001,state=send_bulk,offset=41,lag=1\r\n"), "{text}");
+        assert!(text.contains("master_repl_offset:42\r\n"), "{text}");
+    }
+
+    #[test]
+    fn a_replica_says_how_its_link_stands() {
+        let role = Role::Replica { host: "10.0.0.1".into(), port: 7000 };
+        let down = ReplicationFacts {
+            role: role.clone(),
+            down: Some(Duration::from_secs(3)),
+            ..ReplicationFacts::default()
+        };
+        assert_eq!(down.link_state(), "connect");
+        let text = printed(down);
+        assert!(text.contains("master_link_status:down\r\nmaster_last_io_seconds_ago:-1\r\n"), "{text}");
+        assert!(text.contains("master_link_down_since_seconds:3\r\n"), "{text}");
+        let up = ReplicationFacts { role: role.clone(), link_up: true, offset: 9, ..Default::default() };
+        assert_eq!(up.link_state(), "connected");
+        let text = printed(up);
+        assert!(text.contains("role:slave\r\nmaster_host:10.0.0.1\r\nmaster_port:7000\r\n"), "{text}");
+        assert!(
+            text.contains("master_link_status:up\r\n") && text.contains("slave_repl_offset:9\r\n"),
+            "{text}"
+        );
+        let copying = Some(CopyProgress { keys: 1, keys_expected: 4, bytes: 100 });
+        let text = printed(ReplicationFacts { role, copying, ..Default::default() });
+        assert!(
+            text.contains("master_sync_in_progress:1\r\n") && text.contains("master_sync_perc:25.00\r\n")
+        );
+    }
+}

@@ -1,0 +1,145 @@
+//! MEMORY: what a key and the node occupy, and giving free memory back to the system at once.
+
+mod report;
+
+use crate::commands::framework::help;
+use crate::commands::framework::table::{KeySpec, KeyUse};
+use crate::commands::{Arg, Args, Ctx, Flags, Group, Keys, Outcome, Spec};
+use crate::resp::Error;
+
+/// What every row of this family has in common.
+const BASE: Spec = Spec { group: Group::Server, since: "4.0.0", ..Spec::DEFAULT };
+
+const REPORT_TIPS: &[&str] =
+    &["nondeterministic_output", "request_policy:all_shards", "response_policy:special"];
+
+/// The family.
+pub(crate) static ROWS: &[Spec] = &[Spec {
+    name: "memory",
+    arity: -2,
+    complexity: "That of the subcommand",
+    summary: "Tells what keys occupy, and gives free memory back",
+    subcommands: &[
+        Spec {
+            name: "doctor",
+            container: "memory",
+            arity: 2,
+            complexity: "O(n), n = clients",
+            summary: "Reports memory problems of this node",
+            tips: REPORT_TIPS,
+            run: report::doctor,
+            ..BASE
+        },
+        Spec {
+            name: "help",
+            container: "memory",
+            arity: 2,
+            flags: Flags::LOADING.and(Flags::STALE),
+            summary: "Lists these subcommands",
+            run: help::show,
+            ..BASE
+        },
+        Spec {
+            name: "malloc-stats",
+            container: "memory",
+            arity: 2,
+            complexity: "O(1)",
+            summary: "Answers that the allocator has no statistics",
+            tips: REPORT_TIPS,
+            run: report::malloc_stats,
+            ..BASE
+        },
+        Spec {
+            name: "purge",
+            container: "memory",
+            arity: 2,
+            complexity: "O(n), n = free pages",
+            summary: "Gives free memory back to the system now rather than later",
+            tips: &["request_policy:all_shards", "response_policy:all_succeeded"],
+            run: purge,
+            ..BASE
+        },
+        Spec {
+            name: "stats",
+            container: "memory",
+            arity: 2,
+            complexity: "O(n), n = clients",
+            summary: "Tells what the memory of this node is used for",
+            tips: REPORT_TIPS,
+            run: report::stats,
+            ..BASE
+        },
+        Spec {
+            name: "usage",
+            container: "memory",
+            arity: -3,
+            flags: Flags::READONLY,
+            keys: Keys::of(&[KeySpec::at(2, KeyUse::LOOKS)]),
+            summary: "Tells how many bytes a key occupies with its whole value",
+            args: &[Arg::key("key"), Arg::integer("count").with_token("SAMPLES").optional()],
+            run: usage,
+            ..BASE
+        },
+    ],
+    ..BASE
+}];
+
+/// What a table of entries needs for each: its pointer and its control byte.
+const IN_TABLE: usize = size_of::<usize>() + 1;
+
+/// `MEMORY USAGE key [SAMPLES count]`: what is accounted for the key, collections whole.
+fn usage(ctx: &mut Ctx<'_>, args: Args<'_>) -> Outcome {
+    match args.len() {
+        3 => {}
+        5 if args.is(3, "samples") && args.int(4)? >= 0 => {}
+        _ => return Err(Error::Syntax),
+    }
+    match ctx.data.peek(args.key(0)) {
+        Some(entry) => ctx.out.count(entry.allocated() + IN_TABLE),
+        None => ctx.out.null(),
+    }
+    Ok(())
+}
+
+/// `MEMORY PURGE`: the background thread gives free memory back now rather than a while after the last garbage.
+fn purge(ctx: &mut Ctx<'_>, _: Args<'_>) -> Outcome {
+    ctx.core.lanes.give_memory_back();
+    ctx.out.ok();
+    Ok(())
+}
+
+#[cfg(test)]
+mod tests {
+    use crate::commands::test_harness::Desk;
+
+    #[test]
+    fn the_usage_of_a_key_grows_with_its_value_and_a_missing_key_has_none() {
+        let mut desk = Desk::new();
+        let mut usage = |make: &str, key: &str| {
+            desk.say(make);
+            let reply = desk.say(&format!("MEMORY USAGE {key} SAMPLES 0"));
+            reply.trim_start_matches(':').trim_end_matches("\\r\\n").parse::<usize>().unwrap_or(0)
+        };
+        let (short, long) = (usage("SET short v", "short"), usage(&format!("SET long {:0999}", 7), "long"));
+        assert!((20..64).contains(&short) && (1000..1400).contains(&long), "{short} {long}");
+        let elements = "0123456789 ".repeat(100);
+        let (one, many) = (usage("RPUSH one e", "one"), usage(&format!("RPUSH many {elements}"), "many"));
+        assert!(one >= short && many > one + 1000, "{one} {many}");
+        assert_eq!(desk.say("MEMORY USAGE nokey"), "$-1\\r\\n");
+    }
+
+    #[test]
+    fn what_usage_cannot_read_is_refused() {
+        let mut desk = Desk::new();
+        for wrong in ["MEMORY USAGE k SAMPLES", "MEMORY USAGE k SAMPLE 5", "MEMORY USAGE k SAMPLES -1"] {
+            assert_eq!(desk.say(wrong), "-ERR syntax error\\r\\n", "{wrong}");
+        }
+        let reply = desk.say("MEMORY USAGE k SAMPLES many");
+        assert_eq!(reply, "-ERR value is not an integer or out of range\\r\\n");
+    }
+
+    #[test]
+    fn purging_is_acknowledged() {
+        assert_eq!(Desk::new().say("MEMORY PURGE"), "+OK\\r\\n");
+    }
+}

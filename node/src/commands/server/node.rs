@@ -1,0 +1,203 @@
+//! The node as a whole: INFO, LOLWUT, MONITOR, TIME, ROLE, SHUTDOWN.
+
+use super::info::facts::Facts;
+use super::info::{self, text};
+use super::script::long;
+use crate::clients::answer::{Answer, IfLeft, Later};
+use crate::commands::framework::table::Categories;
+use crate::commands::{Arg, Args, Ctx, Flags, Group, Outcome, Spec};
+use crate::engine::stopping::Hurry;
+use crate::persistence::saving::AtTheEnd;
+use crate::replication::facts::ReplicationFacts;
+use crate::resp::Error;
+use crate::view::role::Role;
+use crate::{CAPSTAN_VERSION, REDIS_VERSION};
+
+/// What every row of this family has in common.
+const BASE: Spec = Spec { group: Group::Server, ..Spec::DEFAULT };
+
+/// The family.
+pub(crate) static ROWS: &[Spec] = &[
+    Spec {
+        name: "info",
+        arity: -1,
+        flags: Flags::LOADING.and(Flags::STALE).and(Flags::WHOLE_NODE),
+        categories: Some(Categories::DANGEROUS),
+        summary: "Reports how the server is doing, by section",
+        args: &[Arg::string("section").optional().multiple()],
+        tips: &["nondeterministic_output", "request_policy:all_shards", "response_policy:special"],
+        history: &[("7.0.0", "several sections")],
+        run: show_info,
+        ..BASE
+    },
+    Spec {
+        name: "lolwut",
+        arity: -1,
+        flags: Flags::READONLY.and(Flags::FAST),
+        since: "5.0.0",
+        summary: "Returns a drawing and the server's version",
+        args: &[Arg::integer("version").with_token("VERSION").optional()],
+        run: lolwut,
+        ..BASE
+    },
+    Spec {
+        name: "monitor",
+        arity: 1,
+        flags: Flags::ADMIN.and(Flags::NOSCRIPT).and(Flags::LOADING).and(Flags::STALE),
+        summary: "Streams every command that this node runs",
+        run: crate::commands::framework::invoke::monitor::monitor,
+        ..BASE
+    },
+    Spec {
+        name: "role",
+        arity: 1,
+        flags: Flags::NOSCRIPT.and(Flags::LOADING).and(Flags::STALE).and(Flags::FAST),
+        since: "2.8.12",
+        categories: Some(Categories::ADMIN.and(Categories::DANGEROUS)),
+        summary: "Says whether this is a primary or a replica, and how far replication is",
+        run: role,
+        ..BASE
+    },
+    Spec {
+        name: "shutdown",
+        arity: -1,
+        flags: Flags::ADMIN
+            .and(Flags::NOSCRIPT)
+            .and(Flags::LOADING)
+            .and(Flags::STALE)
+            .and(Flags::NO_MULTI)
+            .and(Flags::ALLOW_BUSY),
+        summary: "Ends the server in good order",
+        args: &[
+            Arg::one_of("save-selector", &[Arg::word("nosave", "NOSAVE"), Arg::word("save", "SAVE")])
+                .optional(),
+            Arg::word("now", "NOW").since("7.0.0").optional(),
+            Arg::word("force", "FORCE").since("7.0.0").optional(),
+            Arg::word("abort", "ABORT").since("7.0.0").optional(),
+        ],
+        history: &[("7.0.0", "NOW, FORCE and ABORT")],
+        run: shutdown,
+        ..BASE
+    },
+    Spec {
+        name: "time",
+        arity: 1,
+        flags: Flags::LOADING.and(Flags::STALE).and(Flags::FAST),
+        since: "2.6.0",
+        summary: "Tells the server's clock, as Unix seconds and microseconds",
+        tips: &["nondeterministic_output"],
+        run: time,
+        ..BASE
+    },
+];
+
+fn show_info(ctx: &mut Ctx<'_>, args: Args<'_>) -> Outcome {
+    let sections = info::wanted(args.from(1));
+    let lanes = &ctx.core.lanes;
+    let mut facts = Facts::collect(ctx.core, lanes.stats(), lanes.by_database());
+    if sections.contains(&info::Section::Latencystats) {
+        facts.latencies = super::slow::percentile_fields(ctx.core);
+    }
+    ctx.out.verbatim(*b"txt", text::print(&facts, &sections).as_bytes());
+    Ok(())
+}
+
+/// `LOLWUT [VERSION version]`: every version has the same drawing. Client libraries look for `Redis ver.` in the reply.
+fn lolwut(ctx: &mut Ctx<'_>, args: Args<'_>) -> Outcome {
+    const DRAWING: &str = r"       _____
+o=====[_____]=====o
+       \   /
+       )===(~~~~~~~~~~~~
+       /___\
+     _[_____]_
+";
+    if args.len() >= 3 && args.is(1, "version") {
+        args.int(2)?;
+    }
+    let text = format!("{DRAWING}\nCapstan {CAPSTAN_VERSION}, compatible with Redis ver. {REDIS_VERSION}\n");
+    ctx.out.verbatim(*b"txt", text.as_bytes());
+    Ok(())
+}
+
+fn time(ctx: &mut Ctx<'_>, _: Args<'_>) -> Outcome {
+    let micros = long::wall_time(ctx).0 * 1000;
+    ctx.out.array(2);
+    ctx.out.bulk((micros / 1_000_000).to_string().as_bytes());
+    ctx.out.bulk((micros % 1_000_000).to_string().as_bytes());
+    Ok(())
+}
+
+fn role(ctx: &mut Ctx<'_>, _: Args<'_>) -> Outcome {
+    let facts = ReplicationFacts::collect(&ctx.core.replication);
+    let offset = |batch: u64| i64::try_from(batch).unwrap_or(i64::MAX);
+    match &facts.role {
+        Role::Primary => {
+            ctx.out.array(3);
+            ctx.out.bulk(facts.role.word_of_old().as_bytes());
+            ctx.out.int(offset(facts.offset));
+            ctx.out.array(facts.followers.len());
+            for follower in &facts.followers {
+                ctx.out.array(3);
+                ctx.out.bulk(follower.ip.as_bytes());
+                ctx.out.bulk(follower.port.to_string().as_bytes());
+                ctx.out.bulk(follower.offset.to_string().as_bytes());
+            }
+        }
+        Role::Replica { host, port } => {
+            ctx.out.array(5);
+            ctx.out.bulk(facts.role.word_of_old().as_bytes());
+            ctx.out.bulk(host.as_bytes());
+            ctx.out.int((*port).into());
+            ctx.out.bulk(facts.link_state().as_bytes());
+            ctx.out.int(offset(facts.offset));
+        }
+    }
+    Ok(())
+}
+
+fn shutdown(ctx: &mut Ctx<'_>, args: Args<'_>) -> Outcome {
+    let (mut save, mut nosave, mut now, mut force, mut abort) = (false, false, false, false, false);
+    for at in 1..args.len() {
+        match () {
+            () if args.is(at, "save") => save = true,
+            () if args.is(at, "nosave") => nosave = true,
+            () if args.is(at, "now") => now = true,
+            () if args.is(at, "force") => force = true,
+            () if args.is(at, "abort") => abort = true,
+            () => return Err(Error::Syntax),
+        }
+    }
+    if save && nosave || abort && (save || nosave || now || force) {
+        return Err(Error::Syntax);
+    }
+    if abort {
+        return Err(Error::err("No shutdown in progress."));
+    }
+    if let Some(busy) = long::any_overdue(ctx.core).filter(|_| !nosave) {
+        return Err(busy);
+    }
+    tracing::info!(client = ctx.session.client.as_ref().map(|client| client.id), "SHUTDOWN");
+    let dump = match (save, nosave) {
+        (true, _) => AtTheEnd::Save,
+        (_, true) => AtTheEnd::NoSave,
+        (false, false) => AtTheEnd::AsSet,
+    };
+    let hurry = if now { Hurry::Yes } else { Hurry::No };
+    if let Some(core) = ctx.core.me.upgrade().filter(|core| dump.saves(&core.disk) && !force) {
+        // The dump waits for the lanes of a script, which may become overdue meanwhile.
+        let answer = async move {
+            tokio::select! {
+                biased;
+                answer = super::save::then_shut_down(core.clone(), hurry) => answer,
+                busy = long::until_overdue(&core) => Answer::without_data(Err(busy)),
+            }
+        };
+        ctx.session.later = Some(Later::new(IfLeft::GoesOn, answer));
+        return Ok(());
+    }
+    dump.choose(&ctx.core.disk);
+    // As in Redis nothing is answered: the connection just ends.
+    ctx.session.closing = true;
+    ctx.core.stopping.shut_down(hurry);
+    Ok(())
+}

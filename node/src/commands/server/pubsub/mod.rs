@@ -1,0 +1,114 @@
+//! The pub/sub commands, and what a subscriber may send.
+
+mod rows;
+mod subscribe;
+
+pub(crate) use rows::ROWS;
+pub(crate) use subscribe::reset;
+
+use crate::commands::framework::invoke::call::Within;
+use crate::commands::framework::invoke::pubsub;
+use crate::commands::framework::session::Session;
+use crate::commands::{Args, Ctx, Outcome, Spec};
+use crate::core::NodeCore;
+use crate::pubsub::Kind;
+use crate::resp::Error;
+use crate::resp::glob::{self, Case};
+
+/// The commands whose replies a RESP2 subscriber can tell from messages.
+const IN_SUBSCRIBER_MODE: [&str; 9] = [
+    "ping",
+    "subscribe",
+    "unsubscribe",
+    "psubscribe",
+    "punsubscribe",
+    "ssubscribe",
+    "sunsubscribe",
+    "quit",
+    "reset",
+];
+
+/// The most bytes that may follow the first `*` of a pattern. A match may compare each of them with each byte of a channel name,
+/// and runs on a worker: for PUBLISH, for a keyspace event, and for a message from another node.
+const AFTER_STAR_MAX: usize = 256;
+
+/// Refuses a pattern that could take too long to match.
+fn check_pattern(pattern: &[u8]) -> Outcome {
+    let after_star = pattern.splitn(2, |byte| *byte == b'*').nth(1).unwrap_or_default();
+    if after_star.len() > AFTER_STAR_MAX {
+        return Err(Error::err(format!(
+            "pattern is too long: at most {AFTER_STAR_MAX} bytes may follow its first '*'"
+        )));
+    }
+    Ok(())
+}
+
+/// Judges a pub/sub command, or any command of a client that receives pushes, before it runs or is queued.
+#[inline(never)]
+pub(crate) fn admit(core: &NodeCore, session: &Session, spec: &Spec, args: Args<'_>) -> Outcome {
+    pubsub::check_command(core, session, spec, args)?;
+    if session.is_in_subscriber_mode()
+        && !(spec.container.is_empty() && IN_SUBSCRIBER_MODE.contains(&spec.name))
+    {
+        return Err(Error::err(format!(
+            "Can't execute '{}': only (P|S)SUBSCRIBE / (P|S)UNSUBSCRIBE / PING / QUIT / RESET are allowed in this context",
+            spec.full_name()
+        )));
+    }
+    Ok(())
+}
+
+/// `PING [message]` in subscriber mode.
+pub(crate) fn pong(ctx: &mut Ctx<'_>, args: Args<'_>) {
+    ctx.out.array(2);
+    ctx.out.bulk(b"pong");
+    ctx.out.bulk(args.get(1).unwrap_or_default());
+}
+
+/// `PUBLISH channel message`. As in Redis Cluster, the reply counts the subscribers of this node only.
+fn publish(ctx: &mut Ctx<'_>, args: Args<'_>) -> Outcome {
+    ctx.out.count(ctx.core.pubsub.publish(args.at(1), args.at(2)));
+    Ok(())
+}
+
+/// `SPUBLISH shardchannel message`
+fn spublish(ctx: &mut Ctx<'_>, args: Args<'_>) -> Outcome {
+    if ctx.within != Within::Connection {
+        // The slot may have moved since the command was queued.
+        pubsub::check(ctx.core, ctx.session, args.from(1).take(1))?;
+    }
+    ctx.out.count(ctx.core.pubsub.publish_to_shard(args.at(1), args.at(2)));
+    Ok(())
+}
+
+/// `PUBSUB CHANNELS [pattern]` and `PUBSUB SHARDCHANNELS [pattern]`
+fn channels(ctx: &mut Ctx<'_>, args: Args<'_>, kind: Kind) -> Outcome {
+    if args.len() > 3 {
+        let name = String::from_utf8_lossy(args.at(1));
+        return Err(Error::err(format!(
+            "unknown subcommand or wrong number of arguments for '{name}'. Try PUBSUB HELP."
+        )));
+    }
+    args.get(2).map_or(Ok(()), check_pattern)?;
+    let mut names = ctx.core.pubsub.names(kind);
+    names.retain(|name| args.get(2).is_none_or(|pattern| glob::matches(pattern, name, Case::Exact)));
+    ctx.out.array(names.len());
+    names.iter().for_each(|name| ctx.out.bulk(name));
+    Ok(())
+}
+
+/// `PUBSUB NUMSUB [channel ...]` and `PUBSUB SHARDNUMSUB [shardchannel ...]`
+fn numsub(ctx: &mut Ctx<'_>, args: Args<'_>, kind: Kind) -> Outcome {
+    ctx.out.array(2 * (args.len() - 2));
+    for name in args.from(2) {
+        ctx.out.bulk(name);
+        ctx.out.count(ctx.core.pubsub.subscribers(kind, name));
+    }
+    Ok(())
+}
+
+/// `PUBSUB NUMPAT`
+fn numpat(ctx: &mut Ctx<'_>, _: Args<'_>) -> Outcome {
+    ctx.out.count(ctx.core.pubsub.counts().patterns as usize);
+    Ok(())
+}

@@ -1,0 +1,86 @@
+//! The commands that begin and end subscriptions.
+//!
+//! Their confirmations are pushes, sent under the registry's lock: no message comes before the confirmation of its
+//! subscription, or after that of its end.
+
+use crate::clients::Client;
+use crate::commands::framework::invoke::call::Within;
+use crate::commands::{Args, Ctx, Outcome};
+use crate::config::{Key, Mode};
+use crate::engine::output;
+use crate::pubsub::{self, Kind};
+use crate::resp::{Error, Reply};
+use std::sync::Arc;
+
+fn own_client(ctx: &mut Ctx<'_>) -> Result<Arc<Client>, Error> {
+    ctx.session.receives_pushes = true;
+    ctx.session.client.clone().ok_or_else(|| Error::err("subscriptions need a client connection"))
+}
+
+/// Inside a transaction a confirmation is part of the reply to EXEC.
+fn confirm(ctx: &mut Ctx<'_>, client: &Client, word: &str, name: Option<&[u8]>, count: usize) {
+    if ctx.within != Within::Connection {
+        return pubsub::confirm(ctx.out, word, name, count);
+    }
+    let mut push = Reply::over(output::borrow(), ctx.session.resp);
+    pubsub::confirm(&mut push, word, name, count);
+    client.push(ctx.core, push.bytes());
+    output::give_back(push.into_bytes());
+}
+
+/// `SUBSCRIBE`, `PSUBSCRIBE` and `SSUBSCRIBE`
+pub(super) fn subscribe(ctx: &mut Ctx<'_>, args: Args<'_>, kind: Kind) -> Outcome {
+    if kind == Kind::Shard && ctx.within != Within::Connection {
+        return Err(Error::err("SSUBSCRIBE isn't allowed for a DENY BLOCKING client"));
+    }
+    if kind == Kind::Pattern {
+        args.from(1).try_for_each(super::check_pattern)?;
+    }
+    let (core, client) = (ctx.core, own_client(ctx)?);
+    let size = core.pubsub.size_with(&client, kind, args.from(1));
+    if size as u64 > core.config.size(Key::ClientQueryBufferLimit) {
+        return Err(Error::err("subscriptions exceed client-query-buffer-limit"));
+    }
+    for name in args.from(1) {
+        core.pubsub.subscribe(&client, kind, name, |count| {
+            confirm(ctx, &client, kind.subscribed(), Some(name), count);
+        });
+    }
+    crate::commands::framework::permit::after_subscribing(ctx, &client);
+    ctx.session.has_subscribed = core.mode == Mode::Cluster;
+    if kind == Kind::Shard
+        && crate::commands::framework::invoke::pubsub::check(core, ctx.session, args.from(1)).is_err()
+    {
+        // The slot has left since the command was admitted.
+        core.pubsub.end_foreign_subscriptions();
+    }
+    Ok(())
+}
+
+/// `UNSUBSCRIBE`, `PUNSUBSCRIBE` and `SUNSUBSCRIBE`
+pub(super) fn unsubscribe(ctx: &mut Ctx<'_>, args: Args<'_>, kind: Kind) -> Outcome {
+    let (core, client) = (ctx.core, own_client(ctx)?);
+    let all = if args.len() == 1 { core.pubsub.names_of(&client, kind) } else { Vec::new() };
+    if args.len() == 1 && all.is_empty() {
+        confirm(ctx, &client, kind.unsubscribed(), None, kind.count(client.subscriptions()));
+    }
+    let was_in_subscriber_mode = client.is_in_subscriber_mode();
+    for name in args.from(1).chain(all.iter().map(|name| &**name)) {
+        core.pubsub.unsubscribe(&client, kind, name, |count| {
+            confirm(ctx, &client, kind.unsubscribed(), Some(name), count);
+        });
+    }
+    if ctx.within != Within::Connection && was_in_subscriber_mode && !client.is_subscriber() {
+        // The subscription began in this transaction. Its messages would follow EXEC's reply and be taken for replies.
+        ctx.session.take_pushes(&mut Reply::default());
+    }
+    Ok(())
+}
+
+/// Ends all subscriptions for RESET. Their last messages come before its reply.
+pub(crate) fn reset(ctx: &mut Ctx<'_>) {
+    if let Some(client) = &ctx.session.client {
+        ctx.core.pubsub.forget(client);
+    }
+    ctx.session.take_pushes(ctx.out);
+}

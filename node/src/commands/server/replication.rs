@@ -1,0 +1,167 @@
+//! Redis' own replication protocol and the commands that configure it: here the cluster state says who follows whom, and
+//! replicas follow by a protocol of their own. Each of these words is known, and answered by what does it here; SYNC gives the
+//! file that Redis' protocol begins with, for backups.
+
+use crate::commands::cluster::dragonfly::replicaof;
+use crate::commands::framework::session::sync;
+use crate::commands::{Arg, Args, Ctx, Flags, Group, Outcome, Spec};
+use crate::resp::Error;
+
+const BASE: Spec = Spec {
+    group: Group::Server,
+    flags: Flags::ADMIN.and(Flags::NOSCRIPT).and(Flags::STALE),
+    ..Spec::DEFAULT
+};
+
+const STREAM: Spec =
+    Spec { flags: Flags::ADMIN.and(Flags::NOSCRIPT).and(Flags::NO_MULTI), run: no_stream, ..BASE };
+
+const FOLLOW: Spec = Spec {
+    arity: 3,
+    args: &[Arg::one_of(
+        "primary",
+        &[
+            Arg::block("address", &[Arg::string("host"), Arg::integer("port")]),
+            Arg::block("nobody", &[Arg::word("no", "NO"), Arg::word("one", "ONE")]),
+        ],
+    )],
+    run: follow,
+    ..BASE
+};
+
+/// The family.
+pub(crate) static ROWS: &[Spec] = &[
+    Spec {
+        name: "failover",
+        arity: -1,
+        since: "6.2.0",
+        summary: "Hands over to a replica: CLUSTER FAILOVER does it here",
+        args: &[
+            Arg::block(
+                "target",
+                &[Arg::string("host"), Arg::integer("port"), Arg::word("force", "FORCE").optional()],
+            )
+            .with_token("TO")
+            .optional(),
+            Arg::word("abort", "ABORT").optional(),
+            Arg::integer("milliseconds").with_token("TIMEOUT").optional(),
+        ],
+        run: not_in_a_cluster,
+        ..BASE
+    },
+    Spec {
+        name: "psync",
+        arity: -3,
+        since: "2.8.0",
+        summary: "Begins Redis' own replication, which this server does not speak",
+        args: &[Arg::string("replicationid"), Arg::integer("offset")],
+        run: psync,
+        ..STREAM
+    },
+    Spec {
+        name: "replconf",
+        arity: -1,
+        flags: BASE.flags.and(Flags::LOADING).and(Flags::ALLOW_BUSY).and(Flags::SYSTEM),
+        since: "3.0.0",
+        summary: "Belongs to Redis' own replication, of which this server knows SYNC only",
+        run: replconf,
+        ..STREAM
+    },
+    Spec {
+        name: "replicaof",
+        since: "5.0.0",
+        summary: "Follows another node of the cluster; on the admin port only",
+        ..FOLLOW
+    },
+    Spec {
+        name: "slaveof",
+        instead: Some(("5.0.0", "`REPLICAOF`")),
+        since: "1.0.0",
+        summary: "Older name of REPLICAOF",
+        ..FOLLOW
+    },
+    Spec {
+        name: "sync",
+        arity: 1,
+        since: "1.0.0",
+        complexity: "O(n), n = keys of all databases",
+        summary: "Sends everything as an RDB file, without a stream of changes behind it",
+        run: sync::sync,
+        ..STREAM
+    },
+];
+
+fn follow(ctx: &mut Ctx<'_>, args: Args<'_>) -> Outcome {
+    if ctx.core.config.is_plain() && args.is(1, "NO") && args.is(2, "ONE") {
+        ctx.out.ok();
+        return Ok(());
+    }
+    if replicaof::is_allowed(ctx) { replicaof::run(ctx, args) } else { not_in_a_cluster(ctx, args) }
+}
+
+/// As Redis in cluster mode says it, unless the node presents itself as a plain Redis.
+fn not_in_a_cluster(ctx: &mut Ctx<'_>, args: Args<'_>) -> Outcome {
+    let name = String::from_utf8_lossy(args.at(0)).to_ascii_uppercase();
+    if ctx.core.config.is_plain() {
+        return Err(Error::err(format!(
+            "{name} is not supported: only nodes of a cluster replicate. `capstan import` copies from a Redis"
+        )));
+    }
+    Err(Error::err(format!("{name} not allowed in cluster mode.")))
+}
+
+fn no_stream(_: &mut Ctx<'_>, _: Args<'_>) -> Outcome {
+    Err(Error::err(
+        "this node does not speak Redis' replication protocol: a replica is a Capstan node of the same cluster",
+    ))
+}
+
+/// Accepts what `redis-cli --rdb` and `--functions-rdb` send before SYNC. `capa` and `rdb-only` need no action, because SYNC
+/// always sends a file of unknown length and no stream.
+fn replconf(ctx: &mut Ctx<'_>, args: Args<'_>) -> Outcome {
+    if args.len() < 3 {
+        return no_stream(ctx, args);
+    }
+    for at in (1..args.len()).step_by(2) {
+        if args.is(at, "rdb-filter-only") {
+            ctx.session.sync_contents = crate::commands::framework::session::sync::Contents::parse(
+                args.get(at + 1).ok_or(Error::Syntax)?,
+            )?;
+        } else if !args.is(at, "capa") && !args.is(at, "rdb-only") {
+            return no_stream(ctx, args);
+        }
+    }
+    ctx.out.ok();
+    Ok(())
+}
+
+/// Whoever says this wants the stream. A Redis that is refused it tries SYNC next, and would load file after file: so its
+/// connection ends here.
+fn psync(ctx: &mut Ctx<'_>, args: Args<'_>) -> Outcome {
+    ctx.session.closing = true;
+    no_stream(ctx, args)
+}
+
+#[cfg(test)]
+mod tests {
+    use crate::commands::test_harness::Desk;
+
+    #[test]
+    fn the_words_of_another_replication_are_known_and_refused() {
+        let mut desk = Desk::new();
+        for words in ["psync ? -1", "replconf listening-port 1"] {
+            let told = desk.say(words);
+            assert!(
+                told.starts_with("-ERR this node does not speak Redis\\' replication"),
+                "{words}: {told}"
+            );
+        }
+        assert!(desk.session.closing, "a Redis that wants to follow does not go on with SYNC");
+        assert_eq!(desk.say("replconf capa eof rdb-only 1"), "+OK\\r\\n");
+        for (words, name) in
+            [("replicaof no one", "REPLICAOF"), ("slaveof h 1", "SLAVEOF"), ("failover", "FAILOVER")]
+        {
+            assert_eq!(desk.say(words), format!("-ERR {name} not allowed in cluster mode.\\r\\n"));
+        }
+    }
+}

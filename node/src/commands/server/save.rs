@@ -1,0 +1,91 @@
+//! Dumps on request: SAVE, BGSAVE, LASTSAVE, and the one before SHUTDOWN.
+
+use crate::clients::answer::{Answer, IfLeft, Later};
+use crate::commands::framework::table::Categories;
+use crate::commands::{Arg, Args, Ctx, Flags, Group, Outcome, Spec};
+use crate::config::Mode;
+use crate::core::NodeCore;
+use crate::engine::stopping::Hurry;
+use crate::persistence::dump::Moment;
+use crate::persistence::saving::{self, AtTheEnd, Turn};
+use crate::resp::Error;
+use std::sync::Arc;
+
+/// What every row of this family has in common.
+const BASE: Spec = Spec { group: Group::Server, ..Spec::DEFAULT };
+
+/// The family.
+pub(crate) static ROWS: &[Spec] = &[
+    Spec {
+        name: "bgsave",
+        arity: -1,
+        flags: Flags::ADMIN.and(Flags::NOSCRIPT),
+        summary: "Begins to write all data to a file that Redis reads",
+        args: &[Arg::word("schedule", "SCHEDULE").since("3.2.2").optional()],
+        history: &[("3.2.2", "SCHEDULE")],
+        run: bgsave,
+        ..BASE
+    },
+    Spec {
+        name: "lastsave",
+        arity: 1,
+        flags: Flags::LOADING.and(Flags::STALE).and(Flags::FAST),
+        categories: Some(Categories::ADMIN.and(Categories::DANGEROUS)),
+        summary: "Tells when the last dump was written, as Unix seconds",
+        tips: &["nondeterministic_output"],
+        run: lastsave,
+        ..BASE
+    },
+    Spec {
+        name: "save",
+        arity: 1,
+        flags: Flags::ADMIN.and(Flags::NOSCRIPT).and(Flags::NO_MULTI),
+        summary: "Writes all data to a file that Redis reads, and answers when it is on disk",
+        run: save,
+        ..BASE
+    },
+];
+
+/// A checkpoint is in nobody's way, so there is nothing to schedule it behind.
+fn bgsave(ctx: &mut Ctx<'_>, args: Args<'_>) -> Outcome {
+    if args.len() > 2 || args.len() == 2 && !args.is(1, "SCHEDULE") {
+        return Err(Error::Syntax);
+    }
+    Turn::now(&ctx.core.disk)?.in_background();
+    ctx.out.simple(if ctx.within.may_wait() {
+        "Background saving started"
+    } else {
+        "Background saving scheduled"
+    });
+    Ok(())
+}
+
+fn lastsave(ctx: &mut Ctx<'_>, _: Args<'_>) -> Outcome {
+    ctx.out.int(saving::last(&ctx.core.disk).cast_signed());
+    Ok(())
+}
+
+/// Only on a node that is alone can one command change two slots.
+fn save(ctx: &mut Ctx<'_>, _: Args<'_>) -> Outcome {
+    let moment = match ctx.core.mode {
+        Mode::Emulated => Moment::One,
+        Mode::Cluster => Moment::EachItsOwn,
+    };
+    let saved = Turn::now(&ctx.core.disk)?.save(moment);
+    let answer =
+        async { Answer::without_data(saved.await.map(|()| Some(b"+OK\r\n".into())).map_err(Into::into)) };
+    ctx.session.later = Some(Later::new(IfLeft::GoesOn, answer));
+    Ok(())
+}
+
+/// SHUTDOWN with a dump: a node that cannot write one stays. What is written after it is saved at the very end.
+pub(super) async fn then_shut_down(core: Arc<NodeCore>, hurry: Hurry) -> Answer {
+    let saved = async { Turn::next(&core.disk).await?.save(Moment::EachItsOwn).await }.await;
+    if saved.is_ok() {
+        AtTheEnd::IfChanged.choose(&core.disk);
+        core.stopping.shut_down(hurry);
+    }
+    // As in Redis nothing is answered: the connection ends with the node.
+    let refused = |why| Error::err(format!("{why}. The node goes on; SHUTDOWN NOSAVE ends it"));
+    Answer::without_data(saved.map(|()| Some(Vec::new())).map_err(refused))
+}

@@ -1,0 +1,360 @@
+//! The lanes and slots of keys that a script has not declared.
+//!
+//! A lane is taken when a command first needs it, and is held until the script ends. Owner, role and lease are checked once
+//! for each slot, under its lane's lock (rule `check-under-lane-lock`). While a slot is paused or its keys are being moved, the script waits without
+//! that lane. A planned failover is the exception: it waits for a script that has a slot already, so that script goes on.
+
+use super::long;
+use super::run::Run;
+use crate::clients::scripts::{GATE, GateGuard};
+use crate::commands::framework::invoke::locks::{self, Now, Refused, Stop};
+use crate::commands::framework::invoke::open;
+use crate::commands::keys::sort_needs_all_lanes;
+use crate::commands::server::pubsub;
+use crate::commands::{Args, Ctx, Flags, Spec};
+use crate::config::Mode;
+use crate::core::NodeCore;
+use crate::key::{Key, KeyAt};
+use crate::resp::Error;
+use crate::store::{Access, Held, Lane};
+use capstan_node_engine::scripting::{Reach, Script};
+use capstan_proto::slot::Slot;
+use std::collections::BTreeSet;
+use std::time::Duration;
+
+/// How long a worker waits for a lock before it hands its other connections over.
+const BRIEF_WAIT: Duration = Duration::from_micros(500);
+/// How often a script that waits looks whether it may go on, or was killed.
+const POLL: Duration = Duration::from_millis(1);
+/// How long a script waits for the gate while the gate's holder waits for its first lanes and no script holds them.
+const STALL_MAX: Duration = Duration::from_secs(1);
+
+/// The slots that a script may touch on a node of a cluster.
+pub(super) struct Slots<'r, 'c> {
+    /// The cached script, which records whether a run has left its slot. `None` for a function.
+    pub(super) script: Option<&'r Script>,
+    /// That of the declared keys, else of the first key that it touched.
+    first: Option<Slot>,
+    /// Further ones, for a script with `allow-cross-slot-keys` or without a `#!` line.
+    others: Option<BTreeSet<Slot>>,
+    /// Those among them that a planned failover has paused. Their lanes show them as served until the script ends.
+    paused: Vec<Slot>,
+    /// The gate, if the script itself took it.
+    gate: Option<GateGuard<'c>>,
+}
+
+impl Slots<'_, '_> {
+    pub(super) fn new(args: Args<'_>, may_cross: bool) -> Self {
+        Self {
+            script: None,
+            first: args.keys().next().map(|key| key.slot),
+            others: may_cross.then(BTreeSet::new),
+            paused: Vec::new(),
+            gate: None,
+        }
+    }
+
+    /// Makes later runs of the script take the gate before their first lane.
+    fn record_several_slots(&self) {
+        if let Some(script) = self.script {
+            script.record_reach(Reach::SeveralSlots);
+        }
+    }
+
+    /// Whether the script holds a slot that this node serves as a primary.
+    #[inline]
+    pub(super) fn is_primary_for(&self, ctx: &Ctx<'_>) -> bool {
+        self.first.and_then(|slot| access(ctx, slot)).is_some_and(Access::is_served)
+    }
+}
+
+#[inline]
+fn access(ctx: &Ctx<'_>, slot: Slot) -> Option<Access> {
+    ctx.data.locked().lane(ctx.core.lanes.of(slot)).map(|lane| lane.slot(slot).access())
+}
+
+/// Whether a script may touch a slot although its lane is stale or shows it as paused.
+///
+/// The lane is held, so a change that came after it was taken waits for the script: a slot that it shows as served can go to
+/// nobody else meanwhile. If the script `has_slot`, it was admitted before any planned failover sealed the log, which takes
+/// every lane at once; so the successor gets all its writes. A migration needs only the lanes of its own slots, and may
+/// have handed a paused slot over already.
+#[cold]
+fn is_still_ours(core: &NodeCore, lane: &Held<'_>, slot: Slot, has_slot: bool, now: Now) -> bool {
+    // The lease first: the view is at least as new as the state that the lease was granted for.
+    if !core.serving.covers(now.boot) {
+        return false;
+    }
+    let view = core.view.load();
+    if !matches!(view.access(slot), Access::Mine | Access::Migrating | Access::Held) {
+        return false;
+    }
+    let (table, topology) = (lane.slot(slot), view.topology());
+    match (table.access(), view.shard()) {
+        (Access::Mine | Access::Migrating, _) => true,
+        (Access::Held, Some(shard)) if has_slot => {
+            let mut moving = topology.migrations.values().flat_map(|migration| &migration.slots);
+            !moving.any(|range| range.has(slot))
+                && !topology.open.contains_key(&(slot, shard.id))
+                && !table.version.is_released_by(topology.slot_versions.of(shard.id).of(slot))
+        }
+        _ => false,
+    }
+}
+
+impl<'c> Run<'_, 'c> {
+    /// The script has ended: the slots that were paused for everybody else are so again.
+    #[inline]
+    pub(super) fn restore_paused_slots(&mut self) {
+        while let Some(slot) = self.slots.paused.pop() {
+            self.ctx.data.lane(slot).set_access(slot, Access::Held);
+        }
+    }
+
+    /// Makes sure that a command's lanes are held, and that it may touch its keys.
+    #[inline]
+    pub(super) fn take_lanes(
+        &mut self,
+        spec: &'static Spec,
+        args: Args<'_>,
+        keys: &[KeyAt],
+    ) -> Result<(), Error> {
+        // INFO reads counters only.
+        if (spec.flags.has(Flags::WHOLE_NODE) && spec.name != "info")
+            || sort_needs_all_lanes(self.ctx.core, spec, args)
+        {
+            self.take_all_lanes(spec)?;
+        }
+        let Some(first) = keys.first() else { return self.route_channel(spec, args) };
+        if self.ctx.core.mode == Mode::Emulated {
+            for key in keys {
+                if !self.ctx.data.holds(key.slot) {
+                    self.take_slot(spec, key)?;
+                }
+            }
+            return Ok(());
+        }
+        if keys.iter().any(|key| key.slot != first.slot) {
+            return Err(Error::err(format!(
+                "Command '{}' in script attempted to access keys that don't hash to the same slot",
+                spec.full_name()
+            )));
+        }
+        if self.slots.first != Some(first.slot) {
+            self.add_slot(spec, first)?;
+        }
+        match access(self.ctx, first.slot) {
+            Some(Access::Mine) => Ok(()),
+            Some(access) if access.is_open() => self.may_touch_open(spec, args),
+            _ if spec.flags.has(Flags::WRITE) => Err(Error::ReadOnly),
+            _ => Ok(()),
+        }
+    }
+
+    /// SPUBLISH has a slot, but no key.
+    fn route_channel(&self, spec: &Spec, args: Args<'_>) -> Result<(), Error> {
+        let routed =
+            (spec.name == "spublish").then(|| pubsub::admit(self.ctx.core, self.ctx.session, spec, args));
+        if matches!(routed, Some(Err(Error::Moved { .. } | Error::Ask { .. }))) {
+            Err(not_local())
+        } else {
+            Ok(())
+        }
+    }
+
+    fn add_slot(&mut self, spec: &'static Spec, key: &KeyAt) -> Result<(), Error> {
+        match (self.slots.first, &self.slots.others) {
+            (Some(_), None) => {
+                let is_local = self.ctx.core.view.load().access(key.slot).is_served();
+                let text = "Script attempted to access keys that do not hash to the same slot";
+                return Err(if is_local { Error::err(text) } else { not_local() });
+            }
+            (_, Some(others)) if others.contains(&key.slot) => return Ok(()),
+            (Some(_), Some(_)) => self.slots.record_several_slots(),
+            (None, _) => {}
+        }
+        self.take_slot(spec, key)?;
+        if access(self.ctx, key.slot) == Some(Access::Held) {
+            // In a paused slot expired keys are not removed, and a write would build on them.
+            self.ctx.data.lane(key.slot).set_access(key.slot, Access::Mine);
+            self.slots.paused.push(key.slot);
+        }
+        match (self.slots.first, &mut self.slots.others) {
+            (Some(_), Some(others)) => _ = others.insert(key.slot),
+            _ => self.slots.first = Some(key.slot),
+        }
+        self.ctx.session.scripts.under_lease |= access(self.ctx, key.slot).is_some_and(Access::is_served);
+        Ok(())
+    }
+
+    /// In a slot that moves key by key, a key that is missing may be on the other node. Declared keys were here at the start.
+    #[cold]
+    fn may_touch_open(&self, spec: &Spec, args: Args<'_>) -> Result<(), Error> {
+        let ctx = &*self.ctx;
+        let undeclared =
+            || args.keys().filter(|key| !self.args.keys().any(|declared| declared.bytes == key.bytes));
+        // A key that has not left cannot leave while its lane is held, whatever else has changed in the cluster.
+        let has_not_left = |key: Key<'_>| {
+            let Some(lane) = ctx.data.locked().lane(ctx.core.lanes.of(key.slot)) else { return false };
+            lane.slot(key.slot).access() == Access::Migrating
+                && lane.find(ctx.session.db, key).is_some_and(|entry| !Lane::has_expired(entry, ctx.now))
+        };
+        if undeclared().all(has_not_left) {
+            return Ok(());
+        }
+        let now = Now { wall: ctx.now, boot: ctx.core.env.clock.boot() };
+        open::may_run(ctx.core, ctx.session, Some(spec), ctx.data.locked(), undeclared(), now)
+            .map_err(in_script)
+    }
+
+    /// Checks a key's slot under its lane, and holds the lane from now on.
+    fn take_slot(&mut self, spec: &'static Spec, key: &KeyAt) -> Result<(), Error> {
+        let core = self.ctx.core;
+        let number = core.lanes.of(key.slot);
+        let has_slot = self.slots.is_primary_for(self.ctx);
+        let check = |ctx: &Ctx<'_>, lane: &Held<'_>| {
+            if core.mode == Mode::Emulated && lane.moving.is_empty() {
+                return Ok(());
+            }
+            let now = Now::read(core);
+            if let Err(refused) = locks::may_touch(core, ctx.session, spec, lane, key, now)
+                && !(core.mode == Mode::Cluster && is_still_ours(core, lane, key.slot, has_slot, now))
+            {
+                return Err(refused);
+            }
+            locks::has_no_moving_keys(lane, now)
+        };
+        if let Some(lane) = self.ctx.data.locked().lane(number) {
+            return check(self.ctx, lane).map_err(in_script);
+        }
+        loop {
+            let lane = self.lock(number)?;
+            let stop = match check(self.ctx, &lane) {
+                Ok(()) => {
+                    self.add_lane(lane);
+                    return Ok(());
+                }
+                Err(Refused::Stop(stop)) => stop,
+                Err(refused) => return Err(in_script(refused)),
+            };
+            drop(lane);
+            // Each of these waits has its own deadline, after which the check passes or gives an error.
+            self.wait()?;
+            let has_waited = match &stop {
+                Stop::Held => long::block_on(core.hold.passed(&*core.env.clock)),
+                Stop::Moving(way) => long::block_on(way.passed(&*core.env.clock)),
+                // The lane was stale: it is up to date when it is taken again.
+                Stop::Busy(_) | Stop::Long => true,
+            };
+            if !has_waited {
+                return Err(in_script(stop.into()));
+            }
+        }
+    }
+
+    #[cold]
+    fn take_all_lanes(&mut self, spec: &Spec) -> Result<(), Error> {
+        let core = self.ctx.core;
+        self.slots.record_several_slots();
+        self.take_gate()?;
+        self.ctx.data.spread();
+        for number in 0..core.lanes.count() {
+            if self.ctx.data.locked().lane(number).is_none() {
+                let lane = self.lock(number)?;
+                self.add_lane(lane);
+            }
+        }
+        if spec.flags.has(Flags::WRITE) {
+            locks::may_write_whole(core, self.ctx.data.locked(), Now::read(core)).map_err(in_script)?;
+        }
+        let is_leased = core.serving.covers(core.env.clock.boot());
+        self.ctx.session.scripts.under_lease |= is_leased;
+        // It may hold writes that its in-sync set lacks (I8).
+        if !is_leased && core.log.in_sync().is_strict() { Err(Error::ClusterDown) } else { Ok(()) }
+    }
+
+    fn add_lane(&mut self, lane: Held<'c>) {
+        self.ctx.data.add_lane(lane);
+        self.keep_new_locks();
+    }
+
+    /// Waits for a lane. The lanes that are held stay held: whoever has the wanted one and meets them gives way.
+    fn lock(&mut self, number: usize) -> Result<Held<'c>, Error> {
+        let core = self.ctx.core;
+        let gate = &core.running_scripts.gate;
+        if let Some(lane) = core.lanes.try_lock(number) {
+            return Ok(lane);
+        }
+        if self.ctx.data.locked().all().next().is_some() {
+            self.take_gate()?;
+        }
+        self.ctx.data.keep_lanes();
+        if let Some(lane) = core.lanes.lock_within(number, BRIEF_WAIT) {
+            return Ok(lane);
+        }
+        let announce = |lane: Option<usize>| gate.is_mine().then(|| gate.set_awaited(lane));
+        announce(Some(number));
+        let lane = loop {
+            match self.wait_for(number).map(|()| core.lanes.lock_within(number, POLL)) {
+                Ok(None) => {}
+                Ok(Some(lane)) => break Ok(lane),
+                Err(error) => break Err(error),
+            }
+        };
+        announce(None);
+        lane
+    }
+
+    /// Takes the gate. On a standalone node `dispatch` has done so; in a cluster its holder may wait for a lane of this script.
+    fn take_gate(&mut self) -> Result<(), Error> {
+        let core = self.ctx.core;
+        let gate = &core.running_scripts.gate;
+        let mut limit = BRIEF_WAIT;
+        let mut stalled_since = None;
+        while !gate.is_mine() {
+            self.ctx.data.keep_lanes();
+            self.slots.gate = gate.lock_within(limit);
+            if self.slots.gate.is_some() {
+                self.keep_new_locks();
+                break;
+            }
+            // The gate's holder can also wait for this script indirectly: in a lane's line, behind a command that needs
+            // several lanes. That cycle is not visible from here, so a time limit ends it.
+            let (now, locked) = (core.env.clock.boot(), self.ctx.data.locked());
+            let is_stalled = locked.all().next().is_some()
+                && gate.awaits(|_| true)
+                && core.running_scripts.gate_blocker().is_none();
+            stalled_since = is_stalled.then(|| stalled_since.unwrap_or(now));
+            if gate.awaits(|lane| locked.lane(lane).is_some())
+                || stalled_since.is_some_and(|since| now.since(since) >= STALL_MAX)
+            {
+                let text =
+                    "Script attempted to access slots that another script holds, which waits for this one";
+                return Err(Error::err(text));
+            }
+            self.wait_for(GATE)?;
+            limit = POLL;
+        }
+        Ok(())
+    }
+}
+
+fn not_local() -> Error {
+    Error::err("Script attempted to access a non local key in a cluster node")
+}
+
+/// A refusal as a script gets it. It must not be a redirection: the script may have written, and must not run again elsewhere.
+#[cold]
+fn in_script(refused: Refused) -> Error {
+    match refused {
+        Refused::Error(Error::Moved { .. } | Error::Ask { .. }) => not_local(),
+        Refused::Error(Error::ClusterDown | Error::ClusterDownReadsOnly) => {
+            Error::err("Script attempted to execute a command while the cluster is down")
+        }
+        Refused::Error(Error::SlotNotServed) => Error::err("Script attempted to access a slot not served"),
+        Refused::Error(Error::TryAgain | Error::StillHeld) | Refused::Stop(_) => {
+            Error::err("Script attempted to access undeclared keys during rehashing of the slot")
+        }
+        Refused::Error(error) => error,
+    }
+}

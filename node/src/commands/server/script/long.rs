@@ -1,0 +1,326 @@
+//! A script that takes its time: it leaves its worker, keeps its lanes, and can be seen and killed.
+//!
+//! A script starts inline, because nobody knows how long it will run, and it cannot move to another thread once it has
+//! started. So the worker moves instead: its queue of connections goes to a new thread, and the script keeps the old one.
+
+use super::run::Run;
+use crate::clients::scripts::{GATE, Kind, LongScript};
+use crate::commands::framework::invoke::call::Within;
+use crate::commands::{Ctx, Flags};
+use crate::config::Key;
+use crate::core::NodeCore;
+use crate::engine::flush;
+use crate::metrics::busy::Running;
+use crate::resp::Error;
+use crate::store::Access;
+use capstan_node_lua::Sha;
+use capstan_proto::env::{Boot, UnixMs};
+use std::sync::atomic::Ordering;
+use std::sync::{Arc, mpsc};
+use std::time::Duration;
+use tokio::runtime::{Handle, RuntimeFlavor};
+
+/// A script runs inline for so long.
+pub(crate) const INLINE_MAX: Duration = Duration::from_millis(1);
+/// The longest wait for a thread to take over the worker.
+const HANDOFF_MAX: Duration = Duration::from_millis(10);
+/// The hand-off is repeated at least so often: see [`leave_worker`].
+const REPEAT_MAX: Duration = Duration::from_millis(100);
+/// Replication or a promotion waits so long for a script before it counts as blocked.
+const BLOCKED_AFTER: Duration = Duration::from_millis(200);
+
+/// How far a script has come.
+pub(super) struct Progress<'c> {
+    kind: Kind,
+    /// That of the source; a function has none.
+    pub(super) sha: Option<Sha>,
+    /// The error text, if the node itself has killed the script.
+    pub(super) killed_because: Option<&'static str>,
+    began: Boot,
+    /// The last reading of the clock.
+    now: Boot,
+    /// When it next leaves its worker.
+    due: Boot,
+    wrote: bool,
+    /// How many commands it has run.
+    pub(super) commands: u64,
+    long: Option<Listed<'c>>,
+}
+
+/// A script is among the long ones until this is dropped.
+struct Listed<'c> {
+    core: &'c NodeCore,
+    script: Arc<LongScript>,
+    _in_heartbeats: Running<'c>,
+}
+
+impl Drop for Listed<'_> {
+    fn drop(&mut self) {
+        self.core.running_scripts.remove(&self.script);
+    }
+}
+
+impl Progress<'_> {
+    pub(super) const fn new(kind: Kind, now: Boot) -> Self {
+        Self {
+            kind,
+            sha: None,
+            killed_because: None,
+            began: now,
+            now,
+            due: now.after(INLINE_MAX),
+            wrote: false,
+            commands: 0,
+            long: None,
+        }
+    }
+
+    pub(super) const fn has_written(&self) -> bool {
+        self.wrote
+    }
+
+    pub(super) fn is_killed(&self) -> bool {
+        self.long.as_ref().is_some_and(|long| long.script.is_killed())
+    }
+
+    /// The script is about to write, and cannot be killed from now on.
+    #[inline]
+    pub(super) fn begin_writing(&mut self) -> Result<(), Error> {
+        if self.long.as_ref().is_some_and(|long| !long.script.begin_writing()) {
+            return Err(self.killed());
+        }
+        self.wrote = true;
+        Ok(())
+    }
+
+    fn killed(&self) -> Error {
+        let by_user = || Error::err(format!("Script killed by user with {} KILL...", container(self.kind)));
+        self.killed_because.map_or_else(by_user, Error::err)
+    }
+
+    /// The script has ended.
+    pub(super) fn end(self, ctx: &mut Ctx<'_>) {
+        ctx.session.scripts.until = self.now;
+        if self.wrote {
+            ctx.session.executed = ctx.session.executed.and(Flags::WRITE);
+        }
+        if self.commands > 0 {
+            ctx.core.stats.processed.fetch_add(self.commands, Ordering::Relaxed);
+        }
+    }
+}
+
+const fn container(kind: Kind) -> &'static str {
+    match kind {
+        Kind::Eval => "SCRIPT",
+        Kind::Function => "FUNCTION",
+    }
+}
+
+/// The answer to a command that needs what a script of this kind has held for too long.
+pub(crate) fn busy(kind: Kind) -> Error {
+    let text = "BUSY Redis is busy running a script. You can only call";
+    Error::Custom(format!("{text} {} KILL or SHUTDOWN NOSAVE.", container(kind)).into())
+}
+
+/// `busy-reply-threshold`; `None` if it is switched off.
+pub(crate) fn threshold(core: &NodeCore) -> Option<Duration> {
+    Some(Duration::from_millis(core.config.size(Key::BusyReplyThreshold))).filter(|limit| !limit.is_zero())
+}
+
+/// Whether a script has run for longer than `busy-reply-threshold`.
+pub(crate) fn is_overdue(core: &NodeCore, script: &LongScript) -> bool {
+    threshold(core).is_some_and(|limit| core.env.clock.boot().since(script.began) >= limit)
+}
+
+/// BUSY, if an overdue script holds a lane of which this is true.
+pub(crate) fn overdue_holder(core: &NodeCore, is_wanted: impl Fn(usize) -> bool) -> Option<Error> {
+    let script = core.running_scripts.holder(is_wanted)?;
+    is_overdue(core, &script).then(|| busy(script.kind))
+}
+
+/// BUSY, if any script is overdue.
+pub(crate) fn any_overdue(core: &NodeCore) -> Option<Error> {
+    let oldest = core.running_scripts.list().into_iter().next()?;
+    is_overdue(core, &oldest).then(|| busy(oldest.kind))
+}
+
+/// Returns BUSY once a script is overdue.
+pub(crate) async fn until_overdue(core: &NodeCore) -> Error {
+    loop {
+        if let Some(busy) = any_overdue(core) {
+            return busy;
+        }
+        tokio::time::sleep(REPEAT_MAX).await;
+    }
+}
+
+/// For a node that hands its shard over before it stops: kills overdue scripts that have not written. Never returns.
+pub(crate) async fn kill_overdue(core: &NodeCore) {
+    loop {
+        let all = core.running_scripts.list();
+        all.iter().filter(|script| is_overdue(core, script)).for_each(|script| _ = script.kill());
+        tokio::time::sleep(REPEAT_MAX).await;
+    }
+}
+
+/// Kills every script that has not written. Returns the name of the oldest one that has.
+pub(crate) fn kill_all(core: &NodeCore) -> Option<String> {
+    let mut left = core.running_scripts.list();
+    left.retain(|script| !script.kill());
+    left.first().map(|script| script.name.clone())
+}
+
+/// For a node that stops: returns once every client that is left runs an overdue script that has written. Such a script cannot
+/// be killed. It never releases its lanes, so none of its changes reach the log.
+pub(crate) async fn until_only_stuck_clients(core: &NodeCore) {
+    loop {
+        let all = core.running_scripts.list();
+        let stuck = all.iter().filter(|script| is_overdue(core, script) && !script.kill()).count();
+        if stuck >= core.clients.count() as usize {
+            return;
+        }
+        tokio::time::sleep(REPEAT_MAX).await;
+    }
+}
+
+/// What TIME answers. As in Redis 7.2 it stands still in a script, until `busy-reply-threshold` has passed.
+pub(crate) fn wall_time(ctx: &Ctx<'_>) -> UnixMs {
+    let wall = ctx.core.env.clock.wall();
+    let passed = Duration::from_millis(wall.0.saturating_sub(ctx.now.0));
+    let is_frozen = ctx.within == Within::Script && threshold(ctx.core).is_none_or(|limit| passed < limit);
+    if is_frozen { ctx.now } else { wall }
+}
+
+impl Run<'_, '_> {
+    /// Notes the time, and goes long when it is due.
+    #[inline]
+    pub(super) fn look_at_clock(&mut self, now: Boot) {
+        self.progress.now = now;
+        if now >= self.progress.due {
+            self.step_aside();
+        }
+    }
+
+    /// The script is about to do something long.
+    pub(super) fn go_long(&mut self) {
+        if self.progress.long.is_none() {
+            self.step_aside();
+        }
+    }
+
+    /// The script is about to block for a moment. An error if it has been killed.
+    pub(super) fn wait(&mut self) -> Result<(), Error> {
+        self.go_long();
+        self.look_at_clock(self.ctx.core.env.clock.boot());
+        if self.progress.is_killed() { Err(self.progress.killed()) } else { Ok(()) }
+    }
+
+    /// The same before a wait for a lane or the gate. BUSY if its holder is overdue, unless this script has written.
+    pub(super) fn wait_for(&mut self, wanted: usize) -> Result<(), Error> {
+        self.wait()?;
+        if self.progress.wrote {
+            return Ok(());
+        }
+        overdue_holder(self.ctx.core, |lane| lane == wanted).map_or(Ok(()), Err)
+    }
+
+    #[cold]
+    fn step_aside(&mut self) {
+        let (core, progress) = (self.ctx.core, &mut self.progress);
+        if progress.long.is_none() {
+            let Progress { kind, began, wrote, .. } = *progress;
+            let call = (kind == Kind::Function).then(|| self.args.to_owned());
+            let function = || self.args.at(1).escape_ascii().to_string();
+            let name = progress.sha.map_or_else(function, |sha| sha.to_string());
+            let script = Arc::new(LongScript::new(kind, name, began, call, wrote));
+            core.running_scripts.add(script.clone());
+            let name = if kind == Kind::Eval { "eval" } else { "fcall" };
+            progress.long =
+                Some(Listed { core, script, _in_heartbeats: core.control.busy.begin(name, began) });
+            self.keep_new_locks();
+        }
+        leave_worker(self.ctx);
+        let now = core.env.clock.boot();
+        self.progress.due = now.after(now.since(self.progress.began).clamp(INLINE_MAX, REPEAT_MAX));
+        self.give_way_to_replication(now);
+    }
+
+    /// Kills a script whose lanes a replica needs: to apply its primary's writes, or to be promoted.
+    fn give_way_to_replication(&mut self, now: Boot) {
+        let core = self.ctx.core;
+        let Some(Listed { script, .. }) = &self.progress.long else { return };
+        if script.is_killed() || self.ctx.data.locked().all().next().is_none() {
+            return;
+        }
+        let is_long_ago = |then| now.since(then) >= BLOCKED_AFTER;
+        let why = if is_long_ago(script.began) && is_promoted(self.ctx) {
+            "Script killed because this node is being promoted to primary. Run it again"
+        } else if core.replication.applying_since().is_some_and(is_long_ago) && is_overdue(core, script) {
+            "Script killed because it blocked replication and ran past busy-reply-threshold. Shorten it, or raise the threshold"
+        } else {
+            return;
+        };
+        if script.kill() {
+            tracing::warn!(script = script.name, "{why}");
+            self.progress.killed_because = Some(why);
+        }
+    }
+
+    /// If the script is long, lets everybody know what it holds now.
+    #[inline]
+    pub(super) fn keep_new_locks(&mut self) {
+        if let Some(long) = &self.progress.long {
+            let lanes = self.ctx.data.locked().all().map(|lane| lane.number());
+            let gate = self.ctx.core.running_scripts.gate.is_mine().then_some(GATE);
+            *long.script.holds.lock() = lanes.chain(gate).collect();
+            keep_locks(self.ctx);
+        }
+    }
+}
+
+/// Whether a promotion is being installed, or has been since the command took its lanes as a replica's.
+fn is_promoted(ctx: &Ctx<'_>) -> bool {
+    let mut slots = ctx.data.locked().all().flat_map(|lane| lane.slots());
+    let copied = slots.find(|(_, table)| table.access() == Access::Replica);
+    ctx.core.control.promoting.load(Ordering::Relaxed)
+        || copied.is_some_and(|(slot, _)| ctx.core.view.load().access(slot).is_served())
+}
+
+/// No worker waits for the lanes or the gate that this command holds.
+pub(super) fn keep_locks(ctx: &mut Ctx<'_>) {
+    ctx.data.keep_lanes();
+    let gate = &ctx.core.running_scripts.gate;
+    if gate.is_mine() {
+        gate.keep();
+    }
+}
+
+fn runtime_with_workers() -> Option<Handle> {
+    Handle::try_current().ok().filter(|runtime| runtime.runtime_flavor() == RuntimeFlavor::MultiThread)
+}
+
+/// Blocks until an event, but briefly enough to notice a kill. False where no other thread could bring the event about.
+pub(super) fn block_on(event: impl Future<Output = ()>) -> bool {
+    let Some(runtime) = runtime_with_workers() else { return false };
+    let limited = async { _ = tokio::time::timeout(REPEAT_MAX, event).await };
+    tokio::task::block_in_place(|| runtime.block_on(limited));
+    true
+}
+
+/// Has another thread take over as this worker. Does nothing much on a thread that is none.
+///
+/// `block_in_place` offers the worker to the pool of blocking threads, and takes it back afterwards unless a thread has
+/// accepted it. The pool takes its jobs in order, so once a later job has run, the offer has been picked up. That thread may
+/// still lose the race, and tokio does not tell: a long script calls this again at growing intervals.
+pub(super) fn leave_worker(ctx: &mut Ctx<'_>) {
+    ctx.session.scripts.gives_way = true;
+    flush::suspend();
+    if let Some(runtime) = runtime_with_workers() {
+        tokio::task::block_in_place(|| {
+            let (runs, has_run) = mpsc::sync_channel(1);
+            runtime.spawn_blocking(move || runs.send(()));
+            let _ = has_run.recv_timeout(HANDOFF_MAX);
+        });
+    }
+}

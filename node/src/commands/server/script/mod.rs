@@ -1,0 +1,118 @@
+//! Lua scripts and functions: EVAL, EVALSHA, FCALL, their read-only forms, and SCRIPT.
+//!
+//! `dispatch` has taken the lanes of the declared keys when these run. `find` looks the code up, `run` connects the
+//! interpreter to the commands, `lanes` takes further lanes on demand, and `long` moves a script that takes its time out of
+//! the way of other connections. `reach` tells `dispatch` which scripts need the gate from their start.
+
+mod admin;
+mod find;
+pub(crate) mod info;
+mod lanes;
+pub(crate) mod long;
+pub(crate) mod reach;
+mod rows;
+mod run;
+#[cfg(test)]
+mod tests;
+
+pub(crate) use find::declared_flags;
+pub(crate) use rows::{FUNCTION_KILL, FUNCTION_STATS, ROWS};
+
+use crate::clients::scripts::Kind;
+use crate::commands::{Args, Ctx, Outcome};
+use crate::resp::Error;
+use capstan_node_engine::scripting::Reach;
+use capstan_node_lua as lua;
+use capstan_proto::env::Boot;
+use run::Run;
+
+/// What `dispatch` and the scripts of a command tell each other.
+#[derive(Debug, Clone, Copy, Default)]
+pub struct ScriptState {
+    /// Memory was over its limit before the command, and eviction did not help.
+    pub(crate) is_out_of_memory: bool,
+    /// The connection must yield before its next command: this thread may be no worker any more, or much time has passed.
+    pub(crate) gives_way: bool,
+    /// A script took a slot on demand under the lease.
+    pub(crate) under_lease: bool,
+    /// When a script last read the clock.
+    pub(crate) until: Boot,
+    /// The digest of the current EVAL's source, if `dispatch` has computed it.
+    pub(crate) source_digest: Option<lua::Sha>,
+    /// The client has sent SCRIPT DEBUG YES or SYNC, so it does not expect its scripts to simply run.
+    pub(crate) expects_debugger: bool,
+}
+
+/// Whether the command is one of the `_RO` forms.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+enum Form {
+    Any,
+    ReadOnly,
+}
+
+/// `EVAL script numkeys [key ...] [arg ...]`
+fn eval(ctx: &mut Ctx<'_>, args: Args<'_>, form: Form) -> Outcome {
+    let keys = key_count(args)?;
+    let script = find::by_source(ctx, args.at(1))?;
+    run_script(ctx, args, form, &script, keys)
+}
+
+/// `EVALSHA sha1 numkeys [key ...] [arg ...]`
+fn evalsha(ctx: &mut Ctx<'_>, args: Args<'_>, form: Form) -> Outcome {
+    let unknown = || Error::Custom("NOSCRIPT No matching script. Please use EVAL.".into());
+    if args.at(1).len() != 40 {
+        return Err(unknown());
+    }
+    let keys = key_count(args)?;
+    let script = find::by_sha(ctx.core, args.at(1)).ok_or_else(unknown)?;
+    run_script(ctx, args, form, &script, keys)
+}
+
+/// Refuses EVAL and EVALSHA on a connection that has asked for the debugger.
+///
+/// `redis-cli --ldb` hides the reply to SCRIPT DEBUG, and tells its user that the script's writes will be rolled back.
+pub(crate) fn check_debugger(state: &ScriptState) -> Result<(), Error> {
+    if state.expects_debugger {
+        return Err(Error::err(
+            "The script was not run: this connection asked for the Lua debugger, which Capstan does not have. To run the \
+             script and keep its writes, leave out --ldb or send SCRIPT DEBUG NO",
+        ));
+    }
+    Ok(())
+}
+
+fn run_script(ctx: &mut Ctx<'_>, args: Args<'_>, form: Form, script: &find::Found, keys: usize) -> Outcome {
+    // `dispatch` has checked this already, except for a script in a transaction.
+    check_debugger(&ctx.session.scripts)?;
+    let find::Found { cached, code } = script;
+    let mut run = Run::begin(ctx, args, Kind::Eval, form, code.flags())?;
+    run.progress.sha = Some(code.sha());
+    run.slots.script = Some(cached.as_ref());
+    let outcome = run.execute(|run, out| Ok(lua::eval(code, args, keys, run, out)));
+    cached.record_reach(Reach::OneSlot);
+    outcome
+}
+
+/// `FCALL function numkeys [key ...] [arg ...]`
+fn fcall(ctx: &mut Ctx<'_>, args: Args<'_>, form: Form) -> Outcome {
+    let libraries = ctx.core.libraries.load();
+    let (library, function) =
+        libraries.function(args.at(1)).ok_or_else(|| Error::err("Function not found"))?;
+    args.int(2).map_err(|_| Error::err("Bad number of keys provided"))?;
+    let keys = key_count(args)?;
+    let run = Run::begin(ctx, args, Kind::Function, form, Some(find::flags_of(function)))?;
+    run.execute(|run, out| {
+        let loaded = find::loaded(&libraries, library, run)?;
+        let index = loaded.functions().iter().position(|there| there.name == function.name);
+        let index = index.ok_or_else(|| Error::err("Function not found"))?;
+        Ok(lua::fcall(&loaded, index, args, keys, run, out))
+    })
+}
+
+fn key_count(args: Args<'_>) -> Result<usize, Error> {
+    match usize::try_from(args.int(2)?) {
+        Ok(keys) if keys <= args.len() - 3 => Ok(keys),
+        Ok(_) => Err(Error::err("Number of keys can't be greater than number of args")),
+        Err(_) => Err(Error::err("Number of keys can't be negative")),
+    }
+}

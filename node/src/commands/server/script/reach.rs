@@ -1,0 +1,59 @@
+//! Decides which scripts take the gate before their first lane on a node of a cluster. The gate (`clients/scripts.rs`) is a
+//! node-wide lock that prevents deadlocks: only the script that holds it may wait for a lane while it holds another.
+//!
+//! A script that takes the gate only when it needs a second lane can meet a holder that waits for its first lane, and then
+//! fails after its earlier writes. A script without a `#!` line may use several slots but does not declare that, and most use
+//! one. So the node learns from each script's runs, and scripts that stay in one slot run in parallel.
+
+use super::{find, long};
+use crate::commands::framework::session::Session;
+use crate::commands::{Args, Flags, Spec};
+use crate::core::NodeCore;
+use capstan_node_engine::scripting::Reach;
+use capstan_node_lua::{self as lua, Sha};
+use std::time::Duration;
+
+/// A script's first run waits for the gate only until the script that blocks the gate has run for this long.
+pub(crate) const FIRST_RUN_WAIT_MAX: Duration = Duration::from_millis(100);
+
+/// Returns the reach of the script that a command calls. `flags` are the script's declared flags. The digest of an EVAL's
+/// source is stored in `digest`, so that it is computed only once.
+pub(crate) fn of_call(
+    core: &NodeCore,
+    (spec, args): (&Spec, Args<'_>),
+    flags: Option<lua::Flags>,
+    digest: &mut Option<Sha>,
+) -> Reach {
+    let sha = match (flags, spec.name) {
+        (Some(flags), _) if flags.has(lua::Flags::ALLOW_CROSS_SLOT_KEYS) => return Reach::SeveralSlots,
+        (None, "evalsha" | "evalsha_ro") => Sha::parse(args.at(1)),
+        // Hashing a long source is too much work for an I/O worker, so its recorded reach cannot be looked up.
+        (None, "eval" | "eval_ro") if args.at(1).len() > find::LONG_SOURCE => return Reach::SeveralSlots,
+        (None, "eval" | "eval_ro") => Some(*digest.insert(Sha::of(args.at(1)))),
+        _ => return Reach::OneSlot,
+    };
+    sha.and_then(|sha| find::by_digest(core, sha)).map_or(Reach::Unknown, |script| script.cached.reach())
+}
+
+/// Returns the widest reach among the scripts that a transaction has queued.
+pub(crate) fn of_transaction(core: &NodeCore, session: &Session) -> Reach {
+    let queue = session.multi.iter().flat_map(|multi| &multi.queue);
+    let scripts = queue.filter(|(command, _)| command.spec.flags.has(Flags::SCRIPT));
+    let reaches = scripts.map(|(command, args)| {
+        let flags = find::declared_flags(core, command.spec, args.args());
+        of_call(core, (command.spec, args.args()), flags, &mut None)
+    });
+    let width = |reach: &Reach| match reach {
+        Reach::OneSlot => 0,
+        Reach::Unknown => 1,
+        Reach::SeveralSlots => 2,
+    };
+    reaches.max_by_key(width).unwrap_or(Reach::OneSlot)
+}
+
+/// Whether a script's first run goes ahead without the gate, so that a long script does not block new scripts on other lanes.
+pub(crate) fn first_run_skips_gate(core: &NodeCore) -> bool {
+    core.running_scripts.gate_blocker().is_some_and(|holder| {
+        core.env.clock.boot().since(holder.began) >= FIRST_RUN_WAIT_MAX || long::is_overdue(core, &holder)
+    })
+}

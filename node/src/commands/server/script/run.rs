@@ -1,0 +1,286 @@
+//! One run of a script: what it may do, and the commands that it calls.
+//!
+//! The checks and their order are those of Redis 7.2. Whether memory is exhausted is decided once, before the script starts,
+//! and no limit refuses a command after the script's first write.
+
+use super::Form;
+use super::lanes::Slots;
+use super::long::Progress;
+use crate::clients::scripts::Kind;
+use crate::commands::framework::invoke::account::Account;
+use crate::commands::framework::invoke::call::{self, Within};
+use crate::commands::framework::lookup::{self, Command};
+use crate::commands::framework::{permit, work};
+use crate::commands::{Args, Ctx, Flags, Outcome, Spec};
+use crate::config::Mode;
+use crate::key::KeyAt;
+use crate::resp::{Error, Reply};
+use crate::store::Patience;
+use crate::view::role::Role;
+use capstan_node_lua::{self as lua, Host, Tick};
+use capstan_proto::slot::Slot;
+use std::cell::Cell;
+use std::sync::atomic::Ordering;
+
+/// Not writes, but they reach replicas: read-only scripts may not call them.
+const REPLICATED: [&str; 3] = ["publish", "spublish", "pfcount"];
+/// Room for more keys than this is not kept for the next script.
+const KEYS_KEPT: usize = 1024;
+
+/// Reused room for the keys of a command.
+#[derive(Default)]
+struct KeyRoom {
+    found: Vec<u32>,
+    keys: Vec<KeyAt>,
+}
+
+thread_local! {
+    static KEY_ROOM: Cell<KeyRoom> = Cell::default();
+}
+
+/// A script that runs.
+pub(super) struct Run<'r, 'c> {
+    pub(super) ctx: &'r mut Ctx<'c>,
+    /// The EVAL or FCALL.
+    pub(super) args: Args<'r>,
+    pub(super) progress: Progress<'c>,
+    pub(super) slots: Slots<'r, 'c>,
+    account: Account<'c>,
+    room: KeyRoom,
+    is_read_only: bool,
+    /// Commands that need memory are refused until the first write.
+    is_out_of_memory: bool,
+    /// The last command failed, and its error is counted.
+    has_failed: bool,
+}
+
+impl<'r, 'c> Run<'r, 'c> {
+    /// Checks whether a script with these flags may start. `None`: it has no shebang line.
+    pub(super) fn begin(
+        ctx: &'r mut Ctx<'c>,
+        args: Args<'r>,
+        kind: Kind,
+        form: Form,
+        declared: Option<lua::Flags>,
+    ) -> Result<Self, Error> {
+        let core = ctx.core;
+        let flags = declared.unwrap_or_default();
+        let is_read_only = form == Form::ReadOnly || flags.has(lua::Flags::NO_WRITES);
+        let is_out_of_memory =
+            !is_read_only && !flags.has(lua::Flags::ALLOW_OOM) && ctx.session.scripts.is_out_of_memory;
+        if flags.has(lua::Flags::NO_CLUSTER) && core.mode == Mode::Cluster {
+            return Err(Error::err("Can not run script on cluster, 'no-cluster' flag is set."));
+        }
+        if declared.is_some() && !flags.has(lua::Flags::NO_WRITES) {
+            if form == Form::ReadOnly {
+                return Err(Error::err("Can not execute a script with write flag using *_ro command."));
+            }
+            if is_out_of_memory {
+                return Err(Error::OutOfMemory);
+            }
+            if args.key_count() == 0 && is_replica(ctx) {
+                return Err(Error::ReadOnly);
+            }
+            may_write(ctx, &[])?;
+        }
+        let may_cross = declared.is_none() || flags.has(lua::Flags::ALLOW_CROSS_SLOT_KEYS);
+        let now = core.env.clock.boot();
+        Ok(Self {
+            slots: Slots::new(args, may_cross),
+            progress: Progress::new(kind, now),
+            account: Account::of_each(core, now),
+            room: KEY_ROOM.take(),
+            ctx,
+            args,
+            is_read_only,
+            is_out_of_memory,
+            has_failed: false,
+        })
+    }
+
+    /// Runs the script, which writes its own reply. What it selects (database, protocol) ends with it.
+    pub(super) fn execute(
+        mut self,
+        interpret: impl FnOnce(&mut Self, &mut Reply) -> Result<lua::Outcome, Error>,
+    ) -> Outcome {
+        let (db, resp, within) = (self.ctx.session.db, self.ctx.session.resp, self.ctx.within);
+        self.ctx.within = Within::Script;
+        let mut out = std::mem::take(self.ctx.out);
+        let before = out.len();
+        let mut outcome = interpret(&mut self, &mut out);
+        self.restore_paused_slots();
+        if let (Some(why), Ok(lua::Outcome::Killed)) = (self.progress.killed_because, &outcome) {
+            out.truncate(before);
+            outcome = Err(Error::err(why));
+        }
+        if matches!(outcome, Ok(lua::Outcome::Failed | lua::Outcome::Killed)) {
+            self.count_failure(&out.bytes()[before..]);
+        }
+        let Self { ctx, account, room, progress, .. } = self;
+        account.close();
+        progress.end(ctx);
+        *ctx.out = out;
+        (ctx.session.db, ctx.session.resp, ctx.within) = (db, resp, within);
+        ctx.data.set_db(db);
+        if room.keys.capacity() <= KEYS_KEPT {
+            KEY_ROOM.set(room);
+        }
+        outcome.map(drop)
+    }
+
+    /// Counts a script that ended in an error. The error of a command that it passed on is counted already.
+    #[cold]
+    fn count_failure(&self, reply: &[u8]) {
+        let core = self.ctx.core;
+        if let Some(command) = lookup::command(self.args.at(0)) {
+            core.stats.command(command.id).failed.fetch_add(1, Ordering::Relaxed);
+        }
+        if !self.has_failed {
+            let code = reply.iter().skip(1).take(32).take_while(|byte| byte.is_ascii_graphic());
+            core.note_error(&Error::Custom(code.map(|byte| char::from(*byte)).collect()));
+        }
+    }
+
+    /// Checks a command, takes its lanes and runs it. Its reply is in `ctx.out` then.
+    fn attempt(&mut self, command: Command, args: Args<'_>, keys: &[KeyAt]) -> Result<(), Error> {
+        let (core, spec) = (self.ctx.core, command.spec);
+        self.admit(command, args, keys)?;
+        self.take_lanes(spec, args, keys)?;
+        if work::may_be_long(spec, args) {
+            let locked = self.ctx.data.locked();
+            let lane = |slot| Some(&**locked.lane(core.lanes.of(slot))?);
+            if work::of(spec, args, self.ctx.session.db, lane) > work::LARGE {
+                self.go_long();
+            }
+        }
+        if spec.flags.has(Flags::WRITE) {
+            self.progress.begin_writing()?;
+            // A dump that is being written gets none of the script's changes.
+            let keep = |ctx: &Ctx<'_>, patience| {
+                core.disk.saves.frozen.keep(&core.lanes, ctx.data.locked(), args.keys(), patience)
+            };
+            if keep(self.ctx, Patience::Worker).is_none() {
+                self.go_long();
+                keep(self.ctx, Patience::Blocks);
+            }
+        }
+        let now = core.env.clock.boot();
+        self.look_at_clock(now);
+        self.account.begins(now);
+        let done = call::call(self.ctx, &mut self.account, command, args);
+        debug_assert!(done.is_ok(), "nothing waits for a lane in here: {done:?}");
+        // It may have been SELECT.
+        self.ctx.data.set_db(self.ctx.session.db);
+        Ok(())
+    }
+
+    /// The checks that need no lane.
+    fn admit(&self, command: Command, args: Args<'_>, keys: &[KeyAt]) -> Result<(), Error> {
+        let (spec, flags) = (command.spec, command.spec.flags);
+        if !is_complete(spec, args) {
+            return Err(Error::err("Wrong number of args calling Redis command from script"));
+        }
+        if flags.has(Flags::NOSCRIPT) {
+            return Err(Error::err("This Redis command is not allowed from script"));
+        }
+        permit::permit_scripted(self.ctx, command, args)?;
+        if self.is_read_only && (flags.has(Flags::WRITE) || REPLICATED.contains(&spec.name)) {
+            return Err(Error::err("Write commands are not allowed from read-only scripts."));
+        }
+        if self.progress.has_written() {
+            return Ok(());
+        }
+        if flags.has(Flags::WRITE) {
+            if !self.slots.is_primary_for(self.ctx) && is_replica(self.ctx) {
+                return Err(Error::ReadOnly);
+            }
+            may_write(self.ctx, keys)?;
+        }
+        if self.is_out_of_memory && flags.has(Flags::DENYOOM) {
+            return Err(Error::OutOfMemory);
+        }
+        Ok(())
+    }
+}
+
+impl Host for Run<'_, '_> {
+    fn call(&mut self, command: &lua::Command, reply: &mut Reply) {
+        let (core, args) = (self.ctx.core, command.args());
+        let row = row_of(args);
+        let mut room = std::mem::take(&mut self.room);
+        self.ctx.session.resp = reply.resp();
+        std::mem::swap(self.ctx.out, reply);
+        let outcome = match row {
+            Some(row) => {
+                room.find(self.ctx, row.spec, args);
+                self.attempt(row, args.with_keys(&room.keys), &room.keys)
+            }
+            None => Err(Error::err("Unknown Redis command called from script")),
+        };
+        std::mem::swap(self.ctx.out, reply);
+        self.room = room;
+        match outcome {
+            Ok(()) => self.progress.commands += 1,
+            Err(error) => call::refuse(core, self.ctx.session, reply, row.filter(is_counted), &error),
+        }
+        self.has_failed = reply.bytes().first() == Some(&b'-');
+    }
+
+    fn tick(&mut self) -> Tick {
+        self.look_at_clock(self.ctx.core.env.clock.boot());
+        if self.progress.is_killed() { Tick::Kill } else { Tick::Continue }
+    }
+
+    fn acl_check(&mut self, command: &lua::Command) -> Option<bool> {
+        row_of(command.args()).map(|row| permit::may_run(self.ctx.session, row, command.args()))
+    }
+}
+
+impl KeyRoom {
+    #[inline]
+    fn find(&mut self, ctx: &Ctx<'_>, spec: &Spec, args: Args<'_>) {
+        self.found.clear();
+        self.keys.clear();
+        if spec.fits(args.len()) {
+            spec.keys.find(args, &mut self.found);
+        }
+        self.keys.extend(self.found.iter().map(|&arg| {
+            let key = args.at(arg as usize);
+            KeyAt { arg, slot: Slot::of_key(key), hash: ctx.core.lanes.hash(key) }
+        }));
+    }
+}
+
+/// A refused EXEC would end the caller's WATCH.
+fn is_counted(row: &Command) -> bool {
+    !row.spec.flags.has(Flags::EXEC)
+}
+
+#[inline]
+fn row_of(args: Args<'_>) -> Option<Command> {
+    let command = lookup::command(args.at(0))?;
+    match args.get(1).filter(|_| !command.spec.subcommands.is_empty()) {
+        Some(name) => lookup::subcommand(command, name),
+        None => Some(command),
+    }
+}
+
+const fn is_complete(spec: &Spec, args: Args<'_>) -> bool {
+    spec.fits(args.len()) && (spec.subcommands.is_empty() || spec.runs_alone(args.len()))
+}
+
+fn is_replica(ctx: &Ctx<'_>) -> bool {
+    ctx.core.mode == Mode::Cluster && ctx.core.role() != Role::Primary
+}
+
+/// Whether the disk and the replicas allow writes.
+#[inline]
+fn may_write(ctx: &Ctx<'_>, keys: &[KeyAt]) -> Result<(), Error> {
+    if ctx.core.disk.is_troubled() {
+        crate::persistence::refusal(&ctx.core.disk, (true, false), keys)?;
+    }
+    if ctx.core.log.lacks_replicas() {
+        return Err(Error::NoReplicas);
+    }
+    Ok(())
+}

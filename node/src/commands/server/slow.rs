@@ -1,0 +1,311 @@
+//! SLOWLOG and LATENCY: what took long, told from `metrics/slow.rs`.
+
+use crate::commands::framework::{help, lookup};
+use crate::commands::{Arg, Args, Ctx, Flags, Group, Outcome, Spec};
+use crate::config::Key;
+use crate::core::NodeCore;
+use crate::metrics::graph::draw;
+use crate::metrics::slow::{Event, LogKind};
+use crate::resp::Error;
+use std::sync::atomic::Ordering::Relaxed;
+
+/// SLOWLOG GET without a number shows so many.
+const SHOWN: i64 = 10;
+
+/// What the rows of SLOWLOG have in common.
+const LOG: Spec = Spec {
+    container: "slowlog",
+    arity: 2,
+    flags: Flags::ADMIN.and(Flags::LOADING).and(Flags::STALE),
+    group: Group::Server,
+    since: "2.2.12",
+    ..Spec::DEFAULT
+};
+
+/// What the rows of LATENCY have in common.
+const LATENCY: Spec = Spec {
+    container: "latency",
+    arity: 2,
+    flags: Flags::ADMIN.and(Flags::NOSCRIPT).and(Flags::LOADING).and(Flags::STALE),
+    group: Group::Server,
+    since: "2.8.13",
+    tips: &["nondeterministic_output", "request_policy:all_nodes", "response_policy:special"],
+    ..Spec::DEFAULT
+};
+
+/// What both rows of HELP have in common.
+const HELP_FLAGS: Flags = Flags::LOADING.and(Flags::STALE);
+
+/// The family.
+pub(crate) static ROWS: &[Spec] = &[
+    Spec {
+        name: "latency",
+        container: "",
+        arity: -2,
+        flags: Flags::NONE,
+        complexity: "That of the subcommand",
+        summary: "Tells when commands were slow",
+        tips: &[],
+        subcommands: LATENCY_ROWS,
+        ..LATENCY
+    },
+    Spec {
+        name: "slowlog",
+        container: "",
+        arity: -2,
+        flags: Flags::NONE,
+        complexity: "That of the subcommand",
+        summary: "Tells which commands were slow",
+        subcommands: LOG_ROWS,
+        ..LOG
+    },
+];
+
+static LOG_ROWS: &[Spec] = &[
+    Spec {
+        name: "get",
+        arity: -2,
+        complexity: "O(n), n = entries shown",
+        summary: "Shows the newest slow commands",
+        args: &[Arg::integer("count").optional()],
+        tips: &["request_policy:all_nodes", "nondeterministic_output"],
+        history: &[("4.0.0", "the client's address and name")],
+        run: get,
+        ..LOG
+    },
+    Spec {
+        name: "help",
+        flags: HELP_FLAGS,
+        since: "6.2.0",
+        summary: "Lists the subcommands",
+        run: help::show,
+        ..LOG
+    },
+    Spec {
+        name: "len",
+        summary: "Counts the entries of the slow log",
+        tips: &["request_policy:all_nodes", "response_policy:agg_sum", "nondeterministic_output"],
+        run: len,
+        ..LOG
+    },
+    Spec {
+        name: "reset",
+        complexity: "O(n), n = entries there are",
+        summary: "Empties the slow log",
+        tips: &["request_policy:all_nodes", "response_policy:all_succeeded"],
+        run: reset,
+        ..LOG
+    },
+];
+
+static LATENCY_ROWS: &[Spec] = &[
+    Spec { name: "doctor", summary: "Says in words what was slow", run: doctor, ..LATENCY },
+    Spec {
+        name: "graph",
+        arity: 3,
+        summary: "Draws the samples of an event as text",
+        args: &[Arg::string("event")],
+        run: graph,
+        ..LATENCY
+    },
+    Spec {
+        name: "help",
+        flags: HELP_FLAGS,
+        summary: "Lists the subcommands",
+        tips: &[],
+        run: help::show,
+        ..LATENCY
+    },
+    Spec {
+        name: "histogram",
+        arity: -2,
+        since: "7.0.0",
+        complexity: "O(n), n = commands shown",
+        summary: "Shows the distribution of the times that commands took",
+        args: &[Arg::string("command").optional().multiple()],
+        run: histogram,
+        ..LATENCY
+    },
+    Spec {
+        name: "history",
+        arity: 3,
+        summary: "Shows when an event was slow, and how slow",
+        args: &[Arg::string("event")],
+        run: history,
+        ..LATENCY
+    },
+    Spec { name: "latest", summary: "Shows the last time that each event was slow", run: latest, ..LATENCY },
+    Spec {
+        name: "reset",
+        arity: -2,
+        summary: "Forgets events",
+        args: &[Arg::string("event").optional().multiple()],
+        tips: &["request_policy:all_nodes", "response_policy:all_succeeded"],
+        run: forget,
+        ..LATENCY
+    },
+];
+
+/// `SLOWLOG GET [count]`: -1 is all.
+fn get(ctx: &mut Ctx<'_>, args: Args<'_>) -> Outcome {
+    let count = match args.len() {
+        2 => SHOWN,
+        3 => args.int_from(2, -1, "count should be greater than or equal to -1")?,
+        _ => return Err(Error::Syntax),
+    };
+    write_entries(ctx, LogKind::Slow, count);
+    Ok(())
+}
+
+/// Replies with the newest entries of a log; with all of them if `count` is negative.
+pub(super) fn write_entries(ctx: &mut Ctx<'_>, kind: LogKind, count: i64) {
+    let entries = ctx.core.slow.newest(kind, usize::try_from(count).unwrap_or(usize::MAX));
+    ctx.out.array(entries.len());
+    for entry in entries {
+        ctx.out.array(6);
+        ctx.out.count(usize::try_from(entry.id).unwrap_or(usize::MAX));
+        ctx.out.count(usize::try_from(entry.at).unwrap_or(usize::MAX));
+        ctx.out.int(i64::try_from(entry.amount).unwrap_or(i64::MAX));
+        ctx.out.array(entry.args.len());
+        entry.args.iter().for_each(|arg| ctx.out.bulk(arg));
+        ctx.out.bulk(entry.client.0.as_bytes());
+        ctx.out.bulk(entry.client.1.as_bytes());
+    }
+}
+
+fn len(ctx: &mut Ctx<'_>, _: Args<'_>) -> Outcome {
+    ctx.out.count(ctx.core.slow.len(LogKind::Slow));
+    Ok(())
+}
+
+fn reset(ctx: &mut Ctx<'_>, _: Args<'_>) -> Outcome {
+    ctx.core.slow.clear(LogKind::Slow);
+    ctx.out.ok();
+    Ok(())
+}
+
+/// `LATENCY LATEST`
+fn latest(ctx: &mut Ctx<'_>, _: Args<'_>) -> Outcome {
+    let events = ctx.core.slow.events();
+    ctx.out.array(events.len());
+    for (name, event) in events {
+        let last = event.samples.back().map_or((0, 0), |last| (last.at, last.milliseconds));
+        ctx.out.array(4);
+        ctx.out.bulk(name.as_bytes());
+        for number in [last.0, last.1, event.worst] {
+            ctx.out.int(i64::try_from(number).unwrap_or(i64::MAX));
+        }
+    }
+    Ok(())
+}
+
+/// `LATENCY HISTORY event`
+fn history(ctx: &mut Ctx<'_>, args: Args<'_>) -> Outcome {
+    let events = ctx.core.slow.events();
+    let named = events.into_iter().find(|(name, _)| args.is(2, name));
+    let samples = named.map(|(_, event)| event.samples).unwrap_or_default();
+    ctx.out.array(samples.len());
+    for sample in samples {
+        ctx.out.array(2);
+        ctx.out.int(i64::try_from(sample.at).unwrap_or(i64::MAX));
+        ctx.out.int(i64::try_from(sample.milliseconds).unwrap_or(i64::MAX));
+    }
+    Ok(())
+}
+
+/// `LATENCY RESET [event ...]`
+fn forget(ctx: &mut Ctx<'_>, args: Args<'_>) -> Outcome {
+    let named = |name: &str| args.len() == 2 || (2..args.len()).any(|at| args.is(at, name));
+    ctx.out.count(ctx.core.slow.forget(named));
+    Ok(())
+}
+
+/// `LATENCY GRAPH event`
+fn graph(ctx: &mut Ctx<'_>, args: Args<'_>) -> Outcome {
+    let Some((name, event)) = ctx.core.slow.events().into_iter().find(|(name, _)| args.is(2, name)) else {
+        let name = String::from_utf8_lossy(args.at(2));
+        return Err(Error::err(format!("No samples available for event '{name}'")));
+    };
+    ctx.out.verbatim(*b"txt", draw(name, &event, ctx.now.0 / 1000).as_bytes());
+    Ok(())
+}
+
+/// `LATENCY HISTOGRAM [command ...]`. While `latency-tracking` is off, a command without recorded times shows its calls and an
+/// empty histogram.
+fn histogram(ctx: &mut Ctx<'_>, args: Args<'_>) -> Outcome {
+    let core = ctx.core;
+    let is_tracking = core.config.number(Key::LatencyTracking) != 0;
+    let row = |command: &lookup::Command| {
+        let (name, container) = (command.spec.full_name(), command.spec.container);
+        let names = |at| args.is(at, &name) || (!container.is_empty() && args.is(at, container));
+        if args.len() > 2 && !(2..args.len()).any(names) {
+            return None;
+        }
+        let (calls, bounds) = match core.latencies.of(command.id) {
+            Some(times) => (times.calls(), times.by_doubling_bounds()),
+            None if is_tracking => return None,
+            None => (core.stats.command(command.id).calls.load(Relaxed), Vec::new()),
+        };
+        (calls > 0).then_some((name, calls, bounds))
+    };
+    let rows: Vec<_> = lookup::all().iter().filter_map(row).collect();
+    let signed = |number: u64| i64::try_from(number).unwrap_or(i64::MAX);
+    ctx.out.map(rows.len());
+    for (name, calls, bounds) in rows {
+        ctx.out.bulk(name.as_bytes());
+        ctx.out.map(2);
+        ctx.out.bulk(b"calls");
+        ctx.out.int(signed(calls));
+        ctx.out.bulk(b"histogram_usec");
+        ctx.out.map(bounds.len());
+        for (micros, calls) in bounds {
+            ctx.out.int(signed(micros));
+            ctx.out.int(signed(calls));
+        }
+    }
+    Ok(())
+}
+
+/// The fields of `INFO latencystats`.
+pub(super) fn percentile_fields(core: &NodeCore) -> Vec<(String, String)> {
+    let wanted = core.config.text(Key::LatencyTrackingInfoPercentiles);
+    if core.config.number(Key::LatencyTracking) == 0 {
+        return Vec::new();
+    }
+    let field = |command: &lookup::Command| {
+        let times = core.latencies.of(command.id)?;
+        let one = |percent: &str| {
+            let nanos = times.percentile(percent.parse().ok()?);
+            Some(format!("p{percent}={}.{:03}", nanos / 1000, nanos % 1000))
+        };
+        let values: Vec<String> = wanted.split(' ').filter_map(one).collect();
+        Some((format!("latency_percentiles_usec_{}", command.spec.full_name()), values.join(",")))
+    };
+    lookup::all().iter().filter_map(field).collect()
+}
+
+/// `LATENCY DOCTOR`
+fn doctor(ctx: &mut Ctx<'_>, _: Args<'_>) -> Outcome {
+    let events = ctx.core.slow.events();
+    let mut text: String = events.iter().map(|(name, event)| diagnosis(name, event)).collect();
+    if ctx.core.config.number(Key::LatencyMonitorThreshold) == 0 {
+        text.push_str("Nothing is watched: CONFIG SET latency-monitor-threshold to the milliseconds that are too many.\n");
+    } else if events.is_empty() {
+        text.push_str("Every command stayed below latency-monitor-threshold.\n");
+    }
+    ctx.out.verbatim(*b"txt", text.as_bytes());
+    Ok(())
+}
+
+/// What happened, and where to look next.
+fn diagnosis(name: &str, event: &Event) -> String {
+    let (count, worst) = (event.samples.len(), event.worst);
+    let sum: u64 = event.samples.iter().map(|sample| sample.milliseconds).sum();
+    let mean = sum / count.max(1) as u64;
+    let advice = if name == "fast-command" {
+        "Such commands need microseconds: the process was kept from running. Look for a busy machine, swapping or a hypervisor."
+    } else {
+        "SLOWLOG GET names them. Ask for less at a time (SCAN instead of KEYS, ranges instead of whole collections)."
+    };
+    format!("{name}: slow in {count} seconds, {mean} ms on average, {worst} ms at worst. {advice}\n")
+}

@@ -1,0 +1,106 @@
+//! Transactions: MULTI, EXEC, DISCARD, WATCH, UNWATCH.
+//!
+//! `dispatch` queues what comes after MULTI, and has every lane locked that the queue and the watched keys live in
+//! when [`exec`] runs: nothing else runs on these lanes between the look at the watched keys and the last command. A
+//! command that fails does not undo the others, as in Redis.
+
+mod rows;
+
+pub(crate) use rows::ROWS;
+
+use crate::commands::framework::invoke::account::Account;
+use crate::commands::framework::invoke::call::{Within, call};
+use crate::commands::framework::permit;
+use crate::commands::{Args, Ctx, Outcome, cluster};
+use crate::config::Key as Setting;
+use crate::resp::Error;
+use crate::resp::args::OwnedArgs;
+use crate::store::watch::WatchedKey;
+
+/// `MULTI`
+pub(super) fn multi(ctx: &mut Ctx<'_>, _: Args<'_>) -> Outcome {
+    if ctx.session.multi.is_some() {
+        return Err(Error::NestedMulti);
+    }
+    ctx.session.multi = Some(Box::default());
+    ctx.out.ok();
+    Ok(())
+}
+
+/// `DISCARD`
+pub(super) fn discard(ctx: &mut Ctx<'_>, _: Args<'_>) -> Outcome {
+    if ctx.session.multi.take().is_none() {
+        return Err(Error::DiscardWithoutMulti);
+    }
+    ctx.data.unwatch(&mut ctx.session.watched);
+    ctx.out.ok();
+    Ok(())
+}
+
+/// `EXEC`
+pub(super) fn exec(ctx: &mut Ctx<'_>, _: Args<'_>) -> Outcome {
+    let multi = ctx.session.multi.take().ok_or(Error::ExecWithoutMulti)?;
+    if multi.aborted {
+        // No lane was taken for it.
+        ctx.data.unwatch(&mut ctx.session.watched);
+        return Err(Error::ExecAborted);
+    }
+    let dirty = ctx.data.is_dirty(&ctx.session.watched);
+    ctx.data.unwatch(&mut ctx.session.watched);
+    if dirty {
+        ctx.out.null_array();
+        return Ok(());
+    }
+    let is_permitted = |(command, args): &(_, OwnedArgs)| permit::may_run(ctx.session, *command, args.args());
+    if multi.queue.iter().all(is_permitted)
+        && let Some(later) = cluster::all_queued(ctx.core, ctx.session.resp, &multi.queue)
+    {
+        if let Some((_, first)) = multi.queue.first() {
+            cluster::may_gather(ctx, first.args());
+        }
+        ctx.session.later = Some(later);
+        return Ok(());
+    }
+    ctx.out.array(multi.queue.len());
+    ctx.session.executed = ctx.session.executed.and(multi.flags);
+    ctx.within = Within::Exec;
+    let mut account = Account::of_each(ctx.core, ctx.core.env.clock.boot());
+    for (command, args) in &multi.queue {
+        if let Err(error) = permit::permit_queued(ctx, *command, args.args()) {
+            ctx.core.note_error(&error);
+            ctx.out.error(&error);
+            continue;
+        }
+        // SELECT may have been one of them.
+        ctx.data.set_db(ctx.session.db);
+        let done = call(ctx, &mut account, *command, args.args());
+        debug_assert!(done.is_ok(), "nothing waits for a lane in here: {done:?}");
+    }
+    account.close();
+    Ok(())
+}
+
+/// `WATCH key [key ...]`
+pub(super) fn watch(ctx: &mut Ctx<'_>, args: Args<'_>) -> Outcome {
+    if ctx.session.multi.is_some() {
+        return Err(Error::WatchInMulti);
+    }
+    let wanted: usize = args.keys().map(|key| key.bytes.len() + size_of::<WatchedKey>()).sum();
+    if (ctx.session.watched.bytes() + wanted) as u64 > ctx.core.config.size(Setting::ClientQueryBufferLimit) {
+        return Err(Error::err("watched keys exceed client-query-buffer-limit"));
+    }
+    for key in args.keys() {
+        // A primary removes a key that has expired before it is watched: its end is no change.
+        ctx.data.peek(key);
+        ctx.data.watch(key, &mut ctx.session.watched);
+    }
+    ctx.out.ok();
+    Ok(())
+}
+
+/// `UNWATCH`
+pub(super) fn unwatch(ctx: &mut Ctx<'_>, _: Args<'_>) -> Outcome {
+    ctx.data.unwatch(&mut ctx.session.watched);
+    ctx.out.ok();
+    Ok(())
+}

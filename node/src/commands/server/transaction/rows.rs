@@ -1,0 +1,82 @@
+//! The rows of the transaction family.
+
+use crate::commands::framework::table::{Arg, Flags, Group, KeySpec, KeyUse, Keys, Spec};
+
+/// The rows.
+pub(crate) static ROWS: &[Spec] = &[
+    Spec {
+        name: "discard",
+        arity: 1,
+        flags: Flags::NOSCRIPT
+            .and(Flags::LOADING)
+            .and(Flags::STALE)
+            .and(Flags::FAST)
+            .and(Flags::ALLOW_BUSY)
+            .and(Flags::UNQUEUED),
+        group: Group::Transactions,
+        since: "2.0.0",
+        complexity: "O(n), n = commands queued",
+        summary: "Drops what was queued since MULTI",
+        run: super::discard,
+        ..Spec::DEFAULT
+    },
+    Spec {
+        name: "exec",
+        arity: 1,
+        flags: Flags::NOSCRIPT
+            .and(Flags::LOADING)
+            .and(Flags::STALE)
+            .and(Flags::SKIP_SLOWLOG)
+            .and(Flags::UNQUEUED)
+            .and(Flags::EXEC),
+        group: Group::Transactions,
+        since: "1.2.0",
+        complexity: "That of the commands",
+        summary: "Runs what was queued since MULTI as one, unless a watched key has changed",
+        run: super::exec,
+        ..Spec::DEFAULT
+    },
+    Spec {
+        name: "multi",
+        arity: 1,
+        flags: Flags::NOSCRIPT
+            .and(Flags::LOADING)
+            .and(Flags::STALE)
+            .and(Flags::FAST)
+            .and(Flags::ALLOW_BUSY)
+            .and(Flags::UNQUEUED),
+        group: Group::Transactions,
+        since: "1.2.0",
+        summary: "Queues the commands that follow, until EXEC runs them together",
+        run: super::multi,
+        ..Spec::DEFAULT
+    },
+    Spec {
+        name: "unwatch",
+        arity: 1,
+        flags: Flags::NOSCRIPT.and(Flags::LOADING).and(Flags::STALE).and(Flags::FAST).and(Flags::ALLOW_BUSY),
+        group: Group::Transactions,
+        since: "2.2.0",
+        summary: "Forgets what WATCH was told",
+        run: super::unwatch,
+        ..Spec::DEFAULT
+    },
+    Spec {
+        name: "watch",
+        arity: -2,
+        flags: Flags::NOSCRIPT
+            .and(Flags::LOADING)
+            .and(Flags::STALE)
+            .and(Flags::FAST)
+            .and(Flags::ALLOW_BUSY)
+            .and(Flags::UNQUEUED),
+        keys: Keys::of(&[KeySpec::from(1, KeyUse::LOOKS)]),
+        group: Group::Transactions,
+        since: "2.2.0",
+        complexity: "O(n), n = keys given",
+        summary: "Lets the next EXEC run only if these keys stay as they are",
+        args: &[Arg::key("key").multiple()],
+        run: super::watch,
+        ..Spec::DEFAULT
+    },
+];

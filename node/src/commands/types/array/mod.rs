@@ -1,0 +1,106 @@
+//! The sparse arrays of Redis 8.8. No command spends time on a gap, unless its reply has a null for each index.
+
+mod aggregate;
+mod grep;
+mod read;
+mod regex;
+mod rows;
+#[cfg(test)]
+pub(super) mod tests;
+mod write;
+
+pub(crate) use rows::ROWS;
+
+use crate::commands::Args;
+use crate::commands::framework::work;
+use crate::resp::{Error, Reply, Resp};
+use crate::store::Entry;
+use crate::store::object::array::INDEX_MAX;
+use crate::store::object::{Array, Collection, Value};
+
+/// What was found, as an array.
+fn typed(found: Option<&Entry>) -> Result<Option<&Array>, Error> {
+    found.map(|entry| Array::of(Value::of(entry)).ok_or(Error::WrongType)).transpose()
+}
+
+/// An argument as an unsigned number. Like Redis, this takes leading blanks, a plus sign and leading zeros.
+fn unsigned(args: Args<'_>, at: usize) -> Result<u64, Error> {
+    let text = std::str::from_utf8(args.at(at).trim_ascii_start()).unwrap_or_default();
+    if text == "-0" { Ok(0) } else { text.parse().map_err(|_| invalid_index()) }
+}
+
+fn index(args: Args<'_>, at: usize) -> Result<u64, Error> {
+    unsigned(args, at).and_then(|index| if index > INDEX_MAX { Err(invalid_index()) } else { Ok(index) })
+}
+
+fn invalid_index() -> Error {
+    Error::err("invalid array index")
+}
+
+fn wrong_arity(name: &str) -> Error {
+    Error::WrongArity(name.into())
+}
+
+/// The argument of LIMIT.
+fn limit(args: Args<'_>, at: usize) -> Result<usize, Error> {
+    let limit = usize::try_from(args.int(at)?).ok().filter(|limit| *limit > 0);
+    limit.ok_or_else(|| Error::err("LIMIT must be positive"))
+}
+
+/// An index or a length. One that is no signed integer is a big number in RESP3, and a string in RESP2.
+fn write_index(out: &mut Reply, index: u64) {
+    match i64::try_from(index) {
+        Ok(index) => out.int(index),
+        Err(_) if out.resp() == Resp::Three => out.raw(format!("({index}\r\n").as_bytes()),
+        Err(_) => out.bulk(itoa::Buffer::new().format(index).as_bytes()),
+    }
+}
+
+/// The indexes from `start` to `end`, both included, which descend if `start` is the higher one.
+#[derive(Debug, Clone, Copy)]
+struct Span {
+    start: u64,
+    end: u64,
+}
+
+impl Span {
+    /// Two arguments.
+    fn read(args: Args<'_>, at: usize) -> Result<Self, Error> {
+        Ok(Self { start: index(args, at)?, end: index(args, at + 1)? })
+    }
+
+    const fn width(self) -> u64 {
+        self.start.abs_diff(self.end).saturating_add(1)
+    }
+
+    /// At most so many of `count` elements lie in it.
+    fn at_most(self, count: usize) -> usize {
+        self.width().min(count as u64) as usize
+    }
+
+    /// Its elements, in its order.
+    fn elements(self, array: Option<&Array>) -> impl Iterator<Item = (u64, &[u8])> {
+        let mut all = array.map(|array| array.range(self.start.min(self.end), self.start.max(self.end)));
+        std::iter::from_fn(move || match self.start <= self.end {
+            true => all.as_mut()?.next(),
+            false => all.as_mut()?.next_back(),
+        })
+    }
+
+    /// Writes a value or a null for each index.
+    fn write_values(self, out: &mut Reply, array: Option<&Array>) {
+        let mut written = 0;
+        for (index, value) in self.elements(array) {
+            let position = index.abs_diff(self.start);
+            (written..position).for_each(|_| out.null());
+            out.bulk(value);
+            written = position + 1;
+        }
+        (written..self.width()).for_each(|_| out.null());
+    }
+}
+
+/// The work of `key start end ...`: the elements in between.
+fn work_between(args: Args<'_>, value: &work::Value<'_>) -> usize {
+    Span::read(args, 2).map_or(0, |span| value.part(|count| span.at_most(count)))
+}

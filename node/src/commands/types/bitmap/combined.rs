@@ -1,0 +1,52 @@
+//! BITOP: strings combined bit by bit into another one.
+
+use super::bits::{Combine, combine};
+use crate::commands::types::typed;
+use crate::commands::{Args, Ctx, Outcome};
+use crate::resp::Error;
+use crate::store::events::Class;
+use crate::store::{Change, SHORT_MAX};
+
+const OPERATIONS: [(&str, Combine); 8] = [
+    ("AND", Combine::And),
+    ("OR", Combine::Or),
+    ("XOR", Combine::Xor),
+    ("NOT", Combine::Not),
+    ("DIFF", Combine::Diff),
+    ("DIFF1", Combine::Diff1),
+    ("ANDOR", Combine::AndOr),
+    ("ONE", Combine::One),
+];
+
+/// `BITOP AND | OR | XOR | NOT | DIFF | DIFF1 | ANDOR | ONE destkey key [key ...]`
+pub(super) fn bitop(ctx: &mut Ctx<'_>, args: Args<'_>) -> Outcome {
+    let (name, how) = OPERATIONS.into_iter().find(|(name, _)| args.is(1, name)).ok_or(Error::Syntax)?;
+    if matches!(how, Combine::Diff | Combine::Diff1 | Combine::AndOr) && args.len() < 5 {
+        return Err(Error::err(format!("BITOP {name} must be called with at least two source keys.")));
+    }
+    if how == Combine::Not && args.len() != 4 {
+        return Err(Error::err("BITOP NOT must be called with a single source key."));
+    }
+    let mut sources = Vec::with_capacity(args.key_count());
+    for key in args.keys().skip(1) {
+        sources.push(typed::text(ctx.data.read(key))?.unwrap_or_default().to_vec());
+    }
+    let sources: Vec<&[u8]> = sources.iter().map(Vec::as_slice).collect();
+    let result = combine(how, &sources);
+    let target = args.key(0);
+    // Looked up first, so that a value that has expired is removed as such.
+    let existed = ctx.data.peek(target).is_some();
+    if !result.is_empty() {
+        ctx.data.apply(target, Change::set(&result, None));
+        if result.len() <= SHORT_MAX {
+            // OBJECT ENCODING calls it `raw` however short it is.
+            ctx.data.apply(target, Change::write(0, b""));
+        }
+        ctx.data.notify(Class::STRING, "set", target);
+    } else if existed {
+        ctx.data.apply(target, Change::DELETE);
+        ctx.data.notify(Class::GENERIC, "del", target);
+    }
+    ctx.out.count(result.len());
+    Ok(())
+}

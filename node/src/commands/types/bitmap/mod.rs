@@ -1,0 +1,62 @@
+//! Strings as rows of bits. A write's effect is the bytes that hold the changed bits, so that one bit of a long
+//! string is not logged as the whole string.
+
+pub(crate) mod bits;
+mod combined;
+mod field;
+mod rows;
+mod single;
+
+pub(crate) use rows::ROWS;
+
+use crate::commands::framework::limits::value_bytes_max;
+use crate::commands::{Args, Ctx};
+use crate::numbers::text::parse_int;
+use crate::resp::Error;
+
+/// An argument as the offset of a bit: no negative one, and none behind the longest value.
+fn bit_offset(ctx: &Ctx<'_>, text: &[u8]) -> Result<u64, Error> {
+    offset(ctx, parse_int(text), 1)
+}
+
+/// An offset in units of so many bits.
+fn offset(ctx: &Ctx<'_>, number: Option<i64>, unit: i64) -> Result<u64, Error> {
+    let bits = number.and_then(|number| number.checked_mul(unit)).and_then(|bits| u64::try_from(bits).ok());
+    match bits {
+        Some(bits) if bits >> 3 < value_bytes_max(ctx.core) => Ok(bits),
+        Some(_) | None => Err(out_of_range()),
+    }
+}
+
+/// Nothing can be there.
+fn out_of_range() -> Error {
+    Error::err("bit offset is not an integer or out of range")
+}
+
+/// Whether a range counts in bits: the word at `i`, if it is there.
+fn counts_bits(args: Args<'_>, i: usize) -> Result<bool, Error> {
+    match args.get(i) {
+        None => Ok(false),
+        Some(_) if args.is(i, "BYTE") => Ok(false),
+        Some(_) if args.is(i, "BIT") => Ok(true),
+        Some(_) => Err(Error::Syntax),
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use crate::commands::test_harness::Desk;
+
+    #[test]
+    fn a_field_that_would_end_behind_the_longest_value_is_refused() {
+        let mut desk = Desk::new();
+        desk.say("CONFIG SET proto-max-bulk-len 2gb");
+        let refused = "-ERR bit offset is not an integer or out of range\\r\\n";
+        for field in ["SET i64 17179869175 1", "INCRBY u2 17179869175 1", "SET u63 #272696336 1"] {
+            assert_eq!(desk.say(&format!("BITFIELD k {field}")), refused, "{field}");
+        }
+        assert_eq!(desk.say("BITFIELD k GET i64 17179869175"), "*1\\r\\n:0\\r\\n");
+        assert_eq!(desk.say("SETBIT k 17179869176 1"), refused);
+        assert!(desk.say("SETRANGE k 2147483647 x").starts_with("-ERR string exceeds"));
+    }
+}

@@ -1,0 +1,200 @@
+//! The rows of the bitmap family.
+
+use super::{combined, field, single};
+use crate::commands::Args;
+use crate::commands::framework::table::{Arg, Flags, Group, KeySpec, KeyUse, Keys, Spec};
+use crate::commands::framework::work;
+
+/// The rows.
+pub(crate) static ROWS: &[Spec] = &[
+    Spec {
+        name: "bitcount",
+        arity: -2,
+        flags: Flags::READONLY,
+        keys: Keys::READS,
+        group: Group::Bitmap,
+        since: "2.6.0",
+        complexity: "O(n), n = bytes looked at",
+        summary: "Counts the ones in a string or a part of it",
+        args: &[
+            Arg::key("key"),
+            Arg::block(
+                "index",
+                &[
+                    Arg::integer("start"),
+                    Arg::integer("end"),
+                    Arg::one_of("index_unit", &[Arg::word("byte", "BYTE"), Arg::word("bit", "BIT")])
+                        .since("7.0.0")
+                        .optional(),
+                ],
+            )
+            .optional(),
+        ],
+        history: &[("7.0.0", "BYTE and BIT")],
+        work: Some(work::all),
+        run: single::bitcount,
+        ..Spec::DEFAULT
+    },
+    Spec {
+        name: "bitfield",
+        arity: -2,
+        flags: Flags::WRITE.and(Flags::DENYOOM),
+        keys: Keys::of(&[KeySpec::at(1, KeyUse::TELLS_AND_CHANGES).exactly(use_by_bitfield)]),
+        group: Group::Bitmap,
+        since: "3.2.0",
+        complexity: "O(n), n = operations",
+        summary: "Reads and writes integers of any width inside a string",
+        args: &[
+            Arg::key("key"),
+            Arg::one_of(
+                "operation",
+                &[
+                    Arg::block("encoding_offset", &[Arg::string("encoding"), Arg::integer("offset")])
+                        .with_token("GET"),
+                    Arg::block(
+                        "write",
+                        &[
+                            Arg::one_of(
+                                "wrap_sat_fail",
+                                &[
+                                    Arg::word("wrap", "WRAP"),
+                                    Arg::word("sat", "SAT"),
+                                    Arg::word("fail", "FAIL"),
+                                ],
+                            )
+                            .with_token("OVERFLOW")
+                            .optional(),
+                            Arg::one_of(
+                                "write_operation",
+                                &[
+                                    Arg::block(
+                                        "encoding_offset_value",
+                                        &[
+                                            Arg::string("encoding"),
+                                            Arg::integer("offset"),
+                                            Arg::integer("value"),
+                                        ],
+                                    )
+                                    .with_token("SET"),
+                                    Arg::block(
+                                        "encoding_offset_increment",
+                                        &[
+                                            Arg::string("encoding"),
+                                            Arg::integer("offset"),
+                                            Arg::integer("increment"),
+                                        ],
+                                    )
+                                    .with_token("INCRBY"),
+                                ],
+                            ),
+                        ],
+                    ),
+                ],
+            )
+            .optional()
+            .multiple(),
+        ],
+        work: Some(work::at_bits),
+        run: field::bitfield,
+        ..Spec::DEFAULT
+    },
+    Spec {
+        name: "bitfield_ro",
+        arity: -2,
+        flags: Flags::READONLY.and(Flags::FAST),
+        keys: Keys::READS,
+        group: Group::Bitmap,
+        since: "6.0.0",
+        complexity: "O(n), n = operations",
+        summary: "Reads integers of any width inside a string",
+        args: &[
+            Arg::key("key"),
+            Arg::block("encoding_offset", &[Arg::string("encoding"), Arg::integer("offset")])
+                .with_token("GET")
+                .optional()
+                .multiple_with_token(),
+        ],
+        run: field::bitfield_ro,
+        ..Spec::DEFAULT
+    },
+    Spec {
+        name: "bitop",
+        arity: -4,
+        flags: Flags::WRITE.and(Flags::DENYOOM),
+        keys: Keys::of(&[KeySpec::at(2, KeyUse::REPLACES), KeySpec::from(3, KeyUse::READS)]),
+        group: Group::Bitmap,
+        since: "2.6.0",
+        complexity: "O(n), n = bytes of all strings",
+        summary: "Combines strings bit by bit into another key",
+        args: &[Arg::string("operation"), Arg::key("destkey"), Arg::key("key").multiple()],
+        work: Some(work::all),
+        run: combined::bitop,
+        ..Spec::DEFAULT
+    },
+    Spec {
+        name: "bitpos",
+        arity: -3,
+        flags: Flags::READONLY,
+        keys: Keys::READS,
+        group: Group::Bitmap,
+        since: "2.8.7",
+        complexity: "O(n), n = bytes looked at",
+        summary: "Finds the first one or zero in a string",
+        args: &[
+            Arg::key("key"),
+            Arg::integer("bit"),
+            Arg::block(
+                "index",
+                &[
+                    Arg::integer("start"),
+                    Arg::block(
+                        "end_index",
+                        &[
+                            Arg::integer("end"),
+                            Arg::one_of("index_unit", &[Arg::word("byte", "BYTE"), Arg::word("bit", "BIT")])
+                                .since("7.0.0")
+                                .optional(),
+                        ],
+                    )
+                    .optional(),
+                ],
+            )
+            .optional(),
+        ],
+        history: &[("7.0.0", "BYTE and BIT")],
+        work: Some(work::all),
+        run: single::bitpos,
+        ..Spec::DEFAULT
+    },
+    Spec {
+        name: "getbit",
+        arity: 3,
+        flags: Flags::READONLY.and(Flags::FAST),
+        keys: Keys::READS,
+        group: Group::Bitmap,
+        since: "2.2.0",
+        summary: "Reads one bit of a string",
+        args: &[Arg::key("key"), Arg::integer("offset")],
+        run: single::getbit,
+        ..Spec::DEFAULT
+    },
+    Spec {
+        name: "setbit",
+        arity: 4,
+        flags: Flags::WRITE.and(Flags::DENYOOM),
+        keys: Keys::TELLS_AND_CHANGES,
+        group: Group::Bitmap,
+        since: "2.2.0",
+        summary: "Writes one bit of a string, which grows as needed, and tells what it was",
+        args: &[Arg::key("key"), Arg::integer("offset"), Arg::integer("value")],
+        work: Some(work::at_bit),
+        run: single::setbit,
+        ..Spec::DEFAULT
+    },
+];
+
+/// Only SET and INCRBY write.
+fn use_by_bitfield(args: Args<'_>) -> KeyUse {
+    let writes = |word: &[u8]| word.eq_ignore_ascii_case(b"SET") || word.eq_ignore_ascii_case(b"INCRBY");
+    if args.from(2).any(writes) { KeyUse::TELLS_AND_CHANGES } else { KeyUse::READS }
+}

@@ -1,0 +1,190 @@
+//! Deadlines of fields: the HEXPIRE and HTTL families, HPERSIST, HGETEX, HSETEX and HGETDEL.
+//!
+//! Effects hold absolute times. A deadline that has already passed deletes the field.
+
+use super::field_args::{self, Expiry, Options, Unit, within};
+use crate::commands::types::typed;
+use crate::commands::{Args, Ctx, Outcome};
+use crate::resp::Error;
+use crate::store::events::Class;
+use crate::store::object::Done;
+use crate::store::object::hash::Change;
+use capstan_proto::level::Level;
+
+/// Replies for one field.
+const NO_FIELD: i64 = -2;
+const NO_DEADLINE: i64 = -1;
+const NOT_MET: i64 = 0;
+const CHANGED: i64 = 1;
+const DELETED: i64 = 2;
+
+/// Redis reports a key of another type before it reports wrong arguments.
+fn type_first<T>(ctx: &mut Ctx<'_>, args: Args<'_>, parsed: Result<T, Error>) -> Result<T, Error> {
+    if parsed.is_err() {
+        typed::hash(ctx.data.peek(args.key(0)))?;
+    }
+    parsed
+}
+
+/// Whether this deletes a field at once. A deadline that will be stored needs its feature level.
+fn deletes(ctx: &Ctx<'_>, expiry: Expiry) -> Result<bool, Error> {
+    match expiry {
+        Expiry::At(at) if at <= ctx.now => Ok(true),
+        Expiry::At(_) => ctx.require_level(Level::SIXTH, "expiring hash fields").map(|()| false),
+        Expiry::Keep | Expiry::Clear => Ok(false),
+    }
+}
+
+/// Raises the event of a command that has changed deadlines.
+fn notify(ctx: &mut Ctx<'_>, args: Args<'_>, expiry: Expiry) {
+    match expiry {
+        Expiry::At(at) if at <= ctx.now => ctx.data.notify_removal(Class::HASH, "hdel", args.key(0)),
+        Expiry::At(_) => ctx.data.notify(Class::HASH, "hexpire", args.key(0)),
+        Expiry::Clear => ctx.data.notify(Class::HASH, "hpersist", args.key(0)),
+        Expiry::Keep => {}
+    }
+}
+
+/// `HEXPIRE key time [NX | XX | GT | LT] FIELDS numfields field [field ...]`, in any unit.
+pub(super) fn expire(ctx: &mut Ctx<'_>, args: Args<'_>, unit: Unit) -> Outcome {
+    let parsed = unit.deadline(ctx, args, 2).and_then(|at| Ok((at, field_args::conditional(args)?)));
+    let (at, (condition, fields)) = type_first(ctx, args, parsed)?;
+    let deletes = deletes(ctx, Expiry::At(at))?;
+    let (mut hash, mut changed) = (ctx.data.edit_hash(args.key(0), within(args, &fields))?, false);
+    ctx.out.array(fields.len());
+    for field in within(args, &fields) {
+        let reply = match hash.view().and_then(|hash| hash.field(field)).map(|found| found.deadline) {
+            None => NO_FIELD,
+            Some(old) if condition.is_some_and(|condition| !condition.holds(old, at)) => NOT_MET,
+            Some(_) if deletes => {
+                hash.apply(Change::Delete { field });
+                DELETED
+            }
+            Some(_) => {
+                hash.apply(Change::Expire { field, at: Some(at) });
+                hash.touch();
+                CHANGED
+            }
+        };
+        changed |= reply >= CHANGED;
+        ctx.out.int(reply);
+    }
+    drop(hash);
+    if changed {
+        notify(ctx, args, Expiry::At(at));
+    }
+    Ok(())
+}
+
+/// `HTTL key FIELDS numfields field [field ...]`, in any unit. Seconds are rounded up.
+pub(super) fn ttl(ctx: &mut Ctx<'_>, args: Args<'_>, unit: Unit) -> Outcome {
+    let fields = type_first(ctx, args, field_args::only_fields(args))?;
+    let hash = ctx.data.read_hash(args.key(0), within(args, &fields))?;
+    let from = if unit.is_relative { ctx.now.0 } else { 0 };
+    ctx.out.array(fields.len());
+    for field in within(args, &fields) {
+        ctx.out.int(match hash.and_then(|hash| hash.field(field)).map(|found| found.deadline) {
+            None => NO_FIELD,
+            Some(None) => NO_DEADLINE,
+            Some(Some(at)) => at.0.saturating_sub(from).div_ceil(unit.ms) as i64,
+        });
+    }
+    Ok(())
+}
+
+/// `HPERSIST key FIELDS numfields field [field ...]`
+pub(super) fn hpersist(ctx: &mut Ctx<'_>, args: Args<'_>) -> Outcome {
+    let fields = type_first(ctx, args, field_args::only_fields(args))?;
+    let (mut hash, mut changed) = (ctx.data.edit_hash(args.key(0), within(args, &fields))?, false);
+    ctx.out.array(fields.len());
+    for field in within(args, &fields) {
+        if hash.apply(Change::Expire { field, at: None }) == Done::Changed {
+            changed = true;
+            ctx.out.int(CHANGED);
+        } else {
+            let exists = hash.view().is_some_and(|hash| hash.get(field).is_some());
+            ctx.out.int(if exists { NO_DEADLINE } else { NO_FIELD });
+        }
+    }
+    drop(hash);
+    if changed {
+        notify(ctx, args, Expiry::Clear);
+    }
+    Ok(())
+}
+
+/// `HGETDEL key FIELDS numfields field [field ...]`
+pub(super) fn hgetdel(ctx: &mut Ctx<'_>, args: Args<'_>) -> Outcome {
+    let fields = type_first(ctx, args, field_args::only_fields(args))?;
+    get(ctx, args, &Options { expiry: Expiry::At(ctx.now), must_exist: None, fields })
+}
+
+/// `HGETEX key [EX | PX | EXAT | PXAT time | PERSIST] FIELDS numfields field [field ...]`
+pub(super) fn hgetex(ctx: &mut Ctx<'_>, args: Args<'_>) -> Outcome {
+    let parsed = Options::read(ctx, args, false);
+    let options = type_first(ctx, args, parsed)?;
+    get(ctx, args, &options)
+}
+
+fn get(ctx: &mut Ctx<'_>, args: Args<'_>, options: &Options) -> Outcome {
+    let (deletes, fields) = (deletes(ctx, options.expiry)?, &options.fields);
+    let (mut hash, mut changed) = (ctx.data.edit_hash(args.key(0), within(args, fields))?, false);
+    ctx.out.array(fields.len());
+    for field in within(args, fields) {
+        let value = hash.view().and_then(|hash| hash.get(field));
+        ctx.out.bulk_or_null(value);
+        if value.is_none() {
+            continue;
+        }
+        changed |= match options.expiry {
+            Expiry::Keep => false,
+            Expiry::Clear => hash.apply(Change::Expire { field, at: None }) == Done::Changed,
+            Expiry::At(at) => {
+                hash.apply(if deletes {
+                    Change::Delete { field }
+                } else {
+                    Change::Expire { field, at: Some(at) }
+                });
+                hash.touch();
+                true
+            }
+        };
+    }
+    drop(hash);
+    if changed {
+        notify(ctx, args, options.expiry);
+    }
+    Ok(())
+}
+
+/// `HSETEX key [FNX | FXX] [EX | PX | EXAT | PXAT time | KEEPTTL] FIELDS numfields field value [field value ...]`
+pub(super) fn hsetex(ctx: &mut Ctx<'_>, args: Args<'_>) -> Outcome {
+    let Options { expiry, must_exist, fields } = Options::read(ctx, args, true)?;
+    let (deletes, names) = (deletes(ctx, expiry)?, || within(args, &fields).step_by(2));
+    let mut hash = ctx.data.edit_hash(args.key(0), names())?;
+    if let Some(wanted) = must_exist
+        && names().any(|name| hash.view().and_then(|hash| hash.get(name)).is_some() != wanted)
+    {
+        ctx.out.int(0);
+        return Ok(());
+    }
+    for at in fields.clone().step_by(2) {
+        let field = args.at(at);
+        let deadline = match expiry {
+            Expiry::Keep => hash.view().and_then(|hash| hash.field(field)?.deadline),
+            Expiry::At(at) if !deletes => Some(at),
+            Expiry::At(_) | Expiry::Clear => None,
+        };
+        hash.apply(Change::set(field, args.at(at + 1), deadline));
+        if deletes {
+            hash.apply(Change::Delete { field });
+        }
+    }
+    drop(hash);
+    ctx.data.notify(Class::HASH, "hset", args.key(0));
+    if expiry != Expiry::Clear {
+        notify(ctx, args, expiry);
+    }
+    ctx.out.int(1);
+    Ok(())
+}

@@ -1,0 +1,170 @@
+//! The rows of the commands for expiring hash fields.
+
+use super::expiry;
+use super::field_args::Unit;
+use crate::commands::framework::table::{Arg, ArgKind, Flags, Group, Keys, Spec};
+
+const ROW: Spec = Spec { group: Group::Hash, complexity: "O(n), n = fields given", ..Spec::DEFAULT };
+const READS: Flags = Flags::READONLY.and(Flags::FAST);
+const WRITES: Flags = Flags::WRITE.and(Flags::FAST);
+
+const FIELDS: Arg =
+    Arg::block("fields", &[Arg::integer("numfields"), Arg::string("field").multiple()]).with_token("FIELDS");
+const PAIR: Arg = Arg::block("data", &[Arg::string("field"), Arg::string("value")]).multiple();
+const PAIRS: Arg = Arg::block("fields", &[Arg::integer("numfields"), PAIR]).with_token("FIELDS");
+const CONDITION: Arg = Arg::one_of(
+    "condition",
+    &[Arg::word("nx", "NX"), Arg::word("xx", "XX"), Arg::word("gt", "GT"), Arg::word("lt", "LT")],
+)
+.optional();
+const EX: Arg = Arg::integer("seconds").with_token("EX");
+const PX: Arg = Arg::integer("milliseconds").with_token("PX");
+const EXAT: Arg = Arg::new("unix-time-seconds", ArgKind::UnixTime).with_token("EXAT");
+const PXAT: Arg = Arg::new("unix-time-milliseconds", ArgKind::UnixTime).with_token("PXAT");
+
+/// The rows.
+pub(crate) static ROWS: &[Spec] = &[
+    Spec {
+        name: "hexpire",
+        arity: -6,
+        flags: WRITES,
+        keys: Keys::CHANGES,
+        since: "7.4.0",
+        summary: "Makes fields of a hash expire after some seconds",
+        args: &[Arg::key("key"), Arg::integer("seconds"), CONDITION, FIELDS],
+        run: |ctx, args| expiry::expire(ctx, args, Unit::EX),
+        ..ROW
+    },
+    Spec {
+        name: "hexpireat",
+        arity: -6,
+        flags: WRITES,
+        keys: Keys::CHANGES,
+        since: "7.4.0",
+        summary: "Makes fields of a hash expire at a Unix time in seconds",
+        args: &[Arg::key("key"), Arg::new("unix-time-seconds", ArgKind::UnixTime), CONDITION, FIELDS],
+        run: |ctx, args| expiry::expire(ctx, args, Unit::EXAT),
+        ..ROW
+    },
+    Spec {
+        name: "hexpiretime",
+        arity: -5,
+        flags: READS,
+        keys: Keys::READS,
+        since: "7.4.0",
+        summary: "Tells when fields of a hash expire, in Unix seconds",
+        args: &[Arg::key("key"), FIELDS],
+        run: |ctx, args| expiry::ttl(ctx, args, Unit::EXAT),
+        ..ROW
+    },
+    Spec {
+        name: "hgetdel",
+        arity: -5,
+        flags: WRITES,
+        keys: Keys::TAKES,
+        since: "8.0.0",
+        summary: "Reads fields of a hash and removes them",
+        args: &[Arg::key("key"), FIELDS],
+        run: expiry::hgetdel,
+        ..ROW
+    },
+    Spec {
+        name: "hgetex",
+        arity: -5,
+        flags: WRITES,
+        keys: Keys::TELLS_AND_CHANGES,
+        since: "8.0.0",
+        summary: "Reads fields of a hash and sets or removes their deadlines",
+        args: &[
+            Arg::key("key"),
+            Arg::one_of("expiration", &[EX, PX, EXAT, PXAT, Arg::word("persist", "PERSIST")]).optional(),
+            FIELDS,
+        ],
+        run: expiry::hgetex,
+        ..ROW
+    },
+    Spec {
+        name: "hpersist",
+        arity: -5,
+        flags: WRITES,
+        keys: Keys::CHANGES,
+        since: "7.4.0",
+        summary: "Removes the deadlines of fields of a hash",
+        args: &[Arg::key("key"), FIELDS],
+        run: expiry::hpersist,
+        ..ROW
+    },
+    Spec {
+        name: "hpexpire",
+        arity: -6,
+        flags: WRITES,
+        keys: Keys::CHANGES,
+        since: "7.4.0",
+        summary: "Makes fields of a hash expire after some milliseconds",
+        args: &[Arg::key("key"), Arg::integer("milliseconds"), CONDITION, FIELDS],
+        run: |ctx, args| expiry::expire(ctx, args, Unit::PX),
+        ..ROW
+    },
+    Spec {
+        name: "hpexpireat",
+        arity: -6,
+        flags: WRITES,
+        keys: Keys::CHANGES,
+        since: "7.4.0",
+        summary: "Makes fields of a hash expire at a Unix time in milliseconds",
+        args: &[Arg::key("key"), Arg::new("unix-time-milliseconds", ArgKind::UnixTime), CONDITION, FIELDS],
+        run: |ctx, args| expiry::expire(ctx, args, Unit::PXAT),
+        ..ROW
+    },
+    Spec {
+        name: "hpexpiretime",
+        arity: -5,
+        flags: READS,
+        keys: Keys::READS,
+        since: "7.4.0",
+        summary: "Tells when fields of a hash expire, in Unix milliseconds",
+        args: &[Arg::key("key"), FIELDS],
+        run: |ctx, args| expiry::ttl(ctx, args, Unit::PXAT),
+        ..ROW
+    },
+    Spec {
+        name: "hpttl",
+        arity: -5,
+        flags: READS,
+        keys: Keys::READS,
+        since: "7.4.0",
+        summary: "Tells how many milliseconds fields of a hash have left",
+        args: &[Arg::key("key"), FIELDS],
+        tips: &["nondeterministic_output"],
+        run: |ctx, args| expiry::ttl(ctx, args, Unit::PX),
+        ..ROW
+    },
+    Spec {
+        name: "hsetex",
+        arity: -6,
+        flags: WRITES.and(Flags::DENYOOM),
+        keys: Keys::CHANGES,
+        since: "8.0.0",
+        summary: "Writes fields of a hash together with their deadline",
+        args: &[
+            Arg::key("key"),
+            Arg::one_of("condition", &[Arg::word("fnx", "FNX"), Arg::word("fxx", "FXX")]).optional(),
+            Arg::one_of("expiration", &[EX, PX, EXAT, PXAT, Arg::word("keepttl", "KEEPTTL")]).optional(),
+            PAIRS,
+        ],
+        run: expiry::hsetex,
+        ..ROW
+    },
+    Spec {
+        name: "httl",
+        arity: -5,
+        flags: READS,
+        keys: Keys::READS,
+        since: "7.4.0",
+        summary: "Tells how many seconds fields of a hash have left",
+        args: &[Arg::key("key"), FIELDS],
+        tips: &["nondeterministic_output"],
+        run: |ctx, args| expiry::ttl(ctx, args, Unit::EX),
+        ..ROW
+    },
+];

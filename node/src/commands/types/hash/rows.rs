@@ -1,0 +1,238 @@
+//! The rows of the hash family.
+
+use super::{pick, read, write};
+use crate::commands::framework::table::{Arg, ArgKind, Flags, Group, Keys, Spec};
+use crate::commands::framework::work;
+
+/// The rows.
+pub(crate) static ROWS: &[Spec] = &[
+    Spec {
+        name: "hdel",
+        arity: -3,
+        flags: Flags::WRITE.and(Flags::FAST),
+        keys: Keys::DROPS,
+        group: Group::Hash,
+        since: "2.0.0",
+        complexity: "O(n), n = fields given",
+        summary: "Removes fields from a hash",
+        args: &[Arg::key("key"), Arg::string("field").multiple()],
+        history: &[("2.4.0", "several fields")],
+        run: write::hdel,
+        ..Spec::DEFAULT
+    },
+    Spec {
+        name: "hexists",
+        arity: 3,
+        flags: Flags::READONLY.and(Flags::FAST),
+        keys: Keys::LOOKS,
+        group: Group::Hash,
+        since: "2.0.0",
+        summary: "Says whether a hash has a field",
+        args: &[Arg::key("key"), Arg::string("field")],
+        run: read::hexists,
+        ..Spec::DEFAULT
+    },
+    Spec {
+        name: "hget",
+        arity: 3,
+        flags: Flags::READONLY.and(Flags::FAST),
+        keys: Keys::READS,
+        group: Group::Hash,
+        since: "2.0.0",
+        summary: "Reads one field of a hash",
+        args: &[Arg::key("key"), Arg::string("field")],
+        run: read::hget,
+        ..Spec::DEFAULT
+    },
+    Spec {
+        name: "hgetall",
+        arity: 2,
+        flags: Flags::READONLY,
+        keys: Keys::READS,
+        group: Group::Hash,
+        since: "2.0.0",
+        complexity: "O(n), n = fields of the hash",
+        summary: "Reads a whole hash",
+        args: &[Arg::key("key")],
+        tips: &["nondeterministic_output_order"],
+        work: Some(work::all),
+        run: read::hgetall,
+        ..Spec::DEFAULT
+    },
+    Spec {
+        name: "hincrby",
+        arity: 4,
+        flags: Flags::WRITE.and(Flags::DENYOOM).and(Flags::FAST),
+        keys: Keys::TELLS_AND_CHANGES,
+        group: Group::Hash,
+        since: "2.0.0",
+        summary: "Adds to the integer in a field; a missing one counts as 0",
+        args: &[Arg::key("key"), Arg::string("field"), Arg::integer("increment")],
+        run: write::hincrby,
+        ..Spec::DEFAULT
+    },
+    Spec {
+        name: "hincrbyfloat",
+        arity: 4,
+        flags: Flags::WRITE.and(Flags::DENYOOM).and(Flags::FAST),
+        keys: Keys::TELLS_AND_CHANGES,
+        group: Group::Hash,
+        since: "2.6.0",
+        summary: "Adds a decimal number to that in a field; a missing one counts as 0",
+        args: &[Arg::key("key"), Arg::string("field"), Arg::new("increment", ArgKind::Double)],
+        run: write::hincrbyfloat,
+        ..Spec::DEFAULT
+    },
+    Spec {
+        name: "hkeys",
+        arity: 2,
+        flags: Flags::READONLY,
+        keys: Keys::READS,
+        group: Group::Hash,
+        since: "2.0.0",
+        complexity: "O(n), n = fields of the hash",
+        summary: "Lists the field names of a hash",
+        args: &[Arg::key("key")],
+        tips: &["nondeterministic_output_order"],
+        work: Some(work::all),
+        run: read::hkeys,
+        ..Spec::DEFAULT
+    },
+    Spec {
+        name: "hlen",
+        arity: 2,
+        flags: Flags::READONLY.and(Flags::FAST),
+        keys: Keys::LOOKS,
+        group: Group::Hash,
+        since: "2.0.0",
+        summary: "Tells how many fields a hash has",
+        args: &[Arg::key("key")],
+        run: read::hlen,
+        ..Spec::DEFAULT
+    },
+    Spec {
+        name: "hmget",
+        arity: -3,
+        flags: Flags::READONLY.and(Flags::FAST),
+        keys: Keys::READS,
+        group: Group::Hash,
+        since: "2.0.0",
+        complexity: "O(n), n = fields given",
+        summary: "Reads several fields of a hash",
+        args: &[Arg::key("key"), Arg::string("field").multiple()],
+        run: read::hmget,
+        ..Spec::DEFAULT
+    },
+    Spec {
+        name: "hmset",
+        instead: Some(("4.0.0", "`HSET key field value ...`")),
+        arity: -4,
+        flags: Flags::WRITE.and(Flags::DENYOOM).and(Flags::FAST),
+        keys: Keys::CHANGES,
+        group: Group::Hash,
+        since: "2.0.0",
+        complexity: "O(n), n = fields given",
+        summary: "Older form of HSET, which answers OK",
+        args: &[
+            Arg::key("key"),
+            Arg::block("field_value", &[Arg::string("field"), Arg::string("value")]).multiple(),
+        ],
+        run: write::hmset,
+        ..Spec::DEFAULT
+    },
+    Spec {
+        name: "hrandfield",
+        arity: -2,
+        flags: Flags::READONLY,
+        keys: Keys::READS,
+        group: Group::Hash,
+        since: "6.2.0",
+        complexity: "O(n), n = fields returned",
+        summary: "Picks fields of a hash by chance",
+        args: &[
+            Arg::key("key"),
+            Arg::block("options", &[Arg::integer("count"), Arg::word("withvalues", "WITHVALUES").optional()])
+                .optional(),
+        ],
+        tips: &["nondeterministic_output"],
+        work: Some(work::counted),
+        run: pick::hrandfield,
+        ..Spec::DEFAULT
+    },
+    Spec {
+        name: "hscan",
+        arity: -3,
+        flags: Flags::READONLY,
+        keys: Keys::READS,
+        group: Group::Hash,
+        since: "2.8.0",
+        complexity: "O(1) a step, O(n) in all, n = fields of the hash",
+        summary: "Walks through a large hash in small steps",
+        args: &[
+            Arg::key("key"),
+            Arg::integer("cursor"),
+            Arg::new("pattern", ArgKind::Pattern).with_token("MATCH").optional(),
+            Arg::integer("count").with_token("COUNT").optional(),
+            Arg::word("novalues", "NOVALUES").since("7.4.0").optional(),
+        ],
+        tips: &["nondeterministic_output"],
+        run: pick::hscan,
+        ..Spec::DEFAULT
+    },
+    Spec {
+        name: "hset",
+        arity: -4,
+        flags: Flags::WRITE.and(Flags::DENYOOM).and(Flags::FAST),
+        keys: Keys::CHANGES,
+        group: Group::Hash,
+        since: "2.0.0",
+        complexity: "O(n), n = fields given",
+        summary: "Writes fields of a hash",
+        args: &[
+            Arg::key("key"),
+            Arg::block("field_value", &[Arg::string("field"), Arg::string("value")]).multiple(),
+        ],
+        history: &[("4.0.0", "several fields")],
+        run: write::hset,
+        ..Spec::DEFAULT
+    },
+    Spec {
+        name: "hsetnx",
+        arity: 4,
+        flags: Flags::WRITE.and(Flags::DENYOOM).and(Flags::FAST),
+        keys: Keys::ADDS,
+        group: Group::Hash,
+        since: "2.0.0",
+        summary: "Writes a field of a hash unless it is there already",
+        args: &[Arg::key("key"), Arg::string("field"), Arg::string("value")],
+        run: write::hsetnx,
+        ..Spec::DEFAULT
+    },
+    Spec {
+        name: "hstrlen",
+        arity: 3,
+        flags: Flags::READONLY.and(Flags::FAST),
+        keys: Keys::LOOKS,
+        group: Group::Hash,
+        since: "3.2.0",
+        summary: "Tells how many bytes a field's value has",
+        args: &[Arg::key("key"), Arg::string("field")],
+        run: read::hstrlen,
+        ..Spec::DEFAULT
+    },
+    Spec {
+        name: "hvals",
+        arity: 2,
+        flags: Flags::READONLY,
+        keys: Keys::READS,
+        group: Group::Hash,
+        since: "2.0.0",
+        complexity: "O(n), n = fields of the hash",
+        summary: "Lists the values of a hash without their fields",
+        args: &[Arg::key("key")],
+        tips: &["nondeterministic_output_order"],
+        work: Some(work::all),
+        run: read::hvals,
+        ..Spec::DEFAULT
+    },
+];

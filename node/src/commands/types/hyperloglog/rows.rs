@@ -1,0 +1,84 @@
+//! The rows of the HyperLogLog family.
+
+use super::{IN_PLACE_MAX, pfadd, pfcount, pfdebug, pfmerge, pfselftest, view};
+use crate::commands::Args;
+use crate::commands::framework::table::{Arg, Flags, Group, KeySpec, KeyUse, Keys, Spec};
+use crate::commands::framework::work::Value;
+
+/// The rows.
+pub(crate) static ROWS: &[Spec] = &[
+    Spec {
+        name: "pfadd",
+        arity: -2,
+        flags: Flags::WRITE.and(Flags::DENYOOM).and(Flags::FAST),
+        keys: Keys::ADDS,
+        group: Group::Hyperloglog,
+        since: "2.8.9",
+        complexity: "O(n), n = elements given",
+        summary: "Adds elements to a HyperLogLog",
+        args: &[Arg::key("key"), Arg::string("element").optional().multiple()],
+        work: Some(adding),
+        run: pfadd,
+        ..Spec::DEFAULT
+    },
+    Spec {
+        name: "pfcount",
+        arity: -2,
+        flags: Flags::READONLY,
+        keys: Keys::of(&[KeySpec::from(1, KeyUse::READS)]),
+        group: Group::Hyperloglog,
+        since: "2.8.9",
+        complexity: "O(n), n = keys given",
+        summary: "Estimates how many distinct elements were added to one or more HyperLogLogs",
+        args: &[Arg::key("key").multiple()],
+        work: Some(merging),
+        run: pfcount,
+        ..Spec::DEFAULT
+    },
+    Spec {
+        name: "pfdebug",
+        arity: 3,
+        flags: Flags::WRITE.and(Flags::DENYOOM).and(Flags::ADMIN).and(Flags::SYSTEM),
+        keys: Keys::of(&[KeySpec::at(2, KeyUse::CONVERTS)]),
+        group: Group::Hyperloglog,
+        since: "2.8.9",
+        summary: "Shows the registers or the encoding of a HyperLogLog, or makes it dense",
+        args: &[Arg::string("subcommand"), Arg::key("key")],
+        run: pfdebug,
+        ..Spec::DEFAULT
+    },
+    Spec {
+        name: "pfmerge",
+        arity: -2,
+        flags: Flags::WRITE.and(Flags::DENYOOM),
+        keys: Keys::of(&[KeySpec::at(1, KeyUse::MERGES), KeySpec::from(2, KeyUse::READS)]),
+        group: Group::Hyperloglog,
+        since: "2.8.9",
+        complexity: "O(n), n = keys given",
+        summary: "Merges HyperLogLogs into the first one",
+        args: &[Arg::key("destkey"), Arg::key("sourcekey").multiple()],
+        work: Some(merging),
+        run: pfmerge,
+        ..Spec::DEFAULT
+    },
+    Spec {
+        name: "pfselftest",
+        flags: Flags::ADMIN.and(Flags::SYSTEM).and(Flags::LONG),
+        group: Group::Hyperloglog,
+        since: "2.8.9",
+        summary: "Checks the encodings and the estimator of HyperLogLog",
+        run: pfselftest,
+        ..Spec::DEFAULT
+    },
+];
+
+/// Each element that is added to a sparse value is a walk through its runs.
+fn adding(args: Args<'_>, value: &Value<'_>) -> usize {
+    let is_dense = || matches!(view(value.entry()), Ok(Some(value)) if value.is_dense());
+    if args.len() < IN_PLACE_MAX || is_dense() { 0 } else { args.len() * 32 }
+}
+
+/// A pass over a key's registers takes as long as finding 128 elements.
+fn merging(_: Args<'_>, _: &Value<'_>) -> usize {
+    128
+}

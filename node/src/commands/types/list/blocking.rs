@@ -1,0 +1,104 @@
+//! Waiting for an element: BLPOP, BRPOP, BLMOVE, BRPOPLPUSH, BLMPOP.
+
+use super::ends::{lmpop_options, pop_first, take};
+use super::moves::move_one;
+use super::{end, notify_pop};
+use crate::clients::blocking::Wanted;
+use crate::commands::types::timeout;
+use crate::commands::{Args, Ctx, Outcome};
+use crate::key::Key;
+use crate::resp::{Error, Reply};
+use crate::store::Data;
+use crate::store::object::{End, Kind, List};
+use std::time::Duration;
+
+/// `BLPOP key [key ...] timeout`
+pub(super) fn blpop(ctx: &mut Ctx<'_>, args: Args<'_>) -> Outcome {
+    pop(ctx, args, End::Left)
+}
+
+/// `BRPOP key [key ...] timeout`
+pub(super) fn brpop(ctx: &mut Ctx<'_>, args: Args<'_>) -> Outcome {
+    pop(ctx, args, End::Right)
+}
+
+fn pop(ctx: &mut Ctx<'_>, args: Args<'_>, end: End) -> Outcome {
+    let timeout = timeout::read(args, args.len() - 1)?;
+    for key in args.keys() {
+        if pop_one(&mut ctx.data, ctx.out, key, end)? {
+            return Ok(());
+        }
+    }
+    if !ctx.within.may_wait() {
+        ctx.out.null_array();
+        return Ok(());
+    }
+    let attempt =
+        Box::new(move |data: &mut Data<'_>, out: &mut Reply, key: Key<'_>| pop_one(data, out, key, end));
+    let wanted = Wanted { kind: Kind::List, target: None, attempt };
+    ctx.block_on(args, args.keys(), wanted, timeout);
+    Ok(())
+}
+
+/// Pops one element, and answers key and element. Whether there was one.
+fn pop_one(data: &mut Data<'_>, out: &mut Reply, key: Key<'_>, end: End) -> Result<bool, Error> {
+    let mut list = data.edit::<List>(key)?;
+    let Some(element) = list.view().map(|list| list.at_end(end)) else { return Ok(false) };
+    out.array(2);
+    out.bulk(key.bytes);
+    out.bulk(element.unwrap_or_default());
+    take(&mut list, end, 1);
+    drop(list);
+    notify_pop(data, key, end);
+    Ok(true)
+}
+
+/// `BLMOVE source destination LEFT | RIGHT LEFT | RIGHT timeout`
+pub(super) fn blmove(ctx: &mut Ctx<'_>, args: Args<'_>) -> Outcome {
+    let (from, to) = (end(args, 3)?, end(args, 4)?);
+    let timeout = timeout::read(args, 5)?;
+    moved(ctx, args, from, to, timeout)
+}
+
+/// `BRPOPLPUSH source destination timeout`
+pub(super) fn brpoplpush(ctx: &mut Ctx<'_>, args: Args<'_>) -> Outcome {
+    let timeout = timeout::read(args, 3)?;
+    moved(ctx, args, End::Right, End::Left, timeout)
+}
+
+fn moved(ctx: &mut Ctx<'_>, args: Args<'_>, from: End, to: End, timeout: Option<Duration>) -> Outcome {
+    let (source, target) = (args.key(0), args.key(1));
+    if move_one(&mut ctx.data, ctx.out, (source, from), (target, to))? {
+        return Ok(());
+    }
+    if !ctx.within.may_wait() {
+        ctx.out.null();
+        return Ok(());
+    }
+    let (slot, hash, bytes): (_, _, Box<[u8]>) = (target.slot, target.hash, target.bytes.into());
+    let attempt = Box::new(move |data: &mut Data<'_>, out: &mut Reply, key: Key<'_>| {
+        move_one(data, out, (key, from), (Key { bytes: &bytes, slot, hash }, to))
+    });
+    let wanted = Wanted { kind: Kind::List, target: Some(slot), attempt };
+    ctx.block_on(args, [source].into_iter(), wanted, timeout);
+    Ok(())
+}
+
+/// `BLMPOP timeout numkeys key [key ...] LEFT | RIGHT [COUNT count]`
+pub(super) fn blmpop(ctx: &mut Ctx<'_>, args: Args<'_>) -> Outcome {
+    let (end, count) = lmpop_options(args, 2)?;
+    let timeout = timeout::read(args, 1)?;
+    if pop_first(&mut ctx.data, ctx.out, args.keys(), end, count)? {
+        return Ok(());
+    }
+    if !ctx.within.may_wait() {
+        ctx.out.null_array();
+        return Ok(());
+    }
+    let attempt = Box::new(move |data: &mut Data<'_>, out: &mut Reply, key: Key<'_>| {
+        pop_first(data, out, [key].into_iter(), end, count)
+    });
+    let wanted = Wanted { kind: Kind::List, target: None, attempt };
+    ctx.block_on(args, args.keys(), wanted, timeout);
+    Ok(())
+}

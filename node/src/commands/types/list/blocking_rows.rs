@@ -1,0 +1,89 @@
+//! The rows of the list family that wait for elements.
+
+use super::blocking;
+use crate::commands::framework::table::{Arg, ArgKind, Flags, Group, KeySpec, KeyUse, Keys, Spec};
+use crate::commands::framework::work;
+
+/// The rows.
+pub(crate) static ROWS: &[Spec] = &[
+    Spec {
+        name: "blmove",
+        arity: 6,
+        flags: Flags::WRITE.and(Flags::DENYOOM).and(Flags::BLOCKING),
+        keys: Keys::of(&[KeySpec::at(1, KeyUse::TAKES), KeySpec::at(2, KeyUse::ADDS)]),
+        group: Group::List,
+        since: "6.2.0",
+        summary: "LMOVE that waits for an element",
+        args: &[
+            Arg::key("source"),
+            Arg::key("destination"),
+            Arg::one_of("wherefrom", &[Arg::word("left", "LEFT"), Arg::word("right", "RIGHT")]),
+            Arg::one_of("whereto", &[Arg::word("left", "LEFT"), Arg::word("right", "RIGHT")]),
+            Arg::new("timeout", ArgKind::Double),
+        ],
+        run: blocking::blmove,
+        ..Spec::DEFAULT
+    },
+    Spec {
+        name: "blmpop",
+        arity: -5,
+        flags: Flags::WRITE.and(Flags::BLOCKING),
+        keys: Keys::of(&[KeySpec::counted(2, KeyUse::TAKES)]),
+        group: Group::List,
+        since: "7.0.0",
+        complexity: "O(k+n), k = keys given, n = elements returned",
+        summary: "LMPOP that waits for an element",
+        args: &[
+            Arg::new("timeout", ArgKind::Double),
+            Arg::integer("numkeys"),
+            Arg::key("key").multiple(),
+            Arg::one_of("where", &[Arg::word("left", "LEFT"), Arg::word("right", "RIGHT")]),
+            Arg::integer("count").with_token("COUNT").optional(),
+        ],
+        work: Some(work::counted_last),
+        run: blocking::blmpop,
+        ..Spec::DEFAULT
+    },
+    Spec {
+        name: "blpop",
+        arity: -3,
+        flags: Flags::WRITE.and(Flags::BLOCKING),
+        keys: Keys::of(&[KeySpec::run(1, -2, 1, KeyUse::TAKES)]),
+        group: Group::List,
+        since: "2.0.0",
+        complexity: "O(k), k = keys given",
+        summary: "Takes the first element of the first list that has one, and waits if none has",
+        args: &[Arg::key("key").multiple(), Arg::new("timeout", ArgKind::Double)],
+        history: &[("6.0.0", "fractions of a second")],
+        run: blocking::blpop,
+        ..Spec::DEFAULT
+    },
+    Spec {
+        name: "brpop",
+        arity: -3,
+        flags: Flags::WRITE.and(Flags::BLOCKING),
+        keys: Keys::of(&[KeySpec::run(1, -2, 1, KeyUse::TAKES)]),
+        group: Group::List,
+        since: "2.0.0",
+        complexity: "O(k), k = keys given",
+        summary: "Takes the last element of the first list that has one, and waits if none has",
+        args: &[Arg::key("key").multiple(), Arg::new("timeout", ArgKind::Double)],
+        history: &[("6.0.0", "fractions of a second")],
+        run: blocking::brpop,
+        ..Spec::DEFAULT
+    },
+    Spec {
+        name: "brpoplpush",
+        instead: Some(("6.2.0", "`BLMOVE source destination RIGHT LEFT timeout`")),
+        arity: 4,
+        flags: Flags::WRITE.and(Flags::DENYOOM).and(Flags::BLOCKING),
+        keys: Keys::of(&[KeySpec::at(1, KeyUse::TAKES), KeySpec::at(2, KeyUse::ADDS)]),
+        group: Group::List,
+        since: "2.2.0",
+        summary: "RPOPLPUSH that waits for an element",
+        args: &[Arg::key("source"), Arg::key("destination"), Arg::new("timeout", ArgKind::Double)],
+        history: &[("6.0.0", "fractions of a second")],
+        run: blocking::brpoplpush,
+        ..Spec::DEFAULT
+    },
+];

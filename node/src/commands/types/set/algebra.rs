@@ -1,0 +1,172 @@
+//! Several sets: SINTER, SUNION, SDIFF, their STORE forms, and SINTERCARD.
+//!
+//! Results are gathered as texts before anything is written, since the target may be one of the sources.
+
+use crate::commands::types::typed;
+use crate::commands::{Args, Ctx, Outcome};
+use crate::key::Key;
+use crate::resp::Error;
+use crate::store::Data;
+use crate::store::events::Class;
+use crate::store::object::set::{Change, View};
+use crate::store::object::{Places, Set};
+use std::collections::HashSet;
+
+/// So many members of a large set are looked for in the others at a time.
+const PORTION: usize = 1024;
+
+type Members = Vec<Box<[u8]>>;
+
+/// What is made of several sets.
+#[derive(Clone, Copy)]
+enum Combine {
+    Inter,
+    Union,
+    Diff,
+}
+
+/// `SINTER key [key ...]`
+pub(super) fn sinter(ctx: &mut Ctx<'_>, args: Args<'_>) -> Outcome {
+    answer(ctx, args, Combine::Inter)
+}
+
+/// `SUNION key [key ...]`
+pub(super) fn sunion(ctx: &mut Ctx<'_>, args: Args<'_>) -> Outcome {
+    answer(ctx, args, Combine::Union)
+}
+
+/// `SDIFF key [key ...]`
+pub(super) fn sdiff(ctx: &mut Ctx<'_>, args: Args<'_>) -> Outcome {
+    answer(ctx, args, Combine::Diff)
+}
+
+/// `SINTERSTORE destination key [key ...]`
+pub(super) fn sinterstore(ctx: &mut Ctx<'_>, args: Args<'_>) -> Outcome {
+    store(ctx, args, Combine::Inter)
+}
+
+/// `SUNIONSTORE destination key [key ...]`
+pub(super) fn sunionstore(ctx: &mut Ctx<'_>, args: Args<'_>) -> Outcome {
+    store(ctx, args, Combine::Union)
+}
+
+/// `SDIFFSTORE destination key [key ...]`
+pub(super) fn sdiffstore(ctx: &mut Ctx<'_>, args: Args<'_>) -> Outcome {
+    store(ctx, args, Combine::Diff)
+}
+
+fn answer(ctx: &mut Ctx<'_>, args: Args<'_>, combine: Combine) -> Outcome {
+    let members = combined(&mut ctx.data, args.keys(), combine)?;
+    ctx.out.set(members.len());
+    members.iter().for_each(|member| ctx.out.bulk(member));
+    Ok(())
+}
+
+fn store(ctx: &mut Ctx<'_>, args: Args<'_>, combine: Combine) -> Outcome {
+    let members = combined(&mut ctx.data, args.keys().skip(1), combine)?;
+    let event = match combine {
+        Combine::Inter => "sinterstore",
+        Combine::Union => "sunionstore",
+        Combine::Diff => "sdiffstore",
+    };
+    let (key, changes) = (args.key(0), members.iter().map(|member| Change::Add { member }));
+    ctx.data.notify_store((Class::SET, event), key, |data| data.build::<Set>(key, changes));
+    ctx.out.count(members.len());
+    Ok(())
+}
+
+/// `SINTERCARD numkeys key [key ...] [LIMIT limit]`
+pub(super) fn sintercard(ctx: &mut Ctx<'_>, args: Args<'_>) -> Outcome {
+    let keys = args.int_from(1, 1, "numkeys should be greater than 0")?;
+    let after = usize::try_from(keys).ok().and_then(|keys| keys.checked_add(2));
+    let Some(after) = after.filter(|after| *after <= args.len()) else {
+        return Err(Error::err("Number of keys can't be greater than number of args"));
+    };
+    let mut limit = 0;
+    for i in (after..args.len()).step_by(2) {
+        if i + 1 == args.len() || !args.is(i, "LIMIT") {
+            return Err(Error::Syntax);
+        }
+        limit = args.int_from(i + 1, 0, "LIMIT can't be negative")?;
+    }
+    let most = if limit == 0 { usize::MAX } else { usize::try_from(limit).unwrap_or(usize::MAX) };
+    let count = inter(&mut ctx.data, args.keys(), most)?.len();
+    ctx.out.count(count);
+    Ok(())
+}
+
+fn combined<'k>(
+    data: &mut Data<'_>,
+    keys: impl Iterator<Item = Key<'k>>,
+    combine: Combine,
+) -> Result<Members, Error> {
+    match combine {
+        Combine::Inter => inter(data, keys, usize::MAX),
+        Combine::Union => union(data, keys),
+        Combine::Diff => diff(data, keys),
+    }
+}
+
+/// At most `most` members that all sets have: each of the smallest set is looked for in the others.
+fn inter<'k>(
+    data: &mut Data<'_>,
+    keys: impl Iterator<Item = Key<'k>>,
+    most: usize,
+) -> Result<Members, Error> {
+    let mut sized = Vec::new();
+    for key in keys {
+        sized.push((typed::set(data.read(key))?.map_or(0, View::len), key));
+    }
+    sized.sort_by_key(|(len, _)| *len);
+    let mut sized = sized.into_iter();
+    let Some((1.., smallest)) = sized.next() else { return Ok(Members::new()) };
+    let rest: Vec<_> = sized.map(|(_, key)| key).filter(|key| key.bytes != smallest.bytes).collect();
+    let (mut members, mut from) = (Members::new(), 0);
+    // In portions: who asks for a few need not wait for all.
+    while members.len() < most {
+        let Some(set) = typed::set(data.peek(smallest))?.filter(|set| from < set.places()) else { break };
+        let mut found = Members::new();
+        if set.len() <= PORTION {
+            found.extend(set.iter().map(|member| Box::from(&*member)));
+            from = usize::MAX;
+        } else {
+            let places = from..from + PORTION;
+            found.extend(places.filter_map(|at| set.at_place(at)).map(|member| Box::from(&*member)));
+            from += PORTION;
+        }
+        for key in &rest {
+            let Some(set) = typed::set(data.peek(*key))? else { return Ok(Members::new()) };
+            found.retain(|member| set.contains(member));
+        }
+        members.append(&mut found);
+    }
+    members.truncate(most);
+    Ok(members)
+}
+
+fn union<'k>(data: &mut Data<'_>, keys: impl Iterator<Item = Key<'k>>) -> Result<Members, Error> {
+    let (mut seen, mut members) = (HashSet::<Box<[u8]>>::new(), Members::new());
+    for key in keys {
+        for member in typed::set(data.read(key))?.into_iter().flat_map(View::iter) {
+            if !seen.contains(&*member) {
+                seen.insert((*member).into());
+                members.push((*member).into());
+            }
+        }
+    }
+    Ok(members)
+}
+
+/// The members of the first set that no other one has.
+fn diff<'k>(data: &mut Data<'_>, keys: impl Iterator<Item = Key<'k>>) -> Result<Members, Error> {
+    let (mut members, mut first) = (Members::new(), true);
+    for key in keys {
+        let set = typed::set(data.read(key))?;
+        if std::mem::take(&mut first) {
+            members = set.into_iter().flat_map(View::iter).map(|member| (*member).into()).collect();
+        } else if let Some(set) = set {
+            members.retain(|member| !set.contains(member));
+        }
+    }
+    Ok(members)
+}

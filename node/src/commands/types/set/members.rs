@@ -1,0 +1,85 @@
+//! Members: SADD, SREM, SCARD, SISMEMBER, SMISMEMBER, SMEMBERS, SMOVE.
+
+use crate::commands::types::typed;
+use crate::commands::{Args, Ctx, Outcome};
+use crate::store::events::Class;
+use crate::store::object::set::Change;
+use crate::store::object::{Done, Set};
+
+/// `SADD key member [member ...]`
+pub(super) fn sadd(ctx: &mut Ctx<'_>, args: Args<'_>) -> Outcome {
+    let mut set = ctx.data.edit::<Set>(args.key(0))?;
+    let added = args.from(2).filter(|member| set.apply(Change::Add { member }) == Done::Added).count();
+    drop(set);
+    if added > 0 {
+        ctx.data.notify(Class::SET, "sadd", args.key(0));
+    }
+    ctx.out.count(added);
+    Ok(())
+}
+
+/// `SREM key member [member ...]`
+pub(super) fn srem(ctx: &mut Ctx<'_>, args: Args<'_>) -> Outcome {
+    let mut set = ctx.data.edit::<Set>(args.key(0))?;
+    let removed = args.from(2).filter(|member| set.apply(Change::Remove { member }) == Done::Removed).count();
+    drop(set);
+    if removed > 0 {
+        ctx.data.notify_removal(Class::SET, "srem", args.key(0));
+    }
+    ctx.out.count(removed);
+    Ok(())
+}
+
+/// `SCARD key`
+pub(super) fn scard(ctx: &mut Ctx<'_>, args: Args<'_>) -> Outcome {
+    ctx.out.count(typed::set(ctx.data.read(args.key(0)))?.map_or(0, |set| set.len()));
+    Ok(())
+}
+
+/// `SISMEMBER key member`
+pub(super) fn sismember(ctx: &mut Ctx<'_>, args: Args<'_>) -> Outcome {
+    let set = typed::set(ctx.data.read(args.key(0)))?;
+    ctx.out.int(i64::from(set.is_some_and(|set| set.contains(args.at(2)))));
+    Ok(())
+}
+
+/// `SMISMEMBER key member [member ...]`
+pub(super) fn smismember(ctx: &mut Ctx<'_>, args: Args<'_>) -> Outcome {
+    let set = typed::set(ctx.data.read(args.key(0)))?;
+    ctx.out.array(args.len() - 2);
+    for member in args.from(2) {
+        ctx.out.int(i64::from(set.is_some_and(|set| set.contains(member))));
+    }
+    Ok(())
+}
+
+/// `SMEMBERS key`
+pub(super) fn smembers(ctx: &mut Ctx<'_>, args: Args<'_>) -> Outcome {
+    let set = typed::set(ctx.data.read(args.key(0)))?;
+    ctx.out.set(set.map_or(0, |set| set.len()));
+    set.into_iter().flat_map(|set| set.iter()).for_each(|member| ctx.out.bulk(&member));
+    Ok(())
+}
+
+/// `SMOVE source destination member`
+pub(super) fn smove(ctx: &mut Ctx<'_>, args: Args<'_>) -> Outcome {
+    let (source, target, member) = (args.key(0), args.key(1), args.at(3));
+    let there = match typed::set(ctx.data.peek(source))? {
+        Some(set) => set.contains(member),
+        None => {
+            ctx.out.int(0);
+            return Ok(());
+        }
+    };
+    typed::set(ctx.data.peek(target))?;
+    if there && source.bytes != target.bytes {
+        ctx.data.edit::<Set>(source)?.apply(Change::Remove { member });
+        ctx.data.notify_removal(Class::SET, "srem", source);
+        let done = ctx.data.edit::<Set>(target)?.apply(Change::Add { member });
+        if done == Done::Added {
+            ctx.data.notify(Class::SET, "sadd", target);
+        }
+    }
+    ctx.out.int(i64::from(there));
+    Ok(())
+}

@@ -1,0 +1,151 @@
+//! The rows of the commands that consumers send.
+
+use super::rows::{BLOCK, COUNT, IDS, REFERENCES, STREAMS};
+use super::{BASE, claim, delete, pending, read, read_group};
+use crate::commands::framework::table::{Arg, ArgKind, Flags, KeySpec, KeyUse, Keys, Place, Shown, Spec};
+
+const KEY: Arg = Arg::key("key");
+const GROUP: Arg = Arg::string("group");
+const CONSUMER: Arg = Arg::string("consumer");
+const FORCE: Arg = Arg::word("force", "FORCE").optional();
+const JUST_ID: Arg = Arg::word("justid", "JUSTID").optional();
+const RETRY_COUNT: Arg = Arg::integer("count").with_token("RETRYCOUNT").optional();
+
+/// The rows.
+pub(crate) static ROWS: &[Spec] = &[
+    Spec {
+        name: "xack",
+        arity: -4,
+        flags: Flags::WRITE.and(Flags::FAST),
+        keys: Keys::CHANGES,
+        complexity: "O(log p) for each ID, p = pending entries",
+        summary: "Acknowledges pending entries of a consumer group",
+        args: &[KEY, GROUP, Arg::string("id").multiple()],
+        run: pending::xack,
+        ..BASE
+    },
+    Spec {
+        name: "xackdel",
+        arity: -6,
+        flags: Flags::WRITE.and(Flags::FAST),
+        keys: Keys::of(&[KeySpec::at(1, KeyUse::CHANGES_AND_DROPS)]),
+        since: "8.2.0",
+        complexity: "O(g log n) for each ID, g = groups, n = entries",
+        summary: "Acknowledges pending entries, and deletes them from the stream",
+        args: &[KEY, GROUP, REFERENCES, IDS],
+        run: delete::xackdel,
+        ..BASE
+    },
+    Spec {
+        name: "xautoclaim",
+        arity: -6,
+        flags: Flags::WRITE.and(Flags::FAST),
+        keys: Keys::DROPS,
+        since: "6.2.0",
+        complexity: "O(c log n), c = COUNT, n = entries",
+        summary: "Gives a consumer the next pending entries that have been idle for long enough",
+        args: &[KEY, GROUP, CONSUMER, Arg::string("min-idle-time"), Arg::string("start"), COUNT, JUST_ID],
+        tips: &["nondeterministic_output"],
+        history: &[("7.0.0", "the reply lists pending entries that were deleted")],
+        work: Some(claim::work),
+        run: claim::xautoclaim,
+        ..BASE
+    },
+    Spec {
+        name: "xclaim",
+        arity: -6,
+        flags: Flags::WRITE.and(Flags::FAST),
+        keys: Keys::CHANGES,
+        complexity: "O(log n) for each ID, n = entries",
+        summary: "Gives pending entries to another consumer",
+        args: &[
+            KEY,
+            GROUP,
+            CONSUMER,
+            Arg::string("min-idle-time"),
+            Arg::string("id").multiple(),
+            Arg::integer("ms").with_token("IDLE").optional(),
+            Arg::new("unix-time-milliseconds", ArgKind::UnixTime).with_token("TIME").optional(),
+            RETRY_COUNT,
+            FORCE,
+            JUST_ID,
+            Arg::string("lastid").with_token("LASTID").optional(),
+        ],
+        tips: &["nondeterministic_output"],
+        run: claim::xclaim,
+        ..BASE
+    },
+    Spec {
+        name: "xnack",
+        arity: -7,
+        flags: Flags::WRITE.and(Flags::FAST),
+        keys: Keys::CHANGES,
+        since: "8.8.0",
+        complexity: "O(log p) for each ID, p = pending entries",
+        summary: "Releases pending entries, so that any consumer can claim them at once",
+        args: &[
+            KEY,
+            GROUP,
+            Arg::one_of(
+                "mode",
+                &[Arg::word("silent", "SILENT"), Arg::word("fail", "FAIL"), Arg::word("fatal", "FATAL")],
+            ),
+            IDS,
+            RETRY_COUNT,
+            FORCE,
+        ],
+        run: pending::xnack,
+        ..BASE
+    },
+    Spec {
+        name: "xpending",
+        arity: -3,
+        flags: Flags::READONLY,
+        keys: Keys::READS,
+        complexity: "O(n), n = entries looked at, or consumers for the summary",
+        summary: "Lists or sums up the pending entries of a consumer group",
+        args: &[
+            KEY,
+            GROUP,
+            Arg::block(
+                "filters",
+                &[
+                    Arg::integer("min-idle-time").with_token("IDLE").since("6.2.0").optional(),
+                    Arg::string("start"),
+                    Arg::string("end"),
+                    Arg::integer("count"),
+                    CONSUMER.optional(),
+                ],
+            )
+            .optional(),
+        ],
+        tips: &["nondeterministic_output"],
+        history: &[("6.2.0", "IDLE and exclusive bounds")],
+        work: Some(pending::work),
+        run: pending::xpending,
+        ..BASE
+    },
+    Spec {
+        name: "xreadgroup",
+        arity: -7,
+        flags: Flags::WRITE.and(Flags::BLOCKING),
+        keys: Keys::of(&[KeySpec::new(
+            Place::Chosen { shown: Shown::FirstHalf("STREAMS", 4), find: read::keys },
+            KeyUse::READS,
+        )]),
+        complexity: "O(m log n) for each stream, n = entries, m = entries returned",
+        summary: "Gives a consumer new entries or its own pending ones, and can wait for new ones",
+        args: &[
+            Arg::block("group-block", &[GROUP, CONSUMER]).with_token("GROUP"),
+            COUNT,
+            BLOCK,
+            Arg::integer("min-idle-time").with_token("CLAIM").since("8.4.0").optional(),
+            Arg::word("noack", "NOACK").optional(),
+            STREAMS,
+        ],
+        history: &[("8.4.0", "CLAIM")],
+        work: Some(read::work),
+        run: read_group::xreadgroup,
+        ..BASE
+    },
+];

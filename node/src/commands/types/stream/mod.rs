@@ -1,0 +1,107 @@
+//! Streams and their consumer groups.
+
+mod add;
+mod claim;
+mod container_rows;
+mod delete;
+mod group;
+mod group_rows;
+mod idempotent;
+mod ids;
+mod info;
+mod pending;
+mod range;
+mod read;
+mod read_group;
+mod rows;
+#[cfg(test)]
+pub(super) mod tests;
+mod trim;
+
+pub(crate) use container_rows::ROWS as CONTAINER_ROWS;
+pub(crate) use group_rows::ROWS as GROUP_ROWS;
+pub(crate) use rows::ROWS;
+
+use crate::commands::{Args, Group as Family, Spec};
+use crate::resp::{Error, Reply};
+use crate::store::Entry;
+use crate::store::edit;
+use crate::store::object::stream::{Group, Id, NAME_MAX, Record};
+use crate::store::object::{Collection, Stream, Value};
+
+/// What every row of this family has in common.
+const BASE: Spec = Spec { group: Family::Stream, since: "5.0.0", ..Spec::DEFAULT };
+
+/// The highest delivery count. XNACK FATAL sets it.
+const DELIVERIES_MAX: u64 = i64::MAX as u64;
+
+/// A stream that is being changed.
+type Edit<'d, 'l> = edit::Edit<'d, 'l, Stream>;
+
+/// What was found, as a stream.
+fn typed(found: Option<&Entry>) -> Result<Option<&Stream>, Error> {
+    found.map(|entry| Stream::of(Value::of(entry)).ok_or(Error::WrongType)).transpose()
+}
+
+/// The stream and one of its groups, if both exist.
+fn with_group<'s>(stream: Option<&'s Stream>, name: &[u8]) -> Option<(&'s Stream, &'s Group)> {
+    stream.and_then(|stream| Some((stream, stream.group(name)?)))
+}
+
+/// The key or the group does not exist.
+fn no_key_or_group(key: &[u8], group: &[u8], ending: &str) -> Error {
+    let (key, group) = (String::from_utf8_lossy(key), String::from_utf8_lossy(group));
+    Error::Custom(format!("NOGROUP No such key '{key}' or consumer group '{group}'{ending}").into())
+}
+
+/// The key exists, but the group does not.
+fn no_group(key: &[u8], group: &[u8]) -> Error {
+    let (key, group) = (String::from_utf8_lossy(key), String::from_utf8_lossy(group));
+    Error::Custom(format!("NOGROUP No such consumer group '{group}' for key name '{key}'").into())
+}
+
+/// The options of a subcommand do not fit it.
+fn subcommand_syntax(args: Args<'_>, container: &str) -> Error {
+    let name = String::from_utf8_lossy(args.at(1));
+    Error::err(format!("unknown subcommand or wrong number of arguments for '{name}'. Try {container} HELP."))
+}
+
+/// An argument as an integer, or this error text.
+fn int_or(args: Args<'_>, at: usize, otherwise: &str) -> Result<i64, Error> {
+    args.int_from(at, i64::MIN, otherwise)
+}
+
+/// The name of a group, a consumer or a producer that the command may create.
+fn name_at(args: Args<'_>, at: usize) -> Result<&[u8], Error> {
+    let too_long =
+        || Error::err(format!("the name of a group, a consumer or a producer has at most {NAME_MAX} bytes"));
+    Some(args.at(at)).filter(|name| name.len() <= NAME_MAX).ok_or_else(too_long)
+}
+
+/// A COUNT for which 0 and less mean no limit.
+fn limit(count: i64) -> usize {
+    usize::try_from(count).ok().filter(|count| *count > 0).unwrap_or(usize::MAX)
+}
+
+/// A delivery count after one more delivery.
+fn one_more(count: u64) -> u64 {
+    count.saturating_add(1).min(DELIVERIES_MAX)
+}
+
+fn write_id(out: &mut Reply, id: Id) {
+    out.bulk(id.text(&mut [0; 41]));
+}
+
+/// An entry as an array of ID and fields, with room for so many further items.
+fn write_record(out: &mut Reply, record: Record<'_>, further: usize) {
+    out.array(2 + further);
+    write_id(out, record.id);
+    out.array(record.text_count());
+    record.texts().for_each(|text| out.bulk(text));
+}
+
+/// An array of entries.
+fn write_records<'a>(out: &mut Reply, records: impl Iterator<Item = Record<'a>> + Clone) {
+    out.array(records.clone().count());
+    records.for_each(|record| write_record(out, record, 0));
+}

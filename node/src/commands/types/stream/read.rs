@@ -1,0 +1,224 @@
+//! XREAD, and what XREADGROUP shares with it: options, keys, the reply's frame, and waiting.
+
+use super::group::Member;
+use super::{ids, int_or, limit, name_at, typed, with_group, write_records};
+use crate::clients::blocking::readers::{self, Reader};
+use crate::clients::blocking::{Attempt, Wanted};
+use crate::commands::framework::session::own_ip;
+use crate::commands::framework::work::Value;
+use crate::commands::{Args, Ctx, Outcome};
+use crate::key::Key;
+use crate::resp::{Error, Reply, Resp};
+use crate::store::Data;
+use crate::store::object::stream::Id;
+use crate::store::object::{Kind, Stream};
+use std::collections::BTreeMap;
+use std::ops::Range;
+use std::time::Duration;
+
+/// A reader with CLAIM looks for idle entries as often as its idle time, but within these bounds in milliseconds.
+const LOOK_EVERY_MIN: u64 = 10;
+const LOOK_EVERY_MAX: u64 = 100;
+
+/// How entries are read.
+#[derive(Debug, Clone, Copy)]
+pub(super) struct Manner {
+    pub(super) count: usize,
+    pub(super) no_ack: bool,
+    /// CLAIM: pending entries that have been idle for so long come first.
+    pub(super) idle_min: Option<u64>,
+}
+
+/// The options of both commands.
+pub(super) struct Options<'a> {
+    pub(super) member: Option<Member<'a>>,
+    pub(super) manner: Manner,
+    /// BLOCK, in milliseconds; 0 is for ever.
+    block: Option<u64>,
+    /// Where the IDs begin.
+    pub(super) ids_at: usize,
+}
+
+impl<'a> Options<'a> {
+    pub(super) fn read(args: Args<'a>, now: u64) -> Result<Self, Error> {
+        let manner = Manner { count: usize::MAX, no_ack: false, idle_min: None };
+        let (mut it, mut at) = (Self { member: None, manner, block: None, ids_at: 0 }, 1);
+        let for_group = args.is(0, "XREADGROUP");
+        loop {
+            let has = |word, values: usize| at + values < args.len() && args.is(at, word);
+            let group_options = [("GROUP", 2), ("NOACK", 0), ("CLAIM", 1)];
+            if !for_group && let Some((word, _)) = group_options.into_iter().find(|it| has(it.0, it.1)) {
+                let text =
+                    format!("The {word} option is only supported by XREADGROUP. You called XREAD instead.");
+                return Err(Error::err(text));
+            }
+            if has("STREAMS", 1) {
+                break;
+            } else if has("COUNT", 1) {
+                (it.manner.count, at) = (limit(args.int(at + 1)?), at + 2);
+            } else if has("BLOCK", 1) {
+                (it.block, at) = (Some(timeout(args, at + 1, now)?), at + 2);
+            } else if has("GROUP", 2) {
+                (it.member, at) =
+                    (Some(Member { group: args.at(at + 1), name: name_at(args, at + 2)? }), at + 3);
+            } else if has("NOACK", 0) {
+                (it.manner.no_ack, at) = (true, at + 1);
+            } else if has("CLAIM", 1) {
+                let idle =
+                    u64::try_from(int_or(args, at + 1, "min-idle-time is not an integer or out of range")?);
+                let idle = idle.map_err(|_| Error::err("min-idle-time must be a positive integer"))?;
+                (it.manner.idle_min, at) = (Some(idle), at + 2);
+            } else {
+                return Err(Error::Syntax);
+            }
+        }
+        let left = args.len() - at - 1;
+        if !left.is_multiple_of(2) {
+            let (name, other) = if for_group { ("xreadgroup", '>') } else { ("xread", '$') };
+            return Err(Error::err(format!(
+                "Unbalanced '{name}' list of streams: for each stream key an ID or '{other}' must be specified."
+            )));
+        }
+        Ok(Self { ids_at: at + 1 + left / 2, ..it })
+    }
+
+    /// Nothing could be read: the client waits if it has asked to and may, and gets a null otherwise.
+    pub(super) fn wait(&self, ctx: &mut Ctx<'_>, args: Args<'_>, attempt: impl FnOnce() -> Attempt) {
+        let Some(block) = self.block.filter(|_| ctx.within.may_wait()) else { return ctx.out.null_array() };
+        let core = ctx.core.me.clone();
+        let reader = Reader {
+            wanted: Wanted {
+                kind: Kind::Stream,
+                target: None,
+                attempt: crate::commands::framework::permit::guarded(ctx, args, attempt()),
+            },
+            writes: self.member.is_some(),
+            every: self
+                .manner
+                .idle_min
+                .map(|idle| Duration::from_millis(idle.clamp(LOOK_EVERY_MIN, LOOK_EVERY_MAX))),
+            is_paused: Box::new(move |now| {
+                core.upgrade().is_none_or(|core| {
+                    core.pause.is_on(now) || core.disk.is_troubled() || core.log.lacks_replicas()
+                })
+            }),
+            timeout: (block > 0).then(|| Duration::from_millis(block)),
+        };
+        let id = ctx.session.client.as_ref().map_or(0, |client| client.id);
+        let (node, client) =
+            ((&ctx.core.engine, &ctx.core.blocking), (id, ctx.session.resp, own_ip(ctx.session)));
+        ctx.session.later = Some(readers::wait(node, client, &mut ctx.data, args.keys(), reader));
+    }
+}
+
+fn timeout(args: Args<'_>, at: usize, now: u64) -> Result<u64, Error> {
+    let ms = int_or(args, at, "timeout is not an integer or out of range")?;
+    ms.checked_add_unsigned(now).ok_or_else(|| Error::err("timeout is out of range"))?;
+    u64::try_from(ms).map_err(|_| Error::err("timeout is negative"))
+}
+
+/// Where the keys of both commands stand: nowhere, if the options make no sense.
+pub(super) fn keys(args: Args<'_>) -> Range<usize> {
+    let lengths = [("COUNT", 2), ("BLOCK", 2), ("GROUP", 3), ("NOACK", 1), ("CLAIM", 2)];
+    let mut at = 1;
+    while at < args.len() && !args.is(at, "STREAMS") {
+        at += lengths.iter().find(|(word, _)| args.is(at, word)).map_or(args.len(), |(_, len)| *len);
+    }
+    let left = args.len().saturating_sub(at + 1);
+    if left.is_multiple_of(2) { at + 1..at + 1 + left / 2 } else { 0..0 }
+}
+
+/// Begins a reply about so many streams: a map in RESP3, an array of pairs in RESP2.
+pub(super) fn begin_reply(out: &mut Reply, streams: usize) {
+    if out.resp() == Resp::Two { out.array(streams) } else { out.map(streams) }
+}
+
+/// Begins the part of a reply about one stream. The array of its entries follows.
+pub(super) fn begin_stream(out: &mut Reply, key: Key<'_>) {
+    if out.resp() == Resp::Two {
+        out.array(2);
+    }
+    out.bulk(key.bytes);
+}
+
+/// Replies about those of so many streams for which `write` writes a part; says whether there was one.
+pub(super) fn reply(
+    out: &mut Reply,
+    streams: usize,
+    mut write: impl FnMut(&mut Reply, usize) -> Result<bool, Error>,
+) -> Result<bool, Error> {
+    let start = out.len();
+    begin_reply(out, streams);
+    let (body, mut written) = (out.len(), 0);
+    for number in 0..streams {
+        written += usize::from(write(out, number).inspect_err(|_| out.truncate(start))?);
+    }
+    if written < streams {
+        let parts = out.bytes()[body..].to_vec();
+        out.truncate(start);
+        if written > 0 {
+            begin_reply(out, written);
+            out.raw(&parts);
+        }
+    }
+    Ok(written > 0)
+}
+
+/// The ID after which XREAD reads a stream.
+fn position(text: &[u8], stream: Option<&Stream>) -> Result<Id, Error> {
+    match text {
+        b"$" => Ok(stream.map_or(Id::MIN, |stream| stream.counters.last)),
+        b"+" => Ok(stream.and_then(|stream| stream.entries.last()?.id.previous()).unwrap_or(Id::MIN)),
+        b">" => Err(Error::err(
+            "The > ID can be specified only when calling XREADGROUP using the GROUP <group> <consumer> option.",
+        )),
+        _ => ids::exact(text),
+    }
+}
+
+/// Writes a stream's part of the reply if it has entries after an ID.
+fn write_after(data: &mut Data<'_>, out: &mut Reply, key: Key<'_>, after: Id, count: usize) -> bool {
+    let (Ok(Some(stream)), Some(from)) = (typed(data.peek(key)), after.next()) else { return false };
+    let records = stream.entries.from(from).take(count);
+    let has_any = records.clone().next().is_some();
+    if has_any {
+        begin_stream(out, key);
+        write_records(out, records);
+    }
+    has_any
+}
+
+/// `XREAD [COUNT count] [BLOCK milliseconds] STREAMS key [key ...] id [id ...]`
+pub(super) fn xread(ctx: &mut Ctx<'_>, args: Args<'_>) -> Outcome {
+    let options = Options::read(args, ctx.now.0)?;
+    let (count, data) = (options.manner.count, &mut ctx.data);
+    let positions =
+        args.keys().zip(args.from(options.ids_at)).map(|(key, id)| position(id, typed(data.read(key))?));
+    let positions = positions.collect::<Result<Vec<Id>, Error>>()?;
+    if reply(ctx.out, positions.len(), |out, n| Ok(write_after(data, out, args.key(n), positions[n], count)))?
+    {
+        return Ok(());
+    }
+    options.wait(ctx, args, || {
+        let after: BTreeMap<Box<[u8]>, Id> = args.keys().map(|key| key.bytes.into()).zip(positions).collect();
+        Box::new(move |data: &mut Data<'_>, out: &mut Reply, key: Key<'_>| {
+            begin_reply(out, 1);
+            Ok(after.get(key.bytes).is_some_and(|after| write_after(data, out, key, *after, count)))
+        })
+    });
+    Ok(())
+}
+
+/// The work of both commands with one of their streams.
+pub(super) fn work(args: Args<'_>, value: &Value<'_>) -> usize {
+    let (Ok(Some(stream)), Ok(options)) = (typed(value.entry()), Options::read(args, 0)) else { return 0 };
+    let Some(number) = args.keys().position(|key| key.hash == value.key.hash) else { return 0 };
+    let id = args.at(options.ids_at + number);
+    let after = |id| stream.entries.at_most_between(id, Id::MAX);
+    let available = match options.member.and_then(|member| with_group(Some(stream), member.group)) {
+        Some((_, group)) if id == b">" && options.manner.idle_min.is_none() => after(group.progress.last),
+        Some((_, group)) => after(group.progress.last) + group.pending().len(),
+        None => ids::parse(id, 0).map_or(1, after),
+    };
+    value.part(|_| available.min(options.manner.count))
+}

@@ -1,0 +1,196 @@
+//! The rows of the commands that add, read and remove the entries of a stream.
+
+use super::{BASE, add, delete, idempotent, range, read, trim};
+use crate::commands::framework::table::{Arg, Flags, KeySpec, KeyUse, Keys, Place, Shown, Spec};
+
+const STRATEGY: Arg =
+    Arg::one_of("strategy", &[Arg::word("maxlen", "MAXLEN"), Arg::word("minid", "MINID").since("6.2.0")]);
+const OPERATOR: Arg = Arg::one_of("operator", &[Arg::word("equal", "="), Arg::word("approximately", "~")]);
+const TRIM: Arg = Arg::block(
+    "trim",
+    &[
+        STRATEGY,
+        OPERATOR.optional(),
+        Arg::string("threshold"),
+        Arg::integer("count").with_token("LIMIT").since("6.2.0").optional(),
+    ],
+);
+const IDEMPOTENCY: Arg = Arg::one_of(
+    "idempotency",
+    &[
+        Arg::string("producer").with_token("IDMPAUTO"),
+        Arg::block("idmp", &[Arg::string("producer"), Arg::string("idempotent-id")]).with_token("IDMP"),
+    ],
+);
+pub(super) const REFERENCES: Arg = Arg::one_of(
+    "references",
+    &[Arg::word("keepref", "KEEPREF"), Arg::word("delref", "DELREF"), Arg::word("acked", "ACKED")],
+)
+.optional();
+pub(super) const IDS: Arg =
+    Arg::block("ids", &[Arg::integer("numids"), Arg::string("id").multiple()]).with_token("IDS");
+pub(super) const COUNT: Arg = Arg::integer("count").with_token("COUNT").optional();
+pub(super) const BLOCK: Arg = Arg::integer("milliseconds").with_token("BLOCK").optional();
+pub(super) const STREAMS: Arg =
+    Arg::block("streams", &[Arg::key("key").multiple(), Arg::string("id").multiple()]).with_token("STREAMS");
+
+/// The rows.
+pub(crate) static ROWS: &[Spec] = &[
+    Spec {
+        name: "xadd",
+        arity: -5,
+        flags: Flags::WRITE.and(Flags::DENYOOM).and(Flags::FAST),
+        keys: Keys::CHANGES,
+        complexity: "O(1), and O(n) for n entries trimmed",
+        summary: "Appends an entry to a stream, and trims the stream if asked to",
+        args: &[
+            Arg::key("key"),
+            Arg::word("nomkstream", "NOMKSTREAM").since("6.2.0").optional(),
+            REFERENCES.since("8.2.0"),
+            IDEMPOTENCY.since("8.6.0").optional(),
+            TRIM.optional(),
+            Arg::one_of("id-selector", &[Arg::word("auto-id", "*"), Arg::string("id")]),
+            Arg::block("data", &[Arg::string("field"), Arg::string("value")]).multiple(),
+        ],
+        tips: &["nondeterministic_output"],
+        history: &[
+            ("6.2.0", "NOMKSTREAM, MINID and LIMIT"),
+            ("7.0.0", "IDs of the form ms-*"),
+            ("8.2.0", "KEEPREF, DELREF and ACKED"),
+            ("8.6.0", "IDMP and IDMPAUTO"),
+        ],
+        run: add::xadd,
+        ..BASE
+    },
+    Spec {
+        name: "xcfgset",
+        arity: -2,
+        flags: Flags::WRITE.and(Flags::FAST),
+        keys: Keys::CHANGES,
+        since: "8.6.0",
+        summary: "Sets how long and how many idempotent IDs a stream remembers",
+        args: &[
+            Arg::key("key"),
+            Arg::integer("seconds").with_token("IDMP-DURATION").optional(),
+            Arg::integer("count").with_token("IDMP-MAXSIZE").optional(),
+        ],
+        run: idempotent::xcfgset,
+        ..BASE
+    },
+    Spec {
+        name: "xdel",
+        arity: -3,
+        flags: Flags::WRITE.and(Flags::FAST),
+        keys: Keys::DROPS,
+        complexity: "O(log n) for each ID, n = entries",
+        summary: "Deletes entries of a stream",
+        args: &[Arg::key("key"), Arg::string("id").multiple()],
+        run: delete::xdel,
+        ..BASE
+    },
+    Spec {
+        name: "xdelex",
+        arity: -5,
+        flags: Flags::WRITE.and(Flags::FAST),
+        keys: Keys::DROPS,
+        since: "8.2.0",
+        complexity: "O(g log n) for each ID, g = groups, n = entries",
+        summary: "Deletes entries of a stream, with a choice of what becomes of pending ones",
+        args: &[Arg::key("key"), REFERENCES, IDS],
+        run: delete::xdelex,
+        ..BASE
+    },
+    Spec {
+        name: "xidmprecord",
+        arity: 5,
+        flags: Flags::WRITE.and(Flags::DENYOOM).and(Flags::FAST),
+        keys: Keys::CHANGES,
+        since: "8.6.2",
+        summary: "Records a producer's idempotent ID for an existing entry",
+        args: &[Arg::key("key"), Arg::string("producer"), Arg::string("idempotent-id"), Arg::string("id")],
+        run: idempotent::xidmprecord,
+        ..BASE
+    },
+    Spec {
+        name: "xlen",
+        arity: 2,
+        flags: Flags::READONLY.and(Flags::FAST),
+        keys: Keys::LOOKS,
+        summary: "Counts the entries of a stream",
+        args: &[Arg::key("key")],
+        run: range::xlen,
+        ..BASE
+    },
+    Spec {
+        name: "xrange",
+        arity: -4,
+        flags: Flags::READONLY,
+        keys: Keys::READS,
+        complexity: "O(log n + m), n = entries, m = entries returned",
+        summary: "Returns the entries of a stream between two IDs",
+        args: &[Arg::key("key"), Arg::string("start"), Arg::string("end"), COUNT],
+        history: &[("6.2.0", "exclusive bounds")],
+        work: Some(range::work),
+        run: range::xrange,
+        ..BASE
+    },
+    Spec {
+        name: "xread",
+        arity: -4,
+        flags: Flags::READONLY.and(Flags::BLOCKING),
+        keys: Keys::of(&[KeySpec::new(
+            Place::Chosen { shown: Shown::FirstHalf("STREAMS", 1), find: read::keys },
+            KeyUse::READS,
+        )]),
+        complexity: "O(log n + m) for each stream, n = entries, m = entries returned",
+        summary: "Returns the entries of streams after given IDs, and can wait for them",
+        args: &[COUNT, BLOCK, STREAMS],
+        history: &[("7.4.0", "the ID +")],
+        work: Some(read::work),
+        run: read::xread,
+        ..BASE
+    },
+    Spec {
+        name: "xrevrange",
+        arity: -4,
+        flags: Flags::READONLY,
+        keys: Keys::READS,
+        complexity: "O(log n + m), n = entries, m = entries returned",
+        summary: "Returns the entries of a stream between two IDs, newest first",
+        args: &[Arg::key("key"), Arg::string("end"), Arg::string("start"), COUNT],
+        history: &[("6.2.0", "exclusive bounds")],
+        work: Some(range::work),
+        run: range::xrevrange,
+        ..BASE
+    },
+    Spec {
+        name: "xsetid",
+        arity: -3,
+        flags: Flags::WRITE.and(Flags::DENYOOM).and(Flags::FAST),
+        keys: Keys::CHANGES,
+        summary: "Sets the last ID and the counters of a stream",
+        args: &[
+            Arg::key("key"),
+            Arg::string("last-id"),
+            Arg::integer("entries-added").with_token("ENTRIESADDED").since("7.0.0").optional(),
+            Arg::string("max-deleted-id").with_token("MAXDELETEDID").since("7.0.0").optional(),
+        ],
+        history: &[("7.0.0", "ENTRIESADDED and MAXDELETEDID")],
+        run: add::xsetid,
+        ..BASE
+    },
+    Spec {
+        name: "xtrim",
+        arity: -4,
+        flags: Flags::WRITE,
+        keys: Keys::DROPS,
+        complexity: "O(n), n = entries removed",
+        summary: "Removes the oldest entries of a stream",
+        args: &[Arg::key("key"), TRIM, REFERENCES.since("8.2.0")],
+        tips: &["nondeterministic_output"],
+        history: &[("6.2.0", "MINID and LIMIT"), ("8.2.0", "KEEPREF, DELREF and ACKED")],
+        work: Some(trim::work),
+        run: trim::xtrim,
+        ..BASE
+    },
+];

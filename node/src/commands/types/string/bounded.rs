@@ -1,0 +1,208 @@
+//! INCREX: adds to a number within bounds, and sets its expiry in the same step. The effect is the new value.
+
+use super::options::{Expiry, Options, expiry_word};
+use crate::commands::types::{decimal, typed};
+use crate::commands::{Args, Ctx, Outcome};
+use crate::key::Key;
+use crate::numbers::extended::{self, Extended, Read};
+use crate::numbers::text::parse_int;
+use crate::resp::Error;
+use crate::store::events::Class;
+use crate::store::{Change, Entry};
+use capstan_proto::env::UnixMs;
+use std::cmp::Ordering;
+
+/// The greatest and the least finite number of BYFLOAT.
+const FLOAT_MAX: &[u8] = b"0xffffffffffffffffp16320";
+const FLOAT_MIN: &[u8] = b"-0xffffffffffffffffp16320";
+
+/// The options, each of which can be given once.
+#[derive(Debug, Default)]
+struct Request<'a> {
+    increment: Option<&'a [u8]>,
+    is_float: bool,
+    lower: Option<&'a [u8]>,
+    upper: Option<&'a [u8]>,
+    saturates: bool,
+    expiry: Expiry,
+    /// ENX: an expiry that the key has already is kept.
+    keeps_expiry: bool,
+}
+
+impl<'a> Request<'a> {
+    fn read(args: Args<'a>) -> Result<Self, Error> {
+        let (mut request, mut at) = (Self::default(), 2);
+        while at < args.len() {
+            at += request.read_option(args, at).ok_or(Error::Syntax)?;
+        }
+        if request.keeps_expiry && request.expiry == Expiry::Persist {
+            Err(Error::Syntax)
+        } else {
+            Ok(request)
+        }
+    }
+
+    /// The stated expiry. Redis checks it after the numbers.
+    fn deadline(&self, args: Args<'_>, now: UnixMs) -> Result<Option<UnixMs>, Error> {
+        if self.keeps_expiry && self.expiry == Expiry::Unsaid {
+            return Err(Error::err("ENX flag requires an expiration"));
+        }
+        Options { expiry: self.expiry, ..Options::default() }.deadline(args, "increx", now)
+    }
+
+    /// Reads one option and returns how many arguments it took.
+    fn read_option(&mut self, args: Args<'a>, at: usize) -> Option<usize> {
+        let (is_repeated, taken) = if args.is(at, "BYINT") || args.is(at, "BYFLOAT") {
+            self.is_float = args.is(at, "BYFLOAT");
+            (self.increment.replace(args.get(at + 1)?).is_some(), 2)
+        } else if args.is(at, "LBOUND") {
+            (self.lower.replace(args.get(at + 1)?).is_some(), 2)
+        } else if args.is(at, "UBOUND") {
+            (self.upper.replace(args.get(at + 1)?).is_some(), 2)
+        } else if args.is(at, "SATURATE") {
+            (std::mem::replace(&mut self.saturates, true), 1)
+        } else if args.is(at, "ENX") {
+            (std::mem::replace(&mut self.keeps_expiry, true), 1)
+        } else if args.is(at, "PERSIST") {
+            (std::mem::replace(&mut self.expiry, Expiry::Persist) != Expiry::Unsaid, 1)
+        } else {
+            let (unit, from) = expiry_word(args, at).filter(|_| at + 1 < args.len())?;
+            (std::mem::replace(&mut self.expiry, Expiry::At(at + 1, unit, from)) != Expiry::Unsaid, 2)
+        };
+        (!is_repeated).then_some(taken)
+    }
+}
+
+/// `INCREX key [BYINT n | BYFLOAT x] [LBOUND l] [UBOUND u] [SATURATE] [EX s | PX ms | EXAT s | PXAT ms | PERSIST] [ENX]`
+pub(super) fn increx(ctx: &mut Ctx<'_>, args: Args<'_>) -> Outcome {
+    let request = Request::read(args)?;
+    if request.is_float { add_float(ctx, args, &request) } else { add_integer(ctx, args, &request) }
+}
+
+fn crossed_bounds() -> Error {
+    Error::err("LBOUND can't be greater than UBOUND")
+}
+
+fn add_integer(ctx: &mut Ctx<'_>, args: Args<'_>, request: &Request<'_>) -> Outcome {
+    let integer = |text: Option<&[u8]>, default: i64, name: &str| {
+        text.map_or(Some(default), parse_int)
+            .ok_or_else(|| Error::err(format!("{name} is not an integer or out of range")))
+    };
+    let increment = integer(request.increment, 1, "Increment")?;
+    let (lower, upper) =
+        (integer(request.lower, i64::MIN, "LBOUND")?, integer(request.upper, i64::MAX, "UBOUND")?);
+    if lower > upper {
+        return Err(crossed_bounds());
+    }
+    let (key, deadline) = (args.key(0), request.deadline(args, ctx.now)?);
+    let old = integer(typed::text(ctx.data.peek(key))?, 0, "value")?;
+    let clamped = old.saturating_add(increment).clamp(lower, upper);
+    let writes = request.saturates || old.checked_add(increment) == Some(clamped);
+    let new = if writes { clamped } else { old };
+    let applied = new.checked_sub(old).ok_or_else(|| Error::err("applied increment would overflow"))?;
+    if writes {
+        store(ctx, key, request, deadline, itoa::Buffer::new().format(new).as_bytes());
+    }
+    ctx.out.array(2);
+    ctx.out.int(new);
+    ctx.out.int(applied);
+    Ok(())
+}
+
+/// A finite number with its negative, for subtraction.
+#[derive(Debug, Clone, Copy)]
+struct Float {
+    value: Extended,
+    negated: Extended,
+    is_negative: bool,
+}
+
+impl Float {
+    /// Reads a number; `None` for an infinity.
+    fn read(text: &[u8], name: &str) -> Result<Option<Self>, Error> {
+        let (is_negative, negated) = match text {
+            [b'-', rest @ ..] => (true, extended::read(rest)),
+            [b'+', rest @ ..] | rest => (false, extended::read(&[&b"-"[..], rest].concat())),
+        };
+        match (extended::read(text), negated) {
+            (Read::Finite(value), Read::Finite(negated)) => Ok(Some(Self { value, negated, is_negative })),
+            (Read::Invalid, _) | (_, Read::Invalid) => {
+                Err(Error::err(format!("{name} is not a valid float")))
+            }
+            (Read::Infinite, _) | (_, Read::Infinite) => Ok(None),
+        }
+    }
+
+    /// Reads a bound. The infinity on its own side is no bound, and the other one leaves no room.
+    fn bound(text: Option<&[u8]>, name: &str, side: Ordering) -> Result<Option<Self>, Error> {
+        let Some(text) = text else { return Ok(None) };
+        match Self::read(text, name)? {
+            None if text.starts_with(b"-") != side.is_lt() => Err(crossed_bounds()),
+            bound => Ok(bound),
+        }
+    }
+
+    /// On which side of this number another one lies, to the 17 decimal places that are stored.
+    fn side_of(self, other: Extended) -> Ordering {
+        match extended::add(other, self.negated).map(Extended::text).as_deref() {
+            Some(b"0") => Ordering::Equal,
+            Some([b'-', ..]) => Ordering::Less,
+            None if !self.is_negative => Ordering::Less,
+            Some(_) | None => Ordering::Greater,
+        }
+    }
+}
+
+fn add_float(ctx: &mut Ctx<'_>, args: Args<'_>, request: &Request<'_>) -> Outcome {
+    let increment = Float::read(request.increment.unwrap_or_default(), "Increment")?
+        .ok_or_else(|| Error::err("BYFLOAT increment cannot be Infinity"))?;
+    let lower = Float::bound(request.lower, "LBOUND", Ordering::Less)?;
+    let upper = Float::bound(request.upper, "UBOUND", Ordering::Greater)?;
+    if lower.zip(upper).is_some_and(|(lower, upper)| upper.side_of(lower.value).is_gt()) {
+        return Err(crossed_bounds());
+    }
+    let (key, deadline) = (args.key(0), request.deadline(args, ctx.now)?);
+    let old = Float::read(typed::text(ctx.data.peek(key))?.unwrap_or(b"0"), "value")?
+        .ok_or_else(|| Error::err("value cannot be Infinity"))?;
+    let sum = extended::add(old.value, increment.value);
+    let crossed = match sum {
+        Some(sum) => {
+            lower.filter(|it| it.side_of(sum).is_lt()).or(upper.filter(|it| it.side_of(sum).is_gt()))
+        }
+        None if increment.is_negative => lower.or(Float::read(FLOAT_MIN, "LBOUND")?),
+        None => upper.or(Float::read(FLOAT_MAX, "UBOUND")?),
+    };
+    let new = crossed.map_or(sum, |bound| request.saturates.then_some(bound.value));
+    let applied = extended::add(new.unwrap_or(old.value), old.negated)
+        .ok_or_else(|| Error::err("applied increment would be Infinity"))?;
+    let text = new.unwrap_or(old.value).text();
+    if new.is_some() {
+        store(ctx, key, request, deadline, &text);
+    }
+    ctx.out.array(2);
+    decimal::write(ctx.out, &text);
+    decimal::write(ctx.out, &applied.text());
+    Ok(())
+}
+
+/// Writes the new value with its expiry. A time that has passed deletes the key.
+fn store(ctx: &mut Ctx<'_>, key: Key<'_>, request: &Request<'_>, deadline: Option<UnixMs>, value: &[u8]) {
+    let old = ctx.data.peek(key).map(Entry::expires);
+    let (expires, event) = match (request.expiry, old.flatten()) {
+        (Expiry::At(..), had) if had.is_none() || !request.keeps_expiry => (deadline, Some("expire")),
+        (Expiry::Persist, Some(_)) => (None, Some("persist")),
+        (Expiry::Unsaid | Expiry::Keep | Expiry::Persist | Expiry::At(..), had) => (had, None),
+    };
+    if event.is_some() && expires.is_some_and(|at| at <= ctx.now) {
+        if old.is_some() {
+            ctx.data.apply(key, Change::DELETE);
+            ctx.data.notify(Class::GENERIC, "del", key);
+        }
+        return;
+    }
+    ctx.data.apply(key, Change::set(value, expires));
+    ctx.data.notify(Class::STRING, if request.is_float { "incrbyfloat" } else { "incrby" }, key);
+    if let Some(event) = event {
+        ctx.data.notify(Class::GENERIC, event, key);
+    }
+}

@@ -1,0 +1,350 @@
+//! The rows of the string family.
+
+use super::compare::Comparison;
+use super::conditional_rows::{IFDEQ, IFDNE, IFEQ, IFNE};
+use super::{counter, longest, range, read, write};
+use crate::commands::Args;
+use crate::commands::framework::table::{Arg, ArgKind, Flags, Group, KeySpec, KeyUse, Keys, Spec};
+use crate::commands::framework::work;
+
+/// The rows.
+pub(crate) static ROWS: &[Spec] = &[
+    Spec {
+        name: "append",
+        arity: 3,
+        flags: Flags::WRITE.and(Flags::DENYOOM).and(Flags::FAST),
+        keys: Keys::ADDS,
+        group: Group::String,
+        since: "2.0.0",
+        complexity: "O(n), n = bytes added",
+        summary: "Adds text to the end of a string",
+        args: &[Arg::key("key"), Arg::string("value")],
+        work: Some(work::appended),
+        run: range::append,
+        ..Spec::DEFAULT
+    },
+    Spec {
+        name: "decr",
+        arity: 2,
+        flags: Flags::WRITE.and(Flags::DENYOOM).and(Flags::FAST),
+        keys: Keys::TELLS_AND_CHANGES,
+        group: Group::String,
+        summary: "Takes one from a number; a missing key counts as 0",
+        args: &[Arg::key("key")],
+        run: counter::decr,
+        ..Spec::DEFAULT
+    },
+    Spec {
+        name: "decrby",
+        arity: 3,
+        flags: Flags::WRITE.and(Flags::DENYOOM).and(Flags::FAST),
+        keys: Keys::TELLS_AND_CHANGES,
+        group: Group::String,
+        summary: "Takes any integer from a number; a missing key counts as 0",
+        args: &[Arg::key("key"), Arg::integer("decrement")],
+        run: counter::decrby,
+        ..Spec::DEFAULT
+    },
+    Spec {
+        name: "get",
+        arity: 2,
+        flags: Flags::READONLY.and(Flags::FAST),
+        keys: Keys::READS,
+        group: Group::String,
+        summary: "Reads a string",
+        args: &[Arg::key("key")],
+        run: read::get,
+        ..Spec::DEFAULT
+    },
+    Spec {
+        name: "getdel",
+        arity: 2,
+        flags: Flags::WRITE.and(Flags::FAST),
+        keys: Keys::TAKES,
+        group: Group::String,
+        since: "6.2.0",
+        summary: "Reads a string and deletes it",
+        args: &[Arg::key("key")],
+        run: write::getdel,
+        ..Spec::DEFAULT
+    },
+    Spec {
+        name: "getex",
+        arity: -2,
+        flags: Flags::WRITE.and(Flags::FAST),
+        keys: Keys::TELLS_AND_CHANGES,
+        group: Group::String,
+        since: "6.2.0",
+        summary: "Reads a string and changes when it expires",
+        args: &[
+            Arg::key("key"),
+            Arg::one_of(
+                "expiration",
+                &[
+                    Arg::integer("seconds").with_token("EX"),
+                    Arg::integer("milliseconds").with_token("PX"),
+                    Arg::new("unix-time-seconds", ArgKind::UnixTime).with_token("EXAT"),
+                    Arg::new("unix-time-milliseconds", ArgKind::UnixTime).with_token("PXAT"),
+                    Arg::word("persist", "PERSIST"),
+                ],
+            )
+            .optional(),
+        ],
+        run: write::getex,
+        ..Spec::DEFAULT
+    },
+    Spec {
+        name: "getrange",
+        arity: 4,
+        flags: Flags::READONLY,
+        keys: Keys::READS,
+        group: Group::String,
+        since: "2.4.0",
+        complexity: "O(n), n = bytes returned",
+        summary: "Reads the bytes between two offsets; -1 is the last",
+        args: &[Arg::key("key"), Arg::integer("start"), Arg::integer("end")],
+        run: read::getrange,
+        ..Spec::DEFAULT
+    },
+    Spec {
+        name: "getset",
+        instead: Some(("6.2.0", "`SET key value GET`")),
+        arity: 3,
+        flags: Flags::WRITE.and(Flags::DENYOOM).and(Flags::FAST),
+        keys: Keys::TELLS_AND_CHANGES,
+        group: Group::String,
+        summary: "Older form of SET with GET",
+        args: &[Arg::key("key"), Arg::string("value")],
+        run: write::getset,
+        ..Spec::DEFAULT
+    },
+    Spec {
+        name: "incr",
+        arity: 2,
+        flags: Flags::WRITE.and(Flags::DENYOOM).and(Flags::FAST),
+        keys: Keys::TELLS_AND_CHANGES,
+        group: Group::String,
+        summary: "Adds one to a number; a missing key counts as 0",
+        args: &[Arg::key("key")],
+        run: counter::incr,
+        ..Spec::DEFAULT
+    },
+    Spec {
+        name: "incrby",
+        arity: 3,
+        flags: Flags::WRITE.and(Flags::DENYOOM).and(Flags::FAST),
+        keys: Keys::TELLS_AND_CHANGES,
+        group: Group::String,
+        summary: "Adds any integer to a number; a missing key counts as 0",
+        args: &[Arg::key("key"), Arg::integer("increment")],
+        run: counter::incrby,
+        ..Spec::DEFAULT
+    },
+    Spec {
+        name: "incrbyfloat",
+        arity: 3,
+        flags: Flags::WRITE.and(Flags::DENYOOM).and(Flags::FAST),
+        keys: Keys::TELLS_AND_CHANGES,
+        group: Group::String,
+        since: "2.6.0",
+        summary: "Adds a decimal number to another; a missing key counts as 0",
+        args: &[Arg::key("key"), Arg::new("increment", ArgKind::Double)],
+        run: counter::incrbyfloat,
+        ..Spec::DEFAULT
+    },
+    Spec {
+        name: "lcs",
+        arity: -3,
+        flags: Flags::READONLY.and(Flags::LONG),
+        keys: Keys::of(&[KeySpec::run(1, 2, 1, KeyUse::READS)]),
+        group: Group::String,
+        since: "7.0.0",
+        complexity: "O(n*m), n and m = bytes of the two strings",
+        summary: "Finds the longest text that two strings share, gaps allowed",
+        args: &[
+            Arg::key("key1"),
+            Arg::key("key2"),
+            Arg::word("len", "LEN").optional(),
+            Arg::word("idx", "IDX").optional(),
+            Arg::integer("len").with_token("MINMATCHLEN").optional(),
+            Arg::word("withmatchlen", "WITHMATCHLEN").optional(),
+        ],
+        run: longest::lcs,
+        ..Spec::DEFAULT
+    },
+    Spec {
+        name: "mget",
+        arity: -2,
+        flags: Flags::READONLY.and(Flags::FAST),
+        keys: Keys::of(&[KeySpec::from(1, KeyUse::READS)]),
+        group: Group::String,
+        complexity: "O(n), n = keys given",
+        summary: "Reads several strings at once",
+        args: &[Arg::key("key").multiple()],
+        tips: &["request_policy:multi_shard"],
+        work: Some(work::all),
+        run: read::mget,
+        ..Spec::DEFAULT
+    },
+    Spec {
+        name: "mset",
+        arity: -3,
+        flags: Flags::WRITE.and(Flags::DENYOOM),
+        keys: Keys::of(&[KeySpec::run(1, -1, 2, KeyUse::REPLACES)]),
+        group: Group::String,
+        since: "1.0.1",
+        complexity: "O(n), n = keys given",
+        summary: "Writes several strings at once",
+        args: &[Arg::block("key_value", &[Arg::key("key"), Arg::string("value")]).multiple()],
+        tips: &["request_policy:multi_shard", "response_policy:all_succeeded"],
+        run: write::mset,
+        ..Spec::DEFAULT
+    },
+    Spec {
+        name: "msetnx",
+        arity: -3,
+        flags: Flags::WRITE.and(Flags::DENYOOM),
+        keys: Keys::of(&[KeySpec::run(1, -1, 2, KeyUse::MAKES)]),
+        group: Group::String,
+        since: "1.0.1",
+        complexity: "O(n), n = keys given",
+        summary: "Writes several strings, or none if any of the keys is there",
+        args: &[Arg::block("key_value", &[Arg::key("key"), Arg::string("value")]).multiple()],
+        tips: &["request_policy:multi_shard", "response_policy:agg_min"],
+        run: write::msetnx,
+        ..Spec::DEFAULT
+    },
+    Spec {
+        name: "psetex",
+        instead: Some(("2.6.12", "`SET key value PX milliseconds`")),
+        arity: 4,
+        flags: Flags::WRITE.and(Flags::DENYOOM),
+        keys: Keys::REPLACES,
+        group: Group::String,
+        since: "2.6.0",
+        summary: "Older form of SET with PX",
+        args: &[Arg::key("key"), Arg::integer("milliseconds"), Arg::string("value")],
+        run: write::psetex,
+        ..Spec::DEFAULT
+    },
+    Spec {
+        name: "set",
+        arity: -3,
+        flags: Flags::WRITE.and(Flags::DENYOOM),
+        keys: Keys::of(&[KeySpec::at(1, KeyUse::TELLS_AND_CHANGES).exactly(use_by_set)]),
+        group: Group::String,
+        summary: "Writes a string in place of whatever is there, on conditions if you like",
+        args: &[
+            Arg::key("key"),
+            Arg::string("value"),
+            Arg::one_of(
+                "condition",
+                &[
+                    Arg::word("nx", "NX"),
+                    Arg::word("xx", "XX"),
+                    IFEQ.since("8.4.0"),
+                    IFNE.since("8.4.0"),
+                    IFDEQ.since("8.4.0"),
+                    IFDNE.since("8.4.0"),
+                ],
+            )
+            .since("2.6.12")
+            .optional(),
+            Arg::word("get", "GET").since("6.2.0").optional(),
+            Arg::one_of(
+                "expiration",
+                &[
+                    Arg::integer("seconds").with_token("EX").since("2.6.12"),
+                    Arg::integer("milliseconds").with_token("PX").since("2.6.12"),
+                    Arg::new("unix-time-seconds", ArgKind::UnixTime).with_token("EXAT").since("6.2.0"),
+                    Arg::new("unix-time-milliseconds", ArgKind::UnixTime).with_token("PXAT").since("6.2.0"),
+                    Arg::word("keepttl", "KEEPTTL").since("6.0.0"),
+                ],
+            )
+            .optional(),
+        ],
+        history: &[
+            ("2.6.12", "EX, PX, NX and XX"),
+            ("6.0.0", "KEEPTTL"),
+            ("6.2.0", "GET, EXAT and PXAT"),
+            ("7.0.0", "NX together with GET"),
+        ],
+        run: write::set,
+        ..Spec::DEFAULT
+    },
+    Spec {
+        name: "setex",
+        instead: Some(("2.6.12", "`SET key value EX seconds`")),
+        arity: 4,
+        flags: Flags::WRITE.and(Flags::DENYOOM),
+        keys: Keys::REPLACES,
+        group: Group::String,
+        since: "2.0.0",
+        summary: "Older form of SET with EX",
+        args: &[Arg::key("key"), Arg::integer("seconds"), Arg::string("value")],
+        run: write::setex,
+        ..Spec::DEFAULT
+    },
+    Spec {
+        name: "setnx",
+        instead: Some(("2.6.12", "`SET key value NX`")),
+        arity: 3,
+        flags: Flags::WRITE.and(Flags::DENYOOM).and(Flags::FAST),
+        keys: Keys::MAKES,
+        group: Group::String,
+        summary: "Older form of SET with NX",
+        args: &[Arg::key("key"), Arg::string("value")],
+        run: write::setnx,
+        ..Spec::DEFAULT
+    },
+    Spec {
+        name: "setrange",
+        arity: 4,
+        flags: Flags::WRITE.and(Flags::DENYOOM),
+        keys: Keys::CHANGES,
+        group: Group::String,
+        since: "2.2.0",
+        complexity: "O(n), n = bytes given",
+        summary: "Writes over a string from an offset on, with zero bytes before it if needed",
+        args: &[Arg::key("key"), Arg::integer("offset"), Arg::string("value")],
+        work: Some(work::from_byte),
+        run: range::setrange,
+        ..Spec::DEFAULT
+    },
+    Spec {
+        name: "strlen",
+        arity: 2,
+        flags: Flags::READONLY.and(Flags::FAST),
+        keys: Keys::LOOKS,
+        group: Group::String,
+        since: "2.2.0",
+        summary: "Tells how many bytes a string has",
+        args: &[Arg::key("key")],
+        run: read::strlen,
+        ..Spec::DEFAULT
+    },
+    Spec {
+        name: "substr",
+        instead: Some(("2.0.0", "`GETRANGE`")),
+        arity: 4,
+        flags: Flags::READONLY,
+        keys: Keys::READS,
+        group: Group::String,
+        complexity: "O(n), n = bytes returned",
+        summary: "Older name of GETRANGE",
+        args: &[Arg::key("key"), Arg::integer("start"), Arg::integer("end")],
+        run: read::getrange,
+        ..Spec::DEFAULT
+    },
+];
+
+/// Without GET nothing of the old value is told.
+fn use_by_set(args: Args<'_>) -> KeyUse {
+    if args.from(3).any(|word| word.eq_ignore_ascii_case(b"GET")) {
+        KeyUse::TELLS_AND_CHANGES
+    } else if (3..args.len()).any(|at| Comparison::named(args, at).is_some()) {
+        KeyUse::CHANGES
+    } else {
+        KeyUse::REPLACES
+    }
+}

@@ -1,0 +1,205 @@
+//! Whole values: SET in all its forms, GETSET, GETDEL, GETEX, MSET, MSETNX, MSETEX.
+
+use super::options::{Condition, Expiry, Of, Options};
+use crate::commands::types::deadline::{From, Stated, Unit};
+use crate::commands::types::typed;
+use crate::commands::{Args, Ctx, Outcome};
+use crate::key::Key;
+use crate::resp::Error;
+use crate::store::events::Class;
+use crate::store::{Change, Data};
+use capstan_proto::env::UnixMs;
+
+/// `SET key value [NX | XX | IFEQ v | IFNE v | IFDEQ d | IFDNE d] [GET] [EX s | PX ms | EXAT s | PXAT ms | KEEPTTL]`
+pub(super) fn set(ctx: &mut Ctx<'_>, args: Args<'_>) -> Outcome {
+    let key = args.key(0);
+    let value = args.at(2);
+    if args.len() == 3 {
+        overwrite(&mut ctx.data, key, value, None);
+        ctx.out.ok();
+        return Ok(());
+    }
+    let options = Options::read(args, 3, Of::Set)?;
+    let deadline = options.deadline(args, "set", ctx.now)?;
+    if options.get && ctx.data.raises_events() && ctx.data.peek(key).is_none() {
+        ctx.data.notify(Class::MISS, "keymiss", key);
+    }
+    let mut place = ctx.data.look_up(key);
+    let entry = place.entry();
+    let (found, old_expiry) = (entry.is_some(), entry.and_then(|entry| entry.expires()));
+    if options.get {
+        ctx.out.bulk_or_null(typed::text(entry)?);
+    }
+    let writes = match options.condition {
+        Condition::Always => true,
+        Condition::Missing => !found,
+        Condition::Present => found,
+        Condition::Compares(comparison, at) => comparison.holds(typed::text(entry)?, args.at(at))?,
+    };
+    if writes {
+        place.set(value, if options.expiry == Expiry::Keep { old_expiry } else { deadline });
+        notify_set(&ctx.data, key, deadline);
+    }
+    match (options.get, writes) {
+        (true, _) => {}
+        (false, true) => ctx.out.ok(),
+        (false, false) => ctx.out.null(),
+    }
+    Ok(())
+}
+
+/// Sets a key without looking at its old value.
+#[inline(always)]
+fn overwrite(data: &mut Data<'_>, key: Key<'_>, value: &[u8], expires: Option<UnixMs>) {
+    let raises_events = data.raises_events();
+    if raises_events {
+        // An old value that has expired raises `expired` first.
+        data.peek(key);
+    }
+    data.apply(key, Change::set(value, expires));
+    if raises_events {
+        notify_set(data, key, expires);
+    }
+}
+
+fn notify_set(data: &Data<'_>, key: Key<'_>, expires: Option<UnixMs>) {
+    data.notify(Class::STRING, "set", key);
+    if expires.is_some() {
+        data.notify(Class::GENERIC, "expire", key);
+    }
+}
+
+/// `SETNX key value`
+pub(super) fn setnx(ctx: &mut Ctx<'_>, args: Args<'_>) -> Outcome {
+    let mut place = ctx.data.look_up(args.key(0));
+    let missing = place.entry().is_none();
+    if missing {
+        place.set(args.at(2), None);
+        ctx.data.notify(Class::STRING, "set", args.key(0));
+    }
+    ctx.out.int(i64::from(missing));
+    Ok(())
+}
+
+/// `SETEX key seconds value`
+pub(super) fn setex(ctx: &mut Ctx<'_>, args: Args<'_>) -> Outcome {
+    set_expiring(ctx, args, Stated { unit: Unit::Seconds, from: From::Now, command: "setex" })
+}
+
+/// `PSETEX key milliseconds value`
+pub(super) fn psetex(ctx: &mut Ctx<'_>, args: Args<'_>) -> Outcome {
+    set_expiring(ctx, args, Stated { unit: Unit::Milliseconds, from: From::Now, command: "psetex" })
+}
+
+fn set_expiring(ctx: &mut Ctx<'_>, args: Args<'_>, stated: Stated) -> Outcome {
+    let expires = stated.positive(args.int(2)?, ctx.now)?;
+    overwrite(&mut ctx.data, args.key(0), args.at(3), Some(expires));
+    ctx.out.ok();
+    Ok(())
+}
+
+/// `GETSET key value`
+pub(super) fn getset(ctx: &mut Ctx<'_>, args: Args<'_>) -> Outcome {
+    let key = args.key(0);
+    ctx.out.bulk_or_null(typed::text(ctx.data.read(key))?);
+    ctx.data.apply(key, Change::set(args.at(2), None));
+    ctx.data.notify(Class::STRING, "set", key);
+    Ok(())
+}
+
+/// `GETDEL key`
+pub(super) fn getdel(ctx: &mut Ctx<'_>, args: Args<'_>) -> Outcome {
+    let key = args.key(0);
+    match typed::text(ctx.data.read(key))? {
+        Some(value) => ctx.out.bulk(value),
+        None => {
+            ctx.out.null();
+            return Ok(());
+        }
+    }
+    ctx.data.apply(key, Change::DELETE);
+    ctx.data.notify(Class::GENERIC, "del", key);
+    Ok(())
+}
+
+/// `GETEX key [EX s | PX ms | EXAT s | PXAT ms | PERSIST]`
+pub(super) fn getex(ctx: &mut Ctx<'_>, args: Args<'_>) -> Outcome {
+    let key = args.key(0);
+    let options = Options::read(args, 2, Of::GetEx)?;
+    let Some(entry) = ctx.data.read(key) else {
+        ctx.out.null();
+        return Ok(());
+    };
+    let (value, expires) = (typed::text(Some(entry))?.unwrap_or_default(), entry.expires());
+    // The number is looked at only where there is a key, but an error must leave nothing written.
+    let deadline = options.deadline(args, "getex", ctx.now)?;
+    ctx.out.bulk(value);
+    let (change, event) = match (options.expiry, deadline) {
+        (Expiry::At(..), Some(at)) if has_passed(at, ctx.now) => (Change::DELETE, "del"),
+        (Expiry::At(..), at) => (Change::expire(at), "expire"),
+        (Expiry::Persist, _) if expires.is_some() => (Change::expire(None), "persist"),
+        (Expiry::Persist | Expiry::Unsaid | Expiry::Keep, _) => return Ok(()),
+    };
+    ctx.data.apply(key, change);
+    ctx.data.notify(Class::GENERIC, event, key);
+    Ok(())
+}
+
+/// A key is gone from the millisecond on in which it expires.
+fn has_passed(at: UnixMs, now: UnixMs) -> bool {
+    at <= now
+}
+
+/// `MSET key value [key value ...]`
+pub(super) fn mset(ctx: &mut Ctx<'_>, args: Args<'_>) -> Outcome {
+    set_pairs(ctx, args, "mset")?;
+    ctx.out.ok();
+    Ok(())
+}
+
+/// `MSETNX key value [key value ...]`
+pub(super) fn msetnx(ctx: &mut Ctx<'_>, args: Args<'_>) -> Outcome {
+    whole_pairs(args, "msetnx")?;
+    let missing = args.keys().all(|key| ctx.data.peek(key).is_none());
+    if missing {
+        set_pairs(ctx, args, "msetnx")?;
+    }
+    ctx.out.int(i64::from(missing));
+    Ok(())
+}
+
+/// `MSETEX numkeys key value [key value ...] [NX | XX] [EX s | PX ms | EXAT s | PXAT ms | KEEPTTL]`
+pub(super) fn msetex(ctx: &mut Ctx<'_>, args: Args<'_>) -> Outcome {
+    let pairs = args.int_between(1, 1, i32::MAX.into()).map_err(|_| Error::err("invalid numkeys value"))?;
+    if args.key_count() as i64 != pairs {
+        return Err(Error::err("wrong number of key-value pairs"));
+    }
+    let options = Options::read(args, 2 + 2 * args.key_count(), Of::MsetEx)?;
+    let deadline = options.deadline(args, "msetex", ctx.now)?;
+    let writes = options.condition == Condition::Always
+        || args.keys().all(|key| ctx.data.peek(key).is_some() == (options.condition == Condition::Present));
+    for (n, key) in args.keys().enumerate().take_while(|_| writes) {
+        let mut place = ctx.data.look_up(key);
+        let old_expiry = place.entry().and_then(|entry| entry.expires());
+        place.set(args.at(3 + 2 * n), if options.expiry == Expiry::Keep { old_expiry } else { deadline });
+        // Redis raises the two in the opposite order to SET.
+        if deadline.is_some() {
+            ctx.data.notify(Class::GENERIC, "expire", key);
+        }
+        ctx.data.notify(Class::STRING, "set", key);
+    }
+    ctx.out.int(i64::from(writes));
+    Ok(())
+}
+
+fn set_pairs(ctx: &mut Ctx<'_>, args: Args<'_>, command: &'static str) -> Outcome {
+    whole_pairs(args, command)?;
+    for (n, key) in args.keys().enumerate() {
+        overwrite(&mut ctx.data, key, args.at(2 + 2 * n), None);
+    }
+    Ok(())
+}
+
+fn whole_pairs(args: Args<'_>, command: &'static str) -> Outcome {
+    if args.len().is_multiple_of(2) { Err(Error::WrongArity(command.into())) } else { Ok(()) }
+}

@@ -1,0 +1,323 @@
+//! The rows of the sorted set family: ranges, and several sets together.
+
+use super::{algebra, range};
+use crate::commands::framework::table::{Arg, ArgKind, Flags, Group, KeySpec, KeyUse, Keys, Spec};
+use crate::commands::framework::work;
+
+/// The rows.
+pub(crate) static ROWS: &[Spec] = &[
+    Spec {
+        name: "zdiff",
+        arity: -3,
+        flags: Flags::READONLY,
+        keys: Keys::of(&[KeySpec::counted(1, KeyUse::READS)]),
+        group: Group::SortedSet,
+        since: "6.2.0",
+        complexity: "O(n*log(n)), n = members of all sets",
+        summary: "Lists what is in the first sorted set and in none of the others",
+        args: &[
+            Arg::integer("numkeys"),
+            Arg::key("key").multiple(),
+            Arg::word("withscores", "WITHSCORES").optional(),
+        ],
+        work: Some(work::all),
+        run: algebra::zdiff,
+        ..Spec::DEFAULT
+    },
+    Spec {
+        name: "zdiffstore",
+        arity: -4,
+        flags: Flags::WRITE.and(Flags::DENYOOM),
+        keys: Keys::of(&[KeySpec::at(1, KeyUse::REPLACES), KeySpec::counted(2, KeyUse::READS)]),
+        group: Group::SortedSet,
+        since: "6.2.0",
+        complexity: "O(n*log(n)), n = members of all sets",
+        summary: "ZDIFF into another key",
+        args: &[Arg::key("destination"), Arg::integer("numkeys"), Arg::key("key").multiple()],
+        work: Some(work::all),
+        run: algebra::zdiffstore,
+        ..Spec::DEFAULT
+    },
+    Spec {
+        name: "zinter",
+        arity: -3,
+        flags: Flags::READONLY,
+        keys: Keys::of(&[KeySpec::counted(1, KeyUse::READS)]),
+        group: Group::SortedSet,
+        since: "6.2.0",
+        complexity: "O(n*k+m*log(m)), n = members of the smallest set, k = sets, m = members of the result",
+        summary: "Lists what is in every one of the sorted sets, with scores combined",
+        args: &[
+            Arg::integer("numkeys"),
+            Arg::key("key").multiple(),
+            Arg::integer("weight").with_token("WEIGHTS").optional().multiple(),
+            Arg::one_of(
+                "aggregate",
+                &[Arg::word("sum", "SUM"), Arg::word("min", "MIN"), Arg::word("max", "MAX")],
+            )
+            .with_token("AGGREGATE")
+            .optional(),
+            Arg::word("withscores", "WITHSCORES").optional(),
+        ],
+        work: Some(work::all),
+        run: algebra::zinter,
+        ..Spec::DEFAULT
+    },
+    Spec {
+        name: "zintercard",
+        arity: -3,
+        flags: Flags::READONLY,
+        keys: Keys::of(&[KeySpec::counted(1, KeyUse::READS)]),
+        group: Group::SortedSet,
+        since: "7.0.0",
+        complexity: "O(n*k), n = members of the smallest set, k = sets",
+        summary: "Counts what is in every one of the sorted sets, up to a limit",
+        args: &[
+            Arg::integer("numkeys"),
+            Arg::key("key").multiple(),
+            Arg::integer("limit").with_token("LIMIT").optional(),
+        ],
+        work: Some(work::all),
+        run: algebra::zintercard,
+        ..Spec::DEFAULT
+    },
+    Spec {
+        name: "zinterstore",
+        arity: -4,
+        flags: Flags::WRITE.and(Flags::DENYOOM),
+        keys: Keys::of(&[KeySpec::at(1, KeyUse::REPLACES), KeySpec::counted(2, KeyUse::READS)]),
+        group: Group::SortedSet,
+        since: "2.0.0",
+        complexity: "O(n*k+m*log(m)), n = members of the smallest set, k = sets, m = members of the result",
+        summary: "ZINTER into another key",
+        args: &[
+            Arg::key("destination"),
+            Arg::integer("numkeys"),
+            Arg::key("key").multiple(),
+            Arg::integer("weight").with_token("WEIGHTS").optional().multiple(),
+            Arg::one_of(
+                "aggregate",
+                &[Arg::word("sum", "SUM"), Arg::word("min", "MIN"), Arg::word("max", "MAX")],
+            )
+            .with_token("AGGREGATE")
+            .optional(),
+        ],
+        work: Some(work::all),
+        run: algebra::zinterstore,
+        ..Spec::DEFAULT
+    },
+    Spec {
+        name: "zrange",
+        arity: -4,
+        flags: Flags::READONLY,
+        keys: Keys::READS,
+        group: Group::SortedSet,
+        since: "1.2.0",
+        complexity: "O(log(n)+m), n = members of the set, m = members returned",
+        summary: "Lists members between two ranks, scores or texts, from either side",
+        args: &[
+            Arg::key("key"),
+            Arg::string("start"),
+            Arg::string("stop"),
+            Arg::one_of("sortby", &[Arg::word("byscore", "BYSCORE"), Arg::word("bylex", "BYLEX")])
+                .since("6.2.0")
+                .optional(),
+            Arg::word("rev", "REV").since("6.2.0").optional(),
+            Arg::block("offset_count", &[Arg::integer("offset"), Arg::integer("count")])
+                .with_token("LIMIT")
+                .since("6.2.0")
+                .optional(),
+            Arg::word("withscores", "WITHSCORES").optional(),
+        ],
+        history: &[("6.2.0", "REV, BYSCORE, BYLEX and LIMIT")],
+        work: Some(|args, value| range::ZRANGE.work(args, value)),
+        run: range::zrange,
+        ..Spec::DEFAULT
+    },
+    Spec {
+        name: "zrangebylex",
+        instead: Some(("6.2.0", "`ZRANGE key min max BYLEX`")),
+        arity: -4,
+        flags: Flags::READONLY,
+        keys: Keys::READS,
+        group: Group::SortedSet,
+        since: "2.8.9",
+        complexity: "O(log(n)+m), n = members of the set, m = members returned",
+        summary: "Older form of ZRANGE with BYLEX",
+        args: &[
+            Arg::key("key"),
+            Arg::string("min"),
+            Arg::string("max"),
+            Arg::block("offset_count", &[Arg::integer("offset"), Arg::integer("count")])
+                .with_token("LIMIT")
+                .optional(),
+        ],
+        work: Some(|args, value| range::ZRANGEBYLEX.work(args, value)),
+        run: range::zrangebylex,
+        ..Spec::DEFAULT
+    },
+    Spec {
+        name: "zrangebyscore",
+        instead: Some(("6.2.0", "`ZRANGE key min max BYSCORE`")),
+        arity: -4,
+        flags: Flags::READONLY,
+        keys: Keys::READS,
+        group: Group::SortedSet,
+        since: "1.0.5",
+        complexity: "O(log(n)+m), n = members of the set, m = members returned",
+        summary: "Older form of ZRANGE with BYSCORE",
+        args: &[
+            Arg::key("key"),
+            Arg::new("min", ArgKind::Double),
+            Arg::new("max", ArgKind::Double),
+            Arg::word("withscores", "WITHSCORES").since("2.0.0").optional(),
+            Arg::block("offset_count", &[Arg::integer("offset"), Arg::integer("count")])
+                .with_token("LIMIT")
+                .optional(),
+        ],
+        history: &[("2.0.0", "WITHSCORES")],
+        work: Some(|args, value| range::ZRANGEBYSCORE.work(args, value)),
+        run: range::zrangebyscore,
+        ..Spec::DEFAULT
+    },
+    Spec {
+        name: "zrangestore",
+        arity: -5,
+        flags: Flags::WRITE.and(Flags::DENYOOM),
+        keys: Keys::of(&[KeySpec::at(1, KeyUse::REPLACES), KeySpec::at(2, KeyUse::READS)]),
+        group: Group::SortedSet,
+        since: "6.2.0",
+        complexity: "O(log(n)+m*log(m)), n = members of the set, m = members stored",
+        summary: "ZRANGE into another key",
+        args: &[
+            Arg::key("dst"),
+            Arg::key("src"),
+            Arg::string("min"),
+            Arg::string("max"),
+            Arg::one_of("sortby", &[Arg::word("byscore", "BYSCORE"), Arg::word("bylex", "BYLEX")]).optional(),
+            Arg::word("rev", "REV").optional(),
+            Arg::block("offset_count", &[Arg::integer("offset"), Arg::integer("count")])
+                .with_token("LIMIT")
+                .optional(),
+        ],
+        work: Some(|args, value| range::ZRANGESTORE.work(args, value)),
+        run: range::zrangestore,
+        ..Spec::DEFAULT
+    },
+    Spec {
+        name: "zrevrange",
+        instead: Some(("6.2.0", "`ZRANGE key start stop REV`")),
+        arity: -4,
+        flags: Flags::READONLY,
+        keys: Keys::READS,
+        group: Group::SortedSet,
+        since: "1.2.0",
+        complexity: "O(log(n)+m), n = members of the set, m = members returned",
+        summary: "Older form of ZRANGE with REV",
+        args: &[
+            Arg::key("key"),
+            Arg::integer("start"),
+            Arg::integer("stop"),
+            Arg::word("withscores", "WITHSCORES").optional(),
+        ],
+        work: Some(|args, value| range::ZREVRANGE.work(args, value)),
+        run: range::zrevrange,
+        ..Spec::DEFAULT
+    },
+    Spec {
+        name: "zrevrangebylex",
+        instead: Some(("6.2.0", "`ZRANGE key max min BYLEX REV`")),
+        arity: -4,
+        flags: Flags::READONLY,
+        keys: Keys::READS,
+        group: Group::SortedSet,
+        since: "2.8.9",
+        complexity: "O(log(n)+m), n = members of the set, m = members returned",
+        summary: "Older form of ZRANGE with BYLEX and REV",
+        args: &[
+            Arg::key("key"),
+            Arg::string("max"),
+            Arg::string("min"),
+            Arg::block("offset_count", &[Arg::integer("offset"), Arg::integer("count")])
+                .with_token("LIMIT")
+                .optional(),
+        ],
+        work: Some(|args, value| range::ZREVRANGEBYLEX.work(args, value)),
+        run: range::zrevrangebylex,
+        ..Spec::DEFAULT
+    },
+    Spec {
+        name: "zrevrangebyscore",
+        instead: Some(("6.2.0", "`ZRANGE key max min BYSCORE REV`")),
+        arity: -4,
+        flags: Flags::READONLY,
+        keys: Keys::READS,
+        group: Group::SortedSet,
+        since: "2.2.0",
+        complexity: "O(log(n)+m), n = members of the set, m = members returned",
+        summary: "Older form of ZRANGE with BYSCORE and REV",
+        args: &[
+            Arg::key("key"),
+            Arg::new("max", ArgKind::Double),
+            Arg::new("min", ArgKind::Double),
+            Arg::word("withscores", "WITHSCORES").optional(),
+            Arg::block("offset_count", &[Arg::integer("offset"), Arg::integer("count")])
+                .with_token("LIMIT")
+                .optional(),
+        ],
+        history: &[("2.1.6", "bounds that leave out their own score")],
+        work: Some(|args, value| range::ZREVRANGEBYSCORE.work(args, value)),
+        run: range::zrevrangebyscore,
+        ..Spec::DEFAULT
+    },
+    Spec {
+        name: "zunion",
+        arity: -3,
+        flags: Flags::READONLY,
+        keys: Keys::of(&[KeySpec::counted(1, KeyUse::READS)]),
+        group: Group::SortedSet,
+        since: "6.2.0",
+        complexity: "O(n+m*log(m)), n = members of all sets, m = members of the result",
+        summary: "Lists what is in any of the sorted sets, with scores combined",
+        args: &[
+            Arg::integer("numkeys"),
+            Arg::key("key").multiple(),
+            Arg::integer("weight").with_token("WEIGHTS").optional().multiple(),
+            Arg::one_of(
+                "aggregate",
+                &[Arg::word("sum", "SUM"), Arg::word("min", "MIN"), Arg::word("max", "MAX")],
+            )
+            .with_token("AGGREGATE")
+            .optional(),
+            Arg::word("withscores", "WITHSCORES").optional(),
+        ],
+        work: Some(work::all),
+        run: algebra::zunion,
+        ..Spec::DEFAULT
+    },
+    Spec {
+        name: "zunionstore",
+        arity: -4,
+        flags: Flags::WRITE.and(Flags::DENYOOM),
+        keys: Keys::of(&[KeySpec::at(1, KeyUse::REPLACES), KeySpec::counted(2, KeyUse::READS)]),
+        group: Group::SortedSet,
+        since: "2.0.0",
+        complexity: "O(n+m*log(m)), n = members of all sets, m = members of the result",
+        summary: "ZUNION into another key",
+        args: &[
+            Arg::key("destination"),
+            Arg::integer("numkeys"),
+            Arg::key("key").multiple(),
+            Arg::integer("weight").with_token("WEIGHTS").optional().multiple(),
+            Arg::one_of(
+                "aggregate",
+                &[Arg::word("sum", "SUM"), Arg::word("min", "MIN"), Arg::word("max", "MAX")],
+            )
+            .with_token("AGGREGATE")
+            .optional(),
+        ],
+        work: Some(work::all),
+        run: algebra::zunionstore,
+        ..Spec::DEFAULT
+    },
+];

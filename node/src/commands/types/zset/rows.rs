@@ -1,0 +1,288 @@
+//! The rows of the sorted set family: members.
+
+use super::{add, pick, pop, read, remove};
+use crate::commands::framework::table::{Arg, ArgKind, Flags, Group, KeySpec, KeyUse, Keys, Spec};
+use crate::commands::framework::work;
+
+/// The rows.
+pub(crate) static ROWS: &[Spec] = &[
+    Spec {
+        name: "zadd",
+        arity: -4,
+        flags: Flags::WRITE.and(Flags::DENYOOM).and(Flags::FAST),
+        keys: Keys::CHANGES,
+        group: Group::SortedSet,
+        since: "1.2.0",
+        complexity: "O(m*log(n)), m = members given, n = members of the set",
+        summary: "Puts members with their scores into a sorted set, or changes scores",
+        args: &[
+            Arg::key("key"),
+            Arg::one_of("condition", &[Arg::word("nx", "NX"), Arg::word("xx", "XX")])
+                .since("3.0.2")
+                .optional(),
+            Arg::one_of("comparison", &[Arg::word("gt", "GT"), Arg::word("lt", "LT")])
+                .since("6.2.0")
+                .optional(),
+            Arg::word("change", "CH").since("3.0.2").optional(),
+            Arg::word("increment", "INCR").since("3.0.2").optional(),
+            Arg::block("score_member", &[Arg::new("score", ArgKind::Double), Arg::string("member")])
+                .multiple(),
+        ],
+        history: &[("2.4.0", "several members"), ("3.0.2", "XX, NX, CH and INCR"), ("6.2.0", "GT and LT")],
+        run: add::zadd,
+        ..Spec::DEFAULT
+    },
+    Spec {
+        name: "zcard",
+        arity: 2,
+        flags: Flags::READONLY.and(Flags::FAST),
+        keys: Keys::LOOKS,
+        group: Group::SortedSet,
+        since: "1.2.0",
+        summary: "Tells how many members a sorted set has",
+        args: &[Arg::key("key")],
+        run: read::zcard,
+        ..Spec::DEFAULT
+    },
+    Spec {
+        name: "zcount",
+        arity: 4,
+        flags: Flags::READONLY.and(Flags::FAST),
+        keys: Keys::READS,
+        group: Group::SortedSet,
+        since: "2.0.0",
+        complexity: "O(log(n)), n = members of the set",
+        summary: "Counts the members between two scores",
+        args: &[Arg::key("key"), Arg::new("min", ArgKind::Double), Arg::new("max", ArgKind::Double)],
+        run: read::zcount,
+        ..Spec::DEFAULT
+    },
+    Spec {
+        name: "zincrby",
+        arity: 4,
+        flags: Flags::WRITE.and(Flags::DENYOOM).and(Flags::FAST),
+        keys: Keys::TELLS_AND_CHANGES,
+        group: Group::SortedSet,
+        since: "1.2.0",
+        complexity: "O(log(n)), n = members of the set",
+        summary: "Adds to a member's score; a missing one counts as 0",
+        args: &[Arg::key("key"), Arg::integer("increment"), Arg::string("member")],
+        run: add::zincrby,
+        ..Spec::DEFAULT
+    },
+    Spec {
+        name: "zlexcount",
+        arity: 4,
+        flags: Flags::READONLY.and(Flags::FAST),
+        keys: Keys::READS,
+        group: Group::SortedSet,
+        since: "2.8.9",
+        complexity: "O(log(n)), n = members of the set",
+        summary: "Counts the members between two texts",
+        args: &[Arg::key("key"), Arg::string("min"), Arg::string("max")],
+        run: read::zlexcount,
+        ..Spec::DEFAULT
+    },
+    Spec {
+        name: "zmpop",
+        arity: -4,
+        flags: Flags::WRITE,
+        keys: Keys::of(&[KeySpec::counted(1, KeyUse::TAKES)]),
+        group: Group::SortedSet,
+        since: "7.0.0",
+        complexity: "O(k+m*log(n)), k = keys given, m = members returned, n = members of the set",
+        summary: "Takes the lowest or highest members of the first sorted set that has any",
+        args: &[
+            Arg::integer("numkeys"),
+            Arg::key("key").multiple(),
+            Arg::one_of("where", &[Arg::word("min", "MIN"), Arg::word("max", "MAX")]),
+            Arg::integer("count").with_token("COUNT").optional(),
+        ],
+        work: Some(work::counted_last),
+        run: pop::zmpop,
+        ..Spec::DEFAULT
+    },
+    Spec {
+        name: "zmscore",
+        arity: -3,
+        flags: Flags::READONLY.and(Flags::FAST),
+        keys: Keys::READS,
+        group: Group::SortedSet,
+        since: "6.2.0",
+        complexity: "O(n), n = members given",
+        summary: "Reads the scores of several members",
+        args: &[Arg::key("key"), Arg::string("member").multiple()],
+        run: read::zmscore,
+        ..Spec::DEFAULT
+    },
+    Spec {
+        name: "zpopmax",
+        arity: -2,
+        flags: Flags::WRITE.and(Flags::FAST),
+        keys: Keys::TAKES,
+        group: Group::SortedSet,
+        since: "5.0.0",
+        complexity: "O(m*log(n)), m = members returned, n = members of the set",
+        summary: "Takes out the members with the highest scores",
+        args: &[Arg::key("key"), Arg::integer("count").optional()],
+        work: Some(work::counted),
+        run: pop::zpopmax,
+        ..Spec::DEFAULT
+    },
+    Spec {
+        name: "zpopmin",
+        arity: -2,
+        flags: Flags::WRITE.and(Flags::FAST),
+        keys: Keys::TAKES,
+        group: Group::SortedSet,
+        since: "5.0.0",
+        complexity: "O(m*log(n)), m = members returned, n = members of the set",
+        summary: "Takes out the members with the lowest scores",
+        args: &[Arg::key("key"), Arg::integer("count").optional()],
+        work: Some(work::counted),
+        run: pop::zpopmin,
+        ..Spec::DEFAULT
+    },
+    Spec {
+        name: "zrandmember",
+        arity: -2,
+        flags: Flags::READONLY,
+        keys: Keys::READS,
+        group: Group::SortedSet,
+        since: "6.2.0",
+        complexity: "O(n), n = members returned",
+        summary: "Picks members of a sorted set by chance",
+        args: &[
+            Arg::key("key"),
+            Arg::block("options", &[Arg::integer("count"), Arg::word("withscores", "WITHSCORES").optional()])
+                .optional(),
+        ],
+        tips: &["nondeterministic_output"],
+        work: Some(work::counted),
+        run: pick::zrandmember,
+        ..Spec::DEFAULT
+    },
+    Spec {
+        name: "zrank",
+        arity: -3,
+        flags: Flags::READONLY.and(Flags::FAST),
+        keys: Keys::READS,
+        group: Group::SortedSet,
+        since: "2.0.0",
+        complexity: "O(log(n)), n = members of the set",
+        summary: "Tells how many members stand below one",
+        args: &[
+            Arg::key("key"),
+            Arg::string("member"),
+            Arg::word("withscore", "WITHSCORE").since("7.2.0").optional(),
+        ],
+        history: &[("7.2.0", "WITHSCORE")],
+        run: read::zrank,
+        ..Spec::DEFAULT
+    },
+    Spec {
+        name: "zrem",
+        arity: -3,
+        flags: Flags::WRITE.and(Flags::FAST),
+        keys: Keys::DROPS,
+        group: Group::SortedSet,
+        since: "1.2.0",
+        complexity: "O(m*log(n)), m = members given, n = members of the set",
+        summary: "Takes members out of a sorted set",
+        args: &[Arg::key("key"), Arg::string("member").multiple()],
+        history: &[("2.4.0", "several members")],
+        run: remove::zrem,
+        ..Spec::DEFAULT
+    },
+    Spec {
+        name: "zremrangebylex",
+        arity: 4,
+        flags: Flags::WRITE,
+        keys: Keys::DROPS,
+        group: Group::SortedSet,
+        since: "2.8.9",
+        complexity: "O(log(n)+m), n = members of the set, m = members removed",
+        summary: "Drops the members between two texts",
+        args: &[Arg::key("key"), Arg::string("min"), Arg::string("max")],
+        work: Some(remove::zremrangebylex_work),
+        run: remove::zremrangebylex,
+        ..Spec::DEFAULT
+    },
+    Spec {
+        name: "zremrangebyrank",
+        arity: 4,
+        flags: Flags::WRITE,
+        keys: Keys::DROPS,
+        group: Group::SortedSet,
+        since: "2.0.0",
+        complexity: "O(log(n)+m), n = members of the set, m = members removed",
+        summary: "Drops the members between two ranks",
+        args: &[Arg::key("key"), Arg::integer("start"), Arg::integer("stop")],
+        work: Some(work::between_places),
+        run: remove::zremrangebyrank,
+        ..Spec::DEFAULT
+    },
+    Spec {
+        name: "zremrangebyscore",
+        arity: 4,
+        flags: Flags::WRITE,
+        keys: Keys::DROPS,
+        group: Group::SortedSet,
+        since: "1.2.0",
+        complexity: "O(log(n)+m), n = members of the set, m = members removed",
+        summary: "Drops the members between two scores",
+        args: &[Arg::key("key"), Arg::new("min", ArgKind::Double), Arg::new("max", ArgKind::Double)],
+        work: Some(remove::zremrangebyscore_work),
+        run: remove::zremrangebyscore,
+        ..Spec::DEFAULT
+    },
+    Spec {
+        name: "zrevrank",
+        arity: -3,
+        flags: Flags::READONLY.and(Flags::FAST),
+        keys: Keys::READS,
+        group: Group::SortedSet,
+        since: "2.0.0",
+        complexity: "O(log(n)), n = members of the set",
+        summary: "Tells how many members stand above one",
+        args: &[
+            Arg::key("key"),
+            Arg::string("member"),
+            Arg::word("withscore", "WITHSCORE").since("7.2.0").optional(),
+        ],
+        history: &[("7.2.0", "WITHSCORE")],
+        run: read::zrevrank,
+        ..Spec::DEFAULT
+    },
+    Spec {
+        name: "zscan",
+        arity: -3,
+        flags: Flags::READONLY,
+        keys: Keys::READS,
+        group: Group::SortedSet,
+        since: "2.8.0",
+        complexity: "O(1) a step, O(n) in all, n = members of the set",
+        summary: "Walks through a large sorted set in small steps",
+        args: &[
+            Arg::key("key"),
+            Arg::integer("cursor"),
+            Arg::new("pattern", ArgKind::Pattern).with_token("MATCH").optional(),
+            Arg::integer("count").with_token("COUNT").optional(),
+        ],
+        tips: &["nondeterministic_output"],
+        run: pick::zscan,
+        ..Spec::DEFAULT
+    },
+    Spec {
+        name: "zscore",
+        arity: 3,
+        flags: Flags::READONLY.and(Flags::FAST),
+        keys: Keys::READS,
+        group: Group::SortedSet,
+        since: "1.2.0",
+        summary: "Reads the score of a member",
+        args: &[Arg::key("key"), Arg::string("member")],
+        run: read::zscore,
+        ..Spec::DEFAULT
+    },
+];
