@@ -9,7 +9,8 @@ use crate::config::Mode;
 use capstan_proto::users::{RuleText, StoredUser, UserChange, Users};
 use std::sync::{Arc, LazyLock};
 
-static CATALOG: LazyLock<Catalog> = LazyLock::new(crate::commands::server::acl::catalog);
+static CATALOG: LazyLock<Catalog> =
+    LazyLock::new(|| crate::commands::server::acl::catalog(crate::commands::table()));
 
 fn reader() -> Reader<'static> {
     Reader { catalog: &CATALOG, all_channels: false, is_stored: false }

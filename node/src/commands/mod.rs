@@ -5,6 +5,7 @@
 //! is done by `dispatch` before the function runs.
 
 pub(crate) mod cluster;
+mod families;
 pub(crate) mod framework;
 pub(crate) mod import;
 pub(crate) mod keys;
@@ -17,5 +18,6 @@ mod table_tests;
 pub(crate) mod test_harness;
 mod types;
 
+pub(crate) use families::table;
 pub use framework::session;
 pub(crate) use framework::{Arg, Args, Ctx, Flags, Group, Keys, Outcome, Spec};

@@ -3,7 +3,7 @@
 
 use super::test_harness::Desk;
 use super::{Flags, Group};
-use crate::commands::framework::lookup;
+use crate::commands::table;
 use crate::store::NodeWide;
 use capstan_proto::level::Level;
 
@@ -300,7 +300,7 @@ fn node_wide(name: &str) -> Option<NodeWide> {
 
 #[test]
 fn the_effects_of_every_write_rebuild_its_data_and_no_read_records_any() {
-    for row in lookup::all() {
+    for row in table().all() {
         let (name, flags) = (row.spec.full_name(), row.spec.flags);
         // Libraries are no keys, and have no effects: `function/tests.rs` has their examples.
         if AFTER_AN_ANSWER.contains(&&*name) || name.starts_with("function|") {
@@ -345,7 +345,7 @@ fn the_effects_of_every_write_rebuild_its_data_and_no_read_records_any() {
 
 #[test]
 fn every_row_with_keys_says_whether_it_writes() {
-    for row in lookup::all() {
+    for row in table().all() {
         let says = row.spec.flags.has(Flags::WRITE.and(Flags::READONLY));
         let has_keys = row.spec.keys.any();
         let excused = ["watch"].contains(&row.spec.name) || row.spec.flags.has(Flags::SCRIPT);
@@ -370,7 +370,7 @@ fn an_expired_key_is_deleted_by_an_effect_before_a_write_and_on_a_read() {
 
 #[test]
 fn commands_on_a_value_of_another_type_are_refused_and_change_nothing() {
-    for row in lookup::all() {
+    for row in table().all() {
         let (name, flags) = (row.spec.full_name(), row.spec.flags);
         // These take a key of any type, or overwrite what is there.
         let family = row.spec.group;

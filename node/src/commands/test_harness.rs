@@ -3,8 +3,9 @@
 use super::Ctx;
 use crate::commands::framework::invoke::account::Account;
 use crate::commands::framework::invoke::call::{Within, call};
-use crate::commands::framework::lookup::{self, Command};
+use crate::commands::framework::lookup::Command;
 use crate::commands::framework::session::Session;
+use crate::commands::table;
 use crate::config::{Change, Config, Key, Value};
 use crate::core::NodeCore;
 use crate::key::{KeyAt, Span};
@@ -74,7 +75,8 @@ impl Desk {
         let all = self.core.lanes.lock_all().into_iter().map(Some).collect();
         let data = Data::new(&self.core.lanes, Locked::Many(all), self.session.db, self.now);
         let (core, now, within) = (&*self.core, self.now, self.within);
-        let mut ctx = Ctx { core, session: &mut self.session, out: &mut out, data, now, within };
+        let mut ctx =
+            Ctx { core, table: table(), session: &mut self.session, out: &mut out, data, now, within };
         let mut account = Account::of_chunk(core, Boot(0));
         call(&mut ctx, &mut account, row, Args::new(&bytes, &spans, &keys)).expect("every lane is held");
         drop(ctx);
@@ -119,9 +121,9 @@ impl Desk {
 }
 
 fn row_of(words: &[&[u8]]) -> Command {
-    let row = lookup::command(words[0]).unwrap_or_else(|| panic!("no command {}", words[0].escape_ascii()));
+    let row = table().command(words[0]).unwrap_or_else(|| panic!("no command {}", words[0].escape_ascii()));
     if row.spec.subcommands.is_empty() {
         return row;
     }
-    lookup::subcommand(row, words[1]).unwrap_or_else(|| panic!("no subcommand {}", words[1].escape_ascii()))
+    table().subcommand(row, words[1]).unwrap_or_else(|| panic!("no subcommand {}", words[1].escape_ascii()))
 }

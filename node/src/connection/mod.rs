@@ -231,10 +231,9 @@ impl Connection {
         if !ran.pause.is_zero() {
             tokio::time::sleep(ran.pause).await;
         }
-        if let Some(pushes) = self
-            .session
-            .listens()
-            .and_then(|listening| listening.ahead_of(ran.last_command, matches!(step, Step::Held)))
+        let last_command = || crate::commands::table().all().get(ran.last_command?).copied();
+        if let Some(listening) = self.session.listens()
+            && let Some(pushes) = listening.ahead_of(last_command(), matches!(step, Step::Held))
         {
             self.send(pushes, Stamp::default()).await?;
         }

@@ -5,10 +5,10 @@
 //! arity) is noted and answered in its turn.
 
 use super::input::Input;
-use crate::commands::Group;
 use crate::commands::framework::invoke::call::Call;
 use crate::commands::framework::key_specs::Shape;
-use crate::commands::framework::lookup::{self, Command};
+use crate::commands::framework::lookup::Command;
+use crate::commands::{Group, table};
 use crate::core::NodeCore;
 use crate::key::{KeyAt, Span};
 use crate::resp::args::Args;
@@ -163,11 +163,11 @@ struct Source<'a> {
 /// The row of a command, or of its subcommand if it is a container and there is such a one.
 #[inline]
 fn resolve(args: Args<'_>) -> Option<Command> {
-    let command = lookup::command(args.at(0))?;
+    let command = table().command(args.at(0))?;
     if command.spec.subcommands.is_empty() {
         return Some(command);
     }
-    Some(args.get(1).and_then(|name| lookup::subcommand(command, name)).unwrap_or(command))
+    Some(args.get(1).and_then(|name| table().subcommand(command, name)).unwrap_or(command))
 }
 
 #[inline(always)]

@@ -15,7 +15,7 @@ use crate::commands::framework::session::{ReplyMode, Session};
 use crate::commands::framework::work;
 use crate::commands::keys::sort_needs_all_lanes;
 use crate::commands::server::client::pause;
-use crate::commands::{Ctx, Flags, Spec};
+use crate::commands::{Ctx, Flags, Spec, table};
 use crate::core::NodeCore;
 use crate::metrics::trace::Touched;
 use crate::resp::args::OwnedArgs;
@@ -221,7 +221,7 @@ fn attempt(
         Patience::Blocks => account.begins(now.boot),
     }
     let data = Data::new(&core.lanes, locked, session.db, now.wall);
-    let mut ctx = Ctx { core, session, out, data, now: now.wall, within: Within::Connection };
+    let mut ctx = Ctx { core, table: table(), session, out, data, now: now.wall, within: Within::Connection };
     call::call(&mut ctx, account, command, call.args)?;
     if runs_scripts {
         under_lease |= script::after(&mut ctx, *now);

@@ -265,7 +265,7 @@ fn shortened(arg: &[u8]) -> Vec<u8> {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::commands::framework::lookup;
+    use crate::commands::table;
     use crate::key::Span;
 
     fn note(slow: &SlowCommands, config: &Config, words: &[&str], (at, millis): (u64, u64)) {
@@ -275,9 +275,9 @@ mod tests {
             let at = spans.last().map_or(0, |last: &Span| last.at + last.len);
             spans.push(Span { at, len: word.len() as u32 });
         }
-        let command = lookup::command(words[0].as_bytes()).expect("a command");
+        let command = table().command(words[0].as_bytes()).expect("a command");
         let command =
-            words.get(1).and_then(|sub| lookup::subcommand(command, sub.as_bytes())).unwrap_or(command);
+            words.get(1).and_then(|sub| table().subcommand(command, sub.as_bytes())).unwrap_or(command);
         let (args, spent) = (Args::new(&bytes, &spans, &[]), Duration::from_millis(millis));
         let noted = crate::commands::framework::invoke::stopwatch::slow((command.spec, args), 0, spent, at);
         slow.note(config, &noted, || ("1.2.3.4:5".into(), "me".into()));

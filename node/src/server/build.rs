@@ -1,7 +1,6 @@
 //! Builds the layers of a node from the bottom up, and wires them.
 
 use crate::commands::Flags;
-use crate::commands::framework::lookup;
 use crate::config::Config;
 use crate::control::Control;
 use crate::core::NodeCore;
@@ -27,7 +26,8 @@ impl NodeCore {
     /// A node without data. Starts no task and opens no file.
     #[must_use]
     pub fn new(env: Env, config: Config) -> Arc<Self> {
-        let stats = Stats::new(lookup::all().iter().map(|command| command.spec.flags.has(Flags::WRITE)));
+        let table = crate::commands::table();
+        let stats = Stats::new(table.all().iter().map(|command| command.spec.flags.has(Flags::WRITE)));
         let engine = Engine::new(env, config, stats);
         crate::eviction::follow_settings(&engine);
         crate::notifications::follow_settings(&engine);
@@ -36,7 +36,7 @@ impl NodeCore {
             let services = Services::new(engine.clone(), me.clone());
             let (admin, notices, busy, promoting, clients, blocking) = Default::default();
             let (pubsub, catalog) =
-                (crate::pubsub::PubSub::new(services.clone()), crate::commands::server::acl::catalog());
+                (crate::pubsub::PubSub::new(services.clone()), crate::commands::server::acl::catalog(table));
             let acl =
                 Arc::new(crate::acl::Acl::new(engine.clone(), Arc::clone(&clients), pubsub.clone(), catalog));
             let control =
@@ -65,8 +65,8 @@ impl NodeCore {
                 eviction: Default::default(),
                 gauges: Default::default(),
                 slow: Default::default(),
-                latencies: Histograms::new(lookup::all().len()),
-                sampled_times: SampledTimes::new(lookup::all().len()),
+                latencies: Histograms::new(table.all().len()),
+                sampled_times: SampledTimes::new(table.all().len()),
                 trace: OnceLock::new(),
             }
         })

@@ -224,7 +224,7 @@ fn swap(
 #[cfg(test)]
 pub(super) mod tests {
     use super::*;
-    use crate::commands::framework::lookup;
+    use crate::commands::table;
     use crate::config::Config;
     use crate::key::Span;
     use crate::view::samples::seen_by;
@@ -266,9 +266,9 @@ pub(super) mod tests {
 
     #[test]
     fn every_verb_has_a_row_that_runs_it() {
-        let cluster = lookup::command(b"cluster").expect("there");
+        let cluster = table().command(b"cluster").expect("there");
         for (name, _) in VERBS {
-            assert!(lookup::subcommand(cluster, name.as_bytes()).is_some(), "{name}");
+            assert!(table().subcommand(cluster, name.as_bytes()).is_some(), "{name}");
         }
     }
 }

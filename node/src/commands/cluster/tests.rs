@@ -1,5 +1,6 @@
 //! CLUSTER as a client on a node alone sees it.
 
+use crate::commands::table;
 use crate::commands::test_harness::Desk;
 
 #[test]
@@ -64,7 +65,7 @@ fn a_node_alone_answers_as_a_cluster_of_one() {
 
 #[test]
 fn all_subcommands_of_redis_7_2_are_there() {
-    let cluster = crate::commands::framework::lookup::command(b"cluster").expect("there");
+    let cluster = table().command(b"cluster").expect("there");
     let names: Vec<&str> = cluster.spec.subcommands.iter().map(|row| row.name).collect();
     let theirs = "addslots addslotsrange bumpepoch count-failure-reports countkeysinslot delslots delslotsrange failover \
                   flushslots forget getkeysinslot help info keyslot links meet myid myshardid nodes replicas replicate \

@@ -1,11 +1,11 @@
 //! The answer to `CONTAINER HELP`: what the rows of its subcommands say, laid out as redis-cli's users know it.
 
 use super::table::{Arg, ArgKind, Spec};
-use super::{Args, Ctx, Outcome, lookup};
+use super::{Args, Ctx, Outcome};
 
 /// `CONTAINER HELP`, for every container.
 pub(crate) fn show(ctx: &mut Ctx<'_>, args: Args<'_>) -> Outcome {
-    let container = lookup::command(args.at(0)).map_or(&Spec::DEFAULT, |command| command.spec);
+    let container = ctx.table.command(args.at(0)).map_or(&Spec::DEFAULT, |command| command.spec);
     ctx.out.array(1 + 2 * container.subcommands.len());
     let name = container.name.to_uppercase();
     ctx.out.simple(&format!("{name} <subcommand> [<argument> ...], where the subcommand is one of:"));
@@ -54,13 +54,14 @@ fn syntax(arg: &Arg) -> String {
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::commands::table;
     use crate::commands::test_harness::Desk;
 
     #[test]
     fn help_shows_every_subcommand_with_its_arguments_and_what_it_does() {
         let mut desk = Desk::new();
         desk.allow_debug();
-        for container in lookup::all().iter().filter(|row| !row.spec.subcommands.is_empty()) {
+        for container in table().all().iter().filter(|row| !row.spec.subcommands.is_empty()) {
             let told = desk.say(&format!("{} HELP", container.spec.name));
             for row in container.spec.subcommands {
                 let shown = format!("+{}\\r\\n+    {}\\r\\n", usage(row), row.summary.replace('\'', "\\'"));
@@ -72,8 +73,8 @@ mod tests {
     #[test]
     fn arguments_are_written_as_one_types_them() {
         let usage = |container: &[u8], name: &[u8]| {
-            let container = lookup::command(container).expect("a container");
-            usage(lookup::subcommand(container, name).expect("a subcommand").spec)
+            let container = table().command(container).expect("a container");
+            usage(table().subcommand(container, name).expect("a subcommand").spec)
         };
         assert_eq!(usage(b"client", b"reply"), "REPLY (ON|OFF|SKIP)");
         assert_eq!(usage(b"client", b"unblock"), "UNBLOCK <client-id> [TIMEOUT|ERROR]");

@@ -343,7 +343,8 @@ impl Keys {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::commands::framework::{Flags, lookup};
+    use crate::commands::framework::Flags;
+    use crate::commands::table;
     use crate::key::Span;
 
     /// The keys of a command line with what happens to them, as `key:RO,access`.
@@ -359,7 +360,7 @@ mod tests {
             .collect();
         let bytes = words.concat();
         let args = Args::new(bytes.as_bytes(), &spans, &[]);
-        let keys = lookup::command(words[0].as_bytes()).expect("a command").spec.keys;
+        let keys = table().command(words[0].as_bytes()).expect("a command").spec.keys;
         let mut found = Vec::new();
         keys.find(args, &mut found);
         let uses = keys.uses(args);
@@ -391,7 +392,7 @@ mod tests {
 
     #[test]
     fn a_row_says_that_it_writes_if_and_only_if_it_changes_a_key() {
-        for row in lookup::all().iter().filter(|row| row.spec.keys.any()) {
+        for row in table().all().iter().filter(|row| row.spec.keys.any()) {
             let reads = |spec: &KeySpec| spec.usage.words().any(|word| word == "RO");
             let only_reads = row.spec.keys.specs().iter().all(reads);
             // Redis says that XREADGROUP only reads its keys.

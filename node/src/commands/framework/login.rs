@@ -3,7 +3,7 @@
 //! A login that was judged by users which the meta leader had not confirmed is judged again once it has.
 
 use super::session::Session;
-use super::{Args, Ctx, lookup, permit};
+use super::{Args, Ctx, permit};
 use crate::acl::Trust;
 use crate::acl::log::{Reason, Refusal};
 use crate::acl::table::Table;
@@ -174,7 +174,7 @@ fn fail(
     error: Error,
 ) -> Result<bool, Error> {
     let (core, now) = (ctx.core, ctx.core.env.clock.boot());
-    let command = lookup::command(args.at(0));
+    let command = ctx.table.command(args.at(0));
     let refusal = Refusal::new(Reason::Auth, permit::context(ctx.session, ctx.within), args.at(0), name);
     permit::record(core, ctx.session.client.as_deref(), command, refusal);
     let Some(from) = ctx.session.client.as_ref().map(|client| client.from) else { return Err(error) };

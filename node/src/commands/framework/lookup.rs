@@ -4,8 +4,6 @@
 //! table that is built once from the families.
 
 use super::Spec;
-use super::table::FAMILIES;
-use std::sync::LazyLock;
 
 /// A row together with its dense number, under which statistics are kept.
 #[derive(Debug, Clone, Copy)]
@@ -24,71 +22,72 @@ const BUCKETS: usize = 1024;
 /// A folded name and the id of its row.
 type Named = ([u64; 3], usize);
 
-struct Names {
+/// The rows of all commands, by name and by id.
+#[derive(Debug)]
+pub struct CommandTable {
     buckets: Box<[Option<Named>]>,
     commands: Vec<Command>,
     /// For a container: its subcommands' folded names and ids.
     subcommands: Vec<Vec<Named>>,
 }
 
-static NAMES: LazyLock<Names> = LazyLock::new(|| {
-    let mut names =
-        Names { buckets: vec![None; BUCKETS].into(), commands: Vec::new(), subcommands: Vec::new() };
-    for spec in FAMILIES.iter().flat_map(|rows| rows.iter()) {
-        let id = names.add(spec);
-        let subcommands = spec.subcommands.iter().map(|sub| (fold(sub.name.as_bytes()), names.add(sub)));
-        let subcommands: Vec<_> =
-            subcommands.filter_map(|(folded, id)| folded.map(|folded| (folded, id))).collect();
-        names.subcommands[id] = subcommands;
-        if let Some(folded) = fold(spec.name.as_bytes()) {
-            let mut at = bucket(&folded);
-            while names.buckets[at].is_some() {
-                at = (at + 1) % BUCKETS;
+impl CommandTable {
+    /// Numbers the rows of `families` in order, and indexes them by name.
+    pub(crate) fn new(families: &[&'static [Spec]]) -> Self {
+        let mut table =
+            Self { buckets: vec![None; BUCKETS].into(), commands: Vec::new(), subcommands: Vec::new() };
+        for spec in families.iter().flat_map(|rows| rows.iter()) {
+            let id = table.add(spec);
+            let subcommands = spec.subcommands.iter().map(|sub| (fold(sub.name.as_bytes()), table.add(sub)));
+            let subcommands: Vec<_> =
+                subcommands.filter_map(|(folded, id)| folded.map(|folded| (folded, id))).collect();
+            table.subcommands[id] = subcommands;
+            if let Some(folded) = fold(spec.name.as_bytes()) {
+                let mut at = bucket(&folded);
+                while table.buckets[at].is_some() {
+                    at = (at + 1) % BUCKETS;
+                }
+                table.buckets[at] = Some((folded, id));
             }
-            names.buckets[at] = Some((folded, id));
         }
+        table
     }
-    names
-});
 
-impl Names {
     fn add(&mut self, spec: &'static Spec) -> usize {
         self.commands.push(Command { spec, id: self.commands.len() });
         self.subcommands.push(Vec::new());
         self.commands.len() - 1
     }
-}
 
-/// The row of a name.
-#[must_use]
-pub(crate) fn command(name: &[u8]) -> Option<Command> {
-    let folded = fold(name)?;
-    let names = &*NAMES;
-    let mut at = bucket(&folded);
-    loop {
-        match names.buckets[at] {
-            Some((there, id)) if there.iter().zip(folded).all(|(a, b)| *a == b) => {
-                return Some(names.commands[id]);
+    /// The row of a name.
+    #[must_use]
+    pub(crate) fn command(&self, name: &[u8]) -> Option<Command> {
+        let folded = fold(name)?;
+        let mut at = bucket(&folded);
+        loop {
+            match self.buckets[at] {
+                Some((there, id)) if there.iter().zip(folded).all(|(a, b)| *a == b) => {
+                    return Some(self.commands[id]);
+                }
+                Some(_) => at = (at + 1) % BUCKETS,
+                None => return None,
             }
-            Some(_) => at = (at + 1) % BUCKETS,
-            None => return None,
         }
     }
-}
 
-/// The row of a container's subcommand.
-#[must_use]
-pub(crate) fn subcommand(container: Command, name: &[u8]) -> Option<Command> {
-    let folded = fold(name)?;
-    let names = &*NAMES;
-    let (_, id) = names.subcommands[container.id].iter().find(|(there, _)| *there == folded)?;
-    Some(names.commands[*id])
-}
+    /// The row of a container's subcommand.
+    #[must_use]
+    pub(crate) fn subcommand(&self, container: Command, name: &[u8]) -> Option<Command> {
+        let folded = fold(name)?;
+        let (_, id) = self.subcommands[container.id].iter().find(|(there, _)| *there == folded)?;
+        Some(self.commands[*id])
+    }
 
-/// Every row, subcommands after their container, in the order of their ids.
-#[must_use]
-pub(crate) fn all() -> &'static [Command] {
-    &NAMES.commands
+    /// Every row, subcommands after their container, in the order of their ids.
+    #[must_use]
+    pub(crate) fn all(&self) -> &[Command] {
+        &self.commands
+    }
 }
 
 /// The name in lower case, as three words.
@@ -137,30 +136,31 @@ const fn bucket(folded: &[u64; 3]) -> usize {
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::commands::table;
     use proptest::prelude::*;
 
     #[test]
     fn every_row_is_found_by_its_name_in_any_case_and_no_two_share_one() {
-        for found in all() {
+        for found in table().all() {
             if !found.spec.container.is_empty() {
                 continue;
             }
             for name in [found.spec.name.to_lowercase(), found.spec.name.to_uppercase()] {
-                assert_eq!(command(name.as_bytes()).map(|c| c.id), Some(found.id), "{name}");
+                assert_eq!(table().command(name.as_bytes()).map(|c| c.id), Some(found.id), "{name}");
             }
             for sub in found.spec.subcommands {
                 assert_eq!(sub.container, found.spec.name, "{} names its container", sub.name);
-                let there = subcommand(*found, sub.name.to_uppercase().as_bytes());
+                let there = table().subcommand(*found, sub.name.to_uppercase().as_bytes());
                 assert_eq!(there.map(|c| c.spec.name), Some(sub.name));
             }
         }
-        assert!(command(b"nosuchcommand").is_none());
-        assert!(command(&[b'a'; 100]).is_none());
+        assert!(table().command(b"nosuchcommand").is_none());
+        assert!(table().command(&[b'a'; 100]).is_none());
     }
 
     #[test]
     fn every_row_is_complete() {
-        for found in all() {
+        for found in table().all() {
             let spec = found.spec;
             assert!(!spec.name.is_empty() && spec.name.len() <= NAME_MAX, "{spec:?}");
             assert_eq!(spec.name, spec.name.to_lowercase());
@@ -175,7 +175,7 @@ mod tests {
 
     #[test]
     fn every_command_says_in_one_short_line_each_what_it_does_and_what_it_costs() {
-        for Command { spec, .. } in all() {
+        for Command { spec, .. } in table().all() {
             let name = spec.full_name();
             assert!(is_short_line(spec.summary), "{name}: {}", spec.summary);
             let (cost, letters) = spec.complexity.split_once(", ").unwrap_or((spec.complexity, ""));

@@ -24,6 +24,7 @@ use crate::resp::{Reply, Resp};
 use crate::store::Data;
 use capstan_proto::env::UnixMs;
 use invoke::call::Within;
+use lookup::CommandTable;
 use session::Session;
 use session::own_ip;
 use std::time::Duration;
@@ -32,13 +33,15 @@ pub(crate) use crate::resp::args::Args;
 pub(crate) use table::{Arg, Flags, Group, Keys, Spec};
 
 /// What a command function answers: the reply is in `ctx.out`, or the error is written for it.
-pub type Outcome = Result<(), crate::resp::Error>;
+pub(crate) type Outcome = Result<(), crate::resp::Error>;
 
 /// What a command can see and do. The fields are apart so that a value borrowed from `data` can be written to `out`.
 #[allow(missing_debug_implementations)]
 pub struct Ctx<'a> {
     /// The node.
     pub core: &'a NodeCore,
+    /// The rows of all commands.
+    pub table: &'static CommandTable,
     /// The connection's state.
     pub session: &'a mut Session,
     /// The reply.

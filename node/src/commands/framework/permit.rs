@@ -4,7 +4,7 @@
 
 use super::invoke::call::Within;
 use super::login::needs_login;
-use super::lookup::{self, Command};
+use super::lookup::Command;
 use super::session::Session;
 use super::{Args, Ctx, Flags, Outcome, Spec};
 use crate::acl::Trust;
@@ -197,9 +197,10 @@ pub(crate) fn may_run(session: &Session, command: Command, args: Args<'_>) -> bo
 }
 
 /// Returns whether one selector of the connection's user allows both the command in `args` and reading every key.
-pub(crate) fn may_read_any_key(session: &Session, args: Args<'_>) -> bool {
-    let Some(user) = session.login.user.as_deref().filter(|_| session.login.is_checked) else { return true };
-    lookup::command(args.at(0)).is_some_and(|command| {
+pub(crate) fn may_read_any_key(ctx: &Ctx<'_>, args: Args<'_>) -> bool {
+    let login = &ctx.session.login;
+    let Some(user) = login.user.as_deref().filter(|_| login.is_checked) else { return true };
+    ctx.table.command(args.at(0)).is_some_and(|command| {
         user.all_selectors()
             .any(|selector| selector.reads_all_keys() && check_selector(selector, command, args).is_ok())
     })
@@ -209,16 +210,24 @@ pub(crate) fn may_read_any_key(session: &Session, args: Args<'_>) -> bool {
 pub(crate) fn guarded(ctx: &Ctx<'_>, args: Args<'_>, attempt: Attempt) -> Attempt {
     let (core, client, args) = (ctx.core.me.clone(), ctx.session.client.clone(), args.to_owned());
     let (user, seen) = (ctx.session.login.user.clone(), ctx.session.login.seen);
+    let table = ctx.table;
     Box::new(move |data, out, key| {
         if let Some(core) = core.upgrade().filter(|core| !core.acl.is_current(seen, core.env.clock.boot())) {
-            permit_blocked(&core, client.as_deref(), user.as_deref(), args.args())?;
+            let command = table.command(args.args().at(0));
+            permit_blocked(&core, client.as_deref(), user.as_deref(), command, args.args())?;
         }
         attempt(data, out, key)
     })
 }
 
 #[cold]
-fn permit_blocked(core: &NodeCore, client: Option<&Client>, old: Option<&User>, args: Args<'_>) -> Outcome {
+fn permit_blocked(
+    core: &NodeCore,
+    client: Option<&Client>,
+    old: Option<&User>,
+    command: Option<Command>,
+    args: Args<'_>,
+) -> Outcome {
     let (trust, table) = (core.acl.trust(core.env.clock.boot()), core.acl.table());
     if !matches!(trust, Trust::Confirmed | Trust::Assumed) {
         return Err(untrusted(trust));
@@ -227,8 +236,7 @@ fn permit_blocked(core: &NodeCore, client: Option<&Client>, old: Option<&User>, 
         Some(old) => table.get(old.name.as_bytes()).filter(|user| old.is_same(user)),
         None => Some(&table.default),
     };
-    let (user, command) =
-        user.zip(lookup::command(args.at(0))).ok_or_else(|| noperm("The user was deleted"))?;
+    let (user, command) = user.zip(command).ok_or_else(|| noperm("The user was deleted"))?;
     check(user, command, args).map_err(|denial| {
         note(core, client, (user, denial), (command, args), "toplevel");
         noperm(&denial.text(user, command.spec))

@@ -1,7 +1,6 @@
 //! Which arguments of a command may be passwords. SLOWLOG, COMMANDLOG and MONITOR hide them.
 
 use super::{Args, Spec};
-use crate::commands::keys::transfer;
 use crate::config::{Kind, foreign, rows};
 
 /// Their positions, ascending. User names are among them, since people mix the two up.
@@ -19,8 +18,7 @@ pub(crate) fn positions(spec: &Spec, args: Args<'_>) -> Vec<usize> {
         ("", "hello") => {
             (2..args.len()).filter(|at| args.is(at - 1, "auth") || args.is(at - 2, "auth")).collect()
         }
-        ("", "migrate") => transfer::secrets(args),
-        _ => Vec::new(),
+        _ => spec.secrets.map_or_else(Vec::new, |find| find(args)),
     }
 }
 

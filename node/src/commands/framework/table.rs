@@ -1,7 +1,7 @@
 //! The command table: one static row per command, and the lookup by name.
 //!
 //! Everything that is said about a command in more than one place (arity checks, key extraction, COMMAND DOCS, ACL
-//! categories, metrics) derives from its row. Families are slices of rows, listed once in [`FAMILIES`].
+//! categories, metrics) derives from its row. Families are slices of rows, listed once in `commands/families.rs`.
 
 use super::work::Work;
 use super::{Args, Ctx, Outcome};
@@ -9,52 +9,8 @@ use super::{Args, Ctx, Outcome};
 pub(crate) use super::categories::Categories;
 pub(crate) use super::key_specs::{KeySpec, KeyUse, Keys, Place, Shown};
 
-/// All families. A new family is one line here.
-pub(crate) static FAMILIES: &[&[Spec]] = &[
-    crate::commands::server::acks::ROWS,
-    crate::commands::server::acl::ROWS,
-    crate::commands::types::array::ROWS,
-    crate::commands::types::bitmap::ROWS,
-    crate::commands::server::client::ROWS,
-    crate::commands::cluster::ROWS,
-    crate::commands::server::command::ROWS,
-    crate::commands::server::commandlog::ROWS,
-    crate::commands::server::config::ROWS,
-    crate::commands::server::connection::ROWS,
-    crate::commands::server::debug::ROWS,
-    crate::commands::cluster::dragonfly::ROWS,
-    crate::commands::server::function::ROWS,
-    crate::commands::types::geo::ROWS,
-    crate::commands::types::hash::EXPIRY_ROWS,
-    crate::commands::types::hash::ROWS,
-    crate::commands::server::hotkeys::ROWS,
-    crate::commands::types::hyperloglog::ROWS,
-    crate::commands::keys::CLUSTERSCAN_ROWS,
-    crate::commands::keys::EXPIRY_ROWS,
-    crate::commands::keys::ROWS,
-    crate::commands::keys::SORT_ROWS,
-    crate::commands::types::list::BLOCKING_ROWS,
-    crate::commands::types::list::ROWS,
-    crate::commands::server::memory::ROWS,
-    crate::commands::server::module::ROWS,
-    crate::commands::server::pubsub::ROWS,
-    crate::commands::server::replication::ROWS,
-    crate::commands::server::save::ROWS,
-    crate::commands::server::script::ROWS,
-    crate::commands::server::node::ROWS,
-    crate::commands::types::set::ROWS,
-    crate::commands::server::slow::ROWS,
-    crate::commands::types::stream::CONTAINER_ROWS,
-    crate::commands::types::stream::GROUP_ROWS,
-    crate::commands::types::stream::ROWS,
-    crate::commands::types::string::ROWS,
-    crate::commands::types::string::CONDITIONAL_ROWS,
-    crate::commands::server::transaction::ROWS,
-    crate::commands::keys::transfer::ROWS,
-    crate::commands::types::zset::BLOCKING_ROWS,
-    crate::commands::types::zset::RANGE_ROWS,
-    crate::commands::types::zset::ROWS,
-];
+/// Returns the positions of the arguments that logs must hide, in ascending order.
+pub(crate) type FindSecrets = fn(Args<'_>) -> Vec<usize>;
 
 /// One command, or one subcommand of a container.
 #[derive(Debug)]
@@ -91,6 +47,8 @@ pub struct Spec {
     pub subcommands: &'static [Spec],
     /// How much it does with what a key holds, if that can be much: then it runs as one that is [`Flags::LONG`].
     pub work: Option<Work>,
+    /// Finds its passwords, if that takes the command's own parser. `secrets.rs` knows the other cases.
+    pub secrets: Option<FindSecrets>,
     /// What it does.
     pub run: fn(&mut Ctx<'_>, Args<'_>) -> Outcome,
 }
@@ -114,6 +72,7 @@ impl Spec {
         instead: None,
         subcommands: &[],
         work: None,
+        secrets: None,
         run: container_itself,
     };
 

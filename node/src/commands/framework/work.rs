@@ -5,7 +5,6 @@
 //! in words that nobody understands is little work.
 
 use super::{Args, Flags, Spec};
-use crate::commands::types::list::between;
 use crate::key::Key;
 use crate::numbers::text::parse_int;
 use crate::store::{Entry, Lane};
@@ -57,7 +56,7 @@ pub(crate) const fn may_be_long(spec: &Spec, args: Args<'_>) -> bool {
 /// How much a command has to do, whose lanes are held; more than [`LARGE`] is long.
 #[must_use]
 pub(crate) fn of<'l>(spec: &Spec, args: Args<'_>, db: u8, lane: impl Fn(Slot) -> Option<&'l Lane>) -> usize {
-    if spec.flags.has(Flags::LONG) || crate::commands::server::config::reads_files(spec, args) {
+    if spec.flags.has(Flags::LONG) || reads_files(spec, args) {
         return usize::MAX;
     }
     let Some(work) = spec.work else { return args.len() };
@@ -87,24 +86,6 @@ pub(crate) fn counted_last(args: Args<'_>, value: &Value<'_>) -> usize {
         return 0;
     }
     value.part(|len| args.count(last).unwrap_or(0).min(len))
-}
-
-/// `key start stop`: from one place to another.
-pub(crate) fn between_places(args: Args<'_>, value: &Value<'_>) -> usize {
-    let (Ok(start), Ok(stop)) = (args.int(2), args.int(3)) else { return 0 };
-    value.part(|len| {
-        let (begin, end) = between(len, start, stop);
-        end - begin
-    })
-}
-
-/// `key start stop`: everything but what is between these places.
-pub(crate) fn outside_places(args: Args<'_>, value: &Value<'_>) -> usize {
-    let (Ok(start), Ok(stop)) = (args.int(2), args.int(3)) else { return 0 };
-    value.part(|len| {
-        let (begin, end) = between(len, start, stop);
-        len - (end - begin)
-    })
 }
 
 /// Writes into a string up to this byte: if it grows, what lies before is copied or cleared.
@@ -143,4 +124,10 @@ pub(crate) fn at_bits(args: Args<'_>, value: &Value<'_>) -> usize {
         bit => offset(bit) / 8,
     });
     up_to(ends.max().unwrap_or(0), value)
+}
+
+/// Whether this is a CONFIG SET that reads certificates, and so must not run on an I/O worker.
+fn reads_files(spec: &Spec, args: Args<'_>) -> bool {
+    let is_of_tls = |name: &[u8]| name.get(..4).is_some_and(|start| start.eq_ignore_ascii_case(b"tls-"));
+    spec.flags.has(Flags::ADMIN) && spec.container == "config" && args.from(2).step_by(2).any(is_of_tls)
 }

@@ -18,9 +18,8 @@ mod slots;
 mod tests;
 
 use crate::commands::framework::invoke::call::Within;
-use crate::commands::framework::lookup;
 use crate::commands::framework::session::Session;
-use crate::commands::{Args, Ctx, Flags, Group, Outcome, Spec};
+use crate::commands::{Args, Ctx, Flags, Group, Outcome, Spec, table};
 use crate::core::NodeCore;
 use crate::key::{Key, KeyAt};
 use crate::persistence::import::Refusal as StartError;
@@ -128,7 +127,7 @@ pub(super) fn fill<T, E>(
     let hasher = core.lanes.lock(0).hasher().clone();
     let (session, out, now) = (&mut Session::default(), &mut Reply::over(Vec::new(), Resp::Two), UnixMs(0));
     let data = Data::new(&core.lanes, Locked::Many(core.lanes.lock_several(|_| true)), 0, now);
-    let ctx = Ctx { core, session, out, data, now, within: Within::Exec };
+    let ctx = Ctx { core, table: table(), session, out, data, now, within: Within::Exec };
     let mut filling = Filling {
         ctx,
         db: 0,
@@ -193,10 +192,10 @@ impl Filling<'_> {
         if let Some((at, replay)) = replay_of(args) {
             return self.replay(args, at, replay).map_err(|why| format!("{} fails here: {why}", name()));
         }
-        let row = lookup::command(args.at(0));
+        let row = self.ctx.table.command(args.at(0));
         let row = row
             .filter(|row| row.spec.name == "xgroup")
-            .and_then(|row| lookup::subcommand(row, args.at(1)))
+            .and_then(|row| self.ctx.table.subcommand(row, args.at(1)))
             .or(row);
         if let Some(spec) = row.map(|command| command.spec).filter(writes) {
             return self.run(spec, args).map_err(|why| format!("{} fails here: {why}", name()));

@@ -1,6 +1,7 @@
 //! The last sections of the command reference: what is missing of Redis 8.8 and Valkey 9.1, and what differs.
 
-use crate::commands::framework::{lookup, missing};
+use crate::commands::framework::missing;
+use crate::commands::table;
 
 const LIST: &str = include_str!("missing.txt");
 
@@ -39,7 +40,7 @@ pub(super) fn sections() -> String {
 fn a_missing_command_has_a_row_that_refuses_it_or_a_reason_in_its_error() {
     for (names, is_refused, _) in lines() {
         for name in names.iter().map(|name| name.as_bytes()) {
-            let found = (lookup::command(name).is_some(), missing::reason(name).is_none());
+            let found = (table().command(name).is_some(), missing::reason(name).is_none());
             assert_eq!(found, (is_refused, is_refused), "{}", name.escape_ascii());
         }
     }

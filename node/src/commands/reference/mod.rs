@@ -4,7 +4,7 @@ mod coverage;
 mod settings;
 
 use super::Spec;
-use crate::commands::framework::lookup;
+use crate::commands::table;
 use settings::assert_current;
 use std::collections::BTreeMap;
 
@@ -25,7 +25,7 @@ fn line(spec: &Spec) -> String {
 #[test]
 fn the_reference_of_commands_is_current() {
     let mut groups: BTreeMap<&str, BTreeMap<String, String>> = BTreeMap::new();
-    for spec in lookup::all().iter().map(|command| command.spec) {
+    for spec in table().all().iter().map(|command| command.spec) {
         groups.entry(spec.group.text()).or_default().insert(spec.full_name().replace('|', " "), line(spec));
     }
     let mut page = HEAD.to_owned() + &coverage::summary();

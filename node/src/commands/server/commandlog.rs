@@ -2,11 +2,9 @@
 
 use super::slow;
 use crate::commands::framework::help;
-use crate::commands::framework::invoke::stopwatch;
 use crate::commands::{Arg, Args, Ctx, Flags, Group, Outcome, Spec};
 use crate::metrics::slow::LogKind;
 use crate::resp::Error;
-use std::time::Duration;
 
 const TYPE: Arg = Arg::one_of(
     "type",
@@ -100,16 +98,4 @@ fn reset(ctx: &mut Ctx<'_>, args: Args<'_>) -> Outcome {
     ctx.core.slow.clear(kind(args, 2)?);
     ctx.out.ok();
     Ok(())
-}
-
-/// Logs a command that has run, if its arguments or its reply of `reply` bytes reach their thresholds.
-#[cold]
-pub(crate) fn note_sizes(ctx: &Ctx<'_>, spec: &Spec, args: Args<'_>, reply: usize) {
-    let command = stopwatch::slow((spec, args), 0, Duration::ZERO, ctx.now.0 / 1000);
-    let request: usize = args.from(0).map(<[u8]>::len).sum();
-    for (kind, bytes) in [(LogKind::LargeRequest, request), (LogKind::LargeReply, reply)] {
-        ctx.core
-            .slow
-            .log(&ctx.core.config, (kind, bytes as u64), &command, || stopwatch::client_of(ctx.session));
-    }
 }

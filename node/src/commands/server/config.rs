@@ -128,12 +128,6 @@ fn set(ctx: &mut Ctx<'_>, args: Args<'_>) -> Outcome {
     Ok(())
 }
 
-/// Whether this is a CONFIG SET that reads certificates, and so must not run on an I/O worker.
-pub(super) fn reads_files(spec: &Spec, args: Args<'_>) -> bool {
-    let is_of_tls = |name: &[u8]| name.get(..4).is_some_and(|start| start.eq_ignore_ascii_case(b"tls-"));
-    spec.flags.has(Flags::ADMIN) && spec.container == "config" && args.from(2).step_by(2).any(is_of_tls)
-}
-
 /// Puts changes in force. One of TLS loads the certificates first, also if no value differs. A failure changes nothing.
 fn apply(ctx: &Ctx<'_>, changes: Vec<Change>) -> Outcome {
     let name = changes.iter().map(|change| change.key.row().name).find(|name| name.starts_with("tls-"));

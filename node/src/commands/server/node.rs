@@ -45,7 +45,7 @@ pub(crate) static ROWS: &[Spec] = &[
         arity: 1,
         flags: Flags::ADMIN.and(Flags::NOSCRIPT).and(Flags::LOADING).and(Flags::STALE),
         summary: "Streams every command that this node runs",
-        run: crate::commands::framework::invoke::monitor::monitor,
+        run: monitor,
         ..BASE
     },
     Spec {
@@ -94,9 +94,9 @@ pub(crate) static ROWS: &[Spec] = &[
 fn show_info(ctx: &mut Ctx<'_>, args: Args<'_>) -> Outcome {
     let sections = info::wanted(args.from(1));
     let lanes = &ctx.core.lanes;
-    let mut facts = Facts::collect(ctx.core, lanes.stats(), lanes.by_database());
+    let mut facts = Facts::collect(ctx.core, ctx.table, lanes.stats(), lanes.by_database());
     if sections.contains(&info::Section::Latencystats) {
-        facts.latencies = super::slow::percentile_fields(ctx.core);
+        facts.latencies = super::slow::percentile_fields(ctx.core, ctx.table);
     }
     ctx.out.verbatim(*b"txt", text::print(&facts, &sections).as_bytes());
     Ok(())
@@ -199,5 +199,20 @@ fn shutdown(ctx: &mut Ctx<'_>, args: Args<'_>) -> Outcome {
     // As in Redis nothing is answered: the connection just ends.
     ctx.session.closing = true;
     ctx.core.stopping.shut_down(hurry);
+    Ok(())
+}
+
+/// `MONITOR`
+fn monitor(ctx: &mut Ctx<'_>, _: Args<'_>) -> Outcome {
+    if !ctx.within.may_wait() {
+        return Err(Error::err("MONITOR isn't allowed for DENY BLOCKING client"));
+    }
+    // As in Redis, a second MONITOR has no reply.
+    if ctx.session.monitoring.is_none() {
+        let client = super::client::own(ctx)?;
+        ctx.session.receives_pushes = true;
+        ctx.session.monitoring = Some(ctx.core.monitors.add(client));
+        ctx.out.ok();
+    }
     Ok(())
 }

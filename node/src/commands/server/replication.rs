@@ -3,7 +3,7 @@
 //! file that Redis' protocol begins with, for backups.
 
 use crate::commands::cluster::dragonfly::replicaof;
-use crate::commands::framework::session::sync;
+use crate::commands::session::sync::{Contents, Pouring};
 use crate::commands::{Arg, Args, Ctx, Flags, Group, Outcome, Spec};
 use crate::resp::Error;
 
@@ -86,7 +86,7 @@ pub(crate) static ROWS: &[Spec] = &[
         since: "1.0.0",
         complexity: "O(n), n = keys of all databases",
         summary: "Sends everything as an RDB file, without a stream of changes behind it",
-        run: sync::sync,
+        run: sync,
         ..STREAM
     },
 ];
@@ -124,9 +124,7 @@ fn replconf(ctx: &mut Ctx<'_>, args: Args<'_>) -> Outcome {
     }
     for at in (1..args.len()).step_by(2) {
         if args.is(at, "rdb-filter-only") {
-            ctx.session.sync_contents = crate::commands::framework::session::sync::Contents::parse(
-                args.get(at + 1).ok_or(Error::Syntax)?,
-            )?;
+            ctx.session.sync_contents = Contents::parse(args.get(at + 1).ok_or(Error::Syntax)?)?;
         } else if !args.is(at, "capa") && !args.is(at, "rdb-only") {
             return no_stream(ctx, args);
         }
@@ -140,6 +138,13 @@ fn replconf(ctx: &mut Ctx<'_>, args: Args<'_>) -> Outcome {
 fn psync(ctx: &mut Ctx<'_>, args: Args<'_>) -> Outcome {
     ctx.session.closing = true;
     no_stream(ctx, args)
+}
+
+/// `SYNC`
+fn sync(ctx: &mut Ctx<'_>, _: Args<'_>) -> Outcome {
+    let file = Pouring::begin(ctx.core, ctx.session.sync_contents, ctx.now, ctx.out);
+    ctx.session.pouring = Some(Box::new(file));
+    Ok(())
 }
 
 #[cfg(test)]

@@ -1,6 +1,7 @@
 //! SLOWLOG and LATENCY: what took long, told from `metrics/slow.rs`.
 
-use crate::commands::framework::{help, lookup};
+use crate::commands::framework::help;
+use crate::commands::framework::lookup::{Command, CommandTable};
 use crate::commands::{Arg, Args, Ctx, Flags, Group, Outcome, Spec};
 use crate::config::Key;
 use crate::core::NodeCore;
@@ -235,7 +236,7 @@ fn graph(ctx: &mut Ctx<'_>, args: Args<'_>) -> Outcome {
 fn histogram(ctx: &mut Ctx<'_>, args: Args<'_>) -> Outcome {
     let core = ctx.core;
     let is_tracking = core.config.number(Key::LatencyTracking) != 0;
-    let row = |command: &lookup::Command| {
+    let row = |command: &Command| {
         let (name, container) = (command.spec.full_name(), command.spec.container);
         let names = |at| args.is(at, &name) || (!container.is_empty() && args.is(at, container));
         if args.len() > 2 && !(2..args.len()).any(names) {
@@ -248,7 +249,7 @@ fn histogram(ctx: &mut Ctx<'_>, args: Args<'_>) -> Outcome {
         };
         (calls > 0).then_some((name, calls, bounds))
     };
-    let rows: Vec<_> = lookup::all().iter().filter_map(row).collect();
+    let rows: Vec<_> = ctx.table.all().iter().filter_map(row).collect();
     let signed = |number: u64| i64::try_from(number).unwrap_or(i64::MAX);
     ctx.out.map(rows.len());
     for (name, calls, bounds) in rows {
@@ -267,12 +268,12 @@ fn histogram(ctx: &mut Ctx<'_>, args: Args<'_>) -> Outcome {
 }
 
 /// The fields of `INFO latencystats`.
-pub(super) fn percentile_fields(core: &NodeCore) -> Vec<(String, String)> {
+pub(super) fn percentile_fields(core: &NodeCore, table: &CommandTable) -> Vec<(String, String)> {
     let wanted = core.config.text(Key::LatencyTrackingInfoPercentiles);
     if core.config.number(Key::LatencyTracking) == 0 {
         return Vec::new();
     }
-    let field = |command: &lookup::Command| {
+    let field = |command: &Command| {
         let times = core.latencies.of(command.id)?;
         let one = |percent: &str| {
             let nanos = times.percentile(percent.parse().ok()?);
@@ -281,7 +282,7 @@ pub(super) fn percentile_fields(core: &NodeCore) -> Vec<(String, String)> {
         let values: Vec<String> = wanted.split(' ').filter_map(one).collect();
         Some((format!("latency_percentiles_usec_{}", command.spec.full_name()), values.join(",")))
     };
-    lookup::all().iter().filter_map(field).collect()
+    table.all().iter().filter_map(field).collect()
 }
 
 /// `LATENCY DOCTOR`

@@ -1,6 +1,7 @@
 //! The hot path without sockets: bytes in, replies out.
 
 use super::*;
+use crate::commands::table;
 use crate::config::Config;
 use crate::store::{Access, Change, Effect};
 use crate::view::hold::Until;
@@ -315,10 +316,7 @@ fn a_command_counts_as_a_call_when_it_runs_and_not_when_it_is_queued_or_refused(
     let mut bench = Bench::new();
     bench.say("MULTI\nINCR a\nLPUSH a 1\nEXEC\nMULTI\nINCR a\nDISCARD\nGET\nnosuch\nGET a\nLPUSH a 1\n");
     let counted = |name: &str| {
-        let stats = bench
-            .core
-            .stats
-            .command(crate::commands::framework::lookup::command(name.as_bytes()).expect(name).id);
+        let stats = bench.core.stats.command(table().command(name.as_bytes()).expect(name).id);
         [&stats.calls, &stats.rejected, &stats.failed].map(|counter| counter.load(Ordering::Relaxed))
     };
     assert_eq!((counted("incr"), counted("lpush")), ([1, 0, 0], [2, 0, 2]));

@@ -3,7 +3,7 @@
 
 use super::*;
 use crate::commands::framework::invoke::locks::{self, Refused};
-use crate::commands::framework::lookup;
+use crate::commands::table;
 use crate::key::KeyAt;
 use crate::store::slot_set::SlotSet;
 use crate::store::{Held, Locked};
@@ -55,7 +55,7 @@ fn a_lane_that_was_taken_before_the_newest_state_came_is_taken_again() {
     // rule `check-under-lane-lock`: the lease may be one that knows of the change, so the two are never looked at together.
     let bench = Bench::new();
     let (core, slot) = (&bench.core, Slot::of_key(b"foo"));
-    let get = lookup::command(b"GET").expect("a command").spec;
+    let get = table().command(b"GET").expect("a command").spec;
     let now = Now::read(core);
     let key = KeyAt { arg: 1, slot, hash: 0 };
     let all = core.lanes.lock_all().into_iter().map(Some).collect();

@@ -31,7 +31,8 @@ struct Monitor {
 impl Source for Monitor {
     fn collect(&self, page: &mut Page) {
         let core = &*self.core;
-        let facts = Facts::collect(core, core.lanes.stats(), core.lanes.by_database());
+        let facts =
+            Facts::collect(core, crate::commands::table(), core.lanes.stats(), core.lanes.by_database());
         cluster::identity(page, core);
         cluster::state(page, core);
         cluster::shard(page, core);

@@ -1,7 +1,8 @@
 //! The node's metrics of its work: commands, clients, memory, keys and the disk. They are the figures of INFO.
 
-use crate::commands::framework::lookup;
+use crate::commands::framework::lookup::Command;
 use crate::commands::server::info::facts::Facts;
+use crate::commands::table;
 use crate::core::NodeCore;
 use capstan_proto::metrics::Page;
 
@@ -30,12 +31,12 @@ pub(super) fn commands(page: &mut Page, core: &NodeCore, facts: &Facts) {
         ["command"],
         used().map(|(name, command)| (name, command.rejected)),
     );
-    let times = |it: &lookup::Command| core.sampled_times.of(it.id).map(|times| (it.spec.full_name(), times));
+    let times = |it: &Command| core.sampled_times.of(it.id).map(|times| (it.spec.full_name(), times));
     page.histograms(
         "capstan_command_duration_seconds",
         "Execution time of commands; estimated from samples under load",
         "command",
-        lookup::all().iter().filter_map(times).collect(),
+        table().all().iter().filter_map(times).collect(),
     );
     page.counter("capstan_error_replies_total", "Error replies, including redirections", facts.totals.errors);
     page.counters(

@@ -2,7 +2,7 @@
 //!
 //! `DFLYCLUSTER CONFIG` checks its text here and passes it to the meta group, which keeps one plan for the whole cluster.
 
-pub(super) mod replicaof;
+pub(crate) mod replicaof;
 mod slots;
 
 use crate::clients::answer::{Answer, IfLeft, Later};

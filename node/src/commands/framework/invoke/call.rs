@@ -4,12 +4,13 @@
 //! function, and so the one where calls, failures and times are counted. In between `locks` says which lanes a command needs
 //! and whether it may touch them. A client's command takes these three steps; EXEC takes the first two once, for all that it runs.
 //! A script's commands are judged by its own `admit`, in `script/run.rs`, in place of [`admit`]. Both ask
-//! `acl/permit.rs` what the user may do.
+//! `permit.rs` what the user may do.
 
 use super::account::Account;
+use super::{hotkeys, monitor, pubsub, stopwatch, tracking};
 use crate::commands::framework::lookup::Command;
 use crate::commands::framework::session::Session;
-use crate::commands::framework::{Ctx, Flags, Spec};
+use crate::commands::framework::{Ctx, Flags, Group, Spec, missing, permit};
 use crate::config::Mode;
 use crate::core::NodeCore;
 use crate::expiry;
@@ -71,7 +72,7 @@ fn judge(core: &NodeCore, session: &Session, command: Command, call: &Call<'_>) 
         return Err(misfit(spec, call));
     }
     if !session.authenticated | session.login.is_checked {
-        crate::commands::framework::permit::admit(core, session, command, call.args)?;
+        permit::admit(core, session, command, call.args)?;
     }
     if spec.flags.has(Flags::NO_MULTI) && session.multi.is_some() {
         return Err(Error::NotInMulti);
@@ -82,11 +83,11 @@ fn judge(core: &NodeCore, session: &Session, command: Command, call: &Call<'_>) 
     {
         return Err(Error::CrossSlot);
     }
-    if spec.group == crate::commands::framework::Group::Cluster && core.config.is_plain() {
+    if spec.group == Group::Cluster && core.config.is_plain() {
         return Err(Error::err("This instance has cluster support disabled"));
     }
     if session.receives_pushes || spec.flags.has(Flags::PUBSUB) {
-        crate::commands::server::pubsub::admit(core, session, spec, call.args)?;
+        pubsub::admit(core, session, spec, call.args)?;
     }
     // EXEC does what its queue does.
     let queued = session.multi.as_ref().filter(|_| spec.flags.has(Flags::EXEC));
@@ -134,7 +135,7 @@ fn unknown(args: Args<'_>) -> Error {
         listed += arg.len() + 3;
         text.push_str(&format!("'{arg}' "));
     }
-    text.extend(crate::commands::framework::missing::reason(args.at(0)));
+    text.extend(missing::reason(args.at(0)));
     Error::UnknownCommand(text.into())
 }
 
@@ -165,7 +166,7 @@ pub(crate) fn refuse(
     } else if let Some(multi) = &mut session.multi {
         multi.aborted = true;
     }
-    crate::commands::server::client::tracking::end_caching(session);
+    tracking::end_caching(session);
     out.error(error);
 }
 
@@ -183,12 +184,12 @@ pub(crate) fn call(
     ctx.data.set_touching(!ctx.session.no_touch);
     let is_monitored = ctx.core.monitors.any();
     if is_monitored {
-        super::monitor::before(ctx, command.spec, args);
+        monitor::before(ctx, command.spec, args);
     }
     let measured = ctx.core.hotkeys.is_active().then(|| ctx.core.env.clock.boot());
     let mut outcome = match ctx.session.tracking {
         None => (command.spec.run)(ctx, args),
-        Some(_) => crate::commands::server::client::tracking::run(ctx, command.spec, args),
+        Some(_) => tracking::run(ctx, command.spec, args),
     };
     match ctx.data.unanswered() {
         None => {}
@@ -204,14 +205,14 @@ pub(crate) fn call(
         fail(ctx, before, command, &error);
     }
     if is_monitored {
-        super::monitor::after(ctx, command.spec, args);
+        monitor::after(ctx, command.spec, args);
     }
     let reply = ctx.out.len() - before;
     if let Some(began) = measured {
-        crate::commands::server::hotkeys::note(ctx, command.spec, args, began, reply);
+        hotkeys::note(ctx, command.spec, args, began, reply);
     }
     if args.extent().max(reply) as u64 >= account.large_from() {
-        crate::commands::server::commandlog::note_sizes(ctx, command.spec, args, reply);
+        stopwatch::note_sizes(ctx, command.spec, args, reply);
     }
     // A transaction or a script removes expired data once, after its last command.
     if within == Within::Connection && !command.spec.flags.has(Flags::READONLY) {

@@ -2,9 +2,11 @@
 
 pub(crate) mod account;
 pub(crate) mod call;
+pub(crate) mod hotkeys;
 pub(crate) mod locks;
-pub(crate) mod monitor;
+mod monitor;
 pub(crate) mod open;
 pub(crate) mod pubsub;
 pub(crate) mod relock;
 pub(crate) mod stopwatch;
+mod tracking;

@@ -3,28 +3,12 @@
 //! A line is pushed while the command's lanes are held, so commands on one key appear in the order in which they ran.
 
 use super::call::Within;
-use crate::commands::framework::{Args, Ctx, Flags, Group, Outcome, Spec, secrets};
-use crate::resp::Error;
+use crate::commands::framework::{Args, Ctx, Flags, Group, Spec, secrets};
 use std::io::Write;
 
 /// A line shows this many bytes of arguments. Escaping can make them four times as long, and a longer line would
 /// disconnect every monitor at the default output limit.
 const SHOWN_MAX: usize = 4 << 20;
-
-/// `MONITOR`
-pub(crate) fn monitor(ctx: &mut Ctx<'_>, _: Args<'_>) -> Outcome {
-    if !ctx.within.may_wait() {
-        return Err(Error::err("MONITOR isn't allowed for DENY BLOCKING client"));
-    }
-    // As in Redis, a second MONITOR has no reply.
-    if ctx.session.monitoring.is_none() {
-        let client = crate::commands::server::client::own(ctx)?;
-        ctx.session.receives_pushes = true;
-        ctx.session.monitoring = Some(ctx.core.monitors.add(client));
-        ctx.out.ok();
-    }
-    Ok(())
-}
 
 /// Shows a script's command before it runs, so that it precedes the commands that it calls.
 #[cold]

@@ -1,6 +1,6 @@
-//! Redirects commands on shard channels.
+//! Limits what a RESP2 subscriber may send, and redirects commands on shard channels.
 //!
-//! Every member of the slot's shard serves them, a replica too. They touch no data, so they need neither a lane nor the
+//! Every member of the slot's shard serves its shard channels, a replica too. They touch no data, so they need neither a lane nor the
 //! lease, and go on while the shard fails over or the cluster is down.
 
 use crate::commands::framework::session::{Session, own_ip};
@@ -13,8 +13,36 @@ use crate::view::hold::Patience;
 use crate::view::route::Refusal;
 use capstan_proto::slot::Slot;
 
+/// The commands whose replies a RESP2 subscriber can tell from messages.
+const IN_SUBSCRIBER_MODE: [&str; 9] = [
+    "ping",
+    "subscribe",
+    "unsubscribe",
+    "psubscribe",
+    "punsubscribe",
+    "ssubscribe",
+    "sunsubscribe",
+    "quit",
+    "reset",
+];
+
+/// Judges a pub/sub command, or any command of a client that receives pushes, before it runs or is queued.
+#[inline(never)]
+pub(crate) fn admit(core: &NodeCore, session: &Session, spec: &Spec, args: Args<'_>) -> Outcome {
+    check_command(core, session, spec, args)?;
+    if session.is_in_subscriber_mode()
+        && !(spec.container.is_empty() && IN_SUBSCRIBER_MODE.contains(&spec.name))
+    {
+        return Err(Error::err(format!(
+            "Can't execute '{}': only (P|S)SUBSCRIBE / (P|S)UNSUBSCRIBE / PING / QUIT / RESET are allowed in this context",
+            spec.full_name()
+        )));
+    }
+    Ok(())
+}
+
 /// Checks the shard channels of a command, if it has any.
-pub(crate) fn check_command(core: &NodeCore, session: &Session, spec: &Spec, args: Args<'_>) -> Outcome {
+fn check_command(core: &NodeCore, session: &Session, spec: &Spec, args: Args<'_>) -> Outcome {
     if !spec.flags.has(Flags::PUBSUB) || spec.keys.specs().is_empty() {
         return Ok(());
     }

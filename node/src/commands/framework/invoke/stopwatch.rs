@@ -1,9 +1,9 @@
 //! Times commands for SLOWLOG and LATENCY: see `metrics/slow.rs` for what that costs and what it measures.
 
 use crate::commands::framework::session::Session;
-use crate::commands::framework::{Args, Flags, Spec, secrets};
+use crate::commands::framework::{Args, Ctx, Flags, Spec, secrets};
 use crate::core::NodeCore;
-use crate::metrics::slow::{Slow, Thresholds};
+use crate::metrics::slow::{LogKind, Slow, Thresholds};
 use capstan_proto::env::{Boot, UnixMs};
 use std::time::Duration;
 
@@ -101,4 +101,14 @@ pub(crate) fn slow<'a>((spec, args): (&Spec, Args<'a>), others: usize, spent: Du
     let (is_fast, is_skipped) = (spec.flags.has(Flags::FAST), spec.flags.has(Flags::SKIP_SLOWLOG));
     let secrets = secrets::positions(spec, args);
     Slow { name: spec.full_name(), is_fast, is_skipped, secrets, args, others, spent, at }
+}
+
+/// Logs a command that has run, if its arguments or its reply of `reply` bytes reach their thresholds.
+#[cold]
+pub(super) fn note_sizes(ctx: &Ctx<'_>, spec: &Spec, args: Args<'_>, reply: usize) {
+    let command = slow((spec, args), 0, Duration::ZERO, ctx.now.0 / 1000);
+    let request: usize = args.from(0).map(<[u8]>::len).sum();
+    for (kind, bytes) in [(LogKind::LargeRequest, request), (LogKind::LargeReply, reply)] {
+        ctx.core.slow.log(&ctx.core.config, (kind, bytes as u64), &command, || client_of(ctx.session));
+    }
 }

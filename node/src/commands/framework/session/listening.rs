@@ -8,7 +8,8 @@
 //! node-redis is told nothing, and follows MOVED. At SMIGRATED its version 6.4 fails every command that still waits on the
 //! source five seconds later, whatever its slot, and raises an error if it knows the destination as a replica.
 
-use crate::commands::framework::{Flags, lookup};
+use crate::commands::framework::Flags;
+use crate::commands::framework::lookup::Command;
 use crate::core::NodeCore;
 use crate::resp::{Reply, Resp};
 use crate::view::notices::{Board, Heard};
@@ -92,7 +93,7 @@ impl Listening {
     }
 
     /// Pushes that go in front of the replies of a turn.
-    pub(crate) fn ahead_of(&mut self, last_command: Option<usize>, is_held: bool) -> Option<Vec<u8>> {
+    pub(crate) fn ahead_of(&mut self, last_command: Option<Command>, is_held: bool) -> Option<Vec<u8>> {
         self.unanswered = 0;
         // HELLO 3 may be among the replies of the first.
         if std::mem::take(&mut self.is_new) || self.reads == Reads::Never {
@@ -101,7 +102,7 @@ impl Listening {
         if !is_held && !self.board.has_changed().ok()? {
             return None;
         }
-        let last = lookup::all().get(last_command?)?;
+        let last = last_command?;
         last.spec.flags.has(Flags::READONLY.and(Flags::WRITE)).then(|| self.pushes(is_held))
     }
 
@@ -131,8 +132,8 @@ mod tests {
     }
 
     fn ahead(listening: &mut Listening, command: &[u8], is_held: bool) -> String {
-        let id = lookup::command(command).map(|command| command.id);
-        String::from_utf8_lossy(&listening.ahead_of(id, is_held).unwrap_or_default()).into_owned()
+        let command = crate::commands::table().command(command);
+        String::from_utf8_lossy(&listening.ahead_of(command, is_held).unwrap_or_default()).into_owned()
     }
 
     async fn is_told(listening: &mut Listening) -> bool {

@@ -12,6 +12,7 @@ use crate::resp::args::OwnedArgs;
 use crate::resp::{Reply, Resp};
 use crate::store::watch::Watched;
 use crate::view::Reached;
+use capstan_proto::env::Boot;
 use capstan_proto::ids::{BatchNumber, Position, ShardEpoch};
 use listening::Listening;
 use std::sync::Arc;
@@ -41,7 +42,7 @@ pub struct Session {
     /// All that the transactions do which have run since the disk was last minded.
     pub executed: Flags,
     /// What `dispatch` and the scripts of the current command tell each other.
-    pub scripts: crate::commands::server::script::ScriptState,
+    pub scripts: ScriptState,
     /// The keys under WATCH.
     pub watched: Watched,
     /// CLIENT TRACKING is on.
@@ -154,4 +155,21 @@ pub(crate) fn own_ip(session: &Session) -> Reached<'static> {
     let ip = reached.filter(|ip| !ip.is_unspecified()).map(|ip| ip.to_canonical().to_string());
     let is_tls = session.client.as_ref().is_some_and(|client| client.is_tls());
     Reached { ip: ip.unwrap_or_default().into(), is_tls }
+}
+
+/// What `dispatch` and the scripts of a command tell each other.
+#[derive(Debug, Clone, Copy, Default)]
+pub struct ScriptState {
+    /// Memory was over its limit before the command, and eviction did not help.
+    pub(crate) is_out_of_memory: bool,
+    /// The connection must yield before its next command: this thread may be no worker any more, or much time has passed.
+    pub(crate) gives_way: bool,
+    /// A script took a slot on demand under the lease.
+    pub(crate) under_lease: bool,
+    /// When a script last read the clock.
+    pub(crate) until: Boot,
+    /// The digest of the current EVAL's source, if `dispatch` has computed it.
+    pub(crate) source_digest: Option<capstan_node_lua::Sha>,
+    /// The client has sent SCRIPT DEBUG YES or SYNC, so it does not expect its scripts to simply run.
+    pub(crate) expects_debugger: bool,
 }

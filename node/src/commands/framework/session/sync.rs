@@ -3,10 +3,10 @@
 //! Nothing is held while the client takes what was copied, and no more than a piece waits for it.
 //! There is no stream of changes behind the file: the connection ends with it.
 
-use crate::commands::framework::{Args, Ctx, Outcome};
 use crate::core::NodeCore;
 use crate::persistence::dump::Dump;
-use crate::resp::Error;
+use crate::resp::{Error, Reply};
+use capstan_proto::env::UnixMs;
 use std::sync::Arc;
 
 /// What stands around a file whose length is not known before: so many letters, which nobody can put into a value.
@@ -48,23 +48,22 @@ impl Contents {
     }
 }
 
-/// `SYNC`
-pub(crate) fn sync(ctx: &mut Ctx<'_>, _: Args<'_>) -> Outcome {
-    let mut chance = [0; MARK / 2];
-    ctx.core.env.random.fill(&mut chance);
-    let mark: String = chance.iter().map(|byte| format!("{byte:02x}")).collect();
-    ctx.out.raw(format!("$EOF:{mark}\r\n").as_bytes());
-    let (dump, libraries) = (Dump::new(ctx.now), ctx.core.libraries.load());
-    let dump = match ctx.session.sync_contents {
-        Contents::All => dump.with_libraries(&libraries),
-        Contents::Functions => dump.with_libraries(&libraries).without_keys(),
-        Contents::Nothing => dump.without_keys(),
-    };
-    ctx.session.pouring = Some(Box::new(Pouring { mark, dump }));
-    Ok(())
-}
-
 impl Pouring {
+    /// Starts a file with `contents` as of `now`, and writes its header to `out`.
+    pub(crate) fn begin(core: &NodeCore, contents: Contents, now: UnixMs, out: &mut Reply) -> Self {
+        let mut chance = [0; MARK / 2];
+        core.env.random.fill(&mut chance);
+        let mark: String = chance.iter().map(|byte| format!("{byte:02x}")).collect();
+        out.raw(format!("$EOF:{mark}\r\n").as_bytes());
+        let (dump, libraries) = (Dump::new(now), core.libraries.load());
+        let dump = match contents {
+            Contents::All => dump.with_libraries(&libraries),
+            Contents::Functions => dump.with_libraries(&libraries).without_keys(),
+            Contents::Nothing => dump.without_keys(),
+        };
+        Self { mark, dump }
+    }
+
     /// The next piece, and what comes behind it.
     pub async fn next(mut self: Box<Self>, core: Arc<NodeCore>) -> Option<(Vec<u8>, Box<Self>)> {
         if self.dump.has_ended() {

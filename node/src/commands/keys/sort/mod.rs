@@ -121,7 +121,7 @@ fn permitted_pattern<'a>(
     let Some(pattern) = Pattern::parse(text) else { return Ok(None) };
     let reason = if ctx.core.mode == Mode::Cluster && pattern.slot() != Some(args.key(0).slot) {
         "in Cluster mode when keys formed by the pattern may be in different slots"
-    } else if !permit::may_read_any_key(ctx.session, args) {
+    } else if !permit::may_read_any_key(ctx, args) {
         "due to insufficient ACL permissions"
     } else {
         return Ok(Some(pattern));

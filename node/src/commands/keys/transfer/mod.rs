@@ -5,5 +5,4 @@ mod migrate;
 mod restore;
 mod rows;
 
-pub(crate) use migrate::secrets;
 pub(crate) use rows::ROWS;

@@ -86,6 +86,7 @@ pub(crate) static ROWS: &[Spec] = &[
         tips: &["nondeterministic_output"],
         history: &[("3.0.0", "COPY and REPLACE"), ("3.0.6", "KEYS"), ("4.0.7", "AUTH"), ("6.0.0", "AUTH2")],
         work: Some(work::all),
+        secrets: Some(migrate::secrets),
         run: migrate::migrate,
         ..Spec::DEFAULT
     },

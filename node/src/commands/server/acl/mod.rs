@@ -1,4 +1,4 @@
-//! The ACL commands, logins, and the check of every command against its user. The users themselves are in `crate::acl`.
+//! The ACL commands. The framework has the logins and the check of each command, and `crate::acl` has the users.
 
 mod change;
 mod rows;
@@ -9,14 +9,14 @@ pub(crate) use rows::ROWS;
 
 use crate::acl::catalog::{Catalog, Entry};
 use crate::commands::framework::categories::Categories;
-use crate::commands::framework::lookup;
+use crate::commands::framework::lookup::{Command, CommandTable};
 
 /// The command table as rules see it.
-pub(crate) fn catalog() -> Catalog {
-    let entry = |row: &lookup::Command| Entry {
+pub(crate) fn catalog(table: &CommandTable) -> Catalog {
+    let entry = |row: &Command| Entry {
         name: row.spec.full_name(),
         categories: Categories::of(row.spec).names().collect(),
         subcommands: row.spec.subcommands.len(),
     };
-    Catalog::new(lookup::all().iter().map(entry).collect())
+    Catalog::new(table.all().iter().map(entry).collect())
 }

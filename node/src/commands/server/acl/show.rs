@@ -2,7 +2,6 @@
 
 use crate::acl::selector::{Selector, Spelling};
 use crate::commands::framework::categories::Categories;
-use crate::commands::framework::lookup;
 use crate::commands::framework::permit::check;
 use crate::commands::{Args, Ctx, Outcome};
 use crate::resp::{Error, Reply};
@@ -94,7 +93,7 @@ pub(super) fn cat(ctx: &mut Ctx<'_>, args: Args<'_>) -> Outcome {
     let ids = ctx.core.acl.catalog.category(&[b"@".to_vec(), name.to_ascii_lowercase()].concat());
     let ids = ids.ok_or_else(|| Error::err(format!("Unknown category '{}'", quoted(name))))?;
     ctx.out.array(ids.len());
-    ids.iter().for_each(|id| ctx.out.bulk(lookup::all()[*id].spec.full_name().as_bytes()));
+    ids.iter().for_each(|id| ctx.out.bulk(ctx.table.all()[*id].spec.full_name().as_bytes()));
     Ok(())
 }
 
@@ -119,8 +118,8 @@ pub(super) fn dryrun(ctx: &mut Ctx<'_>, args: Args<'_>) -> Outcome {
     let user = table
         .get(args.at(2))
         .ok_or_else(|| Error::err(format!("User '{}' not found", quoted(args.at(2)))))?;
-    let command = lookup::command(line.at(0)).and_then(|command| match line.get(1) {
-        Some(name) if !command.spec.subcommands.is_empty() => lookup::subcommand(command, name),
+    let command = ctx.table.command(line.at(0)).and_then(|command| match line.get(1) {
+        Some(name) if !command.spec.subcommands.is_empty() => ctx.table.subcommand(command, name),
         Some(_) | None => Some(command),
     });
     let command = command.ok_or_else(|| Error::err(format!("Command '{}' not found", quoted(line.at(0)))))?;

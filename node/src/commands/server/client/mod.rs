@@ -6,10 +6,10 @@ pub(crate) mod tracking;
 
 use crate::clients::blocking::Unblock;
 use crate::clients::{Client, line};
+use crate::commands::framework::help;
 use crate::commands::framework::session::ReplyMode;
 use crate::commands::framework::session::listening::Listening;
 use crate::commands::framework::table::ArgKind;
-use crate::commands::framework::{help, lookup};
 use crate::commands::{Arg, Args, Ctx, Flags, Group, Outcome, Spec};
 use crate::resp::{Error, Resp};
 use filter::Filter;
@@ -258,7 +258,7 @@ pub(super) fn own(ctx: &Ctx<'_>) -> Result<Arc<Client>, Error> {
 }
 
 fn shown(ctx: &Ctx<'_>, client: &Client) -> String {
-    let name = |id: usize| lookup::all().get(id).map(|command| command.spec.full_name());
+    let name = |id: usize| ctx.table.all().get(id).map(|command| command.spec.full_name());
     line::of(client, ctx.core.env.clock.boot(), name)
 }
 
@@ -295,8 +295,8 @@ fn note_own(ctx: &Ctx<'_>, client: &Client, args: Args<'_>) {
     let header = |count: usize| "*\r\n".len() + count.to_string().len();
     let bulks = args.from(0).map(|arg| header(arg.len()) + arg.len() + "\r\n".len());
     client.note_request(header(args.len()) + bulks.sum::<usize>());
-    let name = lookup::command(b"client");
-    let command = name.and_then(|container| lookup::subcommand(container, args.at(1)));
+    let name = ctx.table.command(b"client");
+    let command = name.and_then(|container| ctx.table.subcommand(container, args.at(1)));
     client.note_session(
         (ctx.session.db, ctx.session.resp, ctx.session.readonly),
         ctx.core.env.clock.boot(),

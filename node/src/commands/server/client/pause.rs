@@ -105,7 +105,7 @@ fn check_paused(
 }
 
 /// Whether Redis would count the command as one that may reach its replicas.
-pub(super) fn may_replicate(core: &NodeCore, spec: &Spec, args: Args<'_>) -> bool {
+pub(crate) fn may_replicate(core: &NodeCore, spec: &Spec, args: Args<'_>) -> bool {
     match (spec.container, spec.name) {
         ("", "eval" | "evalsha" | "fcall") => {
             crate::commands::server::script::declared_flags(core, spec, args)
@@ -119,7 +119,7 @@ pub(super) fn may_replicate(core: &NodeCore, spec: &Spec, args: Args<'_>) -> boo
 }
 
 /// The fields of `INFO clients`, as Valkey names them.
-pub(super) fn info_fields(pause: Option<(Mode, Duration)>) -> [(&'static str, String); 3] {
+pub(crate) fn info_fields(pause: Option<(Mode, Duration)>) -> [(&'static str, String); 3] {
     let (reason, actions, left) = match pause {
         None => ("none", "none", Duration::ZERO),
         Some((Mode::Write, left)) => ("client_pause", "write", left),

@@ -1,15 +1,11 @@
-//! Client-side caching: CLIENT TRACKING, CACHING, GETREDIR and TRACKINGINFO, and how a tracking client's commands run.
+//! Client-side caching: CLIENT TRACKING, CACHING, GETREDIR and TRACKINGINFO.
 
 use super::{BASE, own};
 use crate::clients::Client;
 use crate::clients::tracking::{Mode, Options};
-use crate::commands::framework::invoke::call::Within;
-use crate::commands::framework::session::Session;
-use crate::commands::{Arg, Args, Ctx, Flags, Outcome, Spec};
-use crate::config::Key;
+use crate::commands::{Arg, Args, Ctx, Outcome, Spec};
 use crate::core::NodeCore;
 use crate::resp::Error;
-use crate::store::observe;
 use std::collections::BTreeSet;
 use std::sync::{Arc, Weak};
 
@@ -59,38 +55,6 @@ pub(super) const TRACKINGINFO: Spec = Spec {
     run: trackinginfo,
     ..BASE
 };
-
-/// Runs a command of a client that has tracking on: its writes are attributed to it, and its reads are remembered while their
-/// lanes are still held.
-#[inline(never)]
-pub(super) fn run(ctx: &mut Ctx<'_>, spec: &Spec, args: Args<'_>) -> Outcome {
-    let (id, within) = (ctx.session.tracking.as_ref().map(|tracking| tracking.id), ctx.within);
-    let outcome = observe::as_writer(id, || (spec.run)(ctx, args));
-    // A script's own commands come through here, so the keys that it only declares are left out.
-    if spec.flags.has(Flags::READONLY)
-        && !spec.flags.has(Flags::SCRIPT)
-        && let Some(tracking) = ctx.session.tracking.as_ref().filter(|tracking| tracking.remembers())
-    {
-        let most = ctx.core.config.size(Key::TrackingTableMaxKeys);
-        for key in args.keys() {
-            ctx.data.lane(key.slot).watchers.tracked.remember(key, tracking.id, most);
-        }
-    }
-    // As in Redis, other CLIENT subcommands do not use it up.
-    if within == Within::Connection && spec.container != "client" {
-        end_caching(ctx.session);
-    }
-    outcome
-}
-
-/// CLIENT CACHING has had its command, unless that is part of a transaction.
-pub(super) fn end_caching(session: &mut Session) {
-    if session.multi.is_none()
-        && let Some(tracking) = &mut session.tracking
-    {
-        tracking.caching = false;
-    }
-}
 
 /// `CLIENT TRACKING ON | OFF [REDIRECT client-id] [PREFIX prefix ...] [BCAST] [OPTIN] [OPTOUT] [NOLOOP]`
 fn tracking(ctx: &mut Ctx<'_>, args: Args<'_>) -> Outcome {

@@ -2,8 +2,9 @@
 
 mod describe;
 
+use crate::commands::framework::help;
+use crate::commands::framework::lookup::CommandTable;
 use crate::commands::framework::table::{Categories, KeyUse};
-use crate::commands::framework::{help, lookup};
 use crate::commands::{Arg, Args, Ctx, Flags, Group, Outcome, Spec};
 use crate::resp::Error;
 use crate::resp::glob::{self, Case};
@@ -105,17 +106,17 @@ static SUBCOMMANDS: &[Spec] = &[
 ];
 
 /// The rows that are no subcommands.
-fn top_level() -> impl Iterator<Item = &'static Spec> + Clone {
-    lookup::all().iter().map(|command| command.spec).filter(|spec| spec.container.is_empty())
+fn top_level(table: &CommandTable) -> impl Iterator<Item = &'static Spec> + Clone {
+    table.all().iter().map(|command| command.spec).filter(|spec| spec.container.is_empty())
 }
 
 /// The row of `get` or of `client|kill`.
-fn named(name: &[u8]) -> Option<&'static Spec> {
+fn named(table: &CommandTable, name: &[u8]) -> Option<&'static Spec> {
     let mut parts = name.splitn(2, |&b| b == b'|');
-    let command = lookup::command(parts.next()?)?;
+    let command = table.command(parts.next()?)?;
     match parts.next() {
         None => Some(command.spec),
-        Some(sub) => lookup::subcommand(command, sub).map(|command| command.spec),
+        Some(sub) => table.subcommand(command, sub).map(|command| command.spec),
     }
 }
 
@@ -125,12 +126,12 @@ fn command(ctx: &mut Ctx<'_>, _: Args<'_>) -> Outcome {
 }
 
 fn all_entries(ctx: &mut Ctx<'_>) {
-    ctx.out.array(top_level().count());
-    top_level().for_each(|spec| describe::entry(ctx.out, spec));
+    ctx.out.array(top_level(ctx.table).count());
+    top_level(ctx.table).for_each(|spec| describe::entry(ctx.out, spec));
 }
 
 fn count(ctx: &mut Ctx<'_>, _: Args<'_>) -> Outcome {
-    ctx.out.count(top_level().count());
+    ctx.out.count(top_level(ctx.table).count());
     Ok(())
 }
 
@@ -141,7 +142,7 @@ fn info(ctx: &mut Ctx<'_>, args: Args<'_>) -> Outcome {
     }
     ctx.out.array(args.len() - 2);
     for name in args.from(2) {
-        match named(name) {
+        match named(ctx.table, name) {
             Some(spec) => describe::entry(ctx.out, spec),
             None => ctx.out.null(),
         }
@@ -151,8 +152,8 @@ fn info(ctx: &mut Ctx<'_>, args: Args<'_>) -> Outcome {
 
 fn docs(ctx: &mut Ctx<'_>, args: Args<'_>) -> Outcome {
     let wanted: Vec<&Spec> = match args.len() {
-        2 => top_level().collect(),
-        _ => args.from(2).filter_map(named).collect(),
+        2 => top_level(ctx.table).collect(),
+        _ => args.from(2).filter_map(|name| named(ctx.table, name)).collect(),
     };
     ctx.out.map(wanted.len());
     wanted.iter().for_each(|spec| describe::docs(ctx.out, spec));
@@ -160,7 +161,7 @@ fn docs(ctx: &mut Ctx<'_>, args: Args<'_>) -> Outcome {
 }
 
 fn list(ctx: &mut Ctx<'_>, args: Args<'_>) -> Outcome {
-    let all = lookup::all().iter().map(|command| command.spec);
+    let all = ctx.table.all().iter().map(|command| command.spec);
     let matching: Vec<&Spec> = match args.len() {
         2 => all.collect(),
         5 if args.is(2, "filterby") && args.is(3, "module") => Vec::new(),
@@ -180,12 +181,12 @@ fn list(ctx: &mut Ctx<'_>, args: Args<'_>) -> Outcome {
 }
 
 /// The keys of the command line that begins at argument 2, and what it does to each.
-fn keys_of(args: Args<'_>) -> Result<Vec<(u32, KeyUse)>, Error> {
+fn keys_of(table: &CommandTable, args: Args<'_>) -> Result<Vec<(u32, KeyUse)>, Error> {
     let line = args.tail(2);
-    let command = lookup::command(line.at(0)).ok_or_else(|| Error::err("Invalid command specified"))?;
+    let command = table.command(line.at(0)).ok_or_else(|| Error::err("Invalid command specified"))?;
     let command = match command.spec.subcommands {
         [] => command,
-        _ => lookup::subcommand(command, line.at(1)).unwrap_or(command),
+        _ => table.subcommand(command, line.at(1)).unwrap_or(command),
     };
     let spec = command.spec;
     if !spec.keys.any() {
@@ -202,14 +203,14 @@ fn keys_of(args: Args<'_>) -> Result<Vec<(u32, KeyUse)>, Error> {
 }
 
 fn getkeys(ctx: &mut Ctx<'_>, args: Args<'_>) -> Outcome {
-    let keys = keys_of(args)?;
+    let keys = keys_of(ctx.table, args)?;
     ctx.out.array(keys.len());
     keys.iter().for_each(|&(at, _)| ctx.out.bulk(args.at(at as usize + 2)));
     Ok(())
 }
 
 fn getkeysandflags(ctx: &mut Ctx<'_>, args: Args<'_>) -> Outcome {
-    let keys = keys_of(args)?;
+    let keys = keys_of(ctx.table, args)?;
     ctx.out.array(keys.len());
     for (at, usage) in keys {
         ctx.out.array(2);

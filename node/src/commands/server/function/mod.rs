@@ -4,7 +4,7 @@
 //! cluster [`cluster`] has the meta group commit it.
 
 mod cluster;
-pub(super) mod parse;
+pub(crate) mod parse;
 mod rows;
 #[cfg(test)]
 mod tests;

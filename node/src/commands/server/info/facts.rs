@@ -1,6 +1,6 @@
 //! Everything that INFO prints, collected at one instant.
 
-use crate::commands::framework::lookup;
+use crate::commands::framework::lookup::{Command, CommandTable};
 use crate::config::{Key, Mode};
 use crate::core::NodeCore;
 use crate::metrics::gauges::Rates;
@@ -139,7 +139,12 @@ pub(crate) struct Facts {
 impl Facts {
     /// Collects them. `lanes` are the sums over all lanes, which only the caller may lock.
     #[must_use]
-    pub(crate) fn collect(core: &NodeCore, lanes: LaneStats, databases: Vec<DatabaseCount>) -> Self {
+    pub(crate) fn collect(
+        core: &NodeCore,
+        table: &CommandTable,
+        lanes: LaneStats,
+        databases: Vec<DatabaseCount>,
+    ) -> Self {
         let (clients, memory) = clients_and_memory(core);
         Self {
             unix_micros: core.env.clock.wall().0 * 1000,
@@ -168,7 +173,7 @@ impl Facts {
             tracking: crate::commands::server::client::tracking::TrackingFacts::collect(core),
             targets_kept: core.targets.count() as u64,
             databases,
-            commands: commands(core),
+            commands: commands(core, table),
             latencies: Vec::new(),
             errors: core.gauges.errors(),
             scripts: crate::commands::server::script::info::ScriptFacts::collect(core),
@@ -221,8 +226,8 @@ fn totals(core: &NodeCore) -> TotalFacts {
     }
 }
 
-fn commands(core: &NodeCore) -> Vec<CommandFacts> {
-    let of = |command: &lookup::Command| {
+fn commands(core: &NodeCore, table: &CommandTable) -> Vec<CommandFacts> {
+    let of = |command: &Command| {
         let stats = core.stats.command(command.id);
         CommandFacts {
             name: command.spec.full_name(),
@@ -232,6 +237,6 @@ fn commands(core: &NodeCore) -> Vec<CommandFacts> {
             failed: stats.failed.load(Relaxed),
         }
     };
-    let all = lookup::all().iter().map(of);
+    let all = table.all().iter().map(of);
     all.filter(|facts| facts.calls + facts.rejected + facts.failed > 0).collect()
 }

@@ -10,7 +10,7 @@ pub(crate) mod text;
 /// A section, in the order in which they are printed.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 #[allow(missing_docs)]
-pub enum Section {
+pub(crate) enum Section {
     Server,
     Clients,
     Memory,
@@ -28,7 +28,7 @@ pub enum Section {
 
 impl Section {
     /// All of them.
-    pub const ALL: [Self; 13] = [
+    pub(crate) const ALL: [Self; 13] = [
         Self::Server,
         Self::Clients,
         Self::Memory,
@@ -46,7 +46,7 @@ impl Section {
 
     /// As it stands in the heading; without regard to case it is also what INFO is asked with.
     #[must_use]
-    pub const fn heading(self) -> &'static str {
+    pub(crate) const fn heading(self) -> &'static str {
         match self {
             Self::Server => "Server",
             Self::Clients => "Clients",
@@ -66,14 +66,14 @@ impl Section {
 
     /// Whether INFO without an argument shows it.
     #[must_use]
-    pub const fn is_default(self) -> bool {
+    pub(crate) const fn is_default(self) -> bool {
         !matches!(self, Self::Commandstats | Self::Latencystats)
     }
 }
 
 /// Which sections were asked for, in the order of printing. A name that does not exist asks for nothing.
 #[must_use]
-pub fn wanted<'a>(names: impl ExactSizeIterator<Item = &'a [u8]>) -> Vec<Section> {
+pub(crate) fn wanted<'a>(names: impl ExactSizeIterator<Item = &'a [u8]>) -> Vec<Section> {
     if names.len() == 0 {
         return Section::ALL.into_iter().filter(|section| section.is_default()).collect();
     }

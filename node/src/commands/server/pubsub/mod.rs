@@ -1,4 +1,4 @@
-//! The pub/sub commands, and what a subscriber may send.
+//! The pub/sub commands.
 
 mod rows;
 mod subscribe;
@@ -8,25 +8,10 @@ pub(crate) use subscribe::reset;
 
 use crate::commands::framework::invoke::call::Within;
 use crate::commands::framework::invoke::pubsub;
-use crate::commands::framework::session::Session;
-use crate::commands::{Args, Ctx, Outcome, Spec};
-use crate::core::NodeCore;
+use crate::commands::{Args, Ctx, Outcome};
 use crate::pubsub::Kind;
 use crate::resp::Error;
 use crate::resp::glob::{self, Case};
-
-/// The commands whose replies a RESP2 subscriber can tell from messages.
-const IN_SUBSCRIBER_MODE: [&str; 9] = [
-    "ping",
-    "subscribe",
-    "unsubscribe",
-    "psubscribe",
-    "punsubscribe",
-    "ssubscribe",
-    "sunsubscribe",
-    "quit",
-    "reset",
-];
 
 /// The most bytes that may follow the first `*` of a pattern. A match may compare each of them with each byte of a channel name,
 /// and runs on a worker: for PUBLISH, for a keyspace event, and for a message from another node.
@@ -38,21 +23,6 @@ fn check_pattern(pattern: &[u8]) -> Outcome {
     if after_star.len() > AFTER_STAR_MAX {
         return Err(Error::err(format!(
             "pattern is too long: at most {AFTER_STAR_MAX} bytes may follow its first '*'"
-        )));
-    }
-    Ok(())
-}
-
-/// Judges a pub/sub command, or any command of a client that receives pushes, before it runs or is queued.
-#[inline(never)]
-pub(crate) fn admit(core: &NodeCore, session: &Session, spec: &Spec, args: Args<'_>) -> Outcome {
-    pubsub::check_command(core, session, spec, args)?;
-    if session.is_in_subscriber_mode()
-        && !(spec.container.is_empty() && IN_SUBSCRIBER_MODE.contains(&spec.name))
-    {
-        return Err(Error::err(format!(
-            "Can't execute '{}': only (P|S)SUBSCRIBE / (P|S)UNSUBSCRIBE / PING / QUIT / RESET are allowed in this context",
-            spec.full_name()
         )));
     }
     Ok(())

@@ -19,29 +19,12 @@ pub(crate) use find::declared_flags;
 pub(crate) use rows::{FUNCTION_KILL, FUNCTION_STATS, ROWS};
 
 use crate::clients::scripts::Kind;
+use crate::commands::session::ScriptState;
 use crate::commands::{Args, Ctx, Outcome};
 use crate::resp::Error;
 use capstan_node_engine::scripting::Reach;
 use capstan_node_lua as lua;
-use capstan_proto::env::Boot;
 use run::Run;
-
-/// What `dispatch` and the scripts of a command tell each other.
-#[derive(Debug, Clone, Copy, Default)]
-pub struct ScriptState {
-    /// Memory was over its limit before the command, and eviction did not help.
-    pub(crate) is_out_of_memory: bool,
-    /// The connection must yield before its next command: this thread may be no worker any more, or much time has passed.
-    pub(crate) gives_way: bool,
-    /// A script took a slot on demand under the lease.
-    pub(crate) under_lease: bool,
-    /// When a script last read the clock.
-    pub(crate) until: Boot,
-    /// The digest of the current EVAL's source, if `dispatch` has computed it.
-    pub(crate) source_digest: Option<lua::Sha>,
-    /// The client has sent SCRIPT DEBUG YES or SYNC, so it does not expect its scripts to simply run.
-    pub(crate) expects_debugger: bool,
-}
 
 /// Whether the command is one of the `_RO` forms.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]

@@ -9,7 +9,7 @@ use super::long::Progress;
 use crate::clients::scripts::Kind;
 use crate::commands::framework::invoke::account::Account;
 use crate::commands::framework::invoke::call::{self, Within};
-use crate::commands::framework::lookup::{self, Command};
+use crate::commands::framework::lookup::{Command, CommandTable};
 use crate::commands::framework::{permit, work};
 use crate::commands::{Args, Ctx, Flags, Outcome, Spec};
 use crate::config::Mode;
@@ -132,7 +132,7 @@ impl<'r, 'c> Run<'r, 'c> {
     #[cold]
     fn count_failure(&self, reply: &[u8]) {
         let core = self.ctx.core;
-        if let Some(command) = lookup::command(self.args.at(0)) {
+        if let Some(command) = self.ctx.table.command(self.args.at(0)) {
             core.stats.command(command.id).failed.fetch_add(1, Ordering::Relaxed);
         }
         if !self.has_failed {
@@ -206,7 +206,7 @@ impl<'r, 'c> Run<'r, 'c> {
 impl Host for Run<'_, '_> {
     fn call(&mut self, command: &lua::Command, reply: &mut Reply) {
         let (core, args) = (self.ctx.core, command.args());
-        let row = row_of(args);
+        let row = row_of(self.ctx.table, args);
         let mut room = std::mem::take(&mut self.room);
         self.ctx.session.resp = reply.resp();
         std::mem::swap(self.ctx.out, reply);
@@ -232,7 +232,8 @@ impl Host for Run<'_, '_> {
     }
 
     fn acl_check(&mut self, command: &lua::Command) -> Option<bool> {
-        row_of(command.args()).map(|row| permit::may_run(self.ctx.session, row, command.args()))
+        row_of(self.ctx.table, command.args())
+            .map(|row| permit::may_run(self.ctx.session, row, command.args()))
     }
 }
 
@@ -257,10 +258,10 @@ fn is_counted(row: &Command) -> bool {
 }
 
 #[inline]
-fn row_of(args: Args<'_>) -> Option<Command> {
-    let command = lookup::command(args.at(0))?;
+fn row_of(table: &CommandTable, args: Args<'_>) -> Option<Command> {
+    let command = table.command(args.at(0))?;
     match args.get(1).filter(|_| !command.spec.subcommands.is_empty()) {
-        Some(name) => lookup::subcommand(command, name),
+        Some(name) => table.subcommand(command, name),
         None => Some(command),
     }
 }

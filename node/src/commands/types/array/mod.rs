@@ -6,7 +6,7 @@ mod read;
 mod regex;
 mod rows;
 #[cfg(test)]
-pub(super) mod tests;
+pub(crate) mod tests;
 mod write;
 
 pub(crate) use rows::ROWS;

@@ -179,7 +179,7 @@ fn write_cache(data: &mut Data<'_>, key: Key<'_>, count: i64) {
 }
 
 /// Caches a key's count, as a PFCOUNT in Redis' log has done.
-pub(super) fn cache_count(data: &mut Data<'_>, key: Key<'_>) -> Outcome {
+pub(crate) fn cache_count(data: &mut Data<'_>, key: Key<'_>) -> Outcome {
     if let Some(count) = view(data.peek(key))?.map(View::count).transpose()? {
         write_cache(data, key, count);
     }

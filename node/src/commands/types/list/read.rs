@@ -1,5 +1,6 @@
 //! Reading lists: LLEN, LINDEX, LRANGE.
 
+use crate::commands::framework::work::Value;
 use crate::commands::types::typed;
 use crate::commands::{Args, Ctx, Outcome};
 
@@ -43,6 +44,24 @@ pub(in crate::commands) fn between(len: usize, start: i64, stop: i64) -> (usize,
     let from_end = |i: i64| if i < 0 { i.saturating_add(total) } else { i };
     let (start, stop) = (from_end(start).max(0), from_end(stop).min(total - 1));
     if start > stop { (0, 0) } else { (start as usize, stop as usize + 1) }
+}
+
+/// `key start stop`: from one place to another.
+pub(crate) fn between_places(args: Args<'_>, value: &Value<'_>) -> usize {
+    let (Ok(start), Ok(stop)) = (args.int(2), args.int(3)) else { return 0 };
+    value.part(|len| {
+        let (begin, end) = between(len, start, stop);
+        end - begin
+    })
+}
+
+/// `key start stop`: everything but what is between these places.
+pub(super) fn outside_places(args: Args<'_>, value: &Value<'_>) -> usize {
+    let (Ok(start), Ok(stop)) = (args.int(2), args.int(3)) else { return 0 };
+    value.part(|len| {
+        let (begin, end) = between(len, start, stop);
+        len - (end - begin)
+    })
 }
 
 #[test]

@@ -154,7 +154,7 @@ pub(crate) static ROWS: &[Spec] = &[
         complexity: "O(s+n), s = elements between them and the nearer end, n = elements returned",
         summary: "Reads the elements between two indices",
         args: &[Arg::key("key"), Arg::integer("start"), Arg::integer("stop")],
-        work: Some(work::between_places),
+        work: Some(read::between_places),
         run: read::lrange,
         ..Spec::DEFAULT
     },
@@ -192,7 +192,7 @@ pub(crate) static ROWS: &[Spec] = &[
         complexity: "O(n), n = elements removed",
         summary: "Keeps the elements between two indices and drops the others",
         args: &[Arg::key("key"), Arg::integer("start"), Arg::integer("stop")],
-        work: Some(work::outside_places),
+        work: Some(read::outside_places),
         run: middle::ltrim,
         ..Spec::DEFAULT
     },

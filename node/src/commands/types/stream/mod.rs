@@ -15,7 +15,7 @@ mod read;
 mod read_group;
 mod rows;
 #[cfg(test)]
-pub(super) mod tests;
+pub(crate) mod tests;
 mod trim;
 
 pub(crate) use container_rows::ROWS as CONTAINER_ROWS;

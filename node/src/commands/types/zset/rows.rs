@@ -3,6 +3,7 @@
 use super::{add, pick, pop, read, remove};
 use crate::commands::framework::table::{Arg, ArgKind, Flags, Group, KeySpec, KeyUse, Keys, Spec};
 use crate::commands::framework::work;
+use crate::commands::types::list;
 
 /// The rows.
 pub(crate) static ROWS: &[Spec] = &[
@@ -218,7 +219,7 @@ pub(crate) static ROWS: &[Spec] = &[
         complexity: "O(log(n)+m), n = members of the set, m = members removed",
         summary: "Drops the members between two ranks",
         args: &[Arg::key("key"), Arg::integer("start"), Arg::integer("stop")],
-        work: Some(work::between_places),
+        work: Some(list::between_places),
         run: remove::zremrangebyrank,
         ..Spec::DEFAULT
     },

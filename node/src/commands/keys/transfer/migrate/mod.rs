@@ -81,7 +81,7 @@ pub(super) fn listed_keys(args: Args<'_>) -> Range<usize> {
 }
 
 /// The arguments that nobody else may see.
-pub(crate) fn secrets(args: Args<'_>) -> Vec<usize> {
+pub(super) fn secrets(args: Args<'_>) -> Vec<usize> {
     options(args).flat_map(|at| at + 1..at + 1 + values(args, at)).collect()
 }
 

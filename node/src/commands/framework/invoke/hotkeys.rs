@@ -1,0 +1,46 @@
+//! Measures each command while a HOTKEYS session is active. `metrics/hotkeys.rs` ranks the keys.
+
+use super::call::Within;
+use crate::commands::framework::{Args, Ctx, Flags, Spec};
+use crate::core::NodeCore;
+use crate::metrics::hotkeys::{Cost, Reading, Scope, Session};
+use crate::metrics::process::Process;
+use capstan_proto::env::Boot;
+
+pub(crate) fn reading(core: &NodeCore) -> Reading {
+    let process = Process::now();
+    Reading { at: core.env.clock.boot(), user: process.cpu_user, system: process.cpu_system }
+}
+
+/// Ends a session whose duration has passed, and says whether it is still active.
+pub(crate) fn goes_on(core: &NodeCore, session: &Session, now: Boot) -> bool {
+    let deadline = session.options.duration.map(|duration| session.start.at.after(duration));
+    if let Some(at) = deadline.filter(|at| *at <= now && session.end.get().is_none()) {
+        core.hotkeys.stop(session, Reading { at, ..reading(core) });
+    }
+    session.end.get().is_none()
+}
+
+/// Counts a command that has run. A script counts as one command, and a transaction as its commands.
+#[cold]
+pub(super) fn note(ctx: &Ctx<'_>, spec: &Spec, args: Args<'_>, began: Boot, reply: usize) {
+    if ctx.within == Within::Script || spec.flags.has(Flags::EXEC) {
+        return;
+    }
+    let (core, session) = (ctx.core, ctx.core.hotkeys.session());
+    let now = core.env.clock.boot();
+    let Some(session) = session.as_ref().filter(|session| goes_on(core, session, now)) else { return };
+    let (options, first) = (&session.options, args.keys().next());
+    let scope = match &options.slots {
+        Some(slots) if !first.is_some_and(|key| slots.has(key.slot)) => Scope::All,
+        _ if options.ratio > 1 && !core.env.random.u64().is_multiple_of(options.ratio) => Scope::Selected,
+        _ => Scope::Sampled,
+    };
+    // The request as RESP: a line with each length, and each argument with its line end.
+    let line = |len: usize| len.checked_ilog10().unwrap_or(0) as usize + 4;
+    let request = line(args.len()) + args.from(0).map(|arg| line(arg.len()) + arg.len() + 2).sum::<usize>();
+    let cost = Cost { nanos: now.since(began).as_nanos() as u64, bytes: (request + reply) as u64 };
+    // A shard channel is routed like a key, but is none.
+    let keys = args.keys().take(if spec.flags.has(Flags::PUBSUB) { 0 } else { usize::MAX });
+    session.add(scope, cost, first.map_or(0, |key| key.hash), keys);
+}
