@@ -1,6 +1,15 @@
-//! The commands. Each is one row ([`Spec`]) and one function, and related commands form a family.
+//! The commands. Each is one row of the command table and one function, and related commands form a family.
 //!
-//! A command gets a [`Ctx`] and its arguments. Reads record no effects; writes change data only through
+//! | Module | Contents |
+//! | --- | --- |
+//! | `framework` | the types of a row, the contexts, the session, and the checks around a call |
+//! | `types` | the commands of each data type, which get the narrow `DataCtx` |
+//! | `keys` | the commands on keys of any type and on whole databases |
+//! | `server`, `cluster` | the commands about connections, the node and the cluster |
+//! | `families` | the list of all of these, from which the table is built |
+//! | `import` | loads the files of Redis, by running their commands |
+//!
+//! A command gets a context and its arguments. Reads record no effects; writes change data only through
 //! [`crate::store::Data::apply`] and [`crate::store::edit`]. What needs more than the row (arity, keys, routing, queueing in MULTI, memory limit)
 //! is done by `dispatch` before the function runs.
 
@@ -20,4 +29,4 @@ mod types;
 
 pub(crate) use families::table;
 pub use framework::session;
-pub(crate) use framework::{Arg, Args, Ctx, Flags, Group, Keys, Outcome, Spec};
+pub(crate) use framework::{Arg, Args, Ctx, DataCtx, Flags, Group, Handler, Keys, Outcome, Spec};

@@ -2,6 +2,7 @@
 
 use super::super::{Arg, Flags, Group, Spec};
 use super::moving::{redis, valkey};
+use crate::commands::Handler;
 use crate::commands::framework::help;
 use crate::commands::framework::table::{ArgKind, Categories};
 
@@ -26,7 +27,7 @@ const BASE: Spec = Spec {
 };
 
 /// A verb that changes the cluster.
-const CHANGE: Spec = Spec { flags: ADMIN, run: super::change::run, ..BASE };
+const CHANGE: Spec = Spec { flags: ADMIN, run: Handler::Node(super::change::run), ..BASE };
 
 const WORD: Spec = Spec {
     container: "",
@@ -43,7 +44,7 @@ pub(crate) static ROWS: &[Spec] = &[
     Spec {
         name: "asking",
         summary: "Lets the next command into a slot that is still moving here",
-        run: super::asking,
+        run: Handler::Node(super::asking),
         ..WORD
     },
     Spec {
@@ -60,14 +61,14 @@ pub(crate) static ROWS: &[Spec] = &[
         name: "readonly",
         flags: Flags::FAST.and(Flags::LOADING).and(Flags::STALE),
         summary: "Lets this connection read from a replica",
-        run: super::readonly,
+        run: Handler::Node(super::readonly),
         ..WORD
     },
     Spec {
         name: "readwrite",
         flags: Flags::FAST.and(Flags::LOADING).and(Flags::STALE),
         summary: "Takes READONLY back",
-        run: super::readwrite,
+        run: Handler::Node(super::readwrite),
         ..WORD
     },
 ];
@@ -101,7 +102,7 @@ static SUBCOMMANDS: &[Spec] = &[
         since: "9.0.0",
         complexity: "O(n), n = moves",
         summary: "Gives up all moves of slots away from this node",
-        run: valkey::cancel_all,
+        run: Handler::Node(valkey::cancel_all),
         ..CHANGE
     },
     Spec {
@@ -111,7 +112,7 @@ static SUBCOMMANDS: &[Spec] = &[
         summary: "Counts who reports a node as failed: nobody, as the meta group judges",
         args: NODE_ID,
         tips: VARIES,
-        run: super::count_failure_reports,
+        run: Handler::Node(super::count_failure_reports),
         ..BASE
     },
     Spec {
@@ -120,7 +121,7 @@ static SUBCOMMANDS: &[Spec] = &[
         flags: PEEK,
         summary: "Counts the keys of a slot on this node",
         args: &[Arg::integer("slot")],
-        run: super::keys::count,
+        run: Handler::Node(super::keys::count),
         ..BASE
     },
     Spec {
@@ -146,7 +147,7 @@ static SUBCOMMANDS: &[Spec] = &[
         summary: "Makes this replica the primary of its shard",
         args: &[Arg::one_of("options", &[Arg::word("force", "FORCE"), Arg::word("takeover", "TAKEOVER")])
             .optional()],
-        run: super::failover::run,
+        run: Handler::Node(super::failover::run),
         ..CHANGE
     },
     Spec {
@@ -161,7 +162,7 @@ static SUBCOMMANDS: &[Spec] = &[
             Arg::integer("slot"),
             Arg::one_of("flush-type", &[Arg::word("async", "ASYNC"), Arg::word("sync", "SYNC")]).optional(),
         ],
-        run: super::keys::flush,
+        run: Handler::Node(super::keys::flush),
         ..BASE
     },
     Spec {
@@ -184,7 +185,7 @@ static SUBCOMMANDS: &[Spec] = &[
         summary: "Names some keys of a slot on this node",
         args: &[Arg::integer("slot"), Arg::integer("count")],
         tips: VARIES,
-        run: super::keys::get,
+        run: Handler::Node(super::keys::get),
         ..BASE
     },
     Spec {
@@ -193,7 +194,7 @@ static SUBCOMMANDS: &[Spec] = &[
         since: "9.0.0",
         complexity: "O(n), n = moves",
         summary: "Shows the moves of slots from and to this shard, and how the last ones ended",
-        run: valkey::list,
+        run: Handler::Node(valkey::list),
         ..BASE
     },
     Spec {
@@ -201,14 +202,14 @@ static SUBCOMMANDS: &[Spec] = &[
         flags: Flags::LOADING.and(Flags::STALE),
         since: "5.0.0",
         summary: "Lists these subcommands",
-        run: help::show,
+        run: Handler::Data(help::show),
         ..BASE
     },
     Spec {
         name: "info",
         summary: "Says whether the cluster serves, and how large it is",
         tips: VARIES,
-        run: super::info,
+        run: Handler::Node(super::info),
         ..BASE
     },
     Spec {
@@ -217,7 +218,7 @@ static SUBCOMMANDS: &[Spec] = &[
         complexity: "O(n), n = bytes of the key",
         summary: "Tells which slot a key belongs to",
         args: &[Arg::string("key")],
-        run: super::keyslot,
+        run: Handler::Node(super::keyslot),
         ..BASE
     },
     Spec {
@@ -225,7 +226,7 @@ static SUBCOMMANDS: &[Spec] = &[
         since: "7.0.0",
         summary: "Lists links between nodes: none, as nodes do not gossip",
         tips: VARIES,
-        run: super::links,
+        run: Handler::Node(super::links),
         ..BASE
     },
     Spec {
@@ -251,7 +252,7 @@ static SUBCOMMANDS: &[Spec] = &[
             &[RANGES.with_token("SLOTSRANGE"), Arg::string("node-id").with_token("NODE")],
         )
         .multiple()],
-        run: valkey::migrate,
+        run: Handler::Node(valkey::migrate),
         ..CHANGE
     },
     Spec {
@@ -268,16 +269,16 @@ static SUBCOMMANDS: &[Spec] = &[
                 Arg::one_of("status", ID_OR_ALL).with_token("STATUS"),
             ],
         )],
-        run: redis::migration,
+        run: Handler::Node(redis::migration),
         ..CHANGE
     },
-    Spec { name: "myid", summary: "Tells this node's id", run: super::myid, ..BASE },
+    Spec { name: "myid", summary: "Tells this node's id", run: Handler::Node(super::myid), ..BASE },
     Spec {
         name: "myshardid",
         since: "7.2.0",
         summary: "Tells the id of this node's shard",
         tips: VARIES,
-        run: super::myshardid,
+        run: Handler::Node(super::myshardid),
         ..BASE
     },
     Spec {
@@ -285,7 +286,7 @@ static SUBCOMMANDS: &[Spec] = &[
         complexity: "O(n), n = nodes",
         summary: "Shows every node, a line each, with its role and slots",
         tips: VARIES,
-        run: super::nodes,
+        run: Handler::Node(super::nodes),
         ..BASE
     },
     Spec {
@@ -297,7 +298,7 @@ static SUBCOMMANDS: &[Spec] = &[
         summary: "Shows the replicas of a primary, a line each",
         args: NODE_ID,
         tips: VARIES,
-        run: super::replicas,
+        run: Handler::Node(super::replicas),
         ..BASE
     },
     Spec {
@@ -320,7 +321,7 @@ static SUBCOMMANDS: &[Spec] = &[
         name: "saveconfig",
         flags: ADMIN,
         summary: "Answers OK: what a node must remember is on disk already",
-        run: super::ok,
+        run: Handler::Node(super::ok),
         ..BASE
     },
     Spec {
@@ -354,7 +355,7 @@ static SUBCOMMANDS: &[Spec] = &[
         complexity: "O(n), n = nodes",
         summary: "Lists the shards with their slots and nodes",
         tips: VARIES,
-        run: super::shards,
+        run: Handler::Node(super::shards),
         ..BASE
     },
     Spec {
@@ -366,7 +367,7 @@ static SUBCOMMANDS: &[Spec] = &[
         summary: "Older name of CLUSTER REPLICAS",
         args: NODE_ID,
         tips: VARIES,
-        run: super::replicas,
+        run: Handler::Node(super::replicas),
         ..BASE
     },
     Spec {
@@ -395,7 +396,7 @@ static SUBCOMMANDS: &[Spec] = &[
             ],
         )],
         tips: VARIES,
-        run: super::keys::stats,
+        run: Handler::Node(super::keys::stats),
         ..BASE
     },
     Spec {
@@ -405,7 +406,7 @@ static SUBCOMMANDS: &[Spec] = &[
         summary: "Lists ranges of slots with the nodes that have them",
         tips: VARIES,
         history: &[("4.0.0", "ids of nodes"), ("7.0.0", "other addresses of nodes")],
-        run: super::owners,
+        run: Handler::Node(super::owners),
         ..BASE
     },
 ];

@@ -1,10 +1,10 @@
 //! The answer to `CONTAINER HELP`: what the rows of its subcommands say, laid out as redis-cli's users know it.
 
 use super::table::{Arg, ArgKind, Spec};
-use super::{Args, Ctx, Outcome};
+use super::{Args, DataCtx, Outcome};
 
 /// `CONTAINER HELP`, for every container.
-pub(crate) fn show(ctx: &mut Ctx<'_>, args: Args<'_>) -> Outcome {
+pub(crate) fn show(ctx: &mut DataCtx<'_, '_>, args: Args<'_>) -> Outcome {
     let container = ctx.table.command(args.at(0)).map_or(&Spec::DEFAULT, |command| command.spec);
     ctx.out.array(1 + 2 * container.subcommands.len());
     let name = container.name.to_uppercase();

@@ -1,7 +1,7 @@
 //! Keeps values that an older release cannot read out of a cluster whose feature level is too low for them.
 
 use super::invoke::call::Within;
-use super::{Ctx, Outcome};
+use super::{DataCtx, Outcome};
 use crate::CAPSTAN_VERSION;
 use crate::core::NodeCore;
 use crate::persistence::import::Refusal;
@@ -11,7 +11,7 @@ use crate::store::rebuild;
 use capstan_proto::env::UnixMs;
 use capstan_proto::level::Level;
 
-impl Ctx<'_> {
+impl DataCtx<'_, '_> {
     /// Whether the command is replayed from an append-only file. The keyspace's time stands at 0 then.
     pub(crate) fn is_import(&self) -> bool {
         self.data.now() == UnixMs(0)

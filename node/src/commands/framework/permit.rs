@@ -6,7 +6,7 @@ use super::invoke::call::Within;
 use super::login::needs_login;
 use super::lookup::Command;
 use super::session::Session;
-use super::{Args, Ctx, Flags, Outcome, Spec};
+use super::{Args, Ctx, DataCtx, Flags, Outcome, Spec};
 use crate::acl::Trust;
 use crate::acl::log::{Reason, Refusal};
 use crate::acl::selector::{Access, Selector};
@@ -207,7 +207,7 @@ pub(crate) fn may_read_any_key(ctx: &Ctx<'_>, args: Args<'_>) -> bool {
 }
 
 /// Has a blocked command judged again before it is served, if the users have changed while it waited.
-pub(crate) fn guarded(ctx: &Ctx<'_>, args: Args<'_>, attempt: Attempt) -> Attempt {
+pub(super) fn guarded(ctx: &DataCtx<'_, '_>, args: Args<'_>, attempt: Attempt) -> Attempt {
     let (core, client, args) = (ctx.core.me.clone(), ctx.session.client.clone(), args.to_owned());
     let (user, seen) = (ctx.session.login.user.clone(), ctx.session.login.seen);
     let table = ctx.table;

@@ -4,7 +4,7 @@
 //! categories, metrics) derives from its row. Families are slices of rows, listed once in `commands/families.rs`.
 
 use super::work::Work;
-use super::{Args, Ctx, Outcome};
+use super::{Args, Ctx, DataCtx, Outcome};
 
 pub(crate) use super::categories::Categories;
 pub(crate) use super::key_specs::{KeySpec, KeyUse, Keys, Place, Shown};
@@ -50,7 +50,27 @@ pub struct Spec {
     /// Finds its passwords, if that takes the command's own parser. `secrets.rs` knows the other cases.
     pub secrets: Option<FindSecrets>,
     /// What it does.
-    pub run: fn(&mut Ctx<'_>, Args<'_>) -> Outcome,
+    pub run: Handler,
+}
+
+/// The function of a command. The variant decides how much of the node the function can reach.
+#[derive(Debug, Clone, Copy)]
+pub enum Handler {
+    /// Gets the keyspace and the reply. Every data-type command is of this kind.
+    Data(fn(&mut DataCtx<'_, '_>, Args<'_>) -> Outcome),
+    /// Gets the whole node and the session.
+    Node(fn(&mut Ctx<'_>, Args<'_>) -> Outcome),
+}
+
+impl Handler {
+    /// Calls the function with the context that it takes.
+    #[inline(always)]
+    pub(crate) fn call(self, ctx: &mut Ctx<'_>, args: Args<'_>) -> Outcome {
+        match self {
+            Self::Data(run) => run(&mut ctx.narrow(), args),
+            Self::Node(run) => run(ctx, args),
+        }
+    }
 }
 
 impl Spec {
@@ -73,7 +93,7 @@ impl Spec {
         subcommands: &[],
         work: None,
         secrets: None,
-        run: container_itself,
+        run: Handler::Node(container_itself),
     };
 
     /// `get`, or `client|kill`.

@@ -271,7 +271,7 @@ impl Filling<'_> {
         }
         self.ctx.now = if counts_from_now(spec, args) { self.ctx.core.env.clock.wall() } else { UnixMs(0) };
         self.ctx.out.truncate(0);
-        match ((spec.run)(&mut self.ctx, args), first) {
+        match (spec.run.call(&mut self.ctx, args), first) {
             (Err(why), Some(key)) if spec.name.starts_with("restore") => {
                 let ttl = args.int(2).ok().and_then(|ttl| u64::try_from(ttl).ok()).filter(|ttl| *ttl > 0);
                 let expires = ttl.map(|ttl| UnixMs(self.ctx.now.0.saturating_add(ttl)));

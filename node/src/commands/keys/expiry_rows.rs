@@ -1,7 +1,7 @@
 //! The rows of the commands about when keys expire.
 
 use super::expire;
-use crate::commands::framework::table::{Arg, ArgKind, Flags, Keys, Spec};
+use crate::commands::framework::table::{Arg, ArgKind, Flags, Handler, Keys, Spec};
 
 /// The rows.
 pub(crate) static ROWS: &[Spec] = &[
@@ -22,7 +22,7 @@ pub(crate) static ROWS: &[Spec] = &[
             .optional(),
         ],
         history: &[("7.0.0", "NX, XX, GT and LT")],
-        run: expire::expire,
+        run: Handler::Node(expire::expire),
         ..Spec::DEFAULT
     },
     Spec {
@@ -43,7 +43,7 @@ pub(crate) static ROWS: &[Spec] = &[
             .optional(),
         ],
         history: &[("7.0.0", "NX, XX, GT and LT")],
-        run: expire::expireat,
+        run: Handler::Node(expire::expireat),
         ..Spec::DEFAULT
     },
     Spec {
@@ -54,7 +54,7 @@ pub(crate) static ROWS: &[Spec] = &[
         since: "7.0.0",
         summary: "Tells when a key will expire, in Unix seconds",
         args: &[Arg::key("key")],
-        run: expire::expiretime,
+        run: Handler::Node(expire::expiretime),
         ..Spec::DEFAULT
     },
     Spec {
@@ -65,7 +65,7 @@ pub(crate) static ROWS: &[Spec] = &[
         since: "2.2.0",
         summary: "Lets a key that would expire stay",
         args: &[Arg::key("key")],
-        run: expire::persist,
+        run: Handler::Node(expire::persist),
         ..Spec::DEFAULT
     },
     Spec {
@@ -86,7 +86,7 @@ pub(crate) static ROWS: &[Spec] = &[
             .optional(),
         ],
         history: &[("7.0.0", "NX, XX, GT and LT")],
-        run: expire::pexpire,
+        run: Handler::Node(expire::pexpire),
         ..Spec::DEFAULT
     },
     Spec {
@@ -107,7 +107,7 @@ pub(crate) static ROWS: &[Spec] = &[
             .optional(),
         ],
         history: &[("7.0.0", "NX, XX, GT and LT")],
-        run: expire::pexpireat,
+        run: Handler::Node(expire::pexpireat),
         ..Spec::DEFAULT
     },
     Spec {
@@ -118,7 +118,7 @@ pub(crate) static ROWS: &[Spec] = &[
         since: "7.0.0",
         summary: "Tells when a key will expire, in Unix milliseconds",
         args: &[Arg::key("key")],
-        run: expire::pexpiretime,
+        run: Handler::Node(expire::pexpiretime),
         ..Spec::DEFAULT
     },
     Spec {
@@ -131,7 +131,7 @@ pub(crate) static ROWS: &[Spec] = &[
         args: &[Arg::key("key")],
         tips: &["nondeterministic_output"],
         history: &[("2.8.0", "-2 for a missing key")],
-        run: expire::pttl,
+        run: Handler::Node(expire::pttl),
         ..Spec::DEFAULT
     },
     Spec {
@@ -143,7 +143,7 @@ pub(crate) static ROWS: &[Spec] = &[
         args: &[Arg::key("key")],
         tips: &["nondeterministic_output"],
         history: &[("2.8.0", "-2 for a missing key")],
-        run: expire::ttl,
+        run: Handler::Node(expire::ttl),
         ..Spec::DEFAULT
     },
 ];

@@ -2,7 +2,7 @@
 
 use super::{object, place, scan, single, whole};
 use crate::commands::framework::table::{
-    Arg, ArgKind, Categories, Flags, Group, KeySpec, KeyUse, Keys, Spec,
+    Arg, ArgKind, Categories, Flags, Group, Handler, KeySpec, KeyUse, Keys, Spec,
 };
 use crate::commands::framework::{help, work};
 
@@ -23,7 +23,7 @@ pub(crate) static ROWS: &[Spec] = &[
             Arg::word("replace", "REPLACE").optional(),
         ],
         work: Some(work::all),
-        run: place::copy,
+        run: Handler::Node(place::copy),
         ..Spec::DEFAULT
     },
     Spec {
@@ -35,7 +35,7 @@ pub(crate) static ROWS: &[Spec] = &[
         summary: "Deletes keys of any type",
         args: &[Arg::key("key").multiple()],
         tips: &["request_policy:multi_shard", "response_policy:agg_sum"],
-        run: single::del,
+        run: Handler::Node(single::del),
         ..Spec::DEFAULT
     },
     Spec {
@@ -48,7 +48,7 @@ pub(crate) static ROWS: &[Spec] = &[
         args: &[Arg::key("key").multiple()],
         tips: &["request_policy:multi_shard", "response_policy:agg_sum"],
         history: &[("3.0.3", "several keys")],
-        run: single::exists,
+        run: Handler::Node(single::exists),
         ..Spec::DEFAULT
     },
     Spec {
@@ -60,7 +60,7 @@ pub(crate) static ROWS: &[Spec] = &[
         summary: "Lists every key that fits a pattern; SCAN does it without the long wait",
         args: &[Arg::new("pattern", ArgKind::Pattern)],
         tips: &["request_policy:all_shards", "nondeterministic_output_order"],
-        run: scan::keys,
+        run: Handler::Node(scan::keys),
         ..Spec::DEFAULT
     },
     Spec {
@@ -72,7 +72,7 @@ pub(crate) static ROWS: &[Spec] = &[
         summary: "Takes a key to another numbered database",
         args: &[Arg::key("key"), Arg::integer("db")],
         work: Some(work::all),
-        run: place::move_key,
+        run: Handler::Node(place::move_key),
         ..Spec::DEFAULT
     },
     Spec {
@@ -92,7 +92,7 @@ pub(crate) static ROWS: &[Spec] = &[
                 summary: "Tells the form in which a value is stored",
                 args: &[Arg::key("key")],
                 tips: &["nondeterministic_output"],
-                run: object::encoding,
+                run: Handler::Node(object::encoding),
                 ..Spec::DEFAULT
             },
             Spec {
@@ -105,7 +105,7 @@ pub(crate) static ROWS: &[Spec] = &[
                 summary: "Tells how often a key is used, where that is counted",
                 args: &[Arg::key("key")],
                 tips: &["nondeterministic_output"],
-                run: object::freq,
+                run: Handler::Node(object::freq),
                 ..Spec::DEFAULT
             },
             Spec {
@@ -115,7 +115,7 @@ pub(crate) static ROWS: &[Spec] = &[
                 flags: Flags::LOADING.and(Flags::STALE),
                 since: "6.2.0",
                 summary: "Lists these subcommands",
-                run: help::show,
+                run: Handler::Data(help::show),
                 ..Spec::DEFAULT
             },
             Spec {
@@ -128,7 +128,7 @@ pub(crate) static ROWS: &[Spec] = &[
                 summary: "Tells for how many seconds a key has not been used",
                 args: &[Arg::key("key")],
                 tips: &["nondeterministic_output"],
-                run: object::idletime,
+                run: Handler::Node(object::idletime),
                 ..Spec::DEFAULT
             },
             Spec {
@@ -141,7 +141,7 @@ pub(crate) static ROWS: &[Spec] = &[
                 summary: "Answers 1 for a key that exists: values are never shared",
                 args: &[Arg::key("key")],
                 tips: &["nondeterministic_output"],
-                run: object::refcount,
+                run: Handler::Node(object::refcount),
                 ..Spec::DEFAULT
             },
         ],
@@ -153,7 +153,7 @@ pub(crate) static ROWS: &[Spec] = &[
         flags: Flags::READONLY.and(Flags::WHOLE_NODE),
         summary: "Names some key of the database",
         tips: &["request_policy:all_shards", "nondeterministic_output"],
-        run: scan::randomkey,
+        run: Handler::Node(scan::randomkey),
         ..Spec::DEFAULT
     },
     Spec {
@@ -165,7 +165,7 @@ pub(crate) static ROWS: &[Spec] = &[
         summary: "Gives a key another name, whatever was there before",
         args: &[Arg::key("key"), Arg::key("newkey")],
         work: Some(work::all),
-        run: place::rename,
+        run: Handler::Node(place::rename),
         ..Spec::DEFAULT
     },
     Spec {
@@ -178,7 +178,7 @@ pub(crate) static ROWS: &[Spec] = &[
         args: &[Arg::key("key"), Arg::key("newkey")],
         history: &[("3.2.0", "the same name twice is no error")],
         work: Some(work::all),
-        run: place::renamenx,
+        run: Handler::Node(place::renamenx),
         ..Spec::DEFAULT
     },
     Spec {
@@ -196,7 +196,7 @@ pub(crate) static ROWS: &[Spec] = &[
         ],
         tips: &["nondeterministic_output", "request_policy:special"],
         history: &[("6.0.0", "TYPE")],
-        run: scan::scan,
+        run: Handler::Node(scan::scan),
         ..Spec::DEFAULT
     },
     Spec {
@@ -209,7 +209,7 @@ pub(crate) static ROWS: &[Spec] = &[
         summary: "Marks keys as just used and counts those that are there",
         args: &[Arg::key("key").multiple()],
         tips: &["request_policy:multi_shard", "response_policy:agg_sum"],
-        run: single::touch,
+        run: Handler::Node(single::touch),
         ..Spec::DEFAULT
     },
     Spec {
@@ -219,7 +219,7 @@ pub(crate) static ROWS: &[Spec] = &[
         keys: Keys::LOOKS,
         summary: "Tells what kind of value a key has",
         args: &[Arg::key("key")],
-        run: single::kind,
+        run: Handler::Node(single::kind),
         ..Spec::DEFAULT
     },
     Spec {
@@ -232,7 +232,7 @@ pub(crate) static ROWS: &[Spec] = &[
         summary: "Deletes keys; the memory of large values is freed in the background",
         args: &[Arg::key("key").multiple()],
         tips: &["request_policy:multi_shard", "response_policy:agg_sum"],
-        run: single::unlink,
+        run: Handler::Node(single::unlink),
         ..Spec::DEFAULT
     },
     Spec {
@@ -243,7 +243,7 @@ pub(crate) static ROWS: &[Spec] = &[
         categories: Some(Categories::KEYSPACE),
         summary: "Tells how many keys the database has",
         tips: &["request_policy:all_shards", "response_policy:agg_sum"],
-        run: whole::dbsize,
+        run: Handler::Node(whole::dbsize),
         ..Spec::DEFAULT
     },
     Spec {
@@ -261,7 +261,7 @@ pub(crate) static ROWS: &[Spec] = &[
         .optional()],
         tips: &["request_policy:all_shards", "response_policy:all_succeeded"],
         history: &[("4.0.0", "ASYNC"), ("6.2.0", "SYNC")],
-        run: whole::flushall,
+        run: Handler::Node(whole::flushall),
         ..Spec::DEFAULT
     },
     Spec {
@@ -279,7 +279,7 @@ pub(crate) static ROWS: &[Spec] = &[
         .optional()],
         tips: &["request_policy:all_shards", "response_policy:all_succeeded"],
         history: &[("4.0.0", "ASYNC"), ("6.2.0", "SYNC")],
-        run: whole::flushdb,
+        run: Handler::Node(whole::flushdb),
         ..Spec::DEFAULT
     },
     Spec {
@@ -292,7 +292,7 @@ pub(crate) static ROWS: &[Spec] = &[
         categories: Some(Categories::KEYSPACE.and(Categories::DANGEROUS)),
         summary: "Exchanges the contents of two databases for everybody",
         args: &[Arg::integer("index1"), Arg::integer("index2")],
-        run: whole::swapdb,
+        run: Handler::Node(whole::swapdb),
         ..Spec::DEFAULT
     },
 ];

@@ -2,7 +2,7 @@
 
 use super::sort;
 use crate::commands::framework::table::{
-    Arg, ArgKind, Categories, Flags, Group, KeySpec, KeyUse, Keys, Place, Spec,
+    Arg, ArgKind, Categories, Flags, Group, Handler, KeySpec, KeyUse, Keys, Place, Spec,
 };
 
 /// It can read any key of the database by its patterns.
@@ -35,7 +35,7 @@ pub(crate) static ROWS: &[Spec] = &[
             Arg::word("sorting", "ALPHA").optional(),
             Arg::key("destination").with_token("STORE").optional(),
         ],
-        run: sort::sort,
+        run: Handler::Node(sort::sort),
         ..Spec::DEFAULT
     },
     Spec {
@@ -58,7 +58,7 @@ pub(crate) static ROWS: &[Spec] = &[
             Arg::one_of("order", &[Arg::word("asc", "ASC"), Arg::word("desc", "DESC")]).optional(),
             Arg::word("sorting", "ALPHA").optional(),
         ],
-        run: sort::sort_ro,
+        run: Handler::Node(sort::sort_ro),
         ..Spec::DEFAULT
     },
 ];

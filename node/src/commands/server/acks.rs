@@ -6,7 +6,7 @@
 use crate::clients::answer::{Answer, IfLeft, Later};
 use crate::clients::blocking::role_changed;
 use crate::commands::framework::table::Categories;
-use crate::commands::{Arg, Args, Ctx, Flags, Group, Outcome, Spec};
+use crate::commands::{Arg, Args, Ctx, Flags, Group, Handler, Outcome, Spec};
 use crate::config::Key;
 use crate::log::Log;
 use crate::resp::{Error, Reply};
@@ -24,7 +24,7 @@ pub(crate) static ROWS: &[Spec] = &[
         flags: Flags::ADMIN.and(Flags::NOSCRIPT),
         group: Group::Server,
         summary: "Has a checkpoint written, which makes the log before it needless",
-        run: bgrewriteaof,
+        run: Handler::Node(bgrewriteaof),
         ..Spec::DEFAULT
     },
     Spec {
@@ -36,7 +36,7 @@ pub(crate) static ROWS: &[Spec] = &[
         summary: "Waits until enough replicas have this connection's writes, or the time is up",
         args: &[Arg::integer("numreplicas"), Arg::integer("timeout")],
         tips: &["request_policy:all_shards", "response_policy:agg_min"],
-        run: wait,
+        run: Handler::Node(wait),
         ..Spec::DEFAULT
     },
     Spec {
@@ -48,7 +48,7 @@ pub(crate) static ROWS: &[Spec] = &[
         summary: "Waits until this connection's writes are on disk, here and at replicas",
         args: &[Arg::integer("numlocal"), Arg::integer("numreplicas"), Arg::integer("timeout")],
         tips: &["request_policy:all_shards", "response_policy:agg_min"],
-        run: waitaof,
+        run: Handler::Node(waitaof),
         ..Spec::DEFAULT
     },
 ];

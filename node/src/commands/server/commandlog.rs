@@ -2,7 +2,7 @@
 
 use super::slow;
 use crate::commands::framework::help;
-use crate::commands::{Arg, Args, Ctx, Flags, Group, Outcome, Spec};
+use crate::commands::{Arg, Args, Ctx, Flags, Group, Handler, Outcome, Spec};
 use crate::metrics::slow::LogKind;
 use crate::resp::Error;
 
@@ -45,7 +45,7 @@ static SUBCOMMANDS: &[Spec] = &[
         summary: "Shows the newest entries of a log",
         args: &[Arg::integer("count"), TYPE],
         tips: &["request_policy:all_nodes", "nondeterministic_output"],
-        run: get,
+        run: Handler::Node(get),
         ..BASE
     },
     Spec {
@@ -53,7 +53,7 @@ static SUBCOMMANDS: &[Spec] = &[
         arity: 2,
         flags: Flags::LOADING.and(Flags::STALE),
         summary: "Lists the subcommands",
-        run: help::show,
+        run: Handler::Data(help::show),
         ..BASE
     },
     Spec {
@@ -61,7 +61,7 @@ static SUBCOMMANDS: &[Spec] = &[
         summary: "Counts the entries of a log",
         args: &[TYPE],
         tips: &["request_policy:all_nodes", "response_policy:agg_sum", "nondeterministic_output"],
-        run: len,
+        run: Handler::Node(len),
         ..BASE
     },
     Spec {
@@ -70,7 +70,7 @@ static SUBCOMMANDS: &[Spec] = &[
         summary: "Empties a log",
         args: &[TYPE],
         tips: &["request_policy:all_nodes", "response_policy:all_succeeded"],
-        run: reset,
+        run: Handler::Node(reset),
         ..BASE
     },
 ];

@@ -6,7 +6,7 @@
 
 use crate::clients::answer::{Answer, IfLeft, Later};
 use crate::commands::framework::help;
-use crate::commands::{Arg, Args, Ctx, Flags, Group, Outcome, Spec};
+use crate::commands::{Arg, Args, Ctx, Flags, Group, Handler, Outcome, Spec};
 use crate::config::{Change, Key, Mode, Scope, Value};
 use crate::control::admin::Verb;
 use crate::resp::Error;
@@ -43,7 +43,7 @@ static SUBCOMMANDS: &[Spec] = &[
         summary: "Shows the settings whose names fit a pattern",
         args: &[Arg::block("patterns", &[Arg::string("pattern")]).multiple()],
         history: &[("7.0.0", "several patterns")],
-        run: get,
+        run: Handler::Node(get),
         ..BASE
     },
     Spec {
@@ -51,7 +51,7 @@ static SUBCOMMANDS: &[Spec] = &[
         flags: Flags::LOADING.and(Flags::STALE),
         since: "5.0.0",
         summary: "Lists these subcommands",
-        run: help::show,
+        run: Handler::Data(help::show),
         ..BASE
     },
     Spec {
@@ -59,7 +59,7 @@ static SUBCOMMANDS: &[Spec] = &[
         flags: FLAGS.and(Flags::WHOLE_NODE),
         summary: "Sets the counters of INFO back to zero",
         tips: &["request_policy:all_nodes", "response_policy:all_succeeded"],
-        run: resetstat,
+        run: Handler::Node(resetstat),
         ..BASE
     },
     Spec {
@@ -68,7 +68,7 @@ static SUBCOMMANDS: &[Spec] = &[
         since: "2.8.0",
         summary: "Writes this node's settings into its configuration file",
         tips: &["request_policy:all_nodes", "response_policy:all_succeeded"],
-        run: rewrite,
+        run: Handler::Node(rewrite),
         ..BASE
     },
     Spec {
@@ -79,7 +79,7 @@ static SUBCOMMANDS: &[Spec] = &[
         args: &[Arg::block("data", &[Arg::string("parameter"), Arg::string("value")]).multiple()],
         tips: &["request_policy:all_nodes", "response_policy:all_succeeded"],
         history: &[("7.0.0", "several settings")],
-        run: set,
+        run: Handler::Node(set),
         work: Some(crate::commands::framework::work::all),
         ..BASE
     },

@@ -3,7 +3,7 @@
 use crate::clients::line;
 use crate::commands::framework::login;
 use crate::commands::framework::session::ReplyMode;
-use crate::commands::{Arg, Args, Ctx, Flags, Group, Outcome, Spec};
+use crate::commands::{Arg, Args, Ctx, Flags, Group, Handler, Outcome, Spec};
 use crate::config::{Key, Mode};
 use crate::resp::{Error, Resp};
 
@@ -21,7 +21,7 @@ pub(crate) static ROWS: &[Spec] = &[
         summary: "Proves who you are",
         args: &[Arg::string("username").since("6.0.0").optional(), Arg::string("password")],
         history: &[("6.0.0", "user names")],
-        run: authenticate,
+        run: Handler::Node(authenticate),
         ..BASE
     },
     Spec {
@@ -30,7 +30,7 @@ pub(crate) static ROWS: &[Spec] = &[
         flags: Flags::LOADING.and(Flags::STALE).and(Flags::FAST),
         summary: "Sends your message back",
         args: &[Arg::string("message")],
-        run: echo,
+        run: Handler::Node(echo),
         ..BASE
     },
     Spec {
@@ -51,7 +51,7 @@ pub(crate) static ROWS: &[Spec] = &[
         )
         .optional()],
         history: &[("6.2.0", "no version: tell about the connection only")],
-        run: hello,
+        run: Handler::Node(hello),
         ..BASE
     },
     Spec {
@@ -61,7 +61,7 @@ pub(crate) static ROWS: &[Spec] = &[
         summary: "Answers PONG, or your message, to show that somebody is there",
         args: &[Arg::string("message").optional()],
         tips: &["request_policy:all_shards", "response_policy:all_succeeded"],
-        run: ping,
+        run: Handler::Node(ping),
         ..BASE
     },
     Spec {
@@ -70,7 +70,7 @@ pub(crate) static ROWS: &[Spec] = &[
         arity: -1,
         flags: ANYTIME.and(Flags::NO_AUTH).and(Flags::ALLOW_BUSY).and(Flags::UNQUEUED),
         summary: "Ends the connection once everything is answered",
-        run: quit,
+        run: Handler::Node(quit),
         ..BASE
     },
     Spec {
@@ -79,7 +79,7 @@ pub(crate) static ROWS: &[Spec] = &[
         flags: ANYTIME.and(Flags::NO_AUTH).and(Flags::ALLOW_BUSY).and(Flags::UNQUEUED),
         since: "6.2.0",
         summary: "Puts the connection back to how it began",
-        run: reset,
+        run: Handler::Node(reset),
         ..BASE
     },
     Spec {
@@ -88,7 +88,7 @@ pub(crate) static ROWS: &[Spec] = &[
         flags: Flags::LOADING.and(Flags::STALE).and(Flags::FAST),
         summary: "Picks the numbered database for what follows",
         args: &[Arg::integer("index")],
-        run: select,
+        run: Handler::Node(select),
         ..BASE
     },
 ];

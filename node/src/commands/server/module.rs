@@ -1,7 +1,7 @@
 //! MODULE: Capstan loads no modules, so the list is empty and the other subcommands say why they fail.
 
 use crate::commands::framework::help;
-use crate::commands::{Arg, Args, Ctx, Flags, Group, Outcome, Spec};
+use crate::commands::{Arg, Args, Ctx, Flags, Group, Handler, Outcome, Spec};
 use crate::resp::Error;
 
 /// What the rows of this family have in common.
@@ -31,14 +31,14 @@ static SUBCOMMANDS: &[Spec] = &[
         flags: Flags::LOADING.and(Flags::STALE),
         since: "5.0.0",
         summary: "Lists the subcommands",
-        run: help::show,
+        run: Handler::Data(help::show),
         ..BASE
     },
     Spec {
         name: "list",
         summary: "Returns an empty list",
         tips: &["nondeterministic_output_order"],
-        run: list,
+        run: Handler::Node(list),
         ..BASE
     },
     Spec {
@@ -46,7 +46,7 @@ static SUBCOMMANDS: &[Spec] = &[
         arity: -3,
         summary: "Fails: modules are not supported",
         args: &[Arg::string("path"), Arg::string("arg").optional().multiple()],
-        run: load,
+        run: Handler::Node(load),
         ..BASE
     },
     Spec {
@@ -63,7 +63,7 @@ static SUBCOMMANDS: &[Spec] = &[
                 .multiple_with_token(),
             Arg::block("args", &[Arg::string("arg")]).with_token("ARGS").optional().multiple(),
         ],
-        run: load,
+        run: Handler::Node(load),
         ..BASE
     },
     Spec {
@@ -71,7 +71,7 @@ static SUBCOMMANDS: &[Spec] = &[
         arity: 3,
         summary: "Fails: no module is loaded",
         args: &[Arg::string("name")],
-        run: unload,
+        run: Handler::Node(unload),
         ..BASE
     },
 ];

@@ -5,7 +5,7 @@ use super::info::{self, text};
 use super::script::long;
 use crate::clients::answer::{Answer, IfLeft, Later};
 use crate::commands::framework::table::Categories;
-use crate::commands::{Arg, Args, Ctx, Flags, Group, Outcome, Spec};
+use crate::commands::{Arg, Args, Ctx, Flags, Group, Handler, Outcome, Spec};
 use crate::engine::stopping::Hurry;
 use crate::persistence::saving::AtTheEnd;
 use crate::replication::facts::ReplicationFacts;
@@ -27,7 +27,7 @@ pub(crate) static ROWS: &[Spec] = &[
         args: &[Arg::string("section").optional().multiple()],
         tips: &["nondeterministic_output", "request_policy:all_shards", "response_policy:special"],
         history: &[("7.0.0", "several sections")],
-        run: show_info,
+        run: Handler::Node(show_info),
         ..BASE
     },
     Spec {
@@ -37,7 +37,7 @@ pub(crate) static ROWS: &[Spec] = &[
         since: "5.0.0",
         summary: "Returns a drawing and the server's version",
         args: &[Arg::integer("version").with_token("VERSION").optional()],
-        run: lolwut,
+        run: Handler::Node(lolwut),
         ..BASE
     },
     Spec {
@@ -45,7 +45,7 @@ pub(crate) static ROWS: &[Spec] = &[
         arity: 1,
         flags: Flags::ADMIN.and(Flags::NOSCRIPT).and(Flags::LOADING).and(Flags::STALE),
         summary: "Streams every command that this node runs",
-        run: monitor,
+        run: Handler::Node(monitor),
         ..BASE
     },
     Spec {
@@ -55,7 +55,7 @@ pub(crate) static ROWS: &[Spec] = &[
         since: "2.8.12",
         categories: Some(Categories::ADMIN.and(Categories::DANGEROUS)),
         summary: "Says whether this is a primary or a replica, and how far replication is",
-        run: role,
+        run: Handler::Node(role),
         ..BASE
     },
     Spec {
@@ -76,7 +76,7 @@ pub(crate) static ROWS: &[Spec] = &[
             Arg::word("abort", "ABORT").since("7.0.0").optional(),
         ],
         history: &[("7.0.0", "NOW, FORCE and ABORT")],
-        run: shutdown,
+        run: Handler::Node(shutdown),
         ..BASE
     },
     Spec {
@@ -86,7 +86,7 @@ pub(crate) static ROWS: &[Spec] = &[
         since: "2.6.0",
         summary: "Tells the server's clock, as Unix seconds and microseconds",
         tips: &["nondeterministic_output"],
-        run: time,
+        run: Handler::Node(time),
         ..BASE
     },
 ];

@@ -4,7 +4,7 @@
 
 use crate::commands::cluster::dragonfly::replicaof;
 use crate::commands::session::sync::{Contents, Pouring};
-use crate::commands::{Arg, Args, Ctx, Flags, Group, Outcome, Spec};
+use crate::commands::{Arg, Args, Ctx, Flags, Group, Handler, Outcome, Spec};
 use crate::resp::Error;
 
 const BASE: Spec = Spec {
@@ -13,8 +13,11 @@ const BASE: Spec = Spec {
     ..Spec::DEFAULT
 };
 
-const STREAM: Spec =
-    Spec { flags: Flags::ADMIN.and(Flags::NOSCRIPT).and(Flags::NO_MULTI), run: no_stream, ..BASE };
+const STREAM: Spec = Spec {
+    flags: Flags::ADMIN.and(Flags::NOSCRIPT).and(Flags::NO_MULTI),
+    run: Handler::Node(no_stream),
+    ..BASE
+};
 
 const FOLLOW: Spec = Spec {
     arity: 3,
@@ -25,7 +28,7 @@ const FOLLOW: Spec = Spec {
             Arg::block("nobody", &[Arg::word("no", "NO"), Arg::word("one", "ONE")]),
         ],
     )],
-    run: follow,
+    run: Handler::Node(follow),
     ..BASE
 };
 
@@ -46,7 +49,7 @@ pub(crate) static ROWS: &[Spec] = &[
             Arg::word("abort", "ABORT").optional(),
             Arg::integer("milliseconds").with_token("TIMEOUT").optional(),
         ],
-        run: not_in_a_cluster,
+        run: Handler::Node(not_in_a_cluster),
         ..BASE
     },
     Spec {
@@ -55,7 +58,7 @@ pub(crate) static ROWS: &[Spec] = &[
         since: "2.8.0",
         summary: "Begins Redis' own replication, which this server does not speak",
         args: &[Arg::string("replicationid"), Arg::integer("offset")],
-        run: psync,
+        run: Handler::Node(psync),
         ..STREAM
     },
     Spec {
@@ -64,7 +67,7 @@ pub(crate) static ROWS: &[Spec] = &[
         flags: BASE.flags.and(Flags::LOADING).and(Flags::ALLOW_BUSY).and(Flags::SYSTEM),
         since: "3.0.0",
         summary: "Belongs to Redis' own replication, of which this server knows SYNC only",
-        run: replconf,
+        run: Handler::Node(replconf),
         ..STREAM
     },
     Spec {
@@ -86,7 +89,7 @@ pub(crate) static ROWS: &[Spec] = &[
         since: "1.0.0",
         complexity: "O(n), n = keys of all databases",
         summary: "Sends everything as an RDB file, without a stream of changes behind it",
-        run: sync,
+        run: Handler::Node(sync),
         ..STREAM
     },
 ];

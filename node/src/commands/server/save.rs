@@ -2,7 +2,7 @@
 
 use crate::clients::answer::{Answer, IfLeft, Later};
 use crate::commands::framework::table::Categories;
-use crate::commands::{Arg, Args, Ctx, Flags, Group, Outcome, Spec};
+use crate::commands::{Arg, Args, Ctx, Flags, Group, Handler, Outcome, Spec};
 use crate::config::Mode;
 use crate::core::NodeCore;
 use crate::engine::stopping::Hurry;
@@ -23,7 +23,7 @@ pub(crate) static ROWS: &[Spec] = &[
         summary: "Begins to write all data to a file that Redis reads",
         args: &[Arg::word("schedule", "SCHEDULE").since("3.2.2").optional()],
         history: &[("3.2.2", "SCHEDULE")],
-        run: bgsave,
+        run: Handler::Node(bgsave),
         ..BASE
     },
     Spec {
@@ -33,7 +33,7 @@ pub(crate) static ROWS: &[Spec] = &[
         categories: Some(Categories::ADMIN.and(Categories::DANGEROUS)),
         summary: "Tells when the last dump was written, as Unix seconds",
         tips: &["nondeterministic_output"],
-        run: lastsave,
+        run: Handler::Node(lastsave),
         ..BASE
     },
     Spec {
@@ -41,7 +41,7 @@ pub(crate) static ROWS: &[Spec] = &[
         arity: 1,
         flags: Flags::ADMIN.and(Flags::NOSCRIPT).and(Flags::NO_MULTI),
         summary: "Writes all data to a file that Redis reads, and answers when it is on disk",
-        run: save,
+        run: Handler::Node(save),
         ..BASE
     },
 ];

@@ -2,7 +2,7 @@
 
 use crate::commands::framework::help;
 use crate::commands::framework::lookup::{Command, CommandTable};
-use crate::commands::{Arg, Args, Ctx, Flags, Group, Outcome, Spec};
+use crate::commands::{Arg, Args, Ctx, Flags, Group, Handler, Outcome, Spec};
 use crate::config::Key;
 use crate::core::NodeCore;
 use crate::metrics::graph::draw;
@@ -71,7 +71,7 @@ static LOG_ROWS: &[Spec] = &[
         args: &[Arg::integer("count").optional()],
         tips: &["request_policy:all_nodes", "nondeterministic_output"],
         history: &[("4.0.0", "the client's address and name")],
-        run: get,
+        run: Handler::Node(get),
         ..LOG
     },
     Spec {
@@ -79,14 +79,14 @@ static LOG_ROWS: &[Spec] = &[
         flags: HELP_FLAGS,
         since: "6.2.0",
         summary: "Lists the subcommands",
-        run: help::show,
+        run: Handler::Data(help::show),
         ..LOG
     },
     Spec {
         name: "len",
         summary: "Counts the entries of the slow log",
         tips: &["request_policy:all_nodes", "response_policy:agg_sum", "nondeterministic_output"],
-        run: len,
+        run: Handler::Node(len),
         ..LOG
     },
     Spec {
@@ -94,19 +94,19 @@ static LOG_ROWS: &[Spec] = &[
         complexity: "O(n), n = entries there are",
         summary: "Empties the slow log",
         tips: &["request_policy:all_nodes", "response_policy:all_succeeded"],
-        run: reset,
+        run: Handler::Node(reset),
         ..LOG
     },
 ];
 
 static LATENCY_ROWS: &[Spec] = &[
-    Spec { name: "doctor", summary: "Says in words what was slow", run: doctor, ..LATENCY },
+    Spec { name: "doctor", summary: "Says in words what was slow", run: Handler::Node(doctor), ..LATENCY },
     Spec {
         name: "graph",
         arity: 3,
         summary: "Draws the samples of an event as text",
         args: &[Arg::string("event")],
-        run: graph,
+        run: Handler::Node(graph),
         ..LATENCY
     },
     Spec {
@@ -114,7 +114,7 @@ static LATENCY_ROWS: &[Spec] = &[
         flags: HELP_FLAGS,
         summary: "Lists the subcommands",
         tips: &[],
-        run: help::show,
+        run: Handler::Data(help::show),
         ..LATENCY
     },
     Spec {
@@ -124,7 +124,7 @@ static LATENCY_ROWS: &[Spec] = &[
         complexity: "O(n), n = commands shown",
         summary: "Shows the distribution of the times that commands took",
         args: &[Arg::string("command").optional().multiple()],
-        run: histogram,
+        run: Handler::Node(histogram),
         ..LATENCY
     },
     Spec {
@@ -132,17 +132,22 @@ static LATENCY_ROWS: &[Spec] = &[
         arity: 3,
         summary: "Shows when an event was slow, and how slow",
         args: &[Arg::string("event")],
-        run: history,
+        run: Handler::Node(history),
         ..LATENCY
     },
-    Spec { name: "latest", summary: "Shows the last time that each event was slow", run: latest, ..LATENCY },
+    Spec {
+        name: "latest",
+        summary: "Shows the last time that each event was slow",
+        run: Handler::Node(latest),
+        ..LATENCY
+    },
     Spec {
         name: "reset",
         arity: -2,
         summary: "Forgets events",
         args: &[Arg::string("event").optional().multiple()],
         tips: &["request_policy:all_nodes", "response_policy:all_succeeded"],
-        run: forget,
+        run: Handler::Node(forget),
         ..LATENCY
     },
 ];

@@ -1,4 +1,6 @@
 //! The commands of each data type, and the parsers and iterators that they share.
+//!
+//! These commands get a [`DataCtx`](super::DataCtx), which gives no access to the node or the session.
 
 pub(crate) mod array;
 pub(crate) mod bitmap;

@@ -8,7 +8,7 @@ mod slots;
 use crate::clients::answer::{Answer, IfLeft, Later};
 use crate::commands::framework::help;
 use crate::commands::framework::table::Categories;
-use crate::commands::{Arg, Args, Ctx, Flags, Group, Outcome, Spec};
+use crate::commands::{Arg, Args, Ctx, Flags, Group, Handler, Outcome, Spec};
 use crate::config::Mode;
 use crate::control::admin::Verb;
 use crate::control::propose::Proposer;
@@ -56,7 +56,7 @@ static SUBCOMMANDS: &[Spec] = &[
         complexity: "O(n), n = length of the text",
         summary: "Declares the shards of the cluster; changed slot ranges move with their keys",
         args: &[Arg::string("json")],
-        run: config,
+        run: Handler::Node(config),
         ..BASE
     },
     Spec {
@@ -67,7 +67,7 @@ static SUBCOMMANDS: &[Spec] = &[
         complexity: "O(n), n = keys of the slots",
         summary: "Deletes the keys of the slots that this node serves in some ranges",
         args: &[Arg::block("range", &[Arg::integer("start-slot"), Arg::integer("end-slot")]).multiple()],
-        run: slots::flush,
+        run: Handler::Node(slots::flush),
         ..BASE
     },
     Spec {
@@ -77,21 +77,21 @@ static SUBCOMMANDS: &[Spec] = &[
         complexity: "O(n), n = slots",
         summary: "Returns the number of keys and the memory of slots on this node",
         args: &[Arg::string("slot-or-range").with_token("SLOTS").multiple()],
-        run: slots::info,
+        run: Handler::Node(slots::info),
         ..BASE
     },
     Spec {
         name: "help",
         flags: Flags::LOADING.and(Flags::STALE),
         summary: "Lists the subcommands",
-        run: help::show,
+        run: Handler::Data(help::show),
         ..BASE
     },
     Spec {
         name: "myid",
         flags: BASE.flags.and(Flags::LOADING),
         summary: "Returns the id of this node",
-        run: myid,
+        run: Handler::Node(myid),
         ..BASE
     },
     Spec {
@@ -102,7 +102,7 @@ static SUBCOMMANDS: &[Spec] = &[
         summary: "Returns the state of the last configuration's moves from and to this shard",
         args: &[Arg::string("node-id").optional()],
         tips: &["nondeterministic_output"],
-        run: slots::migrations,
+        run: Handler::Node(slots::migrations),
         ..BASE
     },
 ];

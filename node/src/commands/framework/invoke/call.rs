@@ -188,7 +188,7 @@ pub(crate) fn call(
     }
     let measured = ctx.core.hotkeys.is_active().then(|| ctx.core.env.clock.boot());
     let mut outcome = match ctx.session.tracking {
-        None => (command.spec.run)(ctx, args),
+        None => command.spec.run.call(ctx, args),
         Some(_) => tracking::run(ctx, command.spec, args),
     };
     match ctx.data.unanswered() {

@@ -11,7 +11,7 @@ use crate::store::observe;
 #[inline(never)]
 pub(super) fn run(ctx: &mut Ctx<'_>, spec: &Spec, args: Args<'_>) -> Outcome {
     let (id, within) = (ctx.session.tracking.as_ref().map(|tracking| tracking.id), ctx.within);
-    let outcome = observe::as_writer(id, || (spec.run)(ctx, args));
+    let outcome = observe::as_writer(id, || spec.run.call(ctx, args));
     // A script's own commands come through here, so the keys that it only declares are left out.
     if spec.flags.has(Flags::READONLY)
         && !spec.flags.has(Flags::SCRIPT)

@@ -6,7 +6,7 @@
 use super::{Filter, Walk, readable};
 use crate::commands::framework::session::own_ip;
 use crate::commands::framework::table::{
-    Arg, ArgKind, Categories, Flags, Group, KeySpec, KeyUse, Keys, Spec,
+    Arg, ArgKind, Categories, Flags, Group, Handler, KeySpec, KeyUse, Keys, Spec,
 };
 use crate::commands::types::cursor::Cursor;
 use crate::commands::{Args, Ctx, Outcome};
@@ -36,7 +36,7 @@ pub(crate) static ROWS: &[Spec] = &[Spec {
         Arg::integer("slot").with_token("SLOT").optional(),
     ],
     tips: &["nondeterministic_output"],
-    run: clusterscan,
+    run: Handler::Node(clusterscan),
     ..Spec::DEFAULT
 }];
 

@@ -74,7 +74,7 @@ pub(super) fn restore(ctx: &mut Ctx<'_>, args: Args<'_>) -> Outcome {
     let hasher = ctx.data.lane(key.slot).hasher().clone();
     let place = Place { db: ctx.data.db(), key: key.bytes, hasher: &hasher };
     let mut entry = payload::read(args.at(3), place).map_err(refused)?;
-    ctx.require_level(rebuild::level(&entry), "values of this kind")?;
+    ctx.narrow().require_level(rebuild::level(&entry), "values of this kind")?;
     if expires.is_some_and(|at| at <= ctx.now) {
         if was_there {
             ctx.data.apply(key, Change::DELETE);

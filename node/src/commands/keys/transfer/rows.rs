@@ -2,7 +2,7 @@
 
 use super::{dump, migrate, restore};
 use crate::commands::framework::table::{
-    Arg, Categories, Flags, Group, KeySpec, KeyUse, Keys, Place, Shown, Spec,
+    Arg, Categories, Flags, Group, Handler, KeySpec, KeyUse, Keys, Place, Shown, Spec,
 };
 use crate::commands::framework::work;
 
@@ -27,7 +27,7 @@ const RESTORE: Spec = Spec {
     ],
     history: &[("3.0.0", "REPLACE"), ("5.0.0", "ABSTTL, IDLETIME and FREQ")],
     work: Some(restore::work),
-    run: restore::restore,
+    run: Handler::Node(restore::restore),
     ..Spec::DEFAULT
 };
 
@@ -44,7 +44,7 @@ pub(crate) static ROWS: &[Spec] = &[
         args: &[Arg::key("key")],
         tips: &["nondeterministic_output"],
         work: Some(work::all),
-        run: dump::dump,
+        run: Handler::Node(dump::dump),
         ..Spec::DEFAULT
     },
     Spec {
@@ -87,7 +87,7 @@ pub(crate) static ROWS: &[Spec] = &[
         history: &[("3.0.0", "COPY and REPLACE"), ("3.0.6", "KEYS"), ("4.0.7", "AUTH"), ("6.0.0", "AUTH2")],
         work: Some(work::all),
         secrets: Some(migrate::secrets),
-        run: migrate::migrate,
+        run: Handler::Node(migrate::migrate),
         ..Spec::DEFAULT
     },
     RESTORE,

@@ -2,7 +2,7 @@
 
 use super::{change, show};
 use crate::commands::framework::help;
-use crate::commands::{Arg, Flags, Group, Spec};
+use crate::commands::{Arg, Flags, Group, Handler, Spec};
 
 const ANYONE: Flags = Flags::NOSCRIPT.and(Flags::LOADING).and(Flags::STALE);
 const ADMIN: Flags = ANYONE.and(Flags::ADMIN);
@@ -33,7 +33,7 @@ static SUBCOMMANDS: &[Spec] = &[
         complexity: "O(n), n = commands",
         summary: "Lists the categories, or the commands of one",
         args: &[Arg::string("category").optional()],
-        run: show::cat,
+        run: Handler::Node(show::cat),
         ..BASE
     },
     Spec {
@@ -44,7 +44,7 @@ static SUBCOMMANDS: &[Spec] = &[
         summary: "Deletes users, and disconnects their clients",
         args: &[Arg::string("username").multiple()],
         tips: TO_ALL,
-        run: change::deluser,
+        run: Handler::Node(change::deluser),
         ..BASE
     },
     Spec {
@@ -53,7 +53,7 @@ static SUBCOMMANDS: &[Spec] = &[
         since: "7.0.0",
         summary: "Tells whether a user may run a command, without running it",
         args: &[Arg::string("username"), Arg::string("command"), Arg::string("arg").optional().multiple()],
-        run: show::dryrun,
+        run: Handler::Node(show::dryrun),
         ..BASE
     },
     Spec {
@@ -62,7 +62,7 @@ static SUBCOMMANDS: &[Spec] = &[
         flags: ANYONE,
         summary: "Returns a random password",
         args: &[Arg::integer("bits").optional()],
-        run: show::genpass,
+        run: Handler::Node(show::genpass),
         ..BASE
     },
     Spec {
@@ -71,14 +71,14 @@ static SUBCOMMANDS: &[Spec] = &[
         complexity: "O(n), n = rules of the user",
         summary: "Shows the rules of a user",
         args: &[Arg::string("username")],
-        run: show::getuser,
+        run: Handler::Node(show::getuser),
         ..BASE
     },
     Spec {
         name: "help",
         flags: Flags::LOADING.and(Flags::STALE),
         summary: "Lists these subcommands",
-        run: help::show,
+        run: Handler::Data(help::show),
         ..BASE
     },
     Spec {
@@ -86,7 +86,7 @@ static SUBCOMMANDS: &[Spec] = &[
         flags: ADMIN.and(Flags::LONG),
         complexity: "O(n), n = users",
         summary: "Shows all users as the lines of an ACL file",
-        run: show::list,
+        run: Handler::Node(show::list),
         ..BASE
     },
     Spec {
@@ -94,7 +94,7 @@ static SUBCOMMANDS: &[Spec] = &[
         flags: ADMIN.and(Flags::LONG),
         complexity: "O(n), n = users and clients",
         summary: "Replaces all users with those of the ACL file",
-        run: change::load,
+        run: Handler::Node(change::load),
         ..BASE
     },
     Spec {
@@ -103,7 +103,7 @@ static SUBCOMMANDS: &[Spec] = &[
         complexity: "O(n), n = entries shown",
         summary: "Shows the commands and logins that this node has refused",
         args: &[Arg::one_of("operation", &[Arg::integer("count"), Arg::word("reset", "RESET")]).optional()],
-        run: show::log,
+        run: Handler::Node(show::log),
         ..BASE
     },
     Spec {
@@ -112,7 +112,7 @@ static SUBCOMMANDS: &[Spec] = &[
         complexity: "O(n), n = users",
         summary: "Writes all users into the ACL file",
         tips: TO_ALL,
-        run: change::save,
+        run: Handler::Node(change::save),
         ..BASE
     },
     Spec {
@@ -123,21 +123,21 @@ static SUBCOMMANDS: &[Spec] = &[
         summary: "Creates a user, or changes its rules",
         args: &[Arg::string("username"), Arg::string("rule").optional().multiple()],
         tips: TO_ALL,
-        run: change::setuser,
+        run: Handler::Node(change::setuser),
         ..BASE
     },
     Spec {
         name: "users",
         complexity: "O(n), n = users",
         summary: "Lists the names of all users",
-        run: show::users,
+        run: Handler::Node(show::users),
         ..BASE
     },
     Spec {
         name: "whoami",
         flags: ANYONE,
         summary: "Returns the user of this connection",
-        run: show::whoami,
+        run: Handler::Node(show::whoami),
         ..BASE
     },
 ];

@@ -10,7 +10,7 @@ use crate::commands::framework::help;
 use crate::commands::framework::session::ReplyMode;
 use crate::commands::framework::session::listening::Listening;
 use crate::commands::framework::table::ArgKind;
-use crate::commands::{Arg, Args, Ctx, Flags, Group, Outcome, Spec};
+use crate::commands::{Arg, Args, Ctx, Flags, Group, Handler, Outcome, Spec};
 use crate::resp::{Error, Resp};
 use filter::Filter;
 use std::sync::Arc;
@@ -65,14 +65,14 @@ static SUBCOMMANDS: &[Spec] = &[
         since: "8.0.0",
         summary: "Accepts the capabilities that a client announces",
         args: &[Arg::string("capability").multiple()],
-        run: capa,
+        run: Handler::Node(capa),
         ..BASE
     },
     Spec {
         name: "getname",
         since: "2.6.9",
         summary: "Tells the name that SETNAME gave this connection",
-        run: getname,
+        run: Handler::Node(getname),
         ..BASE
     },
     tracking::GETREDIR,
@@ -81,16 +81,22 @@ static SUBCOMMANDS: &[Spec] = &[
         flags: Flags::LOADING.and(Flags::STALE),
         since: "5.0.0",
         summary: "Lists these subcommands",
-        run: help::show,
+        run: Handler::Data(help::show),
         ..BASE
     },
-    Spec { name: "id", since: "5.0.0", summary: "Tells this connection's number", run: id, ..BASE },
+    Spec {
+        name: "id",
+        since: "5.0.0",
+        summary: "Tells this connection's number",
+        run: Handler::Node(id),
+        ..BASE
+    },
     Spec {
         name: "info",
         since: "6.2.0",
         summary: "Shows this connection as a line of CLIENT LIST",
         tips: &["nondeterministic_output"],
-        run: info,
+        run: Handler::Node(info),
         ..BASE
     },
     Spec {
@@ -120,7 +126,7 @@ static SUBCOMMANDS: &[Spec] = &[
             ],
         )],
         history: &[("2.8.12", "filters by number, type, user and address"), ("6.2.0", "LADDR")],
-        run: kill,
+        run: Handler::Node(kill),
         ..BASE
     },
     Spec {
@@ -137,7 +143,7 @@ static SUBCOMMANDS: &[Spec] = &[
                 .optional(),
         ],
         tips: &["nondeterministic_output"],
-        run: list,
+        run: Handler::Node(list),
         ..BASE
     },
     Spec {
@@ -149,7 +155,7 @@ static SUBCOMMANDS: &[Spec] = &[
             Arg::one_of("enabled", &[Arg::word("on", "ON"), Arg::word("off", "OFF")]),
             Arg::string("type").with_token("MOVING-ENDPOINT-TYPE").optional(),
         ],
-        run: maint_notifications,
+        run: Handler::Node(maint_notifications),
         ..BASE
     },
     Spec {
@@ -159,7 +165,7 @@ static SUBCOMMANDS: &[Spec] = &[
         since: "7.0.0",
         summary: "Spares this connection when memory for clients runs short",
         args: ON_OFF,
-        run: no_evict,
+        run: Handler::Node(no_evict),
         ..BASE
     },
     Spec {
@@ -168,7 +174,7 @@ static SUBCOMMANDS: &[Spec] = &[
         since: "7.2.0",
         summary: "Lets this connection look at keys without making them seem used",
         args: ON_OFF,
-        run: no_touch,
+        run: Handler::Node(no_touch),
         ..BASE
     },
     Spec {
@@ -184,7 +190,7 @@ static SUBCOMMANDS: &[Spec] = &[
                 .optional(),
         ],
         history: &[("6.2.0", "WRITE and ALL")],
-        run: pause::pause,
+        run: Handler::Node(pause::pause),
         ..BASE
     },
     Spec {
@@ -196,7 +202,7 @@ static SUBCOMMANDS: &[Spec] = &[
             "action",
             &[Arg::word("on", "ON"), Arg::word("off", "OFF"), Arg::word("skip", "SKIP")],
         )],
-        run: reply,
+        run: Handler::Node(reply),
         ..BASE
     },
     Spec {
@@ -212,7 +218,7 @@ static SUBCOMMANDS: &[Spec] = &[
             ],
         )],
         tips: &["request_policy:all_nodes", "response_policy:all_succeeded"],
-        run: setinfo,
+        run: Handler::Node(setinfo),
         ..BASE
     },
     Spec {
@@ -222,7 +228,7 @@ static SUBCOMMANDS: &[Spec] = &[
         summary: "Names this connection, for CLIENT LIST",
         args: &[Arg::string("connection-name")],
         tips: &["request_policy:all_nodes", "response_policy:all_succeeded"],
-        run: setname,
+        run: Handler::Node(setname),
         ..BASE
     },
     tracking::TRACKING,
@@ -238,7 +244,7 @@ static SUBCOMMANDS: &[Spec] = &[
             Arg::one_of("unblock-type", &[Arg::word("timeout", "TIMEOUT"), Arg::word("error", "ERROR")])
                 .optional(),
         ],
-        run: unblock,
+        run: Handler::Node(unblock),
         ..BASE
     },
     Spec {
@@ -247,7 +253,7 @@ static SUBCOMMANDS: &[Spec] = &[
         since: "6.2.0",
         complexity: "O(n), n = paused connections",
         summary: "Ends the pause that CLIENT PAUSE began",
-        run: pause::unpause,
+        run: Handler::Node(pause::unpause),
         ..BASE
     },
 ];

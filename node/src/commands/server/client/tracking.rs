@@ -3,7 +3,7 @@
 use super::{BASE, own};
 use crate::clients::Client;
 use crate::clients::tracking::{Mode, Options};
-use crate::commands::{Arg, Args, Ctx, Outcome, Spec};
+use crate::commands::{Arg, Args, Ctx, Handler, Outcome, Spec};
 use crate::core::NodeCore;
 use crate::resp::Error;
 use std::collections::BTreeSet;
@@ -18,7 +18,7 @@ pub(super) const CACHING: Spec = Spec {
     since: "6.0.0",
     summary: "Says whether the keys of the next command are tracked",
     args: &[Arg::one_of("mode", &[Arg::word("yes", "YES"), Arg::word("no", "NO")])],
-    run: caching,
+    run: Handler::Node(caching),
     ..BASE
 };
 
@@ -26,7 +26,7 @@ pub(super) const GETREDIR: Spec = Spec {
     name: "getredir",
     since: "6.0.0",
     summary: "Returns the id of the connection that gets this one's invalidations",
-    run: getredir,
+    run: Handler::Node(getredir),
     ..BASE
 };
 
@@ -44,7 +44,7 @@ pub(super) const TRACKING: Spec = Spec {
         Arg::word("optout", "OPTOUT").optional(),
         Arg::word("noloop", "NOLOOP").optional(),
     ],
-    run: tracking,
+    run: Handler::Node(tracking),
     ..BASE
 };
 
@@ -52,7 +52,7 @@ pub(super) const TRACKINGINFO: Spec = Spec {
     name: "trackinginfo",
     since: "6.2.0",
     summary: "Returns this connection's tracking options",
-    run: trackinginfo,
+    run: Handler::Node(trackinginfo),
     ..BASE
 };
 

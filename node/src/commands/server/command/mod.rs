@@ -5,7 +5,7 @@ mod describe;
 use crate::commands::framework::help;
 use crate::commands::framework::lookup::CommandTable;
 use crate::commands::framework::table::{Categories, KeyUse};
-use crate::commands::{Arg, Args, Ctx, Flags, Group, Outcome, Spec};
+use crate::commands::{Arg, Args, Ctx, Flags, Group, Handler, Outcome, Spec};
 use crate::resp::Error;
 use crate::resp::glob::{self, Case};
 
@@ -34,12 +34,12 @@ pub(crate) static ROWS: &[Spec] = &[Spec {
     summary: "Describes all commands for client libraries",
     tips: TIPS,
     subcommands: SUBCOMMANDS,
-    run: command,
+    run: Handler::Node(command),
     ..BASE
 }];
 
 static SUBCOMMANDS: &[Spec] = &[
-    Spec { name: "count", summary: "Tells how many commands there are", run: count, ..BASE },
+    Spec { name: "count", summary: "Tells how many commands there are", run: Handler::Node(count), ..BASE },
     Spec {
         name: "docs",
         arity: -2,
@@ -48,7 +48,7 @@ static SUBCOMMANDS: &[Spec] = &[
         summary: "Explains commands: what they do, cost and take",
         args: NAMES,
         tips: TIPS,
-        run: docs,
+        run: Handler::Node(docs),
         ..BASE
     },
     Spec {
@@ -57,7 +57,7 @@ static SUBCOMMANDS: &[Spec] = &[
         complexity: "O(n), n = arguments",
         summary: "Picks the keys out of a command line",
         args: COMMAND_LINE,
-        run: getkeys,
+        run: Handler::Node(getkeys),
         ..BASE
     },
     Spec {
@@ -67,10 +67,16 @@ static SUBCOMMANDS: &[Spec] = &[
         complexity: "O(n), n = arguments",
         summary: "Picks the keys out of a command line and says what happens to each",
         args: COMMAND_LINE,
-        run: getkeysandflags,
+        run: Handler::Node(getkeysandflags),
         ..BASE
     },
-    Spec { name: "help", since: "5.0.0", summary: "Lists these subcommands", run: help::show, ..BASE },
+    Spec {
+        name: "help",
+        since: "5.0.0",
+        summary: "Lists these subcommands",
+        run: Handler::Data(help::show),
+        ..BASE
+    },
     Spec {
         name: "info",
         arity: -2,
@@ -79,7 +85,7 @@ static SUBCOMMANDS: &[Spec] = &[
         args: NAMES,
         history: &[("7.0.0", "all commands if none is named")],
         tips: TIPS,
-        run: info,
+        run: Handler::Node(info),
         ..BASE
     },
     Spec {
@@ -100,7 +106,7 @@ static SUBCOMMANDS: &[Spec] = &[
         .with_token("FILTERBY")
         .optional()],
         tips: TIPS,
-        run: list,
+        run: Handler::Node(list),
         ..BASE
     },
 ];

@@ -4,7 +4,7 @@ mod digest;
 mod sha1;
 
 use crate::commands::framework::help;
-use crate::commands::{Arg, Args, Ctx, Flags, Group, Outcome, Spec};
+use crate::commands::{Arg, Args, Ctx, Flags, Group, Handler, Outcome, Spec};
 use crate::config::Key;
 use crate::resp::Error;
 use rustix::process::{Signal, getpid, kill_process};
@@ -32,7 +32,7 @@ pub(crate) static ROWS: &[Spec] = &[Spec {
             complexity: "O(n), n = bytes of the values",
             summary: "Tells a digest of each value, by which copies are compared",
             args: &[Arg::string("key").optional().multiple()],
-            run: digest_value,
+            run: Handler::Node(digest_value),
             ..BASE
         },
         Spec {
@@ -40,7 +40,7 @@ pub(crate) static ROWS: &[Spec] = &[Spec {
             container: "debug",
             arity: 2,
             summary: "Lists these subcommands",
-            run: show_help,
+            run: Handler::Node(show_help),
             ..BASE
         },
         Spec {
@@ -48,7 +48,7 @@ pub(crate) static ROWS: &[Spec] = &[Spec {
             container: "debug",
             arity: 2,
             summary: "Ends the server's process as a fault in memory would",
-            run: segfault,
+            run: Handler::Node(segfault),
             ..BASE
         },
     ],
@@ -62,7 +62,7 @@ fn digest_value(ctx: &mut Ctx<'_>, args: Args<'_>) -> Outcome {
 
 fn show_help(ctx: &mut Ctx<'_>, args: Args<'_>) -> Outcome {
     allowed(ctx)?;
-    help::show(ctx, args)
+    help::show(&mut ctx.narrow(), args)
 }
 
 /// For tests of what comes after.

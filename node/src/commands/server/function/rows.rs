@@ -3,7 +3,7 @@
 use super::{change, dump, list};
 use crate::commands::framework::help;
 use crate::commands::server::script;
-use crate::commands::{Arg, Flags, Group, Spec};
+use crate::commands::{Arg, Flags, Group, Handler, Spec};
 
 const BASE: Spec = Spec {
     container: "function",
@@ -18,7 +18,7 @@ const BASE: Spec = Spec {
 const CHANGE: Spec = Spec {
     flags: Flags::WRITE.and(Flags::NOSCRIPT).and(Flags::LONG),
     tips: &["request_policy:all_shards", "response_policy:all_succeeded"],
-    run: change,
+    run: Handler::Node(change),
     ..BASE
 };
 
@@ -47,7 +47,7 @@ static SUBCOMMANDS: &[Spec] = &[
         flags: Flags::NOSCRIPT.and(Flags::LONG),
         complexity: "O(n), n = bytes of all libraries",
         summary: "Returns all libraries as a payload for FUNCTION RESTORE",
-        run: dump,
+        run: Handler::Node(dump),
         ..BASE
     },
     Spec {
@@ -64,7 +64,7 @@ static SUBCOMMANDS: &[Spec] = &[
         name: "help",
         flags: Flags::LOADING.and(Flags::STALE),
         summary: "Lists these subcommands",
-        run: help::show,
+        run: Handler::Data(help::show),
         ..BASE
     },
     script::FUNCTION_KILL,
@@ -79,7 +79,7 @@ static SUBCOMMANDS: &[Spec] = &[
             Arg::word("withcode", "WITHCODE").optional(),
         ],
         tips: &["nondeterministic_output_order"],
-        run: list,
+        run: Handler::Node(list),
         ..BASE
     },
     Spec {

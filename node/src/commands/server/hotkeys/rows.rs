@@ -1,7 +1,7 @@
 //! The rows of HOTKEYS.
 
 use crate::commands::framework::help;
-use crate::commands::framework::table::{Arg, Flags, Group, Spec};
+use crate::commands::framework::table::{Arg, Flags, Group, Handler, Spec};
 
 const BASE: Spec = Spec {
     container: "hotkeys",
@@ -34,7 +34,7 @@ static SUBCOMMANDS: &[Spec] = &[
         name: "get",
         summary: "Shows the hottest keys of the current or the last session",
         tips: &["nondeterministic_output", "request_policy:special", "response_policy:special"],
-        run: super::report::get,
+        run: Handler::Node(super::report::get),
         ..BASE
     },
     Spec {
@@ -42,10 +42,15 @@ static SUBCOMMANDS: &[Spec] = &[
         flags: Flags::LOADING.and(Flags::STALE),
         summary: "Lists the subcommands",
         tips: &[],
-        run: help::show,
+        run: Handler::Data(help::show),
         ..BASE
     },
-    Spec { name: "reset", summary: "Forgets the results of the last session", run: super::reset, ..BASE },
+    Spec {
+        name: "reset",
+        summary: "Forgets the results of the last session",
+        run: Handler::Node(super::reset),
+        ..BASE
+    },
     Spec {
         name: "start",
         arity: -2,
@@ -57,8 +62,13 @@ static SUBCOMMANDS: &[Spec] = &[
             Arg::integer("ratio").with_token("SAMPLE").optional(),
             Arg::block("slots", SLOTS).with_token("SLOTS").optional(),
         ],
-        run: super::start,
+        run: Handler::Node(super::start),
         ..BASE
     },
-    Spec { name: "stop", summary: "Stops tracking, and keeps the results", run: super::stop, ..BASE },
+    Spec {
+        name: "stop",
+        summary: "Stops tracking, and keeps the results",
+        run: Handler::Node(super::stop),
+        ..BASE
+    },
 ];

@@ -4,7 +4,7 @@ mod report;
 
 use crate::commands::framework::help;
 use crate::commands::framework::table::{KeySpec, KeyUse};
-use crate::commands::{Arg, Args, Ctx, Flags, Group, Keys, Outcome, Spec};
+use crate::commands::{Arg, Args, Ctx, Flags, Group, Handler, Keys, Outcome, Spec};
 use crate::resp::Error;
 
 /// What every row of this family has in common.
@@ -27,7 +27,7 @@ pub(crate) static ROWS: &[Spec] = &[Spec {
             complexity: "O(n), n = clients",
             summary: "Reports memory problems of this node",
             tips: REPORT_TIPS,
-            run: report::doctor,
+            run: Handler::Node(report::doctor),
             ..BASE
         },
         Spec {
@@ -36,7 +36,7 @@ pub(crate) static ROWS: &[Spec] = &[Spec {
             arity: 2,
             flags: Flags::LOADING.and(Flags::STALE),
             summary: "Lists these subcommands",
-            run: help::show,
+            run: Handler::Data(help::show),
             ..BASE
         },
         Spec {
@@ -46,7 +46,7 @@ pub(crate) static ROWS: &[Spec] = &[Spec {
             complexity: "O(1)",
             summary: "Answers that the allocator has no statistics",
             tips: REPORT_TIPS,
-            run: report::malloc_stats,
+            run: Handler::Node(report::malloc_stats),
             ..BASE
         },
         Spec {
@@ -56,7 +56,7 @@ pub(crate) static ROWS: &[Spec] = &[Spec {
             complexity: "O(n), n = free pages",
             summary: "Gives free memory back to the system now rather than later",
             tips: &["request_policy:all_shards", "response_policy:all_succeeded"],
-            run: purge,
+            run: Handler::Node(purge),
             ..BASE
         },
         Spec {
@@ -66,7 +66,7 @@ pub(crate) static ROWS: &[Spec] = &[Spec {
             complexity: "O(n), n = clients",
             summary: "Tells what the memory of this node is used for",
             tips: REPORT_TIPS,
-            run: report::stats,
+            run: Handler::Node(report::stats),
             ..BASE
         },
         Spec {
@@ -77,7 +77,7 @@ pub(crate) static ROWS: &[Spec] = &[Spec {
             keys: Keys::of(&[KeySpec::at(2, KeyUse::LOOKS)]),
             summary: "Tells how many bytes a key occupies with its whole value",
             args: &[Arg::key("key"), Arg::integer("count").with_token("SAMPLES").optional()],
-            run: usage,
+            run: Handler::Node(usage),
             ..BASE
         },
     ],

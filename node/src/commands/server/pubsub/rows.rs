@@ -4,7 +4,7 @@ use super::subscribe::{subscribe, unsubscribe};
 use super::{channels, numpat, numsub, publish, spublish};
 use crate::commands::framework::help;
 use crate::commands::framework::table::{ArgKind, Categories, KeySpec, KeyUse};
-use crate::commands::{Arg, Flags, Group, Keys, Spec};
+use crate::commands::{Arg, Flags, Group, Handler, Keys, Spec};
 use crate::pubsub::Kind;
 
 const ANYTIME: Flags = Flags::LOADING.and(Flags::STALE);
@@ -26,7 +26,7 @@ pub(crate) static ROWS: &[Spec] = &[
         name: "psubscribe",
         summary: "Subscribes to all channels that match patterns",
         args: &[PATTERN.multiple()],
-        run: |ctx, args| subscribe(ctx, args, Kind::Pattern),
+        run: Handler::Node(|ctx, args| subscribe(ctx, args, Kind::Pattern)),
         ..SUBSCRIBING
     },
     Spec {
@@ -34,7 +34,7 @@ pub(crate) static ROWS: &[Spec] = &[
         complexity: "O(n + m), n = receivers, m = patterns with a subscriber",
         summary: "Sends a message to the subscribers of a channel on all nodes",
         args: &[Arg::string("channel"), Arg::string("message")],
-        run: publish,
+        run: Handler::Node(publish),
         ..PUBLISHING
     },
     Spec {
@@ -51,7 +51,7 @@ pub(crate) static ROWS: &[Spec] = &[
         name: "punsubscribe",
         summary: "Ends the subscriptions to some or all patterns",
         args: &[PATTERN.optional().multiple()],
-        run: |ctx, args| unsubscribe(ctx, args, Kind::Pattern),
+        run: Handler::Node(|ctx, args| unsubscribe(ctx, args, Kind::Pattern)),
         ..UNSUBSCRIBING
     },
     Spec {
@@ -61,7 +61,7 @@ pub(crate) static ROWS: &[Spec] = &[
         complexity: "O(n), n = receivers",
         summary: "Sends a message to the subscribers of a shard channel",
         args: &[Arg::string("shardchannel"), Arg::string("message")],
-        run: spublish,
+        run: Handler::Node(spublish),
         ..PUBLISHING
     },
     Spec {
@@ -70,14 +70,14 @@ pub(crate) static ROWS: &[Spec] = &[
         keys: SHARD_CHANNELS,
         summary: "Subscribes to shard channels",
         args: &[Arg::string("shardchannel").multiple()],
-        run: |ctx, args| subscribe(ctx, args, Kind::Shard),
+        run: Handler::Node(|ctx, args| subscribe(ctx, args, Kind::Shard)),
         ..SUBSCRIBING
     },
     Spec {
         name: "subscribe",
         summary: "Subscribes to channels",
         args: &[Arg::string("channel").multiple()],
-        run: |ctx, args| subscribe(ctx, args, Kind::Channel),
+        run: Handler::Node(|ctx, args| subscribe(ctx, args, Kind::Channel)),
         ..SUBSCRIBING
     },
     Spec {
@@ -86,14 +86,14 @@ pub(crate) static ROWS: &[Spec] = &[
         keys: SHARD_CHANNELS,
         summary: "Ends the subscriptions to some or all shard channels",
         args: &[Arg::string("shardchannel").optional().multiple()],
-        run: |ctx, args| unsubscribe(ctx, args, Kind::Shard),
+        run: Handler::Node(|ctx, args| unsubscribe(ctx, args, Kind::Shard)),
         ..UNSUBSCRIBING
     },
     Spec {
         name: "unsubscribe",
         summary: "Ends the subscriptions to some or all channels",
         args: &[Arg::string("channel").optional().multiple()],
-        run: |ctx, args| unsubscribe(ctx, args, Kind::Channel),
+        run: Handler::Node(|ctx, args| unsubscribe(ctx, args, Kind::Channel)),
         ..UNSUBSCRIBING
     },
 ];
@@ -104,7 +104,7 @@ const SUBCOMMANDS: &[Spec] = &[
         complexity: "O(n), n = channels with a subscriber",
         summary: "Lists the channels that have a subscriber on this node",
         args: &[PATTERN.optional()],
-        run: |ctx, args| channels(ctx, args, Kind::Channel),
+        run: Handler::Node(|ctx, args| channels(ctx, args, Kind::Channel)),
         ..INSPECTING
     },
     Spec {
@@ -114,14 +114,14 @@ const SUBCOMMANDS: &[Spec] = &[
         categories: Some(Categories::NONE),
         since: "6.2.0",
         summary: "Lists the subcommands",
-        run: help::show,
+        run: Handler::Data(help::show),
         ..INSPECTING
     },
     Spec {
         name: "numpat",
         arity: 2,
         summary: "Counts the patterns that have a subscriber on this node",
-        run: numpat,
+        run: Handler::Node(numpat),
         ..INSPECTING
     },
     Spec {
@@ -129,7 +129,7 @@ const SUBCOMMANDS: &[Spec] = &[
         complexity: "O(n), n = channels given",
         summary: "Counts the subscribers of channels on this node",
         args: &[Arg::string("channel").optional().multiple()],
-        run: |ctx, args| numsub(ctx, args, Kind::Channel),
+        run: Handler::Node(|ctx, args| numsub(ctx, args, Kind::Channel)),
         ..INSPECTING
     },
     Spec {
@@ -138,7 +138,7 @@ const SUBCOMMANDS: &[Spec] = &[
         complexity: "O(n), n = shard channels with a subscriber",
         summary: "Lists the shard channels that have a subscriber on this node",
         args: &[PATTERN.optional()],
-        run: |ctx, args| channels(ctx, args, Kind::Shard),
+        run: Handler::Node(|ctx, args| channels(ctx, args, Kind::Shard)),
         ..INSPECTING
     },
     Spec {
@@ -147,7 +147,7 @@ const SUBCOMMANDS: &[Spec] = &[
         complexity: "O(n), n = channels given",
         summary: "Counts the subscribers of shard channels on this node",
         args: &[Arg::string("shardchannel").optional().multiple()],
-        run: |ctx, args| numsub(ctx, args, Kind::Shard),
+        run: Handler::Node(|ctx, args| numsub(ctx, args, Kind::Shard)),
         ..INSPECTING
     },
 ];

@@ -3,7 +3,7 @@
 use super::{Form, admin, eval, evalsha, fcall};
 use crate::commands::framework::help;
 use crate::commands::framework::table::{KeySpec, KeyUse};
-use crate::commands::{Arg, Flags, Group, Keys, Spec};
+use crate::commands::{Arg, Flags, Group, Handler, Keys, Spec};
 
 const BASE: Spec = Spec { group: Group::Scripting, since: "2.6.0", ..Spec::DEFAULT };
 
@@ -41,28 +41,28 @@ pub(crate) static ROWS: &[Spec] = &[
         name: "eval",
         summary: "Runs a Lua script",
         args: BY_SOURCE,
-        run: |ctx, args| eval(ctx, args, Form::Any),
+        run: Handler::Node(|ctx, args| eval(ctx, args, Form::Any)),
         ..CALL
     },
     Spec {
         name: "eval_ro",
         summary: "Runs a Lua script that only reads",
         args: BY_SOURCE,
-        run: |ctx, args| eval(ctx, args, Form::ReadOnly),
+        run: Handler::Node(|ctx, args| eval(ctx, args, Form::ReadOnly)),
         ..READ_ONLY_CALL
     },
     Spec {
         name: "evalsha",
         summary: "Runs a cached Lua script, named by its SHA-1 digest",
         args: BY_SHA,
-        run: |ctx, args| evalsha(ctx, args, Form::Any),
+        run: Handler::Node(|ctx, args| evalsha(ctx, args, Form::Any)),
         ..CALL
     },
     Spec {
         name: "evalsha_ro",
         summary: "Runs a cached Lua script that only reads, named by its SHA-1 digest",
         args: BY_SHA,
-        run: |ctx, args| evalsha(ctx, args, Form::ReadOnly),
+        run: Handler::Node(|ctx, args| evalsha(ctx, args, Form::ReadOnly)),
         ..READ_ONLY_CALL
     },
     Spec {
@@ -71,7 +71,7 @@ pub(crate) static ROWS: &[Spec] = &[
         complexity: "That of the function",
         summary: "Calls a function of a loaded library",
         args: BY_NAME,
-        run: |ctx, args| fcall(ctx, args, Form::Any),
+        run: Handler::Node(|ctx, args| fcall(ctx, args, Form::Any)),
         ..CALL
     },
     Spec {
@@ -79,7 +79,7 @@ pub(crate) static ROWS: &[Spec] = &[
         complexity: "That of the function",
         summary: "Calls a function that has the flag no-writes",
         args: BY_NAME,
-        run: |ctx, args| fcall(ctx, args, Form::ReadOnly),
+        run: Handler::Node(|ctx, args| fcall(ctx, args, Form::ReadOnly)),
         ..READ_ONLY_CALL
     },
     Spec {
@@ -104,7 +104,7 @@ static SUBCOMMANDS: &[Spec] = &[
             "mode",
             &[Arg::word("yes", "YES"), Arg::word("sync", "SYNC"), Arg::word("no", "NO")],
         )],
-        run: admin::debug,
+        run: Handler::Node(admin::debug),
         ..SUB
     },
     Spec {
@@ -114,7 +114,7 @@ static SUBCOMMANDS: &[Spec] = &[
         summary: "Says which scripts are in the cache",
         args: &[Arg::string("sha1").multiple()],
         tips: &["request_policy:all_shards", "response_policy:agg_logical_and"],
-        run: admin::exists,
+        run: Handler::Node(admin::exists),
         ..SUB
     },
     Spec {
@@ -127,7 +127,7 @@ static SUBCOMMANDS: &[Spec] = &[
             .optional()],
         tips: &["request_policy:all_nodes", "response_policy:all_succeeded"],
         history: &[("6.2.0", "ASYNC and SYNC")],
-        run: admin::flush,
+        run: Handler::Node(admin::flush),
         ..SUB
     },
     Spec {
@@ -135,7 +135,7 @@ static SUBCOMMANDS: &[Spec] = &[
         flags: Flags::LOADING.and(Flags::STALE),
         since: "5.0.0",
         summary: "Lists these subcommands",
-        run: help::show,
+        run: Handler::Data(help::show),
         ..SUB
     },
     Spec {
@@ -143,7 +143,7 @@ static SUBCOMMANDS: &[Spec] = &[
         flags: Flags::NOSCRIPT.and(Flags::ALLOW_BUSY),
         summary: "Ends a running script that has not written",
         tips: &["request_policy:all_shards", "response_policy:one_succeeded"],
-        run: admin::script_kill,
+        run: Handler::Node(admin::script_kill),
         ..SUB
     },
     Spec {
@@ -154,7 +154,7 @@ static SUBCOMMANDS: &[Spec] = &[
         summary: "Compiles a script and caches it until SCRIPT FLUSH",
         args: &[Arg::string("script")],
         tips: &["request_policy:all_nodes", "response_policy:all_succeeded"],
-        run: admin::load,
+        run: Handler::Node(admin::load),
         ..SUB
     },
 ];
@@ -167,7 +167,7 @@ pub(crate) const FUNCTION_KILL: Spec = Spec {
     name: "kill",
     summary: "Ends a running function that has not written",
     tips: &["request_policy:all_shards", "response_policy:one_succeeded"],
-    run: admin::function_kill,
+    run: Handler::Node(admin::function_kill),
     ..OF_FUNCTION
 };
 
@@ -176,6 +176,6 @@ pub(crate) const FUNCTION_STATS: Spec = Spec {
     name: "stats",
     summary: "Shows the running function, and counts libraries and functions",
     tips: &["nondeterministic_output", "request_policy:all_shards", "response_policy:special"],
-    run: admin::function_stats,
+    run: Handler::Node(admin::function_stats),
     ..OF_FUNCTION
 };

@@ -1,6 +1,6 @@
 //! The rows of the transaction family.
 
-use crate::commands::framework::table::{Arg, Flags, Group, KeySpec, KeyUse, Keys, Spec};
+use crate::commands::framework::table::{Arg, Flags, Group, Handler, KeySpec, KeyUse, Keys, Spec};
 
 /// The rows.
 pub(crate) static ROWS: &[Spec] = &[
@@ -17,7 +17,7 @@ pub(crate) static ROWS: &[Spec] = &[
         since: "2.0.0",
         complexity: "O(n), n = commands queued",
         summary: "Drops what was queued since MULTI",
-        run: super::discard,
+        run: Handler::Node(super::discard),
         ..Spec::DEFAULT
     },
     Spec {
@@ -33,7 +33,7 @@ pub(crate) static ROWS: &[Spec] = &[
         since: "1.2.0",
         complexity: "That of the commands",
         summary: "Runs what was queued since MULTI as one, unless a watched key has changed",
-        run: super::exec,
+        run: Handler::Node(super::exec),
         ..Spec::DEFAULT
     },
     Spec {
@@ -48,7 +48,7 @@ pub(crate) static ROWS: &[Spec] = &[
         group: Group::Transactions,
         since: "1.2.0",
         summary: "Queues the commands that follow, until EXEC runs them together",
-        run: super::multi,
+        run: Handler::Node(super::multi),
         ..Spec::DEFAULT
     },
     Spec {
@@ -58,7 +58,7 @@ pub(crate) static ROWS: &[Spec] = &[
         group: Group::Transactions,
         since: "2.2.0",
         summary: "Forgets what WATCH was told",
-        run: super::unwatch,
+        run: Handler::Node(super::unwatch),
         ..Spec::DEFAULT
     },
     Spec {
@@ -76,7 +76,7 @@ pub(crate) static ROWS: &[Spec] = &[
         complexity: "O(n), n = keys given",
         summary: "Lets the next EXEC run only if these keys stay as they are",
         args: &[Arg::key("key").multiple()],
-        run: super::watch,
+        run: Handler::Node(super::watch),
         ..Spec::DEFAULT
     },
 ];

@@ -2,7 +2,7 @@
 
 use super::{Span, typed, work_between, wrong_arity};
 use crate::commands::framework::work;
-use crate::commands::{Args, Ctx, Outcome};
+use crate::commands::{Args, DataCtx, Outcome};
 use crate::numbers::extended::{self, Extended, Read};
 use crate::numbers::text::parse_int;
 use crate::resp::Error;
@@ -100,7 +100,7 @@ const OPERATIONS: [(&str, Operation); 8] = [
 ];
 
 /// `AROP key start end SUM | MIN | MAX | AND | OR | XOR | MATCH value | USED`: what is no number is passed over.
-pub(super) fn arop(ctx: &mut Ctx<'_>, args: Args<'_>) -> Outcome {
+pub(super) fn arop(ctx: &mut DataCtx<'_, '_>, args: Args<'_>) -> Outcome {
     let span = Span::read(args, 2)?;
     let known = OPERATIONS.into_iter().find(|(name, _)| args.is(4, name));
     let (_, operation) = known.ok_or_else(|| Error::err("unknown operation"))?;

@@ -3,7 +3,7 @@
 use super::read::write_element;
 use super::{Span, index, limit, regex, typed, write_index};
 use crate::commands::framework::work;
-use crate::commands::{Args, Ctx, Outcome};
+use crate::commands::{Args, DataCtx, Outcome};
 use crate::resp::Error;
 use crate::resp::glob::{self, Case};
 use crate::store::object::Array;
@@ -130,7 +130,7 @@ fn span(bounds: [Option<u64>; 2], array: Option<&Array>) -> Span {
 }
 
 /// `ARGREP key start end predicate ... [AND | OR] [LIMIT limit] [WITHVALUES] [NOCASE]`
-pub(super) fn argrep(ctx: &mut Ctx<'_>, args: Args<'_>) -> Outcome {
+pub(super) fn argrep(ctx: &mut DataCtx<'_, '_>, args: Args<'_>) -> Outcome {
     let (bounds, query) = ([bound(args, 2)?, bound(args, 3)?], Query::read(args)?);
     let (predicates, mut buffer) = (query.compile()?, Vec::new());
     let array = typed(ctx.data.read(args.key(0)))?;

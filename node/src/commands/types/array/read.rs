@@ -2,7 +2,7 @@
 
 use super::{Span, index, limit, typed, work_between, write_index, wrong_arity};
 use crate::commands::framework::work;
-use crate::commands::{Args, Ctx, Outcome};
+use crate::commands::{Args, DataCtx, Outcome};
 use crate::resp::{Error, Reply};
 use crate::store::object::Array;
 use crate::store::object::array::{INDEX_MAX, SLICE_ELEMENTS_MAX};
@@ -11,14 +11,14 @@ use crate::store::object::array::{INDEX_MAX, SLICE_ELEMENTS_MAX};
 const RANGE_MAX: u64 = 1_000_000;
 
 /// `ARGET key index`
-pub(super) fn arget(ctx: &mut Ctx<'_>, args: Args<'_>) -> Outcome {
+pub(super) fn arget(ctx: &mut DataCtx<'_, '_>, args: Args<'_>) -> Outcome {
     let (array, index) = (typed(ctx.data.read(args.key(0)))?, index(args, 2)?);
     ctx.out.bulk_or_null(array.and_then(|array| array.get(index)));
     Ok(())
 }
 
 /// `ARMGET key index [index ...]`
-pub(super) fn armget(ctx: &mut Ctx<'_>, args: Args<'_>) -> Outcome {
+pub(super) fn armget(ctx: &mut DataCtx<'_, '_>, args: Args<'_>) -> Outcome {
     let array = typed(ctx.data.read(args.key(0)))?;
     ctx.out.array(args.len() - 2);
     for at in 2..args.len() {
@@ -29,7 +29,7 @@ pub(super) fn armget(ctx: &mut Ctx<'_>, args: Args<'_>) -> Outcome {
 }
 
 /// `ARGETRANGE key start end`
-pub(super) fn argetrange(ctx: &mut Ctx<'_>, args: Args<'_>) -> Outcome {
+pub(super) fn argetrange(ctx: &mut DataCtx<'_, '_>, args: Args<'_>) -> Outcome {
     let span = Span::read(args, 2)?;
     let array = typed(ctx.data.read(args.key(0)))?;
     if span.width() > RANGE_MAX {
@@ -47,7 +47,7 @@ pub(super) fn work_of_range(args: Args<'_>, value: &work::Value<'_>) -> usize {
 }
 
 /// `ARSCAN key start end [LIMIT limit]`
-pub(super) fn arscan(ctx: &mut Ctx<'_>, args: Args<'_>) -> Outcome {
+pub(super) fn arscan(ctx: &mut DataCtx<'_, '_>, args: Args<'_>) -> Outcome {
     let span = Span::read(args, 2)?;
     let limit = match args.len() {
         4 => usize::MAX,
@@ -75,7 +75,7 @@ pub(super) fn write_element(out: &mut Reply, (index, value): (u64, &[u8])) {
 }
 
 /// `ARLASTITEMS key count [REV]`: the indexes before the cursor, and before 0 those at the array's end. Gaps count.
-pub(super) fn arlastitems(ctx: &mut Ctx<'_>, args: Args<'_>) -> Outcome {
+pub(super) fn arlastitems(ctx: &mut DataCtx<'_, '_>, args: Args<'_>) -> Outcome {
     let Ok(wanted @ 1..) = u64::try_from(args.int_from(2, i64::MIN, "invalid COUNT")?) else {
         ctx.out.array(0);
         return Ok(());
@@ -108,19 +108,19 @@ pub(super) fn work_of_last(args: Args<'_>, value: &work::Value<'_>) -> usize {
 }
 
 /// `ARLEN key`
-pub(super) fn arlen(ctx: &mut Ctx<'_>, args: Args<'_>) -> Outcome {
+pub(super) fn arlen(ctx: &mut DataCtx<'_, '_>, args: Args<'_>) -> Outcome {
     write_index(ctx.out, typed(ctx.data.read(args.key(0)))?.map_or(0, Array::length));
     Ok(())
 }
 
 /// `ARCOUNT key`
-pub(super) fn arcount(ctx: &mut Ctx<'_>, args: Args<'_>) -> Outcome {
+pub(super) fn arcount(ctx: &mut DataCtx<'_, '_>, args: Args<'_>) -> Outcome {
     ctx.out.count(typed(ctx.data.read(args.key(0)))?.map_or(0, Array::count));
     Ok(())
 }
 
 /// `ARNEXT key`: null if the cursor is exhausted.
-pub(super) fn arnext(ctx: &mut Ctx<'_>, args: Args<'_>) -> Outcome {
+pub(super) fn arnext(ctx: &mut DataCtx<'_, '_>, args: Args<'_>) -> Outcome {
     match typed(ctx.data.read(args.key(0)))?.map_or(0, Array::cursor) {
         cursor @ ..=INDEX_MAX => write_index(ctx.out, cursor),
         _ => ctx.out.null(),
@@ -129,7 +129,7 @@ pub(super) fn arnext(ctx: &mut Ctx<'_>, args: Args<'_>) -> Outcome {
 }
 
 /// `ARINFO key [FULL]`: Redis' fields, with the figures of this layout.
-pub(super) fn arinfo(ctx: &mut Ctx<'_>, args: Args<'_>) -> Outcome {
+pub(super) fn arinfo(ctx: &mut DataCtx<'_, '_>, args: Args<'_>) -> Outcome {
     let is_full = args.len() == 3 && args.is(2, "FULL");
     if args.len() > 2 && !is_full {
         return Err(Error::Syntax);

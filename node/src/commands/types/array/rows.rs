@@ -1,7 +1,7 @@
 //! The rows of the array commands.
 
 use super::{aggregate, grep, read, write};
-use crate::commands::framework::table::{Arg, Flags, Group, Keys, Spec};
+use crate::commands::framework::table::{Arg, Flags, Group, Handler, Keys, Spec};
 
 const READ: Flags = Flags::READONLY;
 const STORE: Flags = Flags::WRITE.and(Flags::DENYOOM);
@@ -56,7 +56,7 @@ pub(crate) static ROWS: &[Spec] = &[
         flags: READ.and(Flags::FAST),
         summary: "Counts the elements of an array",
         args: &[KEY],
-        run: read::arcount,
+        run: Handler::Data(read::arcount),
         ..BASE
     },
     Spec {
@@ -67,7 +67,7 @@ pub(crate) static ROWS: &[Spec] = &[
         complexity: "O(log n) for each index, n = elements",
         summary: "Deletes the elements at some indexes",
         args: &[KEY, INDEX.multiple()],
-        run: write::ardel,
+        run: Handler::Data(write::ardel),
         ..BASE
     },
     Spec {
@@ -79,7 +79,7 @@ pub(crate) static ROWS: &[Spec] = &[
         summary: "Deletes the elements in ranges of indexes",
         args: &[KEY, Arg::block("range", &[START, END]).multiple()],
         work: Some(write::work_of_ranges),
-        run: write::ardelrange,
+        run: Handler::Data(write::ardelrange),
         ..BASE
     },
     Spec {
@@ -89,7 +89,7 @@ pub(crate) static ROWS: &[Spec] = &[
         complexity: "O(log n), n = elements",
         summary: "Reads the value at an index",
         args: &[KEY, INDEX],
-        run: read::arget,
+        run: Handler::Data(read::arget),
         ..BASE
     },
     Spec {
@@ -99,7 +99,7 @@ pub(crate) static ROWS: &[Spec] = &[
         summary: "Reads a value or a null for each index of a range",
         args: &[KEY, START, END],
         work: Some(read::work_of_range),
-        run: read::argetrange,
+        run: Handler::Data(read::argetrange),
         ..BASE
     },
     Spec {
@@ -115,7 +115,7 @@ pub(crate) static ROWS: &[Spec] = &[
             GREP_OPTION.optional().multiple(),
         ],
         work: Some(grep::work),
-        run: grep::argrep,
+        run: Handler::Data(grep::argrep),
         ..BASE
     },
     Spec {
@@ -125,7 +125,7 @@ pub(crate) static ROWS: &[Spec] = &[
         summary: "Shows the size and layout of an array",
         args: &[KEY, Arg::word("full", "FULL").optional()],
         work: Some(read::work_of_info),
-        run: read::arinfo,
+        run: Handler::Data(read::arinfo),
         ..BASE
     },
     Spec {
@@ -136,7 +136,7 @@ pub(crate) static ROWS: &[Spec] = &[
         complexity: "O(log n) for each value, n = elements",
         summary: "Stores values at the cursor, and advances it",
         args: &[KEY, VALUE.multiple()],
-        run: write::arinsert,
+        run: Handler::Data(write::arinsert),
         ..BASE
     },
     Spec {
@@ -146,7 +146,7 @@ pub(crate) static ROWS: &[Spec] = &[
         summary: "Reads the values that were inserted last",
         args: &[KEY, Arg::integer("count"), Arg::word("rev", "REV").optional()],
         work: Some(read::work_of_last),
-        run: read::arlastitems,
+        run: Handler::Data(read::arlastitems),
         ..BASE
     },
     Spec {
@@ -156,7 +156,7 @@ pub(crate) static ROWS: &[Spec] = &[
         complexity: "O(log n), n = elements",
         summary: "Returns the highest index of an array, plus one",
         args: &[KEY],
-        run: read::arlen,
+        run: Handler::Data(read::arlen),
         ..BASE
     },
     Spec {
@@ -166,7 +166,7 @@ pub(crate) static ROWS: &[Spec] = &[
         complexity: "O(log n) for each index, n = elements",
         summary: "Reads the values at several indexes",
         args: &[KEY, INDEX.multiple()],
-        run: read::armget,
+        run: Handler::Data(read::armget),
         ..BASE
     },
     Spec {
@@ -177,7 +177,7 @@ pub(crate) static ROWS: &[Spec] = &[
         complexity: "O(log n) for each value, n = elements",
         summary: "Stores values at several indexes",
         args: &[KEY, Arg::block("data", &[INDEX, VALUE]).multiple()],
-        run: write::armset,
+        run: Handler::Data(write::armset),
         ..BASE
     },
     Spec {
@@ -186,7 +186,7 @@ pub(crate) static ROWS: &[Spec] = &[
         flags: READ.and(Flags::FAST),
         summary: "Returns the index that ARINSERT uses next",
         args: &[KEY],
-        run: read::arnext,
+        run: Handler::Data(read::arnext),
         ..BASE
     },
     Spec {
@@ -196,7 +196,7 @@ pub(crate) static ROWS: &[Spec] = &[
         summary: "Sums, compares, combines or counts the elements of a range",
         args: &[KEY, START, END, OPERATION],
         work: Some(aggregate::work),
-        run: aggregate::arop,
+        run: Handler::Data(aggregate::arop),
         ..BASE
     },
     Spec {
@@ -208,7 +208,7 @@ pub(crate) static ROWS: &[Spec] = &[
         summary: "Inserts values into a ring buffer of a given size",
         args: &[KEY, Arg::integer("size"), VALUE.multiple()],
         work: Some(write::work_of_ring),
-        run: write::arring,
+        run: Handler::Data(write::arring),
         ..BASE
     },
     Spec {
@@ -218,7 +218,7 @@ pub(crate) static ROWS: &[Spec] = &[
         summary: "Lists the elements of a range with their indexes",
         args: &[KEY, START, END, LIMIT.optional()],
         work: Some(read::work_of_scan),
-        run: read::arscan,
+        run: Handler::Data(read::arscan),
         ..BASE
     },
     Spec {
@@ -228,7 +228,7 @@ pub(crate) static ROWS: &[Spec] = &[
         keys: Keys::CHANGES,
         summary: "Moves the cursor of ARINSERT and ARRING",
         args: &[KEY, INDEX],
-        run: write::arseek,
+        run: Handler::Data(write::arseek),
         ..BASE
     },
     Spec {
@@ -239,7 +239,7 @@ pub(crate) static ROWS: &[Spec] = &[
         complexity: "O(log n) for each value, n = elements",
         summary: "Stores values at consecutive indexes",
         args: &[KEY, INDEX, VALUE.multiple()],
-        run: write::arset,
+        run: Handler::Data(write::arset),
         ..BASE
     },
 ];

@@ -2,7 +2,7 @@
 
 use super::{Span, index, typed, unsigned, write_index, wrong_arity};
 use crate::commands::framework::work;
-use crate::commands::{Args, Ctx, Outcome};
+use crate::commands::{Args, DataCtx, Outcome};
 use crate::resp::Error;
 use crate::store::edit::Edit;
 use crate::store::events::Class;
@@ -12,7 +12,7 @@ use capstan_proto::level::Level;
 
 /// Stores elements, and replies with the number of those that are new.
 fn store<'a>(
-    ctx: &mut Ctx<'_>,
+    ctx: &mut DataCtx<'_, '_>,
     args: Args<'_>,
     event: &'static str,
     elements: impl Iterator<Item = (u64, &'a [u8])>,
@@ -33,14 +33,14 @@ fn last_index(first: u64, count: usize) -> Option<u64> {
 }
 
 /// `ARSET key index value [value ...]`
-pub(super) fn arset(ctx: &mut Ctx<'_>, args: Args<'_>) -> Outcome {
+pub(super) fn arset(ctx: &mut DataCtx<'_, '_>, args: Args<'_>) -> Outcome {
     let first = index(args, 2)?;
     let last = last_index(first, args.len() - 3).ok_or_else(|| Error::err("array index overflow"))?;
     store(ctx, args, "arset", (first..=last).zip(args.from(3)))
 }
 
 /// `ARMSET key index value [index value ...]`
-pub(super) fn armset(ctx: &mut Ctx<'_>, args: Args<'_>) -> Outcome {
+pub(super) fn armset(ctx: &mut DataCtx<'_, '_>, args: Args<'_>) -> Outcome {
     if !args.len().is_multiple_of(2) {
         return Err(wrong_arity("armset"));
     }
@@ -51,7 +51,7 @@ pub(super) fn armset(ctx: &mut Ctx<'_>, args: Args<'_>) -> Outcome {
 
 /// Deletes the elements of some spans, none of which may be an error, and replies with their number.
 fn delete(
-    ctx: &mut Ctx<'_>,
+    ctx: &mut DataCtx<'_, '_>,
     args: Args<'_>,
     event: &'static str,
     spans: impl Iterator<Item = Result<Span, Error>> + Clone,
@@ -72,7 +72,7 @@ fn delete(
 }
 
 /// `ARDEL key index [index ...]`
-pub(super) fn ardel(ctx: &mut Ctx<'_>, args: Args<'_>) -> Outcome {
+pub(super) fn ardel(ctx: &mut DataCtx<'_, '_>, args: Args<'_>) -> Outcome {
     let spans = (2..args.len()).map(|at| index(args, at).map(|index| Span { start: index, end: index }));
     delete(ctx, args, "ardel", spans)
 }
@@ -82,7 +82,7 @@ fn spans(args: Args<'_>) -> impl Iterator<Item = Result<Span, Error>> + Clone {
 }
 
 /// `ARDELRANGE key start end [start end ...]`
-pub(super) fn ardelrange(ctx: &mut Ctx<'_>, args: Args<'_>) -> Outcome {
+pub(super) fn ardelrange(ctx: &mut DataCtx<'_, '_>, args: Args<'_>) -> Outcome {
     if !args.len().is_multiple_of(2) {
         return Err(wrong_arity("ardelrange"));
     }
@@ -96,7 +96,7 @@ pub(super) fn work_of_ranges(args: Args<'_>, value: &work::Value<'_>) -> usize {
 }
 
 /// `ARINSERT key value [value ...]`
-pub(super) fn arinsert(ctx: &mut Ctx<'_>, args: Args<'_>) -> Outcome {
+pub(super) fn arinsert(ctx: &mut DataCtx<'_, '_>, args: Args<'_>) -> Outcome {
     ctx.require_level(Level::SIXTH, "arrays")?;
     let mut array = ctx.data.edit::<Array>(args.key(0))?;
     let first = array.view().map_or(0, Array::cursor);
@@ -111,7 +111,7 @@ pub(super) fn arinsert(ctx: &mut Ctx<'_>, args: Args<'_>) -> Outcome {
 }
 
 /// `ARSEEK key index`
-pub(super) fn arseek(ctx: &mut Ctx<'_>, args: Args<'_>) -> Outcome {
+pub(super) fn arseek(ctx: &mut DataCtx<'_, '_>, args: Args<'_>) -> Outcome {
     let cursor = unsigned(args, 2)?;
     let exists = ctx.data.edit::<Array>(args.key(0))?.apply(Change::Seek(cursor)) != Done::Nothing;
     if exists {
@@ -122,7 +122,7 @@ pub(super) fn arseek(ctx: &mut Ctx<'_>, args: Args<'_>) -> Outcome {
 }
 
 /// `ARRING key size value [value ...]`
-pub(super) fn arring(ctx: &mut Ctx<'_>, args: Args<'_>) -> Outcome {
+pub(super) fn arring(ctx: &mut DataCtx<'_, '_>, args: Args<'_>) -> Outcome {
     let size = u64::try_from(args.int_from(2, i64::MIN, "invalid size")?).ok().filter(|size| *size > 0);
     let size = size.ok_or_else(|| Error::err("size must be positive"))?;
     ctx.require_level(Level::SIXTH, "arrays")?;

@@ -2,7 +2,7 @@
 
 use super::bits::{Combine, combine};
 use crate::commands::types::typed;
-use crate::commands::{Args, Ctx, Outcome};
+use crate::commands::{Args, DataCtx, Outcome};
 use crate::resp::Error;
 use crate::store::events::Class;
 use crate::store::{Change, SHORT_MAX};
@@ -19,7 +19,7 @@ const OPERATIONS: [(&str, Combine); 8] = [
 ];
 
 /// `BITOP AND | OR | XOR | NOT | DIFF | DIFF1 | ANDOR | ONE destkey key [key ...]`
-pub(super) fn bitop(ctx: &mut Ctx<'_>, args: Args<'_>) -> Outcome {
+pub(super) fn bitop(ctx: &mut DataCtx<'_, '_>, args: Args<'_>) -> Outcome {
     let (name, how) = OPERATIONS.into_iter().find(|(name, _)| args.is(1, name)).ok_or(Error::Syntax)?;
     if matches!(how, Combine::Diff | Combine::Diff1 | Combine::AndOr) && args.len() < 5 {
         return Err(Error::err(format!("BITOP {name} must be called with at least two source keys.")));

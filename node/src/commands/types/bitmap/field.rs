@@ -2,9 +2,8 @@
 
 use super::bits::{Field, Overflow};
 use super::{offset, out_of_range};
-use crate::commands::framework::limits::value_bytes_max;
 use crate::commands::types::typed;
-use crate::commands::{Args, Ctx, Outcome};
+use crate::commands::{Args, DataCtx, Outcome};
 use crate::numbers::text::parse_int;
 use crate::resp::Error;
 use crate::store::Change;
@@ -35,16 +34,16 @@ enum Variant {
 }
 
 /// `BITFIELD key [GET type offset | [OVERFLOW WRAP | SAT | FAIL] SET | INCRBY type offset value ...]`
-pub(super) fn bitfield(ctx: &mut Ctx<'_>, args: Args<'_>) -> Outcome {
+pub(super) fn bitfield(ctx: &mut DataCtx<'_, '_>, args: Args<'_>) -> Outcome {
     run(ctx, args, Variant::Full)
 }
 
 /// `BITFIELD_RO key [GET type offset ...]`
-pub(super) fn bitfield_ro(ctx: &mut Ctx<'_>, args: Args<'_>) -> Outcome {
+pub(super) fn bitfield_ro(ctx: &mut DataCtx<'_, '_>, args: Args<'_>) -> Outcome {
     run(ctx, args, Variant::ReadOnly)
 }
 
-fn run(ctx: &mut Ctx<'_>, args: Args<'_>, variant: Variant) -> Outcome {
+fn run(ctx: &mut DataCtx<'_, '_>, args: Args<'_>, variant: Variant) -> Outcome {
     let operations = operations(ctx, args, variant)?;
     let key = args.key(0);
     let is_write = |operation: &&Operation| !matches!(operation.what, What::Get);
@@ -72,7 +71,7 @@ fn run(ctx: &mut Ctx<'_>, args: Args<'_>, variant: Variant) -> Outcome {
 }
 
 /// Does one operation, writes its answer. Returns whether the integer differs now, if the operation has written one.
-fn execute(ctx: &mut Ctx<'_>, key: crate::key::Key<'_>, operation: Operation) -> Option<bool> {
+fn execute(ctx: &mut DataCtx<'_, '_>, key: crate::key::Key<'_>, operation: Operation) -> Option<bool> {
     let Operation { field, offset, what } = operation;
     let value = ctx.data.peek(key).map(|entry| entry.value()).unwrap_or_default();
     let old = field.read(value, offset);
@@ -98,7 +97,7 @@ fn execute(ctx: &mut Ctx<'_>, key: crate::key::Key<'_>, operation: Operation) ->
     Some(old != new)
 }
 
-fn operations(ctx: &Ctx<'_>, args: Args<'_>, variant: Variant) -> Result<Vec<Operation>, Error> {
+fn operations(ctx: &DataCtx<'_, '_>, args: Args<'_>, variant: Variant) -> Result<Vec<Operation>, Error> {
     let (mut operations, mut overflow, mut i) = (Vec::new(), Overflow::default(), 2);
     while i < args.len() {
         let more = args.len() - i - 1;
@@ -118,7 +117,7 @@ fn operations(ctx: &Ctx<'_>, args: Args<'_>, variant: Variant) -> Result<Vec<Ope
         };
         let field = field_type(args.at(i + 1))?;
         let offset = field_offset(ctx, args.at(i + 2), field)?;
-        if !is_get && (offset + u64::from(field.width)).div_ceil(8) > value_bytes_max(ctx.core) {
+        if !is_get && (offset + u64::from(field.width)).div_ceil(8) > ctx.value_bytes_max() {
             return Err(out_of_range());
         }
         let what = if is_get {
@@ -167,7 +166,7 @@ fn field_type(text: &[u8]) -> Result<Field, Error> {
 }
 
 /// A bit, or with `#` the number of a field.
-fn field_offset(ctx: &Ctx<'_>, text: &[u8], field: Field) -> Result<u64, Error> {
+fn field_offset(ctx: &DataCtx<'_, '_>, text: &[u8], field: Field) -> Result<u64, Error> {
     match text {
         [b'#', number @ ..] => offset(ctx, parse_int(number), i64::from(field.width)),
         number => offset(ctx, parse_int(number), 1),

@@ -9,21 +9,20 @@ mod single;
 
 pub(crate) use rows::ROWS;
 
-use crate::commands::framework::limits::value_bytes_max;
-use crate::commands::{Args, Ctx};
+use crate::commands::{Args, DataCtx};
 use crate::numbers::text::parse_int;
 use crate::resp::Error;
 
 /// An argument as the offset of a bit: no negative one, and none behind the longest value.
-fn bit_offset(ctx: &Ctx<'_>, text: &[u8]) -> Result<u64, Error> {
+fn bit_offset(ctx: &DataCtx<'_, '_>, text: &[u8]) -> Result<u64, Error> {
     offset(ctx, parse_int(text), 1)
 }
 
 /// An offset in units of so many bits.
-fn offset(ctx: &Ctx<'_>, number: Option<i64>, unit: i64) -> Result<u64, Error> {
+fn offset(ctx: &DataCtx<'_, '_>, number: Option<i64>, unit: i64) -> Result<u64, Error> {
     let bits = number.and_then(|number| number.checked_mul(unit)).and_then(|bits| u64::try_from(bits).ok());
     match bits {
-        Some(bits) if bits >> 3 < value_bytes_max(ctx.core) => Ok(bits),
+        Some(bits) if bits >> 3 < ctx.value_bytes_max() => Ok(bits),
         Some(_) | None => Err(out_of_range()),
     }
 }

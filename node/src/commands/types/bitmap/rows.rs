@@ -2,7 +2,7 @@
 
 use super::{combined, field, single};
 use crate::commands::Args;
-use crate::commands::framework::table::{Arg, Flags, Group, KeySpec, KeyUse, Keys, Spec};
+use crate::commands::framework::table::{Arg, Flags, Group, Handler, KeySpec, KeyUse, Keys, Spec};
 use crate::commands::framework::work;
 
 /// The rows.
@@ -32,7 +32,7 @@ pub(crate) static ROWS: &[Spec] = &[
         ],
         history: &[("7.0.0", "BYTE and BIT")],
         work: Some(work::all),
-        run: single::bitcount,
+        run: Handler::Data(single::bitcount),
         ..Spec::DEFAULT
     },
     Spec {
@@ -95,7 +95,7 @@ pub(crate) static ROWS: &[Spec] = &[
             .multiple(),
         ],
         work: Some(work::at_bits),
-        run: field::bitfield,
+        run: Handler::Data(field::bitfield),
         ..Spec::DEFAULT
     },
     Spec {
@@ -114,7 +114,7 @@ pub(crate) static ROWS: &[Spec] = &[
                 .optional()
                 .multiple_with_token(),
         ],
-        run: field::bitfield_ro,
+        run: Handler::Data(field::bitfield_ro),
         ..Spec::DEFAULT
     },
     Spec {
@@ -128,7 +128,7 @@ pub(crate) static ROWS: &[Spec] = &[
         summary: "Combines strings bit by bit into another key",
         args: &[Arg::string("operation"), Arg::key("destkey"), Arg::key("key").multiple()],
         work: Some(work::all),
-        run: combined::bitop,
+        run: Handler::Data(combined::bitop),
         ..Spec::DEFAULT
     },
     Spec {
@@ -163,7 +163,7 @@ pub(crate) static ROWS: &[Spec] = &[
         ],
         history: &[("7.0.0", "BYTE and BIT")],
         work: Some(work::all),
-        run: single::bitpos,
+        run: Handler::Data(single::bitpos),
         ..Spec::DEFAULT
     },
     Spec {
@@ -175,7 +175,7 @@ pub(crate) static ROWS: &[Spec] = &[
         since: "2.2.0",
         summary: "Reads one bit of a string",
         args: &[Arg::key("key"), Arg::integer("offset")],
-        run: single::getbit,
+        run: Handler::Data(single::getbit),
         ..Spec::DEFAULT
     },
     Spec {
@@ -188,7 +188,7 @@ pub(crate) static ROWS: &[Spec] = &[
         summary: "Writes one bit of a string, which grows as needed, and tells what it was",
         args: &[Arg::key("key"), Arg::integer("offset"), Arg::integer("value")],
         work: Some(work::at_bit),
-        run: single::setbit,
+        run: Handler::Data(single::setbit),
         ..Spec::DEFAULT
     },
 ];

@@ -2,13 +2,13 @@
 
 use super::{bit_offset, bits, counts_bits};
 use crate::commands::types::typed;
-use crate::commands::{Args, Ctx, Outcome};
+use crate::commands::{Args, DataCtx, Outcome};
 use crate::resp::Error;
 use crate::store::Change;
 use crate::store::events::Class;
 
 /// `SETBIT key offset value`
-pub(super) fn setbit(ctx: &mut Ctx<'_>, args: Args<'_>) -> Outcome {
+pub(super) fn setbit(ctx: &mut DataCtx<'_, '_>, args: Args<'_>) -> Outcome {
     let key = args.key(0);
     let offset = bit_offset(ctx, args.at(2))?;
     let on = match args.at(3) {
@@ -34,7 +34,7 @@ pub(super) fn setbit(ctx: &mut Ctx<'_>, args: Args<'_>) -> Outcome {
 }
 
 /// `GETBIT key offset`
-pub(super) fn getbit(ctx: &mut Ctx<'_>, args: Args<'_>) -> Outcome {
+pub(super) fn getbit(ctx: &mut DataCtx<'_, '_>, args: Args<'_>) -> Outcome {
     let offset = bit_offset(ctx, args.at(2))?;
     let bit = typed::text(ctx.data.read(args.key(0)))?.is_some_and(|value| bits::get(value, offset));
     ctx.out.int(i64::from(bit));
@@ -42,7 +42,7 @@ pub(super) fn getbit(ctx: &mut Ctx<'_>, args: Args<'_>) -> Outcome {
 }
 
 /// `BITCOUNT key [start end [BYTE | BIT]]`
-pub(super) fn bitcount(ctx: &mut Ctx<'_>, args: Args<'_>) -> Outcome {
+pub(super) fn bitcount(ctx: &mut DataCtx<'_, '_>, args: Args<'_>) -> Outcome {
     let Some(value) = typed::text(ctx.data.read(args.key(0)))? else {
         // As in Redis 7: without the key the arguments are not looked at.
         ctx.out.int(0);
@@ -67,7 +67,7 @@ pub(super) fn bitcount(ctx: &mut Ctx<'_>, args: Args<'_>) -> Outcome {
 }
 
 /// `BITPOS key bit [start [end [BYTE | BIT]]]`
-pub(super) fn bitpos(ctx: &mut Ctx<'_>, args: Args<'_>) -> Outcome {
+pub(super) fn bitpos(ctx: &mut DataCtx<'_, '_>, args: Args<'_>) -> Outcome {
     let wanted = match args.int(2)? {
         0 => false,
         1 => true,

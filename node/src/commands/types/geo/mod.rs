@@ -9,14 +9,14 @@ mod search;
 pub(crate) use rows::ROWS;
 
 use crate::commands::types::typed;
-use crate::commands::{Args, Ctx, Outcome};
+use crate::commands::{Args, DataCtx, Outcome};
 use crate::resp::Error;
 use crate::store::events::Class;
 use crate::store::object::zset::Change;
 use crate::store::object::{Done, Zset};
 
 /// `GEOADD key [NX | XX] [CH] longitude latitude member [longitude latitude member ...]`
-fn geoadd(ctx: &mut Ctx<'_>, args: Args<'_>) -> Outcome {
+fn geoadd(ctx: &mut DataCtx<'_, '_>, args: Args<'_>) -> Outcome {
     let is_option = |at: &usize| ["NX", "XX", "CH"].iter().any(|word| args.is(*at, word));
     let from = 2 + (2..args.len()).take_while(is_option).count();
     let [only_new, only_present, counts_changed] =
@@ -50,7 +50,7 @@ fn geoadd(ctx: &mut Ctx<'_>, args: Args<'_>) -> Outcome {
 }
 
 /// `GEOPOS key [member ...]`
-fn geopos(ctx: &mut Ctx<'_>, args: Args<'_>) -> Outcome {
+fn geopos(ctx: &mut DataCtx<'_, '_>, args: Args<'_>) -> Outcome {
     let zset = typed::zset(ctx.data.read(args.key(0)))?;
     ctx.out.array(args.len() - 2);
     for member in args.from(2) {
@@ -63,7 +63,7 @@ fn geopos(ctx: &mut Ctx<'_>, args: Args<'_>) -> Outcome {
 }
 
 /// `GEOHASH key [member ...]`
-fn geohash(ctx: &mut Ctx<'_>, args: Args<'_>) -> Outcome {
+fn geohash(ctx: &mut DataCtx<'_, '_>, args: Args<'_>) -> Outcome {
     let zset = typed::zset(ctx.data.read(args.key(0)))?;
     ctx.out.array(args.len() - 2);
     for member in args.from(2) {
@@ -76,7 +76,7 @@ fn geohash(ctx: &mut Ctx<'_>, args: Args<'_>) -> Outcome {
 }
 
 /// `GEODIST key member member [M | KM | FT | MI]`
-fn geodist(ctx: &mut Ctx<'_>, args: Args<'_>) -> Outcome {
+fn geodist(ctx: &mut DataCtx<'_, '_>, args: Args<'_>) -> Outcome {
     let unit_m = match args.len() {
         4 => 1.0,
         5 => query::unit_m(args, 4)?,

@@ -4,7 +4,7 @@ use super::query::{Command, Form, Stores};
 use super::{geoadd, geodist, geohash, geopos, search};
 use crate::commands::Args;
 use crate::commands::framework::table::{
-    Arg, ArgKind, Flags, Group, KeySpec, KeyUse, Keys, Place, Shown, Spec,
+    Arg, ArgKind, Flags, Group, Handler, KeySpec, KeyUse, Keys, Place, Shown, Spec,
 };
 use std::ops::Range;
 
@@ -79,7 +79,7 @@ pub(crate) static ROWS: &[Spec] = &[
             Arg::word("change", "CH").since("6.2.0").optional(),
             Arg::block("data", &[LONGITUDE, LATITUDE, MEMBER]).multiple(),
         ],
-        run: geoadd,
+        run: Handler::Data(geoadd),
         ..Spec::DEFAULT
     },
     Spec {
@@ -91,7 +91,7 @@ pub(crate) static ROWS: &[Spec] = &[
         since: "3.2.0",
         summary: "Returns the distance between two members",
         args: &[Arg::key("key"), Arg::string("member1"), Arg::string("member2"), UNIT.optional()],
-        run: geodist,
+        run: Handler::Data(geodist),
         ..Spec::DEFAULT
     },
     Spec {
@@ -104,7 +104,7 @@ pub(crate) static ROWS: &[Spec] = &[
         complexity: "O(n), n = members given",
         summary: "Returns the positions of members as geohash strings",
         args: &[Arg::key("key"), MEMBER.multiple()],
-        run: geohash,
+        run: Handler::Data(geohash),
         ..Spec::DEFAULT
     },
     Spec {
@@ -117,7 +117,7 @@ pub(crate) static ROWS: &[Spec] = &[
         complexity: "O(n), n = members given",
         summary: "Returns the longitude and latitude of members",
         args: &[Arg::key("key"), MEMBER.multiple()],
-        run: geopos,
+        run: Handler::Data(geopos),
         ..Spec::DEFAULT
     },
     Spec {
@@ -149,7 +149,7 @@ pub(crate) static ROWS: &[Spec] = &[
             STOREDIST,
         ],
         work: Some(|args, value| search::work(BY_POINT, args, value)),
-        run: |ctx, args| search::run(BY_POINT, ctx, args),
+        run: Handler::Data(|ctx, args| search::run(BY_POINT, ctx, args)),
         ..Spec::DEFAULT
     },
     Spec {
@@ -175,7 +175,7 @@ pub(crate) static ROWS: &[Spec] = &[
             ORDER,
         ],
         work: Some(|args, value| search::work(BY_POINT_RO, args, value)),
-        run: |ctx, args| search::run(BY_POINT_RO, ctx, args),
+        run: Handler::Data(|ctx, args| search::run(BY_POINT_RO, ctx, args)),
         ..Spec::DEFAULT
     },
     Spec {
@@ -206,7 +206,7 @@ pub(crate) static ROWS: &[Spec] = &[
             STOREDIST,
         ],
         work: Some(|args, value| search::work(BY_MEMBER, args, value)),
-        run: |ctx, args| search::run(BY_MEMBER, ctx, args),
+        run: Handler::Data(|ctx, args| search::run(BY_MEMBER, ctx, args)),
         ..Spec::DEFAULT
     },
     Spec {
@@ -221,7 +221,7 @@ pub(crate) static ROWS: &[Spec] = &[
         summary: "GEORADIUSBYMEMBER without STORE, so that replicas can serve it",
         args: &[Arg::key("key"), MEMBER, RADIUS, UNIT, WITHCOORD, WITHDIST, WITHHASH, COUNT, ORDER],
         work: Some(|args, value| search::work(BY_MEMBER_RO, args, value)),
-        run: |ctx, args| search::run(BY_MEMBER_RO, ctx, args),
+        run: Handler::Data(|ctx, args| search::run(BY_MEMBER_RO, ctx, args)),
         ..Spec::DEFAULT
     },
     Spec {
@@ -235,7 +235,7 @@ pub(crate) static ROWS: &[Spec] = &[
         summary: "Finds the members in a circle, a box or a polygon",
         args: &[Arg::key("key"), FROM, BY, ORDER, COUNT, WITHCOORD, WITHDIST, WITHHASH],
         work: Some(|args, value| search::work(SEARCH, args, value)),
-        run: |ctx, args| search::run(SEARCH, ctx, args),
+        run: Handler::Data(|ctx, args| search::run(SEARCH, ctx, args)),
         ..Spec::DEFAULT
     },
     Spec {
@@ -257,7 +257,7 @@ pub(crate) static ROWS: &[Spec] = &[
             Arg::word("storedist", "STOREDIST").optional(),
         ],
         work: Some(|args, value| search::work(SEARCH_STORE, args, value)),
-        run: |ctx, args| search::run(SEARCH_STORE, ctx, args),
+        run: Handler::Data(|ctx, args| search::run(SEARCH_STORE, ctx, args)),
         ..Spec::DEFAULT
     },
 ];

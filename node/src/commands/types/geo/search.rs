@@ -5,7 +5,7 @@ use super::grid::{self, Area};
 use super::query::{self, Command, Form, Order, Output};
 use crate::commands::framework::work::{LARGE, Value};
 use crate::commands::types::typed;
-use crate::commands::{Args, Ctx, Outcome};
+use crate::commands::{Args, DataCtx, Outcome};
 use crate::resp::Reply;
 use crate::store::events::Class;
 use crate::store::object::zset::{Change, View};
@@ -22,7 +22,7 @@ struct Found<'a> {
 }
 
 /// Answers a search, or stores its result.
-pub(super) fn run(command: Command, ctx: &mut Ctx<'_>, args: Args<'_>) -> Outcome {
+pub(super) fn run(command: Command, ctx: &mut DataCtx<'_, '_>, args: Args<'_>) -> Outcome {
     let source = typed::zset(ctx.data.read(args.key(command.source())))?;
     let (area, output) = query::read(command, args, source)?;
     let found = source.map(|zset| find(zset, &area, &output)).unwrap_or_default();

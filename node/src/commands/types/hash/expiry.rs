@@ -4,7 +4,7 @@
 
 use super::field_args::{self, Expiry, Options, Unit, within};
 use crate::commands::types::typed;
-use crate::commands::{Args, Ctx, Outcome};
+use crate::commands::{Args, DataCtx, Outcome};
 use crate::resp::Error;
 use crate::store::events::Class;
 use crate::store::object::Done;
@@ -19,7 +19,7 @@ const CHANGED: i64 = 1;
 const DELETED: i64 = 2;
 
 /// Redis reports a key of another type before it reports wrong arguments.
-fn type_first<T>(ctx: &mut Ctx<'_>, args: Args<'_>, parsed: Result<T, Error>) -> Result<T, Error> {
+fn type_first<T>(ctx: &mut DataCtx<'_, '_>, args: Args<'_>, parsed: Result<T, Error>) -> Result<T, Error> {
     if parsed.is_err() {
         typed::hash(ctx.data.peek(args.key(0)))?;
     }
@@ -27,7 +27,7 @@ fn type_first<T>(ctx: &mut Ctx<'_>, args: Args<'_>, parsed: Result<T, Error>) ->
 }
 
 /// Whether this deletes a field at once. A deadline that will be stored needs its feature level.
-fn deletes(ctx: &Ctx<'_>, expiry: Expiry) -> Result<bool, Error> {
+fn deletes(ctx: &DataCtx<'_, '_>, expiry: Expiry) -> Result<bool, Error> {
     match expiry {
         Expiry::At(at) if at <= ctx.now => Ok(true),
         Expiry::At(_) => ctx.require_level(Level::SIXTH, "expiring hash fields").map(|()| false),
@@ -36,7 +36,7 @@ fn deletes(ctx: &Ctx<'_>, expiry: Expiry) -> Result<bool, Error> {
 }
 
 /// Raises the event of a command that has changed deadlines.
-fn notify(ctx: &mut Ctx<'_>, args: Args<'_>, expiry: Expiry) {
+fn notify(ctx: &mut DataCtx<'_, '_>, args: Args<'_>, expiry: Expiry) {
     match expiry {
         Expiry::At(at) if at <= ctx.now => ctx.data.notify_removal(Class::HASH, "hdel", args.key(0)),
         Expiry::At(_) => ctx.data.notify(Class::HASH, "hexpire", args.key(0)),
@@ -46,7 +46,7 @@ fn notify(ctx: &mut Ctx<'_>, args: Args<'_>, expiry: Expiry) {
 }
 
 /// `HEXPIRE key time [NX | XX | GT | LT] FIELDS numfields field [field ...]`, in any unit.
-pub(super) fn expire(ctx: &mut Ctx<'_>, args: Args<'_>, unit: Unit) -> Outcome {
+pub(super) fn expire(ctx: &mut DataCtx<'_, '_>, args: Args<'_>, unit: Unit) -> Outcome {
     let parsed = unit.deadline(ctx, args, 2).and_then(|at| Ok((at, field_args::conditional(args)?)));
     let (at, (condition, fields)) = type_first(ctx, args, parsed)?;
     let deletes = deletes(ctx, Expiry::At(at))?;
@@ -77,7 +77,7 @@ pub(super) fn expire(ctx: &mut Ctx<'_>, args: Args<'_>, unit: Unit) -> Outcome {
 }
 
 /// `HTTL key FIELDS numfields field [field ...]`, in any unit. Seconds are rounded up.
-pub(super) fn ttl(ctx: &mut Ctx<'_>, args: Args<'_>, unit: Unit) -> Outcome {
+pub(super) fn ttl(ctx: &mut DataCtx<'_, '_>, args: Args<'_>, unit: Unit) -> Outcome {
     let fields = type_first(ctx, args, field_args::only_fields(args))?;
     let hash = ctx.data.read_hash(args.key(0), within(args, &fields))?;
     let from = if unit.is_relative { ctx.now.0 } else { 0 };
@@ -93,7 +93,7 @@ pub(super) fn ttl(ctx: &mut Ctx<'_>, args: Args<'_>, unit: Unit) -> Outcome {
 }
 
 /// `HPERSIST key FIELDS numfields field [field ...]`
-pub(super) fn hpersist(ctx: &mut Ctx<'_>, args: Args<'_>) -> Outcome {
+pub(super) fn hpersist(ctx: &mut DataCtx<'_, '_>, args: Args<'_>) -> Outcome {
     let fields = type_first(ctx, args, field_args::only_fields(args))?;
     let (mut hash, mut changed) = (ctx.data.edit_hash(args.key(0), within(args, &fields))?, false);
     ctx.out.array(fields.len());
@@ -114,19 +114,19 @@ pub(super) fn hpersist(ctx: &mut Ctx<'_>, args: Args<'_>) -> Outcome {
 }
 
 /// `HGETDEL key FIELDS numfields field [field ...]`
-pub(super) fn hgetdel(ctx: &mut Ctx<'_>, args: Args<'_>) -> Outcome {
+pub(super) fn hgetdel(ctx: &mut DataCtx<'_, '_>, args: Args<'_>) -> Outcome {
     let fields = type_first(ctx, args, field_args::only_fields(args))?;
     get(ctx, args, &Options { expiry: Expiry::At(ctx.now), must_exist: None, fields })
 }
 
 /// `HGETEX key [EX | PX | EXAT | PXAT time | PERSIST] FIELDS numfields field [field ...]`
-pub(super) fn hgetex(ctx: &mut Ctx<'_>, args: Args<'_>) -> Outcome {
+pub(super) fn hgetex(ctx: &mut DataCtx<'_, '_>, args: Args<'_>) -> Outcome {
     let parsed = Options::read(ctx, args, false);
     let options = type_first(ctx, args, parsed)?;
     get(ctx, args, &options)
 }
 
-fn get(ctx: &mut Ctx<'_>, args: Args<'_>, options: &Options) -> Outcome {
+fn get(ctx: &mut DataCtx<'_, '_>, args: Args<'_>, options: &Options) -> Outcome {
     let (deletes, fields) = (deletes(ctx, options.expiry)?, &options.fields);
     let (mut hash, mut changed) = (ctx.data.edit_hash(args.key(0), within(args, fields))?, false);
     ctx.out.array(fields.len());
@@ -158,7 +158,7 @@ fn get(ctx: &mut Ctx<'_>, args: Args<'_>, options: &Options) -> Outcome {
 }
 
 /// `HSETEX key [FNX | FXX] [EX | PX | EXAT | PXAT time | KEEPTTL] FIELDS numfields field value [field value ...]`
-pub(super) fn hsetex(ctx: &mut Ctx<'_>, args: Args<'_>) -> Outcome {
+pub(super) fn hsetex(ctx: &mut DataCtx<'_, '_>, args: Args<'_>) -> Outcome {
     let Options { expiry, must_exist, fields } = Options::read(ctx, args, true)?;
     let (deletes, names) = (deletes(ctx, expiry)?, || within(args, &fields).step_by(2));
     let mut hash = ctx.data.edit_hash(args.key(0), names())?;

@@ -2,7 +2,7 @@
 
 use super::expiry;
 use super::field_args::Unit;
-use crate::commands::framework::table::{Arg, ArgKind, Flags, Group, Keys, Spec};
+use crate::commands::framework::table::{Arg, ArgKind, Flags, Group, Handler, Keys, Spec};
 
 const ROW: Spec = Spec { group: Group::Hash, complexity: "O(n), n = fields given", ..Spec::DEFAULT };
 const READS: Flags = Flags::READONLY.and(Flags::FAST);
@@ -32,7 +32,7 @@ pub(crate) static ROWS: &[Spec] = &[
         since: "7.4.0",
         summary: "Makes fields of a hash expire after some seconds",
         args: &[Arg::key("key"), Arg::integer("seconds"), CONDITION, FIELDS],
-        run: |ctx, args| expiry::expire(ctx, args, Unit::EX),
+        run: Handler::Data(|ctx, args| expiry::expire(ctx, args, Unit::EX)),
         ..ROW
     },
     Spec {
@@ -43,7 +43,7 @@ pub(crate) static ROWS: &[Spec] = &[
         since: "7.4.0",
         summary: "Makes fields of a hash expire at a Unix time in seconds",
         args: &[Arg::key("key"), Arg::new("unix-time-seconds", ArgKind::UnixTime), CONDITION, FIELDS],
-        run: |ctx, args| expiry::expire(ctx, args, Unit::EXAT),
+        run: Handler::Data(|ctx, args| expiry::expire(ctx, args, Unit::EXAT)),
         ..ROW
     },
     Spec {
@@ -54,7 +54,7 @@ pub(crate) static ROWS: &[Spec] = &[
         since: "7.4.0",
         summary: "Tells when fields of a hash expire, in Unix seconds",
         args: &[Arg::key("key"), FIELDS],
-        run: |ctx, args| expiry::ttl(ctx, args, Unit::EXAT),
+        run: Handler::Data(|ctx, args| expiry::ttl(ctx, args, Unit::EXAT)),
         ..ROW
     },
     Spec {
@@ -65,7 +65,7 @@ pub(crate) static ROWS: &[Spec] = &[
         since: "8.0.0",
         summary: "Reads fields of a hash and removes them",
         args: &[Arg::key("key"), FIELDS],
-        run: expiry::hgetdel,
+        run: Handler::Data(expiry::hgetdel),
         ..ROW
     },
     Spec {
@@ -80,7 +80,7 @@ pub(crate) static ROWS: &[Spec] = &[
             Arg::one_of("expiration", &[EX, PX, EXAT, PXAT, Arg::word("persist", "PERSIST")]).optional(),
             FIELDS,
         ],
-        run: expiry::hgetex,
+        run: Handler::Data(expiry::hgetex),
         ..ROW
     },
     Spec {
@@ -91,7 +91,7 @@ pub(crate) static ROWS: &[Spec] = &[
         since: "7.4.0",
         summary: "Removes the deadlines of fields of a hash",
         args: &[Arg::key("key"), FIELDS],
-        run: expiry::hpersist,
+        run: Handler::Data(expiry::hpersist),
         ..ROW
     },
     Spec {
@@ -102,7 +102,7 @@ pub(crate) static ROWS: &[Spec] = &[
         since: "7.4.0",
         summary: "Makes fields of a hash expire after some milliseconds",
         args: &[Arg::key("key"), Arg::integer("milliseconds"), CONDITION, FIELDS],
-        run: |ctx, args| expiry::expire(ctx, args, Unit::PX),
+        run: Handler::Data(|ctx, args| expiry::expire(ctx, args, Unit::PX)),
         ..ROW
     },
     Spec {
@@ -113,7 +113,7 @@ pub(crate) static ROWS: &[Spec] = &[
         since: "7.4.0",
         summary: "Makes fields of a hash expire at a Unix time in milliseconds",
         args: &[Arg::key("key"), Arg::new("unix-time-milliseconds", ArgKind::UnixTime), CONDITION, FIELDS],
-        run: |ctx, args| expiry::expire(ctx, args, Unit::PXAT),
+        run: Handler::Data(|ctx, args| expiry::expire(ctx, args, Unit::PXAT)),
         ..ROW
     },
     Spec {
@@ -124,7 +124,7 @@ pub(crate) static ROWS: &[Spec] = &[
         since: "7.4.0",
         summary: "Tells when fields of a hash expire, in Unix milliseconds",
         args: &[Arg::key("key"), FIELDS],
-        run: |ctx, args| expiry::ttl(ctx, args, Unit::PXAT),
+        run: Handler::Data(|ctx, args| expiry::ttl(ctx, args, Unit::PXAT)),
         ..ROW
     },
     Spec {
@@ -136,7 +136,7 @@ pub(crate) static ROWS: &[Spec] = &[
         summary: "Tells how many milliseconds fields of a hash have left",
         args: &[Arg::key("key"), FIELDS],
         tips: &["nondeterministic_output"],
-        run: |ctx, args| expiry::ttl(ctx, args, Unit::PX),
+        run: Handler::Data(|ctx, args| expiry::ttl(ctx, args, Unit::PX)),
         ..ROW
     },
     Spec {
@@ -152,7 +152,7 @@ pub(crate) static ROWS: &[Spec] = &[
             Arg::one_of("expiration", &[EX, PX, EXAT, PXAT, Arg::word("keepttl", "KEEPTTL")]).optional(),
             PAIRS,
         ],
-        run: expiry::hsetex,
+        run: Handler::Data(expiry::hsetex),
         ..ROW
     },
     Spec {
@@ -164,7 +164,7 @@ pub(crate) static ROWS: &[Spec] = &[
         summary: "Tells how many seconds fields of a hash have left",
         args: &[Arg::key("key"), FIELDS],
         tips: &["nondeterministic_output"],
-        run: |ctx, args| expiry::ttl(ctx, args, Unit::EX),
+        run: Handler::Data(|ctx, args| expiry::ttl(ctx, args, Unit::EX)),
         ..ROW
     },
 ];

@@ -1,6 +1,6 @@
 //! The arguments of the commands that take `FIELDS numfields ...`, with the error texts of Redis 8.8.
 
-use crate::commands::{Args, Ctx};
+use crate::commands::{Args, DataCtx};
 use crate::resp::Error;
 use crate::store::object::hash::DEADLINE_MAX;
 use capstan_proto::env::UnixMs;
@@ -25,7 +25,7 @@ impl Unit {
     pub(super) const PXAT: Self = Self { ms: 1, is_relative: false };
 
     /// Reads argument `at` as a deadline.
-    pub(super) fn deadline(self, ctx: &Ctx<'_>, args: Args<'_>, at: usize) -> Result<UnixMs, Error> {
+    pub(super) fn deadline(self, ctx: &DataCtx<'_, '_>, args: Args<'_>, at: usize) -> Result<UnixMs, Error> {
         let time =
             u64::try_from(args.int(at)?).map_err(|_| Error::err("invalid expire time, must be >= 0"))?;
         let ms = time.saturating_mul(self.ms).saturating_add(if self.is_relative { ctx.now.0 } else { 0 });
@@ -154,7 +154,7 @@ pub(super) struct Options {
 }
 
 impl Options {
-    pub(super) fn read(ctx: &Ctx<'_>, args: Args<'_>, sets: bool) -> Result<Self, Error> {
+    pub(super) fn read(ctx: &DataCtx<'_, '_>, args: Args<'_>, sets: bool) -> Result<Self, Error> {
         const UNITS: [(&str, Unit); 4] =
             [("EX", Unit::EX), ("PX", Unit::PX), ("EXAT", Unit::EXAT), ("PXAT", Unit::PXAT)];
         let (word, of_word, default) = if sets {

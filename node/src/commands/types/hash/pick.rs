@@ -1,7 +1,7 @@
 //! Some of the fields: HRANDFIELD, HSCAN.
 
 use crate::commands::types::{iterate, sample};
-use crate::commands::{Args, Ctx, Outcome};
+use crate::commands::{Args, DataCtx, Outcome};
 use crate::resp::{Error, Resp};
 use crate::store::object::Places;
 use crate::store::object::hash::Live;
@@ -53,8 +53,8 @@ impl<'a> Places for Pool<'a> {
 }
 
 /// `HRANDFIELD key [count [WITHVALUES]]`
-pub(super) fn hrandfield(ctx: &mut Ctx<'_>, args: Args<'_>) -> Outcome {
-    let (random, mut list) = (&*ctx.core.env.random, Vec::new());
+pub(super) fn hrandfield(ctx: &mut DataCtx<'_, '_>, args: Args<'_>) -> Outcome {
+    let (random, mut list) = (ctx.random(), Vec::new());
     if args.len() == 2 {
         let Some(hash) = ctx.data.read_hash(args.key(0), empty())? else {
             ctx.out.null();
@@ -95,7 +95,7 @@ pub(super) fn hrandfield(ctx: &mut Ctx<'_>, args: Args<'_>) -> Outcome {
 }
 
 /// `HSCAN key cursor [MATCH pattern] [COUNT count]`
-pub(super) fn hscan(ctx: &mut Ctx<'_>, args: Args<'_>) -> Outcome {
+pub(super) fn hscan(ctx: &mut DataCtx<'_, '_>, args: Args<'_>) -> Outcome {
     let cursor = iterate::cursor(args)?;
     let Some(hash) = ctx.data.read_hash(args.key(0), empty())? else {
         iterate::nothing(ctx.out);

@@ -1,7 +1,7 @@
 //! The rows of the hash family.
 
 use super::{pick, read, write};
-use crate::commands::framework::table::{Arg, ArgKind, Flags, Group, Keys, Spec};
+use crate::commands::framework::table::{Arg, ArgKind, Flags, Group, Handler, Keys, Spec};
 use crate::commands::framework::work;
 
 /// The rows.
@@ -17,7 +17,7 @@ pub(crate) static ROWS: &[Spec] = &[
         summary: "Removes fields from a hash",
         args: &[Arg::key("key"), Arg::string("field").multiple()],
         history: &[("2.4.0", "several fields")],
-        run: write::hdel,
+        run: Handler::Data(write::hdel),
         ..Spec::DEFAULT
     },
     Spec {
@@ -29,7 +29,7 @@ pub(crate) static ROWS: &[Spec] = &[
         since: "2.0.0",
         summary: "Says whether a hash has a field",
         args: &[Arg::key("key"), Arg::string("field")],
-        run: read::hexists,
+        run: Handler::Data(read::hexists),
         ..Spec::DEFAULT
     },
     Spec {
@@ -41,7 +41,7 @@ pub(crate) static ROWS: &[Spec] = &[
         since: "2.0.0",
         summary: "Reads one field of a hash",
         args: &[Arg::key("key"), Arg::string("field")],
-        run: read::hget,
+        run: Handler::Data(read::hget),
         ..Spec::DEFAULT
     },
     Spec {
@@ -56,7 +56,7 @@ pub(crate) static ROWS: &[Spec] = &[
         args: &[Arg::key("key")],
         tips: &["nondeterministic_output_order"],
         work: Some(work::all),
-        run: read::hgetall,
+        run: Handler::Data(read::hgetall),
         ..Spec::DEFAULT
     },
     Spec {
@@ -68,7 +68,7 @@ pub(crate) static ROWS: &[Spec] = &[
         since: "2.0.0",
         summary: "Adds to the integer in a field; a missing one counts as 0",
         args: &[Arg::key("key"), Arg::string("field"), Arg::integer("increment")],
-        run: write::hincrby,
+        run: Handler::Data(write::hincrby),
         ..Spec::DEFAULT
     },
     Spec {
@@ -80,7 +80,7 @@ pub(crate) static ROWS: &[Spec] = &[
         since: "2.6.0",
         summary: "Adds a decimal number to that in a field; a missing one counts as 0",
         args: &[Arg::key("key"), Arg::string("field"), Arg::new("increment", ArgKind::Double)],
-        run: write::hincrbyfloat,
+        run: Handler::Data(write::hincrbyfloat),
         ..Spec::DEFAULT
     },
     Spec {
@@ -95,7 +95,7 @@ pub(crate) static ROWS: &[Spec] = &[
         args: &[Arg::key("key")],
         tips: &["nondeterministic_output_order"],
         work: Some(work::all),
-        run: read::hkeys,
+        run: Handler::Data(read::hkeys),
         ..Spec::DEFAULT
     },
     Spec {
@@ -107,7 +107,7 @@ pub(crate) static ROWS: &[Spec] = &[
         since: "2.0.0",
         summary: "Tells how many fields a hash has",
         args: &[Arg::key("key")],
-        run: read::hlen,
+        run: Handler::Data(read::hlen),
         ..Spec::DEFAULT
     },
     Spec {
@@ -120,7 +120,7 @@ pub(crate) static ROWS: &[Spec] = &[
         complexity: "O(n), n = fields given",
         summary: "Reads several fields of a hash",
         args: &[Arg::key("key"), Arg::string("field").multiple()],
-        run: read::hmget,
+        run: Handler::Data(read::hmget),
         ..Spec::DEFAULT
     },
     Spec {
@@ -137,7 +137,7 @@ pub(crate) static ROWS: &[Spec] = &[
             Arg::key("key"),
             Arg::block("field_value", &[Arg::string("field"), Arg::string("value")]).multiple(),
         ],
-        run: write::hmset,
+        run: Handler::Data(write::hmset),
         ..Spec::DEFAULT
     },
     Spec {
@@ -156,7 +156,7 @@ pub(crate) static ROWS: &[Spec] = &[
         ],
         tips: &["nondeterministic_output"],
         work: Some(work::counted),
-        run: pick::hrandfield,
+        run: Handler::Data(pick::hrandfield),
         ..Spec::DEFAULT
     },
     Spec {
@@ -176,7 +176,7 @@ pub(crate) static ROWS: &[Spec] = &[
             Arg::word("novalues", "NOVALUES").since("7.4.0").optional(),
         ],
         tips: &["nondeterministic_output"],
-        run: pick::hscan,
+        run: Handler::Data(pick::hscan),
         ..Spec::DEFAULT
     },
     Spec {
@@ -193,7 +193,7 @@ pub(crate) static ROWS: &[Spec] = &[
             Arg::block("field_value", &[Arg::string("field"), Arg::string("value")]).multiple(),
         ],
         history: &[("4.0.0", "several fields")],
-        run: write::hset,
+        run: Handler::Data(write::hset),
         ..Spec::DEFAULT
     },
     Spec {
@@ -205,7 +205,7 @@ pub(crate) static ROWS: &[Spec] = &[
         since: "2.0.0",
         summary: "Writes a field of a hash unless it is there already",
         args: &[Arg::key("key"), Arg::string("field"), Arg::string("value")],
-        run: write::hsetnx,
+        run: Handler::Data(write::hsetnx),
         ..Spec::DEFAULT
     },
     Spec {
@@ -217,7 +217,7 @@ pub(crate) static ROWS: &[Spec] = &[
         since: "3.2.0",
         summary: "Tells how many bytes a field's value has",
         args: &[Arg::key("key"), Arg::string("field")],
-        run: read::hstrlen,
+        run: Handler::Data(read::hstrlen),
         ..Spec::DEFAULT
     },
     Spec {
@@ -232,7 +232,7 @@ pub(crate) static ROWS: &[Spec] = &[
         args: &[Arg::key("key")],
         tips: &["nondeterministic_output_order"],
         work: Some(work::all),
-        run: read::hvals,
+        run: Handler::Data(read::hvals),
         ..Spec::DEFAULT
     },
 ];

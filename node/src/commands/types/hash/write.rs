@@ -1,7 +1,7 @@
 //! Changing fields: HSET, HMSET, HSETNX, HDEL, HINCRBY, HINCRBYFLOAT. The effect of an increment is the new value,
 //! with the deadline that the field had.
 
-use crate::commands::{Args, Ctx, Outcome};
+use crate::commands::{Args, DataCtx, Outcome};
 use crate::numbers::extended::{self, Read};
 use crate::numbers::text::parse_int;
 use crate::resp::Error;
@@ -11,21 +11,21 @@ use crate::store::object::hash::Change;
 use std::iter::once;
 
 /// `HSET key field value [field value ...]`
-pub(super) fn hset(ctx: &mut Ctx<'_>, args: Args<'_>) -> Outcome {
+pub(super) fn hset(ctx: &mut DataCtx<'_, '_>, args: Args<'_>) -> Outcome {
     let added = set_pairs(ctx, args, "hset")?;
     ctx.out.count(added);
     Ok(())
 }
 
 /// `HMSET key field value [field value ...]`
-pub(super) fn hmset(ctx: &mut Ctx<'_>, args: Args<'_>) -> Outcome {
+pub(super) fn hmset(ctx: &mut DataCtx<'_, '_>, args: Args<'_>) -> Outcome {
     set_pairs(ctx, args, "hmset")?;
     ctx.out.ok();
     Ok(())
 }
 
 /// Sets the pairs; how many fields are new.
-fn set_pairs(ctx: &mut Ctx<'_>, args: Args<'_>, command: &str) -> Result<usize, Error> {
+fn set_pairs(ctx: &mut DataCtx<'_, '_>, args: Args<'_>, command: &str) -> Result<usize, Error> {
     if args.len() % 2 == 1 {
         return Err(Error::WrongArity(command.into()));
     }
@@ -40,7 +40,7 @@ fn set_pairs(ctx: &mut Ctx<'_>, args: Args<'_>, command: &str) -> Result<usize, 
 }
 
 /// `HSETNX key field value`
-pub(super) fn hsetnx(ctx: &mut Ctx<'_>, args: Args<'_>) -> Outcome {
+pub(super) fn hsetnx(ctx: &mut DataCtx<'_, '_>, args: Args<'_>) -> Outcome {
     let (mut hash, field) = (ctx.data.edit_hash(args.key(0), once(args.at(2)))?, args.at(2));
     let missing = hash.view().is_none_or(|hash| hash.get(field).is_none());
     if missing {
@@ -53,7 +53,7 @@ pub(super) fn hsetnx(ctx: &mut Ctx<'_>, args: Args<'_>) -> Outcome {
 }
 
 /// `HDEL key field [field ...]`
-pub(super) fn hdel(ctx: &mut Ctx<'_>, args: Args<'_>) -> Outcome {
+pub(super) fn hdel(ctx: &mut DataCtx<'_, '_>, args: Args<'_>) -> Outcome {
     let mut hash = ctx.data.edit_hash(args.key(0), args.from(2))?;
     let deleted = args.from(2).filter(|field| hash.apply(Change::Delete { field }) == Done::Removed).count();
     drop(hash);
@@ -65,7 +65,7 @@ pub(super) fn hdel(ctx: &mut Ctx<'_>, args: Args<'_>) -> Outcome {
 }
 
 /// `HINCRBY key field increment`
-pub(super) fn hincrby(ctx: &mut Ctx<'_>, args: Args<'_>) -> Outcome {
+pub(super) fn hincrby(ctx: &mut DataCtx<'_, '_>, args: Args<'_>) -> Outcome {
     let (field, increment) = (args.at(2), args.int(3)?);
     let mut hash = ctx.data.edit_hash(args.key(0), once(field))?;
     let found = hash.view().and_then(|hash| hash.field(field));
@@ -84,7 +84,7 @@ pub(super) fn hincrby(ctx: &mut Ctx<'_>, args: Args<'_>) -> Outcome {
 }
 
 /// `HINCRBYFLOAT key field increment`
-pub(super) fn hincrbyfloat(ctx: &mut Ctx<'_>, args: Args<'_>) -> Outcome {
+pub(super) fn hincrbyfloat(ctx: &mut DataCtx<'_, '_>, args: Args<'_>) -> Outcome {
     let field = args.at(2);
     let increment = match extended::read(args.at(3)) {
         Read::Finite(number) => number,

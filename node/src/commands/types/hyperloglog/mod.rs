@@ -11,8 +11,7 @@ pub(crate) use rows::ROWS;
 
 use crate::commands::framework::invoke::call::Within;
 use crate::commands::types::typed;
-use crate::commands::{Args, Ctx, Outcome};
-use crate::config;
+use crate::commands::{Args, DataCtx, Outcome};
 use crate::key::Key;
 use crate::resp::Error;
 use crate::store::events::Class;
@@ -30,13 +29,9 @@ fn view(found: Option<&Entry>) -> Result<Option<View<'_>>, Error> {
     typed::text(found)?.map(View::new).transpose()
 }
 
-fn sparse_bytes_max(ctx: &Ctx<'_>) -> usize {
-    usize::try_from(ctx.core.config.size(config::Key::HllSparseMaxBytes)).unwrap_or(usize::MAX)
-}
-
 /// `PFADD key [element ...]`
-fn pfadd(ctx: &mut Ctx<'_>, args: Args<'_>) -> Outcome {
-    let (key, limit) = (args.key(0), sparse_bytes_max(ctx));
+fn pfadd(ctx: &mut DataCtx<'_, '_>, args: Args<'_>) -> Outcome {
+    let (key, limit) = (args.key(0), ctx.hll_sparse_bytes_max());
     let mut registers = args.from(2).map(Register::of);
     let old = view(ctx.data.peek_used(key))?;
     // Most elements change nothing, and then nothing is copied.
@@ -59,17 +54,17 @@ fn pfadd(ctx: &mut Ctx<'_>, args: Args<'_>) -> Outcome {
             if flags & STALE == 0 {
                 ctx.data.apply(key, Change::write(STALE_AT as u32, &[flags | STALE]));
             }
-            write_patch(&mut ctx.data, key, patch);
+            write_patch(ctx.data, key, patch);
             for register in registers {
                 let patch = view(ctx.data.peek(key))?.and_then(|now| now.dense_patch(register));
-                write_patch(&mut ctx.data, key, patch);
+                write_patch(ctx.data, key, patch);
             }
         }
         None => {
             let mut sketch = Sketch::new(old, limit)?;
             first.into_iter().chain(registers).for_each(|register| sketch.raise(register));
             sketch.mark_stale();
-            store(&mut ctx.data, key, sketch.view().bytes());
+            store(ctx.data, key, sketch.view().bytes());
         }
     }
     ctx.data.notify(Class::STRING, "pfadd", key);
@@ -139,39 +134,38 @@ fn merge_keys(data: &mut Data<'_>, args: Args<'_>, highest: &mut Registers) -> R
 }
 
 /// `PFCOUNT key [key ...]`
-fn pfcount(ctx: &mut Ctx<'_>, args: Args<'_>) -> Outcome {
+fn pfcount(ctx: &mut DataCtx<'_, '_>, args: Args<'_>) -> Outcome {
     let count = if args.len() == 2 {
         count_one(ctx, args.key(0))?
     } else {
         let mut highest = [0; REGISTERS];
-        merge_keys(&mut ctx.data, args, &mut highest)?;
+        merge_keys(ctx.data, args, &mut highest)?;
         estimate(&Histogram::of(highest.as_chunks::<4>().0.iter().copied()))
     };
     ctx.out.int(count);
     Ok(())
 }
 
-fn count_one(ctx: &mut Ctx<'_>, key: Key<'_>) -> Result<i64, Error> {
+fn count_one(ctx: &mut DataCtx<'_, '_>, key: Key<'_>) -> Result<i64, Error> {
     let Some(value) = view(ctx.data.read(key))? else { return Ok(0) };
     if let Some(count) = value.cached() {
         return Ok(count);
     }
     let count = value.count()?;
     if may_cache(ctx, key) {
-        write_cache(&mut ctx.data, key, count);
+        write_cache(ctx.data, key, count);
     }
     Ok(count)
 }
 
 /// PFCOUNT is admitted as a read, so it stores its count only where a write would be admitted too. A script may have been
 /// declared read-only.
-fn may_cache(ctx: &mut Ctx<'_>, key: Key<'_>) -> bool {
+fn may_cache(ctx: &mut DataCtx<'_, '_>, key: Key<'_>) -> bool {
     let lane = ctx.data.lane(key.slot);
     lane.slot(key.slot).access() == Access::Mine
         && lane.moving.is_empty()
         && ctx.within != Within::Script
-        && !ctx.core.disk.is_troubled()
-        && !ctx.core.log.lacks_replicas()
+        && ctx.accepts_writes()
 }
 
 fn write_cache(data: &mut Data<'_>, key: Key<'_>, count: i64) {
@@ -187,23 +181,23 @@ pub(crate) fn cache_count(data: &mut Data<'_>, key: Key<'_>) -> Outcome {
 }
 
 /// `PFMERGE destination [source ...]`
-fn pfmerge(ctx: &mut Ctx<'_>, args: Args<'_>) -> Outcome {
-    let (key, limit, mut highest) = (args.key(0), sparse_bytes_max(ctx), [0; REGISTERS]);
-    let has_dense = merge_keys(&mut ctx.data, args, &mut highest)?;
+fn pfmerge(ctx: &mut DataCtx<'_, '_>, args: Args<'_>) -> Outcome {
+    let (key, limit, mut highest) = (args.key(0), ctx.hll_sparse_bytes_max(), [0; REGISTERS]);
+    let has_dense = merge_keys(ctx.data, args, &mut highest)?;
     let mut sketch = Sketch::new(view(ctx.data.peek(key))?, limit)?;
     if has_dense {
         sketch.make_dense();
     }
     highest.iter().enumerate().for_each(|(index, &value)| sketch.raise(Register { index, value }));
     sketch.mark_stale();
-    store(&mut ctx.data, key, sketch.view().bytes());
+    store(ctx.data, key, sketch.view().bytes());
     ctx.data.notify(Class::STRING, "pfadd", key);
     ctx.out.ok();
     Ok(())
 }
 
 /// `PFDEBUG GETREG | DECODE | ENCODING | TODENSE key`
-fn pfdebug(ctx: &mut Ctx<'_>, args: Args<'_>) -> Outcome {
+fn pfdebug(ctx: &mut DataCtx<'_, '_>, args: Args<'_>) -> Outcome {
     let key = args.key(0);
     let value = view(ctx.data.peek(key))?.ok_or_else(|| Error::err("The specified key does not exist"))?;
     let was_dense = value.is_dense();
@@ -218,7 +212,7 @@ fn pfdebug(ctx: &mut Ctx<'_>, args: Args<'_>) -> Outcome {
         let mut sketch = Sketch::new(Some(value), 0)?;
         if !was_dense {
             sketch.make_dense();
-            store(&mut ctx.data, key, sketch.view().bytes());
+            store(ctx.data, key, sketch.view().bytes());
         }
         if args.is(1, "TODENSE") {
             ctx.out.int(i64::from(!was_dense));
@@ -236,7 +230,7 @@ fn pfdebug(ctx: &mut Ctx<'_>, args: Args<'_>) -> Outcome {
 }
 
 /// `PFSELFTEST`: both encodings hold the same registers, and the estimate is within six standard errors.
-fn pfselftest(ctx: &mut Ctx<'_>, _: Args<'_>) -> Outcome {
+fn pfselftest(ctx: &mut DataCtx<'_, '_>, _: Args<'_>) -> Outcome {
     let failed = |why: String| Err(Error::Custom(format!("TESTFAILED {why}").into()));
     let (mut sparse, mut dense) = (Sketch::new(None, 3000)?, Sketch::new(None, 0)?);
     let (mut expected, mut checkpoint) = ([0; REGISTERS], 1);

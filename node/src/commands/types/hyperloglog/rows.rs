@@ -2,7 +2,7 @@
 
 use super::{IN_PLACE_MAX, pfadd, pfcount, pfdebug, pfmerge, pfselftest, view};
 use crate::commands::Args;
-use crate::commands::framework::table::{Arg, Flags, Group, KeySpec, KeyUse, Keys, Spec};
+use crate::commands::framework::table::{Arg, Flags, Group, Handler, KeySpec, KeyUse, Keys, Spec};
 use crate::commands::framework::work::Value;
 
 /// The rows.
@@ -18,7 +18,7 @@ pub(crate) static ROWS: &[Spec] = &[
         summary: "Adds elements to a HyperLogLog",
         args: &[Arg::key("key"), Arg::string("element").optional().multiple()],
         work: Some(adding),
-        run: pfadd,
+        run: Handler::Data(pfadd),
         ..Spec::DEFAULT
     },
     Spec {
@@ -32,7 +32,7 @@ pub(crate) static ROWS: &[Spec] = &[
         summary: "Estimates how many distinct elements were added to one or more HyperLogLogs",
         args: &[Arg::key("key").multiple()],
         work: Some(merging),
-        run: pfcount,
+        run: Handler::Data(pfcount),
         ..Spec::DEFAULT
     },
     Spec {
@@ -44,7 +44,7 @@ pub(crate) static ROWS: &[Spec] = &[
         since: "2.8.9",
         summary: "Shows the registers or the encoding of a HyperLogLog, or makes it dense",
         args: &[Arg::string("subcommand"), Arg::key("key")],
-        run: pfdebug,
+        run: Handler::Data(pfdebug),
         ..Spec::DEFAULT
     },
     Spec {
@@ -58,7 +58,7 @@ pub(crate) static ROWS: &[Spec] = &[
         summary: "Merges HyperLogLogs into the first one",
         args: &[Arg::key("destkey"), Arg::key("sourcekey").multiple()],
         work: Some(merging),
-        run: pfmerge,
+        run: Handler::Data(pfmerge),
         ..Spec::DEFAULT
     },
     Spec {
@@ -67,7 +67,7 @@ pub(crate) static ROWS: &[Spec] = &[
         group: Group::Hyperloglog,
         since: "2.8.9",
         summary: "Checks the encodings and the estimator of HyperLogLog",
-        run: pfselftest,
+        run: Handler::Data(pfselftest),
         ..Spec::DEFAULT
     },
 ];

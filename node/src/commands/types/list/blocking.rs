@@ -5,7 +5,7 @@ use super::moves::move_one;
 use super::{end, notify_pop};
 use crate::clients::blocking::Wanted;
 use crate::commands::types::timeout;
-use crate::commands::{Args, Ctx, Outcome};
+use crate::commands::{Args, DataCtx, Outcome};
 use crate::key::Key;
 use crate::resp::{Error, Reply};
 use crate::store::Data;
@@ -13,19 +13,19 @@ use crate::store::object::{End, Kind, List};
 use std::time::Duration;
 
 /// `BLPOP key [key ...] timeout`
-pub(super) fn blpop(ctx: &mut Ctx<'_>, args: Args<'_>) -> Outcome {
+pub(super) fn blpop(ctx: &mut DataCtx<'_, '_>, args: Args<'_>) -> Outcome {
     pop(ctx, args, End::Left)
 }
 
 /// `BRPOP key [key ...] timeout`
-pub(super) fn brpop(ctx: &mut Ctx<'_>, args: Args<'_>) -> Outcome {
+pub(super) fn brpop(ctx: &mut DataCtx<'_, '_>, args: Args<'_>) -> Outcome {
     pop(ctx, args, End::Right)
 }
 
-fn pop(ctx: &mut Ctx<'_>, args: Args<'_>, end: End) -> Outcome {
+fn pop(ctx: &mut DataCtx<'_, '_>, args: Args<'_>, end: End) -> Outcome {
     let timeout = timeout::read(args, args.len() - 1)?;
     for key in args.keys() {
-        if pop_one(&mut ctx.data, ctx.out, key, end)? {
+        if pop_one(ctx.data, ctx.out, key, end)? {
             return Ok(());
         }
     }
@@ -54,21 +54,27 @@ fn pop_one(data: &mut Data<'_>, out: &mut Reply, key: Key<'_>, end: End) -> Resu
 }
 
 /// `BLMOVE source destination LEFT | RIGHT LEFT | RIGHT timeout`
-pub(super) fn blmove(ctx: &mut Ctx<'_>, args: Args<'_>) -> Outcome {
+pub(super) fn blmove(ctx: &mut DataCtx<'_, '_>, args: Args<'_>) -> Outcome {
     let (from, to) = (end(args, 3)?, end(args, 4)?);
     let timeout = timeout::read(args, 5)?;
     moved(ctx, args, from, to, timeout)
 }
 
 /// `BRPOPLPUSH source destination timeout`
-pub(super) fn brpoplpush(ctx: &mut Ctx<'_>, args: Args<'_>) -> Outcome {
+pub(super) fn brpoplpush(ctx: &mut DataCtx<'_, '_>, args: Args<'_>) -> Outcome {
     let timeout = timeout::read(args, 3)?;
     moved(ctx, args, End::Right, End::Left, timeout)
 }
 
-fn moved(ctx: &mut Ctx<'_>, args: Args<'_>, from: End, to: End, timeout: Option<Duration>) -> Outcome {
+fn moved(
+    ctx: &mut DataCtx<'_, '_>,
+    args: Args<'_>,
+    from: End,
+    to: End,
+    timeout: Option<Duration>,
+) -> Outcome {
     let (source, target) = (args.key(0), args.key(1));
-    if move_one(&mut ctx.data, ctx.out, (source, from), (target, to))? {
+    if move_one(ctx.data, ctx.out, (source, from), (target, to))? {
         return Ok(());
     }
     if !ctx.within.may_wait() {
@@ -85,10 +91,10 @@ fn moved(ctx: &mut Ctx<'_>, args: Args<'_>, from: End, to: End, timeout: Option<
 }
 
 /// `BLMPOP timeout numkeys key [key ...] LEFT | RIGHT [COUNT count]`
-pub(super) fn blmpop(ctx: &mut Ctx<'_>, args: Args<'_>) -> Outcome {
+pub(super) fn blmpop(ctx: &mut DataCtx<'_, '_>, args: Args<'_>) -> Outcome {
     let (end, count) = lmpop_options(args, 2)?;
     let timeout = timeout::read(args, 1)?;
-    if pop_first(&mut ctx.data, ctx.out, args.keys(), end, count)? {
+    if pop_first(ctx.data, ctx.out, args.keys(), end, count)? {
         return Ok(());
     }
     if !ctx.within.may_wait() {

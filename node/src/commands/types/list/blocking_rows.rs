@@ -1,7 +1,7 @@
 //! The rows of the list family that wait for elements.
 
 use super::blocking;
-use crate::commands::framework::table::{Arg, ArgKind, Flags, Group, KeySpec, KeyUse, Keys, Spec};
+use crate::commands::framework::table::{Arg, ArgKind, Flags, Group, Handler, KeySpec, KeyUse, Keys, Spec};
 use crate::commands::framework::work;
 
 /// The rows.
@@ -21,7 +21,7 @@ pub(crate) static ROWS: &[Spec] = &[
             Arg::one_of("whereto", &[Arg::word("left", "LEFT"), Arg::word("right", "RIGHT")]),
             Arg::new("timeout", ArgKind::Double),
         ],
-        run: blocking::blmove,
+        run: Handler::Data(blocking::blmove),
         ..Spec::DEFAULT
     },
     Spec {
@@ -41,7 +41,7 @@ pub(crate) static ROWS: &[Spec] = &[
             Arg::integer("count").with_token("COUNT").optional(),
         ],
         work: Some(work::counted_last),
-        run: blocking::blmpop,
+        run: Handler::Data(blocking::blmpop),
         ..Spec::DEFAULT
     },
     Spec {
@@ -55,7 +55,7 @@ pub(crate) static ROWS: &[Spec] = &[
         summary: "Takes the first element of the first list that has one, and waits if none has",
         args: &[Arg::key("key").multiple(), Arg::new("timeout", ArgKind::Double)],
         history: &[("6.0.0", "fractions of a second")],
-        run: blocking::blpop,
+        run: Handler::Data(blocking::blpop),
         ..Spec::DEFAULT
     },
     Spec {
@@ -69,7 +69,7 @@ pub(crate) static ROWS: &[Spec] = &[
         summary: "Takes the last element of the first list that has one, and waits if none has",
         args: &[Arg::key("key").multiple(), Arg::new("timeout", ArgKind::Double)],
         history: &[("6.0.0", "fractions of a second")],
-        run: blocking::brpop,
+        run: Handler::Data(blocking::brpop),
         ..Spec::DEFAULT
     },
     Spec {
@@ -83,7 +83,7 @@ pub(crate) static ROWS: &[Spec] = &[
         summary: "RPOPLPUSH that waits for an element",
         args: &[Arg::key("source"), Arg::key("destination"), Arg::new("timeout", ArgKind::Double)],
         history: &[("6.0.0", "fractions of a second")],
-        run: blocking::brpoplpush,
+        run: Handler::Data(blocking::brpoplpush),
         ..Spec::DEFAULT
     },
 ];

@@ -1,7 +1,7 @@
 //! The ends of a list: LPUSH, RPUSH, LPUSHX, RPUSHX, LPOP, RPOP, LMPOP.
 
 use super::{end, notify_pop, notify_push};
-use crate::commands::{Args, Ctx, Outcome};
+use crate::commands::{Args, DataCtx, Outcome};
 use crate::key::Key;
 use crate::resp::{Error, Reply};
 use crate::store::Data;
@@ -17,26 +17,26 @@ enum Missing {
 }
 
 /// `LPUSH key element [element ...]`
-pub(super) fn lpush(ctx: &mut Ctx<'_>, args: Args<'_>) -> Outcome {
+pub(super) fn lpush(ctx: &mut DataCtx<'_, '_>, args: Args<'_>) -> Outcome {
     push(ctx, args, End::Left, Missing::Made)
 }
 
 /// `RPUSH key element [element ...]`
-pub(super) fn rpush(ctx: &mut Ctx<'_>, args: Args<'_>) -> Outcome {
+pub(super) fn rpush(ctx: &mut DataCtx<'_, '_>, args: Args<'_>) -> Outcome {
     push(ctx, args, End::Right, Missing::Made)
 }
 
 /// `LPUSHX key element [element ...]`
-pub(super) fn lpushx(ctx: &mut Ctx<'_>, args: Args<'_>) -> Outcome {
+pub(super) fn lpushx(ctx: &mut DataCtx<'_, '_>, args: Args<'_>) -> Outcome {
     push(ctx, args, End::Left, Missing::Left)
 }
 
 /// `RPUSHX key element [element ...]`
-pub(super) fn rpushx(ctx: &mut Ctx<'_>, args: Args<'_>) -> Outcome {
+pub(super) fn rpushx(ctx: &mut DataCtx<'_, '_>, args: Args<'_>) -> Outcome {
     push(ctx, args, End::Right, Missing::Left)
 }
 
-fn push(ctx: &mut Ctx<'_>, args: Args<'_>, end: End, missing: Missing) -> Outcome {
+fn push(ctx: &mut DataCtx<'_, '_>, args: Args<'_>, end: End, missing: Missing) -> Outcome {
     let mut list = ctx.data.edit::<List>(args.key(0))?;
     let most = list.view().map(View::most);
     if most.is_none() && missing == Missing::Left {
@@ -50,7 +50,7 @@ fn push(ctx: &mut Ctx<'_>, args: Args<'_>, end: End, missing: Missing) -> Outcom
     // Counted behind the push, which has brought all of a small list into the cache.
     ctx.out.count(list.view().map_or(0, View::len));
     drop(list);
-    notify_push(&ctx.data, args.key(0), end);
+    notify_push(ctx.data, args.key(0), end);
     Ok(())
 }
 
@@ -61,16 +61,16 @@ pub(super) fn room(len: usize, more: usize) -> Result<usize, Error> {
 }
 
 /// `LPOP key [count]`
-pub(super) fn lpop(ctx: &mut Ctx<'_>, args: Args<'_>) -> Outcome {
+pub(super) fn lpop(ctx: &mut DataCtx<'_, '_>, args: Args<'_>) -> Outcome {
     pop(ctx, args, End::Left, "lpop")
 }
 
 /// `RPOP key [count]`
-pub(super) fn rpop(ctx: &mut Ctx<'_>, args: Args<'_>) -> Outcome {
+pub(super) fn rpop(ctx: &mut DataCtx<'_, '_>, args: Args<'_>) -> Outcome {
     pop(ctx, args, End::Right, "rpop")
 }
 
-fn pop(ctx: &mut Ctx<'_>, args: Args<'_>, end: End, command: &str) -> Outcome {
+fn pop(ctx: &mut DataCtx<'_, '_>, args: Args<'_>, end: End, command: &str) -> Outcome {
     if args.len() > 3 {
         return Err(Error::WrongArity(command.into()));
     }
@@ -94,7 +94,7 @@ fn pop(ctx: &mut Ctx<'_>, args: Args<'_>, end: End, command: &str) -> Outcome {
     take(&mut list, end, popped);
     drop(list);
     if popped > 0 {
-        notify_pop(&mut ctx.data, args.key(0), end);
+        notify_pop(ctx.data, args.key(0), end);
     }
     Ok(())
 }
@@ -119,9 +119,9 @@ pub(super) fn take(list: &mut Edit<'_, '_, List>, end: End, count: usize) {
 }
 
 /// `LMPOP numkeys key [key ...] LEFT | RIGHT [COUNT count]`
-pub(super) fn lmpop(ctx: &mut Ctx<'_>, args: Args<'_>) -> Outcome {
+pub(super) fn lmpop(ctx: &mut DataCtx<'_, '_>, args: Args<'_>) -> Outcome {
     let (end, count) = lmpop_options(args, 1)?;
-    if !pop_first(&mut ctx.data, ctx.out, args.keys(), end, count)? {
+    if !pop_first(ctx.data, ctx.out, args.keys(), end, count)? {
         ctx.out.null_array();
     }
     Ok(())

@@ -2,7 +2,7 @@
 
 use super::ends::{room, take};
 use super::read::{between, place};
-use crate::commands::{Args, Ctx, Outcome};
+use crate::commands::{Args, DataCtx, Outcome};
 use crate::resp::Error;
 use crate::store::effect::Indices;
 use crate::store::events::Class;
@@ -10,7 +10,7 @@ use crate::store::object::list::{Change, View};
 use crate::store::object::{End, List};
 
 /// `LSET key index element`
-pub(super) fn lset(ctx: &mut Ctx<'_>, args: Args<'_>) -> Outcome {
+pub(super) fn lset(ctx: &mut DataCtx<'_, '_>, args: Args<'_>) -> Outcome {
     let mut list = ctx.data.edit::<List>(args.key(0))?;
     let len = list.view().ok_or(Error::NoSuchKey)?.len();
     let index = place(len, args.int(2)?).ok_or_else(|| Error::err("index out of range"))?;
@@ -22,7 +22,7 @@ pub(super) fn lset(ctx: &mut Ctx<'_>, args: Args<'_>) -> Outcome {
 }
 
 /// `LINSERT key BEFORE | AFTER pivot element`
-pub(super) fn linsert(ctx: &mut Ctx<'_>, args: Args<'_>) -> Outcome {
+pub(super) fn linsert(ctx: &mut DataCtx<'_, '_>, args: Args<'_>) -> Outcome {
     let behind = if args.is(2, "BEFORE") {
         0
     } else if args.is(2, "AFTER") {
@@ -50,7 +50,7 @@ pub(super) fn linsert(ctx: &mut Ctx<'_>, args: Args<'_>) -> Outcome {
 }
 
 /// `LREM key count element`
-pub(super) fn lrem(ctx: &mut Ctx<'_>, args: Args<'_>) -> Outcome {
+pub(super) fn lrem(ctx: &mut DataCtx<'_, '_>, args: Args<'_>) -> Outcome {
     let (count, element) = (args.int(2)?, args.at(3));
     let mut edit = ctx.data.edit::<List>(args.key(0))?;
     let Some(list) = edit.view() else {
@@ -81,7 +81,7 @@ pub(super) fn lrem(ctx: &mut Ctx<'_>, args: Args<'_>) -> Outcome {
 }
 
 /// `LTRIM key start stop`: what is outside of the range is popped from both ends.
-pub(super) fn ltrim(ctx: &mut Ctx<'_>, args: Args<'_>) -> Outcome {
+pub(super) fn ltrim(ctx: &mut DataCtx<'_, '_>, args: Args<'_>) -> Outcome {
     let (start, stop) = (args.int(2)?, args.int(3)?);
     let mut list = ctx.data.edit::<List>(args.key(0))?;
     let len = list.view().map_or(0, View::len);

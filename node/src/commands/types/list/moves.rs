@@ -2,7 +2,7 @@
 
 use super::ends::room;
 use super::{end, notify_pop, notify_push};
-use crate::commands::{Args, Ctx, Outcome};
+use crate::commands::{Args, DataCtx, Outcome};
 use crate::key::Key;
 use crate::resp::{Error, Reply};
 use crate::store::Data;
@@ -10,18 +10,18 @@ use crate::store::object::list::{Change, View};
 use crate::store::object::{End, List};
 
 /// `LMOVE source destination LEFT | RIGHT LEFT | RIGHT`
-pub(super) fn lmove(ctx: &mut Ctx<'_>, args: Args<'_>) -> Outcome {
+pub(super) fn lmove(ctx: &mut DataCtx<'_, '_>, args: Args<'_>) -> Outcome {
     let (from, to) = (end(args, 3)?, end(args, 4)?);
     moved(ctx, args, from, to)
 }
 
 /// `RPOPLPUSH source destination`
-pub(super) fn rpoplpush(ctx: &mut Ctx<'_>, args: Args<'_>) -> Outcome {
+pub(super) fn rpoplpush(ctx: &mut DataCtx<'_, '_>, args: Args<'_>) -> Outcome {
     moved(ctx, args, End::Right, End::Left)
 }
 
-fn moved(ctx: &mut Ctx<'_>, args: Args<'_>, from: End, to: End) -> Outcome {
-    if !move_one(&mut ctx.data, ctx.out, (args.key(0), from), (args.key(1), to))? {
+fn moved(ctx: &mut DataCtx<'_, '_>, args: Args<'_>, from: End, to: End) -> Outcome {
+    if !move_one(ctx.data, ctx.out, (args.key(0), from), (args.key(1), to))? {
         ctx.out.null();
     }
     Ok(())

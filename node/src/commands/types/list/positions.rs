@@ -1,7 +1,7 @@
 //! LPOS: where in a list an element is.
 
 use crate::commands::types::typed;
-use crate::commands::{Args, Ctx, Outcome};
+use crate::commands::{Args, DataCtx, Outcome};
 use crate::resp::Error;
 
 /// What LPOS was asked for.
@@ -41,7 +41,7 @@ impl Options {
 }
 
 /// `LPOS key element [RANK rank] [COUNT matches] [MAXLEN len]`
-pub(super) fn lpos(ctx: &mut Ctx<'_>, args: Args<'_>) -> Outcome {
+pub(super) fn lpos(ctx: &mut DataCtx<'_, '_>, args: Args<'_>) -> Outcome {
     let options = Options::read(args)?;
     let element = args.at(2);
     let list = typed::list(ctx.data.read(args.key(0)))?;

@@ -2,16 +2,16 @@
 
 use crate::commands::framework::work::Value;
 use crate::commands::types::typed;
-use crate::commands::{Args, Ctx, Outcome};
+use crate::commands::{Args, DataCtx, Outcome};
 
 /// `LLEN key`
-pub(super) fn llen(ctx: &mut Ctx<'_>, args: Args<'_>) -> Outcome {
+pub(super) fn llen(ctx: &mut DataCtx<'_, '_>, args: Args<'_>) -> Outcome {
     ctx.out.count(typed::list(ctx.data.read(args.key(0)))?.map_or(0, |list| list.len()));
     Ok(())
 }
 
 /// `LINDEX key index`
-pub(super) fn lindex(ctx: &mut Ctx<'_>, args: Args<'_>) -> Outcome {
+pub(super) fn lindex(ctx: &mut DataCtx<'_, '_>, args: Args<'_>) -> Outcome {
     let Some(list) = typed::list(ctx.data.read(args.key(0)))? else {
         ctx.out.null();
         return Ok(());
@@ -28,7 +28,7 @@ pub(super) fn place(len: usize, index: i64) -> Option<usize> {
 }
 
 /// `LRANGE key start stop`
-pub(super) fn lrange(ctx: &mut Ctx<'_>, args: Args<'_>) -> Outcome {
+pub(super) fn lrange(ctx: &mut DataCtx<'_, '_>, args: Args<'_>) -> Outcome {
     let (start, stop) = (args.int(2)?, args.int(3)?);
     let list = typed::list(ctx.data.read(args.key(0)))?;
     let (begin, end) = list.map_or((0, 0), |list| between(list.len(), start, stop));

@@ -1,7 +1,7 @@
 //! The rows of the list family that do not wait.
 
 use super::{ends, middle, moves, positions, read};
-use crate::commands::framework::table::{Arg, Flags, Group, KeySpec, KeyUse, Keys, Spec};
+use crate::commands::framework::table::{Arg, Flags, Group, Handler, KeySpec, KeyUse, Keys, Spec};
 use crate::commands::framework::work;
 
 /// The rows.
@@ -15,7 +15,7 @@ pub(crate) static ROWS: &[Spec] = &[
         complexity: "O(n), n = elements between it and the nearer end",
         summary: "Reads the element at an index; -1 is the last",
         args: &[Arg::key("key"), Arg::integer("index")],
-        run: read::lindex,
+        run: Handler::Data(read::lindex),
         ..Spec::DEFAULT
     },
     Spec {
@@ -34,7 +34,7 @@ pub(crate) static ROWS: &[Spec] = &[
             Arg::string("element"),
         ],
         work: Some(work::all),
-        run: middle::linsert,
+        run: Handler::Data(middle::linsert),
         ..Spec::DEFAULT
     },
     Spec {
@@ -45,7 +45,7 @@ pub(crate) static ROWS: &[Spec] = &[
         group: Group::List,
         summary: "Tells how many elements a list has",
         args: &[Arg::key("key")],
-        run: read::llen,
+        run: Handler::Data(read::llen),
         ..Spec::DEFAULT
     },
     Spec {
@@ -62,7 +62,7 @@ pub(crate) static ROWS: &[Spec] = &[
             Arg::one_of("wherefrom", &[Arg::word("left", "LEFT"), Arg::word("right", "RIGHT")]),
             Arg::one_of("whereto", &[Arg::word("left", "LEFT"), Arg::word("right", "RIGHT")]),
         ],
-        run: moves::lmove,
+        run: Handler::Data(moves::lmove),
         ..Spec::DEFAULT
     },
     Spec {
@@ -81,7 +81,7 @@ pub(crate) static ROWS: &[Spec] = &[
             Arg::integer("count").with_token("COUNT").optional(),
         ],
         work: Some(work::counted_last),
-        run: ends::lmpop,
+        run: Handler::Data(ends::lmpop),
         ..Spec::DEFAULT
     },
     Spec {
@@ -95,7 +95,7 @@ pub(crate) static ROWS: &[Spec] = &[
         args: &[Arg::key("key"), Arg::integer("count").since("6.2.0").optional()],
         history: &[("6.2.0", "count")],
         work: Some(work::counted),
-        run: ends::lpop,
+        run: Handler::Data(ends::lpop),
         ..Spec::DEFAULT
     },
     Spec {
@@ -115,7 +115,7 @@ pub(crate) static ROWS: &[Spec] = &[
             Arg::integer("len").with_token("MAXLEN").optional(),
         ],
         work: Some(work::all),
-        run: positions::lpos,
+        run: Handler::Data(positions::lpos),
         ..Spec::DEFAULT
     },
     Spec {
@@ -128,7 +128,7 @@ pub(crate) static ROWS: &[Spec] = &[
         summary: "Puts elements at the head of a list, the last one foremost",
         args: &[Arg::key("key"), Arg::string("element").multiple()],
         history: &[("2.4.0", "several elements")],
-        run: ends::lpush,
+        run: Handler::Data(ends::lpush),
         ..Spec::DEFAULT
     },
     Spec {
@@ -142,7 +142,7 @@ pub(crate) static ROWS: &[Spec] = &[
         summary: "LPUSH for a list that is there already",
         args: &[Arg::key("key"), Arg::string("element").multiple()],
         history: &[("4.0.0", "several elements")],
-        run: ends::lpushx,
+        run: Handler::Data(ends::lpushx),
         ..Spec::DEFAULT
     },
     Spec {
@@ -155,7 +155,7 @@ pub(crate) static ROWS: &[Spec] = &[
         summary: "Reads the elements between two indices",
         args: &[Arg::key("key"), Arg::integer("start"), Arg::integer("stop")],
         work: Some(read::between_places),
-        run: read::lrange,
+        run: Handler::Data(read::lrange),
         ..Spec::DEFAULT
     },
     Spec {
@@ -168,7 +168,7 @@ pub(crate) static ROWS: &[Spec] = &[
         summary: "Removes elements that equal a value, from either end",
         args: &[Arg::key("key"), Arg::integer("count"), Arg::string("element")],
         work: Some(work::all),
-        run: middle::lrem,
+        run: Handler::Data(middle::lrem),
         ..Spec::DEFAULT
     },
     Spec {
@@ -180,7 +180,7 @@ pub(crate) static ROWS: &[Spec] = &[
         complexity: "O(n), n = elements between it and the nearer end",
         summary: "Replaces the element at an index",
         args: &[Arg::key("key"), Arg::integer("index"), Arg::string("element")],
-        run: middle::lset,
+        run: Handler::Data(middle::lset),
         ..Spec::DEFAULT
     },
     Spec {
@@ -193,7 +193,7 @@ pub(crate) static ROWS: &[Spec] = &[
         summary: "Keeps the elements between two indices and drops the others",
         args: &[Arg::key("key"), Arg::integer("start"), Arg::integer("stop")],
         work: Some(read::outside_places),
-        run: middle::ltrim,
+        run: Handler::Data(middle::ltrim),
         ..Spec::DEFAULT
     },
     Spec {
@@ -207,7 +207,7 @@ pub(crate) static ROWS: &[Spec] = &[
         args: &[Arg::key("key"), Arg::integer("count").since("6.2.0").optional()],
         history: &[("6.2.0", "count")],
         work: Some(work::counted),
-        run: ends::rpop,
+        run: Handler::Data(ends::rpop),
         ..Spec::DEFAULT
     },
     Spec {
@@ -220,7 +220,7 @@ pub(crate) static ROWS: &[Spec] = &[
         since: "1.2.0",
         summary: "Takes the tail of one list to the head of another",
         args: &[Arg::key("source"), Arg::key("destination")],
-        run: moves::rpoplpush,
+        run: Handler::Data(moves::rpoplpush),
         ..Spec::DEFAULT
     },
     Spec {
@@ -233,7 +233,7 @@ pub(crate) static ROWS: &[Spec] = &[
         summary: "Puts elements at the tail of a list, in their order",
         args: &[Arg::key("key"), Arg::string("element").multiple()],
         history: &[("2.4.0", "several elements")],
-        run: ends::rpush,
+        run: Handler::Data(ends::rpush),
         ..Spec::DEFAULT
     },
     Spec {
@@ -247,7 +247,7 @@ pub(crate) static ROWS: &[Spec] = &[
         summary: "RPUSH for a list that is there already",
         args: &[Arg::key("key"), Arg::string("element").multiple()],
         history: &[("4.0.0", "several elements")],
-        run: ends::rpushx,
+        run: Handler::Data(ends::rpushx),
         ..Spec::DEFAULT
     },
 ];

@@ -3,7 +3,7 @@
 //! Results are gathered as texts before anything is written, since the target may be one of the sources.
 
 use crate::commands::types::typed;
-use crate::commands::{Args, Ctx, Outcome};
+use crate::commands::{Args, DataCtx, Outcome};
 use crate::key::Key;
 use crate::resp::Error;
 use crate::store::Data;
@@ -26,44 +26,44 @@ enum Combine {
 }
 
 /// `SINTER key [key ...]`
-pub(super) fn sinter(ctx: &mut Ctx<'_>, args: Args<'_>) -> Outcome {
+pub(super) fn sinter(ctx: &mut DataCtx<'_, '_>, args: Args<'_>) -> Outcome {
     answer(ctx, args, Combine::Inter)
 }
 
 /// `SUNION key [key ...]`
-pub(super) fn sunion(ctx: &mut Ctx<'_>, args: Args<'_>) -> Outcome {
+pub(super) fn sunion(ctx: &mut DataCtx<'_, '_>, args: Args<'_>) -> Outcome {
     answer(ctx, args, Combine::Union)
 }
 
 /// `SDIFF key [key ...]`
-pub(super) fn sdiff(ctx: &mut Ctx<'_>, args: Args<'_>) -> Outcome {
+pub(super) fn sdiff(ctx: &mut DataCtx<'_, '_>, args: Args<'_>) -> Outcome {
     answer(ctx, args, Combine::Diff)
 }
 
 /// `SINTERSTORE destination key [key ...]`
-pub(super) fn sinterstore(ctx: &mut Ctx<'_>, args: Args<'_>) -> Outcome {
+pub(super) fn sinterstore(ctx: &mut DataCtx<'_, '_>, args: Args<'_>) -> Outcome {
     store(ctx, args, Combine::Inter)
 }
 
 /// `SUNIONSTORE destination key [key ...]`
-pub(super) fn sunionstore(ctx: &mut Ctx<'_>, args: Args<'_>) -> Outcome {
+pub(super) fn sunionstore(ctx: &mut DataCtx<'_, '_>, args: Args<'_>) -> Outcome {
     store(ctx, args, Combine::Union)
 }
 
 /// `SDIFFSTORE destination key [key ...]`
-pub(super) fn sdiffstore(ctx: &mut Ctx<'_>, args: Args<'_>) -> Outcome {
+pub(super) fn sdiffstore(ctx: &mut DataCtx<'_, '_>, args: Args<'_>) -> Outcome {
     store(ctx, args, Combine::Diff)
 }
 
-fn answer(ctx: &mut Ctx<'_>, args: Args<'_>, combine: Combine) -> Outcome {
-    let members = combined(&mut ctx.data, args.keys(), combine)?;
+fn answer(ctx: &mut DataCtx<'_, '_>, args: Args<'_>, combine: Combine) -> Outcome {
+    let members = combined(ctx.data, args.keys(), combine)?;
     ctx.out.set(members.len());
     members.iter().for_each(|member| ctx.out.bulk(member));
     Ok(())
 }
 
-fn store(ctx: &mut Ctx<'_>, args: Args<'_>, combine: Combine) -> Outcome {
-    let members = combined(&mut ctx.data, args.keys().skip(1), combine)?;
+fn store(ctx: &mut DataCtx<'_, '_>, args: Args<'_>, combine: Combine) -> Outcome {
+    let members = combined(ctx.data, args.keys().skip(1), combine)?;
     let event = match combine {
         Combine::Inter => "sinterstore",
         Combine::Union => "sunionstore",
@@ -76,7 +76,7 @@ fn store(ctx: &mut Ctx<'_>, args: Args<'_>, combine: Combine) -> Outcome {
 }
 
 /// `SINTERCARD numkeys key [key ...] [LIMIT limit]`
-pub(super) fn sintercard(ctx: &mut Ctx<'_>, args: Args<'_>) -> Outcome {
+pub(super) fn sintercard(ctx: &mut DataCtx<'_, '_>, args: Args<'_>) -> Outcome {
     let keys = args.int_from(1, 1, "numkeys should be greater than 0")?;
     let after = usize::try_from(keys).ok().and_then(|keys| keys.checked_add(2));
     let Some(after) = after.filter(|after| *after <= args.len()) else {
@@ -90,7 +90,7 @@ pub(super) fn sintercard(ctx: &mut Ctx<'_>, args: Args<'_>) -> Outcome {
         limit = args.int_from(i + 1, 0, "LIMIT can't be negative")?;
     }
     let most = if limit == 0 { usize::MAX } else { usize::try_from(limit).unwrap_or(usize::MAX) };
-    let count = inter(&mut ctx.data, args.keys(), most)?.len();
+    let count = inter(ctx.data, args.keys(), most)?.len();
     ctx.out.count(count);
     Ok(())
 }

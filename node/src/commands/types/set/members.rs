@@ -1,13 +1,13 @@
 //! Members: SADD, SREM, SCARD, SISMEMBER, SMISMEMBER, SMEMBERS, SMOVE.
 
 use crate::commands::types::typed;
-use crate::commands::{Args, Ctx, Outcome};
+use crate::commands::{Args, DataCtx, Outcome};
 use crate::store::events::Class;
 use crate::store::object::set::Change;
 use crate::store::object::{Done, Set};
 
 /// `SADD key member [member ...]`
-pub(super) fn sadd(ctx: &mut Ctx<'_>, args: Args<'_>) -> Outcome {
+pub(super) fn sadd(ctx: &mut DataCtx<'_, '_>, args: Args<'_>) -> Outcome {
     let mut set = ctx.data.edit::<Set>(args.key(0))?;
     let added = args.from(2).filter(|member| set.apply(Change::Add { member }) == Done::Added).count();
     drop(set);
@@ -19,7 +19,7 @@ pub(super) fn sadd(ctx: &mut Ctx<'_>, args: Args<'_>) -> Outcome {
 }
 
 /// `SREM key member [member ...]`
-pub(super) fn srem(ctx: &mut Ctx<'_>, args: Args<'_>) -> Outcome {
+pub(super) fn srem(ctx: &mut DataCtx<'_, '_>, args: Args<'_>) -> Outcome {
     let mut set = ctx.data.edit::<Set>(args.key(0))?;
     let removed = args.from(2).filter(|member| set.apply(Change::Remove { member }) == Done::Removed).count();
     drop(set);
@@ -31,20 +31,20 @@ pub(super) fn srem(ctx: &mut Ctx<'_>, args: Args<'_>) -> Outcome {
 }
 
 /// `SCARD key`
-pub(super) fn scard(ctx: &mut Ctx<'_>, args: Args<'_>) -> Outcome {
+pub(super) fn scard(ctx: &mut DataCtx<'_, '_>, args: Args<'_>) -> Outcome {
     ctx.out.count(typed::set(ctx.data.read(args.key(0)))?.map_or(0, |set| set.len()));
     Ok(())
 }
 
 /// `SISMEMBER key member`
-pub(super) fn sismember(ctx: &mut Ctx<'_>, args: Args<'_>) -> Outcome {
+pub(super) fn sismember(ctx: &mut DataCtx<'_, '_>, args: Args<'_>) -> Outcome {
     let set = typed::set(ctx.data.read(args.key(0)))?;
     ctx.out.int(i64::from(set.is_some_and(|set| set.contains(args.at(2)))));
     Ok(())
 }
 
 /// `SMISMEMBER key member [member ...]`
-pub(super) fn smismember(ctx: &mut Ctx<'_>, args: Args<'_>) -> Outcome {
+pub(super) fn smismember(ctx: &mut DataCtx<'_, '_>, args: Args<'_>) -> Outcome {
     let set = typed::set(ctx.data.read(args.key(0)))?;
     ctx.out.array(args.len() - 2);
     for member in args.from(2) {
@@ -54,7 +54,7 @@ pub(super) fn smismember(ctx: &mut Ctx<'_>, args: Args<'_>) -> Outcome {
 }
 
 /// `SMEMBERS key`
-pub(super) fn smembers(ctx: &mut Ctx<'_>, args: Args<'_>) -> Outcome {
+pub(super) fn smembers(ctx: &mut DataCtx<'_, '_>, args: Args<'_>) -> Outcome {
     let set = typed::set(ctx.data.read(args.key(0)))?;
     ctx.out.set(set.map_or(0, |set| set.len()));
     set.into_iter().flat_map(|set| set.iter()).for_each(|member| ctx.out.bulk(&member));
@@ -62,7 +62,7 @@ pub(super) fn smembers(ctx: &mut Ctx<'_>, args: Args<'_>) -> Outcome {
 }
 
 /// `SMOVE source destination member`
-pub(super) fn smove(ctx: &mut Ctx<'_>, args: Args<'_>) -> Outcome {
+pub(super) fn smove(ctx: &mut DataCtx<'_, '_>, args: Args<'_>) -> Outcome {
     let (source, target, member) = (args.key(0), args.key(1), args.at(3));
     let there = match typed::set(ctx.data.peek(source))? {
         Some(set) => set.contains(member),

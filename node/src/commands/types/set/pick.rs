@@ -1,19 +1,19 @@
 //! Some of the members: SPOP, SRANDMEMBER, SSCAN.
 
 use crate::commands::types::{iterate, sample, typed};
-use crate::commands::{Args, Ctx, Outcome};
+use crate::commands::{Args, DataCtx, Outcome};
 use crate::resp::Error;
 use crate::store::events::Class;
 use crate::store::object::set::Change;
 use crate::store::object::{Places, Set};
 
 /// `SPOP key [count]`: the effects name the members that were chosen.
-pub(super) fn spop(ctx: &mut Ctx<'_>, args: Args<'_>) -> Outcome {
+pub(super) fn spop(ctx: &mut DataCtx<'_, '_>, args: Args<'_>) -> Outcome {
     if args.len() > 3 {
         return Err(Error::Syntax);
     }
     let count = if args.len() == 3 { Some(args.count(2)?) } else { None };
-    let random = &*ctx.core.env.random;
+    let random = ctx.random();
     let mut set = ctx.data.edit::<Set>(args.key(0))?;
     let wanted = sample::Count::Distinct(count.unwrap_or(1));
     let chosen: Vec<Vec<u8>> = set.view().map_or_else(Vec::new, |set| {
@@ -38,8 +38,8 @@ pub(super) fn spop(ctx: &mut Ctx<'_>, args: Args<'_>) -> Outcome {
 }
 
 /// `SRANDMEMBER key [count]`
-pub(super) fn srandmember(ctx: &mut Ctx<'_>, args: Args<'_>) -> Outcome {
-    let random = &*ctx.core.env.random;
+pub(super) fn srandmember(ctx: &mut DataCtx<'_, '_>, args: Args<'_>) -> Outcome {
+    let random = ctx.random();
     if args.len() > 3 {
         return Err(Error::Syntax);
     }
@@ -61,7 +61,7 @@ pub(super) fn srandmember(ctx: &mut Ctx<'_>, args: Args<'_>) -> Outcome {
 }
 
 /// `SSCAN key cursor [MATCH pattern] [COUNT count]`
-pub(super) fn sscan(ctx: &mut Ctx<'_>, args: Args<'_>) -> Outcome {
+pub(super) fn sscan(ctx: &mut DataCtx<'_, '_>, args: Args<'_>) -> Outcome {
     let cursor = iterate::cursor(args)?;
     let Some(set) = typed::set(ctx.data.read(args.key(0)))? else {
         iterate::nothing(ctx.out);

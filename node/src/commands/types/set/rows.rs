@@ -1,7 +1,7 @@
 //! The rows of the set family.
 
 use super::{algebra, members, pick};
-use crate::commands::framework::table::{Arg, ArgKind, Flags, Group, KeySpec, KeyUse, Keys, Spec};
+use crate::commands::framework::table::{Arg, ArgKind, Flags, Group, Handler, KeySpec, KeyUse, Keys, Spec};
 use crate::commands::framework::work;
 
 /// The rows.
@@ -16,7 +16,7 @@ pub(crate) static ROWS: &[Spec] = &[
         summary: "Puts members into a set",
         args: &[Arg::key("key"), Arg::string("member").multiple()],
         history: &[("2.4.0", "several members")],
-        run: members::sadd,
+        run: Handler::Data(members::sadd),
         ..Spec::DEFAULT
     },
     Spec {
@@ -27,7 +27,7 @@ pub(crate) static ROWS: &[Spec] = &[
         group: Group::Set,
         summary: "Tells how many members a set has",
         args: &[Arg::key("key")],
-        run: members::scard,
+        run: Handler::Data(members::scard),
         ..Spec::DEFAULT
     },
     Spec {
@@ -41,7 +41,7 @@ pub(crate) static ROWS: &[Spec] = &[
         args: &[Arg::key("key").multiple()],
         tips: &["nondeterministic_output_order"],
         work: Some(work::all),
-        run: algebra::sdiff,
+        run: Handler::Data(algebra::sdiff),
         ..Spec::DEFAULT
     },
     Spec {
@@ -54,7 +54,7 @@ pub(crate) static ROWS: &[Spec] = &[
         summary: "SDIFF into another key",
         args: &[Arg::key("destination"), Arg::key("key").multiple()],
         work: Some(work::all),
-        run: algebra::sdiffstore,
+        run: Handler::Data(algebra::sdiffstore),
         ..Spec::DEFAULT
     },
     Spec {
@@ -68,7 +68,7 @@ pub(crate) static ROWS: &[Spec] = &[
         args: &[Arg::key("key").multiple()],
         tips: &["nondeterministic_output_order"],
         work: Some(work::all),
-        run: algebra::sinter,
+        run: Handler::Data(algebra::sinter),
         ..Spec::DEFAULT
     },
     Spec {
@@ -86,7 +86,7 @@ pub(crate) static ROWS: &[Spec] = &[
             Arg::integer("limit").with_token("LIMIT").optional(),
         ],
         work: Some(work::all),
-        run: algebra::sintercard,
+        run: Handler::Data(algebra::sintercard),
         ..Spec::DEFAULT
     },
     Spec {
@@ -99,7 +99,7 @@ pub(crate) static ROWS: &[Spec] = &[
         summary: "SINTER into another key",
         args: &[Arg::key("destination"), Arg::key("key").multiple()],
         work: Some(work::all),
-        run: algebra::sinterstore,
+        run: Handler::Data(algebra::sinterstore),
         ..Spec::DEFAULT
     },
     Spec {
@@ -110,7 +110,7 @@ pub(crate) static ROWS: &[Spec] = &[
         group: Group::Set,
         summary: "Says whether something is in a set",
         args: &[Arg::key("key"), Arg::string("member")],
-        run: members::sismember,
+        run: Handler::Data(members::sismember),
         ..Spec::DEFAULT
     },
     Spec {
@@ -124,7 +124,7 @@ pub(crate) static ROWS: &[Spec] = &[
         args: &[Arg::key("key")],
         tips: &["nondeterministic_output_order"],
         work: Some(work::all),
-        run: members::smembers,
+        run: Handler::Data(members::smembers),
         ..Spec::DEFAULT
     },
     Spec {
@@ -137,7 +137,7 @@ pub(crate) static ROWS: &[Spec] = &[
         complexity: "O(n), n = members given",
         summary: "Says of several things whether they are in a set",
         args: &[Arg::key("key"), Arg::string("member").multiple()],
-        run: members::smismember,
+        run: Handler::Data(members::smismember),
         ..Spec::DEFAULT
     },
     Spec {
@@ -148,7 +148,7 @@ pub(crate) static ROWS: &[Spec] = &[
         group: Group::Set,
         summary: "Takes a member out of one set and puts it into another",
         args: &[Arg::key("source"), Arg::key("destination"), Arg::string("member")],
-        run: members::smove,
+        run: Handler::Data(members::smove),
         ..Spec::DEFAULT
     },
     Spec {
@@ -163,7 +163,7 @@ pub(crate) static ROWS: &[Spec] = &[
         tips: &["nondeterministic_output"],
         history: &[("3.2.0", "count")],
         work: Some(work::counted),
-        run: pick::spop,
+        run: Handler::Data(pick::spop),
         ..Spec::DEFAULT
     },
     Spec {
@@ -178,7 +178,7 @@ pub(crate) static ROWS: &[Spec] = &[
         tips: &["nondeterministic_output"],
         history: &[("2.6.0", "count")],
         work: Some(work::counted),
-        run: pick::srandmember,
+        run: Handler::Data(pick::srandmember),
         ..Spec::DEFAULT
     },
     Spec {
@@ -191,7 +191,7 @@ pub(crate) static ROWS: &[Spec] = &[
         summary: "Takes members out of a set",
         args: &[Arg::key("key"), Arg::string("member").multiple()],
         history: &[("2.4.0", "several members")],
-        run: members::srem,
+        run: Handler::Data(members::srem),
         ..Spec::DEFAULT
     },
     Spec {
@@ -210,7 +210,7 @@ pub(crate) static ROWS: &[Spec] = &[
             Arg::integer("count").with_token("COUNT").optional(),
         ],
         tips: &["nondeterministic_output"],
-        run: pick::sscan,
+        run: Handler::Data(pick::sscan),
         ..Spec::DEFAULT
     },
     Spec {
@@ -224,7 +224,7 @@ pub(crate) static ROWS: &[Spec] = &[
         args: &[Arg::key("key").multiple()],
         tips: &["nondeterministic_output_order"],
         work: Some(work::all),
-        run: algebra::sunion,
+        run: Handler::Data(algebra::sunion),
         ..Spec::DEFAULT
     },
     Spec {
@@ -237,7 +237,7 @@ pub(crate) static ROWS: &[Spec] = &[
         summary: "SUNION into another key",
         args: &[Arg::key("destination"), Arg::key("key").multiple()],
         work: Some(work::all),
-        run: algebra::sunionstore,
+        run: Handler::Data(algebra::sunionstore),
         ..Spec::DEFAULT
     },
 ];

@@ -3,7 +3,7 @@
 use super::idempotent::{self, Token};
 use super::trim::Trimming;
 use super::{ids, write_id};
-use crate::commands::{Args, Ctx, Outcome};
+use crate::commands::{Args, DataCtx, Outcome};
 use crate::resp::Error;
 use crate::store::events::Class;
 use crate::store::object::Stream;
@@ -98,7 +98,7 @@ impl<'a> Options<'a> {
 }
 
 /// `XADD key [NOMKSTREAM] [KEEPREF | DELREF | ACKED] [IDMPAUTO pid | IDMP pid iid] [trimming] * | id field value ...`
-pub(super) fn xadd(ctx: &mut Ctx<'_>, args: Args<'_>) -> Outcome {
+pub(super) fn xadd(ctx: &mut DataCtx<'_, '_>, args: Args<'_>) -> Outcome {
     let options = Options::read(args, ctx.is_import())?;
     ctx.require_level(Level::SIXTH, "streams")?;
     let mut buffer = BUFFER.take();
@@ -112,7 +112,7 @@ pub(super) fn xadd(ctx: &mut Ctx<'_>, args: Args<'_>) -> Outcome {
     outcome
 }
 
-fn add(ctx: &mut Ctx<'_>, args: Args<'_>, options: &Options<'_>, fields: Fields<'_>) -> Outcome {
+fn add(ctx: &mut DataCtx<'_, '_>, args: Args<'_>, options: &Options<'_>, fields: Fields<'_>) -> Outcome {
     let (key, now, is_import) = (args.key(0), ctx.now.0, ctx.is_import());
     let mut edit = ctx.data.edit::<Stream>(key)?;
     let counters = edit.view().map(|stream| stream.counters);
@@ -151,7 +151,7 @@ fn add(ctx: &mut Ctx<'_>, args: Args<'_>, options: &Options<'_>, fields: Fields<
 }
 
 /// `XSETID key last-id [ENTRIESADDED entries-added] [MAXDELETEDID max-deleted-id]`
-pub(super) fn xsetid(ctx: &mut Ctx<'_>, args: Args<'_>) -> Outcome {
+pub(super) fn xsetid(ctx: &mut DataCtx<'_, '_>, args: Args<'_>) -> Outcome {
     let smaller = |than: &str| Err(Error::err(format!("The ID specified in XSETID is smaller than {than}")));
     let (key, last) = (args.key(0), ids::exact(args.at(2))?);
     let (mut added, mut max_deleted) = (None, Id::MIN);

@@ -5,7 +5,7 @@ use super::{
     Edit, ids, int_or, name_at, no_key_or_group, one_more, typed, with_group, write_id, write_record,
 };
 use crate::commands::framework::work::Value;
-use crate::commands::{Args, Ctx, Outcome};
+use crate::commands::{Args, DataCtx, Outcome};
 use crate::resp::{Error, Reply};
 use crate::store::events::Class;
 use crate::store::object::Stream;
@@ -116,7 +116,7 @@ impl<'a> Claim<'a> {
 }
 
 /// `XCLAIM key group consumer min-idle-time id [id ...] [IDLE ms] [TIME ms] [RETRYCOUNT n] [FORCE] [JUSTID] [LASTID id]`
-pub(super) fn xclaim(ctx: &mut Ctx<'_>, args: Args<'_>) -> Outcome {
+pub(super) fn xclaim(ctx: &mut DataCtx<'_, '_>, args: Args<'_>) -> Outcome {
     let (group, now) = (args.at(2), ctx.now.0);
     let mut edit = ctx.data.edit::<Stream>(args.key(0))?;
     let progress =
@@ -154,7 +154,7 @@ fn auto_options(args: Args<'_>) -> Result<(usize, bool), Error> {
 }
 
 /// `XAUTOCLAIM key group consumer min-idle-time start [COUNT count] [JUSTID]`
-pub(super) fn xautoclaim(ctx: &mut Ctx<'_>, args: Args<'_>) -> Outcome {
+pub(super) fn xautoclaim(ctx: &mut DataCtx<'_, '_>, args: Args<'_>) -> Outcome {
     let (group, now) = (args.at(2), ctx.now.0);
     let claim = Claim::new(args, now, "Invalid min-idle-time argument for XAUTOCLAIM")?;
     let (start, (count, just_id)) = (ids::start(args.at(5))?, auto_options(args)?);

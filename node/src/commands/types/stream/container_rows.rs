@@ -3,7 +3,7 @@
 use super::rows::COUNT;
 use super::{BASE, group, info};
 use crate::commands::framework::help;
-use crate::commands::framework::table::{Arg, Flags, KeySpec, KeyUse, Keys, Spec};
+use crate::commands::framework::table::{Arg, Flags, Handler, KeySpec, KeyUse, Keys, Spec};
 
 const KEY: Arg = Arg::key("key");
 const GROUP: Arg = Arg::string("group");
@@ -22,7 +22,7 @@ const HELP: Spec = Spec {
     arity: 2,
     flags: Flags::LOADING.and(Flags::STALE),
     summary: "Lists these subcommands",
-    run: help::show,
+    run: Handler::Data(help::show),
     ..BASE
 };
 
@@ -42,7 +42,7 @@ pub(crate) static ROWS: &[Spec] = &[
                 summary: "Creates a consumer group that reads after an ID",
                 args: &[KEY, GROUP, LAST_ID, Arg::word("mkstream", "MKSTREAM").optional(), ENTRIES_READ],
                 history: &[("7.0.0", "ENTRIESREAD")],
-                run: group::create,
+                run: Handler::Data(group::create),
                 ..XGROUP
             },
             Spec {
@@ -53,7 +53,7 @@ pub(crate) static ROWS: &[Spec] = &[
                 since: "6.2.0",
                 summary: "Creates a consumer in a group",
                 args: &[KEY, GROUP, CONSUMER],
-                run: group::create_consumer,
+                run: Handler::Data(group::create_consumer),
                 ..XGROUP
             },
             Spec {
@@ -64,7 +64,7 @@ pub(crate) static ROWS: &[Spec] = &[
                 summary: "Removes a consumer with its pending entries",
                 args: &[KEY, GROUP, CONSUMER],
                 work: Some(group::work),
-                run: group::delete_consumer,
+                run: Handler::Data(group::delete_consumer),
                 ..XGROUP
             },
             Spec {
@@ -75,7 +75,7 @@ pub(crate) static ROWS: &[Spec] = &[
                 summary: "Removes a consumer group",
                 args: &[KEY, GROUP],
                 work: Some(group::work),
-                run: group::destroy,
+                run: Handler::Data(group::destroy),
                 ..XGROUP
             },
             Spec { container: "xgroup", ..HELP },
@@ -86,7 +86,7 @@ pub(crate) static ROWS: &[Spec] = &[
                 summary: "Sets the ID after which a consumer group reads",
                 args: &[KEY, GROUP, LAST_ID, ENTRIES_READ],
                 history: &[("7.0.0", "ENTRIESREAD")],
-                run: group::set_id,
+                run: Handler::Data(group::set_id),
                 ..XGROUP
             },
         ],
@@ -106,7 +106,7 @@ pub(crate) static ROWS: &[Spec] = &[
                 args: &[KEY, GROUP],
                 tips: &["nondeterministic_output"],
                 history: &[("7.2.0", "the field inactive")],
-                run: info::consumers,
+                run: Handler::Data(info::consumers),
                 ..XINFO
             },
             Spec {
@@ -116,7 +116,7 @@ pub(crate) static ROWS: &[Spec] = &[
                 summary: "Lists the consumer groups of a stream",
                 args: &[KEY],
                 history: &[("7.0.0", "the fields entries-read and lag")],
-                run: info::groups,
+                run: Handler::Data(info::groups),
                 ..XINFO
             },
             Spec { container: "xinfo", ..HELP },
@@ -132,7 +132,7 @@ pub(crate) static ROWS: &[Spec] = &[
                     ("7.2.0", "the field active-time"),
                 ],
                 work: Some(info::work),
-                run: info::stream,
+                run: Handler::Data(info::stream),
                 ..XINFO
             },
         ],

@@ -1,7 +1,7 @@
 //! Deleting entries by ID: XDEL, XDELEX, XACKDEL.
 
 use super::{Edit, ids, with_group};
-use crate::commands::{Args, Ctx, Outcome};
+use crate::commands::{Args, DataCtx, Outcome};
 use crate::resp::Error;
 use crate::store::events::Class;
 use crate::store::object::stream::{Change, Counters, Id, RawId};
@@ -69,7 +69,7 @@ fn delete(edit: &mut Edit<'_, '_>, id: Id, references: References) -> i64 {
 }
 
 /// `XDEL key id [id ...]`
-pub(super) fn xdel(ctx: &mut Ctx<'_>, args: Args<'_>) -> Outcome {
+pub(super) fn xdel(ctx: &mut DataCtx<'_, '_>, args: Args<'_>) -> Outcome {
     let mut edit = ctx.data.edit::<Stream>(args.key(0))?;
     let ids = if edit.view().is_some() { ids::all(args, 2..args.len())? } else { Vec::new() };
     let count =
@@ -102,17 +102,17 @@ fn options(args: Args<'_>, mut at: usize) -> Result<(References, Range<usize>), 
 }
 
 /// `XDELEX key [KEEPREF | DELREF | ACKED] IDS numids id [id ...]`
-pub(super) fn xdelex(ctx: &mut Ctx<'_>, args: Args<'_>) -> Outcome {
+pub(super) fn xdelex(ctx: &mut DataCtx<'_, '_>, args: Args<'_>) -> Outcome {
     delete_each(ctx, args, None)
 }
 
 /// `XACKDEL key group [KEEPREF | DELREF | ACKED] IDS numids id [id ...]`
-pub(super) fn xackdel(ctx: &mut Ctx<'_>, args: Args<'_>) -> Outcome {
+pub(super) fn xackdel(ctx: &mut DataCtx<'_, '_>, args: Args<'_>) -> Outcome {
     delete_each(ctx, args, Some(args.at(2)))
 }
 
 /// Deletes entries. With a group: those that are pending in it, after acknowledging them.
-fn delete_each(ctx: &mut Ctx<'_>, args: Args<'_>, group: Option<&[u8]>) -> Outcome {
+fn delete_each(ctx: &mut DataCtx<'_, '_>, args: Args<'_>, group: Option<&[u8]>) -> Outcome {
     let mut edit = ctx.data.edit::<Stream>(args.key(0))?;
     let (references, places) = options(args, 2 + usize::from(group.is_some()))?;
     let exists = group.map_or(edit.view().is_some(), |group| with_group(edit.view(), group).is_some());

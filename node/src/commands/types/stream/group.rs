@@ -2,7 +2,7 @@
 
 use super::{Edit, ids, name_at, no_group, subcommand_syntax, typed, with_group};
 use crate::commands::framework::work::Value;
-use crate::commands::{Args, Ctx, Outcome};
+use crate::commands::{Args, DataCtx, Outcome};
 use crate::resp::Error;
 use crate::store::events::Class;
 use crate::store::object::stream::{Activity, Change, Counters, Group, Progress};
@@ -42,7 +42,7 @@ fn options(args: Args<'_>) -> Result<(bool, Option<u64>), Error> {
 }
 
 /// `XGROUP CREATE key group id | $ [MKSTREAM] [ENTRIESREAD entries-read]`
-pub(super) fn create(ctx: &mut Ctx<'_>, args: Args<'_>) -> Outcome {
+pub(super) fn create(ctx: &mut DataCtx<'_, '_>, args: Args<'_>) -> Outcome {
     let (group, (may_create, read)) = (name_at(args, 3)?, options(args)?);
     ctx.require_level(Level::SIXTH, "streams")?;
     let mut edit = ctx.data.edit::<Stream>(args.key(0))?;
@@ -66,7 +66,7 @@ pub(super) fn create(ctx: &mut Ctx<'_>, args: Args<'_>) -> Outcome {
 }
 
 /// `XGROUP SETID key group id | $ [ENTRIESREAD entries-read]`
-pub(super) fn set_id(ctx: &mut Ctx<'_>, args: Args<'_>) -> Outcome {
+pub(super) fn set_id(ctx: &mut DataCtx<'_, '_>, args: Args<'_>) -> Outcome {
     let (_, read) = options(args)?;
     let mut edit = ctx.data.edit::<Stream>(args.key(0))?;
     let (stream, _) = named(&mut edit, args)?;
@@ -80,7 +80,7 @@ pub(super) fn set_id(ctx: &mut Ctx<'_>, args: Args<'_>) -> Outcome {
 }
 
 /// `XGROUP DESTROY key group`
-pub(super) fn destroy(ctx: &mut Ctx<'_>, args: Args<'_>) -> Outcome {
+pub(super) fn destroy(ctx: &mut DataCtx<'_, '_>, args: Args<'_>) -> Outcome {
     let mut edit = ctx.data.edit::<Stream>(args.key(0))?;
     edit.view().ok_or_else(no_key)?;
     let was_there = edit.apply(Change::DestroyGroup(args.at(3))) != Done::Nothing;
@@ -93,7 +93,7 @@ pub(super) fn destroy(ctx: &mut Ctx<'_>, args: Args<'_>) -> Outcome {
 }
 
 /// `XGROUP CREATECONSUMER key group consumer`
-pub(super) fn create_consumer(ctx: &mut Ctx<'_>, args: Args<'_>) -> Outcome {
+pub(super) fn create_consumer(ctx: &mut DataCtx<'_, '_>, args: Args<'_>) -> Outcome {
     let (group, name, activity) = (args.at(3), name_at(args, 4)?, Activity { seen: ctx.now.0, active: None });
     let mut edit = ctx.data.edit::<Stream>(args.key(0))?;
     let is_new = named(&mut edit, args)?.1.consumer(name).is_none();
@@ -107,7 +107,7 @@ pub(super) fn create_consumer(ctx: &mut Ctx<'_>, args: Args<'_>) -> Outcome {
 }
 
 /// `XGROUP DELCONSUMER key group consumer`
-pub(super) fn delete_consumer(ctx: &mut Ctx<'_>, args: Args<'_>) -> Outcome {
+pub(super) fn delete_consumer(ctx: &mut DataCtx<'_, '_>, args: Args<'_>) -> Outcome {
     let (group, name) = (args.at(3), args.at(4));
     let mut edit = ctx.data.edit::<Stream>(args.key(0))?;
     let pending = named(&mut edit, args)?.1.consumer(name).map(|consumer| consumer.pending.len());

@@ -2,7 +2,9 @@
 
 use super::rows::{BLOCK, COUNT, IDS, REFERENCES, STREAMS};
 use super::{BASE, claim, delete, pending, read, read_group};
-use crate::commands::framework::table::{Arg, ArgKind, Flags, KeySpec, KeyUse, Keys, Place, Shown, Spec};
+use crate::commands::framework::table::{
+    Arg, ArgKind, Flags, Handler, KeySpec, KeyUse, Keys, Place, Shown, Spec,
+};
 
 const KEY: Arg = Arg::key("key");
 const GROUP: Arg = Arg::string("group");
@@ -21,7 +23,7 @@ pub(crate) static ROWS: &[Spec] = &[
         complexity: "O(log p) for each ID, p = pending entries",
         summary: "Acknowledges pending entries of a consumer group",
         args: &[KEY, GROUP, Arg::string("id").multiple()],
-        run: pending::xack,
+        run: Handler::Data(pending::xack),
         ..BASE
     },
     Spec {
@@ -33,7 +35,7 @@ pub(crate) static ROWS: &[Spec] = &[
         complexity: "O(g log n) for each ID, g = groups, n = entries",
         summary: "Acknowledges pending entries, and deletes them from the stream",
         args: &[KEY, GROUP, REFERENCES, IDS],
-        run: delete::xackdel,
+        run: Handler::Data(delete::xackdel),
         ..BASE
     },
     Spec {
@@ -48,7 +50,7 @@ pub(crate) static ROWS: &[Spec] = &[
         tips: &["nondeterministic_output"],
         history: &[("7.0.0", "the reply lists pending entries that were deleted")],
         work: Some(claim::work),
-        run: claim::xautoclaim,
+        run: Handler::Data(claim::xautoclaim),
         ..BASE
     },
     Spec {
@@ -72,7 +74,7 @@ pub(crate) static ROWS: &[Spec] = &[
             Arg::string("lastid").with_token("LASTID").optional(),
         ],
         tips: &["nondeterministic_output"],
-        run: claim::xclaim,
+        run: Handler::Data(claim::xclaim),
         ..BASE
     },
     Spec {
@@ -94,7 +96,7 @@ pub(crate) static ROWS: &[Spec] = &[
             RETRY_COUNT,
             FORCE,
         ],
-        run: pending::xnack,
+        run: Handler::Data(pending::xnack),
         ..BASE
     },
     Spec {
@@ -122,7 +124,7 @@ pub(crate) static ROWS: &[Spec] = &[
         tips: &["nondeterministic_output"],
         history: &[("6.2.0", "IDLE and exclusive bounds")],
         work: Some(pending::work),
-        run: pending::xpending,
+        run: Handler::Data(pending::xpending),
         ..BASE
     },
     Spec {
@@ -145,7 +147,7 @@ pub(crate) static ROWS: &[Spec] = &[
         ],
         history: &[("8.4.0", "CLAIM")],
         work: Some(read::work),
-        run: read_group::xreadgroup,
+        run: Handler::Data(read_group::xreadgroup),
         ..BASE
     },
 ];

@@ -3,7 +3,7 @@
 //! A token that has expired counts for nothing at once, and a later XADD to the stream removes it.
 
 use super::{Edit, ids, name_at};
-use crate::commands::{Args, Ctx, Outcome};
+use crate::commands::{Args, DataCtx, Outcome};
 use crate::resp::Error;
 use crate::store::object::Stream;
 use crate::store::object::stream::{Change, Id, Idempotency};
@@ -95,7 +95,7 @@ pub(super) fn forget_expired(edit: &mut Edit<'_, '_>, now: u64) {
 }
 
 /// `XCFGSET key [IDMP-DURATION seconds] [IDMP-MAXSIZE count]`
-pub(super) fn xcfgset(ctx: &mut Ctx<'_>, args: Args<'_>) -> Outcome {
+pub(super) fn xcfgset(ctx: &mut DataCtx<'_, '_>, args: Args<'_>) -> Outcome {
     const SETTINGS: [(&str, u64, &str); 2] = [
         ("IDMP-DURATION", Idempotency::SECONDS_MAX, "seconds"),
         ("IDMP-MAXSIZE", Idempotency::TOKENS_MAX, "entries"),
@@ -127,7 +127,7 @@ pub(super) fn xcfgset(ctx: &mut Ctx<'_>, args: Args<'_>) -> Outcome {
 }
 
 /// `XIDMPRECORD key pid iid stream-id`
-pub(super) fn xidmprecord(ctx: &mut Ctx<'_>, args: Args<'_>) -> Outcome {
+pub(super) fn xidmprecord(ctx: &mut DataCtx<'_, '_>, args: Args<'_>) -> Outcome {
     let (producer, token, is_import) = (name_at(args, 2)?, args.at(3), ctx.is_import());
     let id = ids::exact(args.at(4))?;
     for (text, name) in [(producer, "producer"), (token, "idempotent")] {

@@ -5,7 +5,7 @@
 
 use super::{limit, no_group, subcommand_syntax, typed, write_id, write_record, write_records};
 use crate::commands::framework::work::Value;
-use crate::commands::{Args, Ctx, Outcome};
+use crate::commands::{Args, DataCtx, Outcome};
 use crate::resp::{Error, Reply};
 use crate::store::object::Stream;
 use crate::store::object::stream::{Consumer, Group, Id, Producers};
@@ -44,7 +44,7 @@ fn progress(out: &mut Reply, stream: &Stream, group: &Group) {
 }
 
 /// `XINFO GROUPS key`
-pub(super) fn groups(ctx: &mut Ctx<'_>, args: Args<'_>) -> Outcome {
+pub(super) fn groups(ctx: &mut DataCtx<'_, '_>, args: Args<'_>) -> Outcome {
     let (stream, out) = (typed(ctx.data.read(args.key(0)))?.ok_or(Error::NoSuchKey)?, &mut *ctx.out);
     out.array(stream.groups().len());
     for (name, group) in stream.groups() {
@@ -57,7 +57,7 @@ pub(super) fn groups(ctx: &mut Ctx<'_>, args: Args<'_>) -> Outcome {
 }
 
 /// `XINFO CONSUMERS key group`
-pub(super) fn consumers(ctx: &mut Ctx<'_>, args: Args<'_>) -> Outcome {
+pub(super) fn consumers(ctx: &mut DataCtx<'_, '_>, args: Args<'_>) -> Outcome {
     let (stream, out) = (typed(ctx.data.read(args.key(0)))?.ok_or(Error::NoSuchKey)?, &mut *ctx.out);
     let group = stream.group(args.at(3)).ok_or_else(|| no_group(args.at(2), args.at(3)))?;
     let since = |time: u64| ctx.now.0.saturating_sub(time) as i64;
@@ -84,7 +84,7 @@ fn full(args: Args<'_>) -> Result<Option<usize>, Error> {
 }
 
 /// `XINFO STREAM key [FULL [COUNT count]]`
-pub(super) fn stream(ctx: &mut Ctx<'_>, args: Args<'_>) -> Outcome {
+pub(super) fn stream(ctx: &mut DataCtx<'_, '_>, args: Args<'_>) -> Outcome {
     let (stream, out) = (typed(ctx.data.read(args.key(0)))?.ok_or(Error::NoSuchKey)?, &mut *ctx.out);
     let (full, has_producers) = (full(args)?, !stream.producers().is_unused());
     out.map(9 + usize::from(full.is_none()) + if has_producers { 6 } else { 0 });

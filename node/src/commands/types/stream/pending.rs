@@ -2,13 +2,13 @@
 
 use super::{DELIVERIES_MAX, ids, no_key_or_group, typed, with_group, write_id};
 use crate::commands::framework::work::Value;
-use crate::commands::{Args, Ctx, Outcome};
+use crate::commands::{Args, DataCtx, Outcome};
 use crate::resp::{Error, Reply};
 use crate::store::object::Stream;
 use crate::store::object::stream::{Change, Delivery, Group, Id, Pending, RawId};
 
 /// `XACK key group id [id ...]`
-pub(super) fn xack(ctx: &mut Ctx<'_>, args: Args<'_>) -> Outcome {
+pub(super) fn xack(ctx: &mut DataCtx<'_, '_>, args: Args<'_>) -> Outcome {
     let group = args.at(2);
     let mut edit = ctx.data.edit::<Stream>(args.key(0))?;
     let len =
@@ -70,7 +70,7 @@ impl<'a> Filter<'a> {
 }
 
 /// `XPENDING key group [[IDLE min-idle-time] start end count [consumer]]`
-pub(super) fn xpending(ctx: &mut Ctx<'_>, args: Args<'_>) -> Outcome {
+pub(super) fn xpending(ctx: &mut DataCtx<'_, '_>, args: Args<'_>) -> Outcome {
     let (filter, now) = (Filter::read(args)?, ctx.now.0);
     let found = with_group(typed(ctx.data.read(args.key(0)))?, args.at(2));
     let (_, group) = found.ok_or_else(|| no_key_or_group(args.at(1), args.at(2), ""))?;
@@ -162,7 +162,7 @@ fn release_options(args: Args<'_>) -> Result<(Recount, bool, Vec<RawId>), Error>
 }
 
 /// `XNACK key group SILENT | FAIL | FATAL IDS numids id [id ...] [RETRYCOUNT count] [FORCE]`
-pub(super) fn xnack(ctx: &mut Ctx<'_>, args: Args<'_>) -> Outcome {
+pub(super) fn xnack(ctx: &mut DataCtx<'_, '_>, args: Args<'_>) -> Outcome {
     let name = args.at(2);
     let mut edit = ctx.data.edit::<Stream>(args.key(0))?;
     with_group(edit.view(), name).ok_or_else(|| no_key_or_group(args.at(1), name, ""))?;

@@ -2,17 +2,17 @@
 
 use super::{ids, typed, write_records};
 use crate::commands::framework::work::Value;
-use crate::commands::{Args, Ctx, Outcome};
+use crate::commands::{Args, DataCtx, Outcome};
 use crate::resp::Error;
 
 /// `XLEN key`
-pub(super) fn xlen(ctx: &mut Ctx<'_>, args: Args<'_>) -> Outcome {
+pub(super) fn xlen(ctx: &mut DataCtx<'_, '_>, args: Args<'_>) -> Outcome {
     ctx.out.count(typed(ctx.data.read(args.key(0)))?.map_or(0, |stream| stream.entries.len()));
     Ok(())
 }
 
 /// `XRANGE key start end [COUNT count]`
-pub(super) fn xrange(ctx: &mut Ctx<'_>, args: Args<'_>) -> Outcome {
+pub(super) fn xrange(ctx: &mut DataCtx<'_, '_>, args: Args<'_>) -> Outcome {
     let (start, end, count) = (ids::start(args.at(2))?, ids::end(args.at(3))?, count(args)?);
     match typed(ctx.data.read(args.key(0)))? {
         None => ctx.out.array(0),
@@ -25,7 +25,7 @@ pub(super) fn xrange(ctx: &mut Ctx<'_>, args: Args<'_>) -> Outcome {
 }
 
 /// `XREVRANGE key end start [COUNT count]`
-pub(super) fn xrevrange(ctx: &mut Ctx<'_>, args: Args<'_>) -> Outcome {
+pub(super) fn xrevrange(ctx: &mut DataCtx<'_, '_>, args: Args<'_>) -> Outcome {
     let (start, end, count) = (ids::start(args.at(3))?, ids::end(args.at(2))?, count(args)?);
     match typed(ctx.data.read(args.key(0)))? {
         None => ctx.out.array(0),

@@ -2,16 +2,15 @@
 
 use super::group::Member;
 use super::{ids, int_or, limit, name_at, typed, with_group, write_records};
-use crate::clients::blocking::readers::{self, Reader};
-use crate::clients::blocking::{Attempt, Wanted};
-use crate::commands::framework::session::own_ip;
+use crate::clients::blocking::Attempt;
+use crate::commands::framework::StreamWait;
 use crate::commands::framework::work::Value;
-use crate::commands::{Args, Ctx, Outcome};
+use crate::commands::{Args, DataCtx, Outcome};
 use crate::key::Key;
 use crate::resp::{Error, Reply, Resp};
 use crate::store::Data;
+use crate::store::object::Stream;
 use crate::store::object::stream::Id;
-use crate::store::object::{Kind, Stream};
 use std::collections::BTreeMap;
 use std::ops::Range;
 use std::time::Duration;
@@ -83,31 +82,16 @@ impl<'a> Options<'a> {
     }
 
     /// Nothing could be read: the client waits if it has asked to and may, and gets a null otherwise.
-    pub(super) fn wait(&self, ctx: &mut Ctx<'_>, args: Args<'_>, attempt: impl FnOnce() -> Attempt) {
+    pub(super) fn wait(&self, ctx: &mut DataCtx<'_, '_>, args: Args<'_>, attempt: impl FnOnce() -> Attempt) {
         let Some(block) = self.block.filter(|_| ctx.within.may_wait()) else { return ctx.out.null_array() };
-        let core = ctx.core.me.clone();
-        let reader = Reader {
-            wanted: Wanted {
-                kind: Kind::Stream,
-                target: None,
-                attempt: crate::commands::framework::permit::guarded(ctx, args, attempt()),
-            },
+        let interval = |idle: u64| Duration::from_millis(idle.clamp(LOOK_EVERY_MIN, LOOK_EVERY_MAX));
+        let wait = StreamWait {
+            attempt: attempt(),
             writes: self.member.is_some(),
-            every: self
-                .manner
-                .idle_min
-                .map(|idle| Duration::from_millis(idle.clamp(LOOK_EVERY_MIN, LOOK_EVERY_MAX))),
-            is_paused: Box::new(move |now| {
-                core.upgrade().is_none_or(|core| {
-                    core.pause.is_on(now) || core.disk.is_troubled() || core.log.lacks_replicas()
-                })
-            }),
+            poll_interval: self.manner.idle_min.map(interval),
             timeout: (block > 0).then(|| Duration::from_millis(block)),
         };
-        let id = ctx.session.client.as_ref().map_or(0, |client| client.id);
-        let (node, client) =
-            ((&ctx.core.engine, &ctx.core.blocking), (id, ctx.session.resp, own_ip(ctx.session)));
-        ctx.session.later = Some(readers::wait(node, client, &mut ctx.data, args.keys(), reader));
+        ctx.block_on_streams(args, wait);
     }
 }
 
@@ -189,9 +173,9 @@ fn write_after(data: &mut Data<'_>, out: &mut Reply, key: Key<'_>, after: Id, co
 }
 
 /// `XREAD [COUNT count] [BLOCK milliseconds] STREAMS key [key ...] id [id ...]`
-pub(super) fn xread(ctx: &mut Ctx<'_>, args: Args<'_>) -> Outcome {
+pub(super) fn xread(ctx: &mut DataCtx<'_, '_>, args: Args<'_>) -> Outcome {
     let options = Options::read(args, ctx.now.0)?;
-    let (count, data) = (options.manner.count, &mut ctx.data);
+    let (count, data) = (options.manner.count, &mut *ctx.data);
     let positions =
         args.keys().zip(args.from(options.ids_at)).map(|(key, id)| position(id, typed(data.read(key))?));
     let positions = positions.collect::<Result<Vec<Id>, Error>>()?;

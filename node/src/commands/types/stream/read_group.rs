@@ -3,7 +3,7 @@
 use super::group::Member;
 use super::read::{Manner, Options, begin_reply, begin_stream, reply};
 use super::{Edit, ids, no_key_or_group, one_more, typed, with_group, write_id, write_record};
-use crate::commands::{Args, Ctx, Outcome};
+use crate::commands::{Args, DataCtx, Outcome};
 use crate::key::Key;
 use crate::resp::{Error, Reply};
 use crate::store::Data;
@@ -31,10 +31,10 @@ fn position(text: &[u8]) -> Result<Option<Id>, Error> {
 }
 
 /// `XREADGROUP GROUP group consumer [COUNT n] [BLOCK ms] [CLAIM min-idle-time] [NOACK] STREAMS key ... id ...`
-pub(super) fn xreadgroup(ctx: &mut Ctx<'_>, args: Args<'_>) -> Outcome {
+pub(super) fn xreadgroup(ctx: &mut DataCtx<'_, '_>, args: Args<'_>) -> Outcome {
     let (options, now) = (Options::read(args, ctx.now.0)?, ctx.now.0);
     let member = options.member.ok_or_else(|| Error::err("Missing GROUP option for XREADGROUP"))?;
-    let (manner, data) = (options.manner, &mut ctx.data);
+    let (manner, data) = (options.manner, &mut *ctx.data);
     for (key, id) in args.keys().zip(args.from(options.ids_at)) {
         with_group(typed(data.read(key))?, member.group).ok_or_else(|| no_group(key, member))?;
         position(id)?;

@@ -1,7 +1,7 @@
 //! The rows of the commands that add, read and remove the entries of a stream.
 
 use super::{BASE, add, delete, idempotent, range, read, trim};
-use crate::commands::framework::table::{Arg, Flags, KeySpec, KeyUse, Keys, Place, Shown, Spec};
+use crate::commands::framework::table::{Arg, Flags, Handler, KeySpec, KeyUse, Keys, Place, Shown, Spec};
 
 const STRATEGY: Arg =
     Arg::one_of("strategy", &[Arg::word("maxlen", "MAXLEN"), Arg::word("minid", "MINID").since("6.2.0")]);
@@ -59,7 +59,7 @@ pub(crate) static ROWS: &[Spec] = &[
             ("8.2.0", "KEEPREF, DELREF and ACKED"),
             ("8.6.0", "IDMP and IDMPAUTO"),
         ],
-        run: add::xadd,
+        run: Handler::Data(add::xadd),
         ..BASE
     },
     Spec {
@@ -74,7 +74,7 @@ pub(crate) static ROWS: &[Spec] = &[
             Arg::integer("seconds").with_token("IDMP-DURATION").optional(),
             Arg::integer("count").with_token("IDMP-MAXSIZE").optional(),
         ],
-        run: idempotent::xcfgset,
+        run: Handler::Data(idempotent::xcfgset),
         ..BASE
     },
     Spec {
@@ -85,7 +85,7 @@ pub(crate) static ROWS: &[Spec] = &[
         complexity: "O(log n) for each ID, n = entries",
         summary: "Deletes entries of a stream",
         args: &[Arg::key("key"), Arg::string("id").multiple()],
-        run: delete::xdel,
+        run: Handler::Data(delete::xdel),
         ..BASE
     },
     Spec {
@@ -97,7 +97,7 @@ pub(crate) static ROWS: &[Spec] = &[
         complexity: "O(g log n) for each ID, g = groups, n = entries",
         summary: "Deletes entries of a stream, with a choice of what becomes of pending ones",
         args: &[Arg::key("key"), REFERENCES, IDS],
-        run: delete::xdelex,
+        run: Handler::Data(delete::xdelex),
         ..BASE
     },
     Spec {
@@ -108,7 +108,7 @@ pub(crate) static ROWS: &[Spec] = &[
         since: "8.6.2",
         summary: "Records a producer's idempotent ID for an existing entry",
         args: &[Arg::key("key"), Arg::string("producer"), Arg::string("idempotent-id"), Arg::string("id")],
-        run: idempotent::xidmprecord,
+        run: Handler::Data(idempotent::xidmprecord),
         ..BASE
     },
     Spec {
@@ -118,7 +118,7 @@ pub(crate) static ROWS: &[Spec] = &[
         keys: Keys::LOOKS,
         summary: "Counts the entries of a stream",
         args: &[Arg::key("key")],
-        run: range::xlen,
+        run: Handler::Data(range::xlen),
         ..BASE
     },
     Spec {
@@ -131,7 +131,7 @@ pub(crate) static ROWS: &[Spec] = &[
         args: &[Arg::key("key"), Arg::string("start"), Arg::string("end"), COUNT],
         history: &[("6.2.0", "exclusive bounds")],
         work: Some(range::work),
-        run: range::xrange,
+        run: Handler::Data(range::xrange),
         ..BASE
     },
     Spec {
@@ -147,7 +147,7 @@ pub(crate) static ROWS: &[Spec] = &[
         args: &[COUNT, BLOCK, STREAMS],
         history: &[("7.4.0", "the ID +")],
         work: Some(read::work),
-        run: read::xread,
+        run: Handler::Data(read::xread),
         ..BASE
     },
     Spec {
@@ -160,7 +160,7 @@ pub(crate) static ROWS: &[Spec] = &[
         args: &[Arg::key("key"), Arg::string("end"), Arg::string("start"), COUNT],
         history: &[("6.2.0", "exclusive bounds")],
         work: Some(range::work),
-        run: range::xrevrange,
+        run: Handler::Data(range::xrevrange),
         ..BASE
     },
     Spec {
@@ -176,7 +176,7 @@ pub(crate) static ROWS: &[Spec] = &[
             Arg::string("max-deleted-id").with_token("MAXDELETEDID").since("7.0.0").optional(),
         ],
         history: &[("7.0.0", "ENTRIESADDED and MAXDELETEDID")],
-        run: add::xsetid,
+        run: Handler::Data(add::xsetid),
         ..BASE
     },
     Spec {
@@ -190,7 +190,7 @@ pub(crate) static ROWS: &[Spec] = &[
         tips: &["nondeterministic_output"],
         history: &[("6.2.0", "MINID and LIMIT"), ("8.2.0", "KEEPREF, DELREF and ACKED")],
         work: Some(trim::work),
-        run: trim::xtrim,
+        run: Handler::Data(trim::xtrim),
         ..BASE
     },
 ];

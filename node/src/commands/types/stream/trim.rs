@@ -3,7 +3,7 @@
 use super::delete::{References, forget, is_referenced};
 use super::{Edit, ids};
 use crate::commands::framework::work::Value;
-use crate::commands::{Args, Ctx, Outcome};
+use crate::commands::{Args, DataCtx, Outcome};
 use crate::resp::Error;
 use crate::store::events::Class;
 use crate::store::object::Stream;
@@ -135,7 +135,7 @@ fn options(args: Args<'_>) -> Result<Trimming, Error> {
 }
 
 /// `XTRIM key MAXLEN | MINID [= | ~] threshold [LIMIT count] [KEEPREF | DELREF | ACKED]`
-pub(super) fn xtrim(ctx: &mut Ctx<'_>, args: Args<'_>) -> Outcome {
+pub(super) fn xtrim(ctx: &mut DataCtx<'_, '_>, args: Args<'_>) -> Outcome {
     let (key, trimming) = (args.key(0), options(args)?);
     trimming.check(ctx.is_import())?;
     let count = trimming.apply(&mut ctx.data.edit(key)?);

@@ -2,7 +2,7 @@
 
 use super::options::{Expiry, Options, expiry_word};
 use crate::commands::types::{decimal, typed};
-use crate::commands::{Args, Ctx, Outcome};
+use crate::commands::{Args, DataCtx, Outcome};
 use crate::key::Key;
 use crate::numbers::extended::{self, Extended, Read};
 use crate::numbers::text::parse_int;
@@ -74,7 +74,7 @@ impl<'a> Request<'a> {
 }
 
 /// `INCREX key [BYINT n | BYFLOAT x] [LBOUND l] [UBOUND u] [SATURATE] [EX s | PX ms | EXAT s | PXAT ms | PERSIST] [ENX]`
-pub(super) fn increx(ctx: &mut Ctx<'_>, args: Args<'_>) -> Outcome {
+pub(super) fn increx(ctx: &mut DataCtx<'_, '_>, args: Args<'_>) -> Outcome {
     let request = Request::read(args)?;
     if request.is_float { add_float(ctx, args, &request) } else { add_integer(ctx, args, &request) }
 }
@@ -83,7 +83,7 @@ fn crossed_bounds() -> Error {
     Error::err("LBOUND can't be greater than UBOUND")
 }
 
-fn add_integer(ctx: &mut Ctx<'_>, args: Args<'_>, request: &Request<'_>) -> Outcome {
+fn add_integer(ctx: &mut DataCtx<'_, '_>, args: Args<'_>, request: &Request<'_>) -> Outcome {
     let integer = |text: Option<&[u8]>, default: i64, name: &str| {
         text.map_or(Some(default), parse_int)
             .ok_or_else(|| Error::err(format!("{name} is not an integer or out of range")))
@@ -153,7 +153,7 @@ impl Float {
     }
 }
 
-fn add_float(ctx: &mut Ctx<'_>, args: Args<'_>, request: &Request<'_>) -> Outcome {
+fn add_float(ctx: &mut DataCtx<'_, '_>, args: Args<'_>, request: &Request<'_>) -> Outcome {
     let increment = Float::read(request.increment.unwrap_or_default(), "Increment")?
         .ok_or_else(|| Error::err("BYFLOAT increment cannot be Infinity"))?;
     let lower = Float::bound(request.lower, "LBOUND", Ordering::Less)?;
@@ -186,7 +186,13 @@ fn add_float(ctx: &mut Ctx<'_>, args: Args<'_>, request: &Request<'_>) -> Outcom
 }
 
 /// Writes the new value with its expiry. A time that has passed deletes the key.
-fn store(ctx: &mut Ctx<'_>, key: Key<'_>, request: &Request<'_>, deadline: Option<UnixMs>, value: &[u8]) {
+fn store(
+    ctx: &mut DataCtx<'_, '_>,
+    key: Key<'_>,
+    request: &Request<'_>,
+    deadline: Option<UnixMs>,
+    value: &[u8],
+) {
     let old = ctx.data.peek(key).map(Entry::expires);
     let (expires, event) = match (request.expiry, old.flatten()) {
         (Expiry::At(..), had) if had.is_none() || !request.keeps_expiry => (deadline, Some("expire")),

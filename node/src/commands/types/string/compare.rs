@@ -1,7 +1,7 @@
 //! Conditions on a string's value or digest, and the commands around them: DIGEST, DELEX and DELIFEQ.
 
 use crate::commands::types::typed;
-use crate::commands::{Args, Ctx, Outcome};
+use crate::commands::{Args, DataCtx, Outcome};
 use crate::resp::Error;
 use crate::store::Change;
 use crate::store::events::Class;
@@ -54,7 +54,7 @@ fn digest_of(value: &[u8]) -> [u8; DIGEST_DIGITS] {
 }
 
 /// `DIGEST key`
-pub(super) fn digest(ctx: &mut Ctx<'_>, args: Args<'_>) -> Outcome {
+pub(super) fn digest(ctx: &mut DataCtx<'_, '_>, args: Args<'_>) -> Outcome {
     match typed::text(ctx.data.read(args.key(0)))? {
         Some(value) => ctx.out.bulk(&digest_of(value)),
         None => ctx.out.null(),
@@ -63,7 +63,7 @@ pub(super) fn digest(ctx: &mut Ctx<'_>, args: Args<'_>) -> Outcome {
 }
 
 /// `DELEX key [IFEQ value | IFNE value | IFDEQ digest | IFDNE digest]`
-pub(super) fn delex(ctx: &mut Ctx<'_>, args: Args<'_>) -> Outcome {
+pub(super) fn delex(ctx: &mut DataCtx<'_, '_>, args: Args<'_>) -> Outcome {
     if !matches!(args.len(), 2 | 4) {
         return Err(Error::WrongArity("delex".into()));
     }
@@ -83,13 +83,13 @@ pub(super) fn delex(ctx: &mut Ctx<'_>, args: Args<'_>) -> Outcome {
 }
 
 /// `DELIFEQ key value`
-pub(super) fn delifeq(ctx: &mut Ctx<'_>, args: Args<'_>) -> Outcome {
+pub(super) fn delifeq(ctx: &mut DataCtx<'_, '_>, args: Args<'_>) -> Outcome {
     let deletes = typed::text(ctx.data.peek(args.key(0)))? == Some(args.at(2));
     delete_if(ctx, args, deletes);
     Ok(())
 }
 
-fn delete_if(ctx: &mut Ctx<'_>, args: Args<'_>, holds: bool) {
+fn delete_if(ctx: &mut DataCtx<'_, '_>, args: Args<'_>, holds: bool) {
     if holds {
         ctx.data.apply(args.key(0), Change::DELETE);
         ctx.data.notify(Class::GENERIC, "del", args.key(0));

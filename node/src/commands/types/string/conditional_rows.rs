@@ -3,7 +3,9 @@
 use super::compare::Comparison;
 use super::{bounded, compare, write};
 use crate::commands::Args;
-use crate::commands::framework::table::{Arg, ArgKind, Flags, Group, KeySpec, KeyUse, Keys, Place, Spec};
+use crate::commands::framework::table::{
+    Arg, ArgKind, Flags, Group, Handler, KeySpec, KeyUse, Keys, Place, Spec,
+};
 use crate::commands::framework::work::{self, Value};
 
 pub(super) const IFEQ: Arg = Arg::string("ifeq-value").with_token("IFEQ");
@@ -28,7 +30,7 @@ pub(crate) static ROWS: &[Spec] = &[
         summary: "Deletes a key, or a string only if its value or digest meets a condition",
         args: &[Arg::key("key"), Arg::one_of("condition", &[IFEQ, IFNE, IFDEQ, IFDNE]).optional()],
         work: Some(compared),
-        run: compare::delex,
+        run: Handler::Data(compare::delex),
         ..Spec::DEFAULT
     },
     Spec {
@@ -41,7 +43,7 @@ pub(crate) static ROWS: &[Spec] = &[
         complexity: "O(n), n = bytes compared",
         summary: "Deletes a string if it has this value",
         args: &[Arg::key("key"), Arg::string("value")],
-        run: compare::delifeq,
+        run: Handler::Data(compare::delifeq),
         ..Spec::DEFAULT
     },
     Spec {
@@ -55,7 +57,7 @@ pub(crate) static ROWS: &[Spec] = &[
         summary: "Returns the XXH3 hash of a string, for IFDEQ and IFDNE",
         args: &[Arg::key("key")],
         work: Some(work::all),
-        run: compare::digest,
+        run: Handler::Data(compare::digest),
         ..Spec::DEFAULT
     },
     Spec {
@@ -82,7 +84,7 @@ pub(crate) static ROWS: &[Spec] = &[
             Arg::one_of("expiration", &[EX, PX, EXAT, PXAT, Arg::word("persist", "PERSIST")]).optional(),
             Arg::word("enx", "ENX").optional(),
         ],
-        run: bounded::increx,
+        run: Handler::Data(bounded::increx),
         ..Spec::DEFAULT
     },
     Spec {
@@ -101,7 +103,7 @@ pub(crate) static ROWS: &[Spec] = &[
             Arg::one_of("expiration", &[EX, PX, EXAT, PXAT, Arg::word("keepttl", "KEEPTTL")]).optional(),
         ],
         tips: &["request_policy:multi_shard", "response_policy:all_succeeded"],
-        run: write::msetex,
+        run: Handler::Data(write::msetex),
         ..Spec::DEFAULT
     },
 ];

@@ -1,6 +1,6 @@
 //! Numbers in strings: INCR, DECR, INCRBY, DECRBY, INCRBYFLOAT. The effect is the new value; the expiry stays.
 
-use crate::commands::{Args, Ctx, Outcome};
+use crate::commands::{Args, DataCtx, Outcome};
 use crate::key::Key;
 use crate::numbers::extended::{self, Extended, Read};
 use crate::numbers::text::parse_int;
@@ -8,29 +8,29 @@ use crate::resp::Error;
 use crate::store::events::Class;
 
 /// `INCR key`
-pub(super) fn incr(ctx: &mut Ctx<'_>, args: Args<'_>) -> Outcome {
+pub(super) fn incr(ctx: &mut DataCtx<'_, '_>, args: Args<'_>) -> Outcome {
     add(ctx, args.key(0), 1)
 }
 
 /// `DECR key`
-pub(super) fn decr(ctx: &mut Ctx<'_>, args: Args<'_>) -> Outcome {
+pub(super) fn decr(ctx: &mut DataCtx<'_, '_>, args: Args<'_>) -> Outcome {
     add(ctx, args.key(0), -1)
 }
 
 /// `INCRBY key increment`
-pub(super) fn incrby(ctx: &mut Ctx<'_>, args: Args<'_>) -> Outcome {
+pub(super) fn incrby(ctx: &mut DataCtx<'_, '_>, args: Args<'_>) -> Outcome {
     add(ctx, args.key(0), args.int(2)?)
 }
 
 /// `DECRBY key decrement`
-pub(super) fn decrby(ctx: &mut Ctx<'_>, args: Args<'_>) -> Outcome {
+pub(super) fn decrby(ctx: &mut DataCtx<'_, '_>, args: Args<'_>) -> Outcome {
     match args.int(2)?.checked_neg() {
         Some(increment) => add(ctx, args.key(0), increment),
         None => Err(Error::err("decrement would overflow")),
     }
 }
 
-fn add(ctx: &mut Ctx<'_>, key: Key<'_>, increment: i64) -> Outcome {
+fn add(ctx: &mut DataCtx<'_, '_>, key: Key<'_>, increment: i64) -> Outcome {
     let mut place = ctx.data.look_up(key);
     let (old, expires) = match place.entry() {
         Some(entry) => {
@@ -48,7 +48,7 @@ fn add(ctx: &mut Ctx<'_>, key: Key<'_>, increment: i64) -> Outcome {
 }
 
 /// `INCRBYFLOAT key increment`
-pub(super) fn incrbyfloat(ctx: &mut Ctx<'_>, args: Args<'_>) -> Outcome {
+pub(super) fn incrbyfloat(ctx: &mut DataCtx<'_, '_>, args: Args<'_>) -> Outcome {
     let key = args.key(0);
     let mut place = ctx.data.look_up(key);
     let (old, expires) = match place.entry() {

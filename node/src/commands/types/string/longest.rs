@@ -1,9 +1,8 @@
 //! LCS: what two strings have in common.
 
 use super::lcs as table;
-use crate::commands::framework::limits::value_bytes_max;
 use crate::commands::types::typed;
-use crate::commands::{Args, Ctx, Outcome};
+use crate::commands::{Args, DataCtx, Outcome};
 use crate::resp::Error;
 
 /// What is answered.
@@ -42,7 +41,7 @@ impl Options {
 }
 
 /// `LCS key1 key2 [LEN] [IDX] [MINMATCHLEN n] [WITHMATCHLEN]`
-pub(super) fn lcs(ctx: &mut Ctx<'_>, args: Args<'_>) -> Outcome {
+pub(super) fn lcs(ctx: &mut DataCtx<'_, '_>, args: Args<'_>) -> Outcome {
     let value = |entry: Option<&crate::store::Entry>| match typed::text(entry) {
         Ok(text) => Ok(text.unwrap_or_default().to_vec()),
         Err(_) => Err(Error::err("The specified keys must contain string values")),
@@ -52,7 +51,7 @@ pub(super) fn lcs(ctx: &mut Ctx<'_>, args: Args<'_>) -> Outcome {
     let b = value(ctx.data.read(args.key(1)));
     let (a, b) = (a?, b?);
     let options = Options::read(args)?;
-    if table::table_size(a.len(), b.len()) as u64 > value_bytes_max(ctx.core) {
+    if table::table_size(a.len(), b.len()) as u64 > ctx.value_bytes_max() {
         return Err(Error::err("Insufficient memory, transient memory for LCS exceeds proto-max-bulk-len"));
     }
     if options.len {

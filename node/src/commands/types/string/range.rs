@@ -1,15 +1,14 @@
 //! Writing into values: APPEND and SETRANGE. The effect is the bytes that were written and where, so that a long
 //! value is not logged again for every byte that is added to it.
 
-use crate::commands::framework::limits::value_bytes_max;
 use crate::commands::types::typed;
-use crate::commands::{Args, Ctx, Outcome};
+use crate::commands::{Args, DataCtx, Outcome};
 use crate::resp::Error;
 use crate::store::Change;
 use crate::store::events::Class;
 
 /// `APPEND key value`
-pub(super) fn append(ctx: &mut Ctx<'_>, args: Args<'_>) -> Outcome {
+pub(super) fn append(ctx: &mut DataCtx<'_, '_>, args: Args<'_>) -> Outcome {
     let (key, bytes) = (args.key(0), args.at(2));
     let len = typed::text(ctx.data.peek(key))?.map(<[u8]>::len);
     let offset = len.unwrap_or(0);
@@ -26,7 +25,7 @@ pub(super) fn append(ctx: &mut Ctx<'_>, args: Args<'_>) -> Outcome {
 }
 
 /// `SETRANGE key offset value`
-pub(super) fn setrange(ctx: &mut Ctx<'_>, args: Args<'_>) -> Outcome {
+pub(super) fn setrange(ctx: &mut DataCtx<'_, '_>, args: Args<'_>) -> Outcome {
     let (key, bytes) = (args.key(0), args.at(3));
     let offset = u64::try_from(args.int(2)?).map_err(|_| Error::OffsetOutOfRange)?;
     let len = typed::text(ctx.data.peek(key))?.map_or(0, <[u8]>::len);
@@ -42,7 +41,7 @@ pub(super) fn setrange(ctx: &mut Ctx<'_>, args: Args<'_>) -> Outcome {
 }
 
 /// Where a write ends, if no value is too long then (I12).
-fn bounded(ctx: &Ctx<'_>, offset: u64, len: usize) -> Result<u64, Error> {
+fn bounded(ctx: &DataCtx<'_, '_>, offset: u64, len: usize) -> Result<u64, Error> {
     let end = offset.saturating_add(len as u64);
-    if end > value_bytes_max(ctx.core) { Err(Error::StringTooLong) } else { Ok(end) }
+    if end > ctx.value_bytes_max() { Err(Error::StringTooLong) } else { Ok(end) }
 }

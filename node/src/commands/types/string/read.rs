@@ -1,11 +1,11 @@
 //! Reading values: GET, MGET, STRLEN, GETRANGE and its old name SUBSTR.
 
 use crate::commands::types::typed;
-use crate::commands::{Args, Ctx, Outcome};
+use crate::commands::{Args, DataCtx, Outcome};
 
 /// `GET key`
 #[inline]
-pub(super) fn get(ctx: &mut Ctx<'_>, args: Args<'_>) -> Outcome {
+pub(super) fn get(ctx: &mut DataCtx<'_, '_>, args: Args<'_>) -> Outcome {
     match typed::text(ctx.data.read(args.key(0)))? {
         Some(value) => ctx.out.bulk(value),
         None => ctx.out.null(),
@@ -14,7 +14,7 @@ pub(super) fn get(ctx: &mut Ctx<'_>, args: Args<'_>) -> Outcome {
 }
 
 /// `MGET key [key ...]`
-pub(super) fn mget(ctx: &mut Ctx<'_>, args: Args<'_>) -> Outcome {
+pub(super) fn mget(ctx: &mut DataCtx<'_, '_>, args: Args<'_>) -> Outcome {
     ctx.out.array(args.key_count());
     for key in args.keys() {
         ctx.out.bulk_or_null(ctx.data.read(key).and_then(|entry| entry.text()));
@@ -23,13 +23,13 @@ pub(super) fn mget(ctx: &mut Ctx<'_>, args: Args<'_>) -> Outcome {
 }
 
 /// `STRLEN key`
-pub(super) fn strlen(ctx: &mut Ctx<'_>, args: Args<'_>) -> Outcome {
+pub(super) fn strlen(ctx: &mut DataCtx<'_, '_>, args: Args<'_>) -> Outcome {
     ctx.out.count(typed::text(ctx.data.read(args.key(0)))?.map_or(0, <[u8]>::len));
     Ok(())
 }
 
 /// `GETRANGE key start end`, `SUBSTR key start end`
-pub(super) fn getrange(ctx: &mut Ctx<'_>, args: Args<'_>) -> Outcome {
+pub(super) fn getrange(ctx: &mut DataCtx<'_, '_>, args: Args<'_>) -> Outcome {
     let (start, end) = (args.int(2)?, args.int(3)?);
     let value = typed::text(ctx.data.read(args.key(0)))?.unwrap_or_default();
     ctx.out.bulk(range(value, start, end));

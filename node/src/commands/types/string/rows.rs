@@ -4,7 +4,7 @@ use super::compare::Comparison;
 use super::conditional_rows::{IFDEQ, IFDNE, IFEQ, IFNE};
 use super::{counter, longest, range, read, write};
 use crate::commands::Args;
-use crate::commands::framework::table::{Arg, ArgKind, Flags, Group, KeySpec, KeyUse, Keys, Spec};
+use crate::commands::framework::table::{Arg, ArgKind, Flags, Group, Handler, KeySpec, KeyUse, Keys, Spec};
 use crate::commands::framework::work;
 
 /// The rows.
@@ -20,7 +20,7 @@ pub(crate) static ROWS: &[Spec] = &[
         summary: "Adds text to the end of a string",
         args: &[Arg::key("key"), Arg::string("value")],
         work: Some(work::appended),
-        run: range::append,
+        run: Handler::Data(range::append),
         ..Spec::DEFAULT
     },
     Spec {
@@ -31,7 +31,7 @@ pub(crate) static ROWS: &[Spec] = &[
         group: Group::String,
         summary: "Takes one from a number; a missing key counts as 0",
         args: &[Arg::key("key")],
-        run: counter::decr,
+        run: Handler::Data(counter::decr),
         ..Spec::DEFAULT
     },
     Spec {
@@ -42,7 +42,7 @@ pub(crate) static ROWS: &[Spec] = &[
         group: Group::String,
         summary: "Takes any integer from a number; a missing key counts as 0",
         args: &[Arg::key("key"), Arg::integer("decrement")],
-        run: counter::decrby,
+        run: Handler::Data(counter::decrby),
         ..Spec::DEFAULT
     },
     Spec {
@@ -53,7 +53,7 @@ pub(crate) static ROWS: &[Spec] = &[
         group: Group::String,
         summary: "Reads a string",
         args: &[Arg::key("key")],
-        run: read::get,
+        run: Handler::Data(read::get),
         ..Spec::DEFAULT
     },
     Spec {
@@ -65,7 +65,7 @@ pub(crate) static ROWS: &[Spec] = &[
         since: "6.2.0",
         summary: "Reads a string and deletes it",
         args: &[Arg::key("key")],
-        run: write::getdel,
+        run: Handler::Data(write::getdel),
         ..Spec::DEFAULT
     },
     Spec {
@@ -90,7 +90,7 @@ pub(crate) static ROWS: &[Spec] = &[
             )
             .optional(),
         ],
-        run: write::getex,
+        run: Handler::Data(write::getex),
         ..Spec::DEFAULT
     },
     Spec {
@@ -103,7 +103,7 @@ pub(crate) static ROWS: &[Spec] = &[
         complexity: "O(n), n = bytes returned",
         summary: "Reads the bytes between two offsets; -1 is the last",
         args: &[Arg::key("key"), Arg::integer("start"), Arg::integer("end")],
-        run: read::getrange,
+        run: Handler::Data(read::getrange),
         ..Spec::DEFAULT
     },
     Spec {
@@ -115,7 +115,7 @@ pub(crate) static ROWS: &[Spec] = &[
         group: Group::String,
         summary: "Older form of SET with GET",
         args: &[Arg::key("key"), Arg::string("value")],
-        run: write::getset,
+        run: Handler::Data(write::getset),
         ..Spec::DEFAULT
     },
     Spec {
@@ -126,7 +126,7 @@ pub(crate) static ROWS: &[Spec] = &[
         group: Group::String,
         summary: "Adds one to a number; a missing key counts as 0",
         args: &[Arg::key("key")],
-        run: counter::incr,
+        run: Handler::Data(counter::incr),
         ..Spec::DEFAULT
     },
     Spec {
@@ -137,7 +137,7 @@ pub(crate) static ROWS: &[Spec] = &[
         group: Group::String,
         summary: "Adds any integer to a number; a missing key counts as 0",
         args: &[Arg::key("key"), Arg::integer("increment")],
-        run: counter::incrby,
+        run: Handler::Data(counter::incrby),
         ..Spec::DEFAULT
     },
     Spec {
@@ -149,7 +149,7 @@ pub(crate) static ROWS: &[Spec] = &[
         since: "2.6.0",
         summary: "Adds a decimal number to another; a missing key counts as 0",
         args: &[Arg::key("key"), Arg::new("increment", ArgKind::Double)],
-        run: counter::incrbyfloat,
+        run: Handler::Data(counter::incrbyfloat),
         ..Spec::DEFAULT
     },
     Spec {
@@ -169,7 +169,7 @@ pub(crate) static ROWS: &[Spec] = &[
             Arg::integer("len").with_token("MINMATCHLEN").optional(),
             Arg::word("withmatchlen", "WITHMATCHLEN").optional(),
         ],
-        run: longest::lcs,
+        run: Handler::Data(longest::lcs),
         ..Spec::DEFAULT
     },
     Spec {
@@ -183,7 +183,7 @@ pub(crate) static ROWS: &[Spec] = &[
         args: &[Arg::key("key").multiple()],
         tips: &["request_policy:multi_shard"],
         work: Some(work::all),
-        run: read::mget,
+        run: Handler::Data(read::mget),
         ..Spec::DEFAULT
     },
     Spec {
@@ -197,7 +197,7 @@ pub(crate) static ROWS: &[Spec] = &[
         summary: "Writes several strings at once",
         args: &[Arg::block("key_value", &[Arg::key("key"), Arg::string("value")]).multiple()],
         tips: &["request_policy:multi_shard", "response_policy:all_succeeded"],
-        run: write::mset,
+        run: Handler::Data(write::mset),
         ..Spec::DEFAULT
     },
     Spec {
@@ -211,7 +211,7 @@ pub(crate) static ROWS: &[Spec] = &[
         summary: "Writes several strings, or none if any of the keys is there",
         args: &[Arg::block("key_value", &[Arg::key("key"), Arg::string("value")]).multiple()],
         tips: &["request_policy:multi_shard", "response_policy:agg_min"],
-        run: write::msetnx,
+        run: Handler::Data(write::msetnx),
         ..Spec::DEFAULT
     },
     Spec {
@@ -224,7 +224,7 @@ pub(crate) static ROWS: &[Spec] = &[
         since: "2.6.0",
         summary: "Older form of SET with PX",
         args: &[Arg::key("key"), Arg::integer("milliseconds"), Arg::string("value")],
-        run: write::psetex,
+        run: Handler::Data(write::psetex),
         ..Spec::DEFAULT
     },
     Spec {
@@ -269,7 +269,7 @@ pub(crate) static ROWS: &[Spec] = &[
             ("6.2.0", "GET, EXAT and PXAT"),
             ("7.0.0", "NX together with GET"),
         ],
-        run: write::set,
+        run: Handler::Data(write::set),
         ..Spec::DEFAULT
     },
     Spec {
@@ -282,7 +282,7 @@ pub(crate) static ROWS: &[Spec] = &[
         since: "2.0.0",
         summary: "Older form of SET with EX",
         args: &[Arg::key("key"), Arg::integer("seconds"), Arg::string("value")],
-        run: write::setex,
+        run: Handler::Data(write::setex),
         ..Spec::DEFAULT
     },
     Spec {
@@ -294,7 +294,7 @@ pub(crate) static ROWS: &[Spec] = &[
         group: Group::String,
         summary: "Older form of SET with NX",
         args: &[Arg::key("key"), Arg::string("value")],
-        run: write::setnx,
+        run: Handler::Data(write::setnx),
         ..Spec::DEFAULT
     },
     Spec {
@@ -308,7 +308,7 @@ pub(crate) static ROWS: &[Spec] = &[
         summary: "Writes over a string from an offset on, with zero bytes before it if needed",
         args: &[Arg::key("key"), Arg::integer("offset"), Arg::string("value")],
         work: Some(work::from_byte),
-        run: range::setrange,
+        run: Handler::Data(range::setrange),
         ..Spec::DEFAULT
     },
     Spec {
@@ -320,7 +320,7 @@ pub(crate) static ROWS: &[Spec] = &[
         since: "2.2.0",
         summary: "Tells how many bytes a string has",
         args: &[Arg::key("key")],
-        run: read::strlen,
+        run: Handler::Data(read::strlen),
         ..Spec::DEFAULT
     },
     Spec {
@@ -333,7 +333,7 @@ pub(crate) static ROWS: &[Spec] = &[
         complexity: "O(n), n = bytes returned",
         summary: "Older name of GETRANGE",
         args: &[Arg::key("key"), Arg::integer("start"), Arg::integer("end")],
-        run: read::getrange,
+        run: Handler::Data(read::getrange),
         ..Spec::DEFAULT
     },
 ];

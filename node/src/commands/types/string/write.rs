@@ -3,7 +3,7 @@
 use super::options::{Condition, Expiry, Of, Options};
 use crate::commands::types::deadline::{From, Stated, Unit};
 use crate::commands::types::typed;
-use crate::commands::{Args, Ctx, Outcome};
+use crate::commands::{Args, DataCtx, Outcome};
 use crate::key::Key;
 use crate::resp::Error;
 use crate::store::events::Class;
@@ -11,11 +11,11 @@ use crate::store::{Change, Data};
 use capstan_proto::env::UnixMs;
 
 /// `SET key value [NX | XX | IFEQ v | IFNE v | IFDEQ d | IFDNE d] [GET] [EX s | PX ms | EXAT s | PXAT ms | KEEPTTL]`
-pub(super) fn set(ctx: &mut Ctx<'_>, args: Args<'_>) -> Outcome {
+pub(super) fn set(ctx: &mut DataCtx<'_, '_>, args: Args<'_>) -> Outcome {
     let key = args.key(0);
     let value = args.at(2);
     if args.len() == 3 {
-        overwrite(&mut ctx.data, key, value, None);
+        overwrite(ctx.data, key, value, None);
         ctx.out.ok();
         return Ok(());
     }
@@ -38,7 +38,7 @@ pub(super) fn set(ctx: &mut Ctx<'_>, args: Args<'_>) -> Outcome {
     };
     if writes {
         place.set(value, if options.expiry == Expiry::Keep { old_expiry } else { deadline });
-        notify_set(&ctx.data, key, deadline);
+        notify_set(ctx.data, key, deadline);
     }
     match (options.get, writes) {
         (true, _) => {}
@@ -70,7 +70,7 @@ fn notify_set(data: &Data<'_>, key: Key<'_>, expires: Option<UnixMs>) {
 }
 
 /// `SETNX key value`
-pub(super) fn setnx(ctx: &mut Ctx<'_>, args: Args<'_>) -> Outcome {
+pub(super) fn setnx(ctx: &mut DataCtx<'_, '_>, args: Args<'_>) -> Outcome {
     let mut place = ctx.data.look_up(args.key(0));
     let missing = place.entry().is_none();
     if missing {
@@ -82,24 +82,24 @@ pub(super) fn setnx(ctx: &mut Ctx<'_>, args: Args<'_>) -> Outcome {
 }
 
 /// `SETEX key seconds value`
-pub(super) fn setex(ctx: &mut Ctx<'_>, args: Args<'_>) -> Outcome {
+pub(super) fn setex(ctx: &mut DataCtx<'_, '_>, args: Args<'_>) -> Outcome {
     set_expiring(ctx, args, Stated { unit: Unit::Seconds, from: From::Now, command: "setex" })
 }
 
 /// `PSETEX key milliseconds value`
-pub(super) fn psetex(ctx: &mut Ctx<'_>, args: Args<'_>) -> Outcome {
+pub(super) fn psetex(ctx: &mut DataCtx<'_, '_>, args: Args<'_>) -> Outcome {
     set_expiring(ctx, args, Stated { unit: Unit::Milliseconds, from: From::Now, command: "psetex" })
 }
 
-fn set_expiring(ctx: &mut Ctx<'_>, args: Args<'_>, stated: Stated) -> Outcome {
+fn set_expiring(ctx: &mut DataCtx<'_, '_>, args: Args<'_>, stated: Stated) -> Outcome {
     let expires = stated.positive(args.int(2)?, ctx.now)?;
-    overwrite(&mut ctx.data, args.key(0), args.at(3), Some(expires));
+    overwrite(ctx.data, args.key(0), args.at(3), Some(expires));
     ctx.out.ok();
     Ok(())
 }
 
 /// `GETSET key value`
-pub(super) fn getset(ctx: &mut Ctx<'_>, args: Args<'_>) -> Outcome {
+pub(super) fn getset(ctx: &mut DataCtx<'_, '_>, args: Args<'_>) -> Outcome {
     let key = args.key(0);
     ctx.out.bulk_or_null(typed::text(ctx.data.read(key))?);
     ctx.data.apply(key, Change::set(args.at(2), None));
@@ -108,7 +108,7 @@ pub(super) fn getset(ctx: &mut Ctx<'_>, args: Args<'_>) -> Outcome {
 }
 
 /// `GETDEL key`
-pub(super) fn getdel(ctx: &mut Ctx<'_>, args: Args<'_>) -> Outcome {
+pub(super) fn getdel(ctx: &mut DataCtx<'_, '_>, args: Args<'_>) -> Outcome {
     let key = args.key(0);
     match typed::text(ctx.data.read(key))? {
         Some(value) => ctx.out.bulk(value),
@@ -123,7 +123,7 @@ pub(super) fn getdel(ctx: &mut Ctx<'_>, args: Args<'_>) -> Outcome {
 }
 
 /// `GETEX key [EX s | PX ms | EXAT s | PXAT ms | PERSIST]`
-pub(super) fn getex(ctx: &mut Ctx<'_>, args: Args<'_>) -> Outcome {
+pub(super) fn getex(ctx: &mut DataCtx<'_, '_>, args: Args<'_>) -> Outcome {
     let key = args.key(0);
     let options = Options::read(args, 2, Of::GetEx)?;
     let Some(entry) = ctx.data.read(key) else {
@@ -151,14 +151,14 @@ fn has_passed(at: UnixMs, now: UnixMs) -> bool {
 }
 
 /// `MSET key value [key value ...]`
-pub(super) fn mset(ctx: &mut Ctx<'_>, args: Args<'_>) -> Outcome {
+pub(super) fn mset(ctx: &mut DataCtx<'_, '_>, args: Args<'_>) -> Outcome {
     set_pairs(ctx, args, "mset")?;
     ctx.out.ok();
     Ok(())
 }
 
 /// `MSETNX key value [key value ...]`
-pub(super) fn msetnx(ctx: &mut Ctx<'_>, args: Args<'_>) -> Outcome {
+pub(super) fn msetnx(ctx: &mut DataCtx<'_, '_>, args: Args<'_>) -> Outcome {
     whole_pairs(args, "msetnx")?;
     let missing = args.keys().all(|key| ctx.data.peek(key).is_none());
     if missing {
@@ -169,7 +169,7 @@ pub(super) fn msetnx(ctx: &mut Ctx<'_>, args: Args<'_>) -> Outcome {
 }
 
 /// `MSETEX numkeys key value [key value ...] [NX | XX] [EX s | PX ms | EXAT s | PXAT ms | KEEPTTL]`
-pub(super) fn msetex(ctx: &mut Ctx<'_>, args: Args<'_>) -> Outcome {
+pub(super) fn msetex(ctx: &mut DataCtx<'_, '_>, args: Args<'_>) -> Outcome {
     let pairs = args.int_between(1, 1, i32::MAX.into()).map_err(|_| Error::err("invalid numkeys value"))?;
     if args.key_count() as i64 != pairs {
         return Err(Error::err("wrong number of key-value pairs"));
@@ -192,10 +192,10 @@ pub(super) fn msetex(ctx: &mut Ctx<'_>, args: Args<'_>) -> Outcome {
     Ok(())
 }
 
-fn set_pairs(ctx: &mut Ctx<'_>, args: Args<'_>, command: &'static str) -> Outcome {
+fn set_pairs(ctx: &mut DataCtx<'_, '_>, args: Args<'_>, command: &'static str) -> Outcome {
     whole_pairs(args, command)?;
     for (n, key) in args.keys().enumerate() {
-        overwrite(&mut ctx.data, key, args.at(2 + 2 * n), None);
+        overwrite(ctx.data, key, args.at(2 + 2 * n), None);
     }
     Ok(())
 }

@@ -1,7 +1,7 @@
 //! ZADD in all its forms, ZINCRBY.
 
 use super::score;
-use crate::commands::{Args, Ctx, Outcome};
+use crate::commands::{Args, DataCtx, Outcome};
 use crate::resp::Error;
 use crate::store::edit::Edit;
 use crate::store::events::Class;
@@ -76,7 +76,7 @@ enum Added {
 }
 
 /// `ZADD key [NX | XX] [GT | LT] [CH] [INCR] score member [score member ...]`
-pub(super) fn zadd(ctx: &mut Ctx<'_>, args: Args<'_>) -> Outcome {
+pub(super) fn zadd(ctx: &mut DataCtx<'_, '_>, args: Args<'_>) -> Outcome {
     let (options, from) = Options::read(args);
     let rest = args.len() - from;
     if rest == 0 || !rest.is_multiple_of(2) {
@@ -87,11 +87,11 @@ pub(super) fn zadd(ctx: &mut Ctx<'_>, args: Args<'_>) -> Outcome {
 }
 
 /// `ZINCRBY key increment member`
-pub(super) fn zincrby(ctx: &mut Ctx<'_>, args: Args<'_>) -> Outcome {
+pub(super) fn zincrby(ctx: &mut DataCtx<'_, '_>, args: Args<'_>) -> Outcome {
     add(ctx, args, 2, Options { increments: true, ..Options::default() })
 }
 
-fn add(ctx: &mut Ctx<'_>, args: Args<'_>, from: usize, options: Options) -> Outcome {
+fn add(ctx: &mut DataCtx<'_, '_>, args: Args<'_>, from: usize, options: Options) -> Outcome {
     // All are read before any is used; a single one needs no allocation.
     let first = score(args.at(from))?;
     let others =

@@ -2,7 +2,7 @@
 //! scores are all 1.
 
 use super::{Shown, begin, element, replace};
-use crate::commands::{Args, Ctx, Outcome};
+use crate::commands::{Args, DataCtx, Outcome};
 use crate::key::Key;
 use crate::numbers::text::{parse_float, parse_int};
 use crate::resp::Error;
@@ -66,7 +66,7 @@ struct Options {
 macro_rules! commands {
     ($($(#[$doc:meta])* $name:ident: $combine:ident $purpose:ident;)*) => {
         $($(#[$doc])*
-        pub(super) fn $name(ctx: &mut Ctx<'_>, args: Args<'_>) -> Outcome {
+        pub(super) fn $name(ctx: &mut DataCtx<'_, '_>, args: Args<'_>) -> Outcome {
             let (combine, purpose) = (Combine::$combine, Purpose::$purpose);
             run(ctx, args, Shape { combine, purpose, name: stringify!($name) })
         })*
@@ -90,7 +90,7 @@ commands! {
     zintercard: Inter Counted;
 }
 
-fn run(ctx: &mut Ctx<'_>, args: Args<'_>, shape: Shape) -> Outcome {
+fn run(ctx: &mut DataCtx<'_, '_>, args: Args<'_>, shape: Shape) -> Outcome {
     let stored = usize::from(shape.purpose == Purpose::Stored);
     let count_at = 1 + stored;
     let count = parse_int(args.at(count_at)).ok_or(Error::NotInteger)?;
@@ -112,13 +112,13 @@ fn run(ctx: &mut Ctx<'_>, args: Args<'_>, shape: Shape) -> Outcome {
     }
     let options = Options::read(args, count_at + 1 + count, count, shape)?;
     let mut elements = match shape.combine {
-        Combine::Union => union(&mut ctx.data, keys(), &options),
-        Combine::Inter => inter(&mut ctx.data, keys(), &options),
-        Combine::Diff => diff(&mut ctx.data, keys()),
+        Combine::Union => union(ctx.data, keys(), &options),
+        Combine::Inter => inter(ctx.data, keys(), &options),
+        Combine::Diff => diff(ctx.data, keys()),
     };
     match shape.purpose {
         Purpose::Stored => {
-            replace(&mut ctx.data, args.key(0), shape.name, &elements);
+            replace(ctx.data, args.key(0), shape.name, &elements);
             ctx.out.count(elements.len());
         }
         Purpose::Counted => ctx.out.count(elements.len().min(options.limit)),

@@ -4,26 +4,26 @@ use super::pop::{Side, pop_first, zmpop_options};
 use super::remove::remove_ranks;
 use crate::clients::blocking::Wanted;
 use crate::commands::types::timeout;
-use crate::commands::{Args, Ctx, Outcome};
+use crate::commands::{Args, DataCtx, Outcome};
 use crate::key::Key;
 use crate::resp::{Error, Reply};
 use crate::store::Data;
 use crate::store::object::{Kind, Zset};
 
 /// `BZPOPMIN key [key ...] timeout`
-pub(super) fn bzpopmin(ctx: &mut Ctx<'_>, args: Args<'_>) -> Outcome {
+pub(super) fn bzpopmin(ctx: &mut DataCtx<'_, '_>, args: Args<'_>) -> Outcome {
     pop(ctx, args, Side::Min)
 }
 
 /// `BZPOPMAX key [key ...] timeout`
-pub(super) fn bzpopmax(ctx: &mut Ctx<'_>, args: Args<'_>) -> Outcome {
+pub(super) fn bzpopmax(ctx: &mut DataCtx<'_, '_>, args: Args<'_>) -> Outcome {
     pop(ctx, args, Side::Max)
 }
 
-fn pop(ctx: &mut Ctx<'_>, args: Args<'_>, side: Side) -> Outcome {
+fn pop(ctx: &mut DataCtx<'_, '_>, args: Args<'_>, side: Side) -> Outcome {
     let timeout = timeout::read(args, args.len() - 1)?;
     for key in args.keys() {
-        if pop_one(&mut ctx.data, ctx.out, key, side)? {
+        if pop_one(ctx.data, ctx.out, key, side)? {
             return Ok(());
         }
     }
@@ -55,10 +55,10 @@ fn pop_one(data: &mut Data<'_>, out: &mut Reply, key: Key<'_>, side: Side) -> Re
 }
 
 /// `BZMPOP timeout numkeys key [key ...] MIN | MAX [COUNT count]`
-pub(super) fn bzmpop(ctx: &mut Ctx<'_>, args: Args<'_>) -> Outcome {
+pub(super) fn bzmpop(ctx: &mut DataCtx<'_, '_>, args: Args<'_>) -> Outcome {
     let (side, count) = zmpop_options(args, 2)?;
     let timeout = timeout::read(args, 1)?;
-    if pop_first(&mut ctx.data, ctx.out, args.keys(), side, count)? {
+    if pop_first(ctx.data, ctx.out, args.keys(), side, count)? {
         return Ok(());
     }
     if !ctx.within.may_wait() {

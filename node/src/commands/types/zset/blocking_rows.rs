@@ -1,7 +1,7 @@
 //! The rows of the sorted set family that wait for elements.
 
 use super::blocking;
-use crate::commands::framework::table::{Arg, ArgKind, Flags, Group, KeySpec, KeyUse, Keys, Spec};
+use crate::commands::framework::table::{Arg, ArgKind, Flags, Group, Handler, KeySpec, KeyUse, Keys, Spec};
 use crate::commands::framework::work;
 
 /// The rows.
@@ -23,7 +23,7 @@ pub(crate) static ROWS: &[Spec] = &[
             Arg::integer("count").with_token("COUNT").optional(),
         ],
         work: Some(work::counted_last),
-        run: blocking::bzmpop,
+        run: Handler::Data(blocking::bzmpop),
         ..Spec::DEFAULT
     },
     Spec {
@@ -37,7 +37,7 @@ pub(crate) static ROWS: &[Spec] = &[
         summary: "Takes the highest member of the first set that has one, and waits if none has",
         args: &[Arg::key("key").multiple(), Arg::new("timeout", ArgKind::Double)],
         history: &[("6.0.0", "fractions of a second")],
-        run: blocking::bzpopmax,
+        run: Handler::Data(blocking::bzpopmax),
         ..Spec::DEFAULT
     },
     Spec {
@@ -51,7 +51,7 @@ pub(crate) static ROWS: &[Spec] = &[
         summary: "Takes the lowest member of the first set that has one, and waits if none has",
         args: &[Arg::key("key").multiple(), Arg::new("timeout", ArgKind::Double)],
         history: &[("6.0.0", "fractions of a second")],
-        run: blocking::bzpopmin,
+        run: Handler::Data(blocking::bzpopmin),
         ..Spec::DEFAULT
     },
 ];

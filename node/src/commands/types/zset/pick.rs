@@ -2,14 +2,14 @@
 
 use super::{Shown, begin, element};
 use crate::commands::types::{iterate, sample, typed};
-use crate::commands::{Args, Ctx, Outcome};
+use crate::commands::{Args, DataCtx, Outcome};
 use crate::numbers::double;
 use crate::resp::Error;
 use crate::store::object::Places;
 
 /// `ZRANDMEMBER key [count [WITHSCORES]]`
-pub(super) fn zrandmember(ctx: &mut Ctx<'_>, args: Args<'_>) -> Outcome {
-    let random = &*ctx.core.env.random;
+pub(super) fn zrandmember(ctx: &mut DataCtx<'_, '_>, args: Args<'_>) -> Outcome {
+    let random = ctx.random();
     if args.len() == 2 {
         let zset = typed::zset(ctx.data.read(args.key(0)))?;
         let chosen = zset.and_then(|zset| zset.at_place(sample::place(zset, random)));
@@ -37,7 +37,7 @@ pub(super) fn zrandmember(ctx: &mut Ctx<'_>, args: Args<'_>) -> Outcome {
 }
 
 /// `ZSCAN key cursor [MATCH pattern] [COUNT count]`
-pub(super) fn zscan(ctx: &mut Ctx<'_>, args: Args<'_>) -> Outcome {
+pub(super) fn zscan(ctx: &mut DataCtx<'_, '_>, args: Args<'_>) -> Outcome {
     let cursor = iterate::cursor(args)?;
     let Some(zset) = typed::zset(ctx.data.read(args.key(0)))? else {
         iterate::nothing(ctx.out);

@@ -2,7 +2,7 @@
 
 use super::remove::remove_ranks;
 use crate::commands::types::list::mpop_count;
-use crate::commands::{Args, Ctx, Outcome};
+use crate::commands::{Args, DataCtx, Outcome};
 use crate::key::Key;
 use crate::resp::{Error, Reply, Resp};
 use crate::store::Data;
@@ -36,16 +36,16 @@ impl Side {
 }
 
 /// `ZPOPMIN key [count]`
-pub(super) fn zpopmin(ctx: &mut Ctx<'_>, args: Args<'_>) -> Outcome {
+pub(super) fn zpopmin(ctx: &mut DataCtx<'_, '_>, args: Args<'_>) -> Outcome {
     pop(ctx, args, Side::Min)
 }
 
 /// `ZPOPMAX key [count]`
-pub(super) fn zpopmax(ctx: &mut Ctx<'_>, args: Args<'_>) -> Outcome {
+pub(super) fn zpopmax(ctx: &mut DataCtx<'_, '_>, args: Args<'_>) -> Outcome {
     pop(ctx, args, Side::Max)
 }
 
-fn pop(ctx: &mut Ctx<'_>, args: Args<'_>, side: Side) -> Outcome {
+fn pop(ctx: &mut DataCtx<'_, '_>, args: Args<'_>, side: Side) -> Outcome {
     if args.len() > 3 {
         return Err(Error::Syntax);
     }
@@ -63,7 +63,7 @@ fn pop(ctx: &mut Ctx<'_>, args: Args<'_>, side: Side) -> Outcome {
     remove_ranks(&mut edit, (begin, end));
     drop(edit);
     if begin < end {
-        side.notify(&mut ctx.data, args.key(0));
+        side.notify(ctx.data, args.key(0));
     }
     Ok(())
 }
@@ -85,9 +85,9 @@ fn show(out: &mut Reply, zset: View<'_>, side: Side, (begin, end): (usize, usize
 }
 
 /// `ZMPOP numkeys key [key ...] MIN | MAX [COUNT count]`
-pub(super) fn zmpop(ctx: &mut Ctx<'_>, args: Args<'_>) -> Outcome {
+pub(super) fn zmpop(ctx: &mut DataCtx<'_, '_>, args: Args<'_>) -> Outcome {
     let (side, count) = zmpop_options(args, 1)?;
-    if !pop_first(&mut ctx.data, ctx.out, args.keys(), side, count)? {
+    if !pop_first(ctx.data, ctx.out, args.keys(), side, count)? {
         ctx.out.null_array();
     }
     Ok(())

@@ -5,7 +5,7 @@ use super::{Shown, begin, element, replace};
 use crate::commands::framework::work::Value;
 use crate::commands::types::list::between;
 use crate::commands::types::typed;
-use crate::commands::{Args, Ctx, Outcome};
+use crate::commands::{Args, DataCtx, Outcome};
 use crate::resp::Error;
 use crate::store::object::Score;
 use crate::store::object::zset::View;
@@ -161,7 +161,7 @@ impl<'a> Asked<'a> {
     }
 }
 
-fn answer(ctx: &mut Ctx<'_>, args: Args<'_>, fixed: Fixed) -> Outcome {
+fn answer(ctx: &mut DataCtx<'_, '_>, args: Args<'_>, fixed: Fixed) -> Outcome {
     let asked = Asked::read(args, fixed)?;
     let Some(zset) = typed::zset(ctx.data.read(args.key(0)))? else {
         ctx.out.array(0);
@@ -179,37 +179,37 @@ fn answer(ctx: &mut Ctx<'_>, args: Args<'_>, fixed: Fixed) -> Outcome {
 }
 
 /// `ZRANGE key start stop [BYSCORE | BYLEX] [REV] [LIMIT offset count] [WITHSCORES]`
-pub(super) fn zrange(ctx: &mut Ctx<'_>, args: Args<'_>) -> Outcome {
+pub(super) fn zrange(ctx: &mut DataCtx<'_, '_>, args: Args<'_>) -> Outcome {
     answer(ctx, args, ZRANGE)
 }
 
 /// `ZREVRANGE key start stop [WITHSCORES]`
-pub(super) fn zrevrange(ctx: &mut Ctx<'_>, args: Args<'_>) -> Outcome {
+pub(super) fn zrevrange(ctx: &mut DataCtx<'_, '_>, args: Args<'_>) -> Outcome {
     answer(ctx, args, ZREVRANGE)
 }
 
 /// `ZRANGEBYSCORE key min max [WITHSCORES] [LIMIT offset count]`
-pub(super) fn zrangebyscore(ctx: &mut Ctx<'_>, args: Args<'_>) -> Outcome {
+pub(super) fn zrangebyscore(ctx: &mut DataCtx<'_, '_>, args: Args<'_>) -> Outcome {
     answer(ctx, args, ZRANGEBYSCORE)
 }
 
 /// `ZREVRANGEBYSCORE key max min [WITHSCORES] [LIMIT offset count]`
-pub(super) fn zrevrangebyscore(ctx: &mut Ctx<'_>, args: Args<'_>) -> Outcome {
+pub(super) fn zrevrangebyscore(ctx: &mut DataCtx<'_, '_>, args: Args<'_>) -> Outcome {
     answer(ctx, args, ZREVRANGEBYSCORE)
 }
 
 /// `ZRANGEBYLEX key min max [LIMIT offset count]`
-pub(super) fn zrangebylex(ctx: &mut Ctx<'_>, args: Args<'_>) -> Outcome {
+pub(super) fn zrangebylex(ctx: &mut DataCtx<'_, '_>, args: Args<'_>) -> Outcome {
     answer(ctx, args, ZRANGEBYLEX)
 }
 
 /// `ZREVRANGEBYLEX key max min [LIMIT offset count]`
-pub(super) fn zrevrangebylex(ctx: &mut Ctx<'_>, args: Args<'_>) -> Outcome {
+pub(super) fn zrevrangebylex(ctx: &mut DataCtx<'_, '_>, args: Args<'_>) -> Outcome {
     answer(ctx, args, ZREVRANGEBYLEX)
 }
 
 /// `ZRANGESTORE dst src min max [BYSCORE | BYLEX] [REV] [LIMIT offset count]`
-pub(super) fn zrangestore(ctx: &mut Ctx<'_>, args: Args<'_>) -> Outcome {
+pub(super) fn zrangestore(ctx: &mut DataCtx<'_, '_>, args: Args<'_>) -> Outcome {
     let asked = Asked::read(args, ZRANGESTORE)?;
     let elements: Vec<(Box<[u8]>, Score)> = match typed::zset(ctx.data.read(args.key(1)))? {
         Some(zset) => {
@@ -218,7 +218,7 @@ pub(super) fn zrangestore(ctx: &mut Ctx<'_>, args: Args<'_>) -> Outcome {
         }
         None => Vec::new(),
     };
-    replace(&mut ctx.data, args.key(0), "zrangestore", &elements);
+    replace(ctx.data, args.key(0), "zrangestore", &elements);
     ctx.out.count(elements.len());
     Ok(())
 }

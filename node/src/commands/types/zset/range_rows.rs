@@ -1,7 +1,7 @@
 //! The rows of the sorted set family: ranges, and several sets together.
 
 use super::{algebra, range};
-use crate::commands::framework::table::{Arg, ArgKind, Flags, Group, KeySpec, KeyUse, Keys, Spec};
+use crate::commands::framework::table::{Arg, ArgKind, Flags, Group, Handler, KeySpec, KeyUse, Keys, Spec};
 use crate::commands::framework::work;
 
 /// The rows.
@@ -21,7 +21,7 @@ pub(crate) static ROWS: &[Spec] = &[
             Arg::word("withscores", "WITHSCORES").optional(),
         ],
         work: Some(work::all),
-        run: algebra::zdiff,
+        run: Handler::Data(algebra::zdiff),
         ..Spec::DEFAULT
     },
     Spec {
@@ -35,7 +35,7 @@ pub(crate) static ROWS: &[Spec] = &[
         summary: "ZDIFF into another key",
         args: &[Arg::key("destination"), Arg::integer("numkeys"), Arg::key("key").multiple()],
         work: Some(work::all),
-        run: algebra::zdiffstore,
+        run: Handler::Data(algebra::zdiffstore),
         ..Spec::DEFAULT
     },
     Spec {
@@ -60,7 +60,7 @@ pub(crate) static ROWS: &[Spec] = &[
             Arg::word("withscores", "WITHSCORES").optional(),
         ],
         work: Some(work::all),
-        run: algebra::zinter,
+        run: Handler::Data(algebra::zinter),
         ..Spec::DEFAULT
     },
     Spec {
@@ -78,7 +78,7 @@ pub(crate) static ROWS: &[Spec] = &[
             Arg::integer("limit").with_token("LIMIT").optional(),
         ],
         work: Some(work::all),
-        run: algebra::zintercard,
+        run: Handler::Data(algebra::zintercard),
         ..Spec::DEFAULT
     },
     Spec {
@@ -103,7 +103,7 @@ pub(crate) static ROWS: &[Spec] = &[
             .optional(),
         ],
         work: Some(work::all),
-        run: algebra::zinterstore,
+        run: Handler::Data(algebra::zinterstore),
         ..Spec::DEFAULT
     },
     Spec {
@@ -131,7 +131,7 @@ pub(crate) static ROWS: &[Spec] = &[
         ],
         history: &[("6.2.0", "REV, BYSCORE, BYLEX and LIMIT")],
         work: Some(|args, value| range::ZRANGE.work(args, value)),
-        run: range::zrange,
+        run: Handler::Data(range::zrange),
         ..Spec::DEFAULT
     },
     Spec {
@@ -153,7 +153,7 @@ pub(crate) static ROWS: &[Spec] = &[
                 .optional(),
         ],
         work: Some(|args, value| range::ZRANGEBYLEX.work(args, value)),
-        run: range::zrangebylex,
+        run: Handler::Data(range::zrangebylex),
         ..Spec::DEFAULT
     },
     Spec {
@@ -177,7 +177,7 @@ pub(crate) static ROWS: &[Spec] = &[
         ],
         history: &[("2.0.0", "WITHSCORES")],
         work: Some(|args, value| range::ZRANGEBYSCORE.work(args, value)),
-        run: range::zrangebyscore,
+        run: Handler::Data(range::zrangebyscore),
         ..Spec::DEFAULT
     },
     Spec {
@@ -201,7 +201,7 @@ pub(crate) static ROWS: &[Spec] = &[
                 .optional(),
         ],
         work: Some(|args, value| range::ZRANGESTORE.work(args, value)),
-        run: range::zrangestore,
+        run: Handler::Data(range::zrangestore),
         ..Spec::DEFAULT
     },
     Spec {
@@ -221,7 +221,7 @@ pub(crate) static ROWS: &[Spec] = &[
             Arg::word("withscores", "WITHSCORES").optional(),
         ],
         work: Some(|args, value| range::ZREVRANGE.work(args, value)),
-        run: range::zrevrange,
+        run: Handler::Data(range::zrevrange),
         ..Spec::DEFAULT
     },
     Spec {
@@ -243,7 +243,7 @@ pub(crate) static ROWS: &[Spec] = &[
                 .optional(),
         ],
         work: Some(|args, value| range::ZREVRANGEBYLEX.work(args, value)),
-        run: range::zrevrangebylex,
+        run: Handler::Data(range::zrevrangebylex),
         ..Spec::DEFAULT
     },
     Spec {
@@ -267,7 +267,7 @@ pub(crate) static ROWS: &[Spec] = &[
         ],
         history: &[("2.1.6", "bounds that leave out their own score")],
         work: Some(|args, value| range::ZREVRANGEBYSCORE.work(args, value)),
-        run: range::zrevrangebyscore,
+        run: Handler::Data(range::zrevrangebyscore),
         ..Spec::DEFAULT
     },
     Spec {
@@ -292,7 +292,7 @@ pub(crate) static ROWS: &[Spec] = &[
             Arg::word("withscores", "WITHSCORES").optional(),
         ],
         work: Some(work::all),
-        run: algebra::zunion,
+        run: Handler::Data(algebra::zunion),
         ..Spec::DEFAULT
     },
     Spec {
@@ -317,7 +317,7 @@ pub(crate) static ROWS: &[Spec] = &[
             .optional(),
         ],
         work: Some(work::all),
-        run: algebra::zunionstore,
+        run: Handler::Data(algebra::zunionstore),
         ..Spec::DEFAULT
     },
 ];

@@ -2,17 +2,17 @@
 
 use super::bounds::{ByLex, ByScore};
 use crate::commands::types::typed;
-use crate::commands::{Args, Ctx, Outcome};
+use crate::commands::{Args, DataCtx, Outcome};
 use crate::resp::Error;
 
 /// `ZCARD key`
-pub(super) fn zcard(ctx: &mut Ctx<'_>, args: Args<'_>) -> Outcome {
+pub(super) fn zcard(ctx: &mut DataCtx<'_, '_>, args: Args<'_>) -> Outcome {
     ctx.out.count(typed::zset(ctx.data.read(args.key(0)))?.map_or(0, |zset| zset.len()));
     Ok(())
 }
 
 /// `ZSCORE key member`
-pub(super) fn zscore(ctx: &mut Ctx<'_>, args: Args<'_>) -> Outcome {
+pub(super) fn zscore(ctx: &mut DataCtx<'_, '_>, args: Args<'_>) -> Outcome {
     let zset = typed::zset(ctx.data.read(args.key(0)))?;
     match zset.and_then(|zset| zset.score(args.at(2))) {
         Some(score) => ctx.out.double(score.value()),
@@ -22,7 +22,7 @@ pub(super) fn zscore(ctx: &mut Ctx<'_>, args: Args<'_>) -> Outcome {
 }
 
 /// `ZMSCORE key member [member ...]`
-pub(super) fn zmscore(ctx: &mut Ctx<'_>, args: Args<'_>) -> Outcome {
+pub(super) fn zmscore(ctx: &mut DataCtx<'_, '_>, args: Args<'_>) -> Outcome {
     let zset = typed::zset(ctx.data.read(args.key(0)))?;
     ctx.out.array(args.len() - 2);
     for member in args.from(2) {
@@ -35,17 +35,17 @@ pub(super) fn zmscore(ctx: &mut Ctx<'_>, args: Args<'_>) -> Outcome {
 }
 
 /// `ZRANK key member [WITHSCORE]`
-pub(super) fn zrank(ctx: &mut Ctx<'_>, args: Args<'_>) -> Outcome {
+pub(super) fn zrank(ctx: &mut DataCtx<'_, '_>, args: Args<'_>) -> Outcome {
     rank(ctx, args, "zrank", |rank, _| rank)
 }
 
 /// `ZREVRANK key member [WITHSCORE]`
-pub(super) fn zrevrank(ctx: &mut Ctx<'_>, args: Args<'_>) -> Outcome {
+pub(super) fn zrevrank(ctx: &mut DataCtx<'_, '_>, args: Args<'_>) -> Outcome {
     rank(ctx, args, "zrevrank", |rank, len| len - 1 - rank)
 }
 
 fn rank(
-    ctx: &mut Ctx<'_>,
+    ctx: &mut DataCtx<'_, '_>,
     args: Args<'_>,
     command: &str,
     counted: impl FnOnce(usize, usize) -> usize,
@@ -76,7 +76,7 @@ fn rank(
 }
 
 /// `ZCOUNT key min max`
-pub(super) fn zcount(ctx: &mut Ctx<'_>, args: Args<'_>) -> Outcome {
+pub(super) fn zcount(ctx: &mut DataCtx<'_, '_>, args: Args<'_>) -> Outcome {
     let range = ByScore::read(args.at(2), args.at(3))?;
     let ranks = typed::zset(ctx.data.read(args.key(0)))?.map_or((0, 0), |zset| range.ranks(zset));
     ctx.out.count(ranks.1 - ranks.0);
@@ -84,7 +84,7 @@ pub(super) fn zcount(ctx: &mut Ctx<'_>, args: Args<'_>) -> Outcome {
 }
 
 /// `ZLEXCOUNT key min max`
-pub(super) fn zlexcount(ctx: &mut Ctx<'_>, args: Args<'_>) -> Outcome {
+pub(super) fn zlexcount(ctx: &mut DataCtx<'_, '_>, args: Args<'_>) -> Outcome {
     let range = ByLex::read(args.at(2), args.at(3))?;
     let ranks = typed::zset(ctx.data.read(args.key(0)))?.map_or((0, 0), |zset| range.ranks(zset));
     ctx.out.count(ranks.1 - ranks.0);

@@ -4,7 +4,7 @@ use super::bounds::{ByLex, ByScore};
 use crate::commands::framework::work::Value;
 use crate::commands::types::list::between;
 use crate::commands::types::typed;
-use crate::commands::{Args, Ctx, Outcome};
+use crate::commands::{Args, DataCtx, Outcome};
 use crate::key::Key;
 use crate::store::edit::Edit;
 use crate::store::events::Class;
@@ -12,7 +12,7 @@ use crate::store::object::zset::{Change, View};
 use crate::store::object::{Done, Zset};
 
 /// `ZREM key member [member ...]`
-pub(super) fn zrem(ctx: &mut Ctx<'_>, args: Args<'_>) -> Outcome {
+pub(super) fn zrem(ctx: &mut DataCtx<'_, '_>, args: Args<'_>) -> Outcome {
     let mut zset = ctx.data.edit::<Zset>(args.key(0))?;
     let removed =
         args.from(2).filter(|member| zset.apply(Change::Remove { member }) == Done::Removed).count();
@@ -25,19 +25,19 @@ pub(super) fn zrem(ctx: &mut Ctx<'_>, args: Args<'_>) -> Outcome {
 }
 
 /// `ZREMRANGEBYRANK key start stop`
-pub(super) fn zremrangebyrank(ctx: &mut Ctx<'_>, args: Args<'_>) -> Outcome {
+pub(super) fn zremrangebyrank(ctx: &mut DataCtx<'_, '_>, args: Args<'_>) -> Outcome {
     let (start, stop) = (args.int(2)?, args.int(3)?);
     remove(ctx, args.key(0), "zremrangebyrank", |zset| between(zset.len(), start, stop))
 }
 
 /// `ZREMRANGEBYSCORE key min max`
-pub(super) fn zremrangebyscore(ctx: &mut Ctx<'_>, args: Args<'_>) -> Outcome {
+pub(super) fn zremrangebyscore(ctx: &mut DataCtx<'_, '_>, args: Args<'_>) -> Outcome {
     let range = ByScore::read(args.at(2), args.at(3))?;
     remove(ctx, args.key(0), "zremrangebyscore", |zset| range.ranks(zset))
 }
 
 /// `ZREMRANGEBYLEX key min max`
-pub(super) fn zremrangebylex(ctx: &mut Ctx<'_>, args: Args<'_>) -> Outcome {
+pub(super) fn zremrangebylex(ctx: &mut DataCtx<'_, '_>, args: Args<'_>) -> Outcome {
     let range = ByLex::read(args.at(2), args.at(3))?;
     remove(ctx, args.key(0), "zremrangebylex", |zset| range.ranks(zset))
 }
@@ -59,7 +59,7 @@ fn length(value: &Value<'_>, ranks: impl FnOnce(View<'_>) -> (usize, usize)) -> 
 }
 
 fn remove(
-    ctx: &mut Ctx<'_>,
+    ctx: &mut DataCtx<'_, '_>,
     key: Key<'_>,
     event: &'static str,
     ranks: impl FnOnce(View<'_>) -> (usize, usize),

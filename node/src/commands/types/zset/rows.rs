@@ -1,7 +1,7 @@
 //! The rows of the sorted set family: members.
 
 use super::{add, pick, pop, read, remove};
-use crate::commands::framework::table::{Arg, ArgKind, Flags, Group, KeySpec, KeyUse, Keys, Spec};
+use crate::commands::framework::table::{Arg, ArgKind, Flags, Group, Handler, KeySpec, KeyUse, Keys, Spec};
 use crate::commands::framework::work;
 use crate::commands::types::list;
 
@@ -30,7 +30,7 @@ pub(crate) static ROWS: &[Spec] = &[
                 .multiple(),
         ],
         history: &[("2.4.0", "several members"), ("3.0.2", "XX, NX, CH and INCR"), ("6.2.0", "GT and LT")],
-        run: add::zadd,
+        run: Handler::Data(add::zadd),
         ..Spec::DEFAULT
     },
     Spec {
@@ -42,7 +42,7 @@ pub(crate) static ROWS: &[Spec] = &[
         since: "1.2.0",
         summary: "Tells how many members a sorted set has",
         args: &[Arg::key("key")],
-        run: read::zcard,
+        run: Handler::Data(read::zcard),
         ..Spec::DEFAULT
     },
     Spec {
@@ -55,7 +55,7 @@ pub(crate) static ROWS: &[Spec] = &[
         complexity: "O(log(n)), n = members of the set",
         summary: "Counts the members between two scores",
         args: &[Arg::key("key"), Arg::new("min", ArgKind::Double), Arg::new("max", ArgKind::Double)],
-        run: read::zcount,
+        run: Handler::Data(read::zcount),
         ..Spec::DEFAULT
     },
     Spec {
@@ -68,7 +68,7 @@ pub(crate) static ROWS: &[Spec] = &[
         complexity: "O(log(n)), n = members of the set",
         summary: "Adds to a member's score; a missing one counts as 0",
         args: &[Arg::key("key"), Arg::integer("increment"), Arg::string("member")],
-        run: add::zincrby,
+        run: Handler::Data(add::zincrby),
         ..Spec::DEFAULT
     },
     Spec {
@@ -81,7 +81,7 @@ pub(crate) static ROWS: &[Spec] = &[
         complexity: "O(log(n)), n = members of the set",
         summary: "Counts the members between two texts",
         args: &[Arg::key("key"), Arg::string("min"), Arg::string("max")],
-        run: read::zlexcount,
+        run: Handler::Data(read::zlexcount),
         ..Spec::DEFAULT
     },
     Spec {
@@ -100,7 +100,7 @@ pub(crate) static ROWS: &[Spec] = &[
             Arg::integer("count").with_token("COUNT").optional(),
         ],
         work: Some(work::counted_last),
-        run: pop::zmpop,
+        run: Handler::Data(pop::zmpop),
         ..Spec::DEFAULT
     },
     Spec {
@@ -113,7 +113,7 @@ pub(crate) static ROWS: &[Spec] = &[
         complexity: "O(n), n = members given",
         summary: "Reads the scores of several members",
         args: &[Arg::key("key"), Arg::string("member").multiple()],
-        run: read::zmscore,
+        run: Handler::Data(read::zmscore),
         ..Spec::DEFAULT
     },
     Spec {
@@ -127,7 +127,7 @@ pub(crate) static ROWS: &[Spec] = &[
         summary: "Takes out the members with the highest scores",
         args: &[Arg::key("key"), Arg::integer("count").optional()],
         work: Some(work::counted),
-        run: pop::zpopmax,
+        run: Handler::Data(pop::zpopmax),
         ..Spec::DEFAULT
     },
     Spec {
@@ -141,7 +141,7 @@ pub(crate) static ROWS: &[Spec] = &[
         summary: "Takes out the members with the lowest scores",
         args: &[Arg::key("key"), Arg::integer("count").optional()],
         work: Some(work::counted),
-        run: pop::zpopmin,
+        run: Handler::Data(pop::zpopmin),
         ..Spec::DEFAULT
     },
     Spec {
@@ -160,7 +160,7 @@ pub(crate) static ROWS: &[Spec] = &[
         ],
         tips: &["nondeterministic_output"],
         work: Some(work::counted),
-        run: pick::zrandmember,
+        run: Handler::Data(pick::zrandmember),
         ..Spec::DEFAULT
     },
     Spec {
@@ -178,7 +178,7 @@ pub(crate) static ROWS: &[Spec] = &[
             Arg::word("withscore", "WITHSCORE").since("7.2.0").optional(),
         ],
         history: &[("7.2.0", "WITHSCORE")],
-        run: read::zrank,
+        run: Handler::Data(read::zrank),
         ..Spec::DEFAULT
     },
     Spec {
@@ -192,7 +192,7 @@ pub(crate) static ROWS: &[Spec] = &[
         summary: "Takes members out of a sorted set",
         args: &[Arg::key("key"), Arg::string("member").multiple()],
         history: &[("2.4.0", "several members")],
-        run: remove::zrem,
+        run: Handler::Data(remove::zrem),
         ..Spec::DEFAULT
     },
     Spec {
@@ -206,7 +206,7 @@ pub(crate) static ROWS: &[Spec] = &[
         summary: "Drops the members between two texts",
         args: &[Arg::key("key"), Arg::string("min"), Arg::string("max")],
         work: Some(remove::zremrangebylex_work),
-        run: remove::zremrangebylex,
+        run: Handler::Data(remove::zremrangebylex),
         ..Spec::DEFAULT
     },
     Spec {
@@ -220,7 +220,7 @@ pub(crate) static ROWS: &[Spec] = &[
         summary: "Drops the members between two ranks",
         args: &[Arg::key("key"), Arg::integer("start"), Arg::integer("stop")],
         work: Some(list::between_places),
-        run: remove::zremrangebyrank,
+        run: Handler::Data(remove::zremrangebyrank),
         ..Spec::DEFAULT
     },
     Spec {
@@ -234,7 +234,7 @@ pub(crate) static ROWS: &[Spec] = &[
         summary: "Drops the members between two scores",
         args: &[Arg::key("key"), Arg::new("min", ArgKind::Double), Arg::new("max", ArgKind::Double)],
         work: Some(remove::zremrangebyscore_work),
-        run: remove::zremrangebyscore,
+        run: Handler::Data(remove::zremrangebyscore),
         ..Spec::DEFAULT
     },
     Spec {
@@ -252,7 +252,7 @@ pub(crate) static ROWS: &[Spec] = &[
             Arg::word("withscore", "WITHSCORE").since("7.2.0").optional(),
         ],
         history: &[("7.2.0", "WITHSCORE")],
-        run: read::zrevrank,
+        run: Handler::Data(read::zrevrank),
         ..Spec::DEFAULT
     },
     Spec {
@@ -271,7 +271,7 @@ pub(crate) static ROWS: &[Spec] = &[
             Arg::integer("count").with_token("COUNT").optional(),
         ],
         tips: &["nondeterministic_output"],
-        run: pick::zscan,
+        run: Handler::Data(pick::zscan),
         ..Spec::DEFAULT
     },
     Spec {
@@ -283,7 +283,7 @@ pub(crate) static ROWS: &[Spec] = &[
         since: "1.2.0",
         summary: "Reads the score of a member",
         args: &[Arg::key("key"), Arg::string("member")],
-        run: read::zscore,
+        run: Handler::Data(read::zscore),
         ..Spec::DEFAULT
     },
 ];

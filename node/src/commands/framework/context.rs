@@ -1,0 +1,52 @@
+//! The context of a command that may use the whole node: the server, cluster and generic key commands.
+
+use super::DataCtx;
+use super::invoke::call::Within;
+use super::lookup::CommandTable;
+use super::session::Session;
+use crate::core::NodeCore;
+use crate::resp::{Reply, Resp};
+use crate::store::Data;
+use capstan_proto::env::UnixMs;
+
+/// What a command can see and do. The fields are apart so that a value borrowed from `data` can be written to `out`.
+#[allow(missing_debug_implementations)]
+pub struct Ctx<'a> {
+    /// The node.
+    pub core: &'a NodeCore,
+    /// The rows of all commands.
+    pub table: &'static CommandTable,
+    /// The connection's state.
+    pub session: &'a mut Session,
+    /// The reply.
+    pub out: &'a mut Reply,
+    /// The keyspace: the lanes of the command's keys are locked already; others are visited in turn.
+    pub data: Data<'a>,
+    /// The wall clock, the same for a whole batch (and so for a whole transaction).
+    pub now: UnixMs,
+    /// Who asks for the command.
+    pub within: Within,
+}
+
+impl<'a> Ctx<'a> {
+    /// Borrows the part of this context that a data-type command may use.
+    #[inline(always)]
+    pub(crate) fn narrow(&mut self) -> DataCtx<'_, 'a> {
+        let Self { core, table, session, out, data, now, within } = self;
+        DataCtx { out, data, now: *now, within: *within, core, table, session }
+    }
+
+    /// Changes the protocol version from the next byte on. RESP2 has no maintenance notifications.
+    pub fn set_resp(&mut self, resp: Resp) {
+        if let Some(client) = self.session.client.as_ref().filter(|_| resp != self.session.resp) {
+            let earlier = client.set_push_resp(resp);
+            // Inside EXEC's reply there is no place for pushes in the old version.
+            if self.within == Within::Connection {
+                self.out.raw(&earlier);
+            }
+        }
+        self.session.resp = resp;
+        self.session.listening.take_if(|_| resp == Resp::Two);
+        self.out.set_resp(resp);
+    }
+}

@@ -1,0 +1,112 @@
+//! The context of a data-type command: the keyspace, the reply, and a few narrow questions to the node.
+//!
+//! The node and the session are private to the framework. If a data type needs more from them, add a method here.
+
+use super::invoke::call::Within;
+use super::lookup::CommandTable;
+use super::session::{Session, own_ip};
+use super::{Args, permit};
+use crate::clients::blocking::readers::{self, Reader};
+use crate::clients::blocking::{self, Attempt, Wanted};
+use crate::config::Key as Setting;
+use crate::core::NodeCore;
+use crate::key::Key;
+use crate::resp::Reply;
+use crate::store::Data;
+use crate::store::object::Kind;
+use crate::store::raw::LENGTH_MAX;
+use capstan_proto::env::{Random, UnixMs};
+use std::time::Duration;
+
+/// What a data-type command can see and do. It borrows from a [`Ctx`](super::Ctx) for `'c`.
+#[allow(missing_debug_implementations)]
+pub struct DataCtx<'c, 'a> {
+    /// The reply.
+    pub out: &'c mut Reply,
+    /// The keyspace. The lanes of the command's keys are locked.
+    pub data: &'c mut Data<'a>,
+    /// The wall-clock time, which is the same for a whole transaction.
+    pub now: UnixMs,
+    /// Whether a client, EXEC or a script runs the command.
+    pub within: Within,
+    pub(super) core: &'a NodeCore,
+    pub(super) table: &'static CommandTable,
+    pub(super) session: &'c mut Session,
+}
+
+/// How a blocked XREAD or XREADGROUP waits.
+pub(crate) struct StreamWait {
+    /// Tries to serve the client from one of its keys.
+    pub(crate) attempt: Attempt,
+    /// Whether serving the client changes the stream.
+    pub(crate) writes: bool,
+    /// How often to try again even if no entry was added.
+    pub(crate) poll_interval: Option<Duration>,
+    /// `None` waits for ever.
+    pub(crate) timeout: Option<Duration>,
+}
+
+impl<'a> DataCtx<'_, 'a> {
+    /// Returns the node's source of random numbers.
+    pub(crate) fn random(&self) -> &'a dyn Random {
+        &*self.core.env.random
+    }
+
+    /// Returns the length of the longest string that a command may create: `proto-max-bulk-len`, but no more than an
+    /// entry can hold (I12).
+    pub(crate) fn value_bytes_max(&self) -> u64 {
+        self.core.config.size(Setting::ProtoMaxBulkLen).min(LENGTH_MAX as u64)
+    }
+
+    /// Returns `hll-sparse-max-bytes`, the size above which a HyperLogLog becomes dense.
+    pub(crate) fn hll_sparse_bytes_max(&self) -> usize {
+        usize::try_from(self.core.config.size(Setting::HllSparseMaxBytes)).unwrap_or(usize::MAX)
+    }
+
+    /// Returns whether the state of the disk and the number of replicas allow a write now.
+    pub(crate) fn accepts_writes(&self) -> bool {
+        accepts_writes(self.core)
+    }
+
+    /// Lets the command wait for one of these keys, whose lanes are held. Not inside a transaction.
+    pub(crate) fn block_on<'k>(
+        &mut self,
+        args: Args<'_>,
+        keys: impl Iterator<Item = Key<'k>>,
+        wanted: Wanted,
+        timeout: Option<Duration>,
+    ) {
+        let mut attempt = permit::guarded(self, args, wanted.attempt);
+        if let (Some(client), Some(_)) = (&self.session.client, &self.session.tracking) {
+            attempt = client.reply_before_pushes(self.core, attempt);
+        }
+        let wanted = Wanted { attempt, ..wanted };
+        let id = self.session.client.as_ref().map_or(0, |client| client.id);
+        let (node, client) =
+            ((&self.core.lanes, &self.core.blocking), (id, self.session.resp, own_ip(self.session)));
+        self.session.later = Some(blocking::wait(node, client, self.data, keys, wanted, timeout));
+    }
+
+    /// Blocks the client until one of the command's streams can serve it. The caller checks that it may wait.
+    pub(crate) fn block_on_streams(&mut self, args: Args<'_>, wait: StreamWait) {
+        let attempt = permit::guarded(self, args, wait.attempt);
+        let core = self.core.me.clone();
+        let reader = Reader {
+            wanted: Wanted { kind: Kind::Stream, target: None, attempt },
+            writes: wait.writes,
+            every: wait.poll_interval,
+            is_paused: Box::new(move |now| {
+                core.upgrade().is_none_or(|core| core.pause.is_on(now) || !accepts_writes(&core))
+            }),
+            timeout: wait.timeout,
+        };
+        let id = self.session.client.as_ref().map_or(0, |client| client.id);
+        let node = (&self.core.engine, &self.core.blocking);
+        let client = (id, self.session.resp, own_ip(self.session));
+        self.session.later = Some(readers::wait(node, client, self.data, args.keys(), reader));
+    }
+}
+
+fn accepts_writes(core: &NodeCore) -> bool {
+    !core.disk.is_troubled() && !core.log.lacks_replicas()
+}
