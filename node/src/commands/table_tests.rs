@@ -313,7 +313,7 @@ fn the_effects_of_every_write_rebuild_its_data_and_no_read_records_any() {
             .chain(crate::commands::types::array::tests::EXAMPLES)
             .find(|(there, _)| *there == name)
             .map(|(_, examples)| *examples);
-        if !flags.has(Flags::WRITE.and(Flags::READONLY)) {
+        if !flags.intersects(Flags::WRITE.union(Flags::READONLY)) {
             continue;
         }
         // Long or whole-node rows of other families may need a whole server; those with keys never do.
@@ -334,11 +334,17 @@ fn the_effects_of_every_write_rebuild_its_data_and_no_read_records_any() {
                     assert_eq!(applied, 0, "{example}");
                     copy.core.lanes.apply_node_wide(record);
                 }
-                None if flags.has(Flags::WRITE) => assert!(applied > 0, "{example} changed nothing: {reply}"),
+                None if flags.contains(Flags::WRITE) => {
+                    assert!(applied > 0, "{example} changed nothing: {reply}")
+                }
                 None => assert_eq!(applied, 0, "{example} is a read"),
             }
             assert_eq!(desk.content(), copy.content(), "{example}");
-            assert_ne!(flags.has(Flags::WRITE), desk.content() == prepared().content(), "{example}: {reply}");
+            assert_ne!(
+                flags.contains(Flags::WRITE),
+                desk.content() == prepared().content(),
+                "{example}: {reply}"
+            );
         }
     }
 }
@@ -346,11 +352,11 @@ fn the_effects_of_every_write_rebuild_its_data_and_no_read_records_any() {
 #[test]
 fn every_row_with_keys_says_whether_it_writes() {
     for row in table().all() {
-        let says = row.spec.flags.has(Flags::WRITE.and(Flags::READONLY));
+        let says = row.spec.flags.intersects(Flags::WRITE.union(Flags::READONLY));
         let has_keys = row.spec.keys.any();
-        let excused = ["watch"].contains(&row.spec.name) || row.spec.flags.has(Flags::SCRIPT);
+        let excused = ["watch"].contains(&row.spec.name) || row.spec.flags.contains(Flags::SCRIPT);
         assert!(says || !has_keys || excused, "{}", row.spec.full_name());
-        let both = row.spec.flags.has(Flags::WRITE) && row.spec.flags.has(Flags::READONLY);
+        let both = row.spec.flags.contains(Flags::WRITE) && row.spec.flags.contains(Flags::READONLY);
         assert!(!both, "{}", row.spec.full_name());
     }
 }
@@ -377,7 +383,7 @@ fn commands_on_a_value_of_another_type_are_refused_and_change_nothing() {
         let any = !row.spec.keys.any()
             || matches!(family, Group::Generic | Group::Server | Group::Scripting)
             || ["mset", "msetex", "msetnx", "mget", "set", "setnx", "setex", "psetex"].contains(&&*name);
-        if any || !flags.has(Flags::WRITE.and(Flags::READONLY)) {
+        if any || !flags.intersects(Flags::WRITE.union(Flags::READONLY)) {
             continue;
         }
         let examples = EXAMPLES

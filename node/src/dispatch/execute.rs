@@ -45,12 +45,12 @@ impl LongCall {
     /// Where it finds room to run.
     #[must_use]
     pub fn room<'c>(&self, core: &'c NodeCore, session: &Session) -> &'c Semaphore {
-        let flags = self.command.map_or(Flags::NONE, |command| command.spec.flags);
-        let lanes = match flags.has(Flags::EXEC) {
+        let flags = self.command.map_or(Flags::empty(), |command| command.spec.flags);
+        let lanes = match flags.contains(Flags::EXEC) {
             true => super::queue::lanes(core, session),
             false => LaneSet::of(core, self.args.key_places()),
         };
-        let needs_all = flags.has(Flags::WHOLE_NODE)
+        let needs_all = flags.contains(Flags::WHOLE_NODE)
             || self.command.is_some_and(|command| sort_needs_all_lanes(core, command.spec, self.args.args()));
         if needs_all || lanes.are_several() { &core.whole_room } else { &core.long_room }
     }
@@ -163,10 +163,10 @@ fn rests_on_lease(
     // One that is given up at this very moment counts too.
     let is_covered = || leased || core.serving.covers(now.boot);
     if !core.log.in_sync().is_strict() {
-        return Ok((holds_lanes || flags.has(Flags::WHOLE_NODE)) && is_covered());
+        return Ok((holds_lanes || flags.contains(Flags::WHOLE_NODE)) && is_covered());
     }
-    let tells =
-        holds_lanes || flags.has(Flags::WHOLE_NODE.and(Flags::READONLY)) && !flags.has(Flags::LOADING);
+    let tells = holds_lanes
+        || flags.intersects(Flags::WHOLE_NODE.union(Flags::READONLY)) && !flags.contains(Flags::LOADING);
     match tells && is_covered() {
         false if tells && call.keys.is_empty() => Err(locks::not_now(core, now, None)),
         under_lease => Ok(under_lease),
@@ -184,12 +184,13 @@ fn attempt(
     let command = call::admit(core, session, call)?;
     let spec = command.spec;
     let (patience, now, account) = (runner.patience, &mut runner.now, &mut runner.account);
-    if session.multi.is_some() && !spec.flags.has(Flags::UNQUEUED) {
+    if session.multi.is_some() && !spec.flags.contains(Flags::UNQUEUED) {
         pause::check(core, session, (spec, call.args), now.boot)?;
         return super::queue::push(core, session, out, call, command, (*now, patience)).map(|()| false);
     }
     let leased = core.serving.covers(now.boot);
-    let runs_scripts = spec.flags.has(Flags::SCRIPT.and(Flags::EXEC)) && script::is_run_by(session, spec);
+    let runs_scripts =
+        spec.flags.intersects(Flags::SCRIPT.union(Flags::EXEC)) && script::is_run_by(session, spec);
     let (_gate, routed) =
         if runs_scripts { script::before(core, session, spec, call, patience)? } else { (None, spec) };
     let (locked, access) = match call.keys {
@@ -254,7 +255,7 @@ fn several<'c>(
     };
     now.renew(core, patience);
     let access = locks::may_touch_all(core, session, spec, &locked, call.keys, *now)?;
-    if spec.flags.has(Flags::WRITE) {
+    if spec.flags.contains(Flags::WRITE) {
         core.disk.saves.frozen.keep(&core.lanes, &locked, call.args.keys(), patience).ok_or(Stop::Long)?;
     }
     Ok((locked, access))
@@ -268,13 +269,13 @@ fn keyless<'c>(
     now: &mut Now,
     patience: Patience,
 ) -> Result<Locked<'c>, Refused> {
-    if spec.flags.has(Flags::EXEC) {
+    if spec.flags.contains(Flags::EXEC) {
         return super::queue::lock(core, session, now, patience);
     }
-    if patience == Patience::Worker && spec.flags.has(Flags::LONG) {
+    if patience == Patience::Worker && spec.flags.contains(Flags::LONG) {
         return Err(Stop::Long.into());
     }
-    if !(spec.flags.has(Flags::WHOLE_NODE) && spec.flags.has(Flags::WRITE)) {
+    if !(spec.flags.contains(Flags::WHOLE_NODE) && spec.flags.contains(Flags::WRITE)) {
         return Ok(Locked::nothing(patience));
     }
     let locked = locks::claim_whole(core, patience)?;

@@ -286,8 +286,8 @@ fn mind_disk<'a>(
     let mut flags = calls
         .filter_map(|call| Some(call.command?.spec.flags))
         .chain([std::mem::take(&mut session.executed)])
-        .inspect(|flags| admin |= flags.has(Flags::ADMIN));
-    if flags.any(|flags| flags.has(Flags::WRITE)) {
+        .inspect(|flags| admin |= flags.contains(Flags::ADMIN));
+    if flags.any(|flags| flags.contains(Flags::WRITE)) {
         ran.pause = ran.pause.max(core.disk.pause());
         if ran.under_lease && !core.disk.is_sick() && !core.log.in_sync().refuses_writes() {
             ran.batch = ran.batch.max(core.lanes.tagging().newest());
@@ -298,7 +298,7 @@ fn mind_disk<'a>(
 }
 
 const fn may_write(flags: Flags) -> bool {
-    flags.has(Flags::WRITE.and(Flags::SCRIPT)) && !flags.has(Flags::READONLY)
+    flags.intersects(Flags::WRITE.union(Flags::SCRIPT)) && !flags.contains(Flags::READONLY)
 }
 
 #[cold]

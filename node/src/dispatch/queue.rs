@@ -43,7 +43,7 @@ pub(super) fn push(
         return Err(Error::err("transaction exceeds client-query-buffer-limit").into());
     }
     multi.size = size;
-    multi.flags = multi.flags.and(command.spec.flags);
+    multi.flags |= command.spec.flags;
     multi.queue.push((command, args));
     out.simple("QUEUED");
     Ok(())
@@ -53,7 +53,7 @@ pub(super) fn push(
 pub(super) fn lanes(core: &NodeCore, session: &Session) -> LaneSet {
     let mut queue = session.multi.iter().flat_map(|multi| &multi.queue);
     let mut set = LaneSet::of(core, queue.clone().flat_map(|(_, args)| args.key_places()));
-    if session.multi.as_ref().is_some_and(|multi| multi.flags.has(Flags::WHOLE_NODE))
+    if session.multi.as_ref().is_some_and(|multi| multi.flags.contains(Flags::WHOLE_NODE))
         || queue.any(|(command, args)| sort_needs_all_lanes(core, command.spec, args.args()))
     {
         (0..core.lanes.count()).for_each(|lane| set.add(lane));
@@ -83,7 +83,7 @@ pub(super) fn lock<'c>(
         return Err(Stop::Long.into());
     }
     let queue = session.multi.iter().flat_map(|multi| &multi.queue);
-    let writes = queue.filter(|(command, _)| command.spec.flags.has(Flags::WRITE));
+    let writes = queue.filter(|(command, _)| command.spec.flags.contains(Flags::WRITE));
     let keys = writes.flat_map(|(_, args)| args.args().keys());
     core.disk.saves.frozen.keep(&core.lanes, &locked, keys, patience).ok_or(Stop::Long)?;
     Ok(locked)
@@ -111,7 +111,7 @@ fn check(core: &NodeCore, session: &Session, locked: &Locked<'_>, now: Now) -> R
         is_open |=
             locks::may_touch_all(core, session, command.spec, locked, args.key_places(), now)?.is_open();
         let flags = command.spec.flags;
-        if flags.has(Flags::WHOLE_NODE) && flags.has(Flags::WRITE) {
+        if flags.contains(Flags::WHOLE_NODE) && flags.contains(Flags::WRITE) {
             locks::may_write_whole(core, locked, now)?;
         }
     }

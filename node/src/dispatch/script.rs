@@ -26,8 +26,8 @@ static ON_REPLICA: Spec = Spec { flags: Flags::READONLY, ..Spec::DEFAULT };
 /// Whether a command is a script, or the EXEC of a transaction that has one.
 #[inline]
 pub(super) fn is_run_by(session: &Session, spec: &Spec) -> bool {
-    spec.flags.has(Flags::SCRIPT)
-        || session.multi.as_ref().is_some_and(|multi| multi.flags.has(Flags::SCRIPT))
+    spec.flags.contains(Flags::SCRIPT)
+        || session.multi.as_ref().is_some_and(|multi| multi.flags.contains(Flags::SCRIPT))
 }
 
 /// Prepares a script or an EXEC before its lanes are taken. Returns the gate if it is needed, and the row to route by.
@@ -45,12 +45,13 @@ pub(super) fn before<'c>(
     if patience == Patience::Worker && core.running_scripts.count() >= LONG_AT_ONCE {
         return Err(Stop::Long.into());
     }
-    session.scripts.is_out_of_memory = !spec.flags.has(Flags::READONLY) && !crate::expiry::make_room(core);
+    session.scripts.is_out_of_memory =
+        !spec.flags.contains(Flags::READONLY) && !crate::expiry::make_room(core);
     if core.mode == Mode::Emulated {
         return Ok((Some(core.running_scripts.gate.claim(patience)?), spec));
     }
     session.scripts.source_digest = None;
-    if spec.flags.has(Flags::EXEC) {
+    if spec.flags.contains(Flags::EXEC) {
         let lanes = || super::queue::lanes(core, session);
         return Ok((gate_in_cluster(core, reach::of_transaction(core, session), lanes, patience)?, spec));
     }
@@ -103,7 +104,7 @@ pub(super) fn after(ctx: &mut Ctx<'_>, now: Now) -> bool {
 /// Turns a wait into the error BUSY if it would be for a script that is past `busy-reply-threshold`.
 #[cold]
 pub(super) fn unless_overdue(core: &NodeCore, call: &Call<'_>, stop: Stop) -> Refused {
-    let needs_all = || call.command.is_some_and(|command| command.spec.flags.has(Flags::WHOLE_NODE));
+    let needs_all = || call.command.is_some_and(|command| command.spec.flags.contains(Flags::WHOLE_NODE));
     let error = match &stop {
         Stop::Busy(busy) => long::overdue_holder(core, |lane| lane == busy.lane),
         Stop::Long if needs_all() => long::overdue_holder(core, |lane| lane != GATE),

@@ -27,7 +27,7 @@ impl NodeCore {
     #[must_use]
     pub fn new(env: Env, config: Config) -> Arc<Self> {
         let table = crate::commands::table();
-        let stats = Stats::new(table.all().iter().map(|command| command.spec.flags.has(Flags::WRITE)));
+        let stats = Stats::new(table.all().iter().map(|command| command.spec.flags.contains(Flags::WRITE)));
         let engine = Engine::new(env, config, stats);
         crate::eviction::follow_settings(&engine);
         crate::notifications::follow_settings(&engine);

@@ -257,8 +257,8 @@ async fn look_after(core: &Arc<Persistence>) -> Infallible {
         let is_shut = journal.gate() == 0;
         journal.health.send_if_modified(|_| std::mem::replace(&mut was_shut, is_shut) != is_shut);
         let is_stuck = fails || sick.is_some();
-        core.set(Trouble::Behind, queued > BEHIND && !is_stuck);
-        core.set(Trouble::Sick, sick.is_some());
+        core.set(Trouble::BEHIND, queued > BEHIND && !is_stuck);
+        core.set(Trouble::SICK, sick.is_some());
         if sick != journal.sickness() {
             match &sick {
                 Some(why) => {

@@ -24,12 +24,14 @@ const QUICK_LOAD: Duration = Duration::from_millis(200);
 /// Writers rest for so long after each turn while the disk is far behind.
 const PAUSE: Duration = Duration::from_millis(50);
 
-/// Why commands do not simply run.
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(super) enum Trouble {
-    Loading = 1,
-    Sick = 2,
-    Behind = 4,
+bitflags::bitflags! {
+    /// Why commands do not simply run.
+    #[derive(Debug, Clone, Copy, PartialEq, Eq)]
+    pub(super) struct Trouble: u8 {
+        const LOADING = 1;
+        const SICK = 1 << 1;
+        const BEHIND = 1 << 2;
+    }
 }
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
@@ -184,36 +186,36 @@ impl Persistence {
     }
 
     fn has(&self, trouble: Trouble) -> bool {
-        self.troubles.load(Relaxed) & trouble as u8 != 0
+        Trouble::from_bits_retain(self.troubles.load(Relaxed)).intersects(trouble)
     }
 
     pub(super) fn set(&self, trouble: Trouble, is_so: bool) {
         match is_so {
-            true => self.troubles.fetch_or(trouble as u8, Relaxed),
-            false => self.troubles.fetch_and(!(trouble as u8), Relaxed),
+            true => self.troubles.fetch_or(trouble.bits(), Relaxed),
+            false => self.troubles.fetch_and(!trouble.bits(), Relaxed),
         };
     }
 
     /// Whether data is being loaded.
     #[must_use]
     pub fn is_loading(&self) -> bool {
-        self.has(Trouble::Loading)
+        self.has(Trouble::LOADING)
     }
 
     /// Whether writes are refused.
     pub fn is_sick(&self) -> bool {
-        self.has(Trouble::Sick)
+        self.has(Trouble::SICK)
     }
 
     /// How long a client rests that has written, or the link of a replica.
     pub fn pause(&self) -> Duration {
-        if self.has(Trouble::Behind) { PAUSE } else { Duration::ZERO }
+        if self.has(Trouble::BEHIND) { PAUSE } else { Duration::ZERO }
     }
 
     /// So many bytes are about to be loaded.
     pub fn begin_loading(&self, bytes: u64) {
         *self.loading.lock() = Some(Progress::new(bytes, self.clock.boot()));
-        self.set(Trouble::Loading, true);
+        self.set(Trouble::LOADING, true);
         self.phase.send_replace(Phase::Loading);
     }
 
@@ -239,7 +241,7 @@ impl Persistence {
     }
 
     pub(super) fn opened(&self) {
-        self.set(Trouble::Loading, false);
+        self.set(Trouble::LOADING, false);
         *self.loading.lock() = None;
         self.phase.send_replace(Phase::Open);
     }

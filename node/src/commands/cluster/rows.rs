@@ -7,9 +7,9 @@ use crate::commands::framework::help;
 use crate::commands::framework::table::{ArgKind, Categories};
 
 const STALE: Flags = Flags::STALE;
-const ADMIN: Flags = Flags::STALE.and(Flags::ADMIN);
+const ADMIN: Flags = Flags::STALE.union(Flags::ADMIN);
 /// Looks into one slot that no argument names as a key.
-const PEEK: Flags = Flags::STALE.and(Flags::WHOLE_NODE);
+const PEEK: Flags = Flags::STALE.union(Flags::WHOLE_NODE);
 const VARIES: &[&str] = &["nondeterministic_output"];
 const NODE_ID: &[Arg] = &[Arg::string("node-id")];
 const SLOT_LIST: &[Arg] = &[Arg::integer("slot").multiple()];
@@ -51,7 +51,7 @@ pub(crate) static ROWS: &[Spec] = &[
         name: "cluster",
         container: "",
         arity: -2,
-        flags: Flags::NONE,
+        flags: Flags::empty(),
         complexity: "That of the subcommand",
         summary: "Shows and changes the cluster: nodes, shards and who has which slot",
         subcommands: SUBCOMMANDS,
@@ -59,14 +59,14 @@ pub(crate) static ROWS: &[Spec] = &[
     },
     Spec {
         name: "readonly",
-        flags: Flags::FAST.and(Flags::LOADING).and(Flags::STALE),
+        flags: Flags::FAST.union(Flags::LOADING).union(Flags::STALE),
         summary: "Lets this connection read from a replica",
         run: Handler::Node(super::readonly),
         ..WORD
     },
     Spec {
         name: "readwrite",
-        flags: Flags::FAST.and(Flags::LOADING).and(Flags::STALE),
+        flags: Flags::FAST.union(Flags::LOADING).union(Flags::STALE),
         summary: "Takes READONLY back",
         run: Handler::Node(super::readwrite),
         ..WORD
@@ -153,7 +153,7 @@ static SUBCOMMANDS: &[Spec] = &[
     Spec {
         name: "flushslot",
         arity: -3,
-        flags: Flags::WRITE.and(Flags::ADMIN).and(Flags::WHOLE_NODE).and(Flags::LONG),
+        flags: Flags::WRITE.union(Flags::ADMIN).union(Flags::WHOLE_NODE).union(Flags::LONG),
         categories: Some(Categories::KEYSPACE),
         since: "9.0.0",
         complexity: "O(n), n = keys of the slot",
@@ -199,7 +199,7 @@ static SUBCOMMANDS: &[Spec] = &[
     },
     Spec {
         name: "help",
-        flags: Flags::LOADING.and(Flags::STALE),
+        flags: Flags::LOADING.union(Flags::STALE),
         since: "5.0.0",
         summary: "Lists these subcommands",
         run: Handler::Data(help::show),
@@ -311,7 +311,7 @@ static SUBCOMMANDS: &[Spec] = &[
     Spec {
         name: "reset",
         arity: -2,
-        flags: ADMIN.and(Flags::NOSCRIPT),
+        flags: ADMIN.union(Flags::NOSCRIPT),
         complexity: "O(n), n = nodes",
         summary: "Takes this node out of its cluster; it keeps its id",
         args: &[Arg::one_of("reset-type", &[Arg::word("hard", "HARD"), Arg::word("soft", "SOFT")]).optional()],
@@ -373,7 +373,7 @@ static SUBCOMMANDS: &[Spec] = &[
     Spec {
         name: "slot-stats",
         arity: -4,
-        flags: PEEK.and(Flags::LONG),
+        flags: PEEK.union(Flags::LONG),
         since: "8.2.0",
         complexity: "O(n log n), n = slots of this node",
         summary: "Tells how much is in slots of this node",

@@ -8,65 +8,76 @@ use super::Args;
 use crate::numbers::text::parse_int;
 use std::ops::Range;
 
-/// What a command does to a key. Also how Redis spells it.
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub struct KeyUse(u16);
+bitflags::bitflags! {
+    /// What a command does to a key. Also how Redis spells it.
+    #[derive(Debug, Clone, Copy, PartialEq, Eq)]
+    pub struct KeyUse: u16 {
+        /// Only reads the key.
+        const RO = 1;
+        /// Reads and modifies the value.
+        const RW = 1 << 1;
+        /// Overwrites the value.
+        const OW = 1 << 2;
+        /// Removes the key.
+        const RM = 1 << 3;
+        /// Returns or copies stored data.
+        const ACCESS = 1 << 4;
+        /// Changes existing data.
+        const UPDATE = 1 << 5;
+        /// Adds data.
+        const INSERT = 1 << 6;
+        /// Deletes data.
+        const DELETE = 1 << 7;
+        /// The argument has a slot, but is not a key.
+        const NOT_KEY = 1 << 8;
+    }
+}
 
 impl KeyUse {
-    const RO: u16 = 1;
-    const RW: u16 = 1 << 1;
-    const OW: u16 = 1 << 2;
-    const RM: u16 = 1 << 3;
-    const ACCESS: u16 = 1 << 4;
-    const UPDATE: u16 = 1 << 5;
-    const INSERT: u16 = 1 << 6;
-    const DELETE: u16 = 1 << 7;
-    const NOT_KEY: u16 = 1 << 8;
-
     /// Learns something about the key or its value, but nothing that was stored: EXISTS, LLEN.
-    pub const LOOKS: Self = Self(Self::RO);
+    pub const LOOKS: Self = Self::RO;
     /// Hands out what is stored: GET.
-    pub const READS: Self = Self(Self::RO | Self::ACCESS);
+    pub const READS: Self = Self::RO.union(Self::ACCESS);
     /// Adds to the value: RPUSH.
-    pub const ADDS: Self = Self(Self::RW | Self::INSERT);
+    pub const ADDS: Self = Self::RW.union(Self::INSERT);
     /// Adds to the value what it and others hold: PFMERGE.
-    pub const MERGES: Self = Self(Self::RW | Self::ACCESS | Self::INSERT);
+    pub const MERGES: Self = Self::RW.union(Self::ACCESS).union(Self::INSERT);
     /// Hands out what is stored, and may change how it is stored: PFDEBUG.
-    pub const CONVERTS: Self = Self(Self::RW | Self::ACCESS);
+    pub const CONVERTS: Self = Self::RW.union(Self::ACCESS);
     /// Changes the value or its expiry, whatever it was: HSET, EXPIRE.
-    pub const CHANGES: Self = Self(Self::RW | Self::UPDATE);
+    pub const CHANGES: Self = Self::RW.union(Self::UPDATE);
     /// Changes the value and tells something of it: INCR.
-    pub const TELLS_AND_CHANGES: Self = Self(Self::RW | Self::ACCESS | Self::UPDATE);
+    pub const TELLS_AND_CHANGES: Self = Self::RW.union(Self::ACCESS).union(Self::UPDATE);
     /// Removes parts of the value: HDEL.
-    pub const DROPS: Self = Self(Self::RW | Self::DELETE);
+    pub const DROPS: Self = Self::RW.union(Self::DELETE);
     /// Changes the value and removes parts of it: XACKDEL.
-    pub const CHANGES_AND_DROPS: Self = Self(Self::RW | Self::UPDATE | Self::DELETE);
+    pub const CHANGES_AND_DROPS: Self = Self::RW.union(Self::UPDATE).union(Self::DELETE);
     /// Removes parts of the value, or all of it, and hands them out: LPOP.
-    pub const TAKES: Self = Self(Self::RW | Self::ACCESS | Self::DELETE);
+    pub const TAKES: Self = Self::RW.union(Self::ACCESS).union(Self::DELETE);
     /// Puts a value in the place of whatever is there: SETEX.
-    pub const REPLACES: Self = Self(Self::OW | Self::UPDATE);
+    pub const REPLACES: Self = Self::OW.union(Self::UPDATE);
     /// Puts a value where none is: SETNX.
-    pub const MAKES: Self = Self(Self::OW | Self::INSERT);
+    pub const MAKES: Self = Self::OW.union(Self::INSERT);
     /// Removes the key without looking at its value: DEL.
-    pub const REMOVES: Self = Self(Self::RM | Self::DELETE);
+    pub const REMOVES: Self = Self::RM.union(Self::DELETE);
     /// It is a shard channel, which has a slot as a key does: SPUBLISH.
-    pub const CHANNEL: Self = Self(Self::NOT_KEY);
+    pub const CHANNEL: Self = Self::NOT_KEY;
 
     /// Whether the user needs the permission to read the key.
     #[must_use]
     pub const fn reads(self) -> bool {
-        self.0 & Self::ACCESS != 0
+        self.contains(Self::ACCESS)
     }
 
     /// Whether the user needs the permission to write the key.
     #[must_use]
     pub const fn writes(self) -> bool {
-        self.0 & (Self::UPDATE | Self::INSERT | Self::DELETE) != 0
+        self.intersects(Self::UPDATE.union(Self::INSERT).union(Self::DELETE))
     }
 
     /// As COMMAND INFO spells it.
     pub fn words(self) -> impl Iterator<Item = &'static str> + Clone {
-        const WORDS: [(u16, &str); 9] = [
+        const WORDS: [(KeyUse, &str); 9] = [
             (KeyUse::RO, "RO"),
             (KeyUse::RW, "RW"),
             (KeyUse::OW, "OW"),
@@ -77,7 +88,7 @@ impl KeyUse {
             (KeyUse::DELETE, "delete"),
             (KeyUse::NOT_KEY, "not_key"),
         ];
-        WORDS.iter().filter(move |(bit, _)| self.0 & bit != 0).map(|(_, word)| *word)
+        WORDS.iter().filter(move |(bit, _)| self.contains(*bit)).map(|(_, word)| *word)
     }
 }
 
@@ -399,7 +410,8 @@ mod tests {
             let only_reads = only_reads && row.spec.name != "xreadgroup";
             // A script is no write itself: the commands that it calls are.
             let flags = row.spec.flags;
-            let writes = flags.has(Flags::WRITE) || (flags.has(Flags::SCRIPT) && !flags.has(Flags::READONLY));
+            let writes = flags.contains(Flags::WRITE)
+                || (flags.contains(Flags::SCRIPT) && !flags.contains(Flags::READONLY));
             assert_eq!(only_reads, !writes, "{}", row.spec.full_name());
         }
     }

@@ -60,7 +60,7 @@ pub(crate) fn check(user: &User, command: Command, args: Args<'_>) -> Result<(),
 }
 
 fn check_selector(selector: &Selector, Command { spec, id }: Command, args: Args<'_>) -> Result<(), Denial> {
-    if !spec.flags.has(Flags::NO_AUTH) && !selector.allows_command(id, args.get(1)) {
+    if !spec.flags.contains(Flags::NO_AUTH) && !selector.allows_command(id, args.get(1)) {
         return Err(Denial { reason: Reason::Command, at: 0 });
     }
     if !selector.allows_all_keys() {
@@ -71,7 +71,7 @@ fn check_selector(selector: &Selector, Command { spec, id }: Command, args: Args
             return Err(Denial { reason: Reason::Key, at });
         }
     }
-    if !spec.flags.has(Flags::PUBSUB) {
+    if !spec.flags.contains(Flags::PUBSUB) {
         return Ok(());
     }
     // Anybody may unsubscribe.
@@ -88,7 +88,7 @@ fn check_selector(selector: &Selector, Command { spec, id }: Command, args: Args
 #[inline]
 fn is_plainly_allowed(user: &User, command: Command, args: Args<'_>) -> bool {
     user.root.allows_row(command.id)
-        && !command.spec.flags.has(Flags::PUBSUB)
+        && !command.spec.flags.contains(Flags::PUBSUB)
         && args.keys().all(|key| user.root.allows_key(key.bytes, Access::FULL))
 }
 
@@ -116,18 +116,18 @@ pub(crate) fn admit(core: &NodeCore, session: &Session, command: Command, args: 
 #[inline(never)]
 fn admit_or_refuse(core: &NodeCore, session: &Session, command: Command, args: Args<'_>) -> Outcome {
     let (flags, trust) = (command.spec.flags, session.login.trust);
-    if !session.authenticated && !flags.has(Flags::NO_AUTH) && needs_login(core, session) {
+    if !session.authenticated && !flags.contains(Flags::NO_AUTH) && needs_login(core, session) {
         return Err(Error::NoAuth);
     }
     match trust {
         Trust::Confirmed | Trust::Assumed => {}
-        _ if flags.has(Flags::NO_AUTH) => {}
+        _ if flags.contains(Flags::NO_AUTH) => {}
         Trust::CutOff if only_looks(command.spec) => {}
         Trust::Lapsed | Trust::CutOff | Trust::Unknown => return Err(untrusted(trust)),
     }
     match denied(session, command, args) {
         None => Ok(()),
-        Some(_) if flags.has(Flags::NO_MULTI) && session.multi.is_some() => Err(Error::NotInMulti),
+        Some(_) if flags.contains(Flags::NO_MULTI) && session.multi.is_some() => Err(Error::NotInMulti),
         Some((user, denial)) => {
             let context = context(session, Within::Connection);
             note(core, session.client.as_deref(), (user, denial), (command, args), context);

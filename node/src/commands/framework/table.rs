@@ -79,7 +79,7 @@ impl Spec {
         name: "",
         container: "",
         arity: 1,
-        flags: Flags::NONE,
+        flags: Flags::empty(),
         keys: Keys::NONE,
         group: Group::Generic,
         categories: None,
@@ -123,60 +123,60 @@ fn container_itself(_: &mut Ctx<'_>, _: Args<'_>) -> Outcome {
     Err(crate::resp::Error::Syntax)
 }
 
-/// A set of command flags.
-#[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
-pub struct Flags(u32);
+bitflags::bitflags! {
+    /// A set of command flags.
+    #[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
+    pub struct Flags: u32 {
+        /// Changes data.
+        const WRITE = 1;
+        /// Reads data only.
+        const READONLY = 1 << 1;
+        /// Refused above `maxmemory`.
+        const DENYOOM = 1 << 2;
+        /// For operators.
+        const ADMIN = 1 << 3;
+        /// About channels.
+        const PUBSUB = 1 << 4;
+        /// Not from scripts.
+        const NOSCRIPT = 1 << 5;
+        /// May wait.
+        const BLOCKING = 1 << 6;
+        /// Also while data is loaded.
+        const LOADING = 1 << 7;
+        /// Also on a replica without its primary.
+        const STALE = 1 << 8;
+        /// Not shown to MONITOR.
+        const SKIP_MONITOR = 1 << 9;
+        /// Not in the slow log.
+        const SKIP_SLOWLOG = 1 << 10;
+        /// Serves an importing slot without ASKING.
+        const ASKING = 1 << 11;
+        /// Constant or logarithmic time.
+        const FAST = 1 << 12;
+        /// Before authentication.
+        const NO_AUTH = 1 << 13;
+        /// Refused inside MULTI.
+        const NO_MULTI = 1 << 14;
+        /// Old clients cannot find all its keys. Derives from the keys: no row gives it.
+        const MOVABLEKEYS = 1 << 15;
+        /// Also while a script is busy.
+        const ALLOW_BUSY = 1 << 16;
+        /// Runs at once inside MULTI instead of being queued (EXEC, DISCARD, MULTI, WATCH, QUIT, RESET). Not shown.
+        const UNQUEUED = 1 << 24;
+        /// May need more than a millisecond: runs off the I/O workers. Not shown.
+        const LONG = 1 << 25;
+        /// Looks at the whole node: inside EXEC every lane is locked for it. Not shown.
+        const WHOLE_NODE = 1 << 26;
+        /// EXEC itself: the lanes of everything that is queued are locked for it. Not shown.
+        const EXEC = 1 << 27;
+        /// Runs a script, which may touch keys that it does not declare, and may write unless it is `READONLY`.
+        const SCRIPT = 1 << 31;
+        /// Servers send it, not clients. COMMAND DOCS tells that, COMMAND INFO does not.
+        const SYSTEM = 1 << 28;
+    }
+}
 
 impl Flags {
-    /// No flag.
-    pub const NONE: Self = Self(0);
-    /// Changes data.
-    pub const WRITE: Self = Self(1);
-    /// Reads data only.
-    pub const READONLY: Self = Self(1 << 1);
-    /// Refused above `maxmemory`.
-    pub const DENYOOM: Self = Self(1 << 2);
-    /// For operators.
-    pub const ADMIN: Self = Self(1 << 3);
-    /// About channels.
-    pub const PUBSUB: Self = Self(1 << 4);
-    /// Not from scripts.
-    pub const NOSCRIPT: Self = Self(1 << 5);
-    /// May wait.
-    pub const BLOCKING: Self = Self(1 << 6);
-    /// Also while data is loaded.
-    pub const LOADING: Self = Self(1 << 7);
-    /// Also on a replica without its primary.
-    pub const STALE: Self = Self(1 << 8);
-    /// Not shown to MONITOR.
-    pub const SKIP_MONITOR: Self = Self(1 << 9);
-    /// Not in the slow log.
-    pub const SKIP_SLOWLOG: Self = Self(1 << 10);
-    /// Serves an importing slot without ASKING.
-    pub const ASKING: Self = Self(1 << 11);
-    /// Constant or logarithmic time.
-    pub const FAST: Self = Self(1 << 12);
-    /// Before authentication.
-    pub const NO_AUTH: Self = Self(1 << 13);
-    /// Refused inside MULTI.
-    pub const NO_MULTI: Self = Self(1 << 14);
-    /// Old clients cannot find all its keys. Derives from the keys: no row gives it.
-    pub const MOVABLEKEYS: Self = Self(1 << 15);
-    /// Also while a script is busy.
-    pub const ALLOW_BUSY: Self = Self(1 << 16);
-    /// Runs at once inside MULTI instead of being queued (EXEC, DISCARD, MULTI, WATCH, QUIT, RESET). Not shown.
-    pub const UNQUEUED: Self = Self(1 << 24);
-    /// May need more than a millisecond: runs off the I/O workers. Not shown.
-    pub const LONG: Self = Self(1 << 25);
-    /// Looks at the whole node: inside EXEC every lane is locked for it. Not shown.
-    pub const WHOLE_NODE: Self = Self(1 << 26);
-    /// EXEC itself: the lanes of everything that is queued are locked for it. Not shown.
-    pub const EXEC: Self = Self(1 << 27);
-    /// Runs a script, which may touch keys that it does not declare, and may write unless it is `READONLY`.
-    pub const SCRIPT: Self = Self(1 << 31);
-    /// Servers send it, not clients. COMMAND DOCS tells that, COMMAND INFO does not.
-    pub const SYSTEM: Self = Self(1 << 28);
-
     /// Flags as COMMAND INFO spells them.
     pub const SHOWN: [(Self, &'static str); 18] = [
         (Self::WRITE, "write"),
@@ -198,19 +198,6 @@ impl Flags {
         (Self::MOVABLEKEYS, "movablekeys"),
         (Self::ALLOW_BUSY, "allow_busy"),
     ];
-
-    /// Both sets.
-    #[must_use]
-    pub const fn and(self, other: Self) -> Self {
-        Self(self.0 | other.0)
-    }
-
-    /// Whether any of these flags is in this set.
-    #[inline]
-    #[must_use]
-    pub const fn has(self, any: Self) -> bool {
-        self.0 & any.0 != 0
-    }
 }
 
 /// The family of a command, as COMMAND DOCS names it.

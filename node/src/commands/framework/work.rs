@@ -50,13 +50,13 @@ impl Value<'_> {
 #[inline]
 #[must_use]
 pub(crate) const fn may_be_long(spec: &Spec, args: Args<'_>) -> bool {
-    spec.work.is_some() || spec.flags.has(Flags::LONG) || args.len() > LARGE
+    spec.work.is_some() || spec.flags.contains(Flags::LONG) || args.len() > LARGE
 }
 
 /// How much a command has to do, whose lanes are held; more than [`LARGE`] is long.
 #[must_use]
 pub(crate) fn of<'l>(spec: &Spec, args: Args<'_>, db: u8, lane: impl Fn(Slot) -> Option<&'l Lane>) -> usize {
-    if spec.flags.has(Flags::LONG) || reads_files(spec, args) {
+    if spec.flags.contains(Flags::LONG) || reads_files(spec, args) {
         return usize::MAX;
     }
     let Some(work) = spec.work else { return args.len() };
@@ -129,5 +129,5 @@ pub(crate) fn at_bits(args: Args<'_>, value: &Value<'_>) -> usize {
 /// Whether this is a CONFIG SET that reads certificates, and so must not run on an I/O worker.
 fn reads_files(spec: &Spec, args: Args<'_>) -> bool {
     let is_of_tls = |name: &[u8]| name.get(..4).is_some_and(|start| start.eq_ignore_ascii_case(b"tls-"));
-    spec.flags.has(Flags::ADMIN) && spec.container == "config" && args.from(2).step_by(2).any(is_of_tls)
+    spec.flags.contains(Flags::ADMIN) && spec.container == "config" && args.from(2).step_by(2).any(is_of_tls)
 }

@@ -187,8 +187,9 @@ impl Filling<'_> {
     /// Does once more what a Redis has done.
     fn repeat(&mut self, args: Args<'_>) -> Result<(), String> {
         let name = || args.at(0)[..args.at(0).len().min(NAME_BYTES_MAX)].escape_ascii();
-        let writes =
-            |spec: &&Spec| spec.flags.has(Flags::WRITE) && spec.fits(args.len()) && spec.name != "migrate";
+        let writes = |spec: &&Spec| {
+            spec.flags.contains(Flags::WRITE) && spec.fits(args.len()) && spec.name != "migrate"
+        };
         if let Some((at, replay)) = replay_of(args) {
             return self.replay(args, at, replay).map_err(|why| format!("{} fails here: {why}", name()));
         }

@@ -8,7 +8,7 @@ pub(crate) static ROWS: &[Spec] = &[
     Spec {
         name: "expire",
         arity: -3,
-        flags: Flags::WRITE.and(Flags::FAST),
+        flags: Flags::WRITE.union(Flags::FAST),
         keys: Keys::CHANGES,
         summary: "Lets a key live for so many seconds",
         args: &[
@@ -28,7 +28,7 @@ pub(crate) static ROWS: &[Spec] = &[
     Spec {
         name: "expireat",
         arity: -3,
-        flags: Flags::WRITE.and(Flags::FAST),
+        flags: Flags::WRITE.union(Flags::FAST),
         keys: Keys::CHANGES,
         since: "1.2.0",
         summary: "Lets a key live until a time in Unix seconds",
@@ -49,7 +49,7 @@ pub(crate) static ROWS: &[Spec] = &[
     Spec {
         name: "expiretime",
         arity: 2,
-        flags: Flags::READONLY.and(Flags::FAST),
+        flags: Flags::READONLY.union(Flags::FAST),
         keys: Keys::READS,
         since: "7.0.0",
         summary: "Tells when a key will expire, in Unix seconds",
@@ -60,7 +60,7 @@ pub(crate) static ROWS: &[Spec] = &[
     Spec {
         name: "persist",
         arity: 2,
-        flags: Flags::WRITE.and(Flags::FAST),
+        flags: Flags::WRITE.union(Flags::FAST),
         keys: Keys::CHANGES,
         since: "2.2.0",
         summary: "Lets a key that would expire stay",
@@ -71,7 +71,7 @@ pub(crate) static ROWS: &[Spec] = &[
     Spec {
         name: "pexpire",
         arity: -3,
-        flags: Flags::WRITE.and(Flags::FAST),
+        flags: Flags::WRITE.union(Flags::FAST),
         keys: Keys::CHANGES,
         since: "2.6.0",
         summary: "Lets a key live for so many milliseconds",
@@ -92,7 +92,7 @@ pub(crate) static ROWS: &[Spec] = &[
     Spec {
         name: "pexpireat",
         arity: -3,
-        flags: Flags::WRITE.and(Flags::FAST),
+        flags: Flags::WRITE.union(Flags::FAST),
         keys: Keys::CHANGES,
         since: "2.6.0",
         summary: "Lets a key live until a time in Unix milliseconds",
@@ -113,7 +113,7 @@ pub(crate) static ROWS: &[Spec] = &[
     Spec {
         name: "pexpiretime",
         arity: 2,
-        flags: Flags::READONLY.and(Flags::FAST),
+        flags: Flags::READONLY.union(Flags::FAST),
         keys: Keys::READS,
         since: "7.0.0",
         summary: "Tells when a key will expire, in Unix milliseconds",
@@ -124,7 +124,7 @@ pub(crate) static ROWS: &[Spec] = &[
     Spec {
         name: "pttl",
         arity: 2,
-        flags: Flags::READONLY.and(Flags::FAST),
+        flags: Flags::READONLY.union(Flags::FAST),
         keys: Keys::READS,
         since: "2.6.0",
         summary: "Tells how many milliseconds a key has left",
@@ -137,7 +137,7 @@ pub(crate) static ROWS: &[Spec] = &[
     Spec {
         name: "ttl",
         arity: 2,
-        flags: Flags::READONLY.and(Flags::FAST),
+        flags: Flags::READONLY.union(Flags::FAST),
         keys: Keys::READS,
         summary: "Tells how many seconds a key has left",
         args: &[Arg::key("key")],

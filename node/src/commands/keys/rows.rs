@@ -11,7 +11,7 @@ pub(crate) static ROWS: &[Spec] = &[
     Spec {
         name: "copy",
         arity: -3,
-        flags: Flags::WRITE.and(Flags::DENYOOM),
+        flags: Flags::WRITE.union(Flags::DENYOOM),
         keys: Keys::of(&[KeySpec::at(1, KeyUse::READS), KeySpec::at(2, KeyUse::REPLACES)]),
         since: "6.2.0",
         complexity: "O(n), n = elements of the value",
@@ -41,7 +41,7 @@ pub(crate) static ROWS: &[Spec] = &[
     Spec {
         name: "exists",
         arity: -2,
-        flags: Flags::READONLY.and(Flags::FAST),
+        flags: Flags::READONLY.union(Flags::FAST),
         keys: Keys::of(&[KeySpec::from(1, KeyUse::LOOKS)]),
         complexity: "O(n), n = keys given",
         summary: "Counts how many of the keys are there",
@@ -54,9 +54,9 @@ pub(crate) static ROWS: &[Spec] = &[
     Spec {
         name: "keys",
         arity: 2,
-        flags: Flags::READONLY.and(Flags::LONG).and(Flags::WHOLE_NODE),
+        flags: Flags::READONLY.union(Flags::LONG).union(Flags::WHOLE_NODE),
         complexity: "O(n), n = keys in the database",
-        categories: Some(Categories::KEYSPACE.and(Categories::DANGEROUS)),
+        categories: Some(Categories::KEYSPACE.union(Categories::DANGEROUS)),
         summary: "Lists every key that fits a pattern; SCAN does it without the long wait",
         args: &[Arg::new("pattern", ArgKind::Pattern)],
         tips: &["request_policy:all_shards", "nondeterministic_output_order"],
@@ -66,7 +66,7 @@ pub(crate) static ROWS: &[Spec] = &[
     Spec {
         name: "move",
         arity: 3,
-        flags: Flags::WRITE.and(Flags::FAST),
+        flags: Flags::WRITE.union(Flags::FAST),
         keys: Keys::TELLS_AND_CHANGES,
         complexity: "O(n), n = elements of the value",
         summary: "Takes a key to another numbered database",
@@ -112,7 +112,7 @@ pub(crate) static ROWS: &[Spec] = &[
                 name: "help",
                 container: "object",
                 arity: 2,
-                flags: Flags::LOADING.and(Flags::STALE),
+                flags: Flags::LOADING.union(Flags::STALE),
                 since: "6.2.0",
                 summary: "Lists these subcommands",
                 run: Handler::Data(help::show),
@@ -150,7 +150,7 @@ pub(crate) static ROWS: &[Spec] = &[
     Spec {
         name: "randomkey",
         arity: 1,
-        flags: Flags::READONLY.and(Flags::WHOLE_NODE),
+        flags: Flags::READONLY.union(Flags::WHOLE_NODE),
         summary: "Names some key of the database",
         tips: &["request_policy:all_shards", "nondeterministic_output"],
         run: Handler::Node(scan::randomkey),
@@ -171,7 +171,7 @@ pub(crate) static ROWS: &[Spec] = &[
     Spec {
         name: "renamenx",
         arity: 3,
-        flags: Flags::WRITE.and(Flags::FAST),
+        flags: Flags::WRITE.union(Flags::FAST),
         keys: Keys::of(&[KeySpec::at(1, KeyUse::TAKES), KeySpec::at(2, KeyUse::MAKES)]),
         complexity: "O(n), n = elements of the value",
         summary: "Gives a key another name if that one is free",
@@ -184,7 +184,7 @@ pub(crate) static ROWS: &[Spec] = &[
     Spec {
         name: "scan",
         arity: -2,
-        flags: Flags::READONLY.and(Flags::WHOLE_NODE),
+        flags: Flags::READONLY.union(Flags::WHOLE_NODE),
         since: "2.8.0",
         complexity: "O(1) a step, O(n) in all, n = keys in the database",
         summary: "Walks through the database in small steps",
@@ -202,7 +202,7 @@ pub(crate) static ROWS: &[Spec] = &[
     Spec {
         name: "touch",
         arity: -2,
-        flags: Flags::READONLY.and(Flags::FAST),
+        flags: Flags::READONLY.union(Flags::FAST),
         keys: Keys::of(&[KeySpec::from(1, KeyUse::LOOKS)]),
         since: "3.2.1",
         complexity: "O(n), n = keys given",
@@ -215,7 +215,7 @@ pub(crate) static ROWS: &[Spec] = &[
     Spec {
         name: "type",
         arity: 2,
-        flags: Flags::READONLY.and(Flags::FAST),
+        flags: Flags::READONLY.union(Flags::FAST),
         keys: Keys::LOOKS,
         summary: "Tells what kind of value a key has",
         args: &[Arg::key("key")],
@@ -225,7 +225,7 @@ pub(crate) static ROWS: &[Spec] = &[
     Spec {
         name: "unlink",
         arity: -2,
-        flags: Flags::WRITE.and(Flags::FAST),
+        flags: Flags::WRITE.union(Flags::FAST),
         keys: Keys::of(&[KeySpec::from(1, KeyUse::REMOVES)]),
         since: "4.0.0",
         complexity: "O(n), n = keys given",
@@ -238,7 +238,7 @@ pub(crate) static ROWS: &[Spec] = &[
     Spec {
         name: "dbsize",
         arity: 1,
-        flags: Flags::READONLY.and(Flags::FAST).and(Flags::WHOLE_NODE),
+        flags: Flags::READONLY.union(Flags::FAST).union(Flags::WHOLE_NODE),
         group: Group::Server,
         categories: Some(Categories::KEYSPACE),
         summary: "Tells how many keys the database has",
@@ -249,10 +249,10 @@ pub(crate) static ROWS: &[Spec] = &[
     Spec {
         name: "flushall",
         arity: -1,
-        flags: Flags::WRITE.and(Flags::WHOLE_NODE),
+        flags: Flags::WRITE.union(Flags::WHOLE_NODE),
         group: Group::Server,
         complexity: "O(n), n = keys in all databases",
-        categories: Some(Categories::KEYSPACE.and(Categories::DANGEROUS)),
+        categories: Some(Categories::KEYSPACE.union(Categories::DANGEROUS)),
         summary: "Empties every database",
         args: &[Arg::one_of(
             "async",
@@ -267,10 +267,10 @@ pub(crate) static ROWS: &[Spec] = &[
     Spec {
         name: "flushdb",
         arity: -1,
-        flags: Flags::WRITE.and(Flags::LONG).and(Flags::WHOLE_NODE),
+        flags: Flags::WRITE.union(Flags::LONG).union(Flags::WHOLE_NODE),
         group: Group::Server,
         complexity: "O(n), n = keys in the database",
-        categories: Some(Categories::KEYSPACE.and(Categories::DANGEROUS)),
+        categories: Some(Categories::KEYSPACE.union(Categories::DANGEROUS)),
         summary: "Empties the database in use",
         args: &[Arg::one_of(
             "async",
@@ -285,11 +285,11 @@ pub(crate) static ROWS: &[Spec] = &[
     Spec {
         name: "swapdb",
         arity: 3,
-        flags: Flags::WRITE.and(Flags::FAST).and(Flags::LONG).and(Flags::WHOLE_NODE),
+        flags: Flags::WRITE.union(Flags::FAST).union(Flags::LONG).union(Flags::WHOLE_NODE),
         group: Group::Server,
         since: "4.0.0",
         complexity: "O(n), n = keys in both databases",
-        categories: Some(Categories::KEYSPACE.and(Categories::DANGEROUS)),
+        categories: Some(Categories::KEYSPACE.union(Categories::DANGEROUS)),
         summary: "Exchanges the contents of two databases for everybody",
         args: &[Arg::integer("index1"), Arg::integer("index2")],
         run: Handler::Node(whole::swapdb),

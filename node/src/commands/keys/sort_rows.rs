@@ -7,14 +7,14 @@ use crate::commands::framework::table::{
 
 /// It can read any key of the database by its patterns.
 const LISTS_AND_SETS: Categories =
-    Categories::LIST.and(Categories::SET).and(Categories::SORTED_SET).and(Categories::DANGEROUS);
+    Categories::LIST.union(Categories::SET).union(Categories::SORTED_SET).union(Categories::DANGEROUS);
 
 /// The rows.
 pub(crate) static ROWS: &[Spec] = &[
     Spec {
         name: "sort",
         arity: -2,
-        flags: Flags::WRITE.and(Flags::DENYOOM).and(Flags::LONG),
+        flags: Flags::WRITE.union(Flags::DENYOOM).union(Flags::LONG),
         keys: Keys::of(&[
             KeySpec::at(1, KeyUse::READS),
             KeySpec::new(Place::Hidden, KeyUse::READS),
@@ -41,7 +41,7 @@ pub(crate) static ROWS: &[Spec] = &[
     Spec {
         name: "sort_ro",
         arity: -2,
-        flags: Flags::READONLY.and(Flags::LONG),
+        flags: Flags::READONLY.union(Flags::LONG),
         keys: Keys::of(&[KeySpec::at(1, KeyUse::READS), KeySpec::new(Place::Hidden, KeyUse::READS)]),
         group: Group::Generic,
         since: "7.0.0",

@@ -21,7 +21,7 @@ pub(crate) static ROWS: &[Spec] = &[
     Spec {
         name: "bgrewriteaof",
         arity: 1,
-        flags: Flags::ADMIN.and(Flags::NOSCRIPT),
+        flags: Flags::ADMIN.union(Flags::NOSCRIPT),
         group: Group::Server,
         summary: "Has a checkpoint written, which makes the log before it needless",
         run: Handler::Node(bgrewriteaof),

@@ -19,7 +19,7 @@ const TYPE: Arg = Arg::one_of(
 const BASE: Spec = Spec {
     container: "commandlog",
     arity: 3,
-    flags: Flags::ADMIN.and(Flags::LOADING).and(Flags::STALE),
+    flags: Flags::ADMIN.union(Flags::LOADING).union(Flags::STALE),
     group: Group::Server,
     since: "8.1.0",
     ..Spec::DEFAULT
@@ -30,7 +30,7 @@ pub(crate) static ROWS: &[Spec] = &[Spec {
     name: "commandlog",
     container: "",
     arity: -2,
-    flags: Flags::NONE,
+    flags: Flags::empty(),
     complexity: "That of the subcommand",
     summary: "Shows commands that were slow, or had a large request or reply",
     subcommands: SUBCOMMANDS,
@@ -51,7 +51,7 @@ static SUBCOMMANDS: &[Spec] = &[
     Spec {
         name: "help",
         arity: 2,
-        flags: Flags::LOADING.and(Flags::STALE),
+        flags: Flags::LOADING.union(Flags::STALE),
         summary: "Lists the subcommands",
         run: Handler::Data(help::show),
         ..BASE

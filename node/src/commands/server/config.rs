@@ -11,7 +11,7 @@ use crate::config::{Change, Key, Mode, Scope, Value};
 use crate::control::admin::Verb;
 use crate::resp::Error;
 
-const FLAGS: Flags = Flags::ADMIN.and(Flags::NOSCRIPT).and(Flags::LOADING).and(Flags::STALE);
+const FLAGS: Flags = Flags::ADMIN.union(Flags::NOSCRIPT).union(Flags::LOADING).union(Flags::STALE);
 
 /// What every row of this family has in common.
 const BASE: Spec = Spec {
@@ -28,7 +28,7 @@ pub(crate) static ROWS: &[Spec] = &[Spec {
     name: "config",
     container: "",
     arity: -2,
-    flags: Flags::NONE,
+    flags: Flags::empty(),
     complexity: "That of the subcommand",
     summary: "Reads and changes the settings",
     subcommands: SUBCOMMANDS,
@@ -48,7 +48,7 @@ static SUBCOMMANDS: &[Spec] = &[
     },
     Spec {
         name: "help",
-        flags: Flags::LOADING.and(Flags::STALE),
+        flags: Flags::LOADING.union(Flags::STALE),
         since: "5.0.0",
         summary: "Lists these subcommands",
         run: Handler::Data(help::show),
@@ -56,7 +56,7 @@ static SUBCOMMANDS: &[Spec] = &[
     },
     Spec {
         name: "resetstat",
-        flags: FLAGS.and(Flags::WHOLE_NODE),
+        flags: FLAGS.union(Flags::WHOLE_NODE),
         summary: "Sets the counters of INFO back to zero",
         tips: &["request_policy:all_nodes", "response_policy:all_succeeded"],
         run: Handler::Node(resetstat),
@@ -64,7 +64,7 @@ static SUBCOMMANDS: &[Spec] = &[
     },
     Spec {
         name: "rewrite",
-        flags: FLAGS.and(Flags::LONG),
+        flags: FLAGS.union(Flags::LONG),
         since: "2.8.0",
         summary: "Writes this node's settings into its configuration file",
         tips: &["request_policy:all_nodes", "response_policy:all_succeeded"],

@@ -7,7 +7,7 @@ use crate::commands::{Arg, Args, Ctx, Flags, Group, Handler, Outcome, Spec};
 use crate::config::{Key, Mode};
 use crate::resp::{Error, Resp};
 
-const ANYTIME: Flags = Flags::NOSCRIPT.and(Flags::LOADING).and(Flags::STALE).and(Flags::FAST);
+const ANYTIME: Flags = Flags::NOSCRIPT.union(Flags::LOADING).union(Flags::STALE).union(Flags::FAST);
 
 /// What every row of this family has in common.
 const BASE: Spec = Spec { group: Group::Connection, ..Spec::DEFAULT };
@@ -17,7 +17,7 @@ pub(crate) static ROWS: &[Spec] = &[
     Spec {
         name: "auth",
         arity: -2,
-        flags: ANYTIME.and(Flags::NO_AUTH).and(Flags::ALLOW_BUSY),
+        flags: ANYTIME.union(Flags::NO_AUTH).union(Flags::ALLOW_BUSY),
         summary: "Proves who you are",
         args: &[Arg::string("username").since("6.0.0").optional(), Arg::string("password")],
         history: &[("6.0.0", "user names")],
@@ -27,7 +27,7 @@ pub(crate) static ROWS: &[Spec] = &[
     Spec {
         name: "echo",
         arity: 2,
-        flags: Flags::LOADING.and(Flags::STALE).and(Flags::FAST),
+        flags: Flags::LOADING.union(Flags::STALE).union(Flags::FAST),
         summary: "Sends your message back",
         args: &[Arg::string("message")],
         run: Handler::Node(echo),
@@ -36,7 +36,7 @@ pub(crate) static ROWS: &[Spec] = &[
     Spec {
         name: "hello",
         arity: -1,
-        flags: ANYTIME.and(Flags::NO_AUTH).and(Flags::ALLOW_BUSY),
+        flags: ANYTIME.union(Flags::NO_AUTH).union(Flags::ALLOW_BUSY),
         since: "6.0.0",
         summary: "Chooses the protocol version, and can log in and name the connection",
         args: &[Arg::block(
@@ -68,7 +68,7 @@ pub(crate) static ROWS: &[Spec] = &[
         name: "quit",
         instead: Some(("7.2.0", "closing the connection")),
         arity: -1,
-        flags: ANYTIME.and(Flags::NO_AUTH).and(Flags::ALLOW_BUSY).and(Flags::UNQUEUED),
+        flags: ANYTIME.union(Flags::NO_AUTH).union(Flags::ALLOW_BUSY).union(Flags::UNQUEUED),
         summary: "Ends the connection once everything is answered",
         run: Handler::Node(quit),
         ..BASE
@@ -76,7 +76,7 @@ pub(crate) static ROWS: &[Spec] = &[
     Spec {
         name: "reset",
         arity: 1,
-        flags: ANYTIME.and(Flags::NO_AUTH).and(Flags::ALLOW_BUSY).and(Flags::UNQUEUED),
+        flags: ANYTIME.union(Flags::NO_AUTH).union(Flags::ALLOW_BUSY).union(Flags::UNQUEUED),
         since: "6.2.0",
         summary: "Puts the connection back to how it began",
         run: Handler::Node(reset),
@@ -85,7 +85,7 @@ pub(crate) static ROWS: &[Spec] = &[
     Spec {
         name: "select",
         arity: 2,
-        flags: Flags::LOADING.and(Flags::STALE).and(Flags::FAST),
+        flags: Flags::LOADING.union(Flags::STALE).union(Flags::FAST),
         summary: "Picks the numbered database for what follows",
         args: &[Arg::integer("index")],
         run: Handler::Node(select),

@@ -8,7 +8,7 @@ use crate::resp::Error;
 const BASE: Spec = Spec {
     container: "module",
     arity: 2,
-    flags: Flags::ADMIN.and(Flags::NOSCRIPT),
+    flags: Flags::ADMIN.union(Flags::NOSCRIPT),
     group: Group::Server,
     since: "4.0.0",
     ..Spec::DEFAULT
@@ -19,7 +19,7 @@ pub(crate) static ROWS: &[Spec] = &[Spec {
     name: "module",
     container: "",
     arity: -2,
-    flags: Flags::NONE,
+    flags: Flags::empty(),
     summary: "Reports that no module is loaded",
     subcommands: SUBCOMMANDS,
     ..BASE
@@ -28,7 +28,7 @@ pub(crate) static ROWS: &[Spec] = &[Spec {
 static SUBCOMMANDS: &[Spec] = &[
     Spec {
         name: "help",
-        flags: Flags::LOADING.and(Flags::STALE),
+        flags: Flags::LOADING.union(Flags::STALE),
         since: "5.0.0",
         summary: "Lists the subcommands",
         run: Handler::Data(help::show),

@@ -21,7 +21,7 @@ pub(crate) static ROWS: &[Spec] = &[
     Spec {
         name: "info",
         arity: -1,
-        flags: Flags::LOADING.and(Flags::STALE).and(Flags::WHOLE_NODE),
+        flags: Flags::LOADING.union(Flags::STALE).union(Flags::WHOLE_NODE),
         categories: Some(Categories::DANGEROUS),
         summary: "Reports how the server is doing, by section",
         args: &[Arg::string("section").optional().multiple()],
@@ -33,7 +33,7 @@ pub(crate) static ROWS: &[Spec] = &[
     Spec {
         name: "lolwut",
         arity: -1,
-        flags: Flags::READONLY.and(Flags::FAST),
+        flags: Flags::READONLY.union(Flags::FAST),
         since: "5.0.0",
         summary: "Returns a drawing and the server's version",
         args: &[Arg::integer("version").with_token("VERSION").optional()],
@@ -43,7 +43,7 @@ pub(crate) static ROWS: &[Spec] = &[
     Spec {
         name: "monitor",
         arity: 1,
-        flags: Flags::ADMIN.and(Flags::NOSCRIPT).and(Flags::LOADING).and(Flags::STALE),
+        flags: Flags::ADMIN.union(Flags::NOSCRIPT).union(Flags::LOADING).union(Flags::STALE),
         summary: "Streams every command that this node runs",
         run: Handler::Node(monitor),
         ..BASE
@@ -51,9 +51,9 @@ pub(crate) static ROWS: &[Spec] = &[
     Spec {
         name: "role",
         arity: 1,
-        flags: Flags::NOSCRIPT.and(Flags::LOADING).and(Flags::STALE).and(Flags::FAST),
+        flags: Flags::NOSCRIPT.union(Flags::LOADING).union(Flags::STALE).union(Flags::FAST),
         since: "2.8.12",
-        categories: Some(Categories::ADMIN.and(Categories::DANGEROUS)),
+        categories: Some(Categories::ADMIN.union(Categories::DANGEROUS)),
         summary: "Says whether this is a primary or a replica, and how far replication is",
         run: Handler::Node(role),
         ..BASE
@@ -62,11 +62,11 @@ pub(crate) static ROWS: &[Spec] = &[
         name: "shutdown",
         arity: -1,
         flags: Flags::ADMIN
-            .and(Flags::NOSCRIPT)
-            .and(Flags::LOADING)
-            .and(Flags::STALE)
-            .and(Flags::NO_MULTI)
-            .and(Flags::ALLOW_BUSY),
+            .union(Flags::NOSCRIPT)
+            .union(Flags::LOADING)
+            .union(Flags::STALE)
+            .union(Flags::NO_MULTI)
+            .union(Flags::ALLOW_BUSY),
         summary: "Ends the server in good order",
         args: &[
             Arg::one_of("save-selector", &[Arg::word("nosave", "NOSAVE"), Arg::word("save", "SAVE")])
@@ -82,7 +82,7 @@ pub(crate) static ROWS: &[Spec] = &[
     Spec {
         name: "time",
         arity: 1,
-        flags: Flags::LOADING.and(Flags::STALE).and(Flags::FAST),
+        flags: Flags::LOADING.union(Flags::STALE).union(Flags::FAST),
         since: "2.6.0",
         summary: "Tells the server's clock, as Unix seconds and microseconds",
         tips: &["nondeterministic_output"],

@@ -9,12 +9,12 @@ use crate::resp::Error;
 
 const BASE: Spec = Spec {
     group: Group::Server,
-    flags: Flags::ADMIN.and(Flags::NOSCRIPT).and(Flags::STALE),
+    flags: Flags::ADMIN.union(Flags::NOSCRIPT).union(Flags::STALE),
     ..Spec::DEFAULT
 };
 
 const STREAM: Spec = Spec {
-    flags: Flags::ADMIN.and(Flags::NOSCRIPT).and(Flags::NO_MULTI),
+    flags: Flags::ADMIN.union(Flags::NOSCRIPT).union(Flags::NO_MULTI),
     run: Handler::Node(no_stream),
     ..BASE
 };
@@ -64,7 +64,7 @@ pub(crate) static ROWS: &[Spec] = &[
     Spec {
         name: "replconf",
         arity: -1,
-        flags: BASE.flags.and(Flags::LOADING).and(Flags::ALLOW_BUSY).and(Flags::SYSTEM),
+        flags: BASE.flags.union(Flags::LOADING).union(Flags::ALLOW_BUSY).union(Flags::SYSTEM),
         since: "3.0.0",
         summary: "Belongs to Redis' own replication, of which this server knows SYNC only",
         run: Handler::Node(replconf),

@@ -19,7 +19,7 @@ pub(crate) static ROWS: &[Spec] = &[
     Spec {
         name: "bgsave",
         arity: -1,
-        flags: Flags::ADMIN.and(Flags::NOSCRIPT),
+        flags: Flags::ADMIN.union(Flags::NOSCRIPT),
         summary: "Begins to write all data to a file that Redis reads",
         args: &[Arg::word("schedule", "SCHEDULE").since("3.2.2").optional()],
         history: &[("3.2.2", "SCHEDULE")],
@@ -29,8 +29,8 @@ pub(crate) static ROWS: &[Spec] = &[
     Spec {
         name: "lastsave",
         arity: 1,
-        flags: Flags::LOADING.and(Flags::STALE).and(Flags::FAST),
-        categories: Some(Categories::ADMIN.and(Categories::DANGEROUS)),
+        flags: Flags::LOADING.union(Flags::STALE).union(Flags::FAST),
+        categories: Some(Categories::ADMIN.union(Categories::DANGEROUS)),
         summary: "Tells when the last dump was written, as Unix seconds",
         tips: &["nondeterministic_output"],
         run: Handler::Node(lastsave),
@@ -39,7 +39,7 @@ pub(crate) static ROWS: &[Spec] = &[
     Spec {
         name: "save",
         arity: 1,
-        flags: Flags::ADMIN.and(Flags::NOSCRIPT).and(Flags::NO_MULTI),
+        flags: Flags::ADMIN.union(Flags::NOSCRIPT).union(Flags::NO_MULTI),
         summary: "Writes all data to a file that Redis reads, and answers when it is on disk",
         run: Handler::Node(save),
         ..BASE

@@ -17,7 +17,7 @@ const SHOWN: i64 = 10;
 const LOG: Spec = Spec {
     container: "slowlog",
     arity: 2,
-    flags: Flags::ADMIN.and(Flags::LOADING).and(Flags::STALE),
+    flags: Flags::ADMIN.union(Flags::LOADING).union(Flags::STALE),
     group: Group::Server,
     since: "2.2.12",
     ..Spec::DEFAULT
@@ -27,7 +27,7 @@ const LOG: Spec = Spec {
 const LATENCY: Spec = Spec {
     container: "latency",
     arity: 2,
-    flags: Flags::ADMIN.and(Flags::NOSCRIPT).and(Flags::LOADING).and(Flags::STALE),
+    flags: Flags::ADMIN.union(Flags::NOSCRIPT).union(Flags::LOADING).union(Flags::STALE),
     group: Group::Server,
     since: "2.8.13",
     tips: &["nondeterministic_output", "request_policy:all_nodes", "response_policy:special"],
@@ -35,7 +35,7 @@ const LATENCY: Spec = Spec {
 };
 
 /// What both rows of HELP have in common.
-const HELP_FLAGS: Flags = Flags::LOADING.and(Flags::STALE);
+const HELP_FLAGS: Flags = Flags::LOADING.union(Flags::STALE);
 
 /// The family.
 pub(crate) static ROWS: &[Spec] = &[
@@ -43,7 +43,7 @@ pub(crate) static ROWS: &[Spec] = &[
         name: "latency",
         container: "",
         arity: -2,
-        flags: Flags::NONE,
+        flags: Flags::empty(),
         complexity: "That of the subcommand",
         summary: "Tells when commands were slow",
         tips: &[],
@@ -54,7 +54,7 @@ pub(crate) static ROWS: &[Spec] = &[
         name: "slowlog",
         container: "",
         arity: -2,
-        flags: Flags::NONE,
+        flags: Flags::empty(),
         complexity: "That of the subcommand",
         summary: "Tells which commands were slow",
         subcommands: LOG_ROWS,

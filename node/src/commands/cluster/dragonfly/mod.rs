@@ -27,12 +27,12 @@ const REGISTERED_WITHIN: Duration = Duration::from_secs(5);
 const IN_FORCE_WITHIN: Duration = Duration::from_secs(2);
 const LOOK_EVERY: Duration = Duration::from_millis(10);
 
-const ADMIN: Flags = Flags::ADMIN.and(Flags::NOSCRIPT);
+const ADMIN: Flags = Flags::ADMIN.union(Flags::NOSCRIPT);
 
 const BASE: Spec = Spec {
     container: "dflycluster",
     arity: 2,
-    flags: ADMIN.and(Flags::STALE),
+    flags: ADMIN.union(Flags::STALE),
     group: Group::Cluster,
     ..Spec::DEFAULT
 };
@@ -42,7 +42,7 @@ pub(crate) static ROWS: &[Spec] = &[Spec {
     name: "dflycluster",
     container: "",
     arity: -2,
-    flags: Flags::NONE,
+    flags: Flags::empty(),
     summary: "Dragonfly's cluster commands, on the admin port",
     subcommands: SUBCOMMANDS,
     ..BASE
@@ -52,7 +52,7 @@ static SUBCOMMANDS: &[Spec] = &[
     Spec {
         name: "config",
         arity: 3,
-        flags: BASE.flags.and(Flags::NO_MULTI).and(Flags::LOADING),
+        flags: BASE.flags.union(Flags::NO_MULTI).union(Flags::LOADING),
         complexity: "O(n), n = length of the text",
         summary: "Declares the shards of the cluster; changed slot ranges move with their keys",
         args: &[Arg::string("json")],
@@ -62,7 +62,7 @@ static SUBCOMMANDS: &[Spec] = &[
     Spec {
         name: "flushslots",
         arity: -4,
-        flags: ADMIN.and(Flags::WRITE).and(Flags::WHOLE_NODE).and(Flags::LONG),
+        flags: ADMIN.union(Flags::WRITE).union(Flags::WHOLE_NODE).union(Flags::LONG),
         categories: Some(Categories::KEYSPACE),
         complexity: "O(n), n = keys of the slots",
         summary: "Deletes the keys of the slots that this node serves in some ranges",
@@ -73,7 +73,7 @@ static SUBCOMMANDS: &[Spec] = &[
     Spec {
         name: "getslotinfo",
         arity: -4,
-        flags: BASE.flags.and(Flags::WHOLE_NODE),
+        flags: BASE.flags.union(Flags::WHOLE_NODE),
         complexity: "O(n), n = slots",
         summary: "Returns the number of keys and the memory of slots on this node",
         args: &[Arg::string("slot-or-range").with_token("SLOTS").multiple()],
@@ -82,14 +82,14 @@ static SUBCOMMANDS: &[Spec] = &[
     },
     Spec {
         name: "help",
-        flags: Flags::LOADING.and(Flags::STALE),
+        flags: Flags::LOADING.union(Flags::STALE),
         summary: "Lists the subcommands",
         run: Handler::Data(help::show),
         ..BASE
     },
     Spec {
         name: "myid",
-        flags: BASE.flags.and(Flags::LOADING),
+        flags: BASE.flags.union(Flags::LOADING),
         summary: "Returns the id of this node",
         run: Handler::Node(myid),
         ..BASE
@@ -97,7 +97,7 @@ static SUBCOMMANDS: &[Spec] = &[
     Spec {
         name: "slot-migration-status",
         arity: -2,
-        flags: BASE.flags.and(Flags::WHOLE_NODE),
+        flags: BASE.flags.union(Flags::WHOLE_NODE),
         complexity: "O(n), n = slots that move",
         summary: "Returns the state of the last configuration's moves from and to this shard",
         args: &[Arg::string("node-id").optional()],

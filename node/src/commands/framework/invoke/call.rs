@@ -60,7 +60,7 @@ pub(crate) fn admit(core: &NodeCore, session: &Session, call: &Call<'_>) -> Resu
     let Some(command) = call.command else { return Err(unknown(call.args)) };
     match judge(core, session, command, call) {
         Ok(()) => Ok(command),
-        Err(error) if command.spec.flags.has(Flags::EXEC) => Err(discarded(&error)),
+        Err(error) if command.spec.flags.contains(Flags::EXEC) => Err(discarded(&error)),
         Err(error) => Err(error),
     }
 }
@@ -74,7 +74,7 @@ fn judge(core: &NodeCore, session: &Session, command: Command, call: &Call<'_>) 
     if !session.authenticated | session.login.is_checked {
         permit::admit(core, session, command, call.args)?;
     }
-    if spec.flags.has(Flags::NO_MULTI) && session.multi.is_some() {
+    if spec.flags.contains(Flags::NO_MULTI) && session.multi.is_some() {
         return Err(Error::NotInMulti);
     }
     if core.mode == Mode::Cluster
@@ -86,23 +86,23 @@ fn judge(core: &NodeCore, session: &Session, command: Command, call: &Call<'_>) 
     if spec.group == Group::Cluster && core.config.is_plain() {
         return Err(Error::err("This instance has cluster support disabled"));
     }
-    if session.receives_pushes || spec.flags.has(Flags::PUBSUB) {
+    if session.receives_pushes || spec.flags.contains(Flags::PUBSUB) {
         pubsub::admit(core, session, spec, call.args)?;
     }
     // EXEC does what its queue does.
-    let queued = session.multi.as_ref().filter(|_| spec.flags.has(Flags::EXEC));
+    let queued = session.multi.as_ref().filter(|_| spec.flags.contains(Flags::EXEC));
     let does = queued.map_or(spec.flags, |multi| multi.flags);
-    if does.has(Flags::DENYOOM) && !expiry::make_room(core) {
+    if does.contains(Flags::DENYOOM) && !expiry::make_room(core) {
         return Err(Error::OutOfMemory);
     }
     if core.disk.is_troubled() {
         crate::persistence::refusal(
             &core.disk,
-            (does.has(Flags::WRITE), does.has(Flags::LOADING)),
+            (does.contains(Flags::WRITE), does.contains(Flags::LOADING)),
             call.keys,
         )?;
     }
-    if does.has(Flags::WRITE) && core.log.lacks_replicas() {
+    if does.contains(Flags::WRITE) && core.log.lacks_replicas() {
         return Err(Error::NoReplicas);
     }
     Ok(())
@@ -160,7 +160,7 @@ pub(crate) fn refuse(
     if let Some(command) = command {
         core.stats.command(command.id).rejected.fetch_add(1, Ordering::Relaxed);
     }
-    if command.is_some_and(|command| command.spec.flags.has(Flags::EXEC)) {
+    if command.is_some_and(|command| command.spec.flags.contains(Flags::EXEC)) {
         session.multi = None;
         core.lanes.unwatch(&mut session.watched);
     } else if let Some(multi) = &mut session.multi {
@@ -215,7 +215,7 @@ pub(crate) fn call(
         stopwatch::note_sizes(ctx, command.spec, args, reply);
     }
     // A transaction or a script removes expired data once, after its last command.
-    if within == Within::Connection && !command.spec.flags.has(Flags::READONLY) {
+    if within == Within::Connection && !command.spec.flags.contains(Flags::READONLY) {
         expiry::after_write(ctx.core, &mut ctx.data);
     }
     account.ran(ctx.session, command, args);

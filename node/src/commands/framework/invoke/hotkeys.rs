@@ -24,7 +24,7 @@ pub(crate) fn goes_on(core: &NodeCore, session: &Session, now: Boot) -> bool {
 /// Counts a command that has run. A script counts as one command, and a transaction as its commands.
 #[cold]
 pub(super) fn note(ctx: &Ctx<'_>, spec: &Spec, args: Args<'_>, began: Boot, reply: usize) {
-    if ctx.within == Within::Script || spec.flags.has(Flags::EXEC) {
+    if ctx.within == Within::Script || spec.flags.contains(Flags::EXEC) {
         return;
     }
     let (core, session) = (ctx.core, ctx.core.hotkeys.session());
@@ -41,6 +41,6 @@ pub(super) fn note(ctx: &Ctx<'_>, spec: &Spec, args: Args<'_>, began: Boot, repl
     let request = line(args.len()) + args.from(0).map(|arg| line(arg.len()) + arg.len() + 2).sum::<usize>();
     let cost = Cost { nanos: now.since(began).as_nanos() as u64, bytes: (request + reply) as u64 };
     // A shard channel is routed like a key, but is none.
-    let keys = args.keys().take(if spec.flags.has(Flags::PUBSUB) { 0 } else { usize::MAX });
+    let keys = args.keys().take(if spec.flags.contains(Flags::PUBSUB) { 0 } else { usize::MAX });
     session.add(scope, cost, first.map_or(0, |key| key.hash), keys);
 }

@@ -109,7 +109,7 @@ pub(crate) fn may_touch(
                 return Err(Busy { lane: lane.number() }.into());
             }
             if let Some(way) = lane.moving.way_of(key.hash, now.boot)
-                && spec.flags.has(Flags::WRITE)
+                && spec.flags.contains(Flags::WRITE)
             {
                 return Err(Stop::Moving(way.clone()).into());
             }
@@ -232,7 +232,7 @@ fn check_route(
 ) -> Result<(), Error> {
     let view = core.view.load();
     let wish = if session.readonly { Wish::ReadReplicas } else { Wish::PrimariesOnly };
-    let intent = if spec.flags.has(Flags::READONLY) { Intent::Read } else { Intent::Write };
+    let intent = if spec.flags.contains(Flags::READONLY) { Intent::Read } else { Intent::Write };
     let own_ip = own_ip(session);
     route::decide(view.guide(), slot, access, intent, wish)
         .map_err(|refusal| refusal.error(&view, slot, &own_ip))

@@ -13,7 +13,7 @@ const SHOWN_MAX: usize = 4 << 20;
 /// Shows a script's command before it runs, so that it precedes the commands that it calls.
 #[cold]
 pub(crate) fn before(ctx: &Ctx<'_>, spec: &Spec, args: Args<'_>) {
-    if spec.flags.has(Flags::SKIP_MONITOR) && spec.group == Group::Scripting {
+    if spec.flags.contains(Flags::SKIP_MONITOR) && spec.group == Group::Scripting {
         show(ctx, spec, args);
     }
 }
@@ -21,7 +21,7 @@ pub(crate) fn before(ctx: &Ctx<'_>, spec: &Spec, args: Args<'_>) {
 /// Shows any other command once it has run, unless it is administrative.
 #[cold]
 pub(crate) fn after(ctx: &Ctx<'_>, spec: &Spec, args: Args<'_>) {
-    if !spec.flags.has(Flags::ADMIN.and(Flags::SKIP_MONITOR)) {
+    if !spec.flags.intersects(Flags::ADMIN.union(Flags::SKIP_MONITOR)) {
         show(ctx, spec, args);
     }
 }

@@ -40,7 +40,7 @@ pub(crate) fn may_run<'k>(
         found.are_several |= key.bytes != first.bytes;
     }
     let queued = || session.multi.as_ref().map(|multi| multi.flags).unwrap_or_default();
-    let brings_keys = spec.map_or_else(queued, |spec| spec.flags).has(Flags::ASKING);
+    let brings_keys = spec.map_or_else(queued, |spec| spec.flags).contains(Flags::ASKING);
     let (slot, access) = (first.slot, lane.slot(first.slot).access());
     let (view, own_ip) = (core.view.load(), session::own_ip(session));
     let (gathered, patience) = (core.hold.gathers(slot), core.hold.patience_at(now.boot, Some(slot)));

@@ -43,7 +43,7 @@ pub(crate) fn admit(core: &NodeCore, session: &Session, spec: &Spec, args: Args<
 
 /// Checks the shard channels of a command, if it has any.
 fn check_command(core: &NodeCore, session: &Session, spec: &Spec, args: Args<'_>) -> Outcome {
-    if !spec.flags.has(Flags::PUBSUB) || spec.keys.specs().is_empty() {
+    if !spec.flags.contains(Flags::PUBSUB) || spec.keys.specs().is_empty() {
         return Ok(());
     }
     let (_, last, _) = spec.keys.one_run();

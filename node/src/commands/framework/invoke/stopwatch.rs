@@ -68,9 +68,9 @@ impl Stopwatch {
             return;
         }
         // What MULTI has queued has not run yet.
-        let has_run = |spec: &Spec| session.multi.is_none() || spec.flags.has(Flags::UNQUEUED);
+        let has_run = |spec: &Spec| session.multi.is_none() || spec.flags.contains(Flags::UNQUEUED);
         let commands: Vec<_> = commands.filter(|(spec, _)| has_run(spec)).collect();
-        let had_more_to_do = commands.iter().find(|(spec, _)| !spec.flags.has(Flags::FAST));
+        let had_more_to_do = commands.iter().find(|(spec, _)| !spec.flags.contains(Flags::FAST));
         if let Some(command) = had_more_to_do.or(commands.first()) {
             self.note(core, session, spent, *command, commands.len() - 1);
         }
@@ -98,7 +98,7 @@ pub(crate) fn client_of(session: &Session) -> (String, String) {
 
 /// What SLOWLOG and LATENCY need to know of a command.
 pub(crate) fn slow<'a>((spec, args): (&Spec, Args<'a>), others: usize, spent: Duration, at: u64) -> Slow<'a> {
-    let (is_fast, is_skipped) = (spec.flags.has(Flags::FAST), spec.flags.has(Flags::SKIP_SLOWLOG));
+    let (is_fast, is_skipped) = (spec.flags.contains(Flags::FAST), spec.flags.contains(Flags::SKIP_SLOWLOG));
     let secrets = secrets::positions(spec, args);
     Slow { name: spec.full_name(), is_fast, is_skipped, secrets, args, others, spent, at }
 }

@@ -13,8 +13,8 @@ pub(super) fn run(ctx: &mut Ctx<'_>, spec: &Spec, args: Args<'_>) -> Outcome {
     let (id, within) = (ctx.session.tracking.as_ref().map(|tracking| tracking.id), ctx.within);
     let outcome = observe::as_writer(id, || spec.run.call(ctx, args));
     // A script's own commands come through here, so the keys that it only declares are left out.
-    if spec.flags.has(Flags::READONLY)
-        && !spec.flags.has(Flags::SCRIPT)
+    if spec.flags.contains(Flags::READONLY)
+        && !spec.flags.contains(Flags::SCRIPT)
         && let Some(tracking) = ctx.session.tracking.as_ref().filter(|tracking| tracking.remembers())
     {
         let most = ctx.core.config.size(Key::TrackingTableMaxKeys);

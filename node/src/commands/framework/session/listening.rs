@@ -103,7 +103,7 @@ impl Listening {
             return None;
         }
         let last = last_command?;
-        last.spec.flags.has(Flags::READONLY.and(Flags::WRITE)).then(|| self.pushes(is_held))
+        last.spec.flags.intersects(Flags::READONLY.union(Flags::WRITE)).then(|| self.pushes(is_held))
     }
 
     fn pushes(&mut self, is_held: bool) -> Vec<u8> {

@@ -21,7 +21,7 @@ use xxhash_rust::xxh3::xxh3_64;
 pub(crate) static ROWS: &[Spec] = &[Spec {
     name: "clusterscan",
     arity: -2,
-    flags: Flags::READONLY.and(Flags::WHOLE_NODE),
+    flags: Flags::READONLY.union(Flags::WHOLE_NODE),
     keys: Keys::channels(&[KeySpec::at(1, KeyUse::CHANNEL)]),
     group: Group::Cluster,
     categories: Some(Categories::KEYSPACE),

@@ -136,7 +136,7 @@ pub(crate) fn needs_all_lanes(core: &NodeCore, spec: &Spec, args: Args<'_>) -> b
         (args.is(at - 1, "BY") || args.is(at - 1, "GET"))
             && Pattern::parse(args.at(at)).is_some_and(|pattern| pattern.slot() != Some(args.key(0).slot))
     };
-    spec.flags.has(Flags::LONG)
+    spec.flags.contains(Flags::LONG)
         && matches!(spec.name, "sort" | "sort_ro")
         && core.mode == Mode::Emulated
         && (3..args.len()).any(leaves_slot)

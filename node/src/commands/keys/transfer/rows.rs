@@ -10,10 +10,10 @@ use crate::commands::framework::work;
 const RESTORE: Spec = Spec {
     name: "restore",
     arity: -4,
-    flags: Flags::WRITE.and(Flags::DENYOOM),
+    flags: Flags::WRITE.union(Flags::DENYOOM),
     keys: Keys::REPLACES,
     since: "2.6.0",
-    categories: Some(Categories::KEYSPACE.and(Categories::DANGEROUS)),
+    categories: Some(Categories::KEYSPACE.union(Categories::DANGEROUS)),
     complexity: "O(n), n = bytes of the value",
     summary: "Makes a key with the value that DUMP has told, here or elsewhere",
     args: &[
@@ -59,7 +59,7 @@ pub(crate) static ROWS: &[Spec] = &[
             ),
         ]),
         since: "2.6.0",
-        categories: Some(Categories::KEYSPACE.and(Categories::DANGEROUS)),
+        categories: Some(Categories::KEYSPACE.union(Categories::DANGEROUS)),
         complexity: "O(n), n = bytes of the values, here, there and on the way",
         summary: "Moves keys to another server, or copies them there",
         args: &[
@@ -93,7 +93,7 @@ pub(crate) static ROWS: &[Spec] = &[
     RESTORE,
     Spec {
         name: "restore-asking",
-        flags: RESTORE.flags.and(Flags::ASKING).and(Flags::SYSTEM),
+        flags: RESTORE.flags.union(Flags::ASKING).union(Flags::SYSTEM),
         group: Group::Server,
         since: "3.0.0",
         summary: "RESTORE into a slot that is on its way here: what MIGRATE sends",

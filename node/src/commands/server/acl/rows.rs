@@ -4,8 +4,8 @@ use super::{change, show};
 use crate::commands::framework::help;
 use crate::commands::{Arg, Flags, Group, Handler, Spec};
 
-const ANYONE: Flags = Flags::NOSCRIPT.and(Flags::LOADING).and(Flags::STALE);
-const ADMIN: Flags = ANYONE.and(Flags::ADMIN);
+const ANYONE: Flags = Flags::NOSCRIPT.union(Flags::LOADING).union(Flags::STALE);
+const ADMIN: Flags = ANYONE.union(Flags::ADMIN);
 /// Clients send a change to every node. In a cluster the first one does it all, and the others find it done.
 const TO_ALL: &[&str] = &["request_policy:all_nodes", "response_policy:all_succeeded"];
 
@@ -18,7 +18,7 @@ pub(crate) static ROWS: &[Spec] = &[Spec {
     name: "acl",
     container: "",
     arity: -2,
-    flags: Flags::NONE,
+    flags: Flags::empty(),
     complexity: "That of the subcommand",
     summary: "Manages users and their permissions",
     subcommands: SUBCOMMANDS,
@@ -39,7 +39,7 @@ static SUBCOMMANDS: &[Spec] = &[
     Spec {
         name: "deluser",
         arity: -3,
-        flags: ADMIN.and(Flags::LONG),
+        flags: ADMIN.union(Flags::LONG),
         complexity: "O(n), n = users and clients",
         summary: "Deletes users, and disconnects their clients",
         args: &[Arg::string("username").multiple()],
@@ -76,14 +76,14 @@ static SUBCOMMANDS: &[Spec] = &[
     },
     Spec {
         name: "help",
-        flags: Flags::LOADING.and(Flags::STALE),
+        flags: Flags::LOADING.union(Flags::STALE),
         summary: "Lists these subcommands",
         run: Handler::Data(help::show),
         ..BASE
     },
     Spec {
         name: "list",
-        flags: ADMIN.and(Flags::LONG),
+        flags: ADMIN.union(Flags::LONG),
         complexity: "O(n), n = users",
         summary: "Shows all users as the lines of an ACL file",
         run: Handler::Node(show::list),
@@ -91,7 +91,7 @@ static SUBCOMMANDS: &[Spec] = &[
     },
     Spec {
         name: "load",
-        flags: ADMIN.and(Flags::LONG),
+        flags: ADMIN.union(Flags::LONG),
         complexity: "O(n), n = users and clients",
         summary: "Replaces all users with those of the ACL file",
         run: Handler::Node(change::load),
@@ -108,7 +108,7 @@ static SUBCOMMANDS: &[Spec] = &[
     },
     Spec {
         name: "save",
-        flags: ADMIN.and(Flags::LONG),
+        flags: ADMIN.union(Flags::LONG),
         complexity: "O(n), n = users",
         summary: "Writes all users into the ACL file",
         tips: TO_ALL,
@@ -118,7 +118,7 @@ static SUBCOMMANDS: &[Spec] = &[
     Spec {
         name: "setuser",
         arity: -3,
-        flags: ADMIN.and(Flags::LONG),
+        flags: ADMIN.union(Flags::LONG),
         complexity: "O(n), n = rules, users and clients",
         summary: "Creates a user, or changes its rules",
         args: &[Arg::string("username"), Arg::string("rule").optional().multiple()],

@@ -15,8 +15,8 @@ use crate::resp::{Error, Resp};
 use filter::Filter;
 use std::sync::Arc;
 
-const COMMON: Flags = Flags::NOSCRIPT.and(Flags::LOADING).and(Flags::STALE);
-const ADMIN: Flags = COMMON.and(Flags::ADMIN);
+const COMMON: Flags = Flags::NOSCRIPT.union(Flags::LOADING).union(Flags::STALE);
+const ADMIN: Flags = COMMON.union(Flags::ADMIN);
 const ON_OFF: &[Arg] = &[Arg::one_of("enabled", &[Arg::word("on", "ON"), Arg::word("off", "OFF")])];
 const TYPES: &[Arg] = &[
     Arg::word("normal", "NORMAL"),
@@ -49,7 +49,7 @@ pub(crate) static ROWS: &[Spec] = &[Spec {
     name: "client",
     container: "",
     arity: -2,
-    flags: Flags::NONE,
+    flags: Flags::empty(),
     complexity: "That of the subcommand",
     summary: "Shows, names and ends connections",
     subcommands: SUBCOMMANDS,
@@ -61,7 +61,7 @@ static SUBCOMMANDS: &[Spec] = &[
     Spec {
         name: "capa",
         arity: -3,
-        flags: COMMON.and(Flags::ALLOW_BUSY),
+        flags: COMMON.union(Flags::ALLOW_BUSY),
         since: "8.0.0",
         summary: "Accepts the capabilities that a client announces",
         args: &[Arg::string("capability").multiple()],
@@ -78,7 +78,7 @@ static SUBCOMMANDS: &[Spec] = &[
     tracking::GETREDIR,
     Spec {
         name: "help",
-        flags: Flags::LOADING.and(Flags::STALE),
+        flags: Flags::LOADING.union(Flags::STALE),
         since: "5.0.0",
         summary: "Lists these subcommands",
         run: Handler::Data(help::show),

@@ -95,7 +95,7 @@ fn check_paused(
     session.is_paused = match core.pause.current(now) {
         None => return Ok(None),
         Some((Mode::All, _)) => true,
-        Some((Mode::Write, _)) if spec.flags.has(Flags::EXEC) => {
+        Some((Mode::Write, _)) if spec.flags.contains(Flags::EXEC) => {
             let mut queue = session.multi.iter().flat_map(|multi| &multi.queue);
             queue.any(|(command, args)| may_replicate(core, command.spec, args.args()))
         }
@@ -114,7 +114,7 @@ pub(crate) fn may_replicate(core: &NodeCore, spec: &Spec, args: Args<'_>) -> boo
         ("", "publish" | "spublish" | "pfcount") | ("function", "load" | "delete" | "flush" | "restore") => {
             true
         }
-        _ => spec.flags.has(Flags::WRITE),
+        _ => spec.flags.contains(Flags::WRITE),
     }
 }
 

@@ -13,9 +13,9 @@ pub(crate) fn entry(out: &mut Reply, spec: &Spec) {
     out.array(10);
     out.bulk(spec.full_name().as_bytes());
     out.int(spec.arity.into());
-    let movable = if spec.keys.are_movable() { Flags::MOVABLEKEYS } else { Flags::NONE };
-    let flags = spec.flags.and(movable);
-    let flags = Flags::SHOWN.iter().filter(|(flag, _)| flags.has(*flag));
+    let movable = if spec.keys.are_movable() { Flags::MOVABLEKEYS } else { Flags::empty() };
+    let flags = spec.flags.union(movable);
+    let flags = Flags::SHOWN.iter().filter(|(flag, _)| flags.contains(*flag));
     out.set(flags.clone().count());
     flags.for_each(|(_, name)| out.simple(name));
     let (first, last, step) = spec.keys.one_run();
@@ -113,7 +113,7 @@ fn kind_and_spec(out: &mut Reply, kind: &str, numbers: &[(&str, i64)]) {
 pub(crate) fn docs(out: &mut Reply, spec: &Spec) {
     out.bulk(spec.full_name().as_bytes());
     let (history, args, subs) = (spec.history, spec.args, spec.subcommands);
-    let doc_flags = [(spec.instead.is_some(), "deprecated"), (spec.flags.has(Flags::SYSTEM), "syscmd")];
+    let doc_flags = [(spec.instead.is_some(), "deprecated"), (spec.flags.contains(Flags::SYSTEM), "syscmd")];
     let doc_flags = doc_flags.iter().filter(|(is, _)| *is);
     let shown = [
         doc_flags.clone().count() > 0,

@@ -9,7 +9,7 @@ use crate::commands::{Arg, Args, Ctx, Flags, Group, Handler, Outcome, Spec};
 use crate::resp::Error;
 use crate::resp::glob::{self, Case};
 
-const FLAGS: Flags = Flags::LOADING.and(Flags::STALE);
+const FLAGS: Flags = Flags::LOADING.union(Flags::STALE);
 const NAMES: &[Arg] = &[Arg::string("command-name").optional().multiple()];
 const COMMAND_LINE: &[Arg] = &[Arg::string("command"), Arg::string("arg").optional().multiple()];
 const TIPS: &[&str] = &["nondeterministic_output_order"];
@@ -202,7 +202,7 @@ fn keys_of(table: &CommandTable, args: Args<'_>) -> Result<Vec<(u32, KeyUse)>, E
         return Err(Error::err("Invalid number of arguments specified for command"));
     }
     let keys = spec.keys.uses(line);
-    if keys.is_empty() && !spec.flags.has(Flags::SCRIPT) {
+    if keys.is_empty() && !spec.flags.contains(Flags::SCRIPT) {
         return Err(Error::err("Invalid arguments specified for command"));
     }
     Ok(keys)

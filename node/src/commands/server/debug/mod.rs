@@ -12,7 +12,7 @@ use rustix::process::{Signal, getpid, kill_process};
 /// What every row of this family has in common.
 const BASE: Spec = Spec {
     group: Group::Server,
-    flags: Flags::ADMIN.and(Flags::NOSCRIPT).and(Flags::LOADING).and(Flags::STALE),
+    flags: Flags::ADMIN.union(Flags::NOSCRIPT).union(Flags::LOADING).union(Flags::STALE),
     ..Spec::DEFAULT
 };
 
@@ -20,7 +20,7 @@ const BASE: Spec = Spec {
 pub(crate) static ROWS: &[Spec] = &[Spec {
     name: "debug",
     arity: -2,
-    flags: BASE.flags.and(Flags::SYSTEM),
+    flags: BASE.flags.union(Flags::SYSTEM),
     complexity: "That of the subcommand",
     summary: "Looks into the server, where enable-debug-command allows it",
     subcommands: &[
@@ -28,7 +28,7 @@ pub(crate) static ROWS: &[Spec] = &[Spec {
             name: "digest-value",
             container: "debug",
             arity: -2,
-            flags: BASE.flags.and(Flags::LONG).and(Flags::WHOLE_NODE),
+            flags: BASE.flags.union(Flags::LONG).union(Flags::WHOLE_NODE),
             complexity: "O(n), n = bytes of the values",
             summary: "Tells a digest of each value, by which copies are compared",
             args: &[Arg::string("key").optional().multiple()],

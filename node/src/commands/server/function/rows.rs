@@ -16,7 +16,7 @@ const BASE: Spec = Spec {
 
 /// A change runs off the I/O workers: it compiles Lua, and a standalone node syncs a file.
 const CHANGE: Spec = Spec {
-    flags: Flags::WRITE.and(Flags::NOSCRIPT).and(Flags::LONG),
+    flags: Flags::WRITE.union(Flags::NOSCRIPT).union(Flags::LONG),
     tips: &["request_policy:all_shards", "response_policy:all_succeeded"],
     run: Handler::Node(change),
     ..BASE
@@ -27,7 +27,7 @@ pub(crate) static ROWS: &[Spec] = &[Spec {
     name: "function",
     container: "",
     arity: -2,
-    flags: Flags::NONE,
+    flags: Flags::empty(),
     complexity: "That of the subcommand",
     summary: "Manages libraries of Lua functions",
     subcommands: SUBCOMMANDS,
@@ -44,7 +44,7 @@ static SUBCOMMANDS: &[Spec] = &[
     },
     Spec {
         name: "dump",
-        flags: Flags::NOSCRIPT.and(Flags::LONG),
+        flags: Flags::NOSCRIPT.union(Flags::LONG),
         complexity: "O(n), n = bytes of all libraries",
         summary: "Returns all libraries as a payload for FUNCTION RESTORE",
         run: Handler::Node(dump),
@@ -62,7 +62,7 @@ static SUBCOMMANDS: &[Spec] = &[
     },
     Spec {
         name: "help",
-        flags: Flags::LOADING.and(Flags::STALE),
+        flags: Flags::LOADING.union(Flags::STALE),
         summary: "Lists these subcommands",
         run: Handler::Data(help::show),
         ..BASE
@@ -71,7 +71,7 @@ static SUBCOMMANDS: &[Spec] = &[
     Spec {
         name: "list",
         arity: -2,
-        flags: Flags::NOSCRIPT.and(Flags::LONG),
+        flags: Flags::NOSCRIPT.union(Flags::LONG),
         complexity: "O(n), n = functions",
         summary: "Lists the libraries and their functions",
         args: &[
@@ -85,7 +85,7 @@ static SUBCOMMANDS: &[Spec] = &[
     Spec {
         name: "load",
         arity: -3,
-        flags: CHANGE.flags.and(Flags::DENYOOM),
+        flags: CHANGE.flags.union(Flags::DENYOOM),
         complexity: "O(n), n = bytes given",
         summary: "Loads a library; in a cluster, on every node",
         args: &[Arg::word("replace", "REPLACE").optional(), Arg::string("function-code")],
@@ -94,7 +94,7 @@ static SUBCOMMANDS: &[Spec] = &[
     Spec {
         name: "restore",
         arity: -3,
-        flags: CHANGE.flags.and(Flags::DENYOOM),
+        flags: CHANGE.flags.union(Flags::DENYOOM),
         complexity: "O(n), n = bytes given",
         summary: "Loads the libraries in a payload of FUNCTION DUMP",
         args: &[

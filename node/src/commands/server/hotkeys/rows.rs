@@ -6,7 +6,7 @@ use crate::commands::framework::table::{Arg, Flags, Group, Handler, Spec};
 const BASE: Spec = Spec {
     container: "hotkeys",
     arity: 2,
-    flags: Flags::ADMIN.and(Flags::NOSCRIPT),
+    flags: Flags::ADMIN.union(Flags::NOSCRIPT),
     group: Group::Server,
     since: "8.6.0",
     tips: &["request_policy:special"],
@@ -21,7 +21,7 @@ pub(crate) static ROWS: &[Spec] = &[Spec {
     name: "hotkeys",
     container: "",
     arity: -2,
-    flags: Flags::NONE,
+    flags: Flags::empty(),
     complexity: "That of the subcommand",
     summary: "Finds the keys that take the most CPU time or network bytes on this node",
     tips: &[],
@@ -39,7 +39,7 @@ static SUBCOMMANDS: &[Spec] = &[
     },
     Spec {
         name: "help",
-        flags: Flags::LOADING.and(Flags::STALE),
+        flags: Flags::LOADING.union(Flags::STALE),
         summary: "Lists the subcommands",
         tips: &[],
         run: Handler::Data(help::show),

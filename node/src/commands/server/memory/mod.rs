@@ -34,7 +34,7 @@ pub(crate) static ROWS: &[Spec] = &[Spec {
             name: "help",
             container: "memory",
             arity: 2,
-            flags: Flags::LOADING.and(Flags::STALE),
+            flags: Flags::LOADING.union(Flags::STALE),
             summary: "Lists these subcommands",
             run: Handler::Data(help::show),
             ..BASE

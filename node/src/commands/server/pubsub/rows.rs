@@ -7,13 +7,13 @@ use crate::commands::framework::table::{ArgKind, Categories, KeySpec, KeyUse};
 use crate::commands::{Arg, Flags, Group, Handler, Keys, Spec};
 use crate::pubsub::Kind;
 
-const ANYTIME: Flags = Flags::LOADING.and(Flags::STALE);
+const ANYTIME: Flags = Flags::LOADING.union(Flags::STALE);
 const BASE: Spec =
-    Spec { group: Group::Pubsub, since: "2.0.0", flags: ANYTIME.and(Flags::PUBSUB), ..Spec::DEFAULT };
+    Spec { group: Group::Pubsub, since: "2.0.0", flags: ANYTIME.union(Flags::PUBSUB), ..Spec::DEFAULT };
 const SUBSCRIBING: Spec =
-    Spec { arity: -2, flags: BASE.flags.and(Flags::NOSCRIPT), complexity: "O(n), n = names given", ..BASE };
+    Spec { arity: -2, flags: BASE.flags.union(Flags::NOSCRIPT), complexity: "O(n), n = names given", ..BASE };
 const UNSUBSCRIBING: Spec = Spec { arity: -1, complexity: "O(n), n = subscriptions ended", ..SUBSCRIBING };
-const PUBLISHING: Spec = Spec { arity: 3, flags: BASE.flags.and(Flags::FAST), ..BASE };
+const PUBLISHING: Spec = Spec { arity: 3, flags: BASE.flags.union(Flags::FAST), ..BASE };
 const INSPECTING: Spec = Spec { container: "pubsub", arity: -2, since: "2.8.0", ..BASE };
 
 const PATTERN: Arg = Arg::new("pattern", ArgKind::Pattern);
@@ -111,7 +111,7 @@ const SUBCOMMANDS: &[Spec] = &[
         name: "help",
         arity: 2,
         flags: ANYTIME,
-        categories: Some(Categories::NONE),
+        categories: Some(Categories::empty()),
         since: "6.2.0",
         summary: "Lists the subcommands",
         run: Handler::Data(help::show),

@@ -120,7 +120,7 @@ impl<'c> Run<'_, 'c> {
         keys: &[KeyAt],
     ) -> Result<(), Error> {
         // INFO reads counters only.
-        if (spec.flags.has(Flags::WHOLE_NODE) && spec.name != "info")
+        if (spec.flags.contains(Flags::WHOLE_NODE) && spec.name != "info")
             || sort_needs_all_lanes(self.ctx.core, spec, args)
         {
             self.take_all_lanes(spec)?;
@@ -146,7 +146,7 @@ impl<'c> Run<'_, 'c> {
         match access(self.ctx, first.slot) {
             Some(Access::Mine) => Ok(()),
             Some(access) if access.is_open() => self.may_touch_open(spec, args),
-            _ if spec.flags.has(Flags::WRITE) => Err(Error::ReadOnly),
+            _ if spec.flags.contains(Flags::WRITE) => Err(Error::ReadOnly),
             _ => Ok(()),
         }
     }
@@ -264,7 +264,7 @@ impl<'c> Run<'_, 'c> {
                 self.add_lane(lane);
             }
         }
-        if spec.flags.has(Flags::WRITE) {
+        if spec.flags.contains(Flags::WRITE) {
             locks::may_write_whole(core, self.ctx.data.locked(), Now::read(core)).map_err(in_script)?;
         }
         let is_leased = core.serving.covers(core.env.clock.boot());

@@ -102,7 +102,7 @@ impl Progress<'_> {
     pub(super) fn end(self, ctx: &mut Ctx<'_>) {
         ctx.session.scripts.until = self.now;
         if self.wrote {
-            ctx.session.executed = ctx.session.executed.and(Flags::WRITE);
+            ctx.session.executed = ctx.session.executed.union(Flags::WRITE);
         }
         if self.commands > 0 {
             ctx.core.stats.processed.fetch_add(self.commands, Ordering::Relaxed);

@@ -38,7 +38,7 @@ pub(crate) fn of_call(
 /// Returns the widest reach among the scripts that a transaction has queued.
 pub(crate) fn of_transaction(core: &NodeCore, session: &Session) -> Reach {
     let queue = session.multi.iter().flat_map(|multi| &multi.queue);
-    let scripts = queue.filter(|(command, _)| command.spec.flags.has(Flags::SCRIPT));
+    let scripts = queue.filter(|(command, _)| command.spec.flags.contains(Flags::SCRIPT));
     let reaches = scripts.map(|(command, args)| {
         let flags = find::declared_flags(core, command.spec, args.args());
         of_call(core, (command.spec, args.args()), flags, &mut None)

@@ -9,14 +9,14 @@ const BASE: Spec = Spec { group: Group::Scripting, since: "2.6.0", ..Spec::DEFAU
 
 const CALL: Spec = Spec {
     arity: -3,
-    flags: Flags::SCRIPT.and(Flags::NOSCRIPT).and(Flags::STALE).and(Flags::SKIP_MONITOR),
+    flags: Flags::SCRIPT.union(Flags::NOSCRIPT).union(Flags::STALE).union(Flags::SKIP_MONITOR),
     keys: Keys::of(&[KeySpec::counted(2, KeyUse::TELLS_AND_CHANGES)]),
     complexity: "That of the script",
     ..BASE
 };
 
 const READ_ONLY_CALL: Spec = Spec {
-    flags: CALL.flags.and(Flags::READONLY),
+    flags: CALL.flags.union(Flags::READONLY),
     keys: Keys::of(&[KeySpec::counted(2, KeyUse::READS)]),
     since: "7.0.0",
     ..CALL
@@ -132,7 +132,7 @@ static SUBCOMMANDS: &[Spec] = &[
     },
     Spec {
         name: "help",
-        flags: Flags::LOADING.and(Flags::STALE),
+        flags: Flags::LOADING.union(Flags::STALE),
         since: "5.0.0",
         summary: "Lists these subcommands",
         run: Handler::Data(help::show),
@@ -140,7 +140,7 @@ static SUBCOMMANDS: &[Spec] = &[
     },
     Spec {
         name: "kill",
-        flags: Flags::NOSCRIPT.and(Flags::ALLOW_BUSY),
+        flags: Flags::NOSCRIPT.union(Flags::ALLOW_BUSY),
         summary: "Ends a running script that has not written",
         tips: &["request_policy:all_shards", "response_policy:one_succeeded"],
         run: Handler::Node(admin::script_kill),
@@ -149,7 +149,7 @@ static SUBCOMMANDS: &[Spec] = &[
     Spec {
         name: "load",
         arity: 3,
-        flags: Flags::NOSCRIPT.and(Flags::STALE),
+        flags: Flags::NOSCRIPT.union(Flags::STALE),
         complexity: "O(n), n = bytes of the script",
         summary: "Compiles a script and caches it until SCRIPT FLUSH",
         args: &[Arg::string("script")],
@@ -160,7 +160,7 @@ static SUBCOMMANDS: &[Spec] = &[
 ];
 
 const OF_FUNCTION: Spec =
-    Spec { container: "function", flags: Flags::NOSCRIPT.and(Flags::ALLOW_BUSY), since: "7.0.0", ..SUB };
+    Spec { container: "function", flags: Flags::NOSCRIPT.union(Flags::ALLOW_BUSY), since: "7.0.0", ..SUB };
 
 /// The row of FUNCTION KILL.
 pub(crate) const FUNCTION_KILL: Spec = Spec {

@@ -153,7 +153,7 @@ impl<'r, 'c> Run<'r, 'c> {
                 self.go_long();
             }
         }
-        if spec.flags.has(Flags::WRITE) {
+        if spec.flags.contains(Flags::WRITE) {
             self.progress.begin_writing()?;
             // A dump that is being written gets none of the script's changes.
             let keep = |ctx: &Ctx<'_>, patience| {
@@ -180,23 +180,23 @@ impl<'r, 'c> Run<'r, 'c> {
         if !is_complete(spec, args) {
             return Err(Error::err("Wrong number of args calling Redis command from script"));
         }
-        if flags.has(Flags::NOSCRIPT) {
+        if flags.contains(Flags::NOSCRIPT) {
             return Err(Error::err("This Redis command is not allowed from script"));
         }
         permit::permit_scripted(self.ctx, command, args)?;
-        if self.is_read_only && (flags.has(Flags::WRITE) || REPLICATED.contains(&spec.name)) {
+        if self.is_read_only && (flags.contains(Flags::WRITE) || REPLICATED.contains(&spec.name)) {
             return Err(Error::err("Write commands are not allowed from read-only scripts."));
         }
         if self.progress.has_written() {
             return Ok(());
         }
-        if flags.has(Flags::WRITE) {
+        if flags.contains(Flags::WRITE) {
             if !self.slots.is_primary_for(self.ctx) && is_replica(self.ctx) {
                 return Err(Error::ReadOnly);
             }
             may_write(self.ctx, keys)?;
         }
-        if self.is_out_of_memory && flags.has(Flags::DENYOOM) {
+        if self.is_out_of_memory && flags.contains(Flags::DENYOOM) {
             return Err(Error::OutOfMemory);
         }
         Ok(())
@@ -254,7 +254,7 @@ impl KeyRoom {
 
 /// A refused EXEC would end the caller's WATCH.
 fn is_counted(row: &Command) -> bool {
-    !row.spec.flags.has(Flags::EXEC)
+    !row.spec.flags.contains(Flags::EXEC)
 }
 
 #[inline]

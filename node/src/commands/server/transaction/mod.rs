@@ -62,7 +62,7 @@ pub(super) fn exec(ctx: &mut Ctx<'_>, _: Args<'_>) -> Outcome {
         return Ok(());
     }
     ctx.out.array(multi.queue.len());
-    ctx.session.executed = ctx.session.executed.and(multi.flags);
+    ctx.session.executed |= multi.flags;
     ctx.within = Within::Exec;
     let mut account = Account::of_each(ctx.core, ctx.core.env.clock.boot());
     for (command, args) in &multi.queue {

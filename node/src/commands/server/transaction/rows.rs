@@ -8,11 +8,11 @@ pub(crate) static ROWS: &[Spec] = &[
         name: "discard",
         arity: 1,
         flags: Flags::NOSCRIPT
-            .and(Flags::LOADING)
-            .and(Flags::STALE)
-            .and(Flags::FAST)
-            .and(Flags::ALLOW_BUSY)
-            .and(Flags::UNQUEUED),
+            .union(Flags::LOADING)
+            .union(Flags::STALE)
+            .union(Flags::FAST)
+            .union(Flags::ALLOW_BUSY)
+            .union(Flags::UNQUEUED),
         group: Group::Transactions,
         since: "2.0.0",
         complexity: "O(n), n = commands queued",
@@ -24,11 +24,11 @@ pub(crate) static ROWS: &[Spec] = &[
         name: "exec",
         arity: 1,
         flags: Flags::NOSCRIPT
-            .and(Flags::LOADING)
-            .and(Flags::STALE)
-            .and(Flags::SKIP_SLOWLOG)
-            .and(Flags::UNQUEUED)
-            .and(Flags::EXEC),
+            .union(Flags::LOADING)
+            .union(Flags::STALE)
+            .union(Flags::SKIP_SLOWLOG)
+            .union(Flags::UNQUEUED)
+            .union(Flags::EXEC),
         group: Group::Transactions,
         since: "1.2.0",
         complexity: "That of the commands",
@@ -40,11 +40,11 @@ pub(crate) static ROWS: &[Spec] = &[
         name: "multi",
         arity: 1,
         flags: Flags::NOSCRIPT
-            .and(Flags::LOADING)
-            .and(Flags::STALE)
-            .and(Flags::FAST)
-            .and(Flags::ALLOW_BUSY)
-            .and(Flags::UNQUEUED),
+            .union(Flags::LOADING)
+            .union(Flags::STALE)
+            .union(Flags::FAST)
+            .union(Flags::ALLOW_BUSY)
+            .union(Flags::UNQUEUED),
         group: Group::Transactions,
         since: "1.2.0",
         summary: "Queues the commands that follow, until EXEC runs them together",
@@ -54,7 +54,11 @@ pub(crate) static ROWS: &[Spec] = &[
     Spec {
         name: "unwatch",
         arity: 1,
-        flags: Flags::NOSCRIPT.and(Flags::LOADING).and(Flags::STALE).and(Flags::FAST).and(Flags::ALLOW_BUSY),
+        flags: Flags::NOSCRIPT
+            .union(Flags::LOADING)
+            .union(Flags::STALE)
+            .union(Flags::FAST)
+            .union(Flags::ALLOW_BUSY),
         group: Group::Transactions,
         since: "2.2.0",
         summary: "Forgets what WATCH was told",
@@ -65,11 +69,11 @@ pub(crate) static ROWS: &[Spec] = &[
         name: "watch",
         arity: -2,
         flags: Flags::NOSCRIPT
-            .and(Flags::LOADING)
-            .and(Flags::STALE)
-            .and(Flags::FAST)
-            .and(Flags::ALLOW_BUSY)
-            .and(Flags::UNQUEUED),
+            .union(Flags::LOADING)
+            .union(Flags::STALE)
+            .union(Flags::FAST)
+            .union(Flags::ALLOW_BUSY)
+            .union(Flags::UNQUEUED),
         keys: Keys::of(&[KeySpec::from(1, KeyUse::LOOKS)]),
         group: Group::Transactions,
         since: "2.2.0",

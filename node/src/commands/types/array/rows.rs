@@ -4,7 +4,7 @@ use super::{aggregate, grep, read, write};
 use crate::commands::framework::table::{Arg, Flags, Group, Handler, Keys, Spec};
 
 const READ: Flags = Flags::READONLY;
-const STORE: Flags = Flags::WRITE.and(Flags::DENYOOM);
+const STORE: Flags = Flags::WRITE.union(Flags::DENYOOM);
 /// A row reads its key unless it says otherwise.
 const BASE: Spec =
     Spec { flags: READ, keys: Keys::READS, group: Group::Array, since: "8.8.0", ..Spec::DEFAULT };
@@ -53,7 +53,7 @@ pub(crate) static ROWS: &[Spec] = &[
     Spec {
         name: "arcount",
         arity: 2,
-        flags: READ.and(Flags::FAST),
+        flags: READ.union(Flags::FAST),
         summary: "Counts the elements of an array",
         args: &[KEY],
         run: Handler::Data(read::arcount),
@@ -62,7 +62,7 @@ pub(crate) static ROWS: &[Spec] = &[
     Spec {
         name: "ardel",
         arity: -3,
-        flags: Flags::WRITE.and(Flags::FAST),
+        flags: Flags::WRITE.union(Flags::FAST),
         keys: Keys::DROPS,
         complexity: "O(log n) for each index, n = elements",
         summary: "Deletes the elements at some indexes",
@@ -85,7 +85,7 @@ pub(crate) static ROWS: &[Spec] = &[
     Spec {
         name: "arget",
         arity: 3,
-        flags: READ.and(Flags::FAST),
+        flags: READ.union(Flags::FAST),
         complexity: "O(log n), n = elements",
         summary: "Reads the value at an index",
         args: &[KEY, INDEX],
@@ -131,7 +131,7 @@ pub(crate) static ROWS: &[Spec] = &[
     Spec {
         name: "arinsert",
         arity: -3,
-        flags: STORE.and(Flags::FAST),
+        flags: STORE.union(Flags::FAST),
         keys: Keys::CHANGES,
         complexity: "O(log n) for each value, n = elements",
         summary: "Stores values at the cursor, and advances it",
@@ -152,7 +152,7 @@ pub(crate) static ROWS: &[Spec] = &[
     Spec {
         name: "arlen",
         arity: 2,
-        flags: READ.and(Flags::FAST),
+        flags: READ.union(Flags::FAST),
         complexity: "O(log n), n = elements",
         summary: "Returns the highest index of an array, plus one",
         args: &[KEY],
@@ -162,7 +162,7 @@ pub(crate) static ROWS: &[Spec] = &[
     Spec {
         name: "armget",
         arity: -3,
-        flags: READ.and(Flags::FAST),
+        flags: READ.union(Flags::FAST),
         complexity: "O(log n) for each index, n = elements",
         summary: "Reads the values at several indexes",
         args: &[KEY, INDEX.multiple()],
@@ -172,7 +172,7 @@ pub(crate) static ROWS: &[Spec] = &[
     Spec {
         name: "armset",
         arity: -4,
-        flags: STORE.and(Flags::FAST),
+        flags: STORE.union(Flags::FAST),
         keys: Keys::CHANGES,
         complexity: "O(log n) for each value, n = elements",
         summary: "Stores values at several indexes",
@@ -183,7 +183,7 @@ pub(crate) static ROWS: &[Spec] = &[
     Spec {
         name: "arnext",
         arity: 2,
-        flags: READ.and(Flags::FAST),
+        flags: READ.union(Flags::FAST),
         summary: "Returns the index that ARINSERT uses next",
         args: &[KEY],
         run: Handler::Data(read::arnext),
@@ -224,7 +224,7 @@ pub(crate) static ROWS: &[Spec] = &[
     Spec {
         name: "arseek",
         arity: 3,
-        flags: Flags::WRITE.and(Flags::FAST),
+        flags: Flags::WRITE.union(Flags::FAST),
         keys: Keys::CHANGES,
         summary: "Moves the cursor of ARINSERT and ARRING",
         args: &[KEY, INDEX],
@@ -234,7 +234,7 @@ pub(crate) static ROWS: &[Spec] = &[
     Spec {
         name: "arset",
         arity: -4,
-        flags: STORE.and(Flags::FAST),
+        flags: STORE.union(Flags::FAST),
         keys: Keys::CHANGES,
         complexity: "O(log n) for each value, n = elements",
         summary: "Stores values at consecutive indexes",

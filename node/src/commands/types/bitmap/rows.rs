@@ -38,7 +38,7 @@ pub(crate) static ROWS: &[Spec] = &[
     Spec {
         name: "bitfield",
         arity: -2,
-        flags: Flags::WRITE.and(Flags::DENYOOM),
+        flags: Flags::WRITE.union(Flags::DENYOOM),
         keys: Keys::of(&[KeySpec::at(1, KeyUse::TELLS_AND_CHANGES).exactly(use_by_bitfield)]),
         group: Group::Bitmap,
         since: "3.2.0",
@@ -101,7 +101,7 @@ pub(crate) static ROWS: &[Spec] = &[
     Spec {
         name: "bitfield_ro",
         arity: -2,
-        flags: Flags::READONLY.and(Flags::FAST),
+        flags: Flags::READONLY.union(Flags::FAST),
         keys: Keys::READS,
         group: Group::Bitmap,
         since: "6.0.0",
@@ -120,7 +120,7 @@ pub(crate) static ROWS: &[Spec] = &[
     Spec {
         name: "bitop",
         arity: -4,
-        flags: Flags::WRITE.and(Flags::DENYOOM),
+        flags: Flags::WRITE.union(Flags::DENYOOM),
         keys: Keys::of(&[KeySpec::at(2, KeyUse::REPLACES), KeySpec::from(3, KeyUse::READS)]),
         group: Group::Bitmap,
         since: "2.6.0",
@@ -169,7 +169,7 @@ pub(crate) static ROWS: &[Spec] = &[
     Spec {
         name: "getbit",
         arity: 3,
-        flags: Flags::READONLY.and(Flags::FAST),
+        flags: Flags::READONLY.union(Flags::FAST),
         keys: Keys::READS,
         group: Group::Bitmap,
         since: "2.2.0",
@@ -181,7 +181,7 @@ pub(crate) static ROWS: &[Spec] = &[
     Spec {
         name: "setbit",
         arity: 4,
-        flags: Flags::WRITE.and(Flags::DENYOOM),
+        flags: Flags::WRITE.union(Flags::DENYOOM),
         keys: Keys::TELLS_AND_CHANGES,
         group: Group::Bitmap,
         since: "2.2.0",

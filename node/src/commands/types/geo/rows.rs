@@ -65,7 +65,7 @@ pub(crate) static ROWS: &[Spec] = &[
     Spec {
         name: "geoadd",
         arity: -5,
-        flags: Flags::WRITE.and(Flags::DENYOOM),
+        flags: Flags::WRITE.union(Flags::DENYOOM),
         keys: Keys::CHANGES,
         group: Group::Geo,
         since: "3.2.0",
@@ -124,7 +124,7 @@ pub(crate) static ROWS: &[Spec] = &[
         name: "georadius",
         instead: Some(("6.2.0", "`GEOSEARCH` or `GEOSEARCHSTORE`")),
         arity: -6,
-        flags: Flags::WRITE.and(Flags::DENYOOM),
+        flags: Flags::WRITE.union(Flags::DENYOOM),
         keys: Keys::of(&[
             KeySpec::at(1, KeyUse::READS),
             destination(Shown::After("STORE", 6), |args| BY_POINT.key_behind(args, "STORE")),
@@ -182,7 +182,7 @@ pub(crate) static ROWS: &[Spec] = &[
         name: "georadiusbymember",
         instead: Some(("6.2.0", "`GEOSEARCH` or `GEOSEARCHSTORE`")),
         arity: -5,
-        flags: Flags::WRITE.and(Flags::DENYOOM),
+        flags: Flags::WRITE.union(Flags::DENYOOM),
         keys: Keys::of(&[
             KeySpec::at(1, KeyUse::READS),
             destination(Shown::After("STORE", 5), |args| BY_MEMBER.key_behind(args, "STORE")),
@@ -241,7 +241,7 @@ pub(crate) static ROWS: &[Spec] = &[
     Spec {
         name: "geosearchstore",
         arity: -8,
-        flags: Flags::WRITE.and(Flags::DENYOOM),
+        flags: Flags::WRITE.union(Flags::DENYOOM),
         keys: Keys::of(&[KeySpec::at(1, KeyUse::REPLACES), KeySpec::at(2, KeyUse::READS)]),
         group: Group::Geo,
         since: "6.2.0",

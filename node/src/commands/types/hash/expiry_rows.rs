@@ -5,8 +5,8 @@ use super::field_args::Unit;
 use crate::commands::framework::table::{Arg, ArgKind, Flags, Group, Handler, Keys, Spec};
 
 const ROW: Spec = Spec { group: Group::Hash, complexity: "O(n), n = fields given", ..Spec::DEFAULT };
-const READS: Flags = Flags::READONLY.and(Flags::FAST);
-const WRITES: Flags = Flags::WRITE.and(Flags::FAST);
+const READS: Flags = Flags::READONLY.union(Flags::FAST);
+const WRITES: Flags = Flags::WRITE.union(Flags::FAST);
 
 const FIELDS: Arg =
     Arg::block("fields", &[Arg::integer("numfields"), Arg::string("field").multiple()]).with_token("FIELDS");
@@ -142,7 +142,7 @@ pub(crate) static ROWS: &[Spec] = &[
     Spec {
         name: "hsetex",
         arity: -6,
-        flags: WRITES.and(Flags::DENYOOM),
+        flags: WRITES.union(Flags::DENYOOM),
         keys: Keys::CHANGES,
         since: "8.0.0",
         summary: "Writes fields of a hash together with their deadline",

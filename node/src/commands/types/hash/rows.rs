@@ -9,7 +9,7 @@ pub(crate) static ROWS: &[Spec] = &[
     Spec {
         name: "hdel",
         arity: -3,
-        flags: Flags::WRITE.and(Flags::FAST),
+        flags: Flags::WRITE.union(Flags::FAST),
         keys: Keys::DROPS,
         group: Group::Hash,
         since: "2.0.0",
@@ -23,7 +23,7 @@ pub(crate) static ROWS: &[Spec] = &[
     Spec {
         name: "hexists",
         arity: 3,
-        flags: Flags::READONLY.and(Flags::FAST),
+        flags: Flags::READONLY.union(Flags::FAST),
         keys: Keys::LOOKS,
         group: Group::Hash,
         since: "2.0.0",
@@ -35,7 +35,7 @@ pub(crate) static ROWS: &[Spec] = &[
     Spec {
         name: "hget",
         arity: 3,
-        flags: Flags::READONLY.and(Flags::FAST),
+        flags: Flags::READONLY.union(Flags::FAST),
         keys: Keys::READS,
         group: Group::Hash,
         since: "2.0.0",
@@ -62,7 +62,7 @@ pub(crate) static ROWS: &[Spec] = &[
     Spec {
         name: "hincrby",
         arity: 4,
-        flags: Flags::WRITE.and(Flags::DENYOOM).and(Flags::FAST),
+        flags: Flags::WRITE.union(Flags::DENYOOM).union(Flags::FAST),
         keys: Keys::TELLS_AND_CHANGES,
         group: Group::Hash,
         since: "2.0.0",
@@ -74,7 +74,7 @@ pub(crate) static ROWS: &[Spec] = &[
     Spec {
         name: "hincrbyfloat",
         arity: 4,
-        flags: Flags::WRITE.and(Flags::DENYOOM).and(Flags::FAST),
+        flags: Flags::WRITE.union(Flags::DENYOOM).union(Flags::FAST),
         keys: Keys::TELLS_AND_CHANGES,
         group: Group::Hash,
         since: "2.6.0",
@@ -101,7 +101,7 @@ pub(crate) static ROWS: &[Spec] = &[
     Spec {
         name: "hlen",
         arity: 2,
-        flags: Flags::READONLY.and(Flags::FAST),
+        flags: Flags::READONLY.union(Flags::FAST),
         keys: Keys::LOOKS,
         group: Group::Hash,
         since: "2.0.0",
@@ -113,7 +113,7 @@ pub(crate) static ROWS: &[Spec] = &[
     Spec {
         name: "hmget",
         arity: -3,
-        flags: Flags::READONLY.and(Flags::FAST),
+        flags: Flags::READONLY.union(Flags::FAST),
         keys: Keys::READS,
         group: Group::Hash,
         since: "2.0.0",
@@ -127,7 +127,7 @@ pub(crate) static ROWS: &[Spec] = &[
         name: "hmset",
         instead: Some(("4.0.0", "`HSET key field value ...`")),
         arity: -4,
-        flags: Flags::WRITE.and(Flags::DENYOOM).and(Flags::FAST),
+        flags: Flags::WRITE.union(Flags::DENYOOM).union(Flags::FAST),
         keys: Keys::CHANGES,
         group: Group::Hash,
         since: "2.0.0",
@@ -182,7 +182,7 @@ pub(crate) static ROWS: &[Spec] = &[
     Spec {
         name: "hset",
         arity: -4,
-        flags: Flags::WRITE.and(Flags::DENYOOM).and(Flags::FAST),
+        flags: Flags::WRITE.union(Flags::DENYOOM).union(Flags::FAST),
         keys: Keys::CHANGES,
         group: Group::Hash,
         since: "2.0.0",
@@ -199,7 +199,7 @@ pub(crate) static ROWS: &[Spec] = &[
     Spec {
         name: "hsetnx",
         arity: 4,
-        flags: Flags::WRITE.and(Flags::DENYOOM).and(Flags::FAST),
+        flags: Flags::WRITE.union(Flags::DENYOOM).union(Flags::FAST),
         keys: Keys::ADDS,
         group: Group::Hash,
         since: "2.0.0",
@@ -211,7 +211,7 @@ pub(crate) static ROWS: &[Spec] = &[
     Spec {
         name: "hstrlen",
         arity: 3,
-        flags: Flags::READONLY.and(Flags::FAST),
+        flags: Flags::READONLY.union(Flags::FAST),
         keys: Keys::LOOKS,
         group: Group::Hash,
         since: "3.2.0",

@@ -10,7 +10,7 @@ pub(crate) static ROWS: &[Spec] = &[
     Spec {
         name: "pfadd",
         arity: -2,
-        flags: Flags::WRITE.and(Flags::DENYOOM).and(Flags::FAST),
+        flags: Flags::WRITE.union(Flags::DENYOOM).union(Flags::FAST),
         keys: Keys::ADDS,
         group: Group::Hyperloglog,
         since: "2.8.9",
@@ -38,7 +38,7 @@ pub(crate) static ROWS: &[Spec] = &[
     Spec {
         name: "pfdebug",
         arity: 3,
-        flags: Flags::WRITE.and(Flags::DENYOOM).and(Flags::ADMIN).and(Flags::SYSTEM),
+        flags: Flags::WRITE.union(Flags::DENYOOM).union(Flags::ADMIN).union(Flags::SYSTEM),
         keys: Keys::of(&[KeySpec::at(2, KeyUse::CONVERTS)]),
         group: Group::Hyperloglog,
         since: "2.8.9",
@@ -50,7 +50,7 @@ pub(crate) static ROWS: &[Spec] = &[
     Spec {
         name: "pfmerge",
         arity: -2,
-        flags: Flags::WRITE.and(Flags::DENYOOM),
+        flags: Flags::WRITE.union(Flags::DENYOOM),
         keys: Keys::of(&[KeySpec::at(1, KeyUse::MERGES), KeySpec::from(2, KeyUse::READS)]),
         group: Group::Hyperloglog,
         since: "2.8.9",
@@ -63,7 +63,7 @@ pub(crate) static ROWS: &[Spec] = &[
     },
     Spec {
         name: "pfselftest",
-        flags: Flags::ADMIN.and(Flags::SYSTEM).and(Flags::LONG),
+        flags: Flags::ADMIN.union(Flags::SYSTEM).union(Flags::LONG),
         group: Group::Hyperloglog,
         since: "2.8.9",
         summary: "Checks the encodings and the estimator of HyperLogLog",

@@ -9,7 +9,7 @@ pub(crate) static ROWS: &[Spec] = &[
     Spec {
         name: "blmove",
         arity: 6,
-        flags: Flags::WRITE.and(Flags::DENYOOM).and(Flags::BLOCKING),
+        flags: Flags::WRITE.union(Flags::DENYOOM).union(Flags::BLOCKING),
         keys: Keys::of(&[KeySpec::at(1, KeyUse::TAKES), KeySpec::at(2, KeyUse::ADDS)]),
         group: Group::List,
         since: "6.2.0",
@@ -27,7 +27,7 @@ pub(crate) static ROWS: &[Spec] = &[
     Spec {
         name: "blmpop",
         arity: -5,
-        flags: Flags::WRITE.and(Flags::BLOCKING),
+        flags: Flags::WRITE.union(Flags::BLOCKING),
         keys: Keys::of(&[KeySpec::counted(2, KeyUse::TAKES)]),
         group: Group::List,
         since: "7.0.0",
@@ -47,7 +47,7 @@ pub(crate) static ROWS: &[Spec] = &[
     Spec {
         name: "blpop",
         arity: -3,
-        flags: Flags::WRITE.and(Flags::BLOCKING),
+        flags: Flags::WRITE.union(Flags::BLOCKING),
         keys: Keys::of(&[KeySpec::run(1, -2, 1, KeyUse::TAKES)]),
         group: Group::List,
         since: "2.0.0",
@@ -61,7 +61,7 @@ pub(crate) static ROWS: &[Spec] = &[
     Spec {
         name: "brpop",
         arity: -3,
-        flags: Flags::WRITE.and(Flags::BLOCKING),
+        flags: Flags::WRITE.union(Flags::BLOCKING),
         keys: Keys::of(&[KeySpec::run(1, -2, 1, KeyUse::TAKES)]),
         group: Group::List,
         since: "2.0.0",
@@ -76,7 +76,7 @@ pub(crate) static ROWS: &[Spec] = &[
         name: "brpoplpush",
         instead: Some(("6.2.0", "`BLMOVE source destination RIGHT LEFT timeout`")),
         arity: 4,
-        flags: Flags::WRITE.and(Flags::DENYOOM).and(Flags::BLOCKING),
+        flags: Flags::WRITE.union(Flags::DENYOOM).union(Flags::BLOCKING),
         keys: Keys::of(&[KeySpec::at(1, KeyUse::TAKES), KeySpec::at(2, KeyUse::ADDS)]),
         group: Group::List,
         since: "2.2.0",

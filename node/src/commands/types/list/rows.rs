@@ -21,7 +21,7 @@ pub(crate) static ROWS: &[Spec] = &[
     Spec {
         name: "linsert",
         arity: 5,
-        flags: Flags::WRITE.and(Flags::DENYOOM),
+        flags: Flags::WRITE.union(Flags::DENYOOM),
         keys: Keys::ADDS,
         group: Group::List,
         since: "2.2.0",
@@ -40,7 +40,7 @@ pub(crate) static ROWS: &[Spec] = &[
     Spec {
         name: "llen",
         arity: 2,
-        flags: Flags::READONLY.and(Flags::FAST),
+        flags: Flags::READONLY.union(Flags::FAST),
         keys: Keys::LOOKS,
         group: Group::List,
         summary: "Tells how many elements a list has",
@@ -51,7 +51,7 @@ pub(crate) static ROWS: &[Spec] = &[
     Spec {
         name: "lmove",
         arity: 5,
-        flags: Flags::WRITE.and(Flags::DENYOOM),
+        flags: Flags::WRITE.union(Flags::DENYOOM),
         keys: Keys::of(&[KeySpec::at(1, KeyUse::TAKES), KeySpec::at(2, KeyUse::ADDS)]),
         group: Group::List,
         since: "6.2.0",
@@ -87,7 +87,7 @@ pub(crate) static ROWS: &[Spec] = &[
     Spec {
         name: "lpop",
         arity: -2,
-        flags: Flags::WRITE.and(Flags::FAST),
+        flags: Flags::WRITE.union(Flags::FAST),
         keys: Keys::TAKES,
         group: Group::List,
         complexity: "O(n), n = elements returned",
@@ -121,7 +121,7 @@ pub(crate) static ROWS: &[Spec] = &[
     Spec {
         name: "lpush",
         arity: -3,
-        flags: Flags::WRITE.and(Flags::DENYOOM).and(Flags::FAST),
+        flags: Flags::WRITE.union(Flags::DENYOOM).union(Flags::FAST),
         keys: Keys::ADDS,
         group: Group::List,
         complexity: "O(n), n = elements given",
@@ -134,7 +134,7 @@ pub(crate) static ROWS: &[Spec] = &[
     Spec {
         name: "lpushx",
         arity: -3,
-        flags: Flags::WRITE.and(Flags::DENYOOM).and(Flags::FAST),
+        flags: Flags::WRITE.union(Flags::DENYOOM).union(Flags::FAST),
         keys: Keys::ADDS,
         group: Group::List,
         since: "2.2.0",
@@ -174,7 +174,7 @@ pub(crate) static ROWS: &[Spec] = &[
     Spec {
         name: "lset",
         arity: 4,
-        flags: Flags::WRITE.and(Flags::DENYOOM),
+        flags: Flags::WRITE.union(Flags::DENYOOM),
         keys: Keys::CHANGES,
         group: Group::List,
         complexity: "O(n), n = elements between it and the nearer end",
@@ -199,7 +199,7 @@ pub(crate) static ROWS: &[Spec] = &[
     Spec {
         name: "rpop",
         arity: -2,
-        flags: Flags::WRITE.and(Flags::FAST),
+        flags: Flags::WRITE.union(Flags::FAST),
         keys: Keys::TAKES,
         group: Group::List,
         complexity: "O(n), n = elements returned",
@@ -214,7 +214,7 @@ pub(crate) static ROWS: &[Spec] = &[
         name: "rpoplpush",
         instead: Some(("6.2.0", "`LMOVE source destination RIGHT LEFT`")),
         arity: 3,
-        flags: Flags::WRITE.and(Flags::DENYOOM),
+        flags: Flags::WRITE.union(Flags::DENYOOM),
         keys: Keys::of(&[KeySpec::at(1, KeyUse::TAKES), KeySpec::at(2, KeyUse::ADDS)]),
         group: Group::List,
         since: "1.2.0",
@@ -226,7 +226,7 @@ pub(crate) static ROWS: &[Spec] = &[
     Spec {
         name: "rpush",
         arity: -3,
-        flags: Flags::WRITE.and(Flags::DENYOOM).and(Flags::FAST),
+        flags: Flags::WRITE.union(Flags::DENYOOM).union(Flags::FAST),
         keys: Keys::ADDS,
         group: Group::List,
         complexity: "O(n), n = elements given",
@@ -239,7 +239,7 @@ pub(crate) static ROWS: &[Spec] = &[
     Spec {
         name: "rpushx",
         arity: -3,
-        flags: Flags::WRITE.and(Flags::DENYOOM).and(Flags::FAST),
+        flags: Flags::WRITE.union(Flags::DENYOOM).union(Flags::FAST),
         keys: Keys::ADDS,
         group: Group::List,
         since: "2.2.0",

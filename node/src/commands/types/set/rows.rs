@@ -9,7 +9,7 @@ pub(crate) static ROWS: &[Spec] = &[
     Spec {
         name: "sadd",
         arity: -3,
-        flags: Flags::WRITE.and(Flags::DENYOOM).and(Flags::FAST),
+        flags: Flags::WRITE.union(Flags::DENYOOM).union(Flags::FAST),
         keys: Keys::ADDS,
         group: Group::Set,
         complexity: "O(n), n = members given",
@@ -22,7 +22,7 @@ pub(crate) static ROWS: &[Spec] = &[
     Spec {
         name: "scard",
         arity: 2,
-        flags: Flags::READONLY.and(Flags::FAST),
+        flags: Flags::READONLY.union(Flags::FAST),
         keys: Keys::LOOKS,
         group: Group::Set,
         summary: "Tells how many members a set has",
@@ -47,7 +47,7 @@ pub(crate) static ROWS: &[Spec] = &[
     Spec {
         name: "sdiffstore",
         arity: -3,
-        flags: Flags::WRITE.and(Flags::DENYOOM),
+        flags: Flags::WRITE.union(Flags::DENYOOM),
         keys: Keys::of(&[KeySpec::at(1, KeyUse::REPLACES), KeySpec::from(2, KeyUse::READS)]),
         group: Group::Set,
         complexity: "O(n), n = members of all sets",
@@ -92,7 +92,7 @@ pub(crate) static ROWS: &[Spec] = &[
     Spec {
         name: "sinterstore",
         arity: -3,
-        flags: Flags::WRITE.and(Flags::DENYOOM),
+        flags: Flags::WRITE.union(Flags::DENYOOM),
         keys: Keys::of(&[KeySpec::at(1, KeyUse::CHANGES), KeySpec::from(2, KeyUse::READS)]),
         group: Group::Set,
         complexity: "O(n*k), n = members of the smallest set, k = sets",
@@ -105,7 +105,7 @@ pub(crate) static ROWS: &[Spec] = &[
     Spec {
         name: "sismember",
         arity: 3,
-        flags: Flags::READONLY.and(Flags::FAST),
+        flags: Flags::READONLY.union(Flags::FAST),
         keys: Keys::LOOKS,
         group: Group::Set,
         summary: "Says whether something is in a set",
@@ -130,7 +130,7 @@ pub(crate) static ROWS: &[Spec] = &[
     Spec {
         name: "smismember",
         arity: -3,
-        flags: Flags::READONLY.and(Flags::FAST),
+        flags: Flags::READONLY.union(Flags::FAST),
         keys: Keys::READS,
         group: Group::Set,
         since: "6.2.0",
@@ -143,7 +143,7 @@ pub(crate) static ROWS: &[Spec] = &[
     Spec {
         name: "smove",
         arity: 4,
-        flags: Flags::WRITE.and(Flags::FAST),
+        flags: Flags::WRITE.union(Flags::FAST),
         keys: Keys::of(&[KeySpec::at(1, KeyUse::TAKES), KeySpec::at(2, KeyUse::ADDS)]),
         group: Group::Set,
         summary: "Takes a member out of one set and puts it into another",
@@ -154,7 +154,7 @@ pub(crate) static ROWS: &[Spec] = &[
     Spec {
         name: "spop",
         arity: -2,
-        flags: Flags::WRITE.and(Flags::FAST),
+        flags: Flags::WRITE.union(Flags::FAST),
         keys: Keys::TAKES,
         group: Group::Set,
         complexity: "O(n), n = members returned",
@@ -184,7 +184,7 @@ pub(crate) static ROWS: &[Spec] = &[
     Spec {
         name: "srem",
         arity: -3,
-        flags: Flags::WRITE.and(Flags::FAST),
+        flags: Flags::WRITE.union(Flags::FAST),
         keys: Keys::DROPS,
         group: Group::Set,
         complexity: "O(n), n = members given",
@@ -230,7 +230,7 @@ pub(crate) static ROWS: &[Spec] = &[
     Spec {
         name: "sunionstore",
         arity: -3,
-        flags: Flags::WRITE.and(Flags::DENYOOM),
+        flags: Flags::WRITE.union(Flags::DENYOOM),
         keys: Keys::of(&[KeySpec::at(1, KeyUse::REPLACES), KeySpec::from(2, KeyUse::READS)]),
         group: Group::Set,
         complexity: "O(n), n = members of all sets",

@@ -20,7 +20,7 @@ const XINFO: Spec = Spec { container: "xinfo", flags: Flags::READONLY, keys: REA
 const HELP: Spec = Spec {
     name: "help",
     arity: 2,
-    flags: Flags::LOADING.and(Flags::STALE),
+    flags: Flags::LOADING.union(Flags::STALE),
     summary: "Lists these subcommands",
     run: Handler::Data(help::show),
     ..BASE
@@ -37,7 +37,7 @@ pub(crate) static ROWS: &[Spec] = &[
             Spec {
                 name: "create",
                 arity: -5,
-                flags: Flags::WRITE.and(Flags::DENYOOM),
+                flags: Flags::WRITE.union(Flags::DENYOOM),
                 keys: ADDS,
                 summary: "Creates a consumer group that reads after an ID",
                 args: &[KEY, GROUP, LAST_ID, Arg::word("mkstream", "MKSTREAM").optional(), ENTRIES_READ],
@@ -48,7 +48,7 @@ pub(crate) static ROWS: &[Spec] = &[
             Spec {
                 name: "createconsumer",
                 arity: 5,
-                flags: Flags::WRITE.and(Flags::DENYOOM),
+                flags: Flags::WRITE.union(Flags::DENYOOM),
                 keys: ADDS,
                 since: "6.2.0",
                 summary: "Creates a consumer in a group",

@@ -18,7 +18,7 @@ pub(crate) static ROWS: &[Spec] = &[
     Spec {
         name: "xack",
         arity: -4,
-        flags: Flags::WRITE.and(Flags::FAST),
+        flags: Flags::WRITE.union(Flags::FAST),
         keys: Keys::CHANGES,
         complexity: "O(log p) for each ID, p = pending entries",
         summary: "Acknowledges pending entries of a consumer group",
@@ -29,7 +29,7 @@ pub(crate) static ROWS: &[Spec] = &[
     Spec {
         name: "xackdel",
         arity: -6,
-        flags: Flags::WRITE.and(Flags::FAST),
+        flags: Flags::WRITE.union(Flags::FAST),
         keys: Keys::of(&[KeySpec::at(1, KeyUse::CHANGES_AND_DROPS)]),
         since: "8.2.0",
         complexity: "O(g log n) for each ID, g = groups, n = entries",
@@ -41,7 +41,7 @@ pub(crate) static ROWS: &[Spec] = &[
     Spec {
         name: "xautoclaim",
         arity: -6,
-        flags: Flags::WRITE.and(Flags::FAST),
+        flags: Flags::WRITE.union(Flags::FAST),
         keys: Keys::DROPS,
         since: "6.2.0",
         complexity: "O(c log n), c = COUNT, n = entries",
@@ -56,7 +56,7 @@ pub(crate) static ROWS: &[Spec] = &[
     Spec {
         name: "xclaim",
         arity: -6,
-        flags: Flags::WRITE.and(Flags::FAST),
+        flags: Flags::WRITE.union(Flags::FAST),
         keys: Keys::CHANGES,
         complexity: "O(log n) for each ID, n = entries",
         summary: "Gives pending entries to another consumer",
@@ -80,7 +80,7 @@ pub(crate) static ROWS: &[Spec] = &[
     Spec {
         name: "xnack",
         arity: -7,
-        flags: Flags::WRITE.and(Flags::FAST),
+        flags: Flags::WRITE.union(Flags::FAST),
         keys: Keys::CHANGES,
         since: "8.8.0",
         complexity: "O(log p) for each ID, p = pending entries",
@@ -130,7 +130,7 @@ pub(crate) static ROWS: &[Spec] = &[
     Spec {
         name: "xreadgroup",
         arity: -7,
-        flags: Flags::WRITE.and(Flags::BLOCKING),
+        flags: Flags::WRITE.union(Flags::BLOCKING),
         keys: Keys::of(&[KeySpec::new(
             Place::Chosen { shown: Shown::FirstHalf("STREAMS", 4), find: read::keys },
             KeyUse::READS,

@@ -39,7 +39,7 @@ pub(crate) static ROWS: &[Spec] = &[
     Spec {
         name: "xadd",
         arity: -5,
-        flags: Flags::WRITE.and(Flags::DENYOOM).and(Flags::FAST),
+        flags: Flags::WRITE.union(Flags::DENYOOM).union(Flags::FAST),
         keys: Keys::CHANGES,
         complexity: "O(1), and O(n) for n entries trimmed",
         summary: "Appends an entry to a stream, and trims the stream if asked to",
@@ -65,7 +65,7 @@ pub(crate) static ROWS: &[Spec] = &[
     Spec {
         name: "xcfgset",
         arity: -2,
-        flags: Flags::WRITE.and(Flags::FAST),
+        flags: Flags::WRITE.union(Flags::FAST),
         keys: Keys::CHANGES,
         since: "8.6.0",
         summary: "Sets how long and how many idempotent IDs a stream remembers",
@@ -80,7 +80,7 @@ pub(crate) static ROWS: &[Spec] = &[
     Spec {
         name: "xdel",
         arity: -3,
-        flags: Flags::WRITE.and(Flags::FAST),
+        flags: Flags::WRITE.union(Flags::FAST),
         keys: Keys::DROPS,
         complexity: "O(log n) for each ID, n = entries",
         summary: "Deletes entries of a stream",
@@ -91,7 +91,7 @@ pub(crate) static ROWS: &[Spec] = &[
     Spec {
         name: "xdelex",
         arity: -5,
-        flags: Flags::WRITE.and(Flags::FAST),
+        flags: Flags::WRITE.union(Flags::FAST),
         keys: Keys::DROPS,
         since: "8.2.0",
         complexity: "O(g log n) for each ID, g = groups, n = entries",
@@ -103,7 +103,7 @@ pub(crate) static ROWS: &[Spec] = &[
     Spec {
         name: "xidmprecord",
         arity: 5,
-        flags: Flags::WRITE.and(Flags::DENYOOM).and(Flags::FAST),
+        flags: Flags::WRITE.union(Flags::DENYOOM).union(Flags::FAST),
         keys: Keys::CHANGES,
         since: "8.6.2",
         summary: "Records a producer's idempotent ID for an existing entry",
@@ -114,7 +114,7 @@ pub(crate) static ROWS: &[Spec] = &[
     Spec {
         name: "xlen",
         arity: 2,
-        flags: Flags::READONLY.and(Flags::FAST),
+        flags: Flags::READONLY.union(Flags::FAST),
         keys: Keys::LOOKS,
         summary: "Counts the entries of a stream",
         args: &[Arg::key("key")],
@@ -137,7 +137,7 @@ pub(crate) static ROWS: &[Spec] = &[
     Spec {
         name: "xread",
         arity: -4,
-        flags: Flags::READONLY.and(Flags::BLOCKING),
+        flags: Flags::READONLY.union(Flags::BLOCKING),
         keys: Keys::of(&[KeySpec::new(
             Place::Chosen { shown: Shown::FirstHalf("STREAMS", 1), find: read::keys },
             KeyUse::READS,
@@ -166,7 +166,7 @@ pub(crate) static ROWS: &[Spec] = &[
     Spec {
         name: "xsetid",
         arity: -3,
-        flags: Flags::WRITE.and(Flags::DENYOOM).and(Flags::FAST),
+        flags: Flags::WRITE.union(Flags::DENYOOM).union(Flags::FAST),
         keys: Keys::CHANGES,
         summary: "Sets the last ID and the counters of a stream",
         args: &[

@@ -22,7 +22,7 @@ pub(crate) static ROWS: &[Spec] = &[
     Spec {
         name: "delex",
         arity: -2,
-        flags: Flags::WRITE.and(Flags::FAST),
+        flags: Flags::WRITE.union(Flags::FAST),
         keys: Keys::of(&[KeySpec::at(1, KeyUse::DROPS).exactly(use_by_delex)]),
         group: Group::String,
         since: "8.4.0",
@@ -36,7 +36,7 @@ pub(crate) static ROWS: &[Spec] = &[
     Spec {
         name: "delifeq",
         arity: 3,
-        flags: Flags::WRITE.and(Flags::FAST),
+        flags: Flags::WRITE.union(Flags::FAST),
         keys: Keys::of(&[KeySpec::at(1, KeyUse::REMOVES)]),
         group: Group::String,
         since: "9.0.0",
@@ -49,7 +49,7 @@ pub(crate) static ROWS: &[Spec] = &[
     Spec {
         name: "digest",
         arity: 2,
-        flags: Flags::READONLY.and(Flags::FAST),
+        flags: Flags::READONLY.union(Flags::FAST),
         keys: Keys::READS,
         group: Group::String,
         since: "8.4.0",
@@ -63,7 +63,7 @@ pub(crate) static ROWS: &[Spec] = &[
     Spec {
         name: "increx",
         arity: -2,
-        flags: Flags::WRITE.and(Flags::DENYOOM).and(Flags::FAST),
+        flags: Flags::WRITE.union(Flags::DENYOOM).union(Flags::FAST),
         keys: Keys::TELLS_AND_CHANGES,
         group: Group::String,
         since: "8.8.0",
@@ -90,7 +90,7 @@ pub(crate) static ROWS: &[Spec] = &[
     Spec {
         name: "msetex",
         arity: -4,
-        flags: Flags::WRITE.and(Flags::DENYOOM),
+        flags: Flags::WRITE.union(Flags::DENYOOM),
         keys: Keys::of(&[KeySpec::new(Place::Pairs { count: 1 }, KeyUse::REPLACES)]),
         group: Group::String,
         since: "8.4.0",

@@ -12,7 +12,7 @@ pub(crate) static ROWS: &[Spec] = &[
     Spec {
         name: "append",
         arity: 3,
-        flags: Flags::WRITE.and(Flags::DENYOOM).and(Flags::FAST),
+        flags: Flags::WRITE.union(Flags::DENYOOM).union(Flags::FAST),
         keys: Keys::ADDS,
         group: Group::String,
         since: "2.0.0",
@@ -26,7 +26,7 @@ pub(crate) static ROWS: &[Spec] = &[
     Spec {
         name: "decr",
         arity: 2,
-        flags: Flags::WRITE.and(Flags::DENYOOM).and(Flags::FAST),
+        flags: Flags::WRITE.union(Flags::DENYOOM).union(Flags::FAST),
         keys: Keys::TELLS_AND_CHANGES,
         group: Group::String,
         summary: "Takes one from a number; a missing key counts as 0",
@@ -37,7 +37,7 @@ pub(crate) static ROWS: &[Spec] = &[
     Spec {
         name: "decrby",
         arity: 3,
-        flags: Flags::WRITE.and(Flags::DENYOOM).and(Flags::FAST),
+        flags: Flags::WRITE.union(Flags::DENYOOM).union(Flags::FAST),
         keys: Keys::TELLS_AND_CHANGES,
         group: Group::String,
         summary: "Takes any integer from a number; a missing key counts as 0",
@@ -48,7 +48,7 @@ pub(crate) static ROWS: &[Spec] = &[
     Spec {
         name: "get",
         arity: 2,
-        flags: Flags::READONLY.and(Flags::FAST),
+        flags: Flags::READONLY.union(Flags::FAST),
         keys: Keys::READS,
         group: Group::String,
         summary: "Reads a string",
@@ -59,7 +59,7 @@ pub(crate) static ROWS: &[Spec] = &[
     Spec {
         name: "getdel",
         arity: 2,
-        flags: Flags::WRITE.and(Flags::FAST),
+        flags: Flags::WRITE.union(Flags::FAST),
         keys: Keys::TAKES,
         group: Group::String,
         since: "6.2.0",
@@ -71,7 +71,7 @@ pub(crate) static ROWS: &[Spec] = &[
     Spec {
         name: "getex",
         arity: -2,
-        flags: Flags::WRITE.and(Flags::FAST),
+        flags: Flags::WRITE.union(Flags::FAST),
         keys: Keys::TELLS_AND_CHANGES,
         group: Group::String,
         since: "6.2.0",
@@ -110,7 +110,7 @@ pub(crate) static ROWS: &[Spec] = &[
         name: "getset",
         instead: Some(("6.2.0", "`SET key value GET`")),
         arity: 3,
-        flags: Flags::WRITE.and(Flags::DENYOOM).and(Flags::FAST),
+        flags: Flags::WRITE.union(Flags::DENYOOM).union(Flags::FAST),
         keys: Keys::TELLS_AND_CHANGES,
         group: Group::String,
         summary: "Older form of SET with GET",
@@ -121,7 +121,7 @@ pub(crate) static ROWS: &[Spec] = &[
     Spec {
         name: "incr",
         arity: 2,
-        flags: Flags::WRITE.and(Flags::DENYOOM).and(Flags::FAST),
+        flags: Flags::WRITE.union(Flags::DENYOOM).union(Flags::FAST),
         keys: Keys::TELLS_AND_CHANGES,
         group: Group::String,
         summary: "Adds one to a number; a missing key counts as 0",
@@ -132,7 +132,7 @@ pub(crate) static ROWS: &[Spec] = &[
     Spec {
         name: "incrby",
         arity: 3,
-        flags: Flags::WRITE.and(Flags::DENYOOM).and(Flags::FAST),
+        flags: Flags::WRITE.union(Flags::DENYOOM).union(Flags::FAST),
         keys: Keys::TELLS_AND_CHANGES,
         group: Group::String,
         summary: "Adds any integer to a number; a missing key counts as 0",
@@ -143,7 +143,7 @@ pub(crate) static ROWS: &[Spec] = &[
     Spec {
         name: "incrbyfloat",
         arity: 3,
-        flags: Flags::WRITE.and(Flags::DENYOOM).and(Flags::FAST),
+        flags: Flags::WRITE.union(Flags::DENYOOM).union(Flags::FAST),
         keys: Keys::TELLS_AND_CHANGES,
         group: Group::String,
         since: "2.6.0",
@@ -155,7 +155,7 @@ pub(crate) static ROWS: &[Spec] = &[
     Spec {
         name: "lcs",
         arity: -3,
-        flags: Flags::READONLY.and(Flags::LONG),
+        flags: Flags::READONLY.union(Flags::LONG),
         keys: Keys::of(&[KeySpec::run(1, 2, 1, KeyUse::READS)]),
         group: Group::String,
         since: "7.0.0",
@@ -175,7 +175,7 @@ pub(crate) static ROWS: &[Spec] = &[
     Spec {
         name: "mget",
         arity: -2,
-        flags: Flags::READONLY.and(Flags::FAST),
+        flags: Flags::READONLY.union(Flags::FAST),
         keys: Keys::of(&[KeySpec::from(1, KeyUse::READS)]),
         group: Group::String,
         complexity: "O(n), n = keys given",
@@ -189,7 +189,7 @@ pub(crate) static ROWS: &[Spec] = &[
     Spec {
         name: "mset",
         arity: -3,
-        flags: Flags::WRITE.and(Flags::DENYOOM),
+        flags: Flags::WRITE.union(Flags::DENYOOM),
         keys: Keys::of(&[KeySpec::run(1, -1, 2, KeyUse::REPLACES)]),
         group: Group::String,
         since: "1.0.1",
@@ -203,7 +203,7 @@ pub(crate) static ROWS: &[Spec] = &[
     Spec {
         name: "msetnx",
         arity: -3,
-        flags: Flags::WRITE.and(Flags::DENYOOM),
+        flags: Flags::WRITE.union(Flags::DENYOOM),
         keys: Keys::of(&[KeySpec::run(1, -1, 2, KeyUse::MAKES)]),
         group: Group::String,
         since: "1.0.1",
@@ -218,7 +218,7 @@ pub(crate) static ROWS: &[Spec] = &[
         name: "psetex",
         instead: Some(("2.6.12", "`SET key value PX milliseconds`")),
         arity: 4,
-        flags: Flags::WRITE.and(Flags::DENYOOM),
+        flags: Flags::WRITE.union(Flags::DENYOOM),
         keys: Keys::REPLACES,
         group: Group::String,
         since: "2.6.0",
@@ -230,7 +230,7 @@ pub(crate) static ROWS: &[Spec] = &[
     Spec {
         name: "set",
         arity: -3,
-        flags: Flags::WRITE.and(Flags::DENYOOM),
+        flags: Flags::WRITE.union(Flags::DENYOOM),
         keys: Keys::of(&[KeySpec::at(1, KeyUse::TELLS_AND_CHANGES).exactly(use_by_set)]),
         group: Group::String,
         summary: "Writes a string in place of whatever is there, on conditions if you like",
@@ -276,7 +276,7 @@ pub(crate) static ROWS: &[Spec] = &[
         name: "setex",
         instead: Some(("2.6.12", "`SET key value EX seconds`")),
         arity: 4,
-        flags: Flags::WRITE.and(Flags::DENYOOM),
+        flags: Flags::WRITE.union(Flags::DENYOOM),
         keys: Keys::REPLACES,
         group: Group::String,
         since: "2.0.0",
@@ -289,7 +289,7 @@ pub(crate) static ROWS: &[Spec] = &[
         name: "setnx",
         instead: Some(("2.6.12", "`SET key value NX`")),
         arity: 3,
-        flags: Flags::WRITE.and(Flags::DENYOOM).and(Flags::FAST),
+        flags: Flags::WRITE.union(Flags::DENYOOM).union(Flags::FAST),
         keys: Keys::MAKES,
         group: Group::String,
         summary: "Older form of SET with NX",
@@ -300,7 +300,7 @@ pub(crate) static ROWS: &[Spec] = &[
     Spec {
         name: "setrange",
         arity: 4,
-        flags: Flags::WRITE.and(Flags::DENYOOM),
+        flags: Flags::WRITE.union(Flags::DENYOOM),
         keys: Keys::CHANGES,
         group: Group::String,
         since: "2.2.0",
@@ -314,7 +314,7 @@ pub(crate) static ROWS: &[Spec] = &[
     Spec {
         name: "strlen",
         arity: 2,
-        flags: Flags::READONLY.and(Flags::FAST),
+        flags: Flags::READONLY.union(Flags::FAST),
         keys: Keys::LOOKS,
         group: Group::String,
         since: "2.2.0",

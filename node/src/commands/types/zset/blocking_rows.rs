@@ -9,7 +9,7 @@ pub(crate) static ROWS: &[Spec] = &[
     Spec {
         name: "bzmpop",
         arity: -5,
-        flags: Flags::WRITE.and(Flags::BLOCKING),
+        flags: Flags::WRITE.union(Flags::BLOCKING),
         keys: Keys::of(&[KeySpec::counted(2, KeyUse::TAKES)]),
         group: Group::SortedSet,
         since: "7.0.0",
@@ -29,7 +29,7 @@ pub(crate) static ROWS: &[Spec] = &[
     Spec {
         name: "bzpopmax",
         arity: -3,
-        flags: Flags::WRITE.and(Flags::BLOCKING).and(Flags::FAST),
+        flags: Flags::WRITE.union(Flags::BLOCKING).union(Flags::FAST),
         keys: Keys::of(&[KeySpec::run(1, -2, 1, KeyUse::TAKES)]),
         group: Group::SortedSet,
         since: "5.0.0",
@@ -43,7 +43,7 @@ pub(crate) static ROWS: &[Spec] = &[
     Spec {
         name: "bzpopmin",
         arity: -3,
-        flags: Flags::WRITE.and(Flags::BLOCKING).and(Flags::FAST),
+        flags: Flags::WRITE.union(Flags::BLOCKING).union(Flags::FAST),
         keys: Keys::of(&[KeySpec::run(1, -2, 1, KeyUse::TAKES)]),
         group: Group::SortedSet,
         since: "5.0.0",

@@ -27,7 +27,7 @@ pub(crate) static ROWS: &[Spec] = &[
     Spec {
         name: "zdiffstore",
         arity: -4,
-        flags: Flags::WRITE.and(Flags::DENYOOM),
+        flags: Flags::WRITE.union(Flags::DENYOOM),
         keys: Keys::of(&[KeySpec::at(1, KeyUse::REPLACES), KeySpec::counted(2, KeyUse::READS)]),
         group: Group::SortedSet,
         since: "6.2.0",
@@ -84,7 +84,7 @@ pub(crate) static ROWS: &[Spec] = &[
     Spec {
         name: "zinterstore",
         arity: -4,
-        flags: Flags::WRITE.and(Flags::DENYOOM),
+        flags: Flags::WRITE.union(Flags::DENYOOM),
         keys: Keys::of(&[KeySpec::at(1, KeyUse::REPLACES), KeySpec::counted(2, KeyUse::READS)]),
         group: Group::SortedSet,
         since: "2.0.0",
@@ -183,7 +183,7 @@ pub(crate) static ROWS: &[Spec] = &[
     Spec {
         name: "zrangestore",
         arity: -5,
-        flags: Flags::WRITE.and(Flags::DENYOOM),
+        flags: Flags::WRITE.union(Flags::DENYOOM),
         keys: Keys::of(&[KeySpec::at(1, KeyUse::REPLACES), KeySpec::at(2, KeyUse::READS)]),
         group: Group::SortedSet,
         since: "6.2.0",
@@ -298,7 +298,7 @@ pub(crate) static ROWS: &[Spec] = &[
     Spec {
         name: "zunionstore",
         arity: -4,
-        flags: Flags::WRITE.and(Flags::DENYOOM),
+        flags: Flags::WRITE.union(Flags::DENYOOM),
         keys: Keys::of(&[KeySpec::at(1, KeyUse::REPLACES), KeySpec::counted(2, KeyUse::READS)]),
         group: Group::SortedSet,
         since: "2.0.0",

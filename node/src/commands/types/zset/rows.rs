@@ -10,7 +10,7 @@ pub(crate) static ROWS: &[Spec] = &[
     Spec {
         name: "zadd",
         arity: -4,
-        flags: Flags::WRITE.and(Flags::DENYOOM).and(Flags::FAST),
+        flags: Flags::WRITE.union(Flags::DENYOOM).union(Flags::FAST),
         keys: Keys::CHANGES,
         group: Group::SortedSet,
         since: "1.2.0",
@@ -36,7 +36,7 @@ pub(crate) static ROWS: &[Spec] = &[
     Spec {
         name: "zcard",
         arity: 2,
-        flags: Flags::READONLY.and(Flags::FAST),
+        flags: Flags::READONLY.union(Flags::FAST),
         keys: Keys::LOOKS,
         group: Group::SortedSet,
         since: "1.2.0",
@@ -48,7 +48,7 @@ pub(crate) static ROWS: &[Spec] = &[
     Spec {
         name: "zcount",
         arity: 4,
-        flags: Flags::READONLY.and(Flags::FAST),
+        flags: Flags::READONLY.union(Flags::FAST),
         keys: Keys::READS,
         group: Group::SortedSet,
         since: "2.0.0",
@@ -61,7 +61,7 @@ pub(crate) static ROWS: &[Spec] = &[
     Spec {
         name: "zincrby",
         arity: 4,
-        flags: Flags::WRITE.and(Flags::DENYOOM).and(Flags::FAST),
+        flags: Flags::WRITE.union(Flags::DENYOOM).union(Flags::FAST),
         keys: Keys::TELLS_AND_CHANGES,
         group: Group::SortedSet,
         since: "1.2.0",
@@ -74,7 +74,7 @@ pub(crate) static ROWS: &[Spec] = &[
     Spec {
         name: "zlexcount",
         arity: 4,
-        flags: Flags::READONLY.and(Flags::FAST),
+        flags: Flags::READONLY.union(Flags::FAST),
         keys: Keys::READS,
         group: Group::SortedSet,
         since: "2.8.9",
@@ -106,7 +106,7 @@ pub(crate) static ROWS: &[Spec] = &[
     Spec {
         name: "zmscore",
         arity: -3,
-        flags: Flags::READONLY.and(Flags::FAST),
+        flags: Flags::READONLY.union(Flags::FAST),
         keys: Keys::READS,
         group: Group::SortedSet,
         since: "6.2.0",
@@ -119,7 +119,7 @@ pub(crate) static ROWS: &[Spec] = &[
     Spec {
         name: "zpopmax",
         arity: -2,
-        flags: Flags::WRITE.and(Flags::FAST),
+        flags: Flags::WRITE.union(Flags::FAST),
         keys: Keys::TAKES,
         group: Group::SortedSet,
         since: "5.0.0",
@@ -133,7 +133,7 @@ pub(crate) static ROWS: &[Spec] = &[
     Spec {
         name: "zpopmin",
         arity: -2,
-        flags: Flags::WRITE.and(Flags::FAST),
+        flags: Flags::WRITE.union(Flags::FAST),
         keys: Keys::TAKES,
         group: Group::SortedSet,
         since: "5.0.0",
@@ -166,7 +166,7 @@ pub(crate) static ROWS: &[Spec] = &[
     Spec {
         name: "zrank",
         arity: -3,
-        flags: Flags::READONLY.and(Flags::FAST),
+        flags: Flags::READONLY.union(Flags::FAST),
         keys: Keys::READS,
         group: Group::SortedSet,
         since: "2.0.0",
@@ -184,7 +184,7 @@ pub(crate) static ROWS: &[Spec] = &[
     Spec {
         name: "zrem",
         arity: -3,
-        flags: Flags::WRITE.and(Flags::FAST),
+        flags: Flags::WRITE.union(Flags::FAST),
         keys: Keys::DROPS,
         group: Group::SortedSet,
         since: "1.2.0",
@@ -240,7 +240,7 @@ pub(crate) static ROWS: &[Spec] = &[
     Spec {
         name: "zrevrank",
         arity: -3,
-        flags: Flags::READONLY.and(Flags::FAST),
+        flags: Flags::READONLY.union(Flags::FAST),
         keys: Keys::READS,
         group: Group::SortedSet,
         since: "2.0.0",
@@ -277,7 +277,7 @@ pub(crate) static ROWS: &[Spec] = &[
     Spec {
         name: "zscore",
         arity: 3,
-        flags: Flags::READONLY.and(Flags::FAST),
+        flags: Flags::READONLY.union(Flags::FAST),
         keys: Keys::READS,
         group: Group::SortedSet,
         since: "1.2.0",
