@@ -31,13 +31,14 @@ const GIVE_BACK_MIN: usize = 16 << 20;
 /// Whether a command that may need more memory can run; evicts for it. The caller should hold no lane.
 #[inline]
 pub(crate) fn make_room(core: &NodeCore) -> bool {
-    core.memory.limit().is_none() || make_room_within_limit(core)
+    core.engine.memory.limit().is_none() || make_room_within_limit(core)
 }
 
 #[inline(never)]
 fn make_room_within_limit(core: &NodeCore) -> bool {
-    let Some(policy) = policy(&core.config) else { return !core.memory.is_full() };
-    let (state, limit, used) = (&core.eviction, core.memory.eviction_threshold(), core.memory.counted());
+    let Some(policy) = policy(&core.engine.config) else { return !core.engine.memory.is_full() };
+    let (state, limit, used) =
+        (&core.eviction, core.engine.memory.eviction_threshold(), core.engine.memory.counted());
     let goal = limit.max(state.level.load(Relaxed));
     if used <= goal {
         return true;
@@ -51,7 +52,7 @@ fn make_room_within_limit(core: &NodeCore) -> bool {
     let Some(mut evictor) = evictor else { return true };
     // The thread that was waited for may have changed it.
     let level = state.level.load(Relaxed);
-    let stretch = if level == 0 { stretch(&core.config) } else { STRETCH_MAX };
+    let stretch = if level == 0 { stretch(&core.engine.config) } else { STRETCH_MAX };
     let progress = evict(core, &mut evictor, policy, limit.max(level), stretch);
     drop(evictor);
     match progress {
@@ -62,20 +63,20 @@ fn make_room_within_limit(core: &NodeCore) -> bool {
         }
         Progress::Blocked => {
             !may_evict(core)
-                || used.saturating_sub(state.blocked_at.load(Relaxed)) <= core.memory.excess_max()
+                || used.saturating_sub(state.blocked_at.load(Relaxed)) <= core.engine.memory.excess_max()
         }
-        Progress::Exhausted => !core.memory.is_full(),
+        Progress::Exhausted => !core.engine.memory.is_full(),
     }
 }
 
 /// Whether the node may change data at this moment.
 fn may_evict(core: &NodeCore) -> bool {
-    let now = core.env.clock.boot();
-    core.serving.covers(now)
+    let now = core.engine.env.clock.boot();
+    core.engine.serving.covers(now)
         && !core.pause.is_on(now)
         && !core.disk.is_loading()
         && !core.disk.is_sick()
-        && !core.log.lacks_replicas()
+        && !core.engine.log.lacks_replicas()
 }
 
 /// How long one eviction may take, on Redis' scale: 50 us for each point of tenacity up to 10, then 15% more for each.
@@ -93,17 +94,19 @@ fn evict(
     goal: usize,
     stretch: Duration,
 ) -> Progress {
-    core.memory.begin_eviction();
-    let evictor = evictor.get_or_insert_with(|| Evictor::new(&core.lanes));
-    let (clock, began) = (&core.env.clock, core.env.clock.boot());
-    let samples = core.config.size(Key::MaxmemorySamples) as usize;
+    core.engine.memory.begin_eviction();
+    let evictor = evictor.get_or_insert_with(|| Evictor::new(&core.engine.lanes));
+    let (clock, began) = (&core.engine.env.clock, core.engine.env.clock.boot());
+    let samples = core.engine.config.size(Key::MaxmemorySamples) as usize;
     let target = goal - (goal / MARGIN).min(MARGIN_MAX);
     let mut request = Request { policy, samples, target, wall: clock.wall(), boot: began };
     let progress = loop {
         // The clock is read again for each key, under its lane's lock, unless the lease has no end.
-        let may_write =
-            || core.serving.covers(core.serving.now(clock.as_ref())) && !core.pause.is_on(request.boot);
-        let progress = evictor.step(&core.lanes, &request, may_write);
+        let may_write = || {
+            core.engine.serving.covers(core.engine.serving.now(clock.as_ref()))
+                && !core.pause.is_on(request.boot)
+        };
+        let progress = evictor.step(&core.engine.lanes, &request, may_write);
         if progress != Progress::More {
             break progress;
         }
@@ -112,14 +115,14 @@ fn evict(
             break progress;
         }
     };
-    let (state, used) = (&core.eviction, core.memory.counted());
+    let (state, used) = (&core.eviction, core.engine.memory.counted());
     // The lowest memory since it was first noted: it rises only after eviction has caught up.
     let lowest =
         |noted: &AtomicUsize| Some(noted.load(Relaxed)).filter(|it| *it != 0).map_or(used, |it| it.min(used));
     match progress {
         Progress::More => state.level.store(lowest(&state.level), Relaxed),
         Progress::Blocked => {}
-        Progress::Done if used > core.memory.eviction_threshold() => {}
+        Progress::Done if used > core.engine.memory.eviction_threshold() => {}
         Progress::Done | Progress::Exhausted => state.level.store(0, Relaxed),
     }
     let blocked_at = if progress == Progress::Blocked { lowest(&state.blocked_at) } else { 0 };
@@ -152,23 +155,23 @@ pub(crate) fn counts_frequency(config: &Config) -> bool {
 /// The background task: runs until it is dropped.
 pub(crate) async fn run(core: Arc<NodeCore>) {
     loop {
-        follow_settings(&core);
-        let (mut ticked, before) = (core.env.clock.boot(), core.memory.counted());
+        follow_settings(&core.engine);
+        let (mut ticked, before) = (core.engine.env.clock.boot(), core.engine.memory.counted());
         while catch_up(&core) {
             core.eviction.note_exceeded(true, ticked);
             tokio::task::yield_now().await;
             flush::depart();
-            if core.env.clock.boot().since(ticked) >= Usage::TICK {
-                ticked = core.env.clock.boot();
-                follow_settings(&core);
+            if core.engine.env.clock.boot().since(ticked) >= Usage::TICK {
+                ticked = core.engine.env.clock.boot();
+                follow_settings(&core.engine);
             }
         }
-        if before.saturating_sub(core.memory.counted()) >= GIVE_BACK_MIN.max(before / 8)
-            && core.memory.limit().is_some()
+        if before.saturating_sub(core.engine.memory.counted()) >= GIVE_BACK_MIN.max(before / 8)
+            && core.engine.memory.limit().is_some()
         {
-            core.lanes.give_memory_back();
+            core.engine.lanes.give_memory_back();
         }
-        core.eviction.note_exceeded(core.memory.is_above_threshold(), core.env.clock.boot());
+        core.eviction.note_exceeded(core.engine.memory.is_above_threshold(), core.engine.env.clock.boot());
         // Either way it is time to look again.
         let _ = tokio::time::timeout(Usage::TICK, core.eviction.wake.notified()).await;
     }
@@ -176,14 +179,16 @@ pub(crate) async fn run(core: Arc<NodeCore>) {
 
 /// Evicts for one stretch if the node is above its limit. Says whether there is more to do.
 fn catch_up(core: &NodeCore) -> bool {
-    let is_due = core.memory.needs_background_eviction() && may_evict(core);
-    let Some(policy) = policy(&core.config).filter(|_| is_due) else {
+    let is_due = core.engine.memory.needs_background_eviction() && may_evict(core);
+    let Some(policy) = policy(&core.engine.config).filter(|_| is_due) else {
         core.eviction.level.store(0, Relaxed);
         core.eviction.blocked_at.store(0, Relaxed);
         return false;
     };
     // If a command is evicting for longer than that, the next tick comes back here.
-    let Some(mut evictor) = core.eviction.evictor.try_lock_for(stretch(&core.config)) else { return false };
-    evict(core, &mut evictor, policy, core.memory.eviction_threshold(), stretch(&core.config))
+    let Some(mut evictor) = core.eviction.evictor.try_lock_for(stretch(&core.engine.config)) else {
+        return false;
+    };
+    evict(core, &mut evictor, policy, core.engine.memory.eviction_threshold(), stretch(&core.engine.config))
         == Progress::More
 }

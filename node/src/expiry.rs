@@ -32,8 +32,10 @@ const BUSY_EXCESS_DIVISOR: usize = 32;
 
 /// Whether the node may delete expired data now. A primary whose lease is over changes nothing (rule `check-under-lane-lock`).
 fn may_expire(core: &NodeCore) -> bool {
-    let clock = core.env.clock.as_ref();
-    !core.disk.is_loading() && core.serving.covers(core.serving.now(clock)) && !core.pause.is_on(clock.boot())
+    let clock = core.engine.env.clock.as_ref();
+    !core.disk.is_loading()
+        && core.engine.serving.covers(core.engine.serving.now(clock))
+        && !core.pause.is_on(clock.boot())
 }
 
 /// Removes expired data in proportion to the expiry times that a command has set, while it still holds its lanes.
@@ -46,28 +48,30 @@ pub(crate) fn after_write(core: &NodeCore, data: &mut Data<'_>) {
 /// hold no lane.
 #[inline]
 pub(crate) fn make_room(core: &NodeCore) -> bool {
-    core.memory.limit().is_none() || make_room_within_limit(core)
+    core.engine.memory.limit().is_none() || make_room_within_limit(core)
 }
 
 #[inline(never)]
 fn make_room_within_limit(core: &NodeCore) -> bool {
-    let limit = core.memory.eviction_threshold();
-    if core.memory.counted() > limit {
+    let limit = core.engine.memory.eviction_threshold();
+    if core.engine.memory.counted() > limit {
         reclaim(core, limit, BEFORE_EVICTION);
     }
     eviction::make_room(core)
         || match reclaim(core, limit, BEFORE_REFUSAL) {
             Reclaimed::Enough | Reclaimed::More => true,
-            Reclaimed::Busy => core.memory.counted().saturating_sub(limit) <= limit / BUSY_EXCESS_DIVISOR,
+            Reclaimed::Busy => {
+                core.engine.memory.counted().saturating_sub(limit) <= limit / BUSY_EXCESS_DIVISOR
+            }
             Reclaimed::All => false,
         }
 }
 
 /// Removes expired data until the data fits into `limit` bytes, or for `time_max`.
 fn reclaim(core: &NodeCore, limit: usize, time_max: Duration) -> Reclaimed {
-    let (clock, mut began) = (&core.env.clock, None);
+    let (clock, mut began) = (&core.engine.env.clock, None);
     loop {
-        let reclaimed = core.lanes.reclaim_expired(clock.wall(), limit, || may_expire(core));
+        let reclaimed = core.engine.lanes.reclaim_expired(clock.wall(), limit, || may_expire(core));
         if reclaimed != Reclaimed::More {
             return reclaimed;
         }
@@ -80,10 +84,10 @@ fn reclaim(core: &NodeCore, limit: usize, time_max: Duration) -> Reclaimed {
 
 /// Sweeps until the future is dropped.
 pub(crate) async fn run(core: Arc<NodeCore>) {
-    let clock = &core.env.clock;
+    let clock = &core.engine.env.clock;
     loop {
         let mut pace = Pace::new(clock.boot());
-        let mut lanes: Vec<usize> = (0..core.lanes.count()).collect();
+        let mut lanes: Vec<usize> = (0..core.engine.lanes.count()).collect();
         while !lanes.is_empty() && pace.has_time() {
             for number in std::mem::take(&mut lanes) {
                 if sweep_lane(&core, number) {
@@ -103,11 +107,11 @@ pub(crate) async fn run(core: Arc<NodeCore>) {
 
 /// Sweeps a lane under one lock acquisition, and returns whether there is more to do. Skips a lane that a long command holds.
 fn sweep_lane(core: &NodeCore, number: usize) -> bool {
-    let now = core.env.clock.wall();
+    let now = core.engine.env.clock.wall();
     // A lane with nothing due is taken too: that brings its access up to date, as after a promotion.
-    let lane = match core.lanes.may_have_expired(number, now) {
-        true => core.lanes.enter(number).ok(),
-        false => core.lanes.try_lock(number),
+    let lane = match core.engine.lanes.may_have_expired(number, now) {
+        true => core.engine.lanes.enter(number).ok(),
+        false => core.engine.lanes.try_lock(number),
     };
     let Some(mut lane) = lane else { return false };
     let may_write = may_expire(core) && !lane.is_stale();

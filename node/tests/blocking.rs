@@ -76,7 +76,7 @@ fn a_client_that_leaves_with_much_behind_its_waiting_command_takes_nothing_with_
 #[test]
 fn an_element_that_is_pushed_while_its_taker_leaves_stays() {
     let node = Node::start(&[]);
-    let (slot, lanes) = (Slot::of_key(b"list"), &node.core.lanes);
+    let (slot, lanes) = (Slot::of_key(b"list"), &node.core.engine.lanes);
     let gone = block(&node, "BLPOP list 0", 1);
     let held = lanes.lock_long(lanes.of(slot));
     drop(gone);
@@ -86,7 +86,7 @@ fn an_element_that_is_pushed_while_its_taker_leaves_stays() {
     let key = Key { bytes: b"list", slot, hash: lanes.hash(b"list") };
     data.apply(key, Change::List(list::Change::Push { end: End::Left, value: b"a" }));
     assert!(data.has_ready());
-    blocking::serve(lanes, node.core.serving.tenure(Boot(0)), data);
+    blocking::serve(lanes, node.core.engine.serving.tenure(Boot(0)), data);
     assert_eq!(node.client().ask("LPOP list").string(), "a");
 }
 
@@ -225,14 +225,14 @@ fn when_the_role_changes_or_the_slot_leaves_those_who_wait_are_told() {
     let mut stays = block(&node, "BLPOP stays 0", 1);
     let mut leaves = block(&node, "BLPOP leaves 0", 2);
     let gone = Slot::of_key(b"leaves");
-    node.core.lanes.lock(node.core.lanes.of(gone)).set_access(gone, Access::Elsewhere);
+    node.core.engine.lanes.lock(node.core.engine.lanes.of(gone)).set_access(gone, Access::Elsewhere);
     // A slot whose clients are held for a hand-over may stay.
     let stays_here = Slot::of_key(b"stays");
-    node.core.lanes.lock(node.core.lanes.of(stays_here)).set_access(stays_here, Access::Held);
-    blocking::release_all(&node.core, &node.core.blocking, Why::SlotsLeft);
+    node.core.engine.lanes.lock(node.core.engine.lanes.of(stays_here)).set_access(stays_here, Access::Held);
+    blocking::release_all(&node.core.engine, &node.core.blocking, Why::SlotsLeft);
     assert!(matches!(leaves.read(), Ok(Value::Error(_))), "the way to the slot's owner");
     assert_eq!(node.core.blocking.count(), 1);
-    blocking::release_all(&node.core, &node.core.blocking, Why::RoleChanged);
+    blocking::release_all(&node.core.engine, &node.core.blocking, Why::RoleChanged);
     let text = stays.read().expect("an answer").error().expect("an error");
     assert!(text.starts_with("UNBLOCKED force unblock from blocking operation"), "{text}");
 }

@@ -14,16 +14,16 @@ use wire::{Node, Parts, Value, wait_until};
 
 fn logged() -> Node {
     let node = Node::start(&[]);
-    node.core.log.open_epoch(ShardEpoch(1));
-    node.core.serving.set_epoch(ShardEpoch(1));
-    node.core.log.set_wanted(Wanted::Yes);
+    node.core.engine.log.open_epoch(ShardEpoch(1));
+    node.core.engine.serving.set_epoch(ShardEpoch(1));
+    node.core.engine.log.set_wanted(Wanted::Yes);
     // Nobody answers it here. Without this its replies would wait once a test takes longer than that may last (rule `isolation-withholds-replies`).
-    node.core.log.is_granted(Boot(u64::MAX));
+    node.core.engine.log.is_granted(Boot(u64::MAX));
     node
 }
 
 fn frames(node: &Node) -> Vec<Frame> {
-    node.core.log.read_after(Position::default(), usize::MAX).expect("held")
+    node.core.engine.log.read_after(Position::default(), usize::MAX).expect("held")
 }
 
 #[test]
@@ -108,7 +108,7 @@ fn a_node_that_stops_answers_what_it_has_executed() {
 #[test]
 fn another_name_for_a_large_value_is_one_short_entry_of_the_log() {
     let node = logged();
-    node.core.lanes.tagging().raise_level(Level::NEWEST);
+    node.core.engine.lanes.tagging().raise_level(Level::NEWEST);
     let mut client = node.client();
     let members: String = (0..5000).map(|i| format!(" {i}")).collect();
     assert_eq!(client.ask(&format!("SADD {{t}}a{members}")), Value::Integer(5000));
@@ -126,11 +126,11 @@ fn wait_is_answered_by_the_acknowledgement_of_a_replica() {
     client.ok("SET a 1");
     assert_eq!(client.ask("WAIT 1 20"), Value::Integer(0));
     let life = Incarnation { counter: 1, token: SpawnToken([0; 16]) };
-    let follower = node.core.log.follow(NodeId([1; 20]), life, FollowerOut::new(tokio::io::sink()));
+    let follower = node.core.engine.log.follow(NodeId([1; 20]), life, FollowerOut::new(tokio::io::sink()));
     let waiter = std::thread::spawn(move || client.ask("WAIT 1 0"));
     let mut other = node.client();
     wait_until("the client waits", || other.ask("PING").string() == "PONG");
-    follower.acked(node.core.log.last().batch.0, 0);
+    follower.acked(node.core.engine.log.last().batch.0, 0);
     assert_eq!(waiter.join().expect("answered"), Value::Integer(1));
 }
 
@@ -160,7 +160,7 @@ fn a_pipeline_behind_a_write_is_executed_no_faster_than_its_replies_are_taken() 
     let node = logged();
     let mut client = node.client();
     client.ok(&format!("SET big {}", "x".repeat(100_000)));
-    let before = node.core.stats.processed.load(Relaxed);
+    let before = node.core.engine.stats.processed.load(Relaxed);
     let mut greedy = node.client().0.stream;
     greedy.write_all(format!("SET a 1\r\n{}", "GET big\r\n".repeat(READS)).as_bytes()).expect("sent");
     greedy.read_exact(&mut [0; 5]).expect("the answer of SET");
@@ -168,7 +168,7 @@ fn a_pipeline_behind_a_write_is_executed_no_faster_than_its_replies_are_taken() 
     for read in 1..=READS {
         greedy.read_exact(&mut reply).expect("a value");
         // The sockets of both sides take some megabytes, the node half of one.
-        let executed = (node.core.stats.processed.load(Relaxed) - before) as usize;
+        let executed = (node.core.engine.stats.processed.load(Relaxed) - before) as usize;
         assert!(executed < read + 200, "{executed} executed, {read} read");
     }
 }

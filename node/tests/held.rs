@@ -23,7 +23,7 @@ fn clients(node: &Node) -> Vec<Client> {
 }
 
 fn lane(node: &Node, key: &str) -> usize {
-    node.core.lanes.of(Slot::of_key(key.as_bytes()))
+    node.core.engine.lanes.of(Slot::of_key(key.as_bytes()))
 }
 
 #[test]
@@ -31,7 +31,7 @@ fn what_looks_at_the_whole_node_is_answered_while_a_long_command_holds_a_lane() 
     let node = Node::start(&[]);
     node.client().ok("SET a 1");
     node.client().ok("SET b 1");
-    let held = node.core.lanes.lock_long(lane(&node, "a"));
+    let held = node.core.engine.lanes.lock_long(lane(&node, "a"));
     for client in &mut clients(&node) {
         assert!(client.info("").iter().any(|(field, value)| field == "db0" && value.starts_with("keys=2,")));
         assert_eq!(client.ask("DBSIZE"), Value::Integer(2));
@@ -57,7 +57,7 @@ fn whoever_leaves_does_not_wait_for_a_lane_and_leaves_nothing_behind_in_it() {
         client.ok("WATCH {t}a {t}b");
     }
     let number = lane(&node, "t");
-    let held = node.core.lanes.lock_long(number);
+    let held = node.core.engine.lanes.lock_long(number);
     drop((waiting, gone));
     for (client, how) in watching.iter_mut().zip(["UNWATCH", "UNWATCH", "MULTI", "MULTI", "RESET"]) {
         client.ask(how);
@@ -69,7 +69,7 @@ fn whoever_leaves_does_not_wait_for_a_lane_and_leaves_nothing_behind_in_it() {
     assert_eq!(node.client().ask("PING"), Value::Simple("PONG".into()));
     drop(held);
     wait_until("the next holders have cleared everything away", || {
-        let lane = node.core.lanes.lock(number);
+        let lane = node.core.engine.lanes.lock(number);
         lane.waiting.keys(|_| true).is_empty() && lane.watchers.keys_of([0, 0]).is_empty()
     });
 }
@@ -95,7 +95,7 @@ fn a_wait_that_times_out_is_answered_while_its_lane_is_held() {
     let mut waiting = clients(&node);
     waiting.iter_mut().for_each(|client| client.send("BLPOP {t}list 3"));
     wait_until("all wait", || node.core.blocking.count() == CLIENTS);
-    let held = node.core.lanes.lock_long(lane(&node, "t"));
+    let held = node.core.engine.lanes.lock_long(lane(&node, "t"));
     waiting.iter_mut().for_each(|client| assert_eq!(client.read(), Ok(Value::Null)));
     drop(held);
 }
@@ -103,11 +103,11 @@ fn a_wait_that_times_out_is_answered_while_its_lane_is_held() {
 #[test]
 fn a_write_is_answered_while_a_long_command_of_another_lane_has_written_and_goes_on() {
     let node = Node::start(&[]);
-    node.core.log.open_epoch(ShardEpoch(1));
-    node.core.log.set_wanted(Wanted::Yes);
-    node.core.log.is_granted(Boot(u64::MAX));
+    node.core.engine.log.open_epoch(ShardEpoch(1));
+    node.core.engine.log.set_wanted(Wanted::Yes);
+    node.core.engine.log.is_granted(Boot(u64::MAX));
     let (slot, key) = (Slot::of_key(b"a"), b"a");
-    let mut held = node.core.lanes.lock_long(lane(&node, "a"));
+    let mut held = node.core.engine.lanes.lock_long(lane(&node, "a"));
     held.apply(&Effect { slot, db: 0, key, change: Change::set(b"1", None) });
     node.client().ok("SET b 1");
     drop(held);
@@ -124,11 +124,13 @@ fn a_change_of_the_whole_node_that_waits_for_one_lane_keeps_long_commands_of_no_
     let node = Node::start(&[]);
     let (mut client, mut changing) = (node.client(), node.client());
     long_list(&mut client);
-    let last = node.core.lanes.count() - 1;
+    let last = node.core.engine.lanes.count() - 1;
     assert_ne!(lane(&node, "a"), last);
-    let held = node.core.lanes.lock_long(last);
+    let held = node.core.engine.lanes.lock_long(last);
     changing.send("SWAPDB 3 4");
-    wait_until("it is under way", || node.core.control.busy.longest(node.core.env.clock.boot()).is_some());
+    wait_until("it is under way", || {
+        node.core.control.busy.longest(node.core.engine.env.clock.boot()).is_some()
+    });
     for _ in 0..20 {
         assert_eq!(client.ask("LPOS a none"), Value::Null);
     }
@@ -142,7 +144,7 @@ fn whoever_looks_at_the_whole_node_and_waits_for_a_lane_leaves_the_others_their_
         let node = Node::start(&[]);
         let mut client = node.client();
         long_list(&mut client);
-        let held = node.core.lanes.lock_long(node.core.lanes.count() - 1);
+        let held = node.core.engine.lanes.lock_long(node.core.engine.lanes.count() - 1);
         let mut asking: Vec<Client> = (0..70).map(|_| node.client()).collect();
         asking.iter_mut().for_each(|client| client.send(command));
         wait_until("they have all the room there is", || node.core.whole_room.available_permits() == 0);
@@ -159,7 +161,7 @@ const MARK: usize = 40;
 fn who_waits_for_an_answer_is_not_idle_however_long_that_takes() {
     let node = Node::start(&[]);
     long_list(&mut node.client());
-    let held = node.core.lanes.lock_long(lane(&node, "a"));
+    let held = node.core.engine.lanes.lock_long(lane(&node, "a"));
     let [mut one, mut all, mut copy] = [(); 3].map(|()| node.client());
     one.send("LPOS a none");
     all.send("KEYS none*");
@@ -192,12 +194,12 @@ fn who_waits_for_an_answer_is_not_idle_however_long_that_takes() {
 fn a_long_command_that_is_still_waiting_for_its_lane_stops_no_worker_either() {
     const SET: &[u8] = b"*3\r\n$3\r\nSET\r\n$1\r\na\r\n$1\r\n1\r\n";
     let node = Node::start(&[]);
-    let held = node.core.lanes.lock(lane(&node, "a"));
+    let held = node.core.engine.lanes.lock(lane(&node, "a"));
     let mut keys = node.client();
     keys.send("KEYS *");
     wait_until("it goes from lane to lane", || node.core.control.busy.longest(Boot(0)).is_some());
     let mut writers = clients(&node);
-    let read = || node.core.stats.bytes_in.load(SeqCst);
+    let read = || node.core.engine.stats.bytes_in.load(SeqCst);
     let before = read();
     writers.iter_mut().for_each(|client| client.0.send(SET).expect("sent"));
     wait_until("each worker has come to the lane", || read() >= before + 2 * SET.len() as u64);
@@ -229,7 +231,7 @@ fn a_lane_that_is_asked_for_long_work_without_end_still_serves_the_others() {
             scope.spawn(|| {
                 while !stop.load(SeqCst) {
                     asked.fetch_add(1, SeqCst);
-                    let held = node.core.lanes.lock_long(number);
+                    let held = node.core.engine.lanes.lock_long(number);
                     // The other one stands behind this one before it lets go.
                     while asked.load(SeqCst) < 2 && !stop.load(SeqCst) {
                         std::thread::yield_now();
@@ -259,7 +261,7 @@ fn who_needs_several_lanes_gets_them_though_long_commands_take_turns_in_them_wit
             let (node, stop, last) = (&node, &stop, &last);
             scope.spawn(move || {
                 while !stop.load(SeqCst) {
-                    let held = node.core.lanes.lock_long(number);
+                    let held = node.core.engine.lanes.lock_long(number);
                     last.store(number, SeqCst);
                     let began = RealClock.boot();
                     // Until the other lane is held.
@@ -336,9 +338,9 @@ fn one_pipeline_does_not_keep_its_worker_from_the_other_clients() {
         let (mut first, mut other) = (node.client(), node.client());
         other.ask("PING");
         // Held for a moment, as far as the worker knows: it waits for the lane, and has no other client served.
-        let held = node.core.lanes.lock(lane(&node, "a"));
+        let held = node.core.engine.lanes.lock(lane(&node, "a"));
         first.0.send(format!("SET b 1\n{}", "GET a\n".repeat(gets)).as_bytes()).expect("sent");
-        wait_until("the pipeline has begun", || node.core.lanes.by_database()[0].keys == 2);
+        wait_until("the pipeline has begun", || node.core.engine.lanes.by_database()[0].keys == 2);
         other.send("INFO stats");
         let reader = std::thread::spawn(move || {
             let mut left = gets * (format!("${len}\r\n\r\n").len() + len) + "+OK\r\n".len();

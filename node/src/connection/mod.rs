@@ -76,7 +76,7 @@ struct Connection {
 
 /// Serves a client until it leaves or is cut off.
 pub async fn serve(core: Arc<NodeCore>, stream: Arc<TcpStream>, place: Place) {
-    core.stats.connections.fetch_add(1, Ordering::Relaxed);
+    core.engine.stats.connections.fetch_add(1, Ordering::Relaxed);
     let mut session = Session { client: Some(place.client().clone()), ..Session::default() };
     crate::commands::framework::login::greet(&core, &mut session);
     let outbox = place.client().outbox().cloned().unwrap_or_else(|| Arc::new(Outbox::new(stream.clone())));
@@ -95,7 +95,7 @@ pub async fn serve(core: Arc<NodeCore>, stream: Arc<TcpStream>, place: Place) {
 
 impl Drop for Connection {
     fn drop(&mut self) {
-        self.core.lanes.unwatch(&mut self.session.watched);
+        self.core.engine.lanes.unwatch(&mut self.session.watched);
         self.end_pushes();
         self.outbox.close_tls();
         if self.outbox.has_overflowed() {
@@ -141,11 +141,13 @@ impl Connection {
                 // What others have been answered does not wait for a client that sends without end.
                 flush::depart();
             }
-            if read.waited && read.len <= SINGLE && prefetch::announce(&self.core.lanes, self.input.pending())
+            if read.waited
+                && read.len <= SINGLE
+                && prefetch::announce(&self.core.engine.lanes, self.input.pending())
             {
                 self.input.set_aside();
                 let_others_read().await;
-                prefetch::prefetch(&self.core.lanes);
+                prefetch::prefetch(&self.core.engine.lanes);
             }
             while !self.turn().await? {
                 // There is more to execute, once what it adds to is short enough.
@@ -183,7 +185,7 @@ impl Connection {
         .await?;
         let Some(len) = len else { return Ok(None) };
         input.filled(len);
-        core.stats.bytes_in.fetch_add(len as u64, Ordering::Relaxed);
+        core.engine.stats.bytes_in.fetch_add(len as u64, Ordering::Relaxed);
         Ok(Some(Read { len, waited }))
     }
 
@@ -209,10 +211,10 @@ impl Connection {
                 Some(Trouble::Overflow) => return Err(End::Cut),
                 Some(Trouble::Failed(kind)) => return Err(End::Failed(kind.into())),
                 Some(Trouble::Blocked) => {
-                    while !outbox.write(core) {
+                    while !outbox.write(&core.engine) {
                         wait_for_socket(core, stream, place.client(), outbox).await?;
                     }
-                    place.client().note_drained(core.env.clock.boot());
+                    place.client().note_drained(core.engine.env.clock.boot());
                 }
             }
         }
@@ -254,7 +256,7 @@ impl Connection {
             }
             Step::Held => self.held().await.map(|()| false),
             Step::Moving(way) => {
-                way.passed(&*self.core.env.clock).await;
+                way.passed(&*self.core.engine.env.clock).await;
                 Ok(false)
             }
             Step::Long(call) => self.long(call).await.map(|()| false),
@@ -267,7 +269,7 @@ impl Connection {
         let session = &self.session;
         self.place.client().note(&Activity {
             // Nothing ran: a request that is not complete, or a command before this turn that took long.
-            at: if ran.at == Boot::default() { self.core.env.clock.boot() } else { ran.at },
+            at: if ran.at == Boot::default() { self.core.engine.env.clock.boot() } else { ran.at },
             command: ran.last_command,
             owed: step.owes_an_answer(),
             db: session.db,
@@ -299,7 +301,7 @@ impl Connection {
             let (session, out, ran) = done.map_err(|_| End::Closed)?;
             self.session = session;
             self.end_turn(out, &ran.as_ref().copied().unwrap_or_default()).await?;
-            let clock = &*self.core.env.clock;
+            let clock = &*self.core.engine.env.clock;
             match ran {
                 Ok(_) if self.session.closing => return Err(End::Closed),
                 Ok(_) => return self.later().await,
@@ -317,8 +319,8 @@ impl Connection {
         }
         let Some(Later { mut answer, if_left }) = self.session.later.take() else { return Ok(()) };
         self.place.client().note_blocked(true);
-        let was_strict = self.core.log.in_sync().is_strict();
-        let most = self.core.config.size(Key::ClientQueryBufferLimit);
+        let was_strict = self.core.engine.log.in_sync().is_strict();
+        let most = self.core.engine.config.size(Key::ClientQueryBufferLimit);
         let outbox = self.outbox.clone();
         let mut answer = poll_fn(|context| outbox.poll_answer(answer.as_mut(), context));
         let answer = loop {
@@ -337,7 +339,7 @@ impl Connection {
             }
         };
         self.place.client().note_blocked(false);
-        let stamp = answer.stamp_on(&self.core, was_strict);
+        let stamp = answer.stamp_on(&self.core.engine, was_strict);
         let mut out = Reply::over(output::borrow(), self.session.resp);
         match answer.reply {
             Ok(Some(bytes)) => out.raw(&bytes),
@@ -351,7 +353,7 @@ impl Connection {
             out.truncate(0);
         }
         self.session.note_written(answer.stamp.tenure.epoch, answer.stamp.batch);
-        if outbox.answered(&self.core, out.into_bytes(), stamp) {
+        if outbox.answered(&self.core.engine, out.into_bytes(), stamp) {
             return Ok(());
         }
         self.wait_until_at_most(WAITING_MAX).await
@@ -383,7 +385,7 @@ impl Connection {
         if std::mem::take(&mut self.session.has_subscribed) {
             Box::pin(self.core.pubsub.announced()).await;
         }
-        if self.outbox.end_turn(&self.core, out.into_bytes(), ran.stamp()) {
+        if self.outbox.end_turn(&self.core.engine, out.into_bytes(), ran.stamp()) {
             return Ok(());
         }
         self.wait_until_at_most(WAITING_MAX).await
@@ -395,7 +397,7 @@ impl Connection {
             output::give_back(bytes);
             return Ok(());
         }
-        if self.outbox.put(&self.core, bytes, stamp) {
+        if self.outbox.put(&self.core.engine, bytes, stamp) {
             return Ok(());
         }
         self.wait_until_at_most(WAITING_MAX).await
@@ -423,9 +425,9 @@ async fn wait_for_socket(
     client: &Client,
     outbox: &Outbox,
 ) -> Result<(), End> {
-    let (limits, waiting) = (core.config.output_limits(), outbox.waiting());
+    let (limits, waiting) = (core.engine.config.output_limits(), outbox.waiting());
     let limit = if client.is_subscriber() { limits.pubsub } else { limits.normal };
-    let now = core.env.clock.boot();
+    let now = core.engine.env.clock.boot();
     if let Verdict::Over = limit.judge(waiting as u64, None, now) {
         core.gauges.cut_for_output.fetch_add(1, Ordering::Relaxed);
         return Err(End::Cut);

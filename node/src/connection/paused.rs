@@ -12,17 +12,17 @@ impl Connection {
             // Boxed, so that a connection that is never paused does not carry this state.
             return Box::pin(self.paused()).await;
         }
-        self.core.hold.passed(&*self.core.env.clock).await;
+        self.core.engine.hold.passed(&*self.core.engine.env.clock).await;
         Ok(())
     }
 
     /// Reads the socket meanwhile: the command of a client that leaves, or is killed, must not run after the pause.
     async fn paused(&mut self) -> Result<(), End> {
         let core = self.core.clone();
-        let mut over = std::pin::pin!(core.pause.wait(&*core.env.clock));
+        let mut over = std::pin::pin!(core.pause.wait(&*core.engine.env.clock));
         self.place.client().note_blocked(true);
         loop {
-            if self.input.pending().len() as u64 > core.config.size(Key::ClientQueryBufferLimit) {
+            if self.input.pending().len() as u64 > core.engine.config.size(Key::ClientQueryBufferLimit) {
                 core.gauges.cut_for_query.fetch_add(1, Ordering::Relaxed);
                 return Err(End::Cut);
             }

@@ -37,10 +37,10 @@ pub(super) struct Ties<'a> {
 impl Ties<'_> {
     /// Puts an adoption into force that is on disk.
     pub(super) fn turn(&self, adoption: &Adoption) -> Result<(), BadList> {
-        let (group, meta) = (adoption.group, self.core.config.text(Key::Meta));
+        let (group, meta) = (adoption.group, self.core.engine.config.text(Key::Meta));
         let servers = adoption.servers(&meta);
         self.groups.iter().try_for_each(|way| way.turn_to(servers))?;
-        self.core.allegiance.adopter.send_if_modified(|adopter| adopter.replace(group) != Some(group));
+        self.core.engine.allegiance.adopter.send_if_modified(|adopter| adopter.replace(group) != Some(group));
         self.supervisor.iter().for_each(|supervisor| supervisor.say(Word::Adopted));
         tracing::info!(%group, servers, "a new meta group has adopted this node");
         Ok(())
@@ -50,7 +50,7 @@ impl Ties<'_> {
     pub(super) async fn run(&self) {
         let (sender, mut orders) = mpsc::channel(1);
         // One control path a node: nobody was before.
-        let _ = self.core.allegiance.orders.set(sender.clone());
+        let _ = self.core.engine.allegiance.orders.set(sender.clone());
         while let Some((adoption, done)) = orders.recv().await {
             // The verb may be gone.
             let _ = done.send(self.adopt(adoption).await);
@@ -60,7 +60,7 @@ impl Ties<'_> {
     async fn adopt(&self, adoption: Adoption) -> Result<(), NotAdopted> {
         self.groups[0].read(&adoption.servers).map_err(Box::from)?;
         let (folder, kept) = (self.folder.clone(), adoption.clone());
-        let keeping = Offload::of(&self.core.env).run(move || folder.keep_adoption(&kept));
+        let keeping = Offload::of(&self.core.engine.env).run(move || folder.keep_adoption(&kept));
         keeping.await.ok_or(NotAdopted::NoControl)?.map_err(Box::from)?;
         Ok(self.turn(&adoption).map_err(Box::from)?)
     }
@@ -73,8 +73,8 @@ pub(super) async fn attend(
     mut known: Topology,
     states: watch::Sender<Arc<Topology>>,
 ) {
-    let mut adopter = life.core.allegiance.adopter.subscribe();
-    life.core.allegiance.seen.get_or_init(|| states.subscribe());
+    let mut adopter = life.core.engine.allegiance.adopter.subscribe();
+    life.core.engine.allegiance.seen.get_or_init(|| states.subscribe());
     loop {
         let group = adopter.borrow_and_update().unwrap_or(registrar);
         // Each a task, so that no heartbeat waits for a busy watch.

@@ -38,12 +38,12 @@ const _: () = assert!(LONGEST.as_millis() > WAIT_MAX.as_millis() + LINGER_MAX.as
 /// Returns when a hand-over was wanted and is done, or there is no point in waiting for it.
 pub(crate) async fn when_wanted(life: &Life) {
     let mut in_force = life.in_force.subscribe();
-    life.core.stopping.wanted().await;
-    let clock = &life.core.env.clock;
+    life.core.engine.stopping.wanted().await;
+    let clock = &life.core.engine.env.clock;
     let begun = clock.boot();
     let (mut asked, mut ready_since, mut said) = (false, begun, None);
     let why = loop {
-        let topology = life.core.topology.load_full();
+        let topology = life.core.engine.topology.load_full();
         // Only what is in force in every lane: commands that were held are answered by then.
         let installed = *in_force.borrow_and_update() >= topology.version;
         let now = clock.boot();
@@ -84,15 +84,15 @@ pub(crate) async fn when_wanted(life: &Life) {
     tracing::info!(why, asked, took_ms, "the handover has ended");
     // A rolling restart has a primary hand over just before it is told to stop: its clients are no further then.
     let has_led = asked || life.handing_over.load(Ordering::SeqCst) != 0;
-    if has_led && life.core.topology.load().led_by(life.node).is_none() {
+    if has_led && life.core.engine.topology.load().led_by(life.node).is_none() {
         linger(life).await;
     }
 }
 
 /// What is done for each replica. A copy lasts until it is on the replica's disk: only then is anything acknowledged.
 fn served(life: &Life) -> BTreeMap<NodeId, Serving> {
-    let mut served = life.core.replication.served();
-    let silent = life.core.log.followers().into_iter().filter(|follower| follower.acked == 0);
+    let mut served = life.core.services.replication.served();
+    let silent = life.core.engine.log.followers().into_iter().filter(|follower| follower.acked == 0);
     served.extend(silent.map(|follower| (follower.who, Serving::Copying)));
     served
 }
@@ -100,9 +100,9 @@ fn served(life: &Life) -> BTreeMap<NodeId, Serving> {
 /// Tells clients where to go until none comes any more. A connection that is closed while a command is on its way leaves its
 /// client without an answer, and without knowing whether it was done.
 async fn linger(life: &Life) {
-    let (clock, processed) = (&life.core.env.clock, &life.core.stats.processed);
+    let (clock, processed) = (&life.core.engine.env.clock, &life.core.engine.stats.processed);
     // Held commands are answered when the hold ends.
-    life.core.hold.passed(&**clock).await;
+    life.core.engine.hold.passed(&**clock).await;
     let begun = clock.boot();
     let (mut count, mut quiet_since) = (processed.load(Ordering::Relaxed), begun);
     while clock.boot().since(quiet_since) < QUIET && clock.boot().since(begun) < LINGER_MAX {

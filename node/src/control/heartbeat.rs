@@ -53,7 +53,7 @@ pub(crate) async fn run(life: Arc<Life>, group: GroupId, seen: watch::Receiver<A
         if life.heard() != heard {
             backoff.reset();
         }
-        let (nodes, chance) = (seen.borrow().nodes.len(), life.core.env.random.u64());
+        let (nodes, chance) = (seen.borrow().nodes.len(), life.core.engine.env.random.u64());
         let pause = match life.group.knows_leader() {
             true => jittered(PAUSE, chance),
             false => backoff.pause(nodes, chance),
@@ -141,7 +141,7 @@ impl<'a> Stream<'a> {
                         Ok(Some(reply)) if reply.ask => {
                             if reply.renew[..] == self.life.incarnation.token.0 {
                                 tracing::info!("restarting for a rolling restart");
-                                self.life.core.stopping.renew();
+                                self.life.core.engine.stopping.renew();
                             }
                         }
                         Ok(Some(reply)) => {
@@ -178,7 +178,7 @@ impl<'a> Stream<'a> {
     /// Whether the connection took it.
     fn send(&mut self) -> bool {
         let life = self.life;
-        let fresh = addresses::announced(&life.core);
+        let fresh = addresses::announced(&life.core.engine);
         if **life.addresses.load() != fresh {
             life.addresses.store(Arc::new(fresh));
         }
@@ -189,30 +189,36 @@ impl<'a> Stream<'a> {
             let sequence = lease.send(self.number, now);
             (sequence, lease.reached(), lease.confirmed(), lease.claim())
         });
-        self.sent.note(sequence, life.core.env.clock.boot());
+        self.sent.note(sequence, life.core.engine.env.clock.boot());
         let copies = life.report.copies();
         if copies != self.copies.0 {
             self.copies = (copies, sequence);
         }
         let core = &life.core;
-        let busy = core.busy.longest(core.env.clock.boot());
+        let busy = core.busy.longest(core.engine.env.clock.boot());
         let (command, lasting) = busy.unwrap_or_default();
         let health = v1::Health {
             busy_command: command.to_owned(),
             busy_ms: lasting.as_millis() as u64,
-            memory_bytes: core.lanes.memory() as u64,
-            operations: core.stats.processed.load(Ordering::Relaxed),
-            keys: core.lanes.by_database().iter().map(|held| held.keys).sum(),
+            memory_bytes: core.engine.lanes.memory() as u64,
+            operations: core.engine.stats.processed.load(Ordering::Relaxed),
+            keys: core.engine.lanes.by_database().iter().map(|held| held.keys).sum(),
             clients: core.clients.count().into(),
-            admin_port: core.config.admin_port().map_or(0, u32::from),
-            lives_ms: core.env.clock.boot().since(life.program_began).as_millis().max(1) as u64,
+            admin_port: core.engine.config.admin_port().map_or(0, u32::from),
+            lives_ms: core.engine.env.clock.boot().since(life.program_began).as_millis().max(1) as u64,
             link_down_ms: link_down(life, claim).as_millis() as u64,
-            disk_ms: life.writing.lasts(&*core.env.clock).as_millis() as u64,
-            settings: super::settings::differing(&core.config, &self.seen.borrow()),
-            wall_ms: core.env.clock.wall().0,
-            lag_ms: core.replication.log_lag_ms(core.env.clock.boot()),
+            disk_ms: life.writing.lasts(&*core.engine.env.clock).as_millis() as u64,
+            settings: super::settings::differing(&core.engine.config, &self.seen.borrow()),
+            wall_ms: core.engine.env.clock.wall().0,
+            lag_ms: core.services.replication.log_lag_ms(core.engine.env.clock.boot()),
             password_tag: Some(password_tag(life)),
-            certificate_expires_ms: core.env.net.tls().and_then(|tls| tls.expires()).map_or(0, |at| at.0),
+            certificate_expires_ms: core
+                .engine
+                .env
+                .net
+                .tls()
+                .and_then(|tls| tls.expires())
+                .map_or(0, |at| at.0),
             ..v1::Health::default()
         };
         place.send(v1::HeartbeatRequest {
@@ -227,7 +233,7 @@ impl<'a> Stream<'a> {
             health: Some(health),
             addresses: Some((&**life.addresses.load()).into()),
             level: Level::NEWEST.0,
-            obeys: Some(core.allegiance.obeys(self.group)),
+            obeys: Some(core.engine.allegiance.obeys(self.group)),
             ..told(life, claim)
         });
         true
@@ -236,7 +242,7 @@ impl<'a> Stream<'a> {
     fn heard(&mut self, reply: v1::HeartbeatReply) {
         self.unanswered = 0;
         self.life.note_heard();
-        self.life.core.view.load().note_offsets(&reply.offsets);
+        self.life.core.engine.view.load().note_offsets(&reply.offsets);
         self.life.group.leads(&self.address);
         self.life.set_ttl(reply.ttl_ms.clamp(LEASE_TTL_FLOOR_MS, LEASE_TTL_CEILING_MS));
         *self.life.trouble.lock() = match reply.refused_why.as_str() {
@@ -256,7 +262,7 @@ impl<'a> Stream<'a> {
         let (worth, heard, now) = self.life.with_lease(|lease, now| {
             (lease.answered(number, reply.sequence, grant, now), lease.heard(), now)
         });
-        heard.into_iter().for_each(|sent| self.life.core.log.is_granted(sent));
+        heard.into_iter().for_each(|sent| self.life.core.engine.log.is_granted(sent));
         if matches!(worth, Some(Worth::Unasked | Worth::NotOurs | Worth::Over | Worth::GivenUp)) {
             tracing::debug!(
                 sequence = reply.sequence,
@@ -278,21 +284,21 @@ impl<'a> Stream<'a> {
 
 /// What lets `capstan check` compare `requirepass` between nodes without learning it.
 fn password_tag(life: &Life) -> u32 {
-    let password = life.core.config.text(crate::config::Key::Requirepass);
+    let password = life.core.engine.config.text(crate::config::Key::Requirepass);
     if password.is_empty() { 0 } else { life.secret.tag_of(password.as_bytes()) }
 }
 
 /// What there is to say beside the lease. The first command is told of the epoch that is claimed, and no other.
 fn told(life: &Life, claim: Option<Lead>) -> v1::HeartbeatRequest {
-    let report = &life.core.report;
+    let report = &life.core.engine.report;
     let (told, disk) = (report.told(), on_disk::told(life));
-    let position = Some(life.core.log.last()).filter(|last| *last != Position::default());
-    let now = life.core.env.clock.boot();
+    let position = Some(life.core.engine.log.last()).filter(|last| *last != Position::default());
+    let now = life.core.engine.env.clock.boot();
     let micros = |duration: Duration| u64::try_from(duration.as_micros()).unwrap_or(u64::MAX);
     let first = told.first_served.filter(|(epoch, _)| claim.is_some_and(|lead| lead.epoch == *epoch));
     v1::HeartbeatRequest {
         disk,
-        set_aside: crate::persistence::aside::told(&life.core.disk),
+        set_aside: crate::persistence::aside::told(&life.core.services.disk),
         position: position.as_ref().map(Into::into),
         handed_over: told
             .handed_over
@@ -340,15 +346,15 @@ fn taken_in((id, taken): (MigrationId, TakenIn)) -> v1::TakenIn {
 
 /// For how long a replica has had no link. A primary forgets its last one, which says nothing about it once it is demoted.
 fn link_down(life: &Life, claim: Option<Lead>) -> Duration {
-    let now = life.core.env.clock.boot();
-    life.core.replication.with_link(|link| {
+    let now = life.core.engine.env.clock.boot();
+    life.core.services.replication.with_link(|link| {
         link.down_since = link.down_since.filter(|_| claim.is_none());
         link.down_since.filter(|_| !link.up).map_or(Duration::ZERO, |since| now.since(since))
     })
 }
 
 fn role(life: &Life, claim: Option<Lead>) -> u32 {
-    let topology = life.core.topology.load();
+    let topology = life.core.engine.topology.load();
     let member = topology.nodes.get(&life.node).is_some_and(|node| node.shard.is_some());
     match claim {
         Some(_) => 1,

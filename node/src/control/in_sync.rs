@@ -10,7 +10,7 @@ const LOOK_EVERY: Duration = Duration::from_millis(10);
 
 /// Runs until the life ends.
 pub(crate) async fn run(life: Arc<Life>) {
-    let (log, mut in_force, mut proposed) = (&life.core.log, life.in_force.subscribe(), None);
+    let (log, mut in_force, mut proposed) = (&life.core.engine.log, life.in_force.subscribe(), None);
     loop {
         if !log.in_sync().is_strict() {
             if in_force.changed().await.is_err() {
@@ -30,6 +30,6 @@ pub(crate) async fn run(life: Arc<Life>) {
 
 /// The proposal, for a heartbeat.
 pub(super) fn told(life: &Life) -> Option<v1::InSyncProposal> {
-    let (epoch, set) = life.core.log.in_sync().proposal()?;
+    let (epoch, set) = life.core.engine.log.in_sync().proposal()?;
     Some(v1::InSyncProposal { epoch: epoch.0, set: Some((&set).into()) })
 }

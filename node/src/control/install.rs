@@ -33,12 +33,12 @@ const FIRST_LEASE_LIMIT: Duration = Duration::from_millis(500);
 /// Shows a cluster state to clients and lanes. Waits for none of them.
 pub(crate) fn show(core: &Control, view: View) {
     follow_settings(core, view.topology());
-    core.install(view);
+    core.engine.install(view);
 }
 
 fn follow_settings(core: &Control, topology: &Topology) {
-    core.config.follow_cluster(&topology.settings);
-    core.log.set_required(Required {
+    core.engine.config.follow_cluster(&topology.settings);
+    core.engine.log.set_required(Required {
         replicas: topology.setting_number(MIN_REPLICAS_TO_WRITE),
         lag_max: Duration::from_secs(topology.setting_number(MIN_REPLICAS_MAX_LAG)),
     });
@@ -47,7 +47,7 @@ fn follow_settings(core: &Control, topology: &Topology) {
 /// Installs what the watch brings, one state after the other, the newest only. Ends when the watch does.
 pub(crate) async fn run(life: Arc<Life>, mut states: watch::Receiver<Arc<Topology>>) {
     let mut installer = Installer { life: Arc::clone(&life), receiver: None, log: None, local_view: None };
-    let mut loaded_of = life.core.disk.recovered().and_then(|recovered| recovered.shard);
+    let mut loaded_of = life.core.services.disk.recovered().and_then(|recovered| recovered.shard);
     while states.changed().await.is_ok() {
         let topology = super::settings::next_state(&life, &mut states).await;
         // It may have left its shard while it was down. A state that does not know this life yet may be older than the disk.
@@ -57,7 +57,7 @@ pub(crate) async fn run(life: Arc<Life>, mut states: watch::Receiver<Arc<Topolog
         }
         let version = topology.version;
         // Before a heartbeat reports the version: FUNCTION LOAD answers on that report.
-        life.core.libraries.follow(&topology, life.node);
+        life.core.engine.libraries.follow(&topology, life.node);
         let duty = Duty::of(&topology, life.node, life.incarnation);
         let before = *life.duty.borrow();
         let lead = duty.lead();
@@ -71,10 +71,10 @@ pub(crate) async fn run(life: Arc<Life>, mut states: watch::Receiver<Arc<Topolog
         if is_new_lead {
             lead.iter().for_each(|lead| {
                 life.report.epoch_begins(lead.epoch);
-                life.core.log_is_of(lead.shard);
+                life.core.engine.log_is_of(lead.shard);
             });
         }
-        slot_handoff::begin(&life.core, &topology, life.node);
+        slot_handoff::begin(&life.core.engine, &topology, life.node);
         life.core.promoting.store(is_new_lead && lead.is_some(), SeqCst);
         let is_installed = installer.take_all(&topology, &role::steps(&before, &duty)).await;
         life.core.promoting.store(false, SeqCst);
@@ -83,17 +83,17 @@ pub(crate) async fn run(life: Arc<Life>, mut states: watch::Receiver<Arc<Topolog
             tracing::error!(%version, "cannot install the cluster state");
             continue;
         }
-        life.core.lanes.tagging().raise_level(topology.level);
+        life.core.engine.lanes.tagging().raise_level(topology.level);
         life.with_lease(|lease, _| lease.in_force(version));
         life.duty.send_replace(duty);
-        slot_handoff::end(&life.core, &topology);
-        life.core.moves.lock().follow(&life.core.view.load());
+        slot_handoff::end(&life.core.engine, &topology);
+        life.core.engine.moves.lock().follow(&life.core.engine.view.load());
         life.unrecorded.lock().follow(&topology, topology.nodes.get(&life.node).and_then(|node| node.shard));
         let over = before.attempt().filter(|_| duty.attempt() != before.attempt());
         let unseen = over.filter(|attempt| attempt.id.0 != life.handing_over.load(SeqCst));
         if let Some(attempt) = unseen {
             // It ended before its hand-over began: nobody else releases its clients.
-            life.core.hold.end(Until::HandedOver(attempt.id));
+            life.core.engine.hold.end(Until::HandedOver(attempt.id));
         }
         life.in_force.send_replace(version);
         if is_new_lead {
@@ -131,8 +131,8 @@ pub(crate) async fn settle(life: Arc<Life>) {
         }
         let core = Arc::clone(&life.core);
         let settled = life.offload.run(move || {
-            slot_handoff::settle(&core);
-            blocking::release_all(&core, &core.blocking, Why::SlotsLeft);
+            slot_handoff::settle(&core.engine);
+            blocking::release_all(&core.engine, &core.blocking, Why::SlotsLeft);
         });
         if settled.await.is_some() {
             taken = version;
@@ -147,11 +147,11 @@ fn leave(core: &Control, data: Data) {
     if data == Data::Dropped {
         tracing::info!("this node has left its shard: dropping its copy of the shard's data");
         // No checkpoint may take what is left for the shard's data.
-        core.log.start_over(Position::default(), Vec::new());
-        core.lanes.apply_node_wide(NodeWide::FlushAll);
+        core.engine.log.start_over(Position::default(), Vec::new());
+        core.engine.lanes.apply_node_wide(NodeWide::FlushAll);
     }
-    core.log.start_over(Position::default(), Vec::new());
-    core.report.set_whole_of(None);
+    core.engine.log.start_over(Position::default(), Vec::new());
+    core.engine.report.set_whole_of(None);
 }
 
 /// What a change of roles leaves running.
@@ -187,34 +187,35 @@ impl Installer {
                 Some(())
             }
             Step::Receive(source) => {
-                let started = Receiver::start(&core.replication, source.shard, source.primary, source.epoch);
+                let started =
+                    Receiver::start(&core.services.replication, source.shard, source.primary, source.epoch);
                 self.receiver = Some(started);
                 Some(())
             }
             Step::OpenEpoch(epoch) => {
                 self.log_rests().await;
                 if let Some(shard) = topology.led_by(life.node) {
-                    core.log.journal().belongs_to(shard.id);
-                    core.disk.aside.leads(shard.id, epoch);
+                    core.engine.log.journal().belongs_to(shard.id);
+                    core.services.disk.aside.leads(shard.id, epoch);
                 }
-                life.offload.run(move || core.log.open_epoch(epoch)).await
+                life.offload.run(move || core.engine.log.open_epoch(epoch)).await
             }
             Step::Want(wanted) => {
                 self.log_rests().await;
-                life.offload.run(move || core.log.begin(wanted)).await
+                life.offload.run(move || core.engine.log.begin(wanted)).await
             }
             Step::WantMeanwhile(wanted) => {
                 let before = self.log.take();
-                self.log = life.offload.start(before, move || core.log.set_wanted(wanted));
+                self.log = life.offload.start(before, move || core.engine.log.set_wanted(wanted));
                 Some(())
             }
             Step::Hold(attempt) => {
                 let limit = Duration::from_millis(topology.setting_number(HOLD_LIMIT));
-                core.hold.begin(core.env.clock.boot(), limit, Until::HandedOver(attempt));
+                core.engine.hold.begin(core.engine.env.clock.boot(), limit, Until::HandedOver(attempt));
                 Some(())
             }
             Step::AwaitLease => {
-                core.hold.begin(core.env.clock.boot(), FIRST_LEASE_LIMIT, Until::FirstLease);
+                core.engine.hold.begin(core.engine.env.clock.boot(), FIRST_LEASE_LIMIT, Until::FirstLease);
                 Some(())
             }
             Step::Lanes => self.show(topology).await,
@@ -222,14 +223,14 @@ impl Installer {
                 self.log_rests().await;
                 let closed = life.offload.run(move || {
                     // What the log ends with is all that was executed.
-                    core.lanes.settle_access();
-                    core.log.step_down();
-                    core.releases.sweep(&core);
+                    core.engine.lanes.settle_access();
+                    core.engine.log.step_down();
+                    core.engine.releases.sweep(&core.engine);
                 });
                 closed.await
             }
             Step::Leave(data) => {
-                replaced::before_leaving(&core.replication, topology, data).await;
+                replaced::before_leaving(&core.services.replication, topology, data).await;
                 life.offload.run(move || leave(&core, data)).await
             }
         };
@@ -239,23 +240,26 @@ impl Installer {
     /// Clients are answered by this state from now on, and lanes go by it.
     async fn show(&mut self, topology: &Arc<Topology>) -> Option<()> {
         let (life, core) = (&self.life, Arc::clone(&self.life.core));
-        let (incarnation, now) = (Some(life.incarnation), core.env.clock.wall());
-        let shown = core.view.load_full();
+        let (incarnation, now) = (Some(life.incarnation), core.engine.env.clock.wall());
+        let shown = core.engine.view.load_full();
         let view = shown.next(Arc::clone(topology), life.node, incarnation, ViewSource::Live, now);
-        core.log.set_heirs(role::heirs(topology, life.node));
-        core.log.in_sync().set_of_strict_shard(view.shard().is_some_and(|shard| topology.is_strict(shard)));
-        core.log.follow_in_sync(Orders::of(topology, life.node, life.incarnation));
+        core.engine.log.set_heirs(role::heirs(topology, life.node));
+        core.engine
+            .log
+            .in_sync()
+            .set_of_strict_shard(view.shard().is_some_and(|shard| topology.is_strict(shard)));
+        core.engine.log.follow_in_sync(Orders::of(topology, life.node, life.incarnation));
         let (before, local_view) = (self.local_view.take(), LocalView::of(&view));
         if local_view.is_some() && local_view == before {
             if shown.topology().settings != topology.settings {
                 follow_settings(&core, topology);
             }
-            core.tell_clients(view);
+            core.engine.tell_clients(view);
         } else {
             *life.affected.lock() = topology.version;
             life.offload.run(move || show(&core, view)).await?;
         }
-        life.core.notices.send_if_modified(|board| board.follow(&shown, &life.core.view.load()));
+        life.core.notices.send_if_modified(|board| board.follow(&shown, &life.core.engine.view.load()));
         self.local_view = local_view;
         Some(())
     }
@@ -274,7 +278,7 @@ pub(crate) async fn import_slots(life: Arc<Life>) {
     let mut in_force = life.in_force.subscribe();
     let mut imports = Imports::default();
     loop {
-        imports.follow(&life.core.migrations, life.duty.borrow().lead());
+        imports.follow(&life.core.services.migrations, life.duty.borrow().lead());
         if in_force.changed().await.is_err() {
             return;
         }

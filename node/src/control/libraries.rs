@@ -16,7 +16,7 @@ const PAUSE: Duration = Duration::from_secs(1);
 
 /// Runs until the life ends.
 pub(crate) async fn run(life: Arc<Life>) {
-    let pending = libraries::pending(&life.core.disk);
+    let pending = libraries::pending(&life.core.services.disk);
     if !pending.is_empty() {
         hand_over(&life, &pending).await;
     }
@@ -25,7 +25,7 @@ pub(crate) async fn run(life: Arc<Life>) {
 
 async fn hand_over(life: &Life, pending: &Libraries) {
     let is_ready = || {
-        let topology = life.core.topology.load();
+        let topology = life.core.engine.topology.load();
         topology.level >= Level::SIXTH
             && topology.nodes.get(&life.node).is_some_and(|row| row.shard.is_some())
     };
@@ -43,7 +43,7 @@ async fn hand_over(life: &Life, pending: &Libraries) {
             refused.put(Arc::clone(library));
         }
     }
-    let (disk, added) = (Arc::clone(&life.core.disk), pending.len() - refused.len());
+    let (disk, added) = (Arc::clone(&life.core.services.disk), pending.len() - refused.len());
     match life.offload.run(move || libraries::handed_over(&disk, &refused)).await {
         Some(Ok(None)) => {
             tracing::info!(libraries = added, "the cluster has the imported function libraries")

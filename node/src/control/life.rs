@@ -99,33 +99,33 @@ impl Life {
         (group, watch_group): (Arc<MetaGroup>, Arc<MetaGroup>),
         folder: Folder,
     ) -> Self {
-        let addresses = ArcSwap::from_pointee(addresses::announced(&core));
+        let addresses = ArcSwap::from_pointee(addresses::announced(&core.engine));
         let life = Self {
             node,
             incarnation,
-            program_began: core.started,
+            program_began: core.engine.started,
             group,
             watch_group,
             folder,
-            offload: Offload::of(&core.env),
+            offload: Offload::of(&core.engine.env),
             urge: Notify::new(),
             rewatch: watch::Sender::new(()),
             in_force: watch::Sender::new(Version::default()),
             affected: Mutex::default(),
             duty: watch::Sender::new(Duty::Nothing),
             handing_over: AtomicU64::new(0),
-            report: Arc::clone(&core.report),
+            report: Arc::clone(&core.engine.report),
             addresses,
             writing: Writing::default(),
             marks: Mutex::default(),
             disconnected: Mutex::default(),
             unrecorded: Mutex::default(),
-            registered: core.env.clock.boot(),
+            registered: core.engine.env.clock.boot(),
             trouble: Mutex::default(),
             users_kept: Mutex::default(),
             secret: Default::default(),
             stall: Mutex::default(),
-            lease: Mutex::new(NodeLease::new(node, incarnation, core.env.rules)),
+            lease: Mutex::new(NodeLease::new(node, incarnation, core.engine.env.rules)),
             ttl_ms: AtomicU64::new(LEASE_TTL_DEFAULT_MS),
             heard: AtomicU64::new(0),
             core,
@@ -137,12 +137,12 @@ impl Life {
     /// Changes the lease, and what the lanes see of it, as one.
     pub fn with_lease<T>(&self, change: impl FnOnce(&mut NodeLease, Boot) -> T) -> T {
         let mut lease = self.lease.lock();
-        let now = self.core.env.clock.boot();
+        let now = self.core.engine.env.clock.boot();
         let done = change(&mut lease, now);
         let epoch = lease.lead().map(|lead| lead.epoch).unwrap_or_default();
-        self.core.serving.hold(epoch, lease.until().unwrap_or_default(), now);
+        self.core.engine.serving.hold(epoch, lease.until().unwrap_or_default(), now);
         if lease.until().is_some() {
-            self.core.hold.end(Until::FirstLease);
+            self.core.engine.hold.end(Until::FirstLease);
         }
         done
     }
@@ -154,7 +154,7 @@ impl Life {
 
     /// The meta leader has answered.
     pub fn note_heard(&self) {
-        self.heard.store(self.core.env.clock.boot().0, Ordering::Relaxed);
+        self.heard.store(self.core.engine.env.clock.boot().0, Ordering::Relaxed);
     }
 
     /// When the meta leader answered last.
@@ -167,7 +167,7 @@ impl Life {
     pub fn note_health(&self) {
         let ttl = self.ttl();
         self.with_lease(|lease, now| {
-            let stuck_since = self.stall.lock().look(self.core.log.work(), now);
+            let stuck_since = self.stall.lock().look(self.core.engine.log.work(), now);
             lease.note_health(stuck_since, ttl, now)
         });
     }
@@ -183,7 +183,8 @@ impl Life {
         // Others may have been granted the one before until now.
         let longest = self.ttl_ms.swap(ttl_ms, Ordering::Relaxed).max(ttl_ms);
         self.core
+            .engine
             .allegiance
-            .leases_may_last(self.core.env.clock.boot().after(Duration::from_millis(longest)));
+            .leases_may_last(self.core.engine.env.clock.boot().after(Duration::from_millis(longest)));
     }
 }

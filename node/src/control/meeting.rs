@@ -46,7 +46,7 @@ pub(super) async fn found(
 /// Refuses the meeting if one of the two would join with keys and no slot, so that none of its keys would be served. A node that
 /// the meta leader cannot tell of is let in: it becomes a primary, which erases nothing.
 pub(super) async fn refuse_keys(life: &Life, group: &MetaGroup, peer: NodeId) -> Result<(), AdminError> {
-    let topology = life.core.topology.load_full();
+    let topology = life.core.engine.topology.load_full();
     let joins_without_slots = |row: &&NodeRow| {
         row.shard.is_none() && topology.staged.get(&row.id).is_none_or(|staged| staged.slots.is_empty())
     };
@@ -100,7 +100,7 @@ pub(super) async fn reports(group: &MetaGroup) -> Option<Vec<v1::NodeReport>> {
 /// The node with this client port at one of these addresses. After a power loss nobody reports a node dead, and a new one may
 /// announce its address. Of several, the one that the meta leader has heard from last is meant.
 pub(super) async fn running_at(life: &Life, group: &MetaGroup, ips: &[IpAddr], port: u16) -> Option<NodeId> {
-    let topology = life.core.topology.load_full();
+    let topology = life.core.engine.topology.load_full();
     let mut there: Vec<&NodeRow> =
         ips.iter().flat_map(|ip| announcing(&topology, life.node, *ip, port)).collect();
     if there.is_empty() {
@@ -130,7 +130,7 @@ fn heard_last(rows: &[&NodeRow], reports: &[v1::NodeReport]) -> Option<NodeId> {
 /// Whether a node that announces another address is reached at this one: it announces a name that stands for it, or one of the
 /// two addresses is loopback and the other one belongs to this host.
 async fn is_also_at(life: &Life, row: &NodeRow, at: SocketAddr) -> bool {
-    let net = &life.core.env.net;
+    let net = &life.core.engine.env.net;
     let is_here = |ip: IpAddr| ip.is_loopback() || net.source_for(SocketAddr::new(ip, at.port())) == Some(ip);
     let is_same_host =
         |ip: IpAddr| ip.is_loopback() != at.ip().is_loopback() && is_here(ip) && is_here(at.ip());

@@ -144,14 +144,14 @@ pub async fn run_on_own_thread(core: Arc<Control>, config: ControlConfig) -> Res
 
 /// The control path itself, in the runtime of the caller. Ends when the node stops.
 pub async fn run(core: Arc<Control>, config: ControlConfig) -> Result<(), ControlError> {
-    let list = core.config.text(Key::Meta);
-    let group = |list: &str| MetaGroup::new(&core.env, &config.secret, list).map(Arc::new);
+    let list = core.engine.config.text(Key::Meta);
+    let group = |list: &str| MetaGroup::new(&core.engine.env, &config.secret, list).map(Arc::new);
     let groups = [group(&list)?, group(&list)?, group(&list)?];
     let ((folder, identity, known, place), adopted) = open(&core).await?;
     // One control path a folder: nobody was before.
     let _ = config.folder.set(folder.clone());
     // Set once: a second control path on one core would be a second node in one process.
-    let node = *core.id.get_or_init(|| identity.node);
+    let node = *core.engine.id.get_or_init(|| identity.node);
     if node != identity.node {
         return Err(ControlError::Lost("identity"));
     }
@@ -174,13 +174,13 @@ async fn load(core: &Arc<Control>) -> Result<(), ControlError> {
     const LAST_WORDS: std::time::Duration = std::time::Duration::from_secs(2);
     let started = tokio::select! {
         biased;
-        started = crate::persistence::start(&core.disk) => started,
-        () = core.stopping.wanted() => return Ok(()),
+        started = crate::persistence::start(&core.services.disk) => started,
+        () = core.engine.stopping.wanted() => return Ok(()),
     };
     let Err(error) = started else { return std::future::pending().await };
     tracing::error!(%error, "this node cannot start");
-    core.disk.unreadable.get_or_init(|| error.to_string());
-    let _ = tokio::time::timeout(LAST_WORDS, core.stopping.wanted()).await;
+    core.services.disk.unreadable.get_or_init(|| error.to_string());
+    let _ = tokio::time::timeout(LAST_WORDS, core.engine.stopping.wanted()).await;
     Err(error.into())
 }
 
@@ -199,7 +199,7 @@ async fn live(
     let tell = |word| supervisor.into_iter().for_each(|supervisor| supervisor.say(word));
     // Before the first request: what ends from here on may be registered, or become so.
     tell(Word::Node(node));
-    let offload = Offload::of(&core.env);
+    let offload = Offload::of(&core.engine.env);
     let applicant = Applicant { core: &core, group: &leader, folder: &folder, place, token, offload };
     let incarnation = match applicant.register(&mut identity).await {
         Err(RegisterError::Stopped) => return Ok(()),
@@ -209,7 +209,7 @@ async fn live(
     tracing::info!(incarnation = incarnation.counter, group = %obeyed, "registered with the meta group");
 
     let mut life = Life::new(Arc::clone(&core), (node, incarnation), (leader, any), folder);
-    life.program_began = supervisor.and_then(Supervised::began).unwrap_or(core.started);
+    life.program_began = supervisor.and_then(Supervised::began).unwrap_or(core.engine.started);
     life.secret = config.secret.clone();
     let life = Arc::new(life);
     // A node that runs twice in one process keeps its first way to the group; both lead to the same one.
@@ -219,7 +219,7 @@ async fn live(
     let mut tasks = Tasks::default();
     tasks.start("users", users::run(Arc::clone(&life), states.subscribe()));
     tasks.start("watch or heartbeats", adoption::attend(Arc::clone(&life), obeyed, known, states));
-    core.disk.until_open().await;
+    core.services.disk.until_open().await;
     // Only now: a start that is refused for what is on its disk would be refused again.
     tell(Word::Registered);
     tasks.start("log on disk", on_disk::run(Arc::clone(&life)));
@@ -232,22 +232,23 @@ async fn live(
     tasks.start("unexplained keys", unexplained::run(Arc::clone(&life)));
     let in_force = || life.in_force.subscribe();
     tasks.start("stamps", crate::backup::stamps::run(core.engine.clone(), in_force(), life.duty.subscribe()));
-    let retention = crate::persistence::retention::run(core.disk.clone(), in_force(), (node, incarnation));
+    let retention =
+        crate::persistence::retention::run(core.services.disk.clone(), in_force(), (node, incarnation));
     tasks.start("kept log", retention);
     tasks.start("in-sync set", in_sync::run(Arc::clone(&life)));
     tasks.start("silence", silence::run(Arc::clone(&life)));
     let result = tokio::select! {
         biased;
-        () = core.stopping.begun() => Ok(()),
+        () = core.engine.stopping.begun() => Ok(()),
         () = graceful_shutdown::when_wanted(&life) => {
-            core.stopping.begin();
+            core.engine.stopping.begin();
             Ok(())
         }
         over = over(&life, obeyed, seen) => Err(over),
         lost = tasks.first_end() => Err(ControlError::Lost(lost)),
     };
     tasks.stop();
-    if result.is_err() || core.stopping.is_orphaned() {
+    if result.is_err() || core.engine.stopping.is_orphaned() {
         // Nothing more is served under this life. A node that stops by itself keeps what it has until it is gone.
         life.with_lease(|lease, _| lease.give_up());
     }
@@ -257,9 +258,9 @@ async fn live(
 /// The folder, who the node was, the last state it saw, and where it runs now. That state is shown to clients that
 /// ask about the cluster; there is no lease, so nothing is served on the strength of it.
 async fn open(core: &Arc<Control>) -> Result<(Opened, Option<Adoption>), ControlError> {
-    let (of_disk, dir) = (Arc::clone(core), core.config.text(Key::Dir));
-    let opened = Offload::of(&core.env).run(move || {
-        let folder = Folder::open(&of_disk.env, &dir)?;
+    let (of_disk, dir) = (Arc::clone(core), core.engine.config.text(Key::Dir));
+    let opened = Offload::of(&core.engine.env).run(move || {
+        let folder = Folder::open(&of_disk.engine.env, &dir)?;
         let (identity, adopted) = (folder.identity()?, folder.adoption()?);
         // It is only remembered: what cannot be read is fetched anew.
         let saved = folder.cluster_state().unwrap_or_else(|error| {
@@ -271,9 +272,9 @@ async fn open(core: &Arc<Control>) -> Result<(Opened, Option<Adoption>), Control
         let checked = of_disk.acl.check_kept(&known.users, identity.group.is_none() && adopted.is_none());
         checked.map_err(|error| FolderError::Io { path: dir.as_str().into(), error })?;
         let place = folder.place();
-        let now = of_disk.env.clock.wall();
+        let now = of_disk.engine.env.clock.wall();
         let shown = with_own_row(known.clone(), &of_disk, identity.node);
-        of_disk.libraries.follow(&known, identity.node);
+        of_disk.engine.libraries.follow(&known, identity.node);
         install::show(&of_disk, View::new(Arc::new(shown), identity.node, None, ViewSource::Saved, now));
         // What another release wrote is shown, and read anew.
         let known = if complete { known } else { Topology::default() };
@@ -289,7 +290,7 @@ fn with_own_row(mut known: Topology, core: &Control, id: NodeId) -> Topology {
             id,
             incarnation: Incarnation { counter: 0, token: SpawnToken([0; 16]) },
             place: ProcessPlace::default(),
-            addresses: crate::engine::addresses::announced(core),
+            addresses: crate::engine::addresses::announced(&core.engine),
             shard: None,
             dead: false,
             whole: false,
@@ -303,7 +304,7 @@ fn with_own_row(mut known: Topology, core: &Control, id: NodeId) -> Topology {
 
 fn draw(core: &Control) -> SpawnToken {
     let mut token = [0; 16];
-    core.env.random.fill(&mut token);
+    core.engine.env.random.fill(&mut token);
     SpawnToken(token)
 }
 
@@ -318,7 +319,7 @@ async fn over(
     loop {
         let state = Arc::clone(&states.borrow_and_update());
         let is_adopters = state.group.is_some_and(|group| group != registrar)
-            && state.group == life.core.allegiance.adopter();
+            && state.group == life.core.engine.allegiance.adopter();
         let present = state.nodes.get(&node).map(|row| (row.incarnation, row.dead));
         match present {
             Some((theirs, _)) if theirs.counter > ours.counter => {
@@ -366,9 +367,11 @@ impl Tasks {
     }
 }
 
-/// What the control path starts, stops and reports on. Dereferences to the [`Services`].
+/// What the control path starts, stops and reports on.
 #[allow(missing_debug_implementations)]
 pub struct Control {
+    /// The data, the log and the view.
+    pub engine: Arc<crate::engine::Engine>,
     /// The layers below.
     pub services: Arc<Services>,
     /// The way to the meta group for clients' commands, set once the node has registered.
@@ -382,12 +385,4 @@ pub struct Control {
     pub(crate) clients: Arc<Clients>,
     pub(crate) blocking: Arc<Blocking>,
     pub(crate) acl: Arc<crate::acl::Acl>,
-}
-
-impl std::ops::Deref for Control {
-    type Target = Arc<Services>;
-
-    fn deref(&self) -> &Arc<Services> {
-        &self.services
-    }
 }

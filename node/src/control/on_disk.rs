@@ -53,49 +53,50 @@ fn short(why: Option<&String>) -> String {
 
 /// To be asked before the position is: that of a node which is done with loading is the one that it has loaded.
 pub(super) fn told(life: &Life) -> Option<v1::DiskLog> {
-    let (core, journal) = (&life.core, life.core.log.journal());
-    if !core.disk.is_open() {
+    let (core, journal) = (&life.core, life.core.engine.log.journal());
+    if !core.services.disk.is_open() {
         let loading = v1::DiskLog {
             loading: true,
-            trouble: short(core.disk.unreadable.get()),
+            trouble: short(core.services.disk.unreadable.get()),
             ..v1::DiskLog::default()
         };
-        return (core.config.number(Key::Appendonly) != 0).then_some(loading);
+        return (core.engine.config.number(Key::Appendonly) != 0).then_some(loading);
     }
-    let grown = journal.is_on().then(|| core.log.grown())?;
-    let shard = core.log_of().filter(|_| grown.0 != Position::default());
-    let link = core.replication.link();
-    let down = link.down_since.filter(|_| !link.up).map(|since| core.env.clock.boot().since(since));
+    let grown = journal.is_on().then(|| core.engine.log.grown())?;
+    let shard = core.engine.log_of().filter(|_| grown.0 != Position::default());
+    let link = core.services.replication.link();
+    let down = link.down_since.filter(|_| !link.up).map(|since| core.engine.env.clock.boot().since(since));
     let (outrun_by, outrun_at) = journal.outrun();
     Some(v1::DiskLog {
-        stale: core.disk.recovered().is_some_and(|recovered| recovered.stale),
+        stale: core.services.disk.recovered().is_some_and(|recovered| recovered.stale),
         basing: journal.gate() == 0,
         astray: down.is_some_and(|down| down > ASTRAY_AFTER * life.ttl()),
         loading: false,
         shard: shard.map(|shard| Bytes::copy_from_slice(&shard.0)).unwrap_or_default(),
-        intact: core.disk.recovered().is_some_and(|recovered| recovered.complete),
+        intact: core.services.disk.recovered().is_some_and(|recovered| recovered.complete),
         trouble: short(journal.sickness().as_ref()),
-        near: life.marks.lock().near(grown, core.topology.load().setting_number(FAILOVER_MAX_LOSS)),
+        near: life.marks.lock().near(grown, core.engine.topology.load().setting_number(FAILOVER_MAX_LOSS)),
         outrun_by: outrun_by.iter().map(|node| Bytes::copy_from_slice(&node.0)).collect(),
-        was_outrun: outrun_at.is_some_and(|at| core.env.clock.boot().since(at) < SUSPECT_FOR),
+        was_outrun: outrun_at.is_some_and(|at| core.engine.env.clock.boot().since(at) < SUSPECT_FOR),
         disconnected: disconnected(life, grown.0),
     })
 }
 
 fn disconnected(life: &Life, last: Position) -> Vec<Bytes> {
-    let (topology, followers) = (life.core.topology.load(), life.core.log.followers());
+    let (topology, followers) = (life.core.engine.topology.load(), life.core.engine.log.followers());
     let word = |node: &NodeId| {
         let of_node = followers.iter().filter(|follower| follower.who == *node);
         (*node, of_node.filter_map(|it| Some((it.heard?, it.acked.max(it.holds)))).max())
     };
     let replicas = topology.led_by(life.node).into_iter().flat_map(|shard| &shard.replicas).map(word);
-    let found = life.disconnected.lock().look(replicas, last, (life.core.env.clock.boot(), life.ttl()));
+    let found =
+        life.disconnected.lock().look(replicas, last, (life.core.engine.env.clock.boot(), life.ttl()));
     found.iter().map(|node| Bytes::copy_from_slice(&node.0)).collect()
 }
 
 /// Has the end of loading told at once, and each change of the disk's health.
 pub(super) async fn run(life: Arc<Life>) {
-    let mut health = life.core.log.journal().health();
+    let mut health = life.core.engine.log.journal().health();
     health.mark_changed();
     while health.changed().await.is_ok() {
         life.urge.notify_one();

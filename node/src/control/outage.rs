@@ -64,12 +64,12 @@ impl Outages {
                 lease.claim().is_none(),
             )
         });
-        let (core, view) = (&life.core, life.core.view.load());
+        let (core, view) = (&life.core, life.core.engine.view.load());
         let cause = match lead {
             None => (now.since(life.heard().max(life.registered)) > life.ttl()).then_some(Cause::NoMetaGroup),
             Some(_) if !holds => Some(Cause::NoLease),
             Some(_) if !view.is_up() && view.coverage().assigned > 0 => Some(Cause::ClusterDown),
-            Some(_) => core.log.lacks_replicas().then_some(Cause::TooFewReplicas),
+            Some(_) => core.engine.log.lacks_replicas().then_some(Cause::TooFewReplicas),
         };
         let Some(event) = self.next(lead.map(|lead| lead.epoch), cause, now) else { return };
         let shard = lead.map(|lead| view.topology().shard_name(lead.shard)).unwrap_or_default();

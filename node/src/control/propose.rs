@@ -63,10 +63,10 @@ impl Proposer {
         let mut sent = Sent::Never;
         let asking = async {
             let wire = self.wire(&life, verb.clone()).await?;
-            let began = life.core.env.clock.boot();
+            let began = life.core.engine.env.clock.boot();
             loop {
                 let reply = self.ask(request(&life, wire.clone()), &mut sent).await?;
-                let is_early = life.core.env.clock.boot().since(began) < LEVEL_WITHIN;
+                let is_early = life.core.engine.env.clock.boot().since(began) < LEVEL_WITHIN;
                 if reply.rejected_code == LEVEL_TOO_LOW && is_early {
                     tokio::time::sleep(PAUSE).await;
                 } else {
@@ -179,12 +179,12 @@ impl Proposer {
 /// A request of its own, which is done once.
 fn request(life: &Life, verb: v1::verb::Verb) -> v1::ProposeRequest {
     let mut id = [0; 16];
-    life.core.env.random.fill(&mut id);
-    let group = life.core.allegiance.adopter().or(life.core.topology.load().group);
+    life.core.engine.env.random.fill(&mut id);
+    let group = life.core.engine.allegiance.adopter().or(life.core.engine.topology.load().group);
     v1::ProposeRequest {
         request_id: Bytes::copy_from_slice(&id),
         author: format!("node {}", life.node),
-        obeys: group.map(|group| life.core.allegiance.obeys(group)),
+        obeys: group.map(|group| life.core.engine.allegiance.obeys(group)),
         verb: Some(v1::Verb { verb: Some(verb) }),
     }
 }
@@ -193,7 +193,7 @@ fn request(life: &Life, verb: v1::verb::Verb) -> v1::ProposeRequest {
 #[must_use]
 pub(crate) fn fresh_shard(core: &Control) -> ShardId {
     let mut id = [0; 20];
-    core.env.random.fill(&mut id);
+    core.engine.env.random.fill(&mut id);
     ShardId(id)
 }
 
@@ -209,7 +209,7 @@ async fn settled(life: &Life, reply: v1::ProposeReply, verb: &Verb) -> Result<Do
     let _ = in_force.wait_for(|reached| *reached >= version).await;
     if let Some(runs) = given_up {
         // They had left before this node heard of it, and giving up what is another's changes nothing.
-        let topology = life.core.topology.load();
+        let topology = life.core.engine.topology.load();
         let here = topology.led_by(life.node).map(|shard| shard.id);
         let have_left = runs.iter().flat_map(SlotRange::slots).all(|slot| topology.owner(slot) != here);
         return if have_left { Ok(Done::AsAsked) } else { Err(rejected(reply)) };
@@ -253,14 +253,17 @@ async fn begun(life: &Life, id: MigrationId, verb: &Verb) -> Result<Done, AdminE
         return Ok(Done::AsAsked);
     }
     let why = format!("migration {id} was undone: see `capstan history`");
-    Err(AdminError::Rejected { why, redis: refusal.filter(|_| life.core.has_keys()).map(str::to_owned) })
+    Err(AdminError::Rejected {
+        why,
+        redis: refusal.filter(|_| life.core.engine.has_keys()).map(str::to_owned),
+    })
 }
 
 /// The first cluster state in force here that does not know a migration any more.
 async fn ended(life: &Life, id: MigrationId) -> Arc<Topology> {
     let mut in_force = life.in_force.subscribe();
     loop {
-        let state = life.core.topology.load_full();
+        let state = life.core.engine.topology.load_full();
         if !state.migrations.contains_key(&id) && *in_force.borrow_and_update() >= state.version {
             return state;
         }

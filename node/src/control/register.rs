@@ -106,12 +106,12 @@ impl Applicant<'_> {
     pub(crate) async fn register(&self, identity: &mut Identity) -> Result<Incarnation, RegisterError> {
         identity.attempt(self.token);
         self.keep(identity).await?;
-        let mut said = Waiting { since: self.core.env.clock.boot(), logged: None };
+        let mut said = Waiting { since: self.core.engine.env.clock.boot(), logged: None };
         loop {
             let next = tokio::select! {
                 biased;
                 next = self.ask(identity, &mut said) => next?,
-                () = self.core.stopping.wanted() => return Err(RegisterError::Stopped),
+                () = self.core.engine.stopping.wanted() => return Err(RegisterError::Stopped),
             };
             match next {
                 Next::Registered(group, incarnation) => {
@@ -122,7 +122,7 @@ impl Applicant<'_> {
                 Next::Again(pause) => tokio::select! {
                     biased;
                     () = tokio::time::sleep(pause) => {}
-                    () = self.core.stopping.wanted() => return Err(RegisterError::Stopped),
+                    () = self.core.engine.stopping.wanted() => return Err(RegisterError::Stopped),
                 },
             }
         }
@@ -133,8 +133,8 @@ impl Applicant<'_> {
             Ok(picked) => picked,
             Err(error) => return Ok(self.later(said, &error.to_string())),
         };
-        addresses::learn(self.core, &address).await;
-        identity.group = self.core.allegiance.adopter().or(identity.group);
+        addresses::learn(&self.core.engine, &address).await;
+        identity.group = self.core.engine.allegiance.adopter().or(identity.group);
         let request = self.request(identity);
         let mut client = NodesClient::new(channel);
         let answer = tokio::time::timeout(ANSWER_LIMIT, client.register(request)).await;
@@ -171,12 +171,12 @@ impl Applicant<'_> {
             node: Bytes::copy_from_slice(&identity.node.0),
             token: Bytes::copy_from_slice(&self.token.0),
             place: Some((&self.place).into()),
-            addresses: Some((&addresses::announced(self.core)).into()),
+            addresses: Some((&addresses::announced(&self.core.engine)).into()),
             software: CAPSTAN_VERSION.to_owned(),
             group: identity.group.map(|group| Bytes::copy_from_slice(&group.0)).unwrap_or_default(),
             last: identity.last.as_ref().map(Into::into),
             level: Level::NEWEST.0,
-            adopted: self.core.allegiance.adopter().is_some(),
+            adopted: self.core.engine.allegiance.adopter().is_some(),
         }
     }
 
@@ -227,14 +227,14 @@ impl Applicant<'_> {
 
     /// Logs what is waited for, once it takes long.
     fn later(&self, said: &mut Waiting, why: &str) -> Next {
-        let now = self.core.env.clock.boot();
+        let now = self.core.engine.env.clock.boot();
         if now.since(said.since) >= LOG_AFTER && said.logged.is_none_or(|at| now.since(at) >= LOG_EVERY) {
             tracing::info!(why, "cannot register with the meta group yet: retrying");
             said.logged = Some(now);
         } else {
             tracing::debug!(why, "not registered yet");
         }
-        Next::Again(jittered(PAUSE, self.core.env.random.u64()))
+        Next::Again(jittered(PAUSE, self.core.engine.env.random.u64()))
     }
 
     async fn keep(&self, identity: &Identity) -> Result<(), RegisterError> {

@@ -31,7 +31,7 @@ pub(super) fn differing(config: &Config, topology: &Topology) -> Vec<v1::Setting
 /// configured with, such as `min-replicas-to-write`.
 pub(super) async fn next_state(life: &Life, states: &mut watch::Receiver<Arc<Topology>>) -> Arc<Topology> {
     let is_decided = |state: &Arc<Topology>| {
-        differing(&life.core.config, state).iter().all(|own| state.settings.contains_key(&own.name))
+        differing(&life.core.engine.config, state).iter().all(|own| state.settings.contains_key(&own.name))
     };
     let state = Arc::clone(&states.borrow_and_update());
     let founds =
@@ -53,8 +53,9 @@ pub(super) struct Conflicts {
 impl Conflicts {
     /// Compares with the state in force.
     pub(super) fn look(&mut self, life: &Life, now: Boot) {
-        let topology = life.core.topology.load();
-        let is_upgrading = topology.level < Level::SIXTH && now.since(life.core.started) >= LEVEL_WITHIN;
+        let topology = life.core.engine.topology.load();
+        let is_upgrading =
+            topology.level < Level::SIXTH && now.since(life.core.engine.started) >= LEVEL_WITHIN;
         let warning = |v1::Setting { name, value }| match topology.settings.get(&name) {
             Some(set) => Some(format!(
                 "{name} is {value} in this node's configuration, but the cluster's value {set} applies: \
@@ -68,7 +69,7 @@ impl Conflicts {
             }),
         };
         let warnings: Vec<String> =
-            differing(&life.core.config, &topology).into_iter().filter_map(warning).collect();
+            differing(&life.core.engine.config, &topology).into_iter().filter_map(warning).collect();
         for warning in warnings.iter().filter(|warning| !self.warned.contains(warning)) {
             tracing::warn!("{warning}");
         }

@@ -29,13 +29,13 @@ pub(crate) async fn run(life: Arc<Life>) {
     let (mut outages, mut conflicts) = (Outages::default(), Conflicts::default());
     loop {
         tokio::time::sleep(LOOK_EVERY).await;
-        let (now, contact) = (core.env.clock.boot(), core.log.contact());
+        let (now, contact) = (core.engine.env.clock.boot(), core.engine.log.contact());
         if contact.replicas_silent_for(now) >= FALLEN_SILENT && now.since(beaten) >= BEAT_EVERY {
             beaten = now;
             life.urge.notify_one();
         }
-        if (contact.is_lost() || core.log.in_sync().is_strict()) && !core.serving.covers(now) {
-            core.releases.sweep(core);
+        if (contact.is_lost() || core.engine.log.in_sync().is_strict()) && !core.engine.serving.covers(now) {
+            core.engine.releases.sweep(&core.engine);
         }
         outages.look(&life, now);
         if life.in_force.borrow().index > 0 {

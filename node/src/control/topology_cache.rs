@@ -41,11 +41,11 @@ pub(crate) async fn run(life: Arc<Life>, mut states: watch::Receiver<Arc<Topolog
         let size = |state: &Topology| state.nodes.len() + state.open.len() / OPEN_PER_NODE;
         let further = size(&states.borrow()).saturating_sub(FEW) as u32;
         if further > 0 {
-            tokio::time::sleep(jittered(WAIT_PER_NODE * further, life.core.env.random.u64())).await;
+            tokio::time::sleep(jittered(WAIT_PER_NODE * further, life.core.engine.env.random.u64())).await;
         }
         let topology = Arc::clone(&states.borrow_and_update());
         let folder = life.folder.clone();
-        life.writing.0.store(life.core.env.clock.boot().0.max(1), Relaxed);
+        life.writing.0.store(life.core.engine.env.clock.boot().0.max(1), Relaxed);
         let kept = life.offload.run(move || folder.keep_cluster_state(&topology)).await;
         life.writing.0.store(0, Relaxed);
         if let Some(Err(error)) = kept {

@@ -63,17 +63,17 @@ impl Counter<'_> {
             self.last = None;
             return AGAIN_WITHOUT;
         };
-        let ended = life.unrecorded.lock().ended(&core.topology.load(), lead.shard);
+        let ended = life.unrecorded.lock().ended(&core.engine.topology.load(), lead.shard);
         // No lane is ever taken on the control path's own thread.
         if !ended.is_empty() {
-            let freed = core.spawn(release::free(Arc::clone(core), lead, ended.clone())).await;
+            let freed = core.engine.spawn(release::free(Arc::clone(&core.engine), lead, ended.clone())).await;
             let Ok(Some(())) = freed else { return Duration::ZERO };
-            life.unrecorded.lock().freed(&core.topology.load(), lead.shard, &ended);
+            life.unrecorded.lock().freed(&core.engine.topology.load(), lead.shard, &ended);
         }
         // A later version is marked as affecting the lanes before it is in force: this count may miss it.
         let affected = Some(version.min(*life.affected.lock()));
         if self.last != Some((lead, affected)) {
-            let Ok(found) = core.spawn(count(Arc::clone(core), lead.shard)).await else {
+            let Ok(found) = core.engine.spawn(count(Arc::clone(core), lead.shard)).await else {
                 return AGAIN_WITH_KEYS;
             };
             if self.last.is_none_or(|(before, _)| before != lead) {
@@ -82,10 +82,10 @@ impl Counter<'_> {
             (self.last, self.found) = (Some((lead, affected)), found);
         }
         self.to_open.retain(|slot| self.found.contains_key(slot));
-        let topology = core.topology.load_full();
+        let topology = core.engine.topology.load_full();
         let mut elsewhere = self.found.clone();
         elsewhere.retain(|slot, _| topology.owner(*slot).is_some());
-        core.report.set_unexplained(lead, report(version, &elsewhere));
+        core.engine.report.set_unexplained(lead, report(version, &elsewhere));
         let can_open = |slot: &Slot| elsewhere.contains_key(slot) && topology.migration_of(*slot).is_none();
         let slots: BTreeSet<Slot> = self.to_open.iter().copied().filter(can_open).collect();
         if !slots.is_empty() && topology.level >= Level::FIFTH && open(life, &slots).await {
@@ -97,16 +97,16 @@ impl Counter<'_> {
 
 async fn count(core: Arc<Control>, shard: ShardId) -> Counts {
     let mut found = Counts::new();
-    for lane in (0..core.lanes.count()).filter(|lane| core.lanes.keys_of(*lane, 0) > 0) {
+    for lane in (0..core.engine.lanes.count()).filter(|lane| core.engine.lanes.keys_of(*lane, 0) > 0) {
         let look = |lane: &mut Lane| {
-            let topology = core.topology.load();
+            let topology = core.engine.topology.load();
             let filled = lane.slots().filter(|(_, table)| !table.is_empty() && !table.access().is_served());
             let unexplained = filled.filter(|(slot, table)| {
-                !is_explained(&topology, shard, *slot) && !release::is_due(&core, shard, *slot, table)
+                !is_explained(&topology, shard, *slot) && !release::is_due(&core.engine, shard, *slot, table)
             });
             found.extend(unexplained.map(|(slot, table)| (slot, table.len() as u64)));
         };
-        hold(&core.lanes, lane, look).await;
+        hold(&core.engine.lanes, lane, look).await;
     }
     found
 }

@@ -103,7 +103,7 @@ pub async fn run(life: Arc<Life>, group: GroupId, known: Topology, states: watch
         if copy.version > before {
             backoff.reset();
         }
-        tokio::time::sleep(backoff.pause(copy.nodes.len(), life.core.env.random.u64())).await;
+        tokio::time::sleep(backoff.pause(copy.nodes.len(), life.core.engine.env.random.u64())).await;
     }
 }
 
@@ -121,7 +121,7 @@ async fn open(
     let mut client =
         WatchClient::new(channel).max_decoding_message_size(capstan_proto::rpc::transport::MESSAGE_MAX);
     let node = Bytes::copy_from_slice(&life.node.0);
-    let obeys = Some(life.core.allegiance.obeys(group));
+    let obeys = Some(life.core.engine.allegiance.obeys(group));
     let request =
         v1::WatchRequest { from: from.as_ref().map(Into::into), node, level: Level::NEWEST.0, obeys };
     match tokio::time::timeout(OPEN_LIMIT, client.watch(request)).await {

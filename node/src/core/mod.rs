@@ -23,7 +23,7 @@ use std::sync::atomic::Ordering;
 use std::sync::{Arc, OnceLock, Weak};
 use tokio::sync::Semaphore;
 
-/// A handle of each layer, and the state of the commands. Dereferences to the [`Engine`].
+/// A handle of each layer, and the state of the commands.
 #[allow(missing_debug_implementations)]
 pub struct NodeCore {
     /// Itself, for what goes on when the command that began it has let go of everything.
@@ -81,19 +81,10 @@ pub struct NodeCore {
     pub trace: OnceLock<ServingTrace>,
 }
 
-impl std::ops::Deref for NodeCore {
-    type Target = Arc<Engine>;
-
-    #[inline]
-    fn deref(&self) -> &Arc<Engine> {
-        &self.engine
-    }
-}
-
 impl NodeCore {
     /// Counts an error reply.
     pub fn note_error(&self, error: &Error) {
-        self.stats.errors.fetch_add(1, Ordering::Relaxed);
+        self.engine.stats.errors.fetch_add(1, Ordering::Relaxed);
         self.gauges.note_error(error);
     }
 

@@ -67,9 +67,9 @@ impl LongCall {
         let call = Call { command: self.command, args: self.args.args(), keys: self.args.key_places() };
         let now = Now::read(core);
         crate::commands::framework::login::refresh(core, session, now.boot);
-        let mut ran = Ran { tenure: core.serving.tenure(now.boot), ..Ran::default() };
+        let mut ran = Ran { tenure: core.engine.serving.tenure(now.boot), ..Ran::default() };
         let _running = self.command.map(|command| core.control.busy.begin(command.spec.name, now.boot));
-        let touched = Touched::begin(core, core.trace.get(), now.boot);
+        let touched = Touched::begin(&core.engine, core.trace.get(), now.boot);
         let account = Account::of_each(core, now.boot);
         let mut runner = Runner { patience: Patience::Blocks, now, account };
         ran.under_lease = match one(core, session, out, &call, &mut runner) {
@@ -81,10 +81,10 @@ impl LongCall {
         runner.account.close();
         if let Some(mut touched) = touched.filter(|_| ran.under_lease) {
             touched.began(runner.now.boot);
-            touched.add(&core.lanes, call.keys);
+            touched.add(&core.engine.lanes, call.keys);
             touched.end();
         }
-        if core.log.journal().is_on() || core.log.in_sync().is_strict() {
+        if core.engine.log.journal().is_on() || core.engine.log.in_sync().is_strict() {
             super::mind_disk(core, session, [call].into_iter(), &mut ran);
         }
         ran.note_logged(session);
@@ -131,7 +131,7 @@ pub(super) fn one(
         Err(Refused::Error(error)) => {
             call::refuse(core, session, out, call.command, &error);
             // These two say that a key is missing (I8).
-            core.log.in_sync().is_strict() && matches!(error, Error::Ask { .. } | Error::TryAgain)
+            core.engine.log.in_sync().is_strict() && matches!(error, Error::Ask { .. } | Error::TryAgain)
         }
     };
     // It holds for a whole transaction, too.
@@ -161,8 +161,8 @@ fn rests_on_lease(
 ) -> Result<bool, Refused> {
     let (flags, holds_lanes) = (spec.flags, !matches!(locked, Locked::Visiting(_)));
     // One that is given up at this very moment counts too.
-    let is_covered = || leased || core.serving.covers(now.boot);
-    if !core.log.in_sync().is_strict() {
+    let is_covered = || leased || core.engine.serving.covers(now.boot);
+    if !core.engine.log.in_sync().is_strict() {
         return Ok((holds_lanes || flags.contains(Flags::WHOLE_NODE)) && is_covered());
     }
     let tells = holds_lanes
@@ -188,7 +188,7 @@ fn attempt(
         pause::check(core, session, (spec, call.args), now.boot)?;
         return super::queue::push(core, session, out, call, command, (*now, patience)).map(|()| false);
     }
-    let leased = core.serving.covers(now.boot);
+    let leased = core.engine.serving.covers(now.boot);
     let runs_scripts =
         spec.flags.intersects(Flags::SCRIPT.union(Flags::EXEC)) && script::is_run_by(session, spec);
     let (_gate, routed) =
@@ -196,7 +196,7 @@ fn attempt(
     let (locked, access) = match call.keys {
         [] => (keyless(core, session, spec, now, patience)?, Access::Mine),
         [key] if !takes_all_lanes(core, spec, call, patience) => {
-            let held = core.lanes.claim(core.lanes.of(key.slot), patience)?;
+            let held = core.engine.lanes.claim(core.engine.lanes.of(key.slot), patience)?;
             now.renew(core, patience);
             let access = locks::may_touch(core, session, routed, &held, key, *now)?;
             (Locked::One(held), access)
@@ -213,7 +213,7 @@ fn attempt(
     let mut under_lease = rests_on_lease(core, (spec, call), &locked, (*now, leased))?;
     match patience {
         Patience::Worker => {
-            let lane = |slot| Some(&**locked.lane(core.lanes.of(slot))?);
+            let lane = |slot| Some(&**locked.lane(core.engine.lanes.of(slot))?);
             if work::may_be_long(spec, call.args) && work::of(spec, call.args, session.db, lane) > work::LARGE
             {
                 return Err(Stop::Long.into());
@@ -221,14 +221,14 @@ fn attempt(
         }
         Patience::Blocks => account.begins(now.boot),
     }
-    let data = Data::new(&core.lanes, locked, session.db, now.wall);
+    let data = Data::new(&core.engine.lanes, locked, session.db, now.wall);
     let mut ctx = Ctx { core, table: table(), session, out, data, now: now.wall, within: Within::Connection };
     call::call(&mut ctx, account, command, call.args)?;
     if runs_scripts {
         under_lease |= script::after(&mut ctx, *now);
     }
     if ctx.data.has_ready() {
-        blocking::serve(&core.lanes, core.serving.tenure(now.boot), ctx.data);
+        blocking::serve(&core.engine.lanes, core.engine.serving.tenure(now.boot), ctx.data);
     }
     Ok(under_lease)
 }
@@ -256,7 +256,11 @@ fn several<'c>(
     now.renew(core, patience);
     let access = locks::may_touch_all(core, session, spec, &locked, call.keys, *now)?;
     if spec.flags.contains(Flags::WRITE) {
-        core.disk.saves.frozen.keep(&core.lanes, &locked, call.args.keys(), patience).ok_or(Stop::Long)?;
+        core.disk
+            .saves
+            .frozen
+            .keep(&core.engine.lanes, &locked, call.args.keys(), patience)
+            .ok_or(Stop::Long)?;
     }
     Ok((locked, access))
 }

@@ -157,7 +157,7 @@ pub fn run(
 #[cold]
 pub(crate) fn count_late_error(core: &NodeCore, command: Option<usize>, error: &Error) {
     core.note_error(error);
-    let Some(stats) = command.map(|id| core.stats.command(id)) else { return };
+    let Some(stats) = command.map(|id| core.engine.stats.command(id)) else { return };
     // As in Redis, a command whose user has lost the permission meanwhile is rejected.
     let is_rejected = matches!(error, Error::Custom(text) if text.starts_with("NOPERM "));
     let counter = if is_rejected { &stats.rejected } else { &stats.failed };
@@ -169,8 +169,8 @@ fn limits(core: &NodeCore, session: &Session) -> Limits {
     // Offsets within a command are 32 bits wide, and so are the lengths in entries and effects.
     const MOST: u64 = crate::store::raw::LENGTH_MAX as u64;
     Limits {
-        bulk_max: core.config.size(Key::ProtoMaxBulkLen).min(MOST) as i64,
-        request_max: core.config.size(Key::ClientQueryBufferLimit).min(MOST) as usize,
+        bulk_max: core.engine.config.size(Key::ProtoMaxBulkLen).min(MOST) as i64,
+        request_max: core.engine.config.size(Key::ClientQueryBufferLimit).min(MOST) as usize,
         authenticated: session.authenticated,
     }
 }
@@ -188,7 +188,7 @@ fn refuse(
     if error == ProtocolError::RequestTooLong {
         core.gauges.cut_for_query.fetch_add(1, Ordering::Relaxed);
     } else if error == ProtocolError::Http {
-        if core.gauges.may_warn_of_http(core.env.clock.boot()) {
+        if core.gauges.may_warn_of_http(core.engine.env.clock.boot()) {
             let from = session.client.as_ref().map(|client| client.from);
             tracing::warn!(
                 from = from.map(tracing::field::display),
@@ -217,13 +217,13 @@ fn chunk(
     let now = Now::read(core);
     crate::commands::framework::login::refresh(core, session, now.boot);
     if ran.at == Boot::default() {
-        ran.tenure = core.serving.tenure(now.boot);
+        ran.tenure = core.engine.serving.tenure(now.boot);
     }
     ran.at = now.boot;
-    let mut touched = Touched::begin(core, core.trace.get(), now.boot);
+    let mut touched = Touched::begin(&core.engine, core.trace.get(), now.boot);
     let account = Account::of_chunk(core, now.boot);
     let mut runner = Runner { patience: Patience::Worker, now, account };
-    batch.prefetch(&core.lanes);
+    batch.prefetch(&core.engine.lanes);
     let mut done = 0;
     let mut step = None;
     for call in batch.calls() {
@@ -232,7 +232,7 @@ fn chunk(
             Ok(under_lease) => {
                 ran.under_lease |= under_lease;
                 if let Some(touched) = touched.as_mut().filter(|_| under_lease) {
-                    touched.add(&core.lanes, call.keys);
+                    touched.add(&core.engine.lanes, call.keys);
                 }
             }
             Err(stop) => {
@@ -266,10 +266,10 @@ fn chunk(
         batch.calls().take(taken).filter(|call| call.command.is_some_and(|it| may_write(it.spec.flags)));
     ran.pause =
         ran.pause.max(core.migrations.pressure.on(writes.map(|call| (call.keys, call.args)), now.boot));
-    if core.log.journal().is_on() || core.log.in_sync().is_strict() {
+    if core.engine.log.journal().is_on() || core.engine.log.in_sync().is_strict() {
         mind_disk(core, session, batch.calls().take(taken), ran);
     }
-    core.stats.processed.fetch_add(taken as u64, Ordering::Relaxed);
+    core.engine.stats.processed.fetch_add(taken as u64, Ordering::Relaxed);
     (taken, step)
 }
 
@@ -289,8 +289,8 @@ fn mind_disk<'a>(
         .inspect(|flags| admin |= flags.contains(Flags::ADMIN));
     if flags.any(|flags| flags.contains(Flags::WRITE)) {
         ran.pause = ran.pause.max(core.disk.pause());
-        if ran.under_lease && !core.disk.is_sick() && !core.log.in_sync().refuses_writes() {
-            ran.batch = ran.batch.max(core.lanes.tagging().newest());
+        if ran.under_lease && !core.disk.is_sick() && !core.engine.log.in_sync().refuses_writes() {
+            ran.batch = ran.batch.max(core.engine.lanes.tagging().newest());
         }
     } else if !admin {
         take_logged();

@@ -47,7 +47,7 @@ pub(super) fn before<'c>(
     }
     session.scripts.is_out_of_memory =
         !spec.flags.contains(Flags::READONLY) && !crate::expiry::make_room(core);
-    if core.mode == Mode::Emulated {
+    if core.engine.mode == Mode::Emulated {
         return Ok((Some(core.running_scripts.gate.claim(patience)?), spec));
     }
     session.scripts.source_digest = None;
@@ -87,7 +87,7 @@ fn gate_in_cluster(
         // gate must be able to see that.
         let lanes = next_lanes();
         gate.keep();
-        gate.set_awaited((0..core.lanes.count()).filter(|lane| lanes.has(*lane)));
+        gate.set_awaited((0..core.engine.lanes.count()).filter(|lane| lanes.has(*lane)));
     }
     Ok(Some(guard))
 }
@@ -118,18 +118,19 @@ pub async fn turn(core: &NodeCore, busy: Busy) {
     let overdue = async {
         loop {
             let holder = core.running_scripts.holder(|lane| lane == busy.lane);
-            let run_for = holder.map_or(Duration::ZERO, |script| core.env.clock.boot().since(script.began));
+            let run_for =
+                holder.map_or(Duration::ZERO, |script| core.engine.env.clock.boot().since(script.began));
             match long::threshold(core).map_or(LOOK_EVERY, |limit| limit.saturating_sub(run_for)) {
                 Duration::ZERO => return,
                 left => tokio::time::sleep(left.min(LOOK_EVERY)).await,
             }
         }
     };
-    let is_young_holder = || core.mode == Mode::Cluster && !reach::first_run_skips_gate(core);
+    let is_young_holder = || core.engine.mode == Mode::Cluster && !reach::first_run_skips_gate(core);
     tokio::select! {
         biased;
         () = core.running_scripts.gate.turn(), if busy.lane == GATE => {}
-        () = core.lanes.turn(busy), if busy.lane != GATE => {}
+        () = core.engine.lanes.turn(busy), if busy.lane != GATE => {}
         // A script's first run stops waiting for the gate by then. Other commands try again and keep waiting.
         () = tokio::time::sleep(reach::FIRST_RUN_WAIT_MAX), if busy.lane == GATE && is_young_holder() => {}
         () = overdue => {}

@@ -180,14 +180,15 @@ impl PubSub {
 
     #[inline]
     fn send_to_peers(&self, scope: Scope, channel: &[u8], message: &[u8]) {
-        if self.core.mode == Mode::Cluster {
+        if self.core.engine.mode == Mode::Cluster {
             self.outgoing[scope as usize].send(&self.core, &self.traffic, channel, message);
         }
     }
 
     /// Returns when every message that any node publishes from then on will reach the present subscribers.
     pub async fn announced(&self) {
-        let [cluster, shard] = self.incoming.each_ref().map(|links| links.announced(&*self.core.env.clock));
+        let [cluster, shard] =
+            self.incoming.each_ref().map(|links| links.announced(&*self.core.engine.env.clock));
         tokio::join!(cluster, shard);
     }
 
@@ -218,7 +219,7 @@ impl PubSub {
         words.iter().for_each(|word| out.bulk(word));
         let members = audience.lock();
         for outbox in members.values() {
-            outbox.push(&self.core, out.bytes());
+            outbox.push(&self.core.engine, out.bytes());
         }
         output::give_back(out.into_bytes());
         members.len()

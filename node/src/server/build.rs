@@ -39,16 +39,25 @@ impl NodeCore {
                 (crate::pubsub::PubSub::new(services.clone()), crate::commands::server::acl::catalog(table));
             let acl =
                 Arc::new(crate::acl::Acl::new(engine.clone(), Arc::clone(&clients), pubsub.clone(), catalog));
-            let control =
-                Arc::new(Control { services, admin, notices, busy, promoting, clients, blocking, acl });
+            let control = Arc::new(Control {
+                engine: engine.clone(),
+                services,
+                admin,
+                notices,
+                busy,
+                promoting,
+                clients,
+                blocking,
+                acl,
+            });
             Self {
                 me: me.clone(),
                 pubsub,
                 acl: control.acl.clone(),
                 engine,
-                disk: control.disk.clone(),
-                replication: control.replication.clone(),
-                migrations: control.migrations.clone(),
+                disk: control.services.disk.clone(),
+                replication: control.services.replication.clone(),
+                migrations: control.services.migrations.clone(),
                 clients: control.clients.clone(),
                 blocking: control.blocking.clone(),
                 control,

@@ -118,29 +118,30 @@ impl Server {
         let started = tokio::task::spawn_blocking(move || acl.start()).await;
         started.unwrap_or_else(|error| Err(error.to_string())).map_err(NodeError::Users)?;
         // After everything that takes time: who connects waits for an answer from then on.
-        let admin = listen::admin(&core.config).await?;
-        let listeners = listen::all(&core.config).await?;
+        let admin = listen::admin(&core.engine.config).await?;
+        let listeners = listen::all(&core.engine.config).await?;
         if let Some(trace) = config.trace {
             let _ = core.trace.set(trace);
         }
         let folder = alone.map(|(folder, id)| {
             // Set once, here: nobody else could have been first.
-            let _ = core.id.set(id);
+            let _ = core.engine.id.set(id);
             folder
         });
         for listener in &listeners {
             if let Ok(address) = listener.local_addr() {
-                let _ = core.port.set(address.port());
+                let _ = core.engine.port.set(address.port());
                 tracing::info!(%address, "listening for clients");
             }
         }
         let secret = config.secret;
         core.replication.prepare(secret.clone());
-        let peers = match core.mode {
+        let peers = match core.engine.mode {
             Mode::Cluster => {
                 let bound = listeners.iter().filter_map(|listener| listener.local_addr().ok());
-                let is_first_port = |address: &SocketAddr| core.port.get() == Some(&address.port());
-                core.local
+                let is_first_port = |address: &SocketAddr| core.engine.port.get() == Some(&address.port());
+                core.engine
+                    .local
                     .bound
                     .get_or_init(|| bound.filter(is_first_port).map(|address| address.ip()).collect());
                 peer_port::bind(&core.control.services, &secret).await?
@@ -189,7 +190,7 @@ impl Server {
         for listener in self.listeners.into_iter().chain(self.admin) {
             let core = core.clone();
             tasks.spawn(async move {
-                core.disk.until_presentable(core.mode).await;
+                core.disk.until_presentable(core.engine.mode).await;
                 accept_clients(core, listener).await;
             });
         }
@@ -224,7 +225,7 @@ impl Server {
             ended = tasks.join_next() => Err(task_failed(ended.and_then(Result::err))),
             Some(ended) = peers.join_next() => Err(task_failed(ended.err())),
         };
-        core.stopping.begin();
+        core.engine.stopping.begin();
         report(ServiceState::Stopping);
         supervisor.iter().for_each(|supervisor| explain_stop(&core, supervisor));
         tasks.shutdown().await;
@@ -256,8 +257,8 @@ pub fn with_tls(env: Env, settings: &Config) -> Result<Env, TlsError> {
 }
 
 async fn accept_clients(core: Arc<NodeCore>, listener: TcpListener) {
-    let is_tls = listener.local_addr().is_ok_and(|at| core.config.speaks_tls_on(at.port()));
-    match core.env.net.tls().filter(|_| is_tls).cloned() {
+    let is_tls = listener.local_addr().is_ok_and(|at| core.engine.config.speaks_tls_on(at.port()));
+    match core.engine.env.net.tls().filter(|_| is_tls).cloned() {
         Some(tls) => accept::tls_clients(core, listener, tls).await,
         None => accept::clients(core, listener).await,
     }
@@ -296,12 +297,12 @@ fn report(observer: fn(ServiceState), supervisor: Option<&Supervised>, state: Se
 
 /// Tells the supervisor what it needs to know to decide what follows this process.
 fn explain_stop(core: &NodeCore, supervisor: &Supervised) {
-    if core.stopping.is_shut_down() {
+    if core.engine.stopping.is_shut_down() {
         supervisor.say(Word::Ending);
-    } else if core.stopping.is_renewed() {
+    } else if core.engine.stopping.is_renewed() {
         supervisor.say(Word::Anew);
     }
-    if core.id.get().is_some_and(|id| core.topology.load().led_by(*id).is_none()) {
+    if core.engine.id.get().is_some_and(|id| core.engine.topology.load().led_by(*id).is_none()) {
         supervisor.say(Word::NotPrimary);
     }
 }
@@ -312,11 +313,11 @@ fn task_failed(error: Option<tokio::task::JoinError>) -> NodeError {
 
 /// The control path of a node in a cluster; a node that is alone has none: it loads its data, and waits for ever.
 async fn control(core: Arc<NodeCore>, config: ControlConfig) -> Result<(), ControlError> {
-    match core.mode {
+    match core.engine.mode {
         Mode::Cluster => {
             tokio::select! {
                 biased;
-                () = core.stopping.wanted() => return Ok(()),
+                () = core.engine.stopping.wanted() => return Ok(()),
                 () = crate::persistence::until_owned(&core.disk) => {}
             }
             control::run_on_own_thread(core.control.clone(), config).await
@@ -330,14 +331,14 @@ async fn control(core: Arc<NodeCore>, config: ControlConfig) -> Result<(), Contr
 
 /// Returns when the node is to end: at once, or after a hand-over, for which a node that is alone has nobody.
 async fn to_end(core: &NodeCore) {
-    core.stopping.wanted().await;
+    core.engine.stopping.wanted().await;
     let handed_over = async {
         tokio::select! {
-            () = core.stopping.begun() => {}
+            () = core.engine.stopping.begun() => {}
             () = long::kill_overdue(core) => {}
         }
     };
-    if core.mode == Mode::Cluster
+    if core.engine.mode == Mode::Cluster
         && tokio::time::timeout(graceful_shutdown::LONGEST, handed_over).await.is_err()
     {
         tracing::error!("the handover did not finish in time: the node stops without it");
@@ -353,7 +354,7 @@ async fn orphaned(core: &NodeCore, supervisor: Option<&Supervised>) {
         return;
     }
     tracing::warn!("the supervisor has exited: this process hands its shard over if it can, and exits");
-    core.stopping.orphan();
+    core.engine.stopping.orphan();
     std::future::pending().await
 }
 

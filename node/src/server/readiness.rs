@@ -28,7 +28,7 @@ pub enum ServiceState {
 
 /// Reports the states of the start up to [`ServiceState::Ready`], and returns.
 pub(super) async fn follow(core: &NodeCore, report: impl Fn(ServiceState)) {
-    let clock = &core.env.clock;
+    let clock = &core.engine.env.clock;
     let (mut reported, mut since, mut warned) = (None, clock.boot(), false);
     loop {
         let (state, now) = (state(core), clock.boot());
@@ -42,7 +42,7 @@ pub(super) async fn follow(core: &NodeCore, report: impl Fn(ServiceState)) {
         if state == ServiceState::Registering && !warned && now.since(since) >= WARN_AFTER {
             warned = true;
             tracing::warn!(
-                meta = %core.config.text(Key::Meta),
+                meta = %core.engine.config.text(Key::Meta),
                 "this node serves no keys until it has registered with the meta group: check --meta and the secret, and \
                  that a majority of the meta servers runs"
             );
@@ -58,7 +58,7 @@ pub(super) async fn follow(core: &NodeCore, report: impl Fn(ServiceState)) {
 fn state(core: &NodeCore) -> ServiceState {
     if !core.disk.is_open() {
         ServiceState::Loading
-    } else if core.mode == Mode::Cluster && core.control.admin.get().is_none() {
+    } else if core.engine.mode == Mode::Cluster && core.control.admin.get().is_none() {
         ServiceState::Registering
     } else {
         ServiceState::Ready

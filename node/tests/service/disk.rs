@@ -42,7 +42,7 @@ fn the_log_is_switched_on_and_off_under_way_and_holds_what_was_there_before() {
     let (node, mut client) = home.start(1, &[]);
     for key in ["a", "b"] {
         client.ok("CONFIG SET appendonly no");
-        wait_until("it is off", || !node.core.log.journal().is_on());
+        wait_until("it is off", || !node.core.engine.log.journal().is_on());
         client.ok(&format!("SET {key} 1"));
         client.ok("CONFIG SET appendonly yes appendfsync no");
         client.ask(&format!("INCR {key}"));
@@ -61,7 +61,7 @@ fn files_that_were_left_behind_do_not_claim_to_hold_everything() {
     let is_complete =
         || capstan_node::persistence::verify(home.0.path()).expect("sound").expect("data").complete;
     client.ok("CONFIG SET appendonly no");
-    wait_until("it is off", || !node.core.log.journal().is_on());
+    wait_until("it is off", || !node.core.engine.log.journal().is_on());
     client.ok("SET a 1");
     wait_until("they say so", || !is_complete());
     client.ok("CONFIG SET appendonly yes");
@@ -135,13 +135,17 @@ fn under_always_no_reply_leaves_before_its_sync() {
     home.ail("slow");
     for _ in 0..3 {
         client.ok("SET a 1");
-        assert_eq!(node.core.log.journal().durable(), Some(node.core.log.last().batch.0));
+        assert_eq!(node.core.engine.log.journal().durable(), Some(node.core.engine.log.last().batch.0));
     }
     let mut first = node.client();
     first.send("DEL a");
     wait_until("it has run", || client.ask("GET a") == Value::Null);
     assert_eq!(client.ask("DEL a"), Value::Integer(0));
-    assert_eq!(node.core.log.journal().durable(), Some(4), "nor that of a write which found its work done");
+    assert_eq!(
+        node.core.engine.log.journal().durable(),
+        Some(4),
+        "nor that of a write which found its work done"
+    );
 }
 
 #[test]
@@ -167,7 +171,7 @@ fn migrate_removes_a_key_only_when_the_target_has_synced_it_or_has_no_log() {
     let (target, mut theirs) = there.start(1, &[ON, ("appendfsync", "no")]);
     client.ok("MSET a 1 b 2 c 3");
     assert_eq!(migrate(&mut client, &target, "a 0 60000").string(), "OK");
-    assert_eq!(target.core.log.journal().durable(), Some(1));
+    assert_eq!(target.core.engine.log.journal().durable(), Some(1));
     there.ail("hung");
     assert!(migrate(&mut client, &target, "b 0 300").string().starts_with("IOERR"));
     there.ail("");

@@ -100,7 +100,7 @@ fn writes_go_on_for_a_while_when_a_long_command_holds_all_evictable_keys() {
     let mut client = node.client();
     assert_eq!(fill(&mut client, "{a}", 200, "EX 9000"), 0);
     within_limit(&mut client);
-    let held = node.core.lanes.lock_long(node.core.lanes.of(Slot::of_key(b"a")));
+    let held = node.core.engine.lanes.lock_long(node.core.engine.lanes.of(Slot::of_key(b"a")));
     assert_eq!(fill(&mut client, "{b}", 8, ""), 0);
     wait_until("the excess is bounded", || fill(&mut client, "{b}", 50, "") > 0);
     wait_until("the time is counted", || number(&mut client, "current_eviction_exceeded_time") > 0);
@@ -150,7 +150,7 @@ fn evictions_are_in_the_wal_and_the_unread_log_stays_small() {
     let (node, mut client) = start(&[("maxmemory", "512kb"), ("maxmemory-policy", "allkeys-lru")]);
     assert_eq!(fill(&mut client, "key", 1000, ""), 0);
     within_limit(&mut client);
-    wait_until("the log is trimmed", || node.core.log.held().1 < 3 << 20);
+    wait_until("the log is trimmed", || node.core.engine.log.held().1 < 3 << 20);
     let before = keys(&mut client);
     assert!((50..=128).contains(&before.len()), "{} keys", before.len());
     drop((client, node));

@@ -59,15 +59,15 @@ impl Account {
 
 /// For a verb that knows this version. Blocks.
 pub(super) fn give(core: &Backups, known: Version) -> Result<Reply, Refusal> {
-    let (view, allegiance) = (core.view.load_full(), &core.allegiance);
+    let (view, allegiance) = (core.engine.view.load_full(), &core.engine.allegiance);
     let seen = allegiance.seen.get().map(|seen| Arc::clone(&seen.borrow()));
     let state =
         seen.as_ref().filter(|seen| seen.version > view.topology().version).unwrap_or(view.topology());
     let mut filled = BTreeSet::new();
-    for lane in (0..core.lanes.count()).map(|lane| core.lanes.lock(lane)) {
+    for lane in (0..core.engine.lanes.count()).map(|lane| core.engine.lanes.lock(lane)) {
         filled.extend(lane.slots().filter(|(_, table)| !table.is_empty()).map(|(slot, _)| slot));
     }
-    let mut versions = versions::stored(&core.lanes).runs().to_vec();
+    let mut versions = versions::stored(&core.engine.lanes).runs().to_vec();
     versions.retain(|(_, version)| *version != SlotVersion::IMPORTED);
     let account = Account {
         adopter: allegiance.adopter(),
@@ -78,9 +78,9 @@ pub(super) fn give(core: &Backups, known: Version) -> Result<Reply, Refusal> {
             .get(&view.me())
             .is_some_and(|row| Some(row.incarnation) == view.incarnation()),
         has_lease: super::has_lease(core),
-        leases_ms: allegiance.leases_end().since(core.env.clock.boot()).as_millis() as u64,
-        shard: core.log_of(),
-        position: core.log.last(),
+        leases_ms: allegiance.leases_end().since(core.engine.env.clock.boot()).as_millis() as u64,
+        shard: core.engine.log_of(),
+        position: core.engine.log.last(),
         filled: SlotRange::of(&filled),
         versions,
     };

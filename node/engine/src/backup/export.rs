@@ -43,22 +43,22 @@ pub(super) struct Giving<'a> {
 impl<'a> Giving<'a> {
     /// A log is being kept.
     pub(super) fn begin(core: &'a Arc<Backups>, slots: SlotSet) -> Result<Self, Refusal> {
-        let (copy, slots, epoch) = (core.env.random.u64(), Arc::new(slots), core.log.leads());
+        let (copy, slots, epoch) = (core.engine.env.random.u64(), Arc::new(slots), core.engine.log.leads());
         has_lease(core).then_some(()).ok_or(Refusal::NotPrimary)?;
         tracing::info!(slots = slots.count(), "a backup is being taken");
-        let taking = Taking::new(core, copy, Which::Some(Arc::clone(&slots)));
-        let (relay, position) = (Relay::new(copy, Arc::clone(&slots)), core.log.last());
+        let taking = Taking::new(&core.engine, copy, Which::Some(Arc::clone(&slots)));
+        let (relay, position) = (Relay::new(copy, Arc::clone(&slots)), core.engine.log.last());
         let (lane, place, cut, hold) = Default::default();
         Ok(Self { core, epoch, slots, taking, lane, place, relay, position, cut, hold })
     }
 
     fn is_copied(&self) -> bool {
-        self.lane == self.core.lanes.count()
+        self.lane == self.core.engine.lanes.count()
     }
 
     /// The next effects.
     pub(super) async fn next(&mut self) -> Result<Reply, Refusal> {
-        let (log, clock) = (&self.core.log, &self.core.env.clock);
+        let (log, clock) = (&self.core.engine.log, &self.core.engine.env.clock);
         let (end, until) = (self.cut.unwrap_or_else(|| log.last()), clock.boot().after(STEP_TIME));
         let is_level = |it: &Self| it.is_copied() && it.position >= end;
         let mut load = Vec::new();
@@ -79,7 +79,7 @@ impl<'a> Giving<'a> {
     }
 
     async fn follow(&mut self, load: &mut Vec<u8>) -> Result<(), Refusal> {
-        let (log, position, cut) = (&self.core.log, self.position, self.cut);
+        let (log, position, cut) = (&self.core.engine.log, self.position, self.cut);
         // If nothing comes the step is over.
         let _ =
             tokio::time::timeout(STEP_TIME, log.until(|log| (log.last() != position).then_some(()))).await;
@@ -97,8 +97,8 @@ impl<'a> Giving<'a> {
         let (core, slots, epoch) = (Arc::clone(self.core), Arc::clone(&self.slots), self.epoch);
         let ((tell, told), (go, going)) = (oneshot::channel(), mpsc::channel());
         let lasted = tokio::task::spawn_blocking(move || {
-            let (all, position) = core.log.stand_still();
-            let leads = || core.log.leads() == epoch && has_lease(&core);
+            let (all, position) = core.engine.log.stand_still();
+            let leads = || core.engine.log.leads() == epoch && has_lease(&core);
             let keys = if leads() { keys_of(&all, &slots) } else { Err(Refusal::NotPrimary) };
             tell.send((keys, position)).is_ok() && going.recv_timeout(limit.min(HOLD_MAX)).is_ok() && leads()
         });

@@ -78,11 +78,11 @@ async fn aside<T: Send + 'static>(
     call: impl FnOnce(&Backups) -> Result<T, Refusal> + Send + 'static,
 ) -> Result<T, Refusal> {
     let of = Arc::clone(core);
-    Offload::of(&core.env).run(move || call(&of)).await.ok_or(Refusal::Stopping)?
+    Offload::of(&core.engine.env).run(move || call(&of)).await.ok_or(Refusal::Stopping)?
 }
 
 fn has_lease(core: &Backups) -> bool {
-    core.serving.covers(core.env.clock.boot())
+    core.engine.serving.covers(core.engine.env.clock.boot())
 }
 
 /// All of a slot whose lane is held is here, and nobody else serves it (rule `check-under-lane-lock`).
@@ -98,15 +98,6 @@ pub struct Backups {
     pub(crate) disk: Arc<crate::persistence::Persistence>,
     /// Held by the one backup that is being restored.
     pub(crate) restoring: Arc<tokio::sync::Mutex<()>>,
-}
-
-impl std::ops::Deref for Backups {
-    type Target = Arc<Engine>;
-
-    #[inline]
-    fn deref(&self) -> &Arc<Engine> {
-        &self.engine
-    }
 }
 
 #[cfg(test)]

@@ -50,14 +50,14 @@ impl Restoring {
         // The verb before may have ended a moment ago.
         let turn = tokio::time::timeout(PAUSE_MAX, Arc::clone(&core.restoring).lock_owned());
         let _alone = turn.await.map_err(|_| Refusal::Restoring)?;
-        let view = core.view.load();
+        let view = core.engine.view.load();
         let shard = view.shard().filter(|shard| view.leads(shard)).ok_or(Refusal::NotPrimary)?;
         let (lead, left) = (Lead { shard: shard.id, epoch: shard.epoch }, slots.slots().collect());
         tracing::info!(slots = slots.count(), "a backup is being restored");
         Ok(Self {
             lead,
             slots,
-            shadow: Shadow::of(&core.lanes),
+            shadow: Shadow::of(&core.engine.lanes),
             left,
             bucket: 0,
             put: 0,
@@ -74,7 +74,7 @@ impl Restoring {
             let (effect, rest) = codec::decode(load)?;
             (effect.db == 0 && self.slots.has(effect.slot)).then_some(()).ok_or(Refusal::OutOfPlace)?;
             let needed = effect.change.level();
-            (needed <= core.lanes.tagging().level()).then_some(()).ok_or(Refusal::Level(needed))?;
+            (needed <= core.engine.lanes.tagging().level()).then_some(()).ok_or(Refusal::Level(needed))?;
             self.shadow.lane(effect.slot).apply(&effect);
             let written = written_bytes(effect.change, load.len() - rest.len());
             self.largest_write_bytes = self.largest_write_bytes.max(written);
@@ -87,12 +87,13 @@ impl Restoring {
     /// Refuses a shadow that has outgrown the room for a backup.
     fn admit(&mut self, core: &Backups) -> Result<(), Refusal> {
         let incoming = Incoming::Backup { largest_write_bytes: self.largest_write_bytes };
-        let Some((limit, room)) = core.memory.limit().zip(core.memory.room_for(incoming)) else {
+        let Some((limit, room)) = core.engine.memory.limit().zip(core.engine.memory.room_for(incoming))
+        else {
             return Ok(());
         };
         if self.bytes() <= room.free_bytes {
             Ok(())
-        } else if room.kept_bytes > 0 && core.has_keys() {
+        } else if room.kept_bytes > 0 && core.engine.has_keys() {
             Err(Refusal::MemoryBesideKeys { limit, kept_bytes: room.kept_bytes })
         } else {
             Err(Refusal::Memory { limit })
@@ -119,7 +120,7 @@ impl Restoring {
     /// backup, wherever the restore is interrupted. Blocks.
     fn order_slots(&mut self, core: &Backups) {
         self.left.sort_by_cached_key(|slot| {
-            let present = bytes_of_keys(core.lanes.lock(core.lanes.of(*slot)).slot(*slot));
+            let present = bytes_of_keys(core.engine.lanes.lock(core.engine.lanes.of(*slot)).slot(*slot));
             present > bytes_of_keys(self.shadow.lane(*slot).slot(*slot))
         });
     }
@@ -129,22 +130,22 @@ impl Restoring {
         let putting = aside(core, move |core| {
             if self.placing.is_none() {
                 self.order_slots(core);
-                self.placing = Some(core.memory.begin_placing(self.bytes()));
+                self.placing = Some(core.engine.memory.begin_placing(self.bytes()));
             }
-            let (mut bytes, until) = (0, core.env.clock.boot().after(STEP_TIME));
+            let (mut bytes, until) = (0, core.engine.env.clock.boot().after(STEP_TIME));
             take_logged();
             while let Some(&slot) =
-                self.left.last().filter(|_| bytes < STEP_BYTES && core.env.clock.boot() < until)
+                self.left.last().filter(|_| bytes < STEP_BYTES && core.engine.env.clock.boot() < until)
             {
                 bytes += self.put_some(core, slot, present)?;
             }
             Ok((self, take_logged()))
         });
         let (this, batch) = putting.await?;
-        let mut kept = std::pin::pin!(replica_acks::floor(core, this.lead, batch));
+        let mut kept = std::pin::pin!(replica_acks::floor(&core.engine, this.lead, batch));
         loop {
             let floor = tokio::time::timeout(STEP_TIME, &mut kept).await;
-            (core.log.leads() == this.lead.epoch).then_some(()).ok_or(Refusal::NotPrimary)?;
+            (core.engine.log.leads() == this.lead.epoch).then_some(()).ok_or(Refusal::NotPrimary)?;
             if let Ok(position) = floor {
                 return Ok(Self { position, ..this });
             }
@@ -156,7 +157,7 @@ impl Restoring {
         let clear = Effect { slot, db: 0, key: b"", change: Change::Key(KeyChange::Clear) };
         // Declared before the lane, so that the shadow's entries are freed after the lane is released.
         let mut copied = Vec::new();
-        let mut lane = core.lanes.lock_long(core.lanes.of(slot));
+        let mut lane = core.engine.lanes.lock_long(core.engine.lanes.of(slot));
         serves(core, &lane, slot)?;
         if lane.is_stale() {
             // The lease may know of what the lane does not: taken again, it does.
@@ -166,13 +167,17 @@ impl Restoring {
             (present == Present::Replaced).then_some(()).ok_or(Refusal::Written(slot))?;
             lane.apply(&clear);
         }
-        let (level, mut bytes) = (core.lanes.tagging().level(), 0);
+        let (level, mut bytes) = (core.engine.lanes.tagging().level(), 0);
         let buckets = self.shadow.lane(slot).slot(slot).table().num_buckets();
         while self.bucket < buckets && bytes < HOLD_BYTES {
             if let Some(entry) = self.shadow.remove(slot, self.bucket) {
                 let key = entry.key();
-                let is_there =
-                    || lane.slot(slot).table().find(core.lanes.hash(key), |other| other.is(0, key)).is_some();
+                let is_there = || {
+                    lane.slot(slot)
+                        .table()
+                        .find(core.engine.lanes.hash(key), |other| other.is(0, key))
+                        .is_some()
+                };
                 if present == Present::Kept && is_there() {
                     return Err(Refusal::Written(slot));
                 }
@@ -210,12 +215,12 @@ fn written_bytes(change: Change<'_>, encoded_bytes: usize) -> usize {
 
 /// Says what will happen to a node that the restore has left above `maxmemory`.
 fn excess_warning(core: &Backups) -> Option<String> {
-    let limit = core.memory.limit().filter(|_| core.memory.is_full())?;
-    let consequence = match crate::config::memory::policy(&core.config) {
+    let limit = core.engine.memory.limit().filter(|_| core.engine.memory.is_full())?;
+    let consequence = match crate::config::memory::policy(&core.engine.config) {
         Some(_) => "the next write evicts keys",
         None => "writes that need memory are refused",
     };
-    let bytes = core.memory.counted();
+    let bytes = core.engine.memory.counted();
     Some(format!(
         "its keys take {bytes} bytes and maxmemory is {limit}, so {consequence} unless you raise it"
     ))

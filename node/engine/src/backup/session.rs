@@ -43,27 +43,30 @@ pub(crate) async fn serve(core: &Arc<Backups>, stream: Stream) -> io::Error {
 
 async fn count_readers(core: &Arc<Backups>, more: isize) -> Result<(), Refusal> {
     let counting = aside(core, move |core| {
-        core.log.count_readers(more);
+        core.engine.log.count_readers(more);
         Ok(())
     });
     counting.await
 }
 
 fn greeting(core: &Backups) -> Result<Greeting, Refusal> {
-    let node = *core.id.get().filter(|_| core.disk.is_open()).ok_or(Refusal::Loading)?;
-    let view = core.view.load();
+    let node = *core.engine.id.get().filter(|_| core.disk.is_open()).ok_or(Refusal::Loading)?;
+    let view = core.engine.view.load();
     Ok(Greeting {
         node,
         group: view.topology().group,
-        shard: core.log_of(),
-        keys: core.lanes.by_database().iter().map(|database| database.keys).sum(),
+        shard: core.engine.log_of(),
+        keys: core.engine.lanes.by_database().iter().map(|database| database.keys).sum(),
     })
 }
 
 fn epochs(core: &Backups, shard: ShardId) -> Result<Reply, Refusal> {
-    (core.log.leads().0 != 0 && core.log_of() == Some(shard)).then_some(()).ok_or(Refusal::NotPrimary)?;
-    let epochs = core.log.epochs().iter().map(|it| Position { epoch: it.epoch, batch: it.first }).collect();
-    Ok(Reply { epochs, time: core.env.clock.wall(), ..Reply::default() })
+    (core.engine.log.leads().0 != 0 && core.engine.log_of() == Some(shard))
+        .then_some(())
+        .ok_or(Refusal::NotPrimary)?;
+    let epochs =
+        core.engine.log.epochs().iter().map(|it| Position { epoch: it.epoch, batch: it.first }).collect();
+    Ok(Reply { epochs, time: core.engine.env.clock.wall(), ..Reply::default() })
 }
 
 impl Session<'_> {
@@ -120,14 +123,17 @@ impl Session<'_> {
                 reply = self.restoring.insert(restoring).progress(core);
             }
             Request::Sync(position) => {
-                let synced =
-                    tokio::time::timeout(PAUSE_MAX, core.log.journal().until_durable(position.batch.0));
-                reply.done = core.log.holds(position) && synced.await.is_ok();
+                let synced = tokio::time::timeout(
+                    PAUSE_MAX,
+                    core.engine.log.journal().until_durable(position.batch.0),
+                );
+                reply.done = core.engine.log.holds(position) && synced.await.is_ok();
             }
             Request::Epochs(shard) => reply = epochs(core, shard)?,
             Request::Log(shard, from) => {
                 let of = Arc::clone(core);
-                let (load, later) = core.env.on_disk(move |_| retention::read(&of.disk, shard, from)).await?;
+                let (load, later) =
+                    core.engine.env.on_disk(move |_| retention::read(&of.disk, shard, from)).await?;
                 (reply.load, reply.position.batch.0) = (load, later.unwrap_or(0));
             }
             Request::Pause => {
@@ -140,7 +146,7 @@ impl Session<'_> {
             }
             Request::SumAt(position, slots) => reply = sums::at(core, pause, position, slots).await?,
             Request::Account(known) => reply = aside(core, move |core| account::give(core, known)).await?,
-            Request::Obey(group, servers) => allegiance::obey(core, group, servers).await?,
+            Request::Obey(group, servers) => allegiance::obey(&core.engine, group, servers).await?,
         }
         Ok(reply)
     }

@@ -30,8 +30,8 @@ pub(super) type Cursor = (usize, usize);
 
 /// A primary's next sums. Blocks.
 pub(super) fn next(core: &Backups, (number, mut at): Cursor) -> Result<(Reply, Cursor), Refusal> {
-    (number < core.lanes.count()).then_some(()).ok_or(Refusal::OutOfPlace)?;
-    let lane = core.lanes.lock_long(number);
+    (number < core.engine.lanes.count()).then_some(()).ok_or(Refusal::OutOfPlace)?;
+    let lane = core.engine.lanes.lock_long(number);
     has_lease(core).then_some(()).ok_or(Refusal::NotPrimary)?;
     let (mut sums, mut bytes) = (Vec::new(), 0);
     while let Some((slot, table)) = lane.slot_at(at).filter(|_| bytes < HOLD_BYTES) {
@@ -42,13 +42,13 @@ pub(super) fn next(core: &Backups, (number, mut at): Cursor) -> Result<(Reply, C
         at += 1;
     }
     // The lane holds no part of a batch that is still open.
-    while core.log.drain() == Drained::Taken {
+    while core.engine.log.drain() == Drained::Taken {
         std::thread::yield_now();
     }
-    core.lanes.tagging().schedule();
+    core.engine.lanes.tagging().schedule();
     let cursor = if lane.slot_at(at).is_some() { (number, at) } else { (number + 1, 0) };
-    let done = cursor.0 == core.lanes.count();
-    Ok((Reply { done, position: core.log.last(), sums, ..Reply::default() }, cursor))
+    let done = cursor.0 == core.engine.lanes.count();
+    Ok((Reply { done, position: core.engine.log.last(), sums, ..Reply::default() }, cursor))
 }
 
 /// A replica's sums at a position; none if it is past that, or does not get there.
@@ -58,26 +58,26 @@ pub(super) async fn at<'a>(
     position: Position,
     slots: Vec<Slot>,
 ) -> Result<Reply, Refusal> {
-    let until = core.env.clock.boot().after(REACH_MAX);
-    while pause.is_none() || core.log.last() < position && core.env.clock.boot() < until {
-        let before = core.log.last();
+    let until = core.engine.env.clock.boot().after(REACH_MAX);
+    while pause.is_none() || core.engine.log.last() < position && core.engine.env.clock.boot() < until {
+        let before = core.engine.log.last();
         // In line again before it lets go: the lock is fair, so one batch comes in between at most.
         let again = tokio::task::unconstrained(core.disk.between_batches());
         let (again, ()) = tokio::join!(biased; again, async move { drop(pause) });
         pause = Some(again);
         tokio::task::yield_now().await;
-        if core.log.last() == before {
+        if core.engine.log.last() == before {
             tokio::time::sleep(LOOK_EVERY).await;
         }
     }
     let summing = aside(core, move |core| {
         let sum = |slot| {
-            let lane = core.lanes.lock_long(core.lanes.of(slot));
+            let lane = core.engine.lanes.lock_long(core.engine.lanes.of(slot));
             // Under the lock: a whole copy comes in without regard to a pause.
-            (core.log.last() == position).then(|| of_slot(slot, lane.slot(slot)))
+            (core.engine.log.last() == position).then(|| of_slot(slot, lane.slot(slot)))
         };
         let sums: Option<Vec<Sum>> = slots.into_iter().map(sum).collect();
-        let (done, position) = (sums.is_some(), core.log.last());
+        let (done, position) = (sums.is_some(), core.engine.log.last());
         Ok(Reply { done, position, sums: sums.unwrap_or_default(), ..Reply::default() })
     });
     summing.await

@@ -17,10 +17,10 @@ use capstan_proto::rules::Rules;
 /// Without replicas and without a disk.
 fn primary() -> Arc<Services> {
     let core = Services::bare(Env::real(), Config::default());
-    core.log.open_epoch(ShardEpoch(1));
-    core.log.begin(Wanted::No);
-    core.log.count_readers(1);
-    tokio::spawn(run_batcher(Arc::clone(&core)));
+    core.engine.log.open_epoch(ShardEpoch(1));
+    core.engine.log.begin(Wanted::No);
+    core.engine.log.count_readers(1);
+    tokio::spawn(run_batcher(Arc::clone(&core.engine)));
     core
 }
 
@@ -52,11 +52,11 @@ async fn write(lanes: &Lanes, key: &[u8], change: Change<'_>) {
 async fn a_hold_ends_by_itself_and_says_so_and_nothing_from_behind_it_is_given() {
     let core = primary();
     let mut giving = copied(&core).await;
-    write(&core.lanes, b"before", Change::set(b"1", None)).await;
+    write(&core.engine.lanes, b"before", Change::set(b"1", None)).await;
     assert_eq!(giving.hold(Duration::from_millis(20)).await.expect("it serves").keys, 1);
-    write(&core.lanes, b"behind", Change::set(b"1", None)).await;
+    write(&core.engine.lanes, b"behind", Change::set(b"1", None)).await;
     assert!(!giving.go().await.expect("it has held"), "something was written before the word came");
-    let _ = core.log.seal();
+    let _ = core.engine.log.seal();
     let given = rest(&mut giving).await;
     assert!(given.contains("before") && !given.contains("behind"), "{given:?}");
 }
@@ -66,10 +66,10 @@ async fn there_is_no_cut_once_a_slot_or_the_lead_has_gone_elsewhere() {
     let (core, moved) = (primary(), Slot::of_key(b"moved"));
     let mut giving = copied(&core).await;
     for access in [Access::Elsewhere, Access::Migrating, Access::Held] {
-        core.lanes.set_access(|slot| if slot == moved { access } else { Access::Mine });
+        core.engine.lanes.set_access(|slot| if slot == moved { access } else { Access::Mine });
         assert!(matches!(giving.hold(Duration::ZERO).await, Err(Refusal::Slot(slot)) if slot == moved));
     }
-    core.log.step_down();
+    core.engine.log.step_down();
     assert!(matches!(giving.hold(Duration::ZERO).await, Err(Refusal::NotPrimary)));
 }
 

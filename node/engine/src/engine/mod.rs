@@ -1,6 +1,6 @@
 //! The engine joins the data, its log and this node's view of the cluster, and decides when a reply may leave.
 //!
-//! Each part above it has a handle of its own, which holds that part's state and dereferences to the [`Engine`].
+//! Each part above it has a handle of its own, which holds that part's state and the [`Engine`].
 
 pub mod addresses;
 pub mod allegiance;

@@ -54,19 +54,19 @@ pub struct Imports(BTreeMap<(MigrationId, Lead), Import>);
 impl Imports {
     /// Begins what the newest state has, and stops what it has no more.
     pub fn follow(&mut self, core: &Arc<Migrations>, lead: Option<Lead>) {
-        let topology = core.topology.load();
+        let topology = core.engine.topology.load();
         let wanted = |migration: &&Migration| {
             migration.way == Way::Copied && lead.is_some_and(|lead| migration.target == Some(lead.shard))
         };
         let wanted: BTreeMap<MigrationId, &Migration> =
             topology.migrations.values().filter(wanted).map(|migration| (migration.id, migration)).collect();
         self.0.retain(|(id, of), _| lead == Some(*of) && wanted.contains_key(id));
-        core.report.keep_taken_in(|id| wanted.contains_key(id));
+        core.engine.report.keep_taken_in(|id| wanted.contains_key(id));
         for (id, migration) in wanted {
             let Some(lead) = lead else { continue };
             self.0.entry((id, lead)).or_insert_with(|| {
                 let importing = target::run(Arc::clone(core), migration.clone(), lead);
-                Import(core.spawn(importing))
+                Import(core.engine.spawn(importing))
             });
         }
     }
@@ -80,15 +80,6 @@ pub struct Migrations {
     /// Slows down the writers of slots that leave, where they write too fast.
     pub pressure: pressure::Pressure,
     pub(crate) limits: limits::Limits,
-}
-
-impl std::ops::Deref for Migrations {
-    type Target = Arc<Engine>;
-
-    #[inline]
-    fn deref(&self) -> &Arc<Engine> {
-        &self.engine
-    }
 }
 
 #[cfg(test)]

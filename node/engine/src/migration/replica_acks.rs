@@ -72,19 +72,21 @@ mod tests {
         let shard = topology.led_by(node(1)).expect("it leads");
         let (lead, life) =
             (Lead { shard: shard.id, epoch: shard.epoch }, topology.nodes[&node(4)].incarnation);
-        core.topology.store(Arc::new(topology));
-        core.log.open_epoch(lead.epoch);
-        core.log.begin(Wanted::No);
-        core.log.set_wanted(Wanted::Yes);
-        let (last, replica) =
-            (core.log.last(), core.log.follow(node(4), life, FollowerOut::new(tokio::io::sink())));
+        core.engine.topology.store(Arc::new(topology));
+        core.engine.log.open_epoch(lead.epoch);
+        core.engine.log.begin(Wanted::No);
+        core.engine.log.set_wanted(Wanted::Yes);
+        let (last, replica) = (
+            core.engine.log.last(),
+            core.engine.log.follow(node(4), life, FollowerOut::new(tokio::io::sink())),
+        );
         assert_eq!(replica.level_from(last), Ok(true));
         for batch in [last.batch.0, 0] {
-            let named = tokio::time::timeout(Duration::ZERO, floor(&core, lead, batch)).await;
+            let named = tokio::time::timeout(Duration::ZERO, floor(&core.engine, lead, batch)).await;
             assert_eq!(named.ok(), None, "a floor that the replica has not reached (import up to {batch})");
         }
         replica.acked(last.batch.0, 0);
-        assert_eq!(floor(&core, lead, 0).await, last);
+        assert_eq!(floor(&core.engine, lead, 0).await, last);
     }
 
     #[tokio::test]

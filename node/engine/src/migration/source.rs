@@ -85,31 +85,31 @@ pub(crate) async fn serve(
         Ok(judged) => judged,
         Err(refusal) => return refuse(&out, refusal).await,
     };
-    let most = core.topology.load().setting_number(MIGRATIONS_PER_NODE);
+    let most = core.engine.topology.load().setting_number(MIGRATIONS_PER_NODE);
     let Some(_turn) = core.limits.giving.take(most) else {
         return refuse(&out, Refusal::Full).await;
     };
     let slots = Arc::new(SlotSet::of(&migration.slots));
-    let lanes: BTreeSet<usize> = slots.slots().map(|slot| core.lanes.of(slot)).collect();
+    let lanes: BTreeSet<usize> = slots.slots().map(|slot| core.engine.lanes.of(slot)).collect();
     let (taken, heard, has_let_go) = Default::default();
     let session = Session { core, wish, lead, migration, slots, lanes, out, taken, heard, has_let_go };
     let id = session.migration.id;
-    let name = core.topology.load().migration_name(id);
-    tracing::info!(migration = name, target = %core.topology.load().node_name(session.wish.node), "migrating slots to another shard");
+    let name = core.engine.topology.load().migration_name(id);
+    tracing::info!(migration = name, target = %core.engine.topology.load().node_name(session.wish.node), "migrating slots to another shard");
     let ended = tokio::select! {
         biased;
         ended = session.listen(read, inbox) => ended,
-        ended = scripts::send(core, &session.out, Recipient::Target) => ended,
+        ended = scripts::send(&core.engine, &session.out, Recipient::Target) => ended,
         ended = session.give() => ended,
         ended = session.show_life() => ended,
     };
     core.pressure.set(id, &session.slots, Duration::ZERO);
     // An older target hangs up when it has everything.
     if session.has_let_go.load(Relaxed)
-        && core.slot_handoff.has(id, lead)
-        && core.topology.load().level >= Level::FOURTH
+        && core.engine.slot_handoff.has(id, lead)
+        && core.engine.topology.load().level >= Level::FOURTH
     {
-        core.report.set_broken(id, lead);
+        core.engine.report.set_broken(id, lead);
     }
     let Err(ended) = ended;
     tracing::info!(migration = name, %ended, "the target of a migration has disconnected");
@@ -118,13 +118,13 @@ pub(crate) async fn serve(
 
 /// Judges a target by the newest state, and waits for that for a moment.
 async fn judge(core: &Migrations, wish: &Wish) -> Result<(Lead, Migration), Refusal> {
-    let until = core.env.clock.boot().after(NEWS_LIMIT);
+    let until = core.engine.env.clock.boot().after(NEWS_LIMIT);
     loop {
-        let judged = admission::judge(wish, &core.view.load());
+        let judged = admission::judge(wish, &core.engine.view.load());
         match judged {
-            Ok((lead, _)) if core.slot_handoff.has(wish.id(), lead) => return Err(Refusal::LetGo),
+            Ok((lead, _)) if core.engine.slot_handoff.has(wish.id(), lead) => return Err(Refusal::LetGo),
             Ok(judged) => return Ok(judged),
-            Err(refusal) if core.env.clock.boot() >= until => return Err(refusal),
+            Err(refusal) if core.engine.env.clock.boot() >= until => return Err(refusal),
             Err(_) => tokio::time::sleep(LOOK_EVERY).await,
         }
     }
@@ -198,7 +198,7 @@ impl Session<'_> {
     async fn show_life(&self) -> Endless {
         loop {
             tokio::time::sleep(ECHO_EVERY).await;
-            let judged = admission::judge(&self.wish, &self.core.view.load());
+            let judged = admission::judge(&self.wish, &self.core.engine.view.load());
             match judged {
                 Ok((lead, _)) if lead == self.lead => self.say(Moving::Still).await?,
                 Ok(_) | Err(_) => return Err(SourceError::Over),
@@ -215,7 +215,7 @@ impl Session<'_> {
         self.until_logged().await;
         let (mut keys, mut bytes) = (0, 0);
         for lane in &self.lanes {
-            let held = hold(&self.core.lanes, *lane, |lane| {
+            let held = hold(&self.core.engine.lanes, *lane, |lane| {
                 let moving = lane.slots().filter(|(slot, _)| self.slots.has(*slot));
                 moving.fold((0, 0), |sum, (_, table)| (sum.0 + table.len(), sum.1 + table.occupied()))
             });
@@ -223,10 +223,10 @@ impl Session<'_> {
             (keys, bytes) = (keys + held.0 as u64, bytes + held.1 as u64);
         }
         self.say(Moving::Begin { keys, bytes }).await?;
-        let copy = self.core.env.random.u64();
+        let copy = self.core.engine.env.random.u64();
         let mut course = SendProgress {
             relay: Relay::new(copy, Arc::clone(&self.slots)),
-            position: self.core.log.last(),
+            position: self.core.engine.log.last(),
             ready: Vec::new(),
             sent: 0,
             rounds: Rounds::default(),
@@ -240,13 +240,13 @@ impl Session<'_> {
 
     /// A primary without replicas keeps no log, until it has heard of the migration.
     async fn until_logged(&self) {
-        while !hold(&self.core.lanes, 0, |lane| lane.gathered().is_wanted()).await {
+        while !hold(&self.core.engine.lanes, 0, |lane| lane.gathered().is_wanted()).await {
             tokio::time::sleep(LOOK_EVERY).await;
         }
     }
 
     async fn copy(&self, copy: u64, course: &mut SendProgress) -> Result<(), SourceError> {
-        let taking = Taking::new(self.core, copy, Which::Some(Arc::clone(&self.slots)));
+        let taking = Taking::new(&self.core.engine, copy, Which::Some(Arc::clone(&self.slots)));
         let mut pieces = 0;
         for lane in &self.lanes {
             let mut place = Place::default();
@@ -266,8 +266,10 @@ impl Session<'_> {
     /// sent on meanwhile: or a low rate would make a migration endless.
     async fn throttle(&self, course: &mut SendProgress, mut bytes: usize) -> Result<(), SourceError> {
         loop {
-            let (rate, now) =
-                (self.core.topology.load().setting_number(MIGRATION_RATE), self.core.env.clock.boot());
+            let (rate, now) = (
+                self.core.engine.topology.load().setting_number(MIGRATION_RATE),
+                self.core.engine.env.clock.boot(),
+            );
             let wait = self.core.limits.throttle.lock().spent(std::mem::take(&mut bytes), rate, now);
             if wait.is_zero() {
                 return Ok(());
@@ -279,7 +281,7 @@ impl Session<'_> {
 
     /// Sends on what the log has by now.
     async fn catch_up(&self, course: &mut SendProgress) -> Result<(), SourceError> {
-        let end = self.core.log.last();
+        let end = self.core.engine.log.last();
         self.follow(course, |course| course.position >= end).await
     }
 
@@ -289,7 +291,7 @@ impl Session<'_> {
         course: &mut SendProgress,
         enough: impl Fn(&SendProgress) -> bool,
     ) -> Result<(), SourceError> {
-        let log = &self.core.log;
+        let log = &self.core.engine.log;
         while !enough(course) {
             let frames = log.read_after(course.position, PORTION)?;
             if frames.is_empty() {
@@ -324,7 +326,7 @@ impl Session<'_> {
     }
 
     async fn until_taken(&self, course: &mut SendProgress, bytes: u64) -> Result<(), SourceError> {
-        let clock = &self.core.env.clock;
+        let clock = &self.core.engine.env.clock;
         let (mut taken, mut since) = (self.taken.load(Relaxed), clock.boot());
         while taken < bytes {
             self.press(course);
@@ -340,10 +342,10 @@ impl Session<'_> {
 
     /// Slows writers down as the last round says, and as much as possible if this session is about to fall out of the log.
     fn press(&self, course: &mut SendProgress) {
-        let log = &self.core.log;
+        let log = &self.core.engine.log;
         let ((first, bytes), last) = (log.held(), log.last().batch.0);
         let (behind, held) = (last.saturating_sub(course.position.batch.0), last.saturating_sub(first));
-        let is_full = bytes as u64 > self.core.config.size(Key::ReplBacklogSize) / 2;
+        let is_full = bytes as u64 > self.core.engine.config.size(Key::ReplBacklogSize) / 2;
         let price = if is_full && behind > held / 2 { PRICE_MAX } else { course.rounds.price() };
         if course.price != price {
             course.price = price;
@@ -353,14 +355,14 @@ impl Session<'_> {
 
     /// Follows until what is missing can be sent while clients wait, and has them wait.
     async fn get_level(&self, course: &mut SendProgress) -> Result<(), SourceError> {
-        let clock = &self.core.env.clock;
+        let clock = &self.core.engine.env.clock;
         loop {
             let (began, sent) = (clock.boot(), course.sent);
             self.catch_up(course).await?;
             self.until_taken(course, course.sent).await?;
             let took = clock.boot().since(began);
             match course.rounds.took(took, course.sent - sent) {
-                Verdict::Level if self.core.hold_for(&self.migration, self.lead) => return Ok(()),
+                Verdict::Level if self.core.engine.hold_for(&self.migration, self.lead) => return Ok(()),
                 Verdict::Level => tokio::time::sleep(LOOK_EVERY).await,
                 Verdict::Again(_) => {
                     tracing::debug!(took_ms = took.as_millis() as u64, "the target has not caught up yet")
@@ -378,7 +380,7 @@ impl Session<'_> {
         // Whatever becomes of this session: who ends a hold must hear of it.
         let (core, lanes, slots) = (Arc::clone(self.core), self.lanes.clone(), Arc::clone(&self.slots));
         let settling = settle(core, (self.lead, self.migration.id), lanes, slots, copy);
-        let settled = self.core.spawn(settling).await;
+        let settled = self.core.engine.spawn(settling).await;
         if !settled.unwrap_or(false) {
             return Err(SourceError::Over);
         }
@@ -398,7 +400,7 @@ async fn settle(
 ) -> bool {
     let mut keys = 0;
     for lane in lanes {
-        let ended = hold(&core.lanes, lane, |lane| {
+        let ended = hold(&core.engine.lanes, lane, |lane| {
             let moving = lane.slots().filter(|(slot, _)| slots.has(*slot));
             let keys = moving.map(|(_, table)| (table.access() != Access::Mine).then_some(table.len()));
             let keys = keys.sum::<Option<usize>>();
@@ -406,11 +408,11 @@ async fn settle(
             keys
         });
         let Some(ended) = ended.await else {
-            slot_handoff::keeps(&core, lead, id);
+            slot_handoff::keeps(&core.engine, lead, id);
             return false;
         };
         keys += ended as u64;
     }
-    slot_handoff::has_let_go(&core, lead, (id, keys));
+    slot_handoff::has_let_go(&core.engine, lead, (id, keys));
     true
 }

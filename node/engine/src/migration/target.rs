@@ -78,20 +78,20 @@ pub(super) async fn run(core: Arc<Migrations>, migration: Migration, lead: Lead)
     let mut pause = BACK_OFF_FIRST;
     loop {
         let turn = turn(&core, &migration, lead).await;
-        let began = core.env.clock.boot();
-        let source = core.topology.load().shards.get(&migration.id.source).map(|shard| shard.epoch);
+        let began = core.engine.env.clock.boot();
+        let source = core.engine.topology.load().shards.get(&migration.id.source).map(|shard| shard.epoch);
         let source = source.unwrap_or_default();
         let Err(error) = import(&core, &migration, (lead, source), turn).await;
-        core.hold.end(Until::Migrated(migration.id));
+        core.engine.hold.end(Until::Migrated(migration.id));
         let mut told = TakenIn { source, ..TakenIn::default() };
         if matches!(error, TargetError::Refused(Refusal::Full)) {
             (told.waits, pause) = (true, pause.min(TURN_EVERY));
         } else {
-            tracing::warn!(migration = core.topology.load().migration_name(migration.id), %error, "the import of slots has failed: retrying");
+            tracing::warn!(migration = core.engine.topology.load().migration_name(migration.id), %error, "the import of slots has failed: retrying");
             told.trouble = error.to_string();
         }
-        core.report.set_taken_in(lead, migration.id, told);
-        if core.env.clock.boot().since(began) > LINK_TIMEOUT {
+        core.engine.report.set_taken_in(lead, migration.id, told);
+        if core.engine.env.clock.boot().since(began) > LINK_TIMEOUT {
             pause = BACK_OFF_FIRST;
         }
         tokio::time::sleep(pause).await;
@@ -102,14 +102,15 @@ pub(super) async fn run(core: Arc<Migrations>, migration: Migration, lead: Lead)
 
 /// Returns when those follow who must have what comes: until then another try would only cost the source.
 async fn until_followed(core: &Migrations, migration: &Migration, lead: Lead) {
-    let batch = core.log.last().batch.0;
-    while tokio::time::timeout(ECHO_EVERY, replica_acks::have(core, lead.shard, batch)).await.is_err() {
-        let trouble = match core.log.in_sync().refuses_writes() {
+    let batch = core.engine.log.last().batch.0;
+    while tokio::time::timeout(ECHO_EVERY, replica_acks::have(&core.engine, lead.shard, batch)).await.is_err()
+    {
+        let trouble = match core.engine.log.in_sync().refuses_writes() {
             true => "the target has fewer in-sync replicas than min-in-sync: see `capstan shards`",
             false => "a replica of the target does not follow: see `capstan status`",
         };
         let trouble = trouble.to_owned();
-        core.report.set_taken_in(lead, migration.id, TakenIn { trouble, ..TakenIn::default() });
+        core.engine.report.set_taken_in(lead, migration.id, TakenIn { trouble, ..TakenIn::default() });
     }
 }
 
@@ -117,10 +118,10 @@ async fn until_followed(core: &Migrations, migration: &Migration, lead: Lead) {
 async fn turn<'c>(core: &'c Migrations, migration: &Migration, lead: Lead) -> Turn<'c> {
     let turns = &core.limits.taking;
     loop {
-        if let Some(turn) = turns.take(core.topology.load().setting_number(MIGRATIONS_PER_NODE)) {
+        if let Some(turn) = turns.take(core.engine.topology.load().setting_number(MIGRATIONS_PER_NODE)) {
             return turn;
         }
-        core.report.set_taken_in(lead, migration.id, TakenIn { waits: true, ..TakenIn::default() });
+        core.engine.report.set_taken_in(lead, migration.id, TakenIn { waits: true, ..TakenIn::default() });
         // The limit may rise meanwhile.
         let _ = tokio::time::timeout(TURN_EVERY, turns.ended()).await;
     }
@@ -137,10 +138,10 @@ async fn import(
 ) -> Endless {
     let (stream, wish) = dial(core, migration, lead, source).await?;
     let (read, write) = tokio::io::split(stream);
-    let lanes = 0..core.lanes.count();
+    let lanes = 0..core.engine.lanes.count();
     let mut swept = Vec::with_capacity(lanes.len());
     for lane in lanes {
-        swept.push(hold(&core.lanes, lane, |lane| lane.swept()).await);
+        swept.push(hold(&core.engine.lanes, lane, |lane| lane.swept()).await);
     }
     let import = Import {
         core,
@@ -158,7 +159,7 @@ async fn import(
         whole_at = import.take_in(read, turn) => whole_at?,
         ended = &mut acknowledging => return ended,
     };
-    tracing::info!(migration = core.topology.load().migration_name(migration.id), %position, "imported all keys: the slots can change their owner");
+    tracing::info!(migration = core.engine.topology.load().migration_name(migration.id), %position, "imported all keys: the slots can change their owner");
     // The link stays, since the source takes its end for a failure. Here it is none any more.
     tokio::select! {
         biased;
@@ -174,7 +175,7 @@ async fn dial(
     lead: Lead,
     source: ShardEpoch,
 ) -> Result<(Stream, Wish), TargetError> {
-    let view = core.view.load_full();
+    let view = core.engine.view.load_full();
     let owner = view.topology().shards.get(&migration.id.source).ok_or(TargetError::Unknown)?;
     let wish = Wish {
         group: view.topology().group.ok_or(TargetError::Unknown)?,
@@ -188,7 +189,7 @@ async fn dial(
     };
     let address = receiver::address(&core.replication, owner.primary).ok_or(TargetError::Unknown)?;
     let secret = core.replication.secret();
-    let mut stream = transport::dial(&core.env, Service::Peer, &secret, &address).await?;
+    let mut stream = transport::dial(&core.engine.env, Service::Peer, &secret, &address).await?;
     stream.write_all(&Message::Moving(Moving::Wish(wish.clone())).to_bytes()?).await?;
     stream.flush().await?;
     Ok((stream, wish))
@@ -222,12 +223,12 @@ impl Import<'_> {
     async fn take_in(&self, mut read: ReadHalf<Stream>, mut turn: Turn<'_>) -> Result<Position, TargetError> {
         let mut inbox = Inbox::new(Side::Target);
         let mut told = TakenIn { source: self.wish.source_epoch, ..TakenIn::default() };
-        let (clock, mut begun) = (&self.core.env.clock, SlotSet::default());
+        let (clock, mut begun) = (&self.core.engine.env.clock, SlotSet::default());
         let began = clock.boot();
         loop {
             while let Some(received) = inbox.pop()? {
                 if let Received::Message(Message::Script(update)) = &received {
-                    update.apply(self.core);
+                    update.apply(&self.core.engine);
                     continue;
                 }
                 let Received::Message(Message::Moving(message)) = received else {
@@ -238,7 +239,7 @@ impl Import<'_> {
                     Moving::Begin { keys, bytes } => {
                         self.admit(bytes, &mut turn).await?;
                         tracing::info!(
-                            migration = self.core.topology.load().migration_name(self.migration.id),
+                            migration = self.core.engine.topology.load().migration_name(self.migration.id),
                             keys,
                             bytes,
                             "importing slots"
@@ -255,7 +256,7 @@ impl Import<'_> {
                     Moving::Wish(_) | Moving::Taken { .. } => return Err(TargetError::OutOfPlace),
                 }
                 (told.slots, told.took) = (begun.count(), clock.boot().since(began));
-                self.core.report.set_taken_in(self.lead, self.migration.id, told.clone());
+                self.core.engine.report.set_taken_in(self.lead, self.migration.id, told.clone());
                 give_way().await;
             }
             match tokio::time::timeout(LINK_TIMEOUT, read.read_buf(inbox.room())).await {
@@ -269,7 +270,7 @@ impl Import<'_> {
 
     /// Reserves `bytes` for the slots, if they fit beside what other migrations will still bring.
     async fn admit(&self, bytes: u64, turn: &mut Turn<'_>) -> Result<(), TargetError> {
-        let (lanes, memory) = (&self.core.lanes, &self.core.memory);
+        let (lanes, memory) = (&self.core.engine.lanes, &self.core.engine.memory);
         if memory.limit().is_none() {
             return Ok(());
         }
@@ -282,7 +283,7 @@ impl Import<'_> {
     }
 
     async fn apply(&self, effects: &[u8], begun: &mut SlotSet) -> Result<(), TargetError> {
-        let applied = apply::as_guest(&self.core.lanes, effects, |lane, slot| {
+        let applied = apply::as_guest(&self.core.engine.lanes, effects, |lane, slot| {
             begun.add(slot);
             self.slots.has(slot) && self.may_change(lane, slot)
         });
@@ -297,12 +298,12 @@ impl Import<'_> {
 
     /// Whether this node still leads as it did, and the slot is still staged and not about to be freed (rule `free-on-release`). Asked under the lane's lock (rule `check-under-lane-lock`).
     fn may_change(&self, lane: &Lane, slot: Slot) -> bool {
-        let serving = &self.core.serving;
-        let now = serving.now(&*self.core.env.clock);
+        let serving = &self.core.engine.serving;
+        let now = serving.now(&*self.core.engine.env.clock);
         serving.covers(now)
             && serving.tenure(now).epoch == self.lead.epoch
             && lane.slot(slot).access() == Access::Staged
-            && !release::is_due(self.core, self.lead.shard, slot, lane.slot(slot))
+            && !release::is_due(&self.core.engine, self.lead.shard, slot, lane.slot(slot))
             && self.swept.get(lane.number()) == Some(&lane.swept())
     }
 
@@ -318,8 +319,8 @@ impl Import<'_> {
                     self.news.notified().await;
                 } else {
                     // This disk too: what it is behind would else be synced while clients are held.
-                    self.core.log.journal().until_durable(batch).await;
-                    replica_acks::have(self.core, self.lead.shard, batch).await;
+                    self.core.engine.log.journal().until_durable(batch).await;
+                    replica_acks::have(&self.core.engine, self.lead.shard, batch).await;
                     self.course.lock().held = applied;
                 }
             };
@@ -332,7 +333,7 @@ impl Import<'_> {
 
     /// The source has sent everything, and serves the slots no more.
     async fn end(&self, bytes: u64, told: TakenIn) -> Result<Position, TargetError> {
-        self.core.expect_arrival_of(self.migration);
+        self.core.engine.expect_arrival_of(self.migration);
         let (applied, batch) = {
             let course = self.course.lock();
             (course.applied, course.batch)
@@ -342,15 +343,15 @@ impl Import<'_> {
         }
         for slot in self.slots.slots() {
             // Whoever changes the whole node from now on waits for the end of the migration.
-            let lane = self.core.lanes.of(slot);
-            let is_whole = hold(&self.core.lanes, lane, |lane| self.may_change(lane, slot));
+            let lane = self.core.engine.lanes.of(slot);
+            let is_whole = hold(&self.core.engine.lanes, lane, |lane| self.may_change(lane, slot));
             if !is_whole.await {
                 return Err(TargetError::Interrupted);
             }
         }
-        let position = replica_acks::floor(self.core, self.lead, batch).await;
+        let position = replica_acks::floor(&self.core.engine, self.lead, batch).await;
         let whole = TakenIn { whole_at: Some(position), ..told };
-        self.core.report.set_taken_in(self.lead, self.migration.id, whole);
+        self.core.engine.report.set_taken_in(self.lead, self.migration.id, whole);
         Ok(position)
     }
 
@@ -359,7 +360,7 @@ impl Import<'_> {
     async fn stays_whole(&self) -> Endless {
         loop {
             tokio::time::sleep(SAY_EVERY).await;
-            let topology = self.core.topology.load();
+            let topology = self.core.engine.topology.load();
             let source = topology.shards.get(&self.migration.id.source).map(|shard| shard.epoch);
             if source != Some(self.wish.source_epoch) {
                 return Err(TargetError::OtherSource);

@@ -51,21 +51,21 @@ pub(super) async fn write(core: &Arc<Persistence>, folder: &Folder) -> Result<Ma
     let written = attempt(core, folder).await;
     if matches!(written, Err(Unfinished::Io(_))) {
         // The next try of a first checkpoint needs none of the log so far.
-        core.log.journal().change(|State { ledger, .. }| {
+        core.engine.log.journal().change(|State { ledger, .. }| {
             ledger.durable().is_none().then(|| ledger.break_off(ledger.history.last))
         });
     }
     // A disk that may be full gets all the room back.
     let spares_max = if written.is_ok() { SPARES_MAX } else { 0 };
     let (of, folder) = (Arc::clone(core), folder.clone());
-    if let Err(error) = core.env.on_disk(move |_| sweep(&of, &folder, spares_max)).await {
+    if let Err(error) = core.engine.env.on_disk(move |_| sweep(&of, &folder, spares_max)).await {
         tracing::debug!(%error, "old files stay until the next checkpoint");
     }
     written
 }
 
 async fn attempt(core: &Arc<Persistence>, folder: &Folder) -> Result<Manifest, Unfinished> {
-    let (journal, checkpoint) = (core.log.journal(), core.env.random.u64());
+    let (journal, checkpoint) = (core.engine.log.journal(), core.engine.env.random.u64());
     let (files, path) = (Arc::clone(&folder.files), folder.path(Name::Checkpoint(checkpoint)));
     let of = Arc::clone(core);
     let file = call(core, move || super::libraries::sync(&of).and_then(|()| files.write(&path))).await?;
@@ -81,12 +81,12 @@ async fn attempt(core: &Arc<Persistence>, folder: &Folder) -> Result<Manifest, U
     });
     // The log may have been switched off while the file was made.
     let (stream, shard, from, needless) = start.ok_or(Unfinished::Overtaken)?;
-    let epochs = core.log.epochs().iter().map(|start| (start.epoch.0, start.first.0)).collect();
-    let (to, began) = (from.batch.0, core.env.clock.wall());
+    let epochs = core.engine.log.epochs().iter().map(|start| (start.epoch.0, start.first.0)).collect();
+    let (to, began) = (from.batch.0, core.engine.env.clock.wall());
     let manifest = Manifest { stream, shard, from, to, epochs, checkpoint, began, ..Manifest::default() };
     let waiting = vec![Name::Checkpoint(checkpoint).header().into()];
     let mut writing =
-        Writing { core, file, manifest, waiting, written: 0, rested: (core.env.clock.boot(), 0) };
+        Writing { core, file, manifest, waiting, written: 0, rested: (core.engine.env.clock.boot(), 0) };
     writing.copy().await?;
     let Writing { file, manifest, .. } = writing;
     call(core, move || file.sync()).await?;
@@ -111,14 +111,14 @@ async fn attempt(core: &Arc<Persistence>, folder: &Folder) -> Result<Manifest, U
     confirmed?;
     if !core.unrenamed.lock().is_empty() {
         let of = Arc::clone(core);
-        Offload::of(&core.env).run(move || super::import::rename_postponed(&of)).await;
+        Offload::of(&core.engine.env).run(move || super::import::rename_postponed(&of)).await;
     }
     journal.change(|state| {
         state.ledger.commit(stream, manifest.to, needless);
         state.basing.failure.take_if(|_| state.ledger.footing == Footing::Based);
     });
     // The batcher lets replies go that have waited for this.
-    core.lanes.tagging().schedule();
+    core.engine.lanes.tagging().schedule();
     Ok(manifest)
 }
 
@@ -127,16 +127,16 @@ async fn call<T: Send + 'static>(
     core: &Persistence,
     call: impl FnOnce() -> io::Result<T> + Send + 'static,
 ) -> io::Result<T> {
-    let state = &core.log.journal().state;
-    state.lock().basing.since = Some(core.env.clock.boot());
-    let done = core.env.on_disk(|_| call()).await;
+    let state = &core.engine.log.journal().state;
+    state.lock().basing.since = Some(core.engine.env.clock.boot());
+    let done = core.engine.env.on_disk(|_| call()).await;
     state.lock().basing.since = None;
     done
 }
 
 /// Removes what is needless, but for segments that are kept, or worth being used again. Blocks.
 pub(super) fn sweep(core: &Persistence, folder: &Folder, spares_max: usize) -> io::Result<()> {
-    let state = &core.log.journal().state;
+    let state = &core.engine.log.journal().state;
     let mut needless = folder.needless(|| state.lock().ledger.history.stream)?;
     super::retention::take(core, folder, &mut needless)?;
     {
@@ -164,24 +164,25 @@ type Piece = (Option<Taken>, u64, Position);
 
 /// Nothing if the lane holds a part of a batch that somebody else is sealing at this moment.
 fn take(core: &Persistence, lane: &mut Lane, place: &mut Place, budget: Budget) -> Option<Piece> {
-    if lane.gathered().newest() > core.log.last().batch.0 {
-        let drained = core.log.drain();
-        core.lanes.tagging().schedule();
+    if lane.gathered().newest() > core.engine.log.last().batch.0 {
+        let drained = core.engine.log.drain();
+        core.engine.lanes.tagging().schedule();
         (drained == Drained::All).then_some(())?;
     }
-    let level = core.topology.load().level.max(Level::FIFTH);
+    let level = core.engine.topology.load().level.max(Level::FIFTH);
     let taken = slot_stream::take_of(lane, place, (budget, level), |_| true);
-    let history = &core.log.journal().state.lock().ledger.history;
+    let history = &core.engine.log.journal().state.lock().ledger.history;
     Some((taken, history.stream, history.last))
 }
 
 impl Writing<'_> {
     async fn copy(&mut self) -> Result<(), Unfinished> {
         let mut lanes: VecDeque<_> =
-            (0..self.core.lanes.count()).map(|lane| (lane, Place::default())).collect();
+            (0..self.core.engine.lanes.count()).map(|lane| (lane, Place::default())).collect();
         while let Some((lane, mut place)) = lanes.pop_front() {
             let (taken, stream, at) = self.next(lane, &mut place).await?;
-            let can_wait = self.core.is_to_close.load(Relaxed) && self.core.log.journal().durable().is_some();
+            let can_wait =
+                self.core.is_to_close.load(Relaxed) && self.core.engine.log.journal().durable().is_some();
             if stream != self.manifest.stream || can_wait {
                 return Err(Unfinished::Overtaken);
             }
@@ -201,13 +202,16 @@ impl Writing<'_> {
         let core = self.core;
         loop {
             let between = core.between_batches().await;
-            let mut piece =
-                core.lanes.enter(number).map(|mut lane| take(core, &mut lane, place, Budget::OF_A_HOLD));
+            let mut piece = core
+                .engine
+                .lanes
+                .enter(number)
+                .map(|mut lane| take(core, &mut lane, place, Budget::OF_A_HOLD));
             if matches!(&piece, Ok(Some((Some(taken), ..))) if taken.wants_long_hold()) {
                 let (of, mut there) = (Arc::clone(core), place.clone());
-                let long = Offload::of(&core.env).run(move || {
+                let long = Offload::of(&core.engine.env).run(move || {
                     let budget = Budget { long: true, ..Budget::OF_A_HOLD };
-                    (Ok(take(&of, &mut of.lanes.lock_long(number), &mut there, budget)), there)
+                    (Ok(take(&of, &mut of.engine.lanes.lock_long(number), &mut there, budget)), there)
                 });
                 (piece, *place) = long.await.ok_or(Unfinished::Overtaken)?;
             }
@@ -215,7 +219,7 @@ impl Writing<'_> {
             match piece {
                 Ok(Some(piece)) => return Ok(piece),
                 Ok(None) => tokio::task::yield_now().await,
-                Err(busy) => core.lanes.turn(busy).await,
+                Err(busy) => core.engine.lanes.turn(busy).await,
             }
         }
     }
@@ -262,9 +266,9 @@ impl Writing<'_> {
     async fn rest(&mut self) {
         tokio::task::yield_now().await;
         flush::depart();
-        let (clock, processed) = (&self.core.env.clock, &self.core.stats.processed);
+        let (clock, processed) = (&self.core.engine.env.clock, &self.core.engine.stats.processed);
         if clock.boot().since(self.rested.0) >= WORK {
-            let is_awaited = self.core.log.journal().state.lock().ledger.footing == Footing::Anew;
+            let is_awaited = self.core.engine.log.journal().state.lock().ledger.footing == Footing::Anew;
             let before = processed.load(Relaxed);
             if before != self.rested.1 && !is_awaited {
                 tokio::time::sleep(REST).await;

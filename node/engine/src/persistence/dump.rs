@@ -63,13 +63,13 @@ impl Dump {
     /// The one for a node's own folder. Blocks.
     fn of(core: &Persistence) -> Self {
         let ends = super::log_ends(core).join(" ");
-        let own = versions::shard(core).map(|shard| (shard, versions::stored(&core.lanes)));
+        let own = versions::shard(&core.engine).map(|shard| (shard, versions::stored(&core.engine.lanes)));
         let field =
             own.as_ref().map_or(versions::NONE.to_owned(), |(shard, all)| versions::write(*shard, all));
         let mut facts = Vec::from_iter((!ends.is_empty()).then_some((BEHIND, &*ends)));
         facts.push((versions::FIELD, &field));
-        let dump = Self::with(core.env.clock.wall(), &facts, Arc::clone(&core.saves.frozen));
-        Self { versions: own.map(|(_, all)| all), ..dump }.with_libraries(&core.libraries.load())
+        let dump = Self::with(core.engine.env.clock.wall(), &facts, Arc::clone(&core.saves.frozen));
+        Self { versions: own.map(|(_, all)| all), ..dump }.with_libraries(&core.engine.libraries.load())
     }
 
     /// Adds libraries of functions, before the first piece is taken.
@@ -140,8 +140,8 @@ impl Dump {
 /// Replaces a file in one step: the old one stays unless the new one is whole and synced. `so_far` hears of the keys. Blocks.
 pub(super) fn write(core: &Persistence, path: &Path, moment: Moment, so_far: impl Fn(u64)) -> io::Result<()> {
     let part = path.with_added_extension("part");
-    let swept = || core.lanes.lock(0).swept();
-    let freezes = moment == Moment::EachItsOwn && core.mode == Mode::Emulated;
+    let swept = || core.engine.lanes.lock(0).swept();
+    let freezes = moment == Moment::EachItsOwn && core.engine.mode == Mode::Emulated;
     let once = || {
         let before = swept();
         let mut file = File::options().write(true).create(true).truncate(true).mode(0o640).open(&part)?;
@@ -149,9 +149,9 @@ pub(super) fn write(core: &Persistence, path: &Path, moment: Moment, so_far: imp
         if freezes {
             dump.frozen.begin();
         }
-        let held = if moment == Moment::One { core.lanes.lock_all() } else { Vec::new() };
+        let held = if moment == Moment::One { core.engine.lanes.lock_all() } else { Vec::new() };
         while !dump.has_ended() {
-            let piece = dump.piece(&core.lanes, &held);
+            let piece = dump.piece(&core.engine.lanes, &held);
             file.write_all(&piece)?;
             so_far(dump.keys);
             unsynced += piece.len();

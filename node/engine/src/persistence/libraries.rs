@@ -50,12 +50,12 @@ pub enum ChangeError {
 
 /// A simulated node has no directory on this machine.
 fn path(core: &Persistence) -> Option<PathBuf> {
-    let dir = core.config.text(Key::Dir);
-    (!dir.is_empty() && !core.env.disk.inline()).then(|| Path::new(&*dir).join(NAME))
+    let dir = core.engine.config.text(Key::Dir);
+    (!dir.is_empty() && !core.engine.env.disk.inline()).then(|| Path::new(&*dir).join(NAME))
 }
 
 fn is_used(core: &Persistence) -> bool {
-    core.mode == Mode::Cluster || maintenance::is_wanted(core)
+    core.engine.mode == Mode::Cluster || maintenance::is_wanted(core)
 }
 
 /// What such a file holds, or what to do about it.
@@ -68,14 +68,14 @@ pub(super) fn parse(bytes: &[u8]) -> Result<Libraries, String> {
 /// Reads the file at the node's start. Blocks.
 pub(super) fn open(core: &Persistence) -> Result<(), DiskError> {
     let Some(path) = path(core) else { return Ok(()) };
-    let read = core.env.disk.read(&path).map_err(|error| error.to_string());
+    let read = core.engine.env.disk.read(&path).map_err(|error| error.to_string());
     let read = read.and_then(|bytes| bytes.map_or_else(|| Ok(Libraries::default()), |bytes| parse(&bytes)));
     *core.library_file.holds.lock() = read.as_ref().ok().cloned();
     core.library_file.is_displaced.store(!is_used(core), Relaxed);
     if is_used(core) {
         let libraries = read.map_err(|why| DiskError::Refused(format!("{}: {why}", path.display())))?;
-        if core.mode == Mode::Emulated {
-            core.libraries.set(libraries);
+        if core.engine.mode == Mode::Emulated {
+            core.engine.libraries.set(libraries);
         }
     }
     Ok(())
@@ -92,7 +92,7 @@ fn write(core: &Persistence, kept: &mut Option<Libraries>, libraries: &Libraries
     }
     // A failure may come after the rename.
     *kept = None;
-    core.env.disk.replace(&path, &library::encode(libraries))?;
+    core.engine.env.disk.replace(&path, &library::encode(libraries))?;
     *kept = Some(libraries.clone());
     Ok(())
 }
@@ -102,7 +102,10 @@ fn set_aside(core: &Persistence, path: &Path, old: &Libraries, new: &Libraries) 
     let dropped = Vec::from_iter(old.iter().filter(|library| new.get(&library.name) != Some(*library)));
     if !dropped.is_empty() {
         let aside = free_name(path, "replaced")?;
-        core.env.disk.replace(&aside, &functions::write(dropped.iter().map(|library| &library.code[..])))?;
+        core.engine
+            .env
+            .disk
+            .replace(&aside, &functions::write(dropped.iter().map(|library| &library.code[..])))?;
         tracing::warn!(
             libraries = dropped.len(),
             file = %aside.display(),
@@ -115,17 +118,17 @@ fn set_aside(core: &Persistence, path: &Path, old: &Libraries, new: &Libraries) 
 /// Changes the libraries of a standalone node. Blocks.
 pub fn change(core: &Persistence, change: &LibraryChange) -> Result<(), ChangeError> {
     let mut kept = core.library_file.holds.lock();
-    let next = core.libraries.load().after(change, Scope::Standalone)?;
+    let next = core.engine.libraries.load().after(change, Scope::Standalone)?;
     write(core, &mut kept, &next)?;
-    core.libraries.set(next);
+    core.engine.libraries.set(next);
     Ok(())
 }
 
 /// Brings the file of a standalone node up to date: the WAL may have been off during a change. Blocks.
 pub(super) fn sync(core: &Persistence) -> io::Result<()> {
     let mut kept = core.library_file.holds.lock();
-    match core.mode {
-        Mode::Emulated => write(core, &mut kept, &core.libraries.load()),
+    match core.engine.mode {
+        Mode::Emulated => write(core, &mut kept, &core.engine.libraries.load()),
         Mode::Cluster => Ok(()),
     }
 }
@@ -133,7 +136,7 @@ pub(super) fn sync(core: &Persistence) -> io::Result<()> {
 /// Takes the libraries of the files that have filled the node. Blocks.
 pub fn imported(core: &Persistence, found: &Libraries, source: &Source) -> Result<(), Refusal> {
     let load = |policy| LibraryChange::Load { libraries: found.iter().cloned().collect(), policy };
-    let taken = match core.mode {
+    let taken = match core.engine.mode {
         Mode::Emulated => {
             core.library_file.is_displaced.store(true, Relaxed);
             change(core, &load(if source.is_brought() { Policy::Replace } else { Policy::Flush }))
@@ -151,10 +154,10 @@ fn imported_path(core: &Persistence) -> Option<PathBuf> {
 
 /// Whether this member's cluster has seen these libraries before. One that was deleted since must not come back.
 fn were_offered(core: &Persistence, found: &Libraries, source: &Source) -> bool {
-    let topology = core.topology.load();
+    let topology = core.engine.topology.load();
     let is_member = |me: &&_| topology.nodes.get(*me).is_some_and(|row| row.shard.is_some());
-    let noted = || core.env.disk.read(&imported_path(core)?).ok()?;
-    let Some(me) = core.id.get().filter(is_member) else { return false };
+    let noted = || core.engine.env.disk.read(&imported_path(core)?).ok()?;
+    let Some(me) = core.engine.id.get().filter(is_member) else { return false };
     if source.is_written_by(*me) {
         return true;
     }
@@ -173,7 +176,7 @@ fn offer(core: &Persistence, found: &Libraries, load: &LibraryChange) -> Result<
     let next = kept.clone().unwrap_or_default().after(load, Scope::Standalone)?;
     write(core, &mut kept, &next)?;
     if let Some(path) = imported_path(core).filter(|_| !maintenance::is_wanted(core)) {
-        core.env.disk.replace(&path, &library::encode(found))?;
+        core.engine.env.disk.replace(&path, &library::encode(found))?;
     }
     Ok(())
 }
@@ -188,7 +191,10 @@ pub fn pending(core: &Persistence) -> Libraries {
 pub fn handed_over(core: &Persistence, refused: &Libraries) -> io::Result<Option<PathBuf>> {
     let aside = path(core).filter(|_| !refused.is_empty()).map(|path| path.with_file_name(REFUSED));
     if let Some(aside) = &aside {
-        core.env.disk.replace(aside, &functions::write(refused.iter().map(|library| &library.code[..])))?;
+        core.engine
+            .env
+            .disk
+            .replace(aside, &functions::write(refused.iter().map(|library| &library.code[..])))?;
     }
     write(core, &mut core.library_file.holds.lock(), &Libraries::default())?;
     Ok(aside)

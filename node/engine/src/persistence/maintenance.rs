@@ -40,27 +40,28 @@ const TRIES_AT_THE_END: usize = 8;
 
 /// `appendonly`.
 pub(super) fn is_wanted(core: &Persistence) -> bool {
-    core.config.number(Key::Appendonly) != 0 && !core.config.text(Key::Dir).is_empty()
+    core.engine.config.number(Key::Appendonly) != 0 && !core.engine.config.text(Key::Dir).is_empty()
 }
 
 /// The settings hold from the next reply on; the log is switched on or off in a moment.
 pub fn obey(core: &Persistence) {
-    let journal = core.log.journal();
+    let journal = core.engine.log.journal();
     journal.change(|state| {
-        state.ledger.policy = match core.config.shown(Key::Appendfsync).as_str() {
+        state.ledger.policy = match core.engine.config.shown(Key::Appendfsync).as_str() {
             "always" => Policy::Always,
             "no" => Policy::No,
             _ => Policy::EverySecond,
         };
-        state.workers_write = core.config.shown(Key::Appendwrite) == "inline";
+        state.workers_write = core.engine.config.shown(Key::Appendwrite) == "inline";
     });
     journal.alarm.send_replace(());
 }
 
 /// Switches the log on disk on or off, behind the last batch. Blocks.
 pub(super) fn switch(core: &Persistence, change: impl FnOnce(&mut Ledger, Position)) {
-    core.log
-        .switch_disk(core.mode, |last| core.log.journal().change(|state| change(&mut state.ledger, last)));
+    core.engine.log.switch_disk(core.engine.mode, |last| {
+        core.engine.log.journal().change(|state| change(&mut state.ledger, last))
+    });
 }
 
 /// Ends the threads, however the task ends.
@@ -68,18 +69,18 @@ struct Tended(Arc<Persistence>);
 
 impl Drop for Tended {
     fn drop(&mut self) {
-        self.0.log.journal().change(|state| state.has_ended = true);
+        self.0.engine.log.journal().change(|state| state.has_ended = true);
     }
 }
 
 pub(super) fn start(core: &Arc<Persistence>, folder: Folder) {
     let tended = Tended(Arc::clone(core));
-    *core.tending.lock() = Some(core.spawn(async move {
+    *core.tending.lock() = Some(core.engine.spawn(async move {
         tokio::select! {
             biased;
             never = work(&tended.0) => match never {},
             never = look_after(&tended.0) => match never {},
-            never = high_water_mark::run(&tended.0, &folder) => match never {},
+            never = high_water_mark::run(&tended.0.engine, &folder) => match never {},
             never = aside::tend(&tended.0) => match never {},
             () = checkpoints(&tended.0, &folder) => {}
         }
@@ -107,9 +108,9 @@ impl Closed {
 /// The node has served its last client: everything is synced, if the disk does that in time.
 pub async fn close(core: &Persistence) -> Closed {
     let Some(mut task) = core.tending.lock().take() else { return Closed::default() };
-    let journal = core.log.journal();
+    let journal = core.engine.log.journal();
     let _ = tokio::time::timeout(GRACE, until_switched_on(core)).await;
-    core.log.drain();
+    core.engine.log.drain();
     core.is_to_close.store(true, Relaxed);
     journal.change(|state| state.ledger.policy = Policy::Always);
     journal.alarm.send_replace(());
@@ -125,8 +126,8 @@ pub async fn close(core: &Persistence) -> Closed {
     }
     let mut closed = Closed { is_busy: !task.is_finished(), failure: None };
     task.abort();
-    if (journal.is_on() || is_wanted(core)) && journal.durable() < Some(core.log.last().batch.0) {
-        tracing::warn!(synced = journal.durable(), last = %core.log.last(), "the disk does not hold everything");
+    if (journal.is_on() || is_wanted(core)) && journal.durable() < Some(core.engine.log.last().batch.0) {
+        tracing::warn!(synced = journal.durable(), last = %core.engine.log.last(), "the disk does not hold everything");
         // A replica in a full sync has nothing on its disk either, but that is no failure.
         closed.failure = match journal.sickness() {
             None if core.checkpoints.lock().failures > 0 => Some("no checkpoint could be written".into()),
@@ -138,22 +139,23 @@ pub async fn close(core: &Persistence) -> Closed {
 }
 
 fn perform(core: &Persistence, job: Job) {
-    core.log.journal().perform(job);
+    core.engine.log.journal().perform(job);
     // From here, which is cheaper than waking a worker for it.
-    core.releases.release(core, core.log.sent());
+    core.engine.releases.release(&core.engine, core.engine.log.sent());
 }
 
 /// Has the jobs done from the first one on: by two threads, or here for a disk that never waits.
 async fn work(core: &Arc<Persistence>) -> Infallible {
-    let journal = core.log.journal();
+    let journal = core.engine.log.journal();
     journal.until(|journal| journal.is_on().then_some(())).await;
-    while core.env.disk.inline() {
-        let take = journal.until(|journal| journal.state.lock().take(core.env.clock.boot()));
+    while core.engine.env.disk.inline() {
+        let take = journal.until(|journal| journal.state.lock().take(core.engine.env.clock.boot()));
         tokio::time::timeout(TICK, take).await.into_iter().for_each(|job| perform(core, job));
     }
     let thread = |core: Arc<Persistence>| {
-        let run =
-            move || std::iter::from_fn(|| core.log.journal().next_job()).for_each(|job| perform(&core, job));
+        let run = move || {
+            std::iter::from_fn(|| core.engine.log.journal().next_job()).for_each(|job| perform(&core, job))
+        };
         std::thread::Builder::new().name("disk".into()).spawn(run)
     };
     for _ in 0..2 {
@@ -164,7 +166,7 @@ async fn work(core: &Arc<Persistence>) -> Infallible {
     }
     let of = Arc::clone(core);
     if let Err(error) =
-        std::thread::Builder::new().name("stand-in".into()).spawn(move || watchdog::watch(&of))
+        std::thread::Builder::new().name("stand-in".into()).spawn(move || watchdog::watch(&of.engine))
     {
         tracing::error!(%error, "no thread watches the workers: a file system that freezes may hold one");
     }
@@ -174,7 +176,7 @@ async fn work(core: &Arc<Persistence>) -> Infallible {
 /// Waits for an alarm or, while there is a log, for the next tick.
 async fn next_look(core: &Persistence, alarm: &mut watch::Receiver<()>) {
     // The sender lives in `core`.
-    match core.log.journal().is_on() {
+    match core.engine.log.journal().is_on() {
         true => _ = tokio::time::timeout(TICK, alarm.changed()).await,
         false => _ = alarm.changed().await,
     }
@@ -194,20 +196,24 @@ fn sickness(state: &State, limit: Duration, awake: Boot, now: Boot) -> Option<St
 
 /// Compares a primary's disk with those of its replicas.
 fn compare(core: &Persistence, detector: &mut StallDetector, now: Boot) {
-    let (journal, sent) = (core.log.journal(), core.log.sent());
+    let (journal, sent) = (core.engine.log.journal(), core.engine.log.sent());
     let wait = {
         let state = journal.state.lock();
         let sync = state.syncing.since.filter(|_| state.ledger.waits_for_syncs());
         let (gate, call) = (state.ledger.gate(), sync.or(state.writing.since));
-        let waits = core.log.leads().0 != 0 && state.ledger.footing == Footing::Based && gate < sent;
+        let waits = core.engine.log.leads().0 != 0 && state.ledger.footing == Footing::Based && gate < sent;
         call.filter(|_| waits).map(|since| Wait { batch: gate + 1, since })
     };
-    let ahead = wait.map(|wait| core.log.have_synced(wait.batch)).unwrap_or_default();
-    let by = match detector.look(wait, ahead, Duration::from_millis(core.config.size(Key::DiskPatience)), now)
-    {
+    let ahead = wait.map(|wait| core.engine.log.have_synced(wait.batch)).unwrap_or_default();
+    let by = match detector.look(
+        wait,
+        ahead,
+        Duration::from_millis(core.engine.config.size(Key::DiskPatience)),
+        now,
+    ) {
         Verdict::Open => Vec::new(),
         Verdict::Urge => {
-            (core.urge_replicas)(core);
+            (core.urge_replicas)(&core.engine);
             Vec::new()
         }
         Verdict::OutrunBy(replicas) => replicas,
@@ -223,7 +229,7 @@ fn compare(core: &Persistence, detector: &mut StallDetector, now: Boot) {
 
 /// Obeys `appendonly`, and tells everybody how the disk is.
 async fn look_after(core: &Arc<Persistence>) -> Infallible {
-    let (journal, mut alarm) = (core.log.journal(), core.log.journal().alarm.subscribe());
+    let (journal, mut alarm) = (core.engine.log.journal(), core.engine.log.journal().alarm.subscribe());
     let (mut awake, mut looked, mut detector, mut was_shut) =
         (Boot(0), Boot(0), StallDetector::default(), false);
     loop {
@@ -237,9 +243,12 @@ async fn look_after(core: &Arc<Persistence>) -> Infallible {
                     journal.until(|journal| (!journal.state.lock().ledger.owes_promise()).then_some(()));
                 let _ = tokio::time::timeout(GRACE, said).await;
             }
-            Offload::of(&core.env).run(move || switch(&of, |ledger, last| ledger.begin(footing, last))).await;
+            Offload::of(&core.engine.env)
+                .run(move || switch(&of, |ledger, last| ledger.begin(footing, last)))
+                .await;
         }
-        let (now, limit) = (core.env.clock.boot(), Duration::from_millis(core.config.size(Key::DiskTimeout)));
+        let (now, limit) =
+            (core.engine.env.clock.boot(), Duration::from_millis(core.engine.config.size(Key::DiskTimeout)));
         if now.since(std::mem::replace(&mut looked, now)) > 10 * TICK && journal.sickness().is_none() {
             awake = now;
         }
@@ -269,7 +278,7 @@ async fn look_after(core: &Arc<Persistence>) -> Infallible {
             journal.health.send_replace(sick.clone());
         }
         if sick.is_some() {
-            core.releases.abandon(core);
+            core.engine.releases.abandon(&core.engine);
         }
         // This wakes the threads too, for what a link had brought before it broke. No call of the disk is made here.
         if is_stuck || queued > 0 {
@@ -277,7 +286,7 @@ async fn look_after(core: &Arc<Persistence>) -> Infallible {
                 (is_stuck && queued > KEPT_MAX).then(|| ledger.break_off(ledger.history.last))
             });
         }
-        core.releases.release(core, core.log.sent());
+        core.engine.releases.release(&core.engine, core.engine.log.sent());
         next_look(core, &mut alarm).await;
     }
 }
@@ -303,21 +312,23 @@ fn is_due(ledger: &Ledger, last: &Checkpoints, (percentage, size_min): (u64, u64
 
 /// Writes checkpoints when they are due, until the node ends.
 async fn checkpoints(core: &Arc<Persistence>, folder: &Folder) {
-    let (journal, mut alarm) = (core.log.journal(), core.log.journal().alarm.subscribe());
+    let (journal, mut alarm) = (core.engine.log.journal(), core.engine.log.journal().alarm.subscribe());
     let check_files = || {
         let (of, folder) = (Arc::clone(core), folder.clone());
-        Offload::of(&core.env).run(move || file_check::call(of.log.journal(), &folder))
+        Offload::of(&core.engine.env).run(move || file_check::call(of.engine.log.journal(), &folder))
     };
-    let mut called = core.env.clock.boot();
+    let mut called = core.engine.env.clock.boot();
     while !core.is_to_close.swap(false, Relaxed) {
-        if core.env.clock.boot().since(called) >= CALL_EVERY {
+        if core.engine.env.clock.boot().since(called) >= CALL_EVERY {
             check_files().await;
-            called = core.env.clock.boot();
+            called = core.engine.env.clock.boot();
         }
-        let limits =
-            (core.config.size(Key::AutoAofRewritePercentage), core.config.size(Key::AutoAofRewriteMinSize));
+        let limits = (
+            core.engine.config.size(Key::AutoAofRewritePercentage),
+            core.engine.config.size(Key::AutoAofRewriteMinSize),
+        );
         let last = *core.checkpoints.lock();
-        if is_due(&journal.state.lock().ledger, &last, limits, core.env.clock.boot()) {
+        if is_due(&journal.state.lock().ledger, &last, limits, core.engine.env.clock.boot()) {
             one(core, folder).await;
         } else {
             next_look(core, &mut alarm).await;
@@ -326,14 +337,14 @@ async fn checkpoints(core: &Arc<Persistence>, folder: &Folder) {
     check_files().await;
     make_durable(core, folder).await;
     // What it said before is true as well.
-    let _ = high_water_mark::attest(core, folder).await;
+    let _ = high_water_mark::attest(&core.engine, folder).await;
 }
 
 /// Gets all data of a node that stops to the disk: by a sync, and by a checkpoint if there is none or the log is long.
 ///
 /// The history may end at any step, because a switch of the log is still under way or a sync fails. Then memory has the only copy.
 pub(super) async fn make_durable(core: &Arc<Persistence>, folder: &Folder) {
-    let journal = core.log.journal();
+    let journal = core.engine.log.journal();
     for _ in 0..TRIES_AT_THE_END {
         until_switched_on(core).await;
         let grown = journal.state.lock().ledger.history.grown;
@@ -349,15 +360,16 @@ pub(super) async fn make_durable(core: &Arc<Persistence>, folder: &Folder) {
 
 /// Returns at once if the log is not wanted.
 async fn until_switched_on(core: &Persistence) {
-    core.log.journal().until(|journal| (journal.is_on() || !is_wanted(core)).then_some(())).await;
+    core.engine.log.journal().until(|journal| (journal.is_on() || !is_wanted(core)).then_some(())).await;
 }
 
 /// Writes a checkpoint, and records how that went. False: the disk has failed.
 async fn one(core: &Arc<Persistence>, folder: &Folder) -> bool {
-    let (began, keys) = (core.env.clock.boot(), core.lanes.by_database().iter().map(|it| it.keys).sum());
+    let (began, keys) =
+        (core.engine.env.clock.boot(), core.engine.lanes.by_database().iter().map(|it| it.keys).sum());
     core.checkpoints.lock().under_way = Some(Progress::new(keys, began));
     let written = checkpoint::write(core, folder).await;
-    let (ended, mut last) = (core.env.clock.boot(), *core.checkpoints.lock());
+    let (ended, mut last) = (core.engine.env.clock.boot(), *core.checkpoints.lock());
     let (took, has_failed) = (ended.since(began), matches!(written, Err(Unfinished::Io(_))));
     match written {
         Ok(manifest) => {
@@ -371,12 +383,12 @@ async fn one(core: &Arc<Persistence>, folder: &Folder) -> bool {
             if last.failures.is_power_of_two() {
                 tracing::warn!(%error, dir = %folder.dir.display(), tries = last.failures, "no checkpoint was written");
             }
-            let mut state = core.log.journal().state.lock();
+            let mut state = core.engine.log.journal().state.lock();
             state.basing.failure = (state.ledger.footing == Footing::Anew).then(|| error.to_string());
         }
     }
     *core.checkpoints.lock() =
         Checkpoints { is_asked_for: false, under_way: None, took: Some(took), ended, ..last };
-    core.log.journal().alarm.send_replace(());
+    core.engine.log.journal().alarm.send_replace(());
     !has_failed
 }

@@ -16,8 +16,9 @@ const SAY_EVERY: u64 = 240;
 
 /// The shard whose data lies in a directory that has no identity. What cannot be read is left to the start to report. Blocks.
 fn ownerless(core: &Persistence) -> Option<ShardId> {
-    let (folder, dir) = (Folder::of(&core.env, &core.config)?, core.config.text(Key::Dir));
-    let identity = identity::Folder::unlocked(&core.env, Path::new(&*dir)).kept_identity().ok()?;
+    let (folder, dir) =
+        (Folder::of(&core.engine.env, &core.engine.config)?, core.engine.config.text(Key::Dir));
+    let identity = identity::Folder::unlocked(&core.engine.env, Path::new(&*dir)).kept_identity().ok()?;
     identity.is_none().then(|| folder.manifest(&folder.list().ok()?).ok()??.shard)?
 }
 
@@ -25,9 +26,9 @@ fn ownerless(core: &Persistence) -> Option<ShardId> {
 pub async fn until_owned(core: &Arc<Persistence>) {
     for look in 0u64.. {
         let of = Arc::clone(core);
-        let Ok(Some(shard)) = core.env.on_disk(move |_| Ok(ownerless(&of))).await else { return };
+        let Ok(Some(shard)) = core.engine.env.on_disk(move |_| Ok(ownerless(&of))).await else { return };
         if look.is_multiple_of(SAY_EVERY) {
-            let dir = core.config.text(Key::Dir);
+            let dir = core.engine.config.text(Key::Dir);
             core.begin_loading(0);
             tracing::error!(
                 "the start is refused: {dir}/data holds data of shard {shard}, but {dir}/identity is missing. Nothing was \

@@ -73,7 +73,7 @@ fn list(core: &Persistence, folder: &Folder) -> io::Result<(Vec<Segment>, BTreeM
 
 /// Takes out of what is needless all that it keeps. Blocks.
 pub(super) fn take(core: &Persistence, folder: &Folder, needless: &mut Listing) -> io::Result<()> {
-    let ((mut segments, labels), since) = (list(core, folder)?, Some(core.env.clock.wall()));
+    let ((mut segments, labels), since) = (list(core, folder)?, Some(core.engine.env.clock.wall()));
     segments.retain(|it| {
         it.since.is_none() && labels.contains_key(&it.stream) && needless.contains_key(&it.name())
     });
@@ -115,9 +115,9 @@ impl Limits {
 
 /// Removes what is beyond the limits, and labels the stream that is being written. Blocks.
 fn tend(core: &Persistence, limits: Limits) -> io::Result<()> {
-    let Some(folder) = Folder::of(&core.env, &core.config) else { return Ok(()) };
+    let Some(folder) = Folder::of(&core.engine.env, &core.engine.config) else { return Ok(()) };
     let (journal, files, now, is_on) =
-        (core.log.journal(), &folder.files, core.env.clock.wall(), limits.age_ms > 0);
+        (core.engine.log.journal(), &folder.files, core.engine.env.clock.wall(), limits.age_ms > 0);
     let own = {
         let ledger = &journal.state.lock().ledger;
         ledger.shard.filter(|_| is_on && journal.is_on()).map(|shard| (ledger.history.stream, shard))
@@ -147,9 +147,10 @@ pub async fn run(
     mut in_force: Receiver<Version>,
     (node, incarnation): (NodeId, Incarnation),
 ) {
-    let (mut alarm, mut is_clean, mut has_failed) = (core.log.journal().alarm.subscribe(), false, false);
+    let (mut alarm, mut is_clean, mut has_failed) =
+        (core.engine.log.journal().alarm.subscribe(), false, false);
     loop {
-        let topology = core.topology.load_full();
+        let topology = core.engine.topology.load_full();
         let [seconds, bytes] = [LOG_RETENTION, LOG_RETENTION_SIZE].map(|name| topology.setting_number(name));
         // A state that does not know this life may be older than the settings.
         let is_fresh = topology.nodes.get(&node).is_some_and(|row| row.incarnation == incarnation);
@@ -158,7 +159,7 @@ pub async fn run(
             continue;
         }
         let (of, limits) = (Arc::clone(&core), Limits { age_ms: seconds.saturating_mul(1000), bytes });
-        let tended = core.env.on_disk(move |_| tend(&of, limits)).await;
+        let tended = core.engine.env.on_disk(move |_| tend(&of, limits)).await;
         if let Err(error) = &tended
             && seconds > 0
             && !has_failed
@@ -182,7 +183,9 @@ pub(crate) fn read(core: &Persistence, shard: ShardId, from: Position) -> io::Re
 }
 
 fn look(core: &Persistence, shard: ShardId, from: Position) -> io::Result<(Vec<u8>, Option<u64>)> {
-    let Some(folder) = Folder::of(&core.env, &core.config) else { return Ok((Vec::new(), None)) };
+    let Some(folder) = Folder::of(&core.engine.env, &core.engine.config) else {
+        return Ok((Vec::new(), None));
+    };
     let (mut segments, labels) = list(core, &folder)?;
     segments.retain(|segment| labels.get(&segment.stream) == Some(&shard));
     segments.sort_by_key(|segment| segment.first);

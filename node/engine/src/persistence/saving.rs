@@ -88,8 +88,8 @@ struct Progress {
 
 impl Book {
     fn changes(&mut self, core: &Persistence) -> u64 {
-        let calls = core.stats.write_calls();
-        let end = core.log.last();
+        let calls = core.engine.stats.write_calls();
+        let end = core.engine.log.last();
         let (calls_before, end_before) = std::mem::replace(&mut self.counted, (calls, end));
         let batches = end.batch.0.abs_diff(end_before.batch.0);
         self.changes += calls.saturating_sub(calls_before).max(batches);
@@ -119,8 +119,8 @@ impl Turn {
         let path = path(core).ok_or(SaveError::NoFolder)?;
         let mut book = core.saves.book.lock();
         let shared = core.me.upgrade().filter(|_| book.saved.is_some()).ok_or(SaveError::Loading)?;
-        let keys_in_all = core.lanes.by_database().iter().map(|database| database.keys).sum();
-        book.under_way = Some(Progress { began: core.env.clock.boot(), keys: 0, keys_in_all });
+        let keys_in_all = core.engine.lanes.by_database().iter().map(|database| database.keys).sum();
+        book.under_way = Some(Progress { began: core.engine.env.clock.boot(), keys: 0, keys_in_all });
         Ok(Self { core: shared, path, _alone: alone })
     }
 
@@ -138,7 +138,7 @@ impl Turn {
 
     fn write(self, moment: Moment) -> Result<(), SaveError> {
         let Self { core, path, _alone: alone } = self;
-        let (book, clock) = (&core.saves.book, &core.env.clock);
+        let (book, clock) = (&core.saves.book, &core.engine.env.clock);
         let (changes, began) = (book.lock().changes(&core), clock.boot());
         let was_flushed = std::mem::take(&mut book.lock().is_flushed);
         let so_far = |keys| book.lock().under_way.iter_mut().for_each(|progress| progress.keys = keys);
@@ -161,22 +161,22 @@ impl Turn {
 
 /// Where the dump lies. Clients can change neither of the two settings.
 pub(super) fn path(core: &Persistence) -> Option<PathBuf> {
-    let dir = core.config.text(Key::Dir);
-    (!dir.is_empty()).then(|| Path::new(&*dir).join(&*core.config.text(Key::Dbfilename)))
+    let dir = core.engine.config.text(Key::Dir);
+    (!dir.is_empty()).then(|| Path::new(&*dir).join(&*core.engine.config.text(Key::Dbfilename)))
 }
 
 /// The folder was read: what the node holds counts as saved.
 pub(super) fn allow(core: &Persistence) {
     let mut book = core.saves.book.lock();
     book.changes(core);
-    (book.saved, book.changes) = (Some((core.env.clock.boot(), core.env.clock.wall())), 0);
+    (book.saved, book.changes) = (Some((core.engine.env.clock.boot(), core.engine.env.clock.wall())), 0);
 }
 
 /// Resets the statistics, and loses no change over it.
 pub fn reset_stats(core: &Persistence) {
     let mut book = core.saves.book.lock();
     book.changes(core);
-    core.stats.reset();
+    core.engine.stats.reset();
     book.counted.0 = 0;
 }
 
@@ -187,7 +187,7 @@ pub fn flushed(core: &Persistence) {
 
 /// Begins a dump if `save` asks for one.
 pub fn when_due(core: &Persistence) {
-    let (points, now) = (core.config.text(Key::Save), core.env.clock.boot());
+    let (points, now) = (core.engine.config.text(Key::Save), core.engine.env.clock.boot());
     let is_due = !points.is_empty() && {
         let mut book = core.saves.book.lock();
         let changes = book.changes(core);
@@ -206,7 +206,7 @@ impl AtTheEnd {
     pub fn saves(self, core: &Persistence) -> bool {
         match self {
             Self::AsSet => {
-                !core.config.text(Key::Save).is_empty()
+                !core.engine.config.text(Key::Save).is_empty()
                     && path(core).is_some()
                     && core.saves.book.lock().saved.is_some()
             }
@@ -245,12 +245,12 @@ pub async fn at_the_end(core: &Persistence) -> Result<(), SaveError> {
 /// LASTSAVE, in seconds: before the first dump, when the node started.
 pub fn last(core: &Persistence) -> u64 {
     let saved = core.saves.book.lock().saved;
-    saved.map_or_else(|| core.env.clock.wall(), |(_, at)| at).0 / 1000
+    saved.map_or_else(|| core.engine.env.clock.wall(), |(_, at)| at).0 / 1000
 }
 
 /// For INFO.
 pub fn facts(core: &Persistence) -> Vec<(&'static str, String)> {
-    let (last, now) = (last(core), core.env.clock.boot());
+    let (last, now) = (last(core), core.engine.env.clock.boot());
     let mut book = core.saves.book.lock();
     let seconds = |time: Option<Duration>| time.map_or("-1".to_owned(), |time| time.as_secs().to_string());
     let spent = book.under_way.map(|progress| now.since(progress.began));

@@ -21,7 +21,7 @@ use std::sync::atomic::Ordering::Relaxed;
 type End = (u64, u64);
 
 fn end_on_disk(core: &Persistence) -> Option<End> {
-    let found = Found::in_folder(&Folder::of(&core.env, &core.config)?).transpose()?;
+    let found = Found::in_folder(&Folder::of(&core.engine.env, &core.engine.config)?).transpose()?;
     Some(found.map_or((0, 0), |found| (found.manifest.stream, found.last())))
 }
 
@@ -36,15 +36,15 @@ pub(crate) fn log_end(core: &Persistence) -> Option<String> {
 
 /// The stamp of a dump that begins now.
 pub(crate) fn log_ends(core: &Persistence) -> Vec<String> {
-    let (on_disk, journal) = (end_on_disk(core), core.log.journal());
+    let (on_disk, journal) = (end_on_disk(core), core.engine.log.journal());
     let next = journal.is_on().then(|| {
-        let last = core.log.seal().batch.0;
+        let last = core.engine.log.seal().batch.0;
         // A log that a power cut has left shorter would not be known again.
         journal.urge(last);
         (journal.state.lock().ledger.history.stream, last)
     });
     let mut words = Vec::from_iter(on_disk.into_iter().chain(next).map(word));
-    words.extend(core.id.get().map(|node| format!("node={node}")));
+    words.extend(core.engine.id.get().map(|node| format!("node={node}")));
     // While the WAL is on, writers wait for a new stream, unless it was switched on a moment ago.
     let is_left_behind = next.is_none() || journal.durable().is_none() && journal.gate() != 0;
     if on_disk.is_some() && is_left_behind && !core.ignores_log.load(Relaxed) {
@@ -52,9 +52,9 @@ pub(crate) fn log_ends(core: &Persistence) -> Vec<String> {
     }
     if let Some((shard, Position { epoch, batch })) = aside::origin(core) {
         words.push(format!("at={shard}:{}:{}", epoch.0, batch.0));
-        if core.stopping.has_begun()
+        if core.engine.stopping.has_begun()
             && core.frontend.upgrade().is_none_or(|it| !it.has_clients())
-            && core.log.leads() == epoch
+            && core.engine.log.leads() == epoch
         {
             words.push("last".into());
         }
@@ -102,7 +102,7 @@ impl Stamp {
 
     /// Compares the dump with the WAL in this node's directory.
     pub(crate) fn age(&self, core: &Persistence) -> Age {
-        let is_own = core.id.get().is_some_and(|node| self.is_of(*node));
+        let is_own = core.engine.id.get().is_some_and(|node| self.is_of(*node));
         end_on_disk(core).map_or(Age::Unrelated, |end| self.age_beside(end, is_own))
     }
 

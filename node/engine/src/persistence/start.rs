@@ -31,16 +31,16 @@ const IMPORT_BATCHES: u64 = 1_000_000_000;
 /// Loads what the last life has left, and has everything logged from now on if the settings say so. The node's folder is locked,
 /// and nothing is served yet.
 pub async fn start(core: &Arc<Persistence>) -> Result<(), DiskError> {
-    if let Some(folder) = Folder::of(&core.env, &core.config) {
+    if let Some(folder) = Folder::of(&core.engine.env, &core.engine.config) {
         let (of, at) = (Arc::clone(core), folder.clone());
-        let opened = Offload::of(&core.env).run(move || open(&of, &at)).await;
+        let opened = Offload::of(&core.engine.env).run(move || open(&of, &at)).await;
         let failed = || DiskError::Refused("loading the data has failed".into());
         let (mut brought, of) = (opened.ok_or_else(failed)??, Arc::clone(core));
         maintenance::start(core, folder);
-        if brought.was_read && !core.log.journal().until_durable(0).await {
+        if brought.was_read && !core.engine.log.journal().until_durable(0).await {
             brought.postpone(core);
         }
-        Offload::of(&core.env).run(move || brought.finish(&of)).await.ok_or_else(failed)??;
+        Offload::of(&core.engine.env).run(move || brought.finish(&of)).await.ok_or_else(failed)??;
     }
     core.opened();
     Ok(())
@@ -49,13 +49,13 @@ pub async fn start(core: &Arc<Persistence>) -> Result<(), DiskError> {
 /// Whether an earlier life has left a log here. Blocks.
 #[must_use]
 pub fn has_data(core: &Persistence) -> bool {
-    let listing = Folder::of(&core.env, &core.config).and_then(|folder| folder.list().ok());
+    let listing = Folder::of(&core.engine.env, &core.engine.config).and_then(|folder| folder.list().ok());
     listing.is_some_and(|listing| listing.contains_key(&Name::Manifest))
 }
 
 /// The shard and the epoch that this node led, by the cluster state that it has saved.
 fn led(core: &Persistence) -> Option<(ShardId, ShardEpoch)> {
-    core.topology.load().led_by(*core.id.get()?).map(|shard| (shard.id, shard.epoch))
+    core.engine.topology.load().led_by(*core.engine.id.get()?).map(|shard| (shard.id, shard.epoch))
 }
 
 /// Where files that were read count as the last write of the epoch that this node led: no other copy of that epoch has more.
@@ -66,7 +66,7 @@ fn import_follows(
     brought: &Brought,
     log: Option<&Recovered>,
 ) -> Option<Origin> {
-    let (shard, epoch) = led(core).filter(|_| core.mode == Mode::Cluster)?;
+    let (shard, epoch) = led(core).filter(|_| core.engine.mode == Mode::Cluster)?;
     let origin = match (&brought.stamp, log) {
         (Some(stamp), Some(_)) => stamp.origin().filter(|_| stamp.has("last")),
         (Some(_), None) => None,
@@ -79,7 +79,7 @@ fn import_follows(
 /// A full sync need not set aside what a dump has of the primary's own log. A node that is alone changes that data at once.
 fn remember_origin(core: &Persistence, brought: &Brought) {
     let origin = brought.stamp.as_ref().and_then(Stamp::origin);
-    core.aside.remember(origin.filter(|_| core.mode == Mode::Cluster));
+    core.aside.remember(origin.filter(|_| core.engine.mode == Mode::Cluster));
 }
 
 /// A primary without a log has read the dump that it wrote at its stop. Its replicas' copies of that epoch are part of it, and
@@ -87,14 +87,14 @@ fn remember_origin(core: &Persistence, brought: &Brought) {
 fn continue_epoch(core: &Persistence, brought: &Brought) {
     let last = brought.stamp.as_ref().filter(|stamp| stamp.has("last")).and_then(Stamp::origin);
     let Some((shard, mut position)) =
-        last.filter(|(shard, at)| core.mode == Mode::Cluster && led(core) == Some((*shard, at.epoch)))
+        last.filter(|(shard, at)| core.engine.mode == Mode::Cluster && led(core) == Some((*shard, at.epoch)))
     else {
         return remember_origin(core, brought);
     };
     position.batch.0 = position.batch.0.saturating_add(IMPORT_BATCHES);
-    core.log.start_over(position, vec![EpochStart { epoch: position.epoch, first: BatchNumber(1) }]);
-    core.log.journal().belongs_to(shard);
-    core.log_is_of(shard);
+    core.engine.log.start_over(position, vec![EpochStart { epoch: position.epoch, first: BatchNumber(1) }]);
+    core.engine.log.journal().belongs_to(shard);
+    core.engine.log_is_of(shard);
 }
 
 /// Files have filled the node in the place of this log. Unless they follow a position they have none, and any copy comes first.
@@ -107,17 +107,17 @@ fn place_import(core: &Persistence, folder: &Folder, brought: &Brought, log: Opt
             );
         }
         remember_origin(core, brought);
-        return core.log.start_over(Position::default(), Vec::new());
+        return core.engine.log.start_over(Position::default(), Vec::new());
     };
     position.batch.0 = position.batch.0.saturating_add(IMPORT_BATCHES);
     // Without a log there are no earlier epochs: a replica that has keys after all finds no prefix, and sets them aside.
-    core.log.start_over(position, core.log.epochs());
-    core.log.journal().belongs_to(shard);
-    core.log_is_of(shard);
+    core.engine.log.start_over(position, core.engine.log.epochs());
+    core.engine.log.journal().belongs_to(shard);
+    core.engine.log_is_of(shard);
     let recovered = Recovered {
         shard: Some(shard),
         position,
-        keys: core.lanes.by_database().iter().map(|database| database.keys).sum(),
+        keys: core.engine.lanes.by_database().iter().map(|database| database.keys).sum(),
         complete: log.is_some(),
         stale: false,
         cut: None,
@@ -130,8 +130,8 @@ fn place_import(core: &Persistence, folder: &Folder, brought: &Brought, log: Opt
 
 /// Blocks.
 pub(super) fn open(core: &Persistence, folder: &Folder) -> Result<Brought, DiskError> {
-    let journal = core.log.journal();
-    journal.prepare(folder, core.env.random.u64());
+    let journal = core.engine.log.journal();
+    journal.prepare(folder, core.engine.env.random.u64());
     maintenance::obey(core);
     let is_wanted = maintenance::is_wanted(core);
     libraries::open(core)?;
@@ -171,13 +171,14 @@ pub(super) fn open(core: &Persistence, folder: &Folder) -> Result<Brought, DiskE
         journal.change(|state| state.ledger.give_up(found.synced()));
     }
     match recovered.shard {
-        Some(shard) if core.mode == Mode::Cluster => _ = core.log_is_of(shard),
+        Some(shard) if core.engine.mode == Mode::Cluster => _ = core.engine.log_is_of(shard),
         // What was counted elsewhere means nothing here.
         shard
-            if shard.is_some() || core.mode == Mode::Cluster && recovered.position != Position::default() =>
+            if shard.is_some()
+                || core.engine.mode == Mode::Cluster && recovered.position != Position::default() =>
         {
             (recovered.shard, recovered.position) = (None, Position::default());
-            core.log.start_over(recovered.position, Vec::new());
+            core.engine.log.start_over(recovered.position, Vec::new());
             maintenance::switch(core, |ledger, _| ledger.shard = None);
         }
         Some(_) | None => {}
@@ -204,18 +205,19 @@ fn load(core: &Persistence, folder: &Folder) -> Result<Option<(Found, Recovered)
         return Ok(None);
     }
     let Some(found) = Found::in_folder(folder)? else { return Ok(None) };
-    let began = core.env.clock.boot();
+    let began = core.engine.env.clock.boot();
     core.begin_loading(found.bytes());
-    let mut ring = found.ring(usize::try_from(core.config.size(Key::ReplBacklogSize)).unwrap_or(usize::MAX));
-    let mut shadow = Shadow::of(&core.lanes);
+    let mut ring =
+        found.ring(usize::try_from(core.engine.config.size(Key::ReplBacklogSize)).unwrap_or(usize::MAX));
+    let mut shadow = Shadow::of(&core.engine.lanes);
     let mut recovered = replay(core, &found, &mut ring, &mut shadow)?;
-    shadow.swap_into(&core.lanes, || core.log.restore(ring));
-    recovered.keys = core.lanes.by_database().iter().map(|database| database.keys).sum();
+    shadow.swap_into(&core.engine.lanes, || core.engine.log.restore(ring));
+    recovered.keys = core.engine.lanes.by_database().iter().map(|database| database.keys).sum();
     let Recovered { keys, position, batches, bytes, complete, .. } = recovered;
     if let Some(cut) = &recovered.cut {
         tracing::warn!(%cut, last = %position, "the end of the log is cut off");
     }
-    let seconds = core.env.clock.boot().since(began).as_secs_f64();
+    let seconds = core.engine.env.clock.boot().since(began).as_secs_f64();
     tracing::info!(keys, %position, batches, bytes, seconds, complete, "the data is recovered");
     Ok(Some((found, recovered)))
 }
@@ -226,8 +228,11 @@ fn replay(
     ring: &mut Ring,
     shadow: &mut Shadow,
 ) -> Result<Recovered, DiskError> {
-    let consent =
-        if core.config.shown(Key::Recover) == "strict" { Consent::Strict } else { Consent::TruncateTail };
+    let consent = if core.engine.config.shown(Key::Recover) == "strict" {
+        Consent::Strict
+    } else {
+        Consent::TruncateTail
+    };
     let cores = std::thread::available_parallelism().map_or(1, usize::from);
     std::thread::scope(|scope| {
         let (mut queues, mut threads) = (Vec::new(), Vec::new());
@@ -241,7 +246,9 @@ fn replay(
         let hand_out = move |parcel: Vec<Frame>| {
             let parcel = Arc::new(parcel);
             let taken = queues.iter().all(|queue| queue.send(Arc::clone(&parcel)).is_ok());
-            (taken && !core.stopping.has_begun()).then_some(()).ok_or_else(|| found.unfit("the node stops"))
+            (taken && !core.engine.stopping.has_begun())
+                .then_some(())
+                .ok_or_else(|| found.unfit("the node stops"))
         };
         let (mut parcel, mut bytes) = (Vec::new(), 0);
         let read = found.read(consent, ring, |frame| {

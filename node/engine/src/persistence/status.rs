@@ -132,15 +132,6 @@ pub struct Persistence {
     pub(super) tending: Mutex<Option<JoinHandle<()>>>,
 }
 
-impl std::ops::Deref for Persistence {
-    type Target = Arc<Engine>;
-
-    #[inline]
-    fn deref(&self) -> &Arc<Engine> {
-        &self.engine
-    }
-}
-
 impl Persistence {
     pub(crate) fn new(
         engine: Arc<Engine>,
@@ -320,9 +311,11 @@ pub fn refusal(
     if core.is_loading() && !runs_while_loading {
         return Err(Error::Loading);
     }
-    let is_served = |key: &KeyAt| core.view.load().access(key.slot).is_served();
-    let runs_here = || core.mode == Mode::Emulated || keys.first().map_or(core.log.leads().0 != 0, is_served);
-    match (writes && runs_here()).then(|| core.log.journal().sickness()).flatten() {
+    let is_served = |key: &KeyAt| core.engine.view.load().access(key.slot).is_served();
+    let runs_here = || {
+        core.engine.mode == Mode::Emulated || keys.first().map_or(core.engine.log.leads().0 != 0, is_served)
+    };
+    match (writes && runs_here()).then(|| core.engine.log.journal().sickness()).flatten() {
         Some(why) => Err(Error::Custom(format!("MISCONF Errors writing to the AOF file: {why}").into())),
         None => Ok(()),
     }
@@ -330,7 +323,7 @@ pub fn refusal(
 
 /// The fields of INFO. Redis' append-only file is log and checkpoint together, and its rewrite is a checkpoint.
 pub fn facts(core: &Persistence) -> Vec<(&'static str, String)> {
-    let (journal, now, mut facts) = (core.log.journal(), core.env.clock.boot(), Vec::new());
+    let (journal, now, mut facts) = (core.engine.log.journal(), core.engine.env.clock.boot(), Vec::new());
     let mut say = |name, value: &dyn ToString| facts.push((name, value.to_string()));
     let (loading, checkpoints) = (*core.loading.lock(), *core.checkpoints.lock());
     say("loading", &u8::from(loading.is_some()));

@@ -61,26 +61,26 @@ impl ReplicationFacts {
     /// Collects them.
     #[must_use]
     pub fn collect(core: &Replication) -> Self {
-        let now = core.env.clock.boot();
-        let view = core.view.load();
+        let now = core.engine.env.clock.boot();
+        let view = core.engine.view.load();
         let (link, repl) = (core.link(), core);
-        let role = core.role();
-        let (first, bytes) = core.log.held();
-        let in_sync = core.log.in_sync();
+        let role = core.engine.role();
+        let (first, bytes) = core.engine.log.held();
+        let in_sync = core.engine.log.in_sync();
         let is_replica = matches!(role, Role::Replica { .. });
         Self {
             id: match view.shard() {
-                Some(shard) if core.mode == crate::config::Mode::Cluster => shard.id.to_string(),
-                Some(_) | None => core.run_id.clone(),
+                Some(shard) if core.engine.mode == crate::config::Mode::Cluster => shard.id.to_string(),
+                Some(_) | None => core.engine.run_id.clone(),
             },
-            offset: core.log.last().batch.0,
+            offset: core.engine.log.last().batch.0,
             is_strict: in_sync.is_of_strict_shard(),
             in_sync: in_sync.is_strict().then(|| {
                 let members = view.shard().map_or(0, |shard| shard.safety.in_sync.members.len());
-                (members, in_sync.gate().min(core.log.sent()))
+                (members, in_sync.gate().min(core.engine.log.sent()))
             }),
             held: (first, bytes as u64),
-            backlog_size: core.config.size(Key::ReplBacklogSize),
+            backlog_size: core.engine.config.size(Key::ReplBacklogSize),
             followers: followers(core),
             link_up: link.up && link.copying.is_none() && view.is_whole_replica(),
             copying: link.copying,
@@ -109,8 +109,8 @@ impl ReplicationFacts {
 }
 
 fn followers(core: &Replication) -> Vec<FollowerFacts> {
-    let (now, view, served) = (core.env.clock.boot(), core.view.load(), core.served());
-    let mut standings = core.log.followers();
+    let (now, view, served) = (core.engine.env.clock.boot(), core.engine.view.load(), core.served());
+    let mut standings = core.engine.log.followers();
     standings.sort_by_key(|standing| standing.who);
     let facts = standings.into_iter().filter_map(|standing| {
         let at = &view.topology().nodes.get(&standing.who)?.addresses;

@@ -48,13 +48,14 @@ pub(super) fn shared(ours: (&[Start], u64), theirs: (&[Start], u64)) -> Option<P
 
 /// Where a replica's log parts from this one, if it does, and this one still holds what follows.
 fn find(core: &Replication, hello: &Hello) -> Option<Fork> {
-    let theirs = hello.position.filter(|_| core.topology.load().level >= Level::FIFTH)?;
-    let starts: Vec<Start> = core.log.epochs().iter().map(|start| (start.epoch.0, start.first.0)).collect();
-    let level = core.log.last();
+    let theirs = hello.position.filter(|_| core.engine.topology.load().level >= Level::FIFTH)?;
+    let starts: Vec<Start> =
+        core.engine.log.epochs().iter().map(|start| (start.epoch.0, start.first.0)).collect();
+    let level = core.engine.log.last();
     let at = shared((&starts, level.batch.0), (&hello.starts, theirs.batch.0))?;
-    (at != theirs && core.log.read_after(at, 0).is_ok()).then(|| Fork {
+    (at != theirs && core.engine.log.read_after(at, 0).is_ok()).then(|| Fork {
         at,
-        copy: core.env.random.u64(),
+        copy: core.engine.env.random.u64(),
         level,
     })
 }
@@ -81,8 +82,8 @@ pub(super) async fn offer(
             return Err(SessionError::Closed);
         }
     };
-    let lanes = Arc::clone(&core.lanes);
-    let keys = Offload::of(&core.env).run(move || by_lane(&lanes, &touched)).await.flatten();
+    let lanes = Arc::clone(&core.engine.lanes);
+    let keys = Offload::of(&core.engine.env).run(move || by_lane(&lanes, &touched)).await.flatten();
     Ok(Some(Rewind { fork, keys: keys.ok_or(SessionError::NoRewind("its keys cannot be read"))? }))
 }
 
@@ -100,10 +101,11 @@ impl Session<'_> {
     /// Sends the keys as they are now; says behind which position the log is to follow.
     pub(super) async fn rewind(&self, Rewind { fork, keys }: Rewind) -> Result<Position, SessionError> {
         let (copy, mut number) = (fork.copy, 0);
-        let mut pace = Taking::new(self.core, copy, Which::All);
+        let mut pace = Taking::new(&self.core.engine, copy, Which::All);
         for (lane, mut keys) in keys.into_iter().enumerate() {
             while !keys.is_empty() {
-                let taken = hold(&self.core.lanes, lane, |lane| take(lane, &mut keys, (copy, number))).await;
+                let taken =
+                    hold(&self.core.engine.lanes, lane, |lane| take(lane, &mut keys, (copy, number))).await;
                 let effects = taken.ok_or(SessionError::NoRewind("its tail has touched a large value"))?;
                 self.out
                     .send(Message::Piece(Piece { copy, number, begins: Vec::new(), effects }).to_bytes()?)

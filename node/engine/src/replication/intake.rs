@@ -49,14 +49,14 @@ impl<'a> Intake<'a> {
 
     /// How far this replica has come: batches count only where they are applied to data that is in force, and on disk.
     pub(super) fn ack(&self) -> Ack {
-        let number = self.applied().min(self.core.log.journal().gate());
-        Ack { number, clock_ms: super::status::clock_ms(self.core), copied: self.copied }
+        let number = self.applied().min(self.core.engine.log.journal().gate());
+        Ack { number, clock_ms: super::status::clock_ms(&self.core.engine), copied: self.copied }
     }
 
     /// The same, on disk or not.
     pub(super) fn applied(&self) -> u64 {
         match &self.state {
-            State::Following { .. } => self.core.log.last().batch.0,
+            State::Following { .. } => self.core.engine.log.last().batch.0,
             State::Asked | State::Copying(_) | State::Rewinding(_) => 0,
         }
     }
@@ -93,11 +93,11 @@ impl<'a> Intake<'a> {
                 Ok(())
             }
             Received::Message(Message::Urge) => {
-                self.core.log.journal().urge(self.applied());
+                self.core.engine.log.journal().urge(self.applied());
                 Ok(())
             }
             Received::Message(Message::Script(update)) => {
-                update.apply(self.core);
+                update.apply(&self.core.engine);
                 Ok(())
             }
             Received::Message(Message::Ask) => {
@@ -129,10 +129,10 @@ impl<'a> Intake<'a> {
             }
             Answer::Copy { copy, from, starts, keys } => {
                 // The old data goes on answering here; it is not what its primary has.
-                self.core.report.set_whole_of(None);
+                self.core.engine.report.set_whole_of(None);
                 replaced::before_full_sync(self.core, self.target.shard, (&starts, from)).await?;
-                let now = self.core.env.clock.boot();
-                let copying = Copying::new(&self.core.lanes, (copy, from, starts, keys), now);
+                let now = self.core.engine.env.clock.boot();
+                let copying = Copying::new(&self.core.engine.lanes, (copy, from, starts, keys), now);
                 self.core.with_link(|link| link.copying = Some(copying.progress()));
                 self.state = State::Copying(Box::new(copying));
             }
@@ -147,7 +147,7 @@ impl<'a> Intake<'a> {
     async fn forked(&mut self, fork: Fork) -> Result<(), LinkError> {
         replaced::on_a_link(self.core, Loss::After(fork.at)).await?;
         let core = Arc::clone(self.core);
-        let begun = Offload::of(&self.core.env).run(move || Rewinding::begin(&core, fork)).await;
+        let begun = Offload::of(&self.core.engine.env).run(move || Rewinding::begin(&core, fork)).await;
         (self.reply, self.asked) = (Some(Message::WantsCopy), true);
         if let Some((rewinding, keys)) = begun.ok_or(LinkError::Stopping)? {
             (self.state, self.reply) = (State::Rewinding(Box::new(rewinding)), Some(Message::Touched(keys)));
@@ -166,7 +166,9 @@ impl<'a> Intake<'a> {
             return Ok(());
         }
         let core = Arc::clone(self.core);
-        let swapped = Offload::of(&self.core.env).run(move || rewinding.swap(&core.lanes, &core.log)).await;
+        let swapped = Offload::of(&self.core.engine.env)
+            .run(move || rewinding.swap(&core.engine.lanes, &core.engine.log))
+            .await;
         let level = swapped.ok_or(LinkError::Stopping)?.map_err(|error| self.distrust(error))?;
         self.state = State::Following { level: Some(level) };
         self.reach();
@@ -190,7 +192,7 @@ impl<'a> Intake<'a> {
             State::Asked => Err(LinkError::OutOfPlace("a frame before the answer")),
             State::Following { .. } => {
                 let _applying = self.core.disk.between_batches().await;
-                self.core.log.append_received(&frame).map_err(LinkError::NotNext)?;
+                self.core.engine.log.append_received(&frame).map_err(LinkError::NotNext)?;
                 self.apply(&frame).await?;
                 self.reach();
                 Ok(())
@@ -198,7 +200,7 @@ impl<'a> Intake<'a> {
             State::Rewinding(_) => self.rewind(Received::Frame(frame)).await,
             State::Copying(copying) => {
                 copying.frame(frame)?;
-                copying.say(self.core.env.clock.boot());
+                copying.say(self.core.engine.env.clock.boot());
                 let progress = copying.progress();
                 self.copied = progress.bytes;
                 self.core.with_link(|link| link.copying = Some(progress));
@@ -208,13 +210,14 @@ impl<'a> Intake<'a> {
     }
 
     async fn apply(&self, frame: &Frame) -> Result<(), LinkError> {
-        let lanes = &self.core.lanes;
+        let lanes = &self.core.engine.lanes;
         match frame.kind() {
             Kind::EpochOpened => Ok(()),
             Kind::NodeWide => {
                 let record = frame.whole_node_change().map_err(|error| self.distrust(error.into()))?;
                 let lanes = Arc::clone(lanes);
-                let applied = Offload::of(&self.core.env).run(move || lanes.apply_node_wide(record)).await;
+                let applied =
+                    Offload::of(&self.core.engine.env).run(move || lanes.apply_node_wide(record)).await;
                 applied.ok_or(LinkError::Stopping)
             }
             Kind::Effects => {
@@ -228,8 +231,8 @@ impl<'a> Intake<'a> {
     fn distrust(&self, error: LinkError) -> LinkError {
         tracing::error!(%error, "a batch cannot be applied: this replica needs a full sync");
         self.core.disk.aside.remember(aside::origin(&self.core.disk));
-        self.core.log.start_over(Position::default(), Vec::new());
-        self.core.report.set_whole_of(None);
+        self.core.engine.log.start_over(Position::default(), Vec::new());
+        self.core.engine.report.set_whole_of(None);
         self.core.forget_echoes();
         error
     }
@@ -237,12 +240,12 @@ impl<'a> Intake<'a> {
     /// Says once that the data is complete for this epoch, when that is so.
     fn reach(&mut self) {
         if let State::Following { level } = &mut self.state
-            && level.is_some_and(|level| self.core.log.last() >= level)
+            && level.is_some_and(|level| self.core.engine.log.last() >= level)
         {
             *level = None;
             let Target { shard, epoch, .. } = self.target;
-            tracing::info!(position = %self.core.log.last(), %epoch, "this replica is in sync");
-            self.core.report.set_whole_of(Some(WholeOf { shard, epoch }));
+            tracing::info!(position = %self.core.engine.log.last(), %epoch, "this replica is in sync");
+            self.core.engine.report.set_whole_of(Some(WholeOf { shard, epoch }));
         }
     }
 
@@ -251,12 +254,13 @@ impl<'a> Intake<'a> {
         if !matches!(&self.state, State::Copying(copying) if copying.is_complete()) {
             return Ok(());
         }
-        self.core.report.copy_has_come();
+        self.core.engine.report.copy_has_come();
         let State::Copying(copying) = std::mem::replace(&mut self.state, State::Asked) else { return Ok(()) };
         let core = Arc::clone(self.core);
-        let now = core.env.clock.boot();
-        let swapped =
-            Offload::of(&self.core.env).run(move || copying.swap(&core.lanes, &core.log, now)).await;
+        let now = core.engine.env.clock.boot();
+        let swapped = Offload::of(&self.core.engine.env)
+            .run(move || copying.swap(&core.engine.lanes, &core.engine.log, now))
+            .await;
         let position = swapped.ok_or(LinkError::Stopping)??;
         self.core.disk.aside.has_changed();
         self.core.with_link(|link| link.copying = None);

@@ -79,12 +79,12 @@ impl Echoes {
 impl Replication {
     /// Below the sixth level a primary may be of a release whose echoes overtake batches, and which cannot be asked for more.
     fn trusts_echoes(&self) -> bool {
-        self.lanes.tagging().level() >= Level::SIXTH
+        self.engine.lanes.tagging().level() >= Level::SIXTH
     }
 
     /// An echo has come, and everything before it is applied to the data that is in force.
     pub(super) fn echoed(&self, clock_ms: u64) {
-        if self.trusts_echoes() && clock_ms <= super::status::clock_ms(self) {
+        if self.trusts_echoes() && clock_ms <= super::status::clock_ms(&self.engine) {
             self.echoed_ms.fetch_max(clock_ms, SeqCst);
         }
     }
@@ -96,7 +96,7 @@ impl Replication {
 
     /// The pause between echoes that this replica's bound needs.
     pub(super) fn wanted_pause_ms(&self) -> u64 {
-        match self.config.size(Key::ReplicaMaxLag) {
+        match self.engine.config.size(Key::ReplicaMaxLag) {
             bound @ 1.. if self.trusts_echoes() => (bound / ECHOES_PER_BOUND).min(PAUSE_USUAL_MS),
             _ => PAUSE_USUAL_MS,
         }
@@ -113,7 +113,7 @@ impl Replication {
     #[inline]
     #[must_use]
     pub fn is_too_stale(&self, now: Boot) -> bool {
-        let bound = self.config.size(Key::ReplicaMaxLag);
+        let bound = self.engine.config.size(Key::ReplicaMaxLag);
         bound != 0 && self.lag(now).is_none_or(|lag| lag > Duration::from_millis(bound))
     }
 
@@ -121,11 +121,11 @@ impl Replication {
     /// milliseconds ago. A primary knows that only under its lease, and while it logs.
     #[must_use]
     pub fn log_lag_ms(&self, now: Boot) -> Option<u64> {
-        if self.log.leads().0 == 0 {
+        if self.engine.log.leads().0 == 0 {
             return self.lag(now).map(|lag| lag.as_millis() as u64 + 1);
         }
-        let logs = self.log.journal().is_on() || !self.log.followers().is_empty();
-        (logs && self.serving.covers(now)).then_some(0)
+        let logs = self.engine.log.journal().is_on() || !self.engine.log.followers().is_empty();
+        (logs && self.engine.serving.covers(now)).then_some(0)
     }
 }
 

@@ -120,18 +120,18 @@ impl Receiver {
     #[must_use]
     pub fn start(core: &Arc<Replication>, shard: ShardId, primary: NodeId, epoch: ShardEpoch) -> Self {
         let target = Target { shard, primary, epoch };
-        if core.log_is_of(shard) {
+        if core.engine.log_is_of(shard) {
             tracing::info!("this node has changed its shard: its replication log starts over");
             core.disk.aside.remember(aside::origin(&core.disk));
-            core.log.start_over(Position::default(), Vec::new());
-            core.report.set_whole_of(None);
+            core.engine.log.start_over(Position::default(), Vec::new());
+            core.engine.report.set_whole_of(None);
             core.forget_echoes();
         }
-        core.log.journal().belongs_to(shard);
-        let handed_over = core.report.told().handed_over.map(|over| (over.position, epoch));
+        core.engine.log.journal().belongs_to(shard);
+        let handed_over = core.engine.report.told().handed_over.map(|over| (over.position, epoch));
         *core.handed_over.lock() = handed_over.filter(|(last, _)| last.epoch.0 + 1 == epoch.0);
         let (stop, stopped) = watch::channel(false);
-        let task = core.spawn(run(Arc::clone(core), target, stopped));
+        let task = core.engine.spawn(run(Arc::clone(core), target, stopped));
         Self { target, stop, task }
     }
 
@@ -155,18 +155,18 @@ impl Receiver {
 async fn run(core: Arc<Replication>, target: Target, mut stop: watch::Receiver<bool>) {
     let (mut said, mut pause) = (String::new(), BACK_OFF_FIRST);
     while !*stop.borrow() {
-        let began = core.env.clock.boot();
+        let began = core.engine.env.clock.boot();
         let address = address(&core, target.primary);
         let ended = match &address {
             None => Err(LinkError::Unknown),
             Some(address) => follow(&core, target, address, &mut stop).await,
         };
-        core.link_is_down(core.env.clock.boot());
+        core.link_is_down(core.engine.env.clock.boot());
         match ended {
             Ok(()) => break,
             Err(error) => say_once(&mut said, &error, address.as_deref().unwrap_or("?")),
         }
-        if core.env.clock.boot().since(began) > LINK_TIMEOUT {
+        if core.engine.env.clock.boot().since(began) > LINK_TIMEOUT {
             (said, pause) = (String::new(), BACK_OFF_FIRST);
         }
         tokio::select! {
@@ -187,7 +187,7 @@ async fn told(stop: &mut watch::Receiver<bool>) {
 
 /// Where the primary's peer port is. A node that announces no address listens on loopback only.
 pub(crate) fn address(core: &Replication, primary: NodeId) -> Option<String> {
-    address_in(&core.topology.load(), primary)
+    address_in(&core.engine.topology.load(), primary)
 }
 
 pub(super) fn address_in(topology: &Topology, primary: NodeId) -> Option<String> {
@@ -197,15 +197,16 @@ pub(super) fn address_in(topology: &Topology, primary: NodeId) -> Option<String>
 }
 
 fn hello(core: &Replication, target: Target) -> Option<Hello> {
-    let view = core.view.load();
-    let starts = core.log.epochs().iter().map(|start| -> Start { (start.epoch.0, start.first.0) }).collect();
+    let view = core.engine.view.load();
+    let starts =
+        core.engine.log.epochs().iter().map(|start| -> Start { (start.epoch.0, start.first.0) }).collect();
     Some(Hello {
         group: view.topology().group?,
         shard: target.shard,
         node: view.me(),
         incarnation: view.incarnation()?,
         epoch: target.epoch,
-        position: Some(core.log.last()).filter(|last| *last != Position::default()),
+        position: Some(core.engine.log.last()).filter(|last| *last != Position::default()),
         starts,
     })
 }
@@ -221,7 +222,7 @@ async fn follow(
     let hello = Message::Hello(hello).to_bytes()?;
     let secret = core.secret();
     let opening = async {
-        let mut stream = transport::dial(&core.env, Service::Peer, &secret, address).await?;
+        let mut stream = transport::dial(&core.engine.env, Service::Peer, &secret, address).await?;
         stream.write_all(&hello).await?;
         stream.flush().await?;
         Ok::<_, io::Error>(stream)
@@ -276,17 +277,17 @@ impl<'a> Link<'a> {
             moderation: Moderation::default(),
             owes: false,
             last_ack: Boot::default(),
-            on_disk: on_disk(core.log.journal()),
+            on_disk: on_disk(core.engine.log.journal()),
             told_synced: 0,
             told_pause_ms: super::lag::PAUSE_USUAL_MS,
-            works_since: core.env.clock.boot(),
+            works_since: core.engine.env.clock.boot(),
         }
     }
 
     pub(super) async fn run(&mut self, stop: &mut watch::Receiver<bool>) -> Result<(), LinkError> {
         loop {
             let patience = if self.owes { ACK_PAUSE } else { LINK_TIMEOUT };
-            let (journal, known) = (self.core.log.journal(), self.on_disk);
+            let (journal, known) = (self.core.engine.log.journal(), self.on_disk);
             let heeds_disk = journal.is_on() && !self.owes;
             let got = tokio::select! {
                 biased;
@@ -305,8 +306,8 @@ impl<'a> Link<'a> {
                 Ok(Ok(read)) => {
                     self.take_in().await?;
                     self.owes = true;
-                    let asked = self.intake.take_ask() || self.core.log.in_sync().is_of_strict_shard();
-                    let now = self.core.env.clock.boot();
+                    let asked = self.intake.take_ask() || self.core.engine.log.in_sync().is_of_strict_shard();
+                    let now = self.core.engine.env.clock.boot();
                     let pauses = self.moderation.pauses_after(now, read, asked);
                     if asked || now.since(self.last_ack) >= ACK_PAUSE {
                         self.acknowledge().await?;
@@ -332,14 +333,14 @@ impl<'a> Link<'a> {
         });
         let read = read.await;
         if rested {
-            self.works_since = self.core.env.clock.boot();
+            self.works_since = self.core.engine.env.clock.boot();
         }
         read
     }
 
     /// Everything that is complete in what was read. Clients have their turn in between.
     async fn take_in(&mut self) -> Result<(), LinkError> {
-        let clock = &self.core.env.clock;
+        let clock = &self.core.engine.env.clock;
         let mut now = clock.boot();
         while let Some(received) = self.inbox.pop()? {
             self.core.applying_since.store(now.0, Relaxed);
@@ -354,7 +355,7 @@ impl<'a> Link<'a> {
                 self.works_since = clock.boot();
             }
         }
-        self.core.log.journal().flush(flush::depart);
+        self.core.engine.log.journal().flush(flush::depart);
         if !self.core.disk.pause().is_zero() {
             // Its disk is far behind: the rest waits in the primary's log.
             tokio::time::sleep(self.core.disk.pause()).await;
@@ -364,17 +365,17 @@ impl<'a> Link<'a> {
     }
 
     async fn acknowledge(&mut self) -> Result<(), LinkError> {
-        (self.owes, self.last_ack) = (false, self.core.env.clock.boot());
-        self.on_disk = on_disk(self.core.log.journal());
+        (self.owes, self.last_ack) = (false, self.core.engine.env.clock.boot());
+        self.on_disk = on_disk(self.core.engine.log.journal());
         let Some(acks) = &mut self.acks else { return Ok(()) };
         let ack = self.intake.ack();
         let synced = self.on_disk.1.unwrap_or(0).min(ack.number);
         let mut ack = Message::Ack(ack).to_bytes()?;
-        if synced != self.told_synced && self.core.lanes.tagging().level() > Level::FOURTH {
+        if synced != self.told_synced && self.core.engine.lanes.tagging().level() > Level::FOURTH {
             self.told_synced = synced;
             ack = [ack, Message::Synced(synced).to_bytes()?].concat().into();
         }
-        if self.core.disk.is_sick() && self.core.lanes.tagging().level() > Level::FOURTH {
+        if self.core.disk.is_sick() && self.core.engine.lanes.tagging().level() > Level::FOURTH {
             ack = [ack, Message::Holds(self.intake.applied()).to_bytes()?].concat().into();
         }
         let pause_ms = self.core.wanted_pause_ms();
@@ -398,8 +399,8 @@ impl<'a> Link<'a> {
 
     /// Reported to stop: what has come already, or comes at once, is taken in.
     async fn drain(&mut self) -> Result<(), LinkError> {
-        let until = clock_ms(self.core) + DRAIN_MAX.as_millis() as u64;
-        while status::clock_ms(self.core) < until {
+        let until = clock_ms(&self.core.engine) + DRAIN_MAX.as_millis() as u64;
+        while status::clock_ms(&self.core.engine) < until {
             let Ok(Ok(1..)) = tokio::time::timeout(DRAIN_PAUSE, self.read()).await else { break };
             if let Err(error) = self.take_in().await {
                 tracing::warn!(%error, "the last that came of the old primary ends here");

@@ -47,12 +47,13 @@ pub(super) async fn before_full_sync(
     shard: ShardId,
     theirs: History<'_>,
 ) -> Result<(), LinkError> {
-    let starts: Vec<Start> = core.log.epochs().iter().map(|start| (start.epoch.0, start.first.0)).collect();
+    let starts: Vec<Start> =
+        core.engine.log.epochs().iter().map(|start| (start.epoch.0, start.first.0)).collect();
     let loss = match aside::origin(&core.disk) {
-        _ if !core.has_keys() => None,
+        _ if !core.engine.has_keys() => None,
         None => Some(Loss::All(Reason::Replaced)),
         Some((of, last)) if of == shard => lacked((&starts, last), theirs),
-        Some(origin) => (!is_held_by_primary(core, &core.topology.load_full(), origin).await)
+        Some(origin) => (!is_held_by_primary(core, &core.engine.topology.load_full(), origin).await)
             .then_some(Loss::All(Reason::Left)),
     };
     match loss {
@@ -81,7 +82,7 @@ async fn before_dropping(core: &Arc<Replication>, topology: &Topology) {
     if let Some(origin) = aside::origin(&core.disk) {
         // A successor may not have heard of its promotion yet, or be slow for a moment.
         for _ in 0..ASKS_MAX {
-            if !core.has_keys() || is_held_by_primary(core, topology, origin).await {
+            if !core.engine.has_keys() || is_held_by_primary(core, topology, origin).await {
                 return;
             }
             tokio::time::sleep(ASK_AGAIN).await;
@@ -104,10 +105,10 @@ async fn is_held_by_primary(core: &Replication, topology: &Topology, (shard, las
         let primary = topology.shards.get(&shard).filter(|row| row.epoch == epoch)?.primary;
         // No incarnation has this number, so no session begins. A primary looks at it after shard and epoch.
         let incarnation = Incarnation { counter: 0, token: SpawnToken([0; 16]) };
-        let (group, node) = (topology.group?, *core.id.get().filter(|node| **node != primary)?);
+        let (group, node) = (topology.group?, *core.engine.id.get().filter(|node| **node != primary)?);
         let hello = Hello { group, shard, node, incarnation, epoch, position: None, starts: Vec::new() };
         let (address, secret) = (receiver::address_in(topology, primary)?, core.secret());
-        let mut stream = transport::dial(&core.env, Service::Peer, &secret, &address).await.ok()?;
+        let mut stream = transport::dial(&core.engine.env, Service::Peer, &secret, &address).await.ok()?;
         stream.write_all(&Message::Hello(hello).to_bytes().ok()?).await.ok()?;
         stream.flush().await.ok()?;
         let mut inbox = Inbox::new(Side::Replica);

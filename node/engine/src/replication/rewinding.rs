@@ -34,13 +34,13 @@ pub(crate) struct Rewinding {
 impl Rewinding {
     /// Begins, and says which keys to ask for; nothing if this node's log cannot tell them. Reads the tail: not for I/O workers.
     pub(super) fn begin(core: &Replication, fork: Fork) -> Option<(Self, Bytes)> {
-        let last = core.log.last();
+        let last = core.engine.log.last();
         if std::mem::replace(&mut *core.tried_rewind.lock(), last) == last {
             return None;
         }
-        let tail = core.log.read_after(fork.at, usize::MAX).ok()?;
+        let tail = core.engine.log.read_after(fork.at, usize::MAX).ok()?;
         let (mut wrong, mut asked) = (BTreeSet::new(), Vec::new());
-        for frame in tail.iter().filter(|_| core.env.rules.on(Rule::TailIsNotContinued)) {
+        for frame in tail.iter().filter(|_| core.engine.env.rules.on(Rule::TailIsNotContinued)) {
             for effect in effects_of(frame).ok()? {
                 let effect = effect.ok()?;
                 let other = match effect.change {

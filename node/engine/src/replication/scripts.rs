@@ -148,10 +148,10 @@ mod tests {
         let set_level = |level| {
             let mut topology = Topology::default();
             topology.set(Row::Level(level));
-            core.topology.store(Arc::new(topology));
+            core.engine.topology.store(Arc::new(topology));
         };
         set_level(Level::FIFTH);
-        core.scripts.insert([7; 20], b"return 1", Origin::Loaded).expect("there is room");
+        core.engine.scripts.insert([7; 20], b"return 1", Origin::Loaded).expect("there is room");
         let (near, mut far) = tokio::io::duplex(1024);
         let (engine, out) = (Arc::clone(&core.engine), FollowerOut::new(near));
         tokio::spawn(async move { send::<io::Error>(&engine, &out, Recipient::Replica).await });

@@ -74,7 +74,7 @@ pub(crate) async fn serve(
         (Ok(lead), Ok(place)) => (lead, place),
         (Err(refusal), _) | (Ok(_), Err(refusal)) => return refuse(&out, refusal).await,
     };
-    let follower = core.log.follow(hello.node, hello.incarnation, out.clone());
+    let follower = core.engine.log.follow(hello.node, hello.incarnation, out.clone());
     let rewind = match fork::offer(core, &hello, &out, (&mut read, &mut inbox)).await {
         Ok(rewind) => rewind,
         Err(error) => return error,
@@ -96,7 +96,7 @@ pub(crate) async fn serve(
         ended = session.listen(read, inbox, view) => ended,
         ended = session.send(rewind) => ended,
         ended = session.show_life() => ended,
-        ended = scripts::send(core, &session.out, Recipient::Replica) => ended,
+        ended = scripts::send(&core.engine, &session.out, Recipient::Replica) => ended,
     };
     core.serves_no_more(who);
     let Err(ended) = ended;
@@ -106,11 +106,11 @@ pub(crate) async fn serve(
 
 /// Judges a replica by the newest state, and waits for that for a moment if the replica has seen a newer one.
 async fn judge(core: &Replication, hello: &Hello) -> (Arc<View>, Result<Lead, Refusal>) {
-    let until = core.env.clock.boot().after(NEWS_LIMIT);
+    let until = core.engine.env.clock.boot().after(NEWS_LIMIT);
     loop {
-        let view = core.view.load_full();
+        let view = core.engine.view.load_full();
         let judged = admission::judge(hello, &view);
-        if judged.is_ok() || !admission::is_ahead(hello, &view) || core.env.clock.boot() >= until {
+        if judged.is_ok() || !admission::is_ahead(hello, &view) || core.engine.env.clock.boot() >= until {
             return (view, judged);
         }
         tokio::time::sleep(LOOK_EVERY).await;
@@ -147,7 +147,7 @@ pub(super) struct Session<'a> {
 impl Session<'_> {
     /// The replica as logs name it.
     pub(super) fn name(&self) -> String {
-        self.core.topology.load().node_name(self.hello.node)
+        self.core.engine.topology.load().node_name(self.hello.node)
     }
 
     /// Counts acknowledgements, for as long as the replica is one (I5).
@@ -177,7 +177,7 @@ impl Session<'_> {
     }
 
     fn check(&self, view: &mut Arc<View>) -> Result<(), SessionError> {
-        let present = self.core.view.load();
+        let present = self.core.engine.view.load();
         if !Arc::ptr_eq(&present, view) {
             if !admission::still_holds(&self.hello, self.lead, &present) {
                 return Err(SessionError::Ended);
@@ -189,10 +189,10 @@ impl Session<'_> {
 
     fn count(&self, ack: Ack) {
         let (log, member) =
-            (&self.core.log, Member { node: self.hello.node, incarnation: self.hello.incarnation });
+            (&self.core.engine.log, Member { node: self.hello.node, incarnation: self.hello.incarnation });
         // First, so that a hand-over that the follower wakes finds the replies gone.
         if log.count_in_sync(self.lead.epoch, member, ack.number) {
-            self.core.releases.release(self.core, log.sent());
+            self.core.engine.releases.release(&self.core.engine, log.sent());
         }
         self.follower.acked(ack.number, ack.clock_ms);
         self.copied.store(ack.copied, Relaxed);
@@ -210,7 +210,7 @@ impl Session<'_> {
             Err(Some(position)) => {
                 self.core.serves(self.hello.node, Serving::Following);
                 self.core.continued.fetch_add(1, Relaxed);
-                let level = self.core.log.last();
+                let level = self.core.engine.log.last();
                 self.out.send(Message::Answer(Answer::Continue { level }).to_bytes()?).await?;
                 position
             }
@@ -242,7 +242,7 @@ impl Session<'_> {
 
     /// From where the replica can go on: its log is a prefix of this one, which still holds what follows (I6, rule `rewind-diverged-log`).
     fn resumable(&self) -> Option<Position> {
-        let (log, position) = (&self.core.log, self.hello.position?);
+        let (log, position) = (&self.core.engine.log, self.hello.position?);
         if log.continues(position) && log.read_after(position, 0).is_ok() {
             return Some(position);
         }
@@ -262,7 +262,7 @@ impl Session<'_> {
             if self.follower.has_ended() {
                 return Err(SessionError::Ended);
             }
-            let frames = self.core.log.read_after(position, PORTION)?;
+            let frames = self.core.engine.log.read_after(position, PORTION)?;
             if frames.is_empty() {
                 return Ok(position);
             }
@@ -278,7 +278,7 @@ impl Session<'_> {
         let mut echoes = Echoes::default();
         loop {
             self.pace.due().await;
-            let clock_ms = echoes.next(self.core, &self.follower);
+            let clock_ms = echoes.next(&self.core.engine, &self.follower);
             self.out.send(Message::Echo { clock_ms }.to_bytes()?).await?;
         }
     }

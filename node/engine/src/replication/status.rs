@@ -69,15 +69,6 @@ pub struct Replication {
     pub refused_positions: AtomicU64,
 }
 
-impl std::ops::Deref for Replication {
-    type Target = Arc<Engine>;
-
-    #[inline]
-    fn deref(&self) -> &Arc<Engine> {
-        &self.engine
-    }
-}
-
 impl Replication {
     pub(crate) fn new(disk: Arc<Persistence>) -> Self {
         Self {
@@ -102,7 +93,7 @@ impl Replication {
         // A second call on one core comes from a second server in one process (tests): the first stays.
         let _ = self.secret.set(secret);
         if let Ok(handle) = tokio::runtime::Handle::try_current() {
-            let _ = self.runtime.set(handle);
+            let _ = self.engine.runtime.set(handle);
         }
     }
 

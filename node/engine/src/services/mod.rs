@@ -10,7 +10,7 @@ use crate::persistence::{Frontend, Persistence};
 use crate::replication::{Replication, urge_replicas};
 use std::sync::{Arc, Weak};
 
-/// Everything of a node below the control path. Dereferences to the [`Engine`].
+/// Everything of a node below the control path.
 #[allow(missing_debug_implementations)]
 pub struct Services {
     /// The data, the log and the view.
@@ -62,13 +62,5 @@ impl Services {
             }
         }
         Self::new(Engine::new(env, config, crate::engine::stats::Stats::new([])), Weak::<Nobody>::new())
-    }
-}
-
-impl std::ops::Deref for Services {
-    type Target = Arc<Engine>;
-
-    fn deref(&self) -> &Arc<Engine> {
-        &self.engine
     }
 }

@@ -44,17 +44,17 @@ pub struct BindError {
 /// Listens for peers on the port that belongs to a client port; remembers which it is. A client port that the system has
 /// picked may have no free peer port: then that is picked as well.
 pub async fn bind(core: &Services, secret: &Secret) -> Result<Vec<Box<dyn Listener>>, BindError> {
-    let client = core.port.get().copied().unwrap_or_default();
+    let client = core.engine.port.get().copied().unwrap_or_default();
     let wanted = client.checked_add(PEER_PORT_OFFSET).unwrap_or(0);
-    let picked = core.config.number(Key::Port) == 0 && core.config.has_plain_port();
+    let picked = core.engine.config.number(Key::Port) == 0 && core.engine.config.has_plain_port();
     let mut listeners: Vec<Box<dyn Listener>> = Vec::new();
     let all = addresses(core, secret);
     let has_any_v6 = all.contains(&Ipv6Addr::UNSPECIFIED.into());
     for ip in all {
-        let port = core.peer_port.get().copied().unwrap_or(wanted);
+        let port = core.engine.peer_port.get().copied().unwrap_or(wanted);
         let first = listeners.is_empty();
-        let bound = match core.env.net.listen(&at(ip, port)).await {
-            Err(_) if picked && first => core.env.net.listen(&at(ip, 0)).await,
+        let bound = match core.engine.env.net.listen(&at(ip, port)).await {
+            Err(_) if picked && first => core.engine.env.net.listen(&at(ip, 0)).await,
             // On most systems the wildcard of IPv6, which came first, takes IPv4 too.
             Err(error) if has_any_v6 && ip.is_ipv4() && error.kind() == io::ErrorKind::AddrInUse => continue,
             bound => bound,
@@ -62,7 +62,7 @@ pub async fn bind(core: &Services, secret: &Secret) -> Result<Vec<Box<dyn Listen
         let listener = bound.map_err(|error| BindError { address: at(ip, port), error })?;
         if let Ok(address) = listener.local_addr() {
             // Set once: every address has the same port.
-            let _ = core.peer_port.set(address.port());
+            let _ = core.engine.peer_port.set(address.port());
             tracing::info!(%address, "listening for peers");
         }
         listeners.push(listener);
@@ -76,7 +76,7 @@ fn at(ip: IpAddr, port: u16) -> String {
 
 /// Where to listen: where the client port is bound; without a secret on loopback only.
 fn addresses(core: &Services, secret: &Secret) -> Vec<IpAddr> {
-    let mut chosen = addresses::bound(core);
+    let mut chosen = addresses::bound(&core.engine);
     chosen.retain(|ip| secret.is_set() || ip.is_loopback());
     chosen.sort_by_key(|ip| *ip != Ipv6Addr::UNSPECIFIED);
     if chosen.is_empty() {
@@ -87,7 +87,7 @@ fn addresses(core: &Services, secret: &Secret) -> Vec<IpAddr> {
 
 /// Serves peers until it is dropped.
 pub async fn run(core: Arc<Services>, mut listener: Box<dyn Listener>, secret: Secret) {
-    let door = Arc::new(Door::new(&core.env, &secret, Service::Peer));
+    let door = Arc::new(Door::new(&core.engine.env, &secret, Service::Peer));
     let connections = Arc::new(Semaphore::new(CONNECTIONS_MAX));
     let sessions = Arc::new(Semaphore::new(SESSIONS_MAX));
     let mut tasks = JoinSet::new();

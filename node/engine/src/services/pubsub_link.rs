@@ -25,7 +25,8 @@ pub trait Subscribers: Send + Sync {
 pub async fn dial(core: &Services, node: NodeId) -> io::Result<Stream> {
     let address = receiver::address(&core.replication, node)
         .ok_or_else(|| io::Error::other("the node is not in the cluster state"))?;
-    let mut stream = transport::dial(&core.env, Service::Peer, &core.replication.secret(), &address).await?;
+    let mut stream =
+        transport::dial(&core.engine.env, Service::Peer, &core.replication.secret(), &address).await?;
     stream.write_all(&OPENING).await?;
     Ok(stream)
 }

@@ -81,7 +81,7 @@ pub(super) fn run(ctx: &mut Ctx<'_>, args: Args<'_>) -> Outcome {
         return Ok(());
     }
     may_gather(ctx, args);
-    let verbs = match judge(&Asked { core: ctx.core, view: &ctx.core.view_now(), args })? {
+    let verbs = match judge(&Asked { core: ctx.core, view: &ctx.core.engine.view_now(), args })? {
         Deed::Done(done) => {
             ctx.out.simple(&done.text());
             return Ok(());
@@ -100,7 +100,7 @@ fn answered(done: Result<Done, Error>) -> Answer {
 
 /// Whether this node is in no shard and has not heard from its meta group yet.
 fn is_registering(core: &NodeCore) -> bool {
-    let view = core.view_now();
+    let view = core.engine.view_now();
     view.standing() == ViewSource::Saved && view.shard().is_none()
 }
 
@@ -110,11 +110,11 @@ async fn once_registered(
     (name, judge): (&str, Judge),
     args: OwnedArgs,
 ) -> Result<Done, Error> {
-    let began = core.env.clock.boot();
-    while is_registering(&core) && core.env.clock.boot().since(began) < REGISTERED_WITHIN {
+    let began = core.engine.env.clock.boot();
+    while is_registering(&core) && core.engine.env.clock.boot().since(began) < REGISTERED_WITHIN {
         tokio::time::sleep(LOOK_EVERY).await;
     }
-    let deed = judge(&Asked { core: &core, view: &core.view_now(), args: args.args() })?;
+    let deed = judge(&Asked { core: &core, view: &core.engine.view_now(), args: args.args() })?;
     match deed {
         Deed::Done(done) => Ok(done),
         Deed::Ask(verbs) => {
@@ -125,7 +125,7 @@ async fn once_registered(
 }
 
 pub(super) fn way_to_meta(core: &NodeCore, name: &str) -> Result<Arc<Proposer>, Error> {
-    let why = match core.mode {
+    let why = match core.engine.mode {
         Mode::Emulated => "this node belongs to no cluster",
         Mode::Cluster => "the node has not joined its cluster yet",
     };
@@ -146,7 +146,7 @@ async fn ask_all(admin: &Proposer, name: &str, verbs: Vec<Verb>) -> Result<Done,
 
 /// Before a verb is carried out, or a queue that begins with it: keys may be about to follow.
 pub(crate) fn may_gather(ctx: &mut Ctx<'_>, args: Args<'_>) {
-    if let Some(slot) = slots::gathered(&ctx.core.view_now(), args) {
+    if let Some(slot) = slots::gathered(&ctx.core.engine.view_now(), args) {
         let registered = ctx.core.control.admin.get().and_then(|admin| admin.core().ok());
         ctx.session.gathering = registered.map(|core| Gathering::begin(&core.engine, slot));
     }
@@ -192,7 +192,7 @@ async fn one_by_one(core: &NodeCore, admin: &Proposer, resp: Resp, queue: &[Owne
             continue;
         }
         let Some((name, judge)) = verb(one.args()) else { continue };
-        let judged = judge(&Asked { core, view: &core.view_now(), args: one.args() });
+        let judged = judge(&Asked { core, view: &core.engine.view_now(), args: one.args() });
         answer(carry_out(admin, name, judged).await);
     }
     out.into_bytes()
@@ -215,7 +215,7 @@ fn swap(
     if !is(one, ["DELSLOTS", "DELSLOTSRANGE"]) || !is(next, ["ADDSLOTS", "ADDSLOTSRANGE"]) {
         return None;
     }
-    let view = core.view_now();
+    let view = core.engine.view_now();
     let (one, next) = (Asked { core, view: &view, args: one }, Asked { core, view: &view, args: next });
     let taken = slots::take(&one, &next)?;
     Some((slots::give_up(&one).map(|_| Done::AsAsked), Ok(taken)))

@@ -20,24 +20,24 @@ pub(super) fn run(ctx: &mut Ctx<'_>, args: Args<'_>) -> Outcome {
         3 if args.is(2, "FORCE") || args.is(2, "TAKEOVER") => FailoverKind::Forced,
         _ => return Err(Error::Syntax),
     };
-    let view = ctx.core.view_now();
+    let view = ctx.core.engine.view_now();
     let shard = judge(&view, kind)?;
     let refused = |why: &dyn std::fmt::Display| Error::err(format!("CLUSTER FAILOVER failed: {why}"));
-    if ctx.core.mode == Mode::Emulated {
+    if ctx.core.engine.mode == Mode::Emulated {
         return Err(refused(&"this node belongs to no cluster"));
     }
     let Some(admin) = ctx.core.control.admin.get().cloned() else {
         return Err(refused(&"the node has not joined its cluster yet"));
     };
     let runtime = tokio::runtime::Handle::try_current().map_err(|error| refused(&error))?;
-    let (log, epoch) = (ctx.core.log.clone(), view.shard().map(|shard| shard.epoch));
+    let (log, epoch) = (ctx.core.engine.log.clone(), view.shard().map(|shard| shard.epoch));
     let (name, forced) = (view.topology().shard_name(shard), kind == FailoverKind::Forced);
     runtime.spawn(async move {
         let is_ready = log.journal().until(|it| {
             (kind == FailoverKind::Forced || it.gate() > 0 || it.sickness().is_some()).then_some(())
         });
         let _ = tokio::time::timeout(CHECKPOINT_LIMIT, is_ready).await;
-        if admin.core().is_ok_and(|core| core.view_now().shard().map(|shard| shard.epoch) != epoch) {
+        if admin.core().is_ok_and(|core| core.engine.view_now().shard().map(|shard| shard.epoch) != epoch) {
             return tracing::warn!(shard = %name, "CLUSTER FAILOVER is dropped: another failover came first");
         }
         match admin.change(Verb::Failover { shard, kind }).await {

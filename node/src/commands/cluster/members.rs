@@ -52,9 +52,9 @@ pub(super) fn replicate(asked: &Asked<'_>) -> Result<Deed, Error> {
 fn has_own_keys(asked: &Asked<'_>) -> bool {
     let is_copy = match asked.view.shard() {
         Some(shard) => shard.primary != asked.view.me(),
-        None => asked.core.report.told().whole_of.is_some(),
+        None => asked.core.engine.report.told().whole_of.is_some(),
     };
-    !is_copy && asked.core.has_keys()
+    !is_copy && asked.core.engine.has_keys()
 }
 
 /// `CLUSTER FORGET node-id`
@@ -161,7 +161,7 @@ mod tests {
         let reset = || on(&desk.core, &seen_by(5, topology.clone()), "RESET", reset);
         assert!(reset().is_err_and(|why| why.to_string().contains("containing keys")));
         let shard = topology.led_by(node(1)).expect("it leads");
-        desk.core.report.set_whole_of(Some(WholeOf { shard: shard.id, epoch: shard.epoch }));
+        desk.core.engine.report.set_whole_of(Some(WholeOf { shard: shard.id, epoch: shard.epoch }));
         assert!(reset().is_ok());
     }
 

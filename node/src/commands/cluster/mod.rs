@@ -25,41 +25,45 @@ use capstan_proto::slot::Slot;
 use capstan_proto::topology::NodeRow;
 
 fn info(ctx: &mut Ctx<'_>, _: Args<'_>) -> Outcome {
-    let now = ctx.core.serving.now(&*ctx.core.env.clock);
-    let lease = if ctx.core.serving.covers(now) { Lease::Covers } else { Lease::Over };
-    let text = info::text(&ctx.core.view_now(), lease);
+    let now = ctx.core.engine.serving.now(&*ctx.core.engine.env.clock);
+    let lease = if ctx.core.engine.serving.covers(now) { Lease::Covers } else { Lease::Over };
+    let text = info::text(&ctx.core.engine.view_now(), lease);
     ctx.out.verbatim(*b"txt", text.as_bytes());
     Ok(())
 }
 
 fn myid(ctx: &mut Ctx<'_>, _: Args<'_>) -> Outcome {
-    let me = ctx.core.view_now().me();
+    let me = ctx.core.engine.view_now().me();
     ctx.out.bulk(me.to_string().as_bytes());
     Ok(())
 }
 
 /// A node without a shard is one of its own, under its own id.
 fn myshardid(ctx: &mut Ctx<'_>, _: Args<'_>) -> Outcome {
-    let view = ctx.core.view_now();
+    let view = ctx.core.engine.view_now();
     let shard = view.shard().map_or(ShardId(view.me().0), |shard| shard.id);
     ctx.out.bulk(shard.to_string().as_bytes());
     Ok(())
 }
 
 fn nodes(ctx: &mut Ctx<'_>, _: Args<'_>) -> Outcome {
-    let view = ctx.core.view_now();
+    let view = ctx.core.engine.view_now();
     let text = view.nodes_text(own_ip(ctx.session));
     ctx.out.verbatim(*b"txt", text.as_bytes());
     Ok(())
 }
 
 fn owners(ctx: &mut Ctx<'_>, _: Args<'_>) -> Outcome {
-    ctx.core.view_now().guide().slots_reply(own_ip(ctx.session), ctx.out);
+    ctx.core.engine.view_now().guide().slots_reply(own_ip(ctx.session), ctx.out);
     Ok(())
 }
 
 fn shards(ctx: &mut Ctx<'_>, _: Args<'_>) -> Outcome {
-    ctx.core.view_now().guide().shards_reply(&own_ip(ctx.session).ip, ctx.core.log.last().batch.0, ctx.out);
+    ctx.core.engine.view_now().guide().shards_reply(
+        &own_ip(ctx.session).ip,
+        ctx.core.engine.log.last().batch.0,
+        ctx.out,
+    );
     Ok(())
 }
 
@@ -82,7 +86,7 @@ fn named<'v>(view: &'v View, id: &[u8]) -> Result<&'v NodeRow, Error> {
 }
 
 fn replicas(ctx: &mut Ctx<'_>, args: Args<'_>) -> Outcome {
-    let view = ctx.core.view_now();
+    let view = ctx.core.engine.view_now();
     let primary = named(&view, args.at(2))?;
     if view.shown_primary_of(primary).is_some() {
         return Err(Error::err("The specified node is not a master"));
@@ -102,7 +106,7 @@ fn replicas(ctx: &mut Ctx<'_>, args: Args<'_>) -> Outcome {
 
 /// The meta group is the only one that reports failures.
 fn count_failure_reports(ctx: &mut Ctx<'_>, args: Args<'_>) -> Outcome {
-    let view = ctx.core.view_now();
+    let view = ctx.core.engine.view_now();
     ctx.out.int(view.shows_failed(named(&view, args.at(2))?).into());
     Ok(())
 }

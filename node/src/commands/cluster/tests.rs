@@ -50,7 +50,7 @@ fn what_is_no_slot_no_number_or_no_node_is_refused_as_redis_does() {
 #[test]
 fn a_node_alone_answers_as_a_cluster_of_one() {
     let mut desk = Desk::new();
-    let me = desk.core.view_now().me().to_string();
+    let me = desk.core.engine.view_now().me().to_string();
     assert_eq!(desk.say("cluster myid"), format!("$40\\r\\n{me}\\r\\n"));
     assert_eq!(desk.say("cluster myshardid"), format!("$40\\r\\n{me}\\r\\n"));
     assert_eq!(desk.say(&format!("cluster replicas {me}")), "*0\\r\\n");

@@ -49,18 +49,18 @@ pub(crate) struct StreamWait {
 impl<'a> DataCtx<'_, 'a> {
     /// Returns the node's source of random numbers.
     pub(crate) fn random(&self) -> &'a dyn Random {
-        &*self.core.env.random
+        &*self.core.engine.env.random
     }
 
     /// Returns the length of the longest string that a command may create: `proto-max-bulk-len`, but no more than an
     /// entry can hold (I12).
     pub(crate) fn value_bytes_max(&self) -> u64 {
-        self.core.config.size(Setting::ProtoMaxBulkLen).min(LENGTH_MAX as u64)
+        self.core.engine.config.size(Setting::ProtoMaxBulkLen).min(LENGTH_MAX as u64)
     }
 
     /// Returns `hll-sparse-max-bytes`, the size above which a HyperLogLog becomes dense.
     pub(crate) fn hll_sparse_bytes_max(&self) -> usize {
-        usize::try_from(self.core.config.size(Setting::HllSparseMaxBytes)).unwrap_or(usize::MAX)
+        usize::try_from(self.core.engine.config.size(Setting::HllSparseMaxBytes)).unwrap_or(usize::MAX)
     }
 
     /// Returns whether the state of the disk and the number of replicas allow a write now.
@@ -78,12 +78,12 @@ impl<'a> DataCtx<'_, 'a> {
     ) {
         let mut attempt = permit::guarded(self, args, wanted.attempt);
         if let (Some(client), Some(_)) = (&self.session.client, &self.session.tracking) {
-            attempt = client.reply_before_pushes(self.core, attempt);
+            attempt = client.reply_before_pushes(&self.core.engine, attempt);
         }
         let wanted = Wanted { attempt, ..wanted };
         let id = self.session.client.as_ref().map_or(0, |client| client.id);
         let (node, client) =
-            ((&self.core.lanes, &self.core.blocking), (id, self.session.resp, own_ip(self.session)));
+            ((&self.core.engine.lanes, &self.core.blocking), (id, self.session.resp, own_ip(self.session)));
         self.session.later = Some(blocking::wait(node, client, self.data, keys, wanted, timeout));
     }
 
@@ -108,5 +108,5 @@ impl<'a> DataCtx<'_, 'a> {
 }
 
 fn accepts_writes(core: &NodeCore) -> bool {
-    !core.disk.is_troubled() && !core.log.lacks_replicas()
+    !core.disk.is_troubled() && !core.engine.log.lacks_replicas()
 }

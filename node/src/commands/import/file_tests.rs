@@ -19,7 +19,7 @@ fn commands(lines: &str) -> Vec<u8> {
 /// Also where a torn end begins.
 fn read(desk: &mut Desk, bytes: &[u8]) -> Result<(Filled, Option<u64>), Unreadable> {
     desk.say("FLUSHALL");
-    desk.now = desk.core.env.clock.wall();
+    desk.now = desk.core.engine.env.clock.wall();
     import::fill(&desk.core, |hasher, show| Window::open(bytes, show)?.appended(hasher))
 }
 
@@ -28,7 +28,7 @@ fn commands_behind_a_dump_find_keys_that_have_expired_since() {
     let mut desk = Desk::new();
     desk.say("SET kept 1 EX 5");
     desk.say("SET gone 1 EX 5");
-    let dump = Dump::new(desk.now).piece(&desk.core.lanes, &[]);
+    let dump = Dump::new(desk.now).piece(&desk.core.engine.lanes, &[]);
     let later =
         commands("INCR gone; INCR kept; PEXPIREAT kept 7; PERSIST kept; SCRIPT LOAD x; SETEX old 5000 x");
     let (filled, torn) = read(&mut desk, &[&dump[..], b"#TS:1\r\n", &later].concat()).unwrap();
@@ -137,8 +137,10 @@ async fn the_files_of_version_1_are_opened_and_hold_what_they_were_told() {
     let flags = [("dir", dir.path().to_str().unwrap()), ("appendonly", "yes")];
     let config =
         crate::config::load::load(None, |_| None, flags.map(|(name, value)| (name.into(), value.into())));
-    let opened =
-        Desk { core: crate::core::NodeCore::new(told.core.env.clone(), config.unwrap()), ..Desk::new() };
+    let opened = Desk {
+        core: crate::core::NodeCore::new(told.core.engine.env.clone(), config.unwrap()),
+        ..Desk::new()
+    };
     crate::persistence::start(&opened.core.disk).await.unwrap();
     assert_eq!(opened.content(), told.content(), "nothing expires on the way (primary-expires-keys)");
     crate::persistence::close(&opened.core.disk).await;

@@ -58,7 +58,7 @@ pub(super) fn copy(ctx: &mut Ctx<'_>, args: Args<'_>) -> Outcome {
         }
         i += 1;
     }
-    if ctx.core.mode == Mode::Cluster && there != home {
+    if ctx.core.engine.mode == Mode::Cluster && there != home {
         return Err(Error::err("Copying to another database is not allowed in cluster mode"));
     }
     let (from, to) = (args.key(0), args.key(1));
@@ -84,7 +84,7 @@ pub(super) fn copy(ctx: &mut Ctx<'_>, args: Args<'_>) -> Outcome {
 
 /// `MOVE key db`
 pub(super) fn move_key(ctx: &mut Ctx<'_>, args: Args<'_>) -> Outcome {
-    if ctx.core.mode == Mode::Cluster {
+    if ctx.core.engine.mode == Mode::Cluster {
         return Err(Error::err("MOVE is not allowed in cluster mode"));
     }
     let (home, there) = (ctx.data.db(), database(ctx, args, 2)?);
@@ -110,7 +110,7 @@ pub(super) fn move_key(ctx: &mut Ctx<'_>, args: Args<'_>) -> Outcome {
 /// An argument as the index of a database.
 fn database(ctx: &Ctx<'_>, args: Args<'_>, i: usize) -> Result<u8, Error> {
     match u8::try_from(args.int_between(i, i32::MIN.into(), i32::MAX.into())?) {
-        Ok(index) if usize::from(index) < ctx.core.lanes.databases() => Ok(index),
+        Ok(index) if usize::from(index) < ctx.core.engine.lanes.databases() => Ok(index),
         Ok(_) | Err(_) => Err(Error::DbIndexOutOfRange),
     }
 }

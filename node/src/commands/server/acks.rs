@@ -91,14 +91,14 @@ async fn acknowledged(
 fn last_written(ctx: &Ctx<'_>) -> Option<u64> {
     let written = ctx.session.written;
     match logged() {
-        0 => ctx.core.log.holds(written).then_some(written.batch.0),
+        0 => ctx.core.engine.log.holds(written).then_some(written.batch.0),
         now => Some(now),
     }
 }
 
 /// `WAIT numreplicas timeout`
 fn wait(ctx: &mut Ctx<'_>, args: Args<'_>) -> Outcome {
-    if ctx.core.role() != Role::Primary {
+    if ctx.core.engine.role() != Role::Primary {
         return Err(Error::err(
             "WAIT cannot be used with replica instances. Please also note that since Redis 4.0 if a replica is \
              configured to be writable (which is not the default) writes to replicas are just local and are not \
@@ -109,14 +109,14 @@ fn wait(ctx: &mut Ctx<'_>, args: Args<'_>) -> Outcome {
     let limit = timeout(args, 2)?;
     // A negative number is reached at once.
     let replicas = usize::try_from(replicas.max(0)).unwrap_or(usize::MAX);
-    let epoch = ctx.core.log.leads();
+    let epoch = ctx.core.engine.log.leads();
     let batch = last_written(ctx);
-    let count = batch.map_or(0, |batch| ctx.core.log.count_acked(batch));
+    let count = batch.map_or(0, |batch| ctx.core.engine.log.count_acked(batch));
     let Some(batch) = batch.filter(|_| count < replicas && ctx.within.may_wait()) else {
         ctx.out.int(count as i64);
         return Ok(());
     };
-    let log = Arc::clone(&ctx.core.log);
+    let log = Arc::clone(&ctx.core.engine.log);
     let mut out = Reply::over(Vec::new(), ctx.session.resp);
     ctx.session.later = Some(Later::new(IfLeft::GivenUp, async move {
         let count = acknowledged(&log, (epoch, batch), replicas, limit).await;
@@ -139,16 +139,17 @@ fn waitaof(ctx: &mut Ctx<'_>, args: Args<'_>) -> Outcome {
         return Err(Error::OutOfRangePositive);
     }
     let limit = timeout(args, 3)?;
-    if ctx.core.role() != Role::Primary {
+    if ctx.core.engine.role() != Role::Primary {
         return Err(Error::err(
             "WAITAOF cannot be used with replica instances. Please also note that writes to replicas are just local \
              and are not propagated.",
         ));
     }
-    if local > 0 && ctx.core.config.number(Key::Appendonly) == 0 {
+    if local > 0 && ctx.core.engine.config.number(Key::Appendonly) == 0 {
         return Err(Error::err("WAITAOF cannot be used when numlocal is set but appendonly is disabled."));
     }
-    let (log, epoch, batch) = (Arc::clone(&ctx.core.log), ctx.core.log.leads(), last_written(ctx));
+    let (log, epoch, batch) =
+        (Arc::clone(&ctx.core.engine.log), ctx.core.engine.log.leads(), last_written(ctx));
     let counts = batch.map_or([0, 0], |batch| synced(&log, batch));
     let Some(batch) = batch.filter(|_| (counts[0] < local || counts[1] < replicas) && ctx.within.may_wait())
     else {
@@ -253,7 +254,7 @@ mod tests {
     #[tokio::test]
     async fn wait_answers_when_enough_replicas_have_the_last_write_of_this_connection_or_the_time_is_up() {
         let mut desk = Desk::new();
-        let log = desk.core.log.clone();
+        let log = desk.core.engine.log.clone();
         let follower = lead(&log, 1);
         assert_eq!(desk.say("SET a 1"), "+OK\\r\\n");
         log.drain();
@@ -273,7 +274,7 @@ mod tests {
     /// Writes, and notes it as a connection does.
     fn write(desk: &mut Desk, epoch: u64) -> Position {
         assert_eq!(desk.say("SET a 1"), "+OK\\r\\n");
-        desk.core.log.drain();
+        desk.core.engine.log.drain();
         desk.session.note_written(ShardEpoch(epoch), take_logged());
         desk.session.written
     }
@@ -282,7 +283,7 @@ mod tests {
     fn after_a_failover_and_back_nobody_has_acknowledged_what_was_lost_on_the_way() {
         for (newest, says) in [(0, ":1\\r\\n"), (1, ":0\\r\\n")] {
             let mut desk = Desk::new();
-            let log = desk.core.log.clone();
+            let log = desk.core.engine.log.clone();
             drop(lead(&log, 1));
             let written = write(&mut desk, 1);
             log.step_down();
@@ -304,7 +305,7 @@ mod tests {
     #[tokio::test]
     async fn whoever_waits_for_acknowledgements_is_told_when_the_primary_is_none_any_more() {
         let mut desk = Desk::new();
-        let log = desk.core.log.clone();
+        let log = desk.core.engine.log.clone();
         let _follower = lead(&log, 1);
         write(&mut desk, 1);
         assert_eq!(desk.say("WAIT 1 0"), "");

@@ -67,7 +67,7 @@ fn lastsave(ctx: &mut Ctx<'_>, _: Args<'_>) -> Outcome {
 
 /// Only on a node that is alone can one command change two slots.
 fn save(ctx: &mut Ctx<'_>, _: Args<'_>) -> Outcome {
-    let moment = match ctx.core.mode {
+    let moment = match ctx.core.engine.mode {
         Mode::Emulated => Moment::One,
         Mode::Cluster => Moment::EachItsOwn,
     };
@@ -83,7 +83,7 @@ pub(super) async fn then_shut_down(core: Arc<NodeCore>, hurry: Hurry) -> Answer 
     let saved = async { Turn::next(&core.disk).await?.save(Moment::EachItsOwn).await }.await;
     if saved.is_ok() {
         AtTheEnd::IfChanged.choose(&core.disk);
-        core.stopping.shut_down(hurry);
+        core.engine.stopping.shut_down(hurry);
     }
     // As in Redis nothing is answered: the connection ends with the node.
     let refused = |why| Error::err(format!("{why}. The node goes on; SHUTDOWN NOSAVE ends it"));

@@ -48,7 +48,7 @@ pub async fn run(life: Arc<Life>) {
 async fn hand_over(life: &Arc<Life>, attempt: Attempt, duty: &mut watch::Receiver<Duty>) {
     life.handing_over.store(attempt.id.0, SeqCst);
     let lead = duty.borrow().lead();
-    tracing::info!(attempt = %attempt.id, candidate = %life.core.topology.load().node_name(attempt.candidate), "clients are paused for a planned failover");
+    tracing::info!(attempt = %attempt.id, candidate = %life.core.engine.topology.load().node_name(attempt.candidate), "clients are paused for a planned failover");
     let over = |duty: &Duty| outcome::of(attempt, lead, duty) != AttemptOutcome::Stands;
     let gave_up = tokio::select! {
         biased;
@@ -62,28 +62,28 @@ async fn hand_over(life: &Arc<Life>, attempt: Attempt, duty: &mut watch::Receive
     }
     let _ = duty.wait_for(over).await;
     if gave_up.is_some() {
-        life.core.report.set_handed_over(None);
+        life.core.engine.report.set_handed_over(None);
     }
     let end = outcome::of(attempt, lead, &duty.borrow_and_update());
     match end {
         AttemptOutcome::Stands | AttemptOutcome::Followed => return,
         AttemptOutcome::Kept => {
             life.urge.notify_one();
-            let back = |life: &Life| life.core.serving.covers(life.core.env.clock.boot());
+            let back = |life: &Life| life.core.engine.serving.covers(life.core.engine.env.clock.boot());
             wait_while_held(life, |life| back(life) || life.duty.borrow().attempt().is_some()).await;
         }
         AttemptOutcome::LeadsAnew => {}
         AttemptOutcome::Left => {
-            let answered = wait_while_held(life, |life| life.core.replication.link().up);
+            let answered = wait_while_held(life, |life| life.core.services.replication.link().up);
             let _ = tokio::time::timeout(ANSWER_LIMIT, answered).await;
         }
     }
-    let Some(since) = life.core.hold.end(Until::HandedOver(attempt.id)) else { return };
-    let hold = life.core.env.clock.boot().since(since);
+    let Some(since) = life.core.engine.hold.end(Until::HandedOver(attempt.id)) else { return };
+    let hold = life.core.engine.env.clock.boot().since(since);
     let promoted = end != AttemptOutcome::Kept;
     tracing::info!(attempt = %attempt.id, promoted, hold_us = hold.as_micros() as u64, "clients are resumed");
     if let Some(lead) = lead {
-        life.core.report.set_held(Held { shard: lead.shard, attempt: attempt.id, hold });
+        life.core.engine.report.set_held(Held { shard: lead.shard, attempt: attempt.id, hold });
     }
 }
 
@@ -92,11 +92,11 @@ async fn hand_over(life: &Arc<Life>, attempt: Attempt, duty: &mut watch::Receive
 async fn give_up(life: &Arc<Life>, attempt: Attempt) -> Option<Position> {
     let core = Arc::clone(&life.core);
     let sealed = life.offload.run(move || {
-        core.lanes.settle_access();
-        core.log.seal()
+        core.engine.lanes.settle_access();
+        core.engine.log.seal()
     });
     let position = sealed.await?;
-    let log = &life.core.log;
+    let log = &life.core.engine.log;
     log.until_acked(position.batch.0, |log| may_give_up(log, attempt, position).then_some(())).await;
     if attempt.catch_up == CatchUp::Whole {
         log.until(|log| (log.in_sync().gate() >= position.batch.0).then_some(())).await;
@@ -105,7 +105,7 @@ async fn give_up(life: &Arc<Life>, attempt: Attempt) -> Option<Position> {
     // Everything that waits was sent: it leaves under the lease that is still held.
     release_replies(life).await;
     life.with_lease(|lease, _| lease.hand_over(attempt.id)).then_some(())?;
-    life.core.report.set_handed_over(Some(HandedOver { attempt: attempt.id, position }));
+    life.core.engine.report.set_handed_over(Some(HandedOver { attempt: attempt.id, position }));
     life.urge.notify_one();
     Some(position)
 }
@@ -127,10 +127,10 @@ async fn release_replies(life: &Life) {
             }
         }
     };
-    let limit = Duration::from_millis(core.topology.load().setting_number(HOLD_LIMIT)) / REPLIES_SHARE;
+    let limit = Duration::from_millis(core.engine.topology.load().setting_number(HOLD_LIMIT)) / REPLIES_SHARE;
     let _ = tokio::time::timeout(limit, arrived).await;
-    outboxes().for_each(|outbox| outbox.release(core, core.log.leaves_up_to()));
-    core.releases.release_all(core).await;
+    outboxes().for_each(|outbox| outbox.release(&core.engine, core.engine.log.leaves_up_to()));
+    core.engine.releases.release_all(&core.engine).await;
 }
 
 /// Whether the candidate has what it must have of the whole log.
@@ -144,7 +144,7 @@ fn may_give_up(log: &Log, attempt: Attempt, position: Position) -> bool {
 /// Waits for what lets clients go on, no longer than they do.
 async fn wait_while_held(life: &Life, can_go_on: impl Fn(&Life) -> bool) {
     let core = &life.core;
-    while !can_go_on(life) && core.hold.patience(core.env.clock.boot()) == Patience::Wait {
+    while !can_go_on(life) && core.engine.hold.patience(core.engine.env.clock.boot()) == Patience::Wait {
         tokio::time::sleep(LOOK_EVERY).await;
     }
 }

@@ -89,7 +89,7 @@ fn a_pipeline_of_many_chunks_is_answered_in_order() {
     let gets: String = (0..1000).map(|i| format!("GET key{i}\n")).collect();
     let want: String = (0..1000).map(|i| format!("${}\r\n{i}\r\n", i.to_string().len())).collect();
     assert_eq!(bench.say(&gets), want);
-    assert_eq!(bench.core.stats.processed.load(Ordering::Relaxed), 2000);
+    assert_eq!(bench.core.engine.stats.processed.load(Ordering::Relaxed), 2000);
 }
 
 #[test]
@@ -135,7 +135,7 @@ fn what_came_before_bytes_of_no_meaning_is_executed_and_what_follows_is_not() {
 #[test]
 fn nothing_executes_when_the_lease_has_ended_and_every_keyed_command_says_so() {
     let mut bench = Bench::new();
-    bench.core.serving.set_until(Boot(1000));
+    bench.core.engine.serving.set_until(Boot(1000));
     assert_eq!(bench.say("SET a 1\n"), "+OK\r\n");
     bench.clock.0.store(1000, Ordering::Relaxed);
     // rule `reply-under-lease`: CLUSTERDOWN, nothing executed. PING needs no lease.
@@ -144,7 +144,7 @@ fn nothing_executes_when_the_lease_has_ended_and_every_keyed_command_says_so() {
     let down = "-CLUSTERDOWN The cluster is down\r\n";
     assert!(replies.starts_with(&format!("{down}{down}+PONG\r\n")), "{replies}");
     assert!(!ran.under_lease);
-    bench.core.serving.set_until(Boot(5000));
+    bench.core.engine.serving.set_until(Boot(5000));
     assert!(bench.say("GET a\n").contains("$1\r\n1\r\n"));
 }
 
@@ -153,7 +153,7 @@ fn a_slot_of_somebody_else_is_not_touched() {
     let mut bench = Bench::new();
     assert_eq!(bench.say("SET foo 1\n"), "+OK\r\n");
     let foo = capstan_proto::slot::Slot::of_key(b"foo");
-    bench.core.lanes.set_access(|slot| if slot == foo { Access::Unassigned } else { Access::Mine });
+    bench.core.engine.lanes.set_access(|slot| if slot == foo { Access::Unassigned } else { Access::Mine });
     // The view still calls the slot this node's own: between the two the client is told to come back.
     assert_eq!(bench.say("GET foo\n"), "-CLUSTERDOWN The cluster is down\r\n");
     assert_eq!(bench.say("SET bar 1\n"), "+OK\r\n");
@@ -163,8 +163,8 @@ fn a_slot_of_somebody_else_is_not_touched() {
 fn a_lane_that_a_long_command_holds_stops_the_connection_and_not_the_worker() {
     let mut bench = Bench::new();
     let core = bench.core.clone();
-    let lane = core.lanes.of(capstan_proto::slot::Slot::of_key(b"foo"));
-    let held = core.lanes.lock_long(lane);
+    let lane = core.engine.lanes.of(capstan_proto::slot::Slot::of_key(b"foo"));
+    let held = core.engine.lanes.lock_long(lane);
     bench.arrive(b"PING\nSET foo 1\nPING\n");
     let (replies, step, _) = bench.run();
     assert_eq!(replies, "+PONG\r\n");
@@ -203,8 +203,8 @@ fn unknown_commands_and_wrong_arities_are_worded_as_in_redis() {
 #[test]
 fn without_a_password_that_was_asked_for_nothing_but_auth_is_answered() {
     let mut bench = Bench::new();
-    let changes = bench.core.config.plan(&[(b"requirepass", b"secret")]).expect("allowed");
-    bench.core.config.apply(changes);
+    let changes = bench.core.engine.config.plan(&[(b"requirepass", b"secret")]).expect("allowed");
+    bench.core.engine.config.apply(changes);
     bench.session.authenticated = false;
     assert_eq!(bench.say("GET a\n"), "-NOAUTH Authentication required.\r\n");
 }
@@ -212,8 +212,8 @@ fn without_a_password_that_was_asked_for_nothing_but_auth_is_answered() {
 /// An emulated node whose log somebody reads.
 fn logged() -> Bench {
     let bench = Bench::new();
-    bench.core.log.open_epoch(ShardEpoch(1));
-    bench.core.log.set_wanted(crate::log::Wanted::Yes);
+    bench.core.engine.log.open_epoch(ShardEpoch(1));
+    bench.core.engine.log.set_wanted(crate::log::Wanted::Yes);
     bench
 }
 
@@ -227,38 +227,42 @@ fn replies_wait_for_the_batch_of_what_was_written_and_those_of_reads_for_none() 
     let mut bench = logged();
     assert_eq!(batch_of(&mut bench, "GET a\nPING\n"), 0);
     let first = batch_of(&mut bench, "SET a 1\nGET a\n");
-    assert!(first > 0 && !bench.core.log.is_sent(first));
-    bench.core.log.drain();
-    assert!(bench.core.log.is_sent(first));
+    assert!(first > 0 && !bench.core.engine.log.is_sent(first));
+    bench.core.engine.log.drain();
+    assert!(bench.core.engine.log.is_sent(first));
     let second = batch_of(&mut bench, "MULTI\nINCR a\nSET b 1\nEXEC\n");
     assert!(second > first);
     assert_eq!(batch_of(&mut bench, "FLUSHALL\n"), second + 1, "a batch of its own");
     assert!(batch_of(&mut bench, "MULTI\nSET a 1\nFLUSHALL\nSET b 1\nEXEC\n") > second + 2);
-    assert_eq!(bench.session.written.batch.0, bench.core.lanes.tagging().open());
+    assert_eq!(bench.session.written.batch.0, bench.core.engine.lanes.tagging().open());
 }
 
 #[test]
 fn a_read_that_finds_a_key_expired_waits_for_the_deletion_that_it_logged() {
     let mut bench = logged();
     assert_eq!(bench.say("SET a 1 PX 5\n"), "+OK\r\n");
-    bench.core.log.drain();
+    bench.core.engine.log.drain();
     bench.clock.0.store(6_000_000, Ordering::Relaxed);
     let batch = batch_of(&mut bench, "GET a\n");
-    assert!(batch > 0 && !bench.core.log.is_sent(batch));
+    assert!(batch > 0 && !bench.core.engine.log.is_sent(batch));
 }
 
 #[test]
 fn a_held_slot_stops_the_connection_and_nothing_executes_before_the_hold_ends() {
     let mut bench = Bench::new();
     assert_eq!(bench.say("SET foo 1\nMULTI\nINCR foo\n"), "+OK\r\n+OK\r\n+QUEUED\r\n");
-    bench.core.hold.begin(Boot(0), std::time::Duration::from_nanos(1000), Until::HandedOver(AttemptId(1)));
-    bench.core.lanes.set_access(|_| Access::Held);
+    bench.core.engine.hold.begin(
+        Boot(0),
+        std::time::Duration::from_nanos(1000),
+        Until::HandedOver(AttemptId(1)),
+    );
+    bench.core.engine.lanes.set_access(|_| Access::Held);
     bench.arrive(b"EXEC\nFLUSHALL\nPING\n");
     let (replies, step, _) = bench.run();
     assert!(matches!(step, Step::Held) && replies.is_empty(), "{step:?} {replies}");
     assert!(bench.session.multi.is_some(), "the transaction waits as a whole");
-    bench.core.hold.end(Until::HandedOver(AttemptId(1)));
-    bench.core.lanes.set_access(|_| Access::Mine);
+    bench.core.engine.hold.end(Until::HandedOver(AttemptId(1)));
+    bench.core.engine.lanes.set_access(|_| Access::Mine);
     assert_eq!(bench.run().0, "*1\r\n:2\r\n+OK\r\n+PONG\r\n", "what was held is executed, once");
 }
 
@@ -266,22 +270,30 @@ fn a_held_slot_stops_the_connection_and_nothing_executes_before_the_hold_ends() 
 fn a_command_that_is_held_beyond_the_limit_is_told_to_try_again_and_has_changed_nothing() {
     let mut bench = Bench::new();
     assert_eq!(bench.say("SET foo 1\n"), "+OK\r\n");
-    bench.core.hold.begin(Boot(0), std::time::Duration::from_nanos(1000), Until::HandedOver(AttemptId(1)));
-    bench.core.lanes.set_access(|_| Access::Held);
+    bench.core.engine.hold.begin(
+        Boot(0),
+        std::time::Duration::from_nanos(1000),
+        Until::HandedOver(AttemptId(1)),
+    );
+    bench.core.engine.lanes.set_access(|_| Access::Held);
     bench.clock.0.store(1000, Ordering::Relaxed);
     let again = "-TRYAGAIN Multiple keys request during rehashing of slot\r\n";
     assert_eq!(bench.say("SET foo 2\nGET foo\nFLUSHALL\n"), again.repeat(3));
     // rule `commit-ends-attempt`: the attempt has ended, and the lease is not back yet: clients go on waiting, up to the limit.
-    bench.core.lanes.set_access(|_| Access::Mine);
-    bench.core.serving.set_until(Boot(0));
-    bench.core.hold.begin(Boot(1000), std::time::Duration::from_nanos(1000), Until::HandedOver(AttemptId(1)));
+    bench.core.engine.lanes.set_access(|_| Access::Mine);
+    bench.core.engine.serving.set_until(Boot(0));
+    bench.core.engine.hold.begin(
+        Boot(1000),
+        std::time::Duration::from_nanos(1000),
+        Until::HandedOver(AttemptId(1)),
+    );
     bench.arrive(b"GET foo\n");
     assert!(matches!(bench.run().1, Step::Held));
     // The first lease of a new epoch does not come.
-    bench.core.hold.begin(Boot(1000), std::time::Duration::ZERO, Until::FirstLease);
+    bench.core.engine.hold.begin(Boot(1000), std::time::Duration::ZERO, Until::FirstLease);
     assert_eq!(bench.run().0, "-CLUSTERDOWN The cluster is down\r\n");
-    bench.core.serving.set_until(Boot(u64::MAX));
-    bench.core.hold.end(Until::FirstLease);
+    bench.core.engine.serving.set_until(Boot(u64::MAX));
+    bench.core.engine.hold.end(Until::FirstLease);
     assert_eq!(bench.say("GET foo\n"), "$1\r\n1\r\n");
 }
 
@@ -289,10 +301,10 @@ fn a_command_that_is_held_beyond_the_limit_is_told_to_try_again_and_has_changed_
 fn writes_are_refused_while_too_few_replicas_are_there_and_reads_are_not() {
     let mut bench = logged();
     let required = |replicas| crate::log::Required { replicas, lag_max: std::time::Duration::from_secs(10) };
-    bench.core.log.set_required(required(1));
+    bench.core.engine.log.set_required(required(1));
     let refused = "-NOREPLICAS Not enough good replicas to write.\r\n";
     assert_eq!(bench.say("SET a 1\nGET a\n"), format!("{refused}$-1\r\n"));
-    bench.core.log.set_required(required(0));
+    bench.core.engine.log.set_required(required(0));
     assert_eq!(bench.say("SET a 1\n"), "+OK\r\n");
 }
 
@@ -302,6 +314,7 @@ fn a_transaction_that_writes_is_refused_while_too_few_replicas_are_there() {
     assert_eq!(bench.say("WATCH a\nMULTI\nSET a 1\n"), "+OK\r\n+OK\r\n+QUEUED\r\n");
     bench
         .core
+        .engine
         .log
         .set_required(crate::log::Required { replicas: 1, lag_max: std::time::Duration::from_secs(10) });
     let refused = "-EXECABORT Transaction discarded because of: \
@@ -316,12 +329,12 @@ fn a_command_counts_as_a_call_when_it_runs_and_not_when_it_is_queued_or_refused(
     let mut bench = Bench::new();
     bench.say("MULTI\nINCR a\nLPUSH a 1\nEXEC\nMULTI\nINCR a\nDISCARD\nGET\nnosuch\nGET a\nLPUSH a 1\n");
     let counted = |name: &str| {
-        let stats = bench.core.stats.command(table().command(name.as_bytes()).expect(name).id);
+        let stats = bench.core.engine.stats.command(table().command(name.as_bytes()).expect(name).id);
         [&stats.calls, &stats.rejected, &stats.failed].map(|counter| counter.load(Ordering::Relaxed))
     };
     assert_eq!((counted("incr"), counted("lpush")), ([1, 0, 0], [2, 0, 2]));
     assert_eq!((counted("get"), counted("exec"), counted("multi")), ([1, 1, 0], [1, 0, 0], [2, 0, 0]));
-    assert_eq!(bench.core.stats.calls(), 8);
+    assert_eq!(bench.core.engine.stats.calls(), 8);
 }
 
 #[test]
@@ -343,7 +356,7 @@ fn a_command_that_goes_through_a_collection_is_long_only_while_the_collection_is
 #[test]
 fn what_a_node_without_a_lease_may_answer_does_not_depend_on_one() {
     let mut bench = Bench::new();
-    bench.core.serving.set_until(Boot(1000));
+    bench.core.engine.serving.set_until(Boot(1000));
     bench.clock.0.store(1000, Ordering::Relaxed);
     bench.arrive(b"INFO\nDBSIZE\n");
     let (replies, _, ran) = bench.run();
@@ -365,7 +378,12 @@ fn work_is_long_by_what_is_asked_for_and_by_what_is_there() {
     }
     bench.say("SET short 1\n");
     let (slot, change) = (Slot::of_key(b"large"), Change::set(&[b'x'; 2_000_000], None));
-    bench.core.lanes.lock(bench.core.lanes.of(slot)).apply(&Effect { slot, db: 0, key: b"large", change });
+    bench.core.engine.lanes.lock(bench.core.engine.lanes.of(slot)).apply(&Effect {
+        slot,
+        db: 0,
+        key: b"large",
+        change,
+    });
     for (command, long) in [
         ("LRANGE list 100 200", false),
         ("LRANGE list 0 -1", true),
@@ -411,11 +429,11 @@ fn work_is_long_by_what_is_asked_for_and_by_what_is_there() {
 #[test]
 fn a_long_command_that_waited_for_its_lane_is_judged_by_the_time_at_which_it_begins() {
     let mut bench = Bench::new();
-    bench.core.serving.set_until(Boot(1000));
+    bench.core.engine.serving.set_until(Boot(1000));
     bench.say("RPUSH list a\n");
     bench.arrive(b"SORT list STORE list2\n");
     let Step::Long(call) = bench.run().1 else { panic!("SORT is long") };
-    let held = bench.core.lanes.lock_all();
+    let held = bench.core.engine.lanes.lock_all();
     let asked = bench.clock.1.load(Ordering::SeqCst);
     let (core, mut session) = (bench.core.clone(), std::mem::take(&mut bench.session));
     let running = std::thread::spawn(move || {
@@ -448,8 +466,8 @@ fn emptied(bench: &mut Bench, command: &str) -> String {
 #[test]
 fn a_replica_says_that_it_takes_no_writes_when_it_is_to_be_emptied() {
     let mut bench = Bench::new();
-    bench.core.lanes.set_access(|_| Access::Replica);
-    bench.core.serving.set_until(Boot(0));
+    bench.core.engine.lanes.set_access(|_| Access::Replica);
+    bench.core.engine.serving.set_until(Boot(0));
     let refused = "-READONLY You can't write against a read only replica.\r\n";
     for command in ["FLUSHALL", "FLUSHDB"] {
         assert_eq!(emptied(&mut bench, command), refused, "{command}");
@@ -462,8 +480,8 @@ fn a_node_without_a_shard_can_be_emptied_so_that_it_can_join_one() {
     let config = crate::config::load::load(None, |_| None, flags).expect("good settings");
     let mut bench = Bench { core: NodeCore::new(Env::real(), config), ..Bench::new() };
     let (slot, change) = (Slot::of_key(b"a"), Change::set(b"left", None));
-    let lane = bench.core.lanes.of(slot);
-    bench.core.lanes.lock(lane).apply(&Effect { slot, db: 0, key: b"a", change });
+    let lane = bench.core.engine.lanes.of(slot);
+    bench.core.engine.lanes.lock(lane).apply(&Effect { slot, db: 0, key: b"a", change });
     assert_eq!(emptied(&mut bench, "FLUSHALL"), "+OK\r\n");
-    assert_eq!(bench.core.lanes.by_database()[0].keys, 0);
+    assert_eq!(bench.core.engine.lanes.by_database()[0].keys, 0);
 }

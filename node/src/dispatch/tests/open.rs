@@ -18,8 +18,8 @@ fn open() -> Bench {
         topology.set(Row::Open { slot: Slot::of_key(key.as_bytes()), shard: here, mark: Some(mark) });
     }
     let view = seen_by(1, topology);
-    bench.core.lanes.set_access(|slot| view.access(slot));
-    bench.core.view.store(Arc::new(view));
+    bench.core.engine.lanes.set_access(|slot| view.access(slot));
+    bench.core.engine.view.store(Arc::new(view));
     bench
 }
 
@@ -40,7 +40,7 @@ fn the_owner_serves_what_it_has_and_sends_on_for_what_it_has_not() {
 async fn a_strict_refusal_rests_on_the_lease_only_if_it_tells_of_a_key() {
     let (mut bench, mut topology) = (open(), cluster());
     set(&mut topology, "write-safety", "strict");
-    bench.core.log.follow_in_sync(Orders::of(&topology, node(1), life(1)));
+    bench.core.engine.log.follow_in_sync(Orders::of(&topology, node(1), life(1)));
     let ask = |bench: &mut Bench, line: &str| {
         bench.arrive(line.as_bytes());
         let (reply, _, ran) = bench.run();
@@ -50,19 +50,19 @@ async fn a_strict_refusal_rests_on_the_lease_only_if_it_tells_of_a_key() {
     assert_eq!(ask(&mut bench, "MGET {bar}1 {bar}2\n"), (SPLIT.into(), true));
 
     // Cut off in the middle of a hold, the node has lost its lease, and must not count as serving.
-    bench.core.lanes.set_access(|_| Access::Held);
-    bench.core.serving.set_until(Boot(0));
+    bench.core.engine.lanes.set_access(|_| Access::Held);
+    bench.core.engine.serving.set_until(Boot(0));
     let (slot, attempt) = (Slot::of_key(b"bar"), AttemptId(1));
     let migration = MigrationId { source: shard(1), attempt };
     for until in [Until::Migrated(migration), Until::Gathered(1), Until::HandedOver(attempt)] {
-        bench.core.hold.begin_slots(
+        bench.core.engine.hold.begin_slots(
             Boot(0),
             Duration::ZERO,
             until,
             [SlotRange { first: slot, last: slot }].into(),
         );
         assert_eq!(ask(&mut bench, "GET {bar}1\n"), (SPLIT.into(), false), "{until:?}");
-        bench.core.hold.end(until);
+        bench.core.engine.hold.end(until);
     }
 }
 
@@ -97,8 +97,8 @@ fn a_transaction_is_judged_by_all_its_keys() {
     );
     assert_eq!(bench.say("MULTI\nGET {bar}1\n"), "+OK\r\n+QUEUED\r\n");
     let (slot, change) = (Slot::of_key(b"bar"), Change::DELETE);
-    let lane = bench.core.lanes.of(slot);
-    bench.core.lanes.lock(lane).apply(&Effect { slot, db: 0, key: b"{bar}1", change });
+    let lane = bench.core.engine.lanes.of(slot);
+    bench.core.engine.lanes.lock(lane).apply(&Effect { slot, db: 0, key: b"{bar}1", change });
     assert_eq!(bench.say("EXEC\n"), ASK, "it has left since it was queued");
     assert_eq!(
         bench.say("ASKING\nMULTI\nGET {foo}1\nGET {foo}1\nEXEC\nGET {foo}1\n"),
@@ -109,7 +109,7 @@ fn a_transaction_is_judged_by_all_its_keys() {
 #[test]
 fn a_primary_without_a_lease_serves_no_open_slot() {
     let mut bench = open();
-    bench.core.serving.set_until(Boot(0));
+    bench.core.engine.serving.set_until(Boot(0));
     assert_eq!(bench.say("GET {bar}1\n"), "-CLUSTERDOWN The cluster is down\r\n");
     assert_eq!(bench.say("ASKING\nGET {foo}1\n"), format!("+OK\r\n{MOVED}"));
 }

@@ -94,14 +94,15 @@ impl Outgoing {
     /// Queues a message for the other nodes that may have a subscriber for it.
     pub(super) fn send(&self, core: &Arc<Services>, traffic: &Arc<Traffic>, channel: &[u8], message: &[u8]) {
         let mut links = self.links.load();
-        if !links.are_for(&core.topology.load()) {
+        if !links.are_for(&core.engine.topology.load()) {
             self.update(core, traffic);
             links = self.links.load();
         }
         if links.all.is_empty() {
             return;
         }
-        let (channel, now, mut encoded) = ((channel, wire::hash(channel)), core.env.clock.boot(), None);
+        let (channel, now, mut encoded) =
+            ((channel, wire::hash(channel)), core.engine.env.clock.boot(), None);
         for Handle { link, .. } in links.all.iter().map(|handle| &**handle) {
             let mut queue = link.queue.lock();
             let had_output = queue.has_output();
@@ -128,8 +129,8 @@ impl Outgoing {
     #[cold]
     fn update(&self, core: &Arc<Services>, traffic: &Arc<Traffic>) {
         let _updating = self.updating.lock();
-        let (before, topology) = (self.links.load(), core.topology.load_full());
-        let Some(from) = core.id.get().copied().filter(|_| !before.are_for(&topology)) else { return };
+        let (before, topology) = (self.links.load(), core.engine.topology.load_full());
+        let Some(from) = core.engine.id.get().copied().filter(|_| !before.are_for(&topology)) else { return };
         let mut kept: BTreeMap<_, _> =
             before.all.iter().map(|handle| (handle.link.to, handle.clone())).collect();
         let own_shard = topology.nodes.get(&from).and_then(|node| node.shard);
@@ -141,7 +142,7 @@ impl Outgoing {
             let (queue, has_output, has_warned) = Default::default();
             let (core, traffic, scope) = (core.clone(), traffic.clone(), self.scope);
             let link = Arc::new(Link { core, traffic, from, to, scope, queue, has_output, has_warned });
-            Arc::new(Handle { task: link.core.spawn(link.clone().run()).abort_handle(), link })
+            Arc::new(Handle { task: link.core.engine.spawn(link.clone().run()).abort_handle(), link })
         };
         let others = topology.nodes.values().filter(is_in_scope).filter(|node| node.id != from);
         let all = others.map(|node| kept.remove(&node.id).unwrap_or_else(|| open(node.id))).collect();
@@ -151,7 +152,7 @@ impl Outgoing {
 
 impl Link {
     fn now(&self) -> Boot {
-        self.core.env.clock.boot()
+        self.core.engine.env.clock.boot()
     }
 
     fn note_dropped(&self, count: u64, why: &dyn std::fmt::Display) {
@@ -183,7 +184,7 @@ impl Link {
 
     async fn connect(&self) -> io::Result<Infallible> {
         let deadline = self.now().after(LEVEL_PATIENCE);
-        while self.core.topology.load().level < Level::SIXTH {
+        while self.core.engine.topology.load().level < Level::SIXTH {
             if self.now() >= deadline {
                 return Err(io::Error::other(
                     "pub/sub between nodes needs feature level 6: upgrade every process",
@@ -263,7 +264,7 @@ mod tests {
     async fn no_node_is_dialled_below_level_6_and_messages_for_one_that_refuses_are_dropped() {
         let flags = [("meta", "127.0.0.1:1")].map(|(name, value)| (name.into(), value.into()));
         let core = NodeCore::new(Env::real(), load::load(None, |_| None, flags).expect("valid settings"));
-        core.id.get_or_init(|| node(1));
+        core.engine.id.get_or_init(|| node(1));
         let listener = TcpListener::bind("127.0.0.1:0").await.expect("a free port");
         let mut other = node_row(2, None);
         other.addresses.ip = "127.0.0.1".into();
@@ -272,7 +273,7 @@ mod tests {
             let mut topology = Topology::default();
             topology.set(Row::Node(other.clone()));
             topology.level = level;
-            core.topology.store(Arc::new(topology));
+            core.engine.topology.store(Arc::new(topology));
             core.pubsub.publish(b"news", b"x");
         };
         publish_at(Level::FIFTH);

@@ -7,11 +7,13 @@ use crate::replication::facts::ReplicationFacts;
 use capstan_proto::metrics::Reason;
 
 pub(super) fn reasons(core: &NodeCore) -> Vec<Reason> {
-    let stopping = core.stopping.is_wanted().then(|| Reason::new("stopping", "the node is shutting down"));
+    let stopping =
+        core.engine.stopping.is_wanted().then(|| Reason::new("stopping", "the node is shutting down"));
     let failed = |why| Reason::new("disk-failed", format!("the WAL cannot be written: {why}"));
-    let disk = core.log.journal().sickness().map(failed);
+    let disk = core.engine.log.journal().sickness().map(failed);
     let users = || {
-        let refuses = !matches!(core.acl.trust(core.env.clock.boot()), Trust::Confirmed | Trust::Assumed);
+        let refuses =
+            !matches!(core.acl.trust(core.engine.env.clock.boot()), Trust::Confirmed | Trust::Assumed);
         refuses.then(|| {
             Reason::new("users-unconfirmed", "the meta group has not confirmed the node's ACL users")
         })
@@ -36,7 +38,7 @@ fn loading(core: &NodeCore) -> Option<Reason> {
 }
 
 fn in_cluster(core: &NodeCore) -> Option<Reason> {
-    if core.mode == Mode::Emulated {
+    if core.engine.mode == Mode::Emulated {
         return None;
     }
     let because = |kind, text: &str| Some(Reason::new(kind, text));
@@ -46,7 +48,7 @@ fn in_cluster(core: &NodeCore) -> Option<Reason> {
             "the node has not reached the meta group: check --meta and the secret",
         );
     }
-    let view = core.view.load();
+    let view = core.engine.view.load();
     let Some(shard) = view.shard() else {
         return because("no-shard", "the node is in no shard: run `capstan create` or `capstan add-node`");
     };
@@ -54,7 +56,7 @@ fn in_cluster(core: &NodeCore) -> Option<Reason> {
         return because("cluster-down", "some slots are not served: see `capstan check`");
     }
     if shard.primary == view.me() {
-        let serves = view.leads(shard) && core.serving.covers(core.env.clock.boot());
+        let serves = view.leads(shard) && core.engine.serving.covers(core.engine.env.clock.boot());
         return (!serves)
             .then(|| Reason::new("no-lease", "this primary holds no lease: see `capstan check`"));
     }

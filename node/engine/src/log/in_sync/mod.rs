@@ -157,11 +157,11 @@ mod tests {
         set(&mut topology, "write-safety", "strict");
         let row = topology.shards.get_mut(&shard(1)).expect("it is there");
         row.safety.in_sync.members.push(member);
-        let (log, epoch) = (&core.log, row.epoch);
+        let (log, epoch) = (&core.engine.log, row.epoch);
         log.open_epoch(epoch);
         log.follow_in_sync(Orders::of(&topology, node(1), life(1)));
         let closed = log.sent() + 1;
-        core.lanes.tagging().set_open(closed + 1);
+        core.engine.lanes.tagging().set_open(closed + 1);
         assert!(log.count_in_sync(epoch, member, closed + 7));
         assert_eq!((log.in_sync().gate(), log.leaves_up_to()), (closed, closed - 1));
     }

@@ -99,7 +99,7 @@ async fn a_connection_that_breaks_in_any_phase_costs_nothing() {
         let id = shards.begin().await;
         reach(&shards, id, phase).await;
         let source = shards.core(1).clone();
-        let is_told = || source.report.is_broken(id, Some(Lead { shard: FROM, epoch: ShardEpoch(1) }));
+        let is_told = || source.engine.report.is_broken(id, Some(Lead { shard: FROM, epoch: ShardEpoch(1) }));
         assert!(!is_told(), "a target that has everything stays on the line");
         shards.net.cut();
         if !matches!(phase, Phase::Copying) {
@@ -152,7 +152,8 @@ async fn keys_on_their_way_are_counted_by_nobody_but_their_owner() {
         shards.world.write(format!("key{n}").as_bytes(), Change::set(b"v", None));
     }
     let counted = |shards: &Shards| {
-        [1, 2, 3, 4].map(|byte| -> u64 { shards.core(byte).lanes.by_lane(0).map(|count| count.keys).sum() })
+        [1, 2, 3, 4]
+            .map(|byte| -> u64 { shards.core(byte).engine.lanes.by_lane(0).map(|count| count.keys).sum() })
     };
     until("the replicas have everything", || {
         let [one, two, three, four] = counted(&shards);
@@ -166,7 +167,7 @@ async fn keys_on_their_way_are_counted_by_nobody_but_their_owner() {
     assert_eq!(counted(&shards), before);
     let slot = Slot::new(5).expect("a slot");
     for byte in [2, 4] {
-        let lanes = &shards.core(byte).lanes;
+        let lanes = &shards.core(byte).engine.lanes;
         let lane = lanes.lock(lanes.of(slot));
         assert_eq!((lane.slot(slot).access(), lane.slot(slot).is_empty()), (Access::Staged, false));
     }
@@ -186,7 +187,7 @@ async fn a_move_whose_target_has_a_silent_replica_gives_its_turns_away_and_says_
     let id = shards.begin().await;
     let migration = shards.topology.migrations[&id].clone();
     let [source, target] = [1, 2].map(|byte| shards.core(byte).clone());
-    let told = || target.report.taken_in(Some(Lead { shard: TO, epoch: ShardEpoch(1) }));
+    let told = || target.engine.report.taken_in(Some(Lead { shard: TO, epoch: ShardEpoch(1) }));
     until("it says why", || told().iter().any(|(_, taken)| taken.trouble.contains("replica"))).await;
     assert!(
         source.migrations.limits.giving.take(1).is_some()
@@ -194,8 +195,8 @@ async fn a_move_whose_target_has_a_silent_replica_gives_its_turns_away_and_says_
     );
     let again = Receiver::start(&shards.core(4).replication, TO, node(2), ShardEpoch(1));
     shards.finish(id, &mut dice).await;
-    target.expect_arrival_of(&migration);
-    assert_eq!(target.hold.migrations(), [], "an end mark that comes late holds nobody");
+    target.engine.expect_arrival_of(&migration);
+    assert_eq!(target.engine.hold.migrations(), [], "an end mark that comes late holds nobody");
     again.stop_and_join().await;
     shards.stop().await;
 }

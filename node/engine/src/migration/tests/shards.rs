@@ -122,9 +122,9 @@ impl Shards {
 
     async fn add(&mut self, env: &Env, byte: u8, shard: ShardId) {
         let core = Services::bare(env.clone(), config(64 << 20));
-        core.id.set(node(byte)).expect("set once");
+        core.engine.id.set(node(byte)).expect("set once");
         core.replication.prepare(Secret::NONE);
-        core.lanes.tagging().raise_level(Level::FOURTH);
+        core.engine.lanes.tagging().raise_level(Level::FOURTH);
         let mut tasks = JoinSet::new();
         for listener in peer_port::bind(&core, &Secret::NONE).await.expect("a free port") {
             tasks.spawn(peer_port::run(core.clone(), listener, Secret::NONE));
@@ -133,7 +133,7 @@ impl Shards {
         let addresses = Addresses {
             ip: "127.0.0.1".into(),
             port: 7000 + u16::from(byte),
-            peer_port: core.peer_port.get().copied().expect("bound"),
+            peer_port: core.engine.peer_port.get().copied().expect("bound"),
             hostname: String::new(),
             preferred: EndpointType::Ip,
             tls_port: 0,
@@ -191,23 +191,23 @@ impl Shards {
             let view = View::new(of, node(byte), Some(life(byte)), ViewSource::Live, UnixMs(0));
             match duty {
                 Duty::Primary { lead, wanted, .. } if before.lead() != Some(lead) => {
-                    core.log.open_epoch(lead.epoch);
-                    core.log.begin(wanted);
-                    core.install(view);
-                    core.serving.hold(lead.epoch, Boot(u64::MAX - 1), core.env.clock.boot());
+                    core.engine.log.open_epoch(lead.epoch);
+                    core.engine.log.begin(wanted);
+                    core.engine.install(view);
+                    core.engine.serving.hold(lead.epoch, Boot(u64::MAX - 1), core.engine.env.clock.boot());
                 }
                 Duty::Primary { wanted, .. } => {
-                    core.install(view);
+                    core.engine.install(view);
                     if !matches!(before, Duty::Primary { wanted: was, .. } if was == wanted) {
-                        core.log.set_wanted(wanted);
+                        core.engine.log.set_wanted(wanted);
                     }
                 }
-                Duty::Nothing | Duty::Replica(_) => core.install(view),
+                Duty::Nothing | Duty::Replica(_) => core.engine.install(view),
             }
-            core.lanes.settle_access();
+            core.engine.lanes.settle_access();
         });
         installed.await.expect("no panic");
-        slot_handoff::end(&each.core, &topology);
+        slot_handoff::end(&each.core.engine, &topology);
         if let Some(Source { shard, primary, epoch }) = follows(&duty)
             && follows(&before) != follows(&duty)
         {
@@ -230,14 +230,14 @@ impl Shards {
 
     pub(super) fn has_let_go(&self, id: MigrationId) -> bool {
         let source = &self.nodes[&self.primary(FROM)];
-        source.core.report.let_go(source.duty.lead()).iter().any(|(let_go, _)| *let_go == id)
+        source.core.engine.report.let_go(source.duty.lead()).iter().any(|(let_go, _)| *let_go == id)
     }
 
     /// The target's primary says that everything is there.
     pub(super) fn is_whole(&self, id: MigrationId) -> bool {
         let target = &self.nodes[&self.primary(TO)];
         let epoch = self.topology.shards[&FROM].epoch;
-        let taken = target.core.report.taken_in(target.duty.lead());
+        let taken = target.core.engine.report.taken_in(target.duty.lead());
         taken.iter().any(|(it, taken)| *it == id && taken.source == epoch && taken.whole_at.is_some())
     }
 
@@ -287,10 +287,10 @@ impl Shards {
         let core = dead.core.clone();
         let settling = tokio::task::spawn_blocking(move || {
             let gate = world.gate.write();
-            let began = core.env.clock.boot();
-            let last = core.log.seal().batch.0;
-            while core.log.count_acked(last) == 0 {
-                let waited = core.env.clock.boot().since(began);
+            let began = core.engine.env.clock.boot();
+            let last = core.engine.log.seal().batch.0;
+            while core.engine.log.count_acked(last) == 0 {
+                let waited = core.engine.env.clock.boot().since(began);
                 assert!(waited < Duration::from_secs(30), "the replica has not got it");
                 std::thread::park_timeout(Duration::from_millis(1));
             }
@@ -332,21 +332,21 @@ impl Shards {
             let owned = |(_, key): &(u8, Vec<u8>)| self.topology.owner(Slot::of_key(key)) == Some(shard);
             let wanted: Contents =
                 model.iter().filter(|(key, _)| owned(key)).map(|(k, v)| (k.clone(), v.clone())).collect();
-            let found = contents_of(&primary.lanes);
+            let found = contents_of(&primary.engine.lanes);
             if let Some(difference) = first_difference(&wanted, &found) {
                 panic!("{} keys written, {} there: {difference}", wanted.len(), found.len());
             }
-            let counted: u64 = primary.lanes.by_lane(0).map(|count| count.keys).sum();
+            let counted: u64 = primary.engine.lanes.by_lane(0).map(|count| count.keys).sum();
             assert_eq!(counted, found.len() as u64);
-            let last = tokio::task::block_in_place(|| primary.log.seal());
+            let last = tokio::task::block_in_place(|| primary.engine.log.seal());
             for replica in
                 self.topology.shards[&shard].replicas.iter().filter_map(|id| self.nodes.get(&id.0[0]))
             {
                 until("the replica is level", || {
-                    primary.log.count_acked(last.batch.0) > 0 && replica.core.log.last() >= last
+                    primary.engine.log.count_acked(last.batch.0) > 0 && replica.core.engine.log.last() >= last
                 })
                 .await;
-                assert_eq!(first_difference(&found, &contents_of(&replica.core.lanes)), None);
+                assert_eq!(first_difference(&found, &contents_of(&replica.core.engine.lanes)), None);
             }
         }
     }
@@ -372,9 +372,9 @@ impl World {
                 let _open = self.gate.read();
                 let cores: Vec<_> = self.cores.lock().values().cloned().collect();
                 for core in cores {
-                    let mut lane = core.lanes.lock(core.lanes.of(slot));
+                    let mut lane = core.engine.lanes.lock(core.engine.lanes.of(slot));
                     let serves = lane.slot(slot).access() == Access::Mine
-                        && core.serving.covers(core.env.clock.boot())
+                        && core.engine.serving.covers(core.engine.env.clock.boot())
                         && !lane.is_stale();
                     if serves {
                         lane.apply(&effect);

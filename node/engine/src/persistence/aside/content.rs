@@ -47,9 +47,9 @@ impl Content {
         if let Some(file) = &self.gathered {
             return each(file);
         }
-        let mut dump = Dump::new(core.env.clock.wall());
+        let mut dump = Dump::new(core.engine.env.clock.wall());
         while !dump.has_ended() {
-            each(&dump.piece(&core.lanes, &[]))?;
+            each(&dump.piece(&core.engine.lanes, &[]))?;
         }
         Ok(())
     }
@@ -66,9 +66,9 @@ struct Tail {
 impl Tail {
     /// Nothing if the log in memory cannot tell the keys, or they are too large.
     fn after(core: &Persistence, fork: Position) -> Option<Self> {
-        let frames = core.log.read_after(fork, usize::MAX).ok().filter(|frames| !frames.is_empty())?;
+        let frames = core.engine.log.read_after(fork, usize::MAX).ok().filter(|frames| !frames.is_empty())?;
         let bytes: u64 = frames.iter().map(|frame| frame.bytes().len() as u64).sum();
-        let mut is_short = bytes <= core.topology.load().setting_number(FAILOVER_MAX_LOSS)
+        let mut is_short = bytes <= core.engine.topology.load().setting_number(FAILOVER_MAX_LOSS)
             && frames.first()?.position().epoch == frames.last()?.position().epoch;
         let mut written = BTreeSet::new();
         for frame in &frames {
@@ -87,7 +87,7 @@ impl Tail {
         }
         let (mut file, mut keys) = (Writing::new(&[("redis-ver", crate::REDIS_VERSION)]), 0);
         for (db, slot, bytes) in written {
-            let lane = core.lanes.lock_long(core.lanes.of(slot));
+            let lane = core.engine.lanes.lock_long(core.engine.lanes.of(slot));
             let Some(entry) = lane.find(db, Key { bytes, slot, hash: lane.hasher().hash(bytes) }) else {
                 continue;
             };

@@ -130,8 +130,8 @@ impl Directory {
 
     /// Nothing if the node has none.
     pub(crate) fn of(core: &Persistence) -> Option<Self> {
-        let dir = Some(core.config.text(Key::Dir)).filter(|dir| !dir.is_empty())?;
-        Some(Self { files: core.env.disk.files()?, dir: PathBuf::from(&*dir) })
+        let dir = Some(core.engine.config.text(Key::Dir)).filter(|dir| !dir.is_empty())?;
+        Some(Self { files: core.engine.env.disk.files()?, dir: PathBuf::from(&*dir) })
     }
 
     /// Where the next entry is written.

@@ -116,7 +116,7 @@ impl Aside {
 
 /// The position that the data in memory is known to have.
 pub(crate) fn origin(core: &Persistence) -> Option<Origin> {
-    let (last, shard) = (core.log.last(), core.log.journal().state.lock().ledger.shard);
+    let (last, shard) = (core.engine.log.last(), core.engine.log.journal().state.lock().ledger.shard);
     match last == Position::default() {
         true => core.aside.state.lock().origin,
         false => shard.map(|shard| (shard, last)),
@@ -126,10 +126,11 @@ pub(crate) fn origin(core: &Persistence) -> Option<Origin> {
 /// Begins to set aside what would be lost, unless that is done or under way. [`Aside::until_passed`] follows.
 pub(crate) fn begin(core: &Arc<Persistence>, loss: Loss) {
     let aside = &core.aside;
-    let is_wanted = core.config.number(Key::SetAside) != 0 && core.env.rules.on(Rule::OnlyCopyIsSetAside);
-    let directory = Directory::of(core).filter(|_| is_wanted && core.has_keys());
+    let is_wanted =
+        core.engine.config.number(Key::SetAside) != 0 && core.engine.env.rules.on(Rule::OnlyCopyIsSetAside);
+    let directory = Directory::of(core).filter(|_| is_wanted && core.engine.has_keys());
     let Some(directory) = directory else {
-        if core.has_keys() {
+        if core.engine.has_keys() {
             let keys = match loss {
                 Loss::After(position) => format!("written after {position}"),
                 Loss::All(_) => "all".to_owned(),
@@ -143,7 +144,7 @@ pub(crate) fn begin(core: &Arc<Persistence>, loss: Loss) {
     };
     let (origin, mut state) = (origin(core), aside.state.lock());
     // A position names its data (I6), in the next incarnation too: a crash does not make a second entry of it.
-    let token = origin.is_none().then(|| *state.token.get_or_insert_with(|| core.env.random.u64()));
+    let token = origin.is_none().then(|| *state.token.get_or_insert_with(|| core.engine.env.random.u64()));
     let id = crc32c::crc32c(format!("{origin:?} {token:?} {loss:?}").as_bytes());
     if state.job.as_ref().is_some_and(|job| job.id == id) {
         return;
@@ -153,12 +154,12 @@ pub(crate) fn begin(core: &Arc<Persistence>, loss: Loss) {
         earlier.is_abandoned.store(true, SeqCst);
     }
     let is_passed_over =
-        |node| core.topology.load().nodes.get(node).is_some_and(|row| row.holding.passed_over);
+        |node| core.engine.topology.load().nodes.get(node).is_some_and(|row| row.holding.passed_over);
     let was_primary = origin.is_some_and(|(shard, last)| state.led == Some((shard, last.epoch)))
-        && !core.id.get().is_some_and(is_passed_over);
+        && !core.engine.id.get().is_some_and(is_passed_over);
     drop(state);
     let job = writing::Job { core: Arc::clone(core), directory, id, loss, was_primary, is_abandoned, pass };
-    core.spawn(job.run());
+    core.engine.spawn(job.run());
 }
 
 /// For the heartbeat. Calls no disk.
@@ -167,7 +168,7 @@ pub fn told(core: &Persistence) -> Option<v1::SetAside> {
     if state.entries.is_empty() && state.blocked.is_empty() {
         return None;
     }
-    let dir = core.config.text(Key::Dir);
+    let dir = core.engine.config.text(Key::Dir);
     let told = |entry: &Entry| v1::AsideEntry {
         name: entry.name.clone(),
         bytes: entry.bytes,
@@ -187,7 +188,8 @@ pub fn told(core: &Persistence) -> Option<v1::SetAside> {
 /// Removes failover tails that have reached their age, and notes the rest for the heartbeat. Blocks.
 fn review(core: &Persistence, directory: &Directory) {
     let Ok(mut all) = directory.list() else { return };
-    let (age_ms, now) = (core.config.size(Key::SetAsideTailAge).saturating_mul(1000), core.env.clock.wall());
+    let (age_ms, now) =
+        (core.engine.config.size(Key::SetAsideTailAge).saturating_mul(1000), core.engine.env.clock.wall());
     all.retain(|entry| {
         let is_old =
             entry.reason == Reason::Tail && age_ms > 0 && now.0.saturating_sub(entry.time_ms) >= age_ms;
@@ -209,7 +211,7 @@ fn review(core: &Persistence, directory: &Directory) {
 pub(super) async fn tend(core: &Arc<Persistence>) -> Infallible {
     while let Some(directory) = Directory::of(core) {
         let of = Arc::clone(core);
-        Offload::of(&core.env).run(move || review(&of, &directory)).await;
+        Offload::of(&core.engine.env).run(move || review(&of, &directory)).await;
         tokio::time::sleep(LIST_EVERY).await;
     }
     std::future::pending().await

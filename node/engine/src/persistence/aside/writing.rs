@@ -53,7 +53,8 @@ impl Job {
         let job = Arc::new(self);
         let (aside, of) = (&job.core.aside, Arc::clone(&job));
         let _turn = aside.turn.acquire().await;
-        let content = Offload::of(&job.core.env).run(move || Content::of(&of.core, of.loss, of.was_primary));
+        let content =
+            Offload::of(&job.core.engine.env).run(move || Content::of(&of.core, of.loss, of.was_primary));
         let is_safe = match content.await {
             Some(Some(content)) => job.store(Arc::new(content)).await,
             Some(None) => true,
@@ -67,20 +68,20 @@ impl Job {
 
     /// Once the data may have changed, the entry is the only copy, and is given up with the process only.
     fn is_over(&self) -> bool {
-        !*self.pass.borrow() && self.is_abandoned.load(SeqCst) || self.core.stopping.has_begun()
+        !*self.pass.borrow() && self.is_abandoned.load(SeqCst) || self.core.engine.stopping.has_begun()
     }
 
     /// False if the job was given up.
     async fn store(self: &Arc<Self>, content: Arc<Content>) -> bool {
         let (core, is_tail, mut said) = (&self.core, content.reason == Reason::Tail, String::new());
         while !self.is_over() {
-            if core.config.number(Key::SetAside) == 0 {
+            if core.engine.config.number(Key::SetAside) == 0 {
                 tracing::warn!("keys that may exist nowhere else are erased: `set-aside no`");
                 return true;
             }
             let (job, of, began, room) =
-                (Arc::clone(self), Arc::clone(&content), core.env.clock.boot(), self.room());
-            let mut writing = std::pin::pin!(Offload::of(&core.env).run(move || job.write(&of)));
+                (Arc::clone(self), Arc::clone(&content), core.engine.env.clock.boot(), self.room());
+            let mut writing = std::pin::pin!(Offload::of(&core.engine.env).run(move || job.write(&of)));
             let written = match tokio::time::timeout(TAIL_PATIENCE, &mut writing).await {
                 Ok(written) => written,
                 Err(_) => {
@@ -102,9 +103,9 @@ impl Job {
                 );
                 said = why;
             }
-            let now = core.env.clock.boot();
+            let now = core.engine.env.clock.boot();
             let again = now.after((REST * now.since(began)).max(LOOK_EVERY));
-            while !self.is_over() && self.room() == room && core.env.clock.boot() < again {
+            while !self.is_over() && self.room() == room && core.engine.env.clock.boot() < again {
                 tokio::time::sleep(LOOK_EVERY).await;
             }
         }
@@ -113,7 +114,8 @@ impl Job {
 
     /// What an operator changes to end a wait.
     fn room(&self) -> [u64; 3] {
-        let (config, used) = (&self.core.config, entries::bytes(&self.core.aside.state.lock().entries));
+        let (config, used) =
+            (&self.core.engine.config, entries::bytes(&self.core.aside.state.lock().entries));
         [config.size(Key::SetAside), config.size(Key::SetAsideLimit), used]
     }
 
@@ -123,7 +125,7 @@ impl Job {
         let (files, all) = (&directory.files, directory.list()?);
         if !all.iter().any(|entry| entry.has_id(self.id)) {
             let (part, name) =
-                (directory.part(), entries::name(core.env.clock.wall(), content.reason, self.id));
+                (directory.part(), entries::name(core.engine.env.clock.wall(), content.reason, self.id));
             // A crash may have left one.
             files.remove(&part)?;
             let filled = self.fill(&part, content, entries::bytes(&all));
@@ -143,7 +145,7 @@ impl Job {
 
     /// Says how long the file is. Blocks.
     fn fill(&self, path: &Path, content: &Content, used: u64) -> Result<u64, Failure> {
-        let (files, limit) = (&self.directory.files, self.core.config.size(Key::SetAsideLimit));
+        let (files, limit) = (&self.directory.files, self.core.engine.config.size(Key::SetAsideLimit));
         // The other half is left to the checkpoint of the data that comes next.
         let free = files.room(&self.directory.dir).map_or(u64::MAX, |free| free / 2);
         let (file, mut end) = (files.write(path)?, 0);

@@ -100,7 +100,7 @@ pub(super) type Renames = Vec<(PathBuf, &'static str)>;
 /// Reads what is to be read, behind the node's own log, which lies in `log`. Blocks.
 pub(crate) fn read(core: &Persistence, own: Own, log: &Path, end: LogEnd) -> Result<Brought, Refusal> {
     // A simulated node has no folder on this machine.
-    let Some(dump) = saving::path(core).filter(|_| !core.env.disk.inline()) else {
+    let Some(dump) = saving::path(core).filter(|_| !core.engine.env.disk.inline()) else {
         return Ok(Brought::default());
     };
     let all = Source::all(dump);
@@ -119,7 +119,7 @@ pub(crate) fn read(core: &Persistence, own: Own, log: &Path, end: LogEnd) -> Res
         && persistence::log_end(core).is_some_and(|end| !stamp.as_ref().is_some_and(|stamp| stamp.has(&end)))
     {
         let older = Refusal::Older(dump.to_owned(), log.to_owned());
-        match core.mode {
+        match core.engine.mode {
             Mode::Emulated => return Err(older),
             // Its shard may have a copy, and nobody may be there to choose.
             Mode::Cluster => tracing::warn!("nothing is read: {older}"),
@@ -135,7 +135,7 @@ pub(crate) fn read(core: &Persistence, own: Own, log: &Path, end: LogEnd) -> Res
     if let Some(source) = chosen {
         if own == Own::Keys {
             // The dump has what became of the log's keys.
-            core.lanes.apply_node_wide(NodeWide::FlushAll);
+            core.engine.lanes.apply_node_wide(NodeWide::FlushAll);
         }
         core.frontend.upgrade().ok_or(Refusal::Stopping)?.import(source)?;
         aside.extend(source.is_brought().then(|| (source.path().to_owned(), "read")));

@@ -24,19 +24,21 @@ fn primary(machine: &Arc<Machine>, rules: Rules) -> (Arc<Services>, Position) {
     let config = load(None, |_| None, [("dir".to_owned(), "/node".to_owned())]).expect("settings");
     let env = Env { disk: machine.clone(), clock: machine.clone(), rules, ..Env::real() };
     let core = Services::bare(env, config);
-    core.log.journal().belongs_to(SHARD);
+    core.engine.log.journal().belongs_to(SHARD);
     core.disk.aside.leads(SHARD, ShardEpoch(1));
-    core.log.open_epoch(ShardEpoch(1));
-    core.log.set_wanted(Wanted::Yes);
+    core.engine.log.open_epoch(ShardEpoch(1));
+    core.engine.log.set_wanted(Wanted::Yes);
     set(&core, "early", b"1");
-    let fork = core.log.seal();
+    let fork = core.engine.log.seal();
     set(&core, "late", b"2");
-    assert!(core.log.seal() > fork);
+    assert!(core.engine.log.seal() > fork);
     (core, fork)
 }
 
 fn configure(core: &Services, name: &str, value: &str) {
-    core.config.apply(core.config.plan(&[(name.as_bytes(), value.as_bytes())]).expect("a setting"));
+    core.engine
+        .config
+        .apply(core.engine.config.plan(&[(name.as_bytes(), value.as_bytes())]).expect("a setting"));
 }
 
 /// The reason of each entry, and whether it has `early` and `late`. Each is a complete file.
@@ -44,7 +46,7 @@ fn entries(core: &Services) -> Vec<(Reason, [bool; 2])> {
     let directory = Directory::of(&core.disk).expect("it has one");
     let read = |entry: Entry| {
         let mut bytes = vec![0; entry.bytes as usize];
-        let file = core.env.disk.files().expect("files").read(&directory.path(&entry));
+        let file = core.engine.env.disk.files().expect("files").read(&directory.path(&entry));
         file.and_then(|file| file.read_at(&mut bytes, 0)).expect("it is listed");
         let (body, sum) = bytes.split_last_chunk().expect("a checksum");
         assert_eq!(crate::rdb::crc64::update(0, body), u64::from_le_bytes(*sum), "{entry:?}");

@@ -42,8 +42,8 @@ fn data(core: &Services) -> Vec<u8> {
     let mut all = Vec::new();
     for key in (0..KEYS).map(key) {
         let (key, slot) = (&key[..], Slot::of_key(&key));
-        let lane = core.lanes.lock(core.lanes.of(slot));
-        if let Some(entry) = lane.find(0, Key { bytes: key, slot, hash: core.lanes.hash(key) }) {
+        let lane = core.engine.lanes.lock(core.engine.lanes.of(slot));
+        if let Some(entry) = lane.find(0, Key { bytes: key, slot, hash: core.engine.lanes.hash(key) }) {
             rebuild::all(entry, |change| codec::encode(&Effect { slot, db: 0, key, change }, &mut all));
         }
     }
@@ -53,15 +53,15 @@ fn data(core: &Services) -> Vec<u8> {
 fn apply(core: &Services, mut effects: &[u8]) {
     while !effects.is_empty() {
         let (effect, rest) = codec::decode(effects).expect("an effect");
-        core.lanes.lock(core.lanes.of(effect.slot)).apply(&effect);
+        core.engine.lanes.lock(core.engine.lanes.of(effect.slot)).apply(&effect);
         effects = rest;
     }
 }
 
 /// The newest position of a log that is not behind a batch.
 fn up_to(core: &Services, batch: u64) -> Position {
-    let batch = BatchNumber(batch).min(core.log.last().batch);
-    let epochs = core.log.epochs();
+    let batch = BatchNumber(batch).min(core.engine.log.last().batch);
+    let epochs = core.engine.log.epochs();
     epochs
         .iter()
         .rfind(|start| start.first <= batch)
@@ -101,7 +101,7 @@ struct Life<'a> {
 
 impl Life<'_> {
     fn step(&mut self) {
-        let (machine, journal) = (self.machine, self.core.log.journal());
+        let (machine, journal) = (self.machine, self.core.engine.log.journal());
         match machine.below(200) {
             0..60 => apply(self.primary(), &self.effect()),
             60..80 => self.seal(),
@@ -116,12 +116,12 @@ impl Life<'_> {
             197 => self.flush_all(),
             _ => {
                 self.policy = POLICIES[machine.below(3) as usize];
-                let config = &self.core.config;
+                let config = &self.core.engine.config;
                 config.apply(config.plan(&[(b"appendfsync", self.policy.as_bytes())]).expect("a policy"));
                 obey(&self.core.disk);
             }
         }
-        if self.core.log.leads().0 == 0 {
+        if self.core.engine.log.leads().0 == 0 {
             self.receive();
         }
         self.look();
@@ -146,11 +146,11 @@ impl Life<'_> {
     }
 
     fn primary(&self) -> &Services {
-        if self.core.log.leads().0 == 0 { self.peer } else { self.core }
+        if self.core.engine.log.leads().0 == 0 { self.peer } else { self.core }
     }
 
     fn seal(&mut self) {
-        self.primary().log.drain();
+        self.primary().engine.log.drain();
         self.look();
     }
 
@@ -160,7 +160,7 @@ impl Life<'_> {
         let mut link = self.link.take().unwrap_or_else(|| Link::new(Arc::clone(self.peer), core));
         let Some(received) = link.next() else { return self.link = Some(link) };
         if let Received::Message(Message::Answer(answer)) = &received {
-            core.report.set_whole_of(None);
+            core.engine.report.set_whole_of(None);
             self.way = Some(match answer {
                 Answer::Continue { .. } => "continued",
                 Answer::Forked(_) => "rewound",
@@ -171,8 +171,9 @@ impl Life<'_> {
         // A long command stops a batch half way, and a checkpoint tries to come between.
         let is_applied = self.way.is_none()
             && matches!(&received, Received::Frame(frame) if frame.kind() == Kind::Effects);
-        let mut long =
-            is_applied.then(|| core.lanes.lock_long(self.machine.below(core.lanes.count() as u64) as usize));
+        let mut long = is_applied.then(|| {
+            core.engine.lanes.lock_long(self.machine.below(core.engine.lanes.count() as u64) as usize)
+        });
         let mut taking = Box::pin(link.take(received));
         let lives = loop {
             let taken = poll(taking.as_mut());
@@ -184,28 +185,28 @@ impl Life<'_> {
         };
         drop(taking);
         self.link = lives.then_some(link);
-        if let Some(way) = self.way.take_if(|_| core.report.told().whole_of.is_some()) {
+        if let Some(way) = self.way.take_if(|_| core.engine.report.told().whole_of.is_some()) {
             *self.ways.entry(way).or_default() += 1;
         }
     }
 
     fn take_piece(&mut self) {
-        if self.core.log.journal().durable().is_none() || self.machine.below(40) == 0 {
+        if self.core.engine.log.journal().durable().is_none() || self.machine.below(40) == 0 {
             self.checkpoint.get_or_insert_with(|| self.machine.begin_checkpoint(self.core));
         }
         self.checkpoint.take_if(|checkpoint| poll(checkpoint.as_mut()).is_ready());
     }
 
     fn let_a_second_pass(&mut self) {
-        self.jobs.drain(..).for_each(|job| self.core.log.journal().perform(job));
+        self.jobs.drain(..).for_each(|job| self.core.engine.log.journal().perform(job));
         self.machine.now.lock().0 += 1_000_000_000;
         self.machine.work(self.core);
         let folder = self.machine.folder();
-        let _ = poll(pin!(high_water_mark::attest(self.core, &folder)));
+        let _ = poll(pin!(high_water_mark::attest(&self.core.engine, &folder)));
         // A sound disk gives no false alarm.
         assert!(
             self.checkpoint.is_some()
-                || file_check::call(self.core.log.journal(), &folder)
+                || file_check::call(self.core.engine.log.journal(), &folder)
                 || self.has_failed
                 || self.machine.files.fails()
         );
@@ -217,49 +218,49 @@ impl Life<'_> {
     fn step_down(&mut self) {
         self.seal();
         self.link = None;
-        self.primary().log.step_down();
+        self.primary().engine.log.step_down();
         self.witness.epoch += 1;
     }
 
     fn lead(&mut self) {
         self.step_down();
-        self.core.log.open_epoch(ShardEpoch(self.witness.epoch));
-        self.core.log.begin(Wanted::No);
+        self.core.engine.log.open_epoch(ShardEpoch(self.witness.epoch));
+        self.core.engine.log.begin(Wanted::No);
     }
 
     /// The other node takes over with what it had of this one's log.
     fn follow(&mut self) {
         self.step_down();
-        let (core, peer, last) = (self.core, self.peer, self.core.log.last());
+        let (core, peer, last) = (self.core, self.peer, self.core.engine.log.last());
         let fork = up_to(core, last.batch.0.saturating_sub(self.machine.below(4)));
         let fork = if self.witness.data.contains_key(&fork) { fork } else { last };
-        peer.lanes.apply_node_wide(NodeWide::FlushAll);
+        peer.engine.lanes.apply_node_wide(NodeWide::FlushAll);
         apply(peer, &self.witness.data[&fork]);
-        peer.log.start_over(fork, core.log.epochs());
+        peer.engine.log.start_over(fork, core.engine.log.epochs());
         promote(peer, self.witness.epoch);
         self.look();
     }
 
     fn flush_all(&mut self) {
         self.seal();
-        self.primary().lanes.apply_node_wide(NodeWide::FlushAll);
+        self.primary().engine.lanes.apply_node_wide(NodeWide::FlushAll);
         self.seal();
     }
 
     /// Notes the primary's data at a new position, and what may be acknowledged by now.
     fn look(&mut self) {
-        let (core, last) = (self.core, self.primary().log.last());
+        let (core, last) = (self.core, self.primary().engine.log.last());
         if !self.witness.data.contains_key(&last) {
             let data = data(self.primary());
             self.witness.data.insert(last, data);
         }
-        let (journal, witness) = (core.log.journal(), &mut *self.witness);
+        let (journal, witness) = (core.engine.log.journal(), &mut *self.witness);
         let passed = up_to(core, journal.gate().max(self.link.as_ref().map_or(0, Link::acknowledged)));
         witness.acknowledged = witness.acknowledged.max(passed);
         witness.safe = witness.safe.max(up_to(core, journal.durable().unwrap_or(0)));
         if self.policy == "always" {
             witness.safe = witness.safe.max(passed);
-        } else if passed.epoch == self.core.log.leads() {
+        } else if passed.epoch == self.core.engine.log.leads() {
             // rule `batch-opens-epoch`
             witness.safe = witness.safe.max(Position { batch: BatchNumber(0), ..passed });
         }
@@ -267,10 +268,10 @@ impl Life<'_> {
 
     fn live(&mut self) {
         let machine = self.machine;
-        self.core.log.journal().belongs_to(SHARD);
+        self.core.engine.log.journal().belongs_to(SHARD);
         if machine.below(2) == 0 {
             self.lead();
-        } else if self.peer.log.leads().0 == 0 {
+        } else if self.peer.engine.log.leads().0 == 0 {
             self.follow();
         }
         self.look();
@@ -304,7 +305,7 @@ fn run(seed: u64, ways: &mut Ways) -> Result<(), String> {
             [("meta", "127.0.0.1:1"), ("appendfsync", policy), ("lanes", &lanes), ("set-aside", "no")];
         let core = machine.start(&settings);
         let core = core.map_err(|error| broken(error.to_string()))?;
-        let found = core.log.last();
+        let found = core.engine.log.last();
         if witness.data.get(&found) != Some(&data(&core)) {
             return Err(broken(format!("the data never was so at {found}")));
         }
@@ -314,7 +315,7 @@ fn run(seed: u64, ways: &mut Ways) -> Result<(), String> {
         if found < due {
             return Err(broken(format!("the log ends at {found}, and {due} was promised")));
         }
-        witness.data.retain(|position, _| *position <= found || position.epoch == peer.log.leads());
+        witness.data.retain(|position, _| *position <= found || position.epoch == peer.engine.log.leads());
         witness.acknowledged = witness.acknowledged.min(found);
         let (machine, witness, core, jobs) = (&*machine, &mut witness, &core, Vec::new());
         Life {

@@ -36,7 +36,7 @@ impl Machine {
     fn write(&self, core: &Services, batches: u8) {
         for batch in 0..batches {
             set(core, "key", &[batch; 500]);
-            core.log.drain();
+            core.engine.log.drain();
             self.work(core);
         }
     }
@@ -120,7 +120,11 @@ fn a_log_that_lacks_a_segment_is_cut_only_by_consent_and_then_for_good() {
     assert!(core.disk.recovered().is_some_and(|it| it.batches == 4 && it.cut.is_some() && !it.complete));
     let core = machine.start(&[ALWAYS]).expect("once is enough");
     machine.write(&core, 4);
-    assert_eq!(machine.start(&[]).expect("sound").log.last().batch.0, 8, "what was cut off stays away");
+    assert_eq!(
+        machine.start(&[]).expect("sound").engine.log.last().batch.0,
+        8,
+        "what was cut off stays away"
+    );
 }
 
 #[test]
@@ -135,7 +139,9 @@ fn segments_are_used_again_and_their_old_batches_never_come_back() {
     assert!(files.len() <= 3 + 6, "{} files", files.len());
     assert!(files.last().is_some_and(|(_, bytes)| bytes.len() > 2000), "one batch in a file that had four");
     let next = machine.start(&[]).expect("sound");
-    assert!(next.disk.recovered().is_some_and(|it| it.position == core.log.last() && it.cut.is_none()));
+    assert!(
+        next.disk.recovered().is_some_and(|it| it.position == core.engine.log.last() && it.cut.is_none())
+    );
 }
 
 #[test]
@@ -145,28 +151,32 @@ fn a_busy_segment_grows_in_steps_and_their_zeros_are_no_torn_tail() {
     machine.checkpoint(&core);
     for batch in 0..12 {
         set(&core, "key", &[batch; 50]);
-        core.log.drain();
+        core.engine.log.drain();
         machine.work(&core);
     }
     assert_eq!(machine.all_files().last().map(|(_, bytes)| bytes.len()), Some(3 * 512));
     let next = machine.start(&[]).expect("sound");
-    assert!(next.disk.recovered().is_some_and(|it| it.position == core.log.last() && it.cut.is_none()));
+    assert!(
+        next.disk.recovered().is_some_and(|it| it.position == core.engine.log.last() && it.cut.is_none())
+    );
 }
 
 #[test]
 fn a_recovered_log_has_its_epochs_and_the_batches_before_the_checkpoint() {
     let machine = Machine::new(1);
     let core = machine.start(&[ALWAYS, IN_CLUSTER]).expect("empty");
-    core.log.journal().belongs_to(SHARD);
+    core.engine.log.journal().belongs_to(SHARD);
     for epoch in [3, 5] {
         machine.checkpoint(&core);
-        core.log.open_epoch(ShardEpoch(epoch));
-        core.log.begin(Wanted::No);
+        core.engine.log.open_epoch(ShardEpoch(epoch));
+        core.engine.log.begin(Wanted::No);
         machine.write(&core, 2);
-        core.log.step_down();
+        core.engine.log.step_down();
     }
     let next = machine.start(&[IN_CLUSTER]).expect("sound");
-    let all = |core: &Services| (core.log.epochs(), core.log.read_after(Position::default(), usize::MAX));
+    let all = |core: &Services| {
+        (core.engine.log.epochs(), core.engine.log.read_after(Position::default(), usize::MAX))
+    };
     assert_eq!(all(&next), all(&core));
     assert!(next.disk.recovered().is_some_and(|it| it.shard == Some(SHARD) && it.is_whole()));
 }
@@ -178,7 +188,7 @@ fn what_a_node_has_counted_alone_is_no_position_in_a_cluster_and_its_databases_a
     machine.checkpoint(&core);
     machine.write(&core, 2);
     let next = machine.start(&[IN_CLUSTER]).expect("sound");
-    assert_eq!((next.log.last(), contents(&next)), (Position::default(), contents(&core)));
+    assert_eq!((next.engine.log.last(), contents(&next)), (Position::default(), contents(&core)));
     let refusal = Machine::with_pinned_files().start(&[IN_CLUSTER]).err().expect("one database").to_string();
     assert!(refusal.contains("database 3"), "{refusal}");
 }
@@ -223,15 +233,18 @@ fn any_file_that_is_removed_or_cut_under_a_node_is_noticed_and_made_up_for() {
         machine.write(&core, 2);
         let (core, folder) = (machine.start(&[ALWAYS]).expect("sound"), machine.folder());
         machine.write(&core, 6);
-        assert!(file_check::call(core.log.journal(), &folder));
+        assert!(file_check::call(core.engine.log.journal(), &folder));
         let (name, bytes) = machine.all_files().remove(which);
         match is_cut && name != Name::Mark {
             true => machine.put(name, &bytes[..bytes.len() / 2]),
             false => machine.files.remove(&folder.path(name)).expect("there"),
         }
-        assert!(!file_check::call(core.log.journal(), &folder) && core.log.journal().gate() == 0, "{name}");
+        assert!(
+            !file_check::call(core.engine.log.journal(), &folder) && core.engine.log.journal().gate() == 0,
+            "{name}"
+        );
         machine.checkpoint(&core);
-        assert!(file_check::call(core.log.journal(), &folder));
+        assert!(file_check::call(core.engine.log.journal(), &folder));
         assert_eq!(contents(&machine.start(&[]).expect("sound")), contents(&core));
     }
 }
@@ -245,7 +258,7 @@ fn a_segment_that_is_replaced_by_its_own_copy_is_noticed_behind_the_next_write()
     let (name, bytes) = machine.all_files().pop().expect("a segment");
     machine.put(name, &[bytes, vec![0; 2000]].concat());
     machine.write(&core, 1);
-    assert!(!file_check::call(core.log.journal(), &machine.folder()));
+    assert!(!file_check::call(core.engine.log.journal(), &machine.folder()));
 }
 
 #[test]
@@ -255,7 +268,7 @@ fn after_a_power_cut_damage_in_what_was_attested_is_no_torn_tail() {
         let core = machine.start(&[ALWAYS]).expect("empty");
         machine.checkpoint(&core);
         machine.write(&core, 3);
-        assert!(poll(std::pin::pin!(high_water_mark::attest(&core, &machine.folder()))).is_ready());
+        assert!(poll(std::pin::pin!(high_water_mark::attest(&core.engine, &machine.folder()))).is_ready());
         machine.files.cut_power(seed);
         let (name, bytes) = machine.all_files().pop().expect("a segment");
         machine.put(name, &bytes[..bytes.len() - 100]);
@@ -273,7 +286,7 @@ fn wherever_a_checkpoint_fails_the_manifest_is_known_as_our_own() {
         machine.files.fail_after(Some(calls));
         machine.checkpoint(&core);
         machine.files.fail_after(None);
-        assert!(file_check::call(core.log.journal(), &machine.folder()), "after {calls} calls");
+        assert!(file_check::call(core.engine.log.journal(), &machine.folder()), "after {calls} calls");
     }
 }
 
@@ -284,7 +297,7 @@ fn a_dump_knows_a_log_that_never_got_the_last_writes() {
         let core = machine.start(&[ALWAYS]).expect("empty");
         machine.checkpoint(&core);
         machine.write(&core, 2);
-        is_anew.then(|| core.log.journal().break_off(core.log.last()));
+        is_anew.then(|| core.engine.log.journal().break_off(core.engine.log.last()));
         set(&core, "key", b"in memory only");
         let ends = log_ends(&core.disk);
         let is_known = || log_end(&core.disk).is_some_and(|end| ends.contains(&end));
@@ -304,7 +317,7 @@ fn assert_a_stop_keeps_everything(has_checkpoint: bool, events: &[fn(&Services)]
         machine.checkpoint(&core);
     }
     set(&core, "key", b"value");
-    core.log.drain();
+    core.engine.log.drain();
     let mut stop = Box::pin(maintenance::make_durable(&core.disk, &folder));
     for event in events {
         assert!(poll(stop.as_mut()).is_pending());
@@ -315,7 +328,7 @@ fn assert_a_stop_keeps_everything(has_checkpoint: bool, events: &[fn(&Services)]
         machine.work(&core);
     }
     let again = machine.start(&[]).expect("started");
-    assert!(again.has_keys());
+    assert!(again.engine.has_keys());
     assert_eq!(contents(&again), contents(&core));
 }
 
@@ -324,7 +337,7 @@ fn a_stop_keeps_everything_if_another_history_begins_meanwhile() {
     for has_checkpoint in [false, true] {
         assert_a_stop_keeps_everything(
             has_checkpoint,
-            &[|core| core.log.journal().break_off(core.log.last())],
+            &[|core| core.engine.log.journal().break_off(core.engine.log.last())],
         );
     }
 }
@@ -350,6 +363,6 @@ fn a_checkpoint_of_a_log_that_was_switched_off_changes_nothing() {
     machine.work(&core);
     let before = machine.all_files();
     machine.checkpoint(&core);
-    assert_eq!((core.log.journal().durable(), core.log.journal().gate()), (None, u64::MAX));
+    assert_eq!((core.engine.log.journal().durable(), core.engine.log.journal().gate()), (None, u64::MAX));
     assert_eq!(machine.all_files(), before);
 }

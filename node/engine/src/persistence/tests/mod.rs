@@ -101,7 +101,7 @@ impl Machine {
 
     /// Does every job that is due.
     fn work(&self, core: &Services) {
-        let journal = core.log.journal();
+        let journal = core.engine.log.journal();
         std::iter::from_fn(|| journal.state.lock().take(self.boot())).for_each(|job| journal.perform(job));
     }
 

@@ -46,12 +46,13 @@ async fn a_whole_copy_of_200_000_keys_under_load_equals_the_data() {
     receiver.stop_and_join().await;
     fill(shard.core(1), 200_000);
     // The copy that was begun on the empty data is forgotten: this replica has nothing.
-    shard.core(2).log.start_over(Default::default(), Vec::new());
+    shard.core(2).engine.log.start_over(Default::default(), Vec::new());
     let stop = Arc::new(AtomicBool::new(false));
     let writing = load(shard.core(1), &stop, 220_000, Dice::cast().below(u64::MAX));
     shard.promote(1, 2).await;
     let replica = shard.core(2).clone();
-    until("the copy is in force", || replica.report.told().whole_of.is_some_and(|w| w.epoch.0 == 2)).await;
+    until("the copy is in force", || replica.engine.report.told().whole_of.is_some_and(|w| w.epoch.0 == 2))
+        .await;
     stop.store(true, Ordering::Relaxed);
     assert!(writing.await.expect("no panic") > 1000, "there was no load");
     shard.level(1, 2).await;
@@ -68,13 +69,15 @@ async fn some_copy_differs(rules: Rules, tries: u32) -> bool {
         let receiver = shard.nodes[1].receiver.take().expect("it follows");
         receiver.stop_and_join().await;
         fill(shard.core(1), 3000);
-        shard.core(2).log.start_over(Default::default(), Vec::new());
+        shard.core(2).engine.log.start_over(Default::default(), Vec::new());
         let stop = Arc::new(AtomicBool::new(false));
         let writing = load(shard.core(1), &stop, 3000, dice.below(u64::MAX));
         shard.promote(1, 2).await;
         let replica = shard.core(2).clone();
-        until("the copy is in force", || replica.report.told().whole_of.is_some_and(|w| w.epoch.0 == 2))
-            .await;
+        until("the copy is in force", || {
+            replica.engine.report.told().whole_of.is_some_and(|w| w.epoch.0 == 2)
+        })
+        .await;
         stop.store(true, Ordering::Relaxed);
         writing.await.expect("no panic");
         shard.level(1, 2).await;
@@ -107,7 +110,7 @@ async fn an_interrupted_copy_starts_over_and_the_old_data_answers_meanwhile() {
     let receiver = shard.nodes[1].receiver.take().expect("it follows");
     receiver.stop_and_join().await;
     fill(shard.core(1), 60_000);
-    shard.core(2).log.start_over(Default::default(), Vec::new());
+    shard.core(2).engine.log.start_over(Default::default(), Vec::new());
     shard.promote(1, 2).await;
     let replica = shard.core(2).clone();
     for _ in 0..3 {
@@ -119,7 +122,7 @@ async fn an_interrupted_copy_starts_over_and_the_old_data_answers_meanwhile() {
             // The copy may be swapped in under the first look: then the second one finds all of it.
             let keys = || contents(&replica).len();
             assert!(keys() == 1 || keys() == 60_001, "a half copy is seen");
-            let says = replica.report.told().whole_of;
+            let says = replica.engine.report.told().whole_of;
             assert!(says.is_none_or(|whole| whole.epoch.0 == 2), "the old copy is called complete: {says:?}");
         }
         shard.net.cut();
@@ -130,7 +133,7 @@ async fn an_interrupted_copy_starts_over_and_the_old_data_answers_meanwhile() {
 }
 
 fn is_whole(core: &crate::services::Services) -> bool {
-    core.report.told().whole_of.is_some_and(|whole| whole.epoch.0 == 2)
+    core.engine.report.told().whole_of.is_some_and(|whole| whole.epoch.0 == 2)
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
@@ -141,7 +144,7 @@ async fn a_copy_for_one_replica_disturbs_no_other_and_a_flush_in_the_middle_is_a
     shard.level(1, 3).await;
     let receiver = shard.nodes[2].receiver.take().expect("it follows");
     receiver.stop_and_join().await;
-    shard.core(3).log.start_over(Default::default(), Vec::new());
+    shard.core(3).engine.log.start_over(Default::default(), Vec::new());
     shard.promote(1, 2).await;
     let third = shard.core(3).clone();
     until("a copy is under way", || {
@@ -150,7 +153,7 @@ async fn a_copy_for_one_replica_disturbs_no_other_and_a_flush_in_the_middle_is_a
     .await;
     let core = shard.core(1).clone();
     tokio::task::spawn_blocking(move || {
-        core.lanes.apply_node_wide(NodeWide::FlushAll);
+        core.engine.lanes.apply_node_wide(NodeWide::FlushAll);
         (0..500).for_each(|n| set(&core, &format!("after{n}"), b"the flush"));
     })
     .await
@@ -169,7 +172,7 @@ async fn a_value_larger_than_a_hold_is_copied_in_parts_while_it_changes() {
     let receiver = shard.nodes[1].receiver.take().expect("it follows");
     receiver.stop_and_join().await;
     set(shard.core(1), "large", &vec![1; 6 << 20]);
-    shard.core(2).log.start_over(Default::default(), Vec::new());
+    shard.core(2).engine.log.start_over(Default::default(), Vec::new());
     let (core, stop) = (shard.core(1).clone(), Arc::new(AtomicBool::new(false)));
     let stopped = stop.clone();
     let writing = tokio::spawn(async move {

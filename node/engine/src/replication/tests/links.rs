@@ -39,10 +39,10 @@ async fn a_replica_under_random_writes_and_cuts_ends_up_equal_and_its_log_is_a_p
     shard.level(1, 2).await;
     let (primary, replica) = (shard.core(1), shard.core(2));
     assert_equal(primary, replica);
-    let (first, _) = replica.log.held();
+    let (first, _) = replica.engine.log.held();
     let behind = Position { batch: capstan_proto::ids::BatchNumber(first.max(2) - 1), epoch: ShardEpoch(1) };
-    let theirs = replica.log.read_after(behind, usize::MAX).expect("held");
-    let ours = primary.log.read_after(behind, usize::MAX).expect("held");
+    let theirs = replica.engine.log.read_after(behind, usize::MAX).expect("held");
+    let ours = primary.engine.log.read_after(behind, usize::MAX).expect("held");
     assert!(!theirs.is_empty() && theirs == ours, "the replica's log is not the primary's");
     assert!(shard.net.made.load(Relaxed) > 1, "no link was cut: this test tests nothing");
     shard.stop().await;
@@ -70,7 +70,7 @@ async fn a_replica_that_applies_large_batches_with_all_its_workers_ends_up_equal
     }
     shard.level(1, 2).await;
     assert_equal(shard.core(1), shard.core(2));
-    assert_eq!(shard.core(1).log.last(), shard.core(2).log.last());
+    assert_eq!(shard.core(1).engine.log.last(), shard.core(2).engine.log.last());
     shard.stop().await;
 }
 
@@ -102,10 +102,10 @@ async fn a_replica_that_falls_out_of_the_log_is_copied_anew_and_answers_from_the
     for batch in 0..30 {
         (0..100).for_each(|n| set(shard.core(1), &format!("key{batch}:{n}"), &[7; 100]));
         // Left to the batcher, they may all be one.
-        let _ = shard.core(1).log.seal();
+        let _ = shard.core(1).engine.log.seal();
     }
-    let needed = shard.core(2).log.last().batch.0 + 1;
-    until("the log is trimmed", || shard.core(1).log.held().0 > needed).await;
+    let needed = shard.core(2).engine.log.last().batch.0 + 1;
+    until("the log is trimmed", || shard.core(1).engine.log.held().0 > needed).await;
     assert_eq!(contents(shard.core(2)).len(), 1, "the old data is not there any more");
     shard.promote(1, 2).await;
     shard.level(1, 2).await;
@@ -127,7 +127,8 @@ async fn a_promoted_replica_goes_on_and_the_old_primary_with_a_tail_is_copied_wh
         receiver.stop_and_join().await;
     }
     set(shard.core(1), "tail", b"lost with the failover");
-    until("the tail is in the log", || shard.core(1).log.last() > shard.core(2).log.last()).await;
+    until("the tail is in the log", || shard.core(1).engine.log.last() > shard.core(2).engine.log.last())
+        .await;
     shard.promote(2, 2).await;
     set(shard.core(2), "key1", b"epoch 2");
     shard.level(2, 1).await;
@@ -147,11 +148,12 @@ async fn a_replica_is_promoted_while_a_long_read_goes_on_and_logs_what_is_writte
     set(shard.core(1), "key", b"epoch 1");
     shard.level(1, 2).await;
     let core = shard.core(2).clone();
-    let read = core.lanes.of(Slot::of_key(b"key"));
-    let other =
-        (0..).map(|n| format!("key{n}")).find(|key| core.lanes.of(Slot::of_key(key.as_bytes())) != read);
+    let read = core.engine.lanes.of(Slot::of_key(b"key"));
+    let other = (0..)
+        .map(|n| format!("key{n}"))
+        .find(|key| core.engine.lanes.of(Slot::of_key(key.as_bytes())) != read);
     let other = other.expect("there are several lanes");
-    let held = core.lanes.lock_long(read);
+    let held = core.engine.lanes.lock_long(read);
     let promoted = tokio::time::timeout(Duration::from_secs(60), shard.promote(2, 2)).await;
     assert!(promoted.is_ok(), "the promotion waits for the read");
     set(&core, &other, b"epoch 2");
@@ -174,11 +176,11 @@ async fn a_replica_that_has_much_to_take_in_answers_its_clients_meanwhile() {
     let (primary, replica) = (shard.core(1).clone(), shard.core(2).clone());
     for batch in 0..400 {
         (0..100).for_each(|n| set(&primary, &format!("key{batch}:{n}"), &[7; 50]));
-        primary.log.drain();
+        primary.engine.log.drain();
     }
-    let level = primary.log.last();
+    let level = primary.engine.log.last();
     let mut come = Message::Answer(Answer::Continue { level }).to_bytes().expect("short").to_vec();
-    let frames = primary.log.read_after(replica.log.last(), usize::MAX).expect("held");
+    let frames = primary.engine.log.read_after(replica.engine.log.last(), usize::MAX).expect("held");
     frames.iter().for_each(|frame| come.extend_from_slice(frame.bytes()));
 
     let listener = TcpListener::bind("127.0.0.1:0").await.expect("a free port");
@@ -189,14 +191,14 @@ async fn a_replica_that_has_much_to_take_in_answers_its_clients_meanwhile() {
     let (core, answered) = (replica.clone(), outbox.clone());
     let client = tokio::spawn(async move {
         flush::gather_on_this_thread();
-        answered.put(&core, b"+PONG\r\n".to_vec(), Stamp::default());
+        answered.put(&core.engine, b"+PONG\r\n".to_vec(), Stamp::default());
     });
     let stream = Box::new(tokio::io::join(std::io::Cursor::new(come), tokio::io::sink()));
     let target = Target { shard: SHARD, primary: node(1), epoch: ShardEpoch(1) };
     let (_stop, mut stopped) = tokio::sync::watch::channel(false);
     let ended = Link::new(&replica.replication, target, stream).run(&mut stopped).await;
     assert!(matches!(ended, Err(LinkError::Closed)), "{ended:?}");
-    assert_eq!(replica.log.last(), level);
+    assert_eq!(replica.engine.log.last(), level);
     assert!(client.is_finished(), "the client had no turn");
     assert_eq!(outbox.waiting(), 0, "its answer has not left");
     shard.stop().await;
@@ -208,23 +210,23 @@ async fn a_receiver_that_is_stopped_has_applied_everything_that_was_acknowledged
         let mut shard = Shard::start(1, BACKLOG, Rules::ALL).await;
         shard.level(1, 2).await;
         let core = shard.core(1).clone();
-        let level = core.log.last().batch.0;
+        let level = core.engine.log.last().batch.0;
         let writing = tokio::task::spawn_blocking(move || {
             (0..20_000).for_each(|n| set(&core, &format!("key{n}"), &[7; 50]));
         });
         until("something has been acknowledged", || {
-            shard.core(1).log.followers().iter().any(|follower| follower.acked > level)
+            shard.core(1).engine.log.followers().iter().any(|follower| follower.acked > level)
         })
         .await;
         let receiver = shard.nodes[1].receiver.take().expect("it follows");
         receiver.stop_and_join().await;
-        let acked = shard.core(1).log.followers().iter().map(|follower| follower.acked).max();
-        let last = shard.core(2).log.last();
+        let acked = shard.core(1).engine.log.followers().iter().map(|follower| follower.acked).max();
+        let last = shard.core(2).engine.log.last();
         assert!(acked.is_none_or(|acked| acked <= last.batch.0), "{acked:?} acknowledged, {last} there");
         // Its data is exactly what its log says: nothing is applied any more.
         let before = contents(shard.core(2));
         writing.await.expect("no panic");
-        assert_eq!(shard.core(2).log.last(), last);
+        assert_eq!(shard.core(2).engine.log.last(), last);
         assert!(contents(shard.core(2)) == before);
         shard.stop().await;
     }
@@ -233,14 +235,16 @@ async fn a_receiver_that_is_stopped_has_applied_everything_that_was_acknowledged
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn acknowledgements_reach_the_newest_batch_and_the_clock_comes_back() {
     let shard = Shard::start(1, BACKLOG, Rules::ALL).await;
-    shard.core(1).serving.set_until(capstan_proto::env::Boot(u64::MAX));
+    shard.core(1).engine.serving.set_until(capstan_proto::env::Boot(u64::MAX));
     set(shard.core(1), "key", b"value");
     shard.level(1, 2).await;
-    let last = shard.core(1).log.last().batch.0;
-    until("everything is acknowledged", || shard.core(1).log.count_acked(last) == 1).await;
-    shard.core(2).lanes.tagging().raise_level(capstan_proto::level::Level::SIXTH);
-    until("the clock came back", || shard.core(2).replication.lag(shard.core(2).env.clock.boot()).is_some())
-        .await;
+    let last = shard.core(1).engine.log.last().batch.0;
+    until("everything is acknowledged", || shard.core(1).engine.log.count_acked(last) == 1).await;
+    shard.core(2).engine.lanes.tagging().raise_level(capstan_proto::level::Level::SIXTH);
+    until("the clock came back", || {
+        shard.core(2).replication.lag(shard.core(2).engine.env.clock.boot()).is_some()
+    })
+    .await;
     let info = crate::replication::facts::ReplicationFacts::collect(&shard.core(2).replication);
     assert_eq!((info.link_state(), info.offset), ("connected", last));
     let info = crate::replication::facts::ReplicationFacts::collect(&shard.core(1).replication);
@@ -319,10 +323,10 @@ async fn a_primary_of_an_older_epoch_is_not_followed_and_its_replica_is_not_coun
     shard.promote(2, 2).await;
     shard.level(2, 3).await;
     // Node 1 was not told the truth of epoch 2 by its own log; whoever still knows epoch 1 only is refused by node 2.
-    let view = shard.core(2).view.load_full();
+    let view = shard.core(2).engine.view.load_full();
     let late = Hello { node: node(3), incarnation: life(3), ..hello() };
     assert_eq!(judge(&late, &view), Err(Refusal::OtherEpoch));
-    until("the old primary has no followers", || shard.core(1).log.followers().is_empty()).await;
+    until("the old primary has no followers", || shard.core(1).engine.log.followers().is_empty()).await;
     shard.stop().await;
 }
 
@@ -356,10 +360,10 @@ async fn the_positions_of_another_shard_mean_nothing() {
     receiver.stop_and_join().await;
     let core = shard.core(2);
     // By chance both shards can have a batch of this epoch and number.
-    assert_ne!(core.log.last(), Position::default());
+    assert_ne!(core.engine.log.last(), Position::default());
     let elsewhere =
         super::super::Receiver::start(&core.replication, ShardId([0xb2; 20]), node(1), ShardEpoch(1));
-    assert_eq!((core.log.last(), core.report.told().whole_of), (Position::default(), None));
+    assert_eq!((core.engine.log.last(), core.engine.report.told().whole_of), (Position::default(), None));
     elsewhere.stop_and_join().await;
     shard.stop().await;
 }

@@ -149,14 +149,14 @@ impl Shard {
         let mut nodes = Vec::new();
         for byte in 1..=replicas + 1 {
             let core = Services::bare(env.clone(), config(backlog));
-            core.id.set(node(byte)).expect("set once");
+            core.engine.id.set(node(byte)).expect("set once");
             core.replication.prepare(Secret::NONE);
             let mut tasks = JoinSet::new();
             for listener in peer_port::bind(&core, &Secret::NONE).await.expect("a free port") {
                 tasks.spawn(peer_port::run(core.clone(), listener, Secret::NONE));
             }
             tasks.spawn(run_batcher(core.engine.clone()));
-            let peer_port = core.peer_port.get().copied().expect("bound");
+            let peer_port = core.engine.peer_port.get().copied().expect("bound");
             topology.set(row(byte, peer_port));
             nodes.push(Node { core, receiver: None, tasks });
         }
@@ -201,14 +201,20 @@ impl Shard {
             if other == byte {
                 if !followed {
                     // It may have led before.
-                    core.log.step_down();
+                    core.engine.log.step_down();
                 }
-                core.log.open_epoch(ShardEpoch(epoch));
-                core.log.begin(Wanted::Yes);
+                core.engine.log.open_epoch(ShardEpoch(epoch));
+                core.engine.log.begin(Wanted::Yes);
             } else {
-                core.log.step_down();
+                core.engine.log.step_down();
             }
-            core.install(View::new(topology, node(other), Some(life(other)), ViewSource::Live, UnixMs(0)));
+            core.engine.install(View::new(
+                topology,
+                node(other),
+                Some(life(other)),
+                ViewSource::Live,
+                UnixMs(0),
+            ));
         });
         installed.await.expect("no panic");
     }
@@ -222,15 +228,15 @@ impl Shard {
     /// Waits until a replica has everything that its primary has, and it is in force.
     pub(crate) async fn level(&self, primary: u8, replica: u8) {
         let (primary, who, replica) = (self.core(primary), node(replica), self.core(replica));
-        let epoch = primary.log.last().epoch;
+        let epoch = primary.engine.log.last().epoch;
         // A batch is in the replica's log a moment before it is applied; acknowledged it is afterwards.
-        let acked = || primary.log.followers().iter().find(|it| it.who == who).map(|it| it.acked);
+        let acked = || primary.engine.log.followers().iter().find(|it| it.who == who).map(|it| it.acked);
         until("the replica is level", || {
-            let whole = replica.report.told().whole_of.is_some_and(|whole| whole.epoch == epoch);
+            let whole = replica.engine.report.told().whole_of.is_some_and(|whole| whole.epoch == epoch);
             // In this order: what is drained behind one look is seen by the next.
             let drained = is_drained(primary);
-            let last = primary.log.last();
-            whole && drained && replica.log.last() == last && acked() == Some(last.batch.0)
+            let last = primary.engine.log.last();
+            whole && drained && replica.engine.log.last() == last && acked() == Some(last.batch.0)
         })
         .await;
     }
@@ -247,8 +253,8 @@ impl Shard {
 
 /// Everything that was recorded is in the log.
 fn is_drained(core: &Services) -> bool {
-    let tagging = core.lanes.tagging();
-    !tagging.has_something() && core.log.last().batch.0 + 1 == tagging.open()
+    let tagging = core.engine.lanes.tagging();
+    !tagging.has_something() && core.engine.log.last().batch.0 + 1 == tagging.open()
 }
 
 /// Waits for a condition; a minute is a failure.
@@ -266,7 +272,7 @@ pub(crate) type Contents = BTreeMap<(u8, Vec<u8>), (Vec<String>, Option<UnixMs>)
 
 /// Every key with its value and expiry.
 pub(crate) fn contents(core: &Services) -> Contents {
-    contents_of(&core.lanes)
+    contents_of(&core.engine.lanes)
 }
 
 /// The same of lanes without a node.
@@ -309,7 +315,7 @@ pub(crate) fn first_difference(ours: &Contents, theirs: &Contents) -> Option<Str
 
 pub(crate) fn apply(core: &Services, key: &[u8], change: Change<'_>) {
     let slot = Slot::of_key(key);
-    core.lanes.lock(core.lanes.of(slot)).apply(&Effect { slot, db: 0, key, change });
+    core.engine.lanes.lock(core.engine.lanes.of(slot)).apply(&Effect { slot, db: 0, key, change });
 }
 
 pub(crate) fn set(core: &Services, key: &str, value: &[u8]) {
@@ -347,7 +353,7 @@ pub(crate) fn change(core: &Services, dice: &mut Dice, keys: u64) {
     let key = format!("key{}", dice.below(keys));
     let value = vec![dice.below(256) as u8; dice.below(120) as usize];
     match dice.below(4000) {
-        0 => core.lanes.apply_node_wide(NodeWide::FlushAll),
+        0 => core.engine.lanes.apply_node_wide(NodeWide::FlushAll),
         n if n % 8 == 1 => apply(core, key.as_bytes(), Change::DELETE),
         n if n % 8 == 2 => {
             apply(core, key.as_bytes(), Change::expire(Some(UnixMs(u64::MAX - dice.below(99)))))

@@ -48,7 +48,7 @@ async fn after(rules: Rules, tail: fn(&Services), then: fn(&Services)) -> (u64, 
     shard.follow(1, 2, 2);
     until("node 1 follows", || {
         write(&new, &mut dice, 50);
-        old.report.told().whole_of.is_some()
+        old.engine.report.told().whole_of.is_some()
     })
     .await;
     shard.level(2, 1).await;
@@ -61,7 +61,7 @@ fn rename(core: &Services) {
 }
 
 fn flush(core: &Services) {
-    core.lanes.apply_node_wide(NodeWide::FlushAll);
+    core.engine.lanes.apply_node_wide(NodeWide::FlushAll);
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]

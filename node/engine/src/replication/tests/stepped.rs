@@ -30,17 +30,17 @@ pub(crate) fn promote(core: &Services, epoch: u64) {
     for row in [cluster, Row::Level(Level::FIFTH), row(1, 0), row(2, 0), led_by(1, epoch, 2)] {
         topology.set(row);
     }
-    core.topology.store(Arc::new(topology));
-    core.view.store(Arc::new(View::new(
-        core.topology.load_full(),
+    core.engine.topology.store(Arc::new(topology));
+    core.engine.view.store(Arc::new(View::new(
+        core.engine.topology.load_full(),
         node(1),
         Some(life(1)),
         ViewSource::Live,
         UnixMs(0),
     )));
-    core.lanes.tagging().raise_level(Level::FIFTH);
-    core.log.open_epoch(ShardEpoch(epoch));
-    core.log.begin(Wanted::Yes);
+    core.engine.lanes.tagging().raise_level(Level::FIFTH);
+    core.engine.log.open_epoch(ShardEpoch(epoch));
+    core.engine.log.begin(Wanted::Yes);
 }
 
 pub(crate) struct Link<'a> {
@@ -52,7 +52,7 @@ pub(crate) struct Link<'a> {
 
 impl<'a> Link<'a> {
     pub(crate) fn new(primary: Arc<Services>, replica: &'a Arc<Services>) -> Self {
-        let (epoch, (wire, far)) = (primary.log.leads(), tokio::io::duplex(1 << 30));
+        let (epoch, (wire, far)) = (primary.engine.log.leads(), tokio::io::duplex(1 << 30));
         let session = Box::pin(async move {
             peer_port::serve(&primary, Box::new(far), ([127, 0, 0, 1], 1).into(), &Semaphore::new(1)).await
         });
@@ -64,8 +64,8 @@ impl<'a> Link<'a> {
             node: node(2),
             incarnation: life(2),
             epoch,
-            position: Some(replica.log.last()).filter(|last| *last != Position::default()),
-            starts: replica.log.epochs().iter().map(|start| (start.epoch.0, start.first.0)).collect(),
+            position: Some(replica.engine.log.last()).filter(|last| *last != Position::default()),
+            starts: replica.engine.log.epochs().iter().map(|start| (start.epoch.0, start.first.0)).collect(),
         }));
         // As a replica with a sick disk may at any time, also ahead of the keys of its tail.
         link.say(&Message::Holds(0));

@@ -109,14 +109,17 @@ static SUBCOMMANDS: &[Spec] = &[
 
 /// Whether the command has come through the admin port. A session without a connection is the node's own.
 fn is_on_admin_port(ctx: &Ctx<'_>) -> bool {
-    ctx.session.client.as_ref().is_none_or(|client| Some(client.to.port()) == ctx.core.config.admin_port())
+    ctx.session
+        .client
+        .as_ref()
+        .is_none_or(|client| Some(client.to.port()) == ctx.core.engine.config.admin_port())
 }
 
 fn require_admin_port(ctx: &Ctx<'_>) -> Outcome {
     if is_on_admin_port(ctx) {
         return Ok(());
     }
-    let remedy = match ctx.core.config.admin_port() {
+    let remedy = match ctx.core.engine.config.admin_port() {
         Some(port) => format!("connect to port {port}"),
         None => "start the node with --admin-port".to_owned(),
     };
@@ -146,7 +149,8 @@ async fn wait_until(limit: Duration, holds: impl Fn() -> bool) -> bool {
 
 /// The way to the meta group, once the node has loaded its data and has heard from it.
 async fn registered(core: &NodeCore) -> Result<Arc<Proposer>, Error> {
-    let has_heard = || core.control.admin.get().is_some() && core.view_now().standing() != ViewSource::Saved;
+    let has_heard =
+        || core.control.admin.get().is_some() && core.engine.view_now().standing() != ViewSource::Saved;
     let is_ready = wait_until(REGISTERED_WITHIN, has_heard).await;
     let admin = core.control.admin.get().filter(|_| is_ready).cloned();
     admin.ok_or_else(|| {
@@ -157,13 +161,14 @@ async fn registered(core: &NodeCore) -> Result<Arc<Proposer>, Error> {
 /// `DFLYCLUSTER MYID`. A node of a cluster reads its id from its directory after it has begun to listen.
 fn myid(ctx: &mut Ctx<'_>, _: Args<'_>) -> Outcome {
     require_admin_port(ctx)?;
-    if let Some(id) = ctx.core.id.get() {
+    if let Some(id) = ctx.core.engine.id.get() {
         ctx.out.bulk(id.to_string().as_bytes());
         return Ok(());
     }
     later(ctx, |core| async move {
-        wait_until(REGISTERED_WITHIN, || core.id.get().is_some()).await;
-        let id = core.id.get().ok_or_else(|| Error::err("this node has no id yet: try again"))?.to_string();
+        wait_until(REGISTERED_WITHIN, || core.engine.id.get().is_some()).await;
+        let id =
+            core.engine.id.get().ok_or_else(|| Error::err("this node has no id yet: try again"))?.to_string();
         Ok(format!("${}\r\n{id}\r\n", id.len()))
     })
 }
@@ -171,7 +176,7 @@ fn myid(ctx: &mut Ctx<'_>, _: Args<'_>) -> Outcome {
 /// `DFLYCLUSTER CONFIG json`
 fn config(ctx: &mut Ctx<'_>, args: Args<'_>) -> Outcome {
     require_admin_port(ctx)?;
-    if ctx.core.mode != Mode::Cluster {
+    if ctx.core.engine.mode != Mode::Cluster {
         return Err(Error::err("Cluster is disabled. Use --cluster_mode=yes and --meta to enable."));
     }
     // One byte more than the limit is enough to be refused.
@@ -181,14 +186,15 @@ fn config(ctx: &mut Ctx<'_>, args: Args<'_>) -> Outcome {
         let layout = read.map_err(|why| Error::err(format!("DFLYCLUSTER CONFIG failed: {why}")))?;
         let layout = layout.map_err(|why| Error::err(format!("Invalid cluster configuration: {why}")))?;
         let admin = registered(&core).await?;
-        let number = || core.view_now().topology().layout.as_ref().map(|plan| plan.number);
+        let number = || core.engine.view_now().topology().layout.as_ref().map(|plan| plan.number);
         let before = number();
         let verb = Verb::Direct(v1::verb::Verb::Layout((&layout).into()));
         admin.change(verb).await.map_err(|error| error.reply("DFLYCLUSTER CONFIG"))?;
         if number() != before {
-            let is_over = || core.view_now().topology().layout.as_ref().is_none_or(|plan| !plan.is_active());
+            let is_over =
+                || core.engine.view_now().topology().layout.as_ref().is_none_or(|plan| !plan.is_active());
             wait_until(IN_FORCE_WITHIN, is_over).await;
-        } else if has_drifted(core.view_now().topology()) {
+        } else if has_drifted(core.engine.view_now().topology()) {
             tracing::warn!(
                 "DFLYCLUSTER CONFIG repeats the last configuration and changes nothing, although slots were moved since: \
                  `capstan apply --export --format dragonfly` prints the present one"

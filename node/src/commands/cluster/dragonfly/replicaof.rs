@@ -24,7 +24,7 @@ const HOST_MAX: usize = 255;
 
 /// Whether REPLICAOF is taken on this connection.
 pub(in crate::commands) fn is_allowed(ctx: &Ctx<'_>) -> bool {
-    ctx.core.mode == Mode::Cluster && is_on_admin_port(ctx)
+    ctx.core.engine.mode == Mode::Cluster && is_on_admin_port(ctx)
 }
 
 /// `REPLICAOF host port | NO ONE`
@@ -59,7 +59,7 @@ fn shard_of(topology: &Topology, node: NodeId) -> Option<&ShardRow> {
 
 async fn follow(core: &NodeCore, admin: &Proposer, host: &str, port: u16) -> Result<(), AdminError> {
     let primary = admin.locate(host, port).await?;
-    let view = core.view_now();
+    let view = core.engine.view_now();
     let (me, topology) = (view.me(), view.topology());
     let (own, theirs) = (shard_of(topology, me), shard_of(topology, primary));
     match (own, theirs) {
@@ -80,7 +80,7 @@ async fn follow(core: &NodeCore, admin: &Proposer, host: &str, port: u16) -> Res
         }
         (Some(own), _) if own.primary != me => {}
         // The copy of a shard that it has just left is about to be dropped.
-        _ if core.has_keys() && (own.is_some() || core.report.told().whole_of.is_none()) => {
+        _ if core.engine.has_keys() && (own.is_some() || core.engine.report.told().whole_of.is_none()) => {
             return Err(refused(
                 "this node is not empty, and a replica would not serve its keys: flush it first",
             ));
@@ -98,14 +98,14 @@ async fn follow(core: &NodeCore, admin: &Proposer, host: &str, port: u16) -> Res
 async fn found_shard(core: &NodeCore, admin: &Proposer, primary: NodeId) -> Result<ShardId, AdminError> {
     let [node, new_shard] = [primary.0, fresh_shard(&core.control).0].map(|id| Bytes::copy_from_slice(&id));
     let joined = admin.change(Verb::Direct(Wire::Join(v1::JoinVerb { node, shard: None, new_shard }))).await;
-    let led = || core.view_now().topology().led_by(primary).map(|shard| shard.id);
+    let led = || core.engine.view_now().topology().led_by(primary).map(|shard| shard.id);
     wait_until(Duration::from_secs(1), || led().is_some()).await;
     led().ok_or_else(|| joined.err().unwrap_or_else(|| refused("that node has left its shard again")))
 }
 
 /// `NO ONE`: a replica takes its shard over, or leaves one that has no slots.
 async fn lead(core: &NodeCore, admin: &Proposer) -> Result<(), AdminError> {
-    let view = core.view_now();
+    let view = core.engine.view_now();
     let Some(shard) = view.shard().filter(|shard| shard.primary != view.me()) else { return Ok(()) };
     if view.runs_of(shard.id).is_empty() {
         return admin.change(Verb::Ask { node: view.me(), ask: Ask::Reset(v1::Nothing {}) }).await.map(drop);
@@ -115,16 +115,18 @@ async fn lead(core: &NodeCore, admin: &Proposer) -> Result<(), AdminError> {
 
 /// Asks for a planned failover until one has begun, and waits for its end. An automatic one to the same node is as good.
 async fn fail_over(core: &NodeCore, admin: &Proposer, shard: ShardId, to: NodeId) -> Result<(), AdminError> {
-    let leads = || core.view_now().topology().led_by(to).is_some();
-    let is_steady = || core.view_now().shard().is_none_or(|own| own.phase.planned().is_none());
+    let leads = || core.engine.view_now().topology().led_by(to).is_some();
+    let is_steady = || core.engine.view_now().shard().is_none_or(|own| own.phase.planned().is_none());
     let [wire_shard, candidate] = [shard.0, to.0].map(|id| Bytes::copy_from_slice(&id));
     let verb = Wire::Failover(v1::FailoverVerb { shard: wire_shard, candidate: Some(candidate), kind: 0 });
-    let began = core.env.clock.boot();
+    let began = core.engine.env.clock.boot();
     loop {
         match admin.change(Verb::Direct(verb.clone())).await {
             Ok(_) => break,
             Err(_) if leads() => return Ok(()),
-            Err(AdminError::Rejected { .. }) if core.env.clock.boot().since(began) < FAILOVER_WITHIN => {
+            Err(AdminError::Rejected { .. })
+                if core.engine.env.clock.boot().since(began) < FAILOVER_WITHIN =>
+            {
                 tokio::time::sleep(ASK_EVERY).await;
             }
             Err(error) => return Err(error),

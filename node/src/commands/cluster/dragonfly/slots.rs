@@ -27,7 +27,7 @@ fn range(first: &[u8], last: &[u8]) -> Result<SlotRange, Error> {
 /// The keys and the bytes of every slot, by its number. Nothing if a lane is taken: the command is then run again.
 fn sizes(ctx: &mut Ctx<'_>) -> Option<Vec<(usize, usize)>> {
     let mut sizes = vec![(0, 0); SLOTS.into()];
-    for number in 0..ctx.core.lanes.count() {
+    for number in 0..ctx.core.engine.lanes.count() {
         for (slot, table) in ctx.data.visit(number)?.slots().filter(|(_, table)| !table.is_empty()) {
             sizes[slot.index()] = (table.len(), table.bytes());
         }
@@ -90,7 +90,7 @@ pub(super) fn flush(ctx: &mut Ctx<'_>, args: Args<'_>) -> Outcome {
     let ranges = (2..args.len()).step_by(2).map(|at| range(args.at(at), args.at(at + 1)));
     let mut ranges = ranges.collect::<Result<Vec<_>, _>>()?;
     ranges.sort_unstable();
-    let view = ctx.core.view_now();
+    let view = ctx.core.engine.view_now();
     let leaving = view.shard().map(|shard| leaving(view.topology(), shard.id)).unwrap_or_default();
     if let Some(run) =
         leaving.iter().find(|run| ranges.iter().any(|it| it.first <= run.last && run.first <= it.last))
@@ -130,7 +130,7 @@ pub(super) fn migrations(ctx: &mut Ctx<'_>, args: Args<'_>) -> Outcome {
         return Err(Error::Syntax);
     }
     let Some(sizes) = sizes(ctx) else { return Ok(()) };
-    let view = ctx.core.view_now();
+    let view = ctx.core.engine.view_now();
     let (topology, own) = (view.topology(), view.shard().map(|shard| shard.id));
     let Some(plan) = topology.layout.as_deref() else {
         ctx.out.array(0);

@@ -80,14 +80,14 @@ fn show_all(
     wanted: impl Fn(&Move) -> bool,
     each: fn(&Engine, &mut Reply, &Move),
 ) -> Outcome {
-    let mut moves = ctx.core.moves.lock().such(wanted);
+    let mut moves = ctx.core.engine.moves.lock().such(wanted);
     let is_unexplained = |it: &Move| it.fate == Fate::Undone && it.cause.is_none();
     let write = move |core: &Engine, out: &mut Reply, moves: &[Move]| {
         out.array(moves.len());
         moves.iter().for_each(|shown| each(core, out, shown));
     };
     if !ctx.within.may_wait() || !moves.iter().any(is_unexplained) {
-        write(ctx.core, ctx.out, &moves);
+        write(&ctx.core.engine, ctx.out, &moves);
         return Ok(());
     }
     let resp = ctx.session.resp;
@@ -98,13 +98,13 @@ fn show_all(
                 let id = undone.migration.id;
                 if is_unexplained(undone) {
                     let cause = Cause::of(id, &admin.history(id.source).await);
-                    core.moves.lock().explain(id, undone.cause.insert(cause).clone());
+                    core.engine.moves.lock().explain(id, undone.cause.insert(cause).clone());
                 }
             }
         };
         let _ = tokio::time::timeout(HISTORY_WITHIN, explained).await;
         let mut out = Reply::over(Vec::new(), resp);
-        write(&core, &mut out, &moves);
+        write(&core.engine, &mut out, &moves);
         Ok(String::from_utf8_lossy(out.bytes()).into_owned())
     })
 }

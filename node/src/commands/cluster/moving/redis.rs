@@ -14,7 +14,7 @@ use capstan_proto::slot::SlotRange;
 /// `CLUSTER MIGRATION IMPORT start-slot end-slot [...] | CANCEL <ID id | ALL> | STATUS <ID id | ALL>`
 pub(in crate::commands::cluster) fn migration(ctx: &mut Ctx<'_>, args: Args<'_>) -> Outcome {
     if args.is(2, "IMPORT") {
-        let verb = import(&ctx.core.view_now(), args)?;
+        let verb = import(&ctx.core.engine.view_now(), args)?;
         return later(ctx, "MIGRATION", |admin| async move {
             Ok(format!("$40\r\n{}\r\n", name(begin(&admin, verb).await?)))
         });
@@ -30,7 +30,7 @@ pub(in crate::commands::cluster) fn migration(ctx: &mut Ctx<'_>, args: Args<'_>)
     if shows {
         return show_all(ctx, wanted, status);
     }
-    let moves = cancellable(ctx.core, wanted);
+    let moves = cancellable(&ctx.core.engine, wanted);
     if moves.is_empty() {
         ctx.out.int(0);
         return Ok(());

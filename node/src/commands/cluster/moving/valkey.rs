@@ -18,7 +18,7 @@ const OK: &str = "+OK\r\n";
 
 /// `CLUSTER MIGRATESLOTS SLOTSRANGE start-slot end-slot [...] NODE node-id [SLOTSRANGE ...]`
 pub(in crate::commands::cluster) fn migrate(ctx: &mut Ctx<'_>, args: Args<'_>) -> Outcome {
-    let verbs = exports(&ctx.core.view_now(), args)?;
+    let verbs = exports(&ctx.core.engine.view_now(), args)?;
     later(ctx, "MIGRATESLOTS", |admin| async move { begin_all(&admin, verbs).await.map(|()| OK.to_owned()) })
 }
 
@@ -116,7 +116,7 @@ fn target(view: &View, id: &[u8]) -> Result<ShardId, Error> {
 /// `CLUSTER CANCELSLOTMIGRATIONS`
 pub(in crate::commands::cluster) fn cancel_all(ctx: &mut Ctx<'_>, _: Args<'_>) -> Outcome {
     const NONE: &str = "No migrations ongoing";
-    let moves = cancellable(ctx.core, |it| it.side == Side::Gives);
+    let moves = cancellable(&ctx.core.engine, |it| it.side == Side::Gives);
     if moves.is_empty() {
         return Err(Error::err(NONE));
     }

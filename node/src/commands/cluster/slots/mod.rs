@@ -153,7 +153,7 @@ fn given_up_here(asked: &Asked<'_>, slots: BTreeSet<Slot>) -> Deed {
 /// `CLUSTER FLUSHSLOTS`
 pub(super) fn flush(asked: &Asked<'_>) -> Result<Deed, Error> {
     let refusal = "DB must be empty to perform CLUSTER FLUSHSLOTS.";
-    if asked.core.has_keys() {
+    if asked.core.engine.has_keys() {
         return Err(Error::err(refusal));
     }
     let slots = own(asked.view);

@@ -33,7 +33,7 @@ impl<'c> Account<'c> {
         let mut watch = Stopwatch::start(core, now);
         let weight = core.sampled_times.weight(now, watch.each);
         watch.each |= weight != 0;
-        let sampled = (core.stats.samples_now() && !watch.each).then_some(now);
+        let sampled = (core.engine.stats.samples_now() && !watch.each).then_some(now);
         Self { core, watch, sampled, weight, id: 0, calls: 0 }
     }
 
@@ -66,7 +66,7 @@ impl<'c> Account<'c> {
         if self.watch.each {
             let spent = self.watch.lap(self.core, session, command.spec, args);
             let nanos = spent.as_nanos() as u64;
-            self.core.stats.command(command.id).nanos.fetch_add(nanos, Ordering::Relaxed);
+            self.core.engine.stats.command(command.id).nanos.fetch_add(nanos, Ordering::Relaxed);
             if self.weight != 0 {
                 self.core.sampled_times.record(command.id, nanos, self.weight);
             }
@@ -79,7 +79,7 @@ impl<'c> Account<'c> {
     #[inline]
     fn add(&mut self) {
         if self.calls > 0 {
-            self.core.stats.command(self.id).calls.fetch_add(self.calls, Ordering::Relaxed);
+            self.core.engine.stats.command(self.id).calls.fetch_add(self.calls, Ordering::Relaxed);
             self.calls = 0;
         }
     }
@@ -91,9 +91,9 @@ impl<'c> Account<'c> {
         self.add();
         if let Some(since) = self.sampled.filter(|_| any) {
             // It goes to the last command.
-            let spent = self.core.env.clock.boot().since(since).as_nanos() as u64;
+            let spent = self.core.engine.env.clock.boot().since(since).as_nanos() as u64;
             let share = spent.saturating_mul(u64::from(SAMPLE_EVERY));
-            self.core.stats.command(self.id).nanos.fetch_add(share, Ordering::Relaxed);
+            self.core.engine.stats.command(self.id).nanos.fetch_add(share, Ordering::Relaxed);
         }
     }
 

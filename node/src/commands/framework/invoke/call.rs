@@ -77,13 +77,13 @@ fn judge(core: &NodeCore, session: &Session, command: Command, call: &Call<'_>) 
     if spec.flags.contains(Flags::NO_MULTI) && session.multi.is_some() {
         return Err(Error::NotInMulti);
     }
-    if core.mode == Mode::Cluster
+    if core.engine.mode == Mode::Cluster
         && let [first, rest @ ..] = call.keys
         && rest.iter().any(|key| key.slot != first.slot)
     {
         return Err(Error::CrossSlot);
     }
-    if spec.group == Group::Cluster && core.config.is_plain() {
+    if spec.group == Group::Cluster && core.engine.config.is_plain() {
         return Err(Error::err("This instance has cluster support disabled"));
     }
     if session.receives_pushes || spec.flags.contains(Flags::PUBSUB) {
@@ -102,7 +102,7 @@ fn judge(core: &NodeCore, session: &Session, command: Command, call: &Call<'_>) 
             call.keys,
         )?;
     }
-    if does.contains(Flags::WRITE) && core.log.lacks_replicas() {
+    if does.contains(Flags::WRITE) && core.engine.log.lacks_replicas() {
         return Err(Error::NoReplicas);
     }
     Ok(())
@@ -158,11 +158,11 @@ pub(crate) fn refuse(
 ) {
     core.note_error(error);
     if let Some(command) = command {
-        core.stats.command(command.id).rejected.fetch_add(1, Ordering::Relaxed);
+        core.engine.stats.command(command.id).rejected.fetch_add(1, Ordering::Relaxed);
     }
     if command.is_some_and(|command| command.spec.flags.contains(Flags::EXEC)) {
         session.multi = None;
-        core.lanes.unwatch(&mut session.watched);
+        core.engine.lanes.unwatch(&mut session.watched);
     } else if let Some(multi) = &mut session.multi {
         multi.aborted = true;
     }
@@ -186,7 +186,7 @@ pub(crate) fn call(
     if is_monitored {
         monitor::before(ctx, command.spec, args);
     }
-    let measured = ctx.core.hotkeys.is_active().then(|| ctx.core.env.clock.boot());
+    let measured = ctx.core.hotkeys.is_active().then(|| ctx.core.engine.env.clock.boot());
     let mut outcome = match ctx.session.tracking {
         None => command.spec.run.call(ctx, args),
         Some(_) => tracking::run(ctx, command.spec, args),
@@ -226,7 +226,7 @@ pub(crate) fn call(
 #[cold]
 fn fail(ctx: &mut Ctx<'_>, before: usize, command: Command, error: &Error) {
     ctx.core.note_error(error);
-    ctx.core.stats.command(command.id).failed.fetch_add(1, Ordering::Relaxed);
+    ctx.core.engine.stats.command(command.id).failed.fetch_add(1, Ordering::Relaxed);
     ctx.out.truncate(before);
     ctx.out.error(error);
 }

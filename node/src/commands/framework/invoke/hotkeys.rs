@@ -9,7 +9,7 @@ use capstan_proto::env::Boot;
 
 pub(crate) fn reading(core: &NodeCore) -> Reading {
     let process = Process::now();
-    Reading { at: core.env.clock.boot(), user: process.cpu_user, system: process.cpu_system }
+    Reading { at: core.engine.env.clock.boot(), user: process.cpu_user, system: process.cpu_system }
 }
 
 /// Ends a session whose duration has passed, and says whether it is still active.
@@ -28,12 +28,14 @@ pub(super) fn note(ctx: &Ctx<'_>, spec: &Spec, args: Args<'_>, began: Boot, repl
         return;
     }
     let (core, session) = (ctx.core, ctx.core.hotkeys.session());
-    let now = core.env.clock.boot();
+    let now = core.engine.env.clock.boot();
     let Some(session) = session.as_ref().filter(|session| goes_on(core, session, now)) else { return };
     let (options, first) = (&session.options, args.keys().next());
     let scope = match &options.slots {
         Some(slots) if !first.is_some_and(|key| slots.has(key.slot)) => Scope::All,
-        _ if options.ratio > 1 && !core.env.random.u64().is_multiple_of(options.ratio) => Scope::Selected,
+        _ if options.ratio > 1 && !core.engine.env.random.u64().is_multiple_of(options.ratio) => {
+            Scope::Selected
+        }
         _ => Scope::Sampled,
     };
     // The request as RESP: a line with each length, and each argument with its line end.

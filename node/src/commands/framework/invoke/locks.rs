@@ -27,7 +27,7 @@ impl LaneSet {
     /// Those of some keys.
     pub(crate) fn of<'k>(core: &NodeCore, keys: impl IntoIterator<Item = &'k KeyAt>) -> Self {
         let mut set = Self::NONE;
-        keys.into_iter().for_each(|key| set.add(core.lanes.of(key.slot)));
+        keys.into_iter().for_each(|key| set.add(core.engine.lanes.of(key.slot)));
         set
     }
 
@@ -52,10 +52,10 @@ pub(crate) fn claim_set<'c>(
     patience: Patience,
 ) -> Result<Locked<'c>, Busy> {
     if patience == Patience::Blocks {
-        return Ok(Locked::Many(core.lanes.lock_several(|lane| set.has(lane))));
+        return Ok(Locked::Many(core.engine.lanes.lock_several(|lane| set.has(lane))));
     }
-    let wanted = |lane| set.has(lane).then(|| core.lanes.enter(lane)).transpose();
-    Ok(Locked::Many((0..core.lanes.count()).map(wanted).collect::<Result<_, _>>()?))
+    let wanted = |lane| set.has(lane).then(|| core.engine.lanes.enter(lane)).transpose();
+    Ok(Locked::Many((0..core.engine.lanes.count()).map(wanted).collect::<Result<_, _>>()?))
 }
 
 /// Takes the lanes of a command with several keys.
@@ -64,9 +64,9 @@ pub(crate) fn claim_keys<'c>(
     keys: &[KeyAt],
     patience: Patience,
 ) -> Result<Locked<'c>, Busy> {
-    let first = core.lanes.of(keys[0].slot);
-    if keys.iter().all(|key| core.lanes.of(key.slot) == first) {
-        return Ok(Locked::One(core.lanes.claim(first, patience)?));
+    let first = core.engine.lanes.of(keys[0].slot);
+    if keys.iter().all(|key| core.engine.lanes.of(key.slot) == first) {
+        return Ok(Locked::One(core.engine.lanes.claim(first, patience)?));
     }
     claim_set(core, &LaneSet::of(core, keys), patience)
 }
@@ -82,7 +82,7 @@ pub(crate) fn may_touch_all(
 ) -> Result<Access, Refused> {
     let mut all = Access::Mine;
     for key in keys {
-        if let Some(lane) = locked.lane(core.lanes.of(key.slot)) {
+        if let Some(lane) = locked.lane(core.engine.lanes.of(key.slot)) {
             let access = may_touch(core, session, spec, lane, key, now)?;
             all = if access.is_open() { access } else { all };
         }
@@ -103,7 +103,7 @@ pub(crate) fn may_touch(
     now: Now,
 ) -> Result<Access, Refused> {
     match lane.slot(key.slot).access() {
-        access if access.is_served() && core.serving.covers(now.boot) => {
+        access if access.is_served() && core.engine.serving.covers(now.boot) => {
             if lane.is_stale() {
                 // The lease may know of what the lane does not: taken again, it does.
                 return Err(Busy { lane: lane.number() }.into());
@@ -113,14 +113,14 @@ pub(crate) fn may_touch(
             {
                 return Err(Stop::Moving(way.clone()).into());
             }
-            core.report.served(now.boot);
+            core.engine.report.served(now.boot);
             Ok(access)
         }
-        Access::Mine if !core.env.rules.on(Rule::CheckUnderLaneLock) => Ok(Access::Mine),
+        Access::Mine if !core.engine.env.rules.on(Rule::CheckUnderLaneLock) => Ok(Access::Mine),
         Access::Mine | Access::Migrating | Access::Held => Err(not_now(core, now, Some(key.slot))),
         // Handed over, and where to is not ready for clients yet; or on its way here.
         Access::Replica | Access::Elsewhere | Access::Staged | Access::Importing
-            if core.hold.patience_at(now.boot, Some(key.slot)) == hold::Patience::Wait =>
+            if core.engine.hold.patience_at(now.boot, Some(key.slot)) == hold::Patience::Wait =>
         {
             Err(Refused::Stop(Stop::Held))
         }
@@ -132,7 +132,7 @@ pub(crate) fn may_touch(
             // A replica does not call the keys of a slot missing that has left: its primary knows where they are.
             let table = lane.slot(key.slot);
             let may_have_left =
-                || table.is_freed || access == Access::Replica && core.report.copy_may_be_ahead();
+                || table.is_freed || access == Access::Replica && core.engine.report.copy_may_be_ahead();
             let is_too_stale = access == Access::Replica && core.replication.is_too_stale(now.boot);
             let access =
                 if is_too_stale || table.is_empty() && may_have_left() { Access::Elsewhere } else { access };
@@ -158,7 +158,7 @@ pub(crate) fn may_go_on(
     match lane.slot(slot).access() {
         access
             if (access == before || access.is_served() && before.is_served())
-                && core.serving.covers(now.boot) =>
+                && core.engine.serving.covers(now.boot) =>
         {
             if lane.is_stale() {
                 Err(Busy { lane: lane.number() }.into())
@@ -176,7 +176,7 @@ pub(crate) fn may_go_on(
 /// A slot of this node's own that it may not serve at this moment: its clients are held, or there is no lease.
 #[cold]
 pub(crate) fn not_now(core: &NodeCore, now: Now, slot: Option<Slot>) -> Refused {
-    match core.hold.patience_at(now.boot, slot) {
+    match core.engine.hold.patience_at(now.boot, slot) {
         hold::Patience::Wait => Refused::Stop(Stop::Held),
         hold::Patience::Over(
             hold::Until::HandedOver(_) | hold::Until::Migrated(_) | hold::Until::Gathered(_),
@@ -188,7 +188,7 @@ pub(crate) fn not_now(core: &NodeCore, now: Now, slot: Option<Slot>) -> Refused 
 /// Takes every lane.
 pub(crate) fn claim_whole(core: &NodeCore, patience: Patience) -> Result<Locked<'_>, Busy> {
     let mut set = LaneSet::NONE;
-    (0..core.lanes.count()).for_each(|lane| set.add(lane));
+    (0..core.engine.lanes.count()).for_each(|lane| set.add(lane));
     claim_set(core, &set, patience)
 }
 
@@ -201,13 +201,14 @@ pub(crate) fn may_write_whole(core: &NodeCore, locked: &Locked<'_>, now: Now) ->
         }
         Locked::One(_) | Locked::Visiting(_) => false,
     };
-    let arrives = || core.hold.patience_at(now.boot, None) != hold::Patience::NoHold && has(Access::Staged);
-    if !has(Access::Held) && !arrives() && core.serving.covers(now.boot) {
+    let arrives =
+        || core.engine.hold.patience_at(now.boot, None) != hold::Patience::NoHold && has(Access::Staged);
+    if !has(Access::Held) && !arrives() && core.engine.serving.covers(now.boot) {
         let Locked::Many(lanes) = locked else { return Ok(()) };
         let stale = lanes.iter().flatten().find(|lane| lane.is_stale());
         return stale.map_or(Ok(()), |lane| Err(Busy { lane: lane.number() }.into()));
     }
-    if core.mode == Mode::Cluster && core.view.load().shard().is_none() {
+    if core.engine.mode == Mode::Cluster && core.engine.view.load().shard().is_none() {
         // Nobody is served by a node without a shard, and nobody else has what it was left with.
         return Ok(());
     }
@@ -230,7 +231,7 @@ fn check_route(
     slot: Slot,
     access: Access,
 ) -> Result<(), Error> {
-    let view = core.view.load();
+    let view = core.engine.view.load();
     let wish = if session.readonly { Wish::ReadReplicas } else { Wish::PrimariesOnly };
     let intent = if spec.flags.contains(Flags::READONLY) { Intent::Read } else { Intent::Write };
     let own_ip = own_ip(session);
@@ -249,7 +250,7 @@ pub(crate) struct Now {
 
 impl Now {
     pub(crate) fn read(core: &NodeCore) -> Self {
-        Self { wall: core.env.clock.wall(), boot: core.env.clock.boot() }
+        Self { wall: core.engine.env.clock.wall(), boot: core.engine.env.clock.boot() }
     }
 
     /// The lanes are held. Who may have waited for them is judged by the time at which it begins (rule `check-under-lane-lock`); a worker never has.

@@ -28,7 +28,7 @@ pub(crate) fn after(ctx: &Ctx<'_>, spec: &Spec, args: Args<'_>) {
 
 fn show(ctx: &Ctx<'_>, spec: &Spec, args: Args<'_>) {
     let Some(client) = &ctx.session.client else { return };
-    let (now, db) = (ctx.core.env.clock.wall().0, ctx.session.db);
+    let (now, db) = (ctx.core.engine.env.clock.wall().0, ctx.session.db);
     let mut line = Vec::with_capacity(128);
     // Writing to a vector cannot fail.
     let _ = write!(line, "+{}.{:03}000 [{db} ", now / 1000, now % 1000);
@@ -40,7 +40,7 @@ fn show(ctx: &Ctx<'_>, spec: &Spec, args: Args<'_>) {
     let shown = |(at, arg)| if secrets.binary_search(&at).is_ok() { b"(redacted)".as_slice() } else { arg };
     append_arguments(&mut line, args.from(0).enumerate().map(shown), SHOWN_MAX);
     line.extend_from_slice(b"\r\n");
-    ctx.core.monitors.each(|monitor| _ = monitor.push(ctx.core, &line));
+    ctx.core.monitors.each(|monitor| _ = monitor.push(&ctx.core.engine, &line));
 }
 
 /// Appends quoted arguments until `room` bytes are used. An argument takes one byte more than it has, so that empty ones count.

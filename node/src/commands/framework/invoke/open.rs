@@ -27,9 +27,9 @@ pub(crate) fn may_run<'k>(
 ) -> Result<(), Refused> {
     let mut keys = keys.peekable();
     let Some(first) = keys.peek().copied() else { return Ok(()) };
-    let Some(lane) = locked.lane(core.lanes.of(first.slot)) else { return Ok(()) };
+    let Some(lane) = locked.lane(core.engine.lanes.of(first.slot)) else { return Ok(()) };
     if spec.is_some_and(|spec| spec.name == MOVES_KEYS) {
-        core.gatherings.gets_on(first.slot);
+        core.engine.gatherings.gets_on(first.slot);
         return Ok(());
     }
     let mut found = Found::default();
@@ -42,8 +42,9 @@ pub(crate) fn may_run<'k>(
     let queued = || session.multi.as_ref().map(|multi| multi.flags).unwrap_or_default();
     let brings_keys = spec.map_or_else(queued, |spec| spec.flags).contains(Flags::ASKING);
     let (slot, access) = (first.slot, lane.slot(first.slot).access());
-    let (view, own_ip) = (core.view.load(), session::own_ip(session));
-    let (gathered, patience) = (core.hold.gathers(slot), core.hold.patience_at(now.boot, Some(slot)));
+    let (view, own_ip) = (core.engine.view.load(), session::own_ip(session));
+    let (gathered, patience) =
+        (core.engine.hold.gathers(slot), core.engine.hold.patience_at(now.boot, Some(slot)));
     if lane.is_stale() {
         // A hold may have ended since the lane was taken, and the slot be closed.
         return Err(Busy { lane: lane.number() }.into());
@@ -52,7 +53,7 @@ pub(crate) fn may_run<'k>(
     let in_words = |refusal: Refusal| refusal.error(&view, slot, &own_ip).into();
     let sent_on = session.asking || brings_keys;
     if gathered && brings_keys {
-        core.gatherings.gets_on(slot);
+        core.engine.gatherings.gets_on(slot);
     }
     if gathered && (brings_keys || session.gathering.as_ref().is_some_and(|own| own.slot == slot)) {
         // Who gathers does not wait for himself: for him the slot is what the cluster state says.

@@ -57,19 +57,20 @@ pub(crate) fn check<'n>(
     channels: impl Iterator<Item = &'n [u8]>,
 ) -> Outcome {
     let mut slots = channels.map(Slot::of_key);
-    if core.mode != Mode::Cluster {
+    if core.engine.mode != Mode::Cluster {
         return Ok(());
     }
     let Some(slot) = slots.next() else { return Ok(()) };
     if slots.any(|other| other != slot) {
         return Err(Error::CrossSlot);
     }
-    let view = core.view.load();
+    let view = core.engine.view.load();
     let is_served = match Relation::of(&view, slot) {
         Relation::Own => true,
         // The move is being committed, and its source may have heard of that first: it would send the client back here.
         Relation::Arriving => {
-            session.asking || core.hold.patience_at(core.env.clock.boot(), Some(slot)) == Patience::Wait
+            session.asking
+                || core.engine.hold.patience_at(core.engine.env.clock.boot(), Some(slot)) == Patience::Wait
         }
         Relation::Importing => session.asking,
         Relation::Foreign => false,

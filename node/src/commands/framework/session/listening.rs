@@ -62,8 +62,8 @@ impl Listening {
         board.mark_changed();
         let mut heard = board.borrow().newcomer();
         heard.is_tls = is_tls;
-        let reads = Reads::Always { from: core.env.clock.boot().after(NAMED_WITHIN) };
-        Self { clock: Arc::clone(&core.env.clock), board, heard, reads, unanswered: 0, is_new: true }
+        let reads = Reads::Always { from: core.engine.env.clock.boot().after(NAMED_WITHIN) };
+        Self { clock: Arc::clone(&core.engine.env.clock), board, heard, reads, unanswered: 0, is_new: true }
     }
 
     /// What the client calls its library; empty if it has not said.

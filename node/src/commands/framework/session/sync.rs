@@ -52,10 +52,10 @@ impl Pouring {
     /// Starts a file with `contents` as of `now`, and writes its header to `out`.
     pub(crate) fn begin(core: &NodeCore, contents: Contents, now: UnixMs, out: &mut Reply) -> Self {
         let mut chance = [0; MARK / 2];
-        core.env.random.fill(&mut chance);
+        core.engine.env.random.fill(&mut chance);
         let mark: String = chance.iter().map(|byte| format!("{byte:02x}")).collect();
         out.raw(format!("$EOF:{mark}\r\n").as_bytes());
-        let (dump, libraries) = (Dump::new(now), core.libraries.load());
+        let (dump, libraries) = (Dump::new(now), core.engine.libraries.load());
         let dump = match contents {
             Contents::All => dump.with_libraries(&libraries),
             Contents::Functions => dump.with_libraries(&libraries).without_keys(),
@@ -70,7 +70,7 @@ impl Pouring {
             return None;
         }
         let copy = move || {
-            let mut bytes = self.dump.piece(&core.lanes, &[]);
+            let mut bytes = self.dump.piece(&core.engine.lanes, &[]);
             if self.dump.has_ended() {
                 bytes.extend_from_slice(self.mark.as_bytes());
             }

@@ -119,7 +119,7 @@ fn permitted_pattern<'a>(
     text: &'a [u8],
 ) -> Result<Option<Pattern<'a>>, Error> {
     let Some(pattern) = Pattern::parse(text) else { return Ok(None) };
-    let reason = if ctx.core.mode == Mode::Cluster && pattern.slot() != Some(args.key(0).slot) {
+    let reason = if ctx.core.engine.mode == Mode::Cluster && pattern.slot() != Some(args.key(0).slot) {
         "in Cluster mode when keys formed by the pattern may be in different slots"
     } else if !permit::may_read_any_key(ctx, args) {
         "due to insufficient ACL permissions"
@@ -138,7 +138,7 @@ pub(crate) fn needs_all_lanes(core: &NodeCore, spec: &Spec, args: Args<'_>) -> b
     };
     spec.flags.contains(Flags::LONG)
         && matches!(spec.name, "sort" | "sort_ro")
-        && core.mode == Mode::Emulated
+        && core.engine.mode == Mode::Emulated
         && (3..args.len()).any(leaves_slot)
 }
 

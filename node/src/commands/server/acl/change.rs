@@ -107,12 +107,12 @@ fn acl_file(ctx: &Ctx<'_>) -> Result<PathBuf, Error> {
 
 fn change(ctx: &mut Ctx<'_>, wish: Wish) -> Outcome {
     let (core, acl) = (ctx.core, &*ctx.core.acl);
-    if core.mode == Mode::Emulated {
+    if core.engine.mode == Mode::Emulated {
         let reply = acl.try_change(|table| {
             wish.apply(acl, table).map(|(users, reply)| (table.with_users(users), reply))
         })?;
         ctx.out.raw(&reply);
-        refresh(core, ctx.session, core.env.clock.boot());
+        refresh(core, ctx.session, core.engine.env.clock.boot());
         return Ok(());
     }
     if !ctx.within.may_wait() {
@@ -126,7 +126,7 @@ fn change(ctx: &mut Ctx<'_>, wish: Wish) -> Outcome {
 
 /// Returns the reply once no node executes commands by the old users.
 async fn commit(core: Arc<NodeCore>, wish: Arc<Wish>) -> Result<Vec<u8>, Error> {
-    let began = core.env.clock.boot();
+    let began = core.engine.env.clock.boot();
     loop {
         let (acl, wish) = (Arc::clone(&core.acl), Arc::clone(&wish));
         let computed = tokio::task::spawn_blocking(move || {
@@ -145,7 +145,7 @@ async fn commit(core: Arc<NodeCore>, wish: Arc<Wish>) -> Result<Vec<u8>, Error> 
             },
             None => AdminError::Unreachable("this node has not registered yet".to_owned()),
         };
-        if core.env.clock.boot().since(began) >= RETRY_WITHIN {
+        if core.engine.env.clock.boot().since(began) >= RETRY_WITHIN {
             return Err(error.reply("ACL"));
         }
         tokio::time::sleep(PAUSE).await;
@@ -154,8 +154,8 @@ async fn commit(core: Arc<NodeCore>, wish: Arc<Wish>) -> Result<Vec<u8>, Error> 
 
 /// Has CONFIG REWRITE write the users of a standalone node without an `aclfile`, and protects a file that gets a password.
 pub(crate) fn before_rewrite(core: &NodeCore) {
-    let (acl, config, table) = (&core.acl, &core.config, core.acl.table());
-    if core.mode == Mode::Emulated && acl.file().is_none() {
+    let (acl, config, table) = (&core.acl, &core.engine.config, core.acl.table());
+    if core.engine.mode == Mode::Emulated && acl.file().is_none() {
         let written = |users| file::write_setting(&table.completed(users, &acl.catalog));
         let all = file::write_setting(&table.users);
         if !file::read_setting(&config.text(Key::User), &acl.reader())

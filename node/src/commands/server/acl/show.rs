@@ -106,7 +106,7 @@ pub(super) fn genpass(ctx: &mut Ctx<'_>, args: Args<'_>) -> Outcome {
         )));
     }
     let mut digits = vec![0; (bits as usize).div_ceil(4)];
-    ctx.core.env.random.fill(&mut digits);
+    ctx.core.engine.env.random.fill(&mut digits);
     digits.iter_mut().for_each(|digit| *digit = b"0123456789abcdef"[usize::from(*digit % 16)]);
     ctx.out.bulk(&digits);
     Ok(())

@@ -41,21 +41,21 @@ fn refused(conflict: Conflict) -> Error {
 /// Whether a change does nothing, whatever the meta group knows.
 fn is_void(core: &NodeCore, change: &LibraryChange) -> bool {
     let LibraryChange::Load { libraries, policy } = change else { return false };
-    let view = core.view.load();
+    let view = core.engine.view.load();
     let has_none = view.shard().is_none() || view.topology().level < Level::SIXTH;
     libraries.is_empty() && (*policy != Policy::Flush || has_none)
 }
 
 async fn commit(core: &NodeCore, change: LibraryChange) -> Result<(), Error> {
-    let began = core.env.clock.boot();
-    let is_registering = || core.view.load().standing() == ViewSource::Saved;
-    while is_registering() && core.env.clock.boot().since(began) < REGISTERED_WITHIN {
+    let began = core.engine.env.clock.boot();
+    let is_registering = || core.engine.view.load().standing() == ViewSource::Saved;
+    while is_registering() && core.engine.env.clock.boot().since(began) < REGISTERED_WITHIN {
         tokio::time::sleep(LOOK_EVERY).await;
     }
-    let view = core.view.load_full();
+    let view = core.engine.view.load_full();
     match &change {
         LibraryChange::Delete { name } => {
-            if core.libraries.load().get(name).is_none() && !core.libraries.take_deleted(name) {
+            if core.engine.libraries.load().get(name).is_none() && !core.engine.libraries.take_deleted(name) {
                 return Err(refused(Conflict::NotFound));
             }
         }
@@ -75,8 +75,8 @@ async fn commit(core: &NodeCore, change: LibraryChange) -> Result<(), Error> {
         admin.ok_or_else(|| Error::err("FUNCTION failed: this node has not reached its meta group yet"))?;
     admin.change(Verb::Libraries(change.clone())).await.map_err(|error| error.reply("FUNCTION"))?;
     match change {
-        LibraryChange::Delete { name } => _ = core.libraries.take_deleted(&name),
-        LibraryChange::Load { policy: Policy::Flush, .. } => core.libraries.forget_deleted(),
+        LibraryChange::Delete { name } => _ = core.engine.libraries.take_deleted(&name),
+        LibraryChange::Load { policy: Policy::Flush, .. } => core.engine.libraries.forget_deleted(),
         LibraryChange::Load { policy: Policy::Append | Policy::Replace, .. } => {}
     }
     Ok(())

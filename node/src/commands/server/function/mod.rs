@@ -32,7 +32,7 @@ fn shown(argument: &[u8]) -> std::borrow::Cow<'_, str> {
 
 /// `FUNCTION LOAD`, `DELETE`, `FLUSH` and `RESTORE`
 fn change(ctx: &mut Ctx<'_>, args: Args<'_>) -> Outcome {
-    if matches!(ctx.core.role(), Role::Replica { .. }) {
+    if matches!(ctx.core.engine.role(), Role::Replica { .. }) {
         return Err(Error::ReadOnly);
     }
     if (args.is(1, "LOAD") || args.is(1, "RESTORE")) && is_over_limit_without_keys(ctx.core) {
@@ -50,7 +50,7 @@ fn change(ctx: &mut Ctx<'_>, args: Args<'_>) -> Outcome {
         }
         LibraryChange::Load { .. } | LibraryChange::Delete { .. } => reply.ok(),
     }
-    match ctx.core.mode {
+    match ctx.core.engine.mode {
         Mode::Cluster => cluster::change(ctx, change, reply.into_bytes()),
         Mode::Emulated => {
             libraries::change(&ctx.core.disk, &change).map_err(|why| Error::err(why.to_string()))?;
@@ -62,14 +62,14 @@ fn change(ctx: &mut Ctx<'_>, args: Args<'_>) -> Outcome {
 
 /// Whether `used_memory` exceeds `maxmemory` even without keys. The check of `dispatch` passes on a node that has no keys.
 fn is_over_limit_without_keys(core: &NodeCore) -> bool {
-    (1..core.memory.startup_bytes() as u64).contains(&core.config.size(Key::Maxmemory))
+    (1..core.engine.memory.startup_bytes() as u64).contains(&core.engine.config.size(Key::Maxmemory))
 }
 
 /// Redis words this conflict of FUNCTION RESTORE without the quotes that FUNCTION LOAD has.
 fn refuse_taken(core: &NodeCore, libraries: &[Arc<Library>]) -> Outcome {
-    let present = core.libraries.load();
+    let present = core.engine.libraries.load();
     let is_taken = |library: &&Arc<Library>| {
-        present.get(&library.name).is_some_and(|old| core.mode == Mode::Emulated || old != *library)
+        present.get(&library.name).is_some_and(|old| core.engine.mode == Mode::Emulated || old != *library)
     };
     match libraries.iter().find(is_taken) {
         Some(library) => Err(Error::err(format!("Library {} already exists", library.name))),
@@ -79,7 +79,7 @@ fn refuse_taken(core: &NodeCore, libraries: &[Arc<Library>]) -> Outcome {
 
 /// `FUNCTION DUMP`
 fn dump(ctx: &mut Ctx<'_>, _: Args<'_>) -> Outcome {
-    let libraries = ctx.core.libraries.load();
+    let libraries = ctx.core.engine.libraries.load();
     ctx.out.bulk(&functions::write(libraries.iter().map(|library| &library.code[..])));
     Ok(())
 }
@@ -98,7 +98,7 @@ fn list(ctx: &mut Ctx<'_>, args: Args<'_>) -> Outcome {
         }
         at += 1;
     }
-    let libraries = ctx.core.libraries.load();
+    let libraries = ctx.core.engine.libraries.load();
     let is_named = |name: &str| pattern.is_none_or(|it| glob::matches(it, name.as_bytes(), Case::Ignored));
     let listed: Vec<_> = libraries.iter().filter(|library| is_named(&library.name)).collect();
     ctx.out.array(listed.len());

@@ -24,10 +24,10 @@ impl<'a> Compiler<'a> {
 
     pub(crate) fn compile(&self, code: &[u8]) -> Result<Arc<Library>, Error> {
         // Clients send the same library to every primary, and again whenever they start.
-        if let Some(known) = self.core.libraries.load().iter().find(|library| library.code == code) {
+        if let Some(known) = self.core.engine.libraries.load().iter().find(|library| library.code == code) {
             return Ok(Arc::clone(known));
         }
-        let clock = &self.core.env.clock;
+        let clock = &self.core.engine.env.clock;
         let deadline = clock.boot().after(self.limit);
         let compiled = lua::Library::load(code, &mut || clock.boot() >= deadline)?;
         let function = |function: &lua::FunctionInfo| Function {

@@ -19,7 +19,10 @@ const SECONDS_MAX: u64 = 1_000_000;
 
 /// Whether a session is active.
 fn is_active(core: &NodeCore) -> bool {
-    core.hotkeys.session().as_ref().is_some_and(|session| goes_on(core, session, core.env.clock.boot()))
+    core.hotkeys
+        .session()
+        .as_ref()
+        .is_some_and(|session| goes_on(core, session, core.engine.env.clock.boot()))
 }
 
 /// An argument from 1 to `most`, or else this error.
@@ -50,17 +53,18 @@ fn metrics(args: Args<'_>) -> Result<(Options, usize), Error> {
 
 /// The slots of this node's shard; all on a standalone node.
 fn own_slots(core: &NodeCore) -> SlotSet {
-    let (view, mut slots) = (core.view_now(), SlotSet::default());
+    let (view, mut slots) = (core.engine.view_now(), SlotSet::default());
     let shard = view.shard().map(|shard| shard.id);
-    let is_own =
-        |slot: &Slot| core.mode != Mode::Cluster || shard.is_some() && view.topology().owner(*slot) == shard;
+    let is_own = |slot: &Slot| {
+        core.engine.mode != Mode::Cluster || shard.is_some() && view.topology().owner(*slot) == shard
+    };
     Slot::all().filter(is_own).for_each(|slot| slots.add(slot));
     slots
 }
 
 /// `count slot ...` from an argument on.
 fn slots(core: &NodeCore, args: Args<'_>, at: usize) -> Result<SlotSet, Error> {
-    if core.mode != Mode::Cluster {
+    if core.engine.mode != Mode::Cluster {
         return Err(Error::err("SLOTS parameter cannot be used in non-cluster mode"));
     }
     let count = positive(args, at, SLOTS.into(), "SLOTS count must be between 1 and 16384")? as usize;

@@ -24,7 +24,7 @@ fn confirm(ctx: &mut Ctx<'_>, client: &Client, word: &str, name: Option<&[u8]>, 
     }
     let mut push = Reply::over(output::borrow(), ctx.session.resp);
     pubsub::confirm(&mut push, word, name, count);
-    client.push(ctx.core, push.bytes());
+    client.push(&ctx.core.engine, push.bytes());
     output::give_back(push.into_bytes());
 }
 
@@ -38,7 +38,7 @@ pub(super) fn subscribe(ctx: &mut Ctx<'_>, args: Args<'_>, kind: Kind) -> Outcom
     }
     let (core, client) = (ctx.core, own_client(ctx)?);
     let size = core.pubsub.size_with(&client, kind, args.from(1));
-    if size as u64 > core.config.size(Key::ClientQueryBufferLimit) {
+    if size as u64 > core.engine.config.size(Key::ClientQueryBufferLimit) {
         return Err(Error::err("subscriptions exceed client-query-buffer-limit"));
     }
     for name in args.from(1) {
@@ -47,7 +47,7 @@ pub(super) fn subscribe(ctx: &mut Ctx<'_>, args: Args<'_>, kind: Kind) -> Outcom
         });
     }
     crate::commands::framework::permit::after_subscribing(ctx, &client);
-    ctx.session.has_subscribed = core.mode == Mode::Cluster;
+    ctx.session.has_subscribed = core.engine.mode == Mode::Cluster;
     if kind == Kind::Shard
         && crate::commands::framework::invoke::pubsub::check(core, ctx.session, args.from(1)).is_err()
     {

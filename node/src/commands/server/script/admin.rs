@@ -17,7 +17,7 @@ pub(super) fn load(ctx: &mut Ctx<'_>, args: Args<'_>) -> Outcome {
 pub(super) fn exists(ctx: &mut Ctx<'_>, args: Args<'_>) -> Outcome {
     ctx.out.array(args.len() - 2);
     for hex in args.from(2) {
-        ctx.out.int(Sha::parse(hex).and_then(|sha| ctx.core.scripts.get(&sha.0)).is_some().into());
+        ctx.out.int(Sha::parse(hex).and_then(|sha| ctx.core.engine.scripts.get(&sha.0)).is_some().into());
     }
     Ok(())
 }
@@ -27,7 +27,7 @@ pub(super) fn flush(ctx: &mut Ctx<'_>, args: Args<'_>) -> Outcome {
     if !(args.len() == 2 || args.len() == 3 && (args.is(2, "SYNC") || args.is(2, "ASYNC"))) {
         return Err(Error::err("SCRIPT FLUSH only support SYNC|ASYNC option"));
     }
-    ctx.core.scripts.flush();
+    ctx.core.engine.scripts.flush();
     lua::flush();
     ctx.out.ok();
     Ok(())
@@ -97,10 +97,10 @@ pub(super) fn function_stats(ctx: &mut Ctx<'_>, _: Args<'_>) -> Outcome {
             out.array(call.len());
             call.from(0).for_each(|arg| out.bulk(arg));
             out.bulk(b"duration_ms");
-            out.count(core.env.clock.boot().since(began).as_millis() as usize);
+            out.count(core.engine.env.clock.boot().since(began).as_millis() as usize);
         }
     }
-    let libraries = core.libraries.load();
+    let libraries = core.engine.libraries.load();
     out.bulk(b"engines");
     out.map(1);
     out.bulk(b"LUA");

@@ -63,7 +63,7 @@ pub(super) fn by_digest(core: &NodeCore, sha: Sha) -> Option<Rc<Found>> {
         })
     });
     remembered.or_else(|| {
-        let cached = core.scripts.get(&sha.0)?;
+        let cached = core.engine.scripts.get(&sha.0)?;
         let script = lua::Script::new(&cached.body).ok()?;
         Some(remember(core, cached, script))
     })
@@ -98,7 +98,7 @@ fn leave_worker_for(ctx: &mut Ctx<'_>, source: &[u8]) {
 fn add(core: &NodeCore, source: &[u8], origin: Origin) -> Result<Rc<Found>, Error> {
     let script = lua::Script::new(source)?;
     lua::compile(&script)?;
-    let cached = core.scripts.insert(script.sha().0, source, origin);
+    let cached = core.engine.scripts.insert(script.sha().0, source, origin);
     Ok(remember(core, cached.map_err(|full| Error::Custom(full.to_string().into()))?, script))
 }
 
@@ -141,7 +141,7 @@ pub(crate) fn declared_flags(core: &NodeCore, spec: &Spec, args: Args<'_>) -> Op
     match spec.name {
         "evalsha" | "evalsha_ro" => by_sha(core, called)?.code.flags(),
         "fcall" | "fcall_ro" => {
-            core.libraries.load().function(called).map(|(_, function)| flags_of(function))
+            core.engine.libraries.load().function(called).map(|(_, function)| flags_of(function))
         }
         _ if called.starts_with(b"#!") => {
             lua::Script::new(&called[..=memchr::memchr(b'\n', called)?]).ok()?.flags()

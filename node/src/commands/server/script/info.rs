@@ -17,7 +17,7 @@ pub(crate) struct ScriptFacts {
 
 impl ScriptFacts {
     pub(crate) fn collect(core: &NodeCore) -> Self {
-        let (cache, libraries) = (core.scripts.stats(), core.libraries.load());
+        let (cache, libraries) = (core.engine.scripts.stats(), core.engine.libraries.load());
         Self {
             interpreters: capstan_node_lua::used_memory() as u64,
             scripts: cache.count as u64,

@@ -78,7 +78,7 @@ fn run_script(ctx: &mut Ctx<'_>, args: Args<'_>, form: Form, script: &find::Foun
 
 /// `FCALL function numkeys [key ...] [arg ...]`
 fn fcall(ctx: &mut Ctx<'_>, args: Args<'_>, form: Form) -> Outcome {
-    let libraries = ctx.core.libraries.load();
+    let libraries = ctx.core.engine.libraries.load();
     let (library, function) =
         libraries.function(args.at(1)).ok_or_else(|| Error::err("Function not found"))?;
     args.int(2).map_err(|_| Error::err("Bad number of keys provided"))?;

@@ -68,7 +68,7 @@ impl<'r, 'c> Run<'r, 'c> {
         let is_read_only = form == Form::ReadOnly || flags.has(lua::Flags::NO_WRITES);
         let is_out_of_memory =
             !is_read_only && !flags.has(lua::Flags::ALLOW_OOM) && ctx.session.scripts.is_out_of_memory;
-        if flags.has(lua::Flags::NO_CLUSTER) && core.mode == Mode::Cluster {
+        if flags.has(lua::Flags::NO_CLUSTER) && core.engine.mode == Mode::Cluster {
             return Err(Error::err("Can not run script on cluster, 'no-cluster' flag is set."));
         }
         if declared.is_some() && !flags.has(lua::Flags::NO_WRITES) {
@@ -84,7 +84,7 @@ impl<'r, 'c> Run<'r, 'c> {
             may_write(ctx, &[])?;
         }
         let may_cross = declared.is_none() || flags.has(lua::Flags::ALLOW_CROSS_SLOT_KEYS);
-        let now = core.env.clock.boot();
+        let now = core.engine.env.clock.boot();
         Ok(Self {
             slots: Slots::new(args, may_cross),
             progress: Progress::new(kind, now),
@@ -133,7 +133,7 @@ impl<'r, 'c> Run<'r, 'c> {
     fn count_failure(&self, reply: &[u8]) {
         let core = self.ctx.core;
         if let Some(command) = self.ctx.table.command(self.args.at(0)) {
-            core.stats.command(command.id).failed.fetch_add(1, Ordering::Relaxed);
+            core.engine.stats.command(command.id).failed.fetch_add(1, Ordering::Relaxed);
         }
         if !self.has_failed {
             let code = reply.iter().skip(1).take(32).take_while(|byte| byte.is_ascii_graphic());
@@ -148,7 +148,7 @@ impl<'r, 'c> Run<'r, 'c> {
         self.take_lanes(spec, args, keys)?;
         if work::may_be_long(spec, args) {
             let locked = self.ctx.data.locked();
-            let lane = |slot| Some(&**locked.lane(core.lanes.of(slot))?);
+            let lane = |slot| Some(&**locked.lane(core.engine.lanes.of(slot))?);
             if work::of(spec, args, self.ctx.session.db, lane) > work::LARGE {
                 self.go_long();
             }
@@ -157,14 +157,14 @@ impl<'r, 'c> Run<'r, 'c> {
             self.progress.begin_writing()?;
             // A dump that is being written gets none of the script's changes.
             let keep = |ctx: &Ctx<'_>, patience| {
-                core.disk.saves.frozen.keep(&core.lanes, ctx.data.locked(), args.keys(), patience)
+                core.disk.saves.frozen.keep(&core.engine.lanes, ctx.data.locked(), args.keys(), patience)
             };
             if keep(self.ctx, Patience::Worker).is_none() {
                 self.go_long();
                 keep(self.ctx, Patience::Blocks);
             }
         }
-        let now = core.env.clock.boot();
+        let now = core.engine.env.clock.boot();
         self.look_at_clock(now);
         self.account.begins(now);
         let done = call::call(self.ctx, &mut self.account, command, args);
@@ -227,7 +227,7 @@ impl Host for Run<'_, '_> {
     }
 
     fn tick(&mut self) -> Tick {
-        self.look_at_clock(self.ctx.core.env.clock.boot());
+        self.look_at_clock(self.ctx.core.engine.env.clock.boot());
         if self.progress.is_killed() { Tick::Kill } else { Tick::Continue }
     }
 
@@ -247,7 +247,7 @@ impl KeyRoom {
         }
         self.keys.extend(self.found.iter().map(|&arg| {
             let key = args.at(arg as usize);
-            KeyAt { arg, slot: Slot::of_key(key), hash: ctx.core.lanes.hash(key) }
+            KeyAt { arg, slot: Slot::of_key(key), hash: ctx.core.engine.lanes.hash(key) }
         }));
     }
 }
@@ -271,7 +271,7 @@ const fn is_complete(spec: &Spec, args: Args<'_>) -> bool {
 }
 
 fn is_replica(ctx: &Ctx<'_>) -> bool {
-    ctx.core.mode == Mode::Cluster && ctx.core.role() != Role::Primary
+    ctx.core.engine.mode == Mode::Cluster && ctx.core.engine.role() != Role::Primary
 }
 
 /// Whether the disk and the replicas allow writes.
@@ -280,7 +280,7 @@ fn may_write(ctx: &Ctx<'_>, keys: &[KeyAt]) -> Result<(), Error> {
     if ctx.core.disk.is_troubled() {
         crate::persistence::refusal(&ctx.core.disk, (true, false), keys)?;
     }
-    if ctx.core.log.lacks_replicas() {
+    if ctx.core.engine.log.lacks_replicas() {
         return Err(Error::NoReplicas);
     }
     Ok(())

@@ -11,7 +11,7 @@ async fn read_again(rules: Rules, stored: SlotVersion) -> String {
     let mut scene = Scene::under(rules).await;
     let (core, slot, shard) = (scene.core.clone(), Slot::of_key(KEY.as_bytes()), scene.shard());
     assert_eq!(say(&core, &format!("SET {KEY} 1\n")).expect("served"), "+OK\r\n");
-    core.lanes.lock(core.lanes.of(slot)).set_version(slot, stored);
+    core.engine.lanes.lock(core.engine.lanes.of(slot)).set_version(slot, stored);
     let (slots, version) = (SlotRange { first: slot, last: slot }, SlotVersion { released: 1, acquired: 2 });
     scene.topology.level = Level::SIXTH;
     scene.topology.set(Row::SlotVersion { shard: shard.id, slots, version });

@@ -52,12 +52,12 @@ impl Scene {
         let flags = [("meta", "127.0.0.1:1")].map(|(name, value)| (name.into(), value.into()));
         let config: Config = load::load(None, |_| None, flags).expect("valid settings");
         let core = NodeCore::new(Env { rules, ..Env::real() }, config);
-        core.id.get_or_init(|| node(1));
+        core.engine.id.get_or_init(|| node(1));
         let group = || {
-            let group = MetaGroup::new(&core.env, &Secret::default(), "127.0.0.1:1");
+            let group = MetaGroup::new(&core.engine.env, &Secret::default(), "127.0.0.1:1");
             Arc::new(group.expect("an address"))
         };
-        let folder = Folder::open(&core.env, "").expect("no folder");
+        let folder = Folder::open(&core.engine.env, "").expect("no folder");
         let life =
             Arc::new(Life::new(core.control.clone(), (node(1), life_of(1)), (group(), group()), folder));
         let (states, installed) = watch::channel(Arc::new(Topology::default()));
@@ -103,11 +103,11 @@ impl Scene {
     }
 
     fn follow(&self) -> Follower {
-        self.life.core.log.follow(node(4), life_of(4), FollowerOut::new(tokio::io::sink()))
+        self.life.core.engine.log.follow(node(4), life_of(4), FollowerOut::new(tokio::io::sink()))
     }
 
     fn serves(&self) -> bool {
-        self.life.core.serving.covers(self.life.core.env.clock.boot())
+        self.life.core.engine.serving.covers(self.life.core.engine.env.clock.boot())
     }
 }
 
@@ -150,7 +150,7 @@ async fn until(what: &str, mut holds: impl FnMut() -> bool) {
 async fn a_shard_is_handed_over_once_the_candidate_has_everything_and_held_clients_find_the_new_primary() {
     let mut scene = Scene::new().await;
     let core = scene.core.clone();
-    let (follower, log) = (scene.follow(), core.log.clone());
+    let (follower, log) = (scene.follow(), core.engine.log.clone());
     assert_eq!(say(&core, &format!("SET {KEY} 1\n")).expect("served"), "+OK\r\n");
     scene.set_phase(ShardPhase::Planned { attempt: ATTEMPT, candidate: node(4) }).await;
     assert!(matches!(say(&core, &format!("SET {KEY} 2\n")), Err(Step::Held)));
@@ -158,10 +158,10 @@ async fn a_shard_is_handed_over_once_the_candidate_has_everything_and_held_clien
     let last = log.last();
     follower.acked(last.batch.0 - 1, 0);
     tokio::task::yield_now().await;
-    assert!(scene.serves() && core.report.told().handed_over.is_none(), "the candidate lacks a batch");
+    assert!(scene.serves() && core.engine.report.told().handed_over.is_none(), "the candidate lacks a batch");
     follower.acked(last.batch.0, 0);
-    until("handed over", || core.report.told().handed_over.is_some()).await;
-    assert_eq!(core.report.told().handed_over, Some(HandedOver { attempt: ATTEMPT, position: last }));
+    until("handed over", || core.engine.report.told().handed_over.is_some()).await;
+    assert_eq!(core.engine.report.told().handed_over, Some(HandedOver { attempt: ATTEMPT, position: last }));
     // rule `commit-ends-attempt` The lease is gone, and no grant that was under way brings it back.
     assert!(!scene.serves());
     scene.grant();
@@ -169,7 +169,7 @@ async fn a_shard_is_handed_over_once_the_candidate_has_everything_and_held_clien
 
     let waiting = tokio::spawn({
         let core = core.clone();
-        async move { core.hold.passed(&*core.env.clock).await }
+        async move { core.engine.hold.passed(&*core.engine.env.clock).await }
     });
     let promoted = ShardRow {
         primary: node(4),
@@ -190,8 +190,8 @@ async fn a_shard_is_handed_over_once_the_candidate_has_everything_and_held_clien
     .await;
     let moved = say(&core, &format!("SET {KEY} 2\n")).expect("an answer");
     assert!(moved.starts_with("-MOVED ") && moved.ends_with(":7004\r\n"), "{moved}");
-    until("reported", || core.report.told().held.is_some()).await;
-    let told = core.report.told();
+    until("reported", || core.engine.report.told().held.is_some()).await;
+    let told = core.engine.report.told();
     assert_eq!((told.handed_over, told.held.map(|held| held.attempt)), (None, Some(ATTEMPT)));
     assert!(follower.has_ended() && log.last() == last, "nothing was executed since");
     scene.tasks.shutdown().await;
@@ -203,17 +203,17 @@ async fn an_attempt_that_ends_without_a_promotion_gives_the_clients_back_once_th
     let core = scene.core.clone();
     let follower = scene.follow();
     scene.set_phase(ShardPhase::Planned { attempt: ATTEMPT, candidate: node(4) }).await;
-    follower.acked(core.log.last().batch.0, 0);
-    until("handed over", || core.report.told().handed_over.is_some()).await;
+    follower.acked(core.engine.log.last().batch.0, 0);
+    until("handed over", || core.engine.report.told().handed_over.is_some()).await;
     scene.set_phase(ShardPhase::Steady).await;
     assert!(
         matches!(say(&core, &format!("GET {KEY}\n")), Err(Step::Held)),
         "no lease yet, and no error for it"
     );
     scene.grant();
-    until("released", || core.hold.patience(core.env.clock.boot()) == Patience::NoHold).await;
+    until("released", || core.engine.hold.patience(core.engine.env.clock.boot()) == Patience::NoHold).await;
     assert_eq!(say(&core, &format!("GET {KEY}\n")).expect("served"), "$-1\r\n");
-    assert!(core.report.told().handed_over.is_none() && !follower.has_ended());
+    assert!(core.engine.report.told().handed_over.is_none() && !follower.has_ended());
     scene.tasks.shutdown().await;
 }
 
@@ -225,7 +225,7 @@ async fn an_attempt_that_is_over_before_its_hand_over_has_begun_gives_the_client
     assert!(matches!(say(&core, &format!("GET {KEY}\n")), Err(Step::Held)));
     scene.set_phase(ShardPhase::Steady).await;
     scene.tasks.spawn(run(scene.life.clone()));
-    until("released", || core.hold.patience(core.env.clock.boot()) == Patience::NoHold).await;
+    until("released", || core.engine.hold.patience(core.engine.env.clock.boot()) == Patience::NoHold).await;
     assert_eq!(say(&core, &format!("GET {KEY}\n")).expect("served"), "$-1\r\n");
     scene.tasks.shutdown().await;
 }
@@ -236,18 +236,18 @@ async fn an_attempt_that_begins_while_the_last_one_still_awaits_its_lease_keeps_
     let core = scene.core.clone();
     let follower = scene.follow();
     scene.set_phase(ShardPhase::Planned { attempt: ATTEMPT, candidate: node(4) }).await;
-    follower.acked(core.log.last().batch.0, 0);
-    until("handed over", || core.report.told().handed_over.is_some()).await;
+    follower.acked(core.engine.log.last().batch.0, 0);
+    until("handed over", || core.engine.report.told().handed_over.is_some()).await;
     scene.set_phase(ShardPhase::Steady).await;
-    until("its end is seen", || core.report.told().handed_over.is_none()).await;
+    until("its end is seen", || core.engine.report.told().handed_over.is_none()).await;
     let next = AttemptId(ATTEMPT.0 + 1);
     scene.set_phase(ShardPhase::Planned { attempt: next, candidate: node(4) }).await;
     scene.grant();
     until("the next one is handed over", || {
-        core.report.told().handed_over.is_some_and(|over| over.attempt == next)
+        core.engine.report.told().handed_over.is_some_and(|over| over.attempt == next)
     })
     .await;
-    assert_eq!(core.hold.patience(core.env.clock.boot()), Patience::Wait);
+    assert_eq!(core.engine.hold.patience(core.engine.env.clock.boot()), Patience::Wait);
     assert!(matches!(say(&core, &format!("GET {KEY}\n")), Err(Step::Held)));
     scene.tasks.shutdown().await;
 }
@@ -279,15 +279,15 @@ async fn an_attempt_whose_candidate_never_catches_up_keeps_the_lease_and_ends_wh
     scene.topology.set(Row::Setting { name: HOLD_LIMIT.into(), value: "1".into() });
     scene.set_phase(ShardPhase::Planned { attempt: ATTEMPT, candidate: node(4) }).await;
     until("the limit has passed", || {
-        core.hold.patience(core.env.clock.boot()) == Patience::Over(Until::HandedOver(ATTEMPT))
+        core.engine.hold.patience(core.engine.env.clock.boot()) == Patience::Over(Until::HandedOver(ATTEMPT))
     })
     .await;
     let answer = say(&core, &format!("SET {KEY} 2\n")).expect("an answer");
     assert!(answer.starts_with("-TRYAGAIN"), "{answer}");
-    assert!(scene.serves() && core.report.told().handed_over.is_none());
+    assert!(scene.serves() && core.engine.report.told().handed_over.is_none());
     // rule `commit-ends-attempt` Beyond the limit the hold is still on: only the committed state ends it.
     scene.set_phase(ShardPhase::Steady).await;
-    until("released", || core.hold.patience(core.env.clock.boot()) == Patience::NoHold).await;
+    until("released", || core.engine.hold.patience(core.engine.env.clock.boot()) == Patience::NoHold).await;
     assert_eq!(say(&core, &format!("GET {KEY}\n")).expect("served"), "$1\r\n1\r\n");
     scene.tasks.shutdown().await;
 }

@@ -24,7 +24,7 @@ async fn reply_of_a_slow_worker(stall: Stall) -> String {
     let mut client = TcpStream::connect(listener.local_addr().expect("bound")).await.expect("a connection");
     let socket = Arc::new(listener.accept().await.expect("a connection").0);
     socket.writable().await.expect("a connection");
-    let now = core.env.clock.boot();
+    let now = core.engine.env.clock.boot();
     let place = core.clients.enter(socket, 0, 1, now).expect("room");
     let outbox = place.client().outbox().expect("it has a socket").clone();
 
@@ -33,16 +33,16 @@ async fn reply_of_a_slow_worker(stall: Stall) -> String {
     } else {
         outbox.begin_turn();
     }
-    let stamp = Stamp { batch: 0, under_lease: true, tenure: core.serving.tenure(now) };
+    let stamp = Stamp { batch: 0, under_lease: true, tenure: core.engine.serving.tenure(now) };
     let reply = say(&core, &format!("INCR {KEY}\n")).expect("served").into_bytes();
     if stall == Stall::BeforeItParks {
         // The runtime of this test never has the thread write what it has gathered.
         flush::gather_on_this_thread();
-        outbox.end_turn(&core, reply.clone(), stamp);
+        outbox.end_turn(&core.engine, reply.clone(), stamp);
     }
     scene.set_phase(ShardPhase::Planned { attempt: ATTEMPT, candidate: node(4) }).await;
-    until("what was executed is sealed", || core.log.is_sent(2)).await;
-    follower.acked(core.log.last().batch.0, 0);
+    until("what was executed is sealed", || core.engine.log.is_sent(2)).await;
+    follower.acked(core.engine.log.last().batch.0, 0);
     if stall != Stall::BeforeItParks {
         let handed_over = until("handed over", || !scene.serves());
         assert!(
@@ -50,11 +50,11 @@ async fn reply_of_a_slow_worker(stall: Stall) -> String {
             "a reply is owed"
         );
         match stall {
-            Stall::AfterAWait => outbox.answered(&core, reply, stamp),
-            _ => outbox.end_turn(&core, reply, stamp),
+            Stall::AfterAWait => outbox.answered(&core.engine, reply, stamp),
+            _ => outbox.end_turn(&core.engine, reply, stamp),
         };
     }
-    until("handed over", || core.report.told().handed_over.is_some()).await;
+    until("handed over", || core.engine.report.told().handed_over.is_some()).await;
     drop((place, outbox));
     flush::suspend();
     let mut read = String::new();

@@ -71,7 +71,7 @@ const WAIT_MAX: Duration = Duration::from_secs(10);
 impl Drop for Journey {
     fn drop(&mut self) {
         self.way.end();
-        let lanes = &self.core.lanes;
+        let lanes = &self.core.engine.lanes;
         for Traveller { key, slot, watched, .. } in &mut self.travellers {
             lanes.unwatch(watched);
             let (key, what) = (std::mem::take(key), Interest::Moved(self.way.clone()));
@@ -88,7 +88,7 @@ impl Journey {
         data: &mut Data<'_>,
         keys: &[Key<'_>],
     ) -> Box<Self> {
-        let way = Way::new(core.env.clock.boot().after(order.patience.min(WAIT_MAX)));
+        let way = Way::new(core.engine.env.clock.boot().after(order.patience.min(WAIT_MAX)));
         let mut slots = BTreeMap::new();
         for key in keys {
             let lane = data.lane(key.slot);
@@ -181,7 +181,7 @@ impl Journey {
         }
         let mut removes = !self.order.copy && self.travellers.iter().any(|traveller| traveller.arrived);
         // Else their removal could be on this disk before they are on that one.
-        if removes && self.core.log.journal().is_on() {
+        if removes && self.core.engine.log.journal().is_on() {
             if let Some(to) = &mut target
                 && let Err(error) = to.sync().await
             {
@@ -191,9 +191,9 @@ impl Journey {
             removes = target.is_some();
         }
         if let Some(target) = target {
-            self.core.targets.keep(self.order.to.clone(), target, self.core.env.clock.boot());
+            self.core.targets.keep(self.order.to.clone(), target, self.core.engine.env.clock.boot());
         }
-        if !removes && self.core.log.in_sync().is_of_strict_shard() {
+        if !removes && self.core.engine.log.in_sync().is_of_strict_shard() {
             // Any answer but NOKEY says that a key was there, which is a read (I8).
             let (journey, looked) = self.go_on(|_, _| ()).await?;
             return Some((journey, looked.map(|((), stamp)| stamp).unwrap_or_default()));
@@ -217,7 +217,7 @@ impl Journey {
 
     /// Sends a part, and reads what the target says of each key.
     async fn send(&mut self, to: &mut Option<Target>, part: Part) -> Result<(), Error> {
-        let command = match self.core.mode {
+        let command = match self.core.engine.mode {
             Mode::Cluster => "RESTORE-ASKING",
             Mode::Emulated => "RESTORE",
         };
@@ -278,7 +278,7 @@ impl Journey {
                 Ok(done) => return Some((self, Some(done))),
                 Err(Stopped::ForNow) => {
                     let core = self.core.clone();
-                    core.hold.passed(&*core.env.clock).await;
+                    core.engine.hold.passed(&*core.engine.env.clock).await;
                 }
                 Err(Stopped::ForGood) => {
                     self.fail(Error::err(NOT_OURS));

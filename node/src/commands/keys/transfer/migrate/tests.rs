@@ -193,7 +193,7 @@ async fn a_write_waits_for_a_key_under_way_and_a_read_does_not() {
     assert_eq!(attempt(&core, "SET c 4\n").ok().as_deref(), Some("+OK"));
     let Err(Step::Moving(way)) = attempt(&core, "SET a 2\n") else { panic!("it waits") };
     let later = desk.session.later.take().expect("under way");
-    let clock = core.env.clock.clone();
+    let clock = core.engine.env.clock.clone();
     let waiting = tokio::spawn(async move { way.passed(&*clock).await });
     later.answer.await.reply.expect("moved");
     waiting.await.expect("told");
@@ -201,7 +201,7 @@ async fn a_write_waits_for_a_key_under_way_and_a_read_does_not() {
     // No longer than the command itself has time; then the key stays, whatever the target does.
     assert_eq!(desk.say(&format!("MIGRATE 127.0.0.1 {} b 0 1", peer.port)), "");
     if let Err(Step::Moving(way)) = attempt(&core, "SET b 3\n") {
-        way.passed(&*core.env.clock).await;
+        way.passed(&*core.engine.env.clock).await;
         while attempt(&core, "SET b 3\n").is_err() {
             tokio::task::yield_now().await;
         }
@@ -217,7 +217,7 @@ async fn a_key_that_was_changed_all_the_same_is_never_removed() {
     let changing = move |line: &str| {
         if let Some(key) = line.strip_prefix("RESTORE ").and_then(|line| line.split(' ').next()) {
             let slot = Slot::of_key(key.as_bytes());
-            let mut lane = core.lanes.lock(core.lanes.of(slot));
+            let mut lane = core.engine.lanes.lock(core.engine.lanes.of(slot));
             match key {
                 "changed" => {
                     let change = Change::set(b"new", None);
