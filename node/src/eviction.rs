@@ -36,7 +36,7 @@ pub(crate) fn make_room(core: &NodeCore) -> bool {
 
 #[inline(never)]
 fn make_room_within_limit(core: &NodeCore) -> bool {
-    let Some(policy) = policy(&core.engine.config) else { return !core.engine.memory.is_full() };
+    let Some(policy) = policy(core.config()) else { return !core.engine.memory.is_full() };
     let (state, limit, used) =
         (&core.eviction, core.engine.memory.eviction_threshold(), core.engine.memory.counted());
     let goal = limit.max(state.level.load(Relaxed));
@@ -52,7 +52,7 @@ fn make_room_within_limit(core: &NodeCore) -> bool {
     let Some(mut evictor) = evictor else { return true };
     // The thread that was waited for may have changed it.
     let level = state.level.load(Relaxed);
-    let stretch = if level == 0 { stretch(&core.engine.config) } else { STRETCH_MAX };
+    let stretch = if level == 0 { stretch(core.config()) } else { STRETCH_MAX };
     let progress = evict(core, &mut evictor, policy, limit.max(level), stretch);
     drop(evictor);
     match progress {
@@ -71,7 +71,7 @@ fn make_room_within_limit(core: &NodeCore) -> bool {
 
 /// Whether the node may change data at this moment.
 fn may_evict(core: &NodeCore) -> bool {
-    let now = core.engine.env.clock.boot();
+    let now = core.now();
     core.engine.serving.covers(now)
         && !core.pause.is_on(now)
         && !core.disk.is_loading()
@@ -95,9 +95,9 @@ fn evict(
     stretch: Duration,
 ) -> Progress {
     core.engine.memory.begin_eviction();
-    let evictor = evictor.get_or_insert_with(|| Evictor::new(&core.engine.lanes));
-    let (clock, began) = (&core.engine.env.clock, core.engine.env.clock.boot());
-    let samples = core.engine.config.size(Key::MaxmemorySamples) as usize;
+    let evictor = evictor.get_or_insert_with(|| Evictor::new(core.lanes()));
+    let (clock, began) = (&core.engine.env.clock, core.now());
+    let samples = core.config().size(Key::MaxmemorySamples) as usize;
     let target = goal - (goal / MARGIN).min(MARGIN_MAX);
     let mut request = Request { policy, samples, target, wall: clock.wall(), boot: began };
     let progress = loop {
@@ -106,7 +106,7 @@ fn evict(
             core.engine.serving.covers(core.engine.serving.now(clock.as_ref()))
                 && !core.pause.is_on(request.boot)
         };
-        let progress = evictor.step(&core.engine.lanes, &request, may_write);
+        let progress = evictor.step(core.lanes(), &request, may_write);
         if progress != Progress::More {
             break progress;
         }
@@ -142,7 +142,7 @@ pub(crate) fn follow_settings(engine: &Engine) {
         false if policy(config).is_some_and(|policy| policy.order == Order::Lrm) => Measure::Modification,
         false => Measure::Recency,
     };
-    engine.lanes.usage().set(engine.env.clock.boot().since(engine.started), measure);
+    engine.lanes.usage().set(engine.now().since(engine.started()), measure);
     engine.lanes.settle_memory(config.size(Key::Maxmemory));
 }
 
@@ -156,22 +156,22 @@ pub(crate) fn counts_frequency(config: &Config) -> bool {
 pub(crate) async fn run(core: Arc<NodeCore>) {
     loop {
         follow_settings(&core.engine);
-        let (mut ticked, before) = (core.engine.env.clock.boot(), core.engine.memory.counted());
+        let (mut ticked, before) = (core.now(), core.engine.memory.counted());
         while catch_up(&core) {
             core.eviction.note_exceeded(true, ticked);
             tokio::task::yield_now().await;
             flush::depart();
-            if core.engine.env.clock.boot().since(ticked) >= Usage::TICK {
-                ticked = core.engine.env.clock.boot();
+            if core.now().since(ticked) >= Usage::TICK {
+                ticked = core.now();
                 follow_settings(&core.engine);
             }
         }
         if before.saturating_sub(core.engine.memory.counted()) >= GIVE_BACK_MIN.max(before / 8)
             && core.engine.memory.limit().is_some()
         {
-            core.engine.lanes.give_memory_back();
+            core.lanes().give_memory_back();
         }
-        core.eviction.note_exceeded(core.engine.memory.is_above_threshold(), core.engine.env.clock.boot());
+        core.eviction.note_exceeded(core.engine.memory.is_above_threshold(), core.now());
         // Either way it is time to look again.
         let _ = tokio::time::timeout(Usage::TICK, core.eviction.wake.notified()).await;
     }
@@ -180,15 +180,15 @@ pub(crate) async fn run(core: Arc<NodeCore>) {
 /// Evicts for one stretch if the node is above its limit. Says whether there is more to do.
 fn catch_up(core: &NodeCore) -> bool {
     let is_due = core.engine.memory.needs_background_eviction() && may_evict(core);
-    let Some(policy) = policy(&core.engine.config).filter(|_| is_due) else {
+    let Some(policy) = policy(core.config()).filter(|_| is_due) else {
         core.eviction.level.store(0, Relaxed);
         core.eviction.blocked_at.store(0, Relaxed);
         return false;
     };
     // If a command is evicting for longer than that, the next tick comes back here.
-    let Some(mut evictor) = core.eviction.evictor.try_lock_for(stretch(&core.engine.config)) else {
+    let Some(mut evictor) = core.eviction.evictor.try_lock_for(stretch(core.config())) else {
         return false;
     };
-    evict(core, &mut evictor, policy, core.engine.memory.eviction_threshold(), stretch(&core.engine.config))
+    evict(core, &mut evictor, policy, core.engine.memory.eviction_threshold(), stretch(core.config()))
         == Progress::More
 }

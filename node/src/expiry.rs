@@ -71,7 +71,7 @@ fn make_room_within_limit(core: &NodeCore) -> bool {
 fn reclaim(core: &NodeCore, limit: usize, time_max: Duration) -> Reclaimed {
     let (clock, mut began) = (&core.engine.env.clock, None);
     loop {
-        let reclaimed = core.engine.lanes.reclaim_expired(clock.wall(), limit, || may_expire(core));
+        let reclaimed = core.lanes().reclaim_expired(clock.wall(), limit, || may_expire(core));
         if reclaimed != Reclaimed::More {
             return reclaimed;
         }
@@ -87,7 +87,7 @@ pub(crate) async fn run(core: Arc<NodeCore>) {
     let clock = &core.engine.env.clock;
     loop {
         let mut pace = Pace::new(clock.boot());
-        let mut lanes: Vec<usize> = (0..core.engine.lanes.count()).collect();
+        let mut lanes: Vec<usize> = (0..core.lanes().count()).collect();
         while !lanes.is_empty() && pace.has_time() {
             for number in std::mem::take(&mut lanes) {
                 if sweep_lane(&core, number) {
@@ -107,11 +107,11 @@ pub(crate) async fn run(core: Arc<NodeCore>) {
 
 /// Sweeps a lane under one lock acquisition, and returns whether there is more to do. Skips a lane that a long command holds.
 fn sweep_lane(core: &NodeCore, number: usize) -> bool {
-    let now = core.engine.env.clock.wall();
+    let now = core.engine.wall_time();
     // A lane with nothing due is taken too: that brings its access up to date, as after a promotion.
-    let lane = match core.engine.lanes.may_have_expired(number, now) {
-        true => core.engine.lanes.enter(number).ok(),
-        false => core.engine.lanes.try_lock(number),
+    let lane = match core.lanes().may_have_expired(number, now) {
+        true => core.lanes().enter(number).ok(),
+        false => core.lanes().try_lock(number),
     };
     let Some(mut lane) = lane else { return false };
     let may_write = may_expire(core) && !lane.is_stale();

@@ -78,7 +78,7 @@ pub(crate) async fn run(core: Arc<NodeCore>) {
 async fn follow_lease(core: &NodeCore) {
     let mut held: Option<Tenure> = None;
     loop {
-        let now = core.engine.env.clock.boot();
+        let now = core.now();
         if held.take_if(|tenure| !core.engine.serving.still_covers(*tenure, now)).is_some() {
             core.invalidate_all(Audience::Everybody);
         }
@@ -106,13 +106,13 @@ async fn tidy(core: &NodeCore) {
 /// Invalidates keys until no more than `tracking-table-max-keys` are tracked, or only busy lanes have any.
 async fn enforce_limit(core: &NodeCore) {
     let is_over = || {
-        let most = core.engine.config.size(Key::TrackingTableMaxKeys);
-        most > 0 && core.engine.lanes.observers().tracked_keys() > most
+        let most = core.config().size(Key::TrackingTableMaxKeys);
+        most > 0 && core.lanes().observers().tracked_keys() > most
     };
     let mut has_evicted = true;
     while std::mem::take(&mut has_evicted) {
-        for number in (0..core.engine.lanes.count()).take_while(|_| is_over()) {
-            if let Some(mut lane) = core.engine.lanes.try_lock(number) {
+        for number in (0..core.lanes().count()).take_while(|_| is_over()) {
+            if let Some(mut lane) = core.lanes().try_lock(number) {
                 let evicted =
                     (0..EVICTIONS_A_HOLD).take_while(|_| is_over() && lane.watchers.tracked.evict());
                 has_evicted |= evicted.count() > 0;
@@ -124,16 +124,16 @@ async fn enforce_limit(core: &NodeCore) {
 
 /// Removes departed clients from the tracking tables. Returns false if a long command kept it out of a lane.
 async fn sweep(core: &NodeCore) -> bool {
-    if core.engine.lanes.observers().tracked_keys() == 0 {
+    if core.lanes().observers().tracked_keys() == 0 {
         return true;
     }
     let (is_tracking, mut is_complete) = (core.trackers.still_tracking(), true);
-    for number in 0..core.engine.lanes.count() {
+    for number in 0..core.lanes().count() {
         let (mut place, mut is_done) = (Sweep::default(), false);
         while !is_done {
             let step =
                 |mut lane: crate::store::Held<'_>| lane.watchers.tracked.sweep(&mut place, &is_tracking);
-            let done = core.engine.lanes.enter(number).map(step);
+            let done = core.lanes().enter(number).map(step);
             is_complete &= done.is_ok();
             is_done = done.unwrap_or(true);
             let_others_run().await;

@@ -128,9 +128,7 @@ fn a_change_of_the_whole_node_that_waits_for_one_lane_keeps_long_commands_of_no_
     assert_ne!(lane(&node, "a"), last);
     let held = node.core.engine.lanes.lock_long(last);
     changing.send("SWAPDB 3 4");
-    wait_until("it is under way", || {
-        node.core.control.busy.longest(node.core.engine.env.clock.boot()).is_some()
-    });
+    wait_until("it is under way", || node.core.control.busy.longest(node.core.engine.now()).is_some());
     for _ in 0..20 {
         assert_eq!(client.ask("LPOS a none"), Value::Null);
     }

@@ -220,7 +220,7 @@ impl Acl {
             return;
         }
         if self.differs_from(users) {
-            let was_confirmed = self.trust(self.engine.env.clock.boot()) == Trust::Confirmed;
+            let was_confirmed = self.trust(self.engine.now()) == Trust::Confirmed;
             self.change(|table| table.with_cluster(users, &self.catalog));
             if !was_confirmed {
                 self.disconnect_listeners();

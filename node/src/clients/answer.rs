@@ -28,7 +28,7 @@ impl Answer {
         if !(matches!(self.reply, Ok(None)) && (was_strict || engine.log.in_sync().is_strict())) {
             return self.stamp;
         }
-        Stamp { batch: 0, under_lease: true, tenure: engine.serving.tenure(engine.env.clock.boot()) }
+        Stamp { batch: 0, under_lease: true, tenure: engine.serving.tenure(engine.now()) }
     }
 }
 

@@ -324,7 +324,7 @@ fn the_effects_of_every_write_rebuild_its_data_and_no_read_records_any() {
         for (example, level) in examples.iter().flat_map(|example| levels.map(|level| (example, level))) {
             let mut desk = prepared();
             let copy = prepared();
-            desk.core.engine.lanes.tagging().raise_level(level);
+            desk.core.lanes().tagging().raise_level(level);
             assert_eq!(desk.content(), copy.content());
             let reply = desk.say(example);
             let recorded = desk.take_effects();
@@ -332,7 +332,7 @@ fn the_effects_of_every_write_rebuild_its_data_and_no_read_records_any() {
             match node_wide(&name) {
                 Some(record) => {
                     assert_eq!(applied, 0, "{example}");
-                    copy.core.engine.lanes.apply_node_wide(record);
+                    copy.core.lanes().apply_node_wide(record);
                 }
                 None if flags.contains(Flags::WRITE) => {
                     assert!(applied > 0, "{example} changed nothing: {reply}")

@@ -33,8 +33,8 @@ impl Desk {
     /// An empty emulated node whose lanes record effects.
     pub(crate) fn new() -> Self {
         let core = NodeCore::new(Env::real(), Config::default());
-        for number in 0..core.engine.lanes.count() {
-            core.engine.lanes.lock(number).gathered().want(true);
+        for number in 0..core.lanes().count() {
+            core.lanes().lock(number).gathered().want(true);
         }
         Self { core, session: Session::default(), now: UnixMs(1_700_000_000_000), within: Within::Connection }
     }
@@ -42,11 +42,7 @@ impl Desk {
     /// `enable-debug-command yes`
     pub(crate) fn allow_debug(&self) {
         let value = Value::Number(2);
-        self.core.engine.config.apply(vec![Change {
-            key: Key::EnableDebugCommand,
-            value,
-            raised_from: None,
-        }]);
+        self.core.config().apply(vec![Change { key: Key::EnableDebugCommand, value, raised_from: None }]);
     }
 
     /// Runs a command given as words with blanks between; `''` is an empty word.
@@ -72,12 +68,12 @@ impl Desk {
             .into_iter()
             .map(|arg| {
                 let key = words[arg as usize];
-                KeyAt { arg, slot: Slot::of_key(key), hash: self.core.engine.lanes.hash(key) }
+                KeyAt { arg, slot: Slot::of_key(key), hash: self.core.lanes().hash(key) }
             })
             .collect();
         let mut out = Reply::over(Vec::new(), Resp::Two);
-        let all = self.core.engine.lanes.lock_all().into_iter().map(Some).collect();
-        let data = Data::new(&self.core.engine.lanes, Locked::Many(all), self.session.db, self.now);
+        let all = self.core.lanes().lock_all().into_iter().map(Some).collect();
+        let data = Data::new(self.core.lanes(), Locked::Many(all), self.session.db, self.now);
         let (core, now, within) = (&*self.core, self.now, self.within);
         let mut ctx =
             Ctx { core, table: table(), session: &mut self.session, out: &mut out, data, now, within };
@@ -89,9 +85,7 @@ impl Desk {
 
     /// Takes the effects that were recorded since the last time.
     pub(crate) fn take_effects(&self) -> Vec<u8> {
-        (0..self.core.engine.lanes.count())
-            .flat_map(|lane| self.core.engine.lanes.recorded(lane).take_all())
-            .collect()
+        (0..self.core.lanes().count()).flat_map(|lane| self.core.lanes().recorded(lane).take_all()).collect()
     }
 
     /// Applies recorded effects, as a replica would; says how many.
@@ -100,7 +94,7 @@ impl Desk {
         while !bytes.is_empty() {
             let (effect, rest): (Effect<'_>, _) =
                 codec::decode(bytes).expect("what was recorded can be read");
-            self.core.engine.lanes.lock(self.core.engine.lanes.of(effect.slot)).apply(&effect);
+            self.core.lanes().lock(self.core.lanes().of(effect.slot)).apply(&effect);
             bytes = rest;
             count += 1;
         }
@@ -110,8 +104,8 @@ impl Desk {
     /// All data.
     pub(crate) fn content(&self) -> Content {
         let mut content = Content::new();
-        for number in 0..self.core.engine.lanes.count() {
-            let lane = self.core.engine.lanes.lock(number);
+        for number in 0..self.core.lanes().count() {
+            let lane = self.core.lanes().lock(number);
             for entry in lane.slots().flat_map(|(_, slot)| slot.entries()) {
                 let mut changes = Vec::new();
                 rebuild::all(entry, |change| changes.push(format!("{change:?}")));

@@ -86,8 +86,8 @@ fn admit(core: &Arc<NodeCore>, stream: TcpStream) {
         return;
     }
     let stream = Arc::new(stream);
-    let most = core.engine.config.size(Key::Maxclients);
-    let now = core.engine.env.clock.boot();
+    let most = core.config().size(Key::Maxclients);
+    let now = core.now();
     match core.clients.enter(stream.clone(), stream.as_raw_fd(), most, now) {
         Ok(place) => start(core, stream, place),
         Err(full @ Full) => {
@@ -100,14 +100,14 @@ fn admit(core: &Arc<NodeCore>, stream: TcpStream) {
 
 /// The same after a TLS handshake.
 fn admit_tls(core: &Arc<NodeCore>, stream: Arc<TcpStream>, session: Session) {
-    let most = core.engine.config.size(Key::Maxclients);
+    let most = core.config().size(Key::Maxclients);
     if u64::from(core.clients.count()) >= most {
         core.engine.stats.connections_rejected.fetch_add(1, Relaxed);
         let _ = session.write(&stream, format!("-{Full}\r\n").as_bytes());
         return session.close(&stream);
     }
     let socket = (stream.clone(), Some(Box::new(session)));
-    match core.clients.enter_with_tls(socket, stream.as_raw_fd(), most, core.engine.env.clock.boot()) {
+    match core.clients.enter_with_tls(socket, stream.as_raw_fd(), most, core.now()) {
         Ok(place) => start(core, stream, place),
         // Another client has just taken the last place. This one learns it by the close.
         Err(Full) => _ = core.engine.stats.connections_rejected.fetch_add(1, Relaxed),
@@ -121,7 +121,7 @@ fn start(core: &Arc<NodeCore>, stream: Arc<TcpStream>, place: Place) {
 /// Small replies leave at once; a client whose machine is gone is noticed.
 fn prepare(core: &NodeCore, stream: &TcpStream) -> io::Result<()> {
     stream.set_nodelay(true)?;
-    let seconds = core.engine.config.size(Key::TcpKeepalive);
+    let seconds = core.config().size(Key::TcpKeepalive);
     if seconds > 0 {
         let socket = socket2::SockRef::from(stream);
         // As Redis: the first probe after the interval, then three more at a third of it.

@@ -95,7 +95,7 @@ pub async fn serve(core: Arc<NodeCore>, stream: Arc<TcpStream>, place: Place) {
 
 impl Drop for Connection {
     fn drop(&mut self) {
-        self.core.engine.lanes.unwatch(&mut self.session.watched);
+        self.core.lanes().unwatch(&mut self.session.watched);
         self.end_pushes();
         self.outbox.close_tls();
         if self.outbox.has_overflowed() {
@@ -143,11 +143,11 @@ impl Connection {
             }
             if read.waited
                 && read.len <= SINGLE
-                && prefetch::announce(&self.core.engine.lanes, self.input.pending())
+                && prefetch::announce(self.core.lanes(), self.input.pending())
             {
                 self.input.set_aside();
                 let_others_read().await;
-                prefetch::prefetch(&self.core.engine.lanes);
+                prefetch::prefetch(self.core.lanes());
             }
             while !self.turn().await? {
                 // There is more to execute, once what it adds to is short enough.
@@ -214,7 +214,7 @@ impl Connection {
                     while !outbox.write(&core.engine) {
                         wait_for_socket(core, stream, place.client(), outbox).await?;
                     }
-                    place.client().note_drained(core.engine.env.clock.boot());
+                    place.client().note_drained(core.now());
                 }
             }
         }
@@ -269,7 +269,7 @@ impl Connection {
         let session = &self.session;
         self.place.client().note(&Activity {
             // Nothing ran: a request that is not complete, or a command before this turn that took long.
-            at: if ran.at == Boot::default() { self.core.engine.env.clock.boot() } else { ran.at },
+            at: if ran.at == Boot::default() { self.core.now() } else { ran.at },
             command: ran.last_command,
             owed: step.owes_an_answer(),
             db: session.db,
@@ -320,7 +320,7 @@ impl Connection {
         let Some(Later { mut answer, if_left }) = self.session.later.take() else { return Ok(()) };
         self.place.client().note_blocked(true);
         let was_strict = self.core.engine.log.in_sync().is_strict();
-        let most = self.core.engine.config.size(Key::ClientQueryBufferLimit);
+        let most = self.core.config().size(Key::ClientQueryBufferLimit);
         let outbox = self.outbox.clone();
         let mut answer = poll_fn(|context| outbox.poll_answer(answer.as_mut(), context));
         let answer = loop {
@@ -425,9 +425,9 @@ async fn wait_for_socket(
     client: &Client,
     outbox: &Outbox,
 ) -> Result<(), End> {
-    let (limits, waiting) = (core.engine.config.output_limits(), outbox.waiting());
+    let (limits, waiting) = (core.config().output_limits(), outbox.waiting());
     let limit = if client.is_subscriber() { limits.pubsub } else { limits.normal };
-    let now = core.engine.env.clock.boot();
+    let now = core.now();
     if let Verdict::Over = limit.judge(waiting as u64, None, now) {
         core.gauges.cut_for_output.fetch_add(1, Ordering::Relaxed);
         return Err(End::Cut);

@@ -22,7 +22,7 @@ impl Connection {
         let mut over = std::pin::pin!(core.pause.wait(&*core.engine.env.clock));
         self.place.client().note_blocked(true);
         loop {
-            if self.input.pending().len() as u64 > core.engine.config.size(Key::ClientQueryBufferLimit) {
+            if self.input.pending().len() as u64 > core.config().size(Key::ClientQueryBufferLimit) {
                 core.gauges.cut_for_query.fetch_add(1, Ordering::Relaxed);
                 return Err(End::Cut);
             }

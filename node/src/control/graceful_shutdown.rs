@@ -43,7 +43,7 @@ pub(crate) async fn when_wanted(life: &Life) {
     let begun = clock.boot();
     let (mut asked, mut ready_since, mut said) = (false, begun, None);
     let why = loop {
-        let topology = life.core.engine.topology.load_full();
+        let topology = life.core.engine.topology_snapshot();
         // Only what is in force in every lane: commands that were held are answered by then.
         let installed = *in_force.borrow_and_update() >= topology.version;
         let now = clock.boot();
@@ -84,7 +84,7 @@ pub(crate) async fn when_wanted(life: &Life) {
     tracing::info!(why, asked, took_ms, "the handover has ended");
     // A rolling restart has a primary hand over just before it is told to stop: its clients are no further then.
     let has_led = asked || life.handing_over.load(Ordering::SeqCst) != 0;
-    if has_led && life.core.engine.topology.load().led_by(life.node).is_none() {
+    if has_led && life.core.engine.topology().led_by(life.node).is_none() {
         linger(life).await;
     }
 }

@@ -189,13 +189,13 @@ impl<'a> Stream<'a> {
             let sequence = lease.send(self.number, now);
             (sequence, lease.reached(), lease.confirmed(), lease.claim())
         });
-        self.sent.note(sequence, life.core.engine.env.clock.boot());
+        self.sent.note(sequence, life.core.engine.now());
         let copies = life.report.copies();
         if copies != self.copies.0 {
             self.copies = (copies, sequence);
         }
         let core = &life.core;
-        let busy = core.busy.longest(core.engine.env.clock.boot());
+        let busy = core.busy.longest(core.engine.now());
         let (command, lasting) = busy.unwrap_or_default();
         let health = v1::Health {
             busy_command: command.to_owned(),
@@ -205,12 +205,12 @@ impl<'a> Stream<'a> {
             keys: core.engine.lanes.by_database().iter().map(|held| held.keys).sum(),
             clients: core.clients.count().into(),
             admin_port: core.engine.config.admin_port().map_or(0, u32::from),
-            lives_ms: core.engine.env.clock.boot().since(life.program_began).as_millis().max(1) as u64,
+            lives_ms: core.engine.now().since(life.program_began).as_millis().max(1) as u64,
             link_down_ms: link_down(life, claim).as_millis() as u64,
             disk_ms: life.writing.lasts(&*core.engine.env.clock).as_millis() as u64,
             settings: super::settings::differing(&core.engine.config, &self.seen.borrow()),
-            wall_ms: core.engine.env.clock.wall().0,
-            lag_ms: core.services.replication.log_lag_ms(core.engine.env.clock.boot()),
+            wall_ms: core.engine.wall_time().0,
+            lag_ms: core.services.replication.log_lag_ms(core.engine.now()),
             password_tag: Some(password_tag(life)),
             certificate_expires_ms: core
                 .engine
@@ -242,7 +242,7 @@ impl<'a> Stream<'a> {
     fn heard(&mut self, reply: v1::HeartbeatReply) {
         self.unanswered = 0;
         self.life.note_heard();
-        self.life.core.engine.view.load().note_offsets(&reply.offsets);
+        self.life.core.engine.view().note_offsets(&reply.offsets);
         self.life.group.leads(&self.address);
         self.life.set_ttl(reply.ttl_ms.clamp(LEASE_TTL_FLOOR_MS, LEASE_TTL_CEILING_MS));
         *self.life.trouble.lock() = match reply.refused_why.as_str() {
@@ -293,7 +293,7 @@ fn told(life: &Life, claim: Option<Lead>) -> v1::HeartbeatRequest {
     let report = &life.core.engine.report;
     let (told, disk) = (report.told(), on_disk::told(life));
     let position = Some(life.core.engine.log.last()).filter(|last| *last != Position::default());
-    let now = life.core.engine.env.clock.boot();
+    let now = life.core.engine.now();
     let micros = |duration: Duration| u64::try_from(duration.as_micros()).unwrap_or(u64::MAX);
     let first = told.first_served.filter(|(epoch, _)| claim.is_some_and(|lead| lead.epoch == *epoch));
     v1::HeartbeatRequest {
@@ -346,7 +346,7 @@ fn taken_in((id, taken): (MigrationId, TakenIn)) -> v1::TakenIn {
 
 /// For how long a replica has had no link. A primary forgets its last one, which says nothing about it once it is demoted.
 fn link_down(life: &Life, claim: Option<Lead>) -> Duration {
-    let now = life.core.engine.env.clock.boot();
+    let now = life.core.engine.now();
     life.core.services.replication.with_link(|link| {
         link.down_since = link.down_since.filter(|_| claim.is_none());
         link.down_since.filter(|_| !link.up).map_or(Duration::ZERO, |since| now.since(since))
@@ -354,7 +354,7 @@ fn link_down(life: &Life, claim: Option<Lead>) -> Duration {
 }
 
 fn role(life: &Life, claim: Option<Lead>) -> u32 {
-    let topology = life.core.engine.topology.load();
+    let topology = life.core.engine.topology();
     let member = topology.nodes.get(&life.node).is_some_and(|node| node.shard.is_some());
     match claim {
         Some(_) => 1,

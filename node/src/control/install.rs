@@ -87,7 +87,7 @@ pub(crate) async fn run(life: Arc<Life>, mut states: watch::Receiver<Arc<Topolog
         life.with_lease(|lease, _| lease.in_force(version));
         life.duty.send_replace(duty);
         slot_handoff::end(&life.core.engine, &topology);
-        life.core.engine.moves.lock().follow(&life.core.engine.view.load());
+        life.core.engine.moves().follow(&life.core.engine.view());
         life.unrecorded.lock().follow(&topology, topology.nodes.get(&life.node).and_then(|node| node.shard));
         let over = before.attempt().filter(|_| duty.attempt() != before.attempt());
         let unseen = over.filter(|attempt| attempt.id.0 != life.handing_over.load(SeqCst));
@@ -211,11 +211,11 @@ impl Installer {
             }
             Step::Hold(attempt) => {
                 let limit = Duration::from_millis(topology.setting_number(HOLD_LIMIT));
-                core.engine.hold.begin(core.engine.env.clock.boot(), limit, Until::HandedOver(attempt));
+                core.engine.hold.begin(core.engine.now(), limit, Until::HandedOver(attempt));
                 Some(())
             }
             Step::AwaitLease => {
-                core.engine.hold.begin(core.engine.env.clock.boot(), FIRST_LEASE_LIMIT, Until::FirstLease);
+                core.engine.hold.begin(core.engine.now(), FIRST_LEASE_LIMIT, Until::FirstLease);
                 Some(())
             }
             Step::Lanes => self.show(topology).await,
@@ -240,8 +240,8 @@ impl Installer {
     /// Clients are answered by this state from now on, and lanes go by it.
     async fn show(&mut self, topology: &Arc<Topology>) -> Option<()> {
         let (life, core) = (&self.life, Arc::clone(&self.life.core));
-        let (incarnation, now) = (Some(life.incarnation), core.engine.env.clock.wall());
-        let shown = core.engine.view.load_full();
+        let (incarnation, now) = (Some(life.incarnation), core.engine.wall_time());
+        let shown = core.engine.view_snapshot();
         let view = shown.next(Arc::clone(topology), life.node, incarnation, ViewSource::Live, now);
         core.engine.log.set_heirs(role::heirs(topology, life.node));
         core.engine
@@ -259,7 +259,7 @@ impl Installer {
             *life.affected.lock() = topology.version;
             life.offload.run(move || show(&core, view)).await?;
         }
-        life.core.notices.send_if_modified(|board| board.follow(&shown, &life.core.engine.view.load()));
+        life.core.notices.send_if_modified(|board| board.follow(&shown, &life.core.engine.view()));
         self.local_view = local_view;
         Some(())
     }

@@ -25,7 +25,7 @@ pub(crate) async fn run(life: Arc<Life>) {
 
 async fn hand_over(life: &Life, pending: &Libraries) {
     let is_ready = || {
-        let topology = life.core.engine.topology.load();
+        let topology = life.core.engine.topology();
         topology.level >= Level::SIXTH
             && topology.nodes.get(&life.node).is_some_and(|row| row.shard.is_some())
     };

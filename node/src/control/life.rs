@@ -103,7 +103,7 @@ impl Life {
         let life = Self {
             node,
             incarnation,
-            program_began: core.engine.started,
+            program_began: core.engine.started(),
             group,
             watch_group,
             folder,
@@ -120,7 +120,7 @@ impl Life {
             marks: Mutex::default(),
             disconnected: Mutex::default(),
             unrecorded: Mutex::default(),
-            registered: core.engine.env.clock.boot(),
+            registered: core.engine.now(),
             trouble: Mutex::default(),
             users_kept: Mutex::default(),
             secret: Default::default(),
@@ -137,7 +137,7 @@ impl Life {
     /// Changes the lease, and what the lanes see of it, as one.
     pub fn with_lease<T>(&self, change: impl FnOnce(&mut NodeLease, Boot) -> T) -> T {
         let mut lease = self.lease.lock();
-        let now = self.core.engine.env.clock.boot();
+        let now = self.core.engine.now();
         let done = change(&mut lease, now);
         let epoch = lease.lead().map(|lead| lead.epoch).unwrap_or_default();
         self.core.engine.serving.hold(epoch, lease.until().unwrap_or_default(), now);
@@ -154,7 +154,7 @@ impl Life {
 
     /// The meta leader has answered.
     pub fn note_heard(&self) {
-        self.heard.store(self.core.engine.env.clock.boot().0, Ordering::Relaxed);
+        self.heard.store(self.core.engine.now().0, Ordering::Relaxed);
     }
 
     /// When the meta leader answered last.
@@ -185,6 +185,6 @@ impl Life {
         self.core
             .engine
             .allegiance
-            .leases_may_last(self.core.engine.env.clock.boot().after(Duration::from_millis(longest)));
+            .leases_may_last(self.core.engine.now().after(Duration::from_millis(longest)));
     }
 }

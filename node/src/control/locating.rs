@@ -41,8 +41,7 @@ pub(super) async fn find(
                 return Some(node);
             }
             for node in with_admin_port(group, port).await.unwrap_or_default() {
-                let client_port =
-                    life.core.engine.topology.load().nodes.get(&node).map(|row| row.addresses.port);
+                let client_port = life.core.engine.topology().nodes.get(&node).map(|row| row.addresses.port);
                 if let Some(client_port) = client_port
                     && running_at(life, group, &ips, client_port).await == Some(node)
                 {

@@ -46,7 +46,7 @@ pub(super) async fn found(
 /// Refuses the meeting if one of the two would join with keys and no slot, so that none of its keys would be served. A node that
 /// the meta leader cannot tell of is let in: it becomes a primary, which erases nothing.
 pub(super) async fn refuse_keys(life: &Life, group: &MetaGroup, peer: NodeId) -> Result<(), AdminError> {
-    let topology = life.core.engine.topology.load_full();
+    let topology = life.core.engine.topology_snapshot();
     let joins_without_slots = |row: &&NodeRow| {
         row.shard.is_none() && topology.staged.get(&row.id).is_none_or(|staged| staged.slots.is_empty())
     };
@@ -100,7 +100,7 @@ pub(super) async fn reports(group: &MetaGroup) -> Option<Vec<v1::NodeReport>> {
 /// The node with this client port at one of these addresses. After a power loss nobody reports a node dead, and a new one may
 /// announce its address. Of several, the one that the meta leader has heard from last is meant.
 pub(super) async fn running_at(life: &Life, group: &MetaGroup, ips: &[IpAddr], port: u16) -> Option<NodeId> {
-    let topology = life.core.engine.topology.load_full();
+    let topology = life.core.engine.topology_snapshot();
     let mut there: Vec<&NodeRow> =
         ips.iter().flat_map(|ip| announcing(&topology, life.node, *ip, port)).collect();
     if there.is_empty() {

@@ -151,7 +151,7 @@ pub async fn run(core: Arc<Control>, config: ControlConfig) -> Result<(), Contro
     // One control path a folder: nobody was before.
     let _ = config.folder.set(folder.clone());
     // Set once: a second control path on one core would be a second node in one process.
-    let node = *core.engine.id.get_or_init(|| identity.node);
+    let node = core.engine.set_id(identity.node);
     if node != identity.node {
         return Err(ControlError::Lost("identity"));
     }
@@ -209,7 +209,7 @@ async fn live(
     tracing::info!(incarnation = incarnation.counter, group = %obeyed, "registered with the meta group");
 
     let mut life = Life::new(Arc::clone(&core), (node, incarnation), (leader, any), folder);
-    life.program_began = supervisor.and_then(Supervised::began).unwrap_or(core.engine.started);
+    life.program_began = supervisor.and_then(Supervised::began).unwrap_or(core.engine.started());
     life.secret = config.secret.clone();
     let life = Arc::new(life);
     // A node that runs twice in one process keeps its first way to the group; both lead to the same one.
@@ -272,7 +272,7 @@ async fn open(core: &Arc<Control>) -> Result<(Opened, Option<Adoption>), Control
         let checked = of_disk.acl.check_kept(&known.users, identity.group.is_none() && adopted.is_none());
         checked.map_err(|error| FolderError::Io { path: dir.as_str().into(), error })?;
         let place = folder.place();
-        let now = of_disk.engine.env.clock.wall();
+        let now = of_disk.engine.wall_time();
         let shown = with_own_row(known.clone(), &of_disk, identity.node);
         of_disk.engine.libraries.follow(&known, identity.node);
         install::show(&of_disk, View::new(Arc::new(shown), identity.node, None, ViewSource::Saved, now));

@@ -65,7 +65,7 @@ pub(super) fn told(life: &Life) -> Option<v1::DiskLog> {
     let grown = journal.is_on().then(|| core.engine.log.grown())?;
     let shard = core.engine.log_of().filter(|_| grown.0 != Position::default());
     let link = core.services.replication.link();
-    let down = link.down_since.filter(|_| !link.up).map(|since| core.engine.env.clock.boot().since(since));
+    let down = link.down_since.filter(|_| !link.up).map(|since| core.engine.now().since(since));
     let (outrun_by, outrun_at) = journal.outrun();
     Some(v1::DiskLog {
         stale: core.services.disk.recovered().is_some_and(|recovered| recovered.stale),
@@ -75,22 +75,21 @@ pub(super) fn told(life: &Life) -> Option<v1::DiskLog> {
         shard: shard.map(|shard| Bytes::copy_from_slice(&shard.0)).unwrap_or_default(),
         intact: core.services.disk.recovered().is_some_and(|recovered| recovered.complete),
         trouble: short(journal.sickness().as_ref()),
-        near: life.marks.lock().near(grown, core.engine.topology.load().setting_number(FAILOVER_MAX_LOSS)),
+        near: life.marks.lock().near(grown, core.engine.topology().setting_number(FAILOVER_MAX_LOSS)),
         outrun_by: outrun_by.iter().map(|node| Bytes::copy_from_slice(&node.0)).collect(),
-        was_outrun: outrun_at.is_some_and(|at| core.engine.env.clock.boot().since(at) < SUSPECT_FOR),
+        was_outrun: outrun_at.is_some_and(|at| core.engine.now().since(at) < SUSPECT_FOR),
         disconnected: disconnected(life, grown.0),
     })
 }
 
 fn disconnected(life: &Life, last: Position) -> Vec<Bytes> {
-    let (topology, followers) = (life.core.engine.topology.load(), life.core.engine.log.followers());
+    let (topology, followers) = (life.core.engine.topology(), life.core.engine.log.followers());
     let word = |node: &NodeId| {
         let of_node = followers.iter().filter(|follower| follower.who == *node);
         (*node, of_node.filter_map(|it| Some((it.heard?, it.acked.max(it.holds)))).max())
     };
     let replicas = topology.led_by(life.node).into_iter().flat_map(|shard| &shard.replicas).map(word);
-    let found =
-        life.disconnected.lock().look(replicas, last, (life.core.engine.env.clock.boot(), life.ttl()));
+    let found = life.disconnected.lock().look(replicas, last, (life.core.engine.now(), life.ttl()));
     found.iter().map(|node| Bytes::copy_from_slice(&node.0)).collect()
 }
 

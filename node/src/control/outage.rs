@@ -64,7 +64,7 @@ impl Outages {
                 lease.claim().is_none(),
             )
         });
-        let (core, view) = (&life.core, life.core.engine.view.load());
+        let (core, view) = (&life.core, life.core.engine.view());
         let cause = match lead {
             None => (now.since(life.heard().max(life.registered)) > life.ttl()).then_some(Cause::NoMetaGroup),
             Some(_) if !holds => Some(Cause::NoLease),

@@ -63,10 +63,10 @@ impl Proposer {
         let mut sent = Sent::Never;
         let asking = async {
             let wire = self.wire(&life, verb.clone()).await?;
-            let began = life.core.engine.env.clock.boot();
+            let began = life.core.engine.now();
             loop {
                 let reply = self.ask(request(&life, wire.clone()), &mut sent).await?;
-                let is_early = life.core.engine.env.clock.boot().since(began) < LEVEL_WITHIN;
+                let is_early = life.core.engine.now().since(began) < LEVEL_WITHIN;
                 if reply.rejected_code == LEVEL_TOO_LOW && is_early {
                     tokio::time::sleep(PAUSE).await;
                 } else {
@@ -180,7 +180,7 @@ impl Proposer {
 fn request(life: &Life, verb: v1::verb::Verb) -> v1::ProposeRequest {
     let mut id = [0; 16];
     life.core.engine.env.random.fill(&mut id);
-    let group = life.core.engine.allegiance.adopter().or(life.core.engine.topology.load().group);
+    let group = life.core.engine.allegiance.adopter().or(life.core.engine.topology().group);
     v1::ProposeRequest {
         request_id: Bytes::copy_from_slice(&id),
         author: format!("node {}", life.node),
@@ -209,7 +209,7 @@ async fn settled(life: &Life, reply: v1::ProposeReply, verb: &Verb) -> Result<Do
     let _ = in_force.wait_for(|reached| *reached >= version).await;
     if let Some(runs) = given_up {
         // They had left before this node heard of it, and giving up what is another's changes nothing.
-        let topology = life.core.engine.topology.load();
+        let topology = life.core.engine.topology();
         let here = topology.led_by(life.node).map(|shard| shard.id);
         let have_left = runs.iter().flat_map(SlotRange::slots).all(|slot| topology.owner(slot) != here);
         return if have_left { Ok(Done::AsAsked) } else { Err(rejected(reply)) };
@@ -263,7 +263,7 @@ async fn begun(life: &Life, id: MigrationId, verb: &Verb) -> Result<Done, AdminE
 async fn ended(life: &Life, id: MigrationId) -> Arc<Topology> {
     let mut in_force = life.in_force.subscribe();
     loop {
-        let state = life.core.engine.topology.load_full();
+        let state = life.core.engine.topology_snapshot();
         if !state.migrations.contains_key(&id) && *in_force.borrow_and_update() >= state.version {
             return state;
         }

@@ -106,7 +106,7 @@ impl Applicant<'_> {
     pub(crate) async fn register(&self, identity: &mut Identity) -> Result<Incarnation, RegisterError> {
         identity.attempt(self.token);
         self.keep(identity).await?;
-        let mut said = Waiting { since: self.core.engine.env.clock.boot(), logged: None };
+        let mut said = Waiting { since: self.core.engine.now(), logged: None };
         loop {
             let next = tokio::select! {
                 biased;
@@ -227,7 +227,7 @@ impl Applicant<'_> {
 
     /// Logs what is waited for, once it takes long.
     fn later(&self, said: &mut Waiting, why: &str) -> Next {
-        let now = self.core.engine.env.clock.boot();
+        let now = self.core.engine.now();
         if now.since(said.since) >= LOG_AFTER && said.logged.is_none_or(|at| now.since(at) >= LOG_EVERY) {
             tracing::info!(why, "cannot register with the meta group yet: retrying");
             said.logged = Some(now);

@@ -53,9 +53,9 @@ pub(super) struct Conflicts {
 impl Conflicts {
     /// Compares with the state in force.
     pub(super) fn look(&mut self, life: &Life, now: Boot) {
-        let topology = life.core.engine.topology.load();
+        let topology = life.core.engine.topology();
         let is_upgrading =
-            topology.level < Level::SIXTH && now.since(life.core.engine.started) >= LEVEL_WITHIN;
+            topology.level < Level::SIXTH && now.since(life.core.engine.started()) >= LEVEL_WITHIN;
         let warning = |v1::Setting { name, value }| match topology.settings.get(&name) {
             Some(set) => Some(format!(
                 "{name} is {value} in this node's configuration, but the cluster's value {set} applies: \

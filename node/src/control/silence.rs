@@ -29,7 +29,7 @@ pub(crate) async fn run(life: Arc<Life>) {
     let (mut outages, mut conflicts) = (Outages::default(), Conflicts::default());
     loop {
         tokio::time::sleep(LOOK_EVERY).await;
-        let (now, contact) = (core.engine.env.clock.boot(), core.engine.log.contact());
+        let (now, contact) = (core.engine.now(), core.engine.log.contact());
         if contact.replicas_silent_for(now) >= FALLEN_SILENT && now.since(beaten) >= BEAT_EVERY {
             beaten = now;
             life.urge.notify_one();

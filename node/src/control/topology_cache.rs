@@ -45,7 +45,7 @@ pub(crate) async fn run(life: Arc<Life>, mut states: watch::Receiver<Arc<Topolog
         }
         let topology = Arc::clone(&states.borrow_and_update());
         let folder = life.folder.clone();
-        life.writing.0.store(life.core.engine.env.clock.boot().0.max(1), Relaxed);
+        life.writing.0.store(life.core.engine.now().0.max(1), Relaxed);
         let kept = life.offload.run(move || folder.keep_cluster_state(&topology)).await;
         life.writing.0.store(0, Relaxed);
         if let Some(Err(error)) = kept {

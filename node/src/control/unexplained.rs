@@ -63,12 +63,12 @@ impl Counter<'_> {
             self.last = None;
             return AGAIN_WITHOUT;
         };
-        let ended = life.unrecorded.lock().ended(&core.engine.topology.load(), lead.shard);
+        let ended = life.unrecorded.lock().ended(&core.engine.topology(), lead.shard);
         // No lane is ever taken on the control path's own thread.
         if !ended.is_empty() {
             let freed = core.engine.spawn(release::free(Arc::clone(&core.engine), lead, ended.clone())).await;
             let Ok(Some(())) = freed else { return Duration::ZERO };
-            life.unrecorded.lock().freed(&core.engine.topology.load(), lead.shard, &ended);
+            life.unrecorded.lock().freed(&core.engine.topology(), lead.shard, &ended);
         }
         // A later version is marked as affecting the lanes before it is in force: this count may miss it.
         let affected = Some(version.min(*life.affected.lock()));
@@ -82,7 +82,7 @@ impl Counter<'_> {
             (self.last, self.found) = (Some((lead, affected)), found);
         }
         self.to_open.retain(|slot| self.found.contains_key(slot));
-        let topology = core.engine.topology.load_full();
+        let topology = core.engine.topology_snapshot();
         let mut elsewhere = self.found.clone();
         elsewhere.retain(|slot, _| topology.owner(*slot).is_some());
         core.engine.report.set_unexplained(lead, report(version, &elsewhere));
@@ -99,7 +99,7 @@ async fn count(core: Arc<Control>, shard: ShardId) -> Counts {
     let mut found = Counts::new();
     for lane in (0..core.engine.lanes.count()).filter(|lane| core.engine.lanes.keys_of(*lane, 0) > 0) {
         let look = |lane: &mut Lane| {
-            let topology = core.engine.topology.load();
+            let topology = core.engine.topology();
             let filled = lane.slots().filter(|(_, table)| !table.is_empty() && !table.access().is_served());
             let unexplained = filled.filter(|(slot, table)| {
                 !is_explained(&topology, shard, *slot) && !release::is_due(&core.engine, shard, *slot, table)

@@ -8,6 +8,7 @@ use crate::clients::monitors::Monitors;
 use crate::clients::outgoing::Targets;
 use crate::clients::pause::Pause;
 use crate::clients::scripts::RunningScripts;
+use crate::config::Config;
 use crate::control::Control;
 use crate::engine::Engine;
 use crate::metrics::gauges::Gauges;
@@ -19,6 +20,8 @@ use crate::migration::Migrations;
 use crate::persistence::Persistence;
 use crate::replication::Replication;
 use crate::resp::Error;
+use crate::store::Lanes;
+use capstan_proto::env::Boot;
 use std::sync::atomic::Ordering;
 use std::sync::{Arc, OnceLock, Weak};
 use tokio::sync::Semaphore;
@@ -82,6 +85,27 @@ pub struct NodeCore {
 }
 
 impl NodeCore {
+    /// Returns the lanes, which hold the keys.
+    #[inline]
+    #[must_use]
+    pub fn lanes(&self) -> &Arc<Lanes> {
+        &self.engine.lanes
+    }
+
+    /// Returns the settings.
+    #[inline]
+    #[must_use]
+    pub fn config(&self) -> &Arc<Config> {
+        &self.engine.config
+    }
+
+    /// Reads the monotonic clock.
+    #[inline]
+    #[must_use]
+    pub fn now(&self) -> Boot {
+        self.engine.now()
+    }
+
     /// Counts an error reply.
     pub fn note_error(&self, error: &Error) {
         self.engine.stats.errors.fetch_add(1, Ordering::Relaxed);

@@ -125,12 +125,12 @@ impl Scratch {
         {
             match command.spec.keys.shape() {
                 Shape::None => {}
-                Shape::First => add_key(&core.engine.lanes, &mut self.keys, args, 1),
+                Shape::First => add_key(core.lanes(), &mut self.keys, args, 1),
                 Shape::Other => {
                     self.found.clear();
                     command.spec.keys.find(args, &mut self.found);
                     for arg in &self.found {
-                        add_key(&core.engine.lanes, &mut self.keys, args, *arg);
+                        add_key(core.lanes(), &mut self.keys, args, *arg);
                     }
                 }
             }

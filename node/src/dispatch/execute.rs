@@ -81,7 +81,7 @@ impl LongCall {
         runner.account.close();
         if let Some(mut touched) = touched.filter(|_| ran.under_lease) {
             touched.began(runner.now.boot);
-            touched.add(&core.engine.lanes, call.keys);
+            touched.add(core.lanes(), call.keys);
             touched.end();
         }
         if core.engine.log.journal().is_on() || core.engine.log.in_sync().is_strict() {
@@ -196,7 +196,7 @@ fn attempt(
     let (locked, access) = match call.keys {
         [] => (keyless(core, session, spec, now, patience)?, Access::Mine),
         [key] if !takes_all_lanes(core, spec, call, patience) => {
-            let held = core.engine.lanes.claim(core.engine.lanes.of(key.slot), patience)?;
+            let held = core.lanes().claim(core.lanes().of(key.slot), patience)?;
             now.renew(core, patience);
             let access = locks::may_touch(core, session, routed, &held, key, *now)?;
             (Locked::One(held), access)
@@ -213,7 +213,7 @@ fn attempt(
     let mut under_lease = rests_on_lease(core, (spec, call), &locked, (*now, leased))?;
     match patience {
         Patience::Worker => {
-            let lane = |slot| Some(&**locked.lane(core.engine.lanes.of(slot))?);
+            let lane = |slot| Some(&**locked.lane(core.lanes().of(slot))?);
             if work::may_be_long(spec, call.args) && work::of(spec, call.args, session.db, lane) > work::LARGE
             {
                 return Err(Stop::Long.into());
@@ -221,14 +221,14 @@ fn attempt(
         }
         Patience::Blocks => account.begins(now.boot),
     }
-    let data = Data::new(&core.engine.lanes, locked, session.db, now.wall);
+    let data = Data::new(core.lanes(), locked, session.db, now.wall);
     let mut ctx = Ctx { core, table: table(), session, out, data, now: now.wall, within: Within::Connection };
     call::call(&mut ctx, account, command, call.args)?;
     if runs_scripts {
         under_lease |= script::after(&mut ctx, *now);
     }
     if ctx.data.has_ready() {
-        blocking::serve(&core.engine.lanes, core.engine.serving.tenure(now.boot), ctx.data);
+        blocking::serve(core.lanes(), core.engine.serving.tenure(now.boot), ctx.data);
     }
     Ok(under_lease)
 }
@@ -256,11 +256,7 @@ fn several<'c>(
     now.renew(core, patience);
     let access = locks::may_touch_all(core, session, spec, &locked, call.keys, *now)?;
     if spec.flags.contains(Flags::WRITE) {
-        core.disk
-            .saves
-            .frozen
-            .keep(&core.engine.lanes, &locked, call.args.keys(), patience)
-            .ok_or(Stop::Long)?;
+        core.disk.saves.frozen.keep(core.lanes(), &locked, call.args.keys(), patience).ok_or(Stop::Long)?;
     }
     Ok((locked, access))
 }

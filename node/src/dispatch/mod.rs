@@ -169,8 +169,8 @@ fn limits(core: &NodeCore, session: &Session) -> Limits {
     // Offsets within a command are 32 bits wide, and so are the lengths in entries and effects.
     const MOST: u64 = crate::store::raw::LENGTH_MAX as u64;
     Limits {
-        bulk_max: core.engine.config.size(Key::ProtoMaxBulkLen).min(MOST) as i64,
-        request_max: core.engine.config.size(Key::ClientQueryBufferLimit).min(MOST) as usize,
+        bulk_max: core.config().size(Key::ProtoMaxBulkLen).min(MOST) as i64,
+        request_max: core.config().size(Key::ClientQueryBufferLimit).min(MOST) as usize,
         authenticated: session.authenticated,
     }
 }
@@ -188,7 +188,7 @@ fn refuse(
     if error == ProtocolError::RequestTooLong {
         core.gauges.cut_for_query.fetch_add(1, Ordering::Relaxed);
     } else if error == ProtocolError::Http {
-        if core.gauges.may_warn_of_http(core.engine.env.clock.boot()) {
+        if core.gauges.may_warn_of_http(core.now()) {
             let from = session.client.as_ref().map(|client| client.from);
             tracing::warn!(
                 from = from.map(tracing::field::display),
@@ -223,7 +223,7 @@ fn chunk(
     let mut touched = Touched::begin(&core.engine, core.trace.get(), now.boot);
     let account = Account::of_chunk(core, now.boot);
     let mut runner = Runner { patience: Patience::Worker, now, account };
-    batch.prefetch(&core.engine.lanes);
+    batch.prefetch(core.lanes());
     let mut done = 0;
     let mut step = None;
     for call in batch.calls() {
@@ -232,7 +232,7 @@ fn chunk(
             Ok(under_lease) => {
                 ran.under_lease |= under_lease;
                 if let Some(touched) = touched.as_mut().filter(|_| under_lease) {
-                    touched.add(&core.engine.lanes, call.keys);
+                    touched.add(core.lanes(), call.keys);
                 }
             }
             Err(stop) => {
@@ -290,7 +290,7 @@ fn mind_disk<'a>(
     if flags.any(|flags| flags.contains(Flags::WRITE)) {
         ran.pause = ran.pause.max(core.disk.pause());
         if ran.under_lease && !core.disk.is_sick() && !core.engine.log.in_sync().refuses_writes() {
-            ran.batch = ran.batch.max(core.engine.lanes.tagging().newest());
+            ran.batch = ran.batch.max(core.lanes().tagging().newest());
         }
     } else if !admin {
         take_logged();

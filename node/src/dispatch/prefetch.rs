@@ -97,10 +97,10 @@ mod tests {
     fn what_is_announced_is_prefetched_once_and_its_number_is_bounded() {
         let core = NodeCore::new(Env::real(), Config::default());
         let get = |key: usize| encoded(&[b"GET".to_vec(), key.to_string().into_bytes()]);
-        assert_eq!((0..100).filter(|key| announce(&core.engine.lanes, &get(*key))).count(), MOST);
-        assert_eq!((prefetch(&core.engine.lanes), prefetch(&core.engine.lanes)), (MOST, 0));
-        assert!(announce(&core.engine.lanes, &get(7)), "there is room again");
-        assert_eq!(prefetch(&core.engine.lanes), 1);
+        assert_eq!((0..100).filter(|key| announce(core.lanes(), &get(*key))).count(), MOST);
+        assert_eq!((prefetch(core.lanes()), prefetch(core.lanes())), (MOST, 0));
+        assert!(announce(core.lanes(), &get(7)), "there is room again");
+        assert_eq!(prefetch(core.lanes()), 1);
     }
 
     #[test]
@@ -115,9 +115,9 @@ mod tests {
             b"*2\r\n$3\r\nGET\r\n$3\r\nke",
             b"*2\r\n$3\r\nGET\r\n$1\r\nk\r\n*2\r\n$3\r\nGET\r\n$1\r\nk\r\n",
         ] {
-            assert!(!announce(&core.engine.lanes, bytes), "{}", bytes.escape_ascii());
+            assert!(!announce(core.lanes(), bytes), "{}", bytes.escape_ascii());
         }
-        assert_eq!(prefetch(&core.engine.lanes), 0);
+        assert_eq!(prefetch(core.lanes()), 0);
     }
 
     proptest! {

@@ -26,7 +26,7 @@ pub(super) fn push(
     (mut now, patience): (Now, Patience),
 ) -> Result<(), Refused> {
     for key in call.keys {
-        let held = core.engine.lanes.claim(core.engine.lanes.of(key.slot), patience)?;
+        let held = core.lanes().claim(core.lanes().of(key.slot), patience)?;
         now.renew(core, patience);
         if locks::may_touch(core, session, command.spec, &held, key, now)?.is_open() {
             // The others are in the same slot.
@@ -35,7 +35,7 @@ pub(super) fn push(
             break;
         }
     }
-    let most = core.engine.config.size(Key::ClientQueryBufferLimit);
+    let most = core.config().size(Key::ClientQueryBufferLimit);
     let args = call.args.to_owned();
     let Some(multi) = &mut session.multi else { return Ok(()) };
     let size = multi.size + args.size();
@@ -56,10 +56,10 @@ pub(super) fn lanes(core: &NodeCore, session: &Session) -> LaneSet {
     if session.multi.as_ref().is_some_and(|multi| multi.flags.contains(Flags::WHOLE_NODE))
         || queue.any(|(command, args)| sort_needs_all_lanes(core, command.spec, args.args()))
     {
-        (0..core.engine.lanes.count()).for_each(|lane| set.add(lane));
+        (0..core.lanes().count()).for_each(|lane| set.add(lane));
     }
     for key in session.watched.keys() {
-        set.add(core.engine.lanes.of(key.slot));
+        set.add(core.lanes().of(key.slot));
     }
     set
 }
@@ -85,14 +85,14 @@ pub(super) fn lock<'c>(
     let queue = session.multi.iter().flat_map(|multi| &multi.queue);
     let writes = queue.filter(|(command, _)| command.spec.flags.contains(Flags::WRITE));
     let keys = writes.flat_map(|(_, args)| args.args().keys());
-    core.disk.saves.frozen.keep(&core.engine.lanes, &locked, keys, patience).ok_or(Stop::Long)?;
+    core.disk.saves.frozen.keep(core.lanes(), &locked, keys, patience).ok_or(Stop::Long)?;
     Ok(locked)
 }
 
 /// Whether all that is queued is too much for an I/O worker, judged by what is there before the first of it runs.
 fn is_long(core: &NodeCore, session: &Session, locked: &Locked<'_>) -> bool {
     let queue = session.multi.iter().flat_map(|multi| &multi.queue);
-    let lane = |slot| Some(&**locked.lane(core.engine.lanes.of(slot))?);
+    let lane = |slot| Some(&**locked.lane(core.lanes().of(slot))?);
     let work = queue.map(|(command, args)| work::of(command.spec, args.args(), session.db, lane));
     work.fold(0, usize::saturating_add) > work::LARGE
 }

@@ -87,7 +87,7 @@ fn gate_in_cluster(
         // gate must be able to see that.
         let lanes = next_lanes();
         gate.keep();
-        gate.set_awaited((0..core.engine.lanes.count()).filter(|lane| lanes.has(*lane)));
+        gate.set_awaited((0..core.lanes().count()).filter(|lane| lanes.has(*lane)));
     }
     Ok(Some(guard))
 }
@@ -118,8 +118,7 @@ pub async fn turn(core: &NodeCore, busy: Busy) {
     let overdue = async {
         loop {
             let holder = core.running_scripts.holder(|lane| lane == busy.lane);
-            let run_for =
-                holder.map_or(Duration::ZERO, |script| core.engine.env.clock.boot().since(script.began));
+            let run_for = holder.map_or(Duration::ZERO, |script| core.now().since(script.began));
             match long::threshold(core).map_or(LOOK_EVERY, |limit| limit.saturating_sub(run_for)) {
                 Duration::ZERO => return,
                 left => tokio::time::sleep(left.min(LOOK_EVERY)).await,
@@ -130,7 +129,7 @@ pub async fn turn(core: &NodeCore, busy: Busy) {
     tokio::select! {
         biased;
         () = core.running_scripts.gate.turn(), if busy.lane == GATE => {}
-        () = core.engine.lanes.turn(busy), if busy.lane != GATE => {}
+        () = core.lanes().turn(busy), if busy.lane != GATE => {}
         // A script's first run stops waiting for the gate by then. Other commands try again and keep waiting.
         () = tokio::time::sleep(reach::FIRST_RUN_WAIT_MAX), if busy.lane == GATE && is_young_holder() => {}
         () = overdue => {}

@@ -35,7 +35,7 @@ impl ServingTrace {
     fn write(&self, core: &Engine, lines: &str) {
         let mut file = self.file.lock();
         let (file, introduced) = &mut *file;
-        let head = match (*introduced, core.id.get()) {
+        let head = match (*introduced, core.id()) {
             (false, Some(node)) => format!("node {node} lanes {}\n", core.lanes.count()),
             (true, _) | (false, None) => String::new(),
         };
@@ -66,8 +66,8 @@ impl<'c> Touched<'c> {
 
     #[cold]
     fn on(core: &'c Engine, trace: &'c ServingTrace, from: Boot) -> Option<Self> {
-        let topology = core.topology.load();
-        let shard = topology.led_by(*core.id.get()?)?;
+        let topology = core.topology();
+        let shard = topology.led_by(*core.id()?)?;
         let lead = (shard.id, shard.epoch);
         Some(Self { core, trace, lead, from, lanes: [false; LANES_MAX], every: false })
     }

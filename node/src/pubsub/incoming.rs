@@ -135,7 +135,7 @@ async fn serve(pubsub: &PubSub, stream: Stream, mut records: Records) -> io::Res
     let (mut read, write) = tokio::io::split(stream);
     let (from, scope) = loop {
         match records.pop()? {
-            Some(Record::Hello { from, to, scope }) if pubsub.core.engine.id.get() == Some(&to) => {
+            Some(Record::Hello { from, to, scope }) if pubsub.core.engine.id() == Some(&to) => {
                 break (from, scope);
             }
             Some(Record::Hello { .. }) => return Err(io::Error::other("the peer meant another node")),
@@ -234,7 +234,7 @@ impl<'p> Admitted<'p> {
             }
             Record::Ping => {
                 self.with_peer(|peer| {
-                    peer.lease_end = self.pubsub.core.engine.env.clock.boot().after(LEASE + LEASE_MARGIN);
+                    peer.lease_end = self.pubsub.core.engine.now().after(LEASE + LEASE_MARGIN);
                     if peer.unwritten.len() < CHANGES_MAX {
                         Record::Pong.put(&mut peer.unwritten);
                     }

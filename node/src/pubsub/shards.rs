@@ -41,7 +41,7 @@ impl PubSub {
     /// Follows the changes of the cluster until it is dropped.
     pub async fn follow_cluster(self: Arc<Self>) {
         loop {
-            self.core.engine.view_changed.notified().await;
+            self.core.engine.view_changed().await;
             self.end_foreign_subscriptions();
             self.outgoing.iter().for_each(|links| links.follow_topology(&self.core, &self.traffic));
         }
@@ -52,7 +52,7 @@ impl PubSub {
         let is_foreign =
             |view: &View, name: &[u8]| Relation::of(view, Slot::of_key(name)) == Relation::Foreign;
         let foreign: Vec<Arc<[u8]>> = {
-            let (view, registry) = (self.core.engine.view.load(), self.registry.read());
+            let (view, registry) = (self.core.engine.view(), self.registry.read());
             registry
                 .all(Kind::Shard)
                 .map(|(name, _)| name)
@@ -63,7 +63,7 @@ impl PubSub {
         let mut push = Reply::over(Vec::new(), Resp::Three);
         for name in foreign {
             let mut registry = self.registry.write();
-            if !is_foreign(&self.core.engine.view.load(), &name) {
+            if !is_foreign(&self.core.engine.view(), &name) {
                 continue;
             }
             for client in registry.members(Kind::Shard, &name) {

@@ -32,31 +32,30 @@ pub(super) async fn run(core: Arc<NodeCore>) {
             bytes_in: stats.bytes_in.load(Relaxed),
             bytes_out: stats.bytes_out.load(Relaxed),
         };
-        core.gauges.tick(core.engine.env.clock.boot(), totals);
-        core.gauges.memory_peak((core.engine.lanes.memory() + core.engine.lanes.memory_pending()) as u64);
-        let backlog = usize::try_from(core.engine.config.size(Key::ReplBacklogSize)).unwrap_or(usize::MAX);
+        core.gauges.tick(core.now(), totals);
+        core.gauges.memory_peak((core.lanes().memory() + core.lanes().memory_pending()) as u64);
+        let backlog = usize::try_from(core.config().size(Key::ReplBacklogSize)).unwrap_or(usize::MAX);
         core.engine.log.set_budgets(backlog, UNREAD_LOG_BYTES);
         evict_clients(&core);
-        core.acl.tick(core.engine.env.clock.boot());
-        core.engine.log.follow_required(&core.engine.config);
+        core.acl.tick(core.now());
+        core.engine.log.follow_required(core.config());
         count = count.wrapping_add(1);
         if count.is_multiple_of(SWEEP_TICKS) {
             sweep_clients(&core);
             super::resident::trim(&core);
-            core.acl.sweep(core.engine.env.clock.boot());
+            core.acl.sweep(core.now());
             crate::persistence::saving::when_due(&core.disk);
-            core.targets.sweep(core.engine.env.clock.boot());
+            core.targets.sweep(core.now());
         }
         if count.is_multiple_of(RECLAIM_TICKS) {
-            core.engine.lanes.reclaim_tick();
+            core.lanes().reclaim_tick();
         }
     }
 }
 
 /// Disconnects the clients with the largest buffers while all together exceed `maxmemory-clients`.
 fn evict_clients(core: &NodeCore) {
-    let limit = memory::clients_limit(&core.engine.config)
-        .filter(|_| !core.pause.is_on(core.engine.env.clock.boot()));
+    let limit = memory::clients_limit(core.config()).filter(|_| !core.pause.is_on(core.now()));
     let Some(limit) = limit else { return };
     for (bytes, client) in crate::clients::memory::over_limit(core.clients.list(), limit) {
         tracing::warn!(client = client.id, from = %client.from, bytes, "maxmemory-clients reached: the connection is closed");
@@ -67,9 +66,9 @@ fn evict_clients(core: &NodeCore) {
 
 /// Cuts off the idle, and those that let replies pile up.
 fn sweep_clients(core: &NodeCore) {
-    let limits = core.engine.config.output_limits();
-    let idle_max = Duration::from_secs(core.engine.config.size(Key::Timeout));
-    let now = core.engine.env.clock.boot();
+    let limits = core.config().output_limits();
+    let idle_max = Duration::from_secs(core.config().size(Key::Timeout));
+    let now = core.now();
     for client in core.clients.list() {
         let counter = match sweep::judge(&client, &limits, idle_max, now) {
             None => continue,

@@ -118,19 +118,19 @@ impl Server {
         let started = tokio::task::spawn_blocking(move || acl.start()).await;
         started.unwrap_or_else(|error| Err(error.to_string())).map_err(NodeError::Users)?;
         // After everything that takes time: who connects waits for an answer from then on.
-        let admin = listen::admin(&core.engine.config).await?;
-        let listeners = listen::all(&core.engine.config).await?;
+        let admin = listen::admin(core.config()).await?;
+        let listeners = listen::all(core.config()).await?;
         if let Some(trace) = config.trace {
             let _ = core.trace.set(trace);
         }
         let folder = alone.map(|(folder, id)| {
             // Set once, here: nobody else could have been first.
-            let _ = core.engine.id.set(id);
+            core.engine.set_id(id);
             folder
         });
         for listener in &listeners {
             if let Ok(address) = listener.local_addr() {
-                let _ = core.engine.port.set(address.port());
+                core.engine.set_port(address.port());
                 tracing::info!(%address, "listening for clients");
             }
         }
@@ -139,7 +139,7 @@ impl Server {
         let peers = match core.engine.mode {
             Mode::Cluster => {
                 let bound = listeners.iter().filter_map(|listener| listener.local_addr().ok());
-                let is_first_port = |address: &SocketAddr| core.engine.port.get() == Some(&address.port());
+                let is_first_port = |address: &SocketAddr| core.engine.port() == Some(address.port());
                 core.engine
                     .local
                     .bound
@@ -257,7 +257,7 @@ pub fn with_tls(env: Env, settings: &Config) -> Result<Env, TlsError> {
 }
 
 async fn accept_clients(core: Arc<NodeCore>, listener: TcpListener) {
-    let is_tls = listener.local_addr().is_ok_and(|at| core.engine.config.speaks_tls_on(at.port()));
+    let is_tls = listener.local_addr().is_ok_and(|at| core.config().speaks_tls_on(at.port()));
     match core.engine.env.net.tls().filter(|_| is_tls).cloned() {
         Some(tls) => accept::tls_clients(core, listener, tls).await,
         None => accept::clients(core, listener).await,
@@ -302,7 +302,7 @@ fn explain_stop(core: &NodeCore, supervisor: &Supervised) {
     } else if core.engine.stopping.is_renewed() {
         supervisor.say(Word::Anew);
     }
-    if core.engine.id.get().is_some_and(|id| core.engine.topology.load().led_by(*id).is_none()) {
+    if core.engine.id().is_some_and(|id| core.engine.topology().led_by(*id).is_none()) {
         supervisor.say(Word::NotPrimary);
     }
 }

@@ -42,7 +42,7 @@ pub(super) async fn follow(core: &NodeCore, report: impl Fn(ServiceState)) {
         if state == ServiceState::Registering && !warned && now.since(since) >= WARN_AFTER {
             warned = true;
             tracing::warn!(
-                meta = %core.engine.config.text(Key::Meta),
+                meta = %core.config().text(Key::Meta),
                 "this node serves no keys until it has registered with the meta group: check --meta and the secret, and \
                  that a majority of the meta servers runs"
             );

@@ -14,14 +14,14 @@ const SLACK_BYTES_MIN: u64 = 32 << 20;
 
 /// Asks the reclaim thread to give free memory back if the process is too large.
 pub(super) fn trim(core: &NodeCore) {
-    let maxmemory = core.engine.config.size(Key::Maxmemory);
+    let maxmemory = core.config().size(Key::Maxmemory);
     if maxmemory == 0 {
         return;
     }
     let process = Process::now();
     let heap = process.resident.saturating_sub(process.code + core.engine.log.held().1 as u64);
-    if is_excessive(heap, maxmemory.max(core.engine.lanes.memory() as u64)) {
-        core.engine.lanes.give_memory_back();
+    if is_excessive(heap, maxmemory.max(core.lanes().memory() as u64)) {
+        core.lanes().give_memory_back();
     }
 }
 

@@ -59,7 +59,7 @@ impl Account {
 
 /// For a verb that knows this version. Blocks.
 pub(super) fn give(core: &Backups, known: Version) -> Result<Reply, Refusal> {
-    let (view, allegiance) = (core.engine.view.load_full(), &core.engine.allegiance);
+    let (view, allegiance) = (core.engine.view_snapshot(), &core.engine.allegiance);
     let seen = allegiance.seen.get().map(|seen| Arc::clone(&seen.borrow()));
     let state =
         seen.as_ref().filter(|seen| seen.version > view.topology().version).unwrap_or(view.topology());
@@ -78,7 +78,7 @@ pub(super) fn give(core: &Backups, known: Version) -> Result<Reply, Refusal> {
             .get(&view.me())
             .is_some_and(|row| Some(row.incarnation) == view.incarnation()),
         has_lease: super::has_lease(core),
-        leases_ms: allegiance.leases_end().since(core.engine.env.clock.boot()).as_millis() as u64,
+        leases_ms: allegiance.leases_end().since(core.engine.now()).as_millis() as u64,
         shard: core.engine.log_of(),
         position: core.engine.log.last(),
         filled: SlotRange::of(&filled),

@@ -82,7 +82,7 @@ async fn aside<T: Send + 'static>(
 }
 
 fn has_lease(core: &Backups) -> bool {
-    core.engine.serving.covers(core.engine.env.clock.boot())
+    core.engine.serving.covers(core.engine.now())
 }
 
 /// All of a slot whose lane is held is here, and nobody else serves it (rule `check-under-lane-lock`).

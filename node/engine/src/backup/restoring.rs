@@ -50,7 +50,7 @@ impl Restoring {
         // The verb before may have ended a moment ago.
         let turn = tokio::time::timeout(PAUSE_MAX, Arc::clone(&core.restoring).lock_owned());
         let _alone = turn.await.map_err(|_| Refusal::Restoring)?;
-        let view = core.engine.view.load();
+        let view = core.engine.view();
         let shard = view.shard().filter(|shard| view.leads(shard)).ok_or(Refusal::NotPrimary)?;
         let (lead, left) = (Lead { shard: shard.id, epoch: shard.epoch }, slots.slots().collect());
         tracing::info!(slots = slots.count(), "a backup is being restored");
@@ -132,10 +132,10 @@ impl Restoring {
                 self.order_slots(core);
                 self.placing = Some(core.engine.memory.begin_placing(self.bytes()));
             }
-            let (mut bytes, until) = (0, core.engine.env.clock.boot().after(STEP_TIME));
+            let (mut bytes, until) = (0, core.engine.now().after(STEP_TIME));
             take_logged();
             while let Some(&slot) =
-                self.left.last().filter(|_| bytes < STEP_BYTES && core.engine.env.clock.boot() < until)
+                self.left.last().filter(|_| bytes < STEP_BYTES && core.engine.now() < until)
             {
                 bytes += self.put_some(core, slot, present)?;
             }

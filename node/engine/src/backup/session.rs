@@ -50,8 +50,8 @@ async fn count_readers(core: &Arc<Backups>, more: isize) -> Result<(), Refusal> 
 }
 
 fn greeting(core: &Backups) -> Result<Greeting, Refusal> {
-    let node = *core.engine.id.get().filter(|_| core.disk.is_open()).ok_or(Refusal::Loading)?;
-    let view = core.engine.view.load();
+    let node = *core.engine.id().filter(|_| core.disk.is_open()).ok_or(Refusal::Loading)?;
+    let view = core.engine.view();
     Ok(Greeting {
         node,
         group: view.topology().group,
@@ -66,7 +66,7 @@ fn epochs(core: &Backups, shard: ShardId) -> Result<Reply, Refusal> {
         .ok_or(Refusal::NotPrimary)?;
     let epochs =
         core.engine.log.epochs().iter().map(|it| Position { epoch: it.epoch, batch: it.first }).collect();
-    Ok(Reply { epochs, time: core.engine.env.clock.wall(), ..Reply::default() })
+    Ok(Reply { epochs, time: core.engine.wall_time(), ..Reply::default() })
 }
 
 impl Session<'_> {

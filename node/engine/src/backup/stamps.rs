@@ -98,7 +98,7 @@ struct Last {
 pub async fn run(core: Arc<Engine>, mut in_force: Receiver<Version>, duty: Receiver<Duty>) {
     let mut last = Last::default();
     loop {
-        if core.topology.load().setting_number(LOG_RETENTION) == 0 || duty.borrow().lead().is_none() {
+        if core.topology().setting_number(LOG_RETENTION) == 0 || duty.borrow().lead().is_none() {
             let Ok(()) = in_force.changed().await else { return };
             continue;
         }
@@ -112,7 +112,7 @@ pub async fn run(core: Arc<Engine>, mut in_force: Receiver<Version>, duty: Recei
 
 /// Nothing if none is due, or none can be made at this moment.
 fn stamp(core: &Engine, last: Last) -> Option<Last> {
-    let (clock, view) = (&core.env.clock, core.view.load_full());
+    let (clock, view) = (&core.env.clock, core.view_snapshot());
     // Under an attempt the log may have its last batch already (rule `commit-ends-attempt`).
     let shard = view.shard().filter(|shard| view.leads(shard) && shard.phase.planned().is_none())?;
     let version = view.topology().version;
@@ -122,7 +122,7 @@ fn stamp(core: &Engine, last: Last) -> Option<Last> {
     let keys = core.lanes.by_database().iter().map(|database| database.keys).sum();
     let mut lane = (0..core.lanes.count()).find_map(|number| core.lanes.enter(number).ok())?;
     let (time, (position, grown), at) = (clock.wall(), core.log.grown(), clock.boot());
-    let is_one_moment = clock.wall() == time && core.topology.load().version == version;
+    let is_one_moment = clock.wall() == time && core.topology().version == version;
     let leads = core.serving.covers(at) && core.log.leads() == shard.epoch;
     (is_one_moment && leads).then_some(())?;
     let key = codec::encode(FORMAT, &Stamp { time, position, version, slots, is_bare, keys }).ok()?;

@@ -58,8 +58,8 @@ pub(super) async fn at<'a>(
     position: Position,
     slots: Vec<Slot>,
 ) -> Result<Reply, Refusal> {
-    let until = core.engine.env.clock.boot().after(REACH_MAX);
-    while pause.is_none() || core.engine.log.last() < position && core.engine.env.clock.boot() < until {
+    let until = core.engine.now().after(REACH_MAX);
+    while pause.is_none() || core.engine.log.last() < position && core.engine.now() < until {
         let before = core.engine.log.last();
         // In line again before it lets go: the lock is fair, so one batch comes in between at most.
         let again = tokio::task::unconstrained(core.disk.between_batches());

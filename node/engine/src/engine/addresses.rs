@@ -32,7 +32,7 @@ pub struct Local {
 pub fn announced(core: &Engine) -> Addresses {
     let config = &core.config;
     let number = |key| u16::try_from(config.number(key)).unwrap_or_default();
-    let bound_port = core.port.get().copied().unwrap_or_else(|| number(Key::Port));
+    let bound_port = core.port().unwrap_or_else(|| number(Key::Port));
     let tls_port = config.tls_port().map(|bound| match number(Key::ClusterAnnounceTlsPort) {
         0 => bound,
         announced => announced,
@@ -43,8 +43,8 @@ pub fn announced(core: &Engine) -> Addresses {
         (None, announced) => announced,
     };
     // An older meta group would drop the field, and then record a change of address with every heartbeat.
-    let can_be_stored = !config.in_cluster() || core.topology.load().level >= Level::SIXTH;
-    let peer_bound = core.peer_port.get().copied();
+    let can_be_stored = !config.in_cluster() || core.topology().level >= Level::SIXTH;
+    let peer_bound = core.peer_port();
     let peer_port = match number(Key::ClusterAnnounceBusPort) {
         0 => peer_bound.unwrap_or_else(|| bound_port.saturating_add(PEER_PORT_OFFSET)),
         announced => announced,

@@ -90,7 +90,7 @@ impl Gathering {
 /// Returns when no key has come or left for one `hold-limit`.
 async fn stands_still(core: &Engine, number: u64) {
     loop {
-        let limit = core.topology.load().setting_number(HOLD_LIMIT);
+        let limit = core.topology().setting_number(HOLD_LIMIT);
         tokio::time::sleep(Duration::from_millis(limit)).await;
         if !core.gatherings.has_got_on(number) {
             return;

@@ -12,6 +12,7 @@ pub mod outbox;
 pub mod output;
 pub(crate) mod release;
 pub mod slot_handoff;
+mod state;
 pub mod stats;
 pub mod stopping;
 
@@ -68,11 +69,11 @@ pub struct Engine {
     /// The lease.
     pub serving: Serving,
     /// The newest cluster state that this node knows.
-    pub topology: ArcSwap<Topology>,
+    topology: ArcSwap<Topology>,
     /// The same as this node sees it, with the answers for clients; replaced by `install`.
-    pub view: ArcSwap<View>,
+    view: ArcSwap<View>,
     /// Wakes one task after the view has been replaced.
-    pub view_changed: tokio::sync::Notify,
+    view_changed: tokio::sync::Notify,
     /// Clients that a planned failover holds.
     pub hold: Hold,
     /// Slots that leave it.
@@ -80,7 +81,7 @@ pub struct Engine {
     /// Slots whose keys a tool brings together.
     pub gatherings: Gatherings,
     /// What it has seen move from and to its shard.
-    pub moves: Mutex<Moves>,
+    moves: Mutex<Moves>,
     /// Whom it obeys.
     pub allegiance: Allegiance,
     /// What the meta group is told in heartbeats.
@@ -90,18 +91,18 @@ pub struct Engine {
     /// Whether the node is on its way out.
     pub stopping: Stopping,
     /// When this life began.
-    pub started: Boot,
+    started: Boot,
     /// Drawn anew for each life: `run_id` of INFO.
-    pub run_id: String,
+    run_id: String,
     /// Who this node is, once that is known.
-    pub id: OnceLock<NodeId>,
+    id: OnceLock<NodeId>,
     /// The port that clients reach, once it is bound.
-    pub port: OnceLock<u16>,
+    port: OnceLock<u16>,
     /// The port that peers reach, once it is bound.
-    pub peer_port: OnceLock<u16>,
+    peer_port: OnceLock<u16>,
     /// The addresses that a node of a cluster listens on, and the one that it reaches the meta group from.
     pub local: addresses::Local,
-    pub(crate) runtime: OnceLock<tokio::runtime::Handle>,
+    runtime: OnceLock<tokio::runtime::Handle>,
     log_of: Mutex<Option<ShardId>>,
 }
 
@@ -224,8 +225,8 @@ impl Engine {
 
     /// The first half of that: enough for a view by which lanes may serve what they did before.
     pub fn tell_clients(&self, view: View) {
-        self.topology.store(view.topology().clone());
-        self.view.store(Arc::new(view.after(&self.view.load())));
+        self.replace_topology(view.topology().clone());
+        self.replace_view(Arc::new(view.after(&self.view.load())));
         self.view_changed.notify_one();
     }
 

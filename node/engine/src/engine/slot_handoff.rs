@@ -63,7 +63,7 @@ impl Engine {
     /// Whoever takes a lane from now on goes by the newest view, and by what is being let go.
     pub(super) fn put_access_in_force(&self) {
         let mut state = self.slot_handoff.0.lock();
-        let view = self.view.load_full();
+        let view = self.view_snapshot();
         let held: Vec<Migration> = state.held(&view).cloned().collect();
         let mut table = crate::view::access_table(&view);
         self.gatherings.open(&view, &mut table);
@@ -85,7 +85,7 @@ impl Engine {
         let mut state = self.slot_handoff.0.lock();
         // Under the lock that `end` takes: what it has cleared away does not come back.
         if state.asked.values().any(|of| *of == lead)
-            || !self.topology.load().migrations.contains_key(&migration.id)
+            || !self.topology().migrations.contains_key(&migration.id)
         {
             return false;
         }
@@ -99,14 +99,14 @@ impl Engine {
     /// Everything of a migration has come here: clients of its slots wait for its end, unless that has come, too.
     pub(crate) fn expect_arrival_of(&self, migration: &Migration) {
         let _as_in_hold_for = self.slot_handoff.0.lock();
-        if self.topology.load().migrations.contains_key(&migration.id) {
+        if self.topology().migrations.contains_key(&migration.id) {
             self.expect_end_of(migration);
         }
     }
 
     /// A migration is about to end: clients of its slots wait for that.
     pub(crate) fn expect_end_of(&self, migration: &Migration) {
-        let limit = limit(&self.topology.load());
+        let limit = limit(&self.topology());
         let (now, slots) = (self.env.clock.boot(), Arc::from(&migration.slots[..]));
         self.hold.begin_slots(now, limit, Until::Migrated(migration.id), slots);
     }
@@ -140,7 +140,7 @@ pub fn end(core: &Engine, topology: &Topology) {
         );
         if state.asked.contains_key(&id) {
             core.report.set_held(Held { shard: id.source, attempt: id.attempt, hold });
-            core.moves.lock().held(id, hold);
+            core.moves().held(id, hold);
         }
     }
     state.asked.retain(|id, _| !over(id));

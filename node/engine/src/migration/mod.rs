@@ -54,7 +54,7 @@ pub struct Imports(BTreeMap<(MigrationId, Lead), Import>);
 impl Imports {
     /// Begins what the newest state has, and stops what it has no more.
     pub fn follow(&mut self, core: &Arc<Migrations>, lead: Option<Lead>) {
-        let topology = core.engine.topology.load();
+        let topology = core.engine.topology();
         let wanted = |migration: &&Migration| {
             migration.way == Way::Copied && lead.is_some_and(|lead| migration.target == Some(lead.shard))
         };

@@ -21,7 +21,7 @@ use std::sync::Arc;
 /// Whether the newest state releases what a slot holds, and its lane does not know that yet.
 pub fn is_due(core: &Engine, shard: ShardId, slot: Slot, table: &SlotTable) -> bool {
     core.env.rules.on(Rule::KeysGoByRelease)
-        && table.version.is_released_by(core.topology.load().slot_versions.of(shard).of(slot))
+        && table.version.is_released_by(core.topology().slot_versions.of(shard).of(slot))
 }
 
 /// Whether a shard has a reason to hold keys in a slot.
@@ -77,7 +77,7 @@ pub async fn free(core: Arc<Engine>, lead: Lead, slots: BTreeSet<Slot>) -> Optio
 
 /// Empties a slot unless its keys have a reason by now; nothing if this node may not write at present.
 fn empty(core: &Engine, lead: Lead, lane: &mut Lane, slot: Slot) -> Option<()> {
-    if lane.slot(slot).is_empty() || is_explained(&core.topology.load(), lead.shard, slot) {
+    if lane.slot(slot).is_empty() || is_explained(&core.topology(), lead.shard, slot) {
         return Some(());
     }
     let now = core.serving.now(&*core.env.clock);

@@ -34,7 +34,7 @@ pub(super) async fn have(core: &Engine, shard: ShardId, batch: u64) {
         return;
     }
     loop {
-        let held = core.log.until_acked(batch, |log| all_have(log, &core.topology.load(), shard, batch));
+        let held = core.log.until_acked(batch, |log| all_have(log, &core.topology(), shard, batch));
         if tokio::time::timeout(LOOK_EVERY, held).await.is_ok() {
             return;
         }
@@ -72,7 +72,7 @@ mod tests {
         let shard = topology.led_by(node(1)).expect("it leads");
         let (lead, life) =
             (Lead { shard: shard.id, epoch: shard.epoch }, topology.nodes[&node(4)].incarnation);
-        core.engine.topology.store(Arc::new(topology));
+        core.engine.replace_topology(Arc::new(topology));
         core.engine.log.open_epoch(lead.epoch);
         core.engine.log.begin(Wanted::No);
         core.engine.log.set_wanted(Wanted::Yes);

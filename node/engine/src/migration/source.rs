@@ -85,7 +85,7 @@ pub(crate) async fn serve(
         Ok(judged) => judged,
         Err(refusal) => return refuse(&out, refusal).await,
     };
-    let most = core.engine.topology.load().setting_number(MIGRATIONS_PER_NODE);
+    let most = core.engine.topology().setting_number(MIGRATIONS_PER_NODE);
     let Some(_turn) = core.limits.giving.take(most) else {
         return refuse(&out, Refusal::Full).await;
     };
@@ -94,8 +94,8 @@ pub(crate) async fn serve(
     let (taken, heard, has_let_go) = Default::default();
     let session = Session { core, wish, lead, migration, slots, lanes, out, taken, heard, has_let_go };
     let id = session.migration.id;
-    let name = core.engine.topology.load().migration_name(id);
-    tracing::info!(migration = name, target = %core.engine.topology.load().node_name(session.wish.node), "migrating slots to another shard");
+    let name = core.engine.topology().migration_name(id);
+    tracing::info!(migration = name, target = %core.engine.topology().node_name(session.wish.node), "migrating slots to another shard");
     let ended = tokio::select! {
         biased;
         ended = session.listen(read, inbox) => ended,
@@ -107,7 +107,7 @@ pub(crate) async fn serve(
     // An older target hangs up when it has everything.
     if session.has_let_go.load(Relaxed)
         && core.engine.slot_handoff.has(id, lead)
-        && core.engine.topology.load().level >= Level::FOURTH
+        && core.engine.topology().level >= Level::FOURTH
     {
         core.engine.report.set_broken(id, lead);
     }
@@ -118,13 +118,13 @@ pub(crate) async fn serve(
 
 /// Judges a target by the newest state, and waits for that for a moment.
 async fn judge(core: &Migrations, wish: &Wish) -> Result<(Lead, Migration), Refusal> {
-    let until = core.engine.env.clock.boot().after(NEWS_LIMIT);
+    let until = core.engine.now().after(NEWS_LIMIT);
     loop {
-        let judged = admission::judge(wish, &core.engine.view.load());
+        let judged = admission::judge(wish, &core.engine.view());
         match judged {
             Ok((lead, _)) if core.engine.slot_handoff.has(wish.id(), lead) => return Err(Refusal::LetGo),
             Ok(judged) => return Ok(judged),
-            Err(refusal) if core.engine.env.clock.boot() >= until => return Err(refusal),
+            Err(refusal) if core.engine.now() >= until => return Err(refusal),
             Err(_) => tokio::time::sleep(LOOK_EVERY).await,
         }
     }
@@ -198,7 +198,7 @@ impl Session<'_> {
     async fn show_life(&self) -> Endless {
         loop {
             tokio::time::sleep(ECHO_EVERY).await;
-            let judged = admission::judge(&self.wish, &self.core.engine.view.load());
+            let judged = admission::judge(&self.wish, &self.core.engine.view());
             match judged {
                 Ok((lead, _)) if lead == self.lead => self.say(Moving::Still).await?,
                 Ok(_) | Err(_) => return Err(SourceError::Over),
@@ -266,10 +266,8 @@ impl Session<'_> {
     /// sent on meanwhile: or a low rate would make a migration endless.
     async fn throttle(&self, course: &mut SendProgress, mut bytes: usize) -> Result<(), SourceError> {
         loop {
-            let (rate, now) = (
-                self.core.engine.topology.load().setting_number(MIGRATION_RATE),
-                self.core.engine.env.clock.boot(),
-            );
+            let (rate, now) =
+                (self.core.engine.topology().setting_number(MIGRATION_RATE), self.core.engine.now());
             let wait = self.core.limits.throttle.lock().spent(std::mem::take(&mut bytes), rate, now);
             if wait.is_zero() {
                 return Ok(());

@@ -78,8 +78,8 @@ pub(super) async fn run(core: Arc<Migrations>, migration: Migration, lead: Lead)
     let mut pause = BACK_OFF_FIRST;
     loop {
         let turn = turn(&core, &migration, lead).await;
-        let began = core.engine.env.clock.boot();
-        let source = core.engine.topology.load().shards.get(&migration.id.source).map(|shard| shard.epoch);
+        let began = core.engine.now();
+        let source = core.engine.topology().shards.get(&migration.id.source).map(|shard| shard.epoch);
         let source = source.unwrap_or_default();
         let Err(error) = import(&core, &migration, (lead, source), turn).await;
         core.engine.hold.end(Until::Migrated(migration.id));
@@ -87,11 +87,11 @@ pub(super) async fn run(core: Arc<Migrations>, migration: Migration, lead: Lead)
         if matches!(error, TargetError::Refused(Refusal::Full)) {
             (told.waits, pause) = (true, pause.min(TURN_EVERY));
         } else {
-            tracing::warn!(migration = core.engine.topology.load().migration_name(migration.id), %error, "the import of slots has failed: retrying");
+            tracing::warn!(migration = core.engine.topology().migration_name(migration.id), %error, "the import of slots has failed: retrying");
             told.trouble = error.to_string();
         }
         core.engine.report.set_taken_in(lead, migration.id, told);
-        if core.engine.env.clock.boot().since(began) > LINK_TIMEOUT {
+        if core.engine.now().since(began) > LINK_TIMEOUT {
             pause = BACK_OFF_FIRST;
         }
         tokio::time::sleep(pause).await;
@@ -118,7 +118,7 @@ async fn until_followed(core: &Migrations, migration: &Migration, lead: Lead) {
 async fn turn<'c>(core: &'c Migrations, migration: &Migration, lead: Lead) -> Turn<'c> {
     let turns = &core.limits.taking;
     loop {
-        if let Some(turn) = turns.take(core.engine.topology.load().setting_number(MIGRATIONS_PER_NODE)) {
+        if let Some(turn) = turns.take(core.engine.topology().setting_number(MIGRATIONS_PER_NODE)) {
             return turn;
         }
         core.engine.report.set_taken_in(lead, migration.id, TakenIn { waits: true, ..TakenIn::default() });
@@ -159,7 +159,7 @@ async fn import(
         whole_at = import.take_in(read, turn) => whole_at?,
         ended = &mut acknowledging => return ended,
     };
-    tracing::info!(migration = core.engine.topology.load().migration_name(migration.id), %position, "imported all keys: the slots can change their owner");
+    tracing::info!(migration = core.engine.topology().migration_name(migration.id), %position, "imported all keys: the slots can change their owner");
     // The link stays, since the source takes its end for a failure. Here it is none any more.
     tokio::select! {
         biased;
@@ -175,7 +175,7 @@ async fn dial(
     lead: Lead,
     source: ShardEpoch,
 ) -> Result<(Stream, Wish), TargetError> {
-    let view = core.engine.view.load_full();
+    let view = core.engine.view_snapshot();
     let owner = view.topology().shards.get(&migration.id.source).ok_or(TargetError::Unknown)?;
     let wish = Wish {
         group: view.topology().group.ok_or(TargetError::Unknown)?,
@@ -239,7 +239,7 @@ impl Import<'_> {
                     Moving::Begin { keys, bytes } => {
                         self.admit(bytes, &mut turn).await?;
                         tracing::info!(
-                            migration = self.core.engine.topology.load().migration_name(self.migration.id),
+                            migration = self.core.engine.topology().migration_name(self.migration.id),
                             keys,
                             bytes,
                             "importing slots"
@@ -360,7 +360,7 @@ impl Import<'_> {
     async fn stays_whole(&self) -> Endless {
         loop {
             tokio::time::sleep(SAY_EVERY).await;
-            let topology = self.core.engine.topology.load();
+            let topology = self.core.engine.topology();
             let source = topology.shards.get(&self.migration.id.source).map(|shard| shard.epoch);
             if source != Some(self.wish.source_epoch) {
                 return Err(TargetError::OtherSource);

@@ -82,11 +82,10 @@ async fn attempt(core: &Arc<Persistence>, folder: &Folder) -> Result<Manifest, U
     // The log may have been switched off while the file was made.
     let (stream, shard, from, needless) = start.ok_or(Unfinished::Overtaken)?;
     let epochs = core.engine.log.epochs().iter().map(|start| (start.epoch.0, start.first.0)).collect();
-    let (to, began) = (from.batch.0, core.engine.env.clock.wall());
+    let (to, began) = (from.batch.0, core.engine.wall_time());
     let manifest = Manifest { stream, shard, from, to, epochs, checkpoint, began, ..Manifest::default() };
     let waiting = vec![Name::Checkpoint(checkpoint).header().into()];
-    let mut writing =
-        Writing { core, file, manifest, waiting, written: 0, rested: (core.engine.env.clock.boot(), 0) };
+    let mut writing = Writing { core, file, manifest, waiting, written: 0, rested: (core.engine.now(), 0) };
     writing.copy().await?;
     let Writing { file, manifest, .. } = writing;
     call(core, move || file.sync()).await?;
@@ -128,7 +127,7 @@ async fn call<T: Send + 'static>(
     call: impl FnOnce() -> io::Result<T> + Send + 'static,
 ) -> io::Result<T> {
     let state = &core.engine.log.journal().state;
-    state.lock().basing.since = Some(core.engine.env.clock.boot());
+    state.lock().basing.since = Some(core.engine.now());
     let done = core.engine.env.on_disk(|_| call()).await;
     state.lock().basing.since = None;
     done
@@ -169,7 +168,7 @@ fn take(core: &Persistence, lane: &mut Lane, place: &mut Place, budget: Budget) 
         core.engine.lanes.tagging().schedule();
         (drained == Drained::All).then_some(())?;
     }
-    let level = core.engine.topology.load().level.max(Level::FIFTH);
+    let level = core.engine.topology().level.max(Level::FIFTH);
     let taken = slot_stream::take_of(lane, place, (budget, level), |_| true);
     let history = &core.engine.log.journal().state.lock().ledger.history;
     Some((taken, history.stream, history.last))

@@ -68,7 +68,7 @@ impl Dump {
             own.as_ref().map_or(versions::NONE.to_owned(), |(shard, all)| versions::write(*shard, all));
         let mut facts = Vec::from_iter((!ends.is_empty()).then_some((BEHIND, &*ends)));
         facts.push((versions::FIELD, &field));
-        let dump = Self::with(core.engine.env.clock.wall(), &facts, Arc::clone(&core.saves.frozen));
+        let dump = Self::with(core.engine.wall_time(), &facts, Arc::clone(&core.saves.frozen));
         Self { versions: own.map(|(_, all)| all), ..dump }.with_libraries(&core.engine.libraries.load())
     }
 

@@ -154,10 +154,10 @@ fn imported_path(core: &Persistence) -> Option<PathBuf> {
 
 /// Whether this member's cluster has seen these libraries before. One that was deleted since must not come back.
 fn were_offered(core: &Persistence, found: &Libraries, source: &Source) -> bool {
-    let topology = core.engine.topology.load();
+    let topology = core.engine.topology();
     let is_member = |me: &&_| topology.nodes.get(*me).is_some_and(|row| row.shard.is_some());
     let noted = || core.engine.env.disk.read(&imported_path(core)?).ok()?;
-    let Some(me) = core.engine.id.get().filter(is_member) else { return false };
+    let Some(me) = core.engine.id().filter(is_member) else { return false };
     if source.is_written_by(*me) {
         return true;
     }

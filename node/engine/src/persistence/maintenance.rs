@@ -149,7 +149,7 @@ async fn work(core: &Arc<Persistence>) -> Infallible {
     let journal = core.engine.log.journal();
     journal.until(|journal| journal.is_on().then_some(())).await;
     while core.engine.env.disk.inline() {
-        let take = journal.until(|journal| journal.state.lock().take(core.engine.env.clock.boot()));
+        let take = journal.until(|journal| journal.state.lock().take(core.engine.now()));
         tokio::time::timeout(TICK, take).await.into_iter().for_each(|job| perform(core, job));
     }
     let thread = |core: Arc<Persistence>| {
@@ -248,7 +248,7 @@ async fn look_after(core: &Arc<Persistence>) -> Infallible {
                 .await;
         }
         let (now, limit) =
-            (core.engine.env.clock.boot(), Duration::from_millis(core.engine.config.size(Key::DiskTimeout)));
+            (core.engine.now(), Duration::from_millis(core.engine.config.size(Key::DiskTimeout)));
         if now.since(std::mem::replace(&mut looked, now)) > 10 * TICK && journal.sickness().is_none() {
             awake = now;
         }
@@ -317,18 +317,18 @@ async fn checkpoints(core: &Arc<Persistence>, folder: &Folder) {
         let (of, folder) = (Arc::clone(core), folder.clone());
         Offload::of(&core.engine.env).run(move || file_check::call(of.engine.log.journal(), &folder))
     };
-    let mut called = core.engine.env.clock.boot();
+    let mut called = core.engine.now();
     while !core.is_to_close.swap(false, Relaxed) {
-        if core.engine.env.clock.boot().since(called) >= CALL_EVERY {
+        if core.engine.now().since(called) >= CALL_EVERY {
             check_files().await;
-            called = core.engine.env.clock.boot();
+            called = core.engine.now();
         }
         let limits = (
             core.engine.config.size(Key::AutoAofRewritePercentage),
             core.engine.config.size(Key::AutoAofRewriteMinSize),
         );
         let last = *core.checkpoints.lock();
-        if is_due(&journal.state.lock().ledger, &last, limits, core.engine.env.clock.boot()) {
+        if is_due(&journal.state.lock().ledger, &last, limits, core.engine.now()) {
             one(core, folder).await;
         } else {
             next_look(core, &mut alarm).await;
@@ -365,11 +365,10 @@ async fn until_switched_on(core: &Persistence) {
 
 /// Writes a checkpoint, and records how that went. False: the disk has failed.
 async fn one(core: &Arc<Persistence>, folder: &Folder) -> bool {
-    let (began, keys) =
-        (core.engine.env.clock.boot(), core.engine.lanes.by_database().iter().map(|it| it.keys).sum());
+    let (began, keys) = (core.engine.now(), core.engine.lanes.by_database().iter().map(|it| it.keys).sum());
     core.checkpoints.lock().under_way = Some(Progress::new(keys, began));
     let written = checkpoint::write(core, folder).await;
-    let (ended, mut last) = (core.engine.env.clock.boot(), *core.checkpoints.lock());
+    let (ended, mut last) = (core.engine.now(), *core.checkpoints.lock());
     let (took, has_failed) = (ended.since(began), matches!(written, Err(Unfinished::Io(_))));
     match written {
         Ok(manifest) => {

@@ -73,7 +73,7 @@ fn list(core: &Persistence, folder: &Folder) -> io::Result<(Vec<Segment>, BTreeM
 
 /// Takes out of what is needless all that it keeps. Blocks.
 pub(super) fn take(core: &Persistence, folder: &Folder, needless: &mut Listing) -> io::Result<()> {
-    let ((mut segments, labels), since) = (list(core, folder)?, Some(core.engine.env.clock.wall()));
+    let ((mut segments, labels), since) = (list(core, folder)?, Some(core.engine.wall_time()));
     segments.retain(|it| {
         it.since.is_none() && labels.contains_key(&it.stream) && needless.contains_key(&it.name())
     });
@@ -117,7 +117,7 @@ impl Limits {
 fn tend(core: &Persistence, limits: Limits) -> io::Result<()> {
     let Some(folder) = Folder::of(&core.engine.env, &core.engine.config) else { return Ok(()) };
     let (journal, files, now, is_on) =
-        (core.engine.log.journal(), &folder.files, core.engine.env.clock.wall(), limits.age_ms > 0);
+        (core.engine.log.journal(), &folder.files, core.engine.wall_time(), limits.age_ms > 0);
     let own = {
         let ledger = &journal.state.lock().ledger;
         ledger.shard.filter(|_| is_on && journal.is_on()).map(|shard| (ledger.history.stream, shard))
@@ -150,7 +150,7 @@ pub async fn run(
     let (mut alarm, mut is_clean, mut has_failed) =
         (core.engine.log.journal().alarm.subscribe(), false, false);
     loop {
-        let topology = core.engine.topology.load_full();
+        let topology = core.engine.topology_snapshot();
         let [seconds, bytes] = [LOG_RETENTION, LOG_RETENTION_SIZE].map(|name| topology.setting_number(name));
         // A state that does not know this life may be older than the settings.
         let is_fresh = topology.nodes.get(&node).is_some_and(|row| row.incarnation == incarnation);

@@ -120,7 +120,7 @@ impl Turn {
         let mut book = core.saves.book.lock();
         let shared = core.me.upgrade().filter(|_| book.saved.is_some()).ok_or(SaveError::Loading)?;
         let keys_in_all = core.engine.lanes.by_database().iter().map(|database| database.keys).sum();
-        book.under_way = Some(Progress { began: core.engine.env.clock.boot(), keys: 0, keys_in_all });
+        book.under_way = Some(Progress { began: core.engine.now(), keys: 0, keys_in_all });
         Ok(Self { core: shared, path, _alone: alone })
     }
 
@@ -169,7 +169,7 @@ pub(super) fn path(core: &Persistence) -> Option<PathBuf> {
 pub(super) fn allow(core: &Persistence) {
     let mut book = core.saves.book.lock();
     book.changes(core);
-    (book.saved, book.changes) = (Some((core.engine.env.clock.boot(), core.engine.env.clock.wall())), 0);
+    (book.saved, book.changes) = (Some((core.engine.now(), core.engine.wall_time())), 0);
 }
 
 /// Resets the statistics, and loses no change over it.
@@ -187,7 +187,7 @@ pub fn flushed(core: &Persistence) {
 
 /// Begins a dump if `save` asks for one.
 pub fn when_due(core: &Persistence) {
-    let (points, now) = (core.engine.config.text(Key::Save), core.engine.env.clock.boot());
+    let (points, now) = (core.engine.config.text(Key::Save), core.engine.now());
     let is_due = !points.is_empty() && {
         let mut book = core.saves.book.lock();
         let changes = book.changes(core);
@@ -245,12 +245,12 @@ pub async fn at_the_end(core: &Persistence) -> Result<(), SaveError> {
 /// LASTSAVE, in seconds: before the first dump, when the node started.
 pub fn last(core: &Persistence) -> u64 {
     let saved = core.saves.book.lock().saved;
-    saved.map_or_else(|| core.engine.env.clock.wall(), |(_, at)| at).0 / 1000
+    saved.map_or_else(|| core.engine.wall_time(), |(_, at)| at).0 / 1000
 }
 
 /// For INFO.
 pub fn facts(core: &Persistence) -> Vec<(&'static str, String)> {
-    let (last, now) = (last(core), core.engine.env.clock.boot());
+    let (last, now) = (last(core), core.engine.now());
     let mut book = core.saves.book.lock();
     let seconds = |time: Option<Duration>| time.map_or("-1".to_owned(), |time| time.as_secs().to_string());
     let spent = book.under_way.map(|progress| now.since(progress.began));

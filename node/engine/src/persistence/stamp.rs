@@ -44,7 +44,7 @@ pub(crate) fn log_ends(core: &Persistence) -> Vec<String> {
         (journal.state.lock().ledger.history.stream, last)
     });
     let mut words = Vec::from_iter(on_disk.into_iter().chain(next).map(word));
-    words.extend(core.engine.id.get().map(|node| format!("node={node}")));
+    words.extend(core.engine.id().map(|node| format!("node={node}")));
     // While the WAL is on, writers wait for a new stream, unless it was switched on a moment ago.
     let is_left_behind = next.is_none() || journal.durable().is_none() && journal.gate() != 0;
     if on_disk.is_some() && is_left_behind && !core.ignores_log.load(Relaxed) {
@@ -102,7 +102,7 @@ impl Stamp {
 
     /// Compares the dump with the WAL in this node's directory.
     pub(crate) fn age(&self, core: &Persistence) -> Age {
-        let is_own = core.engine.id.get().is_some_and(|node| self.is_of(*node));
+        let is_own = core.engine.id().is_some_and(|node| self.is_of(*node));
         end_on_disk(core).map_or(Age::Unrelated, |end| self.age_beside(end, is_own))
     }
 

@@ -55,7 +55,7 @@ pub fn has_data(core: &Persistence) -> bool {
 
 /// The shard and the epoch that this node led, by the cluster state that it has saved.
 fn led(core: &Persistence) -> Option<(ShardId, ShardEpoch)> {
-    core.engine.topology.load().led_by(*core.engine.id.get()?).map(|shard| (shard.id, shard.epoch))
+    core.engine.topology().led_by(*core.engine.id()?).map(|shard| (shard.id, shard.epoch))
 }
 
 /// Where files that were read count as the last write of the epoch that this node led: no other copy of that epoch has more.
@@ -205,7 +205,7 @@ fn load(core: &Persistence, folder: &Folder) -> Result<Option<(Found, Recovered)
         return Ok(None);
     }
     let Some(found) = Found::in_folder(folder)? else { return Ok(None) };
-    let began = core.engine.env.clock.boot();
+    let began = core.engine.now();
     core.begin_loading(found.bytes());
     let mut ring =
         found.ring(usize::try_from(core.engine.config.size(Key::ReplBacklogSize)).unwrap_or(usize::MAX));
@@ -217,7 +217,7 @@ fn load(core: &Persistence, folder: &Folder) -> Result<Option<(Found, Recovered)
     if let Some(cut) = &recovered.cut {
         tracing::warn!(%cut, last = %position, "the end of the log is cut off");
     }
-    let seconds = core.engine.env.clock.boot().since(began).as_secs_f64();
+    let seconds = core.engine.now().since(began).as_secs_f64();
     tracing::info!(keys, %position, batches, bytes, seconds, complete, "the data is recovered");
     Ok(Some((found, recovered)))
 }

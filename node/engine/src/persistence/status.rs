@@ -311,7 +311,7 @@ pub fn refusal(
     if core.is_loading() && !runs_while_loading {
         return Err(Error::Loading);
     }
-    let is_served = |key: &KeyAt| core.engine.view.load().access(key.slot).is_served();
+    let is_served = |key: &KeyAt| core.engine.view().access(key.slot).is_served();
     let runs_here = || {
         core.engine.mode == Mode::Emulated || keys.first().map_or(core.engine.log.leads().0 != 0, is_served)
     };
@@ -323,7 +323,7 @@ pub fn refusal(
 
 /// The fields of INFO. Redis' append-only file is log and checkpoint together, and its rewrite is a checkpoint.
 pub fn facts(core: &Persistence) -> Vec<(&'static str, String)> {
-    let (journal, now, mut facts) = (core.engine.log.journal(), core.engine.env.clock.boot(), Vec::new());
+    let (journal, now, mut facts) = (core.engine.log.journal(), core.engine.now(), Vec::new());
     let mut say = |name, value: &dyn ToString| facts.push((name, value.to_string()));
     let (loading, checkpoints) = (*core.loading.lock(), *core.checkpoints.lock());
     say("loading", &u8::from(loading.is_some()));

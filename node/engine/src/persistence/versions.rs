@@ -17,7 +17,7 @@ pub(super) const NONE: &str = "none";
 
 /// This node's shard, by the newest cluster state that it knows.
 pub(super) fn shard(core: &Engine) -> Option<ShardId> {
-    core.topology.load().nodes.get(core.id.get()?)?.shard.filter(|_| core.mode == Mode::Cluster)
+    core.topology().nodes.get(core.id()?)?.shard.filter(|_| core.mode == Mode::Cluster)
 }
 
 /// The value of the field. Pure.

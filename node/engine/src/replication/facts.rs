@@ -61,8 +61,8 @@ impl ReplicationFacts {
     /// Collects them.
     #[must_use]
     pub fn collect(core: &Replication) -> Self {
-        let now = core.engine.env.clock.boot();
-        let view = core.engine.view.load();
+        let now = core.engine.now();
+        let view = core.engine.view();
         let (link, repl) = (core.link(), core);
         let role = core.engine.role();
         let (first, bytes) = core.engine.log.held();
@@ -71,7 +71,7 @@ impl ReplicationFacts {
         Self {
             id: match view.shard() {
                 Some(shard) if core.engine.mode == crate::config::Mode::Cluster => shard.id.to_string(),
-                Some(_) | None => core.engine.run_id.clone(),
+                Some(_) | None => core.engine.run_id().to_owned(),
             },
             offset: core.engine.log.last().batch.0,
             is_strict: in_sync.is_of_strict_shard(),
@@ -109,7 +109,7 @@ impl ReplicationFacts {
 }
 
 fn followers(core: &Replication) -> Vec<FollowerFacts> {
-    let (now, view, served) = (core.engine.env.clock.boot(), core.engine.view.load(), core.served());
+    let (now, view, served) = (core.engine.now(), core.engine.view(), core.served());
     let mut standings = core.engine.log.followers();
     standings.sort_by_key(|standing| standing.who);
     let facts = standings.into_iter().filter_map(|standing| {

@@ -48,7 +48,7 @@ pub(super) fn shared(ours: (&[Start], u64), theirs: (&[Start], u64)) -> Option<P
 
 /// Where a replica's log parts from this one, if it does, and this one still holds what follows.
 fn find(core: &Replication, hello: &Hello) -> Option<Fork> {
-    let theirs = hello.position.filter(|_| core.engine.topology.load().level >= Level::FIFTH)?;
+    let theirs = hello.position.filter(|_| core.engine.topology().level >= Level::FIFTH)?;
     let starts: Vec<Start> =
         core.engine.log.epochs().iter().map(|start| (start.epoch.0, start.first.0)).collect();
     let level = core.engine.log.last();

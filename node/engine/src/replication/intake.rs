@@ -131,7 +131,7 @@ impl<'a> Intake<'a> {
                 // The old data goes on answering here; it is not what its primary has.
                 self.core.engine.report.set_whole_of(None);
                 replaced::before_full_sync(self.core, self.target.shard, (&starts, from)).await?;
-                let now = self.core.engine.env.clock.boot();
+                let now = self.core.engine.now();
                 let copying = Copying::new(&self.core.engine.lanes, (copy, from, starts, keys), now);
                 self.core.with_link(|link| link.copying = Some(copying.progress()));
                 self.state = State::Copying(Box::new(copying));
@@ -200,7 +200,7 @@ impl<'a> Intake<'a> {
             State::Rewinding(_) => self.rewind(Received::Frame(frame)).await,
             State::Copying(copying) => {
                 copying.frame(frame)?;
-                copying.say(self.core.engine.env.clock.boot());
+                copying.say(self.core.engine.now());
                 let progress = copying.progress();
                 self.copied = progress.bytes;
                 self.core.with_link(|link| link.copying = Some(progress));
@@ -257,7 +257,7 @@ impl<'a> Intake<'a> {
         self.core.engine.report.copy_has_come();
         let State::Copying(copying) = std::mem::replace(&mut self.state, State::Asked) else { return Ok(()) };
         let core = Arc::clone(self.core);
-        let now = core.engine.env.clock.boot();
+        let now = core.engine.now();
         let swapped = Offload::of(&self.core.engine.env)
             .run(move || copying.swap(&core.engine.lanes, &core.engine.log, now))
             .await;

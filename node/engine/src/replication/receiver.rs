@@ -155,18 +155,18 @@ impl Receiver {
 async fn run(core: Arc<Replication>, target: Target, mut stop: watch::Receiver<bool>) {
     let (mut said, mut pause) = (String::new(), BACK_OFF_FIRST);
     while !*stop.borrow() {
-        let began = core.engine.env.clock.boot();
+        let began = core.engine.now();
         let address = address(&core, target.primary);
         let ended = match &address {
             None => Err(LinkError::Unknown),
             Some(address) => follow(&core, target, address, &mut stop).await,
         };
-        core.link_is_down(core.engine.env.clock.boot());
+        core.link_is_down(core.engine.now());
         match ended {
             Ok(()) => break,
             Err(error) => say_once(&mut said, &error, address.as_deref().unwrap_or("?")),
         }
-        if core.engine.env.clock.boot().since(began) > LINK_TIMEOUT {
+        if core.engine.now().since(began) > LINK_TIMEOUT {
             (said, pause) = (String::new(), BACK_OFF_FIRST);
         }
         tokio::select! {
@@ -187,7 +187,7 @@ async fn told(stop: &mut watch::Receiver<bool>) {
 
 /// Where the primary's peer port is. A node that announces no address listens on loopback only.
 pub(crate) fn address(core: &Replication, primary: NodeId) -> Option<String> {
-    address_in(&core.engine.topology.load(), primary)
+    address_in(&core.engine.topology(), primary)
 }
 
 pub(super) fn address_in(topology: &Topology, primary: NodeId) -> Option<String> {
@@ -197,7 +197,7 @@ pub(super) fn address_in(topology: &Topology, primary: NodeId) -> Option<String>
 }
 
 fn hello(core: &Replication, target: Target) -> Option<Hello> {
-    let view = core.engine.view.load();
+    let view = core.engine.view();
     let starts =
         core.engine.log.epochs().iter().map(|start| -> Start { (start.epoch.0, start.first.0) }).collect();
     Some(Hello {
@@ -280,7 +280,7 @@ impl<'a> Link<'a> {
             on_disk: on_disk(core.engine.log.journal()),
             told_synced: 0,
             told_pause_ms: super::lag::PAUSE_USUAL_MS,
-            works_since: core.engine.env.clock.boot(),
+            works_since: core.engine.now(),
         }
     }
 
@@ -307,7 +307,7 @@ impl<'a> Link<'a> {
                     self.take_in().await?;
                     self.owes = true;
                     let asked = self.intake.take_ask() || self.core.engine.log.in_sync().is_of_strict_shard();
-                    let now = self.core.engine.env.clock.boot();
+                    let now = self.core.engine.now();
                     let pauses = self.moderation.pauses_after(now, read, asked);
                     if asked || now.since(self.last_ack) >= ACK_PAUSE {
                         self.acknowledge().await?;
@@ -333,7 +333,7 @@ impl<'a> Link<'a> {
         });
         let read = read.await;
         if rested {
-            self.works_since = self.core.engine.env.clock.boot();
+            self.works_since = self.core.engine.now();
         }
         read
     }
@@ -365,7 +365,7 @@ impl<'a> Link<'a> {
     }
 
     async fn acknowledge(&mut self) -> Result<(), LinkError> {
-        (self.owes, self.last_ack) = (false, self.core.engine.env.clock.boot());
+        (self.owes, self.last_ack) = (false, self.core.engine.now());
         self.on_disk = on_disk(self.core.engine.log.journal());
         let Some(acks) = &mut self.acks else { return Ok(()) };
         let ack = self.intake.ack();

@@ -53,7 +53,7 @@ pub(super) async fn before_full_sync(
         _ if !core.engine.has_keys() => None,
         None => Some(Loss::All(Reason::Replaced)),
         Some((of, last)) if of == shard => lacked((&starts, last), theirs),
-        Some(origin) => (!is_held_by_primary(core, &core.engine.topology.load_full(), origin).await)
+        Some(origin) => (!is_held_by_primary(core, &core.engine.topology_snapshot(), origin).await)
             .then_some(Loss::All(Reason::Left)),
     };
     match loss {
@@ -105,7 +105,7 @@ async fn is_held_by_primary(core: &Replication, topology: &Topology, (shard, las
         let primary = topology.shards.get(&shard).filter(|row| row.epoch == epoch)?.primary;
         // No incarnation has this number, so no session begins. A primary looks at it after shard and epoch.
         let incarnation = Incarnation { counter: 0, token: SpawnToken([0; 16]) };
-        let (group, node) = (topology.group?, *core.engine.id.get().filter(|node| **node != primary)?);
+        let (group, node) = (topology.group?, *core.engine.id().filter(|node| **node != primary)?);
         let hello = Hello { group, shard, node, incarnation, epoch, position: None, starts: Vec::new() };
         let (address, secret) = (receiver::address_in(topology, primary)?, core.secret());
         let mut stream = transport::dial(&core.engine.env, Service::Peer, &secret, &address).await.ok()?;

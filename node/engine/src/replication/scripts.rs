@@ -108,7 +108,7 @@ pub(crate) async fn send<E: From<io::Error>>(
             }
         };
         // An older peer would end the link over a message that it does not know.
-        while core.topology.load().level < Level::SIXTH {
+        while core.topology().level < Level::SIXTH {
             tokio::time::sleep(ECHO_EVERY).await;
         }
         if let Ok(bytes) = Message::Script(update).to_bytes() {
@@ -148,7 +148,7 @@ mod tests {
         let set_level = |level| {
             let mut topology = Topology::default();
             topology.set(Row::Level(level));
-            core.engine.topology.store(Arc::new(topology));
+            core.engine.replace_topology(Arc::new(topology));
         };
         set_level(Level::FIFTH);
         core.engine.scripts.insert([7; 20], b"return 1", Origin::Loaded).expect("there is room");

@@ -106,11 +106,11 @@ pub(crate) async fn serve(
 
 /// Judges a replica by the newest state, and waits for that for a moment if the replica has seen a newer one.
 async fn judge(core: &Replication, hello: &Hello) -> (Arc<View>, Result<Lead, Refusal>) {
-    let until = core.engine.env.clock.boot().after(NEWS_LIMIT);
+    let until = core.engine.now().after(NEWS_LIMIT);
     loop {
-        let view = core.engine.view.load_full();
+        let view = core.engine.view_snapshot();
         let judged = admission::judge(hello, &view);
-        if judged.is_ok() || !admission::is_ahead(hello, &view) || core.engine.env.clock.boot() >= until {
+        if judged.is_ok() || !admission::is_ahead(hello, &view) || core.engine.now() >= until {
             return (view, judged);
         }
         tokio::time::sleep(LOOK_EVERY).await;
@@ -147,7 +147,7 @@ pub(super) struct Session<'a> {
 impl Session<'_> {
     /// The replica as logs name it.
     pub(super) fn name(&self) -> String {
-        self.core.engine.topology.load().node_name(self.hello.node)
+        self.core.engine.topology().node_name(self.hello.node)
     }
 
     /// Counts acknowledgements, for as long as the replica is one (I5).
@@ -177,7 +177,7 @@ impl Session<'_> {
     }
 
     fn check(&self, view: &mut Arc<View>) -> Result<(), SessionError> {
-        let present = self.core.engine.view.load();
+        let present = self.core.engine.view();
         if !Arc::ptr_eq(&present, view) {
             if !admission::still_holds(&self.hello, self.lead, &present) {
                 return Err(SessionError::Ended);

@@ -34,7 +34,7 @@ impl Session<'_> {
     /// Copies everything; says up to where the log was sent meanwhile.
     pub(super) async fn copy(&self) -> Result<Position, SessionError> {
         let (log, lanes) = (&self.core.engine.log, &self.core.engine.lanes);
-        let now = self.core.engine.env.clock.boot();
+        let now = self.core.engine.now();
         let (copy, from) = (self.core.engine.env.random.u64(), log.last());
         let keys = lanes.by_database().iter().map(|database| database.keys).sum();
         let starts = log.epochs().iter().map(|start| -> Start { (start.epoch.0, start.first.0) }).collect();
@@ -62,7 +62,7 @@ impl Session<'_> {
         }
         let end = Message::CopyEnd { copy, pieces: progress.pieces };
         self.out.send(end.to_bytes()?).await?;
-        let seconds = self.core.engine.env.clock.boot().since(now).as_secs_f64();
+        let seconds = self.core.engine.now().since(now).as_secs_f64();
         let Progress { keys, bytes, .. } = progress;
         tracing::info!(replica = %self.name(), keys, bytes, seconds, "finished the full sync of a replica");
         Ok(progress.position)
@@ -97,7 +97,7 @@ impl Session<'_> {
     }
 
     fn say(&self, progress: &mut Progress) {
-        let now = self.core.engine.env.clock.boot();
+        let now = self.core.engine.now();
         if now.since(progress.said) < SAY_EVERY {
             return;
         }

@@ -93,7 +93,7 @@ impl Replication {
         // A second call on one core comes from a second server in one process (tests): the first stays.
         let _ = self.secret.set(secret);
         if let Ok(handle) = tokio::runtime::Handle::try_current() {
-            let _ = self.engine.runtime.set(handle);
+            self.engine.set_runtime(handle);
         }
     }
 

@@ -44,14 +44,14 @@ pub struct BindError {
 /// Listens for peers on the port that belongs to a client port; remembers which it is. A client port that the system has
 /// picked may have no free peer port: then that is picked as well.
 pub async fn bind(core: &Services, secret: &Secret) -> Result<Vec<Box<dyn Listener>>, BindError> {
-    let client = core.engine.port.get().copied().unwrap_or_default();
+    let client = core.engine.port().unwrap_or_default();
     let wanted = client.checked_add(PEER_PORT_OFFSET).unwrap_or(0);
     let picked = core.engine.config.number(Key::Port) == 0 && core.engine.config.has_plain_port();
     let mut listeners: Vec<Box<dyn Listener>> = Vec::new();
     let all = addresses(core, secret);
     let has_any_v6 = all.contains(&Ipv6Addr::UNSPECIFIED.into());
     for ip in all {
-        let port = core.engine.peer_port.get().copied().unwrap_or(wanted);
+        let port = core.engine.peer_port().unwrap_or(wanted);
         let first = listeners.is_empty();
         let bound = match core.engine.env.net.listen(&at(ip, port)).await {
             Err(_) if picked && first => core.engine.env.net.listen(&at(ip, 0)).await,
@@ -62,7 +62,7 @@ pub async fn bind(core: &Services, secret: &Secret) -> Result<Vec<Box<dyn Listen
         let listener = bound.map_err(|error| BindError { address: at(ip, port), error })?;
         if let Ok(address) = listener.local_addr() {
             // Set once: every address has the same port.
-            let _ = core.engine.peer_port.set(address.port());
+            core.engine.set_peer_port(address.port());
             tracing::info!(%address, "listening for peers");
         }
         listeners.push(listener);

@@ -221,7 +221,7 @@ fn redirect(core: &Engine, slot: Slot, own_ip: &Reached<'_>) -> Option<Error> {
     if access.is_served() || access == Access::Held {
         return None;
     }
-    let view = core.view.load();
+    let view = core.view();
     let refusal = route::decide(view.guide(), slot, access, Intent::Write, Wish::PrimariesOnly).err()?;
     Some(refusal.error(&view, slot, own_ip))
 }

@@ -133,7 +133,7 @@ impl Looking {
         may_look.then_some(())?;
         let _keeps = (!self.writes).then(KeepExpired::begin);
         take_logged();
-        let mut data = Data::new(lanes, Locked::One(lane), self.waiter.db, engine.env.clock.wall());
+        let mut data = Data::new(lanes, Locked::One(lane), self.waiter.db, engine.wall_time());
         let due = if access == Access::Migrating && data.peek(key).is_none() {
             let redirection = self.redirection(&mut data, key);
             // The slot is changing its owner or state, so the redirection may be outdated.
@@ -168,7 +168,7 @@ impl Looking {
                 .is_some()
         });
         let found = Found { some_here, some_missing: true, are_several: keys.len() > 1 };
-        let view = self.engine.view.load();
+        let view = self.engine.view();
         let refusal = route::decide_open(&view, slot, Access::Migrating, found, false).err()?;
         (self.writes || !matches!(refusal, Refusal::Split))
             .then(|| refusal.error(&view, slot, &self.waiter.own_ip))

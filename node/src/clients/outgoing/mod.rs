@@ -223,7 +223,7 @@ impl Target {
 /// that has no TLS port is reached in plain text.
 fn connector_for(engine: &Engine, to: &Address) -> Option<Connector> {
     let tls = engine.env.net.tls()?;
-    let topology = engine.topology.load();
+    let topology = engine.topology();
     let is_there = |at: &&Addresses| at.has_port(to.port) && (at.ip == to.host || at.hostname == to.host);
     let known = topology.nodes.values().filter(|row| !row.dead).map(|row| &row.addresses).find(is_there);
     let is_tls = match known.filter(|_| topology.level >= Level::SIXTH).map(|at| at.tls_port) {

@@ -110,8 +110,8 @@ async fn once_registered(
     (name, judge): (&str, Judge),
     args: OwnedArgs,
 ) -> Result<Done, Error> {
-    let began = core.engine.env.clock.boot();
-    while is_registering(&core) && core.engine.env.clock.boot().since(began) < REGISTERED_WITHIN {
+    let began = core.now();
+    while is_registering(&core) && core.now().since(began) < REGISTERED_WITHIN {
         tokio::time::sleep(LOOK_EVERY).await;
     }
     let deed = judge(&Asked { core: &core, view: &core.engine.view_now(), args: args.args() })?;

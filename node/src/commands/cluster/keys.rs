@@ -24,7 +24,7 @@ fn there(table: &SlotTable, db: u8, now: UnixMs) -> impl Iterator<Item = &Entry>
 pub(super) fn count(ctx: &mut Ctx<'_>, args: Args<'_>) -> Outcome {
     let slot = slot_argument(args.at(2))?.ok_or_else(|| Error::err("Invalid slot"))?;
     let (db, now) = (ctx.session.db, ctx.now);
-    let Some(lane) = ctx.data.visit(ctx.core.engine.lanes.of(slot)) else { return Ok(()) };
+    let Some(lane) = ctx.data.visit(ctx.core.lanes().of(slot)) else { return Ok(()) };
     let others = lane.databases().iter().enumerate().any(|(n, count)| n != usize::from(db) && count.keys > 0);
     let table = lane.slot(slot);
     // Only what may have expired, or belong to another database of a node alone, has to be looked at key by key.
@@ -41,7 +41,7 @@ pub(super) fn get(ctx: &mut Ctx<'_>, args: Args<'_>) -> Outcome {
         return Err(Error::err("Invalid slot or number of keys"));
     };
     let (db, now) = (ctx.session.db, ctx.now);
-    let Some(lane) = ctx.data.visit(ctx.core.engine.lanes.of(slot)) else { return Ok(()) };
+    let Some(lane) = ctx.data.visit(ctx.core.lanes().of(slot)) else { return Ok(()) };
     let keys: Vec<&[u8]> = there(lane.slot(slot), db, now).take(most).map(Entry::key).collect();
     ctx.out.array(keys.len());
     keys.into_iter().for_each(|key| ctx.out.bulk(key));
@@ -136,7 +136,7 @@ pub(super) fn stats(ctx: &mut Ctx<'_>, args: Args<'_>) -> Outcome {
     let view = ctx.core.engine.view_now();
     let own = view.shard().map(|shard| shard.id);
     let mut all = Vec::new();
-    for number in 0..ctx.core.engine.lanes.count() {
+    for number in 0..ctx.core.lanes().count() {
         let Some(lane) = ctx.data.visit(number) else { return Ok(()) };
         let mine = lane.slots().filter(|(slot, _)| own.is_some() && view.topology().owner(*slot) == own);
         all.extend(mine.map(|(slot, table)| Stats {

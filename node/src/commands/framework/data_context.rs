@@ -55,12 +55,12 @@ impl<'a> DataCtx<'_, 'a> {
     /// Returns the length of the longest string that a command may create: `proto-max-bulk-len`, but no more than an
     /// entry can hold (I12).
     pub(crate) fn value_bytes_max(&self) -> u64 {
-        self.core.engine.config.size(Setting::ProtoMaxBulkLen).min(LENGTH_MAX as u64)
+        self.core.config().size(Setting::ProtoMaxBulkLen).min(LENGTH_MAX as u64)
     }
 
     /// Returns `hll-sparse-max-bytes`, the size above which a HyperLogLog becomes dense.
     pub(crate) fn hll_sparse_bytes_max(&self) -> usize {
-        usize::try_from(self.core.engine.config.size(Setting::HllSparseMaxBytes)).unwrap_or(usize::MAX)
+        usize::try_from(self.core.config().size(Setting::HllSparseMaxBytes)).unwrap_or(usize::MAX)
     }
 
     /// Returns whether the state of the disk and the number of replicas allow a write now.
@@ -83,7 +83,7 @@ impl<'a> DataCtx<'_, 'a> {
         let wanted = Wanted { attempt, ..wanted };
         let id = self.session.client.as_ref().map_or(0, |client| client.id);
         let (node, client) =
-            ((&self.core.engine.lanes, &self.core.blocking), (id, self.session.resp, own_ip(self.session)));
+            ((self.core.lanes(), &self.core.blocking), (id, self.session.resp, own_ip(self.session)));
         self.session.later = Some(blocking::wait(node, client, self.data, keys, wanted, timeout));
     }
 

@@ -20,7 +20,7 @@ impl DataCtx<'_, '_> {
     /// Refuses to create `what` below a feature level. An import is judged afterwards, by [`check_imported`].
     #[inline]
     pub(crate) fn require_level(&self, needed: Level, what: &str) -> Outcome {
-        let level = self.core.engine.lanes.tagging().level();
+        let level = self.core.lanes().tagging().level();
         if level >= needed || self.is_import() {
             return Ok(());
         }
@@ -31,7 +31,7 @@ impl DataCtx<'_, '_> {
     #[cold]
     fn level_too_low(&self, level: Level, needed: Level, what: &str) -> Error {
         let fact = format!("{what} need feature level {needed}, but the cluster is at level {level}");
-        let topology = self.core.engine.topology.load();
+        let topology = self.core.engine.topology();
         let is_new =
             level == Level::FIRST && topology.nodes.values().all(|row| row.software == CAPSTAN_VERSION);
         if !is_new {
@@ -46,13 +46,13 @@ impl DataCtx<'_, '_> {
 ///
 /// A node outside any shard is not judged: its keys can join a cluster only from level 6 on.
 pub(crate) fn check_imported(core: &NodeCore, source: &Source) -> Result<(), Refusal> {
-    let topology = core.engine.topology.load();
-    let shard = core.engine.id.get().and_then(|id| topology.nodes.get(id)?.shard);
+    let topology = core.engine.topology();
+    let shard = core.engine.id().and_then(|id| topology.nodes.get(id)?.shard);
     if shard.is_none() || topology.level >= Level::NEWEST || matches!(source, Source::OurDump(_)) {
         return Ok(());
     }
-    for number in 0..core.engine.lanes.count() {
-        let lane = core.engine.lanes.lock(number);
+    for number in 0..core.lanes().count() {
+        let lane = core.lanes().lock(number);
         let mut entries = lane.slots().flat_map(|(_, table)| table.entries());
         if let Some(entry) = entries.find(|entry| rebuild::level(entry) > topology.level) {
             let (key, needed, level) = (entry.key().escape_ascii(), rebuild::level(entry), topology.level);

@@ -94,7 +94,7 @@ fn renew(core: &NodeCore, session: &mut Session, now: Boot) {
 
 /// Makes a connection the default user, logged in if that needs no password: at its start, and for RESET.
 pub(crate) fn greet(core: &NodeCore, session: &mut Session) {
-    let now = core.engine.env.clock.boot();
+    let now = core.now();
     let (trust, table) = (core.acl.trust(now), core.acl.table());
     session.authenticated = core.acl.admits(&table.default, None, session.client.as_deref());
     take_on(core, session, &table.default, (trust, Credential::Password(None)), now);
@@ -104,11 +104,11 @@ pub(crate) fn greet(core: &NodeCore, session: &mut Session) {
 ///
 /// If that user is missing or off, the connection stays the default user, as in Redis.
 pub(crate) fn log_in_by_certificate(core: &NodeCore, session: &mut Session, tls: &tls::Session) {
-    if core.engine.config.shown(Key::TlsAuthClientsUser) != "CN" {
+    if core.config().shown(Key::TlsAuthClientsUser) != "CN" {
         return;
     }
     let Some(name) = tls.client_name() else { return };
-    let now = core.engine.env.clock.boot();
+    let now = core.now();
     let (trust, table, client) = (core.acl.trust(now), core.acl.table(), session.client.clone());
     // A default user without a password stays closed to clients beyond loopback.
     let is_admitted = |user: &&Arc<User>| {
@@ -144,7 +144,7 @@ pub(crate) fn needs_login(core: &NodeCore, session: &Session) -> bool {
 
 /// AUTH, and HELLO with AUTH. A failure leaves the connection as it was. `Ok(false)`: it has failed, and is answered later.
 pub(crate) fn log_in(ctx: &mut Ctx<'_>, args: Args<'_>, name: &[u8], password: &[u8]) -> Result<bool, Error> {
-    let (core, now) = (ctx.core, ctx.core.engine.env.clock.boot());
+    let (core, now) = (ctx.core, ctx.core.now());
     let client = ctx.session.client.clone();
     let is_slowed =
         || client.as_ref().is_some_and(|client| core.acl.throttle.lock().is_slowed(client.from.ip()));
@@ -173,7 +173,7 @@ fn fail(
     (table, name): (&Table, &[u8]),
     error: Error,
 ) -> Result<bool, Error> {
-    let (core, now) = (ctx.core, ctx.core.engine.env.clock.boot());
+    let (core, now) = (ctx.core, ctx.core.now());
     let command = ctx.table.command(args.at(0));
     let refusal = Refusal::new(Reason::Auth, permit::context(ctx.session, ctx.within), args.at(0), name);
     permit::record(core, ctx.session.client.as_deref(), command, refusal);

@@ -212,9 +212,7 @@ pub(super) fn guarded(ctx: &DataCtx<'_, '_>, args: Args<'_>, attempt: Attempt) -
     let (user, seen) = (ctx.session.login.user.clone(), ctx.session.login.seen);
     let table = ctx.table;
     Box::new(move |data, out, key| {
-        if let Some(core) =
-            core.upgrade().filter(|core| !core.acl.is_current(seen, core.engine.env.clock.boot()))
-        {
+        if let Some(core) = core.upgrade().filter(|core| !core.acl.is_current(seen, core.now())) {
             let command = table.command(args.args().at(0));
             permit_blocked(&core, client.as_deref(), user.as_deref(), command, args.args())?;
         }
@@ -230,7 +228,7 @@ fn permit_blocked(
     command: Option<Command>,
     args: Args<'_>,
 ) -> Outcome {
-    let (trust, table) = (core.acl.trust(core.engine.env.clock.boot()), core.acl.table());
+    let (trust, table) = (core.acl.trust(core.now()), core.acl.table());
     if !matches!(trust, Trust::Confirmed | Trust::Assumed) {
         return Err(untrusted(trust));
     }
@@ -281,7 +279,7 @@ pub(crate) fn record(core: &NodeCore, client: Option<&Client>, command: Option<C
     };
     counter.fetch_add(1, Relaxed);
     let name = |_| command.map(|command| command.spec.full_name());
-    let shown = client.map(|client| line::of(client, core.engine.env.clock.boot(), name)).unwrap_or_default();
-    let most = usize::try_from(core.engine.config.size(Key::AcllogMaxLen)).unwrap_or(usize::MAX);
-    core.acl.log.lock().add(refusal, shown, core.engine.env.clock.wall(), most);
+    let shown = client.map(|client| line::of(client, core.now(), name)).unwrap_or_default();
+    let most = usize::try_from(core.config().size(Key::AcllogMaxLen)).unwrap_or(usize::MAX);
+    core.acl.log.lock().add(refusal, shown, core.engine.wall_time(), most);
 }

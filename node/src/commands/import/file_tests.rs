@@ -19,7 +19,7 @@ fn commands(lines: &str) -> Vec<u8> {
 /// Also where a torn end begins.
 fn read(desk: &mut Desk, bytes: &[u8]) -> Result<(Filled, Option<u64>), Unreadable> {
     desk.say("FLUSHALL");
-    desk.now = desk.core.engine.env.clock.wall();
+    desk.now = desk.core.engine.wall_time();
     import::fill(&desk.core, |hasher, show| Window::open(bytes, show)?.appended(hasher))
 }
 
@@ -28,7 +28,7 @@ fn commands_behind_a_dump_find_keys_that_have_expired_since() {
     let mut desk = Desk::new();
     desk.say("SET kept 1 EX 5");
     desk.say("SET gone 1 EX 5");
-    let dump = Dump::new(desk.now).piece(&desk.core.engine.lanes, &[]);
+    let dump = Dump::new(desk.now).piece(desk.core.lanes(), &[]);
     let later =
         commands("INCR gone; INCR kept; PEXPIREAT kept 7; PERSIST kept; SCRIPT LOAD x; SETEX old 5000 x");
     let (filled, torn) = read(&mut desk, &[&dump[..], b"#TS:1\r\n", &later].concat()).unwrap();

@@ -124,9 +124,9 @@ pub(super) fn fill<T, E>(
     core: &NodeCore,
     read: impl FnOnce(&Hasher, Show<'_>) -> Result<T, E>,
 ) -> Result<(Filled, T), E> {
-    let hasher = core.engine.lanes.lock(0).hasher().clone();
+    let hasher = core.lanes().lock(0).hasher().clone();
     let (session, out, now) = (&mut Session::default(), &mut Reply::over(Vec::new(), Resp::Two), UnixMs(0));
-    let data = Data::new(&core.engine.lanes, Locked::Many(core.engine.lanes.lock_several(|_| true)), 0, now);
+    let data = Data::new(core.lanes(), Locked::Many(core.lanes().lock_several(|_| true)), 0, now);
     let ctx = Ctx { core, table: table(), session, out, data, now, within: Within::Exec };
     let mut filling = Filling {
         ctx,
@@ -138,7 +138,7 @@ pub(super) fn fill<T, E>(
     };
     core.engine.env.random.fill(&mut filling.sign);
     let said = read(&hasher, &mut |item| filling.take(item))?;
-    let now = core.engine.env.clock.wall();
+    let now = core.engine.wall_time();
     filling.drop_unfinished_imports();
     for slot in Slot::all() {
         filling.expire_fields(slot, now);
@@ -181,8 +181,7 @@ impl Filling<'_> {
     /// Whether a key has expired in a database that this node lacks. A command that would bring it back has it named.
     fn is_idle(&self, db: u8, expires: Option<UnixMs>) -> bool {
         let core = self.ctx.core;
-        usize::from(db) >= core.engine.lanes.databases()
-            && expires.is_some_and(|at| at < core.engine.env.clock.wall())
+        usize::from(db) >= core.lanes().databases() && expires.is_some_and(|at| at < core.engine.wall_time())
     }
 
     /// Does once more what a Redis has done.
@@ -271,8 +270,7 @@ impl Filling<'_> {
             _ if spec.group == Group::Generic => {}
             _ => args.keys().for_each(|key| self.drop_if_emptied(key.bytes)),
         }
-        self.ctx.now =
-            if counts_from_now(spec, args) { self.ctx.core.engine.env.clock.wall() } else { UnixMs(0) };
+        self.ctx.now = if counts_from_now(spec, args) { self.ctx.core.engine.wall_time() } else { UnixMs(0) };
         self.ctx.out.truncate(0);
         match (spec.run.call(&mut self.ctx, args), first) {
             (Err(why), Some(key)) if spec.name.starts_with("restore") => {
@@ -302,13 +300,12 @@ impl Filling<'_> {
     }
 
     fn key<'k>(&self, bytes: &'k [u8]) -> Key<'k> {
-        Key { bytes, slot: Slot::of_key(bytes), hash: self.ctx.core.engine.lanes.hash(bytes) }
+        Key { bytes, slot: Slot::of_key(bytes), hash: self.ctx.core.lanes().hash(bytes) }
     }
 
     /// Goes to a database, if this node has it.
     fn select(&mut self, db: i64) -> bool {
-        let here =
-            u8::try_from(db).ok().filter(|db| usize::from(*db) < self.ctx.core.engine.lanes.databases());
+        let here = u8::try_from(db).ok().filter(|db| usize::from(*db) < self.ctx.core.lanes().databases());
         self.ctx.session.db = here.unwrap_or(0);
         self.ctx.data.set_db(self.ctx.session.db);
         here.is_some()
@@ -403,7 +400,7 @@ fn counts_from_now(spec: &Spec, args: Args<'_>) -> bool {
 
 /// Fills the node from a file, or from the files of a manifest. Blocks.
 pub(crate) fn load(core: &NodeCore, source: &Source) -> Result<(), StartError> {
-    let (from, began) = (source.path(), core.engine.env.clock.boot());
+    let (from, began) = (source.path(), core.now());
     core.disk.begin_loading(source.bytes()?);
     let (filled, torn) = fill(core, |hasher, show| source.read(hasher, show))?;
     crate::commands::framework::level::check_imported(core, source)?;
@@ -411,13 +408,13 @@ pub(crate) fn load(core: &NodeCore, source: &Source) -> Result<(), StartError> {
     torn.iter().for_each(|torn| tracing::warn!("{torn}"));
     match filled.unknown {
         unknown if unknown.is_empty() => {}
-        unknown if core.engine.config.number(crate::config::Key::LeaveOutUnknown) == 0 => {
+        unknown if core.config().number(crate::config::Key::LeaveOutUnknown) == 0 => {
             return Err(StartError::Unknown(from.to_owned(), format!("{unknown}. {}", unknown.advice())));
         }
         unknown => tracing::warn!("left out, as asked: {unknown}"),
     }
     crate::persistence::libraries::imported(&core.disk, &filled.libraries, source)?;
-    let took = core.engine.env.clock.boot().since(began);
+    let took = core.now().since(began);
     tracing::info!(
         keys = filled.keys,
         expired = filled.expired,

@@ -30,7 +30,7 @@ impl Filling<'_> {
             if args.is(at, "KEEPTTL") {
                 expiry = Expiry::Keep;
             } else if !SETTLED.iter().any(|word| args.is(at, word)) {
-                let now = self.ctx.core.engine.env.clock.wall().0;
+                let now = self.ctx.core.engine.wall_time().0;
                 let units = [("EX", 1000, now), ("PX", 1, now), ("EXAT", 1000, 0), ("PXAT", 1, 0)];
                 let (_, unit_ms, from) =
                     units.into_iter().find(|unit| args.is(at, unit.0)).ok_or(Error::Syntax)?;

@@ -7,7 +7,7 @@ use crate::resp::Error;
 /// `OBJECT ENCODING key`
 pub(super) fn encoding(ctx: &mut Ctx<'_>, args: Args<'_>) -> Outcome {
     match ctx.data.peek(args.key(0)) {
-        Some(entry) => ctx.out.bulk(super::encoding::name(entry, &ctx.core.engine.config).as_bytes()),
+        Some(entry) => ctx.out.bulk(super::encoding::name(entry, ctx.core.config()).as_bytes()),
         None => ctx.out.null(),
     }
     Ok(())
@@ -28,12 +28,12 @@ const SWITCHING: &str = "Please note that when switching between policies at run
 /// `OBJECT IDLETIME key`
 pub(super) fn idletime(ctx: &mut Ctx<'_>, args: Args<'_>) -> Outcome {
     match ctx.data.peek(args.key(0)) {
-        Some(_) if counts_frequency(&ctx.core.engine.config) => {
+        Some(_) if counts_frequency(ctx.core.config()) => {
             return Err(Error::err(format!(
                 "An LFU maxmemory policy is selected, idle time not tracked. {SWITCHING}"
             )));
         }
-        Some(entry) => ctx.out.int(ctx.core.engine.lanes.usage().now().idle_seconds(entry).into()),
+        Some(entry) => ctx.out.int(ctx.core.lanes().usage().now().idle_seconds(entry).into()),
         None => ctx.out.null(),
     }
     Ok(())
@@ -42,8 +42,8 @@ pub(super) fn idletime(ctx: &mut Ctx<'_>, args: Args<'_>) -> Outcome {
 /// `OBJECT FREQ key`
 pub(super) fn freq(ctx: &mut Ctx<'_>, args: Args<'_>) -> Outcome {
     match ctx.data.peek(args.key(0)) {
-        Some(entry) if counts_frequency(&ctx.core.engine.config) => {
-            ctx.out.int(ctx.core.engine.lanes.usage().now().frequency(entry).into());
+        Some(entry) if counts_frequency(ctx.core.config()) => {
+            ctx.out.int(ctx.core.lanes().usage().now().frequency(entry).into());
         }
         Some(_) => {
             let what = "An LFU maxmemory policy is not selected, access frequency not tracked.";

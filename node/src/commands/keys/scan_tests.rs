@@ -207,7 +207,7 @@ fn an_element_that_is_there_throughout_is_shown_whatever_is_written() {
 #[test]
 fn who_goes_through_all_keys_is_shown_those_that_a_planned_failover_holds() {
     let (mut desk, keys) = filled((0..100).map(|i| i.to_string()));
-    desk.core.engine.lanes.set_access(|_| crate::store::Access::Held);
+    desk.core.lanes().set_access(|_| crate::store::Access::Held);
     assert_eq!(all(iterate(&mut desk, "COUNT 10", |_, _| {})), keys);
     assert!(desk.say("KEYS *").starts_with("*100"));
 }

@@ -7,7 +7,7 @@ use crate::store::NodeWide;
 
 /// `DBSIZE`
 pub(super) fn dbsize(ctx: &mut Ctx<'_>, _: Args<'_>) -> Outcome {
-    let keys: u64 = ctx.core.engine.lanes.by_lane(ctx.data.db().into()).map(|database| database.keys).sum();
+    let keys: u64 = ctx.core.lanes().by_lane(ctx.data.db().into()).map(|database| database.keys).sum();
     ctx.out.int(i64::try_from(keys).unwrap_or(i64::MAX));
     Ok(())
 }
@@ -47,7 +47,7 @@ pub(super) fn swapdb(ctx: &mut Ctx<'_>, args: Args<'_>) -> Outcome {
     let first = index(1, "invalid first DB index")?;
     let second = index(2, "invalid second DB index")?;
     let database = |index: i32| match u8::try_from(index) {
-        Ok(index) if usize::from(index) < ctx.core.engine.lanes.databases() => Ok(index),
+        Ok(index) if usize::from(index) < ctx.core.lanes().databases() => Ok(index),
         Ok(_) | Err(_) => Err(Error::DbIndexOutOfRange),
     };
     let (first, second) = (database(first)?, database(second)?);

@@ -145,7 +145,7 @@ fn waitaof(ctx: &mut Ctx<'_>, args: Args<'_>) -> Outcome {
              and are not propagated.",
         ));
     }
-    if local > 0 && ctx.core.engine.config.number(Key::Appendonly) == 0 {
+    if local > 0 && ctx.core.config().number(Key::Appendonly) == 0 {
         return Err(Error::err("WAITAOF cannot be used when numlocal is set but appendonly is disabled."));
     }
     let (log, epoch, batch) =

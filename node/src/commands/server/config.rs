@@ -87,7 +87,7 @@ static SUBCOMMANDS: &[Spec] = &[
 
 fn get(ctx: &mut Ctx<'_>, args: Args<'_>) -> Outcome {
     let patterns: Vec<&[u8]> = args.from(2).collect();
-    let found = ctx.core.engine.config.matching(patterns.into_iter());
+    let found = ctx.core.config().matching(patterns.into_iter());
     ctx.out.map(found.len());
     for (name, value) in found {
         ctx.out.bulk(name.as_bytes());
@@ -102,8 +102,7 @@ fn set(ctx: &mut Ctx<'_>, args: Args<'_>) -> Outcome {
     }
     let pairs: Vec<(&[u8], &[u8])> =
         (2..args.len()).step_by(2).map(|at| (args.at(at), args.at(at + 1))).collect();
-    let changes =
-        ctx.core.engine.config.plan(&pairs).map_err(|error| Error::Custom(error.to_string().into()))?;
+    let changes = ctx.core.config().plan(&pairs).map_err(|error| Error::Custom(error.to_string().into()))?;
     let begins_a_log = changes.iter().any(|it| it.key == Key::Appendonly && it.value == Value::Number(1));
     if begins_a_log && ctx.core.disk.would_replace_unread() {
         return Err(Error::err(
@@ -117,7 +116,7 @@ fn set(ctx: &mut Ctx<'_>, args: Args<'_>) -> Outcome {
         }
         _ => {
             apply(ctx, changes)?;
-            ctx.core.engine.log.follow_required(&ctx.core.engine.config);
+            ctx.core.engine.log.follow_required(ctx.core.config());
             crate::notifications::follow_settings(&ctx.core.engine);
             crate::eviction::follow_settings(&ctx.core.engine);
             ctx.core.eviction.wake.notify_one();
@@ -125,7 +124,7 @@ fn set(ctx: &mut Ctx<'_>, args: Args<'_>) -> Outcome {
             ctx.out.ok();
         }
     }
-    ctx.core.engine.config.note_ignored(&pairs);
+    ctx.core.config().note_ignored(&pairs);
     Ok(())
 }
 
@@ -135,14 +134,14 @@ fn apply(ctx: &Ctx<'_>, changes: Vec<Change>) -> Outcome {
     // Two at once would each load without the other's settings, and the port would not obey what CONFIG GET shows.
     let _alone = name.map(|_| ctx.core.changing_tls.lock());
     if let (Some(name), Some(tls)) = (name, ctx.core.engine.env.net.tls())
-        && let Some(settings) = ctx.core.engine.config.tls_settings(&changes)
+        && let Some(settings) = ctx.core.config().tls_settings(&changes)
     {
         tls.replace(settings).map_err(|why| {
             let why = format!("Unable to update TLS configuration: {why}");
             Error::Custom(crate::config::SetError::Refused { name: name.into(), why }.to_string().into())
         })?;
     }
-    ctx.core.engine.config.apply(changes);
+    ctx.core.config().apply(changes);
     Ok(())
 }
 
@@ -161,7 +160,7 @@ fn propose(ctx: &mut Ctx<'_>, change: &Change) -> Outcome {
         tracing::warn!(setting = row.name, asked, "the value is below the minimum: using the minimum");
     }
     let value = row.kind.show(&change.value);
-    ctx.core.engine.config.warn_if_unused(row, &value);
+    ctx.core.config().warn_if_unused(row, &value);
     ctx.session.later = Some(Later::new(IfLeft::GoesOn, async move {
         let answered = admin.change(Verb::SetSetting { name: row.name, value }).await;
         Answer::without_data(answered.map(|_| Some(b"+OK\r\n".to_vec())).map_err(|error| refused(&error)))
@@ -171,7 +170,7 @@ fn propose(ctx: &mut Ctx<'_>, change: &Change) -> Outcome {
 
 fn rewrite(ctx: &mut Ctx<'_>, _: Args<'_>) -> Outcome {
     super::acl::before_rewrite(ctx.core);
-    let config = &ctx.core.engine.config;
+    let config = ctx.core.config();
     let unsaved = config.unsaved();
     let Some(path) = config.file() else {
         // What only the cluster decides is kept by the meta group: nothing is lost without a file.
@@ -200,8 +199,8 @@ fn rewrite(ctx: &mut Ctx<'_>, _: Args<'_>) -> Outcome {
 fn resetstat(ctx: &mut Ctx<'_>, _: Args<'_>) -> Outcome {
     ctx.core.engine.scripts.reset_stats();
     crate::persistence::saving::reset_stats(&ctx.core.disk);
-    ctx.core.gauges.reset(ctx.core.engine.lanes.memory() as u64);
-    ctx.core.engine.lanes.reset_stats();
+    ctx.core.gauges.reset(ctx.core.lanes().memory() as u64);
+    ctx.core.lanes().reset_stats();
     ctx.core.eviction.reset_stats();
     ctx.core.latencies.reset();
     ctx.out.ok();

@@ -119,7 +119,7 @@ fn select(ctx: &mut Ctx<'_>, args: Args<'_>) -> Outcome {
     if ctx.core.engine.mode == Mode::Cluster && index != 0 {
         return Err(Error::err("SELECT is not allowed in cluster mode"));
     }
-    let known = u64::try_from(index).is_ok_and(|index| index < ctx.core.engine.config.databases());
+    let known = u64::try_from(index).is_ok_and(|index| index < ctx.core.config().databases());
     ctx.session.db = u8::try_from(index).ok().filter(|_| known).ok_or(Error::DbIndexOutOfRange)?;
     ctx.out.ok();
     Ok(())
@@ -226,7 +226,7 @@ fn hello(ctx: &mut Ctx<'_>, args: Args<'_>) -> Outcome {
         ctx.set_resp(resp);
     }
     let version = if ctx.session.resp == Resp::Three { 3 } else { 2 };
-    let announced = ctx.core.engine.config.shown(Key::AnnouncedRedisVersion);
+    let announced = ctx.core.config().shown(Key::AnnouncedRedisVersion);
     ctx.out.map(7);
     let mut text = |name: &str, value: &str| {
         ctx.out.bulk(name.as_bytes());
@@ -239,7 +239,7 @@ fn hello(ctx: &mut Ctx<'_>, args: Args<'_>) -> Outcome {
     ctx.out.bulk(b"id");
     ctx.out.int(client.map_or(0, |client| client.id as i64));
     ctx.out.bulk(b"mode");
-    ctx.out.bulk(if ctx.core.engine.config.is_plain() { b"standalone" } else { b"cluster" });
+    ctx.out.bulk(if ctx.core.config().is_plain() { b"standalone" } else { b"cluster" });
     ctx.out.bulk(b"role");
     ctx.out.bulk(ctx.core.engine.role().text().as_bytes());
     ctx.out.bulk(b"modules");

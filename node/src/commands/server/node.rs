@@ -93,7 +93,7 @@ pub(crate) static ROWS: &[Spec] = &[
 
 fn show_info(ctx: &mut Ctx<'_>, args: Args<'_>) -> Outcome {
     let sections = info::wanted(args.from(1));
-    let lanes = &ctx.core.engine.lanes;
+    let lanes = ctx.core.lanes();
     let mut facts = Facts::collect(ctx.core, ctx.table, lanes.stats(), lanes.by_database());
     if sections.contains(&info::Section::Latencystats) {
         facts.latencies = super::slow::percentile_fields(ctx.core, ctx.table);

@@ -95,7 +95,7 @@ pub(crate) static ROWS: &[Spec] = &[
 ];
 
 fn follow(ctx: &mut Ctx<'_>, args: Args<'_>) -> Outcome {
-    if ctx.core.engine.config.is_plain() && args.is(1, "NO") && args.is(2, "ONE") {
+    if ctx.core.config().is_plain() && args.is(1, "NO") && args.is(2, "ONE") {
         ctx.out.ok();
         return Ok(());
     }
@@ -105,7 +105,7 @@ fn follow(ctx: &mut Ctx<'_>, args: Args<'_>) -> Outcome {
 /// As Redis in cluster mode says it, unless the node presents itself as a plain Redis.
 fn not_in_a_cluster(ctx: &mut Ctx<'_>, args: Args<'_>) -> Outcome {
     let name = String::from_utf8_lossy(args.at(0)).to_ascii_uppercase();
-    if ctx.core.engine.config.is_plain() {
+    if ctx.core.config().is_plain() {
         return Err(Error::err(format!(
             "{name} is not supported: only nodes of a cluster replicate. `capstan import` copies from a Redis"
         )));

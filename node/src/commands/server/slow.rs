@@ -240,7 +240,7 @@ fn graph(ctx: &mut Ctx<'_>, args: Args<'_>) -> Outcome {
 /// empty histogram.
 fn histogram(ctx: &mut Ctx<'_>, args: Args<'_>) -> Outcome {
     let core = ctx.core;
-    let is_tracking = core.engine.config.number(Key::LatencyTracking) != 0;
+    let is_tracking = core.config().number(Key::LatencyTracking) != 0;
     let row = |command: &Command| {
         let (name, container) = (command.spec.full_name(), command.spec.container);
         let names = |at| args.is(at, &name) || (!container.is_empty() && args.is(at, container));
@@ -274,8 +274,8 @@ fn histogram(ctx: &mut Ctx<'_>, args: Args<'_>) -> Outcome {
 
 /// The fields of `INFO latencystats`.
 pub(super) fn percentile_fields(core: &NodeCore, table: &CommandTable) -> Vec<(String, String)> {
-    let wanted = core.engine.config.text(Key::LatencyTrackingInfoPercentiles);
-    if core.engine.config.number(Key::LatencyTracking) == 0 {
+    let wanted = core.config().text(Key::LatencyTrackingInfoPercentiles);
+    if core.config().number(Key::LatencyTracking) == 0 {
         return Vec::new();
     }
     let field = |command: &Command| {
@@ -294,7 +294,7 @@ pub(super) fn percentile_fields(core: &NodeCore, table: &CommandTable) -> Vec<(S
 fn doctor(ctx: &mut Ctx<'_>, _: Args<'_>) -> Outcome {
     let events = ctx.core.slow.events();
     let mut text: String = events.iter().map(|(name, event)| diagnosis(name, event)).collect();
-    if ctx.core.engine.config.number(Key::LatencyMonitorThreshold) == 0 {
+    if ctx.core.config().number(Key::LatencyMonitorThreshold) == 0 {
         text.push_str("Nothing is watched: CONFIG SET latency-monitor-threshold to the milliseconds that are too many.\n");
     } else if events.is_empty() {
         text.push_str("Every command stayed below latency-monitor-threshold.\n");

@@ -48,7 +48,7 @@ pub async fn run(life: Arc<Life>) {
 async fn hand_over(life: &Arc<Life>, attempt: Attempt, duty: &mut watch::Receiver<Duty>) {
     life.handing_over.store(attempt.id.0, SeqCst);
     let lead = duty.borrow().lead();
-    tracing::info!(attempt = %attempt.id, candidate = %life.core.engine.topology.load().node_name(attempt.candidate), "clients are paused for a planned failover");
+    tracing::info!(attempt = %attempt.id, candidate = %life.core.engine.topology().node_name(attempt.candidate), "clients are paused for a planned failover");
     let over = |duty: &Duty| outcome::of(attempt, lead, duty) != AttemptOutcome::Stands;
     let gave_up = tokio::select! {
         biased;
@@ -69,7 +69,7 @@ async fn hand_over(life: &Arc<Life>, attempt: Attempt, duty: &mut watch::Receive
         AttemptOutcome::Stands | AttemptOutcome::Followed => return,
         AttemptOutcome::Kept => {
             life.urge.notify_one();
-            let back = |life: &Life| life.core.engine.serving.covers(life.core.engine.env.clock.boot());
+            let back = |life: &Life| life.core.engine.serving.covers(life.core.engine.now());
             wait_while_held(life, |life| back(life) || life.duty.borrow().attempt().is_some()).await;
         }
         AttemptOutcome::LeadsAnew => {}
@@ -79,7 +79,7 @@ async fn hand_over(life: &Arc<Life>, attempt: Attempt, duty: &mut watch::Receive
         }
     }
     let Some(since) = life.core.engine.hold.end(Until::HandedOver(attempt.id)) else { return };
-    let hold = life.core.engine.env.clock.boot().since(since);
+    let hold = life.core.engine.now().since(since);
     let promoted = end != AttemptOutcome::Kept;
     tracing::info!(attempt = %attempt.id, promoted, hold_us = hold.as_micros() as u64, "clients are resumed");
     if let Some(lead) = lead {
@@ -127,7 +127,7 @@ async fn release_replies(life: &Life) {
             }
         }
     };
-    let limit = Duration::from_millis(core.engine.topology.load().setting_number(HOLD_LIMIT)) / REPLIES_SHARE;
+    let limit = Duration::from_millis(core.engine.topology().setting_number(HOLD_LIMIT)) / REPLIES_SHARE;
     let _ = tokio::time::timeout(limit, arrived).await;
     outboxes().for_each(|outbox| outbox.release(&core.engine, core.engine.log.leaves_up_to()));
     core.engine.releases.release_all(&core.engine).await;
@@ -144,7 +144,7 @@ fn may_give_up(log: &Log, attempt: Attempt, position: Position) -> bool {
 /// Waits for what lets clients go on, no longer than they do.
 async fn wait_while_held(life: &Life, can_go_on: impl Fn(&Life) -> bool) {
     let core = &life.core;
-    while !can_go_on(life) && core.engine.hold.patience(core.engine.env.clock.boot()) == Patience::Wait {
+    while !can_go_on(life) && core.engine.hold.patience(core.engine.now()) == Patience::Wait {
         tokio::time::sleep(LOOK_EVERY).await;
     }
 }

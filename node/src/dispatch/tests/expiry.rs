@@ -40,7 +40,7 @@ fn writers_remove_expired_data_as_fast_as_they_create_it() {
             bench.write(&load.replace('#', &i.to_string()));
             bench.pass_ms(1);
         }
-        let stats = bench.core.engine.lanes.stats();
+        let stats = bench.core.lanes().stats();
         let removed = stats.expired + stats.expired_fields;
         assert!((1900..=1980).contains(&removed), "{load}: {removed} of 2000 are removed, and 20 are alive");
     }
@@ -56,7 +56,7 @@ fn a_full_node_removes_expired_data_before_it_refuses_a_write_or_evicts_a_key() 
             (0..1200).for_each(|i| bench.write(&command(short_lived, i)));
             bench.pass_ms(20);
             (0..1200).for_each(|i| bench.write(&command("SET k# $\n", i)));
-            assert_eq!(bench.core.engine.lanes.stats().evicted, 0, "{policy}");
+            assert_eq!(bench.core.lanes().stats().evicted, 0, "{policy}");
             let is_refused = (1200..2400).any(|i| bench.say(&command("SET k# $\n", i)).starts_with("-OOM"));
             assert_eq!(is_refused, policy == "noeviction");
         }

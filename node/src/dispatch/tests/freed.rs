@@ -8,10 +8,10 @@ use crate::view::samples::{cluster, seen_by};
 fn a_replica_sends_readers_of_a_freed_slot_on_instead_of_saying_that_their_keys_are_missing() {
     let mut bench = Bench::new();
     assert_eq!(bench.say("SET bar a\n"), "+OK\r\n");
-    let (view, lanes) = (Arc::new(seen_by(4, cluster())), bench.core.engine.lanes.clone());
+    let (view, lanes) = (Arc::new(seen_by(4, cluster())), bench.core.lanes().clone());
     let follow = || lanes.set_access(|slot| view.access(slot));
     follow();
-    bench.core.engine.view.store(view.clone());
+    bench.core.engine.replace_view(view.clone());
     bench.session.readonly = true;
     assert_eq!(bench.say("GET bar\n"), "$1\r\na\r\n");
     let (slot, change) = (Slot::of_key(b"bar"), Change::Key(KeyChange::Clear));

@@ -153,7 +153,7 @@ fn a_slot_of_somebody_else_is_not_touched() {
     let mut bench = Bench::new();
     assert_eq!(bench.say("SET foo 1\n"), "+OK\r\n");
     let foo = capstan_proto::slot::Slot::of_key(b"foo");
-    bench.core.engine.lanes.set_access(|slot| if slot == foo { Access::Unassigned } else { Access::Mine });
+    bench.core.lanes().set_access(|slot| if slot == foo { Access::Unassigned } else { Access::Mine });
     // The view still calls the slot this node's own: between the two the client is told to come back.
     assert_eq!(bench.say("GET foo\n"), "-CLUSTERDOWN The cluster is down\r\n");
     assert_eq!(bench.say("SET bar 1\n"), "+OK\r\n");
@@ -163,8 +163,8 @@ fn a_slot_of_somebody_else_is_not_touched() {
 fn a_lane_that_a_long_command_holds_stops_the_connection_and_not_the_worker() {
     let mut bench = Bench::new();
     let core = bench.core.clone();
-    let lane = core.engine.lanes.of(capstan_proto::slot::Slot::of_key(b"foo"));
-    let held = core.engine.lanes.lock_long(lane);
+    let lane = core.lanes().of(capstan_proto::slot::Slot::of_key(b"foo"));
+    let held = core.lanes().lock_long(lane);
     bench.arrive(b"PING\nSET foo 1\nPING\n");
     let (replies, step, _) = bench.run();
     assert_eq!(replies, "+PONG\r\n");
@@ -203,8 +203,8 @@ fn unknown_commands_and_wrong_arities_are_worded_as_in_redis() {
 #[test]
 fn without_a_password_that_was_asked_for_nothing_but_auth_is_answered() {
     let mut bench = Bench::new();
-    let changes = bench.core.engine.config.plan(&[(b"requirepass", b"secret")]).expect("allowed");
-    bench.core.engine.config.apply(changes);
+    let changes = bench.core.config().plan(&[(b"requirepass", b"secret")]).expect("allowed");
+    bench.core.config().apply(changes);
     bench.session.authenticated = false;
     assert_eq!(bench.say("GET a\n"), "-NOAUTH Authentication required.\r\n");
 }
@@ -234,7 +234,7 @@ fn replies_wait_for_the_batch_of_what_was_written_and_those_of_reads_for_none() 
     assert!(second > first);
     assert_eq!(batch_of(&mut bench, "FLUSHALL\n"), second + 1, "a batch of its own");
     assert!(batch_of(&mut bench, "MULTI\nSET a 1\nFLUSHALL\nSET b 1\nEXEC\n") > second + 2);
-    assert_eq!(bench.session.written.batch.0, bench.core.engine.lanes.tagging().open());
+    assert_eq!(bench.session.written.batch.0, bench.core.lanes().tagging().open());
 }
 
 #[test]
@@ -256,13 +256,13 @@ fn a_held_slot_stops_the_connection_and_nothing_executes_before_the_hold_ends() 
         std::time::Duration::from_nanos(1000),
         Until::HandedOver(AttemptId(1)),
     );
-    bench.core.engine.lanes.set_access(|_| Access::Held);
+    bench.core.lanes().set_access(|_| Access::Held);
     bench.arrive(b"EXEC\nFLUSHALL\nPING\n");
     let (replies, step, _) = bench.run();
     assert!(matches!(step, Step::Held) && replies.is_empty(), "{step:?} {replies}");
     assert!(bench.session.multi.is_some(), "the transaction waits as a whole");
     bench.core.engine.hold.end(Until::HandedOver(AttemptId(1)));
-    bench.core.engine.lanes.set_access(|_| Access::Mine);
+    bench.core.lanes().set_access(|_| Access::Mine);
     assert_eq!(bench.run().0, "*1\r\n:2\r\n+OK\r\n+PONG\r\n", "what was held is executed, once");
 }
 
@@ -275,12 +275,12 @@ fn a_command_that_is_held_beyond_the_limit_is_told_to_try_again_and_has_changed_
         std::time::Duration::from_nanos(1000),
         Until::HandedOver(AttemptId(1)),
     );
-    bench.core.engine.lanes.set_access(|_| Access::Held);
+    bench.core.lanes().set_access(|_| Access::Held);
     bench.clock.0.store(1000, Ordering::Relaxed);
     let again = "-TRYAGAIN Multiple keys request during rehashing of slot\r\n";
     assert_eq!(bench.say("SET foo 2\nGET foo\nFLUSHALL\n"), again.repeat(3));
     // rule `commit-ends-attempt`: the attempt has ended, and the lease is not back yet: clients go on waiting, up to the limit.
-    bench.core.engine.lanes.set_access(|_| Access::Mine);
+    bench.core.lanes().set_access(|_| Access::Mine);
     bench.core.engine.serving.set_until(Boot(0));
     bench.core.engine.hold.begin(
         Boot(1000),
@@ -378,7 +378,7 @@ fn work_is_long_by_what_is_asked_for_and_by_what_is_there() {
     }
     bench.say("SET short 1\n");
     let (slot, change) = (Slot::of_key(b"large"), Change::set(&[b'x'; 2_000_000], None));
-    bench.core.engine.lanes.lock(bench.core.engine.lanes.of(slot)).apply(&Effect {
+    bench.core.lanes().lock(bench.core.lanes().of(slot)).apply(&Effect {
         slot,
         db: 0,
         key: b"large",
@@ -433,7 +433,7 @@ fn a_long_command_that_waited_for_its_lane_is_judged_by_the_time_at_which_it_beg
     bench.say("RPUSH list a\n");
     bench.arrive(b"SORT list STORE list2\n");
     let Step::Long(call) = bench.run().1 else { panic!("SORT is long") };
-    let held = bench.core.engine.lanes.lock_all();
+    let held = bench.core.lanes().lock_all();
     let asked = bench.clock.1.load(Ordering::SeqCst);
     let (core, mut session) = (bench.core.clone(), std::mem::take(&mut bench.session));
     let running = std::thread::spawn(move || {
@@ -466,7 +466,7 @@ fn emptied(bench: &mut Bench, command: &str) -> String {
 #[test]
 fn a_replica_says_that_it_takes_no_writes_when_it_is_to_be_emptied() {
     let mut bench = Bench::new();
-    bench.core.engine.lanes.set_access(|_| Access::Replica);
+    bench.core.lanes().set_access(|_| Access::Replica);
     bench.core.engine.serving.set_until(Boot(0));
     let refused = "-READONLY You can't write against a read only replica.\r\n";
     for command in ["FLUSHALL", "FLUSHDB"] {
@@ -480,8 +480,8 @@ fn a_node_without_a_shard_can_be_emptied_so_that_it_can_join_one() {
     let config = crate::config::load::load(None, |_| None, flags).expect("good settings");
     let mut bench = Bench { core: NodeCore::new(Env::real(), config), ..Bench::new() };
     let (slot, change) = (Slot::of_key(b"a"), Change::set(b"left", None));
-    let lane = bench.core.engine.lanes.of(slot);
-    bench.core.engine.lanes.lock(lane).apply(&Effect { slot, db: 0, key: b"a", change });
+    let lane = bench.core.lanes().of(slot);
+    bench.core.lanes().lock(lane).apply(&Effect { slot, db: 0, key: b"a", change });
     assert_eq!(emptied(&mut bench, "FLUSHALL"), "+OK\r\n");
-    assert_eq!(bench.core.engine.lanes.by_database()[0].keys, 0);
+    assert_eq!(bench.core.lanes().by_database()[0].keys, 0);
 }

@@ -18,8 +18,8 @@ fn open() -> Bench {
         topology.set(Row::Open { slot: Slot::of_key(key.as_bytes()), shard: here, mark: Some(mark) });
     }
     let view = seen_by(1, topology);
-    bench.core.engine.lanes.set_access(|slot| view.access(slot));
-    bench.core.engine.view.store(Arc::new(view));
+    bench.core.lanes().set_access(|slot| view.access(slot));
+    bench.core.engine.replace_view(Arc::new(view));
     bench
 }
 
@@ -50,7 +50,7 @@ async fn a_strict_refusal_rests_on_the_lease_only_if_it_tells_of_a_key() {
     assert_eq!(ask(&mut bench, "MGET {bar}1 {bar}2\n"), (SPLIT.into(), true));
 
     // Cut off in the middle of a hold, the node has lost its lease, and must not count as serving.
-    bench.core.engine.lanes.set_access(|_| Access::Held);
+    bench.core.lanes().set_access(|_| Access::Held);
     bench.core.engine.serving.set_until(Boot(0));
     let (slot, attempt) = (Slot::of_key(b"bar"), AttemptId(1));
     let migration = MigrationId { source: shard(1), attempt };
@@ -97,8 +97,8 @@ fn a_transaction_is_judged_by_all_its_keys() {
     );
     assert_eq!(bench.say("MULTI\nGET {bar}1\n"), "+OK\r\n+QUEUED\r\n");
     let (slot, change) = (Slot::of_key(b"bar"), Change::DELETE);
-    let lane = bench.core.engine.lanes.of(slot);
-    bench.core.engine.lanes.lock(lane).apply(&Effect { slot, db: 0, key: b"{bar}1", change });
+    let lane = bench.core.lanes().of(slot);
+    bench.core.lanes().lock(lane).apply(&Effect { slot, db: 0, key: b"{bar}1", change });
     assert_eq!(bench.say("EXEC\n"), ASK, "it has left since it was queued");
     assert_eq!(
         bench.say("ASKING\nMULTI\nGET {foo}1\nGET {foo}1\nEXEC\nGET {foo}1\n"),

@@ -12,7 +12,7 @@ use capstan_proto::migration::MigrationId;
 
 /// Holds the lane of a key as a long command does.
 fn occupy<'c>(core: &'c NodeCore, key: &str) -> Held<'c> {
-    core.engine.lanes.lock_long(core.engine.lanes.of(Slot::of_key(key.as_bytes())))
+    core.lanes().lock_long(core.lanes().of(Slot::of_key(key.as_bytes())))
 }
 
 #[test]
@@ -58,12 +58,12 @@ fn a_lane_that_was_taken_before_the_newest_state_came_is_taken_again() {
     let get = table().command(b"GET").expect("a command").spec;
     let now = Now::read(core);
     let key = KeyAt { arg: 1, slot, hash: 0 };
-    let all = core.engine.lanes.lock_all().into_iter().map(Some).collect();
+    let all = core.lanes().lock_all().into_iter().map(Some).collect();
     let locked = Locked::Many(all);
-    let lane = locked.lane(core.engine.lanes.of(slot)).expect("held");
+    let lane = locked.lane(core.lanes().of(slot)).expect("held");
     assert!(locks::may_touch(core, &bench.session, get, lane, &key, now).is_ok());
     assert!(locks::may_write_whole(core, &locked, now).is_ok());
-    core.engine.lanes.put_access_in_force(|_| Access::Elsewhere);
+    core.lanes().put_access_in_force(|_| Access::Elsewhere);
     let again = |judged: Result<(), Refused>| matches!(judged, Err(Refused::Stop(Stop::Busy(_))));
     assert!(again(locks::may_touch(core, &bench.session, get, lane, &key, now).map(drop)));
     assert!(again(locks::may_write_whole(core, &locked, now)));
@@ -72,8 +72,8 @@ fn a_lane_that_was_taken_before_the_newest_state_came_is_taken_again() {
 #[test]
 fn a_transaction_longer_than_a_request_may_be_is_refused() {
     let mut bench = Bench::new();
-    let changes = bench.core.engine.config.plan(&[(b"client-query-buffer-limit", b"1mb")]).expect("allowed");
-    bench.core.engine.config.apply(changes);
+    let changes = bench.core.config().plan(&[(b"client-query-buffer-limit", b"1mb")]).expect("allowed");
+    bench.core.config().apply(changes);
     let set = format!("*3\r\n$3\r\nSET\r\n$1\r\na\r\n$600000\r\n{}\r\n", "x".repeat(600_000));
     assert_eq!(bench.say("MULTI\n"), "+OK\r\n");
     assert_eq!(bench.say(&set), "+QUEUED\r\n");
@@ -87,15 +87,15 @@ fn an_exec_that_is_refused_ends_the_transaction_and_what_was_watched_for_it() {
     assert_eq!(bench.say("WATCH a\nMULTI\nSET a 1\n"), "+OK\r\n+OK\r\n+QUEUED\r\n");
     assert!(bench.say("EXEC now\n").starts_with("-EXECABORT"));
     assert!(bench.session.multi.is_none() && bench.session.watched.is_empty());
-    let lane = bench.core.engine.lanes.lock(bench.core.engine.lanes.of(Slot::of_key(b"a")));
+    let lane = bench.core.lanes().lock(bench.core.lanes().of(Slot::of_key(b"a")));
     assert!(lane.watchers.keys_of([0, 0]).is_empty());
 }
 
 #[test]
 fn what_follows_a_password_is_read_as_that_of_a_known_client() {
     let mut bench = Bench::new();
-    let changes = bench.core.engine.config.plan(&[(b"requirepass", b"secret")]).expect("allowed");
-    bench.core.engine.config.apply(changes);
+    let changes = bench.core.config().plan(&[(b"requirepass", b"secret")]).expect("allowed");
+    bench.core.config().apply(changes);
     bench.session.authenticated = false;
     let long = format!("*3\r\n$3\r\nSET\r\n$1\r\na\r\n$20000\r\n{}\r\n", "x".repeat(20_000));
     assert_eq!(bench.say(&format!("AUTH secret\n{long}")), "+OK\r\n+OK\r\n");
@@ -105,10 +105,10 @@ fn what_follows_a_password_is_read_as_that_of_a_known_client() {
 fn clients_that_are_held_go_on_when_the_slot_comes_back() {
     let mut bench = Bench::new();
     bench.core.engine.hold.begin(Boot(0), Duration::from_secs(1), Until::HandedOver(AttemptId(1)));
-    bench.core.engine.lanes.set_access(|_| Access::Replica);
+    bench.core.lanes().set_access(|_| Access::Replica);
     bench.arrive(b"SET foo 1\n");
     assert!(matches!(bench.run().1, Step::Held), "where it went is not ready for clients yet");
-    bench.core.engine.lanes.set_access(|_| Access::Mine);
+    bench.core.lanes().set_access(|_| Access::Mine);
     assert_eq!(bench.run().0, "+OK\r\n");
 }
 

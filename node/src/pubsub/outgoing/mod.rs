@@ -94,15 +94,14 @@ impl Outgoing {
     /// Queues a message for the other nodes that may have a subscriber for it.
     pub(super) fn send(&self, core: &Arc<Services>, traffic: &Arc<Traffic>, channel: &[u8], message: &[u8]) {
         let mut links = self.links.load();
-        if !links.are_for(&core.engine.topology.load()) {
+        if !links.are_for(&core.engine.topology()) {
             self.update(core, traffic);
             links = self.links.load();
         }
         if links.all.is_empty() {
             return;
         }
-        let (channel, now, mut encoded) =
-            ((channel, wire::hash(channel)), core.engine.env.clock.boot(), None);
+        let (channel, now, mut encoded) = ((channel, wire::hash(channel)), core.engine.now(), None);
         for Handle { link, .. } in links.all.iter().map(|handle| &**handle) {
             let mut queue = link.queue.lock();
             let had_output = queue.has_output();
@@ -129,8 +128,8 @@ impl Outgoing {
     #[cold]
     fn update(&self, core: &Arc<Services>, traffic: &Arc<Traffic>) {
         let _updating = self.updating.lock();
-        let (before, topology) = (self.links.load(), core.engine.topology.load_full());
-        let Some(from) = core.engine.id.get().copied().filter(|_| !before.are_for(&topology)) else { return };
+        let (before, topology) = (self.links.load(), core.engine.topology_snapshot());
+        let Some(from) = core.engine.id().copied().filter(|_| !before.are_for(&topology)) else { return };
         let mut kept: BTreeMap<_, _> =
             before.all.iter().map(|handle| (handle.link.to, handle.clone())).collect();
         let own_shard = topology.nodes.get(&from).and_then(|node| node.shard);
@@ -152,7 +151,7 @@ impl Outgoing {
 
 impl Link {
     fn now(&self) -> Boot {
-        self.core.engine.env.clock.boot()
+        self.core.engine.now()
     }
 
     fn note_dropped(&self, count: u64, why: &dyn std::fmt::Display) {
@@ -184,7 +183,7 @@ impl Link {
 
     async fn connect(&self) -> io::Result<Infallible> {
         let deadline = self.now().after(LEVEL_PATIENCE);
-        while self.core.engine.topology.load().level < Level::SIXTH {
+        while self.core.engine.topology().level < Level::SIXTH {
             if self.now() >= deadline {
                 return Err(io::Error::other(
                     "pub/sub between nodes needs feature level 6: upgrade every process",
@@ -264,7 +263,7 @@ mod tests {
     async fn no_node_is_dialled_below_level_6_and_messages_for_one_that_refuses_are_dropped() {
         let flags = [("meta", "127.0.0.1:1")].map(|(name, value)| (name.into(), value.into()));
         let core = NodeCore::new(Env::real(), load::load(None, |_| None, flags).expect("valid settings"));
-        core.engine.id.get_or_init(|| node(1));
+        core.engine.set_id(node(1));
         let listener = TcpListener::bind("127.0.0.1:0").await.expect("a free port");
         let mut other = node_row(2, None);
         other.addresses.ip = "127.0.0.1".into();
@@ -273,7 +272,7 @@ mod tests {
             let mut topology = Topology::default();
             topology.set(Row::Node(other.clone()));
             topology.level = level;
-            core.engine.topology.store(Arc::new(topology));
+            core.engine.replace_topology(Arc::new(topology));
             core.pubsub.publish(b"news", b"x");
         };
         publish_at(Level::FIFTH);

@@ -19,9 +19,9 @@ const CLUSTER_INFO: [(&str, &str, &str); 5] = [
 ];
 
 pub(super) fn identity(page: &mut Page, core: &NodeCore) {
-    let id = core.engine.id.get().map(ToString::to_string).unwrap_or_default();
+    let id = core.engine.id().map(ToString::to_string).unwrap_or_default();
     let mode = if core.engine.mode == Mode::Cluster { "cluster" } else { "standalone" };
-    let view = core.engine.view.load();
+    let view = core.engine.view();
     let shard =
         view.shard().filter(|_| core.engine.mode == Mode::Cluster).map(|shard| shard.number.to_string());
     page.gauges(
@@ -30,14 +30,13 @@ pub(super) fn identity(page: &mut Page, core: &NodeCore) {
         ["id", "mode", "shard", "version"],
         [([id, mode.to_owned(), shard.unwrap_or_default(), crate::CAPSTAN_VERSION.to_owned()], true)],
     );
-    page.gauge("capstan_feature_level", "The feature level in force", core.engine.lanes.tagging().level().0);
+    page.gauge("capstan_feature_level", "The feature level in force", core.lanes().tagging().level().0);
 }
 
 /// Takes the figures from the text of CLUSTER INFO, so that the two cannot differ.
 pub(super) fn state(page: &mut Page, core: &NodeCore) {
-    let lease =
-        if core.engine.serving.covers(core.engine.env.clock.boot()) { Lease::Covers } else { Lease::Over };
-    let text = info::text(&core.engine.view.load(), lease);
+    let lease = if core.engine.serving.covers(core.now()) { Lease::Covers } else { Lease::Over };
+    let text = info::text(&core.engine.view(), lease);
     let field = |name: &str| text.lines().find_map(|line| line.strip_prefix(name)?.strip_prefix(':'));
     let help = "1 if CLUSTER INFO says cluster_state:ok";
     page.gauge("capstan_cluster_state", help, field("cluster_state") == Some("ok"));
@@ -50,19 +49,19 @@ pub(super) fn state(page: &mut Page, core: &NodeCore) {
 
 /// Nothing for a standalone node, or one without a shard.
 pub(super) fn shard(page: &mut Page, core: &NodeCore) {
-    let view = core.engine.view.load();
+    let view = core.engine.view();
     let Some(shard) = view.shard().filter(|_| core.engine.mode == Mode::Cluster) else { return };
     let is_primary = shard.primary == view.me();
     page.gauge("capstan_primary", "1 for the primary of a shard, 0 for a replica", is_primary);
     page.gauge("capstan_shard_epoch", "The epoch of this node's shard; each failover adds 1", shard.epoch.0);
     page.gauge("capstan_shard_replicas", "Replicas that this node's shard has", shard.replicas.len());
     if is_primary {
-        let left = core.engine.serving.until().since(core.engine.env.clock.boot());
+        let left = core.engine.serving.until().since(core.now());
         page.gauge("capstan_lease_remaining_seconds", "Time left of this primary's lease", left);
     }
     let ttl = Duration::from_millis(view.topology().lease_ttl_ms());
     page.gauge("capstan_lease_ttl_seconds", "The length of a new lease", ttl);
-    let moves = core.engine.moves.lock().such(|it| it.fate == Fate::UnderWay);
+    let moves = core.engine.moves().such(|it| it.fate == Fate::UnderWay);
     let count = |side| moves.iter().filter(|it| it.side == side).count();
     page.gauges(
         "capstan_shard_migrations",

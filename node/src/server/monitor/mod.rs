@@ -15,9 +15,9 @@ use std::sync::Arc;
 
 /// Opens the metrics port, if one is configured.
 pub(super) async fn start(core: &Arc<NodeCore>) -> Result<Option<Endpoint>, EndpointError> {
-    let Ok(port @ 1..) = u16::try_from(core.engine.config.number(Key::MetricsPort)) else { return Ok(None) };
-    let own = core.engine.config.text(Key::MetricsBind);
-    let bind = if own.trim().is_empty() { core.engine.config.text(Key::Bind) } else { own };
+    let Ok(port @ 1..) = u16::try_from(core.config().number(Key::MetricsPort)) else { return Ok(None) };
+    let own = core.config().text(Key::MetricsBind);
+    let bind = if own.trim().is_empty() { core.config().text(Key::Bind) } else { own };
     core.sampled_times.adapt(0);
     let monitor = Monitor { core: Arc::clone(core), timeline: Mutex::default() };
     Endpoint::start(&core.engine.env, &bind, port, Arc::new(monitor)).await.map(Some)
@@ -31,16 +31,12 @@ struct Monitor {
 impl Source for Monitor {
     fn collect(&self, page: &mut Page) {
         let core = &*self.core;
-        let facts = Facts::collect(
-            core,
-            crate::commands::table(),
-            core.engine.lanes.stats(),
-            core.engine.lanes.by_database(),
-        );
+        let facts =
+            Facts::collect(core, crate::commands::table(), core.lanes().stats(), core.lanes().by_database());
         cluster::identity(page, core);
         cluster::state(page, core);
         cluster::shard(page, core);
-        let now = core.engine.env.clock.boot();
+        let now = core.now();
         cluster::replicas(page, &facts.replication, |acked| self.timeline.lock().lag(acked, now));
         cluster::link(page, &facts.replication);
         usage::commands(page, core, &facts);
@@ -58,6 +54,6 @@ impl Source for Monitor {
         let core = &self.core;
         core.sampled_times.adapt(core.gauges.rates().commands);
         let newest = core.engine.log.last().batch.0;
-        self.timeline.lock().note(newest, core.engine.env.clock.boot());
+        self.timeline.lock().note(newest, core.now());
     }
 }

@@ -12,8 +12,7 @@ pub(super) fn reasons(core: &NodeCore) -> Vec<Reason> {
     let failed = |why| Reason::new("disk-failed", format!("the WAL cannot be written: {why}"));
     let disk = core.engine.log.journal().sickness().map(failed);
     let users = || {
-        let refuses =
-            !matches!(core.acl.trust(core.engine.env.clock.boot()), Trust::Confirmed | Trust::Assumed);
+        let refuses = !matches!(core.acl.trust(core.now()), Trust::Confirmed | Trust::Assumed);
         refuses.then(|| {
             Reason::new("users-unconfirmed", "the meta group has not confirmed the node's ACL users")
         })
@@ -48,7 +47,7 @@ fn in_cluster(core: &NodeCore) -> Option<Reason> {
             "the node has not reached the meta group: check --meta and the secret",
         );
     }
-    let view = core.engine.view.load();
+    let view = core.engine.view();
     let Some(shard) = view.shard() else {
         return because("no-shard", "the node is in no shard: run `capstan create` or `capstan add-node`");
     };
@@ -56,7 +55,7 @@ fn in_cluster(core: &NodeCore) -> Option<Reason> {
         return because("cluster-down", "some slots are not served: see `capstan check`");
     }
     if shard.primary == view.me() {
-        let serves = view.leads(shard) && core.engine.serving.covers(core.engine.env.clock.boot());
+        let serves = view.leads(shard) && core.engine.serving.covers(core.now());
         return (!serves)
             .then(|| Reason::new("no-lease", "this primary holds no lease: see `capstan check`"));
     }

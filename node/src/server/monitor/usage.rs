@@ -45,7 +45,7 @@ pub(super) fn commands(page: &mut Page, core: &NodeCore, facts: &Facts) {
         ["code"],
         facts.errors.iter().map(|(code, count)| ([code.clone()], *count)),
     );
-    let longest = core.control.busy.longest(core.engine.env.clock.boot()).map(|(_, time)| time);
+    let longest = core.control.busy.longest(core.now()).map(|(_, time)| time);
     let help = "How long the oldest running long command has run";
     page.gauge("capstan_busy_seconds", help, longest.unwrap_or_default());
 }

@@ -122,7 +122,7 @@ impl Shards {
 
     async fn add(&mut self, env: &Env, byte: u8, shard: ShardId) {
         let core = Services::bare(env.clone(), config(64 << 20));
-        core.engine.id.set(node(byte)).expect("set once");
+        assert_eq!(core.engine.set_id(node(byte)), node(byte), "set once");
         core.replication.prepare(Secret::NONE);
         core.engine.lanes.tagging().raise_level(Level::FOURTH);
         let mut tasks = JoinSet::new();
@@ -133,7 +133,7 @@ impl Shards {
         let addresses = Addresses {
             ip: "127.0.0.1".into(),
             port: 7000 + u16::from(byte),
-            peer_port: core.engine.peer_port.get().copied().expect("bound"),
+            peer_port: core.engine.peer_port().expect("bound"),
             hostname: String::new(),
             preferred: EndpointType::Ip,
             tls_port: 0,
@@ -194,7 +194,7 @@ impl Shards {
                     core.engine.log.open_epoch(lead.epoch);
                     core.engine.log.begin(wanted);
                     core.engine.install(view);
-                    core.engine.serving.hold(lead.epoch, Boot(u64::MAX - 1), core.engine.env.clock.boot());
+                    core.engine.serving.hold(lead.epoch, Boot(u64::MAX - 1), core.engine.now());
                 }
                 Duty::Primary { wanted, .. } => {
                     core.engine.install(view);
@@ -287,10 +287,10 @@ impl Shards {
         let core = dead.core.clone();
         let settling = tokio::task::spawn_blocking(move || {
             let gate = world.gate.write();
-            let began = core.engine.env.clock.boot();
+            let began = core.engine.now();
             let last = core.engine.log.seal().batch.0;
             while core.engine.log.count_acked(last) == 0 {
-                let waited = core.engine.env.clock.boot().since(began);
+                let waited = core.engine.now().since(began);
                 assert!(waited < Duration::from_secs(30), "the replica has not got it");
                 std::thread::park_timeout(Duration::from_millis(1));
             }
@@ -374,7 +374,7 @@ impl World {
                 for core in cores {
                     let mut lane = core.engine.lanes.lock(core.engine.lanes.of(slot));
                     let serves = lane.slot(slot).access() == Access::Mine
-                        && core.engine.serving.covers(core.engine.env.clock.boot())
+                        && core.engine.serving.covers(core.engine.now())
                         && !lane.is_stale();
                     if serves {
                         lane.apply(&effect);

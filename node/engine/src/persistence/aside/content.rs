@@ -47,7 +47,7 @@ impl Content {
         if let Some(file) = &self.gathered {
             return each(file);
         }
-        let mut dump = Dump::new(core.engine.env.clock.wall());
+        let mut dump = Dump::new(core.engine.wall_time());
         while !dump.has_ended() {
             each(&dump.piece(&core.engine.lanes, &[]))?;
         }
@@ -68,7 +68,7 @@ impl Tail {
     fn after(core: &Persistence, fork: Position) -> Option<Self> {
         let frames = core.engine.log.read_after(fork, usize::MAX).ok().filter(|frames| !frames.is_empty())?;
         let bytes: u64 = frames.iter().map(|frame| frame.bytes().len() as u64).sum();
-        let mut is_short = bytes <= core.engine.topology.load().setting_number(FAILOVER_MAX_LOSS)
+        let mut is_short = bytes <= core.engine.topology().setting_number(FAILOVER_MAX_LOSS)
             && frames.first()?.position().epoch == frames.last()?.position().epoch;
         let mut written = BTreeSet::new();
         for frame in &frames {

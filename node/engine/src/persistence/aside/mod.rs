@@ -154,9 +154,9 @@ pub(crate) fn begin(core: &Arc<Persistence>, loss: Loss) {
         earlier.is_abandoned.store(true, SeqCst);
     }
     let is_passed_over =
-        |node| core.engine.topology.load().nodes.get(node).is_some_and(|row| row.holding.passed_over);
+        |node| core.engine.topology().nodes.get(node).is_some_and(|row| row.holding.passed_over);
     let was_primary = origin.is_some_and(|(shard, last)| state.led == Some((shard, last.epoch)))
-        && !core.engine.id.get().is_some_and(is_passed_over);
+        && !core.engine.id().is_some_and(is_passed_over);
     drop(state);
     let job = writing::Job { core: Arc::clone(core), directory, id, loss, was_primary, is_abandoned, pass };
     core.engine.spawn(job.run());
@@ -189,7 +189,7 @@ pub fn told(core: &Persistence) -> Option<v1::SetAside> {
 fn review(core: &Persistence, directory: &Directory) {
     let Ok(mut all) = directory.list() else { return };
     let (age_ms, now) =
-        (core.engine.config.size(Key::SetAsideTailAge).saturating_mul(1000), core.engine.env.clock.wall());
+        (core.engine.config.size(Key::SetAsideTailAge).saturating_mul(1000), core.engine.wall_time());
     all.retain(|entry| {
         let is_old =
             entry.reason == Reason::Tail && age_ms > 0 && now.0.saturating_sub(entry.time_ms) >= age_ms;

@@ -80,7 +80,7 @@ impl Job {
                 return true;
             }
             let (job, of, began, room) =
-                (Arc::clone(self), Arc::clone(&content), core.engine.env.clock.boot(), self.room());
+                (Arc::clone(self), Arc::clone(&content), core.engine.now(), self.room());
             let mut writing = std::pin::pin!(Offload::of(&core.engine.env).run(move || job.write(&of)));
             let written = match tokio::time::timeout(TAIL_PATIENCE, &mut writing).await {
                 Ok(written) => written,
@@ -103,9 +103,9 @@ impl Job {
                 );
                 said = why;
             }
-            let now = core.engine.env.clock.boot();
+            let now = core.engine.now();
             let again = now.after((REST * now.since(began)).max(LOOK_EVERY));
-            while !self.is_over() && self.room() == room && core.engine.env.clock.boot() < again {
+            while !self.is_over() && self.room() == room && core.engine.now() < again {
                 tokio::time::sleep(LOOK_EVERY).await;
             }
         }
@@ -125,7 +125,7 @@ impl Job {
         let (files, all) = (&directory.files, directory.list()?);
         if !all.iter().any(|entry| entry.has_id(self.id)) {
             let (part, name) =
-                (directory.part(), entries::name(core.engine.env.clock.wall(), content.reason, self.id));
+                (directory.part(), entries::name(core.engine.wall_time(), content.reason, self.id));
             // A crash may have left one.
             files.remove(&part)?;
             let filled = self.fill(&part, content, entries::bytes(&all));

@@ -241,10 +241,8 @@ async fn acknowledgements_reach_the_newest_batch_and_the_clock_comes_back() {
     let last = shard.core(1).engine.log.last().batch.0;
     until("everything is acknowledged", || shard.core(1).engine.log.count_acked(last) == 1).await;
     shard.core(2).engine.lanes.tagging().raise_level(capstan_proto::level::Level::SIXTH);
-    until("the clock came back", || {
-        shard.core(2).replication.lag(shard.core(2).engine.env.clock.boot()).is_some()
-    })
-    .await;
+    until("the clock came back", || shard.core(2).replication.lag(shard.core(2).engine.now()).is_some())
+        .await;
     let info = crate::replication::facts::ReplicationFacts::collect(&shard.core(2).replication);
     assert_eq!((info.link_state(), info.offset), ("connected", last));
     let info = crate::replication::facts::ReplicationFacts::collect(&shard.core(1).replication);
@@ -323,7 +321,7 @@ async fn a_primary_of_an_older_epoch_is_not_followed_and_its_replica_is_not_coun
     shard.promote(2, 2).await;
     shard.level(2, 3).await;
     // Node 1 was not told the truth of epoch 2 by its own log; whoever still knows epoch 1 only is refused by node 2.
-    let view = shard.core(2).engine.view.load_full();
+    let view = shard.core(2).engine.view_snapshot();
     let late = Hello { node: node(3), incarnation: life(3), ..hello() };
     assert_eq!(judge(&late, &view), Err(Refusal::OtherEpoch));
     until("the old primary has no followers", || shard.core(1).engine.log.followers().is_empty()).await;

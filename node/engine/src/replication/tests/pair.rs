@@ -149,14 +149,14 @@ impl Shard {
         let mut nodes = Vec::new();
         for byte in 1..=replicas + 1 {
             let core = Services::bare(env.clone(), config(backlog));
-            core.engine.id.set(node(byte)).expect("set once");
+            assert_eq!(core.engine.set_id(node(byte)), node(byte), "set once");
             core.replication.prepare(Secret::NONE);
             let mut tasks = JoinSet::new();
             for listener in peer_port::bind(&core, &Secret::NONE).await.expect("a free port") {
                 tasks.spawn(peer_port::run(core.clone(), listener, Secret::NONE));
             }
             tasks.spawn(run_batcher(core.engine.clone()));
-            let peer_port = core.engine.peer_port.get().copied().expect("bound");
+            let peer_port = core.engine.peer_port().expect("bound");
             topology.set(row(byte, peer_port));
             nodes.push(Node { core, receiver: None, tasks });
         }

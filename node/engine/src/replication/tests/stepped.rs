@@ -30,9 +30,9 @@ pub(crate) fn promote(core: &Services, epoch: u64) {
     for row in [cluster, Row::Level(Level::FIFTH), row(1, 0), row(2, 0), led_by(1, epoch, 2)] {
         topology.set(row);
     }
-    core.engine.topology.store(Arc::new(topology));
-    core.engine.view.store(Arc::new(View::new(
-        core.engine.topology.load_full(),
+    core.engine.replace_topology(Arc::new(topology));
+    core.engine.replace_view(Arc::new(View::new(
+        core.engine.topology_snapshot(),
         node(1),
         Some(life(1)),
         ViewSource::Live,

@@ -109,17 +109,14 @@ static SUBCOMMANDS: &[Spec] = &[
 
 /// Whether the command has come through the admin port. A session without a connection is the node's own.
 fn is_on_admin_port(ctx: &Ctx<'_>) -> bool {
-    ctx.session
-        .client
-        .as_ref()
-        .is_none_or(|client| Some(client.to.port()) == ctx.core.engine.config.admin_port())
+    ctx.session.client.as_ref().is_none_or(|client| Some(client.to.port()) == ctx.core.config().admin_port())
 }
 
 fn require_admin_port(ctx: &Ctx<'_>) -> Outcome {
     if is_on_admin_port(ctx) {
         return Ok(());
     }
-    let remedy = match ctx.core.engine.config.admin_port() {
+    let remedy = match ctx.core.config().admin_port() {
         Some(port) => format!("connect to port {port}"),
         None => "start the node with --admin-port".to_owned(),
     };
@@ -161,14 +158,14 @@ async fn registered(core: &NodeCore) -> Result<Arc<Proposer>, Error> {
 /// `DFLYCLUSTER MYID`. A node of a cluster reads its id from its directory after it has begun to listen.
 fn myid(ctx: &mut Ctx<'_>, _: Args<'_>) -> Outcome {
     require_admin_port(ctx)?;
-    if let Some(id) = ctx.core.engine.id.get() {
+    if let Some(id) = ctx.core.engine.id() {
         ctx.out.bulk(id.to_string().as_bytes());
         return Ok(());
     }
     later(ctx, |core| async move {
-        wait_until(REGISTERED_WITHIN, || core.engine.id.get().is_some()).await;
+        wait_until(REGISTERED_WITHIN, || core.engine.id().is_some()).await;
         let id =
-            core.engine.id.get().ok_or_else(|| Error::err("this node has no id yet: try again"))?.to_string();
+            core.engine.id().ok_or_else(|| Error::err("this node has no id yet: try again"))?.to_string();
         Ok(format!("${}\r\n{id}\r\n", id.len()))
     })
 }

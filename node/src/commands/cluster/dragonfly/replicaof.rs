@@ -119,14 +119,12 @@ async fn fail_over(core: &NodeCore, admin: &Proposer, shard: ShardId, to: NodeId
     let is_steady = || core.engine.view_now().shard().is_none_or(|own| own.phase.planned().is_none());
     let [wire_shard, candidate] = [shard.0, to.0].map(|id| Bytes::copy_from_slice(&id));
     let verb = Wire::Failover(v1::FailoverVerb { shard: wire_shard, candidate: Some(candidate), kind: 0 });
-    let began = core.engine.env.clock.boot();
+    let began = core.now();
     loop {
         match admin.change(Verb::Direct(verb.clone())).await {
             Ok(_) => break,
             Err(_) if leads() => return Ok(()),
-            Err(AdminError::Rejected { .. })
-                if core.engine.env.clock.boot().since(began) < FAILOVER_WITHIN =>
-            {
+            Err(AdminError::Rejected { .. }) if core.now().since(began) < FAILOVER_WITHIN => {
                 tokio::time::sleep(ASK_EVERY).await;
             }
             Err(error) => return Err(error),

@@ -27,7 +27,7 @@ fn range(first: &[u8], last: &[u8]) -> Result<SlotRange, Error> {
 /// The keys and the bytes of every slot, by its number. Nothing if a lane is taken: the command is then run again.
 fn sizes(ctx: &mut Ctx<'_>) -> Option<Vec<(usize, usize)>> {
     let mut sizes = vec![(0, 0); SLOTS.into()];
-    for number in 0..ctx.core.engine.lanes.count() {
+    for number in 0..ctx.core.lanes().count() {
         for (slot, table) in ctx.data.visit(number)?.slots().filter(|(_, table)| !table.is_empty()) {
             sizes[slot.index()] = (table.len(), table.bytes());
         }

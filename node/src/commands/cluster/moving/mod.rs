@@ -80,7 +80,7 @@ fn show_all(
     wanted: impl Fn(&Move) -> bool,
     each: fn(&Engine, &mut Reply, &Move),
 ) -> Outcome {
-    let mut moves = ctx.core.engine.moves.lock().such(wanted);
+    let mut moves = ctx.core.engine.moves().such(wanted);
     let is_unexplained = |it: &Move| it.fate == Fate::Undone && it.cause.is_none();
     let write = move |core: &Engine, out: &mut Reply, moves: &[Move]| {
         out.array(moves.len());
@@ -98,7 +98,7 @@ fn show_all(
                 let id = undone.migration.id;
                 if is_unexplained(undone) {
                     let cause = Cause::of(id, &admin.history(id.source).await);
-                    core.engine.moves.lock().explain(id, undone.cause.insert(cause).clone());
+                    core.engine.moves().explain(id, undone.cause.insert(cause).clone());
                 }
             }
         };
@@ -134,7 +134,7 @@ async fn begin(admin: &Proposer, verb: Verb) -> Result<MigrationId, AdminError> 
 /// Those that a client of this node may cancel.
 fn cancellable(core: &Engine, wanted: impl Fn(&Move) -> bool) -> Vec<MigrationId> {
     let leads = !is_replica(&core.view_now());
-    let moves = core.moves.lock().such(|it| leads && it.fate == Fate::UnderWay && wanted(it));
+    let moves = core.moves().such(|it| leads && it.fate == Fate::UnderWay && wanted(it));
     moves.iter().map(|it| it.migration.id).collect()
 }
 

@@ -91,7 +91,7 @@ impl<'c> Account<'c> {
         self.add();
         if let Some(since) = self.sampled.filter(|_| any) {
             // It goes to the last command.
-            let spent = self.core.engine.env.clock.boot().since(since).as_nanos() as u64;
+            let spent = self.core.now().since(since).as_nanos() as u64;
             let share = spent.saturating_mul(u64::from(SAMPLE_EVERY));
             self.core.engine.stats.command(self.id).nanos.fetch_add(share, Ordering::Relaxed);
         }

@@ -83,7 +83,7 @@ fn judge(core: &NodeCore, session: &Session, command: Command, call: &Call<'_>) 
     {
         return Err(Error::CrossSlot);
     }
-    if spec.group == Group::Cluster && core.engine.config.is_plain() {
+    if spec.group == Group::Cluster && core.config().is_plain() {
         return Err(Error::err("This instance has cluster support disabled"));
     }
     if session.receives_pushes || spec.flags.contains(Flags::PUBSUB) {
@@ -162,7 +162,7 @@ pub(crate) fn refuse(
     }
     if command.is_some_and(|command| command.spec.flags.contains(Flags::EXEC)) {
         session.multi = None;
-        core.engine.lanes.unwatch(&mut session.watched);
+        core.lanes().unwatch(&mut session.watched);
     } else if let Some(multi) = &mut session.multi {
         multi.aborted = true;
     }
@@ -186,7 +186,7 @@ pub(crate) fn call(
     if is_monitored {
         monitor::before(ctx, command.spec, args);
     }
-    let measured = ctx.core.hotkeys.is_active().then(|| ctx.core.engine.env.clock.boot());
+    let measured = ctx.core.hotkeys.is_active().then(|| ctx.core.now());
     let mut outcome = match ctx.session.tracking {
         None => command.spec.run.call(ctx, args),
         Some(_) => tracking::run(ctx, command.spec, args),

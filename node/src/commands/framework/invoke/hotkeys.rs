@@ -9,7 +9,7 @@ use capstan_proto::env::Boot;
 
 pub(crate) fn reading(core: &NodeCore) -> Reading {
     let process = Process::now();
-    Reading { at: core.engine.env.clock.boot(), user: process.cpu_user, system: process.cpu_system }
+    Reading { at: core.now(), user: process.cpu_user, system: process.cpu_system }
 }
 
 /// Ends a session whose duration has passed, and says whether it is still active.
@@ -28,7 +28,7 @@ pub(super) fn note(ctx: &Ctx<'_>, spec: &Spec, args: Args<'_>, began: Boot, repl
         return;
     }
     let (core, session) = (ctx.core, ctx.core.hotkeys.session());
-    let now = core.engine.env.clock.boot();
+    let now = core.now();
     let Some(session) = session.as_ref().filter(|session| goes_on(core, session, now)) else { return };
     let (options, first) = (&session.options, args.keys().next());
     let scope = match &options.slots {

@@ -27,7 +27,7 @@ impl LaneSet {
     /// Those of some keys.
     pub(crate) fn of<'k>(core: &NodeCore, keys: impl IntoIterator<Item = &'k KeyAt>) -> Self {
         let mut set = Self::NONE;
-        keys.into_iter().for_each(|key| set.add(core.engine.lanes.of(key.slot)));
+        keys.into_iter().for_each(|key| set.add(core.lanes().of(key.slot)));
         set
     }
 
@@ -52,10 +52,10 @@ pub(crate) fn claim_set<'c>(
     patience: Patience,
 ) -> Result<Locked<'c>, Busy> {
     if patience == Patience::Blocks {
-        return Ok(Locked::Many(core.engine.lanes.lock_several(|lane| set.has(lane))));
+        return Ok(Locked::Many(core.lanes().lock_several(|lane| set.has(lane))));
     }
-    let wanted = |lane| set.has(lane).then(|| core.engine.lanes.enter(lane)).transpose();
-    Ok(Locked::Many((0..core.engine.lanes.count()).map(wanted).collect::<Result<_, _>>()?))
+    let wanted = |lane| set.has(lane).then(|| core.lanes().enter(lane)).transpose();
+    Ok(Locked::Many((0..core.lanes().count()).map(wanted).collect::<Result<_, _>>()?))
 }
 
 /// Takes the lanes of a command with several keys.
@@ -64,9 +64,9 @@ pub(crate) fn claim_keys<'c>(
     keys: &[KeyAt],
     patience: Patience,
 ) -> Result<Locked<'c>, Busy> {
-    let first = core.engine.lanes.of(keys[0].slot);
-    if keys.iter().all(|key| core.engine.lanes.of(key.slot) == first) {
-        return Ok(Locked::One(core.engine.lanes.claim(first, patience)?));
+    let first = core.lanes().of(keys[0].slot);
+    if keys.iter().all(|key| core.lanes().of(key.slot) == first) {
+        return Ok(Locked::One(core.lanes().claim(first, patience)?));
     }
     claim_set(core, &LaneSet::of(core, keys), patience)
 }
@@ -82,7 +82,7 @@ pub(crate) fn may_touch_all(
 ) -> Result<Access, Refused> {
     let mut all = Access::Mine;
     for key in keys {
-        if let Some(lane) = locked.lane(core.engine.lanes.of(key.slot)) {
+        if let Some(lane) = locked.lane(core.lanes().of(key.slot)) {
             let access = may_touch(core, session, spec, lane, key, now)?;
             all = if access.is_open() { access } else { all };
         }
@@ -188,7 +188,7 @@ pub(crate) fn not_now(core: &NodeCore, now: Now, slot: Option<Slot>) -> Refused 
 /// Takes every lane.
 pub(crate) fn claim_whole(core: &NodeCore, patience: Patience) -> Result<Locked<'_>, Busy> {
     let mut set = LaneSet::NONE;
-    (0..core.engine.lanes.count()).for_each(|lane| set.add(lane));
+    (0..core.lanes().count()).for_each(|lane| set.add(lane));
     claim_set(core, &set, patience)
 }
 
@@ -208,7 +208,7 @@ pub(crate) fn may_write_whole(core: &NodeCore, locked: &Locked<'_>, now: Now) ->
         let stale = lanes.iter().flatten().find(|lane| lane.is_stale());
         return stale.map_or(Ok(()), |lane| Err(Busy { lane: lane.number() }.into()));
     }
-    if core.engine.mode == Mode::Cluster && core.engine.view.load().shard().is_none() {
+    if core.engine.mode == Mode::Cluster && core.engine.view().shard().is_none() {
         // Nobody is served by a node without a shard, and nobody else has what it was left with.
         return Ok(());
     }
@@ -231,7 +231,7 @@ fn check_route(
     slot: Slot,
     access: Access,
 ) -> Result<(), Error> {
-    let view = core.engine.view.load();
+    let view = core.engine.view();
     let wish = if session.readonly { Wish::ReadReplicas } else { Wish::PrimariesOnly };
     let intent = if spec.flags.contains(Flags::READONLY) { Intent::Read } else { Intent::Write };
     let own_ip = own_ip(session);
@@ -250,7 +250,7 @@ pub(crate) struct Now {
 
 impl Now {
     pub(crate) fn read(core: &NodeCore) -> Self {
-        Self { wall: core.engine.env.clock.wall(), boot: core.engine.env.clock.boot() }
+        Self { wall: core.engine.wall_time(), boot: core.now() }
     }
 
     /// The lanes are held. Who may have waited for them is judged by the time at which it begins (rule `check-under-lane-lock`); a worker never has.

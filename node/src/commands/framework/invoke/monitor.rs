@@ -28,7 +28,7 @@ pub(crate) fn after(ctx: &Ctx<'_>, spec: &Spec, args: Args<'_>) {
 
 fn show(ctx: &Ctx<'_>, spec: &Spec, args: Args<'_>) {
     let Some(client) = &ctx.session.client else { return };
-    let (now, db) = (ctx.core.engine.env.clock.wall().0, ctx.session.db);
+    let (now, db) = (ctx.core.engine.wall_time().0, ctx.session.db);
     let mut line = Vec::with_capacity(128);
     // Writing to a vector cannot fail.
     let _ = write!(line, "+{}.{:03}000 [{db} ", now / 1000, now % 1000);

@@ -27,7 +27,7 @@ pub(crate) fn may_run<'k>(
 ) -> Result<(), Refused> {
     let mut keys = keys.peekable();
     let Some(first) = keys.peek().copied() else { return Ok(()) };
-    let Some(lane) = locked.lane(core.engine.lanes.of(first.slot)) else { return Ok(()) };
+    let Some(lane) = locked.lane(core.lanes().of(first.slot)) else { return Ok(()) };
     if spec.is_some_and(|spec| spec.name == MOVES_KEYS) {
         core.engine.gatherings.gets_on(first.slot);
         return Ok(());
@@ -42,7 +42,7 @@ pub(crate) fn may_run<'k>(
     let queued = || session.multi.as_ref().map(|multi| multi.flags).unwrap_or_default();
     let brings_keys = spec.map_or_else(queued, |spec| spec.flags).contains(Flags::ASKING);
     let (slot, access) = (first.slot, lane.slot(first.slot).access());
-    let (view, own_ip) = (core.engine.view.load(), session::own_ip(session));
+    let (view, own_ip) = (core.engine.view(), session::own_ip(session));
     let (gathered, patience) =
         (core.engine.hold.gathers(slot), core.engine.hold.patience_at(now.boot, Some(slot)));
     if lane.is_stale() {

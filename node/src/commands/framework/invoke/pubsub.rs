@@ -64,13 +64,12 @@ pub(crate) fn check<'n>(
     if slots.any(|other| other != slot) {
         return Err(Error::CrossSlot);
     }
-    let view = core.engine.view.load();
+    let view = core.engine.view();
     let is_served = match Relation::of(&view, slot) {
         Relation::Own => true,
         // The move is being committed, and its source may have heard of that first: it would send the client back here.
         Relation::Arriving => {
-            session.asking
-                || core.engine.hold.patience_at(core.engine.env.clock.boot(), Some(slot)) == Patience::Wait
+            session.asking || core.engine.hold.patience_at(core.now(), Some(slot)) == Patience::Wait
         }
         Relation::Importing => session.asking,
         Relation::Foreign => false,

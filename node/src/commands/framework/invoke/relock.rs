@@ -28,19 +28,19 @@ pub(crate) fn go_on<T>(
 ) -> Result<(T, Stamp), Stopped> {
     take_logged();
     let mut set = LaneSet::NONE;
-    slots.iter().for_each(|(slot, _)| set.add(core.engine.lanes.of(*slot)));
+    slots.iter().for_each(|(slot, _)| set.add(core.lanes().of(*slot)));
     let locked = locks::claim_set(core, &set, Patience::Blocks).map_err(|_| Stopped::ForNow)?;
     let now = Now::read(core);
     let tenure = core.engine.serving.tenure(now.boot);
     for (slot, access) in slots {
-        if let Some(lane) = locked.lane(core.engine.lanes.of(*slot)) {
+        if let Some(lane) = locked.lane(core.lanes().of(*slot)) {
             locks::may_go_on(core, lane, (*slot, *access), now).map_err(|refused| match refused {
                 Refused::Stop(_) => Stopped::ForNow,
                 Refused::Error(_) => Stopped::ForGood,
             })?;
         }
     }
-    let mut data = Data::new(&core.engine.lanes, locked, db, now.wall);
+    let mut data = Data::new(core.lanes(), locked, db, now.wall);
     let done = act(&mut data);
     // Which batch holds it is known once the lanes are free.
     drop(data);

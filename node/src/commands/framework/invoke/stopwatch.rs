@@ -23,7 +23,7 @@ impl Stopwatch {
     #[inline]
     #[must_use]
     pub(crate) fn start(core: &NodeCore, now: Boot) -> Self {
-        let thresholds = Thresholds::of(&core.engine.config);
+        let thresholds = Thresholds::of(core.config());
         Self { thresholds, since: now, each: thresholds.want_each() }
     }
 
@@ -35,7 +35,7 @@ impl Stopwatch {
         spec: &'static Spec,
         args: Args<'_>,
     ) -> Duration {
-        let now = core.engine.env.clock.boot();
+        let now = core.now();
         let spent = now.since(self.since);
         self.note(core, session, spent, (spec, args), 0);
         self.since = now;
@@ -63,7 +63,7 @@ impl Stopwatch {
         session: &Session,
         commands: impl Iterator<Item = (&'static Spec, Args<'a>)>,
     ) {
-        let spent = core.engine.env.clock.boot().since(self.since);
+        let spent = core.now().since(self.since);
         if !self.thresholds.are_met(spent) {
             return;
         }
@@ -85,8 +85,8 @@ impl Stopwatch {
         others: usize,
     ) {
         if self.thresholds.are_met(spent) {
-            let slow = slow((spec, args), others, spent, core.engine.env.clock.wall().0 / 1000);
-            core.slow.note(&core.engine.config, &slow, || client_of(session));
+            let slow = slow((spec, args), others, spent, core.engine.wall_time().0 / 1000);
+            core.slow.note(core.config(), &slow, || client_of(session));
         }
     }
 }
@@ -109,6 +109,6 @@ pub(super) fn note_sizes(ctx: &Ctx<'_>, spec: &Spec, args: Args<'_>, reply: usiz
     let command = slow((spec, args), 0, Duration::ZERO, ctx.now.0 / 1000);
     let request: usize = args.from(0).map(<[u8]>::len).sum();
     for (kind, bytes) in [(LogKind::LargeRequest, request), (LogKind::LargeReply, reply)] {
-        ctx.core.slow.log(&ctx.core.engine.config, (kind, bytes as u64), &command, || client_of(ctx.session));
+        ctx.core.slow.log(ctx.core.config(), (kind, bytes as u64), &command, || client_of(ctx.session));
     }
 }

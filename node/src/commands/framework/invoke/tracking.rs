@@ -17,7 +17,7 @@ pub(super) fn run(ctx: &mut Ctx<'_>, spec: &Spec, args: Args<'_>) -> Outcome {
         && !spec.flags.contains(Flags::SCRIPT)
         && let Some(tracking) = ctx.session.tracking.as_ref().filter(|tracking| tracking.remembers())
     {
-        let most = ctx.core.engine.config.size(Key::TrackingTableMaxKeys);
+        let most = ctx.core.config().size(Key::TrackingTableMaxKeys);
         for key in args.keys() {
             ctx.data.lane(key.slot).watchers.tracked.remember(key, tracking.id, most);
         }

@@ -62,7 +62,7 @@ impl Listening {
         board.mark_changed();
         let mut heard = board.borrow().newcomer();
         heard.is_tls = is_tls;
-        let reads = Reads::Always { from: core.engine.env.clock.boot().after(NAMED_WITHIN) };
+        let reads = Reads::Always { from: core.now().after(NAMED_WITHIN) };
         Self { clock: Arc::clone(&core.engine.env.clock), board, heard, reads, unanswered: 0, is_new: true }
     }
 

@@ -70,7 +70,7 @@ impl Pouring {
             return None;
         }
         let copy = move || {
-            let mut bytes = self.dump.piece(&core.engine.lanes, &[]);
+            let mut bytes = self.dump.piece(core.lanes(), &[]);
             if self.dump.has_ended() {
                 bytes.extend_from_slice(self.mark.as_bytes());
             }

@@ -93,7 +93,7 @@ pub(super) fn scan(ctx: &mut Ctx<'_>, args: Args<'_>) -> Outcome {
     let began = Cursor::parse(args.at(1)).ok_or_else(|| Error::err("invalid cursor"))?;
     let mut cursor = began;
     let filter = Filter::read(args)?;
-    let slots_per_lane = SLOTS / u16::try_from(ctx.core.engine.lanes.count()).unwrap_or(1);
+    let slots_per_lane = SLOTS / u16::try_from(ctx.core.lanes().count()).unwrap_or(1);
     let bulks = Reply::over(Vec::new(), ctx.out.resp());
     let (db, now) = (ctx.data.db(), ctx.now);
     let mut walk = Walk { filter, db, now, seen: 0, looks: 0, found: 0, bulks };
@@ -101,8 +101,8 @@ pub(super) fn scan(ctx: &mut Ctx<'_>, args: Args<'_>) -> Outcome {
         if walk.is_over() {
             break;
         }
-        let number = ctx.core.engine.lanes.of(slot);
-        if ctx.core.engine.lanes.keys_of(number, db) == 0 {
+        let number = ctx.core.lanes().of(slot);
+        if ctx.core.lanes().keys_of(number, db) == 0 {
             // Nothing in the rest of this lane either.
             cursor = Cursor::at((cursor.place / slots_per_lane + 1) * slots_per_lane);
             walk.looks += 1;
@@ -173,7 +173,7 @@ pub(super) fn keys(ctx: &mut Ctx<'_>, args: Args<'_>) -> Outcome {
     let pattern = args.at(1);
     let (db, now) = (ctx.data.db(), ctx.now);
     let (mut found, mut bulks) = (0, Reply::over(Vec::new(), ctx.out.resp()));
-    for number in 0..ctx.core.engine.lanes.count() {
+    for number in 0..ctx.core.lanes().count() {
         let Some(lane) = ctx.data.visit(number) else { return Ok(()) };
         for entry in entries(lane) {
             if shown(entry, db, now) && (pattern == b"*" || glob::matches(pattern, entry.key(), Case::Exact))
@@ -191,8 +191,7 @@ pub(super) fn keys(ctx: &mut Ctx<'_>, args: Args<'_>) -> Outcome {
 /// `RANDOMKEY`: a random place among all entries, then the next bucket that holds a key of this database.
 pub(super) fn randomkey(ctx: &mut Ctx<'_>, _: Args<'_>) -> Outcome {
     let (db, now) = (ctx.data.db(), ctx.now);
-    let keys_by_lane: Vec<u64> =
-        ctx.core.engine.lanes.by_lane(db.into()).map(|database| database.keys).collect();
+    let keys_by_lane: Vec<u64> = ctx.core.lanes().by_lane(db.into()).map(|database| database.keys).collect();
     let total: u64 = keys_by_lane.iter().sum();
     let mut wanted = if total == 0 { 0 } else { ctx.core.engine.env.random.u64() % total };
     let first = keys_by_lane.iter().position(|&keys| {

@@ -71,7 +71,7 @@ fn only_slot(args: Args<'_>) -> Result<Option<Slot>, Error> {
 /// `CLUSTERSCAN cursor [MATCH pattern] [COUNT count] [TYPE type] [SLOT slot]`
 fn clusterscan(ctx: &mut Ctx<'_>, args: Args<'_>) -> Outcome {
     let (filter, only) = (Filter::read(args)?, only_slot(args)?);
-    let fingerprint = format!("{:x}", xxh3_64(&ctx.core.engine.lanes.hash(b"cursor").to_le_bytes()) >> 24);
+    let fingerprint = format!("{:x}", xxh3_64(&ctx.core.lanes().hash(b"cursor").to_le_bytes()) >> 24);
     let (db, now, bulks) = (ctx.data.db(), ctx.now, Reply::over(Vec::new(), ctx.out.resp()));
     let mut walk = Walk { filter, db, now, seen: 0, looks: 0, found: 0, bulks };
     let next = if args.at(1) == b"0" {
@@ -106,7 +106,7 @@ fn advance(
 ) -> Result<Option<(Slot, Cursor)>, Error> {
     let mut next = Some(began);
     while let Some((slot, cursor)) = next.filter(|_| !walk.is_over()) {
-        let Some(lane) = ctx.data.visit(ctx.core.engine.lanes.of(slot)) else {
+        let Some(lane) = ctx.data.visit(ctx.core.lanes().of(slot)) else {
             // Without an answer, the command runs again when the lane is free.
             if slot != began.0 {
                 ctx.data.has_answer();
@@ -117,10 +117,9 @@ fn advance(
         let is_here = readable(lane.slot(slot))
             && access != Access::Importing
             && (access != Access::Replica
-                || ctx.session.readonly
-                    && !ctx.core.replication.is_too_stale(ctx.core.engine.env.clock.boot()));
+                || ctx.session.readonly && !ctx.core.replication.is_too_stale(ctx.core.now()));
         if !is_here && slot == began.0 {
-            let view = ctx.core.engine.view.load();
+            let view = ctx.core.engine.view();
             let refusal =
                 view.guide().owner(slot).map_or(Refusal::Unowned, |shard| Refusal::Moved(shard.primary));
             return Err(refusal.error(&view, slot, own_ip(ctx.session)));

@@ -84,7 +84,7 @@ pub(super) fn restore(ctx: &mut Ctx<'_>, args: Args<'_>) -> Outcome {
         if expires.is_some() {
             entry.set_expires(expires);
         }
-        let usage = ctx.core.engine.lanes.usage().now();
+        let usage = ctx.core.lanes().usage().now();
         if let Some(idle) = options.idle {
             usage.set_idle(&mut entry, idle);
         } else if let Some(counter) = options.frequency {

@@ -112,7 +112,7 @@ fn change(ctx: &mut Ctx<'_>, wish: Wish) -> Outcome {
             wish.apply(acl, table).map(|(users, reply)| (table.with_users(users), reply))
         })?;
         ctx.out.raw(&reply);
-        refresh(core, ctx.session, core.engine.env.clock.boot());
+        refresh(core, ctx.session, core.now());
         return Ok(());
     }
     if !ctx.within.may_wait() {
@@ -126,7 +126,7 @@ fn change(ctx: &mut Ctx<'_>, wish: Wish) -> Outcome {
 
 /// Returns the reply once no node executes commands by the old users.
 async fn commit(core: Arc<NodeCore>, wish: Arc<Wish>) -> Result<Vec<u8>, Error> {
-    let began = core.engine.env.clock.boot();
+    let began = core.now();
     loop {
         let (acl, wish) = (Arc::clone(&core.acl), Arc::clone(&wish));
         let computed = tokio::task::spawn_blocking(move || {
@@ -145,7 +145,7 @@ async fn commit(core: Arc<NodeCore>, wish: Arc<Wish>) -> Result<Vec<u8>, Error> 
             },
             None => AdminError::Unreachable("this node has not registered yet".to_owned()),
         };
-        if core.engine.env.clock.boot().since(began) >= RETRY_WITHIN {
+        if core.now().since(began) >= RETRY_WITHIN {
             return Err(error.reply("ACL"));
         }
         tokio::time::sleep(PAUSE).await;
@@ -154,7 +154,7 @@ async fn commit(core: Arc<NodeCore>, wish: Arc<Wish>) -> Result<Vec<u8>, Error> 
 
 /// Has CONFIG REWRITE write the users of a standalone node without an `aclfile`, and protects a file that gets a password.
 pub(crate) fn before_rewrite(core: &NodeCore) {
-    let (acl, config, table) = (&core.acl, &core.engine.config, core.acl.table());
+    let (acl, config, table) = (&core.acl, core.config(), core.acl.table());
     if core.engine.mode == Mode::Emulated && acl.file().is_none() {
         let written = |users| file::write_setting(&table.completed(users, &acl.catalog));
         let all = file::write_setting(&table.users);

@@ -265,7 +265,7 @@ pub(super) fn own(ctx: &Ctx<'_>) -> Result<Arc<Client>, Error> {
 
 fn shown(ctx: &Ctx<'_>, client: &Client) -> String {
     let name = |id: usize| ctx.table.all().get(id).map(|command| command.spec.full_name());
-    line::of(client, ctx.core.engine.env.clock.boot(), name)
+    line::of(client, ctx.core.now(), name)
 }
 
 /// Unknown capabilities are ignored, as in Valkey. Its only one, `redirect`, asks for what a cluster node does anyway.
@@ -305,7 +305,7 @@ fn note_own(ctx: &Ctx<'_>, client: &Client, args: Args<'_>) {
     let command = name.and_then(|container| ctx.table.subcommand(container, args.at(1)));
     client.note_session(
         (ctx.session.db, ctx.session.resp, ctx.session.readonly),
-        ctx.core.engine.env.clock.boot(),
+        ctx.core.now(),
         command.map(|command| command.id),
     );
 }

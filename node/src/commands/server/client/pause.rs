@@ -31,7 +31,7 @@ pub(super) fn pause(ctx: &mut Ctx<'_>, args: Args<'_>) -> Outcome {
     if timeout.checked_add_unsigned(ctx.now.0).is_none() {
         return Err(Error::err("timeout is out of range"));
     }
-    ctx.core.pause.begin(mode, milliseconds, ctx.core.engine.env.clock.boot());
+    ctx.core.pause.begin(mode, milliseconds, ctx.core.now());
     tracing::info!(
         client = ctx.session.client.as_ref().map(|client| client.id),
         writes_only = mode == Mode::Write,
@@ -46,7 +46,7 @@ pub(super) fn pause(ctx: &mut Ctx<'_>, args: Args<'_>) -> Outcome {
         ctx.session.later = Some(Later::new(IfLeft::GivenUp, async move {
             let mut next = Some(busy);
             while let Some(busy) = next {
-                core.engine.lanes.turn(busy).await;
+                core.lanes().turn(busy).await;
                 next = first_busy(&core, busy.lane);
             }
             Answer::without_data(Ok(Some(b"+OK\r\n".to_vec())))
@@ -60,12 +60,12 @@ pub(super) fn pause(ctx: &mut Ctx<'_>, args: Args<'_>) -> Outcome {
 /// Takes and releases each lane from `first` on, which waits out the commands that began before the pause. Stops at a lane
 /// that a long command holds.
 fn first_busy(core: &NodeCore, first: usize) -> Option<Busy> {
-    (first..core.engine.lanes.count()).find_map(|lane| core.engine.lanes.claim(lane, Patience::Worker).err())
+    (first..core.lanes().count()).find_map(|lane| core.lanes().claim(lane, Patience::Worker).err())
 }
 
 /// `CLIENT UNPAUSE`
 pub(super) fn unpause(ctx: &mut Ctx<'_>, _: Args<'_>) -> Outcome {
-    if ctx.core.pause.is_on(ctx.core.engine.env.clock.boot()) {
+    if ctx.core.pause.is_on(ctx.core.now()) {
         tracing::info!(client = ctx.session.client.as_ref().map(|client| client.id), "clients unpaused");
     }
     ctx.core.pause.lift();

@@ -249,7 +249,7 @@ pub(crate) struct TrackingFacts {
 
 impl TrackingFacts {
     pub(crate) fn collect(core: &NodeCore) -> Self {
-        let ((clients, prefixes), observers) = (core.trackers.counts(), core.engine.lanes.observers());
+        let ((clients, prefixes), observers) = (core.trackers.counts(), core.lanes().observers());
         Self { clients, keys: observers.tracked_keys(), items: observers.tracked_items(), prefixes }
     }
 }

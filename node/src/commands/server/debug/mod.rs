@@ -79,7 +79,7 @@ fn segfault(ctx: &mut Ctx<'_>, _: Args<'_>) -> Outcome {
 fn allowed(ctx: &Ctx<'_>) -> Outcome {
     let is_local =
         || ctx.session.client.as_ref().is_none_or(|client| client.from.ip().to_canonical().is_loopback());
-    match &*ctx.core.engine.config.shown(Key::EnableDebugCommand) {
+    match &*ctx.core.config().shown(Key::EnableDebugCommand) {
         "yes" => Ok(()),
         "local" if is_local() => Ok(()),
         _ => Err(Error::err(

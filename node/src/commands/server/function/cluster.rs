@@ -41,18 +41,18 @@ fn refused(conflict: Conflict) -> Error {
 /// Whether a change does nothing, whatever the meta group knows.
 fn is_void(core: &NodeCore, change: &LibraryChange) -> bool {
     let LibraryChange::Load { libraries, policy } = change else { return false };
-    let view = core.engine.view.load();
+    let view = core.engine.view();
     let has_none = view.shard().is_none() || view.topology().level < Level::SIXTH;
     libraries.is_empty() && (*policy != Policy::Flush || has_none)
 }
 
 async fn commit(core: &NodeCore, change: LibraryChange) -> Result<(), Error> {
-    let began = core.engine.env.clock.boot();
-    let is_registering = || core.engine.view.load().standing() == ViewSource::Saved;
-    while is_registering() && core.engine.env.clock.boot().since(began) < REGISTERED_WITHIN {
+    let began = core.now();
+    let is_registering = || core.engine.view().standing() == ViewSource::Saved;
+    while is_registering() && core.now().since(began) < REGISTERED_WITHIN {
         tokio::time::sleep(LOOK_EVERY).await;
     }
-    let view = core.engine.view.load_full();
+    let view = core.engine.view_snapshot();
     match &change {
         LibraryChange::Delete { name } => {
             if core.engine.libraries.load().get(name).is_none() && !core.engine.libraries.take_deleted(name) {

@@ -62,7 +62,7 @@ fn change(ctx: &mut Ctx<'_>, args: Args<'_>) -> Outcome {
 
 /// Whether `used_memory` exceeds `maxmemory` even without keys. The check of `dispatch` passes on a node that has no keys.
 fn is_over_limit_without_keys(core: &NodeCore) -> bool {
-    (1..core.engine.memory.startup_bytes() as u64).contains(&core.engine.config.size(Key::Maxmemory))
+    (1..core.engine.memory.startup_bytes() as u64).contains(&core.config().size(Key::Maxmemory))
 }
 
 /// Redis words this conflict of FUNCTION RESTORE without the quotes that FUNCTION LOAD has.

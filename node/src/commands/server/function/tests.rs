@@ -62,9 +62,8 @@ fn an_import_follows_the_commands_behind_a_dump_and_names_a_library_that_does_no
     for (library, function) in [("kept", "f"), ("gone", "g")] {
         desk.run(&[b"FUNCTION", b"LOAD", &source(library, function)]);
     }
-    let mut file = Dump::new(desk.now)
-        .with_libraries(&desk.core.engine.libraries.load())
-        .piece(&desk.core.engine.lanes, &[]);
+    let mut file =
+        Dump::new(desk.now).with_libraries(&desk.core.engine.libraries.load()).piece(desk.core.lanes(), &[]);
     let added = source("added", "g");
     for [verb, argument] in [[&b"DELETE"[..], b"gone"], [b"LOAD", &added], [b"LOAD", b"#!js name=other\n"]] {
         let head = format!("*3\r\n$8\r\nFUNCTION\r\n${}\r\n{}\r\n", verb.len(), verb.escape_ascii());

@@ -19,10 +19,7 @@ const SECONDS_MAX: u64 = 1_000_000;
 
 /// Whether a session is active.
 fn is_active(core: &NodeCore) -> bool {
-    core.hotkeys
-        .session()
-        .as_ref()
-        .is_some_and(|session| goes_on(core, session, core.engine.env.clock.boot()))
+    core.hotkeys.session().as_ref().is_some_and(|session| goes_on(core, session, core.now()))
 }
 
 /// An argument from 1 to `most`, or else this error.

@@ -15,7 +15,7 @@ pub(super) fn get(ctx: &mut Ctx<'_>, _: Args<'_>) -> Outcome {
         out.null();
         return Ok(());
     };
-    let (options, is_active) = (&session.options, goes_on(core, session, core.engine.env.clock.boot()));
+    let (options, is_active) = (&session.options, goes_on(core, session, core.now()));
     let figures = figures(session, session.end.get().copied().unwrap_or_else(|| reading(core)));
     let [cpu, net] = session.hottest();
     let lists = [(options.by_cpu, "by-cpu-time-us", cpu, 1000), (options.by_net, "by-net-bytes", net, 1)];

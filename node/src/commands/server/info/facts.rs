@@ -147,26 +147,26 @@ impl Facts {
     ) -> Self {
         let (clients, memory) = clients_and_memory(core);
         Self {
-            unix_micros: core.engine.env.clock.wall().0 * 1000,
-            uptime: core.engine.env.clock.boot().since(core.engine.started),
-            redis_version: core.engine.config.shown(Key::AnnouncedRedisVersion),
-            run_id: core.engine.run_id.clone(),
-            port: core.engine.port.get().copied().unwrap_or(0),
-            config_file: core.engine.config.file().map(|path| path.display().to_string()).unwrap_or_default(),
+            unix_micros: core.engine.wall_time().0 * 1000,
+            uptime: core.now().since(core.engine.started()),
+            redis_version: core.config().shown(Key::AnnouncedRedisVersion),
+            run_id: core.engine.run_id().to_owned(),
+            port: core.engine.port().unwrap_or(0),
+            config_file: core.config().file().map(|path| path.display().to_string()).unwrap_or_default(),
             clustered: core.engine.mode == Mode::Cluster,
-            is_plain: core.engine.config.is_plain(),
-            feature_level: core.engine.lanes.tagging().level().0,
+            is_plain: core.config().is_plain(),
+            feature_level: core.lanes().tagging().level().0,
             worker_threads: crate::persistence::watchdog::workers() as u64,
             process: Process::now(),
             clients,
             memory,
-            policy: core.engine.config.shown(Key::MaxmemoryPolicy),
+            policy: core.config().shown(Key::MaxmemoryPolicy),
             totals: totals(core),
             rates: core.gauges.rates(),
             replication: ReplicationFacts::collect(&core.replication),
             lanes,
-            objects_pending: core.engine.lanes.objects_pending(),
-            objects_freed: core.engine.lanes.objects_freed(),
+            objects_pending: core.lanes().objects_pending(),
+            objects_freed: core.lanes().objects_freed(),
             disk: crate::persistence::facts(&core.disk),
             dumps: crate::persistence::saving::facts(&core.disk),
             pubsub: core.pubsub.counts(),
@@ -177,7 +177,7 @@ impl Facts {
             latencies: Vec::new(),
             errors: core.gauges.errors(),
             scripts: crate::commands::server::script::info::ScriptFacts::collect(core),
-            pause: core.pause.current(core.engine.env.clock.boot()),
+            pause: core.pause.current(core.now()),
         }
     }
 }
@@ -192,15 +192,15 @@ fn clients_and_memory(core: &NodeCore) -> (ClientFacts, MemoryFacts) {
     }
     let clients = ClientFacts {
         count: core.clients.count().into(),
-        most: core.engine.config.size(Key::Maxclients),
+        most: core.config().size(Key::Maxclients),
         blocked: core.blocking.count() as u64 + core.pause.waiting(),
         buffers,
         waits: core.blocking.counts(),
         largest: core.gauges.client_buffers(largest.0, largest.1),
     };
-    let limit = core.engine.config.size(Key::Maxmemory);
-    core.engine.lanes.settle_memory(limit);
-    let (data, freeing) = (core.engine.lanes.memory() as u64, core.engine.lanes.memory_pending() as u64);
+    let limit = core.config().size(Key::Maxmemory);
+    core.lanes().settle_memory(limit);
+    let (data, freeing) = (core.lanes().memory() as u64, core.lanes().memory_pending() as u64);
     let startup = core.engine.memory.startup_bytes() as u64;
     let used = startup + data + freeing + buffers;
     let backlog = core.engine.log.held().1 as u64;
@@ -221,7 +221,7 @@ fn totals(core: &NodeCore) -> TotalFacts {
         denied: gauges.denied.each_ref().map(|count| count.load(Relaxed)),
         cut_for_query: gauges.cut_for_query.load(Relaxed),
         evicted_clients: core.eviction.clients.load(Relaxed),
-        exceeded: core.eviction.time_exceeded(core.engine.env.clock.boot()),
+        exceeded: core.eviction.time_exceeded(core.now()),
         cut_for_output: gauges.cut_for_output.load(Relaxed),
     }
 }

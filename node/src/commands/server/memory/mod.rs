@@ -103,7 +103,7 @@ fn usage(ctx: &mut Ctx<'_>, args: Args<'_>) -> Outcome {
 
 /// `MEMORY PURGE`: the background thread gives free memory back now rather than a while after the last garbage.
 fn purge(ctx: &mut Ctx<'_>, _: Args<'_>) -> Outcome {
-    ctx.core.engine.lanes.give_memory_back();
+    ctx.core.lanes().give_memory_back();
     ctx.out.ok();
     Ok(())
 }

@@ -13,7 +13,7 @@ const WASTED_MIN: i64 = 10 << 20;
 const CLIENT_BUFFERS_MAX: u64 = 200 * 1024;
 
 fn collect(ctx: &Ctx<'_>) -> Facts {
-    Facts::collect(ctx.core, ctx.table, ctx.core.engine.lanes.stats(), ctx.core.engine.lanes.by_database())
+    Facts::collect(ctx.core, ctx.table, ctx.core.lanes().stats(), ctx.core.lanes().by_database())
 }
 
 /// `MEMORY STATS`

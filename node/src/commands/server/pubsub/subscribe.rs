@@ -38,7 +38,7 @@ pub(super) fn subscribe(ctx: &mut Ctx<'_>, args: Args<'_>, kind: Kind) -> Outcom
     }
     let (core, client) = (ctx.core, own_client(ctx)?);
     let size = core.pubsub.size_with(&client, kind, args.from(1));
-    if size as u64 > core.engine.config.size(Key::ClientQueryBufferLimit) {
+    if size as u64 > core.config().size(Key::ClientQueryBufferLimit) {
         return Err(Error::err("subscriptions exceed client-query-buffer-limit"));
     }
     for name in args.from(1) {

@@ -97,7 +97,7 @@ pub(super) fn function_stats(ctx: &mut Ctx<'_>, _: Args<'_>) -> Outcome {
             out.array(call.len());
             call.from(0).for_each(|arg| out.bulk(arg));
             out.bulk(b"duration_ms");
-            out.count(core.engine.env.clock.boot().since(began).as_millis() as usize);
+            out.count(core.now().since(began).as_millis() as usize);
         }
     }
     let libraries = core.engine.libraries.load();

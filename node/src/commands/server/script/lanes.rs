@@ -70,7 +70,7 @@ impl Slots<'_, '_> {
 
 #[inline]
 fn access(ctx: &Ctx<'_>, slot: Slot) -> Option<Access> {
-    ctx.data.locked().lane(ctx.core.engine.lanes.of(slot)).map(|lane| lane.slot(slot).access())
+    ctx.data.locked().lane(ctx.core.lanes().of(slot)).map(|lane| lane.slot(slot).access())
 }
 
 /// Whether a script may touch a slot although its lane is stale or shows it as paused.
@@ -85,7 +85,7 @@ fn is_still_ours(core: &NodeCore, lane: &Held<'_>, slot: Slot, has_slot: bool, n
     if !core.engine.serving.covers(now.boot) {
         return false;
     }
-    let view = core.engine.view.load();
+    let view = core.engine.view();
     if !matches!(view.access(slot), Access::Mine | Access::Migrating | Access::Held) {
         return false;
     }
@@ -165,7 +165,7 @@ impl<'c> Run<'_, 'c> {
     fn add_slot(&mut self, spec: &'static Spec, key: &KeyAt) -> Result<(), Error> {
         match (self.slots.first, &self.slots.others) {
             (Some(_), None) => {
-                let is_local = self.ctx.core.engine.view.load().access(key.slot).is_served();
+                let is_local = self.ctx.core.engine.view().access(key.slot).is_served();
                 let text = "Script attempted to access keys that do not hash to the same slot";
                 return Err(if is_local { Error::err(text) } else { not_local() });
             }
@@ -195,14 +195,14 @@ impl<'c> Run<'_, 'c> {
             || args.keys().filter(|key| !self.args.keys().any(|declared| declared.bytes == key.bytes));
         // A key that has not left cannot leave while its lane is held, whatever else has changed in the cluster.
         let has_not_left = |key: Key<'_>| {
-            let Some(lane) = ctx.data.locked().lane(ctx.core.engine.lanes.of(key.slot)) else { return false };
+            let Some(lane) = ctx.data.locked().lane(ctx.core.lanes().of(key.slot)) else { return false };
             lane.slot(key.slot).access() == Access::Migrating
                 && lane.find(ctx.session.db, key).is_some_and(|entry| !Lane::has_expired(entry, ctx.now))
         };
         if undeclared().all(has_not_left) {
             return Ok(());
         }
-        let now = Now { wall: ctx.now, boot: ctx.core.engine.env.clock.boot() };
+        let now = Now { wall: ctx.now, boot: ctx.core.now() };
         open::may_run(ctx.core, ctx.session, Some(spec), ctx.data.locked(), undeclared(), now)
             .map_err(in_script)
     }
@@ -210,7 +210,7 @@ impl<'c> Run<'_, 'c> {
     /// Checks a key's slot under its lane, and holds the lane from now on.
     fn take_slot(&mut self, spec: &'static Spec, key: &KeyAt) -> Result<(), Error> {
         let core = self.ctx.core;
-        let number = core.engine.lanes.of(key.slot);
+        let number = core.lanes().of(key.slot);
         let has_slot = self.slots.is_primary_for(self.ctx);
         let check = |ctx: &Ctx<'_>, lane: &Held<'_>| {
             if core.engine.mode == Mode::Emulated && lane.moving.is_empty() {
@@ -258,7 +258,7 @@ impl<'c> Run<'_, 'c> {
         self.slots.record_several_slots();
         self.take_gate()?;
         self.ctx.data.spread();
-        for number in 0..core.engine.lanes.count() {
+        for number in 0..core.lanes().count() {
             if self.ctx.data.locked().lane(number).is_none() {
                 let lane = self.lock(number)?;
                 self.add_lane(lane);
@@ -267,7 +267,7 @@ impl<'c> Run<'_, 'c> {
         if spec.flags.contains(Flags::WRITE) {
             locks::may_write_whole(core, self.ctx.data.locked(), Now::read(core)).map_err(in_script)?;
         }
-        let is_leased = core.engine.serving.covers(core.engine.env.clock.boot());
+        let is_leased = core.engine.serving.covers(core.now());
         self.ctx.session.scripts.under_lease |= is_leased;
         // It may hold writes that its in-sync set lacks (I8).
         if !is_leased && core.engine.log.in_sync().is_strict() { Err(Error::ClusterDown) } else { Ok(()) }
@@ -282,20 +282,20 @@ impl<'c> Run<'_, 'c> {
     fn lock(&mut self, number: usize) -> Result<Held<'c>, Error> {
         let core = self.ctx.core;
         let gate = &core.running_scripts.gate;
-        if let Some(lane) = core.engine.lanes.try_lock(number) {
+        if let Some(lane) = core.lanes().try_lock(number) {
             return Ok(lane);
         }
         if self.ctx.data.locked().all().next().is_some() {
             self.take_gate()?;
         }
         self.ctx.data.keep_lanes();
-        if let Some(lane) = core.engine.lanes.lock_within(number, BRIEF_WAIT) {
+        if let Some(lane) = core.lanes().lock_within(number, BRIEF_WAIT) {
             return Ok(lane);
         }
         let announce = |lane: Option<usize>| gate.is_mine().then(|| gate.set_awaited(lane));
         announce(Some(number));
         let lane = loop {
-            match self.wait_for(number).map(|()| core.engine.lanes.lock_within(number, POLL)) {
+            match self.wait_for(number).map(|()| core.lanes().lock_within(number, POLL)) {
                 Ok(None) => {}
                 Ok(Some(lane)) => break Ok(lane),
                 Err(error) => break Err(error),
@@ -320,7 +320,7 @@ impl<'c> Run<'_, 'c> {
             }
             // The gate's holder can also wait for this script indirectly: in a lane's line, behind a command that needs
             // several lanes. That cycle is not visible from here, so a time limit ends it.
-            let (now, locked) = (core.engine.env.clock.boot(), self.ctx.data.locked());
+            let (now, locked) = (core.now(), self.ctx.data.locked());
             let is_stalled = locked.all().next().is_some()
                 && gate.awaits(|_| true)
                 && core.running_scripts.gate_blocker().is_none();

@@ -125,13 +125,12 @@ pub(crate) fn busy(kind: Kind) -> Error {
 
 /// `busy-reply-threshold`; `None` if it is switched off.
 pub(crate) fn threshold(core: &NodeCore) -> Option<Duration> {
-    Some(Duration::from_millis(core.engine.config.size(Key::BusyReplyThreshold)))
-        .filter(|limit| !limit.is_zero())
+    Some(Duration::from_millis(core.config().size(Key::BusyReplyThreshold))).filter(|limit| !limit.is_zero())
 }
 
 /// Whether a script has run for longer than `busy-reply-threshold`.
 pub(crate) fn is_overdue(core: &NodeCore, script: &LongScript) -> bool {
-    threshold(core).is_some_and(|limit| core.engine.env.clock.boot().since(script.began) >= limit)
+    threshold(core).is_some_and(|limit| core.now().since(script.began) >= limit)
 }
 
 /// BUSY, if an overdue script holds a lane of which this is true.
@@ -187,7 +186,7 @@ pub(crate) async fn until_only_stuck_clients(core: &NodeCore) {
 
 /// What TIME answers. As in Redis 7.2 it stands still in a script, until `busy-reply-threshold` has passed.
 pub(crate) fn wall_time(ctx: &Ctx<'_>) -> UnixMs {
-    let wall = ctx.core.engine.env.clock.wall();
+    let wall = ctx.core.engine.wall_time();
     let passed = Duration::from_millis(wall.0.saturating_sub(ctx.now.0));
     let is_frozen = ctx.within == Within::Script && threshold(ctx.core).is_none_or(|limit| passed < limit);
     if is_frozen { ctx.now } else { wall }
@@ -213,7 +212,7 @@ impl Run<'_, '_> {
     /// The script is about to block for a moment. An error if it has been killed.
     pub(super) fn wait(&mut self) -> Result<(), Error> {
         self.go_long();
-        self.look_at_clock(self.ctx.core.engine.env.clock.boot());
+        self.look_at_clock(self.ctx.core.now());
         if self.progress.is_killed() { Err(self.progress.killed()) } else { Ok(()) }
     }
 
@@ -242,7 +241,7 @@ impl Run<'_, '_> {
             self.keep_new_locks();
         }
         leave_worker(self.ctx);
-        let now = core.engine.env.clock.boot();
+        let now = core.now();
         self.progress.due = now.after(now.since(self.progress.began).clamp(INLINE_MAX, REPEAT_MAX));
         self.give_way_to_replication(now);
     }
@@ -285,7 +284,7 @@ fn is_promoted(ctx: &Ctx<'_>) -> bool {
     let mut slots = ctx.data.locked().all().flat_map(|lane| lane.slots());
     let copied = slots.find(|(_, table)| table.access() == Access::Replica);
     ctx.core.control.promoting.load(Ordering::Relaxed)
-        || copied.is_some_and(|(slot, _)| ctx.core.engine.view.load().access(slot).is_served())
+        || copied.is_some_and(|(slot, _)| ctx.core.engine.view().access(slot).is_served())
 }
 
 /// No worker waits for the lanes or the gate that this command holds.

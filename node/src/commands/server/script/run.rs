@@ -84,7 +84,7 @@ impl<'r, 'c> Run<'r, 'c> {
             may_write(ctx, &[])?;
         }
         let may_cross = declared.is_none() || flags.has(lua::Flags::ALLOW_CROSS_SLOT_KEYS);
-        let now = core.engine.env.clock.boot();
+        let now = core.now();
         Ok(Self {
             slots: Slots::new(args, may_cross),
             progress: Progress::new(kind, now),
@@ -148,7 +148,7 @@ impl<'r, 'c> Run<'r, 'c> {
         self.take_lanes(spec, args, keys)?;
         if work::may_be_long(spec, args) {
             let locked = self.ctx.data.locked();
-            let lane = |slot| Some(&**locked.lane(core.engine.lanes.of(slot))?);
+            let lane = |slot| Some(&**locked.lane(core.lanes().of(slot))?);
             if work::of(spec, args, self.ctx.session.db, lane) > work::LARGE {
                 self.go_long();
             }
@@ -157,14 +157,14 @@ impl<'r, 'c> Run<'r, 'c> {
             self.progress.begin_writing()?;
             // A dump that is being written gets none of the script's changes.
             let keep = |ctx: &Ctx<'_>, patience| {
-                core.disk.saves.frozen.keep(&core.engine.lanes, ctx.data.locked(), args.keys(), patience)
+                core.disk.saves.frozen.keep(core.lanes(), ctx.data.locked(), args.keys(), patience)
             };
             if keep(self.ctx, Patience::Worker).is_none() {
                 self.go_long();
                 keep(self.ctx, Patience::Blocks);
             }
         }
-        let now = core.engine.env.clock.boot();
+        let now = core.now();
         self.look_at_clock(now);
         self.account.begins(now);
         let done = call::call(self.ctx, &mut self.account, command, args);
@@ -227,7 +227,7 @@ impl Host for Run<'_, '_> {
     }
 
     fn tick(&mut self) -> Tick {
-        self.look_at_clock(self.ctx.core.engine.env.clock.boot());
+        self.look_at_clock(self.ctx.core.now());
         if self.progress.is_killed() { Tick::Kill } else { Tick::Continue }
     }
 
@@ -247,7 +247,7 @@ impl KeyRoom {
         }
         self.keys.extend(self.found.iter().map(|&arg| {
             let key = args.at(arg as usize);
-            KeyAt { arg, slot: Slot::of_key(key), hash: ctx.core.engine.lanes.hash(key) }
+            KeyAt { arg, slot: Slot::of_key(key), hash: ctx.core.lanes().hash(key) }
         }));
     }
 }

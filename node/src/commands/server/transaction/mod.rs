@@ -64,7 +64,7 @@ pub(super) fn exec(ctx: &mut Ctx<'_>, _: Args<'_>) -> Outcome {
     ctx.out.array(multi.queue.len());
     ctx.session.executed |= multi.flags;
     ctx.within = Within::Exec;
-    let mut account = Account::of_each(ctx.core, ctx.core.engine.env.clock.boot());
+    let mut account = Account::of_each(ctx.core, ctx.core.now());
     for (command, args) in &multi.queue {
         if let Err(error) = permit::permit_queued(ctx, *command, args.args()) {
             ctx.core.note_error(&error);
@@ -86,8 +86,7 @@ pub(super) fn watch(ctx: &mut Ctx<'_>, args: Args<'_>) -> Outcome {
         return Err(Error::WatchInMulti);
     }
     let wanted: usize = args.keys().map(|key| key.bytes.len() + size_of::<WatchedKey>()).sum();
-    if (ctx.session.watched.bytes() + wanted) as u64
-        > ctx.core.engine.config.size(Setting::ClientQueryBufferLimit)
+    if (ctx.session.watched.bytes() + wanted) as u64 > ctx.core.config().size(Setting::ClientQueryBufferLimit)
     {
         return Err(Error::err("watched keys exceed client-query-buffer-limit"));
     }

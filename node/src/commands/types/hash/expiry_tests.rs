@@ -126,7 +126,7 @@ fn no_command_sees_an_expired_field_and_a_copy_follows_its_removal() {
     }
     let mut desk = with_expired();
     check(&mut desk, &["HLEN h => 2", "HGET h a => nil", "HLEN h => 1", "HGET o a => nil", "EXISTS o => 0"]);
-    assert_eq!(desk.core.engine.lanes.stats().expired_fields, 2);
+    assert_eq!(desk.core.lanes().stats().expired_fields, 2);
 }
 
 #[test]
@@ -145,7 +145,7 @@ fn a_replica_and_a_paused_primary_hide_expired_fields_and_keep_them() {
         let mut desk = with_expired();
         let (before, _keep) = (desk.content(), is_paused.then(KeepExpired::begin));
         if !is_paused {
-            desk.core.engine.lanes.set_access(|_| Access::Replica);
+            desk.core.lanes().set_access(|_| Access::Replica);
         }
         check(&mut desk, &READS);
         assert_eq!(desk.content(), before);
@@ -174,6 +174,6 @@ fn a_hash_of_several_pieces_keeps_its_deadlines_through_copy_dump_and_restore() 
         (most, rebuild::level(entry))
     };
     let slot = capstan_proto::slot::Slot::of_key(b"h");
-    let lane = desk.core.engine.lanes.lock(desk.core.engine.lanes.of(slot));
+    let lane = desk.core.lanes().lock(desk.core.lanes().of(slot));
     assert!(lane.slot(slot).entries().all(|entry| level(entry) == (Level::SIXTH, Level::SIXTH)));
 }

@@ -52,7 +52,7 @@ impl Scene {
         let flags = [("meta", "127.0.0.1:1")].map(|(name, value)| (name.into(), value.into()));
         let config: Config = load::load(None, |_| None, flags).expect("valid settings");
         let core = NodeCore::new(Env { rules, ..Env::real() }, config);
-        core.engine.id.get_or_init(|| node(1));
+        core.engine.set_id(node(1));
         let group = || {
             let group = MetaGroup::new(&core.engine.env, &Secret::default(), "127.0.0.1:1");
             Arc::new(group.expect("an address"))
@@ -107,7 +107,7 @@ impl Scene {
     }
 
     fn serves(&self) -> bool {
-        self.life.core.engine.serving.covers(self.life.core.engine.env.clock.boot())
+        self.life.core.engine.serving.covers(self.life.core.engine.now())
     }
 }
 
@@ -211,7 +211,7 @@ async fn an_attempt_that_ends_without_a_promotion_gives_the_clients_back_once_th
         "no lease yet, and no error for it"
     );
     scene.grant();
-    until("released", || core.engine.hold.patience(core.engine.env.clock.boot()) == Patience::NoHold).await;
+    until("released", || core.engine.hold.patience(core.engine.now()) == Patience::NoHold).await;
     assert_eq!(say(&core, &format!("GET {KEY}\n")).expect("served"), "$-1\r\n");
     assert!(core.engine.report.told().handed_over.is_none() && !follower.has_ended());
     scene.tasks.shutdown().await;
@@ -225,7 +225,7 @@ async fn an_attempt_that_is_over_before_its_hand_over_has_begun_gives_the_client
     assert!(matches!(say(&core, &format!("GET {KEY}\n")), Err(Step::Held)));
     scene.set_phase(ShardPhase::Steady).await;
     scene.tasks.spawn(run(scene.life.clone()));
-    until("released", || core.engine.hold.patience(core.engine.env.clock.boot()) == Patience::NoHold).await;
+    until("released", || core.engine.hold.patience(core.engine.now()) == Patience::NoHold).await;
     assert_eq!(say(&core, &format!("GET {KEY}\n")).expect("served"), "$-1\r\n");
     scene.tasks.shutdown().await;
 }
@@ -247,7 +247,7 @@ async fn an_attempt_that_begins_while_the_last_one_still_awaits_its_lease_keeps_
         core.engine.report.told().handed_over.is_some_and(|over| over.attempt == next)
     })
     .await;
-    assert_eq!(core.engine.hold.patience(core.engine.env.clock.boot()), Patience::Wait);
+    assert_eq!(core.engine.hold.patience(core.engine.now()), Patience::Wait);
     assert!(matches!(say(&core, &format!("GET {KEY}\n")), Err(Step::Held)));
     scene.tasks.shutdown().await;
 }
@@ -279,7 +279,7 @@ async fn an_attempt_whose_candidate_never_catches_up_keeps_the_lease_and_ends_wh
     scene.topology.set(Row::Setting { name: HOLD_LIMIT.into(), value: "1".into() });
     scene.set_phase(ShardPhase::Planned { attempt: ATTEMPT, candidate: node(4) }).await;
     until("the limit has passed", || {
-        core.engine.hold.patience(core.engine.env.clock.boot()) == Patience::Over(Until::HandedOver(ATTEMPT))
+        core.engine.hold.patience(core.engine.now()) == Patience::Over(Until::HandedOver(ATTEMPT))
     })
     .await;
     let answer = say(&core, &format!("SET {KEY} 2\n")).expect("an answer");
@@ -287,7 +287,7 @@ async fn an_attempt_whose_candidate_never_catches_up_keeps_the_lease_and_ends_wh
     assert!(scene.serves() && core.engine.report.told().handed_over.is_none());
     // rule `commit-ends-attempt` Beyond the limit the hold is still on: only the committed state ends it.
     scene.set_phase(ShardPhase::Steady).await;
-    until("released", || core.engine.hold.patience(core.engine.env.clock.boot()) == Patience::NoHold).await;
+    until("released", || core.engine.hold.patience(core.engine.now()) == Patience::NoHold).await;
     assert_eq!(say(&core, &format!("GET {KEY}\n")).expect("served"), "$1\r\n1\r\n");
     scene.tasks.shutdown().await;
 }

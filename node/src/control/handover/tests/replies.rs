@@ -24,7 +24,7 @@ async fn reply_of_a_slow_worker(stall: Stall) -> String {
     let mut client = TcpStream::connect(listener.local_addr().expect("bound")).await.expect("a connection");
     let socket = Arc::new(listener.accept().await.expect("a connection").0);
     socket.writable().await.expect("a connection");
-    let now = core.engine.env.clock.boot();
+    let now = core.engine.now();
     let place = core.clients.enter(socket, 0, 1, now).expect("room");
     let outbox = place.client().outbox().expect("it has a socket").clone();
 

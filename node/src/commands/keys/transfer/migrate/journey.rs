@@ -71,7 +71,7 @@ const WAIT_MAX: Duration = Duration::from_secs(10);
 impl Drop for Journey {
     fn drop(&mut self) {
         self.way.end();
-        let lanes = &self.core.engine.lanes;
+        let lanes = self.core.lanes();
         for Traveller { key, slot, watched, .. } in &mut self.travellers {
             lanes.unwatch(watched);
             let (key, what) = (std::mem::take(key), Interest::Moved(self.way.clone()));
@@ -88,7 +88,7 @@ impl Journey {
         data: &mut Data<'_>,
         keys: &[Key<'_>],
     ) -> Box<Self> {
-        let way = Way::new(core.engine.env.clock.boot().after(order.patience.min(WAIT_MAX)));
+        let way = Way::new(core.now().after(order.patience.min(WAIT_MAX)));
         let mut slots = BTreeMap::new();
         for key in keys {
             let lane = data.lane(key.slot);
@@ -191,7 +191,7 @@ impl Journey {
             removes = target.is_some();
         }
         if let Some(target) = target {
-            self.core.targets.keep(self.order.to.clone(), target, self.core.engine.env.clock.boot());
+            self.core.targets.keep(self.order.to.clone(), target, self.core.now());
         }
         if !removes && self.core.engine.log.in_sync().is_of_strict_shard() {
             // Any answer but NOKEY says that a key was there, which is a read (I8).

@@ -217,7 +217,7 @@ async fn a_key_that_was_changed_all_the_same_is_never_removed() {
     let changing = move |line: &str| {
         if let Some(key) = line.strip_prefix("RESTORE ").and_then(|line| line.split(' ').next()) {
             let slot = Slot::of_key(key.as_bytes());
-            let mut lane = core.engine.lanes.lock(core.engine.lanes.of(slot));
+            let mut lane = core.lanes().lock(core.lanes().of(slot));
             match key {
                 "changed" => {
                     let change = Change::set(b"new", None);
