@@ -6,7 +6,7 @@ use std::collections::{BTreeMap, BTreeSet};
 
 /// The top-level modules of the node's two upper crates, lowest first. Each imports only those before it.
 const LAYERS: &str = "config log view scripting engine persistence replication migration backup services \
-                      metrics clients pubsub acl control core notifications eviction commands dispatch connection server";
+                      metrics clients pubsub acl control core notifications eviction expiry commands dispatch connection server";
 
 /// For each top-level module the others that it imports, each with one file that does so.
 type Imports = BTreeMap<String, BTreeMap<String, String>>;

@@ -4,6 +4,7 @@
 //! a row names today's length exactly, so it can only shrink, and a row that is no longer needed fails too.
 //! Nothing here judges what clippy and the compiler judge already.
 
+mod commands;
 mod docs;
 mod layers;
 mod lex;
